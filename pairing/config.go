@@ -48,6 +48,10 @@ type DirectoryConfig struct {
 	// nanoseconds since this node started will do.
 	FirstVersion uint64
 
+	// SeeAll makes the Directory emit Seen for every prefill instance, not only for those whose
+	// engines name their own pages.
+	SeeAll bool
+
 	Limits Limits
 }
 

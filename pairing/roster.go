@@ -81,25 +81,25 @@ func (d *Directory) rebuild() {
 	}
 }
 
-// see tells of a prefill instance whose engines name their own pages.
+// see emits Seen when a prefill instance changes.
 func (d *Directory) see(before, after *roster) {
 	switch {
-	case after.ownPages():
+	case d.sees(after):
 		first := after.claims[0]
 		seen := Seen{Instance: after.instance, Addresses: first.Addresses, DP: first.DP}
 		for _, c := range after.claims {
 			seen.Members = append(seen.Members, messages.Member{Engine: c.Engine, Node: c.node})
 		}
 		d.emit(seen)
-	case before.ownPages():
+	case d.sees(before):
 		d.emit(Seen{Instance: before.instance})
 	}
 }
 
-// ownPages says whether this is a prefill instance whose engines name their own pages.
-func (r *roster) ownPages() bool {
+// sees reports whether the Directory emits Seen for an instance.
+func (d *Directory) sees(r *roster) bool {
 	return r != nil && r.role == messages.Role_ROLE_PREFILL &&
-		slices.ContainsFunc(r.claims[0].Model.Facts, func(f kv.Fact) bool { return f.Name == kv.FactPages })
+		(d.c.SeeAll || slices.ContainsFunc(r.claims[0].Model.Facts, func(f kv.Fact) bool { return f.Name == kv.FactPages }))
 }
 
 // gather makes the roster of an instance of the holders of its places. Where those that
