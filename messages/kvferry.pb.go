@@ -172,6 +172,56 @@ func (CauseKind) EnumDescriptor() ([]byte, []int) {
 	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{1}
 }
 
+// Queue is the state of the decode engine's queue for pages.
+type Inquire_Queue int32
+
+const (
+	Inquire_MOVING  Inquire_Queue = 0
+	Inquire_FULL    Inquire_Queue = 1 // it stands still for lack of pages
+	Inquire_BLOCKED Inquire_Queue = 2 // it stands still, and rooms that wait for prefill hold the missing pages
+)
+
+// Enum value maps for Inquire_Queue.
+var (
+	Inquire_Queue_name = map[int32]string{
+		0: "MOVING",
+		1: "FULL",
+		2: "BLOCKED",
+	}
+	Inquire_Queue_value = map[string]int32{
+		"MOVING":  0,
+		"FULL":    1,
+		"BLOCKED": 2,
+	}
+)
+
+func (x Inquire_Queue) Enum() *Inquire_Queue {
+	p := new(Inquire_Queue)
+	*p = x
+	return p
+}
+
+func (x Inquire_Queue) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Inquire_Queue) Descriptor() protoreflect.EnumDescriptor {
+	return file_kvferry_v1_kvferry_proto_enumTypes[2].Descriptor()
+}
+
+func (Inquire_Queue) Type() protoreflect.EnumType {
+	return &file_kvferry_v1_kvferry_proto_enumTypes[2]
+}
+
+func (x Inquire_Queue) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Inquire_Queue.Descriptor instead.
+func (Inquire_Queue) EnumDescriptor() ([]byte, []int) {
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{49, 0}
+}
+
 // NodeRef is one process life of a node.
 type NodeRef struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3158,6 +3208,8 @@ type Excused struct {
 	PrefillRoster []byte                 `protobuf:"bytes,1,opt,name=prefill_roster,json=prefillRoster,proto3" json:"prefill_roster,omitempty"`
 	DecodeRoster  []byte                 `protobuf:"bytes,2,opt,name=decode_roster,json=decodeRoster,proto3" json:"decode_roster,omitempty"`
 	RemainingMs   uint64                 `protobuf:"varint,3,opt,name=remaining_ms,json=remainingMs,proto3" json:"remaining_ms,omitempty"` // of the room's time
+	Length        uint64                 `protobuf:"varint,4,opt,name=length,proto3" json:"length,omitempty"`                              // tokens of the prompt; 0 from nodes that predate the field
+	Hash          []byte                 `protobuf:"bytes,5,opt,name=hash,proto3" json:"hash,omitempty"`                                   // of the prompt, where the engines give one
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3211,6 +3263,20 @@ func (x *Excused) GetRemainingMs() uint64 {
 		return x.RemainingMs
 	}
 	return 0
+}
+
+func (x *Excused) GetLength() uint64 {
+	if x != nil {
+		return x.Length
+	}
+	return 0
+}
+
+func (x *Excused) GetHash() []byte {
+	if x != nil {
+		return x.Hash
+	}
+	return nil
 }
 
 type ExcusedAck struct {
@@ -3579,8 +3645,13 @@ func (*MissingAck) Descriptor() ([]byte, []int) {
 }
 
 // Landed is a receiver's vote (receiver -> decider). Acknowledged by the outcome.
+// The decider compares the fields with its own request. Nodes that predate them send none.
 type Landed struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	Length        uint64                 `protobuf:"varint,1,opt,name=length,proto3" json:"length,omitempty"`  // tokens of the prompt
+	Hash          []byte                 `protobuf:"bytes,2,opt,name=hash,proto3" json:"hash,omitempty"`       // of the prompt, where the engines give one
+	Prefill       string                 `protobuf:"bytes,3,opt,name=prefill,proto3" json:"prefill,omitempty"` // the instance that computed it
+	PrefillDp     uint32                 `protobuf:"varint,4,opt,name=prefill_dp,json=prefillDp,proto3" json:"prefill_dp,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3613,6 +3684,34 @@ func (x *Landed) ProtoReflect() protoreflect.Message {
 // Deprecated: Use Landed.ProtoReflect.Descriptor instead.
 func (*Landed) Descriptor() ([]byte, []int) {
 	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{41}
+}
+
+func (x *Landed) GetLength() uint64 {
+	if x != nil {
+		return x.Length
+	}
+	return 0
+}
+
+func (x *Landed) GetHash() []byte {
+	if x != nil {
+		return x.Hash
+	}
+	return nil
+}
+
+func (x *Landed) GetPrefill() string {
+	if x != nil {
+		return x.Prefill
+	}
+	return ""
+}
+
+func (x *Landed) GetPrefillDp() uint32 {
+	if x != nil {
+		return x.PrefillDp
+	}
+	return 0
 }
 
 type LandedAck struct {
@@ -3912,12 +4011,11 @@ func (*QuietAck) Descriptor() ([]byte, []int) {
 	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{48}
 }
 
-// Inquire asks whether prefill has announced this room (receiver's engine -> a
-// prefill engine), or whether the decider has pages for it too (-> the decider's).
-// It changes nothing and needs no room on either side; whoever wants to know asks
-// again.
+// Inquire reports that a request waits at a decode engine, and asks for its state at a prefill
+// engine or at the decider. It needs no room on either side, and is repeated while the request waits.
 type Inquire struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	Queue         Inquire_Queue          `protobuf:"varint,1,opt,name=queue,proto3,enum=kvferry.v1.Inquire_Queue" json:"queue,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3952,9 +4050,18 @@ func (*Inquire) Descriptor() ([]byte, []int) {
 	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{49}
 }
 
+func (x *Inquire) GetQueue() Inquire_Queue {
+	if x != nil {
+		return x.Queue
+	}
+	return Inquire_MOVING
+}
+
 type Inquired struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Known         bool                   `protobuf:"varint,1,opt,name=known,proto3" json:"known,omitempty"`
+	Known         bool                   `protobuf:"varint,1,opt,name=known,proto3" json:"known,omitempty"`     // the room is open here; at the decider, prefill has announced it too
+	Waiting       bool                   `protobuf:"varint,2,opt,name=waiting,proto3" json:"waiting,omitempty"` // the request waits for pages here
+	Failed        *Cause                 `protobuf:"bytes,3,opt,name=failed,proto3" json:"failed,omitempty"`    // the room has failed here
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3994,6 +4101,20 @@ func (x *Inquired) GetKnown() bool {
 		return x.Known
 	}
 	return false
+}
+
+func (x *Inquired) GetWaiting() bool {
+	if x != nil {
+		return x.Waiting
+	}
+	return false
+}
+
+func (x *Inquired) GetFailed() *Cause {
+	if x != nil {
+		return x.Failed
+	}
+	return nil
 }
 
 // Dropped tells that decode will never grant this room (decode engine -> every engine of the
@@ -4521,11 +4642,13 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\rdecode_roster\x18\x06 \x01(\fR\fdecodeRoster\"\a\n" +
 	"\x05Known\"\n" +
 	"\n" +
-	"\bKnownAck\"x\n" +
+	"\bKnownAck\"\xa4\x01\n" +
 	"\aExcused\x12%\n" +
 	"\x0eprefill_roster\x18\x01 \x01(\fR\rprefillRoster\x12#\n" +
 	"\rdecode_roster\x18\x02 \x01(\fR\fdecodeRoster\x12!\n" +
-	"\fremaining_ms\x18\x03 \x01(\x04R\vremainingMs\"O\n" +
+	"\fremaining_ms\x18\x03 \x01(\x04R\vremainingMs\x12\x16\n" +
+	"\x06length\x18\x04 \x01(\x04R\x06length\x12\x12\n" +
+	"\x04hash\x18\x05 \x01(\fR\x04hash\"O\n" +
 	"\n" +
 	"ExcusedAck\x12\x14\n" +
 	"\x05known\x18\x01 \x01(\bR\x05known\x12+\n" +
@@ -4549,8 +4672,13 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x05grant\x18\x01 \x01(\fR\x05grant\x128\n" +
 	"\vgenerations\x18\x02 \x03(\v2\x16.kvferry.v1.GenerationR\vgenerations\"\f\n" +
 	"\n" +
-	"MissingAck\"\b\n" +
-	"\x06Landed\"\v\n" +
+	"MissingAck\"m\n" +
+	"\x06Landed\x12\x16\n" +
+	"\x06length\x18\x01 \x01(\x04R\x06length\x12\x12\n" +
+	"\x04hash\x18\x02 \x01(\fR\x04hash\x12\x18\n" +
+	"\aprefill\x18\x03 \x01(\tR\aprefill\x12\x1d\n" +
+	"\n" +
+	"prefill_dp\x18\x04 \x01(\rR\tprefillDp\"\v\n" +
 	"\tLandedAck\"G\n" +
 	"\x06Failed\x12'\n" +
 	"\x05cause\x18\x01 \x01(\v2\x11.kvferry.v1.CauseR\x05cause\x12\x14\n" +
@@ -4564,10 +4692,18 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x05Quiet\x120\n" +
 	"\aunknown\x18\x01 \x03(\v2\x16.kvferry.v1.GenerationR\aunknown\"\n" +
 	"\n" +
-	"\bQuietAck\"\t\n" +
-	"\aInquire\" \n" +
+	"\bQuietAck\"f\n" +
+	"\aInquire\x12/\n" +
+	"\x05queue\x18\x01 \x01(\x0e2\x19.kvferry.v1.Inquire.QueueR\x05queue\"*\n" +
+	"\x05Queue\x12\n" +
+	"\n" +
+	"\x06MOVING\x10\x00\x12\b\n" +
+	"\x04FULL\x10\x01\x12\v\n" +
+	"\aBLOCKED\x10\x02\"e\n" +
 	"\bInquired\x12\x14\n" +
-	"\x05known\x18\x01 \x01(\bR\x05known\"2\n" +
+	"\x05known\x18\x01 \x01(\bR\x05known\x12\x18\n" +
+	"\awaiting\x18\x02 \x01(\bR\awaiting\x12)\n" +
+	"\x06failed\x18\x03 \x01(\v2\x11.kvferry.v1.CauseR\x06failed\"2\n" +
 	"\aDropped\x12'\n" +
 	"\x05cause\x18\x01 \x01(\v2\x11.kvferry.v1.CauseR\x05cause\"\f\n" +
 	"\n" +
@@ -4622,149 +4758,152 @@ func file_kvferry_v1_kvferry_proto_rawDescGZIP() []byte {
 	return file_kvferry_v1_kvferry_proto_rawDescData
 }
 
-var file_kvferry_v1_kvferry_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_kvferry_v1_kvferry_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
 var file_kvferry_v1_kvferry_proto_msgTypes = make([]protoimpl.MessageInfo, 56)
 var file_kvferry_v1_kvferry_proto_goTypes = []any{
 	(Role)(0),                 // 0: kvferry.v1.Role
 	(CauseKind)(0),            // 1: kvferry.v1.CauseKind
-	(*NodeRef)(nil),           // 2: kvferry.v1.NodeRef
-	(*EngineRef)(nil),         // 3: kvferry.v1.EngineRef
-	(*Generation)(nil),        // 4: kvferry.v1.Generation
-	(*Envelope)(nil),          // 5: kvferry.v1.Envelope
-	(*Endpoint)(nil),          // 6: kvferry.v1.Endpoint
-	(*Hello)(nil),             // 7: kvferry.v1.Hello
-	(*HelloAck)(nil),          // 8: kvferry.v1.HelloAck
-	(*Ping)(nil),              // 9: kvferry.v1.Ping
-	(*Pong)(nil),              // 10: kvferry.v1.Pong
-	(*Bye)(nil),               // 11: kvferry.v1.Bye
-	(*ByeAck)(nil),            // 12: kvferry.v1.ByeAck
-	(*NotFit)(nil),            // 13: kvferry.v1.NotFit
-	(*Catalog)(nil),           // 14: kvferry.v1.Catalog
-	(*CatalogAck)(nil),        // 15: kvferry.v1.CatalogAck
-	(*EngineDescription)(nil), // 16: kvferry.v1.EngineDescription
-	(*Region)(nil),            // 17: kvferry.v1.Region
-	(*RegionKey)(nil),         // 18: kvferry.v1.RegionKey
-	(*Model)(nil),             // 19: kvferry.v1.Model
-	(*Fact)(nil),              // 20: kvferry.v1.Fact
-	(*Component)(nil),         // 21: kvferry.v1.Component
-	(*Span)(nil),              // 22: kvferry.v1.Span
-	(*Shard)(nil),             // 23: kvferry.v1.Shard
-	(*LayerTensor)(nil),       // 24: kvferry.v1.LayerTensor
-	(*MetaRows)(nil),          // 25: kvferry.v1.MetaRows
-	(*Readiness)(nil),         // 26: kvferry.v1.Readiness
-	(*ReadinessAck)(nil),      // 27: kvferry.v1.ReadinessAck
-	(*Reason)(nil),            // 28: kvferry.v1.Reason
-	(*Room)(nil),              // 29: kvferry.v1.Room
-	(*Grant)(nil),             // 30: kvferry.v1.Grant
-	(*WindowPages)(nil),       // 31: kvferry.v1.WindowPages
-	(*GrantAck)(nil),          // 32: kvferry.v1.GrantAck
-	(*Known)(nil),             // 33: kvferry.v1.Known
-	(*KnownAck)(nil),          // 34: kvferry.v1.KnownAck
-	(*Excused)(nil),           // 35: kvferry.v1.Excused
-	(*ExcusedAck)(nil),        // 36: kvferry.v1.ExcusedAck
-	(*Declined)(nil),          // 37: kvferry.v1.Declined
-	(*DeclinedAck)(nil),       // 38: kvferry.v1.DeclinedAck
-	(*Done)(nil),              // 39: kvferry.v1.Done
-	(*Arrivals)(nil),          // 40: kvferry.v1.Arrivals
-	(*Missing)(nil),           // 41: kvferry.v1.Missing
-	(*MissingAck)(nil),        // 42: kvferry.v1.MissingAck
-	(*Landed)(nil),            // 43: kvferry.v1.Landed
-	(*LandedAck)(nil),         // 44: kvferry.v1.LandedAck
-	(*Failed)(nil),            // 45: kvferry.v1.Failed
-	(*FailedAck)(nil),         // 46: kvferry.v1.FailedAck
-	(*Outcome)(nil),           // 47: kvferry.v1.Outcome
-	(*OutcomeAck)(nil),        // 48: kvferry.v1.OutcomeAck
-	(*Quiet)(nil),             // 49: kvferry.v1.Quiet
-	(*QuietAck)(nil),          // 50: kvferry.v1.QuietAck
-	(*Inquire)(nil),           // 51: kvferry.v1.Inquire
-	(*Inquired)(nil),          // 52: kvferry.v1.Inquired
-	(*Dropped)(nil),           // 53: kvferry.v1.Dropped
-	(*DroppedAck)(nil),        // 54: kvferry.v1.DroppedAck
-	(*Offered)(nil),           // 55: kvferry.v1.Offered
-	(*Answer)(nil),            // 56: kvferry.v1.Answer
-	(*Cause)(nil),             // 57: kvferry.v1.Cause
+	(Inquire_Queue)(0),        // 2: kvferry.v1.Inquire.Queue
+	(*NodeRef)(nil),           // 3: kvferry.v1.NodeRef
+	(*EngineRef)(nil),         // 4: kvferry.v1.EngineRef
+	(*Generation)(nil),        // 5: kvferry.v1.Generation
+	(*Envelope)(nil),          // 6: kvferry.v1.Envelope
+	(*Endpoint)(nil),          // 7: kvferry.v1.Endpoint
+	(*Hello)(nil),             // 8: kvferry.v1.Hello
+	(*HelloAck)(nil),          // 9: kvferry.v1.HelloAck
+	(*Ping)(nil),              // 10: kvferry.v1.Ping
+	(*Pong)(nil),              // 11: kvferry.v1.Pong
+	(*Bye)(nil),               // 12: kvferry.v1.Bye
+	(*ByeAck)(nil),            // 13: kvferry.v1.ByeAck
+	(*NotFit)(nil),            // 14: kvferry.v1.NotFit
+	(*Catalog)(nil),           // 15: kvferry.v1.Catalog
+	(*CatalogAck)(nil),        // 16: kvferry.v1.CatalogAck
+	(*EngineDescription)(nil), // 17: kvferry.v1.EngineDescription
+	(*Region)(nil),            // 18: kvferry.v1.Region
+	(*RegionKey)(nil),         // 19: kvferry.v1.RegionKey
+	(*Model)(nil),             // 20: kvferry.v1.Model
+	(*Fact)(nil),              // 21: kvferry.v1.Fact
+	(*Component)(nil),         // 22: kvferry.v1.Component
+	(*Span)(nil),              // 23: kvferry.v1.Span
+	(*Shard)(nil),             // 24: kvferry.v1.Shard
+	(*LayerTensor)(nil),       // 25: kvferry.v1.LayerTensor
+	(*MetaRows)(nil),          // 26: kvferry.v1.MetaRows
+	(*Readiness)(nil),         // 27: kvferry.v1.Readiness
+	(*ReadinessAck)(nil),      // 28: kvferry.v1.ReadinessAck
+	(*Reason)(nil),            // 29: kvferry.v1.Reason
+	(*Room)(nil),              // 30: kvferry.v1.Room
+	(*Grant)(nil),             // 31: kvferry.v1.Grant
+	(*WindowPages)(nil),       // 32: kvferry.v1.WindowPages
+	(*GrantAck)(nil),          // 33: kvferry.v1.GrantAck
+	(*Known)(nil),             // 34: kvferry.v1.Known
+	(*KnownAck)(nil),          // 35: kvferry.v1.KnownAck
+	(*Excused)(nil),           // 36: kvferry.v1.Excused
+	(*ExcusedAck)(nil),        // 37: kvferry.v1.ExcusedAck
+	(*Declined)(nil),          // 38: kvferry.v1.Declined
+	(*DeclinedAck)(nil),       // 39: kvferry.v1.DeclinedAck
+	(*Done)(nil),              // 40: kvferry.v1.Done
+	(*Arrivals)(nil),          // 41: kvferry.v1.Arrivals
+	(*Missing)(nil),           // 42: kvferry.v1.Missing
+	(*MissingAck)(nil),        // 43: kvferry.v1.MissingAck
+	(*Landed)(nil),            // 44: kvferry.v1.Landed
+	(*LandedAck)(nil),         // 45: kvferry.v1.LandedAck
+	(*Failed)(nil),            // 46: kvferry.v1.Failed
+	(*FailedAck)(nil),         // 47: kvferry.v1.FailedAck
+	(*Outcome)(nil),           // 48: kvferry.v1.Outcome
+	(*OutcomeAck)(nil),        // 49: kvferry.v1.OutcomeAck
+	(*Quiet)(nil),             // 50: kvferry.v1.Quiet
+	(*QuietAck)(nil),          // 51: kvferry.v1.QuietAck
+	(*Inquire)(nil),           // 52: kvferry.v1.Inquire
+	(*Inquired)(nil),          // 53: kvferry.v1.Inquired
+	(*Dropped)(nil),           // 54: kvferry.v1.Dropped
+	(*DroppedAck)(nil),        // 55: kvferry.v1.DroppedAck
+	(*Offered)(nil),           // 56: kvferry.v1.Offered
+	(*Answer)(nil),            // 57: kvferry.v1.Answer
+	(*Cause)(nil),             // 58: kvferry.v1.Cause
 }
 var file_kvferry_v1_kvferry_proto_depIdxs = []int32{
-	2,  // 0: kvferry.v1.Envelope.from:type_name -> kvferry.v1.NodeRef
-	2,  // 1: kvferry.v1.Envelope.to:type_name -> kvferry.v1.NodeRef
-	7,  // 2: kvferry.v1.Envelope.hello:type_name -> kvferry.v1.Hello
-	8,  // 3: kvferry.v1.Envelope.hello_ack:type_name -> kvferry.v1.HelloAck
-	9,  // 4: kvferry.v1.Envelope.ping:type_name -> kvferry.v1.Ping
-	10, // 5: kvferry.v1.Envelope.pong:type_name -> kvferry.v1.Pong
-	11, // 6: kvferry.v1.Envelope.bye:type_name -> kvferry.v1.Bye
-	12, // 7: kvferry.v1.Envelope.bye_ack:type_name -> kvferry.v1.ByeAck
-	13, // 8: kvferry.v1.Envelope.not_fit:type_name -> kvferry.v1.NotFit
-	14, // 9: kvferry.v1.Envelope.catalog:type_name -> kvferry.v1.Catalog
-	15, // 10: kvferry.v1.Envelope.catalog_ack:type_name -> kvferry.v1.CatalogAck
-	26, // 11: kvferry.v1.Envelope.readiness:type_name -> kvferry.v1.Readiness
-	27, // 12: kvferry.v1.Envelope.readiness_ack:type_name -> kvferry.v1.ReadinessAck
-	29, // 13: kvferry.v1.Envelope.room:type_name -> kvferry.v1.Room
-	6,  // 14: kvferry.v1.Hello.endpoints:type_name -> kvferry.v1.Endpoint
-	4,  // 15: kvferry.v1.HelloAck.generation:type_name -> kvferry.v1.Generation
-	6,  // 16: kvferry.v1.HelloAck.endpoints:type_name -> kvferry.v1.Endpoint
-	4,  // 17: kvferry.v1.Ping.generation:type_name -> kvferry.v1.Generation
-	4,  // 18: kvferry.v1.Pong.generation:type_name -> kvferry.v1.Generation
-	16, // 19: kvferry.v1.Catalog.engines:type_name -> kvferry.v1.EngineDescription
-	3,  // 20: kvferry.v1.EngineDescription.engine:type_name -> kvferry.v1.EngineRef
+	3,  // 0: kvferry.v1.Envelope.from:type_name -> kvferry.v1.NodeRef
+	3,  // 1: kvferry.v1.Envelope.to:type_name -> kvferry.v1.NodeRef
+	8,  // 2: kvferry.v1.Envelope.hello:type_name -> kvferry.v1.Hello
+	9,  // 3: kvferry.v1.Envelope.hello_ack:type_name -> kvferry.v1.HelloAck
+	10, // 4: kvferry.v1.Envelope.ping:type_name -> kvferry.v1.Ping
+	11, // 5: kvferry.v1.Envelope.pong:type_name -> kvferry.v1.Pong
+	12, // 6: kvferry.v1.Envelope.bye:type_name -> kvferry.v1.Bye
+	13, // 7: kvferry.v1.Envelope.bye_ack:type_name -> kvferry.v1.ByeAck
+	14, // 8: kvferry.v1.Envelope.not_fit:type_name -> kvferry.v1.NotFit
+	15, // 9: kvferry.v1.Envelope.catalog:type_name -> kvferry.v1.Catalog
+	16, // 10: kvferry.v1.Envelope.catalog_ack:type_name -> kvferry.v1.CatalogAck
+	27, // 11: kvferry.v1.Envelope.readiness:type_name -> kvferry.v1.Readiness
+	28, // 12: kvferry.v1.Envelope.readiness_ack:type_name -> kvferry.v1.ReadinessAck
+	30, // 13: kvferry.v1.Envelope.room:type_name -> kvferry.v1.Room
+	7,  // 14: kvferry.v1.Hello.endpoints:type_name -> kvferry.v1.Endpoint
+	5,  // 15: kvferry.v1.HelloAck.generation:type_name -> kvferry.v1.Generation
+	7,  // 16: kvferry.v1.HelloAck.endpoints:type_name -> kvferry.v1.Endpoint
+	5,  // 17: kvferry.v1.Ping.generation:type_name -> kvferry.v1.Generation
+	5,  // 18: kvferry.v1.Pong.generation:type_name -> kvferry.v1.Generation
+	17, // 19: kvferry.v1.Catalog.engines:type_name -> kvferry.v1.EngineDescription
+	4,  // 20: kvferry.v1.EngineDescription.engine:type_name -> kvferry.v1.EngineRef
 	0,  // 21: kvferry.v1.EngineDescription.role:type_name -> kvferry.v1.Role
-	19, // 22: kvferry.v1.EngineDescription.model:type_name -> kvferry.v1.Model
-	23, // 23: kvferry.v1.EngineDescription.shards:type_name -> kvferry.v1.Shard
-	25, // 24: kvferry.v1.EngineDescription.meta:type_name -> kvferry.v1.MetaRows
-	17, // 25: kvferry.v1.EngineDescription.regions:type_name -> kvferry.v1.Region
-	18, // 26: kvferry.v1.Region.keys:type_name -> kvferry.v1.RegionKey
-	21, // 27: kvferry.v1.Model.components:type_name -> kvferry.v1.Component
-	20, // 28: kvferry.v1.Model.facts:type_name -> kvferry.v1.Fact
-	22, // 29: kvferry.v1.Component.layers:type_name -> kvferry.v1.Span
-	24, // 30: kvferry.v1.Shard.layers:type_name -> kvferry.v1.LayerTensor
-	28, // 31: kvferry.v1.Readiness.reasons:type_name -> kvferry.v1.Reason
-	3,  // 32: kvferry.v1.Room.from:type_name -> kvferry.v1.EngineRef
-	3,  // 33: kvferry.v1.Room.to:type_name -> kvferry.v1.EngineRef
-	30, // 34: kvferry.v1.Room.grant:type_name -> kvferry.v1.Grant
-	32, // 35: kvferry.v1.Room.grant_ack:type_name -> kvferry.v1.GrantAck
-	33, // 36: kvferry.v1.Room.known:type_name -> kvferry.v1.Known
-	34, // 37: kvferry.v1.Room.known_ack:type_name -> kvferry.v1.KnownAck
-	35, // 38: kvferry.v1.Room.excused:type_name -> kvferry.v1.Excused
-	36, // 39: kvferry.v1.Room.excused_ack:type_name -> kvferry.v1.ExcusedAck
-	37, // 40: kvferry.v1.Room.declined:type_name -> kvferry.v1.Declined
-	38, // 41: kvferry.v1.Room.declined_ack:type_name -> kvferry.v1.DeclinedAck
-	39, // 42: kvferry.v1.Room.done:type_name -> kvferry.v1.Done
-	41, // 43: kvferry.v1.Room.missing:type_name -> kvferry.v1.Missing
-	42, // 44: kvferry.v1.Room.missing_ack:type_name -> kvferry.v1.MissingAck
-	43, // 45: kvferry.v1.Room.landed:type_name -> kvferry.v1.Landed
-	44, // 46: kvferry.v1.Room.landed_ack:type_name -> kvferry.v1.LandedAck
-	45, // 47: kvferry.v1.Room.failed:type_name -> kvferry.v1.Failed
-	46, // 48: kvferry.v1.Room.failed_ack:type_name -> kvferry.v1.FailedAck
-	47, // 49: kvferry.v1.Room.outcome:type_name -> kvferry.v1.Outcome
-	48, // 50: kvferry.v1.Room.outcome_ack:type_name -> kvferry.v1.OutcomeAck
-	49, // 51: kvferry.v1.Room.quiet:type_name -> kvferry.v1.Quiet
-	50, // 52: kvferry.v1.Room.quiet_ack:type_name -> kvferry.v1.QuietAck
-	56, // 53: kvferry.v1.Room.answer:type_name -> kvferry.v1.Answer
-	51, // 54: kvferry.v1.Room.inquire:type_name -> kvferry.v1.Inquire
-	52, // 55: kvferry.v1.Room.inquired:type_name -> kvferry.v1.Inquired
-	53, // 56: kvferry.v1.Room.dropped:type_name -> kvferry.v1.Dropped
-	54, // 57: kvferry.v1.Room.dropped_ack:type_name -> kvferry.v1.DroppedAck
-	55, // 58: kvferry.v1.Room.offered:type_name -> kvferry.v1.Offered
-	22, // 59: kvferry.v1.Grant.pages:type_name -> kvferry.v1.Span
-	31, // 60: kvferry.v1.Grant.windows:type_name -> kvferry.v1.WindowPages
-	22, // 61: kvferry.v1.WindowPages.pages:type_name -> kvferry.v1.Span
-	57, // 62: kvferry.v1.GrantAck.refused:type_name -> kvferry.v1.Cause
-	57, // 63: kvferry.v1.ExcusedAck.refused:type_name -> kvferry.v1.Cause
-	57, // 64: kvferry.v1.Declined.cause:type_name -> kvferry.v1.Cause
-	4,  // 65: kvferry.v1.DeclinedAck.unknown:type_name -> kvferry.v1.Generation
-	40, // 66: kvferry.v1.Done.arrivals:type_name -> kvferry.v1.Arrivals
-	4,  // 67: kvferry.v1.Arrivals.generation:type_name -> kvferry.v1.Generation
-	4,  // 68: kvferry.v1.Missing.generations:type_name -> kvferry.v1.Generation
-	57, // 69: kvferry.v1.Failed.cause:type_name -> kvferry.v1.Cause
-	57, // 70: kvferry.v1.Outcome.cause:type_name -> kvferry.v1.Cause
-	4,  // 71: kvferry.v1.Quiet.unknown:type_name -> kvferry.v1.Generation
-	57, // 72: kvferry.v1.Dropped.cause:type_name -> kvferry.v1.Cause
-	47, // 73: kvferry.v1.Answer.outcome:type_name -> kvferry.v1.Outcome
-	1,  // 74: kvferry.v1.Cause.kind:type_name -> kvferry.v1.CauseKind
-	75, // [75:75] is the sub-list for method output_type
-	75, // [75:75] is the sub-list for method input_type
-	75, // [75:75] is the sub-list for extension type_name
-	75, // [75:75] is the sub-list for extension extendee
-	0,  // [0:75] is the sub-list for field type_name
+	20, // 22: kvferry.v1.EngineDescription.model:type_name -> kvferry.v1.Model
+	24, // 23: kvferry.v1.EngineDescription.shards:type_name -> kvferry.v1.Shard
+	26, // 24: kvferry.v1.EngineDescription.meta:type_name -> kvferry.v1.MetaRows
+	18, // 25: kvferry.v1.EngineDescription.regions:type_name -> kvferry.v1.Region
+	19, // 26: kvferry.v1.Region.keys:type_name -> kvferry.v1.RegionKey
+	22, // 27: kvferry.v1.Model.components:type_name -> kvferry.v1.Component
+	21, // 28: kvferry.v1.Model.facts:type_name -> kvferry.v1.Fact
+	23, // 29: kvferry.v1.Component.layers:type_name -> kvferry.v1.Span
+	25, // 30: kvferry.v1.Shard.layers:type_name -> kvferry.v1.LayerTensor
+	29, // 31: kvferry.v1.Readiness.reasons:type_name -> kvferry.v1.Reason
+	4,  // 32: kvferry.v1.Room.from:type_name -> kvferry.v1.EngineRef
+	4,  // 33: kvferry.v1.Room.to:type_name -> kvferry.v1.EngineRef
+	31, // 34: kvferry.v1.Room.grant:type_name -> kvferry.v1.Grant
+	33, // 35: kvferry.v1.Room.grant_ack:type_name -> kvferry.v1.GrantAck
+	34, // 36: kvferry.v1.Room.known:type_name -> kvferry.v1.Known
+	35, // 37: kvferry.v1.Room.known_ack:type_name -> kvferry.v1.KnownAck
+	36, // 38: kvferry.v1.Room.excused:type_name -> kvferry.v1.Excused
+	37, // 39: kvferry.v1.Room.excused_ack:type_name -> kvferry.v1.ExcusedAck
+	38, // 40: kvferry.v1.Room.declined:type_name -> kvferry.v1.Declined
+	39, // 41: kvferry.v1.Room.declined_ack:type_name -> kvferry.v1.DeclinedAck
+	40, // 42: kvferry.v1.Room.done:type_name -> kvferry.v1.Done
+	42, // 43: kvferry.v1.Room.missing:type_name -> kvferry.v1.Missing
+	43, // 44: kvferry.v1.Room.missing_ack:type_name -> kvferry.v1.MissingAck
+	44, // 45: kvferry.v1.Room.landed:type_name -> kvferry.v1.Landed
+	45, // 46: kvferry.v1.Room.landed_ack:type_name -> kvferry.v1.LandedAck
+	46, // 47: kvferry.v1.Room.failed:type_name -> kvferry.v1.Failed
+	47, // 48: kvferry.v1.Room.failed_ack:type_name -> kvferry.v1.FailedAck
+	48, // 49: kvferry.v1.Room.outcome:type_name -> kvferry.v1.Outcome
+	49, // 50: kvferry.v1.Room.outcome_ack:type_name -> kvferry.v1.OutcomeAck
+	50, // 51: kvferry.v1.Room.quiet:type_name -> kvferry.v1.Quiet
+	51, // 52: kvferry.v1.Room.quiet_ack:type_name -> kvferry.v1.QuietAck
+	57, // 53: kvferry.v1.Room.answer:type_name -> kvferry.v1.Answer
+	52, // 54: kvferry.v1.Room.inquire:type_name -> kvferry.v1.Inquire
+	53, // 55: kvferry.v1.Room.inquired:type_name -> kvferry.v1.Inquired
+	54, // 56: kvferry.v1.Room.dropped:type_name -> kvferry.v1.Dropped
+	55, // 57: kvferry.v1.Room.dropped_ack:type_name -> kvferry.v1.DroppedAck
+	56, // 58: kvferry.v1.Room.offered:type_name -> kvferry.v1.Offered
+	23, // 59: kvferry.v1.Grant.pages:type_name -> kvferry.v1.Span
+	32, // 60: kvferry.v1.Grant.windows:type_name -> kvferry.v1.WindowPages
+	23, // 61: kvferry.v1.WindowPages.pages:type_name -> kvferry.v1.Span
+	58, // 62: kvferry.v1.GrantAck.refused:type_name -> kvferry.v1.Cause
+	58, // 63: kvferry.v1.ExcusedAck.refused:type_name -> kvferry.v1.Cause
+	58, // 64: kvferry.v1.Declined.cause:type_name -> kvferry.v1.Cause
+	5,  // 65: kvferry.v1.DeclinedAck.unknown:type_name -> kvferry.v1.Generation
+	41, // 66: kvferry.v1.Done.arrivals:type_name -> kvferry.v1.Arrivals
+	5,  // 67: kvferry.v1.Arrivals.generation:type_name -> kvferry.v1.Generation
+	5,  // 68: kvferry.v1.Missing.generations:type_name -> kvferry.v1.Generation
+	58, // 69: kvferry.v1.Failed.cause:type_name -> kvferry.v1.Cause
+	58, // 70: kvferry.v1.Outcome.cause:type_name -> kvferry.v1.Cause
+	5,  // 71: kvferry.v1.Quiet.unknown:type_name -> kvferry.v1.Generation
+	2,  // 72: kvferry.v1.Inquire.queue:type_name -> kvferry.v1.Inquire.Queue
+	58, // 73: kvferry.v1.Inquired.failed:type_name -> kvferry.v1.Cause
+	58, // 74: kvferry.v1.Dropped.cause:type_name -> kvferry.v1.Cause
+	48, // 75: kvferry.v1.Answer.outcome:type_name -> kvferry.v1.Outcome
+	1,  // 76: kvferry.v1.Cause.kind:type_name -> kvferry.v1.CauseKind
+	77, // [77:77] is the sub-list for method output_type
+	77, // [77:77] is the sub-list for method input_type
+	77, // [77:77] is the sub-list for extension type_name
+	77, // [77:77] is the sub-list for extension extendee
+	0,  // [0:77] is the sub-list for field type_name
 }
 
 func init() { file_kvferry_v1_kvferry_proto_init() }
@@ -4818,7 +4957,7 @@ func file_kvferry_v1_kvferry_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvferry_v1_kvferry_proto_rawDesc), len(file_kvferry_v1_kvferry_proto_rawDesc)),
-			NumEnums:      2,
+			NumEnums:      3,
 			NumMessages:   56,
 			NumExtensions: 0,
 			NumServices:   0,

@@ -102,7 +102,7 @@ var ownMutants = []mutant{
 	},
 	{
 		name: "early-grant-not-compared", rule: "opening: a writer does not compare its prompt with a grant that came first",
-		edits: []edit{{"transfer/sender_open.go", "\tif s.own {\n\t\ts.comparePrompts()\n\t}\n", ""}},
+		edits: []edit{{"transfer/sender_open.go", "\ts.comparePrompts()\n", ""}},
 	},
 	{
 		name: "limit-goes-on", rule: "deadlines: prefill's limit does not begin again at its last chunk",

@@ -116,7 +116,7 @@ var receiverMutants = []mutant{
 	},
 	{
 		name: "vote-once", rule: "messages: landed is said once",
-		edits: []edit{{"transfer/receiver_decide.go", "r.repeat(r.decider(), topicLanded, rdma.GrantID{}, &messages.Landed{})", "r.send(r.decider(), &messages.Landed{})"}},
+		edits: []edit{{"transfer/receiver_decide.go", "r.repeat(r.decider(), topicLanded, rdma.GrantID{}, &messages.Landed{", "r.send(r.decider(), &messages.Landed{"}},
 	},
 	{
 		name: "excuse-once", rule: "messages: excused is said once",

@@ -22,7 +22,7 @@ type SenderConfig struct {
 	Wait time.Duration
 
 	// Own: the engine names its own pages. Prompt is what its caller says, once it is
-	// Announced, and stands in the place of Wait.
+	// Announced, and stands in the place of Wait. Without Own only its Length is used, if set.
 	Own    bool
 	Prompt Prompt
 }
@@ -67,7 +67,8 @@ type ReceiverConfig struct {
 // opened before. (Sender)
 type Open struct {
 	Wait   time.Duration // 0: Limits.Wait
-	Prompt Prompt        // of an engine that names its own pages
+	Waited time.Duration // the part of Wait that the caller has spent waiting for pages
+	Prompt Prompt        // as in SenderConfig
 }
 
 func (Open) event() {}

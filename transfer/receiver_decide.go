@@ -27,7 +27,9 @@ func (r *Receiver) vote() {
 		r.decide()
 		return
 	}
-	r.repeat(r.decider(), topicLanded, rdma.GrantID{}, &messages.Landed{})
+	r.repeat(r.decider(), topicLanded, rdma.GrantID{}, &messages.Landed{
+		Length: r.config.Length, Hash: []byte(r.config.Hash), Prefill: r.config.Prefill, PrefillDp: uint32(r.config.PrefillDP),
+	})
 }
 
 // decide completes the room when every receiver has landed.
@@ -73,18 +75,37 @@ func (r *Receiver) retell(to messages.Engine) {
 }
 
 // onLanded takes a receiver's vote.
-func (r *Receiver) onLanded(from messages.Engine) {
-	switch {
+func (r *Receiver) onLanded(from messages.Engine, vote *messages.Landed) {
+	switch other := r.otherRequest(from, vote); {
 	case !r.decides():
 		r.misfit(from, differs("to", r.self, "the decider "+r.decider().String()))
 	case !r.isReceiver(from):
 		r.misfit(from, differs("from", from, "a receiver of this room"))
 	case r.outcome != nil:
 		r.retell(from)
+	case other != nil:
+		r.fail(other)
 	default:
 		r.votes[from] = true
 		r.send(from, &messages.LandedAck{})
 	}
+}
+
+// otherRequest returns how the request behind a vote differs from this receiver's, or nil.
+// Receivers may have no writer in common, so only the decider sees all of them.
+func (r *Receiver) otherRequest(from messages.Engine, vote *messages.Landed) *messages.Cause {
+	c, kind := &r.config, messages.CauseKind_CAUSE_PROMPT_DIFFERS
+	switch {
+	case vote.GetPrefill() == "": // the voter's node predates these fields
+	case vote.GetLength() != c.Length:
+		return r.causeOf(kind, "the prompts differ: %d tokens at %s, %d at %s", c.Length, r.self, vote.GetLength(), from)
+	case string(vote.GetHash()) != c.Hash:
+		return r.causeOf(kind, "the prompts differ: hash %.16x at %s, %.16x at %s", c.Hash, r.self, vote.GetHash(), from)
+	case vote.GetPrefill() != c.Prefill || int(vote.GetPrefillDp()) != c.PrefillDP:
+		return r.causeOf(kind, "the requests differ: prefill is %s dp %d at %s, and %.64s dp %d at %s",
+			c.Prefill, c.PrefillDP, r.self, vote.GetPrefill(), vote.GetPrefillDp(), from)
+	}
+	return nil
 }
 
 // onFailed takes the cause of a participant. The decider fails the room, unless

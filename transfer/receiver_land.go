@@ -25,7 +25,7 @@ func (r *Receiver) onReceived(ev Received) {
 	}
 	switch b := ev.Body.(type) {
 	case *messages.Landed:
-		r.onLanded(ev.From)
+		r.onLanded(ev.From, b)
 	case *messages.Failed:
 		r.onFailed(ev.From, b)
 	case *messages.Outcome:

@@ -173,6 +173,7 @@ func (r *Receiver) addExcused(rank kv.Rank, gates bool) {
 func (r *Receiver) excuse(w *writer) {
 	r.repeat(w.engine, topicExcused, rdma.GrantID{}, &messages.Excused{
 		PrefillRoster: r.pairing.PrefillRoster[:], DecodeRoster: r.pairing.DecodeRoster[:], RemainingMs: r.remaining(r.now),
+		Length: r.config.Length, Hash: []byte(r.config.Hash),
 	})
 }
 

@@ -187,8 +187,13 @@ func (s *Sender) onExcused(from messages.Engine, e *messages.Excused) {
 		s.fail(cause)
 	default:
 		t.state = excused
+		t.length, t.prompt = e.GetLength(), string(e.GetHash())
 		s.waitFor(s.limits.remaining(e.GetRemainingMs()))
-		s.send(from, &messages.ExcusedAck{Known: s.announced})
+		differs := s.otherPrompt(t)
+		s.send(from, &messages.ExcusedAck{Known: s.announced, Refused: differs})
+		if differs != nil {
+			s.reject(differs)
+		}
 	}
 }
 

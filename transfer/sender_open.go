@@ -72,19 +72,18 @@ func (s *Sender) onOpen(ev Open) {
 		return
 	}
 	s.announced = true
-	if s.own {
-		s.prompt, s.limits = ev.Prompt, s.limits.of(ev.Prompt.Limit)
+	if s.prompt = ev.Prompt; s.own {
+		s.limits = s.limits.of(ev.Prompt.Limit)
 	}
 	s.awaitAnswers(ev.Wait)
+	s.answerBy.set(s.answerBy.at.Add(-ev.Waited))
 	for _, t := range s.targets {
 		if t.state == granted && !t.told {
 			t.told = true
 			s.repeat(t.receiver, topicKnown, t.grant, &messages.Known{})
 		}
 	}
-	if s.own {
-		s.comparePrompts()
-	}
+	s.comparePrompts()
 }
 
 // onReceived hands a message on to what takes it. Without a pairing nothing can

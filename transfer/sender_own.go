@@ -23,18 +23,32 @@ func (s *Sender) differs(receiver messages.Engine, length uint64, hash string) *
 	return nil
 }
 
-// comparePrompts looks at the grants that came before this side's caller. Nothing was
-// written yet.
+// comparePrompts checks the grants and excuses that arrived before the caller opened the room.
 func (s *Sender) comparePrompts() {
 	for _, t := range s.targets {
-		if t.state != granted {
-			continue
-		}
-		if cause := s.differs(t.receiver, t.length, t.prompt); cause != nil {
-			s.fail(cause)
+		if cause := s.otherPrompt(t); cause != nil {
+			s.reject(cause)
 			return
 		}
 	}
+}
+
+// otherPrompt returns how the prompt of a receiver differs from the caller's, or nil. If KVFerry
+// gives out the pages, a grant is not compared here: fits compares it with each chunk.
+func (s *Sender) otherPrompt(t *target) *messages.Cause {
+	if s.prompt.Length > 0 && (t.state == granted && s.own || t.state == excused && t.length > 0) {
+		return s.differs(t.receiver, t.length, t.prompt)
+	}
+	return nil
+}
+
+// reject fails the room for the caller, even if no receiver needs this engine.
+func (s *Sender) reject(c *messages.Cause) {
+	if s.allExcused() {
+		s.leave(c)
+		return
+	}
+	s.fail(c)
 }
 
 // tellGranted tells, once, that the pages of all receivers are known.
