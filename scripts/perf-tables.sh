@@ -12,7 +12,7 @@ if [ -z "${KVFERRY:-}" ]; then
 	dir=$(mktemp -d)
 	trap 'rm -rf "$dir"' EXIT
 	KVFERRY=$dir/kvferry
-	go build -o "$KVFERRY" ./cmd/node
+	go build -o "$KVFERRY" ./cmd/kvferry
 fi
 
 # run measures, and prints the command and its table as a block of code.

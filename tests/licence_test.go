@@ -37,7 +37,7 @@ func licencesOf(text string) string {
 // hold them.
 func linkedModules(t *testing.T) map[string]string {
 	t.Helper()
-	list := exec.Command("go", "list", "-deps", "-f", "{{with .Module}}{{.Path}} {{.Dir}}{{end}}", "kvferry/cmd/node")
+	list := exec.Command("go", "list", "-deps", "-f", "{{with .Module}}{{.Path}} {{.Dir}}{{end}}", "kvferry/cmd/kvferry")
 	list.Stderr = os.Stderr
 	out, err := list.Output()
 	if err != nil {

@@ -64,7 +64,7 @@ func newCluster(t *testing.T, seed uint64) *cluster {
 	c := &cluster{t: t, program: filepath.Join(dir, "kvferry"), logs: filepath.Join(dir, "logs"), rng: rand.New(rand.NewPCG(seed, 1))}
 	c.load = &load{cluster: c, rng: rand.New(rand.NewPCG(seed, 2)), attempts: map[string]*attempt{}}
 	c.load.reset(nil)
-	if out, err := exec.Command("go", "build", "-o", c.program, "kvferry/cmd/node").CombinedOutput(); err != nil {
+	if out, err := exec.Command("go", "build", "-o", c.program, "kvferry/cmd/kvferry").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	if err := os.Mkdir(c.logs, 0o755); err != nil {

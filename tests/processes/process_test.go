@@ -29,7 +29,7 @@ var program = sync.OnceValues(func() (string, error) {
 	}
 	programDir = dir
 	path := filepath.Join(dir, "kvferry")
-	out, err := exec.Command("go", "build", "-o", path, "kvferry/cmd/node").CombinedOutput()
+	out, err := exec.Command("go", "build", "-o", path, "kvferry/cmd/kvferry").CombinedOutput()
 	if err != nil {
 		return "", errors.New(string(out))
 	}

@@ -2,7 +2,7 @@
 // the flags of the program and the keys of its JSON. A name may come; it may not vanish, and
 // what it is may only change in ways that no user notices.
 //
-// The lists in this folder say what is released. go test ./tests/released ./cmd/node -record
+// The lists in this folder say what is released. go test ./tests/released ./internal/cli -record
 // adds what is new to them, and never removes or changes a line.
 package released
 

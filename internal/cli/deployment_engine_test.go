@@ -1,0 +1,171 @@
+package cli
+
+import (
+	"encoding/csv"
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+)
+
+// TestSizesAsEnginesCountThem: what a flag means to the engine it means with engine=NAME.
+func TestSizesAsEnginesCountThem(t *testing.T) {
+	for _, tc := range []struct {
+		name, model, side string
+		code              int
+		want              string
+	}{
+		{"vLLM's dcp uses the ranks of tp", "deepseek-r1", "engine=vllm,tp=8,dcp=8", 0, "tp 1, pp 1, dp 1, cp 8 (tokens), pages of 16 tokens, nhd: 8 ranks"},
+		{"dcp adds ranks without an engine", "deepseek-r1", "tp=8,dcp=8", 0, "tp 8, pp 1, dp 1, cp 8 (tokens), pages of 16 tokens, nhd: 64 ranks"},
+		{"in turns of a block", "deepseek-r1", "engine=vLLM,tp=16,dcp=4,cp_split=tokens/16", 0, "tp 4, pp 1, dp 1, cp 4 (tokens/16), pages of 16 tokens, nhd: 16 ranks"},
+		{"vLLM's ranks of prefill context parallelism are further ones, and take turns", "deepseek-r1", "engine=vllm,tp=8,cp=2", 0, "tp 8, pp 1, dp 1, cp 2 (tokens), pages of 16 tokens, nhd: 16 ranks"},
+		{"SGLang's cp uses the ranks of tp", "deepseek-r1", "engine=sglang,tp=8,cp=8", 0, "tp 1, pp 1, dp 1, cp 8 (copies), pages of 16 tokens, nhd: 8 ranks"},
+		{"and shares them with dp attention", "deepseek-r1", "engine=sglang,tp=16,dp=2,dp_attention=true,cp=4", 0, "tp 4, pp 1, dp 2 (dp attention: tp 2 in each), cp 4 (copies), pages of 16 tokens, nhd: 16 ranks"},
+		{"vLLM's dp is whole instances", "deepseek-r1", "engine=vllm,tp=2,dp=8", 0, "tp 2, pp 1, dp 8, pages of 16 tokens, nhd: 16 ranks"},
+		{"vLLM's dp attention has tp ranks for each dp", "qwen3-8b", "engine=vllm,tp=4,dp=4,dp_attention=true", 0, "tp 4, pp 1, dp 4, pages of 16 tokens, nhd: 16 ranks"},
+		{"also where dp does not divide tp", "deepseek-r1", "engine=vllm,tp=1,dp=8,dp_attention=true", 0, "tp 1, pp 1, dp 8, pages of 16 tokens, nhd: 8 ranks"},
+		{"dcp 1 is none", "deepseek-r1", "engine=sglang,tp=8,cp=2,dcp=1", 0, "tp 4, pp 1, dp 1, cp 2 (copies), pages of 16 tokens, nhd: 8 ranks"},
+		{"dcp 1 is none beside copies", "deepseek-r1", "engine=vllm,tp=8,cp=2,dcp=1,cp_split=copies", 0, "cp 2 (copies), pages of 16 tokens, nhd: 16 ranks"},
+		{"cp 1 is none", "deepseek-r1", "engine=vllm,tp=8,cp=1,dcp=8", 0, "tp 1, pp 1, dp 1, cp 8 (tokens), pages of 16 tokens, nhd: 8 ranks"},
+		{"cp beside dcp", "deepseek-r1", "engine=sglang,tp=8,cp=2,dcp=2", 1, "dcp and cp are there, want one"},
+		{"heads that are shared out are not shared by tokens", "qwen3-32b", "engine=vllm,tp=8,dcp=2", 1, "tp 8 has 1 for each of the 8 heads of `k`"},
+		{"state is divided over all ranks", "kimi-k3", "engine=sglang,tp=16,dcp=16", 0, "tp 1, pp 1, dp 1, cp 16 (tokens, state by heads), pages of 16 tokens, nhd: 16 ranks"},
+		{"state is divided over all ranks of a dp rank", "kimi-k3", "engine=sglang,tp=16,dp=4,dp_attention=true,dcp=2", 0, "tp 8, pp 1, dp 4 (dp attention: tp 2 in each), cp 2 (tokens, state by heads)"},
+		{"state that does not divide over them", "kimi-k3", "engine=sglang,tp=64,dcp=64", 2, "ssm has 96 heads, which do not go over tp 64"},
+		{"rows of several tokens", "deepseek-v4-flash", "engine=sglang,tp=8,dcp=8", 1, "how sglang shares out `c4`, with one row for 4 tokens, is not known here"},
+		{"ranks that do not divide", "deepseek-r1", "engine=sglang,tp=6,cp=4", 1, "tp 6 does not divide over 4 ranks"},
+		{"copies that were asked for", "deepseek-r1", "engine=vllm,tp=8,cp=2,cp_split=copies", 0, "cp 2 (copies)"},
+		{"copies beside dcp", "deepseek-r1", "dcp=2,cp_split=copies", 1, "dcp and cp_split are there, want one"},
+		{"an engine that is none", "deepseek-r1", "engine=tgi", 1, `engine is "tgi", want one of sglang, vllm`},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			code, stdout, stderr := kvferry("check", "--model", tc.model, "--prefill", tc.side, "--decode", "tp=1")
+			if code != tc.code || !strings.Contains(stdout+stderr, tc.want) {
+				t.Errorf("exit code is %d, want %d, and %q in\n%s%s", code, tc.code, tc.want, stdout, stderr)
+			}
+		})
+	}
+}
+
+// collected is the rows of the collected deployments that are not just accepted: those that leave
+// out a model or the sizes of a side, and those that are refused for a reason.
+var collected = map[string]string{
+	"sglang-gb200-1": "no sizes", "sglang-gb200-2": "no sizes", "k2-128h200": "no sizes", "study-104h800": "no model",
+	"sglang-pp-dsv31": "no sizes", "sglang-pp-qwen235": "no sizes", "user-glm5.2-pp2": "no sizes", "user-glm5.2-dp32": "no sizes",
+	"mooncake-rbg": "no model",
+}
+
+// TestCollectedDeploymentsAreAccepted checks every deployment that somebody has published with its model and
+// sizes, as its engine counts them.
+func TestCollectedDeploymentsAreAccepted(t *testing.T) {
+	f, err := os.Open("../../../shared/data/deployments.csv")
+	if err != nil {
+		t.Skip("the collected deployments are not here: ", err)
+	}
+	defer f.Close()
+	rows, err := csv.NewReader(f).ReadAll()
+	if err != nil {
+		t.Fatal(err)
+	}
+	models := map[string]string{ // those that are more or less than a name
+		"DeepSeek-V3/R1": "deepseek-v3", "Qwen3.5 (hybrid)": "qwen3.5-35b-a3b", "Nemotron-3-Super-120B FP8": "nemotron-3-super-120b-a12b",
+		"DeepSeek": "", "(Qwen3 class)": "",
+	}
+	for _, row := range rows[1:] {
+		t.Run(row[0], func(t *testing.T) {
+			field := func(name string) string { return row[slices.Index(rows[0], name)] }
+			model, odd := models[field("model")]
+			if !odd {
+				model, _, _ = strings.Cut(field("model"), " ")
+			}
+			got := "no model"
+			if model != "" {
+				got = checkCollected(model, field)
+			}
+			if want := collected[row[0]]; got != want {
+				t.Errorf("%s: %q, want %q", model, got, want)
+			}
+		})
+	}
+}
+
+// checkCollected runs check on a row of the collected deployments, with each size that it gives of a side. It
+// returns "" if the two sides work together.
+func checkCollected(model string, field func(name string) string) string {
+	prefill, decode := sidesOf("p", field), sidesOf("d", field)
+	if len(prefill) == 0 || len(decode) == 0 {
+		return "no sizes"
+	}
+	for _, p := range prefill {
+		for _, d := range decode {
+			if code, stdout, stderr := kvferry("check", "--model", model, "--prefill", p, "--decode", d); code != 0 {
+				return p + " to " + d + ": " + stdout + stderr
+			}
+		}
+	}
+	return ""
+}
+
+var (
+	// sizes matches one of the numbers of a field such as "8/16/32" or "1 or 4".
+	sizes = regexp.MustCompile(`\d+`)
+
+	// pagesOfSides matches pages of unlike size: "P 32 / D 16".
+	pagesOfSides = regexp.MustCompile(`^P (?P<p>\d+) / D (?P<d>\d+)$`)
+
+	// decodeDCP matches a remark on decode context parallelism.
+	decodeDCP = regexp.MustCompile(`decode DCP(\d+)`)
+)
+
+// sidesOf returns the short forms of one side of a row, "p" or "d": one for each size that it gives, none if it
+// gives none.
+func sidesOf(side string, field func(name string) string) []string {
+	engine, _, _ := strings.Cut(strings.ToLower(field("engine")), " ")
+	all := func(name string) []int {
+		var out []int
+		for _, s := range sizes.FindAllString(field(side+"_"+name), -1) {
+			n, _ := strconv.Atoi(s)
+			out = append(out, n)
+		}
+		return out
+	}
+	or := func(list []int, n int) []int {
+		if len(list) == 0 {
+			return []int{n}
+		}
+		return list
+	}
+	if len(all("tp")) == 0 && len(all("dp")) == 0 {
+		return nil
+	}
+	rest := ""
+	if slices.Contains(engineNames, engine) {
+		rest += ",engine=" + engine
+	}
+	if pages := pagesOfSides.FindStringSubmatch(field("page_or_block")); pages != nil {
+		rest += ",page=" + pages[pagesOfSides.SubexpIndex(side)]
+	} else if page, err := strconv.Atoi(field("page_or_block")); err == nil {
+		rest += fmt.Sprintf(",page=%d", page)
+	}
+	if dtype := field("kv_dtype"); dtype != "" && !strings.ContainsAny(dtype, " /") {
+		rest += ",dtype=" + dtype
+	}
+	gpus, err := strconv.Atoi(field(side + "_gpus_each"))
+	several := err != nil // the GPUs of each size are as many as its ranks
+	var out []string
+	for _, pp := range or(all("pp"), 1) {
+		for _, tp := range or(all("tp"), gpus/pp) { // without: all of them in dp attention
+			for _, dp := range or(all("dp"), 1) {
+				short := fmt.Sprintf("tp=%d,pp=%d,dp=%d,dp_attention=%v", tp, pp, dp, dp > 1 && (several || tp*pp == gpus)) + rest
+				out = append(out, short)
+				if dcp := decodeDCP.FindStringSubmatch(field("notes")); side == "d" && dcp != nil && dcp[1] == strconv.Itoa(tp) && dp == 1 {
+					out = append(out, short+",dcp="+dcp[1])
+				}
+			}
+		}
+	}
+	return out
+}

@@ -1,0 +1,82 @@
+package cli
+
+import (
+	"fmt"
+	"reflect"
+	"strings"
+	"testing"
+)
+
+// TestTheShortFormTakesWhatPeopleType: names as on model hubs, cache types as engines name them, and no page; what is
+// wrong with both sides is said once.
+func TestTheShortFormTakesWhatPeopleType(t *testing.T) {
+	for _, tc := range []struct {
+		name, model, prefill, decode string
+		code                         int
+		want                         string
+	}{
+		{"a name from a hub", "meta-llama/Llama-3.1-8B-Instruct", "tp=1", "tp=1", 0, "decode   llama-3.1-8b: tp 1"},
+		{"a page that suits the model", "deepseek-v4-flash", "tp=1", "tp=1", 0, "pages of 256 tokens, nhd: 1 rank (page and layout were not given)\n"},
+		{"the page alone", "deepseek-v4-flash", "tp=1,layout=HND", "tp=1", 0, "pages of 256 tokens, hnd: 1 rank (page was not given)\n"},
+		{"neither is left out", "qwen3-8b", "tp=1,page=16,layout=nhd", "tp=1", 0, "pages of 16 tokens, nhd: 1 rank\n"},
+		{"a cache type", "qwen3-8b", "dtype=fp8", "dtype=fp8_e4m3", 0, "[0,8)  73728\n"}, // half of 147,456 bytes
+		{"the model's own cache type", "qwen3-8b", "dtype=auto", "tp=1", 0, "[0,8)  147456\n"},
+		{"one cache type on each side", "qwen3-8b", "dtype=fp8", "tp=1", 2, "prefill caches fp8_e4m3, decode bf16"},
+		{"no cache type", "qwen3-8b", "dtype=int3", "tp=1", 1, `dtype is "int3", want one of bf16`},
+		{"rows of mixed types", "deepseek-v4-flash", "dtype=bf16", "tp=1", 1, "caches rows of fp8 mixed with other types"},
+		{"rows of mixed types that are fp8", "deepseek-v4-flash", "dtype=fp8", "tp=1", 0, "work together"},
+		{"rows of mixed types in another type of one byte", "deepseek-v4-flash", "dtype=int8", "tp=1", 1, "and not in int8: leave dtype out"},
+		{"latents of sparse attention", "deepseek-v3.2", "dtype=fp8", "dtype=fp8", 0, "  48068\n"},
+		{"a cache type whose layout is not known", "minimax-m3", "dtype=fp8", "tp=1", 1, "dtype: the layout of `index` of minimax-m3 in fp8_e4m3 is not known"},
+		{"weights in fp8 say nothing of the cache", "x/DeepSeek-V3.2-FP8", "tp=1", "tp=1", 0, "  78324\n"},
+		{"an unknown model", "qwen9", "tp=1", "tp=1", 1, `--model: there is no model "qwen9"`},
+		{"no model", "", "tp=1", "tp=1", 1, "needs --model: kvferry models lists"},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			code, stdout, stderr := kvferry("check", "--model", tc.model, "--prefill", tc.prefill, "--decode", tc.decode)
+			if code != tc.code || !strings.Contains(stdout+stderr, tc.want) {
+				t.Errorf("exit code is %d, want %d, and %q in\n%s%s", code, tc.code, tc.want, stdout, stderr)
+			}
+			if n := strings.Count(stderr, "there is no model"); n > 1 {
+				t.Errorf("one fault is said %d times:\n%s", n, stderr)
+			}
+		})
+	}
+}
+
+// TestFilesTakeWhatTheShortFormTakes: of a model that is known by name, a file says the same in its own fields, and
+// leaves out the same.
+func TestFilesTakeWhatTheShortFormTakes(t *testing.T) {
+	for _, tc := range []struct{ model, short, file string }{
+		{"qwen3-32b", "tp=8", "parallel: {tp: 8}"},
+		{"qwen3-32b", "tp=8,dtype=fp8", "parallel: {tp: 8}\ndtype: fp8"},
+		{"qwen3-32b", "dtype=auto,page=32", "dtype: auto\npage_tokens: 32"},
+		{"deepseek-v4-flash", "dtype=fp8_e4m3,layout=HND", "dtype: fp8_e4m3\nlayout: HND"},
+		{"Qwen/Qwen3-32B-FP8", "tp=2,pp=2,dp=2,pp_layers=30,34,page_align=512", "parallel: {tp: 2, pp: 2, dp: 2}\npp_layers: 30,34\npage_align: 512"},
+		{"qwen3-32b", "pp=2,pp_layers=30,34", "parallel: {pp: 2}\npp_layers: [30, 34]"},
+		{"deepseek-r1", "tp=16,dp=16,dp_attention=true,cp=2,cp_split=pages", "parallel: {tp: 16, dp: 16, dp_attention: true, cp: 2, cp_split: pages}"},
+		{"kimi-k3", "engine=sglang,tp=16,dcp=16,dtype=fp8", "engine: sglang\nparallel: {tp: 16, dcp: 16}\ndtype: fp8"},
+		{"qwen3-32b", "dtype=int3", "dtype: int3"},
+		{"deepseek-v4-flash", "dtype=bf16", "dtype: bf16"},
+		{"kimi-k3", "engine=sglang,tp=10,dcp=4", "engine: sglang\nparallel: {tp: 10, dcp: 4}"},
+	} {
+		t.Run(tc.model+" "+tc.short, func(t *testing.T) {
+			want, wrong := parseShort("--prefill", tc.short, tc.model)
+			got, err := parseDeployment("f", []byte(fmt.Sprintf("model: %s\n%s\n", tc.model, tc.file)))
+			if (err == nil) != (wrong == nil) || !reflect.DeepEqual(got, want) {
+				t.Errorf("the file is %+v (%v), and the short form %+v (%v)", got, err, want, wrong)
+			}
+		})
+	}
+	f := files(t, "model: qwen3-32b\nparallel: {tp: 8}\n", "model: qwen3-32b\npage_tokens: 16\n")
+	code, stdout, stderr := kvferry("check", "--prefill", f[0], "--decode", f[1])
+	for _, want := range []string{"8 ranks (page and layout were not given)\n", "1 rank (layout was not given)\n"} {
+		if code != 0 || !strings.Contains(stdout, want) {
+			t.Errorf("exit code %d, want %q in\n%s%s", code, want, stdout, stderr)
+		}
+	}
+	f = files(t, sound1, replace("layout: nhd", "layout: nhd\ndtype: fp8"))
+	if code, _, stderr := kvferry("check", "--prefill", f[0], "--decode", f[1]); code != 1 || !strings.Contains(stderr, "dtype: is for a model that is known by name") {
+		t.Errorf("a cache type beside components: exit code %d, %s", code, stderr)
+	}
+}

@@ -1,0 +1,69 @@
+package cli
+
+import (
+	"strings"
+	"testing"
+	"unicode/utf16"
+)
+
+// TestFilesAsPeopleSaveThem: the same deployment, written and saved in other ordinary ways, is the same.
+func TestFilesAsPeopleSaveThem(t *testing.T) {
+	in16 := func(text string) string {
+		b := []byte{0xff, 0xfe}
+		for _, u := range utf16.Encode([]rune(text)) {
+			b = append(b, byte(u), byte(u>>8))
+		}
+		return string(b)
+	}
+	const plain = "prefill.yaml"
+	for _, tc := range []struct{ name, text string }{
+		{"capitals", strings.NewReplacer("nhd", "NHD", "paged", "PAGED", "bf16", "BF16", "layout", "Layout").Replace(sound1)},
+		{"numbers in quotes", strings.NewReplacer("page_tokens: 4", `page_tokens: "4"`, "heads: 4", `heads: "4"`).Replace(sound1)},
+		{"numbers with a point", strings.NewReplacer("page_tokens: 4", "page_tokens: 4.0", "layers: 4", "layers: 4.0").Replace(sound1)},
+		{"an empty layout", replace("layout: nhd", "layout:")},
+		{"no layout", replace("layout: nhd\n", "")},
+		{"no sizes that are 1", replace(", dp: 1", "")},
+		{"empty fields", replace("layout: nhd", "layout: nhd\nslots:\npage_align: \"\"")},
+		{"a byte-order mark", "\ufeff" + sound1},
+		{"UTF-16", in16(sound1)},
+		{"lines of Windows", strings.ReplaceAll(sound1, "\n", "\r\n")},
+		{"tabs", strings.ReplaceAll(sound1, "  ", "\t")},
+		{"a tab within braces", replace(", heads: 4", ",\n\theads: 4")},
+		{"tabs in an empty line and before a comment", replace("layout: nhd", "\t\n \t# the default\nlayout: nhd")},
+		{"spaces of a web page", strings.ReplaceAll(sound1, ": ", ":\u00a0")},
+		{"a Markdown fence", "```yaml\n" + sound1 + "```\n"},
+		{"a fence and an empty line", "\n```\n" + sound1 + "\n```"},
+		{"element types as torch has them", strings.ReplaceAll(sound1, "bf16", "torch.bfloat16")},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			f := files(t, tc.text, sound1)
+			code, got, stderr := kvferry("check", "--prefill", f[0], "--decode", f[1])
+			if _, want, _ := kvferry("check", "--prefill", f[1], "--decode", f[1]); code != 0 || got != want {
+				t.Errorf("exit code %d %s\n got %s\nwant %s", code, stderr, got, want)
+			}
+		})
+	}
+	for _, tc := range []struct{ name, text, want string }{
+		{"a legacy code page", replace("id: m", "id: mod\xe8le"), "line 2"},
+		{"tabs among spaces", replace("    - {name: v", "\t- {name: v"), "line 6 is indented by a tab"},
+		{"a number with a fraction", replace("page_tokens: 4", "page_tokens: 4.5"), `page_tokens: is "4.5", want a whole number`},
+		{"all numbers in quotes", strings.NewReplacer("layers: 4", `layers: "4"`, "heads: 4", `heads: "4"`).Replace(sound1), plain + `:5: model.components[0].layers: is "4" in quotes, as heads are: write 0-3 for 4 layers, or 4-4 for layer 4 alone`},
+		{"a line number behind a fence", "```yaml\n" + replace("nhd", "x") + "```", plain + ":11: layout"},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			f := files(t, tc.text, sound1)
+			if code, _, stderr := kvferry("check", "--prefill", f[0], "--decode", f[1]); code != 1 || !strings.Contains(stderr, tc.want) {
+				t.Errorf("exit code %d, want %q in %s", code, tc.want, stderr)
+			}
+		})
+	}
+}
+
+// TestAFileNamesAKnownModel: a file may say how a known model is deployed, as its engine counts.
+func TestAFileNamesAKnownModel(t *testing.T) {
+	f := files(t, "model: deepseek-ai/DeepSeek-R1\nparallel: {tp: 8, dcp: 8}\nengine: vllm\npage_tokens: 64\n", "model: deepseek-r1\npage_tokens: 64\n")
+	code, stdout, stderr := kvferry("check", "--prefill", f[0], "--decode", f[1])
+	if want := "deepseek-r1: tp 1, pp 1, dp 1, cp 8 (tokens), pages of 64 tokens, nhd: 8 ranks (layout was not given)\n"; code != 0 || !strings.Contains(stdout, want) {
+		t.Errorf("exit code %d, no %q in\n%s%s", code, want, stdout, stderr)
+	}
+}

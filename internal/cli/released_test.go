@@ -1,0 +1,105 @@
+package cli
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"reflect"
+	"strings"
+	"testing"
+
+	"kvferry/cmd/node/bench"
+	"kvferry/sim"
+	"kvferry/tests/released"
+)
+
+// outputs are what scripts read: the type of each command's JSON, which is one object or one
+// for each line.
+var outputs = map[string]reflect.Type{
+	"kvferry bench engine -o json":    reflect.TypeFor[engineResult](),
+	"kvferry bench limits -o json":    reflect.TypeFor[bench.Limits](),
+	"kvferry bench plan -o json":      reflect.TypeFor[benchPlanJSON](),
+	"kvferry bench rooms -o json":     reflect.TypeFor[roomsResult](),
+	"kvferry bench transport -o json": reflect.TypeFor[bench.Transport](),
+	"kvferry check -o json":           reflect.TypeFor[checkJSON](),
+	"kvferry demo -o json":            reflect.TypeFor[demoResult](),
+	"kvferry doctor -o json":          reflect.TypeFor[doctorResult](),
+	"kvferry models -o json":          reflect.TypeFor[modelsJSON](),
+	"kvferry plan -o json": reflect.TypeFor[struct {
+		Copies []copyJSON `json:"copies"`
+	}](),
+	"kvferry sim -o json": reflect.TypeFor[simResult](),
+	"kvferry sim --trace": reflect.TypeFor[sim.Line](),
+}
+
+func TestReleasedFlagsStay(t *testing.T) {
+	released.Check(t, "flags.txt", released.Flags(newRootCommand("")), nil)
+}
+
+func TestReleasedKeysStay(t *testing.T) {
+	var now []released.Name
+	for output, of := range outputs {
+		now = append(now, released.Keys(output, of)...)
+	}
+	released.Check(t, "keys.txt", now, nil)
+}
+
+// Every command with -o json is in outputs.
+func TestOutputsAreAll(t *testing.T) {
+	for _, n := range released.Flags(newRootCommand("")) {
+		if _, ok := outputs[n.In+" -o json"]; n.Name == "--output" && !ok {
+			t.Errorf("%s has --output: say in outputs of which type its JSON is", n.In)
+		}
+	}
+}
+
+// TestOutputsAreOfTheirTypes runs the commands that take no time; the tests of the others
+// call checkOutput.
+func TestOutputsAreOfTheirTypes(t *testing.T) {
+	for _, command := range []string{
+		"kvferry bench plan --tokens 100 -o json",
+		"kvferry check --model llama-3.1-8b --prefill tp=2 --decode tp=4 -o json",
+		"kvferry check --model llama-3.1-8b --prefill tp=2 --decode tp=3 -o json",
+		"kvferry doctor -o json",
+		"kvferry models -o json",
+		"kvferry plan --model llama-3.1-8b --prefill tp=2 --decode tp=4 --tokens 100 -o json",
+	} {
+		_, out, _ := asMain(strings.Fields(command)[1:]...)
+		name, _, _ := strings.Cut(command, " --")
+		checkOutput(t, strings.TrimSuffix(name, " -o json")+" -o json", out)
+	}
+}
+
+// checkOutput checks that what a command has written has the keys of its type in outputs, and
+// no others.
+func checkOutput(t *testing.T, output, text string) {
+	t.Helper()
+	if text == "" {
+		t.Errorf("%s: no output", output)
+	}
+	for d := json.NewDecoder(strings.NewReader(text)); d.More(); {
+		var object json.RawMessage
+		if err := d.Decode(&object); err != nil {
+			t.Fatalf("%s: %v in %s", output, err, text)
+		}
+		typed := reflect.New(outputs[output]).Interface()
+		strict := json.NewDecoder(bytes.NewReader(object))
+		strict.DisallowUnknownFields()
+		if err := strict.Decode(typed); err != nil {
+			t.Errorf("%s is no %v, as outputs has it: %v", output, outputs[output], err)
+			return
+		}
+		again, err := json.Marshal(typed)
+		if err != nil {
+			t.Fatal(err)
+		}
+		var got, want any
+		if err := errors.Join(json.Unmarshal(object, &got), json.Unmarshal(again, &want)); err != nil {
+			t.Fatal(err)
+		}
+		if !reflect.DeepEqual(got, want) {
+			t.Errorf("%s is no %v, as outputs has it: it has written\n%s\nand the type has\n%s", output, outputs[output], object, again)
+			return
+		}
+	}
+}

@@ -1,0 +1,178 @@
+package cli
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"strconv"
+	"time"
+)
+
+// mooncake reads {"timestamp": ms, "input_length": n, "hash_ids": [...]}: one a
+// line, over several lines each, or all in one array.
+type mooncake struct {
+	lines   *lineReader
+	decoder *json.Decoder
+	array   bool
+	seen    map[uint64]bool // hashes of earlier blocks
+}
+
+func newMooncake(text io.Reader, array bool) (*mooncake, error) {
+	lines := &lineReader{text: text, line: 1}
+	m := &mooncake{lines: lines, decoder: json.NewDecoder(lines), array: array, seen: make(map[uint64]bool)}
+	if array {
+		if _, err := m.decoder.Token(); err != nil {
+			return nil, err
+		}
+	}
+	return m, nil
+}
+
+func (m *mooncake) request() (int, traced, error) {
+	if !m.decoder.More() {
+		return m.end()
+	}
+	var text json.RawMessage
+	if err := m.decoder.Decode(&text); err != nil {
+		return m.syntax(err)
+	}
+	line := m.lines.at(m.decoder.InputOffset() - int64(len(text)))
+	r, err := m.parse(text)
+	return line, r, err
+}
+
+// end returns io.EOF if the file ends where it may.
+func (m *mooncake) end() (int, traced, error) {
+	if m.array {
+		if _, err := m.decoder.Token(); errors.Is(err, io.EOF) { // else it is the ]
+			return m.syntax(io.ErrUnexpectedEOF)
+		} else if err != nil {
+			return m.syntax(err)
+		}
+		m.array = false
+	}
+	token, err := m.decoder.Token()
+	if err == nil {
+		return m.lines.at(m.decoder.InputOffset()), traced{}, fmt.Errorf("got %v behind the last request, want the end of the file", token)
+	}
+	if errors.Is(err, io.EOF) {
+		return 0, traced{}, io.EOF
+	}
+	return m.syntax(err)
+}
+
+// syntax returns err with the line at which the text stops being JSON. Errors of
+// reading the file have none.
+func (m *mooncake) syntax(err error) (int, traced, error) {
+	var wrong *json.SyntaxError
+	if !errors.As(err, &wrong) && !errors.Is(err, io.ErrUnexpectedEOF) {
+		return 0, traced{}, err
+	}
+	if errors.Is(err, io.ErrUnexpectedEOF) {
+		err = errors.New("the file ends before the request does, or the list of requests")
+	}
+	at := m.decoder.InputOffset()
+	rest, _ := io.ReadAll(m.decoder.Buffered()) // from memory
+	if errors.As(json.Unmarshal(rest, new(json.RawMessage)), &wrong) {
+		at += max(0, wrong.Offset-1)
+	}
+	return m.lines.at(at), traced{}, err
+}
+
+func (m *mooncake) parse(text []byte) (traced, error) {
+	var r struct {
+		Timestamp *scalar  `json:"timestamp"` // milliseconds
+		Input     *scalar  `json:"input_length"`
+		Hashes    []scalar `json:"hash_ids"`
+	}
+	if err := json.Unmarshal(text, &r); err != nil {
+		var wrong *json.UnmarshalTypeError
+		if errors.As(err, &wrong) && wrong.Field != "" {
+			return traced{}, fmt.Errorf("%s is a %s, want a list of numbers", wrong.Field, wrong.Value)
+		}
+		return traced{}, fmt.Errorf("got %.60q, want an object such as %s", text, `{"timestamp": 0, "input_length": 6758}`)
+	}
+	if r.Timestamp == nil {
+		return traced{}, errors.New("timestamp is missing")
+	}
+	if r.Input == nil {
+		return traced{}, errors.New("input_length is missing")
+	}
+	at, err := strconv.ParseFloat(string(*r.Timestamp), 64)
+	if err != nil || !(at >= 0 && at <= 1e12) {
+		return traced{}, fmt.Errorf("timestamp is %.40q, want 0 to 1e12 milliseconds", *r.Timestamp)
+	}
+	tokens, err := tokenCount(string(*r.Input), true)
+	if err != nil {
+		return traced{}, fmt.Errorf("input_length %w", err)
+	}
+	if want := (tokens + traceBlock - 1) / traceBlock; len(r.Hashes) > 0 && uint64(len(r.Hashes)) != want {
+		return traced{}, fmt.Errorf("hash_ids has %d entries, want %d for an input_length of %d", len(r.Hashes), want, tokens)
+	}
+	known, err := m.known(r.Hashes)
+	if err != nil {
+		return traced{}, err
+	}
+	return traced{
+		arrival: time.Duration(at * float64(time.Millisecond)),
+		tokens:  tokens, prefix: min(tokens, known*traceBlock),
+	}, nil
+}
+
+// known returns how many blocks at the beginning earlier requests had, and
+// remembers the others.
+func (m *mooncake) known(hashes []scalar) (uint64, error) {
+	known := uint64(0)
+	for i, text := range hashes {
+		hash, err := wholeNumber(string(text), true)
+		if err != nil {
+			return 0, fmt.Errorf("entry %d of hash_ids %w", i+1, err)
+		}
+		if known == uint64(i) && m.seen[hash] {
+			known++
+		}
+		m.seen[hash] = true
+	}
+	return known, nil
+}
+
+// scalar is a number of JSON, or the content of a text that holds one.
+type scalar string
+
+func (s *scalar) UnmarshalJSON(text []byte) error {
+	if len(text) > 0 && text[0] == '"' {
+		return json.Unmarshal(text, (*string)(s))
+	}
+	*s = scalar(text)
+	return nil
+}
+
+// lineReader passes a text on, and knows its lines.
+type lineReader struct {
+	text io.Reader
+	read int64   // bytes passed on
+	ends []int64 // offsets in them of the line ends that at has not passed
+	line int     // behind those that it has passed
+}
+
+func (r *lineReader) Read(p []byte) (int, error) {
+	n, err := r.text.Read(p)
+	for i, b := range p[:n] {
+		if b == '\n' {
+			r.ends = append(r.ends, r.read+int64(i))
+		}
+	}
+	r.read += int64(n)
+	return n, err
+}
+
+// at returns the line of the byte at offset. Offsets only grow.
+func (r *lineReader) at(offset int64) int {
+	n := 0
+	for n < len(r.ends) && r.ends[n] < offset {
+		n++
+	}
+	r.ends, r.line = r.ends[n:], r.line+n
+	return r.line
+}

@@ -1,0 +1,173 @@
+package cli
+
+import (
+	"fmt"
+	"regexp"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// dateOrder is how a file writes day and month in numbers.
+type dateOrder int
+
+const (
+	orderUnknown dateOrder = iota
+	dayFirst
+	monthFirst
+)
+
+// timeWanted is the form that every message about a time asks for.
+const timeWanted = "such as 2023-11-16 18:17:03.979"
+
+var (
+	// clock matches the time of day at the end of a text, with its zone.
+	clock = regexp.MustCompile(`(?i)[ T,]\s*(\d{1,2}):(\d{2}):(\d{2})(?:[.,](\d{1,12}))?\s*([ap]\.?m\.?)?\s*(z|utc|gmt|(?:utc|gmt)?[+-]\d{2}(?::?\d{2})?)?$`)
+
+	// cutClock matches what spreadsheets save of a time whose column shows less
+	// than it holds: 17:04.0, or a date without seconds.
+	cutClock = regexp.MustCompile(`^\d{1,2}:\d{2}\.\d$|[ T]\d{1,2}:\d{2}(?:\s*[APap][Mm])?$`)
+
+	dateSeparator = regexp.MustCompile(`[-/., ]+`)
+)
+
+// parseTime reads a date with a time of day. The order of day and month is that
+// of the file so far; it returns what is known of it after this text.
+func parseTime(text string, order dateOrder) (time.Time, dateOrder, error) {
+	s := strings.TrimSpace(text)
+	m := clock.FindStringSubmatch(s)
+	if m == nil {
+		if cutClock.MatchString(s) {
+			return time.Time{}, order, fmt.Errorf("is %q, without hours or seconds, as a spreadsheet saves a column that does not show them: give the column the format yyyy-mm-dd hh:mm:ss.000 and save it again", s)
+		}
+		return time.Time{}, order, fmt.Errorf("is %.40q, want a date and time %s", text, timeWanted)
+	}
+	year, month, day, order, err := parseDate(strings.TrimSuffix(s, m[0]), order)
+	if err != nil {
+		return time.Time{}, order, fmt.Errorf("is %q: %w", s, err)
+	}
+	hour, minute, second := decimal(m[1]), decimal(m[2]), decimal(m[3])
+	nanos := decimal((m[4] + "000000000")[:9])
+	if half := strings.ToLower(m[5]); half != "" {
+		if hour < 1 || hour > 12 {
+			return time.Time{}, order, fmt.Errorf("is %q: got hour %d with %s, want 1 to 12", s, hour, m[5])
+		}
+		if hour %= 12; half[0] == 'p' {
+			hour += 12
+		}
+	}
+	t := time.Date(year, time.Month(month), day, hour, minute, second, nanos, time.FixedZone("", zoneSeconds(m[6])))
+	if t.Day() != day || t.Hour() != hour || t.Minute() != minute || t.Second() != second {
+		return time.Time{}, order, fmt.Errorf("is %q, and there is no such day or time, want one %s", s, timeWanted)
+	}
+	return t, order, nil
+}
+
+// parseDate reads a date in numbers, or with the English name of the month.
+func parseDate(text string, order dateOrder) (year, month, day int, _ dateOrder, err error) {
+	var parts []string
+	for _, part := range dateSeparator.Split(strings.TrimSpace(text), -1) {
+		switch m := monthNumber(part); {
+		case m != 0 && month == 0:
+			month = m
+		case part != "" && !isWeekday(part):
+			parts = append(parts, part)
+		}
+	}
+	for _, part := range parts {
+		if onlyDigits(part) != part || len(part) != 4 && len(part) > 2 {
+			return 0, 0, 0, order, fmt.Errorf("got %q in the date, want a date %s", part, timeWanted)
+		}
+	}
+	wanted := 3
+	if month != 0 {
+		wanted = 2
+	}
+	yearFirst := len(parts) == wanted && len(parts[0]) == 4
+	if len(parts) != wanted || yearFirst == (len(parts[wanted-1]) == 4) {
+		return 0, 0, 0, order, fmt.Errorf("want a day, a month and a year of four digits, %s", timeWanted)
+	}
+	switch {
+	case month != 0 && yearFirst:
+		return decimal(parts[0]), month, decimal(parts[1]), order, nil
+	case month != 0:
+		return decimal(parts[1]), month, decimal(parts[0]), order, nil
+	case yearFirst:
+		year, month, day = decimal(parts[0]), decimal(parts[1]), decimal(parts[2])
+	default:
+		year = decimal(parts[2])
+		month, day, order, err = monthAndDay(decimal(parts[0]), decimal(parts[1]), strings.Contains(text, "."), order)
+	}
+	if err == nil && (month < 1 || month > 12) {
+		err = fmt.Errorf("got month %d, want 1 to 12", month)
+	}
+	return year, month, day, order, err
+}
+
+// monthAndDay tells two numbers before a year apart. Dates with points have the
+// day first everywhere; others in the order of the file, if a date before had a
+// number above 12.
+func monthAndDay(a, b int, points bool, order dateOrder) (month, day int, _ dateOrder, err error) {
+	known := order
+	switch {
+	case points || a > 12:
+		known = dayFirst
+	case b > 12:
+		known = monthFirst
+	}
+	switch {
+	case order != orderUnknown && known != order:
+		return 0, 0, order, fmt.Errorf("dates above have day and month in the other order: write all as year-month-day")
+	case known == monthFirst:
+		return a, b, known, nil
+	case known == dayFirst || a == b:
+		return b, a, known, nil
+	}
+	return 0, 0, order, fmt.Errorf("day and month cannot be told apart: write the year first, %s", timeWanted)
+}
+
+// monthNumber returns 1 to 12 for an English name of a month, or the first three
+// letters or more of it, and 0 for anything else.
+func monthNumber(text string) int {
+	for m := time.January; m <= time.December; m++ {
+		if isShort(text, m.String()) {
+			return int(m)
+		}
+	}
+	return 0
+}
+
+func isWeekday(text string) bool {
+	for d := time.Sunday; d <= time.Saturday; d++ {
+		if isShort(text, d.String()) {
+			return true
+		}
+	}
+	return false
+}
+
+// isShort reports whether text is a name or the beginning of one, of at least
+// three letters.
+func isShort(text, name string) bool {
+	return len(text) >= 3 && len(text) <= len(name) && strings.EqualFold(text, name[:len(text)])
+}
+
+// zoneSeconds reads the zone that clock has matched: +05:30, +0530, UTC+05 or
+// nothing, which is taken for UTC.
+func zoneSeconds(zone string) int {
+	digits := onlyDigits(zone)
+	if digits == "" {
+		return 0
+	}
+	seconds := decimal(digits[:2])*3600 + decimal((digits + "00")[2:4])*60
+	if strings.Contains(zone, "-") {
+		return -seconds
+	}
+	return seconds
+}
+
+// decimal reads digits that an expression has matched.
+func decimal(digits string) int {
+	n, _ := strconv.Atoi(digits) // at most 12 digits
+	return n
+}

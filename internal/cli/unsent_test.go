@@ -1,0 +1,54 @@
+package cli
+
+import (
+	"strings"
+	"testing"
+)
+
+// TestWhatIsNotSentIsSaid: of 1,001 tokens in groups of 8 the last one is either sent, or named by check and plan.
+func TestWhatIsNotSentIsSaid(t *testing.T) {
+	const lost = "`v` has one row for 8 tokens, and nothing carries"
+	grouped := func(more string) string {
+		return strings.Replace(replace("head_bytes: 4, dtype: bf16", "head_bytes: 4, dtype: bf16, row_tokens: 8"+more), "page_tokens: 4", "page_tokens: 16", 1)
+	}
+	for _, tc := range []struct {
+		name, more, tokens string
+		want               bool
+	}{
+		{"open row left out", "", "1001", true},
+		{"every row is full", "", "1000", false},
+		{"open row sent", ", open_row: true", "1001", false},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			f := files(t, grouped(tc.more), grouped(tc.more))
+			code, stdout, stderr := kvferry("plan", "--prefill", f[0], "--decode", f[1], "--tokens", tc.tokens, "-o", "json")
+			if code != 0 || strings.Contains(stdout, "nothing carries") || strings.Contains(stderr, lost) != tc.want {
+				t.Errorf("plan: exit code %d, want it to say %q: %v\n%s", code, lost, tc.want, stderr)
+			}
+			code, stdout, _ = kvferry("check", "--prefill", f[0], "--decode", f[1])
+			if said := strings.Contains(stdout, "Not all of a request is sent:\n  - "+lost); code != 0 || said != (tc.more == "") {
+				t.Errorf("check: exit code %d, says so: %v\n%s", code, said, stdout)
+			}
+		})
+	}
+}
+
+// TestOneSidedComponentsAreSaid: a component that only one side has is named by check and plan, whichever side it is.
+func TestOneSidedComponentsAreSaid(t *testing.T) {
+	draft := replace("parallel:", "    - {name: draft, kind: paged, layers: 4-4, heads: 4, head_bytes: 8, dtype: bf16, optional: true}\nparallel:")
+	for _, tc := range []struct{ name, prefill, decode, want string }{
+		{"on decode", sound1, draft, "nothing carries `draft`: decode declares it and prefill does not"},
+		{"on prefill", draft, sound1, "nothing carries `draft`: prefill declares it and decode does not"},
+		{"on both", draft, draft, ""},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			f := files(t, tc.prefill, tc.decode)
+			for _, args := range [][]string{{"check"}, {"check", "-o", "json"}, {"plan", "--tokens", "10"}} {
+				code, stdout, stderr := kvferry(append(args, "--prefill", f[0], "--decode", f[1])...)
+				if out := stdout + stderr; code != 0 || strings.Contains(out, "nothing carries") != (tc.want != "") || !strings.Contains(out, tc.want) {
+					t.Errorf("%s: exit code %d, want %q in\n%s", args, code, tc.want, out)
+				}
+			}
+		})
+	}
+}
