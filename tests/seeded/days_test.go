@@ -23,6 +23,7 @@ import (
 	"kvferry/tests/harness"
 	"kvferry/tests/seeded"
 	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/mem"
 )
 
 // TestSeededActors plays days of two prefill and two decode nodes: the real actors, with
@@ -77,7 +78,7 @@ type day struct {
 	loop  *seeded.Loop
 	rng   *rand.Rand // of all but the order of mailboxes
 	net   *fabric.Net
-	wire  *seeded.Wire
+	wire  *mem.Network
 	log   *zap.Logger
 	hosts []*host
 	seats []*seat
@@ -142,12 +143,16 @@ func (d *day) play(seed uint64) {
 	d.loop = seeded.NewLoop(seed)
 	d.loop.Lag = d.some(0.3)
 	d.net = fabric.NewAt(d.loop, seed)
-	d.wire = &seeded.Wire{Clock: d.loop, Fate: d.fate()}
+	data := mem.Config{Clock: d.loop, Fate: d.fate(), Unordered: true, Observe: d.moves}
 	if d.chance(0.5) {
-		d.wire.Remote = time.Millisecond << d.rng.IntN(8)
+		data.RevokeDelay = time.Millisecond << d.rng.IntN(8)
+	}
+	var err error
+	if d.wire, err = mem.NewNetwork(data); err != nil {
+		d.t.Fatal(err)
 	}
 	d.history, d.apart, d.log = fnv.New64a(), map[[2]*host]bool{}, zap.NewNop()
-	d.grants, d.wire.Moves = map[rdma.GrantID]messages.RoomID{}, d.moves
+	d.grants = map[rdma.GrantID]messages.RoomID{}
 	if d.story {
 		d.log = zaptest.NewLogger(d.t, zaptest.Level(zap.InfoLevel), zaptest.WrapOptions(zap.WithClock(storyClock{d.loop})))
 	}

@@ -1,9 +1,9 @@
 // Package seeded runs actors on one goroutine, in an order that a seed draws, in virtual
 // time. The same seed gives the same history, whatever the machine does meanwhile.
 //
-// Loop is the clock and the dispatcher, Mailbox what its actors have, and Wire a provider
-// that moves real bytes. All that acts has to be on them: an actor that starts a goroutine,
-// waits, or sends in the order of a map, is not replayed.
+// Loop is the clock and the dispatcher, and every actor gets a Mailbox. A mem.Network on the
+// same clock moves the bytes. A run cannot be replayed if an actor starts a goroutine,
+// blocks, or sends messages in map order.
 package seeded
 
 import (

@@ -82,11 +82,10 @@ func (h *host) start() {
 			return id
 		},
 	}
-	card := d.wire.Card(h.name)
 	tree, err := node.NewTree(node.TreeConfig{
 		Env: p.env, Self: messages.Node{Name: p.member.Name, Incarnation: p.member.Incarnation}, Started: d.loop.Now(),
 		Rooms:     transfer.Limits{WriteBytes: 4096, Linger: 10 * time.Second},
-		Providers: []rdma.Provider{card}, PeerDown: attached.PeerDown, Doubt: p.doubt, Nonce: d.rng.Uint64,
+		Providers: []rdma.Provider{d.wire.Provider(h.name)}, PeerDown: attached.PeerDown, Doubt: p.doubt, Nonce: d.rng.Uint64,
 	}, func(err error) {
 		if err != nil {
 			d.fail("%s does not start: %v", h.name, err)

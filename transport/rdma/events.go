@@ -71,6 +71,13 @@ func (q *Events) signal() {
 	}
 }
 
+// Len returns the number of queued events.
+func (q *Events) Len() int {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return len(q.waiting)
+}
+
 // Poll is Provider.Poll.
 func (q *Events) Poll(ctx context.Context, evs []Event) (int, error) {
 	for {

@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"kvferry/internal/provider"
 	"kvferry/tests/virtual"
 	"kvferry/transport/rdma"
 )
@@ -227,7 +228,7 @@ func TestACutLinkDisconnectsUntilHealed(t *testing.T) {
 			t.Fatal(err)
 		}
 		begin := time.Now()
-		if d := next[rdma.Disconnected](p, p.a); d.Session != third || time.Since(begin) != connectTimeoutDefault {
+		if d := next[rdma.Disconnected](p, p.a); d.Session != third || time.Since(begin) != provider.HandshakeTimeoutDefault {
 			t.Errorf("nobody answers: got %+v after %s", d, time.Since(begin))
 		}
 	})

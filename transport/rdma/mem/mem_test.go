@@ -2,6 +2,7 @@ package mem
 
 import (
 	"testing"
+	"time"
 
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/rdmatest"
@@ -21,6 +22,20 @@ func TestContract(t *testing.T) {
 		n := newNetwork(t, Config{})
 		return n.Provider("a"), n.Provider("b")
 	})
+}
+
+func TestContractWithUnorderedWrites(t *testing.T) {
+	staggered := func(_, _ string, w *rdma.Write) Fate { // so that the suite can stop some writes
+		return Fate{Delay: time.Duration((w.ID+3)%4) * 2 * time.Millisecond}
+	}
+	for name, delay := range map[string]time.Duration{"revoke closes at once": 0, "revoke is delayed": time.Millisecond} {
+		t.Run(name, func(t *testing.T) {
+			rdmatest.Run(t, func(t *testing.T) (a, b rdma.Provider) {
+				n := newNetwork(t, Config{Unordered: true, RevokeDelay: delay, Fate: staggered})
+				return n.Provider("a"), n.Provider("b")
+			})
+		})
+	}
 }
 
 func TestContractThroughFaultsThatDoNothing(t *testing.T) {

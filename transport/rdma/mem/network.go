@@ -1,150 +1,124 @@
-// Package mem is a provider inside one process: a Network whose providers copy
-// between registered memory. It keeps the contract of rdma without a socket, also
-// in virtual time (testing/synctest), and does to writes what a bad day does: Fate
-// and Cut for the network itself, Faults around any provider.
+// Package mem implements rdma.Provider inside one process: the providers of a Network copy
+// directly between registered memory. It runs in real time, under testing/synctest, or
+// deterministically on a simulator's clock. Fate and Cut inject faults into the network,
+// and Faults injects them into any provider.
 package mem
 
 import (
 	"fmt"
+	"slices"
 	"sync"
-	"time"
 
+	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
 )
 
-// Config is how a network behaves. The zero value is ready to use: everything
-// lands at once.
-type Config struct {
-	// Fate decides what happens to a write, from one provider's name to another's.
-	// It is called once for each write, when its turn has come, by the goroutine
-	// of its session. nil: it lands.
-	Fate func(from, to string, w *rdma.Write) Fate
-
-	// Window is how many writes a session accepts before Post says ErrFull. 0
-	// means 256.
-	Window int
-
-	// ConnectTimeout is how long one side waits for the other to call Connect. 0
-	// means 10s.
-	ConnectTimeout time.Duration
-}
-
-// resolve fills in what is not given, and refuses what cannot be.
-func (c Config) resolve() (Config, error) {
-	if c.Window == 0 {
-		c.Window = windowDefault
-	}
-	if c.Window < 0 {
-		return c, fmt.Errorf("mem: window is %d writes, want at least 1", c.Window)
-	}
-	if c.ConnectTimeout == 0 {
-		c.ConnectTimeout = connectTimeoutDefault
-	}
-	if c.ConnectTimeout < 0 {
-		return c, fmt.Errorf("mem: connect timeout is %s, want more than 0", c.ConnectTimeout)
-	}
-	return c, nil
-}
-
-// Fate is what happens to one write. The zero value lets it land at once. A
-// refusal by the receiver comes before all but Delay.
-type Fate struct {
-	// Delay passes before the write begins: until then a Quiesce finds it not
-	// begun. Writes of one session wait for each other.
-	Delay time.Duration
-
-	// Lost: it lands, but the sender hears Unknown.
-	Lost bool
-
-	// Vanish: the sender hears Unknown, and nothing lands.
-	Vanish bool
-
-	// Late: the sender hears Unknown at once, and what it wrote lands this much
-	// later, unless the receiver has closed the grant or fenced the generation.
-	Late time.Duration
-
-	// Tear: half of it lands, then the link breaks as in Cut.
-	Tear bool
-}
-
-const (
-	windowDefault         = 256 // as many as the actors keep in flight with one peer, and some
-	connectTimeoutDefault = 10 * time.Second
-
-	// chunkBytes is how much is copied before the copier looks again at whether the
-	// grant or the session is over: what Revoke and Fence wait for at most.
-	chunkBytes = 1 << 20
-)
-
-// Network is where the providers of one process find each other.
+// Network connects the providers of one process.
 type Network struct {
 	config Config
 
-	// mu guards everything of every provider that is not said to have a guard of
-	// its own. It is never held while bytes are copied.
+	// mu guards the network and all its providers. It is released while bytes are copied.
 	mu        sync.Mutex
-	providers map[string]*Provider // by endpoint
-	named     uint64               // providers ever made
+	providers []*Provider // not closed, oldest first
+	created   uint64
 	cut       map[link]bool
+	waiters   []waiter
 }
 
-// link is two names of providers, in order.
+// link is a pair of provider names, the smaller one first.
 type link struct{ a, b string }
 
-func linkOf(a, b string) link {
-	if a > b {
-		a, b = b, a
-	}
-	return link{a, b}
-}
+func linkOf(a, b string) link { return link{min(a, b), max(a, b)} }
 
-// NewNetwork is a network without providers.
+func (l link) cutError() error { return fmt.Errorf("mem: the link between %s and %s is cut", l.a, l.b) }
+
+// NewNetwork returns a network without providers.
 func NewNetwork(c Config) (*Network, error) {
-	c, err := c.resolve()
-	if err != nil {
+	if err := c.resolve(); err != nil {
 		return nil, err
 	}
-	return &Network{config: c, providers: map[string]*Provider{}, cut: map[link]bool{}}, nil
+	return &Network{config: c, cut: map[link]bool{}}, nil
 }
 
-// Provider makes a provider. The name is for Fate and Cut; the endpoint is another
-// one for each provider, so that who comes back is not taken for who left.
+// Provider adds a provider. Fate and Cut refer to it by name. Names may repeat, but
+// endpoints do not, so a restarted node is not mistaken for its predecessor.
 func (n *Network) Provider(name string) *Provider {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.named++
-	p := &Provider{
-		net: n, name: name, endpoint: fmt.Sprintf("mem:%s/%d", name, n.named),
-		events: rdma.NewEvents(), regions: rdma.NewRegions(), fences: rdma.NewFences(),
-		sessions: map[string]*session{}, grants: map[rdma.GrantID]*grant{},
-	}
-	p.tags = rdma.NewTags(p.fences)
-	n.providers[p.endpoint] = p
+	n.created++
+	p := &Provider{net: n, name: name, endpoint: fmt.Sprintf("mem:%s/%d", name, n.created), grants: map[rdma.GrantID]*grant{}}
+	p.core.Init(&n.mu, provider.Options{
+		Name: "mem", Window: n.config.Window, HandshakeTimeout: n.config.ConnectTimeout, AfterFunc: n.config.Clock.AfterFunc,
+	})
+	n.providers = append(n.providers, p)
 	return p
 }
 
-// Cut breaks the link between all providers of two names, until Heal: their
-// sessions are Disconnected, and no new one comes to be.
+// Pump has the clock call take whenever p, a provider of this network, has new events. It
+// replaces the goroutine that waits in Poll, and needs a clock that runs on one goroutine.
+// Its signature fits actors.Env.Pump.
+func (n *Network) Pump(p rdma.Provider, take func() bool) {
+	core, scheduled := &p.(*Provider).core, false
+	core.OnEvent = func() {
+		if scheduled {
+			return
+		}
+		scheduled = true
+		n.config.Clock.AfterFunc(0, func() {
+			scheduled = false
+			for !core.Closed && core.Events.Len() > 0 && take() {
+			}
+		})
+	}
+}
+
+// Cut disconnects the providers named a from those named b. They cannot connect until Heal.
 func (n *Network) Cut(a, b string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.cutLocked(a, b)
+	n.disconnectLocked(linkOf(a, b))
 	n.cut[linkOf(a, b)] = true
 }
 
-func (n *Network) cutLocked(a, b string) {
+func (n *Network) disconnectLocked(l link) {
 	for _, p := range n.providers {
-		for _, s := range p.sessions { // each is broken by itself, their order is nobody's
-			if s.peer != nil && linkOf(p.name, s.peer.owner.name) == linkOf(a, b) {
-				s.breakLocked(fmt.Errorf("mem: the link between %s and %s is cut", a, b))
+		for _, s := range p.core.SortedLocked() {
+			if s.peer != nil && linkOf(p.name, s.peer.owner.name) == l {
+				s.FailLocked(l.cutError())
 			}
 		}
 	}
 }
 
-// Heal ends Cut. Sessions that were cut stay down.
+// Heal undoes Cut. Sessions that were disconnected stay so.
 func (n *Network) Heal(a, b string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	delete(n.cut, linkOf(a, b))
+}
+
+// waiter is an action that must wait for a copy on another goroutine.
+type waiter struct {
+	ready func() bool
+	run   func()
+}
+
+// whenLocked calls run as soon as ready reports true. If the clock runs on one goroutine,
+// no copy can be in progress, so that is at once.
+func (n *Network) whenLocked(ready func() bool, run func()) {
+	n.waiters = append(n.waiters, waiter{ready, run})
+	n.runWaitersLocked()
+}
+
+// runWaitersLocked runs the waiters that are ready, oldest first.
+func (n *Network) runWaitersLocked() {
+	for {
+		i := slices.IndexFunc(n.waiters, func(w waiter) bool { return w.ready() })
+		if i < 0 {
+			return
+		}
+		run := n.waiters[i].run
+		n.waiters = slices.Delete(n.waiters, i, i+1)
+		run()
+	}
 }

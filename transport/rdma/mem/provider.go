@@ -2,197 +2,136 @@ package mem
 
 import (
 	"context"
-	"fmt"
-	"sync"
+	"maps"
+	"slices"
 
+	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
 )
 
-// Provider is one node's side of a Network.
+// Provider is one node's attachment to a Network.
 type Provider struct {
-	// Fixed by Network.Provider.
 	net      *Network
 	name     string
 	endpoint string
-	events   *rdma.Events // has its own lock
 
 	// Guarded by net.mu.
-	regions  *rdma.Regions
-	fences   *rdma.Fences
-	tags     *rdma.Tags
-	sessions map[string]*session // by peer, until its fence is complete
-	grants   map[rdma.GrantID]*grant
-	closed   bool
-
-	running sync.WaitGroup // goroutines that Close waits for
+	core   provider.Table[*session]
+	grants map[rdma.GrantID]*grant
 }
 
 var _ rdma.Provider = (*Provider)(nil)
 
-// grant is a grant in force.
 type grant struct {
-	rdma.Grant
-	permit *rdma.Permit
-	memory map[rdma.RegionID][]byte
-
-	// landing is held while bytes are copied under the grant, a chunk at a time.
-	landing sync.Mutex
-	closed  bool // guarded by landing: nothing lands any more
+	*provider.Target
+	revoked bool // Revoke left it open because of Config.RevokeDelay
+	closed  bool // no further chunk may land
+	landing int  // writes that are being copied under it
 }
 
-// Name is "mem".
+// Name returns "mem".
 func (p *Provider) Name() string { return "mem" }
 
-// Endpoint names the provider in its network.
+// Endpoint identifies the provider within its network.
 func (p *Provider) Endpoint() []byte { return []byte(p.endpoint) }
 
-// Register makes memory reachable.
-func (p *Provider) Register(m *rdma.Memory) (rdma.Descriptor, error) {
-	p.net.mu.Lock()
-	defer p.net.mu.Unlock()
-	if p.closed {
-		return rdma.Descriptor{}, rdma.ErrClosed
-	}
-	if m.Device() != nil {
-		return rdma.Descriptor{}, rdma.ErrDeviceMemory
-	}
-	return rdma.Descriptor{Region: p.regions.Add(m), Bytes: m.Len()}, nil
-}
+// Register implements rdma.Provider.
+func (p *Provider) Register(m *rdma.Memory) (rdma.Descriptor, error) { return p.core.Register(m) }
 
-// Deregister ends a region.
-func (p *Provider) Deregister(id rdma.RegionID) error {
-	p.net.mu.Lock()
-	defer p.net.mu.Unlock()
-	return p.regions.Remove(id)
-}
+// Deregister implements rdma.Provider.
+func (p *Provider) Deregister(id rdma.RegionID) error { return p.core.Deregister(id) }
 
-// Grant installs a grant.
+// Grant implements rdma.Provider.
 func (p *Provider) Grant(g rdma.Grant) error {
 	p.net.mu.Lock()
 	defer p.net.mu.Unlock()
-	if p.closed {
-		return rdma.ErrClosed
+	t, err := p.core.NewTargetLocked(g, p.grants[g.ID] != nil)
+	if err == nil {
+		p.grants[g.ID] = &grant{Target: t}
 	}
-	if p.grants[g.ID] != nil {
-		return fmt.Errorf("%w: grant %s", rdma.ErrExists, g.ID)
-	}
-	permit, err := rdma.Compile(&g, p.regions.Length)
-	if err != nil {
-		return err
-	}
-	e := &grant{Grant: g, permit: permit, memory: map[rdma.RegionID][]byte{}}
-	for i := range g.Ranges {
-		id := g.Ranges[i].Region
-		e.memory[id] = p.regions.Bytes(id)
-	}
-	p.regions.UseTargets(&e.Grant, 1)
-	p.grants[g.ID] = e
-	return nil
+	return err
 }
 
-// Revoke closes a grant. It waits for at most one chunk that is being copied, and
-// not here.
+// Revoke closes a grant. Revoked follows when the chunk in progress has been copied.
 func (p *Provider) Revoke(id rdma.GrantID) {
 	p.net.mu.Lock()
 	defer p.net.mu.Unlock()
-	e := p.grants[id]
-	if e == nil || p.closed { // Close fences everything
-		p.events.Push(rdma.Revoked{Grant: id, Closed: true})
+	g := p.grants[id]
+	if g == nil {
+		p.core.Emit(rdma.Revoked{Grant: id, Closed: true})
 		return
 	}
-	p.running.Go(func() {
-		e.landing.Lock()
-		e.closed = true
-		e.landing.Unlock()
-		p.net.mu.Lock()
-		defer p.net.mu.Unlock()
-		if p.grants[id] == e {
-			delete(p.grants, id)
-			p.regions.UseTargets(&e.Grant, -1)
+	s, delay := p.core.Sessions[g.Peer], p.net.config.RevokeDelay
+	if delay == 0 || s == nil || s.State == provider.Connecting {
+		p.closeGrantLocked(g)
+		return
+	}
+	g.revoked = true
+	p.core.Emit(rdma.Revoked{Grant: id})
+	if s.State == provider.Up {
+		p.core.After(delay, func() {
+			if s.State == provider.Up && !g.closed {
+				p.closeGrantLocked(g)
+			}
+		})
+	}
+}
+
+func (p *Provider) closeGrantLocked(g *grant) {
+	g.closed = true
+	p.net.whenLocked(func() bool { return g.landing == 0 }, func() {
+		if p.grants[g.ID] == g {
+			delete(p.grants, g.ID)
+			p.core.Regions.UseTargets(&g.Grant, -1)
 		}
-		p.events.Push(rdma.Revoked{Grant: id, Closed: true})
+		p.core.Emit(rdma.Revoked{Grant: g.ID, Closed: true})
 	})
 }
 
-// Post gives writes to a session.
-func (p *Provider) Post(id rdma.SessionID, ws []*rdma.Write) error {
+// Fence ends a session. Fenced follows when the chunks in progress have been copied.
+func (p *Provider) Fence(id rdma.SessionID) {
 	p.net.mu.Lock()
 	defer p.net.mu.Unlock()
-	s := p.sessions[id.Peer]
-	if s == nil || s.id != id || s.state != up {
-		return rdma.ErrNotConnected
-	}
-	if len(ws) > p.net.config.Window {
-		return &rdma.RangeError{Field: "writes", Got: uint64(len(ws)), Want: uint64(p.net.config.Window), Text: "the window never takes so many at once"}
-	}
-	if err := rdma.CheckWrites(ws, p.regions.Length); err != nil {
-		return err
-	}
-	if s.accepted+len(ws) > p.net.config.Window {
-		return rdma.ErrFull
-	}
-	for _, w := range ws {
-		p.regions.UseSources(w, 1)
-		p.tags.Posted(w.Tag)
-		s.accepted++
-		s.queue.Push(w.Tag, p.newWrite(w))
-	}
-	s.wakeUp()
-	return nil
-}
-
-// completeLocked ends a write.
-func (p *Provider) completeLocked(s *session, w *write, o rdma.Outcome, err error) {
-	p.regions.UseSources(w.Write, -1)
-	s.accepted--
-	ev := rdma.Completed{Session: s.id, ID: w.ID, Tag: w.Tag, Outcome: o, Err: err, Bytes: w.Bytes()}
-	if o == rdma.Landed {
-		ev.Arrivals = []rdma.Arrival{{Stripe: 0, Count: 1}}
-	}
-	p.events.Push(ev)
-	due, quiesced := p.tags.Completed(w.Tag, s.id, o)
-	for range due {
-		p.events.Push(quiesced)
+	if s, ok := p.core.BeginFenceLocked(id); ok {
+		p.removeLocked(s, func() { p.core.FencedLocked(id) })
 	}
 }
 
-// Quiesce ends every write under a tag. What is being copied lands: that takes no
-// peer.
-func (p *Provider) Quiesce(tag rdma.Tag) {
-	p.net.mu.Lock()
-	defer p.net.mu.Unlock()
-	for _, s := range p.sessions { // writes are unordered, so the order of sessions is nobody's
-		for _, w := range s.queue.Drop(tag) {
-			p.completeLocked(s, w, rdma.NotPosted, errQuiesced)
+// removeLocked removes a fenced session once it copies nothing in either direction. It then
+// closes the grants that Revoke left open, and calls done.
+func (p *Provider) removeLocked(s *session, done func()) {
+	for _, w := range s.late {
+		w.stopTimer()
+	}
+	p.net.whenLocked(func() bool { return len(s.active) == 0 && s.landing == 0 }, func() {
+		p.core.RemoveLocked(s)
+		for _, id := range slices.SortedFunc(maps.Keys(p.grants), rdma.GrantID.Compare) {
+			if g := p.grants[id]; g != nil && g.revoked && !g.closed && g.Peer == s.ID.Peer {
+				p.closeGrantLocked(g)
+			}
 		}
-		if s.current != nil && s.current.Tag == tag {
-			s.current.stop()
-		}
-	}
-	if ev, now := p.tags.Quiesce(tag); now {
-		p.events.Push(ev)
-	}
+		done()
+	})
 }
 
-// Poll takes events.
+// Poll implements rdma.Provider.
 func (p *Provider) Poll(ctx context.Context, evs []rdma.Event) (int, error) {
-	return p.events.Poll(ctx, evs)
+	return p.core.Events.Poll(ctx, evs)
 }
 
-// Close fences everything and waits until no byte moves.
-func (p *Provider) Close() error {
+// Close fences all sessions and waits until no more bytes move.
+func (p *Provider) Close() (err error) {
 	p.net.mu.Lock()
-	if p.closed {
-		p.net.mu.Unlock()
-		return nil
-	}
-	p.closed = true
-	delete(p.net.providers, p.endpoint)
-	for _, s := range p.sessions {
-		p.endLocked(s, nil)
+	if !p.core.Closed {
+		err = p.core.BeginCloseLocked()
+		p.net.providers = slices.DeleteFunc(p.net.providers, func(other *Provider) bool { return other == p })
+		for _, s := range p.core.SortedLocked() {
+			p.core.Running.Add(1)
+			p.removeLocked(s, p.core.Running.Done)
+		}
 	}
 	p.net.mu.Unlock()
-	p.running.Wait()
-	p.events.Close()
-	return nil
+	p.core.Running.Wait()
+	p.core.Events.Close()
+	return err
 }

@@ -1,0 +1,88 @@
+package provider
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"strconv"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// ListenTCP listens at bind and returns the address that peers dial: host and port, or the
+// listener's own port if port is 0.
+func ListenTCP(bind, host string, port int) (l net.Listener, advertised string, err error) {
+	config := net.ListenConfig{KeepAlive: -1} // left to SetTimeouts
+	if l, err = config.Listen(context.Background(), "tcp", bind); err != nil {
+		return nil, "", fmt.Errorf("listen: %w", err)
+	}
+	return l, net.JoinHostPort(host, strconv.Itoa(cmp.Or(port, l.Addr().(*net.TCPAddr).Port))), nil
+}
+
+// DialTCP connects to address, runs handshake, and passes the socket to attachLocked. If the
+// session ends meanwhile, the socket is closed at once: a fence never waits for the peer.
+func (s *Session) DialTCP(address string, timeout time.Duration, handshake, attachLocked func(*net.TCPConn) error) error {
+	d := net.Dialer{Timeout: timeout, KeepAlive: -1} // left to SetTimeouts
+	conn, err := d.DialContext(s.Context, "tcp", address)
+	if err != nil {
+		return err
+	}
+	sock := conn.(*net.TCPConn)
+	stop := context.AfterFunc(s.Context, func() { _ = sock.Close() })
+	err = handshake(sock)
+	s.core.mu.Lock()
+	defer s.core.mu.Unlock()
+	if !stop() {
+		return s.Why
+	}
+	if err == nil {
+		err = attachLocked(sock)
+	}
+	if err != nil {
+		_ = sock.Close()
+	}
+	return err
+}
+
+// SetTimeouts enables keep-alive probes on a socket and sets its TCP_USER_TIMEOUT.
+func SetTimeouts(sock *net.TCPConn, idle, interval, userTimeout time.Duration) error {
+	if err := sock.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: idle, Interval: interval, Count: KeepAliveProbes}); err != nil {
+		return fmt.Errorf("keep-alive: %w", err)
+	}
+	raw, err := sock.SyscallConn()
+	if err != nil {
+		return err
+	}
+	var failed error
+	err = raw.Control(func(fd uintptr) {
+		failed = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(userTimeout.Milliseconds()))
+	})
+	if failed != nil {
+		return fmt.Errorf("user timeout: %w", failed)
+	}
+	return err
+}
+
+// ReadNames reads the dialer's and the listener's name, which end a hello.
+func ReadNames(r io.Reader, fromBytes, toBytes uint16) (from, to string, err error) {
+	if fromBytes > NameMax || toBytes > NameMax {
+		return "", "", fmt.Errorf("hello has names of %d and %d bytes, want at most %d", fromBytes, toBytes, NameMax)
+	}
+	names := make([]byte, fromBytes+toBytes)
+	if _, err := io.ReadFull(r, names); err != nil {
+		return "", "", err
+	}
+	return string(names[:fromBytes]), string(names[fromBytes:]), nil
+}
+
+// ExplainEOF replaces io.EOF by an error that says what it means on a connection.
+func ExplainEOF(err error) error {
+	if errors.Is(err, io.EOF) {
+		return errors.New("the peer closed the connection")
+	}
+	return err
+}
