@@ -31,7 +31,7 @@ func TestEveryRoomBodyWrapsAndUnwraps(t *testing.T) {
 			t.Errorf("%s: %v", field.Name(), back)
 		}
 	}
-	if (&Room{}).Unwrap() != nil {
+	if (&Room{}).Unwrap() != nil || (*Room)(nil).Unwrap() != nil {
 		t.Error("an empty body unwraps to something")
 	}
 }

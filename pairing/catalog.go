@@ -47,7 +47,7 @@ func (d *Directory) changed() {
 }
 
 // sayCatalog says all of it: parts count only together.
-func (d *Directory) sayCatalog(n *neighbor) {
+func (d *Directory) sendCatalog(n *remoteNode) {
 	for i, engines := range d.parts {
 		d.emit(SendTo{Node: n.node, Body: &messages.Catalog{
 			Version: d.version, Part: uint32(i), Parts: uint32(len(d.parts)), Engines: engines, Have: n.version,
@@ -56,7 +56,7 @@ func (d *Directory) sayCatalog(n *neighbor) {
 }
 
 func (d *Directory) onCatalogAck(from messages.Node, a *messages.CatalogAck) {
-	n := d.neighbors[from]
+	n := d.remotes[from]
 	if n == nil {
 		return
 	}
@@ -84,16 +84,16 @@ func (d *Directory) onCatalog(from messages.Node, c *messages.Catalog) {
 	if from == d.c.Self {
 		return
 	}
-	n := d.neighbor(from)
+	n := d.remoteNode(from)
 	if n.superseded {
 		return // said by a life whose address another one has now
 	}
 	n.acked = min(n.acked, c.GetHave())
 	if c.GetHave() < n.catalog.acked {
 		// It forgot what it had acknowledged.
-		n.catalog.acked, n.catalog.said = c.GetHave(), 0
-		for _, b := range n.owed {
-			*b = debt{}
+		n.catalog.acked, n.catalog.sent = c.GetHave(), 0
+		for _, b := range n.deliveries {
+			*b = delivery{}
 		}
 	}
 	switch v := c.GetVersion(); {
@@ -110,7 +110,7 @@ func (d *Directory) onCatalog(from messages.Node, c *messages.Catalog) {
 }
 
 // malformed refuses a version with a part that cannot be.
-func (d *Directory) malformed(n *neighbor, c *messages.Catalog) bool {
+func (d *Directory) malformed(n *remoteNode, c *messages.Catalog) bool {
 	most := uint32(d.c.Limits.Parts)
 	switch size := proto.Size(c); {
 	case c.GetParts() == 0 || c.GetParts() > most:
@@ -125,7 +125,7 @@ func (d *Directory) malformed(n *neighbor, c *messages.Catalog) bool {
 	return true
 }
 
-func (d *Directory) assemble(n *neighbor, c *messages.Catalog) {
+func (d *Directory) assemble(n *remoteNode, c *messages.Catalog) {
 	a := &n.assembly
 	if a.version != c.GetVersion() {
 		*a = assembly{version: c.GetVersion(), parts: make([]*messages.Catalog, c.GetParts()), missing: int(c.GetParts())}
@@ -149,7 +149,7 @@ func (d *Directory) assemble(n *neighbor, c *messages.Catalog) {
 }
 
 // serve reads a whole catalog, and takes all of it or nothing.
-func (d *Directory) serve(n *neighbor) {
+func (d *Directory) serve(n *remoteNode) {
 	version := n.assembly.version
 	claims, seen := []*claim(nil), map[place]bool{}
 	for _, part := range n.assembly.parts {
@@ -177,11 +177,11 @@ func (d *Directory) serve(n *neighbor) {
 // apply replaces what a node said before. Descriptions of attachments that are
 // known stay as they are. Newcomers come first: one that takes the place of a
 // former attachment on its own node is not overtaken by those of others.
-func (d *Directory) apply(n *neighbor, claims []*claim) {
+func (d *Directory) apply(n *remoteNode, claims []*claim) {
 	stays := map[messages.Engine]bool{}
 	for _, c := range claims {
 		stays[c.Engine] = true
-		s := d.seat(c.place())
+		s := d.slot(c.place())
 		known := slices.IndexFunc(s.claims(), func(o *claim) bool { return o.Engine == c.Engine })
 		if known >= 0 {
 			o := s.claims()[known]
@@ -193,7 +193,7 @@ func (d *Directory) apply(n *neighbor, claims []*claim) {
 			}
 		}
 		n.claims = append(n.claims, c)
-		s.newcomers = append(slices.Clone(s.newcomers), c)
+		s.contenders = append(slices.Clone(s.contenders), c)
 	}
 	d.inOrder(d.settle)
 	for _, c := range slices.Clone(n.claims) {
@@ -206,7 +206,7 @@ func (d *Directory) apply(n *neighbor, claims []*claim) {
 
 // refuseCatalog serves nothing of a node, not even what it said before: that is
 // not what it says now.
-func (d *Directory) refuseCatalog(n *neighbor, version uint64, field, got, want string) {
+func (d *Directory) refuseCatalog(n *remoteNode, version uint64, field, got, want string) {
 	n.version, n.assembly = version, assembly{}
 	n.refused = fmt.Sprintf("catalog %d: %s is %s, want %s", version, field, got, want)
 	d.emit(Ignored{From: n.node, Field: field, Got: got, Want: want})
@@ -215,7 +215,7 @@ func (d *Directory) refuseCatalog(n *neighbor, version uint64, field, got, want 
 	d.inOrder(d.settle)
 }
 
-func (d *Directory) ackCatalog(n *neighbor) {
+func (d *Directory) ackCatalog(n *remoteNode) {
 	if n.version > 0 {
 		n.catalog.acked, n.acked = max(n.catalog.acked, n.acked), 0
 	}

@@ -20,19 +20,19 @@ type Directory struct {
 	now time.Time
 	out []DirectoryEffect
 
-	neighbors map[messages.Node]*neighbor
-	seats     map[place]*seat
-	ordered   []*seat            // of them, by place
-	rosters   map[string]*roster // by instance; those with an engine at least
-	sides     [2][]*roster       // the same of prefill and of decode, by instance
-	pairs     map[pairName]*pair
+	remotes map[messages.Node]*remoteNode
+	slots   map[place]*slot
+	ordered []*slot            // of them, by place
+	rosters map[string]*roster // by instance; those with an engine at least
+	sides   [2][]*roster       // the same of prefill and of decode, by instance
+	pairs   map[pairName]*pair
 
 	local    []*claim // attached engines of this node, in the order of their places
 	version  uint64   // of our catalog
 	parts    [][]*messages.EngineDescription
 	sequence uint64 // of our last word on any pair
 
-	contested []*seat // taken, and others would have them; of this step
+	contested []*slot // taken, and others would have them; of this step
 	reaches   []reach // room for those of one pair
 	unchanged bool    // this step changed nothing that a roster or a pair follows from
 
@@ -84,16 +84,16 @@ func (c *claim) place() place { return place{c.Engine.Instance, c.Engine.Rank} }
 func NewDirectory(c DirectoryConfig) *Directory {
 	c.Limits = c.Limits.Resolve()
 	return &Directory{
-		c:         c,
-		neighbors: map[messages.Node]*neighbor{},
-		seats:     map[place]*seat{},
-		rosters:   map[string]*roster{},
-		pairs:     map[pairName]*pair{},
-		version:   c.FirstVersion + 1,
-		sequence:  c.FirstVersion,
-		parts:     [][]*messages.EngineDescription{nil},
-		stale:     map[string]bool{},
-		causes:    map[string]*messages.Cause{},
+		c:        c,
+		remotes:  map[messages.Node]*remoteNode{},
+		slots:    map[place]*slot{},
+		rosters:  map[string]*roster{},
+		pairs:    map[pairName]*pair{},
+		version:  c.FirstVersion + 1,
+		sequence: c.FirstVersion,
+		parts:    [][]*messages.EngineDescription{nil},
+		stale:    map[string]bool{},
+		causes:   map[string]*messages.Cause{},
 	}
 }
 
@@ -135,7 +135,7 @@ func (d *Directory) Step(now time.Time, ev DirectoryEvent) []DirectoryEffect {
 		d.rebuild()
 		d.review()
 	}
-	d.speakAll()
+	d.sendAllDue()
 	return d.out
 }
 
@@ -144,10 +144,10 @@ func (d *Directory) emit(e DirectoryEffect) { d.out = append(d.out, e) }
 // Deadline is when the next Tick is due; the zero time for never.
 func (d *Directory) Deadline() time.Time {
 	var t time.Time
-	for _, n := range d.neighbors {
-		t = earlier(t, d.owes(n))
+	for _, n := range d.remotes {
+		t = earlier(t, d.nextSend(n))
 	}
-	for _, s := range d.seats {
+	for _, s := range d.slots {
 		t = earlier(t, s.retryAt)
 	}
 	return t
@@ -164,7 +164,7 @@ func (d *Directory) onAttach(w *messages.EngineDescription) {
 		return
 	}
 	c := &claim{Described: described, node: d.c.Self, wire: w, local: true, since: d.now}
-	s := d.seat(c.place())
+	s := d.slot(c.place())
 	for _, o := range s.claims() {
 		if o.Engine != e {
 			continue
@@ -176,7 +176,7 @@ func (d *Directory) onAttach(w *messages.EngineDescription) {
 		}
 		return
 	}
-	s.newcomers = append(s.newcomers, c)
+	s.contenders = append(s.contenders, c)
 	d.settle(s)
 }
 
@@ -197,7 +197,7 @@ func (d *Directory) Version() uint64 { return d.version }
 // Heard reports whether every node that is reached has acknowledged a version. What such a
 // node had said of its own engines before is known here then.
 func (d *Directory) Heard(version uint64) bool {
-	for _, n := range d.neighbors {
+	for _, n := range d.remotes {
 		if n.reachable() && n.catalog.acked < version {
 			return false
 		}
@@ -206,7 +206,7 @@ func (d *Directory) Heard(version uint64) bool {
 }
 
 func (d *Directory) onDetach(ev Detach) {
-	s := d.seats[place{ev.Engine.Instance, ev.Engine.Rank}]
+	s := d.slots[place{ev.Engine.Instance, ev.Engine.Rank}]
 	if s == nil {
 		return
 	}
@@ -227,9 +227,3 @@ func (d *Directory) onDetach(ev Detach) {
 func sorted[K comparable, V any](m map[K]V, compare func(a, b K) int) []K {
 	return slices.SortedFunc(maps.Keys(m), compare)
 }
-
-func compareNodes(a, b messages.Node) int {
-	return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Incarnation, b.Incarnation))
-}
-
-func compareStrings(a, b string) int { return cmp.Compare(a, b) }

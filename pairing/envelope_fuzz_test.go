@@ -12,15 +12,15 @@ import (
 
 // garbled is three nodes that know each other: p and d have an engine each, and are
 // paired. x is the one that sends garbage.
-func garbled() (w *world, p, d, x *node) {
-	w = newWorld()
+func garbled() (w *harness, p, d, x *node) {
+	w = newHarness()
 	w.liar = "x"
 	for n, name := range []string{"p", "d", "x"} {
 		w.start(name, uint64(n+1), name+":1")
 	}
 	p, d, x = w.nodes["p"], w.nodes["d"], w.nodes["x"]
-	p.tell(Attach{Description: alone("p", messages.Role_ROLE_PREFILL, 1)})
-	d.tell(Attach{Description: alone("d", messages.Role_ROLE_DECODE, 1)})
+	p.stepDirectory(Attach{Description: alone("p", messages.Role_ROLE_PREFILL, 1)})
+	d.stepDirectory(Attach{Description: alone("d", messages.Role_ROLE_DECODE, 1)})
 	for _, a := range w.nodes {
 		for _, b := range w.nodes {
 			if a != b {

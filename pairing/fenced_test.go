@@ -31,12 +31,12 @@ func TestAFenceOfNothingIsTheProvidersToAnswer(t *testing.T) {
 		if !asked {
 			t.Errorf("generation %s: the provider is not asked", g)
 		}
-		told := false
+		reported := false
 		for _, e := range l.Step(now, Fenced{Generation: g, Open: open}) {
-			told = told || reflect.DeepEqual(e, FencedHere{Generation: g, Open: open})
+			reported = reported || reflect.DeepEqual(e, FencedHere{Generation: g, Open: open})
 		}
-		if !told {
-			t.Errorf("generation %s: what the provider says is not told", g)
+		if !reported {
+			t.Errorf("generation %s: what the provider says is not reported", g)
 		}
 	}
 }

@@ -40,16 +40,16 @@ type Link struct {
 	liveness
 
 	// Proposing and redialling.
-	top       uint64          // the highest generation that this side answered or agreed to
-	nonce     uint64          // of our hello
-	handshake uint64          // number of our last hello or answer
-	attempts  int             // since a generation was up for long
-	redialAt  time.Time       // when waiting
-	resend    backoff         // of our hello, or of our Bye
-	pending   *messages.Hello // to be answered when the fences have returned
-	misfits   [2]Misfit       // the last that were told: found by us, and by the peer
-	failed    map[string]time.Time
-	blamed    map[string]string // the reason that was told last, by provider
+	top        uint64          // the highest generation that this side answered or agreed to
+	nonce      uint64          // of our hello
+	handshake  uint64          // number of our last hello or answer
+	attempts   int             // since a generation was up for long
+	redialAt   time.Time       // when waiting
+	resend     backoff         // of our hello, or of our Bye
+	pending    *messages.Hello // to be answered when the fences have returned
+	rejections [2]Misfit       // the last that were told: found by us, and by the peer
+	failed     map[string]time.Time
+	blamed     map[string]string // the reason that was told last, by provider
 
 	// Fences that have not returned.
 	fences []rdma.Generation
@@ -80,24 +80,16 @@ type generation struct {
 // peer, or this node itself as the peer.
 func NewLink(now time.Time, c LinkConfig) *Link {
 	if c.Nonce == nil || c.Self == c.Peer || c.Self == (messages.Node{}) || c.Peer == (messages.Node{}) {
-		panic(fmt.Sprintf("pairing: link from %s to %s cannot be", c.Self, c.Peer))
+		panic(fmt.Sprintf("pairing: link from %s to %s: want two different nodes and a Nonce function", c.Self, c.Peer))
 	}
 	c.Limits = c.Limits.Resolve()
 	if c.VersionMax == 0 {
 		c.VersionMin, c.VersionMax = messages.ProtocolVersionMin, messages.ProtocolVersion
 	}
 	return &Link{
-		c: c, self: c.Self.Ref(), peer: c.Peer.Ref(), low: smaller(c.Self, c.Peer), phase: waiting, redialAt: now,
+		c: c, self: c.Self.Ref(), peer: c.Peer.Ref(), low: c.Self.Compare(c.Peer) < 0, phase: waiting, redialAt: now,
 		numbers: numbers{sent: c.FirstNumber}, top: c.FirstGeneration, failed: map[string]time.Time{}, blamed: map[string]string{},
 	}
-}
-
-// smaller orders nodes by name; lives of one node by incarnation.
-func smaller(a, b messages.Node) bool {
-	if a.Name != b.Name {
-		return a.Name < b.Name
-	}
-	return a.Incarnation < b.Incarnation
 }
 
 // Step takes one event at a time that never goes back, and returns what is to be
@@ -182,7 +174,7 @@ func (l *Link) onTick() {
 	case proposing:
 		if due(l.resend.at) {
 			l.unanswered()
-			l.sayHello()
+			l.sendHello()
 		}
 	case answering, connecting:
 		if due(l.limitAt) {
@@ -199,7 +191,7 @@ func (l *Link) onTick() {
 		if due(l.leaveAt) {
 			l.left(false)
 		} else if due(l.resend.at) {
-			l.sayBye()
+			l.sendBye()
 		}
 	}
 }

@@ -2,7 +2,6 @@ package pairing
 
 import (
 	"fmt"
-	"strconv"
 
 	"kvferry/messages"
 )
@@ -20,7 +19,7 @@ type numbers struct {
 	greeted bool
 	version uint32 // that both speak, once greeted
 
-	strangers []stranger // oldest first
+	unknownSenders []unknownSender // oldest first
 }
 
 // later says whether number a comes after b; 0 is before all.
@@ -38,7 +37,7 @@ func latest(a uint64, others ...uint64) uint64 {
 
 // stranger is a sender or target that did not fit, and the highest number of it
 // that was answered.
-type stranger struct {
+type unknownSender struct {
 	from, to messages.Node
 	number   uint64
 }
@@ -87,7 +86,7 @@ func wrap(e *messages.Envelope, body any) {
 	case *messages.Room:
 		e.Body = &messages.Envelope_Room{Room: b}
 	default:
-		panic(fmt.Sprintf("pairing: %T is no body of an envelope", body))
+		panic(fmt.Sprintf("pairing: %T is not a body of an envelope", body))
 	}
 }
 
@@ -124,7 +123,7 @@ func (l *Link) onSubmit(body any) {
 func (l *Link) onEnvelope(e *messages.Envelope) {
 	from, to := e.GetFrom().Node(), e.GetTo().Node()
 	if from != l.c.Peer || to != l.c.Self {
-		l.onStranger(e, from, to)
+		l.onUnknownSender(e, from, to)
 		return
 	}
 	// A hint only: whoever forgot its numbers goes on above what was heard of it.
@@ -180,23 +179,23 @@ func (l *Link) onGreeted(e *messages.Envelope) {
 }
 
 // onStranger answers, once, what another life sent, or sent to another life.
-func (l *Link) onStranger(e *messages.Envelope, from, to messages.Node) {
+func (l *Link) onUnknownSender(e *messages.Envelope, from, to messages.Node) {
 	if e.GetNotFit() != nil || l.phase == ended {
 		return
 	}
-	s := stranger{from: from, to: to, number: e.GetNumber()}
-	for i, o := range l.strangers {
+	s := unknownSender{from: from, to: to, number: e.GetNumber()}
+	for i, o := range l.unknownSenders {
 		if o.from == from && o.to == to {
 			if !later(s.number, o.number) {
 				return
 			}
-			l.strangers = append(l.strangers[:i:i], l.strangers[i+1:]...)
+			l.unknownSenders = append(l.unknownSenders[:i:i], l.unknownSenders[i+1:]...)
 			break
 		}
 	}
-	l.strangers = append(l.strangers, s)
-	if len(l.strangers) > l.c.Limits.Strangers {
-		l.strangers = l.strangers[1:]
+	l.unknownSenders = append(l.unknownSenders, s)
+	if len(l.unknownSenders) > l.c.Limits.Strangers {
+		l.unknownSenders = l.unknownSenders[1:]
 	}
 	field, got, want := "to", to, l.c.Self
 	if to == l.c.Self {
@@ -212,13 +211,13 @@ func (l *Link) notFit(number uint64, field, got, want string) {
 // refuse tells the peer, and people, why the two do not come together.
 func (l *Link) refuse(number uint64, field, got, want string) {
 	l.notFit(number, field, got, want)
-	l.tellMisfit(Misfit{Ours: true, Field: field, Got: got, Want: want})
+	l.emitRejection(Misfit{Ours: true, Field: field, Got: got, Want: want})
 }
 
-func (l *Link) tellMisfit(m Misfit) {
-	last := &l.misfits[0]
+func (l *Link) emitRejection(m Misfit) {
+	last := &l.rejections[0]
 	if !m.Ours {
-		last = &l.misfits[1]
+		last = &l.rejections[1]
 	}
 	if m != *last {
 		*last = m
@@ -236,7 +235,7 @@ func (l *Link) onNotFit(n *messages.NotFit) {
 	case proposing, answering:
 		deep := n.GetField() == "cluster" || n.GetField() == "version" || n.GetField() == "providers"
 		if deep {
-			l.tellMisfit(Misfit{Field: n.GetField(), Got: n.GetGot(), Want: n.GetWant()})
+			l.emitRejection(Misfit{Field: n.GetField(), Got: n.GetGot(), Want: n.GetWant()})
 		}
 		l.drop(l.cause(messages.CauseKind_CAUSE_PROTOCOL, "the peer answered that "+n.GetField()+" does not fit: got "+n.GetGot()+", want "+n.GetWant()))
 		if deep {
@@ -251,5 +250,5 @@ func (l *Link) cause(kind messages.CauseKind, text string) *messages.Cause {
 }
 
 func versions(low, high uint32) string {
-	return strconv.FormatUint(uint64(low), 10) + " to " + strconv.FormatUint(uint64(high), 10)
+	return fmt.Sprintf("%d to %d", low, high)
 }

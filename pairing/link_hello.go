@@ -14,11 +14,11 @@ func (l *Link) propose() {
 	l.proposer = true
 	l.nonce = l.c.Nonce()
 	l.resend.reset()
-	l.sayHello()
+	l.sendHello()
 }
 
 // sayHello says it, again: the proposal is the same, the number is not.
-func (l *Link) sayHello() {
+func (l *Link) sendHello() {
 	l.handshake = l.transmit(l.c.Peer, &messages.Hello{
 		Cluster:    l.c.Cluster,
 		VersionMin: l.c.VersionMin, VersionMax: l.c.VersionMax,
@@ -42,7 +42,7 @@ func (l *Link) onHello(number uint64, h *messages.Hello) {
 	l.missed = 0
 	switch {
 	case l.gen != (rdma.Generation{}) && !l.proposer && h.GetNonce() == l.theirs():
-		l.sayAck() // it did not hear our answer
+		l.sendAck() // it did not hear our answer
 		return
 	case l.phase == proposing && l.low:
 		return // of two that cross, ours stands: the peer answers it
@@ -98,10 +98,10 @@ func (l *Link) answer(h *messages.Hello) {
 	if !l.low {
 		l.open()
 	}
-	l.sayAck()
+	l.sendAck()
 }
 
-func (l *Link) sayAck() {
+func (l *Link) sendAck() {
 	l.handshake = l.transmit(l.c.Peer, &messages.HelloAck{
 		Version: l.ack.Version, Generation: l.ack.Generation, Endpoints: l.ack.Endpoints, Provider: l.ack.Provider,
 		NumberAbove: l.sent, NumberSeen: l.taken,
@@ -163,7 +163,7 @@ func (l *Link) agree(number uint64, g rdma.Generation, a *messages.HelloAck) {
 	l.version = a.GetVersion()
 	l.generation = generation{gen: g, proposer: true, provider: e.GetProvider(), endpoint: e.GetEndpoint()}
 	l.open()
-	l.begunTalking()
+	l.finishHandshake()
 }
 
 // confirms says whether a ping shows that the peer heard our answer.
@@ -177,7 +177,7 @@ func (l *Link) confirm() {
 	if l.low {
 		l.open()
 	}
-	l.begunTalking()
+	l.finishHandshake()
 	if l.connected {
 		l.goUp()
 	}
@@ -185,12 +185,12 @@ func (l *Link) confirm() {
 
 // begunTalking: both sides believe in the generation. The ping is what shows the
 // answerer that its answer came, and is said again until something is heard.
-func (l *Link) begunTalking() {
+func (l *Link) finishHandshake() {
 	l.greeted = true
 	l.phase = connecting
 	l.limitAt = l.now.Add(l.c.Limits.ConnectTimeout)
 	l.firstPing = l.pings + 1
-	l.missed, l.good, l.heard, l.asked, l.told = 0, 0, false, false, [2]uint64{}
+	l.missed, l.good, l.heard, l.asked, l.sentBefore = 0, 0, false, false, [2]uint64{}
 	l.pingAt = l.now.Add(l.c.Limits.PingEvery)
 	if !l.probeAt.IsZero() {
 		l.probed(true)

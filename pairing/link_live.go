@@ -8,13 +8,13 @@ import (
 
 // liveness is whether the peer answers.
 type liveness struct {
-	pings  uint64    // sequence of the last ping
-	pingAt time.Time // when both agree on a generation: the end of this interval
-	heard  bool      // something came in this interval
-	asked  bool      // a ping was sent before it
-	told   [2]uint64 // our last numbers when this interval began, and the one before it
-	missed int       // intervals, or hellos, without an answer
-	good   int       // while suspect: intervals with one
+	pings      uint64    // sequence of the last ping
+	pingAt     time.Time // when both agree on a generation: the end of this interval
+	heard      bool      // something came in this interval
+	asked      bool      // a ping was sent before it
+	sentBefore [2]uint64 // our last numbers when this interval began, and the one before it
+	missed     int       // intervals, or hellos, without an answer
+	good       int       // while suspect: intervals with one
 
 	probeAt   time.Time // limit of the probe; zero: none
 	probePing uint64    // pongs from here on answer it
@@ -40,7 +40,7 @@ func (l *Link) onPingDue() {
 		l.good = 0
 		l.unanswered()
 	}
-	l.told = [2]uint64{l.sent, l.told[0]}
+	l.sentBefore = [2]uint64{l.sent, l.sentBefore[0]}
 	quiet := !l.heard
 	l.heard, l.asked = false, false
 	if quiet || l.suspect {
@@ -65,7 +65,9 @@ func (l *Link) setSuspect(s bool) {
 
 // deaf says whether a ping shows that the peer does not hear us: what was sent an
 // interval ago has not come. Such a ping is no sign that the pair is well.
-func (l *Link) deaf(p *messages.Ping) bool { return p != nil && later(l.told[1], p.GetNumberSeen()) }
+func (l *Link) deaf(p *messages.Ping) bool {
+	return p != nil && later(l.sentBefore[1], p.GetNumberSeen())
+}
 
 // onPing answers. A peer that believes in another generation than ours has moved
 // on: numbers put its ping behind all that it said about ours.
@@ -169,10 +171,10 @@ func (l *Link) onLeave(reason string) {
 		return
 	}
 	l.resend.reset()
-	l.sayBye()
+	l.sendBye()
 }
 
-func (l *Link) sayBye() {
+func (l *Link) sendBye() {
 	l.transmit(l.c.Peer, &messages.Bye{Reason: l.leaving})
 	l.resend.next(l.now, l.c.Limits.ResendMin, l.c.Limits.ResendMax, l.c.Nonce())
 }

@@ -30,7 +30,7 @@ func (l *Link) onConnected(g rdma.Generation) {
 func (l *Link) goUp() {
 	l.phase = up
 	l.upSince = l.now
-	l.misfits = [2]Misfit{}
+	l.rejections = [2]Misfit{}
 	l.setSuspect(false)
 	l.emit(Up{Generation: l.gen, Provider: l.provider})
 }
@@ -49,7 +49,7 @@ func (l *Link) onDisconnected(ev Disconnected) {
 
 // onLimit gives up a generation that did not come up.
 func (l *Link) onLimit() {
-	text := "did not show that it heard our answer"
+	text := "did not confirm the handshake"
 	if l.phase == connecting {
 		text = "session did not connect in time"
 		l.blame(text)

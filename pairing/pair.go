@@ -13,11 +13,11 @@ type pair struct {
 	name pairName
 
 	// fit is the answer for these two rosters; nil before there are whole ones.
-	fit           *kv.Fit
-	prefill, over messages.RosterHash
+	fit             *kv.Fit
+	prefill, decode messages.RosterHash
 
-	word   *messages.Readiness                // ours; replaced, never changed
-	turned map[messages.Node]*messages.Reason // nodes with an engine whose place another one holds
+	report   *messages.Readiness                // ours; replaced, never changed
+	rejected map[messages.Node]*messages.Reason // nodes with an engine whose place another one holds
 
 	// What the word was made of, beside turned: it is made anew when this changes.
 	rosters [2]*roster      // prefill, decode
@@ -25,7 +25,7 @@ type pair struct {
 	reaches []reach         // as it was with each of them
 
 	// told is the pairing that was told to be up; waiting: it is held back.
-	told    *messages.Pairing
+	pairing *messages.Pairing
 	waiting bool
 	unfit   bool // it was told that the rosters do not work together
 }
@@ -34,7 +34,7 @@ type pair struct {
 func (d *Directory) review() {
 	d.contested = d.contested[:0]
 	for _, s := range d.ordered {
-		if s.holder != nil && len(s.newcomers) > 0 {
+		if s.holder != nil && len(s.contenders) > 0 {
 			d.contested = append(d.contested, s)
 		}
 	}
@@ -46,7 +46,7 @@ func (d *Directory) review() {
 	}
 	slices.SortFunc(over, pairName.compare)
 	for _, name := range over {
-		d.bury(d.pairs[name])
+		d.removePair(d.pairs[name])
 	}
 	for _, p := range d.sides[0] {
 		for _, q := range d.sides[1] {
@@ -65,24 +65,24 @@ func ours(prefill, decode *roster) bool {
 }
 
 // bury ends a pair of which an instance is gone.
-func (d *Directory) bury(p *pair) {
-	d.down(p, d.rosters[p.name.prefill], d.rosters[p.name.decode])
+func (d *Directory) removePair(p *pair) {
+	d.down(p, d.rosters[p.name.prefill])
 	if p.unfit {
-		d.tellUnfit(p, false, nil)
+		d.emitUnfit(p, false, nil)
 	}
 	delete(d.pairs, p.name)
-	for _, n := range d.neighbors {
-		delete(n.owed, p.name)
+	for _, n := range d.remotes {
+		delete(n.deliveries, p.name)
 	}
 }
 
 // down tells that the rosters of a pairing have changed.
-func (d *Directory) down(p *pair, prefill, decode *roster) {
-	if p.told == nil {
+func (d *Directory) down(p *pair, prefill *roster) {
+	if p.pairing == nil {
 		return
 	}
 	instance := p.name.decode
-	if prefill == nil || !prefill.whole() || prefill.hash != p.told.PrefillRoster {
+	if prefill == nil || !prefill.whole() || prefill.hash != p.pairing.PrefillRoster {
 		instance = p.name.prefill
 	}
 	cause := d.causes[instance]
@@ -90,7 +90,7 @@ func (d *Directory) down(p *pair, prefill, decode *roster) {
 		cause = d.cause(messages.CauseKind_CAUSE_ROSTER_CHANGED, "the roster of instance "+instance+" changed")
 	}
 	d.emit(PairDown{Prefill: p.name.prefill, Decode: p.name.decode, Cause: cause})
-	p.told, p.waiting = nil, false
+	p.pairing, p.waiting = nil, false
 }
 
 // consider says what is to be said of one pair now.
@@ -101,24 +101,24 @@ func (d *Directory) consider(name pairName, prefill, decode *roster) {
 		d.pairs[name] = p
 	}
 	whole := prefill.whole() && decode.whole()
-	if p.told != nil && (!whole || p.told.PrefillRoster != prefill.hash || p.told.DecodeRoster != decode.hash) {
-		d.down(p, prefill, decode)
+	if p.pairing != nil && (!whole || p.pairing.PrefillRoster != prefill.hash || p.pairing.DecodeRoster != decode.hash) {
+		d.down(p, prefill)
 	}
 	changed := false
-	if whole && (p.fit == nil || p.prefill != prefill.hash || p.over != decode.hash) {
+	if whole && (p.fit == nil || p.prefill != prefill.hash || p.decode != decode.hash) {
 		p.fit = kv.Match(prefill.kv, decode.kv)
-		p.prefill, p.over = prefill.hash, decode.hash
+		p.prefill, p.decode = prefill.hash, decode.hash
 		changed = true
 	}
 	outside := append(prefill.reasons(prefill.outside), decode.reasons(decode.outside)...)
 	if unfit := whole && (!p.fit.Compatible() || len(outside) > 0); p.unfit != unfit || unfit && changed {
-		d.tellUnfit(p, unfit, outside)
+		d.emitUnfit(p, unfit, outside)
 	}
-	d.speakFor(p, prefill, decode)
+	d.updateReport(p, prefill, decode)
 	switch {
-	case p.word.GetReady() && !d.waits(p):
+	case p.report.GetReady() && !d.waits(p):
 		d.up(p, prefill, decode)
-	case p.told != nil && !p.waiting:
+	case p.pairing != nil && !p.waiting:
 		p.waiting = true
 		d.emit(PairWaiting{Prefill: name.prefill, Decode: name.decode, Reasons: d.waitReasons(p)})
 	}
@@ -126,7 +126,7 @@ func (d *Directory) consider(name pairName, prefill, decode *roster) {
 
 // tellUnfit tells why the rosters of a pair do not work together, or that it is
 // not known of them any more.
-func (d *Directory) tellUnfit(p *pair, unfit bool, outside []*messages.Reason) {
+func (d *Directory) emitUnfit(p *pair, unfit bool, outside []*messages.Reason) {
 	e := PairUnfit{Prefill: p.name.prefill, Decode: p.name.decode}
 	if p.unfit = unfit; unfit {
 		e.Reasons = append(fitReasons(p.fit), outside...)
@@ -135,18 +135,18 @@ func (d *Directory) tellUnfit(p *pair, unfit bool, outside []*messages.Reason) {
 }
 
 func (d *Directory) up(p *pair, prefill, decode *roster) {
-	if p.told != nil && !p.waiting {
+	if p.pairing != nil && !p.waiting {
 		return
 	}
-	if p.told == nil {
-		p.told = &messages.Pairing{
+	if p.pairing == nil {
+		p.pairing = &messages.Pairing{
 			Fit: p.fit, Prefill: p.name.prefill, Decode: p.name.decode,
 			PrefillRoster: prefill.hash, DecodeRoster: decode.hash,
 			PrefillEngine: prefill.members(), DecodeEngine: decode.members(),
 		}
 	}
 	p.waiting = false
-	d.emit(PairUp{Pairing: p.told})
+	d.emit(PairUp{Pairing: p.pairing})
 }
 
 // counterparts are the nodes that this one has to reach for the pair, and that
@@ -160,7 +160,7 @@ func (d *Directory) counterparts(prefill, decode *roster) []messages.Node {
 	if decode.local {
 		nodes = append(append(nodes, prefill.nodes...), decode.nodes...)
 	}
-	slices.SortFunc(nodes, compareNodes)
+	slices.SortFunc(nodes, messages.Node.Compare)
 	nodes = slices.Compact(nodes)
 	return slices.DeleteFunc(nodes, func(n messages.Node) bool { return n == d.c.Self })
 }

@@ -135,7 +135,7 @@ func (p *parser) engine(e *messages.EngineRef) messages.Engine {
 		p.within(r.name, uint64(r.n), 0, maxSize-1)
 	}
 	if p.err == nil && e.GetIncarnation() == 0 {
-		p.fail("engine.incarnation", "0", "one that was drawn")
+		p.fail("engine.incarnation", "0", "a nonzero value")
 	}
 	return e.Engine()
 }

@@ -26,11 +26,11 @@ func chance(seed uint64) func(int) int {
 
 // trouble is a world under random faults.
 type trouble struct {
-	*world
+	*harness
 	incarnation uint64
 }
 
-var cast = []string{"d1", "d2", "p1", "p2"}
+var fixture = []string{"d1", "d2", "p1", "p2"}
 
 // attach attaches the engine of a node, in a new incarnation.
 func (w *trouble) attach(name string) {
@@ -43,7 +43,7 @@ func (w *trouble) attach(name string) {
 	}
 	wire := Describe(small(d, 4, 4, 1<<20))
 	n.wanted = map[place]*messages.EngineDescription{{d.Engine.Instance, d.Engine.Rank}: wire}
-	n.tell(Attach{Description: wire})
+	n.stepDirectory(Attach{Description: wire})
 }
 
 // restart ends a process and begins another one, at the same address or not. The
@@ -60,7 +60,7 @@ func (w *trouble) restart(t *rapid.T, name string) {
 	// Not in the order of the clock: incarnations are only different ones.
 	w.start(name, w.incarnation*7919%1000003, address)
 	w.attach(name)
-	for _, other := range cast {
+	for _, other := range fixture {
 		if other == name {
 			continue
 		}
@@ -73,7 +73,7 @@ func (w *trouble) restart(t *rapid.T, name string) {
 
 // bury has gossip tell a node of every life that is over.
 func (w *trouble) bury(n *node) {
-	for _, peer := range sorted(n.links, compareNodes) {
+	for _, peer := range sorted(n.links, messages.Node.Compare) {
 		if w.nodes[peer.Name].id != peer {
 			n.step(peer, GossipDown{Cause: &messages.Cause{Kind: messages.CauseKind_CAUSE_PEER_LOST, Text: "gossip"}})
 		}
@@ -82,8 +82,8 @@ func (w *trouble) bury(n *node) {
 
 // act does one thing that goes wrong.
 func (w *trouble) act(t *rapid.T) {
-	a := w.nodes[rapid.SampledFrom(cast).Draw(t, "at")]
-	b := w.nodes[rapid.SampledFrom(cast).Draw(t, "peer")]
+	a := w.nodes[rapid.SampledFrom(fixture).Draw(t, "at")]
+	b := w.nodes[rapid.SampledFrom(fixture).Draw(t, "peer")]
 	kind := rapid.IntRange(0, 14).Draw(t, "what")
 	if a == b && kind < 9 {
 		return
@@ -114,7 +114,7 @@ func (w *trouble) act(t *rapid.T) {
 				first = 0
 			}
 			delete(a.up, b.id)
-			a.tell(LinkDown{Node: b.id})
+			a.stepDirectory(LinkDown{Node: b.id})
 			a.open(b.id, a.peerAddress[b.id], first)
 		}
 	case 6:
@@ -142,8 +142,8 @@ func (w *trouble) act(t *rapid.T) {
 
 // chatter has everybody say something to everybody.
 func (w *trouble) chatter() {
-	for _, a := range cast {
-		for _, b := range cast {
+	for _, a := range fixture {
+		for _, b := range fixture {
 			if a != b && w.nodes[a].links[w.nodes[b].id] != nil {
 				w.nodes[a].submit(w.nodes[b].id)
 			}
@@ -155,14 +155,14 @@ func (w *trouble) chatter() {
 func (w *trouble) quiet() {
 	clear(w.cut)
 	w.loss, w.twice, w.jitter, w.mute = 0, 0, 0, false
-	for _, name := range cast {
+	for _, name := range fixture {
 		w.nodes[name].slowFence = time.Millisecond
 	}
 	w.run(5 * time.Second)
 	for range 2 {
-		for _, a := range cast {
+		for _, a := range fixture {
 			w.bury(w.nodes[a])
-			for _, b := range cast {
+			for _, b := range fixture {
 				if a != b {
 					w.meet(w.nodes[a], w.nodes[b])
 				}
@@ -181,7 +181,7 @@ func (w *trouble) quiet() {
 // that is said arrives, and everything pairs.
 func TestRandomFaults(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		w := &trouble{world: newWorld()}
+		w := &trouble{harness: newHarness()}
 		w.play(t)
 		w.check(t)
 	})
@@ -190,9 +190,9 @@ func TestRandomFaults(t *testing.T) {
 func (w *trouble) check(t *rapid.T) {
 	w.chatter()
 	w.run(time.Second)
-	for _, a := range cast {
+	for _, a := range fixture {
 		n := w.nodes[a]
-		for _, b := range cast {
+		for _, b := range fixture {
 			m := w.nodes[b]
 			if a == b {
 				continue

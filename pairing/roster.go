@@ -55,24 +55,24 @@ func (d *Directory) rebuild() {
 	if len(d.stale) == 0 {
 		return
 	}
-	seats := map[string][]*seat{}
+	slots := map[string][]*slot{}
 	for _, s := range d.ordered {
 		if d.stale[s.place.instance] && s.holder != nil {
-			seats[s.place.instance] = append(seats[s.place.instance], s)
+			slots[s.place.instance] = append(slots[s.place.instance], s)
 		}
 	}
-	for _, instance := range sorted(d.stale, compareStrings) {
+	for _, instance := range sorted(d.stale, strings.Compare) {
 		before := d.rosters[instance]
-		if len(seats[instance]) == 0 {
+		if len(slots[instance]) == 0 {
 			delete(d.rosters, instance)
 		} else {
-			d.rosters[instance] = gather(instance, seats[instance])
+			d.rosters[instance] = gather(instance, slots[instance])
 		}
 		d.see(before, d.rosters[instance])
 	}
 	clear(d.stale)
 	d.sides = [2][]*roster{}
-	for _, instance := range sorted(d.rosters, compareStrings) {
+	for _, instance := range sorted(d.rosters, strings.Compare) {
 		r, side := d.rosters[instance], 1
 		if r.role == messages.Role_ROLE_PREFILL {
 			side = 0
@@ -105,22 +105,22 @@ func (d *Directory) sees(r *roster) bool {
 // gather makes the roster of an instance of the holders of its places. Where those that
 // are like the first are all of it, the others are left out: whoever starts an engine
 // with the name of an instance that runs, and with other sizes, spoils nothing for it.
-func gather(instance string, seats []*seat) *roster {
-	r := rosterOf(instance, seats)
+func gather(instance string, slots []*slot) *roster {
+	r := rosterOf(instance, slots)
 	if r.whole() {
 		return r
 	}
-	var like []*seat
+	var like []*slot
 	var outside []gap
-	for _, s := range seats {
+	for _, s := range slots {
 		differs := roster{instance: instance}
-		if differs.agree(seats[0].holder, s.holder); len(differs.gaps) == 0 {
+		if differs.agree(slots[0].holder, s.holder); len(differs.gaps) == 0 {
 			like = append(like, s)
 		} else if s.holder.local {
 			outside = append(outside, differs.gaps...)
 		}
 	}
-	if len(like) == len(seats) {
+	if len(like) == len(slots) {
 		return r
 	}
 	if some := rosterOf(instance, like); some.whole() {
@@ -135,10 +135,10 @@ func gather(instance string, seats []*seat) *roster {
 }
 
 // rosterOf makes a roster of all of these.
-func rosterOf(instance string, seats []*seat) *roster {
-	first := seats[0].holder
+func rosterOf(instance string, slots []*slot) *roster {
+	first := slots[0].holder
 	r := &roster{instance: instance, role: first.Role, want: first.DP * first.PP * first.CP * first.TP}
-	for _, s := range seats {
+	for _, s := range slots {
 		c := s.holder
 		r.claims = append(r.claims, c)
 		r.local = r.local || c.local
@@ -148,10 +148,10 @@ func rosterOf(instance string, seats []*seat) *roster {
 		r.agree(first, c)
 		for _, u := range s.unfenced {
 			r.gaps = append(r.gaps, gap{"fence", c.Engine.String(), fmt.Sprintf(
-				"engine %s waits for the fence of generation %s with node %s, which served a former one", c.Engine, u.generation, u.node)})
+				"engine %s waits for the fence of generation %s with node %s, which served its predecessor", c.Engine, u.generation, u.node)})
 		}
 	}
-	slices.SortFunc(r.nodes, compareNodes)
+	slices.SortFunc(r.nodes, messages.Node.Compare)
 	if len(r.gaps) == 0 && len(r.claims) != r.want {
 		r.missing(first)
 	}
@@ -174,7 +174,7 @@ func (r *roster) agree(first, c *claim) {
 	}(len(r.gaps))
 	differ := func(field string, got, want any) {
 		r.gaps = append(r.gaps, gap{field, fmt.Sprint(got), fmt.Sprintf(
-			"instance %s: engine (%s) says that %s is %v, engine (%s) %v: start all its ranks alike", r.instance, c.Engine.Rank, field, got, first.Engine.Rank, want)})
+			"instance %s: engine (%s) says that %s is %v, engine (%s) %v: start all ranks with the same settings", r.instance, c.Engine.Rank, field, got, first.Engine.Rank, want)})
 	}
 	if c.Role != first.Role {
 		differ("role", roleName(c.Role), roleName(first.Role))

@@ -49,13 +49,13 @@ func TestScenarios(t *testing.T) {
 
 // play runs a scenario and returns it with what happens now.
 func play(t *testing.T, text string) (got, bad string) {
-	w := newWorld()
+	w := newHarness()
 	got = playIn(t, w, text)
 	return got, w.bad
 }
 
 // playIn runs a scenario in a world.
-func playIn(t *testing.T, w *world, text string) string {
+func playIn(t *testing.T, w *harness, text string) string {
 	var out strings.Builder
 	for _, line := range strings.Split(strings.TrimRight(text, "\n"), "\n") {
 		switch {
@@ -74,8 +74,8 @@ func playIn(t *testing.T, w *world, text string) string {
 }
 
 // command runs one line of a scenario.
-func (w *world) command(f []string) error {
-	for _, kind := range []func([]string) (bool, error){w.worldCommand, w.linkCommand, w.directoryCommand} {
+func (w *harness) command(f []string) error {
+	for _, kind := range []func([]string) (bool, error){w.harnessCommand, w.linkCommand, w.directoryCommand} {
 		if known, err := kind(f); known {
 			return err
 		}
@@ -92,7 +92,7 @@ func at(f []string, n int) string {
 }
 
 // worldCommand is what happens to the world.
-func (w *world) worldCommand(f []string) (bool, error) {
+func (w *harness) harnessCommand(f []string) (bool, error) {
 	arg := func(n int) string { return at(f, n) }
 	name := func(n int) *node { return w.nodes[arg(n)] }
 	switch f[0] {
@@ -150,7 +150,7 @@ func (w *world) worldCommand(f []string) (bool, error) {
 }
 
 // linkCommand is what happens to one Link.
-func (w *world) linkCommand(f []string) (bool, error) {
+func (w *harness) linkCommand(f []string) (bool, error) {
 	arg := func(n int) string { return at(f, n) }
 	name := func(n int) *node { return w.nodes[arg(n)] }
 	switch f[0] {
@@ -192,7 +192,7 @@ func (w *world) linkCommand(f []string) (bool, error) {
 		name(1).step(name(2).id, Probe{})
 	case "leave":
 		n := name(1)
-		for _, peer := range sorted(n.links, compareNodes) {
+		for _, peer := range sorted(n.links, messages.Node.Compare) {
 			n.step(peer, Leave{Reason: strings.Join(f[2:], " ")})
 		}
 	case "forget": // at, peer, [all]: the actor of the Link died; all: it forgot its numbers too
@@ -202,7 +202,7 @@ func (w *world) linkCommand(f []string) (bool, error) {
 			first = 0
 		}
 		delete(n.up, peer)
-		n.tell(LinkDown{Node: peer})
+		n.stepDirectory(LinkDown{Node: peer})
 		n.open(peer, n.peerAddress[peer], first)
 	default:
 		return false, nil
@@ -211,7 +211,7 @@ func (w *world) linkCommand(f []string) (bool, error) {
 }
 
 // directoryCommand is what happens to one Directory.
-func (w *world) directoryCommand(f []string) (bool, error) {
+func (w *harness) directoryCommand(f []string) (bool, error) {
 	arg := func(n int) string { return at(f, n) }
 	name := func(n int) *node { return w.nodes[arg(n)] }
 	switch f[0] {
@@ -219,29 +219,29 @@ func (w *world) directoryCommand(f []string) (bool, error) {
 		n := name(1)
 		n.dir = NewDirectory(DirectoryConfig{Self: n.id, FirstVersion: number(arg(2))})
 		n.pairs, n.ready, n.attached = map[string]*messages.Pairing{}, map[string]bool{}, map[place]messages.Engine{}
-		for _, peer := range sorted(n.up, compareNodes) {
-			n.tell(LinkUp{Node: peer, Address: n.peerAddress[peer], Generation: n.up[peer]})
+		for _, peer := range sorted(n.up, messages.Node.Compare) {
+			n.stepDirectory(LinkUp{Node: peer, Address: n.peerAddress[peer], Generation: n.up[peer]})
 		}
 	case "attach":
 		c, err := parseEngine(f[2:])
 		if err != nil {
 			return true, err
 		}
-		name(1).tell(Attach{Description: c})
+		name(1).stepDirectory(Attach{Description: c})
 	case "detach": // node instance tp incarnation
-		name(1).tell(Detach{Engine: messages.Engine{Instance: arg(2), Rank: kv.Rank{TP: int(number(arg(3)))}, Incarnation: number(arg(4))},
+		name(1).stepDirectory(Detach{Engine: messages.Engine{Instance: arg(2), Rank: kv.Rank{TP: int(number(arg(3)))}, Incarnation: number(arg(4))},
 			Cause: &messages.Cause{Kind: messages.CauseKind_CAUSE_DETACHED, Text: "detached"}})
 	case "catalog": // at, from, version, part, parts, engines in parentheses: a part as if it came
 		return true, w.catalog(name(1), name(2), f[3:])
 	case "word": // at, from, prefill, decode, sequence, ready or reason: a word as if it came
 		r := &messages.Readiness{Prefill: arg(3), Decode: arg(4), Sequence: number(arg(5)), Ready: arg(6) == "ready"}
 		if p := name(1).dir.pairs[pairName{arg(3), arg(4)}]; p != nil {
-			r.PrefillRoster, r.DecodeRoster = p.word.GetPrefillRoster(), p.word.GetDecodeRoster()
+			r.PrefillRoster, r.DecodeRoster = p.report.GetPrefillRoster(), p.report.GetDecodeRoster()
 		}
 		if !r.Ready {
 			r.Reasons = []*messages.Reason{{Field: "test", Text: arg(6)}}
 		}
-		name(1).tell(ReadinessReceived{From: name(2).id, Readiness: r})
+		name(1).stepDirectory(ReadinessReceived{From: name(2).id, Readiness: r})
 	default:
 		return false, nil
 	}
@@ -257,7 +257,7 @@ func number(s string) uint64 {
 }
 
 // release lets what was held go: all of it, or those of these places.
-func (w *world) release(from, to string, order []string) error {
+func (w *harness) release(from, to string, order []string) error {
 	w.hold[[2]string{from, to}] = false
 	var mine, others []flight
 	for _, f := range w.held {
@@ -284,13 +284,13 @@ func (w *world) release(from, to string, order []string) error {
 	return nil
 }
 
-func (w *world) show(names []string) {
+func (w *harness) show(names []string) {
 	for _, name := range w.order {
 		n := w.nodes[name]
 		if len(names) > 0 && !slices.Contains(names, name) {
 			continue
 		}
-		for _, peer := range sorted(n.links, compareNodes) {
+		for _, peer := range sorted(n.links, messages.Node.Compare) {
 			fmt.Fprintf(&w.log, "%s link %s: %s\n", n.id, peer, n.links[peer].State())
 		}
 		for _, e := range n.dir.Engines() {
@@ -303,7 +303,7 @@ func (w *world) show(names []string) {
 }
 
 // catalog gives a Directory a part of a catalog as if it came.
-func (w *world) catalog(n, from *node, f []string) error {
+func (w *harness) catalog(n, from *node, f []string) error {
 	c := &messages.Catalog{Version: number(f[0]), Part: uint32(number(f[1])), Parts: uint32(number(f[2])), Have: n.dir.version}
 	var engine []string
 	for _, word := range f[3:] {
@@ -317,7 +317,7 @@ func (w *world) catalog(n, from *node, f []string) error {
 		}
 		engine = append(engine, word)
 	}
-	n.tell(CatalogReceived{From: from.id, Catalog: c})
+	n.stepDirectory(CatalogReceived{From: from.id, Catalog: c})
 	return nil
 }
 

@@ -31,7 +31,7 @@ func (p *pair) state(prefill, decode *roster) PairState {
 		return Gathering
 	case !p.fit.Compatible():
 		return Mismatched
-	case p.told == nil || p.waiting:
+	case p.pairing == nil || p.waiting:
 		return Waiting
 	}
 	return Ready
@@ -41,12 +41,12 @@ func (p *pair) state(prefill, decode *roster) PairState {
 // rank the holder comes first, then the others in the order in which they came.
 func (d *Directory) Engines() []EngineStatus {
 	var all []EngineStatus
-	d.inOrder(func(s *seat) {
+	d.inOrder(func(s *slot) {
 		for _, c := range s.claims() {
 			e := EngineStatus{Engine: c.Engine, Role: c.Role, Node: c.node, Local: c.local}
 			e.State, e.Text = s.state(c)
 			if r := d.rosters[c.Engine.Instance]; c == s.holder && r != nil && !slices.Contains(r.claims, c) {
-				e.State, e.Text = Turned, fmt.Sprintf("it differs from the %d engines that are all of instance %s", len(r.claims), r.instance)
+				e.State, e.Text = Turned, fmt.Sprintf("it differs from the %d engines that make up instance %s", len(r.claims), r.instance)
 			}
 			all = append(all, e)
 		}
@@ -54,7 +54,7 @@ func (d *Directory) Engines() []EngineStatus {
 	return all
 }
 
-func (s *seat) state(c *claim) (EngineState, string) {
+func (s *slot) state(c *claim) (EngineState, string) {
 	switch {
 	case c == s.holder && len(s.unfenced) > 0:
 		return Fencing, fmt.Sprintf("a former engine of this rank may still be written to in generation %s with node %s", s.unfenced[0].generation, s.unfenced[0].node)
@@ -63,7 +63,7 @@ func (s *seat) state(c *claim) (EngineState, string) {
 	case s.ending != messages.Engine{}:
 		return Contending, fmt.Sprintf("%s is being detached", s.ending)
 	case s.asked:
-		return Contending, fmt.Sprintf("node %s, where %s is, is asked whether it is alive", s.holder.node, s.holder.Engine)
+		return Contending, fmt.Sprintf("node %s, where %s is, is being probed", s.holder.node, s.holder.Engine)
 	}
 	return Turned, fmt.Sprintf("%s on node %s holds the place", s.holder.Engine, s.holder.node)
 }

@@ -18,7 +18,7 @@ import (
 const protocolPage = "../docs/protocol-pairing.md"
 
 // observed notes a change of state.
-func (w *world) observed(before, ev, after string) {
+func (w *harness) observed(before, ev, after string) {
 	if before != after && w.seen != nil {
 		w.seen["| "+before+" | "+ev+" | "+after+" |"] = true
 	}
@@ -73,7 +73,7 @@ func statesOf(d *Directory) map[string]string {
 }
 
 // compareStates notes what a Directory's step changed.
-func (w *world) compareStates(before, after map[string]string, ev DirectoryEvent) {
+func (w *harness) compareStates(before, after map[string]string, ev DirectoryEvent) {
 	for name, b := range before {
 		kind, _, _ := strings.Cut(name, " ")
 		a, ok := after[name]
@@ -106,12 +106,12 @@ func TestTransitionsAreThoseOfThePage(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		w := newWorld()
+		w := newHarness()
 		w.seen = seen
 		playIn(t, w, string(text))
 	}
 	faults := rapid.Custom(func(t *rapid.T) *trouble {
-		w := &trouble{world: newWorld()}
+		w := &trouble{harness: newHarness()}
 		w.seen = seen
 		w.play(t)
 		return w
@@ -206,12 +206,12 @@ func comparePicture(t *testing.T, page, name string, rows []string) string {
 func (w *trouble) play(t *rapid.T) {
 	w.incarnation = 100
 	w.chance = chance(rapid.Uint64().Draw(t, "seed"))
-	for _, name := range cast {
+	for _, name := range fixture {
 		w.incarnation++
 		w.start(name, w.incarnation, name+":1")
 	}
-	for _, a := range cast {
-		for _, b := range cast {
+	for _, a := range fixture {
+		for _, b := range fixture {
 			if a != b {
 				w.meet(w.nodes[a], w.nodes[b])
 			}

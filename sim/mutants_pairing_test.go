@@ -15,7 +15,7 @@ var linkMutants = []mutant{
 	{
 		name: "numbers-reset-on-reconnect", rule: "messages: numbers begin anew with each generation",
 		with: "forgotten-not-told", why: "a peer says up to which number it has heard, and who has forgotten goes on above",
-		edits: []edit{{"pairing/link_hello.go", "\tl.resend.reset()\n\tl.sayHello()", "\tl.resend.reset()\n\tl.sent = 0\n\tl.sayHello()"}},
+		edits: []edit{{"pairing/link_hello.go", "\tl.resend.reset()\n\tl.sendHello()", "\tl.resend.reset()\n\tl.sent = 0\n\tl.sendHello()"}},
 	},
 	{
 		name: "forgotten-not-told", rule: "messages: who has forgotten its numbers does not go on above what was heard of it",
@@ -111,13 +111,13 @@ var linkMutants = []mutant{
 	{
 		name: "hello-once", rule: "messages: a hello is said once",
 		edits: []edit{
-			{"pairing/link.go", "if due(l.resend.at) {\n\t\t\tl.unanswered()\n\t\t\tl.sayHello()", "if due(l.resend.at) {\n\t\t\tl.unanswered()\n\t\t\tl.resend.next(l.now, l.c.Limits.ResendMin, l.c.Limits.ResendMax, 0)"},
+			{"pairing/link.go", "if due(l.resend.at) {\n\t\t\tl.unanswered()\n\t\t\tl.sendHello()", "if due(l.resend.at) {\n\t\t\tl.unanswered()\n\t\t\tl.resend.next(l.now, l.c.Limits.ResendMin, l.c.Limits.ResendMax, 0)"},
 		},
 	},
 	{
 		name: "answer-not-repeated", rule: "messages: a hello that comes again is not answered again",
 		with: "no-connect-limit", why: "a generation that does not come up in time is given up",
-		edits: []edit{{"pairing/link_hello.go", "\t\tl.sayAck() // it did not hear our answer\n", ""}},
+		edits: []edit{{"pairing/link_hello.go", "l.theirs():\n\t\tl.sendAck()", "l.theirs():"}},
 	},
 	{
 		name: "no-connect-limit", rule: "deadlines: a generation that does not come up is waited for without a limit",
@@ -142,7 +142,7 @@ var linkMutants = []mutant{
 	{
 		name: "deaf-is-well", rule: "pairing: a ping that shows that the peer does not hear us counts as an answer",
 		why:   "a peer that does not hear us breaks the session too, or gossip calls it dead: it costs time",
-		edits: []edit{{"pairing/link_live.go", "return p != nil && later(l.told[1], p.GetNumberSeen())", "return p != nil && l.closed"}},
+		edits: []edit{{"pairing/link_live.go", "return p != nil && later(l.sentBefore[1], p.GetNumberSeen())", "return p != nil && l.closed"}},
 	},
 	{
 		name: "probe-without-limit", rule: "pairing: a probe has no limit",
@@ -165,49 +165,49 @@ var directoryMutants = []mutant{
 	{
 		name: "replaced-though-alive", rule: "pairing: who takes the place of a living engine is not refused",
 		why:   "no two living nodes claim one engine here",
-		edits: []edit{{"pairing/seat.go", "case ev.Alive:\n\t\t\td.turnAway(s)", "case ev.Alive && len(s.newcomers) == 0:\n\t\t\td.turnAway(s)"}},
+		edits: []edit{{"pairing/slot.go", "case ev.Alive:\n\t\t\td.rejectContenders(s)", "case ev.Alive && len(s.contenders) == 0:\n\t\t\td.rejectContenders(s)"}},
 	},
 	{
 		name: "newcomer-refused-for-good", rule: "pairing: who was refused is not considered again",
 		why:   "no two living nodes claim one engine here",
-		edits: []edit{{"pairing/seat.go", "\t\t\ts.asked, s.retryAt = false, time.Time{}\n\t\t\td.settle(s)\n", "\t\t\ts.retryAt = time.Time{}\n"}},
+		edits: []edit{{"pairing/slot.go", "\t\t\ts.asked, s.retryAt = false, time.Time{}\n\t\t\td.settle(s)\n", "\t\t\ts.retryAt = time.Time{}\n"}},
 	},
 	{
 		name: "superseded-heard", rule: "pairing: a life whose address another one has is listened to",
 		why: "gossip shows one life of a node at a time",
 		edits: []edit{
-			{"pairing/catalog.go", "\tif n.superseded {\n\t\treturn // said", "\tif n.superseded && n.up {\n\t\treturn // said"},
-			{"pairing/word.go", "if n.superseded {", "if n.superseded && n.up {"},
+			{"pairing/catalog.go", "\tif n.superseded {", "\tif n.superseded && n.up {"},
+			{"pairing/readiness.go", "if n.superseded {", "if n.superseded && n.up {"},
 		},
 	},
 	{
 		name: "same-address-not-replaced", rule: "pairing: another incarnation at the same address does not replace the old one",
 		why:   "gossip says that the former life is dead",
-		edits: []edit{{"pairing/seat.go", "if c.node == s.holder.node || d.supersedes(c.node, s.holder.node) {", "if c.node == s.holder.node {"}},
+		edits: []edit{{"pairing/slot.go", "if c.node == s.holder.node || d.supersedes(c.node, s.holder.node) {", "if c.node == s.holder.node {"}},
 	},
 	{
 		name: "loss-not-told", rule: "draining: rooms do not hear that an engine is lost",
 		why:   "rooms end by their limits: it costs time",
-		edits: []edit{{"pairing/seat.go", "\td.emit(EngineLost{Engine: old.Engine, Cause: cause})\n", ""}},
+		edits: []edit{{"pairing/slot.go", "\td.emit(EngineLost{Engine: old.Engine, Cause: cause})\n", ""}},
 	},
 	{
 		name: "pairing-kept", rule: "pairing: a pairing is not over when a roster changes",
-		edits: []edit{{"pairing/pair.go", "if p.told != nil && (!whole || p.told.PrefillRoster != prefill.hash || p.told.DecodeRoster != decode.hash) {", "if p.told != nil && p.name.prefill == \"\" {"}},
+		edits: []edit{{"pairing/pair.go", "if p.pairing != nil && (!whole || p.pairing.PrefillRoster != prefill.hash || p.pairing.DecodeRoster != decode.hash) {", "if p.pairing != nil && p.name.prefill == \"\" {"}},
 	},
 	{
 		name: "roster-served-in-part", rule: "pairing: a pairing is kept while a roster is not whole",
 		why:   "rooms hear of the engine that is lost, and new ones end by their limits: it costs time",
-		edits: []edit{{"pairing/pair.go", "if p.told != nil && (!whole || p.told.PrefillRoster", "if p.told != nil && whole && (p.told.PrefillRoster"}},
+		edits: []edit{{"pairing/pair.go", "if p.pairing != nil && (!whole || p.pairing.PrefillRoster", "if p.pairing != nil && whole && (p.pairing.PrefillRoster"}},
 	},
 	{
 		name: "ready-alone", rule: "pairing: a pair is ready without the word of the others",
 		why:   "rooms that begin early wait for the others: what nobody takes is repeated",
-		edits: []edit{{"pairing/pair.go", "case p.word.GetReady() && !d.waits(p):", "case p.word.GetReady():"}},
+		edits: []edit{{"pairing/pair.go", "case p.report.GetReady() && !d.waits(p):", "case p.report.GetReady():"}},
 	},
 	{
 		name: "ready-for-other-rosters", rule: "pairing: a pair is ready with a word on other rosters",
 		why:   "rooms that begin early wait for the others: what nobody takes is repeated",
-		edits: []edit{{"pairing/word.go", "return !w.GetReady() || !p.sameRosters(w)", "return !w.GetReady()"}},
+		edits: []edit{{"pairing/readiness.go", "return !w.GetReady() || !p.sameRosters(w)", "return !w.GetReady()"}},
 	},
 	{
 		name: "siblings-not-asked", rule: "pairing: an instance is ready although its decider does not reach all its receivers",
@@ -217,24 +217,24 @@ var directoryMutants = []mutant{
 	{
 		name: "suspects-served", rule: "pairing: new rooms do not wait for a suspect peer",
 		why:   "such a room waits for its writers, not for its pairing",
-		edits: []edit{{"pairing/word.go", "case r.suspect:", "case r.suspect && !r.up:"}},
+		edits: []edit{{"pairing/readiness.go", "case r.suspect:", "case r.suspect && !r.up:"}},
 	},
 	{
 		name: "waiting-for-ever", rule: "pairing: rooms that wait for a suspect peer are not told that it answers",
-		edits: []edit{{"pairing/pair.go", "\tif p.told != nil && !p.waiting {\n\t\treturn\n\t}\n\tif p.told == nil {", "\tif p.told != nil {\n\t\treturn\n\t}\n\tif p.told == nil {"}},
+		edits: []edit{{"pairing/pair.go", "\tif p.pairing != nil && !p.waiting {\n\t\treturn\n\t}\n\tif p.pairing == nil {", "\tif p.pairing != nil {\n\t\treturn\n\t}\n\tif p.pairing == nil {"}},
 	},
 	{
 		name: "catalog-once", rule: "messages: a catalog is said once",
-		edits: []edit{{"pairing/neighbor.go", "\t\tn.catalog.say(d.now, d.version, &d.c.Limits)\n", "\t\tn.catalog.say(d.now, d.version, &d.c.Limits)\n\t\tn.catalog.acked = d.version\n"}},
+		edits: []edit{{"pairing/remote.go", "\t\tn.catalog.markSent(d.now, d.version, &d.c.Limits)\n", "\t\tn.catalog.markSent(d.now, d.version, &d.c.Limits)\n\t\tn.catalog.acked = d.version\n"}},
 	},
 	{
 		name: "word-once", rule: "messages: a word on a pair is said once",
-		edits: []edit{{"pairing/neighbor.go", "\t\tn.owed[name].say(d.now, p.word.GetSequence(), &d.c.Limits)\n", "\t\tn.owed[name].say(d.now, p.word.GetSequence(), &d.c.Limits)\n\t\tn.owed[name].acked = p.word.GetSequence()\n"}},
+		edits: []edit{{"pairing/remote.go", "\t\tn.deliveries[name].markSent(d.now, p.report.GetSequence(), &d.c.Limits)\n", "\t\tn.deliveries[name].markSent(d.now, p.report.GetSequence(), &d.c.Limits)\n\t\tn.deliveries[name].acked = p.report.GetSequence()\n"}},
 	},
 	{
 		name: "old-word-counts", rule: "pairing: the newest word does not count, but the one that comes last",
 		with: "lower-numbers-taken", why: "messages that come again have lower numbers, and are dropped",
-		edits: []edit{{"pairing/word.go", "d.unchanged = known.GetSequence() >= w.GetSequence()", "d.unchanged = false"}},
+		edits: []edit{{"pairing/readiness.go", "d.unchanged = known.GetSequence() >= w.GetSequence()", "d.unchanged = false"}},
 	},
 	{
 		name: "forgetting-not-noticed", rule: "pairing: a node that has forgotten our catalog is not told again",

@@ -42,12 +42,12 @@ var receiverMutants = []mutant{
 	{
 		name: "excused-lost-ignored", rule: "opening: R goes on when a writer is lost that has not heard that it is excused",
 		why:   "one of several receivers has to lose a writer that lives just while the room is opened: transfer/testdata/96_excused_and_lost.txt has that day, which is rarer now",
-		edits: []edit{{"transfer/receiver_decide.go", "owes := w.named && !w.isDone || w.gates && !w.acked && len(r.receivers) > 1", "owes := w.named && !w.isDone"}},
+		edits: []edit{{"transfer/receiver_decide.go", "needed := w.named && !w.isDone || w.gates && !w.acked && len(r.receivers) > 1", "needed := w.named && !w.isDone"}},
 	},
 	{
 		name: "writer-death-ignored", rule: "draining: R does not fail when a writer dies that owes something",
 		why:   "rooms end by their limits: it costs time",
-		edits: []edit{{"transfer/receiver_decide.go", "if owes && r.open() {", "if owes && r.state < 0 {"}},
+		edits: []edit{{"transfer/receiver_decide.go", "if needed && r.open() {", "if needed && r.state < 0 {"}},
 	},
 	{
 		name: "receiver-death-ignored-by-receiver", rule: "draining: a receiver does not fail when another one dies",
@@ -82,7 +82,7 @@ var receiverMutants = []mutant{
 	},
 	{
 		name: "failed-after-decision", rule: "outcome: the decider fails a room that it has completed",
-		edits: []edit{{"transfer/receiver_decide.go", "\tcase r.outcome != nil:\n\t\tr.retell(from)\n\tdefault:\n\t\tr.send(from, &messages.FailedAck{})", "\tcase r.outcome != nil && r.cause != nil:\n\t\tr.retell(from)\n\tcase r.outcome != nil:\n\t\tr.send(from, &messages.Outcome{Cause: f.GetCause()})\n\tdefault:\n\t\tr.send(from, &messages.FailedAck{})"}},
+		edits: []edit{{"transfer/receiver_decide.go", "\tcase r.outcome != nil:\n\t\tr.resendOutcome(from)\n\tdefault:\n\t\tr.send(from, &messages.FailedAck{})", "\tcase r.outcome != nil && r.cause != nil:\n\t\tr.resendOutcome(from)\n\tcase r.outcome != nil:\n\t\tr.send(from, &messages.Outcome{Cause: f.GetCause()})\n\tdefault:\n\t\tr.send(from, &messages.FailedAck{})"}},
 	},
 	{
 		name: "failure-not-taken", rule: "outcome: the decider acknowledges a failure, and forgets it",
@@ -125,7 +125,7 @@ var receiverMutants = []mutant{
 	{
 		name: "nobody-excused", rule: "opening: engines that nobody elected are not excused",
 		why:   "the decider tells them the outcome",
-		edits: []edit{{"transfer/receiver_open.go", "for _, rank := range nobody {", "for _, rank := range nobody[:0] {"}},
+		edits: []edit{{"transfer/receiver_open.go", "for _, rank := range unelected {", "for _, rank := range unelected[:0] {"}},
 	},
 	{
 		name: "early-vote-forgotten", rule: "outcome: a vote that comes before the pairing is forgotten",
@@ -184,7 +184,7 @@ var receiverMutants = []mutant{
 	},
 	{
 		name: "late-close-ignored", rule: "draining: R does not hear that a grant has closed later",
-		edits: []edit{{"transfer/receiver_drain.go", "w.state == grantOpen && ev.Closed // what", "w.state == grantOpen && ev.Closed && r.state < 0 // what"}},
+		edits: []edit{{"transfer/receiver_drain.go", "w.state == grantOpen && ev.Closed", "w.state == grantOpen && ev.Closed && r.state < 0"}},
 	},
 	{
 		name: "lost-writer-not-fenced", rule: "draining: what a lost writer has left open is not fenced",

@@ -16,7 +16,7 @@ var senderMutants = []mutant{
 		why: "a write is refused only when its room has ended",
 		edits: []edit{
 			{"transfer/sender_write.go", "case rdma.Landed:", "case rdma.Landed, rdma.Refused:"},
-			{"transfer/sender_write.go", "\tcase rdma.Refused:\n\t\t// Final. While the room lives its receiver should have taken it.\n\t\tw.state = writeTodo\n\t\ts.fail(s.causeOf(messages.CauseKind_CAUSE_TRANSPORT, \"receiver %s refused a write: %v\", t.receiver, ev.Err))\n", ""},
+			{"transfer/sender_write.go", "case rdma.Refused:", "case 0:"},
 		},
 	},
 	{
@@ -87,7 +87,7 @@ var senderMutants = []mutant{
 	{
 		name: "quiet-not-told", rule: "draining: receivers do not hear quiet",
 		with: "no-drain-limit", why: "a grant that stays open is fenced when the limit of draining has passed",
-		edits: []edit{{"transfer/sender_end.go", "\t\tif t.gave {", "\t\tif t.gave && t.receiver == (messages.Engine{}) {"}},
+		edits: []edit{{"transfer/sender_end.go", "\t\tif t.grantSeen {", "\t\tif t.grantSeen && t.receiver == (messages.Engine{}) {"}},
 	},
 	{
 		name: "unpin-at-vote", rule: "draining: sources are unpinned with the last done, not with the outcome",
@@ -103,7 +103,7 @@ var senderMutants = []mutant{
 	},
 	{
 		name: "voted-writer-fails", rule: "outcome: a writer that has voted fails by itself",
-		edits: []edit{{"transfer/sender_end.go", "\tcase SenderVoted:\n\t\tif s.handed == nil {", "\tcase SenderVoted:\n\tcase SenderClosed:\n\t\tif s.handed == nil {"}},
+		edits: []edit{{"transfer/sender_end.go", "\tcase SenderVoted:\n\t\tif s.forwarded == nil {", "\tcase SenderVoted:\n\tcase SenderClosed:\n\t\tif s.forwarded == nil {"}},
 	},
 	{
 		name: "voted-writer-silent", rule: "outcome: a writer that has voted does not hand its cause to the decider",
@@ -116,7 +116,7 @@ var senderMutants = []mutant{
 	},
 	{
 		name: "writer-guesses-in-time", rule: "outcome: a voted writer that hears nothing says failed, not unknown",
-		edits: []edit{{"transfer/sender.go", "s.end(s.unknown(\"the decider %s said nothing within the limit after this side's vote\", s.decider()))", "s.end(&messages.Outcome{Cause: s.causeOf(messages.CauseKind_CAUSE_EXPIRED, \"no word\")})"}},
+		edits: []edit{{"transfer/sender.go", "s.end(s.unknown(\"the decider %s sent no outcome within the limit after this side's vote\", s.decider()))", "s.end(&messages.Outcome{Cause: s.causeOf(messages.CauseKind_CAUSE_EXPIRED, \"no word\")})"}},
 	},
 	{
 		name: "writer-hopes", rule: "outcome: a voted writer whose decider is lost says complete, not unknown",
@@ -246,24 +246,24 @@ var senderMutants = []mutant{
 	},
 	{
 		name: "no-absolute-limit", rule: "deadlines: writing has no absolute limit, on either side",
-		edits: []edit{{"transfer/party.go", "return earliest(p.wordBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())", "if p.absoluteBy.isSet() {\n\t\tp.absoluteBy.set(p.absoluteBy.at.Add(time.Hour))\n\t}\n\treturn earliest(p.wordBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())"}},
+		edits: []edit{{"transfer/party.go", "return earliest(p.outcomeBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())", "if p.absoluteBy.isSet() {\n\t\tp.absoluteBy.set(p.absoluteBy.at.Add(time.Hour))\n\t}\n\treturn earliest(p.outcomeBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())"}},
 	},
 	{
 		name: "no-vote-limit", rule: "deadlines: a vote waits for the outcome without a limit, on either side",
-		edits: []edit{{"transfer/party.go", "return earliest(p.wordBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())", "p.voteBy.clear()\n\treturn earliest(p.wordBy.at, p.localBy.at, p.lingerBy.at, p.absoluteBy.at, p.box.next(), p.now.Add(time.Minute))"}},
+		edits: []edit{{"transfer/party.go", "return earliest(p.outcomeBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())", "p.voteBy.clear()\n\treturn earliest(p.outcomeBy.at, p.localBy.at, p.lingerBy.at, p.absoluteBy.at, p.box.next(), p.now.Add(time.Minute))"}},
 	},
 	{
 		name: "no-word-limit", rule: "deadlines: a room that has failed waits for the decider's word without a limit, on either side",
-		edits: []edit{{"transfer/party.go", "return earliest(p.wordBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())", "if p.wordBy.isSet() {\n\t\tp.wordBy.set(p.now.Add(time.Hour))\n\t}\n\treturn earliest(p.wordBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())"}},
+		edits: []edit{{"transfer/party.go", "return earliest(p.outcomeBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())", "if p.outcomeBy.isSet() {\n\t\tp.outcomeBy.set(p.now.Add(time.Hour))\n\t}\n\treturn earliest(p.outcomeBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())"}},
 	},
 	{
 		name: "no-linger-limit", rule: "deadlines: a room that has ended tells without a limit, on either side",
-		edits: []edit{{"transfer/party.go", "return earliest(p.wordBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())", "if p.lingerBy.isSet() {\n\t\tp.lingerBy.set(p.now.Add(time.Hour))\n\t}\n\treturn earliest(p.wordBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())"}},
+		edits: []edit{{"transfer/party.go", "return earliest(p.outcomeBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())", "if p.lingerBy.isSet() {\n\t\tp.lingerBy.set(p.now.Add(time.Hour))\n\t}\n\treturn earliest(p.outcomeBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())"}},
 	},
 	{
 		name: "no-local-limit", rule: "deadlines: the answer of the own node is waited for without a limit, on either side",
 		why:   "the own transport always answers here",
-		edits: []edit{{"transfer/party.go", "return earliest(p.wordBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())", "if p.localBy.isSet() {\n\t\tp.localBy.set(p.now.Add(time.Hour))\n\t}\n\treturn earliest(p.wordBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())"}},
+		edits: []edit{{"transfer/party.go", "return earliest(p.outcomeBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())", "if p.localBy.isSet() {\n\t\tp.localBy.set(p.now.Add(time.Hour))\n\t}\n\treturn earliest(p.outcomeBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())"}},
 	},
 	{
 		name: "left-not-counted", rule: "outcome: done does not count what writes that were lost have left on a stripe",

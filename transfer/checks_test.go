@@ -5,7 +5,7 @@ import (
 )
 
 // checkUnpin: no source is given back while the transport may read it.
-func (w *world) checkUnpin(e *engine) {
+func (w *harness) checkUnpin(e *engine) {
 	if e.unpinned > 1 {
 		w.fail("%s unpinned its sources twice", e.name)
 	}
@@ -17,7 +17,7 @@ func (w *world) checkUnpin(e *engine) {
 }
 
 // checkRelease: no page is given back while anything can write into it.
-func (w *world) checkRelease(e *engine) {
+func (w *harness) checkRelease(e *engine) {
 	if e.released > 1 {
 		w.fail("%s released its pages twice", e.name)
 	}
@@ -34,7 +34,7 @@ func (w *world) checkRelease(e *engine) {
 }
 
 // checkFinish: one outcome for all participants, and bytes that are right.
-func (w *world) checkFinish(e *engine, f Finish) {
+func (w *harness) checkFinish(e *engine, f Finish) {
 	if len(e.finishes) > 1 {
 		w.fail("%s finished twice", e.name)
 	}
@@ -70,7 +70,7 @@ func isUnknown(o *messages.Outcome) bool {
 }
 
 // checkEnd: everything has ended, and what was held is held no more.
-func (w *world) checkEnd() {
+func (w *harness) checkEnd() {
 	for _, e := range w.engines {
 		if e.dead {
 			continue

@@ -9,7 +9,7 @@ import (
 )
 
 // describe says an effect in a line.
-func (w *world) describe(effect Effect) string {
+func (w *harness) describe(effect Effect) string {
 	switch f := effect.(type) {
 	case Send:
 		return fmt.Sprintf("send %s %s", w.engine(f.To).name, describeBody(f.Body))

@@ -165,7 +165,7 @@ func TestTheDocumentHasEveryMessage(t *testing.T) {
 // machines see to themselves.
 func TestEveryTransitionIsSeen(t *testing.T) {
 	seen := map[string]bool{}
-	add := func(w *world) {
+	add := func(w *harness) {
 		for m := range w.moved {
 			seen[m] = true
 		}

@@ -39,22 +39,15 @@ func NewEarlyVotes(l Limits) *EarlyVotes {
 // engine the first stands, but that a failure replaces landed: it is the later word
 // of who has voted.
 func (v *EarlyVotes) Keep(now time.Time, id messages.RoomID, from messages.Engine, body any) bool {
-	switch b := body.(type) {
-	case *messages.Landed:
-		if b == nil {
-			return false
-		}
-	case *messages.Failed:
-		if b == nil {
-			return false
-		}
-	default:
+	landed, _ := body.(*messages.Landed)
+	failed, _ := body.(*messages.Failed)
+	if landed == nil && failed == nil {
 		return false
 	}
 	v.expire(now)
 	i := slices.IndexFunc(v.votes, func(e earlyVote) bool { return e.room == id && e.from == from })
 	if i >= 0 {
-		if _, failed := body.(*messages.Failed); failed {
+		if failed != nil {
 			v.votes[i].body = body
 		}
 		return true

@@ -71,7 +71,7 @@ func (e *engine) receive(wait time.Duration) {
 }
 
 // ownValue is what travels by value where engines name their own pages.
-func ownValue(w *world) string {
+func ownValue(w *harness) string {
 	if w.setting.own {
 		return "value"
 	}
@@ -96,7 +96,7 @@ func (e *engine) pair() {
 	}
 }
 
-func (w *world) newGrantID() rdma.GrantID {
+func (w *harness) newGrantID() rdma.GrantID {
 	id := rdma.GrantID{0: byte(len(w.grants) + 1)}
 	w.grants = append(w.grants, &placed{id: id})
 	return id
@@ -126,7 +126,7 @@ func (e *engine) step(ev Event) {
 }
 
 // watch notes the transitions of a kind of machine.
-func (w *world) watch(kind string) func(from, to fmt.Stringer) {
+func (w *harness) watch(kind string) func(from, to fmt.Stringer) {
 	return func(from, to fmt.Stringer) { w.moved[kind+" "+from.String()+" "+to.String()] = true }
 }
 

@@ -32,12 +32,12 @@ const (
 )
 
 // act is an effect in numbers.
-func (c *cast) act(who int, effect Effect) act {
+func (c *fixture) act(who int, effect Effect) act {
 	switch f := effect.(type) {
 	case Send:
-		return act{kind: actSend, to: uint8(c.seatOf(f.To)), event: c.event(Received{From: c.engines[who].id, Body: f.Body})}
+		return act{kind: actSend, to: uint8(c.modelOf(f.To)), event: c.event(Received{From: c.engines[who].id, Body: f.Body})}
 	case Post:
-		wire := c.wireOf(who, c.seatOf(f.To))
+		wire := c.wireOf(who, c.modelOf(f.To))
 		if at, ok := c.grantee[f.Grant]; !ok || at != wire {
 			panic(brokenRule{c.engines[who].name + " posted under a grant that is not its own"})
 		}
@@ -45,13 +45,13 @@ func (c *cast) act(who int, effect Effect) act {
 	case Quiesce:
 		return act{kind: actQuiesce}
 	case InstallGrant:
-		wire := c.wireOf(who, c.seatOf(f.Writer))
+		wire := c.wireOf(who, c.modelOf(f.Writer))
 		c.grantee[f.Grant], c.covers[wire] = wire, rangeBytes(f.Ranges)
 		return act{kind: actInstall, to: uint8(wire)}
 	case Revoke:
 		return act{kind: actRevoke, to: uint8(c.grantee[f.Grant])}
 	case Fence:
-		return act{kind: actFence, to: uint8(c.wireOf(who, c.seatOf(f.Peer))), generation: uint8(f.Generation.Number)}
+		return act{kind: actFence, to: uint8(c.wireOf(who, c.modelOf(f.Peer))), generation: uint8(f.Generation.Number)}
 	case ReadMeta:
 		return act{kind: actReadMeta}
 	case Finish:
@@ -65,7 +65,7 @@ func (c *cast) act(who int, effect Effect) act {
 }
 
 // piece is the number of what a write carries, from 0 on.
-func (c *cast) piece(wire int, copies []kv.Copy) uint8 {
+func (c *fixture) piece(wire int, copies []kv.Copy) uint8 {
 	k := canon{}
 	k.value(&copies)
 	p := piece{k.sum(), copyBytes(copies)}

@@ -30,7 +30,7 @@ var faultNames = [faultKinds]string{
 type faults [faultKinds + 1]uint8 // one more, so that a scene has no gaps
 
 // faultMoves adds what may go wrong next.
-func (x *stage) faultMoves(s *scene, out []move) []move {
+func (x *stage) faultMoves(s *snapshot, out []move) []move {
 	for k := range faultKinds {
 		if s.left[k] == 0 {
 			continue
@@ -76,7 +76,7 @@ func (x *stage) faultMoves(s *scene, out []move) []move {
 }
 
 // trouble has a fault happen.
-func (x *stage) trouble(s *scene, k fault, at int) {
+func (x *stage) trouble(s *snapshot, k fault, at int) {
 	switch k {
 	case loseMessage:
 		x.next(s, at)
@@ -103,7 +103,7 @@ func (x *stage) trouble(s *scene, k fault, at int) {
 }
 
 // sever breaks the session of a wire: what flies is unknown.
-func (x *stage) sever(s *scene, wire int) {
+func (x *stage) sever(s *snapshot, wire int) {
 	w := x.wires.list[s.wires[wire]]
 	x.lose(s, wire, &w)
 	w.breaks()
@@ -111,7 +111,7 @@ func (x *stage) sever(s *scene, wire int) {
 }
 
 // die ends an engine. What it had posted may land until the other side has fenced it.
-func (x *stage) die(s *scene, who int) {
+func (x *stage) die(s *snapshot, who int) {
 	x.give(s, who, x.event(callDie{}))
 	for i := range 3 {
 		s.queues[i*3+who] = 0

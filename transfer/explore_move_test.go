@@ -27,7 +27,7 @@ const (
 
 // moves lists what may happen next. The first is what happens when nothing goes wrong any
 // more; there is none in the end.
-func (x *stage) moves(s *scene, out []move) []move {
+func (x *stage) moves(s *snapshot, out []move) []move {
 	for i, q := range s.queues {
 		if q == 0 {
 			continue
@@ -69,7 +69,7 @@ func (x *stage) moves(s *scene, out []move) []move {
 }
 
 // play makes a move.
-func (x *stage) play(s *scene, m move) {
+func (x *stage) play(s *snapshot, m move) {
 	x.playOne(s, m)
 	for who := 0; x.prompt && who < 3 && x.broken == ""; who++ {
 		if q := s.queues[who*4]; q != 0 && !isCall(x.events[x.queues.list[q][0]]) {
@@ -87,7 +87,7 @@ func isCall(ev any) bool {
 	return false
 }
 
-func (x *stage) playOne(s *scene, m move) {
+func (x *stage) playOne(s *snapshot, m move) {
 	switch at := int(m.a); m.kind {
 	case moveTake:
 		x.give(s, at%3, x.next(s, at))
@@ -112,7 +112,7 @@ func (x *stage) playOne(s *scene, m move) {
 }
 
 // pass lets time go by, for all alike.
-func (x *stage) pass(s *scene) {
+func (x *stage) pass(s *snapshot) {
 	next := time.Duration(math.MaxInt64)
 	for who := range x.engines {
 		if sum := x.sum(s, who); sum.open {
@@ -129,13 +129,13 @@ func (x *stage) pass(s *scene) {
 
 // land ends the first write of a wire: o is what the sender hears, if the receiver lets it
 // in. Without told neither arrival nor bytes are left of it.
-func (x *stage) land(s *scene, wire int, o rdma.Outcome, told bool) {
+func (x *stage) land(s *snapshot, wire int, o rdma.Outcome, reported bool) {
 	w := x.wires.list[s.wires[wire]]
 	f := pull(&w.flying)
 	switch {
 	case !w.letsIn():
 		o = rdma.Refused
-	case told:
+	case reported:
 		x.place(s, wire, &w, f)
 		x.notify(s, x.pairs[wire][1], notice{kind: noticeArrived, wire: uint8(wire), generation: w.generation})
 	}
@@ -145,7 +145,7 @@ func (x *stage) land(s *scene, wire int, o rdma.Outcome, told bool) {
 }
 
 // place has bytes land.
-func (x *stage) place(s *scene, wire int, w *wire, f flown) {
+func (x *stage) place(s *snapshot, wire int, w *wire, f flown) {
 	to := x.pairs[wire][1]
 	if x.sum(s, to).released {
 		x.fail("a byte landed in pages that %s has released", x.engines[to].name)

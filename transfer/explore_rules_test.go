@@ -3,7 +3,7 @@ package transfer
 // What must hold of a scene as a whole. What a machine alone must keep, seat checks.
 
 // whole reports whether every byte that a receiver granted is there.
-func (x *stage) whole(s *scene, who int) bool {
+func (x *stage) whole(s *snapshot, who int) bool {
 	for i, p := range x.pairs {
 		if p[1] != who {
 			continue
@@ -23,7 +23,7 @@ func (x *stage) whole(s *scene, who int) bool {
 
 // counts reports whether somebody counts on an engine: a sender that nobody granted is no
 // participant, and may fail for want of a word that its receiver could not bring to it.
-func (x *stage) counts(s *scene, who int) bool {
+func (x *stage) counts(s *snapshot, who int) bool {
 	for i, p := range x.pairs {
 		if p[0] == who && x.wires.list[s.wires[i]].grant != grantNone {
 			return true
@@ -33,7 +33,7 @@ func (x *stage) counts(s *scene, who int) bool {
 }
 
 // checkFinish: one outcome for all, and if it is complete all bytes are there.
-func (x *stage) checkFinish(s *scene, who int) {
+func (x *stage) checkFinish(s *snapshot, who int) {
 	if !x.counts(s, who) {
 		return
 	}
@@ -53,7 +53,7 @@ func (x *stage) checkFinish(s *scene, who int) {
 }
 
 // checkUnpin: nothing reads the sources.
-func (x *stage) checkUnpin(s *scene, who int) {
+func (x *stage) checkUnpin(s *snapshot, who int) {
 	for i, p := range x.pairs {
 		if p[0] == who && x.wires.list[s.wires[i]].flying[0].write != 0 {
 			x.fail("%s unpinned its sources with a write in flight", x.engines[who].name)
@@ -62,7 +62,7 @@ func (x *stage) checkUnpin(s *scene, who int) {
 }
 
 // checkRelease: nothing can land in the pages.
-func (x *stage) checkRelease(s *scene, who int) {
+func (x *stage) checkRelease(s *snapshot, who int) {
 	for i, p := range x.pairs {
 		w := &x.wires.list[s.wires[i]]
 		if p[1] == who && w.letsIn() && (w.flying[0].write != 0 || w.ghosts[0].write != 0) {
@@ -72,9 +72,9 @@ func (x *stage) checkRelease(s *scene, who int) {
 }
 
 // checkEnd: a room completes if nothing went wrong but what it makes good.
-func (x *stage) checkEnd(s *scene) {
+func (x *stage) checkEnd(s *snapshot) {
 	for who, e := range x.engines {
-		if ended := x.sum(s, who).ended; x.calm && ended != endedComplete && ended != endedExcused {
+		if ended := x.sum(s, who).ended; x.recoverable && ended != endedComplete && ended != endedExcused {
 			x.fail("%s did not complete, and nothing happened that it cannot make good", e.name)
 		}
 	}

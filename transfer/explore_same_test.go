@@ -10,9 +10,9 @@ import (
 // Scenes are told apart by what canon writes of the machines. If it left out something that
 // matters, a state that was reached in two ways would go on in two ways.
 func TestEqualStatesHaveEqualFutures(t *testing.T) {
-	for _, tr := range troupes {
+	for _, tr := range setups {
 		t.Run(tr.name, func(t *testing.T) {
-			c, sample := newCast(t, tr), 300
+			c, sample := newFixture(t, tr), 300
 			if !*allBounds {
 				sample = 50
 			}
@@ -21,7 +21,7 @@ func TestEqualStatesHaveEqualFutures(t *testing.T) {
 				var v search
 				var left faults
 				left[k] = 1
-				v.begin(&stage{cast: c, prompt: true})
+				v.begin(&stage{fixture: c, prompt: true})
 				v.run(v.first(left), 20_000)
 			}
 			others := c.others

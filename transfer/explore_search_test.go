@@ -10,21 +10,21 @@ import (
 // first: so the path to a broken rule is as short as any.
 type search struct {
 	*stage
-	scenes []scene
-	from   []uint32 // the scene before
-	by     []move
-	calm   []uint32 // the scene after, when nothing goes wrong
-	cut    bool     // there are more
-	index  []uint64 // of scenes: half of the hash, and the number plus one
-	seed   maphash.Seed
+	snapshots []snapshot
+	from      []uint32 // the scene before
+	by        []move
+	next      []uint32 // the scene after, when nothing goes wrong
+	cut       bool     // there are more
+	index     []uint64 // of scenes: half of the hash, and the number plus one
+	seed      maphash.Seed
 }
 
-const noScene = ^uint32(0)
+const noSnapshot = ^uint32(0)
 
 // begin forgets what was visited, and keeps the memory.
 func (v *search) begin(x *stage) {
 	v.stage, v.seed = x, maphash.MakeSeed()
-	v.scenes, v.from, v.by, v.calm = v.scenes[:0], v.from[:0], v.by[:0], v.calm[:0]
+	v.snapshots, v.from, v.by, v.next = v.snapshots[:0], v.from[:0], v.by[:0], v.next[:0]
 	if v.index == nil {
 		v.index = make([]uint64, 1<<16)
 	}
@@ -32,19 +32,19 @@ func (v *search) begin(x *stage) {
 }
 
 // visit is the number of a scene.
-func (v *search) visit(s *scene, from uint32, by move) uint32 {
+func (v *search) visit(s *snapshot, from uint32, by move) uint32 {
 	hash := maphash.Comparable(v.seed, *s)
 	mask := uint64(len(v.index) - 1)
 	at := hash & mask
 	for ; v.index[at] != 0; at = (at + 1) & mask {
-		if e := v.index[at]; e>>32 == hash>>32 && v.scenes[uint32(e)-1] == *s {
+		if e := v.index[at]; e>>32 == hash>>32 && v.snapshots[uint32(e)-1] == *s {
 			return uint32(e) - 1
 		}
 	}
-	n := uint32(len(v.scenes))
-	v.scenes, v.from, v.by, v.calm = append(v.scenes, *s), append(v.from, from), append(v.by, by), append(v.calm, noScene)
+	n := uint32(len(v.snapshots))
+	v.snapshots, v.from, v.by, v.next = append(v.snapshots, *s), append(v.from, from), append(v.by, by), append(v.next, noSnapshot)
 	v.index[at] = hash>>32<<32 | uint64(n+1)
-	if len(v.scenes)*2 > len(v.index) {
+	if len(v.snapshots)*2 > len(v.index) {
 		v.grow()
 	}
 	return n
@@ -53,8 +53,8 @@ func (v *search) visit(s *scene, from uint32, by move) uint32 {
 func (v *search) grow() {
 	v.index = make([]uint64, 4*len(v.index))
 	mask := uint64(len(v.index) - 1)
-	for n := range v.scenes {
-		hash := maphash.Comparable(v.seed, v.scenes[n])
+	for n := range v.snapshots {
+		hash := maphash.Comparable(v.seed, v.snapshots[n])
 		at := hash & mask
 		for v.index[at] != 0 {
 			at = (at + 1) & mask
@@ -65,14 +65,14 @@ func (v *search) grow() {
 
 // run visits all scenes, or so many of the nearest, and returns what is wrong with the path
 // to it; "" for nothing.
-func (v *search) run(first scene, most int) string {
-	v.visit(&first, noScene, move{})
+func (v *search) run(first snapshot, most int) string {
+	v.visit(&first, noSnapshot, move{})
 	var moves []move
-	for n := uint32(0); int(n) < len(v.scenes); n++ {
-		if v.cut = len(v.scenes) > most; v.cut {
+	for n := uint32(0); int(n) < len(v.snapshots); n++ {
+		if v.cut = len(v.snapshots) > most; v.cut {
 			break
 		}
-		s := v.scenes[n]
+		s := v.snapshots[n]
 		if moves = v.moves(&s, moves[:0]); len(moves) == 0 {
 			v.checkEnd(&s)
 		}
@@ -87,7 +87,7 @@ func (v *search) run(first scene, most int) string {
 			}
 			to := v.visit(&after, n, m)
 			if i == 0 {
-				v.calm[n] = to
+				v.next[n] = to
 			}
 		}
 	}
@@ -102,17 +102,17 @@ func (v *search) endless() string {
 		onPath
 		ends
 	)
-	seen := make([]uint8, len(v.scenes))
-	for n := range v.scenes {
+	seen := make([]uint8, len(v.snapshots))
+	for n := range v.snapshots {
 		at := uint32(n)
-		for at != noScene && seen[at] == unseen {
+		for at != noSnapshot && seen[at] == unseen {
 			seen[at] = onPath
-			at = v.calm[at]
+			at = v.next[at]
 		}
-		if at != noScene && seen[at] == onPath {
+		if at != noSnapshot && seen[at] == onPath {
 			return v.path("the room never ends", at, move{})
 		}
-		for at = uint32(n); at != noScene && seen[at] == onPath; at = v.calm[at] {
+		for at = uint32(n); at != noSnapshot && seen[at] == onPath; at = v.next[at] {
 			seen[at] = ends
 		}
 	}
@@ -123,22 +123,22 @@ func (v *search) endless() string {
 func (v *search) path(broken string, n uint32, last move) string {
 	v.broken = ""
 	var moves []move
-	for at := n; v.from[at] != noScene; at = v.from[at] {
+	for at := n; v.from[at] != noSnapshot; at = v.from[at] {
 		moves = append(moves, v.by[at])
 	}
-	s := v.scenes[0]
+	s := v.snapshots[0]
 	var b strings.Builder
 	b.WriteString(broken + "\n")
 	for i := range moves {
-		v.tell(&b, &s, moves[len(moves)-1-i])
+		v.traceMove(&b, &s, moves[len(moves)-1-i])
 	}
 	if last != (move{}) {
-		v.tell(&b, &s, last)
+		v.traceMove(&b, &s, last)
 	}
 	return b.String()
 }
 
-func (v *search) tell(b *strings.Builder, s *scene, m move) {
+func (v *search) traceMove(b *strings.Builder, s *snapshot, m move) {
 	before := *s
 	fmt.Fprintf(b, "  %s", v.describeMove(s, m))
 	v.play(s, m)

@@ -9,18 +9,18 @@ import (
 )
 
 var (
-	allBounds  = flag.Bool("all", false, "TestAllInterleavings explores its larger bounds too, which takes two minutes on two idle cores")
-	mostScenes = flag.Int("scenes", 0, "of how many scenes the larger bounds see the nearest; 0: as many as each says")
+	allBounds     = flag.Bool("all", false, "TestAllInterleavings explores its larger bounds too, which takes two minutes on two idle cores")
+	mostSnapshots = flag.Int("scenes", 0, "of how many scenes the larger bounds see the nearest; 0: as many as each says")
 )
 
 // troupe is a room that is explored.
-type troupe struct {
+type setup struct {
 	name string
 	setting
 	chunks []uint64 // where each ends
 }
 
-var troupes = []troupe{
+var setups = []setup{
 	{"one pair", setting{prefillTP: 1, prefillPP: 1, decodeTP: 1, decodePP: 1, length: 8}, []uint64{4, 8}},
 	{"two writers", setting{prefillTP: 2, prefillPP: 1, decodeTP: 1, decodePP: 1, length: 4}, []uint64{4}},
 	{"two receivers", setting{prefillTP: 1, prefillPP: 1, decodeTP: 2, decodePP: 1, length: 4}, []uint64{4}},
@@ -41,8 +41,8 @@ func boundsOf() (all []bound) {
 	if !*allBounds {
 		one = 20_000
 	}
-	if *mostScenes > 0 {
-		one, two = *mostScenes, *mostScenes
+	if *mostSnapshots > 0 {
+		one, two = *mostSnapshots, *mostSnapshots
 	}
 	all = append(all, bound{most: one})
 	for a := range faultKinds {
@@ -60,8 +60,8 @@ func boundsOf() (all []bound) {
 	return all
 }
 
-// calm: a room makes good what is lost, if its session comes again.
-func (b bound) calm() bool {
+// recoverable: a room makes good what is lost, if its session comes again.
+func (b bound) recoverable() bool {
 	for _, f := range b.faults {
 		if f != loseMessage && f != breakSession && f != loseAnswer && f != loseArrival {
 			return false
@@ -88,7 +88,7 @@ func (b bound) String() string {
 // TestAllInterleavings visits every scene that three engines can come to, whatever comes
 // first, with one fault or two. docs/sim.md says what is in it and what is not.
 func TestAllInterleavings(t *testing.T) {
-	for _, tr := range troupes {
+	for _, tr := range setups {
 		for _, closes := range []bool{true, false} {
 			name := tr.name + ", checked"
 			if !closes {
@@ -96,13 +96,13 @@ func TestAllInterleavings(t *testing.T) {
 			}
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
-				explore(t, name, newCast(t, tr), closes)
+				explore(t, name, newFixture(t, tr), closes)
 			})
 		}
 	}
 }
 
-func explore(t *testing.T, name string, c *cast, closes bool) {
+func explore(t *testing.T, name string, c *fixture, closes bool) {
 	var v search
 	total, began := 0, time.Now()
 	for _, b := range boundsOf() {
@@ -110,15 +110,15 @@ func explore(t *testing.T, name string, c *cast, closes bool) {
 		for _, f := range b.faults {
 			left[f]++
 		}
-		v.begin(&stage{cast: c, closes: closes, prompt: b.prompt, calm: b.calm()})
+		v.begin(&stage{fixture: c, closes: closes, prompt: b.prompt, recoverable: b.recoverable()})
 		if bad := v.run(v.first(left), b.most); bad != "" {
 			t.Fatalf("broken in %s, %s: %s", name, b, bad)
 		}
-		size := fmt.Sprint(len(v.scenes))
+		size := fmt.Sprint(len(v.snapshots))
 		if v.cut {
 			size = "the nearest " + size
 		}
-		total += len(v.scenes)
+		total += len(v.snapshots)
 		t.Logf("%s, %s: %s scenes", name, b, size)
 	}
 	t.Logf("%s: %d scenes in %v; the machines were in %d states and made %d steps", name, total, time.Since(began).Round(time.Millisecond), len(c.states), len(c.steps))

@@ -92,11 +92,11 @@ const (
 	noticeMeta      // flag: of the room
 )
 
-func (c *cast) generation(wire, number uint8) rdma.Generation {
+func (c *fixture) generation(wire, number uint8) rdma.Generation {
 	return rdma.Generation{Number: uint64(number), Low: uint64(number), High: uint64(wire)}
 }
 
-func (c *cast) grantOf(wire uint8) rdma.GrantID {
+func (c *fixture) grantOf(wire uint8) rdma.GrantID {
 	for id, w := range c.grantee {
 		if w == int(wire) {
 			return id
@@ -106,7 +106,7 @@ func (c *cast) grantOf(wire uint8) rdma.GrantID {
 }
 
 // tell is the number of a notice.
-func (c *cast) tell(n notice) eventID {
+func (c *fixture) noticeEvent(n notice) eventID {
 	id, ok := c.notices[n]
 	if !ok {
 		id = c.event(c.noticed(n))
@@ -115,7 +115,7 @@ func (c *cast) tell(n notice) eventID {
 	return id
 }
 
-func (c *cast) noticed(n notice) Event {
+func (c *fixture) noticed(n notice) Event {
 	g := c.generation(n.wire, n.generation)
 	peer := func() []messages.Engine { // of who is told
 		if n.flag {

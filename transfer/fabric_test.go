@@ -47,14 +47,14 @@ type withheld struct {
 
 var errDown = errors.New("no connection")
 
-func (w *world) link(a, b *engine) *link {
+func (w *harness) link(a, b *engine) *link {
 	if b.prefill {
 		a, b = b, a
 	}
 	return w.links[[2]*engine{a, b}]
 }
 
-func (w *world) grant(id rdma.GrantID) *placed {
+func (w *harness) grant(id rdma.GrantID) *placed {
 	for _, g := range w.grants {
 		if g.id == id {
 			return g
@@ -63,7 +63,7 @@ func (w *world) grant(id rdma.GrantID) *placed {
 	return nil
 }
 
-func (w *world) install(e *engine, f InstallGrant) {
+func (w *harness) install(e *engine, f InstallGrant) {
 	g := w.grant(f.Grant)
 	g.owner, g.writer, g.mask = e, w.engine(f.Writer), make([]bool, len(e.memory))
 	for i := range f.Ranges {
@@ -85,7 +85,7 @@ func (w *world) install(e *engine, f InstallGrant) {
 	w.later(e, GrantInstalled{Grant: f.Grant})
 }
 
-func (w *world) revoke(e *engine, id rdma.GrantID) {
+func (w *harness) revoke(e *engine, id rdma.GrantID) {
 	g := w.grant(id)
 	if g.owner != e || g.gone {
 		w.fail("%s revoked grant %s, which it does not hold", e.name, id)
@@ -96,12 +96,12 @@ func (w *world) revoke(e *engine, id rdma.GrantID) {
 }
 
 // closeLate is a provider that learns by itself that what it had left open is closed.
-func (w *world) closeLate(g *placed) {
+func (w *harness) closeLate(g *placed) {
 	g.closed = true
 	w.later(g.owner, Revoked{Grant: g.id, Closed: true})
 }
 
-func (w *world) post(e *engine, f Post) {
+func (w *harness) post(e *engine, f Post) {
 	to := w.engine(f.To)
 	l := w.link(e, to)
 	if !e.paired {
@@ -131,13 +131,13 @@ func overlap(a, b []kv.Copy) bool {
 }
 
 // mayLand reports whether the receiver's node lets a write in.
-func (w *world) mayLand(f *flight) bool {
+func (w *harness) mayLand(f *flight) bool {
 	g := w.grant(f.post.Grant)
 	return g.stuck || !g.closed && f.generation >= f.link.generation && (f.link.up || f.generation > f.link.generation)
 }
 
 // bytes copies a write into the receiver's memory.
-func (w *world) bytes(f *flight) {
+func (w *harness) bytes(f *flight) {
 	from, to := f.link.prefill, f.link.decode
 	g := w.grant(f.post.Grant)
 	if to.released > 0 {
@@ -165,12 +165,12 @@ func (w *world) bytes(f *flight) {
 	}
 }
 
-func (w *world) unflight(f *flight) {
+func (w *harness) unflight(f *flight) {
 	w.flights = slices.DeleteFunc(w.flights, func(g *flight) bool { return g == f })
 }
 
 // land completes a write; the arrival is told at once, or withheld.
-func (w *world) land(f *flight, withhold bool) {
+func (w *harness) land(f *flight, withhold bool) {
 	w.unflight(f)
 	if !w.mayLand(f) {
 		w.complete(f, rdma.Refused)
@@ -181,7 +181,7 @@ func (w *world) land(f *flight, withhold bool) {
 	w.complete(f, rdma.Landed)
 }
 
-func (w *world) arrive(f *flight, withhold bool) {
+func (w *harness) arrive(f *flight, withhold bool) {
 	ev := Arrived{Grant: f.post.Grant, Generation: f.link.of(f.generation), Arrival: rdma.Arrival{Stripe: uint32(f.post.Write) % 2, Count: 1}, Bytes: f.post.Bytes}
 	if withhold {
 		w.withheld = append(w.withheld, withheld{f.link.decode, ev})
@@ -190,7 +190,7 @@ func (w *world) arrive(f *flight, withhold bool) {
 	w.later(f.link.decode, ev)
 }
 
-func (w *world) complete(f *flight, o rdma.Outcome) {
+func (w *harness) complete(f *flight, o rdma.Outcome) {
 	ev := Written{Write: f.post.Write, Generation: f.link.of(f.generation), Outcome: o}
 	if o == rdma.Landed {
 		ev.Arrivals = []rdma.Arrival{{Stripe: uint32(f.post.Write) % 2, Count: 1}}
@@ -201,14 +201,14 @@ func (w *world) complete(f *flight, o rdma.Outcome) {
 }
 
 // lose makes a write unknown: it may land until the generation is fenced.
-func (w *world) lose(f *flight) {
+func (w *harness) lose(f *flight) {
 	w.unflight(f)
 	w.ghosts = append(w.ghosts, f)
 	w.complete(f, rdma.Unknown)
 }
 
 // haunt lands what is left of an unknown write, if the receiver still lets it in.
-func (w *world) haunt(f *flight) {
+func (w *harness) haunt(f *flight) {
 	w.ghosts = slices.DeleteFunc(w.ghosts, func(g *flight) bool { return g == f })
 	if w.mayLand(f) {
 		w.bytes(f)
@@ -216,7 +216,7 @@ func (w *world) haunt(f *flight) {
 	}
 }
 
-func (w *world) tellWithheld(to *engine, keep func(withheld) bool) {
+func (w *harness) deliverWithheld(to *engine, keep func(withheld) bool) {
 	var left []withheld
 	for _, h := range w.withheld {
 		switch {
@@ -231,7 +231,7 @@ func (w *world) tellWithheld(to *engine, keep func(withheld) bool) {
 
 // quiesce ends the writes of an engine. On verbs, what is on the way stays
 // unknown; elsewhere nothing of it was sent.
-func (w *world) quiesce(e *engine) {
+func (w *harness) quiesce(e *engine) {
 	var unknown []rdma.Generation
 	for _, f := range slices.Clone(w.flights) {
 		if f.link.prefill != e {
@@ -255,7 +255,7 @@ func (w *world) quiesce(e *engine) {
 
 // fence ends the generation of a link on both sides. lost: arrivals that were
 // not told yet are not told any more. renew brings the next one up.
-func (w *world) fence(l *link, lost, renew bool) {
+func (w *harness) fence(l *link, lost, renew bool) {
 	l.up = false
 	for _, f := range slices.Clone(w.flights) {
 		if f.link == l {
@@ -263,7 +263,7 @@ func (w *world) fence(l *link, lost, renew bool) {
 			w.complete(f, rdma.Unknown)
 		}
 	}
-	w.tellWithheld(l.decode, func(h withheld) bool { return h.ev.Generation != l.of(l.generation) || !lost })
+	w.deliverWithheld(l.decode, func(h withheld) bool { return h.ev.Generation != l.of(l.generation) || !lost })
 	w.ghosts = slices.DeleteFunc(w.ghosts, func(f *flight) bool { return f.link == l && !w.grant(f.post.Grant).stuck })
 	var open []rdma.OpenGrant
 	for _, g := range w.grants {
@@ -283,14 +283,14 @@ func (w *world) fence(l *link, lost, renew bool) {
 	}
 }
 
-func (w *world) renew(l *link) {
+func (w *harness) renew(l *link) {
 	l.generation++
 	l.up = true
 	w.later(l.prefill, NewGeneration{Engines: []messages.Engine{l.decode.id}, Number: l.generation})
 	w.later(l.decode, NewGeneration{Engines: []messages.Engine{l.prefill.id}, Number: l.generation})
 }
 
-func (w *world) fenceOf(e *engine, f Fence) {
+func (w *harness) fenceOf(e *engine, f Fence) {
 	l := w.link(e, w.engine(f.Peer))
 	if f.Generation.Number != 0 && f.Generation.Number < l.generation {
 		return // it is over, and was told
@@ -299,14 +299,14 @@ func (w *world) fenceOf(e *engine, f Fence) {
 }
 
 // suspect tells both sides of a link that it is suspect, or no more.
-func (w *world) suspect(l *link, suspect bool) {
+func (w *harness) suspect(l *link, suspect bool) {
 	l.suspect = suspect
 	w.later(l.prefill, Suspect{Engines: []messages.Engine{l.decode.id}, Suspect: suspect})
 	w.later(l.decode, Suspect{Engines: []messages.Engine{l.prefill.id}, Suspect: suspect})
 }
 
 // die ends an engine with its node. The others hear it; their pairs are fenced.
-func (w *world) die(e *engine) {
+func (w *harness) die(e *engine) {
 	e.dead = true
 	cause := &messages.Cause{Kind: messages.CauseKind_CAUSE_PEER_LOST, Text: e.name + " died", Origin: "gossip"}
 	for _, f := range slices.Clone(w.flights) {
@@ -329,7 +329,7 @@ func (w *world) die(e *engine) {
 const notPosted = rdma.NotPosted
 
 // sortedLinks are the links, in the order of the engines.
-func (w *world) sortedLinks() []*link {
+func (w *harness) sortedLinks() []*link {
 	var out []*link
 	for _, p := range w.engines {
 		for _, d := range w.engines {

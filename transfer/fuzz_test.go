@@ -28,7 +28,7 @@ func FuzzMessages(f *testing.F) {
 			return
 		}
 		for _, toPrefill := range []bool{true, false} {
-			w := newWorld(t, setting{prefillTP: 2, prefillPP: 1, decodeTP: 1, decodePP: 1, length: 8, verbs: stage&8 != 0})
+			w := newHarness(t, setting{prefillTP: 2, prefillPP: 1, decodeTP: 1, decodePP: 1, length: 8, verbs: stage&8 != 0})
 			p, d := w.named("p0"), w.named("d0")
 			fuzzStage(w, stage%8)
 			w.lied = true
@@ -43,7 +43,7 @@ func FuzzMessages(f *testing.F) {
 }
 
 // fuzzStage brings a world some way.
-func fuzzStage(w *world, stage uint8) {
+func fuzzStage(w *harness, stage uint8) {
 	w.named("p0").send(0)
 	w.named("p1").send(0)
 	w.named("d0").receive(0)

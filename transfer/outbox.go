@@ -81,13 +81,8 @@ func (o *outbox) send(now time.Time, p *pending, pause time.Duration) []Effect {
 }
 
 // done takes an acknowledgement and reports whether it was waited for.
-func (o *outbox) done(k outKey) bool {
-	i := slices.IndexFunc(o.entries, func(p *pending) bool { return p.outKey == k })
-	if i < 0 {
-		return false
-	}
-	o.entries = slices.Delete(o.entries, i, i+1)
-	return true
+func (o *outbox) done(k outKey) {
+	o.entries = slices.DeleteFunc(o.entries, func(p *pending) bool { return p.outKey == k })
 }
 
 // drop takes out what keep does not keep.

@@ -40,7 +40,7 @@ type party struct {
 	value       string                     // what came by value (Receiver)
 	cause       *messages.Cause            // the first cause of this side, or the decider's
 
-	wordBy, voteBy, localBy, lingerBy, absoluteBy deadline
+	outcomeBy, voteBy, localBy, lingerBy, absoluteBy deadline
 }
 
 func newParty(self messages.Engine, id messages.RoomID, l Limits, now time.Time) party {
@@ -70,7 +70,7 @@ func (p *party) repeat(to messages.Engine, t topic, grant rdma.GrantID, body any
 func (p *party) acked(from messages.Engine, t topic) { p.box.done(outKey{to: from, topic: t}) }
 
 // misfit answers, once, what did not fit. It changes nothing.
-func (p *party) misfit(to messages.Engine, m *mismatch) {
+func (p *party) answerMismatch(to messages.Engine, m *mismatch) {
 	a := &messages.Answer{Field: m.field, Got: m.got, Want: m.want}
 	if p.outcome != nil && p.outcome.GetCause().GetKind() != messages.CauseKind_CAUSE_UNKNOWN_OUTCOME {
 		a.Outcome = p.outcome
@@ -156,7 +156,7 @@ func (p *party) onGeneration(ev NewGeneration) {
 
 // deadlines is when something of what both machines share is due.
 func (p *party) deadlines() time.Time {
-	return earliest(p.wordBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())
+	return earliest(p.outcomeBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())
 }
 
 // cleanCause is a cause as it came off the wire, made fit to be told on.

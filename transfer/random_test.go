@@ -20,11 +20,11 @@ var (
 type mode struct {
 	name                                string
 	lossy, unsure, aborts, deaths, late bool
-	calm                                bool // so little goes wrong that the room completes
+	recoverable                         bool // so little goes wrong that the room completes
 }
 
 var modes = []mode{
-	{name: "lossy", lossy: true, calm: true},
+	{name: "lossy", lossy: true, recoverable: true},
 	{name: "unsure", lossy: true, unsure: true},
 	{name: "aborts", lossy: true, unsure: true, aborts: true},
 	{name: "deaths", lossy: true, unsure: true, deaths: true},
@@ -73,7 +73,7 @@ func playRandom(t *testing.T, m mode, s uint64) (complete bool) {
 			set.prefix[fmt.Sprintf("d%d", n)] = rng.Uint64N(set.length + 1)
 		}
 	}
-	w := newWorld(seedTB{t, m.name, s}, set)
+	w := newHarness(seedTB{t, m.name, s}, set)
 	r := &randomRoom{w: w, m: m, rng: rng, chunks: cuts(rng, set.length), next: map[*engine]int{}, layers: map[*engine]int{}, opened: map[*engine]bool{}}
 	for range 50 + rng.IntN(250) {
 		r.act()
@@ -95,7 +95,7 @@ func playRandom(t *testing.T, m mode, s uint64) (complete bool) {
 			complete = complete || f.Outcome.GetComplete() && !f.Excused
 		}
 	}
-	if m.calm && !complete {
+	if m.recoverable && !complete {
 		w.fail("nothing but loss and delay, and the room did not complete")
 	}
 	return complete
@@ -123,7 +123,7 @@ func cuts(rng *rand.Rand, length uint64) []uint64 {
 }
 
 type randomRoom struct {
-	w      *world
+	w      *harness
 	m      mode
 	rng    *rand.Rand
 	chunks []uint64        // where each ends
@@ -167,7 +167,7 @@ func (r *randomRoom) act() {
 		}
 	case n < 84:
 		if e, ok := pickOf(r.rng, w.engines); ok {
-			w.tellWithheld(e, func(withheld) bool { return true })
+			w.deliverWithheld(e, func(withheld) bool { return true })
 		}
 	case n < 88:
 		w.tick(time.Duration(1+r.rng.IntN(400)) * time.Millisecond)
@@ -277,7 +277,7 @@ func (r *randomRoom) finish() {
 		}
 	}
 	for _, e := range w.engines {
-		for !r.opened[e] && !e.dead && r.m.calm {
+		for !r.opened[e] && !e.dead && r.m.recoverable {
 			r.opened[e] = true
 			if e.prefill {
 				e.send(0)
@@ -292,7 +292,7 @@ func (r *randomRoom) finish() {
 			if e.prefill && r.opened[e] && r.next[e] < len(r.chunks) && !e.dead {
 				r.chunk(e)
 			}
-			w.tellWithheld(e, func(withheld) bool { return true })
+			w.deliverWithheld(e, func(withheld) bool { return true })
 		}
 		w.settle()
 		for len(w.net) > 0 {

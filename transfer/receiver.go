@@ -179,7 +179,7 @@ func (r *Receiver) expire() {
 	expired := messages.CauseKind_CAUSE_EXPIRED
 	if r.quietBy.passed(r.now) {
 		r.quietBy.clear()
-		r.refusedBy(r.causeOf(messages.CauseKind_CAUSE_ABORTED, "prefill %s has ended the room, and the decider %s does not say why", r.config.Prefill, r.decider()))
+		r.refusedBy(r.causeOf(messages.CauseKind_CAUSE_ABORTED, "prefill %s has ended the room, and the decider %s has not reported the cause", r.config.Prefill, r.decider()))
 	}
 	switch r.state {
 	case ReceiverWaiting:
@@ -209,16 +209,16 @@ func (r *Receiver) expire() {
 func (r *Receiver) expireWriting() {
 	switch {
 	case r.stallBy.passed(r.now):
-		r.fail(r.causeOf(messages.CauseKind_CAUSE_NO_PROGRESS, "no byte landed for %v; %s", r.limits.Stall, r.owing()))
+		r.fail(r.causeOf(messages.CauseKind_CAUSE_NO_PROGRESS, "no byte landed for %v; %s", r.limits.Stall, r.waitingFor()))
 	case r.absoluteBy.passed(r.now):
-		r.fail(r.causeOf(messages.CauseKind_CAUSE_EXPIRED, "writing took longer than the limit for %d tokens; %s", r.config.Length, r.owing()))
+		r.fail(r.causeOf(messages.CauseKind_CAUSE_EXPIRED, "writing took longer than the limit for %d tokens; %s", r.config.Length, r.waitingFor()))
 	}
 }
 
 func (r *Receiver) expireVoted() {
 	r.voteBy.clear()
 	if !r.decides() {
-		r.end(r.unknown("the decider %s said nothing within the limit after this side's vote", r.decider()))
+		r.end(r.unknown("the decider %s sent no outcome within the limit after this side's vote", r.decider()))
 		return
 	}
 	for _, e := range r.receivers {
@@ -230,8 +230,8 @@ func (r *Receiver) expireVoted() {
 }
 
 func (r *Receiver) expireEnded() {
-	if r.wordBy.passed(r.now) {
-		r.wordBy.clear()
+	if r.outcomeBy.passed(r.now) {
+		r.outcomeBy.clear()
 		r.conclude(&messages.Outcome{Cause: r.cause}, false)
 	}
 	if r.lingerBy.passed(r.now) {

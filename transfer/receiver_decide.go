@@ -43,32 +43,32 @@ func (r *Receiver) decide() {
 		}
 	}
 	r.complete(&messages.Outcome{Complete: true})
-	r.tellOutcome()
+	r.sendOutcome()
 }
 
 // complete ends a room whose bytes are all there.
 func (r *Receiver) complete(o *messages.Outcome) {
 	r.conclude(o, false)
 	r.free()
-	r.tell()
+	r.linger()
 }
 
 // tell begins the last state.
-func (r *Receiver) tell() {
+func (r *Receiver) linger() {
 	r.move(ReceiverTelling)
 	r.voteBy.clear()
 	r.lingerBy.set(r.now.Add(r.limits.Linger))
 }
 
 // tellOutcome tells every participant how the room ended, until it acknowledges.
-func (r *Receiver) tellOutcome() {
+func (r *Receiver) sendOutcome() {
 	for _, e := range r.participants {
 		r.repeat(e, topicOutcome, rdma.GrantID{}, r.outcome)
 	}
 }
 
 // retell says the outcome to who asks for it, if it is not being told anyway.
-func (r *Receiver) retell(to messages.Engine) {
+func (r *Receiver) resendOutcome(to messages.Engine) {
 	if !r.box.waits(outKey{to: to, topic: topicOutcome}) {
 		r.send(to, r.outcome)
 	}
@@ -78,11 +78,11 @@ func (r *Receiver) retell(to messages.Engine) {
 func (r *Receiver) onLanded(from messages.Engine, vote *messages.Landed) {
 	switch other := r.otherRequest(from, vote); {
 	case !r.decides():
-		r.misfit(from, differs("to", r.self, "the decider "+r.decider().String()))
+		r.answerMismatch(from, differs("to", r.self, "the decider "+r.decider().String()))
 	case !r.isReceiver(from):
-		r.misfit(from, differs("from", from, "a receiver of this room"))
+		r.answerMismatch(from, differs("from", from, "a receiver of this room"))
 	case r.outcome != nil:
-		r.retell(from)
+		r.resendOutcome(from)
 	case other != nil:
 		r.fail(other)
 	default:
@@ -113,11 +113,11 @@ func (r *Receiver) otherRequest(from messages.Engine, vote *messages.Landed) *me
 func (r *Receiver) onFailed(from messages.Engine, f *messages.Failed) {
 	switch {
 	case !r.decides():
-		r.misfit(from, differs("to", r.self, "the decider "+r.decider().String()))
+		r.answerMismatch(from, differs("to", r.self, "the decider "+r.decider().String()))
 	case !r.isReceiver(from) && !r.isSender(from):
-		r.misfit(from, differs("from", from, "an engine of this room"))
+		r.answerMismatch(from, differs("from", from, "an engine of this room"))
 	case r.outcome != nil:
-		r.retell(from)
+		r.resendOutcome(from)
 	default:
 		r.send(from, &messages.FailedAck{})
 		r.fail(cleanCause(f.GetCause(), from))
@@ -137,7 +137,7 @@ func (r *Receiver) fail(c *messages.Cause) {
 	case r.ended():
 	case r.decides():
 		r.end(&messages.Outcome{Cause: c})
-		r.tellOutcome()
+		r.sendOutcome()
 	case r.state == ReceiverVoted:
 		if r.cause == nil {
 			r.cause = c
@@ -150,7 +150,7 @@ func (r *Receiver) fail(c *messages.Cause) {
 		r.stop()
 		r.repeat(r.decider(), topicFailed, rdma.GrantID{}, &messages.Failed{Cause: c})
 		r.decline()
-		r.wordBy.set(r.now.Add(r.limits.Word))
+		r.outcomeBy.set(r.now.Add(r.limits.Word))
 		r.drain()
 	}
 }
@@ -209,14 +209,14 @@ func (r *Receiver) onOutcome(from messages.Engine, wire *messages.Outcome) {
 	switch {
 	case r.outcome != nil:
 	case o.GetComplete() && r.state != ReceiverVoted:
-		r.misfit(from, differs("outcome", "complete", "failed: this receiver has not voted ("+r.state.String()+")"))
+		r.answerMismatch(from, differs("outcome", "complete", "failed: this receiver has not voted ("+r.state.String()+")"))
 		return
 	case o.GetComplete():
 		r.box.drop(func(outKey) bool { return false })
 		r.complete(o)
 	case r.ended():
 		r.cause = o.GetCause()
-		r.wordBy.clear()
+		r.outcomeBy.clear()
 		r.conclude(o, false)
 	default:
 		r.end(o)
@@ -242,7 +242,7 @@ func (r *Receiver) onPeerLost(ev PeerLost) {
 	decider := ev.Engine == r.decider()
 	switch {
 	case r.ended() && decider && r.outcome == nil:
-		r.wordBy.clear()
+		r.outcomeBy.clear()
 		r.conclude(&messages.Outcome{Cause: r.cause}, false)
 	case r.state == ReceiverVoted && decider:
 		r.end(r.unknown("the decider %s was lost after this side's vote: %s", ev.Engine, cause.GetText()))
@@ -256,10 +256,10 @@ func (r *Receiver) onPeerLost(ev PeerLost) {
 // it may be alive, only not reached from here, and fail by itself for want of this side's
 // word, after the room has completed.
 func (r *Receiver) writerLost(w *writer, cause *messages.Cause) {
-	owes := w.named && !w.isDone || w.gates && !w.acked && len(r.receivers) > 1
+	needed := w.named && !w.isDone || w.gates && !w.acked && len(r.receivers) > 1
 	w.lost = true
 	w.acked = true
-	if owes && r.open() {
+	if needed && r.open() {
 		r.fail(cause)
 	}
 	r.fenceLost(w)

@@ -40,7 +40,7 @@ func (r *Receiver) release() {
 	}
 	r.fenceBy.clear()
 	r.free()
-	r.tell()
+	r.linger()
 }
 
 func (r *Receiver) free() {
@@ -56,7 +56,7 @@ func (r *Receiver) close() {
 		return
 	}
 	r.lingerBy.clear()
-	r.wordBy.clear()
+	r.outcomeBy.clear()
 	r.move(ReceiverClosed)
 	r.emit(Closed{})
 }
@@ -81,7 +81,7 @@ func (r *Receiver) onRevoked(ev Revoked) {
 func (r *Receiver) onQuiet(w *writer, q *messages.Quiet) {
 	list, bad := generations("unknown", q.GetUnknown(), &r.limits)
 	if bad != nil {
-		r.misfit(w.engine, bad)
+		r.answerMismatch(w.engine, bad)
 		return
 	}
 	if w.named && !w.quiet {

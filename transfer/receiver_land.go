@@ -17,9 +17,9 @@ func (r *Receiver) onReceived(ev Received) {
 	}
 	_, answer := ev.Body.(*messages.Answer)
 	if ok, other := r.memberOf(ev.From); !ok && !answer {
-		r.misfit(ev.From, differs("from", ev.From, "an engine of this room's rosters"))
+		r.answerMismatch(ev.From, differs("from", ev.From, "an engine of this room's rosters"))
 		if other && isVote(ev.Body) && r.state < ReceiverDraining {
-			r.fail(r.causeOf(messages.CauseKind_CAUSE_ROSTER_CHANGED, "%s voted, whose incarnation is not on this side's roster", ev.From))
+			r.fail(r.causeOf(messages.CauseKind_CAUSE_ROSTER_CHANGED, "%s voted, but its incarnation is not on this side's roster", ev.From))
 		}
 		return
 	}
@@ -36,6 +36,8 @@ func (r *Receiver) onReceived(ev Received) {
 		r.acked(ev.From, topicFailed)
 	case *messages.OutcomeAck:
 		r.acked(ev.From, topicOutcome)
+	case *messages.DeclinedAck:
+		r.acked(ev.From, topicDeclined)
 	default:
 		r.onWriter(ev.From, ev.Body)
 	}
@@ -68,13 +70,11 @@ func (r *Receiver) onWriter(from messages.Engine, body any) {
 	w := r.writerOf(from)
 	if w == nil {
 		switch body.(type) {
-		case *messages.DeclinedAck:
-			r.acked(from, topicDeclined)
 		case *messages.Quiet: // of a room that gave it nothing
 			r.send(from, &messages.QuietAck{})
 		case *messages.Answer:
 		default:
-			r.misfit(from, differs("from", from, "a writer of "+r.self.String()))
+			r.answerMismatch(from, differs("from", from, "a writer of "+r.self.String()))
 		}
 		return
 	}
@@ -86,8 +86,6 @@ func (r *Receiver) onWriter(from messages.Engine, body any) {
 		r.send(from, &messages.KnownAck{})
 	case *messages.ExcusedAck:
 		r.onExcusedAck(w, b)
-	case *messages.DeclinedAck:
-		r.acked(from, topicDeclined)
 	case *messages.Done:
 		r.onDone(w, b)
 	case *messages.MissingAck:
@@ -97,7 +95,7 @@ func (r *Receiver) onWriter(from messages.Engine, body any) {
 	case *messages.Answer:
 		r.onAnswer(w, b)
 	default:
-		r.misfit(from, differs("body", fmt.Sprintf("%T", b), "a message to a receiver"))
+		r.answerMismatch(from, differs("body", fmt.Sprintf("%T", b), "a message to a receiver"))
 	}
 }
 
@@ -187,14 +185,14 @@ func (r *Receiver) onDone(w *writer, d *messages.Done) {
 		counts, bad = readArrivals(d.GetArrivals(), &r.limits)
 	}
 	if bad != nil {
-		r.misfit(w.engine, bad)
+		r.answerMismatch(w.engine, bad)
 		return
 	}
 	switch r.state {
 	case ReceiverGranting, ReceiverWriting:
 	default:
 		if r.decides() && r.outcome != nil {
-			r.retell(w.engine)
+			r.resendOutcome(w.engine)
 		}
 		return // counted already, or too late
 	}
@@ -205,7 +203,7 @@ func (r *Receiver) onDone(w *writer, d *messages.Done) {
 		return
 	}
 	if w.bytes > 0 && !slices.ContainsFunc(counts, func(c count) bool { return c.arrivals > 0 }) { // nothing would be waited for
-		r.fail(r.causeOf(messages.CauseKind_CAUSE_PROTOCOL, "writer %s names no arrival, the grant covers %d bytes", w.engine, w.bytes))
+		r.fail(r.causeOf(messages.CauseKind_CAUSE_PROTOCOL, "writer %s reports no arrival, but the grant covers %d bytes", w.engine, w.bytes))
 		return
 	}
 	if r.config.Own && w.value {
@@ -284,7 +282,7 @@ func (r *Receiver) onMetaRead(ev MetaRead) {
 	switch {
 	case r.state != ReceiverChecking:
 	case ev.Room != r.id:
-		r.fail(r.causeOf(messages.CauseKind_CAUSE_META_MISMATCH, "metadata row %d is of room %s, want %s", r.config.At.MetaRow, ev.Room, r.id))
+		r.fail(r.causeOf(messages.CauseKind_CAUSE_META_MISMATCH, "metadata row %d belongs to room %s, want %s", r.config.At.MetaRow, ev.Room, r.id))
 	default:
 		r.revokeAll()
 	}
@@ -307,16 +305,16 @@ func (r *Receiver) revoke(w *writer) {
 }
 
 // owing says, for people, whom the room waits for.
-func (r *Receiver) owing() string {
+func (r *Receiver) waitingFor() string {
 	for _, w := range r.writers {
 		switch {
 		case w.named && !w.isDone:
 			return fmt.Sprintf("writer %s is not done", w.engine)
 		case w.named && !w.arrived():
-			return fmt.Sprintf("writer %s is done, and not all has arrived", w.engine)
+			return fmt.Sprintf("writer %s is done, but arrivals are missing", w.engine)
 		case w.gates && !w.acked:
-			return fmt.Sprintf("%s has not heard that it is excused", w.engine)
+			return fmt.Sprintf("%s has not acknowledged its excuse", w.engine)
 		}
 	}
-	return "nothing is owed"
+	return "nothing is outstanding"
 }

@@ -80,7 +80,7 @@ func (r *Receiver) onPaired(ev Paired) {
 func (r *Receiver) elect() {
 	full := r.pairing.Fit.Candidates(r.route, r.self.Rank)
 	named := r.pairing.Fit.Writers(r.route, r.self.Rank, r.config.Prefix, r.config.Length)
-	nobody := r.electForAll(named)
+	unelected := r.electForAll(named)
 	if n := r.parts(); n > r.limits.GrantParts {
 		r.fail(r.causeOf(messages.CauseKind_CAUSE_NO_CAPACITY, "the pages of the room need a grant in %d parts, the limit is %d", n, r.limits.GrantParts))
 		return
@@ -100,7 +100,7 @@ func (r *Receiver) elect() {
 			r.addExcused(rank, true)
 		}
 	}
-	for _, rank := range nobody {
+	for _, rank := range unelected {
 		r.addExcused(rank, false)
 	}
 	for _, w := range r.writers {
@@ -117,28 +117,28 @@ func (r *Receiver) elect() {
 // hear the outcome, and returns the engines that nobody elected. own is whom it
 // names itself. Whom other receivers excuse it does not know; those acknowledge
 // an outcome too.
-func (r *Receiver) electForAll(own []kv.Rank) (nobody []kv.Rank) {
+func (r *Receiver) electForAll(own []kv.Rank) (unelected []kv.Rank) {
 	if !r.decides() {
 		return nil
 	}
-	hear := slices.Clone(own)
+	notify := slices.Clone(own)
 	elected := r.pairing.Fit.Candidates(r.route, r.self.Rank)
 	for _, e := range r.receivers {
 		if e != r.self {
 			r.participants = append(r.participants, e)
-			hear = append(hear, r.pairing.Fit.Candidates(r.route, e.Rank)...)
+			notify = append(notify, r.pairing.Fit.Candidates(r.route, e.Rank)...)
 		}
 	}
 	for _, rank := range r.pairing.Fit.Senders(r.route) {
 		switch m, ok := r.pairing.Member(true, rank); {
 		case !ok:
-		case slices.Contains(hear, rank):
+		case slices.Contains(notify, rank):
 			r.participants = append(r.participants, m.Engine)
 		case !slices.Contains(elected, rank):
-			nobody = append(nobody, rank)
+			unelected = append(unelected, rank)
 		}
 	}
-	return nobody
+	return unelected
 }
 
 func (r *Receiver) planFor(rank kv.Rank) (*writer, error) {
@@ -253,7 +253,7 @@ func (r *Receiver) declineLate() {
 	}
 	if r.decides() {
 		r.electForAll(r.pairing.Fit.Candidates(r.route, r.self.Rank))
-		r.tellOutcome()
+		r.sendOutcome()
 	} else {
 		r.repeat(r.decider(), topicFailed, rdma.GrantID{}, &messages.Failed{Cause: r.cause})
 	}

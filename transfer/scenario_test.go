@@ -32,7 +32,7 @@ func TestScenarios(t *testing.T) {
 }
 
 // playFile plays a file and returns its world.
-func playFile(t *testing.T, file string, rewrite bool) *world {
+func playFile(t *testing.T, file string, rewrite bool) *harness {
 	text, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
@@ -65,7 +65,7 @@ func playFile(t *testing.T, file string, rewrite bool) *world {
 // player carries out the commands of a scenario.
 type player struct {
 	t *testing.T
-	w *world
+	w *harness
 }
 
 // output is what happened since it was last asked.
@@ -83,11 +83,11 @@ func (p *player) play(args []string) {
 		return
 	}
 	if p.w == nil && args[0] != "world" {
-		p.w = newWorld(p.t, setting{prefillTP: 1, prefillPP: 1, decodeTP: 1, decodePP: 1, length: 8})
+		p.w = newHarness(p.t, setting{prefillTP: 1, prefillPP: 1, decodeTP: 1, decodePP: 1, length: 8})
 	}
 	switch args[0] {
 	case "world":
-		p.world(args[1:])
+		p.harness(args[1:])
 		return
 	case "forge":
 		p.forge(args[1])
@@ -132,7 +132,7 @@ func (p *player) number(s string) uint64 {
 
 // world makes the world: prefill=TPxPP decode=TPxPP length=N prefix=N prefix.d1=N,
 // limits by name, and flags.
-func (p *player) world(args []string) {
+func (p *player) harness(args []string) {
 	s := setting{prefillTP: 1, prefillPP: 1, decodeTP: 1, decodePP: 1, length: 8, prefix: map[string]uint64{}}
 	for _, arg := range args {
 		key, value, _ := strings.Cut(arg, "=")
@@ -177,7 +177,7 @@ func (p *player) world(args []string) {
 			p.t.Fatalf("world: %q", arg)
 		}
 	}
-	p.w = newWorld(p.t, s)
+	p.w = newHarness(p.t, s)
 }
 
 // prompt is what the caller of one engine says, to be changed.
@@ -381,7 +381,7 @@ func (p *player) transport(command string, args []string) {
 		}
 	case "arrive":
 		for _, e := range p.engines(args[0]) {
-			p.w.tellWithheld(e, func(withheld) bool { return true })
+			p.w.deliverWithheld(e, func(withheld) bool { return true })
 		}
 	}
 }

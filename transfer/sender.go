@@ -35,7 +35,7 @@ type Sender struct {
 	announced bool
 	targets   []*target // in roster order, from when the route is known
 	chunks    []Chunk
-	handed    *messages.Cause // what was handed to the decider after the vote
+	forwarded *messages.Cause // what was handed to the decider after the vote
 
 	flying    map[rdma.WriteID]*write
 	lastWrite rdma.WriteID
@@ -161,7 +161,7 @@ func (s *Sender) advance() {
 		return
 	}
 	if s.own {
-		s.tellGranted()
+		s.emitGranted()
 	}
 	if s.allExcused() {
 		if s.announced && (!s.own || s.lastChunk()) {
@@ -175,7 +175,7 @@ func (s *Sender) advance() {
 	s.plan()
 	s.post()
 	if s.state == SenderWriting {
-		s.sayDone()
+		s.sendDone()
 	}
 	s.watchProgress()
 }
@@ -188,15 +188,15 @@ func (s *Sender) expire() {
 	case SenderVoted:
 		if s.voteBy.passed(s.now) {
 			s.acked(s.decider(), topicFailed) // a cause that was handed on: it is not waited for
-			s.end(s.unknown("the decider %s said nothing within the limit after this side's vote", s.decider()))
+			s.end(s.unknown("the decider %s sent no outcome within the limit after this side's vote", s.decider()))
 		}
 	case SenderDraining:
 		if s.localBy.passed(s.now) {
 			s.quiesceAgain()
 		}
 	}
-	if s.ended() && s.wordBy.passed(s.now) {
-		s.wordBy.clear()
+	if s.ended() && s.outcomeBy.passed(s.now) {
+		s.outcomeBy.clear()
 		s.conclude(&messages.Outcome{Cause: s.cause}, false)
 	}
 	if s.state == SenderQuiet && s.lingerBy.passed(s.now) {
@@ -216,7 +216,7 @@ func (s *Sender) expireOpen() {
 	case s.answerBy.passed(s.now) && len(unanswered) > 0:
 		s.fail(s.causeOf(messages.CauseKind_CAUSE_EXPIRED, "receiver %s neither granted nor excused this engine within %v", unanswered[0], s.answerIn))
 	case s.chunkBy.passed(s.now):
-		s.fail(s.causeOf(messages.CauseKind_CAUSE_EXPIRED, "prefill finished nothing of the room within the limit"))
+		s.fail(s.causeOf(messages.CauseKind_CAUSE_EXPIRED, "prefill finished no chunk within the limit"))
 	case s.progressBy.passed(s.now):
 		s.fail(s.causeOf(messages.CauseKind_CAUSE_NO_PROGRESS, "no byte landed for %v, with %d writes in flight", s.limits.Progress, len(s.flying)))
 	case s.absoluteBy.passed(s.now):

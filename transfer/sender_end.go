@@ -23,8 +23,8 @@ func (s *Sender) fail(c *messages.Cause) {
 			return
 		}
 	case SenderVoted:
-		if s.handed == nil {
-			s.handed = c
+		if s.forwarded == nil {
+			s.forwarded = c
 			s.repeat(s.decider(), topicFailed, rdma.GrantID{}, &messages.Failed{Cause: c, Voted: true})
 		}
 		return
@@ -35,7 +35,7 @@ func (s *Sender) fail(c *messages.Cause) {
 	if d := s.decider(); len(s.receivers) > 0 && !s.box.gone[d] {
 		s.stop()
 		s.repeat(d, topicFailed, rdma.GrantID{}, &messages.Failed{Cause: c})
-		s.wordBy.set(s.now.Add(s.limits.Word))
+		s.outcomeBy.set(s.now.Add(s.limits.Word))
 		s.drain()
 		return
 	}
@@ -118,13 +118,13 @@ func (s *Sender) quiet() {
 	s.lingerBy.set(s.now.Add(s.limits.Linger))
 	s.unpin()
 	for _, t := range s.targets {
-		if t.gave {
-			s.tellQuiet(t)
+		if t.grantSeen {
+			s.sendQuiet(t)
 		}
 	}
 }
 
-func (s *Sender) tellQuiet(t *target) {
+func (s *Sender) sendQuiet(t *target) {
 	s.repeat(t.receiver, topicQuiet, rdma.GrantID{}, &messages.Quiet{Unknown: wireGenerations(t.unknown)})
 }
 
@@ -141,13 +141,13 @@ func (s *Sender) close() {
 		return
 	}
 	if s.outcome == nil {
-		if s.wordBy.isSet() && !s.lingerBy.passed(s.now) {
+		if s.outcomeBy.isSet() && !s.lingerBy.passed(s.now) {
 			return
 		}
 		s.conclude(&messages.Outcome{Cause: s.endCause()}, false)
 	}
 	s.lingerBy.clear()
-	s.wordBy.clear()
+	s.outcomeBy.clear()
 	s.move(SenderClosed)
 	s.emit(Closed{})
 }
@@ -171,7 +171,7 @@ func (s *Sender) onOutcome(from messages.Engine, wire *messages.Outcome) {
 		s.acked(from, topicFailed)
 	case s.allExcused() && o.GetComplete(): // no participant; it fits
 	case o.GetComplete() && s.state != SenderVoted:
-		s.misfit(from, differs("outcome", "complete", "failed: this writer has not voted ("+s.state.String()+")"))
+		s.answerMismatch(from, differs("outcome", "complete", "failed: this writer has not voted ("+s.state.String()+")"))
 		return
 	case o.GetComplete():
 		s.stop()
@@ -185,7 +185,7 @@ func (s *Sender) onOutcome(from messages.Engine, wire *messages.Outcome) {
 	case s.ended():
 		s.cause = o.GetCause()
 		s.acked(from, topicFailed)
-		s.wordBy.clear()
+		s.outcomeBy.clear()
 		s.conclude(o, false)
 	default:
 		s.cause = o.GetCause()
@@ -218,7 +218,7 @@ func (s *Sender) onPeerLost(ev PeerLost) {
 	case s.state == SenderVoted && decider:
 		s.end(s.unknown("the decider %s was lost after this side's vote: %s", ev.Engine, cause.GetText()))
 	case s.ended() && decider && s.outcome == nil:
-		s.wordBy.clear()
+		s.outcomeBy.clear()
 		s.conclude(&messages.Outcome{Cause: s.endCause()}, false)
 	default:
 		s.fail(cause)

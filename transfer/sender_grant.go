@@ -2,6 +2,7 @@ package transfer
 
 import (
 	"fmt"
+	"slices"
 
 	"kvferry/kv"
 	"kvferry/messages"
@@ -11,7 +12,7 @@ import (
 func (s *Sender) onGrant(from messages.Engine, g *messages.Grant) {
 	p, bad := readGrant(g, &s.limits)
 	if bad != nil {
-		s.misfit(from, bad)
+		s.answerMismatch(from, bad)
 		return
 	}
 	t := s.meet(from)
@@ -29,14 +30,14 @@ func (s *Sender) onGrant(from messages.Engine, g *messages.Grant) {
 			s.ackGrant(t)
 		}
 	case t.state != awaited:
-		s.misfit(from, differs("grant", p.id, "no second word to this writer"))
+		s.answerMismatch(from, differs("grant", p.id, "only one grant, excuse or decline per writer"))
 	case p.rosters != s.rosters():
 		s.refuse(t, &p, s.rosterAnswer())
 	case !t.elected:
 		s.refuse(t, &p, &messages.GrantAck{Refused: s.causeOf(messages.CauseKind_CAUSE_PLAN_DIFFERS,
 			"receiver %s granted a writer that no receiver elected", from)})
 	case !t.collect(&p):
-		s.misfit(from, differs("part", fmt.Sprintf("part %d of grant %s", p.part, p.id), fmt.Sprintf("one of grant %s", t.part.id)))
+		s.answerMismatch(from, differs("part", fmt.Sprintf("part %d of grant %s", p.part, p.id), fmt.Sprintf("one of grant %s", t.part.id)))
 	case t.got == len(t.parts):
 		s.accept(t)
 	}
@@ -45,8 +46,8 @@ func (s *Sender) onGrant(from messages.Engine, g *messages.Grant) {
 // collect keeps a part. False: it is of another grant than the parts before.
 func (t *target) collect(p *grantPart) bool {
 	if t.part == nil {
-		t.part, t.parts, t.gave = p, make([][]tableRun, p.parts), true
-	} else if !t.part.goesWith(p) {
+		t.part, t.parts, t.grantSeen = p, make([][]tableRun, p.parts), true
+	} else if !t.part.sameGrant(p) {
 		return false
 	}
 	if t.parts[p.part] == nil {
@@ -66,12 +67,11 @@ func (s *Sender) accept(t *target) {
 			return
 		}
 	}
+	var targets []kv.Range
 	pair, at, err := s.planOf(t, p)
-	if err != nil {
-		s.refuse(t, p, &messages.GrantAck{Refused: s.causeOf(messages.CauseKind_CAUSE_PLAN_DIFFERS, "grant of %s: %v", t.receiver, err)})
-		return
+	if err == nil {
+		targets, err = pair.Targets(&at)
 	}
-	targets, err := pair.Targets(&at)
 	if err != nil {
 		s.refuse(t, p, &messages.GrantAck{Refused: s.causeOf(messages.CauseKind_CAUSE_PLAN_DIFFERS, "grant of %s: %v", t.receiver, err)})
 		return
@@ -109,16 +109,13 @@ func (s *Sender) planOf(t *target, p *grantPart) (*kv.Pair, kv.Placement, error)
 	if err != nil {
 		return nil, at, err
 	}
-	var runs []tableRun
-	for _, part := range t.parts {
-		runs = append(runs, part...)
-	}
+	runs := slices.Concat(t.parts...)
 	at.Tables, err = unpackTables(runs, s.pairing.Fit.Decode().Pools(t.receiver.Rank), p.prefix, p.length)
 	return pair, at, err
 }
 
 func (s *Sender) ackGrant(t *target) {
-	t.told = t.told || s.announced
+	t.knownSent = t.knownSent || s.announced
 	s.send(t.receiver, &messages.GrantAck{Id: t.grant[:], Known: s.announced})
 }
 
@@ -127,17 +124,17 @@ func (s *Sender) ackGrant(t *target) {
 func (s *Sender) refuse(t *target, p *grantPart, answer *messages.GrantAck) {
 	answer.Id = p.id[:]
 	answer.Known = s.announced
-	t.state, t.gave, t.answer, t.grant = refused, true, answer, p.id
+	t.state, t.grantSeen, t.answer, t.grant = refused, true, answer, p.id
 	t.part, t.parts = nil, nil
 	s.send(t.receiver, answer)
 	if s.state == SenderQuiet {
-		s.tellQuiet(t)
+		s.sendQuiet(t)
 	}
 	s.fail(answer.GetRefused())
 }
 
 func (s *Sender) noTarget(from messages.Engine) {
-	s.misfit(from, differs("from", from, "a receiver of this room that elected "+s.self.String()))
+	s.answerMismatch(from, differs("from", from, "a receiver of this room that elected "+s.self.String()))
 }
 
 func (s *Sender) rosters() rosters {
@@ -168,7 +165,7 @@ func (s *Sender) endCause() *messages.Cause {
 func (s *Sender) onExcused(from messages.Engine, e *messages.Excused) {
 	r, bad := readRosters(e.GetPrefillRoster(), e.GetDecodeRoster())
 	if bad != nil {
-		s.misfit(from, bad)
+		s.answerMismatch(from, bad)
 		return
 	}
 	t := s.meet(from)
@@ -180,7 +177,7 @@ func (s *Sender) onExcused(from messages.Engine, e *messages.Excused) {
 	case s.ended():
 		s.send(from, &messages.ExcusedAck{Known: s.announced, Refused: s.endCause()})
 	case t.state != awaited || t.part != nil:
-		s.misfit(from, differs("excused", "excused", "no second word to this writer"))
+		s.answerMismatch(from, differs("excused", "excused", "only one grant, excuse or decline per writer"))
 	case r != s.rosters():
 		cause := s.rosterCause()
 		s.send(from, &messages.ExcusedAck{Known: s.announced, Refused: cause})
@@ -204,7 +201,7 @@ func (s *Sender) onDeclined(from messages.Engine, d *messages.Declined) {
 	case t == nil:
 		s.noTarget(from)
 	case !s.ended() && (t.state != awaited || t.part != nil):
-		s.misfit(from, differs("declined", "declined", "no second word to this writer"))
+		s.answerMismatch(from, differs("declined", "declined", "only one grant, excuse or decline per writer"))
 	default:
 		s.send(from, &messages.DeclinedAck{})
 		s.fail(cleanCause(d.GetCause(), from))

@@ -32,14 +32,14 @@ type target struct {
 	got   int
 
 	// Of the grant.
-	gave           bool // some of a grant was heard, so it hears when this side is quiet
+	grantSeen      bool // some of a grant was heard, so it hears when this side is quiet
 	grant          rdma.GrantID
 	answer         *messages.GrantAck // that refused it
 	prefix, length uint64
 	prompt         string // its hash
 	pair           *kv.Pair
 	at             kv.Placement // of the receiver
-	told           bool         // that prefill has announced the room
+	knownSent      bool         // that prefill has announced the room
 
 	next    int      // of the chunks: the first that is not planned
 	writes  []*write // planned, in order
@@ -78,8 +78,8 @@ func (s *Sender) onOpen(ev Open) {
 	s.awaitAnswers(ev.Wait)
 	s.answerBy.set(s.answerBy.at.Add(-ev.Waited))
 	for _, t := range s.targets {
-		if t.state == granted && !t.told {
-			t.told = true
+		if t.state == granted && !t.knownSent {
+			t.knownSent = true
 			s.repeat(t.receiver, topicKnown, t.grant, &messages.Known{})
 		}
 	}
@@ -94,7 +94,7 @@ func (s *Sender) onReceived(ev Received) {
 	}
 	if _, answer := ev.Body.(*messages.Answer); !answer {
 		if ok, _ := s.memberOf(ev.From); !ok || ev.From.Instance != s.pairing.Decode {
-			s.misfit(ev.From, differs("from", ev.From, "an engine of "+s.pairing.Decode))
+			s.answerMismatch(ev.From, differs("from", ev.From, "an engine of "+s.pairing.Decode))
 			return
 		}
 	}
@@ -122,7 +122,7 @@ func (s *Sender) onReceived(ev Received) {
 			s.onOutcome(ev.From, b.GetOutcome())
 		}
 	default:
-		s.misfit(ev.From, differs("body", fmt.Sprintf("%T", b), "a message to a sender"))
+		s.answerMismatch(ev.From, differs("body", fmt.Sprintf("%T", b), "a message to a sender"))
 	}
 }
 
@@ -221,7 +221,7 @@ func (s *Sender) checkChunk(c Chunk) *messages.Cause {
 	if n := len(s.chunks); n > 0 {
 		switch before := s.chunks[n-1]; {
 		case before.Layers > 0 && c.From == before.From && c.To == before.To && c.Last != before.Last:
-			return bad("has last %t, want %t, as its layers below %d had: all parts of a chunk have the same", c.Last, before.Last, before.Layers)
+			return bad("has last %t, want %t, as for its layers below %d: all parts of a chunk must agree", c.Last, before.Last, before.Layers)
 		case before.Layers > 0 && (c.From != before.From || c.To != before.To):
 			return bad("comes after the layers below %d of chunk [%d,%d), want its other layers first", before.Layers, before.From, before.To)
 		case before.Layers > 0 && c.Layers > 0 && c.Layers <= before.Layers:
@@ -230,7 +230,7 @@ func (s *Sender) checkChunk(c Chunk) *messages.Cause {
 		case before.Last:
 			return bad("comes after the last one, which ended at token %d", before.To)
 		case c.From != before.To:
-			return bad("starts at token %d, want %d, where the one before ended", c.From, before.To)
+			return bad("starts at token %d, want %d, where the previous chunk ended", c.From, before.To)
 		}
 	}
 	for _, t := range s.targets {

@@ -52,7 +52,7 @@ func (s *Sender) reject(c *messages.Cause) {
 }
 
 // tellGranted tells, once, that the pages of all receivers are known.
-func (s *Sender) tellGranted() {
+func (s *Sender) emitGranted() {
 	if s.granted || !s.announced || len(s.unanswered()) > 0 {
 		return
 	}

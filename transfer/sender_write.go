@@ -102,7 +102,7 @@ func (s *Sender) post() {
 
 // landing takes a write out of flight. nil: it was taken out when the transport
 // had quiesced the room.
-func (s *Sender) landing(id rdma.WriteID) *write {
+func (s *Sender) takeFlying(id rdma.WriteID) *write {
 	w := s.flying[id]
 	if w == nil {
 		if s.unpinned && id <= s.lastWrite {
@@ -115,17 +115,15 @@ func (s *Sender) landing(id rdma.WriteID) *write {
 }
 
 func (s *Sender) onNotTaken(ev NotTaken) {
-	w := s.landing(ev.Write)
+	w := s.takeFlying(ev.Write)
 	if w == nil {
 		return
 	}
+	s.again(w)
 	var outside *rdma.RangeError
 	if errors.As(ev.Err, &outside) {
-		s.again(w)
 		s.fail(s.causeOf(messages.CauseKind_CAUSE_TRANSPORT, "write to %s: %v", w.target.receiver, ev.Err))
-		return
 	}
-	s.again(w)
 }
 
 // again queues a write of which nothing left. It waits a little: the transport
@@ -152,7 +150,7 @@ func (s *Sender) queue(w *write) {
 }
 
 func (s *Sender) onWritten(ev Written) {
-	w := s.landing(ev.Write)
+	w := s.takeFlying(ev.Write)
 	if w == nil {
 		return
 	}
@@ -214,7 +212,7 @@ func (s *Sender) onNewGeneration(ev NewGeneration) {
 }
 
 // sayDone says done to each receiver that has all, and votes with the last.
-func (s *Sender) sayDone() {
+func (s *Sender) sendDone() {
 	all := true
 	for _, t := range s.targets {
 		if t.state == granted && !t.done && s.whole(t) {
@@ -276,13 +274,13 @@ func (s *Sender) onMissing(from messages.Engine, m *messages.Missing) {
 	t := s.target(from)
 	switch {
 	case bad != nil:
-		s.misfit(from, bad)
+		s.answerMismatch(from, bad)
 		return
 	case bad2 != nil:
-		s.misfit(from, bad2)
+		s.answerMismatch(from, bad2)
 		return
 	case t == nil || t.state != granted || t.grant != id:
-		s.misfit(from, differs("grant", id, "the grant of "+from.String()))
+		s.answerMismatch(from, differs("grant", id, "the grant of "+from.String()))
 		return
 	case s.ended():
 		return // nothing more is written; the decider's word is on the way
@@ -309,8 +307,8 @@ func (s *Sender) onMissing(from messages.Engine, m *messages.Missing) {
 		t.landed--
 		s.repost(w)
 	}
-	if s.handed != nil {
-		s.fail(s.handed)
+	if s.forwarded != nil {
+		s.fail(s.forwarded)
 	}
 }
 

@@ -46,18 +46,18 @@ func (s ReceiverState) String() string { return receiverStates[s] }
 // made. docs/protocol.md has the same tables. Whatever the machines do goes
 // through them.
 var senderMoves = map[[2]SenderState]string{
-	{SenderWaiting, SenderWriting}:  "a grant and a chunk are there",
+	{SenderWaiting, SenderWriting}:  "a grant and a chunk have arrived",
 	{SenderWaiting, SenderQuiet}:    "the room fails, and nothing was posted",
-	{SenderWaiting, SenderClosed}:   "excused by all that can answer; or the room fails and nobody is to be told",
-	{SenderWriting, SenderVoted}:    "the last done that it owes is said",
+	{SenderWaiting, SenderClosed}:   "every target has excused the sender",
+	{SenderWriting, SenderVoted}:    "the last done is sent",
 	{SenderWriting, SenderDraining}: "the room fails, and writes were posted",
 	{SenderWriting, SenderQuiet}:    "the room fails, and nothing was posted",
-	{SenderVoted, SenderWriting}:    "a receiver misses arrivals",
+	{SenderVoted, SenderWriting}:    "a receiver reports missing arrivals",
 	{SenderVoted, SenderDraining}:   "the outcome is failed or unknown, and writes were posted",
 	{SenderVoted, SenderQuiet}:      "the outcome is failed or unknown, and nothing was posted",
 	{SenderVoted, SenderClosed}:     "the outcome is complete",
 	{SenderDraining, SenderQuiet}:   "the transport has quiesced the room",
-	{SenderQuiet, SenderClosed}:     "all is told, or told for long enough",
+	{SenderQuiet, SenderClosed}:     "every message is acknowledged, or Linger has passed",
 }
 
 var receiverMoves = map[[2]ReceiverState]string{
@@ -65,17 +65,17 @@ var receiverMoves = map[[2]ReceiverState]string{
 	{ReceiverWaiting, ReceiverTelling}:   "the room is dropped before it is paired",
 	{ReceiverGranting, ReceiverWriting}:  "the first byte arrives, or a writer is done",
 	{ReceiverGranting, ReceiverDraining}: "the room fails",
-	{ReceiverWriting, ReceiverChecking}:  "every named writer is done and has arrived, and there is a metadata row",
-	{ReceiverWriting, ReceiverRevoking}:  "every named writer is done and has arrived, and there is no metadata row",
+	{ReceiverWriting, ReceiverChecking}:  "every named writer is done, all arrivals are counted, and there is a metadata row",
+	{ReceiverWriting, ReceiverRevoking}:  "every named writer is done, all arrivals are counted, and there is no metadata row",
 	{ReceiverWriting, ReceiverDraining}:  "the room fails",
-	{ReceiverChecking, ReceiverRevoking}: "the metadata row is of this room and attempt",
+	{ReceiverChecking, ReceiverRevoking}: "the metadata row belongs to this room and attempt",
 	{ReceiverChecking, ReceiverDraining}: "the room fails",
 	{ReceiverRevoking, ReceiverVoted}:    "every revoke is answered",
 	{ReceiverRevoking, ReceiverDraining}: "the room fails",
 	{ReceiverVoted, ReceiverTelling}:     "the outcome is complete",
 	{ReceiverVoted, ReceiverDraining}:    "the outcome is failed or unknown",
 	{ReceiverDraining, ReceiverTelling}:  "every grant is closed",
-	{ReceiverTelling, ReceiverClosed}:    "all is told, or told for long enough",
+	{ReceiverTelling, ReceiverClosed}:    "every message is acknowledged, or Linger has passed",
 }
 
 // deadline is a time at which something is due; the zero value is never.

@@ -87,7 +87,7 @@ func (r *Receiver) valid() error {
 		case landed && w.named && !(w.isDone && w.arrived()):
 			return broken(2, "writer %s has not landed", w.engine)
 		case landed && w.gates && !w.acked:
-			return broken(2, "%s has not heard that it is excused", w.engine)
+			return broken(2, "%s has not acknowledged its excuse", w.engine)
 		case r.state == ReceiverVoted && w.named && w.state < grantOpen:
 			return broken(3, "the grant for %s is live", w.engine)
 		case r.state == ReceiverDraining && w.named && w.state == grantLive:
@@ -107,7 +107,7 @@ func (r *Receiver) valid() error {
 	case r.state == ReceiverClosed && r.outcome == nil:
 		return broken(5, "closed without an outcome")
 	case r.box.has(topicOutcome) && r.outcome == nil:
-		return broken(4, "an outcome is told that is none")
+		return broken(4, "an outcome is being sent before it is decided")
 	case r.state != ReceiverClosed && r.Deadline().IsZero():
 		return broken(7, "no deadline")
 	case r.state != ReceiverClosed && !r.Deadline().After(r.now):

@@ -3,6 +3,7 @@ package transfer
 import (
 	"fmt"
 	"math"
+	"slices"
 	"time"
 
 	"kvferry/kv"
@@ -131,7 +132,7 @@ func readRuns(g *messages.Grant, l *Limits) ([]tableRun, *mismatch) {
 		case w.GetWindow() == 0:
 			return nil, differs(at+".window", 0, "at least 1")
 		case i > 0 && w.GetWindow() <= g.GetWindows()[i-1].GetWindow():
-			return nil, differs(at+".window", w.GetWindow(), fmt.Sprintf("above %d, which stands before it", g.GetWindows()[i-1].GetWindow()))
+			return nil, differs(at+".window", w.GetWindow(), fmt.Sprintf("above %d, the previous window", g.GetWindows()[i-1].GetWindow()))
 		}
 	}
 	if total > l.GrantRuns {
@@ -180,7 +181,7 @@ func unpackTables(runs []tableRun, pools []kv.Pool, prefix, length uint64) ([]kv
 
 // goesWith reports whether two parts are of one grant: all but the pages is
 // equal, and what remains, which is of when each was sent.
-func (p *grantPart) goesWith(q *grantPart) bool {
+func (p *grantPart) sameGrant(q *grantPart) bool {
 	return p.id == q.id && p.rosters == q.rosters && p.prefix == q.prefix && p.length == q.length &&
 		p.digest == q.digest && p.prompt == q.prompt && p.slot == q.slot && p.metaRow == q.metaRow && p.parts == q.parts
 }
@@ -201,10 +202,8 @@ func generations(field string, list []*messages.Generation, l *Limits) ([]rdma.G
 }
 
 func addGeneration(list []rdma.Generation, g rdma.Generation) []rdma.Generation {
-	for _, have := range list {
-		if have == g {
-			return list
-		}
+	if slices.Contains(list, g) {
+		return list
 	}
 	return append(list, g)
 }

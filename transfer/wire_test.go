@@ -64,7 +64,7 @@ func badBodies() []any {
 func TestBadMessagesChangeNothing(t *testing.T) {
 	for _, stage := range []string{"new", "granted"} {
 		for i, body := range badBodies() {
-			w := newWorld(t, setting{prefillTP: 1, prefillPP: 1, decodeTP: 1, decodePP: 1, length: 8})
+			w := newHarness(t, setting{prefillTP: 1, prefillPP: 1, decodeTP: 1, decodePP: 1, length: 8})
 			p, d := w.named("p0"), w.named("d0")
 			p.send(0)
 			d.receive(0)
@@ -100,14 +100,14 @@ func TestBadMessagesChangeNothing(t *testing.T) {
 // A message from an engine that is not on the rosters is answered and changes
 // nothing; a vote from another incarnation of one that is fails the room.
 func TestAVoteFromAnotherIncarnationFailsTheRoom(t *testing.T) {
-	w := newWorld(t, setting{prefillTP: 1, prefillPP: 1, decodeTP: 2, decodePP: 1, length: 8})
+	w := newHarness(t, setting{prefillTP: 1, prefillPP: 1, decodeTP: 2, decodePP: 1, length: 8})
 	d := w.named("d0")
 	d.receive(0)
 	w.settle()
-	stranger := messages.Engine{Instance: "elsewhere", Incarnation: 1}
+	unknownSender := messages.Engine{Instance: "elsewhere", Incarnation: 1}
 	for _, body := range []any{&messages.Landed{}, &messages.Done{}, &messages.Failed{}, &messages.Outcome{}} {
-		effects := d.machine.Step(w.now, Received{From: stranger, Body: body})
-		if s, ok := effects[0].(Send); !ok || len(effects) != 1 || s.To != stranger || !strings.HasPrefix(describeBody(s.Body), "Answer from") {
+		effects := d.machine.Step(w.now, Received{From: unknownSender, Body: body})
+		if s, ok := effects[0].(Send); !ok || len(effects) != 1 || s.To != unknownSender || !strings.HasPrefix(describeBody(s.Body), "Answer from") {
 			t.Fatalf("a stranger's %T led to %v", body, effects)
 		}
 	}
@@ -130,8 +130,8 @@ func TestAVoteFromAnotherIncarnationFailsTheRoom(t *testing.T) {
 
 // Grants by a receiver that did not elect the writer, and second words, are
 // refused or answered.
-func TestOnlyOneWordOfEachReceiver(t *testing.T) {
-	w := newWorld(t, setting{prefillTP: 1, prefillPP: 1, decodeTP: 1, decodePP: 1, length: 8})
+func TestOnlyOneAnswerPerReceiver(t *testing.T) {
+	w := newHarness(t, setting{prefillTP: 1, prefillPP: 1, decodeTP: 1, decodePP: 1, length: 8})
 	p, d := w.named("p0"), w.named("d0")
 	d.receive(0)
 	p.send(0)

@@ -12,8 +12,8 @@ import (
 // seat is one engine of an explored room, as far as the room sees it: its machine, with a
 // clock of its own, and what answers when the machine is not there. It is a function of
 // the events that it took, so it is copied by giving it those again.
-type seat struct {
-	cast    *cast
+type engineModel struct {
+	fixture *fixture
 	engine  *engine // who it is, and where it keeps the request
 	now     time.Time
 	machine Machine
@@ -21,13 +21,13 @@ type seat struct {
 	early   *EarlyVotes
 	lost    []messages.Engine // that it heard of
 	grants  int               // ids drawn
-	sum     seatSum
+	sum     modelSummary
 
 	out []Effect // of the running event that are for others
 }
 
 // seatSum is what others may see of a seat.
-type seatSum struct {
+type modelSummary struct {
 	open     bool          // there is a machine
 	due      time.Duration // from now, of its next deadline
 	done     bool          // there is none any more, and the engine answers from its record
@@ -65,12 +65,12 @@ const exploredLong = time.Hour
 // brokenRule is what a machine did and may not.
 type brokenRule struct{ text string }
 
-func (s *seat) broken(format string, args ...any) {
+func (s *engineModel) broken(format string, args ...any) {
 	panic(brokenRule{s.engine.name + ": " + fmt.Sprintf(format, args...)})
 }
 
 // take gives an event to the engine, and returns what is to be done about it.
-func (s *seat) take(ev any) []Effect {
+func (s *engineModel) take(ev any) []Effect {
 	s.out = nil
 	switch ev := ev.(type) {
 	case callOpen:
@@ -80,14 +80,14 @@ func (s *seat) take(ev any) []Effect {
 			s.beginSender(true)
 		}
 	case callChunk:
-		s.step(Chunk{From: ev.From, To: ev.To, Last: ev.To == s.cast.length, Source: s.engine.sourcePages()})
+		s.step(Chunk{From: ev.From, To: ev.To, Last: ev.To == s.fixture.length, Source: s.engine.sourcePages()})
 	case callReceive:
 		if s.record == nil {
 			s.beginReceiver()
 		}
 	case callDie:
-		s.machine, s.record, s.lost, s.early = nil, nil, nil, NewEarlyVotes(s.cast.limits)
-		s.sum = seatSum{dead: true, ended: s.sum.ended}
+		s.machine, s.record, s.lost, s.early = nil, nil, nil, NewEarlyVotes(s.fixture.limits)
+		s.sum = modelSummary{dead: true, ended: s.sum.ended}
 	case tickNext:
 		s.now = s.machine.Deadline()
 		s.step(Tick{})
@@ -109,40 +109,40 @@ func (s *seat) take(ev any) []Effect {
 	return s.out
 }
 
-func (s *seat) beginSender(announced bool) {
-	m, effects := NewSender(s.now, SenderConfig{Self: s.engine.id, Room: s.cast.room, Limits: s.cast.limits, Announced: announced})
+func (s *engineModel) beginSender(announced bool) {
+	m, effects := NewSender(s.now, SenderConfig{Self: s.engine.id, Room: s.fixture.room, Limits: s.fixture.limits, Announced: announced})
 	s.begin(m, effects)
 }
 
-func (s *seat) beginReceiver() {
+func (s *engineModel) beginReceiver() {
 	m, effects, err := NewReceiver(s.now, ReceiverConfig{
-		Self: s.engine.id, Room: s.cast.room, Limits: s.cast.limits, Prefill: "p",
-		Prefix: s.engine.prefix, Length: s.cast.length, At: s.engine.targetPages(), NewGrantID: s.newGrantID,
+		Self: s.engine.id, Room: s.fixture.room, Limits: s.fixture.limits, Prefill: "p",
+		Prefix: s.engine.prefix, Length: s.fixture.length, At: s.engine.targetPages(), NewGrantID: s.newGrantID,
 	})
 	if err != nil {
 		panic(err)
 	}
 	s.begin(m, effects)
-	for _, v := range s.early.Take(s.now, s.cast.room) {
+	for _, v := range s.early.Take(s.now, s.fixture.room) {
 		s.step(v)
 	}
 }
 
-func (s *seat) begin(m Machine, effects []Effect) {
+func (s *engineModel) begin(m Machine, effects []Effect) {
 	s.machine = m
 	s.carry(effects)
-	s.step(Paired{Pairing: s.cast.pairing})
+	s.step(Paired{Pairing: s.fixture.pairing})
 	for _, e := range s.lost {
 		s.step(PeerLost{Engine: e})
 	}
 }
 
-func (s *seat) newGrantID() rdma.GrantID {
+func (s *engineModel) newGrantID() rdma.GrantID {
 	s.grants++
 	return rdma.GrantID{byte(s.engine.id.Rank.TP + 1), byte(s.grants)}
 }
 
-func (s *seat) step(ev Event) {
+func (s *engineModel) step(ev Event) {
 	if s.machine == nil {
 		return
 	}
@@ -161,7 +161,7 @@ func (s *seat) step(ev Event) {
 }
 
 // carry does what is the engine's own, and leaves the rest to the scene.
-func (s *seat) carry(effects []Effect) {
+func (s *engineModel) carry(effects []Effect) {
 	for _, effect := range effects {
 		switch f := effect.(type) {
 		case Record:
@@ -209,7 +209,7 @@ func endingOf(f Finish) ending {
 }
 
 // closed: what a machine held is held no more.
-func (s *seat) closed() {
+func (s *engineModel) closed() {
 	switch {
 	case s.record == nil:
 		s.broken("closed, and its engine has no record of it")
@@ -223,7 +223,7 @@ func (s *seat) closed() {
 }
 
 // receive is what an engine does with a message of the room.
-func (s *seat) receive(ev Received) {
+func (s *engineModel) receive(ev Received) {
 	if s.machine != nil {
 		s.step(ev)
 		return
@@ -238,7 +238,7 @@ func (s *seat) receive(ev Received) {
 		if o, ok := ev.Body.(*messages.Outcome); ok && !o.GetComplete() {
 			s.record = o // for the caller that comes later
 		}
-		if !s.early.Keep(s.now, s.cast.room, ev.From, ev.Body) {
+		if !s.early.Keep(s.now, s.fixture.room, ev.From, ev.Body) {
 			reply = AnswerFor(nil, ev.Body)
 		}
 	default:
@@ -250,7 +250,7 @@ func (s *seat) receive(ev Received) {
 }
 
 // key is equal for seats that have an equal future.
-func (s *seat) key() (key [16]byte) {
+func (s *engineModel) key() (key [16]byte) {
 	c := canon{now: s.now, out: []byte(s.engine.name)}
 	switch m := s.machine.(type) {
 	case *Sender:

@@ -9,8 +9,8 @@ import (
 
 // scene is all that there is at one moment: the engines, the messages that are under way,
 // the connections, and how much may go wrong yet.
-type scene struct {
-	seats  [3]stateID
+type snapshot struct {
+	models [3]stateID
 	queues [9]uint16 // from*3+to; from an engine to itself: what its own node tells it
 	wires  [2]uint16
 	left   faults
@@ -20,11 +20,11 @@ type queue [12]eventID
 
 // stage plays scenes of a cast under one kind of provider.
 type stage struct {
-	*cast
-	closes bool // a revoke closes, as that of tcp; else only a fence, or the peer's quiet
-	prompt bool // an engine hears from its own node before anything else happens
-	calm   bool // only what a room makes good goes wrong
-	broken string
+	*fixture
+	closes      bool // a revoke closes, as that of tcp; else only a fence, or the peer's quiet
+	prompt      bool // an engine hears from its own node before anything else happens
+	recoverable bool // only what a room makes good goes wrong
+	broken      string
 }
 
 func (x *stage) fail(format string, args ...any) {
@@ -33,11 +33,11 @@ func (x *stage) fail(format string, args ...any) {
 	}
 }
 
-func (x *stage) sum(s *scene, who int) *seatSum { return &x.states[s.seats[who]].sum }
+func (x *stage) sum(s *snapshot, who int) *modelSummary { return &x.states[s.models[who]].sum }
 
 // say puts an event at the end of a queue. Nobody tells the dead, and nothing that its
 // own node tells an engine matters to a room that has ended there.
-func (x *stage) say(s *scene, from, to int, ev eventID) {
+func (x *stage) say(s *snapshot, from, to int, ev eventID) {
 	if sum := x.sum(s, to); sum.dead || sum.done && from == to {
 		return
 	}
@@ -52,7 +52,7 @@ func (x *stage) say(s *scene, from, to int, ev eventID) {
 }
 
 // next takes the first event of a queue.
-func (x *stage) next(s *scene, at int) eventID {
+func (x *stage) next(s *snapshot, at int) eventID {
 	q := x.queues.list[s.queues[at]]
 	ev := q[0]
 	copy(q[:], q[1:])
@@ -61,17 +61,17 @@ func (x *stage) next(s *scene, at int) eventID {
 	return ev
 }
 
-func (x *stage) notify(s *scene, who int, n notice) { x.say(s, who, who, x.tell(n)) }
+func (x *stage) notify(s *snapshot, who int, n notice) { x.say(s, who, who, x.noticeEvent(n)) }
 
 // give has an engine take an event, and carries out what it asks for.
-func (x *stage) give(s *scene, who int, ev eventID) {
+func (x *stage) give(s *snapshot, who int, ev eventID) {
 	before := x.sum(s, who)
-	r := x.step(s.seats[who], ev)
+	r := x.step(s.models[who], ev)
 	if r.broken != "" {
 		x.fail("%s", r.broken)
 		return
 	}
-	s.seats[who] = r.to
+	s.models[who] = r.to
 	for _, a := range r.acts {
 		x.do(s, who, a, before)
 	}
@@ -81,7 +81,7 @@ func (x *stage) give(s *scene, who int, ev eventID) {
 }
 
 // do carries out an act, as the engine's node does.
-func (x *stage) do(s *scene, who int, a act, before *seatSum) {
+func (x *stage) do(s *snapshot, who int, a act, before *modelSummary) {
 	switch a.kind {
 	case actSend:
 		x.say(s, who, int(a.to), a.event)
@@ -121,7 +121,7 @@ func (x *stage) do(s *scene, who int, a act, before *seatSum) {
 	}
 }
 
-func (x *stage) post(s *scene, who int, a act, before *seatSum) {
+func (x *stage) post(s *snapshot, who int, a act, before *modelSummary) {
 	w := x.wires.list[s.wires[a.to]]
 	switch {
 	case before.unpinned:
@@ -141,7 +141,7 @@ func (x *stage) post(s *scene, who int, a act, before *seatSum) {
 
 // quiesce ends the writes of an engine. Where the receiver places the bytes nothing of
 // them was sent; elsewhere they may land.
-func (x *stage) quiesce(s *scene, who int) {
+func (x *stage) quiesce(s *snapshot, who int) {
 	var unknown []rdma.Generation
 	for i, p := range x.pairs {
 		if p[0] != who {
@@ -162,7 +162,7 @@ func (x *stage) quiesce(s *scene, who int) {
 }
 
 // complete ends what flies on a wire, for the sender.
-func (x *stage) complete(s *scene, wire int, w *wire, o rdma.Outcome) {
+func (x *stage) complete(s *snapshot, wire int, w *wire, o rdma.Outcome) {
 	for w.flying[0].write != 0 {
 		f := pull(&w.flying)
 		w.unsure = w.unsure || o == rdma.Unknown
@@ -171,7 +171,7 @@ func (x *stage) complete(s *scene, wire int, w *wire, o rdma.Outcome) {
 }
 
 // lose makes what flies unknown. It may land.
-func (x *stage) lose(s *scene, wire int, w *wire) {
+func (x *stage) lose(s *snapshot, wire int, w *wire) {
 	if w.letsIn() {
 		for _, f := range w.flying {
 			if f.write != 0 {
@@ -183,7 +183,7 @@ func (x *stage) lose(s *scene, wire int, w *wire) {
 }
 
 // fence ends a generation on both sides, and begins the next if both are there.
-func (x *stage) fence(s *scene, wire, asks int) {
+func (x *stage) fence(s *snapshot, wire, asks int) {
 	w := x.wires.list[s.wires[wire]]
 	from, to := x.pairs[wire][0], x.pairs[wire][1]
 	if w.state == wireOver {
@@ -209,13 +209,13 @@ func (x *stage) fence(s *scene, wire, asks int) {
 
 // first is the scene in which nothing has happened. What callers do comes to their engines
 // as what their nodes tell.
-func (x *stage) first(left faults) scene {
-	s := scene{left: left}
+func (x *stage) first(left faults) snapshot {
+	s := snapshot{left: left}
 	for i := range x.pairs {
 		s.wires[i] = x.wires.id(wire{generation: 1})
 	}
 	for who, e := range x.engines {
-		s.seats[who] = stateID(who)
+		s.models[who] = stateID(who)
 		if !e.prefill {
 			x.say(&s, who, who, x.event(callReceive{}))
 			continue

@@ -15,7 +15,7 @@ import (
 // world is some nodes, each with a Directory and its Links, a network that loses,
 // repeats, delays and holds, and a provider whose fences take their time. It
 // checks what must hold always; the first violation is bad.
-type world struct {
+type harness struct {
 	now   time.Time
 	queue eventQueue
 	seq   int
@@ -68,7 +68,7 @@ type flight struct {
 
 // node is one process life.
 type node struct {
-	w       *world
+	w       *harness
 	id      messages.Node
 	address string
 	dead    bool
@@ -106,34 +106,34 @@ type session struct {
 
 var epoch = time.Unix(0, 0)
 
-func newWorld() *world {
-	return &world{
+func newHarness() *harness {
+	return &harness{
 		now: epoch, nodes: map[string]*node{}, addrs: map[string]*node{}, cut: map[[2]string]bool{},
 		hold: map[[2]string]bool{}, trace: map[string]bool{}, cluster: map[string]string{},
 		version: map[string][2]uint32{}, offers: map[string][]string{},
 	}
 }
 
-func (w *world) violate(format string, a ...any) {
+func (w *harness) violate(format string, a ...any) {
 	if w.bad == "" {
 		w.bad = fmt.Sprintf("%v: ", w.now.Sub(epoch)) + fmt.Sprintf(format, a...)
 		fmt.Fprintf(&w.log, "VIOLATION %s\n", w.bad)
 	}
 }
 
-func (w *world) say(kind string, n *node, format string, a ...any) {
+func (w *harness) say(kind string, n *node, format string, a ...any) {
 	if w.trace[kind] {
 		fmt.Fprintf(&w.log, "%6dms %s: %s\n", w.now.Sub(epoch).Milliseconds(), n.id, fmt.Sprintf(format, a...))
 	}
 }
 
-func (w *world) after(d time.Duration, do func()) {
+func (w *harness) after(d time.Duration, do func()) {
 	w.seq++
 	heap.Push(&w.queue, event{w.now.Add(d), w.seq, do})
 }
 
 // run lets time pass.
-func (w *world) run(d time.Duration) {
+func (w *harness) run(d time.Duration) {
 	end := w.now.Add(d)
 	for n := 0; len(w.queue) > 0 && !w.queue[0].at.After(end); n++ {
 		e := heap.Pop(&w.queue).(event)
@@ -148,7 +148,7 @@ func (w *world) run(d time.Duration) {
 }
 
 // start begins a process life at an address.
-func (w *world) start(name string, incarnation uint64, address string) *node {
+func (w *harness) start(name string, incarnation uint64, address string) *node {
 	n := &node{
 		w: w, id: messages.Node{Name: name, Incarnation: incarnation}, address: address,
 		links: map[messages.Node]*Link{}, peerAddress: map[messages.Node]string{}, numbers: map[messages.Node]uint64{},
@@ -165,18 +165,18 @@ func (w *world) start(name string, incarnation uint64, address string) *node {
 }
 
 // crash ends a process; its sessions die with it.
-func (w *world) crash(n *node) {
+func (w *harness) crash(n *node) {
 	n.dead = true
 	if w.addrs[n.address] == n {
 		delete(w.addrs, n.address)
 	}
-	for _, peer := range sorted(n.sessions, compareNodes) {
+	for _, peer := range sorted(n.sessions, messages.Node.Compare) {
 		n.breakOff(peer, n.sessions[peer].gen)
 	}
 }
 
 // meet is gossip showing b to a.
-func (w *world) meet(a, b *node) {
+func (w *harness) meet(a, b *node) {
 	if a.dead || a.links[b.id] != nil {
 		return
 	}
@@ -258,7 +258,7 @@ func (n *node) step(peer messages.Node, ev LinkEvent) {
 	}
 }
 
-func (n *node) tell(ev DirectoryEvent) {
+func (n *node) stepDirectory(ev DirectoryEvent) {
 	if n.dead {
 		return
 	}
@@ -274,24 +274,24 @@ func (n *node) tell(ev DirectoryEvent) {
 	for _, e := range effects {
 		n.order(e)
 	}
-	n.arm(n.dir, func() { n.tell(Tick{}) })
+	n.arm(n.dir, func() { n.stepDirectory(Tick{}) })
 }
 
 // checkReviewed checks that nothing is left to say of any pair: a step that reviews none
 // must have changed none.
-func (w *world) checkReviewed(n *node, ev DirectoryEvent) {
+func (w *harness) checkReviewed(n *node, ev DirectoryEvent) {
 	d := n.dir
-	owed := func() (k int) {
-		for _, o := range d.neighbors {
-			k += len(o.owed)
+	deliveries := func() (k int) {
+		for _, o := range d.remotes {
+			k += len(o.deliveries)
 		}
 		return k
 	}
-	said, sequence, owes := d.out, d.sequence, owed()
+	said, sequence, before := d.out, d.sequence, deliveries()
 	d.out = nil
 	d.rebuild()
 	d.review()
-	if len(d.out) > 0 || d.sequence != sequence || owed() != owes {
+	if len(d.out) > 0 || d.sequence != sequence || deliveries() != before {
 		w.violate("%s: after %T there was something left to say of a pair: %v", n.id, ev, d.out)
 	}
 	d.out = said
@@ -299,7 +299,7 @@ func (w *world) checkReviewed(n *node, ev DirectoryEvent) {
 
 // post tells the Directory after what is being done now, as one actor tells
 // another.
-func (n *node) post(ev DirectoryEvent) { n.w.after(0, func() { n.tell(ev) }) }
+func (n *node) post(ev DirectoryEvent) { n.w.after(0, func() { n.stepDirectory(ev) }) }
 
 // carryOut does what a Link says.
 func (n *node) carryOut(peer messages.Node, e LinkEffect) {
@@ -359,7 +359,7 @@ func (n *node) order(e DirectoryEffect) {
 			return
 		}
 		if n.links[e.Node] == nil {
-			n.w.after(0, func() { n.tell(NodeProbed{Node: e.Node}) })
+			n.w.after(0, func() { n.stepDirectory(NodeProbed{Node: e.Node}) })
 			return
 		}
 		n.w.after(0, func() { n.step(e.Node, Probe{}) })
@@ -370,7 +370,7 @@ func (n *node) order(e DirectoryEffect) {
 	case Refused:
 		for _, d := range n.wanted {
 			if d.GetEngine().Engine() == e.Engine {
-				n.w.after(time.Second, func() { n.tell(Attach{Description: d}) })
+				n.w.after(time.Second, func() { n.stepDirectory(Attach{Description: d}) })
 			}
 		}
 	case PairUp:
@@ -387,7 +387,7 @@ func (n *node) order(e DirectoryEffect) {
 		p := place{e.Engine.Instance, e.Engine.Rank}
 		if n.attached[p] == e.Engine { // ours: it ends, and is detached
 			delete(n.attached, p)
-			n.w.after(5*time.Millisecond, func() { n.tell(Detach(e)) })
+			n.w.after(5*time.Millisecond, func() { n.stepDirectory(Detach(e)) })
 		}
 	}
 }
@@ -409,7 +409,7 @@ func (n *node) transmit(peer messages.Node, e *messages.Envelope) {
 	w.fly(f)
 }
 
-func (w *world) fly(f flight) {
+func (w *harness) fly(f flight) {
 	if w.cut[[2]string{f.from, f.to}] || w.chance != nil && w.chance(100) < w.loss {
 		return
 	}
@@ -427,7 +427,7 @@ func (w *world) fly(f flight) {
 }
 
 // arrive hands an envelope to whoever is at the address now.
-func (w *world) arrive(f flight) {
+func (w *harness) arrive(f flight) {
 	n := w.addrs[f.address]
 	if n == nil {
 		return
@@ -435,7 +435,7 @@ func (w *world) arrive(f flight) {
 	from := f.e.GetFrom().Node()
 	if n.links[from] == nil {
 		// The parent of links gives a stranger to the Link of the node's other life.
-		for _, peer := range sorted(n.links, compareNodes) {
+		for _, peer := range sorted(n.links, messages.Node.Compare) {
 			if peer.Name == from.Name {
 				from = peer
 			}
@@ -558,13 +558,13 @@ func (n *node) submit(peer messages.Node) {
 // checkPair: nothing is paired whose former holder is not fenced here.
 func (n *node) checkPair(p *messages.Pairing) {
 	for _, m := range append(slices.Clone(p.PrefillEngine), p.DecodeEngine...) {
-		s := n.dir.seats[place{m.Engine.Instance, m.Engine.Rank}]
+		s := n.dir.slots[place{m.Engine.Instance, m.Engine.Rank}]
 		if s.holder.Engine != m.Engine {
 			n.w.violate("%s: pairs %s, which %s has replaced", n.id, m.Engine, s.holder.Engine)
 		}
 	}
 	members := append(slices.Clone(p.PrefillEngine), p.DecodeEngine...)
-	for _, peer := range sorted(n.sessions, compareNodes) {
+	for _, peer := range sorted(n.sessions, messages.Node.Compare) {
 		for _, former := range n.used[peer] {
 			for _, m := range members {
 				if m.Engine.Instance == former.Instance && m.Engine.Rank == former.Rank && m.Engine != former {

@@ -12,7 +12,7 @@ import (
 // was heard that this side is quiet, with the generations that may still carry
 // something; it posts nothing, and ends.
 func TestASuccessorTellsTheOthers(t *testing.T) {
-	w := newWorld(t, setting{prefillTP: 1, prefillPP: 1, decodeTP: 2, decodePP: 1, length: 8, held: true})
+	w := newHarness(t, setting{prefillTP: 1, prefillPP: 1, decodeTP: 2, decodePP: 1, length: 8, held: true})
 	p, d0, d1 := w.named("p0"), w.named("d0"), w.named("d1")
 	p.send(0)
 	cause := &messages.Cause{Kind: messages.CauseKind_CAUSE_ACTOR_DIED, Text: "it died", Origin: p.name}
@@ -24,7 +24,7 @@ func TestASuccessorTellsTheOthers(t *testing.T) {
 	want := []string{"d0 Failed (actor died: it died)", "d1 Quiet [3]"}
 	slices.Sort(got)
 	if !slices.Equal(got, want) {
-		t.Fatalf("it tells %q, want %q", got, want)
+		t.Fatalf("it sends %q, want %q", got, want)
 	}
 	p.step(Received{From: d0.id, Body: &messages.Outcome{Cause: cause}})
 	p.step(Received{From: d1.id, Body: &messages.QuietAck{}})

@@ -16,7 +16,7 @@ import (
 // engines around them, a network of numbered messages and a transport that moves
 // real bytes. It does nothing by itself: the test says what is delivered, lands
 // or is lost, and when. It checks what docs/protocol.md promises as it goes.
-type world struct {
+type harness struct {
 	t       testing.TB
 	now     time.Time
 	limits  Limits
@@ -59,7 +59,7 @@ type setting struct {
 
 // engine is an engine actor, as far as a room sees it.
 type engine struct {
-	w       *world
+	w       *harness
 	name    string
 	prefill bool
 	id      messages.Engine
@@ -99,17 +99,17 @@ type localEvent struct {
 const (
 	pageTokensPrefill = 4
 	pageTokensDecode  = 2
-	worldPages        = 32
+	harnessPages      = 32
 )
 
-func newWorld(t testing.TB, s setting) *world {
+func newHarness(t testing.TB, s setting) *harness {
 	t.Helper()
 	s.dp = max(1, s.dp)
 	limits, err := s.limits.Resolve()
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := &world{
+	w := &harness{
 		t: t, now: time.Unix(1000, 0), limits: limits, setting: s,
 		room: messages.RoomID{Room: 7, Attempt: 1}, links: map[[2]*engine]*link{}, moved: map[string]bool{},
 	}
@@ -127,7 +127,7 @@ func newWorld(t testing.TB, s setting) *world {
 	if s.noMeta {
 		prefill.MetaRows, decode.MetaRows, prefill.MetaRowBytes, decode.MetaRowBytes = 0, 0, 0, 0
 	}
-	fit := kv.MatchDeployments(&prefill, &decode, worldPages, worldPages)
+	fit := kv.MatchDeployments(&prefill, &decode, harnessPages, harnessPages)
 	if !fit.Compatible() {
 		t.Fatal(fit.Reasons())
 	}
@@ -144,7 +144,7 @@ func newWorld(t testing.TB, s setting) *world {
 	return w
 }
 
-func (w *world) members(prefill bool, i *kv.Instance) []messages.Member {
+func (w *harness) members(prefill bool, i *kv.Instance) []messages.Member {
 	var out []messages.Member
 	for n := range i.Engines {
 		e := &i.Engines[n]
@@ -257,7 +257,7 @@ func pageList(n int) []uint32 {
 	return out
 }
 
-func (w *world) later(to *engine, ev Event) {
+func (w *harness) later(to *engine, ev Event) {
 	if to.holds {
 		switch ev.(type) {
 		case GrantInstalled, Revoked, Quiesced, MetaRead:
@@ -269,7 +269,7 @@ func (w *world) later(to *engine, ev Event) {
 }
 
 // settle gives the machines what their own nodes answered.
-func (w *world) settle() {
+func (w *harness) settle() {
 	for len(w.local) > 0 {
 		l := w.local[0]
 		w.local = w.local[1:]
@@ -281,7 +281,7 @@ func (w *world) settle() {
 	}
 }
 
-func (w *world) engine(id messages.Engine) *engine {
+func (w *harness) engine(id messages.Engine) *engine {
 	for _, e := range w.engines {
 		if e.id == id {
 			return e
@@ -291,7 +291,7 @@ func (w *world) engine(id messages.Engine) *engine {
 	return nil
 }
 
-func (w *world) named(name string) *engine {
+func (w *harness) named(name string) *engine {
 	for _, e := range w.engines {
 		if e.name == name {
 			return e
@@ -301,18 +301,18 @@ func (w *world) named(name string) *engine {
 	return nil
 }
 
-func (w *world) log(format string, args ...any) {
+func (w *harness) log(format string, args ...any) {
 	w.trace = append(w.trace, fmt.Sprintf(format, args...))
 }
 
-func (w *world) fail(format string, args ...any) {
+func (w *harness) fail(format string, args ...any) {
 	w.t.Helper()
 	n := max(0, len(w.trace)-failTrace)
 	w.t.Fatalf("%s\n...\n%s", fmt.Sprintf(format, args...), strings.Join(w.trace[n:], "\n"))
 }
 
 // transmit puts a message on the network.
-func (w *world) transmit(from, to *engine, body any) {
+func (w *harness) transmit(from, to *engine, body any) {
 	w.numbers++
 	w.messages++
 	from.sent[to]++
@@ -321,7 +321,7 @@ func (w *world) transmit(from, to *engine, body any) {
 
 // deliver takes a message off the network. As the actor peers/<node> does, it
 // drops what has a lower number than one that was taken.
-func (w *world) deliver(p *packet) {
+func (w *harness) deliver(p *packet) {
 	w.net = slices.DeleteFunc(w.net, func(q *packet) bool { return q == p })
 	if p.to.dead || p.from.dead && p.number < 0 {
 		return
@@ -337,7 +337,7 @@ func (w *world) deliver(p *packet) {
 }
 
 // tick lets time pass, machine by machine as they are due.
-func (w *world) tick(d time.Duration) {
+func (w *harness) tick(d time.Duration) {
 	until := w.now.Add(d)
 	for n := 0; ; n++ {
 		if n > 100000 {

@@ -6,7 +6,7 @@ import (
 )
 
 // describeMove says a move in a line.
-func (x *stage) describeMove(s *scene, m move) string {
+func (x *stage) describeMove(s *snapshot, m move) string {
 	wire := func() string {
 		p := x.pairs[m.a]
 		return x.engines[p[0]].name + " to " + x.engines[p[1]].name
@@ -35,7 +35,7 @@ func (x *stage) describeMove(s *scene, m move) string {
 	}
 }
 
-func (x *stage) describeFirst(s *scene, at int) string {
+func (x *stage) describeFirst(s *snapshot, at int) string {
 	from, to := x.engines[at/3].name, x.engines[at%3].name
 	switch ev := x.events[x.queues.list[s.queues[at]][0]].(type) {
 	case Received:

@@ -14,7 +14,7 @@ import (
 // cast is who plays in an explored room: three engines, and what is known of them. A
 // machine's step is a function of its state and the event, so each is made once, however
 // many scenes it is in. States and events are numbers here.
-type cast struct {
+type fixture struct {
 	pairing *messages.Pairing
 	limits  Limits
 	room    messages.RoomID
@@ -28,13 +28,13 @@ type cast struct {
 	events   []any
 	eventIDs map[[16]byte]eventID
 	notices  map[notice]eventID
-	states   []seatState
+	states   []modelState
 	stateIDs map[[16]byte]stateID
 	steps    map[uint64]*stepped
 	pieces   [][]piece // by wire
 	queues   table[queue]
 	wires    table[wire]
-	others   []seatState // ways to states that were known: a sample, by TestEqualStatesHaveEqualFutures
+	others   []modelState // ways to states that were known: a sample, by TestEqualStatesHaveEqualFutures
 }
 
 type (
@@ -43,12 +43,12 @@ type (
 )
 
 // seatState is a state that a seat can be in, and how it came there first.
-type seatState struct {
+type modelState struct {
 	from stateID
 	by   eventID
 	who  int8
 	same stateID // of others
-	sum  seatSum
+	sum  modelSummary
 }
 
 // stepped is what came of an event in a state.
@@ -96,11 +96,11 @@ var exploredLimits = Limits{
 	Grace: 7 * time.Second, Vote: 8 * time.Second, EarlyKeep: 8 * time.Second,
 }
 
-func newCast(t testing.TB, tr troupe) *cast {
+func newFixture(t testing.TB, tr setup) *fixture {
 	s := tr.setting
 	s.limits = exploredLimits
-	w := newWorld(t, s)
-	c := &cast{
+	w := newHarness(t, s)
+	c := &fixture{
 		pairing: w.pairing, limits: w.limits, room: w.room, length: s.length, chunks: tr.chunks, engines: w.engines,
 		grantee: map[rdma.GrantID]int{}, eventIDs: map[[16]byte]eventID{}, notices: map[notice]eventID{},
 		stateIDs: map[[16]byte]stateID{}, steps: map[uint64]*stepped{},
@@ -119,17 +119,17 @@ func newCast(t testing.TB, tr troupe) *cast {
 	c.event(nil) // 0 is none
 	c.queues.id(queue{})
 	for who := range c.engines { // states 0 to 2: nothing has happened
-		c.state(c.fresh(who), seatState{who: int8(who)})
+		c.state(c.fresh(who), modelState{who: int8(who)})
 	}
 	return c
 }
 
-func (c *cast) fresh(who int) *seat {
-	return &seat{cast: c, engine: c.engines[who], now: time.Unix(1000, 0), early: NewEarlyVotes(c.limits)}
+func (c *fixture) fresh(who int) *engineModel {
+	return &engineModel{fixture: c, engine: c.engines[who], now: time.Unix(1000, 0), early: NewEarlyVotes(c.limits)}
 }
 
 // event is the number of an event. Of those that decide the same there is one.
-func (c *cast) event(ev any) eventID {
+func (c *fixture) event(ev any) eventID {
 	k := canon{}
 	if ev != nil {
 		k.out = append(k.out, reflect.TypeOf(ev).String()...)
@@ -145,7 +145,7 @@ func (c *cast) event(ev any) eventID {
 	return id
 }
 
-func (c *cast) state(s *seat, how seatState) stateID {
+func (c *fixture) state(s *engineModel, how modelState) stateID {
 	s.sum.open, s.sum.done, s.sum.state = s.machine != nil, s.machine == nil && s.record != nil, "none"
 	if s.sum.due = 0; s.machine != nil {
 		s.sum.state, s.sum.due = s.machine.State(), s.machine.Deadline().Sub(s.now)
@@ -165,7 +165,7 @@ func (c *cast) state(s *seat, how seatState) stateID {
 }
 
 // replay is a seat in a state.
-func (c *cast) replay(id stateID) *seat {
+func (c *fixture) replay(id stateID) *engineModel {
 	var events []eventID
 	for int(id) >= len(c.engines) {
 		events = append(events, c.states[id].by)
@@ -179,7 +179,7 @@ func (c *cast) replay(id stateID) *seat {
 }
 
 // step gives an event to a seat in a state.
-func (c *cast) step(from stateID, ev eventID) *stepped {
+func (c *fixture) step(from stateID, ev eventID) *stepped {
 	key := uint64(from)<<16 | uint64(ev)
 	if r := c.steps[key]; r != nil {
 		return r
@@ -191,7 +191,7 @@ func (c *cast) step(from stateID, ev eventID) *stepped {
 }
 
 // try has a seat take an event, and notes what comes of it.
-func (c *cast) try(s *seat, from stateID, ev eventID, r *stepped) {
+func (c *fixture) try(s *engineModel, from stateID, ev eventID, r *stepped) {
 	defer func() {
 		switch e := recover().(type) {
 		case nil:
@@ -202,13 +202,13 @@ func (c *cast) try(s *seat, from stateID, ev eventID, r *stepped) {
 		}
 	}()
 	effects := s.take(c.events[ev])
-	r.to = c.state(s, seatState{from: from, by: ev, who: c.states[from].who})
+	r.to = c.state(s, modelState{from: from, by: ev, who: c.states[from].who})
 	for _, effect := range effects {
 		r.acts = append(r.acts, c.act(int(c.states[from].who), effect))
 	}
 }
 
-func (c *cast) seatOf(e messages.Engine) int {
+func (c *fixture) modelOf(e messages.Engine) int {
 	for i, x := range c.engines {
 		if x.id == e {
 			return i
@@ -217,7 +217,7 @@ func (c *cast) seatOf(e messages.Engine) int {
 	panic(fmt.Sprintf("no engine %s", e))
 }
 
-func (c *cast) wireOf(a, b int) int {
+func (c *fixture) wireOf(a, b int) int {
 	for i, p := range c.pairs {
 		if p == [2]int{a, b} || p == [2]int{b, a} {
 			return i

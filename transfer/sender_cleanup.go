@@ -27,7 +27,7 @@ func (s *Sender) onSucceed(ev Succeed) {
 	s.setTargets(kv.Route{PrefillDP: s.self.Rank.DP, DecodeDP: ev.DecodeDP, Room: s.id.Room})
 	for _, t := range s.targets {
 		if slices.Contains(ev.Granted, t.receiver) {
-			t.gave, t.unknown = true, slices.Clone(ev.Unknown)
+			t.grantSeen, t.unknown = true, slices.Clone(ev.Unknown)
 		}
 	}
 	s.fail(ev.Cause)

@@ -11,10 +11,10 @@ import (
 )
 
 // seat is who holds a place, and who would.
-type seat struct {
-	place     place
-	holder    *claim   // nil: free
-	newcomers []*claim // in the order in which they came
+type slot struct {
+	place      place
+	holder     *claim   // nil: free
+	contenders []*claim // in the order in which they came
 
 	// asked: the holder's node is being probed for them. retryAt is when it is
 	// probed again: because no answer came, or for those that were turned away.
@@ -38,61 +38,61 @@ type carrier struct {
 }
 
 // claims is the holder and the newcomers.
-func (s *seat) claims() []*claim {
+func (s *slot) claims() []*claim {
 	if s.holder == nil {
-		return slices.Clone(s.newcomers)
+		return slices.Clone(s.contenders)
 	}
-	return append([]*claim{s.holder}, s.newcomers...)
+	return append([]*claim{s.holder}, s.contenders...)
 }
 
-func (s *seat) empty() bool {
-	return s.holder == nil && len(s.newcomers) == 0 && len(s.unfenced) == 0 && s.ending == messages.Engine{}
+func (s *slot) empty() bool {
+	return s.holder == nil && len(s.contenders) == 0 && len(s.unfenced) == 0 && s.ending == messages.Engine{}
 }
 
-func (d *Directory) seat(p place) *seat {
-	s := d.seats[p]
+func (d *Directory) slot(p place) *slot {
+	s := d.slots[p]
 	if s == nil {
-		s = &seat{place: p}
-		d.seats[p] = s
-		i, _ := slices.BinarySearchFunc(d.ordered, p, seatAt)
+		s = &slot{place: p}
+		d.slots[p] = s
+		i, _ := slices.BinarySearchFunc(d.ordered, p, slotAt)
 		d.ordered = slices.Insert(d.ordered, i, s)
 	}
 	return s
 }
 
 // inOrder calls f for every seat, in the order of places.
-func (d *Directory) inOrder(f func(*seat)) {
+func (d *Directory) inOrder(f func(*slot)) {
 	for _, s := range slices.Clone(d.ordered) { // f may take it away
 		f(s)
 	}
 }
 
-func seatAt(s *seat, p place) int { return s.place.compare(p) }
+func slotAt(s *slot, p place) int { return s.place.compare(p) }
 
 // settle decides who holds a place, as far as that can be decided now. The
 // incarnations of the contenders are compared for being equal and never for
 // being higher.
-func (d *Directory) settle(s *seat) {
+func (d *Directory) settle(s *slot) {
 	for {
 		switch {
 		case s.ending != messages.Engine{}:
-		case s.holder == nil && len(s.newcomers) > 0:
+		case s.holder == nil && len(s.contenders) > 0:
 			d.enrol(s)
 			continue
 		case s.holder != nil && d.replaceable(s):
 			d.replace(s, "another attachment at the same address took its place")
 			continue
-		case s.holder != nil && len(s.newcomers) > 0:
+		case s.holder != nil && len(s.contenders) > 0:
 			d.contest(s)
 		}
 		break
 	}
-	if len(s.newcomers) == 0 {
+	if len(s.contenders) == 0 {
 		s.retryAt = time.Time{}
 	}
 	if s.empty() {
-		delete(d.seats, s.place)
-		i, _ := slices.BinarySearchFunc(d.ordered, s.place, seatAt)
+		delete(d.slots, s.place)
+		i, _ := slices.BinarySearchFunc(d.ordered, s.place, slotAt)
 		d.ordered = slices.Delete(d.ordered, i, i+1)
 	}
 }
@@ -100,10 +100,10 @@ func (d *Directory) settle(s *seat) {
 // replaceable says whether the holder is known to be gone by where a newcomer is:
 // on the same node, or where the holder's node was. That newcomer comes first
 // then.
-func (d *Directory) replaceable(s *seat) bool {
-	for i, c := range s.newcomers {
+func (d *Directory) replaceable(s *slot) bool {
+	for i, c := range s.contenders {
 		if c.node == s.holder.node || d.supersedes(c.node, s.holder.node) {
-			s.newcomers = append([]*claim{c}, slices.Delete(slices.Clone(s.newcomers), i, i+1)...)
+			s.contenders = append([]*claim{c}, slices.Delete(slices.Clone(s.contenders), i, i+1)...)
 			return true
 		}
 	}
@@ -112,19 +112,19 @@ func (d *Directory) replaceable(s *seat) bool {
 
 // supersedes says whether a node has been met at the address of another since.
 func (d *Directory) supersedes(newer, older messages.Node) bool {
-	n, o := d.neighbors[newer], d.neighbors[older]
+	n, o := d.remotes[newer], d.remotes[older]
 	return n != nil && o != nil && o.superseded && n.address != "" && n.address == o.address
 }
 
 // contest asks whether the holder is still there. One of this node is, but it may have come
 // second.
-func (d *Directory) contest(s *seat) {
+func (d *Directory) contest(s *slot) {
 	if s.holder.local {
 		if first := d.attachedBefore(s); first != nil {
 			d.giveWay(s, first)
 			return
 		}
-		d.turnAway(s)
+		d.rejectContenders(s)
 		return
 	}
 	if !s.asked && s.retryAt.IsZero() {
@@ -139,13 +139,13 @@ func (d *Directory) contest(s *seat) {
 // were attached before their nodes had heard of each other, and that one was first. Both
 // nodes decide alike, by the time in the incarnations. Where a clock is wrong another one is
 // first, but never one that ends an engine that has served for long.
-func (d *Directory) attachedBefore(s *seat) *claim {
+func (d *Directory) attachedBefore(s *slot) *claim {
 	if d.now.Sub(s.holder.since) >= d.c.Limits.Settle {
 		return nil
 	}
 	first := s.holder
-	for _, c := range s.newcomers {
-		if !c.local && cmp.Or(cmp.Compare(c.Engine.Incarnation, first.Engine.Incarnation), compareNodes(c.node, first.node)) < 0 {
+	for _, c := range s.contenders {
+		if !c.local && cmp.Or(cmp.Compare(c.Engine.Incarnation, first.Engine.Incarnation), messages.Node.Compare(c.node, first.node)) < 0 {
 			first = c
 		}
 	}
@@ -157,40 +157,37 @@ func (d *Directory) attachedBefore(s *seat) *claim {
 
 // giveWay ends a local holder for an engine of another node, which has the place when the
 // holder is detached.
-func (d *Directory) giveWay(s *seat, first *claim) {
+func (d *Directory) giveWay(s *slot, first *claim) {
 	old := s.holder
-	why := &Occupied{Engine: old.Engine, Holder: first.Engine, Node: first.node}
-	if n := d.neighbors[first.node]; n != nil {
-		why.Address = n.address
-	}
-	d.unseat(s, d.cause(messages.CauseKind_CAUSE_PEER_LOST, why.Error()))
+	why := d.occupied(first, old)
+	d.vacate(s, d.cause(messages.CauseKind_CAUSE_PEER_LOST, why.Error()))
 	s.ending = old.Engine
 }
 
 // turnAway refuses the newcomers of a place that is taken. Those of other nodes
 // stay known, for when it is free.
-func (d *Directory) turnAway(s *seat) {
-	stay := s.newcomers[:0:0]
-	for _, c := range s.newcomers {
+func (d *Directory) rejectContenders(s *slot) {
+	stay := s.contenders[:0:0]
+	for _, c := range s.contenders {
 		if c.local {
-			d.emit(Refused{Engine: c.Engine, Err: d.occupied(s, c)})
+			d.emit(Refused{Engine: c.Engine, Err: d.occupied(s.holder, c)})
 			continue
 		}
 		if s.retryAt.IsZero() {
-			o := d.occupied(s, c)
+			o := d.occupied(s.holder, c)
 			d.emit(Ignored{From: c.node, Field: "engine", Got: c.Engine.String(), Want: fmt.Sprintf("%s on node %s, which answers", o.Holder, o.Node)})
 		}
 		stay = append(stay, c)
 	}
-	s.newcomers = stay
+	s.contenders = stay
 	if len(stay) > 0 {
 		s.retryAt = d.now.Add(d.c.Limits.ReprobeEvery)
 	}
 }
 
-func (d *Directory) occupied(s *seat, c *claim) *Occupied {
-	o := &Occupied{Engine: c.Engine, Holder: s.holder.Engine, Node: s.holder.node}
-	if n := d.neighbors[o.Node]; n != nil {
+func (d *Directory) occupied(holder, c *claim) *Occupied {
+	o := &Occupied{Engine: c.Engine, Holder: holder.Engine, Node: holder.node}
+	if n := d.remotes[o.Node]; n != nil {
 		o.Address = n.address
 	}
 	return o
@@ -198,7 +195,7 @@ func (d *Directory) occupied(s *seat, c *claim) *Occupied {
 
 // reprobe considers again who was turned away long enough ago.
 func (d *Directory) reprobe() {
-	d.inOrder(func(s *seat) {
+	d.inOrder(func(s *slot) {
 		if !s.retryAt.IsZero() && !d.now.Before(s.retryAt) {
 			s.asked, s.retryAt = false, time.Time{}
 			d.settle(s)
@@ -208,15 +205,15 @@ func (d *Directory) reprobe() {
 
 // onNodeProbed decides what waited for the answer.
 func (d *Directory) onNodeProbed(ev NodeProbed) {
-	d.inOrder(func(s *seat) {
+	d.inOrder(func(s *slot) {
 		if !s.asked || s.holder == nil || s.holder.node != ev.Node {
 			return
 		}
 		s.asked, s.retryAt = false, time.Time{}
 		switch {
-		case len(s.newcomers) == 0:
+		case len(s.contenders) == 0:
 		case ev.Alive:
-			d.turnAway(s)
+			d.rejectContenders(s)
 		default:
 			d.replace(s, "its node did not answer, and another attachment took its place")
 		}
@@ -227,34 +224,34 @@ func (d *Directory) onNodeProbed(ev NodeProbed) {
 // replace ends the holder for the first newcomer. A holder of another node stays
 // known: should it be alive after all, it is the newcomer now. A local one has to
 // be detached first.
-func (d *Directory) replace(s *seat, why string) {
+func (d *Directory) replace(s *slot, why string) {
 	old := s.holder
-	d.unseat(s, d.cause(messages.CauseKind_CAUSE_PEER_LOST, fmt.Sprintf("engine %s: %s: %s", old.Engine, why, s.newcomers[0].Engine)))
+	d.vacate(s, d.cause(messages.CauseKind_CAUSE_PEER_LOST, fmt.Sprintf("engine %s: %s: %s", old.Engine, why, s.contenders[0].Engine)))
 	if old.local {
 		s.ending = old.Engine
 		return
 	}
-	n := d.neighbors[old.node]
-	if n == nil || n.superseded || old.node == s.newcomers[0].node {
+	n := d.remotes[old.node]
+	if n == nil || n.superseded || old.node == s.contenders[0].node {
 		d.forget(old)
 	} else {
-		s.newcomers = append(s.newcomers, old)
+		s.contenders = append(s.contenders, old)
 	}
 	d.enrol(s)
 }
 
 // enrol gives a free place to the first newcomer, and fences what its former
 // holder may still have under way.
-func (d *Directory) enrol(s *seat) {
-	c := s.newcomers[0]
-	s.newcomers = slices.Delete(slices.Clone(s.newcomers), 0, 1)
+func (d *Directory) enrol(s *slot) {
+	c := s.contenders[0]
+	s.contenders = slices.Delete(slices.Clone(s.contenders), 0, 1)
 	s.holder = c
 	s.asked, s.retryAt = false, time.Time{}
 	for i := range s.unfenced {
 		u := &s.unfenced[i]
-		if n := d.neighbors[u.node]; n != nil && !u.asked {
+		if n := d.remotes[u.node]; n != nil && !u.asked {
 			u.asked = true
-			d.emit(FenceNode{Node: u.node, Generation: u.generation, Reason: fmt.Sprintf("engine %s takes the place of a former one", c.Engine)})
+			d.emit(FenceNode{Node: u.node, Generation: u.generation, Reason: fmt.Sprintf("engine %s replaces an earlier attachment", c.Engine)})
 		}
 	}
 	if c.local {
@@ -267,13 +264,13 @@ func (d *Directory) enrol(s *seat) {
 
 // unseat frees a place, and notes what has to be fenced before another holder
 // of it is paired.
-func (d *Directory) unseat(s *seat, cause *messages.Cause) {
+func (d *Directory) vacate(s *slot, cause *messages.Cause) {
 	old := s.holder
 	s.holder, s.asked, s.retryAt = nil, false, time.Time{}
 	if old.local {
 		d.local = slices.DeleteFunc(d.local, func(c *claim) bool { return c == old })
 		d.changed()
-	} else if n := d.neighbors[old.node]; n != nil && n.carried != (rdma.Generation{}) {
+	} else if n := d.remotes[old.node]; n != nil && n.carried != (rdma.Generation{}) {
 		u := carrier{node: old.node, generation: n.carried}
 		if !slices.ContainsFunc(s.unfenced, func(o carrier) bool { return o.node == u.node && o.generation == u.generation }) {
 			s.unfenced = append(s.unfenced, u)
@@ -285,27 +282,27 @@ func (d *Directory) unseat(s *seat, cause *messages.Cause) {
 }
 
 // leave takes one claim out of a seat, whichever it is there. settle follows.
-func (d *Directory) leave(s *seat, c *claim, cause *messages.Cause) {
+func (d *Directory) leave(s *slot, c *claim, cause *messages.Cause) {
 	if s.holder == c {
-		d.unseat(s, cause)
+		d.vacate(s, cause)
 		return
 	}
-	s.newcomers = slices.DeleteFunc(slices.Clone(s.newcomers), func(o *claim) bool { return o == c })
+	s.contenders = slices.DeleteFunc(slices.Clone(s.contenders), func(o *claim) bool { return o == c })
 }
 
 // forget takes a claim off the list of its node, for good.
 func (d *Directory) forget(c *claim) {
-	if n := d.neighbors[c.node]; n != nil {
+	if n := d.remotes[c.node]; n != nil {
 		n.claims = slices.DeleteFunc(n.claims, func(o *claim) bool { return o == c })
 	}
 }
 
 // onLinkFenced clears what is fenced now.
 func (d *Directory) onLinkFenced(ev LinkFenced) {
-	if n := d.neighbors[ev.Node]; n != nil && n.carried == ev.Generation {
+	if n := d.remotes[ev.Node]; n != nil && n.carried == ev.Generation {
 		n.carried = rdma.Generation{}
 	}
-	d.inOrder(func(s *seat) {
+	d.inOrder(func(s *slot) {
 		before := len(s.unfenced)
 		s.unfenced = slices.DeleteFunc(s.unfenced, func(u carrier) bool {
 			return u.node == ev.Node && u.generation == ev.Generation

@@ -15,41 +15,41 @@ import (
 // maxWordReasons bounds what one word says, and maxReasonText each text of a reason: one
 // that lists layers can be long, and a word has to fit a message.
 const (
-	maxWordReasons = 64
-	maxReasonText  = 1 << 10
+	maxReportReasons = 64
+	maxReasonText    = 1 << 10
 )
 
 // speakFor makes our word on a pair, if it has changed, and who is owed it.
-func (d *Directory) speakFor(p *pair, prefill, decode *roster) {
-	changed := p.word == nil
+func (d *Directory) updateReport(p *pair, prefill, decode *roster) {
+	changed := p.report == nil
 	if of := [2]*roster{prefill, decode}; p.rosters != of {
 		p.rosters, p.nodes, changed = of, d.counterparts(prefill, decode), true
 	}
 	if d.reaches = d.appendReaches(d.reaches[:0], p.nodes); changed || !slices.Equal(d.reaches, p.reaches) {
 		p.reaches, changed = slices.Clone(d.reaches), true
 	}
-	turned := d.turned(p.name)
-	others := !maps.EqualFunc(turned, p.turned, func(a, b *messages.Reason) bool { return a.Text == b.Text })
+	rejected := d.rejected(p.name)
+	others := !maps.EqualFunc(rejected, p.rejected, func(a, b *messages.Reason) bool { return a.Text == b.Text })
 	if changed || others {
-		if w := d.wordOn(p, prefill, decode); p.word == nil || others || !proto.Equal(w, p.word) {
+		if w := d.buildReport(p, prefill, decode); p.report == nil || others || !proto.Equal(w, p.report) {
 			d.sequence++
 			w.Sequence = d.sequence
-			p.word, p.turned = w, turned
+			p.report, p.rejected = w, rejected
 		}
 	}
-	for _, n := range d.neighbors {
-		if slices.Contains(p.nodes, n.node) || turned[n.node] != nil {
-			if n.owed[p.name] == nil {
-				n.owed[p.name] = &debt{}
+	for _, n := range d.remotes {
+		if slices.Contains(p.nodes, n.node) || rejected[n.node] != nil {
+			if n.deliveries[p.name] == nil {
+				n.deliveries[p.name] = &delivery{}
 			}
 		} else {
-			delete(n.owed, p.name)
+			delete(n.deliveries, p.name)
 		}
 	}
 }
 
 // wordOn is what this node says of a pair now, with the number of what it said before.
-func (d *Directory) wordOn(p *pair, prefill, decode *roster) *messages.Readiness {
+func (d *Directory) buildReport(p *pair, prefill, decode *roster) *messages.Readiness {
 	w := &messages.Readiness{Prefill: p.name.prefill, Decode: p.name.decode}
 	if prefill.whole() {
 		w.PrefillRoster = prefill.hash[:]
@@ -64,9 +64,9 @@ func (d *Directory) wordOn(p *pair, prefill, decode *roster) *messages.Readiness
 	}
 	w.Reasons = append(w.Reasons, shared(prefill, decode)...)
 	w.Reasons = append(w.Reasons, d.unreached(p.reaches)...)
-	w.Reasons = w.Reasons[:min(len(w.Reasons), maxWordReasons)]
+	w.Reasons = w.Reasons[:min(len(w.Reasons), maxReportReasons)]
 	w.Ready = len(w.Reasons) == 0
-	w.Sequence = p.word.GetSequence()
+	w.Sequence = p.report.GetSequence()
 	return w
 }
 
@@ -95,13 +95,13 @@ func shared(prefill, decode *roster) []*messages.Reason {
 
 // turned is the nodes whose engines of a pair are known here, and are not on the
 // roster: they are told who is there.
-func (d *Directory) turned(name pairName) map[messages.Node]*messages.Reason {
+func (d *Directory) rejected(name pairName) map[messages.Node]*messages.Reason {
 	var all map[messages.Node]*messages.Reason
 	for _, s := range d.contested {
 		if s.place.instance != name.prefill && s.place.instance != name.decode {
 			continue
 		}
-		for _, c := range s.newcomers {
+		for _, c := range s.contenders {
 			if c.local || all[c.node] != nil {
 				continue
 			}
@@ -116,14 +116,14 @@ func (d *Directory) turned(name pairName) map[messages.Node]*messages.Reason {
 }
 
 // wordFor is our word on a pair as one node is told it.
-func (p *pair) wordFor(node messages.Node) *messages.Readiness {
-	reason := p.turned[node]
+func (p *pair) reportFor(node messages.Node) *messages.Readiness {
+	reason := p.rejected[node]
 	if reason == nil {
-		return p.word
+		return p.report
 	}
-	w := proto.Clone(p.word).(*messages.Readiness)
+	w := proto.Clone(p.report).(*messages.Readiness)
 	w.Ready = false
-	w.Reasons = append([]*messages.Reason{reason}, w.Reasons[:min(len(w.Reasons), maxWordReasons-1)]...)
+	w.Reasons = append([]*messages.Reason{reason}, w.Reasons[:min(len(w.Reasons), maxReportReasons-1)]...)
 	return w
 }
 
@@ -137,7 +137,7 @@ type reach struct {
 func (d *Directory) appendReaches(to []reach, nodes []messages.Node) []reach {
 	for _, node := range nodes {
 		r := reach{node: node}
-		if n := d.neighbors[node]; n != nil {
+		if n := d.remotes[node]; n != nil {
 			r.up, r.suspect, r.refusedBy = n.up, n.suspect, n.refusedBy
 		}
 		to = append(to, r)
@@ -155,41 +155,41 @@ func (d *Directory) unreached(reaches []reach) []*messages.Reason {
 		case r.suspect:
 			rs = append(rs, &messages.Reason{Field: "link", Text: fmt.Sprintf("node %s gets no answer from node %s", d.c.Self, r.node)})
 		case r.refusedBy != "":
-			rs = append(rs, &messages.Reason{Field: "catalog", Text: fmt.Sprintf("node %s serves nothing of node %s: %s", r.node, d.c.Self, r.refusedBy)})
+			rs = append(rs, &messages.Reason{Field: "catalog", Text: fmt.Sprintf("node %s has refused the catalog of node %s: %s", r.node, d.c.Self, r.refusedBy)})
 		}
 	}
 	return rs
 }
 
 // saidBy is a node's newest word on a pair, nil for none.
-func (d *Directory) saidBy(node messages.Node, name pairName) *messages.Readiness {
-	if n := d.neighbors[node]; n != nil {
-		return n.words[name]
+func (d *Directory) reportFrom(node messages.Node, name pairName) *messages.Readiness {
+	if n := d.remotes[node]; n != nil {
+		return n.reports[name]
 	}
 	return nil
 }
 
 // sameRosters says whether another word is on the rosters that ours is on.
 func (p *pair) sameRosters(w *messages.Readiness) bool {
-	return bytes.Equal(w.GetPrefillRoster(), p.word.GetPrefillRoster()) && bytes.Equal(w.GetDecodeRoster(), p.word.GetDecodeRoster())
+	return bytes.Equal(w.GetPrefillRoster(), p.report.GetPrefillRoster()) && bytes.Equal(w.GetDecodeRoster(), p.report.GetDecodeRoster())
 }
 
 // waits says whether another node has still to say that it is ready, as this one is.
 func (d *Directory) waits(p *pair) bool {
 	return slices.ContainsFunc(p.nodes, func(node messages.Node) bool {
-		w := d.saidBy(node, p.name)
+		w := d.reportFrom(node, p.name)
 		return !w.GetReady() || !p.sameRosters(w)
 	})
 }
 
 // waitReasons is what a pair waits for: what this node says, and the others have to.
 func (d *Directory) waitReasons(p *pair) []*messages.Reason {
-	rs := slices.Clone(p.word.GetReasons())
+	rs := slices.Clone(p.report.GetReasons())
 	for _, node := range p.nodes {
-		w := d.saidBy(node, p.name)
+		w := d.reportFrom(node, p.name)
 		switch {
 		case w == nil:
-			rs = append(rs, &messages.Reason{Field: "readiness", Text: fmt.Sprintf("node %s has not said whether it is ready", node)})
+			rs = append(rs, &messages.Reason{Field: "readiness", Text: fmt.Sprintf("node %s has not reported its readiness", node)})
 		case !w.GetReady():
 			for _, r := range w.GetReasons() {
 				r := proto.Clone(r).(*messages.Reason)
@@ -208,30 +208,30 @@ func (d *Directory) onReadiness(from messages.Node, w *messages.Readiness) {
 	if from == d.c.Self {
 		return
 	}
-	n := d.neighbor(from)
+	n := d.remoteNode(from)
 	if n.superseded {
 		return
 	}
-	if field, got, want := badWord(w); field != "" {
+	if field, got, want := checkReport(w); field != "" {
 		d.emit(Ignored{From: from, Field: field, Got: got, Want: want})
 		return
 	}
 	name := pairName{w.GetPrefill(), w.GetDecode()}
-	known := n.words[name]
-	if known == nil && len(n.words) >= d.c.Limits.Words {
-		d.emit(Ignored{From: from, Field: "words", Got: fmt.Sprint(len(n.words) + 1), Want: fmt.Sprintf("at most %d", d.c.Limits.Words)})
+	known := n.reports[name]
+	if known == nil && len(n.reports) >= d.c.Limits.Words {
+		d.emit(Ignored{From: from, Field: "readiness reports", Got: fmt.Sprint(len(n.reports) + 1), Want: fmt.Sprintf("at most %d", d.c.Limits.Words)})
 		return
 	}
 	d.unchanged = known.GetSequence() >= w.GetSequence()
 	if !d.unchanged {
-		n.words[name] = w
+		n.reports[name] = w
 		known = w
 	}
 	// Who says less than was said before has forgotten it, and hears how far it was.
 	d.emit(SendTo{Node: from, Body: &messages.ReadinessAck{Prefill: name.prefill, Decode: name.decode, Sequence: known.GetSequence()}})
 }
 
-func badWord(w *messages.Readiness) (field, got, want string) {
+func checkReport(w *messages.Readiness) (field, got, want string) {
 	for _, f := range [...]struct {
 		name string
 		got  int
@@ -240,7 +240,7 @@ func badWord(w *messages.Readiness) (field, got, want string) {
 	}{
 		{"readiness prefill", len(w.GetPrefill()), 1, maxName},
 		{"readiness decode", len(w.GetDecode()), 1, maxName},
-		{"readiness reasons", len(w.GetReasons()), 0, maxWordReasons},
+		{"readiness reasons", len(w.GetReasons()), 0, maxReportReasons},
 	} {
 		if f.got < f.lo || f.got > f.hi {
 			return f.name, fmt.Sprint(f.got), fmt.Sprintf("%d to %d", f.lo, f.hi)
@@ -259,18 +259,18 @@ func badWord(w *messages.Readiness) (field, got, want string) {
 }
 
 func (d *Directory) onReadinessAck(from messages.Node, a *messages.ReadinessAck) {
-	n := d.neighbors[from]
+	n := d.remotes[from]
 	name := pairName{a.GetPrefill(), a.GetDecode()}
-	if n == nil || n.owed[name] == nil {
+	if n == nil || n.deliveries[name] == nil {
 		return
 	}
 	if a.GetSequence() > d.sequence {
 		// This Directory forgot how far an earlier one had counted.
 		d.sequence = a.GetSequence()
-		d.pairs[name].word = nil // to be said anew
+		d.pairs[name].report = nil // to be said anew
 		return
 	}
-	b := n.owed[name]
+	b := n.deliveries[name]
 	b.acked = max(b.acked, a.GetSequence())
 	d.unchanged = true
 }
