@@ -2,18 +2,19 @@ package messages
 
 import "strings"
 
-// CauseTextMost is the longest text of a cause, in bytes. Callers, and deployments
-// that differ in every layer, give more. A message that is too large to be sent would
-// leave the others without any word.
+// CauseTextMost limits the text of a cause, in bytes. A caller's text or a list of
+// mismatched layers can be longer. Without the limit the message could be too large to
+// send, and peers would not learn of the failure.
 const CauseTextMost = 8 << 10
 
-// NewCause is why something ended, as origin says it. What no message can carry is
-// not in its text: bytes that are no UTF-8, and what is beyond CauseTextMost.
+// NewCause returns a Cause observed by origin. It passes text through CutText with the
+// limit CauseTextMost.
 func NewCause(kind CauseKind, text, origin string) *Cause {
 	return &Cause{Kind: kind, Text: CutText(text, CauseTextMost), Origin: origin}
 }
 
-// CutText is text as a message can carry it, in so many bytes at most.
+// CutText truncates text to most bytes and replaces invalid UTF-8, which protobuf
+// rejects, with "?".
 func CutText(text string, most int) string {
 	return strings.ToValidUTF8(text[:min(len(text), most)], "?")
 }

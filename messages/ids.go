@@ -1,6 +1,6 @@
-// Package messages holds everything that crosses between actors or nodes: the
-// protobuf messages of proto/kvferry/v1, and the Go names of the ids in them.
-// Nothing here behaves.
+// Package messages holds the data that actors and nodes exchange: the protobuf messages
+// of proto/kvferry/v1 and the Go forms of their IDs. The protocols that use them, and
+// their terms, are described in packages pairing and transfer.
 package messages
 
 import (
@@ -12,14 +12,14 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// ProtocolVersion is what this build speaks; ProtocolVersionMin is the oldest
-// that it still speaks with.
+// ProtocolVersion and ProtocolVersionMin are the newest and the oldest protocol version
+// that this build supports.
 const (
-	ProtocolVersion    = 2 // 2: engines that name their own pages
+	ProtocolVersion    = 2 // version 2 adds engines that name their own pages
 	ProtocolVersionMin = 1
 )
 
-// Node is one process life of a node.
+// Node identifies one incarnation of a node. Each restart begins a new incarnation.
 type Node struct {
 	Name        string
 	Incarnation uint64
@@ -32,13 +32,14 @@ func (n Node) Compare(o Node) int {
 	return cmp.Or(cmp.Compare(n.Name, o.Name), cmp.Compare(n.Incarnation, o.Incarnation))
 }
 
-// Ref is n on the wire.
+// Ref converts n to its protobuf form.
 func (n Node) Ref() *NodeRef { return &NodeRef{Name: n.Name, Incarnation: n.Incarnation} }
 
-// Node is the Go form of a reference; a nil reference is the zero Node.
+// Node converts r to its Go form. A nil r gives the zero Node.
 func (r *NodeRef) Node() Node { return Node{r.GetName(), r.GetIncarnation()} }
 
-// Engine is one attachment of an engine.
+// Engine identifies one incarnation of an engine. Each attachment to a node begins a new
+// incarnation.
 type Engine struct {
 	Instance    string
 	Rank        kv.Rank
@@ -49,7 +50,7 @@ func (e Engine) String() string {
 	return fmt.Sprintf("%s(%s)#%x", e.Instance, e.Rank, e.Incarnation)
 }
 
-// Ref is e on the wire.
+// Ref converts e to its protobuf form.
 func (e Engine) Ref() *EngineRef {
 	return &EngineRef{
 		Instance: e.Instance, Incarnation: e.Incarnation,
@@ -57,7 +58,7 @@ func (e Engine) Ref() *EngineRef {
 	}
 }
 
-// Engine is the Go form of a reference; a nil reference is the zero Engine.
+// Engine converts r to its Go form. A nil r gives the zero Engine.
 func (r *EngineRef) Engine() Engine {
 	return Engine{
 		Instance: r.GetInstance(), Incarnation: r.GetIncarnation(),
@@ -65,7 +66,7 @@ func (r *EngineRef) Engine() Engine {
 	}
 }
 
-// RoomID names one attempt of one request's transfer.
+// RoomID identifies one attempt to transfer one request's cache.
 type RoomID struct {
 	Room    uint64
 	Attempt uint32
@@ -73,32 +74,32 @@ type RoomID struct {
 
 func (r RoomID) String() string { return fmt.Sprintf("%d.%d", r.Room, r.Attempt) }
 
-// Wire is g on the wire.
+// GenerationWire converts g to its protobuf form.
 func GenerationWire(g rdma.Generation) *Generation {
 	return &Generation{Number: g.Number, Low: g.Low, High: g.High}
 }
 
-// Rdma is the Go form of a generation; nil is the zero one.
+// Rdma converts g to its Go form. A nil g gives the zero Generation.
 func (g *Generation) Rdma() rdma.Generation {
 	return rdma.Generation{Number: g.GetNumber(), Low: g.GetLow(), High: g.GetHigh()}
 }
 
-// Member is one engine of a paired instance, and the node that it lives on.
+// Member is an engine of a paired instance, together with its node.
 type Member struct {
 	Engine Engine
 	Node   Node
 	Kv     *kv.Engine
-	// Regions are the registered regions of the engine in the order of the
-	// indices that its shards use.
+	// Regions lists the engine's registered memory regions. Shards refer to them by
+	// index.
 	Regions []*Region
 }
 
-// RosterHash is the generation of a roster: a hash of its engines by rank, with
-// their incarnations and shards.
+// RosterHash identifies a roster, the list of an instance's engines. It covers their
+// ranks, incarnations and shards.
 type RosterHash [32]byte
 
-// Pairing is two instances that work together: what rooms between them are
-// planned with. It is immutable.
+// Pairing describes a prefill and a decode instance that work together. Rooms plan their
+// transfers from it. It is immutable.
 type Pairing struct {
 	Fit           *kv.Fit
 	Prefill       string // instance names
@@ -109,7 +110,8 @@ type Pairing struct {
 	DecodeEngine  []Member
 }
 
-// Member finds the engine with this rank. prefill says on which side.
+// Member returns the engine of rank r in the prefill instance or, if prefill is false, in
+// the decode instance.
 func (p *Pairing) Member(prefill bool, r kv.Rank) (Member, bool) {
 	members := p.DecodeEngine
 	if prefill {

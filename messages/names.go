@@ -9,9 +9,9 @@ import (
 // metadata, which holds 512 bytes.
 const NameMax = 64
 
-// CheckName reports why name cannot name a node or an instance; what says which of them,
-// for the error. A name is 1 to NameMax of [A-Za-z0-9._-]: names are parts of actors' names,
-// which have slashes between them, and in which the runtime has a use for '$'.
+// CheckName returns an error unless name consists of 1 to NameMax characters from
+// [A-Za-z0-9._-]. The argument what, such as "node" or "instance", starts the error text.
+// Names become part of actor names, in which '/' and '$' are reserved.
 func CheckName(what, name string) error {
 	if name == "" || len(name) > NameMax {
 		return fmt.Errorf("%s name: got %d bytes, want 1 to %d", what, len(name), NameMax)

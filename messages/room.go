@@ -12,7 +12,8 @@ func bodyOf(room protoreflect.Message) protoreflect.OneofDescriptor {
 	return room.Descriptor().Oneofs().Get(0)
 }
 
-// NewRoom is a room message around one of its bodies.
+// NewRoom wraps body in a Room message. It panics if body is not one of Room's body
+// types.
 func NewRoom(id RoomID, from, to Engine, body any) *Room {
 	r := &Room{Room: id.Room, Attempt: id.Attempt, From: from.Ref(), To: to.Ref()}
 	if b, ok := body.(proto.Message); ok {
@@ -28,7 +29,7 @@ func NewRoom(id RoomID, from, to Engine, body any) *Room {
 	panic(fmt.Sprintf("messages: %T is not a body of a room message", body))
 }
 
-// Unwrap is the body, nil when there is none or it is of a later version.
+// Unwrap returns the body, or nil if the body is missing or unknown to this version.
 func (r *Room) Unwrap() any {
 	room := r.ProtoReflect()
 	if field := room.WhichOneof(bodyOf(room)); field != nil {
@@ -37,5 +38,5 @@ func (r *Room) Unwrap() any {
 	return nil
 }
 
-// ID is the room and attempt of the message.
+// ID returns the room and attempt of the message.
 func (r *Room) ID() RoomID { return RoomID{r.GetRoom(), r.GetAttempt()} }

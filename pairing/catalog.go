@@ -9,26 +9,26 @@ import (
 	"kvferry/messages"
 )
 
-// assembly is the parts of one version of a catalog that have come so far.
+// assembly collects the parts of one version of a catalog.
 type assembly struct {
 	version uint64
-	parts   []*messages.Catalog // nil where one is missing
+	parts   []*messages.Catalog // nil for a missing part
 	missing int
 	engines int
 }
 
-// Bytes of a Catalog message around its engines, and around each of them, at
-// most.
+// Upper bounds on the encoding overhead of a Catalog, in bytes: per message and per
+// engine.
 const (
 	partHeader = 64
 	partEntry  = 8
 )
 
-// partSize is what one engine takes of a part.
+// partSize returns the bytes that one engine adds to a catalog part.
 func partSize(w *messages.EngineDescription) int { return proto.Size(w) + partEntry }
 
-// changed makes the next version of our catalog, in as few parts as the limit
-// allows. There is always one.
+// changed builds the next version of the local catalog and splits it into parts. An empty
+// catalog has one part.
 func (d *Directory) changed() {
 	slices.SortFunc(d.local, func(a, b *claim) int { return a.place().compare(b.place()) })
 	d.version++
@@ -46,7 +46,7 @@ func (d *Directory) changed() {
 	}
 }
 
-// sayCatalog says all of it: parts count only together.
+// sendCatalog sends every part, because a catalog is acknowledged only as a whole.
 func (d *Directory) sendCatalog(n *remoteNode) {
 	for i, engines := range d.parts {
 		d.emit(SendTo{Node: n.node, Body: &messages.Catalog{
@@ -61,14 +61,16 @@ func (d *Directory) onCatalogAck(from messages.Node, a *messages.CatalogAck) {
 		return
 	}
 	if a.GetVersion() > d.version {
-		// This Directory forgot how far an earlier one had counted.
+		// An earlier Directory of this node reached a higher version. Continue above it.
 		d.version = a.GetVersion()
 		d.changed()
 		return
 	}
 	if n.version == 0 {
-		// It may answer what was said before a link ended here, and hold us for one that has
-		// its catalog still. Ours is said on, which tells it that we have none, until one comes.
+		// The peer's catalog is missing here. The acknowledgement may predate the loss of
+		// the link, so the peer may believe that this node still has that catalog. Defer
+		// the acknowledgement: resending the local catalog shows the peer that its own is
+		// missing.
 		n.acked = max(n.acked, a.GetVersion())
 	} else {
 		n.catalog.acked = max(n.catalog.acked, a.GetVersion())
@@ -79,18 +81,18 @@ func (d *Directory) onCatalogAck(from messages.Node, a *messages.CatalogAck) {
 	}
 }
 
-// onCatalog takes one part.
+// onCatalog handles one part of a remote node's catalog.
 func (d *Directory) onCatalog(from messages.Node, c *messages.Catalog) {
 	if from == d.c.Self {
 		return
 	}
 	n := d.remoteNode(from)
 	if n.superseded {
-		return // said by a life whose address another one has now
+		return // another incarnation has taken over the sender's address
 	}
 	n.acked = min(n.acked, c.GetHave())
 	if c.GetHave() < n.catalog.acked {
-		// It forgot what it had acknowledged.
+		// The peer has lost state that it acknowledged. Send everything again.
 		n.catalog.acked, n.catalog.sent = c.GetHave(), 0
 		for _, b := range n.deliveries {
 			*b = delivery{}
@@ -98,18 +100,18 @@ func (d *Directory) onCatalog(from messages.Node, c *messages.Catalog) {
 	}
 	switch v := c.GetVersion(); {
 	case v <= n.version:
-		// Known. Who says less than was said before has forgotten it, and hears how
-		// far it was.
+		// An equal version is a duplicate, and a lower one means that the peer lost its
+		// state. Acknowledge the highest version seen, so that it continues from there.
 		d.ackCatalog(n)
 	case v < n.assembly.version:
-		// A late part of a version that was never whole.
+		// Ignore a late part: a newer version is being assembled.
 	case d.malformed(n, c):
 	default:
 		d.assemble(n, c)
 	}
 }
 
-// malformed refuses a version with a part that cannot be.
+// malformed reports whether a part is invalid, and if so refuses its catalog.
 func (d *Directory) malformed(n *remoteNode, c *messages.Catalog) bool {
 	most := uint32(d.c.Limits.Parts)
 	switch size := proto.Size(c); {
@@ -148,7 +150,8 @@ func (d *Directory) assemble(n *remoteNode, c *messages.Catalog) {
 	}
 }
 
-// serve reads a whole catalog, and takes all of it or nothing.
+// serve parses an assembled catalog and applies it. One invalid engine makes it refuse
+// the whole catalog.
 func (d *Directory) serve(n *remoteNode) {
 	version := n.assembly.version
 	claims, seen := []*claim(nil), map[place]bool{}
@@ -174,9 +177,9 @@ func (d *Directory) serve(n *remoteNode) {
 	d.apply(n, claims)
 }
 
-// apply replaces what a node said before. Descriptions of attachments that are
-// known stay as they are. Newcomers come first: one that takes the place of a
-// former attachment on its own node is not overtaken by those of others.
+// apply replaces a node's claims with those of its new catalog. Known engines keep their
+// descriptions. New engines are added before old ones are removed, so that an engine that
+// reattaches on the same node gets its slot ahead of contenders on other nodes.
 func (d *Directory) apply(n *remoteNode, claims []*claim) {
 	stays := map[messages.Engine]bool{}
 	for _, c := range claims {
@@ -204,8 +207,8 @@ func (d *Directory) apply(n *remoteNode, claims []*claim) {
 	d.inOrder(d.settle)
 }
 
-// refuseCatalog serves nothing of a node, not even what it said before: that is
-// not what it says now.
+// refuseCatalog rejects a catalog. It also withdraws the node's earlier claims, which are
+// out of date.
 func (d *Directory) refuseCatalog(n *remoteNode, version uint64, field, got, want string) {
 	n.version, n.assembly = version, assembly{}
 	n.refused = fmt.Sprintf("catalog %d: %s is %s, want %s", version, field, got, want)

@@ -5,47 +5,47 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// LinkConfig is what a Link is made with.
+// LinkConfig configures a Link.
 type LinkConfig struct {
-	Self, Peer messages.Node // two different ones
-	Cluster    string        // label; only equal ones talk
+	Self, Peer messages.Node // must differ
+	Cluster    string        // cluster label; must be equal on both nodes
 
-	// Endpoints are this side's, the best provider first.
+	// Endpoints lists this node's endpoints, with the preferred provider first.
 	Endpoints []*messages.Endpoint
 
-	// FirstNumber is at least as high as every number that an earlier Link
-	// between the same two incarnations gave: nanoseconds since this node started
-	// will do, for nobody sends faster. A Link that starts too low is not heard
-	// until a hello or ping of the peer tells it how high it was.
+	// FirstNumber must be at least the highest envelope number that an earlier Link
+	// between the same incarnations used. Nanoseconds since the node started will do,
+	// because no Link sends that fast. If it is too low, the peer drops this Link's
+	// envelopes until its Hello or Ping supplies the right number.
 	FirstNumber uint64
 
-	// FirstGeneration is at least as high as every generation that an earlier Link between
-	// the same two incarnations connected: providers take none again that is older than one
-	// that was fenced. The highest of all peers will do.
+	// FirstGeneration must be at least the highest generation that an earlier Link
+	// between the same incarnations connected, because providers refuse generations older
+	// than a fenced one. The maximum over all peers will do.
 	FirstGeneration uint64
 
-	// Unfenced are generations that an earlier Link of this peer connected and
-	// did not see fenced. They are fenced before anything else.
+	// Unfenced lists generations that an earlier Link to this peer connected but did not
+	// finish fencing. The new Link fences them first.
 	Unfenced []rdma.Generation
 
-	// Nonce draws a number that nobody guesses and that does not repeat. Jitter
-	// comes from it too.
+	// Nonce returns an unpredictable number that does not repeat. It also supplies
+	// jitter.
 	Nonce func() uint64
 
-	// VersionMin and VersionMax are the protocol versions that this side speaks;
-	// 0: those of package messages.
+	// VersionMin and VersionMax give the supported protocol versions. If VersionMax is
+	// zero, both come from package messages.
 	VersionMin, VersionMax uint32
 
 	Limits Limits
 }
 
-// DirectoryConfig is what a Directory is made with.
+// DirectoryConfig configures a Directory.
 type DirectoryConfig struct {
 	Self messages.Node
 
-	// FirstVersion is at least as high as every catalog version and readiness
-	// sequence that an earlier Directory of this node incarnation gave:
-	// nanoseconds since this node started will do.
+	// FirstVersion must be at least the highest catalog version and readiness sequence
+	// that an earlier Directory of this node incarnation used. Nanoseconds since the node
+	// started will do.
 	FirstVersion uint64
 
 	// SeeAll makes the Directory emit Seen for every prefill instance, not only for those whose
@@ -55,33 +55,34 @@ type DirectoryConfig struct {
 	Limits Limits
 }
 
-// PairStatus is what people see of two instances.
+// PairStatus describes a pair of instances for status output.
 type PairStatus struct {
 	Prefill, Decode string
 	State           PairState
 
-	// How many engines of each are known, of how many; of 0 while none is known.
+	// The known and the expected number of engines in each instance.
 	PrefillHave, PrefillWant int
 	DecodeHave, DecodeWant   int
 
-	// Zero while the instance is not whole.
+	// A hash is zero while its roster is incomplete.
 	PrefillRoster, DecodeRoster messages.RosterHash
 
-	// Reasons is every reason why the pair takes no new rooms.
+	// Reasons lists why the pair accepts no new rooms.
 	Reasons []*messages.Reason
 }
 
-// PairState says how far two instances are.
+// PairState is the state of a pair of instances.
 type PairState uint8
 
 const (
-	// Gathering: an instance is not whole, or what it replaces is not fenced yet.
+	// Gathering means that a roster is incomplete, or waits for a replaced engine to be
+	// fenced.
 	Gathering PairState = iota + 1
-	// Mismatched: the deployments do not work together.
+	// Mismatched means that the two deployments are incompatible.
 	Mismatched
-	// Waiting: links are missing or suspect, or another node is not ready yet.
+	// Waiting means that a link is down or suspect, or that another node is not ready.
 	Waiting
-	// Ready: the pair takes new rooms.
+	// Ready means that the pair accepts new rooms.
 	Ready
 )
 
@@ -99,28 +100,30 @@ func (s PairState) String() string {
 	return "unknown"
 }
 
-// EngineStatus is what people see of one engine.
+// EngineStatus describes an engine for status output.
 type EngineStatus struct {
 	Engine messages.Engine
 	Role   messages.Role
 	Node   messages.Node
 	Local  bool
 	State  EngineState
-	Text   string // why it is refused or not in service yet
+	Text   string // why the engine is rejected or not yet in service
 }
 
 // EngineState says whether an engine is on the roster of its instance.
 type EngineState uint8
 
 const (
-	// Enrolled: it is on the roster.
+	// Enrolled means that the engine is on the roster.
 	Enrolled EngineState = iota + 1
-	// Fencing: it is on the roster, and nothing pairs with it before what it
-	// replaced is fenced.
+	// Fencing means that the engine is on the roster, but cannot be paired until its
+	// predecessor is fenced.
 	Fencing
-	// Contending: the holder of its place is being asked whether it is alive.
+	// Contending means that the engine waits while the holder of its slot is probed or
+	// detached.
 	Contending
-	// Turned: it was refused, and is considered again when its place is free.
+	// Turned means that the engine was rejected. It is reconsidered when its slot or its
+	// instance's roster changes.
 	Turned
 )
 

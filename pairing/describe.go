@@ -5,22 +5,22 @@ import (
 	"kvferry/messages"
 )
 
-// Described is one engine as kv knows it: what Describe puts on the wire and
-// Parse reads off it.
+// Described is the Go form of an engine description. Describe and Parse convert it to and
+// from protobuf.
 type Described struct {
 	Engine messages.Engine
 	Role   messages.Role
 	Model  kv.Model
-	// Sizes of the instance that the engine is a rank of.
+	// The parallel sizes of the engine's instance.
 	DP, PP, CP, TP int
 	Split          kv.Split
 	Kv             kv.Engine
-	Regions        []*messages.Region // in the order of the indices in Kv
-	Addresses      []string           // host:port by which requests name the instance
+	Regions        []*messages.Region // Kv refers to these by index
+	Addresses      []string           // the host:port names that requests use for the instance
 }
 
-// Describe is d on the wire. Regions are shared with it; Kv.RegionBytes is what
-// the regions say.
+// Describe converts d to its protobuf form, which shares d.Regions. It omits
+// Kv.RegionBytes, which Parse derives from the regions.
 func Describe(d Described) *messages.EngineDescription {
 	w := &messages.EngineDescription{
 		Engine: d.Engine.Ref(),
@@ -48,8 +48,9 @@ func Describe(d Described) *messages.EngineDescription {
 	return w
 }
 
-// slotRows is the field slot_rows of a component. On a paged one, which has no slots, 1 says that its open
-// row is sent: a node that does not know this refuses the component, and never leaves the row out.
+// slotRows returns the slot_rows field of a component. A paged component has no slots, so
+// there the value 1 encodes OpenRow. An older node refuses that value, which is safer
+// than silently omitting the row.
 func slotRows(c *kv.Component) uint32 {
 	if c.Kind == kv.Paged && c.OpenRow {
 		return 1
@@ -70,7 +71,7 @@ func describeShard(s *kv.Shard) *messages.Shard {
 	return w
 }
 
-// packLayers writes ascending layers as few spans.
+// packLayers compresses ascending layer numbers into spans.
 func packLayers(layers []int) []*messages.Span {
 	var spans []*messages.Span
 	for i := 0; i < len(layers); {

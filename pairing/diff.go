@@ -6,7 +6,8 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// differs is the conflict between two claims of one attachment, nil for none.
+// differs returns the conflict between two claims for the same engine incarnation, or
+// nil.
 func differs(c, known *claim) *Conflict {
 	var field, got, want string
 	if c.wire != known.wire {
@@ -21,8 +22,8 @@ func differs(c, known *claim) *Conflict {
 	return &Conflict{Engine: c.Engine, Field: field, Got: got, Want: want}
 }
 
-// difference is the first field, in the order of the schema, in which two
-// messages of one type differ; "" for none.
+// difference returns the first field, in schema order, in which two messages of the same
+// type differ. field is empty if they are equal.
 func difference(at string, a, b protoreflect.Message) (field, got, want string) {
 	fields := a.Descriptor().Fields()
 	for i := range fields.Len() {

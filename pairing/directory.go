@@ -14,7 +14,8 @@ import (
 	"kvferry/messages"
 )
 
-// Directory is what one node knows of all engines. Not safe for concurrent use.
+// Directory tracks all engines known to one node and decides which instances are paired.
+// It is not safe for concurrent use.
 type Directory struct {
 	c   DirectoryConfig
 	now time.Time
@@ -22,25 +23,25 @@ type Directory struct {
 
 	remotes map[messages.Node]*remoteNode
 	slots   map[place]*slot
-	ordered []*slot            // of them, by place
-	rosters map[string]*roster // by instance; those with an engine at least
-	sides   [2][]*roster       // the same of prefill and of decode, by instance
+	ordered []*slot            // the slots, sorted by place
+	rosters map[string]*roster // by instance name; each has at least one engine
+	sides   [2][]*roster       // the prefill rosters and the decode rosters, sorted by name
 	pairs   map[pairName]*pair
 
-	local    []*claim // attached engines of this node, in the order of their places
-	version  uint64   // of our catalog
+	local    []*claim // engines attached to this node, sorted by place
+	version  uint64   // version of the local catalog
 	parts    [][]*messages.EngineDescription
-	sequence uint64 // of our last word on any pair
+	sequence uint64 // sequence of the latest local readiness report
 
-	contested []*slot // taken, and others would have them; of this step
-	reaches   []reach // room for those of one pair
-	unchanged bool    // this step changed nothing that a roster or a pair follows from
+	contested []*slot // slots with a holder and contenders; recomputed by review
+	reaches   []reach // scratch buffer for updateReport
+	unchanged bool    // the current step cannot affect any roster or pair
 
-	stale  map[string]bool            // instances whose roster is to be built anew
-	causes map[string]*messages.Cause // why the roster of an instance changed last
+	stale  map[string]bool            // instances whose roster must be rebuilt
+	causes map[string]*messages.Cause // why each instance last lost an engine
 }
 
-// place is one rank of one instance: at most one engine is in it.
+// place identifies one rank of one instance. It is the key of a slot.
 type place struct {
 	instance string
 	rank     kv.Rank
@@ -52,25 +53,25 @@ func (p place) compare(o place) int {
 
 func (p place) String() string { return fmt.Sprintf("%s(%s)", p.instance, p.rank) }
 
-// claim is one engine as its node describes it. It does not change; what follows wire is a
-// memo.
+// claim is an engine as its node describes it. It is immutable, except for the cached
+// fields model and like.
 type claim struct {
 	Described
 	node  messages.Node
 	local bool
-	since time.Time // of a local one: when it was attached
+	since time.Time // when the engine attached; local engines only
 	wire  *messages.EngineDescription
-	model []byte // of wire, encoded
-	like  *claim // of the same instance, known to agree with this one
+	model []byte // the encoded model from wire
+	like  *claim // a claim of the same instance that is known to agree with this one
 }
 
-// sameModel says whether two engines declare one model, byte by byte.
+// sameModel reports whether the encoded models of two engines are identical.
 func (c *claim) sameModel(o *claim) bool {
 	for _, x := range [...]*claim{c, o} {
 		if x.model == nil {
 			encoded, err := proto.MarshalOptions{Deterministic: true}.Marshal(x.wire.GetModel())
 			if err != nil {
-				return false // field by field, then
+				return false // the caller then compares field by field
 			}
 			x.model = encoded
 		}
@@ -80,7 +81,7 @@ func (c *claim) sameModel(o *claim) bool {
 
 func (c *claim) place() place { return place{c.Engine.Instance, c.Engine.Rank} }
 
-// NewDirectory makes the Directory of a node that knows nobody.
+// NewDirectory returns an empty Directory.
 func NewDirectory(c DirectoryConfig) *Directory {
 	c.Limits = c.Limits.Resolve()
 	return &Directory{
@@ -97,8 +98,8 @@ func NewDirectory(c DirectoryConfig) *Directory {
 	}
 }
 
-// Step takes one event at a time that never goes back, and returns what is to be
-// done, in order.
+// Step handles one event and returns the effects to carry out, in order. The time must
+// not decrease between calls.
 func (d *Directory) Step(now time.Time, ev DirectoryEvent) []DirectoryEffect {
 	d.now, d.out, d.unchanged = now, nil, false
 	switch ev := ev.(type) {
@@ -141,7 +142,7 @@ func (d *Directory) Step(now time.Time, ev DirectoryEvent) []DirectoryEffect {
 
 func (d *Directory) emit(e DirectoryEffect) { d.out = append(d.out, e) }
 
-// Deadline is when the next Tick is due; the zero time for never.
+// Deadline returns when the next Tick is due, or the zero time if none is.
 func (d *Directory) Deadline() time.Time {
 	var t time.Time
 	for _, n := range d.remotes {
@@ -180,7 +181,7 @@ func (d *Directory) onAttach(w *messages.EngineDescription) {
 	d.settle(s)
 }
 
-// room says whether one more engine fits into our catalog.
+// room returns an error if the local catalog has no space for the engine.
 func (d *Directory) room(w *messages.EngineDescription) error {
 	if size, most := partSize(w), d.c.Limits.PartBytes-partHeader; size > most {
 		return &FieldError{Field: "size", Got: fmt.Sprintf("%d bytes", size), Want: fmt.Sprintf("at most %d: one part of a catalog", most)}
@@ -191,11 +192,11 @@ func (d *Directory) room(w *messages.EngineDescription) error {
 	return nil
 }
 
-// Version returns the version of what this node tells of its engines.
+// Version returns the version of the local catalog.
 func (d *Directory) Version() uint64 { return d.version }
 
-// Heard reports whether every node that is reached has acknowledged a version. What such a
-// node had said of its own engines before is known here then.
+// Heard reports whether every reachable node has acknowledged the given catalog version.
+// If so, the catalogs that those nodes sent earlier have arrived too.
 func (d *Directory) Heard(version uint64) bool {
 	for _, n := range d.remotes {
 		if n.reachable() && n.catalog.acked < version {
@@ -223,7 +224,7 @@ func (d *Directory) onDetach(ev Detach) {
 	}
 }
 
-// sorted is the keys of a map in order: no order is ever that of a map.
+// sorted returns the keys of m in order, so that iteration is deterministic.
 func sorted[K comparable, V any](m map[K]V, compare func(a, b K) int) []K {
 	return slices.SortedFunc(maps.Keys(m), compare)
 }

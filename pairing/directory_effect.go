@@ -5,13 +5,11 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// DirectoryEffect is one thing that the actor around a Directory is to do, in
-// order.
+// DirectoryEffect is an action that a Directory asks its actor to carry out.
 type DirectoryEffect interface{ directoryEffect() }
 
 type (
-	// SendTo gives a body to the Link of a node, once; the Directory repeats what
-	// has to be repeated.
+	// SendTo submits a message to a node's Link once. The Directory does any resending.
 	SendTo struct {
 		Node messages.Node
 		Body any // *messages.Catalog, *messages.CatalogAck, *messages.Readiness or *messages.ReadinessAck
@@ -20,72 +18,71 @@ type (
 	// Attached answers Attach: the engine is on the roster of its instance.
 	Attached struct{ Engine messages.Engine }
 
-	// Refused answers Attach: nothing of it is kept. Err is a *Conflict, an
-	// *Occupied, or says what is wrong with the description.
+	// Refused answers an Attach that failed. Err is a *Conflict, an *Occupied or a
+	// *FieldError. The Directory does not keep the description.
 	Refused struct {
 		Engine messages.Engine
 		Err    error
 	}
 
-	// PairUp: the two instances work together, and take new rooms. At least one
-	// engine of them is of this node. After PairWaiting it comes again with the
-	// same Pairing.
+	// PairUp reports that two instances are paired and accept new rooms. At least one of
+	// their engines is on this node. After PairWaiting, PairUp is repeated with the same
+	// Pairing.
 	PairUp struct{ Pairing *messages.Pairing }
 
-	// PairWaiting: new rooms of the pair wait (bounded by their own limits) until
-	// PairUp or PairDown. Open rooms go on, and a grant that arrives is served:
-	// the rosters are as they were, but a node of them is not reached, or one of
-	// them says so of others.
+	// PairWaiting reports that the rosters are unchanged, but some node of the pair is
+	// unreachable or not ready. New rooms wait for PairUp or PairDown, within their own
+	// time limits. Open rooms continue, and incoming grants are served.
 	PairWaiting struct {
 		Prefill, Decode string
 		Reasons         []*messages.Reason
 	}
 
-	// PairUnfit: the rosters of both instances are whole, and do not work together:
-	// no room of theirs will ever be paired, for these reasons. No reasons: that is
-	// not so any more, because a roster has changed.
+	// PairUnfit reports that two complete rosters are incompatible, so no room between
+	// them can be paired. A PairUnfit without Reasons retracts the report after a roster
+	// has changed.
 	PairUnfit struct {
 		Prefill, Decode string
 		Reasons         []*messages.Reason
 	}
 
-	// PairDown: the pairing has ended: an engine of either instance is dead, was
-	// detached or was replaced. Another PairUp has other rosters.
+	// PairDown reports that a pairing has ended because an engine died, was detached or
+	// was replaced. A later PairUp has different rosters.
 	PairDown struct {
 		Prefill, Decode string
 		Cause           *messages.Cause
 	}
 
-	// EngineLost: this attachment of an engine is over: its node died or left, it
-	// was detached, or another incarnation takes its place. An engine of this node
-	// that hears it of itself ends, and is detached; until then the newcomer
-	// waits.
+	// EngineLost reports that an engine was detached or replaced, or that its node died
+	// or left. A local engine that is reported lost must stop and be detached. Its
+	// replacement waits until then.
 	EngineLost struct {
 		Engine messages.Engine
 		Cause  *messages.Cause
 	}
 
-	// Seen is what is known of a prefill instance whose engines name their own pages, at each
-	// change of it, paired or not. No members: it is gone.
+	// Seen reports each change of a prefill instance, paired or not. Members is empty if
+	// the instance is gone. Without DirectoryConfig.SeeAll, it covers only instances
+	// whose engines name their own pages.
 	Seen struct {
 		Instance  string
-		Addresses []string // by which requests name it
+		Addresses []string // the names that requests use for the instance
 		DP        int
-		Members   []messages.Member // their engines and nodes alone
+		Members   []messages.Member // only Engine and Node are set
 	}
 
-	// ProbeNode asks whether a node answers now; answered by NodeProbed.
+	// ProbeNode checks whether a node responds. NodeProbed answers it.
 	ProbeNode struct{ Node messages.Node }
 
-	// FenceNode asks for the end of a generation with a node, of which an engine
-	// was replaced; answered by LinkFenced.
+	// FenceNode ends a generation with a node whose engine was replaced. LinkFenced
+	// answers it.
 	FenceNode struct {
 		Node       messages.Node
 		Generation rdma.Generation
 		Reason     string
 	}
 
-	// Ignored is something of a peer that was not taken, for logs and metrics.
+	// Ignored reports rejected input from a peer, for logs and metrics.
 	Ignored struct {
 		From  messages.Node
 		Field string

@@ -5,59 +5,59 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// DirectoryEvent is one thing that a Directory is told.
+// DirectoryEvent is an input to a Directory.
 type DirectoryEvent interface{ directoryEvent() }
 
 type (
-	// Attach offers an engine of this node. Answered by Attached or Refused; by
-	// neither if it is detached first.
+	// Attach adds a local engine. Attached or Refused answers it, unless the engine is
+	// detached first.
 	Attach struct{ Description *messages.EngineDescription }
 
-	// Detach takes an engine of this node out: its writes have ended and its
-	// grants are closed. An engine that is not attached is no error.
+	// Detach removes a local engine whose writes have ended and whose grants are closed.
+	// An unknown engine is ignored.
 	Detach struct {
 		Engine messages.Engine
 		Cause  *messages.Cause
 	}
 
-	// LinkUp: a generation with the node is up. Address is where its actors are
-	// reached: two lives of a node that have the same one are never both alive.
+	// LinkUp reports that a generation with Node is up. Address is the node's actor
+	// address. Two incarnations with the same address cannot both be alive.
 	LinkUp struct {
 		Node       messages.Node
 		Address    string
 		Generation rdma.Generation
 	}
 
-	// LinkDown: the generation ended; another may follow.
+	// LinkDown reports that the generation with Node has ended. Another may follow.
 	LinkDown struct{ Node messages.Node }
 
-	// LinkSuspect: the pair misses answers, or does so no more.
+	// LinkSuspect reports that the link to Node has become suspect or has recovered.
 	LinkSuspect struct {
 		Node    messages.Node
 		Suspect bool
 	}
 
-	// LinkLost: this life of the node is over for us. Its engines are lost.
+	// LinkLost reports that this incarnation of the node is gone, with all its engines.
 	LinkLost struct {
 		Node  messages.Node
 		Cause *messages.Cause
 	}
 
-	// LinkFenced is a Link's FencedHere. It answers FenceNode, and comes for every
-	// generation that was up, that of a lost node included.
+	// LinkFenced forwards a Link's FencedHere. It answers FenceNode, and also follows
+	// every generation that was up, even if the node is lost.
 	LinkFenced struct {
 		Node       messages.Node
 		Generation rdma.Generation
 	}
 
-	// NodeProbed answers ProbeNode. A node that has no Link is not alive.
+	// NodeProbed answers ProbeNode. A node without a Link counts as dead.
 	NodeProbed struct {
 		Node  messages.Node
 		Alive bool
 	}
 
-	// CatalogReceived, CatalogAcked, ReadinessReceived and ReadinessAcked are what
-	// a Link delivered.
+	// CatalogReceived, CatalogAcked, ReadinessReceived and ReadinessAcked carry the
+	// messages that a Link has delivered.
 	CatalogReceived struct {
 		From    messages.Node
 		Catalog *messages.Catalog

@@ -1,20 +1,21 @@
-// Package pairing decides who may talk to whom, as two pure machines and one
-// conversion.
+// Package pairing decides which nodes are connected and which prefill and decode
+// instances may transfer caches to each other. It consists of two state machines.
 //
-// A Link is one side of a pair of node incarnations: it numbers what goes out,
-// takes what fits, agrees on generations of the data connection with its peer,
-// and watches whether the peer answers. It is the only sender and the only
-// target of Envelopes between the two.
+// A Link is one end of the connection between two node incarnations (a node gets a new
+// incarnation at each restart). It numbers and checks all envelopes between them. It
+// marks the link as suspect when the peer stops answering. It also negotiates the data
+// connections, which are called generations. Each generation ends with a fence, after
+// which none of its writes can land.
 //
-// A Directory is what one node knows of all engines: it tells the others which
-// are attached here, takes what they tell, gathers rosters until they are whole,
-// and says which instances work together.
+// A Directory tracks all engines known to one node. Nodes exchange catalogs, the lists of
+// their attached engines. Each rank of an instance has a slot that one engine holds, and
+// the holders form the instance's roster. Two instances are paired when their rosters are
+// complete and compatible, and the nodes involved have reported that they are ready. The
+// pair then accepts rooms, which are the transfers of single requests.
 //
-// Describe and Parse convert between an engine as kv knows it and as the wire
-// has it.
+// Describe and Parse convert engine descriptions to and from protobuf.
 //
-// Each machine takes the time and one event and returns effects, in order. It
-// has no clock, no goroutine and no logger, and the same events give the same
-// effects. docs/protocol-pairing.md has the states and transitions, equal to the
-// code.
+// Each machine takes the time and one event and returns effects. It has no clock,
+// goroutine or logger, so the same events always give the same effects.
+// docs/protocol-pairing.md lists the states and transitions.
 package pairing

@@ -6,13 +6,13 @@ import (
 	"kvferry/messages"
 )
 
-// Conflict refuses an engine whose attachment is known already, with other
-// descriptors.
+// Conflict is the error for an engine incarnation that is already known with a different
+// description.
 type Conflict struct {
 	Engine messages.Engine
-	Field  string // the first that differs, e.g. "shards[1].page_tokens"
-	Got    string // of the newcomer
-	Want   string // of what is known
+	Field  string // the first field that differs, e.g. "shards[1].page_tokens"
+	Got    string // the value in the new description
+	Want   string // the value in the known description
 }
 
 func (e *Conflict) Error() string {
@@ -20,13 +20,12 @@ func (e *Conflict) Error() string {
 		e.Engine, e.Field, e.Got, e.Want)
 }
 
-// Occupied refuses an engine whose place another incarnation holds, which is
-// alive.
+// Occupied is the error for an engine whose rank is held by another live incarnation.
 type Occupied struct {
 	Engine  messages.Engine
 	Holder  messages.Engine
-	Node    messages.Node // where the holder is
-	Address string        // of that node; "" when it is this one
+	Node    messages.Node // the holder's node
+	Address string        // that node's address; empty for the local node
 }
 
 func (e *Occupied) Error() string {
@@ -38,7 +37,7 @@ func (e *Occupied) Error() string {
 		e.Engine, e.Holder, e.Node, at)
 }
 
-// FieldError is a value of a description that is out of its bounds.
+// FieldError is the error for an out-of-range value in an engine description.
 type FieldError struct {
 	Field string // e.g. "shards[1].layers[3].region"
 	Got   string

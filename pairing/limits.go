@@ -5,99 +5,97 @@ import (
 	"time"
 )
 
-// Limits are the times and bounds of Link and Directory. A field that is zero
-// has the default that Resolve gives it.
+// Limits holds the timeouts and limits of Link and Directory. Resolve gives each zero
+// field its default.
 type Limits struct {
-	// PingEvery is how long nothing may come from a peer before it is asked.
+	// PingEvery is how long a Link waits without traffic from its peer before it pings.
 	PingEvery time.Duration
-	// SuspectAfter is how many questions in a row stay unanswered before the pair
-	// is suspect; TrustAfter is how many answers in a row end that.
+	// SuspectAfter is how many consecutive unanswered pings or Hellos make a link
+	// suspect. TrustAfter is how many consecutive answers clear the suspicion.
 	SuspectAfter, TrustAfter int
 	// ProbeTimeout is how long a probed node may take to answer.
 	ProbeTimeout time.Duration
 
-	// ResendMin is the wait before something unacknowledged is said again. It
-	// doubles up to ResendMax; half of it is jitter in a Link.
+	// ResendMin is the delay before an unacknowledged message is resent. It doubles up to
+	// ResendMax. A Link randomizes half of the delay.
 	ResendMin, ResendMax time.Duration
-	// RedialMin is the wait before a new generation is proposed after one ended.
-	// It doubles up to RedialMax, with jitter, until a generation has been up for
-	// RedialReset.
+	// RedialMin is the delay between the end of a generation and the next proposal. It
+	// doubles up to RedialMax, with jitter. It is reset once a generation has stayed up
+	// for RedialReset.
 	RedialMin, RedialMax, RedialReset time.Duration
-	// ConnectTimeout bounds the time from an agreed generation to a connected
-	// session, and from an answered hello to the word that the answer came.
+	// ConnectTimeout limits two waits: for the peer to confirm a HelloAck, and for the
+	// session of an agreed generation to connect.
 	ConnectTimeout time.Duration
-	// ProviderRetry is how long a provider that failed to connect is tried last.
+	// ProviderRetry is how long a provider has the lowest priority after it fails to
+	// connect.
 	ProviderRetry time.Duration
-	// LeaveTimeout bounds the wait for the acknowledgement of a Bye; Linger is
-	// how long a Link whose peer left still acknowledges its Bye.
+	// LeaveTimeout limits the wait for a ByeAck. Linger is how long a Link keeps
+	// acknowledging the Bye of a peer that has left.
 	LeaveTimeout, Linger time.Duration
-	// Strangers is how many senders that do not fit a Link remembers to have
-	// answered.
+	// Strangers is how many unknown senders a Link remembers, so that it does not answer
+	// the same envelope twice.
 	Strangers int
 
-	// ReprobeEvery is how often a newcomer whose place is taken is given another
-	// chance.
+	// ReprobeEvery is how often a rejected contender for a slot is reconsidered.
 	ReprobeEvery time.Duration
-	// Settle is how long after its attachment an engine gives way to one that another
-	// node had attached to the same place before it.
+	// Settle is how long a newly attached engine may still lose its slot to an engine
+	// that attached earlier on another node.
 	Settle time.Duration
-	// PartBytes is the most that one part of a catalog has, at most partBytesMost;
-	// Parts and Engines bound what one node may say of itself.
+	// PartBytes limits the size of a catalog part and is capped at partBytesMost. Parts
+	// and Engines limit the number of parts and engines in a catalog.
 	PartBytes, Parts, Engines int
-	// Words bounds how many pairs one node may have a word on.
+	// Words limits the number of readiness reports stored per remote node.
 	Words int
 }
 
-// partBytesMost and the names of an envelope are the 256 KiB that remoting sends in
-// one message. A larger part would be said again and again, and never leave.
+// partBytesMost leaves space for the envelope within the 256 KiB limit of a remoting
+// message. A larger part could never be sent and would be retried forever.
 const partBytesMost = 252 << 10
 
-// Resolve fills in the defaults.
+// Resolve returns l with defaults in its zero fields.
 func (l Limits) Resolve() Limits {
 	const ms = time.Millisecond
-	// protocol.md §2.4: half a second, three missed, two good: a pair that is cut
-	// is suspect after two seconds, well before gossip calls anybody dead.
+	// A broken link becomes suspect after two seconds, well before gossip declares a node
+	// dead.
 	l.PingEvery = cmp.Or(l.PingEvery, 500*ms)
 	l.SuspectAfter = cmp.Or(l.SuspectAfter, 3)
 	l.TrustAfter = cmp.Or(l.TrustAfter, 2)
-	// As long as it takes to become suspect: a probe is no less patient.
+	// A probe waits as long as a link takes to become suspect.
 	l.ProbeTimeout = cmp.Or(l.ProbeTimeout, 2*time.Second)
 
-	// Far above a round trip between hosts of one site, far below what a person
-	// notices; at most some resends a minute to a peer that is slow for long.
+	// The minimum is far above a round trip within a site, yet too short for a person to
+	// notice. The maximum keeps resends to a slow peer infrequent.
 	l.ResendMin = cmp.Or(l.ResendMin, 250*ms)
 	l.ResendMax = cmp.Or(l.ResendMax, 4*time.Second)
-	// A fence for one room should cost the others of the pair little; a peer that
-	// keeps failing should cost next to nothing.
+	// A fence for one room should delay the link's other rooms only briefly. A peer that
+	// keeps failing should cost almost nothing.
 	l.RedialMin = cmp.Or(l.RedialMin, 50*ms)
 	l.RedialMax = cmp.Or(l.RedialMax, 5*time.Second)
 	l.RedialReset = cmp.Or(l.RedialReset, 10*time.Second)
-	// A dial to another host, queue pairs and their exchange included, on a busy
-	// machine.
+	// Long enough to dial another host and set up queue pairs on a busy machine.
 	l.ConnectTimeout = cmp.Or(l.ConnectTimeout, 5*time.Second)
 	// Long enough that a host without shared memory does not try it at every
 	// fence; short enough that a repaired device comes back by itself.
 	l.ProviderRetry = cmp.Or(l.ProviderRetry, time.Minute)
 	l.LeaveTimeout = cmp.Or(l.LeaveTimeout, 2*time.Second)
-	// Longer than the peer goes on saying Bye.
+	// Longer than the peer keeps resending Bye.
 	l.Linger = cmp.Or(l.Linger, 3*time.Second)
-	// Former lives of two nodes: a handful at a time.
+	// Unknown senders are earlier incarnations of the two nodes, so there are few.
 	l.Strangers = cmp.Or(l.Strangers, 16)
 
-	// The holder of a place is asked again as often as gossip would need to find
-	// it dead, no more.
+	// About the time that gossip needs to declare the holder's node dead.
 	l.ReprobeEvery = cmp.Or(l.ReprobeEvery, 15*time.Second)
-	// Nodes that start together meet within some seconds, and hear then that a place is
-	// taken. An engine that has served for longer is never ended for one of another node.
+	// Nodes that start together meet within seconds and then discover duplicate ranks. An
+	// engine that has served for longer is never stopped in favor of a remote one.
 	l.Settle = cmp.Or(l.Settle, 10*time.Second)
-	// One part must not hold up a vote behind it: 252 KiB is 2 ms at 1 Gb/s. The
-	// catalog of 8 engines of 60 layers is about 20 KiB.
+	// A part must not delay a vote queued behind it: 252 KiB takes 2 ms at 1 Gb/s. A
+	// catalog of 8 engines with 60 layers is about 20 KiB.
 	l.PartBytes = min(cmp.Or(l.PartBytes, partBytesMost), partBytesMost)
 	l.Parts = cmp.Or(l.Parts, 256)
 	// A host has 8 or 16 devices; 1024 leaves room for tests and for one rank per
 	// slice of a device.
 	l.Engines = cmp.Or(l.Engines, 1024)
-	// Pairs of one node: its instances times those of the other role.
+	// A node sends one report per pair: its instances times those of the other role.
 	l.Words = cmp.Or(l.Words, 4096)
 	return l
 }

@@ -8,26 +8,27 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// phase is where a Link stands with its generation.
+// phase is a Link's progress in establishing a generation.
 type phase uint8
 
 const (
-	waiting    phase = iota + 1 // no generation: a fence has to return, or a redial is due later
-	proposing                   // our hello is out
-	answering                   // we answered a hello; the peer has not shown that it heard
-	connecting                  // both agree; the session is not connected
+	waiting    phase = iota + 1 // no generation; waiting for a fence or for the redial time
+	proposing                   // Hello is sent and not yet answered
+	answering                   // HelloAck is sent and not yet confirmed
+	connecting                  // the generation is agreed; its session is not connected yet
 	up                          // the session carries writes
-	ended                       // the peer is lost, or we left
+	ended                       // the peer is lost, or this node has left
 )
 
 var phaseNames = [...]string{waiting: "waiting", proposing: "proposing", answering: "answering", connecting: "connecting", up: "up", ended: "ended"}
 
-// Link is one side of a pair of node incarnations. Not safe for concurrent use.
+// Link is one end of the connection between two node incarnations. It is not safe for
+// concurrent use.
 type Link struct {
 	c       LinkConfig
-	self    *messages.NodeRef // both ends, for envelopes
+	self    *messages.NodeRef // self and peer are cached for envelopes
 	peer    *messages.NodeRef
-	low     bool // this side's node is the smaller one: it dials, and its hello stands
+	low     bool // this node sorts before the peer: it dials, and wins if Hellos cross
 	now     time.Time
 	out     []LinkEffect
 	begun   bool
@@ -41,43 +42,43 @@ type Link struct {
 
 	// Proposing and redialling.
 	top        uint64          // the highest generation that this side answered or agreed to
-	nonce      uint64          // of our hello
-	handshake  uint64          // number of our last hello or answer
-	attempts   int             // since a generation was up for long
-	redialAt   time.Time       // when waiting
-	resend     backoff         // of our hello, or of our Bye
-	pending    *messages.Hello // to be answered when the fences have returned
-	rejections [2]Misfit       // the last that were told: found by us, and by the peer
+	nonce      uint64          // nonce of the local Hello
+	handshake  uint64          // envelope number of the last Hello or HelloAck sent
+	attempts   int             // redials since a generation last stayed up for RedialReset
+	redialAt   time.Time       // applies in the waiting phase
+	resend     backoff         // for Hello or Bye
+	pending    *messages.Hello // the peer's Hello, to be answered when the fences have finished
+	rejections [2]Misfit       // the last rejection emitted: [0] by this node, [1] by the peer
 	failed     map[string]time.Time
-	blamed     map[string]string // the reason that was told last, by provider
+	blamed     map[string]string // the last failure reason emitted for each provider
 
-	// Fences that have not returned.
+	// Fences in progress.
 	fences []rdma.Generation
 
 	// Leaving and ending.
-	leaving string    // the reason that our Bye gives
-	leaveAt time.Time // limit for the acknowledgement; zero: not leaving
-	closeAt time.Time // when ended
+	leaving string    // the reason to send in Bye
+	leaveAt time.Time // deadline for ByeAck; zero unless leaving
+	closeAt time.Time // applies in the ended phase
 }
 
-// generation is the one that this side has answered or agreed to; the zero value
-// is none.
+// generation holds the state of the generation that this node has answered or agreed to.
+// It is zero if there is none.
 type generation struct {
 	gen       rdma.Generation
-	proposer  bool               // it was our hello
-	ack       *messages.HelloAck // what we answered, when it was not
+	proposer  bool               // this node sent the Hello
+	ack       *messages.HelloAck // this node's answer, if the peer sent the Hello
 	provider  string
-	endpoint  []byte // the peer's
-	opened    bool   // Connect was asked for: it has to be fenced
+	endpoint  []byte // the peer's endpoint
+	opened    bool   // Connect has been emitted, so a fence is required
 	connected bool
-	limitAt   time.Time // before it is up
+	limitAt   time.Time // deadline of the answering or connecting phase
 	upSince   time.Time
-	firstPing uint64 // later pongs are about this generation
+	firstPing uint64 // sequence of the first ping in this generation
 }
 
-// NewLink makes the Link to one life of a peer. Its Deadline is now: the first
-// Tick says hello. It panics on a config that no caller may give: no Nonce, no
-// peer, or this node itself as the peer.
+// NewLink returns the Link to one incarnation of a peer. The first Tick is due
+// immediately and sends Hello. NewLink panics if Nonce, Self or Peer is missing, or if
+// Self equals Peer.
 func NewLink(now time.Time, c LinkConfig) *Link {
 	if c.Nonce == nil || c.Self == c.Peer || c.Self == (messages.Node{}) || c.Peer == (messages.Node{}) {
 		panic(fmt.Sprintf("pairing: link from %s to %s: want two different nodes and a Nonce function", c.Self, c.Peer))
@@ -92,8 +93,8 @@ func NewLink(now time.Time, c LinkConfig) *Link {
 	}
 }
 
-// Step takes one event at a time that never goes back, and returns what is to be
-// done, in order. After Closed nothing is.
+// Step handles one event and returns the effects to carry out, in order. The time must
+// not decrease between calls. Events after Closed are ignored.
 func (l *Link) Step(now time.Time, ev LinkEvent) []LinkEffect {
 	if l.closed {
 		return nil
@@ -136,7 +137,7 @@ func (l *Link) Step(now time.Time, ev LinkEvent) []LinkEffect {
 
 func (l *Link) emit(e LinkEffect) { l.out = append(l.out, e) }
 
-// begin fences what an earlier Link left.
+// begin fences, in the first step, the generations that an earlier Link left unfenced.
 func (l *Link) begin() {
 	if l.begun {
 		return
@@ -148,8 +149,8 @@ func (l *Link) begin() {
 	}
 }
 
-// proceed does what has become possible: with no fence under way, answer the
-// peer's hello, or say our own when it is due, or close.
+// proceed takes the actions that must wait until all fences have finished: closing,
+// answering the peer's Hello, or sending a Hello.
 func (l *Link) proceed() {
 	if len(l.fences) > 0 {
 		return
@@ -196,10 +197,10 @@ func (l *Link) onTick() {
 	}
 }
 
-// agreed says whether both sides believe in the generation.
+// agreed reports whether the handshake of the current generation has finished.
 func (l *Link) agreed() bool { return l.phase == connecting || l.phase == up }
 
-// Deadline is when the next Tick is due; the zero time for never.
+// Deadline returns when the next Tick is due, or the zero time if none is.
 func (l *Link) Deadline() time.Time {
 	var d time.Time
 	if l.closed {
@@ -234,7 +235,7 @@ func (l *Link) Deadline() time.Time {
 	return d
 }
 
-// earlier is the earlier of two times; zero is never.
+// earlier returns the earlier of two times, treating the zero time as never.
 func earlier(a, b time.Time) time.Time {
 	if a.IsZero() || !b.IsZero() && b.Before(a) {
 		return b
@@ -242,7 +243,7 @@ func earlier(a, b time.Time) time.Time {
 	return a
 }
 
-// State names the state, for people and tests.
+// State returns the name of the current state, for logs and tests.
 func (l *Link) State() string {
 	s := phaseNames[l.phase]
 	if l.phase == waiting && len(l.fences) > 0 {

@@ -5,17 +5,17 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// LinkEffect is one thing that the actor around a Link is to do, in order.
+// LinkEffect is an action that a Link asks its actor to carry out.
 type LinkEffect interface{ linkEffect() }
 
 type (
 	// Transmit sends an envelope to the node at the peer's address, once.
 	Transmit struct{ Envelope *messages.Envelope }
 
-	// Connect starts the session {Peer: Peer.String(), Generation}. It is carried
-	// out before any later Transmit: the peer may dial as soon as that comes.
-	// Answered by Connected or Disconnected. Endpoint is the peer's, nil unless
-	// Dial.
+	// Connect starts the session {Peer: Peer.String(), Generation}. Connected or
+	// Disconnected answers it. It must be carried out before any later Transmit, because
+	// the peer may dial as soon as that envelope arrives. Endpoint is the peer's
+	// endpoint, and is nil unless Dial is set.
 	Connect struct {
 		Provider   string
 		Generation rdma.Generation
@@ -23,58 +23,59 @@ type (
 		Endpoint   []byte
 	}
 
-	// FenceSession fences a generation, known to the provider or not. Answered by
-	// Fenced.
+	// FenceSession fences a generation, even one unknown to the provider. Fenced answers
+	// it.
 	FenceSession struct{ Generation rdma.Generation }
 
-	// Deliver hands on a body that came: *messages.Room, *messages.Catalog,
-	// *messages.CatalogAck, *messages.Readiness or *messages.ReadinessAck. Each
-	// comes at most once, in the order in which the peer sent them.
+	// Deliver passes on a received *messages.Room, *messages.Catalog,
+	// *messages.CatalogAck, *messages.Readiness or *messages.ReadinessAck. Messages are
+	// delivered at most once, in the order in which the peer sent them.
 	Deliver struct{ Body any }
 
-	// Up: the generation carries writes, and every lower one is fenced on both
-	// sides. Rooms state again what is not acknowledged, and may post again.
+	// Up reports that the generation carries writes and that all lower ones are fenced on
+	// both sides. Rooms then resend unacknowledged messages and may repost writes.
 	Up struct {
 		Generation rdma.Generation
 		Provider   string
 	}
 
-	// Down: the generation takes no more writes. FencedHere follows, and another
-	// Up unless the Link ends.
+	// Down reports that the generation accepts no more writes. FencedHere follows, and
+	// then another Up unless the Link ends.
 	Down struct {
 		Generation rdma.Generation
 		Cause      *messages.Cause
 	}
 
-	// SuspectChanged: the peer misses answers, or does so no more. Resends to it
-	// stop meanwhile.
+	// SuspectChanged reports that the peer has stopped answering or has recovered.
+	// Resends pause while it is suspect.
 	SuspectChanged struct{ Suspect bool }
 
-	// FencedHere: no byte of the generation moves at this side any more, but under
-	// Open. It may come again for a generation when FenceWanted asks again. Others: another
-	// generation is there, or its fence is under way; what a revoke left open, and Open does
-	// not list, may be written by that.
+	// FencedHere reports that the generation moves no more bytes on this node, except
+	// under the grants in Open. It is repeated if FenceWanted asks again. Others is true
+	// if another generation is open or still being fenced. That generation may write
+	// under any grant that a revoke left open, even one not listed in Open.
 	FencedHere struct {
 		Generation rdma.Generation
 		Open       []rdma.OpenGrant
 		Others     bool
 	}
 
-	// Lost: this life of the peer is over for us: gossip or a Bye said so. Once.
+	// Lost reports that the peer's incarnation is gone, according to gossip or its own
+	// Bye. It is emitted at most once.
 	Lost struct{ Cause *messages.Cause }
 
 	// Probed answers Probe.
 	Probed struct{ Alive bool }
 
-	// NotSent: a submitted body did not leave.
+	// NotSent reports that a submitted message could not be sent.
 	NotSent struct {
 		Body   any
 		Reason string
 	}
 
-	// Misfit tells people why the two nodes do not come together (another cluster
-	// label, no common version or provider), once per cause. Ours says whether
-	// this side found it; the other side was told, or told us.
+	// Misfit reports a rejected handshake, for example because the cluster labels differ
+	// or there is no common version or provider. It is emitted once per cause. Ours is
+	// true if this node rejected the peer, and false if the peer rejected this node.
 	Misfit struct {
 		Ours  bool
 		Field string
@@ -82,11 +83,11 @@ type (
 		Want  string
 	}
 
-	// ProviderFailed tells people that a provider could not connect, and why, once per
-	// reason. The next that both have is tried.
+	// ProviderFailed reports that a provider could not connect. It is emitted once per
+	// reason. The Link then tries the next common provider.
 	ProviderFailed struct{ Provider, Reason string }
 
-	// Left: the peer acknowledged our Bye, or did not in time. Once.
+	// Left answers Leave, once the peer has acknowledged the Bye or the wait has ended.
 	Left struct{ Acknowledged bool }
 
 	// Closed is the last effect: nothing is in flight, and every generation of

@@ -6,26 +6,26 @@ import (
 	"kvferry/messages"
 )
 
-// numbers is what a Link knows of the two number streams of the pair. They go round: of two
-// that differ by less than half of all, the later is the higher. So no number is the last,
-// and one that was forged holds up a pair until the peer has heard of it.
+// numbers tracks the envelope numbers in both directions. Numbers wrap around and are
+// compared by serial number arithmetic, so there is no highest number. A forged number
+// therefore blocks the link only until the peer learns of it and continues above it.
 type numbers struct {
-	sent  uint64 // the last number given
-	taken uint64 // the latest number taken; 0 before the first
+	sent  uint64 // the last number sent
+	taken uint64 // the latest number accepted; 0 before the first
 
-	// greeted: a handshake has shown, by fresh nonces, that this life of the peer
-	// talks to this Link. Before it nothing but the handshake is taken: what comes
-	// may be left over from an earlier Link.
+	// greeted is true once a handshake with fresh nonces has shown that the peer is
+	// talking to this Link. Until then only handshake messages are accepted, because
+	// others may have been meant for an earlier Link.
 	greeted bool
-	version uint32 // that both speak, once greeted
+	version uint32 // the negotiated protocol version, once greeted
 
 	unknownSenders []unknownSender // oldest first
 }
 
-// later says whether number a comes after b; 0 is before all.
+// later reports whether number a comes after b. Zero comes before all other numbers.
 func later(a, b uint64) bool { return a != 0 && (b == 0 || int64(a-b) > 0) }
 
-// latest is the last of some numbers.
+// latest returns the latest of the given numbers.
 func latest(a uint64, others ...uint64) uint64 {
 	for _, o := range others {
 		if later(o, a) {
@@ -35,14 +35,14 @@ func latest(a uint64, others ...uint64) uint64 {
 	return a
 }
 
-// stranger is a sender or target that did not fit, and the highest number of it
-// that was answered.
+// unknownSender records the latest answered envelope with a wrong source or destination.
 type unknownSender struct {
 	from, to messages.Node
 	number   uint64
 }
 
-// transmit sends a body to a node: the peer, or a stranger that is answered.
+// transmit sends body to the peer or to an unknown sender, and returns the envelope
+// number.
 func (l *Link) transmit(to messages.Node, body any) uint64 {
 	if l.sent++; l.sent == 0 {
 		l.sent++
@@ -90,8 +90,8 @@ func wrap(e *messages.Envelope, body any) {
 	}
 }
 
-// unwrap is the body to hand on, nil for one of the Link's own or of a later
-// version.
+// unwrap returns the body to deliver. It returns nil for the Link's own messages and for
+// bodies unknown to this version.
 func unwrap(e *messages.Envelope) any {
 	switch b := e.GetBody().(type) {
 	case *messages.Envelope_Catalog:
@@ -119,14 +119,14 @@ func (l *Link) onSubmit(body any) {
 	}
 }
 
-// onEnvelope takes what fits. What does not fit changes nothing.
+// onEnvelope checks an envelope's addresses, number and version, and dispatches its body.
 func (l *Link) onEnvelope(e *messages.Envelope) {
 	from, to := e.GetFrom().Node(), e.GetTo().Node()
 	if from != l.c.Peer || to != l.c.Self {
 		l.onUnknownSender(e, from, to)
 		return
 	}
-	// A hint only: whoever forgot its numbers goes on above what was heard of it.
+	// If this node has lost its count, continue above the number that the peer has seen.
 	l.sent = latest(l.sent, e.GetPing().GetNumberSeen(), e.GetHello().GetNumberSeen(), e.GetHelloAck().GetNumberSeen())
 	if !later(e.GetNumber(), l.taken) || l.phase == ended && e.GetBye() == nil {
 		return
@@ -154,7 +154,7 @@ func (l *Link) onEnvelope(e *messages.Envelope) {
 	}
 }
 
-// onGreeted takes what comes after the handshake.
+// onGreeted dispatches the messages that are valid only after a handshake.
 func (l *Link) onGreeted(e *messages.Envelope) {
 	l.heard = l.heard || !l.deaf(e.GetPing())
 	switch b := e.GetBody().(type) {
@@ -178,7 +178,7 @@ func (l *Link) onGreeted(e *messages.Envelope) {
 	}
 }
 
-// onStranger answers, once, what another life sent, or sent to another life.
+// onUnknownSender answers an envelope from or to another incarnation with one NotFit.
 func (l *Link) onUnknownSender(e *messages.Envelope, from, to messages.Node) {
 	if e.GetNotFit() != nil || l.phase == ended {
 		return
@@ -208,7 +208,7 @@ func (l *Link) notFit(number uint64, field, got, want string) {
 	l.transmit(l.c.Peer, &messages.NotFit{Number: number, Field: field, Got: got, Want: want})
 }
 
-// refuse tells the peer, and people, why the two do not come together.
+// refuse rejects a handshake: it sends NotFit to the peer and emits Misfit.
 func (l *Link) refuse(number uint64, field, got, want string) {
 	l.notFit(number, field, got, want)
 	l.emitRejection(Misfit{Ours: true, Field: field, Got: got, Want: want})
@@ -225,8 +225,8 @@ func (l *Link) emitRejection(m Misfit) {
 	}
 }
 
-// onNotFit takes the answer to a hello or to an answered hello; what else did not
-// fit is repeated, or not, by whoever sent it.
+// onNotFit handles the rejection of the last Hello or HelloAck. It ignores rejections of
+// other messages, whose senders handle their own resends.
 func (l *Link) onNotFit(n *messages.NotFit) {
 	if n.GetNumber() != l.handshake {
 		return
@@ -239,7 +239,7 @@ func (l *Link) onNotFit(n *messages.NotFit) {
 		}
 		l.drop(l.cause(messages.CauseKind_CAUSE_PROTOCOL, "the peer answered that "+n.GetField()+" does not fit: got "+n.GetGot()+", want "+n.GetWant()))
 		if deep {
-			// Only a restart of either side changes it.
+			// Redial slowly: only a restart of one node can fix this mismatch.
 			l.redialAt = l.now.Add(spread(l.c.Limits.RedialMax, l.c.Nonce()))
 		}
 	}

@@ -5,25 +5,24 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// LinkEvent is one thing that happened to a Link.
+// LinkEvent is an input to a Link.
 type LinkEvent interface{ linkEvent() }
 
 type (
-	// EnvelopeReceived is an envelope that was addressed to this Link, whoever
-	// sent it and to whichever life of this node.
+	// EnvelopeReceived carries an envelope routed to this Link. The Link checks its
+	// source and destination.
 	EnvelopeReceived struct{ Envelope *messages.Envelope }
 
-	// Submit asks to send a body: *messages.Room, *messages.Catalog,
-	// *messages.CatalogAck, *messages.Readiness or *messages.ReadinessAck. It
-	// leaves at once, once, or is answered by NotSent: who needs it to arrive
-	// repeats it.
+	// Submit asks the Link to send a *messages.Room, *messages.Catalog,
+	// *messages.CatalogAck, *messages.Readiness or *messages.ReadinessAck. The Link sends
+	// it immediately or emits NotSent. Resending is up to the submitter.
 	Submit struct{ Body any }
 
-	// Connected: the session of this generation carries writes.
+	// Connected reports that the generation's session is ready for writes.
 	Connected struct{ Generation rdma.Generation }
 
-	// Disconnected: the session of this generation is gone by itself, could not
-	// be made, or the provider refused Connect. It is fenced next.
+	// Disconnected reports that the generation's session broke or could not be
+	// established. The Link then fences it.
 	Disconnected struct {
 		Generation rdma.Generation
 		Err        error
@@ -35,37 +34,35 @@ type (
 		Open       []rdma.OpenGrant
 	}
 
-	// FenceWanted asks for the end of a generation; zero is whichever is up. What
-	// several ask for at once is one fence. Answered by FencedHere: if that generation,
-	// or with zero every generation, is fenced already, the provider is asked what is
-	// open all the same.
+	// FenceWanted asks the Link to end a generation; zero means the current one.
+	// FencedHere answers it. Concurrent requests share one fence. Even if nothing is left
+	// to fence, the Link asks the provider which grants are still open.
 	FenceWanted struct {
 		Generation rdma.Generation
 		Reason     string
 	}
 
-	// Progress: the data path moved. It is as good as a pong.
+	// Progress reports traffic on the data path, which proves that the peer is alive.
 	Progress struct{}
 
-	// GossipDown: gossip says that this life of the peer died, left or was
-	// replaced. Gossip is no fence: the Link fences, then closes.
+	// GossipDown reports that, according to gossip, the peer died, left or was replaced.
+	// Its writes may still land, so the Link fences before it closes.
 	GossipDown struct{ Cause *messages.Cause }
 
-	// Silent: the pair is suspect, and gossip asked the peer itself, which did not answer
-	// either. If the pair is suspect still, it is as if gossip had said that the peer died:
-	// gossip needs some rounds for that, and more of them the larger the cluster is.
+	// Silent reports that a suspect peer has also failed to answer a direct gossip ping.
+	// If the link is still suspect, the Link treats this like GossipDown. That saves the
+	// rounds that gossip needs to declare a node dead, which grow with the cluster.
 	Silent struct{ Cause *messages.Cause }
 
-	// Probe asks whether the peer answers now. Answered by Probed, within
+	// Probe checks whether the peer responds. Probed answers it within
 	// Limits.ProbeTimeout.
 	Probe struct{}
 
-	// Leave says goodbye: this node is about to stop, and its rooms have ended.
-	// Answered by Left, within Limits.LeaveTimeout, then Closed.
+	// Leave reports that this node is about to stop and that its rooms have ended. The
+	// Link sends Bye, emits Left within Limits.LeaveTimeout, and then emits Closed.
 	Leave struct{ Reason string }
 
-	// Tick is the passing of time, at or after the Deadline. Directory takes it
-	// too.
+	// Tick reports that the Deadline has been reached. It is also a DirectoryEvent.
 	Tick struct{}
 )
 

@@ -8,7 +8,7 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// propose says hello for a generation of its own.
+// propose starts the handshake for a new generation.
 func (l *Link) propose() {
 	l.phase = proposing
 	l.proposer = true
@@ -17,7 +17,7 @@ func (l *Link) propose() {
 	l.sendHello()
 }
 
-// sayHello says it, again: the proposal is the same, the number is not.
+// sendHello sends or resends the current proposal in a new envelope.
 func (l *Link) sendHello() {
 	l.handshake = l.transmit(l.c.Peer, &messages.Hello{
 		Cluster:    l.c.Cluster,
@@ -29,8 +29,8 @@ func (l *Link) sendHello() {
 	l.resend.next(l.now, l.c.Limits.ResendMin, l.c.Limits.ResendMax, l.c.Nonce())
 }
 
-// onHello takes a proposal. It is answered at once if it is known already, else
-// after the fence of what is connected now; unless our own stands.
+// onHello handles the peer's proposal. A repeated proposal is answered immediately. A new
+// one is answered after the current generation has been fenced.
 func (l *Link) onHello(number uint64, h *messages.Hello) {
 	if !l.leaveAt.IsZero() {
 		return
@@ -42,21 +42,21 @@ func (l *Link) onHello(number uint64, h *messages.Hello) {
 	l.missed = 0
 	switch {
 	case l.gen != (rdma.Generation{}) && !l.proposer && h.GetNonce() == l.theirs():
-		l.sendAck() // it did not hear our answer
+		l.sendAck() // the peer has not received the answer
 		return
 	case l.phase == proposing && l.low:
-		return // of two that cross, ours stands: the peer answers it
+		return // the Hellos crossed and this node's wins; the peer will answer it
 	}
 	l.pending = h
 	l.drop(l.cause(messages.CauseKind_CAUSE_TRANSPORT, "it began a new generation"))
 }
 
-// maxAhead is how far the generation of a hello may be above all that this side knows. Each is
-// a dial: no pair makes so many, and the last numbers are never reached. An answer names our
-// nonce, and may be as high as its sender had to go.
+// maxAhead limits how far a Hello's generation may exceed the highest one known here, so
+// that generation numbers cannot overflow. No real link redials that often. HelloAck
+// needs no such limit, because it must echo this node's nonce.
 const maxAhead = 1 << 32
 
-// fits says what of a hello can never be agreed to.
+// fits returns the field that makes a Hello unacceptable, or an empty field if none does.
 func (l *Link) fits(h *messages.Hello) (field, got, want string) {
 	if h.GetCluster() != l.c.Cluster {
 		return "cluster", fmt.Sprintf("%q", h.GetCluster()), fmt.Sprintf("%q", l.c.Cluster)
@@ -81,8 +81,8 @@ func providers(es []*messages.Endpoint) string {
 	return strings.Join(names, " ")
 }
 
-// answer agrees to a hello. Every lower generation is fenced here, and where the
-// peer dials, this side listens before the answer leaves.
+// answer accepts a Hello. All lower generations must already be fenced here. If the peer
+// is the dialer, this node starts listening before it sends HelloAck.
 func (l *Link) answer(h *messages.Hello) {
 	e := l.choose(h.GetEndpoints())
 	number := max(h.GetGeneration(), l.top+1)
@@ -108,7 +108,7 @@ func (l *Link) sendAck() {
 	})
 }
 
-// join makes a generation of both nonces.
+// join builds a generation from its number and both nonces.
 func (l *Link) join(number, ours, theirs uint64) rdma.Generation {
 	if l.low {
 		return rdma.Generation{Number: number, Low: ours, High: theirs}
@@ -116,7 +116,7 @@ func (l *Link) join(number, ours, theirs uint64) rdma.Generation {
 	return rdma.Generation{Number: number, Low: theirs, High: ours}
 }
 
-// theirs is the peer's nonce of the present generation; oursIn is ours of any.
+// theirs returns the peer's nonce in the current generation.
 func (l *Link) theirs() uint64 {
 	if l.low {
 		return l.gen.High
@@ -131,16 +131,16 @@ func (l *Link) oursIn(g rdma.Generation) uint64 {
 	return g.High
 }
 
-// onHelloAck takes the answer to our hello.
+// onHelloAck handles the peer's answer to a Hello.
 func (l *Link) onHelloAck(number uint64, a *messages.HelloAck) {
 	g := a.GetGeneration().Rdma()
 	switch {
 	case l.phase == proposing && l.oursIn(g) == l.nonce && g.Number > l.top:
 		l.agree(number, g, a)
 	case l.agreed() && g == l.gen:
-		// Our hello was said twice, and so is the answer.
+		// A duplicate answer to a resent Hello.
 	case l.agreed() && l.proposer && l.oursIn(g) == l.nonce:
-		// It has forgotten that it answered this hello before.
+		// The peer lost its state and answered the same Hello differently.
 		l.drop(l.cause(messages.CauseKind_CAUSE_TRANSPORT, "it answered one hello with two generations"))
 	default:
 		l.notFit(number, "generation", g.String(), l.gen.String())
@@ -166,13 +166,13 @@ func (l *Link) agree(number uint64, g rdma.Generation, a *messages.HelloAck) {
 	l.finishHandshake()
 }
 
-// confirms says whether a ping shows that the peer heard our answer.
+// confirms reports whether a ping shows that the peer has received the HelloAck.
 func (l *Link) confirms(p *messages.Ping) bool {
 	return l.phase == answering && p != nil && p.GetGeneration().Rdma() == l.gen
 }
 
-// confirm is the end of the handshake for who answered. The one that dials does
-// it now: the peer listens.
+// confirm finishes the handshake on the answering side. If this node is the dialer, it
+// dials here, because the peer is known to be listening.
 func (l *Link) confirm() {
 	if l.low {
 		l.open()
@@ -183,8 +183,8 @@ func (l *Link) confirm() {
 	}
 }
 
-// begunTalking: both sides believe in the generation. The ping is what shows the
-// answerer that its answer came, and is said again until something is heard.
+// finishHandshake enters the connecting phase. The proposer sends a ping to confirm the
+// HelloAck, and keeps pinging until the peer responds.
 func (l *Link) finishHandshake() {
 	l.greeted = true
 	l.phase = connecting
@@ -200,7 +200,8 @@ func (l *Link) finishHandshake() {
 	}
 }
 
-// endpoints are ours in the order in which we want them tried.
+// endpoints returns the local endpoints by preference, with recently failed providers
+// last.
 func (l *Link) endpoints() []*messages.Endpoint {
 	var good, bad []*messages.Endpoint
 	for _, e := range l.c.Endpoints {
@@ -213,14 +214,15 @@ func (l *Link) endpoints() []*messages.Endpoint {
 	return append(good, bad...)
 }
 
-// works says whether a provider did not fail lately.
+// works reports whether a provider has had no failure within Limits.ProviderRetry.
 func (l *Link) works(provider string) bool {
 	at, failed := l.failed[provider]
 	return !failed || l.now.Sub(at) >= l.c.Limits.ProviderRetry
 }
 
-// choose is the first of the peer's endpoints that both have and that works here;
-// if none works, the one that failed first. nil: there is no common provider.
+// choose returns the peer's first endpoint whose provider works on this node. If all
+// common providers have failed recently, it picks the one that failed longest ago. It
+// returns nil if there is no common provider.
 func (l *Link) choose(theirs []*messages.Endpoint) *messages.Endpoint {
 	var last *messages.Endpoint
 	for _, e := range theirs {

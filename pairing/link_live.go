@@ -6,29 +6,29 @@ import (
 	"kvferry/messages"
 )
 
-// liveness is whether the peer answers.
+// liveness tracks whether the peer answers, in intervals of Limits.PingEvery.
 type liveness struct {
 	pings      uint64    // sequence of the last ping
-	pingAt     time.Time // when both agree on a generation: the end of this interval
-	heard      bool      // something came in this interval
-	asked      bool      // a ping was sent before it
-	sentBefore [2]uint64 // our last numbers when this interval began, and the one before it
-	missed     int       // intervals, or hellos, without an answer
-	good       int       // while suspect: intervals with one
+	pingAt     time.Time // end of the current interval, while a generation is agreed
+	heard      bool      // traffic has arrived in this interval
+	asked      bool      // a ping has been sent in this interval
+	sentBefore [2]uint64 // the last number sent before [0] this interval and [1] the previous one
+	missed     int       // consecutive intervals or Hellos without an answer
+	good       int       // consecutive intervals with an answer, while suspect
 
-	probeAt   time.Time // limit of the probe; zero: none
-	probePing uint64    // pongs from here on answer it
+	probeAt   time.Time // deadline of the current probe; zero if there is none
+	probePing uint64    // the lowest pong sequence that answers the probe
 }
 
-// ping asks the peer, and says which generation we believe in.
+// ping sends a Ping that carries this node's current generation.
 func (l *Link) ping() {
 	l.pings++
 	l.asked = true
 	l.transmit(l.c.Peer, &messages.Ping{Sequence: l.pings, Generation: messages.GenerationWire(l.gen), NumberSeen: l.taken})
 }
 
-// onPingDue ends an interval. A peer from which something came is not asked,
-// unless it is suspect.
+// onPingDue ends an interval. It pings the peer if no traffic has arrived or if the link
+// is suspect.
 func (l *Link) onPingDue() {
 	switch {
 	case l.heard:
@@ -49,7 +49,7 @@ func (l *Link) onPingDue() {
 	l.pingAt = l.now.Add(l.c.Limits.PingEvery)
 }
 
-// unanswered counts one question that got no answer.
+// unanswered counts one unanswered ping or Hello.
 func (l *Link) unanswered() {
 	if l.missed++; l.missed >= l.c.Limits.SuspectAfter && l.greeted {
 		l.setSuspect(true)
@@ -63,14 +63,14 @@ func (l *Link) setSuspect(s bool) {
 	}
 }
 
-// deaf says whether a ping shows that the peer does not hear us: what was sent an
-// interval ago has not come. Such a ping is no sign that the pair is well.
+// deaf reports whether a ping shows that the peer has missed envelopes sent more than an
+// interval ago. Such a ping does not count as a sign of a healthy link.
 func (l *Link) deaf(p *messages.Ping) bool {
 	return p != nil && later(l.sentBefore[1], p.GetNumberSeen())
 }
 
-// onPing answers. A peer that believes in another generation than ours has moved
-// on: numbers put its ping behind all that it said about ours.
+// onPing sends a Pong. If the ping names another generation, the peer has abandoned the
+// current one. The ping cannot be stale, because envelopes are accepted only in order.
 func (l *Link) onPing(p *messages.Ping) {
 	if l.confirms(p) {
 		l.confirm()
@@ -89,14 +89,15 @@ func (l *Link) onPong(p *messages.Pong) {
 	}
 }
 
-// onProbe asks at once. Before the first handshake, its end is the answer.
+// onProbe pings the peer immediately. Before the first handshake it sends nothing, and
+// the completed handshake counts as the answer.
 func (l *Link) onProbe() {
 	if l.phase == ended {
 		l.emit(Probed{Alive: false})
 		return
 	}
 	if !l.probeAt.IsZero() {
-		return // the one under way answers both
+		return // the probe in progress answers both requests
 	}
 	l.probeAt = l.now.Add(l.c.Limits.ProbeTimeout)
 	l.probePing = l.pings + 1
@@ -110,7 +111,7 @@ func (l *Link) probed(alive bool) {
 	l.emit(Probed{Alive: alive})
 }
 
-// lose ends the Link: this life of the peer is over.
+// lose ends the Link because the peer's incarnation is gone.
 func (l *Link) lose(cause *messages.Cause, closeAt time.Time) {
 	if l.phase == ended {
 		l.closeAt = earlier(l.closeAt, closeAt)
@@ -123,7 +124,8 @@ func (l *Link) lose(cause *messages.Cause, closeAt time.Time) {
 	l.end(cause, closeAt)
 }
 
-// end drops everything; Closed follows when the fences have returned.
+// end drops the generation and any pending work. Closed follows once the fences have
+// finished and closeAt has passed.
 func (l *Link) end(cause *messages.Cause, closeAt time.Time) {
 	if !l.probeAt.IsZero() {
 		l.probed(false)
@@ -134,13 +136,13 @@ func (l *Link) end(cause *messages.Cause, closeAt time.Time) {
 	l.closeAt = closeAt
 }
 
-// onBye takes the peer's goodbye, and says so as often as it comes.
+// onBye ends the Link because the peer is leaving. It acknowledges every copy of the Bye.
 func (l *Link) onBye(b *messages.Bye) {
 	l.transmit(l.c.Peer, &messages.ByeAck{})
 	switch {
 	case l.phase == ended:
 	case !l.leaveAt.IsZero():
-		l.left(true) // both leave
+		l.left(true) // both nodes are leaving
 	default:
 		text := "left"
 		if b.GetReason() != "" {
@@ -150,7 +152,7 @@ func (l *Link) onBye(b *messages.Bye) {
 	}
 }
 
-// onLeave says goodbye, if there is somebody to say it to.
+// onLeave sends Bye, unless the peer is lost or has never completed a handshake.
 func (l *Link) onLeave(reason string) {
 	if !l.leaveAt.IsZero() {
 		return
@@ -158,7 +160,7 @@ func (l *Link) onLeave(reason string) {
 	l.leaving = reason
 	l.leaveAt = l.now.Add(l.c.Limits.LeaveTimeout)
 	if l.phase == ended {
-		l.emit(Left{Acknowledged: false}) // nobody is there to say it to
+		l.emit(Left{Acknowledged: false}) // the peer is already gone
 		l.closeAt = l.now
 		return
 	}
@@ -179,8 +181,8 @@ func (l *Link) sendBye() {
 	l.resend.next(l.now, l.c.Limits.ResendMin, l.c.Limits.ResendMax, l.c.Nonce())
 }
 
-// left ends our side. A peer that is still there may say Bye too, which is
-// acknowledged a little longer.
+// left emits Left and ends the Link. A Bye from the peer is still acknowledged until the
+// Link closes.
 func (l *Link) left(acknowledged bool) {
 	l.emit(Left{Acknowledged: acknowledged})
 	l.end(l.cause(messages.CauseKind_CAUSE_PEER_LOST, "this node leaves"), l.now)

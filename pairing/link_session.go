@@ -7,7 +7,7 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// open asks for the session of the present generation.
+// open emits Connect for the current generation.
 func (l *Link) open() {
 	l.opened = true
 	c := Connect{Provider: l.provider, Generation: l.gen, Dial: l.low}
@@ -19,7 +19,7 @@ func (l *Link) open() {
 
 func (l *Link) onConnected(g rdma.Generation) {
 	if !l.opened || g != l.gen || l.connected {
-		return // of a generation that is being fenced
+		return // a duplicate, or the generation has been dropped
 	}
 	l.connected = true
 	if l.phase == connecting {
@@ -47,7 +47,7 @@ func (l *Link) onDisconnected(ev Disconnected) {
 	l.drop(l.cause(messages.CauseKind_CAUSE_TRANSPORT, text))
 }
 
-// onLimit gives up a generation that did not come up.
+// onLimit drops a generation that did not come up within Limits.ConnectTimeout.
 func (l *Link) onLimit() {
 	text := "did not confirm the handshake"
 	if l.phase == connecting {
@@ -57,7 +57,7 @@ func (l *Link) onLimit() {
 	l.drop(l.cause(messages.CauseKind_CAUSE_EXPIRED, text))
 }
 
-// blame has the provider tried last for a while, if it never connected.
+// blame lowers the provider's priority if its session never connected.
 func (l *Link) blame(reason string) {
 	if !l.opened || l.connected {
 		return
@@ -69,8 +69,8 @@ func (l *Link) blame(reason string) {
 	}
 }
 
-// drop ends the present generation or proposal, if any. What was opened is
-// fenced; nothing else begins before that fence has returned.
+// drop ends the current generation or proposal, if any, and fences an opened session. No
+// new handshake starts until that fence has finished.
 func (l *Link) drop(cause *messages.Cause) {
 	if l.phase == up {
 		if l.now.Sub(l.upSince) >= l.c.Limits.RedialReset {
@@ -98,7 +98,7 @@ func (l *Link) fence(g rdma.Generation) {
 	l.emit(FenceSession{Generation: g})
 }
 
-// onFenced takes the end of a fence: of ours, or one that somebody else asked for.
+// onFenced handles a finished fence, whether or not this Link requested it.
 func (l *Link) onFenced(ev Fenced) {
 	if l.opened && ev.Generation == l.gen {
 		l.opened = false
@@ -107,11 +107,11 @@ func (l *Link) onFenced(ev Fenced) {
 	if n := slices.Index(l.fences, ev.Generation); n >= 0 {
 		l.fences = slices.Delete(l.fences, n, n+1)
 	}
-	// A session that began after this fence was asked for, or that is being fenced itself.
+	// Others covers a session opened since the request, and sessions still being fenced.
 	l.emit(FencedHere{Generation: ev.Generation, Open: ev.Open, Others: l.opened || len(l.fences) > 0})
 }
 
-// onFenceWanted ends a generation, or has the provider say that it is fenced.
+// onFenceWanted fences a generation, unless its fence is already in progress.
 func (l *Link) onFenceWanted(ev FenceWanted) {
 	whichever := ev.Generation == rdma.Generation{}
 	switch {
@@ -119,13 +119,12 @@ func (l *Link) onFenceWanted(ev FenceWanted) {
 		l.drop(l.cause(messages.CauseKind_CAUSE_TRANSPORT, "fenced: "+ev.Reason))
 		return
 	case whichever && len(l.fences) > 0, slices.Contains(l.fences, ev.Generation):
-		return // the fence that is under way answers
+		return // the fence in progress answers this request too
 	case !whichever && ev.Generation == l.gen:
-		// Agreed to, but not opened: it never will be.
+		// Drop the generation before its session is opened.
 		l.drop(l.cause(messages.CauseKind_CAUSE_TRANSPORT, "fenced: "+ev.Reason))
 	}
-	// Nothing of this generation moves. But what an earlier one has left open, of an earlier
-	// Link perhaps, is open still, and who asks takes what is not listed for closed: only
-	// the provider knows.
+	// This generation has no session, but an earlier one may have left grants open. The
+	// requester treats every unlisted grant as closed, so get the list from the provider.
 	l.fence(ev.Generation)
 }

@@ -8,29 +8,32 @@ import (
 	"kvferry/messages"
 )
 
-// pair is two instances, one of which has an engine on this node.
+// pair is a prefill and a decode instance, at least one of which has an engine on this
+// node.
 type pair struct {
 	name pairName
 
-	// fit is the answer for these two rosters; nil before there are whole ones.
+	// fit caches kv.Match for the rosters with these hashes. It is nil until both rosters
+	// are complete.
 	fit             *kv.Fit
 	prefill, decode messages.RosterHash
 
-	report   *messages.Readiness                // ours; replaced, never changed
-	rejected map[messages.Node]*messages.Reason // nodes with an engine whose place another one holds
+	report   *messages.Readiness                // the local readiness report; replaced, never modified
+	rejected map[messages.Node]*messages.Reason // nodes with an engine whose slot is held by another engine
 
-	// What the word was made of, beside turned: it is made anew when this changes.
+	// The report is rebuilt when rejected or one of these inputs changes.
 	rosters [2]*roster      // prefill, decode
-	nodes   []messages.Node // that have to reach one another: counterparts of the rosters
-	reaches []reach         // as it was with each of them
+	nodes   []messages.Node // the result of counterparts
+	reaches []reach         // the link state of each of those nodes
 
-	// told is the pairing that was told to be up; waiting: it is held back.
+	// pairing is set from PairUp until PairDown. waiting is true while PairWaiting
+	// applies.
 	pairing *messages.Pairing
 	waiting bool
-	unfit   bool // it was told that the rosters do not work together
+	unfit   bool // PairUnfit has been emitted and not retracted
 }
 
-// review considers every pair.
+// review removes obsolete pairs and updates all others.
 func (d *Directory) review() {
 	d.contested = d.contested[:0]
 	for _, s := range d.ordered {
@@ -39,7 +42,7 @@ func (d *Directory) review() {
 		}
 	}
 	var over []pairName
-	for name := range d.pairs { // in order below
+	for name := range d.pairs { // sorted below
 		if !ours(d.rosters[name.prefill], d.rosters[name.decode]) {
 			over = append(over, name)
 		}
@@ -58,13 +61,13 @@ func (d *Directory) review() {
 	maps.DeleteFunc(d.causes, func(instance string, _ *messages.Cause) bool { return d.rosters[instance] == nil })
 }
 
-// ours says whether two instances are a pair that an engine of this node is part of.
+// ours reports whether two rosters form a pair with an engine on this node.
 func ours(prefill, decode *roster) bool {
 	return prefill != nil && decode != nil && prefill.role == messages.Role_ROLE_PREFILL && decode.role != messages.Role_ROLE_PREFILL &&
 		(prefill.local || decode.local)
 }
 
-// bury ends a pair of which an instance is gone.
+// removePair removes a pair that has lost an instance or its last local engine.
 func (d *Directory) removePair(p *pair) {
 	d.down(p, d.rosters[p.name.prefill])
 	if p.unfit {
@@ -76,7 +79,8 @@ func (d *Directory) removePair(p *pair) {
 	}
 }
 
-// down tells that the rosters of a pairing have changed.
+// down emits PairDown if the instances are paired. The cause comes from the instance
+// whose roster has changed.
 func (d *Directory) down(p *pair, prefill *roster) {
 	if p.pairing == nil {
 		return
@@ -93,7 +97,7 @@ func (d *Directory) down(p *pair, prefill *roster) {
 	p.pairing, p.waiting = nil, false
 }
 
-// consider says what is to be said of one pair now.
+// consider updates one pair from its rosters and emits any change of its state.
 func (d *Directory) consider(name pairName, prefill, decode *roster) {
 	p := d.pairs[name]
 	if p == nil {
@@ -124,8 +128,8 @@ func (d *Directory) consider(name pairName, prefill, decode *roster) {
 	}
 }
 
-// tellUnfit tells why the rosters of a pair do not work together, or that it is
-// not known of them any more.
+// emitUnfit emits PairUnfit: with reasons if unfit is true, and otherwise as a
+// retraction.
 func (d *Directory) emitUnfit(p *pair, unfit bool, outside []*messages.Reason) {
 	e := PairUnfit{Prefill: p.name.prefill, Decode: p.name.decode}
 	if p.unfit = unfit; unfit {
@@ -149,9 +153,9 @@ func (d *Directory) up(p *pair, prefill, decode *roster) {
 	d.emit(PairUp{Pairing: p.pairing})
 }
 
-// counterparts are the nodes that this one has to reach for the pair, and that
-// have to reach it: those of the other instance, and for a decode engine its
-// siblings, since the decider has to reach all receivers.
+// counterparts returns the nodes to which this node needs a link for the pair. These are
+// the nodes of the other instance. A decode node also needs the other decode nodes,
+// because the receivers of a room exchange votes and outcomes.
 func (d *Directory) counterparts(prefill, decode *roster) []messages.Node {
 	var nodes []messages.Node
 	if prefill.local {

@@ -9,11 +9,11 @@ import (
 	"kvferry/messages"
 )
 
-// Bounds of one description: far beyond any engine, and small enough that what
-// follows from a description of one part costs no more memory than the part.
+// Limits of one description. They are far above the needs of any engine, yet keep the
+// memory for a parsed description to about the size of a catalog part.
 const (
 	maxName       = 256     // bytes of an instance, component, provider or model name
-	maxSize       = 1 << 14 // ranks of an instance in one direction, and in all
+	maxSize       = 1 << 14 // ranks of an instance, per dimension and in total
 	maxComponents = 1 << 8
 	maxLayers     = 1 << 14
 	maxHeads      = 1 << 14
@@ -24,15 +24,14 @@ const (
 	maxAddresses  = 1 << 6 // names of one server
 )
 
-// parser reads a description. The first value that is out of bounds is err; from
-// then on nothing more is looked at.
+// parser reads a description. It keeps the first error in err and skips all later checks.
 type parser struct {
 	err    error
-	layers uint64 // of all components so far: a span of a few bytes is many layers
+	layers uint64 // total over all components; limited because a short span expands to many layers
 	path   []entry
 }
 
-// entry is one of a list that is being read: fields are named as below it.
+// entry is a list element being parsed. It prefixes field names in errors.
 type entry struct {
 	list string
 	n    int
@@ -41,10 +40,9 @@ type entry struct {
 func (p *parser) enter(list string, n int) { p.path = append(p.path, entry{list, n}) }
 func (p *parser) leave()                   { p.path = p.path[:len(p.path)-1] }
 
-// Parse reads a description off the wire. Counts are checked before anything is
-// allocated for them, and every number is within the bounds of its Go type. The
-// error is a *FieldError. Whether the parts of the description fit together,
-// and with those of other ranks, is what kv.Instance.Validate says.
+// Parse converts a description from its protobuf form. It checks counts before
+// allocating, and checks that every number fits its Go type. Any error is a *FieldError.
+// Consistency within the description and between ranks is left to kv.Instance.Validate.
 func Parse(w *messages.EngineDescription) (Described, error) {
 	p := &parser{path: make([]entry, 0, 3)}
 	d := Described{
@@ -100,7 +98,8 @@ func (p *parser) fail(field, got, want string) {
 	p.err = &FieldError{Field: at + field, Got: got, Want: want}
 }
 
-// within reports whether got is from lo to hi.
+// within records an error unless lo <= got <= hi. It reports whether parsing may
+// continue.
 func (p *parser) within(field string, got, lo, hi uint64) bool {
 	if p.err == nil && (got < lo || got > hi) {
 		p.fail(field, strconv.FormatUint(got, 10), fmt.Sprintf("%d to %d", lo, hi))
@@ -190,8 +189,8 @@ func (p *parser) model(w *messages.Model) kv.Model {
 	return m
 }
 
-// expand makes ascending layers of spans. The count of all is checked before one
-// is written down.
+// expand converts spans to ascending layer numbers. It checks their total before
+// allocating.
 func (p *parser) expand(field string, spans []*messages.Span) []int {
 	total, next := uint64(0), uint64(0)
 	for n, s := range spans {

@@ -12,14 +12,16 @@ import (
 	"kvferry/messages"
 )
 
-// maxWordReasons bounds what one word says, and maxReasonText each text of a reason: one
-// that lists layers can be long, and a word has to fit a message.
+// These limits keep a readiness report within one message. maxReportReasons limits the
+// number of reasons. maxReasonText limits each text, which can be long if it lists
+// layers.
 const (
 	maxReportReasons = 64
 	maxReasonText    = 1 << 10
 )
 
-// speakFor makes our word on a pair, if it has changed, and who is owed it.
+// updateReport rebuilds the local readiness report for a pair if its inputs have changed,
+// and updates the set of nodes that must receive it.
 func (d *Directory) updateReport(p *pair, prefill, decode *roster) {
 	changed := p.report == nil
 	if of := [2]*roster{prefill, decode}; p.rosters != of {
@@ -48,7 +50,8 @@ func (d *Directory) updateReport(p *pair, prefill, decode *roster) {
 	}
 }
 
-// wordOn is what this node says of a pair now, with the number of what it said before.
+// buildReport returns the current readiness report for a pair. It keeps the previous
+// report's sequence, so that the two can be compared.
 func (d *Directory) buildReport(p *pair, prefill, decode *roster) *messages.Readiness {
 	w := &messages.Readiness{Prefill: p.name.prefill, Decode: p.name.decode}
 	if prefill.whole() {
@@ -70,7 +73,7 @@ func (d *Directory) buildReport(p *pair, prefill, decode *roster) *messages.Read
 	return w
 }
 
-// fitReasons are the reasons of a fit on the wire.
+// fitReasons converts the reasons of a Fit to their protobuf form.
 func fitReasons(f *kv.Fit) []*messages.Reason {
 	var out []*messages.Reason
 	cut := func(text string) string { return messages.CutText(text, maxReasonText) }
@@ -80,8 +83,8 @@ func fitReasons(f *kv.Fit) []*messages.Reason {
 	return out
 }
 
-// shared is the nodes that have engines of both instances. A node has no link with
-// itself, so nothing could be sent there.
+// shared returns a reason for each node that has engines of both instances. A node has no
+// link to itself, so those engines could not reach each other.
 func shared(prefill, decode *roster) []*messages.Reason {
 	var rs []*messages.Reason
 	for _, node := range prefill.nodes {
@@ -93,8 +96,8 @@ func shared(prefill, decode *roster) []*messages.Reason {
 	return rs
 }
 
-// turned is the nodes whose engines of a pair are known here, and are not on the
-// roster: they are told who is there.
+// rejected returns the remote nodes that have a contender for one of the pair's slots,
+// each with a reason that names the holder.
 func (d *Directory) rejected(name pairName) map[messages.Node]*messages.Reason {
 	var all map[messages.Node]*messages.Reason
 	for _, s := range d.contested {
@@ -115,7 +118,8 @@ func (d *Directory) rejected(name pairName) map[messages.Node]*messages.Reason {
 	return all
 }
 
-// wordFor is our word on a pair as one node is told it.
+// reportFor returns the readiness report to send to a node. If an engine of that node was
+// rejected, the report says so and is not ready.
 func (p *pair) reportFor(node messages.Node) *messages.Readiness {
 	reason := p.rejected[node]
 	if reason == nil {
@@ -127,7 +131,8 @@ func (p *pair) reportFor(node messages.Node) *messages.Readiness {
 	return w
 }
 
-// reach is how far this node reaches another one, and is served there.
+// reach is the state of the link to a node, and that node's reason for refusing the local
+// catalog, if any.
 type reach struct {
 	node        messages.Node
 	up, suspect bool
@@ -145,7 +150,8 @@ func (d *Directory) appendReaches(to []reach, nodes []messages.Node) []reach {
 	return to
 }
 
-// unreached is why this node does not reach some of these.
+// unreached returns a reason for each node that is unreachable or has refused the local
+// catalog.
 func (d *Directory) unreached(reaches []reach) []*messages.Reason {
 	var rs []*messages.Reason
 	for _, r := range reaches {
@@ -161,7 +167,7 @@ func (d *Directory) unreached(reaches []reach) []*messages.Reason {
 	return rs
 }
 
-// saidBy is a node's newest word on a pair, nil for none.
+// reportFrom returns a node's latest readiness report for a pair, or nil.
 func (d *Directory) reportFrom(node messages.Node, name pairName) *messages.Readiness {
 	if n := d.remotes[node]; n != nil {
 		return n.reports[name]
@@ -169,12 +175,12 @@ func (d *Directory) reportFrom(node messages.Node, name pairName) *messages.Read
 	return nil
 }
 
-// sameRosters says whether another word is on the rosters that ours is on.
+// sameRosters reports whether w has the same roster hashes as the local report.
 func (p *pair) sameRosters(w *messages.Readiness) bool {
 	return bytes.Equal(w.GetPrefillRoster(), p.report.GetPrefillRoster()) && bytes.Equal(w.GetDecodeRoster(), p.report.GetDecodeRoster())
 }
 
-// waits says whether another node has still to say that it is ready, as this one is.
+// waits reports whether any counterpart has yet to report ready for the same rosters.
 func (d *Directory) waits(p *pair) bool {
 	return slices.ContainsFunc(p.nodes, func(node messages.Node) bool {
 		w := d.reportFrom(node, p.name)
@@ -182,7 +188,7 @@ func (d *Directory) waits(p *pair) bool {
 	})
 }
 
-// waitReasons is what a pair waits for: what this node says, and the others have to.
+// waitReasons returns why a pair is not ready, on this node and on its counterparts.
 func (d *Directory) waitReasons(p *pair) []*messages.Reason {
 	rs := slices.Clone(p.report.GetReasons())
 	for _, node := range p.nodes {
@@ -203,7 +209,7 @@ func (d *Directory) waitReasons(p *pair) []*messages.Reason {
 	return rs
 }
 
-// onReadiness takes a node's word on a pair.
+// onReadiness stores and acknowledges a node's readiness report.
 func (d *Directory) onReadiness(from messages.Node, w *messages.Readiness) {
 	if from == d.c.Self {
 		return
@@ -227,7 +233,8 @@ func (d *Directory) onReadiness(from messages.Node, w *messages.Readiness) {
 		n.reports[name] = w
 		known = w
 	}
-	// Who says less than was said before has forgotten it, and hears how far it was.
+	// A lower sequence means that the peer lost its state. Acknowledge the highest
+	// sequence seen, so that it continues from there.
 	d.emit(SendTo{Node: from, Body: &messages.ReadinessAck{Prefill: name.prefill, Decode: name.decode, Sequence: known.GetSequence()}})
 }
 
@@ -265,9 +272,9 @@ func (d *Directory) onReadinessAck(from messages.Node, a *messages.ReadinessAck)
 		return
 	}
 	if a.GetSequence() > d.sequence {
-		// This Directory forgot how far an earlier one had counted.
+		// An earlier Directory of this node reached a higher sequence. Continue above it.
 		d.sequence = a.GetSequence()
-		d.pairs[name].report = nil // to be said anew
+		d.pairs[name].report = nil // forces a new report
 		return
 	}
 	b := n.deliveries[name]

@@ -10,44 +10,44 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// neighbor is another node, in one life of it.
+// remoteNode holds the Directory's state for one incarnation of another node.
 type remoteNode struct {
 	node    messages.Node
-	address string // "" before its link was up
+	address string // empty until the link first comes up
 	up      bool
 	suspect bool
 
-	// superseded: another node was met at the same address since.
+	// superseded is true if another node has since connected from the same address.
 	superseded bool
 
-	// carried is the last generation that was up and is not fenced here; zero for
-	// none.
+	// carried is the last generation that was up. It is zero once that generation is
+	// fenced here.
 	carried rdma.Generation
 
-	// Their catalog: the version that we hold, and why it serves nothing if it
-	// does not.
+	// The node's catalog. If this version was refused, refused holds the reason.
 	version  uint64
 	refused  string
 	assembly assembly
 	claims   []*claim
 
-	// Ours with them.
+	// The delivery of the local catalog to the node.
 	catalog   delivery
-	acked     uint64 // before anything of theirs came
-	refusedBy string // why they serve nothing of us
+	acked     uint64 // an acknowledged version, deferred until the node's catalog arrives
+	refusedBy string // why the node refused the local catalog, if it did
 
-	reports    map[pairName]*messages.Readiness // theirs
-	deliveries map[pairName]*delivery           // ours
+	reports    map[pairName]*messages.Readiness // readiness reports from the node
+	deliveries map[pairName]*delivery           // local readiness reports to the node
 }
 
-// debt is something that is said until it is acknowledged.
+// delivery tracks a versioned message that is resent until it is acknowledged.
 type delivery struct {
 	acked uint64
-	sent  uint64 // what the backoff belongs to
+	sent  uint64 // the version last sent; the backoff applies to it
 	again backoff
 }
 
-// due says whether it is to be said now: it is new, or not acknowledged in time.
+// due reports whether the current version must be sent, because it is new or its
+// acknowledgement is overdue.
 func (b *delivery) due(now time.Time, current uint64) bool {
 	return b.acked < current && (b.sent != current || !now.Before(b.again.at))
 }
@@ -60,7 +60,7 @@ func (b *delivery) markSent(now time.Time, current uint64, l *Limits) {
 	b.again.next(now, l.ResendMin, l.ResendMax, 0)
 }
 
-// at is when it is due; zero for never.
+// at returns the time of the next resend, or the zero time if none is needed.
 func (b *delivery) at(current uint64) time.Time {
 	if b.acked >= current {
 		return time.Time{}
@@ -68,8 +68,8 @@ func (b *delivery) at(current uint64) time.Time {
 	return b.again.at
 }
 
-// reachable says whether anything is said to the node: what is said to a suspect
-// one would only queue.
+// reachable reports whether messages should be sent to the node. Messages to a suspect
+// node would only pile up.
 func (n *remoteNode) reachable() bool { return n.up && !n.suspect }
 
 func (d *Directory) remoteNode(node messages.Node) *remoteNode {
@@ -89,7 +89,7 @@ func (d *Directory) onLinkUp(ev LinkUp) {
 	n.up, n.suspect, n.superseded = true, false, false
 	n.address, n.carried = ev.Address, ev.Generation
 	n.resume()
-	// A handshake with this life was just made there, so no other life is there.
+	// The handshake proves that this incarnation owns the address, so no other one does.
 	for _, o := range d.remotes {
 		if o != n && ev.Address != "" && o.address == ev.Address {
 			o.superseded = true
@@ -98,7 +98,7 @@ func (d *Directory) onLinkUp(ev LinkUp) {
 	d.inOrder(d.settle)
 }
 
-// resume has everything that is owed said at once.
+// resume makes all unacknowledged messages due immediately.
 func (n *remoteNode) resume() {
 	n.catalog.sent = 0
 	for _, b := range n.deliveries {
@@ -122,19 +122,19 @@ func (d *Directory) onLinkSuspect(ev LinkSuspect) {
 	}
 }
 
-// onLinkLost ends all engines of a node.
+// onLinkLost removes a node and all its engines.
 func (d *Directory) onLinkLost(ev LinkLost) {
 	n := d.remotes[ev.Node]
 	if n == nil {
 		return
 	}
 	d.withdraw(n, n.claims, ev.Cause)
-	// Contenders waited for a probe of it: its loss is the answer.
+	// Contenders that were waiting for a probe of this node can take its slots.
 	delete(d.remotes, ev.Node)
 	d.inOrder(d.settle)
 }
 
-// withdraw takes claims of a node out of their places.
+// withdraw removes the given claims of a node from their slots.
 func (d *Directory) withdraw(n *remoteNode, gone []*claim, cause *messages.Cause) {
 	for _, c := range slices.Clone(gone) {
 		d.forget(c)
@@ -144,10 +144,10 @@ func (d *Directory) withdraw(n *remoteNode, gone []*claim, cause *messages.Cause
 	}
 }
 
-// speakAll says to every node what it has not acknowledged and what is due.
+// sendAllDue sends the catalogs and readiness reports that are due to reachable nodes.
 func (d *Directory) sendAllDue() {
 	var due []*remoteNode
-	for _, n := range d.remotes { // in order below
+	for _, n := range d.remotes { // sorted below
 		if n.reachable() && (n.catalog.due(d.now, d.version) || len(d.dueReports(n)) > 0) {
 			due = append(due, n)
 		}
@@ -158,7 +158,7 @@ func (d *Directory) sendAllDue() {
 	}
 }
 
-// dueWords names the pairs of which our word is due to be said to a node, in order.
+// dueReports returns, sorted, the pairs whose readiness report must be sent to n.
 func (d *Directory) dueReports(n *remoteNode) (due []pairName) {
 	for name, b := range n.deliveries {
 		if p := d.pairs[name]; p != nil && b.due(d.now, p.report.GetSequence()) {
@@ -181,7 +181,7 @@ func (d *Directory) sendDue(n *remoteNode) {
 	}
 }
 
-// owes is when the next thing is due to be said to a node; zero for never.
+// nextSend returns when the next resend to n is due, or the zero time if none is.
 func (d *Directory) nextSend(n *remoteNode) time.Time {
 	if !n.reachable() {
 		return time.Time{}
@@ -195,7 +195,7 @@ func (d *Directory) nextSend(n *remoteNode) time.Time {
 	return t
 }
 
-// pairName names two instances.
+// pairName identifies a pair by the names of its instances.
 type pairName struct{ prefill, decode string }
 
 func (p pairName) compare(o pairName) int {

@@ -11,31 +11,31 @@ import (
 	"kvferry/messages"
 )
 
-// roster is the engines of one instance that are known, and what follows from
-// them. It does not change: another one replaces it.
+// roster lists the known engines of one instance. It is immutable; a change builds a new
+// roster.
 type roster struct {
 	instance string
 	role     messages.Role
-	claims   []*claim // holders of its places, in roster order
-	want     int      // ranks, by the first engine's sizes
-	local    bool     // at least one is of this node
+	claims   []*claim // the holders of the instance's slots, sorted by rank
+	want     int      // expected number of ranks, from the first engine's sizes
+	local    bool     // at least one engine is on this node
 	nodes    []messages.Node
 
-	// outside is what engines of this node, which are not on it, differ in.
+	// outside lists why local engines were left off the roster.
 	outside []gap
 
-	// gaps is every reason why it is not whole; the rest is set when there is none.
+	// gaps lists why the roster is incomplete. kv and hash are set only if it is empty.
 	gaps []gap
 	kv   *kv.Instance
 	hash messages.RosterHash
 }
 
-// gap is one reason why a roster is not whole.
+// gap is one reason why a roster is incomplete.
 type gap struct{ field, value, text string }
 
 func (r *roster) whole() bool { return len(r.gaps) == 0 }
 
-// reasons are gaps, for the side that the instance is on.
+// reasons converts gaps to protobuf, with each value in the field for the roster's role.
 func (r *roster) reasons(gaps []gap) []*messages.Reason {
 	var rs []*messages.Reason
 	for _, g := range gaps {
@@ -50,7 +50,7 @@ func (r *roster) reasons(gaps []gap) []*messages.Reason {
 	return rs
 }
 
-// rebuild makes the rosters anew that changed.
+// rebuild rebuilds the stale rosters.
 func (d *Directory) rebuild() {
 	if len(d.stale) == 0 {
 		return
@@ -102,9 +102,9 @@ func (d *Directory) sees(r *roster) bool {
 		(d.c.SeeAll || slices.ContainsFunc(r.claims[0].Model.Facts, func(f kv.Fact) bool { return f.Name == kv.FactPages }))
 }
 
-// gather makes the roster of an instance of the holders of its places. Where those that
-// are like the first are all of it, the others are left out: whoever starts an engine
-// with the name of an instance that runs, and with other sizes, spoils nothing for it.
+// gather builds an instance's roster from the holders of its slots. If the engines that
+// agree with the first one form a complete instance, the others are left out. An engine
+// started with a running instance's name but other sizes therefore does not disturb it.
 func gather(instance string, slots []*slot) *roster {
 	r := rosterOf(instance, slots)
 	if r.whole() {
@@ -124,8 +124,8 @@ func gather(instance string, slots []*slot) *roster {
 		return r
 	}
 	if some := rosterOf(instance, like); some.whole() {
-		// A node speaks for its members if it has any. One that has only an engine that
-		// is left out says why that one gets no pair.
+		// Report excluded local engines only if this node has no engine on the roster.
+		// Otherwise the report would block the pair for the valid engines too.
 		if !some.local {
 			some.outside, some.local = outside, len(outside) > 0
 		}
@@ -134,7 +134,7 @@ func gather(instance string, slots []*slot) *roster {
 	return r
 }
 
-// rosterOf makes a roster of all of these.
+// rosterOf builds a roster from the holders of all the given slots.
 func rosterOf(instance string, slots []*slot) *roster {
 	first := slots[0].holder
 	r := &roster{instance: instance, role: first.Role, want: first.DP * first.PP * first.CP * first.TP}
@@ -161,8 +161,8 @@ func rosterOf(instance string, slots []*slot) *roster {
 	return r
 }
 
-// agree notes in what an engine differs from the first of its instance. Claims do not
-// change, so that is looked at once.
+// agree adds a gap for each difference between c and the instance's first engine. Claims
+// are immutable, so agreement is cached.
 func (r *roster) agree(first, c *claim) {
 	if c == first || c.like == first {
 		return
@@ -205,7 +205,7 @@ func roleName(r messages.Role) string {
 	return "decode"
 }
 
-// missing notes how many of how many there are, and names some that are not.
+// missing adds a gap that counts the known engines and names the first few missing ranks.
 func (r *roster) missing(first *claim) {
 	const named = 4
 	var names []string
@@ -233,13 +233,13 @@ func more(n int) string {
 	return fmt.Sprintf(" and %d more", n)
 }
 
-// finish makes the instance and the hash of a whole roster.
+// finish computes the kv.Instance and the hash of a complete roster.
 func (r *roster) finish(first *claim) {
 	r.kv = &kv.Instance{Model: first.Model, DP: first.DP, PP: first.PP, CP: first.CP, TP: first.TP, Split: first.Split}
 	for _, c := range r.claims {
 		r.kv.Engines = append(r.kv.Engines, c.Kv)
 	}
-	b := make([]byte, 0, 512+512*len(r.claims)) // about
+	b := make([]byte, 0, 512+512*len(r.claims)) // an estimate
 	b = append(b, "kvferry roster 1"...)
 	b = binary.BigEndian.AppendUint64(b, uint64(r.role))
 	b = appendString(b, r.instance)
@@ -256,7 +256,7 @@ func appendString(b []byte, s string) []byte {
 	return append(binary.BigEndian.AppendUint64(b, uint64(len(s))), s...)
 }
 
-// members are the engines of a whole roster as rooms need them.
+// members returns the engines of a complete roster in the form that rooms use.
 func (r *roster) members() []messages.Member {
 	ms := make([]messages.Member, len(r.claims))
 	for i, c := range r.claims {

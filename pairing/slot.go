@@ -10,34 +10,36 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// seat is who holds a place, and who would.
+// slot records which engine holds one rank of an instance, and which engines contend for
+// it.
 type slot struct {
 	place      place
-	holder     *claim   // nil: free
-	contenders []*claim // in the order in which they came
+	holder     *claim   // nil if the slot is free
+	contenders []*claim // in arrival order
 
-	// asked: the holder's node is being probed for them. retryAt is when it is
-	// probed again: because no answer came, or for those that were turned away.
+	// asked is true while the holder's node is being probed. retryAt is the time of the
+	// next probe, after a probe got no result or contenders were rejected.
 	asked   bool
 	retryAt time.Time
 
-	// unfenced are the generations that may still carry what belongs to a former
-	// holder. Nothing pairs with the holder while there are any.
+	// unfenced lists generations that may still carry a former holder's writes. The
+	// current holder is not paired until all are fenced.
 	unfenced []carrier
 
-	// ending is a local former holder that has still to be detached; nobody takes
-	// its place before.
+	// ending is a local former holder that has not been detached yet. The slot stays free
+	// until it is.
 	ending messages.Engine
 }
 
-// carrier is a generation with a node, and whether its fence was asked for.
+// carrier is an unfenced generation with a node. asked is true once FenceNode has been
+// emitted.
 type carrier struct {
 	node       messages.Node
 	generation rdma.Generation
 	asked      bool
 }
 
-// claims is the holder and the newcomers.
+// claims returns the holder, followed by the contenders.
 func (s *slot) claims() []*claim {
 	if s.holder == nil {
 		return slices.Clone(s.contenders)
@@ -60,18 +62,17 @@ func (d *Directory) slot(p place) *slot {
 	return s
 }
 
-// inOrder calls f for every seat, in the order of places.
+// inOrder calls f for every slot, sorted by place.
 func (d *Directory) inOrder(f func(*slot)) {
-	for _, s := range slices.Clone(d.ordered) { // f may take it away
+	for _, s := range slices.Clone(d.ordered) { // f may remove the slot
 		f(s)
 	}
 }
 
 func slotAt(s *slot, p place) int { return s.place.compare(p) }
 
-// settle decides who holds a place, as far as that can be decided now. The
-// incarnations of the contenders are compared for being equal and never for
-// being higher.
+// settle decides which engine holds a slot, or starts the probe needed to decide. A
+// higher incarnation alone never wins a slot.
 func (d *Directory) settle(s *slot) {
 	for {
 		switch {
@@ -97,9 +98,9 @@ func (d *Directory) settle(s *slot) {
 	}
 }
 
-// replaceable says whether the holder is known to be gone by where a newcomer is:
-// on the same node, or where the holder's node was. That newcomer comes first
-// then.
+// replaceable reports whether a contender proves that the holder is gone. That is so if
+// the contender is on the holder's node, or on a node that has taken over its address.
+// replaceable moves that contender to the front.
 func (d *Directory) replaceable(s *slot) bool {
 	for i, c := range s.contenders {
 		if c.node == s.holder.node || d.supersedes(c.node, s.holder.node) {
@@ -110,14 +111,14 @@ func (d *Directory) replaceable(s *slot) bool {
 	return false
 }
 
-// supersedes says whether a node has been met at the address of another since.
+// supersedes reports whether newer has taken over the address of older.
 func (d *Directory) supersedes(newer, older messages.Node) bool {
 	n, o := d.remotes[newer], d.remotes[older]
 	return n != nil && o != nil && o.superseded && n.address != "" && n.address == o.address
 }
 
-// contest asks whether the holder is still there. One of this node is, but it may have come
-// second.
+// contest handles contenders for an occupied slot. A remote holder is probed. A local
+// holder is known to be alive, and keeps the slot unless a contender attached before it.
 func (d *Directory) contest(s *slot) {
 	if s.holder.local {
 		if first := d.attachedBefore(s); first != nil {
@@ -129,16 +130,16 @@ func (d *Directory) contest(s *slot) {
 	}
 	if !s.asked && s.retryAt.IsZero() {
 		s.asked = true
-		// Asked again if whoever should answer died meanwhile.
+		// Probe again if the result never arrives, as when the Link's actor dies.
 		s.retryAt = d.now.Add(2 * d.c.Limits.ProbeTimeout)
 		d.emit(ProbeNode{Node: s.holder.node})
 	}
 }
 
-// attachedBefore returns the engine of another node to which a local holder gives way: both
-// were attached before their nodes had heard of each other, and that one was first. Both
-// nodes decide alike, by the time in the incarnations. Where a clock is wrong another one is
-// first, but never one that ends an engine that has served for long.
+// attachedBefore returns the remote contender to which a local holder must yield, or nil.
+// Two engines can attach to the same slot before their nodes have met. Both nodes then
+// pick the earlier one, by the timestamp in its incarnation. A wrong clock can change the
+// winner, but cannot displace an engine older than Limits.Settle.
 func (d *Directory) attachedBefore(s *slot) *claim {
 	if d.now.Sub(s.holder.since) >= d.c.Limits.Settle {
 		return nil
@@ -155,8 +156,8 @@ func (d *Directory) attachedBefore(s *slot) *claim {
 	return first
 }
 
-// giveWay ends a local holder for an engine of another node, which has the place when the
-// holder is detached.
+// giveWay removes a local holder in favor of a remote contender. The slot is filled once
+// the holder has been detached.
 func (d *Directory) giveWay(s *slot, first *claim) {
 	old := s.holder
 	why := d.occupied(first, old)
@@ -164,8 +165,8 @@ func (d *Directory) giveWay(s *slot, first *claim) {
 	s.ending = old.Engine
 }
 
-// turnAway refuses the newcomers of a place that is taken. Those of other nodes
-// stay known, for when it is free.
+// rejectContenders rejects the contenders for an occupied slot. Remote contenders stay
+// queued in case the slot becomes free.
 func (d *Directory) rejectContenders(s *slot) {
 	stay := s.contenders[:0:0]
 	for _, c := range s.contenders {
@@ -193,7 +194,7 @@ func (d *Directory) occupied(holder, c *claim) *Occupied {
 	return o
 }
 
-// reprobe considers again who was turned away long enough ago.
+// reprobe reconsiders the slots whose retry time has passed.
 func (d *Directory) reprobe() {
 	d.inOrder(func(s *slot) {
 		if !s.retryAt.IsZero() && !d.now.Before(s.retryAt) {
@@ -203,7 +204,7 @@ func (d *Directory) reprobe() {
 	})
 }
 
-// onNodeProbed decides what waited for the answer.
+// onNodeProbed settles the slots that were waiting for this probe.
 func (d *Directory) onNodeProbed(ev NodeProbed) {
 	d.inOrder(func(s *slot) {
 		if !s.asked || s.holder == nil || s.holder.node != ev.Node {
@@ -221,9 +222,9 @@ func (d *Directory) onNodeProbed(ev NodeProbed) {
 	})
 }
 
-// replace ends the holder for the first newcomer. A holder of another node stays
-// known: should it be alive after all, it is the newcomer now. A local one has to
-// be detached first.
+// replace removes the holder in favor of the first contender. A local holder must be
+// detached before the slot is filled. A remote holder that may still be alive becomes a
+// contender.
 func (d *Directory) replace(s *slot, why string) {
 	old := s.holder
 	d.vacate(s, d.cause(messages.CauseKind_CAUSE_PEER_LOST, fmt.Sprintf("engine %s: %s: %s", old.Engine, why, s.contenders[0].Engine)))
@@ -240,8 +241,8 @@ func (d *Directory) replace(s *slot, why string) {
 	d.enrol(s)
 }
 
-// enrol gives a free place to the first newcomer, and fences what its former
-// holder may still have under way.
+// enrol gives a free slot to the first contender, and requests fences for the generations
+// of former holders.
 func (d *Directory) enrol(s *slot) {
 	c := s.contenders[0]
 	s.contenders = slices.Delete(slices.Clone(s.contenders), 0, 1)
@@ -262,8 +263,8 @@ func (d *Directory) enrol(s *slot) {
 	d.stale[s.place.instance] = true
 }
 
-// unseat frees a place, and notes what has to be fenced before another holder
-// of it is paired.
+// vacate frees a slot and records the generation that must be fenced before the next
+// holder is paired.
 func (d *Directory) vacate(s *slot, cause *messages.Cause) {
 	old := s.holder
 	s.holder, s.asked, s.retryAt = nil, false, time.Time{}
@@ -281,7 +282,7 @@ func (d *Directory) vacate(s *slot, cause *messages.Cause) {
 	d.emit(EngineLost{Engine: old.Engine, Cause: cause})
 }
 
-// leave takes one claim out of a seat, whichever it is there. settle follows.
+// leave removes a holder or a contender from a slot. The caller must then call settle.
 func (d *Directory) leave(s *slot, c *claim, cause *messages.Cause) {
 	if s.holder == c {
 		d.vacate(s, cause)
@@ -290,14 +291,14 @@ func (d *Directory) leave(s *slot, c *claim, cause *messages.Cause) {
 	s.contenders = slices.DeleteFunc(slices.Clone(s.contenders), func(o *claim) bool { return o == c })
 }
 
-// forget takes a claim off the list of its node, for good.
+// forget removes a claim from its node's list.
 func (d *Directory) forget(c *claim) {
 	if n := d.remotes[c.node]; n != nil {
 		n.claims = slices.DeleteFunc(n.claims, func(o *claim) bool { return o == c })
 	}
 }
 
-// onLinkFenced clears what is fenced now.
+// onLinkFenced unblocks the slots that were waiting for this fence.
 func (d *Directory) onLinkFenced(ev LinkFenced) {
 	if n := d.remotes[ev.Node]; n != nil && n.carried == ev.Generation {
 		n.carried = rdma.Generation{}

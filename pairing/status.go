@@ -7,8 +7,7 @@ import (
 	"kvferry/messages"
 )
 
-// Pairs is every pair of a prefill and a decode instance that an engine of this
-// node is part of, ordered by name.
+// Pairs returns the status of every pair that has an engine on this node, sorted by name.
 func (d *Directory) Pairs() []PairStatus {
 	var all []PairStatus
 	for _, name := range sorted(d.pairs, pairName.compare) {
@@ -37,8 +36,8 @@ func (p *pair) state(prefill, decode *roster) PairState {
 	return Ready
 }
 
-// Engines is every engine that is known, ordered by instance and rank; of one
-// rank the holder comes first, then the others in the order in which they came.
+// Engines returns the status of every known engine, sorted by instance and rank. Within a
+// rank the holder comes first, followed by the contenders in arrival order.
 func (d *Directory) Engines() []EngineStatus {
 	var all []EngineStatus
 	d.inOrder(func(s *slot) {

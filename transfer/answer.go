@@ -2,9 +2,9 @@ package transfer
 
 import "kvferry/messages"
 
-// Opens reports whether a message to a prefill engine opens a room there that
-// its caller has not opened: a grant or an excuse that comes first, a request
-// that decode dropped, or an outcome that its caller is to hear when it comes.
+// Opens reports whether a message makes a prefill engine open a room before its caller
+// does. That is true of a grant, an excuse, a decline and a failed outcome: the caller
+// must find them when it arrives.
 func Opens(body any) bool {
 	switch b := body.(type) {
 	case *messages.Grant, *messages.Excused, *messages.Declined:
@@ -15,12 +15,11 @@ func Opens(body any) bool {
 	return false
 }
 
-// AnswerFor is what the engine says for a room whose machine is gone, so that
-// who repeats a message hears the end. record is how the room ended, nil when
-// that is not known (any more, or yet). nil: nothing is to be said.
+// AnswerFor returns the engine's reply to a message for a room that has no machine, or
+// nil if no reply is due. The reply lets a peer that is still resending learn the
+// outcome. record is the room's outcome, or nil if the engine does not know it.
 //
-// It never says quiet: that is only said after a Quiesce or a Fence of the
-// engine's own.
+// The reply is never Quiet, which may only follow the engine's own Quiesce or Fence.
 func AnswerFor(record *messages.Outcome, body any) any {
 	switch b := body.(type) {
 	case *messages.Known:
@@ -39,7 +38,7 @@ func AnswerFor(record *messages.Outcome, body any) any {
 		}
 		return &messages.ExcusedAck{Refused: refusal(record)}
 	case *messages.Done, *messages.Landed, *messages.Failed:
-		// Only the decider's word counts, and only what it knows is a word.
+		// Peers treat the decider's reply as final, so never send an unknown outcome.
 		if record == nil || record.GetCause().GetKind() == messages.CauseKind_CAUSE_UNKNOWN_OUTCOME {
 			return &messages.Answer{Field: "room", Got: "a room without a known outcome", Want: "an open room"}
 		}
@@ -50,7 +49,7 @@ func AnswerFor(record *messages.Outcome, body any) any {
 	return nil
 }
 
-// refusal is why nothing is written for a room that has ended.
+// refusal returns the cause with which an ended room refuses a grant or an excuse.
 func refusal(record *messages.Outcome) *messages.Cause {
 	if c := record.GetCause(); c != nil {
 		return c

@@ -8,80 +8,83 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// SenderConfig is one room as one prefill engine knows it when it begins.
+// SenderConfig configures the Sender of one room.
 type SenderConfig struct {
 	Self   messages.Engine
 	Room   messages.RoomID
 	Limits Limits
 
-	// Announced: the caller of the prefill leg has opened the room. False when a
-	// grant came first; Announce is then an event of its own (Open).
+	// Announced is true if the prefill caller has opened the room. It is false if a
+	// receiver's message came first; an Open event then reports the caller's arrival.
 	Announced bool
 
-	// Wait is how long the room may wait for the other side. 0: Limits.Wait.
+	// Wait is how long the room may wait for the other side. Zero means Limits.Wait.
 	Wait time.Duration
 
-	// Own: the engine names its own pages. Prompt is what its caller says, once it is
-	// Announced, and stands in the place of Wait. Without Own only its Length is used, if set.
+	// Own is true if the engine names its own pages instead of getting them from KVFerry.
+	// Prompt describes the caller's request and is set only with Announced. Without Own,
+	// Prompt is optional and its Limit is ignored.
 	Own    bool
 	Prompt Prompt
 }
 
-// Prompt is what callers of engines that name their own pages say of a request. The two
-// sides of a room must say the same length and hash: else nothing is written.
+// Prompt describes a caller's request. The room fails unless both sides give the same
+// length and hash.
 type Prompt struct {
 	Length uint64
-	Hash   string // of all that its cache depends on; "" where engines give none
-	// Limit stands in the place of Limits.Wait, Stall and Grace. Prefill's begins again at
-	// its last chunk. 0: there is none but those.
+	Hash   string // covers everything that the cache depends on; may be empty
+	// Limit, unless zero, replaces Limits.Wait, Stall and Grace. On the prefill side it
+	// restarts at the last chunk.
 	Limit time.Duration
 }
 
-// ReceiverConfig is one room as one decode engine knows it when it begins.
+// ReceiverConfig configures the Receiver of one room.
 type ReceiverConfig struct {
 	Self      messages.Engine
 	Room      messages.RoomID
 	Limits    Limits
-	Prefill   string // the instance that computes it
-	PrefillDP int    // the DP rank there
+	Prefill   string // the instance that computes the request
+	PrefillDP int    // the DP rank within that instance
 
-	// Prefix tokens are held already; [Prefix, Length) is wanted, into At.
+	// The engine already has the first Prefix tokens. Tokens [Prefix, Length) are written
+	// to the pages in At.
 	Prefix, Length uint64
 	At             kv.Placement
 
-	// Wait is how long the room may wait for prefill. 0: Limits.Wait.
+	// Wait is how long the room may wait for prefill. Zero means Limits.Wait.
 	Wait time.Duration
 
-	// Own: the engine names its own pages. Hash and Limit are as in Prompt; ValueBytes is
-	// how much comes by value.
+	// Own is true if the engine names its own pages. Hash and Limit are as in Prompt.
+	// ValueBytes is the expected size of Chunk.Value.
 	Own        bool
 	Hash       string
 	Limit      time.Duration
 	ValueBytes int
 
-	// NewGrantID draws the id of a grant. Chance is an argument.
+	// NewGrantID returns a random grant ID. The caller supplies it, so that the machine
+	// stays deterministic.
 	NewGrantID func() rdma.GrantID
 }
 
-// Open is the caller of the prefill leg announcing a room that a grant had
-// opened before. (Sender)
+// Open reports that the prefill caller has arrived for a room that a receiver's message
+// opened. (Sender)
 type Open struct {
-	Wait   time.Duration // 0: Limits.Wait
+	Wait   time.Duration // zero means Limits.Wait
 	Waited time.Duration // the part of Wait that the caller has spent waiting for pages
 	Prompt Prompt        // as in SenderConfig
 }
 
 func (Open) event() {}
 
-// Machine is what an actor drives.
+// Machine is the interface through which an actor drives a Sender or a Receiver.
 type Machine interface {
-	// Step takes one event at a time that never goes back, and returns what is to
-	// be done, in order.
+	// Step handles one event and returns the effects to carry out, in order. The time
+	// must not decrease between calls.
 	Step(now time.Time, ev Event) []Effect
 
-	// Deadline is when the next Tick is due; the zero time for never.
+	// Deadline returns when the next Tick is due, or the zero time if none is.
 	Deadline() time.Time
 
-	// State names the state, for people and tests.
+	// State returns the name of the current state, for logs and tests.
 	State() string
 }

@@ -7,20 +7,21 @@ import (
 	"kvferry/messages"
 )
 
-// EarlyVotes keeps the votes that reach a decider for rooms that its caller has
-// not opened yet, and gives them to the Receiver when the room is opened. It is
-// bounded in number, for each peer instance and in age. The engine acknowledges
-// none of them: the room may never be opened here, because a later attempt is, and
-// who voted hears that only if it asks again.
+// EarlyVotes stores votes that reach a decider before its caller has opened the room. It
+// limits their total number, their number per peer instance and their age.
+//
+// The engine does not acknowledge these votes. A later attempt may replace the room
+// before it is ever opened, and a voter learns that only if it keeps resending.
 //
 // Invariants:
 //
-//  1. len(votes) <= Limits.EarlyVotes, and of one instance <= Limits.EarlyShare.
-//  2. votes has one vote of each engine for each room, in the order of coming.
+//  1. There are at most Limits.EarlyVotes votes, and at most Limits.EarlyShare from one
+//     instance.
+//  2. There is at most one vote per engine and room. Votes are in arrival order.
 type EarlyVotes struct {
 	limits Limits
 	votes  []earlyVote
-	shares map[string]int // by instance
+	shares map[string]int // number of votes per instance
 }
 
 type earlyVote struct {
@@ -30,14 +31,14 @@ type earlyVote struct {
 	at   time.Time
 }
 
-// NewEarlyVotes keeps nothing yet. l has been resolved.
+// NewEarlyVotes returns an empty store. l must be the result of Limits.Resolve.
 func NewEarlyVotes(l Limits) *EarlyVotes {
 	return &EarlyVotes{limits: l, shares: map[string]int{}}
 }
 
-// Keep keeps a vote; false when it is none, or there is no room for it. Of one
-// engine the first stands, but that a failure replaces landed: it is the later word
-// of who has voted.
+// Keep stores a Landed or Failed message. It returns false for any other body, or if the
+// store is full. Failed replaces the same engine's earlier vote, because an engine can
+// fail after it has sent Landed. Landed never replaces a vote.
 func (v *EarlyVotes) Keep(now time.Time, id messages.RoomID, from messages.Engine, body any) bool {
 	landed, _ := body.(*messages.Landed)
 	failed, _ := body.(*messages.Failed)
@@ -60,8 +61,7 @@ func (v *EarlyVotes) Keep(now time.Time, id messages.RoomID, from messages.Engin
 	return true
 }
 
-// Take returns the votes for a room, in the order of coming, and keeps them no
-// more.
+// Take removes the votes for a room and returns them in arrival order.
 func (v *EarlyVotes) Take(now time.Time, id messages.RoomID) []Received {
 	v.expire(now)
 	var out []Received
@@ -75,7 +75,7 @@ func (v *EarlyVotes) Take(now time.Time, id messages.RoomID) []Received {
 	return out
 }
 
-// Len is how many votes are kept.
+// Len returns the number of stored votes.
 func (v *EarlyVotes) Len() int { return len(v.votes) }
 
 func (v *EarlyVotes) expire(now time.Time) {

@@ -6,18 +6,17 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// Effect is one thing that the actor around a machine is to do, in order.
+// Effect is an action that a machine asks its actor to carry out.
 type Effect interface{ effect() }
 
 type (
-	// Send sends a message of the room to another engine, once; the machine
-	// repeats what has to be repeated.
+	// Send sends a room message to another engine once. The machine does any resending.
 	Send struct {
 		To   messages.Engine
-		Body any // one of the messages of messages.Room's body
+		Body any // one of the body types of messages.Room
 	}
 
-	// Post gives one write to the transport. The tag is the room's.
+	// Post submits one write to the transport, tagged with the room.
 	Post struct {
 		To     messages.Engine // the receiver
 		Write  rdma.WriteID    // unique in the room
@@ -26,70 +25,70 @@ type (
 		Bytes  uint64
 	}
 
-	// Quiesce ends the writes of the room; answered by Quiesced.
+	// Quiesce stops the room's writes. Quiesced answers it.
 	Quiesce struct{}
 
-	// UnpinSources: the source pages are the engine's own again. Once.
+	// UnpinSources returns the source pages to the engine. It is emitted once.
 	UnpinSources struct{}
 
-	// InstallGrant installs a grant for one writer; answered by GrantInstalled.
+	// InstallGrant installs a grant for one writer. GrantInstalled answers it.
 	InstallGrant struct {
 		Grant  rdma.GrantID
 		Writer messages.Engine
 		Ranges []kv.Range
 	}
 
-	// Revoke closes a grant as far as the provider can; answered by Revoked.
+	// Revoke closes a grant, if the provider is able to. Revoked answers it.
 	Revoke struct{ Grant rdma.GrantID }
 
-	// Fence asks for the end of the present generation with the node of this
-	// engine, if it is still this one; answered by Fenced. What several rooms
-	// ask for at once is one fence.
+	// Fence ends Generation with the node of Peer, unless it has ended already. Fenced
+	// answers it. Concurrent requests from several rooms share one fence.
 	Fence struct {
 		Peer       messages.Engine
-		Generation rdma.Generation // zero: whatever is up
+		Generation rdma.Generation // zero means the current generation
 	}
 
-	// ReadMeta reads the metadata row of the room; answered by MetaRead.
+	// ReadMeta reads the room's metadata row. MetaRead answers it.
 	ReadMeta struct{ Row uint32 }
 
-	// Record keeps the outcome with the engine, which answers for it after the
-	// machine is gone. It is carried out before any later Send.
+	// Record stores the outcome in the engine, which answers peers after the machine has
+	// closed. It must be carried out before any later Send.
 	Record struct{ Outcome *messages.Outcome }
 
-	// Finish tells the caller how the room ended. Once. Unknown: the decider was
-	// lost after this side's vote. After a complete outcome the pages hold the
-	// KV; else they stay the room's until ReleasePages. Excused: no receiver
-	// needs anything of this engine, which is no participant; the outcome, said
-	// complete, is of its own part alone.
+	// Finish reports the outcome to the caller. It is emitted once. After a complete
+	// outcome the pages hold the KV cache; after any other, the room keeps them until
+	// ReleasePages. The outcome is unknown if the decider was lost after this side voted.
+	//
+	// Excused is true if no receiver needs this engine. The outcome then covers only this
+	// engine's part, not the whole room.
 	Finish struct {
 		Outcome *messages.Outcome
 		Excused bool
-		Value   string // what came by value, with a complete outcome (Receiver)
+		Value   string // the sender's Chunk.Value, if the outcome is complete (Receiver)
 	}
 
-	// ReleasePages: the pages and the metadata row of the receiver are the
-	// engine's own again. Once. With a complete outcome it comes with Finish, and
-	// says that nothing of the room can write into them any more.
+	// ReleasePages returns the receiver's pages and metadata row to the engine: the room
+	// can no longer write to them. It is emitted once. With a complete outcome it is
+	// emitted in the same step as Finish.
 	ReleasePages struct{}
 
-	// Quarantine: these grants cannot be closed now, for this reason. Their pages
-	// stay the room's; ReleasePages follows when they can.
+	// Quarantine reports grants that cannot be closed yet. The room keeps their pages,
+	// and emits ReleasePages once the grants are closed.
 	Quarantine struct {
 		Grants []rdma.GrantID
 		Reason string
 	}
 
-	// Announced: prefill is known to have this room. Until then it counts against
-	// the share of the decode pool for rooms that prefill has not announced.
+	// Announced reports that the prefill caller has opened the room. Until then the room
+	// counts against the decode pool's quota for unannounced rooms.
 	Announced struct{}
 
-	// Tombstone: later local calls for this room are to be answered with the
-	// outcome until the caller's limit (left by abort, expiry and decline).
+	// Tombstone asks the engine to answer later local calls for this failed room with
+	// Outcome, until the caller's time limit has passed.
 	Tombstone struct{ Outcome *messages.Outcome }
 
-	// Granted tells, once, that every receiver has granted the room or needs nothing of this
-	// engine. (Sender, of an engine that names its own pages)
+	// Granted reports that every expected grant or excuse has arrived. It is emitted
+	// once, and only if the engine names its own pages. (Sender)
 	Granted struct{}
 
 	// Closed is the last effect: the machine has nothing left to do.

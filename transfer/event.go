@@ -6,81 +6,80 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// Event is one thing that happened to a room. Sender and Receiver each take
-// those that name them.
+// Event is an input to a machine. An event marked (Sender) or (Receiver) is valid only
+// for that machine.
 type Event interface{ event() }
 
 type (
-	// Received is a message of the room from another engine. The actor has
-	// checked that room, attempt and target incarnation fit; the machine checks
-	// the rest.
+	// Received carries a room message from another engine. The actor has checked the
+	// room, the attempt and the target incarnation. The machine checks the rest.
 	Received struct {
 		From messages.Engine
-		Body any // one of the messages of messages.Room's body: *messages.Grant, *messages.Done, ...
+		Body any // one of the body types of messages.Room, such as *messages.Grant
 	}
 
-	// Chunk is what one prefill step finished: tokens [From, To), in pages that
-	// stay valid until UnpinSources. It may come layer by layer: then the same
-	// tokens come several times, with Layers going up and at last 0. (Sender)
+	// Chunk reports that prefill has finished tokens [From, To). Their pages must stay
+	// valid until UnpinSources. To send a chunk layer by layer, repeat the same tokens
+	// with increasing Layers, and end with Layers 0. (Sender)
 	Chunk struct {
 		From, To uint64
-		Layers   int          // only the layers below this number are finished; 0: all
+		Layers   int          // only the layers below this number are finished; 0 means all
 		Source   kv.Placement // where this engine keeps the request
-		Last     bool         // To is the length; with all layers the metadata row is finished too
+		Last     bool         // To is the prompt's length; if Layers is 0, the metadata row is ready too
 
-		// Of engines that name their own pages.
-		WindowsLast bool   // the pages of windows are known with the last chunk alone
-		Value       string // what travels by value, with the last chunk
+		// Only for engines that name their own pages.
+		WindowsLast bool   // only the last chunk names the pages of sliding windows
+		Value       string // bytes to send inside the Done message; set on the last chunk
 	}
 
-	// Paired tells that the two instances work together now. A Sender gets it for
-	// the decode instance that it hears from. It may come again with newer
-	// rosters: a room keeps the first that it used.
+	// Paired reports that the two instances are paired. A Sender gets it for the decode
+	// instance that sends it a message. The event may recur with newer rosters, but a
+	// room keeps the first pairing that it has used.
 	Paired struct{ Pairing *messages.Pairing }
 
-	// NotPaired tells why new rooms with the prefill instance wait. (Receiver)
+	// NotPaired reports why the prefill instance is not paired yet. (Receiver)
 	NotPaired struct{ Why string }
 
-	// Unpaired tells that the pairing of this peer instance ended: an engine of
-	// it is dead or was replaced.
+	// Unpaired reports that the pairing with Instance has ended, because one of its
+	// engines died or was replaced.
 	Unpaired struct {
 		Instance string
 		Cause    *messages.Cause
 	}
 
-	// PeerLost tells that an engine of the room is gone: its node died or left,
-	// or it was detached.
+	// PeerLost reports that an engine of the room was detached, or that its node died or
+	// left.
 	PeerLost struct {
 		Engine messages.Engine
 		Cause  *messages.Cause
 	}
 
-	// Suspect tells that the pair with the node of these engines is suspect, or is
-	// so no more. Resends to it stop meanwhile.
+	// Suspect reports that the link to the node of Engines has become suspect or has
+	// recovered. Resends pause while the link is suspect.
 	Suspect struct {
 		Engines []messages.Engine
 		Suspect bool
 	}
 
-	// NewGeneration tells that every generation of the pair with the node of these
-	// engines below Number is fenced on both sides, and Number is up.
+	// NewGeneration reports that generation Number with the node of Engines is up. All
+	// lower generations are fenced on both sides.
 	NewGeneration struct {
 		Engines []messages.Engine
 		Number  uint64
 	}
 
-	// Landing tells that writes land at the node of these engines, of whatever room: those
-	// of this one that are on the way there wait for their turn. (Sender)
+	// Landing reports that writes of any room are landing at the node of Engines. This
+	// room's writes to that node are therefore queued, not stalled. (Sender)
 	Landing struct{ Engines []messages.Engine }
 
-	// NotTaken tells that the provider did not take a write: it stays with the
-	// machine. Err says why. (Sender)
+	// NotTaken reports that the provider did not accept a write. The machine remains
+	// responsible for the write. (Sender)
 	NotTaken struct {
 		Write rdma.WriteID
 		Err   error
 	}
 
-	// Written is the completion of a write. (Sender)
+	// Written reports the completion of a write. (Sender)
 	Written struct {
 		Write      rdma.WriteID
 		Generation rdma.Generation
@@ -89,8 +88,8 @@ type (
 		Arrivals   []rdma.Arrival
 	}
 
-	// Quiesced answers Quiesce: nothing of this room reads a source or writes any
-	// more, but what generations Unknown carried. (Sender)
+	// Quiesced answers Quiesce: the room no longer reads its sources. Only writes on the
+	// generations in Unknown may still land. (Sender)
 	Quiesced struct{ Unknown []rdma.Generation }
 
 	// GrantInstalled answers InstallGrant. (Receiver)
@@ -99,7 +98,7 @@ type (
 		Err   error
 	}
 
-	// Arrived tells of arrivals counted under a grant of the room. (Receiver)
+	// Arrived reports arrivals under one of the room's grants. (Receiver)
 	Arrived struct {
 		Grant      rdma.GrantID
 		Generation rdma.Generation
@@ -107,18 +106,17 @@ type (
 		Bytes uint64
 	}
 
-	// Revoked answers Revoke. Of a grant that was left open it may come once more, when
-	// what kept it open has ended. (Receiver)
+	// Revoked answers Revoke. If the grant stayed open, a second Revoked may follow when
+	// the provider has closed it. (Receiver)
 	Revoked struct {
 		Grant  rdma.GrantID
 		Closed bool
 	}
 
-	// Fenced tells that the session of one generation with the node of these
-	// engines is fenced here: by Fence of this machine, or for another reason.
-	// Open lists the grants that the fence could not close. Others: another generation is
-	// there, and may write under what a revoke has left open; only this one is over. Both
-	// sides take it.
+	// Fenced reports that this node has fenced a generation with the node of Engines,
+	// whether or not this room asked for it. Open lists the grants that the fence could
+	// not close. Others is true if another generation exists, which may still write under
+	// grants that a revoke left open.
 	Fenced struct {
 		Engines    []messages.Engine
 		Generation rdma.Generation
@@ -126,13 +124,13 @@ type (
 		Others     bool
 	}
 
-	// MetaRead answers ReadMeta with what the landed row says. (Receiver)
+	// MetaRead answers ReadMeta with the room ID stored in the row. (Receiver)
 	MetaRead struct{ Room messages.RoomID }
 
-	// Abort is the caller of this side giving up.
+	// Abort reports that the local caller has given up.
 	Abort struct{ Cause *messages.Cause }
 
-	// Tick is the passing of time, at or after the machine's Deadline.
+	// Tick reports that the machine's Deadline has been reached.
 	Tick struct{}
 )
 

@@ -6,98 +6,95 @@ import (
 	"time"
 )
 
-// Limits is every limit and timeout of a room. A zero field takes its default;
-// the zero value is ready to use.
+// Limits holds every limit and timeout of a room. Resolve gives each zero field its
+// default.
 type Limits struct {
-	// Wait is how long a room waits for the other side when its caller does not
-	// say: a busy prefill instance computes for seconds and queues for more. A
-	// caller that knows better says so. WaitMax cuts what a caller or a peer
-	// asks for, so that no room is for ever.
+	// Wait is how long a room waits for the other side, unless its caller gives a time. A
+	// busy prefill instance computes for seconds and queues for longer. WaitMax caps the
+	// time that a caller or a peer asks for, so that every room ends.
 	Wait, WaitMax time.Duration
 
-	// ResendFirst is when a message that nobody acknowledged is sent again: far
-	// above a round trip, so that a room without loss sends nothing twice. It
-	// doubles up to ResendMost, which bounds what a peer that answers late costs.
+	// ResendFirst is the delay before an unacknowledged message is resent. It is far
+	// above a round trip, so that nothing is sent twice without loss. The delay doubles
+	// up to ResendMost, which limits the traffic to a slow peer.
 	ResendFirst, ResendMost time.Duration
 
-	// Progress is how long a sender's writes may stand still, posted or waiting
-	// for a connection, while nothing of other rooms lands there either. It is
-	// longer than a peer needs to be suspected (3 pings of 500 ms), redialled and
-	// fenced.
+	// Progress is how long a sender with pending writes waits for any write, of any room,
+	// to land at the receiver's node. It exceeds the time needed to suspect a peer (3
+	// pings of 500 ms), fence it and redial.
 	Progress time.Duration
 
-	// Stall is how long a receiver waits for the next byte after the first. The
-	// next prefill step may still be computing, so it is much longer than
-	// Progress: the sender knows, and fails first.
+	// Stall is how long a receiver waits for more bytes once writing has begun. It is
+	// much longer than Progress, because prefill may still be computing the next chunk.
+	// If writes are really stuck, the sender notices and fails first.
 	Stall time.Duration
 
-	// Grace and FloorTokens bound the writing of a room as a whole: Grace plus a
-	// second for every FloorTokens tokens of its length. Prefill computes, and
-	// any network carries, far more than 256 tokens a second.
+	// Grace and FloorTokens limit the total writing time of a room to Grace plus one
+	// second per FloorTokens tokens. Prefill and any network are far faster than the
+	// default of 256 tokens a second.
 	Grace       time.Duration
 	FloorTokens uint64
 
-	// Word is how long a room that failed by itself waits for the decider's word,
-	// so that all participants tell their callers the same cause. Its pages do
-	// not wait for it.
+	// Word is how long a participant that has failed locally waits for the decider's
+	// outcome, so that all callers get the same cause. This wait does not delay the
+	// release of pages.
 	Word time.Duration
 
-	// Decide is how long the decider, having landed itself, waits for the others'
-	// votes beyond its absolute limit; Vote is the same for those who have voted
-	// and wait for the decider. Vote is longer by a Wait, because the decider's
-	// first byte may come so much later, so that the decider's limit passes first
-	// and there is an outcome.
+	// Decide is how long the decider waits for missing votes. Vote is how long a
+	// participant that has voted waits for the outcome. Both start when the total writing
+	// time (see Grace) runs out. Vote exceeds Decide by more than Wait, because the
+	// decider's first byte may arrive up to Wait later. The decider therefore times out
+	// first, and the others get its outcome.
 	Decide, Vote time.Duration
 
-	// Drain is how long the grants of a failed room may stay open before the
-	// receiver fences; Refence is when it tries again for those that a fence
-	// could not close.
+	// Drain is how long the grants of a failed room may stay open before the receiver
+	// fences. Refence is the interval between further fences while a grant stays open.
 	Drain, Refence time.Duration
 
-	// Local is how long an answer of the room's own node may take (a metadata
-	// row read, a grant revoked, writes quiesced). It never depends on a peer.
+	// Local is how long the room's own node may take to read a metadata row, revoke a
+	// grant or quiesce writes. None of these waits for a peer.
 	Local time.Duration
 
-	// Linger is how long an ended room goes on telling those who do not
-	// acknowledge. A peer that is dead is given up before; after it the engine
-	// answers from its record.
+	// Linger is how long an ended room keeps resending unacknowledged messages to live
+	// peers. Afterwards the engine answers from its record of the outcome.
 	Linger time.Duration
 
-	// WriteBytes is how much one write carries: enough to keep a fast link busy,
-	// little enough that a lost one is cheap and that rooms take turns. A single
-	// page row of a tensor is never cut.
+	// WriteBytes is the maximum size of a write. It is large enough to keep a fast link
+	// busy, and small enough that a lost write is cheap and rooms can take turns. A
+	// single page of a tensor is never split.
 	WriteBytes uint64
 
-	// Window is how many writes a room has in flight. Window times WriteBytes is
-	// above the bandwidth-delay product of a 400 Gb/s link with a 2 ms queue.
+	// Window is the maximum number of writes that a room has in flight. Window times
+	// WriteBytes exceeds the bandwidth-delay product of a 400 Gb/s link with a 2 ms
+	// queue.
 	Window int
 
-	// Posts is how often a write is posted before it fails its room.
+	// Posts is how many times a write may be posted before the room fails.
 	Posts int
 
-	// Chunks is how many chunks a room may have, each piece of one that comes layer
-	// by layer counted. 4096 of 256 tokens is a prompt of a million; so is 64 of
-	// 16,384 in up to 1,024 pieces.
+	// Chunks is the maximum number of Chunk events in a room. A prompt of a million
+	// tokens needs 4,096 chunks of 256 tokens. It also fits as 64 chunks of 16,384
+	// tokens, each sent layer by layer in up to 1,024 events.
 	Chunks int
 
-	// GrantRuns is how many runs of pages one part of a grant carries, and
-	// GrantParts how many parts: a part is about 32 KiB on the wire, all of them
-	// together half a million runs. With more than 8192 a part could be larger than
-	// the 256 KiB that remoting sends in one message.
+	// GrantRuns is the maximum number of page runs in one part of a grant, and GrantParts
+	// the maximum number of parts. By default a part is about 32 KiB, and a grant holds
+	// half a million runs. A part with more than 8,192 runs could exceed the 256 KiB
+	// limit of a remoting message.
 	GrantRuns, GrantParts int
 
-	// Entries bounds each list in a message of a room: arrivals of a done,
-	// generations of a quiet.
+	// Entries limits the length of each list in a room message, such as the arrivals in
+	// Done and the generations in Quiet.
 	Entries int
 
-	// EarlyVotes is how many votes a decider keeps for rooms that it does not
-	// have yet, EarlyShare how many of them of one peer instance, and EarlyKeep
-	// for how long: as long as a voter waits at least.
+	// EarlyVotes is how many votes a decider stores for rooms that are not open yet.
+	// EarlyShare is how many of them may come from one instance. EarlyKeep is how long
+	// they are stored; it is at least Vote, the time that a voter waits.
 	EarlyVotes, EarlyShare int
 	EarlyKeep              time.Duration
 }
 
-// Resolve is l with defaults in the zero fields, or what is wrong with it.
+// Resolve returns l with defaults in its zero fields, or an error if a limit is invalid.
 func (l Limits) Resolve() (Limits, error) {
 	for _, f := range l.durations() {
 		if *f.value == 0 {
@@ -173,7 +170,7 @@ func (l *Limits) counts() []countLimit {
 	}
 }
 
-// relations checks what has to hold between limits.
+// relations checks the constraints between limits.
 func (l *Limits) relations() error {
 	for _, r := range []struct {
 		ok   bool
@@ -196,12 +193,12 @@ func (l *Limits) relations() error {
 	return nil
 }
 
-// EngineLimitMost is the longest limit that an engine which names its own pages may give a
-// room. Its callers have their own time-outs: it only keeps a forgotten room from being for ever.
+// EngineLimitMost caps Prompt.Limit. Engines have their own timeouts, so the cap only
+// ensures that a forgotten room ends.
 const EngineLimitMost = 24 * time.Hour
 
-// of is l for a room whose engine gave it a limit. Vote keeps its distance from Wait, so that
-// the decider's limit still passes first.
+// of returns l adjusted to an engine's Prompt.Limit. Vote changes by the same amount as
+// Wait, so that the decider still times out first.
 func (l Limits) of(limit time.Duration) Limits {
 	l.WaitMax = EngineLimitMost
 	if limit <= 0 {
@@ -213,7 +210,7 @@ func (l Limits) of(limit time.Duration) Limits {
 	return l
 }
 
-// wait is how long a room waits whose caller asked for d.
+// wait applies the default and the cap to the waiting time that a caller asked for.
 func (l *Limits) wait(d time.Duration) time.Duration {
 	if d <= 0 {
 		d = l.Wait
@@ -221,7 +218,7 @@ func (l *Limits) wait(d time.Duration) time.Duration {
 	return min(d, l.WaitMax)
 }
 
-// writing is how long the writing of so many tokens may take.
+// writing returns the total time allowed for writing the given number of tokens.
 func (l *Limits) writing(tokens uint64) time.Duration {
 	seconds := tokens / l.FloorTokens
 	if seconds > math.MaxInt64/uint64(2*time.Second) {

@@ -8,7 +8,7 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// topic is what a message that is repeated is about.
+// topic is the type of a message in the outbox.
 type topic uint8
 
 const (
@@ -24,27 +24,27 @@ const (
 	topicQuiet
 )
 
-// outKey names a message that is repeated until it is acknowledged.
+// outKey identifies a message in the outbox.
 type outKey struct {
 	to    messages.Engine
 	topic topic
-	grant rdma.GrantID // of topics that are about one grant
+	grant rdma.GrantID // zero unless the message concerns one grant
 }
 
-// pending is one message that is not acknowledged.
+// pending is an unacknowledged message.
 type pending struct {
 	outKey
-	bodies func(now time.Time) []any // a grant has parts, and says the time that remains
+	bodies func(now time.Time) []any // called for each send, because a grant's parts carry the remaining time
 	due    time.Time
-	pause  time.Duration // until the next resend after due
+	pause  time.Duration // the delay that follows the resend at due
 }
 
-// outbox repeats messages until they are acknowledged.
+// outbox resends messages until they are acknowledged.
 //
 // Invariants:
 //
-//  1. No two entries have one key.
-//  2. Nothing is due for a suspect peer, nor for one that is gone.
+//  1. Keys are unique.
+//  2. Nothing is resent to a peer that is suspect or gone.
 type outbox struct {
 	first, most time.Duration
 	entries     []*pending
@@ -59,8 +59,8 @@ func newOutbox(l *Limits) outbox {
 	}
 }
 
-// put sends a message now, and again until done. An older one of the same key is
-// replaced.
+// put sends a message and schedules its resends. It replaces any message with the same
+// key.
 func (o *outbox) put(now time.Time, k outKey, bodies func(now time.Time) []any) []Effect {
 	if o.gone[k.to] {
 		return nil
@@ -80,23 +80,23 @@ func (o *outbox) send(now time.Time, p *pending, pause time.Duration) []Effect {
 	return out
 }
 
-// done takes an acknowledgement and reports whether it was waited for.
+// done removes a message that has been acknowledged.
 func (o *outbox) done(k outKey) {
 	o.entries = slices.DeleteFunc(o.entries, func(p *pending) bool { return p.outKey == k })
 }
 
-// drop takes out what keep does not keep.
+// drop removes the messages for which keep returns false.
 func (o *outbox) drop(keep func(outKey) bool) {
 	o.entries = slices.DeleteFunc(o.entries, func(p *pending) bool { return !keep(p.outKey) })
 }
 
-// lost gives up a peer for good.
+// lost discards all current and future messages to a peer.
 func (o *outbox) lost(peer messages.Engine) {
 	o.gone[peer] = true
 	o.drop(func(k outKey) bool { return k.to != peer })
 }
 
-// setSuspect stops resends to a peer, or lets them go on at once.
+// setSuspect pauses resends to a peer, or resumes them immediately.
 func (o *outbox) setSuspect(now time.Time, peer messages.Engine, suspect bool) {
 	if !suspect {
 		delete(o.suspect, peer)
@@ -106,8 +106,8 @@ func (o *outbox) setSuspect(now time.Time, peer messages.Engine, suspect bool) {
 	o.suspect[peer] = true
 }
 
-// again makes everything for a peer due now: the pair has a new generation, or
-// is suspect no more.
+// again makes all messages to a peer due immediately. It is called when the link has
+// recovered or has a new generation.
 func (o *outbox) again(now time.Time, peer messages.Engine) {
 	for _, p := range o.entries {
 		if p.to == peer {
@@ -116,7 +116,7 @@ func (o *outbox) again(now time.Time, peer messages.Engine) {
 	}
 }
 
-// resend sends what is due.
+// resend sends the messages that are due.
 func (o *outbox) resend(now time.Time) []Effect {
 	var out []Effect
 	for _, p := range o.entries {
@@ -127,7 +127,7 @@ func (o *outbox) resend(now time.Time) []Effect {
 	return out
 }
 
-// next is when the next resend is due; the zero time for never.
+// next returns when the next resend is due, or the zero time if none is.
 func (o *outbox) next() time.Time {
 	var at time.Time
 	for _, p := range o.entries {
@@ -138,17 +138,17 @@ func (o *outbox) next() time.Time {
 	return at
 }
 
-// waits reports whether a message is not acknowledged yet.
+// waits reports whether a message is still unacknowledged.
 func (o *outbox) waits(k outKey) bool {
 	return slices.ContainsFunc(o.entries, func(p *pending) bool { return p.outKey == k })
 }
 
-// has reports whether anything about a topic is not acknowledged.
+// has reports whether any message of a topic is unacknowledged.
 func (o *outbox) has(t topic) bool {
 	return slices.ContainsFunc(o.entries, func(p *pending) bool { return p.topic == t })
 }
 
-// one is the bodies of a message that has one and never changes.
+// one returns a bodies function for a single, constant message.
 func one(body any) func(time.Time) []any {
 	all := []any{body}
 	return func(time.Time) []any { return all }

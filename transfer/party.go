@@ -10,35 +10,35 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// causeTextMost bounds the text of a cause that came off the wire, in bytes.
+// causeTextMost limits the text of a cause received from a peer, in bytes.
 const causeTextMost = 512
 
-// party is what both machines of a room share: who they are, whom they speak
-// with, what they have yet to hear, and how the room ended.
+// party holds the state common to Sender and Receiver: identity, peers, unacknowledged
+// messages and outcome.
 //
 // Invariants:
 //
-//  1. receivers is empty until route is known; receivers[0] is the decider.
-//  2. outcome is set once, by the step that gives Finish.
+//  1. receivers is empty until route is known. receivers[0] is the decider.
+//  2. outcome is set once, by the step that emits Finish.
 type party struct {
 	self   messages.Engine
 	id     messages.RoomID
 	limits Limits
 
-	now time.Time // of the running step
-	out []Effect  // of the running step
+	now time.Time // time of the current step
+	out []Effect  // effects of the current step
 	box outbox
 
-	watch func(from, to fmt.Stringer) // of transitions, by tests
+	watch func(from, to fmt.Stringer) // lets tests observe transitions
 
 	pairing   *messages.Pairing
 	route     kv.Route
 	receivers []messages.Engine
 
-	fencedBelow map[messages.Engine]uint64 // every generation below is fenced on both sides
-	outcome     *messages.Outcome          // what the caller was told
-	value       string                     // what came by value (Receiver)
-	cause       *messages.Cause            // the first cause of this side, or the decider's
+	fencedBelow map[messages.Engine]uint64 // all lower generations are fenced on both sides
+	outcome     *messages.Outcome          // the outcome reported to the caller
+	value       string                     // the sender's Chunk.Value (Receiver)
+	cause       *messages.Cause            // the first local cause of failure, or the decider's cause
 
 	outcomeBy, voteBy, localBy, lingerBy, absoluteBy deadline
 }
@@ -52,7 +52,7 @@ func newParty(self messages.Engine, id messages.RoomID, l Limits, now time.Time)
 
 func (p *party) emit(effects ...Effect) { p.out = append(p.out, effects...) }
 
-// take is the effects of the step.
+// take returns and clears the effects of the current step.
 func (p *party) take() []Effect {
 	out := p.out
 	p.out = nil
@@ -61,15 +61,15 @@ func (p *party) take() []Effect {
 
 func (p *party) send(to messages.Engine, body any) { p.emit(Send{To: to, Body: body}) }
 
-// repeat sends a message now, and again until it is acknowledged.
+// repeat sends a message and resends it until it is acknowledged.
 func (p *party) repeat(to messages.Engine, t topic, grant rdma.GrantID, body any) {
 	p.emit(p.box.put(p.now, outKey{to, t, grant}, one(body))...)
 }
 
-// acked takes an acknowledgement of a message that is not about a grant.
+// acked stops resending a message that does not concern a grant.
 func (p *party) acked(from messages.Engine, t topic) { p.box.done(outKey{to: from, topic: t}) }
 
-// misfit answers, once, what did not fit. It changes nothing.
+// answerMismatch replies once to an invalid message. It changes no state.
 func (p *party) answerMismatch(to messages.Engine, m *mismatch) {
 	a := &messages.Answer{Field: m.field, Got: m.got, Want: m.want}
 	if p.outcome != nil && p.outcome.GetCause().GetKind() != messages.CauseKind_CAUSE_UNKNOWN_OUTCOME {
@@ -82,7 +82,7 @@ func (p *party) causeOf(kind messages.CauseKind, format string, args ...any) *me
 	return messages.NewCause(kind, fmt.Sprintf(format, args...), p.self.String())
 }
 
-// setRoute fixes who the receivers of the room are. False: nobody is.
+// setRoute determines the room's receivers. It returns false if there are none.
 func (p *party) setRoute(r kv.Route) bool {
 	for _, rank := range p.pairing.Fit.Receivers(r) {
 		m, ok := p.pairing.Member(false, rank)
@@ -96,8 +96,8 @@ func (p *party) setRoute(r kv.Route) bool {
 	return len(p.receivers) > 0
 }
 
-// decider is the receiver that says how the room ended; the zero Engine while
-// that is not known.
+// decider returns the receiver that decides the outcome, or the zero Engine if the route
+// is not known yet.
 func (p *party) decider() messages.Engine {
 	if len(p.receivers) == 0 {
 		return messages.Engine{}
@@ -107,8 +107,8 @@ func (p *party) decider() messages.Engine {
 
 func (p *party) isReceiver(e messages.Engine) bool { return slices.Contains(p.receivers, e) }
 
-// memberOf reports whether e, with this incarnation, is in the rosters of the
-// room, and if not whether another incarnation is.
+// memberOf looks e up in the room's rosters. ok is true if e is there. other is true if
+// another incarnation holds e's rank.
 func (p *party) memberOf(e messages.Engine) (ok, other bool) {
 	prefill := e.Instance == p.pairing.Prefill
 	if !prefill && e.Instance != p.pairing.Decode {
@@ -118,8 +118,8 @@ func (p *party) memberOf(e messages.Engine) (ok, other bool) {
 	return found && m.Engine == e, found && m.Engine != e
 }
 
-// conclude tells the caller how the room ended, and the engine, which answers
-// for it from now on. Once.
+// conclude records the outcome in the engine and reports it to the caller. Only the first
+// call has an effect.
 func (p *party) conclude(o *messages.Outcome, excused bool) {
 	if p.outcome != nil {
 		return
@@ -136,7 +136,7 @@ func (p *party) conclude(o *messages.Outcome, excused bool) {
 	p.emit(f)
 }
 
-// unknown is the outcome of a room whose decider was lost after the vote.
+// unknown returns the outcome for a participant that lost the decider after voting.
 func (p *party) unknown(format string, args ...any) *messages.Outcome {
 	return &messages.Outcome{Cause: p.causeOf(messages.CauseKind_CAUSE_UNKNOWN_OUTCOME, format, args...)}
 }
@@ -154,12 +154,13 @@ func (p *party) onGeneration(ev NewGeneration) {
 	}
 }
 
-// deadlines is when something of what both machines share is due.
+// deadlines returns the earliest of the deadlines that both machines treat alike.
 func (p *party) deadlines() time.Time {
 	return earliest(p.outcomeBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())
 }
 
-// cleanCause is a cause as it came off the wire, made fit to be told on.
+// cleanCause makes a peer's cause safe to forward: it fills in missing parts and
+// truncates long texts.
 func cleanCause(c *messages.Cause, from messages.Engine) *messages.Cause {
 	if c == nil {
 		return &messages.Cause{Kind: messages.CauseKind_CAUSE_PROTOCOL, Text: "the peer gave no cause", Origin: from.String()}
@@ -174,8 +175,7 @@ func cleanCause(c *messages.Cause, from messages.Engine) *messages.Cause {
 	return clean
 }
 
-// cleanOutcome is an outcome as it came off the wire: complete without a cause,
-// or failed with one.
+// cleanOutcome normalizes a peer's outcome, so that it has a cause exactly if it failed.
 func cleanOutcome(o *messages.Outcome, from messages.Engine) *messages.Outcome {
 	if o.GetComplete() {
 		return &messages.Outcome{Complete: true}

@@ -8,53 +8,53 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// Receiver is one room in one decode engine: it grants to the writers that are
-// elected for it, counts what arrives, votes, and, if it is the decider, says
-// how the room ended. Its pages are the engine's again when every grant is
-// closed.
+// Receiver is the state machine of one room in one decode engine. It sends grants to its
+// writers, counts arrivals and votes. If it is the decider, it also decides the outcome.
+// It returns its pages to the engine when no write can reach them.
 //
 // Invariants, after every Step:
 //
-//  1. A grant leaves only after it was installed, and is revoked once.
-//  2. Checking, revoking and voted mean: every named writer is done, every
-//     arrival that it counts on was counted, and every engine that was excused
-//     though elected has acknowledged.
-//  3. In voted no grant is live.
-//  4. The decider concludes once, before it tells anybody; it completes only in
-//     voted and with the vote of every receiver.
-//  5. Who is not the decider ends, once it has voted, with the decider's word or
-//     as unknown.
-//  6. Pages are released once: with a complete outcome, or when every grant is
-//     closed by a revoke that closed, by a fence, or by its writer being quiet
-//     with every generation on its list fenced. Never by time.
-//  7. Every state but closed has a deadline.
+//  1. A grant is sent only after it is installed, and is revoked once.
+//  2. In the states checking, revoking and voted, every named writer has sent Done, and
+//     all arrivals listed there are counted. Every elected engine that was excused has
+//     acknowledged its excuse.
+//  3. In the state voted, no grant is live.
+//  4. The decider records the outcome once, before it sends it. It completes the room
+//     only in the state voted, and only with every receiver's vote.
+//  5. After voting, any other receiver ends with the decider's outcome or with an unknown
+//     outcome.
+//  6. Pages are released once: with a complete outcome, or when every grant is closed. A
+//     grant is closed by a successful revoke, by a fence, or by a Quiet whose listed
+//     generations are all fenced. A timeout never releases pages.
+//  7. Every state except closed has a deadline.
 type Receiver struct {
 	party
 	state  ReceiverState
 	config ReceiverConfig
 
-	writers   []*writer  // the named ones, then the excused ones, each in roster order
-	runs      []tableRun // the pages of the room, packed
+	writers   []*writer  // named writers first, then excused ones, each in roster order
+	runs      []tableRun // the room's pages, packed into runs
 	hasMeta   bool
 	announced bool
 	released  bool
 	early     []Received // votes that came before the pairing
 
-	votes        map[messages.Engine]bool // of receivers that have landed; the decider's
-	participants []messages.Engine        // that hear the outcome; the decider's
+	votes        map[messages.Engine]bool // receivers that have voted (decider only)
+	participants []messages.Engine        // engines that get the outcome (decider only)
 
-	unpaired string // why the instances are not paired, as far as it was told
+	unpaired string // the latest reason from NotPaired, for error texts
 
 	waitBy  deadline // for prefill
 	stallBy deadline // for the next byte
 	fenceBy deadline // for grants that a revoke left open
-	quietBy deadline // for the decider's word, since a writer has ended the room without it
+	quietBy deadline // for the outcome, after a writer went quiet without sending Done
 }
 
 var _ Machine = (*Receiver)(nil)
 
-// NewReceiver begins a room. c.Limits has been resolved. Errors: a range that is
-// none, no source of grant ids, no prefill instance.
+// NewReceiver returns the Receiver of a new room. c.Limits must be the result of
+// Limits.Resolve. It fails if the token range is invalid, or if NewGrantID or Prefill is
+// missing.
 func NewReceiver(now time.Time, c ReceiverConfig) (*Receiver, []Effect, error) {
 	switch {
 	case c.Prefix > c.Length:
@@ -78,19 +78,19 @@ func NewReceiver(now time.Time, c ReceiverConfig) (*Receiver, []Effect, error) {
 	return r, nil, nil
 }
 
-// State names the state.
+// State implements Machine.
 func (r *Receiver) State() string { return r.state.String() }
 
-// Deadline is when the next Tick is due.
+// Deadline implements Machine.
 func (r *Receiver) Deadline() time.Time {
 	absolute := r.absoluteBy
 	if r.state != ReceiverWriting {
-		absolute.clear() // what has landed is not late any more; the vote's limit is made of it
+		absolute.clear() // applies only while writing; r.absoluteBy is kept to compute voteBy
 	}
 	return earliest(r.deadlines(), absolute.at, r.waitBy.at, r.stallBy.at, r.fenceBy.at, r.quietBy.at)
 }
 
-// Step takes one event. What comes after Closed changes nothing.
+// Step implements Machine. It ignores events after Closed.
 func (r *Receiver) Step(now time.Time, ev Event) []Effect {
 	if r.state == ReceiverClosed {
 		return nil
@@ -103,7 +103,7 @@ func (r *Receiver) Step(now time.Time, ev Event) []Effect {
 		r.onPaired(ev)
 	case NotPaired:
 		r.unpaired = ": " + ev.Why
-	case Unpaired: // a room that is paired hears of the engine that is lost
+	case Unpaired: // a paired room gets PeerLost for the affected engine
 	case PeerLost:
 		r.onPeerLost(ev)
 	case Suspect:
@@ -122,7 +122,7 @@ func (r *Receiver) Step(now time.Time, ev Event) []Effect {
 		r.onMetaRead(ev)
 	case Abort:
 		r.fail(abortCause(&r.party, ev.Cause))
-	case Tick: // time is looked at below
+	case Tick: // deadlines are checked below
 	default:
 		panic(fmt.Sprintf("transfer: receiver %s: event %T is not a receiver's", r.id, ev))
 	}
@@ -137,7 +137,7 @@ func (r *Receiver) Step(now time.Time, ev Event) []Effect {
 	return r.take()
 }
 
-// move changes the state, by the table only.
+// move changes the state. It panics if receiverMoves does not allow the transition.
 func (r *Receiver) move(to ReceiverState) {
 	if _, ok := receiverMoves[[2]ReceiverState{r.state, to}]; !ok {
 		panic(illegal("receiver", r.state, to))
@@ -148,16 +148,16 @@ func (r *Receiver) move(to ReceiverState) {
 	r.state = to
 }
 
-// open reports whether this side may still fail by itself.
+// open reports whether the receiver is paired and has neither voted nor ended.
 func (r *Receiver) open() bool { return r.state >= ReceiverGranting && r.state <= ReceiverRevoking }
 
-// ended reports whether this side only drains and tells.
+// ended reports whether the room is over here, apart from cleanup.
 func (r *Receiver) ended() bool { return r.state >= ReceiverDraining }
 
 // decides reports whether this receiver is the decider.
 func (r *Receiver) decides() bool { return len(r.receivers) > 0 && r.decider() == r.self }
 
-// advance does what the state allows.
+// advance makes whatever progress the current state allows.
 func (r *Receiver) advance() {
 	switch r.state {
 	case ReceiverWriting:
@@ -174,7 +174,7 @@ func (r *Receiver) advance() {
 	}
 }
 
-// expire looks at the deadlines.
+// expire handles the deadlines that have passed.
 func (r *Receiver) expire() {
 	expired := messages.CauseKind_CAUSE_EXPIRED
 	if r.quietBy.passed(r.now) {
@@ -243,7 +243,7 @@ func (r *Receiver) expireEnded() {
 	}
 }
 
-// writerOf is what this room has with a prefill engine, nil when nothing.
+// writerOf returns the writer entry of a prefill engine, or nil.
 func (r *Receiver) writerOf(e messages.Engine) *writer {
 	for _, w := range r.writers {
 		if w.engine == e {

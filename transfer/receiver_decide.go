@@ -5,9 +5,9 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// vote says landed, once every revoke is answered. A grant that the provider
-// left open is no danger here: its writer is done and everything it counted on
-// was counted, so nothing of it is on the way.
+// vote casts this receiver's vote once every revoke is answered. A grant that the
+// provider left open is harmless here: its writer is done and all its arrivals are
+// counted, so no write is in flight.
 func (r *Receiver) vote() {
 	for _, w := range r.writers {
 		if w.named && w.state == grantRevoking {
@@ -32,7 +32,7 @@ func (r *Receiver) vote() {
 	})
 }
 
-// decide completes the room when every receiver has landed.
+// decide makes the decider complete the room once every receiver has voted.
 func (r *Receiver) decide() {
 	if !r.decides() {
 		return
@@ -46,35 +46,35 @@ func (r *Receiver) decide() {
 	r.sendOutcome()
 }
 
-// complete ends a room whose bytes are all there.
+// complete ends the room successfully.
 func (r *Receiver) complete(o *messages.Outcome) {
 	r.conclude(o, false)
 	r.free()
 	r.linger()
 }
 
-// tell begins the last state.
+// linger enters the last state before closed, which waits for acknowledgements.
 func (r *Receiver) linger() {
 	r.move(ReceiverTelling)
 	r.voteBy.clear()
 	r.lingerBy.set(r.now.Add(r.limits.Linger))
 }
 
-// tellOutcome tells every participant how the room ended, until it acknowledges.
+// sendOutcome sends the outcome to every participant until it is acknowledged.
 func (r *Receiver) sendOutcome() {
 	for _, e := range r.participants {
 		r.repeat(e, topicOutcome, rdma.GrantID{}, r.outcome)
 	}
 }
 
-// retell says the outcome to who asks for it, if it is not being told anyway.
+// resendOutcome sends the outcome to one engine, unless the outbox is already doing so.
 func (r *Receiver) resendOutcome(to messages.Engine) {
 	if !r.box.waits(outKey{to: to, topic: topicOutcome}) {
 		r.send(to, r.outcome)
 	}
 }
 
-// onLanded takes a receiver's vote.
+// onLanded handles another receiver's vote.
 func (r *Receiver) onLanded(from messages.Engine, vote *messages.Landed) {
 	switch other := r.otherRequest(from, vote); {
 	case !r.decides():
@@ -108,8 +108,8 @@ func (r *Receiver) otherRequest(from messages.Engine, vote *messages.Landed) *me
 	return nil
 }
 
-// onFailed takes the cause of a participant. The decider fails the room, unless
-// it has decided.
+// onFailed handles a participant's failure. The decider fails the room, unless it has
+// already decided.
 func (r *Receiver) onFailed(from messages.Engine, f *messages.Failed) {
 	switch {
 	case !r.decides():
@@ -128,8 +128,8 @@ func (r *Receiver) isSender(e messages.Engine) bool {
 	return e.Instance == r.pairing.Prefill && e.Rank.DP == r.route.PrefillDP
 }
 
-// fail ends the room: by the decider, who decides; by another receiver, as long
-// as it has not voted. Once it has, the cause is handed to the decider.
+// fail ends the room with cause c. The exception is a receiver that has sent its vote: it
+// only forwards c to the decider, which may already have completed the room.
 func (r *Receiver) fail(c *messages.Cause) {
 	switch {
 	case r.state == ReceiverWaiting:
@@ -155,9 +155,9 @@ func (r *Receiver) fail(c *messages.Cause) {
 	}
 }
 
-// dropEarly drops a request that was never paired. Nothing was granted. It stays
-// for its limit, to decline when the pairing comes; an attempt that a later one
-// replaces does not, for that one tells the writers itself.
+// dropEarly fails a room that is not paired yet and so has granted nothing. The machine
+// stays until its wait expires, to send Declined if the pairing arrives. A superseded
+// attempt closes at once, because the new attempt notifies the writers.
 func (r *Receiver) dropEarly(c *messages.Cause) {
 	r.cause = c
 	r.conclude(&messages.Outcome{Cause: c}, false)
@@ -168,7 +168,7 @@ func (r *Receiver) dropEarly(c *messages.Cause) {
 	}
 }
 
-// end ends the room with an outcome that is not complete.
+// end ends the room with a failed or unknown outcome.
 func (r *Receiver) end(o *messages.Outcome) {
 	r.cause = o.GetCause()
 	r.stop()
@@ -177,8 +177,9 @@ func (r *Receiver) end(o *messages.Outcome) {
 	r.drain()
 }
 
-// stop forgets what was to be said while the room was open, but for excuses: who is excused
-// hears no outcome, and would wait for this side's word up to its limit.
+// stop cancels the deadlines and resends of the open room, but keeps resending Failed and
+// Excused. An excused engine gets no outcome, so without its excuse it would wait until
+// it timed out.
 func (r *Receiver) stop() {
 	r.box.drop(func(k outKey) bool { return k.topic == topicFailed || k.topic == topicExcused })
 	for _, d := range []*deadline{&r.waitBy, &r.stallBy, &r.absoluteBy, &r.localBy, &r.voteBy, &r.quietBy} {
@@ -186,7 +187,7 @@ func (r *Receiver) stop() {
 	}
 }
 
-// decline tells the writers of a room that granted nothing yet.
+// decline sends Declined to the named writers, unless a grant has been sent.
 func (r *Receiver) decline() {
 	for _, w := range r.writers {
 		if w.named && w.sent {
@@ -200,7 +201,7 @@ func (r *Receiver) decline() {
 	}
 }
 
-// onOutcome takes the decider's word. Nobody else's counts.
+// onOutcome handles the decider's outcome and ignores any other engine's.
 func (r *Receiver) onOutcome(from messages.Engine, wire *messages.Outcome) {
 	if r.decides() || len(r.receivers) == 0 || from != r.decider() {
 		return
@@ -225,7 +226,7 @@ func (r *Receiver) onOutcome(from messages.Engine, wire *messages.Outcome) {
 	r.send(from, &messages.OutcomeAck{})
 }
 
-// onPeerLost: an engine of the room is gone.
+// onPeerLost handles the loss of a writer or of another receiver.
 func (r *Receiver) onPeerLost(ev PeerLost) {
 	r.box.lost(ev.Engine)
 	cause := ev.Cause
@@ -251,10 +252,12 @@ func (r *Receiver) onPeerLost(ev PeerLost) {
 	}
 }
 
-// writerLost: the death of a writer matters if it still owes something here. So does that
-// of one that has not heard that it is excused, where another receiver may count on it:
-// it may be alive, only not reached from here, and fail by itself for want of this side's
-// word, after the room has completed.
+// writerLost fails the room if the lost writer has not sent Done.
+//
+// With several receivers, it also fails the room if an elected writer has not
+// acknowledged its excuse. That writer may be unreachable only from here and still serve
+// another receiver. It would time out waiting for the excuse, and report a failure for a
+// room that has completed.
 func (r *Receiver) writerLost(w *writer, cause *messages.Cause) {
 	needed := w.named && !w.isDone || w.gates && !w.acked && len(r.receivers) > 1
 	w.lost = true

@@ -23,15 +23,15 @@ func (r *Receiver) drain() {
 	}
 }
 
-// fenceLost fences a grant that a revoke left open and whose writer is gone: it
-// will not say quiet.
+// fenceLost requests a fence if a lost writer's grant is still open after its revoke. A
+// lost writer will never send Quiet.
 func (r *Receiver) fenceLost(w *writer) {
 	if r.state == ReceiverDraining && w.lost && w.state == grantOpen {
 		r.emit(Fence{Peer: w.engine})
 	}
 }
 
-// release gives the pages back when every grant is closed.
+// release returns the pages to the engine once every grant is closed.
 func (r *Receiver) release() {
 	for _, w := range r.writers {
 		if w.named && w.state != grantClosed {
@@ -50,7 +50,7 @@ func (r *Receiver) free() {
 	}
 }
 
-// close ends the machine when everything is told.
+// close closes the machine once it has an outcome and nothing left to send.
 func (r *Receiver) close() {
 	if r.outcome == nil || len(r.box.entries) > 0 || r.waitBy.isSet() {
 		return
@@ -63,7 +63,7 @@ func (r *Receiver) close() {
 
 func (r *Receiver) onRevoked(ev Revoked) {
 	w := r.writerBy(ev.Grant)
-	late := w != nil && w.state == grantOpen && ev.Closed // what had kept it open has ended
+	late := w != nil && w.state == grantOpen && ev.Closed // the provider has closed the grant after all
 	if w == nil || w.state != grantRevoking && !late {
 		return
 	}
@@ -76,8 +76,8 @@ func (r *Receiver) onRevoked(ev Revoked) {
 	r.fenceLost(w)
 }
 
-// onQuiet: a writer has nothing on the way but what the listed generations may
-// still carry.
+// onQuiet handles a writer's report that its writes have stopped. Only writes on the
+// listed generations may still land.
 func (r *Receiver) onQuiet(w *writer, q *messages.Quiet) {
 	list, bad := generations("unknown", q.GetUnknown(), &r.limits)
 	if bad != nil {
@@ -87,7 +87,8 @@ func (r *Receiver) onQuiet(w *writer, q *messages.Quiet) {
 	if w.named && !w.quiet {
 		w.quiet, w.unknown = true, list
 		if r.open() && !w.isDone && !r.decides() {
-			// The writer has told the decider why. One that never had the room tells nobody.
+			// The writer has reported its failure to the decider. Limit the wait for the
+			// outcome, because a decider that never opened the room sends none.
 			r.quietBy.set(r.now.Add(r.limits.Word))
 		}
 		if r.state == ReceiverDraining {
@@ -97,9 +98,9 @@ func (r *Receiver) onQuiet(w *writer, q *messages.Quiet) {
 	r.send(w.engine, &messages.QuietAck{})
 }
 
-// closeQuiet closes a grant whose revoke left it open, if its writer is quiet and
-// every generation that may still carry something is fenced here. It fences those
-// that are not: nothing else can close the grant.
+// closeQuiet handles a quiet writer's grant that its revoke left open. The grant is
+// closed if every generation listed in Quiet is fenced here. Otherwise closeQuiet
+// requests the missing fences.
 func (r *Receiver) closeQuiet(w *writer) {
 	if r.state != ReceiverDraining || w.state != grantOpen || !w.quiet {
 		return
@@ -116,12 +117,13 @@ func (r *Receiver) closeQuiet(w *writer) {
 	}
 }
 
-// fencedHere reports whether a generation is fenced with this grant closed.
+// fencedHere reports whether g is fenced and the fence did not leave w's grant open.
 func (r *Receiver) fencedHere(w *writer, g rdma.Generation) bool {
 	return slices.Contains(w.fenced, g) || w.stuck == "" && g.Number < r.fencedBelow[w.engine]
 }
 
-// onFenced takes a fence, by whomever. What it could not close stays the room's.
+// onFenced handles any fence, including one that another room requested. Grants that the
+// fence could not close are quarantined.
 func (r *Receiver) onFenced(ev Fenced) {
 	for _, w := range r.writers {
 		if !w.named || !slices.Contains(ev.Engines, w.engine) {
@@ -144,8 +146,8 @@ func (r *Receiver) onFenced(ev Fenced) {
 	}
 }
 
-// quarantine keeps the pages of a grant that a fence could not close, and says
-// so once for each reason.
+// quarantine records that a fence could not close w's grant. It emits Quarantine whenever
+// the reason changes.
 func (r *Receiver) quarantine(w *writer, reason string) {
 	if reason == "" {
 		reason = "the fence could not close the grant"
@@ -156,8 +158,8 @@ func (r *Receiver) quarantine(w *writer, reason string) {
 	w.stuck = reason
 }
 
-// fenceOpen fences what a revoke left open, once for each node, and comes again
-// for what a fence could not close.
+// fenceOpen requests one fence for each node that still has an open grant, and schedules
+// the next attempt.
 func (r *Receiver) fenceOpen() {
 	r.fenceBy.set(r.now.Add(r.limits.Refence))
 	var nodes []messages.Node

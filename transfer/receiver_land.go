@@ -8,8 +8,8 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// onReceived hands a message on to what takes it. Before the pairing nothing can
-// be checked: votes wait, all else comes again.
+// onReceived dispatches a message. Messages cannot be checked before the pairing, so
+// until then it stores votes and drops the rest, which peers resend.
 func (r *Receiver) onReceived(ev Received) {
 	if r.pairing == nil {
 		r.keepEarly(ev)
@@ -51,8 +51,7 @@ func isVote(body any) bool {
 	return false
 }
 
-// keepEarly keeps votes that the engine kept for this room before it was opened,
-// one of each engine.
+// keepEarly stores one vote per engine until the pairing arrives.
 func (r *Receiver) keepEarly(ev Received) {
 	switch ev.Body.(type) {
 	case *messages.Landed, *messages.Failed:
@@ -65,12 +64,12 @@ func (r *Receiver) keepEarly(ev Received) {
 	}
 }
 
-// onWriter takes what only a writer of this receiver says.
+// onWriter handles the messages that only this receiver's writers may send.
 func (r *Receiver) onWriter(from messages.Engine, body any) {
 	w := r.writerOf(from)
 	if w == nil {
 		switch body.(type) {
-		case *messages.Quiet: // of a room that gave it nothing
+		case *messages.Quiet: // this room granted that engine nothing
 			r.send(from, &messages.QuietAck{})
 		case *messages.Answer:
 		default:
@@ -102,7 +101,7 @@ func (r *Receiver) onWriter(from messages.Engine, body any) {
 func (r *Receiver) onGrantAck(w *writer, a *messages.GrantAck) {
 	id, bad := grantID("id", a.GetId())
 	if bad != nil || !w.named || id != w.grant || !w.sent {
-		return // an acknowledgement of nothing that this room sent
+		return // this room did not send that grant
 	}
 	r.box.done(outKey{w.engine, topicGrant, w.grant})
 	if a.GetRefused() != nil {
@@ -116,8 +115,8 @@ func (r *Receiver) onGrantAck(w *writer, a *messages.GrantAck) {
 	}
 }
 
-// refusedBy fails a room whose writer will not write. It has not voted, so
-// neither has this side.
+// refusedBy fails the room because a writer will not write. This receiver cannot have
+// voted without that writer.
 func (r *Receiver) refusedBy(c *messages.Cause) {
 	if r.open() {
 		r.fail(c)
@@ -141,8 +140,8 @@ func (r *Receiver) onExcusedAck(w *writer, a *messages.ExcusedAck) {
 	}
 }
 
-// onAnswer: a writer says that the room has failed for it. Without such news an
-// answer changes nothing.
+// onAnswer fails the room if an unfinished writer's Answer carries a failed outcome. It
+// ignores any other Answer.
 func (r *Receiver) onAnswer(w *writer, a *messages.Answer) {
 	if o := a.GetOutcome(); o != nil && !o.GetComplete() && w.named && !w.isDone {
 		r.refusedBy(cleanCause(o.GetCause(), w.engine))
@@ -164,7 +163,7 @@ func (r *Receiver) onArrived(ev Arrived) {
 	}
 }
 
-// begin is the start of the writing, and of its limits.
+// begin enters the writing state and starts its deadlines.
 func (r *Receiver) begin() {
 	if r.state == ReceiverGranting {
 		r.waitBy.clear()
@@ -174,7 +173,7 @@ func (r *Receiver) begin() {
 	}
 }
 
-// onDone takes the word of a writer that all its writes have landed.
+// onDone handles a writer's report that all its writes have landed.
 func (r *Receiver) onDone(w *writer, d *messages.Done) {
 	id, bad := grantID("grant", d.GetGrant())
 	if bad == nil && (!w.named || id != w.grant || !w.sent) {
@@ -194,7 +193,7 @@ func (r *Receiver) onDone(w *writer, d *messages.Done) {
 		if r.decides() && r.outcome != nil {
 			r.resendOutcome(w.engine)
 		}
-		return // counted already, or too late
+		return // a duplicate, or the room has ended
 	}
 	r.begin()
 	r.box.done(outKey{w.engine, topicGrant, w.grant})
@@ -202,7 +201,7 @@ func (r *Receiver) onDone(w *writer, d *messages.Done) {
 		r.fail(r.causeOf(messages.CauseKind_CAUSE_PROTOCOL, "writer %s wrote %d bytes, the grant covers %d", w.engine, d.GetBytes(), w.bytes))
 		return
 	}
-	if w.bytes > 0 && !slices.ContainsFunc(counts, func(c count) bool { return c.arrivals > 0 }) { // nothing would be waited for
+	if w.bytes > 0 && !slices.ContainsFunc(counts, func(c count) bool { return c.arrivals > 0 }) { // the room would complete without waiting for any byte
 		r.fail(r.causeOf(messages.CauseKind_CAUSE_PROTOCOL, "writer %s reports no arrival, but the grant covers %d bytes", w.engine, w.bytes))
 		return
 	}
@@ -218,7 +217,8 @@ func (r *Receiver) onDone(w *writer, d *messages.Done) {
 	r.box.done(outKey{w.engine, topicMissing, w.grant})
 }
 
-// land looks whether everything is there, and says what is missing.
+// land leaves the writing state once all data has arrived. Until then it reports lost
+// arrivals to their writers.
 func (r *Receiver) land() {
 	all := true
 	for _, w := range r.writers {
@@ -247,7 +247,7 @@ func (r *Receiver) land() {
 	r.revokeAll()
 }
 
-// arrived reports whether every arrival that a writer counts on was counted.
+// arrived reports whether all arrivals listed in the writer's Done have been counted.
 func (w *writer) arrived() bool {
 	for _, need := range w.done {
 		if countOf(w.counts, need.stripe) < need.arrivals {
@@ -257,8 +257,8 @@ func (w *writer) arrived() bool {
 	return true
 }
 
-// findMissing looks for arrivals that cannot come any more: their generation is
-// fenced. The writer posts that generation's writes again.
+// findMissing sends Missing for arrivals that can no longer come because their generation
+// is fenced. The writer then reposts that generation's writes.
 func (r *Receiver) findMissing(w *writer) {
 	var missing []rdma.Generation
 	for _, need := range w.done {
@@ -288,7 +288,7 @@ func (r *Receiver) onMetaRead(ev MetaRead) {
 	}
 }
 
-// revokeAll closes the grants, before the vote.
+// revokeAll revokes the live grants in preparation for the vote.
 func (r *Receiver) revokeAll() {
 	r.move(ReceiverRevoking)
 	r.localBy.set(r.now.Add(r.limits.Local))
@@ -304,7 +304,7 @@ func (r *Receiver) revoke(w *writer) {
 	r.emit(Revoke{Grant: w.grant})
 }
 
-// owing says, for people, whom the room waits for.
+// waitingFor describes what the room is waiting for, for error texts.
 func (r *Receiver) waitingFor() string {
 	for _, w := range r.writers {
 		switch {

@@ -10,45 +10,45 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// grantState is where a grant is in this node.
+// grantState is the state of a grant on the receiver's node.
 type grantState uint8
 
 const (
 	grantInstalling grantState = iota
 	grantLive
 	grantRevoking
-	grantOpen   // revoked, and the provider could not close it
-	grantClosed // nothing lands under it any more
+	grantOpen   // revoked, but the provider could not close it
+	grantClosed // no write can land under it
 )
 
 // writer is one prefill engine that this receiver has granted or excused.
 type writer struct {
 	engine messages.Engine
-	named  bool // granted; else excused
-	gates  bool // excused though a receiver with tokens to get would have elected it
+	named  bool // true if granted, false if excused
+	gates  bool // elected but excused; the vote waits for its acknowledgement
 
-	// Of a named writer.
+	// Only for a named writer.
 	grant  rdma.GrantID
 	state  grantState
-	ranges []kv.Range // until they are installed
-	bytes  uint64     // that the grant covers
+	ranges []kv.Range // nil once InstallGrant has been emitted
+	bytes  uint64     // total size of the ranges
 	digest [32]byte
-	value  bool    // what travels by value comes from this one
-	sent   bool    // the grant has left
-	counts []count // arrivals
-	done   []count // arrivals that it counts on
+	value  bool    // this writer supplies Chunk.Value
+	sent   bool    // the grant has been sent
+	counts []count // arrivals counted so far
+	done   []count // arrivals listed in Done
 	isDone bool
 
-	fenced  []rdma.Generation // here, with this grant closed by it
+	fenced  []rdma.Generation // generations fenced here without leaving the grant open
 	stuck   string            // why the last fence could not close the grant
 	quiet   bool
-	unknown []rdma.Generation // of quiet
+	unknown []rdma.Generation // generations listed in Quiet
 	lost    bool
 
-	acked bool // of an excused writer: it has acknowledged
+	acked bool // the writer has acknowledged its excuse, or is lost
 }
 
-// onPaired grants to the writers of the route and excuses the others.
+// onPaired determines the route, elects the writers and replays early votes.
 func (r *Receiver) onPaired(ev Paired) {
 	if r.pairing != nil {
 		return
@@ -113,10 +113,10 @@ func (r *Receiver) elect() {
 	}
 }
 
-// electForAll is what the decider does for the whole room: it finds who is to
-// hear the outcome, and returns the engines that nobody elected. own is whom it
-// names itself. Whom other receivers excuse it does not know; those acknowledge
-// an outcome too.
+// electForAll does the decider's part of the election. It sets r.participants and returns
+// the senders that no receiver elected. own lists the decider's named writers. The
+// decider cannot know which senders the other receivers excuse, so it sends the outcome
+// to all senders that they elected.
 func (r *Receiver) electForAll(own []kv.Rank) (unelected []kv.Rank) {
 	if !r.decides() {
 		return nil
@@ -177,8 +177,8 @@ func (r *Receiver) excuse(w *writer) {
 	})
 }
 
-// onGrantInstalled lets the message that carries the grant leave, or closes a
-// grant of a room that has ended meanwhile.
+// onGrantInstalled sends the installed grant to its writer, or revokes it if the room has
+// ended in the meantime.
 func (r *Receiver) onGrantInstalled(ev GrantInstalled) {
 	w := r.writerBy(ev.Grant)
 	if w == nil || w.state != grantInstalling {
@@ -209,7 +209,7 @@ func (r *Receiver) parts() int {
 	return max(1, (len(r.runs)+r.limits.GrantRuns-1)/r.limits.GrantRuns)
 }
 
-// grantParts is a grant as it goes out now: each part within a message's bounds.
+// grantParts builds the Grant messages for w, each within the message size limit.
 func (r *Receiver) grantParts(w *writer, now time.Time) []any {
 	parts := r.parts()
 	out := make([]any, 0, parts)
@@ -227,16 +227,16 @@ func (r *Receiver) grantParts(w *writer, now time.Time) []any {
 	return out
 }
 
-// remaining is what is left of the room's time, in milliseconds.
+// remaining returns the time that the room has left, in milliseconds.
 func (r *Receiver) remaining(now time.Time) uint64 {
 	until := r.waitBy
-	if !until.isSet() { // another writer has begun: what remains is of the writing
+	if !until.isSet() { // writing has begun, so its deadline applies
 		until = r.absoluteBy
 	}
 	return uint64(max(0, until.at.Sub(now)) / time.Millisecond)
 }
 
-// known tells the engine, once, that prefill has the room.
+// known emits Announced, at most once.
 func (r *Receiver) known() {
 	if !r.announced && !r.ended() {
 		r.announced = true
@@ -244,7 +244,7 @@ func (r *Receiver) known() {
 	}
 }
 
-// declineLate tells the writers of a room that was dropped before it was paired.
+// declineLate notifies the other engines of a room that failed before it was paired.
 func (r *Receiver) declineLate() {
 	r.waitBy.clear()
 	r.lingerBy.set(r.now.Add(r.limits.Linger))

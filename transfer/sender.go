@@ -8,55 +8,57 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// Sender is one room in one prefill engine: it waits for the grants of the
-// receivers that elected it, writes each chunk to them, says done, and ends with
-// the decider's word.
+// Sender is the state machine of one room in one prefill engine. It waits for grants from
+// the receivers that elected it, writes each chunk to them, sends Done and ends with the
+// decider's outcome.
 //
 // Invariants, after every Step:
 //
-//  1. Nothing is posted before the instances are paired and the receiver has
-//     granted; and nothing after the room has ended (draining, quiet, closed).
-//  2. flying are the posted writes without a completion; there are never more
-//     than Limits.Window.
-//  3. A write is posted again only if nothing of it left, or every generation
-//     that carried it is fenced on both sides; and at most Limits.Posts times.
-//  4. A target is done only if the last chunk is planned and each of its writes
-//     has landed; in voted every target is done or excused, and flying is empty.
-//  5. From voted the room ends with the decider's word or as unknown: the state
-//     is left only by an outcome, by its decider's loss or limit, or by missing
-//     arrivals, which take the vote back.
-//  6. Sources are unpinned once, in quiet or closed, when flying is empty.
-//  7. In quiet every receiver that granted is told the generations on which a
-//     write to it was unknown, until it acknowledges, is lost, or Linger passes.
-//  8. Every state but closed has a deadline.
+//  1. A write is posted only after the instances are paired and its receiver has granted.
+//     Nothing is posted in the states draining, quiet and closed.
+//  2. The map flying holds the posted writes that have not completed. There are at most
+//     Limits.Window of them.
+//  3. A write is reposted only if none of its bytes were sent, or if every generation
+//     that carried it is fenced on both sides. It is posted at most Limits.Posts times.
+//  4. A target is done only if the last chunk is planned and all its writes have landed.
+//     In the state voted, every target is done or excused, and no write is in flight.
+//  5. After voting, the sender ends with the decider's outcome. If the decider is lost or
+//     does not answer in time, the outcome is unknown. Only a Missing message withdraws
+//     the vote.
+//  6. Sources are unpinned once, in the state quiet or closed, with no write in flight.
+//  7. In the state quiet, every receiver that granted is sent the generations on which a
+//     write to it had an unknown result. Resends stop when the receiver acknowledges or
+//     is lost, or when Linger has passed.
+//  8. Every state except closed has a deadline.
 type Sender struct {
 	party
 	state     SenderState
 	announced bool
-	targets   []*target // in roster order, from when the route is known
+	targets   []*target // in roster order; empty until the route is known
 	chunks    []Chunk
-	forwarded *messages.Cause // what was handed to the decider after the vote
+	forwarded *messages.Cause // a failure forwarded to the decider after the vote
 
 	flying    map[rdma.WriteID]*write
 	lastWrite rdma.WriteID
-	turn      int  // of targets: whose write is posted next
-	posted    bool // a write of the room was given to the transport
+	turn      int  // round-robin cursor over targets
+	posted    bool // at least one write has been posted
 	unpinned  bool
 
-	// Of an engine that names its own pages.
+	// See SenderConfig.Own.
 	own     bool
-	prompt  Prompt // once announced
-	granted bool   // Granted was told
+	prompt  Prompt // set once the room is announced
+	granted bool   // Granted has been emitted
 
 	answerBy   deadline      // for the receivers' grants and excuses
-	answerIn   time.Duration // of answerBy, for people
-	chunkBy    deadline      // for the first chunk, from the first grant on
-	progressBy deadline      // for the next byte to land, while something is to be written
+	answerIn   time.Duration // the duration behind answerBy, for error texts
+	chunkBy    deadline      // for the first chunk; starts with the first grant
+	progressBy deadline      // for the next write to land, while writes are pending
 }
 
 var _ Machine = (*Sender)(nil)
 
-// NewSender begins a room. c.Limits has been resolved.
+// NewSender returns the Sender of a new room. c.Limits must be the result of
+// Limits.Resolve.
 func NewSender(now time.Time, c SenderConfig) (*Sender, []Effect) {
 	limits := c.Limits
 	if c.Own {
@@ -72,16 +74,16 @@ func NewSender(now time.Time, c SenderConfig) (*Sender, []Effect) {
 	return s, nil
 }
 
-// awaitAnswers gives the receivers this time, as the caller asked for it, to answer.
+// awaitAnswers starts the deadline for grants and excuses. Zero means Limits.Wait.
 func (s *Sender) awaitAnswers(wait time.Duration) {
 	s.answerIn = s.limits.wait(wait)
 	s.answerBy.set(s.now.Add(s.answerIn))
 }
 
-// State names the state.
+// State implements Machine.
 func (s *Sender) State() string { return s.state.String() }
 
-// Deadline is when the next Tick is due.
+// Deadline implements Machine.
 func (s *Sender) Deadline() time.Time {
 	at := earliest(s.deadlines(), s.absoluteBy.at, s.answerBy.at, s.chunkBy.at, s.progressBy.at)
 	for _, t := range s.targets {
@@ -90,7 +92,7 @@ func (s *Sender) Deadline() time.Time {
 	return at
 }
 
-// Step takes one event. What comes after Closed changes nothing.
+// Step implements Machine. It ignores events after Closed.
 func (s *Sender) Step(now time.Time, ev Event) []Effect {
 	if s.state == SenderClosed {
 		return nil
@@ -126,7 +128,7 @@ func (s *Sender) Step(now time.Time, ev Event) []Effect {
 		s.onQuiesced(ev)
 	case Abort:
 		s.fail(abortCause(&s.party, ev.Cause))
-	case Fenced, Tick: // completions say what a fence did; time is looked at below
+	case Fenced, Tick: // Written reports the results of a fence; deadlines are checked below
 	default:
 		panic(fmt.Sprintf("transfer: sender %s: event %T is not a sender's", s.id, ev))
 	}
@@ -138,7 +140,7 @@ func (s *Sender) Step(now time.Time, ev Event) []Effect {
 	return s.take()
 }
 
-// move changes the state, by the table only.
+// move changes the state. It panics if senderMoves does not allow the transition.
 func (s *Sender) move(to SenderState) {
 	if _, ok := senderMoves[[2]SenderState{s.state, to}]; !ok {
 		panic(illegal("sender", s.state, to))
@@ -149,13 +151,13 @@ func (s *Sender) move(to SenderState) {
 	s.state = to
 }
 
-// open reports whether the room has not ended for this side.
+// open reports whether the sender has neither voted nor ended.
 func (s *Sender) open() bool { return s.state == SenderWaiting || s.state == SenderWriting }
 
-// ended reports whether this side only drains and tells.
+// ended reports whether the room is over here, apart from cleanup.
 func (s *Sender) ended() bool { return s.state > SenderVoted }
 
-// advance does what the state allows: plans chunks, posts, says done, votes.
+// advance plans chunks, posts writes, sends Done and votes, as far as the state allows.
 func (s *Sender) advance() {
 	if !s.open() || len(s.targets) == 0 {
 		return
@@ -180,14 +182,14 @@ func (s *Sender) advance() {
 	s.watchProgress()
 }
 
-// expire looks at the deadlines.
+// expire handles the deadlines that have passed.
 func (s *Sender) expire() {
 	switch s.state {
 	case SenderWaiting, SenderWriting:
 		s.expireOpen()
 	case SenderVoted:
 		if s.voteBy.passed(s.now) {
-			s.acked(s.decider(), topicFailed) // a cause that was handed on: it is not waited for
+			s.acked(s.decider(), topicFailed) // stop resending a forwarded failure
 			s.end(s.unknown("the decider %s sent no outcome within the limit after this side's vote", s.decider()))
 		}
 	case SenderDraining:
@@ -210,7 +212,7 @@ func (s *Sender) expireOpen() {
 	case s.answerBy.passed(s.now) && s.allExcused() && s.own:
 		s.leave(s.causeOf(messages.CauseKind_CAUSE_EXPIRED, "prefill's last chunk did not come within %v", s.answerIn))
 	case s.answerBy.passed(s.now) && s.allExcused():
-		s.excused() // its caller never came
+		s.excused() // the caller never opened the room
 	case s.answerBy.passed(s.now) && len(s.targets) == 0:
 		s.fail(s.causeOf(messages.CauseKind_CAUSE_EXPIRED, "no receiver granted or excused this engine within %v", s.answerIn))
 	case s.answerBy.passed(s.now) && len(unanswered) > 0:
@@ -224,7 +226,7 @@ func (s *Sender) expireOpen() {
 	}
 }
 
-// abortCause is the caller's cause, or that it gave none.
+// abortCause returns c, or a default cause if c is nil.
 func abortCause(p *party, c *messages.Cause) *messages.Cause {
 	if c == nil {
 		return p.causeOf(messages.CauseKind_CAUSE_ABORTED, "the caller gave up")

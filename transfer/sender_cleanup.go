@@ -8,15 +8,15 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// Succeed makes a fresh Sender the successor of one whose actor died before it
-// had said done to anybody. Nothing of the room is in flight any more; what is
-// left is to tell the decider that the room has failed, and the receivers which
-// had granted that this side is quiet. (Sender, as its first event)
+// Succeed turns a new Sender into a cleanup sender, and must be its first event. A
+// cleanup sender replaces a Sender whose actor died before sending any Done. The room's
+// writes have already stopped, so it only sends Failed to the decider and Quiet to the
+// receivers that granted. (Sender)
 type Succeed struct {
 	Pairing  *messages.Pairing
 	DecodeDP int
-	Granted  []messages.Engine // receivers whose grant was heard
-	Unknown  []rdma.Generation // on which a write was unknown
+	Granted  []messages.Engine // receivers whose grant had arrived
+	Unknown  []rdma.Generation // generations that carried a write with an unknown result
 	Cause    *messages.Cause
 }
 

@@ -8,9 +8,9 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// fail ends the room by this side's own will, as long as it has not voted. Once
-// it has, the cause is handed to the decider, whose word ends the room. Who is
-// excused is no participant: its part ends, and the room may complete.
+// fail ends the room with cause c. A sender that has voted only forwards c to the decider
+// and waits for the outcome. An excused sender ends only its own part, and the room may
+// still complete.
 func (s *Sender) fail(c *messages.Cause) {
 	switch s.state {
 	case SenderWaiting, SenderWriting:
@@ -29,7 +29,7 @@ func (s *Sender) fail(c *messages.Cause) {
 		}
 		return
 	default:
-		return // the first cause stands
+		return // keep the first cause
 	}
 	s.cause = c
 	if d := s.decider(); len(s.receivers) > 0 && !s.box.gone[d] {
@@ -42,7 +42,7 @@ func (s *Sender) fail(c *messages.Cause) {
 	s.end(&messages.Outcome{Cause: c})
 }
 
-// end ends the room with an outcome that is not complete.
+// end ends the room with a failed or unknown outcome.
 func (s *Sender) end(o *messages.Outcome) {
 	if s.cause == nil {
 		s.cause = o.GetCause()
@@ -52,7 +52,7 @@ func (s *Sender) end(o *messages.Outcome) {
 	s.drain()
 }
 
-// stop forgets what was to be written and said.
+// stop discards unposted writes, the open room's deadlines and all resends except Failed.
 func (s *Sender) stop() {
 	s.chunks = nil
 	for _, t := range s.targets {
@@ -76,8 +76,8 @@ func (s *Sender) drain() {
 	s.emit(Quiesce{})
 }
 
-// quiesceAgain asks again for what never waits for a peer, and fences the pairs
-// on which writes are still in flight: the last resort.
+// quiesceAgain repeats a Quiesce that has timed out. As a last resort, it also fences the
+// connections that still have writes in flight.
 func (s *Sender) quiesceAgain() {
 	s.localBy.set(s.now.Add(s.limits.Local))
 	s.emit(Quiesce{})
@@ -88,7 +88,7 @@ func (s *Sender) quiesceAgain() {
 	}
 }
 
-// onQuiesced: every write of the room has completed.
+// onQuiesced ends draining, since every write of the room has completed.
 func (s *Sender) onQuiesced(ev Quiesced) {
 	if s.state != SenderDraining {
 		return
@@ -101,8 +101,8 @@ func (s *Sender) onQuiesced(ev Quiesced) {
 	s.quiet()
 }
 
-// sawUnknown keeps a generation on which a write was unknown. Generations are of
-// one pair of nodes; one that no completion told of could be of any.
+// sawUnknown records a generation on which a write had an unknown result. If no
+// completion has tied the generation to a target, it is recorded for all targets.
 func (s *Sender) sawUnknown(g rdma.Generation) {
 	if slices.ContainsFunc(s.targets, func(t *target) bool { return slices.Contains(t.unknown, g) }) {
 		return
@@ -112,7 +112,7 @@ func (s *Sender) sawUnknown(g rdma.Generation) {
 	}
 }
 
-// quiet: nothing of the room reads a source any more. The receivers hear it.
+// quiet unpins the sources and sends Quiet to every receiver that has sent a grant.
 func (s *Sender) quiet() {
 	s.move(SenderQuiet)
 	s.lingerBy.set(s.now.Add(s.limits.Linger))
@@ -135,7 +135,8 @@ func (s *Sender) unpin() {
 	}
 }
 
-// close ends the machine when everything is told.
+// close closes a quiet machine once it has an outcome and nothing left to send, or once
+// Linger has passed.
 func (s *Sender) close() {
 	if s.state != SenderQuiet || len(s.box.entries) > 0 && !s.lingerBy.passed(s.now) {
 		return
@@ -152,14 +153,15 @@ func (s *Sender) close() {
 	s.emit(Closed{})
 }
 
-// onOutcome takes the decider's word. Nobody else's counts.
+// onOutcome handles an outcome. Only the decider's outcome is final.
 func (s *Sender) onOutcome(from messages.Engine, wire *messages.Outcome) {
 	if len(s.targets) == 0 && s.decides(from) {
 		s.meet(from)
 	}
 	if len(s.targets) == 0 || from != s.decider() {
-		// Another receiver's record, in answer to a done that comes after its end. The decider
-		// may have ended the room before it knew of this writer: it hears the cause, and answers.
+		// A receiver whose room has ended answers a late Done with its recorded outcome.
+		// The decider may have ended the room without knowing of this writer, so report
+		// the failure to the decider, which replies with the outcome.
 		if s.isReceiver(from) && !wire.GetComplete() {
 			s.fail(cleanOutcome(wire, from).GetCause())
 		}
@@ -167,9 +169,9 @@ func (s *Sender) onOutcome(from messages.Engine, wire *messages.Outcome) {
 	}
 	o := cleanOutcome(wire, from)
 	switch {
-	case s.outcome != nil: // it was told already, or counts as unknown
+	case s.outcome != nil: // the caller already has an outcome
 		s.acked(from, topicFailed)
-	case s.allExcused() && o.GetComplete(): // no participant; it fits
+	case s.allExcused() && o.GetComplete(): // valid: a room completes without an excused sender's vote
 	case o.GetComplete() && s.state != SenderVoted:
 		s.answerMismatch(from, differs("outcome", "complete", "failed: this writer has not voted ("+s.state.String()+")"))
 		return
@@ -195,15 +197,15 @@ func (s *Sender) onOutcome(from messages.Engine, wire *messages.Outcome) {
 	s.send(from, &messages.OutcomeAck{})
 }
 
-// decides reports whether this receiver would be the decider of its rooms.
+// decides reports whether e is the decider on the route to its DP rank.
 func (s *Sender) decides(e messages.Engine) bool {
 	r := kv.Route{PrefillDP: s.self.Rank.DP, DecodeDP: e.Rank.DP, Room: s.id.Room}
 	receivers := s.pairing.Fit.Receivers(r)
 	return len(receivers) > 0 && receivers[0] == e.Rank
 }
 
-// onPeerLost: an engine of the room is gone. Whether a sibling's death matters
-// is for the receivers that it still owes something.
+// onPeerLost handles the loss of a receiver. The loss of another sender is left to the
+// receivers, which know whether they still need it.
 func (s *Sender) onPeerLost(ev PeerLost) {
 	s.box.lost(ev.Engine)
 	if !s.isReceiver(ev.Engine) {

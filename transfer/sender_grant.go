@@ -8,7 +8,8 @@ import (
 	"kvferry/messages"
 )
 
-// onGrant takes a part of a grant. It counts when all parts are there.
+// onGrant handles one part of a grant. The grant takes effect when all parts have
+// arrived.
 func (s *Sender) onGrant(from messages.Engine, g *messages.Grant) {
 	p, bad := readGrant(g, &s.limits)
 	if bad != nil {
@@ -43,7 +44,7 @@ func (s *Sender) onGrant(from messages.Engine, g *messages.Grant) {
 	}
 }
 
-// collect keeps a part. False: it is of another grant than the parts before.
+// collect stores a part. It returns false if the earlier parts belong to another grant.
 func (t *target) collect(p *grantPart) bool {
 	if t.part == nil {
 		t.part, t.parts, t.grantSeen = p, make([][]tableRun, p.parts), true
@@ -58,7 +59,8 @@ func (t *target) collect(p *grantPart) bool {
 	return true
 }
 
-// accept checks a whole grant against this side's own plan.
+// accept checks a fully assembled grant against the sender's plan, then acknowledges or
+// refuses it.
 func (s *Sender) accept(t *target) {
 	p := t.part
 	if s.own && s.announced {
@@ -101,8 +103,7 @@ func (s *Sender) accept(t *target) {
 	}
 }
 
-// planOf is this side's plan for a whole grant, and where the receiver keeps the
-// request.
+// planOf returns the sender's plan for an assembled grant, and the receiver's pages.
 func (s *Sender) planOf(t *target, p *grantPart) (*kv.Pair, kv.Placement, error) {
 	at := kv.Placement{Slot: p.slot, MetaRow: p.metaRow}
 	pair, err := s.pairing.Fit.Pair(s.route, s.self.Rank, t.receiver.Rank, p.prefix, p.length)
@@ -119,8 +120,7 @@ func (s *Sender) ackGrant(t *target) {
 	s.send(t.receiver, &messages.GrantAck{Id: t.grant[:], Known: s.announced})
 }
 
-// refuse answers a grant under which nothing will be written. If the room has
-// not ended yet it ends by that.
+// refuse rejects a grant and fails the room, unless the room has already ended.
 func (s *Sender) refuse(t *target, p *grantPart, answer *messages.GrantAck) {
 	answer.Id = p.id[:]
 	answer.Known = s.announced
@@ -153,7 +153,7 @@ func (s *Sender) rosterAnswer() *messages.GrantAck {
 	}
 }
 
-// endCause is why the room ended for this side.
+// endCause returns why the room ended on this side.
 func (s *Sender) endCause() *messages.Cause {
 	if s.cause != nil {
 		return s.cause
@@ -161,7 +161,7 @@ func (s *Sender) endCause() *messages.Cause {
 	return s.causeOf(messages.CauseKind_CAUSE_PROTOCOL, "the room has ended here")
 }
 
-// onExcused takes the word of a receiver that needs nothing of this engine.
+// onExcused handles a receiver's report that it needs nothing from this engine.
 func (s *Sender) onExcused(from messages.Engine, e *messages.Excused) {
 	r, bad := readRosters(e.GetPrefillRoster(), e.GetDecodeRoster())
 	if bad != nil {
@@ -194,7 +194,7 @@ func (s *Sender) onExcused(from messages.Engine, e *messages.Excused) {
 	}
 }
 
-// onDeclined ends the attempt: a receiver dropped the request before its grant.
+// onDeclined fails the room because a receiver dropped the request before granting.
 func (s *Sender) onDeclined(from messages.Engine, d *messages.Declined) {
 	t := s.meet(from)
 	switch {

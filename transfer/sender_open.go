@@ -9,48 +9,48 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// targetState is what a receiver has said to this writer.
+// targetState records how a receiver has answered this sender.
 type targetState uint8
 
 const (
 	awaited targetState = iota // neither granted nor excused yet
 	granted
 	excused
-	refused // its grant did not fit; the room has failed
+	refused // the sender refused the grant; the room has failed
 )
 
-// target is one receiver that a writer has to do with: one that elected it, or
-// the decider, which excuses engines that nobody elected.
+// target is a receiver that elected this sender. If none did, the only target is the
+// decider, which excuses unelected senders.
 type target struct {
 	receiver messages.Engine
 	elected  bool
 	state    targetState
 
-	// From the parts of its grant, until the grant is whole.
+	// The parts of the grant, until all have arrived.
 	part  *grantPart
 	parts [][]tableRun
 	got   int
 
-	// Of the grant.
-	grantSeen      bool // some of a grant was heard, so it hears when this side is quiet
+	// The grant. An excuse sets only length and prompt.
+	grantSeen      bool // a part has arrived, so the receiver must be sent Quiet
 	grant          rdma.GrantID
-	answer         *messages.GrantAck // that refused it
+	answer         *messages.GrantAck // the refusal, if the grant was refused
 	prefix, length uint64
-	prompt         string // its hash
+	prompt         string // the prompt's hash
 	pair           *kv.Pair
-	at             kv.Placement // of the receiver
-	knownSent      bool         // that prefill has announced the room
+	at             kv.Placement // the receiver's pages
+	knownSent      bool         // the room's announcement has been sent to the receiver
 
-	next    int      // of the chunks: the first that is not planned
-	writes  []*write // planned, in order
-	todo    []*write // of writes: to be posted, in order
-	landed  int      // of writes
+	next    int      // index of the first unplanned chunk
+	writes  []*write // all planned writes, in order
+	todo    []*write // writes waiting to be posted, in order
+	landed  int      // number of writes that have landed
 	done    bool
-	unknown []rdma.Generation // that carried a write whose outcome was unknown
-	partial []count           // of those writes: arrivals that the receiver counts all the same
+	unknown []rdma.Generation // generations that carried a write with an unknown result
+	partial []count           // arrivals that those writes caused at the receiver
 
-	retryAt deadline // for todo, after the transport took nothing
-	pause   int      // how often that has happened since something landed
+	retryAt deadline // when posting resumes after the transport did not take a write
+	pause   int      // number of such pauses since a write last landed
 }
 
 func (s *Sender) onPaired(ev Paired) {
@@ -59,8 +59,8 @@ func (s *Sender) onPaired(ev Paired) {
 	}
 }
 
-// onUnpaired forgets a pairing that no message of the room has used. A room that
-// uses one hears of the engine that is lost.
+// onUnpaired forgets the pairing if the room has not used it. A room that has used it
+// gets PeerLost for the affected engine.
 func (s *Sender) onUnpaired() {
 	if len(s.targets) == 0 {
 		s.pairing = nil
@@ -86,8 +86,8 @@ func (s *Sender) onOpen(ev Open) {
 	s.comparePrompts()
 }
 
-// onReceived hands a message on to what takes it. Without a pairing nothing can
-// be checked: it changes nothing, is not acknowledged, and comes again.
+// onReceived dispatches a message. Without a pairing the message cannot be checked, so it
+// is dropped and the peer resends it.
 func (s *Sender) onReceived(ev Received) {
 	if s.pairing == nil {
 		return
@@ -126,8 +126,8 @@ func (s *Sender) onReceived(ev Received) {
 	}
 }
 
-// meet is the target of a receiver, and fixes the route by the first message
-// that could be read. nil: this engine has nothing to do with that receiver.
+// meet returns the target for a receiver, or nil if the receiver is not a target. The
+// first call determines the route.
 func (s *Sender) meet(from messages.Engine) *target {
 	if len(s.targets) == 0 {
 		s.setTargets(kv.Route{PrefillDP: s.self.Rank.DP, DecodeDP: from.Rank.DP, Room: s.id.Room})
@@ -158,7 +158,7 @@ func (s *Sender) setTargets(r kv.Route) {
 	}
 }
 
-// unanswered is the receivers that have neither granted nor excused.
+// unanswered returns the receivers that have sent neither a grant nor an excuse.
 func (s *Sender) unanswered() []messages.Engine {
 	var out []messages.Engine
 	for _, t := range s.targets {
@@ -178,7 +178,7 @@ func (s *Sender) allExcused() bool {
 	return len(s.targets) > 0
 }
 
-// excused ends the part of an engine that nobody needs.
+// excused successfully ends the part of a sender that no receiver needs.
 func (s *Sender) excused() { s.endExcused(&messages.Outcome{Complete: true}) }
 
 func (s *Sender) endExcused(o *messages.Outcome) {
@@ -189,7 +189,7 @@ func (s *Sender) endExcused(o *messages.Outcome) {
 	s.emit(Closed{})
 }
 
-// onChunk takes what prefill finished. Before pairing and grants it waits here.
+// onChunk checks a finished chunk and queues it for planning.
 func (s *Sender) onChunk(c Chunk) {
 	if s.ended() {
 		return
@@ -245,8 +245,8 @@ func (s *Sender) checkChunk(c Chunk) *messages.Cause {
 	return nil
 }
 
-// fits answers whether the chunks from first to last are what a grant wants: from
-// its prefix at the latest, up to exactly its length.
+// fits checks the chunks from first to last against t's grant, and returns nil if they
+// match. They must start at or before its prefix and end exactly at its length.
 func (s *Sender) fits(t *target, first, last Chunk) *messages.Cause {
 	if t.state != granted {
 		return nil

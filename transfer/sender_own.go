@@ -6,11 +6,11 @@ import (
 	"kvferry/messages"
 )
 
-// What a sender does beyond the others for an engine that names its own pages: it compares
-// the prompts of both sides, keeps the engine's limit, and waits for the last chunk even
-// where nobody needs anything of this rank.
+// This file holds the comparison of prompts, and the extra rules for an engine that names
+// its own pages. Such an engine sets its own time limit, and its sender waits for the
+// last chunk even when excused.
 
-// differs is why a receiver has another prompt than this side; nil: it has the same.
+// differs returns how a receiver's prompt differs from the caller's, or nil.
 func (s *Sender) differs(receiver messages.Engine, length uint64, hash string) *messages.Cause {
 	switch {
 	case length != s.prompt.Length:
@@ -51,28 +51,28 @@ func (s *Sender) reject(c *messages.Cause) {
 	s.fail(c)
 }
 
-// tellGranted tells, once, that the pages of all receivers are known.
+// emitGranted emits Granted once the room is announced and all targets have answered.
 func (s *Sender) emitGranted() {
 	if s.granted || !s.announced || len(s.unanswered()) > 0 {
 		return
 	}
 	s.granted = true
 	s.emit(Granted{})
-	if s.allExcused() { // only the last chunk is waited for
+	if s.allExcused() { // restart the deadline, to wait for the last chunk
 		s.awaitAnswers(0)
 	}
 }
 
-// waitFor keeps a room that a receiver has opened for as long as that one waits: the caller
-// of this side may come late, and is to find it.
+// waitFor keeps an unannounced room open for as long as the receiver waits, so that a
+// late caller still finds it.
 func (s *Sender) waitFor(remaining time.Duration) {
 	if by := s.now.Add(remaining); s.own && !s.announced && s.answerBy.at.Before(by) {
 		s.answerBy.set(by)
 	}
 }
 
-// beginAgain gives the room its whole limit anew: routers may ask decode only when prefill
-// is done.
+// beginAgain restarts the room's time limit, because a router may contact decode only
+// after prefill has finished.
 func (s *Sender) beginAgain() {
 	if s.answerBy.isSet() {
 		s.awaitAnswers(0)
@@ -82,6 +82,6 @@ func (s *Sender) beginAgain() {
 	}
 }
 
-// leave ends the part of an engine that nobody needs, but whose caller did not finish. The
-// room may complete without it.
+// leave fails the part of a sender that no receiver needs. The room may complete without
+// it.
 func (s *Sender) leave(c *messages.Cause) { s.endExcused(&messages.Outcome{Cause: c}) }

@@ -11,25 +11,25 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// writeState is where one write is.
+// writeState is the state of one write.
 type writeState uint8
 
 const (
-	writeTodo    writeState = iota // no byte of it is on the way
-	writeFlying                    // the transport has it
+	writeTodo    writeState = iota // no byte is in flight
+	writeFlying                    // posted and not completed
 	writeLanded                    // every byte is at the receiver
-	writeUnknown                   // some may land until its generation is fenced
+	writeUnknown                   // bytes may land until the generation is fenced
 )
 
-// write is one write of a plan: posted until it has landed.
+// write is one planned write. It is reposted until it lands.
 type write struct {
 	target     *target
 	copies     []kv.Copy
 	bytes      uint64
 	state      writeState
-	posts      int             // that may have moved a byte
-	generation rdma.Generation // that carried the last of them
-	arrivals   []rdma.Arrival  // that the receiver is to count, once landed
+	posts      int             // number of posts that may have moved bytes
+	generation rdma.Generation // the generation of the last post
+	arrivals   []rdma.Arrival  // arrivals that the landed write caused at the receiver
 }
 
 // plan turns chunks into writes, in order, for every receiver that has granted.
@@ -60,11 +60,11 @@ func (s *Sender) plan() {
 	}
 }
 
-// layersOf is the layers that a chunk is the first to have.
+// layersOf returns the layers that chunk n adds. The zero range means all layers.
 func (s *Sender) layersOf(n int) kv.LayerRange {
 	var r kv.LayerRange
 	if n > 0 {
-		r.Low = s.chunks[n-1].Layers // 0: that one was whole
+		r.Low = s.chunks[n-1].Layers // 0 if the previous chunk finished all its layers
 	}
 	if r.High = s.chunks[n].Layers; r.Low > 0 && r.High == 0 {
 		r.High = math.MaxInt
@@ -72,7 +72,7 @@ func (s *Sender) layersOf(n int) kv.LayerRange {
 	return r
 }
 
-// post fills the window, the targets taking turns.
+// post posts writes round-robin over the targets until the window is full.
 func (s *Sender) post() {
 	if !s.open() {
 		return
@@ -100,8 +100,8 @@ func (s *Sender) post() {
 	}
 }
 
-// landing takes a write out of flight. nil: it was taken out when the transport
-// had quiesced the room.
+// takeFlying removes a write from flying and returns it. It returns nil if Quiesced has
+// already removed the write.
 func (s *Sender) takeFlying(id rdma.WriteID) *write {
 	w := s.flying[id]
 	if w == nil {
@@ -126,8 +126,8 @@ func (s *Sender) onNotTaken(ev NotTaken) {
 	}
 }
 
-// again queues a write of which nothing left. It waits a little: the transport
-// has no connection, and says when there is a new one.
+// again requeues a write that sent no bytes. The transport has no connection, so posting
+// pauses until a backoff has passed or a new generation is up.
 func (s *Sender) again(w *write) {
 	w.posts--
 	t := w.target
@@ -137,7 +137,7 @@ func (s *Sender) again(w *write) {
 	}
 	s.queue(w)
 	if t.retryAt.isSet() {
-		return // of the same trouble as the write before
+		return // an earlier write has already started the pause
 	}
 	pause := s.limits.ResendFirst << min(t.pause, 16)
 	t.retryAt.set(s.now.Add(min(pause, s.limits.ResendMost)))
@@ -167,7 +167,7 @@ func (s *Sender) onWritten(ev Written) {
 	case rdma.NotPosted:
 		s.again(w)
 	case rdma.Refused:
-		// Final. While the room lives its receiver should have taken it.
+		// Do not retry: a receiver accepts every valid write while its room is open.
 		w.state = writeTodo
 		s.fail(s.causeOf(messages.CauseKind_CAUSE_TRANSPORT, "receiver %s refused a write: %v", t.receiver, ev.Err))
 	case rdma.Unknown:
@@ -182,7 +182,8 @@ func (s *Sender) onWritten(ev Written) {
 	}
 }
 
-// repost queues a write that is lost, or may be, once its generation is fenced.
+// repost requeues a possibly lost write if its generation is fenced. It fails the room if
+// the write has used up Limits.Posts.
 func (s *Sender) repost(w *write) {
 	if !s.open() {
 		return
@@ -211,7 +212,8 @@ func (s *Sender) onNewGeneration(ev NewGeneration) {
 	}
 }
 
-// sayDone says done to each receiver that has all, and votes with the last.
+// sendDone sends Done to each receiver whose writes have all landed. The last Done is the
+// sender's vote.
 func (s *Sender) sendDone() {
 	all := true
 	for _, t := range s.targets {
@@ -239,20 +241,20 @@ func (s *Sender) sendDone() {
 	}
 }
 
-// whole reports whether everything of a target has landed.
+// whole reports whether all data for a target has landed.
 func (s *Sender) whole(t *target) bool {
 	return s.lastChunk() && t.next == len(s.chunks) && t.landed == len(t.writes)
 }
 
-// lastChunk reports whether prefill has finished all of the room.
+// lastChunk reports whether all layers of the last chunk have been received.
 func (s *Sender) lastChunk() bool {
 	n := len(s.chunks)
 	return n > 0 && s.chunks[n-1].Last && s.chunks[n-1].Layers == 0
 }
 
-// arrivals is what the receiver is to count, and the bytes of the plan. Where a write
-// that did not land whole has left arrivals on a stripe, they are counted beside those of
-// the others: else one of them would stand for one that was lost.
+// arrivals returns the arrival counts that the receiver must reach, and the total bytes
+// written. The counts include arrivals from partly landed writes on the same stripes.
+// Otherwise such an arrival could hide the loss of another.
 func (t *target) arrivals() (counts []count, bytes uint64) {
 	for _, w := range t.writes {
 		bytes += w.bytes
@@ -266,8 +268,8 @@ func (t *target) arrivals() (counts []count, bytes uint64) {
 	return counts, bytes
 }
 
-// onMissing writes again what a generation carried whose arrivals were lost. It
-// takes the vote back: that receiver cannot have landed.
+// onMissing reposts the writes of the generations whose arrivals were lost. It withdraws
+// the sender's vote, which is safe because that receiver cannot have voted.
 func (s *Sender) onMissing(from messages.Engine, m *messages.Missing) {
 	id, bad := grantID("grant", m.GetGrant())
 	list, bad2 := generations("generations", m.GetGenerations(), &s.limits)
@@ -283,7 +285,7 @@ func (s *Sender) onMissing(from messages.Engine, m *messages.Missing) {
 		s.answerMismatch(from, differs("grant", id, "the grant of "+from.String()))
 		return
 	case s.ended():
-		return // nothing more is written; the decider's word is on the way
+		return // nothing more is written; the receiver will get the outcome
 	}
 	s.send(from, &messages.MissingAck{})
 	var lost []*write
@@ -293,7 +295,7 @@ func (s *Sender) onMissing(from messages.Engine, m *messages.Missing) {
 		}
 	}
 	if len(lost) == 0 {
-		return // an old one that came again
+		return // a duplicate of an earlier Missing
 	}
 	t.done = false
 	s.box.done(outKey{from, topicDone, t.grant})
@@ -312,8 +314,8 @@ func (s *Sender) onMissing(from messages.Engine, m *messages.Missing) {
 	}
 }
 
-// onLanding: the path to a receiver carries bytes, and writes on it take turns. With a
-// slow line and many rooms the turn of one may come later than Progress allows.
+// onLanding extends the progress deadline while other writes land at a receiver's node.
+// On a slow link with many rooms, a write may queue for longer than Limits.Progress.
 func (s *Sender) onLanding(ev Landing) {
 	waits := func(t *target) bool { return t.landed < len(t.writes) && slices.Contains(ev.Engines, t.receiver) }
 	if s.open() && s.progressBy.isSet() && slices.ContainsFunc(s.targets, waits) {
@@ -321,7 +323,7 @@ func (s *Sender) onLanding(ev Landing) {
 	}
 }
 
-// watchProgress bounds how long writes stand still.
+// watchProgress keeps the progress deadline set exactly while writes are pending.
 func (s *Sender) watchProgress() {
 	if !s.open() {
 		return

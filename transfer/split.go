@@ -2,11 +2,11 @@ package transfer
 
 import "kvferry/kv"
 
-// split makes writes of at most so many bytes out of copies, in order. A copy
-// that is larger is cut between its units; a single unit never is.
+// split groups copies, in order, into writes no larger than most bytes. A larger copy is
+// cut between its units (pages or slots). A single unit is never cut.
 func split(copies []kv.Copy, most uint64) [][]kv.Copy {
 	var out [][]kv.Copy
-	all := make([]kv.Copy, 0, len(copies)) // of all writes; the one that is being filled begins at from
+	all := make([]kv.Copy, 0, len(copies)) // backs all writes; the current write is all[from:]
 	from, room := 0, most
 	flush := func() {
 		if len(all) > from {
@@ -56,7 +56,7 @@ func units(runs []kv.PairRun) uint64 {
 	return n
 }
 
-// cutRuns is the first n units of runs, and the rest. It changes no run.
+// cutRuns returns the first n units of runs, and the rest. It does not modify runs.
 func cutRuns(runs []kv.PairRun, n uint64) (head, rest []kv.PairRun) {
 	for i, r := range runs {
 		if uint64(r.Count) < n {

@@ -5,32 +5,32 @@ import (
 	"time"
 )
 
-// SenderState is where a Sender is.
+// SenderState is the state of a Sender.
 type SenderState uint8
 
 // The states of a Sender.
 const (
-	SenderWaiting  SenderState = iota // nothing is to be written yet: a grant or a chunk is missing
-	SenderWriting                     // some of what it owes is not written
-	SenderVoted                       // it has said done for all that it owes
-	SenderDraining                    // the room has ended and its writes have not
-	SenderQuiet                       // no write of it can move; others are being told
+	SenderWaiting  SenderState = iota // waiting for a grant or a chunk
+	SenderWriting                     // some data has not landed yet
+	SenderVoted                       // Done has been sent for every grant
+	SenderDraining                    // the room has ended, but writes may be in flight
+	SenderQuiet                       // all writes have stopped; waiting for the peers' replies
 	SenderClosed                      // nothing is left to do
 )
 
-// ReceiverState is where a Receiver is.
+// ReceiverState is the state of a Receiver.
 type ReceiverState uint8
 
 // The states of a Receiver.
 const (
 	ReceiverWaiting  ReceiverState = iota // the instances are not paired yet
-	ReceiverGranting                      // writers are granted or excused; no byte has come
-	ReceiverWriting                       // bytes come
-	ReceiverChecking                      // all has landed; the metadata row is being read
-	ReceiverRevoking                      // the grants are being revoked, before the vote
-	ReceiverVoted                         // it has voted landed
-	ReceiverDraining                      // the room has ended and not all grants are closed
-	ReceiverTelling                       // the pages are the engine's again; others are being told
+	ReceiverGranting                      // sending grants and excuses; no byte has arrived
+	ReceiverWriting                       // bytes are arriving
+	ReceiverChecking                      // all data has landed; reading the metadata row
+	ReceiverRevoking                      // revoking the grants before the vote
+	ReceiverVoted                         // waiting for the outcome
+	ReceiverDraining                      // the room has ended, but some grants are not closed
+	ReceiverTelling                       // the pages are released; waiting for the peers' replies
 	ReceiverClosed                        // nothing is left to do
 )
 
@@ -42,9 +42,8 @@ var (
 func (s SenderState) String() string   { return senderStates[s] }
 func (s ReceiverState) String() string { return receiverStates[s] }
 
-// senderMoves and receiverMoves are the legal transitions, and when each is
-// made. docs/protocol.md has the same tables. Whatever the machines do goes
-// through them.
+// senderMoves and receiverMoves map each legal transition to its trigger. Every state
+// change is checked against them. The tables in docs/protocol.md are generated from them.
 var senderMoves = map[[2]SenderState]string{
 	{SenderWaiting, SenderWriting}:  "a grant and a chunk have arrived",
 	{SenderWaiting, SenderQuiet}:    "the room fails, and nothing was posted",
@@ -78,7 +77,7 @@ var receiverMoves = map[[2]ReceiverState]string{
 	{ReceiverTelling, ReceiverClosed}:    "every message is acknowledged, or Linger has passed",
 }
 
-// deadline is a time at which something is due; the zero value is never.
+// deadline is an optional point in time. The zero value never passes.
 type deadline struct{ at time.Time }
 
 func (d *deadline) set(at time.Time)        { d.at = at }
@@ -86,7 +85,7 @@ func (d *deadline) clear()                  { d.at = time.Time{} }
 func (d *deadline) isSet() bool             { return !d.at.IsZero() }
 func (d *deadline) passed(n time.Time) bool { return d.isSet() && !n.Before(d.at) }
 
-// earliest is the first of the times that are set.
+// earliest returns the earliest nonzero time, or the zero time if there is none.
 func earliest(times ...time.Time) time.Time {
 	var first time.Time
 	for _, t := range times {

@@ -4,7 +4,7 @@ import (
 	"fmt"
 )
 
-// check runs a machine's invariants when the build tag invariants is set.
+// check panics if valid fails. It does nothing without the build tag "invariants".
 func check(valid func() error) {
 	if !invariants {
 		return
@@ -14,7 +14,7 @@ func check(valid func() error) {
 	}
 }
 
-// valid reports a broken invariant of a Sender, by its number.
+// valid returns an error that names a violated invariant of Sender, or nil.
 func (s *Sender) valid() error {
 	broken := func(n int, format string, args ...any) error {
 		return fmt.Errorf("transfer: sender %s: invariant %d: %s (state %s)", s.id, n, fmt.Sprintf(format, args...), s.state)
@@ -72,7 +72,7 @@ func (s *Sender) validEnd(broken func(int, string, ...any) error) error {
 	return nil
 }
 
-// valid reports a broken invariant of a Receiver, by its number.
+// valid returns an error that names a violated invariant of Receiver, or nil.
 func (r *Receiver) valid() error {
 	broken := func(n int, format string, args ...any) error {
 		return fmt.Errorf("transfer: receiver %s: invariant %d: %s (state %s)", r.id, n, fmt.Sprintf(format, args...), r.state)

@@ -11,18 +11,17 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// LengthMost bounds the tokens of a room that came off the wire; kv has the same
-// bound.
+// LengthMost is the maximum number of tokens in a room. Package kv has the same limit.
 const LengthMost = 1 << 40
 
-// mismatch is what did not fit in a message: got, and what was wanted.
+// mismatch describes an invalid field of a message.
 type mismatch struct{ field, got, want string }
 
 func differs(field string, got, want any) *mismatch {
 	return &mismatch{field, fmt.Sprint(got), fmt.Sprint(want)}
 }
 
-// grantID reads the id of a grant.
+// grantID parses a grant ID.
 func grantID(field string, b []byte) (id rdma.GrantID, bad *mismatch) {
 	if len(b) != len(id) {
 		return id, differs(field, fmt.Sprintf("%d bytes", len(b)), fmt.Sprintf("%d bytes", len(id)))
@@ -31,7 +30,7 @@ func grantID(field string, b []byte) (id rdma.GrantID, bad *mismatch) {
 	return id, nil
 }
 
-// hash reads a roster hash or a digest.
+// hash parses a roster hash or a digest.
 func hash(field string, b []byte) (h [32]byte, bad *mismatch) {
 	if len(b) != len(h) {
 		return h, differs(field, fmt.Sprintf("%d bytes", len(b)), fmt.Sprintf("%d bytes", len(h)))
@@ -40,7 +39,7 @@ func hash(field string, b []byte) (h [32]byte, bad *mismatch) {
 	return h, nil
 }
 
-// rosters is the roster hashes of both sides.
+// rosters holds the roster hashes of both sides.
 type rosters struct{ prefill, decode messages.RosterHash }
 
 func readRosters(prefill, decode []byte) (r rosters, bad *mismatch) {
@@ -52,7 +51,7 @@ func readRosters(prefill, decode []byte) (r rosters, bad *mismatch) {
 	return rosters{p, d}, bad
 }
 
-// grantPart is a part of a grant whose fields have the right form.
+// grantPart is one parsed and validated part of a grant.
 type grantPart struct {
 	id             rdma.GrantID
 	rosters        rosters
@@ -62,7 +61,7 @@ type grantPart struct {
 	runs           []tableRun
 	slot, metaRow  uint32
 	part, parts    uint32
-	prompt         string // its hash
+	prompt         string // the prompt's hash
 }
 
 func readGrant(g *messages.Grant, l *Limits) (p grantPart, bad *mismatch) {
@@ -92,19 +91,19 @@ func readGrant(g *messages.Grant, l *Limits) (p grantPart, bad *mismatch) {
 	return p, bad
 }
 
-// remaining is what a peer says that is left of a room's time.
+// remaining converts a peer's remaining time to a duration of at most WaitMax.
 func (l *Limits) remaining(ms uint64) time.Duration {
 	return time.Duration(min(ms, uint64(l.WaitMax/time.Millisecond))) * time.Millisecond
 }
 
-// tableRun is a run of pages of the pool of a window, whose table begins with the
-// token first.
+// tableRun is a run of pages in a page table. window identifies the table's pool, and
+// first is the table's first token.
 type tableRun struct {
 	window, first uint64
 	kv.Run
 }
 
-// writeRuns puts runs, ascending by window, into a grant.
+// writeRuns adds runs to a grant. They must be sorted by window.
 func writeRuns(g *messages.Grant, runs []tableRun) {
 	for _, r := range runs {
 		span := &messages.Span{First: r.First, Count: r.Count, Step: r.Step}
@@ -120,7 +119,7 @@ func writeRuns(g *messages.Grant, runs []tableRun) {
 	}
 }
 
-// readRuns is what writeRuns wrote.
+// readRuns parses and validates the runs of a grant.
 func readRuns(g *messages.Grant, l *Limits) ([]tableRun, *mismatch) {
 	total := len(g.GetPages())
 	for i, w := range g.GetWindows() {
@@ -151,8 +150,8 @@ func readRuns(g *messages.Grant, l *Limits) ([]tableRun, *mismatch) {
 	return runs, nil
 }
 
-// unpackTables makes the tables of runs, ascending by window, of a receiver with
-// these pools: none has more pages than it needs.
+// unpackTables expands runs, sorted by window, into page tables. It fails if a table has
+// more pages than its pool needs for tokens [prefix, length).
 func unpackTables(runs []tableRun, pools []kv.Pool, prefix, length uint64) ([]kv.PoolTable, error) {
 	var tables []kv.PoolTable
 	for i := 0; i < len(runs); {
@@ -179,14 +178,14 @@ func unpackTables(runs []tableRun, pools []kv.Pool, prefix, length uint64) ([]kv
 	return tables, nil
 }
 
-// goesWith reports whether two parts are of one grant: all but the pages is
-// equal, and what remains, which is of when each was sent.
+// sameGrant reports whether two parts belong to the same grant. Only their index, pages
+// and remaining time may differ.
 func (p *grantPart) sameGrant(q *grantPart) bool {
 	return p.id == q.id && p.rosters == q.rosters && p.prefix == q.prefix && p.length == q.length &&
 		p.digest == q.digest && p.prompt == q.prompt && p.slot == q.slot && p.metaRow == q.metaRow && p.parts == q.parts
 }
 
-// generations reads a list of generations, each once.
+// generations parses a list of generations and removes duplicates.
 func generations(field string, list []*messages.Generation, l *Limits) ([]rdma.Generation, *mismatch) {
 	if len(list) > l.Entries {
 		return nil, differs(field, fmt.Sprintf("%d entries", len(list)), fmt.Sprintf("at most %d", l.Entries))
@@ -216,19 +215,20 @@ func wireGenerations(list []rdma.Generation) []*messages.Generation {
 	return out
 }
 
-// stripe is where arrivals are counted.
+// stripe identifies one of a generation's parallel streams. Arrivals are counted per
+// stripe.
 type stripe struct {
 	generation rdma.Generation
 	number     uint32
 }
 
-// count is how many arrivals there are, or have to be, on one stripe.
+// count is the actual or expected number of arrivals on one stripe.
 type count struct {
 	stripe
 	arrivals uint64
 }
 
-// readArrivals reads the arrivals that a done counts on.
+// readArrivals parses the arrival counts of a Done message.
 func readArrivals(list []*messages.Arrivals, l *Limits) ([]count, *mismatch) {
 	if len(list) > l.Entries {
 		return nil, differs("arrivals", fmt.Sprintf("%d entries", len(list)), fmt.Sprintf("at most %d", l.Entries))
@@ -243,8 +243,7 @@ func readArrivals(list []*messages.Arrivals, l *Limits) ([]count, *mismatch) {
 	return out, nil
 }
 
-// addCount adds to the count of a stripe; the sum stays at the largest number
-// rather than wrap.
+// addCount adds n to a stripe's count. The sum saturates instead of overflowing.
 func addCount(counts []count, s stripe, n uint64) []count {
 	for i := range counts {
 		if counts[i].stripe == s {
@@ -262,7 +261,7 @@ func addCapped(a, b uint64) uint64 {
 	return a + b
 }
 
-// countOf is the count of a stripe, 0 when there is none.
+// countOf returns a stripe's count, or 0 if it has none.
 func countOf(counts []count, s stripe) uint64 {
 	for i := range counts {
 		if counts[i].stripe == s {
@@ -282,7 +281,7 @@ func wireArrivals(counts []count) []*messages.Arrivals {
 	return out
 }
 
-// rangeBytes is how many bytes ranges cover.
+// rangeBytes returns the total size of ranges.
 func rangeBytes(ranges []kv.Range) uint64 {
 	n := uint64(0)
 	for i := range ranges {
