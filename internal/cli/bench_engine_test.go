@@ -6,10 +6,11 @@ import (
 	"io"
 	"strings"
 	"testing"
+
+	"kvferry/internal/roombench"
 )
 
 func TestRoomsAtTheSocketAreMeasuredBesideThoseInside(t *testing.T) {
-	t.Setenv(asRooms, "1")
 	var out bytes.Buffer
 	c := newRootCommand("")
 	c.SetOut(&out)
@@ -19,7 +20,7 @@ func TestRoomsAtTheSocketAreMeasuredBesideThoseInside(t *testing.T) {
 		t.Fatal(err)
 	}
 	checkOutput(t, "kvferry bench engine -o json", out.String())
-	r := new(engineResult)
+	r := new(roombench.EngineResult)
 	if err := json.Unmarshal(out.Bytes(), r); err != nil {
 		t.Fatalf("%v: %s", err, out.Bytes())
 	}
@@ -27,7 +28,7 @@ func TestRoomsAtTheSocketAreMeasuredBesideThoseInside(t *testing.T) {
 		t.Fatalf("%+v", r)
 	}
 	for _, s := range r.Sizes {
-		for _, f := range []engineFigure{s.Inside, s.Socket} {
+		for _, f := range listOf(s.Inside, s.Socket) {
 			if f.RoomsPerS <= 0 || f.P50US <= 0 || f.P99US < f.P50US || f.GBPerS <= 0 {
 				t.Errorf("%+v", s)
 			}
@@ -37,8 +38,8 @@ func TestRoomsAtTheSocketAreMeasuredBesideThoseInside(t *testing.T) {
 		}
 	}
 	out.Reset()
-	if err := r.print(&out, "text"); err != nil || !strings.Contains(out.String(), "16 KiB") || strings.Count(out.String(), "socket") != 2 {
-		t.Errorf("%v: %s", err, &out)
+	if r.WriteText(&out); !strings.Contains(out.String(), "16 KiB") || strings.Count(out.String(), "socket") != 2 {
+		t.Error(&out)
 	}
 }
 
@@ -46,15 +47,18 @@ func TestBadEngineFlagsAreNamed(t *testing.T) {
 	for _, c := range []struct{ args, want string }{
 		{"--seconds 0", "--seconds is 0, want more than 0"},
 		{"--rounds 0", "--rounds is 0, want 1 to 1000"},
-		{"--provider mem", `--provider is "mem", want shm or verbs or tcp`},
+		{"--provider mem", `--provider is "mem", want shm, verbs or tcp`},
 		{"-o yaml", `--output is "yaml", want text or json`},
 	} {
 		root := newRootCommand("")
 		root.SetArgs(append([]string{"bench", "engine"}, strings.Fields(c.args)...))
 		root.SetOut(io.Discard)
 		root.SetErr(io.Discard)
-		if code, text := exitOf(root.Execute()); code != exitMalformed || !strings.Contains(text, c.want) {
+		if code, text := exitOf(root.Execute()); code != exitFailure || !strings.Contains(text, c.want) {
 			t.Errorf("%s: got %d %q, want %q", c.args, code, text, c.want)
 		}
 	}
 }
+
+// listOf builds a slice of a type that this package cannot name.
+func listOf[T any](items ...T) []T { return items }

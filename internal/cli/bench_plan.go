@@ -1,14 +1,14 @@
 package cli
 
 import (
-	"encoding/json"
+	"cmp"
 	"fmt"
-	"time"
+	"io"
 
 	"github.com/spf13/cobra"
 
 	"kvferry/cmd/node/bench"
-	"kvferry/kv"
+	"kvferry/internal/report"
 )
 
 type benchPlanFlags struct {
@@ -19,41 +19,32 @@ type benchPlanFlags struct {
 }
 
 func newBenchPlanCommand() *cobra.Command {
-	var f benchPlanFlags
+	f := benchPlanFlags{deploymentFlags: deploymentFlags{model: "llama-3.1-70b", prefill: "tp=2,page=64", decode: "tp=4,page=64"}}
 	c := &cobra.Command{
 		Use:   "plan",
-		Short: "Measure what planning costs",
-		Long: `Plan measures what it costs a prefill rank to find out which bytes of a request of N
-tokens it sends to a decode rank: the first pair of ranks that moves anything, and
-pages in no order on both sides. With --together some of them follow one another, as
-they do in a pool that is not full.
+		Short: "Measure the cost of planning",
+		Long: `Plan measures how long a prefill rank takes to compute its copies for a request of N tokens.
+It uses the first pair of ranks that transfers anything. Pages are in random order on both
+sides. --together makes groups of them consecutive, as in a pool that is not full.
 
-The plan is strided copies of RUNS of pages. EXPANDED is the same plan written out row by row, as
-planners do that know no strides; ON THE WIRE is what the decode rank's pages take in
-its grant.
+The row "plan" is KVFerry's plan: strided copies (RECORDS) over RUNS of pages. The row
+"expanded" is the same plan with one record per row, as a planner without strides builds it.
+ON THE WIRE is the size of the page list in the decode rank's grant.
 
 ` + deploymentHelp + `
 
-Exit codes: 0; 1, a file is no deployment, or there is nothing to plan; 2, the
+Exit codes: 0 on success; 1 if a deployment is malformed or there is nothing to plan; 2 if the
 deployments cannot work.`,
 		Example: `  kvferry bench plan
   kvferry bench plan --model llama-3.1-8b --prefill tp=2 --decode tp=4,layout=hnd --tokens 32768 -o json`,
-		Args:         cobra.NoArgs,
-		SilenceUsage: true, SilenceErrors: true,
+		Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error { return f.run(c) },
 	}
 	f.add(c)
-	for flag, d := range map[string]struct {
-		value *string
-		text  string
-	}{"model": {&f.model, "llama-3.1-70b"}, "prefill": {&f.prefill, "tp=2,page=64"}, "decode": {&f.decode, "tp=4,page=64"}} {
-		*d.value = d.text
-		c.Flags().Lookup(flag).DefValue = d.text
-	}
 	c.Flags().Int64Var(&f.tokens, "tokens", 131072, "tokens of the request (N), at least 1")
-	c.Flags().Int64Var(&f.prefix, "prefix", 0, "tokens that decode has already (M), less than N")
-	c.Flags().IntVar(&f.together, "together", 1, "pages of each side that follow one another, at least 1")
-	c.Flags().Uint64Var(&f.seed, "seed", 1, "seed of the order of the pages")
+	c.Flags().Int64Var(&f.prefix, "prefix", 0, "tokens that decode already has (M), less than N")
+	c.Flags().IntVar(&f.together, "together", 1, "length of the runs of consecutive pages, at least 1")
+	c.Flags().Uint64Var(&f.seed, "seed", 1, "seed for the page order")
 	return c
 }
 
@@ -64,61 +55,29 @@ type benchPlanJSON struct {
 }
 
 func (f *benchPlanFlags) run(c *cobra.Command) error {
-	if !c.Flags().Changed("model") && isFile(f.prefill) && isFile(f.decode) {
-		f.model = "" // the default is for the short form; files have models of their own
-	}
-	prefill, decode, err := f.read()
-	if err != nil {
+	prefill, decode, err := f.read(c)
+	if err := cmp.Or(err, inRange("tokens", f.tokens, 1, maxPlanTokens),
+		require(0 <= f.prefix && f.prefix < f.tokens, "prefix", f.prefix, "0 to %d (less than --tokens)", f.tokens-1),
+		require(f.together >= 1, "together", f.together, "at least 1")); err != nil {
 		return err
 	}
-	if f.tokens < 1 || f.tokens > maxPlanTokens {
-		return malformed("--tokens is %d, want 1 to %d", f.tokens, maxPlanTokens)
-	}
-	if f.prefix < 0 || f.prefix >= f.tokens {
-		return malformed("--prefix is %d, want 0 to less than the %d of --tokens", f.prefix, f.tokens)
-	}
-	if f.together < 1 {
-		return malformed("--together is %d, want at least 1", f.together)
-	}
-	if fit := kv.MatchDeployments(prefill, decode, 1, 1); !fit.Compatible() {
-		writeReasons(c.ErrOrStderr(), fit)
-		return &exitError{code: exitImpossible}
+	if err := requireCompatible(c, prefill, decode); err != nil {
+		return err
 	}
 	p, err := bench.MeasurePlan(bench.PlanConfig{Prefill: prefill, Decode: decode, Prefix: uint64(f.prefix), Length: uint64(f.tokens), Together: f.together, Seed: f.seed})
 	if err != nil {
-		return malformed("%w", err)
+		return err
 	}
 	j := benchPlanJSON{rankOf(p.Writer), rankOf(p.Receiver), p}
-	if f.output == "json" {
-		return json.NewEncoder(c.OutOrStdout()).Encode(j)
-	}
-	return f.writeText(c, &j)
-}
-
-func (f *benchPlanFlags) writeText(c *cobra.Command, j *benchPlanJSON) error {
-	out := c.OutOrStdout()
-	if _, err := fmt.Fprintf(out, "%s tokens, %s from %s to %s, pages %s\n\n", grouped(j.Tokens), humanBytes(j.Bytes), j.Writer, j.Receiver, f.orderText()); err != nil {
-		return err
-	}
-	t := table{head: []string{"", "RECORDS", "RUNS", "TIME", "ON THE WIRE"}}
-	t.add("plan", grouped(uint64(j.Records)), grouped(uint64(j.Runs)), humanMicros(j.BuildUS), humanBytes(uint64(j.WireBytes)))
-	t.add("expanded", grouped(j.ExpandedRecords), "", humanMicros(j.ExpandedUS), "")
-	if err := t.write(out, ""); err != nil {
-		return err
-	}
-	_, err := fmt.Fprintf(out, "\nThe plan takes 1/%.0f of the time.\n", j.Ratio)
-	return err
-}
-
-// orderText is how pages lie.
-func (f *benchPlanFlags) orderText() string {
-	if f.together == 1 {
-		return "in no order"
-	}
-	return fmt.Sprintf("%s together", grouped(uint64(f.together)))
-}
-
-// humanMicros is a number of microseconds in milliseconds.
-func humanMicros(us float64) string {
-	return humanMillis(time.Duration(us * float64(time.Microsecond)))
+	return f.output.print(c.OutOrStdout(), jsonLines(j), func(w io.Writer) {
+		order := "in random order"
+		if f.together > 1 {
+			order = "in runs of " + report.Grouped(uint64(f.together))
+		}
+		fmt.Fprintf(w, "%s tokens, %s from %s to %s, pages %s\n\n", report.Grouped(j.Tokens), report.Bytes(j.Bytes), j.Writer, j.Receiver, order)
+		t := report.Table{{"", "RECORDS", "RUNS", "TIME", "ON THE WIRE"}}
+		t.Add("plan", report.Grouped(uint64(j.Records)), report.Grouped(uint64(j.Runs)), report.Digits(j.BuildUS/1000)+" ms", report.Bytes(uint64(j.WireBytes)))
+		t.Add("expanded", report.Grouped(j.ExpandedRecords), "", report.Digits(j.ExpandedUS/1000)+" ms", "")
+		fmt.Fprintf(w, "%s\nThe plan takes 1/%.0f of the time.\n", t.Text(""), j.Ratio)
+	})
 }

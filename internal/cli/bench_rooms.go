@@ -1,173 +1,163 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
+	"os/exec"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
+	"kvferry/internal/agent"
+	"kvferry/internal/report"
+	"kvferry/internal/roombench"
 	"kvferry/node"
 )
 
-// benchRoomsFlags are the flags of bench rooms.
+// benchRoomsFlags holds the flags of bench rooms and bench engine.
 type benchRoomsFlags struct {
-	inFlight []int
-	model    string
-	page     int
-	tokens   uint64
-	bytes    string
-	provider string
-	seconds  float64
-	rounds   int
-	profile  string
-	pool     string
-	messages bool
-	plot     string
-	output   string
+	benchFlags
+	rooms roombench.Config
+	bytes string
 }
-
-const (
-	// benchRoomsInFlightMax is what one decode engine has open at most by default.
-	benchRoomsInFlightMax = 4096
-
-	// benchRoomsPage is the tokens of a page that serving engines have most often.
-	benchRoomsPage = 16
-
-	// benchRoomsPagesMax keeps the plan of a room, and the time to lay out its pages,
-	// far below the time that its bytes take.
-	benchRoomsPagesMax = 1 << 16
-
-	// bytesModel and bytesPage are what --bytes moves unless told otherwise: pages of
-	// 64 KiB in each tensor, which is what bench transport moves.
-	bytesModel = "llama-3.1-8b"
-	bytesPage  = 32
-)
 
 func newBenchRoomsCommand() *cobra.Command {
 	var f benchRoomsFlags
 	c := &cobra.Command{
 		Use:   "rooms",
-		Short: "Measure rooms through the actors of two nodes",
-		Long: `Rooms starts two nodes on this machine, one with a prefill engine and one with a
-decode engine, and moves rooms between them as fast as they go, with so many of them
-in flight as --in-flight says. The loops that open rooms run inside of the nodes.
+		Short: "Measure the rate and latency of rooms between two nodes",
+		Long: `Rooms starts a prefill node and a decode node on this machine, each with one engine. Loops
+inside the nodes transfer rooms as fast as possible, with --in-flight rooms at a time.
 
-A room is measured at decode, from the call of Receive, which takes pages and grants
-them, to the return of Wait, when every byte is where it belongs. Prefill has opened
-the room and finished its only chunk before, where it is as fast: it keeps a few more
-rooms open than decode. Rooms a second are those that completed in the last four
-fifths of a round, when as many were in flight as wanted; where fewer than 100 did,
-all of the round.
+A room is timed at decode, from the call of Receive until Wait returns. Prefill keeps a few
+more rooms open than decode, so its data is normally ready. The rate covers the last four
+fifths of each round. If fewer than 100 rooms complete in that time, it covers the whole round.
 
-In the same rounds the two processes send small requests through the remoting that
-their actors use, as many in flight, each answered at once: the limit. rtt is the
-median of a request when no other is in flight.
+The baseline is the remoting that the nodes' actors use, with the same number of small echo
+requests in flight. "round trip" is the median time of a single request on an idle link.
 
-Without --model the model has 2 layers of one head, and a page 16 KiB in 4 tensors.
-With --bytes rooms are large, and the figure is their bytes a second, beside what
-bench transport reaches with blocks of the same size; every other page of both pools
-is held, so that the pages of a room do not follow one another. SIZE is a number of
-bytes, or of KiB, MiB or GiB. Both sides are one engine.
+The default model has 2 layers with one head; a page is 16 KiB in 4 tensors. --bytes selects
+large rooms with non-adjacent pages. Their baseline is "bench transport" with the same block
+size. SIZE is a number of bytes, optionally followed by KiB, MiB or GiB.
 
-Exit codes: 0; 1, it failed, a room failed, or bytes were wrong.`,
+Exit codes: 0 on success; 1 on an error, a failed room or wrong bytes.`,
 		Example: `  kvferry bench rooms
   kvferry bench rooms --in-flight 64 --seconds 5 --profile /tmp/rooms
   kvferry bench rooms --in-flight 1,4,16,64,256,1024 --plot rooms.svg
   kvferry bench rooms --bytes 1GiB -o json`,
 		Args: cobra.NoArgs,
-		RunE: func(c *cobra.Command, _ []string) error {
-			return interruptible(c, func(ctx context.Context) error { return f.run(ctx, c) })
-		},
+		RunE: interruptible(f.runRooms),
 	}
 	flags := c.Flags()
-	flags.IntSliceVar(&f.inFlight, "in-flight", []int{1, 64, 1024}, "rooms in flight, each measured by itself (default with --bytes: 1)")
-	flags.StringVar(&f.model, "model", "", "model of both sides, such as llama-3.1-8b (default: a small one, or with --bytes "+bytesModel+")")
-	flags.IntVar(&f.page, "page", 0, fmt.Sprintf("tokens of a page (default: %d, or with --bytes %d)", benchRoomsPage, bytesPage))
-	flags.Uint64Var(&f.tokens, "tokens", 0, "tokens of a room (default: one page)")
-	flags.StringVar(&f.bytes, "bytes", "", "bytes of a room instead of its tokens, rounded up to pages (SIZE)")
-	flags.StringVar(&f.provider, "provider", "tcp", "what moves the bytes: "+strings.Join(node.Providers(), ", "))
-	flags.Float64Var(&f.seconds, "seconds", 1, "seconds of one measurement, of which a round has several")
-	flags.IntVar(&f.rounds, "rounds", benchRounds, "rounds, of which the medians are printed")
-	flags.StringVar(&f.pool, "pool", benchPool, "with --bytes: memory of each side of bench transport, much more than the caches (SIZE)")
-	flags.StringVar(&f.profile, "profile", "", "folder for profiles of both nodes, of the last round (pprof)")
-	flags.BoolVar(&f.messages, "messages", false, "count the messages of actors too, in a round of its own")
-	flags.StringVar(&f.plot, "plot", "", "draw a picture, an SVG file")
-	flags.StringVarP(&f.output, "output", "o", "text", "text or json")
+	flags.IntSliceVar(&f.rooms.InFlight, "in-flight", []int{1, 64, 1024}, "numbers of rooms in flight; each is measured separately (default with --bytes: 1)")
+	flags.StringVar(&f.rooms.Model, "model", "", "model of both sides, such as llama-3.1-8b (default: a small one, or with --bytes "+roombench.LargeModel+")")
+	flags.IntVar(&f.rooms.Page, "page", 0, fmt.Sprintf("tokens per page (default: %d, or with --bytes %d)", roombench.DefaultPage, roombench.LargePage))
+	flags.Uint64Var(&f.rooms.Tokens, "tokens", 0, "tokens per room (default: one page)")
+	flags.StringVar(&f.bytes, "bytes", "", "room size, rounded up to whole pages; replaces --tokens (SIZE)")
+	flags.StringVar(&f.rooms.Provider, "provider", "tcp", "data transport: "+strings.Join(node.Providers(), ", "))
+	flags.StringVar(&f.rooms.Profile, "profile", "", "directory for pprof profiles of both nodes, taken in the last round")
+	flags.BoolVar(&f.rooms.Messages, "messages", false, "also count the actors' messages, in a separate round")
+	f.add(c, 1)
+	f.addPoolAndPlot(c)
 	return c
 }
 
-// check says what is wrong with the flags, and fills in what depends on others.
-func (f *benchRoomsFlags) check(inFlightGiven bool) error {
-	switch {
-	case f.output != "text" && f.output != "json":
-		return malformed("--output is %q, want text or json", f.output)
-	case !slices.Contains(node.Providers(), f.provider):
-		return malformed("--provider is %q, want %s", f.provider, strings.Join(node.Providers(), " or "))
-	case !(f.seconds > 0 && f.seconds <= benchSecondsMax):
-		return malformed("--seconds is %v, want more than 0 and at most %d", f.seconds, benchSecondsMax)
-	case f.rounds < 1 || f.rounds > benchRoundsMax:
-		return malformed("--rounds is %d, want 1 to %d", f.rounds, benchRoundsMax)
-	case f.page < 0 || f.page > 1<<16:
-		return malformed("--page is %d, want 1 to %d", f.page, 1<<16)
-	case f.bytes != "" && f.tokens > 0:
-		return malformed("--tokens is %d beside --bytes %s, want one of them", f.tokens, f.bytes)
+func newBenchEngineCommand() *cobra.Command {
+	f := benchRoomsFlags{benchFlags: benchFlags{pool: benchPool}, rooms: roombench.Config{InFlight: []int{1}}}
+	c := &cobra.Command{
+		Use:   "engine",
+		Short: "Measure the cost of the engine socket",
+		Long: `Engine starts two nodes on this machine and attaches an engine to each node's engine socket.
+It transfers one room at a time between these engines. In the same rounds it transfers rooms
+between engines inside the nodes, like "bench rooms". The difference is the cost of the socket.
+
+It measures two room sizes: one page of 16 KiB, and --bytes. A room is timed at decode, from
+the request until its completion is reported.
+
+SIZE is a number of bytes, optionally followed by KiB, MiB or GiB.
+
+Exit codes: 0 on success; 1 on an error, a failed room or wrong bytes.`,
+		Example: `  kvferry bench engine
+  kvferry bench engine --provider tcp --bytes 64MiB -o json`,
+		Args: cobra.NoArgs,
+		RunE: interruptible(f.runEngine),
 	}
-	if f.bytes != "" && !inFlightGiven {
-		f.inFlight = []int{1}
-	}
-	if len(f.inFlight) == 0 {
-		return malformed("--in-flight is empty, want numbers such as 1,64,1024")
-	}
-	for i, n := range f.inFlight {
-		if n < 1 || n > benchRoomsInFlightMax {
-			return malformed("--in-flight is %d, want 1 to %d", n, benchRoomsInFlightMax)
-		}
-		if slices.Contains(f.inFlight[:i], n) {
-			return malformed("--in-flight has %d twice, want it once", n)
-		}
-	}
-	return nil
+	flags := c.Flags()
+	flags.StringVar(&f.bytes, "bytes", "1GiB", "size of the large rooms, rounded up to whole pages (SIZE)")
+	flags.StringVar(&f.rooms.Provider, "provider", "shm", "data transport: "+strings.Join(node.Providers(), ", "))
+	f.add(c, 1)
+	return c
 }
 
-func (f *benchRoomsFlags) run(ctx context.Context, c *cobra.Command) error {
-	if err := f.check(c.Flags().Changed("in-flight")); err != nil {
-		return err
-	}
-	size, err := f.size()
-	if err != nil {
-		return err
-	}
-	if err := checkPlot(f.plot); err != nil {
-		return err
-	}
-	self, err := os.Executable()
-	if err != nil {
-		return malformed("find the own executable: %w", err)
-	}
-	if f.profile != "" {
-		if err := os.MkdirAll(f.profile, 0o755); err != nil {
-			return malformed("--profile: %w", err)
+// newBench validates the flags and sizes a benchmark. An empty bytes selects small rooms.
+func (f *benchRoomsFlags) newBench(bytes string) (_ *roombench.Bench, err error) {
+	c := f.rooms
+	c.Config, err = f.config()
+	err = cmp.Or(err, oneOf("provider", c.Provider, node.Providers()...), inRange("page", cmp.Or(c.Page, 1), 1, 1<<16),
+		require(bytes == "" || c.Tokens == 0, "tokens", c.Tokens, "either --tokens or --bytes"),
+		require(len(c.InFlight) > 0, "in-flight", "empty", "numbers such as 1,64,1024"))
+	for i, n := range c.InFlight {
+		err = cmp.Or(err, inRange("in-flight", n, 1, roombench.InFlightMax))
+		if slices.Contains(c.InFlight[:i], n) {
+			return nil, fmt.Errorf("--in-flight has %d twice, want it once", n)
 		}
 	}
-	pool, err := parseSize("pool", f.pool)
+	if err == nil && bytes != "" {
+		c.Bytes, err = parseSize("bytes", bytes)
+	}
+	if err != nil {
+		return nil, err
+	}
+	self := c.Peer[0]
+	c.Launch = func(_ string, args []string) (agent.Process, error) { return agent.Exec(exec.Command(self, args...)) }
+	return roombench.New(c)
+}
+
+func (f *benchRoomsFlags) runRooms(ctx context.Context, c *cobra.Command) error {
+	if f.bytes != "" && !c.Flags().Changed("in-flight") {
+		f.rooms.InFlight = []int{1}
+	}
+	b, err := f.newBench(f.bytes)
 	if err != nil {
 		return err
 	}
-	p := &roomsPlay{
-		flags: f, roomsSize: size, self: self, pool: pool,
-		duration: time.Duration(f.seconds * float64(time.Second)), next: 1,
+	if err := os.MkdirAll(cmp.Or(f.rooms.Profile, "."), 0o755); err != nil {
+		return fmt.Errorf("--profile: %w", err)
 	}
-	fmt.Fprintf(c.ErrOrStderr(), "measuring for about %s\n", max(time.Second, p.takes().Round(time.Second)))
-	result, err := p.run(ctx)
-	if err != nil {
-		return malformed("%w", err)
+	perCase := 2 // the rooms and their baseline
+	if f.bytes != "" {
+		perCase++ // the transport has a baseline of its own
 	}
-	if err := result.print(c.OutOrStdout(), f.output); err != nil {
+	if err := f.begin(c, perCase*len(f.rooms.InFlight)+1); err != nil {
 		return err
 	}
-	return drawPlot(f.plot, result.picture())
+	result, err := b.Rooms(ctx)
+	if err != nil {
+		return err
+	}
+	return cmp.Or(f.output.print(c.OutOrStdout(), jsonIndented(result), result.WriteText), f.draw(result.Figure()))
+}
+
+func (f *benchRoomsFlags) runEngine(ctx context.Context, c *cobra.Command) error {
+	small, smallErr := f.newBench("")
+	large, largeErr := f.newBench(f.bytes)
+	if err := cmp.Or(smallErr, largeErr); err != nil {
+		return err
+	}
+	if err := f.begin(c, 4); err != nil { // two sizes, each inside and at the socket
+		return err
+	}
+	result := &roombench.EngineResult{Provider: f.rooms.Provider, Rounds: f.rounds}
+	for _, b := range []*roombench.Bench{small, large} {
+		fmt.Fprintf(c.ErrOrStderr(), "rooms of %s\n", report.Bytes(b.RoomBytes))
+		size, err := b.Engine(ctx)
+		if err != nil {
+			return err
+		}
+		result.Sizes = append(result.Sizes, size)
+	}
+	return f.output.print(c.OutOrStdout(), jsonIndented(result), result.WriteText)
 }

@@ -5,35 +5,16 @@ import (
 	"encoding/json"
 	"encoding/xml"
 	"errors"
-	"fmt"
 	"io"
 	"os"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"testing"
-
-	"kvferry/cmd/node/bench"
 )
-
-// asBenchPeer makes the test binary the other process of a measurement.
-const asBenchPeer = "KVFERRY_TEST_AS_BENCH_PEER"
-
-func init() {
-	if os.Getenv(asBenchPeer) == "" {
-		return
-	}
-	if err := bench.Serve(os.Stdin, os.Stdout); err != nil {
-		fmt.Fprintln(os.Stderr, "peer:", err)
-		os.Exit(1)
-	}
-	os.Exit(0)
-}
 
 // runBench runs a command of bench.
 func runBench(t *testing.T, args ...string) (out string, err error) {
 	t.Helper()
-	t.Setenv(asBenchPeer, "1")
 	root := newRootCommand("")
 	var b bytes.Buffer
 	root.SetOut(&b)
@@ -160,35 +141,34 @@ func TestBenchRefuses(t *testing.T) {
 		want string
 		code int
 	}{
-		{"transport --provider udp", `--provider is "udp", want tcp, shm, mem or verbs`, exitMalformed},
-		{"transport --rows wild", `--rows is "wild", want scattered or strided`, exitMalformed},
-		{"transport --batch 0", "--batch is 0, want at least 1", exitMalformed},
-		{"transport --batch 3 --rows strided --block 2KiB", "--batch is 3, want a multiple of the 16 blocks", exitMalformed},
-		{"transport --block 4K", `--block is "4K", want a size such as 512, 4KiB`, exitMalformed},
-		{"transport --block 4KiB,", `--block is "", want a size`, exitMalformed},
-		{"transport --block 4KiB,4096", "--block has 4 KiB twice", exitMalformed},
-		{"transport --block 12", "--block is 12, want a multiple of 8 bytes", exitMalformed},
-		{"transport --block 64KiB --rows strided", "--block is 65536, want a number of bytes of which", exitMalformed},
-		{"transport --pool 16MiB", "--pool is 16777216, want at least the 33554432 bytes", exitMalformed},
-		{"transport --pool 99999999GiB", "--pool is ", exitMalformed},
-		{"transport --connections 65", "--connections is 65, want 1 to 64", exitMalformed},
-		{"transport --seconds 0", "--seconds is 0, want more than 0", exitMalformed},
-		{"transport --seconds NaN", "--seconds is NaN, want more than 0", exitMalformed},
-		{"transport --rounds 0", "--rounds is 0, want 1 to 1000", exitMalformed},
-		{"transport -o xml", `--output is "xml", want text or json`, exitMalformed},
-		{"transport --plot /nowhere/a.svg", "--plot: open /nowhere/a.svg", exitMalformed},
-		{"limits --blocks 3", "--blocks is 3, want a multiple of 8 bytes", exitMalformed},
-		{"limits --blocks x", `--blocks is "x", want a size`, exitMalformed},
-		{"plan --tokens 0", "--tokens is 0, want 1 to", exitMalformed},
-		{"plan --tokens 5 --prefix 5", "--prefix is 5, want 0 to less than the 5", exitMalformed},
-		{"plan --together 0", "--together is 0, want at least 1", exitMalformed},
-		{"plan --prefill tp=x", "--prefill", exitMalformed},
+		{"transport --provider udp", `--provider is "udp", want tcp, shm, mem or verbs`, exitFailure},
+		{"transport --rows wild", `--rows is "wild", want scattered or strided`, exitFailure},
+		{"transport --batch 0", "--batch is 0, want at least 1", exitFailure},
+		{"transport --batch 3 --rows strided --block 2KiB", "--batch is 3, want a multiple of the 16 blocks", exitFailure},
+		{"transport --block 4K", `--block is "4K", want a size such as 512, 4KiB`, exitFailure},
+		{"transport --block 4KiB,", `--block is "", want a size`, exitFailure},
+		{"transport --block 4KiB,4096", "--block has 4 KiB twice", exitFailure},
+		{"transport --block 12", "--block is 12, want a multiple of 8 bytes", exitFailure},
+		{"transport --block 64KiB --rows strided", "--block is 65536, want a divisor of 32768", exitFailure},
+		{"transport --pool 16MiB", "--pool is 16777216, want at least the 33554432 bytes", exitFailure},
+		{"transport --pool 99999999GiB", "--pool is ", exitFailure},
+		{"transport --connections 65", "--connections is 65, want 1 to 64", exitFailure},
+		{"transport --seconds 0", "--seconds is 0, want more than 0", exitFailure},
+		{"transport --seconds NaN", "--seconds is NaN, want more than 0", exitFailure},
+		{"transport --rounds 0", "--rounds is 0, want 1 to 1000", exitFailure},
+		{"transport -o xml", `--output is "xml", want text or json`, exitFailure},
+		{"transport --plot /nowhere/a.svg", "--plot: open /nowhere/a.svg", exitFailure},
+		{"limits --blocks 3", "--blocks is 3, want a multiple of 8 bytes", exitFailure},
+		{"limits --blocks x", `--blocks is "x", want a size`, exitFailure},
+		{"plan --tokens 0", "--tokens is 0, want 1 to", exitFailure},
+		{"plan --tokens 5 --prefix 5", "--prefix is 5, want 0 to 4", exitFailure},
+		{"plan --together 0", "--together is 0, want at least 1", exitFailure},
+		{"plan --prefill tp=x", "--prefill", exitFailure},
 		{"plan --prefill tp=7", "", exitImpossible},
 	} {
 		out, err := runBench(t, strings.Fields(tc.args)...)
 		code, text := exitOf(err)
-		var e *exitError
-		if code != tc.code || !errors.As(err, &e) || !strings.Contains(text, tc.want) || out != "" {
+		if code != tc.code || !strings.Contains(text, tc.want) || out != "" {
 			t.Errorf("%s: exit code %d, %q; want %d and %q\n%s", tc.args, code, text, tc.code, tc.want, out)
 		}
 	}
@@ -203,67 +183,6 @@ func TestParseSize(t *testing.T) {
 	for _, text := range []string{"", "0", "-1", "4kb", "4 KiB", "1.5MiB", "KiB", "8589934592GiB", "18446744073709551616"} {
 		if n, err := parseSize("block", text); err == nil {
 			t.Errorf("%q is %d, want an error", text, n)
-		}
-	}
-}
-
-func TestPlot(t *testing.T) {
-	for _, p := range []plot{
-		{title: "a <b> & c", note: "<&>", panels: []panel{
-			{x: "bytes", y: "GB/s", xText: humanBytes, series: []series{
-				{name: "one & only", points: []point{{x: 512, y: 1.5, low: 1, high: 2}, {x: 64 << 10, y: 23.7}, {x: 1 << 20, y: 0.01}}},
-				{name: "<limit>", dashed: true, points: []point{{x: 512, y: 3}}},
-			}},
-			{x: "rooms", y: "ms", xText: grouped, log: true, series: []series{{name: "p50", points: []point{{x: 1, y: 0.3}, {x: 1024, y: 70}, {x: 8, y: 0}}}}},
-		}},
-		{title: "nothing moved", panels: []panel{
-			{xText: humanBytes, series: []series{{name: "x", points: []point{{x: 4096}}}}},
-			{xText: humanBytes, log: true, series: []series{{name: "x", points: []point{{x: 4096}}}}},
-		}},
-	} {
-		var b strings.Builder
-		if err := p.write(&b); err != nil {
-			t.Fatal(err)
-		}
-		isXML(t, b.String())
-		for _, bad := range []string{"NaN", "Inf"} {
-			if strings.Contains(b.String(), bad) {
-				t.Errorf("%s in the picture:\n%s", bad, b.String())
-			}
-		}
-	}
-}
-
-func TestScalesHoldWhatIsDrawn(t *testing.T) {
-	for _, tc := range []struct {
-		log       bool
-		low, high float64
-		ticks     string
-	}{
-		{low: 0, high: 0, ticks: "[0 1]"},
-		{low: 1, high: 23.7, ticks: "[0 5 10 15 20 25]"},
-		{low: 1, high: 80_000, ticks: "[0 20000 40000 60000 80000]"},
-		{low: 0, high: 0.3, ticks: "[0 0.1 0.2 0.3]"},
-		{log: true, low: 0.3, high: 70, ticks: "[0.2 0.5 1 2 5 10 20 50 100]"},
-		{log: true, low: 0.03, high: 700, ticks: "[0.1 1 10 100 1000]"},
-		{log: true, low: 5, high: 5, ticks: "[5 10]"},
-		{log: true, low: 0, high: 0, ticks: "[1 2 5 10]"},
-	} {
-		s := linear(tc.high)
-		if tc.log {
-			s = logarithmic(tc.low, tc.high)
-		}
-		var ticks []string
-		for _, v := range s.ticks {
-			ticks = append(ticks, strconv.FormatFloat(v, 'g', 6, 64))
-		}
-		if got := fmt.Sprint(ticks); got != tc.ticks {
-			t.Errorf("%+v: ticks are %s", tc, got)
-		}
-		for _, v := range []float64{tc.low, tc.high} {
-			if at := s.of(v); at < 0 || at > 1 {
-				t.Errorf("%+v: %v stands at %v", tc, v, at)
-			}
 		}
 	}
 }

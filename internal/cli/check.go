@@ -1,17 +1,17 @@
 package cli
 
 import (
-	"encoding/json"
+	"cmp"
 	"fmt"
 	"io"
 	"math"
 	"slices"
 	"strconv"
 	"strings"
-	"text/tabwriter"
 
 	"github.com/spf13/cobra"
 
+	"kvferry/internal/report"
 	"kvferry/kv"
 )
 
@@ -47,7 +47,7 @@ type receiverJSON struct {
 type checkJSON struct {
 	Compatible bool           `json:"compatible"`
 	Reasons    []reasonJSON   `json:"reasons"`
-	Warnings   []reasonJSON   `json:"warnings,omitempty"` // what works, and leaves something out or costs
+	Warnings   []reasonJSON   `json:"warnings,omitempty"` // unsent data and avoidable costs
 	Receivers  []receiverJSON `json:"receivers"`
 }
 
@@ -55,52 +55,51 @@ func newCheckCommand() *cobra.Command {
 	var f deploymentFlags
 	c := &cobra.Command{
 		Use:   "check --prefill P --decode D",
-		Short: "Say whether two deployments work together, and who sends what to whom",
-		Long: `Check says whether a prefill and a decode deployment work together before either
-is started: per decode rank the writers that it will have and what each of them
-sends, or every reason why not.
+		Short: "Check whether two deployments work together, and show what each rank sends",
+		Long: `Check reports whether a prefill and a decode deployment work together, without starting
+either. If they do, it lists the writers of each decode rank and what they send. If they
+do not, it lists every reason.
 
 ` + deploymentHelp + `
 
-What works and is not all that it seems is said too: a component that only one side
-has, the last row of a request that nothing carries, rows below 512 bytes, writers that
-send far more than the others, page sizes that cut every page.
+Check also warns about:
+  - a component that only one side has
+  - an incomplete last row that is not sent
+  - rows smaller than 512 bytes
+  - writers that send much more than the others
+  - page sizes that split every page
 
-Exit codes: 0, they work together; 1, a file is no deployment; 2, the deployments
-are well-formed and cannot work, alone or together. 1 wins over 2.
+The output covers one data-parallel rank of each side; the others are identical. If several
+ranks hold the same data, the room number selects the writer. The output shows room 0.
 
-The ranks are those of one data-parallel rank of each side: the others are alike.
-Where several ranks hold the same data, one is elected by the number of the room;
-shown is room 0.`,
+Exit codes: 0 if the deployments work together; 1 if either is malformed; 2 if both are
+well-formed but cannot work.`,
 		Example: `  kvferry check --prefill prefill.yaml --decode decode.yaml
   kvferry check --model llama-3.1-70b --prefill tp=2,pp=2,page=16 --decode tp=4,page=64,layout=hnd
   kvferry check --model deepseek-v3 --prefill tp=8 --decode prod.yaml -o json`,
-		Args:         cobra.NoArgs,
-		SilenceUsage: true, SilenceErrors: true,
+		Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
-			prefill, decode, err := f.read()
+			prefill, decode, err := f.read(c)
 			if err != nil {
 				return err
 			}
 			fit := kv.MatchDeployments(prefill, decode, 1, 1)
-			out := c.OutOrStdout()
-			if f.output == "json" {
-				err = writeJSON(out, checkOf(fit))
-			} else {
-				fmt.Fprintf(out, "prefill  %s%s\ndecode   %s%s\n\n", headline(prefill), notGiven(prefill), headline(decode), notGiven(decode))
-				err = writeCheck(out, fit, &decode.Model)
-			}
+			var textErr error
+			err = f.output.print(c.OutOrStdout(), jsonIndented(checkOf(fit)), func(w io.Writer) {
+				fmt.Fprintf(w, "prefill  %s%s\ndecode   %s%s\n\n", headline(prefill), notGiven(prefill), headline(decode), notGiven(decode))
+				textErr = writeCheck(w, fit, &decode.Model)
+			})
 			if err == nil && !fit.Compatible() {
-				err = &exitError{code: exitImpossible}
+				return exitCode(exitImpossible)
 			}
-			return err
+			return cmp.Or(err, textErr)
 		},
 	}
 	f.add(c)
 	return c
 }
 
-// checkOf is the answer for scripts. Its lists are never nil.
+// checkOf builds the JSON output. Empty lists are encoded as [], not as null.
 func checkOf(fit *kv.Fit) checkJSON {
 	out := checkJSON{Compatible: fit.Compatible(), Reasons: []reasonJSON{}, Receivers: []receiverJSON{}}
 	for _, r := range fit.Reasons() {
@@ -115,8 +114,7 @@ func checkOf(fit *kv.Fit) checkJSON {
 	for _, r := range fit.Receivers(kv.Route{}) {
 		receiver := receiverJSON{Rank: rankOf(r), Writers: []rankJSON{}}
 		for _, w := range fit.Candidates(kv.Route{}, r) {
-			// Of the file's components, as in plan: who writes nothing but the metadata
-			// row, which is KVFerry's own, is in the table for people alone.
+			// Omit a writer that sends only the metadata row, as plan does. The text output lists it.
 			if p, err := fit.Pair(kv.Route{}, w, r, 0, sampleLength); err == nil && len(p.Boxes) > 0 {
 				receiver.Writers = append(receiver.Writers, rankOf(w))
 			}
@@ -126,18 +124,11 @@ func checkOf(fit *kv.Fit) checkJSON {
 	return out
 }
 
-func writeJSON(w io.Writer, v any) error {
-	e := json.NewEncoder(w)
-	e.SetEscapeHTML(false)
-	e.SetIndent("", "  ")
-	return e.Encode(v)
-}
-
-// sampleLength is the length of a request of which every component and every rank
-// has something: many pages, and a multiple of no group of tokens.
+// sampleLength is a request length at which every component and every rank has data. It spans many
+// pages and leaves the last group of tokens incomplete.
 const sampleLength = 1<<30 + 1
 
-// describe says in a line how a model is deployed.
+// describe summarizes the parallelism and layout of a deployment in one line.
 func describe(d *kv.Deployment) string {
 	s := fmt.Sprintf("tp %d, pp %d, dp %d", d.TP, d.PP, d.DP)
 	if d.DPAttention {
@@ -157,54 +148,43 @@ func describe(d *kv.Deployment) string {
 	return s
 }
 
-// writeReasons lists why not, for people.
 func writeReasons(w io.Writer, fit *kv.Fit) {
-	n := len(fit.Reasons())
-	fmt.Fprintf(w, "These deployments cannot work together, for %d reason%s:\n", n, plural(n))
-	for _, r := range fit.Reasons() {
+	writeList(w, "These deployments cannot work together, for "+report.Count(len(fit.Reasons()), "reason"), fit.Reasons(), "")
+}
+
+// writeList prints a title, the reasons and end. It prints nothing if there are no reasons.
+func writeList(w io.Writer, title string, reasons []kv.Reason, end string) {
+	if len(reasons) == 0 {
+		return
+	}
+	fmt.Fprintf(w, "%s:\n", title)
+	for _, r := range reasons {
 		fmt.Fprintf(w, "  - %s\n", r.Text)
 	}
+	fmt.Fprint(w, end)
 }
 
-func plural(n int) string {
-	if n == 1 {
-		return ""
-	}
-	return "s"
-}
-
-// headline says in a line what is deployed how, and on how many ranks: engines count them in ways of their own.
+// headline extends describe with the model and the total number of ranks. The total avoids confusion,
+// because engines count ranks differently.
 func headline(d *kv.Deployment) string {
 	ranks := d.TP * d.PP * max(1, d.CP)
 	if !d.DPAttention {
 		ranks *= d.DP
 	}
-	return fmt.Sprintf("%s: %s: %d rank%s", d.Model.ID, describe(d), ranks, plural(ranks))
+	return fmt.Sprintf("%s: %s: %s", d.Model.ID, describe(d), report.Count(ranks, "rank"))
 }
 
-// writeCheck writes the answer for people. model is that of decode.
+// writeCheck prints the text output. model is the decode side's model.
 func writeCheck(w io.Writer, fit *kv.Fit, model *kv.Model) error {
 	if !fit.Compatible() {
 		writeReasons(w, fit)
 		return nil
 	}
 	fmt.Fprint(w, "These deployments work together.\n\n")
-	for _, list := range []struct {
-		head    string
-		reasons []kv.Reason
-	}{{"Not all of a request is sent", fit.Unsent(0)}, {"It costs more than it has to", fit.Warnings()}} {
-		if len(list.reasons) == 0 {
-			continue
-		}
-		fmt.Fprintf(w, "%s:\n", list.head)
-		for _, r := range list.reasons {
-			fmt.Fprintf(w, "  - %s\n", r.Text)
-		}
-		fmt.Fprintln(w)
-	}
+	writeList(w, "Not all of a request is sent", fit.Unsent(0), "\n")
+	writeList(w, "It costs more than it has to", fit.Warnings(), "\n")
 	ranges := sharesPages(fit.Prefill()) || sharesPages(fit.Decode())
-	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(t, "RECEIVER\tWRITER\tSENDS\tLAYERS\tHEADS\tBYTES/TOKEN")
+	t := newColumns(w, "RECEIVER\tWRITER\tSENDS\tLAYERS\tHEADS\tBYTES/TOKEN")
 	for _, r := range fit.Receivers(kv.Route{}) {
 		for _, writer := range fit.Candidates(kv.Route{}, r) {
 			p, err := fit.Pair(kv.Route{}, writer, r, 0, sampleLength)
@@ -219,16 +199,16 @@ func writeCheck(w io.Writer, fit *kv.Fit, model *kv.Model) error {
 	return t.Flush()
 }
 
-// sharesPages reports whether each CP rank of an instance has a range of the pages of a request.
+// sharesPages reports whether the CP ranks split a request into ranges of pages.
 func sharesPages(i *kv.Instance) bool { return i.CP > 1 && i.Split == kv.PageRanges }
 
-// linesOf says what a writer sends: one line for the components of which it sends
-// the same layers and heads, and as much of a request. ranges: of some pages alone.
+// linesOf returns the table rows for one writer. Components with the same layers, heads and token
+// range share a row. ranges is set if either side splits requests into ranges of pages.
 func linesOf(p *kv.Pair, m *kv.Model, ranges bool) []string {
 	type line struct {
 		names         []string
 		layers, heads string
-		part          string // "": of each token
+		part          string // the part of the request; empty for all tokens
 		bytes         float64
 	}
 	var lines []*line
@@ -251,7 +231,7 @@ func linesOf(p *kv.Pair, m *kv.Model, ranges bool) []string {
 			k = len(lines)
 			lines = append(lines, &line{layers: layers, heads: heads, part: part})
 		}
-		if !slices.Contains(lines[k].names, b.Component) { // it may be sent in several sequences of rows
+		if !slices.Contains(lines[k].names, b.Component) { // a component can have several boxes
 			lines[k].names = append(lines[k].names, b.Component)
 		}
 		lines[k].bytes += bytes
@@ -271,4 +251,15 @@ func linesOf(p *kv.Pair, m *kv.Model, ranges bool) []string {
 		out = append(out, "metadata row\t-\t-\t-")
 	}
 	return out
+}
+
+// notGiven returns a note on the fields that took their defaults, or "" if there are none.
+func notGiven(d *kv.Deployment) string {
+	switch len(d.Assumed) {
+	case 0:
+		return ""
+	case 1:
+		return " (" + d.Assumed[0] + " was not given)"
+	}
+	return " (" + strings.Join(d.Assumed, " and ") + " were not given)"
 }

@@ -1,26 +1,11 @@
 package cli
 
 import (
-	"bytes"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
-
-	"github.com/spf13/cobra"
 )
-
-// kvferry runs the two commands of this folder as main would.
-func kvferry(args ...string) (code int, stdout, stderr string) {
-	root := &cobra.Command{Use: "kvferry", SilenceUsage: true, SilenceErrors: true}
-	root.AddCommand(newCheckCommand(), newPlanCommand())
-	var out, err bytes.Buffer
-	root.SetOut(&out)
-	root.SetErr(&err)
-	root.SetArgs(args)
-	code, text := exitOf(root.Execute())
-	return code, out.String(), err.String() + text
-}
 
 const sound1 = `model:
   id: m
@@ -148,7 +133,7 @@ func TestCheckRefuses(t *testing.T) {
 		{"two documents", sound1, sound1 + "---\n" + sound1, 1, []string{"want one document"}},
 		{"unknown field", replace("layout: nhd", "layout: nhd\nlayuot: nhd"), sound1, 1, []string{"prefill.yaml:11: layuot: no such field"}},
 		{"unknown field inside", replace("dtype: bf16}", "dtype: bf16, size: 3}"), sound1, 1, []string{"prefill.yaml:5: model.components[0].size: no such field"}},
-		{"field twice", replace("layout: nhd", "layout: nhd\nlayout: nhd"), sound1, 1, []string{"layout: is there twice"}},
+		{"field twice", replace("layout: nhd", "layout: nhd\nlayout: nhd"), sound1, 1, []string{"layout: is given twice"}},
 		{"missing field", replace("page_tokens: 4\n", ""), sound1, 1, []string{"page_tokens: is missing"}},
 		{"missing field of a component", replace(", head_bytes: 8", ""), sound1, 1, []string{"model.components[0].head_bytes: is missing"}},
 		{"unknown layout", replace("layout: nhd", "layout: hdn"), sound1, 1, []string{`layout: layout is "hdn", want nhd or hnd`}},
@@ -163,9 +148,9 @@ func TestCheckRefuses(t *testing.T) {
 		{"pp_layers below 1", replace("[1, 3]", "[0, 4]"), sound1, 1, []string{"pp_layers[0]: is 0"}},
 		{"no pp_layers", replace("[1, 3]", "[]"), sound1, 1, []string{"pp_layers: has 0 entries"}},
 		{"more stages than layers", replace("pp: 2, dp: 1}\npp_layers: [1, 3]", "pp: 5, dp: 1}"), sound1, 1, []string{"parallel.pp: pp is 5 stages, want at most the 4"}},
-		{"a component twice", replace("name: v", "name: k"), sound1, 1, []string{`model.components[1].name: component "k" is there twice`}},
-		{"a layer twice", replace("layers: 0-3", "layers: 0-3,2"), sound1, 1, []string{"layer 2 is there twice"}},
-		{"a layer twice, in quotes", replace("layers: 0-3", "layers: \"0-3,2\""), sound1, 1, []string{"layer 2 is there twice"}},
+		{"a component twice", replace("name: v", "name: k"), sound1, 1, []string{`model.components[1].name: component "k" is given twice`}},
+		{"a layer twice", replace("layers: 0-3", "layers: 0-3,2"), sound1, 1, []string{"has layer 2 twice"}},
+		{"a layer twice, in quotes", replace("layers: 0-3", "layers: \"0-3,2\""), sound1, 1, []string{"has layer 2 twice"}},
 		{"a list of layers without quotes", replace("layers: 0-3", "layers: 0,1-2,3"), sound1, 0, []string{"work together"}},
 		{"layers backwards", replace("layers: 0-3", "layers: 3-0"), sound1, 1, []string{"begins at 3 and ends at 0"}},
 		{"very many layers", replace("layers: 4", "layers: 2000000000"), sound1, 1, []string{"model.components[0].layers: is 2000000000"}},
@@ -230,12 +215,12 @@ func TestShortForm(t *testing.T) {
 		{"no model", "", "tp=2", "tp=2", 1, `the short form "tp=2" needs --model`},
 		{"unknown model", "gpt", "tp=2", "tp=2", 1, `there is no model "gpt", want one of llama-3.1-8b`},
 		{"unknown field", "qwen3-8b", "tp=2,ep=2", "tp=2", 1, "--prefill: ep: no such field"},
-		{"field twice", "qwen3-8b", "tp=2,tp=2", "tp=2", 1, "--prefill: tp is there twice"},
-		{"dcp and cp", "qwen3-8b", "tp=1", "cp=4,dcp=2", 1, "dcp and cp are there, want one"},
-		{"cp and dcp", "qwen3-8b", "tp=1", "dcp=4,cp=2", 1, "dcp and cp are there, want one"},
-		{"dcp and a split", "qwen3-8b", "tp=1", "dcp=4,cp_split=pages", 1, "dcp and cp_split are there, want one"},
+		{"field twice", "qwen3-8b", "tp=2,tp=2", "tp=2", 1, "--prefill: tp is given twice"},
+		{"dcp and cp", "qwen3-8b", "tp=1", "cp=4,dcp=2", 1, "dcp and cp are both set, want one"},
+		{"cp and dcp", "qwen3-8b", "tp=1", "dcp=4,cp=2", 1, "dcp and cp are both set, want one"},
+		{"dcp and a split", "qwen3-8b", "tp=1", "dcp=4,cp_split=pages", 1, "dcp and cp_split are both set, want one"},
 		{"no truth", "qwen3-8b", "dp_attention=maybe", "tp=1", 1, `dp_attention: is "maybe", want true or false`},
-		{"no value", "qwen3-8b", "tp=2,hnd", "tp=2", 1, `"hnd" is no field with a value`},
+		{"no value", "qwen3-8b", "tp=2,hnd", "tp=2", 1, `got "hnd", want a field with a value`},
 		{"below 1", "qwen3-8b", "tp=0", "tp=2", 1, "--prefill: tp: is 0"},
 		{"layout", "qwen3-8b", "layout=x", "tp=2", 1, `layout is "x"`},
 		{"pp_layers of another sum", "qwen3-8b", "pp=2,pp_layers=15,20", "tp=2", 1, "sum to 35 layers, want the 36"},
@@ -265,14 +250,14 @@ func TestPlanArguments(t *testing.T) {
 	}{
 		{"no tokens", "", 1, "--tokens is 0, want 1"},
 		{"negative tokens", "--tokens -1", 1, "--tokens is -1"},
-		{"prefix beyond tokens", "--tokens 10 --prefix 11", 1, "--prefix is 11, want 0 to the 10"},
+		{"prefix beyond tokens", "--tokens 10 --prefix 11", 1, "--prefix is 11, want 0 to 10"},
 		{"negative prefix", "--tokens 10 --prefix -1", 1, "--prefix is -1"},
 		{"too few pages", "--tokens 40 --src-pages 3,4", 1, "--src-pages has 2 pages, want 3 for tokens [0,40) in pages of 16"},
 		{"too many pages", "--tokens 40 --prefix 20 --dst-pages 0-9", 1, "--dst-pages has 10 pages, want 2 for tokens [20,40) in pages of 16"},
 		{"very many pages", "--tokens 40 --src-pages 0-4294967290", 1, "--src-pages has 4294967291 pages, want at most 4194304"},
 		{"a page twice", "--tokens 40 --src-pages 3,7,3", 1, "--src-pages has page 3 twice"},
 		{"a page twice in a range", "--tokens 40 --src-pages 3,2-3", 1, "--src-pages has page 3 twice"},
-		{"no number", "--tokens 40 --src-pages 3,x,4", 1, `"x" is no number`},
+		{"no number", "--tokens 40 --src-pages 3,x,4", 1, `has "x", want numbers`},
 		{"a range backwards", "--tokens 40 --src-pages 7-5", 1, "begins at 7 and ends at 5"},
 		{"a page beyond 32 bits", "--tokens 4 --src-pages 4294967295", 1, "want at most 4294967294"},
 		{"a pool beyond 64 bits", "--tokens 4 --src-pages 4294967294", 0, ""},
@@ -305,7 +290,7 @@ func TestPlanArguments(t *testing.T) {
 func TestPlanNamesThePoolThatOffsetsDependOn(t *testing.T) {
 	f := files(t, replace("layout: nhd", "layout: layer,head,page,row"), sound1)
 	_, _, stderr := kvferry("plan", "--prefill", f[0], "--decode", f[1], "--tokens", "10")
-	if want := "prefill keeps the pages of each head together, so that offsets depend on the pages of its pool: here it has 3\n"; stderr != want {
+	if want := "prefill stores all pages of a head together, so offsets depend on the pool size; this plan assumes 3 pages\n"; stderr != want {
 		t.Errorf("got %q, want %q", stderr, want)
 	}
 }
@@ -345,22 +330,4 @@ func TestHelpHasExamples(t *testing.T) {
 			}
 		}
 	}
-}
-
-func FuzzDeploymentFile(f *testing.F) {
-	f.Add([]byte(sound1))
-	f.Add([]byte(asJSON))
-	f.Add([]byte(replace("[1, 3]", "&a [*a, 1]")))
-	f.Fuzz(func(t *testing.T, text []byte) {
-		d, err := parseDeployment("f", text)
-		if (d == nil) == (err == nil) {
-			t.Fatalf("deployment %v and error %v", d, err)
-		}
-		if d != nil {
-			i, reasons := d.Instance(4)
-			if (i == nil) == (len(reasons) == 0) {
-				t.Fatalf("instance %v and reasons %v", i, reasons)
-			}
-		}
-	})
 }

@@ -1,198 +1,155 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
-	"os/signal"
+	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
-	"kvferry/kv"
+	"kvferry/internal/agent"
+	"kvferry/internal/demo"
+	"kvferry/internal/hostmem"
 	"kvferry/node"
 )
 
-// demoFlags are the flags of demo.
 type demoFlags struct {
 	deploymentFlags
-	decodeInstances int
-	rooms           int
-	rate            float64
-	seed            uint64
-	trace           string
-	scale           float64
-	layers          int
-	flipByte        bool
-	provider        string
-	timeout         time.Duration
+	demo.Config
+	provider string
+	timeout  time.Duration
 }
 
 func newDemoCommand() *cobra.Command {
-	var f demoFlags
+	f := demoFlags{deploymentFlags: deploymentFlags{model: "llama-3.1-8b", prefill: "tp=2", decode: "tp=1"}}
 	c := &cobra.Command{
 		Use:   "demo",
 		Short: "Start a cluster on this machine, move KV caches through it, and check every byte",
-		Long: `Demo starts a whole cluster on this machine, one process for each engine of one
-prefill instance and of some decode instances. The nodes find each other by
-gossip; then a stream of requests goes through them. What prefill computes is a
-pattern of room, component, layer, head and token, and each decode engine compares
-what it got with it, in its own process; wherever nothing was granted it keeps
-canaries, and looks at them too.
+		Long: `Demo starts one prefill instance and one or more decode instances on this machine, with one
+process per engine. The nodes find each other by gossip, and then serve a stream of requests.
 
-Requests follow the lengths and shared prefixes of a published trace of a chat
-service, a tenth as long, or come from a file with --trace: the JSON lines of the
-Mooncake traces, or the CSV of the Azure ones.
+Prefill fills each room with a pattern derived from the room, component, layer, head and token.
+Each decode engine checks the received bytes against that pattern. It also fills the rest of
+its memory with canaries, to detect stray writes.
 
-So that it runs in some 20 seconds and in the memory that is free, the demo gives
-the model fewer layers and the engines small pools, and says so. --layers sets
-their number.
+Requests are generated with the lengths and shared prefixes of a published chat trace, scaled
+to a tenth. --trace reads them from a Mooncake trace (JSON lines) or an Azure trace (CSV).
+
+The demo shrinks the model and the pools so that it takes about 20 seconds and fits into free
+memory. It prints what it scaled. --layers sets the number of layers explicitly.
 
 ` + deploymentHelp + `
 
-Exit codes: 0, every room completed and every byte was right; 1, anything else.`,
+Exit codes: 0 if every room completed and every byte was right; 2 if the deployments cannot
+work; 1 otherwise.`,
 		Example: `  kvferry demo
   kvferry demo --model deepseek-v2-lite --prefill tp=4 --decode tp=2
   kvferry demo --model llama-3.1-70b --prefill tp=4,pp=2,page=16 --decode tp=2,page=64,layout=hnd
   kvferry demo --trace conversation_trace.jsonl --rooms 200 --scale 0.1 -o json
   kvferry demo --flip-byte`,
 		Args: cobra.NoArgs,
-		RunE: func(c *cobra.Command, _ []string) error {
-			ctx, stop := signal.NotifyContext(c.Context(), os.Interrupt, syscall.SIGTERM)
-			defer stop()
-			context.AfterFunc(ctx, stop) // a second signal ends the demo at once, and its nodes with it
-			return f.run(ctx, c)
-		},
+		RunE: interruptible(f.run),
 	}
 	f.add(c)
 	flags := c.Flags()
-	for name, value := range map[string]*string{"model": &f.model, "prefill": &f.prefill, "decode": &f.decode} {
-		*value = map[string]string{"model": "llama-3.1-8b", "prefill": "tp=2", "decode": "tp=1"}[name]
-		flags.Lookup(name).DefValue = *value
-	}
-	flags.IntVar(&f.decodeInstances, "decode-instances", 0, "decode instances (default: 2 of one engine, else 1)")
-	flags.IntVar(&f.rooms, "rooms", 0, fmt.Sprintf("requests (default: %d and enough for 4 GiB, or the first %d of --trace)", madeRooms, traceRooms))
-	flags.Float64Var(&f.rate, "rate", 0, "requests a second; 0: as fast as they go, a few at a time")
-	flags.Uint64Var(&f.seed, "seed", 1, "seed of the requests, and of the byte that --flip-byte spoils")
-	flags.StringVar(&f.trace, "trace", "", "file of requests instead of made ones")
-	flags.Float64Var(&f.scale, "scale", 0, fmt.Sprintf("factor on token counts (default: %v, or 1 with --trace)", madeScale))
-	flags.IntVar(&f.layers, "layers", 0, "layers of the model (default: as many as memory and 20 seconds allow)")
-	flags.BoolVar(&f.flipByte, "flip-byte", false, "spoil one byte on the way, to see that the check sees it: exit code 1")
-	flags.StringVar(&f.provider, "provider", "", fmt.Sprintf("what moves the bytes: %s (default: what nodes of one host choose)", strings.Join(node.Providers(), ", ")))
-	flags.DurationVar(&f.timeout, "timeout", 5*time.Minute, "limit of the whole demo")
+	flags.IntVar(&f.DecodeInstances, "decode-instances", 0, "number of decode instances (default: 2 if an instance has one engine, otherwise 1)")
+	flags.IntVar(&f.Rooms, "rooms", 0, fmt.Sprintf("number of requests (default: at least %d and enough to move 4 GiB; with --trace, the first %d)", demo.GeneratedRooms, demo.TraceRooms))
+	flags.Float64Var(&f.Rate, "rate", 0, "requests per second; 0 sends them as fast as possible, a few at a time")
+	flags.Uint64Var(&f.Seed, "seed", 1, "seed for the generated requests and for --flip-byte")
+	flags.StringVar(&f.Trace, "trace", "", "read the requests from this file instead of generating them")
+	flags.Float64Var(&f.Scale, "scale", 0, fmt.Sprintf("multiplier for token counts (default: %v, or 1 with --trace)", demo.GeneratedScale))
+	flags.IntVar(&f.Layers, "layers", 0, "layers of the model (default: as many as memory and 20 seconds allow)")
+	flags.BoolVar(&f.FlipByte, "flip-byte", false, "corrupt one byte to show that the check detects it; the exit code is then 1")
+	flags.StringVar(&f.provider, "provider", "", fmt.Sprintf("data transport: %s (default: chosen by the nodes)", strings.Join(node.Providers(), ", ")))
+	flags.DurationVar(&f.timeout, "timeout", 5*time.Minute, "time limit for the whole demo")
 	return c
 }
 
-// check returns what is wrong with the flags that are the demo's own. given reports whether a flag was given: 0
-// stands for one that was not, and is refused of one that was.
+// check validates the flags. Zero selects a default, so an explicit zero is rejected.
 func (f *demoFlags) check(given func(flag string) bool) error {
-	least := func(flag string) int {
-		if given(flag) {
-			return 1
-		}
-		return 0
+	ifGiven := func(ok bool, flag string, got any, want string, args ...any) error {
+		return require(ok || !given(flag), flag, got, want, args...)
 	}
-	switch {
-	case f.decodeInstances < least("decode-instances") || f.decodeInstances > 64:
-		return malformed("--decode-instances is %d, want 1 to 64", f.decodeInstances)
-	case f.rooms < least("rooms") || f.rooms > roomsMax:
-		return malformed("--rooms is %d, want 1 to %d", f.rooms, roomsMax)
-	case !(f.rate >= 0 && f.rate <= 1e6):
-		return malformed("--rate is %v, want 0 to 1000000", f.rate)
-	case !(f.scale >= 0 && f.scale <= 1000) || f.scale == 0 && given("scale"):
-		return malformed("--scale is %v, want more than 0 and at most 1000", f.scale)
-	case f.layers < least("layers"):
-		return malformed("--layers is %d, want at least 1", f.layers)
-	case f.provider != "" && !slices.Contains(node.Providers(), f.provider):
-		return malformed("--provider is %q, want one of %s", f.provider, strings.Join(node.Providers(), ", "))
-	case f.timeout <= 0:
-		return malformed("--timeout is %v, want more than 0", f.timeout)
-	}
-	if f.scale == 0 {
-		if f.scale = 1; f.trace == "" {
-			f.scale = madeScale
-		}
-	}
-	return nil
+	return cmp.Or(
+		ifGiven(f.DecodeInstances >= 1 && f.DecodeInstances <= 64, "decode-instances", f.DecodeInstances, "1 to 64"),
+		ifGiven(f.Rooms >= 1 && f.Rooms <= demo.RoomsMax, "rooms", f.Rooms, "1 to %d", demo.RoomsMax),
+		ifGiven(f.Rate >= 0 && f.Rate <= 1e6, "rate", f.Rate, "0 to 1000000"),
+		ifGiven(f.Scale > 0 && f.Scale <= 1000, "scale", f.Scale, "more than 0 and at most 1000"),
+		ifGiven(f.Layers >= 1, "layers", f.Layers, "at least 1"),
+		oneOf("provider", cmp.Or(f.provider, "tcp"), node.Providers()...),
+		ifGiven(f.timeout > 0, "timeout", f.timeout, "more than 0"),
+	)
 }
 
-// run plays the demo and prints what came of it.
 func (f *demoFlags) run(ctx context.Context, c *cobra.Command) error {
-	if err := f.check(c.Flags().Changed); err != nil {
+	prefill, decode, err := f.read(c)
+	if err := cmp.Or(f.check(c.Flags().Changed), err); err != nil {
 		return err
 	}
-	if !c.Flags().Changed("model") && isFile(f.prefill) && isFile(f.decode) {
-		f.model = "" // the default is for the short form; files have models of their own
-	}
-	prefill, decode, err := f.read()
-	if err != nil {
+	memory, err := hostmem.Free(hostmem.Host)
+	if err := cmp.Or(err, requireCompatible(c, prefill, decode)); err != nil {
 		return err
 	}
-	if f.decodeInstances == 0 {
-		if f.decodeInstances = 1; decode.TP*decode.PP*decode.DP == 1 {
-			f.decodeInstances = 2
-		}
+	if f.Notes = c.OutOrStdout(); f.output == "json" {
+		f.Notes = c.ErrOrStderr()
 	}
-	memory, err := freeMemory()
-	if err != nil {
-		return malformed("%w", err)
+	if f.Progress = io.Discard; term.IsTerminal(int(os.Stderr.Fd())) {
+		f.Progress = c.ErrOrStderr()
 	}
-	s, err := sizeDemo(f, prefill, decode, memory)
+	plan, err := demo.NewPlan(f.Config, prefill, decode, memory)
 	if err != nil {
 		return err
-	}
-	self, err := os.Executable()
-	if err != nil {
-		return malformed("find the own executable: %w", err)
 	}
 	logs, err := os.MkdirTemp("", "kvferry-demo-")
 	if err != nil {
-		return malformed("%w", err)
+		return err
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, f.timeout, fmt.Errorf("the demo took longer than --timeout %v", f.timeout))
 	defer cancel()
-	say, progress := c.OutOrStdout(), c.ErrOrStderr()
-	if f.output == "json" {
-		say = c.ErrOrStderr()
-	}
-	p := newPlay(s, &processes{executable: self, logs: logs, cluster: fmt.Sprintf("demo-%d", os.Getpid()), provider: f.provider}, say)
-	if term.IsTerminal(int(os.Stderr.Fd())) {
-		p.progress = progress
-	}
-	result, err := p.run(ctx)
+	result, err := plan.Run(ctx, f.launcher(logs))
 	if result != nil {
-		if printErr := result.print(c.OutOrStdout(), f.output, s); printErr != nil {
-			err = errors.Join(err, printErr)
-		}
+		err = errors.Join(err, f.output.print(c.OutOrStdout(), jsonIndented(result), func(w io.Writer) {
+			fmt.Fprintf(w, "\n%s, prefill %s -> %d x decode %s\n", prefill.Model.ID, describe(prefill), plan.DecodeInstances, describe(decode))
+			result.WriteText(w)
+		}))
 	}
-	good := err == nil && result != nil && result.Failed == 0 && result.WrongBytes == 0
-	if good || f.flipByte && err == nil && result.Failed == 1 && result.WrongBytes > 0 {
-		if removeErr := os.RemoveAll(logs); removeErr != nil {
-			return malformed("%w", removeErr)
-		}
-	} else if files, _ := filepath.Glob(filepath.Join(logs, "*")); len(files) > 0 {
+	good := err == nil && result.Failed == 0 && result.WrongBytes == 0
+	if good || f.FlipByte && err == nil && result.Failed == 1 && result.WrongBytes > 0 {
+		err = os.RemoveAll(logs)
+	} else {
 		fmt.Fprintf(c.ErrOrStderr(), "The logs of the nodes are in %s\n", logs)
 	}
-	switch {
-	case err != nil:
-		return malformed("%w", err)
-	case !good:
-		return &exitError{code: exitMalformed}
+	if err == nil && !good {
+		return exitCode(exitFailure)
 	}
-	return nil
+	return err
 }
 
-// ranks is the engines of an instance, in roster order.
-func ranks(i *kv.Instance) []kv.Rank {
-	var all []kv.Rank
-	for n := range i.Engines {
-		all = append(all, i.Engines[n].Rank)
+// launcher runs this program for each node, with a log file in the directory logs.
+func (f *demoFlags) launcher(logs string) agent.Launcher {
+	return func(name string, args []string) (agent.Process, error) {
+		self, err := os.Executable()
+		if err != nil {
+			return agent.Process{}, err
+		}
+		log, err := os.Create(filepath.Join(logs, name+".log"))
+		if err != nil {
+			return agent.Process{}, err
+		}
+		defer log.Close() // the child has its own descriptor
+		if f.provider != "" {
+			args = append(args, "--providers", f.provider)
+		}
+		command := exec.Command(self, args...)
+		command.Stderr = log
+		return agent.Exec(command)
 	}
-	return all
 }

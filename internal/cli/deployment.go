@@ -3,219 +3,154 @@ package cli
 import (
 	"errors"
 	"fmt"
-	"io"
+	"io/fs"
 	"os"
-	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"kvferry/kv"
+	"kvferry/kv/kvfile"
 )
 
-// deploymentFlags are the flags that say what is deployed on both sides.
+// deploymentFlags selects the deployments of both sides.
 type deploymentFlags struct {
 	model, prefill, decode string
 	example                string
-	output                 string
-	changed                func(flag string) bool // it was given, whatever its default; nil: none was
+	output                 output
 }
 
-const deploymentHelp = `A deployment is a YAML or JSON file,
+const deploymentHelp = `A deployment is a YAML or JSON file, a short form, or a published example.
 
-  model:
+A file looks like this:
+
+  model:                     # or a built-in one: "model: llama-3.1-8b"
     id: my-model
-    revision: "1"            # optional; compared
+    revision: "1"            # optional; must be equal on both sides
     components:
       - {name: k, kind: paged, layers: 32, heads: 8, head_bytes: 256, dtype: bf16}
       - {name: v, kind: paged, layers: 32, heads: 8, head_bytes: 256, dtype: bf16}
-  parallel: {tp: 2, pp: 2}   # what is left out is 1
-  pp_layers: [15, 17]        # optional; default: as even as possible
+  parallel: {tp: 2, pp: 2}   # omitted sizes are 1
+  pp_layers: [15, 17]        # layers per stage; default: as even as possible
   page_tokens: 16
-  layout: nhd                # the default, page, row, head; hnd: page, head, row; or
-                             # an order such as page,layer,row,head
+  layout: nhd                # nhd (page, row, head; the default), hnd (page, head, row),
+                             # or an explicit order such as page,layer,row,head
 
-where layers is a count or a list such as 0-31,40. The model may be one that is
-known by name: model: llama-3.1-8b. A component may also say
+"layers" is a count, or a list such as 0-31,40. A component may also have:
 
-  optional: true             # sent if both sides have it
-  row_tokens: 4              # tokens that one row stands for; page_tokens is a multiple
-  open_row: true             # the last row is sent also when it is not full
-  window: 1024               # only so many of the last tokens are kept
-  kind: slot                 # rows of a request, not of its tokens: slot_rows: 3;
-                             # with row_tokens, of the group of tokens that is open
-  tensor: conv               # lies beside the others of that name in one tensor
-  layout: hnd                # of its tensor; so is page_align
+  optional: true             # sent only if both sides have the component
+  row_tokens: 4              # tokens per row; must divide page_tokens
+  open_row: true             # send the last row even if it is not full
+  window: 1024               # keep only the last 1024 tokens
+  kind: slot                 # state per request, with slot_rows rows; with row_tokens,
+                             # the state of the last, incomplete group of tokens
+  tensor: conv               # components with the same name here share one tensor
+  layout: hnd                # layout and page_align can be set per tensor
 
-and a deployment
+A deployment may also have:
 
-  parallel: {tp: 16, dp: 16, dp_attention: true}  # dp ranks share the tp ranks
+  parallel: {tp: 16, dp: 16, dp_attention: true}  # the dp ranks share the tp ranks
   parallel: {cp: 4, cp_split: tokens}
-                             # copies; pages: a range each; tokens: they take turns,
-                             # tokens/16: of 16 rows
-  page_align: 576            # bytes that the start of a page is a multiple of
-  slots: 64                  # of each rank, of slot components
-  engine: vllm               # the sizes are those of this engine's flags, or sglang's:
-                             # there, tp counts context-parallel ranks too
+                             # what each cp rank holds: everything (copies), a range of
+                             # pages (pages), or interleaved rows (tokens, or tokens/16)
+  page_align: 576            # each page starts at a multiple of this many bytes
+  slots: 64                  # slots per rank, for slot components
+  engine: vllm               # read the sizes as flags of vllm or sglang, where tp can
+                             # include the context-parallel ranks
 
-Or, with --model, it is a short form such as
+A short form needs --model, which also accepts the names used on model hubs:
 
   tp=2,pp=2,dp=1,page=16,layout=nhd,pp_layers=15,17,dtype=fp8
   tp=16,dp=16,dp_attention=true,page=64    cp=4,cp_split=pages    engine=vllm,tp=8,dcp=8
 
-whose defaults are tp=1, pp=1, dp=1, the model's cache type, a page that suits the model
-and layout=nhd; dcp=8 is cp=8,cp_split=tokens. Models may be named as on model hubs.
-docs/kv.md explains all of it. Or, with --example, both
-sides and their model are a published deployment. kvferry models lists the models
-and the examples.`
+The defaults are tp=1, pp=1, dp=1 and layout=nhd; dtype and page depend on the model.
+dcp=8 means cp=8,cp_split=tokens.
 
+--example takes the model and both sides from a published deployment. "kvferry models"
+lists the models and the examples. docs/kv.md explains every field.`
+
+// add registers the flags. The current values of f become their defaults.
 func (f *deploymentFlags) add(c *cobra.Command) {
-	c.Flags().StringVar(&f.model, "model", "", "model of the short form, such as llama-3.1-8b; an unknown name lists all")
-	c.Flags().StringVar(&f.prefill, "prefill", "", "prefill deployment: a file, or a short form such as tp=2,pp=2,page=16")
-	c.Flags().StringVar(&f.decode, "decode", "", "decode deployment: a file, or the short form")
-	c.Flags().StringVar(&f.example, "example", "", "published deployment instead of --model, --prefill and --decode; an unknown id lists all")
-	f.changed = c.Flags().Changed
-	c.Flags().StringVarP(&f.output, "output", "o", "text", "text or json")
+	c.Flags().StringVar(&f.model, "model", f.model, "model for short forms, such as llama-3.1-8b (see kvferry models)")
+	c.Flags().StringVar(&f.prefill, "prefill", f.prefill, "prefill deployment: a file, or a short form such as tp=2,pp=2,page=16")
+	c.Flags().StringVar(&f.decode, "decode", f.decode, "decode deployment: a file or a short form")
+	c.Flags().StringVar(&f.example, "example", "", "published deployment, in place of --model, --prefill and --decode (see kvferry models)")
+	f.output.add(c)
 }
 
-// read reads both deployments. The error has all that is wrong with either.
-func (f *deploymentFlags) read() (prefill, decode *kv.Deployment, err error) {
-	if f.output != "text" && f.output != "json" {
-		return nil, nil, malformed("--output is %q, want text or json", f.output)
+// read returns both deployments, or the errors of both.
+func (f *deploymentFlags) read(c *cobra.Command) (prefill, decode *kv.Deployment, err error) {
+	if c.Flags().Changed("example") {
+		return f.readExample(c)
 	}
-	if f.changed != nil && f.changed("example") {
-		return f.readExample()
+	prefill, prefillErr := f.readSide("--prefill", f.prefill)
+	decode, decodeErr := f.readSide("--decode", f.decode)
+	if fmt.Sprint(prefillErr) == fmt.Sprint(decodeErr) {
+		decodeErr = nil // report an error in a shared model or file once
 	}
-	prefill, perr := readDeployment("prefill", f.prefill, f.model)
-	decode, derr := readDeployment("decode", f.decode, f.model)
-	if err := joinOnce(perr, derr); err != nil {
-		return nil, nil, &exitError{exitMalformed, err}
+	err = errors.Join(prefillErr, decodeErr)
+	if err == nil && c.Flags().Changed("model") && f.model != "" && isFile(f.prefill) && isFile(f.decode) {
+		err = fmt.Errorf("--model %s is only for short forms, but --prefill %s and --decode %s are files with their own models", f.model, f.prefill, f.decode)
 	}
-	if f.model != "" && isFile(f.prefill) && isFile(f.decode) {
-		return nil, nil, malformed("--model %s is for the short form, but --prefill %s and --decode %s are files with models of their own",
-			f.model, f.prefill, f.decode)
-	}
-	return prefill, decode, nil
+	return prefill, decode, err
 }
 
-// joinOnce is errors.Join of errors that may be joined themselves, without what was said before: both
-// sides find the same fault in what they share.
-func joinOnce(errs ...error) error {
-	var out []error
-	var add func(err error)
-	add = func(err error) {
-		if joined, ok := err.(interface{ Unwrap() []error }); ok {
-			for _, e := range joined.Unwrap() {
-				add(e)
-			}
-		} else if err != nil && !slices.ContainsFunc(out, func(o error) bool { return o.Error() == err.Error() }) {
-			out = append(out, err)
+func (f *deploymentFlags) readSide(flag, value string) (*kv.Deployment, error) {
+	switch {
+	case value == "":
+		return nil, fmt.Errorf("%s is missing: want a deployment file, or a short form such as tp=2,page=16 with --model", flag)
+	case isFile(value):
+		d, err := kvfile.ReadFile(value)
+		if _, ok := errors.AsType[*fs.PathError](err); ok {
+			err = fmt.Errorf("%s: %w", flag, err)
 		}
+		return d, err
+	case f.model == "":
+		return nil, fmt.Errorf("%s: the short form %q needs --model: kvferry models lists the built-in models", flag, value)
 	}
-	for _, err := range errs {
-		add(err)
+	model, err := kvfile.Model(f.model)
+	if err != nil {
+		return nil, fmt.Errorf("--model: %w", err)
 	}
-	return errors.Join(out...)
+	d, err := kvfile.ParseShort(model, value)
+	if err != nil { // one line per wrong field
+		err = errors.New(flag + ": " + strings.ReplaceAll(err.Error(), "\n", "\n"+flag+": "))
+	}
+	return d, err
 }
 
-// readExample is both deployments of an example, which leaves nothing for the flags
-// that say what is deployed.
-func (f *deploymentFlags) readExample() (prefill, decode *kv.Deployment, err error) {
-	var errs []error
+func (f *deploymentFlags) readExample(c *cobra.Command) (prefill, decode *kv.Deployment, err error) {
 	for _, flag := range []string{"model", "prefill", "decode"} {
-		if f.changed(flag) {
-			errs = append(errs, fmt.Errorf("--%s is there beside --example %s, which has a model and both deployments: leave one out", flag, f.example))
+		if c.Flags().Changed(flag) {
+			err = errors.Join(err, fmt.Errorf("--%s conflicts with --example %s, which sets the model and both deployments", flag, f.example))
 		}
 	}
 	e, ok := kv.LookupExample(f.example)
 	if !ok {
-		errs = append(errs, fmt.Errorf("--example: there is no example %q, want one of %s", f.example, exampleNames()))
-	}
-	if len(errs) > 0 {
-		return nil, nil, &exitError{exitMalformed, errors.Join(errs...)}
-	}
-	return &e.Prefill, &e.Decode, nil
-}
-
-// readDeployment reads what a flag says of a deployment: a file, or the short
-// form of the named model. The error has all that is wrong, by file and field.
-func readDeployment(flag, value, model string) (*kv.Deployment, error) {
-	switch {
-	case value == "":
-		return nil, fmt.Errorf("--%s is missing: want a deployment file, or a short form such as tp=2,page=16 with --model", flag)
-	case isFile(value):
-		text, err := readFile(value)
-		if err != nil {
-			return nil, fmt.Errorf("--%s: %w", flag, err)
+		var names []string
+		for _, e := range kv.Examples() {
+			names = append(names, e.ID)
 		}
-		return parseDeployment(value, text)
+		err = errors.Join(err, fmt.Errorf("--example: there is no example %q, want one of %s", f.example, strings.Join(names, ", ")))
 	}
-	return parseShort("--"+flag, value, model)
+	return &e.Prefill, &e.Decode, err
 }
 
-// maxFile is the bytes of a deployment file: every layer of every component by its
-// number is a megabyte.
-const maxFile = 16 << 20
-
-func readFile(name string) ([]byte, error) {
-	f, err := os.Open(name)
-	if err != nil {
-		return nil, err
+// requireCompatible prints the reasons and returns exitImpossible if the deployments cannot work.
+func requireCompatible(c *cobra.Command, prefill, decode *kv.Deployment) error {
+	if fit := kv.MatchDeployments(prefill, decode, 1, 1); !fit.Compatible() {
+		writeReasons(c.ErrOrStderr(), fit)
+		return exitCode(exitImpossible)
 	}
-	text, err := io.ReadAll(io.LimitReader(f, maxFile+1))
-	if err := errors.Join(err, f.Close()); err != nil {
-		return nil, err
-	}
-	if len(text) > maxFile {
-		return nil, fmt.Errorf("%s has more than %d bytes, want a deployment file of at most so many", name, maxFile)
-	}
-	return text, nil
+	return nil
 }
 
-// isFile tells a file from the short form: a name with no equals sign, or
-// anything that is there.
+// isFile reports whether value is a file name. A value with an equals sign is a short form, unless a
+// file of that name exists.
 func isFile(value string) bool {
 	if !strings.Contains(value, "=") {
 		return true
 	}
 	_, err := os.Stat(value)
 	return err == nil
-}
-
-// sound adds the checks that need the whole deployment. where is the file or
-// flag it came from.
-func sound(where string, d *kv.Deployment) (*kv.Deployment, error) {
-	var errs []error
-	for _, r := range d.Malformed() {
-		errs = append(errs, fmt.Errorf("%s: %s: %w", where, r.Field, r))
-	}
-	if len(errs) > 0 {
-		return nil, errors.Join(errs...)
-	}
-	return d, nil
-}
-
-// knownModel finds a model by its name.
-func knownModel(name string) (kv.Model, error) {
-	m, ok := kv.LookupModel(name)
-	if !ok {
-		return m, fmt.Errorf("there is no model %q, want one of %s", name, modelNames())
-	}
-	return m, nil
-}
-
-func modelNames() string {
-	var names []string
-	for _, m := range kv.Models() {
-		names = append(names, m.ID)
-	}
-	return strings.Join(names, ", ")
-}
-
-func exampleNames() string {
-	var names []string
-	for _, e := range kv.Examples() {
-		names = append(names, e.ID)
-	}
-	return strings.Join(names, ", ")
 }

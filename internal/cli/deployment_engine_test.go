@@ -30,15 +30,15 @@ func TestSizesAsEnginesCountThem(t *testing.T) {
 		{"dcp 1 is none", "deepseek-r1", "engine=sglang,tp=8,cp=2,dcp=1", 0, "tp 4, pp 1, dp 1, cp 2 (copies), pages of 16 tokens, nhd: 8 ranks"},
 		{"dcp 1 is none beside copies", "deepseek-r1", "engine=vllm,tp=8,cp=2,dcp=1,cp_split=copies", 0, "cp 2 (copies), pages of 16 tokens, nhd: 16 ranks"},
 		{"cp 1 is none", "deepseek-r1", "engine=vllm,tp=8,cp=1,dcp=8", 0, "tp 1, pp 1, dp 1, cp 8 (tokens), pages of 16 tokens, nhd: 8 ranks"},
-		{"cp beside dcp", "deepseek-r1", "engine=sglang,tp=8,cp=2,dcp=2", 1, "dcp and cp are there, want one"},
+		{"cp beside dcp", "deepseek-r1", "engine=sglang,tp=8,cp=2,dcp=2", 1, "dcp and cp are both set, want one"},
 		{"heads that are shared out are not shared by tokens", "qwen3-32b", "engine=vllm,tp=8,dcp=2", 1, "tp 8 has 1 for each of the 8 heads of `k`"},
 		{"state is divided over all ranks", "kimi-k3", "engine=sglang,tp=16,dcp=16", 0, "tp 1, pp 1, dp 1, cp 16 (tokens, state by heads), pages of 16 tokens, nhd: 16 ranks"},
 		{"state is divided over all ranks of a dp rank", "kimi-k3", "engine=sglang,tp=16,dp=4,dp_attention=true,dcp=2", 0, "tp 8, pp 1, dp 4 (dp attention: tp 2 in each), cp 2 (tokens, state by heads)"},
 		{"state that does not divide over them", "kimi-k3", "engine=sglang,tp=64,dcp=64", 2, "ssm has 96 heads, which do not go over tp 64"},
-		{"rows of several tokens", "deepseek-v4-flash", "engine=sglang,tp=8,dcp=8", 1, "how sglang shares out `c4`, with one row for 4 tokens, is not known here"},
-		{"ranks that do not divide", "deepseek-r1", "engine=sglang,tp=6,cp=4", 1, "tp 6 does not divide over 4 ranks"},
+		{"rows of several tokens", "deepseek-v4-flash", "engine=sglang,tp=8,dcp=8", 1, "how sglang splits `c4`, which has 4 tokens per row"},
+		{"ranks that do not divide", "deepseek-r1", "engine=sglang,tp=6,cp=4", 1, "tp 6 is not a multiple of the 4 ranks"},
 		{"copies that were asked for", "deepseek-r1", "engine=vllm,tp=8,cp=2,cp_split=copies", 0, "cp 2 (copies)"},
-		{"copies beside dcp", "deepseek-r1", "dcp=2,cp_split=copies", 1, "dcp and cp_split are there, want one"},
+		{"copies beside dcp", "deepseek-r1", "dcp=2,cp_split=copies", 1, "dcp and cp_split are both set, want one"},
 		{"an engine that is none", "deepseek-r1", "engine=tgi", 1, `engine is "tgi", want one of sglang, vllm`},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -142,7 +142,7 @@ func sidesOf(side string, field func(name string) string) []string {
 		return nil
 	}
 	rest := ""
-	if slices.Contains(engineNames, engine) {
+	if slices.Contains([]string{"sglang", "vllm"}, engine) {
 		rest += ",engine=" + engine
 	}
 	if pages := pagesOfSides.FindStringSubmatch(field("page_or_block")); pages != nil {

@@ -5,6 +5,9 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+
+	"kvferry/kv"
+	"kvferry/kv/kvfile"
 )
 
 // TestTheShortFormTakesWhatPeopleType: names as on model hubs, cache types as engines name them, and no page; what is
@@ -61,8 +64,9 @@ func TestFilesTakeWhatTheShortFormTakes(t *testing.T) {
 		{"kimi-k3", "engine=sglang,tp=10,dcp=4", "engine: sglang\nparallel: {tp: 10, dcp: 4}"},
 	} {
 		t.Run(tc.model+" "+tc.short, func(t *testing.T) {
-			want, wrong := parseShort("--prefill", tc.short, tc.model)
-			got, err := parseDeployment("f", []byte(fmt.Sprintf("model: %s\n%s\n", tc.model, tc.file)))
+			model, _ := kv.LookupModel(tc.model)
+			want, wrong := kvfile.ParseShort(model, tc.short)
+			got, err := kvfile.Parse("f", []byte(fmt.Sprintf("model: %s\n%s\n", tc.model, tc.file)))
 			if (err == nil) != (wrong == nil) || !reflect.DeepEqual(got, want) {
 				t.Errorf("the file is %+v (%v), and the short form %+v (%v)", got, err, want, wrong)
 			}
@@ -76,7 +80,7 @@ func TestFilesTakeWhatTheShortFormTakes(t *testing.T) {
 		}
 	}
 	f = files(t, sound1, replace("layout: nhd", "layout: nhd\ndtype: fp8"))
-	if code, _, stderr := kvferry("check", "--prefill", f[0], "--decode", f[1]); code != 1 || !strings.Contains(stderr, "dtype: is for a model that is known by name") {
+	if code, _, stderr := kvferry("check", "--prefill", f[0], "--decode", f[1]); code != 1 || !strings.Contains(stderr, "dtype: is only for a built-in model") {
 		t.Errorf("a cache type beside components: exit code %d, %s", code, stderr)
 	}
 }

@@ -1,26 +1,24 @@
 package cli
 
 import (
-	"encoding/json"
-	"errors"
+	"cmp"
 	"fmt"
 	"io"
 	"math"
 	"strconv"
 	"strings"
-	"text/tabwriter"
 
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
+	"kvferry/internal/report"
 	"kvferry/transport/rdma/verbs"
 )
 
-// doctorFlags are the flags of doctor.
 type doctorFlags struct {
 	devices []string
 	near    string
-	output  string
+	output  output
 	sysfs   string
 }
 
@@ -29,29 +27,30 @@ func newDoctorCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "doctor",
 		Short: "Show the RDMA devices of this host, and which are used and why",
-		Long: `Doctor shows what RDMA this host has: whether libibverbs can be loaded, the limit of
-locked memory, and each port of each device with its state, link, MTU and address,
-whether it is used, and why or why not.
+		Long: `Doctor shows whether libibverbs can be loaded, the locked-memory limit, and every RDMA port
+with its state, link, MTU and address. It explains why each port is or is not used.
 
-Without --device every port is used that is active and as fast as the fastest. On RoCE
-its address is, in this order, of an interface that is up; v2, which is routed; not of a
-container or a bridge; IPv4, then IPv6, then link-local. With --device those ports are
-used, and the address that is named: DEVICE, DEVICE:PORT or DEVICE:PORT/GID.
+By default, KVFerry uses all active ports that have the highest speed. On RoCE it picks each
+port's address by these criteria, in order:
+  1. The interface is up.
+  2. The address is RoCE v2, which can be routed.
+  3. The interface does not belong to a container or a bridge.
+  4. IPv4 comes before IPv6, and IPv6 before link-local.
 
---near shows which of them an engine would use whose memory is near a PCI device, such
-as a GPU (its address), or of a NUMA node (numa:N).
+--device overrides this choice. --near shows the ports that an engine would use if its memory
+were close to a PCI device, such as a GPU, or on a NUMA node.
 
-docs/rdma.md says what to set on a host, and what the errors of RDMA mean.`,
+docs/rdma.md explains how to set up a host and what RDMA errors mean.`,
 		Example: `  kvferry doctor
   kvferry doctor --device mlx5_0 --device mlx5_1:1/3 --near 0000:19:00.0 -o json`,
 		Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error { return doctor(c.OutOrStdout(), &f, openVerbs) },
 	}
 	flags := c.Flags()
-	flags.StringSliceVar(&f.devices, "device", nil, "port that is used, instead of a choice: DEVICE, DEVICE:PORT or DEVICE:PORT/GID")
+	flags.StringSliceVar(&f.devices, "device", nil, "port to use instead of the automatic choice: DEVICE, DEVICE:PORT or DEVICE:PORT/GID")
 	flags.StringVar(&f.near, "near", "", "PCI address, or numa:N")
-	flags.StringVarP(&f.output, "output", "o", "text", "text or json")
-	flags.StringVar(&f.sysfs, "sysfs", "/sys", "where sysfs is")
+	f.output.add(c)
+	flags.StringVar(&f.sysfs, "sysfs", "/sys", "mount point of sysfs")
 	_ = flags.MarkHidden("sysfs")
 	return c
 }
@@ -67,17 +66,17 @@ type doctorPort struct {
 	Name     string      `json:"name"` // DEVICE:PORT
 	Driver   string      `json:"driver,omitempty"`
 	PCI      string      `json:"pci,omitempty"`
-	NUMA     int         `json:"numa"` // -1: not known
+	NUMA     int         `json:"numa"` // -1 if unknown
 	State    string      `json:"state"`
 	Link     string      `json:"link"`
 	Gbps     float64     `json:"gbps"`
 	Firmware string      `json:"firmware,omitempty"`
 	MTU      int         `json:"mtu,omitempty"`
 	Limits   *limitsJSON `json:"limits,omitempty"`
-	Error    string      `json:"error,omitempty"` // why there are no limits
+	Error    string      `json:"error,omitempty"` // why Limits is missing
 	Used     bool        `json:"used"`
 	Why      string      `json:"why"`
-	GID      *gidJSON    `json:"gid,omitempty"` // that is used
+	GID      *gidJSON    `json:"gid,omitempty"` // the GID in use
 	GIDs     []gidJSON   `json:"gids"`
 }
 
@@ -95,7 +94,7 @@ type gidJSON struct {
 	Index  int    `json:"index"`
 	GID    string `json:"gid"`
 	Type   string `json:"type"`
-	Family string `json:"family,omitempty"` // of RoCE
+	Family string `json:"family,omitempty"` // RoCE only
 	NetDev string `json:"netdev,omitempty"`
 	Up     bool   `json:"up"`
 }
@@ -103,36 +102,25 @@ type gidJSON struct {
 type doctorResult struct {
 	Loaded    bool         `json:"libibverbs"`
 	LoadError string       `json:"libibverbs_error,omitempty"`
-	Memlock   *uint64      `json:"memlock_bytes"` // null: no limit
+	Memlock   *uint64      `json:"memlock_bytes"` // nil if unlimited
 	Ports     []doctorPort `json:"ports"`
-	Used      []string     `json:"used"` // in the order of stripes
+	Used      []string     `json:"used"` // in stripe order
 	Near      []string     `json:"near,omitempty"`
 	NearWhy   string       `json:"near_why,omitempty"`
 }
 
-// doctor examines and prints.
 func doctor(w io.Writer, f *doctorFlags, open func() (limiter, error)) error {
-	if f.output != "text" && f.output != "json" {
-		return malformed("--output is %q, want text or json", f.output)
-	}
 	r, err := examine(f, open)
 	if err != nil {
 		return err
 	}
-	if f.output == "json" {
-		return json.NewEncoder(w).Encode(r)
-	}
-	return r.write(w)
+	return f.output.print(w, jsonLines(r), r.write)
 }
 
 func examine(f *doctorFlags, open func() (limiter, error)) (*doctorResult, error) {
-	var picks []verbs.Pick
-	for _, text := range f.devices {
-		p, err := verbs.ParsePick(text)
-		if err != nil {
-			return nil, malformed("--%w", err)
-		}
-		picks = append(picks, p)
+	picks, err := parsePicks(f.devices)
+	if err != nil {
+		return nil, fmt.Errorf("--%w", err)
 	}
 	place, err := placeOf(f)
 	if err != nil {
@@ -144,7 +132,7 @@ func examine(f *doctorFlags, open func() (limiter, error)) (*doctorResult, error
 	}
 	chosen, passed, err := verbs.Choose(devices, picks)
 	if err != nil {
-		return nil, malformed("--%w", err)
+		return nil, fmt.Errorf("--%w", err)
 	}
 	r := &doctorResult{Ports: []doctorPort{}, Used: []string{}}
 	if r.Memlock, err = memlock(); err != nil {
@@ -172,7 +160,18 @@ func examine(f *doctorFlags, open func() (limiter, error)) (*doctorResult, error
 	return r, nil
 }
 
-// placeOf reads --near.
+func parsePicks(devices []string) (picks []verbs.Pick, err error) {
+	for _, text := range devices {
+		p, err := verbs.ParsePick(text)
+		if err != nil {
+			return nil, err
+		}
+		picks = append(picks, p)
+	}
+	return picks, nil
+}
+
+// placeOf parses --near.
 func placeOf(f *doctorFlags) (verbs.Place, error) {
 	none := verbs.Place{NUMA: -1}
 	switch number, numa := strings.CutPrefix(f.near, "numa:"); {
@@ -181,22 +180,22 @@ func placeOf(f *doctorFlags) (verbs.Place, error) {
 	case numa:
 		n, err := strconv.ParseUint(number, 10, 16)
 		if err != nil {
-			return none, malformed("--near is %q, want numa:N with N the number of a node, or a PCI address such as 0000:19:00.0", f.near)
+			return none, fmt.Errorf("--near is %q, want numa:N with N the number of a node, or a PCI address such as 0000:19:00.0", f.near)
 		}
 		return verbs.Place{NUMA: int(n)}, nil
 	}
 	path := verbs.PCIPath(f.sysfs, f.near)
 	if path == "" {
-		return none, malformed("--near is %q: this host has no PCI device of this address; want one such as 0000:19:00.0, or numa:N", f.near)
+		return none, fmt.Errorf("--near is %q: this host has no PCI device at this address; want one such as 0000:19:00.0, or numa:N", f.near)
 	}
 	return verbs.Place{Path: path, NUMA: verbs.PCINode(f.sysfs, f.near)}, nil
 }
 
-// memlock is the limit of locked memory of this process; nil: there is none.
+// memlock returns this process's locked-memory limit, or nil if it is unlimited.
 func memlock() (*uint64, error) {
 	var l unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_MEMLOCK, &l); err != nil {
-		return nil, fmt.Errorf("ask for the limit of locked memory: %w", err)
+		return nil, fmt.Errorf("read the locked-memory limit: %w", err)
 	}
 	if l.Cur == math.MaxUint64 {
 		return nil, nil
@@ -244,57 +243,43 @@ func gidOf(g verbs.GID) gidJSON {
 	return j
 }
 
-// write prints the result for people.
-func (r *doctorResult) write(w io.Writer) error {
-	var err error
-	say := func(format string, a ...any) {
-		_, e := fmt.Fprintf(w, format, a...)
-		err = errors.Join(err, e)
-	}
+// write prints the text output.
+func (r *doctorResult) write(w io.Writer) {
 	if r.Loaded {
-		say("libibverbs: loaded\n")
+		fmt.Fprintf(w, "libibverbs: loaded\n")
 	} else {
-		say("libibverbs: %s\n", strings.TrimPrefix(r.LoadError, "verbs: libibverbs "))
+		fmt.Fprintf(w, "libibverbs: %s\n", strings.TrimPrefix(r.LoadError, "verbs: libibverbs "))
 	}
 	if r.Memlock == nil {
-		say("locked memory: no limit\n")
+		fmt.Fprintf(w, "locked memory: no limit\n")
 	} else {
-		say("locked memory: at most %s: registered pools are locked, so it has to be more than all of them (ulimit -l, LimitMEMLOCK=)\n", humanBytes(*r.Memlock))
+		fmt.Fprintf(w, "locked memory: at most %s; this must exceed the total size of all registered pools (ulimit -l, LimitMEMLOCK=)\n", report.Bytes(*r.Memlock))
 	}
 	if len(r.Ports) == 0 {
-		say("devices: none\n")
-		return err
+		fmt.Fprintf(w, "devices: none\n")
+		return
 	}
-	say("\n")
-	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(t, "PORT\tDRIVER\tPCI\tNUMA\tSTATE\tLINK\tGB/S\tMTU\tUSED\tWHY")
+	fmt.Fprintf(w, "\n")
+	t := newColumns(w, "PORT\tDRIVER\tPCI\tNUMA\tSTATE\tLINK\tGB/S\tMTU\tUSED\tWHY")
 	for i := range r.Ports {
 		p := &r.Ports[i]
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", p.Name, orDash(p.Driver), orDash(p.PCI), numberOrDash(p.NUMA, p.NUMA >= 0),
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", p.Name, cmp.Or(p.Driver, "-"), cmp.Or(p.PCI, "-"), numberOrDash(p.NUMA, p.NUMA >= 0),
 			p.State, p.Link, strconv.FormatFloat(p.Gbps/8, 'g', 4, 64), numberOrDash(p.MTU, p.MTU > 0), yesOrNo(p.Used), p.Why)
 	}
-	err = errors.Join(err, t.Flush())
+	t.Flush()
 	for i := range r.Ports {
 		if p := &r.Ports[i]; p.Error != "" {
-			say("%s: %s\n", p.Name, p.Error)
+			fmt.Fprintf(w, "%s: %s\n", p.Name, p.Error)
 		}
 	}
 	if len(r.Used) > 0 {
-		say("\nstripes: %s\n", strings.Join(r.Used, ", "))
+		fmt.Fprintf(w, "\nstripes: %s\n", strings.Join(r.Used, ", "))
 	} else {
-		say("\nno port can be used\n")
+		fmt.Fprintf(w, "\nno port can be used\n")
 	}
 	if r.NearWhy != "" {
-		say("near: %s: %s\n", strings.Join(r.Near, ", "), r.NearWhy)
+		fmt.Fprintf(w, "near: %s: %s\n", strings.Join(r.Near, ", "), r.NearWhy)
 	}
-	return err
-}
-
-func orDash(s string) string {
-	if s == "" {
-		return "-"
-	}
-	return s
 }
 
 func numberOrDash(n int, known bool) string {

@@ -125,10 +125,10 @@ func TestDoctorRefuses(t *testing.T) {
 		{"doctor --device mlx5_0:1/7", "--device mlx5_0:1: its GID table has no entry 7; it has 0, 3"},
 		{"doctor --device :1", `--device is ":1"`},
 		{"doctor --near numa:x", `--near is "numa:x", want numa:N`},
-		{"doctor --near 0000:ff:00.0", `--near is "0000:ff:00.0": this host has no PCI device of this address`},
+		{"doctor --near 0000:ff:00.0", `--near is "0000:ff:00.0": this host has no PCI device at this address`},
 		{"doctor now", "unknown command"},
 	} {
-		if code, stdout, stderr := asMain(append(strings.Fields(tc.args), "--sysfs", root)...); code != 1 || stdout != "" || !strings.Contains(stderr, tc.want) {
+		if code, stdout, stderr := kvferry(append(strings.Fields(tc.args), "--sysfs", root)...); code != 1 || stdout != "" || !strings.Contains(stderr, tc.want) {
 			t.Errorf("%s: exit code %d, %q, want %q in %q", tc.args, code, stdout, tc.want, stderr)
 		}
 	}

@@ -2,6 +2,7 @@
 package cli
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"runtime/debug"
@@ -9,9 +10,9 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// gcPercent is how much the Go heap may grow over what lives before it is collected.
-// KV is not on that heap: what lives there is small, tens of megabytes with a thousand
-// rooms open, so the runtime's 100 would collect it many times a second.
+// gcPercent is the default for GOGC. KV caches are not on the Go heap, so the heap holds only tens of
+// megabytes even with a thousand open rooms. At Go's default of 100, the collector would run many
+// times per second.
 const gcPercent = 400
 
 // Main runs the program and exits. An empty version stands for the version of the Go module.
@@ -24,6 +25,25 @@ func Main(version string) {
 		fmt.Fprintln(os.Stderr, "kvferry: "+text)
 	}
 	os.Exit(code)
+}
+
+// Exit codes that scripts rely on.
+const (
+	exitFailure    = 1 // invalid input, or the command failed
+	exitImpossible = 2 // well-formed deployments that cannot work, alone or together
+)
+
+// exitCode is the error of a command that has already printed why it failed.
+type exitCode int
+
+func (e exitCode) Error() string { return fmt.Sprintf("exit code %d", int(e)) }
+
+// exitOf returns the exit code for a command's error, and the text that remains to be printed.
+func exitOf(err error) (code int, text string) {
+	if code, ok := errors.AsType[exitCode](err); ok || err == nil {
+		return int(code), ""
+	}
+	return exitFailure, err.Error()
 }
 
 func newRootCommand(version string) *cobra.Command {

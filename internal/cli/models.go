@@ -1,19 +1,21 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"io"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
-	"text/tabwriter"
 
 	"github.com/spf13/cobra"
 
+	"kvferry/internal/report"
 	"kvferry/kv"
 )
 
-// componentJSON is a component as deployment files have it.
+// componentJSON is a component in the notation of deployment files.
 type componentJSON struct {
 	Name      string `json:"name"`
 	Kind      string `json:"kind"`
@@ -34,15 +36,15 @@ type componentJSON struct {
 type modelJSON struct {
 	Name            string          `json:"name"`
 	Components      []componentJSON `json:"components"`
-	Layers          int             `json:"layers"` // that cache anything, without those of a draft model
+	Layers          int             `json:"layers"` // see cachedLayers
 	BytesPerToken   float64         `json:"bytes_per_token"`
 	BytesPerRequest uint64          `json:"bytes_per_request"`
 	Tokens          uint64          `json:"tokens"`
 }
 
-// sideJSON is one side of an example, as deployment files have it.
+// sideJSON is one side of an example in the notation of deployment files.
 type sideJSON struct {
-	Instances int `json:"instances"` // 0: not said, or any number
+	Instances int `json:"instances"` // 0 if unspecified
 	Parallel  struct {
 		TP          int  `json:"tp"`
 		PP          int  `json:"pp"`
@@ -69,56 +71,47 @@ type modelsJSON struct {
 
 func newModelsCommand() *cobra.Command {
 	var tokens int64
-	var output string
+	var output output
 	c := &cobra.Command{
 		Use:   "models [NAME]",
-		Short: "List the models and the deployments that are known by name",
-		Long: `Models lists what --model and --example take: the models and what they cache, and
-published deployments of them. With the name of either it shows that one in detail.
+		Short: "List the built-in models and example deployments",
+		Long: `Models lists the values that --model and --example accept: the built-in models, and
+published deployments of them. Given a name, it shows that model or example in detail.
 
-BYTES/TOKEN is what each token adds to a request for good. BYTES/REQUEST is all of
-a request of N tokens: also the last tokens of sliding windows, and the state of
-layers that have some. LAYERS are those that cache anything. What is in brackets
-is a draft model's: no total has it.
+  LAYERS         the layers that cache anything
+  BYTES/TOKEN    the bytes that each token adds permanently
+  BYTES/REQUEST  the bytes of a request of N tokens, including sliding windows and state
+  FITS           whether the two sides work together; "kvferry check --example" has details
 
-FITS says whether the two sides of an example work together; kvferry check
---example says how, or why not.
+Components in brackets belong to a draft model and are not included in the totals.
 
-Exit codes: 0; 1, there is no such model or example.`,
+Exit codes: 0 on success; 1 if there is no such model or example.`,
 		Example: `  kvferry models
   kvferry models gemma-3-27b --tokens 32768
   kvferry models user-glm5.1-pp4
   kvferry models deepseek-v3 -o json`,
-		Args:         cobra.MaximumNArgs(1),
-		SilenceUsage: true, SilenceErrors: true,
+		Args: cobra.MaximumNArgs(1),
 		RunE: func(c *cobra.Command, args []string) error {
-			if output != "text" && output != "json" {
-				return malformed("--output is %q, want text or json", output)
-			}
-			if tokens < 1 || tokens > maxCount {
-				return malformed("--tokens is %d, want 1 to %d", tokens, maxCount)
-			}
 			models, examples, err := chosen(args)
-			if err != nil {
+			if err := cmp.Or(inRange("tokens", tokens, 1, math.MaxInt32), err); err != nil {
 				return err
 			}
-			switch out := c.OutOrStdout(); {
-			case output == "json":
-				return writeJSON(out, modelsOf(models, examples, uint64(tokens)))
-			case len(args) == 0:
-				return writeModels(out, models, examples, uint64(tokens))
-			default:
-				return writeOne(out, &models[0], examples, uint64(tokens))
-			}
+			return output.print(c.OutOrStdout(), jsonIndented(modelsOf(models, examples, uint64(tokens))), func(w io.Writer) {
+				if len(args) == 0 {
+					writeModels(w, models, examples, uint64(tokens))
+				} else {
+					writeOne(w, &models[0], examples, uint64(tokens))
+				}
+			})
 		},
 	}
 	c.Flags().Int64Var(&tokens, "tokens", 8192, "tokens of the request (N), at least 1")
-	c.Flags().StringVarP(&output, "output", "o", "text", "text or json")
+	output.add(c)
 	return c
 }
 
-// chosen is what the argument names: a model, or an example and its model; without
-// one, all.
+// chosen returns the named model, or the named example with its model. Without a name it returns all
+// models and examples.
 func chosen(args []string) ([]kv.Model, []kv.Example, error) {
 	if len(args) == 0 {
 		return kv.Models(), kv.Examples(), nil
@@ -130,10 +123,10 @@ func chosen(args []string) ([]kv.Model, []kv.Example, error) {
 		m, _ := kv.LookupModel(e.Prefill.Model.ID)
 		return []kv.Model{m}, []kv.Example{e}, nil
 	}
-	return nil, nil, malformed("there is no model and no example %q: kvferry models lists them", args[0])
+	return nil, nil, fmt.Errorf("there is no model and no example %q: kvferry models lists them", args[0])
 }
 
-// modelsOf is the answer for scripts. Its lists are never nil.
+// modelsOf builds the JSON output. Empty lists are encoded as [], not as null.
 func modelsOf(models []kv.Model, examples []kv.Example, tokens uint64) modelsJSON {
 	out := modelsJSON{Models: []modelJSON{}, Examples: []exampleJSON{}}
 	for i := range models {
@@ -164,12 +157,12 @@ func sideOf(d *kv.Deployment, instances int) sideJSON {
 	return s
 }
 
-// works answers whether the two sides of an example work together.
+// works reports whether the two sides of an example are compatible.
 func works(e *kv.Example) bool {
 	return kv.MatchDeployments(&e.Prefill, &e.Decode, 1, 1).Compatible()
 }
 
-// cachedLayers are the layers of which anything is cached, but for a draft model's.
+// cachedLayers returns the layers that cache anything, excluding those of a draft model.
 func cachedLayers(m *kv.Model) []int {
 	var all []int
 	for _, c := range m.Components {
@@ -181,8 +174,7 @@ func cachedLayers(m *kv.Model) []int {
 	return slices.Compact(all)
 }
 
-// cached says in short what a model caches: the sections of a tensor once, and once
-// in brackets what is a draft model's.
+// cached lists a model's tensors by name. A draft model appears as one name in brackets.
 func cached(m *kv.Model) string {
 	var names []string
 	for _, c := range m.Components {
@@ -201,7 +193,7 @@ func cached(m *kv.Model) string {
 	return strings.Join(names, ", ")
 }
 
-// keeps says how much of a request a component has rows of.
+// keeps describes which part of a request a component stores.
 func keeps(c *kv.Component) string {
 	rows := "a row"
 	if c.SlotRows > 1 {
@@ -222,16 +214,16 @@ func keeps(c *kv.Component) string {
 	return "all tokens"
 }
 
-// perToken writes bytes of a token, of which compressed rows make fractions.
+// perToken formats the bytes per token, which can be fractional if a row covers several tokens.
 func perToken(n float64) string {
 	whole := uint64(n)
 	if n == float64(whole) {
-		return grouped(whole)
+		return report.Grouped(whole)
 	}
-	return grouped(whole) + strings.TrimPrefix(strconv.FormatFloat(n-float64(whole), 'f', 2, 64), "0")
+	return report.Grouped(whole) + strings.TrimPrefix(strconv.FormatFloat(n-float64(whole), 'f', 2, 64), "0")
 }
 
-// shortOf is a side in the short form that --prefill and --decode take.
+// shortOf formats one side of an example as a short form.
 func shortOf(d *kv.Deployment, instances int) string {
 	var s strings.Builder
 	if instances > 1 {
@@ -251,26 +243,21 @@ func shortOf(d *kv.Deployment, instances int) string {
 	return s.String()
 }
 
-// writeModels lists models and examples for people.
-func writeModels(w io.Writer, models []kv.Model, examples []kv.Example, tokens uint64) error {
-	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(t, "NAME\tCACHE\tLAYERS\tBYTES/TOKEN\tBYTES/REQUEST")
+func writeModels(w io.Writer, models []kv.Model, examples []kv.Example, tokens uint64) {
+	t := newColumns(w, "NAME\tCACHE\tLAYERS\tBYTES/TOKEN\tBYTES/REQUEST")
 	for i := range models {
 		m := &models[i]
-		fmt.Fprintf(t, "%s\t%s\t%d\t%s\t%s\n", m.ID, cached(m), len(cachedLayers(m)), perToken(m.TokenBytes()), humanBytes(m.RequestBytes(tokens)))
+		fmt.Fprintf(t, "%s\t%s\t%d\t%s\t%s\n", m.ID, cached(m), len(cachedLayers(m)), perToken(m.TokenBytes()), report.Bytes(m.RequestBytes(tokens)))
 	}
-	if err := t.Flush(); err != nil {
-		return err
-	}
-	fmt.Fprintf(w, "\nA request has %s tokens.\n\n", grouped(tokens))
-	t = tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(t, "ID\tMODEL\tPREFILL\tDECODE\tFITS")
+	t.Flush()
+	fmt.Fprintf(w, "\nA request has %s tokens.\n\n", report.Grouped(tokens))
+	t = newColumns(w, "ID\tMODEL\tPREFILL\tDECODE\tFITS")
 	for i := range examples {
 		e := &examples[i]
 		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\n", e.ID, e.Prefill.Model.ID,
 			shortOf(&e.Prefill, e.PrefillInstances), shortOf(&e.Decode, e.DecodeInstances), yesOrNo(works(e)))
 	}
-	return t.Flush()
+	t.Flush()
 }
 
 func yesOrNo(b bool) string {
@@ -280,24 +267,23 @@ func yesOrNo(b bool) string {
 	return "no"
 }
 
-// writeOne writes a model in detail, below the example that it is of, if any.
-func writeOne(w io.Writer, m *kv.Model, examples []kv.Example, tokens uint64) error {
+// writeOne prints the given examples, and then the model in detail.
+func writeOne(w io.Writer, m *kv.Model, examples []kv.Example, tokens uint64) {
 	for i := range examples {
 		e := &examples[i]
 		fmt.Fprintf(w, "%s: %s\nprefill  %s\ndecode   %s\nfits     %s\n\n", e.ID, e.Note,
 			shortOf(&e.Prefill, e.PrefillInstances), shortOf(&e.Decode, e.DecodeInstances), yesOrNo(works(e)))
 	}
-	fmt.Fprintf(w, "%s: %d layers, %s bytes a token, %s bytes a request of %s tokens\n\n",
-		m.ID, len(cachedLayers(m)), perToken(m.TokenBytes()), grouped(m.RequestBytes(tokens)), grouped(tokens))
-	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(t, "COMPONENT\tKEEPS\tHEADS\tHEAD_BYTES\tDTYPE\tBYTES/REQUEST\tLAYERS")
+	fmt.Fprintf(w, "%s: %d layers, %s bytes per token, %s bytes per request of %s tokens\n\n",
+		m.ID, len(cachedLayers(m)), perToken(m.TokenBytes()), report.Grouped(m.RequestBytes(tokens)), report.Grouped(tokens))
+	t := newColumns(w, "COMPONENT\tKEEPS\tHEADS\tHEAD_BYTES\tDTYPE\tBYTES/REQUEST\tLAYERS")
 	for _, c := range m.Components {
 		name, alone := c.Name, c
 		if alone.Optional = false; c.Optional {
 			name = "[" + name + "]"
 		}
 		bytes := (&kv.Model{Components: []kv.Component{alone}}).RequestBytes(tokens)
-		fmt.Fprintf(t, "%s\t%s\t%d\t%d\t%s\t%s\t%s\n", name, keeps(&c), c.Heads, c.HeadBytes, c.DType, grouped(bytes), kv.FormatLayers(c.Layers))
+		fmt.Fprintf(t, "%s\t%s\t%d\t%d\t%s\t%s\t%s\n", name, keeps(&c), c.Heads, c.HeadBytes, c.DType, report.Grouped(bytes), kv.FormatLayers(c.Layers))
 	}
-	return t.Flush()
+	t.Flush()
 }

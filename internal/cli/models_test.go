@@ -9,24 +9,14 @@ import (
 	"testing"
 
 	"kvferry/kv"
+	"kvferry/kv/kvfile"
 )
-
-// asMain runs a command of the program as main would.
-func asMain(args ...string) (code int, stdout, stderr string) {
-	root := newRootCommand("")
-	var out, err bytes.Buffer
-	root.SetOut(&out)
-	root.SetErr(&err)
-	root.SetArgs(args)
-	code, text := exitOf(root.Execute())
-	return code, out.String(), err.String() + text
-}
 
 // words is a text with one space between words, whatever columns it has.
 func words(s string) string { return strings.Join(strings.Fields(s), " ") }
 
 func TestModelsLists(t *testing.T) {
-	code, stdout, stderr := asMain("models")
+	code, stdout, stderr := kvferry("models")
 	if code != 0 || stderr != "" {
 		t.Fatalf("exit code %d: %s", code, stderr)
 	}
@@ -64,7 +54,7 @@ func TestModelsShowsOne(t *testing.T) {
 		want []string
 	}{
 		{"Gemma-3-27B --tokens 2000", []string{
-			"gemma-3-27b: 62 layers, 81,920 bytes a token, 600,047,616 bytes a request of 2,000 tokens",
+			"gemma-3-27b: 62 layers, 81,920 bytes per token, 600,047,616 bytes per request of 2,000 tokens",
 			"COMPONENT KEEPS HEADS HEAD_BYTES DTYPE BYTES/REQUEST LAYERS",
 			"k all tokens 16 256 bf16 81,920,000 5,11,17,23,29,35,41,47,53,59",
 			"swa.v the last 1024 tokens 16 256 bf16 218,103,808 0-4,6-10",
@@ -80,7 +70,7 @@ func TestModelsShowsOne(t *testing.T) {
 			"glm-5: 78 layers,",
 		}},
 	} {
-		code, stdout, stderr := asMain(append([]string{"models"}, strings.Fields(tc.args)...)...)
+		code, stdout, stderr := kvferry(append([]string{"models"}, strings.Fields(tc.args)...)...)
 		if code != 0 || stderr != "" {
 			t.Errorf("%s: exit code %d: %s", tc.args, code, stderr)
 		}
@@ -95,7 +85,7 @@ func TestModelsShowsOne(t *testing.T) {
 // TestModelsJSONIsADeployment: what models says of a model and of a side of an
 // example is what a deployment file takes.
 func TestModelsJSONIsADeployment(t *testing.T) {
-	code, stdout, stderr := asMain("models", "-o", "json", "--tokens", "1000")
+	code, stdout, stderr := kvferry("models", "-o", "json", "--tokens", "1000")
 	var got modelsJSON
 	if err := json.Unmarshal([]byte(stdout), &got); err != nil || code != 0 || stderr != "" {
 		t.Fatalf("exit code %d, %s: %v", code, stderr, err)
@@ -110,7 +100,7 @@ func TestModelsJSONIsADeployment(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		d, err := parseDeployment(name, text)
+		d, err := kvfile.Parse(name, text)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -126,7 +116,7 @@ func TestModelsJSONIsADeployment(t *testing.T) {
 			t.Errorf("%s is %+v, want %+v", m.ID, d.Model, m)
 		}
 		if j.Tokens != 1000 || j.BytesPerToken != m.TokenBytes() || j.BytesPerRequest != m.RequestBytes(1000) || j.Layers < 1 {
-			t.Errorf("%s: %d layers, %v bytes a token, %d bytes of %d tokens", m.ID, j.Layers, j.BytesPerToken, j.BytesPerRequest, j.Tokens)
+			t.Errorf("%s: %d layers, %v bytes per token, %d bytes of %d tokens", m.ID, j.Layers, j.BytesPerToken, j.BytesPerRequest, j.Tokens)
 		}
 	}
 	for i, e := range examples {
@@ -145,7 +135,7 @@ func TestModelsJSONIsADeployment(t *testing.T) {
 			t.Errorf("%s is %+v", e.ID, j)
 		}
 	}
-	if _, stdout, _ := asMain("models", "qwen3-8b", "-o", "json"); !strings.Contains(stdout, `"examples": []`) || strings.Count(stdout, `"bytes_per_token"`) != 1 {
+	if _, stdout, _ := kvferry("models", "qwen3-8b", "-o", "json"); !strings.Contains(stdout, `"examples": []`) || strings.Count(stdout, `"bytes_per_token"`) != 1 {
 		t.Errorf("one model is\n%s", stdout)
 	}
 }
@@ -155,11 +145,11 @@ func TestExampleThatDoesNotFit(t *testing.T) {
 	e, _ := kv.LookupExample("llmd-pd")
 	e.Decode.TP = 3
 	var out bytes.Buffer
-	if err := writeModels(&out, nil, []kv.Example{e}, 1); err != nil || !strings.HasSuffix(out.String(), "  no\n") {
-		t.Errorf("%v, no fit in\n%s", err, out.String())
+	if writeModels(&out, nil, []kv.Example{e}, 1); !strings.HasSuffix(out.String(), "  no\n") {
+		t.Errorf("want no fit in\n%s", out.String())
 	}
-	if err := writeOne(&out, &e.Decode.Model, []kv.Example{e}, 1); err != nil || !strings.Contains(out.String(), "fits     no\n") {
-		t.Errorf("%v, no fit in\n%s", err, out.String())
+	if writeOne(&out, &e.Decode.Model, []kv.Example{e}, 1); !strings.Contains(out.String(), "fits     no\n") {
+		t.Errorf("want no fit in\n%s", out.String())
 	}
 }
 
@@ -172,20 +162,20 @@ func TestModelsRefuses(t *testing.T) {
 		{"models phi-4 glm-5", "accepts at most 1 arg"},
 		{"check --example nothing", `--example: there is no example "nothing", want one of sglang-doc-llama, sglang-doc-dsv3`},
 		{"check --example=", `--example: there is no example ""`},
-		{"check --example llmd-pd --model qwen3-8b", "--model is there beside --example llmd-pd"},
-		{"plan --example llmd-pd --tokens 4 --prefill tp=2", "--prefill is there beside --example llmd-pd"},
-		{"plan --example llmd-pd --tokens 4 --decode tp=2", "--decode is there beside --example llmd-pd"},
+		{"check --example llmd-pd --model qwen3-8b", "--model conflicts with --example llmd-pd"},
+		{"plan --example llmd-pd --tokens 4 --prefill tp=2", "--prefill conflicts with --example llmd-pd"},
+		{"plan --example llmd-pd --tokens 4 --decode tp=2", "--decode conflicts with --example llmd-pd"},
 		{"plan --example llmd-pd", "--tokens is 0, want 1"},
 		{"check --example llmd-pd -o xml", `--output is "xml"`},
 	} {
-		if code, stdout, stderr := asMain(strings.Fields(tc.args)...); code != 1 || stdout != "" || !strings.Contains(stderr, tc.want) {
+		if code, stdout, stderr := kvferry(strings.Fields(tc.args)...); code != 1 || stdout != "" || !strings.Contains(stderr, tc.want) {
 			t.Errorf("%s: exit code %d, %q, want %q in %q", tc.args, code, stdout, tc.want, stderr)
 		}
 	}
 }
 
 func TestCheckAndPlanTakeExamples(t *testing.T) {
-	code, stdout, stderr := asMain("check", "--example", "Dynamo-Llama70b-SN")
+	code, stdout, stderr := kvferry("check", "--example", "Dynamo-Llama70b-SN")
 	for _, want := range []string{
 		"prefill  llama-3.3-70b: tp 2, pp 1, dp 1, pages of 16 tokens, hnd",
 		"decode   llama-3.3-70b: tp 4, pp 1, dp 1, pages of 16 tokens, hnd",
@@ -198,12 +188,12 @@ func TestCheckAndPlanTakeExamples(t *testing.T) {
 	// As the same deployments by the other flags.
 	byHand := []string{"--model", "gpt-oss-120b", "--prefill", "tp=1,page=16,layout=hnd", "--decode", "tp=4,page=16,layout=hnd"}
 	for _, command := range [][]string{{"check"}, {"check", "-o", "json"}, {"plan", "--tokens", "300"}, {"plan", "--tokens", "300", "-o", "json"}} {
-		_, want, _ := asMain(append(command, byHand...)...)
-		if code, got, stderr := asMain(append(command, "--example", "llmd-pd")...); code != 0 || got != want || want == "" {
+		_, want, _ := kvferry(append(command, byHand...)...)
+		if code, got, stderr := kvferry(append(command, "--example", "llmd-pd")...); code != 0 || got != want || want == "" {
 			t.Errorf("%s: exit code %d, %s: not as by the other flags:\n%s", fmt.Sprint(command), code, stderr, got)
 		}
 	}
-	_, stdout, _ = asMain("check", "--example", "dynamo-glm5")
+	_, stdout, _ = kvferry("check", "--example", "dynamo-glm5")
 	said, sent, _ := strings.Cut(stdout, "RECEIVER")
 	if !strings.Contains(sent, "latent, index") || strings.Contains(sent, "draft") || !strings.Contains(said, "nothing carries `draft.latent`") {
 		t.Errorf("a draft model that prefill lacks is sent, or is not named:\n%s", stdout)

@@ -2,21 +2,22 @@ package cli
 
 import (
 	"bufio"
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
 	"slices"
 	"strings"
-	"text/tabwriter"
 
 	"github.com/spf13/cobra"
 
+	"kvferry/internal/numlist"
+	"kvferry/internal/report"
 	"kvferry/kv"
 )
 
-// maxPlanTokens bounds what plan writes out: it holds the records of every page
-// before it merges them, some 3 GB for 80 layers and this many tokens in pages of
-// 16. Contexts end before it.
+// maxPlanTokens bounds the memory of plan, which holds the records of all pages before it merges them.
+// At this limit, 80 layers with 16-token pages need about 3 GB. Real contexts are shorter.
 const maxPlanTokens = 1 << 22
 
 type copyJSON struct {
@@ -38,130 +39,102 @@ func newPlanCommand() *cobra.Command {
 	var f planFlags
 	c := &cobra.Command{
 		Use:   "plan --prefill P --decode D --tokens N",
-		Short: "Say which bytes a request copies where",
-		Long: `Plan says which bytes of a request of N tokens every prefill rank copies to which
-bytes of which decode rank, between one data-parallel rank of each side. A copy is
-rows of row_bytes bytes: row i goes from src_offset + i*src_stride of the writer's
-tensor to dst_offset + i*dst_stride of the receiver's tensor. Within an engine each
-component and layer is one tensor: offsets count from its first row in page 0, and page
-p begins p times the bytes of a page behind it.
+		Short: "Show which bytes a request copies, and where to",
+		Long: `Plan lists the copies that transfer a request of N tokens, between one data-parallel rank
+of each side.
 
-LIST is pages such as 3,7,10-12: on the prefill side those that hold the tokens 0 to N,
-on the decode side those from the one that holds token M to the end; the same in every
-rank, of which each takes its part if cp ranks share the pages. By default 0,1,2 and so
-on, as always in the pools of windows. State is in slot 0 of both sides.
+A copy consists of rows of row_bytes bytes. Row i goes from src_offset + i*src_stride in the
+writer's tensor to dst_offset + i*dst_stride in the receiver's tensor. Each component and layer
+of an engine is one tensor. Offsets count from the tensor's first row in page 0.
+
+LIST is a list of pages such as 3,7,10-12; the default is 0,1,2 and so on. The source pages
+hold tokens 0 to N. The destination pages start with the page that holds token M. All ranks
+use the same list. If cp ranks split the pages, each rank takes its part of the list. Sliding
+windows always use the default pages, and state is always in slot 0.
 
 ` + deploymentHelp + `
 
-Exit codes: 0; 1, a file is no deployment, or pages and tokens do not fit together;
-2, the deployments cannot work.`,
+Exit codes: 0 on success; 1 if a deployment is malformed or the pages do not match the
+tokens; 2 if the deployments cannot work.`,
 		Example: `  kvferry plan --model llama-3.1-8b --prefill tp=2 --decode tp=4 --tokens 100
   kvferry plan --prefill p.yaml --decode d.yaml --tokens 4096 --prefix 1024 -o json
   kvferry plan --prefill p.yaml --decode d.yaml --tokens 70 --src-pages 3,7,10-12 --dst-pages 0-4 --expand -o json`,
-		Args:         cobra.NoArgs,
-		SilenceUsage: true, SilenceErrors: true,
+		Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error { return f.run(c) },
 	}
 	f.add(c)
 	c.Flags().Int64Var(&f.tokens, "tokens", 0, "tokens of the request (N), at least 1")
-	c.Flags().Int64Var(&f.prefix, "prefix", 0, "tokens that decode has already (M), at most N")
+	c.Flags().Int64Var(&f.prefix, "prefix", 0, "tokens that decode already has (M), at most N")
 	c.Flags().StringVar(&f.source, "src-pages", "", "pages on the prefill side (LIST)")
 	c.Flags().StringVar(&f.target, "dst-pages", "", "pages on the decode side (LIST)")
-	c.Flags().BoolVar(&f.expand, "expand", false, "one record for each row")
+	c.Flags().BoolVar(&f.expand, "expand", false, "print one copy per row")
 	return c
 }
 
 func (f *planFlags) run(c *cobra.Command) error {
-	prefill, decode, err := f.read()
+	prefill, decode, err := f.read(c)
 	if err != nil {
 		return err
 	}
-	if f.tokens < 1 || f.tokens > maxPlanTokens {
-		return malformed("--tokens is %d, want 1 to %d", f.tokens, maxPlanTokens)
-	}
-	if f.prefix < 0 || f.prefix > f.tokens {
-		return malformed("--prefix is %d, want 0 to the %d of --tokens", f.prefix, f.tokens)
+	if err := cmp.Or(inRange("tokens", f.tokens, 1, maxPlanTokens),
+		require(0 <= f.prefix && f.prefix <= f.tokens, "prefix", f.prefix, "0 to %d (--tokens)", f.tokens)); err != nil {
+		return err
 	}
 	r := request{prefix: uint64(f.prefix), length: uint64(f.tokens)}
 	fit := kv.MatchDeployments(prefill, decode, 1, 1)
-	if !fit.Compatible() { // lists of pages are read first: 1 wins over 2
-		for _, side := range []struct {
-			flag, list string
-			page       uint32
-			prefix     uint64
-		}{{"src-pages", f.source, prefill.PageTokens, 0}, {"dst-pages", f.target, decode.PageTokens, r.prefix}} {
-			pages, err := parsePages(side.flag, side.list)
-			if err != nil {
-				return err
-			}
-			if _, want := kv.PagesFor(side.page, side.prefix, r.length); c.Flags().Changed(side.flag) && len(pages) != want {
-				return wrongCount(side.flag, len(pages), want, side.prefix, r.length, uint64(side.page))
-			}
+	if !fit.Compatible() { // a malformed page list takes precedence
+		if err := cmp.Or(checkPages(c, "src-pages", f.source, prefill.PageTokens, 0, r.length),
+			checkPages(c, "dst-pages", f.target, decode.PageTokens, r.prefix, r.length)); err != nil {
+			return err
 		}
-		writeReasons(c.ErrOrStderr(), fit)
-		return &exitError{code: exitImpossible}
+		return requireCompatible(c, prefill, decode)
 	}
 	var sources, targets uint32
-	if r.source, sources, err = f.places(c, "src-pages", f.source, fit.Prefill(), 0, r.length); err != nil {
+	if r.source, sources, err = places(c, "src-pages", f.source, fit.Prefill(), 0, r.length); err != nil {
 		return err
 	}
-	if r.target, targets, err = f.places(c, "dst-pages", f.target, fit.Decode(), r.prefix, r.length); err != nil {
+	if r.target, targets, err = places(c, "dst-pages", f.target, fit.Decode(), r.prefix, r.length); err != nil {
 		return err
 	}
 	r.fit = kv.MatchDeployments(prefill, decode, sources, targets)
 	if !r.fit.Compatible() {
-		return malformed("pages are too many, or too far apart: %w", r.fit.Reasons()[0])
+		return fmt.Errorf("the page numbers need too large a pool: %w", r.fit.Reasons()[0])
 	}
 	for _, lost := range r.fit.Unsent(r.length) {
 		fmt.Fprintf(c.ErrOrStderr(), "not sent: %s\n", lost.Text)
 	}
-	for _, s := range []struct {
-		side  kv.Side
-		i     *kv.Instance
-		pages uint32
-	}{{kv.Prefill, r.fit.Prefill(), sources}, {kv.Decode, r.fit.Decode(), targets}} {
-		if headsApart(s.i) {
-			fmt.Fprintf(c.ErrOrStderr(), "%s keeps the pages of each head together, so that offsets depend on the pages of its pool: here it has %d\n", s.side, s.pages)
-		}
-	}
-	w := bufio.NewWriter(c.OutOrStdout())
+	warnOfPoolSize(c.ErrOrStderr(), kv.Prefill, r.fit.Prefill(), sources)
+	warnOfPoolSize(c.ErrOrStderr(), kv.Decode, r.fit.Decode(), targets)
+	w, write := bufio.NewWriter(c.OutOrStdout()), writePlanText
 	if f.output == "json" {
-		err = writePlanJSON(w, &r, f.expand)
-	} else {
-		err = writePlanText(w, &r, f.expand)
+		write = writePlanJSON
 	}
-	if err != nil {
-		return err
-	}
-	return w.Flush()
+	return cmp.Or(write(w, &r, f.expand), w.Flush())
 }
 
-// headsApart reports whether an engine of an instance has several heads, and keeps the pages of each together.
-func headsApart(i *kv.Instance) bool {
-	return slices.ContainsFunc(i.Engines, func(e kv.Engine) bool {
-		return slices.ContainsFunc(e.Shards, func(s kv.Shard) bool {
-			return s.PageTokens > 0 && s.HeadsOutside()
-		})
-	})
+// warnOfPoolSize prints the assumed pool size if the offsets depend on it.
+func warnOfPoolSize(w io.Writer, side kv.Side, i *kv.Instance, pages uint32) {
+	byHead := func(s kv.Shard) bool { return s.PageTokens > 0 && s.HeadsOutside() }
+	if slices.ContainsFunc(i.Engines, func(e kv.Engine) bool { return slices.ContainsFunc(e.Shards, byHead) }) {
+		fmt.Fprintf(w, "%s stores all pages of a head together, so offsets depend on the pool size; this plan assumes %d pages\n", side, pages)
+	}
 }
 
-// places is where each rank of the first DP rank keeps the request: in the pages of
-// the list, which are exactly those of the tokens [prefix, length), or in pages 0,
-// 1, 2 and so on. pool is the pages that every pool has then.
-func (f *planFlags) places(c *cobra.Command, flag, list string, i *kv.Instance, prefix, length uint64) (at map[kv.Rank]*kv.Placement, pool uint32, err error) {
-	var pages []uint32
+// places returns the pages that hold tokens [prefix, length) in each engine of the first DP rank. It
+// takes them from list if the flag is set, and counts from 0 otherwise. pool is the smallest pool size
+// that contains these pages.
+func places(c *cobra.Command, flag, list string, i *kv.Instance, prefix, length uint64) (at map[kv.Rank]*kv.Placement, pool uint32, err error) {
 	given := c.Flags().Changed(flag)
-	if given {
-		if pages, err = parsePages(flag, list); err != nil {
-			return nil, 0, err
-		}
+	pages, err := parsePages(flag, list)
+	if err != nil {
+		return nil, 0, err
 	}
 	pool = 1
 	for _, p := range pages {
 		pool = max(pool, p+1)
 	}
 	at = make(map[kv.Rank]*kv.Placement)
-	used := 0 // of the list
+	used := 0 // list entries consumed
 	for n := range i.Engines {
 		r := i.Engines[n].Rank
 		if r.DP > 0 {
@@ -172,14 +145,14 @@ func (f *planFlags) places(c *cobra.Command, flag, list string, i *kv.Instance, 
 			first, want := p.Need(prefix, length)
 			table := kv.PoolTable{Window: p.Window, PageTable: kv.PageTable{First: first}}
 			if given && p.Window == 0 && want > 0 {
-				// The list is of the whole request; a rank may keep a part of it.
+				// The list covers the whole request, but a rank may hold only a part.
 				skip := int((first - prefix/p.Stripe()*p.Stripe()) / p.Stripe())
 				if used = max(used, skip+want); used > len(pages) {
 					return nil, 0, wrongList(flag, len(pages), i, prefix, length)
 				}
 				table.Pages = pages[skip : skip+want]
 			} else {
-				for k := range want { // none of a rank whose part is before the prefix
+				for k := range want { // want is 0 if the rank's part lies within the prefix
 					table.Pages = append(table.Pages, uint32(k))
 				}
 				pool = max(pool, uint32(want))
@@ -194,12 +167,12 @@ func (f *planFlags) places(c *cobra.Command, flag, list string, i *kv.Instance, 
 	return at, pool, nil
 }
 
-// wrongCount says that a list of pages is too long or too short.
+// wrongCount returns the error for a page list of the wrong length.
 func wrongCount(flag string, got, want int, prefix, length, page uint64) error {
-	return malformed("--%s has %d page%s, want %d for tokens [%d,%d) in pages of %d", flag, got, plural(got), want, prefix, length, page)
+	return fmt.Errorf("--%s has %s, want %d for tokens [%d,%d) in pages of %d", flag, report.Count(got, "page"), want, prefix, length, page)
 }
 
-// wrongList is wrongCount for an instance, all of whose ranks have pages of one size.
+// wrongList calls wrongCount with the instance's page size, which is the same in all ranks.
 func wrongList(flag string, got int, i *kv.Instance, prefix, length uint64) error {
 	for n := range i.Engines {
 		if p, ok := i.Pool(i.Engines[n].Rank, 0); ok {
@@ -207,47 +180,36 @@ func wrongList(flag string, got int, i *kv.Instance, prefix, length uint64) erro
 			return wrongCount(flag, got, want, prefix, length, p.Stripe())
 		}
 	}
-	return malformed("--%s has %d page%s, and the model keeps no pages of all tokens: those of its windows are 0,1,2 and so on", flag, got, plural(got))
+	return fmt.Errorf("--%s has %s, want none: the model has only sliding windows and state, which use the default pages", flag, report.Count(got, "page"))
 }
 
-// parsePages reads a list of pages, each there once.
+// parsePages parses a page list, which may be empty.
 func parsePages(flag, list string) ([]uint32, error) {
 	if strings.TrimSpace(list) == "" {
 		return nil, nil
 	}
-	ranges, err := parseList(list, maxPage)
+	pages, err := numlist.Parse(list, "page", maxPage, maxPlanTokens)
 	if err != nil {
-		return nil, malformed("--%s: %w", flag, err)
-	}
-	total := uint64(0)
-	for _, g := range ranges {
-		total += g.last - g.first + 1
-	}
-	if total > maxPlanTokens {
-		return nil, malformed("--%s has %d pages, want at most %d", flag, total, maxPlanTokens)
-	}
-	pages := make([]uint32, 0, total)
-	at := make(map[uint32]int, total)
-	for _, g := range ranges {
-		for p := g.first; p <= g.last; p++ {
-			if other, twice := at[uint32(p)]; twice {
-				return nil, malformed("--%s has page %d twice: as number %d and %d of the list", flag, p, other+1, len(pages)+1)
-			}
-			at[uint32(p)] = len(pages)
-			pages = append(pages, uint32(p))
-		}
+		return nil, fmt.Errorf("--%s %w", flag, err)
 	}
 	return pages, nil
 }
 
-// maxPage leaves room for a pool that has one page more.
+// checkPages validates a page list against the page size alone.
+func checkPages(c *cobra.Command, flag, list string, pageTokens uint32, prefix, length uint64) error {
+	pages, err := parsePages(flag, list)
+	if _, want := kv.PagesFor(pageTokens, prefix, length); err == nil && c.Flags().Changed(flag) && len(pages) != want {
+		return wrongCount(flag, len(pages), want, prefix, length, uint64(pageTokens))
+	}
+	return err
+}
+
+// maxPage is the highest page number for which the pool size still fits a uint32.
 const maxPage = 1<<32 - 2
 
-// writePlanJSON writes one copy a line, as they are made.
-func writePlanJSON(w io.Writer, r *request, expand bool) error {
-	if _, err := io.WriteString(w, `{"copies":[`); err != nil {
-		return err
-	}
+// writePlanJSON streams the copies, one per line.
+func writePlanJSON(w *bufio.Writer, r *request, expand bool) error {
+	fmt.Fprint(w, `{"copies":[`)
 	separator := "\n"
 	err := r.each(func(s sent) error {
 		for _, rec := range expanded(s.records, expand) {
@@ -269,10 +231,9 @@ func writePlanJSON(w io.Writer, r *request, expand bool) error {
 	return err
 }
 
-// writePlanText writes the copies for people: layers that are copied alike once.
-func writePlanText(w io.Writer, r *request, expand bool) error {
-	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(t, "WRITER\tRECEIVER\tCOMPONENT\tLAYERS\tSRC OFFSET\tDST OFFSET\tROWS\tROW BYTES\tSRC STRIDE\tDST STRIDE")
+// writePlanText prints a table. Consecutive layers with identical copies share their rows.
+func writePlanText(w *bufio.Writer, r *request, expand bool) error {
+	t := newColumns(w, "WRITER\tRECEIVER\tCOMPONENT\tLAYERS\tSRC OFFSET\tDST OFFSET\tROWS\tROW BYTES\tSRC STRIDE\tDST STRIDE")
 	var bytes, copies uint64
 	var last sent
 	var layers []int
@@ -301,9 +262,7 @@ func writePlanText(w io.Writer, r *request, expand bool) error {
 		return err
 	}
 	flush()
-	if err := t.Flush(); err != nil {
-		return err
-	}
+	t.Flush()
 	_, err = fmt.Fprintf(w, "\n%d tokens from token %d on: %d bytes in %d copies\n", r.length-r.prefix, r.prefix, bytes, copies)
 	return err
 }

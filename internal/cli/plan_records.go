@@ -7,7 +7,7 @@ import (
 	"kvferry/kv"
 )
 
-// record is rows of bytes from one tensor to another, offsets from their starts.
+// record is a strided copy between two tensors. Offsets are relative to the start of each tensor.
 type record struct {
 	SrcOffset uint64 `json:"src_offset"`
 	DstOffset uint64 `json:"dst_offset"`
@@ -17,14 +17,14 @@ type record struct {
 	DstStride uint64 `json:"dst_stride"`
 }
 
-// request is one request between the first DP ranks of two deployments that fit.
+// request is one request between the first DP ranks of two compatible deployments.
 type request struct {
 	fit            *kv.Fit
 	prefix, length uint64
 	source, target map[kv.Rank]*kv.Placement
 }
 
-// sent is what a writer sends to a receiver of one layer of one component.
+// sent holds the copies of one tensor from one writer to one receiver.
 type sent struct {
 	writer, receiver kv.Rank
 	component        string
@@ -32,15 +32,15 @@ type sent struct {
 	records          []record
 }
 
-// like answers whether o is the same but for its layer.
+// like reports whether s and o differ only in their layer.
 func (s *sent) like(o *sent) bool {
 	return s.writer == o.writer && s.receiver == o.receiver && s.component == o.component && slices.Equal(s.records, o.records)
 }
 
-// each visits what is sent, by writer, receiver, component and layer.
+// each visits all copies, ordered by writer, receiver, component and layer.
 func (r *request) each(visit func(sent) error) error {
 	route := kv.Route{}
-	by := make(map[kv.Rank][]*kv.Pair) // writers
+	by := make(map[kv.Rank][]*kv.Pair) // keyed by writer
 	for _, to := range r.fit.Receivers(route) {
 		pairs, err := r.fit.Pairs(route, to, r.prefix, r.length)
 		if err != nil {
@@ -68,13 +68,12 @@ func (r *request) each(visit func(sent) error) error {
 	return nil
 }
 
-// pair makes the records of a pair, tensor by tensor. The tokens are taken run by
-// run: within a run pages stand one after another on both sides, so that rows
-// that go on from page to page become one record.
+// pair builds the records between one writer and one receiver. It plans each run of consecutive pages
+// separately, so that the rows of a run can be merged into one record.
 func (r *request) pair(p *kv.Pair) ([]sent, error) {
 	var out []sent
 	from, to := engine(r.fit.Prefill(), p.Writer), engine(r.fit.Decode(), p.Receiver)
-	at := make(map[string]map[int]int) // where a component and layer stand in out
+	at := make(map[string]map[int]int) // index into out, by component and layer
 	for _, b := range p.Boxes {
 		if at[b.Component] == nil {
 			at[b.Component] = make(map[int]int)
@@ -94,7 +93,7 @@ func (r *request) pair(p *kv.Pair) ([]sent, error) {
 		fresh := make([][]record, len(out))
 		for i := range copies {
 			if copies[i].Component == "" {
-				continue // the metadata row is KVFerry's own
+				continue // the metadata row is not part of the model
 			}
 			n := at[copies[i].Component][copies[i].Layer]
 			fresh[n] = append(fresh[n], recordsOf(&copies[i], tensor(from, &out[n]), tensor(to, &out[n]))...)
@@ -107,8 +106,8 @@ func (r *request) pair(p *kv.Pair) ([]sent, error) {
 	return out, nil
 }
 
-// runs cuts the tokens where either list of pages does not go on with the next
-// page: those of the components that keep all tokens.
+// runs splits the request into chunks whose pages are consecutive on both sides. It ignores the pages
+// of sliding windows.
 func (r *request) runs(p *kv.Pair) []kv.Chunk {
 	source, target := r.source[p.Writer], r.target[p.Receiver]
 	from, ok := r.fit.Prefill().Pool(p.Writer, 0)
@@ -121,7 +120,7 @@ func (r *request) runs(p *kv.Pair) []kv.Chunk {
 		t := at.Table(0)
 		n := int64(token-t.First) / int64(stripe)
 		if token%stripe != 0 || token <= t.First || n >= int64(len(t.Pages)) {
-			return true // inside a page, or none of this rank
+			return true // not a page boundary of this rank
 		}
 		return t.Pages[n] == t.Pages[n-1]+1
 	}
@@ -129,7 +128,7 @@ func (r *request) runs(p *kv.Pair) []kv.Chunk {
 	for begin := uint64(0); begin < r.length; {
 		end := max(begin, r.prefix)
 		for {
-			// The next border of either side.
+			// Advance to the next page boundary of either side.
 			end = min(end-end%from.Stripe()+from.Stripe(), end-end%to.Stripe()+to.Stripe())
 			if end >= r.length {
 				end = r.length
@@ -150,21 +149,21 @@ func engine(i *kv.Instance, r kv.Rank) *kv.Engine {
 	return &i.Engines[n]
 }
 
-// shard is what the engine holds of a component that it sends or takes.
+// shard returns the engine's shard of a component, which must exist.
 func shard(e *kv.Engine, component string) *kv.Shard {
 	n := slices.IndexFunc(e.Shards, func(s kv.Shard) bool { return s.Component == component })
 	return &e.Shards[n]
 }
 
-// tensor is where the tensor of what is sent begins in its region.
+// tensor returns the offset of s's tensor in the engine's memory region.
 func tensor(e *kv.Engine, s *sent) uint64 {
 	layers := shard(e, s.component).Layers
 	n := slices.IndexFunc(layers, func(t kv.LayerTensor) bool { return t.Layer == s.layer })
 	return layers[n].Offset
 }
 
-// recordsOf writes a copy out page by page. A page in which rows repeat in two
-// directions is several records, as few as it can be.
+// recordsOf expands a copy page by page. A copy can have two strides but a record has only one, so the
+// shorter dimension is unrolled.
 func recordsOf(c *kv.Copy, source, target uint64) []record {
 	var out []record
 	outer, inner := 0, 1
@@ -190,9 +189,8 @@ func recordsOf(c *kv.Copy, source, target uint64) []record {
 	return out
 }
 
-// steps is how far one row is from the next in a tensor of both sides, also over
-// the border of two pages; 0 if it is not the same everywhere. width is the bytes
-// of all heads of a row.
+// steps holds the row stride of the source and target tensors. A stride is 0 if it changes at page
+// boundaries. width is the bytes per row, over all transferred heads.
 type steps struct{ source, target, width uint64 }
 
 func stepsOf(p *kv.Pair, s *sent, from, to *kv.Engine, fit *kv.Fit) steps {
@@ -205,7 +203,7 @@ func stepsOf(p *kv.Pair, s *sent, from, to *kv.Engine, fit *kv.Fit) steps {
 	even := func(e *kv.Engine, m kv.Model) uint64 {
 		sh := shard(e, s.component)
 		n := slices.IndexFunc(m.Components, func(c kv.Component) bool { return c.Name == s.component })
-		rows := uint64(sh.PageTokens) / uint64(max(1, m.Components[n].RowTokens)) // 0 of a slot
+		rows := uint64(sh.PageTokens) / uint64(max(1, m.Components[n].RowTokens)) // 0 for a slot component
 		if rows == 1 {
 			return sh.PageStride
 		}
@@ -218,8 +216,7 @@ func stepsOf(p *kv.Pair, s *sent, from, to *kv.Engine, fit *kv.Fit) steps {
 	return st
 }
 
-// merge joins records of consecutive pages: those that go on without a gap, and
-// those whose tokens go on with the same steps.
+// merge joins records that are contiguous, or that continue with the same strides.
 func merge(records []record, st steps) []record {
 	slices.SortStableFunc(records, func(a, b record) int { return cmp.Compare(a.SrcOffset, b.SrcOffset) })
 	var out []record
@@ -248,7 +245,7 @@ func (r *record) join(o *record, st steps) bool {
 	return true
 }
 
-// expanded is the records as they are, or one for each row.
+// expanded splits the records into single rows if expand is set.
 func expanded(records []record, expand bool) []record {
 	if !expand {
 		return records

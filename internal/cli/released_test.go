@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"kvferry/cmd/node/bench"
+	"kvferry/internal/demo"
+	"kvferry/internal/roombench"
 	"kvferry/sim"
 	"kvferry/tests/released"
 )
@@ -16,13 +18,13 @@ import (
 // outputs are what scripts read: the type of each command's JSON, which is one object or one
 // for each line.
 var outputs = map[string]reflect.Type{
-	"kvferry bench engine -o json":    reflect.TypeFor[engineResult](),
+	"kvferry bench engine -o json":    reflect.TypeFor[roombench.EngineResult](),
 	"kvferry bench limits -o json":    reflect.TypeFor[bench.Limits](),
 	"kvferry bench plan -o json":      reflect.TypeFor[benchPlanJSON](),
-	"kvferry bench rooms -o json":     reflect.TypeFor[roomsResult](),
+	"kvferry bench rooms -o json":     reflect.TypeFor[roombench.Result](),
 	"kvferry bench transport -o json": reflect.TypeFor[bench.Transport](),
 	"kvferry check -o json":           reflect.TypeFor[checkJSON](),
-	"kvferry demo -o json":            reflect.TypeFor[demoResult](),
+	"kvferry demo -o json":            reflect.TypeFor[demo.Result](),
 	"kvferry doctor -o json":          reflect.TypeFor[doctorResult](),
 	"kvferry models -o json":          reflect.TypeFor[modelsJSON](),
 	"kvferry plan -o json": reflect.TypeFor[struct {
@@ -64,7 +66,7 @@ func TestOutputsAreOfTheirTypes(t *testing.T) {
 		"kvferry models -o json",
 		"kvferry plan --model llama-3.1-8b --prefill tp=2 --decode tp=4 --tokens 100 -o json",
 	} {
-		_, out, _ := asMain(strings.Fields(command)[1:]...)
+		_, out, _ := kvferry(strings.Fields(command)[1:]...)
 		name, _, _ := strings.Cut(command, " --")
 		checkOutput(t, strings.TrimSuffix(name, " -o json")+" -o json", out)
 	}

@@ -15,12 +15,11 @@ import (
 
 func runSim(t *testing.T, args ...string) (string, error) {
 	t.Helper()
-	c := newSimCommand()
+	c := newRootCommand("")
 	var out bytes.Buffer
 	c.SetOut(&out)
 	c.SetErr(&bytes.Buffer{})
-	c.SetArgs(args)
-	c.SilenceErrors, c.SilenceUsage = true, true
+	c.SetArgs(append([]string{"sim"}, args...))
 	err := c.ExecuteContext(t.Context())
 	return out.String(), err
 }
@@ -114,11 +113,10 @@ func TestSimOnAFullDisk(t *testing.T) {
 		t.Errorf("a trace on a full disk: %v", err)
 	}
 	for _, args := range []string{"--seed 5", "--seeds 2", "--seed 5 -o json"} {
-		c := newSimCommand()
+		c := newRootCommand("")
 		c.SetOut(full)
 		c.SetErr(&bytes.Buffer{})
-		c.SetArgs(strings.Fields(args))
-		c.SilenceErrors, c.SilenceUsage = true, true
+		c.SetArgs(strings.Fields("sim " + args))
 		if err := c.ExecuteContext(t.Context()); err == nil || !strings.Contains(err.Error(), "no space left") {
 			t.Errorf("%s on a full disk: %v", args, err)
 		}
@@ -128,15 +126,15 @@ func TestSimOnAFullDisk(t *testing.T) {
 func TestSimRefuses(t *testing.T) {
 	for _, c := range []struct{ args, want string }{
 		{"-o xml", `--output is "xml", want text or json`},
-		{"--seeds 5 --shrink", "--trace and --shrink are for one day"},
-		{"--seeds 5 --trace x", "--trace and --shrink are for one day"},
+		{"--seeds 5 --shrink", "--trace and --shrink are for a single run"},
+		{"--seeds 5 --trace x", "--trace and --shrink are for a single run"},
 		{"--seeds 0", "--seeds is 0, want at least 1"},
 		{"--seed 18446744073709551615 --seeds 2", "the last seed is 18446744073709551615"},
 		{"--bug nothing", `--bug is "nothing", want one of`},
 		{"--trace /nowhere/x", "--trace: open /nowhere/x"},
 	} {
 		_, err := runSim(t, strings.Fields(c.args)...)
-		if code, text := exitOf(err); code != exitMalformed || !strings.Contains(text, c.want) {
+		if code, text := exitOf(err); code != exitFailure || !strings.Contains(text, c.want) {
 			t.Errorf("%s: exit code %d, %q; want %q", c.args, code, text, c.want)
 		}
 	}

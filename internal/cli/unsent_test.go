@@ -8,7 +8,7 @@ import (
 // TestWhatIsNotSentIsSaid: of 1,001 tokens in groups of 8 the last one is either sent, or named by check and plan.
 func TestWhatIsNotSentIsSaid(t *testing.T) {
 	const lost = "`v` has one row for 8 tokens, and nothing carries"
-	grouped := func(more string) string {
+	inGroups := func(more string) string {
 		return strings.Replace(replace("head_bytes: 4, dtype: bf16", "head_bytes: 4, dtype: bf16, row_tokens: 8"+more), "page_tokens: 4", "page_tokens: 16", 1)
 	}
 	for _, tc := range []struct {
@@ -20,7 +20,7 @@ func TestWhatIsNotSentIsSaid(t *testing.T) {
 		{"open row sent", ", open_row: true", "1001", false},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			f := files(t, grouped(tc.more), grouped(tc.more))
+			f := files(t, inGroups(tc.more), inGroups(tc.more))
 			code, stdout, stderr := kvferry("plan", "--prefill", f[0], "--decode", f[1], "--tokens", tc.tokens, "-o", "json")
 			if code != 0 || strings.Contains(stdout, "nothing carries") || strings.Contains(stderr, lost) != tc.want {
 				t.Errorf("plan: exit code %d, want it to say %q: %v\n%s", code, lost, tc.want, stderr)

@@ -1,8 +1,8 @@
-// Testsummary reads the output of go test -json and prints, for each package, how
-// its tests ended; then what failed, with its output, and what was skipped, with
-// the reason. A test that was skipped and then ran, as in the output of two calls, ran.
+// Testsummary reads the output of go test -json. It prints the counts per package, the output of
+// failed tests, and the reasons for skipped ones. A test that is skipped in one run and passes in a
+// later one counts as passed.
 //
-// With -left-out it prints the arguments with which go test runs what -short has skipped.
+// With -left-out it prints the go test arguments that run the tests skipped by -short.
 package main
 
 import (
@@ -50,13 +50,13 @@ func summarize(in io.Reader, out io.Writer) error {
 	packages := map[string]*counts{}
 	output := map[string][]string{} // by package and test
 	var failed, skipped []string
-	running := map[string]bool{} // what has begun, by package and test: a process that ends has these open
+	running := map[string]bool{} // by package and test; these count as failed if the test binary crashes
 	lines := bufio.NewScanner(in)
 	lines.Buffer(nil, 16<<20)
 	for lines.Scan() {
 		var e event
 		if err := json.Unmarshal(lines.Bytes(), &e); err != nil {
-			fmt.Fprintln(out, lines.Text()) // of the build
+			fmt.Fprintln(out, lines.Text()) // build output
 			continue
 		}
 		key := e.Package + " " + e.Test
@@ -108,7 +108,7 @@ func summarize(in io.Reader, out io.Writer) error {
 	return nil
 }
 
-// shortSkip matches what a test says that -short skips, or has do less.
+// shortSkip matches the log line of a test that -short skips or shortens.
 var shortSkip = regexp.MustCompile(`: -short: `)
 
 // printLeftOut prints the names of the tests that -short has skipped or cut, and their packages.
@@ -152,8 +152,7 @@ func report(out io.Writer, packages map[string]*counts, output map[string][]stri
 	fmt.Fprintf(out, "\n%d passed, %d failed, %d skipped\n", total.passed, total.failed, total.skipped)
 }
 
-// shortened is what a test printed: if that is long, how it began, and what the process said
-// when it ended and the test had not.
+// shortened abridges a long test output to its beginning, plus the crash report or the last lines.
 func shortened(lines []string) string {
 	const part = 100
 	if len(lines) <= 2*part {

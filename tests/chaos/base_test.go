@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"kvferry/internal/agent"
 )
 
 // held is what a process holds when no room is open.
@@ -29,14 +31,14 @@ func (h held) above(base held) bool {
 }
 
 // look asks a process what it holds, and whether anything was written outside of rooms.
-func (p *process) look(t *testing.T) (held, *event) {
+func (p *process) look(t *testing.T) (held, *agent.Event) {
 	t.Helper()
-	e := p.ask(t, &command{Op: "stat"}, "stat")
-	if e.WrongBytes > 0 {
-		t.Errorf("%s: %d bytes were written outside of rooms, the first: %s", p.name, e.WrongBytes, e.FirstWrong)
+	e := p.ask(t, agent.Command{Op: agent.Stat})
+	if e.Wrong.Bytes > 0 {
+		t.Errorf("%s: %d bytes were written outside of rooms, the first: %s", p.name, e.Wrong.Bytes, e.Wrong.First)
 	}
 	h := held{goroutines: e.Goroutines}
-	proc := fmt.Sprintf("/proc/%d/", p.command.Process.Pid)
+	proc := fmt.Sprintf("/proc/%d/", p.PID)
 	files, err := os.ReadDir(proc + "fd")
 	if err != nil {
 		t.Fatal(err)

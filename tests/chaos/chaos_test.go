@@ -190,7 +190,7 @@ func (l *load) open() (open []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for name, a := range l.attempts {
-		for _, g := range a.legs {
+		for _, g := range a.sides {
 			if !g.over() {
 				open = append(open, fmt.Sprintf("room %s at %s", name, g.process.name))
 			}

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"kvferry/internal/agent"
 )
 
 const (
@@ -61,17 +63,17 @@ type request struct {
 type attempt struct {
 	request *request
 	number  uint32
-	legs    [2]leg // prefill's and decode's
+	sides   [2]side // prefill's and decode's
 	retried bool
 }
 
-type leg struct {
+type side struct {
 	process *process
-	end     *event // nil: open
-	lost    bool   // its process was killed
+	end     *agent.Event // nil: open
+	lost    bool         // its process was killed
 }
 
-func (l *leg) over() bool { return l.end != nil || l.lost }
+func (l *side) over() bool { return l.end != nil || l.lost }
 
 func attemptName(room uint64, number uint32) string { return fmt.Sprintf("%d.%d", room, number) }
 
@@ -117,8 +119,8 @@ func (l *load) newLocked(prefill, decode int, complete func()) {
 func (l *load) pickLocked(among []int) int {
 	open := map[int]int{}
 	for _, a := range l.attempts {
-		if !a.legs[1].over() {
-			open[a.legs[1].process.host]++
+		if !a.sides[1].over() {
+			open[a.sides[1].process.host]++
 		}
 	}
 	var free []int
@@ -144,13 +146,11 @@ func (l *load) tryLocked(q *request) {
 		return
 	}
 	a := &attempt{request: q, number: q.attempt}
-	a.legs[0].process, a.legs[1].process = l.cluster.nodes[p], l.cluster.nodes[d]
+	a.sides[0].process, a.sides[1].process = l.cluster.nodes[p], l.cluster.nodes[d]
 	l.attempts[attemptName(q.room, q.attempt)] = a
-	x := command{Op: "send", Room: q.room, Attempt: q.attempt, Prefill: nameOf(p), Prefix: q.prefix, Tokens: q.tokens, Chunk: 512, Wait: roomWait}
-	send, receive := x, x
-	receive.Op = "receive"
-	a.legs[0].process.commands <- &send
-	a.legs[1].process.commands <- &receive
+	open := agent.Command{Op: agent.Open, Room: q.room, Attempt: q.attempt, Prefill: nameOf(p), Prefix: q.prefix, Tokens: q.tokens, Chunk: 512, Wait: roomWait}
+	a.sides[0].process.Send(open)
+	a.sides[1].process.Send(open)
 }
 
 func (l *load) later(q *request) {
@@ -162,7 +162,7 @@ func (l *load) later(q *request) {
 }
 
 // ended is told how a leg ended.
-func (l *load) ended(p *process, e *event) {
+func (l *load) ended(p *process, e *agent.Event) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	name := attemptName(e.Room, e.Attempt)
@@ -171,8 +171,8 @@ func (l *load) ended(p *process, e *event) {
 		l.badLocked("%s tells the end of room %s, which has ended or never was", p.name, name)
 		return
 	}
-	for i := range a.legs {
-		if g := &a.legs[i]; g.process == p {
+	for i := range a.sides {
+		if g := &a.sides[i]; g.process == p {
 			if g.over() {
 				l.badLocked("room %s ended twice at %s: %+v, then %+v", name, p.name, *g.end, *e)
 			}
@@ -187,8 +187,8 @@ func (l *load) gone(p *process) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for name, a := range l.attempts {
-		for i := range a.legs {
-			if g := &a.legs[i]; g.process == p && !g.over() {
+		for i := range a.sides {
+			if g := &a.sides[i]; g.process == p && !g.over() {
 				g.lost = true
 				l.judgeLocked(name, a)
 			}
@@ -199,7 +199,7 @@ func (l *load) gone(p *process) {
 // judgeLocked looks at an attempt of which a leg ended.
 func (l *load) judgeLocked(name string, a *attempt) {
 	q := a.request
-	for _, g := range a.legs {
+	for _, g := range a.sides {
 		if g.lost || g.end != nil && !g.end.OK {
 			if !a.retried {
 				a.retried = true
@@ -209,7 +209,7 @@ func (l *load) judgeLocked(name string, a *attempt) {
 			}
 		}
 	}
-	if !a.legs[0].over() || !a.legs[1].over() {
+	if !a.sides[0].over() || !a.sides[1].over() {
 		return
 	}
 	delete(l.attempts, name)
@@ -218,7 +218,7 @@ func (l *load) judgeLocked(name string, a *attempt) {
 	}
 	if !a.retried {
 		l.count.complete++
-		l.count.bytes += a.legs[1].end.Bytes
+		l.count.bytes += a.sides[1].end.Bytes
 		l.waiting--
 		if q.complete != nil {
 			q.complete()
@@ -227,7 +227,7 @@ func (l *load) judgeLocked(name string, a *attempt) {
 }
 
 // failedLocked counts the first end of an attempt that failed.
-func (l *load) failedLocked(name string, a *attempt, g leg) {
+func (l *load) failedLocked(name string, a *attempt, g side) {
 	cause := "its process was killed"
 	if g.end != nil {
 		cause = strings.ReplaceAll(strings.ToLower(strings.TrimPrefix(g.end.Kind, "CAUSE_")), "_", " ")
@@ -236,7 +236,7 @@ func (l *load) failedLocked(name string, a *attempt, g leg) {
 		cause = "refused"
 	}
 	l.count.failed[cause]++
-	if p, d := a.legs[0].process, a.legs[1].process; l.spared != nil && l.spared(p.host, d.host) {
+	if p, d := a.sides[0].process, a.sides[1].process; l.spared != nil && l.spared(p.host, d.host) {
 		reason := cause
 		if g.end != nil {
 			reason = g.end.Reason

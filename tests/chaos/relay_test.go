@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"kvferry/internal/agent"
+
 	"golang.org/x/sys/unix"
 )
 
@@ -41,7 +43,7 @@ func relay(setting string) error {
 			return fmt.Errorf("relay: %s: %w", parts[i], err)
 		}
 	}
-	fmt.Println("ready")
+	fmt.Println(agent.Ready)
 	failed := make(chan error)
 	for i := range ends {
 		queue := make(chan frame, relayQueue)

@@ -1,41 +1,28 @@
 package processes
 
 import (
-	"encoding/json"
+	"context"
 	"fmt"
-	"io"
 	"os/exec"
 	"sync"
 	"syscall"
 	"testing"
 	"time"
 
+	"kvferry/internal/agent"
 	"kvferry/kv"
 )
 
 // driven is a node in a process of its own with one engine, which opens rooms as it is
 // told, fills or checks their memory, and says how they ended. The instance has its name.
 type driven struct {
-	t       *testing.T
-	name    string
-	prefill bool
-	command *exec.Cmd
-	log     *logged
-	ended   chan struct{} // when its process has
+	*agent.Node
+	name  string
+	log   *logged
+	ended chan struct{} // when its process has
 
 	mu    sync.Mutex
-	in    *json.Encoder
-	rooms map[uint64]chan drivenEnd
-}
-
-// drivenEnd is how a leg of a room ended.
-type drivenEnd struct {
-	Event      string `json:"event"`
-	Room       uint64 `json:"room"`
-	OK         bool   `json:"ok"`
-	Reason     string `json:"reason"`
-	WrongBytes uint64 `json:"wrong_bytes"`
-	Error      string `json:"error"`
+	rooms map[uint64]chan agent.Event
 }
 
 // drive starts a node and attaches its engine. namespace may be "", for that of the test.
@@ -45,99 +32,74 @@ func drive(t *testing.T, namespace, name string, prefill bool, d kv.Deployment, 
 	if err != nil {
 		t.Fatal(err)
 	}
-	line := append([]string{path, "run", "--drive", "--name", name}, args...)
-	if namespace != "" {
-		line = append([]string{"ip", "netns", "exec", namespace}, line...)
-	}
-	n := &driven{
-		t: t, name: name, prefill: prefill, command: exec.Command(line[0], line[1:]...),
-		log: &logged{}, ended: make(chan struct{}), rooms: map[uint64]chan drivenEnd{},
-	}
-	n.command.Stderr = n.log
-	n.command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	in, err := n.command.StdinPipe()
+	n := &driven{name: name, log: &logged{}, ended: make(chan struct{}), rooms: map[uint64]chan agent.Event{}}
+	n.Node, err = agent.Start(func(_ string, args []string) (agent.Process, error) {
+		command := exec.Command(path, args...)
+		if namespace != "" {
+			command = exec.Command("ip", append([]string{"netns", "exec", namespace, path}, args...)...)
+		}
+		command.Stderr, command.SysProcAttr = n.log, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+		return agent.Exec(command)
+	}, name, args...)
 	if err != nil {
 		t.Fatal(err)
 	}
-	out, err := n.command.StdoutPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := n.command.Start(); err != nil {
-		t.Fatal(err)
-	}
-	n.in = json.NewEncoder(in)
-	attached := make(chan bool, 1)
-	go n.read(out, attached)
-	t.Cleanup(n.kill)
+	t.Cleanup(func() { n.Close(0) })
 	d.TP, d.PP, d.DP, d.MetaRows, d.MetaRowBytes = 1, 1, 1, 64, 64
-	role := map[bool]string{true: "prefill", false: "decode"}[prefill]
-	n.tell(map[string]any{"op": "attach", "role": role, "instance": name, "rank": kv.Rank{}, "deployment": d, "pages": pages, "wait": time.Minute})
-	select {
-	case <-attached:
-	case <-n.ended:
-		t.Fatalf("%s has ended:\n%s", name, n.log.all())
-	case <-time.After(time.Minute):
-		t.Fatalf("%s has no engine after a minute:\n%s", name, n.log.all())
+	engine := agent.EngineSpec{Role: agent.Decode, Instance: name, Deployment: &d, Pages: pages}
+	if prefill {
+		engine.Role = agent.Prefill
 	}
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	if _, err = n.Next(ctx); err == nil {
+		_, err = n.Ask(ctx, agent.Command{Op: agent.Attach, Engine: engine, Wait: time.Minute})
+	}
+	if err != nil {
+		t.Fatalf("%v\n%s", err, n.log.all())
+	}
+	go n.read()
 	return n
 }
 
-func (n *driven) read(out io.Reader, attached chan<- bool) {
-	for d := json.NewDecoder(out); ; {
-		var e drivenEnd
-		if d.Decode(&e) != nil {
-			_ = n.command.Wait()
-			close(n.ended)
-			return
-		}
-		switch e.Event {
-		case "attached":
-			attached <- true
-		case "room":
+func (n *driven) read() {
+	defer close(n.ended)
+	for e := range n.Replies {
+		if e.Op == agent.Open {
 			n.mu.Lock()
 			n.rooms[e.Room] <- e
 			n.mu.Unlock()
-		case "failed":
-			_, _ = n.log.Write([]byte(e.Error + "\n"))
 		}
 	}
-}
-
-func (n *driven) tell(command map[string]any) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	_ = n.in.Encode(command) // of a process that was killed it fails
 }
 
 // kill is kill -9.
 func (n *driven) kill() {
-	_ = n.command.Process.Kill() // ip has become the node
+	n.Kill()
 	<-n.ended
 }
 
 // leg opens a leg of a room.
-func (n *driven) leg(room uint64, from string, tokens uint64, wait time.Duration) chan drivenEnd {
-	end := make(chan drivenEnd, 1)
+func (n *driven) open(room uint64, from string, tokens uint64, wait time.Duration) chan agent.Event {
+	end := make(chan agent.Event, 1)
 	n.mu.Lock()
 	n.rooms[room] = end
 	n.mu.Unlock()
-	op := map[bool]string{true: "send", false: "receive"}[n.prefill]
-	n.tell(map[string]any{"op": op, "room": room, "prefill": from, "tokens": tokens, "wait": wait})
+	n.Send(agent.Command{Op: agent.Open, Room: room, Prefill: from, Tokens: tokens, Wait: wait})
 	return end
 }
 
 // drivenRoom carries a room, and says what went wrong. Each leg has to end within its limit and
 // some seconds, unless its process does.
 func drivenRoom(p, d *driven, room, tokens uint64, wait time.Duration) error {
-	legs := []chan drivenEnd{d.leg(room, p.name, tokens, wait), p.leg(room, p.name, tokens, wait)}
+	sides := []chan agent.Event{d.open(room, p.name, tokens, wait), p.open(room, p.name, tokens, wait)}
 	over := time.After(wait + 40*time.Second) // of a room that has begun: no byte for 30 s
 	var failed error
 	for i, n := range []*driven{d, p} {
 		select {
-		case e := <-legs[i]:
-			if !e.OK || e.WrongBytes > 0 {
-				failed = fmt.Errorf("room %d from %s to %s: %s: %d wrong bytes, %s", room, p.name, d.name, n.name, e.WrongBytes, e.Reason)
+		case e := <-sides[i]:
+			if !e.OK || e.Wrong.Bytes > 0 {
+				failed = fmt.Errorf("room %d from %s to %s: %s: %d wrong bytes, %s", room, p.name, d.name, n.name, e.Wrong.Bytes, e.Reason)
 			}
 		case <-n.ended:
 			failed = fmt.Errorf("%s has ended", n.name)

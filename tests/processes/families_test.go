@@ -35,7 +35,7 @@ func TestNodesWithoutACommonIPVersionAreNamed(t *testing.T) {
 	for i, most := range []time.Duration{20 * time.Second, 2 * time.Second} {
 		since := time.Now()
 		select {
-		case end := <-c.leg(uint64(2+i), "a", 100, 30*time.Second):
+		case end := <-c.open(uint64(2+i), "a", 100, 30*time.Second):
 			if took := time.Since(since); end.OK || took > most || !strings.Contains(end.Reason, "cannot reach node a#") {
 				t.Errorf("a room ended after %v: %+v, want within %v, and which node is not reached", took, end, most)
 			}

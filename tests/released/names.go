@@ -1,9 +1,10 @@
-// Package released holds what users of KVFerry build on: the exported names of its packages,
-// the flags of the program and the keys of its JSON. A name may come; it may not vanish, and
-// what it is may only change in ways that no user notices.
+// Package released guards the interfaces that users depend on: exported Go names, the program's flags
+// and its JSON keys. Names may be added, but not removed or changed incompatibly.
 //
-// The lists in this folder say what is released. go test ./tests/released ./internal/cli -record
-// adds what is new to them, and never removes or changes a line.
+// The text files in this directory list the released names. This command adds new names to them, and
+// never changes an existing line:
+//
+//	go test ./tests/released ./internal/cli -record
 package released
 
 import (
@@ -21,23 +22,23 @@ import (
 
 var record = flag.Bool("record", false, "add new names to the lists of released names")
 
-// Name is one thing that users can name.
+// Name is one released identifier, flag or key.
 type Name struct {
 	In   string // the package, or the command
 	Name string // without spaces
 	Is   string // its type or signature
 
-	// Also is what an earlier release may have said instead, such as a struct that could
-	// not be compared: whoever used that can use this.
+	// Also lists older forms of Is that remain compatible. For example, a struct may become
+	// comparable.
 	Also []string
 
-	// Known is set on a name that stands in the list in another place, such as a field of an
-	// alias's type. It counts, and is not recorded.
+	// Known marks a name that satisfies the list but is never added to it, such as a field reached
+	// through an alias.
 	Known bool
 }
 
-// Check compares what there is with the list of that name in this folder. today writes what a
-// name was with the names that its parts have now; nil: they have no others.
+// Check compares the current names with a list in this directory. today, if not nil, rewrites a
+// recorded signature to use the current names of moved types.
 func Check(t testing.TB, list string, now []Name, today func(is string) string) {
 	t.Helper()
 	file, err := find(list)
@@ -60,7 +61,7 @@ func Check(t testing.TB, list string, now []Name, today func(is string) string) 
 	}
 }
 
-const advice = `Somebody's code or script uses them. Bring each back beside what replaces it:
+const advice = `Users depend on these names. Restore each one next to its replacement:
   - a type that has moved stays as an alias:     type Pool = engine.Pool
   - a function or method stays, and calls the new one; "Deprecated:" in its comment names that
   - a new parameter comes in a new function, or as a field of a Config
@@ -69,8 +70,8 @@ const advice = `Somebody's code or script uses them. Bring each back beside what
   - a key of JSON stays, beside the new one
 tests/released has the lists.`
 
-// Broken returns what was released and is gone or has changed, a line for each. It says a
-// command or package that is gone as a whole once.
+// Broken returns one line for each released name that is missing or changed. A missing package or
+// command gets a single line.
 func Broken(old, now []Name, today func(is string) string) []string {
 	type key struct{ in, name string }
 	places, names := map[string]bool{}, map[key]Name{}
@@ -113,8 +114,8 @@ func find(list string) (string, error) {
 	return "", fmt.Errorf("no go.mod above the working directory")
 }
 
-// read reads a list: a line for each package or command, and below it its names, each after
-// a tab and before what it is.
+// read parses a list. An unindented line names a package or command. Each tab-indented line below it
+// holds a name and its type.
 func read(file string) ([]Name, error) {
 	f, err := os.Open(file)
 	if err != nil {
@@ -124,7 +125,7 @@ func read(file string) ([]Name, error) {
 	var names []Name
 	in := ""
 	lines := bufio.NewScanner(f)
-	lines.Buffer(nil, 1<<20) // a wide interface is one line
+	lines.Buffer(nil, 1<<20) // a large interface is a single long line
 	for lines.Scan() {
 		line, isName := strings.CutPrefix(lines.Text(), "\t")
 		if !isName {
@@ -133,14 +134,14 @@ func read(file string) ([]Name, error) {
 		}
 		name, is, ok := strings.Cut(line, " ")
 		if !ok || in == "" {
-			return nil, fmt.Errorf("%s: %q is no name of a list", file, line)
+			return nil, fmt.Errorf("%s: %q is not a valid entry", file, line)
 		}
 		names = append(names, Name{In: in, Name: name, Is: is})
 	}
 	return names, lines.Err()
 }
 
-// write writes a list with the names that are new in now.
+// write saves the old names together with the new ones.
 func write(file string, old, now []Name) error {
 	type key struct{ in, name string }
 	all := map[key]Name{}

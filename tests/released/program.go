@@ -10,10 +10,10 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// Flags returns the commands below root that help shows, and the flags of each with type and
-// default. A hidden flag counts, but is not recorded: a released flag may be hidden.
+// Flags returns the visible commands under root, and their flags with type and default. Hidden flags
+// are marked Known, because a released flag may later be hidden.
 func Flags(root *cobra.Command) []Name {
-	host, _ := os.Hostname() // "": no default is the name
+	host, _ := os.Hostname() // on an error, no default is taken for the host name
 	var all []Name
 	var walk func(c *cobra.Command)
 	walk = func(c *cobra.Command) {
@@ -42,7 +42,7 @@ func Flags(root *cobra.Command) []Name {
 	return all
 }
 
-// Keys returns the keys that JSON of a type has, each by its path from the top: .ports[].gid.
+// Keys returns the JSON keys of a type as paths, such as .ports[].gid.
 func Keys(output string, of reflect.Type) []Name {
 	var all []Name
 	var walk func(path string, t reflect.Type, seen []reflect.Type)
@@ -57,10 +57,10 @@ func Keys(output string, of reflect.Type) []Name {
 			walk(path+".*", t.Elem(), seen)
 		case reflect.Struct:
 			if slices.Contains(seen, t) {
-				return // a tree: its keys are those of its root
+				return // a recursive type adds no new keys
 			}
 			embedded := func(f reflect.StructField) bool { return f.Anonymous && f.Tag.Get("json") == "" }
-			for f := range t.Fields() { // first: a field of the struct itself hides theirs
+			for f := range t.Fields() { // embedded fields first, so that the struct's own fields override them
 				if embedded(f) {
 					walk(path, f.Type, append(seen, t))
 				}
@@ -88,7 +88,7 @@ func Keys(output string, of reflect.Type) []Name {
 	return all
 }
 
-// kindInJSON says what a value is to whoever reads JSON.
+// kindInJSON returns the JSON type that t is encoded as.
 func kindInJSON(t reflect.Type) string {
 	switch t.Kind() {
 	case reflect.Pointer:

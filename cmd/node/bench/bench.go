@@ -1,43 +1,36 @@
-// Package bench measures how fast this machine moves the bytes of KV caches, by
-// providers of transport/rdma and by loops that do nothing but move: its ceilings.
-// A run takes both in turn, round by round, so that what slows the machine meanwhile
-// slows both. It prints nothing.
+// Package bench measures how fast the providers of transport/rdma move KV caches. It compares them
+// with the machine's limits: a plain memory copy, and a minimal TCP sender called the raw loop. Each
+// round measures both the provider and its limit, so background load affects both alike.
 //
-// Memory is as engines have it: pools that are much larger than the caches, in which
-// the rows of a request lie in no order. 1 GB is 1e9 bytes.
+// As in real engines, the pools are much larger than the CPU caches, and the rows of a request are
+// scattered. 1 GB is 1e9 bytes. The package prints nothing.
 package bench
 
 import (
+	"cmp"
 	"context"
 	"slices"
-	"syscall"
 	"time"
+
+	"kvferry/internal/report"
 )
 
-// Rate is what one measurement moved.
+// Rate is the result of one measurement.
 type Rate struct {
 	Bytes   uint64
 	Elapsed time.Duration
-	CPU     time.Duration // user and system, of every process that took part
+	CPU     time.Duration // user and system time of all participating processes
 }
 
-// GBPerS is the throughput.
+// GBPerS returns the throughput in GB/s.
 func (r Rate) GBPerS() float64 {
-	if r.Elapsed <= 0 {
-		return 0
-	}
-	return float64(r.Bytes) / 1e9 / r.Elapsed.Seconds()
+	return report.Ratio(float64(r.Bytes)/1e9, max(0, r.Elapsed.Seconds()))
 }
 
-// cpuPerGB is the seconds of processors that a GB took.
-func (r Rate) cpuPerGB() float64 {
-	if r.Bytes == 0 {
-		return 0
-	}
-	return r.CPU.Seconds() / (float64(r.Bytes) / 1e9)
-}
+// cpuPerGB returns the CPU seconds per GB.
+func (r Rate) cpuPerGB() float64 { return report.Ratio(r.CPU.Seconds(), float64(r.Bytes)/1e9) }
 
-// Median is the middle of some numbers, or between the two in the middle; 0 of none.
+// Median returns the median, or 0 for an empty list.
 func Median(of []float64) float64 {
 	s := slices.Sorted(slices.Values(of))
 	n := len(s)
@@ -47,28 +40,22 @@ func Median(of []float64) float64 {
 	return (s[(n-1)/2] + s[n/2]) / 2
 }
 
-// subject is something that is measured, once a round.
+// subject is a provider or a baseline. It is measured once per round.
 type subject struct {
 	name string
-	// run moves writes for as long as d, and at least so many of them.
+	// run writes until d has passed and it has done `least` writes.
 	run   func(ctx context.Context, d time.Duration, least int) (Rate, error)
-	pass  int // writes that touch everything once
+	pass  int // number of writes that cover the pool once
 	rates []Rate
 }
 
-func (s *subject) median(of func(Rate) float64) float64 {
-	all := make([]float64, len(s.rates))
-	for i, r := range s.rates {
-		all[i] = of(r)
-	}
-	return Median(all)
-}
+func (s *subject) median(of func(Rate) float64) float64 { return Median(report.Each(s.rates, of)) }
 
 func (s *subject) gbPerS() float64 { return s.median(Rate.GBPerS) }
 
-// takeTurns measures each subject once a round, every other round from the last to
-// the first: then a machine that gets slower, or faster, favours nobody. Before the
-// first round each moves everything once: page tables and socket buffers are made.
+// takeTurns measures each subject once per round. It reverses the order after each round, so that a
+// drift in the machine's speed favours no subject. A warm-up pass first populates the page tables and
+// socket buffers.
 func takeTurns(ctx context.Context, subjects []*subject, rounds int, d time.Duration) error {
 	for _, s := range subjects {
 		if _, err := s.run(ctx, 0, s.pass); err != nil {
@@ -89,33 +76,7 @@ func takeTurns(ctx context.Context, subjects []*subject, rounds int, d time.Dura
 	return nil
 }
 
-// best is the fastest of some subjects.
+// best returns the fastest subject.
 func best(of []*subject) *subject {
-	return slices.MaxFunc(of, func(a, b *subject) int {
-		switch x, y := a.gbPerS(), b.gbPerS(); {
-		case x < y:
-			return -1
-		case x > y:
-			return 1
-		}
-		return 0
-	})
-}
-
-// because is why a measurement has failed: when ctx is done, what was ended by it says
-// all kinds of things.
-func because(ctx context.Context, err error) error {
-	if err != nil && ctx.Err() != nil {
-		return ctx.Err()
-	}
-	return err
-}
-
-// cpuTime is what this process has used so far.
-func cpuTime() time.Duration {
-	var u syscall.Rusage
-	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
-		panic(err) // there is no such error for arguments that are right
-	}
-	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
+	return slices.MaxFunc(of, func(a, b *subject) int { return cmp.Compare(a.gbPerS(), b.gbPerS()) })
 }

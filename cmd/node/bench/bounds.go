@@ -2,57 +2,53 @@ package bench
 
 import "time"
 
-// Every bound of the measuring, with its reason.
+// Limits and sizes of the measurements.
 const (
-	// BatchBytes is one write where nothing else is asked: several frames of a provider,
-	// so that what a write costs by itself does not count. More was not faster.
+	// BatchBytes is the default size of a write. It spans several provider frames, so the cost per
+	// write is negligible. Larger writes are not faster.
 	BatchBytes = 8 << 20
 
-	// BlockMin and BlockMax bound the rows: below is no KV cache, above is no page.
+	// BlockMin and BlockMax span the sizes from the smallest KV row to the largest page.
 	BlockMin = 64
 	BlockMax = 64 << 20
 
-	// PoolMax bounds a pool. Several times the last-level cache is enough to be cold.
+	// PoolMax bounds a pool. A few times the size of the last-level cache is already enough.
 	PoolMax = 64 << 30
 
-	// unitsMax bounds the blocks of a pool: each has a number of 4 bytes in some lists.
+	// unitsMax bounds the units per pool, because a layout stores a 4-byte index for each.
 	unitsMax = 1 << 28
 
-	// writesMin is how many writes a pool has room for, so that one is on its way
-	// while others are being made.
+	// writesMin is the fewest writes that must fit into a pool, so that several can be in flight.
 	writesMin = 4
 
-	// windowBytes and windowWrites bound what is posted and not complete: what the
-	// raw loop has on its way with 4 connections, and the writes that providers take.
+	// windowBytes and windowWrites bound the writes in flight. The first matches the raw loop with 4
+	// connections, and the second matches the providers' queues.
 	windowBytes  = 64 << 20
 	windowWrites = 256
 
-	// loopWindow is the frames of one connection of the raw loop that wait for their
-	// acks: one on its way while the other is acknowledged.
+	// loopWindow bounds the unacknowledged frames per connection of the raw loop. With two, one frame
+	// is sent while the other is acknowledged.
 	loopWindow = 2
 
-	// pageBytes is a page of the receiver in a strided layout, half of which is
-	// written: 64 tokens of 1 KiB, 16 of 4 KiB.
+	// pageBytes is the receiver's page size in a strided layout, for example 64 tokens of 1 KiB. Half
+	// of each page is written.
 	pageBytes = 64 << 10
 
-	// sampleBytes is what is checked after each measurement of a provider: some
-	// milliseconds of work.
+	// sampleBytes is how much is verified after each measurement. It takes a few milliseconds.
 	sampleBytes = 8 << 20
 
-	// chunkRows is how many rows a loop lists before it copies them: the list stays
-	// in the first-level cache.
+	// chunkRows is how many rows a copier lists at a time. The list fits into the L1 cache.
 	chunkRows = 256
 
-	// iovecsMax is what one readv or writev takes (UIO_MAXIOV).
+	// iovecsMax is the kernel's limit for one readv or writev (UIO_MAXIOV).
 	iovecsMax = 1024
 
-	// hugeBytes is a huge page, on amd64 and on arm64 with pages of 4 KiB.
+	// hugeBytes is the huge page size on amd64, and on arm64 with 4 KiB pages.
 	hugeBytes = 2 << 20
 
-	// patience is how long the other side may take to answer, or to hear of what has
-	// landed: filling a pool of some GiB takes seconds.
-	patience = 60 * time.Second
+	// answerWait bounds every wait for the receiver. Filling a large pool takes seconds.
+	answerWait = 60 * time.Second
 
-	// farewell is how long the other process may take to end when it was told to.
-	farewell = 5 * time.Second
+	// killWait is how long the receiver process may take to exit before it is killed.
+	killWait = 5 * time.Second
 )

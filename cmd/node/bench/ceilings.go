@@ -2,20 +2,20 @@ package bench
 
 import "context"
 
-// LimitsConfig is a measurement of the machine's own ceilings.
+// LimitsConfig configures MeasureLimits.
 type LimitsConfig struct {
 	Config
 	Blocks []uint64
 }
 
-// Limits is the ceilings of this machine with rows of one size, in GB/s.
+// Limits holds the machine's limits for one row size, in GB/s.
 type Limits struct {
 	Block       uint64 `json:"block"`
 	Batch       int    `json:"batch"`
-	Connections int    `json:"connections"` // of the raw loop
+	Connections int    `json:"connections"` // used by the raw loop
 
-	// One thread that copies rows: in order by the best kernel, then in no order by
-	// each, and the best of these.
+	// Single-threaded copies. Contiguous is the fastest method for consecutive rows. Copy, Prefetch
+	// and Stream are the three methods for scattered rows, and CopyLimit is the fastest of them.
 	Contiguous  float64 `json:"contiguous_gb_per_s"`
 	Copy        float64 `json:"copy_gb_per_s"`
 	Prefetch    float64 `json:"copy_prefetch_gb_per_s"`
@@ -23,56 +23,33 @@ type Limits struct {
 	CopyLimit   float64 `json:"copy_limit_gb_per_s"`
 	CopyLimitBy string  `json:"copy_limit_by"`
 
-	// The raw loop, with rows in no order on both sides, on the sender's alone, and on
-	// the receiver's alone; and the seconds of processors of both for the first.
+	// The raw loop with Scattered, Gathered and Spread rows. TCPCPUPerGB is the CPU time of both
+	// processes with Scattered rows.
 	TCPLimit    float64 `json:"tcp_limit_gb_per_s"`
 	TCPGathered float64 `json:"tcp_gathered_gb_per_s"`
 	TCPSpread   float64 `json:"tcp_spread_gb_per_s"`
 	TCPCPUPerGB float64 `json:"tcp_cpu_s_per_gb"`
 
-	OthersCores float64 `json:"others_cores"` // that others used meanwhile
+	OthersCores float64 `json:"others_cores"` // cores used by other processes meanwhile
 }
 
-// Check is what is wrong with a measurement that is asked for: a *FieldError, or nil.
+// Check returns a *FieldError if the configuration is invalid.
 func (c *LimitsConfig) Check() error {
-	for _, block := range c.Blocks {
-		s := c.spec(Scattered, block)
-		if err := s.check(); err != nil {
-			return err
-		}
-	}
-	return nil
+	return (&TransportConfig{Config: c.Config, Blocks: c.Blocks, Rows: Scattered}).Check()
 }
 
 func (c *LimitsConfig) spec(r Rows, block uint64) Spec {
 	return Spec{Rows: r, Block: block, Batch: batchOf(block, 0), Pool: c.Pool}
 }
 
-// MeasureLimits measures the ceilings for each size of rows.
+// MeasureLimits measures the machine's limits for each row size.
 func MeasureLimits(ctx context.Context, c LimitsConfig) (out []Limits, err error) {
-	defer func() { err = because(ctx, err) }()
-	s, err := openSender(ctx, c.Config, "")
-	if err != nil {
-		return nil, err
-	}
-	defer func() {
-		if e := s.close(); err == nil {
-			err = e
-		}
-	}()
-	for _, block := range c.Blocks {
-		l, err := s.ceilings(ctx, &c, block)
-		if err != nil {
-			return nil, err
-		}
-		out = append(out, *l)
-	}
-	return out, nil
+	return measureBlocks(ctx, c.Config, "", c.Blocks, func(s *sender, block uint64) (*Limits, error) { return s.ceilings(ctx, &c, block) })
 }
 
 func (s *sender) ceilings(ctx context.Context, c *LimitsConfig, block uint64) (*Limits, error) {
 	var all []*subject
-	by := map[Rows][]*subject{} // how rows lie: the kernels, then the raw loop
+	by := map[Rows][]*subject{} // each list has the copy kernels first, then the raw loop
 	for _, rows := range []Rows{Contiguous, Scattered, Gathered, Spread} {
 		l, err := newLayout(c.spec(rows, block))
 		if err != nil {

@@ -5,10 +5,11 @@ import (
 	"time"
 	"unsafe"
 
+	"kvferry/internal/agent"
 	"kvferry/transport/rdma/memcopy"
 )
 
-// kernels are the ways to copy rows. The ceiling is the best of them.
+// kernels lists the copy methods. The fastest one defines the copy limit.
 var kernels = []struct {
 	name string
 	copy func([]memcopy.Row)
@@ -22,7 +23,26 @@ var kernels = []struct {
 	{"stream+prefetch", func(rows []memcopy.Row) { memcopy.Rows(rows, nil, true) }},
 }
 
-// copier copies the writes of a layout with one thread, around and around.
+// copies returns one subject per kernel. Each copies the layout's rows with one thread, from the
+// source to another pool of this process.
+func (s *sender) copies(l *layout) (all []*subject, err error) {
+	target := s.own
+	if s.local != nil {
+		target = s.local.pool
+	} else if target == nil {
+		if target, err = newPool("bench-own", s.config.Pool); err != nil {
+			return nil, err
+		}
+		s.own = target
+	}
+	for _, k := range kernels {
+		c := &copier{layout: l, source: s.source.view, target: target.view, copy: k.copy}
+		all = append(all, &subject{name: k.name, run: c.run, pass: l.writes})
+	}
+	return all, nil
+}
+
+// copier cycles through the writes of a layout and copies them with one thread.
 type copier struct {
 	layout         *layout
 	source, target []byte
@@ -31,17 +51,8 @@ type copier struct {
 	rows           [chunkRows]memcopy.Row
 }
 
-// copySubjects is each kernel, to be measured with a layout.
-func copySubjects(l *layout, source, target []byte) (all []*subject) {
-	for _, k := range kernels {
-		c := &copier{layout: l, source: source, target: target, copy: k.copy}
-		all = append(all, &subject{name: k.name, run: c.run, pass: l.writes})
-	}
-	return all
-}
-
 func (c *copier) run(ctx context.Context, d time.Duration, least int) (Rate, error) {
-	cpu, start := cpuTime(), time.Now()
+	cpu, start := agent.CPUTime(), time.Now()
 	n := 0
 	for ; n < least || time.Since(start) < d; n++ {
 		if err := ctx.Err(); err != nil {
@@ -50,7 +61,7 @@ func (c *copier) run(ctx context.Context, d time.Duration, least int) (Rate, err
 		c.write(c.next)
 		c.next = (c.next + 1) % c.layout.writes
 	}
-	return Rate{Bytes: uint64(n) * c.layout.writeBytes(), Elapsed: time.Since(start), CPU: cpuTime() - cpu}, nil
+	return Rate{Bytes: uint64(n) * c.layout.writeBytes(), Elapsed: time.Since(start), CPU: agent.CPUTime() - cpu}, nil
 }
 
 func (c *copier) write(w int) {

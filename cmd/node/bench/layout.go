@@ -8,32 +8,31 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// Rows says how rows lie in the two pools.
+// Rows is the arrangement of rows in the two pools.
 type Rows string
 
 const (
-	// Scattered: in no order on both sides.
+	// Scattered rows are in random order on both sides.
 	Scattered Rows = "scattered"
-	// Strided: as between instances of different TP. A page of the receiver has rows
-	// of twice as many heads, of which the sender has half: rows that follow one
-	// another there are two strides apart here. Pages are in no order.
+	// Strided rows imitate different TP sizes. They are adjacent in the sender's page, and fill every
+	// second row of the receiver's page. The pages are in random order.
 	Strided Rows = "strided"
-	// Contiguous, Gathered and Spread: in order on both sides, on the receiver's side
-	// alone, on the sender's side alone.
+	// Contiguous rows are consecutive on both sides. Gathered rows are consecutive only at the
+	// receiver, and Spread rows only at the sender.
 	Contiguous Rows = "contiguous"
 	Gathered   Rows = "gathered"
 	Spread     Rows = "spread"
 )
 
-// Spec says which rows are written. Both processes lay them out alike.
+// Spec describes the rows to write. Both processes derive the same layout from it.
 type Spec struct {
 	Rows  Rows
-	Block uint64 // bytes of a row
-	Batch int    // rows of a write
-	Pool  uint64 // bytes of the pool of each side
+	Block uint64 // bytes per row
+	Batch int    // rows per write
+	Pool  uint64 // bytes per pool
 }
 
-// batchOf is the rows of a write, given what was asked for: 0 is BatchBytes.
+// batchOf returns the rows per write. If asked is 0, it returns enough for BatchBytes.
 func batchOf(block uint64, asked int) int {
 	if asked > 0 {
 		return asked
@@ -41,21 +40,21 @@ func batchOf(block uint64, asked int) int {
 	return int(max(1, BatchBytes/block))
 }
 
-// layout is the rows of a Spec: units of rows, in the order in which they are
-// written. A unit is a page; where rows are scattered it is one row.
+// layout lists the units of a Spec in write order. A unit is a page for strided rows, and a single row
+// otherwise.
 type layout struct {
 	Spec
-	perUnit          int // rows
+	perUnit          int // rows per unit
 	source, target   side
-	units            int // of a write
-	writes           int // that the pools have room for; what is left over is not used
+	units            int // units per write
+	writes           int // whole writes that fit into the pools
 	sources, targets []uint32
 }
 
-// side is the bytes from one unit to the next and from one row of a unit to the next.
+// side holds one pool's strides in bytes: between units, and between the rows of a unit.
 type side struct{ unit, row uint64 }
 
-// geometry is the units of a Spec, without their order.
+// geometry returns a layout with its strides set, but without the list of units.
 func (s *Spec) geometry() *layout {
 	if s.Rows != Strided {
 		return &layout{Spec: *s, perUnit: 1, source: side{unit: s.Block}, target: side{unit: s.Block}}
@@ -66,7 +65,7 @@ func (s *Spec) geometry() *layout {
 	}
 }
 
-// FieldError is a field of a Spec that cannot be, or not with the others.
+// FieldError reports an invalid field of a Spec.
 type FieldError struct {
 	Field string // block, batch or pool
 	Got   uint64
@@ -75,17 +74,17 @@ type FieldError struct {
 
 func (e *FieldError) Error() string { return fmt.Sprintf("%s is %d, want %s", e.Field, e.Got, e.Want) }
 
-// check is a *FieldError, or nil.
+// check returns a *FieldError if the Spec is invalid.
 func (s *Spec) check() error {
 	if s.Block < BlockMin || s.Block > BlockMax || s.Block%8 != 0 {
 		return &FieldError{"block", s.Block, fmt.Sprintf("a multiple of 8 bytes from %d to %d", BlockMin, BlockMax)}
 	}
 	if s.Rows == Strided && pageBytes%(2*s.Block) != 0 {
-		return &FieldError{"block", s.Block, fmt.Sprintf("a number of bytes of which twice as much divides %d, where rows are strided", pageBytes)}
+		return &FieldError{"block", s.Block, fmt.Sprintf("a divisor of %d for strided rows", pageBytes/2)}
 	}
 	l := s.geometry()
 	if most := s.Pool / s.Block; s.Batch < 1 || uint64(s.Batch) > most {
-		return &FieldError{"batch", uint64(s.Batch), fmt.Sprintf("1 to the %d blocks of the pool", most)}
+		return &FieldError{"batch", uint64(s.Batch), fmt.Sprintf("1 to %d, the number of blocks in the pool", most)}
 	}
 	if s.Batch%l.perUnit != 0 {
 		return &FieldError{"batch", uint64(s.Batch), fmt.Sprintf("a multiple of the %d blocks of a page", l.perUnit)}
@@ -98,7 +97,6 @@ func (s *Spec) check() error {
 	return nil
 }
 
-// newLayout lays out a Spec.
 func newLayout(s Spec) (*layout, error) {
 	if err := s.check(); err != nil {
 		return nil, err
@@ -112,7 +110,7 @@ func newLayout(s Spec) (*layout, error) {
 	return l, nil
 }
 
-// numbers is n of the units 0 to limit, in order or not.
+// numbers returns n distinct numbers below limit.
 func numbers(n int, limit uint64, shuffled bool, seed uint64) []uint32 {
 	all := make([]uint32, limit)
 	for i := range all {
@@ -124,10 +122,10 @@ func numbers(n int, limit uint64, shuffled bool, seed uint64) []uint32 {
 	return all[:n]
 }
 
-// writeBytes is the payload of a write.
+// writeBytes returns the payload size of one write.
 func (l *layout) writeBytes() uint64 { return uint64(l.Batch) * l.Block }
 
-// rows is where the rows of a write lie: source, then target.
+// rows yields the source and target offsets of each row of a write.
 func (l *layout) rows(write int) iter.Seq2[uint64, uint64] {
 	return func(yield func(source, target uint64) bool) {
 		for u := write * l.units; u < (write+1)*l.units; u++ {
@@ -143,13 +141,13 @@ func (l *layout) rows(write int) iter.Seq2[uint64, uint64] {
 	}
 }
 
-// row is where row i of all writes lies.
+// row returns the offsets of row i, counted across all writes.
 func (l *layout) row(i int) (source, target uint64) {
 	u, k := i/l.perUnit, uint64(i%l.perUnit)
 	return uint64(l.sources[u])*l.source.unit + k*l.source.row, uint64(l.targets[u])*l.target.unit + k*l.target.row
 }
 
-// copyOf is a write as providers take it.
+// copyOf converts a write to the form that providers accept.
 func (l *layout) copyOf(write int, source, target rdma.RegionID) rdma.Copy {
 	c := rdma.Copy{
 		Source: rdma.Place{Region: source, UnitStride: l.source.unit, Stride: [2]uint64{l.source.row}},

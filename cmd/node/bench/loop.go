@@ -11,66 +11,63 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 )
 
 const (
-	// numberBytes is the number of a write: what answers a frame.
+	// numberBytes is the size of a write number, which is also the size of an ack.
 	numberBytes = 8
 
-	// headBytes is what stands before the rows of a frame: the number, and nothing up
-	// to a cache line. With 8 or 72 bytes the loop was 5 to 10 % slower than with 64,
-	// 80 or 128.
+	// headBytes is the size of a frame header: the write number, padded to a cache line. Without the
+	// padding the loop is 5 to 10 % slower.
 	headBytes = 64
 )
 
-// loop is the sending side of the raw loop, the least that two processes do to move
-// rows over TCP. Both know the layout; a frame is a head with the number of a write,
-// and its rows, and the answer is the number. Nothing is checked.
+// loop is the sender of the raw loop: the minimum work needed to move rows over TCP. Both sides know
+// the layout, so a frame holds only a write number and the rows. The receiver acknowledges with that
+// number and verifies nothing.
 type loop struct {
 	layout  *layout
 	memory  []byte
 	streams []*stream
-	usage   usage
-	next    atomic.Int64 // write, without end
+	next    atomic.Int64 // number of writes started so far
 }
 
-// usage is the CPU time of all processes that take part.
-type usage func() (time.Duration, error)
-
-// dialLoop connects to a serveLoop of the same layout.
-func dialLoop(ctx context.Context, address string, connections int, l *layout, memory []byte, u usage) (*loop, error) {
-	p := &loop{layout: l, memory: memory, usage: u}
-	for range connections {
-		var d net.Dialer
-		c, err := d.DialContext(ctx, "tcp", address)
-		if err == nil {
-			var s *stream
-			s, err = newStream(c.(*net.TCPConn))
-			p.streams = append(p.streams, s)
-		}
+// loop connects a raw loop for a layout. sender.close closes it.
+func (s *sender) loop(ctx context.Context, l *layout) (*subject, error) {
+	a, err := s.peer.ask(request{Do: doLoop, Connections: s.config.Connections, Spec: l.Spec})
+	if err != nil {
+		return nil, err
+	}
+	p := &loop{layout: l, memory: s.source.view}
+	s.loops = append(s.loops, p)
+	for range s.config.Connections {
+		c, err := new(net.Dialer).DialContext(ctx, "tcp", a.Address)
 		if err != nil {
-			p.close()
 			return nil, fmt.Errorf("raw loop: %w", err)
 		}
+		stream, err := newStream(c.(*net.TCPConn))
+		if err != nil {
+			return nil, errors.Join(err, c.Close())
+		}
+		p.streams = append(p.streams, stream)
 	}
-	return p, nil
+	run := func(ctx context.Context, d time.Duration, least int) (Rate, error) {
+		defer context.AfterFunc(ctx, p.close)()
+		return s.timed(func() (uint64, error) { return p.move(d, least) })
+	}
+	return &subject{name: "raw loop", run: run, pass: l.writes}, nil
 }
 
-// close ends the connections; nothing is on its way.
 func (p *loop) close() {
 	for _, s := range p.streams {
 		_ = s.conn.Close()
 	}
 }
 
-// run moves frames over all connections at once: each takes the next.
-func (p *loop) run(ctx context.Context, d time.Duration, least int) (Rate, error) {
-	defer context.AfterFunc(ctx, p.close)()
-	before, err := p.usage()
-	if err != nil {
-		return Rate{}, err
-	}
+// move sends frames over all connections in parallel, and returns the bytes sent.
+func (p *loop) move(d time.Duration, least int) (uint64, error) {
 	start, first := time.Now(), p.next.Load()
 	more := func() (write int, ok bool) {
 		if p.next.Load()-first >= int64(least) && time.Since(start) >= d {
@@ -78,24 +75,15 @@ func (p *loop) run(ctx context.Context, d time.Duration, least int) (Rate, error
 		}
 		return int((p.next.Add(1) - 1) % int64(p.layout.writes)), true
 	}
-	var running sync.WaitGroup
-	errs := make([]error, len(p.streams))
-	for i, s := range p.streams {
-		running.Go(func() { errs[i] = s.send(p.layout, p.memory, more) })
+	var g errgroup.Group
+	for _, s := range p.streams {
+		g.Go(func() error { return s.send(p.layout, p.memory, more) })
 	}
-	running.Wait()
-	elapsed := time.Since(start)
-	if err := errors.Join(errs...); err != nil {
-		if ctx.Err() != nil {
-			err = ctx.Err() // the connections were closed for it
-		}
-		return Rate{}, err
-	}
-	after, err := p.usage()
-	return Rate{Bytes: uint64(p.next.Load()-first) * p.layout.writeBytes(), Elapsed: elapsed, CPU: after - before}, err
+	err := g.Wait()
+	return uint64(p.next.Load()-first) * p.layout.writeBytes(), err
 }
 
-// send sends frames as long as there are more, a few ahead of their answers.
+// send sends frames until more returns false, with up to loopWindow unacknowledged.
 func (s *stream) send(l *layout, memory []byte, more func() (int, bool)) error {
 	var head [headBytes]byte
 	var answer [numberBytes]byte
@@ -105,11 +93,7 @@ func (s *stream) send(l *layout, memory []byte, more func() (int, bool)) error {
 		_, err := io.ReadFull(s.conn, answer[:])
 		return err
 	}
-	for {
-		write, ok := more()
-		if !ok {
-			break
-		}
+	for write, ok := more(); ok; write, ok = more() {
 		if waiting == loopWindow {
 			if err := await(); err != nil {
 				return err
@@ -131,8 +115,7 @@ func (s *stream) send(l *layout, memory []byte, more func() (int, bool)) error {
 	return nil
 }
 
-// serveLoop is the receiving side: it takes so many connections and serves each until
-// it ends. It returns when all have.
+// serveLoop accepts the raw loop's connections, and receives on them until all are closed.
 func serveLoop(listener *net.TCPListener, connections int, l *layout, memory []byte) {
 	var serving sync.WaitGroup
 	defer serving.Wait()
@@ -144,7 +127,7 @@ func serveLoop(listener *net.TCPListener, connections int, l *layout, memory []b
 		serving.Go(func() {
 			defer c.Close()
 			if s, err := newStream(c); err == nil {
-				_ = s.receive(l, memory) // the sender is gone: it knows
+				_ = s.receive(l, memory) // the sender reports a broken connection
 			}
 		})
 	}

@@ -7,54 +7,54 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"kvferry/internal/report"
 	"kvferry/kv"
 	"kvferry/messages"
 )
 
 const (
-	// buildsMin and buildTime say how often a plan is built: what takes microseconds
-	// is measured often.
+	// A plan is built at least buildsMin times and for at least buildTime, because a single build may
+	// take only microseconds.
 	buildsMin = 5
 	buildTime = 200 * time.Millisecond
 
-	// rowsMax bounds the rows that are written out, 24 bytes each. Of a larger plan
-	// the first copies are, and the time of all is in proportion.
+	// rowsMax bounds the expanded rows, which take 24 bytes each. For a larger plan, the time is
+	// extrapolated from the first copies.
 	rowsMax = 1 << 25
 
-	// writeOuts is how often rows are written out; the first time, which makes the
-	// memory, does not count.
+	// writeOuts is the number of timed expansions. An untimed one first touches the memory.
 	writeOuts = 5
 )
 
-// PlanConfig is a request between two deployments that fit.
+// PlanConfig describes a request between two compatible deployments.
 type PlanConfig struct {
 	Prefill, Decode *kv.Deployment
-	Prefix, Length  uint64 // the tokens [Prefix, Length) are wanted
-	Together        int    // pages of each side that follow one another in its pool, at least 1
-	Seed            uint64 // of the order of the others
+	Prefix, Length  uint64 // tokens [Prefix, Length) are transferred
+	Together        int    // length of the runs of consecutive pages; at least 1
+	Seed            uint64 // for the order of these runs
 }
 
-// Plan is what planning costs one writer of a request, for one receiver.
+// Plan is the cost of planning a request between one writer and one receiver.
 type Plan struct {
 	Writer   kv.Rank `json:"-"`
 	Receiver kv.Rank `json:"-"`
 	Tokens   uint64  `json:"tokens"`
-	Bytes    uint64  `json:"bytes"` // that are moved
+	Bytes    uint64  `json:"bytes"` // bytes transferred
 
 	BuildUS   float64 `json:"build_us"`   // median
 	Records   int     `json:"records"`    // strided copies
-	Runs      int     `json:"runs"`       // of pages, that copies share
-	WireBytes int     `json:"wire_bytes"` // of the receiver's pages in its grant
+	Runs      int     `json:"runs"`       // runs of pages; shared runs count once
+	WireBytes int     `json:"wire_bytes"` // size of the page list in the receiver's grant
 
-	// The same plan written out row by row into a list that is used again, as planners
-	// do that know no strides.
+	// The same plan with one record per row, as a planner without strides builds it. The time excludes
+	// allocation.
 	ExpandedUS      float64 `json:"expanded_us"` // median
 	ExpandedRecords uint64  `json:"expanded_records"`
 
-	Ratio float64 `json:"ratio"` // of the two times
+	Ratio float64 `json:"ratio"` // ExpandedUS / BuildUS
 }
 
-// MeasurePlan plans the first pair of ranks that move anything.
+// MeasurePlan times the planning for the first pair of ranks that transfers anything.
 func MeasurePlan(c PlanConfig) (*Plan, error) {
 	fit := kv.MatchDeployments(c.Prefill, c.Decode, 1, 1)
 	if !fit.Compatible() {
@@ -80,7 +80,7 @@ func MeasurePlan(c PlanConfig) (*Plan, error) {
 		if copies, err = pair.Copies(chunk, &at); err != nil {
 			return nil, err
 		}
-		builds = append(builds, microseconds(time.Since(since)))
+		builds = append(builds, report.Micros(time.Since(since)))
 	}
 	p.BuildUS, p.Records, p.Runs = Median(builds), len(copies), runsOf(copies)
 	for i := range copies {
@@ -93,9 +93,7 @@ func MeasurePlan(c PlanConfig) (*Plan, error) {
 	return p, nil
 }
 
-func microseconds(d time.Duration) float64 { return float64(d) / float64(time.Microsecond) }
-
-// poolPages is a pool of which the request has half, in whichever rank needs most.
+// poolPages returns twice the largest number of pages that any rank needs for the request.
 func poolPages(i *kv.Instance, prefix, length uint64) uint32 {
 	most := 1
 	for n := range i.Engines {
@@ -107,7 +105,7 @@ func poolPages(i *kv.Instance, prefix, length uint64) uint32 {
 	return uint32(2 * most)
 }
 
-// firstPair is the first receiver that is sent rows, and the first who sends it some.
+// firstPair returns the first pair of ranks that transfers rows.
 func firstPair(fit *kv.Fit, prefix, length uint64) (*kv.Pair, error) {
 	for _, to := range fit.Receivers(kv.Route{}) {
 		pairs, err := fit.Pairs(kv.Route{}, to, prefix, length)
@@ -120,11 +118,10 @@ func firstPair(fit *kv.Fit, prefix, length uint64) (*kv.Pair, error) {
 			}
 		}
 	}
-	return nil, fmt.Errorf("there is nothing to move of the tokens [%d,%d)", prefix, length)
+	return nil, fmt.Errorf("nothing is transferred for tokens [%d,%d)", prefix, length)
 }
 
-// placed is a request in pages of a rank, of which so many are together and the rest in
-// no order. The pool has twice as many as are wanted.
+// placed assigns pages to a request, in randomly ordered runs of `together` consecutive pages.
 func placed(rng *rand.Rand, together int, i *kv.Instance, r kv.Rank, pool uint32, prefix, length uint64) (at kv.Placement) {
 	for _, p := range i.Pools(r) {
 		first, want := p.Need(prefix, length)
@@ -139,7 +136,7 @@ func placed(rng *rand.Rand, together int, i *kv.Instance, r kv.Rank, pool uint32
 	return at
 }
 
-// runsOf is the runs of all copies. Those that copies share are counted once.
+// runsOf counts the runs of all copies. A shared list of runs counts once.
 func runsOf(copies []kv.Copy) (n int) {
 	seen := map[*kv.PairRun]bool{}
 	for i := range copies {
@@ -151,7 +148,7 @@ func runsOf(copies []kv.Copy) (n int) {
 	return n
 }
 
-// wireBytes is what the pages of a request take in the grant that names them.
+// wireBytes returns the encoded size of a grant that holds only the request's pages.
 func wireBytes(at *kv.Placement) int {
 	g := &messages.Grant{}
 	for _, t := range at.Tables {
@@ -182,9 +179,9 @@ type rowCopy struct {
 	bytes          uint32
 }
 
-// writeOutTime is the microseconds to write copies out as rows.
+// writeOutTime returns the time in microseconds to expand the copies into rows.
 func writeOutTime(copies []kv.Copy, rows uint64) float64 {
-	n, some := 0, uint64(0) // of copies, and their rows
+	n, some := 0, uint64(0) // the copies to expand, and their total rows
 	for n < len(copies) && (n == 0 || some+rowsOf(&copies[n]) <= rowsMax) {
 		some += rowsOf(&copies[n])
 		n++
@@ -194,12 +191,12 @@ func writeOutTime(copies []kv.Copy, rows uint64) float64 {
 	for range writeOuts {
 		since := time.Now()
 		out = writeOut(copies[:n], out)
-		times = append(times, microseconds(time.Since(since)))
+		times = append(times, report.Micros(time.Since(since)))
 	}
 	return Median(times) * float64(rows) / float64(some)
 }
 
-// writeOut is the obvious loop.
+// writeOut expands the copies into out, with one entry per row.
 func writeOut(copies []kv.Copy, out []rowCopy) []rowCopy {
 	out = out[:0]
 	for i := range copies {

@@ -10,17 +10,16 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// pool is registered memory and a view of it for the loops of this package, which
-// begins where a huge page can: a ceiling has the best memory that there is.
+// pool is memory for a provider, plus a second mapping of it for the baselines. That mapping is
+// aligned for huge pages, so that the baselines run as fast as possible.
 type pool struct {
 	memory   *rdma.Memory
 	view     []byte
 	reserved unsafe.Pointer
-	length   uintptr // reserved
+	length   uintptr // size of the reserved address range
 }
 
-// newPool makes a pool of n bytes, all of them there. Where the kernel gives huge
-// pages to whoever asks, it has them.
+// newPool allocates and touches n bytes, in huge pages if the kernel allows it.
 func newPool(name string, n uint64) (*pool, error) {
 	m, err := rdma.NewMemory(name, n)
 	if err != nil {
@@ -42,24 +41,24 @@ func newPool(name string, n uint64) (*pool, error) {
 	for i := 0; i < len(p.view); i += os.Getpagesize() {
 		p.view[i] = 0
 	}
-	// Without huge pages it is the same memory, only slower.
+	// If this fails, the pool still works but is slower.
 	_ = unix.Madvise(p.view[:n&^(hugeBytes-1)], unix.MADV_COLLAPSE)
 	return p, nil
 }
 
-// close unmaps the pool. Every provider that had it is closed.
+// close unmaps the pool. Close all providers that use it first.
 func (p *pool) close() {
 	p.view = nil
-	// Neither fails for what was mapped.
+	// Neither call fails for a valid mapping.
 	_ = unix.MunmapPtr(p.reserved, p.length)
 	_ = p.memory.Close()
 }
 
-// wordOf is what a source has at an offset, a multiple of 8: no two words are alike,
-// so whatever landed in a wrong place is seen.
+// wordOf returns the source's word at an offset, which must be a multiple of 8. All words differ, so
+// misplaced data is detected.
 func wordOf(offset uint64) uint64 { return (offset/8 + 1) * 0x9e3779b97f4a7c15 }
 
-// fill writes the pattern of a source.
+// fill writes the source pattern.
 func (p *pool) fill() {
 	for at := 0; at+8 <= len(p.view); at += 8 {
 		*(*uint64)(unsafe.Pointer(&p.view[at])) = wordOf(uint64(at))

@@ -9,11 +9,11 @@ import (
 	"kvferry/transport/rdma/verbs"
 )
 
-// Providers are those that can be measured. mem lives in one process; verbs needs RDMA
-// devices.
+// Providers lists the providers that can be measured. mem runs within one process, and verbs needs
+// RDMA devices.
 var Providers = []string{"tcp", "shm", "mem", "verbs"}
 
-// openProvider opens a provider that has other processes for peers.
+// openProvider opens a provider that works between processes.
 func openProvider(name string, connections int) (rdma.Provider, error) {
 	switch name {
 	case "tcp":
@@ -26,7 +26,7 @@ func openProvider(name string, connections int) (rdma.Provider, error) {
 	return nil, fmt.Errorf("provider is %q, want tcp, shm or verbs", name)
 }
 
-// opened is nothing at all after an error, and not a provider that is nil.
+// opened converts a constructor's result. On an error it returns a nil interface, not a typed nil.
 func opened[P rdma.Provider](p P, err error) (rdma.Provider, error) {
 	if err != nil {
 		return nil, err

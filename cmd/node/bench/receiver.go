@@ -8,10 +8,11 @@ import (
 	"sync"
 	"time"
 
+	"kvferry/internal/agent"
 	"kvferry/transport/rdma"
 )
 
-// The two sides as they name each other, and the one session between them.
+// The names of the two sides in their session.
 const (
 	senderName   = "sender"
 	receiverName = "receiver"
@@ -19,29 +20,28 @@ const (
 
 var generation = rdma.Generation{Number: 1, Low: 1, High: 1}
 
-// receiver is the side that is written to. It does what it is told, one order after
-// the other.
+// receiver owns the target pool and handles the sender's requests one at a time.
 type receiver struct {
 	open      func(name string, connections int) (rdma.Provider, error)
 	pool      *pool
-	provider  rdma.Provider // nil: the raw loop alone is measured
+	provider  rdma.Provider // nil if only the baselines are measured
 	listeners []net.Listener
 	layouts   map[Spec]*sample
-	running   sync.WaitGroup // of what close waits for
+	running   sync.WaitGroup
 
 	mu      sync.Mutex
-	arrived uint64 // bytes that the provider told of
+	arrived uint64 // bytes that the provider has reported
 	failed  error
-	told    chan struct{} // has room for one: something of the above has changed
+	changed chan struct{} // signaled when arrived or failed may have changed
 }
 
-var _ far = (*receiver)(nil)
+var _ peer = (*receiver)(nil)
 
 func newReceiver(open func(string, int) (rdma.Provider, error)) *receiver {
-	return &receiver{open: open, layouts: map[Spec]*sample{}, told: make(chan struct{}, 1)}
+	return &receiver{open: open, layouts: map[Spec]*sample{}, changed: make(chan struct{}, 1)}
 }
 
-func (r *receiver) ask(o order) (answer, error) {
+func (r *receiver) ask(o request) (answer, error) {
 	switch o.Do {
 	case doOpen:
 		return r.onOpen(o)
@@ -56,13 +56,13 @@ func (r *receiver) ask(o order) (answer, error) {
 	case doCheck:
 		return r.onCheck(o)
 	case doUsage:
-		return answer{CPU: cpuTime()}, nil
+		return answer{CPU: agent.CPUTime()}, nil
 	}
-	return answer{}, fmt.Errorf("there is no order %q", o.Do)
+	return answer{}, fmt.Errorf("unknown request %q", o.Do)
 }
 
-// onOpen makes the pool, and grants the sender all of it.
-func (r *receiver) onOpen(o order) (a answer, err error) {
+// onOpen creates the pool and grants all of it to the sender.
+func (r *receiver) onOpen(o request) (a answer, err error) {
 	if r.pool, err = newPool("bench-target", o.Pool); err != nil || o.Provider == "" {
 		return a, err
 	}
@@ -84,7 +84,7 @@ func (r *receiver) onOpen(o order) (a answer, err error) {
 	return a, r.provider.Connect(rdma.Connection{Session: rdma.SessionID{Peer: senderName, Generation: generation}, Self: receiverName})
 }
 
-// poll takes what the provider tells until it is closed.
+// poll consumes the provider's events until the provider is closed.
 func (r *receiver) poll() {
 	var evs [64]rdma.Event
 	for {
@@ -105,13 +105,13 @@ func (r *receiver) poll() {
 		}
 		r.mu.Unlock()
 		select {
-		case r.told <- struct{}{}:
+		case r.changed <- struct{}{}:
 		default:
 		}
 	}
 }
 
-func (r *receiver) onLoop(o order) (answer, error) {
+func (r *receiver) onLoop(o request) (answer, error) {
 	s, err := r.sampleOf(o.Spec)
 	if err != nil {
 		return answer{}, err
@@ -125,8 +125,8 @@ func (r *receiver) onLoop(o order) (answer, error) {
 	return answer{Address: l.Addr().String()}, nil
 }
 
-// onCheck looks at the sample, when the provider has told of every byte.
-func (r *receiver) onCheck(o order) (a answer, err error) {
+// onCheck waits until the provider has reported every byte, and then verifies the sample.
+func (r *receiver) onCheck(o request) (a answer, err error) {
 	s, err := r.sampleOf(o.Spec)
 	if err != nil {
 		return a, err
@@ -138,9 +138,9 @@ func (r *receiver) onCheck(o order) (a answer, err error) {
 	return a, nil
 }
 
-// await waits until so many bytes have arrived since open.
+// await waits until the given total of bytes has arrived.
 func (r *receiver) await(bytes uint64) error {
-	late := time.After(patience)
+	late := time.After(answerWait)
 	for {
 		r.mu.Lock()
 		arrived, err := r.arrived, r.failed
@@ -149,19 +149,19 @@ func (r *receiver) await(bytes uint64) error {
 		case err != nil:
 			return err
 		case arrived > bytes:
-			return fmt.Errorf("the receiver was told of %d bytes, of %d that have landed", arrived, bytes)
+			return fmt.Errorf("the receiver counted %d bytes, but the sender wrote %d", arrived, bytes)
 		case arrived == bytes:
 			return nil
 		}
 		select {
-		case <-r.told:
+		case <-r.changed:
 		case <-late:
-			return fmt.Errorf("the receiver was told of %d bytes in %s, of %d that have landed", arrived, patience, bytes)
+			return fmt.Errorf("the receiver counted %d bytes after %s, but the sender wrote %d", arrived, answerWait, bytes)
 		}
 	}
 }
 
-// sampleOf is a layout and its sample, which are the same each time.
+// sampleOf returns the sample for a Spec, and creates it on first use.
 func (r *receiver) sampleOf(spec Spec) (*sample, error) {
 	if s := r.layouts[spec]; s != nil {
 		return s, nil
@@ -174,8 +174,7 @@ func (r *receiver) sampleOf(spec Spec) (*sample, error) {
 	return r.layouts[spec], nil
 }
 
-// close ends the side that is written to. The sender has closed its connections of the
-// raw loop, or has died.
+// close stops the receiver. It blocks until the sender's raw loop connections are closed.
 func (r *receiver) close() error {
 	for _, l := range r.listeners {
 		_ = l.Close()

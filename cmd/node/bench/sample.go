@@ -2,16 +2,15 @@ package bench
 
 import (
 	"fmt"
-	"math/bits"
 	"math/rand/v2"
 	"unsafe"
 )
 
-// sample is rows of a layout whose bytes are looked at after a measurement. They are
-// cleared before, so that what lies there has been written since.
+// sample is a random subset of a layout's rows. They are cleared before a measurement and verified
+// after it.
 type sample struct {
 	layout *layout
-	rows   []int // of all writes
+	rows   []int // indexes for layout.row
 }
 
 func newSample(l *layout) *sample {
@@ -19,7 +18,7 @@ func newSample(l *layout) *sample {
 	s := &sample{layout: l, rows: make([]int, min(all, int(sampleBytes/l.Block)+1))}
 	rng := rand.New(rand.NewPCG(3, 0))
 	for i := range s.rows {
-		s.rows[i] = rng.IntN(all) // some twice, which does no harm
+		s.rows[i] = rng.IntN(all) // duplicates are harmless
 	}
 	return s
 }
@@ -31,9 +30,8 @@ func (s *sample) clear(target []byte) {
 	}
 }
 
-// check counts the bytes of the sample that are wrong, when n writes have landed from
-// write first on, around and around: the rows of these have the bytes of their
-// source, the others are as they were cleared.
+// check counts the sample's wrong bytes after n writes, which start at write `first` and wrap around.
+// Rows in those writes must match the source. All other rows must still be zero.
 func (s *sample) check(target []byte, first, n int) (checked, wrong uint64) {
 	for _, i := range s.rows {
 		behind := (i/s.layout.Batch - first%s.layout.writes + s.layout.writes) % s.layout.writes
@@ -51,20 +49,19 @@ func (s *sample) check(target []byte, first, n int) (checked, wrong uint64) {
 	return checked, wrong
 }
 
-func wrongBytes(got, want uint64) uint64 {
-	n := uint64(0)
-	for x := got ^ want; x != 0; n++ {
-		x &^= 0xff << (bits.TrailingZeros64(x) &^ 7)
-	}
-	return n
-}
-
-// WrongBytesError says that a provider has put down other bytes than it was given.
+// WrongBytesError reports that a provider delivered wrong bytes.
 type WrongBytesError struct {
 	Spec           Spec
 	Wrong, Checked uint64
 }
 
 func (e *WrongBytesError) Error() string {
-	return fmt.Sprintf("%d of %d bytes that were looked at are wrong (%s rows of %d bytes)", e.Wrong, e.Checked, e.Spec.Rows, e.Spec.Block)
+	return fmt.Sprintf("%d of %d checked bytes are wrong (%s rows of %d bytes)", e.Wrong, e.Checked, e.Spec.Rows, e.Spec.Block)
+}
+
+func wrongBytes(got, want uint64) (n uint64) {
+	for x := got ^ want; x != 0; x >>= 8 {
+		n += min(1, x&0xff)
+	}
+	return n
 }

@@ -33,29 +33,29 @@ func TestWrongBytesAreSeen(t *testing.T) {
 			t.Fatal(err)
 		}
 		w := s.writer(l)
-		some, err := s.near.sampleOf(l.Spec)
+		some, err := s.local.sampleOf(l.Spec)
 		if err != nil {
 			t.Fatal(err)
 		}
 		source, target := l.row(some.rows[0])
-		for _, plant := range []struct {
+		for _, fault := range []struct {
 			name  string
 			wrong bool
 			least int
 			do    func()
 		}{
 			{"nothing", false, l.writes, func() {}},
-			{"a byte of the target", true, l.writes, func() { s.near.pool.view[target+4095] ^= 1 }},
-			{"bytes from elsewhere", true, l.writes, func() { copy(s.near.pool.view[target:][:4096], s.source.view[(source+4096)%(8<<20):]) }},
-			{"a row that was not written", true, l.writes, func() { clear(s.near.pool.view[target:][:4096]) }},
-			{"a row that was written and should not be", true, 1, func() { s.source.copyTo(s.near.pool, l, some, w.next) }},
+			{"a byte of the target", true, l.writes, func() { s.local.pool.view[target+4095] ^= 1 }},
+			{"bytes from elsewhere", true, l.writes, func() { copy(s.local.pool.view[target:][:4096], s.source.view[(source+4096)%(8<<20):]) }},
+			{"a row that was not written", true, l.writes, func() { clear(s.local.pool.view[target:][:4096]) }},
+			{"a row that was written and should not be", true, 1, func() { s.source.copyTo(s.local.pool, l, some, w.next) }},
 			{"nothing again", false, 1, func() {}},
 		} {
-			w.far = planted{s.near, plant.do}
-			_, err := w.run(t.Context(), 0, plant.least)
+			w.peer = injector{s.local, fault.do}
+			_, err := w.run(t.Context(), 0, fault.least)
 			var wrong *WrongBytesError
-			if errors.As(err, &wrong) != plant.wrong || !plant.wrong && err != nil {
-				t.Errorf("%s, %s: error is %v", rows, plant.name, err)
+			if errors.As(err, &wrong) != fault.wrong || !fault.wrong && err != nil {
+				t.Errorf("%s, %s: error is %v", rows, fault.name, err)
 			}
 		}
 	}
@@ -73,12 +73,12 @@ func (p *pool) copyTo(to *pool, l *layout, some *sample, next int) {
 }
 
 // planted does something before the bytes are looked at.
-type planted struct {
+type injector struct {
 	*receiver
 	do func()
 }
 
-func (p planted) ask(o order) (answer, error) {
+func (p injector) ask(o request) (answer, error) {
 	if o.Do == doCheck {
 		p.do()
 	}
@@ -105,14 +105,14 @@ func TestRawLoopMovesEveryRow(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := s.far.ask(order{Do: doClear, Spec: l.Spec}); err != nil {
+		if _, err := s.peer.ask(request{Do: doClear, Spec: l.Spec}); err != nil {
 			t.Fatal(err)
 		}
 		r, err := loop.run(t.Context(), 0, l.writes)
 		if err != nil || r.Bytes < uint64(l.writes)*l.writeBytes() {
 			t.Fatalf("%s: %d bytes: %v", rows, r.Bytes, err)
 		}
-		a, err := s.far.ask(order{Do: doCheck, Spec: l.Spec, Landed: l.writes})
+		a, err := s.peer.ask(request{Do: doCheck, Spec: l.Spec, Landed: l.writes})
 		if err != nil || a.Wrong > 0 || a.Checked < sampleBytes/2 {
 			t.Errorf("%s: %d of %d bytes are wrong: %v", rows, a.Wrong, a.Checked, err)
 		}

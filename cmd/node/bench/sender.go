@@ -1,45 +1,69 @@
 package bench
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"time"
 
+	"kvferry/internal/agent"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/mem"
 )
 
-// Config is what both kinds of measuring need.
+// Config holds the settings that MeasureLimits and MeasureTransport share.
 type Config struct {
-	Connections int           // of tcp, and of the raw loop
-	Pool        uint64        // bytes of the pool of each side
-	Duration    time.Duration // of one measurement
+	Connections int           // for the provider and for the raw loop
+	Pool        uint64        // bytes per side
+	Duration    time.Duration // per measurement
 	Rounds      int
-	// Peer is the command that serves the other side: it calls Serve with its
-	// standard input and output.
+	// Peer is the command line of the receiver process. That process must call Serve on its standard
+	// input and output.
 	Peer []string
 }
 
-// sender is the side that writes, and what it has of the other.
+// sender owns the source pool and drives a measurement.
 type sender struct {
 	config Config
 	source *pool
-	far    far
-	near   *receiver // far, when it is in this process
+	peer   peer
+	local  *receiver // the peer, if it runs in this process
 
-	provider rdma.Provider // nil: the raw loop alone
+	provider rdma.Provider // nil if only the baselines are measured
 	session  rdma.SessionID
 	region   rdma.RegionID
 	target   rdma.RegionID
 	grant    rdma.GrantID
-	landed   uint64 // bytes
+	landed   uint64 // total bytes written through the provider
 
 	loops []*loop
-	own   *pool // that the loops of one process copy to
+	own   *pool // target of the copy baseline if the peer is another process
 }
 
-// openSender starts the other side, and connects to it by the provider, "" for none.
+// measureBlocks opens a sender and calls measure for each block size.
+func measureBlocks[T any](ctx context.Context, c Config, provider string, blocks []uint64, measure func(*sender, uint64) (*T, error)) (out []T, err error) {
+	defer func() {
+		if err != nil { // a cancellation causes all kinds of secondary errors
+			err = cmp.Or(ctx.Err(), err)
+		}
+	}()
+	s, err := openSender(ctx, c, provider)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = cmp.Or(err, s.close()) }()
+	for _, block := range blocks {
+		result, err := measure(s, block)
+		if err != nil {
+			return nil, err
+		}
+		out = append(out, *result)
+	}
+	return out, nil
+}
+
+// openSender starts a receiver. It connects through the named provider, unless the name is empty.
 func openSender(ctx context.Context, c Config, provider string) (s *sender, err error) {
 	s = &sender{config: c, session: rdma.SessionID{Peer: receiverName, Generation: generation}}
 	defer func() {
@@ -54,13 +78,12 @@ func openSender(ctx context.Context, c Config, provider string) (s *sender, err 
 			return s, err
 		}
 		open = func(string, int) (rdma.Provider, error) { return network.Provider("mem"), nil }
-		s.near = newReceiver(open)
-		s.far = s.near
-	} else if s.far, err = startProcess(ctx, c.Peer); err != nil {
-		s.far = nil // not a process that was not started
+		s.local = newReceiver(open)
+		s.peer = s.local
+	} else if s.peer, err = startProcess(ctx, c.Peer); err != nil {
 		return s, err
 	}
-	a, err := s.far.ask(order{Do: doOpen, Provider: provider, Connections: c.Connections, Pool: c.Pool})
+	a, err := s.peer.ask(request{Do: doOpen, Provider: provider, Connections: c.Connections, Pool: c.Pool})
 	if err != nil {
 		return s, err
 	}
@@ -77,7 +100,7 @@ func openSender(ctx context.Context, c Config, provider string) (s *sender, err 
 	return s, s.connect(ctx, a)
 }
 
-// connect makes the session to the side that answered.
+// connect opens the session, given the receiver's answer to doOpen.
 func (s *sender) connect(ctx context.Context, a answer) error {
 	d, err := s.provider.Register(s.source.memory)
 	if err != nil {
@@ -87,7 +110,7 @@ func (s *sender) connect(ctx context.Context, a answer) error {
 	if err := s.provider.Connect(rdma.Connection{Session: s.session, Self: senderName, Dial: true, Endpoint: a.Endpoint}); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, answerWait)
 	defer cancel()
 	for {
 		var evs [1]rdma.Event
@@ -103,56 +126,33 @@ func (s *sender) connect(ctx context.Context, a answer) error {
 	}
 }
 
-// usage is the CPU time of both sides so far.
+// timed measures the wall time of move and the CPU time of both sides.
+func (s *sender) timed(move func() (bytes uint64, err error)) (Rate, error) {
+	before, err := s.usage()
+	if err != nil {
+		return Rate{}, err
+	}
+	start := time.Now()
+	bytes, err := move()
+	if err != nil {
+		return Rate{}, err
+	}
+	elapsed := time.Since(start)
+	after, err := s.usage()
+	return Rate{Bytes: bytes, Elapsed: elapsed, CPU: after - before}, err
+}
+
+// usage returns the CPU time that both sides have used so far.
 func (s *sender) usage() (time.Duration, error) {
-	if s.near != nil {
-		return cpuTime(), nil
+	if s.local != nil {
+		return agent.CPUTime(), nil
 	}
-	a, err := s.far.ask(order{Do: doUsage})
-	return cpuTime() + a.CPU, err
+	a, err := s.peer.ask(request{Do: doUsage})
+	return agent.CPUTime() + a.CPU, err
 }
 
-// loop is the raw loop with a layout.
-func (s *sender) loop(ctx context.Context, l *layout) (*subject, error) {
-	a, err := s.far.ask(order{Do: doLoop, Connections: s.config.Connections, Spec: l.Spec})
-	if err != nil {
-		return nil, err
-	}
-	p, err := dialLoop(ctx, a.Address, s.config.Connections, l, s.source.view, s.usage)
-	if err != nil {
-		return nil, err
-	}
-	s.loops = append(s.loops, p)
-	return &subject{name: "raw loop", run: p.run, pass: l.writes}, nil
-}
-
-// copies is the kernels with a layout: from the source to a pool of this process.
-func (s *sender) copies(l *layout) (all []*subject, err error) {
-	if s.near != nil {
-		return copySubjects(l, s.source.view, s.near.pool.view), nil
-	}
-	if s.own == nil {
-		if s.own, err = newPool("bench-own", s.config.Pool); err != nil {
-			return nil, err
-		}
-	}
-	return copySubjects(l, s.source.view, s.own.view), nil
-}
-
-// takeTurns measures the subjects, and the cores that others used meanwhile.
-func (s *sender) takeTurns(ctx context.Context, subjects []*subject) (cores float64, err error) {
-	o, err := s.watchOthers()
-	if err != nil {
-		return 0, err
-	}
-	if err := takeTurns(ctx, subjects, s.config.Rounds, s.config.Duration); err != nil {
-		return 0, err
-	}
-	return o.cores()
-}
-
-// close ends both sides. The provider of this one first: its session is fenced, and
-// the other has nothing to write to then.
+// close stops both sides. It closes the sender's provider first, so that no write is in flight when
+// the receiver frees its pool.
 func (s *sender) close() error {
 	for _, p := range s.loops {
 		p.close()
@@ -161,8 +161,8 @@ func (s *sender) close() error {
 	if s.provider != nil {
 		errs = append(errs, s.provider.Close())
 	}
-	if s.far != nil {
-		errs = append(errs, s.far.close())
+	if s.peer != nil {
+		errs = append(errs, s.peer.close())
 	}
 	for _, p := range []*pool{s.source, s.own} {
 		if p != nil {

@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// stream is a connection of the raw loop: it moves memory by readv and writev of the
-// socket, which the runtime's poller waits for.
+// stream is one connection of the raw loop. It calls readv and writev directly, and waits through Go's
+// network poller.
 type stream struct {
 	conn *net.TCPConn
 	raw  syscall.RawConn
@@ -23,17 +23,17 @@ func newStream(c *net.TCPConn) (*stream, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Go has set TCP_NODELAY. Buffers are the kernel's to size. What paces for a
-	// network loses a third on loopback; where cubic is not there the default stays.
+	// Prefer cubic, because pacing algorithms lose a third of the throughput on loopback. Go already
+	// sets TCP_NODELAY, and the kernel sizes the buffers.
 	err = raw.Control(func(fd uintptr) {
 		_ = unix.SetsockoptString(int(fd), unix.IPPROTO_TCP, unix.TCP_CONGESTION, "cubic")
 	})
 	return &stream{conn: c, raw: raw}, err
 }
 
-// list appends the iovecs of one side of a write. Rows without a gap between are one.
+// list appends the iovecs for one side of a write. It merges adjacent rows.
 func (s *stream) list(l *layout, write int, memory []byte, isSource bool) {
-	end := uint64(0) // of the last, 0 is of none
+	end := uint64(0) // end of the previous row; 0 before the first
 	for source, target := range l.rows(write) {
 		at := target
 		if isSource {
@@ -48,7 +48,7 @@ func (s *stream) list(l *layout, write int, memory []byte, isSource bool) {
 	}
 }
 
-// write sends the listed memory, read fills it.
+// write sends the memory listed in s.iov, and read fills it.
 func (s *stream) write() error { return s.move(s.raw.Write, unix.SYS_WRITEV) }
 func (s *stream) read() error  { return s.move(s.raw.Read, unix.SYS_READV) }
 
@@ -80,7 +80,7 @@ func (s *stream) move(ready func(func(fd uintptr) bool) error, trap uintptr) err
 	return failed
 }
 
-// advance takes n bytes off the front.
+// advance drops the first n bytes of v.
 func advance(v []unix.Iovec, n uint64) []unix.Iovec {
 	for len(v) > 0 && n >= v[0].Len {
 		n -= v[0].Len

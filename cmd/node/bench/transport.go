@@ -1,17 +1,20 @@
 package bench
 
-import "context"
+import (
+	"cmp"
+	"context"
+)
 
-// TransportConfig is a measurement of one provider.
+// TransportConfig configures MeasureTransport.
 type TransportConfig struct {
 	Config
 	Provider string
-	Blocks   []uint64 // bytes of a row, each measured by itself
-	Batch    int      // rows of a write; 0: BatchBytes of them
+	Blocks   []uint64 // row sizes in bytes; each is measured separately
+	Batch    int      // rows per write; 0 means enough for BatchBytes
 	Rows     Rows
 }
 
-// Transport is what a provider reaches with rows of one size.
+// Transport is a provider's throughput for one row size.
 type Transport struct {
 	Provider    string `json:"provider"`
 	Processes   int    `json:"processes"`
@@ -20,24 +23,23 @@ type Transport struct {
 	Batch       int    `json:"batch"`
 	Connections int    `json:"connections,omitempty"`
 
-	// GBPerS and LimitGBPerS are medians of the rounds, Fraction is their ratio. Limit
-	// is the loop that the limit is of.
+	// GBPerS and LimitGBPerS are medians of the rounds, and Fraction is their ratio. Limit names the
+	// baseline.
 	GBPerS      float64 `json:"gb_per_s"`
 	LimitGBPerS float64 `json:"limit_gb_per_s"`
 	Fraction    float64 `json:"fraction"`
 	Limit       string  `json:"limit"`
 
-	// GBPerS64K is the provider with scattered rows of 64 KiB in the same rounds, where
-	// rows are strided, and FractionOf64K what it reaches of that.
+	// For strided rows only: GBPerS64K is the provider's throughput with scattered 64 KiB rows, and
+	// FractionOf64K is GBPerS / GBPerS64K.
 	GBPerS64K     float64 `json:"gb_per_s_64k,omitempty"`
 	FractionOf64K float64 `json:"fraction_of_64k,omitempty"`
 
-	// Seconds of processors for each GB, of all processes that take part: a busy machine
-	// changes these least.
+	// CPU seconds per GB, over all participating processes. Background load affects these least.
 	CPUPerGB      float64 `json:"cpu_s_per_gb"`
 	LimitCPUPerGB float64 `json:"limit_cpu_s_per_gb"`
 
-	OthersCores float64 `json:"others_cores"` // that others used meanwhile
+	OthersCores float64 `json:"others_cores"` // cores used by other processes meanwhile
 	Rounds      []Round `json:"rounds"`
 }
 
@@ -48,25 +50,18 @@ type Round struct {
 	GBPerS64K   float64 `json:"gb_per_s_64k,omitempty"`
 }
 
-// wideBlock is what narrow rows are compared with: a page of many models.
+// wideBlock is the row size that strided rows are compared with. It is a typical page size.
 const wideBlock = 64 << 10
 
-// Check is what is wrong with a measurement that is asked for, before anything is
-// made: a *FieldError, or nil.
-func (c *TransportConfig) Check() error {
-	specs := []Spec{}
+// Check returns a *FieldError if the configuration is invalid.
+func (c *TransportConfig) Check() (err error) {
 	for _, block := range c.Blocks {
-		specs = append(specs, c.spec(block))
+		err = cmp.Or(err, new(c.spec(block)).check())
 	}
 	if c.Rows == Strided {
-		specs = append(specs, c.wide())
+		err = cmp.Or(err, new(c.wide()).check())
 	}
-	for _, s := range specs {
-		if err := s.check(); err != nil {
-			return err
-		}
-	}
-	return nil
+	return err
 }
 
 func (c *TransportConfig) spec(block uint64) Spec {
@@ -77,27 +72,10 @@ func (c *TransportConfig) wide() Spec {
 	return Spec{Rows: Scattered, Block: wideBlock, Batch: batchOf(wideBlock, 0), Pool: c.Pool}
 }
 
-// MeasureTransport measures a provider and its ceiling in turn. For tcp that is the
-// raw loop; for the others, the best way to copy the same rows with one thread.
+// MeasureTransport measures a provider and its baseline alternately. The baseline is the raw loop for
+// tcp, and the fastest single-threaded copy for the other providers.
 func MeasureTransport(ctx context.Context, c TransportConfig) (out []Transport, err error) {
-	defer func() { err = because(ctx, err) }()
-	s, err := openSender(ctx, c.Config, c.Provider)
-	if err != nil {
-		return nil, err
-	}
-	defer func() {
-		if e := s.close(); err == nil {
-			err = e
-		}
-	}()
-	for _, block := range c.Blocks {
-		t, err := s.transport(ctx, &c, block)
-		if err != nil {
-			return nil, err
-		}
-		out = append(out, *t)
-	}
-	return out, nil
+	return measureBlocks(ctx, c.Config, c.Provider, c.Blocks, func(s *sender, block uint64) (*Transport, error) { return s.transport(ctx, &c, block) })
 }
 
 func (s *sender) transport(ctx context.Context, c *TransportConfig, block uint64) (*Transport, error) {
@@ -126,7 +104,7 @@ func (s *sender) transport(ctx context.Context, c *TransportConfig, block uint64
 		return nil, err
 	}
 	t := &Transport{Provider: c.Provider, Processes: 2, Rows: c.Rows, Block: block, Batch: spec.Batch, OthersCores: cores}
-	if s.near != nil {
+	if s.local != nil {
 		t.Processes = 1
 	}
 	if c.Provider == "tcp" {
@@ -136,7 +114,7 @@ func (s *sender) transport(ctx context.Context, c *TransportConfig, block uint64
 	return t, nil
 }
 
-// limits is what the provider is compared with.
+// limits returns the baselines for a provider.
 func (s *sender) limits(ctx context.Context, provider string, l *layout) ([]*subject, error) {
 	if provider != "tcp" {
 		return s.copies(l)
@@ -145,7 +123,7 @@ func (s *sender) limits(ctx context.Context, provider string, l *layout) ([]*sub
 	return []*subject{p}, err
 }
 
-// sum takes in what was measured.
+// sum fills in the figures from the measured subjects. wide may be nil.
 func (t *Transport) sum(provider, limit, wide *subject) {
 	t.GBPerS, t.LimitGBPerS, t.Limit = provider.gbPerS(), limit.gbPerS(), limit.name
 	t.Fraction = t.GBPerS / t.LimitGBPerS

@@ -63,17 +63,17 @@ func TestPeerEndsWithItsInput(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := p.ask(order{Do: doOpen, Provider: "tcp", Connections: 1, Pool: 1 << 20}); err != nil {
+	if _, err := p.ask(request{Do: doOpen, Provider: "tcp", Connections: 1, Pool: 1 << 20}); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := p.ask(order{Do: "dance"}); err == nil {
-		t.Error("an order that there is not was obeyed")
+	if _, err := p.ask(request{Do: "dance"}); err == nil {
+		t.Error("an unknown request succeeded")
 	}
 	start := time.Now()
-	if err := p.close(); err != nil || time.Since(start) >= farewell {
+	if err := p.close(); err != nil || time.Since(start) >= killWait {
 		t.Errorf("%v after %s", err, time.Since(start))
 	}
-	if _, err := p.ask(order{Do: doUsage}); err == nil {
+	if _, err := p.ask(request{Do: doUsage}); err == nil {
 		t.Error("an ended process answers")
 	}
 }

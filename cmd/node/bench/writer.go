@@ -9,26 +9,20 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// writer posts the writes of a layout to a provider, around and around, and keeps the
-// provider busy.
+// writer cycles through the writes of a layout and keeps the provider's queue full.
 type writer struct {
-	layout   *layout
-	provider rdma.Provider
-	session  rdma.SessionID
-	far      far
-	usage    usage
-	landed   *uint64 // bytes of all writers of the provider
-
+	*sender
+	layout  *layout
 	writes  []*rdma.Write
-	waiting []bool // which of them are not complete
+	waiting []bool // whether each write is in flight
 	window  int
-	next    int // write
+	next    int // index of the next write
 	evs     [64]rdma.Event
 }
 
 func (s *sender) writer(l *layout) *writer {
 	w := &writer{
-		layout: l, provider: s.provider, session: s.session, far: s.far, usage: s.usage, landed: &s.landed,
+		layout: l, sender: s,
 		waiting: make([]bool, l.writes), window: int(min(windowWrites, max(writesMin, windowBytes/l.writeBytes()))),
 	}
 	for i := range l.writes {
@@ -39,28 +33,21 @@ func (s *sender) writer(l *layout) *writer {
 	return w
 }
 
-// run is one measurement: what it wrote is checked afterwards.
+// run takes one measurement and verifies the written bytes.
 func (w *writer) run(ctx context.Context, d time.Duration, least int) (Rate, error) {
-	if _, err := w.far.ask(order{Do: doClear, Spec: w.layout.Spec}); err != nil {
+	if _, err := w.peer.ask(request{Do: doClear, Spec: w.layout.Spec}); err != nil {
 		return Rate{}, err
 	}
-	before, err := w.usage()
-	if err != nil {
-		return Rate{}, err
-	}
-	first, start := w.next, time.Now()
-	n, err := w.write(ctx, start, d, least)
+	first, n := w.next, 0
+	r, err := w.timed(func() (_ uint64, err error) {
+		n, err = w.write(ctx, time.Now(), d, least)
+		return uint64(n) * w.layout.writeBytes(), err
+	})
 	if err != nil {
 		return Rate{}, fmt.Errorf("%s: %w", w.provider.Name(), err)
 	}
-	r := Rate{Bytes: uint64(n) * w.layout.writeBytes(), Elapsed: time.Since(start)}
-	after, err := w.usage()
-	if err != nil {
-		return Rate{}, err
-	}
-	r.CPU = after - before
-	*w.landed += r.Bytes
-	a, err := w.far.ask(order{Do: doCheck, Spec: w.layout.Spec, First: first, Landed: n, Bytes: *w.landed})
+	w.landed += r.Bytes
+	a, err := w.peer.ask(request{Do: doCheck, Spec: w.layout.Spec, First: first, Landed: n, Bytes: w.landed})
 	if err == nil && a.Wrong > 0 {
 		err = &WrongBytesError{Spec: w.layout.Spec, Wrong: a.Wrong, Checked: a.Checked}
 	}
@@ -70,8 +57,8 @@ func (w *writer) run(ctx context.Context, d time.Duration, least int) (Rate, err
 	return r, nil
 }
 
-// write posts writes for as long as d, and at least so many of them, and waits until
-// they have landed. It returns how many they were.
+// write posts writes until d has passed and it has posted `least` writes. It waits for all of them to
+// land, and returns their number.
 func (w *writer) write(ctx context.Context, start time.Time, d time.Duration, least int) (int, error) {
 	posted, landed := 0, 0
 	for {

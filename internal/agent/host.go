@@ -1,0 +1,65 @@
+package agent
+
+import (
+	"context"
+
+	"kvferry/cluster"
+	"kvferry/kv"
+	"kvferry/node"
+)
+
+// Host is the node that Serve drives. Tests substitute a fake.
+type Host interface {
+	GossipAddress() string
+	Members() []cluster.Member
+	WaitPaired(ctx context.Context, prefill, decode string) error
+	Attach(ctx context.Context, role string, c node.EngineConfig) (*Engine, error)
+	Done() <-chan struct{}
+	Err() error
+}
+
+// Engine is an attached engine of either role.
+type Engine struct {
+	Open   Opener
+	Detach func(context.Context) error
+}
+
+// Opener opens one side of a room. At a prefill engine it ignores the fields of q that only
+// decode needs, and the returned Room also has the chunk methods of node.Send.
+type Opener func(ctx context.Context, q node.ReceiveRequest) (Room, error)
+
+// Room has the methods that node.Send and node.Receive share.
+type Room interface {
+	Place() kv.Placement
+	Abort(reason string)
+	Wait(ctx context.Context) (node.Result, error)
+	Free()
+}
+
+type (
+	chunker      interface{ Chunk(to uint64) }
+	layerChunker interface{ ChunkLayers(to uint64, layers int) }
+)
+
+// NodeHost adapts a real node to Host.
+type NodeHost struct{ *node.Node }
+
+// Attach attaches an engine of the given role.
+func (n NodeHost) Attach(ctx context.Context, role string, c node.EngineConfig) (*Engine, error) {
+	if role == Decode {
+		d, err := n.AttachDecode(ctx, c)
+		if err != nil {
+			return nil, err
+		}
+		open := func(ctx context.Context, q node.ReceiveRequest) (Room, error) { return d.Receive(ctx, q) }
+		return &Engine{open, d.Detach}, nil
+	}
+	p, err := n.AttachPrefill(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	open := func(ctx context.Context, q node.ReceiveRequest) (Room, error) {
+		return p.Open(ctx, node.SendRequest{Room: q.Room, Attempt: q.Attempt, Tokens: q.Length, Wait: q.Wait})
+	}
+	return &Engine{open, p.Detach}, nil
+}

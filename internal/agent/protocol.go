@@ -1,0 +1,118 @@
+// Package agent runs a node with one simulated engine as a child process. The demo, the
+// benchmarks and the process tests all start their nodes through it.
+//
+// The child is "kvferry run --drive", which calls [Serve]. The parent holds a [Node]. It writes
+// a [Command] per line of JSON to the child's standard input, and reads an [Event] per line from
+// its standard output. The child stops when its input ends, so it does not outlive its parent.
+//
+// Parent and child always come from the same source tree, so the protocol may change freely.
+package agent
+
+import (
+	"time"
+
+	"kvferry/internal/pattern"
+	"kvferry/kv"
+	"kvferry/messages"
+)
+
+// Op is the operation of a Command. An Event carries the Op of the command that it answers.
+type Op string
+
+// The operations.
+const (
+	Attach Op = "attach" // allocate the engine's memory and attach the engine
+	Pair   Op = "pair"   // wait until the engine's instance is paired with all Peers
+	Open   Op = "open"   // run this engine's side of a room; answered when the room ends
+	Abort  Op = "abort"  // abort a room; only the room's Open is answered
+	Stat   Op = "stat"   // report the resources in use, and check the memory outside of rooms
+	Stop   Op = "stop"   // abort all rooms, detach, check all memory and exit
+
+	RunLoop Op = "loop"     // run a Loop; a prefill engine answers only after EndLoop
+	EndLoop Op = "end-loop" // end a prefill engine's loop; decode has received all rooms below Room
+	Echo    Op = "echo"     // measure the round trips to another node's Probe
+	Usage   Op = "usage"    // report the CPU time of the process
+
+	Ready  Op = "ready"  // event only: the node has started
+	Failed Op = "failed" // event only: a command or the node failed, and the process exits
+)
+
+// The roles of an engine.
+const (
+	Prefill = "prefill"
+	Decode  = "decode"
+)
+
+// Command is a request from the parent to a node.
+type Command struct {
+	Op Op
+	// Wait is the time-out of the command. For Open, it is how long the room may wait for
+	// pages and for the other side.
+	Wait time.Duration
+
+	Engine EngineSpec `json:",omitzero"` // Attach
+	Peers  []string   // Pair: instances of the other role
+	Load   Load       `json:",omitzero"` // RunLoop, Echo
+	EchoTo string     // Echo: the other node's Event.Remoting
+
+	// Open and Abort
+	Room      uint64
+	Attempt   uint32
+	Prefill   string // the prefill instance
+	PrefillDP int
+	Prefix    uint64 // tokens that decode already has
+	Tokens    uint64
+	Chunk     uint64        // tokens per chunk; 0 means ChunkTokens
+	Flip      *pattern.Byte // a byte that prefill corrupts before it sends
+	Reason    string        // why the room is aborted
+}
+
+func (c *Command) id() messages.RoomID { return messages.RoomID{Room: c.Room, Attempt: c.Attempt} }
+
+// EngineSpec describes the engine of a node.
+type EngineSpec struct {
+	Role       string // Prefill or Decode
+	Instance   string
+	Rank       kv.Rank
+	Deployment *kv.Deployment
+	Pages      uint32 // per tensor
+
+	// LoopRooms, if set, makes this a benchmark engine with at most that many open rooms. It
+	// takes RunLoop in place of Open. It has no canaries, so unused pages cost no memory.
+	LoopRooms int
+	Scatter   bool // occupy every second page, so that no room gets adjacent pages
+}
+
+// Event is a message from a node to its parent.
+type Event struct {
+	Op       Op
+	Error    string      // Failed
+	Gossip   string      // Ready: the node's gossip address
+	Remoting string      // Ready: the address of the node's Probe, if it has one
+	Measured Measurement `json:",omitzero"` // RunLoop, Echo, Usage
+
+	// Wrong reports wrong bytes: in the room for Open, and outside of all rooms for Stat and
+	// Stop. Stat checks the memory only if no room is open.
+	Wrong pattern.Damage
+
+	// Open
+	Room    uint64
+	Attempt uint32
+	OK      bool   // the transfer completed; Wrong may still be set
+	Kind    string // the kind of failure; empty if the engine never opened the room
+	Reason  string
+	Bytes   uint64
+	Copies  uint64
+	// FirstSend is when prefill submitted the first chunk, and Done is when decode completed
+	// the room. Both use the host's monotonic clock. 0 means never.
+	FirstSend, Done time.Duration
+
+	// Stat
+	Goroutines int
+	Heap       uint64 // bytes in use after a garbage collection
+	Members    int
+	OpenRooms  int
+}
+
+// Failure implements Reply.
+func (e Event) Failure() string { return e.Error }

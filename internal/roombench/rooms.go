@@ -1,0 +1,197 @@
+// Package roombench measures the rate and latency of rooms between two child nodes. It
+// implements "kvferry bench rooms" and "kvferry bench engine".
+package roombench
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"kvferry/cmd/node/bench"
+	"kvferry/internal/agent"
+	"kvferry/internal/report"
+	"kvferry/kv"
+)
+
+const (
+	// roundWait is how long a round may overrun. It is generous even for a busy machine.
+	roundWait = time.Minute
+
+	// killWait is how long a node may take to exit before it is killed.
+	killWait = 10 * time.Second
+
+	// shortRound divides the duration of the warm-up and of the message count. That is long
+	// enough to grow the pools, open the connections and run a few thousand rooms.
+	shortRound = 4
+)
+
+// Bench measures rooms of one size. Use it for a single call of Rooms or Engine.
+type Bench struct {
+	RoomBytes uint64
+
+	config     Config
+	deployment *kv.Deployment
+	pages      uint32 // per pool
+	rooms      int    // limit of open rooms per engine
+	large      bool   // Config.Bytes is set
+	tokens     uint64 // per room
+	block      uint64 // bytes of one page in one tensor
+
+	prefill, decode *agent.Member
+	next            uint64 // the first unused room number
+}
+
+// withNodes calls measure while both nodes are running. If sockets is not empty, each node
+// listens on an engine socket in that directory, named after its role.
+func (b *Bench) withNodes(ctx context.Context, sockets string, measure func() error) error {
+	member := func(role string) *agent.Member {
+		flags := []string{"--providers", b.config.Provider, "--log-level", "warn", "--drive-probe", fmt.Sprint("--drive-count=", b.config.Messages)}
+		if sockets != "" {
+			flags = append(flags, "--engine-socket", filepath.Join(sockets, role))
+		}
+		return &agent.Member{Name: role, Flags: flags, Engine: agent.EngineSpec{
+			Role: role, Instance: role, Deployment: b.deployment, Pages: b.pages, LoopRooms: b.rooms, Scatter: b.large,
+		}}
+	}
+	b.prefill, b.decode = member(agent.Prefill), member(agent.Decode)
+	nodes := agent.Cluster{b.prefill, b.decode}
+	err := nodes.Start(ctx, b.config.Launch)
+	if err == nil {
+		err = measure()
+	}
+	return cmp.Or(err, nodes.Close(killWait))
+}
+
+// Rooms measures each number of rooms in flight, together with its limit.
+func (b *Bench) Rooms(ctx context.Context) (*Result, error) {
+	r := &Result{Provider: b.config.Provider, Model: b.deployment.Model.ID, Tokens: b.tokens, RoomBytes: b.RoomBytes, Rounds: b.config.Rounds}
+	for _, n := range b.config.InFlight {
+		r.InFlight = append(r.InFlight, &caseResult{InFlight: n})
+	}
+	return r, b.withNodes(ctx, "", func() error { return b.measure(ctx, r) })
+}
+
+// measure runs all rounds. Bytes are checked before and after them, outside of the timed part.
+func (b *Bench) measure(ctx context.Context, r *Result) error {
+	for _, c := range r.InFlight {
+		warmUp := agent.Load{InFlight: c.InFlight, Duration: b.config.Duration / shortRound, Check: true}
+		if _, _, err := b.loop(ctx, warmUp); err != nil {
+			return err
+		}
+		if _, err := b.echo(ctx, warmUp); err != nil {
+			return err
+		}
+	}
+	var roundTrips []float64
+	order := slices.Clone(r.InFlight)
+	for range b.config.Rounds {
+		for _, c := range order {
+			if err := b.addRound(ctx, c); err != nil {
+				return err
+			}
+		}
+		idle, err := b.echo(ctx, agent.Load{InFlight: 1, Duration: b.config.Duration})
+		if err != nil {
+			return err
+		}
+		roundTrips = append(roundTrips, report.Micros(idle.P50))
+		slices.Reverse(order) // so that a drift in the machine's speed favours no case
+	}
+	for _, c := range r.InFlight {
+		if b.config.Messages {
+			if err := b.countMessages(ctx, c); err != nil {
+				return err
+			}
+		}
+		if _, _, err := b.loop(ctx, agent.Load{InFlight: c.InFlight, Check: true}); err != nil {
+			return err
+		}
+	}
+	r.summarize(bench.Median(roundTrips))
+	return nil
+}
+
+// addRound measures a case and its limit once. The limit is the bare transport for large rooms,
+// and the bare remoting for small ones.
+func (b *Bench) addRound(ctx context.Context, c *caseResult) error {
+	load := agent.Load{InFlight: c.InFlight, Duration: b.config.Duration}
+	if len(c.Rounds) == b.config.Rounds-1 && b.config.Profile != "" {
+		load.Profile = filepath.Join(b.config.Profile, fmt.Sprintf("rooms-%d", c.InFlight))
+	}
+	prefill, decode, err := b.loop(ctx, load)
+	if err != nil {
+		return err
+	}
+	r := round{timing: timingOf(decode), roomCPU: report.Micros(prefill.CPU+decode.CPU) / float64(decode.Completed)}
+	if b.large {
+		config := bench.TransportConfig{Config: b.config.Config, Provider: b.config.Provider, Blocks: []uint64{b.block}, Rows: bench.Scattered}
+		config.Rounds = 1
+		limit, err := bench.MeasureTransport(ctx, config)
+		if err != nil {
+			return fmt.Errorf("measure the transport: %w", err)
+		}
+		r.limitGBPerS = limit[0].GBPerS
+	} else {
+		limit, err := b.echo(ctx, load)
+		if err != nil {
+			return err
+		}
+		r.RemotingPerS, r.requestCPU = limit.PerS, report.Micros(limit.CPU)/float64(limit.Completed)
+	}
+	c.Rounds = append(c.Rounds, r)
+	return nil
+}
+
+func (b *Bench) countMessages(ctx context.Context, c *caseResult) error {
+	prefill, decode, err := b.loop(ctx, agent.Load{InFlight: c.InFlight, Duration: b.config.Duration / shortRound, Count: true})
+	add := func(node string, counts map[string]uint64) {
+		for _, what := range slices.Sorted(maps.Keys(counts)) {
+			c.Messages = append(c.Messages, messageCount{node, what, float64(counts[what]) / float64(decode.Completed)})
+		}
+	}
+	add(agent.Decode, decode.Messages)
+	add(agent.Prefill, prefill.Messages)
+	return err
+}
+
+// loop runs rooms between the engines inside the nodes.
+func (b *Bench) loop(ctx context.Context, load agent.Load) (prefill, decode agent.Measurement, err error) {
+	load.First, load.Tokens = b.next, b.tokens
+	run := agent.Command{Op: agent.RunLoop, Load: load, Prefill: b.prefill.Engine.Instance, Wait: load.Duration + roundWait}
+	b.prefill.Send(run)
+	g, ctx := errgroup.WithContext(ctx)
+	g.Go(func() error {
+		e, err := b.prefill.Next(ctx)
+		prefill = e.Measured
+		return err
+	})
+	g.Go(func() error {
+		e, err := b.decode.Ask(ctx, run)
+		decode = e.Measured
+		b.prefill.Send(agent.Command{Op: agent.EndLoop, Room: decode.Next})
+		return err
+	})
+	err = g.Wait()
+	b.next = max(prefill.Next, decode.Next)
+	return prefill, decode, err
+}
+
+// echo measures bare requests from decode to prefill. The returned CPU time covers both nodes.
+func (b *Bench) echo(ctx context.Context, load agent.Load) (m agent.Measurement, err error) {
+	ask := func(n *agent.Member, c agent.Command) agent.Measurement {
+		e, askErr := n.Ask(ctx, c)
+		err = cmp.Or(err, askErr)
+		return e.Measured
+	}
+	usage := agent.Command{Op: agent.Usage}
+	before := ask(b.prefill, usage).CPU + ask(b.decode, usage).CPU
+	m = ask(b.decode, agent.Command{Op: agent.Echo, Load: load, EchoTo: b.prefill.Ready.Remoting, Wait: load.Duration + roundWait})
+	m.CPU = ask(b.prefill, usage).CPU + ask(b.decode, usage).CPU - before
+	return m, err
+}

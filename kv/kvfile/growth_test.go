@@ -1,0 +1,71 @@
+package kvfile
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+)
+
+// TestTenTimesTheFileTakesTenTimesTheTime: the time to refuse a file grows with its length alone, whatever it has too many
+// of, and the error stays short. Comparing each entry with all others would take a hundred times as long.
+func TestTenTimesTheFileTakesTenTimesTheTime(t *testing.T) {
+	const head = "model:\n  id: m\n  components:\n"
+	component := func(name, layers string) string {
+		return "    - {name: " + name + ", kind: paged, layers: " + layers + ", heads: 4, head_bytes: 8, dtype: bf16}\n"
+	}
+	one := head + component("k", "4") + "page_tokens: 16\n"
+	repeated := func(n int, entry func(i int) string) string {
+		var b strings.Builder
+		for i := range n {
+			b.WriteString(entry(i))
+		}
+		return b.String()
+	}
+	for _, tc := range []struct {
+		name string
+		text func(n int) string
+		want string
+	}{
+		{"components", func(n int) string {
+			return head + repeated(n, func(i int) string { return component(fmt.Sprintf("component-of-the-model-%d", i), "4") }) + "page_tokens: 16\n"
+		}, "model.components: has 40000 entries, want 1 to 256"},
+		{"layers in quotes", func(n int) string {
+			return strings.Replace(one, "layers: 4", `layers: "`+repeated(n, func(i int) string { return fmt.Sprint(i%100, ",") })+`0"`, 1)
+		}, "layers: has 40001 layers, want at most 16384"},
+		{"layers without quotes", func(n int) string {
+			return strings.Replace(one, "layers: 4", "layers: 0"+repeated(n, func(i int) string { return fmt.Sprint(",", i%100) }), 1)
+		}, "layers: has 40001 layers, want at most 16384"},
+		{"stages", func(n int) string {
+			return one + "pp_layers: [" + repeated(n, func(int) string { return "0," }) + "1]\n"
+		},
+			"pp_layers: has 40001 entries, want 1 to 16384"},
+		{"unknown fields", func(n int) string {
+			return one + repeated(n, func(i int) string { return fmt.Sprintf("field%d: 1\n", i) })
+		}, "there are 39936 more errors"},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			const few, times = 4_000, 10
+			took := func(n int) time.Duration {
+				text := []byte(tc.text(n))
+				least := time.Hour
+				for range 3 { // other processes may disturb one run
+					begin := time.Now()
+					_, err := Parse("f", text)
+					least = min(least, time.Since(begin))
+					if err == nil || len(err.Error()) > 20_000 {
+						t.Fatalf("%d entries: want a short error", n)
+					}
+					if n == few*times && !strings.Contains(err.Error(), tc.want) {
+						t.Fatalf("no %q in %.500s", tc.want, err)
+					}
+				}
+				return least
+			}
+			small, large := took(few), took(few*times)
+			if large > 4*times*small {
+				t.Errorf("%d entries take %v, and %d times as many %v", few, small, times, large)
+			}
+		})
+	}
+}
