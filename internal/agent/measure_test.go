@@ -22,14 +22,14 @@ func TestRatesLeaveTheBeginningOut(t *testing.T) {
 	began := time.Unix(1000, 0)
 	const d = 10 * time.Second
 	var all []sample
-	for i := range 2000 { // one each 5 ms, none in the first second, some after stop
+	for i := range 2000 { // one every 5 ms, from second 1 until after the round
 		all = append(all, sample{began.Add(time.Second + time.Duration(i)*5*time.Millisecond), time.Duration(i%100) * time.Microsecond})
 	}
 	f := summarize(all, began, d)
 	if f.PerS != 200 || f.P50 != 49*time.Microsecond || f.P99 != 98*time.Microsecond {
 		t.Errorf("%+v", f)
 	}
-	f = summarize(all[:50], began, d) // too few: all, until the last has ended
+	f = summarize(all[:50], began, d) // too few samples, so all are used
 	if want := 50 / 1.245; math.Abs(f.PerS-want) > 1e-9 || f.P50 != 24*time.Microsecond {
 		t.Errorf("%+v, want %v", f, want)
 	}

@@ -12,7 +12,7 @@ import (
 	"kvferry/internal/roombench"
 )
 
-// benchRooms runs the command, short.
+// benchRooms runs a short "bench rooms".
 func benchRooms(t *testing.T, args ...string) *roombench.Result {
 	t.Helper()
 	var out bytes.Buffer

@@ -12,7 +12,6 @@ import (
 	"testing"
 )
 
-// runBench runs a command of bench.
 func runBench(t *testing.T, args ...string) (out string, err error) {
 	t.Helper()
 	root := newRootCommand("")
@@ -24,7 +23,7 @@ func runBench(t *testing.T, args ...string) (out string, err error) {
 	return b.String(), err
 }
 
-// benchSmall is a measurement as small as can be.
+// benchSmall holds the flags for a minimal measurement.
 var benchSmall = []string{"--seconds", "0.1", "--rounds", "1", "--pool", "64MiB"}
 
 func TestBenchTransport(t *testing.T) {
@@ -187,7 +186,7 @@ func TestParseSize(t *testing.T) {
 	}
 }
 
-// isXML reads a text to its end: it is an SVG with a line.
+// isXML checks that text is a well-formed SVG with at least one line.
 func isXML(t *testing.T, text string) {
 	t.Helper()
 	names := map[string]int{}

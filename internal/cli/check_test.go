@@ -118,14 +118,14 @@ func TestCheckJSON(t *testing.T) {
 	}
 }
 
-// TestCheckRefuses: what is no deployment is code 1, what cannot work is code 2,
-// with all that an operator needs to find it.
+// A malformed deployment gives exit code 1, and an incompatible pair gives 2. The message locates the
+// problem.
 func TestCheckRefuses(t *testing.T) {
 	for _, tc := range []struct {
 		name            string
 		prefill, decode string
 		code            int
-		want            []string // on either output
+		want            []string // on stdout or stderr
 	}{
 		{"empty", sound1, "", 1, []string{"decode.yaml: the file is empty"}},
 		{"no YAML", sound1, "model: [", 1, []string{"decode.yaml: yaml:"}},
@@ -180,15 +180,15 @@ func TestCheckRefuses(t *testing.T) {
 	}
 }
 
-// TestCheckCountsTheBytesOfATokenOnce: where CP ranks share the tokens, a rank sends only a part of the bytes of an
-// average token, also of a window and in several sequences of rows.
+// If CP ranks split the tokens, each sends only its share of the bytes per token. This also holds for
+// sliding windows and interleaved rows.
 func TestCheckCountsTheBytesOfATokenOnce(t *testing.T) {
 	window := replace("dtype: bf16}\n    - {name: v", "dtype: bf16, window: 100}\n    - {name: v")
 	shared := func(text, cp string) string {
 		return strings.Replace(strings.Replace(text, "tp: 2, pp: 2, dp: 1", cp, 1), "pp_layers: [1, 3]\n", "", 1)
 	}
 	for _, tc := range []struct{ name, prefill, decode, want string }{
-		{"a window in turns", shared(window, "cp: 2, cp_split: tokens/2"), shared(window, "cp: 2, cp_split: tokens"), "[0,4)  32 (last 100)\n"}, // of 128
+		{"a window in turns", shared(window, "cp: 2, cp_split: tokens/2"), shared(window, "cp: 2, cp_split: tokens"), "[0,4)  32 (last 100)\n"}, // a quarter of 128 bytes
 		{"ranges of pages", shared(sound1, "cp: 2, cp_split: pages"), shared(sound1, "cp: 1"), "[0,4)  192 (of its pages)\n"},
 		{"ranges of pages at decode", shared(sound1, "cp: 1"), shared(sound1, "cp: 2, cp_split: pages"), "[0,4)  192 (of its pages)\n"},
 	} {
@@ -286,7 +286,7 @@ func TestPlanArguments(t *testing.T) {
 	}
 }
 
-// TestPlanNamesThePoolThatOffsetsDependOn: where all pages of a head lie together, the next head begins behind the pool.
+// If pages are grouped by head, the offset of each head depends on the pool size.
 func TestPlanNamesThePoolThatOffsetsDependOn(t *testing.T) {
 	f := files(t, replace("layout: nhd", "layout: layer,head,page,row"), sound1)
 	_, _, stderr := kvferry("plan", "--prefill", f[0], "--decode", f[1], "--tokens", "10")
@@ -300,7 +300,7 @@ func TestPlanGolden(t *testing.T) {
 	const head = `{"writer":{"tp":0,"pp":0},"receiver":{"tp":0,"pp":0},"component":"v","layer":0,`
 	for _, tc := range []struct {
 		name, args string
-		want       string // of the first tensor
+		want       string // the copies of the first tensor
 	}{
 		{"contiguous on both sides", "--tokens 10 --src-pages 3,7,8 --dst-pages 0,1,2",
 			head + `"src_offset":96,"dst_offset":0,"rows":1,"row_bytes":32,"src_stride":0,"dst_stride":0},` + "\n" +

@@ -7,7 +7,6 @@ import (
 	"testing"
 )
 
-// TestAZeroThatIsGivenIsNoDefault: 0 stands for a flag that is not given, and is refused of one that is.
 func TestAZeroThatIsGivenIsNoDefault(t *testing.T) {
 	for flag, want := range map[string]string{
 		"--scale":            "--scale is 0, want more than 0 and at most 1000",
@@ -15,7 +14,7 @@ func TestAZeroThatIsGivenIsNoDefault(t *testing.T) {
 		"--layers":           "--layers is 0, want at least 1",
 		"--decode-instances": "--decode-instances is 0, want 1 to 64",
 	} {
-		// The time-out is refused too, after the others, so that no demo starts.
+		// The invalid time-out is checked last. It keeps a demo from starting if the zero is accepted.
 		if code, stdout, stderr := kvferry("demo", flag, "0", "--timeout", "-1s"); code != exitFailure || !strings.Contains(stderr, want) {
 			t.Errorf("exit code is %d, want %d, and %q in\n%s%s", code, exitFailure, want, stdout, stderr)
 		}

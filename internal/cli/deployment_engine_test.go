@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-// TestSizesAsEnginesCountThem: what a flag means to the engine it means with engine=NAME.
+// With engine=NAME, each size means what it means as a flag of that engine.
 func TestSizesAsEnginesCountThem(t *testing.T) {
 	for _, tc := range []struct {
 		name, model, side string
@@ -50,16 +50,14 @@ func TestSizesAsEnginesCountThem(t *testing.T) {
 	}
 }
 
-// collected is the rows of the collected deployments that are not just accepted: those that leave
-// out a model or the sizes of a side, and those that are refused for a reason.
+// collected lists the published deployments that cannot be checked, with the reason.
 var collected = map[string]string{
 	"sglang-gb200-1": "no sizes", "sglang-gb200-2": "no sizes", "k2-128h200": "no sizes", "study-104h800": "no model",
 	"sglang-pp-dsv31": "no sizes", "sglang-pp-qwen235": "no sizes", "user-glm5.2-pp2": "no sizes", "user-glm5.2-dp32": "no sizes",
 	"mooncake-rbg": "no model",
 }
 
-// TestCollectedDeploymentsAreAccepted checks every deployment that somebody has published with its model and
-// sizes, as its engine counts them.
+// Every published deployment that states its model and sizes must pass check.
 func TestCollectedDeploymentsAreAccepted(t *testing.T) {
 	f, err := os.Open("../../../shared/data/deployments.csv")
 	if err != nil {
@@ -70,7 +68,7 @@ func TestCollectedDeploymentsAreAccepted(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	models := map[string]string{ // those that are more or less than a name
+	models := map[string]string{ // entries that are not plain model names
 		"DeepSeek-V3/R1": "deepseek-v3", "Qwen3.5 (hybrid)": "qwen3.5-35b-a3b", "Nemotron-3-Super-120B FP8": "nemotron-3-super-120b-a12b",
 		"DeepSeek": "", "(Qwen3 class)": "",
 	}
@@ -92,8 +90,7 @@ func TestCollectedDeploymentsAreAccepted(t *testing.T) {
 	}
 }
 
-// checkCollected runs check on a row of the collected deployments, with each size that it gives of a side. It
-// returns "" if the two sides work together.
+// checkCollected runs check for every combination of sizes in a row. It returns "" if all pass.
 func checkCollected(model string, field func(name string) string) string {
 	prefill, decode := sidesOf("p", field), sidesOf("d", field)
 	if len(prefill) == 0 || len(decode) == 0 {
@@ -113,15 +110,14 @@ var (
 	// sizes matches one of the numbers of a field such as "8/16/32" or "1 or 4".
 	sizes = regexp.MustCompile(`\d+`)
 
-	// pagesOfSides matches pages of unlike size: "P 32 / D 16".
+	// pagesOfSides matches different page sizes per side, such as "P 32 / D 16".
 	pagesOfSides = regexp.MustCompile(`^P (?P<p>\d+) / D (?P<d>\d+)$`)
 
 	// decodeDCP matches a remark on decode context parallelism.
 	decodeDCP = regexp.MustCompile(`decode DCP(\d+)`)
 )
 
-// sidesOf returns the short forms of one side of a row, "p" or "d": one for each size that it gives, none if it
-// gives none.
+// sidesOf returns one short form for each size that a row lists for a side, "p" or "d".
 func sidesOf(side string, field func(name string) string) []string {
 	engine, _, _ := strings.Cut(strings.ToLower(field("engine")), " ")
 	all := func(name string) []int {
@@ -154,10 +150,10 @@ func sidesOf(side string, field func(name string) string) []string {
 		rest += ",dtype=" + dtype
 	}
 	gpus, err := strconv.Atoi(field(side + "_gpus_each"))
-	several := err != nil // the GPUs of each size are as many as its ranks
+	several := err != nil // the row lists several GPU counts, one per size
 	var out []string
 	for _, pp := range or(all("pp"), 1) {
-		for _, tp := range or(all("tp"), gpus/pp) { // without: all of them in dp attention
+		for _, tp := range or(all("tp"), gpus/pp) { // without tp, dp attention spans all GPUs
 			for _, dp := range or(all("dp"), 1) {
 				short := fmt.Sprintf("tp=%d,pp=%d,dp=%d,dp_attention=%v", tp, pp, dp, dp > 1 && (several || tp*pp == gpus)) + rest
 				out = append(out, short)

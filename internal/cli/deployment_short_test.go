@@ -10,8 +10,8 @@ import (
 	"kvferry/kv/kvfile"
 )
 
-// TestTheShortFormTakesWhatPeopleType: names as on model hubs, cache types as engines name them, and no page; what is
-// wrong with both sides is said once.
+// The short form accepts hub model names, the engines' dtype names and an omitted page size. An error
+// that both sides share is reported once.
 func TestTheShortFormTakesWhatPeopleType(t *testing.T) {
 	for _, tc := range []struct {
 		name, model, prefill, decode string
@@ -47,8 +47,7 @@ func TestTheShortFormTakesWhatPeopleType(t *testing.T) {
 	}
 }
 
-// TestFilesTakeWhatTheShortFormTakes: of a model that is known by name, a file says the same in its own fields, and
-// leaves out the same.
+// For a built-in model, a file and the equivalent short form give the same deployment.
 func TestFilesTakeWhatTheShortFormTakes(t *testing.T) {
 	for _, tc := range []struct{ model, short, file string }{
 		{"qwen3-32b", "tp=8", "parallel: {tp: 8}"},

@@ -6,7 +6,7 @@ import (
 	"unicode/utf16"
 )
 
-// TestFilesAsPeopleSaveThem: the same deployment, written and saved in other ordinary ways, is the same.
+// Common variations in spelling and encoding do not change the result.
 func TestFilesAsPeopleSaveThem(t *testing.T) {
 	in16 := func(text string) string {
 		b := []byte{0xff, 0xfe}
@@ -59,7 +59,6 @@ func TestFilesAsPeopleSaveThem(t *testing.T) {
 	}
 }
 
-// TestAFileNamesAKnownModel: a file may say how a known model is deployed, as its engine counts.
 func TestAFileNamesAKnownModel(t *testing.T) {
 	f := files(t, "model: deepseek-ai/DeepSeek-R1\nparallel: {tp: 8, dcp: 8}\nengine: vllm\npage_tokens: 64\n", "model: deepseek-r1\npage_tokens: 64\n")
 	code, stdout, stderr := kvferry("check", "--prefill", f[0], "--decode", f[1])

@@ -13,7 +13,7 @@ import (
 	"kvferry/transport/rdma/verbs"
 )
 
-// hostWithNICs is a sysfs with a fast port, a slow one, and one that is down.
+// hostWithNICs creates a sysfs with a fast port, a slow port and a port that is down.
 func hostWithNICs(t *testing.T) string {
 	root := t.TempDir()
 	file := func(path, text string) {
@@ -43,7 +43,7 @@ func hostWithNICs(t *testing.T) string {
 	return root
 }
 
-// fakeLimits answers for mlx5_0 alone.
+// fakeLimits succeeds only for mlx5_0.
 type fakeLimits struct{}
 
 func (fakeLimits) Limits(device string, port int) (verbs.Limits, error) {
@@ -98,7 +98,7 @@ func TestDoctorJSON(t *testing.T) {
 	}
 }
 
-// Without the library all but the limits is there, and the reason.
+// Without libibverbs, doctor prints the load error and everything except the device limits.
 func TestDoctorWithoutTheLibrary(t *testing.T) {
 	var out bytes.Buffer
 	f := &doctorFlags{output: "text", sysfs: hostWithNICs(t)}

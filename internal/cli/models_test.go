@@ -12,7 +12,7 @@ import (
 	"kvferry/kv/kvfile"
 )
 
-// words is a text with one space between words, whatever columns it has.
+// words collapses all whitespace to single spaces.
 func words(s string) string { return strings.Join(strings.Fields(s), " ") }
 
 func TestModelsLists(t *testing.T) {
@@ -82,8 +82,7 @@ func TestModelsShowsOne(t *testing.T) {
 	}
 }
 
-// TestModelsJSONIsADeployment: what models says of a model and of a side of an
-// example is what a deployment file takes.
+// The JSON of a model and of an example can be pasted into a deployment file.
 func TestModelsJSONIsADeployment(t *testing.T) {
 	code, stdout, stderr := kvferry("models", "-o", "json", "--tokens", "1000")
 	var got modelsJSON
@@ -126,7 +125,7 @@ func TestModelsJSONIsADeployment(t *testing.T) {
 			want *kv.Deployment
 		}{{j.Prefill, &e.Prefill}, {j.Decode, &e.Decode}} {
 			d := deployment(j.Model, components[j.Model], s.side)
-			d.Model.Components = s.want.Model.Components // without a draft model, it may be
+			d.Model.Components = s.want.Model.Components // the side may lack the draft model
 			if !reflect.DeepEqual(d, s.want) {
 				t.Errorf("%s: a side is %+v, want %+v", e.ID, d, s.want)
 			}
@@ -140,7 +139,7 @@ func TestModelsJSONIsADeployment(t *testing.T) {
 	}
 }
 
-// TestExampleThatDoesNotFit: there is none in the table, so one is made.
+// All built-in examples fit, so the test breaks one.
 func TestExampleThatDoesNotFit(t *testing.T) {
 	e, _ := kv.LookupExample("llmd-pd")
 	e.Decode.TP = 3
@@ -185,7 +184,7 @@ func TestCheckAndPlanTakeExamples(t *testing.T) {
 			t.Errorf("exit code %d, %s: no %q in\n%s", code, stderr, want, stdout)
 		}
 	}
-	// As the same deployments by the other flags.
+	// An example gives the same output as the equivalent flags.
 	byHand := []string{"--model", "gpt-oss-120b", "--prefill", "tp=1,page=16,layout=hnd", "--decode", "tp=4,page=16,layout=hnd"}
 	for _, command := range [][]string{{"check"}, {"check", "-o", "json"}, {"plan", "--tokens", "300"}, {"plan", "--tokens", "300", "-o", "json"}} {
 		_, want, _ := kvferry(append(command, byHand...)...)

@@ -11,8 +11,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// The slow model of this file is written from the words of the command's help
-// alone: it uses nothing of the packages that make the plan.
+// The reference model in this file follows only the command's help text. It shares no code with the
+// planner.
 
 type slowComponent struct {
 	name             string
@@ -47,7 +47,7 @@ func (d *slowDeployment) yaml() string {
 	return b.String()
 }
 
-// stage is the stage that serves a layer of the layers 0 to n.
+// stage returns the pipeline stage that holds a layer.
 func (d *slowDeployment) stage(layer int) int {
 	for s, n := range d.cuts {
 		if layer -= n; layer < 0 {
@@ -57,7 +57,7 @@ func (d *slowDeployment) stage(layer int) int {
 	panic("a layer beyond all stages")
 }
 
-// heads are the first head, and how many, that a rank holds.
+// heads returns a rank's first head and its number of heads.
 func (d *slowDeployment) heads(c *slowComponent, tp int) (first, n int) {
 	if c.heads >= d.tp {
 		return tp * c.heads / d.tp, c.heads / d.tp
@@ -65,7 +65,7 @@ func (d *slowDeployment) heads(c *slowComponent, tp int) (first, n int) {
 	return tp * c.heads / d.tp, 1
 }
 
-// offset is where the row of a head and a token of a page is.
+// offset returns the position of one token's row for one head.
 func (d *slowDeployment) offset(c *slowComponent, tp, head, page, token int) int {
 	first, n := d.heads(c, tp)
 	row := token*n + head - first
@@ -141,14 +141,14 @@ func list(pages []int) string {
 	return strings.Trim(strings.ReplaceAll(fmt.Sprint(pages), " ", ","), "[]")
 }
 
-// byteOf names a byte of a tensor of a rank.
+// byteOf identifies one byte in a rank's tensor.
 type byteOf struct {
 	tp, pp    int
 	component string
 	layer, at int
 }
 
-// needed is every byte that has to arrive, and the bytes that it may come from.
+// needed maps every byte that must arrive to its valid sources.
 func (c *slowCase) needed() map[byteOf]map[byteOf]bool {
 	out := make(map[byteOf]map[byteOf]bool)
 	for i := range c.decode.components {
@@ -192,8 +192,7 @@ type planAnswer struct {
 	} `json:"copies"`
 }
 
-// TestPlanCoversEveryNeededByteOnce compares the command's answer with the slow
-// model, byte by byte, expanded and not.
+// The test compares the output with the reference model byte by byte, with and without --expand.
 func TestPlanCoversEveryNeededByteOnce(t *testing.T) {
 	dir := t.TempDir()
 	p, d := filepath.Join(dir, "p.yaml"), filepath.Join(dir, "d.yaml")
@@ -247,8 +246,8 @@ func (c *slowCase) compare(t *rapid.T, needed map[byteOf]map[byteOf]bool, answer
 	c.compareCount(t, answer, expand)
 }
 
-// compareCount: equal page sizes, tokens before heads on both sides: one record
-// for each writer, receiver, component, layer and run of pages.
+// compareCount checks that records are merged. With equal page sizes and layout nhd, each tensor must
+// have one record per run of pages.
 func (c *slowCase) compareCount(t *rapid.T, answer *planAnswer, expand bool) {
 	if expand || c.prefill.hnd || c.decode.hnd || c.prefill.page != c.decode.page {
 		return

@@ -15,8 +15,7 @@ import (
 	"kvferry/tests/released"
 )
 
-// outputs are what scripts read: the type of each command's JSON, which is one object or one
-// for each line.
+// outputs maps each JSON output to the Go type of its objects.
 var outputs = map[string]reflect.Type{
 	"kvferry bench engine -o json":    reflect.TypeFor[roombench.EngineResult](),
 	"kvferry bench limits -o json":    reflect.TypeFor[bench.Limits](),
@@ -55,8 +54,7 @@ func TestOutputsAreAll(t *testing.T) {
 	}
 }
 
-// TestOutputsAreOfTheirTypes runs the commands that take no time; the tests of the others
-// call checkOutput.
+// This test covers the fast commands. The tests of the slow ones call checkOutput themselves.
 func TestOutputsAreOfTheirTypes(t *testing.T) {
 	for _, command := range []string{
 		"kvferry bench plan --tokens 100 -o json",
@@ -72,8 +70,7 @@ func TestOutputsAreOfTheirTypes(t *testing.T) {
 	}
 }
 
-// checkOutput checks that what a command has written has the keys of its type in outputs, and
-// no others.
+// checkOutput checks that text has exactly the keys of its type in outputs.
 func checkOutput(t *testing.T, output, text string) {
 	t.Helper()
 	if text == "" {

@@ -7,8 +7,8 @@ import (
 	"kvferry/cluster"
 )
 
-// Several nodes of one host that were given no name have different ones, and each the same over
-// restarts where its port is.
+// Default names differ between the nodes of a host. They are stable across restarts if the port is
+// fixed.
 func TestNodesOfOneHostHaveDifferentNames(t *testing.T) {
 	long := strings.Repeat("h", cluster.NameMax)
 	for _, c := range []struct{ host, bind, want string }{

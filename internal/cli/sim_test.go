@@ -24,8 +24,8 @@ func runSim(t *testing.T, args ...string) (string, error) {
 	return out.String(), err
 }
 
-// A day is told, the same way each time; many days give one digest, whatever the order in
-// which processors finish them.
+// A seed always gives the same trace. A range of seeds always gives the same digest, regardless of
+// scheduling.
 func TestSim(t *testing.T) {
 	text, err := runSim(t, "--seed", "7")
 	if err != nil || !strings.Contains(text, "starts as p0#") || !strings.Contains(text, "the faults are over") || !strings.Contains(text, "digest ") {
@@ -53,8 +53,8 @@ func TestSim(t *testing.T) {
 	}
 }
 
-// A planted fault makes a day fail: exit code 1, the seed, the rule, a trace, and a smaller
-// story of the same.
+// An injected bug gives exit code 1, the seed, the violated rule and a trace. Shrinking keeps the same
+// violation.
 func TestSimOfADayThatFails(t *testing.T) {
 	trace := filepath.Join(t.TempDir(), "story.jsonl")
 	seed := 1
@@ -85,7 +85,6 @@ func TestSimOfADayThatFails(t *testing.T) {
 	}
 }
 
-// A day that does not fail has nothing to leave out: it is played as it is.
 func TestSimShrinksNoGoodDay(t *testing.T) {
 	day := func(args ...string) (r simResult) {
 		out, err := runSim(t, append(args, "--seed", "1195", "-o", "json")...)
@@ -102,7 +101,7 @@ func TestSimShrinksNoGoodDay(t *testing.T) {
 	}
 }
 
-// What could not be written is not taken for written.
+// Write errors are reported.
 func TestSimOnAFullDisk(t *testing.T) {
 	full, err := os.OpenFile("/dev/full", os.O_WRONLY, 0)
 	if err != nil {

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// TestWhatIsNotSentIsSaid: of 1,001 tokens in groups of 8 the last one is either sent, or named by check and plan.
+// With 1,001 tokens in groups of 8, the last token is either sent or reported as unsent.
 func TestWhatIsNotSentIsSaid(t *testing.T) {
 	const lost = "`v` has one row for 8 tokens, and nothing carries"
 	inGroups := func(more string) string {
@@ -33,7 +33,7 @@ func TestWhatIsNotSentIsSaid(t *testing.T) {
 	}
 }
 
-// TestOneSidedComponentsAreSaid: a component that only one side has is named by check and plan, whichever side it is.
+// Check and plan report a component that only one side has.
 func TestOneSidedComponentsAreSaid(t *testing.T) {
 	draft := replace("parallel:", "    - {name: draft, kind: paged, layers: 4-4, heads: 4, head_bytes: 8, dtype: bf16, optional: true}\nparallel:")
 	for _, tc := range []struct{ name, prefill, decode, want string }{

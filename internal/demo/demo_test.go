@@ -123,8 +123,7 @@ func TestCopiesThatMissTheirPlaceAreSeen(t *testing.T) {
 	}
 }
 
-// TestADeadDecodeNodeFailsOnlyItsRooms kills one of two decode nodes while rooms
-// of it never end.
+// The test kills one of two decode nodes while one of its rooms is stalled.
 func TestADeadDecodeNodeFailsOnlyItsRooms(t *testing.T) {
 	f := newFakeCluster()
 	f.stall[9] = true

@@ -18,14 +18,13 @@ import (
 	"kvferry/node"
 )
 
-// fakeCluster stands for a whole cluster: nodes that know each other, and rooms
-// that are copied by the plan when both sides are whole. It follows the promises
-// of package node that the driver relies on.
+// fakeCluster imitates the parts of package node that the agent uses. It copies a room as soon as all
+// its engines are ready.
 type fakeCluster struct {
 	mu      sync.Mutex
 	engines map[string][]*fakeEngine // by instance
 	rooms   map[uint64]*fakeRoom
-	bend    func(c *kv.Copy) // spoils copies
+	bend    func(c *kv.Copy) // corrupts copies
 	failing string           // a node that fails as soon as it starts
 	stall   map[uint64]bool  // rooms that never end by themselves
 }
@@ -48,7 +47,7 @@ type fakeEngine struct {
 	changed chan struct{} // closed and replaced when pages come back
 }
 
-// fakeRoom is one room of all engines.
+// fakeRoom is the state of one room across all engines.
 type fakeRoom struct {
 	prefill, decode string
 	pdp             int
@@ -63,7 +62,7 @@ type fakeSide struct {
 	room   uint64
 	place  kv.Placement
 	length uint64
-	at     uint64 // computed
+	at     uint64 // tokens submitted so far
 	ended  chan node.Result
 	result node.Result
 }
@@ -115,7 +114,7 @@ func (e *fakeEngine) Detach(context.Context) error {
 	return nil
 }
 
-// take waits for pages. The cluster's mutex is held at its return.
+// take waits for pages. It returns with the cluster's mutex held.
 func (e *fakeEngine) take(ctx context.Context, prefix, length uint64) (kv.Placement, error) {
 	for {
 		e.cluster.mu.Lock()
@@ -197,7 +196,7 @@ func (l *fakeSide) Chunk(to uint64) {
 	}
 }
 
-// ChunkLayers changes nothing: the copies are made when all is there.
+// ChunkLayers does nothing, because the fake copies a room only after its last chunk.
 func (l *fakeSide) ChunkLayers(uint64, int) {}
 
 func (l *fakeSide) Abort(reason string) {
@@ -212,8 +211,7 @@ func (l *fakeSide) Free() {
 	l.engine.give(l)
 }
 
-// end ends a room: complete for no reason. Pages stay the callers' until they are
-// freed.
+// end ends a room. An empty reason means success. Callers keep their pages until they free them.
 func (f *fakeCluster) end(r *fakeRoom, reason string) {
 	if r.over {
 		return
@@ -227,7 +225,7 @@ func (f *fakeCluster) end(r *fakeRoom, reason string) {
 	}
 }
 
-// move copies a room when everybody is ready, and ends it.
+// move copies and completes a room once all its engines are ready.
 func (f *fakeCluster) move(r *fakeRoom, id uint64) {
 	if r.over || f.stall[id] || r.prefill == "" || r.decode == "" {
 		return
@@ -279,7 +277,7 @@ func (f *fakeCluster) pair(fit *kv.Fit, route kv.Route, r *fakeRoom, from, to kv
 	return nil
 }
 
-// execute does a copy the slow way.
+// execute performs a copy row by row.
 func execute(c *kv.Copy, source, target []byte) uint64 {
 	n := uint64(0)
 	for _, run := range c.Runs {

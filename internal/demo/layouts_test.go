@@ -7,8 +7,8 @@ import (
 	"kvferry/kv/kvfile"
 )
 
-// TestWhatOnlyFilesSayArrives carries rooms between deployments that no short form says: a key beside its value, all pages
-// of a head together, turns of several rows on both sides, and rows of 8 tokens of which the last is open.
+// These layouts have no short form: keys and values in one tensor, pages grouped by head, interleaving
+// in groups of rows, and a partly filled last row.
 func TestWhatOnlyFilesSayArrives(t *testing.T) {
 	deployment := func(kv, rest string) string {
 		return `model:

@@ -11,7 +11,7 @@ import (
 	"kvferry/kv/kvfile"
 )
 
-// sizeOf sizes a demo of a model on a machine with so much free memory.
+// sizeOf plans a demo for a machine with the given free memory.
 func sizeOf(t *testing.T, model, prefill, decode string, memory uint64, change func(*Config)) (*Plan, error) {
 	t.Helper()
 	f := &Config{Seed: 1, DecodeInstances: 2, Notes: io.Discard, Progress: io.Discard}

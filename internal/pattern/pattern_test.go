@@ -11,7 +11,7 @@ import (
 	"kvferry/kv"
 )
 
-// slowRow is the pattern as its comment says it, byte by byte.
+// slowRow is a straightforward reference for fillRow.
 func slowRow(n int, seed uint64) []byte {
 	var out []byte
 	for w := uint64(0); len(out) < n; w++ {
@@ -44,13 +44,13 @@ func TestRowsAreAsTheSlowVersionWritesThemAndWrongBytesAreCountedExactly(t *test
 	})
 }
 
-// newCache is the cache of an engine with memory of its own.
+// newCache returns the cache of engine n, backed by ordinary memory.
 func newCache(i *kv.Instance, n int) *Cache {
 	e := &i.Engines[n]
 	return &Cache{instance: i, engine: e, regions: [][]byte{make([]byte, e.RegionBytes[0])}}
 }
 
-// drawCache is an engine of a drawn deployment, with a table of its pages.
+// drawCache generates a random engine and page table.
 func drawCache(t *rapid.T) (*Cache, kv.PageTable, kv.Pool) {
 	heads := rapid.SampledFrom([]int{1, 2, 4}).Draw(t, "heads")
 	d := &kv.Deployment{
@@ -79,7 +79,7 @@ func drawCache(t *rapid.T) (*Cache, kv.PageTable, kv.Pool) {
 	return c, table, i.Pools(c.engine.Rank)[0]
 }
 
-// slowFill fills as the layout is documented, looking for nothing clever.
+// slowFill is a straightforward reference for Cache.Fill.
 func slowFill(c *Cache, memory []byte, room uint64, table kv.PageTable, from, to uint64) {
 	for _, s := range c.instance.Engines[c.engine.Rank.TP].Shards {
 		for _, l := range s.Layers {
@@ -115,8 +115,8 @@ func TestPagesAreFilledAndCheckedAsTheSlowVersionDoes(t *testing.T) {
 		if d.Bytes != 0 {
 			t.Fatalf("%d bytes wrong in memory that is right, the first: %s", d.Bytes, d.First)
 		}
-		// A byte anywhere is found: by the room's check, by that of what lies beside
-		// it, or by that of the pages of nobody.
+		// One of three checks must find any corrupted byte: the room's rows, the rest of its pages, or
+		// the unused pages.
 		at := rapid.Uint64Range(0, c.engine.Meta.Offset-1).Draw(t, "spoiled")
 		c.regions[0][at] ^= byte(rapid.IntRange(1, 255).Draw(t, "xor"))
 		c.Check(&d, 7, &held, from, to)

@@ -70,7 +70,7 @@ func TestScalesHoldWhatIsDrawn(t *testing.T) {
 	}
 }
 
-// isXML reads a text to its end: it is an SVG with a line.
+// isXML checks that text is a well-formed SVG with at least one line.
 func isXML(t *testing.T, text string) {
 	t.Helper()
 	names := map[string]int{}

@@ -16,12 +16,12 @@ const azureSample = `TIMESTAMP,ContextTokens,GeneratedTokens
 2023-11-17 00:00:00.5000000,110,27
 `
 
-// azureRequests is what azureSample says, in every form.
+// azureRequests holds the requests of azureSample.
 var azureRequests = []Request{
 	{0, 4808, 0}, {52 * time.Millisecond, 3180, 0}, {5*time.Hour + 42*time.Minute + 56*time.Second + 520_040*time.Microsecond, 110, 0},
 }
 
-// rewrite replaces parts of a sample, each of which has to be there.
+// rewrite replaces parts of a sample. It fails the test if a part is missing.
 func rewrite(t *testing.T, sample string, oldnew ...string) string {
 	t.Helper()
 	for i := 0; i < len(oldnew); i += 2 {
@@ -159,8 +159,7 @@ func TestWhatATraceLeavesOpenIsRefusedWithTheWayOut(t *testing.T) {
 	}
 }
 
-// Time on a shared machine says little, so what is allocated is compared: whatever copies or
-// keeps all that came before would show in it.
+// The test compares allocations, because timing is unreliable on a shared machine.
 func TestTenTimesTheTraceTakesTenTimesTheWork(t *testing.T) {
 	requests := func(sample string) string { _, rest, _ := strings.Cut(sample, "\n"); return rest }
 	for name, c := range map[string][2]string{

@@ -115,13 +115,13 @@ func TestThePublishedTracesReadToTheirEnd(t *testing.T) {
 	}
 }
 
-// figures are what the made workload has to share with the published trace.
+// figures holds the statistics that the generator must share with the published trace.
 type figures struct {
 	lengths  []uint64 // ascending
 	mean     float64
-	reuse    []float64   // of prompts with more than one known block, ascending
-	shared   [10]float64 // by tenth of the lengths
-	prefixes float64     // part of all tokens
+	reuse    []float64   // shared fraction of the prompts that share more than one block, ascending
+	shared   [10]float64 // per decile of prompt length
+	prefixes float64     // shared fraction of all tokens
 }
 
 func figuresOf(all []Request) *figures {
@@ -224,7 +224,7 @@ func TestPaceStretchesArrivals(t *testing.T) {
 		t.Errorf("got %v", got)
 	}
 	Pace(requests, 0)
-	Pace(requests, 10) // all at once: evenly
+	Pace(requests, 10) // simultaneous arrivals are spread evenly
 	if got := at(); !slices.Equal(got, []time.Duration{0, 100 * time.Millisecond, 200 * time.Millisecond}) {
 		t.Errorf("got %v", got)
 	}

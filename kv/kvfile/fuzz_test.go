@@ -7,7 +7,7 @@ import (
 	"kvferry/kv"
 )
 
-// everything is a file with every field that there is.
+// everything is a file that uses nearly every field.
 const everything = `model:
   id: hybrid
   revision: "2"
@@ -39,7 +39,7 @@ page_tokens: 16
 layout: nhd
 `
 
-// deploymentSeeds are files that a fuzzer begins with, sound and not.
+// deploymentSeeds returns valid and invalid files for the seed corpus.
 func deploymentSeeds() []string {
 	seeds := []string{sound1, asJSON, ofReadme, everything}
 	for _, change := range [][2]string{
@@ -61,8 +61,7 @@ func deploymentSeeds() []string {
 	return seeds
 }
 
-// fieldsOfFile are names of which every error about a field has one, and what
-// errors about the whole file say.
+// fieldsOfFile lists the field names and file-level messages. Every error must contain one of them.
 var fieldsOfFile = []string{
 	"model", "parallel", "pp_layers", "page_tokens", "layout", "page_align", "slots",
 	"name", "kind", "layers", "heads", "head_bytes", "dtype", "optional", "row_tokens", "window", "slot_rows", "tensor", "components",
@@ -70,13 +69,13 @@ var fieldsOfFile = []string{
 	"in another encoding", "want text", "indented by a tab",
 }
 
-// FuzzDeployment: a file is refused by file and field, or it can be laid out or is
-// refused by field, and matched with itself and with another.
+// Every rejection names the file and a field. Every accepted deployment can be laid out and matched,
+// or gives a reason that names a field.
 func FuzzDeployment(f *testing.F) {
 	for _, s := range deploymentSeeds() {
 		f.Add([]byte(s))
 	}
-	for _, s := range []string{"\x94", "PK\x03\x04", "%PDF-1.7", "model:\n\tid: m\n  revision: r\n"} { // no deployments
+	for _, s := range []string{"\x94", "PK\x03\x04", "%PDF-1.7", "model:\n\tid: m\n  revision: r\n"} { // not deployments at all
 		f.Add([]byte(s))
 	}
 	for _, text := range []string{ofReadme, everything} {
@@ -118,7 +117,7 @@ func FuzzDeployment(f *testing.F) {
 	})
 }
 
-// each is the errors that were joined.
+// each splits a joined error.
 func each(err error) []error {
 	if joined, ok := err.(interface{ Unwrap() []error }); ok {
 		return joined.Unwrap()
@@ -135,7 +134,7 @@ func namesOne(text string) bool {
 	return false
 }
 
-// tooMany answers whether a deployment has more tensors than a fuzzer has time for.
+// tooMany reports whether a deployment is too large to fuzz quickly.
 func tooMany(d *kv.Deployment) bool {
 	tensors := uint64(0)
 	for _, c := range d.Model.Components {

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// TestTenTimesTheFileTakesTenTimesTheTime: the time to refuse a file grows with its length alone, whatever it has too many
-// of, and the error stays short. Comparing each entry with all others would take a hundred times as long.
+// Rejecting an oversized file takes linear time, and the error stays short. A quadratic parser would
+// take a hundred times as long.
 func TestTenTimesTheFileTakesTenTimesTheTime(t *testing.T) {
 	const head = "model:\n  id: m\n  components:\n"
 	component := func(name, layers string) string {

@@ -11,26 +11,25 @@ import (
 	"kvferry/internal/agent"
 )
 
-// held is what a process holds when no room is open.
+// held is the resource usage of a process with no open rooms.
 type held struct {
 	goroutines, files int
-	memory            uint64 // bytes of its own, pools apart: those are of one size
+	memory            uint64 // private bytes, excluding the fixed-size pools
 }
 
 func (h held) String() string {
 	return fmt.Sprintf("%d goroutines, %d descriptors, %.1f MB", h.goroutines, h.files, float64(h.memory)/1e6)
 }
 
-// more is what a process may hold beyond its base. Goroutines and descriptors come with
-// connections, and a pair may have one more, on its way out: a leak of one a fault is seen by
-// the next faults. Memory is what the runtime keeps in pieces that are not empty.
+// more is the allowed growth over the baseline. A pair may still be closing one old connection, and
+// the Go runtime keeps partly used memory. A leak per fault adds up, so later faults expose it.
 var more = held{goroutines: 12, files: 6, memory: 24 << 20}
 
 func (h held) above(base held) bool {
 	return h.goroutines > base.goroutines+more.goroutines || h.files > base.files+more.files || h.memory > base.memory+more.memory
 }
 
-// look asks a process what it holds, and whether anything was written outside of rooms.
+// look returns the resource usage of a process, and checks for writes outside of rooms.
 func (p *process) look(t *testing.T) (held, *agent.Event) {
 	t.Helper()
 	e := p.ask(t, agent.Command{Op: agent.Stat})
@@ -57,7 +56,7 @@ func (p *process) look(t *testing.T) (held, *agent.Event) {
 	return h, e
 }
 
-// settle waits until all nodes hold no more than at first, and returns the most that one does.
+// settle waits until every node is back near its baseline, and returns the highest usage.
 func (c *cluster) settle() (most held) {
 	c.t.Helper()
 	for stop := time.Now().Add(settleWait); ; time.Sleep(500 * time.Millisecond) {

@@ -1,6 +1,6 @@
-// Package chaos plays faults on real nodes: processes on hosts of their own, which are
-// network namespaces, with a router that sends requests all the while. After each fault it
-// looks at how every room ended, at every byte, and at what the processes still hold.
+// Package chaos injects faults into real nodes under load. Each node is a process in its own network
+// namespace. After each fault, the test checks every room's outcome, every byte, and the resource
+// usage of every process.
 package chaos
 
 import (
@@ -22,14 +22,14 @@ var (
 )
 
 const (
-	// healMost is how soon after the end of a fault all pairs carry rooms again.
+	// healMost bounds the time from the end of a fault until all pairs transfer rooms again.
 	healMost = 10 * time.Second
 
-	// endMost is how long the last rooms may take, when no more come: longer than every
-	// limit of a room, on a machine that does much else.
+	// endMost bounds the wait for the last rooms. It exceeds every room time-out, even on a busy
+	// machine.
 	endMost = 3 * time.Minute
 
-	// settleWait is how long what is left of rooms and connections may take to go.
+	// settleWait bounds the wait for the resources of old rooms and connections to be released.
 	settleWait = 90 * time.Second
 
 	warmUp = 10 * time.Second
@@ -40,7 +40,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// asked tells whether somebody wants minutes of chaos: who names the test does.
+// asked reports whether the test was requested explicitly, by name or with -soak.
 func asked() bool {
 	return *soak > 0 || strings.Contains(flag.Lookup("test.run").Value.String(), "Chaos")
 }
@@ -70,8 +70,7 @@ func TestChaos(t *testing.T) {
 	}
 }
 
-// warm plays without a fault, until every pool and buffer was used, and remembers what the
-// processes hold then.
+// warm runs without faults until all pools and buffers are in use, and records the baseline usage.
 func (c *cluster) warm() {
 	c.t.Helper()
 	c.load.reset(nil)
@@ -87,7 +86,7 @@ func (c *cluster) warm() {
 	c.t.Logf("%d rooms with %.0f MB in %v", count.complete, float64(count.bytes)/1e6, warmUp)
 }
 
-// play is one fault, under load, and all that is looked at after it.
+// play injects one fault under load and runs all checks.
 func (c *cluster) play(f *fault) row {
 	c.t.Helper()
 	victim := c.pick(f)
@@ -108,8 +107,8 @@ func (c *cluster) play(f *fault) row {
 	return r
 }
 
-// heal waits until a room of each pair is complete and everybody sees everybody, and says
-// how long that took.
+// heal waits until every pair has completed a room and every node sees all members. It returns the
+// time taken.
 func (c *cluster) heal() time.Duration {
 	c.t.Helper()
 	since := time.Now()
@@ -145,7 +144,7 @@ func (c *cluster) heal() time.Duration {
 	return time.Since(since)
 }
 
-// end stops the load, and waits until every request is complete and every leg has ended.
+// end stops the load, and waits until every request is complete and every room has ended.
 func (c *cluster) end(after string) tally {
 	c.t.Helper()
 	c.load.on(false)
@@ -165,14 +164,14 @@ func (c *cluster) end(after string) tally {
 	return count
 }
 
-// on begins or stops new requests.
+// on starts or stops new requests.
 func (l *load) on(running bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.running = running
 }
 
-// reset begins to count anew.
+// reset clears the counts.
 func (l *load) reset(spared func(prefill, decode int) bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -185,7 +184,7 @@ func (l *load) result() (tally, []string) {
 	return l.count, l.wrong
 }
 
-// open is what has not ended, in words.
+// open describes the rooms and requests that have not ended.
 func (l *load) open() (open []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

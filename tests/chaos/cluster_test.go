@@ -18,7 +18,7 @@ import (
 	"kvferry/kv"
 )
 
-// Two prefill instances and two decode instances, each of one engine on a host of its own.
+// There are two prefill and two decode instances. Each has one engine on its own host.
 const hosts = 4
 
 var (
@@ -26,14 +26,14 @@ var (
 	decodes  = []int{2, 3}
 )
 
-// poolPages is each engine's, of 16 tokens: twice what the largest rooms of a full router
-// need, and little to look at.
+// poolPages is the number of 16-token pages per engine. It is enough for the router's load, and small
+// enough to check quickly.
 const poolPages = 1024
 
-// deadMemory is gossip's memory of the dead here: partitions last longer.
+// deadMemory is how long gossip remembers a dead node. It is shorter than the partitions.
 const deadMemory = 3 * time.Second
 
-// diskBytes is the disk of the logs.
+// diskBytes is the size of the log disk.
 const diskBytes = 64 << 20
 
 func roleOf(host int) string {
@@ -45,7 +45,7 @@ func roleOf(host int) string {
 
 func nameOf(host int) string { return fmt.Sprintf("%s-%d", roleOf(host), host%len(prefills)) }
 
-// cluster is the nodes and what is between them.
+// cluster holds the nodes, their network and the router.
 type cluster struct {
 	t       *testing.T
 	net     *network
@@ -53,7 +53,7 @@ type cluster struct {
 	logs    string // on a small disk
 	load    *load
 	rng     *rand.Rand
-	nodes   [hosts]*process // guarded by load.mu; nil: not there
+	nodes   [hosts]*process // guarded by load.mu; nil while a node is down
 	base    [hosts]held
 }
 
@@ -92,7 +92,7 @@ func newCluster(t *testing.T, seed uint64) *cluster {
 	return c
 }
 
-// keepLogs leaves the logs of a failed run for who looks into it.
+// keepLogs copies the logs to a directory that outlives the test.
 func (c *cluster) keepLogs() {
 	dir, err := os.MkdirTemp("", "kvferry-chaos-logs-")
 	if err == nil {
@@ -101,7 +101,7 @@ func (c *cluster) keepLogs() {
 	c.t.Logf("logs are in %s (%v)", dir, err)
 }
 
-// deployment is every instance's: a small model whose rooms take some megabytes.
+// deployment returns the deployment of all instances: a small model with rooms of a few megabytes.
 func (c *cluster) deployment() kv.Deployment {
 	component := func(name string) kv.Component {
 		return kv.Component{Name: name, Kind: kv.Paged, Layers: []int{0, 1, 2, 3}, Heads: 4, HeadBytes: 128, DType: kv.BF16}
@@ -112,7 +112,7 @@ func (c *cluster) deployment() kv.Deployment {
 	}
 }
 
-// up starts a node where none is.
+// up starts the node of a host.
 func (c *cluster) up(host int) {
 	c.t.Helper()
 	p := c.launch(host)
@@ -131,7 +131,7 @@ func (c *cluster) down(host int) {
 	p.kill()
 }
 
-// fill leaves no byte on the disk of the logs, and none in the last page of a log.
+// fill fills the log disk completely, including the last page of each log file.
 func (c *cluster) fill() {
 	c.t.Helper()
 	logs, err := filepath.Glob(filepath.Join(c.logs, "*.log"))
@@ -144,7 +144,7 @@ func (c *cluster) fill() {
 	}
 }
 
-// write appends lines to a file, as many of n as the disk takes.
+// write appends up to n newlines to a file, and expects the disk to run full.
 func (c *cluster) write(name string, n int) {
 	c.t.Helper()
 	f, err := os.OpenFile(filepath.Join(c.logs, name), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)

@@ -5,15 +5,15 @@ import (
 	"time"
 )
 
-// fault is one thing that happens to a cluster, and then is over.
+// fault is a temporary failure.
 type fault struct {
 	name   string
 	lasts  time.Duration
-	victim string // role of the node that it is about; "": any
+	victim string // role of the affected node; empty for any
 	begin  func(c *cluster, victim int)
 	end    func(c *cluster, victim int)
 
-	// spares says between which two nodes no room may fail.
+	// spares reports whether the rooms of a pair must survive the fault.
 	spares func(victim, prefill, decode int) bool
 }
 
@@ -28,11 +28,11 @@ func goOn(c *cluster, victim int)                { c.nodes[victim].signal(c.t, s
 func connect(c *cluster, _ int)                  { c.net.dropNothing() }
 func losing(rule string) func(c *cluster, _ int) { return func(c *cluster, _ int) { c.net.drop(rule) } }
 
-// longerThanMemory is how long a partition lasts: the others are dead after some 5 s, and
-// forgotten after deadMemory.
+// longerThanMemory is the duration of a partition. Nodes are declared dead after about 5 s, and
+// forgotten deadMemory later.
 const longerThanMemory = 12 * time.Second
 
-// faults are what is played, in this order.
+// faults lists the faults in the order of injection.
 var faults = []fault{
 	{name: "kill -9 of decode, back after 4 s", lasts: 4 * time.Second, victim: "decode", begin: kill, end: restart, spares: theOthers},
 	{name: "kill -9 of prefill, back after 4 s", lasts: 4 * time.Second, victim: "prefill", begin: kill, end: restart, spares: theOthers},
@@ -79,7 +79,7 @@ func allBut(victim int) (others []int) {
 	return others
 }
 
-// pick is the host that a fault is about.
+// pick chooses the victim's host.
 func (c *cluster) pick(f *fault) int {
 	switch f.victim {
 	case "prefill":

@@ -8,10 +8,10 @@ import (
 	"kvferry/internal/pattern"
 )
 
-// unknown is the one end that fits both others.
+// unknown is the only outcome that is consistent with both success and failure at the other side.
 const unknown = "CAUSE_UNKNOWN_OUTCOME"
 
-// faultsOf is what must not be in the two ends of an attempt.
+// faultsOf returns the violations in the two outcomes of an attempt.
 func faultsOf(a *attempt) (faults []string) {
 	for _, g := range a.sides {
 		if g.end == nil {
@@ -31,7 +31,6 @@ func faultsOf(a *attempt) (faults []string) {
 	return faults
 }
 
-// The judge sees each kind of end that must not be.
 func TestTheJudgeSeesWhatItIsFor(t *testing.T) {
 	ok := &agent.Event{OK: true}
 	lost := &agent.Event{Kind: "CAUSE_PEER_LOST", Reason: "peer lost"}

@@ -11,55 +11,55 @@ import (
 )
 
 const (
-	// roomEvery is the time between two requests, and openMost the attempts that a router
-	// has open at one decode instance: a slow one gets fewer.
+	// roomEvery is the time between requests. openMost bounds the open attempts per decode instance,
+	// so a slow instance gets fewer requests.
 	roomEvery = 60 * time.Millisecond
 	openMost  = 8
 
 	// roomWait is how long a room may wait for pages, and for the other side.
 	roomWait = 15 * time.Second
 
-	// A request that failed is tried again, later each time.
+	// A failed request is retried with exponential back-off.
 	retryFirst = 100 * time.Millisecond
 	retryMost  = time.Second
 
 	tokensMost = 2048
 )
 
-// load is the router: it sends requests to random pairs of instances, and those that fail
-// once more, as another attempt, until they are complete. It also judges how rooms ended.
+// load is the router. It sends requests to random pairs of instances, retries them until they
+// complete, and checks the outcomes.
 type load struct {
 	cluster *cluster
 
 	mu       sync.Mutex // guards the rest
 	rng      *rand.Rand
 	running  bool
-	last     uint64              // request
+	last     uint64              // number of the latest request
 	waiting  int                 // requests that are not complete
 	attempts map[string]*attempt // open, by room and attempt
 	count    tally
-	spared   func(prefill, decode int) bool // nothing may fail between these now
-	wrong    []string                       // what must not be
+	spared   func(prefill, decode int) bool // the pairs whose rooms must not fail
+	wrong    []string                       // violations found
 }
 
-// tally is what came of the requests of a while.
+// tally counts the outcomes since the last reset.
 type tally struct {
 	complete int
 	bytes    uint64
 	failed   map[string]int // attempts, by cause
 }
 
-// request is one that a user waits for.
+// request is one user request, across all its attempts.
 type request struct {
 	room           uint64
 	prefix, tokens uint64
 	attempt        uint32
 	prefill        int // -1: any
 	decode         int
-	complete       func() // nil: nobody waits
+	complete       func() // called on completion; may be nil
 }
 
-// attempt is two legs, each of one life of a node.
+// attempt is one try of a request, between two specific processes.
 type attempt struct {
 	request *request
 	number  uint32
@@ -95,11 +95,11 @@ func (l *load) run(stop <-chan struct{}) {
 	}
 }
 
-// newLocked sends a request, unless all that may take it have enough.
+// newLocked sends a request, unless all decode instances are full.
 func (l *load) newLocked(prefill, decode int, complete func()) {
 	// Most requests are short, some long.
 	tokens := 16 + uint64(tokensMost*l.rng.Float64()*l.rng.Float64()*l.rng.Float64())
-	if complete != nil { // somebody waits to see whether a pair works, and not for the line
+	if complete != nil { // a health probe is short, so that bandwidth does not delay it
 		tokens = 64
 	}
 	q := &request{tokens: tokens, prefill: prefill, decode: decode, complete: complete}
@@ -115,7 +115,7 @@ func (l *load) newLocked(prefill, decode int, complete func()) {
 	l.tryLocked(q)
 }
 
-// pickLocked is one of the hosts that runs and has room, -1 for none.
+// pickLocked returns a random running host with spare capacity, or -1.
 func (l *load) pickLocked(among []int) int {
 	open := map[int]int{}
 	for _, a := range l.attempts {
@@ -161,7 +161,7 @@ func (l *load) later(q *request) {
 	})
 }
 
-// ended is told how a leg ended.
+// ended records the outcome of a room at one process.
 func (l *load) ended(p *process, e *agent.Event) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -182,7 +182,7 @@ func (l *load) ended(p *process, e *agent.Event) {
 	l.judgeLocked(name, a)
 }
 
-// gone is told that a process has ended.
+// gone records that a process has exited.
 func (l *load) gone(p *process) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -196,7 +196,7 @@ func (l *load) gone(p *process) {
 	}
 }
 
-// judgeLocked looks at an attempt of which a leg ended.
+// judgeLocked retries or checks an attempt after one of its sides has ended.
 func (l *load) judgeLocked(name string, a *attempt) {
 	q := a.request
 	for _, g := range a.sides {
@@ -226,7 +226,7 @@ func (l *load) judgeLocked(name string, a *attempt) {
 	}
 }
 
-// failedLocked counts the first end of an attempt that failed.
+// failedLocked counts the first failure of an attempt.
 func (l *load) failedLocked(name string, a *attempt, g side) {
 	cause := "its process was killed"
 	if g.end != nil {

@@ -10,23 +10,22 @@ import (
 	"time"
 )
 
-// network is a namespace for each node, as hosts have, and one that is the switch between
-// them. All faults of the network are made in the switch, so a node sees nothing but what
-// comes and what does not.
+// network has one namespace per host and one for the switch. All network faults are injected in the
+// switch, so a node sees only their effect on packets.
 type network struct {
 	t     *testing.T
 	id    int
-	relay *exec.Cmd // nil: packets go through the switch without one
+	relay *exec.Cmd // nil unless a delay is injected
 }
 
-// megabits is the rate of every host's line: so slow that some rooms are always on their
-// way, and that the processors have time for other things.
+// megabits is each host's link rate. It is low, so that rooms are always in flight and the CPUs are
+// not saturated.
 const megabits = 100
 
-// tools are the programs that make it, and the packages that have them.
+// tools maps the required programs to their packages.
 var tools = map[string]string{"ip": "iproute2", "tc": "iproute2", "nft": "nftables"}
 
-// skipWithout skips where namespaces cannot be made.
+// skipWithout skips the test if namespaces cannot be created.
 func skipWithout(t *testing.T) {
 	t.Helper()
 	if os.Geteuid() != 0 {
@@ -58,8 +57,8 @@ func newNetwork(t *testing.T, hosts int) *network {
 		n.run("ip", "-n", n.host(i), "link", "set", "eth0", "up")
 		n.run("ip", "-n", n.host(i), "link", "set", "lo", "up")
 		n.limit(i, megabits)
-		// The one that namespaces may always choose. With bbr a path that becomes longer is taken
-		// for a slow one.
+		// This algorithm is always available in a namespace. bbr would mistake added delay for lower
+		// bandwidth.
 		n.run("ip", "netns", "exec", n.host(i), "sh", "-c", "echo reno >/proc/sys/net/ipv4/tcp_congestion_control")
 	}
 	n.inSwitch("nft", "add", "table", "bridge", "chaos")
@@ -90,13 +89,13 @@ func (n *network) inSwitch(args ...string) {
 	n.run(append([]string{"ip", "netns", "exec", n.sw()}, args...)...)
 }
 
-// drop loses what goes through the switch and fits the rule of nft; "" is everything.
+// drop discards the packets that match an nft rule. An empty rule matches all packets.
 func (n *network) drop(rule string) {
 	n.t.Helper()
 	n.inSwitch("nft", "add rule bridge chaos forward "+rule+" drop")
 }
 
-// cut loses everything between two groups of hosts.
+// cut discards all packets between two groups of hosts.
 func (n *network) cut(a, b []int) {
 	n.t.Helper()
 	n.drop(fmt.Sprintf("iifname %s oifname %s", ports(a), ports(b)))
@@ -116,7 +115,7 @@ func (n *network) dropNothing() {
 	n.inSwitch("nft", "flush", "chain", "bridge", "chaos", "forward")
 }
 
-// limit bounds what a host sends and what it gets, each.
+// limit sets a host's link rate in both directions.
 func (n *network) limit(host, megabits int) {
 	n.t.Helper()
 	rate := []string{"root", "tbf", "rate", fmt.Sprintf("%dmbit", megabits), "burst", "64kb", "latency", "100ms"}
@@ -124,7 +123,7 @@ func (n *network) limit(host, megabits int) {
 	n.run(append([]string{"tc", "-n", n.host(host), "qdisc", "replace", "dev", "eth0"}, rate...)...)
 }
 
-// delay puts a relay between a host and the switch, which holds every frame for a while.
+// delay inserts a delaying relay between a host and the switch.
 func (n *network) delay(host int, by time.Duration) {
 	n.t.Helper()
 	n.inSwitch("ip", "link", "add", "relay0", "type", "veth", "peer", "name", "relay1")
@@ -152,7 +151,7 @@ func (n *network) delay(host int, by time.Duration) {
 	n.moveLink(port(host), "relay1")
 }
 
-// moveLink has the switch reach a host by another of its ports, from one packet to the next.
+// moveLink moves a host's traffic to another switch port without interruption.
 func (n *network) moveLink(from, to string) {
 	n.t.Helper()
 	c := exec.Command("ip", "-n", n.sw(), "-batch", "-")

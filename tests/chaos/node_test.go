@@ -12,10 +12,10 @@ import (
 	"kvferry/internal/agent"
 )
 
-// answerWait is how long a process may take for an answer, on a machine that does much else.
+// answerWait bounds the wait for a node's answer. It is generous even for a busy machine.
 const answerWait = time.Minute
 
-// gossipPort is every node's: each has an address of its own.
+// gossipPort is the same for all nodes, because each has its own address.
 const gossipPort = 7946
 
 // process is one incarnation of a node, with its engine.
@@ -71,7 +71,7 @@ func (c *cluster) attach(p *process) {
 	p.ask(c.t, agent.Command{Op: agent.Attach, Engine: engine, Wait: answerWait})
 }
 
-// ask gives a command and waits for its answer.
+// ask sends a command and waits for its answer.
 func (p *process) ask(t *testing.T, c agent.Command) *agent.Event {
 	t.Helper()
 	p.Send(c)
@@ -101,7 +101,7 @@ func (p *process) signal(t *testing.T, s syscall.Signal) {
 	}
 }
 
-// kill ends the process at once, and returns when it is reaped.
+// kill kills the process and waits until it is reaped.
 func (p *process) kill() {
 	p.Kill()
 	<-p.ended

@@ -12,15 +12,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// relayEnv makes this test binary a relay: DEVICE,DEVICE,DELAY. It carries whole frames
-// between two devices, so that UDP, TCP and ARP alike are late; kernels often lack netem,
-// which would do the same.
+// relayEnv, set to DEVICE,DEVICE,DELAY, makes the test binary a relay. The relay delays whole frames,
+// so it affects UDP, TCP and ARP alike. It replaces netem, which many kernels lack.
 const relayEnv = "KVFERRY_CHAOS_RELAY"
 
-// relayQueue bounds the frames on their way, as a long line does.
+// relayQueue bounds the frames in transit.
 const relayQueue = 4096
 
-// frameMax is a frame before its segmentation, with the header that tells of it.
+// frameMax bounds a frame before segmentation, including its offload header.
 const frameMax = 1 << 17
 
 type frame struct {
@@ -53,14 +52,14 @@ func relay(setting string) error {
 	return <-failed
 }
 
-// openDevice reads and writes the frames of a device. Each has a header of the kernel's
-// before it, for what was left to the card: checksums, and the cutting of large frames.
+// openDevice opens a packet socket on a device. Each frame starts with a kernel header for checksum
+// and segmentation offload.
 func openDevice(name string) (int, error) {
 	device, err := net.InterfaceByName(name)
 	if err != nil {
 		return 0, err
 	}
-	const all = unix.ETH_P_ALL<<8&0xff00 | unix.ETH_P_ALL>>8 // in the order of networks
+	const all = unix.ETH_P_ALL<<8&0xff00 | unix.ETH_P_ALL>>8 // network byte order
 	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, all)
 	if err != nil {
 		return 0, err
@@ -76,7 +75,7 @@ func openDevice(name string) (int, error) {
 	return fd, unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: all, Ifindex: device.Index})
 }
 
-// take reads frames; those that come when too many are on their way are lost.
+// take reads frames, and drops them when the queue is full.
 func take(from int, delay time.Duration, queue chan<- frame) error {
 	buffer := make([]byte, frameMax)
 	for {
@@ -88,7 +87,7 @@ func take(from int, delay time.Duration, queue chan<- frame) error {
 			return err
 		}
 		if at, ok := sender.(*unix.SockaddrLinklayer); !ok || at.Pkttype == unix.PACKET_OUTGOING {
-			continue // our own
+			continue // sent by this relay
 		}
 		select {
 		case queue <- frame{time.Now().Add(delay), append([]byte(nil), buffer[:n]...)}:
@@ -100,7 +99,7 @@ func take(from int, delay time.Duration, queue chan<- frame) error {
 func pass(to int, queue <-chan frame) error {
 	for f := range queue {
 		time.Sleep(time.Until(f.due))
-		// A frame that the device does not take is lost, as on any line.
+		// A frame that the device rejects is dropped, as on a real link.
 		if _, err := unix.Write(to, f.bytes); err == unix.EBADF || err == unix.ENETDOWN {
 			return err
 		}
@@ -108,7 +107,7 @@ func pass(to int, queue <-chan frame) error {
 	return nil
 }
 
-// beRelay ends the process, if it is one.
+// beRelay runs the relay and exits if relayEnv is set.
 func beRelay() {
 	if setting := os.Getenv(relayEnv); setting != "" {
 		fmt.Fprintln(os.Stderr, relay(setting))

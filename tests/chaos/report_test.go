@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// row is what came of one fault.
+// row is the result of one fault.
 type row struct {
 	tally
 	held
@@ -26,7 +26,7 @@ type report struct {
 
 func (r *report) add(x row) { r.rows = append(r.rows, x) }
 
-// causes is how often rooms failed, by cause, the most frequent first.
+// causes formats the failure counts, most frequent first.
 func causes(failed map[string]int) string {
 	names := slices.SortedFunc(maps.Keys(failed), func(a, b string) int {
 		if failed[a] != failed[b] {
@@ -43,7 +43,7 @@ func causes(failed map[string]int) string {
 	return strings.Join(names, ", ")
 }
 
-// sum is all rows in one: with the slowest heal and the most that was held.
+// sum adds up all rows. It keeps the maximum of the heal times and of the resource usage.
 func (r *report) sum() row {
 	all := row{fault: fmt.Sprintf("all %d", len(r.rows)), tally: tally{failed: map[string]int{}}, took: time.Since(r.began)}
 	for _, x := range r.rows {
@@ -58,7 +58,7 @@ func (r *report) sum() row {
 	return all
 }
 
-// minute prints a line of a soak, once a minute.
+// minute prints a soak's progress once a minute.
 func (r *report) minute(t *testing.T) {
 	if time.Since(r.said) < time.Minute {
 		return
@@ -69,7 +69,7 @@ func (r *report) minute(t *testing.T) {
 		all.took.Round(time.Second), len(r.rows), all.complete, causes(all.failed), last.held)
 }
 
-// print is the table of all faults, as docs/chaos.md has it.
+// print prints the table of faults in the format of docs/chaos.md.
 func (r *report) print(t *testing.T) {
 	rows := r.rows
 	if *soak > 0 {
@@ -84,7 +84,7 @@ func (r *report) print(t *testing.T) {
 	t.Logf("%s%v in all", b.String(), time.Since(r.began).Round(time.Second))
 }
 
-// byFault is one row for each kind of fault, with how often it was played.
+// byFault merges the rows of each kind of fault, and counts them.
 func (r *report) byFault() (rows []row) {
 	for _, f := range faults {
 		one := &report{began: r.began}

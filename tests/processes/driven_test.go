@@ -13,19 +13,18 @@ import (
 	"kvferry/kv"
 )
 
-// driven is a node in a process of its own with one engine, which opens rooms as it is
-// told, fills or checks their memory, and says how they ended. The instance has its name.
+// driven is a child node with one engine. The engine's instance has the node's name.
 type driven struct {
 	*agent.Node
 	name  string
 	log   *logged
-	ended chan struct{} // when its process has
+	ended chan struct{} // closed when the process has exited
 
 	mu    sync.Mutex
 	rooms map[uint64]chan agent.Event
 }
 
-// drive starts a node and attaches its engine. namespace may be "", for that of the test.
+// drive starts a node and attaches its engine. An empty namespace means the test's own.
 func drive(t *testing.T, namespace, name string, prefill bool, d kv.Deployment, pages uint32, args ...string) *driven {
 	t.Helper()
 	path, err := program()
@@ -73,13 +72,12 @@ func (n *driven) read() {
 	}
 }
 
-// kill is kill -9.
 func (n *driven) kill() {
 	n.Kill()
 	<-n.ended
 }
 
-// leg opens a leg of a room.
+// open opens this node's side of a room.
 func (n *driven) open(room uint64, from string, tokens uint64, wait time.Duration) chan agent.Event {
 	end := make(chan agent.Event, 1)
 	n.mu.Lock()
@@ -89,11 +87,10 @@ func (n *driven) open(room uint64, from string, tokens uint64, wait time.Duratio
 	return end
 }
 
-// drivenRoom carries a room, and says what went wrong. Each leg has to end within its limit and
-// some seconds, unless its process does.
+// drivenRoom transfers one room. Each side must report an outcome in time, unless its process exits.
 func drivenRoom(p, d *driven, room, tokens uint64, wait time.Duration) error {
 	sides := []chan agent.Event{d.open(room, p.name, tokens, wait), p.open(room, p.name, tokens, wait)}
-	over := time.After(wait + 40*time.Second) // of a room that has begun: no byte for 30 s
+	over := time.After(wait + 40*time.Second) // a started room fails after 30 s without progress
 	var failed error
 	for i, n := range []*driven{d, p} {
 		select {

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// a has IPv4 alone, c has IPv6 alone, and b has both. That a and c cannot reach each other is named
-// with both addresses, and a room between them ends at once.
+// Node a has only IPv4, c has only IPv6, and b has both. The logs report that a and c cannot reach
+// each other, and a room between them fails quickly.
 func TestNodesWithoutACommonIPVersionAreNamed(t *testing.T) {
 	t.Parallel()
 	s := newSegment(t, 3)
@@ -25,13 +25,13 @@ func TestNodesWithoutACommonIPVersionAreNamed(t *testing.T) {
 	if err := drivenRoom(a, b, 1, 100, 30*time.Second); err != nil {
 		t.Error(err)
 	}
-	// Both addresses are in the logs of both.
+	// Each log names both addresses.
 	awaitLog(t, a.log, "no way to the address", s.addresses[0]+":7946", "[fd00:232::3]:7946")
 	awaitLog(t, c.log, "no way to the address", s.addresses[0]+":7946", "[fd00:232::3]:7946")
 	if up := append(a.log.lines("member up", `"c#`), c.log.lines("member up", `"a#`)...); len(up) != 0 {
 		t.Errorf("a node that cannot be reached is a member: %s", up)
 	}
-	// The first room may have to wait until gossip tells where the instance is.
+	// The first room may have to wait for gossip to locate the instance.
 	for i, most := range []time.Duration{20 * time.Second, 2 * time.Second} {
 		since := time.Now()
 		select {

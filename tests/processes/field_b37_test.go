@@ -19,15 +19,15 @@ import (
 	"kvferry/tests/harness"
 )
 
-// running is a node that runs as a process of its own.
+// running is a node process without an engine.
 type running struct {
 	*logged
 	cmd     *exec.Cmd
-	address string // of its gossip
+	address string // gossip address
 }
 
-// run starts a node and waits until it listens. before is what it is started with: none
-// here, unshare or ip elsewhere.
+// run starts a node and waits until it listens. before is an optional wrapper command, such as unshare
+// or ip.
 func run(t *testing.T, before []string, args ...string) *running {
 	t.Helper()
 	path, err := program()
@@ -47,7 +47,7 @@ func run(t *testing.T, before []string, args ...string) *running {
 	return r
 }
 
-// files is how many descriptors the process has.
+// files counts the open file descriptors of the process.
 func (r *running) files(t *testing.T) int {
 	t.Helper()
 	all, err := os.ReadDir(filepath.Join("/proc", fmt.Sprint(r.cmd.Process.Pid), "fd"))
@@ -57,8 +57,7 @@ func (r *running) files(t *testing.T) int {
 	return len(all)
 }
 
-// A prefill engine is paired with 128 decode ranks on four nodes. It has four sessions: one
-// for each node. (512 ranks on 16 nodes say the same.)
+// A prefill engine paired with 128 decode ranks on four nodes has four sessions, one per node.
 func TestFieldB37ANodeHasOneSessionForAllItsRanks(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		s := &harness.Sessions{Open: map[string]int{}}
@@ -88,9 +87,9 @@ func TestFieldB37ANodeHasOneSessionForAllItsRanks(t *testing.T) {
 	})
 }
 
-// Nodes come and are killed, one after another: the descriptors of who stays are as many
-// as before. When it has none left, newcomers are not reached, and the log says why; the
-// peer that it has stays connected; and with descriptors again it reaches the newcomers.
+// A node leaks no descriptors while other nodes join and are killed. When it runs out of descriptors,
+// it logs why it cannot reach new nodes and keeps its existing peer. It reaches the new nodes once
+// descriptors are available again.
 func TestFieldB37DescriptorsLevelOffAndTheirLimitIsSurvived(t *testing.T) {
 	harness.Long(t, "waits for descriptors")
 	a := run(t, nil, "--name", "a", "--bind", "127.0.0.1:0", "--providers", "tcp")
@@ -139,8 +138,8 @@ func TestFieldB37DescriptorsLevelOffAndTheirLimitIsSurvived(t *testing.T) {
 	awaitLog(t, late.logged, "link up", `"a#`)
 }
 
-// A process is asked to stop: alone, while its peer is frozen, and twice. It ends within
-// five seconds, and under its name and port it is a member again within two.
+// A node exits within five seconds of a signal: when alone, when its peer is frozen, and when signaled
+// twice. Restarted with the same name and port, it rejoins within two seconds.
 func TestFieldB42ASignalEndsAProcessInTime(t *testing.T) {
 	harness.Long(t, "waits for six processes")
 	a := run(t, nil, "--name", "a", "--bind", "127.0.0.1:0")

@@ -9,13 +9,13 @@ import (
 	"time"
 )
 
-// inside is the command that starts a program in a network namespace.
+// inside returns a command prefix that runs a program in a network namespace.
 func inside(namespace string, more ...string) []string {
 	return append([]string{"ip", "netns", "exec", namespace}, more...)
 }
 
-// Nodes have addresses of IPv6, as numbers, as names that have no other, and beside IPv4.
-// They reach each other by all of them, and one that is joined by four spellings is one.
+// Nodes reach each other by IPv6 literals, IPv6-only names and dual-stack names. A node joined through
+// four spellings of its address is still one member.
 func TestFieldB63NodesReachEachOtherByIPv6AndByName(t *testing.T) {
 	t.Run("loopback", func(t *testing.T) {
 		a := run(t, nil, "--name", "a", "--bind", "[::1]:0")
@@ -30,7 +30,7 @@ func TestFieldB63NodesReachEachOtherByIPv6AndByName(t *testing.T) {
 		device := strings.Fields(output(t, "ip", "-n", ns, "-o", "link", "show", "type", "veth"))[1]
 		device, _, _ = strings.Cut(strings.TrimSuffix(device, ":"), "@")
 		output(t, "ip", "-n", ns, "addr", "add", []string{"fd07::1/64", "fd07::2/64"}[i], "dev", device, "nodad")
-		etc := filepath.Join("/etc/netns", ns) // ip puts it over /etc for who runs there
+		etc := filepath.Join("/etc/netns", ns) // ip mounts these files over /etc inside the namespace
 		if err := os.MkdirAll(etc, 0o755); err != nil {
 			t.Skip(err)
 		}
@@ -67,13 +67,13 @@ func output(t *testing.T, command ...string) string {
 	return string(out)
 }
 
-// A bridge of containers comes first among the addresses of a host, and no other host
-// reaches it. A node that listens on all tells the address from which it reaches the seed;
-// where nothing says which one it is, it does not start, and names the setting.
+// The host's first address belongs to a container bridge that other hosts cannot reach. A node bound
+// to all addresses advertises the one that reaches its seed. Without a seed it refuses to start, and
+// names the setting.
 func TestFieldB48ANodeBehindABridgeTellsTheAddressThatOthersReach(t *testing.T) {
 	names, addresses := namespaces(t)
 	for _, ns := range names {
-		output(t, "ip", "-n", ns, "addr", "add", "172.17.0.1/16", "dev", "lo") // lo is the first
+		output(t, "ip", "-n", ns, "addr", "add", "172.17.0.1/16", "dev", "lo") // lo is listed first
 	}
 	a := run(t, inside(names[0]), "--name", "a", "--bind", "0.0.0.0:7946", "--advertise", addresses[0])
 	b := run(t, inside(names[1]), "--name", "b", "--bind", "0.0.0.0:7946", "--join", addresses[0])
@@ -92,9 +92,9 @@ func TestFieldB48ANodeBehindABridgeTellsTheAddressThatOthersReach(t *testing.T) 
 	}
 }
 
-// Two nodes share a host and its network, and are apart in another way, as containers are.
-// Whether they can share memory is found out by trying: they do, or use the next provider
-// and say why, once. A node that may use nothing else is refused by name.
+// Two nodes share a host and a network but are otherwise isolated, like containers. They try shared
+// memory. If that fails, they log the reason once and use the next provider. A node without another
+// provider is rejected with a reason.
 func TestFieldB75NodesOfOneHostThatAreApartFindAProvider(t *testing.T) {
 	a := run(t, nil, "--name", "a", "--bind", "127.0.0.1:0")
 	for name, before := range map[string][]string{

@@ -14,8 +14,8 @@ import (
 	"kvferry/tests/harness"
 )
 
-// segment is hosts of one network: namespaces at a switch, which is one too. Tests may have
-// several at once.
+// segment is a set of host namespaces connected by a switch namespace. Several segments can exist at
+// once.
 type segment struct {
 	t         *testing.T
 	id        int
@@ -25,7 +25,7 @@ type segment struct {
 
 var segments atomic.Int64
 
-// newSegment makes the hosts. The test skips where they cannot be made.
+// newSegment creates the hosts, or skips the test if it cannot.
 func newSegment(t *testing.T, hosts int) *segment {
 	t.Helper()
 	if os.Geteuid() != 0 {
@@ -80,7 +80,7 @@ func (s *segment) to(bridge string, hosts ...int) {
 	}
 }
 
-// drop loses every packet between two hosts, without a word to either, and heal ends it.
+// drop silently discards all packets between two hosts until heal is called.
 func (s *segment) drop(a, b int) (heal func()) {
 	s.t.Helper()
 	both := func(args ...string) {
@@ -94,7 +94,7 @@ func (s *segment) drop(a, b int) (heal func()) {
 			}
 		}
 	}
-	both("replace", "PEER", "lladdr", "02:00:00:00:00:99", "dev", "eth0", "nud", "permanent") // nobody's
+	both("replace", "PEER", "lladdr", "02:00:00:00:00:99", "dev", "eth0", "nud", "permanent") // an unused address
 	return func() { both("del", "PEER", "dev", "eth0") }
 }
 
@@ -105,9 +105,8 @@ func (s *segment) drive(i int, name string, prefill bool) *driven {
 		"--bind", s.addresses[i]+":7946", "--join", s.addresses[0]+":7946", "--providers", "tcp")
 }
 
-// B14: packets between one prefill and one decode host are lost for three seconds. Rooms of
-// that pair fail meanwhile, those of the other pairs do not; and when the network is well,
-// so is the pair, by itself.
+// B14: packets between one prefill host and one decode host are lost for three seconds. Only that
+// pair's rooms fail, and the pair recovers by itself.
 func TestFieldB14OneFaultDoesNotBlacklistAPair(t *testing.T) {
 	harness.Long(t, "waits for links to be given up")
 	t.Parallel()
@@ -147,7 +146,7 @@ func TestFieldB14OneFaultDoesNotBlacklistAPair(t *testing.T) {
 	}
 	took := time.Since(since)
 	t.Logf("well after %v", took)
-	if took > 10*time.Second { // hellos are up to 5 s apart (RedialMax), a dial may take one, and this machine is busy
+	if took > 10*time.Second { // allows for RedialMax (5 s), one dial and a busy machine
 		t.Errorf("the pair was well only after %v", took)
 	}
 	if up, down := len(p1.log.lines("\tpaired\t", `"d1"`)), len(p1.log.lines("pair down", `"d1"`)); up != down+1 {
@@ -157,8 +156,8 @@ func TestFieldB14OneFaultDoesNotBlacklistAPair(t *testing.T) {
 	load.Wait()
 }
 
-// B28: a network is cut for longer than gossip remembers the dead (30 s), in halves and with
-// one host alone. When it is whole again so is the cluster, and rooms cross where the cut was.
+// B28: a partition lasts longer than gossip remembers dead nodes (30 s). It splits the cluster in
+// half, or isolates one host. Afterwards the cluster merges, and rooms cross the former cut.
 func TestFieldB28PartsThatForgotEachOtherMerge(t *testing.T) {
 	harness.Long(t, "waits for 50 s")
 	for name, apart := range map[string][]int{"halves": {1, 3}, "one alone": {3}} {

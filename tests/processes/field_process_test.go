@@ -13,14 +13,14 @@ import (
 	"kvferry/tests/harness"
 )
 
-// B12: a process is killed under load and another takes its place, at the same address and
-// with the same name. Whoever is left goes on, and soon every pair moves data again; first
-// with decode, then with prefill. (Two of each, not four: every kind of pair is there.)
+// B12: a process is killed under load and restarted with the same name and address, first at decode
+// and then at prefill. The other nodes keep working, and all pairs recover. Two nodes per role cover
+// every kind of pair.
 func TestFieldB12WhoIsReplacedInPlaceIsPairedAgain(t *testing.T) {
 	harness.Long(t, "waits for processes to be replaced")
 	for _, provider := range []string{"tcp", "shm"} {
 		t.Run(provider, func(t *testing.T) {
-			// Addresses of loopback that nobody else has.
+			// Loopback addresses that are unique to this test process.
 			at := func(i int) string { return fmt.Sprintf("127.%d.%d.%d", 64+os.Getpid()>>8%64, os.Getpid()%256, 10+i) }
 			names := []string{"p0", "p1", "d0", "d1"}
 			start := func(i int) *driven {

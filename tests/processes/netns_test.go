@@ -15,8 +15,8 @@ import (
 	"kvferry/tests/harness"
 )
 
-// namespaces are two network namespaces with one link between them, as two containers
-// of a host have. The test skips where they cannot be made.
+// namespaces creates two linked network namespaces, like two containers on a host. It skips the test
+// if it cannot.
 func namespaces(t *testing.T) (names, addresses [2]string) {
 	t.Helper()
 	if os.Geteuid() != 0 {
@@ -45,7 +45,7 @@ func namespaces(t *testing.T) (names, addresses [2]string) {
 	return names, addresses
 }
 
-// logged is the log of a node, which is read while it is written.
+// logged is a node's log. It is safe to read while the node writes.
 type logged struct {
 	mu   sync.Mutex
 	text bytes.Buffer
@@ -74,7 +74,7 @@ func (l *logged) lines(with ...string) (lines []string) {
 
 func (l *logged) all() string { return strings.Join(l.lines(), "") }
 
-// start runs a node in a namespace, until the test ends.
+// startIn runs a node in a namespace until the test ends.
 func startIn(t *testing.T, namespace string, args ...string) *logged {
 	t.Helper()
 	path, err := program()
@@ -89,7 +89,7 @@ func startIn(t *testing.T, namespace string, args ...string) *logged {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		_ = c.Process.Signal(os.Interrupt) // ip has become the node
+		_ = c.Process.Signal(os.Interrupt) // ip has exec'd the node
 		_ = c.Wait()
 	})
 	return log
@@ -104,8 +104,8 @@ func awaitLog(t *testing.T, l *logged, with ...string) {
 	}
 }
 
-// Two containers of one host cannot share memory: their nodes find that out by trying,
-// say so once with the reason, and go on by tcp. In one namespace they do share it.
+// Nodes in separate containers find that they cannot share memory, log the reason once, and use tcp.
+// Nodes in the same namespace use shared memory.
 func TestNodesThatCannotShareMemoryUseTCP(t *testing.T) {
 	names, addresses := namespaces(t)
 	a := startIn(t, names[0], "--name", "a", "--bind", addresses[0]+":7946")
@@ -128,8 +128,8 @@ func TestNodesThatCannotShareMemoryUseTCP(t *testing.T) {
 	awaitLog(t, beside, "link up", `"peer": "a#`, `"shm"`)
 }
 
-// A host that vanishes: its packets stop, and nobody is told. It is given up by its link;
-// when it is reached again the same incarnation is.
+// When a host's packets stop without notice, its link times out. When the host is reachable again, the
+// same incarnation reconnects.
 func TestAHostThatVanishesIsGivenUpAndComesBack(t *testing.T) {
 	harness.Long(t, "waits for a host to be given up")
 	names, addresses := namespaces(t)

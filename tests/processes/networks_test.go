@@ -12,15 +12,14 @@ import (
 	"kvferry/tests/harness"
 )
 
-// driveAt starts a node with an engine, with all its settings given.
+// driveAt starts a node with an engine and explicit flags.
 func (s *segment) driveAt(namespace, name string, prefill bool, args ...string) *driven {
 	s.t.Helper()
 	return drive(s.t, namespace, name, prefill, kv.Deployment{Model: harness.ModelOf(1, 1, 64), PageTokens: 16, Layout: kv.NHD}, 256,
 		append([]string{"--providers", "tcp"}, args...)...)
 }
 
-// behind makes a host behind one of the segment, which translates the address and the ports: what
-// comes to it at 17946 to 17948 goes to 7946 to 7948 there.
+// behind creates a host behind NAT on host i. External ports 17946 to 17948 map to 7946 to 7948.
 func (s *segment) behind(i int) (namespace string) {
 	s.t.Helper()
 	if _, err := exec.LookPath("nft"); err != nil {
@@ -56,8 +55,7 @@ func (s *segment) behind(i int) (namespace string) {
 	return namespace
 }
 
-// A node behind address translation is reached at the outer form of each of its ports, whichever
-// side dials.
+// A node behind NAT is reached at its external ports, whichever side dials.
 func TestEachPortIsReachedAtItsOuterForm(t *testing.T) {
 	t.Parallel()
 	s := newSegment(t, 2)

@@ -21,7 +21,7 @@ import (
 	"kvferry/tests/harness"
 )
 
-// program is the program, built once for all tests of processes.
+// program builds kvferry once for all tests and returns its path.
 var program = sync.OnceValues(func() (string, error) {
 	dir, err := os.MkdirTemp("", "kvferry-test-")
 	if err != nil {
@@ -36,7 +36,7 @@ var program = sync.OnceValues(func() (string, error) {
 	return path, nil
 })
 
-var programDir string // "" until something was built
+var programDir string // empty until the program is built
 
 func TestMain(m *testing.M) {
 	code := m.Run()
@@ -46,7 +46,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// demoResult is what scripts rely on.
+// demoResult holds the JSON keys that scripts rely on.
 type demoResult struct {
 	Rooms         int     `json:"rooms"`
 	Failed        int     `json:"failed"`
@@ -70,8 +70,7 @@ type demoResult struct {
 	} `json:"failures"`
 }
 
-// demo runs a demo to its end. said is called with each line that it says for
-// people, and the process ids of its nodes so far.
+// demo runs a demo to its end. It calls said, if not nil, with each line of standard error.
 func demo(t *testing.T, said func(line string), args ...string) (demoResult, int) {
 	t.Helper()
 	path, err := program()
@@ -81,7 +80,7 @@ func demo(t *testing.T, said func(line string), args ...string) (demoResult, int
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
 	defer cancel()
 	c := exec.CommandContext(ctx, path, append([]string{"demo", "-o", "json"}, args...)...)
-	c.Cancel = func() error { return c.Process.Signal(syscall.SIGTERM) } // it ends its nodes
+	c.Cancel = func() error { return c.Process.Signal(syscall.SIGTERM) } // lets the demo stop its nodes
 	c.WaitDelay = 20 * time.Second
 	var out bytes.Buffer
 	c.Stdout = &out
@@ -176,7 +175,7 @@ func TestKilledDecodeProcessEndsItsRoomsAndTheOthersFinish(t *testing.T) {
 				t.Fatal(err)
 			}
 			killed = found[1][1]
-			time.AfterFunc(2*time.Second, func() { // in the middle of it
+			time.AfterFunc(2*time.Second, func() { // while rooms are in flight
 				_ = syscall.Kill(pid, syscall.SIGKILL) // a node of the demo that this test started
 				gone.Store(true)
 			})
@@ -195,7 +194,7 @@ func TestKilledDecodeProcessEndsItsRoomsAndTheOthersFinish(t *testing.T) {
 	}
 }
 
-// A node that runs by itself tells who joins and leaves, and ends in order.
+// A node logs the members that join and leave, and exits cleanly.
 func TestRunFindsOthersAndLeaves(t *testing.T) {
 	a, aLog := runNode(t, "--name", "a")
 	address := aLog.find(t, regexp.MustCompile(`"gossip": ?"([^"]+)"`))
@@ -213,8 +212,8 @@ func TestRunFindsOthersAndLeaves(t *testing.T) {
 	aLog.find(t, regexp.MustCompile(`(?i)(left|leav).*b#|b#.*(left|leav)`))
 }
 
-// timeout signals a process and then its group. The node takes both signals as one request to stop, and
-// says goodbye.
+// timeout(1) signals a process and then its group. The node treats both signals as one stop request,
+// and notifies its peers.
 func TestSignalsOfOneMomentAreOneRequest(t *testing.T) {
 	a := run(t, nil, "--name", "a", "--bind", "127.0.0.1:0")
 	b := run(t, nil, "--name", "b", "--bind", "127.0.0.1:0", "--join", a.address)
@@ -231,7 +230,7 @@ func TestSignalsOfOneMomentAreOneRequest(t *testing.T) {
 	awaitLog(t, a.logged, "member down", `"b#`, "left")
 }
 
-// A person who insists does not have to wait. The peer is stopped, so the goodbye takes all its time.
+// The peer is frozen, so a graceful leave would run into its time-out.
 func TestALaterSignalEndsANodeAtOnce(t *testing.T) {
 	a := run(t, nil, "--name", "a", "--bind", "127.0.0.1:0")
 	b := run(t, nil, "--name", "b", "--bind", "127.0.0.1:0", "--join", a.address)
@@ -256,9 +255,8 @@ func TestALaterSignalEndsANodeAtOnce(t *testing.T) {
 	}
 }
 
-// A process that is stopped is given up, by its peers' links and by nobody's clock here:
-// notice_test.go of package failures has the bound. When it goes on, it is the same incarnation, and the link
-// comes up again.
+// The peer of a frozen process loses the link; tests/failures checks how soon. When the process
+// continues, the link comes back up with the same incarnation.
 func TestAStoppedProcessIsGivenUpAndComesBack(t *testing.T) {
 	_, log := runNode(t, "--name", "a")
 	address := log.find(t, regexp.MustCompile(`"gossip": ?"([^"]+)"`))
@@ -276,14 +274,14 @@ func TestAStoppedProcessIsGivenUpAndComesBack(t *testing.T) {
 	log.find(t, regexp.MustCompile(`(?s)link lost.*link up`))
 }
 
-// lineLog is the log of a process, to wait for a line in.
+// lineLog collects a process's log and lets a test wait for a line.
 type lineLog struct {
 	mu   sync.Mutex
 	text bytes.Buffer
 	news chan struct{}
 }
 
-// runNode starts a node of its own process, on free ports, until the test ends.
+// runNode runs a node process on free ports until the test ends.
 func runNode(t *testing.T, args ...string) (*exec.Cmd, *lineLog) {
 	t.Helper()
 	path, err := program()
@@ -316,7 +314,7 @@ func (l *lineLog) String() string {
 	return l.text.String()
 }
 
-// find waits for a match and returns its group, or all of it.
+// find waits for a match. It returns the last group, or the whole match if there is no group.
 func (l *lineLog) find(t *testing.T, want *regexp.Regexp) string {
 	t.Helper()
 	timeout := time.After(20 * time.Second)

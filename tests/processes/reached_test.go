@@ -6,9 +6,8 @@ import (
 	"time"
 )
 
-// A node tells the actor address of another one. Whichever of the two starts first, and also after
-// the other one is restarted, the process that is at the address is the member, and the logs name
-// the setting of the one that is not.
+// One node advertises the actor address of another. The real owner of the address stays the member, in
+// either start order and after a restart. The logs name the wrong setting.
 func TestTheActorAddressOfAnotherNodeLocksNobodyOut(t *testing.T) {
 	t.Parallel()
 	for _, first := range []string{"m", "wrong"} {
@@ -44,7 +43,7 @@ func TestTheActorAddressOfAnotherNodeLocksNobodyOut(t *testing.T) {
 				}
 			}
 			work("before the restart")
-			for _, pause := range []time.Duration{0, 8 * time.Second} { // before and after gossip calls it dead
+			for _, pause := range []time.Duration{0, 8 * time.Second} { // before and after gossip declares it dead
 				m.kill()
 				time.Sleep(pause)
 				m = startM()
@@ -59,8 +58,8 @@ func TestTheActorAddressOfAnotherNodeLocksNobodyOut(t *testing.T) {
 	}
 }
 
-// An outer port that leads nowhere, or to another node, is named in the log of the node that has the
-// setting, with the value and the reason, and in the log of the peer that tried it.
+// An advertised port leads nowhere, or to another node. The misconfigured node logs the value and the
+// reason, and so does the peer that tried the port.
 func TestAWrongOuterPortIsNamed(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// One node is told the address of another one as its own. The two others lose no room, and the logs
-// of both name the setting.
+// One node advertises the address of another. The other two nodes lose no room, and their logs name
+// the setting.
 func TestAWrongAdvertiseDisturbsNoOtherNode(t *testing.T) {
 	t.Parallel()
 	s := newSegment(t, 3)
@@ -33,8 +33,8 @@ func TestAWrongAdvertiseDisturbsNoOtherNode(t *testing.T) {
 	awaitLog(t, d.log, "--advertise", `"wrong#`)
 }
 
-// An address that other hosts cannot reach is refused where the node itself joins another host, and
-// named as soon as another host joins it.
+// A node with an address that other hosts cannot reach refuses to join another host. If another host
+// joins it, the address is logged.
 func TestAnAddressThatOthersCannotReachIsNamed(t *testing.T) {
 	t.Parallel()
 	s := newSegment(t, 2)
@@ -47,12 +47,12 @@ func TestAnAddressThatOthersCannotReachIsNamed(t *testing.T) {
 	startIn(t, s.names[1], "--name", "second", "--join", s.addresses[0]+":8000")
 	awaitLog(t, first, "--advertise", `"second#`, "127.0.0.1:8000")
 
-	// Nobody knows at the start that nothing is at this address.
+	// At start-up the node cannot know that this address is unreachable.
 	lost := startIn(t, s.names[0], "--name", "lost", "--bind", "0.0.0.0:9000", "--advertise", "10.232.0.77", "--join", s.addresses[1])
 	awaitLog(t, lost, "--advertise", "no answer")
 }
 
-// Several nodes of one host need no name, and the one that wants the ports of another says what to set.
+// Nodes on one host need no explicit names. On a port conflict, the error says which flag to set.
 func TestNodesOfOneHostNeedNoNames(t *testing.T) {
 	t.Parallel()
 	s := newSegment(t, 1)

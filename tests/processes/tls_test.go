@@ -16,8 +16,8 @@ import (
 	"time"
 )
 
-// oneCertificate is an authority, and the certificate of every node on this machine, at once:
-// its file and that of its key.
+// oneCertificate creates a self-signed certificate that serves as both the CA and the node
+// certificate. It returns the certificate and key files.
 func oneCertificate(t *testing.T) (certificate, key string) {
 	t.Helper()
 	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -47,8 +47,7 @@ func oneCertificate(t *testing.T) (certificate, key string) {
 	return certificate, key
 }
 
-// Nodes whose actors have certificates of one authority link up; one without does not, though
-// gossip lets it in.
+// Nodes with certificates from the same CA connect. A node without one joins gossip but gets no link.
 func TestNodesWithCertificatesTalkToNobodyElse(t *testing.T) {
 	path, err := program()
 	if err != nil {

@@ -19,7 +19,7 @@ import (
 
 const module = "kvferry/"
 
-// Every exported name of every package that others can import keeps its signature.
+// Every exported name of an importable package keeps its signature.
 func TestExportedNamesStay(t *testing.T) {
 	a, paths := compiled(t)
 	var now []Name
@@ -33,14 +33,13 @@ func TestExportedNamesStay(t *testing.T) {
 	Check(t, "api.txt", now, a.today)
 }
 
-// api describes packages by what their users can rely on.
+// api extracts the exported interface of packages.
 type api struct {
 	packages types.Importer
 	ours     func(path string) bool // whether a path after "kvferry/" is a package
 }
 
-// compiled returns the packages of the module as the compiler has them, and the paths of
-// those that others can import.
+// compiled loads the module's type information. It also returns the paths of the importable packages.
 func compiled(t *testing.T) (*api, []string) {
 	t.Helper()
 	list := exec.Command("go", "list", "-deps", "-export", "-json=ImportPath,Name,Export", module+"...")
@@ -80,11 +79,10 @@ func compiled(t *testing.T) (*api, []string) {
 	return &api{importer.ForCompiler(token.NewFileSet(), "gc", open), ours}, importable
 }
 
-// typeName matches the name of a type with its package, as text writes it.
+// typeName matches a qualified type name in the output of the function text.
 var typeName = regexp.MustCompile(`[\w][\w./~-]*\.[A-Za-z_]\w*`)
 
-// today returns a description with the names that its types have today: a type that has
-// moved is an alias where it was, and is called by the name that it is an alias of.
+// today rewrites a recorded signature: each type that has become an alias is replaced by its target.
 func (a *api) today(is string) string {
 	return typeName.ReplaceAllStringFunc(is, func(name string) string {
 		dot := strings.LastIndex(name, ".")
@@ -142,7 +140,7 @@ func (a *api) ofType(in string, object *types.TypeName) []Name {
 	t := types.Unalias(object.Type())
 	named, isNamed := t.(*types.Named)
 	top := Name{In: in, Name: object.Name(), Is: "= " + text(t)}
-	elsewhere := false // whether what the type has is in the list below another name
+	elsewhere := false // whether the type's members are listed under another name
 	if isNamed {
 		named = named.Origin()
 		t = named
@@ -169,7 +167,8 @@ func (a *api) ofType(in string, object *types.TypeName) []Name {
 	return all
 }
 
-// kinds describes what is behind a type's name: best first, then what that is good for, too.
+// kinds describes a type's underlying kind. The first entry is exact, and the others are compatible
+// older forms.
 func kinds(t types.Type) []string {
 	switch t := t.(type) {
 	case *types.Struct:
@@ -194,8 +193,8 @@ func kinds(t types.Type) []string {
 	return []string{"type " + text(t)}
 }
 
-// fields adds the exported fields of a struct, and the keys that they have in JSON. Those of
-// embedded structs come first: one of the struct itself hides them.
+// fields adds a struct's exported fields and JSON keys. Embedded structs come first, so that the
+// struct's own fields override theirs.
 func fields(s *types.Struct, add func(Name)) {
 	for f := range s.Fields() {
 		pointed, _ := f.Type().Underlying().(*types.Pointer)
@@ -205,7 +204,7 @@ func fields(s *types.Struct, add func(Name)) {
 		}
 		if ok && f.Embedded() {
 			fields(inner, func(n Name) {
-				n.Known = n.Known || f.Exported() // those are in the list below their own type
+				n.Known = n.Known || f.Exported() // listed under their own type
 				add(n)
 			})
 		}
@@ -235,8 +234,8 @@ func fields(s *types.Struct, add func(Name)) {
 	}
 }
 
-// methods adds the exported methods of a type, also those that it has by embedding. One of
-// a value can be called where one of a pointer was.
+// methods adds a type's exported methods, including promoted ones. A value receiver may replace a
+// pointer receiver.
 func methods(t types.Type, add func(Name)) {
 	ofValue := types.NewMethodSet(t)
 	all := ofValue

@@ -15,7 +15,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// sources are packages by path, type-checked from their text.
+// sources maps import paths to type-checked packages.
 type sources map[string]*types.Package
 
 func (s sources) Import(path string) (*types.Package, error) {
@@ -121,7 +121,7 @@ func TestAPackageThatIsGoneIsNamedOnce(t *testing.T) {
 	}
 }
 
-// command is a program with one subcommand, whose flags add adds.
+// command returns a program with one subcommand. add registers that subcommand's flags.
 func command(name string, add func(c *cobra.Command)) []Name {
 	root, sub := &cobra.Command{Use: "k"}, &cobra.Command{Use: name}
 	add(sub)

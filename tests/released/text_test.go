@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// text writes a type without what its users cannot see: names of parameters, and aliases.
-// Packages of the module have their path in it.
+// text formats a type without parameter names and with aliases resolved. This module's packages appear
+// with their relative path.
 func text(t types.Type) string {
 	switch t := types.Unalias(t).(type) {
 	case *types.Basic:
@@ -63,7 +63,7 @@ func text(t types.Type) string {
 
 func qualified(o *types.TypeName) string {
 	if o.Pkg() == nil {
-		return o.Name() // error
+		return o.Name() // a predeclared type, such as error
 	}
 	return strings.TrimPrefix(o.Pkg().Path(), module) + "." + o.Name()
 }
@@ -79,7 +79,7 @@ func arguments(of *types.TypeList) string {
 	return "[" + strings.Join(all, ", ") + "]"
 }
 
-// parameters writes type parameters, by number: their names are nothing to users.
+// parameters formats type parameters by position, because their names do not affect callers.
 func parameters(of *types.TypeParamList) string {
 	if of.Len() == 0 {
 		return ""

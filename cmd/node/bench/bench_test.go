@@ -18,7 +18,7 @@ func TestMedian(t *testing.T) {
 	}
 }
 
-// TestSubjectsTakeTurns: once each to warm up, then in turn, there and back.
+// Each subject is warmed up once. The order then reverses after each round.
 func TestSubjectsTakeTurns(t *testing.T) {
 	said := ""
 	var all []*subject

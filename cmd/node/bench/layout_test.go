@@ -7,8 +7,8 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// TestLayoutsWriteEachRowOnce: no two rows of a layout overlap on either side, all lie
-// in the pools, and a provider is given exactly these.
+// The rows of a layout lie inside the pools and do not overlap. The provider receives exactly these
+// rows.
 func TestLayoutsWriteEachRowOnce(t *testing.T) {
 	for _, rows := range []Rows{Scattered, Strided, Contiguous, Gathered, Spread} {
 		spec := Spec{Rows: rows, Block: 2 << 10, Batch: 64, Pool: 1<<20 + 12345}

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// asPeer makes the test binary the other side.
+// asPeer makes the test binary act as the receiver process.
 const asPeer = "KVFERRY_TEST_AS_BENCH_PEER"
 
 func TestMain(m *testing.M) {
@@ -19,7 +19,7 @@ func TestMain(m *testing.M) {
 	}
 }
 
-// peerCommand starts the test binary as the other side.
+// peerCommand returns a command line that runs the test binary as the receiver.
 func peerCommand(t *testing.T) []string {
 	t.Helper()
 	self, err := os.Executable()

@@ -23,11 +23,11 @@ func TestPlan(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// 32 layers of keys and values, 2 of 8 heads of 256 bytes for each token.
+	// 32 layers of keys and values. Each token sends 2 of the 8 heads, 256 bytes each.
 	if p.Records != 64 || p.ExpandedRecords != 64*1024 || p.Bytes != 64*1024*512 {
 		t.Errorf("%d records, %d rows, %d bytes; want 64, %d, %d", p.Records, p.ExpandedRecords, p.Bytes, 64*1024, 64*1024*512)
 	}
-	// 64 pages in no order, in runs of one or two, of 4 to 12 bytes.
+	// 64 shuffled pages form runs of one or two pages. A run takes 4 to 12 bytes.
 	if p.WireBytes < 32*4 || p.WireBytes > 64*12 {
 		t.Errorf("%d bytes on the wire", p.WireBytes)
 	}
@@ -50,7 +50,6 @@ func TestPagesTogetherAreOneRun(t *testing.T) {
 	}
 }
 
-// TestWriteOutIsThePlan: the obvious loop writes what the plan says.
 func TestWriteOutIsThePlan(t *testing.T) {
 	c := kv.Copy{
 		Source: kv.Place{Offset: 1000, UnitStride: 100, Stride: [2]uint64{50, 7}}, Target: kv.Place{Offset: 5, UnitStride: 200, Stride: [2]uint64{20, 9}},

@@ -15,8 +15,7 @@ func TestWrongBytesAreCounted(t *testing.T) {
 	}
 }
 
-// TestWrongBytesAreSeen plants what a provider could do wrong: whatever it is, a run
-// fails with it.
+// The test injects the errors that a provider could make. Each must fail the measurement.
 func TestWrongBytesAreSeen(t *testing.T) {
 	s, err := openSender(t.Context(), Config{Connections: 1, Pool: 16 << 20, Rounds: 1}, "mem")
 	if err != nil {
@@ -61,7 +60,7 @@ func TestWrongBytesAreSeen(t *testing.T) {
 	}
 }
 
-// copyTo puts down a row of the sample that is not of the write before next.
+// copyTo writes one sampled row that does not belong to the most recent write.
 func (p *pool) copyTo(to *pool, l *layout, some *sample, next int) {
 	for _, i := range some.rows {
 		if (i/l.Batch+1)%l.writes != next {
@@ -72,7 +71,7 @@ func (p *pool) copyTo(to *pool, l *layout, some *sample, next int) {
 	}
 }
 
-// planted does something before the bytes are looked at.
+// injector calls do just before the receiver verifies its sample.
 type injector struct {
 	*receiver
 	do func()
@@ -85,7 +84,6 @@ func (p injector) ask(o request) (answer, error) {
 	return p.receiver.ask(o)
 }
 
-// TestRawLoopMovesEveryRow: what the ceiling is measured with does move the rows.
 func TestRawLoopMovesEveryRow(t *testing.T) {
 	s, err := openSender(t.Context(), Config{Connections: 3, Pool: 16 << 20, Rounds: 1, Peer: peerCommand(t)}, "")
 	if err != nil {

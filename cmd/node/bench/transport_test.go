@@ -25,7 +25,7 @@ func TestTransport(t *testing.T) {
 			}
 			all, err := MeasureTransport(t.Context(), c)
 			if err != nil && strings.Contains(err.Error(), verbs.ErrNoDevice.Error()) {
-				continue // the guest of tests/softroce has some
+				continue // tests/softroce covers verbs
 			}
 			if err != nil || len(all) != len(c.Blocks) {
 				t.Fatalf("%s, %s: %d results: %v", provider, rows, len(all), err)
@@ -40,7 +40,7 @@ func TestTransport(t *testing.T) {
 	}
 }
 
-// TestInterruptedAtOnce: a measurement that is told to end does, and its process too.
+// Canceling a measurement also ends its receiver process.
 func TestInterruptedAtOnce(t *testing.T) {
 	for _, provider := range []string{"tcp", "shm"} {
 		ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
@@ -57,7 +57,7 @@ func TestInterruptedAtOnce(t *testing.T) {
 	}
 }
 
-// TestPeerEndsWithItsInput: it does when this process has died, too.
+// The input also ends when the parent dies.
 func TestPeerEndsWithItsInput(t *testing.T) {
 	p, err := startProcess(t.Context(), peerCommand(t))
 	if err != nil {
