@@ -7,8 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Every body of the schema goes in and comes out, so that a body which is added
-// to the schema and forgotten here is noticed.
+// Every body in the schema survives NewRoom, encoding and Unwrap.
 func TestEveryRoomBodyWrapsAndUnwraps(t *testing.T) {
 	bodies := (&Room{}).ProtoReflect().Descriptor().Oneofs().ByName("body").Fields()
 	for i := range bodies.Len() {

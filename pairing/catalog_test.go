@@ -11,8 +11,8 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// TestCatalogInParts: a catalog beyond one part comes in parts that keep the
-// limit, and is taken when the last one is there, in whatever order they come.
+// A large catalog is split into parts within the size limit. It is applied when all parts
+// have arrived, in any order.
 func TestCatalogInParts(t *testing.T) {
 	limits := Limits{PartBytes: 1024}
 	a, b := messages.Node{Name: "a", Incarnation: 1}, messages.Node{Name: "b", Incarnation: 1}
@@ -49,8 +49,7 @@ func TestCatalogInParts(t *testing.T) {
 	}
 }
 
-// TestAttachBeyondLimits: an engine that no part or catalog has room for is
-// refused when it is attached.
+// Attach refuses an engine that does not fit into a part or into the catalog.
 func TestAttachBeyondLimits(t *testing.T) {
 	d := NewDirectory(DirectoryConfig{Self: messages.Node{Name: "a", Incarnation: 1}, Limits: Limits{PartBytes: 512, Engines: 1}})
 	attach := func(instance string, layers int) error {
@@ -80,8 +79,8 @@ func TestAttachBeyondLimits(t *testing.T) {
 	}
 }
 
-// A node whose link began anew holds nothing of the other any more. An acknowledgement that is
-// older than that does not end what it says, or the other would never hear of it.
+// A node that has lost a link no longer has the peer's catalog. A stale acknowledgement
+// must not stop its resends, because they show the peer that the catalog is missing.
 func TestAnOldAcknowledgementDoesNotHideThatACatalogIsMissing(t *testing.T) {
 	a, b := messages.Node{Name: "a", Incarnation: 1}, messages.Node{Name: "b", Incarnation: 1}
 	d, now := NewDirectory(DirectoryConfig{Self: a}), epoch

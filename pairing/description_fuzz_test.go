@@ -10,7 +10,7 @@ import (
 	"kvferry/messages"
 )
 
-// cached is a model with one of everything that is cached.
+// cached returns a model with every kind of cache component.
 func cached() kv.Model {
 	return kv.Model{ID: "m", Components: []kv.Component{
 		{Name: "k", Kind: kv.Paged, Layers: []int{0, 1, 2}, Heads: 4, HeadBytes: 8, DType: kv.BF16},
@@ -23,7 +23,7 @@ func cached() kv.Model {
 	}}
 }
 
-// descriptions are the ranks of a deployment as they come off the wire.
+// descriptions returns the encoded description of each rank of a deployment.
 func descriptions(t testing.TB, d kv.Deployment, role messages.Role) [][]byte {
 	t.Helper()
 	d.Model, d.PageTokens, d.Layout, d.Slots, d.MetaRows, d.MetaRowBytes = cached(), 8, kv.NHD, 2, 2, 64
@@ -49,7 +49,7 @@ func descriptions(t testing.TB, d kv.Deployment, role messages.Role) [][]byte {
 	return out
 }
 
-// assembled is the instance of the ranks that parse, as a roster makes it.
+// assembled builds an instance from the ranks that parse, as a roster does.
 func assembled(ranks ...[]byte) *kv.Instance {
 	var i *kv.Instance
 	for _, b := range ranks {
@@ -69,8 +69,8 @@ func assembled(ranks ...[]byte) *kv.Instance {
 	return i
 }
 
-// FuzzDescribedPair: two prefill ranks and two decode ranks that come off the wire
-// are refused by field, or planned with: no answer is a panic.
+// FuzzDescribedPair checks that arbitrary descriptions of two prefill and two decode
+// ranks are either refused with a field name or usable for planning. Nothing may panic.
 func FuzzDescribedPair(f *testing.F) {
 	for _, sides := range [][2]kv.Deployment{
 		{{TP: 2, PP: 1, DP: 1}, {TP: 1, PP: 1, DP: 1}},
@@ -80,7 +80,7 @@ func FuzzDescribedPair(f *testing.F) {
 	} {
 		p := descriptions(f, sides[0], messages.Role_ROLE_PREFILL)
 		d := descriptions(f, sides[1], messages.Role_ROLE_DECODE)
-		p, d = append(p, nil), append(d, nil) // where there is one rank
+		p, d = append(p, nil), append(d, nil) // pad instances that have only one rank
 		if fit := kv.Match(assembled(p...), assembled(d...)); !fit.Compatible() {
 			f.Fatalf("what the fuzzer begins with does not fit: %v", fit.Reasons())
 		}
@@ -113,8 +113,8 @@ func FuzzDescribedPair(f *testing.F) {
 	})
 }
 
-// plan plans a request in the first pages of both sides. It may be refused for what
-// the pools hold; a copy beyond its region may not come out of it.
+// plan plans a request in the first pages of both sides. Planning may fail if the pools
+// are too small, but no copy may exceed its region.
 func plan(fit *kv.Fit, route kv.Route, writer, receiver kv.Rank, prefix, length uint64) error {
 	pair, err := fit.Pair(route, writer, receiver, prefix, length)
 	if err != nil {
@@ -153,7 +153,7 @@ func plan(fit *kv.Fit, route kv.Route, writer, receiver kv.Rank, prefix, length 
 	return nil
 }
 
-// firstPages is a placement in the first pages of every pool.
+// firstPages returns a placement in the first pages of every pool.
 func firstPages(i *kv.Instance, r kv.Rank, prefix, length uint64) kv.Placement {
 	var p kv.Placement
 	for _, pool := range i.Pools(r) {

@@ -10,8 +10,8 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// garbled is three nodes that know each other: p and d have an engine each, and are
-// paired. x is the one that sends garbage.
+// garbled returns three connected nodes. p and d have one engine each and are paired. The
+// test sends garbage from x.
 func garbled() (w *harness, p, d, x *node) {
 	w = newHarness()
 	w.liar = "x"
@@ -32,16 +32,16 @@ func garbled() (w *harness, p, d, x *node) {
 	return w, p, d, x
 }
 
-// alone is an engine that is an instance by itself.
+// alone describes the engine of a single-rank instance.
 func alone(instance string, role messages.Role, incarnation uint64) *messages.EngineDescription {
 	return Describe(small(Described{
 		DP: 1, PP: 1, CP: 1, TP: 1, Role: role, Engine: messages.Engine{Instance: instance, Incarnation: incarnation},
 	}, 4, 4, 1<<20))
 }
 
-// FuzzEnvelopes has a node that was greeted send whatever decodes as an envelope to one
-// that is paired with a third. It may spoil what is between the two, and nothing else: the
-// others stay paired, and hear each other.
+// FuzzEnvelopes sends arbitrary envelopes from a connected node to a node that is paired
+// with a third. Only the sender's own link may suffer: the other two nodes must stay
+// paired and keep exchanging messages.
 func FuzzEnvelopes(f *testing.F) {
 	same, other, half := alone("d", messages.Role_ROLE_DECODE, 7), alone("x", messages.Role_ROLE_DECODE, 7), alone("d", messages.Role_ROLE_DECODE, 7)
 	half.TpSize, half.Engine.Tp = 2, 1
@@ -79,7 +79,7 @@ func FuzzEnvelopes(f *testing.F) {
 		w, p, d, x := garbled()
 		for range 1 + how%3 {
 			e := proto.Clone(e).(*messages.Envelope)
-			e.From = x.id.Ref() // remoting knows who has a connection; it says no other name
+			e.From = x.id.Ref() // remoting ensures that From names the connected node
 			if how&4 == 0 {
 				x.numbers[p.id]++
 				e.To, e.Number, e.Version = p.id.Ref(), x.numbers[p.id], messages.ProtocolVersion

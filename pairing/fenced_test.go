@@ -9,9 +9,9 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// A room takes a grant that a fence does not list for closed. So a Link that is asked for a
-// fence of what is fenced, or never was, or was of a Link before it, does not answer by
-// itself: an earlier generation may have left the grant open, and only the provider knows.
+// A room treats every grant that a fence does not list as closed. A Link must therefore
+// ask the provider even if the generation is already fenced or unknown, because an
+// earlier generation may have left a grant open.
 func TestAFenceOfNothingIsTheProvidersToAnswer(t *testing.T) {
 	now := time.Unix(100, 0)
 	l := NewLink(now, LinkConfig{

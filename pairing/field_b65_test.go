@@ -13,7 +13,7 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// described is an engine of so many layers.
+// described returns an engine description with the given number of layers.
 func described(n, layers int) *messages.EngineDescription {
 	d := small(Described{
 		DP: 1, PP: 1, CP: 1, TP: 1, Role: messages.Role_ROLE_DECODE,
@@ -25,7 +25,7 @@ func described(n, layers int) *messages.EngineDescription {
 	return Describe(d)
 }
 
-// catalogOf is what a node says of its engines, in its parts.
+// catalogOf returns the catalog parts of a node with these engines.
 func catalogOf(t *testing.T, engines ...*messages.EngineDescription) []*messages.Catalog {
 	t.Helper()
 	a, b := messages.Node{Name: "a", Incarnation: 1}, messages.Node{Name: "b", Incarnation: 1}
@@ -46,8 +46,7 @@ func catalogOf(t *testing.T, engines ...*messages.EngineDescription) []*messages
 	return parts
 }
 
-// What a node says of its engines leaves in messages that remoting sends: 256 KiB each,
-// envelope and names included. Here a part is as full as can be.
+// Even a full catalog part fits a 256 KiB remoting message, envelope included.
 func TestFieldB65EveryPartOfACatalogCanBeSent(t *testing.T) {
 	const most = 256 << 10
 	var engines []*messages.EngineDescription
@@ -74,8 +73,9 @@ func TestFieldB65EveryPartOfACatalogCanBeSent(t *testing.T) {
 	}
 }
 
-// A node tells of 40 engines in parts, slowly, while the other looks. It sees none or all;
-// a part that was cut short spoils that version with the reason, and the next one counts.
+// While a catalog of 40 engines arrives in parts, the receiver sees either none or all of
+// them. A truncated part makes it refuse that version with a reason, and it accepts the
+// next version.
 func TestFieldB74ACatalogIsSeenWholeOrNotAtAll(t *testing.T) {
 	a, b := messages.Node{Name: "a", Incarnation: 1}, messages.Node{Name: "b", Incarnation: 1}
 	to := NewDirectory(DirectoryConfig{Self: b})
@@ -123,8 +123,8 @@ func TestFieldB74ACatalogIsSeenWholeOrNotAtAll(t *testing.T) {
 	}
 }
 
-// Two deployments differ in each of thousands of layers. What a node says of that is a
-// message that can be sent, all the same.
+// A readiness report fits one message even if the deployments differ in thousands of
+// layers.
 func TestFieldB65TheReasonsOfAMismatchCanBeSent(t *testing.T) {
 	const layers, most = 4000, 252 << 10
 	side := func(instance string, role messages.Role, first int) *messages.EngineDescription {

@@ -12,22 +12,22 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// world is some nodes, each with a Directory and its Links, a network that loses,
-// repeats, delays and holds, and a provider whose fences take their time. It
-// checks what must hold always; the first violation is bad.
+// harness runs several nodes, each with a Directory and its Links. Its network can lose,
+// duplicate, delay and hold envelopes, and its fences take time. It checks the invariants
+// continuously and stores the first violation in bad.
 type harness struct {
 	now   time.Time
 	queue eventQueue
 	seq   int
 	order []string // names, in the order of their first start
 	nodes map[string]*node
-	addrs map[string]*node // who is reached there now
+	addrs map[string]*node // the node currently at each address
 
 	cut    map[[2]string]bool // from a to b, by name
 	hold   map[[2]string]bool
 	held   []flight
-	chance func(n int) int // a number below n; nil: no faults by chance
-	loss   int             // of 100 envelopes
+	chance func(n int) int // returns a number below n; nil disables random faults
+	loss   int             // percentage of envelopes
 	twice  int
 	jitter int // milliseconds
 
@@ -35,13 +35,13 @@ type harness struct {
 	log      strings.Builder
 	bad      string
 	mended   bool              // the provider "broken" works
-	mute     bool              // nobody hears of a session that the peer ended
-	noProbes bool              // nobody answers ProbeNode
-	liar     string            // whose bodies are not checked
-	seen     map[string]bool   // changes of state, when somebody asks
-	cluster  map[string]string // by name, where it is not "test"
+	mute     bool              // a node is not notified when its peer ends a session
+	noProbes bool              // ProbeNode gets no answer
+	liar     string            // the node whose messages are not checked
+	seen     map[string]bool   // transitions, recorded if not nil
+	cluster  map[string]string // cluster label by node name; default "test"
 	version  map[string][2]uint32
-	offers   map[string][]string // providers by name, where it is not mem
+	offers   map[string][]string // providers by node name; default mem
 }
 
 type event struct {
@@ -66,7 +66,7 @@ type flight struct {
 	e        *messages.Envelope
 }
 
-// node is one process life.
+// node is one incarnation of a node.
 type node struct {
 	w       *harness
 	id      messages.Node
@@ -74,14 +74,14 @@ type node struct {
 	dead    bool
 	dir     *Directory
 	links   map[messages.Node]*Link
-	// What its parent of links would remember of each peer.
+	// Per-peer state that outlives a Link, as in the Link's parent actor.
 	peerAddress map[messages.Node]string
 	numbers     map[messages.Node]uint64
 	nonces      uint64
 	armed       map[any]time.Time
 
 	sessions   map[messages.Node]*session
-	opened     map[messages.Node][]rdma.Generation // all that ever were
+	opened     map[messages.Node][]rdma.Generation // every generation ever opened
 	slowFence  time.Duration
 	heldFences bool
 	waiting    []func()
@@ -95,7 +95,7 @@ type node struct {
 	wanted      map[place]*messages.EngineDescription // attached again when refused; nil in scenarios
 }
 
-// session is what a provider knows of one peer.
+// session is a provider's state for one peer.
 type session struct {
 	gen       rdma.Generation
 	provider  string
@@ -147,7 +147,7 @@ func (w *harness) run(d time.Duration) {
 	w.now = end
 }
 
-// start begins a process life at an address.
+// start starts a node incarnation at an address.
 func (w *harness) start(name string, incarnation uint64, address string) *node {
 	n := &node{
 		w: w, id: messages.Node{Name: name, Incarnation: incarnation}, address: address,
@@ -175,7 +175,7 @@ func (w *harness) crash(n *node) {
 	}
 }
 
-// meet is gossip showing b to a.
+// meet introduces b to a, as gossip would.
 func (w *harness) meet(a, b *node) {
 	if a.dead || a.links[b.id] != nil {
 		return
@@ -209,7 +209,7 @@ func (n *node) open(peer messages.Node, address string, first uint64) {
 	n.arm(n.links[peer], func() { n.step(peer, Tick{}) })
 }
 
-// arm has a machine ticked at its deadline.
+// arm schedules a Tick at a machine's deadline.
 func (n *node) arm(m interface{ Deadline() time.Time }, tick func()) {
 	at := m.Deadline()
 	if at.IsZero() || at.Equal(n.armed[m]) {
@@ -232,7 +232,7 @@ func (n *node) arm(m interface{ Deadline() time.Time }, tick func()) {
 	})
 }
 
-// has says whether a Link is still one of the node's.
+// has reports whether the node still uses machine m.
 func (n *node) has(m any) bool {
 	for _, l := range n.links {
 		if m == any(l) {
@@ -277,8 +277,8 @@ func (n *node) stepDirectory(ev DirectoryEvent) {
 	n.arm(n.dir, func() { n.stepDirectory(Tick{}) })
 }
 
-// checkReviewed checks that nothing is left to say of any pair: a step that reviews none
-// must have changed none.
+// checkReviewed checks that another review would change nothing, so that a step never
+// skips a necessary one.
 func (w *harness) checkReviewed(n *node, ev DirectoryEvent) {
 	d := n.dir
 	deliveries := func() (k int) {
@@ -297,11 +297,10 @@ func (w *harness) checkReviewed(n *node, ev DirectoryEvent) {
 	d.out = said
 }
 
-// post tells the Directory after what is being done now, as one actor tells
-// another.
+// post queues an event for the Directory, like a message between actors.
 func (n *node) post(ev DirectoryEvent) { n.w.after(0, func() { n.stepDirectory(ev) }) }
 
-// carryOut does what a Link says.
+// carryOut carries out a Link effect.
 func (n *node) carryOut(peer messages.Node, e LinkEffect) {
 	w := n.w
 	w.say(kindOf(e), n, "%s", printLink(peer, e))
@@ -348,7 +347,7 @@ func (f FencedHere) at(peer messages.Node) LinkFenced {
 	return LinkFenced{Node: peer, Generation: f.Generation}
 }
 
-// order does what the Directory says.
+// order carries out a Directory effect.
 func (n *node) order(e DirectoryEffect) {
 	n.w.say("directory", n, "%s", printDirectory(e))
 	switch e := e.(type) {
@@ -385,7 +384,7 @@ func (n *node) order(e DirectoryEffect) {
 		delete(n.ready, e.Prefill+"+"+e.Decode)
 	case EngineLost:
 		p := place{e.Engine.Instance, e.Engine.Rank}
-		if n.attached[p] == e.Engine { // ours: it ends, and is detached
+		if n.attached[p] == e.Engine { // a lost local engine stops and is detached
 			delete(n.attached, p)
 			n.w.after(5*time.Millisecond, func() { n.stepDirectory(Detach(e)) })
 		}
@@ -426,7 +425,7 @@ func (w *harness) fly(f flight) {
 	}
 }
 
-// arrive hands an envelope to whoever is at the address now.
+// arrive delivers an envelope to the node currently at its address.
 func (w *harness) arrive(f flight) {
 	n := w.addrs[f.address]
 	if n == nil {
@@ -434,7 +433,7 @@ func (w *harness) arrive(f flight) {
 	}
 	from := f.e.GetFrom().Node()
 	if n.links[from] == nil {
-		// The parent of links gives a stranger to the Link of the node's other life.
+		// Route an unknown incarnation's envelope to the Link for the same node name.
 		for _, peer := range sorted(n.links, messages.Node.Compare) {
 			if peer.Name == from.Name {
 				from = peer
@@ -444,14 +443,13 @@ func (w *harness) arrive(f flight) {
 	n.step(from, EnvelopeReceived{Envelope: f.e})
 }
 
-// connect is the provider: the one that dials finds the other one listening, or
-// is refused.
+// connect models the provider: a dial succeeds only if the peer is listening.
 func (n *node) connect(peer messages.Node, c Connect) {
 	if s := n.sessions[peer]; s != nil {
 		n.w.violate("%s: connects generation %s with %s before %s is fenced", n.id, c.Generation, peer, s.gen)
 	}
 	if c.Provider == "stalls" {
-		c.Dial = false // and nobody ever dials
+		c.Dial = false // neither side dials
 	}
 	n.opened[peer] = append(n.opened[peer], c.Generation)
 	n.sessions[peer] = &session{gen: c.Generation, provider: c.Provider, dial: c.Dial}
@@ -475,7 +473,7 @@ func (n *node) connect(peer messages.Node, c Connect) {
 	})
 }
 
-// breakOff tells the peer that its session is gone.
+// breakOff notifies the peer that its session has ended.
 func (n *node) breakOff(peer messages.Node, g rdma.Generation) {
 	p := n.w.nodes[peer.Name]
 	if p == nil || p.id != peer || p.dead || n.w.mute {
@@ -510,7 +508,7 @@ func (n *node) fence(peer messages.Node, g rdma.Generation) {
 	n.w.after(n.slowFence, done)
 }
 
-// checkUp: every other generation is fenced on both sides.
+// checkUp checks that every other generation is fenced on both sides.
 func (n *node) checkUp(peer messages.Node, g rdma.Generation) {
 	if s := n.sessions[peer]; s == nil || s.gen != g {
 		n.w.violate("%s: generation %s with %s is up without its session", n.id, g, peer)
@@ -521,8 +519,8 @@ func (n *node) checkUp(peer messages.Node, g rdma.Generation) {
 	}
 }
 
-// deliver checks that a body is of this life of the peer, for this life of ours,
-// once and in order.
+// deliver checks that a message arrives once, in order, and between the right
+// incarnations.
 func (n *node) deliver(peer messages.Node, body any) {
 	switch b := body.(type) {
 	case *messages.Room:
@@ -547,7 +545,7 @@ func (n *node) deliver(peer messages.Node, body any) {
 	}
 }
 
-// submit says the next body to a peer.
+// submit sends the next numbered message to a peer.
 func (n *node) submit(peer messages.Node) {
 	n.said[peer]++
 	n.step(peer, Submit{Body: &messages.Room{
@@ -555,7 +553,7 @@ func (n *node) submit(peer messages.Node) {
 	}})
 }
 
-// checkPair: nothing is paired whose former holder is not fenced here.
+// checkPair checks that the former holders of a pairing's slots are fenced here.
 func (n *node) checkPair(p *messages.Pairing) {
 	for _, m := range append(slices.Clone(p.PrefillEngine), p.DecodeEngine...) {
 		s := n.dir.slots[place{m.Engine.Instance, m.Engine.Rank}]
@@ -578,9 +576,9 @@ func (n *node) checkPair(p *messages.Pairing) {
 	}
 }
 
-// use notes that the present session with the node of a member may carry its
-// bytes, until it is fenced. A pair needs it to be up for that: between two nodes that both
-// prefill it may not be.
+// use records that the current session with a member's node may carry the member's bytes
+// until it is fenced. The session may be down, because two prefill nodes need none to
+// pair.
 func (n *node) use(m messages.Member) {
 	if _, up := n.up[m.Node]; up && !slices.Contains(n.used[m.Node], m.Engine) {
 		n.used[m.Node] = append(n.used[m.Node], m.Engine)

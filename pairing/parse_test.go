@@ -67,7 +67,7 @@ func drawDescribed(t *rapid.T) Described {
 	return d
 }
 
-// TestDescriptionRoundTrip: what is described is what is parsed, over the wire.
+// A description survives Describe, encoding and Parse unchanged.
 func TestDescriptionRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		want := drawDescribed(t)
@@ -93,7 +93,7 @@ func TestDescriptionRoundTrip(t *testing.T) {
 	})
 }
 
-// TestParseRefuses: every bound refuses by the name of its field.
+// Parse enforces every limit and names the offending field.
 func TestParseRefuses(t *testing.T) {
 	whole := func() *messages.EngineDescription {
 		d := Described{DP: 1, PP: 1, CP: 1, TP: 2, Role: messages.Role_ROLE_PREFILL, Engine: messages.Engine{Instance: "p", Incarnation: 1}}
@@ -158,7 +158,7 @@ func TestParseRefuses(t *testing.T) {
 	}
 }
 
-// FuzzParse: whatever comes is refused, or is what its own description says.
+// FuzzParse checks that any input is either refused or survives a round trip.
 func FuzzParse(f *testing.F) {
 	d := Described{DP: 1, PP: 1, CP: 1, TP: 2, Role: messages.Role_ROLE_DECODE, Engine: messages.Engine{Instance: "d", Incarnation: 1}}
 	b, err := proto.Marshal(Describe(small(d, 4, 4, 1<<20)))

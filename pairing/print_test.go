@@ -7,7 +7,7 @@ import (
 	"kvferry/messages"
 )
 
-// kindOf says under which kind of trace an effect of a Link is shown.
+// kindOf returns the trace category of a Link effect.
 func kindOf(e LinkEffect) string {
 	if _, ok := e.(Transmit); ok {
 		return "wire"
@@ -44,7 +44,7 @@ func printLink(peer messages.Node, e LinkEffect) string {
 	case NotSent:
 		return fmt.Sprintf("not sent to %s: %s: %s", peer, printBody(e.Body), e.Reason)
 	case Misfit:
-		return fmt.Sprintf("misfit %s: ours %v: %s: got %s, want %s", peer, e.Ours, e.Field, e.Got, e.Want)
+		return fmt.Sprintf("rejection %s: ours %v: %s: got %s, want %s", peer, e.Ours, e.Field, e.Got, e.Want)
 	case ProviderFailed:
 		return fmt.Sprintf("provider %s does not reach %s: %s", e.Provider, peer, e.Reason)
 	case Left:

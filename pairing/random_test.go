@@ -13,7 +13,7 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// chance is a small generator: the same seed gives the same faults.
+// chance returns a deterministic random number generator.
 func chance(seed uint64) func(int) int {
 	s := seed*2 + 1
 	return func(n int) int {
@@ -24,7 +24,7 @@ func chance(seed uint64) func(int) int {
 	}
 }
 
-// trouble is a world under random faults.
+// trouble is a harness that injects random faults.
 type trouble struct {
 	*harness
 	incarnation uint64
@@ -46,8 +46,8 @@ func (w *trouble) attach(name string) {
 	n.stepDirectory(Attach{Description: wire})
 }
 
-// restart ends a process and begins another one, at the same address or not. The
-// others hear of the old one's end later, or not before the faults are over.
+// restart replaces a node's process, at the same or a new address. The other nodes learn
+// of the crash later, possibly only after the faults have stopped.
 func (w *trouble) restart(t *rapid.T, name string) {
 	old := w.nodes[name]
 	w.crash(old)
@@ -57,7 +57,7 @@ func (w *trouble) restart(t *rapid.T, name string) {
 	if rapid.IntRange(0, 3).Draw(t, "moves") == 0 {
 		address = fmt.Sprintf("%s:%d", name, w.incarnation)
 	}
-	// Not in the order of the clock: incarnations are only different ones.
+	// Incarnations must differ, but need not increase.
 	w.start(name, w.incarnation*7919%1000003, address)
 	w.attach(name)
 	for _, other := range fixture {
@@ -67,12 +67,12 @@ func (w *trouble) restart(t *rapid.T, name string) {
 		delay := time.Duration(rapid.IntRange(0, 3000).Draw(t, "gossip after")) * time.Millisecond
 		o, n := w.nodes[other], w.nodes[name]
 		w.after(delay, func() { w.meet(o, n); w.meet(n, o) })
-		w.after(delay+time.Duration(rapid.IntRange(0, 2000).Draw(t, "dead after"))*time.Millisecond, func() { w.bury(o) })
+		w.after(delay+time.Duration(rapid.IntRange(0, 2000).Draw(t, "dead after"))*time.Millisecond, func() { w.declareDead(o) })
 	}
 }
 
-// bury has gossip tell a node of every life that is over.
-func (w *trouble) bury(n *node) {
+// declareDead reports every dead incarnation to n, as gossip would.
+func (w *trouble) declareDead(n *node) {
 	for _, peer := range sorted(n.links, messages.Node.Compare) {
 		if w.nodes[peer.Name].id != peer {
 			n.step(peer, GossipDown{Cause: &messages.Cause{Kind: messages.CauseKind_CAUSE_PEER_LOST, Text: "gossip"}})
@@ -80,7 +80,7 @@ func (w *trouble) bury(n *node) {
 	}
 }
 
-// act does one thing that goes wrong.
+// act injects one random fault.
 func (w *trouble) act(t *rapid.T) {
 	a := w.nodes[rapid.SampledFrom(fixture).Draw(t, "at")]
 	b := w.nodes[rapid.SampledFrom(fixture).Draw(t, "peer")]
@@ -140,7 +140,7 @@ func (w *trouble) act(t *rapid.T) {
 	}
 }
 
-// chatter has everybody say something to everybody.
+// chatter sends a message from every node to every peer.
 func (w *trouble) chatter() {
 	for _, a := range fixture {
 		for _, b := range fixture {
@@ -151,7 +151,7 @@ func (w *trouble) chatter() {
 	}
 }
 
-// quiet ends the faults: what gossip has to say is said, and nothing is lost.
+// quiet stops the faults and delivers all pending gossip.
 func (w *trouble) quiet() {
 	clear(w.cut)
 	w.loss, w.twice, w.jitter, w.mute = 0, 0, 0, false
@@ -161,7 +161,7 @@ func (w *trouble) quiet() {
 	w.run(5 * time.Second)
 	for range 2 {
 		for _, a := range fixture {
-			w.bury(w.nodes[a])
+			w.declareDead(w.nodes[a])
 			for _, b := range fixture {
 				if a != b {
 					w.meet(w.nodes[a], w.nodes[b])
@@ -173,12 +173,14 @@ func (w *trouble) quiet() {
 	w.run(90 * time.Second)
 }
 
-// TestRandomFaults has nodes crash, forget, lose their sessions and their
-// messages. The world checks all the time that a generation is up only above
-// fenced ones, that nothing is delivered twice, out of order, or from another
-// incarnation, and that nothing pairs before a fence that it has to wait for. When
-// the faults are over, both ends of each pair agree on one generation, everything
-// that is said arrives, and everything pairs.
+// TestRandomFaults makes nodes crash and lose state, sessions and messages. At every step
+// the harness checks that:
+//   - a generation is up only if all lower ones are fenced;
+//   - no message is delivered twice, out of order or from another incarnation;
+//   - no instance is paired before its required fences.
+//
+// After the faults stop, both ends of each link must agree on a generation, every message
+// must arrive, and all instances must pair.
 func TestRandomFaults(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := &trouble{harness: newHarness()}

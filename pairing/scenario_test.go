@@ -19,8 +19,8 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "write what the scenarios say now into their files")
 
-// TestScenarios runs testdata/*.txt: lines of "> command arguments", each behind
-// it what the nodes did. See command for what there is.
+// TestScenarios runs testdata/*.txt. Each line "> command arguments" is followed by the
+// expected trace. See harness.command for the commands.
 func TestScenarios(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
@@ -47,14 +47,14 @@ func TestScenarios(t *testing.T) {
 	}
 }
 
-// play runs a scenario and returns it with what happens now.
+// play runs a scenario and returns its text with the actual trace.
 func play(t *testing.T, text string) (got, bad string) {
 	w := newHarness()
 	got = playIn(t, w, text)
 	return got, w.bad
 }
 
-// playIn runs a scenario in a world.
+// playIn runs a scenario in the given harness.
 func playIn(t *testing.T, w *harness, text string) string {
 	var out strings.Builder
 	for _, line := range strings.Split(strings.TrimRight(text, "\n"), "\n") {
@@ -83,7 +83,7 @@ func (w *harness) command(f []string) error {
 	return fmt.Errorf("no command %q", f[0])
 }
 
-// at is a word of a line, "" where it ends.
+// at returns field n of a line, or "" if the line is shorter.
 func at(f []string, n int) string {
 	if n < len(f) {
 		return f[n]
@@ -91,7 +91,7 @@ func at(f []string, n int) string {
 	return ""
 }
 
-// worldCommand is what happens to the world.
+// harnessCommand runs the commands that affect nodes and the network.
 func (w *harness) harnessCommand(f []string) (bool, error) {
 	arg := func(n int) string { return at(f, n) }
 	name := func(n int) *node { return w.nodes[arg(n)] }
@@ -107,7 +107,7 @@ func (w *harness) harnessCommand(f []string) (bool, error) {
 			address = arg(1) + ":1"
 		}
 		w.start(arg(1), number(arg(2)), address)
-	case "meet": // nodes: gossip shows each to each
+	case "meet": // nodes: gossip introduces them to each other
 		for i := 1; i < len(f); i++ {
 			for j := 1; j < len(f); j++ {
 				if i != j {
@@ -125,11 +125,11 @@ func (w *harness) harnessCommand(f []string) (bool, error) {
 		w.crash(name(1))
 	case "cut", "heal": // from to
 		w.cut[[2]string{arg(1), arg(2)}] = f[0] == "cut"
-	case "hold": // from to: keep what is sent
+	case "hold": // from to: hold back envelopes
 		w.hold[[2]string{arg(1), arg(2)}] = true
 	case "release": // from to [order of the held ones, 0-based; default all]
 		return true, w.release(arg(1), arg(2), f[min(3, len(f)):])
-	case "no-probes": // the actors that should answer die
+	case "no-probes": // probes get no result, as if their actors had died
 		w.noProbes = arg(1) == "on"
 	case "mend":
 		w.mended = true
@@ -141,7 +141,7 @@ func (w *harness) harnessCommand(f []string) (bool, error) {
 		w.version[arg(1)] = [2]uint32{uint32(number(arg(2))), uint32(number(arg(3)))}
 	case "offer": // node providers
 		w.offers[arg(1)] = f[2:]
-	case "show": // what people see
+	case "show": // print the status
 		w.show(f[1:])
 	default:
 		return false, nil
@@ -149,7 +149,7 @@ func (w *harness) harnessCommand(f []string) (bool, error) {
 	return true, nil
 }
 
-// linkCommand is what happens to one Link.
+// linkCommand runs the commands that affect one Link.
 func (w *harness) linkCommand(f []string) (bool, error) {
 	arg := func(n int) string { return at(f, n) }
 	name := func(n int) *node { return w.nodes[arg(n)] }
@@ -162,7 +162,7 @@ func (w *harness) linkCommand(f []string) (bool, error) {
 		name(1).step(peer, Silent{Cause: &messages.Cause{Kind: messages.CauseKind_CAUSE_PEER_LOST, Text: "node " + peer.String() + ": silent"}})
 	case "say": // from to
 		name(1).submit(name(2).id)
-	case "fence": // at, peer, generation number: 0 for whichever
+	case "fence": // at, peer, generation number (0 for the current one)
 		n, g := name(1), rdma.Generation{}
 		for _, o := range n.opened[name(2).id] {
 			if o.Number == number(arg(3)) {
@@ -195,7 +195,7 @@ func (w *harness) linkCommand(f []string) (bool, error) {
 		for _, peer := range sorted(n.links, messages.Node.Compare) {
 			n.step(peer, Leave{Reason: strings.Join(f[2:], " ")})
 		}
-	case "forget": // at, peer, [all]: the actor of the Link died; all: it forgot its numbers too
+	case "forget": // at, peer, [all]: restart the Link; with all, it also loses its numbers
 		n, peer := name(1), name(2).id
 		first := n.numbers[peer]
 		if arg(3) == "all" {
@@ -210,12 +210,12 @@ func (w *harness) linkCommand(f []string) (bool, error) {
 	return true, nil
 }
 
-// directoryCommand is what happens to one Directory.
+// directoryCommand runs the commands that affect one Directory.
 func (w *harness) directoryCommand(f []string) (bool, error) {
 	arg := func(n int) string { return at(f, n) }
 	name := func(n int) *node { return w.nodes[arg(n)] }
 	switch f[0] {
-	case "forget-directory": // node: the registry died; engines attach again by attach
+	case "forget-directory": // node: restart the Directory without its engines
 		n := name(1)
 		n.dir = NewDirectory(DirectoryConfig{Self: n.id, FirstVersion: number(arg(2))})
 		n.pairs, n.ready, n.attached = map[string]*messages.Pairing{}, map[string]bool{}, map[place]messages.Engine{}
@@ -231,9 +231,9 @@ func (w *harness) directoryCommand(f []string) (bool, error) {
 	case "detach": // node instance tp incarnation
 		name(1).stepDirectory(Detach{Engine: messages.Engine{Instance: arg(2), Rank: kv.Rank{TP: int(number(arg(3)))}, Incarnation: number(arg(4))},
 			Cause: &messages.Cause{Kind: messages.CauseKind_CAUSE_DETACHED, Text: "detached"}})
-	case "catalog": // at, from, version, part, parts, engines in parentheses: a part as if it came
+	case "catalog": // at, from, version, part, parts, engines in parentheses: inject a part
 		return true, w.catalog(name(1), name(2), f[3:])
-	case "word": // at, from, prefill, decode, sequence, ready or reason: a word as if it came
+	case "report": // at, from, prefill, decode, sequence, ready or reason: inject a readiness report
 		r := &messages.Readiness{Prefill: arg(3), Decode: arg(4), Sequence: number(arg(5)), Ready: arg(6) == "ready"}
 		if p := name(1).dir.pairs[pairName{arg(3), arg(4)}]; p != nil {
 			r.PrefillRoster, r.DecodeRoster = p.report.GetPrefillRoster(), p.report.GetDecodeRoster()
@@ -256,7 +256,7 @@ func number(s string) uint64 {
 	return n
 }
 
-// release lets what was held go: all of it, or those of these places.
+// release delivers the held envelopes with the given indices, or all of them.
 func (w *harness) release(from, to string, order []string) error {
 	w.hold[[2]string{from, to}] = false
 	var mine, others []flight
@@ -302,7 +302,7 @@ func (w *harness) show(names []string) {
 	}
 }
 
-// catalog gives a Directory a part of a catalog as if it came.
+// catalog injects a catalog part into a Directory.
 func (w *harness) catalog(n, from *node, f []string) error {
 	c := &messages.Catalog{Version: number(f[0]), Part: uint32(number(f[1])), Parts: uint32(number(f[2])), Have: n.dir.version}
 	var engine []string

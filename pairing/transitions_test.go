@@ -17,20 +17,20 @@ import (
 
 const protocolPage = "../docs/protocol-pairing.md"
 
-// observed notes a change of state.
+// observed records a transition.
 func (w *harness) observed(before, ev, after string) {
 	if before != after && w.seen != nil {
 		w.seen["| "+before+" | "+ev+" | "+after+" |"] = true
 	}
 }
 
-// stateOf is the state of a Link as the page has it.
+// stateOf returns a Link's state under its documented name.
 func stateOf(l *Link) string {
 	s, _, _ := strings.Cut(l.State(), ",")
 	return s
 }
 
-// nameOf is the name of an event as the page has it.
+// nameOf returns the documented name of a Link event.
 func nameOf(ev LinkEvent) string {
 	e, ok := ev.(EnvelopeReceived)
 	if !ok {
@@ -55,12 +55,12 @@ func nameOf(ev LinkEvent) string {
 	return "body"
 }
 
-// nameOfDirectory is the same for a Directory.
+// nameOfDirectory returns the documented name of a Directory event.
 func nameOfDirectory(ev DirectoryEvent) string {
 	return strings.TrimPrefix(fmt.Sprintf("%T", ev), "pairing.")
 }
 
-// statesOf is the state of every pair and engine of a Directory.
+// statesOf returns the state of every pair and engine of a Directory.
 func statesOf(d *Directory) map[string]string {
 	states := map[string]string{}
 	for _, p := range d.Pairs() {
@@ -72,7 +72,7 @@ func statesOf(d *Directory) map[string]string {
 	return states
 }
 
-// compareStates notes what a Directory's step changed.
+// compareStates records the transitions of one Directory step.
 func (w *harness) compareStates(before, after map[string]string, ev DirectoryEvent) {
 	for name, b := range before {
 		kind, _, _ := strings.Cut(name, " ")
@@ -92,9 +92,8 @@ func (w *harness) compareStates(before, after map[string]string, ev DirectoryEve
 	}
 }
 
-// TestTransitionsAreThoseOfThePage: the tables of docs/protocol-pairing.md are
-// exactly the transitions that all scenarios and 150 worlds of random faults go
-// through.
+// The tables in docs/protocol-pairing.md list exactly the transitions made by the
+// scenarios and by 150 random fault-injection runs.
 func TestTransitionsAreThoseOfThePage(t *testing.T) {
 	seen := map[string]bool{}
 	files, err := filepath.Glob("testdata/*.txt")
@@ -149,8 +148,7 @@ func TestTransitionsAreThoseOfThePage(t *testing.T) {
 	}
 }
 
-// compareTable compares the rows between two marks of the page, or puts them
-// there.
+// compareTable checks or rewrites one table of the page.
 func compareTable(t *testing.T, page, name string, rows []string) string {
 	begin, end := "<!-- table "+name+" -->\n", "<!-- end "+name+" -->\n"
 	i, j := strings.Index(page, begin), strings.Index(page, end)
@@ -175,8 +173,8 @@ func compareTable(t *testing.T, page, name string, rows []string) string {
 	return page[:i] + head + strings.Join(rows, "\n") + "\n" + page[j:]
 }
 
-// comparePicture compares the picture between two marks of the page with the rows of a
-// table, or puts it there: an arrow for each two states, with all that makes it.
+// comparePicture checks or rewrites one diagram of the page. The diagram has one arrow
+// per pair of states, labeled with all its events.
 func comparePicture(t *testing.T, page, name string, rows []string) string {
 	begin, end := "<!-- picture "+name+" -->\n", "<!-- end picture "+name+" -->\n"
 	before, rest, ok := strings.Cut(page, begin)
@@ -202,7 +200,7 @@ func comparePicture(t *testing.T, page, name string, rows []string) string {
 	return before + begin + b.String() + end + after
 }
 
-// play runs random faults and the quiet after them.
+// play injects random faults and then lets the nodes recover.
 func (w *trouble) play(t *rapid.T) {
 	w.incarnation = 100
 	w.chance = chance(rapid.Uint64().Draw(t, "seed"))

@@ -9,8 +9,8 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// BenchmarkRoom is what the two machines of a room cost: a prompt of 128k tokens
-// in 16 chunks, 80 layers of k and v, pages of 16 tokens.
+// BenchmarkRoom measures both machines on one room: a prompt of 128k tokens in 16 chunks,
+// 80 layers of k and v, and pages of 16 tokens.
 func BenchmarkRoom(b *testing.B) {
 	const tokens, page = 128 << 10, 16
 	var layers []int

@@ -4,7 +4,7 @@ import (
 	"kvferry/messages"
 )
 
-// checkUnpin: no source is given back while the transport may read it.
+// checkUnpin checks that the transport can no longer read the unpinned sources.
 func (w *harness) checkUnpin(e *engine) {
 	if e.unpinned > 1 {
 		w.fail("%s unpinned its sources twice", e.name)
@@ -16,7 +16,7 @@ func (w *harness) checkUnpin(e *engine) {
 	}
 }
 
-// checkRelease: no page is given back while anything can write into it.
+// checkRelease checks that no write can land in the released pages.
 func (w *harness) checkRelease(e *engine) {
 	if e.released > 1 {
 		w.fail("%s released its pages twice", e.name)
@@ -33,7 +33,8 @@ func (w *harness) checkRelease(e *engine) {
 	}
 }
 
-// checkFinish: one outcome for all participants, and bytes that are right.
+// checkFinish checks that participants agree on the outcome, and that a complete room has
+// the right bytes.
 func (w *harness) checkFinish(e *engine, f Finish) {
 	if len(e.finishes) > 1 {
 		w.fail("%s finished twice", e.name)
@@ -69,7 +70,7 @@ func isUnknown(o *messages.Outcome) bool {
 	return o.GetCause().GetKind() == messages.CauseKind_CAUSE_UNKNOWN_OUTCOME
 }
 
-// checkEnd: everything has ended, and what was held is held no more.
+// checkEnd checks that every machine has closed and released its pages.
 func (w *harness) checkEnd() {
 	for _, e := range w.engines {
 		if e.dead {
@@ -88,5 +89,5 @@ func (w *harness) checkEnd() {
 	}
 }
 
-// failTrace is how many lines of what happened a failure prints.
+// failTrace is the number of trace lines that a failure prints.
 const failTrace = 80

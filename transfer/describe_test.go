@@ -8,7 +8,7 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// describe says an effect in a line.
+// describe formats an effect as one line.
 func (w *harness) describe(effect Effect) string {
 	switch f := effect.(type) {
 	case Send:
@@ -67,7 +67,7 @@ func describeOutcome(o *messages.Outcome) string {
 	return "failed (" + describeCause(o.GetCause()) + ")"
 }
 
-// describeCause leaves out where the cause was seen: the text says it to people.
+// describeCause formats a cause without its origin.
 func describeCause(c *messages.Cause) string {
 	kind := strings.ToLower(strings.ReplaceAll(strings.TrimPrefix(c.GetKind().String(), "CAUSE_"), "_", " "))
 	return kind + ": " + c.GetText()
@@ -132,7 +132,7 @@ func describeAck(known bool, refused *messages.Cause) string {
 	return s
 }
 
-// grantRuns is the runs of all pools in a part of a grant.
+// grantRuns counts the page runs of all pools in one part of a grant.
 func grantRuns(g *messages.Grant) int {
 	n := len(g.GetPages())
 	for _, w := range g.GetWindows() {

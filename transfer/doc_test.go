@@ -14,7 +14,7 @@ import (
 
 const protocolDoc = "../docs/protocol.md"
 
-// section is what stands between <!-- name --> and <!-- end --> in the document.
+// section splits doc around the text between <!-- name --> and <!-- end -->.
 func section(t *testing.T, doc, name string) (before, text, after string) {
 	before, rest, ok := strings.Cut(doc, "<!-- "+name+" -->\n")
 	text, after, ok2 := strings.Cut(rest, "<!-- end -->")
@@ -41,8 +41,8 @@ func transitionTable[S interface {
 	return b.String() + "\n"
 }
 
-// diagram is the same table as a picture: mermaid, which code hosts draw. What begins
-// and ends it are the first state and the last.
+// diagram renders a transition table as a Mermaid diagram that runs from the first of
+// states to the last.
 func diagram[S interface {
 	~uint8
 	fmt.Stringer
@@ -53,7 +53,7 @@ func diagram[S interface {
 		for _, to := range states {
 			for m, when := range moves {
 				if m[0].String() == from && m[1].String() == to {
-					// A semicolon ends a statement of mermaid.
+					// A semicolon would end the Mermaid statement.
 					fmt.Fprintf(&b, "    %s --> %s: %s\n", from, to, strings.ReplaceAll(when, ";", ","))
 				}
 			}
@@ -63,7 +63,7 @@ func diagram[S interface {
 	return b.String()
 }
 
-// invariantsOf is the numbered list in the comment of a type.
+// invariantsOf returns the numbered list in a type's comment.
 func invariantsOf(t *testing.T, file, typ string) string {
 	src, err := os.ReadFile(file)
 	if err != nil {
@@ -102,8 +102,8 @@ func limitsTable() string {
 	return b.String() + "\n"
 }
 
-// docs/protocol.md has the tables, the invariants and the limits of this code;
-// -rewrite brings them up to date.
+// The tables, invariants and limits in docs/protocol.md match the code. -rewrite updates
+// them.
 func TestTheDocumentEqualsTheCode(t *testing.T) {
 	b, err := os.ReadFile(protocolDoc)
 	if err != nil {
@@ -137,7 +137,7 @@ func TestTheDocumentEqualsTheCode(t *testing.T) {
 	}
 }
 
-// The message table has every body that reaches a room, and nothing else.
+// The message table lists exactly the bodies of a room message.
 func TestTheDocumentHasEveryMessage(t *testing.T) {
 	b, err := os.ReadFile(protocolDoc)
 	if err != nil {
@@ -160,9 +160,8 @@ func TestTheDocumentHasEveryMessage(t *testing.T) {
 	}
 }
 
-// Every transition that is declared is made by some scenario or random room, so
-// that none is only on paper; that none is made which is not declared, the
-// machines see to themselves.
+// Some scenario or random room makes each declared transition. The machines themselves
+// reject undeclared ones.
 func TestEveryTransitionIsSeen(t *testing.T) {
 	seen := map[string]bool{}
 	add := func(w *harness) {

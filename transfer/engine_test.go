@@ -9,7 +9,7 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// send opens the prefill leg of an engine, as its caller does.
+// send opens the sender side of the room, as the prefill caller does.
 func (e *engine) send(wait time.Duration) {
 	if e.machine != nil {
 		e.step(Open{Wait: wait, Prompt: e.prompt(wait)})
@@ -33,7 +33,8 @@ func (e *engine) beginSender(announced bool, wait time.Duration) {
 	e.autoPair()
 }
 
-// prompt is what the caller of an engine says, where engines name their own pages.
+// prompt returns the caller's prompt. Without own it is zero, unless the test sets
+// prompts.
 func (e *engine) prompt(limit time.Duration) Prompt {
 	if !e.w.setting.own {
 		return Prompt{}
@@ -46,7 +47,7 @@ func (e *engine) prompt(limit time.Duration) Prompt {
 	return p
 }
 
-// receive opens the decode leg of an engine.
+// receive opens the receiver side of the room.
 func (e *engine) receive(wait time.Duration) {
 	e.prefix = e.w.setting.prefix[""]
 	if p, ok := e.w.setting.prefix[e.name]; ok {
@@ -70,7 +71,7 @@ func (e *engine) receive(wait time.Duration) {
 	}
 }
 
-// ownValue is what travels by value where engines name their own pages.
+// ownValue returns the Chunk.Value of engines that name their own pages.
 func ownValue(w *harness) string {
 	if w.setting.own {
 		return "value"
@@ -125,7 +126,7 @@ func (e *engine) step(ev Event) {
 	e.carry(effects)
 }
 
-// watch notes the transitions of a kind of machine.
+// watch returns an observer that records the transitions of one kind of machine.
 func (w *harness) watch(kind string) func(from, to fmt.Stringer) {
 	return func(from, to fmt.Stringer) { w.moved[kind+" "+from.String()+" "+to.String()] = true }
 }
@@ -169,7 +170,7 @@ func (e *engine) carryOne(effect Effect) {
 	case ReleasePages:
 		e.released++
 		w.checkRelease(e)
-	case Granted: // the caller hears it
+	case Granted: // concerns only the caller
 	case Closed:
 		e.machine, e.closed = nil, true
 	case Quarantine:
@@ -180,7 +181,7 @@ func (e *engine) carryOne(effect Effect) {
 	}
 }
 
-// take is what an engine does with a message of the room.
+// take handles a room message as an engine does.
 func (e *engine) take(from *engine, body any) {
 	if e.machine != nil {
 		e.step(Received{From: from.id, Body: body})

@@ -7,10 +7,10 @@ import (
 	"kvferry/kv"
 )
 
-// act is an effect that reaches beyond its engine.
+// act is an effect that is visible outside its engine.
 type act struct {
 	kind       actKind
-	to         uint8 // a seat, or a wire
+	to         uint8 // index of an engine or a wire
 	event      eventID
 	flown      flown
 	generation uint8
@@ -31,7 +31,7 @@ const (
 	actRelease
 )
 
-// act is an effect in numbers.
+// act converts an effect to its compact form.
 func (c *fixture) act(who int, effect Effect) act {
 	switch f := effect.(type) {
 	case Send:
@@ -64,7 +64,7 @@ func (c *fixture) act(who int, effect Effect) act {
 	panic(fmt.Sprintf("effect %T", effect))
 }
 
-// piece is the number of what a write carries, from 0 on.
+// piece returns the index of a write's data on its wire.
 func (c *fixture) piece(wire int, copies []kv.Copy) uint8 {
 	k := canon{}
 	k.value(&copies)

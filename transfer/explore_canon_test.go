@@ -16,40 +16,40 @@ import (
 	"kvferry/messages"
 )
 
-// canon writes what a value is as bytes, so that equal bytes mean an equal future. It
-// walks over every field by itself, also over one that is new: what it leaves out stands
-// in canonSkips and canonTypes, with the reason, and of a function it does not know it
-// panics.
+// canon encodes values so that machines with equal encodings behave identically. It
+// visits all fields by reflection, so new fields are included automatically. canonSkips
+// and canonTypes list the exceptions with their reasons. An unknown function type causes
+// a panic.
 type canon struct {
 	out  []byte
-	now  time.Time // times are written as what remains
+	now  time.Time // times are encoded relative to now
 	seen []unsafe.Pointer
 }
 
 type canonWriter func(c *canon, at unsafe.Pointer)
 
-// canonSkips are fields that decide nothing.
+// canonSkips lists the fields that cannot distinguish two states.
 var canonSkips = map[string]bool{
 	"party.limits":      true, // constant
-	"party.now":         true, // of a step; each sets it first
-	"party.watch":       true, // of tests
+	"party.now":         true, // set at the start of each step
+	"party.watch":       true, // used only by tests
 	"outbox.first":      true, // constant
 	"outbox.most":       true,
 	"Receiver.config":   true, // constant
-	"Receiver.runs":     true, // of the config
-	"target.at":         true, // of the grant, and a room has one
+	"Receiver.runs":     true, // derived from the config
+	"target.at":         true, // derived from the target's only grant
 	"target.pair":       true,
-	"write.copies":      true, // of its place in writes, and the chunk
-	"writer.ranges":     true, // of the config
-	"Chunk.Source":      true, // where an engine keeps the request
+	"write.copies":      true, // derived from the chunk and the write's index
+	"writer.ranges":     true, // derived from the config
+	"Chunk.Source":      true, // constant for an engine
 	"EarlyVotes.limits": true,
 
-	// Texts for people, and what a clock says.
+	// Diagnostic texts and clock readings.
 	"Answer.Field": true, "Answer.Got": true, "Answer.Want": true,
 	"Grant.RemainingMs": true, "grantPart.remaining": true,
 }
 
-// canonTypes are types that are written in a way of their own.
+// canonTypes lists the types that have a custom encoding.
 var canonTypes map[reflect.Type]canonWriter
 
 func init() {
@@ -61,7 +61,7 @@ func init() {
 				c.number(uint64(t.Sub(c.now)))
 			}
 		},
-		// Of a cause only this is looked at; the rest is for people.
+		// The rest of a cause is only diagnostic.
 		reflect.TypeFor[messages.Cause](): func(c *canon, at unsafe.Pointer) {
 			switch (*messages.Cause)(at).GetKind() {
 			case messages.CauseKind_CAUSE_UNKNOWN_OUTCOME:
@@ -72,12 +72,12 @@ func init() {
 				c.number(0)
 			}
 		},
-		reflect.TypeFor[protoimpl.MessageState](): func(*canon, unsafe.Pointer) {}, // nothing of the message
+		reflect.TypeFor[protoimpl.MessageState](): func(*canon, unsafe.Pointer) {}, // protobuf internals
 		// There is one pairing.
 		reflect.TypeFor[messages.Pairing](): func(*canon, unsafe.Pointer) {},
 		reflect.TypeFor[kv.Pair]():          func(*canon, unsafe.Pointer) {},
-		// What a message that is repeated says now. Only that of a grant depends on more, on
-		// fields of its machine.
+		// Encode the message that a resend would send. Only a grant varies, and it
+		// depends only on fields of its machine.
 		reflect.TypeFor[func(time.Time) []any](): func(c *canon, at unsafe.Pointer) {
 			bodies := (*(*func(time.Time) []any)(at))(c.now)
 			c.write(reflect.TypeFor[[]any](), unsafe.Pointer(&bodies))
@@ -87,7 +87,7 @@ func init() {
 
 func (c *canon) number(n uint64) { c.out = binary.AppendUvarint(c.out, n) }
 
-// value writes what v points at.
+// value encodes the value that v points to.
 func (c *canon) value(v any) {
 	p := reflect.ValueOf(v)
 	c.write(p.Type().Elem(), p.UnsafePointer())
@@ -177,8 +177,8 @@ func canonStruct(t reflect.Type) canonWriter {
 	}
 }
 
-// canonShared are types of which it matters which one it is: they are written once, and
-// then by their number.
+// canonShared lists the types whose pointer identity matters. Each value is encoded once
+// and then referred to by number.
 var canonShared = map[reflect.Type]bool{
 	reflect.TypeFor[write](): true, reflect.TypeFor[target](): true, reflect.TypeFor[writer](): true,
 }
@@ -199,7 +199,7 @@ func (c *canon) pointer(t reflect.Type, to unsafe.Pointer) {
 	c.write(t, to)
 }
 
-// table writes a map in the order of its keys.
+// table encodes a map in key order.
 func (c *canon) table(m reflect.Value) {
 	type entry struct {
 		key   []byte

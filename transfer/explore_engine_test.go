@@ -9,28 +9,28 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// seat is one engine of an explored room, as far as the room sees it: its machine, with a
-// clock of its own, and what answers when the machine is not there. It is a function of
-// the events that it took, so it is copied by giving it those again.
+// engineModel is one engine of an explored room: its machine, its clock, and the replies
+// that it gives without a machine. It is deterministic, so replaying its events copies
+// it.
 type engineModel struct {
 	fixture *fixture
-	engine  *engine // who it is, and where it keeps the request
+	engine  *engine // identity and pages
 	now     time.Time
 	machine Machine
 	record  *messages.Outcome
 	early   *EarlyVotes
-	lost    []messages.Engine // that it heard of
-	grants  int               // ids drawn
+	lost    []messages.Engine // peers reported as lost
+	grants  int               // number of grant IDs issued
 	sum     modelSummary
 
-	out []Effect // of the running event that are for others
+	out []Effect // external effects of the current event
 }
 
-// seatSum is what others may see of a seat.
+// modelSummary is the part of an engineModel that the search inspects.
 type modelSummary struct {
 	open     bool          // there is a machine
-	due      time.Duration // from now, of its next deadline
-	done     bool          // there is none any more, and the engine answers from its record
+	due      time.Duration // time until the next deadline
+	done     bool          // the machine has closed, and the engine answers from its record
 	state    string
 	ended    ending
 	unpinned bool
@@ -38,7 +38,7 @@ type modelSummary struct {
 	dead     bool
 }
 
-// ending is how a caller heard that its room ended.
+// ending is the outcome that a caller received.
 type ending uint8
 
 const (
@@ -49,12 +49,12 @@ const (
 	endedExcused
 )
 
-// What a caller does, and time. All other events are those of the machines.
+// Events for the caller's actions and for time. All other events are the machines' own.
 type (
 	callOpen    struct{}
 	callChunk   struct{ From, To uint64 }
 	callReceive struct{}
-	callDie     struct{} // not a caller's
+	callDie     struct{} // an injected crash
 	tickNext    struct{} // to the next deadline
 	tickBy      struct{ Time time.Duration }
 	tickLong    struct{} // the process was stopped until every deadline had passed
@@ -62,14 +62,14 @@ type (
 
 const exploredLong = time.Hour
 
-// brokenRule is what a machine did and may not.
+// brokenRule describes a violation by a machine.
 type brokenRule struct{ text string }
 
 func (s *engineModel) broken(format string, args ...any) {
 	panic(brokenRule{s.engine.name + ": " + fmt.Sprintf(format, args...)})
 }
 
-// take gives an event to the engine, and returns what is to be done about it.
+// take gives an event to the engine and returns its external effects.
 func (s *engineModel) take(ev any) []Effect {
 	s.out = nil
 	switch ev := ev.(type) {
@@ -160,7 +160,7 @@ func (s *engineModel) step(ev Event) {
 	s.carry(effects)
 }
 
-// carry does what is the engine's own, and leaves the rest to the scene.
+// carry carries out the engine's internal effects and collects the others.
 func (s *engineModel) carry(effects []Effect) {
 	for _, effect := range effects {
 		switch f := effect.(type) {
@@ -208,7 +208,7 @@ func endingOf(f Finish) ending {
 	return endedFailed
 }
 
-// closed: what a machine held is held no more.
+// closed checks that a closed machine has released everything.
 func (s *engineModel) closed() {
 	switch {
 	case s.record == nil:
@@ -222,7 +222,7 @@ func (s *engineModel) closed() {
 	}
 }
 
-// receive is what an engine does with a message of the room.
+// receive handles a room message as an engine does.
 func (s *engineModel) receive(ev Received) {
 	if s.machine != nil {
 		s.step(ev)
@@ -249,7 +249,7 @@ func (s *engineModel) receive(ev Received) {
 	}
 }
 
-// key is equal for seats that have an equal future.
+// key returns a hash that is equal for engines that will behave identically.
 func (s *engineModel) key() (key [16]byte) {
 	c := canon{now: s.now, out: []byte(s.engine.name)}
 	switch m := s.machine.(type) {
@@ -263,7 +263,7 @@ func (s *engineModel) key() (key [16]byte) {
 		c.value(&s.record.Complete)
 		c.value(&s.record.Cause)
 	}
-	if !s.sum.done { // else it looks at neither any more
+	if !s.sum.done { // a finished engine no longer reads these fields
 		c.value(s.early)
 		c.value(&s.lost)
 	}

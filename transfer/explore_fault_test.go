@@ -5,19 +5,19 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// fault is something that may go wrong, as often as a bound says.
+// fault is a kind of injected failure. A bound limits how often it occurs.
 type fault uint8
 
 const (
 	loseMessage  fault = iota
 	abortRoom          // a caller gives up
-	crash              // an engine dies with its node, and the others hear of it
-	passTime           // a machine's next deadline passes while other things are under way
-	sleepLong          // all its deadlines do: the process was stopped
-	breakSession       // what flies is unknown, and may land until there is a fence
-	loseAnswer         // a write lands, the sender does not hear it, and the session breaks
-	loseArrival        // the sender hears that a write has landed, its arrival and its bytes are lost, and the session breaks
-	cutOff             // an engine takes another for dead that is not
+	crash              // an engine dies with its node, and the others are notified
+	passTime           // a machine's next deadline passes while other events are pending
+	sleepLong          // all of a machine's deadlines pass, as if its process was suspended
+	breakSession       // writes in flight get an unknown result and may land until the fence
+	loseAnswer         // a write lands, its completion is lost, and the session breaks
+	loseArrival        // a write completes as landed, but its bytes and arrival are lost and the session breaks
+	cutOff             // an engine wrongly declares another dead
 	faultKinds
 )
 
@@ -26,10 +26,10 @@ var faultNames = [faultKinds]string{
 	"the session breaks", "the answer of a write is lost", "the arrival of a write is lost", "is taken for dead",
 }
 
-// faults is how often each may happen yet.
-type faults [faultKinds + 1]uint8 // one more, so that a scene has no gaps
+// faults holds the remaining budget for each kind of fault.
+type faults [faultKinds + 1]uint8 // the extra byte avoids padding in snapshot
 
-// faultMoves adds what may go wrong next.
+// faultMoves appends the faults that can occur next.
 func (x *stage) faultMoves(s *snapshot, out []move) []move {
 	for k := range faultKinds {
 		if s.left[k] == 0 {
@@ -75,7 +75,7 @@ func (x *stage) faultMoves(s *snapshot, out []move) []move {
 	return out
 }
 
-// trouble has a fault happen.
+// trouble injects a fault.
 func (x *stage) trouble(s *snapshot, k fault, at int) {
 	switch k {
 	case loseMessage:
@@ -97,12 +97,12 @@ func (x *stage) trouble(s *snapshot, k fault, at int) {
 		x.land(s, at, rdma.Landed, false)
 		x.sever(s, at)
 		w := x.wires.list[s.wires[at]]
-		w.clearGhosts() // a stripe is in order: what is behind it is lost, too
+		w.clearGhosts() // a stripe is ordered, so later writes are lost too
 		s.wires[at] = x.wires.id(w)
 	}
 }
 
-// sever breaks the session of a wire: what flies is unknown.
+// sever breaks a wire's session. Its writes in flight get an unknown result.
 func (x *stage) sever(s *snapshot, wire int) {
 	w := x.wires.list[s.wires[wire]]
 	x.lose(s, wire, &w)
@@ -110,7 +110,7 @@ func (x *stage) sever(s *snapshot, wire int) {
 	s.wires[wire] = x.wires.id(w)
 }
 
-// die ends an engine. What it had posted may land until the other side has fenced it.
+// die kills an engine. Its posted writes may land until the receiver has fenced.
 func (x *stage) die(s *snapshot, who int) {
 	x.give(s, who, x.event(callDie{}))
 	for i := range 3 {

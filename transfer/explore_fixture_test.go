@@ -11,17 +11,17 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// cast is who plays in an explored room: three engines, and what is known of them. A
-// machine's step is a function of its state and the event, so each is made once, however
-// many scenes it is in. States and events are numbers here.
+// fixture holds the three engines of an explored room, and numbers their states and
+// events. A step depends only on the state and the event, so it is computed once and
+// reused for all snapshots.
 type fixture struct {
 	pairing *messages.Pairing
 	limits  Limits
 	room    messages.RoomID
 	length  uint64
-	chunks  []uint64  // where each ends
+	chunks  []uint64  // the end token of each chunk
 	engines []*engine // prefill, then decode
-	pairs   [][2]int  // sender and receiver: the wires between them
+	pairs   [][2]int  // the sender and receiver of each wire
 	grantee map[rdma.GrantID]int
 	covers  []uint64 // bytes of the grant, by wire
 
@@ -34,7 +34,7 @@ type fixture struct {
 	pieces   [][]piece // by wire
 	queues   table[queue]
 	wires    table[wire]
-	others   []modelState // ways to states that were known: a sample, by TestEqualStatesHaveEqualFutures
+	others   []modelState // sampled alternative paths to known states, for TestEqualStatesHaveEqualFutures
 }
 
 type (
@@ -42,29 +42,29 @@ type (
 	stateID uint32
 )
 
-// seatState is a state that a seat can be in, and how it came there first.
+// modelState is a state of an engineModel, with the step that first reached it.
 type modelState struct {
 	from stateID
 	by   eventID
 	who  int8
-	same stateID // of others
+	same stateID // in fixture.others: the equal known state
 	sum  modelSummary
 }
 
-// stepped is what came of an event in a state.
+// stepped is the result of one event in one state.
 type stepped struct {
 	to     stateID
 	acts   []act
 	broken string
 }
 
-// piece is what one write carries.
+// piece is the data of one write.
 type piece struct {
 	key   [16]byte
 	bytes uint64
 }
 
-// table gives numbers to values; equal values have one.
+// table assigns a number to each distinct value.
 type table[T comparable] struct {
 	ids  map[T]uint16
 	list []T
@@ -86,9 +86,8 @@ func (t *table[T]) id(v T) uint16 {
 	return id
 }
 
-// exploredLimits make every time a multiple of a second, and most equal, so that clocks
-// are in few positions to each other. The order of what follows from one another is that
-// of the defaults.
+// exploredLimits uses whole seconds and mostly equal durations, to keep the number of
+// clock states small. Dependent timeouts keep their default order.
 var exploredLimits = Limits{
 	ResendFirst: time.Second, ResendMost: time.Second, Word: 2 * time.Second, Linger: 4 * time.Second,
 	Progress: 3 * time.Second, Local: 2 * time.Second, Drain: 2 * time.Second, Refence: 2 * time.Second,
@@ -116,9 +115,9 @@ func newFixture(t testing.TB, tr setup) *fixture {
 		}
 	}
 	c.pieces, c.covers = make([][]piece, len(c.pairs)), make([]uint64, len(c.pairs))
-	c.event(nil) // 0 is none
+	c.event(nil) // ID 0 means no event
 	c.queues.id(queue{})
-	for who := range c.engines { // states 0 to 2: nothing has happened
+	for who := range c.engines { // states 0 to 2 are the initial states
 		c.state(c.fresh(who), modelState{who: int8(who)})
 	}
 	return c
@@ -128,7 +127,7 @@ func (c *fixture) fresh(who int) *engineModel {
 	return &engineModel{fixture: c, engine: c.engines[who], now: time.Unix(1000, 0), early: NewEarlyVotes(c.limits)}
 }
 
-// event is the number of an event. Of those that decide the same there is one.
+// event returns the ID of an event. Equivalent events share an ID.
 func (c *fixture) event(ev any) eventID {
 	k := canon{}
 	if ev != nil {
@@ -164,7 +163,7 @@ func (c *fixture) state(s *engineModel, how modelState) stateID {
 	return id
 }
 
-// replay is a seat in a state.
+// replay rebuilds an engine in the given state.
 func (c *fixture) replay(id stateID) *engineModel {
 	var events []eventID
 	for int(id) >= len(c.engines) {
@@ -178,7 +177,7 @@ func (c *fixture) replay(id stateID) *engineModel {
 	return s
 }
 
-// step gives an event to a seat in a state.
+// step returns the result of an event in a state.
 func (c *fixture) step(from stateID, ev eventID) *stepped {
 	key := uint64(from)<<16 | uint64(ev)
 	if r := c.steps[key]; r != nil {
@@ -190,7 +189,7 @@ func (c *fixture) step(from stateID, ev eventID) *stepped {
 	return r
 }
 
-// try has a seat take an event, and notes what comes of it.
+// try gives an event to an engine and records the result in r.
 func (c *fixture) try(s *engineModel, from stateID, ev eventID, r *stepped) {
 	defer func() {
 		switch e := recover().(type) {

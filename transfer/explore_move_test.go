@@ -7,10 +7,10 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// move is one thing that may happen next.
+// move is one possible next step of the search.
 type move struct {
 	kind moveKind
-	a, b uint8 // an engine, a queue or a wire; for a fault its kind is b
+	a, b uint8 // index of an engine, a queue or a wire; for a fault, b is its kind
 }
 
 type moveKind uint8
@@ -18,23 +18,24 @@ type moveKind uint8
 const (
 	moveTake  moveKind = iota // an engine takes the first event of a queue
 	moveLand                  // the first write on a wire lands, or is refused
-	moveFence                 // a broken session is fenced, and made again
-	movePass                  // nothing else is left to do: time passes, to the next deadline
+	moveFence                 // a broken session is fenced and reconnected
+	movePass                  // nothing is pending, so time advances to the next deadline
 	moveGhost                 // a write that ended as unknown lands
 	moveFault
-	moveCut // a takes b for dead
+	moveCut // engine a declares engine b dead
 )
 
-// moves lists what may happen next. The first is what happens when nothing goes wrong any
-// more; there is none in the end.
+// moves lists the possible next moves. The first one continues the run without faults.
+// The list is empty when the room has ended.
 func (x *stage) moves(s *snapshot, out []move) []move {
 	for i, q := range s.queues {
 		if q == 0 {
 			continue
 		}
 		out = append(out, move{kind: moveTake, a: uint8(i)})
-		// An engine that answers from its record answers alike whenever it does, and
-		// changes by nothing: if it cannot die before, and nothing is lost, now will do.
+		// An engine that answers from its record never changes state. If no crash or
+		// message loss is left, the timing of its answer does not matter, so try only one
+		// order.
 		if x.sum(s, i%3).done && s.left[loseMessage]+s.left[crash] == 0 {
 			return append(out[:0], out[len(out)-1])
 		}
@@ -111,7 +112,7 @@ func (x *stage) playOne(s *snapshot, m move) {
 	}
 }
 
-// pass lets time go by, for all alike.
+// pass advances the time for all engines.
 func (x *stage) pass(s *snapshot) {
 	next := time.Duration(math.MaxInt64)
 	for who := range x.engines {
@@ -127,8 +128,8 @@ func (x *stage) pass(s *snapshot) {
 	}
 }
 
-// land ends the first write of a wire: o is what the sender hears, if the receiver lets it
-// in. Without told neither arrival nor bytes are left of it.
+// land completes the first write on a wire. If the receiver accepts the write, the sender
+// gets the result o. If reported is false, the bytes and the arrival are lost.
 func (x *stage) land(s *snapshot, wire int, o rdma.Outcome, reported bool) {
 	w := x.wires.list[s.wires[wire]]
 	f := pull(&w.flying)
@@ -144,7 +145,7 @@ func (x *stage) land(s *snapshot, wire int, o rdma.Outcome, reported bool) {
 	x.notify(s, x.pairs[wire][0], notice{kind: noticeWritten, wire: uint8(wire), write: f.write, generation: w.generation, outcome: o})
 }
 
-// place has bytes land.
+// place records that a write's bytes have landed.
 func (x *stage) place(s *snapshot, wire int, w *wire, f flown) {
 	to := x.pairs[wire][1]
 	if x.sum(s, to).released {

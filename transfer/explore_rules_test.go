@@ -1,8 +1,9 @@
 package transfer
 
-// What must hold of a scene as a whole. What a machine alone must keep, seat checks.
+// This file checks the rules that span engines. engineModel checks those of a single
+// machine.
 
-// whole reports whether every byte that a receiver granted is there.
+// whole reports whether every byte that a receiver granted has landed.
 func (x *stage) whole(s *snapshot, who int) bool {
 	for i, p := range x.pairs {
 		if p[1] != who {
@@ -21,8 +22,8 @@ func (x *stage) whole(s *snapshot, who int) bool {
 	return true
 }
 
-// counts reports whether somebody counts on an engine: a sender that nobody granted is no
-// participant, and may fail for want of a word that its receiver could not bring to it.
+// counts reports whether an engine is a participant. A sender without a grant is not, and
+// may fail alone if its excuse never arrives.
 func (x *stage) counts(s *snapshot, who int) bool {
 	for i, p := range x.pairs {
 		if p[0] == who && x.wires.list[s.wires[i]].grant != grantNone {
@@ -32,7 +33,8 @@ func (x *stage) counts(s *snapshot, who int) bool {
 	return !x.engines[who].prefill
 }
 
-// checkFinish: one outcome for all, and if it is complete all bytes are there.
+// checkFinish checks that participants agree on the outcome, and that a complete room has
+// all its bytes.
 func (x *stage) checkFinish(s *snapshot, who int) {
 	if !x.counts(s, who) {
 		return
@@ -52,7 +54,7 @@ func (x *stage) checkFinish(s *snapshot, who int) {
 	}
 }
 
-// checkUnpin: nothing reads the sources.
+// checkUnpin checks that no write can read the sources.
 func (x *stage) checkUnpin(s *snapshot, who int) {
 	for i, p := range x.pairs {
 		if p[0] == who && x.wires.list[s.wires[i]].flying[0].write != 0 {
@@ -61,7 +63,7 @@ func (x *stage) checkUnpin(s *snapshot, who int) {
 	}
 }
 
-// checkRelease: nothing can land in the pages.
+// checkRelease checks that no write can land in the pages.
 func (x *stage) checkRelease(s *snapshot, who int) {
 	for i, p := range x.pairs {
 		w := &x.wires.list[s.wires[i]]
@@ -71,7 +73,7 @@ func (x *stage) checkRelease(s *snapshot, who int) {
 	}
 }
 
-// checkEnd: a room completes if nothing went wrong but what it makes good.
+// checkEnd checks that the room completed if all faults were recoverable.
 func (x *stage) checkEnd(s *snapshot) {
 	for who, e := range x.engines {
 		if ended := x.sum(s, who).ended; x.recoverable && ended != endedComplete && ended != endedExcused {

@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// Scenes are told apart by what canon writes of the machines. If it left out something that
-// matters, a state that was reached in two ways would go on in two ways.
+// The search merges states that canon encodes equally. If canon omitted a relevant field,
+// two merged states would react differently to some event.
 func TestEqualStatesHaveEqualFutures(t *testing.T) {
 	for _, tr := range setups {
 		t.Run(tr.name, func(t *testing.T) {
@@ -49,7 +49,7 @@ func TestEqualStatesHaveEqualFutures(t *testing.T) {
 	}
 }
 
-// What canon leaves out is there: a field that has moved is looked at again.
+// Every entry of canonSkips names an existing field, so a renamed field gets reviewed.
 func TestCanonLeavesOutFieldsThatAreThere(t *testing.T) {
 	for _, v := range []any{party{}, outbox{}, Receiver{}, target{}, write{}, writer{}, Chunk{}, EarlyVotes{}, grantPart{}} {
 		for name := range canonSkips {

@@ -6,22 +6,22 @@ import (
 	"strings"
 )
 
-// search visits every scene that can be reached from the first, each once, the nearest
-// first: so the path to a broken rule is as short as any.
+// search visits every reachable snapshot once, breadth first, so that it finds a shortest
+// path to any violation.
 type search struct {
 	*stage
 	snapshots []snapshot
-	from      []uint32 // the scene before
+	from      []uint32 // each snapshot's predecessor
 	by        []move
-	next      []uint32 // the scene after, when nothing goes wrong
-	cut       bool     // there are more
-	index     []uint64 // of scenes: half of the hash, and the number plus one
+	next      []uint32 // the snapshot that follows without a fault
+	cut       bool     // the search stopped at its limit
+	index     []uint64 // hash table of snapshots: half of the hash, and the index plus one
 	seed      maphash.Seed
 }
 
 const noSnapshot = ^uint32(0)
 
-// begin forgets what was visited, and keeps the memory.
+// begin resets the search and reuses its memory.
 func (v *search) begin(x *stage) {
 	v.stage, v.seed = x, maphash.MakeSeed()
 	v.snapshots, v.from, v.by, v.next = v.snapshots[:0], v.from[:0], v.by[:0], v.next[:0]
@@ -31,7 +31,7 @@ func (v *search) begin(x *stage) {
 	clear(v.index)
 }
 
-// visit is the number of a scene.
+// visit returns the index of a snapshot, adding the snapshot if it is new.
 func (v *search) visit(s *snapshot, from uint32, by move) uint32 {
 	hash := maphash.Comparable(v.seed, *s)
 	mask := uint64(len(v.index) - 1)
@@ -63,8 +63,8 @@ func (v *search) grow() {
 	}
 }
 
-// run visits all scenes, or so many of the nearest, and returns what is wrong with the path
-// to it; "" for nothing.
+// run visits snapshots up to the limit most. It returns the first violation with its
+// trace, or "" if there is none.
 func (v *search) run(first snapshot, most int) string {
 	v.visit(&first, noSnapshot, move{})
 	var moves []move
@@ -94,8 +94,8 @@ func (v *search) run(first snapshot, most int) string {
 	return v.endless()
 }
 
-// endless looks for a scene from which the room does not end although nothing goes wrong
-// any more.
+// endless looks for a snapshot from which the room never ends, even without further
+// faults.
 func (v *search) endless() string {
 	const (
 		unseen = iota
@@ -119,7 +119,7 @@ func (v *search) endless() string {
 	return ""
 }
 
-// path tells what is broken and how a scene came about, and then one more move.
+// path formats a violation with the moves that lead to snapshot n, followed by last.
 func (v *search) path(broken string, n uint32, last move) string {
 	v.broken = ""
 	var moves []move

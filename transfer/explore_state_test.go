@@ -7,23 +7,23 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// scene is all that there is at one moment: the engines, the messages that are under way,
-// the connections, and how much may go wrong yet.
+// snapshot is the global state at one moment: engines, pending messages, connections and
+// the remaining fault budget.
 type snapshot struct {
 	models [3]stateID
-	queues [9]uint16 // from*3+to; from an engine to itself: what its own node tells it
+	queues [9]uint16 // indexed by from*3+to; an engine's queue to itself holds local events
 	wires  [2]uint16
 	left   faults
 }
 
 type queue [12]eventID
 
-// stage plays scenes of a cast under one kind of provider.
+// stage applies moves to the snapshots of a fixture, for one kind of provider.
 type stage struct {
 	*fixture
-	closes      bool // a revoke closes, as that of tcp; else only a fence, or the peer's quiet
-	prompt      bool // an engine hears from its own node before anything else happens
-	recoverable bool // only what a room makes good goes wrong
+	closes      bool // a revoke closes its grant, as with tcp; otherwise only a fence or Quiet does
+	prompt      bool // local events are handled before all others
+	recoverable bool // the room must survive all injected faults
 	broken      string
 }
 
@@ -35,8 +35,8 @@ func (x *stage) fail(format string, args ...any) {
 
 func (x *stage) sum(s *snapshot, who int) *modelSummary { return &x.states[s.models[who]].sum }
 
-// say puts an event at the end of a queue. Nobody tells the dead, and nothing that its
-// own node tells an engine matters to a room that has ended there.
+// say appends an event to a queue. It drops events for dead engines, and local events for
+// a room that has ended.
 func (x *stage) say(s *snapshot, from, to int, ev eventID) {
 	if sum := x.sum(s, to); sum.dead || sum.done && from == to {
 		return
@@ -63,7 +63,7 @@ func (x *stage) next(s *snapshot, at int) eventID {
 
 func (x *stage) notify(s *snapshot, who int, n notice) { x.say(s, who, who, x.noticeEvent(n)) }
 
-// give has an engine take an event, and carries out what it asks for.
+// give steps an engine with an event and carries out the effects.
 func (x *stage) give(s *snapshot, who int, ev eventID) {
 	before := x.sum(s, who)
 	r := x.step(s.models[who], ev)
@@ -109,7 +109,7 @@ func (x *stage) do(s *snapshot, who int, a act, before *modelSummary) {
 	case actFence:
 		if w := &x.wires.list[s.wires[a.to]]; a.generation == 0 || a.generation >= w.generation {
 			x.fence(s, int(a.to), who)
-		} // else it is over, and was told
+		} // otherwise the fence has already been reported
 	case actReadMeta:
 		x.notify(s, who, notice{kind: noticeMeta, flag: x.whole(s, who)})
 	case actFinish:
@@ -139,8 +139,8 @@ func (x *stage) post(s *snapshot, who int, a act, before *modelSummary) {
 	s.wires[a.to] = x.wires.id(w)
 }
 
-// quiesce ends the writes of an engine. Where the receiver places the bytes nothing of
-// them was sent; elsewhere they may land.
+// quiesce stops an engine's writes. If the provider closes grants on revoke, they count
+// as not sent. Otherwise they may still land.
 func (x *stage) quiesce(s *snapshot, who int) {
 	var unknown []rdma.Generation
 	for i, p := range x.pairs {
@@ -161,7 +161,7 @@ func (x *stage) quiesce(s *snapshot, who int) {
 	x.say(s, who, who, x.event(Quiesced{Unknown: unknown}))
 }
 
-// complete ends what flies on a wire, for the sender.
+// complete reports the result o to the sender for the writes in flight on a wire.
 func (x *stage) complete(s *snapshot, wire int, w *wire, o rdma.Outcome) {
 	for w.flying[0].write != 0 {
 		f := pull(&w.flying)
@@ -170,7 +170,7 @@ func (x *stage) complete(s *snapshot, wire int, w *wire, o rdma.Outcome) {
 	}
 }
 
-// lose makes what flies unknown. It may land.
+// lose gives the writes in flight an unknown result. They may still land.
 func (x *stage) lose(s *snapshot, wire int, w *wire) {
 	if w.letsIn() {
 		for _, f := range w.flying {
@@ -182,7 +182,7 @@ func (x *stage) lose(s *snapshot, wire int, w *wire) {
 	x.complete(s, wire, w, rdma.Unknown)
 }
 
-// fence ends a generation on both sides, and begins the next if both are there.
+// fence ends a generation on both sides, and starts the next if both are alive.
 func (x *stage) fence(s *snapshot, wire, asks int) {
 	w := x.wires.list[s.wires[wire]]
 	from, to := x.pairs[wire][0], x.pairs[wire][1]
@@ -207,8 +207,7 @@ func (x *stage) fence(s *snapshot, wire, asks int) {
 	s.wires[wire] = x.wires.id(w)
 }
 
-// first is the scene in which nothing has happened. What callers do comes to their engines
-// as what their nodes tell.
+// first returns the initial snapshot. The callers' actions are queued as local events.
 func (x *stage) first(left faults) snapshot {
 	s := snapshot{left: left}
 	for i := range x.pairs {

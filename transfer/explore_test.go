@@ -13,11 +13,11 @@ var (
 	mostSnapshots = flag.Int("scenes", 0, "of how many scenes the larger bounds see the nearest; 0: as many as each says")
 )
 
-// troupe is a room that is explored.
+// setup describes a room to explore.
 type setup struct {
 	name string
 	setting
-	chunks []uint64 // where each ends
+	chunks []uint64 // the end token of each chunk
 }
 
 var setups = []setup{
@@ -27,15 +27,16 @@ var setups = []setup{
 	{"one excused", setting{prefillTP: 2, prefillPP: 1, decodeTP: 1, decodePP: 1, length: 4, prefix: map[string]uint64{"d0": 4}}, []uint64{4}},
 }
 
-// bound is how much may go wrong in one search.
+// bound limits the faults and the size of one search.
 type bound struct {
 	faults []fault
-	prompt bool // an engine hears from its own node before anything else happens
-	most   int  // scenes; of more the nearest are seen
+	prompt bool // local events are handled before all others
+	most   int  // maximum number of snapshots
 }
 
-// boundsOf are one fault with prompt nodes; and with -all, one with every order of what
-// nodes tell, and two with prompt nodes.
+// boundsOf returns the bounds to search. By default each has one fault and handles local
+// events first. -all adds one fault with local events in any order, and two faults with
+// local events first.
 func boundsOf() (all []bound) {
 	one, two := 6_000_000, 150_000
 	if !*allBounds {
@@ -85,8 +86,8 @@ func (b bound) String() string {
 	return s
 }
 
-// TestAllInterleavings visits every scene that three engines can come to, whatever comes
-// first, with one fault or two. docs/sim.md says what is in it and what is not.
+// TestAllInterleavings visits every state that three engines can reach, in any order of
+// events, with one or two faults. docs/sim.md describes what it covers.
 func TestAllInterleavings(t *testing.T) {
 	for _, tr := range setups {
 		for _, closes := range []bool{true, false} {

@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// describeMove says a move in a line.
+// describeMove formats a move as one line.
 func (x *stage) describeMove(s *snapshot, m move) string {
 	wire := func() string {
 		p := x.pairs[m.a]

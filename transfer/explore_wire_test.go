@@ -7,16 +7,16 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// wire is the data connection of a sender and a receiver, the grant of the receiver for
-// that sender, and what has landed under it. One stripe, so writes land in order.
+// wire models the data connection from a sender to a receiver, with its grant and the
+// data that has landed. It has one stripe, so writes land in order.
 type wire struct {
 	generation uint8
 	state      wireState
 	grant      wireGrant
 	unsure     bool  // this generation carried a write that ended as unknown
-	landed     uint8 // of the pieces, as a mask
+	landed     uint8 // bit mask of pieces
 	flying     [4]flown
-	ghosts     [4]flown // ended as unknown: they may land until there is a fence
+	ghosts     [4]flown // writes with an unknown result, which may land until the fence
 }
 
 type flown struct{ write, piece uint8 }
@@ -25,7 +25,7 @@ type wireState uint8
 
 const (
 	wireUp     wireState = iota
-	wireBroken           // and not fenced yet
+	wireBroken           // not fenced yet
 	wireOver             // fenced, and one side is dead
 )
 
@@ -38,7 +38,7 @@ const (
 	grantShut
 )
 
-// letsIn reports whether a write lands that comes now.
+// letsIn reports whether the receiver would accept a write.
 func (w *wire) letsIn() bool { return w.grant == grantInForce || w.grant == grantLeftOpen }
 
 func push(list *[4]flown, f flown) {
@@ -51,7 +51,7 @@ func push(list *[4]flown, f flown) {
 	panic("more than four writes on a wire")
 }
 
-// pull takes the first away.
+// pull removes and returns the first write.
 func pull(list *[4]flown) flown {
 	f := list[0]
 	copy(list[:], list[1:])
@@ -59,7 +59,7 @@ func pull(list *[4]flown) flown {
 	return f
 }
 
-// breaks ends a connection. What is on the way may land yet.
+// breaks ends the connection. Writes in flight may still land.
 func (w *wire) breaks() {
 	if w.state == wireUp {
 		w.state = wireBroken
@@ -68,7 +68,7 @@ func (w *wire) breaks() {
 
 func (w *wire) clearGhosts() { w.ghosts = [4]flown{} }
 
-// notice is what a node tells its room about a wire.
+// notice is a local event about a wire.
 type notice struct {
 	kind       noticeKind
 	wire       uint8
@@ -85,11 +85,11 @@ const (
 	noticeNotTaken
 	noticeArrived
 	noticeRevoked   // flag: closed
-	noticeFenced    // flag: told to the sender
-	noticeRenewed   // flag: told to the sender
+	noticeFenced    // flag: for the sender
+	noticeRenewed   // flag: for the sender
 	noticeInstalled //
-	noticeLost      // write: who
-	noticeMeta      // flag: of the room
+	noticeLost      // write: index of the lost engine
+	noticeMeta      // flag: the row belongs to this room
 )
 
 func (c *fixture) generation(wire, number uint8) rdma.Generation {
@@ -105,7 +105,7 @@ func (c *fixture) grantOf(wire uint8) rdma.GrantID {
 	panic("a wire without a grant")
 }
 
-// tell is the number of a notice.
+// noticeEvent returns the event ID of a notice.
 func (c *fixture) noticeEvent(n notice) eventID {
 	id, ok := c.notices[n]
 	if !ok {
@@ -117,7 +117,7 @@ func (c *fixture) noticeEvent(n notice) eventID {
 
 func (c *fixture) noticed(n notice) Event {
 	g := c.generation(n.wire, n.generation)
-	peer := func() []messages.Engine { // of who is told
+	peer := func() []messages.Engine { // the recipient's peer
 		if n.flag {
 			return []messages.Engine{c.engines[c.pairs[n.wire][1]].id}
 		}

@@ -33,13 +33,13 @@ type placed struct {
 	id     rdma.GrantID
 	owner  *engine
 	writer *engine
-	mask   []bool // of the owner's memory
+	mask   []bool // the granted bytes of the owner's memory
 	closed bool
 	stuck  bool // a fence cannot close it
 	gone   bool // revoked
 }
 
-// withheld is an arrival that the receiver's node has not told yet.
+// withheld is an arrival that the receiver's node has not reported yet.
 type withheld struct {
 	to *engine
 	ev Arrived
@@ -95,7 +95,7 @@ func (w *harness) revoke(e *engine, id rdma.GrantID) {
 	w.later(e, Revoked{Grant: id, Closed: g.closed})
 }
 
-// closeLate is a provider that learns by itself that what it had left open is closed.
+// closeLate makes the provider close a grant that it had left open.
 func (w *harness) closeLate(g *placed) {
 	g.closed = true
 	w.later(g.owner, Revoked{Grant: g.id, Closed: true})
@@ -130,7 +130,7 @@ func overlap(a, b []kv.Copy) bool {
 		a[0].Target.Offset == b[0].Target.Offset && slices.Equal(a[0].Runs, b[0].Runs)
 }
 
-// mayLand reports whether the receiver's node lets a write in.
+// mayLand reports whether the receiver's node would accept a write.
 func (w *harness) mayLand(f *flight) bool {
 	g := w.grant(f.post.Grant)
 	return g.stuck || !g.closed && f.generation >= f.link.generation && (f.link.up || f.generation > f.link.generation)
@@ -169,7 +169,7 @@ func (w *harness) unflight(f *flight) {
 	w.flights = slices.DeleteFunc(w.flights, func(g *flight) bool { return g == f })
 }
 
-// land completes a write; the arrival is told at once, or withheld.
+// land completes a write, and reports or withholds its arrival.
 func (w *harness) land(f *flight, withhold bool) {
 	w.unflight(f)
 	if !w.mayLand(f) {
@@ -200,14 +200,14 @@ func (w *harness) complete(f *flight, o rdma.Outcome) {
 	w.later(f.link.prefill, ev)
 }
 
-// lose makes a write unknown: it may land until the generation is fenced.
+// lose gives a write an unknown result. It may land until its generation is fenced.
 func (w *harness) lose(f *flight) {
 	w.unflight(f)
 	w.ghosts = append(w.ghosts, f)
 	w.complete(f, rdma.Unknown)
 }
 
-// haunt lands what is left of an unknown write, if the receiver still lets it in.
+// haunt lands a write with an unknown result, if the receiver still accepts it.
 func (w *harness) haunt(f *flight) {
 	w.ghosts = slices.DeleteFunc(w.ghosts, func(g *flight) bool { return g == f })
 	if w.mayLand(f) {
@@ -229,8 +229,8 @@ func (w *harness) deliverWithheld(to *engine, keep func(withheld) bool) {
 	w.withheld = left
 }
 
-// quiesce ends the writes of an engine. On verbs, what is on the way stays
-// unknown; elsewhere nothing of it was sent.
+// quiesce stops an engine's writes. With verbs, writes in flight get an unknown result.
+// Otherwise they count as not sent.
 func (w *harness) quiesce(e *engine) {
 	var unknown []rdma.Generation
 	for _, f := range slices.Clone(w.flights) {
@@ -253,8 +253,8 @@ func (w *harness) quiesce(e *engine) {
 	w.later(e, Quiesced{Unknown: unknown})
 }
 
-// fence ends the generation of a link on both sides. lost: arrivals that were
-// not told yet are not told any more. renew brings the next one up.
+// fence ends a link's generation on both sides. If lost is set, it discards withheld
+// arrivals. If renew is set, it starts the next generation.
 func (w *harness) fence(l *link, lost, renew bool) {
 	l.up = false
 	for _, f := range slices.Clone(w.flights) {
@@ -293,19 +293,19 @@ func (w *harness) renew(l *link) {
 func (w *harness) fenceOf(e *engine, f Fence) {
 	l := w.link(e, w.engine(f.Peer))
 	if f.Generation.Number != 0 && f.Generation.Number < l.generation {
-		return // it is over, and was told
+		return // the fence has already been reported
 	}
 	w.fence(l, false, !l.prefill.dead && !l.decode.dead)
 }
 
-// suspect tells both sides of a link that it is suspect, or no more.
+// suspect reports to both sides that a link is suspect or has recovered.
 func (w *harness) suspect(l *link, suspect bool) {
 	l.suspect = suspect
 	w.later(l.prefill, Suspect{Engines: []messages.Engine{l.decode.id}, Suspect: suspect})
 	w.later(l.decode, Suspect{Engines: []messages.Engine{l.prefill.id}, Suspect: suspect})
 }
 
-// die ends an engine with its node. The others hear it; their pairs are fenced.
+// die kills an engine and its node, notifies the others and fences its links.
 func (w *harness) die(e *engine) {
 	e.dead = true
 	cause := &messages.Cause{Kind: messages.CauseKind_CAUSE_PEER_LOST, Text: e.name + " died", Origin: "gossip"}
@@ -328,7 +328,7 @@ func (w *harness) die(e *engine) {
 
 const notPosted = rdma.NotPosted
 
-// sortedLinks are the links, in the order of the engines.
+// sortedLinks returns the links in engine order.
 func (w *harness) sortedLinks() []*link {
 	var out []*link
 	for _, p := range w.engines {

@@ -9,9 +9,8 @@ import (
 	"kvferry/messages"
 )
 
-// A grant of 200,000 pages of which no two lie together leaves in parts that remoting
-// sends, 256 KiB each with their envelope, whatever the limits are set to. The regions of
-// the tensors are not in it: a page is said once for all of them.
+// A grant of 200,000 scattered pages is split into parts that fit a 256 KiB message,
+// envelope included, with any valid limits. It lists each page once, not once per tensor.
 func TestFieldB65AGrantOfScatteredPagesCanBeSent(t *testing.T) {
 	const pages, most = 200000, 252 << 10
 	for _, perPart := range []int{0, 1 << 13} {

@@ -8,9 +8,9 @@ import (
 	"kvferry/messages"
 )
 
-// FuzzMessages gives both machines, in each of some states, whatever decodes as
-// a message of a room: no panic and no broken invariant. A peer that lies (done
-// when it is not, quiet when it writes) is believed, so bytes are not checked.
+// FuzzMessages gives arbitrary room messages to both machines in several states. They
+// must not panic or violate an invariant. Bytes are not checked, because the protocol
+// trusts a peer's Done and Quiet.
 func FuzzMessages(f *testing.F) {
 	from, to := messages.Engine{Instance: "d"}, messages.Engine{Instance: "p"}
 	for _, body := range badBodies() {
@@ -42,7 +42,7 @@ func FuzzMessages(f *testing.F) {
 	})
 }
 
-// fuzzStage brings a world some way.
+// fuzzStage advances the room to the given stage.
 func fuzzStage(w *harness, stage uint8) {
 	w.named("p0").send(0)
 	w.named("p1").send(0)

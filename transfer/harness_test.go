@@ -12,10 +12,10 @@ import (
 	"kvferry/messages"
 )
 
-// A world is one room of a prefill and a decode instance: the machines, the
-// engines around them, a network of numbered messages and a transport that moves
-// real bytes. It does nothing by itself: the test says what is delivered, lands
-// or is lost, and when. It checks what docs/protocol.md promises as it goes.
+// harness runs one room between a prefill and a decode instance. It has the machines,
+// their engines, a network of numbered messages and a transport that moves real bytes.
+// The test decides when each message or write arrives or is lost. The harness checks the
+// guarantees of docs/protocol.md at every step.
 type harness struct {
 	t       testing.TB
 	now     time.Time
@@ -26,21 +26,21 @@ type harness struct {
 	engines []*engine // prefill, then decode, in roster order
 
 	net      []*packet
-	numbers  int // of packets, over all pairs
+	numbers  int // packets sent so far
 	links    map[[2]*engine]*link
 	flights  []*flight // posted, not completed
-	ghosts   []*flight // unknown: may land until fenced
+	ghosts   []*flight // result unknown; may land until fenced
 	withheld []withheld
 	grants   []*placed
-	local    []localEvent // answers of engines' own nodes, in order
+	local    []localEvent // pending local events, in order
 	trace    []string
 	messages int
 	moved    map[string]bool // transitions that were seen
 	quarant  int
-	lied     bool // a peer may have lied: what its words lead to is not checked
+	lied     bool // a peer may have sent false reports, so bytes and outcomes are not checked
 }
 
-// setting is how a world is made.
+// setting configures a harness.
 type setting struct {
 	prefillTP, prefillPP, decodeTP, decodePP int
 	length                                   uint64
@@ -50,14 +50,14 @@ type setting struct {
 	badMeta                                  bool              // prefill writes the row of another attempt
 	noMeta                                   bool
 	own                                      bool               // the engines name their own pages
-	prompts                                  map[string]*Prompt // by engine, where they differ from the others'
+	prompts                                  map[string]*Prompt // overrides by engine name
 	scattered                                bool               // the pages of decode lie in many runs
 	hybrid                                   bool               // the model has windows and state too
-	dp                                       int                // ranks of both sides; the room is between the last ones
+	dp                                       int                // DP size of both sides; the room uses the last rank of each
 	limits                                   Limits
 }
 
-// engine is an engine actor, as far as a room sees it.
+// engine stands in for the engine actor around a room.
 type engine struct {
 	w       *harness
 	name    string
@@ -77,16 +77,16 @@ type engine struct {
 	closed   bool
 	dead     bool
 	prefix   uint64
-	holds    bool            // its node does not answer now
-	held     []Event         // what it would have answered
-	seen     map[*engine]int // highest number taken from each
+	holds    bool            // the node holds back its answers
+	held     []Event         // the answers held back
+	seen     map[*engine]int // highest number accepted from each engine
 	sent     map[*engine]int
 }
 
 type packet struct {
-	n        int // of the world
+	n        int // sequence among all packets
 	from, to *engine
-	number   int // of the pair
+	number   int // sequence between these two engines
 	body     any
 }
 
@@ -159,7 +159,7 @@ func (w *harness) members(prefill bool, i *kv.Instance) []messages.Member {
 			seen: map[*engine]int{}, sent: map[*engine]int{},
 		}
 		for i := range en.memory {
-			en.memory[i] = 0xEE // of a decode pool: a byte that nothing wrote
+			en.memory[i] = 0xEE // marks a byte that was never written
 		}
 		if prefill {
 			en.fillSource()
@@ -170,12 +170,12 @@ func (w *harness) members(prefill bool, i *kv.Instance) []messages.Member {
 	return out
 }
 
-// cell is what one byte of the cache is, by where it is logically.
+// cell returns the expected byte at a logical position in the cache.
 func cell(component string, layer, head int, token uint64, at int) byte {
 	return byte(uint64(len(component))*31+uint64(layer)*61+uint64(head)*17+token*7+uint64(at)*3) & 0x7F
 }
 
-// instance is that which the engine is of.
+// instance returns the engine's instance.
 func (e *engine) instance() *kv.Instance {
 	if e.prefill {
 		return e.w.pairing.Fit.Prefill()
@@ -183,8 +183,8 @@ func (e *engine) instance() *kv.Instance {
 	return e.w.pairing.Fit.Decode()
 }
 
-// rows visits every row that an engine keeps of the tokens [from, to), and the
-// state of a request that ends at to.
+// rows visits the engine's rows for tokens [from, to), and the request's state at token
+// to.
 func (e *engine) rows(at kv.Placement, from, to uint64, visit func(r kv.Row, b []byte)) {
 	each := func(r kv.Row) { visit(r, e.memory[r.Offset:][:r.Component.HeadBytes]) }
 	e.instance().EachRow(e.kv.Rank, &at, from, to, each)
@@ -208,13 +208,12 @@ func (e *engine) fillSource() {
 	}
 }
 
-// wrongBytes is how many bytes of a receiver that has completed are not what
-// prefill computed.
+// wrongBytes counts the receiver's bytes that differ from those that prefill computed.
 func (e *engine) wrongBytes() int {
 	wrong := 0
 	e.rows(e.targetPages(), e.prefix, e.w.setting.length, func(r kv.Row, b []byte) {
 		if w := r.Component.Window; w > 0 && r.Row+w < e.w.setting.length {
-			return // nobody needs it
+			return // the row is outside the window
 		}
 		for i := range b {
 			if b[i] != cell(r.Component.Name, r.Layer, r.Head, r.Row, i) {
@@ -225,8 +224,8 @@ func (e *engine) wrongBytes() int {
 	return wrong
 }
 
-// sourcePages and targetPages are where the engines keep the room: pages from 0 on,
-// the last slot.
+// sourcePages and targetPages return the room's placement: the first pages and the last
+// slot.
 func (e *engine) sourcePages() kv.Placement { return e.place(0) }
 
 func (e *engine) targetPages() kv.Placement { return e.place(e.prefix) }
@@ -236,7 +235,7 @@ func (e *engine) place(prefix uint64) kv.Placement {
 	for _, pool := range e.instance().Pools(e.kv.Rank) {
 		first, n := pool.Need(prefix, e.w.setting.length)
 		pages := pageList(n)
-		if !e.prefill && e.w.setting.scattered { // two neighbours, the other way round: no run is long
+		if !e.prefill && e.w.setting.scattered { // swap adjacent pages to keep the runs short
 			for i := 0; i+1 < n; i += 2 {
 				pages[i], pages[i+1] = pages[i+1], pages[i]
 			}
@@ -268,7 +267,7 @@ func (w *harness) later(to *engine, ev Event) {
 	w.local = append(w.local, localEvent{to: to, ev: ev})
 }
 
-// settle gives the machines what their own nodes answered.
+// settle delivers all pending local events.
 func (w *harness) settle() {
 	for len(w.local) > 0 {
 		l := w.local[0]
@@ -319,8 +318,8 @@ func (w *harness) transmit(from, to *engine, body any) {
 	w.net = append(w.net, &packet{w.numbers, from, to, from.sent[to], body})
 }
 
-// deliver takes a message off the network. As the actor peers/<node> does, it
-// drops what has a lower number than one that was taken.
+// deliver takes a message off the network. Like the actor peers/<node>, it drops
+// duplicated and overtaken messages.
 func (w *harness) deliver(p *packet) {
 	w.net = slices.DeleteFunc(w.net, func(q *packet) bool { return q == p })
 	if p.to.dead || p.from.dead && p.number < 0 {
@@ -336,7 +335,7 @@ func (w *harness) deliver(p *packet) {
 	w.settle()
 }
 
-// tick lets time pass, machine by machine as they are due.
+// tick advances the time and ticks the machines in deadline order.
 func (w *harness) tick(d time.Duration) {
 	until := w.now.Add(d)
 	for n := 0; ; n++ {

@@ -16,11 +16,11 @@ var (
 	seed  = flag.Uint64("seed", 0, "play this room only, and print it")
 )
 
-// mode is what may go wrong in a random room.
+// mode selects the faults of a random room.
 type mode struct {
 	name                                string
 	lossy, unsure, aborts, deaths, late bool
-	recoverable                         bool // so little goes wrong that the room completes
+	recoverable                         bool // the room must complete despite the faults
 }
 
 var modes = []mode{
@@ -31,9 +31,9 @@ var modes = []mode{
 	{name: "all", lossy: true, unsure: true, aborts: true, deaths: true, late: true},
 }
 
-// TestRandomRooms plays rooms of 1 to 4 writers and 1 to 4 receivers with
-// messages lost and out of order, writes lost, fences, aborts and deaths. The
-// world checks every step; once faults stop everything has to end.
+// TestRandomRooms runs rooms of 1 to 4 writers and 1 to 4 receivers with lost and
+// reordered messages, lost writes, fences, aborts and crashes. The harness checks every
+// step. Once the faults stop, every machine must close.
 func TestRandomRooms(t *testing.T) {
 	for _, m := range modes {
 		t.Run(m.name, func(t *testing.T) {
@@ -51,9 +51,8 @@ func TestRandomRooms(t *testing.T) {
 	}
 }
 
-// endWithin is the longest chain of deadlines, with default limits, once nothing
-// is lost any more: a wait, the limit of writing, the limit of a vote. Short
-// rooms are within the first second of FloorTokens.
+// endWithin is the longest chain of default deadlines after the faults stop: Wait, Grace
+// and Vote. FloorTokens adds at most a second for these short rooms.
 const endWithin = (30 + 60 + 45 + 1) * time.Second
 
 func playRandom(t *testing.T, m mode, s uint64) (complete bool) {
@@ -101,7 +100,7 @@ func playRandom(t *testing.T, m mode, s uint64) (complete bool) {
 	return complete
 }
 
-// seedTB says which room failed.
+// seedTB adds the room's seed to failure messages.
 type seedTB struct {
 	testing.TB
 	mode string
@@ -126,8 +125,8 @@ type randomRoom struct {
 	w      *harness
 	m      mode
 	rng    *rand.Rand
-	chunks []uint64        // where each ends
-	layers map[*engine]int // of the next chunk, that came already
+	chunks []uint64        // the end token of each chunk
+	layers map[*engine]int // layers of the next chunk that have been submitted
 	next   map[*engine]int
 	opened map[*engine]bool
 }
@@ -140,7 +139,7 @@ func pickOf[T any](rng *rand.Rand, list []T) (T, bool) {
 	return list[rng.IntN(len(list))], true
 }
 
-// act does one thing.
+// act performs one random action.
 func (r *randomRoom) act() {
 	w, n := r.w, r.rng.IntN(100)
 	switch {
@@ -153,7 +152,7 @@ func (r *randomRoom) act() {
 				w.deliver(p)
 			case r.rng.IntN(2) == 0:
 				w.net = slices.DeleteFunc(w.net, func(q *packet) bool { return q == p })
-			default: // the same message twice: it has one number
+			default: // duplicate the message with the same number
 				w.net = append(w.net, &packet{p.n, p.from, p.to, p.number, p.body})
 			}
 		}
@@ -194,14 +193,14 @@ func (r *randomRoom) callers() {
 	}
 }
 
-// chunk is the next chunk of an engine, or some layers of it.
+// chunk submits an engine's next chunk, or some of its layers.
 func (r *randomRoom) chunk(e *engine) {
 	n := r.next[e]
 	c := Chunk{To: r.chunks[n], Source: e.sourcePages(), Last: n == len(r.chunks)-1}
 	if n > 0 {
 		c.From = r.chunks[n-1]
 	}
-	if r.layers[e] < 2 && r.rng.IntN(3) == 0 { // of the layers 0 to 2
+	if r.layers[e] < 2 && r.rng.IntN(3) == 0 { // the model has layers 0 to 2
 		r.layers[e] += 1 + r.rng.IntN(2-r.layers[e])
 		c.Layers = r.layers[e]
 	} else {
@@ -224,7 +223,7 @@ func (r *randomRoom) write(f *flight) {
 	}
 }
 
-// link does something to the connection of a pair.
+// link applies a random event to a connection.
 func (r *randomRoom) link() {
 	p, _ := pickOf(r.rng, r.w.engines)
 	d, _ := pickOf(r.rng, r.w.engines)

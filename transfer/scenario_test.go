@@ -19,8 +19,8 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "rewrite the expected output of the scenario files")
 
-// TestScenarios plays testdata/*.txt. A file tells one story: its first lines, with #, say
-// which; then blocks of commands, a line ----, and what the machines did.
+// TestScenarios runs testdata/*.txt. Each file starts with # lines that state its rule.
+// Each following block has commands, a ---- line and the expected trace.
 func TestScenarios(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
@@ -31,7 +31,7 @@ func TestScenarios(t *testing.T) {
 	}
 }
 
-// playFile plays a file and returns its world.
+// playFile runs a scenario file and returns its harness.
 func playFile(t *testing.T, file string, rewrite bool) *harness {
 	text, err := os.ReadFile(file)
 	if err != nil {
@@ -68,7 +68,7 @@ type player struct {
 	w *harness
 }
 
-// output is what happened since it was last asked.
+// output returns and clears the trace.
 func (p *player) output() string {
 	var b strings.Builder
 	for _, line := range p.w.trace {
@@ -82,11 +82,11 @@ func (p *player) play(args []string) {
 	if len(args) == 0 {
 		return
 	}
-	if p.w == nil && args[0] != "world" {
+	if p.w == nil && args[0] != "setup" {
 		p.w = newHarness(p.t, setting{prefillTP: 1, prefillPP: 1, decodeTP: 1, decodePP: 1, length: 8})
 	}
 	switch args[0] {
-	case "world":
+	case "setup":
 		p.harness(args[1:])
 		return
 	case "forge":
@@ -130,8 +130,9 @@ func (p *player) number(s string) uint64 {
 	return n
 }
 
-// world makes the world: prefill=TPxPP decode=TPxPP length=N prefix=N prefix.d1=N,
-// limits by name, and flags.
+// harness handles the command "setup", which starts a new room. Its arguments are
+// prefill=TPxPP, decode=TPxPP, length=N, prefix=N, prefix.d1=N, limits by name, and
+// flags.
 func (p *player) harness(args []string) {
 	s := setting{prefillTP: 1, prefillPP: 1, decodeTP: 1, decodePP: 1, length: 8, prefix: map[string]uint64{}}
 	for _, arg := range args {
@@ -174,13 +175,13 @@ func (p *player) harness(args []string) {
 		case strings.HasPrefix(key, "length."):
 			s.prompt(strings.TrimPrefix(key, "length.")).Length = p.number(value)
 		default:
-			p.t.Fatalf("world: %q", arg)
+			p.t.Fatalf("setup: %q", arg)
 		}
 	}
 	p.w = newHarness(p.t, s)
 }
 
-// prompt is what the caller of one engine says, to be changed.
+// prompt returns one engine's prompt, for the scenario to modify.
 func (s *setting) prompt(of string) *Prompt {
 	if s.prompts == nil {
 		s.prompts = map[string]*Prompt{}
@@ -191,7 +192,8 @@ func (s *setting) prompt(of string) *Prompt {
 	return s.prompts[of]
 }
 
-// engines are those that a word names: p0, all, prefill or decode.
+// engines returns the engines that word selects: a name such as p0, all, prefill or
+// decode.
 func (p *player) engines(word string) []*engine {
 	var out []*engine
 	for _, e := range p.w.engines {
@@ -205,7 +207,8 @@ func (p *player) engines(word string) []*engine {
 	return out
 }
 
-// engine carries out a command to engines: open, receive, pair, chunk, abort, lose-engine.
+// engine runs a command on the selected engines. "open ENGINE WAIT WAITED" also sets
+// Open.Waited.
 func (p *player) engine(args []string) {
 	for _, e := range p.engines(args[1]) {
 		switch args[0] {
@@ -238,7 +241,7 @@ func (p *player) engine(args []string) {
 			e.step(Abort{Cause: cause})
 		case "hold":
 			e.holds = true
-		case "free": // its node answers what it held
+		case "free": // the node delivers the answers that it held back
 			e.holds = false
 			for _, ev := range e.held {
 				p.w.later(e, ev)
@@ -263,7 +266,7 @@ func (p *player) wait(args []string) time.Duration {
 	return p.duration(args[0])
 }
 
-// packets selects messages on the way: all, mN, a kind ("Grant"), or from>to.
+// packets selects pending messages by all, mN, a type such as Grant, or from>to.
 func (p *player) packets(words []string) []*packet {
 	var out []*packet
 	for _, m := range p.w.net {
@@ -280,7 +283,7 @@ func (p *player) packets(words []string) []*packet {
 
 func (p *player) network(command string, words []string) {
 	switch command {
-	case "deliver": // and, of all, what comes of it
+	case "deliver": // includes matching messages sent in response
 		for {
 			list := p.packets(words)
 			if len(list) == 0 {
@@ -300,15 +303,15 @@ func (p *player) network(command string, words []string) {
 			p.w.net = slices.DeleteFunc(p.w.net, func(q *packet) bool { return q == m })
 			p.w.log("m%d: %s>%s %s: lost", m.n, m.from.name, m.to.name, describeBody(m.body))
 		}
-	case "dup": // a copy with a number of its own, as a resend is
+	case "dup": // a copy with a new number, like a resend
 		for _, m := range p.packets(words) {
 			p.w.transmit(m.from, m.to, m.body)
 		}
 	}
 }
 
-// forge changes the digest of every grant on the way, or the bytes of every done:
-// what a peer with another plan would send.
+// forge changes the pending messages to those that a faulty, mismatched or older peer
+// would send.
 func (p *player) forge(what string) {
 	for _, m := range p.w.net {
 		switch b := m.body.(type) {
@@ -393,12 +396,12 @@ func pick2(pick func([]*flight) []*flight, list []*flight) []*flight {
 	return pick(list)
 }
 
-// link carries out fence, down, renew, suspect, trust and others WRITER RECEIVER, and
-// stick and unstick, by which a fence cannot or can close that pair's grants; close is
-// unstick where the provider tells of it.
+// link runs a command of the form COMMAND WRITER RECEIVER. After stick, a fence cannot
+// close the link's grants, and unstick undoes that. close is like unstick, but the
+// provider also reports the grants as closed.
 func (p *player) link(command string, args []string) {
 	a, b := p.w.named(args[0]), p.w.named(args[1])
-	if a.prefill == b.prefill { // siblings have no data connection, and can be suspect
+	if a.prefill == b.prefill { // engines of one instance have no data connection, but can be suspect
 		p.w.later(a, Suspect{Engines: []messages.Engine{b.id}, Suspect: command == "suspect"})
 		p.w.later(b, Suspect{Engines: []messages.Engine{a.id}, Suspect: command == "suspect"})
 		return

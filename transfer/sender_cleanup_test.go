@@ -8,9 +8,8 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// A successor tells the decider that the room has failed, and those whose grant
-// was heard that this side is quiet, with the generations that may still carry
-// something; it posts nothing, and ends.
+// A cleanup sender sends Failed to the decider, and sends Quiet with the unknown
+// generations to the receivers that granted. It posts nothing and then closes.
 func TestASuccessorTellsTheOthers(t *testing.T) {
 	w := newHarness(t, setting{prefillTP: 1, prefillPP: 1, decodeTP: 2, decodePP: 1, length: 8, held: true})
 	p, d0, d1 := w.named("p0"), w.named("d0"), w.named("d1")

@@ -17,8 +17,7 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// bodies are messages of every kind, as a peer with bad intentions or another
-// version might send them.
+// badBodies returns invalid messages of every type.
 func badBodies() []any {
 	generation := &messages.Generation{Number: 3}
 	manySpans, manyArrivals, manyGenerations := []*messages.Span{}, []*messages.Arrivals{}, []*messages.Generation{}
@@ -59,8 +58,8 @@ func badBodies() []any {
 	}
 }
 
-// What came off the wire and does not fit never panics, changes no state, and is
-// answered at most once; an answer never is.
+// An invalid message causes no panic, changes no state and is answered at most once. An
+// Answer is never answered.
 func TestBadMessagesChangeNothing(t *testing.T) {
 	for _, stage := range []string{"new", "granted"} {
 		for i, body := range badBodies() {
@@ -97,8 +96,8 @@ func TestBadMessagesChangeNothing(t *testing.T) {
 	}
 }
 
-// A message from an engine that is not on the rosters is answered and changes
-// nothing; a vote from another incarnation of one that is fails the room.
+// A message from an engine outside the rosters is answered and changes nothing. A vote
+// from another incarnation of a roster member fails the room.
 func TestAVoteFromAnotherIncarnationFailsTheRoom(t *testing.T) {
 	w := newHarness(t, setting{prefillTP: 1, prefillPP: 1, decodeTP: 2, decodePP: 1, length: 8})
 	d := w.named("d0")
@@ -128,8 +127,8 @@ func TestAVoteFromAnotherIncarnationFailsTheRoom(t *testing.T) {
 	t.Fatalf("the room is %s, want failed by roster changed", d.machine.State())
 }
 
-// Grants by a receiver that did not elect the writer, and second words, are
-// refused or answered.
+// A sender rejects a grant from a receiver that did not elect it, and a second grant,
+// excuse or decline from the same receiver.
 func TestOnlyOneAnswerPerReceiver(t *testing.T) {
 	w := newHarness(t, setting{prefillTP: 1, prefillPP: 1, decodeTP: 1, decodePP: 1, length: 8})
 	p, d := w.named("p0"), w.named("d0")
@@ -149,8 +148,8 @@ func TestOnlyOneAnswerPerReceiver(t *testing.T) {
 	}
 }
 
-// The engine answers for a room that ended: every message that is repeated until
-// acknowledged has an end, and nothing says quiet.
+// After a room has ended, the engine answers every message that peers resend. It never
+// answers with Quiet.
 func TestTheRecordAnswersEverything(t *testing.T) {
 	complete := &messages.Outcome{Complete: true}
 	failed := &messages.Outcome{Cause: &messages.Cause{Kind: messages.CauseKind_CAUSE_ABORTED, Text: "x", Origin: "y"}}
@@ -202,8 +201,8 @@ func TestTheRecordAnswersEverything(t *testing.T) {
 	}
 }
 
-// A body that is added to the schema has to be thought of here, too. Inquire, Dropped,
-// their answers and Offered are between engines, and reach no room.
+// A body that is added to the schema must be covered here too. Inquire, Dropped, their
+// answers and Offered are handled by engines and never reach a room.
 func TestEveryBodyIsThoughtOf(t *testing.T) {
 	fields := (&messages.Room{}).ProtoReflect().Descriptor().Oneofs().ByName("body").Fields()
 	if got, want := fields.Len(), 20+5; got != want {
@@ -251,7 +250,7 @@ func TestLimitsFitTogether(t *testing.T) {
 	}
 }
 
-// Early votes are bounded, by room and engine unique, and forgotten with age.
+// Early votes are limited in number, are unique per room and engine, and expire.
 func TestEarlyVotesAreBounded(t *testing.T) {
 	l, _ := Limits{EarlyVotes: 4, EarlyShare: 2}.Resolve()
 	v := NewEarlyVotes(l)
@@ -287,15 +286,15 @@ func TestEarlyVotesAreBounded(t *testing.T) {
 	if v.Take(now.Add(l.EarlyKeep), room(1)) != nil || v.Len() != 0 {
 		t.Error("an old vote is kept")
 	}
-	for n := range 2 * l.EarlyShare { // what was taken, or has grown old, leaves its share
+	for n := range 2 * l.EarlyShare { // taken and expired votes no longer count against the share
 		if now = now.Add(l.EarlyKeep); !v.Keep(now, room(n), from("a", 1), &messages.Landed{}) {
 			t.Errorf("vote %d of an instance of which none is kept: refused", n)
 		}
 	}
 }
 
-// What a write has left behind that did not land whole is counted by the receiver, so done
-// says it too where others count on the stripe: else it stands for an arrival that was lost.
+// The receiver counts the arrivals of a partly landed write, so Done must include them.
+// Otherwise they could hide a lost arrival on the same stripe.
 func TestDoneCountsWhatLostWritesHaveLeft(t *testing.T) {
 	old, next := rdma.Generation{Number: 1}, rdma.Generation{Number: 2}
 	one := []rdma.Arrival{{Stripe: 0, Count: 1}}
@@ -330,7 +329,8 @@ func TestCountsDoNotWrap(t *testing.T) {
 	})
 }
 
-// A grant for a long prompt in pages of no order is small: it has pages, no ranges.
+// A grant for a long prompt in scattered pages is small, because it lists pages instead
+// of byte ranges.
 func TestGrantOfALongPromptIsSmall(t *testing.T) {
 	const tokens, page = 131072, 64
 	pages := pageList(tokens / page)
