@@ -97,10 +97,10 @@ func TestAnOldAcknowledgementDoesNotHideThatACatalogIsMissing(t *testing.T) {
 	d.Step(now, CatalogAcked{From: b, Ack: &messages.CatalogAck{Version: version}})
 	for range 3 {
 		if now = d.Deadline(); now.IsZero() {
-			t.Fatal("nothing more is said, and the catalog of b never came")
+			t.Fatal("resends stopped, but the catalog of b never came")
 		}
 		if got := said(d.Step(now, Tick{})); len(got) != 1 || got[0] != 0 {
-			t.Fatalf("said %v, want one catalog that has 0", got)
+			t.Fatalf("sent %v, want one catalog that has 0", got)
 		}
 	}
 	d.Step(now, CatalogReceived{From: b, Catalog: &messages.Catalog{Version: 7, Parts: 1, Have: version}})

@@ -165,12 +165,12 @@ func TestFieldB65TheReasonsOfAMismatchCanBeSent(t *testing.T) {
 				said++
 				size := proto.Size(w)
 				if t.Logf("%d reasons, %d bytes", len(w.Reasons), size); size > most || len(w.Reasons) == 0 {
-					t.Errorf("a word of %d reasons has %d bytes, want at most %d", len(w.Reasons), size, most)
+					t.Errorf("a report of %d reasons has %d bytes, want at most %d", len(w.Reasons), size, most)
 				}
 			}
 		}
 	}
 	if said == 0 {
-		t.Error("nothing was said")
+		t.Error("nothing was sent")
 	}
 }

@@ -140,7 +140,7 @@ func (w *harness) run(d time.Duration) {
 		w.now = e.at
 		e.do()
 		if n > 2_000_000 {
-			w.violate("the world does not come to rest")
+			w.violate("the nodes never become idle")
 			return
 		}
 	}
@@ -292,7 +292,7 @@ func (w *harness) checkReviewed(n *node, ev DirectoryEvent) {
 	d.rebuild()
 	d.review()
 	if len(d.out) > 0 || d.sequence != sequence || deliveries() != before {
-		w.violate("%s: after %T there was something left to say of a pair: %v", n.id, ev, d.out)
+		w.violate("%s: after %T a pair still needed a review: %v", n.id, ev, d.out)
 	}
 	d.out = said
 }
@@ -396,7 +396,7 @@ func (n *node) transmit(peer messages.Node, e *messages.Envelope) {
 	n.numbers[peer] = max(n.numbers[peer], e.GetNumber())
 	if e.GetHello() != nil || e.GetHelloAck() != nil {
 		if s := n.sessions[peer]; s != nil && s.gen != e.GetHelloAck().GetGeneration().Rdma() {
-			n.w.violate("%s: said hello to %s with generation %s not fenced", n.id, peer, s.gen)
+			n.w.violate("%s: sent Hello to %s with generation %s not fenced", n.id, peer, s.gen)
 		}
 	}
 	w := n.w

@@ -202,7 +202,7 @@ func (w *trouble) check(t *rapid.T) {
 			if g, ok := n.up[m.id]; !ok || g != m.up[n.id] {
 				w.violate("%s and %s: one has generation %s up, the other %s (%v)", n.id, m.id, g, m.up[n.id], ok)
 			} else if n.heard[m.id] != m.said[n.id] {
-				w.violate("%s heard body %d of %s, of %d", n.id, n.heard[m.id], m.id, m.said[n.id])
+				w.violate("%s got body %d of %s, of %d", n.id, n.heard[m.id], m.id, m.said[n.id])
 			}
 		}
 		if !n.ready["p+d"] {

@@ -17,7 +17,7 @@ import (
 	"kvferry/transport/rdma"
 )
 
-var rewrite = flag.Bool("rewrite", false, "write what the scenarios say now into their files")
+var rewrite = flag.Bool("rewrite", false, "rewrite the expected output of the scenario files")
 
 // TestScenarios runs testdata/*.txt. Each line "> command arguments" is followed by the
 // expected trace. See harness.command for the commands.

@@ -60,7 +60,7 @@ func (w *harness) checkFinish(e *engine, f Finish) {
 	for _, other := range w.engines {
 		for _, o := range other.finishes {
 			if !o.Excused && !isUnknown(o.Outcome) && !isUnknown(f.Outcome) && o.Outcome.GetComplete() != f.Outcome.GetComplete() {
-				w.fail("two outcomes: %s heard %v, %s heard %v", other.name, o.Outcome, e.name, f.Outcome)
+				w.fail("two outcomes: %s got %v, %s got %v", other.name, o.Outcome, e.name, f.Outcome)
 			}
 		}
 	}

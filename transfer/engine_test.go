@@ -36,7 +36,7 @@ func (e *engine) beginSender(announced bool, wait time.Duration) {
 // prompt returns the caller's prompt. Without own it is zero, unless the test sets
 // prompts.
 func (e *engine) prompt(limit time.Duration) Prompt {
-	if !e.w.setting.own {
+	if !e.w.setting.own && e.w.setting.prompts == nil {
 		return Prompt{}
 	}
 	p := Prompt{Length: e.w.setting.length, Hash: "h"}

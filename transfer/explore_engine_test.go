@@ -214,7 +214,7 @@ func (s *engineModel) closed() {
 	case s.record == nil:
 		s.broken("closed, and its engine has no record of it")
 	case s.sum.ended == endedNot:
-		s.broken("closed, and its caller has heard nothing")
+		s.broken("closed, and its caller has no outcome")
 	case s.engine.prefill && !s.sum.unpinned:
 		s.broken("closed with its sources pinned")
 	case !s.engine.prefill && !s.sum.released:

@@ -46,10 +46,10 @@ func (x *stage) checkFinish(s *snapshot, who int) {
 			continue
 		}
 		if mine == endedComplete && theirs == endedFailed || mine == endedFailed && theirs == endedComplete {
-			x.fail("two outcomes: of %s and %s one heard complete and one failed", x.engines[who].name, x.engines[other].name)
+			x.fail("two outcomes: of %s and %s one completed and one failed", x.engines[who].name, x.engines[other].name)
 		}
 		if mine == endedComplete && !x.engines[other].prefill && !x.sum(s, other).dead && !x.whole(s, other) {
-			x.fail("%s heard complete, and not everything is at %s", x.engines[who].name, x.engines[other].name)
+			x.fail("%s got complete, and not everything is at %s", x.engines[who].name, x.engines[other].name)
 		}
 	}
 }

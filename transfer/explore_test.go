@@ -10,7 +10,7 @@ import (
 
 var (
 	allBounds     = flag.Bool("all", false, "TestAllInterleavings explores its larger bounds too, which takes two minutes on two idle cores")
-	mostSnapshots = flag.Int("scenes", 0, "of how many scenes the larger bounds see the nearest; 0: as many as each says")
+	mostSnapshots = flag.Int("scenes", 0, "maximum number of snapshots for the larger bounds; 0 keeps each bound's default")
 )
 
 // setup describes a room to explore.
@@ -61,7 +61,7 @@ func boundsOf() (all []bound) {
 	return all
 }
 
-// recoverable: a room makes good what is lost, if its session comes again.
+// recoverable reports whether the room must complete despite the bound's faults.
 func (b bound) recoverable() bool {
 	for _, f := range b.faults {
 		if f != loseMessage && f != breakSession && f != loseAnswer && f != loseArrival {
@@ -81,7 +81,7 @@ func (b bound) String() string {
 	}
 	s := strings.Join(names, " + ")
 	if !b.prompt {
-		s += ", nodes tell late"
+		s += ", local events in any order"
 	}
 	return s
 }
@@ -120,7 +120,7 @@ func explore(t *testing.T, name string, c *fixture, closes bool) {
 			size = "the nearest " + size
 		}
 		total += len(v.snapshots)
-		t.Logf("%s, %s: %s scenes", name, b, size)
+		t.Logf("%s, %s: %s snapshots", name, b, size)
 	}
-	t.Logf("%s: %d scenes in %v; the machines were in %d states and made %d steps", name, total, time.Since(began).Round(time.Millisecond), len(c.states), len(c.steps))
+	t.Logf("%s: %d snapshots in %v; the machines were in %d states and made %d steps", name, total, time.Since(began).Round(time.Millisecond), len(c.states), len(c.steps))
 }

@@ -213,7 +213,11 @@ func (p *player) engine(args []string) {
 	for _, e := range p.engines(args[1]) {
 		switch args[0] {
 		case "open":
-			e.send(p.wait(args[2:]))
+			if wait := p.wait(args[2:]); len(args) > 3 {
+				e.step(Open{Wait: wait, Waited: p.duration(args[3]), Prompt: e.prompt(wait)})
+			} else {
+				e.send(wait)
+			}
 		case "receive":
 			e.receive(p.wait(args[2:]))
 		case "pair":
@@ -319,6 +323,27 @@ func (p *player) forge(what string) {
 			if what == "digest" {
 				c := proto.Clone(b).(*messages.Grant)
 				c.Digest[0] ^= 1
+				m.body = c
+			}
+		case *messages.Landed:
+			c := proto.Clone(b).(*messages.Landed)
+			switch what {
+			case "length":
+				c.Length++
+			case "hash":
+				c.Hash = []byte("other")
+			case "prefill":
+				c.Prefill = "q"
+			case "dp":
+				c.PrefillDp++
+			case "older":
+				c.Reset()
+			}
+			m.body = c
+		case *messages.Excused:
+			if what == "older" {
+				c := proto.Clone(b).(*messages.Excused)
+				c.Length, c.Hash = 0, nil
 				m.body = c
 			}
 		case *messages.Done:
