@@ -2,7 +2,6 @@ package actors
 
 import (
 	"fmt"
-	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -12,6 +11,7 @@ import (
 
 	"kvferry/internal/engine"
 	"kvferry/messages"
+	"kvferry/pairing"
 )
 
 // SpawnEngine starts the actor of an engine. (node -> engines)
@@ -19,8 +19,9 @@ type SpawnEngine struct {
 	Engine messages.Engine
 	Props  *actor.Props
 	Reply  func(*actor.PID, error)
-	Gone   func() // called once, when its actor is gone: nobody answers any more
-	Quiet  func() // called once, when nothing can touch its memory any more; may be nil
+	Gone   func()         // called once, when its actor is gone: nobody answers any more
+	Quiet  func()         // called once, when nothing can touch its memory any more; may be nil
+	Memory *engine.Memory // refused if another engine owns a byte of it; nil skips the check
 }
 
 // StopEngine detaches an engine. Done is called when its actor, and all that it
@@ -40,6 +41,9 @@ type engineEnded struct {
 	open  int // grants that nothing closed
 }
 
+// engineQuiet reports that nothing can touch the memory of a stopped engine any more.
+type engineQuiet struct{ engine messages.Engine }
+
 // Engines is the supervisor of the engine actors of a node: it finds the engine
 // that a message is for, and tells all of them what happens to nodes. When one
 // dies, it has the transport end what that one had in flight. Until that is done
@@ -53,8 +57,8 @@ type Engines struct {
 
 	// Owned by Receive.
 	engines map[messages.Engine]*engineEntry // by place
-	seen    map[string]*PrefillSeen          // by instance
-	drops   engine.Drops
+	owners  engine.Owners
+	drops   *engine.Drops
 	timer   *Timer // of drops
 }
 
@@ -78,7 +82,7 @@ func place(e messages.Engine) messages.Engine {
 // NewEngines is the Props of the supervisor of engines.
 func NewEngines(env *Env, self messages.Node, transport, registry *actor.PID, peer func(messages.Node) *actor.PID) *actor.Props {
 	return env.Props(func() actor.Actor {
-		return &Engines{env: env, self: self, transport: transport, registry: registry, peer: peer, engines: map[messages.Engine]*engineEntry{}, seen: map[string]*PrefillSeen{}}
+		return &Engines{env: env, self: self, transport: transport, registry: registry, peer: peer, engines: map[messages.Engine]*engineEntry{}, drops: engine.NewDrops()}
 	})
 }
 
@@ -95,18 +99,18 @@ func (e *Engines) Receive(c actor.Context) {
 		e.onEngineEnded(c, m)
 	case *FromPeer:
 		e.onFromPeer(c, m)
-	case *DropRoom:
-		e.onDropRoom(c, m)
-	case *PrefillSeen:
-		e.onPrefillSeen(c, m)
+	case *engineQuiet:
+		e.owners.Release(m.engine)
+	case *engine.Drop:
+		e.stepDrops(c, m)
+	case *pairing.Seen:
+		e.stepDrops(c, m)
+		e.forward(c, m)
 	case *Tick:
 		if m.Live() {
-			e.sayDrops(c)
+			e.stepDrops(c, engine.Tick{})
 		}
-	case *EngineLost:
-		e.drops.Lost(e.env.Clock.Now(), m.Engine)
-		e.forward(c, m)
-	case *PairUp, *PairWaiting, *PairUnfit, *PairDown, *LinkUp, *LinkDown, *LinkSuspect, *LinkFenced, *LinkLost, *WritesLand:
+	case *EngineLost, *PairUp, *PairWaiting, *PairUnfit, *PairDown, *LinkUp, *LinkDown, *LinkSuspect, *LinkFenced, *LinkLost, *WritesLand:
 		e.forward(c, m)
 	case *actor.Terminated:
 		e.onTerminated(c, m)
@@ -120,23 +124,44 @@ func (e *Engines) Receive(c actor.Context) {
 	}
 }
 
-func (e *Engines) onSpawnEngine(c actor.Context, m *SpawnEngine) {
+func (e *Engines) stepDrops(c actor.Context, ev engine.Event) {
+	for _, m := range e.drops.Step(e.env.Clock.Now(), ev) {
+		e.env.sendToNode(c, m, e.self, e.peer, c.Self())
+	}
+	e.timer.At(e.drops.Deadline())
+}
+
+// claim reserves the rank and the memory of a new engine. On a conflict it returns an error and the
+// engine that is in the way.
+func (e *Engines) claim(m *SpawnEngine) (messages.Engine, error) {
 	if old := e.engines[place(m.Engine)]; old != nil {
-		if old.ended || len(old.done) > 0 { // or it is being stopped
+		return old.engine, fmt.Errorf("engine %s is attached to this node already, as %s", m.Engine, old.engine)
+	}
+	if m.Memory == nil {
+		return m.Engine, nil
+	}
+	return e.owners.Claim(m.Memory)
+}
+
+func (e *Engines) onSpawnEngine(c actor.Context, m *SpawnEngine) {
+	if other, err := e.claim(m); err != nil {
+		if old := e.engines[place(other)]; old != nil && (old.ended || len(old.done) > 0) { // it is stopping
 			old.next = append(old.next, m)
-			return
+		} else {
+			m.Reply(nil, err)
 		}
-		m.Reply(nil, fmt.Errorf("engine %s is attached to this node already, as %s", m.Engine, old.engine))
 		return
 	}
 	pid, err := c.SpawnNamed(m.Props, EngineActorName(m.Engine))
 	if err != nil {
+		e.owners.Release(m.Engine)
 		m.Reply(nil, fmt.Errorf("engine %s: %w", m.Engine, err))
 		return
 	}
 	e.engines[place(m.Engine)] = &engineEntry{engine: m.Engine, pid: pid, gone: m.Gone, quiet: m.Quiet}
-	for _, instance := range slices.Sorted(maps.Keys(e.seen)) {
-		c.Send(pid, e.seen[instance])
+	e.env.routes.engines.put(m.Engine, pid)
+	for _, seen := range e.drops.Prefills() {
+		c.Send(pid, seen)
 	}
 	m.Reply(pid, nil)
 }
@@ -144,7 +169,7 @@ func (e *Engines) onSpawnEngine(c actor.Context, m *SpawnEngine) {
 func (e *Engines) onStopEngine(c actor.Context, m *StopEngine) {
 	entry := e.engines[place(m.Engine)]
 	if entry == nil || entry.engine != m.Engine {
-		if entry != nil {
+		for _, entry := range e.engines {
 			entry.dropNext(m.Engine)
 		}
 		m.Done(0)
@@ -195,7 +220,7 @@ func (e *Engines) onFromPeer(c actor.Context, m *FromPeer) {
 		return
 	}
 	if _, ok := room.Unwrap().(*messages.DroppedAck); ok { // the engine that dropped it may be gone
-		e.drops.Acked(room.GetRoom(), room.GetFrom().Engine())
+		e.stepDrops(c, m)
 		return
 	}
 	to := room.GetTo().Engine()
@@ -209,11 +234,7 @@ func (e *Engines) onFromPeer(c actor.Context, m *FromPeer) {
 	answer := messages.NewRoom(room.ID(), to, room.GetFrom().Engine(), &messages.Answer{
 		Field: "to", Got: to.String(), Want: "an engine that is attached to this node",
 	})
-	if m.Node == e.self {
-		c.Send(c.Self(), &FromPeer{Node: e.self, Body: answer})
-		return
-	}
-	c.Send(e.peer(m.Node), &ToPeer{Node: m.Node, Body: answer})
+	e.env.sendToNode(c, &ToPeer{Node: m.Node, Body: answer}, e.self, e.peer, c.Self())
 }
 
 func (e *Engines) forward(c actor.Context, m any) {
@@ -232,13 +253,17 @@ func (e *Engines) onTerminated(c actor.Context, m *actor.Terminated) {
 			continue
 		}
 		entry.ended = true
+		e.env.routes.engines.remove(entry.engine)
 		entry.gone()
 		for _, drained := range entry.drained {
 			drained()
 		}
 		self, root := c.Self(), e.env.System.Root
-		c.Send(e.transport, &EndOwner{Owner: entry.pid, Quiet: entry.quiet, Done: func(open int) {
-			root.Send(self, &engineEnded{entry: entry, open: open})
+		done := func(open int) { root.Send(self, &engineEnded{entry: entry, open: open}) }
+		c.Send(e.transport, &EndOwner{Owner: entry.pid, Done: done, Quiet: func() {
+			if root.Send(self, &engineQuiet{entry.engine}); entry.quiet != nil {
+				entry.quiet()
+			}
 		}})
 	}
 }
@@ -249,15 +274,19 @@ func (e *Engines) onEngineEnded(c actor.Context, m *engineEnded) {
 	entry := m.entry
 	if m.open > 0 {
 		e.env.Log.Error("engine ended with grants that nothing closed", zap.Stringer("engine", entry.engine), zap.Int("grants", m.open))
+	} else {
+		e.owners.Release(entry.engine) // engineQuiet comes too late for the engines in next
 	}
 	delete(e.engines, place(entry.engine))
-	c.Send(e.registry, &DetachEngine{Engine: entry.engine, Cause: &messages.Cause{
-		Kind: messages.CauseKind_CAUSE_DETACHED, Text: "engine " + entry.engine.String() + " was detached", Origin: entry.engine.String(),
-	}})
+	c.Send(e.registry, &DetachEngine{Engine: entry.engine, Cause: detached(entry.engine)})
 	for _, done := range entry.done {
 		done(m.open)
 	}
 	for _, next := range entry.next {
 		e.onSpawnEngine(c, next)
 	}
+}
+
+func detached(e messages.Engine) *messages.Cause {
+	return messages.NewCause(messages.CauseKind_CAUSE_DETACHED, "engine "+e.String()+" was detached", e.String())
 }

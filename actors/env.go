@@ -67,7 +67,8 @@ type Env struct {
 	// so that nobody can guess one.
 	GrantID func() rdma.GrantID
 
-	ids atomic.Uint64
+	ids    atomic.Uint64
+	routes routes
 }
 
 // NewGrantID draws the id of a grant.

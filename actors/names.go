@@ -1,6 +1,7 @@
 package actors
 
 import (
+	"fmt"
 	"strconv"
 
 	"github.com/asynkron/protoactor-go/actor"
@@ -88,6 +89,18 @@ func (n Names) under(child string) string { return n.Root() + "/" + child }
 // RoomName is the name that an engine spawns a room's actor with.
 func RoomName(room uint64, attempt uint32) string {
 	return "room-" + strconv.FormatUint(room, 10) + "." + strconv.FormatUint(uint64(attempt), 10)
+}
+
+// EngineName returns the name of an engine's rank within its instance, without the incarnation.
+func EngineName(e messages.Engine) string {
+	r := e.Rank
+	return fmt.Sprintf("%s-dp%d-pp%d-cp%d-tp%d", e.Instance, r.DP, r.PP, r.CP, r.TP)
+}
+
+// EngineActorName returns the name of an engine's actor. It includes the incarnation, so that late
+// messages for an earlier attachment do not reach a later one.
+func EngineActorName(e messages.Engine) string {
+	return fmt.Sprintf("%s-%x", EngineName(e), e.Incarnation)
 }
 
 // PID is the actor with this id on the node whose actors are at address.

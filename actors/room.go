@@ -1,111 +1,84 @@
 package actors
 
 import (
-	"time"
-
 	"github.com/asynkron/protoactor-go/actor"
 
-	"kvferry/messages"
+	"kvferry/internal/engine"
 	"kvferry/transfer"
 )
 
-// RoomEffects is what a room's machine wants done, in order. (room -> its engine)
-type RoomEffects struct {
-	Room    messages.RoomID
-	Effects []transfer.Effect
+// roomActor is the sender or receiver of one room. It owns room until it exits; then the engine
+// takes room back.
+type roomActor struct {
+	engine *Engine // for the fields that no longer change once rooms exist
+	room   *engine.Room
+	timer  *Timer
+	listed bool // in Env.routes
 }
 
-// RoomEvent is one event for a room's machine. (engine -> room)
-type RoomEvent struct{ Event transfer.Event }
-
-// Room drives the machine of one room: events in, effects to the engine actor,
-// which is its parent and carries them out. So the engine knows all that a room
-// has in flight, in the order in which it was asked for, and can end it when
-// this actor dies.
-type Room struct {
-	// Fixed by NewRoom.
-	env   *Env
-	id    messages.RoomID
-	begin func(now time.Time) (transfer.Machine, []transfer.Effect, error)
-
-	// Owned by Receive.
-	machine transfer.Machine
-	timer   *Timer
-	outcome *messages.Outcome // as the machine had it recorded
-	closed  bool              // it has said Closed
-}
-
-// NewRoom is the Props of a room's actor. begin makes the machine; it is called
-// once, in the actor, so that what it panics on is the room's death alone.
-func NewRoom(env *Env, id messages.RoomID, begin func(now time.Time) (transfer.Machine, []transfer.Effect, error)) *actor.Props {
-	return env.RoomProps(func() actor.Actor { return &Room{env: env, id: id, begin: begin} })
-}
-
-// Receive is called by the actor system.
-func (r *Room) Receive(c actor.Context) {
+// Receive implements actor.Actor.
+func (r *roomActor) Receive(c actor.Context) {
 	switch m := c.Message().(type) {
 	case *actor.Started:
-		r.onStarted(c)
-	case *RoomEvent:
-		r.onEvent(c, m)
+		r.timer = NewTimer(r.engine.Env, c)
+		r.carry(c, r.room.Start(r.engine.Env.Clock.Now()))
+	case *engine.Deliver, *FromPeer, *WriteDone, *WriteNotTaken, *GrantInstalled, *GrantArrived, *GrantRevoked:
+		r.step(c, m)
 	case *Tick:
-		r.onTick(c, m)
+		if m.Live() {
+			r.step(c, transfer.Tick{})
+		}
 	case *actor.Stopping:
-		r.onStopping()
+		r.unlist()
+		if r.timer != nil {
+			r.timer.Stop()
+		}
 	case *actor.Stopped, *actor.Restarting:
 	default:
-		r.env.Unexpected(c)
+		r.engine.Env.Unexpected(c)
 	}
 }
 
-func (r *Room) onStarted(c actor.Context) {
-	r.timer = NewTimer(r.env, c)
-	machine, effects, err := r.begin(r.env.Clock.Now())
-	if err != nil {
-		panic(err) // the engine checked what the caller gave; the rest is our fault
-	}
-	r.machine = machine
-	r.carry(c, effects)
+func (r *roomActor) step(c actor.Context, ev engine.Event) {
+	r.carry(c, r.room.Step(r.engine.Env.Clock.Now(), ev))
 }
 
-func (r *Room) onEvent(c actor.Context, m *RoomEvent) {
-	if !r.closed {
-		r.carry(c, r.machine.Step(r.env.Clock.Now(), m.Event))
-		return
+func (r *roomActor) carry(c actor.Context, effects []engine.Effect) {
+	e, id := r.engine, r.room.ID
+	if p := r.room.Pairing(); p != nil && !r.listed && !r.room.Closed() { // before anything can be answered
+		r.listed = true
+		e.Env.routes.rooms.put(roomKey{e.pid.Id, id}, roomRoute{c.Self(), p})
 	}
-	// Its engine did not know yet that the room had closed. Who is not answered now
-	// asks again, later.
-	if in, ok := m.Event.(transfer.Received); ok {
-		if reply := transfer.AnswerFor(r.outcome, in.Body); reply != nil {
-			c.Send(c.Parent(), &RoomEffects{Room: r.id, Effects: []transfer.Effect{transfer.Send{To: in.From, Body: reply}}})
-		}
-	}
-}
-
-func (r *Room) onTick(c actor.Context, m *Tick) {
-	if m.Live() && !r.closed {
-		r.carry(c, r.machine.Step(r.env.Clock.Now(), transfer.Tick{}))
-	}
-}
-
-func (r *Room) onStopping() {
-	if r.timer != nil {
-		r.timer.Stop()
-	}
-}
-
-// carry hands effects to the engine and sets the timer for the next deadline.
-func (r *Room) carry(c actor.Context, effects []transfer.Effect) {
-	if len(effects) > 0 {
-		c.Send(c.Parent(), &RoomEffects{Room: r.id, Effects: effects})
-	}
+	var next transfer.Event
 	for _, effect := range effects {
-		switch e := effect.(type) {
-		case transfer.Record:
-			r.outcome = e.Outcome
-		case transfer.Closed:
-			r.closed = true
+		switch f := effect.(type) {
+		case engine.Post:
+			c.Send(e.Transport, &PostWrite{
+				Owner: e.pid, Room: id, Tag: f.Tag, Node: f.Receiver.Node, Write: f.Write, Grant: f.Grant,
+				Source: e.Regions, Target: f.Receiver.Regions, Copies: f.Copies,
+			})
+		case engine.Install:
+			c.Send(e.Transport, &InstallGrant{Owner: e.pid, Room: id, Grant: f.Grant, Writer: f.Node, Regions: e.Regions, Ranges: f.Ranges})
+		case transfer.ReadMeta:
+			stamped, _ := e.ReadMeta(f.Row)
+			next = transfer.MetaRead{Room: stamped}
+		case *RoomEffects:
+			c.Send(e.pid, f)
+		default:
+			e.carryShared(c, effect)
 		}
 	}
-	r.timer.At(r.machine.Deadline())
+	if r.timer.At(r.room.Deadline()); r.room.Closed() {
+		r.unlist()
+	}
+	if next != nil {
+		r.step(c, next)
+	}
+}
+
+func (r *roomActor) unlist() {
+	if r.listed {
+		r.listed = false
+		r.engine.Env.routes.rooms.remove(roomKey{r.engine.pid.Id, r.room.ID})
+	}
 }

@@ -60,3 +60,8 @@ func (k *cell) crashed(c actor.Context) {
 		panic(r)
 	}
 }
+
+// Unexpected logs a message that an actor cannot handle. That is a bug, but no reason to crash.
+func (e *Env) Unexpected(c actor.Context) {
+	e.Log.Error("unexpected message", zap.String("pid", c.Self().GetId()), zap.String("type", fmt.Sprintf("%T", c.Message())))
+}

@@ -61,7 +61,7 @@ func (h host) Attach(ctx context.Context, a *socket.Attachment, tell func(decide
 	config := EngineConfig{Instance: a.Instance, Rank: a.Rank, Layout: &layout, Memory: a.Memory}
 	e, err := h.n.spawnAndAttach(ctx, config, props, &outside{
 		own: actors.Own{
-			Config:    decide.Config{ValueBytes: a.ValueBytes, Hashes: a.Hashes, Offers: a.Offers, Layers: layers(&layout, a.Rank), Held: a.Held},
+			Naming:    decide.Naming{ValueBytes: a.ValueBytes, Hashes: a.Hashes, Offers: a.Offers, Layers: layers(&layout, a.Rank), Held: a.Held},
 			Addresses: a.Addresses, Tell: tell,
 		},
 		quiet: func() { close(quiet) },
@@ -110,7 +110,7 @@ func (a *attached) ID() messages.Engine { return a.id }
 
 // Say hands a call on to the engine's actor.
 func (a *attached) Say(call decide.Call) {
-	a.node.env.System.Root.Send(a.pid, &actors.Said{Call: call})
+	a.node.env.System.Root.Send(a.pid, call)
 }
 
 // Detach ends the engine's rooms.

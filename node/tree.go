@@ -2,6 +2,7 @@ package node
 
 import (
 	"fmt"
+	"syscall"
 	"time"
 
 	"github.com/asynkron/protoactor-go/actor"
@@ -13,6 +14,7 @@ import (
 	"kvferry/actors/registry"
 	"kvferry/actors/transport"
 	"kvferry/cluster"
+	decide "kvferry/internal/engine"
 	"kvferry/messages"
 	"kvferry/pairing"
 	"kvferry/transfer"
@@ -135,13 +137,33 @@ func (t *tree) spawnEngine(id messages.Engine, c EngineConfig, props func(actors
 		Env: t.env, Self: id, Node: t.self, Layout: c.Layout, Memory: c.Memory, Limits: c.Limits, Rooms: t.config.Rooms,
 		Registry: t.registry, Transport: t.transport, Peer: t.peer, Attached: attached,
 	}
-	m := &actors.SpawnEngine{Engine: id}
+	regions, err := locate(c.Memory)
+	if err != nil {
+		return nil, err
+	}
+	m := &actors.SpawnEngine{Engine: id, Memory: decide.MemoryOf(id, o != nil, c.Layout, regions)}
 	if o != nil {
 		config.Own, m.Quiet = &o.own, o.quiet
 	}
-	var err error
 	m.Props, err = props(config)
 	return m, err
+}
+
+// locate returns the file behind each region, so that two mappings of the same bytes compare equal.
+func locate(memory []*rdma.Memory) ([]decide.Region, error) {
+	regions := make([]decide.Region, len(memory))
+	for i, m := range memory {
+		info, err := m.File().Stat()
+		if err != nil {
+			return nil, fmt.Errorf("memory[%d]: %w", i, err)
+		}
+		file := info.Sys().(*syscall.Stat_t)
+		regions[i] = decide.Region{Device: file.Dev, Inode: file.Ino}
+		if d := m.Device(); d != nil {
+			regions[i].Offset = d.Offset
+		}
+	}
+	return regions, nil
 }
 
 // heard passes on what gossip tells. It does not block.

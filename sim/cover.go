@@ -1,10 +1,10 @@
 package sim
 
-// thing is something that happens on a bad day, and is counted.
-type thing uint8
+// counter is something that happens on a bad day, and is counted.
+type counter uint8
 
 const (
-	coverCutMessage thing = iota
+	coverCutMessage counter = iota
 	coverLostMessage
 	coverTwice
 	coverOld
@@ -23,14 +23,15 @@ const (
 	coverSameNumber
 	coverReattached
 	coverOffered
+	coverRoomCrash
 	things
 )
 
-func (t thing) String() string {
+func (t counter) String() string {
 	return [...]string{
 		"messages that a cut lost", "messages lost", "messages twice", "messages again, seconds later", "sessions broken", "writes lost", "writes landed and not answered",
 		"writes landed late", "arrivals told late", "arrivals lost by a fence", "writes unknown in a session that goes on", "mistakes of callers", "slow fences", "grants left open", "pages quarantined", "receivers checked byte by byte",
-		"room numbers used twice", "servers attached again", "requests taken as offered",
+		"room numbers used twice", "servers attached again", "requests taken as offered", "room actors crashed",
 	}[t]
 }
 
@@ -40,7 +41,7 @@ type Coverage struct {
 	things [things]uint64
 }
 
-func (c *Coverage) add(t thing) { c.things[t]++ }
+func (c *Coverage) add(t counter) { c.things[t]++ }
 
 // Add adds what another day covered.
 func (c *Coverage) Add(o *Coverage) {
@@ -65,7 +66,7 @@ func (c *Coverage) Faults() map[string]uint64 {
 func (c *Coverage) Things() map[string]uint64 {
 	m := map[string]uint64{}
 	for i, n := range c.things {
-		m[thing(i).String()] = n
+		m[counter(i).String()] = n
 	}
 	return m
 }

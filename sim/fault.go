@@ -6,339 +6,176 @@ import (
 	"time"
 
 	"kvferry/messages"
-	"kvferry/transfer"
+	"kvferry/pairing"
 	"kvferry/transport/rdma"
 )
 
-// faultKind is one way in which a day goes wrong.
+// faultKind is a kind of injected fault.
 type faultKind uint8
 
 const (
-	cutControlWay faultKind = iota // one way between two hosts, actors' messages
-	cutDataWay                     // one way, the card's packets
-	cutGossipWay                   // one way, gossip
-	partition                      // some hosts from the others, all of it
-	cutHost                        // one host from all, actors' messages and gossip
-	crash                          // a process dies; another begins at the same address
-	pause                          // a process is stopped, and goes on
-	clockJump                      // a host's clock jumps
-	dropSession                    // a connection breaks by itself
-	strayFence                     // somebody asks for a fence
-	abortRoom                      // a caller gives up
-	preempt                        // a request begins again while the attempt before is open
-	lostPieces                     // packets are lost: writes end as unknown, and have not landed
-	lostAcks                       // answers are lost: writes end as unknown, and have landed
-	latePieces                     // writes end as unknown, and land later
-	slowHost                       // a receiver takes long
-	holdPages                      // callers free late, so pools are full
-	otherVersion                   // a process comes back that speaks another protocol version
-	cutLink                        // one link of several, all of it, both ways
-	nicLoss                        // a host's network card loses its link: sessions break
-	oldMessages                    // messages come once more, seconds later
-	callerErrors                   // callers say chunks that cannot be
-	lateCallers                    // some callers come long after the others, whatever has become of the room
-	otherLayout                    // a process comes back with pools of another size
-	linkDies                       // the actor of a peer fails, and begins anew
-	leave                          // a process says goodbye, and ends some time later
-	sameNumber                     // requests have the room number of another one
-	detach                         // a server's connection with its node ends; it attaches again, or another does
-	faultKinds
+	// One-time faults.
+	cutControl   faultKind = iota // one direction between two hosts
+	cutData                       // likewise
+	cutGossip                     // likewise
+	partition                     // all planes between two groups of hosts
+	cutHost                       // control and gossip of one host
+	cutLink                       // all planes between two hosts
+	nicLoss                       // the port of a NIC goes down
+	crash                         // a process dies, and another starts at its address
+	otherVersion                  // like crash, and the new process speaks another protocol version
+	otherLayout                   // like crash, and the new process has larger pools
+	leave                         // a process says goodbye and exits later
+	pause                         // a process stops for a while
+	clockJump                     // the clock of a host jumps ahead
+	dropSession                   // a session breaks
+	strayFence                    // a session is fenced without need
+	linkDies                      // the actor of a peer crashes
+	detach                        // an engine is detached
+	secondEngine                  // an engine tries to attach to memory that has an owner
+	abortRoom                     // a caller gives up
+	preempt                       // a request is retried while its last attempt is open
 
-	ownKinds = sameNumber
+	// Faults that recur until the heal phase.
+	lostPieces   // writes have an unknown outcome and never land
+	lostAcks     // writes have an unknown outcome and have landed
+	latePieces   // writes have an unknown outcome and land later
+	slowHost     // one host receives slowly
+	holdPages    // callers free their pages late
+	oldMessages  // messages arrive again seconds later
+	callerErrors // callers pass wrong arguments
+	lateCallers  // some ranks are called seconds after the others
+	sameNumber   // two requests have the same room number
+	roomCrash    // actors of rooms crash
+	slowActors   // engines learn late about links and pairings
+	faultKinds
 )
 
 func (k faultKind) String() string {
-	return [...]string{
-		"cut control", "cut data", "cut gossip", "partition", "cut host", "crash", "pause", "clock jump", "drop session", "stray fence", "abort",
-		"preempt", "lost writes", "lost acks", "late writes", "slow receiver", "full pools", "other version", "cut link", "nic loss", "old messages",
-		"caller errors", "late callers", "other layout", "link dies", "leave",
-		"same room number", "detach",
+	return [faultKinds]string{
+		"cut control", "cut data", "cut gossip", "partition", "cut host", "cut link", "nic loss", "crash", "other version", "other layout",
+		"leave", "pause", "clock jump", "drop session", "stray fence", "link dies", "detach", "second engine", "abort", "preempt",
+		"lost writes", "lost acks", "late writes", "slow receiver", "full pools", "old messages", "caller errors", "late callers",
+		"same room number", "room crash", "slow actors",
 	}[k]
 }
 
-// has says whether a kind of fault may happen on this day.
+// disconnects reports whether the fault can keep a participant from learning a room's outcome.
+func (k faultKind) disconnects() bool {
+	switch k {
+	case secondEngine, abortRoom, preempt, slowHost, holdPages, oldMessages, callerErrors, lateCallers, sameNumber:
+		return false
+	}
+	return true
+}
+
 func (p *plan) has(k faultKind) bool { return slices.Contains(p.kinds, k) }
 
-// always are the kinds that are there all the time, not once.
-func (k faultKind) always() bool {
-	switch k {
-	case lostPieces, lostAcks, latePieces, slowHost, holdPages, oldMessages, callerErrors, lateCallers, sameNumber:
-		return true
-	}
-	return false
+// strikes reports whether a recurring fault happens this time. If the run has it, it does once in n times.
+func (sim *simulation) strikes(k faultKind, n int) bool {
+	return !sim.healed && sim.plan.has(k) && sim.chance(n) == 0
 }
 
-// apart says whether a pair of nodes may have no connection by it, so that one of them
-// does not hear how a room ended.
-func (k faultKind) apart() bool {
-	switch k {
-	case cutControlWay, cutGossipWay, partition, cutHost, crash, pause, clockJump, otherVersion, otherLayout, linkDies, leave, cutLink, detach,
-		cutDataWay, nicLoss, dropSession, strayFence, lostPieces, lostAcks, latePieces: // their sessions end
-		return true
-	}
-	return false
-}
-
-// faults draws what goes wrong, and when.
-func (w *world) faults() {
-	w.plan.slowReceiver = -1
+// scheduleFaults draws the one-time faults. Half of them closely follow the arrival of a request.
+func (sim *simulation) scheduleFaults(arrivals []time.Duration) {
+	sim.loss, sim.slowReceiver = sim.plan.loss, pick(sim.rng, sim.hosts...)
 	var once []faultKind
-	for _, k := range w.plan.kinds {
-		if k.always() {
-			w.covered.faults[k]++
+	for _, k := range sim.plan.kinds {
+		if k < lostPieces {
+			once, sim.result.Faults = append(once, k), sim.plan.faults
 		} else {
-			once = append(once, k)
-		}
-		if k == slowHost {
-			w.plan.slowReceiver = w.chance(len(w.hosts))
+			sim.covered.faults[k] = 1
 		}
 	}
-	if len(once) == 0 {
-		return
-	}
-	for n := range w.plan.faults {
-		k := once[w.chance(len(once))]
-		at := time.Duration(w.rng.Int64N(int64(w.plan.calmAt - 100*time.Millisecond)))
-		if w.chance(2) == 0 { // while something moves
-			at = w.begins[w.chance(len(w.begins))] + w.between(0, 250*time.Millisecond)
+	for n := range sim.result.Faults {
+		at := pick(sim.rng, sim.between(0, sim.plan.healAt-100*time.Millisecond), pick(sim.rng, arrivals...)+sim.between(0, 250*time.Millisecond))
+		k, a, b, d := pick(sim.rng, once...), pick(sim.rng, sim.hosts...), pick(sim.rng, sim.hosts...), sim.between(50*time.Millisecond, 4*time.Second)
+		if at < sim.plan.healAt && (sim.options.Keep == nil || sim.options.Keep(n)) {
+			sim.after(at, func() { sim.inject(n, k, a, b, d) })
 		}
-		a, b, d := w.chance(len(w.hosts)), w.chance(len(w.hosts)), w.between(50*time.Millisecond, 4*time.Second)
-		w.result.Faults++
-		if w.options.Keep != nil && !w.options.Keep(n) {
-			continue
-		}
-		w.after(at, func() {
-			if !w.calm {
-				w.strike(n, k, w.hosts[a], w.hosts[b], d)
-			}
-		})
 	}
 }
 
-// fate is what becomes of a piece of a write.
-type fate uint8
-
-const (
-	arrives fate = iota
-	pieceLost
-	ackLost
-	pieceLate
-)
-
-func (w *world) fateOf() fate {
-	if w.calm {
-		return arrives
-	}
-	n := w.chance(100)
-	for _, f := range []struct {
-		kind faultKind
-		fate fate
-		rate int
-	}{{lostPieces, pieceLost, 6}, {lostAcks, ackLost, 6}, {latePieces, pieceLate, 8}} {
-		if w.plan.has(f.kind) {
-			if n < f.rate {
-				return f.fate
-			}
-			n -= f.rate
-		}
-	}
-	return arrives
-}
-
-// strike has one fault happen.
-func (w *world) strike(n int, k faultKind, a, b *host, d time.Duration) {
-	if !w.struck[k] {
-		w.struck[k] = true
-		w.covered.faults[k]++
-	}
-	w.tell("", "", "", "fault %d: %s, %s and %s, %v", n, k, a.name, b.name, d)
-	w.note('!', uint64(n), uint64(k))
-	way := map[faultKind]plane{cutControlWay: control, cutDataWay: data, cutGossipWay: gossip}
+// inject injects fault number n at host a, or between a and b, for the duration d.
+func (sim *simulation) inject(n int, k faultKind, a, b *host, d time.Duration) {
+	sim.covered.faults[k] = 1
+	sim.trace("", "", "", "fault %d: %s, %s and %s, %v", n, k, a.name, b.name, d)
+	sim.note('!', uint64(n), uint64(k))
 	switch k {
-	case cutControlWay, cutDataWay, cutGossipWay:
-		if a != b {
-			w.setCut(way[k], a, b, true)
-			w.after(d, func() { w.setCut(way[k], a, b, false) })
-		}
+	case cutControl, cutData, cutGossip:
+		sim.cut([]plane{control, data, gossip}[k-cutControl], d, func(x, y *host) bool { return x == a && y == b })
 	case partition:
-		side := func(h *host) bool { return (h.index+a.index)%2 == 0 }
-		w.cutAll(func(x, y *host, _ plane) bool { return side(x) != side(y) }, d)
+		sim.cut(allPlanes, d, func(x, y *host) bool { return x.index%2 != y.index%2 })
 	case cutHost:
-		w.cutAll(func(x, y *host, p plane) bool { return p != data && (x == a || y == a) }, d)
+		sim.cut(control|gossip, d, func(x, y *host) bool { return x == a || y == a })
 	case cutLink:
-		w.cutAll(func(x, y *host, _ plane) bool { return x == a && y == b || x == b && y == a }, d)
+		sim.cut(allPlanes, d, func(x, y *host) bool { return x == a && y == b || x == b && y == a })
 	case nicLoss:
-		w.cutAll(func(x, y *host, p plane) bool { return p == data && (x == a || y == a) }, d)
-		if a.now != nil {
-			for _, s := range slices.Clone(a.now.card.sessions) {
-				s.disconnect(errors.New("the port is down"))
-			}
-		}
-	case crash, otherVersion, otherLayout:
-		if a.now == nil {
-			return
-		}
-		a.now.crash()
-		if k == otherVersion {
-			a.version = [2]uint32{messages.ProtocolVersion + 1, messages.ProtocolVersion + 1}
-		}
-		if k == otherLayout {
-			a.fit = w.plan.other
-		}
-		w.after(d/4, func() {
-			if a.now == nil {
-				w.start(a)
-			}
-		})
-	case leave:
-		if p := a.now; p != nil {
-			p.do(p.leave)
-			w.after(d, func() {
-				if a.now == p {
-					p.crash()
-					w.start(a)
-				}
-			})
-		}
-	case pause:
-		if a.now != nil {
-			a.now.stop()
-			p := a.now
-			w.after(d, p.resume)
-		}
+		sim.cut(data, d, func(x, y *host) bool { return x == a || y == a })
 	case clockJump:
 		a.clock.skip += d
-	case dropSession:
-		if p := a.now; p != nil {
-			if s := p.card.busiest(n); s != nil && s.up {
-				s.disconnect(errors.New("a fault"))
-			}
-		}
-	case strayFence:
-		if p := a.now; p != nil {
-			if s := p.card.busiest(n); s != nil {
-				p.do(func() { p.fenceLink(s.peer, rdma.Generation{}, "a fault") })
-			}
-		}
-	case linkDies:
-		if p := a.now; p != nil {
-			if s := p.card.busiest(n); s != nil {
-				p.do(func() {
-					if l := p.link(s.peer); l != nil {
-						p.closed(l)
-					}
-				})
-			}
-		}
-	case detach:
-		if p := a.now; p != nil {
-			p.do(func() { p.detachServer(p.servers[n%len(p.servers)], d/8) })
-		}
-	case abortRoom:
-		if w.plan.own != nil {
-			if j := w.someJob(a, n); j != nil {
-				j.abort()
-			}
-			return
-		}
-		if r := w.someRoom(a, n); r != nil {
-			r.engine.p.do(func() {
-				r.step(transfer.Abort{Cause: r.engine.cause(messages.CauseKind_CAUSE_ABORTED, "the caller gave up")})
-			})
-		}
-	case preempt:
-		if w.plan.own != nil {
-			if j := w.someJob(a, n); j != nil && !j.order.over && j.attempt == j.order.attempt && int(j.attempt) < attemptsMost {
-				j.order.begin()
-			}
-			return
-		}
-		if r := w.someRoom(a, n); r != nil && r.leg != nil && !r.leg.request.over && r.id.Attempt == r.leg.request.attempt && int(r.id.Attempt) < attemptsMost {
-			r.leg.request.begin()
-		}
+	}
+	if a.process != nil {
+		a.process.inject(n, k, d)
 	}
 }
 
-// someRoom is a room of a host whose caller waits for it.
-func (w *world) someRoom(h *host, n int) *room {
-	if h.now == nil {
-		return nil
-	}
-	e := h.now.engines[n%len(h.now.engines)]
-	for _, r := range e.rooms {
-		if r.leg != nil && !r.leg.ended && r.machine != nil {
-			return r
+// inject injects the part of a fault that needs a running process.
+func (p *process) inject(n int, k faultKind, d time.Duration) {
+	sim, h, server, session := p.sim, p.host, p.servers[n%len(p.servers)], p.nic.busiest(n)
+	caller := find(server.jobs, func(j *job) bool { return !j.ended })
+	switch {
+	case k == nicLoss:
+		for _, s := range p.nic.sessions {
+			s.disconnect(errors.New("the port is down"))
 		}
-	}
-	return nil
-}
-
-// cutAll cuts all ways that are such, for a while.
-func (w *world) cutAll(such func(x, y *host, p plane) bool, d time.Duration) {
-	each := func(cut bool) {
-		for _, x := range w.hosts {
-			for _, y := range w.hosts {
-				for p := range planes {
-					if x != y && such(x, y, p) {
-						w.setCut(p, x, y, cut)
-					}
-				}
-			}
+	case k == crash, k == otherVersion, k == otherLayout:
+		p.crash()
+		h.newer, h.larger = h.newer || k == otherVersion, h.larger || k == otherLayout
+		sim.after(d/4, func() { sim.start(h) })
+	case k == leave:
+		p.leaving = true
+		for _, l := range p.links {
+			p.toLink(l.peer, pairing.Leave{Reason: "injected fault"})
 		}
-	}
-	each(true)
-	w.after(d, func() { each(false) })
-}
-
-// stop is SIGSTOP, or a garbage collector that takes long.
-func (p *process) stop() {
-	if !p.dead && !p.stopped {
+		p.after(d, p.restart)
+	case k == pause:
 		p.stopped = true
-		p.w.reconsider()
+		sim.updateGossip()
+		sim.after(d, p.resume)
+	case k == dropSession && session != nil && session.up:
+		session.disconnect(errors.New("injected fault"))
+	case k == strayFence && session != nil:
+		p.fenceLink(session.peer, rdma.Generation{}, "injected fault")
+	case k == linkDies && session != nil && !p.stopped && p.link(session.peer) != nil:
+		p.link(session.peer).close()
+	case k == detach:
+		p.do(func() { p.detach(server, d/8) })
+	case k == secondEngine && server.engine != nil:
+		p.claim(messages.Engine{Instance: "intruder", Rank: server.rank}, server, uint64(n))
+	case k == abortRoom && caller != nil:
+		caller.abort()
+	case k == preempt && caller != nil:
+		caller.request.retry()
 	}
 }
 
-// resume has it go on: what came meanwhile is first.
-func (p *process) resume() {
-	if p.dead || !p.stopped {
-		return
-	}
-	p.stopped = false
-	p.w.tell(p.id.Name, "", "", "goes on")
-	for _, what := range p.backlog {
-		p.soon(what)
-	}
-	p.backlog = nil
-	p.w.reconsider()
+func (p *process) restart() {
+	p.crash()
+	p.sim.start(p.host)
 }
 
-// makeCalm ends the faults: nothing is cut, lost or late, and every host runs.
-func (w *world) makeCalm() {
-	if w.failed != nil {
-		return
+// heal ends all faults. The network is reliable again, and every host runs.
+func (sim *simulation) heal() {
+	sim.healed, sim.loss = true, 0
+	sim.trace("", "", "", "the faults are over")
+	for _, h := range sim.hosts {
+		if h.process != nil && (h.newer || h.process.leaving) {
+			h.process.crash()
+		}
+		h.newer = false
+		sim.start(h)
+		h.process.resume()
 	}
-	w.calm = true
-	w.tell("", "", "", "the faults are over")
-	for p := range planes {
-		for way := range w.plan.cut[p] {
-			delete(w.plan.cut[p], way)
-		}
-	}
-	for _, h := range w.hosts {
-		if h.version[0] != messages.ProtocolVersionMin {
-			h.version = [2]uint32{messages.ProtocolVersionMin, messages.ProtocolVersion}
-			if h.now != nil {
-				h.now.crash()
-			}
-		}
-		if h.now != nil && h.now.leaving {
-			h.now.crash()
-		}
-		if h.now == nil {
-			w.start(h)
-		} else {
-			h.now.resume()
-		}
-	}
-	w.reconsider()
+	sim.updateGossip()
 }

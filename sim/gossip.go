@@ -19,52 +19,48 @@ const (
 	aliveAfterLow, aliveAfterHigh = 20 * time.Millisecond, 400 * time.Millisecond
 )
 
-// reconsider has gossip look again, everywhere: something has changed.
-func (w *world) reconsider() {
-	for _, a := range w.lives {
+// updateGossip has gossip look again, everywhere: something has changed.
+func (sim *simulation) updateGossip() {
+	for _, a := range sim.processes {
 		if a.dead {
 			continue
 		}
-		for _, b := range w.lives {
-			if a == b || slices.Contains(a.known, b) == w.reaches(a, b) {
+		for _, b := range sim.processes {
+			if a == b || slices.Contains(a.known, b) == sim.reaches(a, b) {
 				continue
 			}
-			d := w.between(aliveAfterLow, aliveAfterHigh)
+			d := sim.between(aliveAfterLow, aliveAfterHigh)
 			if slices.Contains(a.known, b) {
-				d = w.between(deadAfterLow, deadAfterHigh)
+				d = sim.between(deadAfterLow, deadAfterHigh)
 			}
-			w.after(d, func() { a.do(func() { a.consider(b) }) })
+			a.after(d, func() { a.consider(b) })
 		}
 	}
 }
 
 // reaches says whether gossip of a hears of b.
-func (w *world) reaches(a, b *process) bool {
+func (sim *simulation) reaches(a, b *process) bool {
 	if b.dead || b.stopped {
 		return false
 	}
-	both := func(x, y *host) bool { return !w.isCut(gossip, x, y) && !w.isCut(gossip, y, x) }
-	if both(a.host, b.host) {
-		return true
-	}
-	return slices.ContainsFunc(w.hosts, func(via *host) bool {
-		return via != a.host && via != b.host && via.now != nil && !via.now.stopped && both(a.host, via) && both(via, b.host)
+	return sim.connects(gossip, a.host, b.host) || slices.ContainsFunc(sim.hosts, func(via *host) bool {
+		return via.process != nil && !via.process.stopped && sim.connects(gossip, a.host, via) && sim.connects(gossip, via, b.host)
 	})
 }
 
-// consider takes in what gossip has found about a life of another.
+// consider takes in what gossip has found about a processOf of another.
 func (p *process) consider(b *process) {
-	known, now := slices.Contains(p.known, b), p.w.reaches(p, b)
+	known, now := slices.Contains(p.known, b), p.sim.reaches(p, b)
 	if known == now {
 		return
 	}
 	if !now {
-		p.known = slices.DeleteFunc(p.known, func(x *process) bool { return x == b })
+		remove(&p.known, b)
 		p.gossiped(cluster.Gone{Name: b.id.Name, Incarnation: b.id.Incarnation, Reason: cluster.Dead})
 		return
 	}
 	p.known = append(p.known, b)
-	if m := b.member(); m.Speaks(p.member()) { // others are not admitted
+	if m := b.member; m.Speaks(p.member) { // others are not admitted
 		p.gossiped(cluster.Alive{Member: m})
 	}
 }
@@ -76,12 +72,10 @@ const askTakes = time.Millisecond
 // that does not answer waits for the death of the other.
 func (p *process) askClaimants() {
 	for _, m := range p.view.Claimants() {
-		p.w.after(askTakes, func() {
-			b := p.w.at[m.Address]
-			if b == nil || b.stopped || b.member() != m || p.w.isCut(gossip, p.host, b.host) || p.w.isCut(gossip, b.host, p.host) {
-				return
+		p.after(askTakes, func() {
+			if b := p.sim.processOf(nodeOf(m)); !b.dead && !b.stopped && p.sim.connects(gossip, p.host, b.host) {
+				p.gossiped(cluster.Answered{Name: m.Name, Incarnation: m.Incarnation})
 			}
-			p.do(func() { p.gossiped(cluster.Answered{Name: m.Name, Incarnation: m.Incarnation}) })
 		})
 	}
 }
@@ -94,18 +88,18 @@ func (p *process) gossiped(c cluster.Change) {
 	for _, ev := range events {
 		switch e := ev.(type) {
 		case cluster.Up:
-			p.w.tell(p.id.Name, e.Member.Name, "", "gossip: up %s", e.Member)
-			p.open(messages.Node{Name: e.Member.Name, Incarnation: e.Member.Incarnation}, e.Member.Address)
+			p.sim.trace(p.id.Name, e.Member.Name, "", "gossip: up %s", e.Member)
+			p.openLink(nodeOf(e.Member))
 		case cluster.Down:
-			p.w.tell(p.id.Name, e.Member.Name, "", "gossip: %s is %s", e.Member, e.Reason)
-			l := p.link(messages.Node{Name: e.Member.Name, Incarnation: e.Member.Incarnation})
-			if l == nil {
-				continue
+			p.sim.trace(p.id.Name, e.Member.Name, "", "gossip: %s is %s", e.Member, e.Reason)
+			if l := p.link(nodeOf(e.Member)); l != nil {
+				l.gone, l.back = true, false
+				p.toLink(l.peer, pairing.GossipDown{Cause: messages.NewCause(messages.CauseKind_CAUSE_PEER_LOST, "gossip reports it "+e.Reason.String(), p.id.String())})
 			}
-			l.gone, l.again = true, false
-			p.step(l, pairing.GossipDown{Cause: &messages.Cause{
-				Kind: messages.CauseKind_CAUSE_PEER_LOST, Text: "gossip calls it " + e.Reason.String(), Origin: p.id.String(),
-			}})
 		}
 	}
+}
+
+func nodeOf(m cluster.Member) messages.Node {
+	return messages.Node{Name: m.Name, Incarnation: m.Incarnation}
 }

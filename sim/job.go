@@ -1,389 +1,309 @@
 package sim
 
 import (
-	"bytes"
 	"fmt"
 	"slices"
 	"time"
 
-	decide "kvferry/internal/engine"
+	"kvferry/internal/engine"
 	"kvferry/kv"
 	"kvferry/messages"
 )
 
-// job is a request at one server.
+// job is the caller of a request at one rank.
 type job struct {
-	order   *order
-	attempt uint32 // of the order
-	calm    bool   // when it began the faults were over, and all servers were there
-	prompt  prompt
-	room    uint64
-	prefill bool
-	server  *server
-	engine  *engine // the attachment that has the room
-	handle  decide.Handle
+	place
+	prompt
+	sim     *simulation
+	request *request
+	host    *host
+	from    engine.Prefill
+	handle  engine.Handle
+	engine  *attachment // nil until the router calls the job
 	at      kv.Placement
-	has     bool // at is taken
-	next    int  // chunk
+	cause   *messages.Cause // why the engine failed the job
 
-	said       bool // the node was told of it
-	unasked    bool // decode: the node was told that it will not be asked for
-	never      bool // it may not complete
-	wasGranted bool
-	aborted    bool
-	done       bool // prefill: the last chunk was said
-	over       bool // the node said how it ended
-	ended      bool // for the order
-	complete   bool
-	endedAt    time.Duration
+	placed, freed      bool // at was allocated; at was given back
+	called, aborted    bool
+	granted, computed  bool // prefill only
+	answered           bool // the engine has reported the result
+	ended, complete    bool
+	calledAt, endedAt  time.Duration
+	mustFail           bool // it asks for something that prefill does not have
+	namesAnothersPages bool
 }
 
-func (j *job) name() string { return fmt.Sprintf("%s %s", j.server.host.name, j.server.at.rank) }
+func (j *job) failed() bool   { return j.ended && !j.complete }
+func (j *job) hasPages() bool { return j.placed && j.called }
 
-// from is the first token that the server wants pages for.
-func (j *job) from() uint64 {
-	if j.prefill {
-		return 0
+func (j *job) trace(format string, args ...any) {
+	if j.sim.options.Story != nil {
+		j.sim.trace(j.place.String(), "", j.request.room.String(), format, args...)
 	}
-	return j.prompt.prefix
 }
 
-// place takes pages.
-func (j *job) place() {
-	j.engine = j.server.engine
-	j.at, j.has = j.server.take(j.engine, j.from(), j.prompt.length), true
-	if !slices.Contains(j.server.jobs, j) {
-		j.server.jobs = append(j.server.jobs, j)
+// connect binds the job to the engine that is attached at its place, and reports whether it can go on.
+func (j *job) connect() bool {
+	if !j.ended && j.engine == nil {
+		if j.engine = j.host.process.engineAt(j.place); j.engine == nil {
+			j.end(false)
+			return false
+		}
+		j.engine.server.jobs = append(j.engine.server.jobs, j)
 	}
-	w := j.order.w
-	switch {
-	case !j.prefill:
-		w.comes(j, j.receive)
-	case j.said:
-		j.compute()
+	return !j.ended
+}
+
+// jitterMost is how far the ranks of one side are apart, unless callers are late.
+const jitterMost = 30 * time.Millisecond
+
+// arrive opens the room after a short delay.
+func (j *job) arrive() {
+	delay := j.sim.between(0, jitterMost)
+	if j.sim.strikes(lateCallers, 4) {
+		delay = j.sim.between(0, 3*time.Second)
+	}
+	j.sim.later(delay, j.open)
+}
+
+func (j *job) open() {
+	if j.ended {
+		return
+	}
+	r := j.request
+	j.called, j.calledAt = true, j.sim.now
+	j.trace("the caller opens the room")
+	onEnded := func(e *engine.Ended) { j.onResult(e.Outcome.GetCause(), "") }
+	switch naming := j.sim.plan.naming; {
+	case naming && j.prefill():
+		j.call(engine.Open{Handle: j.handle, Room: r.room.Room, Length: j.length, Hash: j.hash, Limit: r.limit})
+	case naming:
+		j.call(j.receive())
+	case j.prefill():
+		j.call(&engine.OpenSend{Room: r.room, Handle: j.handle, Tokens: j.length, Wait: r.limit, Opened: j.onOpened, Ended: onEnded})
 	default:
-		w.comes(j, func() {
-			j.open()
-			j.compute()
+		j.call(&engine.OpenReceive{
+			Room: r.room, Handle: j.handle, Prefill: j.from.Instance, PrefillDP: j.from.DP, Prefix: j.prefix, Length: j.length,
+			Wait: r.limit, Opened: j.onOpened, Ended: onEnded,
 		})
 	}
+	j.proceed()
 }
 
-// begin has the node know of the request by a handle of its own.
-func (j *job) begin() {
-	s := j.server
-	s.handle++
-	j.handle, j.said, j.engine = s.handle, true, s.engine
-	if !slices.Contains(s.jobs, j) {
-		s.jobs = append(s.jobs, j)
+// receive returns the call of a naming decode engine.
+func (j *job) receive() engine.Receive {
+	c := engine.Receive{
+		Handle: j.handle, Room: j.request.room.Room, Prefill: j.from, Length: j.length, Prefix: j.prefix,
+		Slot: j.at.Slot, Hash: j.hash, Limit: j.request.limit,
 	}
-}
-
-// open tells prefill's node of the request, once: its scheduler may have come to it before its router.
-func (j *job) open() {
-	if j.said {
-		return
-	}
-	j.begin()
-	j.server.say(decide.Open{
-		Handle: j.handle, Room: j.room, Length: j.prompt.length, Hash: j.prompt.hash, Limit: j.order.limit,
-	})
-}
-
-func (j *job) receive() {
-	w := j.order.w
-	switch {
-	case j.order.doom == unasked:
-		j.abort()
-		return
-	case j.order.doom == halfAsked && j.server.at.rank == (kv.Rank{}):
-		w.after(time.Second, j.abort)
-		return
-	}
-	j.begin()
-	r := decide.Receive{
-		Handle: j.handle, Room: j.room, Prefill: j.order.from, Length: j.prompt.length, Prefix: j.prompt.prefix,
-		Slot: j.at.Slot, Hash: j.prompt.hash, Limit: j.order.limit,
-	}
-	mistaken := !w.calm && w.plan.has(callerErrors) && w.chance(6) == 0
+	mistaken := j.sim.strikes(callerErrors, 6)
 	for _, t := range j.at.Tables {
 		t.Pages = slices.Clone(t.Pages)
-		if !mistaken && t.First >= decodePageTokens && w.chance(4) == 0 { // those that decode has are named too
+		if !mistaken && t.First >= decodePageTokens && j.sim.chance(4) == 0 { // name a page of the prefix too
 			t.First -= decodePageTokens
 			t.Pages = slices.Insert(t.Pages, 0, 0)
 		}
-		r.Pages = append(r.Pages, t)
+		c.Pages = append(c.Pages, t)
 	}
 	if mistaken {
-		j.mistakenReceive(&r)
+		j.mistakenReceive(&c)
+	} else if !j.sim.healed && len(c.Pages) > 0 && j.sim.chance(2) == 0 { // the allocator forgets the pages of earlier attachments
+		j.takePage(&c.Pages[0], func(other *job) bool { return other.engine != j.engine })
 	}
-	if p := j.server.heldPages(); len(r.Pages) > 0 && len(r.Pages[0].Pages) > 0 && len(p) > 0 && w.chance(2) == 0 { // its allocator has forgotten them
-		j.order.strange, j.never = true, true
-		r.Pages[0].Pages[len(r.Pages[0].Pages)-1] = p[0]
-	}
-	switch j.order.doom {
-	case otherPrompt:
-		r.Hash += "!"
-		j.never = true
-	case refused:
-		r.Slot = ownSlots
-		r.Pages = nil
-	case detached:
-		s := j.server
-		w.after(detached.late()/2, func() { s.host.now.detachServer(s, 0) })
-	}
-	j.server.say(r)
+	return c
 }
 
-// compute fills the next chunk, a little later, and says so; then the one after.
-func (j *job) compute() {
-	w := j.order.w
-	d := time.Duration(w.chance(40)) * time.Millisecond
-	if j.next == len(j.prompt.cuts)-1 {
-		d += j.order.slow[2]
+// onOpened handles a pooled engine's answer to open.
+func (j *job) onOpened(opened *engine.Opened, err error) {
+	if refused, ok := err.(*engine.RefusedError); ok {
+		j.onResult(&messages.Cause{Kind: refused.Kind, Text: refused.Text}, "")
+		return
 	}
-	w.after(d, func() {
-		if j.over || j.ended || j.next >= len(j.prompt.cuts) || j.server.engine != j.engine {
+	if j.engine.ended[j.request.room] {
+		j.sim.fail("let-in", "%s opens room %s, which has ended there", j.place, j.request.room)
+	}
+	if j.sim.bug("free-ignored") {
+		j.call(&engine.FreePages{Room: j.request.room, Handle: j.handle})
+	}
+	j.onPages(opened.At)
+}
+
+func (j *job) onPages(at kv.Placement) {
+	j.at, j.placed = at, true
+	j.trace("the caller has pages")
+	j.eachRow(0, tokensMost, func(_ kv.Row, b []byte) { j.engine.server.poison(b) })
+	if !j.called {
+		j.arrive()
+	}
+	j.proceed()
+}
+
+// proceed starts prefill's computation once the room is open and has pages.
+func (j *job) proceed() {
+	if j.hasPages() && j.prefill() {
+		from := j.prefix - j.prefix%prefillPageTokens // a naming engine may skip the pages that decode has
+		if !j.sim.plan.naming || from == j.length || j.sim.chance(2) == 0 {
+			from = 0
+		}
+		j.computeFrom(from)
+	}
+	j.request.advance()
+}
+
+// computeFrom computes and sends the remaining tokens in chunks of random size.
+func (j *job) computeFrom(from uint64) {
+	sim := j.sim
+	to, delay := min(j.length, from+1+uint64(sim.chance(int(j.length)))), sim.between(0, 40*time.Millisecond)
+	if sim.chance(8) == 0 {
+		sim.after(delay/2, func() { j.sendChunk(from, to, 1) })
+	}
+	if to == j.length {
+		delay += j.request.lastChunkDelay
+	}
+	sim.after(delay, func() {
+		if j.sendChunk(from, to, 0); j.ended || j.aborted {
 			return
 		}
-		from, to := j.prompt.start, j.prompt.cuts[j.next]
-		if j.next > 0 {
-			from = j.prompt.cuts[j.next-1]
+		if j.computed = to == j.length; !j.computed {
+			j.computeFrom(to)
 		}
-		j.next++
-		last := j.next == len(j.prompt.cuts)
-		if last && j.aborted {
-			return
-		}
-		c := decide.Chunk{Handle: j.handle, Tokens: to, Pages: j.pages(from, to, last), Last: last}
-		if last {
-			c.Slot, c.Value = j.at.Slot, j.value(j.server.at.rank.PP)
-		}
-		if w.chance(8) == 0 { // layer by layer
-			j.fill(from, to, 1, last)
-			first := c
-			first.Layers, first.Value = 1, ""
-			j.server.say(first)
-			c.Pages = nil
-		}
-		j.fill(from, to, allLayers, last)
-		if !w.calm && w.plan.has(callerErrors) && w.chance(8) == 0 {
-			j.mistakenChunk(&c)
-		}
-		j.server.say(c)
-		if last {
-			j.done = true
-			j.order.computed()
-			return
-		}
-		j.compute()
+		j.request.advance()
 	})
 }
 
-// pages names the pages of a chunk: of the window with the last one alone.
-func (j *job) pages(from, to uint64, last bool) (out []kv.PoolTable) {
+// sendChunk computes and sends the first layers of the tokens [from, to). 0 means all layers.
+func (j *job) sendChunk(from, to uint64, layers int) {
+	if j.ended || j.aborted {
+		return
+	}
+	fill := func() {
+		j.eachRow(from, to, func(row kv.Row, b []byte) {
+			if layers == 0 || row.Layer < layers {
+				compute(b, j.id, row)
+			}
+		})
+	}
+	if j.sim.bug("before-computed") {
+		j.sim.after(5*time.Millisecond, fill)
+	} else {
+		fill()
+	}
+	if !j.sim.plan.naming {
+		j.call(&engine.SendChunk{Room: j.request.room, Handle: j.handle, To: to, Whole: layers == 0, Layers: layers})
+		return
+	}
+	c := engine.Chunk{Handle: j.handle, Tokens: to, Pages: j.pages(from, to), Layers: layers, Last: to == j.length}
+	if c.Last {
+		c.Slot, c.Value = j.at.Slot, j.value(j.rank.PP)
+	}
+	if layers == 0 && j.sim.strikes(callerErrors, 8) {
+		j.mistakenChunk(&c, from)
+	}
+	j.call(c)
+}
+
+// pages returns the pages that a chunk names. Only the last chunk names those of the window.
+func (j *job) pages(from, to uint64) (out []kv.PoolTable) {
 	for _, t := range j.at.Tables {
 		if t.Window == 0 {
 			lo, hi := from/prefillPageTokens, (to+prefillPageTokens-1)/prefillPageTokens
-			if from%prefillPageTokens > 0 && j.order.w.chance(2) == 0 {
-				lo++ // the page that the border cuts was named before
+			if from%prefillPageTokens > 0 && j.sim.chance(2) == 0 {
+				lo++ // the previous chunk has named this page
 			}
 			t.First, t.Pages = lo*prefillPageTokens, t.Pages[min(lo, hi):hi]
-		} else if !last {
-			continue
 		}
-		if len(t.Pages) > 0 {
+		if len(t.Pages) > 0 && (t.Window == 0 || to == j.length) {
 			out = append(out, t)
 		}
 	}
 	return out
 }
 
-// value is what a rank of a stage sends by value.
-func (j *job) value(pp int) string {
-	return fmt.Sprintf("%04d%02d%02d", j.prompt.id.Room, j.prompt.id.Attempt, pp)
+// value returns the small data that a pipeline stage sends with its last chunk.
+func (j *job) value(stage int) string {
+	return fmt.Sprintf("%04d%02d%02d", j.id.Room, j.id.Attempt, stage)
 }
 
-// fill computes the layers of a chunk below a number.
-func (j *job) fill(from, to uint64, below int, last bool) {
-	each := func(row kv.Row, b []byte) {
-		if row.Layer < below {
-			fill(b, j.prompt.id, row)
-		}
-	}
-	j.engine.eachRow(j.at, from, to, each)
-	if last {
-		j.engine.eachState(j.at, j.prompt.length, each)
-	}
-}
-
-// abort gives the request up, wherever it is.
+// abort gives up the request at this rank.
 func (j *job) abort() {
-	if j.over || j.ended || j.aborted {
+	if j.aborted || !j.connect() {
 		return
 	}
+	const reason = "the caller gives up"
 	j.aborted = true
-	j.order.w.tell(j.name(), "", fmt.Sprint(j.room), "its caller gives up")
-	if j.said {
-		j.server.say(decide.Abort{Handle: j.handle, Reason: "the caller gave up"})
-		return
+	j.trace(reason)
+	if j.sim.plan.naming {
+		j.call(engine.Abort{Handle: j.handle, Reason: reason, Room: j.request.room.Room, Prefill: j.from})
+	} else {
+		j.call(&engine.AbortRoom{Room: j.request.room, Handle: j.handle, Reason: reason})
 	}
-	if !j.prefill && j.server.engine != nil {
-		j.server.handle++
-		j.server.say(decide.Abort{Handle: j.server.handle, Reason: "the caller gave up", Room: j.room, Prefill: j.order.from})
-		j.unasked = true
+	if !j.called {
+		j.end(false)
 	}
-	j.end(false)
 }
 
-// granted: decode has pages, or needs nothing of this rank.
-func (j *job) granted() {
-	if j.wasGranted || j.over || !j.prefill {
-		j.order.w.fail("told-twice", "%s is told granted of room %d, which was granted or is over", j.name(), j.room)
+func (j *job) onGranted() {
+	if j.granted || j.answered || !j.prefill() {
+		j.sim.fail("told-twice", "%s gets an unexpected Granted for room %s", j.place, j.request.room)
 	}
-	if j.wasGranted = true; j.order.doom == abandoned {
-		j.abort()
-		return
-	}
-	j.order.granted()
+	j.granted = true
+	j.request.advance()
 }
 
-// completed: the pages are the server's.
-func (j *job) completed(c decide.Complete) {
-	w := j.order.w
-	if j.over {
-		w.fail("told-twice", "%s is told complete of room %d, which is over", j.name(), j.room)
-	}
-	if j.prefill && !j.done {
-		w.fail("early-complete", "%s is told complete of room %d before its last chunk", j.name(), j.room)
-	}
-	if j.never {
-		w.fail("wrong-prompt", "%s of room %d completes, and its caller asked for something else than prefill has", j.name(), j.room)
-	}
-	j.over = true
-	if j.end(true); j.prefill {
+// onResult handles the result of the room. A nil cause means that it is complete.
+func (j *job) onResult(cause *messages.Cause, value string) {
+	sim, r := j.sim, j.request
+	j.trace("the caller's result is %s", outcomeText(cause))
+	j.checkResult(cause, value)
+	j.answered, j.cause = true, cause
+	j.end(cause == nil)
+	switch {
+	case sim.plan.naming && cause != nil: // the pages stay blocked until Quiet
+	case j.prefill() && r.prefill.keep, !j.prefill() && r.decode.keep:
+	case sim.strikes(holdPages, 1):
+		sim.after(sim.between(0, 2*time.Second), j.release)
+	case sim.chance(2) == 0:
+		sim.after(sim.between(0, 20*time.Millisecond), j.release)
+	default:
 		j.release()
-		return
 	}
-	if want := j.value(w.plan.prefill.PP - 1); c.Value != want {
-		w.fail("wrong-value", "%s of room %d gets %q by value, want %q", j.name(), j.room, c.Value, want)
-	}
-	j.check("when it completes")
-	hold := time.Duration(w.chance(20)) * time.Millisecond
-	if !w.calm && w.plan.has(holdPages) {
-		hold = w.between(0, 2*time.Second)
-	}
-	w.after(hold, func() {
-		if !j.server.dead && j.has {
-			j.check("when it is freed")
-			j.release()
-		}
-	})
 }
 
-// waitedMost is how long prefill may wait at most for what decode has dropped.
-const waitedMost = 3 * time.Second
-
-// failed: the room does not complete, and may still touch its pages.
-func (j *job) failed(f decide.Failed) {
-	w := j.order.w
-	if j.over {
-		w.fail("told-twice", "%s is told failed of room %d, which is over", j.name(), j.room)
-	}
-	w.tell(j.name(), "", fmt.Sprint(j.room), "is told: failed: %s", f.Cause.GetText())
-	j.over = true
-	waited := !j.wasGranted && f.Cause.GetKind() == messages.CauseKind_CAUSE_EXPIRED && j.prefill && f.Cause.GetOrigin() == j.engine.id.String()
-	if waited && (!j.order.strange || j.order.doom > 0) && (j.calm || !slices.ContainsFunc(w.plan.kinds, faultKind.apart)) {
-		for _, x := range j.order.jobs {
-			if x.room == j.room && !x.prefill && x.ended && !x.complete && (x.said || x.unasked) && !x.server.mute && w.now-x.endedAt > waitedMost {
-				w.fail("waited-out", "%s waited for room %d up to its limit, and %s dropped it %v before", j.name(), j.room, x.name(), w.now-x.endedAt)
-			}
-		}
-	}
-	j.end(false)
-}
-
-// quiet: the pages of a failed room are the server's.
-func (j *job) quiet() {
-	if !j.over && j.engine == j.server.engine {
-		j.order.w.fail("told-twice", "%s is told quiet of room %d, and not how it ended", j.name(), j.room)
+func (j *job) onQuiet() {
+	if !j.answered && !j.engine.detached {
+		j.sim.fail("told-twice", "%s gets Quiet for room %s before the result", j.place, j.request.room)
 	}
 	j.release()
 }
 
-// release frees the pages at once, and forgets the request.
+// release frees the job's pages, once.
 func (j *job) release() {
-	s := j.server
-	s.jobs = slices.DeleteFunc(s.jobs, func(x *job) bool { return x == j })
-	if j.has {
-		j.has = false
-		for _, r := range s.rooms() {
-			if r.job == j {
-				r.freed = true
-			}
-		}
-		s.give(j.engine, j.at)
+	if j.freed || j.engine == nil {
+		return
 	}
-	for _, l := range s.w.lines {
-		l.serve()
+	j.freed = true
+	remove(&j.engine.server.jobs, j)
+	if j.complete && !j.prefill() {
+		j.checkBytes("when its pages are freed")
 	}
+	if !j.sim.plan.naming {
+		j.call(&engine.FreePages{Room: j.request.room, Handle: j.handle})
+		return
+	}
+	if j.placed {
+		j.engine.server.deallocate(j.at)
+	}
+	j.sim.after(0, j.sim.schedule)
 }
 
-// end is the end of a request at one server, and with the last one of the attempt.
+// end reports the job's result to the router, once.
 func (j *job) end(complete bool) {
 	if j.ended {
 		return
 	}
-	j.ended, j.complete, j.endedAt = true, complete, j.order.w.now
-	if !j.said && j.has {
+	j.ended, j.complete, j.endedAt = true, complete, j.sim.now
+	if !j.called {
 		j.release()
 	}
-	if j.attempt == j.order.attempt {
-		j.order.ended()
-	}
-}
-
-// check compares what decode holds with what prefill computed.
-func (j *job) check(when string) {
-	w, p := j.order.w, &j.prompt
-	if j.server.spoiled {
-		return
-	}
-	want := make([]byte, 8)
-	right := func(row kv.Row, b []byte) bool {
-		fill(want[:len(b)], p.id, row)
-		return bytes.Equal(b, want[:len(b)])
-	}
-	wrong := func(row kv.Row, b []byte) {
-		w.fail("wrong-bytes", "%s, %s of room %d, which is to get tokens %d to %d: %s of layer %d, head %d, row %d is %x, want %x",
-			when, j.name(), j.room, p.prefix, p.length, row.Component.Name, row.Layer, row.Head, row.Row, b, want[:len(b)])
-	}
-	j.engine.eachRow(j.at, 0, tokensMost, func(row kv.Row, b []byte) {
-		q, from := max(1, uint64(row.Component.RowTokens)), p.prefix
-		window := row.Component.Window
-		if window > 0 {
-			from = max(from, p.length-min(p.length, window))
-		}
-		untouched := bytes.Count(b, []byte{poisonTarget}) == len(b)
-		switch wanted := row.Row >= from/q && row.Row < p.length/q; {
-		case wanted && !right(row, b), !wanted && !untouched && (window == 0 || row.Row >= p.length || !right(row, b)):
-			wrong(row, b)
-		}
-	})
-	j.engine.eachState(j.at, p.length, func(row kv.Row, b []byte) {
-		if !right(row, b) {
-			wrong(row, b)
-		}
-	})
-	w.covered.add(coverChecked)
-}
-
-// owns reports whether the pages of a placement, and its slot, are those of the request.
-func (j *job) owns(at kv.Placement) bool {
-	for _, t := range at.Tables {
-		if !slices.Equal(t.Pages, j.at.Table(t.Window).Pages) {
-			return false
-		}
-	}
-	return at.Slot == j.at.Slot
+	j.request.advance()
 }

@@ -38,7 +38,7 @@ func Many(ctx context.Context, first, n uint64, o Options, each func(Result) boo
 		workers.Wait()
 		close(done)
 	}()
-	digest = 14695981039346656037
+	digest = fnvOffset
 	waiting, at := map[uint64]Result{}, first
 	for r := range done {
 		waiting[r.Seed] = r
@@ -53,7 +53,7 @@ func Many(ctx context.Context, first, n uint64, o Options, each func(Result) boo
 			if ctx.Err() != nil {
 				continue
 			}
-			digest = (digest ^ r.Digest) * 1099511628211
+			digest = (digest ^ r.Digest) * fnvPrime
 			if !each(r) {
 				cancel()
 			}

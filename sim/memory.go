@@ -1,47 +1,28 @@
 package sim
 
 import (
-	"encoding/binary"
 	"slices"
 
 	"kvferry/kv"
 	"kvferry/messages"
 )
 
-// What memory holds where nothing of a room is.
+// Pages are filled with poison when a request gets them. Computed bytes are always below 0x80.
 const (
-	poisonSource = 0xE5 // of a prefill engine: not computed, or given back
-	poisonTarget = 0xD7 // of a decode engine: not written, or given back
+	poisonSource = 0xE5
+	poisonTarget = 0xD7
 )
 
-// scatters is how many pages somebody else has for the whole day, on a day on which the
-// free ones are scattered: a run of two, one that is taken, and so on.
-const scatters = 3
-
-func (e *engine) scatter() {
-	tokens := uint64(decodePageTokens)
-	if e.prefill {
-		tokens = prefillPageTokens
-	}
-	var free []kv.Placement
-	for range scatters {
-		two, ok := e.pools.Take(0, 2*tokens)
-		if !ok {
-			break
-		}
-		free = append(free, two)
-		if _, ok = e.pools.Take(0, tokens); ok {
-			e.taken++
-		}
-	}
-	for _, at := range free {
-		e.pools.Give(at)
+// compute fills a row with bytes that depend on the prompt and on the row's position.
+func compute(b []byte, id messages.RoomID, r kv.Row) {
+	for i := range b {
+		b[i] = byte(id.Room*31+uint64(id.Attempt)*17+uint64(len(r.Component.Name))*7+uint64(r.Layer)*61+uint64(r.Head)*13+r.Row*5+uint64(i)*3) & 0x7F
 	}
 }
 
-func (e *engine) poison(b []byte) {
+func (s *server) poison(b []byte) {
 	with := byte(poisonTarget)
-	if e.prefill {
+	if s.prefill() {
 		with = poisonSource
 	}
 	for i := range b {
@@ -49,39 +30,83 @@ func (e *engine) poison(b []byte) {
 	}
 }
 
-// giveBack returns the pages of a room of which both have let go.
-func (e *engine) giveBack(r *room) {
-	r.holding = false
-	e.held = slices.DeleteFunc(e.held, func(x *room) bool { return x == r })
-	e.eachRow(r.place, 0, tokensMost, func(_ kv.Row, b []byte) { e.poison(b) })
-	e.eachState(r.place, tokensMost, func(_ kv.Row, b []byte) { e.poison(b) })
-	e.pools.Give(r.place)
-	if !e.p.w.bug("waiters-forgotten") {
-		e.serve()
+func (s *server) metaRow(i uint32) []byte {
+	return s.memory[s.kv.Meta.Offset+uint64(i)*s.kv.Meta.RowBytes:][:s.kv.Meta.RowBytes]
+}
+
+// eachRow visits the job's rows of the tokens [from, to). If they reach the end of the prompt, it visits the state too.
+func (j *job) eachRow(from, to uint64, visit func(kv.Row, []byte)) {
+	s := j.engine.server
+	each := func(row kv.Row) { visit(row, s.memory[row.Offset:][:row.Component.HeadBytes]) }
+	s.layout.EachRow(s.rank, &j.at, from, to, each)
+	if to >= j.length {
+		s.layout.EachState(s.rank, j.at.Slot, j.length, each)
 	}
 }
 
-// eachRow visits the rows of a placement.
-func (e *engine) eachRow(at kv.Placement, from, to uint64, visit func(kv.Row, []byte)) {
-	e.instance.EachRow(e.id.Rank, &at, from, to, func(row kv.Row) { visit(row, e.memory[row.Offset:][:row.Component.HeadBytes]) })
+// The rest of this file is the allocator of naming engines.
+
+// schedule gives pages to waiting batches. A batch is the jobs of one request on one side; they get
+// their pages together. Each DP group serves its batches in order.
+func (sim *simulation) schedule() {
+	var full []replica
+	for _, batch := range slices.Clone(sim.batches) {
+		jobs := filter(*batch, func(j *job) bool { return !j.ended })
+		if len(jobs) > 0 && (slices.Contains(full, jobs[0].replica()) || !every(jobs, (*job).fits)) {
+			full = append(full, jobs[0].replica())
+			continue
+		}
+		remove(&sim.batches, batch)
+		for _, j := range jobs {
+			j.allocate()
+		}
+	}
 }
 
-// eachState visits the state of a request.
-func (e *engine) eachState(at kv.Placement, length uint64, visit func(kv.Row, []byte)) {
-	e.instance.EachState(e.id.Rank, at.Slot, length, func(row kv.Row) { visit(row, e.memory[row.Offset:][:row.Component.HeadBytes]) })
+// need returns the first token and the number of the job's pages in a pool.
+func (j *job) need(pool *kv.Pool) (uint64, int) {
+	if j.prefill() {
+		return pool.Need(0, j.length)
+	}
+	return pool.Need(j.prefix, j.length)
 }
 
-func (e *engine) metaRow(i uint32) []byte {
-	return e.memory[e.kv.Meta.Offset+uint64(i)*e.kv.Meta.RowBytes:][:e.kv.Meta.RowBytes]
+func (j *job) fits() bool {
+	s := j.engine.server
+	for i := range s.pools {
+		if _, n := j.need(&s.pools[i]); n > len(s.free[i]) {
+			return false
+		}
+	}
+	return len(s.free[len(s.pools)]) > 0
 }
 
-func (e *engine) clearMeta(i uint32) { clear(e.metaRow(i)) }
-
-func (e *engine) stampMeta(i uint32, id messages.RoomID) {
-	binary.LittleEndian.PutUint64(e.metaRow(i), id.Room)
-	binary.LittleEndian.PutUint32(e.metaRow(i)[8:], id.Attempt)
+// allocate gives the job random free pages.
+func (j *job) allocate() {
+	s := j.engine.server
+	take := func(pool int) uint32 {
+		page := pick(j.sim.rng, s.free[pool]...)
+		remove(&s.free[pool], page)
+		return page
+	}
+	at := kv.Placement{Slot: take(len(s.pools))}
+	for i := range s.pools {
+		first, n := j.need(&s.pools[i])
+		t := kv.PoolTable{Window: s.pools[i].Window, PageTable: kv.PageTable{First: first}}
+		for range n {
+			t.Pages = append(t.Pages, take(i))
+		}
+		if n > 0 {
+			at.Tables = append(at.Tables, t)
+		}
+	}
+	j.onPages(at)
 }
 
-func (e *engine) readMeta(i uint32) messages.RoomID {
-	return messages.RoomID{Room: binary.LittleEndian.Uint64(e.metaRow(i)), Attempt: binary.LittleEndian.Uint32(e.metaRow(i)[8:])}
+// deallocate frees pages, which the next request may use at once.
+func (s *server) deallocate(at kv.Placement) {
+	for i, pool := range s.pools {
+		s.free[i] = append(s.free[i], at.Table(pool.Window).Pages...)
+	}
+	s.free[len(s.pools)] = append(s.free[len(s.pools)], at.Slot)
 }

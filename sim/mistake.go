@@ -1,64 +1,86 @@
 package sim
 
 import (
-	"fmt"
-
-	decide "kvferry/internal/engine"
+	"kvferry/internal/engine"
+	"kvferry/kv"
+	"kvferry/transfer"
 )
 
-// mistakenReceive makes a request for a cache wrong.
-func (j *job) mistakenReceive(r *decide.Receive) {
-	w := j.order.w
-	w.covered.add(coverMistake)
-	j.order.strange = true
-	kind := w.chance(7)
-	switch {
-	case kind == 0: // another length than prefill has
-		r.Length++
-		j.never = true
+// mistakenReceive puts an error into the call of a naming decode engine.
+func (j *job) mistakenReceive(c *engine.Receive) {
+	sim := j.sim
+	sim.covered.add(coverMistake)
+	switch kind := sim.chance(7); {
+	case kind == 0:
+		c.Length++
+		j.mustFail = true
 	case kind == 1:
-		r.Prefill.DP = 1
+		c.Prefill.DP, j.request.connected = 1, false
 	case kind == 2:
-		r.Slot = uint32(w.chance(ownSlots + 1))
-	case len(r.Pages) == 0:
-	case kind == 3: // too few
-		t := &r.Pages[w.chance(len(r.Pages))]
-		t.Pages, j.never = t.Pages[1:], true
-	case kind == 4: // one twice
-		if p := r.Pages[w.chance(len(r.Pages))].Pages; len(p) > 1 {
-			p[0], j.never = p[1], true
+		c.Slot, j.namesAnothersPages = pick(sim.rng, slots, pick(sim.rng, j.engine.server.jobs...).at.Slot), true
+	case len(c.Pages) == 0:
+	case kind == 3: // too few pages
+		t := &c.Pages[sim.chance(len(c.Pages))]
+		t.Pages, j.mustFail = t.Pages[1:], true
+	case kind == 4: // one page twice
+		if p := pick(sim.rng, c.Pages...).Pages; len(p) > 1 {
+			p[0], j.mustFail = p[1], true
 		}
-	default: // one of another request
-		t := &r.Pages[w.chance(len(r.Pages))]
-		for _, x := range j.server.jobs {
-			if p := x.at.Table(t.Window).Pages; x != j && len(p) > 0 {
-				t.Pages[0] = p[0]
-			}
-		}
+	default:
+		j.takePage(&c.Pages[sim.chance(len(c.Pages))], func(other *job) bool { return other != j })
 	}
-	w.tell(j.name(), "", fmt.Sprint(j.room), "asks by mistake (%d): %+v", kind, r)
+	j.trace("the caller makes a mistake: %+v", c)
 }
 
-// mistakenChunk makes a chunk wrong. Nothing that was not computed is said to be.
-func (j *job) mistakenChunk(c *decide.Chunk) {
-	w := j.order.w
-	w.covered.add(coverMistake)
-	j.order.strange = true
-	kind := w.chance(9)
-	switch {
+// takePage replaces the last page of a table by a page of a matching job, if there is one.
+func (j *job) takePage(t *kv.PoolTable, match func(*job) bool) {
+	for _, other := range j.engine.server.jobs {
+		if pages := other.at.Table(t.Window).Pages; len(pages) > 0 && match(other) {
+			t.Pages[len(t.Pages)-1], j.namesAnothersPages = pages[0], true
+		}
+	}
+}
+
+// mistakenChunk puts an error into a chunk of a naming engine. It makes only errors that the node can detect.
+func (j *job) mistakenChunk(c *engine.Chunk, from uint64) {
+	sim := j.sim
+	sim.covered.add(coverMistake)
+	switch kind := sim.chance(9); {
 	case kind == 0 && c.Last:
 		c.Tokens++
 	case kind == 1:
-		c.Tokens -= min(c.Tokens, 1+uint64(w.chance(3)))
+		c.Tokens -= min(c.Tokens, 1+uint64(sim.chance(3)))
 	case kind == 2:
 		c.Last = !c.Last
 	case kind == 3 && c.Last:
 		c.Value += "!"
 	case len(c.Pages) == 0:
-	case kind > 4 && j.next > 1:
+	case kind > 4 && from > j.prefix:
 		c.Pages[0].First += 2 * prefillPageTokens
 	default:
 		c.Pages = c.Pages[1:]
 	}
-	w.tell(j.name(), "", fmt.Sprint(j.room), "says by mistake (%d): %+v", kind, *c)
+	j.trace("the caller makes a mistake: %+v", *c)
+}
+
+// garbleChunk sometimes gives a chunk wrong bounds on its way to the room. Machine never does that,
+// but a custom engine actor can.
+func (sim *simulation) garbleChunk(d *engine.Deliver) {
+	c, ok := d.Events[0].(transfer.Chunk)
+	if !ok || sim.plan.naming || c.Layers > 0 || !sim.strikes(callerErrors, 8) {
+		return
+	}
+	sim.covered.add(coverMistake)
+	switch sim.chance(4) {
+	case 0:
+		c.From++
+	case 1:
+		c.From -= min(c.From, 1+uint64(sim.chance(3)))
+	case 2:
+		c.To += 1 + uint64(sim.chance(3))
+	default:
+		c.Last = !c.Last
+	}
+	sim.trace("", "", d.Room.String(), "a chunk is garbled: tokens %d to %d, last %v", c.From, c.To, c.Last)
+	d.Events[0] = c
 }

@@ -6,98 +6,85 @@ import (
 	"kvferry/messages"
 )
 
-// plane is one of the three networks between hosts, which are cut each by itself.
+// plane is a set of the three networks between hosts. Each can be cut separately.
 type plane uint8
 
 const (
-	control plane = iota // the actors' messages
-	data                 // the network card's packets
+	control plane = 1 << iota // messages between actors
+	data                      // packets between NICs
 	gossip
-	planes
+	allPlanes = control | data | gossip
 )
 
-func (p plane) String() string { return [...]string{"control", "data", "gossip"}[p] }
-
-// cuts say which way between two hosts carries nothing.
-type cuts [planes]map[[2]int]bool
-
-func (w *world) isCut(p plane, from, to *host) bool {
-	return w.plan.cut[p][[2]int{from.index, to.index}]
+// netPath is one direction between two hosts.
+type netPath struct {
+	cut    plane
+	latest time.Duration // when the last message on its connection arrives
 }
 
-// setCut cuts or heals one way.
-func (w *world) setCut(p plane, from, to *host, cut bool) {
-	if w.plan.cut[p] == nil {
-		w.plan.cut[p] = map[[2]int]bool{}
-	}
-	if w.plan.cut[p][[2]int{from.index, to.index}] == cut {
-		return
-	}
-	w.plan.cut[p][[2]int{from.index, to.index}] = cut
-	w.reconsider()
+func (sim *simulation) isCut(p plane, from, to *host) bool {
+	return from.paths[to.index].cut&p != 0 && !sim.healed
 }
 
-// latency is how long a message takes.
-func (w *world) latency() time.Duration {
-	d := 50*time.Microsecond + time.Duration(w.rng.Int64N(int64(200*time.Microsecond)))
-	if !w.calm && w.chance(8) == 0 {
-		d += time.Duration(w.rng.Int64N(int64(w.plan.slowest)))
+// connects reports whether a plane works in both directions between two hosts.
+func (sim *simulation) connects(p plane, a, b *host) bool {
+	return !sim.isCut(p, a, b) && !sim.isCut(p, b, a)
+}
+
+// cut cuts some planes of the matching paths for a while.
+func (sim *simulation) cut(p plane, d time.Duration, match func(from, to *host) bool) {
+	for _, from := range sim.hosts {
+		for _, to := range sim.hosts {
+			if from != to && match(from, to) {
+				from.paths[to.index].cut |= p
+				sim.after(d, func() { from.paths[to.index].cut &^= p })
+			}
+		}
+	}
+	sim.updateGossip()
+	sim.after(d, sim.updateGossip)
+}
+
+// latency draws the travel time of a message.
+func (sim *simulation) latency() time.Duration {
+	d := sim.between(50*time.Microsecond, 250*time.Microsecond)
+	if !sim.healed && sim.chance(8) == 0 {
+		d += sim.between(0, sim.plan.slowest)
 	}
 	return d
 }
 
-// transmit gives an envelope to the network: it may be lost, come late, or twice.
-func (w *world) transmit(from *process, address string, e *messages.Envelope) {
-	to := w.hostAt(address)
-	if w.isCut(control, from.host, to) {
-		w.covered.add(coverCutMessage)
-		return
-	}
+// transmit sends an envelope. The network may lose, delay, reorder or duplicate it.
+func (sim *simulation) transmit(from, to *host, e *messages.Envelope) {
 	times := 1
-	if w.calm && w.chance(1000) < w.plan.lossAtEnd {
-		w.covered.add(coverLostMessage)
+	switch n := sim.chance(1000); {
+	case sim.isCut(control, from, to):
+		sim.covered.add(coverCutMessage)
 		return
-	}
-	if !w.calm {
-		switch n := w.chance(1000); {
-		case n < w.plan.loss:
-			w.covered.add(coverLostMessage)
-			return
-		case n < w.plan.loss+w.plan.twice:
-			w.covered.add(coverTwice)
-			times = 2
-		}
+	case n < sim.loss:
+		sim.covered.add(coverLostMessage)
+		return
+	case n < sim.loss+sim.plan.twice && !sim.healed:
+		sim.covered.add(coverTwice)
+		times = 2
 	}
 	arrive := func() {
-		if p := w.at[address]; p != nil {
-			if p.runs() { // mostly; do would need a func for it
-				p.arrive(e)
-				return
-			}
+		if p := to.process; p != nil && p.stopped {
 			p.do(func() { p.arrive(e) })
+		} else if p != nil {
+			p.arrive(e)
 		}
 	}
 	for range times {
-		// A connection is in order; messages overtake each other where there are two.
-		way := [2]int{from.host.index, to.index}
-		at := w.now + w.latency()
-		if w.calm || w.chance(4) > 0 {
-			at = max(at, w.latest[way])
-			w.latest[way] = at
+		at, path := sim.now+sim.latency(), &from.paths[to.index]
+		if sim.healed || sim.chance(4) > 0 { // otherwise it takes a second connection and may overtake
+			at = max(at, path.latest)
+			path.latest = at
 		}
-		w.queue.put(at, task{do: arrive})
+		sim.queue.put(at, task{do: arrive})
 	}
-	if !w.calm && w.plan.old > 0 && w.chance(1000) < w.plan.old {
-		w.covered.add(coverOld)
-		w.after(w.between(300*time.Millisecond, 6*time.Second), arrive)
+	if !sim.healed && sim.plan.old > 0 && sim.chance(1000) < sim.plan.old {
+		sim.covered.add(coverOld)
+		sim.after(sim.between(300*time.Millisecond, 6*time.Second), arrive)
 	}
-}
-
-func (w *world) hostAt(address string) *host {
-	for _, h := range w.hosts {
-		if h.address == address {
-			return h
-		}
-	}
-	panic("sim: no host at " + address)
 }

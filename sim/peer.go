@@ -3,239 +3,173 @@ package sim
 import (
 	"fmt"
 	"slices"
-	"time"
 
+	"kvferry/internal/engine"
 	"kvferry/messages"
 	"kvferry/pairing"
 	"kvferry/transport/rdma"
 )
 
-// link is one peer's actor.
+// link stands in for the actor of one peer. It steps a pairing.Link and carries out the effects.
 type link struct {
+	p       *process
 	peer    messages.Node
-	address string
+	host    *host // of the peer
 	machine *pairing.Link
+	inbox   mailbox
 	alarm   alarm
-	gone    bool // gossip says so
-	again   bool // and then showed it again
-	ended   bool // another one has its place
 	up      bool
-
-	behind int           // events that wait in its mailbox
-	until  time.Duration // when it has taken the last of them
+	gone    bool // gossip has declared the peer dead
+	back    bool // gossip has seen the peer again since
+	closed  bool
 }
-
-// lagMost is how long a peer's actor takes at most until it takes a message.
-const lagMost = 3 * time.Millisecond
 
 func (p *process) link(peer messages.Node) *link {
-	for _, l := range p.links {
-		if l.peer == peer {
-			return l
-		}
-	}
-	return nil
+	return find(p.links, func(l *link) bool { return l.peer == peer })
 }
 
-// fenceLink is what rooms and the registry ask a peer's actor for.
+// toLink sends an event to a peer's actor, and reports whether there is one.
+func (p *process) toLink(peer messages.Node, ev pairing.LinkEvent) bool {
+	l := p.link(peer)
+	if l != nil {
+		l.inbox.put(func() { l.step(ev) })
+	}
+	return l != nil
+}
+
 func (p *process) fenceLink(peer messages.Node, g rdma.Generation, reason string) {
-	if l := p.link(peer); l != nil {
-		p.step(l, pairing.FenceWanted{Generation: g, Reason: reason})
-	}
+	p.toLink(peer, pairing.FenceWanted{Generation: g, Reason: reason})
 }
 
-// later does something with a grant. Now and then another room asks just before it for the
-// fence of a generation that is over, and its answer comes after this one's.
-func (p *process) later(id rdma.GrantID, what func()) {
-	w := p.w
-	g := p.card.grants[id]
-	if !w.plan.lags || g == nil || w.lag.IntN(3) > 0 {
-		p.soon(what)
-		return
-	}
-	if s := p.card.session(g.writer); s != nil && s.up && s.gen.Number > 1 {
-		p.fenceLink(g.writer, rdma.Generation{Number: s.gen.Number - 1}, "another room")
-	}
-	w.after(time.Duration(w.lag.Int64N(int64(lagMost))), func() { p.do(what) })
-}
-
-// submit gives a body to a peer's actor; what has none is lost, as a message to an actor
-// that is not there.
-func (p *process) submit(peer messages.Node, body any) {
-	if l := p.link(peer); l != nil {
-		p.step(l, pairing.Submit{Body: body})
-	}
-}
-
-// open begins to speak with a peer.
-func (p *process) open(peer messages.Node, address string) {
-	if p.w.bug("dedupe-by-address") && slices.ContainsFunc(p.links, func(l *link) bool { return l.address == address }) {
-		return
-	}
-	if l := p.link(peer); l != nil {
-		if l.gone {
-			l.again = true
+// raceOldFence sometimes fences an old generation just before a grant is revoked, as another room
+// might. The answer to the revoke can then overtake the report of the fence.
+func (p *process) raceOldFence(id rdma.GrantID) {
+	if g := p.nic.grant(id); g != nil && p.sim.plan.lags && p.sim.chance(3) == 0 {
+		if s, l := p.nic.session(g.writer), p.link(g.writer); l != nil && s != nil && s.up && s.gen.Number > 1 {
+			l.step(pairing.FenceWanted{Generation: rdma.Generation{Number: s.gen.Number - 1}, Reason: "another room"})
 		}
+	}
+}
+
+// openLink starts the actor for a peer that gossip has found.
+func (p *process) openLink(peer messages.Node) {
+	h := p.sim.processOf(peer).host
+	if p.leaving || p.sim.bug("dedupe-by-address") && slices.ContainsFunc(p.links, func(l *link) bool { return l.host == h }) {
 		return
 	}
-	if p.leaving {
+	if l := p.link(peer); l != nil {
+		l.back = l.gone
 		return
 	}
-	first := uint64(p.time().Sub(p.started))
-	l := &link{peer: peer, address: address}
+	l := &link{p: p, peer: peer, host: h, inbox: mailbox{p: p}}
 	l.machine = pairing.NewLink(p.time(), pairing.LinkConfig{
-		Self: p.id, Peer: peer, Cluster: "sim", FirstNumber: first, Unfenced: slices.Clone(p.unfenced[peer]),
+		Self: p.id, Peer: peer, Cluster: "sim", FirstNumber: uint64(p.time().Sub(p.started)), Unfenced: slices.Clone(p.unfenced[peer]),
 		Endpoints: []*messages.Endpoint{{Provider: "sim", Endpoint: []byte(p.host.address)}},
-		Nonce:     func() uint64 { p.nonces++; return p.nonces * 0x9E3779B97F4A7C15 },
+		Nonce:     func() uint64 { return p.sim.unique() * 0x9E3779B97F4A7C15 },
 	})
-	l.alarm = alarm{p: p, due: l.machine.Deadline, tick: func() { p.step(l, pairing.Tick{}) }}
+	l.alarm = alarm{p: p, due: l.machine.Deadline, tick: func() { l.step(pairing.Tick{}) }}
 	p.links = append(p.links, l)
-	p.step(l, pairing.Tick{})
+	l.step(pairing.Tick{})
 }
 
-// step gives an event to a link, at once or when its actor comes to it. Messages between
-// others may overtake it meanwhile.
-func (p *process) step(l *link, ev pairing.LinkEvent) {
-	w := p.w
-	lag := time.Duration(0)
-	if w.plan.lags && w.lag.IntN(3) == 0 {
-		lag = time.Duration(w.lag.Int64N(int64(lagMost)))
-	}
-	if l.behind == 0 && lag == 0 {
-		p.take(l, ev)
+func (l *link) step(ev pairing.LinkEvent) {
+	if l.closed {
 		return
 	}
-	l.behind++
-	l.until = max(l.until, w.now+lag)
-	w.queue.put(l.until, task{p, func() {
-		l.behind--
-		p.take(l, ev)
-	}})
+	for _, effect := range l.machine.Step(l.p.time(), ev) {
+		l.carry(effect)
+	}
+	l.alarm.arm()
 }
 
-func (p *process) take(l *link, ev pairing.LinkEvent) {
-	if l.ended {
-		return
-	}
-	for _, effect := range l.machine.Step(p.time(), ev) {
-		p.linked(l, effect)
-	}
-	if p.link(l.peer) == l {
-		l.alarm.arm()
-	}
-}
-
-// linked does what a link asks for.
-func (p *process) linked(l *link, effect pairing.LinkEffect) {
-	peer := l.peer
+func (l *link) carry(effect pairing.LinkEffect) {
+	p, peer := l.p, l.peer
 	switch e := effect.(type) {
 	case pairing.Transmit:
-		p.w.transmit(p, l.address, e.Envelope)
+		p.sim.transmit(p.host, l.host, e.Envelope)
 	case pairing.Deliver:
 		p.deliver(peer, e.Body)
 	case pairing.Connect:
 		p.unfenced[peer] = append(p.unfenced[peer], e.Generation)
-		p.soon(func() { p.card.connect(peer, e) })
+		p.nic.inbox.put(func() { p.nic.connect(peer, e) })
 	case pairing.FenceSession:
-		p.soon(func() { p.card.fence(peer, e.Generation) })
+		p.nic.inbox.put(func() { p.nic.fence(peer, e.Generation) })
 	case pairing.Up:
 		l.up = true
-		p.w.tell(p.id.Name, peer.Name, "", "link up, generation %d", e.Generation.Number)
-		p.w.note('u', uint64(p.host.index), e.Generation.Number)
-		p.soon(func() {
-			p.direct(pairing.LinkUp{Node: peer, Address: l.address, Generation: e.Generation})
-			p.eachRoom(func(r *room) { r.onLinkUp(peer, e.Generation.Number) })
-		})
+		p.sim.trace(p.id.Name, peer.Name, "", "link up, generation %d", e.Generation.Number)
+		p.sim.note('u', uint64(p.host.index), e.Generation.Number)
+		p.toDirectory(pairing.LinkUp{Node: peer, Address: l.host.address, Generation: e.Generation})
+		p.toEngines(&engine.LinkUp{Node: peer, Generation: e.Generation})
 	case pairing.Down:
 		l.up = false
-		p.w.tell(p.id.Name, peer.Name, "", "link down: %s", e.Cause.GetText())
-		p.soon(func() { p.direct(pairing.LinkDown{Node: peer}) })
+		p.sim.trace(p.id.Name, peer.Name, "", "link down: %s", e.Cause.GetText())
+		p.toDirectory(pairing.LinkDown{Node: peer})
 	case pairing.SuspectChanged:
-		p.w.tell(p.id.Name, peer.Name, "", "suspect: %v", e.Suspect)
-		p.soon(func() {
-			p.direct(pairing.LinkSuspect{Node: peer, Suspect: e.Suspect})
-			for _, x := range p.engines {
-				x.onSuspect(peer, e.Suspect)
-			}
-		})
+		p.sim.trace(p.id.Name, peer.Name, "", "suspect: %v", e.Suspect)
+		p.toDirectory(pairing.LinkSuspect{Node: peer, Suspect: e.Suspect})
+		p.toEngines(&pairing.LinkSuspect{Node: peer, Suspect: e.Suspect})
 	case pairing.FencedHere:
-		p.fenced(peer, e)
+		p.onFenced(peer, e)
 	case pairing.Lost:
-		p.w.tell(p.id.Name, peer.Name, "", "lost: %s", e.Cause.GetText())
-		p.lost(peer, e.Cause)
+		l.onLost(e.Cause)
 	case pairing.Probed:
-		p.soon(func() { p.direct(pairing.NodeProbed{Node: peer, Alive: e.Alive}) })
+		p.toDirectory(pairing.NodeProbed{Node: peer, Alive: e.Alive})
 	case pairing.Closed:
-		p.closed(l)
+		l.close()
 	case pairing.NotSent, pairing.Misfit, pairing.ProviderFailed, pairing.Left:
 	default:
-		panic(fmt.Sprintf("a link asked for %T", effect))
+		panic(fmt.Sprintf("link: unknown effect %T", effect))
 	}
 }
 
-// fenced tells everybody that a generation is fenced here.
-func (p *process) fenced(peer messages.Node, f pairing.FencedHere) {
+// onFenced reports a finished fence to the registry and the engines.
+func (p *process) onFenced(peer messages.Node, f pairing.FencedHere) {
 	p.unfenced[peer] = slices.DeleteFunc(p.unfenced[peer], func(g rdma.Generation) bool { return g == f.Generation })
-	p.w.tell(p.id.Name, peer.Name, "", "generation %d is fenced here, %d grants open", f.Generation.Number, len(f.Open))
-	p.soon(func() {
-		p.direct(pairing.LinkFenced{Node: peer, Generation: f.Generation})
-		for _, x := range p.engines {
-			x.onLinkFenced(peer, f)
-		}
-	})
+	p.sim.trace(p.id.Name, peer.Name, "", "generation %d is fenced here, %d grants stay open", f.Generation.Number, len(f.Open))
+	p.toDirectory(pairing.LinkFenced{Node: peer, Generation: f.Generation})
+	if p.sim.bug("open-grants-dropped") {
+		f.Open = nil
+	}
+	p.toEngines(&engine.LinkFenced{Node: peer, Generation: f.Generation, Open: f.Open, Others: f.Others})
 }
 
-// lost tells that a life of a peer is over for us.
-func (p *process) lost(peer messages.Node, cause *messages.Cause) {
-	p.soon(func() {
-		p.direct(pairing.LinkLost{Node: peer, Cause: cause})
-		for _, x := range p.engines {
-			if p.w.bug("suspects-kept") {
-				continue
-			}
-			x.suspects = slices.DeleteFunc(x.suspects, func(n messages.Node) bool { return n == peer })
-		}
-	})
-}
-
-// leave says goodbye to every peer.
-func (p *process) leave() {
-	p.leaving = true
-	for _, l := range slices.Clone(p.links) {
-		p.step(l, pairing.Leave{Reason: "a fault"})
+func (l *link) onLost(cause *messages.Cause) {
+	l.p.sim.trace(l.p.id.Name, l.peer.Name, "", "lost: %s", cause.GetText())
+	l.p.toDirectory(pairing.LinkLost{Node: l.peer, Cause: cause})
+	if !l.p.sim.bug("suspects-kept") {
+		l.p.toEngines(&pairing.LinkLost{Node: l.peer, Cause: cause})
 	}
 }
 
-// closed is the end of a peer's actor: it begins anew if gossip shows the node. Else nobody
-// comes after it who would fence what it has left.
-func (p *process) closed(l *link) {
-	l.ended = true
-	p.links = slices.DeleteFunc(p.links, func(x *link) bool { return x == l })
-	cause := &messages.Cause{Kind: messages.CauseKind_CAUSE_PEER_LOST, Text: "the link ended", Origin: p.id.String()}
-	p.lost(l.peer, cause)
-	if (l.again || !l.gone) && !p.leaving {
-		p.open(l.peer, l.address)
+// close ends the peer's actor. If gossip still lists the peer, a new actor takes over. Otherwise
+// the node fences the remaining generations.
+func (l *link) close() {
+	p := l.p
+	l.closed = true
+	remove(&p.links, l)
+	l.onLost(messages.NewCause(messages.CauseKind_CAUSE_PEER_LOST, "the link ended", p.id.String()))
+	if (l.back || !l.gone) && !p.leaving {
+		p.openLink(l.peer)
 		return
 	}
-	for _, g := range slices.Clone(p.unfenced[l.peer]) {
-		p.soon(func() { p.card.fence(l.peer, g) })
+	for _, g := range p.unfenced[l.peer] {
+		l.carry(pairing.FenceSession{Generation: g})
 	}
 }
 
-// arrive hands an envelope to the link that it is for: the actor's name has the sender's
-// life, so what is of a life that is not known here falls on nobody, but for a link with
-// another life of the node, which answers strangers.
+// arrive passes an envelope to the link with its sender. If that incarnation is unknown, a link
+// with another incarnation of the same node answers.
 func (p *process) arrive(e *messages.Envelope) {
 	from := e.GetFrom().Node()
 	l := p.link(from)
 	if l == nil {
-		for _, x := range p.links {
-			if x.peer.Name == from.Name {
-				l = x
-			}
-		}
+		l = find(p.links, func(l *link) bool { return l.peer.Name == from.Name })
 	}
-	if l != nil {
-		p.step(l, pairing.EnvelopeReceived{Envelope: e})
+	switch {
+	case l == nil:
+	case p.sim.plan.lags:
+		p.toLink(l.peer, pairing.EnvelopeReceived{Envelope: e})
+	default: // most events are envelopes, so skipping the empty mailbox saves time
+		l.step(pairing.EnvelopeReceived{Envelope: e})
 	}
 }

@@ -2,301 +2,213 @@ package sim
 
 import (
 	"fmt"
-	"slices"
 	"time"
 
 	"kvferry/cluster"
-	decide "kvferry/internal/engine"
-	"kvferry/kv"
+	"kvferry/internal/engine"
 	"kvferry/messages"
 	"kvferry/pairing"
 	"kvferry/transport/rdma"
 )
 
-// process is one life of a node: what its actors hold, without the actors. What one of
-// them tells another comes later, in order.
+// host runs the processes of one node name, one after another.
+type host struct {
+	index   int
+	name    string
+	address string
+	clock   clock
+	places  []place
+	process *process // nil while the host is down
+	starts  uint64
+	newer   bool // its processes speak only a newer protocol version
+	larger  bool // its engines have larger pools
+
+	paths [hostsMost]netPath // to other hosts, by their index
+}
+
+// hostsMost is the largest cluster: four prefill ranks and four decode ranks.
+const hostsMost = 8
+
+// process is one incarnation of a node.
 type process struct {
-	w       *world
+	sim     *simulation
 	host    *host
 	id      messages.Node
+	member  cluster.Member
 	started time.Time // by its own clock
 	dead    bool
-	stopped bool     // by SIGSTOP, or the garbage collector
-	leaving bool     // it speaks with nobody new
-	backlog []func() // what came meanwhile
+	stopped bool     // by SIGSTOP or a long garbage collection
+	backlog []func() // events that arrived while it was stopped
+	leaving bool     // it opens no new links
 
 	view      cluster.View
-	known     []*process // who gossip holds alive here
+	known     []*process // alive according to its gossip
 	directory *pairing.Directory
 	dirAlarm  alarm
+	paired    map[string]bool // decode instances that are ready to work with prefill
 	links     []*link
 	unfenced  map[messages.Node][]rdma.Generation
-	card      *card
-	engines   []*engine
-	ready     map[string]bool // pairs of instances
-	attached  uint64          // engines so far that name their own pages
-	servers   []*server       // theirs
-	seen      []decide.Seen   // prefill instances that do so, as engines are told of them
-	drops     decide.Drops
-	dropAlarm alarm
-	nonces    uint64
+	nic       *nic
+
+	supervisor mailbox
+	servers    []*server
+	owners     engine.Owners
+	drops      *engine.Drops
+	dropAlarm  alarm
 }
 
-// alarm is when something is to be woken.
-type alarm struct {
-	p     *process
-	due   func() time.Time // by its clock; zero for never
-	tick  func()
-	rings func() // ring, made once
-	at    time.Duration
-	armed bool
-}
-
-// start begins the next life of a host.
-func (w *world) start(h *host) *process {
-	h.life++
-	// Incarnations come from a clock that may have been set back: they are only different.
-	// Here they go up on some hosts, and down on others.
-	incarnation := h.life*[2]uint64{7919, 104729 - 7919}[h.index%2]%104729 + uint64(h.index)
+// start starts a process on a host, unless one runs there.
+func (sim *simulation) start(h *host) {
+	if h.process != nil {
+		return
+	}
+	h.starts++
+	// Real incarnations come from a clock that may have been set back. So here they rise on some
+	// hosts and fall on others.
+	id := messages.Node{Name: h.name, Incarnation: h.starts*[2]uint64{7919, 104729 - 7919}[h.index%2]%104729 + uint64(h.index)}
 	p := &process{
-		w: w, host: h, id: messages.Node{Name: h.name, Incarnation: incarnation}, unfenced: map[messages.Node][]rdma.Generation{},
-		ready: map[string]bool{}, nonces: incarnation << 20, started: h.clock.read(w.now),
+		sim: sim, host: h, id: id, started: h.clock.read(sim.now), unfenced: map[messages.Node][]rdma.Generation{}, paired: map[string]bool{},
+		directory: pairing.NewDirectory(pairing.DirectoryConfig{Self: id, SeeAll: true}), drops: engine.NewDrops(),
 	}
-	h.now, w.at[h.address] = p, p
-	w.lives = append(w.lives, p)
-	w.tell(h.name, "", "", "starts as %s", p.id)
-	w.note('s', uint64(h.index), incarnation)
-	p.card = newCard(p)
-	p.view = cluster.NewView(p.member())
-	p.directory = pairing.NewDirectory(pairing.DirectoryConfig{Self: p.id})
-	p.dirAlarm = alarm{p: p, due: p.directory.Deadline, tick: func() { p.direct(pairing.Tick{}) }}
-	p.dropAlarm = alarm{p: p, due: p.drops.Deadline, tick: p.sayDrops}
-	for _, at := range h.engines {
-		if w.plan.own == nil {
-			p.attach(at)
-			continue
-		}
-		s := &server{w: w, at: at, host: h}
-		p.servers = append(p.servers, s)
-		p.attachOwn(s)
+	p.member = cluster.Member{
+		Name: id.Name, Incarnation: id.Incarnation, Address: h.address, Gossip: h.name + ":7946", Label: "sim",
+		VersionMin: messages.ProtocolVersionMin, VersionMax: messages.ProtocolVersion,
 	}
-	w.reconsider()
-	return p
+	if h.newer {
+		p.member.VersionMin, p.member.VersionMax = messages.ProtocolVersion+1, messages.ProtocolVersion+1
+	}
+	h.process, sim.processes = p, append(sim.processes, p)
+	sim.trace(h.name, "", "", "starts as %s", id)
+	sim.note('s', uint64(h.index), id.Incarnation)
+	p.view, p.supervisor, p.nic = cluster.NewView(p.member), mailbox{p: p}, &nic{p: p, sim: sim, inbox: mailbox{p: p}}
+	p.dirAlarm = alarm{p: p, due: p.directory.Deadline, tick: func() { p.toDirectory(pairing.Tick{}) }}
+	p.dropAlarm = alarm{p: p, due: p.drops.Deadline, tick: func() { p.stepDrops(engine.Tick{}) }}
+	for i, at := range h.places {
+		p.servers = append(p.servers, p.newServer(at))
+		p.attach(p.servers[i])
+	}
+	sim.updateGossip()
 }
 
-func (p *process) member() cluster.Member {
-	return cluster.Member{
-		Name: p.id.Name, Incarnation: p.id.Incarnation, Address: p.host.address, Gossip: p.host.name + ":7946", Label: "sim",
-		VersionMin: p.host.version[0], VersionMax: p.host.version[1],
-	}
+// processOf returns the process of an incarnation, which may be dead.
+func (sim *simulation) processOf(n messages.Node) *process {
+	return find(sim.processes, func(p *process) bool { return p.id == n })
 }
 
-// time is what its clock shows.
-func (p *process) time() time.Time { return p.host.clock.read(p.w.now) }
+func (p *process) time() time.Time { return p.host.clock.read(p.sim.now) }
 
-// runs says whether it does things now.
-func (p *process) runs() bool { return !p.dead && !p.stopped }
-
-// do has the process do something now, or when it goes on.
-func (p *process) do(what func()) {
+// do runs an event in the process: at once, or when the process resumes.
+func (p *process) do(event func()) {
 	switch {
 	case p.dead:
 	case p.stopped:
-		p.backlog = append(p.backlog, what)
+		p.backlog = append(p.backlog, event)
 	default:
-		what()
+		event()
 	}
 }
 
-// soon is a message from one of its actors to another.
-func (p *process) soon(what func()) { p.w.queue.put(p.w.now, task{p, what}) }
+// after schedules an event in the process.
+func (p *process) after(d time.Duration, event func()) { p.sim.queue.put(p.sim.now+d, task{p, event}) }
 
-// arm has tick called when it is due, unless that moves.
-func (a *alarm) arm() {
-	due := a.due()
-	if due.IsZero() {
+// resume continues a stopped process.
+func (p *process) resume() {
+	if p.dead || !p.stopped {
 		return
 	}
-	at := a.p.host.clock.when(a.p.w.now, due)
-	if a.armed && a.at <= at {
-		return // it looks again then
+	p.sim.trace(p.id.Name, "", "", "resumes")
+	for _, event := range p.backlog {
+		p.after(0, event)
 	}
-	if a.rings == nil {
-		a.rings = a.ring
-	}
-	a.at, a.armed = at, true
-	a.p.w.queue.put(at, task{do: a.rings})
+	p.stopped, p.backlog = false, nil
+	p.sim.updateGossip()
 }
 
-// ring wakes what is due, unless that was an earlier arming: then it rings at another time,
-// or once more.
-func (a *alarm) ring() {
-	if !a.armed || a.at != a.p.w.now {
-		return
-	}
-	if a.p.runs() {
-		a.wake()
-		return
-	}
-	a.p.do(a.wake)
-}
-
-func (a *alarm) wake() {
-	a.armed = false
-	if due := a.due(); due.IsZero() || due.After(a.p.time()) {
-		a.arm()
-		return
-	}
-	a.tick()
-}
-
-// crash ends it: nothing of its memory is there any more.
+// crash kills the process and its servers.
 func (p *process) crash() {
-	w := p.w
-	w.tell(p.id.Name, "", "", "dies")
-	w.note('x', uint64(p.host.index))
-	p.dead, p.backlog = true, nil
-	p.host.now = nil
-	delete(w.at, p.host.address)
-	p.card.die()
-	for _, e := range p.engines {
-		e.died()
+	p.sim.trace(p.id.Name, "", "", "dies")
+	p.sim.note('x', uint64(p.host.index))
+	p.dead, p.host.process = true, nil
+	for _, s := range p.nic.sessions {
+		s.over = true
+		s.breakPeer()
 	}
 	for _, s := range p.servers {
-		s.mute = true
-		s.die()
+		s.disconnect()
 	}
-	w.reconsider()
+	p.sim.updateGossip()
 }
 
-// attach attaches an engine whose pages this program gives out.
-func (p *process) attach(at attachment) {
-	e := p.engineOf(at, messages.Engine{Instance: at.instance, Rank: at.rank, Incarnation: p.id.Incarnation})
-	e.manage()
-	p.offer(e, nil)
-}
-
-// engineOf makes an engine of a name, without memory.
-func (p *process) engineOf(at attachment, id messages.Engine) *engine {
-	instance := p.host.fit.Decode()
-	if at.prefill {
-		instance = p.host.fit.Prefill()
-	}
-	i := slices.IndexFunc(instance.Engines, func(e kv.Engine) bool { return e.Rank == at.rank })
-	return newEngine(p, id, at.prefill, instance, &instance.Engines[i])
-}
-
-// offer offers an engine to the directory.
-func (p *process) offer(e *engine, addresses []string) {
-	p.engines = append(p.engines, e)
-	i, role := e.instance, messages.Role_ROLE_DECODE
-	if e.prefill {
-		role = messages.Role_ROLE_PREFILL
-	}
-	description := pairing.Describe(pairing.Described{
-		Engine: e.id, Role: role, Model: i.Model, DP: i.DP, PP: i.PP, CP: i.CP, TP: i.TP, Split: i.Split, Kv: *e.kv,
-		Regions:   []*messages.Region{{Bytes: uint64(len(e.memory)), Keys: []*messages.RegionKey{{Provider: "sim", Region: 1}}}},
-		Addresses: addresses,
+// toDirectory sends an event to the node's registry.
+func (p *process) toDirectory(ev pairing.DirectoryEvent) {
+	p.after(0, func() {
+		for _, effect := range p.directory.Step(p.time(), ev) {
+			p.carryDirectory(effect)
+		}
+		p.dirAlarm.arm()
 	})
-	p.soon(func() { p.direct(pairing.Attach{Description: description}) })
 }
 
-// direct gives an event to the directory.
-func (p *process) direct(ev pairing.DirectoryEvent) {
-	for _, effect := range p.directory.Step(p.time(), ev) {
-		p.ordered(effect)
-	}
-	p.dirAlarm.arm()
-}
-
-// ordered does what the directory asks for.
-func (p *process) ordered(effect pairing.DirectoryEffect) {
+func (p *process) carryDirectory(effect pairing.DirectoryEffect) {
 	switch e := effect.(type) {
 	case pairing.SendTo:
-		p.soon(func() { p.submit(e.Node, e.Body) })
+		p.toLink(e.Node, pairing.Submit{Body: e.Body})
 	case pairing.Attached:
-		p.toEngines(func(x *engine) { x.attached(e.Engine) })
-	case pairing.Refused:
-		p.w.tell(p.id.Name, "", "", "refuses engine %s: %v", e.Engine, e.Err)
-	case pairing.PairUp:
-		p.ready[e.Pairing.Prefill+"+"+e.Pairing.Decode] = true
-		p.w.tell(p.id.Name, "", "", "paired")
-		p.toEngines(func(x *engine) { x.onPairUp(e.Pairing) })
-	case pairing.PairWaiting:
-		p.ready[e.Prefill+"+"+e.Decode] = false
-		p.w.tell(p.id.Name, "", "", "new rooms wait")
-		p.toEngines(func(x *engine) {
-			x.waits = true
-			x.later(decide.Waits{Prefill: e.Prefill, Decode: e.Decode, Why: "a link is suspect"})
-		})
-	case pairing.PairUnfit:
-		if len(e.Reasons) > 0 {
-			p.w.fail("unfit", "%s: the instances do not fit: %v", p.id, e.Reasons)
+		if a := p.engineAt(placeOf(e.Engine)); a != nil {
+			a.send(engine.Attached{})
 		}
+	case pairing.Refused:
+		p.sim.trace(p.id.Name, "", "", "refuses engine %s: %v", e.Engine, e.Err)
+	case pairing.PairUp:
+		p.onPair(e.Pairing.Decode, true, &e)
+	case pairing.PairWaiting:
+		p.onPair(e.Decode, false, &engine.PairWaiting{Prefill: e.Prefill, Decode: e.Decode, Why: "a link is suspect"})
 	case pairing.PairDown:
-		p.ready[e.Prefill+"+"+e.Decode] = false
-		p.w.tell(p.id.Name, "", "", "pair down: %s", e.Cause.GetText())
-		p.toEngines(func(x *engine) { x.onPairDown(e) })
+		p.onPair(e.Decode, false, &e)
+	case pairing.PairUnfit:
+		ev := &engine.PairUnfit{Prefill: e.Prefill, Decode: e.Decode, Found: &e}
+		if len(e.Reasons) > 0 {
+			ev.Cause = messages.NewCause(messages.CauseKind_CAUSE_NOT_PAIRED, "the instances are incompatible", p.id.String())
+		}
+		if ev.Cause != nil && e.Decode != unfitName {
+			p.sim.fail("unfit", "%s finds the instances incompatible: %v", p.id, e.Reasons)
+		}
+		p.toEngines(ev)
 	case pairing.EngineLost:
-		p.drops.Lost(p.time(), e.Engine)
-		p.w.tell(p.id.Name, "", "", "engine %s is lost: %s", e.Engine, e.Cause.GetText())
-		p.toEngines(func(x *engine) { x.onEngineLost(e) })
-	case pairing.ProbeNode:
-		p.soon(func() {
-			if l := p.link(e.Node); l != nil {
-				p.step(l, pairing.Probe{})
-				return
-			}
-			p.direct(pairing.NodeProbed{Node: e.Node})
-		})
-	case pairing.FenceNode:
-		p.soon(func() { p.fenceLink(e.Node, e.Generation, e.Reason) })
+		p.sim.trace(p.id.Name, "", "", "engine %s is lost: %s", e.Engine, e.Cause.GetText())
+		p.toEngines(&e)
 	case pairing.Seen:
-		p.see(e)
+		p.toEngines(&e)
+	case pairing.ProbeNode:
+		if !p.toLink(e.Node, pairing.Probe{}) {
+			p.toDirectory(pairing.NodeProbed{Node: e.Node})
+		}
+	case pairing.FenceNode:
+		p.fenceLink(e.Node, e.Generation, e.Reason)
 	case pairing.Ignored:
 	default:
-		panic(fmt.Sprintf("the directory asked for %T", effect))
+		panic(fmt.Sprintf("directory: unknown effect %T", effect))
 	}
 }
 
-func (p *process) toEngines(tell func(*engine)) {
-	p.soon(func() {
-		for _, e := range p.engines {
-			tell(e)
-		}
-	})
+func (p *process) onPair(decode string, ready bool, ev engine.Event) {
+	p.paired[decode] = ready
+	p.sim.trace(p.id.Name, "", "", "%T for instance %s", ev, decode)
+	p.toEngines(ev)
 }
 
-// deliver gives a body to whom it is for.
+// deliver passes on a message that a link has accepted.
 func (p *process) deliver(from messages.Node, body any) {
-	p.soon(func() {
-		switch b := body.(type) {
-		case *messages.Room:
-			if _, ok := b.Unwrap().(*messages.DroppedAck); ok { // the engine that dropped it may be gone
-				p.drops.Acked(b.GetRoom(), b.GetFrom().Engine())
-				return
-			}
-			for _, e := range p.engines {
-				if e.id.Instance == b.GetTo().GetInstance() && e.id.Rank == b.GetTo().Engine().Rank {
-					e.arrive(from, b)
-				}
-			}
-		case *messages.Catalog:
-			p.direct(pairing.CatalogReceived{From: from, Catalog: b})
-		case *messages.CatalogAck:
-			p.direct(pairing.CatalogAcked{From: from, Ack: b})
-		case *messages.Readiness:
-			p.direct(pairing.ReadinessReceived{From: from, Readiness: b})
-		case *messages.ReadinessAck:
-			p.direct(pairing.ReadinessAcked{From: from, Ack: b})
-		}
-	})
-}
-
-func (p *process) eachRoom(f func(*room)) {
-	for _, e := range p.engines {
-		for _, r := range slices.Clone(e.rooms) {
-			f(r)
-		}
+	switch b := body.(type) {
+	case *messages.Room:
+		p.route(from, b)
+	case *messages.Catalog:
+		p.toDirectory(pairing.CatalogReceived{From: from, Catalog: b})
+	case *messages.CatalogAck:
+		p.toDirectory(pairing.CatalogAcked{From: from, Ack: b})
+	case *messages.Readiness:
+		p.toDirectory(pairing.ReadinessReceived{From: from, Readiness: b})
+	case *messages.ReadinessAck:
+		p.toDirectory(pairing.ReadinessAcked{From: from, Ack: b})
 	}
 }

@@ -20,9 +20,9 @@ type entry struct {
 	task
 }
 
-// task is what a process does, or the world.
+// task is what a process does, or the simulation.
 type task struct {
-	p  *process // nil: the world
+	p  *process // nil: the simulation
 	do func()
 }
 

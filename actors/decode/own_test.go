@@ -56,7 +56,7 @@ func TestSiblingsHearWhatTheDeciderDropped(t *testing.T) {
 			}))
 			decider := <-spawned
 			for _, call := range calls {
-				system.Root.Send(decider, &actors.Said{Call: call})
+				system.Root.Send(decider, call)
 			}
 			if _, asked := calls[0].(engine.Receive); asked {
 				for {

@@ -203,8 +203,8 @@ func (p *peer) try(provider string) {
 // deliver gives a body to whom it is for.
 func (p *peer) deliver(c actor.Context, body any) {
 	m := &actors.FromPeer{Node: p.node, Body: body}
-	if _, ok := body.(*messages.Room); ok {
-		c.Send(p.config.Engines, m)
+	if room, ok := body.(*messages.Room); ok {
+		c.Send(p.config.Env.Route(p.node, room, p.config.Engines), m)
 		return
 	}
 	c.Send(p.config.Registry, m)

@@ -14,7 +14,6 @@ import (
 	"go.uber.org/zap"
 
 	"kvferry/actors"
-	"kvferry/internal/engine"
 	"kvferry/messages"
 	"kvferry/pairing"
 )
@@ -90,7 +89,7 @@ func (a *Actor) Receive(c actor.Context) {
 	case *actors.DetachEngine:
 		delete(a.attaching, m.Engine)
 		delete(a.attached, m.Engine)
-		a.step(c, pairing.Detach{Engine: m.Engine, Cause: m.Cause})
+		a.step(c, *m)
 	case *actors.FromPeer:
 		a.onFromPeer(c, m)
 	case *actors.LinkUp:
@@ -98,13 +97,13 @@ func (a *Actor) Receive(c actor.Context) {
 	case *actors.LinkDown:
 		a.step(c, pairing.LinkDown{Node: m.Node})
 	case *actors.LinkSuspect:
-		a.step(c, pairing.LinkSuspect{Node: m.Node, Suspect: m.Suspect})
+		a.step(c, *m)
 	case *actors.LinkFenced:
 		a.step(c, pairing.LinkFenced{Node: m.Node, Generation: m.Generation})
 	case *actors.LinkLost:
-		a.step(c, pairing.LinkLost{Node: m.Node, Cause: m.Cause})
+		a.step(c, *m)
 	case *actors.NodeProbed:
-		a.step(c, pairing.NodeProbed{Node: m.Node, Alive: m.Alive})
+		a.step(c, *m)
 	case *AwaitPair:
 		a.awaiting = append(a.awaiting, m)
 		a.tellReady()
@@ -131,7 +130,7 @@ func (a *Actor) Receive(c actor.Context) {
 func (a *Actor) onStarted(c actor.Context) {
 	a.timer = actors.NewTimer(a.config.Env, c)
 	a.directory = pairing.NewDirectory(pairing.DirectoryConfig{
-		Self: a.config.Self, Limits: a.config.Limits,
+		Self: a.config.Self, Limits: a.config.Limits, SeeAll: true,
 		FirstVersion: uint64(a.config.Env.Clock.Now().Sub(a.config.Started)),
 	})
 }
@@ -161,7 +160,7 @@ func (a *Actor) carry(c actor.Context, effects []pairing.DirectoryEffect) {
 	for _, effect := range effects {
 		switch e := effect.(type) {
 		case pairing.SendTo:
-			c.Send(a.config.Peer(e.Node), &actors.ToPeer{Node: e.Node, Body: e.Body})
+			c.Send(a.config.Peer(e.Node), &e)
 		case pairing.Attached:
 			a.attached[e.Engine] = ""
 			a.answer(c, e.Engine, nil)
@@ -173,7 +172,7 @@ func (a *Actor) carry(c actor.Context, effects []pairing.DirectoryEffect) {
 			for _, r := range e.Pairing.Fit.Unsent(0) {
 				a.config.Env.Log.Warn("not all of a request is sent", zap.String("prefill", e.Pairing.Prefill), zap.String("decode", e.Pairing.Decode), zap.String("reason", r.Text))
 			}
-			c.Send(a.config.Engines, &actors.PairUp{Pairing: e.Pairing})
+			c.Send(a.config.Engines, &e)
 		case pairing.PairWaiting:
 			a.config.Env.Log.Warn("new rooms of a pair wait", zap.String("prefill", e.Prefill), zap.String("decode", e.Decode), zap.Strings("reasons", texts(e.Reasons)))
 			c.Send(a.config.Engines, &actors.PairWaiting{Prefill: e.Prefill, Decode: e.Decode, Why: strings.Join(texts(e.Reasons), "; ")})
@@ -181,14 +180,14 @@ func (a *Actor) carry(c actor.Context, effects []pairing.DirectoryEffect) {
 			a.tellUnfit(c, e)
 		case pairing.PairDown:
 			a.config.Env.Log.Warn("pair down", zap.String("prefill", e.Prefill), zap.String("decode", e.Decode), zap.String("cause", e.Cause.GetText()))
-			c.Send(a.config.Engines, &actors.PairDown{Prefill: e.Prefill, Decode: e.Decode, Cause: e.Cause})
+			c.Send(a.config.Engines, &e)
 		case pairing.Seen:
-			c.Send(a.config.Engines, &actors.PrefillSeen{Seen: engine.Seen{Instance: e.Instance, Addresses: e.Addresses, DP: e.DP, Engines: e.Members}})
+			c.Send(a.config.Engines, &e)
 		case pairing.EngineLost:
 			a.tellLost(e)
-			c.Send(a.config.Engines, &actors.EngineLost{Engine: e.Engine, Cause: e.Cause})
+			c.Send(a.config.Engines, &e)
 		case pairing.ProbeNode:
-			c.Send(a.config.Peer(e.Node), &actors.ProbeNode{Node: e.Node})
+			c.Send(a.config.Peer(e.Node), &e)
 		case pairing.FenceNode:
 			c.Send(a.config.Peer(e.Node), &actors.FenceLink{Node: e.Node, Generation: e.Generation, Reason: e.Reason})
 		case pairing.Ignored:

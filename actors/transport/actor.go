@@ -7,9 +7,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/asynkron/protoactor-go/actor"
 	"go.uber.org/zap"
@@ -35,6 +35,10 @@ const (
 	// pumpEvents is how many events one Poll takes at most. A batch is one message
 	// to the actor, so that a busy provider costs one mailbox entry per batch.
 	pumpEvents = 256
+
+	// movedEvery is the shortest interval between two DataMoved messages. They replace pings, so a
+	// tenth of the ping interval is often enough.
+	movedEvery = 50 * time.Millisecond
 )
 
 // Actor owns the providers of a node.
@@ -177,7 +181,6 @@ func pump(ctx context.Context, p *provider, tell func(any)) (take func() bool) {
 }
 
 func (a *Actor) onPumped(c actor.Context, m *pumped) {
-	moved := map[string]bool{} // peers; whether a write landed there
 	for _, ev := range m.events {
 		switch ev := ev.(type) {
 		case rdma.Connected:
@@ -185,9 +188,9 @@ func (a *Actor) onPumped(c actor.Context, m *pumped) {
 		case rdma.Disconnected:
 			a.disconnected(c, ev)
 		case rdma.Completed:
-			a.completed(c, m.provider, ev, moved)
+			a.completed(c, m.provider, ev)
 		case rdma.Arrived:
-			a.arrived(c, ev, moved)
+			a.arrived(c, ev)
 		case rdma.Revoked:
 			a.revoked(c, m.provider, ev)
 		case rdma.Quiesced:
@@ -200,10 +203,21 @@ func (a *Actor) onPumped(c actor.Context, m *pumped) {
 			panic(fmt.Sprintf("transport: unknown event %T of provider %s", ev, m.provider.Name()))
 		}
 	}
-	for _, peer := range slices.Sorted(maps.Keys(moved)) {
-		if s := a.sessions[peer]; s != nil {
-			c.Send(s.reply, &actors.DataMoved{Node: s.node, Landed: moved[peer]})
-		}
+}
+
+// moved reports to a peer actor that data moves, at most once per movedEvery in each direction.
+func (a *Actor) moved(c actor.Context, peer string, landed bool) {
+	s := a.sessions[peer]
+	if s == nil {
+		return
+	}
+	last := &s.arrivedAt
+	if landed {
+		last = &s.landedAt
+	}
+	if now := a.env.Clock.Now(); now.Sub(*last) >= movedEvery {
+		*last = now
+		c.Send(s.reply, &actors.DataMoved{Node: s.node, Landed: landed})
 	}
 }
 

@@ -28,7 +28,7 @@ type grant struct {
 // writes may change with the next generation.
 func (a *Actor) onInstallGrant(c actor.Context, m *actors.InstallGrant) {
 	answer := func(err error) {
-		c.Send(m.Owner, &actors.GrantInstalled{Room: m.Room, Grant: m.Grant, Err: err})
+		c.Send(a.env.RoomOr(m.Owner, m.Room), &actors.GrantInstalled{Room: m.Room, Grant: m.Grant, Err: err})
 	}
 	if a.grants[m.Grant] != nil {
 		answer(rdma.ErrExists)
@@ -54,13 +54,13 @@ func (a *Actor) onInstallGrant(c actor.Context, m *actors.InstallGrant) {
 	answer(nil)
 }
 
-func (a *Actor) arrived(c actor.Context, ev rdma.Arrived, moved map[string]bool) {
+func (a *Actor) arrived(c actor.Context, ev rdma.Arrived) {
 	g := a.grants[ev.Grant]
 	if g == nil {
 		return // of a grant that was closed meanwhile
 	}
-	moved[g.writer.String()] = moved[g.writer.String()] // it is there
-	c.Send(g.owner, &actors.GrantArrived{
+	a.moved(c, g.writer.String(), false)
+	c.Send(a.env.RoomOr(g.owner, g.room), &actors.GrantArrived{
 		Room: g.room, Grant: ev.Grant, Generation: ev.Generation, Arrival: ev.Arrival, Bytes: ev.Bytes,
 	})
 }
@@ -68,7 +68,7 @@ func (a *Actor) arrived(c actor.Context, ev rdma.Arrived, moved map[string]bool)
 func (a *Actor) onRevokeGrant(c actor.Context, m *actors.RevokeGrant) {
 	g := a.grants[m.Grant]
 	if g == nil { // never in force, or closed already
-		c.Send(m.Owner, &actors.GrantRevoked{Room: m.Room, Grant: m.Grant, Closed: true})
+		c.Send(a.env.RoomOr(m.Owner, m.Room), &actors.GrantRevoked{Room: m.Room, Grant: m.Grant, Closed: true})
 		return
 	}
 	if len(g.asked) > 0 {
@@ -108,7 +108,11 @@ func (a *Actor) revoked(c actor.Context, p *provider, ev rdma.Revoked) {
 		a.endIfDone(g.ending)
 		return
 	}
-	c.Send(g.owner, &actors.GrantRevoked{Room: g.room, Grant: ev.Grant, Closed: closed})
+	answer := &actors.GrantRevoked{Room: g.room, Grant: ev.Grant, Closed: closed}
+	if s := a.sessions[g.writer.String()]; s != nil {
+		answer.Session = s.generation.Number
+	}
+	c.Send(a.env.RoomOr(g.owner, g.room), answer)
 }
 
 // forgetIfClosed forgets a grant that was revoked and that no provider has open.
@@ -139,7 +143,7 @@ func (a *Actor) fencedGrants(c actor.Context, p *provider, writer messages.Node,
 		} else if g.open[p] != "" {
 			delete(g.open, p)
 			if len(g.open) == 0 && g.revoked && g.ending == nil {
-				c.Send(g.owner, &actors.GrantRevoked{Room: g.room, Grant: id, Closed: true})
+				c.Send(a.env.RoomOr(g.owner, g.room), &actors.GrantRevoked{Room: g.room, Grant: id, Closed: true})
 			}
 		}
 		a.forgetIfClosed(id)

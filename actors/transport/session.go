@@ -2,6 +2,7 @@ package transport
 
 import (
 	"fmt"
+	"time"
 
 	"github.com/asynkron/protoactor-go/actor"
 
@@ -19,6 +20,8 @@ type session struct {
 	reply      *actor.PID              // peers/<node>
 	queue      rdma.RoundRobin[*write] // writes that the window had no room for
 	generation rdma.Generation
+
+	arrivedAt, landedAt time.Time // when DataMoved was last sent
 }
 
 func (a *Actor) onConnectSession(c actor.Context, m *actors.ConnectSession) {

@@ -43,7 +43,7 @@ type tag struct {
 
 func (a *Actor) onPostWrite(c actor.Context, m *actors.PostWrite) {
 	refuse := func(err error) {
-		c.Send(m.Owner, &actors.WriteNotTaken{Room: m.Room, Write: m.Write, Err: err})
+		c.Send(a.env.RoomOr(m.Owner, m.Room), &actors.WriteNotTaken{Room: m.Room, Write: m.Write, Err: err})
 	}
 	s := a.sessions[m.Node.String()]
 	if s == nil || !s.up {
@@ -91,16 +91,16 @@ func (a *Actor) post(c actor.Context, s *session, w *write) bool {
 	return true
 }
 
-func (a *Actor) completed(c actor.Context, p *provider, ev rdma.Completed, moved map[string]bool) {
+func (a *Actor) completed(c actor.Context, p *provider, ev rdma.Completed) {
 	w := p.writes[ev.ID]
 	if w == nil {
 		panic(fmt.Sprintf("transport: provider %s completed write %d, which is not in flight", p.Name(), ev.ID))
 	}
 	delete(p.writes, ev.ID)
 	if ev.Outcome == rdma.Landed {
-		moved[ev.Session.Peer] = true
+		a.moved(c, ev.Session.Peer, true)
 	}
-	c.Send(w.owner, &actors.WriteDone{
+	c.Send(a.env.RoomOr(w.owner, w.room), &actors.WriteDone{
 		Room: w.room, Write: w.name, Generation: ev.Session.Generation,
 		Outcome: ev.Outcome, Err: ev.Err, Bytes: ev.Bytes, Arrivals: ev.Arrivals,
 	})
@@ -121,7 +121,7 @@ func (a *Actor) dropQueue(c actor.Context, s *session, err error) {
 
 // notTaken hands back a write that no provider has.
 func (a *Actor) notTaken(c actor.Context, w *write, err error) {
-	c.Send(w.owner, &actors.WriteNotTaken{Room: w.room, Write: w.name, Err: err})
+	c.Send(a.env.RoomOr(w.owner, w.room), &actors.WriteNotTaken{Room: w.room, Write: w.name, Err: err})
 	a.ended(w, rdma.NotPosted)
 }
 

@@ -1,9 +1,17 @@
-// Package engine decides for an engine that owns its pages and names them: one of another
-// process, at the engine socket of its node. Machine takes the time and one event and
-// returns effects, as the machines of package transfer do; it has no clock, no goroutine and
-// no logger. The actor of the engine carries the effects out, and the simulator may.
+// Package engine makes the decisions of one prefill or decode engine: which request gets pages,
+// which waits or is refused, when pages are free again, and what callers and peers learn.
 //
-// What a room writes and reads is decided by package transfer. This one decides which rooms
-// there are: who may use which page, which prefill computes a request, and what the engine is
-// told and when.
+// It has three state machines. Each takes the time and one event and returns effects; none has a
+// clock, a goroutine or a logger. The actors and the simulator both carry out the effects.
+//
+//   - Machine is one engine.
+//   - Room is one room (the transfer of one request) of an engine. It wraps a sender or receiver of
+//     package transfer and tracks what that has in flight.
+//   - Drops belongs to the node. It notifies prefill of requests that decode has given up.
+//
+// A request gets its pages from one of two sources. A pooled engine leaves allocation to the
+// Machine, so its requests may queue. A naming engine has its own allocator and names the pages in
+// its calls; the Machine only checks them.
+//
+// ARCHITECTURE.md defines grant, fence, generation, decider and quiet.
 package engine

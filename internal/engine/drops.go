@@ -7,112 +7,122 @@ import (
 	"time"
 
 	"kvferry/messages"
+	"kvferry/pairing"
 )
 
-const (
-	// dropFirst is when a drop that nobody acknowledged is said again, and dropMost how long
-	// the pause becomes by doubling: as messages of rooms are.
-	dropFirst = 200 * time.Millisecond
-	dropMost  = time.Second
-
-	// dropKeep is how long a drop is said. A prefill engine that does not answer for so long is
-	// lost, and its requests with it.
-	dropKeep = time.Minute
-
-	// dropsMost is how many are kept. More than engines have rooms; beyond it prefill waits for
-	// its own limit.
-	dropsMost = 1 << 16
-)
-
-// Drops says that decode will not grant rooms until the prefill engines have acknowledged it.
-// It outlives the engines that dropped them. The zero value has none.
+// Drops notifies prefill engines of requests that decode has given up, until they acknowledge it.
+// It belongs to the node, because the decode engine may be gone before they do. Prefill engines
+// that appear within dropKeep are notified too: the request may have reached a replacement.
 type Drops struct {
-	by   map[dropKey]*dropped
-	lost map[messages.Engine]time.Time // when; they hear nothing while they are not seen again
+	prefills instances
+	recent   []recentDrop // oldest first
+	pending  map[dropKey]*pendingDrop
+	wake     time.Time
+	out      []*ToPeer
 }
 
-type dropKey struct {
-	room uint64
-	to   messages.Engine
-}
-
-type dropped struct {
-	from  messages.Engine
-	node  messages.Node // of to
-	cause *messages.Cause
-	due   time.Time
-	pause time.Duration
+type recentDrop struct {
+	*Drop
 	until time.Time
 }
 
-// Said is one message that is due.
-type Said struct {
-	Room     uint64
-	From, To messages.Engine
-	Node     messages.Node
-	Cause    *messages.Cause
+type dropKey struct {
+	room     messages.RoomID
+	from, to messages.Engine
 }
 
-// Add begins to say a drop.
-func (d *Drops) Add(now time.Time, from messages.Engine, e Drop) {
-	if d.by == nil {
-		d.by = map[dropKey]*dropped{}
+type pendingDrop struct {
+	message    *ToPeer
+	due, until time.Time
+	pause      time.Duration
+}
+
+// NewDrops returns a Drops that knows no prefill instance.
+func NewDrops() *Drops { return &Drops{prefills: instances{}, pending: map[dropKey]*pendingDrop{}} }
+
+// Step handles a *Drop, a *pairing.Seen, a *FromPeer with a DroppedAck, or a Tick. It returns the messages to send.
+func (d *Drops) Step(now time.Time, ev Event) []*ToPeer {
+	d.out = nil
+	for len(d.recent) > 0 && (!now.Before(d.recent[0].until) || len(d.recent) >= dropsMost) {
+		d.recent = d.recent[1:]
 	}
-	for _, m := range e.Engines {
-		k := dropKey{e.Room, m.Engine}
-		if _, lost := d.lost[m.Engine]; !lost && d.by[k] == nil && len(d.by) < dropsMost {
-			d.by[k] = &dropped{from: from, node: m.Node, cause: e.Cause, due: now, pause: dropFirst, until: now.Add(dropKeep)}
+	switch ev := ev.(type) {
+	case *Drop:
+		d.recent = append(d.recent, recentDrop{ev, now.Add(dropKeep)})
+		for _, s := range d.Prefills() {
+			d.notify(now, ev, s, ev.Except)
+		}
+	case *pairing.Seen:
+		d.onSeen(now, ev)
+	case *FromPeer:
+		ack := ev.Body.(*messages.Room)
+		delete(d.pending, dropKey{ack.ID(), ack.GetTo().Engine(), ack.GetFrom().Engine()})
+	case Tick:
+		d.resend(now)
+	}
+	if len(d.pending) == 0 {
+		d.wake = time.Time{}
+	}
+	return d.out
+}
+
+// Deadline returns when the next Tick is due. It is the zero time if all drops are acknowledged.
+func (d *Drops) Deadline() time.Time { return d.wake }
+
+// Prefills returns the known prefill instances, sorted by name. A new engine needs them as events.
+func (d *Drops) Prefills() []*pairing.Seen {
+	return slices.SortedFunc(maps.Values(d.prefills), func(a, b *pairing.Seen) int { return cmp.Compare(a.Instance, b.Instance) })
+}
+
+func (d *Drops) onSeen(now time.Time, s *pairing.Seen) {
+	var before []messages.Member
+	if old := d.prefills[s.Instance]; old != nil {
+		before = old.Members
+	}
+	d.prefills.update(s)
+	maps.DeleteFunc(d.pending, func(k dropKey, _ *pendingDrop) bool { return k.to.Instance == s.Instance && !lists(s.Members, k.to) })
+	for _, r := range d.recent {
+		d.notify(now, r.Drop, s, before)
+	}
+}
+
+func lists(members []messages.Member, e messages.Engine) bool {
+	return slices.ContainsFunc(members, func(m messages.Member) bool { return m.Engine == e })
+}
+
+// notify starts sending a drop to the engines of an instance, if that instance may have the request.
+func (d *Drops) notify(now time.Time, drop *Drop, s *pairing.Seen, except []messages.Member) {
+	if name := d.prefills.named(drop.Prefill); name != "" && name != s.Instance {
+		return
+	}
+	for _, m := range s.Members {
+		if k := (dropKey{drop.Room, drop.From, m.Engine}); d.pending[k] == nil && !lists(except, m.Engine) && len(d.pending) < dropsMost {
+			body := messages.NewRoom(drop.Room, drop.From, m.Engine, &messages.Dropped{Cause: drop.Cause})
+			d.pending[k] = &pendingDrop{message: &ToPeer{Node: m.Node, Body: body}, due: now, until: now.Add(dropKeep), pause: dropFirst}
+			d.sendIfDue(now, d.pending[k])
 		}
 	}
 }
 
-// Acked ends the saying to an engine that has heard it.
-func (d *Drops) Acked(room uint64, by messages.Engine) { delete(d.by, dropKey{room, by}) }
-
-// Lost ends the saying to an engine that is gone. Rooms that fail by its end are dropped after it.
-func (d *Drops) Lost(now time.Time, e messages.Engine) {
-	maps.DeleteFunc(d.by, func(k dropKey, _ *dropped) bool { return k.to == e })
-	maps.DeleteFunc(d.lost, func(_ messages.Engine, at time.Time) bool { return now.Sub(at) >= dropKeep })
-	if d.lost == nil {
-		d.lost = map[messages.Engine]time.Time{}
-	}
-	d.lost[e] = now
-}
-
-// Seen has engines hear of drops, which may have been lost before.
-func (d *Drops) Seen(engines []messages.Member) {
-	for _, m := range engines {
-		delete(d.lost, m.Engine)
+func (d *Drops) resend(now time.Time) {
+	d.wake = time.Time{}
+	maps.DeleteFunc(d.pending, func(_ dropKey, p *pendingDrop) bool { return !now.Before(p.until) })
+	for _, k := range slices.SortedFunc(maps.Keys(d.pending), func(a, b dropKey) int {
+		return cmp.Or(compareIDs(a.room, b.room), compareEngines(a.from, b.from), compareEngines(a.to, b.to))
+	}) {
+		d.sendIfDue(now, d.pending[k])
 	}
 }
 
-// Due takes what is to be said now, in the order of rooms and engines.
-func (d *Drops) Due(now time.Time) []Said {
-	var out []Said
-	for k, x := range d.by {
-		if now.Before(x.due) {
-			continue
-		}
-		if !now.Before(x.until) {
-			delete(d.by, k)
-			continue
-		}
-		x.due, x.pause = now.Add(x.pause), min(2*x.pause, dropMost)
-		out = append(out, Said{Room: k.room, From: x.from, To: k.to, Node: x.node, Cause: x.cause})
-	}
-	slices.SortFunc(out, func(a, b Said) int {
-		return cmp.Or(cmp.Compare(a.Room, b.Room), cmp.Compare(a.To.Instance, b.To.Instance), a.To.Rank.Compare(b.To.Rank))
-	})
-	return out
+func compareEngines(a, b messages.Engine) int {
+	return cmp.Or(cmp.Compare(a.Instance, b.Instance), a.Rank.Compare(b.Rank), cmp.Compare(a.Incarnation, b.Incarnation))
 }
 
-// Deadline is when something is due next; the zero time for never.
-func (d *Drops) Deadline() time.Time {
-	var at time.Time
-	for _, x := range d.by {
-		if at.IsZero() || x.due.Before(at) {
-			at = x.due
-		}
+func (d *Drops) sendIfDue(now time.Time, p *pendingDrop) {
+	if !now.Before(p.due) {
+		p.due, p.pause = now.Add(p.pause), min(2*p.pause, dropMost)
+		d.out = append(d.out, p.message)
 	}
-	return at
+	// A Tick visits all pending drops, so Ticks stay at least dropFirst apart.
+	d.wake = earliest(d.wake, now.Add(max(p.due.Sub(now), dropFirst)))
 }

@@ -1,80 +1,88 @@
 package engine
 
 import (
-	"time"
-
-	"kvferry/kv"
 	"kvferry/messages"
+	"kvferry/pairing"
 	"kvferry/transfer"
+	"kvferry/transport/rdma"
 )
 
-// Effect is one thing that the actor around a Machine is to do, in order.
-type Effect interface{ effect() }
+// Effect is one thing to do after a step: a type of this file, or, from a Room, *RoomEffects or
+// transfer.ReadMeta. Effects are carried out in order. Those that travel on as messages (ToPeer,
+// FenceLink, Deliver, Drop) are pointers.
+type Effect any
 
+// Effects for the peer actors and the transport.
 type (
-	// Tell tells the engine.
-	Tell struct{ Word Word }
-
-	// BeginSend begins a room of a prefill engine, or gives one that a grant has opened its
-	// caller. A room that has ended before is answered with RoomEnded and RoomQuiet.
-	BeginSend struct {
-		Room   uint64
-		Prompt transfer.Prompt
+	// ToPeer is a message for a node, possibly this one. It is lost while the link is down.
+	ToPeer = pairing.SendTo
+	// FenceLink asks to end a generation. The zero Generation means the current one.
+	FenceLink struct {
+		Node       messages.Node
+		Generation rdma.Generation
+		Reason     string
 	}
-
-	// BeginReceive begins a room of a decode engine.
-	BeginReceive struct {
-		Room      uint64
-		Prefill   string
-		PrefillDP int
-		Prefix    uint64
-		At        kv.Placement
-		Prompt    transfer.Prompt
+	// Post starts a write. WriteDone or WriteNotTaken answers it.
+	Post struct {
+		transfer.Post
+		Tag      rdma.Tag
+		Receiver messages.Member
 	}
-
-	// Give gives a room an event.
-	Give struct {
-		Room  uint64
-		Event transfer.Event
+	// Quiesce ends the writes of a room. RoomQuiesced answers it.
+	Quiesce struct {
+		Room messages.RoomID
+		Tag  rdma.Tag
 	}
-
-	// Ask asks the first rank of a prefill DP rank whether it has a room; Found follows when
-	// it has, perhaps later.
-	Ask struct {
-		Room uint64
-		Of   messages.Member
+	// Install puts a grant in force for the writer's node. GrantInstalled answers it.
+	Install struct {
+		transfer.InstallGrant
+		Node messages.Node
 	}
-
-	// Offer tells decode engines, once, that a request has begun.
-	Offer struct {
-		Room   uint64
-		Prompt transfer.Prompt
-		To     []messages.Member
-	}
-
-	// Refuse has decode hear, when it asks for a room or if it has, that this prefill engine will
-	// not send it. Limit is the room's: so late decode may ask.
-	Refuse struct {
-		Room  uint64
-		Limit time.Duration
-		Cause *messages.Cause
-	}
-
-	// Drop tells every engine of prefill instances that decode will not grant a room, until
-	// they acknowledge it. There may be none. The engine answers for the room: its siblings
-	// may have it, and wait for the word of this one.
-	Drop struct {
-		Room    uint64
-		Engines []messages.Member
-		Cause   *messages.Cause
+	// Revoke closes a grant as far as the provider can. GrantRevoked answers it.
+	Revoke struct {
+		Room  messages.RoomID
+		Grant rdma.GrantID
 	}
 )
 
-func (Tell) effect()         {}
-func (BeginSend) effect()    {}
-func (BeginReceive) effect() {}
-func (Give) effect()         {}
-func (Ask) effect()          {}
-func (Offer) effect()        {}
-func (Refuse) effect()       {}
-func (Drop) effect()         {}
+// Effects within the engine and its node.
+type (
+	// StartRoom hands a Room to a new actor, which calls its Start method.
+	StartRoom struct{ Room *Room }
+	// Deliver carries events to a running Room.
+	Deliver struct {
+		Room   messages.RoomID
+		Events []transfer.Event
+	}
+	// StopRoom stops the actor of a closed room. RoomExited answers it.
+	StopRoom struct{ Room messages.RoomID }
+	// StampMeta writes the room's ID into a metadata row.
+	StampMeta struct {
+		Row  uint32
+		Room messages.RoomID
+	}
+	// ClearMeta zeroes a metadata row. Prefill's rows may be shorter and would leave old bytes in it.
+	ClearMeta struct{ Row uint32 }
+	// Callback runs a callback that the caller of a pooled engine supplied.
+	Callback func()
+	// Tell sends a notice to a naming engine.
+	Tell struct{ Word Word }
+	// Drop is an event for the node's Drops: decode has given up a request.
+	Drop struct {
+		Room    messages.RoomID
+		From    messages.Engine
+		Prefill Prefill
+		Cause   *messages.Cause
+		Except  []messages.Member // prefill engines that the room notifies itself
+	}
+	// Quarantined reports pages that stay blocked because their grants cannot be closed.
+	Quarantined struct {
+		Room   messages.RoomID
+		Pages  int
+		Reason string
+	}
+	// Ignored reports a message that was discarded. Why is one of a few fixed texts.
+	Ignored struct{ Why, Detail string }
+	// Replaced stops the engine because another incarnation takes its place.
+	Replaced struct{ Cause *messages.Cause }
+)

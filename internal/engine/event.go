@@ -1,89 +1,124 @@
 package engine
 
-import "kvferry/messages"
-
-// Event is one thing that happened to an engine. A Call is one, too.
-type Event interface{ event() }
-
-type (
-	// RoomGranted tells that all receivers of a room have given pages. (prefill)
-	RoomGranted struct{ Room uint64 }
-
-	// RoomEnded tells how a room ended. Its pages may still be touched.
-	RoomEnded struct {
-		Room    uint64
-		Outcome *messages.Outcome
-		Bytes   uint64
-		Value   string
-		Paired  bool // the instances worked together, so the other side knows
-	}
-
-	// RoomQuiet tells that nothing of a room touches its pages any more.
-	RoomQuiet struct{ Room uint64 }
-
-	// Seen is what is known of an instance on the other side. No engines: it is gone. (decode)
-	Seen struct {
-		Instance  string
-		Addresses []string // by which requests name it
-		DP        int      // its size
-		Engines   []messages.Member
-	}
-
-	// Fits tells that two instances work together; Unfit, that they do not, or with a nil
-	// Cause that this is not known any more; Apart, that they are not paired any more.
-	Fits  struct{ Pairing *messages.Pairing }
-	Unfit struct {
-		Prefill, Decode string
-		Cause           *messages.Cause
-		Reasons         []*messages.Reason
-	}
-	Apart struct {
-		Prefill, Decode string
-		Cause           *messages.Cause
-	}
-
-	// Waits tells why new rooms of a pair wait. Fits or Apart follows.
-	Waits struct{ Prefill, Decode, Why string }
-
-	// Found tells that a prefill engine has a room. (decode)
-	Found struct {
-		Room uint64
-		By   messages.Engine
-	}
-
-	// Offered tells that a prefill engine has begun a request. An engine that wants to know is
-	// told the same: it may ask for the request before its own one comes. (decode)
-	Offered struct {
-		Room   uint64
-		By     messages.Engine
-		Length uint64
-		Hash   string
-	}
-
-	// Freed tells that a room of an earlier attachment does not touch its pages any more.
-	Freed struct{ Handle Handle }
-
-	// Draining tells that the node leaves: no new room begins.
-	Draining struct{}
-
-	// Stopping is the end of the engine.
-	Stopping struct{ Cause *messages.Cause }
-
-	// Tick is the passing of time, at or after the machine's Deadline.
-	Tick struct{}
+import (
+	"kvferry/messages"
+	"kvferry/pairing"
+	"kvferry/transfer"
+	"kvferry/transport/rdma"
 )
 
-func (RoomGranted) event() {}
-func (RoomEnded) event()   {}
-func (RoomQuiet) event()   {}
-func (Seen) event()        {}
-func (Fits) event()        {}
-func (Unfit) event()       {}
-func (Apart) event()       {}
-func (Waits) event()       {}
-func (Found) event()       {}
-func (Offered) event()     {}
-func (Freed) event()       {}
-func (Draining) event()    {}
-func (Stopping) event()    {}
-func (Tick) event()        {}
+// Event is the input of a step: a caller's call, a type of this file, or one of PairUp, PairDown,
+// EngineLost, Seen, LinkSuspect and LinkLost of package pairing. Actors pass their messages in
+// unchanged, so events are pointers, except for the Call types and the empty structs.
+type Event any
+
+// Events from the peer actors and the registry.
+type (
+	// FromPeer is a message from a node.
+	FromPeer struct {
+		Node messages.Node
+		Body any
+	}
+	// LinkUp reports that a generation is up. Both sides have fenced all lower generations.
+	LinkUp struct {
+		Node       messages.Node
+		Address    string
+		Provider   string
+		Generation rdma.Generation
+	}
+	// LinkDown reports that a generation has ended. Another may follow.
+	LinkDown struct {
+		Node       messages.Node
+		Generation rdma.Generation
+		Cause      *messages.Cause
+	}
+	// LinkFenced reports that this node has fenced a generation; see pairing.FencedHere.
+	LinkFenced struct {
+		Node       messages.Node
+		Generation rdma.Generation
+		Open       []rdma.OpenGrant
+		Others     bool
+	}
+	// WritesLand reports periodically that writes to a node make progress.
+	WritesLand struct{ Node messages.Node }
+	// PairWaiting makes new rooms of a pair wait until PairUp or PairDown. Open rooms continue,
+	// and prefill still serves grants.
+	PairWaiting struct{ Prefill, Decode, Why string }
+	// PairUnfit reports that two instances are incompatible. A nil Cause withdraws the report.
+	PairUnfit struct {
+		Prefill, Decode string
+		Cause           *messages.Cause
+		Found           *pairing.PairUnfit // the detailed reasons; may be nil
+	}
+)
+
+// Events from the transport. They go to the Room while it runs, and to the Machine afterwards.
+type (
+	// WriteDone reports the outcome of a write.
+	WriteDone struct {
+		Room       messages.RoomID
+		Write      rdma.WriteID
+		Generation rdma.Generation
+		Outcome    rdma.Outcome
+		Err        error
+		Bytes      uint64
+		Arrivals   []rdma.Arrival
+	}
+	// WriteNotTaken returns a write because there is no session or its copies are malformed.
+	WriteNotTaken struct {
+		Room  messages.RoomID
+		Write rdma.WriteID
+		Err   error
+	}
+	// GrantInstalled reports that a grant is in force, or why it is not.
+	GrantInstalled struct {
+		Room  messages.RoomID
+		Grant rdma.GrantID
+		Err   error
+	}
+	// GrantArrived reports bytes that arrived under a grant.
+	GrantArrived struct {
+		Room       messages.RoomID
+		Grant      rdma.GrantID
+		Generation rdma.Generation
+		Arrival    rdma.Arrival
+		Bytes      uint64
+	}
+	// GrantRevoked answers a revoke. If the grant stays open, a second GrantRevoked follows when it closes.
+	GrantRevoked struct {
+		Room    messages.RoomID
+		Grant   rdma.GrantID
+		Closed  bool
+		Session uint64 // the number of the current generation with the writer; 0 if there is none
+	}
+)
+
+// Events about the engine itself and its rooms.
+type (
+	// RoomQuiesced reports that a room has no write in flight. It always goes to the Machine: the
+	// transport reports Unknown only once, and a room that crashed would lose it.
+	RoomQuiesced struct {
+		Room    messages.RoomID
+		Tag     rdma.Tag
+		Unknown []rdma.Generation // generations on which a write had an unknown outcome
+	}
+	// RoomEffects carries the effects of one step of a room that need the engine, in order.
+	RoomEffects struct {
+		Room    messages.RoomID
+		Effects []transfer.Effect
+
+		bytes, copies uint64 // see Room
+		elected       bool
+	}
+	// RoomExited hands a Room back after its actor has stopped or crashed. It must follow all
+	// RoomEffects of that room.
+	RoomExited struct{ Room *Room }
+	// Attached reports that the engine is in its roster and may take requests.
+	Attached struct{}
+	// Draining makes the engine refuse new requests.
+	Draining struct{}
+	// Stopped ends all requests. It is the last event, and no room runs any more.
+	Stopped struct{}
+	// Tick is due at a machine's Deadline.
+	Tick struct{}
+)

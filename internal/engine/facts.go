@@ -11,9 +11,9 @@ import (
 	"kvferry/messages"
 )
 
-// Facts are the facts of a model, in order, with those by which engines that name their own
-// pages work together only with one another, and only where rooms carry the same. A
-// long value is told by its start and its hash.
+// Facts returns the sorted facts of a model, plus those of a naming engine. Facts must be equal in
+// a pair, so naming engines pair only with each other, and only with equal settings. A long value is
+// replaced by its start, its length and its hash.
 func Facts(model []kv.Fact, valueBytes int, hashes bool) []kv.Fact {
 	hash := "none"
 	if hashes {

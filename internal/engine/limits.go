@@ -1,33 +1,119 @@
 package engine
 
-import "time"
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"time"
+)
+
+// Limits bounds what one engine holds. A zero field takes its default.
+type Limits struct {
+	// Rooms is how many rooms may be open at once. Each costs a few kilobytes. The default of
+	// 4096 is more than one engine decodes at once.
+	Rooms int
+
+	// Waiting is how many requests may wait for pages. Further ones are refused with "no
+	// capacity", so that the router learns of the overload at once.
+	Waiting int
+
+	// UnopenedRooms is how many rooms of a prefill engine may have a grant but no caller yet.
+	// They hold no pages.
+	UnopenedRooms int
+
+	// UnannouncedShare is the percentage of each decode pool (pages, slots, metadata rows) for
+	// rooms that have no pages at prefill yet. The rest stays available for rooms that do, so two
+	// full pools do not wait for each other.
+	UnannouncedShare int
+
+	// StalledShare is the percentage of each prefill pool that stalled requests may hold while
+	// another decode instance could use it. Stalled requests beyond it fail with "no capacity".
+	// 100 turns the bound off.
+	StalledShare int
+
+	// StallAfter is how long a decode queue must stand still before its requests count as stalled.
+	// A computed request also stalls if no decode engine asks for it within this time. The default
+	// of 1 s is far above the duration of a transfer, and far below the limits of callers.
+	StallAfter time.Duration
+
+	// Records is how many outcomes are kept for late messages and callers, and RecordsKeep for how
+	// long. A peer repeats a message for less than a minute.
+	Records     int
+	RecordsKeep time.Duration
+
+	// Wait is the time limit of a request that gives none.
+	Wait time.Duration
+}
+
+// Resolve returns l with defaults in the zero fields, or an error for fields that are out of range.
+func (l Limits) Resolve() (Limits, error) {
+	count := func(name string, n *int, byDefault, most int) error {
+		if *n = cmp.Or(*n, byDefault); *n < 1 || *n > most {
+			return fmt.Errorf("engine limits: %s is %d, want 1 to %d", name, *n, most)
+		}
+		return nil
+	}
+	duration := func(name string, d *time.Duration, byDefault time.Duration) error {
+		if *d = cmp.Or(*d, byDefault); *d < 0 {
+			return fmt.Errorf("engine limits: %s is %v, want more than 0", name, *d)
+		}
+		return nil
+	}
+	err := errors.Join(
+		count("Rooms", &l.Rooms, 4096, 1<<20),
+		count("Waiting", &l.Waiting, 4096, 1<<20),
+		count("UnopenedRooms", &l.UnopenedRooms, 1024, 1<<20),
+		count("UnannouncedShare", &l.UnannouncedShare, 75, 100),
+		count("StalledShare", &l.StalledShare, 75, 100),
+		count("Records", &l.Records, 65536, 1<<24),
+		duration("StallAfter", &l.StallAfter, time.Second),
+		duration("RecordsKeep", &l.RecordsKeep, 2*time.Minute),
+		duration("Wait", &l.Wait, 30*time.Second),
+	)
+	return l, err
+}
 
 const (
-	// RoomsMost is how many rooms an engine may have open at once: what an engine decodes at
-	// once is far below.
+	// RoomsMost is how many requests a naming engine may have open: far more than it decodes at once.
 	RoomsMost = 1 << 16
 
-	// HashBytesMost is how long the hash of a prompt may be: that of the longest hashes in use,
-	// of 512 bits.
+	// HashBytesMost is the maximum size of a prompt's hash. The longest hashes in use have 512 bits.
 	HashBytesMost = 64
 
-	// numbersMost is how many room numbers are remembered after their rooms have ended: some
-	// 50 bytes each. At 1,000 rooms a second it is 17 minutes, more than the limits that
-	// engines give.
+	// numbersMost is how many used room numbers are remembered, at about 50 bytes each. At 1,000
+	// rooms a second it covers 17 minutes, which is longer than the limits that engines give.
 	numbersMost = 1 << 20
 
-	// askEvery is how often prefill engines are asked about a room of which nobody said who
-	// computes it. They answer by themselves when they get it, so this is for lost messages
-	// and for instances that come later.
-	askEvery = 200 * time.Millisecond
+	// inquiryEvery is how often decode asks about a waiting request. Prefill reports changes by
+	// itself, so repeating only makes up for lost messages.
+	inquiryEvery = 200 * time.Millisecond
 
-	// pairedShown is how many paired instances a cause names: a name has up to 64 bytes, and people
-	// look for the one that they meant.
+	// inquiryPause is the shortest interval between two passes over the queue, and inquiriesMost
+	// is about how many messages one pass sends. Together they bound the cost of a long queue.
+	inquiryPause  = 20 * time.Millisecond
+	inquiriesMost = 64
+
+	// askedMost is how many rooms without a caller prefill remembers inquiries for. It equals the
+	// default length of a decode queue. Forgetting is safe, because decode asks again.
+	askedMost = 4096
+
+	// dropFirst is the delay before an unacknowledged drop is sent again. The delay doubles up to
+	// dropMost, as for the messages of rooms.
+	dropFirst = 200 * time.Millisecond
+	dropMost  = time.Second
+
+	// dropKeep is how long a drop is repeated. A prefill engine that does not answer for this long
+	// has been declared dead.
+	dropKeep = time.Minute
+
+	// dropsMost is how many drops a node keeps. Beyond it, prefill waits for its own limit.
+	dropsMost = 1 << 16
+
+	// pairedShown is how many paired instances an error lists. A name has up to 64 bytes.
 	pairedShown = 8
 
-	// factBytesMost is how long the value of a fact may be that nodes tell one another, as package
-	// pairing has it. Of a longer one people see the first factShown bytes: its hash and its length
-	// need room, too.
+	// factBytesMost is the longest value of a fact that package pairing accepts. A longer value is
+	// cut to factShown bytes, which leaves space for its length and hash.
 	factBytesMost = 256
 	factShown     = 160
 )

@@ -6,26 +6,38 @@ import (
 
 	"kvferry/kv"
 	"kvferry/messages"
+	"kvferry/pairing"
 	"kvferry/transfer"
+	"kvferry/transport/rdma"
 )
 
-// Config is what a Machine knows of its engine.
+// Config describes the engine of a Machine.
 type Config struct {
-	Self       messages.Engine
-	Role       messages.Role
-	Pools      []kv.Pool
-	Slots      uint32 // 0: the engine keeps no state
-	ValueBytes int    // that travel by value with each room
-	Hashes     bool   // rooms have the hash of their prompts
-	Offers     bool   // decode hears of requests that prefill has begun
-	Layers     int    // the engine's last one is below this number; 0: not known
+	Self     messages.Engine
+	Role     messages.Role
+	Layout   *kv.Instance
+	MetaRows uint32
+	Limits   Limits          // resolved
+	Rooms    transfer.Limits // resolved
+	Naming   *Naming         // nil for a pooled engine
 
-	// Held are rooms of an earlier attachment of the same memory that may still touch pages,
-	// in the order in which they came. Freed follows for each.
+	NewTag     func() uint64       // returns a number that is unique within the node
+	NewGrantID func() rdma.GrantID // called by rooms, so it must be safe for concurrent use
+}
+
+// Naming holds the settings of an engine that names its own pages.
+type Naming struct {
+	ValueBytes int  // size of the Value of a last chunk
+	Hashes     bool // requests carry the hash of their prompt
+	Offers     bool // prefill sends Offered notices, and decode passes them on
+	Layers     int  // one more than the engine's last layer; 0 if unknown
+
+	// Held lists, oldest first, the rooms of an earlier attachment that may still touch this
+	// memory. A Freed call follows for each.
 	Held []Held
 }
 
-// Held is the pages of a room that are not quiet.
+// Held lists the pages of a room that is not quiet.
 type Held struct {
 	Handle Handle
 	Pages  []kv.PoolTable
@@ -35,281 +47,179 @@ type Held struct {
 //
 // Invariants, after every Step:
 //
-//  1. byHandle and byNumber have the same rooms; each is told Complete once, or Failed and
-//     then Quiet once, and is then forgotten.
-//  2. No two rooms of a decode engine may write one page; a room keeps its pages until it is
-//     quiet.
-//  3. Quiet is told only after RoomQuiet, or for a room that never began.
-//  4. A decode room that ends before the other side could know of it is dropped there.
+//  1. Every request gets exactly one result.
+//  2. A page that a room may write has one owner. It is free only when the room has released it
+//     and, in a pooled engine, the caller has freed it.
+//  3. A crashed room releases its pages only after its writes are quiesced and its grants closed.
+//  4. An outcome is recorded before any message carries it.
+//  5. When a request fails, the other side is notified, whether or not the two have met.
+//  6. A request's time limit counts from its call, wherever it waits.
 type Machine struct {
+	*Router[*entry]
 	config Config
 	now    time.Time
-	out    []Effect
+	wake   time.Time // when the next Tick is due
 
-	byHandle map[Handle]*room
-	byNumber map[uint64]*room
-	numbers  numbers
-	pages    pages
+	attached, draining bool
 
-	// Of a decode engine: who may compute its rooms, by instance.
-	prefills map[string]*prefill
-	looking  map[uint64]*room // rooms of which nobody said who computes them
-	askAt    time.Time        // when prefill is asked for them again; zero: there are none
-	late     []late           // drops, for instances that are seen later
+	requests map[messages.RoomID]*request
+	queue    Waiting[*request] // requests without a room: they wait for pages, or look for their prefill
+	pools    *Pools
 
-	// Of a prefill engine: the decode instances that it is paired with.
-	decodes map[string][]messages.Member
+	// Naming engines only.
+	handles map[Handle]*request
+	numbers numbers
+	pages   pages
 
-	draining, stopping bool
+	// Decode only.
+	votes       *transfer.EarlyVotes
+	prefills    instances
+	unannounced Claim     // held by rooms that have no pages at prefill yet
+	moved       time.Time // when the queue last advanced
+
+	// Prefill only.
+	unopened   int                            // rooms without a caller
+	asked      map[messages.RoomID][]*inquiry // requests that wait at decode engines
+	backlogged map[replica]time.Time          // decode replicas that take no requests, and when that report expires
+	boundUntil time.Time                      // StalledShare applies until then, even if no request waits
 }
 
-// room is one room that the engine has named.
-type room struct {
-	handle Handle
-	number uint64
-	prompt transfer.Prompt
-	begun  bool // package transfer has it
-	ended  bool // Complete or Failed was told
-	failed bool
-	quiet  bool
-
-	// Of a prefill room.
-	tables []kv.PoolTable // of all chunks so far
-	tokens uint64         // that are computed
-	any    bool           // a chunk has come
-
-	// Of a decode room.
-	from   Prefill
-	prefix uint64
-	at     kv.Placement
-	holds  []kv.PoolTable // what pages knows of it
-	// While nobody said who computes it:
-	lookUntil time.Time
-	asked     bool
-}
-
-// New makes the machine of an engine that is attached.
+// New returns the machine of an engine that is being attached.
 func New(c Config) *Machine {
+	slots, _ := c.Layout.Slots(c.Self.Rank)
 	m := &Machine{
-		config: c, byHandle: map[Handle]*room{}, byNumber: map[uint64]*room{},
-		pages: pages{pools: c.Pools, slots: c.Slots}, prefills: map[string]*prefill{}, looking: map[uint64]*room{}, decodes: map[string][]messages.Member{},
+		Router: NewRouter[*entry](c.Self, c.Role, c.Limits), config: c,
+		requests: map[messages.RoomID]*request{}, pools: NewPools(c.Layout, c.Self.Rank, c.MetaRows),
+		handles: map[Handle]*request{}, pages: pages{pools: c.Layout.Pools(c.Self.Rank), slots: slots},
+		votes: transfer.NewEarlyVotes(c.Rooms), prefills: instances{},
+		asked: map[messages.RoomID][]*inquiry{}, backlogged: map[replica]time.Time{},
 	}
-	for _, h := range c.Held {
-		r := &room{handle: h.Handle, begun: true, ended: true, failed: true, holds: h.Pages}
-		m.byHandle[h.Handle] = r
-		if m.pages.take(h.Handle, h.Pages) != nil { // sources, or the pages of a room that never began
-			r.holds = nil
-		}
+	if c.Naming != nil {
+		m.inherit(c.Naming.Held)
 	}
 	return m
 }
 
-// Step takes one event at a time that never goes back, and returns what is to be done, in
-// order.
+// Step handles one event and returns the effects. now must never go backwards.
 func (m *Machine) Step(now time.Time, ev Event) []Effect {
-	m.now, m.out = now, nil
+	m.now = now
 	switch ev := ev.(type) {
-	case Open:
-		m.onOpen(ev)
-	case Chunk:
-		m.onChunk(ev)
-	case Receive:
-		m.onReceive(ev)
-	case Abort:
-		m.onAbort(ev)
-	case RoomGranted:
-		if r := m.byNumber[ev.Room]; r != nil && !r.ended {
-			m.tell(Granted{r.handle})
-		}
-	case RoomEnded:
-		m.onEnded(ev)
-	case RoomQuiet:
-		if r := m.byNumber[ev.Room]; r != nil {
-			m.quiet(r)
-		}
-	case Freed:
-		if r := m.byHandle[ev.Handle]; r != nil && r.number == 0 {
-			m.quiet(r)
-		}
-	case Seen:
-		m.onSeen(ev)
-	case Fits:
-		m.onFits(ev)
-	case Unfit:
-		m.onUnfit(ev)
-	case Apart:
-		m.onApart(ev)
-	case Waits:
-		m.tell(Pair{Prefill: ev.Prefill, Decode: ev.Decode, Reasons: []*messages.Reason{{Field: "link", Text: ev.Why}}})
-	case Found:
-		m.onFound(ev)
-	case Offered:
-		if m.config.Offers && !m.draining && m.byNumber[ev.Room] == nil && len(ev.Hash) <= HashBytesMost {
-			m.tell(ev)
-		}
+	case *OpenSend, *OpenReceive, *SendChunk, *AbortRoom, *FreePages:
+		m.onPooledCall(ev)
+	case Call:
+		m.onNamingCall(ev)
+	case *FromPeer:
+		m.onMessage(ev)
+	case *RoomEffects:
+		m.onRoomEffects(ev)
+	case *RoomExited:
+		m.onRoomExited(ev.Room)
+	case *RoomQuiesced:
+		m.onQuiesced(ev)
+	case *GrantRevoked:
+		m.onRevoked(ev)
+	case *WriteDone, *WriteNotTaken, *GrantInstalled, *GrantArrived: // their room no longer runs
+	case Attached:
+		m.attached = true
 	case Draining:
 		m.draining = true
-	case Stopping:
-		m.onStopping(ev)
-	case Tick: // time is looked at below
+	case Stopped:
+		m.onStopped()
+	case Tick:
+		m.onTick()
 	default:
-		panic(fmt.Sprintf("engine %s: event %T", m.config.Self, ev))
-	}
-	m.look()
-	return m.out
-}
-
-// Deadline is when the next Tick is due; the zero time for never.
-func (m *Machine) Deadline() time.Time {
-	at := m.askAt
-	for _, r := range m.looking {
-		if r.lookUntil.Before(at) {
-			at = r.lookUntil
+		if !m.OnLink(ev) {
+			m.emit(Ignored{"the engine does not know the event", fmt.Sprintf("%T", ev)})
 		}
+		m.onPeers(ev)
 	}
-	return at
+	m.serve()
+	return m.Flush()
 }
 
-// Rooms is how many rooms are open, and Pages how many pages they may write.
-func (m *Machine) Rooms() int { return len(m.byHandle) }
+// Deadline returns when the next Tick is due, or the zero time.
+func (m *Machine) Deadline() time.Time { return m.wake }
 
-// Pages is how many pages of a decode engine rooms may write.
-func (m *Machine) Pages() int { return m.pages.held() }
+// Idle reports whether no room is open and no request waits for pages.
+func (m *Machine) Idle() bool { return len(m.Rooms) == 0 && (m.naming() || m.queue.Len() == 0) }
 
-func (m *Machine) emit(e Effect) { m.out = append(m.out, e) }
+func (m *Machine) naming() bool { return m.config.Naming != nil }
 
-func (m *Machine) tell(w Word) { m.emit(Tell{w}) }
+// wakeBy schedules a Tick no later than at. The zero time schedules none.
+func (m *Machine) wakeBy(at time.Time) { m.wake = earliest(m.wake, at) }
 
-func (m *Machine) cause(kind messages.CauseKind, format string, args ...any) *messages.Cause {
-	return messages.NewCause(kind, fmt.Sprintf(format, args...), m.config.Self.String())
+// wakeFrom is wakeBy for work that may be batched: the Tick is at least inquiryPause away.
+func (m *Machine) wakeFrom(at time.Time) { m.wakeBy(m.now.Add(max(at.Sub(m.now), inquiryPause))) }
+
+// earliest returns the earlier of two times, where the zero time means never.
+func earliest(a, b time.Time) time.Time {
+	if a.IsZero() || !b.IsZero() && b.Before(a) {
+		return b
+	}
+	return a
 }
 
-// refuse answers a call that begins no room: nothing of it is ever touched.
-func (m *Machine) refuse(h Handle, cause *messages.Cause) {
-	m.tell(Failed{h, cause})
-	m.tell(Quiet{h})
-}
-
-// admit makes a room of a call. A nil room with a cause: the call is refused, and the other
-// side may wait for the room. Without one: the engine was told already, and the number or the
-// handle is another room's.
-func (m *Machine) admit(h Handle, number uint64, prompt transfer.Prompt) (*room, *messages.Cause) {
-	protocol := messages.CauseKind_CAUSE_PROTOCOL
-	if r := m.byHandle[h]; r != nil {
-		m.tell(Broken{fmt.Sprintf("handle %d names room %d already, and would name room %d: an engine never repeats a handle", h, r.number, number)})
-		return nil, nil
+func (m *Machine) onTick() {
+	m.wake = time.Time{}
+	for _, q := range m.queue.Expired(m.now) {
+		m.abort(q, m.timedOut(q))
 	}
-	if m.used(number, prompt.Limit) {
-		m.refuse(h, m.cause(protocol, "room %d was used before: a room number is used once", number))
-		return nil, nil
-	}
-	var cause *messages.Cause
-	switch {
-	case m.draining:
-		cause = m.cause(messages.CauseKind_CAUSE_DETACHED, "the node is leaving and takes no new rooms")
-	case len(m.byHandle) >= RoomsMost:
-		cause = m.cause(messages.CauseKind_CAUSE_NO_CAPACITY, "%d rooms are open, the limit is %d", len(m.byHandle), RoomsMost)
-	case prompt.Length == 0 || prompt.Length > transfer.LengthMost:
-		cause = m.cause(protocol, "length is %d, want 1 to %d", prompt.Length, uint64(transfer.LengthMost))
-	case m.config.Hashes && prompt.Hash == "":
-		cause = m.cause(protocol, "hash is missing, and the engine said that it gives one")
-	}
-	if cause != nil {
-		m.numbers.add(m.now, number) // the other side hears that it failed
-		return nil, cause
-	}
-	if !m.config.Hashes {
-		prompt.Hash = ""
-	}
-	r := &room{handle: h, number: number, prompt: prompt}
-	m.byHandle[h], m.byNumber[number] = r, r
-	return r, nil
-}
-
-// used reports whether a room number is another room's, or was. limit is that of the room that
-// would have it.
-func (m *Machine) used(number uint64, limit time.Duration) bool {
-	return m.byNumber[number] != nil || m.numbers.used(m.now, number, limit)
-}
-
-// onEnded tells the engine how a room ended. Of a failed one the pages may still be touched.
-func (m *Machine) onEnded(ev RoomEnded) {
-	r := m.byNumber[ev.Room]
-	if r == nil || r.ended {
-		return
-	}
-	if ev.Outcome.GetComplete() {
-		r.ended = true
-		m.tell(Complete{r.handle, ev.Bytes, ev.Value})
+	if m.prefill {
+		m.shed()
 	} else {
-		// An engine that is lost may be there again, with the room: it was not paired with that.
-		lost := ev.Outcome.GetCause().GetKind() == messages.CauseKind_CAUSE_PEER_LOST
-		if m.config.Role == messages.Role_ROLE_DECODE && (!ev.Paired || m.stopping || lost) {
-			m.drop(r.number, r.from, ev.Outcome.GetCause())
-		}
-		m.fail(r, ev.Outcome.GetCause())
+		m.inquire()
 	}
-	m.forget(r)
+	m.wakeBy(m.queue.Due())
 }
 
-// fail tells that a room does not complete.
-func (m *Machine) fail(r *room, cause *messages.Cause) {
-	r.ended, r.failed = true, true
-	m.tell(Failed{r.handle, cause})
+// onPeers applies a change of the other instances to the requests. The Router has applied it to the rooms.
+func (m *Machine) onPeers(ev Event) {
+	switch ev := ev.(type) {
+	case *pairing.PairUp:
+		m.onPair(Pair{Prefill: ev.Pairing.Prefill, Decode: ev.Pairing.Decode, Ready: true})
+	case *PairWaiting:
+		m.onPair(Pair{Prefill: ev.Prefill, Decode: ev.Decode, Reasons: []*messages.Reason{{Field: "link", Text: ev.Why}}})
+	case *pairing.PairDown:
+		m.onPair(Pair{Prefill: ev.Prefill, Decode: ev.Decode, Reasons: []*messages.Reason{{Field: "roster", Text: ev.Cause.GetText()}}})
+	case *PairUnfit:
+		pair := Pair{Prefill: ev.Prefill, Decode: ev.Decode}
+		if ev.Found != nil {
+			pair.Reasons = ev.Found.Reasons
+		}
+		if ev.Cause != nil {
+			m.onPair(pair)
+		}
+	case *pairing.Seen:
+		m.onSeen(ev)
+	case *pairing.EngineLost:
+		m.onContactLost(ev)
+	}
 }
 
-// quiet takes that a room does not touch its pages any more.
-func (m *Machine) quiet(r *room) {
-	r.quiet = true
-	m.forget(r)
-}
-
-// forget ends a room that has ended and is quiet: its pages are the engine's.
-func (m *Machine) forget(r *room) {
-	if !r.ended || !r.quiet {
+func (m *Machine) onPair(p Pair) {
+	if _, ours := m.peerIn(p.Prefill, p.Decode); !ours {
 		return
 	}
-	m.pages.give(r.holds)
-	delete(m.byHandle, r.handle)
-	if r.number != 0 {
-		delete(m.byNumber, r.number)
-		m.numbers.add(m.now, r.number)
+	if m.naming() {
+		m.emit(Tell{p})
 	}
-	if r.failed {
-		m.tell(Quiet{r.handle})
-	}
+	m.findAll()
 }
 
-// onAbort gives a room up.
-func (m *Machine) onAbort(a Abort) {
-	cause := m.cause(messages.CauseKind_CAUSE_ABORTED, "%s", a.Reason)
-	r := m.byHandle[a.Handle]
-	switch {
-	case r == nil && a.Room != 0:
-		if m.used(a.Room, 0) { // the engine had asked for it, or has opened it
-			return
+// onStopped fails all requests. No page is released: the supervisor first has to end what the
+// rooms had in flight.
+func (m *Machine) onStopped() {
+	m.draining = true
+	cause := m.cause(messages.CauseKind_CAUSE_DETACHED, "engine %s was detached", m.self)
+	for _, q := range m.queue.Remove(func(*request) bool { return true }) {
+		m.abort(q, cause)
+	}
+	for r := range m.Each {
+		if r.Outcome == nil {
+			r.Outcome = &messages.Outcome{Cause: cause}
 		}
-		m.numbers.add(m.now, a.Room)
-		if m.config.Role == messages.Role_ROLE_DECODE {
-			m.drop(a.Room, a.Prefill, cause)
-		} else {
-			m.emit(Refuse{a.Room, 0, cause})
-		}
-	case r == nil || r.ended: // it was told how the room ended
-	case r.begun:
-		m.emit(Give{r.number, transfer.Abort{Cause: cause}})
-	default:
-		m.giveUp(r, cause)
+		m.drop(r.ID, r.from, r.Outcome.GetCause(), nil)
+		m.finish(r.request, &Ended{Outcome: r.Outcome})
 	}
-}
-
-// onStopping tells prefill of the rooms that it would wait for.
-func (m *Machine) onStopping(ev Stopping) {
-	if m.config.Role != messages.Role_ROLE_DECODE {
-		return
-	}
-	m.stopping = true // rooms that have begun end now, each with RoomEnded
-	for _, r := range m.lookedFor() {
-		m.giveUp(r, ev.Cause)
-	}
+	m.wake = time.Time{}
 }

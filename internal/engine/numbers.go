@@ -2,17 +2,17 @@ package engine
 
 import "time"
 
-// numbers remembers which room numbers were used, each after the end of its room for as long
-// as the longest limit that any room had: so long another side may still speak of it.
+// numbers remembers the room numbers of ended requests. It keeps each for the longest time limit
+// seen so far, because the other side may still send messages about the room for that long.
 //
-// Invariant: order has each number of by once, in the order in which their rooms ended.
+// Invariant: order lists each key of by once, oldest first.
 type numbers struct {
 	by    map[uint64]time.Time // when the room ended
 	order []uint64
 	keep  time.Duration
 }
 
-// used reports whether a number was used. limit is that of the room that would have it.
+// used reports whether a number is remembered. limit is the new request's time limit.
 func (n *numbers) used(now time.Time, number uint64, limit time.Duration) bool {
 	n.keep = max(n.keep, limit)
 	for len(n.order) > 0 && (now.Sub(n.by[n.order[0]]) >= n.keep || len(n.order) >= numbersMost) {
@@ -23,7 +23,7 @@ func (n *numbers) used(now time.Time, number uint64, limit time.Duration) bool {
 	return used
 }
 
-// add remembers a number that was not used, at the end of its room.
+// add remembers the number of a request that has ended.
 func (n *numbers) add(now time.Time, number uint64) {
 	if n.by == nil {
 		n.by = map[uint64]time.Time{}

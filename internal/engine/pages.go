@@ -8,27 +8,27 @@ import (
 	"kvferry/kv"
 )
 
-// pages is who may write which page of a decode engine. Page numbers are of a pool, and
-// pools are told apart by their window.
+// pages tracks which request may write each page of a naming decode engine. Each pool numbers its
+// own pages, and its window identifies the pool.
 //
 // Invariant: a page has at most one owner.
 type pages struct {
 	pools []kv.Pool
-	slots uint32     // of the state; 0: there is none
-	owner [][]Handle // by pool and page, the slots last; 0: free. Made when the first is taken
+	slots uint32     // 0 if the model has no state
+	owner [][]Handle // by pool and page, with the slots last; 0 means free; allocated on first use
 }
 
-// SlotsWindow stands for the slots where tables are taken and given.
+// SlotsWindow is the window of a table that lists state slots instead of pages.
 const SlotsWindow = math.MaxUint64
 
-// Holds returns what the room of a call may write, as Held has it: of the pages that the call
-// names, those that the room needs, and its slot. Pools and slots are the engine's.
+// Holds returns the pages and the slot that the room of a call may write, in the form of Held.Pages.
+// pools and slots describe the engine.
 func Holds(pools []kv.Pool, slots uint32, q Receive) ([]kv.PoolTable, error) {
 	_, holds, err := (&pages{pools: pools, slots: slots}).holds(q)
 	return holds, err
 }
 
-// holds returns the part of the call's tables that the room needs, without and with the slot.
+// holds returns the pages that the room of a call needs, and the same list with the slot added.
 func (p *pages) holds(q Receive) (tables, all []kv.PoolTable, err error) {
 	if q.Prefix > q.Length {
 		return nil, nil, fmt.Errorf("prefix is %d, want at most the length %d", q.Prefix, q.Length)
@@ -42,7 +42,7 @@ func (p *pages) holds(q Receive) (tables, all []kv.PoolTable, err error) {
 	return tables, append(slices.Clone(tables), kv.PoolTable{Window: SlotsWindow, PageTable: kv.PageTable{Pages: []uint32{q.Slot}}}), nil
 }
 
-// at is the index of a pool, or of the slots.
+// at returns the index of a window in p.owner, or -1.
 func (p *pages) at(window uint64) int {
 	if window == SlotsWindow {
 		return len(p.pools)
@@ -50,7 +50,7 @@ func (p *pages) at(window uint64) int {
 	return slices.IndexFunc(p.pools, func(q kv.Pool) bool { return q.Window == window })
 }
 
-// size is how many pages a pool has, or how many slots there are.
+// size returns the number of pages or slots at an index of p.owner.
 func (p *pages) size(at int) uint32 {
 	if at == len(p.pools) {
 		return p.slots
@@ -58,8 +58,8 @@ func (p *pages) size(at int) uint32 {
 	return p.pools[at].Pages
 }
 
-// trim returns the part of tables that a room needs for the tokens [prefix, length): a table
-// may begin earlier and end later. It says why tables do not have it.
+// trim cuts tables down to the pages for the tokens [prefix, length). It returns an error if one is
+// missing or out of range.
 func (p *pages) trim(tables []kv.PoolTable, prefix, length uint64) ([]kv.PoolTable, error) {
 	for _, t := range tables {
 		if p.at(t.Window) < 0 {
@@ -103,7 +103,7 @@ func windowText(w uint64) string {
 	return fmt.Sprintf(" of window %d", w)
 }
 
-// taken is a page that another room may write.
+// taken describes a page that already has an owner.
 type taken struct {
 	window uint64
 	page   uint32
@@ -117,8 +117,8 @@ func (t *taken) String() string {
 	return fmt.Sprintf("page %d%s", t.page, windowText(t.window))
 }
 
-// take makes a room the owner of pages, of all or of none. A page that the room names twice
-// counts as taken by itself. Pages are below those of their pools.
+// take makes a request the owner of all the pages, or of none and returns the first conflict. A page
+// that is listed twice conflicts with itself. The page numbers must be in range.
 func (p *pages) take(h Handle, tables []kv.PoolTable) *taken {
 	if p.owner == nil {
 		p.owner = make([][]Handle, len(p.pools)+1)
@@ -151,15 +151,16 @@ func (p *pages) give(tables []kv.PoolTable) {
 	}
 }
 
-// held is how many pages have an owner.
-func (p *pages) held() int {
-	n := 0
-	for _, pool := range p.owner {
+// held returns how many pages and how many slots have an owner.
+func (p *pages) held() (pages, slots uint32) {
+	for at, pool := range p.owner {
 		for _, h := range pool {
-			if h != 0 {
-				n++
+			if h != 0 && at == len(p.pools) {
+				slots++
+			} else if h != 0 {
+				pages++
 			}
 		}
 	}
-	return n
+	return pages, slots
 }

@@ -16,12 +16,9 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// killAfter has a room's actor panic right after it handled a message that its engine
-// had sent. The room runs in the engine's goroutine, so what it asked for is in the
-// engine's mailbox when its Terminated comes, and Terminated is a system message: it
-// overtakes.
-func killAfter(engine string, when func(any) bool) func(*node.Config) {
-	killed := &atomic.Bool{}
+// killAfter makes a room's actor panic right after it has handled a message. Its Terminated is a
+// system message, and may overtake what the room has sent to its engine.
+func killAfter(engine string, when func(any) bool, killed *atomic.Bool) func(*node.Config) {
 	middleware := func(next actor.ReceiverFunc) actor.ReceiverFunc {
 		return func(c actor.ReceiverContext, e *actor.MessageEnvelope) {
 			if strings.Contains(c.Self().GetId(), engine) && strings.Contains(c.Self().GetId(), "/room-") && when(e.Message) && killed.CompareAndSwap(false, true) {
@@ -43,13 +40,14 @@ func TestWhatADeadRoomAskedForComesBeforeItsEnd(t *testing.T) {
 		when   func(any) bool
 	}{
 		"sender at its grant":         {"p-dp0-pp0-cp0-tp0", roomEvent[transfer.Received]}, // its effects: GrantAck, Post
-		"sender at its last landing":  {"p-dp0-pp0-cp0-tp0", roomEvent[transfer.Written]},  // Done
-		"receiver at its pairing":     {"d-dp0-pp0-cp0-tp0", roomEvent[transfer.Paired]},   // InstallGrant
-		"receiver at its last revoke": {"d-dp0-pp0-cp0-tp0", roomEvent[transfer.Revoked]},  // Record, Finish, Send outcome
+		"sender at its last landing":  {"p-dp0-pp0-cp0-tp0", is[*actors.WriteDone]},        // Done
+		"receiver at its pairing":     {"d-dp0-pp0-cp0-tp0", is[*actor.Started]},           // InstallGrant
+		"receiver at its last revoke": {"d-dp0-pp0-cp0-tp0", is[*actors.GrantRevoked]},     // Record, Finish, Send outcome
 	} {
 		t.Run(name, func(t *testing.T) {
 			harness.Test(t, func(t *testing.T, w *harness.Cluster) {
-				plant := killAfter(kill.engine, kill.when)
+				var killed atomic.Bool
+				plant := killAfter(kill.engine, kill.when, &killed)
 				var spies []*harness.Spy
 				w.Config = func(host string, c *node.Config) {
 					plant(c)
@@ -68,6 +66,9 @@ func TestWhatADeadRoomAskedForComesBeforeItsEnd(t *testing.T) {
 					t.Errorf("two outcomes: prefill %v (%s) %v, decode %v (%s) %v", sent.Complete, sent.Cause, err, got.Complete, got.Cause, err2)
 				}
 				t.Logf("prefill %+v; decode %+v", sent, got)
+				if !killed.Load() {
+					t.Error("nothing was killed")
+				}
 				r.Free()
 				s.Free()
 				time.Sleep(3 * time.Minute)

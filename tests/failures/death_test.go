@@ -1,26 +1,30 @@
 package failures
 
 import (
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"kvferry/actors"
+	"kvferry/internal/engine"
 	"kvferry/kv"
 	"kvferry/node"
 	"kvferry/tests/harness"
 	"kvferry/transfer"
 )
 
-// roomEvent says whether a message is this event of a room.
-func roomEvent[T transfer.Event](m any) bool {
-	e, ok := m.(*actors.RoomEvent)
-	if !ok {
-		return false
-	}
-	_, ok = e.Event.(T)
+// is reports whether a message has a type.
+func is[T any](m any) bool {
+	_, ok := m.(T)
 	return ok
+}
+
+// roomEvent reports whether a message from an engine to its room has an event of a type.
+func roomEvent[T transfer.Event](m any) bool {
+	d, ok := m.(*engine.Deliver)
+	return ok && slices.ContainsFunc(d.Events, func(ev transfer.Event) bool { return is[T](ev) })
 }
 
 // A room's actor that dies never comes back empty: its engine ends what it had in
@@ -32,11 +36,11 @@ func TestDeadRoomActorEndsItsRoomAndFreesItsPages(t *testing.T) {
 		when func(any) bool
 	}{
 		"sender with a grant":       {"10.0.0.1", roomEvent[transfer.Received]},
-		"sender with writes landed": {"10.0.0.1", roomEvent[transfer.Written]},
+		"sender with writes landed": {"10.0.0.1", is[*actors.WriteDone]},
 		"sender at its chunk":       {"10.0.0.1", roomEvent[transfer.Chunk]},
-		"receiver with a grant":     {"10.0.0.3", roomEvent[transfer.GrantInstalled]},
-		"receiver with arrivals":    {"10.0.0.3", roomEvent[transfer.Arrived]},
-		"receiver at its revoke":    {"10.0.0.3", roomEvent[transfer.Revoked]},
+		"receiver with a grant":     {"10.0.0.3", is[*actors.GrantInstalled]},
+		"receiver with arrivals":    {"10.0.0.3", is[*actors.GrantArrived]},
+		"receiver at its revoke":    {"10.0.0.3", is[*actors.GrantRevoked]},
 	} {
 		t.Run(name, func(t *testing.T) {
 			harness.Test(t, func(t *testing.T, w *harness.Cluster) {
@@ -75,7 +79,7 @@ func TestDeadEngineActorIsADetach(t *testing.T) {
 		plant, killed := harness.PanicOnce(func(id string) bool {
 			return strings.Contains(id, "/engines/d-dp0-pp0-cp0-tp0") && !strings.Contains(id, "/room-")
 		}, func(m any) bool {
-			_, ok := m.(*actors.GrantArrived)
+			_, ok := m.(*actors.RoomEffects)
 			return ok
 		})
 		w.Config = func(_ string, c *node.Config) { plant(c) }

@@ -198,7 +198,8 @@ func stress(t *testing.T, seed uint64) {
 // kill lets the actor of a room panic, before or after it handled a message.
 func (c *chaos) kill(next actor.ReceiverFunc) actor.ReceiverFunc {
 	return func(ctx actor.ReceiverContext, e *actor.MessageEnvelope) {
-		if _, ok := e.Message.(*actors.RoomEvent); !ok || !c.on.Load() || !c.chance(c.kills) {
+		_, lifecycle := e.Message.(actor.AutoReceiveMessage)
+		if !strings.Contains(ctx.Self().GetId(), "/room-") || lifecycle || !c.on.Load() || !c.chance(c.kills) {
 			next(ctx, e)
 			return
 		}

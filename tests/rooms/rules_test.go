@@ -240,7 +240,7 @@ func TestAbortOfAWaitingRoomThatAGrantOpened(t *testing.T) {
 func TestAttachAgainWaitsForTheEndOfTheOldEngine(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		plant, killed := harness.PanicOnce(harness.EngineActor("d-dp0-pp0-cp0-tp0"), func(m any) bool {
-			_, ok := m.(*actors.GrantArrived)
+			_, ok := m.(*actors.RoomEffects)
 			return ok
 		})
 		w.Config = func(host string, c *node.Config) {

@@ -1,0 +1,85 @@
+package actors
+
+import (
+	"time"
+
+	"kvferry/internal/engine"
+	"kvferry/kv"
+	"kvferry/pairing"
+)
+
+// Calls to an engine and their results. Run "go doc kvferry/internal/engine NAME" for the fields.
+type (
+	Handle       = engine.Handle // take one from Env.NextID for each request
+	OpenSend     = engine.OpenSend
+	OpenReceive  = engine.OpenReceive
+	SendChunk    = engine.SendChunk
+	AbortRoom    = engine.AbortRoom
+	FreePages    = engine.FreePages
+	Opened       = engine.Opened
+	Ended        = engine.Ended
+	RefusedError = engine.RefusedError
+	Holding      = engine.Holding
+	EngineLimits = engine.Limits
+)
+
+// Events and effects of the state machines that travel between actors unchanged.
+type (
+	// To a peer actor.
+	ToPeer    = engine.ToPeer
+	FenceLink = engine.FenceLink
+	ProbeNode = pairing.ProbeNode
+
+	// From a peer actor.
+	FromPeer    = engine.FromPeer
+	LinkUp      = engine.LinkUp
+	LinkDown    = engine.LinkDown
+	LinkFenced  = engine.LinkFenced
+	WritesLand  = engine.WritesLand
+	LinkSuspect = pairing.LinkSuspect
+	LinkLost    = pairing.LinkLost
+	NodeProbed  = pairing.NodeProbed
+
+	// Between the registry and the engines.
+	DetachEngine = pairing.Detach
+	PairUp       = pairing.PairUp
+	PairDown     = pairing.PairDown
+	EngineLost   = pairing.EngineLost
+	PairWaiting  = engine.PairWaiting
+	PairUnfit    = engine.PairUnfit
+
+	// From the transport.
+	WriteDone      = engine.WriteDone
+	WriteNotTaken  = engine.WriteNotTaken
+	RoomQuiesced   = engine.RoomQuiesced
+	GrantInstalled = engine.GrantInstalled
+	GrantArrived   = engine.GrantArrived
+	GrantRevoked   = engine.GrantRevoked
+
+	// From a room to its engine.
+	RoomEffects = engine.RoomEffects
+)
+
+// Data structures for custom engine actors.
+type (
+	Pool                  = engine.Pool
+	Pools                 = engine.Pools
+	Claim                 = engine.Claim
+	Records               = engine.Records
+	Waiting[T comparable] = engine.Waiting[T]
+)
+
+// MetaHeader is the number of bytes at the start of a metadata row that KVFerry uses.
+const MetaHeader = engine.MetaHeader
+
+// NewPool returns a pool in which the pages 0 to total-1 are free.
+func NewPool(total uint32) *Pool { return engine.NewPool(total) }
+
+// NewPools returns the pools of a rank, with everything free.
+func NewPools(i *kv.Instance, r kv.Rank, rows uint32) *Pools { return engine.NewPools(i, r, rows) }
+
+// NewRecords returns a store for at most limit outcomes, which expire after keep.
+func NewRecords(limit int, keep time.Duration) *Records { return engine.NewRecords(limit, keep) }
+
+// PagesOf returns the number of pages in a placement.
+func PagesOf(at kv.Placement) int { return engine.PagesOf(at) }

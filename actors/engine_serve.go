@@ -1,0 +1,145 @@
+package actors
+
+import (
+	"fmt"
+
+	"github.com/asynkron/protoactor-go/actor"
+	"go.uber.org/zap"
+
+	"kvferry/internal/engine"
+	"kvferry/messages"
+)
+
+// Serve handles one message: it steps the engine's state machine and carries out the effects.
+func (e *Engine) Serve(c actor.Context) {
+	switch m := c.Message().(type) {
+	case *actor.Started:
+		e.startMachine(c)
+	case *MemoryRegistered:
+		e.OnMemoryRegistered(c, m)
+	case *EngineAttached:
+		if e.OnAttached(c, m) {
+			e.step(c, engine.Attached{})
+		}
+	case *Inspect:
+		m.Reply(e.machine.Holding())
+	case *DrainEngine:
+		e.draining, e.drained = true, append(e.drained, m.Done)
+		e.step(c, engine.Draining{})
+	case *Tick:
+		if m.Live() {
+			e.step(c, engine.Tick{})
+		}
+	case *actor.Terminated:
+		if room := e.children[m.Who.Id]; room != nil && e.running[room.ID] == nil {
+			e.onRoomGone(c, m.Who) // it has closed, so its effects are all here
+		} else {
+			e.OnTerminated(c, m)
+		}
+	case *RoomGone:
+		e.onRoomGone(c, m.Actor)
+	case *actor.Stopping:
+		e.Stop()
+		e.step(c, engine.Draining{})
+	case *actor.Stopped: // callers learn it only now, when no room can send their pages any more
+		e.step(c, engine.Stopped{})
+	case *actor.Restarting:
+	default:
+		e.step(c, m)
+	}
+}
+
+func (e *Engine) startMachine(c actor.Context) {
+	config := engine.Config{
+		Self: e.Self, Role: e.Role, Layout: e.Layout, MetaRows: e.Kv.Meta.Rows, Limits: e.Limits, Rooms: e.Rooms,
+		NewTag: e.Env.NextID, NewGrantID: e.Env.NewGrantID,
+	}
+	if e.Own != nil {
+		config.Naming = &e.Own.Naming
+	}
+	e.machine, e.timer = engine.New(config), NewTimer(e.Env, c)
+	e.Records, e.Pairs = e.machine.Records, e.machine.Pairs
+	e.Start(c)
+}
+
+func (e *Engine) onRoomGone(c actor.Context, pid *actor.PID) {
+	if room := e.children[pid.Id]; room != nil && !e.stopping {
+		delete(e.children, pid.Id)
+		delete(e.running, room.ID)
+		e.step(c, &engine.RoomExited{Room: room})
+	}
+}
+
+func (e *Engine) step(c actor.Context, ev engine.Event) {
+	if e.machine == nil { // the actor crashed while it started
+		return
+	}
+	for _, effect := range e.machine.Step(e.Env.Clock.Now(), ev) {
+		e.carry(c, effect)
+	}
+	if e.timer.At(e.machine.Deadline()); e.machine.Idle() {
+		e.Drained(0)
+	}
+}
+
+func (e *Engine) carry(c actor.Context, effect engine.Effect) {
+	switch f := effect.(type) {
+	case engine.StartRoom:
+		if !e.stopping { // the runtime would never stop a child that is spawned now
+			pid := e.spawn(c, f.Room.ID, e.Env.Props(func() actor.Actor { return &roomActor{engine: e, room: f.Room} }))
+			e.children[pid.Id], e.running[f.Room.ID] = f.Room, pid
+		}
+	case *engine.Deliver:
+		if pid := e.running[f.Room]; pid != nil {
+			c.Send(pid, f)
+		}
+	case engine.StopRoom:
+		c.Stop(e.running[f.Room])
+		delete(e.running, f.Room)
+	case engine.StampMeta:
+		e.StampMeta(f.Row, f.Room)
+	case engine.ClearMeta:
+		e.ClearMeta(f.Row)
+	case engine.Callback:
+		f()
+	case engine.Tell:
+		e.Own.Tell(f.Word)
+	case *engine.Drop:
+		c.Send(e.supervisor, f)
+	case engine.Quarantined:
+		e.Env.Log.Warn("pages are quarantined until their grants can be closed", zap.Stringer("room", f.Room), zap.Int("pages", f.Pages), zap.String("reason", f.Reason))
+	case engine.Replaced:
+		e.Env.Log.Error("engine replaced; it ends", zap.Stringer("engine", e.Self), zap.String("cause", f.Cause.GetText()))
+		c.Stop(c.Self())
+	default:
+		e.carryShared(c, effect)
+	}
+}
+
+// carryShared carries out the effects that both an engine and its rooms have. It is safe for concurrent use.
+func (e *Engine) carryShared(c actor.Context, effect engine.Effect) {
+	switch f := effect.(type) {
+	case *ToPeer:
+		e.Env.sendToNode(c, f, e.Node, e.Peer, e.supervisor)
+	case *FenceLink:
+		c.Send(e.Peer(f.Node), f)
+	case engine.Quiesce:
+		c.Send(e.Transport, &QuiesceRoom{Owner: e.pid, Room: f.Room, Tag: f.Tag})
+	case engine.Revoke:
+		c.Send(e.Transport, &RevokeGrant{Owner: e.pid, Room: f.Room, Grant: f.Grant})
+	case engine.Ignored:
+		if _, logged := e.ignored.LoadOrStore(f.Why, true); !logged {
+			e.Env.Log.Warn("dropped a message; this reason is logged only once", zap.Stringer("engine", e.Self), zap.String("why", f.Why), zap.String("detail", f.Detail))
+		}
+	default:
+		panic(fmt.Sprintf("engine %s: unknown effect %T", e.Self, effect))
+	}
+}
+
+func (e *Engine) spawn(c actor.Context, id messages.RoomID, props *actor.Props) *actor.PID {
+	pid, err := c.SpawnNamed(props, RoomName(id.Room, id.Attempt))
+	if err != nil { // a room is forgotten only after its actor has exited, so the name must be free
+		panic(fmt.Sprintf("engine %s: room %s: %v", e.Self, id, err))
+	}
+	return pid
+}

@@ -1,0 +1,123 @@
+package engine
+
+import (
+	"time"
+
+	"kvferry/kv"
+	"kvferry/messages"
+)
+
+// Call is an Event from a naming engine. The socket has checked the form of its fields; the
+// Machine checks their meaning.
+type Call interface{ call() }
+
+type (
+	// Open announces a request at prefill.
+	Open struct {
+		Handle Handle
+		Room   uint64
+		Length uint64        // tokens of the prompt
+		Hash   string        // of the prompt; empty if the engine gives none
+		Limit  time.Duration // time limit of the room; it restarts at the last chunk
+	}
+
+	// Chunk reports what prefill has computed.
+	Chunk struct {
+		Handle Handle
+		Tokens uint64         // number of tokens computed so far
+		Pages  []kv.PoolTable // pages added by this chunk, ascending by window
+		Slot   uint32         // state slot; read from the last chunk
+		Layers int            // number of layers computed; 0 means all
+		Last   bool
+		Value  string // small data for decode; read from the last chunk
+	}
+
+	// Receive asks for the cache of a request at decode.
+	Receive struct {
+		Handle  Handle
+		Room    uint64
+		Prefill Prefill
+		Length  uint64 // tokens of the prompt
+		Prefix  uint64 // tokens that decode already has
+		Pages   []kv.PoolTable
+		Slot    uint32
+		Hash    string
+		Limit   time.Duration
+	}
+
+	// Abort gives up a request. If the engine never called Open or Receive for it, Room (and at
+	// decode Prefill) identifies it instead of Handle.
+	Abort struct {
+		Handle  Handle
+		Reason  string
+		Room    uint64
+		Prefill Prefill
+	}
+
+	// Freed reports that a room of an earlier attachment no longer touches its pages.
+	Freed struct{ Handle Handle }
+)
+
+// Prefill identifies the instance that computes a request, as far as the request knows it.
+type Prefill struct {
+	Instance string
+	Address  string // host:port; ignored if no known instance has it
+	DP       int    // -1 if unknown
+}
+
+func (Open) call()    {}
+func (Chunk) call()   {}
+func (Receive) call() {}
+func (Abort) call()   {}
+func (Freed) call()   {}
+
+// Word is a notice to a naming engine.
+type Word interface{ word() }
+
+type (
+	// Granted reports to prefill that decode has pages for the room, or needs nothing from this rank.
+	Granted struct{ Handle Handle }
+
+	// Complete reports that every byte has arrived. The room no longer touches its pages.
+	Complete struct {
+		Handle Handle
+		Bytes  uint64 // sent or received by this rank
+		Value  string // at decode: the Value of the last chunk
+	}
+
+	// Failed reports that a room will not complete. Quiet follows.
+	Failed struct {
+		Handle Handle
+		Cause  *messages.Cause
+	}
+
+	// Quiet reports that a failed room no longer touches its pages.
+	Quiet struct{ Handle Handle }
+
+	// Broken reports an error that belongs to no single room. It ends the connection.
+	Broken struct{ Why string }
+
+	// Pair reports whether this engine's instance can work with another one.
+	Pair struct {
+		Prefill, Decode string
+		Ready           bool
+		Reasons         []*messages.Reason // set unless Ready
+	}
+
+	// Offered reports to decode that prefill has started a request. Decode may ask for the cache
+	// before the router forwards the request.
+	Offered struct {
+		Room   uint64
+		By     messages.Engine
+		Length uint64
+		Hash   string
+	}
+)
+
+func (Broken) word()   {}
+func (Granted) word()  {}
+func (Complete) word() {}
+func (Failed) word()   {}
+func (Quiet) word()    {}
+func (Pair) word()     {}
+func (Offered) word()  {}

@@ -1,0 +1,79 @@
+package engine
+
+import (
+	"fmt"
+	"time"
+
+	"kvferry/kv"
+	"kvferry/messages"
+)
+
+// Handle identifies one caller's request. It is never reused, so a late call cannot affect
+// another request with the same room ID.
+type Handle uint64
+
+// The calls of a pooled engine. Their callbacks run in the engine's actor and must not block.
+type (
+	// OpenSend asks a prefill engine for a room and its pages.
+	OpenSend struct {
+		Room   messages.RoomID
+		Handle Handle
+		Tokens uint64        // length of the request
+		Wait   time.Duration // total time to wait for pages and for decode; 0 means Limits.Wait
+		Opened func(*Opened, error)
+		Ended  func(*Ended) // called once if Opened had no error
+	}
+	// SendChunk reports that the tokens before To are computed: in all layers if Whole is set,
+	// otherwise in the layers below Layers.
+	SendChunk struct {
+		Room   messages.RoomID
+		Handle Handle
+		To     uint64
+		Whole  bool
+		Layers int
+	}
+	// OpenReceive asks a decode engine for a room and for the pages of tokens [Prefix, Length).
+	OpenReceive struct {
+		Room           messages.RoomID
+		Handle         Handle
+		Prefill        string
+		PrefillDP      int
+		Prefix, Length uint64
+		Wait           time.Duration // as in OpenSend, and so are the callbacks
+		Opened         func(*Opened, error)
+		Ended          func(*Ended)
+	}
+	// AbortRoom gives up a request on either side.
+	AbortRoom struct {
+		Room   messages.RoomID
+		Handle Handle
+		Reason string
+	}
+	// FreePages reports that the caller no longer touches its pages. They return to the pool
+	// once the room has released them too.
+	FreePages struct {
+		Room   messages.RoomID
+		Handle Handle
+	}
+)
+
+// Opened holds the pages of a room that was opened.
+type Opened struct{ At kv.Placement }
+
+// Ended is the result of a room.
+type Ended struct {
+	Outcome *messages.Outcome
+	Excused bool // prefill: no receiver needed anything from this engine
+	Bytes   uint64
+	Copies  uint64 // prefill: number of planned copies
+	Value   string // decode: the small data that came with the last chunk
+}
+
+// RefusedError explains why an engine did not open a room.
+type RefusedError struct {
+	Room messages.RoomID
+	Kind messages.CauseKind
+	Text string
+}
+
+func (e *RefusedError) Error() string { return fmt.Sprintf("room %s: %s", e.Room, e.Text) }

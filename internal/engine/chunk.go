@@ -1,0 +1,99 @@
+package engine
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"kvferry/kv"
+	"kvferry/transfer"
+)
+
+// sendChunk gives a checked chunk to the request's room.
+func (m *Machine) sendChunk(q *request, c transfer.Chunk) {
+	q.chunked, q.tokens = true, c.From
+	if c.Layers == 0 {
+		q.tokens = c.To
+	}
+	if c.Last && c.Layers == 0 {
+		if q.computed = m.now; m.unasked(q) {
+			m.wakeBy(m.now.Add(m.config.Limits.StallAfter))
+		}
+	}
+	m.deliver(q.room, c)
+}
+
+// onNamedChunk checks a chunk of a naming engine, adds its pages to the request and sends it.
+func (m *Machine) onNamedChunk(q *request, c Chunk) error {
+	switch {
+	case c.Tokens < q.tokens:
+		return fmt.Errorf("the one before ended at token %d", q.tokens)
+	case c.Tokens > q.prompt.Length:
+		return fmt.Errorf("the prompt has %d tokens", q.prompt.Length)
+	case c.Last && c.Tokens != q.prompt.Length:
+		return fmt.Errorf("it is the last, and the prompt has %d tokens", q.prompt.Length)
+	case m.config.Naming.Layers > 0 && c.Layers >= m.config.Naming.Layers:
+		return fmt.Errorf("it is computed in the layers below %d, which are all that the engine has: want 0, for all layers", c.Layers)
+	case c.Last && c.Layers == 0 && len(c.Value) != m.config.Naming.ValueBytes:
+		return fmt.Errorf("got %d bytes by value, the engine is attached with %d", len(c.Value), m.config.Naming.ValueBytes)
+	}
+	for _, t := range c.Pages {
+		if err := m.extend(q, t); err != nil {
+			return err
+		}
+	}
+	from := q.tokens
+	if first := q.at.Table(0).First; !q.chunked && first > 0 {
+		from = min(first, c.Tokens) // the room fails unless decode has the earlier tokens
+	}
+	if c.Tokens > from || c.Last { // otherwise the chunk only names pages
+		m.sendChunk(q, transfer.Chunk{
+			From: from, To: c.Tokens, Layers: c.Layers, Source: kv.Placement{Tables: slices.Clone(q.at.Tables), Slot: c.Slot},
+			Last: c.Last, WindowsLast: true, Value: c.Value,
+		})
+	}
+	return nil
+}
+
+// extend adds pages to those of earlier chunks. It only appends, because the room still reads the earlier entries.
+func (m *Machine) extend(q *request, t kv.PoolTable) error {
+	at := m.pages.at(t.Window)
+	if at < 0 || t.Window == SlotsWindow {
+		return fmt.Errorf("got %d pages of window %d, and the engine has no component with that window", len(t.Pages), t.Window)
+	}
+	if len(t.Pages) == 0 {
+		return nil
+	}
+	pool := m.pages.pools[at]
+	stripe := pool.Stripe()
+	if t.First%stripe != 0 {
+		return fmt.Errorf("pages%s begin with token %d, want a multiple of the %d tokens of a page", windowText(t.Window), t.First, stripe)
+	}
+	if top := slices.Max(t.Pages); top >= pool.Pages {
+		return fmt.Errorf("page%s is %d, want below the %d of the pool", windowText(t.Window), top, pool.Pages)
+	}
+	i := slices.IndexFunc(q.at.Tables, func(o kv.PoolTable) bool { return o.Window == t.Window })
+	if i < 0 {
+		if t.Window == 0 && q.chunked && t.First > q.tokens {
+			return fmt.Errorf("pages begin with token %d, want at most %d, where the chunk before ended", t.First, q.tokens)
+		}
+		t.Pages = slices.Clone(t.Pages)
+		i, _ = slices.BinarySearchFunc(q.at.Tables, t.Window, func(o kv.PoolTable, w uint64) int { return cmp.Compare(o.Window, w) })
+		q.at.Tables = slices.Insert(q.at.Tables, i, t)
+		return nil
+	}
+	have := &q.at.Tables[i]
+	end := have.First + uint64(len(have.Pages))*stripe
+	if t.First < have.First || t.First > end {
+		return fmt.Errorf("pages%s begin with token %d, want %d, where those before ended", windowText(t.Window), t.First, end)
+	}
+	again := have.Pages[(t.First-have.First)/stripe:]
+	n := min(len(again), len(t.Pages))
+	for k := range n {
+		if again[k] != t.Pages[k] {
+			return fmt.Errorf("page%s for token %d is %d, and was %d", windowText(t.Window), t.First+uint64(k)*stripe, t.Pages[k], again[k])
+		}
+	}
+	have.Pages = append(have.Pages, t.Pages[n:]...)
+	return nil
+}

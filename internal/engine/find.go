@@ -1,0 +1,139 @@
+package engine
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"kvferry/messages"
+	"kvferry/pairing"
+)
+
+// instances holds the known prefill instances by name, paired or not.
+type instances map[string]*pairing.Seen
+
+func (all instances) update(s *pairing.Seen) {
+	if all[s.Instance] = s; len(s.Members) == 0 {
+		delete(all, s.Instance)
+	}
+}
+
+// named returns the instance that a request names, directly or by address. It returns "" if any
+// instance may have the request.
+func (all instances) named(from Prefill) string {
+	if from.Instance == "" && from.Address != "" {
+		for _, name := range slices.Sorted(maps.Keys(all)) {
+			if slices.Contains(all[name].Addresses, from.Address) {
+				return name
+			}
+		}
+	}
+	return from.Instance
+}
+
+// candidates returns the sorted names of the instances that may compute a request.
+func (m *Machine) candidates(from Prefill) []string {
+	if name := m.prefills.named(from); name != "" {
+		return []string{name}
+	}
+	names := slices.AppendSeq(slices.AppendSeq(slices.Collect(maps.Keys(m.prefills)), maps.Keys(m.Pairs)), maps.Keys(m.Unfit))
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// dpSize returns the number of DP groups of a prefill instance, or 0 if it is unknown.
+func (m *Machine) dpSize(instance string) int {
+	if p := m.Pairs[instance]; p != nil {
+		return p.Fit.Prefill().DP
+	}
+	if s := m.prefills[instance]; s != nil {
+		return s.DP
+	}
+	return 0
+}
+
+// find fails a queued decode request that no instance can serve. In a naming engine it also opens
+// the room as soon as instance and DP rank are certain; otherwise inquiries have to find them.
+func (m *Machine) find(q *request) {
+	name, candidates := m.prefills.named(q.from), m.candidates(q.from)
+	switch size := m.dpSize(name); {
+	case size > 0 && q.from.DP >= size:
+		m.abort(q, m.cause(messages.CauseKind_CAUSE_PROTOCOL, "prefill dp rank is %d, want below the %d of instance %s", q.from.DP, size, name))
+	case len(candidates) > 0 && !slices.ContainsFunc(candidates, func(c string) bool { return m.Unfit[c] == nil }):
+		m.abort(q, m.Unfit[candidates[0]])
+	case m.naming() && name != "" && (q.from.DP >= 0 || size == 1):
+		q.from = Prefill{Instance: name, DP: max(0, q.from.DP)}
+		m.open(q)
+	}
+}
+
+// findAll reconsiders all queued decode requests after a prefill instance has changed.
+func (m *Machine) findAll() {
+	if m.prefill {
+		return
+	}
+	for _, q := range slices.Collect(m.queue.Each) {
+		q.askAt = m.now
+		m.find(q)
+	}
+	m.inquire()
+}
+
+// onSeen updates a prefill instance. If it is gone, a naming engine fails the requests that name it.
+func (m *Machine) onSeen(s *pairing.Seen) {
+	if len(s.Members) == 0 && m.naming() {
+		for _, q := range m.queue.Remove(func(q *request) bool { return m.prefills.named(q.from) == s.Instance }) {
+			q.from.Instance = s.Instance
+			m.abort(q, m.cause(messages.CauseKind_CAUSE_PEER_LOST, "prefill instance %s is gone", s.Instance))
+		}
+	}
+	m.prefills.update(s)
+	m.findAll()
+}
+
+// notFound explains why no prefill was found for a request: what it names, and which instances are paired.
+func (m *Machine) notFound(q *request) string {
+	var paired []string
+	for _, name := range slices.Sorted(maps.Keys(m.Pairs)) {
+		if size := m.dpSize(name); size > 1 {
+			paired = append(paired, fmt.Sprintf("%s (dp 0 to %d)", name, size-1))
+		} else {
+			paired = append(paired, name+" (dp 0)")
+		}
+	}
+	if len(paired) == 0 {
+		text := fmt.Sprintf("no prefill instance was paired with this one within %v", q.prompt.Limit)
+		if q.from == (Prefill{DP: -1}) {
+			return text
+		}
+		return text + ", and the request names " + m.describe(q.from)
+	}
+	if more := len(paired) - pairedShown; more > 0 {
+		paired = append(paired[:pairedShown], fmt.Sprintf("%d more", more))
+	}
+	return fmt.Sprintf("no prefill instance that is paired with this one had the room within %v: the request names %s, and paired are %s",
+		q.prompt.Limit, m.describe(q.from), strings.Join(paired, ", "))
+}
+
+// describe formats the prefill that a request names.
+func (m *Machine) describe(from Prefill) string {
+	var all []string
+	if from.Instance != "" {
+		all = append(all, "instance "+from.Instance)
+	}
+	if from.Address != "" {
+		address := "address " + from.Address
+		if m.prefills.named(Prefill{Address: from.Address}) == "" {
+			address += " (no known instance has it)"
+		}
+		all = append(all, address)
+	}
+	if from.DP >= 0 {
+		all = append(all, fmt.Sprintf("dp %d", from.DP))
+	}
+	if len(all) == 0 {
+		return "none"
+	}
+	return strings.Join(all, ", ")
+}

@@ -1,0 +1,129 @@
+package engine
+
+import (
+	"cmp"
+	"slices"
+
+	"kvferry/messages"
+	"kvferry/transfer"
+)
+
+// onMessage handles a message from another engine that did not go straight to its room.
+func (m *Machine) onMessage(ev *FromPeer) {
+	opens, handle := usefulEarly, m.onMessageAtDecode
+	if m.prefill {
+		opens, handle = transfer.Opens, m.onMessageAtPrefill
+	}
+	if a, ok := m.Arrive(m.now, ev, opens, m.supersede); ok {
+		handle(a, m.Rooms[a.ID])
+	}
+}
+
+func (m *Machine) onMessageAtPrefill(a Arrival, r *entry) {
+	switch body := a.Body.(type) {
+	case *messages.Inquire:
+		m.onInquire(a, body)
+	case *messages.Dropped:
+		m.onDropped(a, body.GetCause())
+	}
+	if !forRoom(a.Body) {
+		return
+	}
+	if r == nil {
+		if m.unopened >= m.config.Limits.UnopenedRooms || len(m.Rooms) >= m.config.Limits.Rooms {
+			return // not acknowledged, so decode sends it again
+		}
+		r = m.addRoom(a.ID, nil)
+		m.startSender(r, m.now, transfer.SenderConfig{})
+	}
+	if r.Peer == "" && a.From.Instance != m.self.Instance {
+		m.meet(r, a)
+	}
+	m.deliver(r, transfer.Received{From: a.From, Body: a.Body})
+}
+
+// meet binds a prefill room to the decode instance that sends its first message.
+func (m *Machine) meet(r *entry, a Arrival) {
+	delete(m.backlogged, replicaOf(a.From))
+	if q := r.request; q != nil && !q.computed.IsZero() && m.stalled(q) {
+		m.noteBacklog(a.From, m.now.Sub(q.computed))
+	}
+	m.forgetInquiry(a)
+	r.Peer, r.replica = a.From.Instance, replicaOf(a.From)
+	m.Pair(r)
+}
+
+// onDropped ends a prefill room that decode has given up, unless another decode instance has the request.
+func (m *Machine) onDropped(a Arrival, cause *messages.Cause) {
+	r := m.Rooms[a.ID]
+	queuedElsewhere := slices.ContainsFunc(m.asked[a.ID], func(i *inquiry) bool { return i.from.Instance != a.From.Instance })
+	switch {
+	case r != nil && r.Peer == a.From.Instance, r != nil && r.Peer == "" && !queuedElsewhere:
+		m.deliver(r, transfer.Abort{Cause: failure(cause)})
+	case r == nil && !queuedElsewhere:
+		m.record(a.ID, a.From.Instance, &messages.Outcome{Cause: failure(cause)})
+	default:
+		m.forgetInquiry(a)
+	}
+}
+
+// usefulEarly reports whether decode can use a message before its caller has opened the room.
+func usefulEarly(body any) bool {
+	switch b := body.(type) {
+	case *messages.Landed, *messages.Failed:
+		return true
+	case *messages.Outcome:
+		return !b.GetComplete()
+	}
+	return false
+}
+
+func (m *Machine) onMessageAtDecode(a Arrival, r *entry) {
+	if r != nil && forRoom(a.Body) {
+		m.deliver(r, transfer.Received{From: a.From, Body: a.Body})
+		return
+	}
+	switch body := a.Body.(type) {
+	case *messages.Inquire:
+		m.onInquire(a, body)
+	case *messages.Inquired:
+		m.onInquired(a, body)
+	case *messages.Offered:
+		m.onOffered(a, body)
+	case *messages.Outcome:
+		if a.From.Instance == m.self.Instance {
+			m.record(a.ID, a.From.Instance, &messages.Outcome{Cause: failure(body.GetCause())})
+			m.reply(a, &messages.OutcomeAck{})
+		}
+	case *messages.Failed:
+		m.onEarlyFailure(a, body)
+	case *messages.Landed:
+		m.votes.Keep(m.now, a.ID, a.From, body)
+	}
+}
+
+// onEarlyFailure decides a room that has failed elsewhere before the decider opened it. Without an
+// answer the sender would wait beyond its own time limit.
+func (m *Machine) onEarlyFailure(a Arrival, f *messages.Failed) {
+	if f.GetVoted() && m.requests[a.ID] == nil || !isFirst(m.self.Rank) {
+		// After a vote the room may have completed, with its record evicted since. Do not guess.
+		m.votes.Keep(m.now, a.ID, a.From, f)
+		return
+	}
+	o := &messages.Outcome{Cause: failure(f.GetCause())}
+	m.record(a.ID, a.From.Instance, o)
+	m.reply(a, o)
+	if a.From.Instance != m.self.Instance { // a sibling notifies prefill itself
+		m.drop(a.ID, Prefill{Instance: a.From.Instance}, o.Cause, nil)
+	}
+}
+
+// failure adapts a peer's cause, which may be nil or too long, for a room that cannot complete here.
+func failure(c *messages.Cause) *messages.Cause {
+	kind := c.GetKind()
+	if c == nil || kind == messages.CauseKind_CAUSE_UNKNOWN_OUTCOME {
+		kind = messages.CauseKind_CAUSE_DECLINED
+	}
+	text := cmp.Or(c.GetText(), "the other side gave up the request")
+	return messages.NewCause(kind, text, messages.CutText(c.GetOrigin(), messages.CauseTextMost))
+}

@@ -1,0 +1,153 @@
+package engine
+
+import (
+	"fmt"
+	"time"
+
+	"kvferry/kv"
+	"kvferry/messages"
+	"kvferry/transfer"
+)
+
+func (m *Machine) onNamingCall(call Call) {
+	switch c := call.(type) {
+	case Open:
+		q := &request{id: messages.RoomID{Room: c.Room}, handle: c.Handle, prompt: transfer.Prompt{Length: c.Length, Hash: c.Hash, Limit: c.Limit}}
+		if m.admitNaming(true, q) {
+			m.open(q)
+			m.offer(q)
+		}
+	case Receive:
+		q := &request{
+			id: messages.RoomID{Room: c.Room}, handle: c.Handle, prompt: transfer.Prompt{Length: c.Length, Hash: c.Hash, Limit: c.Limit},
+			from: c.Prefill, prefix: c.Prefix,
+		}
+		if m.admitNaming(false, q) && m.place(q, c) {
+			m.enqueue(q)
+		}
+	case Chunk:
+		if q := m.handles[c.Handle]; q != nil && !q.ended && m.prefill {
+			if err := m.onNamedChunk(q, c); err != nil {
+				m.abort(q, m.cause(messages.CauseKind_CAUSE_BAD_CHUNK, "chunk up to token %d: %v", c.Tokens, err))
+			}
+		}
+	case Abort:
+		cause := m.cause(messages.CauseKind_CAUSE_ABORTED, "%s", c.Reason)
+		if q := m.handles[c.Handle]; q != nil {
+			m.abort(q, cause)
+		} else if c.Room != 0 && !m.used(c.Room, 0) {
+			m.numbers.add(m.now, c.Room)
+			m.abandon(messages.RoomID{Room: c.Room}, c.Prefill, cause)
+		}
+	case Freed:
+		if q := m.handles[c.Handle]; q != nil && m.inherited(q) {
+			m.release(q)
+		}
+	}
+}
+
+// inherit blocks the pages that rooms of an earlier attachment may still write.
+func (m *Machine) inherit(rooms []Held) {
+	for _, h := range rooms {
+		q := &request{handle: h.Handle, ended: true, failed: true}
+		m.handles[h.Handle] = q
+		if m.pages.take(h.Handle, h.Pages) == nil { // a conflict means shared sources, or a room that was refused
+			q.owns = h.Pages
+		}
+	}
+}
+
+func (m *Machine) inherited(q *request) bool { return m.requests[q.id] != q }
+
+// admitNaming checks the handle, the room number and the prompt of a request, and then calls admit.
+func (m *Machine) admitNaming(send bool, q *request) bool {
+	const protocol = messages.CauseKind_CAUSE_PROTOCOL
+	var refusal *messages.Cause
+	switch other := m.handles[q.handle]; {
+	case other != nil:
+		m.emit(Tell{Broken{fmt.Sprintf("handle %d names room %d already, and would name room %d: an engine never repeats a handle", q.handle, other.id.Room, q.id.Room)}})
+		return false
+	case send != m.prefill:
+		m.refuse(q, m.wrongRole())
+		return false
+	case m.used(q.id.Room, q.prompt.Limit):
+		m.refuse(q, m.cause(protocol, "room %d was used before: a room number is used once", q.id.Room))
+		return false
+	case len(m.handles) >= RoomsMost:
+		refusal = m.cause(messages.CauseKind_CAUSE_NO_CAPACITY, "%d rooms are open, the limit is %d", len(m.handles), RoomsMost)
+	case q.prompt.Length == 0 || q.prompt.Length > transfer.LengthMost:
+		refusal = m.cause(protocol, "length is %d, want 1 to %d", q.prompt.Length, uint64(transfer.LengthMost))
+	case !m.config.Naming.Hashes:
+		q.prompt.Hash = ""
+	case q.prompt.Hash == "":
+		refusal = m.cause(protocol, "hash is missing, and the engine said that it gives one")
+	}
+	m.handles[q.handle] = q
+	m.Records.KeepFor(q.prompt.Limit) // the other side's caller may come that late
+	return m.admit(q, refusal)
+}
+
+func (m *Machine) wrongRole() *messages.Cause {
+	if m.prefill {
+		return m.cause(messages.CauseKind_CAUSE_PROTOCOL, "receive is for decode engines, and this one is attached as prefill")
+	}
+	return m.cause(messages.CauseKind_CAUSE_PROTOCOL, "open is for prefill engines, and this one is attached as decode")
+}
+
+// used reports whether a room number is in use or was used recently. limit is the new request's time limit.
+func (m *Machine) used(number uint64, limit time.Duration) bool {
+	id := messages.RoomID{Room: number}
+	return m.requests[id] != nil || m.numbers.used(m.now, number, limit) || !m.prefill && m.Rooms[id] != nil
+}
+
+// place makes a request the owner of the pages that its call names. If that is not possible, it
+// aborts the request and returns false.
+func (m *Machine) place(q *request, c Receive) bool {
+	tables, owns, err := m.pages.holds(c)
+	if err == nil {
+		err = m.explain(q, m.pages.take(q.handle, owns))
+	}
+	if err != nil {
+		m.abort(q, m.cause(messages.CauseKind_CAUSE_PROTOCOL, "%v", err))
+		return false
+	}
+	q.owns, q.at = owns, kv.Placement{Tables: tables, Slot: c.Slot}
+	return true
+}
+
+// explain turns a conflict over a page into an error that names both rooms. It returns nil for nil.
+func (m *Machine) explain(q *request, t *taken) error {
+	switch {
+	case t == nil:
+		return nil
+	case t.by == q.handle:
+		return fmt.Errorf("%s is named twice", t)
+	}
+	owner := "a room of an earlier attachment"
+	if other := m.handles[t.by]; !m.inherited(other) {
+		owner = fmt.Sprintf("room %d", other.id.Room)
+	}
+	return fmt.Errorf("%s is asked for by room %d, and %s (handle %d) may still write it: it is free when that is complete or quiet", t, q.id.Room, owner, t.by)
+}
+
+// offer announces a request to decode ahead of the router. That is possible only if a single decode
+// instance is paired. Only the first rank of a DP group sends the offer.
+func (m *Machine) offer(q *request) {
+	if !m.config.Naming.Offers || len(m.Pairs) != 1 || !isFirst(m.self.Rank) {
+		return
+	}
+	for _, p := range m.Pairs {
+		for _, to := range p.DecodeEngine {
+			m.Send(q.id, p, to.Engine, &messages.Offered{Length: q.prompt.Length, Hash: []byte(q.prompt.Hash)})
+		}
+	}
+}
+
+func (m *Machine) onOffered(a Arrival, o *messages.Offered) {
+	if m.naming() && m.config.Naming.Offers && !m.draining && m.requests[a.ID] == nil && len(o.GetHash()) <= HashBytesMost {
+		m.emit(Tell{Offered{Room: a.ID.Room, By: a.From, Length: o.GetLength(), Hash: string(o.GetHash())}})
+	}
+}
+
+// isFirst reports whether a rank is the first of its DP group. At decode that rank is the decider.
+func isFirst(r kv.Rank) bool { return r == kv.Rank{DP: r.DP} }

@@ -1,0 +1,159 @@
+package engine
+
+import "kvferry/messages"
+
+// Two full pools can wait for each other: prefill's is full of requests that are queued at decode,
+// and decode's is full of requests that are queued at prefill. To avoid that, decode gives only
+// UnannouncedShare of its pool to unannounced requests, those that have no pages at prefill.
+// Announced requests may overtake and use the rest.
+//
+// The ranks of one instance must also serve the same requests, although messages reach them at
+// different times. So at decode only the decider follows prefill's answers, and the other ranks
+// follow the decider. At prefill a request overtakes only if the engine is the sole rank.
+
+func (m *Machine) enqueue(q *request) {
+	if m.queue.Len() == 0 {
+		m.moved = m.now
+	}
+	deadline := q.since.Add(q.prompt.Limit)
+	m.queue.Add(q, deadline)
+	if !m.prefill {
+		m.find(q)
+	}
+	if m.serve(); q.room != nil || q.ended {
+		return
+	}
+	m.wakeBy(deadline)
+	m.wakeFrom(m.now)
+	if m.prefill {
+		m.answerInquiries(q.id)
+	} else if m.naming() || m.queue.Len() <= inquiriesMost {
+		m.ask(q, m.queueState())
+	}
+}
+
+func (m *Machine) dequeue(q *request) { m.queue.Remove(func(w *request) bool { return w == q }) }
+
+// serve gives pages to queued requests for as long as the pools allow.
+func (m *Machine) serve() {
+	for !m.naming() && m.queue.Len() > 0 {
+		q := m.next()
+		if q == nil || len(m.Rooms) >= m.config.Limits.Rooms && m.Rooms[q.id] == nil {
+			return
+		}
+		if m.refuseEnded(q) {
+			continue
+		}
+		if !m.pools.fits(q.claim) {
+			return
+		}
+		q.at, q.taken = m.pools.Take(q.prefix, q.prompt.Length)
+		m.moved = m.now
+		if !m.prefill {
+			m.emit(ClearMeta{q.at.MetaRow})
+			m.enterShare(q)
+		}
+		m.open(q)
+		opened := &Opened{At: q.at}
+		m.emit(Callback(func() { q.onOpened(opened, nil) }))
+	}
+}
+
+// next returns the request that gets pages next, or nil. It may not fit yet.
+func (m *Machine) next() *request {
+	head := m.first(func(*request) bool { return true })
+	switch {
+	case head == nil:
+		return nil
+	case m.prefill:
+		return m.nextToSend(head)
+	case head.announced:
+		return head
+	}
+	announced := m.first(func(q *request) bool { return q.announced && m.pools.fits(q.claim) })
+	if announced != nil && !m.withinShare(head) {
+		return announced
+	}
+	if m.withinShare(head) || m.mayExceedShare(head) {
+		return head
+	}
+	return m.first(func(q *request) bool { return q.announced })
+}
+
+// first returns the first queued request that matches, or nil. It skips requests that wait for
+// their earlier attempt to end, so that they hold up no others.
+func (m *Machine) first(match func(*request) bool) *request {
+	q, _ := m.queue.First(func(q *request) bool { return match(q) && m.Earlier(q.id) == nil })
+	return q
+}
+
+// nextToSend prefers a request that decode has granted, because it holds pages there. The head of
+// the queue is no longer overtaken after half of its time limit, unless it is stalled.
+func (m *Machine) nextToSend(head *request) *request {
+	if m.unopened == 0 || !m.soleRank() || m.now.Sub(head.since) > head.prompt.Limit/2 && m.stalledAt(head) == nil {
+		return head
+	}
+	if q := m.first(m.granted); q != nil {
+		return q
+	}
+	return head
+}
+
+func (m *Machine) soleRank() bool {
+	return m.config.Layout.PP*m.config.Layout.CP*m.config.Layout.TP <= 1
+}
+
+// granted reports whether decode has pages for a request that is queued at prefill.
+func (m *Machine) granted(q *request) bool { return m.Rooms[q.id] != nil }
+
+func (m *Machine) withinShare(q *request) bool {
+	return m.pools.Within(q.claim, m.unannounced, m.config.Limits.UnannouncedShare)
+}
+
+// mayExceedShare reports whether the head of the queue gets pages beyond the share. That is meant
+// for a caller that opens prefill's side only after it has pages here, and would otherwise wait in
+// vain. Prefill must not have the request. Also, either the request alone is larger than the share,
+// or the whole queue fits, so that no request is left waiting.
+func (m *Machine) mayExceedShare(head *request) bool {
+	if m.now.Sub(head.since) < inquiryPause || !head.absent && m.Pairs[head.from.Instance] != nil {
+		return false
+	}
+	var all Claim
+	m.queue.Each(func(q *request) bool {
+		all = all.Add(q.claim)
+		return m.pools.fits(all)
+	})
+	return m.pools.fits(all) || !m.pools.Within(head.claim, nil, m.config.Limits.UnannouncedShare)
+}
+
+// enterShare accounts for a decode request that has got its pages.
+func (m *Machine) enterShare(q *request) {
+	if q.reported != messages.Inquire_MOVING {
+		m.ask(q, messages.Inquire_MOVING) // prefill must stop treating it as stalled
+	}
+	if q.inShare = !q.announced; q.inShare {
+		m.unannounced = m.unannounced.Add(q.claim)
+	} else {
+		m.tellSiblings(q)
+	}
+}
+
+// leaveShare stops counting a request as unannounced.
+func (m *Machine) leaveShare(q *request) {
+	if q.inShare {
+		q.inShare, m.unannounced = false, m.unannounced.Sub(q.claim)
+		m.tellSiblings(q)
+	}
+}
+
+// timedOut returns the cause for a request whose time limit passed in the queue.
+func (m *Machine) timedOut(q *request) *messages.Cause {
+	if m.naming() {
+		return m.cause(messages.CauseKind_CAUSE_EXPIRED, "%s", m.notFound(q))
+	}
+	why := m.pools.Free()
+	if !m.prefill && !q.announced && !m.withinShare(q) && m.pools.fits(q.claim) {
+		why += ", but they are reserved for rooms that have pages at prefill"
+	}
+	return m.cause(messages.CauseKind_CAUSE_NO_CAPACITY, "waited %v for the pages of tokens %d to %d: %s", q.prompt.Limit, q.prefix, q.prompt.Length, why)
+}

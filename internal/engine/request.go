@@ -1,0 +1,203 @@
+package engine
+
+import (
+	"time"
+
+	"kvferry/kv"
+	"kvferry/messages"
+	"kvferry/transfer"
+)
+
+// request is one caller's side of a room. It lasts from the call until the caller has the result
+// and the pages are free.
+type request struct {
+	id     messages.RoomID
+	handle Handle
+	prompt transfer.Prompt
+	since  time.Time // of the call; prompt.Limit counts from here
+	claim  Claim
+	at     kv.Placement
+	room   *entry // nil until the request leaves the queue
+
+	ended, failed bool // the caller has the result
+	released      bool // the room no longer touches the pages
+
+	// Pooled engines only.
+	onOpened func(*Opened, error)
+	onEnded  func(*Ended)
+	taken    bool // at is taken from the pools
+	freed    bool // the caller no longer touches the pages
+
+	// Prefill only.
+	tokens   uint64    // computed in all layers
+	chunked  bool      // a chunk has gone to the room
+	computed time.Time // when the last chunk came
+
+	// Decode only.
+	from        Prefill
+	prefix      uint64
+	owns        []kv.PoolTable // naming engines: the pages and the slot that it owns in Machine.pages
+	inShare     bool           // it counts towards Machine.unannounced
+	quarantined bool
+	inquiries
+}
+
+// admit registers a new request and reports whether it may go on. If refusal is set, or the engine
+// has its own reason, the request fails on both sides.
+func (m *Machine) admit(q *request, refusal *messages.Cause) bool {
+	q.since, m.requests[q.id] = m.now, q
+	if m.refuseEnded(q) {
+		return false
+	}
+	if m.draining {
+		refusal = m.cause(messages.CauseKind_CAUSE_DETACHED, "engine %s takes no rooms: its node is leaving", m.self)
+	} else {
+		m.supersedeEarlier(q.id)
+	}
+	if refusal != nil {
+		m.abort(q, refusal)
+		return false
+	}
+	q.claim = m.pools.Claim(q.prefix, q.prompt.Length)
+	if m.naming() {
+		q.claim[len(q.claim)-1] = 0 // it has no metadata rows
+	}
+	return true
+}
+
+// refuseEnded refuses a request whose room has already ended here, and reports whether it did.
+func (m *Machine) refuseEnded(q *request) bool {
+	cause := m.Ended(m.now, q.id)
+	if cause == nil {
+		return false
+	}
+	if !m.Records.Get(m.now, q.id).GetComplete() {
+		m.drop(q.id, q.from, cause, nil)
+	}
+	if !m.naming() {
+		cause = messages.NewCause(cause.Kind, "it has ended: "+cause.Text, cause.Origin)
+	}
+	m.refuse(q, cause)
+	return true
+}
+
+// supersedeEarlier ends the earlier attempts of a room, whether they are open or queued.
+func (m *Machine) supersedeEarlier(id messages.RoomID) {
+	if id.Attempt == 0 {
+		return
+	}
+	if r := m.Earlier(id); r != nil {
+		m.supersede(r)
+	}
+	for _, q := range m.queue.Remove(func(q *request) bool { return q.id.Room == id.Room && q.id.Attempt < id.Attempt }) {
+		m.abort(q, m.Superseded(q.id, id.Attempt).Cause)
+	}
+}
+
+func (m *Machine) supersede(r *entry) {
+	m.deliver(r, transfer.Abort{Cause: m.Superseded(r.ID, r.ID.Attempt+1).Cause})
+}
+
+// abort gives up a request. A request without a room fails at once. Otherwise the room decides the
+// result, and it may still complete.
+func (m *Machine) abort(q *request, cause *messages.Cause) {
+	switch {
+	case q.ended:
+	case q.room != nil:
+		m.deliver(q.room, transfer.Abort{Cause: cause})
+	default:
+		m.refuse(q, cause)
+		m.abandon(q.id, q.from, cause)
+		m.decline(q, cause)
+	}
+}
+
+// abandon fails a room that no caller will open here, and notifies the other side.
+func (m *Machine) abandon(id messages.RoomID, from Prefill, cause *messages.Cause) {
+	m.record(id, from.Instance, &messages.Outcome{Cause: cause})
+	m.drop(id, from, cause, nil)
+	if r := m.Rooms[id]; r != nil {
+		m.deliver(r, transfer.Abort{Cause: cause})
+	}
+}
+
+// drop notifies prefill that a request has failed at decode. It does nothing for a room that has
+// completed or may have.
+func (m *Machine) drop(id messages.RoomID, from Prefill, cause *messages.Cause, except []messages.Member) {
+	if !m.prefill && cause != nil && cause.Kind != messages.CauseKind_CAUSE_UNKNOWN_OUTCOME {
+		m.emit(&Drop{Room: id, From: m.self, Prefill: from, Cause: cause, Except: except})
+	}
+}
+
+// record stores the outcome of a room. Requests that wait for the room, here or at decode, get it at once.
+func (m *Machine) record(id messages.RoomID, peer string, o *messages.Outcome) {
+	m.Records.Put(m.now, id, peer, o)
+	if q := m.requests[id]; q != nil && q.room == nil {
+		m.refuseEnded(q)
+	}
+	if !o.GetComplete() {
+		m.answerInquiries(id)
+	}
+	delete(m.asked, id)
+}
+
+// refuse fails a request that never had a room. Only its caller is notified.
+func (m *Machine) refuse(q *request, cause *messages.Cause) {
+	m.dequeue(q)
+	q.ended, q.failed, q.released = true, true, true
+	if m.naming() {
+		m.emit(Tell{Failed{q.handle, cause}})
+	} else {
+		m.emit(Callback(func() { q.onOpened(nil, &RefusedError{Room: q.id, Kind: cause.Kind, Text: cause.Text}) }))
+	}
+	m.settle(q)
+}
+
+// finish gives the caller the result of its room, once. q is nil for a room without a caller.
+func (m *Machine) finish(q *request, result *Ended) {
+	if q == nil || q.ended {
+		return
+	}
+	q.ended, q.failed = true, !result.Outcome.GetComplete()
+	switch {
+	case m.naming() && q.failed:
+		m.emit(Tell{Failed{q.handle, result.Outcome.GetCause()}})
+	case m.naming():
+		m.emit(Tell{Complete{q.handle, result.Bytes, result.Value}})
+	case q.onEnded != nil:
+		m.emit(Callback(func() { q.onEnded(result) }))
+	}
+	m.settle(q)
+}
+
+// release notes that a room no longer touches the pages of its request, which may be nil.
+func (m *Machine) release(q *request) {
+	if q != nil && !q.released {
+		q.released = true
+		m.leaveShare(q)
+		m.settle(q)
+	}
+}
+
+// settle frees the pages of a request that nothing uses any more, and forgets the request when it
+// is over. No other function frees a page.
+func (m *Machine) settle(q *request) {
+	if q.taken && q.released && q.freed {
+		q.taken = false
+		m.pools.Give(q.at)
+	}
+	if !q.ended || !q.released || q.taken {
+		return
+	}
+	if m.requests[q.id] == q {
+		delete(m.requests, q.id)
+		if m.naming() {
+			m.numbers.add(m.now, q.id.Room)
+		}
+	}
+	m.pages.give(q.owns)
+	delete(m.handles, q.handle)
+	if m.naming() && q.failed {
+		m.emit(Tell{Quiet{q.handle}})
+	}
+}

@@ -1,0 +1,228 @@
+package engine
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"kvferry/messages"
+	"kvferry/transfer"
+	"kvferry/transport/rdma"
+)
+
+// Room runs the sender or receiver of one room. It talks to peers and to the transport directly,
+// and involves the engine only for outcomes and pages.
+//
+// It notes what it has in flight before it returns the effects. If its actor crashes, the Machine
+// gets the Room back in RoomExited and cleans up from those notes.
+type Room struct {
+	ID messages.RoomID
+
+	self   messages.Engine
+	tag    rdma.Tag
+	naming bool
+	begin  func() (transfer.Machine, []transfer.Effect, error)
+	first  []transfer.Event // the events that Start handles
+
+	machine transfer.Machine
+	pairing *messages.Pairing
+	outcome *messages.Outcome
+	closed  bool
+	voted   bool   // the room may complete elsewhere, so this side must not report a failure
+	bytes   uint64 // landed or arrived
+	out     []Effect
+	report  []transfer.Effect // the effects of this step that need the engine
+
+	// Sender only.
+	copies    uint64
+	unsettled int               // writes in flight, and writes whose outcome was unknown
+	granters  []messages.Engine // receivers that have sent a grant
+
+	// Receiver only.
+	elected bool    // it has chosen its writers, so it notifies prefill itself when it fails
+	grants  []grant // grants that are not known to be closed
+}
+
+type grant struct {
+	id      rdma.GrantID
+	writer  messages.Member
+	session uint64 // the generation that was current when a revoke left the grant open
+}
+
+// Start creates the sender or receiver. It is separate from the Machine's step so that a panic in
+// it ends this room only.
+func (r *Room) Start(now time.Time) []Effect {
+	machine, effects, err := r.begin()
+	if err != nil {
+		panic(err) // the Machine has checked the request
+	}
+	r.machine = machine
+	r.route(effects)
+	return r.Step(now, &Deliver{Events: r.first})
+}
+
+// Step handles one event: *Deliver, a *FromPeer that Direct allows, an event from the transport,
+// transfer.MetaRead or transfer.Tick.
+func (r *Room) Step(now time.Time, ev Event) []Effect {
+	switch ev := ev.(type) {
+	case *Deliver:
+		for _, each := range ev.Events {
+			r.step(now, each)
+		}
+	case *FromPeer:
+		m := ev.Body.(*messages.Room)
+		r.step(now, transfer.Received{From: m.GetFrom().Engine(), Body: m.Unwrap()})
+	case *WriteDone:
+		if ev.Outcome != rdma.Unknown {
+			r.unsettled--
+		}
+		if ev.Outcome == rdma.Landed {
+			r.bytes += ev.Bytes
+		}
+		r.step(now, transfer.Written{Write: ev.Write, Generation: ev.Generation, Outcome: ev.Outcome, Err: ev.Err, Arrivals: ev.Arrivals})
+	case *WriteNotTaken:
+		r.unsettled--
+		r.step(now, transfer.NotTaken{Write: ev.Write, Err: ev.Err})
+	case *GrantInstalled:
+		r.step(now, transfer.GrantInstalled{Grant: ev.Grant, Err: ev.Err})
+	case *GrantArrived:
+		r.bytes += ev.Bytes
+		r.step(now, transfer.Arrived{Grant: ev.Grant, Generation: ev.Generation, Arrival: ev.Arrival, Bytes: ev.Bytes})
+	case *GrantRevoked:
+		r.revoked(ev)
+		r.step(now, transfer.Revoked{Grant: ev.Grant, Closed: ev.Closed})
+	default:
+		r.step(now, ev.(transfer.Event))
+	}
+	out := r.out
+	if len(r.report) > 0 {
+		out = append(out, &RoomEffects{Room: r.ID, Effects: r.report, bytes: r.bytes, copies: r.copies, elected: r.elected})
+	}
+	r.out, r.report = nil, nil
+	return out
+}
+
+// Deadline returns when the next transfer.Tick is due, or the zero time.
+func (r *Room) Deadline() time.Time {
+	if r.closed {
+		return time.Time{}
+	}
+	return r.machine.Deadline()
+}
+
+// Pairing returns the room's pairing, or nil if it has none yet.
+func (r *Room) Pairing() *messages.Pairing { return r.pairing }
+
+// Closed reports whether the room has nothing left to do.
+func (r *Room) Closed() bool { return r.closed }
+
+// State returns the name of the sender's or receiver's state.
+func (r *Room) State() string { return r.machine.State() }
+
+func (r *Room) step(now time.Time, ev transfer.Event) {
+	switch e := ev.(type) {
+	case transfer.Paired:
+		r.pairing = e.Pairing
+	case transfer.Succeed:
+		r.pairing = e.Pairing
+	case transfer.Fenced:
+		e.Others = e.Others || r.outdated(e)
+		ev = e
+	case transfer.Received:
+		if _, ok := e.Body.(*messages.Grant); ok && !slices.Contains(r.granters, e.From) {
+			r.granters = append(r.granters, e.From)
+		}
+		if r.closed { // answer as the engine would, which spares the peer a retry
+			if reply := transfer.AnswerFor(r.outcome, e.Body); reply != nil {
+				r.report = append(r.report, transfer.Send{To: e.From, Body: reply})
+			}
+		}
+	}
+	r.route(r.machine.Step(now, ev))
+}
+
+// outdated reports whether a revoke left a grant open on a newer generation than the fenced one.
+// The transport's answer to a revoke can overtake the report of an earlier fence, and that fence
+// does not close the grant.
+func (r *Room) outdated(f transfer.Fenced) bool {
+	return slices.ContainsFunc(r.grants, func(g grant) bool {
+		return g.session > f.Generation.Number && slices.Contains(f.Engines, g.writer.Engine)
+	})
+}
+
+// revoked notes the answer to a revoke. It returns the grant if that is still open.
+func (r *Room) revoked(ev *GrantRevoked) *grant {
+	i := slices.IndexFunc(r.grants, func(g grant) bool { return g.id == ev.Grant })
+	switch {
+	case i < 0:
+		return nil
+	case ev.Closed:
+		r.grants = slices.Delete(r.grants, i, i+1)
+		return nil
+	}
+	r.grants[i].session = ev.Session
+	return &r.grants[i]
+}
+
+// route addresses each effect to the transport, a peer or the engine.
+func (r *Room) route(effects []transfer.Effect) {
+	for _, effect := range effects {
+		switch e := effect.(type) {
+		case transfer.Send:
+			r.send(e)
+		case transfer.Post:
+			r.unsettled++
+			r.copies += uint64(len(e.Copies))
+			r.out = append(r.out, Post{e, r.tag, mustMember(r.ID, r.pairing, e.To)})
+		case transfer.Quiesce:
+			r.out = append(r.out, Quiesce{r.ID, r.tag})
+		case transfer.InstallGrant:
+			writer := mustMember(r.ID, r.pairing, e.Writer)
+			r.elected, r.grants = true, append(r.grants, grant{id: e.Grant, writer: writer})
+			r.out = append(r.out, Install{e, writer.Node})
+		case transfer.Revoke:
+			r.out = append(r.out, Revoke{r.ID, e.Grant})
+		case transfer.Fence:
+			r.out = append(r.out, FenceFor(r.ID, r.pairing, e))
+		case transfer.ReadMeta:
+			r.out = append(r.out, e)
+		case transfer.Announced:
+			if !r.naming { // only a pooled engine counts unannounced rooms
+				r.report = append(r.report, e)
+			}
+		case transfer.Record:
+			r.outcome, r.report = e.Outcome, append(r.report, e)
+		case transfer.Closed:
+			r.closed, r.report = true, append(r.report, e)
+		default:
+			r.report = append(r.report, e)
+		}
+	}
+}
+
+func (r *Room) send(e transfer.Send) {
+	switch e.Body.(type) {
+	case *messages.Landed:
+		r.voted = true
+	case *messages.Done: // only the last Done is a vote
+		r.voted = r.voted || r.State() == transfer.SenderVoted.String()
+	}
+	if r.outcome != nil { // go through the engine, so that it records the outcome before a peer learns it
+		r.report = append(r.report, e)
+		return
+	}
+	r.out = append(r.out, address(r.ID, r.pairing, r.self, e.To, e.Body))
+}
+
+// FenceFor addresses a room's request for a fence to the node of its peer.
+func FenceFor(id messages.RoomID, p *messages.Pairing, f transfer.Fence) *FenceLink {
+	return &FenceLink{Node: mustMember(id, p, f.Peer).Node, Generation: f.Generation, Reason: fmt.Sprintf("room %s cannot end without a fence", id)}
+}
+
+func mustMember(id messages.RoomID, p *messages.Pairing, e messages.Engine) messages.Member {
+	m, ok := Member(p, e)
+	if !ok {
+		panic(fmt.Sprintf("room %s: engine %s is not in the pairing", id, e))
+	}
+	return m
+}

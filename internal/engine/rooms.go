@@ -1,0 +1,231 @@
+package engine
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"kvferry/messages"
+	"kvferry/transfer"
+	"kvferry/transport/rdma"
+)
+
+// entry is the Machine's view of an open room. It lasts until the room's actor has exited and
+// nothing of the room is in flight.
+type entry struct {
+	State
+	request  *request // nil if a grant opened the room and the caller has not come
+	released bool     // the room no longer touches pages
+	exited   *Room    // set once the actor has exited
+	notify   bool     // the actor crashed, and a cleanup room must report the failure to the peers
+	cleanup  bool     // the room holds nothing and only reports a failure
+
+	from    Prefill           // decode
+	replica replica           // prefill: the receivers, once Peer is set
+	tag     rdma.Tag          // prefill
+	unknown []rdma.Generation // prefill: from all RoomQuiesced so far
+}
+
+func (r *entry) View() State                    { return r.State }
+func (r *entry) SetPairing(p *messages.Pairing) { r.Pairing = p }
+
+func (m *Machine) addRoom(id messages.RoomID, q *request) *entry {
+	r := &entry{State: State{ID: id}, request: q}
+	if q != nil {
+		r.Peer, r.from = q.from.Instance, q.from
+	} else {
+		m.unopened++
+	}
+	m.Add(r)
+	return r
+}
+
+// open gives a request its room. A new sender or receiver is dated back to the call, so that time
+// in the queue counts towards the caller's limit.
+func (m *Machine) open(q *request) {
+	m.dequeue(q)
+	switch q.room = m.Rooms[q.id]; {
+	case !m.prefill:
+		q.room = m.addRoom(q.id, q)
+		m.startReceiver(q.room, q.since, transfer.ReceiverConfig{
+			Prefix: q.prefix, Length: q.prompt.Length, Hash: q.prompt.Hash, At: q.at, Wait: q.prompt.Limit, Limit: q.prompt.Limit,
+		})
+	case q.room == nil:
+		q.room = m.addRoom(q.id, q)
+		m.startSender(q.room, q.since, transfer.SenderConfig{Announced: true, Wait: q.prompt.Limit, Prompt: q.prompt})
+	default:
+		m.unopened--
+		q.room.request, q.released = q, q.room.released
+		m.deliver(q.room, transfer.Open{Wait: q.prompt.Limit, Waited: m.now.Sub(q.since), Prompt: q.prompt})
+	}
+	m.answerInquiries(q.id)
+}
+
+func (m *Machine) startSender(r *entry, since time.Time, c transfer.SenderConfig, first ...transfer.Event) {
+	c.Self, c.Room, c.Limits, c.Own = m.self, r.ID, m.config.Rooms, m.naming()
+	r.tag = rdma.Tag(m.config.NewTag())
+	m.emit(StartRoom{&Room{ID: r.ID, self: m.self, tag: r.tag, first: first, begin: func() (transfer.Machine, []transfer.Effect, error) {
+		s, effects := transfer.NewSender(since, c)
+		return s, effects, nil
+	}}})
+}
+
+func (m *Machine) startReceiver(r *entry, since time.Time, c transfer.ReceiverConfig, first ...transfer.Event) {
+	c.Self, c.Room, c.Limits, c.NewGrantID = m.self, r.ID, m.config.Rooms, m.config.NewGrantID
+	c.Prefill, c.PrefillDP = r.from.Instance, r.from.DP
+	if m.naming() {
+		c.Own, c.ValueBytes = true, m.config.Naming.ValueBytes
+	}
+	m.emit(StartRoom{&Room{ID: r.ID, self: m.self, naming: c.Own, first: first, begin: func() (transfer.Machine, []transfer.Effect, error) {
+		return transfer.NewReceiver(since, c)
+	}}})
+	if r.Pairing != nil { // a cleanup room addresses the peers of the room that crashed
+		m.deliver(r, transfer.Paired{Pairing: r.Pairing})
+	}
+	m.Pair(r)
+	for _, vote := range m.votes.Take(m.now, r.ID) {
+		m.deliver(r, vote)
+	}
+}
+
+// decline starts a cleanup room for a request that a pooled decode engine has refused. Unlike a
+// Drop, it also reaches the other decode ranks, and prefill nodes of protocol version 1.
+func (m *Machine) decline(q *request, cause *messages.Cause) {
+	if m.prefill || m.naming() || m.draining || m.Pairs[q.from.Instance] == nil || len(m.Rooms) >= m.config.Limits.Rooms ||
+		m.Earlier(q.id) != nil || cause.Kind == messages.CauseKind_CAUSE_SUPERSEDED {
+		return
+	}
+	r := m.addRoom(q.id, q)
+	r.cleanup = true
+	m.startReceiver(r, m.now, transfer.ReceiverConfig{Wait: q.prompt.Limit}, transfer.Abort{Cause: cause})
+}
+
+func (m *Machine) onRoomEffects(ev *RoomEffects) {
+	r := m.Rooms[ev.Room]
+	if r == nil {
+		return
+	}
+	for _, effect := range ev.Effects {
+		switch e := effect.(type) {
+		case transfer.Send:
+			m.Send(r.ID, r.Pairing, e.To, e.Body)
+		case transfer.Announced:
+			if isFirst(m.self.Rank) { // other ranks cannot tell whether the decider has pages
+				m.leaveShare(r.request)
+			}
+		case transfer.Granted:
+			if q := r.request; q != nil && !q.ended {
+				m.emit(Tell{Granted{q.handle}})
+			}
+		case transfer.Record:
+			r.Outcome = e.Outcome
+			m.record(r.ID, r.Peer, e.Outcome)
+		case transfer.Tombstone: // the record serves as the tombstone
+		case transfer.Finish:
+			if cause := e.Outcome.GetCause(); cause != nil && !r.cleanup {
+				m.drop(r.ID, r.from, cause, m.reachedBy(r, ev.elected, cause))
+			}
+			m.finish(r.request, &Ended{Outcome: e.Outcome, Excused: e.Excused, Bytes: ev.bytes, Copies: ev.copies, Value: e.Value})
+		case transfer.UnpinSources, transfer.ReleasePages:
+			r.released = true
+			m.release(r.request)
+		case transfer.Quarantine:
+			r.request.quarantined = true
+			m.emit(Quarantined{r.ID, PagesOf(r.request.at), e.Reason})
+		case transfer.Closed:
+			r.Closed = true
+			m.emit(StopRoom{r.ID})
+		default:
+			panic(fmt.Sprintf("engine %s: room %s reported the unknown effect %T", m.self, r.ID, e))
+		}
+	}
+}
+
+// reachedBy returns the prefill engines that learn of a receiver's failure without a Drop.
+func (m *Machine) reachedBy(r *entry, elected bool, cause *messages.Cause) []messages.Member {
+	lost := r.Pairing != m.Pairs[r.Peer] || cause.Kind == messages.CauseKind_CAUSE_PEER_LOST // an engine may be back by now
+	alone := !isFirst(m.self.Rank) && cause.Origin == m.self.String()                        // the decider may not have the room
+	if !elected || lost || alone {
+		return nil
+	}
+	return r.Pairing.PrefillEngine
+}
+
+// onRoomExited ends whatever a room still has in flight.
+func (m *Machine) onRoomExited(room *Room) {
+	r := m.Rooms[room.ID]
+	crashed := !r.Closed
+	r.exited, r.Closed = room, true
+	if crashed && r.Outcome == nil {
+		m.failCrashed(r)
+	}
+	switch {
+	case m.prefill && (crashed || room.unsettled > 0):
+		m.emit(Quiesce{r.ID, r.tag})
+	case !r.released && len(room.grants) > 0:
+		for _, g := range room.grants {
+			m.emit(Revoke{r.ID, g.id})
+		}
+	default:
+		m.retire(r)
+	}
+}
+
+// failCrashed sets the outcome of a room whose actor crashed before it had one.
+func (m *Machine) failCrashed(r *entry) {
+	cause := m.cause(messages.CauseKind_CAUSE_ACTOR_DIED, "the room's actor failed; its log entry has the reason")
+	if r.exited.voted {
+		cause = m.cause(messages.CauseKind_CAUSE_UNKNOWN_OUTCOME, "the room's actor failed after its vote; the decider knows how the room ended")
+	}
+	r.Outcome, r.notify = &messages.Outcome{Cause: cause}, !r.exited.voted && !r.cleanup && r.Pairing != nil
+	m.record(r.ID, r.Peer, r.Outcome)
+	m.drop(r.ID, r.from, cause, nil)
+	m.finish(r.request, &Ended{Outcome: r.Outcome, Bytes: r.exited.bytes, Copies: r.exited.copies})
+}
+
+func (m *Machine) onQuiesced(ev *RoomQuiesced) {
+	r := m.Rooms[ev.Room]
+	if r == nil || r.tag != ev.Tag {
+		return
+	}
+	if r.unknown = append(r.unknown, ev.Unknown...); r.exited != nil {
+		m.retire(r)
+		return
+	}
+	m.deliver(r, transfer.Quiesced{Unknown: slices.Clone(r.unknown)})
+}
+
+// onRevoked closes the grants of a crashed receiver, with a fence if a revoke is not enough.
+func (m *Machine) onRevoked(ev *GrantRevoked) {
+	r := m.Rooms[ev.Room]
+	if r == nil || r.exited == nil {
+		return // the grant is revoked again when the room has exited, if that is needed
+	}
+	if open := r.exited.revoked(ev); open != nil {
+		m.emit(&FenceLink{Node: open.writer.Node, Reason: fmt.Sprintf("the actor of room %s failed", r.ID)})
+	} else if len(r.exited.grants) == 0 {
+		m.retire(r)
+	}
+}
+
+// retire releases the pages of a room that has nothing in flight. It then forgets the room, or
+// starts a cleanup room in its place.
+func (m *Machine) retire(r *entry) {
+	r.released = true
+	m.release(r.request)
+	if !r.notify {
+		if r.request == nil {
+			m.unopened--
+		}
+		m.Remove(r.ID)
+		return
+	}
+	granters, cause := r.exited.granters, r.Outcome.Cause
+	r.exited, r.Closed, r.notify, r.cleanup = nil, false, false, true
+	if m.prefill {
+		m.startSender(r, m.now, transfer.SenderConfig{Announced: true},
+			transfer.Succeed{Pairing: r.Pairing, DecodeDP: r.replica.dp, Granted: granters, Unknown: slices.Clone(r.unknown), Cause: cause})
+	} else {
+		m.startReceiver(r, m.now, transfer.ReceiverConfig{}, transfer.Abort{Cause: cause})
+	}
+}

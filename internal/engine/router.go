@@ -1,0 +1,186 @@
+package engine
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"kvferry/messages"
+	"kvferry/transfer"
+)
+
+// State is what a Router needs to know of an open room.
+type State struct {
+	ID      messages.RoomID
+	Peer    string            // the instance on the other side; empty while unknown
+	Pairing *messages.Pairing // nil until the room is paired
+	Outcome *messages.Outcome // nil until the room has one
+	Closed  bool              // the room takes no more events
+}
+
+// Entry is an open room in a Router. It is a pointer type: nil means that there is no room.
+type Entry interface {
+	comparable
+	View() State
+	SetPairing(*messages.Pairing)
+}
+
+// Router is the part of an engine that does not deal with pages. It tracks pairings, open rooms
+// and past outcomes, and routes messages and link events to rooms. Its methods queue effects until
+// Flush. It is generic because package actors offers it to custom engine actors, with their own Entry.
+type Router[R Entry] struct {
+	Records *Records
+	Pairs   map[string]*messages.Pairing // by peer instance
+	Unfit   map[string]*messages.Cause   // incompatible peer instances
+	Rooms   map[messages.RoomID]R        // changed by Add and Remove only
+
+	self     messages.Engine
+	prefill  bool
+	attempts map[uint64]uint32 // the newest open attempt of each room number
+	paused   map[string]string // peer instances whose new rooms wait, with the reason
+	suspects map[messages.Node]bool
+	out      []Effect
+}
+
+// NewRouter returns a Router without rooms or pairings. The limits must be resolved.
+func NewRouter[R Entry](self messages.Engine, role messages.Role, l Limits) *Router[R] {
+	return &Router[R]{
+		Records: NewRecords(l.Records, l.RecordsKeep),
+		Pairs:   map[string]*messages.Pairing{}, Unfit: map[string]*messages.Cause{}, Rooms: map[messages.RoomID]R{},
+		self: self, prefill: role == messages.Role_ROLE_PREFILL,
+		attempts: map[uint64]uint32{}, paused: map[string]string{}, suspects: map[messages.Node]bool{},
+	}
+}
+
+// Flush returns the effects queued since the last call.
+func (t *Router[R]) Flush() []Effect {
+	out := t.out
+	t.out = nil
+	return out
+}
+
+func (t *Router[R]) emit(e Effect) { t.out = append(t.out, e) }
+
+func (t *Router[R]) cause(kind messages.CauseKind, format string, args ...any) *messages.Cause {
+	return messages.NewCause(kind, fmt.Sprintf(format, args...), t.self.String())
+}
+
+// Add registers a room. It panics if a room with that ID is open.
+func (t *Router[R]) Add(r R) {
+	id := r.View().ID
+	if _, open := t.Rooms[id]; open {
+		panic(fmt.Sprintf("engine %s: room %s is open already", t.self, id))
+	}
+	t.Rooms[id], t.attempts[id.Room] = r, max(id.Attempt, t.attempts[id.Room])
+}
+
+// Remove forgets a room.
+func (t *Router[R]) Remove(id messages.RoomID) {
+	delete(t.Rooms, id)
+	if t.attempts[id.Room] == id.Attempt {
+		delete(t.attempts, id.Room)
+	}
+}
+
+// Each iterates over the open rooms in the order of their IDs.
+func (t *Router[R]) Each(yield func(R) bool) {
+	for _, id := range sortedIDs(t.Rooms) {
+		if r, open := t.Rooms[id]; open && !yield(r) {
+			return
+		}
+	}
+}
+
+func sortedIDs[V any](m map[messages.RoomID]V) []messages.RoomID {
+	return slices.SortedFunc(maps.Keys(m), compareIDs)
+}
+
+func compareIDs(a, b messages.RoomID) int {
+	return cmp.Or(cmp.Compare(a.Room, b.Room), cmp.Compare(a.Attempt, b.Attempt))
+}
+
+// Earlier returns an earlier attempt of a room that has no outcome yet, or nil.
+func (t *Router[R]) Earlier(id messages.RoomID) (none R) {
+	attempt := t.attempts[id.Room]
+	if r, open := t.Rooms[messages.RoomID{Room: id.Room, Attempt: attempt}]; open && attempt < id.Attempt && r.View().Outcome == nil {
+		return r
+	}
+	return none
+}
+
+// newest returns the newest attempt of a room number that is open or on record.
+func (t *Router[R]) newest(room uint64) (uint32, bool) {
+	open, isOpen := t.attempts[room]
+	recorded, isRecorded := t.Records.Newest(room)
+	return max(open, recorded), isOpen || isRecorded
+}
+
+// Superseded returns the outcome of an attempt that a later attempt replaces.
+func (t *Router[R]) Superseded(id messages.RoomID, by uint32) *messages.Outcome {
+	return &messages.Outcome{Cause: t.cause(messages.CauseKind_CAUSE_SUPERSEDED, "attempt %d of room %d is over: attempt %d has begun", id.Attempt, id.Room, by)}
+}
+
+// Ended returns why it is too late to open a room, or nil: the room has an outcome, or a later
+// attempt has begun.
+func (t *Router[R]) Ended(now time.Time, id messages.RoomID) *messages.Cause {
+	if o := t.Records.Get(now, id); o != nil {
+		return cmp.Or(o.GetCause(), t.cause(messages.CauseKind_CAUSE_PROTOCOL, "the room has completed before"))
+	}
+	if newest, _ := t.newest(id.Room); newest > id.Attempt {
+		return t.Superseded(id, newest).Cause
+	}
+	return nil
+}
+
+// deliver gives an event to a room. Consecutive events for one room share a message.
+func (t *Router[R]) deliver(r R, ev transfer.Event) {
+	s := r.View()
+	if s.Closed {
+		return
+	}
+	if n := len(t.out); n > 0 {
+		if d, ok := t.out[n-1].(*Deliver); ok && d.Room == s.ID {
+			d.Events = append(d.Events, ev)
+			return
+		}
+		if start, ok := t.out[n-1].(StartRoom); ok && start.Room.ID == s.ID {
+			start.Room.first = append(start.Room.first, ev)
+			return
+		}
+	}
+	t.emit(&Deliver{Room: s.ID, Events: []transfer.Event{ev}})
+}
+
+// Member finds one incarnation of an engine in a pairing, which may be nil.
+func Member(p *messages.Pairing, e messages.Engine) (messages.Member, bool) {
+	if p == nil {
+		return messages.Member{}, false
+	}
+	m, ok := p.Member(e.Instance == p.Prefill, e.Rank)
+	return m, ok && m.Engine == e
+}
+
+// PairingOf returns the room's pairing p or, if that is nil, a current pairing that includes the instance.
+func (t *Router[R]) PairingOf(p *messages.Pairing, instance string) *messages.Pairing {
+	if p == nil && instance == t.self.Instance && len(t.Pairs) > 0 {
+		// Every pairing lists this instance. Taking the lowest name keeps the choice deterministic.
+		instance = slices.Min(slices.Collect(maps.Keys(t.Pairs)))
+	}
+	return cmp.Or(p, t.Pairs[instance])
+}
+
+// Send sends a message about a room to another engine. p is the room's pairing, or nil.
+func (t *Router[R]) Send(id messages.RoomID, p *messages.Pairing, to messages.Engine, body any) {
+	t.emit(address(id, t.PairingOf(p, to.Instance), t.self, to, body))
+}
+
+// address returns the effect that sends a message to a member of a pairing.
+func address(id messages.RoomID, p *messages.Pairing, from, to messages.Engine, body any) Effect {
+	m, ok := Member(p, to)
+	if !ok {
+		return Ignored{"the target engine is not in the pairing", to.String()}
+	}
+	return &ToPeer{Node: m.Node, Body: messages.NewRoom(id, from, to, body)}
+}

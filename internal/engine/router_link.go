@@ -1,0 +1,163 @@
+package engine
+
+import (
+	"maps"
+	"slices"
+
+	"kvferry/messages"
+	"kvferry/pairing"
+	"kvferry/transfer"
+)
+
+// OnLink passes an event about a link or a pairing to the rooms that it affects. It reports whether
+// ev was such an event.
+func (t *Router[R]) OnLink(ev Event) bool {
+	switch ev := ev.(type) {
+	case *pairing.PairUp:
+		t.onPairUp(ev.Pairing)
+	case *PairWaiting:
+		if peer, ok := t.peerIn(ev.Prefill, ev.Decode); ok {
+			t.paused[peer] = ev.Why
+		}
+	case *PairUnfit:
+		t.onPairUnfit(ev)
+	case *pairing.PairDown:
+		t.onPairDown(ev)
+	case *pairing.EngineLost:
+		t.onEngineLost(ev)
+	case *LinkUp:
+		t.deliverAt(ev.Node, func(at []messages.Engine) transfer.Event {
+			return transfer.NewGeneration{Engines: at, Number: ev.Generation.Number}
+		})
+	case *pairing.LinkSuspect:
+		if t.suspects[ev.Node] = ev.Suspect; !ev.Suspect {
+			delete(t.suspects, ev.Node)
+		}
+		t.deliverAt(ev.Node, func(at []messages.Engine) transfer.Event { return transfer.Suspect{Engines: at, Suspect: ev.Suspect} })
+	case *LinkFenced:
+		t.deliverAt(ev.Node, func(at []messages.Engine) transfer.Event {
+			return transfer.Fenced{Engines: at, Generation: ev.Generation, Open: ev.Open, Others: ev.Others}
+		})
+	case *WritesLand:
+		if t.prefill {
+			t.deliverAt(ev.Node, func(at []messages.Engine) transfer.Event { return transfer.Landing{Engines: at} })
+		}
+	case *pairing.LinkLost:
+		delete(t.suspects, ev.Node)
+	case *LinkDown: // rooms notice it through their writes and the next LinkUp
+	case *pairing.Seen:
+	default:
+		return false
+	}
+	return true
+}
+
+// deliverAt gives an event to every room that involves engines on the node.
+func (t *Router[R]) deliverAt(node messages.Node, event func([]messages.Engine) transfer.Event) {
+	for r := range t.Each {
+		if at := t.enginesAt(r.View().Pairing, node); len(at) > 0 {
+			t.deliver(r, event(at))
+		}
+	}
+}
+
+// enginesAt returns the other engines of a pairing that are on the node.
+func (t *Router[R]) enginesAt(p *messages.Pairing, node messages.Node) (at []messages.Engine) {
+	if p == nil {
+		return nil
+	}
+	for _, side := range [][]messages.Member{p.PrefillEngine, p.DecodeEngine} {
+		for _, m := range side {
+			if m.Node == node && m.Engine != t.self {
+				at = append(at, m.Engine)
+			}
+		}
+	}
+	return at
+}
+
+// peerIn returns the other instance of a pair, and whether this engine belongs to the pair.
+func (t *Router[R]) peerIn(prefill, decode string) (string, bool) {
+	if t.prefill {
+		return decode, prefill == t.self.Instance
+	}
+	return prefill, decode == t.self.Instance
+}
+
+// Pair gives an unpaired room the current pairing with its peer, if there is one.
+func (t *Router[R]) Pair(r R) {
+	s := r.View()
+	p := t.Pairs[s.Peer]
+	if p == nil || s.Pairing != nil {
+		return
+	}
+	if why, paused := t.paused[s.Peer]; paused && !t.prefill {
+		t.deliver(r, transfer.NotPaired{Why: why})
+		return
+	}
+	r.SetPairing(p)
+	t.deliver(r, transfer.Paired{Pairing: p})
+	for _, node := range slices.SortedFunc(maps.Keys(t.suspects), messages.Node.Compare) {
+		if at := t.enginesAt(p, node); len(at) > 0 {
+			t.deliver(r, transfer.Suspect{Engines: at, Suspect: true})
+		}
+	}
+}
+
+func (t *Router[R]) onPairUp(p *messages.Pairing) {
+	peer, ok := t.peerIn(p.Prefill, p.Decode)
+	if !ok {
+		return
+	}
+	t.Pairs[peer] = p
+	delete(t.paused, peer)
+	delete(t.Unfit, peer)
+	for r := range t.Each {
+		if r.View().Peer == peer {
+			t.Pair(r)
+		}
+	}
+}
+
+// onPairUnfit aborts the rooms that wait for a pairing that will not come.
+func (t *Router[R]) onPairUnfit(ev *PairUnfit) {
+	peer, ok := t.peerIn(ev.Prefill, ev.Decode)
+	if !ok {
+		return
+	}
+	if t.Unfit[peer] = ev.Cause; ev.Cause == nil {
+		delete(t.Unfit, peer)
+		return
+	}
+	for r := range t.Each {
+		if s := r.View(); s.Peer == peer && s.Pairing == nil {
+			t.deliver(r, transfer.Abort{Cause: ev.Cause})
+		}
+	}
+}
+
+func (t *Router[R]) onPairDown(ev *pairing.PairDown) {
+	peer, ok := t.peerIn(ev.Prefill, ev.Decode)
+	if !ok {
+		return
+	}
+	delete(t.Pairs, peer)
+	delete(t.paused, peer)
+	for r := range t.Each {
+		if r.View().Peer == peer {
+			t.deliver(r, transfer.Unpaired{Instance: peer, Cause: ev.Cause})
+		}
+	}
+}
+
+func (t *Router[R]) onEngineLost(ev *pairing.EngineLost) {
+	if ev.Engine == t.self {
+		t.emit(Replaced{ev.Cause})
+		return
+	}
+	for r := range t.Each {
+		if _, ok := Member(r.View().Pairing, ev.Engine); ok {
+			t.deliver(r, transfer.PeerLost(*ev))
+		}
+	}
+}

@@ -1,0 +1,114 @@
+package engine
+
+import (
+	"fmt"
+	"time"
+
+	"kvferry/messages"
+	"kvferry/transfer"
+)
+
+// Arrival is a message about a room, unpacked.
+type Arrival struct {
+	ID   messages.RoomID
+	From messages.Engine
+	Body any
+
+	node messages.Node
+}
+
+// Direct reports whether a message may bypass the engine and go to its running room, which has the
+// pairing p. Arrive would accept such a message without deciding anything.
+func Direct(p *messages.Pairing, from messages.Node, m *messages.Room) bool {
+	sender, ok := Member(p, m.GetFrom().Engine())
+	return ok && sender.Node == from && forRoom(m.Unwrap())
+}
+
+// forRoom reports whether a message is for a sender or receiver rather than for its engine.
+func forRoom(body any) bool {
+	switch body.(type) {
+	case nil, *messages.Inquire, *messages.Inquired, *messages.Offered, *messages.Dropped, *messages.DroppedAck:
+		return false
+	}
+	return true
+}
+
+// Arrive checks a message from a node and reports whether the engine must act on it. It answers or
+// discards all other messages. opens reports whether a message is of use before its room is open.
+//
+// A message of a later attempt ends the earlier attempt through supersede. That message is not
+// acknowledged, so the peer repeats it.
+func (t *Router[R]) Arrive(now time.Time, m *FromPeer, opens func(body any) bool, supersede func(R)) (Arrival, bool) {
+	wire, _ := m.Body.(*messages.Room)
+	a := Arrival{ID: wire.ID(), From: wire.GetFrom().Engine(), Body: wire.Unwrap(), node: m.Node}
+	if a.Body == nil {
+		t.emit(Ignored{"this version does not know the message", fmt.Sprintf("%T", m.Body)})
+		return a, false
+	}
+	if to := wire.GetTo().Engine(); to != t.self {
+		t.reject(a, "to", to.String(), t.self.String())
+		return a, false
+	}
+	if _, ok := a.Body.(*messages.Dropped); ok { // accepted from unpaired instances too
+		t.reply(a, &messages.DroppedAck{})
+		return a, true
+	}
+	var s State
+	r, open := t.Rooms[a.ID]
+	if open {
+		s = r.View()
+	}
+	if record := t.Records.Get(now, a.ID); record != nil && (!open || s.Closed) && forRoom(a.Body) {
+		t.reply(a, transfer.AnswerFor(record, a.Body))
+		return a, false
+	}
+	if !t.fromMember(a, t.PairingOf(s.Pairing, a.From.Instance)) {
+		return a, false
+	}
+	return a, open || !forRoom(a.Body) || t.mayOpen(a, opens, supersede)
+}
+
+// fromMember reports whether a message comes from a member of the pairing, and from that member's node.
+func (t *Router[R]) fromMember(a Arrival, p *messages.Pairing) bool {
+	if p == nil {
+		return false // the peer repeats the message until this side is paired too
+	}
+	m, ok := Member(p, a.From)
+	if !ok || m.Node != a.node {
+		t.reject(a, "from", fmt.Sprintf("%s on %s", a.From, a.node), fmt.Sprintf("%s on %s", m.Engine, m.Node))
+		return false
+	}
+	return true
+}
+
+// mayOpen reports whether to accept a message for a room that is neither open nor on record.
+func (t *Router[R]) mayOpen(a Arrival, opens func(any) bool, supersede func(R)) bool {
+	var none R
+	newest, _ := t.newest(a.ID.Room)
+	switch earlier := t.Earlier(a.ID); {
+	case a.ID.Attempt < newest:
+		t.reply(a, transfer.AnswerFor(t.Superseded(a.ID, newest), a.Body))
+	case earlier != none:
+		supersede(earlier)
+	case opens(a.Body):
+		return true
+	default:
+		t.reply(a, transfer.AnswerFor(nil, a.Body))
+	}
+	return false
+}
+
+// reply answers a message, unless body is nil.
+func (t *Router[R]) reply(a Arrival, body any) {
+	if body != nil {
+		t.emit(&ToPeer{Node: a.node, Body: messages.NewRoom(a.ID, t.self, a.From, body)})
+	}
+}
+
+// reject answers a message with the field that is wrong. It never answers an Answer, which could loop.
+func (t *Router[R]) reject(a Arrival, field, got, want string) {
+	t.emit(Ignored{"the field " + field + " is wrong", "got " + got + ", want " + want})
+	if _, ok := a.Body.(*messages.Answer); !ok {
+		t.reply(a, &messages.Answer{Field: field, Got: got, Want: want})
+	}
+}

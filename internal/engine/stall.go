@@ -1,0 +1,132 @@
+package engine
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"kvferry/messages"
+)
+
+// A request is stalled at prefill if decode does not take it; Limits.StallAfter defines that.
+// Stalled requests are ordinary backpressure and keep waiting. Prefill sheds them, newest first,
+// only when they block requests for another decode replica or are part of a deadlock.
+
+// replica is one DP group of a decode instance. Each has its own pools.
+type replica struct {
+	instance string
+	dp       int
+}
+
+func replicaOf(e messages.Engine) replica { return replica{e.Instance, e.Rank.DP} }
+
+// replicas returns the number of paired decode replicas.
+func (m *Machine) replicas() (n int) {
+	for _, p := range m.Pairs {
+		n += p.Fit.Decode().DP
+	}
+	return n
+}
+
+// reportLasts returns how long a report of a full queue is trusted. Decode repeats it much more often.
+func (m *Machine) reportLasts() time.Duration { return m.config.Limits.StallAfter + 5*inquiryEvery }
+
+// noteBacklog notes that a decode engine takes no requests at present. late is how long it made a
+// computed request wait. The note lasts that much longer, because the next grant may be as late.
+func (m *Machine) noteBacklog(e messages.Engine, late time.Duration) {
+	m.backlogged[replicaOf(e)] = m.now.Add(late + m.reportLasts())
+}
+
+// stalledAt returns a current inquiry that reports a request in a full queue, or nil.
+func (m *Machine) stalledAt(q *request) (worst *inquiry) {
+	for _, i := range m.asked[q.id] {
+		if i.queue != messages.Inquire_MOVING && m.now.Sub(i.at) < m.reportLasts() && (worst == nil || i.queue > worst.queue) {
+			worst = i
+		}
+	}
+	return worst
+}
+
+// unasked reports whether a request is computed and no decode engine has asked for it.
+func (m *Machine) unasked(q *request) bool {
+	return !q.computed.IsZero() && q.room.Peer == "" && len(m.asked[q.id]) == 0
+}
+
+func (m *Machine) stalled(q *request) bool {
+	return !q.ended && (m.stalledAt(q) != nil || m.unasked(q) && m.now.Sub(q.computed) >= m.config.Limits.StallAfter)
+}
+
+// shed fails the stalled requests that are in the way of others.
+func (m *Machine) shed() {
+	maps.DeleteFunc(m.backlogged, func(r replica, until time.Time) bool { return !m.now.Before(until) || m.Pairs[r.instance] == nil })
+	var stalled []*request
+	busy := false // a request that is not stalled holds pages, and will free them
+	for _, q := range m.requests {
+		if m.stalled(q) {
+			stalled = append(stalled, q)
+			continue
+		}
+		if busy = busy || q.taken; m.unasked(q) && !q.ended {
+			m.wakeFrom(q.computed.Add(m.config.Limits.StallAfter))
+		}
+	}
+	if len(stalled) == 0 {
+		return
+	}
+	slices.SortFunc(stalled, func(a, b *request) int { return cmp.Or(a.since.Compare(b.since), compareIDs(a.id, b.id)) })
+	m.wakeFrom(m.now.Add(inquiryEvery))
+	bounded := m.config.Limits.StalledShare < 100 && m.replicas() > 1
+	if bounded && len(m.backlogged) < m.replicas() {
+		m.enforceShare(stalled)
+	} else if waiter := m.first(func(q *request) bool { return m.granted(q) && !m.stalled(q) }); waiter != nil {
+		m.makeRoom(waiter, stalled, bounded, busy)
+	}
+}
+
+// enforceShare limits stalled requests to StalledShare while some replica still takes requests.
+// A pooled engine does so only if another request waits for pages or did so recently. A naming
+// engine always does, because its queue is not visible here.
+func (m *Machine) enforceShare(stalled []*request) {
+	waiter := m.first(func(q *request) bool { return !m.stalled(q) })
+	if waiter != nil {
+		m.boundUntil = m.now.Add(m.reportLasts())
+	}
+	if m.naming() || m.now.Before(m.boundUntil) {
+		m.keepOldest(stalled, m.config.Limits.StalledShare, waiter)
+	}
+}
+
+// makeRoom sheds just enough for a granted request to get pages. It sheds requests that are stalled
+// at another replica, and requests that are deadlocked with the waiter: they wait for the decode
+// pages of granted requests, and nothing else here will free a page.
+func (m *Machine) makeRoom(waiter *request, stalled []*request, bounded, busy bool) {
+	granter := m.Rooms[waiter.id].replica
+	stalled = slices.DeleteFunc(stalled, func(q *request) bool {
+		at := m.stalledAt(q)
+		inTheWay := q.taken || !m.soleRank() && !q.since.After(waiter.since)
+		elsewhere := bounded && (at == nil || replicaOf(at.from) != granter)
+		deadlocked := !busy && at != nil && at.queue == messages.Inquire_BLOCKED
+		return !inTheWay || !elsewhere && !deadlocked
+	})
+	m.keepOldest(stalled, 100, waiter)
+}
+
+// keepOldest fails stalled requests until the rest fit in a percentage of the pools and leave space
+// for the waiter, which may be nil. The oldest request alone may exceed the percentage.
+func (m *Machine) keepOldest(stalled []*request, percent int, waiter *request) {
+	var kept Claim
+	for _, q := range stalled {
+		with := kept.Add(q.claim)
+		if (kept == nil || m.pools.Within(with, nil, percent)) && (waiter == nil || m.pools.Within(waiter.claim, with, 100)) {
+			kept = with
+			continue
+		}
+		why := "no decode engine has asked for the request"
+		if at := m.stalledAt(q); at != nil {
+			why = "decode engine " + at.from.String() + " has had no pages for its queue"
+		}
+		m.abort(q, m.cause(messages.CauseKind_CAUSE_NO_CAPACITY,
+			"no capacity: %s for at least %v, and prefill needs its pages for other requests", why, m.config.Limits.StallAfter))
+	}
+}

@@ -1,0 +1,132 @@
+package sim
+
+import (
+	"fmt"
+	"math/rand/v2"
+
+	"kvferry/internal/engine"
+	"kvferry/kv"
+	"kvferry/messages"
+)
+
+// The names of the instances.
+const (
+	prefillName = "p"
+	decodeName  = "d"
+	secondName  = "e" // a second decode instance
+	unfitName   = "x" // a decode instance with another model
+)
+
+const (
+	prefillPageTokens = 4
+	decodePageTokens  = 2
+	tokensMost        = 12       // per request
+	slots             = 12       // state slots and metadata rows per engine
+	valueBytes        = 8        // small data per room of a naming engine
+	servicePort       = ":30000" // requests may name an instance by its name and this port
+)
+
+// place is one rank of an instance. Engines come and go there.
+type place struct {
+	instance string
+	rank     kv.Rank
+}
+
+// replica is one DP group of an instance.
+type replica struct {
+	instance string
+	dp       int
+}
+
+func placeOf(e messages.Engine) place { return place{e.Instance, e.Rank} }
+func (p place) prefill() bool         { return p.instance == prefillName }
+func (p place) replica() replica      { return replica{p.instance, p.rank.DP} }
+func (p place) String() string        { return p.instance + "/" + p.rank.String() }
+
+// shape is the parallelism of an instance and the size of each rank's pool.
+type shape struct{ tp, pp, dp, pages int }
+
+// deployment describes the instances of a run.
+type deployment struct {
+	prefill, decode shape
+	decodes         []string  // names of the decode instances
+	replicas        []replica // of the decode instances that fit prefill
+	naming          bool      // engines name their own pages
+	hashes, state   bool      // requests carry hashes; the model has state
+	layouts         map[layoutKey]*kv.Instance
+}
+
+type layoutKey struct {
+	instance string
+	larger   bool
+}
+
+func drawDeployment(rng *rand.Rand, naming bool) deployment {
+	drawShape := func(pages int) shape {
+		s := pick(rng, [][2]int{{1, 1}, {1, 1}, {1, 1}, {1, 1}, {1, 1}, {2, 1}, {2, 1}, {2, 1}, {1, 2}, {1, 2}, {2, 2}}...)
+		return shape{tp: s[0], pp: s[1], dp: 1, pages: pages}
+	}
+	d := deployment{
+		prefill: drawShape(4 + rng.IntN(6)), decode: drawShape(6 + rng.IntN(12)), decodes: []string{decodeName}, replicas: []replica{{decodeName, 0}},
+		naming: naming, hashes: naming && rng.IntN(4) > 0, state: !naming || rng.IntN(2) == 0, layouts: map[layoutKey]*kv.Instance{},
+	}
+	if d.prefill.tp*d.prefill.pp <= 2 && (naming && rng.IntN(3) == 0 || rng.IntN(20) == 0) {
+		d.prefill.dp = 2
+	}
+	switch n := rng.IntN(40); {
+	case d.decode.tp*d.decode.pp > 2: // large enough
+	case n < 2:
+		d.decode.dp, d.replicas = 2, append(d.replicas, replica{decodeName, 1})
+	case n < 4:
+		d.decodes, d.replicas = append(d.decodes, secondName), append(d.replicas, replica{secondName, 0})
+	case n < 5:
+		d.decodes = append(d.decodes, unfitName)
+	}
+	return d
+}
+
+// model returns a small model with split heads, a replicated head and rows of several tokens.
+// Depending on the deployment it also has state and a sliding window.
+func (d *deployment) model() kv.Model {
+	m := kv.Model{ID: "m", Components: []kv.Component{
+		{Name: "k", Kind: kv.Paged, Layers: []int{0, 1}, Heads: 2, HeadBytes: 2, DType: kv.UINT8},
+		{Name: "latent", Kind: kv.Paged, Layers: []int{0, 1}, Heads: 1, HeadBytes: 3, DType: kv.UINT8},
+		{Name: "index", Kind: kv.Paged, Layers: []int{1}, Heads: 1, HeadBytes: 2, RowTokens: 2, DType: kv.UINT8},
+	}}
+	if d.state {
+		m.Components = append(m.Components, kv.Component{Name: "state", Kind: kv.Slot, Layers: []int{0}, Heads: 2, HeadBytes: 2, DType: kv.UINT8})
+	}
+	if d.naming {
+		m.Components = append(m.Components, kv.Component{Name: "near", Kind: kv.Paged, Layers: []int{0, 1}, Heads: 2, HeadBytes: 1, Window: 5, DType: kv.UINT8})
+		m.Facts = engine.Facts(nil, valueBytes, d.hashes)
+	}
+	return m
+}
+
+// layout returns the memory layout of an instance. If larger is set, its pools have one more page.
+func (d *deployment) layout(instance string, larger bool) *kv.Instance {
+	key := layoutKey{instance, larger}
+	if d.layouts[key] != nil {
+		return d.layouts[key]
+	}
+	s, c := d.decode, kv.Deployment{Model: d.model(), PageTokens: decodePageTokens, Layout: kv.HND, Slots: slots}
+	switch instance {
+	case prefillName:
+		s, c.PageTokens, c.Layout = d.prefill, prefillPageTokens, kv.NHD
+	case unfitName:
+		c.Model.Components[0].HeadBytes++
+	}
+	c.TP, c.PP, c.DP = s.tp, s.pp, s.dp
+	if !d.naming {
+		c.MetaRows, c.MetaRowBytes = slots, engine.MetaHeader
+	}
+	if larger {
+		s.pages++
+	}
+	layout, reasons := c.Instance(uint32(s.pages))
+	if len(reasons) > 0 {
+		panic(fmt.Sprint(reasons))
+	}
+	d.layouts[key] = layout
+	return layout
+}

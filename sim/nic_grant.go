@@ -1,0 +1,344 @@
+package sim
+
+import (
+	"slices"
+	"time"
+
+	"kvferry/internal/engine"
+	"kvferry/kv"
+	"kvferry/messages"
+	"kvferry/transport/rdma"
+)
+
+// grant is a grant of this side.
+type grant struct {
+	id      rdma.GrantID
+	room    *room
+	writer  messages.Node
+	mask    bitset // of the engine's memory: which bytes it covers
+	revoked bool
+	closed  bool
+	frozen  time.Duration   // a stopped process keeps it open until then; stuck
+	since   rdma.Generation // of that process
+	asked   bool            // the peer was asked to end its writes
+}
+
+// land places a piece at the receiver, if its nic still lets it in.
+func (sim *simulation) land(q *piece, s *session, other *process, answer func(rdma.Outcome)) {
+	c := other.nic
+	t := c.session(s.nic.p.id)
+	for _, x := range c.leaked {
+		if x.peer == s.nic.p.id && x.gen == s.gen {
+			t = x
+		}
+	}
+	if sim.bug("sessions-by-name") && t == nil {
+		for _, x := range c.sessions {
+			if x.peer.Name == s.nic.p.id.Name {
+				t = x
+			}
+		}
+	}
+	g := c.grant(q.write.grant)
+	if other.stopped && !other.dead && sim.plan.nic != remote { // it places them when it goes on
+		sim.after(50*time.Millisecond, func() { sim.land(q, s, other, answer) })
+		return
+	}
+	frozen := g != nil && sim.now < g.frozen && s.gen == g.since
+	if other.dead || !frozen && (t == nil || t.gen != s.gen && !sim.bug("sessions-by-name") || t.over) {
+		sim.after(nicRetry, func() { s.giveUp(q.write) })
+		return
+	}
+	// What the receiver places itself, it does not for a grant that is not in force.
+	if !frozen && sim.plan.nic != remote && (g == nil || g.revoked) {
+		answer(rdma.Refused)
+		return
+	}
+	arrived := func() {
+		if g != nil && !g.closed && t != nil && !t.over {
+			g.room.engine.answer(g.room.id, &engine.GrantArrived{
+				Room: g.room.id, Grant: g.id, Generation: s.gen, Arrival: rdma.Arrival{Stripe: q.stripe.number, Count: 1}, Bytes: q.n,
+			})
+		}
+	}
+	if sim.bug("arrival-before-bytes") {
+		sim.after(20*time.Millisecond, func() { sim.place(q, other, g) })
+		sim.after(0, func() { answer(rdma.Landed); arrived() })
+		return
+	}
+	sim.place(q, other, g)
+	behind := t != nil && slices.ContainsFunc(t.unreported, func(o *unreported) bool { return o.piece.stripe == q.stripe })
+	slow := !sim.healed && sim.plan.nic == remote && len(sim.plan.kinds) > 0 && sim.chance(3) == 0
+	if t == nil || g == nil || !behind && !slow && (sim.healed || sim.chance(6) > 0) {
+		sim.after(0, func() { answer(rdma.Landed); arrived() })
+		return
+	}
+	// The sender hears that it has landed before the receiver does. Until then nobody
+	// may rely on the bytes.
+	sim.covered.add(coverLateArrival)
+	o := &unreported{grant: g, piece: q, report: arrived}
+	t.unreported = append(t.unreported, o)
+	sim.after(0, func() { answer(rdma.Landed) })
+	late := sim.between(time.Millisecond, 60*time.Millisecond)
+	if slow {
+		late *= 12
+	}
+	sim.after(late, func() { t.report(o) })
+}
+
+// unreported is what has landed, and is not told yet.
+type unreported struct {
+	grant  *grant
+	piece  *piece
+	report func()
+}
+
+// report tells it.
+func (s *session) report(o *unreported) {
+	if i := slices.Index(s.unreported, o); i >= 0 && !s.nic.p.dead {
+		for _, before := range slices.Clone(s.unreported[:i]) { // a stripe is in order
+			if before.piece.stripe == o.piece.stripe {
+				s.report(before)
+			}
+		}
+		remove(&s.unreported, o)
+		o.report()
+	}
+}
+
+// settle takes what is unreported before a fence destroys the session. What the peer's nic has
+// placed may be lost with its arrival, and then so is all behind it.
+func (s *session) settle() {
+	sim := s.nic.sim
+	lost := map[*stripe]bool{}
+	for _, o := range slices.Clone(s.unreported) {
+		stripe := o.piece.stripe
+		if lost[stripe] = lost[stripe] || sim.plan.nic == remote && sim.chance(2) == 0; lost[stripe] {
+			sim.covered.add(coverLostArrival)
+			sim.vanish(o)
+			continue
+		}
+		s.report(o)
+	}
+	s.unreported = nil
+}
+
+// vanish takes back bytes whose arrival is never told, as far as they are the room's.
+func (sim *simulation) vanish(o *unreported) {
+	if o.grant.closed || o.grant.room.released {
+		return
+	}
+	e := o.grant.room.engine.server
+	o.piece.eachRow(func(_, to, n uint64) { e.poison(e.memory[to : to+n]) })
+}
+
+// hasUnreported says whether something of a room has landed and was not told yet.
+func (s *session) hasUnreported(r *room) bool {
+	return slices.ContainsFunc(s.unreported, func(o *unreported) bool { return o.grant.room == r })
+}
+
+// place writes bytes, and checks that it may.
+func (sim *simulation) place(q *piece, other *process, g *grant) {
+	switch {
+	case g == nil:
+		sim.fail("no-grant", "a write of %s lands at %s under a grant that is not there", q.write.room.id, other.id)
+		return
+	case g.closed, !g.room.ownsPages():
+		sim.fail("after-close", "a byte of room %s lands at %s after its grant was closed", q.write.room.id, other.id)
+		return
+	case g.writer != q.write.session.nic.p.id:
+		sim.fail("foreign-grant", "%s writes under a grant of %s", q.write.session.nic.p.id, g.writer)
+		return
+	case g.room.id != q.write.room.id:
+		sim.fail("wrong-room", "room %s writes into pages of room %s", q.write.room.id, g.room.id)
+		return
+	}
+	e, at := g.room.engine.server, 0
+	q.eachRow(func(_, to, n uint64) {
+		for k := range n {
+			if b := to + k; !g.mask.has(b) {
+				sim.fail("outside", "a byte of room %s lands at %d of %s, outside its grant", q.write.room.id, b, e.name)
+				return
+			}
+		}
+		copy(e.memory[to:to+n], q.bytes[at:])
+		at += int(n)
+	})
+}
+
+// eachRow visits the rows of a piece.
+func (q *piece) eachRow(visit func(from, to, n uint64)) {
+	for i := q.first; i < len(q.copies); i += q.step {
+		eachRow(&q.copies[i], visit)
+	}
+}
+
+// eachRow visits the rows of a copy.
+func eachRow(c *kv.Copy, visit func(from, to, n uint64)) {
+	for _, run := range c.Runs {
+		for k := range run.Count {
+			s := c.Source.Offset + uint64(run.Source+k*run.SourceStep)*c.Source.UnitStride
+			t := c.Target.Offset + uint64(run.Target+k*run.TargetStep)*c.Target.UnitStride
+			for i := range uint64(c.Count[0]) {
+				for j := range uint64(c.Count[1]) {
+					visit(s+i*c.Source.Stride[0]+j*c.Source.Stride[1], t+i*c.Target.Stride[0]+j*c.Target.Stride[1], c.Bytes)
+				}
+			}
+		}
+	}
+}
+
+func (c *nic) grant(id rdma.GrantID) *grant {
+	return find(c.grants, func(g *grant) bool { return g.id == id })
+}
+
+// bitset is a set of byte offsets.
+type bitset []uint64
+
+func (s bitset) add(i uint64)      { s[i/64] |= 1 << (i % 64) }
+func (s bitset) has(i uint64) bool { return i/64 < uint64(len(s)) && s[i/64]&(1<<(i%64)) != 0 }
+
+func (s bitset) overlaps(other bitset) bool {
+	for i := range s {
+		if s[i]&other[i] != 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// install puts a grant in force.
+func (c *nic) install(r *room, f engine.Install) {
+	g := &grant{id: f.Grant, room: r, writer: f.Node, mask: make(bitset, (len(r.engine.server.memory)+63)/64)}
+	for _, x := range f.Ranges {
+		for _, run := range x.Runs {
+			for n := range run.Count {
+				at := x.Offset + uint64(run.First+n*run.Step)*x.UnitStride
+				for i := range uint64(x.Count[0]) {
+					for j := range uint64(x.Count[1]) {
+						row := at + i*x.Stride[0] + j*x.Stride[1]
+						for b := row; b < row+x.Bytes; b++ {
+							g.mask.add(b)
+						}
+					}
+				}
+			}
+		}
+	}
+	c.checkGrant(g)
+	c.grants = append(c.grants, g)
+	if s := c.session(g.writer); s != nil && s.up {
+		s.announced[g.id] = true
+	}
+	r.engine.answer(r.id, &engine.GrantInstalled{Room: r.id, Grant: g.id})
+}
+
+// revoke closes a grant as far as this kind of NIC can.
+func (c *nic) revoke(e *attachment, f engine.Revoke) {
+	sim, g, answer := c.sim, c.grant(f.Grant), &engine.GrantRevoked{Room: f.Room, Grant: f.Grant}
+	if g == nil || sim.bug("revoke-does-nothing") {
+		answer.Closed = true
+		e.answer(f.Room, answer)
+		return
+	}
+	s := c.session(g.writer)
+	if s != nil {
+		answer.Session = s.gen.Number
+	}
+	switch {
+	case g.revoked:
+	case sim.plan.nic == stuck && s != nil && !sim.healed && sim.chance(4) == 0:
+		sim.covered.add(coverStuckGrant)
+		g.since, g.frozen = s.gen, sim.now+sim.between(200*time.Millisecond, 3*time.Second)
+		sim.after(g.frozen-sim.now, func() { c.close(g) })
+		answer.Closed = sim.bug("slot-without-fence")
+	case sim.plan.nic == remote && s != nil && !s.over && !sim.bug("revoke-lies"):
+		g.asked = true
+		c.ask(g, s)
+	default:
+		c.close(g)
+		return
+	}
+	g.revoked = true
+	e.answer(f.Room, answer)
+}
+
+// close closes a grant and reports that to its room, once.
+func (c *nic) close(g *grant) {
+	if remove(&c.grants, g); !g.closed {
+		g.closed = true
+		g.room.engine.answer(g.room.id, &engine.GrantRevoked{Room: g.room.id, Grant: g.id, Closed: true})
+	}
+}
+
+// ask has the peer's nic end its writes under a grant; it answers when nothing of them
+// is on the way.
+func (c *nic) ask(g *grant, s *session) {
+	sim := c.sim
+	other := sim.processOf(g.writer)
+	if sim.isCut(data, c.p.host, other.host) {
+		sim.after(nicRetry, func() { // the connection says it again
+			if !g.closed && !s.over && !s.broken && !c.p.dead {
+				c.ask(g, s)
+			}
+		})
+		return
+	}
+	sim.after(sim.latency(), func() {
+		t := other.nic.session(c.p.id)
+		if other.dead || t == nil || t.gen != s.gen || t.broken {
+			return
+		}
+		delete(s.announced, g.id)
+		for _, x := range slices.Clone(t.writes) {
+			if x.grant == g.id && !x.began {
+				t.complete(x, rdma.Refused)
+			}
+		}
+		for _, x := range slices.Clone(t.queue) {
+			if x.grant == g.id {
+				remove(&t.queue, x)
+				t.writes = append(t.writes, x)
+				t.complete(x, rdma.Refused)
+			}
+		}
+		other.nic.closeIfEnded(c.p.id, g.id)
+	})
+}
+
+// closeIfEnded answers a revoke of the peer when no write under the grant is left here,
+// and none was unknown: that one a fence has to end.
+func (c *nic) closeIfEnded(peer messages.Node, id rdma.GrantID) {
+	sim := c.sim
+	if sim.plan.nic != remote {
+		return
+	}
+	owner := sim.processOf(peer)
+	g := owner.nic.grant(id)
+	t := c.session(peer)
+	if g == nil || !g.asked || t == nil || t.broken || t.fencing || owner.dead {
+		return
+	}
+	if s := owner.nic.session(c.p.id); s == nil || s.announced[id] || t.unsure[id] {
+		return // it has not heard of the revoke yet, or a fence has to end it
+	}
+	if slices.ContainsFunc(t.writes, func(x *write) bool { return x.grant == id }) || slices.ContainsFunc(t.queue, func(x *write) bool { return x.grant == id }) {
+		return
+	}
+	if sim.isCut(data, c.p.host, owner.host) {
+		sim.after(nicRetry, func() { c.closeIfEnded(peer, id) })
+		return
+	}
+	sim.after(sim.latency(), func() {
+		s := owner.nic.session(c.p.id)
+		if owner.dead || g.closed || s == nil || s.gen != t.gen || s.over {
+			return
+		}
+		for _, o := range slices.Clone(s.unreported) { // it says how many there are
+			if o.grant == g {
+				s.report(o)
+			}
+		}
+		owner.nic.close(g)
+	})
+}

@@ -1,0 +1,202 @@
+package sim
+
+import (
+	"slices"
+	"time"
+
+	"kvferry/messages"
+	"kvferry/pairing"
+	"kvferry/transport/rdma"
+)
+
+// session is one generation with a peer.
+type session struct {
+	nic         *nic
+	peer        messages.Node
+	gen         rdma.Generation
+	up          bool
+	announced   map[rdma.GrantID]bool // grants of this side that the peer's nic knows
+	broken      bool                  // disconnected
+	fencing     bool
+	over        bool     // fenced: nothing moves any more
+	writes      []*write // taken, in order
+	queue       []*write // that wait
+	unreported  []*unreported
+	stripes     [nicStripes]*stripe
+	stripeCount uint32                // there were so far
+	unsure      map[rdma.GrantID]bool // grants of the peer under which a write was unknown
+}
+
+func (c *nic) session(peer messages.Node) *session {
+	return find(c.sessions, func(s *session) bool { return s.peer == peer })
+}
+
+// busiest is a session with something on the way, if one has; nil when there is none.
+func (c *nic) busiest(n int) *session {
+	for i := range c.sessions {
+		if s := c.sessions[(n+i)%len(c.sessions)]; len(s.writes)+len(s.unreported) > 0 {
+			return s
+		}
+	}
+	if len(c.sessions) == 0 {
+		return nil
+	}
+	return c.sessions[n%len(c.sessions)]
+}
+
+// connect makes a session, when both sides have asked for the same.
+func (c *nic) connect(peer messages.Node, e pairing.Connect) {
+	if old := c.session(peer); old != nil {
+		c.sim.fail("connect-before-fence", "%s connects generation %d with %s, and %d is not fenced", c.p.id, e.Generation.Number, peer, old.gen.Number)
+		return
+	}
+	s := &session{nic: c, peer: peer, gen: e.Generation, unsure: map[rdma.GrantID]bool{}}
+	c.sessions = append(c.sessions, s)
+	until := c.sim.now + nicDial
+	if e.Dial {
+		c.sim.after(c.sim.latency(), func() { s.dial(until) })
+		return
+	}
+	c.sim.after(nicDial, func() {
+		if !s.up && !s.over && !s.broken {
+			s.disconnect(errDown)
+		}
+	})
+}
+
+func (s *session) dial(until time.Duration) {
+	sim := s.nic.sim
+	if s.over || s.fencing || s.nic.p.dead {
+		return
+	}
+	other := sim.processOf(s.peer)
+	if !other.dead && !other.stopped && sim.connects(data, s.nic.p.host, other.host) {
+		if t := other.nic.session(s.nic.p.id); t != nil && t.gen == s.gen && !t.fencing && !t.broken && !t.over {
+			for _, x := range []*session{s, t} {
+				x.up, x.announced = true, map[rdma.GrantID]bool{}
+				for _, g := range x.nic.grants {
+					if g.writer == x.peer && !g.revoked {
+						x.announced[g.id] = true
+					}
+				}
+				x.nic.p.after(sim.latency(), func() { x.nic.p.toLink(x.peer, pairing.Connected{Generation: x.gen}) })
+			}
+			return
+		}
+	}
+	if sim.now >= until {
+		s.disconnect(errDown)
+		return
+	}
+	sim.after(50*time.Millisecond, func() { s.dial(until) })
+}
+
+// disconnect ends a session by itself. The other side notices, now or later.
+func (s *session) disconnect(why error) {
+	if s.broken || s.over {
+		return
+	}
+	sim := s.nic.sim
+	s.broken = true
+	sim.covered.add(coverDisconnect)
+	sim.trace(s.nic.p.id.Name, s.peer.Name, "", "session %d breaks: %v", s.gen.Number, why)
+	s.finish()
+	s.nic.p.toLink(s.peer, pairing.Disconnected{Generation: s.gen, Err: why})
+	s.breakPeer()
+}
+
+// breakPeer has the peer's nic notice that this side is gone: by a packet, or by its own
+// retries.
+func (s *session) breakPeer() {
+	sim := s.nic.sim
+	other := sim.processOf(s.peer)
+	d := sim.latency()
+	if sim.isCut(data, s.nic.p.host, other.host) || sim.chance(4) == 0 {
+		d = sim.between(nicRetry, 4*nicRetry)
+	}
+	sim.after(d, func() {
+		if t := other.nic.session(s.nic.p.id); !other.dead && t != nil && t.gen == s.gen && t.up {
+			t.disconnect(errDown)
+		}
+	})
+}
+
+// finish completes what the session has: what never left may be posted again.
+func (s *session) finish() {
+	for _, x := range slices.Clone(s.writes) {
+		if x.began {
+			s.complete(x, rdma.Unknown)
+		} else {
+			s.complete(x, rdma.NotPosted)
+		}
+	}
+	for _, x := range s.queue {
+		x.notTaken()
+	}
+	s.queue = nil
+}
+
+// fence ends a generation at this side. It needs nobody.
+func (c *nic) fence(peer messages.Node, g rdma.Generation) {
+	s := c.session(peer)
+	if s == nil || s.gen != g { // it moves nothing; what is open, is
+		c.answerFence(peer, g)
+		return
+	}
+	l := c.p.link(peer)
+	if c.sim.bug("gossip-is-fence") && l != nil && l.gone || c.sim.bug("fence-does-nothing") { // what is on the way goes on
+		remove(&c.sessions, s)
+		c.leaked = append(c.leaked, s)
+		c.fenced(peer, g)
+		return
+	}
+	s.fencing = true
+	early := c.sim.bug("fence-early")
+	d := c.sim.between(100*time.Microsecond, 5*time.Millisecond)
+	if early {
+		c.fenced(peer, g)
+		d = c.sim.between(time.Millisecond, 500*time.Millisecond)
+	}
+	if !c.sim.healed && c.sim.chance(20) == 0 {
+		c.sim.covered.add(coverSlowFence)
+		d = c.sim.between(100*time.Millisecond, 1500*time.Millisecond)
+	}
+	c.sim.after(d, func() {
+		if c.p.dead || s.over {
+			return
+		}
+		s.finish()
+		s.settle()
+		s.over = true
+		remove(&c.sessions, s)
+		for _, t := range c.tags {
+			remove(&t.unknown, g)
+		}
+		s.breakPeer()
+		if !early {
+			c.fenced(peer, g)
+		}
+	})
+}
+
+// fenced closes the revoked grants of a peer after a fence, except for frozen ones.
+func (c *nic) fenced(peer messages.Node, gen rdma.Generation) {
+	for _, g := range filter(c.grants, func(g *grant) bool { return g.writer == peer && g.revoked && c.sim.now >= g.frozen }) {
+		g.closed = c.sim.bug("fence-closes-silently")
+		c.close(g)
+	}
+	c.answerFence(peer, gen)
+}
+
+// answerFence reports a finished fence, with the revoked grants that are still open.
+func (c *nic) answerFence(peer messages.Node, gen rdma.Generation) {
+	var open []rdma.OpenGrant
+	for _, g := range c.grants {
+		if g.writer == peer && g.revoked {
+			open = append(open, rdma.OpenGrant{Grant: g.id, Reason: "the revoke left it open"})
+		}
+	}
+	if !c.p.toLink(peer, pairing.Fenced{Generation: gen, Open: open}) {
+		c.p.onFenced(peer, pairing.FencedHere{Generation: gen, Open: open})
+	}
+}

@@ -1,0 +1,318 @@
+package sim
+
+import (
+	"errors"
+	"slices"
+	"time"
+
+	"kvferry/internal/engine"
+	"kvferry/kv"
+	"kvferry/transport/rdma"
+)
+
+// write is a write from when it was posted until it completes.
+type write struct {
+	room    *room
+	tag     *tag
+	id      rdma.WriteID
+	grant   rdma.GrantID
+	session *session
+	pieces  []*piece
+	left    int // pieces without an answer
+	began   bool
+	refused bool
+	done    bool
+}
+
+// piece is what goes over one stripe.
+type piece struct {
+	write  *write
+	stripe *stripe
+	copies []kv.Copy // of the write; of these the piece has every step'th, from first on
+	first  int
+	step   int
+	bytes  []byte // once it has left
+	n      uint64
+	landed bool // and answered
+}
+
+// stripe is one stripe. It is in order: behind what is lost nothing is answered any more.
+type stripe struct {
+	number uint32
+	after  time.Duration // nothing lands before
+	back   time.Duration // no answer comes before
+	dead   bool          // what leaves from now on does not arrive
+
+	unanswered bool // an answer was lost, so all behind it are
+}
+
+// stripe is the stripe of an index, made anew where it was lost.
+func (s *session) stripe(i int) *stripe {
+	if s.stripes[i] == nil {
+		s.stripes[i] = &stripe{number: s.stripeCount}
+		s.stripeCount++
+	}
+	return s.stripes[i]
+}
+
+// tag counts the writes of a room. It exists while a write is in flight, and after an unknown
+// outcome until the room is quiesced.
+type tag struct {
+	id      rdma.Tag
+	room    *room
+	flying  int
+	unsure  bool              // a write had an unknown outcome
+	unknown []rdma.Generation // of those writes, unless fenced
+	asked   bool              // a Quiesce waits
+}
+
+// post starts a write, or queues it if the window is full.
+func (c *nic) post(r *room, f engine.Post) {
+	x, copies := &write{room: r, tag: c.tag(f.Tag), id: f.Write, grant: f.Grant}, f.Copies
+	s := c.session(f.Receiver.Node)
+	if s == nil || !s.up || s.broken || s.fencing {
+		x.notTaken()
+		return
+	}
+	if x.session = s; x.tag == nil {
+		x.tag = &tag{id: f.Tag, room: r}
+		c.tags = append(c.tags, x.tag)
+	}
+	stripeCount := 1 + c.sim.chance(nicStripes)
+	x.pieces = make([]*piece, min(stripeCount, len(copies)))
+	for i := range x.pieces {
+		x.pieces[i] = &piece{write: x, copies: copies, first: i, step: stripeCount}
+	}
+	x.left = len(x.pieces)
+	x.tag.flying++
+	if len(s.writes) >= nicWindow {
+		s.queue = append(s.queue, x)
+		return
+	}
+	s.begin(x)
+}
+
+func (c *nic) tag(id rdma.Tag) *tag { return find(c.tags, func(t *tag) bool { return t.id == id }) }
+
+func (s *session) begin(x *write) {
+	s.writes = append(s.writes, x)
+	for i, q := range x.pieces {
+		q.stripe = s.stripe(i)
+		s.nic.sim.after(s.nic.sim.latency(), func() { s.leave(q) })
+	}
+}
+
+// notTaken gives a write back.
+func (x *write) notTaken() {
+	x.room.engine.answer(x.room.id, &engine.WriteNotTaken{Room: x.room.id, Write: x.id, Err: errDown})
+	if x.session != nil {
+		x.session.nic.ended(x, rdma.NotPosted)
+	}
+}
+
+// delivery is the injected outcome of a piece.
+type delivery uint8
+
+const (
+	arrives delivery = iota
+	pieceLost
+	ackLost
+	pieceLate
+)
+
+func (sim *simulation) drawDelivery() delivery {
+	switch {
+	case sim.strikes(lostPieces, 16):
+		return pieceLost
+	case sim.strikes(lostAcks, 16):
+		return ackLost
+	case sim.strikes(latePieces, 12):
+		return pieceLate
+	}
+	return arrives
+}
+
+// leave reads the sources of a piece, and sends it.
+func (s *session) leave(q *piece) {
+	x, sim := q.write, s.nic.sim
+	if x.done || s.over || s.broken || s.nic.p.dead {
+		return
+	}
+	other := sim.processOf(s.peer)
+	if t := other.nic.session(s.nic.p.id); sim.plan.nic == remote && t != nil && t.gen == s.gen && !t.announced[x.grant] {
+		sim.after(sim.latency(), func() { s.answered(q, rdma.Refused) }) // there is no such grant
+		return
+	}
+	if !slices.Contains(s.stripes[:], q.stripe) { // it was lost before anything of the write had left
+		q.stripe = s.stripe(q.first)
+	}
+	x.began = true
+	x.room.checkRead()
+	q.eachRow(func(_, _, n uint64) { q.n += n })
+	q.bytes = make([]byte, 0, q.n)
+	q.eachRow(func(from, _, n uint64) { q.bytes = append(q.bytes, x.room.engine.server.memory[from:from+n]...) })
+	injected := sim.drawDelivery()
+	if sim.isCut(data, s.nic.p.host, other.host) || q.stripe.dead && injected == arrives {
+		injected = pieceLost
+	}
+	q.stripe.dead = q.stripe.dead || injected != arrives && sim.plan.nic == remote
+	due := func(d time.Duration) time.Duration {
+		if sim.plan.nic == remote {
+			q.stripe.after = max(q.stripe.after, sim.now+d)
+			d = q.stripe.after - sim.now
+		}
+		return d
+	}
+	sim.note('w', uint64(s.nic.p.host.index), uint64(x.id), uint64(injected))
+	switch injected {
+	case pieceLost:
+		sim.covered.add(coverLostPiece)
+		sim.after(nicRetry, func() { s.giveUp(x) })
+	case pieceLate:
+		sim.covered.add(coverLatePiece)
+		sim.after(due(sim.between(nicRetry, 2500*time.Millisecond)), func() { sim.land(q, s, other, func(rdma.Outcome) {}) })
+		sim.after(nicRetry, func() { s.giveUp(x) })
+	case ackLost:
+		sim.covered.add(coverLostAck)
+		sim.after(due(sim.latency()), func() { sim.land(q, s, other, func(rdma.Outcome) {}) })
+		sim.after(nicRetry, func() { s.giveUp(x) })
+	default:
+		d := sim.latency()
+		if sim.slowReceiver == other.host && sim.strikes(slowHost, 1) {
+			d += sim.between(0, 100*time.Millisecond)
+		}
+		sim.after(due(d), func() {
+			sim.land(q, s, other, func(o rdma.Outcome) {
+				if q.stripe.unanswered || sim.isCut(data, other.host, s.nic.p.host) {
+					q.stripe.unanswered = sim.plan.nic == remote
+					sim.after(nicRetry, func() { s.giveUp(x) })
+					return
+				}
+				q.stripe.back = max(q.stripe.back, sim.now+sim.latency())
+				sim.after(q.stripe.back-sim.now, func() { s.answered(q, o) })
+			})
+		})
+	}
+}
+
+// giveUp is a packet that nobody answered.
+func (s *session) giveUp(x *write) {
+	sim := s.nic.sim
+	if !x.done && !s.over && !s.broken && sim.plan.nic == remote && !sim.healed && sim.chance(3) == 0 { // one queue pair of several
+		sim.covered.add(coverUnknown)
+		s.loseStripes(x)
+		return
+	}
+	if !x.done && !s.over {
+		s.disconnect(errors.New("retries exceeded"))
+	}
+}
+
+// answered takes the end of one piece.
+func (s *session) answered(q *piece, o rdma.Outcome) {
+	x := q.write
+	if x.done || s.over || s.broken || s.nic.p.dead {
+		return
+	}
+	q.landed = o == rdma.Landed
+	x.refused = x.refused || o == rdma.Refused
+	if x.left--; x.left > 0 {
+		return
+	}
+	if x.refused {
+		s.complete(x, rdma.Refused)
+		return
+	}
+	s.complete(x, rdma.Landed)
+}
+
+// complete ends a write, once.
+func (s *session) complete(x *write, o rdma.Outcome) {
+	if x.done {
+		return
+	}
+	x.done = true
+	if o == rdma.Landed || !s.nic.sim.bug("window-leak") {
+		remove(&s.writes, x)
+	}
+	ev := &engine.WriteDone{Room: x.room.id, Write: x.id, Generation: s.gen, Outcome: o}
+	if o != rdma.Landed {
+		ev.Err = errDown
+	}
+	if o == rdma.Landed || o == rdma.Unknown {
+		for _, q := range x.pieces {
+			if q.landed {
+				ev.Arrivals = append(ev.Arrivals, rdma.Arrival{Stripe: q.stripe.number, Count: 1})
+			}
+		}
+	}
+	if o == rdma.Unknown {
+		s.unsure[x.grant] = true
+	}
+	x.room.engine.answer(x.room.id, ev)
+	s.nic.ended(x, o)
+	for len(s.queue) > 0 && len(s.writes) < nicWindow && s.up && !s.broken && !s.fencing {
+		next := s.queue[0]
+		s.queue = s.queue[1:]
+		s.begin(next)
+	}
+	s.nic.closeIfEnded(s.peer, x.grant)
+}
+
+// ended counts a write off its room.
+func (c *nic) ended(x *write, o rdma.Outcome) {
+	t := x.tag
+	t.flying--
+	if g := x.session.gen; o == rdma.Unknown && !x.session.over && !slices.Contains(t.unknown, g) {
+		t.unknown = append(t.unknown, g)
+	}
+	t.unsure = t.unsure || o == rdma.Unknown
+	if t.flying == 0 && (t.asked || !t.unsure) {
+		c.forget(t)
+	}
+}
+
+// loseStripes gives up the stripeCount of a write, and all that is on them. The others go on.
+func (s *session) loseStripes(x *write) {
+	for i, l := range s.stripes {
+		if slices.ContainsFunc(x.pieces, func(q *piece) bool { return q.stripe == l }) {
+			s.stripes[i] = nil
+		}
+	}
+	for _, y := range slices.Clone(s.writes) {
+		if y.began && slices.ContainsFunc(y.pieces, func(q *piece) bool { return !q.landed && !slices.Contains(s.stripes[:], q.stripe) }) {
+			s.complete(y, rdma.Unknown)
+		}
+	}
+}
+
+// quiesce ends the writes of a room: what has not left does not.
+func (c *nic) quiesce(e *attachment, f engine.Quiesce) {
+	t := c.tag(f.Tag)
+	if t == nil {
+		e.send(&engine.RoomQuiesced{Room: f.Room, Tag: f.Tag})
+		return
+	}
+	t.asked = true
+	for _, s := range c.sessions {
+		for _, x := range filter(s.queue, func(x *write) bool { return x.tag == t }) {
+			remove(&s.queue, x)
+			x.notTaken()
+			c.closeIfEnded(s.peer, x.grant)
+		}
+		for _, x := range filter(s.writes, func(x *write) bool { return x.tag == t && !x.began }) {
+			s.complete(x, rdma.NotPosted)
+		}
+	}
+	if t.flying == 0 || c.sim.bug("drained-is-quiet") {
+		c.forget(t)
+	}
+}
+
+// forget removes a tag, and answers the Quiesce that waits for it.
+func (c *nic) forget(t *tag) {
+	if remove(&c.tags, t); t.asked {
+		t.asked = false
+		t.room.engine.send(&engine.RoomQuiesced{Room: t.room.id, Tag: t.id, Unknown: t.unknown})
+	}
+}

@@ -1,0 +1,225 @@
+package sim
+
+import (
+	"slices"
+	"time"
+
+	"kvferry/internal/engine"
+	"kvferry/messages"
+)
+
+// order is the order in which a router calls the two sides.
+type order uint8
+
+const (
+	together     order = iota
+	prefillFirst       // decode is called when prefill has computed everything
+	decodeFirst        // prefill is called when decode has pages
+	scripted           // a scenario calls each side
+)
+
+const (
+	attemptsMost = 3
+
+	// longLimit is the time limit of a request that must complete. Reordered messages can delay a
+	// grant in many parts by several seconds.
+	longLimit = 30 * time.Second
+)
+
+// prompt is what a caller knows about the tokens of a request.
+type prompt struct {
+	id             messages.RoomID // the request's number and attempt; it determines the bytes
+	hash           string
+	length, prefix uint64
+}
+
+// request is one attempt of a user's request, as a router sends it to all ranks of both sides.
+type request struct {
+	prompt
+	sim             *simulation
+	room            messages.RoomID
+	order           order
+	limit           time.Duration
+	prefill, decode side
+	lastChunkDelay  time.Duration
+	mustComplete    bool
+	connected       bool // no fault separates its nodes, so each side must learn the other's outcome
+	retried, over   bool
+}
+
+// side is the prefill or decode half of a request.
+type side struct {
+	replica
+	jobs      []*job
+	delay     time.Duration // before the router calls it
+	keep      bool          // its callers keep their pages until a scenario frees them
+	started   bool
+	scheduled bool // it has asked the allocator of a naming engine for pages
+}
+
+// newRequest draws a request. The caller may change it before it calls begin.
+func (sim *simulation) newRequest() *request {
+	p := &sim.plan
+	r := &request{sim: sim, order: p.order, limit: p.limit, mustComplete: sim.healed || p.mild()}
+	sim.numbers++
+	r.id, r.length = messages.RoomID{Room: sim.numbers, Attempt: 1}, 1+uint64(sim.chance(tokensMost))
+	if sim.chance(3) == 0 {
+		r.prefix = uint64(sim.chance(int(r.length) + 1))
+	}
+	r.prefill.replica, r.decode.replica = replica{prefillName, sim.chance(p.prefill.dp)}, pick(sim.rng, p.replicas...)
+	if r.mustComplete {
+		r.limit = longLimit
+	}
+	r.connected = sim.healed || !slices.ContainsFunc(p.kinds, faultKind.disconnects)
+	return r
+}
+
+// begin creates the jobs and calls the side that comes first.
+func (r *request) begin() {
+	sim := r.sim
+	if r.room = r.id; sim.plan.naming { // naming engines use a new room number for each attempt
+		r.room = messages.RoomID{Room: r.id.Room*10 + uint64(r.id.Attempt)}
+	}
+	if sim.plan.hashes {
+		r.hash = r.id.String()
+		if len(sim.requests) > 0 && sim.strikes(sameNumber, 2) {
+			r.shareRoom(pick(sim.rng, sim.requests...))
+		}
+	}
+	sim.requests = append(sim.requests, r)
+	sim.result.Rooms++
+	from := r.namePrefill()
+	sim.trace("", "", r.room.String(), "request from %v (named %+v) to %v: %d tokens, %d cached, limit %v", r.prefill.replica, from, r.decode.replica, r.length, r.prefix, r.limit)
+	r.prefill.jobs, r.decode.jobs = r.newJobs(r.prefill.replica, from), r.newJobs(r.decode.replica, from)
+	if r.order == together || r.order == prefillFirst {
+		r.start(&r.prefill)
+	}
+	if r.order == together || r.order == decodeFirst {
+		r.start(&r.decode)
+	}
+}
+
+func (r *request) newJobs(group replica, from engine.Prefill) (jobs []*job) {
+	for _, h := range r.sim.hosts {
+		for _, at := range h.places {
+			if at.replica() == group {
+				jobs = append(jobs, &job{sim: r.sim, request: r, host: h, place: at, prompt: r.prompt, from: from, handle: engine.Handle(r.sim.unique())})
+			}
+		}
+	}
+	return jobs
+}
+
+func (r *request) jobs() []*job { return slices.Concat(r.prefill.jobs, r.decode.jobs) }
+
+// shareRoom reuses the room number of another request, as some routers do for the prompts of one call.
+func (r *request) shareRoom(other *request) {
+	r.sim.covered.add(coverSameNumber)
+	r.room, r.connected, other.connected = other.room, false, false
+	r.sim.outcomesOf(r.room).shared = true
+	if r.sim.chance(2) == 0 { // only the hash differs
+		r.prefill.replica, r.length, r.prefix = other.prefill.replica, other.length, other.prefix
+	}
+}
+
+// namePrefill draws what decode knows about the request's prefill.
+func (r *request) namePrefill() engine.Prefill {
+	if !r.sim.plan.naming {
+		return engine.Prefill{Instance: prefillName, DP: r.prefill.dp}
+	}
+	from := pick(r.sim.rng, []engine.Prefill{{Instance: prefillName}, {Address: prefillName + servicePort}, {Address: "unknown:80"}, {}}...)
+	from.DP = pick(r.sim.rng, r.prefill.dp, r.prefill.dp, -1)
+	return from
+}
+
+// start calls the ranks of one side, once.
+func (r *request) start(s *side) {
+	if s.started {
+		return
+	}
+	s.started = true
+	r.sim.later(s.delay, func() {
+		jobs := filter(s.jobs, (*job).connect)
+		if r.sim.plan.naming && (s == &r.decode || r.order == prefillFirst) {
+			r.schedule(s)
+			return
+		}
+		for _, j := range jobs {
+			j.arrive()
+		}
+	})
+}
+
+// schedule makes one side of a naming engine wait for pages, once.
+func (r *request) schedule(s *side) {
+	if !s.scheduled {
+		s.scheduled, r.sim.batches = true, append(r.sim.batches, &s.jobs)
+		r.sim.after(0, r.sim.schedule)
+	}
+}
+
+// onOffered sometimes lets decode take a request before the router calls it.
+func (sim *simulation) onOffered(number uint64) {
+	for _, r := range sim.requests {
+		if r.room.Room == number && r.order == prefillFirst && sim.chance(2) == 0 {
+			sim.covered.add(coverOffered)
+			r.start(&r.decode)
+		}
+	}
+}
+
+// advance takes the router's next step after a job has made progress.
+func (r *request) advance() {
+	if r.sim.plan.naming && every(r.prefill.jobs, func(j *job) bool { return j.granted || j.ended }) {
+		r.schedule(&r.prefill)
+	}
+	switch r.order {
+	case prefillFirst:
+		r.follow(&r.prefill, &r.decode, func(j *job) bool { return j.computed || j.complete })
+	case decodeFirst:
+		r.follow(&r.decode, &r.prefill, (*job).hasPages)
+	}
+	if r.over || !r.prefill.ended() || !r.decode.ended() {
+		return
+	}
+	r.over = true
+	switch failed := find(r.jobs(), (*job).failed); {
+	case failed == nil:
+		r.sim.result.Complete++
+	case r.mustComplete:
+		r.sim.fail("not-complete", "room %s failed at %s although no fault was injected: %s", r.room, failed.place, failed.cause.GetText())
+	case !r.sim.healed:
+		r.sim.later(r.sim.between(10*time.Millisecond, 400*time.Millisecond), r.retry)
+	}
+}
+
+func (s *side) ended() bool { return every(s.jobs, func(j *job) bool { return j.ended }) }
+
+// follow calls the second side when the first is ready. If the first has failed, it never does.
+func (r *request) follow(first, second *side, ready func(*job) bool) {
+	if !second.started && slices.ContainsFunc(first.jobs, (*job).failed) {
+		second.skip()
+	} else if every(first.jobs, ready) {
+		r.start(second)
+	}
+}
+
+// skip ends a side that the router never calls.
+func (s *side) skip() {
+	s.started = true
+	for _, j := range s.jobs {
+		j.end(false)
+	}
+}
+
+// retry begins the next attempt, once.
+func (r *request) retry() {
+	if r.retried || r.id.Attempt >= attemptsMost {
+		return
+	}
+	r.retried = true
+	next := &request{sim: r.sim, prompt: r.prompt, order: r.order, limit: r.limit, connected: r.connected}
+	next.prefill.replica, next.decode.replica = r.prefill.replica, r.decode.replica
+	next.id.Attempt++
+	next.begin()
+}

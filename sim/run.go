@@ -1,0 +1,157 @@
+package sim
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"time"
+
+	"kvferry/messages"
+)
+
+// Options configures a run.
+type Options struct {
+	Story func(Line) // receives the trace; may be nil
+	Bug   string     // a bug to inject into the program; see Bugs
+
+	// Keep selects one-time faults by their number, to make a failing run smaller. nil keeps all.
+	Keep func(fault int) bool
+}
+
+// Result summarizes a run.
+type Result struct {
+	Seed     uint64
+	Failed   *Violation // nil if all rules held
+	Digest   uint64
+	Covered  Coverage
+	Faults   int // one-time faults drawn
+	Rooms    int // attempts that callers began
+	Complete int // attempts that completed at all ranks
+	Events   int
+	Took     time.Duration // in simulated time
+}
+
+// simulation is the state of one run.
+type simulation struct {
+	options   Options
+	plan      plan
+	rng       *rand.Rand
+	now       time.Duration
+	queue     queue
+	hosts     []*host
+	processes []*process // including dead ones, oldest first
+	counter   uint64     // see unique
+
+	healed       bool  // the heal phase has begun
+	loss         int   // messages lost per 1000
+	slowReceiver *host // the host that the slowHost fault affects
+
+	requests []*request
+	numbers  uint64    // request numbers used so far
+	batches  []*[]*job // see schedule
+	pending  int       // see later
+
+	outcomes map[messages.RoomID]*outcomes
+	digest   uint64
+	covered  Coverage
+	failed   *Violation
+	result   Result
+}
+
+// eventsMost is the number of events after which a run counts as endless.
+const eventsMost = 600_000
+
+// Run simulates one seed.
+func Run(seed uint64, o Options) (r Result) {
+	sim := &simulation{options: o, rng: rand.New(rand.NewPCG(seed, 0x6b76)), digest: fnvOffset, outcomes: map[messages.RoomID]*outcomes{}}
+	sim.plan = draw(sim.rng, seed%namingEvery == 0)
+	defer func() {
+		if p := recover(); p != nil { // from runFor, or from a state machine
+			sim.fail("panic", "%v", p)
+		}
+		r = sim.result
+		r.Seed, r.Failed, r.Digest, r.Covered, r.Took = seed, sim.failed, sim.digest, sim.covered, sim.now
+	}()
+	sim.begin()
+	sim.runFor(sim.plan.healAt)
+	sim.heal()
+	sim.finish()
+	return r
+}
+
+// begin schedules the hosts, the requests and the faults.
+func (sim *simulation) begin() {
+	sim.trace("", "", "", "%s", &sim.plan)
+	sim.addHosts(prefillName)
+	for _, name := range sim.plan.decodes {
+		sim.addHosts(name)
+	}
+	var arrivals []time.Duration
+	for range sim.plan.requests {
+		at := 300*time.Millisecond + sim.between(0, sim.plan.busyFor)
+		arrivals = append(arrivals, at)
+		sim.after(at, sim.newRequest().begin)
+	}
+	sim.scheduleFaults(arrivals)
+}
+
+// addHosts puts all ranks of an instance on one host, or each on its own.
+func (sim *simulation) addHosts(instance string) {
+	spread := sim.chance(2) == 0
+	for n, e := range sim.plan.layout(instance, false).Engines {
+		if n == 0 || spread {
+			h := &host{index: len(sim.hosts), name: fmt.Sprint(instance, n), clock: clock{ppm: pick(sim.rng, 0, sim.rng.Int64N(40_000)-20_000)}}
+			h.address = h.name + ":7947"
+			sim.hosts = append(sim.hosts, h)
+			sim.after(sim.between(0, 50*time.Millisecond), func() { sim.start(h) })
+		}
+		h := sim.hosts[len(sim.hosts)-1]
+		h.places = append(h.places, place{instance, e.Rank})
+	}
+}
+
+// after schedules an event outside of any process.
+func (sim *simulation) after(d time.Duration, do func()) { sim.queue.put(sim.now+d, task{do: do}) }
+
+// later is like after, but the cluster does not count as idle until the event has happened.
+func (sim *simulation) later(d time.Duration, do func()) {
+	sim.pending++
+	sim.after(d, func() {
+		sim.pending--
+		do()
+	})
+}
+
+// runFor advances the simulated time. After a violation it panics, which returns control to Run.
+func (sim *simulation) runFor(d time.Duration) {
+	end := sim.now + d
+	for sim.failed == nil && sim.queue.due(end) {
+		var t task
+		sim.now, t = sim.queue.next()
+		switch sim.result.Events++; {
+		case sim.result.Events > eventsMost:
+			sim.fail("endless", "the run is not over after %d events", eventsMost)
+		case t.p != nil:
+			t.p.do(t.do)
+		default:
+			t.do()
+		}
+	}
+	if sim.failed != nil {
+		panic(sim.failed)
+	}
+	sim.now = end
+}
+
+// chance returns a random number in [0, n).
+func (sim *simulation) chance(n int) int { return sim.rng.IntN(n) }
+
+// between returns a random duration in [low, high).
+func (sim *simulation) between(low, high time.Duration) time.Duration {
+	return low + time.Duration(sim.rng.Int64N(int64(high-low)))
+}
+
+// unique returns a positive number that it has not returned before.
+func (sim *simulation) unique() uint64 {
+	sim.counter++
+	return sim.counter
+}

@@ -1,0 +1,85 @@
+package sim
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+)
+
+// finish runs the heal phase. Everything that is open must end, and new requests must complete.
+func (sim *simulation) finish() {
+	sim.settle("after the faults")
+	sim.loss = pick(sim.rng, 0, 0, 0, 50)
+	sim.newRequest().begin()
+	sim.settle("after the last request")
+}
+
+// await runs until done returns true, and reports whether that happened within the limit.
+func (sim *simulation) await(limit time.Duration, done func() bool) bool {
+	for until := sim.now + limit; sim.now < until; {
+		if sim.runFor(100 * time.Millisecond); done() {
+			return true
+		}
+	}
+	return false
+}
+
+// settle waits until the cluster is idle. The limit is the longest chain of deadlines: a link is
+// redialed after its longest pause, and then two attempts each wait, write, vote, drain and linger.
+func (sim *simulation) settle(when string) {
+	l := &sim.plan.limits
+	limit := 30*time.Second + 2*(max(3*longLimit, longLimit+l.Grace+l.Stall)+l.Vote+l.Drain+l.Refence+l.Linger)
+	over := func(r *request) bool { return r.over }
+	if !sim.await(limit, func() bool { return sim.pending == 0 && every(sim.requests, over) && sim.busy() == "" }) {
+		sim.fail("stuck", "%v %s: %s", limit, when, cmp.Or(sim.busy(), "a request has not ended"))
+	}
+}
+
+// busy describes something that is still open, or returns "" if all nodes are idle and paired.
+func (sim *simulation) busy() string {
+	for _, h := range sim.hosts {
+		if why := h.process.busy(); why != "" {
+			return h.name + ": " + why
+		}
+	}
+	return ""
+}
+
+func (p *process) busy() string {
+	switch {
+	case len(p.links) != len(p.sim.hosts)-1 || !every(p.links, func(l *link) bool { return l.up && !p.sim.processOf(l.peer).dead }):
+		return "a link is missing, down or left over"
+	case len(p.nic.grants) > 0:
+		return "a grant is open for room " + p.nic.grants[0].room.id.String()
+	case len(p.nic.tags) > 0:
+		return "writes are not quiesced for room " + p.nic.tags[0].room.id.String()
+	case !p.drops.Deadline().IsZero():
+		return "a drop is not acknowledged"
+	case p.supervisor.until > p.sim.now:
+		return "the supervisor has messages"
+	}
+	for _, s := range p.servers {
+		if why := s.busy(); why != "" {
+			return s.name + " " + why
+		}
+	}
+	return ""
+}
+
+func (s *server) busy() string {
+	e := s.engine
+	switch {
+	case e == nil || len(s.earlier) > 0:
+		return "is not attached, or an earlier attachment is not quiet"
+	case len(s.jobs) > 0:
+		return "has a caller for room " + s.jobs[0].request.room.String()
+	case !e.machine.Idle():
+		return "has a room or a queued request"
+	case !every(s.sim.plan.replicas, func(r replica) bool { return e.p.paired[r.instance] || !s.prefill() && s.instance != r.instance }):
+		return "is not paired"
+	}
+	if h := e.machine.Holding(); h.PagesFree != h.PagesTotal || h.SlotsFree != h.SlotsTotal || h.RowsFree != h.RowsTotal || h.Waiting+h.Unannounced > 0 {
+		return fmt.Sprintf("holds %+v", h)
+	}
+	return ""
+}
