@@ -2,7 +2,10 @@ package engine
 
 import (
 	"fmt"
+	"strings"
 
+	"kvferry/kv"
+	"kvferry/messages"
 	"kvferry/transfer"
 )
 
@@ -10,6 +13,12 @@ func describeEvent(ev transfer.Event) string {
 	switch ev := ev.(type) {
 	case transfer.Abort:
 		return "abort: " + ev.Cause.GetText()
+	case transfer.Open:
+		return fmt.Sprintf("its caller, which has waited %v of %v", ev.Waited, ev.Wait)
+	case transfer.Received:
+		return fmt.Sprintf("%T", ev.Body)
+	case transfer.Succeed:
+		return fmt.Sprintf("the cleanup, with %d unknown generations", len(ev.Unknown))
 	case transfer.Chunk:
 		text := fmt.Sprintf("tokens %d to %d, value %q, pages%s", ev.From, ev.To, ev.Value, describePages(ev.Source.Tables))
 		if ev.Layers > 0 {
@@ -21,4 +30,114 @@ func describeEvent(ev transfer.Event) string {
 		return text
 	}
 	return fmt.Sprintf("%T", ev)
+}
+
+func (p *player) describe(e Effect) {
+	switch e := e.(type) {
+	case Tell:
+		p.say("tell %s", describeWord(e.Word))
+	case Callback:
+		e()
+	case StartRoom:
+		p.describeStart(e.Room)
+		p.describe(&Deliver{Room: e.Room.ID, Events: e.Room.first})
+	case *Deliver:
+		for _, ev := range e.Events {
+			if _, paired := ev.(transfer.Paired); !paired {
+				p.say("give room %d %s", e.Room.Room, describeEvent(ev))
+			}
+		}
+	case *ToPeer:
+		p.say("%s", describeMessage(e.Body.(*messages.Room)))
+	case *Drop:
+		p.describeDrop(e.Room, e.Cause, p.drops.Step(p.now, e))
+	case Quiesce:
+		p.say("quiesce room %d", e.Room.Room)
+	case Revoke:
+		p.say("revoke a grant of room %d", e.Room.Room)
+	case *FenceLink:
+		p.say("fence: %s", e.Reason)
+	case StampMeta, ClearMeta, StopRoom:
+	default:
+		p.say("%T %v", e, e)
+	}
+}
+
+func (p *player) describeDrop(id messages.RoomID, cause *messages.Cause, sent []*ToPeer) {
+	var names []string
+	for _, m := range sent {
+		names = append(names, m.Body.(*messages.Room).GetTo().Engine().String())
+	}
+	p.say("drop room %d at [%s]: %s", id.Room, strings.Join(names, ", "), cause.GetText())
+}
+
+func (p *player) describeStart(room *Room) {
+	r, n := p.m.Rooms[room.ID], room.ID.Room
+	q := r.request
+	switch {
+	case r.cleanup:
+		p.say("begin to clean up room %d", n)
+		return
+	case q == nil:
+		p.say("begin room %d without a caller", n)
+		return
+	case p.m.prefill:
+		p.say("begin to send room %d: %d tokens, hash %q, limit %v", n, q.prompt.Length, q.prompt.Hash, q.prompt.Limit)
+	default:
+		p.say("begin to receive room %d from %s dp %d: tokens %d to %d, slot %d, pages%s", n, q.from.Instance, q.from.DP, q.prefix, q.prompt.Length, q.at.Slot, describePages(q.at.Tables))
+	}
+	if machine, _, _ := room.begin(); p.now.After(q.since) {
+		p.say("room %d expires %s", n, p.until(machine.Deadline()))
+	}
+}
+
+func describeMessage(m *messages.Room) string {
+	to, n := m.GetTo().Engine(), m.GetRoom()
+	switch b := m.Unwrap().(type) {
+	case *messages.Inquire:
+		return strings.TrimSuffix(fmt.Sprintf("ask %s for room %d: %s", to, n, b.GetQueue()), ": MOVING")
+	case *messages.Inquired:
+		return fmt.Sprintf("answer %s on room %d: known %t, waiting %t, failed %q", to, n, b.GetKnown(), b.GetWaiting(), b.GetFailed().GetText())
+	case *messages.Offered:
+		return fmt.Sprintf("offer room %d to %s", n, to.Instance)
+	}
+	return fmt.Sprintf("send %T of room %d to %s", m.Unwrap(), n, to)
+}
+
+func describeWord(w Word) string {
+	switch w := w.(type) {
+	case Granted:
+		return fmt.Sprintf("%d: granted", w.Handle)
+	case Complete:
+		return fmt.Sprintf("%d: complete, %d bytes, value %q", w.Handle, w.Bytes, w.Value)
+	case Failed:
+		return fmt.Sprintf("%d: failed: %s", w.Handle, w.Cause.GetText())
+	case Quiet:
+		return fmt.Sprintf("%d: quiet", w.Handle)
+	case Broken:
+		return "broken: " + w.Why
+	case Offered:
+		return fmt.Sprintf("offered room %d by %s: %d tokens, hash %q", w.Room, w.By.Instance, w.Length, w.Hash)
+	case Pair:
+		return fmt.Sprintf("%s and %s: ready %t %v", w.Prefill, w.Decode, w.Ready, reasons(w.Reasons))
+	}
+	return fmt.Sprintf("%T", w)
+}
+
+func reasons(all []*messages.Reason) (out []string) {
+	for _, r := range all {
+		out = append(out, r.GetField()+": "+r.GetText())
+	}
+	return out
+}
+
+func describePages(tables []kv.PoolTable) string {
+	text := ""
+	for _, t := range tables {
+		text += fmt.Sprintf(" %v from token %d", t.Pages, t.First)
+		if t.Window > 0 {
+			text += fmt.Sprintf(" of window %d", t.Window)
+		}
+	}
+	return text
 }
