@@ -4014,6 +4014,7 @@ func (*QuietAck) Descriptor() ([]byte, []int) {
 type Inquire struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Queue         Inquire_Queue          `protobuf:"varint,1,opt,name=queue,proto3,enum=kvferry.v1.Inquire_Queue" json:"queue,omitempty"`
+	Length        uint64                 `protobuf:"varint,2,opt,name=length,proto3" json:"length,omitempty"` // tokens of the prompt
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4055,11 +4056,19 @@ func (x *Inquire) GetQueue() Inquire_Queue {
 	return Inquire_MOVING
 }
 
+func (x *Inquire) GetLength() uint64 {
+	if x != nil {
+		return x.Length
+	}
+	return 0
+}
+
 type Inquired struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Known         bool                   `protobuf:"varint,1,opt,name=known,proto3" json:"known,omitempty"`     // the room is open here; at the decider, prefill has announced it too
 	Waiting       bool                   `protobuf:"varint,2,opt,name=waiting,proto3" json:"waiting,omitempty"` // the request waits for pages here
 	Failed        *Cause                 `protobuf:"bytes,3,opt,name=failed,proto3" json:"failed,omitempty"`    // the room has failed here
+	Crowded       bool                   `protobuf:"varint,4,opt,name=crowded,proto3" json:"crowded,omitempty"` // the request would not fit beside prefill's rooms that have no grant yet
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4113,6 +4122,13 @@ func (x *Inquired) GetFailed() *Cause {
 		return x.Failed
 	}
 	return nil
+}
+
+func (x *Inquired) GetCrowded() bool {
+	if x != nil {
+		return x.Crowded
+	}
+	return false
 }
 
 // Dropped reports that decode will never grant this room (decode engine -> every engine
@@ -4691,18 +4707,20 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x05Quiet\x120\n" +
 	"\aunknown\x18\x01 \x03(\v2\x16.kvferry.v1.GenerationR\aunknown\"\n" +
 	"\n" +
-	"\bQuietAck\"f\n" +
+	"\bQuietAck\"~\n" +
 	"\aInquire\x12/\n" +
-	"\x05queue\x18\x01 \x01(\x0e2\x19.kvferry.v1.Inquire.QueueR\x05queue\"*\n" +
+	"\x05queue\x18\x01 \x01(\x0e2\x19.kvferry.v1.Inquire.QueueR\x05queue\x12\x16\n" +
+	"\x06length\x18\x02 \x01(\x04R\x06length\"*\n" +
 	"\x05Queue\x12\n" +
 	"\n" +
 	"\x06MOVING\x10\x00\x12\b\n" +
 	"\x04FULL\x10\x01\x12\v\n" +
-	"\aBLOCKED\x10\x02\"e\n" +
+	"\aBLOCKED\x10\x02\"\x7f\n" +
 	"\bInquired\x12\x14\n" +
 	"\x05known\x18\x01 \x01(\bR\x05known\x12\x18\n" +
 	"\awaiting\x18\x02 \x01(\bR\awaiting\x12)\n" +
-	"\x06failed\x18\x03 \x01(\v2\x11.kvferry.v1.CauseR\x06failed\"2\n" +
+	"\x06failed\x18\x03 \x01(\v2\x11.kvferry.v1.CauseR\x06failed\x12\x18\n" +
+	"\acrowded\x18\x04 \x01(\bR\acrowded\"2\n" +
 	"\aDropped\x12'\n" +
 	"\x05cause\x18\x01 \x01(\v2\x11.kvferry.v1.CauseR\x05cause\"\f\n" +
 	"\n" +

@@ -166,10 +166,10 @@ func (p *player) ofPeer(name string, f fields) Event {
 	body := map[string]any{
 		"offered":     &messages.Offered{Length: f.prompt().Length, Hash: []byte(f.prompt().Hash)},
 		"found":       &messages.Inquired{Known: true},
-		"absent":      &messages.Inquired{},
+		"absent":      &messages.Inquired{Crowded: f.has("crowded")},
 		"queued":      &messages.Inquired{Waiting: true},
 		"given-up":    &messages.Inquired{Failed: aReason},
-		"inquire":     &messages.Inquire{Queue: messages.Inquire_Queue(messages.Inquire_Queue_value[f["queue"]])},
+		"inquire":     &messages.Inquire{Length: f.prompt().Length, Queue: messages.Inquire_Queue(messages.Inquire_Queue_value[f["queue"]])},
 		"grant":       &messages.Grant{},
 		"dropped":     &messages.Dropped{Cause: aReason},
 		"peer-failed": &messages.Failed{Cause: aReason, Voted: f.has("voted")},

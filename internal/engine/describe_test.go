@@ -97,7 +97,7 @@ func describeMessage(m *messages.Room) string {
 	case *messages.Inquire:
 		return strings.TrimSuffix(fmt.Sprintf("ask %s for room %d: %s", to, n, b.GetQueue()), ": MOVING")
 	case *messages.Inquired:
-		return fmt.Sprintf("answer %s on room %d: known %t, waiting %t, failed %q", to, n, b.GetKnown(), b.GetWaiting(), b.GetFailed().GetText())
+		return fmt.Sprintf("answer %s on room %d: known %t, waiting %t, crowded %t, failed %q", to, n, b.GetKnown(), b.GetWaiting(), b.GetCrowded(), b.GetFailed().GetText())
 	case *messages.Offered:
 		return fmt.Sprintf("offer room %d to %s", n, to.Instance)
 	}

@@ -52,7 +52,7 @@ func (m *Machine) Holding() Holding {
 		if q.quarantined && !q.released {
 			h.Quarantined += PagesOf(q.at)
 		}
-		if q.inShare {
+		if q.inShare && !m.prefill {
 			h.Unannounced += PagesOf(q.at)
 		}
 	}

@@ -7,6 +7,7 @@ import (
 
 	"kvferry/messages"
 	"kvferry/pairing"
+	"kvferry/transfer"
 )
 
 // A request that is queued at decode has no room, so no grant tells prefill about it. Decode sends
@@ -19,6 +20,7 @@ type inquiries struct {
 	reported  messages.Inquire_Queue // the state in the last inquiry
 	announced bool                   // it has pages at prefill and, if another rank decides, at the decider
 	absent    bool                   // prefill's caller has not opened it yet
+	crowded   bool                   // it would not fit beside prefill's rooms that have no grant
 	contacts  []messages.Engine      // prefill engines that have it
 	awaited   bool                   // another rank has asked the decider about it
 }
@@ -69,7 +71,7 @@ func (m *Machine) ask(q *request, state messages.Inquire_Queue) {
 		}
 		for _, to := range p.PrefillEngine {
 			if r := to.Engine.Rank; (q.from.DP < 0 || q.from.DP == r.DP) && (isFirst(r) || !m.naming()) {
-				m.Send(q.id, p, to.Engine, &messages.Inquire{Queue: state})
+				m.Send(q.id, p, to.Engine, &messages.Inquire{Queue: state, Length: q.prompt.Length})
 			}
 		}
 		if !m.naming() && !isFirst(m.self.Rank) && !q.announced {
@@ -117,7 +119,7 @@ func (m *Machine) onInquired(a Arrival, answer *messages.Inquired) {
 		if (answer.GetKnown() || answer.GetWaiting()) && !slices.Contains(q.contacts, a.From) {
 			q.contacts = append(q.contacts, a.From)
 		}
-		q.absent = len(q.contacts) == 0
+		q.absent, q.crowded = len(q.contacts) == 0, answer.GetCrowded()
 		q.announced = q.announced || answer.GetKnown() && isFirst(a.From.Rank) && isFirst(m.self.Rank)
 	}
 }
@@ -125,6 +127,9 @@ func (m *Machine) onInquired(a Arrival, answer *messages.Inquired) {
 // onInquire answers an inquiry. Prefill also remembers it, to report later changes by itself.
 func (m *Machine) onInquire(a Arrival, body *messages.Inquire) {
 	answer := m.answer(a.ID)
+	if m.prefill && !m.naming() && !m.backlogBeside(a.From) { // requests for a backlogged replica would be shed
+		answer.Crowded = !m.pools.Within(m.pools.Claim(0, min(body.GetLength(), transfer.LengthMost)), m.unannounced, 100)
+	}
 	m.reply(a, answer)
 	if !m.prefill {
 		if q := m.requests[a.ID]; q != nil {
@@ -159,7 +164,7 @@ func (m *Machine) answer(id messages.RoomID) *messages.Inquired {
 		return &messages.Inquired{Known: m.prefill, Failed: o.GetCause()}
 	}
 	q := m.requests[id]
-	return &messages.Inquired{Known: q != nil && q.room != nil && !q.inShare, Waiting: q != nil && q.room == nil}
+	return &messages.Inquired{Known: q != nil && q.room != nil && (m.prefill || !q.inShare), Waiting: q != nil && q.room == nil}
 }
 
 // answerInquiries sends the new state of a room to the decode engines that have asked for it.
@@ -174,7 +179,8 @@ func (m *Machine) answerInquiries(id messages.RoomID) {
 // onContactLost ends the requests that are known, from inquiries, to have been at a lost engine.
 func (m *Machine) onContactLost(ev *pairing.EngineLost) {
 	for _, q := range m.queue.Remove(func(q *request) bool { return slices.Contains(q.contacts, ev.Engine) }) {
-		m.abort(q, failure(ev.Cause))
+		m.refuse(q, failure(ev.Cause))
+		m.abandon(q.id, q.from, failure(ev.Cause))
 	}
 	for _, id := range sortedIDs(m.asked) {
 		if slices.ContainsFunc(m.asked[id], func(i *inquiry) bool { return i.from == ev.Engine }) {

@@ -62,9 +62,10 @@ type Machine struct {
 
 	attached, draining bool
 
-	requests map[messages.RoomID]*request
-	queue    Waiting[*request] // requests without a room: they wait for pages, or look for their prefill
-	pools    *Pools
+	requests    map[messages.RoomID]*request
+	queue       Waiting[*request] // requests without a room: they wait for pages, or look for their prefill
+	pools       *Pools
+	unannounced Claim // held by rooms that have no pages on the other side yet
 
 	// Naming engines only.
 	handles map[Handle]*request
@@ -72,10 +73,9 @@ type Machine struct {
 	pages   pages
 
 	// Decode only.
-	votes       *transfer.EarlyVotes
-	prefills    instances
-	unannounced Claim     // held by rooms that have no pages at prefill yet
-	moved       time.Time // when the queue last advanced
+	votes    *transfer.EarlyVotes
+	prefills instances
+	moved    time.Time // when the queue last advanced
 
 	// Prefill only.
 	unopened   int                            // rooms without a caller
@@ -164,7 +164,7 @@ func (m *Machine) onTick() {
 	for _, q := range m.queue.Expired(m.now) {
 		m.abort(q, m.timedOut(q))
 	}
-	if m.prefill {
+	if m.serve(); m.prefill {
 		m.shed()
 	} else {
 		m.inquire()

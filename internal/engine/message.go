@@ -49,6 +49,7 @@ func (m *Machine) meet(r *entry, a Arrival) {
 		m.noteBacklog(a.From, m.now.Sub(q.computed))
 	}
 	m.forgetInquiry(a)
+	m.leaveShare(r.request)
 	r.Peer, r.replica = a.From.Instance, replicaOf(a.From)
 	m.Pair(r)
 }

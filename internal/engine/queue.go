@@ -51,8 +51,8 @@ func (m *Machine) serve() {
 		m.moved = m.now
 		if !m.prefill {
 			m.emit(ClearMeta{q.at.MetaRow})
-			m.enterShare(q)
 		}
+		m.enterShare(q)
 		m.open(q)
 		opened := &Opened{At: q.at}
 		m.emit(Callback(func() { q.onOpened(opened, nil) }))
@@ -67,17 +67,18 @@ func (m *Machine) next() *request {
 		return nil
 	case m.prefill:
 		return m.nextToSend(head)
-	case head.announced:
+	case head.announced || m.withinShare(head):
 		return head
 	}
-	announced := m.first(func(q *request) bool { return q.announced && m.pools.fits(q.claim) })
-	if announced != nil && !m.withinShare(head) {
-		return announced
+	if q := m.first(func(q *request) bool { return q.announced && m.pools.fits(q.claim) }); q != nil {
+		return q
 	}
-	if m.withinShare(head) || m.mayExceedShare(head) {
+	if m.mayExceedShare(head) {
 		return head
 	}
-	return m.first(func(q *request) bool { return q.announced })
+	// A large head gains nothing from an empty share, so it does not hold up requests that fit in it.
+	skip := m.large(head) && m.now.Sub(head.since) >= inquiryEvery
+	return m.first(func(q *request) bool { return q.announced || skip && m.withinShare(q) })
 }
 
 // first returns the first queued request that matches, or nil. It skips requests that wait for
@@ -110,12 +111,20 @@ func (m *Machine) withinShare(q *request) bool {
 	return m.pools.Within(q.claim, m.unannounced, m.config.Limits.UnannouncedShare)
 }
 
+// large reports whether a request alone exceeds the share.
+func (m *Machine) large(q *request) bool {
+	return !m.pools.Within(q.claim, nil, m.config.Limits.UnannouncedShare)
+}
+
 // mayExceedShare reports whether the head of the queue gets pages beyond the share. That is meant
 // for a caller that opens prefill's side only after it has pages here, and would otherwise wait in
-// vain. Prefill must not have the request. Also, either the request alone is larger than the share,
+// vain. Prefill must not have the request. Also, either the request is large,
 // or the whole queue fits, so that no request is left waiting.
 func (m *Machine) mayExceedShare(head *request) bool {
 	if m.now.Sub(head.since) < inquiryPause || !head.absent && m.Pairs[head.from.Instance] != nil {
+		return false
+	}
+	if head.crowded && m.now.Sub(head.since) < head.prompt.Limit/2 { // the rooms at prefill may need this pool first
 		return false
 	}
 	var all Claim
@@ -123,24 +132,24 @@ func (m *Machine) mayExceedShare(head *request) bool {
 		all = all.Add(q.claim)
 		return m.pools.fits(all)
 	})
-	return m.pools.fits(all) || !m.pools.Within(head.claim, nil, m.config.Limits.UnannouncedShare)
+	return m.pools.fits(all) || m.large(head)
 }
 
-// enterShare accounts for a decode request that has got its pages.
+// enterShare accounts for a request that has got its pages.
 func (m *Machine) enterShare(q *request) {
 	if q.reported != messages.Inquire_MOVING {
 		m.ask(q, messages.Inquire_MOVING) // prefill must stop treating it as stalled
 	}
-	if q.inShare = !q.announced; q.inShare {
+	if q.inShare = !q.announced && !m.granted(q); q.inShare {
 		m.unannounced = m.unannounced.Add(q.claim)
 	} else {
 		m.tellSiblings(q)
 	}
 }
 
-// leaveShare stops counting a request as unannounced.
+// leaveShare stops counting a request, which may be nil, as unannounced.
 func (m *Machine) leaveShare(q *request) {
-	if q.inShare {
+	if q != nil && q.inShare {
 		q.inShare, m.unannounced = false, m.unannounced.Sub(q.claim)
 		m.tellSiblings(q)
 	}

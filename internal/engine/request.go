@@ -26,6 +26,7 @@ type request struct {
 	onOpened func(*Opened, error)
 	onEnded  func(*Ended)
 	taken    bool // at is taken from the pools
+	inShare  bool // it counts towards Machine.unannounced
 	freed    bool // the caller no longer touches the pages
 
 	// Prefill only.
@@ -37,7 +38,6 @@ type request struct {
 	from        Prefill
 	prefix      uint64
 	owns        []kv.PoolTable // naming engines: the pages and the slot that it owns in Machine.pages
-	inShare     bool           // it counts towards Machine.unannounced
 	quarantined bool
 	inquiries
 }

@@ -91,13 +91,14 @@ func (m *Machine) startReceiver(r *entry, since time.Time, c transfer.ReceiverCo
 // decline starts a cleanup room for a request that a pooled decode engine has refused. Unlike a
 // Drop, it also reaches the other decode ranks, and prefill nodes of protocol version 1.
 func (m *Machine) decline(q *request, cause *messages.Cause) {
-	if m.prefill || m.naming() || m.draining || m.Pairs[q.from.Instance] == nil || len(m.Rooms) >= m.config.Limits.Rooms ||
-		m.Earlier(q.id) != nil || cause.Kind == messages.CauseKind_CAUSE_SUPERSEDED {
+	_, paused := m.paused[q.from.Instance]
+	if m.prefill || m.naming() || m.draining || m.Pairs[q.from.Instance] == nil || paused ||
+		len(m.Rooms) >= m.config.Limits.Rooms || m.Earlier(q.id) != nil || cause.Kind == messages.CauseKind_CAUSE_SUPERSEDED {
 		return
 	}
 	r := m.addRoom(q.id, q)
 	r.cleanup = true
-	m.startReceiver(r, m.now, transfer.ReceiverConfig{Wait: q.prompt.Limit}, transfer.Abort{Cause: cause})
+	m.startReceiver(r, m.now, transfer.ReceiverConfig{}, transfer.Abort{Cause: cause})
 }
 
 func (m *Machine) onRoomEffects(ev *RoomEffects) {

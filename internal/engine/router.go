@@ -126,7 +126,7 @@ func (t *Router[R]) Superseded(id messages.RoomID, by uint32) *messages.Outcome 
 // attempt has begun.
 func (t *Router[R]) Ended(now time.Time, id messages.RoomID) *messages.Cause {
 	if o := t.Records.Get(now, id); o != nil {
-		return cmp.Or(o.GetCause(), t.cause(messages.CauseKind_CAUSE_PROTOCOL, "the room has completed before"))
+		return cmp.Or(o.GetCause(), t.cause(messages.CauseKind_CAUSE_PROTOCOL, "it has completed before"))
 	}
 	if newest, _ := t.newest(id.Room); newest > id.Attempt {
 		return t.Superseded(id, newest).Cause

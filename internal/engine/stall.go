@@ -38,6 +38,16 @@ func (m *Machine) noteBacklog(e messages.Engine, late time.Duration) {
 	m.backlogged[replicaOf(e)] = m.now.Add(late + m.reportLasts())
 }
 
+// backlogBeside reports whether a replica other than that of the decode engine is backlogged.
+func (m *Machine) backlogBeside(e messages.Engine) bool {
+	for r, until := range m.backlogged {
+		if r != replicaOf(e) && m.now.Before(until) {
+			return true
+		}
+	}
+	return false
+}
+
 // stalledAt returns a current inquiry that reports a request in a full queue, or nil.
 func (m *Machine) stalledAt(q *request) (worst *inquiry) {
 	for _, i := range m.asked[q.id] {
@@ -77,18 +87,28 @@ func (m *Machine) shed() {
 	slices.SortFunc(stalled, func(a, b *request) int { return cmp.Or(a.since.Compare(b.since), compareIDs(a.id, b.id)) })
 	m.wakeFrom(m.now.Add(inquiryEvery))
 	bounded := m.config.Limits.StalledShare < 100 && m.replicas() > 1
+	granted := m.first(func(q *request) bool { return m.granted(q) && !m.stalled(q) })
 	if bounded && len(m.backlogged) < m.replicas() {
-		m.enforceShare(stalled)
-	} else if waiter := m.first(func(q *request) bool { return m.granted(q) && !m.stalled(q) }); waiter != nil {
-		m.makeRoom(waiter, stalled, bounded, busy)
+		m.enforceShare(granted, stalled)
+	} else if granted != nil {
+		m.makeRoom(granted, stalled, bounded, busy)
 	}
 }
 
 // enforceShare limits stalled requests to StalledShare while some replica still takes requests.
 // A pooled engine does so only if another request waits for pages or did so recently. A naming
-// engine always does, because its queue is not visible here.
-func (m *Machine) enforceShare(stalled []*request) {
-	waiter := m.first(func(q *request) bool { return !m.stalled(q) })
+// engine always does, because its queue is not visible here. granted is the first queued request
+// with a grant, or nil.
+func (m *Machine) enforceShare(granted *request, stalled []*request) {
+	if granted != nil && slices.ContainsFunc(stalled, m.unasked) {
+		// Decode has granted a later request without asking for these, so they would stall too.
+		for q := range m.queue.Each {
+			if q.since.Before(granted.since) && !m.granted(q) && len(m.asked[q.id]) == 0 {
+				stalled = append(stalled, q)
+			}
+		}
+	}
+	waiter := cmp.Or(granted, m.first(func(q *request) bool { return !m.stalled(q) }))
 	if waiter != nil {
 		m.boundUntil = m.now.Add(m.reportLasts())
 	}

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/asynkron/protoactor-go/actor"
+
 	"kvferry/actors"
 	"kvferry/internal/engine"
 	"kvferry/kv"
@@ -36,6 +38,7 @@ func TestDeadRoomActorEndsItsRoomAndFreesItsPages(t *testing.T) {
 		when func(any) bool
 	}{
 		"sender with a grant":       {"10.0.0.1", roomEvent[transfer.Received]},
+		"sender that a grant opens": {"10.0.0.1", is[*actor.Started]},
 		"sender with writes landed": {"10.0.0.1", is[*actors.WriteDone]},
 		"sender at its chunk":       {"10.0.0.1", roomEvent[transfer.Chunk]},
 		"receiver with a grant":     {"10.0.0.3", is[*actors.GrantInstalled]},
@@ -52,7 +55,7 @@ func TestDeadRoomActorEndsItsRoomAndFreesItsPages(t *testing.T) {
 				}
 				p := harness.NewPair(w)
 				p.Wait()
-				sent, received := p.Carry(harness.Ask{Room: 1, Length: 100}, false)
+				sent, received := p.Carry(harness.Ask{Room: 1, Length: 100}, name == "sender with a grant")
 				if !killed.Load() {
 					t.Fatal("nothing was killed")
 				}
