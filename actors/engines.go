@@ -14,40 +14,38 @@ import (
 	"kvferry/pairing"
 )
 
-// SpawnEngine starts the actor of an engine. (node -> engines)
+// SpawnEngine asks the supervisor of the engines to start the actor of an engine.
 type SpawnEngine struct {
 	Engine messages.Engine
 	Props  *actor.Props
 	Reply  func(*actor.PID, error)
-	Gone   func()         // called once, when its actor is gone: nobody answers any more
-	Quiet  func()         // called once, when nothing can touch its memory any more; may be nil
+	Gone   func()         // called once, when the actor has exited
+	Quiet  func()         // called once, when nothing can touch the engine's memory any more; may be nil
 	Memory *engine.Memory // refused if another engine owns a byte of it; nil skips the check
 }
 
-// StopEngine detaches an engine. Done is called when its actor, and all that it
-// had in flight, is gone, but for open grants that nothing could close: their
-// memory may still be written. (node -> engines)
+// StopEngine detaches an engine. Done is called when the actor has exited and its writes and grants have
+// ended. open is the number of grants that could not be closed; peers may still write their memory.
 type StopEngine struct {
 	Engine messages.Engine
 	Done   func(open int)
 }
 
-// DrainEngines drains every engine of the node. (node -> engines)
+// DrainEngines drains every engine of the node.
 type DrainEngines struct{ Done func() }
 
-// engineEnded tells that nothing of an engine is in flight any more.
+// engineEnded reports that the transport has ended the writes and grants of a stopped engine.
 type engineEnded struct {
 	entry *engineEntry
-	open  int // grants that nothing closed
+	open  int // grants that could not be closed
 }
 
 // engineQuiet reports that nothing can touch the memory of a stopped engine any more.
 type engineQuiet struct{ engine messages.Engine }
 
-// Engines is the supervisor of the engine actors of a node: it finds the engine
-// that a message is for, and tells all of them what happens to nodes. When one
-// dies, it has the transport end what that one had in flight. Until that is done
-// the place of the engine is taken, and it is still on its roster.
+// Engines supervises the engine actors of a node and broadcasts link and pairing events to them. When an
+// engine exits, it asks the transport to end the engine's writes and grants. Until then the engine stays
+// on its roster, and no other engine can take its rank or its memory.
 type Engines struct {
 	env       *Env
 	self      messages.Node
@@ -55,11 +53,10 @@ type Engines struct {
 	registry  *actor.PID
 	peer      func(messages.Node) *actor.PID
 
-	// Owned by Receive.
-	engines map[messages.Engine]*engineEntry // by place
+	engines map[messages.Engine]*engineEntry // keyed by place(engine)
 	owners  engine.Owners
 	drops   *engine.Drops
-	timer   *Timer // of drops
+	timer   *Timer // for drops
 }
 
 type engineEntry struct {
@@ -67,26 +64,26 @@ type engineEntry struct {
 	pid     *actor.PID
 	gone    func()
 	quiet   func()
-	ended   bool           // its actor is gone; what it had in flight may not be
-	done    []func(int)    // who waits for the end of that
-	drained []func()       // who waits for its last room
-	next    []*SpawnEngine // that wait for the place
+	ended   bool           // the actor has exited, but writes and grants may remain
+	done    []func(int)    // pending StopEngine callbacks
+	drained []func()       // pending DrainEngines callbacks
+	next    []*SpawnEngine // engines that wait for this one's rank or memory
 }
 
-// place is what only one engine of a node may be: the rank of an instance.
+// place returns an engine's instance and rank, without the incarnation.
 func place(e messages.Engine) messages.Engine {
 	e.Incarnation = 0
 	return e
 }
 
-// NewEngines is the Props of the supervisor of engines.
+// NewEngines returns the Props of the supervisor of the engines.
 func NewEngines(env *Env, self messages.Node, transport, registry *actor.PID, peer func(messages.Node) *actor.PID) *actor.Props {
 	return env.Props(func() actor.Actor {
 		return &Engines{env: env, self: self, transport: transport, registry: registry, peer: peer, engines: map[messages.Engine]*engineEntry{}, drops: engine.NewDrops()}
 	})
 }
 
-// Receive is called by the actor system.
+// Receive implements actor.Actor.
 func (e *Engines) Receive(c actor.Context) {
 	switch m := c.Message().(type) {
 	case *SpawnEngine:
@@ -180,7 +177,7 @@ func (e *Engines) onStopEngine(c actor.Context, m *StopEngine) {
 	}
 }
 
-// dropNext refuses an engine that waits for the place and is stopped.
+// dropNext refuses an engine that is stopped while it waits for this entry.
 func (entry *engineEntry) dropNext(stopped messages.Engine) {
 	entry.next = slices.DeleteFunc(entry.next, func(m *SpawnEngine) bool {
 		if m.Engine != stopped {
@@ -191,7 +188,7 @@ func (entry *engineEntry) dropNext(stopped messages.Engine) {
 	})
 }
 
-// onDrainEngines waits for the last room of each engine, or for its end.
+// onDrainEngines calls Done when every engine has drained or exited.
 func (e *Engines) onDrainEngines(c actor.Context, m *DrainEngines) {
 	var left atomic.Int64 // the engines answer from their own actors
 	left.Store(int64(len(e.engines)) + 1)
@@ -212,14 +209,14 @@ func (e *Engines) onDrainEngines(c actor.Context, m *DrainEngines) {
 	one()
 }
 
-// onFromPeer routes a room message by the engine that it is for.
+// onFromPeer handles a message that Env.Route could not give to an engine.
 func (e *Engines) onFromPeer(c actor.Context, m *FromPeer) {
 	room, ok := m.Body.(*messages.Room)
 	if !ok {
 		e.env.Unexpected(c)
 		return
 	}
-	if _, ok := room.Unwrap().(*messages.DroppedAck); ok { // the engine that dropped it may be gone
+	if _, ok := room.Unwrap().(*messages.DroppedAck); ok { // the engine that sent the drop may be gone
 		e.stepDrops(c, m)
 		return
 	}
@@ -229,7 +226,7 @@ func (e *Engines) onFromPeer(c actor.Context, m *FromPeer) {
 		return
 	}
 	if _, ok := room.Unwrap().(*messages.Answer); ok {
-		return // answers are never answered
+		return // answering an answer could loop
 	}
 	answer := messages.NewRoom(room.ID(), to, room.GetFrom().Engine(), &messages.Answer{
 		Field: "to", Got: to.String(), Want: "an engine that is attached to this node",
@@ -238,15 +235,14 @@ func (e *Engines) onFromPeer(c actor.Context, m *FromPeer) {
 }
 
 func (e *Engines) forward(c actor.Context, m any) {
-	for _, entry := range e.engines { // each to its own actor: the order between them is nobody's
+	for _, entry := range e.engines { // iteration order does not matter
 		if !entry.ended {
 			c.Send(entry.pid, m)
 		}
 	}
 }
 
-// onTerminated is the end of an engine's actor, wished or not: what it had in
-// flight is ended by the transport, which then forgets its memory.
+// onTerminated asks the transport to clean up after an engine that has stopped or crashed.
 func (e *Engines) onTerminated(c actor.Context, m *actor.Terminated) {
 	for _, entry := range e.engines {
 		if !entry.pid.Equal(m.Who) || entry.ended {
@@ -268,12 +264,11 @@ func (e *Engines) onTerminated(c actor.Context, m *actor.Terminated) {
 	}
 }
 
-// onEngineEnded takes the engine out of its roster: now another may take its
-// place.
+// onEngineEnded removes an engine from its roster and starts the engines that waited for it.
 func (e *Engines) onEngineEnded(c actor.Context, m *engineEnded) {
 	entry := m.entry
 	if m.open > 0 {
-		e.env.Log.Error("engine ended with grants that nothing closed", zap.Stringer("engine", entry.engine), zap.Int("grants", m.open))
+		e.env.Log.Error("engine stopped with grants that could not be closed", zap.Stringer("engine", entry.engine), zap.Int("grants", m.open))
 	} else {
 		e.owners.Release(entry.engine) // engineQuiet comes too late for the engines in next
 	}

@@ -1,9 +1,10 @@
-// Package actors holds what all actors of a node share: the environment that
-// they are made in, their names, and what happens when one of them panics.
+// Package actors runs the engines and rooms of a node, and holds what all its actors share: their
+// environment, names, messages and supervision. ARCHITECTURE.md shows the tree and defines the terms.
 package actors
 
 import (
 	"crypto/rand"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -13,13 +14,12 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// Clock is where actors get the time from, so that a simulation can own it.
+// Clock gives actors the time. A simulation supplies its own.
 type Clock interface {
-	// Now is the present, with a monotonic reading where there is one.
+	// Now returns the current time, with a monotonic reading if there is one.
 	Now() time.Time
-	// AfterFunc calls f once, after d, in a goroutine of its own or in the
-	// simulation's loop. After cancel returned f is not started any more; it may
-	// still be running.
+	// AfterFunc calls f once after d, in its own goroutine or in the simulation's loop. After cancel has
+	// returned, f will not start, but it may still be running.
 	AfterFunc(d time.Duration, f func()) (cancel func())
 }
 
@@ -28,52 +28,52 @@ type RealClock struct{}
 
 var _ Clock = RealClock{}
 
-// Now is time.Now.
+// Now calls time.Now.
 func (RealClock) Now() time.Time { return time.Now() }
 
-// AfterFunc is time.AfterFunc.
+// AfterFunc calls time.AfterFunc.
 func (RealClock) AfterFunc(d time.Duration, f func()) func() {
 	t := time.AfterFunc(d, f)
 	return func() { t.Stop() }
 }
 
-// Env is what every actor of one node is made with. The system belongs to the
-// host program: from here it is never shut down and its Root never changed.
-// An Env is shared by pointer and its fields do not change after the first Props.
+// Env is the environment of all actors of one node. The actor system belongs to the host program: this
+// package never shuts it down or changes its Root. Share an Env by pointer, and do not change its fields
+// after the first call of Props.
 type Env struct {
 	System *actor.ActorSystem
 	Clock  Clock
 	Log    *zap.Logger
 
-	// Names is the tree's place in the system; the zero value is "kvferry".
+	// Names locates the node's actors in the system. The zero value uses DefaultPrefix.
 	Names Names
 
-	// Base is applied to all Props before their own options: a simulation puts
-	// its dispatcher, mailbox and fault-injecting middleware here. A panic of such a
-	// middleware stops the actor without the log entry; of an actor that is stopping
-	// already it must have none. nil in production.
+	// Base is applied to all Props before their own options. A simulation puts its mailbox and its
+	// fault-injecting middleware here. If such a middleware panics, the actor stops without a log entry.
+	// It must not panic while the actor is already stopping.
 	Base []actor.PropsOption
 
-	// Lanes run the actors, but for those of rooms: a *Lanes, or what a simulation has in
-	// its place. nil: a goroutine for each mailbox that has something to do, as the runtime
-	// does.
+	// Lanes runs the actors: a *Lanes, or the dispatcher of a simulation. If it is nil, each busy mailbox
+	// gets a goroutine.
 	Lanes actor.Dispatcher
 
-	// Pump sees to it that take is called whenever a provider has events, until it returns
-	// false. nil: a goroutine for each provider, that waits for them.
+	// Pump arranges for take to be called whenever a provider has events, until take returns false. If
+	// Pump is nil, each provider gets a goroutine.
 	Pump func(p rdma.Provider, take func() bool)
 
-	// GrantID draws the id of a grant. nil: from the system's source of chance,
-	// so that nobody can guess one.
+	// GrantID returns the ID for a new grant. Calls do not overlap. If it is nil, IDs come from crypto/rand.
 	GrantID func() rdma.GrantID
 
-	ids    atomic.Uint64
-	routes routes
+	ids     atomic.Uint64
+	drawing sync.Mutex // held while GrantID runs
+	routes  routes
 }
 
-// NewGrantID draws the id of a grant.
+// NewGrantID returns the ID for a new grant.
 func (e *Env) NewGrantID() rdma.GrantID {
 	if e.GrantID != nil {
+		e.drawing.Lock()
+		defer e.drawing.Unlock()
 		return e.GrantID()
 	}
 	var id rdma.GrantID
@@ -81,16 +81,14 @@ func (e *Env) NewGrantID() rdma.GrantID {
 	return id
 }
 
-// NextID is unique within this Env, never 0. An answer meant for an earlier
-// instance of an actor is therefore never taken for one of the present.
+// NextID returns a number that is unique within this Env and never 0.
 func (e *Env) NextID() uint64 { return e.ids.Add(1) }
 
-// Props makes the properties of a child actor. A panic in it is logged with its
-// stack and stops it, and its parent sees *actor.Terminated; so do panics of its
-// own children. Options given here win over Base.
+// Props returns the properties of a child actor. If the actor panics, the stack is logged, the actor
+// stops, and its parent receives *actor.Terminated. The options override Base.
 //
-// The actor is wrapped: Context.Actor is not the producer's value, and a
-// HandleFailure method of it is not asked.
+// The actor is wrapped, so Context.Actor does not return the producer's value, and a HandleFailure method
+// of that value is not called.
 func (e *Env) Props(producer actor.Producer, options ...actor.PropsOption) *actor.Props {
 	if e.Lanes != nil {
 		return e.props(producer, e.Lanes, options)
@@ -98,9 +96,8 @@ func (e *Env) Props(producer actor.Producer, options ...actor.PropsOption) *acto
 	return e.props(producer, goroutines, options)
 }
 
-// RoomProps is Props for the actor of a room: it runs in the goroutine of whoever
-// sends to it, which nearly always is its engine, so that an event of a room costs a
-// call and not a switch. It must send to its parent and not call into others.
+// RoomProps is like Props, but the actor runs in the goroutine of the sender of each message. Such an
+// actor must send only to its parent.
 func (e *Env) RoomProps(producer actor.Producer) *actor.Props { return e.props(producer, inline, nil) }
 
 var (
@@ -119,35 +116,33 @@ func (e *Env) props(producer actor.Producer, dispatcher actor.Dispatcher, option
 	return actor.PropsFromProducer(func() actor.Actor { return &cell{env: e, actor: producer()} }, all...)
 }
 
-// TopProps is Props for an actor that is spawned from the system's Root, which
-// has no parent: without the guardian that this adds, the runtime would restart
-// it, empty, after a panic. A child cannot be spawned with TopProps.
+// TopProps is like Props, for an actor that is spawned from the system's Root. It adds a guardian; without
+// one the runtime would restart the actor, with empty state, after a panic. Do not use it for children.
 func (e *Env) TopProps(producer actor.Producer, options ...actor.PropsOption) *actor.Props {
 	return e.Props(producer, append([]actor.PropsOption{actor.WithGuardian(StopOnPanic)}, options...)...)
 }
 
-// Timer delivers a *Tick to its actor. It belongs to that actor's Receive. Ticks
-// of a stopped or re-armed timer are told apart by generation, so that one which
-// is already in the mailbox does no harm.
+// Timer sends a *Tick to its actor. Only that actor may use it. A tick that is still in the mailbox when
+// the timer is stopped or re-armed is not Live.
 type Timer struct {
 	env        *Env
 	self       *actor.PID
 	generation uint64
-	cancel     func()    // nil: not armed
-	due        time.Time // of At; zero: armed by Start, or not at all
+	cancel     func()    // nil unless armed
+	due        time.Time // set only if At armed the timer
 }
 
 // Tick is what a Timer sends. Handle it only when it is Live.
 type Tick struct {
-	// T is the timer that it comes from, to tell several of one actor apart.
+	// T is the timer that sent the tick.
 	T          *Timer
 	generation uint64
 }
 
-// NewTimer makes a timer for the actor of c. It is not armed.
+// NewTimer returns an unarmed timer for the actor of c.
 func NewTimer(e *Env, c actor.Context) *Timer { return &Timer{env: e, self: c.Self()} }
 
-// Start arms the timer for one tick after d, and forgets what it was armed for.
+// Start arms the timer for one tick after d. It replaces an earlier arming.
 func (t *Timer) Start(d time.Duration) {
 	t.Stop()
 	tick := &Tick{T: t, generation: t.generation}
@@ -155,7 +150,7 @@ func (t *Timer) Start(d time.Duration) {
 	t.cancel = t.env.Clock.AfterFunc(d, func() { root.Send(self, tick) })
 }
 
-// Stop disarms the timer; no tick of it is Live any more. Call it in Stopping.
+// Stop disarms the timer. Call it when the actor is stopping.
 func (t *Timer) Stop() {
 	t.generation++
 	if t.cancel != nil {
@@ -164,9 +159,8 @@ func (t *Timer) Stop() {
 	t.cancel, t.due = nil, time.Time{}
 }
 
-// At arms the timer for a tick at due, or at once when that has passed; the zero time
-// disarms it. One that is armed for an earlier time stays: deadlines mostly move on, and
-// a tick that comes early finds nothing due and ends with the next call of At.
+// At arms the timer for a tick no later than due. The zero time disarms it. An earlier arming is kept,
+// because deadlines mostly move later and an early tick is cheaper than re-arming.
 func (t *Timer) At(due time.Time) {
 	switch {
 	case due.IsZero():
@@ -178,8 +172,8 @@ func (t *Timer) At(due time.Time) {
 	}
 }
 
-// Live says, once, whether the tick is of its timer's present arming, which it
-// ends.
+// Live reports whether the tick belongs to the timer's current arming. If so, it disarms the timer, so it
+// returns true only once.
 func (k *Tick) Live() bool {
 	if k.generation != k.T.generation || k.T.cancel == nil {
 		return false

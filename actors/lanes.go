@@ -8,36 +8,31 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 )
 
-// Lanes runs the mailboxes of a node's actors in goroutines that stay: a mailbox
-// that has something to do is queued, and the next free lane runs it until it is
-// empty. The runtime's own dispatcher begins a goroutine each time, whose stack grows
-// anew, and each of them may wake a processor: together that was a third of what a
-// small room cost.
+// Lanes is a dispatcher that runs mailboxes on a few long-lived workers. The runtime's dispatcher starts a
+// goroutine for every busy mailbox; growing its stack and waking a processor would add a third to the cost
+// of a small room.
 //
-// A message that an actor sends waits for the actor to return rather than for another
-// processor to wake up, as long as that is soon. When something is sent and a mailbox
-// has waited for lanesBehind by then, another lane begins: at most one per processor.
-// Where nothing moves on for a whole lanesGuard, the lanes that run then are stuck, and
-// another begins, without limit. A stuck lane does not count until it moves on: an
-// actor, or a func that a caller gave it, that blocks or is long at work holds up the
-// others once, for two lanesGuard at most, and then no more.
+// A scheduled mailbox normally waits for a running worker. Schedule starts another worker, up to one per
+// processor, if the oldest mailbox has waited for lanesBehind. If the queue stands still for lanesGuard,
+// the running workers count as stuck and another one starts regardless of that limit. So an actor or
+// callback that blocks delays the others once, for at most twice lanesGuard.
 //
-// It is safe for use by several goroutines.
+// Lanes is safe for concurrent use.
 type Lanes struct {
 	clock Clock
-	most  int // by what is sent
+	most  int // limit on workers that are not stuck
 
 	mu      sync.Mutex
 	wake    sync.Cond
 	queue   []mailboxRun
-	head    int    // of queue
-	taken   uint64 // from queue, ever
-	active  int    // lanes that run a mailbox, or are about to look for one
-	running int    // of these, lanes that run a mailbox
-	stuck   int    // of these, lanes that have run it since taken was stuckAt
-	stuckAt uint64 // taken, when nothing moved on
-	idle    int    // lanes that wait, less those that were woken
-	guarded bool   // a guard is set
+	head    int    // index of the next mailbox in queue
+	taken   uint64 // number of mailboxes taken so far
+	active  int    // workers that run a mailbox or are about to take one
+	running int    // workers that run a mailbox
+	stuck   int    // running workers that count as stuck
+	stuckAt uint64 // the value of taken when the queue last stood still
+	idle    int    // sleeping workers that have not been signalled
+	guarded bool   // the guard timer is armed
 	closed  bool
 }
 
@@ -48,17 +43,17 @@ type mailboxRun struct {
 
 var _ actor.Dispatcher = (*Lanes)(nil)
 
-// NewLanes is a dispatcher without goroutines. Close ends those that it begins.
+// NewLanes returns a dispatcher that starts workers on demand. Close ends them.
 func NewLanes(clock Clock) *Lanes {
 	l := &Lanes{clock: clock, most: runtime.GOMAXPROCS(0)}
 	l.wake.L = &l.mu
 	return l
 }
 
-// Throughput is called by the runtime.
+// Throughput implements actor.Dispatcher.
 func (*Lanes) Throughput() int { return lanesThroughput }
 
-// Schedule is called by the runtime, in the goroutine of whoever sends.
+// Schedule implements actor.Dispatcher. It runs in the goroutine of the sender.
 func (l *Lanes) Schedule(run func()) {
 	now := l.clock.Now()
 	l.mu.Lock()
@@ -77,8 +72,7 @@ func (l *Lanes) Schedule(run func()) {
 	l.guard()
 }
 
-// push queues a mailbox. Under load the queue is never empty: what was taken makes
-// room before the queue grows.
+// push queues a mailbox. Under load the queue never empties, so push compacts it before growing it.
 func (l *Lanes) push(r mailboxRun) {
 	if len(l.queue) == cap(l.queue) && l.head > len(l.queue)/2 {
 		n := copy(l.queue, l.queue[l.head:])
@@ -88,7 +82,7 @@ func (l *Lanes) push(r mailboxRun) {
 	l.queue = append(l.queue, r)
 }
 
-// begin starts a lane, or one that waits.
+// begin wakes an idle worker or starts a new one.
 func (l *Lanes) begin() {
 	l.active++
 	if l.idle > 0 {
@@ -96,10 +90,10 @@ func (l *Lanes) begin() {
 		l.wake.Signal()
 		return
 	}
-	go l.lane()
+	go l.work()
 }
 
-// guard sees to it that what waits is taken, sooner or later.
+// guard arms a timer that starts another worker if the queue stands still.
 func (l *Lanes) guard() {
 	if l.guarded || l.head == len(l.queue) {
 		return
@@ -118,8 +112,8 @@ func (l *Lanes) guard() {
 	})
 }
 
-// lane runs mailboxes until the lanes are closed.
-func (l *Lanes) lane() {
+// work runs mailboxes until Close, or until enough other workers are idle.
+func (l *Lanes) work() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for {
@@ -144,7 +138,7 @@ func (l *Lanes) lane() {
 	}
 }
 
-// run runs the mailbox that was taken last, without the lock.
+// run runs a mailbox with the lock released.
 func (l *Lanes) run(run func()) {
 	l.running++
 	number, returned := l.taken, false
@@ -158,7 +152,7 @@ func (l *Lanes) run(run func()) {
 		if returned {
 			return
 		}
-		l.active-- // runtime.Goexit, by a func that a caller gave, ends the lane
+		l.active-- // a callback ended this worker with runtime.Goexit
 		if !l.closed && l.head < len(l.queue) {
 			l.begin()
 		}
@@ -167,8 +161,7 @@ func (l *Lanes) run(run func()) {
 	returned = true
 }
 
-// Close ends the goroutines, those that run a mailbox when it is empty. Mailboxes
-// that are scheduled from now on get a goroutine each.
+// Close ends the workers after their current mailbox. Later mailboxes get a goroutine each.
 func (l *Lanes) Close() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

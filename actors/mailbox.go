@@ -6,12 +6,12 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 )
 
-// newMailbox is the runtime's mailbox, safe from the first moment. The runtime
-// makes a named actor known before its mailbox has a dispatcher: a message that
-// comes in between panics in its sender, and the mailbox never runs again.
+// newMailbox wraps the runtime's mailbox to avoid a race. The runtime registers a named actor before its
+// mailbox has a dispatcher. A message sent in between would panic in the sender, and the mailbox would
+// never run.
 func newMailbox() actor.Mailbox { return &mailbox{Mailbox: actor.Unbounded()()} }
 
-// mailbox keeps user messages until the runtime has started it.
+// mailbox buffers user messages until the runtime has started it.
 type mailbox struct {
 	actor.Mailbox
 
@@ -20,7 +20,7 @@ type mailbox struct {
 	early   []any
 }
 
-// PostUserMessage is called by any goroutine.
+// PostUserMessage implements actor.Mailbox.
 func (m *mailbox) PostUserMessage(message any) {
 	m.mu.Lock()
 	if !m.started {
@@ -32,12 +32,11 @@ func (m *mailbox) PostUserMessage(message any) {
 	m.Mailbox.PostUserMessage(message)
 }
 
-// Start is called by the runtime once the actor can take messages; it has been
-// told that it is started by then.
+// Start implements actor.Mailbox. The runtime has already posted Started.
 func (m *mailbox) Start() {
 	m.Mailbox.Start()
 	m.mu.Lock()
-	for len(m.early) > 0 { // before those that come from now on
+	for len(m.early) > 0 { // buffered messages go first
 		early := m.early
 		m.early = nil
 		m.mu.Unlock()

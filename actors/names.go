@@ -9,11 +9,10 @@ import (
 	"kvferry/messages"
 )
 
-// DefaultPrefix is the name of the root actor, and so the start of all names.
+// DefaultPrefix is the name of the root actor. All actor IDs start with it.
 const DefaultPrefix = "kvferry"
 
-// The names that actors spawn their children with; the runtime puts the name of
-// the parent and a slash before them.
+// The names of the root's children. The runtime prefixes each with the parent's ID and a slash.
 const (
 	MembersName   = "members"
 	RegistryName  = "registry"
@@ -25,16 +24,15 @@ const (
 // NameMax is messages.NameMax.
 const NameMax = messages.NameMax
 
-// CheckName is messages.CheckName.
+// CheckName calls messages.CheckName.
 func CheckName(what, name string) error { return messages.CheckName(what, name) }
 
-// Names is where one node's tree stands in its actor system: the ids of its
-// actors, to make PIDs of. The zero value has the DefaultPrefix. It is immutable.
+// Names builds the actor IDs of one node. The zero value uses DefaultPrefix.
 type Names struct{ prefix string }
 
-// NewNames puts the tree under another root, for a host with several nodes in one
-// system or with actors of that name. Nodes that talk to each other have equal
-// prefixes. An empty prefix is the default.
+// NewNames returns Names with another root, for a host that has several nodes in one system or already
+// uses the default name. Nodes that talk to each other need the same prefix. An empty prefix means the
+// default.
 func NewNames(prefix string) (Names, error) {
 	if prefix == "" {
 		return Names{}, nil
@@ -45,7 +43,7 @@ func NewNames(prefix string) (Names, error) {
 	return Names{prefix}, nil
 }
 
-// Root is the id of the actor above all others of the node.
+// Root returns the ID of the node's root actor.
 func (n Names) Root() string {
 	if n.prefix == "" {
 		return DefaultPrefix
@@ -53,40 +51,38 @@ func (n Names) Root() string {
 	return n.prefix
 }
 
-// Members is the id of the actor that owns gossip.
+// Members returns the ID that is reserved for a gossip actor.
 func (n Names) Members() string { return n.under(MembersName) }
 
-// Registry is the id of the actor that knows engines and pairings.
+// Registry returns the ID of the registry.
 func (n Names) Registry() string { return n.under(RegistryName) }
 
-// Peers is the id of the supervisor of the peer actors.
+// Peers returns the ID of the supervisor of the peer actors.
 func (n Names) Peers() string { return n.under(PeersName) }
 
-// Peer is the id of the actor for one other node. The name must have passed
-// CheckName.
+// Peer returns the ID of the actor for a remote node. The name must have passed CheckName.
 func (n Names) Peer(node string) string { return n.under(PeersName) + "/" + node }
 
-// PeerPrefix is what the ids of all peer actors start with: the only targets
-// that messages of other nodes may have.
+// PeerPrefix returns the prefix of all peer actors' IDs. Other nodes may send only to these actors.
 func (n Names) PeerPrefix() string { return n.under(PeersName) + "/" }
 
-// Engines is the id of the supervisor of the engine actors.
+// Engines returns the ID of the supervisor of the engine actors.
 func (n Names) Engines() string { return n.under(EnginesName) }
 
-// Engine is the id of the actor of one engine. The name must have passed CheckName.
+// Engine returns the ID of an engine's actor. The name must have passed CheckName.
 func (n Names) Engine(engine string) string { return n.under(EnginesName) + "/" + engine }
 
-// Room is the id of the actor of one room in one engine.
+// Room returns the ID of a room's actor.
 func (n Names) Room(engine string, room uint64, attempt uint32) string {
 	return n.Engine(engine) + "/" + RoomName(room, attempt)
 }
 
-// Transport is the id of the actor that owns providers and sessions.
+// Transport returns the ID of the transport actor.
 func (n Names) Transport() string { return n.under(TransportName) }
 
 func (n Names) under(child string) string { return n.Root() + "/" + child }
 
-// RoomName is the name that an engine spawns a room's actor with.
+// RoomName returns the name of a room's actor within its engine.
 func RoomName(room uint64, attempt uint32) string {
 	return "room-" + strconv.FormatUint(room, 10) + "." + strconv.FormatUint(uint64(attempt), 10)
 }
@@ -103,5 +99,5 @@ func EngineActorName(e messages.Engine) string {
 	return fmt.Sprintf("%s-%x", EngineName(e), e.Incarnation)
 }
 
-// PID is the actor with this id on the node whose actors are at address.
+// PID returns the PID of an actor on the node whose actors listen at address.
 func PID(address, id string) *actor.PID { return actor.NewPID(address, id) }

@@ -7,35 +7,30 @@ import (
 	"go.uber.org/zap"
 )
 
-// StopOnPanic is how KVFerry's actors supervise: the child that panicked stops,
-// after its own children, and never comes back empty under the same name, for it
-// may have had writes in flight. Its parent sees *actor.Terminated, fences what
-// the child had, and then decides what to spawn.
+// StopOnPanic is the supervision strategy of all actors: a child that panics is stopped. It is never
+// restarted, because it would have forgotten its writes in flight. The parent receives *actor.Terminated
+// and cleans up.
 var StopOnPanic actor.SupervisorStrategy = stopOnPanic{}
 
 type stopOnPanic struct{}
 
-// HandleFailure stops the child, and publishes it for metrics.
+// HandleFailure stops the child and publishes an event for metrics.
 func (stopOnPanic) HandleFailure(system *actor.ActorSystem, supervisor actor.Supervisor, child *actor.PID,
 	_ *actor.RestartStatistics, reason, _ any) {
 	system.EventStream.Publish(&actor.SupervisorEvent{Child: child, Reason: reason, Directive: actor.StopDirective})
 	supervisor.StopChildren(child)
 }
 
-// cell is one instance of an actor. It logs a panic with its stack, which the runtime
-// does not, and passes it on to the supervisor. A panic of an actor that is stopping
-// already ends here: passed on, it would keep the runtime from finishing the stop, and
-// the parent would wait for its Terminated for ever.
-//
-// It does so around the actor itself, not as a middleware of the runtime, which would
-// wrap each message once more.
+// cell wraps an actor to log a panic with its stack, which the runtime does not do. It then passes the
+// panic on, unless the actor is already stopping: the runtime would never finish that stop. A middleware
+// could do the same, but costs an allocation per message.
 type cell struct {
 	env      *Env
 	actor    actor.Actor
-	stopping bool // owned by Receive
+	stopping bool
 }
 
-// Receive is called by the actor system.
+// Receive implements actor.Actor.
 func (k *cell) Receive(c actor.Context) {
 	if _, ok := c.Message().(*actor.Stopping); ok {
 		k.stopping = true
@@ -44,7 +39,7 @@ func (k *cell) Receive(c actor.Context) {
 	k.actor.Receive(c)
 }
 
-// crashed is deferred by Receive.
+// crashed handles a panic in Receive.
 func (k *cell) crashed(c actor.Context) {
 	r := recover()
 	if r == nil {

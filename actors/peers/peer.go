@@ -17,38 +17,36 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// peer is the link with one process life of a node. It holds one machine,
-// pairing.Link, and carries its effects out.
+// peer is the actor for one incarnation of a remote node. It steps a pairing.Link and carries out the
+// effects.
 type peer struct {
-	// Fixed by newPeer.
 	config   Config
 	node     messages.Node
-	address  string            // of its actors
-	highest  uint64            // generation of the actors before
-	unfenced []rdma.Generation // of the actor before, if that died
+	address  string            // of the remote node's actors
+	highest  uint64            // the highest generation that any earlier peer actor connected
+	unfenced []rdma.Generation // generations that a crashed predecessor left
 
-	// Owned by Receive.
-	link   *pairing.Link
-	timer  *actors.Timer
-	target *actor.PID         // the peer actor for us, over there
-	tried  []string           // providers of the generations since the last that came up
-	landed time.Time          // when the engines were told last that writes land there
-	deaf   int                // hellos and answers to hellos since the node last showed that it hears this one
-	dials  *messages.Endpoint // that this side connects to; nil: the other side connects
-	came   bool               // a generation was up: its endpoint is right
+	link       *pairing.Link
+	timer      *actors.Timer
+	target     *actor.PID         // the remote node's peer actor for this node
+	tried      []string           // providers tried since a generation last came up
+	landed     time.Time          // when WritesLand was last sent
+	unanswered int                // handshake messages sent since the remote node last answered
+	dials      *messages.Endpoint // the endpoint that this side dials; nil if the other side dials
+	came       bool               // a generation has been up, so the endpoint is reachable
 }
 
-// landEvery is how often engines are told that writes land at a peer: a tenth of the time
-// after which a room gives one up that stands still.
+// landEvery is how often engines get WritesLand. It is a tenth of the time after which a room without
+// progress fails.
 const landEvery = 500 * time.Millisecond
 
-// triesSaid is after how many generations that did not come up people are told. Which
-// provider failed, and why, is known at once where it dials, and not at the other side.
-const triesSaid = 4
+// triesLogged is the number of connection attempts after which a warning is logged. The dialing side logs
+// each failure at once, but the other side learns of none.
+const triesLogged = 4
 
-// deafSaid is after how many hellos, or answers to hellos, the address of a node's actors is doubted,
-// and again after as many more. The first three take about a second, later ones 12 s at most.
-const deafSaid = 3
+// unansweredMost is the number of unanswered handshake messages between two calls of Config.Unreached. The
+// first three take about a second, later ones at most 12 s.
+const unansweredMost = 3
 
 func newPeer(c Config, node messages.Node, address string, highest uint64, unfenced []rdma.Generation) *actor.Props {
 	return c.Env.Props(func() actor.Actor {
@@ -56,7 +54,7 @@ func newPeer(c Config, node messages.Node, address string, highest uint64, unfen
 	})
 }
 
-// nonce draws a number that nobody guesses.
+// nonce returns an unpredictable number.
 func (c *Config) nonce() uint64 {
 	if c.Nonce != nil {
 		return c.Nonce()
@@ -66,14 +64,14 @@ func (c *Config) nonce() uint64 {
 	return binary.LittleEndian.Uint64(b[:])
 }
 
-// Receive is called by the actor system.
+// Receive implements actor.Actor.
 func (p *peer) Receive(c actor.Context) {
 	switch m := c.Message().(type) {
 	case *actor.Started:
 		p.onStarted(c)
 	case *messages.Envelope:
-		if m.GetFrom().Node() == p.node && m.GetHello() == nil { // it answers
-			p.deaf = 0
+		if m.GetFrom().Node() == p.node && m.GetHello() == nil { // the remote node hears this one
+			p.unanswered = 0
 		}
 		p.step(c, pairing.EnvelopeReceived{Envelope: m})
 	case *actors.ToPeer:
@@ -127,14 +125,14 @@ func (p *peer) onStarted(c actor.Context) {
 		FirstNumber: uint64(now.Sub(p.config.Started)), FirstGeneration: p.highest, Unfenced: p.unfenced,
 		Nonce: p.config.nonce, Limits: p.config.Limits,
 	})
-	p.carry(c, p.link.Step(now, pairing.Tick{})) // the first thing that is due
+	p.carry(c, p.link.Step(now, pairing.Tick{}))
 }
 
 func (p *peer) step(c actor.Context, ev pairing.LinkEvent) {
 	p.carry(c, p.link.Step(p.config.Env.Clock.Now(), ev))
 }
 
-// carry carries out what the link asks for, in order, and sets the timer.
+// carry carries out the link's effects in order and sets the timer.
 func (p *peer) carry(c actor.Context, effects []pairing.LinkEffect) {
 	for _, effect := range effects {
 		switch e := effect.(type) {
@@ -156,11 +154,11 @@ func (p *peer) carry(c actor.Context, effects []pairing.LinkEffect) {
 			c.Send(p.config.Transport, &actors.FenceSession{Node: p.node, Generation: e.Generation, Reply: c.Self()})
 		case pairing.Probed:
 			c.Send(p.config.Registry, &actors.NodeProbed{Node: p.node, Alive: e.Alive})
-		case pairing.NotSent: // whoever sent it repeats it
+		case pairing.NotSent: // the sender repeats the message
 		case pairing.Left:
 			p.config.Env.Log.Debug("said goodbye", zap.Stringer("peer", p.node), zap.Bool("acknowledged", e.Acknowledged))
 		case pairing.Misfit:
-			p.config.Env.Log.Error("the two nodes do not come together", zap.Stringer("peer", p.node), zap.Bool("ours", e.Ours),
+			p.config.Env.Log.Error("the two nodes are incompatible", zap.Stringer("peer", p.node), zap.Bool("ours", e.Ours),
 				zap.String("field", e.Field), zap.String("got", e.Got), zap.String("want", e.Want))
 		case pairing.ProviderFailed:
 			p.config.Env.Log.Info("a provider does not reach the peer; the next that both have is tried", zap.Stringer("peer", p.node),
@@ -177,30 +175,30 @@ func (p *peer) carry(c actor.Context, effects []pairing.LinkEffect) {
 	p.timer.At(p.link.Deadline())
 }
 
-// greet counts the messages that a node answers if it hears this one.
+// greet counts handshake messages, and reports the remote node if too many stay unanswered.
 func (p *peer) greet(e *messages.Envelope) {
 	if e.GetHello() == nil && e.GetHelloAck() == nil {
 		return
 	}
-	if p.deaf++; p.deaf%deafSaid == 0 && p.config.Unreached != nil {
+	if p.unanswered++; p.unanswered%unansweredMost == 0 && p.config.Unreached != nil {
 		p.config.Unreached(p.node, nil, "")
 	}
 }
 
-// try counts a generation that is to come up, and tells people when several did not.
+// try counts a connection attempt, and warns once if several have failed.
 func (p *peer) try(provider string) {
-	if len(p.tried) == triesSaid {
-		return // it was said
+	if len(p.tried) == triesLogged {
+		return
 	}
-	if p.tried = append(p.tried, provider); len(p.tried) < triesSaid {
+	if p.tried = append(p.tried, provider); len(p.tried) < triesLogged {
 		return
 	}
 	slices.Sort(p.tried)
-	p.config.Env.Log.Warn("no provider that both nodes have connects them; they are tried on", zap.Stringer("peer", p.node),
+	p.config.Env.Log.Warn("no common provider connects the two nodes; still trying", zap.Stringer("peer", p.node),
 		zap.String("providers", strings.Join(slices.Compact(slices.Clone(p.tried)), ", ")))
 }
 
-// deliver gives a body to whom it is for.
+// deliver sends a received message to its room, its engine or the registry.
 func (p *peer) deliver(c actor.Context, body any) {
 	m := &actors.FromPeer{Node: p.node, Body: body}
 	if room, ok := body.(*messages.Room); ok {
@@ -210,8 +208,7 @@ func (p *peer) deliver(c actor.Context, body any) {
 	c.Send(p.config.Registry, m)
 }
 
-// announce tells the registry and the engines what became of the link. The
-// registry hears first: it is the one that pairs.
+// announce reports a change of the link, first to the registry and then to the engines.
 func (p *peer) announce(c actor.Context, effect pairing.LinkEffect) {
 	var m any
 	log := p.config.Env.Log.With(zap.Stringer("peer", p.node))

@@ -1,6 +1,5 @@
-// Package peers is the actors that talk to other nodes: a supervisor, and a child
-// for each process life of a node, which is the only sender and the only target
-// of messages between the two.
+// Package peers provides the actors that talk to other nodes: a supervisor, and one child per incarnation
+// of a remote node. All messages to and from that node pass through its child.
 package peers
 
 import (
@@ -19,22 +18,22 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// Config is what the peers of a node are made with.
+// Config configures the peer actors of a node.
 type Config struct {
 	Env       *actors.Env
 	Self      messages.Node
 	Cluster   string
 	Endpoints []*messages.Endpoint // of this node's providers, in order of preference
 	Limits    pairing.Limits
-	Started   time.Time     // of this process life; numbers count from it
-	Nonce     func() uint64 // nil: from the system's source of chance
+	Started   time.Time     // when this node started; message numbers count from it
+	Nonce     func() uint64 // if nil, nonces come from crypto/rand
 
-	// Doubt is told whose link has become suspect, to have gossip ask that node at once;
-	// if it does not answer, NodeSilent is sent here. It does not block. nil: nobody asks.
+	// Doubt is called when a link becomes suspect. It should make gossip probe the node, and send
+	// NodeSilent if the probe fails. It must not block, and may be nil.
 	Doubt func(messages.Node)
 
-	// Unreached is called when a node shows no sign that it hears this one, and with one of its
-	// endpoints when this node connects to that in vain. It does not block. nil: nobody is told.
+	// Unreached is called when a node does not answer handshakes (endpoint is nil), or when dialing one of
+	// its endpoints fails. It must not block, and may be nil.
 	Unreached func(node messages.Node, endpoint *messages.Endpoint, why string)
 
 	Registry  *actor.PID
@@ -42,7 +41,7 @@ type Config struct {
 	Transport *actor.PID
 }
 
-// Name names the actor for one process life of a node.
+// Name returns the name of the actor for one incarnation of a node.
 func Name(n messages.Node) string { return n.Name + "-" + strconv.FormatUint(n.Incarnation, 16) }
 
 // Supervisor spawns a peer for each node that gossip shows, and stops it when
@@ -50,24 +49,22 @@ func Name(n messages.Node) string { return n.Name + "-" + strconv.FormatUint(n.I
 type Supervisor struct {
 	config Config
 
-	// Owned by Receive.
 	peers    map[messages.Node]*entry
 	unfenced map[messages.Node][]rdma.Generation
-	highest  uint64 // number of a generation that any peer connected
+	highest  uint64 // the highest generation that any peer actor has connected
 	leaving  bool
 	left     []func()
 }
 
-// entry is the actor for one process life of a node.
+// entry describes the actor for one incarnation of a node.
 type entry struct {
 	pid     *actor.PID
 	address string
-	gone    bool           // gossip says so: it is not spawned again
-	again   *actors.NodeUp // gossip showed it again before its actor had ended
+	gone    bool           // gossip reported the node down, so the actor is not restarted
+	again   *actors.NodeUp // gossip reported the node up again before the actor had exited
 }
 
-// What a peer tells its supervisor, so that its successor knows what is not
-// fenced if it dies.
+// A peer actor reports its generations to the supervisor, so that they can be fenced if it crashes.
 type (
 	connected struct {
 		node       messages.Node
@@ -79,11 +76,11 @@ type (
 	}
 )
 
-// peerGone is the end of a peer's actor. Terminated overtakes what the peer had
-// told its supervisor; this, which the supervisor sends to itself, does not.
+// peerGone reports that a peer actor has exited. The supervisor sends it to itself, because Terminated can
+// overtake the actor's last messages and peerGone cannot.
 type peerGone struct{ who *actor.PID }
 
-// New is the Props of the supervisor.
+// New returns the Props of the supervisor.
 func New(c Config) (*actor.Props, error) {
 	if len(c.Endpoints) == 0 {
 		return nil, errors.New("peers: no endpoint is given, want at least one")
@@ -94,7 +91,7 @@ func New(c Config) (*actor.Props, error) {
 	}), nil
 }
 
-// Receive is called by the actor system.
+// Receive implements actor.Actor.
 func (s *Supervisor) Receive(c actor.Context) {
 	switch m := c.Message().(type) {
 	case *actors.NodeUp:
@@ -102,7 +99,7 @@ func (s *Supervisor) Receive(c actor.Context) {
 	case *actors.NodeDown:
 		s.onNodeDown(c, m)
 	case *actors.NodeSilent:
-		if e := s.peers[m.Node]; e != nil { // it begins anew, and is heard again if it lives
+		if e := s.peers[m.Node]; e != nil { // the actor restarts, and reconnects if the node is alive
 			c.Send(e.pid, m)
 		}
 	case *connected:
@@ -117,9 +114,9 @@ func (s *Supervisor) Receive(c actor.Context) {
 	case *peerGone:
 		s.onPeerGone(c, m)
 	case *actor.Terminated:
-		c.Send(c.Self(), &peerGone{who: m.Who}) // behind what the peer had told before
+		c.Send(c.Self(), &peerGone{who: m.Who})
 	case *actor.Stopping:
-		s.leaving = true // who ends from here on is not begun anew
+		s.leaving = true // no peer actor is restarted from here on
 	case *actor.Started, *actor.Stopped, *actor.Restarting:
 	default:
 		s.config.Env.Unexpected(c)
@@ -152,12 +149,12 @@ func (s *Supervisor) onFenced(m *fenced) {
 	}
 }
 
-// onSessionFenced: what a peer left that died, and after which none comes.
+// onSessionFenced reports a fence that the supervisor requested for a peer actor that has exited.
 func (s *Supervisor) onSessionFenced(c actor.Context, m *actors.SessionFenced) {
 	s.onFenced(&fenced{node: m.Node, generation: m.Generation})
-	told := &actors.LinkFenced{Node: m.Node, Generation: m.Generation, Open: m.Open, Others: s.peers[m.Node] != nil}
-	c.Send(s.config.Registry, told)
-	c.Send(s.config.Engines, told)
+	report := &actors.LinkFenced{Node: m.Node, Generation: m.Generation, Open: m.Open, Others: s.peers[m.Node] != nil}
+	c.Send(s.config.Registry, report)
+	c.Send(s.config.Engines, report)
 }
 
 func (s *Supervisor) onNodeDown(c actor.Context, m *actors.NodeDown) {
@@ -167,10 +164,8 @@ func (s *Supervisor) onNodeDown(c actor.Context, m *actors.NodeDown) {
 	}
 }
 
-// onPeerGone: a peer that ended by itself while gossip still shows the node (it
-// said goodbye, or its actor failed) begins anew: nothing is blacklisted for good.
-// What it had is lost, and the others were told; if its actor failed they are
-// told here.
+// onPeerGone reports the lost link. If gossip still lists the node, it starts a new peer actor: no node is
+// banned for good.
 func (s *Supervisor) onPeerGone(c actor.Context, m *peerGone) {
 	node, e := s.peerOf(m.who)
 	if e == nil {
@@ -180,14 +175,14 @@ func (s *Supervisor) onPeerGone(c actor.Context, m *peerGone) {
 	lost := &actors.LinkLost{Node: node, Cause: &messages.Cause{
 		Kind: messages.CauseKind_CAUSE_PEER_LOST, Text: fmt.Sprintf("the link with node %s ended", node), Origin: s.config.Self.String(),
 	}}
-	c.Send(s.config.Registry, lost) // for the second time, unless its actor failed
+	c.Send(s.config.Registry, lost) // a repeat, unless the actor crashed
 	c.Send(s.config.Engines, lost)
 	switch again := e.again; {
 	case again != nil:
 		s.onNodeUp(c, again)
 	case !e.gone && !s.leaving:
 		s.onNodeUp(c, &actors.NodeUp{Node: node, Address: e.address})
-	default: // nobody comes after it who would fence
+	default: // no new actor will fence the remaining generations
 		for _, g := range s.unfenced[node] {
 			c.Send(s.config.Transport, &actors.FenceSession{Node: node, Generation: g, Reply: c.Self()})
 		}
@@ -195,8 +190,8 @@ func (s *Supervisor) onPeerGone(c actor.Context, m *peerGone) {
 	s.leftIfAlone()
 }
 
-// peerOf is whose actor it is. Its successor has the same name: so who replaces one does
-// it after this, not while going through them.
+// peerOf returns the node and the entry of a peer actor. A restarted actor has the same PID, so do not
+// restart one while iterating over the entries.
 func (s *Supervisor) peerOf(who *actor.PID) (messages.Node, *entry) {
 	for node, e := range s.peers {
 		if e.pid.Equal(who) {
@@ -209,7 +204,7 @@ func (s *Supervisor) peerOf(who *actor.PID) (messages.Node, *entry) {
 func (s *Supervisor) onLeavePeers(c actor.Context, m *actors.LeavePeers) {
 	s.leaving = true
 	s.left = append(s.left, m.Done)
-	for _, e := range s.peers { // each to its own actor: the order between them is nobody's
+	for _, e := range s.peers { // iteration order does not matter
 		c.Send(e.pid, m)
 	}
 	s.leftIfAlone()

@@ -1,6 +1,5 @@
-// Package registry is the actor that knows who is there: the engines of this node
-// and of others, their instances, and which of those work together. It holds one
-// machine, pairing.Directory, which takes registrations and deduplicates peers.
+// Package registry provides the actor that tracks local and remote engines and pairs their instances. It
+// steps a pairing.Directory, which takes descriptors and deduplicates peers.
 package registry
 
 import (
@@ -18,32 +17,31 @@ import (
 	"kvferry/pairing"
 )
 
-// Config is what the registry of a node is made with.
+// Config configures the registry of a node.
 type Config struct {
 	Env     *actors.Env
 	Self    messages.Node
 	Limits  pairing.Limits
-	Started time.Time // of this process life; versions count from it
+	Started time.Time // when this node started; catalog versions count from it
 
 	Engines *actor.PID
 	Peer    func(messages.Node) *actor.PID
 }
 
-// Status asks what is there. (node -> registry)
+// Status asks the registry for all pairs and engines.
 type Status struct {
 	Reply func(pairs []pairing.PairStatus, engines []pairing.EngineStatus)
 }
 
-// AwaitPair asks to be told when two instances work together. Ready is called at
-// most once. (node -> registry)
+// AwaitPair waits until two instances are paired. Ready is called at most once.
 type AwaitPair struct {
 	Prefill, Decode string
 	Ready           func()
-	Over            func() bool // nobody waits any more; asked now and then
+	Over            func() bool // polled; returning true cancels the wait
 }
 
-// AwaitHeard asks to be told when the nodes that are reached have heard of an engine of this
-// node, or why the engine is lost. Reply is called at most once. (node -> registry)
+// AwaitHeard waits until all reachable nodes know a local engine. Reply is called at most once, with an
+// error if the engine is lost first.
 type AwaitHeard struct {
 	Engine messages.Engine
 	Reply  func(error)
@@ -55,19 +53,18 @@ type AwaitHeard struct {
 type Actor struct {
 	config Config
 
-	// Owned by Receive.
 	directory *pairing.Directory
 	timer     *actors.Timer
-	attaching map[messages.Engine]*actor.PID // who waits for an answer
+	attaching map[messages.Engine]*actor.PID // where to send EngineAttached
 	awaiting  []*AwaitPair
 	unheard   []*AwaitHeard
-	attached  map[messages.Engine]string // of this node; with why it is lost, from then until it is detached
-	ignored   map[string]uint64          // what peers said in vain, by field
+	attached  map[messages.Engine]string // local engines; the value is why the engine was lost, or ""
+	ignored   map[string]uint64          // ignored messages from peers, counted by field
 	unreached map[messages.Node]*Unreached
-	apart     map[apart]string // pairs that were told not to work for that, and why
+	apart     map[apart]string // pairs reported as unfit because of an unreachable node, with the reason
 }
 
-// New is the Props of the registry.
+// New returns the Props of the registry.
 func New(c Config) *actor.Props {
 	c.Limits = c.Limits.Resolve()
 	return c.Env.Props(func() actor.Actor {
@@ -78,7 +75,7 @@ func New(c Config) *actor.Props {
 	})
 }
 
-// Receive is called by the actor system.
+// Receive implements actor.Actor.
 func (a *Actor) Receive(c actor.Context) {
 	switch m := c.Message().(type) {
 	case *actor.Started:
@@ -154,7 +151,7 @@ func (a *Actor) step(c actor.Context, ev pairing.DirectoryEvent) {
 	a.carry(c, a.directory.Step(a.config.Env.Clock.Now(), ev))
 }
 
-// carry carries out what the directory asks for, in order, and sets the timer.
+// carry carries out the directory's effects in order and sets the timer.
 func (a *Actor) carry(c actor.Context, effects []pairing.DirectoryEffect) {
 	a.endApart(c)
 	for _, effect := range effects {
@@ -207,7 +204,7 @@ func (a *Actor) onAwaitHeard(m *AwaitHeard) {
 	if !attached {
 		why = fmt.Sprintf("engine %s is detached", m.Engine)
 	}
-	if why != "" { // since it was told to be attached
+	if why != "" { // the engine was lost after EngineAttached
 		m.Reply(errors.New(why))
 		return
 	}
@@ -216,7 +213,7 @@ func (a *Actor) onAwaitHeard(m *AwaitHeard) {
 	a.tellHeard()
 }
 
-// tellHeard answers those whose engine the others have heard of.
+// tellHeard answers each AwaitHeard whose engine the other nodes know.
 func (a *Actor) tellHeard() {
 	a.unheard = slices.DeleteFunc(a.unheard, func(m *AwaitHeard) bool {
 		if !a.directory.Heard(m.version) {
@@ -227,7 +224,7 @@ func (a *Actor) tellHeard() {
 	})
 }
 
-// tellLost answers those whose engine is lost before the others have heard of it.
+// tellLost fails each AwaitHeard for a lost engine.
 func (a *Actor) tellLost(e pairing.EngineLost) {
 	if _, attached := a.attached[e.Engine]; attached {
 		a.attached[e.Engine] = e.Cause.GetText()
@@ -241,7 +238,7 @@ func (a *Actor) tellLost(e pairing.EngineLost) {
 	})
 }
 
-// tellUnfit says that two instances do not work together, with every reason.
+// tellUnfit logs why two instances are incompatible, and reports it to the engines.
 func (a *Actor) tellUnfit(c actor.Context, e pairing.PairUnfit) {
 	m := &actors.PairUnfit{Prefill: e.Prefill, Decode: e.Decode, Found: &e}
 	if all := texts(e.Reasons); len(all) > 0 {
@@ -252,7 +249,7 @@ func (a *Actor) tellUnfit(c actor.Context, e pairing.PairUnfit) {
 	c.Send(a.config.Engines, m)
 }
 
-// tellReady answers those who wait for a pair that is ready now.
+// tellReady answers each AwaitPair whose pair is ready.
 func (a *Actor) tellReady() {
 	if len(a.awaiting) == 0 {
 		return
@@ -273,10 +270,10 @@ func (a *Actor) tellReady() {
 	})
 }
 
-// ignore counts what a peer said in vain; the first of a kind is said.
+// ignore counts an ignored message. It logs the first one for each field.
 func (a *Actor) ignore(e pairing.Ignored) {
 	if a.ignored[e.Field]++; a.ignored[e.Field] == 1 {
-		a.config.Env.Log.Warn("ignored what a peer said; counted from now on", zap.Stringer("peer", e.From),
+		a.config.Env.Log.Warn("ignored a message from a peer; this field is logged only once", zap.Stringer("peer", e.From),
 			zap.String("field", e.Field), zap.String("got", e.Got), zap.String("want", e.Want))
 	}
 }

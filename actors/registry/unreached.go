@@ -12,11 +12,10 @@ import (
 	"kvferry/pairing"
 )
 
-// Unreached tells of a node that others know and that this machine has no way to, or with Over
-// that this is not so any more. (node -> registry)
+// Unreached reports a cluster member that this host has no route to. Over withdraws the report.
 type Unreached struct {
 	Node      messages.Node
-	Instances []string // whose engines it has
+	Instances []string // instances that have engines on the node
 	Why       string
 	Over      bool
 }
@@ -24,8 +23,8 @@ type Unreached struct {
 // apart names a prefill and a decode instance.
 type apart struct{ prefill, decode string }
 
-// partners returns, for each local instance, those that are only on nodes that cannot be
-// reached, and why. No room of such a pair is ever paired.
+// partners returns the pairs of a local instance with an instance that is only on unreachable nodes, each
+// with the reason.
 func partners(engines []pairing.EngineStatus, nodes map[messages.Node]*Unreached) map[apart]string {
 	known := map[string]bool{}
 	for _, e := range engines {
@@ -59,14 +58,14 @@ func (a *Actor) onUnreached(c actor.Context, m *Unreached) {
 	a.tellApart(c)
 }
 
-// endApart tells the engines which pairs may work again. It comes before what the directory
-// says: that may have a reason of its own why a pair does not.
+// endApart withdraws the reports for pairs that are reachable again. It must run before the directory's
+// effects, which may report the same pair as unfit for another reason.
 func (a *Actor) endApart(c actor.Context) {
 	if len(a.apart) == 0 {
 		return
 	}
 	now := partners(a.directory.Engines(), a.unreached)
-	for pair := range a.apart { // each to its own pair: the order does not matter
+	for pair := range a.apart { // iteration order does not matter
 		if now[pair] == "" {
 			delete(a.apart, pair)
 			c.Send(a.config.Engines, &actors.PairUnfit{Prefill: pair.prefill, Decode: pair.decode})
@@ -74,7 +73,7 @@ func (a *Actor) endApart(c actor.Context) {
 	}
 }
 
-// tellApart tells the engines which pairs cannot work because a node is not reached.
+// tellApart reports newly unreachable pairs to the engines.
 func (a *Actor) tellApart(c actor.Context) {
 	if len(a.unreached) == 0 {
 		return
@@ -87,10 +86,9 @@ func (a *Actor) tellApart(c actor.Context) {
 	}
 }
 
-// tellApartAgain tells an engine that has come to a local instance what the others there were
-// told.
+// tellApartAgain repeats the reports about an instance, for an engine that has just joined it.
 func (a *Actor) tellApartAgain(c actor.Context, instance string) {
-	for pair, why := range a.apart { // each to its own pair: the order does not matter
+	for pair, why := range a.apart { // iteration order does not matter
 		if pair.prefill == instance || pair.decode == instance {
 			a.sayApart(c, pair, why)
 		}

@@ -1,6 +1,5 @@
-// Package transport is the actor that owns the providers: it registers memory,
-// makes and fences sessions, gives writes and grants to them, and turns their
-// events into messages to whoever asked.
+// Package transport provides the actor that owns the providers. It registers memory, starts and fences
+// sessions, posts writes, installs grants, and turns the providers' events into messages.
 package transport
 
 import (
@@ -19,21 +18,20 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// pumped is a batch of events of one provider, from its pump. Nobody changes it.
+// pumped is a batch of events from one provider.
 type pumped struct {
 	provider *provider
 	events   []rdma.Event
 }
 
-// pumpEnded tells that a provider gives no more events.
+// pumpEnded reports that a provider has no more events.
 type pumpEnded struct {
 	provider *provider
 	err      error
 }
 
 const (
-	// pumpEvents is how many events one Poll takes at most. A batch is one message
-	// to the actor, so that a busy provider costs one mailbox entry per batch.
+	// pumpEvents is the most events that one Poll takes. Each batch costs one message.
 	pumpEvents = 256
 
 	// movedEvery is the shortest interval between two DataMoved messages. They replace pings, so a
@@ -43,36 +41,33 @@ const (
 
 // Actor owns the providers of a node.
 type Actor struct {
-	// Fixed by New.
 	env       *actors.Env
 	self      messages.Node
 	providers []*provider
 
-	// Owned by Receive.
-	sessions map[string]*session // by the node's string
+	sessions map[string]*session // keyed by Node.String
 	grants   map[rdma.GrantID]*grant
 	tags     map[rdma.Tag]*tag
-	memory   map[string]*registration // by the id of the engine's PID
-	endings  map[*ending]bool         // engines that are gone, whose memory is registered still
-	stale    map[string]uint64        // by reason: what peers sent that was refused
-	timer    *actors.Timer            // of endings
+	memory   map[string]*registration // keyed by the ID of the engine's actor
+	endings  map[*ending]bool         // stopped engines whose memory is still registered
+	stale    map[string]uint64        // refused data from peers, counted by reason
+	timer    *actors.Timer            // for endings
 
-	// The pumps are the goroutines of this actor that are not Receive. They touch their
-	// provider's Poll, or memory that providers register, and nothing else.
+	// The actor's background goroutines only poll providers and register memory.
 	tellSelf  func(m any)
 	stopPumps context.CancelFunc
 	pumps     sync.WaitGroup
 }
 
-// provider is one provider and what is asked of it.
+// provider is a provider with its writes in flight.
 type provider struct {
 	rdma.Provider
 	nextWrite rdma.WriteID
-	writes    map[rdma.WriteID]*write // accepted or waiting, not yet completed
+	writes    map[rdma.WriteID]*write // accepted and not completed
 }
 
-// New is the Props of the transport actor. It takes the providers over: they are
-// closed when the actor stops. There is at least one, and names differ.
+// New returns the Props of the transport actor. It needs at least one provider, and their names must
+// differ. The actor closes the providers when it stops.
 func New(env *actors.Env, self messages.Node, providers []rdma.Provider) (*actor.Props, error) {
 	seen := map[string]bool{}
 	for _, p := range providers {
@@ -101,7 +96,7 @@ func New(env *actors.Env, self messages.Node, providers []rdma.Provider) (*actor
 	}), nil
 }
 
-// Receive is called by the actor system.
+// Receive implements actor.Actor.
 func (a *Actor) Receive(c actor.Context) {
 	switch m := c.Message().(type) {
 	case *actor.Started:
@@ -163,8 +158,8 @@ func (a *Actor) onStarted(c actor.Context) {
 	}
 }
 
-// pump makes the func that takes the events at hand, or waits for one, until the
-// provider is closed.
+// pump returns a function that waits for one batch of events. It returns false once the provider is
+// closed.
 func pump(ctx context.Context, p *provider, tell func(any)) (take func() bool) {
 	events := make([]rdma.Event, pumpEvents)
 	return func() bool {
@@ -238,17 +233,16 @@ func (a *Actor) inFlight() actors.InFlight {
 	return n
 }
 
-// refused counts what a peer sent in vain. It is said once per reason: a peer
-// that sends garbage must not fill the log.
+// refused counts data that a provider refused. It logs each reason once, so that a peer cannot fill the
+// log.
 func (a *Actor) refused(ev rdma.Stale) {
 	if a.stale[ev.Reason]++; a.stale[ev.Reason] == 1 {
-		a.env.Log.Warn("refused what a peer sent; counted from now on",
+		a.env.Log.Warn("refused data from a peer; this reason is logged only once",
 			zap.String("peer", ev.Peer), zap.String("reason", ev.Reason))
 	}
 }
 
-// onStopping is the fence of the whole node: when Close returns, no byte of any
-// region moves again.
+// onStopping closes the providers. After that no byte of any region moves.
 func (a *Actor) onStopping() {
 	a.timer.Stop()
 	for _, p := range a.providers {

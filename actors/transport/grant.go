@@ -13,19 +13,18 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// grant is a grant that this node gave, until every provider has closed it.
+// grant tracks one of this node's grants until every provider has closed it.
 type grant struct {
 	room    messages.RoomID
 	owner   *actor.PID
 	writer  messages.Node
-	asked   map[*provider]bool   // those that have yet to answer Revoke
-	revoked bool                 // all have answered
-	open    map[*provider]string // those that could not close it, and why
+	asked   map[*provider]bool   // providers that have not answered Revoke yet
+	revoked bool                 // all providers have answered
+	open    map[*provider]string // providers that could not close it, with the reason
 	ending  *ending              // set when the engine is gone
 }
 
-// onInstallGrant installs a grant with every provider: which of them carries the
-// writes may change with the next generation.
+// onInstallGrant installs a grant with every provider, because the next generation may use another one.
 func (a *Actor) onInstallGrant(c actor.Context, m *actors.InstallGrant) {
 	answer := func(err error) {
 		c.Send(a.env.RoomOr(m.Owner, m.Room), &actors.GrantInstalled{Room: m.Room, Grant: m.Grant, Err: err})
@@ -40,7 +39,7 @@ func (a *Actor) onInstallGrant(c actor.Context, m *actors.InstallGrant) {
 			err = p.Grant(rdma.Grant{ID: m.Grant, Peer: m.Writer.String(), Ranges: ranges})
 		}
 		if err != nil {
-			// Nobody knows the id yet, so nothing can land under it.
+			// No peer knows the ID yet, so nothing can land under it.
 			for _, q := range a.providers[:i] {
 				q.Revoke(m.Grant)
 			}
@@ -57,7 +56,7 @@ func (a *Actor) onInstallGrant(c actor.Context, m *actors.InstallGrant) {
 func (a *Actor) arrived(c actor.Context, ev rdma.Arrived) {
 	g := a.grants[ev.Grant]
 	if g == nil {
-		return // of a grant that was closed meanwhile
+		return // the grant has been closed
 	}
 	a.moved(c, g.writer.String(), false)
 	c.Send(a.env.RoomOr(g.owner, g.room), &actors.GrantArrived{
@@ -72,7 +71,7 @@ func (a *Actor) onRevokeGrant(c actor.Context, m *actors.RevokeGrant) {
 		return
 	}
 	if len(g.asked) > 0 {
-		return // being revoked: one answer for all who ask meanwhile
+		return // the revoke in progress will answer
 	}
 	for _, p := range a.providers {
 		g.asked[p] = true
@@ -80,12 +79,11 @@ func (a *Actor) onRevokeGrant(c actor.Context, m *actors.RevokeGrant) {
 	}
 }
 
-// revoked takes what a provider says of a grant: its answer, or that what had kept
-// the grant open has ended.
+// revoked handles a provider's answer to Revoke, or its later report that the grant has closed.
 func (a *Actor) revoked(c actor.Context, p *provider, ev rdma.Revoked) {
 	g := a.grants[ev.Grant]
 	if g == nil {
-		return // never wholly installed, or closed
+		return // the grant is closed, or its installation failed
 	}
 	answers := g.asked[p]
 	delete(g.asked, p)
@@ -100,7 +98,7 @@ func (a *Actor) revoked(c actor.Context, p *provider, ev rdma.Revoked) {
 		return
 	case answers && g.ending != nil:
 		g.ending.grants--
-		g.ending.open++ // until it is forgotten
+		g.ending.open++ // forgetIfClosed undoes this
 	}
 	g.revoked = g.revoked || answers
 	a.forgetIfClosed(ev.Grant)
@@ -115,7 +113,7 @@ func (a *Actor) revoked(c actor.Context, p *provider, ev rdma.Revoked) {
 	c.Send(a.env.RoomOr(g.owner, g.room), answer)
 }
 
-// forgetIfClosed forgets a grant that was revoked and that no provider has open.
+// forgetIfClosed forgets a revoked grant once all providers have closed it.
 func (a *Actor) forgetIfClosed(id rdma.GrantID) {
 	g := a.grants[id]
 	if !g.revoked || len(g.asked) > 0 || len(g.open) > 0 {
@@ -127,11 +125,11 @@ func (a *Actor) forgetIfClosed(id rdma.GrantID) {
 	}
 }
 
-// fencedGrants takes what the fence of one provider left open, and returns what all of
-// them have open of the node: a session moves from one provider to another, and what
-// the first could not close is not closed by a fence of the second. Who had revoked a
-// grant that the fence has closed is told: its room may hear of the fence itself too early
-// to make anything of it, and the node may be gone when it asks.
+// fencedGrants applies one provider's fence to the grants for a node, and returns the grants that any
+// provider still has open. A fence closes nothing in the other providers.
+//
+// It also sends GrantRevoked for each revoked grant that the fence has closed. The room may have seen the
+// fence too early to use it, and cannot ask for another one if the node is gone.
 func (a *Actor) fencedGrants(c actor.Context, p *provider, writer messages.Node, left []rdma.OpenGrant) (open []rdma.OpenGrant) {
 	for _, id := range slices.SortedFunc(maps.Keys(a.grants), rdma.GrantID.Compare) {
 		g := a.grants[id]
@@ -154,7 +152,7 @@ func (a *Actor) fencedGrants(c actor.Context, p *provider, writer messages.Node,
 	return a.openGrants(writer)
 }
 
-// openGrants is what providers could not close of the grants to a node.
+// openGrants returns the grants for a node that some provider could not close.
 func (a *Actor) openGrants(writer messages.Node) (open []rdma.OpenGrant) {
 	for id, g := range a.grants {
 		if g.writer != writer {
@@ -187,7 +185,7 @@ func wireRanges(from []kv.Range, regions []*messages.Region, provider string) ([
 	return ranges, nil
 }
 
-// wireRuns is wirePairs for one side.
+// wireRuns is like wirePairs, for the ranges of a grant.
 func wireRuns(done []rdma.Range, from []kv.Range, runs []kv.Run) []rdma.Run {
 	if len(runs) == 0 {
 		return nil

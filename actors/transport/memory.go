@@ -21,20 +21,19 @@ type registration struct {
 }
 
 type (
-	// registered tells what became of a registration, by the goroutine that made it.
+	// registered carries the result of a registration from its goroutine.
 	registered struct {
 		registration *registration
 		regions      []*messages.Region
 		err          error
 	}
 
-	// deregistered tells that the memory of an engine that is gone is free.
+	// deregistered reports that the memory of a stopped engine is deregistered.
 	deregistered struct{ ending *ending }
 )
 
-// beside runs work in a goroutine of its own, and has Receive take what it returns.
-// Devices pin and release pages in some seconds for each 10 GiB: the writes and
-// grants of all rooms go on meanwhile.
+// beside runs work in a goroutine and sends the result to the actor. Devices take seconds to pin or unpin
+// 10 GiB, and other rooms must go on meanwhile.
 func (a *Actor) beside(work func() any) {
 	if a.env.Pump != nil { // a simulation, which has one goroutine
 		a.tellSelf(work())
@@ -56,7 +55,7 @@ func (a *Actor) onRegisterMemory(m *actors.RegisterMemory) {
 func (a *Actor) onRegistered(c actor.Context, m *registered) {
 	r := m.registration
 	r.busy, r.regions = false, m.regions
-	if r.ending != nil { // its owner is gone, and waits for nothing
+	if r.ending != nil { // the engine has stopped and needs no answer
 		a.endIfDone(r.ending)
 		return
 	}
@@ -66,7 +65,7 @@ func (a *Actor) onRegistered(c actor.Context, m *registered) {
 	c.Send(r.owner, &actors.MemoryRegistered{Regions: m.regions, Err: m.err})
 }
 
-// register is called beside the actor.
+// register runs in a background goroutine.
 func (a *Actor) register(all []*rdma.Memory) ([]*messages.Region, error) {
 	regions := make([]*messages.Region, 0, len(all))
 	for i, memory := range all {
@@ -75,7 +74,7 @@ func (a *Actor) register(all []*rdma.Memory) ([]*messages.Region, error) {
 		for _, p := range a.providers {
 			d, err := p.Register(memory)
 			if errors.Is(err, rdma.ErrDeviceMemory) {
-				err = fmt.Errorf("%w: a node with such memory has providers that reach it, and no other: verbs alone", err)
+				err = fmt.Errorf("%w: every provider of the node must reach device memory: use verbs alone", err)
 			}
 			if err != nil {
 				a.deregister(regions)
@@ -87,7 +86,7 @@ func (a *Actor) register(all []*rdma.Memory) ([]*messages.Region, error) {
 	return regions, nil
 }
 
-// deregister is called beside the actor.
+// deregister runs in a background goroutine.
 func (a *Actor) deregister(regions []*messages.Region) {
 	for _, region := range regions {
 		for _, key := range region.Keys {
@@ -100,7 +99,7 @@ func (a *Actor) deregister(regions []*messages.Region) {
 	}
 }
 
-// regionID is the provider's name for region i of an engine.
+// regionID returns a provider's ID for region i of an engine.
 func regionID(regions []*messages.Region, i uint32, provider string) (rdma.RegionID, error) {
 	if int(i) >= len(regions) {
 		return 0, fmt.Errorf("region %d is not registered, the engine has %d", i, len(regions))

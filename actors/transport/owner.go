@@ -12,32 +12,31 @@ import (
 )
 
 const (
-	// endingDrain is how long grants of an engine that is gone may stay open after their revoke:
-	// mostly their writers end what is on the way. endingRefence is when those are fenced again
-	// that a fence could not close. They are as transfer.Limits.Drain and Refence are for rooms.
+	// endingDrain is how long a stopped engine's grants may stay open before their writers are fenced.
+	// Most writers finish by themselves within that time. endingRefence is the interval between further
+	// fences. Both match the defaults of transfer.Limits.Drain and Refence.
 	endingDrain   = 2 * time.Second
 	endingRefence = 5 * time.Second
 )
 
-// ending is an engine whose actor is gone, until all it had in flight is ended.
+// ending tracks the cleanup after an engine's actor has exited.
 type ending struct {
-	owner  string // PID id
+	owner  string // ID of the engine's actor
 	done   func(open int)
-	quiet  func()        // nil: nobody asks
-	tags   int           // that have yet to be quiesced
-	grants int           // that have yet to be revoked
-	memory *registration // nil: it had none
-	open   int           // that a revoke left open, and that are open still
-	frees  bool          // providers are deregistering the memory
+	quiet  func() // may be nil
+	tags   int    // tags that are not quiesced yet
+	grants int    // grants whose revoke is not answered yet
+	memory *registration
+	open   int  // grants that are still open after their revoke
+	frees  bool // providers are deregistering the memory
 
-	fenceAt time.Time // when the nodes that have them are fenced; zero until all are revoked
+	fenceAt time.Time // when to fence the writers of open grants; zero until all revokes are answered
 }
 
 // onEndOwner quiesces and revokes what a dead or stopped engine had in flight,
 // then deregisters its memory.
 func (a *Actor) onEndOwner(c actor.Context, m *actors.EndOwner) {
-	// Its memory is no longer found by its name, which another engine may have before
-	// the last grant is closed.
+	// Another engine may reuse the actor's ID before the last grant is closed.
 	e := &ending{owner: m.Owner.Id, done: m.Done, quiet: m.Quiet, memory: a.memory[m.Owner.Id]}
 	delete(a.memory, e.owner)
 	if e.memory != nil {
@@ -63,8 +62,8 @@ func (a *Actor) onEndOwner(c actor.Context, m *actors.EndOwner) {
 	a.endIfDone(e)
 }
 
-// endIfDone deregisters the memory when nothing of the engine is in flight. That a
-// grant is open is told; the memory goes when it is closed, if ever.
+// endIfDone deregisters the memory once nothing is in flight. If grants stay open, it reports their number
+// and keeps the memory registered.
 func (a *Actor) endIfDone(e *ending) {
 	if e.tags > 0 || e.grants > 0 || e.frees || e.memory != nil && e.memory.busy {
 		return
@@ -88,7 +87,7 @@ func (a *Actor) endIfDone(e *ending) {
 	e.tell()
 }
 
-// onDeregistered tells that the memory is the engine's own again.
+// onDeregistered reports that nothing can touch the engine's memory any more.
 func (a *Actor) onDeregistered(m *deregistered) {
 	delete(a.endings, m.ending)
 	m.ending.tell()
@@ -97,7 +96,7 @@ func (a *Actor) onDeregistered(m *deregistered) {
 	}
 }
 
-// tell tells once how many grants are open.
+// tell calls done with the number of open grants, once.
 func (e *ending) tell() {
 	if done := e.done; done != nil {
 		e.done = nil
@@ -105,13 +104,13 @@ func (e *ending) tell() {
 	}
 }
 
-// onTick has nodes fenced that may still write memory of engines that are gone: no room is there
-// any more that would ask for it.
+// onTick fences the nodes that may still write the memory of stopped engines. No room is left to ask for
+// that.
 func (a *Actor) onTick(c actor.Context) {
 	now := a.env.Clock.Now()
 	var next time.Time
 	fence := map[string]bool{}
-	for e := range a.endings { // the order does not matter: what is due is collected
+	for e := range a.endings { // iteration order does not matter
 		if e.fenceAt.IsZero() {
 			continue
 		}

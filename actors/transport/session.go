@@ -17,8 +17,8 @@ type session struct {
 	provider   *provider
 	id         rdma.SessionID
 	up         bool
-	reply      *actor.PID              // peers/<node>
-	queue      rdma.RoundRobin[*write] // writes that the window had no room for
+	reply      *actor.PID              // the peer actor
+	queue      rdma.RoundRobin[*write] // writes that wait for space in the window
 	generation rdma.Generation
 
 	arrivedAt, landedAt time.Time // when DataMoved was last sent
@@ -66,7 +66,7 @@ func (a *Actor) disconnected(c actor.Context, ev rdma.Disconnected) {
 func (a *Actor) onFenceSession(c actor.Context, m *actors.FenceSession) {
 	id := rdma.SessionID{Peer: m.Node.String(), Generation: m.Generation}
 	s := a.sessionOf(id)
-	if s == nil { // never made here, or fenced already: nothing moves but what is open
+	if s == nil { // the session never existed here, or is already fenced
 		c.Send(m.Reply, &actors.SessionFenced{Node: m.Node, Generation: m.Generation, Open: a.openGrants(m.Node)})
 		return
 	}
@@ -85,8 +85,7 @@ func (a *Actor) fenced(c actor.Context, ev rdma.Fenced) {
 	c.Send(s.reply, &actors.SessionFenced{Node: s.node, Generation: s.generation, Open: open})
 }
 
-// sessionOf is the session that an event of a provider speaks of, nil when it is
-// an older one.
+// sessionOf returns the session with an ID, or nil if that generation is over.
 func (a *Actor) sessionOf(id rdma.SessionID) *session {
 	if s := a.sessions[id.Peer]; s != nil && s.id == id {
 		return s

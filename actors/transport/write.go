@@ -19,25 +19,24 @@ var (
 	errQuiesced = errors.New("the room is being quiesced")
 )
 
-// write is one write from when it was asked for until it completes.
+// write tracks a write from PostWrite until it completes.
 type write struct {
 	rdma.Write
 	owner *actor.PID
 	room  messages.RoomID
-	name  rdma.WriteID // the room's own
+	name  rdma.WriteID // the ID that the room uses
 }
 
-// tag is the writes of one room: from the first, until nothing of it is in flight or
-// unknown.
+// tag tracks the writes of one room while any is in flight or had an unknown outcome.
 type tag struct {
 	room    messages.RoomID
-	using   map[*provider]bool // that were given a write of it
-	writes  int                // that wait or are in flight
-	of      string             // the id of the engine's PID
-	owner   *actor.PID         // who asked to quiesce
+	using   map[*provider]bool // providers that got one of the writes
+	writes  int                // queued or in flight
+	of      string             // ID of the engine's actor
+	owner   *actor.PID         // receives RoomQuiesced
 	ending  *ending            // set when the engine is gone
-	asked   int                // providers that have yet to answer
-	doubt   bool               // a write of it ended as unknown
+	asked   int                // providers that have not answered Quiesce yet
+	unsure  bool               // a write had an unknown outcome
 	unknown []rdma.Generation
 }
 
@@ -62,7 +61,7 @@ func (a *Actor) onPostWrite(c actor.Context, m *actors.PostWrite) {
 		owner: m.Owner, room: m.Room, name: m.Write,
 	}
 	t := a.tags[m.Tag]
-	if t != nil && t.asked > 0 { // what is asked for is the end of all that was posted before
+	if t != nil && t.asked > 0 { // the quiesce in progress would not cover this write
 		refuse(errQuiesced)
 		return
 	}
@@ -72,13 +71,12 @@ func (a *Actor) onPostWrite(c actor.Context, m *actors.PostWrite) {
 	}
 	t.using[p] = true
 	t.writes++
-	if s.queue.Len() > 0 || !a.post(c, s, w) { // behind those that wait already
+	if s.queue.Len() > 0 || !a.post(c, s, w) { // do not overtake queued writes
 		s.queue.Push(w.Tag, w)
 	}
 }
 
-// post gives a write to the provider. False: the window is full, and the write has
-// to wait.
+// post gives a write to the provider. It returns false if the window is full.
 func (a *Actor) post(c actor.Context, s *session, w *write) bool {
 	switch err := s.provider.Post(s.id, []*rdma.Write{&w.Write}); {
 	case err == nil:
@@ -112,26 +110,25 @@ func (a *Actor) completed(c actor.Context, p *provider, ev rdma.Completed) {
 	}
 }
 
-// dropQueue hands back what waits for a session that is over.
+// dropQueue returns the queued writes of an ended session to their rooms.
 func (a *Actor) dropQueue(c actor.Context, s *session, err error) {
 	for _, w := range s.queue.DropAll() {
 		a.notTaken(c, w, err)
 	}
 }
 
-// notTaken hands back a write that no provider has.
+// notTaken returns a write that no provider has accepted to its room.
 func (a *Actor) notTaken(c actor.Context, w *write, err error) {
 	c.Send(a.env.RoomOr(w.owner, w.room), &actors.WriteNotTaken{Room: w.room, Write: w.name, Err: err})
 	a.ended(w, rdma.NotPosted)
 }
 
-// ended counts a write that is over. A room of which nothing is in flight, and nothing
-// unknown, has nothing that its provider could quiesce.
+// ended counts a finished write, and forgets its tag if nothing is left to quiesce.
 func (a *Actor) ended(w *write, o rdma.Outcome) {
 	t := a.tags[w.Tag]
 	t.writes--
-	t.doubt = t.doubt || o == rdma.Unknown
-	if t.writes == 0 && !t.doubt && t.asked == 0 && t.ending == nil { // else an answer is waited for
+	t.unsure = t.unsure || o == rdma.Unknown
+	if t.writes == 0 && !t.unsure && t.asked == 0 && t.ending == nil {
 		delete(a.tags, w.Tag)
 	}
 }
@@ -146,12 +143,12 @@ func (a *Actor) onQuiesceRoom(c actor.Context, m *actors.QuiesceRoom) {
 		a.notTaken(c, w, errQuiesced)
 	}
 	t := a.tags[m.Tag]
-	if t == nil { // never posted, or all of it is known to have ended
+	if t == nil { // nothing is in flight or unknown
 		c.Send(m.Owner, &actors.RoomQuiesced{Room: m.Room, Tag: m.Tag})
 		return
 	}
 	if t.owner = m.Owner; t.asked > 0 {
-		return // one answer for all who ask meanwhile
+		return // the quiesce in progress will answer
 	}
 	for _, p := range a.providers {
 		if t.using[p] {
@@ -164,7 +161,7 @@ func (a *Actor) onQuiesceRoom(c actor.Context, m *actors.QuiesceRoom) {
 func (a *Actor) quiesced(c actor.Context, p *provider, ev rdma.Quiesced) {
 	t := a.tags[ev.Tag]
 	if t == nil || t.asked == 0 {
-		panic(fmt.Sprintf("transport: provider %s quiesced tag %d, which nobody asked for", p.Name(), ev.Tag))
+		panic(fmt.Sprintf("transport: provider %s quiesced tag %d, which was not requested", p.Name(), ev.Tag))
 	}
 	for _, session := range ev.Unknown {
 		t.unknown = append(t.unknown, session.Generation)
@@ -180,7 +177,7 @@ func (a *Actor) quiesced(c actor.Context, p *provider, ev rdma.Quiesced) {
 	}
 }
 
-// wireCopies is the copies of a write in the provider's region names.
+// wireCopies resolves the region numbers in a write's copies to the provider's region IDs.
 func wireCopies(m *actors.PostWrite, provider string) ([]rdma.Copy, error) {
 	copies := make([]rdma.Copy, len(m.Copies))
 	for i := range m.Copies {
@@ -203,8 +200,8 @@ func wirePlace(p kv.Place, regions []*messages.Region, provider string) (rdma.Pl
 	return rdma.Place{Region: id, Offset: p.Offset, UnitStride: p.UnitStride, Stride: p.Stride}, err
 }
 
-// wirePairs converts runs, or finds them: copies of one plan share their runs,
-// one copy after another, so that they are converted once for many copies.
+// wirePairs converts runs. Neighbouring copies of a plan share their runs, so it reuses a recent
+// conversion if it can.
 func wirePairs(done []rdma.Copy, from []kv.Copy, runs []kv.PairRun) []rdma.PairRun {
 	if len(runs) == 0 {
 		return nil
@@ -221,7 +218,6 @@ func wirePairs(done []rdma.Copy, from []kv.Copy, runs []kv.PairRun) []rdma.PairR
 	return pairs
 }
 
-// sharedRunsReach is how far back the same runs are looked for. A plan cuts a
-// tensor pair by the page borders of both sides, so the same runs come again
-// after as many copies as there are cuts: few, unless page sizes are odd.
+// sharedRunsReach is how many copies back wirePairs looks. A plan cuts each tensor at the page borders of
+// both sides, and the same runs recur once per tensor. Usual page sizes make only a few cuts.
 const sharedRunsReach = 16
