@@ -30,23 +30,20 @@ const timeoutsPage = "../docs/timeouts.md"
 
 // timed are the packages whose times are those of a node.
 var timed = []string{
-	"actors", "actors/decode", "actors/peers", "actors/prefill", "actors/registry", "actors/transport", "cluster", "internal/engine", "internal/socket", "kv", "messages", "node",
+	"actors", "actors/decode", "actors/peers", "actors/prefill", "actors/registry", "actors/transport", "cluster", "internal/engine", "internal/provider", "internal/socket", "kv", "messages", "node",
 	"node/remoting", "pairing", "transfer", "transport/rdma", "transport/rdma/memcopy", "transport/rdma/shm", "transport/rdma/tcp", "transport/rdma/verbs",
 }
 
 // nameless are the files that may have a unit of time outside of a constant, and why.
 var nameless = map[string]string{
-	"actors/limits.go":                "Resolve: the defaults, which this test takes from it",
-	"cluster/config.go":               "Resolve: the same",
-	"pairing/limits.go":               "Resolve: the same",
-	"transfer/limits.go":              "Resolve: the same, and what bounds them",
-	"transfer/wire.go":                "milliseconds on the wire",
-	"transfer/receiver_open.go":       "milliseconds on the wire",
-	"transport/rdma/shm/config.go":    "what bounds a setting",
-	"transport/rdma/tcp/config.go":    "what bounds a setting",
-	"transport/rdma/verbs/config.go":  "what bounds a setting",
-	"transport/rdma/verbs/channel.go": "milliseconds of a socket option",
-	"internal/socket/calls.go":        "milliseconds on the wire",
+	"actors/limits.go":              "Resolve: the defaults, which this test takes from it",
+	"cluster/config.go":             "Resolve: the same",
+	"pairing/limits.go":             "Resolve: the same",
+	"transfer/limits.go":            "Resolve: the same, and what bounds them",
+	"transfer/wire.go":              "milliseconds on the wire",
+	"transfer/receiver_open.go":     "milliseconds on the wire",
+	"internal/provider/settings.go": "what bounds a setting",
+	"internal/socket/calls.go":      "milliseconds on the wire",
 }
 
 // settings are the structs that have times, with the defaults where a function of the
@@ -222,6 +219,9 @@ func inCode(t *testing.T) map[string]time.Duration {
 			if v == 0 {
 				short, _, _ := strings.Cut(of.String(), ".")
 				constant := strings.ToLower(f.Name[:1]) + f.Name[1:] + "Default"
+				if _, own := constants[short][constant]; !own && strings.Contains(of.PkgPath(), "transport/rdma/") {
+					short, constant = "provider", f.Name+"Default" // shared by the providers
+				}
 				if v, ok = constants[short][constant]; !ok {
 					t.Errorf("%s has no default: want a constant %s", name, constant)
 				}

@@ -48,12 +48,12 @@ type checker struct {
 	region RegionID
 }
 
-func (c *checker) fail(part, text string, got, want uint64) *RangeError {
+func (c *checker) fail(part, text string, got, want uint64) error {
 	return &RangeError{Field: c.field + part, Region: c.region, Got: got, Want: want, Text: text}
 }
 
 // pattern checks what a range and a side of a copy have in common.
-func (c *checker) pattern(bytes uint64, count [2]uint32, runs int) *RangeError {
+func (c *checker) pattern(bytes uint64, count [2]uint32, runs int) error {
 	switch {
 	case bytes == 0 || bytes > math.MaxInt64:
 		return c.fail(".bytes", "a row has at least 1 byte", bytes, math.MaxInt64)
@@ -66,7 +66,7 @@ func (c *checker) pattern(bytes uint64, count [2]uint32, runs int) *RangeError {
 }
 
 // lastOf is the largest unit of a run.
-func (c *checker) lastOf(i int, first, count, step uint32) (uint64, *RangeError) {
+func (c *checker) lastOf(i int, first, count, step uint32) (uint64, error) {
 	if count == 0 {
 		return 0, c.fail(fmt.Sprintf(".runs[%d].count", i), "a run has at least 1 unit", 0, math.MaxUint32)
 	}
@@ -79,7 +79,7 @@ func (c *checker) lastOf(i int, first, count, step uint32) (uint64, *RangeError)
 
 // volume checks that what a pattern expands to is counted in 63 bits: without it a
 // stride of 0 allows more rows than can be counted, inside any region.
-func (c *checker) volume(units uint64, count [2]uint32, bytes uint64) *RangeError {
+func (c *checker) volume(units uint64, count [2]uint32, bytes uint64) error {
 	total := units // below 2^58: runsMax runs of 2^32 units
 	for _, n := range [...]uint64{uint64(count[0]), uint64(count[1]), bytes} {
 		hi, lo := bits.Mul64(total, n)
@@ -90,7 +90,7 @@ func (c *checker) volume(units uint64, count [2]uint32, bytes uint64) *RangeErro
 	return nil
 }
 
-func (c *checker) within(offset, unitStride, lastUnit uint64, count [2]uint32, stride [2]uint64, bytes, length uint64) *RangeError {
+func (c *checker) within(offset, unitStride, lastUnit uint64, count [2]uint32, stride [2]uint64, bytes, length uint64) error {
 	e, ok := end(offset, unitStride, lastUnit, count, stride, bytes)
 	if !ok {
 		return c.fail("", "it ends beyond 64 bits", math.MaxUint64, length)
@@ -104,13 +104,6 @@ func (c *checker) within(offset, unitStride, lastUnit uint64, count [2]uint32, s
 // Check refuses a range that is malformed, whose rows do not nest, or that leaves
 // a region of length bytes: with a *RangeError that names field or a part of it.
 func (r *Range) Check(field string, length uint64) error {
-	if err := r.check(field, length); err != nil {
-		return err
-	}
-	return nil
-}
-
-func (r *Range) check(field string, length uint64) *RangeError {
 	c := checker{field, r.Region}
 	if err := c.pattern(r.Bytes, r.Count, len(r.Runs)); err != nil {
 		return err
@@ -123,7 +116,7 @@ func (r *Range) check(field string, length uint64) *RangeError {
 }
 
 // fits checks a range of which the pattern and the runs were checked.
-func (c *checker) fits(r *Range, s runsSum, length uint64) *RangeError {
+func (c *checker) fits(r *Range, s runsSum, length uint64) error {
 	if err := c.rows(r, s, length); err != nil {
 		return err
 	}
@@ -137,7 +130,7 @@ type runsSum struct {
 }
 
 // sum checks runs. steps: those of more than one unit have to go on.
-func (c *checker) sum(runs []Run, steps bool) (s runsSum, err *RangeError) {
+func (c *checker) sum(runs []Run, steps bool) (s runsSum, err error) {
 	for i, run := range runs {
 		last, err := c.lastOf(i, run.First, run.Count, run.Step)
 		if err != nil {
@@ -162,13 +155,10 @@ func (r *Range) CheckRows(field string, length uint64) error {
 	if err != nil {
 		return err
 	}
-	if err := c.rows(r, s, length); err != nil {
-		return err
-	}
-	return nil
+	return c.rows(r, s, length)
 }
 
-func (c *checker) rows(r *Range, s runsSum, length uint64) *RangeError {
+func (c *checker) rows(r *Range, s runsSum, length uint64) error {
 	if err := c.volume(s.units, r.Count, r.Bytes); err != nil {
 		return err
 	}
@@ -177,7 +167,7 @@ func (c *checker) rows(r *Range, s runsSum, length uint64) *RangeError {
 
 // nests checks the strides from the inside out. The extremes were found free of
 // overflow, so these sums are.
-func (c *checker) nests(r *Range, units uint64) *RangeError {
+func (c *checker) nests(r *Range, units uint64) error {
 	extent := r.Bytes
 	if r.Count[1] > 1 && extent > r.Stride[1] {
 		return c.fail(".stride[1]", "rows overlap: the stride is smaller than the row", extent, r.Stride[1])
@@ -220,10 +210,7 @@ func (c *Copy) Check(field string, source, target uint64) error {
 	if err := s.within(c.Source.Offset, c.Source.UnitStride, sourceTop, c.Count, c.Source.Stride, c.Bytes, source); err != nil {
 		return err
 	}
-	if err := t.within(c.Target.Offset, c.Target.UnitStride, targetTop, c.Count, c.Target.Stride, c.Bytes, target); err != nil {
-		return err
-	}
-	return nil
+	return t.within(c.Target.Offset, c.Target.UnitStride, targetTop, c.Count, c.Target.Stride, c.Bytes, target)
 }
 
 // at puts an element of a list in front of the field that an error names. The name is

@@ -54,7 +54,7 @@ func (f *Fences) Admit(s SessionID, live *SessionID) error {
 
 // EndedSuch is Ended for a session of which only the number and a proof of the rest is
 // known: such answers whether a generation is the one that was proved.
-func (f *Fences) EndedSuch(peer string, number uint64, such func(Generation) bool) bool {
+func (f *Fences) EndedSuch(peer string, number uint64, match func(Generation) bool) bool {
 	x := f.peers[peer]
-	return x != nil && (number < x.number || number == x.number && slices.ContainsFunc(x.exact, such))
+	return x != nil && (number < x.number || number == x.number && slices.ContainsFunc(x.exact, match))
 }

@@ -82,7 +82,7 @@ func (s shrinking) Open(name string) (fs.File, error) {
 
 // Memory for which the host has just enough is had, however much of it is taken already.
 func TestMemoryThatJustFits(t *testing.T) {
-	const n = reserveLook + 8<<20
+	const n = reserveCheck + 8<<20
 	fd, err := unix.MemfdCreate("pool", unix.MFD_CLOEXEC)
 	if err != nil {
 		t.Fatal(err)

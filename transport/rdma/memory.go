@@ -5,15 +5,12 @@ import (
 	"fmt"
 	"math"
 	"os"
-	"unsafe"
 
 	"golang.org/x/sys/unix"
 
 	"kvferry/internal/hostmem"
+	"kvferry/transport/rdma/internal/memfd"
 )
-
-// hugeBytes is a huge page, on amd64 and on arm64 with pages of 4 KiB.
-const hugeBytes = 2 << 20
 
 // Memory is memory that a provider can register: a sealed memfd, mapped shared.
 // It is never part of the Go heap, so the garbage collector neither moves nor
@@ -25,8 +22,7 @@ type Memory struct {
 	name     string
 	file     *os.File
 	bytes    []byte
-	reserved unsafe.Pointer // of the address space, around bytes
-	length   uintptr        // reserved
+	unmap    func() error
 	near     Near
 	device   *DMABuf // nil: it is of this process
 	ownsFile bool    // of the device
@@ -100,67 +96,52 @@ func NewMemory(name string, n uint64) (*Memory, error) {
 	if err := hostmem.Fits(hostmem.Host, n); err != nil { // the kernel would end the process, in the middle of a room
 		return nil, fmt.Errorf("memory %q: %w", name, err)
 	}
-	fd, err := unix.MemfdCreate("kvferry-"+name, unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
+	f, err := memfd.Create(name, n)
 	if err != nil {
-		return nil, fmt.Errorf("memory %q: memfd_create: %w", name, err)
+		return nil, fmt.Errorf("memory %q: %w", name, err)
 	}
-	f := os.NewFile(uintptr(fd), "memfd:kvferry-"+name)
-	if err := unix.Ftruncate(fd, int64(n)); err != nil {
-		f.Close()
-		return nil, fmt.Errorf("memory %q: length of %d bytes: %w", name, n, err)
-	}
-	if err := reserve(fd, n); err != nil {
+	if err := memfd.Seal(f, 0); err != nil {
 		f.Close()
 		return nil, fmt.Errorf("memory %q: %w", name, err)
 	}
-	if _, err := unix.FcntlInt(f.Fd(), unix.F_ADD_SEALS, unix.F_SEAL_SHRINK|unix.F_SEAL_GROW|unix.F_SEAL_SEAL); err != nil {
-		f.Close()
-		return nil, fmt.Errorf("memory %q: seal: %w", name, err)
-	}
-	m := &Memory{name: name, file: f, length: uintptr(n) + hugeBytes}
-	if err := m.mapFile(n); err != nil {
-		f.Close()
-		return nil, fmt.Errorf("memory %q: map %d bytes: %w", name, n, err)
-	}
-	return m, nil
+	return mapFile(name, f, n)
 }
 
 // MapMemory maps all of a memfd that another process made, and has the kernel give what nobody has
 // touched yet. The memfd must be sealed against shrinking: else its owner could end this process with SIGBUS. The memory has a descriptor
 // of its own; file stays the caller's.
 func MapMemory(name string, file *os.File) (*Memory, error) {
-	seals, err := unix.FcntlInt(file.Fd(), unix.F_GET_SEALS, 0)
+	n, err := memfd.Size(int(file.Fd()))
 	if err != nil {
-		return nil, fmt.Errorf("memory %q: the file is no memfd: %w", name, err)
+		return nil, fmt.Errorf("memory %q: %w", name, err)
 	}
-	if seals&unix.F_SEAL_SHRINK == 0 {
-		return nil, fmt.Errorf("memory %q: the memfd is not sealed against shrinking: seals are %#x, want F_SEAL_SHRINK (%#x) among them", name, seals, unix.F_SEAL_SHRINK)
+	if n < 1 || n > 1<<47 {
+		return nil, fmt.Errorf("memory %q: the memfd has %d bytes, want 1 to %d", name, n, uint64(1)<<47)
 	}
-	var st unix.Stat_t
-	if err := unix.Fstat(int(file.Fd()), &st); err != nil {
-		return nil, fmt.Errorf("memory %q: stat: %w", name, err)
-	}
-	if st.Size < 1 || st.Size > 1<<47 {
-		return nil, fmt.Errorf("memory %q: the memfd has %d bytes, want 1 to %d", name, st.Size, uint64(1)<<47)
-	}
-	_, ofHost, err := missing(int(file.Fd()), uint64(st.Size)) // what its owner has not touched
+	_, ofHost, err := missing(int(file.Fd()), n) // what its owner has not touched
 	if err == nil {
 		err = hostmem.Fits(hostmem.Host, ofHost)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("memory %q: %w", name, err)
 	}
-	if err := reserve(int(file.Fd()), uint64(st.Size)); err != nil {
-		return nil, fmt.Errorf("memory %q: %w", name, err)
-	}
 	fd, err := unix.FcntlInt(file.Fd(), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {
 		return nil, fmt.Errorf("memory %q: duplicate the descriptor: %w", name, err)
 	}
-	m := &Memory{name: name, file: os.NewFile(uintptr(fd), "memfd:"+name), length: uintptr(st.Size) + hugeBytes}
-	if err := m.mapFile(uint64(st.Size)); err != nil {
-		m.file.Close()
-		return nil, fmt.Errorf("memory %q: map %d bytes: %w", name, st.Size, err)
+	return mapFile(name, os.NewFile(uintptr(fd), "memfd:"+name), n)
+}
+
+// mapFile allocates and maps n bytes of a memfd. It closes f on an error.
+func mapFile(name string, f *os.File, n uint64) (*Memory, error) {
+	m := &Memory{name: name, file: f}
+	err := reserve(int(f.Fd()), n)
+	if err == nil {
+		m.bytes, m.unmap, err = memfd.Map(int(f.Fd()), n, unix.PROT_READ|unix.PROT_WRITE)
+	}
+	if err != nil {
+		f.Close()
+		return nil, fmt.Errorf("memory %q: %w", name, err)
 	}
 	return m, nil
 }
@@ -172,7 +153,7 @@ const (
 
 	// reserveLook is after how much reserve looks at what the host has free. It goes on while that is
 	// reserveSpare: what file systems keep comes free bit by bit.
-	reserveLook  = 64 << 20
+	reserveCheck = 64 << 20
 	reserveSpare = 512 << 20
 )
 
@@ -180,7 +161,7 @@ const (
 // and where none are left then, the process that uses them ends by SIGBUS.
 func reserve(fd int, n uint64) error {
 	for at := uint64(0); at < n; {
-		if at%reserveLook == 0 {
+		if at%reserveCheck == 0 {
 			left, ofHost, err := missing(fd, n)
 			if err != nil || left == 0 {
 				return err
@@ -219,22 +200,6 @@ func missing(fd int, n uint64) (left, ofHost uint64, err error) {
 	return left, left, nil
 }
 
-// mapFile maps the file into a reservation that has a huge page more than it needs.
-func (m *Memory) mapFile(n uint64) error {
-	reserved, err := unix.MmapPtr(-1, 0, nil, m.length, unix.PROT_NONE, unix.MAP_PRIVATE|unix.MAP_ANON|unix.MAP_NORESERVE)
-	if err != nil {
-		return err
-	}
-	shift := -uintptr(reserved) & (hugeBytes - 1)
-	start, err := unix.MmapPtr(int(m.file.Fd()), 0, unsafe.Add(reserved, shift), uintptr(n), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_FIXED)
-	if err != nil {
-		_ = unix.MunmapPtr(reserved, m.length)
-		return err
-	}
-	m.reserved, m.bytes = reserved, unsafe.Slice((*byte)(start), n)
-	return nil
-}
-
 // Name returns what the memory was named when it was made.
 func (m *Memory) Name() string { return m.name }
 
@@ -262,11 +227,8 @@ func (m *Memory) Close() error {
 	}
 	var err error
 	if m.bytes != nil {
-		err = unix.MunmapPtr(m.reserved, m.length)
+		err = m.unmap()
 	}
 	m.bytes = nil
-	if e := m.file.Close(); err == nil {
-		err = e
-	}
-	return err
+	return errors.Join(err, m.file.Close())
 }

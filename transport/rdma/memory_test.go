@@ -12,20 +12,21 @@ import (
 	"golang.org/x/sys/unix"
 
 	"kvferry/internal/hostmem"
+	"kvferry/transport/rdma/internal/memfd"
 )
 
 // Memory of any length begins where a huge page can, ends where it says, and is the
 // file's to its last byte. Afterwards nothing of it is mapped.
 func TestMemoryBeginsWhereAHugePageCan(t *testing.T) {
 	page := uint64(os.Getpagesize())
-	for _, n := range []uint64{1, page - 1, page, page + 1, hugeBytes - 1, hugeBytes, hugeBytes + 1, 3*hugeBytes + 5} {
+	for _, n := range []uint64{1, page - 1, page, page + 1, memfd.HugeBytes - 1, memfd.HugeBytes, memfd.HugeBytes + 1, 3*memfd.HugeBytes + 5} {
 		m, err := NewMemory("aligned", n)
 		if err != nil {
 			t.Fatal(err)
 		}
 		b := m.Bytes()
-		if at := uintptr(unsafe.Pointer(&b[0])); at%hugeBytes != 0 {
-			t.Errorf("%d bytes begin at %#x, want a multiple of %#x", n, at, hugeBytes)
+		if at := uintptr(unsafe.Pointer(&b[0])); at%memfd.HugeBytes != 0 {
+			t.Errorf("%d bytes begin at %#x, want a multiple of %#x", n, at, memfd.HugeBytes)
 		}
 		if uint64(len(b)) != n || uint64(cap(b)) != n || m.Len() != n {
 			t.Errorf("%d bytes: the mapping has %d of %d, Len says %d", n, len(b), cap(b), m.Len())
@@ -51,8 +52,8 @@ func TestMemoryBeginsWhereAHugePageCan(t *testing.T) {
 	}
 }
 
-// memfd returns a memfd of n bytes with these seals.
-func memfd(t *testing.T, n int64, seals int) *os.File {
+// sealedFile returns a memfd of n bytes with these seals.
+func sealedFile(t *testing.T, n int64, seals int) *os.File {
 	t.Helper()
 	fd, err := unix.MemfdCreate("engine", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
 	if err != nil {
@@ -70,7 +71,7 @@ func memfd(t *testing.T, n int64, seals int) *os.File {
 }
 
 func TestMapMemorySharesTheMemfdOfAnotherOwner(t *testing.T) {
-	f := memfd(t, 3<<20+17, unix.F_SEAL_SHRINK)
+	f := sealedFile(t, 3<<20+17, unix.F_SEAL_SHRINK)
 	m, err := MapMemory("theirs", f)
 	if err != nil {
 		t.Fatal(err)
@@ -103,8 +104,8 @@ func TestMapMemoryRefusesWhatItsOwnerCanTakeAway(t *testing.T) {
 		name, want string
 		file       *os.File
 	}{
-		{"a memfd that can shrink", "not sealed against shrinking", memfd(t, 4096, unix.F_SEAL_GROW)},
-		{"an empty memfd", "0 bytes", memfd(t, 0, unix.F_SEAL_SHRINK)},
+		{"a memfd that can shrink", "not sealed against shrinking", sealedFile(t, 4096, unix.F_SEAL_GROW)},
+		{"an empty memfd", "0 bytes", sealedFile(t, 0, unix.F_SEAL_SHRINK)},
 		{"a file", "memory \"plain\"", plain},
 	} {
 		m, err := MapMemory("plain", c.file)

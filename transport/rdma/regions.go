@@ -34,6 +34,9 @@ func (r *Regions) Bytes(id RegionID) []byte {
 	return nil
 }
 
+// Memory returns the memory of a region, which must be registered.
+func (r *Regions) Memory(id RegionID) *Memory { return r.byID[id].memory }
+
 // Length is how long a region is, false when there is none of this id.
 func (r *Regions) Length(id RegionID) (uint64, bool) {
 	x := r.byID[id]

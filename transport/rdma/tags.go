@@ -14,7 +14,7 @@ type Tags struct {
 type tagged struct {
 	inFlight int
 	asked    int // calls of Quiesce that wait
-	told     bool
+	reported bool
 	unknown  []SessionID
 }
 
@@ -29,7 +29,7 @@ func (t *Tags) Posted(tag Tag) {
 		t.tags[tag] = x
 	}
 	x.inFlight++
-	x.told = false
+	x.reported = false
 }
 
 // Completed counts a write that ended on a session. It returns how many Quiesced
@@ -44,7 +44,7 @@ func (t *Tags) Completed(tag Tag, s SessionID, o Outcome) (due int, ev Quiesced)
 		return 0, ev
 	}
 	due, x.asked = x.asked, 0
-	return due, t.tell(tag, x, due > 0)
+	return due, t.report(tag, x, due > 0)
 }
 
 // InFlight is how many writes under a tag have not completed.
@@ -66,19 +66,19 @@ func (t *Tags) Quiesce(tag Tag) (ev Quiesced, now bool) {
 		x.asked++
 		return ev, false
 	}
-	return t.tell(tag, x, true), true
+	return t.report(tag, x, true), true
 }
 
 // tell makes the event, and forgets a tag of which there is nothing to remember.
-func (t *Tags) tell(tag Tag, x *tagged, told bool) Quiesced {
-	x.told = x.told || told
+func (t *Tags) report(tag Tag, x *tagged, reported bool) Quiesced {
+	x.reported = x.reported || reported
 	ev := Quiesced{Tag: tag, Unknown: slices.Clone(x.unknown)}
 	t.forget(tag, x)
 	return ev
 }
 
 func (t *Tags) forget(tag Tag, x *tagged) {
-	if x.told {
+	if x.reported {
 		x.unknown = slices.DeleteFunc(x.unknown, t.fences.Ended)
 	}
 	if x.inFlight == 0 && len(x.unknown) == 0 {

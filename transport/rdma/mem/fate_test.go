@@ -104,13 +104,13 @@ func (p *pair) post() {
 // landed is how many bytes are at the target.
 func (p *pair) landed() int { return bytes.Count(p.to.Bytes(), []byte{7}) }
 
-func fate(f Fate) Config {
+func injected(f Fate) Config {
 	return Config{Fate: func(from, to string, w *rdma.Write) Fate { return f }}
 }
 
 func TestDelayTakesVirtualTime(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
-		p := newPair(t, fate(Fate{Delay: time.Hour}), nil)
+		p := newPair(t, injected(Fate{Delay: time.Hour}), nil)
 		begin := time.Now()
 		p.post()
 		if c := next[rdma.Completed](p, p.a); c.Outcome != rdma.Landed || time.Since(begin) != time.Hour {
@@ -124,7 +124,7 @@ func TestDelayTakesVirtualTime(t *testing.T) {
 
 func TestQuiesceEndsADelayedWriteBeforeItBegins(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
-		p := newPair(t, fate(Fate{Delay: time.Hour}), nil)
+		p := newPair(t, injected(Fate{Delay: time.Hour}), nil)
 		begin := time.Now()
 		p.post()
 		synctest.Wait()
@@ -140,14 +140,14 @@ func TestQuiesceEndsADelayedWriteBeforeItBegins(t *testing.T) {
 
 func TestLostAndVanishedWritesAreUnknown(t *testing.T) {
 	for what, c := range map[string]struct {
-		fate   Fate
-		landed int
+		injected Fate
+		landed   int
 	}{
 		"lost":     {Fate{Lost: true}, pairBytes},
 		"vanished": {Fate{Vanish: true}, 0},
 	} {
 		virtual.Test(t, func(t *testing.T) {
-			p := newPair(t, fate(c.fate), nil)
+			p := newPair(t, injected(c.injected), nil)
 			p.post()
 			if got := next[rdma.Completed](p, p.a); got.Outcome != rdma.Unknown || p.landed() != c.landed {
 				t.Errorf("%s: got %s, %d bytes landed", what, got.Outcome, p.landed())
@@ -168,7 +168,7 @@ func TestALateWriteLandsWhatTheSourceHeldUnlessClosed(t *testing.T) {
 		"close":   func(p *pair) { p.b.Close() },
 	} {
 		virtual.Test(t, func(t *testing.T) {
-			p := newPair(t, fate(Fate{Late: time.Minute}), nil)
+			p := newPair(t, injected(Fate{Late: time.Minute}), nil)
 			p.post()
 			if c := next[rdma.Completed](p, p.a); c.Outcome != rdma.Unknown {
 				t.Errorf("got %s", c.Outcome)
@@ -190,7 +190,7 @@ func TestALateWriteLandsWhatTheSourceHeldUnlessClosed(t *testing.T) {
 
 func TestATornWriteIsUnknownAndTheLinkBreaks(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
-		p := newPair(t, fate(Fate{Tear: true}), nil)
+		p := newPair(t, injected(Fate{Tear: true}), nil)
 		p.post()
 		if c := next[rdma.Completed](p, p.a); c.Outcome != rdma.Unknown || p.landed() != pairBytes/2 {
 			t.Errorf("got %s, %d bytes landed", c.Outcome, p.landed())
@@ -238,7 +238,7 @@ func TestFaultsAroundAProvider(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		full := true
 		var f *Faults
-		p := newPair(t, fate(Fate{Delay: time.Second}), func(inner rdma.Provider) rdma.Provider {
+		p := newPair(t, injected(Fate{Delay: time.Second}), func(inner rdma.Provider) rdma.Provider {
 			f = NewFaults(inner, FaultsConfig{
 				Lose:  func(rdma.Completed) bool { return true },
 				Full:  func(rdma.SessionID) bool { return full },

@@ -57,10 +57,14 @@ func (f *Faults) Cut(peer string) {
 	defer f.mu.Unlock()
 	f.cut[peer] = true
 	if s, ok := f.up[peer]; ok {
-		delete(f.up, peer)
-		f.breaking[s] = true
-		f.Provider.Fence(s)
+		f.disconnectLocked(s)
 	}
+}
+
+func (f *Faults) disconnectLocked(s rdma.SessionID) {
+	delete(f.up, s.Peer)
+	f.breaking[s] = true
+	f.Provider.Fence(s)
 }
 
 // Heal ends Cut.
@@ -102,10 +106,8 @@ func (f *Faults) Poll(ctx context.Context, evs []rdma.Event) (int, error) {
 	n, err := f.Provider.Poll(ctx, evs)
 	if n > 0 && f.config.Delay != nil {
 		if d := f.config.Delay(); d > 0 {
-			t := time.NewTimer(d)
-			defer t.Stop()
 			select {
-			case <-t.C:
+			case <-time.After(d):
 			case <-ctx.Done(): // the events are not lost
 			}
 		}
@@ -113,19 +115,17 @@ func (f *Faults) Poll(ctx context.Context, evs []rdma.Event) (int, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for i, ev := range evs[:n] {
-		evs[i] = f.spoil(ev)
+		evs[i] = f.inject(ev)
 	}
 	return n, err
 }
 
-func (f *Faults) spoil(ev rdma.Event) rdma.Event {
+func (f *Faults) inject(ev rdma.Event) rdma.Event {
 	switch ev := ev.(type) {
 	case rdma.Connected:
 		f.up[ev.Session.Peer] = ev.Session
 		if f.cut[ev.Session.Peer] {
-			delete(f.up, ev.Session.Peer)
-			f.breaking[ev.Session] = true
-			f.Provider.Fence(ev.Session)
+			f.disconnectLocked(ev.Session)
 		}
 	case rdma.Disconnected:
 		f.forget(ev.Session)

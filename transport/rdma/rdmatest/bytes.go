@@ -13,7 +13,7 @@ import (
 const canary = 0xC5
 
 // slowly performs a copy row by row, as the doc of Copy says.
-func slowly(c *rdma.Copy, source, target []byte) {
+func referenceCopy(c *rdma.Copy, source, target []byte) {
 	at := func(p *rdma.Place, unit, i, j uint64) uint64 {
 		return p.Offset + unit*p.UnitStride + i*p.Stride[0] + j*p.Stride[1]
 	}
@@ -108,7 +108,7 @@ func bytesAreExact(t *testing.T, w *World) {
 		expect := want[:len(used)]
 		copy(expect, used)
 		for i := range write.Copies {
-			slowly(&write.Copies[i], from.Memory.Bytes(), expect)
+			referenceCopy(&write.Copies[i], from.Memory.Bytes(), expect)
 		}
 		write.Grant = w.Grant(w.B, ranges...)
 		w.A.MustArrive(number, write)

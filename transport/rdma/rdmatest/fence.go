@@ -19,7 +19,7 @@ func nothingLandsAfterFenced(t *testing.T, w *World) {
 		ws := w.stream(number, 1, g, from, to, 6)
 		afterSomeBytes(to, round)
 		w.B.Fence(number)
-		told := len(w.B.Seen())
+		seen := len(w.B.Seen())
 		to.Fill(canary)
 		disconnected := func(ev rdma.Event) bool {
 			d, ok := ev.(rdma.Disconnected)
@@ -36,7 +36,7 @@ func nothingLandsAfterFenced(t *testing.T, w *World) {
 		if i := isAll(to.Memory.Bytes(), canary); i >= 0 {
 			t.Fatalf("round %d: byte %d landed after Fenced", round, i)
 		}
-		for _, ev := range w.B.Seen()[told:] {
+		for _, ev := range w.B.Seen()[seen:] {
 			if a, ok := ev.(rdma.Arrived); ok && a.Generation == w.B.Session(number).Generation {
 				t.Errorf("round %d: %+v came after Fenced", round, a)
 			}
@@ -94,12 +94,7 @@ func fenceIsAlwaysAnswered(t *testing.T, w *World) {
 	}
 	w.A.Await("two answers", func(evs []rdma.Event) bool { return count(evs, is) == 2 })
 	// The other side hears of it, and fences too.
-	w.B.Await("disconnected", func(evs []rdma.Event) bool {
-		return count(evs, func(ev rdma.Event) bool {
-			d, ok := ev.(rdma.Disconnected)
-			return ok && d.Session == w.B.Session(number) && d.Err != nil
-		}) == 1
-	})
+	w.B.awaitDisconnected(number)
 	w.B.Fence(number)
 	// While one side still connects.
 	if err := w.A.Connect(number+1, w.B); err != nil {

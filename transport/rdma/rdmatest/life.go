@@ -21,12 +21,7 @@ func peerCloses(t *testing.T, w *World) {
 	}
 	to.Fill(canary)
 	w.A.AwaitWrites(ws)
-	w.A.Await("disconnected", func(evs []rdma.Event) bool {
-		return count(evs, func(ev rdma.Event) bool {
-			d, ok := ev.(rdma.Disconnected)
-			return ok && d.Session == w.A.Session(number)
-		}) == 1
-	})
+	w.A.awaitDisconnected(number)
 	w.A.Fence(number)
 	if i := isAll(to.Memory.Bytes(), canary); i >= 0 {
 		t.Errorf("byte %d landed after Close", i)
@@ -53,6 +48,17 @@ func providerCloses(t *testing.T, w *World) {
 	w.A.AwaitWrites(ws)
 	w.B.Fence(number)
 	w.noPoison(to)
+}
+
+// closeDuringFence closes both providers while their fences are still in progress.
+func closeDuringFence(t *testing.T, w *World) {
+	number := w.Connect()
+	for _, n := range []*Node{w.A, w.B} {
+		n.P.Fence(n.Session(number))
+		if err := n.P.Close(); err != nil {
+			t.Error(err)
+		}
+	}
 }
 
 func generationsAreToldApart(t *testing.T, w *World) {
@@ -83,12 +89,7 @@ func generationsAreToldApart(t *testing.T, w *World) {
 	if err := w.A.Connect(number+1, w.B); err != nil {
 		t.Fatal(err)
 	}
-	w.A.Await("disconnected", func(evs []rdma.Event) bool {
-		return count(evs, func(ev rdma.Event) bool {
-			d, ok := ev.(rdma.Disconnected)
-			return ok && d.Session == w.A.Session(number+1) && d.Err != nil
-		}) == 1
-	})
+	w.A.awaitDisconnected(number + 1)
 	w.A.Fence(number + 1)
 	w.session = number + 1
 	from, to := w.Register(w.A, 4096), w.Register(w.B, 4096)
@@ -99,11 +100,7 @@ func orderOfConnectIsFree(t *testing.T, w *World) {
 	for number, order := range [][2]*Node{{w.B, w.A}, {w.A, w.B}} {
 		n := uint64(number + 1)
 		for _, side := range order {
-			to := w.A
-			if side == w.A {
-				to = w.B
-			}
-			if err := side.Connect(n, to); err != nil {
+			if err := side.Connect(n, side.peer); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -114,7 +111,7 @@ func orderOfConnectIsFree(t *testing.T, w *World) {
 	}
 }
 
-func dialToNobody(t *testing.T, w *World) {
+func dialClosedPeer(t *testing.T, w *World) {
 	endpoint := w.B.P.Endpoint()
 	if err := w.B.P.Close(); err != nil {
 		t.Fatal(err)
@@ -123,12 +120,7 @@ func dialToNobody(t *testing.T, w *World) {
 	if err := w.A.P.Connect(rdma.Connection{Session: s, Self: "a", Dial: true, Endpoint: endpoint}); err != nil {
 		t.Fatal(err)
 	}
-	w.A.Await("disconnected", func(evs []rdma.Event) bool {
-		return count(evs, func(ev rdma.Event) bool {
-			d, ok := ev.(rdma.Disconnected)
-			return ok && d.Session == s && d.Err != nil
-		}) == 1
-	})
+	w.A.awaitDisconnected(1)
 	w.A.Fence(1)
 }
 

@@ -39,10 +39,11 @@ func Run(t *testing.T, pair Pair) {
 		{"WhatWasUnknownIsPostedAgainUnderTheSameGrant", postedAgain},
 		{"EveryWriteCompletesOnceWhenThePeerCloses", peerCloses},
 		{"EveryWriteCompletesOnceWhenTheProviderCloses", providerCloses},
+		{"CloseDuringAFence", closeDuringFence},
 
 		{"GenerationsAreToldApart", generationsAreToldApart},
 		{"TheOrderOfConnectIsFree", orderOfConnectIsFree},
-		{"ADialToNobodyIsDisconnected", dialToNobody},
+		{"ADialToNobodyIsDisconnected", dialClosedPeer},
 		{"AfterCloseOnlyErrClosed", afterClose},
 	} {
 		t.Run(c.name, func(t *testing.T) {

@@ -68,7 +68,7 @@ const (
 type board struct{ *mapping }
 
 func newBoard() (board, *os.File, error) {
-	m, f, err := newShared("board", boardBytes, false)
+	m, f, err := newShared("board", boardBytes, 0)
 	if err != nil {
 		return board{}, nil, unreachable(NoMemory, err)
 	}

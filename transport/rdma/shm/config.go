@@ -1,9 +1,10 @@
 package shm
 
 import (
-	"fmt"
 	"os"
 	"time"
+
+	"kvferry/internal/provider"
 )
 
 // Config is one provider. The zero value is ready to use.
@@ -33,27 +34,10 @@ type Sharing interface {
 	Share(peer string, process *os.File) error
 }
 
-// resolve fills in what is not given, and refuses what cannot be.
+// resolve fills in defaults and rejects invalid settings.
 func (c *Config) resolve() error {
-	if c.WindowWrites == 0 {
-		c.WindowWrites = windowWritesDefault
-	}
-	if c.HandshakeTimeout == 0 {
-		c.HandshakeTimeout = handshakeTimeoutDefault
-	}
-	if c.CopyTimeout == 0 {
-		c.CopyTimeout = copyTimeoutDefault
-	}
-	if c.WindowWrites < 1 || c.WindowWrites > 1<<20 {
-		return fmt.Errorf("shm: window writes: got %d, want 1 to %d", c.WindowWrites, 1<<20)
-	}
-	for _, d := range []struct {
-		name string
-		got  time.Duration
-	}{{"handshake timeout", c.HandshakeTimeout}, {"copy timeout", c.CopyTimeout}} {
-		if d.got < time.Millisecond || d.got > 24*time.Hour {
-			return fmt.Errorf("shm: %s: got %s, want 1ms to 24h", d.name, d.got)
-		}
-	}
-	return nil
+	s := provider.Settings{Provider: "shm"}
+	s.Session(&c.WindowWrites, &c.HandshakeTimeout)
+	s.Timeout("copy timeout", &c.CopyTimeout, copyTimeoutDefault)
+	return s.Err
 }

@@ -3,6 +3,7 @@ package shm
 import (
 	"errors"
 
+	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/memcopy"
 )
@@ -30,11 +31,11 @@ type outcome struct {
 func (c *copier) run() {
 	w := c.next(nil, outcome{})
 	for !c.leaving.Load() {
-		c.letGo()
+		c.unmapGone()
 		if w == nil {
 			select {
 			case <-c.wake:
-			case <-c.context.Done():
+			case <-c.Context.Done():
 			}
 			w = c.next(nil, outcome{})
 			continue
@@ -56,7 +57,7 @@ func (c *copier) next(w *write, o outcome) *write {
 			c.queue.Rotate()
 		} else {
 			c.queue.Pop()
-			p.completeLocked(c.session, w, o.Outcome, o.err)
+			c.completeLocked(w, o.Outcome, o.err)
 		}
 	}
 	w, ok := c.queue.Front()
@@ -64,7 +65,7 @@ func (c *copier) next(w *write, o outcome) *write {
 		c.queue.Pop()
 		w, ok = c.queue.Front()
 	}
-	if !ok || c.state != up {
+	if !ok || c.State != provider.Up {
 		return nil
 	}
 	c.current = w
@@ -109,8 +110,8 @@ func (c *copier) turn(w *write) outcome {
 // begin stores the slot, then reads the entry: true as long as the grant is in force,
 // and then no Revoke of it ends before the slot is cleared.
 func (c *copier) begin(k *known) bool {
-	c.out.board.slot().Store(uint64(k.word))
-	if c.out.holds(k.word) {
+	c.out.board.slot().Store(uint64(k.token))
+	if c.out.holds(k.token) {
 		return true
 	}
 	c.end()
@@ -124,11 +125,11 @@ func (c *copier) end() { c.out.board.slot().Store(0) }
 // still stands: a Revoke that does not see it sees the arrival. What was revoked
 // during the last copy does not arrive.
 func (c *copier) arrive(w *write) outcome {
-	if !c.out.holds(w.grant.word) {
+	if !c.out.holds(w.grant.token) {
 		c.end()
 		return c.refuse(w, refusedRevoked)
 	}
-	c.out.board.arrive(w.grant.word.entry(), w.bytes)
+	c.out.board.arrive(w.grant.token.entry(), w.bytes)
 	c.end()
 	c.out.board.ring()
 	return outcome{Outcome: rdma.Landed}
@@ -142,7 +143,7 @@ func (c *copier) refuse(w *write, err error) outcome {
 	case c.out.over():
 		return c.cut(w, errPeerOver)
 	case !errors.As(err, &r):
-		c.broke(err) // of the socket
+		c.failSocket(err) // of the socket
 		return c.cut(w, errCut)
 	}
 	c.out.board.refuse(r)
@@ -152,8 +153,5 @@ func (c *copier) refuse(w *write, err error) outcome {
 
 // cut ends a write because its session ends. Nothing of it is on its way.
 func (c *copier) cut(w *write, err error) outcome {
-	if w.copied {
-		return outcome{rdma.Unknown, err}
-	}
-	return outcome{rdma.NotPosted, err}
+	return outcome{provider.Interrupted(w.copied), err}
 }

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 
+	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
 )
 
@@ -29,23 +30,10 @@ type lists struct {
 }
 
 func listsOf(g *rdma.Grant) lists {
-	type key struct {
-		runs *rdma.Run
-		n    int
-	}
-	l := lists{of: make([]uint32, len(g.Ranges)), bytes: describedBytes + uint64(len(g.Ranges))*describedRangeBytes}
-	seen := map[key]uint32{}
-	for i := range g.Ranges {
-		runs := g.Ranges[i].Runs
-		k := key{&runs[0], len(runs)}
-		n, ok := seen[k]
-		if !ok {
-			n = uint32(len(l.runs))
-			seen[k] = n
-			l.runs = append(l.runs, runs)
-			l.bytes += describedListBytes + uint64(len(runs))*describedRunBytes
-		}
-		l.of[i] = n
+	l := lists{bytes: describedBytes + uint64(len(g.Ranges))*describedRangeBytes}
+	l.runs, l.of = provider.RunLists(g)
+	for _, runs := range l.runs {
+		l.bytes += describedListBytes + uint64(len(runs))*describedRunBytes
 	}
 	return l
 }

@@ -14,7 +14,7 @@ import (
 // What passes by itself is tried again, and never means that two processes cannot share memory.
 func TestDescriptorsThatAreNotLeft(t *testing.T) {
 	calls := 0
-	if err := patiently(func() error {
+	if err := sendWithRetries(func() error {
 		if calls++; calls < 4 {
 			return []error{unix.EINTR, unix.ETOOMANYREFS}[calls%2]
 		}
@@ -22,7 +22,7 @@ func TestDescriptorsThatAreNotLeft(t *testing.T) {
 	}); err != nil || calls != 4 {
 		t.Errorf("got error %v after %d calls", err, calls)
 	}
-	if err := patiently(func() error { return unix.ETOOMANYREFS }); !errors.Is(err, unix.ETOOMANYREFS) {
+	if err := sendWithRetries(func() error { return unix.ETOOMANYREFS }); !errors.Is(err, unix.ETOOMANYREFS) {
 		t.Errorf("got error %v", err)
 	}
 	var gone *UnreachableError

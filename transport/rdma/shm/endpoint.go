@@ -72,11 +72,11 @@ func (e *endpoint) encode() []byte {
 
 // reach parses a peer's endpoint, and refuses one that cannot be reached from e.
 func (e *endpoint) reach(raw []byte) (peer endpoint, err error) {
-	words := strings.Split(string(raw), " ")
-	if len(words) != 4 || words[0] != endpointScheme || !strings.HasPrefix(words[3], "@") || len(words[3]) > 100 {
+	tokens := strings.Split(string(raw), " ")
+	if len(tokens) != 4 || tokens[0] != endpointScheme || !strings.HasPrefix(tokens[3], "@") || len(tokens[3]) > 100 {
 		return peer, &UnreachableError{BadEndpoint, fmt.Errorf("got %.200q", raw)}
 	}
-	peer = endpoint{words[1], words[2], words[3]}
+	peer = endpoint{tokens[1], tokens[2], tokens[3]}
 	switch {
 	case peer.boot != e.boot:
 		return peer, &UnreachableError{OtherHost, fmt.Errorf("its boot id is %.64q, this one's %q", peer.boot, e.boot)}

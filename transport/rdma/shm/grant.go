@@ -3,6 +3,7 @@ package shm
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"kvferry/transport/rdma"
@@ -26,16 +27,13 @@ type granted struct {
 func (p *Provider) Grant(g rdma.Grant) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.closed {
-		return rdma.ErrClosed
-	}
-	if p.grants[g.ID] != nil {
-		return fmt.Errorf("%w: grant %s", rdma.ErrExists, g.ID)
+	if err := p.core.CheckGrantLocked(g.ID, p.grants[g.ID] != nil); err != nil {
+		return err
 	}
 	for i := range g.Ranges {
 		r := &g.Ranges[i]
 		field := fmt.Sprintf("ranges[%d]", i)
-		n, ok := p.regions.Length(r.Region)
+		n, ok := p.core.Regions.Length(r.Region)
 		if !ok {
 			return &rdma.RangeError{Field: field, Region: r.Region, Text: "the region is not registered"}
 		}
@@ -51,17 +49,16 @@ func (p *Provider) Grant(g rdma.Grant) error {
 		return fmt.Errorf("shm: grant %s takes %d bytes to describe, at most %d; with those that %s has, %d grants and %d bytes, at most %d and %d",
 			g.ID, e.lists.bytes, descriptionMax, g.Peer, sum.grants, sum.bytes, grantsMax, uint64(describedMax))
 	}
-	if s := p.sessions[g.Peer]; s != nil && s.in != nil && s.state <= up {
+	if s := p.core.Sessions[g.Peer]; s != nil && s.in != nil && !s.EndedLocked() {
 		if err := s.in.installLocked(e); err != nil {
-			var hand *handError
-			if !errors.As(err, &hand) {
+			if !errors.Is(err, errHandOver) {
 				return err
 			}
 			// The grant is fine; the next generation will have it.
-			s.leaveLocked(down, err)
+			s.FailLocked(err)
 		}
 	}
-	p.regions.UseTargets(&e.Grant, 1)
+	p.core.Regions.UseTargets(&e.Grant, 1)
 	p.granted[g.Peer] = sum
 	p.grants[g.ID] = e
 	return nil
@@ -72,8 +69,8 @@ func (p *Provider) Revoke(id rdma.GrantID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	g := p.grants[id]
-	if g == nil || p.closed { // Close fences everything
-		p.events.Push(rdma.Revoked{Grant: id, Closed: true})
+	if g == nil || p.core.Closed { // Close fences everything
+		p.core.Emit(rdma.Revoked{Grant: id, Closed: true})
 		return
 	}
 	g.revoked = true
@@ -81,16 +78,16 @@ func (p *Provider) Revoke(id rdma.GrantID) {
 		in.clearLocked(g)
 	}
 	if p.closeLocked(g) {
-		p.events.Push(rdma.Revoked{Grant: id, Closed: true})
+		p.core.Emit(rdma.Revoked{Grant: id, Closed: true})
 		return
 	}
-	p.running.Go(func() {
+	p.core.Running.Go(func() {
 		p.awaitCopy(func() bool { return p.grants[id] != g || p.closeLocked(g) })
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		closed := p.grants[id] != g || p.closeLocked(g)
 		g.left = !closed
-		p.events.Push(rdma.Revoked{Grant: id, Closed: closed})
+		p.core.Emit(rdma.Revoked{Grant: id, Closed: closed})
 	})
 }
 
@@ -105,7 +102,7 @@ func (p *Provider) closeLocked(g *grant) bool {
 		in.forgetLocked(g)
 	}
 	delete(p.grants, g.ID)
-	p.regions.UseTargets(&g.Grant, -1)
+	p.core.Regions.UseTargets(&g.Grant, -1)
 	sum := p.granted[g.Peer]
 	if sum.grants--; sum.grants == 0 {
 		delete(p.granted, g.Peer)
@@ -146,12 +143,10 @@ func (p *Provider) openLocked(peer string) (open []rdma.OpenGrant) {
 
 // watch waits until what a fence left open is closed.
 func (p *Provider) watch(in *inbound) {
-	t := time.NewTicker(stoppedPause)
-	defer t.Stop()
 	for {
 		select {
-		case <-t.C:
-		case <-p.stop.Done():
+		case <-time.After(stoppedPause):
+		case <-p.core.Context.Done():
 			return // Close looks a last time
 		}
 		p.mu.Lock()
@@ -168,15 +163,8 @@ func (p *Provider) watch(in *inbound) {
 // dropInboundLocked lets go of a generation under which nothing lands any more.
 func (p *Provider) dropInboundLocked(in *inbound) {
 	peer := in.session.Peer
-	all := p.inbound[peer]
-	kept := all[:0]
-	for _, x := range all {
-		if x != in {
-			kept = append(kept, x)
-		}
-	}
-	clear(all[len(kept):])
-	if p.inbound[peer] = kept; len(kept) == 0 {
+	p.inbound[peer] = slices.DeleteFunc(p.inbound[peer], func(other *inbound) bool { return other == in })
+	if len(p.inbound[peer]) == 0 {
 		delete(p.inbound, peer)
 	}
 	in.releaseLocked()
@@ -187,7 +175,7 @@ func (p *Provider) dropInboundLocked(in *inbound) {
 func (p *Provider) closeRevokedLocked(peer string) {
 	for _, g := range p.grants { // each is closed by itself
 		if g.Peer == peer && g.revoked && p.closeLocked(g) && g.left {
-			p.events.Push(rdma.Revoked{Grant: g.ID, Closed: true})
+			p.core.Emit(rdma.Revoked{Grant: g.ID, Closed: true})
 		}
 	}
 }

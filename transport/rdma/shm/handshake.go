@@ -4,26 +4,70 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"time"
 
+	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
 )
+
+// greet identifies the process behind an accepted connection, reads its hello, and routes
+// the connection to its session.
+func (p *Provider) greet(conn net.Conn) {
+	var h hello
+	sock, process, err := identify(conn.(*net.UnixConn), time.Now().Add(p.config.HandshakeTimeout))
+	if err == nil {
+		h, err = readHello(sock)
+	}
+	var unreachable *UnreachableError
+	if errors.As(err, &unreachable) {
+		err = provider.Rejection(unreachable.Reason)
+	}
+	p.core.Route(conn, &provider.Hello[*session]{
+		Session:     rdma.SessionID{Peer: h.from, Generation: h.generation},
+		To:          h.to,
+		AdoptLocked: func(s *session) error { return s.adoptLocked(sock, process) },
+		Close: func() {
+			_ = conn.Close()
+			if process != nil {
+				process.close()
+			}
+		},
+	}, err)
+}
+
+func readHello(sock socket) (hello, error) {
+	var b [messageBytes]byte
+	n, fds, err := sock.await(b[:])
+	if err != nil {
+		return hello{}, err
+	}
+	if len(fds) > 0 {
+		closeAll(fds)
+		return hello{}, fmt.Errorf("hello has %d descriptors, want 0", len(fds))
+	}
+	return parseHello(b[:n])
+}
+
+// adoptLocked continues the handshake on the connection that the peer dialed.
+func (s *session) adoptLocked(sock socket, process *process) error {
+	if s.adopted {
+		return provider.ErrUnexpected
+	}
+	s.adopted = true
+	s.Running.Go(func() {
+		if err := s.answer(sock, process); err != nil {
+			s.Fail(fmt.Errorf("shm: connection from %s: %w", s.ID.Peer, err))
+		}
+	})
+	return nil
+}
 
 // dial makes the connection of a session.
 func (s *session) dial() {
 	if err := s.dialPeer(); err != nil {
-		s.fail(fmt.Errorf("shm: connect to %s: %w", s.id.Peer, unwelcome(err)))
+		s.Fail(fmt.Errorf("shm: connect to %s: %w", s.ID.Peer, provider.ExplainEOF(err)))
 	}
-}
-
-// unwelcome says what the end of a handshake means.
-func unwelcome(err error) error {
-	if errors.Is(err, io.EOF) {
-		return errors.New("the peer closed the connection")
-	}
-	return err
 }
 
 // dialPeer says hello, takes what the listener hands over, and attaches.
@@ -34,12 +78,12 @@ func (s *session) dialPeer() error {
 	}
 	deadline := time.Now().Add(s.provider.config.HandshakeTimeout)
 	d := net.Dialer{Deadline: deadline}
-	c, err := d.DialContext(s.context, "unixpacket", peer.socket)
+	c, err := d.DialContext(s.Context, "unixpacket", peer.socket)
 	if err != nil {
 		return err
 	}
 	conn := c.(*net.UnixConn)
-	stop := context.AfterFunc(s.context, func() { _ = conn.Close() })
+	stop := context.AfterFunc(s.Context, func() { _ = conn.Close() })
 	defer stop()
 	sock, process, err := identify(conn, deadline)
 	if err != nil {
@@ -48,7 +92,7 @@ func (s *session) dialPeer() error {
 	}
 	s.provider.settleExited()
 	out := newOutbound(sock)
-	h := hello{from: s.Self, to: s.id.Peer, generation: s.id.Generation}
+	h := hello{from: s.Self, to: s.ID.Peer, generation: s.ID.Generation}
 	if err = sock.send(h.encode()); err == nil {
 		err = out.open(kindWelcome)
 	}
@@ -80,7 +124,7 @@ func (s *session) answer(sock socket, process *process) error {
 		}
 	}
 	out.release()
-	return unwelcome(err)
+	return provider.ExplainEOF(err)
 }
 
 // settleExited waits until nothing is copied any more into memory of processes that have
@@ -88,15 +132,15 @@ func (s *session) answer(sock socket, process *process) error {
 func (p *Provider) settleExited() {
 	p.mu.Lock()
 	var over []*session
-	for _, s := range p.sessions {
+	for _, s := range p.core.Sessions {
 		if s.in != nil && s.in.process.exited() {
-			s.leaveLocked(down, errExited)
+			s.FailLocked(errExited)
 			over = append(over, s)
 		}
 	}
 	p.mu.Unlock()
 	for _, s := range over {
-		<-s.done // a copy takes microseconds
+		<-s.Done // a copy takes microseconds
 	}
 }
 
@@ -120,10 +164,10 @@ func (s *session) offer(sock socket, process *process, k kind, out *outbound) er
 	var in *inbound
 	var err error
 	if p.config.Sharing != nil {
-		err = p.config.Sharing.Share(s.id.Peer, process.pidfd)
+		err = p.config.Sharing.Share(s.ID.Peer, process.pidfd)
 	}
 	if err == nil {
-		in, err = p.newInbound(s.id, sock, process)
+		in, err = p.newInbound(s.ID, sock, process)
 	}
 	if err != nil {
 		_ = sock.conn.Close()
@@ -132,13 +176,13 @@ func (s *session) offer(sock socket, process *process, k kind, out *outbound) er
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if s.state != connecting {
+	if s.State != provider.Connecting {
 		_ = sock.conn.Close()
 		in.releaseLocked()
-		return s.why
+		return s.Why
 	}
 	s.in = in
-	p.inbound[s.id.Peer] = append(p.inbound[s.id.Peer], in)
+	p.inbound[s.ID.Peer] = append(p.inbound[s.ID.Peer], in)
 	if err := in.offerLocked(k); err != nil {
 		return err // what was handed over ends with the session's fence
 	}
@@ -150,20 +194,17 @@ func (s *session) offer(sock socket, process *process, k kind, out *outbound) er
 
 // upLocked begins to carry writes, once both sides have handed over.
 func (s *session) upLocked(out *outbound) error {
-	if s.state != connecting {
-		return s.why
+	if s.State != provider.Connecting {
+		return s.Why
 	}
 	if err := s.in.sock.conn.SetDeadline(time.Time{}); err != nil {
 		return err
 	}
-	s.state, s.out = up, out
-	if s.timeout != nil {
-		s.timeout.Stop()
-	}
-	s.running.Go(s.read)
-	s.running.Go(s.watch)
-	s.running.Go(s.hear)
-	s.running.Go(newCopier(s).run)
-	s.provider.events.Push(rdma.Connected{Session: s.id})
+	s.out = out
+	s.UpLocked()
+	s.Running.Go(s.read)
+	s.Running.Go(s.watch)
+	s.Running.Go(s.collect)
+	s.Running.Go(newCopier(s).run)
 	return nil
 }

@@ -1,8 +1,10 @@
 package shm
 
 import (
+	"errors"
 	"fmt"
 	"os"
+	"slices"
 
 	"kvferry/transport/rdma"
 )
@@ -19,7 +21,7 @@ type inbound struct {
 	board    board
 	file     *os.File // of the board
 
-	words  map[*grant]word
+	tokens map[*grant]token
 	grants map[uint32]*grant // by entry
 	handed map[rdma.RegionID]bool
 	ended  bool // fenced: it is kept for what is open
@@ -37,7 +39,7 @@ func (p *Provider) newInbound(id rdma.SessionID, s socket, peer *process) (*inbo
 	}
 	return &inbound{
 		provider: p, session: id, sock: s, process: peer, table: t, board: b, file: f,
-		words: map[*grant]word{}, grants: map[uint32]*grant{}, handed: map[rdma.RegionID]bool{},
+		tokens: map[*grant]token{}, grants: map[uint32]*grant{}, handed: map[rdma.RegionID]bool{},
 	}, nil
 }
 
@@ -59,52 +61,39 @@ func (in *inbound) offerLocked(k kind) error {
 // its socket, first.
 func (in *inbound) installLocked(g *grant) error {
 	if err := in.handLocked(g); err != nil {
-		return &handError{err}
+		return fmt.Errorf("%w: %w", errHandOver, err)
 	}
 	w, err := in.table.install(g)
 	if err != nil {
 		return err
 	}
-	in.words[g] = w
+	in.tokens[g] = w
 	in.grants[w.entry()] = g
 	return nil
 }
 
 // handError is an error of the session, not of the grant.
-type handError struct{ err error }
+var errHandOver = errors.New("send regions")
 
-func (e *handError) Error() string { return "hand over regions: " + e.err.Error() }
-func (e *handError) Unwrap() error { return e.err }
-
-// handLocked hands over the regions of a grant that the peer does not have.
+// handLocked sends the peer those regions of a grant that it does not have yet.
 func (in *inbound) handLocked(g *grant) error {
 	var rs []handed
 	var fds []int
-	send := func() error {
-		if len(rs) == 0 {
-			return nil
-		}
-		err := in.sock.send(encodeRegions(rs), fds...)
-		rs, fds = rs[:0], fds[:0]
-		return err
-	}
 	for i := range g.Ranges {
-		id := g.Ranges[i].Region
-		if in.handed[id] {
-			continue
-		}
-		in.handed[id] = true
-		r := in.provider.memory[id]
-		in.provider.collapseLocked(id)
-		rs = append(rs, handed{id, r.Len()})
-		fds = append(fds, int(r.File().Fd()))
-		if len(rs) == messageRegions {
-			if err := send(); err != nil {
-				return err
-			}
+		if id := g.Ranges[i].Region; !in.handed[id] {
+			in.handed[id] = true
+			in.provider.collapseLocked(id)
+			m := in.provider.core.Regions.Memory(id)
+			rs, fds = append(rs, handed{id, m.Len()}), append(fds, int(m.File().Fd()))
 		}
 	}
-	return send()
+	for batch := range slices.Chunk(rs, messageRegions) {
+		if err := in.sock.send(encodeRegions(batch), fds[:len(batch)]...); err != nil {
+			return err
+		}
+		fds = fds[len(batch):]
+	}
+	return nil
 }
 
 // goneLocked tells the peer that a region is deregistered.
@@ -118,7 +107,7 @@ func (in *inbound) goneLocked(id rdma.RegionID) error {
 
 // clearLocked ends the grant here: no copy begins under it any more.
 func (in *inbound) clearLocked(g *grant) {
-	if w, ok := in.words[g]; ok && !in.ended {
+	if w, ok := in.tokens[g]; ok && !in.ended {
 		in.table.clear(w)
 	}
 }
@@ -129,7 +118,7 @@ func (in *inbound) endLocked() {
 		return
 	}
 	in.table.end()
-	for _, w := range in.words {
+	for _, w := range in.tokens {
 		in.table.clear(w)
 	}
 }
@@ -138,17 +127,17 @@ func (in *inbound) endLocked() {
 // grant was cleared before the slot is read here; the copier stored the slot before
 // it read the entry. So either it saw the entry cleared, or it is seen here.
 func (in *inbound) holdsLocked(g *grant) bool {
-	w, ok := in.words[g]
+	w, ok := in.tokens[g]
 	return ok && in.board.slot().Load() == uint64(w) && !in.process.exited()
 }
 
 // heldLocked is the grant under which a copy goes on, nil when there is none.
 func (in *inbound) heldLocked() *grant {
-	w := word(in.board.slot().Load())
+	w := token(in.board.slot().Load())
 	if w == 0 {
 		return nil
 	}
-	if g := in.grants[w.entry()]; g != nil && in.words[g] == w && !in.process.exited() {
+	if g := in.grants[w.entry()]; g != nil && in.tokens[g] == w && !in.process.exited() {
 		return g
 	}
 	return nil
@@ -156,11 +145,11 @@ func (in *inbound) heldLocked() *grant {
 
 // forgetLocked lets go of a grant that no copy holds, and tells what arrived.
 func (in *inbound) forgetLocked(g *grant) {
-	w, ok := in.words[g]
+	w, ok := in.tokens[g]
 	if !ok {
 		return
 	}
-	delete(in.words, g)
+	delete(in.tokens, g)
 	delete(in.grants, w.entry())
 	if in.ended {
 		return
@@ -179,7 +168,7 @@ func (in *inbound) drainLocked() {
 	})
 	for r := range refusals {
 		for range min(in.board.refused(r).Swap(0), refusedMax) {
-			in.provider.events.Push(rdma.Stale{Peer: in.session.Peer, Reason: r.Error()})
+			in.provider.core.Emit(rdma.Stale{Peer: in.session.Peer, Reason: r.Error()})
 		}
 	}
 }
@@ -189,7 +178,7 @@ func (in *inbound) arriveLocked(entry uint32, g *grant) {
 	if writes == 0 {
 		return
 	}
-	in.provider.events.Push(rdma.Arrived{
+	in.provider.core.Emit(rdma.Arrived{
 		Grant: g.ID, Generation: in.session.Generation, Arrival: rdma.Arrival{Stripe: 0, Count: writes}, Bytes: bytes,
 	})
 }
@@ -197,16 +186,13 @@ func (in *inbound) arriveLocked(entry uint32, g *grant) {
 // settleLocked is the end of the fence. What is open keeps the board and the
 // process; everything else is let go. It reports whether something is open.
 func (in *inbound) settleLocked() (open bool) {
-	if in.ended {
-		return len(in.words) > 0
-	}
 	held := in.heldLocked() // first: where the slot is clear, what arrived under it is found
 	in.drainLocked()
 	in.ended = true
 	in.table.release()
-	for g, w := range in.words {
+	for g, w := range in.tokens {
 		if g != held {
-			delete(in.words, g)
+			delete(in.tokens, g)
 			delete(in.grants, w.entry())
 		}
 	}
@@ -222,7 +208,7 @@ func (in *inbound) releaseLocked() {
 	in.board.release()
 	_ = in.file.Close()
 	in.process.close()
-	clear(in.words)
+	clear(in.tokens)
 	clear(in.grants)
 }
 

@@ -8,7 +8,7 @@ import (
 
 // known is a grant of the peer that the copier has read.
 type known struct {
-	word    word
+	token   token
 	permit  *rdma.Permit
 	ids     []rdma.RegionID
 	regions []*mapping
@@ -22,7 +22,7 @@ func (k *known) target(id rdma.RegionID) []byte { return k.regions[slices.Index(
 // or that of the socket.
 func (c *copier) admit(w *rdma.Write) (*known, error) {
 	k := c.known[w.Grant]
-	if k == nil || !c.out.holds(k.word) {
+	if k == nil || !c.out.holds(k.token) {
 		var err error
 		if k, err = c.learn(w.Grant); err != nil {
 			return nil, err
@@ -39,8 +39,8 @@ func (c *copier) admit(w *rdma.Write) (*known, error) {
 // learn reads a grant from the table.
 func (c *copier) learn(id rdma.GrantID) (*known, error) {
 	delete(c.known, id)
-	k := &known{word: c.out.find(id)}
-	if k.word == 0 {
+	k := &known{token: c.out.find(id)}
+	if k.token == 0 {
 		return nil, refusedUnknown
 	}
 	raw, err := c.read(id, k)
@@ -78,7 +78,7 @@ func (c *copier) learn(id rdma.GrantID) (*known, error) {
 // read copies what a grant says out of the table, as boundedly as everything else.
 func (c *copier) read(id rdma.GrantID, k *known) (raw []byte, err error) {
 	v := c.out.view
-	at := entryAt(k.word.entry())
+	at := entryAt(k.token.entry())
 	for n := uint64(1); uint64(len(raw)) < n; {
 		if !c.begin(k) {
 			return nil, refusedRevoked
@@ -107,7 +107,7 @@ func (c *copier) read(id rdma.GrantID, k *known) (raw []byte, err error) {
 func (c *copier) remember(id rdma.GrantID, k *known) {
 	if len(c.known) >= c.sweepAt {
 		for old, x := range c.known { // each by itself
-			if !c.out.holds(x.word) {
+			if !c.out.holds(x.token) {
 				delete(c.known, old)
 			}
 		}
@@ -118,7 +118,7 @@ func (c *copier) remember(id rdma.GrantID, k *known) {
 
 // letGo unmaps the regions that the peer has deregistered. Writes that still name
 // them find their grant dead.
-func (c *copier) letGo() {
+func (c *copier) unmapGone() {
 	for _, m := range c.out.takeGone() {
 		for id, k := range c.known {
 			if slices.Contains(k.regions, m) {

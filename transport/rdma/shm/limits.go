@@ -1,6 +1,10 @@
 package shm
 
-import "time"
+import (
+	"time"
+
+	"kvferry/internal/provider"
+)
 
 // Every limit of the provider, with its reason.
 const (
@@ -47,22 +51,10 @@ const (
 	// messageBytes holds any message.
 	messageBytes = 2048
 
-	// nameMax bounds the names in a hello: a node's name and incarnation are 64 and
-	// 20 characters.
-	nameMax = 512
-
-	// windowWritesDefault is how many writes a session accepts before ErrFull. They
-	// cost no memory but their own; the bound keeps Quiesce and turns cheap.
-	windowWritesDefault = 256
-
 	// handshakesMax bounds connections without a session: those that have not said
 	// hello, and those whose Connect has not come. More are closed. Each has two
 	// descriptors here.
 	handshakesMax = 256
-
-	// handshakeTimeoutDefault is how long one side waits for the other's Connect:
-	// both follow the same message, so seconds are a peer in trouble.
-	handshakeTimeoutDefault = 10 * time.Second
 
 	// copyTimeoutDefault is how long Revoke and Fence wait for a copy that has begun
 	// before they call the grant open. A copy takes microseconds; a busy machine may
@@ -91,10 +83,6 @@ const (
 	// makes rows of some KiB up to a tenth faster, so nobody may wait for it.
 	collapseRest = 9
 
-	// acceptPause is how long the listener rests when the process has no file
-	// descriptor left.
-	acceptPause = 50 * time.Millisecond
-
 	// refsTries and refsPause are how often, and how soon, descriptors are sent again that the
 	// kernel does not take now: as many as this user may have open are on their way in sockets.
 	// Whoever gets them takes them within moments; the provider waits meanwhile.
@@ -110,6 +98,6 @@ const (
 // change a constant above.
 const (
 	_ uint = turnBytes - chunkBytes
-	_ uint = messageBytes - helloBytes - 2*nameMax
+	_ uint = messageBytes - helloBytes - 2*provider.NameMax
 	_ uint = messageBytes - headBytes - messageRegions*regionBytes
 )

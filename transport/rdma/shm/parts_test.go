@@ -112,10 +112,10 @@ func TestATableFindsWhatIsInForceAndNothingElse(t *testing.T) {
 	}
 	defer m.release()
 	rng := rand.New(rand.NewPCG(5, 6))
-	in := map[rdma.GrantID]word{}
+	in := map[rdma.GrantID]token{}
 	g := rdma.Grant{Ranges: []rdma.Range{wholeOf(1, 10)}}
 	shared := listsOf(&g)
-	var old []word
+	var old []token
 	for i := range 3 * grantsMax {
 		var id rdma.GrantID
 		for k := range 4 { // few bits differ, so that many begin at the same place

@@ -10,18 +10,16 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/internal/memfd"
 )
 
 // Provider is one process's side. It listens and dials.
 type Provider struct {
-	// Fixed by Listen.
-	config   Config
-	listener *net.UnixListener
-	endpoint endpoint
-	events   *rdma.Events // has its own lock
-	stop     context.Context
-	stopping context.CancelFunc
+	config    Config
+	endpoint  endpoint
+	closeOnce sync.Once
 
 	// pause is nil but in tests, which set it before Connect: it is called inside of
 	// each copy, after the slot was stored and the entry read.
@@ -30,22 +28,11 @@ type Provider struct {
 	// mu guards what follows, and what is said to be the provider's. It is never held
 	// while bytes are copied or anything is waited for.
 	mu        sync.Mutex
-	regions   *rdma.Regions
-	memory    map[rdma.RegionID]*rdma.Memory
+	core      provider.Table[*session]
 	collapsed map[rdma.RegionID]bool
-	fences    *rdma.Fences
-	tags      *rdma.Tags
-	sessions  map[string]*session   // by peer, until its fence is complete
 	inbound   map[string][]*inbound // by peer; those that ended too, until nothing is open
 	grants    map[rdma.GrantID]*grant
 	granted   map[string]granted // by peer
-	greeting  map[*net.UnixConn]uint64
-	accepted  uint64
-	parked    []*parked
-	closed    bool
-	closeOnce sync.Once
-
-	running sync.WaitGroup // goroutines that Close waits for
 }
 
 var _ rdma.Provider = (*Provider)(nil)
@@ -64,14 +51,11 @@ func Listen(c Config) (*Provider, error) {
 		return nil, fmt.Errorf("shm: listen: %w", err)
 	}
 	p := &Provider{
-		config: c, listener: l, endpoint: e, events: rdma.NewEvents(),
-		regions: rdma.NewRegions(), memory: map[rdma.RegionID]*rdma.Memory{}, collapsed: map[rdma.RegionID]bool{},
-		fences: rdma.NewFences(), sessions: map[string]*session{}, inbound: map[string][]*inbound{},
-		grants: map[rdma.GrantID]*grant{}, granted: map[string]granted{}, greeting: map[*net.UnixConn]uint64{},
+		config: c, endpoint: e, collapsed: map[rdma.RegionID]bool{}, inbound: map[string][]*inbound{},
+		grants: map[rdma.GrantID]*grant{}, granted: map[string]granted{},
 	}
-	p.tags = rdma.NewTags(p.fences)
-	p.stop, p.stopping = context.WithCancel(context.Background())
-	p.running.Go(p.accept)
+	p.core.Init(&p.mu, provider.Options{Name: "shm", Window: c.WindowWrites, HandshakeTimeout: c.HandshakeTimeout, OpenLocked: p.openLocked})
+	p.core.Serve(l, handshakesMax, p.greet)
 	return p, nil
 }
 
@@ -81,37 +65,24 @@ func (p *Provider) Name() string { return "shm" }
 // Endpoint names the socket, and the host and the namespace that it is in.
 func (p *Provider) Endpoint() []byte { return p.endpoint.encode() }
 
-// Register makes memory reachable. A peer has it mapped from the first grant that
+// Register implements rdma.Provider. A peer maps the region from the first grant that
 // names it until Deregister.
-func (p *Provider) Register(m *rdma.Memory) (rdma.Descriptor, error) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.closed {
-		return rdma.Descriptor{}, rdma.ErrClosed
-	}
-	if m.Device() != nil {
-		return rdma.Descriptor{}, rdma.ErrDeviceMemory
-	}
-	id := p.regions.Add(m)
-	p.memory[id] = m
-	return rdma.Descriptor{Region: id, Bytes: m.Len()}, nil
-}
+func (p *Provider) Register(m *rdma.Memory) (rdma.Descriptor, error) { return p.core.Register(m) }
 
 // Deregister ends a region.
 func (p *Provider) Deregister(id rdma.RegionID) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if err := p.regions.Remove(id); err != nil {
+	if err := p.core.Regions.Remove(id); err != nil {
 		return err
 	}
-	delete(p.memory, id)
 	delete(p.collapsed, id)
-	for _, s := range p.sessions { // each is told by itself
-		if s.in == nil || s.state > up {
+	for _, s := range p.core.Sessions { // each is told by itself
+		if s.in == nil || s.EndedLocked() {
 			continue
 		}
 		if err := s.in.goneLocked(id); err != nil {
-			s.leaveLocked(down, fmt.Errorf("shm: tell that region %d is gone: %w", id, err))
+			s.FailLocked(fmt.Errorf("shm: tell that region %d is gone: %w", id, err))
 		}
 	}
 	return nil
@@ -120,8 +91,8 @@ func (p *Provider) Deregister(id rdma.RegionID) error {
 // collapseLocked gives huge pages to a region, once, in the background. The mapping
 // is its own, so that the region may go meanwhile.
 func (p *Provider) collapseLocked(id rdma.RegionID) {
-	m := p.memory[id]
-	if p.collapsed[id] || m.Len() < hugeBytes {
+	m := p.core.Regions.Memory(id)
+	if p.collapsed[id] || m.Len() < memfd.HugeBytes {
 		return
 	}
 	p.collapsed[id] = true
@@ -129,12 +100,12 @@ func (p *Provider) collapseLocked(id rdma.RegionID) {
 	if err != nil {
 		return // it is as good as before
 	}
-	p.running.Go(func() { collapse(p.stop, own) })
+	p.core.Running.Go(func() { collapse(p.core.Context, own) })
 }
 
 // Poll takes events.
 func (p *Provider) Poll(ctx context.Context, evs []rdma.Event) (int, error) {
-	return p.events.Poll(ctx, evs)
+	return p.core.Events.Poll(ctx, evs)
 }
 
 // Close fences everything and waits until no byte moves. Its error names the grants
@@ -147,27 +118,20 @@ func (p *Provider) Close() error {
 
 func (p *Provider) close() error {
 	p.mu.Lock()
-	p.closed = true
-	p.stopping()
-	err := p.listener.Close()
-	sessions := make([]*session, 0, len(p.sessions))
-	for _, s := range p.sessions {
-		s.endLocked(errClosed)
-		sessions = append(sessions, s)
+	err := p.core.BeginCloseLocked()
+	sessions := p.core.SortedLocked()
+	for _, s := range sessions {
+		s.clearGrantsLocked()
 	}
-	for sock := range p.greeting {
-		_ = sock.Close()
-	}
-	p.dropParkedLocked(func(*parked) bool { return true })
 	p.mu.Unlock()
 	for _, s := range sessions {
-		p.settle(s)
+		s.settled.Do(s.settle)
 	}
-	p.running.Wait()
+	p.core.Running.Wait()
 	open := p.releaseAll()
-	p.events.Close()
+	p.core.Events.Close()
 	if err != nil {
-		return fmt.Errorf("shm: close listener: %w", err)
+		return err
 	}
 	if len(open) > 0 {
 		return fmt.Errorf("shm: closed with grants open: %s", strings.Join(open, ", "))

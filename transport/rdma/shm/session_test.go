@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
 )
 
@@ -85,7 +86,7 @@ func TestARegionThatIsGoneIsUnmappedByThePeer(t *testing.T) {
 	l := link(t, Config{}, poolBytes)
 	n := &node{p: l.a}
 	mapped := func() int {
-		s := l.a.sessions["b"]
+		s := l.a.core.Sessions["b"]
 		s.out.mu.Lock()
 		defer s.out.mu.Unlock()
 		return len(s.out.regions) + len(s.out.gone)
@@ -144,9 +145,9 @@ func TestGrantsAreForgottenOnBothSides(t *testing.T) {
 	l.b.mu.Lock()
 	defer l.b.mu.Unlock()
 	in := l.b.inbound["a"][0]
-	if len(l.b.grants) != 1 || len(in.words) != 1 || len(in.table.spans) != 1 || len(in.table.arena.free) > 2 {
+	if len(l.b.grants) != 1 || len(in.tokens) != 1 || len(in.table.spans) != 1 || len(in.table.arena.free) > 2 {
 		t.Errorf("left are %d grants, %d words, %d entries, and the arena is in %d parts",
-			len(l.b.grants), len(in.words), len(in.table.spans), len(in.table.arena.free))
+			len(l.b.grants), len(in.tokens), len(in.table.spans), len(in.table.arena.free))
 	}
 }
 
@@ -234,7 +235,7 @@ func TestConnectTimesOutWithoutThePeer(t *testing.T) {
 	if err := p.Connect(rdma.Connection{Session: s, Self: "p"}); err != nil {
 		t.Fatal(err)
 	}
-	if d := awaitEvent[rdma.Disconnected](t, p); d.Session != s || !errors.Is(d.Err, errNoConnect) {
+	if d := awaitEvent[rdma.Disconnected](t, p); d.Session != s || !errors.Is(d.Err, provider.ErrConnectTimeout) {
 		t.Errorf("got %+v", d)
 	}
 	// The other way round: a hello without a Connect is closed, too.
@@ -260,9 +261,9 @@ func TestAFenceIsInTheTableBeforeItIsTold(t *testing.T) {
 	l := link(t, Config{}, 4096)
 	l.b.mu.Lock()
 	in := l.b.inbound["a"][0]
-	var words []word
-	for _, w := range in.words {
-		words = append(words, w)
+	var tokens []token
+	for _, w := range in.tokens {
+		tokens = append(tokens, w)
 	}
 	v, err := openView(int(in.table.file.Fd()))
 	l.b.mu.Unlock()
@@ -270,12 +271,12 @@ func TestAFenceIsInTheTableBeforeItIsTold(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer v.release()
-	if len(words) != 1 || !v.holds(words[0]) || v.over() {
-		t.Fatalf("words are %x, the session is over: %v", words, v.over())
+	if len(tokens) != 1 || !v.holds(tokens[0]) || v.over() {
+		t.Fatalf("words are %x, the session is over: %v", tokens, v.over())
 	}
 	l.b.Fence(rdma.SessionID{Peer: "a", Generation: l.session.Generation})
 	awaitEvent[rdma.Fenced](t, l.b)
-	if v.holds(words[0]) || !v.over() {
-		t.Errorf("after the fence the entry holds: %v, the session is over: %v", v.holds(words[0]), v.over())
+	if v.holds(tokens[0]) || !v.over() {
+		t.Errorf("after the fence the entry holds: %v, the session is over: %v", v.holds(tokens[0]), v.over())
 	}
 }

@@ -33,7 +33,7 @@ func (s socket) send(b []byte, fds ...int) error {
 	}
 	var failed error
 	err := s.raw.Control(func(fd uintptr) {
-		failed = patiently(func() error { return unix.Sendmsg(int(fd), b, rights, nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL) })
+		failed = sendWithRetries(func() error { return unix.Sendmsg(int(fd), b, rights, nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL) })
 	})
 	switch {
 	case err != nil:
@@ -48,7 +48,7 @@ func (s socket) send(b []byte, fds ...int) error {
 
 // patiently sends again what failed because of a signal, or because too many descriptors of this
 // user are on their way in sockets: others take theirs within moments.
-func patiently(send func() error) (err error) {
+func sendWithRetries(send func() error) (err error) {
 	for tries := 0; ; {
 		err = send()
 		switch {

@@ -29,21 +29,21 @@ const (
 	tableBytes   = tableArena + arenaBytes
 
 	entryBytes  = 64
-	entryWord   = 0
+	entryToken  = 0
 	entryLow    = 8
 	entryHigh   = 16
 	entryOffset = 24
 	entryLength = 32
 
-	lifeBits = 48 // at a million grants in a second, nine years
-	lifeMax  = 1<<lifeBits - 1
+	serialBits = 48 // at a million grants in a second, nine years
+	serialMax  = 1<<serialBits - 1
 )
 
 // word is what slots and entries hold; 0 is none.
-type word uint64
+type token uint64
 
-func newWord(entry uint32, life uint64) word { return word(uint64(entry)<<lifeBits | life) }
-func (w word) entry() uint32                 { return uint32(w >> lifeBits) }
+func newToken(entry uint32, serial uint64) token { return token(uint64(entry)<<serialBits | serial) }
+func (w token) entry() uint32                    { return uint32(w >> serialBits) }
 
 // halves are the words of an id, and the entry where a search for it begins: ids are
 // drawn at random, but nothing depends on it.
@@ -61,12 +61,12 @@ type table struct {
 	file   *os.File
 	arena  arena
 	spans  map[uint32]span // of the entries in use
-	life   uint64          // the last that was given
+	serial uint64          // the last that was given
 	reach  uint32
 }
 
 func newTable() (*table, error) {
-	m, f, err := newShared("grants", tableBytes, true)
+	m, f, err := newShared("grants", tableBytes, unix.F_SEAL_FUTURE_WRITE)
 	if err != nil {
 		return nil, unreachable(NoMemory, err)
 	}
@@ -74,7 +74,7 @@ func newTable() (*table, error) {
 }
 
 // install writes a grant into a free entry; the word comes last.
-func (t *table) install(g *grant) (word, error) {
+func (t *table) install(g *grant) (token, error) {
 	s, ok := t.arena.take(g.lists.bytes)
 	if !ok || len(t.spans) >= grantsMax {
 		return 0, fmt.Errorf("shm: no room for the %d bytes that describe grant %s, with %d grants in force", g.lists.bytes, g.ID, len(t.spans))
@@ -96,19 +96,19 @@ func (t *table) install(g *grant) (word, error) {
 	t.memory.at(at + entryHigh).Store(high)
 	t.memory.at(at + entryOffset).Store(s.offset)
 	t.memory.at(at + entryLength).Store(g.lists.bytes)
-	if t.life++; t.life > lifeMax {
-		panic(fmt.Sprintf("shm: life %d of a table's entry, want at most %d", t.life, uint64(lifeMax)))
+	if t.serial++; t.serial > serialMax {
+		panic(fmt.Sprintf("shm: life %d of a table's entry, want at most %d", t.serial, uint64(serialMax)))
 	}
-	w := newWord(entry, t.life)
-	t.memory.at(at + entryWord).Store(uint64(w))
+	w := newToken(entry, t.serial)
+	t.memory.at(at + entryToken).Store(uint64(w))
 	return w, nil
 }
 
 // clear ends an entry's life: from now on no copy begins under it.
-func (t *table) clear(w word) { t.memory.at(entryAt(w.entry()) + entryWord).Store(0) }
+func (t *table) clear(w token) { t.memory.at(entryAt(w.entry()) + entryToken).Store(0) }
 
 // free lets a cleared entry be used again. No slot holds its word.
-func (t *table) free(w word) {
+func (t *table) free(w token) {
 	t.arena.give(t.spans[w.entry()])
 	delete(t.spans, w.entry())
 }
@@ -134,21 +134,21 @@ func openView(fd int) (view, error) {
 }
 
 // find searches the entry of a grant, 0 when there is none.
-func (v view) find(id rdma.GrantID) word {
+func (v view) find(id rdma.GrantID) token {
 	low, high, home := halves(id)
 	reach := min(v.at(tableReach).Load(), entries-1)
 	for d := uint64(0); d <= reach; d++ {
 		at := entryAt(uint32((uint64(home) + d) % entries))
-		w := v.at(at + entryWord).Load()
+		w := v.at(at + entryToken).Load()
 		if w != 0 && v.at(at+entryLow).Load() == low && v.at(at+entryHigh).Load() == high {
-			return word(w)
+			return token(w)
 		}
 	}
 	return 0
 }
 
 // holds reports whether the word still stands in its entry.
-func (v view) holds(w word) bool { return v.at(entryAt(w.entry())+entryWord).Load() == uint64(w) }
+func (v view) holds(w token) bool { return v.at(entryAt(w.entry())+entryToken).Load() == uint64(w) }
 
 // over reports whether the receiver fences the session.
 func (v view) over() bool { return v.at(tableOver).Load() != 0 }

@@ -27,22 +27,6 @@ type write struct {
 	copied         bool
 }
 
-func newWrite(w *rdma.Write, regions *rdma.Regions) *write {
-	x := &write{Write: w, bytes: w.Bytes(), sources: make([][]byte, len(w.Copies))}
-	for i := range w.Copies {
-		x.sources[i] = regions.Bytes(w.Copies[i].Source.Region)
-	}
-	return x
-}
-
-// fate is how a write ends with its session: nothing of it moves any more.
-func (w *write) fate() rdma.Outcome {
-	if w.begun {
-		return rdma.Unknown
-	}
-	return rdma.NotPosted
-}
-
 // start goes to the first row, once the grant covers them all.
 func (w *write) start(k *known) {
 	w.grant = k

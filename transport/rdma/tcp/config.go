@@ -3,11 +3,9 @@ package tcp
 import (
 	"cmp"
 	"fmt"
-	"net"
-	"net/netip"
-	"strconv"
-	"strings"
 	"time"
+
+	"kvferry/internal/provider"
 )
 
 // Config is one provider. Bind is required; the zero value of everything else is
@@ -79,73 +77,23 @@ func (p Checksum) Check() error {
 	return fmt.Errorf("checksum: got %q, want off, sampled or full", string(p))
 }
 
-// resolve fills in what is not given, and refuses what cannot be.
+// resolve fills in defaults and rejects invalid settings.
 func (c *Config) resolve() error {
-	orDefault(&c.Connections, connectionsDefault)
-	orDefault(&c.FrameBytes, frameBytesDefault)
-	orDefault(&c.WindowBytes, 2*c.FrameBytes)
-	orDefault(&c.WindowWrites, windowWritesDefault)
-	orDefault(&c.DialTimeout, dialTimeoutDefault)
-	orDefault(&c.HandshakeTimeout, handshakeTimeoutDefault)
-	orDefault(&c.UserTimeout, userTimeoutDefault)
-	orDefault(&c.KeepAlive, keepAliveDefault)
-	for _, n := range []struct {
-		name           string
-		got, low, high int
-	}{
-		{"connections", c.Connections, 1, connectionsMax},
-		{"frame bytes", c.FrameBytes, frameBytesMin, frameBytesMax},
-		{"window bytes", c.WindowBytes, c.FrameBytes, 1 << 40},
-		{"window writes", c.WindowWrites, 1, 1 << 20},
-	} {
-		if n.got < n.low || n.got > n.high {
-			return fmt.Errorf("tcp: %s: got %d, want %d to %d", n.name, n.got, n.low, n.high)
-		}
-	}
+	s := provider.Settings{Provider: "tcp"}
+	s.Int("connections", &c.Connections, connectionsDefault, 1, connectionsMax)
+	s.Int("frame bytes", &c.FrameBytes, frameBytesDefault, frameBytesMin, frameBytesMax)
+	s.Int("window bytes", &c.WindowBytes, windowFullFrames*c.FrameBytes, c.FrameBytes, 1<<40)
+	s.Session(&c.WindowWrites, &c.HandshakeTimeout)
 	c.Checksum = cmp.Or(c.Checksum, ChecksumSampled)
-	if err := c.Checksum.Check(); err != nil {
-		return fmt.Errorf("tcp: %w", err)
-	}
-	for _, d := range []struct {
-		name      string
-		got, most time.Duration
-	}{
-		{"dial timeout", c.DialTimeout, 24 * time.Hour}, {"handshake timeout", c.HandshakeTimeout, 24 * time.Hour},
-		{"user timeout", c.UserTimeout, 24 * time.Hour}, {"keep-alive", c.KeepAlive, keepAliveMost},
-	} {
-		if d.got < time.Millisecond || d.got > d.most {
-			return fmt.Errorf("tcp: %s: got %s, want 1ms to %s", d.name, d.got, strings.TrimSuffix(d.most.String(), "0m0s"))
-		}
-	}
-	if c.AdvertisePort < 0 || c.AdvertisePort > 65535 {
-		return fmt.Errorf("tcp: advertise port: got %d, want 0 to 65535", c.AdvertisePort)
-	}
-	host, _, err := net.SplitHostPort(c.Bind)
-	if err != nil {
-		return fmt.Errorf("tcp: bind: %w", err)
-	}
-	if c.AdvertiseHost != "" {
-		return nil
-	}
-	if ip, err := netip.ParseAddr(host); host == "" || err == nil && ip.IsUnspecified() {
-		return fmt.Errorf("tcp: advertise host: bind is %q, which nobody can dial: want a host", c.Bind)
-	}
-	c.AdvertiseHost = host
-	return nil
+	s.Check(c.Checksum.Check())
+	s.Timeout("dial timeout", &c.DialTimeout, provider.DialTimeoutDefault)
+	s.Timeout("user timeout", &c.UserTimeout, userTimeoutDefault)
+	s.Duration("keep-alive", &c.KeepAlive, keepAliveDefault, keepAliveMost)
+	s.Address(c.Bind, &c.AdvertiseHost, c.AdvertisePort)
+	return s.Err
 }
 
 // sums reports whether a frame, by its number on its connection, has a sum.
 func (c *Config) sums(number uint64) bool {
 	return c.Checksum == ChecksumFull || c.Checksum == ChecksumSampled && number%sampleEvery == 1
-}
-
-func orDefault[T int | time.Duration](v *T, d T) {
-	if *v == 0 {
-		*v = d
-	}
-}
-
-// advertised is where peers dial, given the address that the listener has.
-func (c *Config) advertised(listener net.Addr) string {
-	return net.JoinHostPort(c.AdvertiseHost, strconv.Itoa(cmp.Or(c.AdvertisePort, listener.(*net.TCPAddr).Port)))
 }

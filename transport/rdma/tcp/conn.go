@@ -7,6 +7,8 @@ import (
 	"sync"
 	"syscall"
 
+	"kvferry/internal/provider"
+
 	"golang.org/x/sys/unix"
 )
 
@@ -65,13 +67,6 @@ func newConn(s *session, stripe uint32, sock *net.TCPConn) (*conn, error) {
 	c := &conn{session: s, stripe: stripe, sock: sock, raw: raw, wake: make(chan struct{}, 1)}
 	c.readOnce, c.writeOnce, c.tryOnce = c.readv, c.writev, c.tryWritev
 	return c, nil
-}
-
-func (c *conn) wakeUp() {
-	select {
-	case c.wake <- struct{}{}:
-	default:
-	}
 }
 
 // outgoing is what is being written: the acks, then a frame.
@@ -176,16 +171,21 @@ func (o *outgoing) close() {
 // writeAll writes vec, waiting for the socket as often as it takes.
 func (c *conn) writeAll() error {
 	for c.out.left > 0 {
-		if err := c.raw.Write(c.writeOnce); err != nil {
+		if err := c.writeStep(c.writeOnce); err != nil {
 			return err
 		}
-		if c.out.err != nil {
-			return c.out.err
-		}
-		c.out.vec.advance(uint64(c.out.wrote))
-		c.out.left -= uint64(c.out.wrote)
 	}
 	return nil
+}
+
+// writeStep makes one write and advances vec past what the socket took.
+func (c *conn) writeStep(write func(fd uintptr) bool) error {
+	if err := c.raw.Write(write); err != nil {
+		return err
+	}
+	c.out.vec.advance(uint64(c.out.wrote))
+	c.out.left -= uint64(c.out.wrote)
+	return c.out.err
 }
 
 // incoming is what is being read.
@@ -293,7 +293,7 @@ func (c *conn) acknowledge(number uint64, status uint8) error {
 	c.acks = append(c.acks, b[:]...)
 	c.acksMu.Unlock()
 	if !c.writing.TryLock() {
-		c.wakeUp() // the writer is at it, and looks again
+		provider.Wake(c.wake) // the writer is at it, and looks again
 		return nil
 	}
 	defer c.writing.Unlock()
@@ -302,17 +302,12 @@ func (c *conn) acknowledge(number uint64, status uint8) error {
 	}
 	// One try: what the socket does not take is the writer's.
 	if c.out.left > 0 {
-		if err := c.raw.Write(c.tryOnce); err != nil {
+		if err := c.writeStep(c.tryOnce); err != nil {
 			return err
 		}
-		if c.out.err != nil {
-			return c.out.err
-		}
-		c.out.vec.advance(uint64(c.out.wrote))
-		c.out.left -= uint64(c.out.wrote)
 	}
 	if c.out.left > 0 {
-		c.wakeUp()
+		provider.Wake(c.wake)
 	}
 	return nil
 }

@@ -6,6 +6,7 @@ import (
 	"io"
 	"net"
 
+	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
 )
 
@@ -60,24 +61,17 @@ func readHello(r io.Reader) (h hello, err error) {
 		return h, fmt.Errorf("hello has version %d, want %d", v, version)
 	}
 	h.stripe, h.stripes = le.Uint16(b[6:]), le.Uint16(b[8:])
-	from, to := int(le.Uint16(b[10:])), int(le.Uint16(b[12:]))
 	h.generation = rdma.Generation{Number: le.Uint64(b[16:]), Low: le.Uint64(b[24:]), High: le.Uint64(b[32:])}
 	switch {
 	case h.stripes == 0 || h.stripes > connectionsMax:
 		return h, fmt.Errorf("hello says %d stripes, want 1 to %d", h.stripes, connectionsMax)
 	case h.stripe >= h.stripes:
 		return h, fmt.Errorf("hello says stripe %d, want below %d", h.stripe, h.stripes)
-	case from > nameMax || to > nameMax:
-		return h, fmt.Errorf("hello has names of %d and %d bytes, want at most %d", from, to, nameMax)
 	case le.Uint16(b[14:]) != 0:
 		return h, fmt.Errorf("hello has %d in its reserved field, want 0", le.Uint16(b[14:]))
 	}
-	names := make([]byte, from+to)
-	if _, err = io.ReadFull(r, names); err != nil {
-		return h, err
-	}
-	h.from, h.to = string(names[:from]), string(names[from:])
-	return h, nil
+	h.from, h.to, err = provider.ReadNames(r, le.Uint16(b[10:]), le.Uint16(b[12:]))
+	return h, err
 }
 
 func writeWelcome(c net.Conn) error {

@@ -19,15 +19,11 @@ const (
 
 	// windowBytesDefault is two frames: one on its way while the other is
 	// acknowledged. More was not faster.
-	windowBytesDefault = 2 * frameBytesDefault
+	windowFullFrames = 2
 
 	// windowFrames bounds the frames of one connection that wait for their ack when
 	// they are small.
 	windowFrames = 64
-
-	// windowWritesDefault is how many writes a session accepts before ErrFull. They
-	// cost no memory but their own; the bound keeps Quiesce and turns cheap.
-	windowWritesDefault = 256
 
 	// A header lists pieces (patterns) and runs. Rows are what they expand to: the
 	// iovecs of both sides, of 16 bytes each. Rows of 512 bytes fill a frame.
@@ -56,21 +52,6 @@ const (
 	// read: four windows of small frames.
 	acksMax = 4 * windowFrames
 
-	// nameMax bounds the names in a hello: a node's name and incarnation are 64 and
-	// 20 characters.
-	nameMax = 512
-
-	// handshakesMax bounds connections without a session: those that have not said
-	// hello, and those whose Connect has not come. More are closed.
-	handshakesMax = 1024
-
-	// dialTimeoutDefault rides out one lost SYN and its retry (1 s, then 2 s).
-	dialTimeoutDefault = 5 * time.Second
-
-	// handshakeTimeoutDefault is how long one side waits for the other's Connect:
-	// both follow the same message, so seconds are a peer in trouble.
-	handshakeTimeoutDefault = 10 * time.Second
-
 	// userTimeoutDefault is how long what was sent may stay unacknowledged by the
 	// peer's kernel, a receive window of 0 included, before the session is lost.
 	userTimeoutDefault = 20 * time.Second
@@ -78,15 +59,10 @@ const (
 	// keepAliveDefault finds a peer's host that is gone while nothing is sent: after
 	// three probes without an answer.
 	keepAliveDefault = 5 * time.Second
-	keepAliveProbes  = 3
 
 	// keepAliveMost is the most that the kernel takes, keepAliveLeast its unit.
 	keepAliveMost  = 32767 * time.Second
 	keepAliveLeast = 1 * time.Second
-
-	// acceptPause is how long the listener rests when the process has no file
-	// descriptor left.
-	acceptPause = 50 * time.Millisecond
 
 	// retryMost is the longest time between two attempts of a connection whose
 	// packets get lost, and the least that the kernel allows. Its own is two minutes,
@@ -94,7 +70,3 @@ const (
 	// again would pass.
 	retryMost = time.Second
 )
-
-// A connection's window holds a frame of the largest default, or it would never
-// send: if this does not compile, change a constant above.
-const _ uint = windowBytesDefault - frameBytesDefault

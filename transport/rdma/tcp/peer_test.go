@@ -198,7 +198,7 @@ func TestTagsTakeTurnsByFrames(t *testing.T) {
 func TestFencedWaitsForAReadThatIsExecuting(t *testing.T) {
 	l := link(t, Config{Connections: 1}, 1<<20)
 	l.b.mu.Lock()
-	g, s := l.b.grants[l.grant], l.b.sessions["a"]
+	g, s := l.b.grants[l.grant], l.b.core.Sessions["a"]
 	l.b.mu.Unlock()
 	g.landing.Lock()
 	w := &rdma.Write{ID: 1, Tag: 1, Grant: l.grant, Copies: []rdma.Copy{{
@@ -210,12 +210,12 @@ func TestFencedWaitsForAReadThatIsExecuting(t *testing.T) {
 	for stacks := make([]byte, 1<<20); !bytes.Contains(stacks[:runtime.Stack(stacks, true)], []byte("(*conn).readv")); {
 		runtime.Gosched()
 	}
-	l.b.Fence(s.id)
+	l.b.Fence(s.ID)
 	for range 10_000 {
 		runtime.Gosched()
 	}
 	select {
-	case <-s.done:
+	case <-s.Done:
 		t.Error("Fenced would be told while a read is executing")
 	default:
 	}
@@ -314,7 +314,7 @@ func TestConfigIsChecked(t *testing.T) {
 	if err := c.resolve(); err != nil {
 		t.Fatal(err)
 	}
-	if got := c.advertised(&net.TCPAddr{Port: 7}); got != "[fd00::1]:7" {
+	if got := listen(t, Config{AdvertiseHost: "fd00::1", AdvertisePort: 7}).Endpoint(); string(got) != "[fd00::1]:7" {
 		t.Errorf("got %s", got)
 	}
 }

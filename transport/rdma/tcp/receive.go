@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 
+	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
 )
 
@@ -14,14 +15,11 @@ func (c *conn) read() {
 	var bad *malformed
 	switch {
 	case errors.As(err, &bad):
-		c.provider.events.Push(rdma.Stale{Peer: c.id.Peer, Reason: "tcp: malformed message"})
+		c.provider.core.Emit(rdma.Stale{Peer: c.ID.Peer, Reason: "tcp: malformed message"})
 	case errors.Is(err, errChecksum):
-		c.provider.events.Push(rdma.Stale{Peer: c.id.Peer, Reason: errChecksum.Error()})
+		c.provider.core.Emit(rdma.Stale{Peer: c.ID.Peer, Reason: errChecksum.Error()})
 	}
-	if errors.Is(err, io.EOF) {
-		err = errors.New("the peer closed the connection")
-	}
-	c.fail(fmt.Errorf("tcp: stripe %d: read: %w", c.stripe, err))
+	c.Fail(fmt.Errorf("tcp: stripe %d: read: %w", c.stripe, provider.ExplainEOF(err)))
 }
 
 // malformed is what no honest peer sends: it costs the session.
@@ -74,9 +72,9 @@ func (c *conn) takeFrame(h *head) error {
 	in.left = h.payload + trailerBytes
 	in.refused = ""
 	in.summed, in.sum = h.status == statusSummed, 0
-	g, err := c.provider.admit(c.id.Peer, &in.body)
+	g, err := c.provider.admit(c.ID.Peer, &in.body)
 	if err != nil {
-		in.refuse(err.Error())
+		in.refuse(c.provider.core.Wrap(err).Error())
 	} else {
 		in.place(g)
 	}
@@ -104,7 +102,7 @@ func (in *incoming) place(g *grant) {
 	for i := range in.body.pieces {
 		p := &in.body.pieces[i]
 		to := rdma.Place{Offset: p.Offset, UnitStride: p.UnitStride, Stride: p.Stride}
-		memory := g.memory[p.Region]
+		memory := g.Memory[p.Region]
 		for _, r := range p.Runs {
 			in.made.addRows(memory, &to, p.Count, p.Bytes, uint64(r.First), uint64(r.Count), uint64(r.Step))
 		}
@@ -120,15 +118,15 @@ func (c *conn) arrive(g *grant, whole bool) (status uint8) {
 		g.landing.RLock()
 		defer g.landing.RUnlock()
 		if !g.closed {
-			c.provider.events.Push(rdma.Arrived{
-				Grant: g.ID, Generation: c.id.Generation, Arrival: rdma.Arrival{Stripe: c.stripe, Count: 1}, Bytes: in.body.bytes,
+			c.provider.core.Emit(rdma.Arrived{
+				Grant: g.ID, Generation: c.ID.Generation, Arrival: rdma.Arrival{Stripe: c.stripe, Count: 1}, Bytes: in.body.bytes,
 			})
 			return statusLanded
 		}
 		in.refused = errRevoked.Error()
 	}
 	if in.refused != "" {
-		c.provider.events.Push(rdma.Stale{Peer: c.id.Peer, Reason: in.refused})
+		c.provider.core.Emit(rdma.Stale{Peer: c.ID.Peer, Reason: in.refused})
 	}
 	return statusRefused
 }
@@ -139,18 +137,15 @@ func (p *Provider) admit(peer string, d *body) (*grant, error) {
 	g := p.grants[d.grant]
 	p.mu.Unlock()
 	if g == nil {
-		return nil, errors.New("tcp: the grant is not known")
+		return nil, provider.ErrUnknownGrant
 	}
 	if g.Peer != peer {
-		return nil, errors.New("tcp: the grant is another peer's")
+		return nil, provider.ErrForeignGrant
 	}
 	for i := range d.pieces {
-		if err := g.permit.CoversRange("piece", &d.pieces[i]); err != nil {
-			return nil, errOutside
+		if err := g.Permit.CoversRange("piece", &d.pieces[i]); err != nil {
+			return nil, provider.ErrOutsideGrant
 		}
 	}
 	return g, nil
 }
-
-// errOutside does not say where: reasons are counted by their text.
-var errOutside = errors.New("tcp: rows outside of the grant")

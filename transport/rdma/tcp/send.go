@@ -5,6 +5,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
 )
 
@@ -13,7 +14,7 @@ func (c *conn) write() {
 	for {
 		sent, err := c.writeSome()
 		if err != nil {
-			c.fail(fmt.Errorf("tcp: stripe %d: write: %w", c.stripe, err))
+			c.Fail(fmt.Errorf("tcp: stripe %d: write: %w", c.stripe, err))
 			return
 		}
 		if sent {
@@ -21,7 +22,7 @@ func (c *conn) write() {
 		}
 		select {
 		case <-c.wake:
-		case <-c.context.Done():
+		case <-c.Context.Done():
 			return
 		}
 	}
@@ -164,10 +165,10 @@ func (c *conn) settle(number uint64, status uint8) error {
 		outcome, why = rdma.Refused, errRefused
 	}
 	c.mu.Unlock()
-	c.wakeUp()
+	provider.Wake(c.wake)
 	if ends {
 		c.provider.mu.Lock()
-		c.provider.completeLocked(c.session, w, outcome, why)
+		c.completeLocked(w, outcome, why)
 		c.provider.mu.Unlock()
 	}
 	return nil

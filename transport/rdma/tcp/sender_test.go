@@ -107,7 +107,7 @@ func refusedHello(t *testing.T, p *Provider, what string, h hello, before ...net
 	t.Helper()
 	for known := 0; known < len(before); {
 		p.mu.Lock()
-		known = p.sessions[h.from].attached
+		known = p.core.Sessions[h.from].attached
 		p.mu.Unlock()
 	}
 	c := dialled(t, p, h)

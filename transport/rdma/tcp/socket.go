@@ -1,10 +1,10 @@
 package tcp
 
 import (
-	"fmt"
 	"net"
-	"syscall"
 	"time"
+
+	"kvferry/internal/provider"
 
 	"golang.org/x/sys/unix"
 )
@@ -13,31 +13,22 @@ import (
 // are left to the kernel, which sizes them better.
 func tune(c *net.TCPConn, cfg *Config) error {
 	interval, userTimeout := probing(cfg.KeepAlive, cfg.UserTimeout)
-	if err := c.SetKeepAliveConfig(net.KeepAliveConfig{
-		Enable: true, Idle: cfg.KeepAlive, Interval: interval, Count: keepAliveProbes,
-	}); err != nil {
-		return fmt.Errorf("keep-alive: %w", err)
+	if err := provider.SetTimeouts(c, cfg.KeepAlive, interval, userTimeout); err != nil {
+		return err
 	}
 	raw, err := c.SyscallConn()
 	if err != nil {
 		return err
 	}
 	same := sameHost(c)
-	var failed error
-	if err := raw.Control(func(fd uintptr) {
-		if e := unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(userTimeout.Milliseconds())); e != nil {
-			failed = fmt.Errorf("user timeout: %w", e)
-		}
+	return raw.Control(func(fd uintptr) {
 		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_RTO_MAX_MS, int(retryMost.Milliseconds())) // since Linux 6.15
 		if same {
 			// What paces for a network loses a third on loopback. Where cubic is not
 			// there, the default stays.
 			_ = unix.SetsockoptString(int(fd), unix.IPPROTO_TCP, unix.TCP_CONGESTION, "cubic")
 		}
-	}); err != nil {
-		return err
-	}
-	return failed
+	})
 }
 
 // probing says how soon after a probe of an idle connection the next one leaves, and which user
@@ -46,9 +37,9 @@ func tune(c *net.TCPConn, cfg *Config) error {
 // session, all probes fit in the user timeout, which is made longer if they do not.
 func probing(idle, userTimeout time.Duration) (interval, timeout time.Duration) {
 	idle = (idle + keepAliveLeast - 1).Truncate(keepAliveLeast) // as Go rounds it for the kernel
-	interval = min(idle, (userTimeout-idle)/keepAliveProbes).Truncate(keepAliveLeast)
+	interval = min(idle, (userTimeout-idle)/provider.KeepAliveProbes).Truncate(keepAliveLeast)
 	interval = max(interval, keepAliveLeast)
-	return interval, max(userTimeout, idle+keepAliveProbes*interval)
+	return interval, max(userTimeout, idle+provider.KeepAliveProbes*interval)
 }
 
 // sameHost answers whether a connection stays on this machine.
@@ -56,15 +47,4 @@ func sameHost(c *net.TCPConn) bool {
 	local, ok := c.LocalAddr().(*net.TCPAddr)
 	remote, ok2 := c.RemoteAddr().(*net.TCPAddr)
 	return ok && ok2 && (remote.IP.IsLoopback() || remote.IP.Equal(local.IP))
-}
-
-// listenControl lets a provider that comes back listen where it did.
-func listenControl(_, _ string, raw syscall.RawConn) error {
-	var failed error
-	if err := raw.Control(func(fd uintptr) {
-		failed = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_REUSEADDR, 1)
-	}); err != nil {
-		return err
-	}
-	return failed
 }

@@ -3,7 +3,6 @@ package verbs
 import (
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"kvferry/transport/rdma"
@@ -92,7 +91,7 @@ func (c *card) listen() {
 	for {
 		ev, err := c.nic.next()
 		if err != nil {
-			c.unheard(err)
+			c.onEventError(err)
 			return
 		}
 		c.on(ev)
@@ -101,11 +100,11 @@ func (c *card) listen() {
 
 // unheard: nothing is heard of the device any more. That is as it should be when it is
 // being closed.
-func (c *card) unheard(err error) {
+func (c *card) onEventError(err error) {
 	p := c.provider
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if !p.closed && p.listener != nil {
+	if !p.core.Closed {
 		p.config.Log(Warn, fmt.Sprintf("%s: its events cannot be read any more: what ports and queue pairs tell is not heard: %v", c.name(), err))
 	}
 }
@@ -118,35 +117,35 @@ func (c *card) on(ev deviceEvent) {
 	var choice *Choice
 	var lost error
 	if ev.kind == eventPort && ours {
-		choice, lost = c.look()
+		choice, lost = c.check()
 	}
 	p := c.provider
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
 	case ev.kind == eventQueue:
-		c.strikeLocked(why, func(st *stripe) bool { return st.queue.number() == ev.queue })
+		c.abortLocked(why, func(st *stripe) bool { return st.queue.number() == ev.queue })
 	case ev.kind == eventDevice:
 		c.down, c.dead = ev.text, true
-		c.strikeLocked(why, func(*stripe) bool { return true })
+		c.abortLocked(why, func(*stripe) bool { return true })
 	case ev.kind == eventPortDown && ours:
 		c.down = ev.text
-		c.strikeLocked(why, func(*stripe) bool { return true })
+		c.abortLocked(why, func(*stripe) bool { return true })
 	case ev.kind == eventPort && ours && lost != nil:
 		if c.down == lost.Error() {
-			c.lookLaterLocked(ev)
+			c.recheckLaterLocked(ev)
 			return // it was told
 		}
 		c.down = lost.Error()
-		c.lookLaterLocked(ev)
-		c.strikeLocked(fmt.Errorf("%w: %w", why, lost), func(*stripe) bool { return true })
+		c.recheckLaterLocked(ev)
+		c.abortLocked(fmt.Errorf("%w: %w", why, lost), func(*stripe) bool { return true })
 	case ev.kind == eventPort && ours && !c.dead:
 		old := c.choice.GID
 		c.down, c.choice = "", *choice
 		if old.Index != choice.GID.Index || old.Addr != choice.GID.Addr {
 			p.config.Log(Info, fmt.Sprintf("%s has another address: %s", c.name(), choice.Why))
 		}
-		c.strikeLocked(fmt.Errorf("%w: its address %s is not what it was", why, old), func(st *stripe) bool {
+		c.abortLocked(fmt.Errorf("%w: its address %s is not what it was", why, old), func(st *stripe) bool {
 			return st.gid.Index != choice.GID.Index || st.gid.Addr != choice.GID.Addr
 		})
 	}
@@ -157,22 +156,22 @@ func (c *card) on(ev deviceEvent) {
 
 // lookLaterLocked looks at a port again that an event calls active and the kernel's files
 // do not, yet: another event may not come.
-func (c *card) lookLaterLocked(ev deviceEvent) {
+func (c *card) recheckLaterLocked(ev deviceEvent) {
 	p := c.provider
-	if p.closed {
+	if p.core.Closed {
 		return
 	}
-	p.running.Go(func() {
+	p.core.Running.Go(func() {
 		select {
-		case <-time.After(lookAgain):
+		case <-time.After(portRecheck):
 			c.on(ev)
-		case <-p.stop.Done():
+		case <-p.core.Context.Done():
 		}
 	})
 }
 
 // look chooses the address of the port anew.
-func (c *card) look() (*Choice, error) {
+func (c *card) check() (*Choice, error) {
 	devices, err := Devices(c.provider.config.Sysfs)
 	if err != nil {
 		return nil, err
@@ -191,11 +190,11 @@ func (c *card) look() (*Choice, error) {
 }
 
 // strikeLocked loses the stripes of a card that are such.
-func (c *card) strikeLocked(why error, such func(*stripe) bool) {
-	for _, s := range c.provider.sessions { // each loses its own
+func (c *card) abortLocked(why error, match func(*stripe) bool) {
+	for _, s := range c.provider.core.Sessions { // each loses its own
 		for _, st := range s.stripes {
-			if st.card == c && such(st) {
-				st.strikeLocked(why)
+			if st.card == c && match(st) {
+				st.abortLocked(why)
 			}
 		}
 	}
@@ -207,20 +206,11 @@ func (p *Provider) nearest(m *rdma.Memory) (uint64, error) {
 	set := uint64(0)
 	if len(n.Devices) > 0 {
 		for _, name := range n.Devices {
-			found := false
-			for _, c := range p.cards {
-				if name == c.device || name == c.name() {
-					set |= 1 << c.index
-					found = true
-				}
+			named := p.cardsNamed(name)
+			if named == 0 {
+				return 0, fmt.Errorf("verbs: memory %q is to be near %q, which is not used here; used are %s", m.Name(), name, joined(p.cards, (*card).name))
 			}
-			if !found {
-				var have []string
-				for _, c := range p.cards {
-					have = append(have, c.name())
-				}
-				return 0, fmt.Errorf("verbs: memory %q is to be near %q, which is not used here; used are %s", m.Name(), name, strings.Join(have, ", "))
-			}
+			set |= named
 		}
 		return set, nil
 	}
@@ -244,21 +234,22 @@ func (p *Provider) nearest(m *rdma.Memory) (uint64, error) {
 	}
 	p.mu.Unlock()
 	near, why := Near(choices, place)
-	var names []string
 	for _, x := range near {
-		names = append(names, x.Name())
-		for _, c := range p.cards {
-			if c.name() == x.Name() {
-				set |= 1 << c.index
-			}
+		set |= p.cardsNamed(x.Name())
+	}
+	p.config.Log(Info, fmt.Sprintf("memory %q uses %s: %s", m.Name(), joined(near, Choice.Name), why))
+	return set, nil
+}
+
+// cardsNamed returns the bit set of the cards that match DEVICE or DEVICE:PORT.
+func (p *Provider) cardsNamed(name string) (set uint64) {
+	for _, c := range p.cards {
+		if name == c.device || name == c.name() {
+			set |= 1 << c.index
 		}
 	}
-	p.config.Log(Info, fmt.Sprintf("memory %q uses %s: %s", m.Name(), strings.Join(names, ", "), why))
-	return set, nil
+	return set
 }
 
 // allCards is the set of all.
 func (p *Provider) allCards() uint64 { return 1<<len(p.cards) - 1 }
-
-// cardsMax is what a set of cards holds, with one bit over.
-const cardsMax = 63

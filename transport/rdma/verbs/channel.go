@@ -9,11 +9,10 @@ import (
 	"io"
 	"net"
 	"sync"
-	"time"
 
-	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
+	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/verbs/control"
 )
@@ -41,7 +40,7 @@ func newChannel(sock *net.TCPConn, g rdma.Generation, dial bool) *channel {
 var errSlowPeer = errors.New("the peer does not read what it is told")
 
 // tell queues a message. It never waits; an error is the end of the session.
-func (c *channel) tell(f *control.Frame) error {
+func (c *channel) send(f *control.Frame) error {
 	m, err := proto.Marshal(f)
 	if err != nil {
 		return fmt.Errorf("encode: %w", err)
@@ -64,10 +63,7 @@ func (c *channel) tell(f *control.Frame) error {
 	b = append(b, sum[:]...)
 	c.queue = append(c.queue, append(b, m...))
 	c.queued += len(m)
-	select {
-	case c.wake <- struct{}{}:
-	default:
-	}
+	provider.Wake(c.wake)
 	return nil
 }
 
@@ -124,20 +120,5 @@ func (c *channel) next() (*control.Frame, error) {
 
 // tune prepares a socket.
 func tune(sock *net.TCPConn) error {
-	if err := sock.SetNoDelay(true); err != nil {
-		return err
-	}
-	err := sock.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: keepAlive, Interval: keepAliveInterval, Count: keepAliveProbes})
-	if err != nil {
-		return err
-	}
-	raw, err := sock.SyscallConn()
-	if err != nil {
-		return err
-	}
-	var failed error
-	err = raw.Control(func(fd uintptr) {
-		failed = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(userTimeoutDefault/time.Millisecond))
-	})
-	return errors.Join(err, failed)
+	return provider.SetTimeouts(sock, keepAlive, keepAliveInterval, userTimeoutDefault)
 }

@@ -67,7 +67,7 @@ func TestChannelCarriesMessagesInOrder(t *testing.T) {
 				if n%97 == 0 { // some are large
 					f = &control.Frame{Body: &control.Frame_Bye{Bye: &control.Bye{Reason: strings.Repeat("x", 1<<16) + fmt.Sprint(n)}}}
 				}
-				err = errors.Join(err, c.tell(f))
+				err = errors.Join(err, c.send(f))
 			}
 			cancel()
 			failed <- err
@@ -113,7 +113,7 @@ func written(t *testing.T, dial bool, fs ...*control.Frame) [][]byte {
 	t.Helper()
 	c := newChannel(nil, helloOf, dial)
 	for _, f := range fs {
-		if err := c.tell(f); err != nil {
+		if err := c.send(f); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -129,7 +129,7 @@ func TestChannelRefusesWhatIsNotThePeers(t *testing.T) {
 	}
 	dialer, listener := written(t, true, credits(1), credits(2), credits(3)), written(t, false, credits(1))
 	other := newChannel(nil, rdma.Generation{Number: 7, Low: helloOf.Low, High: helloOf.High + 1}, true)
-	if err := other.tell(credits(1)); err != nil {
+	if err := other.send(credits(1)); err != nil {
 		t.Fatal(err)
 	}
 	sum := "the sum of a message is wrong: it is not the peer's, or was changed on its way"
@@ -199,13 +199,13 @@ func TestChannelOfASlowPeer(t *testing.T) {
 	n := 0
 	var err error
 	for ; err == nil && n < 1000; n++ {
-		err = c.tell(large)
+		err = c.send(large)
 	}
 	if !errors.Is(err, errSlowPeer) || n != queuedMost>>20+1 {
 		t.Errorf("message %d: got error %v", n, err)
 	}
 	c.queue, c.queued = nil, 0 // as if run had written it
-	if err := c.tell(credits(1)); !errors.Is(err, errSlowPeer) || len(c.queue) != 0 {
+	if err := c.send(credits(1)); !errors.Is(err, errSlowPeer) || len(c.queue) != 0 {
 		t.Errorf("after that: got error %v and %d messages", err, len(c.queue))
 	}
 }
@@ -213,10 +213,10 @@ func TestChannelOfASlowPeer(t *testing.T) {
 func TestChannelRefusesToTellTooMuch(t *testing.T) {
 	c := newChannel(nil, helloOf, true)
 	huge := &control.Frame{Body: &control.Frame_Bye{Bye: &control.Bye{Reason: strings.Repeat("x", frameMost)}}}
-	if err := c.tell(huge); err == nil || err.Error() != fmt.Sprintf("a message has %d bytes, want at most %d", proto.Size(huge), frameMost) {
+	if err := c.send(huge); err == nil || err.Error() != fmt.Sprintf("a message has %d bytes, want at most %d", proto.Size(huge), frameMost) {
 		t.Errorf("got error %v", err)
 	}
-	if err := c.tell(&control.Frame{Body: &control.Frame_Bye{Bye: &control.Bye{Reason: "\xff"}}}); err == nil || !strings.HasPrefix(err.Error(), "encode: ") {
+	if err := c.send(&control.Frame{Body: &control.Frame_Bye{Bye: &control.Bye{Reason: "\xff"}}}); err == nil || !strings.HasPrefix(err.Error(), "encode: ") {
 		t.Errorf("got error %v", err)
 	}
 }
@@ -229,7 +229,7 @@ func TestChannelWritesItsLastWords(t *testing.T) {
 	cancel()
 	const messages = 100
 	for n := range uint64(messages) {
-		if err := c.tell(credits(n)); err != nil {
+		if err := c.send(credits(n)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -252,7 +252,7 @@ func TestChannelWritesItsLastWords(t *testing.T) {
 		t.Error(err)
 	}
 	c = newChannel(a, helloOf, true)
-	if err := c.tell(credits(1)); err != nil {
+	if err := c.send(credits(1)); err != nil {
 		t.Fatal(err)
 	}
 	if err := c.run(ctx); err == nil {
@@ -277,7 +277,7 @@ func TestChannelLosesNoLastWord(t *testing.T) {
 		ended := make(chan error)
 		go func() { ended <- c.run(ctx) }()
 		words.write = c.write
-		if err := errors.Join(c.tell(credits(n)), words.tell(credits(n)), words.tell(credits(n+1))); err != nil {
+		if err := errors.Join(c.send(credits(n)), words.send(credits(n)), words.send(credits(n+1))); err != nil {
 			t.Fatal(err)
 		}
 		expect(n)

@@ -160,11 +160,7 @@ func listed(devices []Device) string {
 	if len(devices) == 0 {
 		return "is no RDMA device on this host"
 	}
-	names := make([]string, len(devices))
-	for i := range devices {
-		names[i] = devices[i].Name
-	}
-	return "are " + strings.Join(names, ", ")
+	return "are " + joined(devices, func(d Device) string { return d.Name })
 }
 
 // choosePort says which address a port uses, or why it cannot be used.
@@ -198,7 +194,7 @@ func ChooseGID(p *Port, index int) (GID, string, error) {
 				return g, fmt.Sprintf("GID %d was asked for: %s", index, describe(g)), nil
 			}
 		}
-		return GID{}, "", fmt.Errorf("its GID table has no entry %d; it has %s", index, indices(p.GIDs))
+		return GID{}, "", fmt.Errorf("its GID table has no entry %d; it has %s", index, joined(p.GIDs, func(g GID) string { return strconv.Itoa(g.Index) }))
 	}
 	if p.Link == InfiniBand {
 		g := p.GIDs[0]
@@ -254,10 +250,11 @@ func describe(g GID) string {
 	return text
 }
 
-func indices(gids []GID) string {
-	names := make([]string, len(gids))
-	for i, g := range gids {
-		names[i] = strconv.Itoa(g.Index)
+// joined lists the names of items, separated by commas.
+func joined[T any](items []T, name func(T) string) string {
+	names := make([]string, len(items))
+	for i, item := range items {
+		names[i] = name(item)
 	}
 	return strings.Join(names, ", ")
 }

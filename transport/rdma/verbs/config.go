@@ -3,9 +3,9 @@ package verbs
 import (
 	"cmp"
 	"fmt"
-	"net"
-	"net/netip"
 	"time"
+
+	"kvferry/internal/provider"
 )
 
 // Config is one provider. Bind is required; the zero value of everything else is
@@ -111,64 +111,32 @@ func (c *Config) retriesTake() time.Duration {
 	return retryUnit << c.Timeout * time.Duration(c.Retries+1)
 }
 
-// resolve fills in what is not given, and refuses what cannot be.
+// resolve fills in defaults and rejects invalid settings.
 func (c *Config) resolve() error {
-	c.QueuePairs = cmp.Or(c.QueuePairs, queuePairsDefault)
-	c.ChunkBytes = cmp.Or(c.ChunkBytes, chunkBytesDefault)
-	c.RegionBytes = cmp.Or(c.RegionBytes, regionBytesDefault)
-	c.Timeout = cmp.Or(c.Timeout, timeoutDefault)
-	c.Retries = cmp.Or(c.Retries, retriesDefault)
-	c.WindowWrites = cmp.Or(c.WindowWrites, windowWritesDefault)
 	c.Sysfs = cmp.Or(c.Sysfs, hostSysfs)
 	c.drain = cmp.Or(c.drain, drainTimeout)
 	if c.Log == nil {
 		c.Log = func(Level, string) {}
 	}
-	for _, n := range []struct {
-		name           string
-		got, low, high int
-	}{
-		{"queue pairs", c.QueuePairs, 1, queuePairsMax},
-		{"chunk bytes", c.ChunkBytes, chunkBytesMin, chunkBytesMax},
-		{"traffic class", c.TrafficClass, 0, 255},
-		{"service level", c.ServiceLevel, 0, 15},
-		{"timeout", c.Timeout, 1, timeoutMax},
-		{"retries", c.Retries, 1, retriesMost},
-		{"window writes", c.WindowWrites, 1, 1 << 20},
-		{"advertise port", c.AdvertisePort, 0, 65535},
-	} {
-		if n.got < n.low || n.got > n.high {
-			return fmt.Errorf("verbs: %s: got %d, want %d to %d", n.name, n.got, n.low, n.high)
-		}
+	s := provider.Settings{Provider: "verbs"}
+	s.Int("queue pairs", &c.QueuePairs, queuePairsDefault, 1, queuePairsMax)
+	s.Int("chunk bytes", &c.ChunkBytes, chunkBytesDefault, chunkBytesMin, chunkBytesMax)
+	s.Int("traffic class", &c.TrafficClass, 0, 0, 255)
+	s.Int("service level", &c.ServiceLevel, 0, 0, 15)
+	s.Int("timeout", &c.Timeout, timeoutDefault, 1, timeoutMax)
+	s.Int("retries", &c.Retries, retriesDefault, 1, retriesMost)
+	if c.RegionBytes = cmp.Or(c.RegionBytes, regionBytesDefault); c.RegionBytes < regionBytesMin {
+		s.Check(fmt.Errorf("region bytes: got %d, want at least %d", c.RegionBytes, regionBytesMin))
 	}
-	if c.RegionBytes < regionBytesMin {
-		return fmt.Errorf("verbs: region bytes: got %d, want at least %d", c.RegionBytes, regionBytesMin)
+	if s.Err != nil {
+		return s.Err // retriesTake needs a valid Timeout
 	}
 	c.RegionBytes &^= regionBytesMin - 1
-	for _, d := range []struct {
-		name  string
-		got   *time.Duration
-		usual time.Duration
-	}{
-		{"stall timeout", &c.StallTimeout, max(stallTimeoutDefault, retrySlack*c.retriesTake())}, {"gone timeout", &c.GoneTimeout, goneTimeoutDefault},
-		{"destroy timeout", &c.DestroyTimeout, destroyTimeoutDefault}, {"dial timeout", &c.DialTimeout, dialTimeoutDefault},
-		{"handshake timeout", &c.HandshakeTimeout, handshakeTimeoutDefault},
-	} {
-		*d.got = cmp.Or(*d.got, d.usual)
-		if *d.got < time.Millisecond || *d.got > 24*time.Hour {
-			return fmt.Errorf("verbs: %s: got %s, want 1ms to 24h", d.name, *d.got)
-		}
-	}
-	host, _, err := net.SplitHostPort(c.Bind)
-	if err != nil {
-		return fmt.Errorf("verbs: bind: %w", err)
-	}
-	if c.AdvertiseHost != "" {
-		return nil
-	}
-	if ip, err := netip.ParseAddr(host); host == "" || err == nil && ip.IsUnspecified() {
-		return fmt.Errorf("verbs: advertise host: bind is %q, which nobody can dial: want a host", c.Bind)
-	}
-	c.AdvertiseHost = host
-	return nil
+	s.Session(&c.WindowWrites, &c.HandshakeTimeout)
+	s.Timeout("stall timeout", &c.StallTimeout, max(stallTimeoutDefault, retrySlack*c.retriesTake()))
+	s.Timeout("gone timeout", &c.GoneTimeout, goneTimeoutDefault)
+	s.Timeout("destroy timeout", &c.DestroyTimeout, destroyTimeoutDefault)
+	s.Timeout("dial timeout", &c.DialTimeout, provider.DialTimeoutDefault)
+	s.Address(c.Bind, &c.AdvertiseHost, c.AdvertisePort)
+	return s.Err
 }

@@ -104,9 +104,9 @@ func TestConfigThatIsRefused(t *testing.T) {
 		{Config{HandshakeTimeout: 1}, "verbs: handshake timeout: got 1ns, want 1ms to 24h"},
 		{Config{HandshakeTimeout: day}, "verbs: handshake timeout: got 24h0m0.000000001s, want 1ms to 24h"},
 		{Config{Bind: "-"}, "verbs: bind: address -: missing port in address"},
-		{Config{Bind: "0.0.0.0:7000"}, `verbs: advertise host: bind is "0.0.0.0:7000", which nobody can dial: want a host`},
-		{Config{Bind: "[::]:7000"}, `verbs: advertise host: bind is "[::]:7000", which nobody can dial: want a host`},
-		{Config{Bind: ":7000"}, `verbs: advertise host: bind is ":7000", which nobody can dial: want a host`},
+		{Config{Bind: "0.0.0.0:7000"}, `verbs: advertise host: bind is "0.0.0.0:7000", which peers cannot dial: want a host`},
+		{Config{Bind: "[::]:7000"}, `verbs: advertise host: bind is "[::]:7000", which peers cannot dial: want a host`},
+		{Config{Bind: ":7000"}, `verbs: advertise host: bind is ":7000", which peers cannot dial: want a host`},
 	} {
 		if c.config.Bind == "" {
 			c.config.Bind = "10.0.0.1:0"

@@ -7,6 +7,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
 )
 
@@ -215,7 +216,7 @@ func TestCutIsTheObviousCopy(t *testing.T) {
 			}
 		}
 		// A chunk is cut, a record is put behind it, and both are performed.
-		chunk := func(c *chain, at *cursor, b bounds, left uint64) uint64 {
+		chunk := func(c *chain, at *provider.Cursor, b bounds, left uint64) uint64 {
 			n := c.cut(w.copies, w.sources, w.targets, at, b)
 			if n == 0 || n < min(b.bytes, left) && len(c.rows) < b.rows {
 				t.Fatalf("%d of %d bytes in %d of %d rows", n, left, len(c.rows), b.rows)
@@ -233,7 +234,7 @@ func TestCutIsTheObviousCopy(t *testing.T) {
 		} else {
 			c.rows, c.pieces = make([]row, 0, 2), make([]piece, 0, rapid.IntRange(0, 3).Draw(t, "room"))
 		}
-		var at cursor
+		var at provider.Cursor
 		for left := w.bytes(); left > 0; {
 			kept, before := at, bytes.Clone(w.to.bytes)
 			b := bound(left)
@@ -266,7 +267,7 @@ func TestCutOfOneLargeRow(t *testing.T) {
 	to := &remoteRegion{addr: 1 << 40, bytes: 8 << 30, piece: 8 << 30, keys: [][]uint32{{7}}}
 	one := rdma.Copy{Bytes: 8 << 30, Count: [2]uint32{1, 1}, Runs: []rdma.PairRun{{Count: 1}}}
 	var c chain
-	var at cursor
+	var at provider.Cursor
 	b := bounds{rows: 9, pieces: 4, request: chunkBytesMax, bytes: 3 << 30}
 	n := c.cut([]rdma.Copy{one}, []*region{big}, []*remoteRegion{to}, &at, b)
 	if n != 3<<30 || len(c.rows) != 3 {

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
 )
 
@@ -112,7 +113,7 @@ func TestEachDriver(t *testing.T) {
 			if err != nil || len(e.Rails) != 1 || e.Rails[0].Name != c.device+":1" || GIDType(e.Rails[0].Type) != TypeRoCEv2 {
 				t.Errorf("the endpoint is %v, error %v", e, err)
 			}
-			st, err := (&session{provider: p, state: down}).newStripe(1, p.cards[0], 0)
+			st, err := (&session{provider: p, Session: provider.Session{State: provider.Down}}).newStripe(1, p.cards[0], 0)
 			if err != nil {
 				t.Fatal(err)
 			}

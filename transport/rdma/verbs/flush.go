@@ -5,7 +5,6 @@ import (
 	"slices"
 	"sync"
 	"time"
-	"unsafe"
 
 	"kvferry/transport/rdma"
 )
@@ -101,7 +100,7 @@ func (c *card) newLoop() (*loop, error) {
 	if l.memory, err = rdma.NewMemory("verbs-flush", flushBytes); err != nil {
 		return nil, err
 	}
-	l.landing, err = c.nic.register(window{addr: l.addr(), bytes: flushBytes, dmabuf: -1}, access{})
+	l.landing, err = c.nic.register(window{addr: addressOf(l.memory), bytes: flushBytes, dmabuf: -1}, access{})
 	if err == nil {
 		l.queue, err = c.nic.queue(queueSize{Sends: flushRegions, Receives: 1, Pieces: 1, Chain: flushRegions})
 	}
@@ -122,14 +121,10 @@ func (c *card) newLoop() (*loop, error) {
 	return l, nil
 }
 
-func (l *loop) addr() uint64 {
-	return uint64(uintptr(unsafe.Pointer(unsafe.SliceData(l.memory.Bytes()))))
-}
-
 // read reads the first byte of each region that is still registered.
 func (l *loop) read(c *card, regions []*region) error {
 	key, _ := l.landing.keys()
-	to := []piece{{addr: l.addr(), length: 1, lkey: key}}
+	to := []piece{{addr: addressOf(l.memory), length: 1, lkey: key}}
 	regions = slices.DeleteFunc(slices.Clone(regions), func(r *region) bool { return r.back[c.index] == nil })
 	for some := range slices.Chunk(regions, min(l.queue.size().Sends, flushRegions)) {
 		rows := make([]row, len(some))
@@ -205,7 +200,7 @@ func (l *loop) destroy() error {
 
 // close ends the flusher of a card that writes nothing any more. What the device refuses is asked for again, for
 // as long as patience.
-func (f *flusher) close(patience time.Duration) error {
+func (f *flusher) close(timeout time.Duration) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.loop != nil {
@@ -215,7 +210,7 @@ func (f *flusher) close(patience time.Duration) error {
 	began := time.Now()
 	for pause := destroyPause; ; pause = min(2*pause, destroyPauseMost) {
 		err := f.destroyEnded()
-		if err == nil || time.Since(began) > patience {
+		if err == nil || time.Since(began) > timeout {
 			return err
 		}
 		time.Sleep(pause)
@@ -223,7 +218,7 @@ func (f *flusher) close(patience time.Duration) error {
 }
 
 // reveal makes visible what the arrivals in done tell of, where that is in memory of devices.
-func (st *stripe) reveal(done []completion) error {
+func (st *stripe) flushArrivals(done []completion) error {
 	p := st.provider
 	if p.devices.Load() == 0 {
 		return nil
@@ -252,7 +247,7 @@ func (st *stripe) settle() {
 	var regions []*region
 	p.mu.Lock()
 	for _, e := range p.grants { // the order does not matter
-		if e.Peer == st.id.Peer { // told by this session, or by one since: a queue pair that hangs outlives its own
+		if e.Peer == st.ID.Peer { // told by this session, or by one since: a queue pair that hangs outlives its own
 			regions = addDevices(regions, e)
 		}
 	}

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/verbs/control"
 )
@@ -17,19 +18,19 @@ type grant struct {
 	wire      *control.Grant
 	devices   []*region // of its ranges, those of memory of devices
 	revoked   bool
-	told      *session // that may write under it, nil when none does
+	announced *session // that may write under it, nil when none does
 
 	// What came by that session, and what is still to come before the grant is closed.
-	arrived map[uint32]uint64 // by stripe
-	owed    map[uint32]uint64 // set when the peer has ended its writes
+	arrived  map[uint32]uint64 // by stripe
+	expected map[uint32]uint64 // set when the peer has ended its writes
 }
 
 // settled reports whether all that the peer counts on was counted.
 func (g *grant) settled() bool {
-	if g.owed == nil {
+	if g.expected == nil {
 		return false
 	}
-	for stripe, n := range g.owed {
+	for stripe, n := range g.expected {
 		if g.arrived[stripe] < n {
 			return false
 		}
@@ -40,27 +41,19 @@ func (g *grant) settled() bool {
 // wireGrant describes a grant to a peer. Runs that ranges share go once.
 func wireGrant(g *rdma.Grant, immediate uint32) *control.Grant {
 	w := &control.Grant{Id: g.ID[:], Immediate: immediate}
-	type same struct {
-		first *rdma.Run
-		n     int
+	lists, index := provider.RunLists(g)
+	for _, list := range lists {
+		runs := &control.Runs{Numbers: make([]uint32, 0, 3*len(list))}
+		for _, x := range list {
+			runs.Numbers = append(runs.Numbers, x.First, x.Count, x.Step)
+		}
+		w.Runs = append(w.Runs, runs)
 	}
-	seen := map[same]uint32{}
 	for i := range g.Ranges {
 		r := &g.Ranges[i]
-		k := same{&r.Runs[0], len(r.Runs)}
-		at, ok := seen[k]
-		if !ok {
-			runs := &control.Runs{Numbers: make([]uint32, 0, 3*len(r.Runs))}
-			for _, x := range r.Runs {
-				runs.Numbers = append(runs.Numbers, x.First, x.Count, x.Step)
-			}
-			at = uint32(len(w.Runs))
-			seen[k] = at
-			w.Runs = append(w.Runs, runs)
-		}
 		w.Ranges = append(w.Ranges, &control.Range{
 			Region: uint64(r.Region), Offset: r.Offset, UnitStride: r.UnitStride, Bytes: r.Bytes,
-			Outer: r.Count[0], Inner: r.Count[1], OuterStride: r.Stride[0], InnerStride: r.Stride[1], Runs: at,
+			Outer: r.Count[0], Inner: r.Count[1], OuterStride: r.Stride[0], InnerStride: r.Stride[1], Runs: index[i],
 		})
 	}
 	return w
@@ -105,13 +98,10 @@ func readID(b []byte) (id rdma.GrantID, err error) {
 func (p *Provider) Grant(g rdma.Grant) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.closed {
-		return rdma.ErrClosed
+	if err := p.core.CheckGrantLocked(g.ID, p.grants[g.ID] != nil); err != nil {
+		return err
 	}
-	if p.grants[g.ID] != nil {
-		return fmt.Errorf("%w: grant %s", rdma.ErrExists, g.ID)
-	}
-	if _, err := rdma.Compile(&g, p.regions.Length); err != nil {
+	if _, err := rdma.Compile(&g, p.core.Regions.Length); err != nil {
 		return err
 	}
 	e := &grant{Grant: g}
@@ -130,10 +120,10 @@ func (p *Provider) Grant(g rdma.Grant) error {
 		p.slots.release(immediate)
 		return &rdma.RangeError{Field: "ranges", Got: uint64(n), Want: frameMost, Text: "the bytes of the grant's description are too many"}
 	}
-	p.regions.UseTargets(&e.Grant, 1)
+	p.core.Regions.UseTargets(&e.Grant, 1)
 	p.grants[g.ID] = e
-	if s := p.sessions[g.Peer]; s != nil && s.state == up {
-		s.tellGrantLocked(e)
+	if s := p.core.Sessions[g.Peer]; s != nil && s.State == provider.Up {
+		s.announceLocked(e)
 	}
 	return nil
 }
@@ -145,13 +135,13 @@ func (p *Provider) Revoke(id rdma.GrantID) {
 	defer p.mu.Unlock()
 	e := p.grants[id]
 	switch {
-	case e == nil || p.closed: // Close fences everything
-		p.events.Push(rdma.Revoked{Grant: id, Closed: true})
+	case e == nil || p.core.Closed: // Close fences everything
+		p.core.Emit(rdma.Revoked{Grant: id, Closed: true})
 		return
 	case p.reachableLocked(e):
-		p.events.Push(rdma.Revoked{Grant: id})
-		if !e.revoked && e.told != nil && e.told.state == up {
-			e.told.tellLocked(&control.Frame{Body: &control.Frame_Revoke{Revoke: &control.Revoke{Id: id[:]}}})
+		p.core.Emit(rdma.Revoked{Grant: id})
+		if !e.revoked && e.announced != nil && e.announced.State == provider.Up {
+			e.announced.sendLocked(&control.Frame{Body: &control.Frame_Revoke{Revoke: &control.Revoke{Id: id[:]}}})
 		}
 		e.revoked = true
 		return
@@ -163,25 +153,25 @@ func (p *Provider) Revoke(id rdma.GrantID) {
 // reachableLocked reports whether something may still land under a grant: its peer was
 // told of it, by a session that still has queue pairs, or had some that would not go.
 func (p *Provider) reachableLocked(e *grant) bool {
-	return e.told != nil || p.hung[e.Peer] > 0
+	return e.announced != nil || p.hung[e.Peer] > 0
 }
 
 // releaseLocked ends a revoked grant under which nothing lands any more.
 func (p *Provider) releaseLocked(e *grant) {
 	delete(p.grants, e.ID)
 	p.slots.release(e.immediate)
-	p.regions.UseTargets(&e.Grant, -1)
-	p.events.Push(rdma.Revoked{Grant: e.ID, Closed: true})
+	p.core.Regions.UseTargets(&e.Grant, -1)
+	p.core.Emit(rdma.Revoked{Grant: e.ID, Closed: true})
 }
 
 // endedLocked is called when no queue pair of a session is left.
 func (p *Provider) endedLocked(s *session) {
 	for _, e := range p.grants { // each by itself
-		if e.Peer != s.id.Peer {
+		if e.Peer != s.ID.Peer {
 			continue
 		}
-		if e.told == s {
-			e.told, e.owed = nil, nil
+		if e.announced == s {
+			e.announced, e.expected = nil, nil
 			clear(e.arrived)
 		}
 		if e.revoked && !p.reachableLocked(e) {
@@ -193,13 +183,13 @@ func (p *Provider) endedLocked(s *session) {
 // arrivedLocked counts an arrival of a session. It is visible in memory.
 func (p *Provider) arrivedLocked(s *session, stripe, immediate uint32, bytes uint64) {
 	e := p.slots.find(immediate)
-	if e == nil || e.told != s {
-		p.events.Push(rdma.Stale{Peer: s.id.Peer, Reason: "verbs: an arrival for a grant that is not the peer's"})
+	if e == nil || e.announced != s {
+		p.core.Emit(rdma.Stale{Peer: s.ID.Peer, Reason: "verbs: an arrival for a grant that is not the peer's"})
 		return
 	}
 	e.arrived[stripe]++
-	p.events.Push(rdma.Arrived{
-		Grant: e.ID, Generation: s.id.Generation, Arrival: rdma.Arrival{Stripe: stripe, Count: 1}, Bytes: bytes,
+	p.core.Emit(rdma.Arrived{
+		Grant: e.ID, Generation: s.ID.Generation, Arrival: rdma.Arrival{Stripe: stripe, Count: 1}, Bytes: bytes,
 	})
 	p.closeGrantLocked(e)
 }
@@ -210,8 +200,8 @@ func (p *Provider) closeGrantLocked(e *grant) {
 	if !e.revoked || !e.settled() {
 		return
 	}
-	delete(e.told.owing, e)
-	e.told = nil
+	delete(e.announced.closing, e)
+	e.announced = nil
 	if !p.reachableLocked(e) {
 		p.releaseLocked(e)
 	}

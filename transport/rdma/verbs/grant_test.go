@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
 
+	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/verbs/control"
 )
@@ -118,8 +119,8 @@ func TestGrantThatFitsAMessage(t *testing.T) {
 			t.Errorf("a message of %d bytes: got error %v", frameMost-spare+i+1, err)
 		}
 		p.mu.Lock()
-		if s.state != up {
-			t.Errorf("a message of %d bytes has ended the session: %v", frameMost-spare+i+1, s.why)
+		if s.State != provider.Up {
+			t.Errorf("a message of %d bytes has ended the session: %v", frameMost-spare+i+1, s.Why)
 		}
 		p.mu.Unlock()
 	}

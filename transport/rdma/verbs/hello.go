@@ -4,10 +4,10 @@ import (
 	"crypto/hmac"
 	"crypto/sha256"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"io"
 
+	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
 )
 
@@ -42,7 +42,7 @@ const (
 	answerVersion = 4 // this side speaks another version of the channel
 )
 
-var errVersion = errors.New("the peer speaks another version of the channel")
+const errVersion provider.Rejection = "another version of the channel"
 
 // hello is how a channel says what it belongs to.
 type hello struct {
@@ -77,21 +77,13 @@ func readHello(r io.Reader) (h hello, err error) {
 	case v != helloVersion:
 		return h, fmt.Errorf("%w: hello is %#x version %d, want %#x version %d", errVersion, m, v, uint32(helloMagic), helloVersion)
 	}
-	from, to := int(le.Uint16(b[6:])), int(le.Uint16(b[8:]))
-	switch {
-	case from > nameMax || to > nameMax:
-		return h, fmt.Errorf("hello has names of %d and %d bytes, want at most %d", from, to, nameMax)
-	case le.Uint16(b[10:]) != 0:
+	if le.Uint16(b[10:]) != 0 {
 		return h, fmt.Errorf("hello has %d in its reserved field, want 0", le.Uint16(b[10:]))
 	}
 	h.number = le.Uint64(b[12:])
 	copy(h.proof[:], b[20:])
-	names := make([]byte, from+to)
-	if _, err = io.ReadFull(r, names); err != nil {
-		return h, err
-	}
-	h.from, h.to = string(names[:from]), string(names[from:])
-	return h, nil
+	h.from, h.to, err = provider.ReadNames(r, le.Uint16(b[6:]), le.Uint16(b[8:]))
+	return h, err
 }
 
 // key is the secret of a generation for one use.

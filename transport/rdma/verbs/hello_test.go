@@ -9,6 +9,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
 )
 
@@ -19,7 +20,7 @@ var (
 
 func TestHelloIsReadAsItWasWritten(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		name := rapid.Map(rapid.SliceOfN(rapid.Byte(), 0, nameMax), func(b []byte) string { return string(b) })
+		name := rapid.Map(rapid.SliceOfN(rapid.Byte(), 0, provider.NameMax), func(b []byte) string { return string(b) })
 		h := hello{from: name.Draw(t, "from"), to: name.Draw(t, "to"), number: rapid.Uint64().Draw(t, "number")}
 		copy(h.proof[:], rapid.SliceOfN(rapid.Byte(), proofBytes, proofBytes).Draw(t, "proof"))
 		r := bytes.NewReader(append(h.encode(), "what follows"...))
@@ -112,12 +113,12 @@ func TestProofsDiffer(t *testing.T) {
 func FuzzHello(f *testing.F) {
 	f.Add(someone.encode())
 	f.Add((&hello{number: 1}).encode())
-	f.Add((&hello{from: strings.Repeat("x", nameMax+1)}).encode())
+	f.Add((&hello{from: strings.Repeat("x", provider.NameMax+1)}).encode())
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		r := bytes.NewReader(raw)
 		h, err := readHello(r)
 		used := raw[:len(raw)-r.Len()]
-		if len(used) > helloBytes+2*nameMax {
+		if len(used) > helloBytes+2*provider.NameMax {
 			t.Fatalf("it took %d bytes", len(used))
 		}
 		if err == nil && !bytes.Equal(h.encode(), used) {

@@ -4,6 +4,7 @@ package verbs
 
 // #cgo LDFLAGS: -ldl
 // #include <stdlib.h>
+// #include <string.h>
 // #include "shim.h"
 import "C"
 
@@ -57,19 +58,9 @@ func (*Library) Limits(device string, port int) (Limits, error) {
 		return Limits{}, &CallError{Call: C.GoString(what), Device: device, Err: syscall.Errno(e)}
 	}
 	return Limits{
-		Firmware: C.GoStringN(&d.fw_ver[0], C.int(firmwareLen(&d))),
+		Firmware: C.GoStringN(&d.fw_ver[0], C.int(C.strnlen(&d.fw_ver[0], C.size_t(len(d.fw_ver))))), // may lack the final NUL
 		MaxMR:    uint64(d.max_mr_size), MaxMRs: int(d.max_mr), MaxQP: int(d.max_qp), MaxQPWR: int(d.max_qp_wr),
 		MaxSGE: int(d.max_sge), MaxCQE: int(d.max_cqe), DeviceCap: uint32(d.device_cap_flags),
 		MTU: mtuBytes(int(p.active_mtu)), MaxMTU: mtuBytes(int(p.max_mtu)), MaxMsg: uint32(p.max_msg_sz), GIDs: int(p.gid_tbl_len),
 	}, nil
-}
-
-// firmwareLen is the length of the text, which need not end with a zero.
-func firmwareLen(d *C.struct_kv_device_attr) int {
-	for i, c := range d.fw_ver {
-		if c == 0 {
-			return i
-		}
-	}
-	return len(d.fw_ver)
 }

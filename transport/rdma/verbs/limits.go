@@ -50,15 +50,11 @@ const (
 	regionBytesDefault = 2 << 30
 	regionBytesMin     = 4 << 10
 
-	// windowWritesDefault is how many writes a session accepts before ErrFull. They
-	// cost no memory but their own; the bound keeps Quiesce and turns cheap.
-	windowWritesDefault = 256
-
 	// slotBits of an immediate name a grant, the rest its life: a million grants at
 	// once, and a slot is free for 4,096 grants before a late arrival could be taken for
 	// one of the next.
-	slotBits = 20
-	lifeBits = 32 - slotBits
+	slotBits  = 20
+	epochBits = 32 - slotBits
 
 	// timeoutDefault and retriesDefault are when a packet without an answer is given up
 	// by the device: 4.096 us << 14 = 67 ms, seven times, so some half of a second by the
@@ -102,13 +98,6 @@ const (
 	// reported as open, and closes by itself.
 	destroyTimeoutDefault = 5 * time.Second
 
-	// dialTimeoutDefault rides out one lost SYN and its retry (1 s, then 2 s).
-	dialTimeoutDefault = 5 * time.Second
-
-	// handshakeTimeoutDefault is how long one side waits for the other's Connect and
-	// for the queue pairs: both follow the same message, so seconds are a peer in trouble.
-	handshakeTimeoutDefault = 10 * time.Second
-
 	// redialFirst and redialMost are the pauses of a dialer whose peer has not called
 	// Connect yet.
 	redialFirst = 5 * time.Millisecond
@@ -127,7 +116,6 @@ const (
 	// has come for so long and one probe is unanswered. So several probes fit before that.
 	keepAlive         = 5 * time.Second
 	keepAliveInterval = 1 * time.Second
-	keepAliveProbes   = 3
 
 	// frameMost bounds a message of the channel: a grant with a million runs.
 	frameMost = 16 << 20
@@ -136,20 +124,9 @@ const (
 	// room for every grant of a pool in pages.
 	queuedMost = 64 << 20
 
-	// nameMax bounds the names in a hello: a node's name and incarnation are 64 and 20
-	// characters.
-	nameMax = 512
-
-	// handshakesMax bounds connections that have not said hello. More are closed.
-	handshakesMax = 1024
-
-	// acceptPause is how long the listener rests when the process has no file
-	// descriptor left.
-	acceptPause = 50 * time.Millisecond
-
 	// lookAgain is when a port is looked at again of which the kernel's files say less than
 	// its event.
-	lookAgain = 1 * time.Second
+	portRecheck = 1 * time.Second
 
 	// wakeEvery is how long a stripe sleeps that nothing wakes: an interrupt that is lost
 	// costs that much, and not the room.
@@ -161,4 +138,32 @@ const (
 	// spinDefault is how long a stripe that was busy polls before it sleeps: about what
 	// an interrupt costs.
 	spinDefault = 20 * time.Microsecond
+
+	// cardsMax is what a set of cards holds, with one bit over.
+	cardsMax = 63
+
+	// x
+	reasonMost = 500
+
+	// frameSpare is what a frame has around a message, and an id that is not known yet.
+	frameSpare = 64
+
+	// byeTimeout is how long the last words to the peer may take: they fit the socket's
+	// buffer, unless the peer is stuck.
+	byeTimeout = 200 * time.Millisecond
+
+	// slotsSpare is how many slots are released after one before it is used again, until
+	// there are as many slots as there can be.
+	slotsSpare = 1024
+
+	// drainPause is how long drain rests between polls.
+	drainPause = 200 * time.Microsecond
+
+	// Limits of what a peer may tell.
+	regionsMost = 1 << 16
+	grantsMost  = 1 << slotBits
+
+	// destroyPause is how long destroy rests at first, destroyPauseMost later.
+	destroyPause     = 10 * time.Millisecond
+	destroyPauseMost = time.Second
 )

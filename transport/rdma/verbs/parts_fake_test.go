@@ -9,10 +9,10 @@ import (
 	"sync"
 	"syscall"
 	"testing"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 
+	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/verbs/control"
 )
@@ -204,15 +204,11 @@ var partsLimits = Limits{MaxQPWR: 64, MaxSGE: 2, MTU: 4096, MaxMTU: 4096, MaxMsg
 
 // partsProvider is a provider with cards, and without sockets.
 func partsProvider(t failer, cards int) (*Provider, *partsNic) {
-	p := &Provider{
-		config: Config{Bind: "127.0.0.1:0"}, events: rdma.NewEvents(), regions: rdma.NewRegions(), memory: map[rdma.RegionID]*region{},
-		fences: rdma.NewFences(), sessions: map[string]*session{}, hung: map[string]int{},
-		grants: map[rdma.GrantID]*grant{}, greeting: map[*net.TCPConn]uint64{},
-	}
-	p.tags = rdma.NewTags(p.fences)
-	if err := p.config.resolve(); err != nil {
+	c := Config{Bind: "127.0.0.1:0"}
+	if err := c.resolve(); err != nil {
 		t.Fatal(err)
 	}
+	p := newProvider(c)
 	n := newPartsNic(partsLimits)
 	for i := range cards {
 		g := GID{Index: 3, Addr: [16]byte{10: 0xff, 11: 0xff, 12: 10, 15: byte(i + 1)}, Type: TypeRoCEv2}
@@ -228,7 +224,7 @@ func partsProvider(t failer, cards int) (*Provider, *partsNic) {
 // partsSession is a session as Connect makes it, whose channel queues and sends nothing.
 func partsSession(t failer, p *Provider, peer string, dial bool) *session {
 	c := rdma.Connection{Self: "self", Dial: dial, Session: rdma.SessionID{Peer: peer, Generation: rdma.Generation{Number: 1, Low: 2, High: 3}}}
-	s := newSession(p, c)
+	s := newSession(p)
 	if dial {
 		s.endpoint = &control.Endpoint{Rails: p.rails()}
 		s.rails = len(s.endpoint.Rails)
@@ -241,11 +237,9 @@ func partsSession(t failer, p *Provider, peer string, dial bool) *session {
 		}
 		s.pending = len(s.wanted)
 	}
-	s.context, s.cancel = context.WithCancel(context.Background())
-	s.timeout = time.AfterFunc(time.Hour, func() {})
-	s.channel = newChannel(&net.TCPConn{}, s.id.Generation, dial) // not open: its calls fail
-	p.sessions[peer] = s
-	p.running.Go(s.reap)
+	p.core.AddLocked(s, c, s.interruptLocked)
+	s.channel = newChannel(&net.TCPConn{}, s.ID.Generation, dial) // not open: its calls fail
+	p.core.Running.Go(s.reap)
 	return s
 }
 
@@ -275,17 +269,17 @@ func partsUp(t failer, s *session) {
 	}
 	s.provider.mu.Lock()
 	defer s.provider.mu.Unlock()
-	if s.state != up || len(s.stripes) != len(s.provider.cards) {
-		t.Fatalf("the session is in state %d with %d stripes: %v", s.state, len(s.stripes), s.why)
+	if s.State != provider.Up || len(s.stripes) != len(s.provider.cards) {
+		t.Fatalf("the session is in state %d with %d stripes: %v", s.State, len(s.stripes), s.Why)
 	}
 }
 
 // partsEnd ends a session and waits until nothing of it is left.
 func partsEnd(s *session) {
 	s.provider.mu.Lock()
-	s.leaveLocked(ending, errFenced)
+	s.provider.core.BeginFenceLocked(s.ID)
 	s.provider.mu.Unlock()
-	<-s.done
+	<-s.Done
 }
 
 // partsEvents takes all events.
@@ -294,7 +288,7 @@ func partsEvents(p *Provider) (all []rdma.Event) {
 	cancel()
 	evs := make([]rdma.Event, 256)
 	for {
-		n, err := p.events.Poll(ctx, evs)
+		n, err := p.core.Events.Poll(ctx, evs)
 		if all = append(all, evs[:n]...); err != nil || n == 0 {
 			return all
 		}
@@ -302,7 +296,7 @@ func partsEvents(p *Provider) (all []rdma.Event) {
 }
 
 // partsTold takes the messages that wait for the peer.
-func partsTold(t failer, s *session) (frames []*control.Frame) {
+func partsSent(t failer, s *session) (frames []*control.Frame) {
 	t.Helper()
 	s.channel.mu.Lock()
 	defer s.channel.mu.Unlock()

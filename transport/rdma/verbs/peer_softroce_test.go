@@ -156,7 +156,7 @@ func (g *guest) stopInTheMiddle(peer *process, from rdmatest.Region) []*rdma.Wri
 	g.await("all receives are taken", func() bool {
 		g.p.mu.Lock()
 		defer g.p.mu.Unlock()
-		return !slices.ContainsFunc(g.p.sessions["b"].stripes, func(st *stripe) bool { return st.sent < st.credit })
+		return !slices.ContainsFunc(g.p.core.Sessions["b"].stripes, func(st *stripe) bool { return st.sent < st.credit })
 	})
 	return ws
 }

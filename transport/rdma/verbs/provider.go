@@ -1,17 +1,15 @@
 package verbs
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"net"
-	"strconv"
 	"sync"
 	"sync/atomic"
 
 	"google.golang.org/protobuf/proto"
 
+	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/verbs/control"
 )
@@ -24,30 +22,18 @@ type Provider struct {
 	// Fixed by Listen.
 	config   Config
 	fabric   fabric
-	listener *net.TCPListener
 	endpoint []byte
 	cards    []*card
-	events   *rdma.Events // has its own lock
-	stop     context.Context
-	stopping context.CancelFunc
 	devices  atomic.Int64 // regions that are memory of devices
 
 	mu        sync.Mutex
-	regions   *rdma.Regions
+	core      provider.Table[*session]
 	memory    map[rdma.RegionID]*region
-	fences    *rdma.Fences
-	tags      *rdma.Tags
-	sessions  map[string]*session // by peer, until its fence is complete
-	hung      map[string]int      // sessions with queue pairs that do not go, by peer
+	hung      map[string]int // sessions with queue pairs that do not go, by peer
 	grants    map[rdma.GrantID]*grant
 	slots     slots
-	greeting  map[*net.TCPConn]uint64 // that have not said hello, by the order in which they came
-	accepted  uint64
-	closed    bool
 	closeOnce sync.Once
 	closeErr  error
-
-	running sync.WaitGroup // goroutines that Close waits for
 }
 
 var _ rdma.Provider = (*Provider)(nil)
@@ -59,28 +45,25 @@ func Listen(c Config) (*Provider, error) {
 	if err := c.resolve(); err != nil {
 		return nil, err
 	}
-	p := &Provider{
-		config: c, fabric: c.fabric, events: rdma.NewEvents(), regions: rdma.NewRegions(), memory: map[rdma.RegionID]*region{},
-		fences: rdma.NewFences(), sessions: map[string]*session{}, hung: map[string]int{},
-		grants: map[rdma.GrantID]*grant{}, greeting: map[*net.TCPConn]uint64{},
-	}
-	p.tags = rdma.NewTags(p.fences)
+	p := newProvider(c)
 	if err := p.openCards(); err != nil {
-		return nil, errors.Join(err, p.closeCards())
+		return nil, errors.Join(err, p.Close())
 	}
-	lc := net.ListenConfig{KeepAlive: -1} // tune sets it
-	l, err := lc.Listen(context.Background(), "tcp", c.Bind)
+	l, address, err := provider.ListenTCP(c.Bind, c.AdvertiseHost, c.AdvertisePort)
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("verbs: listen: %w", err), p.closeCards())
+		return nil, errors.Join(p.core.Wrap(err), p.Close())
 	}
-	p.listener = l.(*net.TCPListener)
-	address := net.JoinHostPort(c.AdvertiseHost, strconv.Itoa(cmp.Or(c.AdvertisePort, l.Addr().(*net.TCPAddr).Port)))
 	if p.endpoint, err = proto.Marshal(&control.Endpoint{Address: address, Rails: p.rails()}); err != nil {
-		return nil, errors.Join(err, l.Close(), p.closeCards())
+		return nil, errors.Join(err, l.Close(), p.Close())
 	}
-	p.stop, p.stopping = context.WithCancel(context.Background())
-	p.running.Go(p.accept)
+	p.core.Serve(l, provider.HandshakesMax, p.greet)
 	return p, nil
+}
+
+func newProvider(c Config) *Provider {
+	p := &Provider{config: c, fabric: c.fabric, memory: map[rdma.RegionID]*region{}, hung: map[string]int{}, grants: map[rdma.GrantID]*grant{}}
+	p.core.Init(&p.mu, provider.Options{Name: "verbs", Window: c.WindowWrites, HandshakeTimeout: c.HandshakeTimeout, OpenLocked: p.openLocked})
+	return p
 }
 
 // closeCards closes the devices.
@@ -105,18 +88,18 @@ func (p *Provider) Register(m *rdma.Memory) (rdma.Descriptor, error) {
 	if err := p.begin(); err != nil {
 		return rdma.Descriptor{}, err
 	}
-	defer p.running.Done()
+	defer p.core.Running.Done()
 	r, err := p.registerAll(m)
 	if err != nil {
 		return rdma.Descriptor{}, err
 	}
 	p.mu.Lock()
-	if p.closed {
+	if p.core.Closed {
 		p.mu.Unlock()
 		return rdma.Descriptor{}, errors.Join(rdma.ErrClosed, r.deregister())
 	}
 	defer p.mu.Unlock()
-	r.id = p.regions.Add(m)
+	r.id = p.core.Regions.Add(m)
 	p.memory[r.id] = r
 	if r.back != nil {
 		p.devices.Add(1)
@@ -128,10 +111,10 @@ func (p *Provider) Register(m *rdma.Memory) (rdma.Descriptor, error) {
 func (p *Provider) begin() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.closed {
+	if p.core.Closed {
 		return rdma.ErrClosed
 	}
-	p.running.Add(1)
+	p.core.Running.Add(1)
 	return nil
 }
 
@@ -140,9 +123,9 @@ func (p *Provider) Deregister(id rdma.RegionID) error {
 	if err := p.begin(); err != nil {
 		return err
 	}
-	defer p.running.Done()
+	defer p.core.Running.Done()
 	p.mu.Lock()
-	err := p.regions.Remove(id)
+	err := p.core.Regions.Remove(id)
 	r := p.memory[id]
 	if err == nil {
 		delete(p.memory, id)
@@ -161,29 +144,8 @@ func (p *Provider) Deregister(id rdma.RegionID) error {
 	return errors.Join(append(errs, r.deregister())...) // it takes as long as the pages take to be unpinned
 }
 
-// Fence ends a session. It waits, not here, for its queue pairs to be destroyed.
-func (p *Provider) Fence(id rdma.SessionID) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.fences.End(id)
-	p.tags.Fenced()
-	s := p.sessions[id.Peer]
-	if s == nil || p.closed || !p.fences.Ended(s.id) {
-		p.events.Push(rdma.Fenced{Session: id, Open: p.openLocked(id.Peer)})
-		return
-	}
-	s.leaveLocked(ending, errFenced)
-	p.running.Go(func() {
-		<-s.done
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		p.fences.End(s.id)
-		if p.sessions[s.id.Peer] == s {
-			delete(p.sessions, s.id.Peer)
-		}
-		p.events.Push(rdma.Fenced{Session: id, Open: p.openLocked(id.Peer)})
-	})
-}
+// Fence ends a session. Fenced follows when its queue pairs have been destroyed.
+func (p *Provider) Fence(id rdma.SessionID) { p.core.Fence(id) }
 
 // openLocked is the grants of a peer that queue pairs which do not go keep open.
 func (p *Provider) openLocked(peer string) (open []rdma.OpenGrant) {
@@ -200,7 +162,7 @@ func (p *Provider) openLocked(peer string) (open []rdma.OpenGrant) {
 
 // Poll takes events.
 func (p *Provider) Poll(ctx context.Context, evs []rdma.Event) (int, error) {
-	return p.events.Poll(ctx, evs)
+	return p.core.Events.Poll(ctx, evs)
 }
 
 // Close fences everything and waits until no byte moves. An error says what the devices
@@ -212,17 +174,9 @@ func (p *Provider) Close() error {
 
 func (p *Provider) close() error {
 	p.mu.Lock()
-	p.closed = true
-	p.stopping()
-	errs := []error{p.listener.Close()}
-	for _, s := range p.sessions {
-		s.leaveLocked(ending, errClosed)
-	}
-	for sock := range p.greeting {
-		_ = sock.Close()
-	}
+	errs := []error{p.core.BeginCloseLocked()}
 	p.mu.Unlock()
-	p.running.Wait()
+	p.core.Running.Wait()
 	p.mu.Lock()
 	hung := len(p.hung)
 	p.mu.Unlock()
@@ -234,6 +188,6 @@ func (p *Provider) close() error {
 		}
 		errs = append(errs, p.closeCards())
 	}
-	p.events.Close()
+	p.core.Events.Close()
 	return errors.Join(errs...)
 }

@@ -24,6 +24,10 @@ type region struct {
 	back  []registration // by card, of memory of a device: its beginning, for the card itself to read
 }
 
+func addressOf(m *rdma.Memory) uint64 {
+	return uint64(uintptr(unsafe.Pointer(unsafe.SliceData(m.Bytes()))))
+}
+
 // pieces is how many registrations cover bytes.
 func pieces(bytes, piece uint64) int { return int((bytes + piece - 1) / piece) }
 
@@ -44,7 +48,7 @@ func (p *Provider) registerAll(m *rdma.Memory) (*region, error) {
 		r.back = make([]registration, len(p.cards))
 		w.dmabuf, w.offset, w.addr = int(d.File.Fd()), d.Offset, d.Addr
 	} else {
-		w.addr = uint64(uintptr(unsafe.Pointer(unsafe.SliceData(m.Bytes()))))
+		w.addr = addressOf(m)
 	}
 	r.addr = w.addr
 	n := pieces(r.bytes, r.piece)
@@ -106,9 +110,6 @@ func (p *Provider) registerBack(r *region, c *card, w window) error {
 	}
 	return c.flush([]*region{r})
 }
-
-// frameSpare is what a frame has around a message, and an id that is not known yet.
-const frameSpare = 64
 
 func (r *region) deregister() error {
 	var errs []error

@@ -10,12 +10,8 @@ type slots struct {
 
 type slot struct {
 	grant *grant // nil: free
-	life  uint32
+	epoch uint32
 }
-
-// slotsSpare is how many slots are released after one before it is used again, until
-// there are as many slots as there can be.
-const slotsSpare = 1024
 
 // take gives a grant a number, false when there are too many.
 func (s *slots) take(g *grant) (immediate uint32, ok bool) {
@@ -30,13 +26,13 @@ func (s *slots) take(g *grant) (immediate uint32, ok bool) {
 		s.free = s.free[1:]
 	}
 	s.entries[i].grant = g
-	return s.entries[i].life<<slotBits | i, true
+	return s.entries[i].epoch<<slotBits | i, true
 }
 
 // find is the grant of a number, nil when that life is over.
 func (s *slots) find(immediate uint32) *grant {
-	i, life := immediate&(1<<slotBits-1), immediate>>slotBits
-	if int(i) >= len(s.entries) || s.entries[i].life != life {
+	i, epoch := immediate&(1<<slotBits-1), immediate>>slotBits
+	if int(i) >= len(s.entries) || s.entries[i].epoch != epoch {
 		return nil
 	}
 	return s.entries[i].grant
@@ -46,6 +42,6 @@ func (s *slots) find(immediate uint32) *grant {
 func (s *slots) release(immediate uint32) {
 	i := immediate & (1<<slotBits - 1)
 	x := &s.entries[i]
-	x.grant, x.life = nil, (x.life+1)&(1<<lifeBits-1)
+	x.grant, x.epoch = nil, (x.epoch+1)&(1<<epochBits-1)
 	s.free = append(s.free, i)
 }

@@ -17,7 +17,7 @@ func TestSlotsAreAMap(t *testing.T) {
 			most = rapid.IntRange(1, 5).Draw(t, "slots")
 			s.entries = all
 			for i := range most {
-				s.entries[i] = slot{life: rapid.SampledFrom([]uint32{0, 1, 1<<lifeBits - 2, 1<<lifeBits - 1}).Draw(t, "life")}
+				s.entries[i] = slot{epoch: rapid.SampledFrom([]uint32{0, 1, 1<<epochBits - 2, 1<<epochBits - 1}).Draw(t, "life")}
 				s.free = append(s.free, uint32(i))
 			}
 		}
@@ -102,7 +102,7 @@ func TestNumbersComeAgainLate(t *testing.T) {
 		}
 		s.release(x)
 	}
-	if want := slotsSpare << lifeBits; n < want {
+	if want := slotsSpare << epochBits; n < want {
 		t.Errorf("the number came again after %d, want %d or more", n, want)
 	}
 	if s.find(first) == nil {

@@ -14,7 +14,7 @@ import (
 // unreadable has so many reads of loops fail.
 func unreadable(f *soft, reads *atomic.Int64) {
 	f.retry = time.Millisecond
-	f.fate = func(from *softQueue) fate {
+	f.injected = func(from *softQueue) injected {
 		if from.link.Loop && reads.Add(-1) >= 0 {
 			return noAnswer
 		}
@@ -57,15 +57,15 @@ func TestMemoryThatCannotBeReadBackIsRefused(t *testing.T) {
 }
 
 // gpuWorld has b's memory on a device that sees late what is written, and a grant of it.
-func gpuWorld(t *testing.T, f *soft) *softWorld {
+func gpuWorld(t *testing.T, f *soft) *softPair {
 	f.shy = 100 * time.Millisecond
-	w := newSoftWorld(t, f, 2, 2)
+	w := newSoftPair(t, f, 2, 2)
 	w.toDevice()
 	return w
 }
 
 // toDevice has b's memory on a device, and grants it anew.
-func (w *softWorld) toDevice() {
+func (w *softPair) toDevice() {
 	w.t.Helper()
 	d, err := gpus{w.b}.Register(w.to.Memory)
 	if err != nil {
@@ -123,7 +123,7 @@ func TestArrivalsThatCannotBeReadBackAreNotTold(t *testing.T) {
 func TestAPortOfMemoryOfADeviceGoesDown(t *testing.T) {
 	f := newSoft()
 	f.shy = 20 * time.Millisecond
-	w := newSoftWorld(t, f, 2, 2, func(c *Config) { c.ChunkBytes, c.QueuePairs, c.GoneTimeout = 64<<10, 8, 700*time.Millisecond })
+	w := newSoftPair(t, f, 2, 2, func(c *Config) { c.ChunkBytes, c.QueuePairs, c.GoneTimeout = 64<<10, 8, 700*time.Millisecond })
 	w.toDevice()
 	w.A.MustArrive(w.number, w.all(4)...)
 	f.mu.Lock()
@@ -135,7 +135,7 @@ func TestAPortOfMemoryOfADeviceGoesDown(t *testing.T) {
 	w.to.Fill(0)
 	ws := w.all(16)
 	w.A.Post(w.number, ws...)
-	f.tell("b1", deviceEvent{kind: eventPortDown, port: 1, text: "port error"})
+	f.send("b1", deviceEvent{kind: eventPortDown, port: 1, text: "port error"})
 	for id, c := range w.A.AwaitWrites(ws) {
 		if c.Outcome != rdma.Landed {
 			t.Errorf("write %d is %s: %v", id, c.Outcome, c.Err)
@@ -181,9 +181,9 @@ func TestALostStripeSettlesForEveryGrantOfItsPeer(t *testing.T) {
 	w := gpuWorld(t, f)
 	w.A.MustArrive(w.number, w.all(4)...)
 	w.b.mu.Lock()
-	st, e := w.b.sessions["a"].stripes[0], w.b.grants[w.grant]
-	told := e.told
-	e.told = nil
+	st, e := w.b.core.Sessions["a"].stripes[0], w.b.grants[w.grant]
+	announced := e.announced
+	e.announced = nil
 	w.b.mu.Unlock()
 	place := w.to.Memory.Bytes()[:1]
 	f.mu.Lock()
@@ -195,7 +195,7 @@ func TestALostStripeSettlesForEveryGrantOfItsPeer(t *testing.T) {
 		t.Error("what the stripe wrote is still on its way")
 	}
 	w.b.mu.Lock()
-	e.told = told
+	e.announced = announced
 	w.b.mu.Unlock()
 	w.B.Revoke(w.grant)
 	w.Close()

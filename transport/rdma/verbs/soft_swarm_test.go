@@ -1,8 +1,6 @@
 package verbs
 
 import (
-	"bytes"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -92,10 +90,10 @@ func (s *swarm) play() {
 	s.rates.trouble, s.rates.quiesce, s.rates.revoke, s.rates.fence = pick(0, 0, 80), pick(0, 50), pick(0, 50), pick(0, 200)
 	rates := [...]int{noAnswer: pick(0, 10, 30), isLate: pick(0, 20, 60), flushOnly: pick(0, 5)}
 	fates := rand.New(rand.NewPCG(s.rng.Uint64(), 1))
-	s.f.fate = func(*softQueue) fate {
+	s.f.injected = func(*softQueue) injected {
 		for what, rate := range rates {
 			if fates.IntN(1000) < rate {
-				return fate(what)
+				return injected(what)
 			}
 		}
 		return arrives
@@ -130,7 +128,7 @@ func (s *swarm) play() {
 		s.round()
 	}
 	s.f.mu.Lock()
-	s.f.fate, s.f.onNew = nil, nil
+	s.f.injected, s.f.onNew = nil, nil
 	clear(s.f.cut)
 	s.f.mu.Unlock()
 	s.fence()
@@ -201,8 +199,8 @@ func (s *swarm) trouble() {
 	case 1, 2:
 		s.f.sever(a, b, false)
 	case 3:
-		s.f.tell(victim, deviceEvent{kind: eventPortDown, port: 1, text: "port error"})
-		s.f.tell(victim, deviceEvent{kind: eventPort, port: 1, text: "port active"})
+		s.f.send(victim, deviceEvent{kind: eventPortDown, port: 1, text: "port error"})
+		s.f.send(victim, deviceEvent{kind: eventPort, port: 1, text: "port active"})
 	case 4:
 		if qs := s.f.queuesOf(victim); len(qs) > 0 {
 			s.f.mu.Lock()
@@ -214,212 +212,7 @@ func (s *swarm) trouble() {
 			s.f.mu.Lock()
 			qs[0].mute = true
 			s.f.mu.Unlock()
-			s.f.tell(victim, deviceEvent{kind: eventQueue, queue: qs[0].qpn, text: "completion queue error"})
+			s.f.send(victim, deviceEvent{kind: eventQueue, queue: qs[0].qpn, text: "completion queue error"})
 		}
 	}
-}
-
-// swarmWrite is one write of a round: a page of the source to one of a grant.
-type swarmWrite struct {
-	*rdma.Write
-	grant        int
-	source, page uint64
-}
-
-// round is one grant of pages to each of some rooms, and writes to them.
-func (s *swarm) round() {
-	rng := s.rng
-	perm := rng.Perm(swarmPages)
-	rooms := 1 + rng.IntN(4)
-	grants, pages := make([]rdma.GrantID, rooms), make([][]uint64, rooms)
-	for r := range rooms {
-		n := 1 + rng.IntN(8)
-		var rs []rdma.Range
-		for range n {
-			page := uint64(perm[0])
-			perm = perm[1:]
-			pages[r] = append(pages[r], page)
-			rs = append(rs, rdma.Range{
-				Region: s.to.Region, UnitStride: swarmPage, Bytes: swarmPage, Count: [2]uint32{1, 1}, Runs: []rdma.Run{{First: uint32(page), Count: 1, Step: 1}},
-			})
-		}
-		grants[r] = s.Grant(s.B, rs...)
-	}
-	var ws []swarmWrite
-	source := s.from.Memory.Bytes()
-	for r := range rooms {
-		for _, page := range pages[r] {
-			at := uint64(len(ws))
-			b := source[at*swarmPage:][:swarmPage]
-			for i := range b {
-				b[i] = byte(rng.Uint32())%0x50 + 1 // neither canary nor poison
-			}
-			ws = append(ws, swarmWrite{s.Write(rdma.Tag(r), grants[r], rdmatest.Contiguous(s.from, at*swarmPage, s.to, page*swarmPage, swarmPage)), r, at, page})
-		}
-	}
-	sent := bytes.Clone(source)
-	rng.Shuffle(len(ws), func(i, j int) { ws[i], ws[j] = ws[j], ws[i] })
-
-	var posted []*rdma.Write
-	taken := map[rdma.WriteID]swarmWrite{}
-	for _, x := range ws {
-		if s.happens(s.rates.trouble) {
-			s.trouble()
-		}
-		if s.happens(s.rates.quiesce) {
-			s.a.Quiesce(rdma.Tag(rng.IntN(rooms)))
-		}
-		if s.happens(s.rates.revoke) {
-			s.b.Revoke(grants[rng.IntN(rooms)])
-		}
-		err := s.a.Post(s.A.Session(s.number), []*rdma.Write{x.Write})
-		if errors.Is(err, rdma.ErrNotConnected) {
-			s.up = false
-			break
-		}
-		if err != nil {
-			s.t.Fatal(err)
-		}
-		posted = append(posted, x.Write)
-		taken[x.ID] = x
-	}
-	if s.happens(s.rates.fence) {
-		s.b.Fence(s.B.Session(s.number))
-		s.up = false
-	}
-	// The receiver takes its pages back before the sender has ended, or after.
-	visible := make([][]byte, swarmPages) // what a page held when its grant was closed
-	takeBack := func() {
-		for r := range rooms {
-			s.close(grants[r])
-			for _, page := range pages[r] {
-				b := s.to.Memory.Bytes()[page*swarmPage:][:swarmPage]
-				visible[page] = bytes.Clone(b)
-				if bytes.IndexByte(b, swarmPoison) >= 0 {
-					s.t.Errorf("page %d has what its source held after the write had ended", page)
-				}
-				for i := range b {
-					b[i] = swarmCanary
-				}
-			}
-		}
-	}
-	early := s.happens(500)
-	if early {
-		time.Sleep(time.Duration(rng.IntN(15)) * time.Millisecond)
-		takeBack()
-	}
-	landed, owed := make([][]swarmWrite, rooms), make([]map[uint32]uint64, rooms)
-	for r := range rooms {
-		owed[r] = map[uint32]uint64{}
-	}
-	for id, c := range s.A.AwaitWrites(posted) {
-		x := taken[id]
-		b := source[x.source*swarmPage:][:swarmPage]
-		if c.Outcome == rdma.Unknown {
-			continue // the device may read it until the fence
-		}
-		for i := range b { // it is given back
-			b[i] = swarmPoison
-		}
-		if c.Outcome == rdma.Landed {
-			landed[x.grant] = append(landed[x.grant], x)
-			for _, a := range c.Arrivals {
-				owed[x.grant][a.Stripe] += a.Count
-			}
-		}
-	}
-	right := func(x swarmWrite, got []byte) {
-		if !bytes.Equal(got, sent[x.source*swarmPage:][:swarmPage]) {
-			s.t.Errorf("page %d is not what was sent by write %d, which has landed", x.page, x.ID)
-		}
-	}
-	if !early {
-		for r := range rooms { // of those that have landed as a whole it is known when it is visible
-			if len(landed[r]) == len(pages[r]) && s.arrived(grants[r], owed[r]) {
-				for _, x := range landed[r] {
-					right(x, s.to.Memory.Bytes()[x.page*swarmPage:][:swarmPage])
-				}
-			}
-		}
-		takeBack()
-	}
-	for r := range rooms {
-		for _, x := range landed[r] {
-			right(x, visible[x.page])
-		}
-	}
-	for _, n := range []*rdmatest.Node{s.A, s.B} {
-		for _, ev := range n.Seen() {
-			if d, ok := ev.(rdma.Disconnected); ok && d.Session == n.Session(s.number) {
-				s.up = false
-			}
-		}
-	}
-	time.Sleep(s.f.retry * 8) // what is late comes now
-	if !s.up {
-		s.fence()
-	}
-	for i, b := range s.to.Memory.Bytes() {
-		if b != swarmCanary {
-			s.t.Fatalf("byte %d, of page %d, was written after its grant was closed", i, i/swarmPage)
-		}
-	}
-}
-
-// happens draws: of a thousand times, so many.
-func (s *swarm) happens(rate int) bool { return s.rng.IntN(1000) < rate }
-
-// close revokes a grant and waits until it is closed: if its session goes meanwhile, a
-// fence does that.
-func (s *swarm) close(g rdma.GrantID) {
-	s.b.Revoke(g)
-	s.B.Await("closed, or disconnected", func(evs []rdma.Event) bool {
-		for _, ev := range evs {
-			if d, ok := ev.(rdma.Disconnected); ok && d.Session == s.B.Session(s.number) {
-				return true
-			}
-		}
-		return revoked(evs, g, true) > 0
-	})
-	if revoked(s.B.Seen(), g, true) == 0 {
-		s.fence()
-		s.B.Await("closed", func(evs []rdma.Event) bool { return revoked(evs, g, true) > 0 })
-	}
-	closed := false
-	for _, ev := range s.B.Seen() {
-		closed = closed || ev == (rdma.Revoked{Grant: g, Closed: true})
-		if a, ok := ev.(rdma.Arrived); ok && a.Grant == g && closed {
-			s.t.Errorf("an arrival was told after grant %s was closed", g)
-		}
-	}
-}
-
-// arrived waits until the receiver was told of all that is owed under a grant, and
-// reports that: not if its session goes, or the grant is closed, before.
-func (s *swarm) arrived(g rdma.GrantID, owed map[uint32]uint64) bool {
-	all := true
-	s.B.Await("arrivals, or the end", func(evs []rdma.Event) bool {
-		got := map[uint32]uint64{}
-		for _, ev := range evs {
-			switch ev := ev.(type) {
-			case rdma.Arrived:
-				if ev.Grant == g {
-					got[ev.Stripe] += ev.Count
-				}
-			case rdma.Disconnected:
-				all = all && ev.Session != s.B.Session(s.number)
-			case rdma.Fenced:
-				all = all && ev.Session != s.B.Session(s.number)
-			case rdma.Revoked:
-				all = all && ev.Grant != g
-			}
-		}
-		done := true
-		for stripe, n := range owed {
-			done = done && got[stripe] >= n
-		}
-		return done || !all
-	})
-	return all
 }

@@ -83,7 +83,7 @@ func (s Status) Blame() Blame {
 // everywhere reports whether any other stripe would do as badly. A local queue pair
 // operation error that is of this program fails on the others, too, and soon there is
 // none; but soft-RoCE says the same of a packet that cannot leave when a link goes.
-func (s Status) everywhere() bool {
+func (s Status) fatal() bool {
 	b := s.Blame()
 	return (b == Mine || b == Peer) && s != statusQueuePair
 }
@@ -93,7 +93,6 @@ func (s Status) everywhere() bool {
 type completion struct {
 	ID     uint64
 	Status Status
-	QP     uint32
 	Vendor uint32
 	Imm    uint32
 	HasImm bool // it is the arrival of a write of the peer

@@ -27,7 +27,7 @@ func TestBlame(t *testing.T) {
 // a fault of this side.
 func TestStatusesThatEndTheSession(t *testing.T) {
 	for status, want := range map[Status]bool{0: false, 1: true, 2: false, 4: true, 5: false, 9: true, 10: true, 12: false, 24: false} {
-		if got := status.everywhere(); got != want {
+		if got := status.fatal(); got != want {
 			t.Errorf("%s: got %v, want %v", status, got, want)
 		}
 	}

@@ -9,8 +9,7 @@ import (
 	"syscall"
 	"time"
 
-	"unsafe"
-
+	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/verbs/control"
 )
@@ -54,26 +53,26 @@ type stripe struct {
 	flushed  uint64 // receives that came back without an arrival
 
 	// Guarded by provider.mu.
-	link     *link
-	joined   bool // it has left the first state: the peer's packets are taken
-	live     bool
-	started  bool // it has a poster and a reaper
-	ending   bool
-	peerGone bool   // the peer's end is destroyed
-	peerHas  uint64 // arrivals that the peer has counted, once that is so
-	landed   uint64 // chunks of this side
-	why      error
-	lost     time.Time
-	offered  time.Time
-	chunks   []*chunk  // on the way, oldest first
-	onWay    uint64    // bytes of them
-	moved    time.Time // when the oldest became that
-	used     int       // requests that wait for their completion
-	sent     uint64    // arrivals that this side has sent
-	credit   uint64    // receives that the peer has posted
-	ids      uint64
-	full     bool  // the device says so; until something completes
-	want     *want // of who dials
+	link          *link
+	joined        bool // it has left the first state: the peer's packets are taken
+	live          bool
+	started       bool // it has a poster and a reaper
+	ending        bool
+	peerGone      bool   // the peer's end is destroyed
+	peerHas       uint64 // arrivals that the peer has counted, once that is so
+	landed        uint64 // chunks of this side
+	why           error
+	lost          time.Time
+	offered       time.Time
+	chunks        []*chunk  // on the way, oldest first
+	inFlightBytes uint64    // bytes of them
+	moved         time.Time // when the oldest became that
+	used          int       // requests that wait for their completion
+	sent          uint64    // arrivals that this side has sent
+	credit        uint64    // receives that the peer has posted
+	ids           uint64
+	full          bool  // the device says so; until something completes
+	want          *want // of who dials
 }
 
 // newStripe makes an end of a stripe. The device may refuse the size: it is asked for
@@ -113,14 +112,12 @@ func (s *session) newStripe(number uint32, c *card, rail int) (*stripe, error) {
 	records := (st.size.Receives + st.size.Sends) * recordBytes
 	var err error
 	if st.records, err = rdma.NewMemory("verbs-records", uint64(records)); err == nil {
-		st.registered, err = c.nic.register(window{addr: st.recordsAddr(), bytes: uint64(records), dmabuf: -1}, access{remote: true})
+		st.registered, err = c.nic.register(window{addr: addressOf(st.records), bytes: uint64(records), dmabuf: -1}, access{remote: true})
+	}
+	if err == nil && st.size.Sends < st.size.Chain {
+		err = fmt.Errorf("verbs: a queue pair of %s holds %d requests, want at least %d: one with data and one that tells", c.name(), st.size.Sends, st.size.Chain)
 	}
 	if err != nil {
-		st.discard(err)
-		return nil, err
-	}
-	if st.size.Sends < st.size.Chain {
-		err := fmt.Errorf("verbs: a queue pair of %s holds %d requests, want at least %d: one with data and one that tells", c.name(), st.size.Sends, st.size.Chain)
 		st.discard(err)
 		return nil, err
 	}
@@ -170,17 +167,13 @@ func (st *stripe) describe() *control.QueuePair {
 	_, ringKey := st.registered.keys()
 	return &control.QueuePair{
 		Number: st.queue.number(), Psn: st.psn, Lid: uint32(st.card.choice.Port.LID), Gid: slices.Clone(st.gid.Addr[:]), Mtu: uint32(st.mtu),
-		Receives: uint32(st.size.Receives), Ring: st.recordsAddr(), RingKey: ringKey,
+		Receives: uint32(st.size.Receives), Ring: addressOf(st.records), RingKey: ringKey,
 		GlobalHeader: true, // some ports of InfiniBand take nothing without, such as virtual functions; all take it
 	}
 }
 
-func (st *stripe) recordsAddr() uint64 {
-	return uint64(uintptr(unsafe.Pointer(unsafe.SliceData(st.records.Bytes()))))
-}
-
 // meet checks what the peer tells of its end, and keeps it.
-func (st *stripe) meet(q *control.QueuePair) (*link, error) {
+func (st *stripe) linkTo(q *control.QueuePair) (*link, error) {
 	switch {
 	case len(q.GetGid()) != 16, q.GetNumber() > 0xffffff, q.GetPsn() > 0xffffff, q.GetLid() > 0xffff:
 		return nil, fmt.Errorf("stripe %d: the peer's queue pair is malformed: number %#x, PSN %#x, LID %#x, a GID of %d bytes",
@@ -226,8 +219,8 @@ func routeHint(err error) string {
 func (st *stripe) startLocked() error {
 	s, now := st.session, &st.card.choice.GID
 	switch {
-	case s.state > up:
-		return s.why
+	case s.EndedLocked():
+		return s.Why
 	case st.card.down != "":
 		return fmt.Errorf("%s went down meanwhile: %s", st.card.name(), st.card.down)
 	case st.gid.Index != now.Index || st.gid.Addr != now.Addr:
@@ -241,7 +234,7 @@ func (st *stripe) startLocked() error {
 }
 
 // strikeLocked loses the stripe.
-func (st *stripe) strikeLocked(why error) {
+func (st *stripe) abortLocked(why error) {
 	if st.ending {
 		return
 	}
@@ -254,13 +247,6 @@ func (st *stripe) strikeLocked(why error) {
 // wakeLocked tells the posters of a session that there may be something to do.
 func (s *session) wakeLocked() {
 	for _, st := range s.stripes {
-		st.wakeUp()
-	}
-}
-
-func (st *stripe) wakeUp() {
-	select {
-	case st.wakes <- struct{}{}:
-	default:
+		provider.Wake(st.wakes)
 	}
 }

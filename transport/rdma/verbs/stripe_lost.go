@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"kvferry/internal/provider"
 	"kvferry/transport/rdma/verbs/control"
 )
 
@@ -13,58 +14,58 @@ import (
 func (st *stripe) goneLocked() {
 	s := st.session
 	s.stripes = slices.DeleteFunc(s.stripes, func(x *stripe) bool { return x == st })
-	if s.state > up {
+	if s.EndedLocked() {
 		return
 	}
 	now := time.Now()
 	if st.want != nil && st.want.stripe == st {
-		st.want.putOffLocked(now)
+		st.want.backOffLocked(now)
 	}
 	if st.started {
-		s.provider.config.Log(Warn, fmt.Sprintf("session with %s: stripe %d by %s is lost: %v", s.id.Peer, st.number, st.card.name(), st.why))
+		s.provider.config.Log(Warn, fmt.Sprintf("session with %s: stripe %d by %s is lost: %v", s.ID.Peer, st.number, st.card.name(), st.why))
 	}
-	s.tellLocked(&control.Frame{Body: &control.Frame_Gone{Gone: &control.Gone{Stripe: st.number, Reason: st.why.Error(), Arrived: st.arrived}}})
-	x := &limbo{since: now, why: st.why, landed: st.landed}
+	s.sendLocked(&control.Frame{Body: &control.Frame_Gone{Gone: &control.Gone{Stripe: st.number, Reason: st.why.Error(), Arrived: st.arrived}}})
+	x := &unconfirmed{since: now, why: st.why, landed: st.landed}
 	for _, c := range st.chunks {
 		c.write.inFlight--
 		c.write.lost++
 		x.chunks = append(x.chunks, *c)
 	}
 	if st.started { // else the peer may have no end of it
-		s.limbo[st.number] = x
+		s.unconfirmed[st.number] = x
 	}
 	if st.peerGone {
-		s.backLocked(st.number, st.peerHas)
+		s.retryChunksLocked(st.number, st.peerHas)
 	}
 	for _, c := range x.chunks {
 		s.settleLocked(c.write) // one that was stopped does not wait
 	}
-	s.lastLocked(st.why)
+	s.failIfNoStripeLocked(st.why)
 }
 
 // lastLocked ends a session that has no stripe, and waits for none.
-func (s *session) lastLocked(why error) {
-	if s.state == up && s.pending == 0 && !slices.ContainsFunc(s.stripes, func(x *stripe) bool { return !x.ending }) {
-		s.leaveLocked(down, fmt.Errorf("its last stripe was lost: %w", why))
+func (s *session) failIfNoStripeLocked(why error) {
+	if s.State == provider.Up && s.pending == 0 && !slices.ContainsFunc(s.stripes, func(x *stripe) bool { return !x.ending }) {
+		s.FailLocked(fmt.Errorf("its last stripe was lost: %w", why))
 	}
 }
 
 // backLocked: neither end of a stripe is there any more, so what was unknown on it is
 // not: it goes again, by another. What has landed and the peer's device did not tell of is
 // never told of: the session ends, and the fence has the writers write again.
-func (s *session) backLocked(stripe uint32, arrived uint64) {
-	x := s.limbo[stripe]
+func (s *session) retryChunksLocked(stripe uint32, arrived uint64) {
+	x := s.unconfirmed[stripe]
 	if x == nil {
 		return
 	}
-	delete(s.limbo, stripe)
+	delete(s.unconfirmed, stripe)
 	if arrived < x.landed {
-		s.leaveLocked(down, fmt.Errorf("verbs: the peer was told of %d arrivals of %d that have landed on a stripe that is lost: %w", arrived, x.landed, x.why))
+		s.FailLocked(fmt.Errorf("verbs: the peer was told of %d arrivals of %d that have landed on a stripe that is lost: %w", arrived, x.landed, x.why))
 		return
 	}
 	for _, c := range x.chunks {
 		c.write.lost--
-		s.againLocked(&c)
+		s.requeueLocked(&c)
 		if t := c.write.target; t.revoked {
 			s.closeLocked(t)
 		}
@@ -73,7 +74,7 @@ func (s *session) backLocked(stripe uint32, arrived uint64) {
 }
 
 // againLocked gives a write a chunk back.
-func (s *session) againLocked(c *chunk) {
+func (s *session) requeueLocked(c *chunk) {
 	w := c.write
 	if s.live[w.sequence] != w {
 		return // it has completed

@@ -19,7 +19,7 @@ func (st *stripe) takeLocked(w *write, part span) *chunk {
 	binary.LittleEndian.PutUint64(record[0:], part.bytes)
 	binary.LittleEndian.PutUint64(record[8:], st.sent+1) // never 0, which entries are at first
 	x := &st.chain
-	x.pieces = append(x.pieces, piece{st.recordsAddr() + own, recordBytes, local})
+	x.pieces = append(x.pieces, piece{addressOf(st.records) + own, recordBytes, local})
 	x.rows = append(x.rows, row{
 		pieces: x.pieces[len(x.pieces)-1:], remote: st.ring + st.sent%st.ringSize*recordBytes, rkey: st.ringKey,
 	})
@@ -30,7 +30,7 @@ func (st *stripe) takeLocked(w *write, part span) *chunk {
 		st.moved = time.Now()
 	}
 	st.used += c.requests
-	st.onWay += part.bytes
+	st.inFlightBytes += part.bytes
 	st.chunks = append(st.chunks, c)
 	return c
 }
@@ -88,16 +88,16 @@ func (st *stripe) notPosted(c *chunk, n int, err error) {
 	if n > 0 {
 		st.short = c
 	}
-	st.strikeLocked(fmt.Errorf("%w: %d requests of a chain were posted, and not its end", err, n))
+	st.abortLocked(fmt.Errorf("%w: %d requests of a chain were posted, and not its end", err, n))
 }
 
 // untakeLocked takes back the newest chunk.
 func (st *stripe) untakeLocked(c *chunk) {
 	st.chunks = st.chunks[:len(st.chunks)-1]
 	st.used -= c.requests
-	st.onWay -= c.span.bytes
+	st.inFlightBytes -= c.span.bytes
 	st.sent--
 	st.full = true // until something completes
 	c.write.inFlight--
-	st.againLocked(c)
+	st.requeueLocked(c)
 }

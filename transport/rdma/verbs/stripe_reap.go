@@ -1,19 +1,21 @@
 package verbs
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"slices"
 	"time"
 
+	"kvferry/internal/provider"
 	"kvferry/transport/rdma/verbs/control"
 )
 
-func (st *stripe) strike(why error) {
+func (st *stripe) abort(why error) {
 	st.provider.mu.Lock()
 	defer st.provider.mu.Unlock()
-	st.strikeLocked(why)
+	st.abortLocked(why)
 }
 
 // reap takes what completes, until the stripe is lost and drained; then it destroys it.
@@ -27,7 +29,7 @@ func (st *stripe) reap() {
 			idle = time.Now()
 		}
 		if err != nil {
-			st.strike(err)
+			st.abort(err)
 		}
 		if st.isDying() {
 			break
@@ -36,7 +38,7 @@ func (st *stripe) reap() {
 			continue
 		}
 		if err := st.queue.arm(); err != nil {
-			st.strike(err)
+			st.abort(err)
 			continue
 		}
 		// What came before it was armed ends no wait.
@@ -50,7 +52,7 @@ func (st *stripe) reap() {
 			err = st.queue.wait()
 		}
 		if err != nil {
-			st.strike(err)
+			st.abort(err)
 		}
 	}
 	st.drain(done)
@@ -80,22 +82,14 @@ func (st *stripe) drain(done []completion) {
 			continue
 		}
 		st.provider.mu.Lock()
-		left := len(st.chunks)
-		for _, c := range st.chunks {
-			if c.requests == 0 { // its last request has come back
-				left--
-			}
-		}
+		pending := slices.ContainsFunc(st.chunks, func(c *chunk) bool { return c.requests > 0 })
 		st.provider.mu.Unlock()
-		if left == 0 && st.refilled == st.arrived+st.flushed {
+		if !pending && st.refilled == st.arrived+st.flushed {
 			return
 		}
 		time.Sleep(drainPause)
 	}
 }
-
-// drainPause is how long drain rests between polls.
-const drainPause = 200 * time.Microsecond
 
 // destroy ends the stripe. What the device refuses is asked for again: until it agrees
 // the memory stays registered, and the session says that the stripe hangs.
@@ -146,12 +140,6 @@ func (st *stripe) use(call func() error) error {
 	return call()
 }
 
-// destroyPause is how long destroy rests at first, destroyPauseMost later.
-const (
-	destroyPause     = 10 * time.Millisecond
-	destroyPauseMost = time.Second
-)
-
 // reads reports whether the device may still read a source of the write.
 func (st *stripe) reads(w *write) bool {
 	return slices.ContainsFunc(st.chunks, func(c *chunk) bool { return c.write == w && c.requests > 0 })
@@ -160,7 +148,7 @@ func (st *stripe) reads(w *write) bool {
 // take accounts for completions. An error is the stripe's end, or the session's.
 func (st *stripe) take(done []completion) error {
 	p := st.provider
-	unseen := st.reveal(done)
+	unseen := st.flushArrivals(done)
 	var failed error
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -172,18 +160,12 @@ func (st *stripe) take(done []completion) error {
 			st.flushed++
 			failed = unseen
 		case c.arrival():
-			if err := st.arrivalLocked(c.Imm); err != nil && failed == nil {
-				failed = err
-			}
+			failed = cmp.Or(failed, st.arrivalLocked(c.Imm))
 		case c.ID == receiveID:
 			st.flushed++
-			if failed == nil {
-				failed = st.failure(c)
-			}
+			failed = cmp.Or(failed, st.failure(c))
 		case c.Status == statusSuccess:
-			if err := st.completedLocked(c.ID); err != nil && failed == nil {
-				failed = err
-			}
+			failed = cmp.Or(failed, st.completedLocked(c.ID))
 			ended = true
 		default:
 			st.failedLocked(c.ID)
@@ -194,14 +176,14 @@ func (st *stripe) take(done []completion) error {
 		}
 	}
 	if ended {
-		st.wakeUp()
+		provider.Wake(st.wakes)
 	}
 	if failed == nil || st.ending {
 		return nil
 	}
 	var q *QueueError
-	if errors.As(failed, &q) && q.Status.everywhere() {
-		st.leaveLocked(down, failed) // no other stripe would do better
+	if errors.As(failed, &q) && q.Status.fatal() {
+		st.FailLocked(failed) // no other stripe would do better
 		return nil
 	}
 	return failed
@@ -221,7 +203,7 @@ func (st *stripe) completedLocked(id uint64) error {
 	st.chunks = st.chunks[1:]
 	st.moved = time.Now()
 	st.used -= c.requests
-	st.onWay -= c.span.bytes
+	st.inFlightBytes -= c.span.bytes
 	st.full = false
 	st.landed++
 	st.endChunkLocked(c, st.number)
@@ -252,6 +234,6 @@ func (st *stripe) arrivalLocked(immediate uint32) error {
 	}
 	n, err := st.queue.receive(int(st.arrived + uint64(st.size.Receives) - st.refilled))
 	st.refilled += uint64(n)
-	st.tellLocked(&control.Frame{Body: &control.Frame_Credits{Credits: &control.Credits{Stripe: st.number, Posted: st.refilled}}})
+	st.sendLocked(&control.Frame{Body: &control.Frame_Credits{Credits: &control.Credits{Stripe: st.number, Posted: st.refilled}}})
 	return err
 }

@@ -9,6 +9,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"kvferry/internal/provider"
 	"kvferry/transport/rdma/verbs/control"
 )
 
@@ -74,7 +75,7 @@ func TestQueuePairsThatAreRefused(t *testing.T) {
 			n := newPartsNic(c.limits)
 			n.refuse = c.refuse
 			p.cards[0].nic, p.cards[0].limits = n, c.limits
-			st, err := (&session{provider: p, state: down}).newStripe(1, p.cards[0], 0)
+			st, err := (&session{provider: p, Session: provider.Session{State: provider.Down}}).newStripe(1, p.cards[0], 0)
 			if !slices.Equal(n.asked, c.asked) {
 				t.Errorf("it was asked for %v, want %v", n.asked, c.asked)
 			}
@@ -86,7 +87,7 @@ func TestQueuePairsThatAreRefused(t *testing.T) {
 				if st.size != last || cap(st.chain.rows) < last.Chain || cap(st.chain.pieces) < last.Chain*last.Pieces {
 					t.Errorf("got %+v with room for %d rows and %d pieces, want %+v", st.size, cap(st.chain.rows), cap(st.chain.pieces), last)
 				}
-				if w := n.wins; len(w) != 1 || w[0].bytes != uint64(last.Sends+last.Receives)*recordBytes || w[0].addr != st.recordsAddr() || w[0].dmabuf != -1 {
+				if w := n.wins; len(w) != 1 || w[0].bytes != uint64(last.Sends+last.Receives)*recordBytes || w[0].addr != addressOf(st.records) || w[0].dmabuf != -1 {
 					t.Errorf("records are registered as %+v", w)
 				}
 				endOf(st)
@@ -101,14 +102,14 @@ func TestQueuePairsThatAreRefused(t *testing.T) {
 func TestStripesThatCannotBeMade(t *testing.T) {
 	p, n := partsProvider(t, 1)
 	p.cards[0].down = "port error"
-	if _, err := (&session{provider: p, state: down}).newStripe(1, p.cards[0], 0); err == nil || err.Error() != "fake_0:1 is down: port error" || len(n.asked) != 0 {
+	if _, err := (&session{provider: p, Session: provider.Session{State: provider.Down}}).newStripe(1, p.cards[0], 0); err == nil || err.Error() != "fake_0:1 is down: port error" || len(n.asked) != 0 {
 		t.Errorf("got error %v after %v", err, n.asked)
 	}
 	p.cards[0].down = ""
 	n.wins = make([]window, 2) // it has no memory for more
 	p.cards[0].nic = failingNic{n}
 	var failed *MemoryError
-	if _, err := (&session{provider: p, state: down}).newStripe(1, p.cards[0], 0); !errors.As(err, &failed) {
+	if _, err := (&session{provider: p, Session: provider.Session{State: provider.Down}}).newStripe(1, p.cards[0], 0); !errors.As(err, &failed) {
 		t.Errorf("got error %v", err)
 	}
 	eventually(t, "nothing is left", func() bool { n.mu.Lock(); defer n.mu.Unlock(); return n.live == 0 && n.known == 0 })
@@ -118,7 +119,7 @@ func TestStripesThatCannotBeMade(t *testing.T) {
 func TestMeet(t *testing.T) {
 	p, n := partsProvider(t, 1)
 	p.config.TrafficClass, p.config.ServiceLevel = 104, 3
-	st, err := (&session{provider: p, state: down}).newStripe(7, p.cards[0], 0)
+	st, err := (&session{provider: p, Session: provider.Session{State: provider.Down}}).newStripe(7, p.cards[0], 0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -126,7 +127,7 @@ func TestMeet(t *testing.T) {
 	good := func() *control.QueuePair {
 		return &control.QueuePair{Number: 0xffffff, Psn: 0xfffffe, Lid: 0xffff, Gid: idOf(9), Mtu: 2048, Receives: 17, Ring: 1 << 50, RingKey: 6}
 	}
-	got, err := st.meet(good())
+	got, err := st.linkTo(good())
 	want := link{
 		Port: 1, Local: st.gid, Remote: [16]byte{9}, RemoteLID: 0xffff, Global: true, MTU: 2048, RemoteNumber: 0xffffff, LocalPSN: st.psn,
 		RemotePSN: 0xfffffe, Timeout: 14, Retries: 6, RNRRetries: 6, TrafficClass: 104, ServiceLevel: 3,
@@ -136,7 +137,7 @@ func TestMeet(t *testing.T) {
 	}
 	large := good()
 	large.Mtu, st.mtu = 4096, 1024
-	if got, err := st.meet(large); err != nil || got.MTU != 1024 {
+	if got, err := st.linkTo(large); err != nil || got.MTU != 1024 {
 		t.Errorf("got %+v, error %v", got, err)
 	}
 	for _, c := range []struct {
@@ -155,11 +156,11 @@ func TestMeet(t *testing.T) {
 	} {
 		q := good()
 		c.change(q)
-		if got, err := st.meet(q); err == nil || !strings.Contains(err.Error(), c.want) {
+		if got, err := st.linkTo(q); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("got %+v, error %v; want %q", got, err, c.want)
 		}
 	}
-	if _, err := st.meet(nil); err == nil || !strings.Contains(err.Error(), "is malformed") {
+	if _, err := st.linkTo(nil); err == nil || !strings.Contains(err.Error(), "is malformed") {
 		t.Errorf("of none: got error %v", err)
 	}
 	if n.live != 1 {
@@ -169,7 +170,7 @@ func TestMeet(t *testing.T) {
 
 // endOf ends a stripe that nothing runs of, and waits until it has.
 func endOf(st *stripe) {
-	st.discard(errClosed)
+	st.discard(provider.ErrClosed)
 	<-st.ended
 }
 
@@ -187,11 +188,11 @@ func TestGlobalHeaders(t *testing.T) {
 		if !st.describe().GetGlobalHeader() {
 			t.Error("the peer is not told that this end takes global headers")
 		}
-		l, err := st.meet(&control.QueuePair{Number: 9, Gid: make([]byte, 16), Mtu: 4096, Receives: 16, GlobalHeader: c.peer})
+		l, err := st.linkTo(&control.QueuePair{Number: 9, Gid: make([]byte, 16), Mtu: 4096, Receives: 16, GlobalHeader: c.peer})
 		if err != nil || l.Global != c.want {
 			t.Errorf("%+v: got %+v, error %v", c, l, err)
 		}
-		st.discard(errFenced)
+		st.discard(provider.ErrFenced)
 		partsEnd(s)
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/verbs/control"
 )
@@ -30,7 +31,7 @@ type write struct {
 
 // span is a part of a write: so many bytes from the cursor on.
 type span struct {
-	at    cursor
+	at    provider.Cursor
 	bytes uint64
 }
 
@@ -53,7 +54,7 @@ type chunk struct {
 }
 
 // limbo is what was unknown on a stripe whose own end is destroyed, and the peer's not.
-type limbo struct {
+type unconfirmed struct {
 	chunks []chunk
 	landed uint64 // chunks that the peer has to have counted
 	since  time.Time
@@ -64,23 +65,11 @@ type limbo struct {
 func (p *Provider) Post(id rdma.SessionID, ws []*rdma.Write) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	s := p.sessions[id.Peer]
-	if s == nil || s.id != id || s.state != up {
-		return rdma.ErrNotConnected
-	}
-	if len(ws) > p.config.WindowWrites {
-		return &rdma.RangeError{Field: "writes", Got: uint64(len(ws)), Want: uint64(p.config.WindowWrites), Text: "the window never takes so many at once"}
-	}
-	if err := rdma.CheckWrites(ws, p.regions.Length); err != nil {
+	s, err := p.core.PostLocked(id, ws)
+	if err != nil {
 		return err
 	}
-	if s.accepted+len(ws) > p.config.WindowWrites {
-		return rdma.ErrFull
-	}
-	s.accepted += len(ws)
 	for _, x := range ws {
-		p.regions.UseSources(x, 1)
-		p.tags.Posted(x.Tag)
 		s.newest++
 		w := &write{Write: x, sequence: s.newest, local: p.allCards(), sources: make([]*region, len(x.Copies))}
 		for i := range x.Copies {
@@ -97,7 +86,7 @@ func (p *Provider) Post(id rdma.SessionID, ws []*rdma.Write) error {
 			continue
 		}
 		if s.asked[x.Grant] == nil {
-			s.tellLocked(&control.Frame{Body: &control.Frame_Ask{Ask: &control.Ask{Id: x.Grant[:]}}})
+			s.sendLocked(&control.Frame{Body: &control.Frame_Ask{Ask: &control.Ask{Id: x.Grant[:]}}})
 		}
 		s.asked[x.Grant] = append(s.asked[x.Grant], w)
 	}
@@ -147,7 +136,7 @@ func (s *session) targetLocked(w *write, t *target) {
 
 // refuseLocked ends a write of which nothing was posted.
 func (s *session) refuseLocked(w *write, reason uint32, why error) {
-	s.tellLocked(&control.Frame{Body: &control.Frame_Refused{Refused: &control.Refused{Reason: reason}}})
+	s.sendLocked(&control.Frame{Body: &control.Frame_Refused{Refused: &control.Refused{Reason: reason}}})
 	s.completeLocked(w, rdma.Refused, why)
 }
 
@@ -179,7 +168,7 @@ func (s *session) mayCarry(st *stripe, w *write) bool {
 // cutLocked cuts the next chunk for a stripe into its chain, nil when there is none or
 // the stripe has no room.
 func (s *session) cutLocked(st *stripe) *chunk {
-	if !st.live || st.ending || st.full || s.state != up || st.sent == st.credit || st.size.Sends-st.used < st.size.Chain || st.onWay >= stripeWindow {
+	if !st.live || st.ending || st.full || s.State != provider.Up || st.sent == st.credit || st.size.Sends-st.used < st.size.Chain || st.inFlightBytes >= stripeWindow {
 		return nil
 	}
 	for range s.queue.Len() { // each tag at least once
@@ -234,7 +223,7 @@ func (s *session) endChunkLocked(c *chunk, stripe uint32) {
 
 // settleLocked completes a write when nothing of it is on the way, or will be.
 func (s *session) settleLocked(w *write) {
-	if w.inFlight > 0 || s.live[w.sequence] != w || s.state > up { // then completeRestLocked does it
+	if w.inFlight > 0 || s.live[w.sequence] != w || s.EndedLocked() { // then completeRestLocked does it
 		return
 	}
 	switch {
@@ -253,20 +242,9 @@ func (s *session) settleLocked(w *write) {
 
 // completeLocked tells how a write ended. Nothing reads its source any more.
 func (s *session) completeLocked(w *write, o rdma.Outcome, why error) {
-	p := s.provider
 	delete(s.live, w.sequence)
 	w.spans = nil
-	p.regions.UseSources(w.Write, -1)
-	s.accepted--
-	ev := rdma.Completed{Session: s.id, ID: w.ID, Tag: w.Tag, Outcome: o, Err: why, Bytes: w.Bytes()}
-	if o == rdma.Landed || o == rdma.Unknown {
-		ev.Arrivals = w.landed
-	}
-	p.events.Push(ev)
-	due, quiesced := p.tags.Completed(w.Tag, s.id, o)
-	for range due {
-		p.events.Push(quiesced)
-	}
+	s.CompleteLocked(w.Write, o, why, w.landed)
 	if t := w.target; t != nil {
 		t.writes--
 		s.closeLocked(t)
@@ -278,7 +256,7 @@ func (s *session) closeLocked(t *target) {
 	if !t.revoked || t.writes > 0 || s.grants[t.id] != t {
 		return
 	}
-	for _, x := range s.limbo {
+	for _, x := range s.unconfirmed {
 		if slices.ContainsFunc(x.chunks, func(c chunk) bool { return c.write.target == t }) {
 			return // the peer's end of that stripe may still place it
 		}
@@ -288,7 +266,7 @@ func (s *session) closeLocked(t *target) {
 	for stripe, n := range t.landed { // a set: the order is nobody's
 		w.Arrivals = append(w.Arrivals, &control.Arrivals{Stripe: stripe, Count: n})
 	}
-	s.tellLocked(&control.Frame{Body: &control.Frame_Closed{Closed: w}})
+	s.sendLocked(&control.Frame{Body: &control.Frame_Closed{Closed: w}})
 }
 
 // Quiesce ends every write under a tag: what no chunk has is not cut any more, and the
@@ -296,18 +274,16 @@ func (s *session) closeLocked(t *target) {
 func (p *Provider) Quiesce(tag rdma.Tag) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.tags.InFlight(tag) > 0 {
-		for _, s := range p.sessions { // writes are unordered, so the order of sessions is nobody's
-			if s.state != up {
+	if p.core.Tags.InFlight(tag) > 0 {
+		for _, s := range p.core.Sessions { // writes are unordered, so the order of sessions is nobody's
+			if s.State != provider.Up {
 				continue // reap is about to complete what there is
 			}
 			s.queue.Drop(tag)
 			s.stopLocked(errQuiesced, func(w *write) bool { return w.Tag == tag })
 		}
 	}
-	if ev, now := p.tags.Quiesce(tag); now {
-		p.events.Push(ev)
-	}
+	p.core.QuiesceLocked(tag)
 }
 
 // stopLocked ends writes in the order in which they were posted.

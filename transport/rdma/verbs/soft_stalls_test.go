@@ -8,13 +8,14 @@ import (
 	"testing"
 	"time"
 
+	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/rdmatest"
 	"kvferry/transport/rdma/verbs/control"
 )
 
 // ends waits for a session of a node to end by itself, and not for long.
-func (w *softWorld) ends(n *rdmatest.Node) (why error) {
+func (w *softPair) ends(n *rdmatest.Node) (why error) {
 	w.t.Helper()
 	eventually(w.t, "the session ends", func() bool {
 		for _, ev := range n.Seen() {
@@ -36,7 +37,7 @@ func fewReceives(string) Limits {
 
 // starve mutes a device of the receiver, posts more than it has receives for, and waits
 // until the sender's stripe to it has nothing on the way and may send nothing.
-func (w *softWorld) starve(device string, from rdmatest.Region) (ws []*rdma.Write) {
+func (w *softPair) starve(device string, from rdmatest.Region) (ws []*rdma.Write) {
 	for _, q := range w.f.queuesOf(device) {
 		w.f.mu.Lock()
 		q.mute = true
@@ -51,7 +52,7 @@ func (w *softWorld) starve(device string, from rdmatest.Region) (ws []*rdma.Writ
 	eventually(w.t, "no credit is left", func() bool {
 		w.a.mu.Lock()
 		defer w.a.mu.Unlock()
-		for _, st := range w.a.sessions["b"].stripes {
+		for _, st := range w.a.core.Sessions["b"].stripes {
 			if st.sent > 0 && st.sent == st.credit && len(st.chunks) == 0 {
 				return true
 			}
@@ -66,7 +67,7 @@ func (w *softWorld) starve(device string, from rdmatest.Region) (ws []*rdma.Writ
 func TestALostStripeWakesTheOthers(t *testing.T) {
 	f := newSoft()
 	f.limit = fewReceives
-	w := newSoftWorld(t, f, 2, 2, func(c *Config) { c.QueuePairs = 1 })
+	w := newSoftPair(t, f, 2, 2, func(c *Config) { c.QueuePairs = 1 })
 	m, err := rdma.NewMemory("near", softSize)
 	if err != nil {
 		t.Fatal(err)
@@ -77,8 +78,8 @@ func TestALostStripeWakesTheOthers(t *testing.T) {
 		t.Fatal(err)
 	}
 	ws := w.starve("b0", rdmatest.Region{Memory: m, Descriptor: d})
-	f.tell("a0", deviceEvent{kind: eventPortDown, port: 1, text: "port error"})
-	eventually(t, "all writes end", func() bool { w.a.mu.Lock(); defer w.a.mu.Unlock(); return len(w.a.sessions["b"].live) == 0 })
+	f.send("a0", deviceEvent{kind: eventPortDown, port: 1, text: "port error"})
+	eventually(t, "all writes end", func() bool { w.a.mu.Lock(); defer w.a.mu.Unlock(); return len(w.a.core.Sessions["b"].live) == 0 })
 	w.A.AwaitWrites(ws)
 	w.B.Fence(w.number)
 	w.B.Revoke(w.grant)
@@ -93,7 +94,7 @@ func TestALostStripeWakesTheOthers(t *testing.T) {
 func TestAPeerThatGivesNoCredit(t *testing.T) {
 	f := newSoft()
 	f.limit = fewReceives
-	w := newSoftWorld(t, f, 1, 1, func(c *Config) { c.QueuePairs, c.StallTimeout = 1, 300*time.Millisecond })
+	w := newSoftPair(t, f, 1, 1, func(c *Config) { c.QueuePairs, c.StallTimeout = 1, 300*time.Millisecond })
 	ws := w.starve("b0", w.from)
 	if why := w.ends(w.A); !strings.Contains(why.Error(), "posted no receive within 300ms") {
 		t.Errorf("a is told %v", why)
@@ -109,7 +110,7 @@ func TestAPeerThatGivesNoCredit(t *testing.T) {
 func TestAnOwnEndThatIsNotDestroyed(t *testing.T) {
 	f := newSoft()
 	f.lag = func() time.Duration { return 5 * time.Millisecond }
-	w := newSoftWorld(t, f, 1, 1, func(c *Config) { c.DestroyTimeout = 50 * time.Millisecond })
+	w := newSoftPair(t, f, 1, 1, func(c *Config) { c.DestroyTimeout = 50 * time.Millisecond })
 	ws := w.all(32)
 	w.A.Post(w.number, ws...)
 	held := make(chan struct{})
@@ -148,7 +149,7 @@ func TestDeadlinesWhileAnOfferHangs(t *testing.T) {
 		}
 		return nil
 	}
-	w := newSoftWorld(t, f, 2, 2, func(c *Config) {
+	w := newSoftPair(t, f, 2, 2, func(c *Config) {
 		c.QueuePairs, c.StallTimeout, c.DestroyTimeout = 1, 300*time.Millisecond, 50*time.Millisecond
 	})
 	hang.Store(true)
@@ -189,11 +190,11 @@ func TestAnOfferThatIsNotAnswered(t *testing.T) {
 		}
 		return nil
 	}
-	w := newSoftWorld(t, f, 2, 2, func(c *Config) {
+	w := newSoftPair(t, f, 2, 2, func(c *Config) {
 		c.QueuePairs, c.HandshakeTimeout, c.DestroyTimeout = 1, time.Second, 50*time.Millisecond
 	})
 	hang.Store(true)
-	f.tell("a1", deviceEvent{kind: eventQueue, queue: f.queuesOf("a1")[0].qpn, text: "queue pair fatal error"})
+	f.send("a1", deviceEvent{kind: eventQueue, queue: f.queuesOf("a1")[0].qpn, text: "queue pair fatal error"})
 	if why := w.ends(w.A); !strings.Contains(why.Error(), "did not answer within 1s") {
 		t.Errorf("a is told %v", why)
 	}
@@ -223,10 +224,10 @@ func TestAPortThatGoesDuringAnOffer(t *testing.T) {
 		}
 	}
 	eventually(t, "the last offer is being answered", func() bool { return calls.Load() == 4 })
-	f.tell("a1", deviceEvent{kind: eventPortDown, port: 1, text: "port error"})
+	f.send("a1", deviceEvent{kind: eventPortDown, port: 1, text: "port error"})
 	eventually(t, "a knows that the port is down", func() bool { a.mu.Lock(); defer a.mu.Unlock(); return a.cards[1].down != "" })
 	close(held)
-	eventually(t, "the session is up", func() bool { a.mu.Lock(); defer a.mu.Unlock(); return a.sessions["b"].state == up })
+	eventually(t, "the session is up", func() bool { a.mu.Lock(); defer a.mu.Unlock(); return a.core.Sessions["b"].State == provider.Up })
 	if n := live(a, "b"); n != 1 {
 		t.Errorf("%d stripes are live, want 1: a port is down", n)
 	}
@@ -237,17 +238,17 @@ func TestAPortThatGoesDuringAnOffer(t *testing.T) {
 // was checked against the first.
 func TestARegionThatIsToldTwice(t *testing.T) {
 	f := newSoft()
-	w := newSoftWorld(t, f, 1, 1)
+	w := newSoftPair(t, f, 1, 1)
 	w.A.MustLand(w.number, w.all(1)...)
 	w.b.mu.Lock()
 	less := w.b.memory[w.to.Region].wire()
 	less.Bytes, less.Piece = 4096, 4096
-	w.b.sessions["a"].tellLocked(&control.Frame{Body: &control.Frame_Region{Region: less}})
+	w.b.core.Sessions["a"].sendLocked(&control.Frame{Body: &control.Frame_Region{Region: less}})
 	w.b.mu.Unlock()
 	eventually(t, "a has heard of it", func() bool {
 		w.a.mu.Lock()
 		defer w.a.mu.Unlock()
-		return w.a.sessions["b"].state > up || w.a.sessions["b"].memory[w.to.Region].bytes == 4096
+		return w.a.core.Sessions["b"].EndedLocked() || w.a.core.Sessions["b"].memory[w.to.Region].bytes == 4096
 	})
 	if err := w.a.Post(w.A.Session(w.number), w.all(1)); err != nil && !errors.Is(err, rdma.ErrNotConnected) {
 		t.Error(err)
@@ -271,9 +272,9 @@ func (q needsLink) send(l *link) error {
 // A peer that says ready for a stripe whose end here was given up.
 func TestReadyForAStripeThatWasGivenUp(t *testing.T) {
 	f := newSoft()
-	w := newSoftWorld(t, f, 1, 1)
+	w := newSoftPair(t, f, 1, 1)
 	w.b.mu.Lock()
-	s := w.b.sessions["a"]
+	s := w.b.core.Sessions["a"]
 	w.b.mu.Unlock()
 	st, err := s.newStripe(99, w.b.cards[0], 0)
 	if err != nil {

@@ -1,0 +1,97 @@
+package tcp
+
+import (
+	"fmt"
+	"net"
+	"time"
+
+	"kvferry/internal/provider"
+	"kvferry/transport/rdma"
+)
+
+// greet reads the hello of an accepted connection and routes it to its session.
+func (p *Provider) greet(accepted net.Conn) {
+	sock := accepted.(*net.TCPConn)
+	var h hello
+	err := p.handshake(sock, func() (err error) {
+		h, err = readHello(sock)
+		return err
+	})
+	p.core.Route(sock, &provider.Hello[*session]{
+		Session:     rdma.SessionID{Peer: h.from, Generation: h.generation},
+		To:          h.to,
+		AdoptLocked: func(s *session) error { return s.adoptLocked(h, sock) },
+		Close:       func() { _ = sock.Close() },
+	}, err)
+}
+
+// handshake tunes a new socket and runs exchange within the handshake timeout.
+func (p *Provider) handshake(sock *net.TCPConn, exchange func() error) error {
+	if err := sock.SetDeadline(time.Now().Add(p.config.HandshakeTimeout)); err != nil {
+		return err
+	}
+	if err := tune(sock, &p.config); err != nil {
+		return err
+	}
+	if err := exchange(); err != nil {
+		return err
+	}
+	return sock.SetDeadline(time.Time{})
+}
+
+// adoptLocked takes a connection that the peer dialled for this session.
+func (s *session) adoptLocked(h hello, sock *net.TCPConn) error {
+	if s.conns == nil {
+		s.conns = make([]*conn, h.stripes)
+	}
+	if len(s.conns) != int(h.stripes) {
+		return provider.ErrUnexpected
+	}
+	return s.attachLocked(uint32(h.stripe), sock)
+}
+
+// dial opens the connection of one stripe.
+func (s *session) dial(stripe uint32) {
+	h := hello{from: s.Self, to: s.ID.Peer, generation: s.ID.Generation, stripe: uint16(stripe), stripes: uint16(len(s.conns))}
+	greet := func(sock *net.TCPConn) error {
+		return s.provider.handshake(sock, func() error {
+			if _, err := sock.Write(h.encode()); err != nil {
+				return err
+			}
+			return readWelcome(sock)
+		})
+	}
+	attach := func(sock *net.TCPConn) error { return s.attachLocked(stripe, sock) }
+	if err := s.DialTCP(string(s.Endpoint), s.provider.config.DialTimeout, greet, attach); err != nil {
+		s.Fail(fmt.Errorf("tcp: stripe %d: connect to %s: %w", stripe, s.Endpoint, err))
+	}
+}
+
+// attachLocked gives a session one of its connections; the last brings it up.
+func (s *session) attachLocked(stripe uint32, sock *net.TCPConn) error {
+	if s.conns[stripe] != nil {
+		return provider.ErrUnexpected
+	}
+	c, err := newConn(s, stripe, sock)
+	if err != nil {
+		return err
+	}
+	s.conns[stripe] = c
+	if s.attached++; s.attached < len(s.conns) {
+		return nil
+	}
+	if !s.Dial {
+		for _, c := range s.conns {
+			if err := writeWelcome(c.sock); err != nil { // a few bytes into an empty buffer
+				s.FailLocked(fmt.Errorf("tcp: welcome: %w", err))
+				return nil
+			}
+		}
+	}
+	s.UpLocked()
+	for _, c := range s.conns {
+		s.Running.Go(c.write)
+		s.Running.Go(c.read)
+	}
+	return nil
+}

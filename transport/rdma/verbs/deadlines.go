@@ -1,0 +1,104 @@
+package verbs
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"time"
+
+	"kvferry/internal/provider"
+)
+
+// watch looks at deadlines: of chains, of ends that the peer is to destroy, and of
+// stripes that are to be offered again.
+func (s *session) watch() {
+	t := time.NewTicker(watchEvery)
+	defer t.Stop()
+	for {
+		select {
+		case <-t.C:
+		case <-s.Context.Done():
+			return
+		}
+		s.check(time.Now())
+	}
+}
+
+func (s *session) check(now time.Time) {
+	s.provider.mu.Lock()
+	defer s.provider.mu.Unlock()
+	s.overdueLocked(now)
+	offers := s.dueLocked(now)
+	if len(offers) == 0 {
+		return
+	}
+	s.offering = true
+	s.Running.Go(func() { // a device that hangs holds up no deadline
+		for _, i := range offers {
+			s.offer(i)
+		}
+		s.provider.mu.Lock()
+		defer s.provider.mu.Unlock()
+		s.offering = false
+	})
+}
+
+// overdueLocked loses stripes, or the session, of which a deadline is over.
+func (s *session) overdueLocked(now time.Time) {
+	cfg := &s.provider.config
+	for _, st := range s.stripes {
+		switch idle := now.Sub(st.moved) > cfg.StallTimeout; {
+		case st.ending && st.started && len(st.chunks) > 0 && now.Sub(st.lost) > cfg.drain+cfg.DestroyTimeout:
+			s.FailLocked(fmt.Errorf("verbs: %s: a queue pair that was lost, with writes on it, was not destroyed within %v: %w", st.card.name(), cfg.drain+cfg.DestroyTimeout, st.why))
+		case len(st.chunks) > 0 && idle:
+			st.abortLocked(fmt.Errorf("verbs: %s: nothing completed within %v", st.card.name(), cfg.StallTimeout))
+		case st.live && st.sent == st.credit && idle: // all that was sent has landed
+			st.abortLocked(fmt.Errorf("verbs: %s: the peer posted no receive within %v", st.card.name(), cfg.StallTimeout))
+		}
+	}
+	for _, st := range s.offers { // one is enough
+		if s.State == provider.Up && now.Sub(st.offered) > cfg.HandshakeTimeout {
+			s.FailLocked(fmt.Errorf("verbs: the peer was offered a stripe, and did not answer within %v", cfg.HandshakeTimeout))
+			break
+		}
+	}
+	for _, x := range s.unconfirmed { // one is enough
+		if now.Sub(x.since) > cfg.GoneTimeout {
+			s.FailLocked(fmt.Errorf("verbs: a stripe was lost, and the peer did not say within %v that its end is destroyed: %w", cfg.GoneTimeout, x.why))
+			break
+		}
+	}
+	for e, since := range s.closing { // one is enough
+		if now.Sub(since) > cfg.GoneTimeout {
+			s.FailLocked(fmt.Errorf("verbs: the peer has ended its writes under grant %s, and the device did not tell of all that landed within %v", e.ID, cfg.GoneTimeout))
+			break
+		}
+	}
+}
+
+// dueLocked is which stripes are to be offered now. Those before them are through.
+func (s *session) dueLocked(now time.Time) (offers []int) {
+	if s.State != provider.Up || s.offering {
+		return nil
+	}
+	for i := range s.wanted {
+		x := &s.wanted[i]
+		switch {
+		case x.stripe != nil:
+			if x.pause > restoreFirst && now.Sub(x.settled) > restoreMost {
+				x.pause = restoreFirst
+			}
+		case !x.offered && now.After(x.due) && s.provider.cards[x.from].down == "":
+			x.offered = true
+			offers = append(offers, i)
+			s.pending++
+		}
+	}
+	return offers
+}
+
+// putOffLocked: the stripe is not there, and is offered again after a while.
+func (w *want) backOffLocked(now time.Time) {
+	w.stripe, w.offered = nil, false
+	w.due = now.Add(w.pause/2 + rand.N(w.pause))
+	w.pause = min(2*w.pause, restoreMost)
+}

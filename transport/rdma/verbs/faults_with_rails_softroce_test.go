@@ -1,0 +1,135 @@
+//go:build cgo && linux
+
+package verbs
+
+import (
+	"fmt"
+	"os/exec"
+	"slices"
+	"testing"
+	"time"
+
+	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/rdmatest"
+)
+
+// Of two rails one goes, in the middle of writes: all land by the other, and when it
+// comes back it carries writes again.
+func TestFaultARailWhoseOwnLinkGoes(t *testing.T) {
+	railThatGoes(t, func() (comes func()) { return cutLink(t, "vc") })
+}
+
+func TestFaultARailWhosePeersLinkGoes(t *testing.T) {
+	railThatGoes(t, func() (comes func()) { return cutLink(t, "vd") })
+}
+
+func TestFaultARailThatIsABlackHole(t *testing.T) {
+	railThatGoes(t, func() (over func()) { return lose(t, "100%", "vc", "vd") })
+}
+
+func railThatGoes(t *testing.T, goes func() (comes func())) {
+	a, b, from, to, id := twoRails(t)
+	flow := a.stream("b", 1, id, from, to)
+	comes := goes()
+	stripes(a, b, 2)
+	a.land(flow.end(true)) // at once: the last write to some places was lost with a stripe
+	flow.same()
+	flow = a.stream("b", 1, id, from, to)
+	comes()
+	stripes(a, b, 4)
+	a.land(flow.end(true))
+	flow.same()
+	a.await("two new stripes of the rail carry something", func() bool {
+		ws := a.all(3, id, from, to, 32) // so many at once that no stripe is left out
+		a.post("b", 1, ws)
+		a.land(ws)
+		n := 0
+		for _, number := range a.stripesOf("rxec") { // in a hole others were offered, and lost again
+			if number > 4 && a.uses(number) {
+				n++
+			}
+		}
+		return n == 2
+	})
+	a.close()
+	b.close()
+}
+
+// Two devices that are removed under their providers, with their interfaces: all writes
+// land by the other rail. The kernel waits with the removal until the providers close.
+func TestFaultADeviceThatIsRemoved(t *testing.T) {
+	a, b, from, to, id := twoRails(t)
+	flow := a.stream("b", 1, id, from, to)
+	removal := exec.Command("/bin/ip", "link", "del", "vc")
+	if err := removal.Start(); err != nil {
+		t.Fatal(err)
+	}
+	removed := make(chan error, 1)
+	go func() { removed <- removal.Wait() }()
+	t.Cleanup(func() {
+		a.close()
+		b.close()
+		select {
+		case err := <-removed:
+			if err != nil {
+				t.Error(err)
+			}
+			wire(t, "vc")
+		case <-time.After(guestBound):
+			t.Errorf("the devices are not removed within %s of the end of their providers", guestBound)
+		}
+	})
+	stripes(a, b, 2)
+	a.land(flow.end(true))
+	flow.same()
+}
+
+// twoRails is a and b on two devices each, with two stripes a pair, all of which have
+// carried something.
+func twoRails(t *testing.T) (a, b *guest, from, to rdmatest.Region, id rdma.GrantID) {
+	t.Helper()
+	inGuest(t)
+	a, b = listenGuest(t, "a", guestConfig("a", "rxea", "rxec")), listenGuest(t, "b", guestConfig("b", "rxeb", "rxed"))
+	from, to = a.memory(faultBytes), b.memory(faultBytes)
+	rdmatest.Randomize(from, 11)
+	id = b.grant("a", to)
+	a.join(b, 1)
+	a.await("all stripes carry something", func() bool {
+		ws := a.all(3, id, from, to, 32)
+		a.post("b", 1, ws)
+		a.land(ws)
+		return a.uses(1) && a.uses(2) && a.uses(3) && a.uses(4)
+	})
+	clear(to.Memory.Bytes())
+	return a, b, from, to, id
+}
+
+// stripes waits until the session has n that carry writes, at both ends.
+func stripes(a, b *guest, n int) {
+	a.t.Helper()
+	a.await(fmt.Sprintf("%d stripes are live", n), func() bool { return live(a.p, "b") == n && live(b.p, "a") == n })
+}
+
+// stripesOf is the numbers of the stripes of a device that are live.
+func (g *guest) stripesOf(device string) (numbers []uint32) {
+	g.p.mu.Lock()
+	defer g.p.mu.Unlock()
+	for _, st := range g.p.core.Sessions["b"].stripes {
+		if st.live && st.card.device == device {
+			numbers = append(numbers, st.number)
+		}
+	}
+	return numbers
+}
+
+// uses reports whether something has landed by a stripe.
+func (g *guest) uses(stripe uint32) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for _, c := range g.ended {
+		if slices.ContainsFunc(c.Arrivals, func(x rdma.Arrival) bool { return x.Stripe == stripe }) {
+			return true
+		}
+	}
+	return false
+}

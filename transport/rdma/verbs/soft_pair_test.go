@@ -1,0 +1,107 @@
+package verbs
+
+import (
+	"bytes"
+	"testing"
+	"time"
+
+	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/rdmatest"
+)
+
+// softWorld is two nodes, connected, with memory, and a grant of all of b's.
+type softPair struct {
+	*rdmatest.World
+	t        *testing.T
+	f        *soft
+	a, b     *Provider
+	number   uint64
+	from, to rdmatest.Region
+	grant    rdma.GrantID
+}
+
+const softSize = 8 << 20
+
+func newSoftPair(t *testing.T, f *soft, devicesA, devicesB int, change ...func(c *Config)) *softPair {
+	t.Helper()
+	change = append([]func(c *Config){func(c *Config) { c.ChunkBytes, c.drain = 256<<10, 200*time.Millisecond }}, change...)
+	w := &softPair{t: t, f: f, a: softNode(t, f, "a", devicesA, change...), b: softNode(t, f, "b", devicesB, change...)}
+	w.World = rdmatest.NewWorld(t, w.a, w.b)
+	w.number = w.Connect()
+	w.from, w.to = w.Register(w.A, softSize), w.Register(w.B, softSize)
+	rdmatest.Randomize(w.from, 7)
+	w.grant = w.Grant(w.B, rdmatest.Whole(w.to))
+	return w
+}
+
+// all is n writes that together move all of the memory.
+func (w *softPair) all(n uint64) (ws []*rdma.Write) {
+	for i := range n {
+		at := i * (softSize / n)
+		ws = append(ws, w.Write(rdma.Tag(i%3), w.grant, rdmatest.Contiguous(w.from, at, w.to, at, softSize/n)))
+	}
+	return ws
+}
+
+// same checks that all has arrived.
+func (w *softPair) same() {
+	w.t.Helper()
+	if !bytes.Equal(w.from.Memory.Bytes(), w.to.Memory.Bytes()) {
+		w.t.Error("the bytes differ")
+	}
+}
+
+// queuesOf is the queue pairs of a device.
+func (f *soft) queuesOf(device string) (qs []*softQueue) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, q := range f.queues {
+		if q.nic.name == device {
+			qs = append(qs, q)
+		}
+	}
+	return qs
+}
+
+func (f *soft) send(device string, ev deviceEvent) {
+	f.mu.Lock()
+	n := f.nics[device]
+	f.mu.Unlock()
+	n.events <- ev
+}
+
+// live is how many stripes of a session of a provider carry writes.
+func live(p *Provider, peer string) (n int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, st := range p.core.Sessions[peer].stripes {
+		if st.live {
+			n++
+		}
+	}
+	return n
+}
+
+// eventually waits for what no event tells of.
+func eventually(t *testing.T, what string, is func() bool) {
+	t.Helper()
+	for until := time.Now().Add(30 * time.Second); !is(); time.Sleep(time.Millisecond) {
+		if time.Now().After(until) {
+			t.Fatalf("not within 30 s: %s", what)
+		}
+	}
+}
+
+func (w *softPair) disconnected(n *rdmatest.Node) error {
+	w.t.Helper()
+	var why error
+	n.Await("disconnected", func(evs []rdma.Event) bool {
+		for _, ev := range evs {
+			if d, ok := ev.(rdma.Disconnected); ok && d.Session == n.Session(w.number) {
+				why = d.Err
+			}
+		}
+		return why != nil
+	})
+	return why
+}

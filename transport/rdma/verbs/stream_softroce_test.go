@@ -1,0 +1,98 @@
+//go:build cgo && linux
+
+package verbs
+
+import (
+	"slices"
+	"sync"
+	"time"
+
+	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/rdmatest"
+)
+
+// stream writes all of a region again and again, each time from elsewhere, until it is
+// stopped or its session is over.
+type stream struct {
+	g        *guest
+	from, to rdmatest.Region
+	stop     func()
+	stopped  chan struct{} // closed when nothing more is posted
+
+	// Its goroutine's until then.
+	posted []*rdma.Write
+	last   []*rdma.Write // by place
+}
+
+const (
+	streamBytes  = 2 * guestChunk // one write: two chains
+	streamWindow = 24             // writes on the way
+)
+
+// stream begins one, and waits until some of it has landed.
+func (g *guest) stream(peer string, number uint64, id rdma.GrantID, from, to rdmatest.Region) *stream {
+	g.t.Helper()
+	stop := make(chan struct{})
+	s := &stream{
+		g: g, from: from, to: to, stop: sync.OnceFunc(func() { close(stop) }), stopped: make(chan struct{}),
+		last: make([]*rdma.Write, to.Descriptor.Bytes/streamBytes),
+	}
+	g.t.Cleanup(s.stop)
+	landed := func() int { g.mu.Lock(); defer g.mu.Unlock(); return len(g.ended) }
+	before := landed()
+	go s.post(guestSession(peer, number), id, stop)
+	g.await("a stream begins", func() bool { return landed() >= before+8 })
+	return s
+}
+
+// post posts to one place after another, and to each when the write before has ended: so
+// the last that landed says what is there. It leaves the guest time for other things.
+func (s *stream) post(session rdma.SessionID, id rdma.GrantID, stop <-chan struct{}) {
+	defer close(s.stopped)
+	places := len(s.last)
+	for n := 0; ; time.Sleep(4 * time.Millisecond) {
+		select {
+		case <-stop:
+			return
+		default:
+		}
+		place, at := n%places, (n+n/places*7)%places
+		if n >= streamWindow && !s.ended(s.posted[n-streamWindow]) || !s.ended(s.last[place]) {
+			continue
+		}
+		w := s.g.write(1, id, s.from, uint64(at*streamBytes), s.to, uint64(place*streamBytes), streamBytes)
+		if s.g.p.Post(session, []*rdma.Write{w}) != nil {
+			return
+		}
+		s.posted, s.last[place] = append(s.posted, w), w
+		n++
+	}
+}
+
+func (s *stream) ended(w *rdma.Write) bool {
+	return w == nil || len(s.g.ends([]*rdma.Write{w})) > 0
+}
+
+// end stops the stream, or waits for the end of its session, and returns what was posted.
+func (s *stream) end(now bool) []*rdma.Write {
+	s.g.t.Helper()
+	if now {
+		s.stop()
+	}
+	s.g.await("a stream ends", func() bool {
+		select {
+		case <-s.stopped:
+			return true
+		default:
+			return false
+		}
+	})
+	return s.posted
+}
+
+// same checks the bytes of what landed.
+func (s *stream) same() {
+	s.g.t.Helper()
+	<-s.stopped
+	s.g.same(slices.DeleteFunc(slices.Clone(s.last), func(w *rdma.Write) bool { return w == nil }), s.from, s.to)
+}
