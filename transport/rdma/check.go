@@ -56,11 +56,11 @@ func (c *checker) fail(part, text string, got, want uint64) error {
 func (c *checker) pattern(bytes uint64, count [2]uint32, runs int) error {
 	switch {
 	case bytes == 0 || bytes > math.MaxInt64:
-		return c.fail(".bytes", "a row has at least 1 byte", bytes, math.MaxInt64)
+		return c.fail(".bytes", "a row must have at least 1 byte", bytes, math.MaxInt64)
 	case count[0] == 0 || count[1] == 0:
-		return c.fail(".count", "counts are at least 1", 0, math.MaxUint32)
+		return c.fail(".count", "counts must be at least 1", 0, math.MaxUint32)
 	case runs == 0 || runs > runsMax:
-		return c.fail(".runs", "there is at least 1 run", uint64(runs), runsMax)
+		return c.fail(".runs", "there must be at least 1 run", uint64(runs), runsMax)
 	}
 	return nil
 }
@@ -68,7 +68,7 @@ func (c *checker) pattern(bytes uint64, count [2]uint32, runs int) error {
 // lastOf is the largest unit of a run.
 func (c *checker) lastOf(i int, first, count, step uint32) (uint64, error) {
 	if count == 0 {
-		return 0, c.fail(fmt.Sprintf(".runs[%d].count", i), "a run has at least 1 unit", 0, math.MaxUint32)
+		return 0, c.fail(fmt.Sprintf(".runs[%d].count", i), "a run must have at least 1 unit", 0, math.MaxUint32)
 	}
 	last := uint64(first) + uint64(count-1)*uint64(step)
 	if last > unitMax {
@@ -96,7 +96,7 @@ func (c *checker) within(offset, unitStride, lastUnit uint64, count [2]uint32, s
 		return c.fail("", "it ends beyond 64 bits", math.MaxUint64, length)
 	}
 	if e > length {
-		return c.fail("", "it leaves the region", e, length)
+		return c.fail("", "it exceeds the region", e, length)
 	}
 	return nil
 }
@@ -137,7 +137,7 @@ func (c *checker) sum(runs []Run, steps bool) (s runsSum, err error) {
 			return s, err
 		}
 		if steps && run.Count > 1 && run.Step == 0 {
-			return s, c.fail(fmt.Sprintf(".runs[%d].step", i), "a step is at least 1", 0, math.MaxUint32)
+			return s, c.fail(fmt.Sprintf(".runs[%d].step", i), "a step must be at least 1", 0, math.MaxUint32)
 		}
 		s.top, s.units = max(s.top, last), s.units+uint64(run.Count)
 	}
@@ -174,7 +174,7 @@ func (c *checker) nests(r *Range, units uint64) error {
 	}
 	extent += uint64(r.Count[1]-1) * r.Stride[1]
 	if r.Count[0] > 1 && extent > r.Stride[0] {
-		return c.fail(".stride[0]", "rows do not nest: the stride is smaller than what lies within", extent, r.Stride[0])
+		return c.fail(".stride[0]", "rows do not nest: the stride is smaller than the inner rows", extent, r.Stride[0])
 	}
 	extent += uint64(r.Count[0]-1) * r.Stride[0]
 	if units > 1 && extent > r.UnitStride {
@@ -238,7 +238,7 @@ func CheckWrites(ws []*Write, length func(RegionID) (uint64, bool)) error {
 // knowledge: its grant decides.
 func (w *Write) Check(length func(RegionID) (uint64, bool)) error {
 	if len(w.Copies) == 0 || len(w.Copies) > copiesMax {
-		return &RangeError{Field: ".copies", Got: uint64(len(w.Copies)), Want: copiesMax, Text: "a write has at least 1 copy"}
+		return &RangeError{Field: ".copies", Got: uint64(len(w.Copies)), Want: copiesMax, Text: "a write must have at least 1 copy"}
 	}
 	var total uint64
 	for i := range w.Copies {

@@ -49,7 +49,7 @@ func (f *Fences) Admit(s SessionID, live *SessionID) error {
 	case *live == s:
 		return fmt.Errorf("%w: session with %s generation %s", ErrExists, s.Peer, s.Generation)
 	}
-	return fmt.Errorf("%w: %s generation %s is there, asked for %s", ErrFenceFirst, s.Peer, live.Generation, s.Generation)
+	return fmt.Errorf("%w: %s generation %s is active, requested %s", ErrFenceFirst, s.Peer, live.Generation, s.Generation)
 }
 
 // EndedSuch is Ended for a session of which only the number and a proof of the rest is

@@ -177,7 +177,7 @@ func reserve(fd int, n uint64) error {
 		case errors.Is(err, unix.EOPNOTSUPP), errors.Is(err, unix.ENOSYS):
 			return nil // a sandbox that gives memory at its first use, and not before
 		case err != nil:
-			return fmt.Errorf("reserve %d bytes: the kernel gives %d of them: %w: want a host, or a container, with as much free memory", n, at, err)
+			return fmt.Errorf("reserve %d bytes: the kernel allocated only %d: %w: want a host, or a container, with as much free memory", n, at, err)
 		default:
 			at += some
 		}

@@ -197,7 +197,7 @@ func TestMemoryThatCannotBeHad(t *testing.T) {
 	if _, err := unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, unix.F_SEAL_GROW); err != nil { // the kernel gives none
 		t.Fatal(err)
 	}
-	if err := reserve(fd, 4096); err == nil || !strings.Contains(err.Error(), "reserve 4096 bytes: the kernel gives 0 of them") {
+	if err := reserve(fd, 4096); err == nil || !strings.Contains(err.Error(), "reserve 4096 bytes: the kernel allocated only 0") {
 		t.Errorf("got error %v", err)
 	}
 }

@@ -368,7 +368,7 @@ var (
 	ErrBusy         = errors.New("rdma: region is in use")
 	ErrClosed       = errors.New("rdma: provider is closed")
 	// ErrDeviceMemory: the provider reaches memory of this process only.
-	ErrDeviceMemory = errors.New("rdma: memory is of a device")
+	ErrDeviceMemory = errors.New("rdma: device memory is not supported")
 )
 
 // RangeError is a range or copy that leaves its region or is malformed.

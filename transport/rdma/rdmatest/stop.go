@@ -24,7 +24,7 @@ func (w *World) stream(number uint64, tag rdma.Tag, g rdma.GrantID, from, to Reg
 		ws = append(ws, write)
 	}
 	if len(ws) == 0 {
-		w.t.Fatal("not one write was taken")
+		w.t.Fatal("no write was accepted")
 	}
 	return ws
 }
@@ -83,7 +83,7 @@ func nothingLandsAfterRevoked(t *testing.T, w *World) {
 
 func revokeIsAlwaysAnswered(t *testing.T, w *World) {
 	if !w.B.Revoke(w.grantID()) {
-		t.Error("a grant that is not known is answered open")
+		t.Error("an unknown grant is reported open")
 	}
 	to := w.Register(w.B, 4096)
 	g := w.Grant(w.B, Whole(to))
@@ -166,7 +166,7 @@ func quiesceIsAlwaysAnswered(t *testing.T, w *World) {
 	g := w.Grant(w.B, Whole(to))
 	w.A.MustLand(number, w.Write(3, g, Contiguous(from, 0, to, 0, size)))
 	if q, _ := w.A.quiesce(3); len(q.Unknown) != 0 {
-		t.Errorf("a tag of which all landed is unknown on %v", q.Unknown)
+		t.Errorf("a tag whose writes all landed is unknown on %v", q.Unknown)
 	}
 	ws := w.stream(number, 4, g, from, to, 8)
 	w.A.P.Quiesce(4)

@@ -155,7 +155,7 @@ func isAll(all []byte, b byte) int {
 func (w *World) noPoison(r Region) {
 	w.t.Helper()
 	if i := bytes.IndexByte(r.Memory.Bytes(), poison); i >= 0 {
-		w.t.Fatalf("byte %d was read after the source was given back", i)
+		w.t.Fatalf("byte %d was read after the source was released", i)
 	}
 }
 

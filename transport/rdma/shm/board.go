@@ -45,7 +45,7 @@ const (
 func (r refusal) Error() string {
 	switch r {
 	case refusedUnknown:
-		return "shm: the grant is not known"
+		return "shm: unknown grant"
 	case refusedOutside:
 		return "shm: rows outside of the grant"
 	case refusedRevoked:

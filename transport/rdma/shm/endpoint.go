@@ -55,11 +55,11 @@ const endpointScheme = "shm1"
 func newEndpoint() (endpoint, error) {
 	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {
-		return endpoint{}, fmt.Errorf("shm: which host this is: %w", err)
+		return endpoint{}, fmt.Errorf("shm: read the boot ID: %w", err)
 	}
 	network, err := os.Readlink("/proc/self/ns/net")
 	if err != nil {
-		return endpoint{}, fmt.Errorf("shm: which network namespace this is: %w", err)
+		return endpoint{}, fmt.Errorf("shm: identify the network namespace: %w", err)
 	}
 	var name [16]byte
 	_, _ = rand.Read(name[:]) // it never fails
@@ -79,9 +79,9 @@ func (e *endpoint) reach(raw []byte) (peer endpoint, err error) {
 	peer = endpoint{tokens[1], tokens[2], tokens[3]}
 	switch {
 	case peer.boot != e.boot:
-		return peer, &UnreachableError{OtherHost, fmt.Errorf("its boot id is %.64q, this one's %q", peer.boot, e.boot)}
+		return peer, &UnreachableError{OtherHost, fmt.Errorf("the peer's boot ID is %.64q, the local one is %q", peer.boot, e.boot)}
 	case peer.network != e.network:
-		return peer, &UnreachableError{OtherNamespace, fmt.Errorf("its is %.64q, this one's %q", peer.network, e.network)}
+		return peer, &UnreachableError{OtherNamespace, fmt.Errorf("the peer's is %.64q, the local one is %q", peer.network, e.network)}
 	}
 	return peer, nil
 }

@@ -46,7 +46,7 @@ func (p *Provider) Grant(g rdma.Grant) error {
 	sum.grants++
 	sum.bytes += e.lists.bytes
 	if sum.grants > grantsMax || sum.bytes > describedMax || e.lists.bytes > descriptionMax {
-		return fmt.Errorf("shm: grant %s takes %d bytes to describe, at most %d; with those that %s has, %d grants and %d bytes, at most %d and %d",
+		return fmt.Errorf("shm: grant %s has a description of %d bytes, want at most %d; peer %s would have %d grants and %d bytes, want at most %d and %d",
 			g.ID, e.lists.bytes, descriptionMax, g.Peer, sum.grants, sum.bytes, grantsMax, uint64(describedMax))
 	}
 	if s := p.core.Sessions[g.Peer]; s != nil && s.in != nil && !s.EndedLocked() {

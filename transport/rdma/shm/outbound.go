@@ -114,7 +114,7 @@ func (o *outbound) takeLocked(k kind, rest []byte, fds []int) error {
 		}
 		m := o.regions[id]
 		if m == nil || len(fds) != 0 {
-			return fmt.Errorf("region %d is gone and was not there, or comes with %d descriptors", id, len(fds))
+			return fmt.Errorf("cannot remove region %d: it is unknown, or the message has descriptors (%d)", id, len(fds))
 		}
 		delete(o.regions, id)
 		o.gone = append(o.gone, m)
@@ -130,7 +130,7 @@ func (o *outbound) takeRegionsLocked(rest []byte, fds []int) error {
 		return err
 	}
 	if len(rs) != len(fds) || len(o.regions)+len(rs) > regionsMax {
-		return fmt.Errorf("%d regions more than %d, with %d descriptors", len(rs), len(o.regions), len(fds))
+		return fmt.Errorf("cannot add %d regions to %d: too many, or the %d descriptors do not match", len(rs), len(o.regions), len(fds))
 	}
 	for i, r := range rs {
 		if o.regions[r.id] != nil {

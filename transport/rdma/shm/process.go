@@ -49,7 +49,7 @@ func pidfdOf(sock int) (int, error) {
 		return -1, unreachable(NoProcess, fmt.Errorf("SO_PEERCRED: %w", err))
 	}
 	if own := os.Geteuid(); int(who.Uid) != own {
-		return -1, &UnreachableError{OtherUser, fmt.Errorf("its user is %d, this one's %d", who.Uid, own)}
+		return -1, &UnreachableError{OtherUser, fmt.Errorf("the peer's user is %d, the local one is %d", who.Uid, own)}
 	}
 	if fd, err := unix.GetsockoptInt(sock, unix.SOL_SOCKET, unix.SO_PEERPIDFD); err == nil {
 		unix.CloseOnExec(fd)

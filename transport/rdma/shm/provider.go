@@ -82,7 +82,7 @@ func (p *Provider) Deregister(id rdma.RegionID) error {
 			continue
 		}
 		if err := s.in.goneLocked(id); err != nil {
-			s.FailLocked(fmt.Errorf("shm: tell that region %d is gone: %w", id, err))
+			s.FailLocked(fmt.Errorf("shm: announce the removal of region %d: %w", id, err))
 		}
 	}
 	return nil

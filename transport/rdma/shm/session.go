@@ -13,8 +13,8 @@ import (
 
 var (
 	errExited   = errors.New("shm: the peer's process has ended")
-	errCut      = errors.New("shm: the session ended before all of it landed")
-	errPeerOver = errors.New("shm: the peer fenced the session before all of it landed")
+	errCut      = errors.New("shm: the session ended before the write had landed")
+	errPeerOver = errors.New("shm: the peer fenced the session before the write had landed")
 )
 
 // session is one generation with a peer, and the writes posted to it.

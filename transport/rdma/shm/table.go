@@ -97,7 +97,7 @@ func (t *table) install(g *grant) (token, error) {
 	t.memory.at(at + entryOffset).Store(s.offset)
 	t.memory.at(at + entryLength).Store(g.lists.bytes)
 	if t.serial++; t.serial > serialMax {
-		panic(fmt.Sprintf("shm: life %d of a table's entry, want at most %d", t.serial, uint64(serialMax)))
+		panic(fmt.Sprintf("shm: table entry has serial %d, want at most %d", t.serial, uint64(serialMax)))
 	}
 	w := newToken(entry, t.serial)
 	t.memory.at(at + entryToken).Store(uint64(w))

@@ -165,7 +165,7 @@ func (d *body) parse(b []byte, payload uint64) error {
 		}
 	}
 	if len(left) > 0 {
-		return fmt.Errorf("body has %d runs of no piece", len(left))
+		return fmt.Errorf("body has %d runs that belong to no piece", len(left))
 	}
 	if d.bytes != payload {
 		return fmt.Errorf("the pieces have %d bytes, the payload %d", d.bytes, payload)

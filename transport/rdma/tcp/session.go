@@ -13,8 +13,8 @@ import (
 
 var (
 	errQuiesced = errors.New("tcp: the tag was quiesced")
-	errRevoked  = errors.New("tcp: the grant was revoked while a frame came in")
-	errRefused  = errors.New("tcp: the receiver refused it")
+	errRevoked  = errors.New("tcp: the grant was revoked while a frame was being received")
+	errRefused  = errors.New("tcp: the receiver refused the write")
 )
 
 // session is one generation with a peer: its connections, and the writes posted to

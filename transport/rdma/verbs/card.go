@@ -68,7 +68,7 @@ func (p *Provider) openCards() error {
 		p.cards = append(p.cards, c)
 		p.config.Log(Info, fmt.Sprintf("%s is used, MTU %d: %s", c.name(), c.limits.MTU, x.Why))
 		if c.limits.MTU < 1024 {
-			p.config.Log(Warn, fmt.Sprintf("%s has an MTU of %d: its interface's is too small for one of 1024 or more", c.name(), c.limits.MTU))
+			p.config.Log(Warn, fmt.Sprintf("%s has an MTU of %d: the MTU of its network interface is too small for 1024 or more", c.name(), c.limits.MTU))
 		}
 		go c.listen()
 	}
@@ -105,7 +105,7 @@ func (c *card) onEventError(err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !p.core.Closed {
-		p.config.Log(Warn, fmt.Sprintf("%s: its events cannot be read any more: what ports and queue pairs tell is not heard: %v", c.name(), err))
+		p.config.Log(Warn, fmt.Sprintf("%s: cannot read device events, so port and queue pair events will be missed: %v", c.name(), err))
 	}
 }
 
@@ -143,9 +143,9 @@ func (c *card) on(ev deviceEvent) {
 		old := c.choice.GID
 		c.down, c.choice = "", *choice
 		if old.Index != choice.GID.Index || old.Addr != choice.GID.Addr {
-			p.config.Log(Info, fmt.Sprintf("%s has another address: %s", c.name(), choice.Why))
+			p.config.Log(Info, fmt.Sprintf("%s has a new address: %s", c.name(), choice.Why))
 		}
-		c.abortLocked(fmt.Errorf("%w: its address %s is not what it was", why, old), func(st *stripe) bool {
+		c.abortLocked(fmt.Errorf("%w: its address %s has changed", why, old), func(st *stripe) bool {
 			return st.gid.Index != choice.GID.Index || st.gid.Addr != choice.GID.Addr
 		})
 	}
@@ -208,7 +208,7 @@ func (p *Provider) nearest(m *rdma.Memory) (uint64, error) {
 		for _, name := range n.Devices {
 			named := p.cardsNamed(name)
 			if named == 0 {
-				return 0, fmt.Errorf("verbs: memory %q is to be near %q, which is not used here; used are %s", m.Name(), name, joined(p.cards, (*card).name))
+				return 0, fmt.Errorf("verbs: memory %q should be near %q, which is not in use; the ports in use are %s", m.Name(), name, joined(p.cards, (*card).name))
 			}
 			set |= named
 		}
@@ -221,7 +221,7 @@ func (p *Provider) nearest(m *rdma.Memory) (uint64, error) {
 	if n.PCI != "" {
 		place.Path, place.NUMA = PCIPath(p.config.Sysfs, n.PCI), PCINode(p.config.Sysfs, n.PCI)
 		if place.Path == "" {
-			return 0, fmt.Errorf("verbs: memory %q is to be near %q, which is not the address of a PCI device here", m.Name(), n.PCI)
+			return 0, fmt.Errorf("verbs: memory %q should be near %q, which is not the address of a PCI device here", m.Name(), n.PCI)
 		}
 	}
 	if n.NUMA != nil {

@@ -37,7 +37,7 @@ func newChannel(sock *net.TCPConn, g rdma.Generation, dial bool) *channel {
 	return c
 }
 
-var errSlowPeer = errors.New("the peer does not read what it is told")
+var errSlowPeer = errors.New("the peer does not read its messages")
 
 // tell queues a message. It never waits; an error is the end of the session.
 func (c *channel) send(f *control.Frame) error {
@@ -109,7 +109,7 @@ func (c *channel) next() (*control.Frame, error) {
 		return nil, err
 	}
 	if sum := c.read.next(m); !hmac.Equal(sum[:], head[4:]) {
-		return nil, errors.New("the sum of a message is wrong: it is not the peer's, or was changed on its way")
+		return nil, errors.New("a message failed authentication: it is not from the peer, or was modified in transit")
 	}
 	f := &control.Frame{}
 	if err := proto.Unmarshal(m, f); err != nil {

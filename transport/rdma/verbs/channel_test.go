@@ -132,7 +132,7 @@ func TestChannelRefusesWhatIsNotThePeers(t *testing.T) {
 	if err := other.send(credits(1)); err != nil {
 		t.Fatal(err)
 	}
-	sum := "the sum of a message is wrong: it is not the peer's, or was changed on its way"
+	sum := "a message failed authentication: it is not from the peer, or was modified in transit"
 	for _, c := range []struct {
 		name string
 		raw  [][]byte

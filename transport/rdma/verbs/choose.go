@@ -27,7 +27,7 @@ func ParsePick(s string) (Pick, error) {
 	}
 	name, port, hasPort := strings.Cut(s, ":")
 	if p.Device = name; name == "" || strings.ContainsAny(name, "/ ") {
-		return wrong("it has no name of a device")
+		return wrong("the device name is missing")
 	}
 	if !hasPort {
 		return p, nil
@@ -170,7 +170,7 @@ func choosePort(d *Device, p *Port, index int) (Choice, error) {
 	case p.State != "ACTIVE":
 		return c, fmt.Errorf("its state is %s, want ACTIVE", p.State)
 	case d.IWARP:
-		return c, errors.New("it is of iWARP, which connects in another way and has no write with immediate data; want InfiniBand or RoCE (irdma: set it to RoCE v2)")
+		return c, errors.New("it is an iWARP device, which connects differently and has no write with immediate data; want InfiniBand or RoCE (irdma: set it to RoCE v2)")
 	case p.Link == Unspecified:
 		return c, errors.New("its link layer is neither InfiniBand nor Ethernet: it has no reliable connections (EFA is such a device)")
 	}
@@ -245,7 +245,7 @@ func describe(g GID) string {
 		}
 	}
 	if g.Away {
-		text += " (an address of no interface here)"
+		text += " (no local interface has this address)"
 	}
 	return text
 }
@@ -289,7 +289,7 @@ func Near(choices []Choice, p Place) ([]Choice, string) {
 	}
 	if p.NUMA >= 0 {
 		if near := pick(func(i int) bool { return choices[i].Device.NUMA == p.NUMA }); len(near) > 0 {
-			return near, fmt.Sprintf("they are of NUMA node %d", p.NUMA)
+			return near, fmt.Sprintf("they are on NUMA node %d", p.NUMA)
 		}
 	}
 	return choices, "none is known to be nearer"

@@ -167,8 +167,8 @@ func TestNear(t *testing.T) {
 	}{
 		{"a GPU under the same switch", Place{PCIPath(x.root, "0000:19:00.0"), 0}, []string{"mlx5_0:1"}, "they share pci0000:15/0000:15:01.0/0000:16:00.0"},
 		{"the other one", Place{PCIPath(x.root, "0000:9b:00.0"), 1}, []string{"mlx5_2:1"}, "they share pci0000:97/0000:97:01.0/0000:98:00.0"},
-		{"memory of a socket", Place{"", 1}, []string{"mlx5_2:1", "mlx5_3:1"}, "they are of NUMA node 1"},
-		{"a GPU with no NIC in its tree", Place{"pci0000:55/0000:55:01.0", 0}, []string{"mlx5_0:1", "mlx5_1:1"}, "they are of NUMA node 0"},
+		{"memory of a socket", Place{"", 1}, []string{"mlx5_2:1", "mlx5_3:1"}, "they are on NUMA node 1"},
+		{"a GPU with no NIC in its tree", Place{"pci0000:55/0000:55:01.0", 0}, []string{"mlx5_0:1", "mlx5_1:1"}, "they are on NUMA node 0"},
 		{"nothing is known", Place{"", -1}, []string{"mlx5_0:1", "mlx5_1:1", "mlx5_2:1", "mlx5_3:1"}, "none is known to be nearer"},
 		{"a node without a NIC", Place{"", 7}, []string{"mlx5_0:1", "mlx5_1:1", "mlx5_2:1", "mlx5_3:1"}, "none is known to be nearer"},
 	} {
@@ -199,7 +199,7 @@ func TestIWARPIsPassedOver(t *testing.T) {
 	x.device("mlx5_0", "mlx5_core", "pci0000:00/0000:00:02.0", 0)
 	x.port("mlx5_0", 1, "4: ACTIVE", "Ethernet", "100 Gb/sec (4X EDR)", v2+"|10.0.0.1|eth0")
 	chosen, passed, err := Choose(x.devices(), nil)
-	if err != nil || !slices.Equal(names(chosen), []string{"mlx5_0:1"}) || len(passed) != 1 || !strings.HasPrefix(passed[0].Why, "it is of iWARP") {
+	if err != nil || !slices.Equal(names(chosen), []string{"mlx5_0:1"}) || len(passed) != 1 || !strings.HasPrefix(passed[0].Why, "it is an iWARP device") {
 		t.Errorf("chose %v, passed over %v, error %v", names(chosen), passed, err)
 	}
 }

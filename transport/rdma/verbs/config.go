@@ -49,7 +49,7 @@ type Config struct {
 	// to 20. 0 means 14, 67 ms.
 	Timeout int
 
-	// Retries is how often, 1 to 6. 0 means 6. 7 is for ever on some devices.
+	// Retries is how often, 1 to 6. 0 means 6. 7 means retry forever on some devices.
 	Retries int
 
 	// StrictOrdering registers memory without relaxed ordering, which some hosts need

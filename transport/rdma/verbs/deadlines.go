@@ -48,7 +48,7 @@ func (s *session) overdueLocked(now time.Time) {
 	for _, st := range s.stripes {
 		switch idle := now.Sub(st.moved) > cfg.StallTimeout; {
 		case st.ending && st.started && len(st.chunks) > 0 && now.Sub(st.lost) > cfg.drain+cfg.DestroyTimeout:
-			s.FailLocked(fmt.Errorf("verbs: %s: a queue pair that was lost, with writes on it, was not destroyed within %v: %w", st.card.name(), cfg.drain+cfg.DestroyTimeout, st.why))
+			s.FailLocked(fmt.Errorf("verbs: %s: a failed queue pair with writes in flight was not destroyed within %v: %w", st.card.name(), cfg.drain+cfg.DestroyTimeout, st.why))
 		case len(st.chunks) > 0 && idle:
 			st.abortLocked(fmt.Errorf("verbs: %s: nothing completed within %v", st.card.name(), cfg.StallTimeout))
 		case st.live && st.sent == st.credit && idle: // all that was sent has landed
@@ -63,13 +63,13 @@ func (s *session) overdueLocked(now time.Time) {
 	}
 	for _, x := range s.unconfirmed { // one is enough
 		if now.Sub(x.since) > cfg.GoneTimeout {
-			s.FailLocked(fmt.Errorf("verbs: a stripe was lost, and the peer did not say within %v that its end is destroyed: %w", cfg.GoneTimeout, x.why))
+			s.FailLocked(fmt.Errorf("verbs: a stripe was lost, and the peer did not confirm within %v that its end is destroyed: %w", cfg.GoneTimeout, x.why))
 			break
 		}
 	}
 	for e, since := range s.closing { // one is enough
 		if now.Sub(since) > cfg.GoneTimeout {
-			s.FailLocked(fmt.Errorf("verbs: the peer has ended its writes under grant %s, and the device did not tell of all that landed within %v", e.ID, cfg.GoneTimeout))
+			s.FailLocked(fmt.Errorf("verbs: the peer has ended its writes under grant %s, and the device did not report all arrivals within %v", e.ID, cfg.GoneTimeout))
 			break
 		}
 	}

@@ -62,7 +62,7 @@ func TestEachDriver(t *testing.T) {
 		},
 		{
 			name: "irdma as iWARP", device: "iwp24s0f0", driver: "ice", netdev: "ens2f0", nodeType: "4: RNIC", rate: "100 Gb/sec (4X EDR)",
-			gids: []string{v1 + "|200::1"}, refused: "verbs: no port can be used: iwp24s0f0:1: it is of iWARP",
+			gids: []string{v1 + "|200::1"}, refused: "verbs: no port can be used: iwp24s0f0:1: it is an iWARP device",
 		},
 		{
 			name: "EFA", device: "efa_0", driver: "efa", rate: "100 Gb/sec (4X EDR)", gids: []string{v1 + "|fe80::c"},

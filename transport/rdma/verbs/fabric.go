@@ -156,5 +156,5 @@ type QueueError struct {
 }
 
 func (e *QueueError) Error() string {
-	return fmt.Sprintf("verbs: %s: %s (vendor error %#x): it is of %s%s", e.Device, e.Status, e.Vendor, e.Status.Blame(), e.Status.advice())
+	return fmt.Sprintf("verbs: %s: %s (vendor error %#x): caused by %s%s", e.Device, e.Status, e.Vendor, e.Status.Blame(), e.Status.advice())
 }

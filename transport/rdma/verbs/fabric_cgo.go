@@ -124,9 +124,9 @@ func (a *adapter) next() (deviceEvent, error) {
 	case C.KV_EVENT_QP_FATAL:
 		return deviceEvent{kind: eventQueue, queue: uint32(number), text: "queue pair fatal error"}, nil
 	case C.KV_EVENT_QP_REQ_ERR:
-		return deviceEvent{kind: eventQueue, queue: uint32(number), text: "invalid request of the peer"}, nil
+		return deviceEvent{kind: eventQueue, queue: uint32(number), text: "invalid request from the peer"}, nil
 	case C.KV_EVENT_QP_ACCESS_ERR:
-		return deviceEvent{kind: eventQueue, queue: uint32(number), text: "access violation of the peer"}, nil
+		return deviceEvent{kind: eventQueue, queue: uint32(number), text: "access violation by the peer"}, nil
 	case C.KV_EVENT_DEVICE_FATAL:
 		return deviceEvent{kind: eventDevice, text: "device fatal error"}, nil
 	case C.KV_EVENT_PORT_ERR:

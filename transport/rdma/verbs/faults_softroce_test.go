@@ -224,7 +224,7 @@ func TestFaultABlackHoleEndsTheWrites(t *testing.T) {
 	if landed == len(ws) {
 		t.Error("all writes have landed through a hole")
 	}
-	if !strings.Contains(why.Error(), "of the path") {
+	if !strings.Contains(why.Error(), "by the path") {
 		t.Errorf("a is told %v, want that it is the path", why)
 	}
 	b.disconnected("a", 1)

@@ -67,7 +67,7 @@ func (c *card) flush(regions []*region) error {
 }
 
 func (c *card) unreadable(err error) error {
-	return fmt.Errorf("verbs: %s cannot read memory of a device back, so what has arrived there may not be visible: %w", c.name(), err)
+	return fmt.Errorf("verbs: %s cannot read device memory back, so received bytes may not be visible: %w", c.name(), err)
 }
 
 // forget deregisters what a card reads of a region, when it does not read it.

@@ -68,7 +68,7 @@ func readGrant(w *control.Grant) (g rdma.Grant, err error) {
 	for i, r := range w.GetRuns() {
 		n := r.GetNumbers()
 		if len(n) == 0 || len(n)%3 != 0 {
-			return g, fmt.Errorf("runs %d of grant %s have %d numbers, want some, 3 for each", i, g.ID, len(n))
+			return g, fmt.Errorf("runs %d of grant %s have %d numbers, want a positive multiple of 3", i, g.ID, len(n))
 		}
 		for k := 0; k < len(n); k += 3 {
 			runs[i] = append(runs[i], rdma.Run{First: n[k], Count: n[k+1], Step: n[k+2]})
@@ -118,7 +118,7 @@ func (p *Provider) Grant(g rdma.Grant) error {
 	e.wire = wireGrant(&e.Grant, immediate)
 	if n := proto.Size(&control.Frame{Body: &control.Frame_Grant{Grant: e.wire}}); n > frameMost {
 		p.slots.release(immediate)
-		return &rdma.RangeError{Field: "ranges", Got: uint64(n), Want: frameMost, Text: "the bytes of the grant's description are too many"}
+		return &rdma.RangeError{Field: "ranges", Got: uint64(n), Want: frameMost, Text: "the grant's description is too large"}
 	}
 	p.core.Regions.UseTargets(&e.Grant, 1)
 	p.grants[g.ID] = e
@@ -184,7 +184,7 @@ func (p *Provider) endedLocked(s *session) {
 func (p *Provider) arrivedLocked(s *session, stripe, immediate uint32, bytes uint64) {
 	e := p.slots.find(immediate)
 	if e == nil || e.announced != s {
-		p.core.Emit(rdma.Stale{Peer: s.ID.Peer, Reason: "verbs: an arrival for a grant that is not the peer's"})
+		p.core.Emit(rdma.Stale{Peer: s.ID.Peer, Reason: "verbs: an arrival names a grant that the peer does not hold"})
 		return
 	}
 	e.arrived[stripe]++

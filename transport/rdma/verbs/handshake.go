@@ -109,9 +109,9 @@ func (s *session) greet(sock *net.TCPConn, until time.Time) error {
 	case answerNotYet:
 		return errNotYet
 	case answerOver:
-		return errors.New("the peer says that the generation is over")
+		return errors.New("the peer reports that the generation has ended")
 	case answerVersion:
-		return fmt.Errorf("the peer does not speak version %d of the channel: is it of another release?", helloVersion)
+		return fmt.Errorf("the peer does not speak version %d of the channel: does it run another release?", helloVersion)
 	}
 	return fmt.Errorf("the peer answers %d, want %d to %d", answer[0], answerWelcome, answerVersion)
 }

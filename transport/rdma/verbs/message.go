@@ -13,8 +13,8 @@ import (
 )
 
 var (
-	errHail      = errors.New("the peer begins with something else than how many rails it has")
-	errWrongSide = errors.New("the peer says what only the other side may")
+	errHail      = errors.New("the peer's first message is not its rail count")
+	errWrongSide = errors.New("the peer sent a message that its role does not allow")
 	errAllFailed = errors.New("verbs: no stripe could be made")
 )
 
@@ -68,7 +68,7 @@ func (s *session) on(f *control.Frame) error {
 	case *control.Frame_Bye:
 		return fmt.Errorf("the peer ended the session: %s", clean(b.Bye.GetReason()))
 	default:
-		return fmt.Errorf("the peer says %T, which is no message", b)
+		return fmt.Errorf("the peer sent an unknown message of type %T", b)
 	}
 	return nil
 }
@@ -129,7 +129,7 @@ func (s *session) onUpLocked() error {
 func (s *session) onGoneLocked(g *control.Gone) {
 	if st := s.stripeLocked(g.GetStripe()); st != nil {
 		st.peerGone, st.peerHas = true, g.GetArrived()
-		st.abortLocked(fmt.Errorf("verbs: the peer lost it: %s", clean(g.GetReason())))
+		st.abortLocked(fmt.Errorf("verbs: the peer lost the stripe: %s", clean(g.GetReason())))
 		return
 	}
 	s.retryChunksLocked(g.GetStripe(), g.GetArrived())
@@ -143,9 +143,9 @@ func (s *session) onRegionLocked(w *control.Region) error {
 	id := rdma.RegionID(w.GetId())
 	switch {
 	case s.memory[id] != nil: // grants were checked against it
-		return fmt.Errorf("the peer tells of region %d, which it has told before", id)
+		return fmt.Errorf("the peer announced region %d twice", id)
 	case len(s.memory) >= regionsMost:
-		return fmt.Errorf("the peer tells of more than %d regions", regionsMost)
+		return fmt.Errorf("the peer announced more than %d regions", regionsMost)
 	}
 	s.memory[id] = r
 	return nil
@@ -160,7 +160,7 @@ func (s *session) onGrantLocked(w *control.Grant) error {
 		return nil
 	}
 	if len(s.grants) >= grantsMost {
-		return fmt.Errorf("the peer gives more than %d grants", grantsMost)
+		return fmt.Errorf("the peer announced more than %d grants", grantsMost)
 	}
 	permit, err := rdma.Compile(&g, func(id rdma.RegionID) (uint64, bool) {
 		r := s.memory[id]
@@ -245,7 +245,7 @@ func (s *session) onCreditsLocked(c *control.Credits) error {
 		return nil // lost meanwhile
 	}
 	if c.GetPosted() < st.credit || c.GetPosted() > st.sent+st.ringSize {
-		return fmt.Errorf("the peer says that it posted %d receives on stripe %d, before %d; %d arrivals were sent, and it has %d", c.GetPosted(), st.number, st.credit, st.sent, st.ringSize)
+		return fmt.Errorf("the peer reports %d posted receives on stripe %d, previously %d; %d arrivals were sent, and its queue holds %d", c.GetPosted(), st.number, st.credit, st.sent, st.ringSize)
 	}
 	st.credit = c.GetPosted()
 	provider.Wake(st.wakes)

@@ -203,7 +203,7 @@ func (p *queuePair) accept(l *link) error {
 	h.port_num, h.sl, h.dlid = C.uint8_t(l.Port), C.uint8_t(l.ServiceLevel), C.uint16_t(l.RemoteLID)
 	if l.Global {
 		if l.Local.Index > math.MaxUint8 {
-			return fmt.Errorf("verbs: GID index is %d, want at most %d: that is all that a connection can name", l.Local.Index, math.MaxUint8)
+			return fmt.Errorf("verbs: GID index is %d, want at most %d: a queue pair stores the index in 8 bits", l.Local.Index, math.MaxUint8)
 		}
 		h.is_global, h.hop_limit = 1, hopLimit
 		h.sgid_index, h.traffic_class = C.uint8_t(l.Local.Index), C.uint8_t(l.TrafficClass)
@@ -216,7 +216,7 @@ func (p *queuePair) accept(l *link) error {
 
 func (p *queuePair) send(l *link) error {
 	if l.Retries > retriesMost || l.RNRRetries > retriesMost {
-		return fmt.Errorf("verbs: retries are %d and %d, want at most %d: 7 is for ever", l.Retries, l.RNRRetries, retriesMost)
+		return fmt.Errorf("verbs: retries are %d and %d, want at most %d: 7 means retry forever", l.Retries, l.RNRRetries, retriesMost)
 	}
 	attr := C.struct_kv_qp_attr{
 		qp_state: C.KV_QPS_RTS, sq_psn: C.uint32_t(l.LocalPSN), timeout: C.uint8_t(l.Timeout),

@@ -91,7 +91,7 @@ func (p *Provider) registerAll(m *rdma.Memory) (*region, error) {
 	}
 	if n := proto.Size(r.wire()); n > frameMost-frameSpare {
 		_ = r.deregister()
-		return nil, fmt.Errorf("verbs: register %d bytes: %d keys take a message of %d bytes, want at most %d: larger RegionBytes, or fewer ports", r.bytes, len(r.keys)*len(r.keys[0]), n, frameMost-frameSpare)
+		return nil, fmt.Errorf("verbs: register %d bytes: %d keys take a message of %d bytes, want at most %d: raise RegionBytes, or use fewer ports", r.bytes, len(r.keys)*len(r.keys[0]), n, frameMost-frameSpare)
 	}
 	return r, nil
 }

@@ -225,7 +225,7 @@ func (s *session) reap() {
 	s.completeRestLocked()
 	if hangs {
 		p.hung[s.ID.Peer]++
-		p.config.Log(Warn, fmt.Sprintf("session with %s: the device does not let go of its queue pairs (%d are known); what was granted to the peer stays closed to others until it does", s.ID.Peer, len(s.stripes)))
+		p.config.Log(Warn, fmt.Sprintf("session with %s: the device has not destroyed its queue pairs (%d are known); memory granted to the peer cannot be reused until it does", s.ID.Peer, len(s.stripes)))
 		go s.wait(gone)
 	} else {
 		p.endedLocked(s)

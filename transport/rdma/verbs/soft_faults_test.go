@@ -95,7 +95,7 @@ func TestArrivalsThatTheDeviceDoesNotTellOf(t *testing.T) {
 	w.A.MustLand(w.number, w.all(8)...)
 	w.same()
 	w.b.Revoke(w.grant)
-	if why := w.disconnected(w.B); !strings.Contains(why.Error(), "did not tell of all that landed") {
+	if why := w.disconnected(w.B); !strings.Contains(why.Error(), "did not report all arrivals") {
 		t.Errorf("b is told %v", why)
 	}
 	w.B.Await("closed", func(evs []rdma.Event) bool { return revoked(evs, w.grant, true) == 1 })
@@ -152,7 +152,7 @@ func TestArrivalsThatAreLostWithTheirStripe(t *testing.T) {
 		return victim.receives < receives
 	})
 	f.send("b0", deviceEvent{kind: eventQueue, queue: victim.qpn, text: "completion queue error"})
-	if why := w.disconnected(w.A); !strings.Contains(why.Error(), "the peer was told of 0 arrivals of") {
+	if why := w.disconnected(w.A); !strings.Contains(why.Error(), "the peer counted 0 of the") {
 		t.Errorf("a is told %v", why)
 	}
 	w.disconnected(w.B)
@@ -307,7 +307,7 @@ func TestTheLastStripeEndsTheSession(t *testing.T) {
 		}
 	}
 	why := w.disconnected(w.A)
-	if !strings.Contains(why.Error(), "transport retries exceeded") || !strings.Contains(why.Error(), "of the path") {
+	if !strings.Contains(why.Error(), "transport retries exceeded") || !strings.Contains(why.Error(), "by the path") {
 		t.Errorf("a is told %v", why)
 	}
 	w.disconnected(w.B)

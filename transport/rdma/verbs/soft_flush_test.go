@@ -34,7 +34,7 @@ func TestMemoryThatCannotBeReadBackIsRefused(t *testing.T) {
 	}
 	defer m.Close()
 	reads.Store(1 << 40)
-	if _, err := (gpus{p}).Register(m); err == nil || !strings.Contains(err.Error(), "a0:1 cannot read memory of a device back") {
+	if _, err := (gpus{p}).Register(m); err == nil || !strings.Contains(err.Error(), "a0:1 cannot read device memory back") {
 		t.Errorf("got error %v", err)
 	}
 	f.mu.Lock()

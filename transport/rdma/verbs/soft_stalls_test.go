@@ -253,7 +253,7 @@ func TestARegionThatIsToldTwice(t *testing.T) {
 	if err := w.a.Post(w.A.Session(w.number), w.all(1)); err != nil && !errors.Is(err, rdma.ErrNotConnected) {
 		t.Error(err)
 	}
-	if why := w.ends(w.A); !strings.Contains(why.Error(), "told before") {
+	if why := w.ends(w.A); !strings.Contains(why.Error(), " twice") {
 		t.Errorf("a is told %v", why)
 	}
 	w.B.Fence(w.number)

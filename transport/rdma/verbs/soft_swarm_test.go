@@ -73,7 +73,7 @@ func newSwarm(t *testing.T, seed uint64) *swarm {
 	}
 	s.a, s.b = softNode(t, s.f, "a", s.devices[0], config), softNode(t, s.f, "b", s.devices[1], config)
 	var b rdma.Provider = s.b
-	if seed%4 == 1 { // b's memory is of a device, which sees late what was written
+	if seed%4 == 1 { // b's device memory is not supported, which sees late what was written
 		s.f.shy = 30 * time.Millisecond
 		b = gpus{s.b}
 	}

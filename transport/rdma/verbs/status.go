@@ -106,17 +106,17 @@ func (c *completion) arrival() bool {
 // advice is what may help, for people.
 func (s Status) advice() string {
 	if s == statusQueuePair {
-		return ": is the link of this port up? Else it is a fault of this program, or memory that went away"
+		return ": is the link of this port up? If so, this is a bug in this program, or the memory was unmapped"
 	}
 	switch s.Blame() {
 	case Path:
-		return ": is the peer alive, does its address answer from this one's port, is the traffic class lossless?"
+		return ": is the peer alive, is its address reachable from this port, is the traffic class lossless?"
 	case Peer:
-		return ": its memory or its queue pair is not what it had told of; the next connection asks again"
+		return ": its memory or its queue pair differs from what it announced; the next connection exchanges both again"
 	case Mine:
-		return ": it is a fault of this program, or memory that went away"
+		return ": this is a bug in this program, or the memory was unmapped"
 	case Flushed:
-		return ", and that one never came: the link was lost"
+		return ", whose error was never reported: the link was lost"
 	}
 	return ""
 }

@@ -64,11 +64,11 @@ func TestEveryStatusHasANameAndABlame(t *testing.T) {
 // A failure says whose fault it is and what helps.
 func TestTextsOfFailures(t *testing.T) {
 	for status, want := range map[Status]string{
-		4:  "verbs: mlx5_0:1: local protection error (vendor error 0x51): it is of this side: it is a fault of this program, or memory that went away",
-		5:  "verbs: mlx5_0:1: flushed (vendor error 0x51): it is of a request before it, and that one never came: the link was lost",
-		10: "verbs: mlx5_0:1: remote access error (vendor error 0x51): it is of the peer: its memory or its queue pair is not what it had told of; the next connection asks again",
-		12: "verbs: mlx5_0:1: transport retries exceeded (vendor error 0x51): it is of the path: is the peer alive, does its address answer from this one's port, is the traffic class lossless?",
-		99: "verbs: mlx5_0:1: status 99 (vendor error 0x51): it is of the path: is the peer alive, does its address answer from this one's port, is the traffic class lossless?",
+		4:  "verbs: mlx5_0:1: local protection error (vendor error 0x51): caused by this side: this is a bug in this program, or the memory was unmapped",
+		5:  "verbs: mlx5_0:1: flushed (vendor error 0x51): caused by a request before it, whose error was never reported: the link was lost",
+		10: "verbs: mlx5_0:1: remote access error (vendor error 0x51): caused by the peer: its memory or its queue pair differs from what it announced; the next connection exchanges both again",
+		12: "verbs: mlx5_0:1: transport retries exceeded (vendor error 0x51): caused by the path: is the peer alive, is its address reachable from this port, is the traffic class lossless?",
+		99: "verbs: mlx5_0:1: status 99 (vendor error 0x51): caused by the path: is the peer alive, is its address reachable from this port, is the traffic class lossless?",
 	} {
 		if got := (&QueueError{Device: "mlx5_0:1", Status: status, Vendor: 0x51}).Error(); got != want {
 			t.Errorf("got %s, want %s", got, want)

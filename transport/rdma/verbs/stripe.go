@@ -115,7 +115,7 @@ func (s *session) newStripe(number uint32, c *card, rail int) (*stripe, error) {
 		st.registered, err = c.nic.register(window{addr: addressOf(st.records), bytes: uint64(records), dmabuf: -1}, access{remote: true})
 	}
 	if err == nil && st.size.Sends < st.size.Chain {
-		err = fmt.Errorf("verbs: a queue pair of %s holds %d requests, want at least %d: one with data and one that tells", c.name(), st.size.Sends, st.size.Chain)
+		err = fmt.Errorf("verbs: a queue pair of %s holds %d requests, want at least %d: one for data and one for the arrival record", c.name(), st.size.Sends, st.size.Chain)
 	}
 	if err != nil {
 		st.discard(err)
@@ -207,7 +207,7 @@ func (st *stripe) join(l *link) error {
 func routeHint(err error) string {
 	switch {
 	case errors.Is(err, syscall.ETIMEDOUT), errors.Is(err, syscall.EHOSTUNREACH), errors.Is(err, syscall.ENETUNREACH):
-		return ": the peer's address is not reached from this port's interface; is there a route, does it answer ARP?"
+		return ": the peer's address is unreachable from this port's interface; is there a route, does it answer ARP?"
 	case errors.Is(err, syscall.EINVAL), errors.Is(err, syscall.ENODEV):
 		return ": the port's address may have changed just now"
 	}
@@ -215,7 +215,7 @@ func routeHint(err error) string {
 }
 
 // startLocked adds a stripe to its session. An error is that the session is over, or that
-// the port is not what it was: what a device tells of it reaches stripes that are added.
+// the port has changed: what a device tells of it reaches stripes that are added.
 func (st *stripe) startLocked() error {
 	s, now := st.session, &st.card.choice.GID
 	switch {

@@ -60,7 +60,7 @@ func (s *session) retryChunksLocked(stripe uint32, arrived uint64) {
 	}
 	delete(s.unconfirmed, stripe)
 	if arrived < x.landed {
-		s.FailLocked(fmt.Errorf("verbs: the peer was told of %d arrivals of %d that have landed on a stripe that is lost: %w", arrived, x.landed, x.why))
+		s.FailLocked(fmt.Errorf("verbs: the peer counted %d of the %d arrivals that landed on a lost stripe: %w", arrived, x.landed, x.why))
 		return
 	}
 	for _, c := range x.chunks {

@@ -175,7 +175,7 @@ func (s *session) onAnswer(a *control.Answer) error {
 	s.pending--
 	s.sendLocked(&control.Frame{Body: &control.Frame_Ready{Ready: &control.Ready{Stripe: st.number}}})
 	if s.State == provider.Up {
-		p.config.Log(Info, fmt.Sprintf("session with %s: stripe %d by %s is there", s.ID.Peer, st.number, st.card.name()))
+		p.config.Log(Info, fmt.Sprintf("session with %s: stripe %d on %s is restored", s.ID.Peer, st.number, st.card.name()))
 		provider.Wake(st.wakes)
 	}
 	s.offeredLocked()
@@ -185,7 +185,7 @@ func (s *session) onAnswer(a *control.Answer) error {
 // connect brings the dialer's end to where it sends.
 func (st *stripe) connect(a *control.Answer) error {
 	if r := a.GetRefused(); r != "" {
-		return fmt.Errorf("the peer has no end for it: %s", clean(r))
+		return fmt.Errorf("the peer refused the stripe: %s", clean(r))
 	}
 	if err := st.accept(a.GetQueuePair()); err != nil {
 		return err

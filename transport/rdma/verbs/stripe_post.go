@@ -88,7 +88,7 @@ func (st *stripe) notPosted(c *chunk, n int, err error) {
 	if n > 0 {
 		st.short = c
 	}
-	st.abortLocked(fmt.Errorf("%w: %d requests of a chain were posted, and not its end", err, n))
+	st.abortLocked(fmt.Errorf("%w: %d requests of a chain were posted, but not the last", err, n))
 }
 
 // untakeLocked takes back the newest chunk.

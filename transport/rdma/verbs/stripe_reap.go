@@ -225,7 +225,7 @@ func (st *stripe) arrivalLocked(immediate uint32) error {
 	bytes, number := binary.LittleEndian.Uint64(record[0:]), binary.LittleEndian.Uint64(record[8:])
 	if number != st.arrived+1 {
 		st.flushed++ // drain counts what was posted
-		return fmt.Errorf("verbs: %s: the record of arrival %d says that it is %d", st.card.name(), st.arrived+1, number)
+		return fmt.Errorf("verbs: %s: the record of arrival %d has number %d", st.card.name(), st.arrived+1, number)
 	}
 	st.arrived++
 	st.provider.arrivedLocked(st.session, st.number, immediate, bytes)

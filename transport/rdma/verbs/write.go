@@ -102,9 +102,9 @@ const (
 )
 
 var refusals = map[uint32]string{
-	refusedOutside: "verbs: a write leaves the ranges of its grant",
-	refusedNoGrant: "verbs: a write has a grant that is not the peer's",
-	refusedRevoked: "verbs: a write has a grant that was revoked",
+	refusedOutside: "verbs: a write exceeds the ranges of its grant",
+	refusedNoGrant: "verbs: a write names a grant that the peer does not hold",
+	refusedRevoked: "verbs: a write names a revoked grant",
 }
 
 // targetLocked gives a write its grant, and queues it, if the grant covers it. Honest

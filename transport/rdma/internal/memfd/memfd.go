@@ -36,7 +36,7 @@ func Seal(f *os.File, extra int) error {
 func Size(fd int) (uint64, error) {
 	seals, err := unix.FcntlInt(uintptr(fd), unix.F_GET_SEALS, 0)
 	if err != nil {
-		return 0, fmt.Errorf("the file is no memfd: %w", err)
+		return 0, fmt.Errorf("the file is not a memfd: %w", err)
 	}
 	if seals&unix.F_SEAL_SHRINK == 0 {
 		return 0, fmt.Errorf("the memfd is not sealed against shrinking: seals are %#x, want F_SEAL_SHRINK (%#x) among them", seals, unix.F_SEAL_SHRINK)
