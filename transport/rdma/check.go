@@ -6,23 +6,20 @@ import (
 	"math/bits"
 )
 
-// Unbounded is the length of a region of which only the other side knows the
-// length. What is checked against it is still free of overflow.
+// Unbounded stands in for the length of a remote region. A check against it still detects
+// overflow.
 const Unbounded = math.MaxInt64
 
-// Limits of the form of a range or a copy. They keep every sum of counts in 64
-// bits, whoever sent them.
+// These limits keep every sum of counts within 64 bits, even for untrusted input.
 const (
-	runsMax   = 1 << 26 // 64 Mi runs: a pool of one page each
-	copiesMax = 1 << 20 // of one write
+	runsMax   = 1 << 26 // 64 Mi: one run for each page of a pool
+	copiesMax = 1 << 20 // per write
 
-	// unitMax leaves the last number of 32 bits out, so that a count of all units
-	// fits too.
+	// unitMax excludes the largest uint32, so that the number of units fits in 32 bits too.
 	unitMax = math.MaxUint32 - 1
 )
 
-// end is one past the last byte of a strided pattern, false when it does not fit
-// in 64 bits.
+// end returns the offset just past a strided pattern, or false if that overflows 64 bits.
 func end(offset, unitStride, lastUnit uint64, count [2]uint32, stride [2]uint64, bytes uint64) (uint64, bool) {
 	sum, ok := offset, true
 	add := func(x uint64) {
@@ -42,7 +39,6 @@ func end(offset, unitStride, lastUnit uint64, count [2]uint32, stride [2]uint64,
 	return sum, ok
 }
 
-// checker collects the context of one check.
 type checker struct {
 	field  string
 	region RegionID
@@ -52,7 +48,7 @@ func (c *checker) fail(part, text string, got, want uint64) error {
 	return &RangeError{Field: c.field + part, Region: c.region, Got: got, Want: want, Text: text}
 }
 
-// pattern checks what a range and a side of a copy have in common.
+// pattern checks the fields that ranges and copies have in common.
 func (c *checker) pattern(bytes uint64, count [2]uint32, runs int) error {
 	switch {
 	case bytes == 0 || bytes > math.MaxInt64:
@@ -65,7 +61,7 @@ func (c *checker) pattern(bytes uint64, count [2]uint32, runs int) error {
 	return nil
 }
 
-// lastOf is the largest unit of a run.
+// lastOf returns the last unit of run i.
 func (c *checker) lastOf(i int, first, count, step uint32) (uint64, error) {
 	if count == 0 {
 		return 0, c.fail(fmt.Sprintf(".runs[%d].count", i), "a run must have at least 1 unit", 0, math.MaxUint32)
@@ -77,8 +73,8 @@ func (c *checker) lastOf(i int, first, count, step uint32) (uint64, error) {
 	return last, nil
 }
 
-// volume checks that what a pattern expands to is counted in 63 bits: without it a
-// stride of 0 allows more rows than can be counted, inside any region.
+// volume checks that the total size of a pattern fits in 63 bits. The region's length does not
+// bound that size, because a stride may be 0.
 func (c *checker) volume(units uint64, count [2]uint32, bytes uint64) error {
 	total := units // below 2^58: runsMax runs of 2^32 units
 	for _, n := range [...]uint64{uint64(count[0]), uint64(count[1]), bytes} {
@@ -101,8 +97,8 @@ func (c *checker) within(offset, unitStride, lastUnit uint64, count [2]uint32, s
 	return nil
 }
 
-// Check refuses a range that is malformed, whose rows do not nest, or that leaves
-// a region of length bytes: with a *RangeError that names field or a part of it.
+// Check returns a *RangeError if the range is malformed, its rows do not nest, or it exceeds a
+// region of length bytes. The error's Field starts with field.
 func (r *Range) Check(field string, length uint64) error {
 	c := checker{field, r.Region}
 	if err := c.pattern(r.Bytes, r.Count, len(r.Runs)); err != nil {
@@ -115,7 +111,7 @@ func (r *Range) Check(field string, length uint64) error {
 	return c.fits(r, s, length)
 }
 
-// fits checks a range of which the pattern and the runs were checked.
+// fits checks the bounds and the nesting of a range whose pattern and runs are valid.
 func (c *checker) fits(r *Range, s runsSum, length uint64) error {
 	if err := c.rows(r, s, length); err != nil {
 		return err
@@ -123,13 +119,13 @@ func (c *checker) fits(r *Range, s runsSum, length uint64) error {
 	return c.nests(r, s.units)
 }
 
-// runsSum is what is to be known of runs to check a range that has them.
+// runsSum summarizes a list of runs.
 type runsSum struct {
 	top   uint64 // the largest unit
-	units uint64 // of all runs
+	units uint64 // the number of units
 }
 
-// sum checks runs. steps: those of more than one unit have to go on.
+// sum checks and summarizes runs. If steps is set, a run of several units needs a step above 0.
 func (c *checker) sum(runs []Run, steps bool) (s runsSum, err error) {
 	for i, run := range runs {
 		last, err := c.lastOf(i, run.First, run.Count, run.Step)
@@ -144,8 +140,8 @@ func (c *checker) sum(runs []Run, steps bool) (s runsSum, err error) {
 	return s, nil
 }
 
-// CheckRows is Check for the target of a copy given as a range: its rows need not
-// nest. A grant's ranges have to.
+// CheckRows is like Check, but the rows need not nest. It suits a range that describes a copy's
+// target.
 func (r *Range) CheckRows(field string, length uint64) error {
 	c := checker{field, r.Region}
 	if err := c.pattern(r.Bytes, r.Count, len(r.Runs)); err != nil {
@@ -165,8 +161,8 @@ func (c *checker) rows(r *Range, s runsSum, length uint64) error {
 	return c.within(r.Offset, r.UnitStride, s.top, r.Count, r.Stride, r.Bytes, length)
 }
 
-// nests checks the strides from the inside out. The extremes were found free of
-// overflow, so these sums are.
+// nests checks the strides from the innermost outwards. The bounds check has ruled out
+// overflow.
 func (c *checker) nests(r *Range, units uint64) error {
 	extent := r.Bytes
 	if r.Count[1] > 1 && extent > r.Stride[1] {
@@ -183,8 +179,8 @@ func (c *checker) nests(r *Range, units uint64) error {
 	return nil
 }
 
-// Check refuses a copy that is malformed or leaves its regions, whose lengths are
-// given: with a *RangeError that names field or a part of it.
+// Check returns a *RangeError if the copy is malformed or exceeds its regions, whose lengths
+// are source and target. The error's Field starts with field.
 func (c *Copy) Check(field string, source, target uint64) error {
 	s := checker{field + ".source", c.Source.Region}
 	t := checker{field + ".target", c.Target.Region}
@@ -213,8 +209,7 @@ func (c *Copy) Check(field string, source, target uint64) error {
 	return t.within(c.Target.Offset, c.Target.UnitStride, targetTop, c.Count, c.Target.Stride, c.Bytes, target)
 }
 
-// at puts an element of a list in front of the field that an error names. The name is
-// made here and not before the check: nearly all that is checked is right.
+// at prefixes the field of a *RangeError with list[i]. Valid input thus pays for no formatting.
 func at(list string, i int, err error) error {
 	if e, ok := err.(*RangeError); ok {
 		e.Field = fmt.Sprintf("%s[%d]%s", list, i, e.Field)
@@ -222,7 +217,7 @@ func at(list string, i int, err error) error {
 	return err
 }
 
-// CheckWrites refuses a list of writes of which one is malformed, as Check does.
+// CheckWrites calls Check for each write and returns the first error.
 func CheckWrites(ws []*Write, length func(RegionID) (uint64, bool)) error {
 	for i, w := range ws {
 		if err := w.Check(length); err != nil {
@@ -232,10 +227,9 @@ func CheckWrites(ws []*Write, length func(RegionID) (uint64, bool)) error {
 	return nil
 }
 
-// Check refuses a write without bytes, or with a copy that is malformed or whose
-// source leaves its region. length answers how long a region of this side is,
-// false when there is none. The length of the target's region is the receiver's
-// knowledge: its grant decides.
+// Check returns a *RangeError if the write is empty, a copy is malformed, or a source exceeds
+// its region. length returns the length of a local region, or false if it is unknown. Targets
+// are checked later, against the receiver's grant.
 func (w *Write) Check(length func(RegionID) (uint64, bool)) error {
 	if len(w.Copies) == 0 || len(w.Copies) > copiesMax {
 		return &RangeError{Field: ".copies", Got: uint64(len(w.Copies)), Want: copiesMax, Text: "a write must have at least 1 copy"}

@@ -5,8 +5,8 @@ import (
 	"sort"
 )
 
-// box is the rows of a part that a family of rows has touched so far: their
-// largest index in each direction, and the end within the row.
+// box tracks how far a pattern reaches into one unit of a part: the largest row index in each
+// dimension, and the largest offset within a row.
 type box struct {
 	unit uint64
 	at   [2]uint64
@@ -43,8 +43,8 @@ func (p *part) locate(a, b uint64) (box, bool) {
 	return x, true
 }
 
-// reach is how many of n steps of stride bytes the box can be repeated in before
-// it leaves the part's rows, 1 at least. If it can in all, the box grows.
+// reach returns how many of n repetitions of x, stride bytes apart, stay inside the part's
+// rows. That is at least 1. If all n do, it grows x to include them.
 func (p *part) reach(x *box, n, stride uint64) uint64 {
 	if n == 1 || stride == 0 {
 		return n
@@ -76,8 +76,8 @@ type rows struct {
 	stride [2]uint64
 }
 
-// blocks is how many of n units of rows, step bytes apart from address a, lie in
-// the part. 0 also when that takes a row by row look to find out.
+// blocks returns how many of n units lie in the part, where the first is at address a and the
+// others follow every step bytes. It also returns 0 if only a check of each row could decide.
 func (p *part) blocks(a uint64, r *rows, n, step uint64) uint64 {
 	x, ok := p.locate(a, r.bytes)
 	if !ok || p.reach(&x, r.count[1], r.stride[1]) < r.count[1] || p.reach(&x, r.count[0], r.stride[0]) < r.count[0] {
@@ -90,8 +90,8 @@ func (p *part) blocks(a uint64, r *rows, n, step uint64) uint64 {
 	return within
 }
 
-// blocks asks the parts that may hold address a, the hint first. It returns the
-// part that answered.
+// blocks tries each part that may hold address a, starting with hint. It returns the number of
+// units covered and the part that covers them.
 func (p *Permit) blocks(region RegionID, a uint64, r *rows, n, step uint64, hint *part) (uint64, *part) {
 	if hint != nil {
 		if m := hint.blocks(a, r, n, step); m > 0 {
@@ -129,9 +129,9 @@ func (f *family) blocks(key, a uint64, r *rows, n, step uint64) (uint64, *part) 
 	return 0, nil
 }
 
-// Covers answers nil if every row of a copy's target lies inside one row of one
-// range (rows of a range that touch count as one), else a *RangeError that names
-// field and the first address outside. The copy has passed Check.
+// Covers checks that each target row of c lies inside one row of one range. Adjacent rows of a
+// range count as one. Otherwise it returns a *RangeError with field and the first address
+// outside. The copy must have passed Check.
 func (p *Permit) Covers(field string, c *Copy) error {
 	r := rows{c.Bytes, [2]uint64{uint64(c.Count[0]), uint64(c.Count[1])}, c.Target.Stride}
 	var hint *part
@@ -145,7 +145,7 @@ func (p *Permit) Covers(field string, c *Copy) error {
 	return nil
 }
 
-// CoversRange is Covers for rows given as a range that has passed CheckRows.
+// CoversRange is like Covers, for a range that has passed CheckRows.
 func (p *Permit) CoversRange(field string, t *Range) error {
 	r := rows{t.Bytes, [2]uint64{uint64(t.Count[0]), uint64(t.Count[1])}, t.Stride}
 	var hint *part
@@ -163,7 +163,7 @@ func outside(field string, region RegionID, address, bytes uint64) error {
 	return &RangeError{Field: field, Region: region, Got: address, Want: bytes, Text: fmt.Sprintf("a row of %d bytes is outside of the grant", bytes)}
 }
 
-// covers goes through n units, as many at a time as one part holds.
+// covers checks n units, in batches of as many as one part holds.
 func (p *Permit) covers(region RegionID, a uint64, r *rows, n, step uint64, hint **part) (bad uint64, ok bool) {
 	for n > 0 {
 		m, part := p.blocks(region, a, r, n, step, *hint)
@@ -181,8 +181,8 @@ func (p *Permit) covers(region RegionID, a uint64, r *rows, n, step uint64, hint
 	return 0, true
 }
 
-// eachRow looks at the rows of one unit whose pattern is not that of a range: as
-// many at a time as are evenly spaced in one part.
+// eachRow is the slow path for a unit whose pattern matches no range. It checks the unit's
+// rows, in batches of those that are evenly spaced within one part.
 func (p *Permit) eachRow(region RegionID, a uint64, r *rows) (bad uint64, ok bool) {
 	one := rows{r.bytes, [2]uint64{1, 1}, [2]uint64{}}
 	var hint *part

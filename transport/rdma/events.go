@@ -6,20 +6,19 @@ import (
 )
 
 const (
-	// staleMax bounds the Stale events that wait for Poll: a peer that sends
-	// garbage must not fill the memory of this side. More are dropped.
+	// staleMax bounds the queued Stale events, so that a peer that sends garbage cannot exhaust
+	// memory. Further ones are dropped.
 	staleMax = 1024
 )
 
-// Events is the queue between the goroutines of a provider and Poll. The zero
-// value is not ready: use NewEvents.
+// Events queues a provider's events for Poll. Create one with NewEvents.
 type Events struct {
-	ready chan struct{} // holds 1 while something waits, or the queue is closed
+	ready chan struct{} // signaled while events are queued or the queue is closed
 
 	mu      sync.Mutex
 	waiting []Event
 	taken   uint64                // events that Poll took before waiting[0]
-	arrived map[arrivalKey]uint64 // number of the waiting Arrived of this key
+	arrived map[arrivalKey]uint64 // sequence number of the queued Arrived for each key
 	stale   int                   // Stale events in waiting
 	closed  bool
 }
@@ -30,13 +29,13 @@ type arrivalKey struct {
 	stripe     uint32
 }
 
-// NewEvents is an empty queue.
+// NewEvents returns an empty queue.
 func NewEvents() *Events {
 	return &Events{ready: make(chan struct{}, 1), arrived: map[arrivalKey]uint64{}}
 }
 
-// Push appends an event. An Arrived is added to the one of the same grant,
-// generation and stripe if that still waits. After Close it does nothing.
+// Push appends an event. It merges an Arrived into a queued one of the same grant, generation
+// and stripe. After Close it does nothing.
 func (q *Events) Push(ev Event) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -78,7 +77,7 @@ func (q *Events) Len() int {
 	return len(q.waiting)
 }
 
-// Poll is Provider.Poll.
+// Poll implements Provider.Poll.
 func (q *Events) Poll(ctx context.Context, evs []Event) (int, error) {
 	for {
 		n, err := q.take(evs)
@@ -119,7 +118,7 @@ func (q *Events) take(evs []Event) (int, error) {
 	return n, nil
 }
 
-// Close lets Poll end once it took what waits.
+// Close makes Poll return ErrClosed once the queue is empty.
 func (q *Events) Close() {
 	q.mu.Lock()
 	defer q.mu.Unlock()

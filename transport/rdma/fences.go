@@ -5,20 +5,20 @@ import (
 	"slices"
 )
 
-// Fences remembers the generations of each peer that are over for good. Its user
-// locks it. The zero value is not ready: use NewFences.
+// Fences records the fenced generations of each peer. It is not safe for concurrent use. Create
+// one with NewFences.
 type Fences struct {
 	peers map[string]*fenced
 }
 
-// fenced is the highest number that was fenced, and which of that number were:
-// two sides that forgot what was before may use a number twice.
+// fenced holds the highest fenced number, and the fenced generations with that number. There
+// can be several, because peers that lost their state may reuse a number.
 type fenced struct {
 	number uint64
 	exact  []Generation
 }
 
-// NewFences knows of none.
+// NewFences returns an empty record.
 func NewFences() *Fences { return &Fences{peers: map[string]*fenced{}} }
 
 // End marks a session as fenced.
@@ -32,14 +32,14 @@ func (f *Fences) End(s SessionID) {
 	}
 }
 
-// Ended reports whether a session is over: it was fenced, or a later one was.
+// Ended reports whether the session or a later generation was fenced.
 func (f *Fences) Ended(s SessionID) bool {
 	x := f.peers[s.Peer]
 	return x != nil && (s.Generation.Number < x.number || slices.Contains(x.exact, s.Generation))
 }
 
-// Admit is what Connect answers for a session when live is the one that the peer
-// has now, if it has one: nil, ErrExists, ErrFenceFirst or ErrFenced.
+// Admit returns the result of Connect for s: nil, ErrExists, ErrFenceFirst or ErrFenced. live
+// is the peer's current session, or nil.
 func (f *Fences) Admit(s SessionID, live *SessionID) error {
 	switch {
 	case f.Ended(s):
@@ -52,8 +52,8 @@ func (f *Fences) Admit(s SessionID, live *SessionID) error {
 	return fmt.Errorf("%w: %s generation %s is active, requested %s", ErrFenceFirst, s.Peer, live.Generation, s.Generation)
 }
 
-// EndedSuch is Ended for a session of which only the number and a proof of the rest is
-// known: such answers whether a generation is the one that was proved.
+// EndedSuch is like Ended, for a caller that knows a generation's number but not its nonces.
+// match reports whether a generation is the one in question.
 func (f *Fences) EndedSuch(peer string, number uint64, match func(Generation) bool) bool {
 	x := f.peers[peer]
 	return x != nil && (number < x.number || number == x.number && slices.ContainsFunc(x.exact, match))

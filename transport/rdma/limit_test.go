@@ -14,8 +14,8 @@ import (
 	"kvferry/internal/hostmem"
 )
 
-// Memory that the process may not take is refused when it is made or mapped, before any of it is
-// used. The limit is a made one of 8 MiB, so that the test itself never takes more.
+// NewMemory and MapMemory reject memory above the process's limit before allocating any. The
+// test fakes a limit of 8 MiB.
 func TestPoolsThatDoNotFitAreRefused(t *testing.T) {
 	real := hostmem.Host
 	defer func() { hostmem.Host = real }()
@@ -59,13 +59,13 @@ func TestPoolsThatDoNotFitAreRefused(t *testing.T) {
 	if _, err := engine.WriteAt(make([]byte, 7<<20), 0); err != nil {
 		t.Fatal(err)
 	}
-	if m, err = MapMemory("engine", engine); err != nil { // it has its pages, and takes no more
+	if m, err = MapMemory("engine", engine); err != nil { // its pages are already allocated
 		t.Fatal(err)
 	}
 	m.Close()
 }
 
-// shrinking is a host whose free memory a memfd takes.
+// shrinking is a fake host whose free memory drops as a memfd grows.
 type shrinking struct {
 	fd    int
 	bytes int64
@@ -80,7 +80,7 @@ func (s shrinking) Open(name string) (fs.File, error) {
 	return fstest.MapFS{"proc/meminfo": {Data: []byte(text)}}.Open(name)
 }
 
-// Memory for which the host has just enough is had, however much of it is taken already.
+// An allocation that just fits succeeds, however much of it is already allocated.
 func TestMemoryThatJustFits(t *testing.T) {
 	const n = reserveCheck + 8<<20
 	fd, err := unix.MemfdCreate("pool", unix.MFD_CLOEXEC)
@@ -96,7 +96,8 @@ func TestMemoryThatJustFits(t *testing.T) {
 	}
 }
 
-// Huge pages that the host has set apart are no part of its free memory, so that says nothing of them.
+// Reserved huge pages do not count as free memory, so the free-memory check must not apply to
+// them.
 func TestHugePagesAreNotOfTheFreeMemory(t *testing.T) {
 	fd, err := unix.MemfdCreate("huge", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING|unix.MFD_HUGETLB|unix.MFD_HUGE_2MB)
 	if err != nil {
@@ -116,7 +117,7 @@ func TestHugePagesAreNotOfTheFreeMemory(t *testing.T) {
 	m, err := MapMemory("huge", engine)
 	if err == nil {
 		m.Close()
-	} else if !errors.Is(err, unix.ENOSPC) && !errors.Is(err, unix.ENOMEM) { // none are set apart
+	} else if !errors.Is(err, unix.ENOSPC) && !errors.Is(err, unix.ENOMEM) { // no huge pages are reserved
 		t.Error(err)
 	}
 }

@@ -12,46 +12,43 @@ import (
 	"kvferry/transport/rdma/internal/memfd"
 )
 
-// Memory is memory that a provider can register: a sealed memfd, mapped shared.
-// It is never part of the Go heap, so the garbage collector neither moves nor
-// scans it, and its file descriptor can be handed to another process.
-//
-// It begins where a huge page can, so that whatever gives it huge pages, by another
-// mapping of the file too, gives them to this one.
+// Memory is memory that a provider can register: a shared mapping of a sealed memfd, or a
+// dma-buf. It lies outside the Go heap, and its file descriptor can be passed to another
+// process. The mapping is aligned to a huge page, so it benefits when the file gets huge pages.
 type Memory struct {
 	name     string
 	file     *os.File
 	bytes    []byte
 	unmap    func() error
 	near     Near
-	device   *DMABuf // nil: it is of this process
-	ownsFile bool    // of the device
+	device   *DMABuf // nil for host memory
+	ownsFile bool    // Close closes the dma-buf
 }
 
-// Near says what memory is near to, for providers that have a choice of devices. The
-// zero value says nothing.
+// Near describes where memory is, so that a provider can choose the nearest devices. The zero
+// value states no preference.
 type Near struct {
-	Devices []string // of the provider, by name, such as mlx5_0: those, whatever else is known
-	PCI     string   // address of the GPU, or of what else the memory is of, such as 0000:17:00.0
-	NUMA    *int     // node
+	Devices []string // device names, such as mlx5_0; they override PCI and NUMA
+	PCI     string   // address of the device that holds the memory, such as 0000:17:00.0
+	NUMA    *int     // NUMA node
 }
 
-// SetNear says what the memory is near to. It is called before Register.
+// SetNear records where the memory is. Call it before Register.
 func (m *Memory) SetNear(n Near) { m.near = n }
 
-// Near is what SetNear was given.
+// Near returns the value given to SetNear.
 func (m *Memory) Near() Near { return m.near }
 
-// DMABuf is memory of a device, such as a GPU, that another process or driver exported.
+// DMABuf is device memory, such as a GPU's, that another process or a driver has exported.
 type DMABuf struct {
-	File   *os.File // the dma-buf; it stays its owner's
-	Offset uint64   // of the memory in the dma-buf: an allocator exports more than was asked for
-	Addr   uint64   // the device's own address of the memory, by which peers name it
+	File   *os.File // the dma-buf; the caller keeps ownership
+	Offset uint64   // where the memory starts in the dma-buf, which may be larger
+	Addr   uint64   // the memory's address on the device; peers write to this address
 	Bytes  uint64
 }
 
-// NewDeviceMemory makes memory of a dma-buf. It has no Bytes: only providers that
-// register the device's memory itself can reach it; others answer ErrDeviceMemory.
+// NewDeviceMemory wraps a dma-buf. The result has no Bytes. Providers that reach only host
+// memory reject it with ErrDeviceMemory.
 func NewDeviceMemory(name string, d DMABuf) (*Memory, error) {
 	switch {
 	case d.File == nil:
@@ -62,14 +59,14 @@ func NewDeviceMemory(name string, d DMABuf) (*Memory, error) {
 		return nil, fmt.Errorf("memory %q: dma-buf: offset %d or address %#x is beyond 64 bits", name, d.Offset, d.Addr)
 	}
 	if page := uint64(os.Getpagesize()); d.Offset%page != d.Addr%page {
-		// ibv_reg_dmabuf_mr(3) wants it: the device maps whole pages.
+		// ibv_reg_dmabuf_mr(3) requires this, because the device maps whole pages.
 		return nil, fmt.Errorf("memory %q: dma-buf: offset is %d and address %#x: they are %d and %d bytes into a page of %d, want the same", name, d.Offset, d.Addr, d.Offset%page, d.Addr%page, page)
 	}
 	return &Memory{name: name, file: d.File, device: &d}, nil
 }
 
-// OpenDeviceMemory makes memory of a dma-buf that another process exported. It has a descriptor of its
-// own, until Close; that of d stays the caller's.
+// OpenDeviceMemory is like NewDeviceMemory, but duplicates the descriptor, so the caller may
+// close d.File.
 func OpenDeviceMemory(name string, d DMABuf) (*Memory, error) {
 	m, err := NewDeviceMemory(name, d)
 	if err != nil {
@@ -84,16 +81,16 @@ func OpenDeviceMemory(name string, d DMABuf) (*Memory, error) {
 	return m, nil
 }
 
-// Device is the dma-buf, nil for memory of this process.
+// Device returns the dma-buf, or nil for host memory.
 func (m *Memory) Device() *DMABuf { return m.device }
 
-// NewMemory maps n bytes of zeros, n at least 1. The kernel has given all of them when it returns,
-// and the memory is sealed against growing and shrinking: whoever maps it is never given SIGBUS.
+// NewMemory allocates and maps n > 0 zero bytes. All pages are allocated up front and the
+// length is sealed, so no process that maps the memory can get SIGBUS.
 func NewMemory(name string, n uint64) (*Memory, error) {
 	if n == 0 || n > 1<<47 {
 		return nil, fmt.Errorf("memory %q: bytes is %d, want 1 to %d", name, n, uint64(1)<<47)
 	}
-	if err := hostmem.Fits(hostmem.Host, n); err != nil { // the kernel would end the process, in the middle of a room
+	if err := hostmem.Fits(hostmem.Host, n); err != nil { // fail here rather than be killed during a transfer
 		return nil, fmt.Errorf("memory %q: %w", name, err)
 	}
 	f, err := memfd.Create(name, n)
@@ -107,9 +104,8 @@ func NewMemory(name string, n uint64) (*Memory, error) {
 	return mapFile(name, f, n)
 }
 
-// MapMemory maps all of a memfd that another process made, and has the kernel give what nobody has
-// touched yet. The memfd must be sealed against shrinking: else its owner could end this process with SIGBUS. The memory has a descriptor
-// of its own; file stays the caller's.
+// MapMemory maps another process's memfd and allocates its missing pages. The memfd must be
+// sealed against shrinking. The descriptor is duplicated, so the caller may close file.
 func MapMemory(name string, file *os.File) (*Memory, error) {
 	n, err := memfd.Size(int(file.Fd()))
 	if err != nil {
@@ -118,7 +114,7 @@ func MapMemory(name string, file *os.File) (*Memory, error) {
 	if n < 1 || n > 1<<47 {
 		return nil, fmt.Errorf("memory %q: the memfd has %d bytes, want 1 to %d", name, n, uint64(1)<<47)
 	}
-	_, ofHost, err := missing(int(file.Fd()), n) // what its owner has not touched
+	_, ofHost, err := missing(int(file.Fd()), n)
 	if err == nil {
 		err = hostmem.Fits(hostmem.Host, ofHost)
 	}
@@ -147,18 +143,19 @@ func mapFile(name string, f *os.File, n uint64) (*Memory, error) {
 }
 
 const (
-	// reserveBytes is how much reserve asks for at once, some milliseconds. In older kernels a signal undoes what
-	// one call has done, and a profiler sends one every 10 ms: a longer call would never end.
+	// reserveBytes is the size of one fallocate call, which takes a few milliseconds. On older
+	// kernels a signal undoes the call, and a profiler sends one every 10 ms, so a longer call
+	// might never finish.
 	reserveBytes = 4 << 20
 
-	// reserveLook is after how much reserve looks at what the host has free. It goes on while that is
-	// reserveSpare: what file systems keep comes free bit by bit.
+	// reserve checks the host's free memory every reserveCheck bytes. It continues while
+	// reserveSpare bytes are free, because the kernel releases file caches gradually.
 	reserveCheck = 64 << 20
 	reserveSpare = 512 << 20
 )
 
-// reserve has the kernel give all n bytes of a memfd. Without it they are given at their first use,
-// and where none are left then, the process that uses them ends by SIGBUS.
+// reserve allocates all n bytes of a memfd. Otherwise pages are allocated on first use, and a
+// process gets SIGBUS if none are left then.
 func reserve(fd int, n uint64) error {
 	for at := uint64(0); at < n; {
 		if at%reserveCheck == 0 {
@@ -166,7 +163,7 @@ func reserve(fd int, n uint64) error {
 			if err != nil || left == 0 {
 				return err
 			}
-			// The kernel promises more than it has, and then ends processes, not this call.
+			// The kernel overcommits: it would kill processes rather than fail this call.
 			if free, err := hostmem.Free(hostmem.Host); err == nil && free < reserveSpare && ofHost > free {
 				return fmt.Errorf("reserve %d bytes: %d are taken, and %d are free: want a host, or a container, with as much free memory", n, at, free)
 			}
@@ -175,7 +172,7 @@ func reserve(fd int, n uint64) error {
 		switch err := unix.Fallocate(fd, 0, int64(at), int64(some)); {
 		case errors.Is(err, unix.EINTR):
 		case errors.Is(err, unix.EOPNOTSUPP), errors.Is(err, unix.ENOSYS):
-			return nil // a sandbox that gives memory at its first use, and not before
+			return nil // some sandboxes allocate only on first use
 		case err != nil:
 			return fmt.Errorf("reserve %d bytes: the kernel allocated only %d: %w: want a host, or a container, with as much free memory", n, at, err)
 		default:
@@ -185,8 +182,8 @@ func reserve(fd int, n uint64) error {
 	return nil
 }
 
-// missing returns how many of the n bytes of a memfd the kernel has not given yet, and how many of
-// those it takes from the free memory of the host: none for huge pages (MFD_HUGETLB), which are set apart.
+// missing returns how many of a memfd's n bytes are not allocated yet, and how many of those
+// would come from the host's free memory. MFD_HUGETLB pages come from a separate pool.
 func missing(fd int, n uint64) (left, ofHost uint64, err error) {
 	var st unix.Stat_t
 	if err := unix.Fstat(fd, &st); err != nil {
@@ -200,13 +197,13 @@ func missing(fd int, n uint64) (left, ofHost uint64, err error) {
 	return left, left, nil
 }
 
-// Name returns what the memory was named when it was made.
+// Name returns the name given at creation.
 func (m *Memory) Name() string { return m.name }
 
-// Bytes is the mapping, nil for memory of a device. It is invalid after Close.
+// Bytes returns the mapping, or nil for device memory. The slice is invalid after Close.
 func (m *Memory) Bytes() []byte { return m.bytes }
 
-// Len is the length in bytes.
+// Len returns the length in bytes.
 func (m *Memory) Len() uint64 {
 	if m.device != nil {
 		return m.device.Bytes
@@ -214,10 +211,10 @@ func (m *Memory) Len() uint64 {
 	return uint64(len(m.bytes))
 }
 
-// File is the memfd or the dma-buf. It is m's own, but for the dma-buf of NewDeviceMemory, which stays the caller's.
+// File returns the memfd or the dma-buf. Close closes it, unless m came from NewDeviceMemory.
 func (m *Memory) File() *os.File { return m.file }
 
-// Close unmaps the memory. The caller has deregistered it everywhere.
+// Close unmaps the memory. The caller must first deregister it from every provider.
 func (m *Memory) Close() error {
 	if m.device != nil {
 		if m.ownsFile {

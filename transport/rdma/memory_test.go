@@ -15,8 +15,8 @@ import (
 	"kvferry/transport/rdma/internal/memfd"
 )
 
-// Memory of any length begins where a huge page can, ends where it says, and is the
-// file's to its last byte. Afterwards nothing of it is mapped.
+// Memory of any length is aligned to a huge page and backed by its file. Close unmaps all of
+// it.
 func TestMemoryBeginsWhereAHugePageCan(t *testing.T) {
 	page := uint64(os.Getpagesize())
 	for _, n := range []uint64{1, page - 1, page, page + 1, memfd.HugeBytes - 1, memfd.HugeBytes, memfd.HugeBytes + 1, 3*memfd.HugeBytes + 5} {
@@ -118,8 +118,8 @@ func TestMapMemoryRefusesWhatItsOwnerCanTakeAway(t *testing.T) {
 	}
 }
 
-// A device maps whole pages: what peers call an address is as far into a page as the memory is in
-// its dma-buf.
+// A device maps whole pages, so the address and the dma-buf offset must be equal modulo the
+// page size.
 func TestADMABufIsNamedWithinItsPage(t *testing.T) {
 	m, err := NewMemory("gpu", 1<<20)
 	if err != nil {
@@ -141,7 +141,7 @@ func TestADMABufIsNamedWithinItsPage(t *testing.T) {
 	}
 }
 
-// Memory that was made, or mapped, is there to the last page: its first use cannot fail.
+// All pages are allocated up front, so their first use cannot fail.
 func TestMemoryIsThereBeforeItIsUsed(t *testing.T) {
 	const n = 3<<20 + 5
 	given := func(what string, f *os.File) {
@@ -180,7 +180,7 @@ func TestMemoryIsThereBeforeItIsUsed(t *testing.T) {
 	given("mapped", foreign)
 }
 
-// Memory that the host does not have is an error, with how much was wanted.
+// A failed allocation returns an error that states the requested size.
 func TestMemoryThatCannotBeHad(t *testing.T) {
 	fd, err := unix.MemfdCreate("sealed", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
 	if err != nil {
@@ -194,7 +194,7 @@ func TestMemoryThatCannotBeHad(t *testing.T) {
 		t.Errorf("more than the host has free: got error %v", err)
 	}
 	hostmem.Host = real
-	if _, err := unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, unix.F_SEAL_GROW); err != nil { // the kernel gives none
+	if _, err := unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, unix.F_SEAL_GROW); err != nil { // makes the allocation fail
 		t.Fatal(err)
 	}
 	if err := reserve(fd, 4096); err == nil || !strings.Contains(err.Error(), "reserve 4096 bytes: the kernel allocated only 0") {

@@ -10,8 +10,7 @@ import (
 
 const testRegion = 4096 // small, so that rows often meet the end
 
-// drawRange draws a range that mostly nests, in a region of testRegion bytes that
-// it may leave.
+// drawRange draws a range that usually nests, and may exceed testRegion.
 func drawRange(t *rapid.T, name string) Range {
 	r := Range{Region: RegionID(rapid.IntRange(1, 2).Draw(t, name+" region"))}
 	r.Bytes = rapid.Uint64Range(1, 12).Draw(t, name+" bytes")
@@ -36,7 +35,7 @@ func drawRange(t *rapid.T, name string) Range {
 	return r
 }
 
-// eachRow is the obvious slow expansion.
+// eachRow is the slow reference expansion.
 func eachRow(r *Range, f func(offset uint64)) {
 	for _, run := range r.Runs {
 		for u := range uint64(run.Count) {
@@ -335,7 +334,7 @@ func TestRowsAndCoversDoNotAllocate(t *testing.T) {
 	}
 }
 
-// BenchmarkCovers asks for a random page at a time of a grant of 80 layers.
+// BenchmarkCovers checks random pages against a grant of 80 layers.
 func BenchmarkCovers(b *testing.B) {
 	const pages, page = 4096, 65536
 	runs := make([]Run, pages)

@@ -5,26 +5,25 @@ import (
 	"slices"
 )
 
-// Permit is a grant made ready to answer whether rows lie inside of its ranges.
-// It takes memory by the number of ranges and of distinct runs, never by the
-// number of rows. It does not change, so many goroutines may ask it.
+// Permit is a grant compiled for checking whether rows lie inside its ranges. Its size grows
+// with the number of ranges and runs, not of rows. It is safe for concurrent use.
 type Permit struct {
 	families []family // by region, then unit stride
 }
 
-// part is one range with its dimensions joined where rows touch.
+// part is one range, with adjacent rows merged.
 type part struct {
 	offset uint64
-	unit   uint64   // stride; 0 where the range has one unit, which offset includes
-	units  *unitSet // nil where the range has one unit
-	extent uint64   // of one unit
-	bytes  uint64   // of one row
+	unit   uint64   // unit stride; 0 for a single unit, whose position is then part of offset
+	units  *unitSet // nil for a single unit
+	extent uint64   // bytes from the start to the end of one unit
+	bytes  uint64   // length of one row
 	count  [2]uint64
 	stride [2]uint64
 }
 
-// family is the parts of one region and unit stride. They are searched by where
-// they begin: in the region, or in their unit if they are interleaved that way.
+// family holds the parts with the same region and unit stride, sorted by their start. For
+// interleaved parts, that is the start within a unit.
 type family struct {
 	region  RegionID
 	unit    uint64
@@ -34,8 +33,8 @@ type family struct {
 	parts   []part
 }
 
-// Compile checks the ranges of a grant and makes a Permit of it. length answers
-// how long a region is, false when there is none. Errors are *RangeError.
+// Compile checks the ranges of a grant and returns its Permit. length returns the length of a
+// region, or false if it is unknown. Errors are *RangeError.
 func Compile(g *Grant, length func(RegionID) (uint64, bool)) (*Permit, error) {
 	p := &Permit{}
 	type key struct {
@@ -102,7 +101,7 @@ func newPart(r *Range, units *unitSet) part {
 		p.count[1] = 1
 	}
 	if p.count[1] > 1 && p.count[0] > 1 && p.stride[0] == p.count[1]*p.stride[1] {
-		p.count = [2]uint64{1, p.count[0] * p.count[1]} // one direction, evenly
+		p.count = [2]uint64{1, p.count[0] * p.count[1]} // evenly spaced rows need only one dimension
 	}
 	if p.count[1] == 1 && p.count[0] > 1 && p.stride[0] == p.bytes {
 		p.bytes *= p.count[0]
@@ -111,7 +110,7 @@ func newPart(r *Range, units *unitSet) part {
 	return p
 }
 
-// end is one past the last byte of the part in its region.
+// end returns the offset just past the part's last byte.
 func (p *part) end() uint64 {
 	if p.units == nil {
 		return p.offset + p.extent
@@ -120,7 +119,7 @@ func (p *part) end() uint64 {
 	return p.offset + uint64(last)*p.unit + p.extent
 }
 
-// begin is the first byte of the part in its region.
+// begin returns the offset of the part's first byte.
 func (p *part) begin() uint64 {
 	if p.units == nil {
 		return p.offset
@@ -129,9 +128,9 @@ func (p *part) begin() uint64 {
 	return p.offset + uint64(first)*p.unit
 }
 
-// index chooses the order in which fewer parts have to be looked at. Tensors that
-// follow each other in a region are told apart by where they begin; tensors that
-// are interleaved page by page only by where they begin within a page.
+// index sorts the parts in whichever order makes searches cheaper. Consecutive tensors differ
+// in their start within the region. Tensors interleaved page by page differ only in their start
+// within a page.
 func (f *family) index() {
 	absolute := *f
 	absolute.sortBy(func(p *part) (uint64, uint64) { return p.begin(), p.end() })
@@ -163,7 +162,7 @@ func (f *family) sortBy(span func(*part) (start, end uint64)) {
 	}
 }
 
-// cost is how many parts a search at each part's start would look at.
+// cost returns how many parts are visited in total by one search for each part's start.
 func (f *family) cost() int {
 	n := 0
 	for i := range f.parts {

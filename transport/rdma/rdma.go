@@ -1,24 +1,23 @@
-// Package rdma is the seam to the wire: registered memory, one-sided strided
-// writes under grants, arrivals counted at the receiver, and the three ways in
-// which bytes stop moving: Revoke, Quiesce and Fence. It knows bytes and opaque
-// ids; pages, rooms and engines are other packages' words.
+// Package rdma defines the interface between KVFerry and its data transports, the providers. A
+// receiver registers memory and grants ranges of it to a peer. The peer posts one-sided strided
+// writes, and the receiver counts their arrivals. Revoke, Quiesce and Fence stop bytes from
+// moving. The package knows only bytes and opaque IDs, not pages, rooms or engines.
 //
-// A provider keeps these promises, and the suite in rdmatest checks them:
+// Every provider gives these guarantees, and package rdmatest checks them:
 //
 //  1. Every write that Post accepted completes exactly once, with one Outcome.
-//  2. No byte lands outside the ranges of a live grant of that peer.
-//  3. After Revoked{Closed: true}, no byte lands under that grant any more.
-//  4. After Quiesced, no write under that tag reads its source any more, and
-//     every one of them has completed. Quiesce never waits for the peer.
-//  5. After Fenced, no byte of that session's generation lands or is read any
-//     more, the grants it reports open excepted, and every arrival that became
-//     visible before was told. Fence never waits for the peer.
-//  6. Arrived counts only what is visible in the receiver's memory.
+//  2. A peer's bytes land only inside the ranges of its open grants.
+//  3. After Revoked{Closed: true}, no more bytes land under that grant.
+//  4. After Quiesced, every write of that tag has completed and no longer reads its source.
+//     Quiesce never waits for the peer.
+//  5. After Fenced, that generation neither reads nor writes memory, except under the grants
+//     that the event lists as open. All earlier arrivals have been reported. Fence never waits
+//     for the peer.
+//  6. Arrived counts only bytes that are visible in the receiver's memory.
 //
-// All methods return at once, but for Register, Deregister and Close: what takes
-// time is answered by an Event. Register and Deregister take as long as a device needs
-// to pin and release pages, and other methods are called meanwhile. A provider never
-// calls back; one goroutine takes events with Poll.
+// Only Register, Deregister, Poll and Close block. The first two wait while a device pins or
+// releases pages, and other methods may be called meanwhile. Everything else that takes time
+// reports its result as an Event. A provider never calls back: one goroutine calls Poll.
 package rdma
 
 import (
@@ -29,24 +28,23 @@ import (
 )
 
 type (
-	// RegionID names registered memory of one provider. It is never reused
-	// while the provider lives. 0 is no region.
+	// RegionID identifies a provider's registered memory. IDs start at 1 and are never reused.
 	RegionID uint64
 
-	// GrantID names a grant. It is drawn at random by the receiver, so that
-	// nobody can write by guessing.
+	// GrantID identifies a grant. The receiver draws it at random, so that it cannot be
+	// guessed.
 	GrantID [16]byte
 
 	// SessionID names one generation of the connection between two peers. Both
 	// sides agree on it before either calls Connect.
 	SessionID struct {
-		Peer       string // the other side, as the caller names it; opaque here
+		Peer       string // the caller's name for the other side; opaque to the provider
 		Generation Generation
 	}
 
-	// Generation is one life of a connection: a number, and a nonce of each
-	// side so that a number that was used before is still told apart. Low is
-	// the nonce of the side with the smaller name. The same value on both sides.
+	// Generation identifies one connection attempt, and is equal on both sides. Each side adds
+	// a nonce, so generations differ even if a number is reused. Low is the nonce of the side
+	// with the smaller name.
 	Generation struct {
 		Number    uint64
 		Low, High uint64
@@ -59,33 +57,32 @@ type (
 	Tag uint64
 )
 
-// Compare puts ids in an order, for who has to go through several in the same one always.
+// Compare orders grant IDs bytewise, so that iteration is deterministic.
 func (g GrantID) Compare(o GrantID) int { return slices.Compare(g[:], o[:]) }
 
 func (g GrantID) String() string    { return fmt.Sprintf("%x", g[:]) }
 func (g Generation) String() string { return fmt.Sprintf("%d/%x.%x", g.Number, g.Low, g.High) }
 
-// Descriptor is what a peer needs in order to write into a region. Opaque is
-// the provider's own (a key, an address); Bytes is the length of the region.
+// Descriptor holds what a peer needs to write into a region. Bytes is the region's length.
+// Opaque is specific to the provider, such as a key or an address.
 type Descriptor struct {
 	Region RegionID
 	Bytes  uint64
 	Opaque []byte
 }
 
-// Run is Count units, the i-th at unit number First + i*Step of its side. A unit
-// is whatever a Range or Copy says that one step is: usually a page.
+// Run selects Count units: First, First+Step, and so on. A unit is usually a page.
 type Run struct {
 	First, Count, Step uint32
 }
 
-// Range is a strided set of bytes of one region: rows of Bytes bytes, at
+// Range is a strided set of rows in one region. For every unit in Runs, rows of Bytes bytes
+// start at
 //
 //	Offset + unit*UnitStride + i*Stride[0] + j*Stride[1],  i < Count[0], j < Count[1]
 //
-// for every unit of Runs. Counts are at least 1. Rows of one range nest:
-// (Count[1]-1)*Stride[1] + Bytes <= Stride[0] where Count[0] > 1, and so on
-// outwards, so that membership of an address is arithmetic.
+// Counts are at least 1. The rows must nest: each stride is at least as large as the extent of
+// the dimensions inside it. Arithmetic can then decide whether an address is in the range.
 type Range struct {
 	Region     RegionID
 	Offset     uint64
@@ -93,7 +90,7 @@ type Range struct {
 	Bytes      uint64
 	Count      [2]uint32
 	Stride     [2]uint64
-	Runs       []Run // shared between ranges: never changed after it is given
+	Runs       []Run // may be shared between ranges, so it must not be modified
 }
 
 // Grant is the receiver's permission for one peer to write Ranges.
@@ -111,19 +108,18 @@ type PairRun struct {
 	SourceStep, TargetStep uint32
 }
 
-// Copy is a strided family of copies of rows of Bytes bytes, from and to
+// Copy is a strided copy. For every pair of units in Runs, it copies rows of Bytes bytes that
+// start, on each side, at
 //
 //	Offset + unit*UnitStride + i*Stride[0] + j*Stride[1]
 //
-// of each side, for every pair of units of Runs. Every expanded row must lie
-// inside both regions. Post checks the source, by arithmetic on the extremes; how
-// long the target's region is, only its owner knows: what leaves it is outside of
-// every grant, and is refused there.
+// Every row must lie inside both regions. Post checks the source. A target outside its region
+// is also outside every grant, so the write is refused.
 type Copy struct {
 	Source, Target Place
 	Bytes          uint64
 	Count          [2]uint32
-	Runs           []PairRun // shared between copies: never changed after it is given
+	Runs           []PairRun // may be shared between copies, so it must not be modified
 }
 
 // Place is one side of a Copy.
@@ -134,7 +130,7 @@ type Place struct {
 	Stride     [2]uint64
 }
 
-// Rows is how many rows of Bytes bytes the copy expands to.
+// Rows returns the number of rows in the copy.
 func (c *Copy) Rows() uint64 {
 	n := uint64(0)
 	for _, r := range c.Runs {
@@ -143,7 +139,7 @@ func (c *Copy) Rows() uint64 {
 	return n * uint64(c.Count[0]) * uint64(c.Count[1])
 }
 
-// Write is one unit of completion: copies to one session under one grant.
+// Write is a set of copies to one session under one grant. It completes as a whole.
 type Write struct {
 	ID     WriteID
 	Tag    Tag
@@ -151,7 +147,7 @@ type Write struct {
 	Copies []Copy
 }
 
-// Bytes is the payload of the write.
+// Bytes returns the size of the write's payload.
 func (w *Write) Bytes() uint64 {
 	n := uint64(0)
 	for i := range w.Copies {
@@ -160,20 +156,20 @@ func (w *Write) Bytes() uint64 {
 	return n
 }
 
-// Outcome is how a write ended. The zero value is none of them.
+// Outcome describes how a write ended. The zero value is invalid.
 type Outcome uint8
 
 const (
-	// NotPosted: no byte left; the write may be posted again.
+	// NotPosted means that no byte was sent. The write may be posted again.
 	NotPosted Outcome = iota + 1
-	// Landed: every byte has come to the receiver's memory. It is visible there when the
-	// receiver's provider tells Arrived.
+	// Landed means that every byte reached the receiver. The bytes are visible there once the
+	// receiver's provider reports Arrived.
 	Landed
-	// Refused: the receiver said that nothing more of it lands. Final: it is
-	// never posted again and needs no fence.
+	// Refused means that no more of the write will land. It must not be posted again, and needs
+	// no fence.
 	Refused
-	// Unknown: some bytes may have landed and more may land, until the
-	// generation that carried it is fenced by the receiver.
+	// Unknown means that some bytes may have landed, and more may land until the receiver
+	// fences the generation.
 	Unknown
 )
 
@@ -191,42 +187,39 @@ func (o Outcome) String() string {
 	return fmt.Sprintf("outcome %d", uint8(o))
 }
 
-// Event is something that a provider tells. One of the types below.
+// Event is a notification from a provider. It is one of the types below.
 type Event interface{ event() }
 
 type (
-	// Connected: the session carries writes from now on.
+	// Connected reports that the session accepts writes.
 	Connected struct{ Session SessionID }
 
-	// Disconnected: the session is gone by itself, or could not be made. Its
-	// writes have completed (the unsure ones as Unknown). It still has to be
-	// fenced.
+	// Disconnected reports that the session failed or could not be established. Its writes have
+	// completed. The caller must still fence it.
 	Disconnected struct {
 		Session SessionID
 		Err     error
 	}
 
-	// Completed ends a write. Arrivals, of one that landed, is how many arrivals the
-	// receiver is to count for it at least, by stripe. Of an unknown one it is those
-	// that are known to have landed: the receiver counts them beside those of the
-	// writes that landed whole, and one that was lost there must not be made up for by
-	// one of these. Others have none.
+	// Completed reports the end of a write. For a landed write, Arrivals is the least that the
+	// receiver will count on each stripe. For an unknown write, it covers the parts known to
+	// have landed. The receiver counts those too, so leaving them out could hide a lost
+	// arrival. Other outcomes have no arrivals.
 	//
-	// A stripe is in order: of what this side does not know to have landed, nothing is
-	// counted before what it knows, and where an arrival is lost, so are all behind it.
+	// Each stripe delivers in order. Arrivals that the sender knows of are counted before any
+	// others, and if one is lost, all later ones are lost too.
 	Completed struct {
 		Session  SessionID
 		ID       WriteID
 		Tag      Tag
 		Outcome  Outcome
-		Err      error // why, when not Landed
+		Err      error // nil if the write landed
 		Bytes    uint64
 		Arrivals []Arrival
 	}
 
-	// Arrived: writes under the grant are visible in this side's memory. Count
-	// and Bytes are what came since the last Arrived of the same grant,
-	// generation and stripe.
+	// Arrived reports that writes under the grant are visible in local memory. Count and Bytes
+	// are increments since the last Arrived of the same grant, generation and stripe.
 	Arrived struct {
 		Grant      GrantID
 		Generation Generation
@@ -234,35 +227,33 @@ type (
 		Bytes uint64
 	}
 
-	// Revoked answers Revoke. Closed: nothing under this id lands any more.
-	// Otherwise only a fence of the peer's session closes it, or the end of what
-	// held it open: a provider that learns of that tells Revoked once more, Closed,
-	// unasked. All arrivals that were visible came before this event.
+	// Revoked answers Revoke, after all arrivals that were visible by then. If Closed is set,
+	// no more bytes land under the grant. Otherwise the grant stays open until the peer's
+	// session is fenced or the peer's writes end. A provider that sees them end emits a second
+	// Revoked, with Closed set.
 	Revoked struct {
 		Grant  GrantID
 		Closed bool
 	}
 
-	// Quiesced answers Quiesce, after the completion of every write of the tag.
-	// Unknown lists the sessions on which one of them was unknown, ever: until this
-	// side fenced the session, a second Quiesce lists it again.
+	// Quiesced answers Quiesce, after every write of the tag has completed. Unknown lists the
+	// sessions on which any of them completed as Unknown. Each later Quiesce lists such a
+	// session again, until this side fences it.
 	Quiesced struct {
 		Tag     Tag
 		Unknown []SessionID
 	}
 
-	// Fenced answers Fence, after the arrivals that completed before it and the
-	// completions of its writes; those that a device which does not let go may still read
-	// complete when it does. Open lists the grants of that peer under which
-	// the generation may still land something, with the reason.
+	// Fenced answers Fence, after the session's arrivals and completions. The exception is a
+	// write that a hung device may still read: it completes when the device releases it. Open
+	// lists the peer's grants under which bytes of the generation may still land.
 	Fenced struct {
 		Session SessionID
 		Open    []OpenGrant
 	}
 
-	// Stale counts what a peer sent that was refused: frames for a revoked or
-	// unknown grant, ranges outside a grant, malformed frames. For metrics: Reason
-	// is one of few constant texts of the provider.
+	// Stale reports refused input from a peer, such as a malformed frame or a write outside a
+	// grant. Reason is one of a few constant texts, so it can label a metric.
 	Stale struct {
 		Peer   string
 		Reason string
@@ -290,72 +281,65 @@ func (Quiesced) event()     {}
 func (Fenced) event()       {}
 func (Stale) event()        {}
 
-// Connection is what Connect needs. The two sides call it with the same
-// session, and exactly one of them dials.
+// Connection is the argument of Connect. Both sides pass the same generation, and exactly one
+// dials.
 type Connection struct {
 	Session  SessionID
-	Self     string // this side's name, as the peer's SessionID.Peer has it
+	Self     string // this side's name; it must equal SessionID.Peer on the other side
 	Dial     bool
 	Endpoint []byte // the peer's Endpoint()
 }
 
-// Provider moves bytes. From an accepted Post until the write's completion, the
-// source belongs to the provider; from Grant until Revoked{Closed}, or a Revoked
-// that left it open and then Fenced of the peer's session, the granted ranges
-// belong to the peer. A fence alone ends a generation, not a grant: what was
-// unknown is posted again, under the same grant, with the next generation.
+// Provider moves bytes. It owns a write's source from Post until the completion. The peer owns
+// granted ranges from Grant until Revoked{Closed: true}. If Revoked left the grant open, the
+// peer owns them until its session is Fenced.
+//
+// A fence alone does not end a grant: the next generation can repeat unknown writes under it.
 type Provider interface {
-	// Name is "mem", "tcp", ...
+	// Name returns the provider's name, such as "tcp".
 	Name() string
 
-	// Endpoint is what a peer needs in order to dial; opaque to everybody else.
+	// Endpoint returns the opaque address that a peer needs to dial this provider.
 	Endpoint() []byte
 
-	// Register makes memory reachable. The memory stays mapped until Deregister
-	// returned. ErrDeviceMemory: it is a dma-buf, and this provider moves bytes of
-	// this process only.
+	// Register makes memory usable for grants and writes. It must stay mapped until Deregister
+	// returns. A provider that cannot reach a dma-buf returns ErrDeviceMemory.
 	Register(m *Memory) (Descriptor, error)
 
-	// Deregister ends a region. ErrBusy while a grant, a write or a copy still
-	// refers to it.
+	// Deregister removes a region. It returns ErrBusy while a grant or a write refers to it.
 	Deregister(id RegionID) error
 
-	// Connect starts a session; Connected or Disconnected tells how it went. Another
-	// generation of the same peer must have been fenced: else ErrFenceFirst. One
-	// that was fenced, or is older than one that was, is ErrFenced; one that is
-	// there is ErrExists.
+	// Connect starts a session; Connected or Disconnected reports the result. It returns
+	// ErrFenced if this or a later generation was fenced, ErrExists if the session exists, and
+	// ErrFenceFirst if the peer has another session that is not yet fenced.
 	Connect(c Connection) error
 
-	// Grant installs a grant. It is in force when Grant returns, so the message
-	// that carries its id may leave. Errors: a range outside its region
-	// (*RangeError), an id in use (ErrExists).
+	// Grant installs a grant. The grant is in force on return, so its ID may then be sent to
+	// the peer. An invalid range gives a *RangeError, and an ID in use gives ErrExists.
 	Grant(g Grant) error
 
-	// Revoke closes a grant as far as it can; answered by Revoked. A grant that
-	// is not known is answered closed.
+	// Revoke tries to close a grant, and Revoked reports the result. Unknown grants count as
+	// closed.
 	Revoke(id GrantID)
 
-	// Post gives writes to a connected session. It takes all of them or, with an
-	// error, none: ErrFull (post again after a completion of that session),
-	// ErrNotConnected, *RangeError (a bad copy, a write without copies, or more
-	// writes than the window ever takes). It keeps ws until their completions.
+	// Post queues all of the writes or none, and keeps them until they complete. It returns
+	// ErrNotConnected unless the session is up, and a *RangeError for an invalid write or a
+	// batch larger than the window. After ErrFull, retry when a write of the session completes.
 	Post(s SessionID, ws []*Write) error
 
-	// Quiesce ends every write under the tag: those not begun are NotPosted,
-	// those on the way are landed, refused or unknown by what is known now.
-	// Answered by Quiesced.
+	// Quiesce ends every write of the tag, then emits Quiesced. Writes that have not begun
+	// complete as NotPosted, the others as Landed, Refused or Unknown.
 	Quiesce(tag Tag)
 
-	// Fence ends a session, known or not, for good; answered by Fenced. Every older
-	// generation of that peer is over with it.
+	// Fence permanently ends a session and the peer's older generations, then emits Fenced. The
+	// session need not exist.
 	Fence(s SessionID)
 
-	// Poll fills evs with the events at hand, waiting until there is at least
-	// one or ctx is done. One goroutine calls it. After Close it returns what is
-	// left, then ErrClosed.
+	// Poll fills evs with queued events, waiting until there is one or ctx is done. Only one
+	// goroutine may call it. After Close it returns the remaining events, then ErrClosed.
 	Poll(ctx context.Context, evs []Event) (int, error)
 
-	// Close fences everything and frees what the provider holds.
+	// Close fences all sessions and releases the provider's resources.
 	Close() error
 }
 
@@ -367,13 +351,13 @@ var (
 	ErrFenced       = errors.New("rdma: session was fenced")
 	ErrBusy         = errors.New("rdma: region is in use")
 	ErrClosed       = errors.New("rdma: provider is closed")
-	// ErrDeviceMemory: the provider reaches memory of this process only.
+	// ErrDeviceMemory means that the provider reaches only host memory.
 	ErrDeviceMemory = errors.New("rdma: device memory is not supported")
 )
 
-// RangeError is a range or copy that leaves its region or is malformed.
+// RangeError reports a range or copy that is malformed or exceeds its region.
 type RangeError struct {
-	Field  string // which one, e.g. "copies[3].target"
+	Field  string // such as "copies[3].target"
 	Region RegionID
 	Got    uint64 // first byte past the end, or the bad value
 	Want   uint64 // the length of the region, or the limit

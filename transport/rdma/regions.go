@@ -2,8 +2,8 @@ package rdma
 
 import "fmt"
 
-// Regions is the registered memory of a provider, with the count of what refers
-// to it. Its user locks it. The zero value is not ready: use NewRegions.
+// Regions holds a provider's registered memory and counts the references to each region. It is
+// not safe for concurrent use. Create one with NewRegions.
 type Regions struct {
 	last RegionID
 	byID map[RegionID]*region
@@ -11,12 +11,12 @@ type Regions struct {
 
 type region struct {
 	memory *Memory
-	bytes  []byte // nil: of a device
+	bytes  []byte // nil for device memory
 	length uint64
 	users  int
 }
 
-// NewRegions has none.
+// NewRegions returns an empty set of regions.
 func NewRegions() *Regions { return &Regions{byID: map[RegionID]*region{}} }
 
 // Add registers memory under a new id.
@@ -26,7 +26,7 @@ func (r *Regions) Add(m *Memory) RegionID {
 	return r.last
 }
 
-// Bytes is the memory of a region, nil when there is none of this id.
+// Bytes returns the mapping of a region, or nil if the ID is unknown.
 func (r *Regions) Bytes(id RegionID) []byte {
 	if x := r.byID[id]; x != nil {
 		return x.bytes
@@ -37,7 +37,7 @@ func (r *Regions) Bytes(id RegionID) []byte {
 // Memory returns the memory of a region, which must be registered.
 func (r *Regions) Memory(id RegionID) *Memory { return r.byID[id].memory }
 
-// Length is how long a region is, false when there is none of this id.
+// Length returns the length of a region, or false if the ID is unknown.
 func (r *Regions) Length(id RegionID) (uint64, bool) {
 	x := r.byID[id]
 	if x == nil {
@@ -46,7 +46,7 @@ func (r *Regions) Length(id RegionID) (uint64, bool) {
 	return x.length, true
 }
 
-// Use adds users to a region, or takes them away.
+// Use adds users, which may be negative, to a region's reference count.
 func (r *Regions) Use(id RegionID, users int) {
 	x := r.byID[id]
 	if x.users += users; x.users < 0 {
@@ -54,21 +54,21 @@ func (r *Regions) Use(id RegionID, users int) {
 	}
 }
 
-// UseSources is Use for every source of a write.
+// UseSources calls Use for every source of a write.
 func (r *Regions) UseSources(w *Write, users int) {
 	for i := range w.Copies {
 		r.Use(w.Copies[i].Source.Region, users)
 	}
 }
 
-// UseTargets is Use for every range of a grant.
+// UseTargets calls Use for every range of a grant.
 func (r *Regions) UseTargets(g *Grant, users int) {
 	for i := range g.Ranges {
 		r.Use(g.Ranges[i].Region, users)
 	}
 }
 
-// Remove is Provider.Deregister. An id that is not known is a *RangeError.
+// Remove implements Provider.Deregister. An unknown ID gives a *RangeError.
 func (r *Regions) Remove(id RegionID) error {
 	x := r.byID[id]
 	if x == nil {

@@ -2,9 +2,9 @@ package rdma
 
 import "slices"
 
-// RoundRobin holds what waits to be sent, and gives it out one tag after another,
-// so that a tag with much to send does not keep the others waiting. What is under
-// one tag keeps its order. The zero value is empty. Its user locks it.
+// RoundRobin is a queue in which tags take turns, so that one tag's backlog does not delay the
+// others. Items of one tag keep their order. The zero value is an empty queue. It is not safe
+// for concurrent use.
 //
 // Invariant: tags lists each key of waiting once, and no list in waiting is empty.
 type RoundRobin[T any] struct {
@@ -13,7 +13,7 @@ type RoundRobin[T any] struct {
 	n       int
 }
 
-// Len is how many wait.
+// Len returns the number of queued items.
 func (q *RoundRobin[T]) Len() int { return q.n }
 
 // Push appends to the tag's list.
@@ -28,7 +28,7 @@ func (q *RoundRobin[T]) Push(tag Tag, v T) {
 	q.n++
 }
 
-// Front is whose turn it is; false when nothing waits.
+// Front returns the first item of the current tag, or false if the queue is empty.
 func (q *RoundRobin[T]) Front() (v T, ok bool) {
 	if len(q.tags) == 0 {
 		return v, false
@@ -36,20 +36,20 @@ func (q *RoundRobin[T]) Front() (v T, ok bool) {
 	return q.waiting[q.tags[0]][0], true
 }
 
-// Rotate gives the turn to the next tag; the front keeps its place in its own.
+// Rotate passes the turn to the next tag without removing an item.
 func (q *RoundRobin[T]) Rotate() {
 	if len(q.tags) > 1 {
 		q.tags = append(q.tags[1:], q.tags[0])
 	}
 }
 
-// Pop takes the front out and gives the turn to the next tag.
+// Pop removes the front item and passes the turn to the next tag.
 func (q *RoundRobin[T]) Pop() {
 	tag := q.tags[0]
 	q.n--
 	list := q.waiting[tag]
 	var zero T
-	list[0] = zero // nothing keeps what was taken
+	list[0] = zero // let the garbage collector free it
 	if list = list[1:]; len(list) == 0 {
 		delete(q.waiting, tag)
 		q.tags = q.tags[1:]
@@ -59,7 +59,7 @@ func (q *RoundRobin[T]) Pop() {
 	q.Rotate()
 }
 
-// Drop takes all of one tag out.
+// Drop removes and returns all items of a tag.
 func (q *RoundRobin[T]) Drop(tag Tag) []T {
 	dropped := q.waiting[tag]
 	if len(dropped) == 0 {
@@ -71,7 +71,7 @@ func (q *RoundRobin[T]) Drop(tag Tag) []T {
 	return dropped
 }
 
-// DropAll takes everything out, in the order of the turns.
+// DropAll removes and returns all items, tag by tag.
 func (q *RoundRobin[T]) DropAll() []T {
 	all := make([]T, 0, q.n)
 	for _, tag := range q.tags {

@@ -1,8 +1,7 @@
 package rdma
 
-// Rows lists the rows of a copy in order: run after run, unit after unit, then by
-// the outer and the inner count. Rows that follow each other without a gap on both
-// sides come as one. It allocates nothing.
+// Rows iterates over the rows of a copy by run, unit, outer index and inner index. It merges
+// rows that are adjacent on both sides, and does not allocate.
 //
 //	rows := rdma.RowsOf(&c)
 //	for rows.Next() {
@@ -13,14 +12,14 @@ type Rows struct {
 	Bytes          uint64
 
 	copy  *Copy
-	bytes uint64 // of a row, joined
+	bytes uint64 // length of a row after merging dimensions
 	count [2]uint32
 
-	run, unit uint32 // of the row that comes next
+	run, unit uint32 // position of the next row
 	i, j      uint32
 }
 
-// RowsOf starts at the first row of a copy that passed Check.
+// RowsOf returns an iterator over a copy that has passed Check.
 func RowsOf(c *Copy) Rows {
 	r := Rows{copy: c, bytes: c.Bytes, count: c.Count}
 	if c.Source.Stride[1] == r.bytes && c.Target.Stride[1] == r.bytes {
@@ -34,7 +33,7 @@ func RowsOf(c *Copy) Rows {
 	return r
 }
 
-// Next goes to the next row and reports false when there is none.
+// Next advances to the next row, and reports false at the end.
 func (r *Rows) Next() bool {
 	if int(r.run) == len(r.copy.Runs) {
 		return false

@@ -2,23 +2,23 @@ package rdma
 
 import "slices"
 
-// Tags counts the writes under each tag, so that a provider can answer Quiesce.
-// Its user locks it. The zero value is not ready: use NewTags.
+// Tags counts the writes in flight for each tag, so that a provider can answer Quiesce. It is
+// not safe for concurrent use. Create one with NewTags.
 type Tags struct {
 	fences *Fences
 	tags   map[Tag]*tagged
 }
 
-// tagged is one tag. It is forgotten when nothing under it is in flight and what
-// it knows of unknown writes was told, or their sessions are fenced.
+// tagged is the state of one tag. It is deleted when no write is in flight, and every session
+// with an unknown write has been both reported and fenced.
 type tagged struct {
 	inFlight int
-	asked    int // calls of Quiesce that wait
+	asked    int // unanswered calls of Quiesce
 	reported bool
 	unknown  []SessionID
 }
 
-// NewTags knows no tag. It reads fences.
+// NewTags returns an empty counter that consults fences.
 func NewTags(fences *Fences) *Tags { return &Tags{fences: fences, tags: map[Tag]*tagged{}} }
 
 // Posted counts a write that was accepted.
@@ -32,8 +32,8 @@ func (t *Tags) Posted(tag Tag) {
 	x.reported = false
 }
 
-// Completed counts a write that ended on a session. It returns how many Quiesced
-// events are due, and the event; they come after the completion.
+// Completed counts a write that has ended. After the write's Completed, the caller must emit ev
+// due times.
 func (t *Tags) Completed(tag Tag, s SessionID, o Outcome) (due int, ev Quiesced) {
 	x := t.tags[tag]
 	x.inFlight--
@@ -47,7 +47,7 @@ func (t *Tags) Completed(tag Tag, s SessionID, o Outcome) (due int, ev Quiesced)
 	return due, t.report(tag, x, due > 0)
 }
 
-// InFlight is how many writes under a tag have not completed.
+// InFlight returns the number of incomplete writes of a tag.
 func (t *Tags) InFlight(tag Tag) int {
 	if x := t.tags[tag]; x != nil {
 		return x.inFlight
@@ -55,8 +55,8 @@ func (t *Tags) InFlight(tag Tag) int {
 	return 0
 }
 
-// Quiesce asks for the end of a tag: answered at once if nothing is in flight,
-// else by the last completion.
+// Quiesce returns the answer if no write of the tag is in flight. Otherwise the last Completed
+// returns it.
 func (t *Tags) Quiesce(tag Tag) (ev Quiesced, now bool) {
 	x := t.tags[tag]
 	switch {
@@ -69,7 +69,7 @@ func (t *Tags) Quiesce(tag Tag) (ev Quiesced, now bool) {
 	return t.report(tag, x, true), true
 }
 
-// tell makes the event, and forgets a tag of which there is nothing to remember.
+// report builds the tag's event, and deletes the tag if it is no longer needed.
 func (t *Tags) report(tag Tag, x *tagged, reported bool) Quiesced {
 	x.reported = x.reported || reported
 	ev := Quiesced{Tag: tag, Unknown: slices.Clone(x.unknown)}
@@ -86,10 +86,10 @@ func (t *Tags) forget(tag Tag, x *tagged) {
 	}
 }
 
-// Fenced forgets what was unknown on sessions that are over, in tags that have
-// told it. It is called after Fences.End.
+// Fenced drops the fenced sessions that Quiesced has already reported. Call it after
+// Fences.End.
 func (t *Tags) Fenced() {
-	for tag, x := range t.tags { // every tag is looked at by itself
+	for tag, x := range t.tags {
 		t.forget(tag, x)
 	}
 }

@@ -6,18 +6,18 @@ import (
 	"sort"
 )
 
-// unitSet answers whether units are in a list of runs. It never lists units.
+// unitSet is a set of units, stored as runs.
 type unitSet struct {
-	runs []Run    // by First; single units and runs without gaps are joined
+	runs []Run    // sorted by First; adjacent runs with step 1 are merged
 	last []uint32 // last[i] is the largest unit of runs[:i+1]
 }
 
-// listedMax is the longest run with gaps of which the units are listed. Pages in no
-// order pack into runs of two or three far apart; each would span the others, and
-// every question would walk past all of them.
+// listedMax is the longest strided run that is split into single units. Scattered pages form
+// short runs with huge steps. Such runs overlap each other, so every search would visit them
+// all.
 const listedMax = 4
 
-// newUnitSet is the set of checked runs.
+// newUnitSet returns the set of the units in runs, which must be valid.
 func newUnitSet(runs []Run) *unitSet {
 	sorted := make([]Run, 0, len(runs))
 	for _, r := range runs {
@@ -53,12 +53,11 @@ func newUnitSet(runs []Run) *unitSet {
 	return s
 }
 
-// bounds are the smallest and the largest unit.
+// bounds returns the smallest and the largest unit.
 func (s *unitSet) bounds() (first, last uint32) { return s.runs[0].First, s.last[len(s.last)-1] }
 
-// follow is how many of the units u, u+step, ... are in the set before the first
-// that is not, n at most. Where runs have other steps it may say fewer, but at
-// least 1 if u is in the set.
+// follow counts the leading units of u, u+step, ... that are in the set, up to n. It may
+// undercount, but returns at least 1 if u is in the set.
 func (s *unitSet) follow(u uint64, n, step uint64) uint64 {
 	i := sort.Search(len(s.runs), func(i int) bool { return uint64(s.runs[i].First) > u }) - 1
 	for ; i >= 0 && uint64(s.last[i]) >= u; i-- {

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// A stride of 0 stays inside any region, however often it is repeated: what cannot
-// be counted is refused, of copies and of ranges alike.
+// With a stride of 0, any count stays inside the region. Copies and ranges whose size overflows
+// are rejected.
 func TestPatternsThatCannotBeCountedAreRefused(t *testing.T) {
 	for name, p := range map[string]struct {
 		bytes uint64
@@ -38,8 +38,7 @@ func TestPatternsThatCannotBeCountedAreRefused(t *testing.T) {
 	}
 }
 
-// The runs that ranges share are checked once: a peer that tells of a grant may not make
-// this side work for each of its ranges times each of its runs.
+// Shared runs are checked once, so a peer's grant cannot cost ranges times runs.
 func TestRunsThatAreSharedAreCheckedOnce(t *testing.T) {
 	grant := func(ranges, runs int) *Grant {
 		g := &Grant{}
@@ -63,7 +62,7 @@ func TestRunsThatAreSharedAreCheckedOnce(t *testing.T) {
 		}
 		return best
 	}
-	// 4,000 times 500 as many runs would show: what is right is one set more.
+	// The extra runs must cost one set, not one for each range.
 	few, many := cost(grant(4000, 16)), cost(grant(4000, 8000))
 	if many > 50*few {
 		t.Errorf("4,000 ranges take %v with 16 runs, %v with 8,000", few, many)

@@ -10,26 +10,24 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// ErrInjected is the cause of what Faults did.
+// ErrInjected is the error of every failure that Faults injects.
 var ErrInjected = errors.New("mem: injected fault")
 
-// FaultsConfig is what goes wrong. Functions are called by the goroutine that
-// calls Poll or Post; nil means never.
+// FaultsConfig selects the faults to inject. Its functions run on the goroutine that calls Poll
+// or Post. A nil function injects nothing.
 type FaultsConfig struct {
-	// Lose answers whether the completion of a write that landed is lost: its bytes
-	// are there, and the sender hears Unknown.
+	// Lose reports whether a landed write should complete as Unknown.
 	Lose func(rdma.Completed) bool
 
-	// Full answers whether Post says ErrFull although there is room. It is asked
-	// only while a write of the session is in flight, so that a completion comes.
+	// Full reports whether Post should return ErrFull although there is room. It is called only
+	// while the session has a write in flight, because the caller retries after a completion.
 	Full func(rdma.SessionID) bool
 
-	// Delay is how long the events of one Poll are held back.
+	// Delay returns how long to hold back the events of one Poll.
 	Delay func() time.Duration
 }
 
-// Faults spoils any provider. It keeps the provider's promises: what it does could
-// have come from the network.
+// Faults wraps a provider and injects faults that a real network could cause.
 type Faults struct {
 	rdma.Provider
 	config FaultsConfig
@@ -38,11 +36,11 @@ type Faults struct {
 	up       map[string]rdma.SessionID // by peer
 	inFlight map[rdma.SessionID]int
 	unknown  map[rdma.Tag][]rdma.SessionID
-	breaking map[rdma.SessionID]bool // fenced to break them: told as Disconnected
-	cut      map[string]bool         // peers
+	breaking map[rdma.SessionID]bool // fenced by Cut; their Fenced becomes Disconnected
+	cut      map[string]bool         // by peer
 }
 
-// NewFaults wraps a provider, before anything was asked of it.
+// NewFaults wraps a provider that has not been used yet.
 func NewFaults(p rdma.Provider, c FaultsConfig) *Faults {
 	return &Faults{
 		Provider: p, config: c,
@@ -51,7 +49,7 @@ func NewFaults(p rdma.Provider, c FaultsConfig) *Faults {
 	}
 }
 
-// Cut breaks the session with a peer, and every Connect to it until Heal fails.
+// Cut disconnects a peer, and makes Connect to it fail until Heal.
 func (f *Faults) Cut(peer string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -67,14 +65,14 @@ func (f *Faults) disconnectLocked(s rdma.SessionID) {
 	f.Provider.Fence(s)
 }
 
-// Heal ends Cut.
+// Heal undoes Cut.
 func (f *Faults) Heal(peer string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	delete(f.cut, peer)
 }
 
-// Connect is the provider's, or ErrInjected while the peer is cut off.
+// Connect returns ErrInjected while the peer is cut off, and otherwise calls the provider.
 func (f *Faults) Connect(c rdma.Connection) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -84,7 +82,7 @@ func (f *Faults) Connect(c rdma.Connection) error {
 	return f.Provider.Connect(c)
 }
 
-// Post is the provider's, or ErrFull.
+// Post calls the provider, unless it injects ErrFull.
 func (f *Faults) Post(s rdma.SessionID, ws []*rdma.Write) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -101,14 +99,14 @@ func (f *Faults) Post(s rdma.SessionID, ws []*rdma.Write) error {
 	return err
 }
 
-// Poll takes the provider's events and spoils them.
+// Poll returns the provider's events with faults injected.
 func (f *Faults) Poll(ctx context.Context, evs []rdma.Event) (int, error) {
 	n, err := f.Provider.Poll(ctx, evs)
 	if n > 0 && f.config.Delay != nil {
 		if d := f.config.Delay(); d > 0 {
 			select {
 			case <-time.After(d):
-			case <-ctx.Done(): // the events are not lost
+			case <-ctx.Done(): // still deliver the events
 			}
 		}
 	}

@@ -1,34 +1,31 @@
-// Package memcopy copies rows between memory that is in no cache, as the pools of KV
-// caches are: each row is fetched ahead while the one before it is copied, and large
-// rows can go past the caches.
+// Package memcopy copies rows of memory that is not in the CPU caches, such as KV cache pools.
+// It prefetches the next row during each copy, and can bypass the caches for long rows.
 package memcopy
 
 import "unsafe"
 
 const (
-	// streamRowMin is the row from which on non-temporal stores pay. Shorter ones are
-	// mostly edges, and half-filled lines cost a read of the line.
+	// streamRowMin is the shortest row that gains from non-temporal stores. Shorter rows
+	// consist mostly of partial cache lines, each of which must be read first.
 	streamRowMin = 1 << 10
 
-	// prefetchBytes is how much of the next row is fetched while this one is copied:
-	// what the hardware needs to see before it runs ahead by itself.
+	// prefetchBytes is how much of the next row is prefetched: enough to start the hardware
+	// prefetcher.
 	prefetchBytes = 1 << 10
 
-	// aheadBytes is how much is fetched of a row whose length is not known here.
+	// aheadBytes is how much is prefetched of a row whose length is unknown.
 	aheadBytes = 64
 )
 
-// Row is one contiguous copy. Both ends lie in mappings, which the collector does not
-// move and the caller keeps mapped.
+// Row is one contiguous copy. Both ends must lie outside the Go heap and stay mapped.
 type Row struct {
 	Target, Source unsafe.Pointer
 	Bytes          uint64
 }
 
-// Rows copies rows in order. Ahead is the source of the row that follows the last, or
-// nil. With stream, rows of 1 KiB and more go past the caches where the machine can do
-// that: right for what nobody reads soon. When it returns every byte is in memory for
-// whoever is told so by an atomic operation afterwards.
+// Rows copies rows in order. ahead is the source of the row after the last, or nil. If stream
+// is set, rows of 1 KiB or more bypass the caches where possible, which suits data that is not
+// read soon. An atomic operation after the call publishes all copied bytes.
 func Rows(rows []Row, ahead unsafe.Pointer, stream bool) {
 	stream = stream && Streams
 	for i := range rows {
@@ -50,7 +47,7 @@ func Rows(rows []Row, ahead unsafe.Pointer, stream bool) {
 	}
 }
 
-// Plain copies a row as the Go runtime does.
+// Plain copies a row with the built-in copy.
 func Plain(r *Row) {
 	copy(unsafe.Slice((*byte)(r.Target), r.Bytes), unsafe.Slice((*byte)(r.Source), r.Bytes))
 }

@@ -7,8 +7,8 @@ import (
 	"unsafe"
 )
 
-// Rows of every length around the edges of the kernels, at every alignment, arrive
-// as they are, and nothing beside them changes.
+// Rows of all boundary lengths and alignments are copied exactly, and adjacent bytes do not
+// change.
 func TestRowsAreCopiedExactly(t *testing.T) {
 	lengths := []int{1, 2, 63, 64, 65, 255, 256, 511, 1023, 1024, 1025, 1279, 1280, 1343, 1344, 4096, 5000, 70_000}
 	source, target := make([]byte, 80_000), make([]byte, 80_000)

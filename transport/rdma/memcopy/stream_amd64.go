@@ -6,19 +6,18 @@ import (
 	"golang.org/x/sys/cpu"
 )
 
-// Streams reports whether there is a copy past the caches.
+// Streams reports whether Rows can bypass the caches on this machine.
 var Streams = cpu.X86.HasAVX2
 
-// streamLine is the alignment, and streamStep the multiple, of bytes that streamCopy
-// takes: a cache line of 64 is filled by two stores, and four of them at a time keep
-// the write-combining buffers busy.
+// streamCopy needs a target aligned to streamLine, one cache line, and a length that is a
+// multiple of streamStep. Four lines per step keep the write-combining buffers busy.
 const (
 	streamLine = 64
 	streamStep = 256
 )
 
-// streamRow copies a row of at least streamRowMin bytes by non-temporal stores, its
-// edges by others.
+// streamRow copies a row of at least streamRowMin bytes with non-temporal stores. It uses
+// ordinary stores for the unaligned head and tail.
 func streamRow(r *Row) {
 	head := uint64(-uintptr(r.Target) & (streamLine - 1))
 	body := (r.Bytes - head) &^ (streamStep - 1)
@@ -32,18 +31,17 @@ func streamRow(r *Row) {
 	}
 }
 
-// streamCopy copies n bytes, at least one streamStep and a multiple of it, to a target
-// that is aligned to streamLine. storeFence has to follow.
+// streamCopy copies n > 0 bytes. The caller must call storeFence afterwards.
 //
 //go:noescape
 func streamCopy(target, source unsafe.Pointer, n uint64)
 
-// storeFence makes the stores of streamCopy visible before any that follows.
+// storeFence makes the stores of streamCopy visible before any later store.
 //
 //go:noescape
 func storeFence()
 
-// prefetch asks for n bytes to be brought near, n at least 1.
+// prefetch loads n > 0 bytes into the cache.
 //
 //go:noescape
 func prefetch(p unsafe.Pointer, n uint64)

@@ -4,8 +4,7 @@ package memcopy
 
 import "unsafe"
 
-// Streams reports whether there is a copy past the caches: elsewhere memmove does
-// what the machine does best.
+// Streams reports whether Rows can bypass the caches on this machine.
 const Streams = false
 
 func streamRow(r *Row) { Plain(r) }

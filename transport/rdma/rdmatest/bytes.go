@@ -12,7 +12,8 @@ import (
 
 const canary = 0xC5
 
-// slowly performs a copy row by row, as the doc of Copy says.
+// referenceCopy performs a copy row by row, exactly as the documentation of rdma.Copy defines
+// it.
 func referenceCopy(c *rdma.Copy, source, target []byte) {
 	at := func(p *rdma.Place, unit, i, j uint64) uint64 {
 		return p.Offset + unit*p.UnitStride + i*p.Stride[0] + j*p.Stride[1]
@@ -43,8 +44,7 @@ func drawPlace(t *rapid.T, r Region, bytes uint64, count [2]uint32) rdma.Place {
 	return p
 }
 
-// drawCopy draws a copy of which target rows do not overlap, and the range that it
-// fills exactly.
+// drawCopy draws a copy whose target rows do not overlap, and the range that it fills exactly.
 func drawCopy(t *rapid.T, from, to Region) (rdma.Copy, rdma.Range) {
 	c := rdma.Copy{Bytes: rapid.SampledFrom([]uint64{1, 7, 64, 1024, 4096, 30000}).Draw(t, "bytes")}
 	c.Count = [2]uint32{rapid.Uint32Range(1, 4).Draw(t, "outer"), rapid.Uint32Range(1, 4).Draw(t, "inner")}
@@ -159,14 +159,13 @@ func bothDirections(t *testing.T, w *World) {
 	}
 }
 
-// arrivalKey is what arrivals are counted by.
 type arrivalKey struct {
 	grant      rdma.GrantID
 	generation rdma.Generation
 	stripe     uint32
 }
 
-// arrivals sums what the receiver was told, in arrivals and bytes.
+// arrivals sums the counts and the bytes of all Arrived events.
 func arrivals(evs []rdma.Event) (counts map[arrivalKey]uint64, bytes uint64) {
 	counts = map[arrivalKey]uint64{}
 	for _, ev := range evs {
@@ -210,7 +209,7 @@ func arrivalsAddUp(t *testing.T, w *World) {
 	}
 }
 
-// tagsTakeTurns posts much under one tag, then little under another.
+// tagsTakeTurns checks that a small write does not wait behind the backlog of another tag.
 func tagsTakeTurns(t *testing.T, w *World) {
 	const size = 8 << 20
 	number := w.Connect()
@@ -222,7 +221,7 @@ func tagsTakeTurns(t *testing.T, w *World) {
 	}
 	little := w.Write(2, g, Contiguous(from, 0, to, 0, 8))
 	ws = append(ws, little)
-	w.A.Post(number, ws...) // at once, so that none of them has a start
+	w.A.Post(number, ws...) // in one batch, so that no write has a head start
 	w.A.AwaitWrites(ws)
 	before := 0
 	for _, c := range w.A.completions() {

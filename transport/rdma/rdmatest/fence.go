@@ -83,7 +83,7 @@ func nothingIsReadAfterFenced(t *testing.T, w *World) {
 }
 
 func fenceIsAlwaysAnswered(t *testing.T, w *World) {
-	w.A.Fence(1) // never known
+	w.A.Fence(1) // a session that never existed
 	w.session = 1
 	number := w.Connect()
 	w.A.P.Fence(w.A.Session(number))
@@ -93,10 +93,10 @@ func fenceIsAlwaysAnswered(t *testing.T, w *World) {
 		return ok && f.Session == w.A.Session(number) && len(f.Open) == 0
 	}
 	w.A.Await("two answers", func(evs []rdma.Event) bool { return count(evs, is) == 2 })
-	// The other side hears of it, and fences too.
+	// The other side is disconnected, and fences too.
 	w.B.awaitDisconnected(number)
 	w.B.Fence(number)
-	// While one side still connects.
+	// Fence a session that is still connecting.
 	if err := w.A.Connect(number+1, w.B); err != nil {
 		t.Fatal(err)
 	}

@@ -41,7 +41,7 @@ func providerCloses(t *testing.T, w *World) {
 		t.Error(err)
 	}
 	from.Fill(poison)
-	w.A.polled.Wait() // it gives what is left, then ErrClosed
+	w.A.polled.Wait() // Poll returns the remaining events, then ErrClosed
 	if done := len(w.A.completions()); done != len(ws) {
 		t.Errorf("%d of %d writes completed", done, len(ws))
 	}
@@ -63,7 +63,7 @@ func closeDuringFence(t *testing.T, w *World) {
 
 func generationsAreToldApart(t *testing.T, w *World) {
 	w.session = 4
-	number := w.Connect() // 5
+	number := w.Connect()
 	for _, c := range []struct {
 		what   string
 		number uint64
@@ -84,7 +84,7 @@ func generationsAreToldApart(t *testing.T, w *World) {
 			t.Errorf("%s: got %v, want ErrFenced", what, err)
 		}
 	}
-	// One side has fenced what the other still dials.
+	// A dials a generation that B has already fenced.
 	w.B.Fence(number + 1)
 	if err := w.A.Connect(number+1, w.B); err != nil {
 		t.Fatal(err)

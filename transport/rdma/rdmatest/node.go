@@ -11,13 +11,13 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// Node is one provider and the events that it gave.
+// Node wraps a provider and records its events.
 type Node struct {
 	t      *testing.T
 	name   string
 	P      rdma.Provider
 	peer   *Node
-	grants map[rdma.WriteID]rdma.GrantID // of writes that Post posted
+	grants map[rdma.WriteID]rdma.GrantID // the grant of each posted write
 	polled sync.WaitGroup
 
 	mu     sync.Mutex
@@ -68,25 +68,26 @@ func (n *Node) Await(what string, done func(evs []rdma.Event) bool) {
 	}
 }
 
-// Seen is the events so far.
+// Seen returns the events so far.
 func (n *Node) Seen() []rdma.Event {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return slices.Clone(n.events)
 }
 
-// Session is how one node names generation number of the pair.
+// Session returns the node's session ID for a generation number.
 func (n *Node) Session(number uint64) rdma.SessionID {
 	return rdma.SessionID{Peer: n.peer.name, Generation: rdma.Generation{Number: number, Low: number * 3, High: number * 5}}
 }
 
+// Connect calls Connect on this node only, and does not wait.
 func (n *Node) Connect(number uint64, to *Node) error {
 	return n.P.Connect(rdma.Connection{
 		Session: n.Session(number), Self: n.name, Dial: n.name == "a", Endpoint: to.P.Endpoint(),
 	})
 }
 
-// Post posts until the window takes it.
+// Post posts writes, and retries while the window is full.
 func (n *Node) Post(number uint64, ws ...*rdma.Write) {
 	n.t.Helper()
 	for _, w := range ws {
@@ -120,8 +121,8 @@ func (n *Node) completionsLocked() (cs []rdma.Completed) {
 	return cs
 }
 
-// AwaitWrites waits for the completion of every write, and checks that each comes
-// once. It returns them by id.
+// AwaitWrites waits for the writes, checks that each completes once, and returns the
+// completions.
 func (n *Node) AwaitWrites(ws []*rdma.Write) map[rdma.WriteID]rdma.Completed {
 	n.t.Helper()
 	ids := map[rdma.WriteID]*rdma.Write{}
@@ -153,8 +154,8 @@ func (n *Node) AwaitWrites(ws []*rdma.Write) map[rdma.WriteID]rdma.Completed {
 	return got
 }
 
-// AwaitArrivals waits until the peer was told of all that has landed by a generation under a
-// grant: only then it is visible.
+// AwaitArrivals waits until everything that a generation has landed under a grant is visible at
+// the peer.
 func (n *Node) AwaitArrivals(number uint64, g rdma.GrantID) {
 	n.t.Helper()
 	want := map[arrivalKey]uint64{}
@@ -199,7 +200,7 @@ func (n *Node) MustArrive(number uint64, ws ...*rdma.Write) {
 	}
 }
 
-// Fence fences and waits for the answer.
+// Fence fences a generation and waits for Fenced.
 func (n *Node) Fence(number uint64) {
 	n.t.Helper()
 	is := func(ev rdma.Event) bool { f, ok := ev.(rdma.Fenced); return ok && f.Session == n.Session(number) }
@@ -208,8 +209,8 @@ func (n *Node) Fence(number uint64) {
 	n.Await("fenced", func(evs []rdma.Event) bool { return count(evs, is) > before })
 }
 
-// Revoke revokes, and waits until the grant is closed. It reports whether the answer
-// said so: a provider may have to hear from the peer first.
+// Revoke revokes a grant and waits until it is closed. It reports whether the first answer
+// closed it; some providers need the peer's confirmation first.
 func (n *Node) Revoke(g rdma.GrantID) (atOnce bool) {
 	n.t.Helper()
 	is := func(ev rdma.Event) bool { r, ok := ev.(rdma.Revoked); return ok && r.Grant == g }

@@ -8,8 +8,7 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// refused posts a write and checks that the receiver refuses it and that nothing
-// of it lands. The regions that to is told may not change.
+// refused posts a write, and checks that it is refused and leaves the given regions unchanged.
 func (w *World) refused(what string, number uint64, write *rdma.Write, to ...Region) {
 	w.t.Helper()
 	stale := func(ev rdma.Event) bool { s, ok := ev.(rdma.Stale); return ok && s.Peer == "a" && s.Reason != "" }
@@ -162,7 +161,7 @@ func fullEnds(t *testing.T, w *World) {
 		t.Fatalf("after %d writes: got %v, want ErrFull", len(ws), err)
 	}
 	last := w.Write(1, g, Contiguous(from, 0, to, 0, 8))
-	w.A.Post(number, last) // waits for a completion as often as it is full
+	w.A.Post(number, last) // retries after each completion
 	w.A.P.Quiesce(1)
 	w.A.AwaitWrites(append(ws, last))
 }
@@ -203,7 +202,7 @@ func regionsInUseStay(t *testing.T, w *World) {
 		ws = append(ws, w.Write(2, g, Contiguous(busy, 0, busyTo, 0, large)))
 	}
 	w.A.Post(number, ws...)
-	if err := w.A.P.Deregister(busy.Region); err == nil { // all were done, though this side may not have heard of it
+	if err := w.A.P.Deregister(busy.Region); err == nil { // the writes are done, though their events may still be queued
 		clear(busy.Memory.Bytes())
 	}
 	for id, c := range w.A.AwaitWrites(ws) {

@@ -8,12 +8,12 @@ import (
 )
 
 const (
-	poison = 0x5A // what the source holds after it was given back
-	clean  = 0x11 // what the source holds before
+	poison = 0x5A // fills a source after the provider has released it
+	clean  = 0x11 // fills a source while it is in use
 )
 
-// stream posts writes of all of from to to under a tag, until the window is full
-// or there are n.
+// stream posts up to n writes that each copy the whole region, and stops when the window is
+// full.
 func (w *World) stream(number uint64, tag rdma.Tag, g rdma.GrantID, from, to Region, n int) (ws []*rdma.Write) {
 	w.t.Helper()
 	for range n {
@@ -29,8 +29,7 @@ func (w *World) stream(number uint64, tag rdma.Tag, g rdma.GrantID, from, to Reg
 	return ws
 }
 
-// afterSomeBytes returns at another moment of a transfer in each round: sooner or
-// later after the first byte has come.
+// afterSomeBytes waits until a transfer has reached an offset that grows with the round.
 func afterSomeBytes(to Region, round int) {
 	b := to.Memory.Bytes()
 	for at, spins := round*len(b)/Rounds, 0; b[at] == canary && spins < 1<<20; spins++ {
@@ -38,8 +37,7 @@ func afterSomeBytes(to Region, round int) {
 	}
 }
 
-// Rounds is how often what is to stop is stopped, each time later. A machine that is
-// emulated sets less.
+// Rounds is how often each test interrupts a transfer. Lower it on emulated machines.
 var Rounds = 8
 
 func nothingLandsAfterRevoked(t *testing.T, w *World) {
@@ -48,7 +46,8 @@ func nothingLandsAfterRevoked(t *testing.T, w *World) {
 	from, to := w.Register(w.A, size), w.Register(w.B, size)
 	from.Fill(clean)
 	refused := 0
-	// On a busy machine all writes may have landed before this side looks: then there are more rounds.
+	// On a busy machine all writes may land before the revoke, so add rounds until one does
+	// not.
 	for round := 0; round < Rounds || refused == 0 && round < 16*Rounds; round++ {
 		to.Fill(canary)
 		g := w.Grant(w.B, Whole(to))
@@ -93,7 +92,7 @@ func revokeIsAlwaysAnswered(t *testing.T, w *World) {
 	w.B.Await("two answers", func(evs []rdma.Event) bool { return count(evs, is) == 2 })
 }
 
-// quiesce asks and waits; it returns the answer and how many events came before.
+// quiesce calls Quiesce and returns the answer with its index among the events.
 func (n *Node) quiesce(tag rdma.Tag) (answer rdma.Quiesced, at int) {
 	n.t.Helper()
 	from := len(n.Seen())
@@ -148,8 +147,8 @@ func nothingIsReadAfterQuiesced(t *testing.T, w *World) {
 	}
 }
 
-// neverPoisoned lets what may be on its way arrive, by a fence of both sides and a
-// new generation, and looks for bytes that were read too late.
+// neverPoisoned sends one more write to flush the connection, then checks the target for
+// poison.
 func (w *World) neverPoisoned(number uint64, to Region, g rdma.GrantID, from, flushed Region) {
 	w.t.Helper()
 	w.A.MustLand(number, w.Write(9999, g, Contiguous(from, 0, flushed, 0, from.Descriptor.Bytes)))

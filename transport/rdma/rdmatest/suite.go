@@ -1,5 +1,5 @@
-// Package rdmatest is the contract of rdma.Provider as a suite. Every provider
-// runs it, with each promise of the package doc and of the seam as a subtest.
+// Package rdmatest is the conformance suite of rdma.Provider, with a subtest for each
+// guarantee.
 package rdmatest
 
 import (
@@ -8,10 +8,10 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// Pair makes two providers that can reach each other. The suite closes them.
+// Pair creates two providers that can reach each other. The suite closes them.
 type Pair func(t *testing.T) (a, b rdma.Provider)
 
-// Run checks that what pair makes keeps the contract.
+// Run runs the suite, with a new pair of providers for each subtest.
 func Run(t *testing.T, pair Pair) {
 	for _, c := range []struct {
 		name string

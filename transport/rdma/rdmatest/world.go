@@ -13,12 +13,12 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// patience is how long the suite waits for an event that must come. Machines that are
-// emulated need it long.
+// eventTimeout is how long the suite waits for an event. It is long enough for emulated
+// machines.
 const eventTimeout = 90 * time.Second
 
-// World is two nodes and what they told. Its methods fail the test where something
-// that must come does not.
+// World is a test fixture of two nodes. Its methods fail the test if an expected event is
+// missing.
 type World struct {
 	t       *testing.T
 	A, B    *Node // A dials
@@ -28,14 +28,14 @@ type World struct {
 	session uint64 // number of the newest generation
 }
 
-// NewWorld makes a world of two providers; Close ends them.
+// NewWorld returns a fixture that owns the two providers.
 func NewWorld(t *testing.T, a, b rdma.Provider) *World {
 	w := &World{t: t, A: newNode(t, "a", a), B: newNode(t, "b", b)}
 	w.A.peer, w.B.peer = w.B, w.A
 	return w
 }
 
-// Close ends both providers and unmaps the memory.
+// Close closes both providers and unmaps the memory.
 func (w *World) Close() {
 	w.t.Helper()
 	for _, n := range []*Node{w.A, w.B} {
@@ -51,7 +51,7 @@ func (w *World) Close() {
 	}
 }
 
-// watchLeaks compares goroutines and file descriptors with what is there now.
+// watchLeaks returns a check that no goroutine or file descriptor has leaked since this call.
 func watchLeaks(t *testing.T) (check func()) {
 	fds := openFiles(t)
 	ignore := goleak.IgnoreCurrent()
@@ -72,7 +72,6 @@ func openFiles(t *testing.T) int {
 	return len(dir)
 }
 
-// count is how many events are such.
 func count(evs []rdma.Event, is func(rdma.Event) bool) int {
 	k := 0
 	for _, ev := range evs {
@@ -83,7 +82,7 @@ func count(evs []rdma.Event, is func(rdma.Event) bool) int {
 	return k
 }
 
-// Connect makes the next generation, and waits for both sides.
+// Connect connects the next generation, waits for both sides, and returns its number.
 func (w *World) Connect() uint64 {
 	w.t.Helper()
 	w.session++
@@ -134,16 +133,16 @@ func (w *World) Register(n *Node, size uint64) Region {
 	return Region{m, d}
 }
 
-// Fill writes b to all of it.
+// Fill sets every byte of the region to b.
 func (r Region) Fill(b byte) {
 	all := r.Memory.Bytes()
 	all[0] = b
-	for n := 1; n < len(all); n *= 2 { // by copies: the race detector looks at every store
+	for n := 1; n < len(all); n *= 2 { // copy is much faster than single stores under the race detector
 		copy(all[n:], all[:n])
 	}
 }
 
-// isAll reports the first byte that is not b, -1 when there is none.
+// isAll returns the index of the first byte that is not b, or -1.
 func isAll(all []byte, b byte) int {
 	if bytes.Count(all, []byte{b}) == len(all) {
 		return -1
@@ -151,7 +150,7 @@ func isAll(all []byte, b byte) int {
 	return slices.IndexFunc(all, func(x byte) bool { return x != b })
 }
 
-// noPoison fails if something was read after its source was given back.
+// noPoison fails the test if r holds a byte that was read from a released source.
 func (w *World) noPoison(r Region) {
 	w.t.Helper()
 	if i := bytes.IndexByte(r.Memory.Bytes(), poison); i >= 0 {
@@ -159,19 +158,18 @@ func (w *World) noPoison(r Region) {
 	}
 }
 
-// grantID is the next id of the world.
 func (w *World) grantID() (id rdma.GrantID) {
 	w.grants++
 	binary.LittleEndian.PutUint64(id[:], w.grants)
 	return id
 }
 
-// Whole is one range over all of a region.
+// Whole returns a range that covers a whole region.
 func Whole(r Region) rdma.Range {
 	return rdma.Range{Region: r.Region, Bytes: r.Descriptor.Bytes, Count: [2]uint32{1, 1}, Runs: []rdma.Run{{First: 0, Count: 1, Step: 1}}}
 }
 
-// Grant gives the other node all of a region of n.
+// Grant grants ranges of n's memory to the other node.
 func (w *World) Grant(n *Node, ranges ...rdma.Range) rdma.GrantID {
 	w.t.Helper()
 	id := w.grantID()
@@ -181,7 +179,7 @@ func (w *World) Grant(n *Node, ranges ...rdma.Range) rdma.GrantID {
 	return id
 }
 
-// Contiguous copies bytes from offset of one region to offset of another.
+// Contiguous returns a copy of a single row.
 func Contiguous(from Region, fromOffset uint64, to Region, toOffset, bytes uint64) rdma.Copy {
 	return rdma.Copy{
 		Source: rdma.Place{Region: from.Region, Offset: fromOffset},
@@ -190,7 +188,7 @@ func Contiguous(from Region, fromOffset uint64, to Region, toOffset, bytes uint6
 	}
 }
 
-// Write makes the next write of the world.
+// Write returns a write with a new ID.
 func (w *World) Write(tag rdma.Tag, g rdma.GrantID, copies ...rdma.Copy) *rdma.Write {
 	w.writes++
 	return &rdma.Write{ID: w.writes, Tag: tag, Grant: g, Copies: copies}

@@ -7,20 +7,19 @@ import (
 
 const arenaAlign = 64 // a cache line
 
-// span is bytes of the arena.
 type span struct{ offset, bytes uint64 }
 
-// arena gives out parts of a range of bytes: the first that is large enough, and
-// what comes back is joined with its neighbours. Its user locks it.
+// arena is a first-fit allocator that merges adjacent free spans. It is not safe for concurrent
+// use.
 //
-// Invariant: free is in order of offset, and no two spans of it touch.
+// Invariant: free is sorted by offset, and no two of its spans touch.
 type arena struct {
 	free []span
 }
 
 func newArena(offset, bytes uint64) arena { return arena{free: []span{{offset, bytes}}} }
 
-// take returns a span of at least n bytes; false when there is none.
+// take allocates at least n bytes, or reports false.
 func (a *arena) take(n uint64) (span, bool) {
 	n = (n + arenaAlign - 1) &^ (arenaAlign - 1)
 	for i := range a.free {
@@ -38,7 +37,7 @@ func (a *arena) take(n uint64) (span, bool) {
 	return span{}, false
 }
 
-// give takes a span back.
+// give frees a span.
 func (a *arena) give(s span) {
 	i, _ := slices.BinarySearchFunc(a.free, s, func(f, s span) int { return cmp.Compare(f.offset, s.offset) })
 	before := i > 0 && a.free[i-1].offset+a.free[i-1].bytes == s.offset

@@ -20,7 +20,7 @@ type linked struct {
 	from, to *rdma.Memory
 	source   rdma.RegionID
 	target   rdma.RegionID
-	session  rdma.SessionID // as a names it
+	session  rdma.SessionID // a's ID for the session
 	grant    rdma.GrantID
 }
 
@@ -43,7 +43,7 @@ func link(t testing.TB, c Config, poolBytes uint64) *linked {
 		}
 		*x.m, *x.id = m, d.Region
 		for i := uint64(0); i < poolBytes; i += 4096 {
-			m.Bytes()[i] = 1 // every page is there
+			m.Bytes()[i] = 1 // fault in every page
 		}
 		t.Cleanup(func() {
 			x.p.Close()
@@ -68,7 +68,7 @@ func wholeOf(id rdma.RegionID, bytes uint64) rdma.Range {
 	return rdma.Range{Region: id, Bytes: bytes, Count: [2]uint32{1, 1}, Runs: []rdma.Run{{Count: 1, Step: 1}}}
 }
 
-// awaitEvent takes events until one is an E.
+// awaitEvent skips events until one is an E.
 func awaitEvent[E rdma.Event](t testing.TB, p *Provider) E {
 	t.Helper()
 	for {
@@ -82,7 +82,7 @@ func awaitEvent[E rdma.Event](t testing.TB, p *Provider) E {
 	}
 }
 
-// scattered is a write of n rows from random places to random places.
+// scattered returns a write of n rows between random positions.
 func (l *linked) scattered(rng *rand.Rand, rowBytes uint64, n int) *rdma.Write {
 	rows := l.from.Len() / rowBytes
 	c := rdma.Copy{
@@ -131,9 +131,8 @@ func rowsOf(l *linked, target []byte, w *rdma.Write) (rows []memcopy.Row) {
 	return rows
 }
 
-// BenchmarkWrite writes batches of rows scattered over pools larger than the caches,
-// in turn with two loops over the same rows: memmove, and this package's own kernel.
-// The metrics are what the provider reaches of the two in the same run.
+// BenchmarkWrite writes rows scattered over pools larger than the caches. It reports the
+// provider's rate relative to memmove and to memcopy over the same rows.
 func BenchmarkWrite(b *testing.B) {
 	const poolBytes, batchBytes, writeBytes = 1 << 30, 64 << 20, 8 << 20
 	for _, rowBytes := range []uint64{1 << 20, 64 << 10, 16 << 10, 4 << 10, 2 << 10, 512} {

@@ -10,17 +10,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The board is memory that the sender writes and the receiver reads: the slot, and
-// what has arrived. Nothing on it can fill up, so a sender never waits for a
-// receiver to read.
+// The board is shared memory through which the sender reports to the receiver. It holds only
+// counters, so it cannot fill up and the sender never waits. The sender adds to the counters,
+// and the receiver resets them. By offset:
 //
-//	0     slot: the word of the grant under which the copier copies, or 0
-//	64    bell: 32 bits, the futex of the receiver
-//	128   refused writes, a word for each refusal
-//	4096  changed, 64 entries to a bit; then the entries, a bit each
-//	...   arrived, by entry: bytes, then writes
-//
-// Counts are added by the sender and taken by the receiver.
+//	0     slot: the token of the grant that the copier is using, or 0
+//	64    bell: the receiver's 32-bit futex
+//	128   refused writes, one counter for each reason
+//	4096  changed entries: one bit per group of 64, then one bit per entry
+//	...   arrivals of each entry: bytes, then writes
 const (
 	boardSlot    = 0
 	boardBell    = 64
@@ -31,7 +29,7 @@ const (
 	boardBytes   = boardArrived + entries*16
 )
 
-// refusal is why a sender refused a write of its own.
+// refusal is a reason for which the sender refuses its own write.
 type refusal uint32
 
 const (
@@ -56,15 +54,15 @@ func (r refusal) Error() string {
 	return fmt.Sprintf("shm: refusal %d", uint32(r))
 }
 
-// States of the bell. The sender rings it, the receiver looks and sleeps.
+// States of the bell, with which the sender wakes the receiver.
 const (
 	bellQuiet uint32 = iota
 	bellRung
 	bellAsleep
 )
 
-// board is one side's mapping of it. Its receiver takes under the provider's lock;
-// one copier writes.
+// board is a mapping of the board. One copier writes it; the receiver reads it under
+// Provider.mu.
 type board struct{ *mapping }
 
 func newBoard() (board, *os.File, error) {
@@ -92,13 +90,12 @@ func (b board) arrivedOf(e uint32) *atomic.Uint64 { return b.at(boardArrived + u
 
 // arrive counts a write whose bytes are all in memory.
 func (b board) arrive(entry uint32, bytes uint64) {
-	b.bytesOf(entry).Add(bytes) // first: who sees the write sees its bytes
+	b.bytesOf(entry).Add(bytes) // first, so that a reader who sees the write also sees its size
 	b.arrivedOf(entry).Add(1)
 	b.changed(entry / 64).Or(1 << (entry % 64))
 	b.groups(entry / 64 / 64).Or(1 << (entry / 64 % 64))
 }
 
-// refuse counts a write that was refused.
 func (b board) refuse(r refusal) { b.refused(r).Add(1) }
 
 // ring wakes the receiver, if it sleeps. It never waits.
@@ -109,9 +106,9 @@ func (b board) ring() {
 	}
 }
 
-// sleep waits until the bell was rung since the last call, and reports false once
-// ended does. What was counted before the bell is seen by who looks after it. A peer
-// that scribbles on the bell only wakes this side for nothing, or late.
+// sleep waits until the bell has rung since the last call, or returns false once ended reports
+// true. Counts made before the ring are visible afterwards. A peer that corrupts the bell can
+// only cause spurious or late wake-ups.
 func (b board) sleep(ended func() bool) bool {
 	bell := b.at32(boardBell)
 	for !ended() {
@@ -129,20 +126,19 @@ func (b board) sleep(ended func() bool) bool {
 	return false
 }
 
-// Operations of futex(2), from linux/futex.h. Not private: both processes use it.
+// Operations of futex(2), without FUTEX_PRIVATE_FLAG because two processes share the futex.
 const (
 	futexWait = 0
 	futexWake = 1
 )
 
-// futex waits for bellPause at most. An error is a wake-up too early.
+// futex blocks for bellPause at most. Errors amount to a spurious wake-up.
 func futex(at *atomic.Uint32, op uintptr, value uint32) {
 	pause := unix.NsecToTimespec(bellPause.Nanoseconds())
 	_, _, _ = unix.Syscall6(unix.SYS_FUTEX, uintptr(unsafe.Pointer(at)), op, uintptr(value), uintptr(unsafe.Pointer(&pause)), 0, 0)
 }
 
-// take takes what arrived under one entry. Where it is the last look, forget
-// follows.
+// take returns and resets the arrivals of an entry. Call forget before the entry is reused.
 func (b board) take(entry uint32) (writes, bytes uint64) {
 	if writes = b.arrivedOf(entry).Swap(0); writes == 0 {
 		return 0, 0
@@ -150,8 +146,7 @@ func (b board) take(entry uint32) (writes, bytes uint64) {
 	return writes, b.bytesOf(entry).Swap(0)
 }
 
-// forget drops bytes of which the write was never counted: its process died between
-// the two.
+// forget resets a byte count that is left over if the sender died in the middle of arrive.
 func (b board) forget(entry uint32) { b.bytesOf(entry).Store(0) }
 
 // eachChanged calls f with the entries that may have arrivals, once each.

@@ -20,8 +20,8 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// childEnv makes the test binary a child: a provider in a process of its own, which
-// does what the test orders.
+// childEnv makes the test binary run as a child process that executes commands on its own
+// provider.
 const childEnv = "KVFERRY_SHM_CHILD"
 
 func TestMain(m *testing.M) {
@@ -35,7 +35,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// order is what a child is told to do.
+// order is a command to a child.
 type order struct {
 	Op       string
 	Self     string // the child's name, "c" if it is empty
@@ -50,7 +50,7 @@ type order struct {
 	Chunks   int
 }
 
-// answer is what it says.
+// answer is the child's reply.
 type answer struct {
 	Err         string
 	Region      rdma.RegionID
@@ -110,12 +110,12 @@ func obey(n *node, memory map[rdma.RegionID]*rdma.Memory, o *order, a *answer) e
 		return err
 	case "grant":
 		return n.p.Grant(rdma.Grant{ID: o.Grant, Peer: "p", Ranges: []rdma.Range{wholeOf(o.Region, memory[o.Region].Len())}})
-	case "stop inside": // of the copy of so many chunks later
+	case "stop inside": // during a later chunk
 		left := o.Chunks
 		n.p.pause = func() {
 			if left--; left == 0 {
-				<-n.answered // else the test waits for the answer of a process that is stopped
-				// To this thread: another would stop it only some time later.
+				<-n.answered // reply first, or the test would wait for a stopped process
+				// Signal this thread, so that it stops at once.
 				runtime.LockOSThread()
 				defer runtime.UnlockOSThread()
 				_ = unix.Tgkill(unix.Getpid(), unix.Gettid(), unix.SIGSTOP)
@@ -162,14 +162,14 @@ func obey(n *node, memory map[rdma.RegionID]*rdma.Memory, o *order, a *answer) e
 
 const patience = 20 * time.Second
 
-// node is a provider and the events that it gave.
+// node is a provider with its recorded events.
 type node struct {
 	p        *Provider
 	seen     []rdma.Event
 	answered chan struct{} // one for each post that a child has answered
 }
 
-// poll returns the first event, of those that came and those that come, that is such.
+// poll returns the first past or future event that matches.
 func (n *node) poll(ctx context.Context, is func(rdma.Event) bool) (rdma.Event, error) {
 	for i := 0; ; i++ {
 		for i == len(n.seen) {
@@ -210,7 +210,7 @@ func randomize(b []byte, seed uint64) {
 	}
 }
 
-// process of a child, as its parent sees it.
+// family is the parent's handle to a child.
 type family struct {
 	t       *testing.T
 	cmd     *exec.Cmd
@@ -218,8 +218,8 @@ type family struct {
 	answers *gob.Decoder
 }
 
-// bear starts a child.
-func bear(t *testing.T, with func(*exec.Cmd)) *family {
+// startChild starts a child.
+func startChild(t *testing.T, with func(*exec.Cmd)) *family {
 	t.Helper()
 	exe, err := os.Executable()
 	if err != nil {
@@ -255,7 +255,7 @@ func bear(t *testing.T, with func(*exec.Cmd)) *family {
 	return f
 }
 
-// try gives an order and returns the answer.
+// try sends a command and returns the reply.
 func (f *family) try(o order) answer {
 	f.t.Helper()
 	if err := f.orders.Encode(&o); err != nil {
@@ -268,7 +268,7 @@ func (f *family) try(o order) answer {
 	return a
 }
 
-// do is try for what must succeed.
+// do is like try, but fails the test on an error.
 func (f *family) do(o order) answer {
 	f.t.Helper()
 	a := f.try(o)
@@ -285,7 +285,7 @@ func (f *family) signal(s syscall.Signal) {
 	}
 }
 
-// stopped waits until every thread of the child is.
+// stopped waits until all threads of the child have stopped.
 func (f *family) stopped() {
 	f.t.Helper()
 	for end := time.Now().Add(patience); ; time.Sleep(time.Millisecond) {

@@ -8,12 +8,12 @@ import (
 	"kvferry/transport/rdma/memcopy"
 )
 
-// copier is the goroutine that copies what is posted to one session.
+// copier is the goroutine that carries out the writes of one session.
 type copier struct {
 	*session
 	out     *outbound
 	known   map[rdma.GrantID]*known
-	sweepAt int // how many known grants there are when it looks which are over
+	sweepAt int // size of known at which revoked grants are evicted
 	rows    [chunkRows]memcopy.Row
 }
 
@@ -21,13 +21,13 @@ func newCopier(s *session) *copier {
 	return &copier{session: s, out: s.out, known: map[rdma.GrantID]*known{}, sweepAt: knownMin}
 }
 
-// outcome is how a write ended; the zero value says that it has not.
+// outcome describes how a write ended. The zero value means that it is unfinished.
 type outcome struct {
 	rdma.Outcome
 	err error
 }
 
-// run copies, a turn of one tag after a turn of another, until the session leaves.
+// run copies writes, with tags taking turns, until the session ends.
 func (c *copier) run() {
 	w := c.next(nil, outcome{})
 	for !c.leaving.Load() {
@@ -45,7 +45,7 @@ func (c *copier) run() {
 	c.next(w, outcome{})
 }
 
-// next takes a write back after its turn, and gives the one whose turn it is.
+// next requeues or completes w after its turn, and returns the next write, or nil.
 func (c *copier) next(w *write, o outcome) *write {
 	p := c.provider
 	p.mu.Lock()
@@ -72,7 +72,7 @@ func (c *copier) next(w *write, o outcome) *write {
 	return w
 }
 
-// turn copies a part of a write, a chunk at a time. Its zero value: there is more.
+// turn copies up to turnBytes of a write, one chunk at a time.
 func (c *copier) turn(w *write) outcome {
 	if w.grant == nil {
 		k, err := c.admit(w.Write)
@@ -107,8 +107,8 @@ func (c *copier) turn(w *write) outcome {
 	return outcome{}
 }
 
-// begin stores the slot, then reads the entry: true as long as the grant is in force,
-// and then no Revoke of it ends before the slot is cleared.
+// begin stores the grant's token in the slot, then reports whether the grant is still in force.
+// If so, no Revoke can close the grant until end is called.
 func (c *copier) begin(k *known) bool {
 	c.out.board.slot().Store(uint64(k.token))
 	if c.out.holds(k.token) {
@@ -118,12 +118,12 @@ func (c *copier) begin(k *known) bool {
 	return false
 }
 
-// end clears the slot, after everything that was copied.
+// end clears the slot, which publishes the copied bytes.
 func (c *copier) end() { c.out.board.slot().Store(0) }
 
-// arrive tells the receiver of a write whose bytes are all there, while the slot
-// still stands: a Revoke that does not see it sees the arrival. What was revoked
-// during the last copy does not arrive.
+// arrive reports a fully copied write to the receiver, unless its grant was revoked meanwhile.
+// It does so before it clears the slot, so a Revoke that sees an empty slot also sees the
+// arrival.
 func (c *copier) arrive(w *write) outcome {
 	if !c.out.holds(w.grant.token) {
 		c.end()
@@ -135,15 +135,15 @@ func (c *copier) arrive(w *write) outcome {
 	return outcome{Outcome: rdma.Landed}
 }
 
-// refuse ends a write that the receiver's table does not allow, and has it counted
-// there. An entry that the fence of the session cleared refuses nothing.
+// refuse ends a write that the receiver's table does not allow, and counts it on the board. If
+// a fence cleared the entry, the write is only interrupted, so that it can be posted again.
 func (c *copier) refuse(w *write, err error) outcome {
 	var r refusal
 	switch {
 	case c.out.over():
 		return c.cut(w, errPeerOver)
 	case !errors.As(err, &r):
-		c.failSocket(err) // of the socket
+		c.failSocket(err)
 		return c.cut(w, errCut)
 	}
 	c.out.board.refuse(r)
@@ -151,7 +151,7 @@ func (c *copier) refuse(w *write, err error) outcome {
 	return outcome{rdma.Refused, r}
 }
 
-// cut ends a write because its session ends. Nothing of it is on its way.
+// cut returns the outcome of a write whose session is ending.
 func (c *copier) cut(w *write, err error) outcome {
 	return outcome{provider.Interrupted(w.copied), err}
 }

@@ -10,8 +10,7 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// scribbled is a session of a provider with a peer whose table and board are the
-// test's to scribble on.
+// scribbled connects p to a fake peer whose table and board the test can corrupt.
 func scribbled(t *testing.T, p *Provider) (table, board *mapping, id rdma.SessionID) {
 	t.Helper()
 	n := &node{p: p}
@@ -51,7 +50,7 @@ func scribbled(t *testing.T, p *Provider) (table, board *mapping, id rdma.Sessio
 	return table, board, id
 }
 
-// A table that lies costs its owner a refused write, and this side nothing.
+// A corrupt table causes a refused write and nothing worse.
 func TestATableThatLiesIsRefused(t *testing.T) {
 	p := listen(t, Config{})
 	m, err := rdma.NewMemory("source", 4096)
@@ -106,7 +105,7 @@ func TestATableThatLiesIsRefused(t *testing.T) {
 	if board.at(boardSlot).Load() != 0 {
 		t.Error("the slot was not cleared")
 	}
-	// A table whose owner says that the session is over refuses nothing.
+	// A table marked as fenced interrupts writes rather than refusing them.
 	table.at(tableOver).Store(1)
 	w := &rdma.Write{ID: 1, Tag: 1, Grant: rdma.GrantID{9}, Copies: []rdma.Copy{{
 		Source: rdma.Place{Region: d.Region}, Target: rdma.Place{Region: 77}, Bytes: 64, Count: [2]uint32{1, 1}, Runs: []rdma.PairRun{{Count: 1}},
@@ -119,7 +118,7 @@ func TestATableThatLiesIsRefused(t *testing.T) {
 	}
 }
 
-// A board full of noise makes events of noise, and no more than a few.
+// A board full of random bytes causes only a bounded number of events.
 func TestABoardThatLiesIsSurvived(t *testing.T) {
 	p := listen(t, Config{CopyTimeout: 5 * time.Millisecond})
 	n := &node{p: p}
@@ -155,7 +154,7 @@ func TestABoardThatLiesIsSurvived(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// What the peer may not do: write to the table.
+	// The peer must not be able to write to the table.
 	if _, err := mapShared(fds[0], tableBytes, unix.PROT_READ|unix.PROT_WRITE); err == nil {
 		t.Error("the table of grants is mapped writable by a peer")
 	}

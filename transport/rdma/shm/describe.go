@@ -8,13 +8,11 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// A description is what a grant says, in the table's arena. Little endian:
+// A description encodes a grant's ranges in the table's arena. Little endian:
 //
 //	lists u32, ranges u32
 //	each list of runs: runs u32, then first, count, step u32 of each
 //	each range: region, offset, unit stride, bytes u64, count 2 x u32, stride 2 x u64, list u32
-//
-// Ranges that share their runs share a list.
 const (
 	describedBytes      = 8
 	describedListBytes  = 4
@@ -22,11 +20,11 @@ const (
 	describedRangeBytes = 60
 )
 
-// lists numbers the lists of runs of a grant, in the order in which they appear.
+// lists holds the distinct run lists of a grant.
 type lists struct {
 	runs  [][]rdma.Run
-	of    []uint32 // by range
-	bytes uint64   // of the whole description
+	of    []uint32 // index into runs for each range
+	bytes uint64   // size of the whole description
 }
 
 func listsOf(g *rdma.Grant) lists {
@@ -38,7 +36,7 @@ func listsOf(g *rdma.Grant) lists {
 	return l
 }
 
-// describe writes a description to b, which has room for it.
+// describe encodes the description into b, which must hold l.bytes.
 func (l *lists) describe(b []byte, g *rdma.Grant) {
 	le := binary.LittleEndian
 	u32 := func(v uint32) { le.PutUint32(b, v); b = b[4:] }
@@ -67,7 +65,7 @@ func (l *lists) describe(b []byte, g *rdma.Grant) {
 	}
 }
 
-// parseRanges reads a description. What it says is checked by rdma.Compile.
+// parseRanges decodes a description. rdma.Compile validates the ranges later.
 func parseRanges(b []byte) ([]rdma.Range, error) {
 	le := binary.LittleEndian
 	short := func(n uint64) bool { return uint64(len(b)) < n }

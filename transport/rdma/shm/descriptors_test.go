@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// What passes by itself is tried again, and never means that two processes cannot share memory.
+// Temporary errors are retried, and never reported as unreachable.
 func TestDescriptorsThatAreNotLeft(t *testing.T) {
 	calls := 0
 	if err := sendWithRetries(func() error {
@@ -34,7 +34,7 @@ func TestDescriptorsThatAreNotLeft(t *testing.T) {
 	}
 }
 
-// A message whose descriptors do not fit into this process says so.
+// Receiving descriptors beyond the process's limit gives a clear error.
 func TestAMessageWithoutItsDescriptorsSaysWhy(t *testing.T) {
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
 	if err != nil {

@@ -1,100 +1,72 @@
-// Package shm is a one-sided write between processes of one host: the sending process
-// has the receiver's pool mapped, and copies into it. No byte goes through the kernel,
-// and the receiver does nothing for it but count what has arrived.
+// Package shm implements rdma.Provider between processes on one host. The sender maps the
+// receiver's pool and copies into it. No payload passes through the kernel, and the receiver
+// only counts arrivals.
 //
-// # What is shared
+// # Shared memory
 //
-// A session is a Unix socket in an abstract namespace. Over it each side hands the
-// other, as descriptors:
+// A session uses an abstract Unix socket, over which each side passes file descriptors for:
 //
-//   - its table of grants, which the other maps read-only and which is sealed so that
-//     nobody can map it otherwise: which grants are in force, and what they say;
-//   - its board, which the other writes: the slot of its copier, and what arrived;
-//   - the regions that those grants name, each before the first grant that names it.
+//   - its table of grants, sealed so that the peer can only read it;
+//   - its board, on which the peer reports arrivals and, in the slot, the grant it is using;
+//   - its regions, each before the first grant that refers to it.
 //
-// After that grants, arrivals and refusals cross in shared memory alone. A grant is in
-// force when its entry is written, which is before Grant returns, and it is found by
-// its id; no message is under way for a write to overtake. Nothing on the board can
-// fill up, so a sender never waits for a receiver to read: the counts of one entry are
-// added up until the receiver takes them. It sleeps on a futex meanwhile.
+// Grants, arrivals and refusals then travel through shared memory alone. Grant writes the table
+// entry before it returns, so a write cannot overtake its grant. Each session has one copier
+// goroutine, because one thread reaches most of the memory bandwidth.
 //
-// Each session has one copier. One thread reaches most of the bandwidth of the memory;
-// tags take turns of some MiB, and rows go in chunks of some hundred KiB (limits.go).
+// # Stopping writes
 //
-// # What stops
+// Each table entry holds a token that is never reused. The two sides follow this protocol:
 //
-// An entry holds a word that never comes back: its number and its life. Before each
-// chunk the copier
+//	copier, for each chunk:  store the token in the slot, then load the entry
+//	Revoke and Fence:        clear the entry, then load the slot
 //
-//	stores the word in its slot, then loads the entry
+// The copier copies only if the entry still holds the token, and clears the slot afterwards.
+// Revoke and Fence wait only if the slot holds the token. The four operations use sync/atomic,
+// which is sequentially consistent even between processes: a store is XCHG on amd64, and on
+// arm64 an STLR that no later LDAR can pass. So either the copier sees the cleared entry, or
+// the receiver sees the slot. The copy cannot move before the load (an acquire) or after the
+// clearing of the slot (a release). Non-temporal stores need a store fence in addition.
 //
-// and copies only if the entry still holds the word; after the chunk it clears the
-// slot. Revoke and Fence
+// The copier counts an arrival after the last byte and before it clears the slot. A receiver
+// that sees an empty slot therefore sees the arrival, and the bytes too.
 //
-//	clear the entry, then load the slot
+// A chunk takes microseconds, unless the sender is stopped in the middle of it by SIGSTOP, a
+// debugger or a frozen cgroup. After CopyTimeout, Revoke and Fence then report that one grant
+// as open. It stays open until the slot is cleared or a pidfd shows that the process has
+// exited. If the session has been fenced, a second Revoked reports that moment.
 //
-// and wait only if the slot holds the word. Each of these is an operation of
-// sync/atomic, and those are sequentially consistent, also between processes: on amd64
-// the store is an XCHG, a full barrier; on arm64 it is an STLR, which a later LDAR does
-// not pass. So there is one order of the four. If the copier's load comes after the
-// clearing, it does not copy. If it comes before, so does its store, and the load of
-// the slot sees it, or sees that the chunk is over. Nothing is copied before the load:
-// it acquires. Nothing is copied after the slot is cleared: that releases, and where a
-// chunk went past the caches a store fence comes first, since no other operation orders
-// those stores.
+// At the sender, Fence waits for one chunk at most, and a partly copied write completes as
+// Unknown. Quiesce lets writes that have begun finish, which does not depend on the peer.
 //
-// An arrival is counted while the slot still stands, after the last byte and the fence.
-// So whoever finds the slot clear finds the arrival as well; and who finds the arrival
-// finds the bytes.
+// # Trust
 //
-// A copy takes microseconds, and so does the wait. But the peer's process may be stopped
-// inside of one (SIGSTOP, a debugger, a frozen cgroup). Then Revoke answers open after
-// CopyTimeout, and Fence lists that one grant; all others close. It stays open until
-// the slot is clear or the process has ended, which a pidfd tells: then no thread of it
-// runs any more. Once its session was fenced that moment is told, by one more Revoked;
-// from then on no Fence of any generation of that peer lists the grant, the next Revoke
-// is answered closed, and its region can be deregistered.
+// Each side checks that the other runs as the same user; such processes can often debug each
+// other anyway. It is the sender that checks rows against grants, so a hostile or broken peer
+// can:
 //
-// A fence of this side waits for its own copier, hence for a chunk at most; what was not
-// finished is unknown if any of it was copied, although nothing is on its way. Quiesce
-// lets what has begun land, which takes no peer.
+//   - read and write every region that was ever granted to it, even after Revoke and Fence;
+//   - read the table of its own session;
+//   - report false arrivals, and keep a grant open by leaving its token in the slot;
+//   - waste CPU time with spurious wake-ups;
+//   - allocate the pages of the board (1 MiB) and of the table (1 GiB).
 //
-// # Who is trusted
+// It cannot make this process crash, access other memory, block forever or leak descriptors.
+// The seals and length of each received file are checked, shared data is copied before it is
+// validated, and no send blocks. Use tcp for peers that you trust less.
 //
-// Both processes run as the same user, which each side checks; such processes could
-// attach to each other as debuggers where the system allows that. The grants bound what
-// an honest sender writes: it checks every row. A hostile or broken peer could
+// The kernel charges a page to the cgroup of the process that touches it first. If it supports
+// MADV_COLLAPSE, the used parts of a region get huge pages when the region is first shared.
 //
-//   - write anything anywhere into the regions that it was handed, at any time, also
-//     after its grants were closed and its session fenced, for as long as it has them
-//     mapped; only regions that were granted to it are ever handed over;
-//   - read them, and the table with the grants of its own session;
-//   - tell of arrivals that did not happen, and keep its own grants open by a word left
-//     in the slot;
-//   - wake this side for nothing, and so cost processor time; take memory of the board,
-//     1 MiB, and of its table of grants, 1 GiB, which the kernel counts for whoever
-//     touches it first.
+// # Unreachable peers
 //
-// It cannot make this process crash, read or write elsewhere, wait without end, or leak
-// descriptors: what it hands over is checked for its seals and length, what it wrote is
-// copied before it is checked, and nothing that it could fill or block is written to.
-// Who shares a pool with whom it does not trust that far uses tcp.
-//
-// Pages of a pool that are touched first by a peer's copy are counted for the peer's
-// cgroup. Regions are mapped so that huge pages can be used, and get them, where the
-// kernel has MADV_COLLAPSE, for what of them is in use when they are first handed over.
-//
-// # When it cannot work
-//
-// Processes of different hosts, network namespaces or users cannot share memory this
-// way, nor can those between which the kernel passes no descriptors or gives no pidfd.
-// Connect finds out within moments: Disconnected then carries an *UnreachableError with
-// the reason, and the node uses tcp. A peer that merely is not there, or does not answer,
-// is another error.
+// Both processes need the same host, network namespace and user, and a kernel that passes
+// descriptors and provides pidfds. Otherwise Disconnected promptly carries an
+// *UnreachableError, and the node tries its next provider. An absent or unresponsive peer gives
+// an ordinary error.
 //
 // # Locks
 //
-// Provider.mu guards everything of the provider and its sessions; it is held for no
-// copy and no wait. It may be held when a socket is sent to, which does not wait. An
-// outbound's lock is for messages that come in, and is taken alone.
+// Provider.mu guards the provider and its sessions. It is never held during a copy, but may be
+// held during a non-blocking send. outbound.mu guards incoming messages and is taken alone.
 package shm

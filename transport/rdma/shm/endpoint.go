@@ -11,15 +11,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// An UnreachableError says that two processes cannot share memory, whatever they
-// try: a node that gets it goes on with another provider. Disconnected carries it,
-// within moments of Connect.
+// UnreachableError reports that two processes cannot share memory and that retrying will not
+// help. Disconnected carries it shortly after Connect.
 type UnreachableError struct {
 	Reason string // one of the constants below
-	Err    error  // the detail
+	Err    error
 }
 
-// Reasons of an UnreachableError.
+// Values of UnreachableError.Reason.
 const (
 	OtherHost      = "the peer is on another host, or this one was started again"
 	OtherNamespace = "the peer is in another network namespace"
@@ -32,8 +31,8 @@ const (
 func (e *UnreachableError) Error() string { return fmt.Sprintf("shm: %s: %v", e.Reason, e.Err) }
 func (e *UnreachableError) Unwrap() error { return e.Err }
 
-// unreachable says that two processes cannot share memory, unless the reason passes by itself: then
-// it returns err as it is.
+// unreachable wraps err in an *UnreachableError, unless it is a temporary lack of file
+// descriptors.
 func unreachable(reason string, err error) error {
 	if errors.Is(err, unix.EMFILE) || errors.Is(err, unix.ENFILE) || errors.Is(err, unix.ETOOMANYREFS) {
 		return fmt.Errorf("shm: no file descriptor is left: %w", err)
@@ -41,8 +40,8 @@ func unreachable(reason string, err error) error {
 	return &UnreachableError{reason, err}
 }
 
-// endpoint is where a provider listens, and from where it can be reached: text of
-// four words. Abstract sockets are of one network namespace.
+// endpoint is a provider's address. An abstract socket is reachable only within its network
+// namespace.
 type endpoint struct {
 	boot    string // the kernel's boot id
 	network string // the network namespace, e.g. net:[4026531833]
@@ -51,7 +50,6 @@ type endpoint struct {
 
 const endpointScheme = "shm1"
 
-// newEndpoint draws a name.
 func newEndpoint() (endpoint, error) {
 	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {
@@ -70,7 +68,7 @@ func (e *endpoint) encode() []byte {
 	return []byte(strings.Join([]string{endpointScheme, e.boot, e.network, e.socket}, " "))
 }
 
-// reach parses a peer's endpoint, and refuses one that cannot be reached from e.
+// reach parses a peer's endpoint, and returns an error if it is unreachable from e.
 func (e *endpoint) reach(raw []byte) (peer endpoint, err error) {
 	tokens := strings.Split(string(raw), " ")
 	if len(tokens) != 4 || tokens[0] != endpointScheme || !strings.HasPrefix(tokens[3], "@") || len(tokens[3]) > 100 {

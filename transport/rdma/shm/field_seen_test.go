@@ -9,8 +9,7 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// A peer's pool is mapped as long as there is a session with it. When it has died and the
-// session is fenced, its memory is the system's again: what takes its place finds room.
+// Fencing a dead peer's session unmaps its pool, so that its replacement has enough memory.
 func TestFieldSeenTheMemoryOfADeadPeerIsLetGo(t *testing.T) {
 	const poolBytes = 64 << 20
 	mapped := func() int {
@@ -20,7 +19,7 @@ func TestFieldSeenTheMemoryOfADeadPeerIsLetGo(t *testing.T) {
 		}
 		return strings.Count(string(maps), "memfd:kvferry-child")
 	}
-	f := bear(t, nil)
+	f := startChild(t, nil)
 	n := &node{p: listen(t, Config{})}
 	t.Cleanup(func() { n.p.Close() })
 	m, err := rdma.NewMemory("sender", poolBytes)

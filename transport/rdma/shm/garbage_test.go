@@ -22,7 +22,7 @@ func openFiles(t testing.TB) int {
 	return len(dir)
 }
 
-// settlesAt waits until so many files are open as before.
+// settlesAt waits until the number of open files is back at files.
 func settlesAt(t *testing.T, files int) {
 	t.Helper()
 	for end := time.Now().Add(patience); openFiles(t) > files; time.Sleep(time.Millisecond) {
@@ -32,7 +32,7 @@ func settlesAt(t *testing.T, files int) {
 	}
 }
 
-// dialled is a hand-made peer.
+// dialled connects a fake peer to p.
 func dialled(t *testing.T, p *Provider) socket {
 	t.Helper()
 	c, err := net.DialUnix("unixpacket", nil, &net.UnixAddr{Name: p.endpoint.socket, Net: "unixpacket"})
@@ -65,7 +65,7 @@ func ends(t *testing.T, s socket) {
 	}
 }
 
-// memfd makes a file to hand over.
+// sealedFile creates a memfd to send.
 func sealedFile(t *testing.T, bytes int64, seals int) int {
 	t.Helper()
 	fd, err := unix.MemfdCreate("garbage", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
@@ -96,7 +96,7 @@ func TestAHelloThatIsNoneIsClosed(t *testing.T) {
 			for k := range b {
 				b[k] = byte(rng.Uint32())
 			}
-		case 1: // a hello with a byte spoilt, or cut: but not within its generation
+		case 1: // a truncated hello, or one with a corrupt byte outside its generation
 			b = bytes.Clone(good)
 			if i%8 == 1 {
 				b = b[:1+rng.IntN(len(b)-1)]
@@ -105,7 +105,7 @@ func TestAHelloThatIsNoneIsClosed(t *testing.T) {
 			}
 		case 2: // a hello with descriptors
 			b, fds = good, []int{0, 1, 2}[:1+rng.IntN(3)]
-		case 3: // as many descriptors as there can be
+		case 3: // the maximum number of descriptors
 			b = good
 			for range 253 {
 				fds = append(fds, 0)
@@ -193,7 +193,7 @@ func TestWhatIsHandedOverIsCheckedAndNeverLeaks(t *testing.T) {
 		closeAll(fds)
 		for _, m := range messages {
 			if err := s.send(m.b, m.fds...); err != nil {
-				break // it was closed at the message before
+				break // the previous message closed the connection
 			}
 		}
 		if messages != nil {
@@ -209,7 +209,7 @@ func TestWhatIsHandedOverIsCheckedAndNeverLeaks(t *testing.T) {
 	settlesAt(t, before)
 }
 
-// A listener that is none of ours: the dialer gives up with what it says.
+// An invalid welcome disconnects the dialer with an explanation.
 func TestAWelcomeThatIsNoneIsDisconnected(t *testing.T) {
 	p := listen(t, Config{})
 	n := &node{p: p}

@@ -9,21 +9,21 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// grant is a grant that is not closed.
+// grant is a local grant that is not yet closed.
 type grant struct {
 	rdma.Grant
 	lists   lists
-	revoked bool // nothing begins under it any more
-	left    bool // a Revoke was answered open: its end is told
+	revoked bool // no new copy can begin
+	left    bool // Revoked reported it open, so a second Revoked is due
 }
 
-// granted is how much of a table the grants to one peer take.
+// granted is the table space that the grants to one peer use.
 type granted struct {
 	grants int
 	bytes  uint64
 }
 
-// Grant installs a grant.
+// Grant implements rdma.Provider.
 func (p *Provider) Grant(g rdma.Grant) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -54,7 +54,7 @@ func (p *Provider) Grant(g rdma.Grant) error {
 			if !errors.Is(err, errHandOver) {
 				return err
 			}
-			// The grant is fine; the next generation will have it.
+			// Only the session has failed. The next generation installs the grant.
 			s.FailLocked(err)
 		}
 	}
@@ -64,7 +64,8 @@ func (p *Provider) Grant(g rdma.Grant) error {
 	return nil
 }
 
-// Revoke closes a grant. It waits, not here, for a copy that is going on.
+// Revoke closes a grant. Revoked follows when the peer's current copy ends, or after
+// CopyTimeout.
 func (p *Provider) Revoke(id rdma.GrantID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -91,7 +92,7 @@ func (p *Provider) Revoke(id rdma.GrantID) {
 	})
 }
 
-// closeLocked forgets a revoked grant, unless a copy under it goes on.
+// closeLocked removes a revoked grant, or reports false if the peer is still copying under it.
 func (p *Provider) closeLocked(g *grant) bool {
 	for _, in := range p.inbound[g.Peer] {
 		if in.holdsLocked(g) {
@@ -113,8 +114,7 @@ func (p *Provider) closeLocked(g *grant) bool {
 	return true
 }
 
-// awaitCopy asks over is true, with the lock held, until it says so or a copy has
-// taken longer than any copy does.
+// awaitCopy polls over, with the mutex held, until it reports true or CopyTimeout has passed.
 func (p *Provider) awaitCopy(over func() bool) {
 	deadline := time.Now().Add(p.config.CopyTimeout)
 	for pause := time.Duration(copyPauseMin); ; pause = min(2*pause, copyPauseMax) {
@@ -128,7 +128,7 @@ func (p *Provider) awaitCopy(over func() bool) {
 	}
 }
 
-// openLocked lists the grants to a peer under which something may still land.
+// openLocked lists the grants under which a fenced generation of the peer is still copying.
 func (p *Provider) openLocked(peer string) (open []rdma.OpenGrant) {
 	for _, in := range p.inbound[peer] {
 		if !in.ended {
@@ -141,13 +141,13 @@ func (p *Provider) openLocked(peer string) (open []rdma.OpenGrant) {
 	return open
 }
 
-// watch waits until what a fence left open is closed.
+// watch waits for the copy that outlasted a fence, then closes the revoked grants.
 func (p *Provider) watch(in *inbound) {
 	for {
 		select {
 		case <-time.After(stoppedPause):
 		case <-p.core.Context.Done():
-			return // Close looks a last time
+			return // Close checks one last time
 		}
 		p.mu.Lock()
 		if in.heldLocked() == nil {
@@ -160,7 +160,7 @@ func (p *Provider) watch(in *inbound) {
 	}
 }
 
-// dropInboundLocked lets go of a generation under which nothing lands any more.
+// dropInboundLocked releases a generation that can no longer write.
 func (p *Provider) dropInboundLocked(in *inbound) {
 	peer := in.session.Peer
 	p.inbound[peer] = slices.DeleteFunc(p.inbound[peer], func(other *inbound) bool { return other == in })
@@ -170,10 +170,9 @@ func (p *Provider) dropInboundLocked(in *inbound) {
 	in.releaseLocked()
 }
 
-// closeRevokedLocked closes the grants that a revoke had left open, if it can now,
-// and tells of them.
+// closeRevokedLocked closes the peer's revoked grants that are no longer in use.
 func (p *Provider) closeRevokedLocked(peer string) {
-	for _, g := range p.grants { // each is closed by itself
+	for _, g := range p.grants {
 		if g.Peer == peer && g.revoked && p.closeLocked(g) && g.left {
 			p.core.Emit(rdma.Revoked{Grant: g.ID, Closed: true})
 		}

@@ -63,14 +63,14 @@ func (s *session) adoptLocked(sock socket, process *process) error {
 	return nil
 }
 
-// dial makes the connection of a session.
 func (s *session) dial() {
 	if err := s.dialPeer(); err != nil {
 		s.Fail(fmt.Errorf("shm: connect to %s: %w", s.ID.Peer, provider.ExplainEOF(err)))
 	}
 }
 
-// dialPeer says hello, takes what the listener hands over, and attaches.
+// dialPeer runs the dialer's handshake: send hello, receive the peer's files, then send its
+// own.
 func (s *session) dialPeer() error {
 	peer, err := s.provider.endpoint.reach(s.Endpoint)
 	if err != nil {
@@ -108,7 +108,7 @@ func (s *session) dialPeer() error {
 	return err
 }
 
-// answer is the listener's side: it hands over, and takes what the dialer attaches.
+// answer runs the listener's handshake: send this side's files, then receive the dialer's.
 func (s *session) answer(sock socket, process *process) error {
 	s.provider.settleExited()
 	if err := s.offer(sock, process, kindWelcome, nil); err != nil {
@@ -127,8 +127,9 @@ func (s *session) answer(sock socket, process *process) error {
 	return provider.ExplainEOF(err)
 }
 
-// settleExited waits until nothing is copied any more into memory of processes that have
-// ended. That memory may have another owner, who takes the next handshake as a sign of it.
+// settleExited stops all copies into the memory of processes that have exited. Another process
+// may have taken over that memory, and relies on the handshake as proof that the copies have
+// stopped.
 func (p *Provider) settleExited() {
 	p.mu.Lock()
 	var over []*session
@@ -144,7 +145,7 @@ func (p *Provider) settleExited() {
 	}
 }
 
-// identify finds the peer's process. With an error the connection is the caller's.
+// identify finds the peer's process. On an error, the caller must close conn.
 func identify(conn *net.UnixConn, deadline time.Time) (socket, *process, error) {
 	sock, err := newSocket(conn)
 	if err != nil {
@@ -157,8 +158,8 @@ func identify(conn *net.UnixConn, deadline time.Time) (socket, *process, error) 
 	return sock, process, err
 }
 
-// offer hands the peer what it needs to write here; the connection and the process
-// are then the session's, or closed with an error. With out the session comes up.
+// offer sends the files that the peer needs to write here. It takes ownership of sock and
+// process, even on an error. If out is not nil, the session comes up.
 func (s *session) offer(sock socket, process *process, k kind, out *outbound) error {
 	p := s.provider
 	var in *inbound
@@ -184,7 +185,7 @@ func (s *session) offer(sock socket, process *process, k kind, out *outbound) er
 	s.in = in
 	p.inbound[s.ID.Peer] = append(p.inbound[s.ID.Peer], in)
 	if err := in.offerLocked(k); err != nil {
-		return err // what was handed over ends with the session's fence
+		return err // the session's fence releases what was sent
 	}
 	if out == nil {
 		return nil
@@ -192,7 +193,7 @@ func (s *session) offer(sock socket, process *process, k kind, out *outbound) er
 	return s.upLocked(out)
 }
 
-// upLocked begins to carry writes, once both sides have handed over.
+// upLocked starts the session's goroutines once both sides have exchanged their files.
 func (s *session) upLocked(out *outbound) error {
 	if s.State != provider.Connecting {
 		return s.Why

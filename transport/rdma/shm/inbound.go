@@ -9,9 +9,8 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// inbound is what a peer can write here in one generation, and what it has written.
-// It outlives its session where the peer was stopped inside a copy. The provider's
-// lock guards it.
+// inbound is the receiving half of a session. It outlives the session if the peer was stopped
+// during a copy. Provider.mu guards it.
 type inbound struct {
 	provider *Provider
 	session  rdma.SessionID
@@ -19,12 +18,12 @@ type inbound struct {
 	process  *process
 	table    *table
 	board    board
-	file     *os.File // of the board
+	file     *os.File // the board's file
 
 	tokens map[*grant]token
 	grants map[uint32]*grant // by entry
 	handed map[rdma.RegionID]bool
-	ended  bool // fenced: it is kept for what is open
+	ended  bool // fenced, and kept only for a grant that is still open
 }
 
 func (p *Provider) newInbound(id rdma.SessionID, s socket, peer *process) (*inbound, error) {
@@ -43,8 +42,7 @@ func (p *Provider) newInbound(id rdma.SessionID, s socket, peer *process) (*inbo
 	}, nil
 }
 
-// offerLocked sends the peer all that it needs to write here: the regions of the
-// grants that it has, the grants, then table and board.
+// offerLocked installs the peer's existing grants, then sends the table and the board.
 func (in *inbound) offerLocked(k kind) error {
 	for _, g := range in.provider.grants {
 		if g.Peer != in.session.Peer || g.revoked {
@@ -57,8 +55,8 @@ func (in *inbound) offerLocked(k kind) error {
 	return in.sock.send(newMessage(k), int(in.table.file.Fd()), int(in.file.Fd()))
 }
 
-// installLocked puts a grant into force: its regions, which the peer has to find in
-// its socket, first.
+// installLocked puts a grant into force. It sends the regions first, so that they are already
+// in the socket when the peer sees the grant.
 func (in *inbound) installLocked(g *grant) error {
 	if err := in.handLocked(g); err != nil {
 		return fmt.Errorf("%w: %w", errHandOver, err)
@@ -72,7 +70,7 @@ func (in *inbound) installLocked(g *grant) error {
 	return nil
 }
 
-// handError is an error of the session, not of the grant.
+// errHandOver marks a failure of the session, as opposed to an invalid grant.
 var errHandOver = errors.New("send regions")
 
 // handLocked sends the peer those regions of a grant that it does not have yet.
@@ -96,7 +94,7 @@ func (in *inbound) handLocked(g *grant) error {
 	return nil
 }
 
-// goneLocked tells the peer that a region is deregistered.
+// goneLocked notifies the peer that a region was deregistered.
 func (in *inbound) goneLocked(id rdma.RegionID) error {
 	if !in.handed[id] {
 		return nil
@@ -105,14 +103,14 @@ func (in *inbound) goneLocked(id rdma.RegionID) error {
 	return in.sock.send(encodeGone(id))
 }
 
-// clearLocked ends the grant here: no copy begins under it any more.
+// clearLocked keeps the peer from starting another copy under the grant.
 func (in *inbound) clearLocked(g *grant) {
 	if w, ok := in.tokens[g]; ok && !in.ended {
 		in.table.clear(w)
 	}
 }
 
-// endLocked ends every grant here.
+// endLocked keeps the peer from starting another copy under any grant.
 func (in *inbound) endLocked() {
 	if in.ended {
 		return
@@ -123,15 +121,14 @@ func (in *inbound) endLocked() {
 	}
 }
 
-// holdsLocked reports whether a copy under a cleared grant may still go on. The
-// grant was cleared before the slot is read here; the copier stored the slot before
-// it read the entry. So either it saw the entry cleared, or it is seen here.
+// holdsLocked reports whether the peer may still be copying under g. The caller must have
+// cleared g's entry first; the package documentation explains why.
 func (in *inbound) holdsLocked(g *grant) bool {
 	w, ok := in.tokens[g]
 	return ok && in.board.slot().Load() == uint64(w) && !in.process.exited()
 }
 
-// heldLocked is the grant under which a copy goes on, nil when there is none.
+// heldLocked returns the grant under which the peer is copying, or nil.
 func (in *inbound) heldLocked() *grant {
 	w := token(in.board.slot().Load())
 	if w == 0 {
@@ -143,7 +140,8 @@ func (in *inbound) heldLocked() *grant {
 	return nil
 }
 
-// forgetLocked lets go of a grant that no copy holds, and tells what arrived.
+// forgetLocked emits the last arrivals of a grant that is no longer in use, and frees its
+// entry.
 func (in *inbound) forgetLocked(g *grant) {
 	w, ok := in.tokens[g]
 	if !ok {
@@ -159,7 +157,7 @@ func (in *inbound) forgetLocked(g *grant) {
 	in.table.free(w)
 }
 
-// drainLocked tells what arrived and what the peer refused since the last call.
+// drainLocked emits the arrivals and refusals since the last call.
 func (in *inbound) drainLocked() {
 	in.board.eachChanged(func(entry uint32) {
 		if g := in.grants[entry]; g != nil {
@@ -183,10 +181,10 @@ func (in *inbound) arriveLocked(entry uint32, g *grant) {
 	})
 }
 
-// settleLocked is the end of the fence. What is open keeps the board and the
-// process; everything else is let go. It reports whether something is open.
+// settleLocked completes a fence, and reports whether a grant is still open. It releases the
+// table, but keeps the board and the pidfd, which show when that grant closes.
 func (in *inbound) settleLocked() (open bool) {
-	held := in.heldLocked() // first: where the slot is clear, what arrived under it is found
+	held := in.heldLocked() // before draining: if the slot is empty, all arrivals are visible
 	in.drainLocked()
 	in.ended = true
 	in.table.release()
@@ -199,7 +197,7 @@ func (in *inbound) settleLocked() (open bool) {
 	return held != nil
 }
 
-// releaseLocked lets go of the rest.
+// releaseLocked releases all remaining resources.
 func (in *inbound) releaseLocked() {
 	if !in.ended {
 		in.table.release()

@@ -6,20 +6,20 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// known is a grant of the peer that the copier has read.
+// known is the copier's cached copy of one of the peer's grants.
 type known struct {
 	token   token
 	permit  *rdma.Permit
 	ids     []rdma.RegionID
 	regions []*mapping
-	dead    bool // a region was let go: its memory is not there any more
+	dead    bool // one of its regions was unmapped
 }
 
-// target is the memory of a region that the grant names.
+// target returns the memory of one of the grant's regions.
 func (k *known) target(id rdma.RegionID) []byte { return k.regions[slices.Index(k.ids, id)].bytes }
 
-// admit finds the grant of a write and asks it for every row. Its error is a refusal,
-// or that of the socket.
+// admit returns a write's grant if it covers every row. The error is a refusal or a socket
+// error.
 func (c *copier) admit(w *rdma.Write) (*known, error) {
 	k := c.known[w.Grant]
 	if k == nil || !c.out.holds(k.token) {
@@ -51,7 +51,7 @@ func (c *copier) learn(id rdma.GrantID) (*known, error) {
 	if g.Ranges, err = parseRanges(raw); err != nil {
 		return nil, refusedBroken
 	}
-	var broken error // of the socket
+	var broken error // a socket error
 	k.permit, err = rdma.Compile(&g, func(id rdma.RegionID) (uint64, bool) {
 		i := slices.Index(k.ids, id)
 		if i < 0 {
@@ -75,7 +75,8 @@ func (c *copier) learn(id rdma.GrantID) (*known, error) {
 	return k, nil
 }
 
-// read copies what a grant says out of the table, as boundedly as everything else.
+// read copies a grant's description out of the table. It works in chunks, so that Revoke waits
+// little.
 func (c *copier) read(id rdma.GrantID, k *known) (raw []byte, err error) {
 	v := c.out.view
 	at := entryAt(k.token.entry())
@@ -83,7 +84,7 @@ func (c *copier) read(id rdma.GrantID, k *known) (raw []byte, err error) {
 		if !c.begin(k) {
 			return nil, refusedRevoked
 		}
-		// The word stands in the slot: what belongs to it does not change.
+		// The entry cannot change while its token is in the slot.
 		low, high, _ := halves(id)
 		offset, length := v.at(at+entryOffset).Load(), v.at(at+entryLength).Load()
 		if v.at(at+entryLow).Load() != low || v.at(at+entryHigh).Load() != high {
@@ -103,10 +104,10 @@ func (c *copier) read(id rdma.GrantID, k *known) (raw []byte, err error) {
 	return raw, nil
 }
 
-// remember keeps a grant, and drops those that are over when they may be many.
+// remember caches a grant. It evicts revoked grants whenever the cache has doubled.
 func (c *copier) remember(id rdma.GrantID, k *known) {
 	if len(c.known) >= c.sweepAt {
-		for old, x := range c.known { // each by itself
+		for old, x := range c.known {
 			if !c.out.holds(x.token) {
 				delete(c.known, old)
 			}
@@ -116,8 +117,7 @@ func (c *copier) remember(id rdma.GrantID, k *known) {
 	c.known[id] = k
 }
 
-// letGo unmaps the regions that the peer has deregistered. Writes that still name
-// them find their grant dead.
+// unmapGone unmaps the regions that the peer has deregistered, and marks their grants as dead.
 func (c *copier) unmapGone() {
 	for _, m := range c.out.takeGone() {
 		for id, k := range c.known {

@@ -6,96 +6,86 @@ import (
 	"kvferry/internal/provider"
 )
 
-// Every limit of the provider, with its reason.
 const (
-	// chunkBytes and chunkRows bound what is copied between storing the slot and
-	// clearing it, which is what a Revoke or Fence of the peer waits for: 10 us of
-	// large rows, some 50 us of small ones, and a few hundred where every page is
-	// touched for the first time. Storing, looking and clearing cost 0.1 us.
+	// chunkBytes and chunkRows bound one chunk, and so how long the peer's Revoke or Fence
+	// waits: 10 us for large rows, about 50 us for small ones, and a few hundred if every page
+	// faults. The slot protocol costs 0.1 us per chunk.
 	chunkBytes = 256 << 10
 	chunkRows  = 256
 
-	// turnBytes is how much of one write is copied before the next tag has its turn:
-	// a fraction of a millisecond, and the provider's lock is taken that seldom.
+	// turnBytes is how much of a write is copied before the next tag's turn. A turn lasts a
+	// fraction of a millisecond and takes the provider's mutex once.
 	turnBytes = 4 << 20
 
-	// streamBytesMin is the write from which on non-temporal stores pay: less than
-	// that stays in the second-level cache, where the reader may still find it.
+	// streamBytesMin is the smallest write that uses non-temporal stores. A smaller one fits in
+	// the L2 cache, where its reader may still find it.
 	streamBytesMin = 1 << 20
 
-	// entries is how many grants a table has room for. A grant's place is found by
-	// its id, and a table that is at most half full has short searches.
+	// entries is the size of the hash table of grants. Keeping it half empty keeps searches
+	// short.
 	entries   = 1 << 16
-	grantsMax = entries / 2 // to one peer: 1,024 rooms of 32 receivers
+	grantsMax = entries / 2 // per peer: 1,024 rooms with 32 receivers
 
-	// arenaBytes is the room for what grants say. It is address space: memory is
-	// taken where a grant was written. A grant of one page of 80 layers takes 10 KiB,
-	// one of 128 Ki pages in no order 1.5 MiB.
+	// arenaBytes is the address space for grant descriptions; only used pages take memory. A
+	// grant of one page in 80 layers takes 10 KiB, and one of 128 Ki scattered pages 1.5 MiB.
 	arenaBytes = 1 << 30
 
-	// describedMax bounds what all grants to one peer say, so that a new table has room
-	// for them whatever the order.
+	// describedMax bounds all descriptions for one peer, so that they always fit in a new
+	// table.
 	describedMax = arenaBytes / 2
 
-	// descriptionMax bounds what one grant says: over a million runs.
+	// descriptionMax bounds one description, and allows over a million runs.
 	descriptionMax = 16 << 20
 
-	// regionsMax bounds the regions that a peer hands over in one session: each is a
-	// mapping of this process, which has 65,530 by default.
+	// regionsMax bounds the regions that a peer may send in one session. Each needs a mapping,
+	// and Linux allows 65,530 per process by default.
 	regionsMax = 4096
 
-	// messageRegions is how many regions one message hands over. The kernel takes 253
-	// descriptors, and a socket's buffer some 200 messages.
+	// messageRegions is the number of regions per message. The kernel allows 253 descriptors
+	// per message, and a socket buffers about 200 messages.
 	messageRegions = 64
 
-	// messageBytes holds any message.
+	// messageBytes is large enough for any message.
 	messageBytes = 2048
 
-	// handshakesMax bounds connections without a session: those that have not said
-	// hello, and those whose Connect has not come. More are closed. Each has two
-	// descriptors here.
+	// handshakesMax bounds the connections without a session. Each uses two descriptors.
 	handshakesMax = 256
 
-	// copyTimeoutDefault is how long Revoke and Fence wait for a copy that has begun
-	// before they call the grant open. A copy takes microseconds; a busy machine may
-	// keep a thread from its core for tens of milliseconds. Too short costs a fence
-	// of the session, too long delays only what a stopped process delays anyway.
+	// copyTimeoutDefault is far above the tens of milliseconds for which a busy machine may
+	// preempt the copier. Too short a timeout costs a needless fence, while a long one matters
+	// only if the peer is stopped.
 	copyTimeoutDefault = time.Second
 
-	// Waiting for a copy begins with copyPauseMin between looks, and doubles.
+	// The interval for polling the slot doubles from copyPauseMin to copyPauseMax.
 	copyPauseMin = 20 * time.Microsecond
 	copyPauseMax = time.Millisecond
 
-	// stoppedPause is the time between looks at a process that was stopped inside a
-	// copy: its pages wait, nobody else does.
+	// stoppedPause is the polling interval after CopyTimeout. It delays only the pages of one
+	// grant.
 	stoppedPause = 20 * time.Millisecond
 
-	// bellPause is how long the receiver sleeps at most. It is woken by the bell; this
-	// is for a peer that scribbles on it while the session ends.
+	// bellPause bounds the receiver's sleep, in case the peer corrupts the bell as the session
+	// ends.
 	bellPause = time.Second
 
-	// refusedMax bounds the Stale events that one look at the refusals makes: the
-	// count is the peer's, and may be nonsense.
+	// refusedMax bounds the Stale events per reading of a counter, which the peer can set to
+	// anything.
 	refusedMax = 1024
 
-	// collapseRest is how long the collapsing of huge pages rests, as a multiple of how
-	// long it worked: it copies a whole pool, and has a tenth of a core for that. It
-	// makes rows of some KiB up to a tenth faster, so nobody may wait for it.
+	// collapseRest is the ratio of pause to work while collapsing huge pages. Collapsing copies
+	// the whole pool and gains at most 10 %, so it gets only a tenth of a core.
 	collapseRest = 9
 
-	// refsTries and refsPause are how often, and how soon, descriptors are sent again that the
-	// kernel does not take now: as many as this user may have open are on their way in sockets.
-	// Whoever gets them takes them within moments; the provider waits meanwhile.
+	// refsTries and refsPause govern retries after ETOOMANYREFS, which means that this user has
+	// too many descriptors in transit. That passes quickly. The provider blocks meanwhile.
 	refsTries = 50
 	refsPause = 1 * time.Millisecond
 
-	// knownMin is how many grants the copier remembers before it looks which of them
-	// are over.
+	// knownMin is how many grants the copier caches before it first evicts revoked ones.
 	knownMin = 64
 )
 
-// A chunk fits into a turn, and a message into its buffer: if this does not compile,
-// change a constant above.
+// Compile-time checks that a chunk fits in a turn, and every message in its buffer.
 const (
 	_ uint = turnBytes - chunkBytes
 	_ uint = messageBytes - helloBytes - 2*provider.NameMax

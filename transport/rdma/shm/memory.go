@@ -14,13 +14,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// mapping is shared memory as this process sees it.
 type mapping struct {
 	bytes []byte
 	unmap func() error
 }
 
-// mapShared maps n bytes of a memfd, aligned so that the kernel can use huge pages.
 func mapShared(fd int, n uint64, protection int) (*mapping, error) {
 	bytes, unmap, err := memfd.Map(fd, n, protection)
 	if err != nil {
@@ -29,7 +27,7 @@ func mapShared(fd int, n uint64, protection int) (*mapping, error) {
 	return &mapping{bytes, unmap}, nil
 }
 
-// release unmaps it. It cannot fail for a range that was mapped.
+// release unmaps the memory, which cannot fail for a valid mapping.
 func (m *mapping) release() {
 	m.bytes = nil
 	if err := m.unmap(); err != nil {
@@ -37,8 +35,7 @@ func (m *mapping) release() {
 	}
 }
 
-// at is a word that the other process reads or writes too. It is touched only by
-// the operations of sync/atomic.
+// at returns a word that both processes access atomically.
 func (m *mapping) at(offset uint64) *atomic.Uint64 {
 	return (*atomic.Uint64)(unsafe.Pointer(&m.bytes[offset]))
 }
@@ -47,9 +44,8 @@ func (m *mapping) at32(offset uint64) *atomic.Uint32 {
 	return (*atomic.Uint32)(unsafe.Pointer(&m.bytes[offset]))
 }
 
-// newShared makes n bytes of zeros, mapped for writing, and the file to hand over.
-// It can neither grow nor shrink. With readOnly nobody can write to it but through
-// this mapping.
+// newShared creates and maps n zero bytes, and returns the file for the peer. It seals the file
+// after mapping, so with F_SEAL_FUTURE_WRITE this mapping remains the only writable one.
 func newShared(name string, n uint64, seals int) (*mapping, *os.File, error) {
 	f, err := memfd.Create(name, n)
 	if err != nil {
@@ -68,8 +64,7 @@ func newShared(name string, n uint64, seals int) (*mapping, *os.File, error) {
 	return m, f, nil
 }
 
-// openShared maps what a peer handed over. A file that its owner can shrink would
-// be the end of this process, by SIGBUS.
+// openShared validates and maps n bytes of a file that the peer sent.
 func openShared(fd int, n uint64, protection int) (*mapping, error) {
 	size, err := memfd.Size(fd)
 	if err != nil {
@@ -81,9 +76,8 @@ func openShared(fd int, n uint64, protection int) (*mapping, error) {
 	return mapShared(fd, n, protection)
 }
 
-// collapse gives huge pages to the parts of a memfd of which half is there already,
-// slowly, until ctx is done. It changes how fast the memory is, never what is in it: where
-// the kernel has no MADV_COLLAPSE, or no huge page to give, it fails silently.
+// collapse slowly converts to huge pages those parts of m that are at least half resident,
+// until ctx is done. It affects only speed, so it gives up silently if the kernel cannot do it.
 func collapse(ctx context.Context, m *mapping) {
 	defer m.release()
 	page := os.Getpagesize()
@@ -99,7 +93,7 @@ func collapse(ctx context.Context, m *mapping) {
 			there += int(r & 1)
 		}
 		if 2*there < len(resident) {
-			continue // what nobody uses is not taken from the machine
+			continue // do not allocate memory that is mostly unused
 		}
 		began := time.Now()
 		if err := unix.Madvise(part, unix.MADV_COLLAPSE); errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOMEM) {

@@ -9,15 +9,14 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// A connection is a Unix socket that keeps messages apart. The dialer says hello;
-// the listener welcomes it, once its own side has called Connect, and hands over its
-// table and its board; the dialer attaches with its own. Then each side hands over
-// regions before it installs the first grant that names them, and says when one is
-// gone. Little endian, each message begins with
+// A session uses a SOCK_SEQPACKET socket. The dialer sends hello. Once the listener has called
+// Connect, it sends welcome with its table and board. The dialer replies attach with its own.
+// Each side also sends regions before the first grant that needs them, and gone when it
+// deregisters one. Every message is little endian and starts with
 //
 //	magic u32, version u16, kind u16
 //
-// A connection with anything else is closed, and what it handed over with it.
+// An invalid message closes the connection and every descriptor that came with it.
 const (
 	messageMagic = 0x4d485346 // "FSHM"
 	version      = 1
@@ -45,7 +44,6 @@ func newMessage(k kind) []byte {
 
 var errTruncated = errors.New("the message is too short")
 
-// parseMessage returns what follows the head.
 func parseMessage(b []byte) (kind, []byte, error) {
 	le := binary.LittleEndian
 	if len(b) < headBytes {
@@ -57,7 +55,7 @@ func parseMessage(b []byte) (kind, []byte, error) {
 	return kind(le.Uint16(b[6:])), b[headBytes:], nil
 }
 
-// hello is how a connection says what it belongs to.
+// hello names the session that a new connection belongs to.
 type hello struct {
 	from, to   string // names of the dialer and the listener
 	generation rdma.Generation
@@ -94,7 +92,6 @@ func parseHello(b []byte) (h hello, err error) {
 	return h, nil
 }
 
-// handed is a region that is handed over.
 type handed struct {
 	id    rdma.RegionID
 	bytes uint64

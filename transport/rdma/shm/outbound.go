@@ -11,20 +11,20 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// outbound is where this side writes in one generation: the peer's table, board and
-// regions, as they are handed over.
+// outbound is the sending half of a session: the mappings of the peer's table, board and
+// regions.
 type outbound struct {
-	// Fixed by the end of the handshake.
+	// Constant after the handshake.
 	sock socket
 	view
 	board board
 
-	// mu is held while messages are taken: by the session's reader, and by the copier
-	// when a grant names a region that must be in the socket.
+	// mu is held while receiving messages. Usually the session's reader does that, but the
+	// copier does too when it needs a region that is still in the socket.
 	mu      sync.Mutex
 	buffer  [messageBytes]byte
 	regions map[rdma.RegionID]*mapping
-	gone    []*mapping // that the copier has to let go
+	gone    []*mapping // deregistered regions that the copier must unmap
 
 	some atomic.Bool // gone is not empty
 }
@@ -33,11 +33,10 @@ func newOutbound(s socket) *outbound {
 	return &outbound{sock: s, regions: map[rdma.RegionID]*mapping{}}
 }
 
-// errMalformed is what no honest peer sends: it costs the session.
+// errMalformed marks a protocol violation, which ends the session.
 var errMalformed = errors.New("malformed message")
 
-// open takes messages until the one that hands over table and board. The regions
-// of the grants that are in the table come before it.
+// open receives regions until a message of kind last brings the table and the board.
 func (o *outbound) open(last kind) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -76,7 +75,6 @@ func (o *outbound) openShared(rest []byte, fds []int) (err error) {
 	return nil
 }
 
-// receive takes the messages that are in the socket.
 func (o *outbound) receive() error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -145,8 +143,8 @@ func (o *outbound) takeRegionsLocked(rest []byte, fds []int) error {
 	return nil
 }
 
-// region is the memory of a region, nil when it was not handed over. A grant that is
-// in the table had its regions sent before, so nothing is waited for.
+// region returns a region's mapping, or nil if the peer has not sent it. It need not wait,
+// because the peer sends regions before it installs their grant.
 func (o *outbound) region(id rdma.RegionID) (*mapping, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -157,7 +155,7 @@ func (o *outbound) region(id rdma.RegionID) (*mapping, error) {
 	return o.regions[id], err
 }
 
-// takeGone returns the mappings that are to be let go.
+// takeGone removes and returns the mappings of deregistered regions.
 func (o *outbound) takeGone() []*mapping {
 	if !o.some.Load() {
 		return nil
@@ -170,7 +168,7 @@ func (o *outbound) takeGone() []*mapping {
 	return gone
 }
 
-// release unmaps everything. Nothing copies any more.
+// release unmaps everything. The copier must have stopped.
 func (o *outbound) release() {
 	for _, m := range o.takeGone() {
 		m.release()

@@ -118,7 +118,7 @@ func TestATableFindsWhatIsInForceAndNothingElse(t *testing.T) {
 	var old []token
 	for i := range 3 * grantsMax {
 		var id rdma.GrantID
-		for k := range 4 { // few bits differ, so that many begin at the same place
+		for k := range 4 { // similar IDs, to provoke hash collisions
 			id[k*4] = byte(rng.Uint32())
 		}
 		switch w, ok := in[id]; {

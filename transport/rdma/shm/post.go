@@ -10,7 +10,7 @@ import (
 
 var errQuiesced = errors.New("shm: the tag was quiesced")
 
-// Post gives writes to a session.
+// Post implements rdma.Provider.
 func (p *Provider) Post(id rdma.SessionID, ws []*rdma.Write) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -27,11 +27,12 @@ func (p *Provider) Post(id rdma.SessionID, ws []*rdma.Write) error {
 	return nil
 }
 
-// Quiesce ends every write under a tag. What has begun lands: that takes no peer.
+// Quiesce cancels the writes of a tag that have not begun. The others finish without the peer's
+// help.
 func (p *Provider) Quiesce(tag rdma.Tag) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, s := range p.core.Sessions { // writes are unordered, so the order of sessions is nobody's
+	for _, s := range p.core.Sessions {
 		for _, w := range slices.Clone(s.live) {
 			if w.Tag == tag && !w.begun && w != s.current {
 				s.completeLocked(w, rdma.NotPosted, errQuiesced)
@@ -41,7 +42,7 @@ func (p *Provider) Quiesce(tag rdma.Tag) {
 	p.core.QuiesceLocked(tag)
 }
 
-// completeLocked tells how a write ended. Nothing reads its source any more.
+// completeLocked completes a write whose source is no longer read.
 func (s *session) completeLocked(w *write, o rdma.Outcome, why error) {
 	w.ended = true // it may still be in the queue
 	i := slices.Index(s.live, w)

@@ -9,14 +9,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// process is the process at the other end of a socket. It is the one that made the
-// connection, or that listens; whom that one hands its memory to, it answers for.
+// process is the process at the other end of a socket. If it passes memory on to other
+// processes, it is responsible for them.
 type process struct {
 	pidfd *os.File
 	raw   syscall.RawConn
 }
 
-// processOf finds the process of a peer, which must be of this process's user.
+// processOf returns the peer's process, which must run as the same user.
 func processOf(sock *net.UnixConn) (*process, error) {
 	raw, err := sock.SyscallConn()
 	if err != nil {
@@ -55,8 +55,8 @@ func pidfdOf(sock int) (int, error) {
 		unix.CloseOnExec(fd)
 		return fd, nil
 	}
-	// Before Linux 6.5 by number. If the socket has not been hung up by now, its
-	// process had not ended when the number was looked up.
+	// Before Linux 6.5, look the process up by PID. If the socket is still connected
+	// afterwards, the process was alive, so its PID had not been reused.
 	if who.Pid == 0 {
 		return -1, unreachable(NoProcess, fmt.Errorf("it is in another process namespace"))
 	}
@@ -72,14 +72,14 @@ func pidfdOf(sock int) (int, error) {
 	return fd, nil
 }
 
-// exited reports whether no thread of the process runs any more, and none will.
+// exited reports whether all threads of the process have ended.
 func (p *process) exited() bool {
 	out := false
 	err := p.raw.Control(func(fd uintptr) { out = readable(fd) })
 	return err == nil && out
 }
 
-// await returns nil when the process has exited, and an error when it was closed.
+// await waits until the process exits. It returns an error if the wait is interrupted.
 func (p *process) await() error { return p.raw.Read(readable) }
 
 func readable(fd uintptr) bool {

@@ -80,8 +80,8 @@ func TestAProcessStoppedOutsideACopyHoldsNothing(t *testing.T) {
 	r.signal(syscall.SIGCONT)
 }
 
-// stoppedInside is a receiver whose child has stopped inside the second chunk of a
-// write of eight.
+// stoppedInside returns a receiver whose child has stopped in the second of a write's eight
+// chunks.
 func stoppedInside(t *testing.T) (r *receiver, held, free rdma.GrantID) {
 	const poolBytes = 8 * chunkBytes
 	r = newReceiver(t, Config{CopyTimeout: 50 * time.Millisecond}, poolBytes, order{Op: "stop inside", Chunks: 2})
@@ -103,7 +103,7 @@ func TestAProcessStoppedInsideACopyKeepsThatGrantOpenUntil(t *testing.T) {
 			if !r.revoke(free) {
 				t.Error("a grant that no copy uses is open")
 			}
-			for _, number := range []uint64{1, 1, 2} { // again, and a later one
+			for _, number := range []uint64{1, 1, 2} { // the same generation, then a later one
 				open := r.fence(number)
 				if len(open) != 1 || open[0].Grant != held || open[0].Reason == "" {
 					t.Fatalf("fence of %d: open are %v, want the grant that is held", number, open)
@@ -142,8 +142,8 @@ func TestAProcessStoppedInsideACopyKeepsThatGrantOpenUntil(t *testing.T) {
 	}
 }
 
-// A fence lets no copy begin, and says that the one that goes on keeps its grant, also
-// where nobody revoked it. The grant itself stays: the next generation goes on with it.
+// A fence prevents new copies, and reports the current copy's grant as open even if it was not
+// revoked. The next generation can still use the grant.
 func TestAFenceEndsTheCopyThatGoesOnAndNoOtherBegins(t *testing.T) {
 	r, held, _ := stoppedInside(t)
 	if open := r.fence(1); len(open) != 1 || open[0].Grant != held {
@@ -175,7 +175,7 @@ func TestAFenceEndsTheCopyThatGoesOnAndNoOtherBegins(t *testing.T) {
 	}
 }
 
-// A revoke that waits for a copy is answered closed when the copy ends.
+// A revoke that waits for a copy reports closed when the copy ends.
 func TestARevokeWaitsForACopyThatGoesOn(t *testing.T) {
 	r, held, _ := stoppedInside(t)
 	r.p.config.CopyTimeout = patience // read by Revoke's goroutine alone
@@ -212,11 +212,11 @@ func TestTheDeathOfTheSenderEndsTheSession(t *testing.T) {
 	}
 }
 
-// The owner of the pool dies while its peer writes: the mapping is still there, and
-// what is written into it is nobody's.
+// If the pool's owner dies during a write, the sender's mapping stays valid and every write
+// ends.
 func TestTheDeathOfTheReceiverEndsEveryWrite(t *testing.T) {
 	const poolBytes = 64 << 20
-	f := bear(t, nil)
+	f := startChild(t, nil)
 	n := &node{p: listen(t, Config{})}
 	m, err := rdma.NewMemory("sender", poolBytes)
 	if err != nil {
@@ -273,7 +273,7 @@ func TestAnotherGenerationIsClosed(t *testing.T) {
 	if a.Err == "" {
 		t.Error("a generation that was fenced here is connected")
 	}
-	f := bear(t, nil)
+	f := startChild(t, nil)
 	if err := r.p.Connect(rdma.Connection{Session: r.session(3), Self: "p"}); err != nil {
 		t.Fatal(err)
 	}
@@ -293,7 +293,7 @@ func TestWhyMemoryCannotBeSharedIsToldAtOnce(t *testing.T) {
 	} {
 		t.Run(want, func(t *testing.T) {
 			p := listen(t, Config{})
-			f := bear(t, c.with)
+			f := startChild(t, c.with)
 			for _, o := range c.before {
 				if a := f.try(o); a.Err != "" {
 					t.Skipf("this user may not %s: %s", o.Op, a.Err)

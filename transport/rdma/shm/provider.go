@@ -15,22 +15,20 @@ import (
 	"kvferry/transport/rdma/internal/memfd"
 )
 
-// Provider is one process's side. It listens and dials.
+// Provider implements rdma.Provider over shared memory.
 type Provider struct {
 	config    Config
 	endpoint  endpoint
 	closeOnce sync.Once
 
-	// pause is nil but in tests, which set it before Connect: it is called inside of
-	// each copy, after the slot was stored and the entry read.
+	// pause is a test hook, set before Connect. It runs in each chunk while the slot is held.
 	pause func()
 
-	// mu guards what follows, and what is said to be the provider's. It is never held
-	// while bytes are copied or anything is waited for.
+	// mu also guards the sessions and their inbound halves.
 	mu        sync.Mutex
 	core      provider.Table[*session]
 	collapsed map[rdma.RegionID]bool
-	inbound   map[string][]*inbound // by peer; those that ended too, until nothing is open
+	inbound   map[string][]*inbound // by peer; includes fenced generations with an open grant
 	grants    map[rdma.GrantID]*grant
 	granted   map[string]granted // by peer
 }
@@ -59,17 +57,17 @@ func Listen(c Config) (*Provider, error) {
 	return p, nil
 }
 
-// Name is "shm".
+// Name returns "shm".
 func (p *Provider) Name() string { return "shm" }
 
-// Endpoint names the socket, and the host and the namespace that it is in.
+// Endpoint returns the socket's name together with its host and network namespace.
 func (p *Provider) Endpoint() []byte { return p.endpoint.encode() }
 
 // Register implements rdma.Provider. A peer maps the region from the first grant that
 // names it until Deregister.
 func (p *Provider) Register(m *rdma.Memory) (rdma.Descriptor, error) { return p.core.Register(m) }
 
-// Deregister ends a region.
+// Deregister removes a region and asks the peers to unmap it.
 func (p *Provider) Deregister(id rdma.RegionID) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -77,7 +75,7 @@ func (p *Provider) Deregister(id rdma.RegionID) error {
 		return err
 	}
 	delete(p.collapsed, id)
-	for _, s := range p.core.Sessions { // each is told by itself
+	for _, s := range p.core.Sessions {
 		if s.in == nil || s.EndedLocked() {
 			continue
 		}
@@ -88,8 +86,8 @@ func (p *Provider) Deregister(id rdma.RegionID) error {
 	return nil
 }
 
-// collapseLocked gives huge pages to a region, once, in the background. The mapping
-// is its own, so that the region may go meanwhile.
+// collapseLocked converts a region to huge pages in the background, once. It uses a separate
+// mapping, so that the region can be deregistered meanwhile.
 func (p *Provider) collapseLocked(id rdma.RegionID) {
 	m := p.core.Regions.Memory(id)
 	if p.collapsed[id] || m.Len() < memfd.HugeBytes {
@@ -98,18 +96,18 @@ func (p *Provider) collapseLocked(id rdma.RegionID) {
 	p.collapsed[id] = true
 	own, err := mapShared(int(m.File().Fd()), m.Len(), unix.PROT_READ|unix.PROT_WRITE)
 	if err != nil {
-		return // it is as good as before
+		return // huge pages are only an optimization
 	}
 	p.core.Running.Go(func() { collapse(p.core.Context, own) })
 }
 
-// Poll takes events.
+// Poll implements rdma.Provider.
 func (p *Provider) Poll(ctx context.Context, evs []rdma.Event) (int, error) {
 	return p.core.Events.Poll(ctx, evs)
 }
 
-// Close fences everything and waits until no byte moves. Its error names the grants
-// under which a stopped process may still write: their memory is not anybody's yet.
+// Close fences all sessions and waits until no more bytes move. Its error lists the grants
+// under which a stopped process may still write. Their memory must not be reused.
 func (p *Provider) Close() error {
 	var err error
 	p.closeOnce.Do(func() { err = p.close() })
@@ -139,7 +137,7 @@ func (p *Provider) close() error {
 	return nil
 }
 
-// releaseAll lets go of what is left, and names what is open.
+// releaseAll releases every inbound half, and describes the grants that are still open.
 func (p *Provider) releaseAll() (open []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -13,15 +13,15 @@ type receiver struct {
 	*family
 	pool   *rdma.Memory
 	region rdma.RegionID
-	source rdma.RegionID // of the child
+	source rdma.RegionID // the child's region
 	seed   uint64
 	writes rdma.WriteID
-	number uint64 // of the generation that carries posts
+	number uint64 // the current generation
 }
 
 func newReceiver(t *testing.T, c Config, poolBytes uint64, before ...order) *receiver {
 	t.Helper()
-	r := &receiver{node: &node{p: listen(t, c)}, family: bear(t, nil), seed: 5, number: 1}
+	r := &receiver{node: &node{p: listen(t, c)}, family: startChild(t, nil), seed: 5, number: 1}
 	m, err := rdma.NewMemory("receiver", poolBytes)
 	if err != nil {
 		t.Fatal(err)

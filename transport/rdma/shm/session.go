@@ -17,26 +17,26 @@ var (
 	errPeerOver = errors.New("shm: the peer fenced the session before the write had landed")
 )
 
-// session is one generation with a peer, and the writes posted to it.
+// session is one generation of the connection to a peer.
 type session struct {
 	provider.Session
 	provider *Provider
 	wake     chan struct{} // wakes the copier
 	settled  sync.Once     // Fence and Close may both ask for settle
 
-	leaving atomic.Bool // context is done: what the copier asks before each copy
+	leaving atomic.Bool // the session has ended; cheap enough to check for each chunk
 
 	// Guarded by provider.mu.
 	adopted bool      // an incoming connection was adopted
-	in      *inbound  // nil until the peer is offered it
+	in      *inbound  // nil until its files are sent to the peer
 	out     *outbound // nil until up
 	queue   rdma.RoundRobin[*write]
-	live    []*write // accepted and not completed, in the order in which they came
-	current *write   // with the copier
+	live    []*write // incomplete writes, oldest first
+	current *write   // the write being copied
 }
 
-// Connect starts a session. That the two cannot share memory is told by Disconnected,
-// with an *UnreachableError.
+// Connect starts a session. If memory cannot be shared, Disconnected carries an
+// *UnreachableError.
 func (p *Provider) Connect(c rdma.Connection) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -54,7 +54,7 @@ func (p *Provider) Connect(c rdma.Connection) error {
 	return nil
 }
 
-// read takes the peer's messages, and its end.
+// read handles the peer's messages until the connection closes.
 func (s *session) read() {
 	var err error
 	if e := s.out.sock.raw.Read(func(uintptr) bool {
@@ -64,12 +64,12 @@ func (s *session) read() {
 		}
 		return err != nil
 	}); e != nil {
-		return // the session left
+		return // the session has ended
 	}
 	s.failSocket(err)
 }
 
-// broke takes the session down because of its socket.
+// failSocket ends the session because of a socket error.
 func (s *session) failSocket(err error) {
 	if errors.Is(err, errMalformed) {
 		s.provider.core.Emit(rdma.Stale{Peer: s.ID.Peer, Reason: "shm: malformed message"})
@@ -77,14 +77,14 @@ func (s *session) failSocket(err error) {
 	s.Fail(fmt.Errorf("shm: %w", provider.ExplainEOF(err)))
 }
 
-// watch waits for the end of the peer's process.
+// watch ends the session when the peer's process exits.
 func (s *session) watch() {
 	if s.in.process.await() == nil {
 		s.Fail(errExited)
 	}
 }
 
-// hear waits for the bell and tells what has arrived.
+// collect emits arrivals each time the bell rings.
 func (s *session) collect() {
 	for s.in.board.sleep(s.leaving.Load) {
 		s.provider.mu.Lock()
@@ -93,26 +93,25 @@ func (s *session) collect() {
 	}
 }
 
-// leaveLocked ends connecting or up: what waits is woken and ends, and reap does the
-// rest.
+// interruptLocked wakes the goroutines of a session that has ended.
 func (s *session) interruptLocked() {
 	s.leaving.Store(true)
 	if s.in != nil {
 		past := time.Unix(1, 0)
 		_ = s.in.sock.conn.SetDeadline(past)
 		_ = s.in.process.pidfd.SetReadDeadline(past)
-		s.in.board.ring() // its own: hear looks up
+		s.in.board.ring() // wakes collect
 	}
 }
 
-// endLocked is the beginning of a fence: no copy begins any more, on either side.
+// clearGrantsLocked begins a fence: the peer cannot start another copy.
 func (s *session) clearGrantsLocked() {
 	if s.in != nil {
 		s.in.endLocked()
 	}
 }
 
-// reap waits for the end of the session and completes what is left of it.
+// reap waits until the session has ended, then completes its remaining writes.
 func (s *session) reap() {
 	<-s.Context.Done()
 	s.Running.Wait()
@@ -133,8 +132,8 @@ func (s *session) reap() {
 	s.FinishLocked()
 }
 
-// Fence ends a session. It waits, not here, for copies that are going on: of this
-// side until they are over, of the peer for as long as copies take.
+// Fence ends a session. Fenced follows when the current copies of both sides have ended. The
+// peer's copy gets CopyTimeout at most.
 func (p *Provider) Fence(id rdma.SessionID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -151,7 +150,7 @@ func (p *Provider) Fence(id rdma.SessionID) {
 	})
 }
 
-// settle is the rest of a fence.
+// settle completes a fence: it waits for the current copies and removes the session.
 func (s *session) settle() {
 	p := s.provider
 	<-s.Done

@@ -19,8 +19,7 @@ func (l *linked) all(id rdma.WriteID, g rdma.GrantID, bytes uint64) *rdma.Write 
 	}}}
 }
 
-// TestNothingLandsAfterRevokedAtAnyMoment revokes many grants, each at another moment
-// of a small write. It is the contract's test with a thousand chances.
+// This repeats the contract's revoke test at many different moments of a small write.
 func TestNothingLandsAfterRevokedAtAnyMoment(t *testing.T) {
 	const poolBytes, rounds = 2 << 20, 1000
 	l := link(t, Config{}, poolBytes)
@@ -80,7 +79,7 @@ func TestNothingLandsAfterRevokedAtAnyMoment(t *testing.T) {
 	}
 }
 
-// A region that is deregistered is let go by the peer too, and its memory with it.
+// The peer unmaps a deregistered region, which frees its memory.
 func TestARegionThatIsGoneIsUnmappedByThePeer(t *testing.T) {
 	const poolBytes = 1 << 20
 	l := link(t, Config{}, poolBytes)
@@ -123,7 +122,7 @@ func TestARegionThatIsGoneIsUnmappedByThePeer(t *testing.T) {
 	}
 }
 
-// What a grant costs is bounded, and so is what the copier remembers of grants.
+// The memory per grant and the copier's grant cache are both bounded.
 func TestGrantsAreForgottenOnBothSides(t *testing.T) {
 	const poolBytes, rounds = 4096, 20 * knownMin
 	l := link(t, Config{}, poolBytes)
@@ -185,7 +184,7 @@ func TestGrantsToOnePeerAreBounded(t *testing.T) {
 	}
 }
 
-// Only completions and events allocate: a write of many rows no more than one of one.
+// Allocations per write do not depend on the number of rows.
 func TestACopyAllocatesNothing(t *testing.T) {
 	const poolBytes, rowBytes = 16 << 20, 1024
 	l := link(t, Config{}, poolBytes)
@@ -200,7 +199,7 @@ func TestACopyAllocatesNothing(t *testing.T) {
 	}
 }
 
-// A refusal is of the moment: the grant may come later under the same id.
+// Refusals are not cached: a grant with the same ID may be installed later.
 func TestAWriteBeforeItsGrantIsRefusedAndAfterItLands(t *testing.T) {
 	const poolBytes = 1 << 20
 	l := link(t, Config{}, poolBytes)
@@ -228,7 +227,7 @@ func TestAWriteBeforeItsGrantIsRefusedAndAfterItLands(t *testing.T) {
 	}
 }
 
-// The listener never hears from a dialer that is not there.
+// A listener times out if no peer dials.
 func TestConnectTimesOutWithoutThePeer(t *testing.T) {
 	p := listen(t, Config{HandshakeTimeout: 30 * time.Millisecond})
 	s := rdma.SessionID{Peer: "x", Generation: generation(1)}
@@ -238,14 +237,14 @@ func TestConnectTimesOutWithoutThePeer(t *testing.T) {
 	if d := awaitEvent[rdma.Disconnected](t, p); d.Session != s || !errors.Is(d.Err, provider.ErrConnectTimeout) {
 		t.Errorf("got %+v", d)
 	}
-	// The other way round: a hello without a Connect is closed, too.
+	// A hello times out if this side never calls Connect.
 	c := dialled(t, p)
 	defer c.conn.Close()
 	if err := c.send((&hello{from: "z", to: "p", generation: generation(1)}).encode()); err != nil {
 		t.Fatal(err)
 	}
 	ends(t, c)
-	// And a dialer whose welcome does not come.
+	// A dialer times out if no welcome comes.
 	q := listen(t, Config{HandshakeTimeout: 30 * time.Millisecond})
 	s.Generation = generation(2)
 	if err := q.Connect(rdma.Connection{Session: s, Self: "z", Dial: true, Endpoint: p.Endpoint()}); err != nil {
@@ -256,7 +255,7 @@ func TestConnectTimesOutWithoutThePeer(t *testing.T) {
 	}
 }
 
-// A copier that has not heard of the fence finds it in the table.
+// The copier sees a fence in the table before the socket closes.
 func TestAFenceIsInTheTableBeforeItIsTold(t *testing.T) {
 	l := link(t, Config{}, 4096)
 	l.b.mu.Lock()

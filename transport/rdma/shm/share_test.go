@@ -16,7 +16,7 @@ type sharing func(peer string, process *os.File) error
 
 func (s sharing) Share(peer string, process *os.File) error { return s(peer, process) }
 
-// Who shares memory is named before the peer has any of it, and an error keeps it from the peer.
+// Share is called before the peer receives any memory, and an error prevents the sharing.
 func TestShareComesBeforeThePeerHasMemory(t *testing.T) {
 	for _, dial := range []bool{true, false} {
 		var calls atomic.Int32
@@ -30,7 +30,7 @@ func TestShareComesBeforeThePeerHasMemory(t *testing.T) {
 			}
 			return nil
 		})})}
-		c := bear(t, nil)
+		c := startChild(t, nil)
 		endpoint := c.do(order{Op: "endpoint"}).Endpoint
 		for number := uint64(1); number <= 2; number++ {
 			s := rdma.SessionID{Peer: "c", Generation: generation(number)}
@@ -59,8 +59,8 @@ func TestShareComesBeforeThePeerHasMemory(t *testing.T) {
 	}
 }
 
-// Memory may outlive the process that had a peer copy into it. Whoever shares it then takes the
-// peer's next handshake as a sign that those copies are over.
+// Memory may outlive its process. The peer's next handshake proves that its copies into that
+// memory have ended.
 func TestNoHandshakeWhileCopiesForAnEndedProcessGoOn(t *testing.T) {
 	for _, dial := range []bool{true, false} {
 		p := &node{p: listen(t, Config{})}
@@ -72,7 +72,7 @@ func TestNoHandshakeWhileCopiesForAnEndedProcessGoOn(t *testing.T) {
 			}
 			<-goOn
 		}
-		first, second := bear(t, nil), bear(t, nil)
+		first, second := startChild(t, nil), startChild(t, nil)
 		connect := func(c *family, name string) rdma.SessionID {
 			s := rdma.SessionID{Peer: name, Generation: generation(1)}
 			endpoint := c.do(order{Op: "endpoint"}).Endpoint

@@ -11,7 +11,6 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// socket sends and takes messages with the descriptors that belong to them.
 type socket struct {
 	conn *net.UnixConn
 	raw  syscall.RawConn
@@ -22,10 +21,10 @@ func newSocket(conn *net.UnixConn) (socket, error) {
 	return socket{conn, raw}, err
 }
 
-// errNotReading is for a peer whose socket is full of messages: it reads none.
+// errNotReading means that the peer's socket buffer is full.
 var errNotReading = errors.New("the peer does not read its messages")
 
-// send sends a message without waiting. A peer that lives has room for it.
+// send sends a message without blocking. A healthy peer always has room for it.
 func (s socket) send(b []byte, fds ...int) error {
 	var rights []byte
 	if len(fds) > 0 {
@@ -46,8 +45,8 @@ func (s socket) send(b []byte, fds ...int) error {
 	return failed
 }
 
-// patiently sends again what failed because of a signal, or because too many descriptors of this
-// user are on their way in sockets: others take theirs within moments.
+// sendWithRetries retries after a signal, and while this user has too many descriptors in
+// transit.
 func sendWithRetries(send func() error) (err error) {
 	for tries := 0; ; {
 		err = send()
@@ -62,10 +61,10 @@ func sendWithRetries(send func() error) (err error) {
 	}
 }
 
-// take takes one message without waiting, into b. The descriptors are the caller's.
-// Errors: EAGAIN when there is none, io.EOF at the end.
+// take receives one message into b without blocking. The caller must close the descriptors. It
+// returns EAGAIN if there is no message, and io.EOF if the peer has closed the socket.
 func (s socket) take(b []byte) (n int, fds []int, err error) {
-	var rights [2048]byte // more than the kernel lets anybody send: 253 descriptors
+	var rights [2048]byte // more than the kernel's limit of 253 descriptors needs
 	var failed error
 	var rightsBytes, flags int
 	err = s.raw.Control(func(fd uintptr) {
@@ -85,7 +84,7 @@ func (s socket) take(b []byte) (n int, fds []int, err error) {
 	fds, err = descriptors(rights[:rightsBytes])
 	switch {
 	case err != nil:
-	case flags&unix.MSG_CTRUNC != 0: // rights has room for all that can come
+	case flags&unix.MSG_CTRUNC != 0: // not for lack of room in rights
 		err = fmt.Errorf("the kernel could not pass all descriptors: this process has too many files open: %w", unix.EMFILE)
 	case flags&unix.MSG_TRUNC != 0:
 		err = fmt.Errorf("a message of more than %d bytes", len(b))
@@ -99,8 +98,8 @@ func (s socket) take(b []byte) (n int, fds []int, err error) {
 	return n, fds, nil
 }
 
-// descriptors finds them in the control messages; with an error too, it returns
-// those that have to be closed.
+// descriptors extracts the descriptors from control messages. The caller must close them even
+// on an error.
 func descriptors(b []byte) (fds []int, err error) {
 	messages, err := unix.ParseSocketControlMessage(b)
 	if err != nil {
@@ -123,7 +122,7 @@ func closeAll(fds []int) {
 	}
 }
 
-// await takes one message, waiting until the deadline of the socket.
+// await receives one message, waiting until the socket's deadline.
 func (s socket) await(b []byte) (n int, fds []int, err error) {
 	if e := s.raw.Read(func(uintptr) bool {
 		n, fds, err = s.take(b)

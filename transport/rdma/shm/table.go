@@ -10,17 +10,15 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// The table is memory of the receiver that the sender maps read-only: a page of
-// words about the session, the entries, and the arena with what the grants say.
-// Words are 64 bits, and both sides touch them by sync/atomic alone.
+// The table holds the receiver's grants, and the sender maps it read-only. It consists of a
+// header page, the entries, and an arena for descriptions. Header and entries are 64-bit words
+// that are accessed atomically. By offset:
 //
-//	0     over: 1 once the receiver fences the session, before entries are cleared
-//	64    reach: how far from its place any entry ever lay
-//	4096  entries, of 64 bytes each: word, id low, id high, offset, bytes
+//	0     over: set to 1 by a fence, before it clears the entries
+//	64    reach: the longest probe distance that any entry has had
+//	4096  entries of 64 bytes: token, ID low, ID high, description offset and length
 //
-// An entry's word is its number and its life: lives are never used twice, so a word
-// that was cleared does not come back. An entry is never moved. Its other fields do
-// not change while its word stands in it or in a slot.
+// An entry never moves. Its fields are constant while its token is in the entry or in the slot.
 const (
 	tableOver    = 0
 	tableReach   = 64
@@ -35,33 +33,32 @@ const (
 	entryOffset = 24
 	entryLength = 32
 
-	serialBits = 48 // at a million grants in a second, nine years
+	serialBits = 48 // lasts nine years at a million grants per second
 	serialMax  = 1<<serialBits - 1
 )
 
-// word is what slots and entries hold; 0 is none.
+// token combines an entry's index with a serial number that is never reused. 0 means none.
 type token uint64
 
 func newToken(entry uint32, serial uint64) token { return token(uint64(entry)<<serialBits | serial) }
 func (w token) entry() uint32                    { return uint32(w >> serialBits) }
 
-// halves are the words of an id, and the entry where a search for it begins: ids are
-// drawn at random, but nothing depends on it.
+// halves splits an ID into two words, and hashes it to the entry where probing starts.
 func halves(id rdma.GrantID) (low, high uint64, home uint32) {
 	low, high = binary.LittleEndian.Uint64(id[:8]), binary.LittleEndian.Uint64(id[8:])
-	const golden = 0x9E3779B97F4A7C15 // 2^64 over the golden ratio, odd: it mixes upwards
+	const golden = 0x9E3779B97F4A7C15 // Fibonacci hashing: 2^64 divided by the golden ratio
 	return low, high, uint32((low*golden ^ high) * golden >> 32 % entries)
 }
 
 func entryAt(entry uint32) uint64 { return tableEntries + uint64(entry)*entryBytes }
 
-// table is the receiver's side of it. The provider's lock guards it.
+// table is the receiver's side of the table. Provider.mu guards it.
 type table struct {
 	memory *mapping
 	file   *os.File
 	arena  arena
-	spans  map[uint32]span // of the entries in use
-	serial uint64          // the last that was given
+	spans  map[uint32]span // arena space of each entry in use
+	serial uint64          // the last one issued
 	reach  uint32
 }
 
@@ -73,7 +70,7 @@ func newTable() (*table, error) {
 	return &table{memory: m, file: f, arena: newArena(tableArena, arenaBytes), spans: map[uint32]span{}}, nil
 }
 
-// install writes a grant into a free entry; the word comes last.
+// install writes a grant into a free entry. Storing the token last publishes it.
 func (t *table) install(g *grant) (token, error) {
 	s, ok := t.arena.take(g.lists.bytes)
 	if !ok || len(t.spans) >= grantsMax {
@@ -82,7 +79,7 @@ func (t *table) install(g *grant) (token, error) {
 	g.lists.describe(t.memory.bytes[s.offset:][:g.lists.bytes], &g.Grant)
 	low, high, home := halves(g.ID)
 	entry, far := home, uint32(0)
-	for t.spans[entry].bytes != 0 { // half of them are free
+	for t.spans[entry].bytes != 0 { // terminates: at least half are free
 		entry = (entry + 1) % entries
 		far++
 	}
@@ -104,25 +101,26 @@ func (t *table) install(g *grant) (token, error) {
 	return w, nil
 }
 
-// clear ends an entry's life: from now on no copy begins under it.
+// clear removes an entry's token, so that no new copy can begin under it.
 func (t *table) clear(w token) { t.memory.at(entryAt(w.entry()) + entryToken).Store(0) }
 
-// free lets a cleared entry be used again. No slot holds its word.
+// free makes a cleared entry reusable. The slot must not hold its token.
 func (t *table) free(w token) {
 	t.arena.give(t.spans[w.entry()])
 	delete(t.spans, w.entry())
 }
 
-// end tells the sender that what is cleared from now on is a fence's doing.
+// end marks the table as fenced, so that the sender does not mistake cleared entries for
+// revokes.
 func (t *table) end() { t.memory.at(tableOver).Store(1) }
 
-// release unmaps the table here. A sender that has it mapped keeps it.
+// release unmaps the table. The sender's mapping stays valid.
 func (t *table) release() {
 	t.memory.release()
 	_ = t.file.Close()
 }
 
-// view is the sender's side of a table.
+// view is the sender's side of the table.
 type view struct{ *mapping }
 
 func openView(fd int) (view, error) {
@@ -133,7 +131,7 @@ func openView(fd int) (view, error) {
 	return view{m}, nil
 }
 
-// find searches the entry of a grant, 0 when there is none.
+// find returns the token of a grant, or 0.
 func (v view) find(id rdma.GrantID) token {
 	low, high, home := halves(id)
 	reach := min(v.at(tableReach).Load(), entries-1)
@@ -147,8 +145,8 @@ func (v view) find(id rdma.GrantID) token {
 	return 0
 }
 
-// holds reports whether the word still stands in its entry.
+// holds reports whether the token is still in its entry.
 func (v view) holds(w token) bool { return v.at(entryAt(w.entry())+entryToken).Load() == uint64(w) }
 
-// over reports whether the receiver fences the session.
+// over reports whether the receiver has fenced the session.
 func (v view) over() bool { return v.at(tableOver).Load() != 0 }

@@ -7,34 +7,32 @@ import (
 	"kvferry/transport/rdma/memcopy"
 )
 
-// write is a write that was accepted.
 type write struct {
 	*rdma.Write
 	bytes   uint64
 	sources [][]byte // the memory of each copy's source
 
 	// Guarded by provider.mu.
-	begun bool // some of it was copied, and it is not with the copier
+	begun bool // the value of copied after the write's last turn
 	ended bool // it has completed
 
-	// Owned by the copier: what comes next.
+	// The position of the next byte, owned by the copier.
 	grant          *known
-	at             int // copy
+	at             int // index of the current copy
 	rows           rdma.Rows
 	from, to       []byte
 	source, target uint64
-	left           uint64 // bytes of the row at source and target; 0 at the end
+	left           uint64 // bytes left in the current row; 0 at the end of the write
 	copied         bool
 }
 
-// start goes to the first row, once the grant covers them all.
+// start moves to the first row. k must cover the whole write.
 func (w *write) start(k *known) {
 	w.grant = k
 	w.at = -1
 	w.next()
 }
 
-// next goes to the next row.
 func (w *write) next() {
 	for w.at < 0 || !w.rows.Next() {
 		if w.at++; w.at == len(w.Copies) {
@@ -48,8 +46,8 @@ func (w *write) next() {
 	w.source, w.target, w.left = w.rows.Source, w.rows.Target, w.rows.Bytes
 }
 
-// gather fills rows with the next chunk, and reports how many rows and bytes it is.
-// Rows are split only where one is longer than a chunk.
+// gather fills rows with the next chunk and returns its size. It splits only rows longer than a
+// chunk.
 func (w *write) gather(rows *[chunkRows]memcopy.Row) (n int, bytes uint64) {
 	for n < chunkRows && w.left > 0 {
 		take := w.left
@@ -75,7 +73,7 @@ func (w *write) gather(rows *[chunkRows]memcopy.Row) (n int, bytes uint64) {
 	return n, bytes
 }
 
-// ahead is the source of the row that follows what was gathered, nil at the end.
+// ahead returns the source of the next row, or nil at the end.
 func (w *write) ahead() unsafe.Pointer {
 	if w.left == 0 {
 		return nil

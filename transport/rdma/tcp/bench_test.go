@@ -14,7 +14,7 @@ type linked struct {
 	from, to *rdma.Memory
 	source   rdma.RegionID
 	target   rdma.RegionID
-	session  rdma.SessionID // as a names it
+	session  rdma.SessionID // a's ID for the session
 	grant    rdma.GrantID
 }
 
@@ -37,7 +37,7 @@ func link(t testing.TB, c Config, poolBytes uint64) *linked {
 		}
 		*x.m, *x.id = m, d.Region
 		for i := uint64(0); i < poolBytes; i += 4096 {
-			m.Bytes()[i] = 1 // every page is there
+			m.Bytes()[i] = 1 // fault in every page
 		}
 		t.Cleanup(func() {
 			x.p.Close()
@@ -60,7 +60,7 @@ func link(t testing.TB, c Config, poolBytes uint64) *linked {
 	return l
 }
 
-// awaitEvent takes events until one is an E.
+// awaitEvent skips events until one is an E.
 func awaitEvent[E rdma.Event](t testing.TB, p *Provider) E {
 	t.Helper()
 	for {
@@ -74,7 +74,7 @@ func awaitEvent[E rdma.Event](t testing.TB, p *Provider) E {
 	}
 }
 
-// scattered is a write of n rows from random places to random places.
+// scattered returns a write of n rows between random positions.
 func (l *linked) scattered(rng *rand.Rand, rowBytes uint64, n int) *rdma.Write {
 	rows := l.from.Len() / rowBytes
 	c := rdma.Copy{

@@ -13,7 +13,7 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// summedFrame is handFrame with a sum.
+// summedFrame is like handFrame, with a checksum.
 func summedFrame(g rdma.GrantID, to rdma.RegionID, number uint64, sum uint32) []byte {
 	raw := handFrame(g, to, number, statusWhole)
 	raw[1] = statusSummed
@@ -21,8 +21,7 @@ func summedFrame(g rdma.GrantID, to rdma.RegionID, number uint64, sum uint32) []
 	return raw
 }
 
-// A frame of which a byte changed on the way is never told as an arrival: it costs the
-// session, and the reason is counted.
+// A corrupted frame never counts as an arrival. It ends the session and emits Stale.
 func TestAFrameWithAWrongSumDoesNotArrive(t *testing.T) {
 	p, _, c := byHand(t)
 	id, region := rdma.GrantID{1}, rdma.RegionID(1)
@@ -61,7 +60,7 @@ func TestAFrameWithAWrongSumDoesNotArrive(t *testing.T) {
 	}
 }
 
-// What a sender says of its frames, by policy, is what is in them.
+// Frames carry correct checksums according to the configured policy.
 func TestSumsAreThoseOfThePayload(t *testing.T) {
 	for policy, want := range map[Checksum]func(number uint64) bool{
 		ChecksumOff:     func(uint64) bool { return false },
@@ -101,8 +100,7 @@ func answer(t *testing.T, c net.Conn, number uint64) {
 	}
 }
 
-// However the kernel cuts what is written and read, the sum is that of the payload: the
-// head in front and the trailer behind are not in it.
+// The checksum covers exactly the payload, however the kernel splits reads and writes.
 func TestSumsInPieces(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		head := rapid.SliceOfN(rapid.Byte(), 1, 40).Draw(t, "head")

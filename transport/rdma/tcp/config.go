@@ -8,67 +8,64 @@ import (
 	"kvferry/internal/provider"
 )
 
-// Config is one provider. Bind is required; the zero value of everything else is
-// ready to use.
+// Config configures a provider. Only Bind is required.
 type Config struct {
-	// Bind is the host:port to listen at. Port 0 takes a free one.
+	// Bind is the host:port to listen on. Port 0 picks a free port.
 	Bind string
 
-	// AdvertiseHost is the host that peers dial. "" means the host of Bind, which is
-	// then not a wildcard.
+	// AdvertiseHost is the host that peers dial. It defaults to Bind's, unless that is a
+	// wildcard.
 	AdvertiseHost string
 
-	// AdvertisePort is the port that peers dial, where address translation gives it another
-	// number. 0 means the one that is listened on.
+	// AdvertisePort is the port that peers dial, for use behind NAT. 0 means the listening
+	// port.
 	AdvertisePort int
 
-	// Connections is how many connections this side makes to a peer that it dials:
-	// 1 to 64. 0 means 4.
+	// Connections is the number of connections to a peer that this side dials, 1 to 64. 0 means
+	// 4.
 	Connections int
 
-	// FrameBytes is the payload of one frame at most, 4 KiB to 64 MiB. Larger costs
-	// less for each byte; smaller lets tags take turns sooner. 0 means 4 MiB.
+	// FrameBytes is the largest payload of a frame, 4 KiB to 64 MiB. Large frames cost less per
+	// byte, and small ones let tags take turns sooner. 0 means 4 MiB.
 	FrameBytes int
 
-	// WindowBytes is how much of one connection may wait for its ack, at least
+	// WindowBytes bounds the unacknowledged bytes per connection. It must be at least
 	// FrameBytes. 0 means two frames.
 	WindowBytes int
 
-	// Checksum is which frames that this side sends have a CRC32C that the receiver
-	// checks before it tells of an arrival. A frame that fails it costs the session,
-	// and what was in flight is sent again. "" means ChecksumSampled.
+	// Checksum selects the outgoing frames that carry a CRC32C. The receiver verifies it before
+	// it reports the arrival. A mismatch ends the session, and the writes in flight complete as
+	// Unknown. "" means ChecksumSampled.
 	Checksum Checksum
 
-	// WindowWrites is how many writes a session accepts before ErrFull. 0 means 256.
+	// WindowWrites is how many incomplete writes a session accepts. 0 means 256.
 	WindowWrites int
 
-	// DialTimeout is how long one connection may take to be made. 0 means 5s.
+	// DialTimeout bounds the time to open a TCP connection. 0 means 5s.
 	DialTimeout time.Duration
 
-	// HandshakeTimeout is how long one side waits for the other's Connect. 0 means
-	// 10s.
+	// HandshakeTimeout is how long one side waits for the other's Connect. 0 means 10s.
 	HandshakeTimeout time.Duration
 
-	// UserTimeout is how long sent bytes may stay unacknowledged by the peer's
-	// kernel, also because the peer does not read, before the session is lost. 0
-	// means 20s.
+	// UserTimeout ends the session if the peer's kernel acknowledges no sent data for this
+	// long, which also happens if the peer stops reading. 0 means 20s.
 	UserTimeout time.Duration
 
-	// KeepAlive is how long a connection is idle before it is probed, at most 32767s, which is
-	// the kernel's limit; after three probes without an answer the session is lost. 0 means 5s.
+	// KeepAlive is how long a connection may be idle before it is probed, at most 32767s. Three
+	// unanswered probes end the session. 0 means 5s.
 	KeepAlive time.Duration
 }
 
-// Checksum is a policy of sums.
+// Checksum selects which frames carry a checksum.
 type Checksum string
 
 const (
-	ChecksumOff     Checksum = "off"     // TCP's own 16 bits, and those of the links
-	ChecksumSampled Checksum = "sampled" // one frame of 16: finds broken hardware
-	ChecksumFull    Checksum = "full"    // every frame: no byte is used that was not checked
+	ChecksumOff     Checksum = "off"     // rely on the checksums of TCP and the link layer
+	ChecksumSampled Checksum = "sampled" // one frame in 16, enough to detect broken hardware
+	ChecksumFull    Checksum = "full"    // every frame
 )
 
-// Check refuses what is no policy; "" is the default.
+// Check returns an error for an unknown value. "" is valid and means the default.
 func (p Checksum) Check() error {
 	switch p {
 	case "", ChecksumOff, ChecksumSampled, ChecksumFull:
@@ -93,7 +90,7 @@ func (c *Config) resolve() error {
 	return s.Err
 }
 
-// sums reports whether a frame, by its number on its connection, has a sum.
+// sums reports whether the frame with this number carries a checksum.
 func (c *Config) sums(number uint64) bool {
 	return c.Checksum == ChecksumFull || c.Checksum == ChecksumSampled && number%sampleEvery == 1
 }

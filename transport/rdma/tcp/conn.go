@@ -12,47 +12,46 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// conn is one data connection: a stripe of a session. Its writer sends acks and
-// frames, its reader takes frames and acks; neither waits for the other, so two
-// sides that both send never stop each other.
+// conn is one TCP connection, or stripe, of a session. Its writer goroutine sends frames and
+// acks, and its reader receives them. Neither waits for the other, so two sides that both send
+// cannot deadlock.
 type conn struct {
 	*session
 	stripe uint32
 	sock   *net.TCPConn
 	raw    syscall.RawConn
-	wake   chan struct{} // holds 1 when the writer may have something to do
+	wake   chan struct{} // wakes the writer
 
 	// Owned by the reader.
 	received  uint64 // number of the newest frame
 	in        incoming
-	readOnce  func(fd uintptr) bool // one readv of in, kept so that it is made once
+	readOnce  func(fd uintptr) bool // c.readv, stored to avoid an allocation per call
 	readError error
 
-	// out is owned by who holds writing: the writer, or the reader for a moment.
+	// writing guards out. The writer holds it, or briefly the reader when it sends an ack.
 	writing   sync.Mutex
 	out       outgoing
 	writeOnce func(fd uintptr) bool // writev
 	tryOnce   func(fd uintptr) bool // writev, without waiting
 
-	// acks that wait to be written. Each is a head.
+	// Encoded acks that wait to be written.
 	acksMu sync.Mutex
 	acks   []byte
 
 	// reading is held during each write system call that reads a source.
 	reading   sync.Mutex
 	frame     uint64 // number of the frame in out; guarded by reading
-	abandoned bool   // its source may not be read any more; guarded by reading
+	abandoned bool   // that frame's source must no longer be read; guarded by reading
 
-	// Guarded by session.mu: frames that wait for their acks, oldest first.
-	sending  *write // of the frame in out, nil when it is all written
-	early    uint8  // status of an ack for that frame, which the writer settles
-	number   uint64 // of the newest frame
+	// The unacknowledged frames, in a ring buffer. Guarded by session.mu.
+	sending  *write // the write of the frame in out; nil once the frame is fully written
+	early    uint8  // status of an ack that arrived while sending was set
+	number   uint64 // number of the newest frame
 	window   [windowFrames]sent
 	first, n int
 	inFlight int // bytes
 }
 
-// sent is a frame that waits for its ack.
 type sent struct {
 	write  *write
 	number uint64
@@ -69,26 +68,26 @@ func newConn(s *session, stripe uint32, sock *net.TCPConn) (*conn, error) {
 	return c, nil
 }
 
-// outgoing is what is being written: the acks, then a frame.
+// outgoing is the data being written: either acks or one frame.
 type outgoing struct {
 	head    []byte // head and body of the frame
 	body    body
-	vec     iovecs // what of the frame is left
-	made    iovecs // where vec is made, kept for its memory
+	vec     iovecs // the part not yet written
+	made    iovecs // backing array of vec, reused
 	left    uint64 // bytes of vec
 	framed  bool   // vec is a frame, not acks
-	summed  bool   // it has a sum: its trailer follows when all else is written
-	skip    uint64 // bytes of vec before the payload, of a frame that is summed
+	summed  bool   // the frame has a checksum, so its trailer is written separately
+	skip    uint64 // bytes at the start of vec that the checksum skips
 	sum     uint32
-	padded  bool // it was abandoned
+	padded  bool // the frame was abandoned
 	trailer [trailerBytes]byte
 	acks    []byte // being written, taken from conn.acks
 	wrote   int
 	err     error
 }
 
-// writev makes one write system call, and reports false when the socket is full.
-// What is abandoned by then is not read any more: zeros go instead.
+// writev makes one system call, and reports false if the socket is full. If the frame has been
+// abandoned, it sends zeros in place of the source.
 func (c *conn) writev(fd uintptr) bool {
 	c.reading.Lock()
 	defer c.reading.Unlock()
@@ -112,11 +111,10 @@ func (c *conn) writev(fd uintptr) bool {
 	}
 }
 
-// zeros pad what is abandoned.
+// zeros pads abandoned frames.
 var zeros [discardBytes]byte
 
-// count adds n bytes that were written to the sum: the kernel has just read them, so
-// they are in the caches.
+// count adds n written bytes to the checksum, while they are still in the CPU cache.
 func (o *outgoing) count(n uint64) {
 	if !o.framed || !o.summed {
 		return
@@ -125,13 +123,13 @@ func (o *outgoing) count(n uint64) {
 	o.skip -= min(o.skip, n)
 }
 
-// pad replaces what is left of the payload by zeros, and the trailer says so. What
-// is left of the head stays. A frame of which only the trailer is left is whole.
+// pad replaces the unsent payload by zeros, and marks the trailer as abandoned. It does nothing
+// if the whole payload has already been sent.
 func (o *outgoing) pad() {
-	o.framed = false // once
+	o.framed = false // pad only once
 	trailer := uint64(trailerBytes)
 	if o.summed {
-		trailer = 0 // it follows
+		trailer = 0 // not part of vec
 	}
 	if o.left <= trailer {
 		return
@@ -155,7 +153,7 @@ func (o *outgoing) pad() {
 	o.vec = o.made
 }
 
-// close makes out the trailer of a frame that has a sum.
+// close prepares the trailer of a frame that has a checksum.
 func (o *outgoing) close() {
 	if o.padded {
 		encodeTrailer(o.trailer[:], statusAbandoned, 0)
@@ -168,7 +166,7 @@ func (o *outgoing) close() {
 	o.vec, o.left = o.made, trailerBytes
 }
 
-// writeAll writes vec, waiting for the socket as often as it takes.
+// writeAll writes all of vec, blocking while the socket is full.
 func (c *conn) writeAll() error {
 	for c.out.left > 0 {
 		if err := c.writeStep(c.writeOnce); err != nil {
@@ -188,25 +186,25 @@ func (c *conn) writeStep(write func(fd uintptr) bool) error {
 	return c.out.err
 }
 
-// incoming is what is being read.
+// incoming is the frame being read.
 type incoming struct {
 	head    [headBytes]byte
-	raw     []byte // a body
+	raw     []byte // the encoded body
 	body    body
-	grant   *grant // whose memory vec is, nil once the payload is refused
+	grant   *grant // owns the memory in vec; nil once the payload is refused
 	vec     iovecs // where the rest of payload and trailer goes
 	made    iovecs
 	left    uint64 // bytes of payload and trailer
 	trailer [trailerBytes]byte
-	refused string // why, when it is
+	refused string // the reason, if the payload is refused
 	summed  bool   // the payload is added to sum as it comes in
 	sum     uint32
 	discard []byte
 	read    int
 }
 
-// readv makes one read system call, and reports false when nothing is there. The
-// bytes enter granted memory here and nowhere else, while the grant is held open.
+// readv makes one system call, and reports false if no data is ready. It is the only place
+// where bytes enter granted memory, and it holds the grant open meanwhile.
 func (c *conn) readv(fd uintptr) bool {
 	in := &c.in
 	if in.grant != nil {
@@ -235,16 +233,14 @@ func (c *conn) readv(fd uintptr) bool {
 	}
 }
 
-// count adds n bytes that came in to the sum, while the grant is held open: they are
-// where they belong, and in the caches.
+// count adds n received bytes to the checksum. The caller must still hold the grant open.
 func (in *incoming) count(n uint64) {
 	if in.summed && in.grant != nil && in.left > trailerBytes {
 		in.sum = in.vec.sum(in.sum, 0, min(n, in.left-trailerBytes))
 	}
 }
 
-// refuse points the rest of the frame at the discard buffer. The unlock of the
-// grant, if it is held, is the caller's.
+// refuse redirects the rest of the frame to the discard buffer.
 func (in *incoming) refuse(why string) {
 	in.refused = why
 	if in.discard == nil {
@@ -263,7 +259,7 @@ func (in *incoming) refuse(why string) {
 	in.grant = nil
 }
 
-// readAll reads payload and trailer to where they belong.
+// readAll reads the payload and the trailer into vec.
 func (c *conn) readAll() error {
 	for in := &c.in; in.left > 0; {
 		if err := c.raw.Read(c.readOnce); err != nil {
@@ -293,14 +289,14 @@ func (c *conn) acknowledge(number uint64, status uint8) error {
 	c.acks = append(c.acks, b[:]...)
 	c.acksMu.Unlock()
 	if !c.writing.TryLock() {
-		provider.Wake(c.wake) // the writer is at it, and looks again
+		provider.Wake(c.wake) // the writer is busy, and sends the ack next
 		return nil
 	}
 	defer c.writing.Unlock()
 	if c.out.left == 0 {
 		c.takeAcks()
 	}
-	// One try: what the socket does not take is the writer's.
+	// Try once without blocking, and leave the rest to the writer.
 	if c.out.left > 0 {
 		if err := c.writeStep(c.tryOnce); err != nil {
 			return err
@@ -312,7 +308,7 @@ func (c *conn) acknowledge(number uint64, status uint8) error {
 	return nil
 }
 
-// tryWritev writes what the socket takes now.
+// tryWritev is like writev, but does not make the caller wait for a full socket.
 func (c *conn) tryWritev(fd uintptr) bool {
 	if !c.writev(fd) {
 		c.out.wrote, c.out.err = 0, nil
@@ -320,7 +316,7 @@ func (c *conn) tryWritev(fd uintptr) bool {
 	return true
 }
 
-// takeAcks makes vec of the acks that wait.
+// takeAcks moves the queued acks into vec.
 func (c *conn) takeAcks() {
 	c.acksMu.Lock()
 	c.out.acks, c.acks = c.acks, c.out.acks[:0]

@@ -24,8 +24,7 @@ func TestContract(t *testing.T) {
 	})
 }
 
-// TestContractWithSmallFrames cuts rows and units, and refuses with many frames in
-// flight.
+// Small frames split rows and units, and many are in flight when one is refused.
 func TestContractWithSmallFrames(t *testing.T) {
 	rdmatest.Run(t, func(t *testing.T) (a, b rdma.Provider) {
 		c := Config{FrameBytes: 100_000, Connections: 3, Checksum: ChecksumFull}

@@ -2,27 +2,26 @@ package tcp
 
 import "kvferry/transport/rdma"
 
-// cursor is how far a write has been cut into frames: the next row is row (i, j)
-// of a unit of a run of a copy, from its byte on.
+// cursor is the position up to which a write has been cut into frames.
 type cursor struct {
 	copy, run  int
 	unit, i, j uint32
 	byte       uint64
 }
 
-// cutter fills one frame from a write: its body, and the source of its payload.
+// cutter fills one frame's body and payload from a write.
 type cutter struct {
 	write   *rdma.Write
 	sources [][]byte // the memory of each copy's source
 	at      *cursor
 	frame   *body
 	payload *iovecs
-	left    uint64 // bytes that the frame still takes
-	open    int    // the copy whose whole units the last piece has, -1 for none
+	left    uint64 // room left in the frame
+	open    int    // index of the copy that can extend the last piece, or -1
 }
 
-// cut puts as much of the write into an empty frame as it takes, at most bytes, and
-// moves the cursor. It reports whether the write is done.
+// cut fills an empty frame with up to bytes of a write, and advances the cursor. It reports
+// whether it reached the end of the write.
 func cut(w *rdma.Write, sources [][]byte, at *cursor, frame *body, payload *iovecs, bytes uint64) (done bool) {
 	frame.grant = w.Grant
 	c := cutter{write: w, sources: sources, at: at, frame: frame, payload: payload, left: bytes, open: -1}
@@ -31,7 +30,7 @@ func cut(w *rdma.Write, sources [][]byte, at *cursor, frame *body, payload *iove
 			break
 		}
 	}
-	// Runs may have moved while they grew: now they are where they stay.
+	// Appending may have reallocated frame.runs, so slice each piece's runs again.
 	runs := frame.runs
 	for i := range frame.pieces {
 		n := len(frame.pieces[i].Runs)
@@ -41,8 +40,7 @@ func cut(w *rdma.Write, sources [][]byte, at *cursor, frame *body, payload *iove
 	return at.copy == len(w.Copies)
 }
 
-// step takes the largest part at the cursor that fits, and reports false when the
-// frame is full.
+// step adds the largest part at the cursor that fits, or reports false if the frame is full.
 func (c *cutter) step() bool {
 	cp := &c.write.Copies[c.at.copy]
 	run := &cp.Runs[c.at.run]
@@ -81,7 +79,7 @@ func (c *cutter) step() bool {
 	return true
 }
 
-// carry moves the cursor from the end of one level to the next.
+// carry propagates an overflow of the cursor's inner indices to the outer ones.
 func (c *cutter) carry(cp *rdma.Copy, run *rdma.PairRun) {
 	at := c.at
 	if at.j == cp.Count[1] {
@@ -102,8 +100,8 @@ func (c *cutter) carry(cp *rdma.Copy, run *rdma.PairRun) {
 	}
 }
 
-// units takes k whole units, as a run of the copy's piece. It reports false when
-// there is no room for another piece.
+// units adds k whole units to the copy's piece, or reports false if there is no room for a
+// piece.
 func (c *cutter) units(cp *rdma.Copy, run *rdma.PairRun, k uint64) bool {
 	f := c.frame
 	if c.open != c.at.copy {
@@ -125,8 +123,7 @@ func (c *cutter) units(cp *rdma.Copy, run *rdma.PairRun, k uint64) bool {
 	return true
 }
 
-// part takes some rows, or a part of one, of the unit at the cursor, as a piece of
-// its own.
+// part adds less than a unit as a separate piece: some rows, or a part of one row.
 func (c *cutter) part(cp *rdma.Copy, run *rdma.PairRun, count [2]uint32, bytes uint64) {
 	at := func(p *rdma.Place, unit uint64) uint64 {
 		return p.Offset + unit*p.UnitStride + uint64(c.at.i)*p.Stride[0] + uint64(c.at.j)*p.Stride[1] + c.at.byte

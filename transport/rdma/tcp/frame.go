@@ -7,8 +7,7 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// After the welcome both sides send messages: frames and acks, each with a head.
-// Little endian:
+// After the welcome, both sides send frames and acks. Little endian:
 //
 //	head     kind u8, status u8, reserved u16, body bytes u32, number u64,
 //	         payload bytes u64, write u64
@@ -19,23 +18,23 @@ import (
 //	run      first u32, count u32, step u32
 //	trailer  magic u32, status u32, sum u32
 //
-// A frame is head, body, payload, trailer: the pieces are the target side of what
-// it writes, never a record per row, and the payload is their rows in order. Its
-// trailer says whether the sender stood by it to the end, and has the CRC32C of the
-// payload where the status of the head is statusSummed. Frames of a connection are
-// numbered from 1 and acknowledged in order, each by a head of kind ack.
+// A frame consists of head, body, payload and trailer. Each piece is a strided pattern in the
+// target, and the payload holds the pieces' rows in order. The trailer states whether the
+// sender abandoned the frame. It also carries the payload's CRC32C if the head has
+// statusSummed. Frames are numbered from 1 on each connection and acknowledged in order. An ack
+// is only a head.
 const (
 	kindFrame = 1
 	kindAck   = 2
 
-	statusLanded  = 1 // of an ack
+	statusLanded  = 1 // in an ack
 	statusRefused = 2
 
-	statusSummed = 1 // of a frame, whose status is else 0
+	statusSummed = 1 // in a frame's head; otherwise 0
 
 	trailerMagic    = 0x5459524b // "KRYT"
-	statusWhole     = 1          // of a trailer
-	statusAbandoned = 2          // what follows some byte is padding
+	statusWhole     = 1          // in a trailer
+	statusAbandoned = 2          // the payload ends in padding
 
 	headBytes    = 32
 	bodyBytes    = 32
@@ -50,7 +49,7 @@ type head struct {
 	body         uint32
 	number       uint64
 	payload      uint64
-	write        rdma.WriteID // the sender's, for whoever reads a capture
+	write        rdma.WriteID // the sender's ID, only as an aid to reading packet captures
 }
 
 func (h *head) encode(b []byte) {
@@ -82,15 +81,14 @@ func parseHead(b []byte) (h head, err error) {
 	return h, err
 }
 
-// body is the header of a frame: whose grant, and which rows of the target. Its
-// slices are used again for the next frame.
+// body names a frame's grant and target rows. Its slices are reused for the next frame.
 type body struct {
 	grant  rdma.GrantID
 	stripe uint32
-	pieces []rdma.Range // their Runs are parts of runs
+	pieces []rdma.Range // their Runs are subslices of runs
 	runs   []rdma.Run
-	rows   uint64 // that the pieces expand to
-	bytes  uint64 // of payload
+	rows   uint64 // total rows of all pieces
+	bytes  uint64 // size of the payload
 }
 
 func (d *body) reset() {
@@ -125,9 +123,8 @@ func (d *body) encode(b []byte) []byte {
 	return b
 }
 
-// parse reads a body whose frame has so much payload. What it accepts is well
-// formed, small enough to expand, and free of overflow; whether it is granted is
-// asked elsewhere.
+// parse decodes the body of a frame with the given payload size. It checks the format, the
+// limits and overflow, but not the grant.
 func (d *body) parse(b []byte, payload uint64) error {
 	d.reset()
 	if len(b) < bodyBytes {
@@ -173,8 +170,8 @@ func (d *body) parse(b []byte, payload uint64) error {
 	return nil
 }
 
-// add checks piece i and counts its rows and bytes. Each sum stays small before
-// the next is made, so that none can overflow.
+// add checks piece i and counts its rows and bytes. It bounds the factors first, to avoid
+// overflow.
 func (d *body) add(i int) error {
 	p := &d.pieces[i]
 	if err := p.CheckRows("piece", rdma.Unbounded); err != nil {
@@ -202,7 +199,8 @@ func encodeTrailer(b []byte, status, sum uint32) {
 	binary.LittleEndian.PutUint32(b[8:], sum)
 }
 
-// parseTrailer reports whether the frame is whole, and its sum: 0 where there is none.
+// parseTrailer reports whether the frame is complete, and returns its checksum, or 0 if it has
+// none.
 func parseTrailer(b []byte, summed bool) (whole bool, sum uint32, err error) {
 	le := binary.LittleEndian
 	magic, status, sum := le.Uint32(b[0:]), le.Uint32(b[4:]), le.Uint32(b[8:])

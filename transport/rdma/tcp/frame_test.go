@@ -137,7 +137,7 @@ func TestIovecsAdvance(t *testing.T) {
 	memory := []byte("abcdefghij")
 	var v iovecs
 	v.add(memory, 0, 3)
-	v.add(memory, 3, 2) // goes on
+	v.add(memory, 3, 2) // adjacent to the previous entry
 	v.add(memory, 7, 3)
 	if len(v) != 2 {
 		t.Fatalf("got %d entries, want 2", len(v))
@@ -165,8 +165,7 @@ func TestHelloRoundTrip(t *testing.T) {
 	}
 }
 
-// FuzzFrame parses what a peer could send: it never panics, and what it accepts is
-// bounded and says the same when it is encoded again.
+// The frame parser never panics. What it accepts is bounded and survives a round trip.
 func FuzzFrame(f *testing.F) {
 	source := make([]byte, 1<<16)
 	w := &rdma.Write{Grant: rdma.GrantID{1, 2}, Copies: []rdma.Copy{{

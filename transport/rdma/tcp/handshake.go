@@ -39,7 +39,7 @@ func (p *Provider) handshake(sock *net.TCPConn, exchange func() error) error {
 	return sock.SetDeadline(time.Time{})
 }
 
-// adoptLocked takes a connection that the peer dialled for this session.
+// adoptLocked attaches a connection that the peer dialed.
 func (s *session) adoptLocked(h hello, sock *net.TCPConn) error {
 	if s.conns == nil {
 		s.conns = make([]*conn, h.stripes)
@@ -67,7 +67,7 @@ func (s *session) dial(stripe uint32) {
 	}
 }
 
-// attachLocked gives a session one of its connections; the last brings it up.
+// attachLocked adds a connection to the session. The last one brings the session up.
 func (s *session) attachLocked(stripe uint32, sock *net.TCPConn) error {
 	if s.conns[stripe] != nil {
 		return provider.ErrUnexpected
@@ -82,7 +82,7 @@ func (s *session) attachLocked(stripe uint32, sock *net.TCPConn) error {
 	}
 	if !s.Dial {
 		for _, c := range s.conns {
-			if err := writeWelcome(c.sock); err != nil { // a few bytes into an empty buffer
+			if err := writeWelcome(c.sock); err != nil { // cannot block: the send buffer is empty
 				s.FailLocked(fmt.Errorf("tcp: welcome: %w", err))
 				return nil
 			}

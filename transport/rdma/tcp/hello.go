@@ -10,13 +10,12 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// A data connection opens with a hello of the dialer, and goes on with the welcome
-// of the listener once its own side has called Connect. Little endian:
+// The dialer opens each connection with a hello. The listener replies with a welcome once it
+// has called Connect, and closes the connection if the hello is invalid. A hello is, little
+// endian:
 //
 //	magic u32, version u16, stripe u16, stripes u16, from u16, to u16, reserved u16,
 //	number u64, low u64, high u64, then the names: from bytes, to bytes
-//
-// A connection with anything else is closed without another byte being read.
 const (
 	helloMagic   = 0x4859524b // "KRYH"
 	welcomeMagic = 0x5759524b // "KRYW"
@@ -26,7 +25,7 @@ const (
 	welcomeBytes = 8
 )
 
-// hello is how a data connection says what it belongs to.
+// hello names the session that a new connection belongs to.
 type hello struct {
 	from, to        string // names of the dialer and the listener
 	generation      rdma.Generation
@@ -47,7 +46,7 @@ func (h *hello) encode() []byte {
 	return append(b, h.to...)
 }
 
-// readHello reads one, and not a byte more.
+// readHello reads a hello without reading past its end.
 func readHello(r io.Reader) (h hello, err error) {
 	var b [helloBytes]byte
 	if _, err = io.ReadFull(r, b[:]); err != nil {

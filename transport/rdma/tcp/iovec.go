@@ -9,18 +9,17 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// iovecs is a list of memory for readv or writev. Where one piece follows another
-// without a gap they are one entry.
+// iovecs is a buffer list for readv or writev. Adjacent rows share one entry.
 type iovecs []unix.Iovec
 
-// buffer appends memory of the Go heap, which never joins with what lies beside it.
+// buffer appends Go heap memory as a separate entry.
 func (v *iovecs) buffer(b []byte) {
 	*v = append(*v, unix.Iovec{Base: &b[0], Len: uint64(len(b))})
 }
 
 // add appends n bytes of registered memory at an offset.
 func (v *iovecs) add(memory []byte, offset, n uint64) {
-	part := memory[offset : offset+n] // in bounds, or our code is wrong
+	part := memory[offset : offset+n] // panics rather than pass a bad address to the kernel
 	if k := len(*v); k > 0 {
 		last := &(*v)[k-1]
 		if uintptr(unsafe.Pointer(last.Base))+uintptr(last.Len) == uintptr(unsafe.Pointer(&part[0])) {
@@ -31,8 +30,7 @@ func (v *iovecs) add(memory []byte, offset, n uint64) {
 	*v = append(*v, unix.Iovec{Base: &part[0], Len: n})
 }
 
-// addRows appends k units of the rows of one side of a pattern, unit by unit from
-// unit first.
+// addRows appends the rows of k units: first, first+step, and so on.
 func (v *iovecs) addRows(memory []byte, p *rdma.Place, count [2]uint32, bytes, first, k, step uint64) {
 	for u := range k {
 		unit := p.Offset + (first+u*step)*p.UnitStride
@@ -60,7 +58,7 @@ func (v *iovecs) advance(n uint64) {
 	*v = s
 }
 
-// sum adds the first n bytes to a CRC32C, but for skip bytes at the front.
+// sum adds the bytes from offset skip up to offset n to a CRC32C.
 func (v iovecs) sum(crc uint32, skip, n uint64) uint32 {
 	for i := 0; n > 0; i++ {
 		part := unsafe.Slice(v[i].Base, min(n, v[i].Len))
@@ -72,7 +70,7 @@ func (v iovecs) sum(crc uint32, skip, n uint64) uint32 {
 	return crc
 }
 
-// castagnoli has instructions on amd64 and arm64.
+// castagnoli is hardware-accelerated on amd64 and arm64.
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // call makes one readv or writev of at most iovecsMax entries.

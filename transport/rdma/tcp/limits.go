@@ -2,71 +2,64 @@ package tcp
 
 import "time"
 
-// Every limit of the provider, with its reason.
 const (
-	// connectionsDefault is what fills both directions of loopback and of fast
-	// networks: with the runtime's poller one connection reaches two thirds of four.
+	// connectionsDefault saturates loopback and fast networks. One connection reaches only two
+	// thirds of that rate.
 	connectionsDefault = 4
 	connectionsMax     = 64
 
-	// frameBytesDefault is the payload of a frame: large enough that header, ack and
-	// wake-ups cost nothing (1 MiB loses 15 %), small enough that tags take turns and
-	// a Quiesce pads little. A peer may send frames of frameBytesMax, whatever this
-	// side's own are.
+	// frameBytesDefault makes the cost of headers, acks and wake-ups negligible (1 MiB is 15 %
+	// slower), yet lets tags take turns and keeps the padding after a Quiesce short. Incoming
+	// frames may always be as large as frameBytesMax.
 	frameBytesDefault = 4 << 20
 	frameBytesMin     = 4 << 10
 	frameBytesMax     = 64 << 20
 
-	// windowBytesDefault is two frames: one on its way while the other is
-	// acknowledged. More was not faster.
+	// windowFullFrames is the default window: one frame is sent while another is acknowledged.
+	// More is no faster.
 	windowFullFrames = 2
 
-	// windowFrames bounds the frames of one connection that wait for their ack when
-	// they are small.
+	// windowFrames bounds the unacknowledged frames per connection, which matters for small
+	// frames.
 	windowFrames = 64
 
-	// A header lists pieces (patterns) and runs. Rows are what they expand to: the
-	// iovecs of both sides, of 16 bytes each. Rows of 512 bytes fill a frame.
+	// Limits per frame. Each row needs a 16-byte iovec on both sides. rowsMax rows of 512 bytes
+	// fill a frame of the default size.
 	piecesMax = 512
 	runsMax   = 4096
 	rowsMax   = 8192
 	bodyMax   = bodyBytes + piecesMax*pieceBytes + runsMax*runBytes
 
-	// sliverBytes: a frame with less room left is closed rather than filled with a
-	// part of a unit, which costs a pattern of its own on both sides.
+	// sliverBytes is the least room in a frame for which splitting a unit is worth an extra
+	// piece.
 	sliverBytes = 64 << 10
 
-	// iovecsMax is what one readv or writev takes (UIO_MAXIOV).
+	// iovecsMax is the kernel's limit for one readv or writev (UIO_MAXIOV).
 	iovecsMax = 1024
 
-	// sampleEvery is of how many frames of a connection one has a sum, the first
-	// included, where the policy is to sample: a link that flips bits shows within a
-	// hundred MiB, for less than a hundredth of the rate.
+	// sampleEvery is the interval between checksummed frames with ChecksumSampled. It detects a
+	// link that flips bits within about 100 MiB, and costs less than 1 % of the throughput.
 	sampleEvery = 16
 
-	// discardBytes is the buffer for payload that is refused, and of the zeros that
-	// pad an abandoned frame: the size of a socket read that still pays.
+	// discardBytes is the size of the discard and padding buffers, enough for efficient system
+	// calls.
 	discardBytes = 64 << 10
 
-	// acksMax bounds the acks that wait for a peer which sends frames and does not
-	// read: four windows of small frames.
+	// acksMax bounds the queued acks for a peer that sends frames but does not read.
 	acksMax = 4 * windowFrames
 
-	// userTimeoutDefault is how long what was sent may stay unacknowledged by the
-	// peer's kernel, a receive window of 0 included, before the session is lost.
+	// userTimeoutDefault also applies while the peer's receive window is 0.
 	userTimeoutDefault = 20 * time.Second
 
-	// keepAliveDefault finds a peer's host that is gone while nothing is sent: after
-	// three probes without an answer.
+	// keepAliveDefault detects a dead host while the connection is idle.
 	keepAliveDefault = 5 * time.Second
 
-	// keepAliveMost is the most that the kernel takes, keepAliveLeast its unit.
+	// keepAliveMost is the kernel's maximum, and keepAliveLeast its resolution.
 	keepAliveMost  = 32767 * time.Second
 	keepAliveLeast = 1 * time.Second
 
-	// retryMost is the longest time between two attempts of a connection whose
-	// packets get lost, and the least that the kernel allows. Its own is two minutes,
-	// and it doubles the time with each attempt: after a network was cut, as long
-	// again would pass.
+	// retryMost caps the retransmission timeout at the lowest value that the kernel allows. By
+	// default the timeout doubles up to two minutes, so recovery could take as long as the
+	// outage.
 	retryMost = time.Second
 )

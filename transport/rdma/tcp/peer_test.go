@@ -10,8 +10,7 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// silent is a peer made by hand: it welcomes connections and then does only what
-// the test tells it to.
+// silent is a fake peer that welcomes connections and leaves the rest to the test.
 type silent struct {
 	t     *testing.T
 	p     *Provider // the provider under test
@@ -88,7 +87,7 @@ func readFrame(t *testing.T, c net.Conn) (h head, payload []byte, whole bool) {
 	return h, payload, whole
 }
 
-// readSummed is readFrame, with the sum.
+// readSummed is like readFrame, and also returns the checksum.
 func readSummed(t *testing.T, c net.Conn) (h head, payload []byte, whole bool, sum uint32) {
 	t.Helper()
 	raw := make([]byte, headBytes)
@@ -163,7 +162,7 @@ func testPadding(t *testing.T, policy Checksum) {
 	}
 }
 
-// rejoined reads first what was read already.
+// rejoined replays bytes that were already read, then continues with the connection.
 type rejoined struct {
 	io.Reader
 	net.Conn
@@ -194,7 +193,7 @@ func TestTagsTakeTurnsByFrames(t *testing.T) {
 	}
 }
 
-// TestFencedWaitsForAReadThatIsExecuting holds a read up where it takes the grant.
+// The test blocks a read by holding the grant's lock.
 func TestFencedWaitsForAReadThatIsExecuting(t *testing.T) {
 	l := link(t, Config{Connections: 1}, 1<<20)
 	l.b.mu.Lock()
@@ -272,8 +271,7 @@ func TestAPeerThatDoesNotReadHoldsUpNoOther(t *testing.T) {
 	p.Close()
 }
 
-// TestAnAckBeforeTheEndOfItsFrameFreesNothing: a peer that acknowledges what it has
-// not received must not end the provider's hold on the source.
+// An ack for a frame that is still being sent must not release the source.
 func TestAnAckBeforeTheEndOfItsFrameFreesNothing(t *testing.T) {
 	p := listen(t, Config{Connections: 1, FrameBytes: frameBytesMax, WindowBytes: frameBytesMax})
 	x := newSilent(t, p, "b")
@@ -285,7 +283,7 @@ func TestAnAckBeforeTheEndOfItsFrameFreesNothing(t *testing.T) {
 	var acks [2 * headBytes]byte
 	a := head{kind: kindAck, status: statusLanded, number: 1}
 	a.encode(acks[:])
-	a.number = 7 // malformed: when the session is down, the first was read
+	a.number = 7 // invalid, so the disconnect proves that the first ack was read
 	a.encode(acks[headBytes:])
 	if _, err := x.conns[0].Write(acks[:]); err != nil {
 		t.Fatal(err)

@@ -1,28 +1,23 @@
-// Package tcp is a software one-sided write over TCP: the receiving process checks
-// every frame against its grants and reads it straight into the destination
-// memory. A frame lists strided patterns, never rows; its payload goes from the
-// source memory to the socket by writev and from the socket to the destination by
-// readv, with no buffer of this process between.
+// Package tcp implements rdma.Provider over TCP. The receiver checks each frame against its
+// grants and reads it directly into the destination. Frames describe strided patterns rather
+// than single rows, and the payload moves by writev and readv without an intermediate buffer.
 //
 // # Connections
 //
-// A session has several connections (stripes). Each has a reader and a writer of
-// its own. Writes are cut into frames; a free stripe takes the next frame of the
-// next tag. The window bounds what a stripe has sent without an ack. When one
-// connection fails the session is over: what has begun is unknown.
+// A session has several connections, called stripes, each with a reader and a writer goroutine.
+// Writes are cut into frames, and an idle stripe takes the next frame of the next tag. A window
+// bounds each stripe's unacknowledged frames. If one connection fails, the session ends and the
+// writes that have begun complete as Unknown.
 //
-// # What stops
+// # Stopping writes
 //
-// Payload enters granted memory only by a read system call that does not wait,
-// made while the grant is held open. Revoke takes the grant from them, so it waits
-// for a read that is executing and for nothing else; the rest of the frame goes to
-// a discard buffer and is refused. Quiesce likewise waits for a write system call
-// that is executing; the rest of the frame is padded with zeros and marked, so the
-// receiver does not count it. Fence wakes the goroutines, which then wait for
-// nobody, waits for them, and closes the sockets.
+// Only non-blocking system calls touch registered memory, so stopping a write never waits for
+// the peer. Revoke waits for the current read, and the rest of that frame is discarded and
+// refused. Quiesce waits for the current write, and the rest of that frame is padded with zeros
+// and marked, so that the receiver does not count it. Fence interrupts the goroutines, waits
+// for them, and closes the sockets.
 //
-// The lock of a provider may be held when that of a session is taken, and that when
-// a connection's reading is; grants' locks are taken last, alone.
+// The lock order is Provider.mu, session.mu, conn.reading. grant.landing is taken alone.
 package tcp
 
 import (
@@ -34,7 +29,7 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// Provider is one process's side. It listens and dials.
+// Provider implements rdma.Provider over TCP.
 type Provider struct {
 	config    Config
 	endpoint  []byte
@@ -47,11 +42,10 @@ type Provider struct {
 
 var _ rdma.Provider = (*Provider)(nil)
 
-// grant is a grant in force.
 type grant struct {
 	*provider.Target
 
-	// landing is held shared during each read system call into the grant's memory.
+	// landing is read-locked during each system call that writes the grant's memory.
 	landing sync.RWMutex
 	closed  bool // guarded by landing: nothing lands any more
 }
@@ -71,10 +65,10 @@ func Listen(c Config) (*Provider, error) {
 	return p, nil
 }
 
-// Name is "tcp".
+// Name returns "tcp".
 func (p *Provider) Name() string { return "tcp" }
 
-// Endpoint is the host:port that peers dial.
+// Endpoint returns the host:port that peers dial.
 func (p *Provider) Endpoint() []byte { return p.endpoint }
 
 // Register implements rdma.Provider.
@@ -83,7 +77,7 @@ func (p *Provider) Register(m *rdma.Memory) (rdma.Descriptor, error) { return p.
 // Deregister implements rdma.Provider.
 func (p *Provider) Deregister(id rdma.RegionID) error { return p.core.Deregister(id) }
 
-// Grant installs a grant.
+// Grant implements rdma.Provider.
 func (p *Provider) Grant(g rdma.Grant) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -94,7 +88,7 @@ func (p *Provider) Grant(g rdma.Grant) error {
 	return err
 }
 
-// Revoke closes a grant. It waits, not here, for the reads that are executing.
+// Revoke closes a grant. Revoked follows when the reads in progress have returned.
 func (p *Provider) Revoke(id rdma.GrantID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -120,7 +114,7 @@ func (p *Provider) Revoke(id rdma.GrantID) {
 // Fence ends a session. Fenced follows when the system calls in progress have returned.
 func (p *Provider) Fence(id rdma.SessionID) { p.core.Fence(id) }
 
-// Poll takes events.
+// Poll implements rdma.Provider.
 func (p *Provider) Poll(ctx context.Context, evs []rdma.Event) (int, error) {
 	return p.core.Events.Poll(ctx, evs)
 }

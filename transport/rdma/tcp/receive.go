@@ -9,7 +9,7 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// read is the connection's reader: it places frames and settles acks.
+// read runs the connection's reader, which handles frames and acks.
 func (c *conn) read() {
 	err := c.readMessages()
 	var bad *malformed
@@ -22,7 +22,7 @@ func (c *conn) read() {
 	c.Fail(fmt.Errorf("tcp: stripe %d: read: %w", c.stripe, provider.ExplainEOF(err)))
 }
 
-// malformed is what no honest peer sends: it costs the session.
+// malformed marks a protocol violation, which ends the session.
 type malformed struct{ err error }
 
 func (m *malformed) Error() string { return "malformed message: " + m.err.Error() }
@@ -49,8 +49,7 @@ func (c *conn) readMessages() error {
 	}
 }
 
-// takeFrame reads a frame to its end. The grant is asked before the first byte of
-// payload is placed.
+// takeFrame receives one frame. It checks the grant before it reads any payload.
 func (c *conn) takeFrame(h *head) error {
 	in := &c.in
 	if c.received++; h.number != c.received {
@@ -91,8 +90,7 @@ func (c *conn) takeFrame(h *head) error {
 	return c.acknowledge(h.number, c.arrive(g, whole))
 }
 
-// errChecksum costs the session: what else came over the link is no better, and a
-// next generation sends it again.
+// errChecksum ends the session, because unchecked frames on the same link may be corrupt too.
 var errChecksum = errors.New("tcp: checksum mismatch")
 
 // place points the payload at the memory of the grant.
@@ -111,7 +109,8 @@ func (in *incoming) place(g *grant) {
 	in.vec = in.made
 }
 
-// arrive tells of a frame that is all in memory, while a Revoke would wait for it.
+// arrive emits Arrived for a complete frame and returns the ack's status. It holds the grant
+// open, so that Arrived cannot follow Revoked.
 func (c *conn) arrive(g *grant, whole bool) (status uint8) {
 	in := &c.in
 	if in.refused == "" && whole {
@@ -131,7 +130,7 @@ func (c *conn) arrive(g *grant, whole bool) (status uint8) {
 	return statusRefused
 }
 
-// admit finds the grant of a frame and asks it for every row.
+// admit returns a frame's grant if it covers every row.
 func (p *Provider) admit(peer string, d *body) (*grant, error) {
 	p.mu.Lock()
 	g := p.grants[d.grant]

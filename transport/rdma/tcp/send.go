@@ -9,7 +9,7 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// write is the connection's writer: acks first, then a frame of whose turn it is.
+// write runs the connection's writer.
 func (c *conn) write() {
 	for {
 		sent, err := c.writeSome()
@@ -28,13 +28,12 @@ func (c *conn) write() {
 	}
 }
 
-// writeSome writes the acks that wait and one frame. It reports whether there was
-// a frame.
+// writeSome writes the queued acks, then one frame. It reports whether there was a frame.
 func (c *conn) writeSome() (sent bool, err error) {
 	c.writing.Lock()
 	defer c.writing.Unlock()
 	for {
-		if err := c.writeAll(); err != nil { // what the reader began, then the acks
+		if err := c.writeAll(); err != nil { // starts with acks that the reader left unfinished
 			return false, err
 		}
 		if c.takeAcks(); c.out.left == 0 {
@@ -62,7 +61,7 @@ func (c *conn) writeSome() (sent bool, err error) {
 	c.early = 0
 	c.mu.Unlock()
 	if early != 0 {
-		return true, c.settle(c.number, early) // only this goroutine makes numbers
+		return true, c.settle(c.number, early) // only this goroutine changes c.number
 	}
 	return true, nil
 }
@@ -86,7 +85,7 @@ func (c *conn) nextFrame() *write {
 	o := &c.out
 	o.body.reset()
 	o.body.stripe = c.stripe
-	o.made = append(o.made[:0], unix.Iovec{}) // the head, once it is encoded
+	o.made = append(o.made[:0], unix.Iovec{}) // placeholder for the head
 	if cut(w.Write, w.sources, &w.at, &o.body, &o.made, uint64(cfg.FrameBytes)) {
 		w.cut = true
 		c.queue.Pop()
@@ -100,13 +99,13 @@ func (c *conn) nextFrame() *write {
 	c.window[(c.first+c.n)%windowFrames] = sent{w, c.number, int(o.body.bytes)}
 	c.n++
 	c.inFlight += int(o.body.bytes)
-	c.reading.Lock() // from now on a Quiesce finds the frame
+	c.reading.Lock() // from here on, Quiesce can abandon the frame
 	c.frame, c.abandoned = c.number, false
 	c.reading.Unlock()
 	return w
 }
 
-// encodeFrame makes out the frame that was cut.
+// encodeFrame adds the head and the trailer to the frame that nextFrame has cut.
 func (c *conn) encodeFrame(w *write) {
 	o := &c.out
 	o.head = append(o.head[:0], make([]byte, headBytes)...)
@@ -127,8 +126,8 @@ func (c *conn) encodeFrame(w *write) {
 	o.vec, o.framed = o.made, true
 }
 
-// settle takes an ack. The write completes with the last one, or when one of its
-// frames was refused and no other is on its way.
+// settle handles an ack. A write completes when it has no frame in flight, and either all its
+// frames were sent or one was refused.
 func (c *conn) settle(number uint64, status uint8) error {
 	c.mu.Lock()
 	if c.n == 0 || c.window[c.first].number != number {
@@ -136,7 +135,7 @@ func (c *conn) settle(number uint64, status uint8) error {
 		return fmt.Errorf("ack of frame %d, which is not the oldest in flight", number)
 	}
 	if c.sending != nil && number == c.number {
-		// The source is still being read, or was a moment ago.
+		// The writer may still be reading the source, so it handles the ack when it is done.
 		c.early = status
 		c.mu.Unlock()
 		return nil
@@ -149,7 +148,7 @@ func (c *conn) settle(number uint64, status uint8) error {
 	w := done.write
 	w.inFlight--
 	switch {
-	case w.ended: // and is told of, with what was known by then
+	case w.ended: // Quiesce has already decided its outcome
 	case status == statusLanded:
 		w.landed[c.stripe]++
 	default:

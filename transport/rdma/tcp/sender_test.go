@@ -11,7 +11,7 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// dialled is a hand-made sender: it says a hello and returns what is welcomed.
+// dialled connects a fake sender and sends its hello.
 func dialled(t *testing.T, p *Provider, h hello) net.Conn {
 	t.Helper()
 	c, err := net.Dial("tcp", string(p.Endpoint()))
@@ -101,8 +101,8 @@ func TestAnyOtherGenerationIsClosedUnread(t *testing.T) {
 	refusedHello(t, p, "a stripe too many", hello{from: "x", to: "b", generation: g, stripe: 1, stripes: 2})
 }
 
-// refusedHello checks that a connection is closed without a welcome and counted.
-// It waits for those that were made before to be known to the provider.
+// refusedHello checks that a connection is closed without a welcome, and counted. It first
+// waits until the provider has attached the earlier connections.
 func refusedHello(t *testing.T, p *Provider, what string, h hello, before ...net.Conn) {
 	t.Helper()
 	for known := 0; known < len(before); {
@@ -126,14 +126,14 @@ func TestConnectTimesOutWithoutThePeer(t *testing.T) {
 	if d := awaitEvent[rdma.Disconnected](t, p); d.Session != s || d.Err == nil {
 		t.Errorf("got %+v", d)
 	}
-	// The other way round: a hello without a Connect is closed, too.
+	// A hello times out if this side never calls Connect.
 	c := dialled(t, p, hello{from: "z", to: "b", generation: s.Generation, stripes: 1})
 	if n, err := c.Read(make([]byte, 1)); n != 0 || err == nil {
 		t.Errorf("got %d bytes, %v, want the end", n, err)
 	}
 }
 
-// handFrame is a frame of 8 bytes to the start of a region.
+// handFrame returns a frame that writes 8 bytes to the start of a region.
 func handFrame(g rdma.GrantID, to rdma.RegionID, number uint64, trailer uint32) []byte {
 	d := body{grant: g, runs: []rdma.Run{{Count: 1}}}
 	d.pieces = []rdma.Range{{Region: to, Bytes: 8, Count: [2]uint32{1, 1}, Runs: d.runs}}
@@ -146,8 +146,8 @@ func handFrame(g rdma.GrantID, to rdma.RegionID, number uint64, trailer uint32) 
 	return raw
 }
 
-// byHand is a provider with 8 bytes of region 1 granted, under id 1, to a peer that the
-// test plays: its one connection is returned.
+// byHand returns a provider and a fake peer's connection to it. Grant 1 covers 8 bytes of
+// region 1.
 func byHand(t *testing.T) (*Provider, *rdma.Memory, net.Conn) {
 	t.Helper()
 	p := listen(t, Config{})

@@ -17,28 +17,26 @@ var (
 	errRefused  = errors.New("tcp: the receiver refused the write")
 )
 
-// session is one generation with a peer: its connections, and the writes posted to
-// it. One failing connection takes it down.
+// session is one generation of the connection to a peer. It ends when any of its stripes fails.
 type session struct {
 	provider.Session
 	provider *Provider
 
 	// Guarded by provider.mu.
-	conns    []*conn // by stripe, nil where there is none yet
+	conns    []*conn // by stripe; nil until connected
 	attached int
 
-	// mu guards what the connections share to send. provider.mu may be held when it
-	// is taken, never the other way round.
+	// mu guards the send state that the connections share. Never take provider.mu while holding
+	// it.
 	mu    sync.Mutex
-	queue rdma.RoundRobin[*write] // that have something to cut
+	queue rdma.RoundRobin[*write] // writes with unsent bytes
 	live  map[uint64]*write       // accepted and not ended, by sequence
-	last  uint64                  // sequence
+	last  uint64                  // the last sequence number issued
 }
 
-// write is a write that was accepted.
 type write struct {
-	// What a frame tells of it. The frame may outlive the write's completion, after
-	// which the Write is the caller's again.
+	// Copied from Write, which the caller may reuse while an abandoned frame is still being
+	// sent.
 	id  rdma.WriteID
 	tag rdma.Tag
 
@@ -49,14 +47,14 @@ type write struct {
 	// Guarded by session.mu.
 	at       cursor
 	begun    bool // a frame was cut
-	cut      bool // all frames were
+	cut      bool // all frames were cut
 	ended    bool // it has completed, or is about to
-	refused  bool // a frame was
+	refused  bool // a frame was refused
 	inFlight int  // frames without an ack
 	landed   []uint64
 }
 
-// Connect starts a session.
+// Connect implements rdma.Provider.
 func (p *Provider) Connect(c rdma.Connection) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -77,9 +75,8 @@ func (p *Provider) Connect(c rdma.Connection) error {
 	return nil
 }
 
-// leaveLocked ends connecting or up: what waits for a socket is woken and ends, and
-// reap does the rest. To close a socket here would wait for the system calls that
-// are executing.
+// interruptLocked wakes the goroutines of a session that has ended. It sets deadlines, because
+// closing a socket would block until its system calls return.
 func (s *session) interruptLocked() {
 	for _, c := range s.conns {
 		if c != nil {
@@ -88,13 +85,13 @@ func (s *session) interruptLocked() {
 	}
 }
 
-// reap waits for the end of the session and completes what is left of it.
+// reap waits until the session has ended, then completes its remaining writes.
 func (s *session) reap() {
 	<-s.Context.Done()
 	s.Running.Wait()
-	for _, c := range s.conns { // nothing attaches any more
+	for _, c := range s.conns { // constant once the session has ended
 		if c != nil {
-			// What the kernel still holds need not arrive: its writes are unknown.
+			// Discard unsent data: its writes complete as Unknown anyway.
 			_ = c.sock.SetLinger(0)
 			_ = c.sock.Close()
 		}
@@ -122,8 +119,7 @@ func (s *session) endLocked(which func(*write) bool) (ended []*write) {
 	return ended
 }
 
-// completeAllLocked completes writes that were marked as ended before they were
-// done: what never left may be posted again, the rest is unknown.
+// completeAllLocked completes the writes that endLocked has interrupted.
 func (s *session) completeAllLocked(ws []*write, why error) {
 	for _, w := range ws {
 		s.completeLocked(w, provider.Interrupted(w.begun), why)
@@ -141,7 +137,7 @@ func (s *session) completeLocked(w *write, o rdma.Outcome, why error) {
 	s.CompleteLocked(w.Write, o, why, arrivals)
 }
 
-// Post gives writes to a session.
+// Post implements rdma.Provider.
 func (p *Provider) Post(id rdma.SessionID, ws []*rdma.Write) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -163,9 +159,8 @@ func (p *Provider) Post(id rdma.SessionID, ws []*rdma.Write) error {
 	return nil
 }
 
-// Quiesce ends every write under a tag. It waits, not here, for system calls that
-// are reading a source; the rest of such a frame is padded by its writer, whenever
-// the peer lets it.
+// Quiesce ends every write of a tag. Quiesced follows when no system call reads their sources.
+// The writer pads a partly sent frame later, as the peer reads it.
 func (p *Provider) Quiesce(tag rdma.Tag) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -175,14 +170,14 @@ func (p *Provider) Quiesce(tag rdma.Tag) {
 	}
 	var parts []part
 	var busy []abandon
-	for _, s := range p.core.Sessions { // writes are unordered, so the order of sessions is nobody's
+	for _, s := range p.core.Sessions {
 		if s.State != provider.Up {
-			continue // reap is about to complete what there is
+			continue // reap completes its writes
 		}
 		s.mu.Lock()
 		s.queue.Drop(tag)
 		var ws []*write
-		if p.core.Tags.InFlight(tag) > 0 { // else it is not worth a look at all writes
+		if p.core.Tags.InFlight(tag) > 0 { // skip the scan in the common case
 			ws = s.endLocked(func(w *write) bool { return w.Tag == tag })
 		}
 		for _, c := range s.conns {
@@ -206,7 +201,7 @@ func (p *Provider) Quiesce(tag rdma.Tag) {
 		return
 	}
 	for _, x := range parts {
-		x.s.Running.Add(1) // its end waits for these completions
+		x.s.Running.Add(1) // reap must wait for these completions
 	}
 	p.core.Running.Go(func() {
 		for _, x := range busy {
@@ -221,13 +216,13 @@ func (p *Provider) Quiesce(tag rdma.Tag) {
 	})
 }
 
-// abandon names a frame whose source may not be read any more.
+// abandon identifies a frame whose source must no longer be read.
 type abandon struct {
 	conn  *conn
 	frame uint64
 }
 
-// now returns when no system call reads the frame's source, and none will.
+// now waits for the current system call, and keeps later ones from reading the frame's source.
 func (a abandon) now() {
 	a.conn.reading.Lock()
 	defer a.conn.reading.Unlock()

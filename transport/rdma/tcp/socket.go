@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// tune sets what a data connection needs. Go has set TCP_NODELAY. Socket buffers
-// are left to the kernel, which sizes them better.
+// tune sets a connection's socket options. Go sets TCP_NODELAY, and the kernel sizes buffers
+// best.
 func tune(c *net.TCPConn, cfg *Config) error {
 	interval, userTimeout := probing(cfg.KeepAlive, cfg.UserTimeout)
 	if err := provider.SetTimeouts(c, cfg.KeepAlive, interval, userTimeout); err != nil {
@@ -24,17 +24,16 @@ func tune(c *net.TCPConn, cfg *Config) error {
 	return raw.Control(func(fd uintptr) {
 		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_RTO_MAX_MS, int(retryMost.Milliseconds())) // since Linux 6.15
 		if same {
-			// What paces for a network loses a third on loopback. Where cubic is not
-			// there, the default stays.
+			// Pacing algorithms lose a third of the rate on loopback. Use cubic if it is
+			// available.
 			_ = unix.SetsockoptString(int(fd), unix.IPPROTO_TCP, unix.TCP_CONGESTION, "cubic")
 		}
 	})
 }
 
-// probing says how soon after a probe of an idle connection the next one leaves, and which user
-// timeout the socket gets. With a user timeout the kernel does not count probes: it ends a connection
-// on which nothing came for so long, and one probe was not answered. So that a lost packet ends no
-// session, all probes fit in the user timeout, which is made longer if they do not.
+// probing returns a socket's keep-alive interval and user timeout. With a user timeout, the
+// kernel ignores the probe count: once the timeout has passed, one unanswered probe closes the
+// connection. So all probes must fit within the timeout, which is extended if necessary.
 func probing(idle, userTimeout time.Duration) (interval, timeout time.Duration) {
 	idle = (idle + keepAliveLeast - 1).Truncate(keepAliveLeast) // as Go rounds it for the kernel
 	interval = min(idle, (userTimeout-idle)/provider.KeepAliveProbes).Truncate(keepAliveLeast)
@@ -42,7 +41,7 @@ func probing(idle, userTimeout time.Duration) (interval, timeout time.Duration) 
 	return interval, max(userTimeout, idle+provider.KeepAliveProbes*interval)
 }
 
-// sameHost answers whether a connection stays on this machine.
+// sameHost reports whether both ends of a connection are on this machine.
 func sameHost(c *net.TCPConn) bool {
 	local, ok := c.LocalAddr().(*net.TCPAddr)
 	remote, ok2 := c.RemoteAddr().(*net.TCPAddr)

@@ -9,8 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A connection over a network that was cut goes on within a second after it is whole again,
-// where the kernel can be told so.
+// The retransmission timeout is capped at one second, if the kernel supports that.
 func TestALostPacketIsSentAgainEverySecond(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -45,7 +44,8 @@ func TestALostPacketIsSentAgainEverySecond(t *testing.T) {
 	}
 }
 
-// A lost probe ends no session that is idle: all probes fit in the user timeout.
+// All keep-alive probes fit in the user timeout, so one lost probe does not close an idle
+// connection.
 func TestProbesFitInTheUserTimeout(t *testing.T) {
 	const second = time.Second
 	for _, c := range []struct{ idle, user, interval, timeout time.Duration }{
@@ -63,7 +63,8 @@ func TestProbesFitInTheUserTimeout(t *testing.T) {
 	}
 }
 
-// The kernel takes what the settings allow, and what it does not take is refused at the start.
+// The kernel accepts every valid setting, and values that it would not accept are rejected at
+// the start.
 func TestTheLongestKeepAlive(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

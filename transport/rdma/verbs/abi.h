@@ -1,4 +1,4 @@
-// What of libibverbs is used, declared anew, so that the build needs no headers of it.
+// The parts of libibverbs that this package uses, declared here so that the build needs no headers.
 // Layouts are those of its ABI version IBVERBS_1.1. TestABI compares them with the
 // headers where a machine has them.
 #pragma once
@@ -73,7 +73,7 @@ struct kv_port_attr { // struct ibv_port_attr; the library fills it up to phys_s
 	uint16_t port_cap_flags2;
 };
 
-// What is the library's alone.
+// Opaque types.
 struct kv_context;
 struct kv_device;
 struct kv_pd;
@@ -183,7 +183,7 @@ struct kv_wc { // struct ibv_wc
 	uint8_t dlid_path_bits;
 };
 
-struct kv_context { // the head of struct ibv_context; names of what is not used are left out
+struct kv_context { // the head of struct ibv_context; unused fields are padding
 	struct kv_device *device;
 	void *ops_before_poll_cq[11];
 	int (*poll_cq)(struct kv_cq *, int, struct kv_wc *);

@@ -9,9 +9,9 @@ import (
 	"kvferry/transport/rdma/verbs/control"
 )
 
-// card is a port that this side uses, open.
+// card is an open port of a local RDMA device.
 type card struct {
-	// Fixed by Listen.
+	// Constant after Listen.
 	provider *Provider
 	index    int
 	device   string
@@ -19,18 +19,18 @@ type card struct {
 	nic      nic
 	limits   Limits
 	ethernet bool
-	gone     chan struct{} // closed when nothing listens to its events any more
+	gone     chan struct{} // closed when listen returns
 	flusher  flusher       // has its own lock, which is taken before provider.mu
 
 	// Guarded by provider.mu.
 	choice Choice
-	down   string // why it carries nothing now; "" when it does
-	dead   bool   // for good: the device has failed
+	down   string // why the port is unusable; "" if it is usable
+	dead   bool   // the device has failed permanently
 }
 
 func (c *card) name() string { return fmt.Sprintf("%s:%d", c.device, c.port) }
 
-// openCards opens the ports that Choose takes.
+// openCards opens the ports that Choose selects.
 func (p *Provider) openCards() error {
 	devices, err := Devices(p.config.Sysfs)
 	if err != nil {
@@ -85,7 +85,7 @@ func (p *Provider) rails() (rails []*control.Rail) {
 	return rails
 }
 
-// listen takes what the device tells, until it is closed.
+// listen handles the device's events until the device is closed.
 func (c *card) listen() {
 	defer close(c.gone)
 	for {
@@ -98,8 +98,7 @@ func (c *card) listen() {
 	}
 }
 
-// unheard: nothing is heard of the device any more. That is as it should be when it is
-// being closed.
+// onEventError logs that device events can no longer be read, unless the provider is closing.
 func (c *card) onEventError(err error) {
 	p := c.provider
 	p.mu.Lock()
@@ -109,8 +108,8 @@ func (c *card) onEventError(err error) {
 	}
 }
 
-// on acts on an event of the device. Of a queue that has failed, a device or a port no
-// completion may ever come: what is outstanding there ends by this.
+// on handles a device event. It aborts the affected stripes, because a failed queue pair, port
+// or device may never complete their requests.
 func (c *card) on(ev deviceEvent) {
 	why := fmt.Errorf("verbs: %s: %s", c.name(), ev.text)
 	ours := ev.port == 0 || ev.port == c.port
@@ -134,7 +133,7 @@ func (c *card) on(ev deviceEvent) {
 	case ev.kind == eventPort && ours && lost != nil:
 		if c.down == lost.Error() {
 			c.recheckLaterLocked(ev)
-			return // it was told
+			return // already logged
 		}
 		c.down = lost.Error()
 		c.recheckLaterLocked(ev)
@@ -154,8 +153,8 @@ func (c *card) on(ev deviceEvent) {
 	}
 }
 
-// lookLaterLocked looks at a port again that an event calls active and the kernel's files
-// do not, yet: another event may not come.
+// recheckLaterLocked handles a port event again later. sysfs can lag behind the event, and no
+// second event may come.
 func (c *card) recheckLaterLocked(ev deviceEvent) {
 	p := c.provider
 	if p.core.Closed {
@@ -170,7 +169,7 @@ func (c *card) recheckLaterLocked(ev deviceEvent) {
 	})
 }
 
-// look chooses the address of the port anew.
+// check reads sysfs and chooses the port's address again.
 func (c *card) check() (*Choice, error) {
 	devices, err := Devices(c.provider.config.Sysfs)
 	if err != nil {
@@ -189,9 +188,9 @@ func (c *card) check() (*Choice, error) {
 	return &chosen[0], nil
 }
 
-// strikeLocked loses the stripes of a card that are such.
+// abortLocked aborts the card's stripes that match.
 func (c *card) abortLocked(why error, match func(*stripe) bool) {
-	for _, s := range c.provider.core.Sessions { // each loses its own
+	for _, s := range c.provider.core.Sessions {
 		for _, st := range s.stripes {
 			if st.card == c && match(st) {
 				st.abortLocked(why)
@@ -200,7 +199,7 @@ func (c *card) abortLocked(why error, match func(*stripe) bool) {
 	}
 }
 
-// nearest is the cards that are nearest to memory, as a set.
+// nearest returns the bit set of the cards nearest to m.
 func (p *Provider) nearest(m *rdma.Memory) (uint64, error) {
 	n := m.Near()
 	set := uint64(0)
@@ -251,5 +250,5 @@ func (p *Provider) cardsNamed(name string) (set uint64) {
 	return set
 }
 
-// allCards is the set of all.
+// allCards returns the bit set of all cards.
 func (p *Provider) allCards() uint64 { return 1<<len(p.cards) - 1 }

@@ -17,8 +17,8 @@ import (
 	"kvferry/transport/rdma/verbs/control"
 )
 
-// channel carries the messages of a session. Its end is the session's: the kernel of a
-// peer that dies closes it at once, long before a device gives up.
+// channel is a session's TCP control connection. The session ends with it: the kernel closes a
+// dead peer's socket long before the RDMA device would time out.
 type channel struct {
 	sock *net.TCPConn
 	read sealer
@@ -27,7 +27,7 @@ type channel struct {
 	write  sealer
 	queue  [][]byte // whole messages, oldest first
 	queued int      // bytes
-	failed error    // it takes nothing more
+	failed error    // once set, send fails
 	wake   chan struct{}
 }
 
@@ -39,7 +39,7 @@ func newChannel(sock *net.TCPConn, g rdma.Generation, dial bool) *channel {
 
 var errSlowPeer = errors.New("the peer does not read its messages")
 
-// tell queues a message. It never waits; an error is the end of the session.
+// send queues a message without blocking. After an error, the caller must end the session.
 func (c *channel) send(f *control.Frame) error {
 	m, err := proto.Marshal(f)
 	if err != nil {
@@ -67,8 +67,7 @@ func (c *channel) send(f *control.Frame) error {
 	return nil
 }
 
-// run writes what is queued, until ctx is done and all that was queued then is written
-// or the socket fails.
+// run writes queued messages until the socket fails, or ctx is done and the queue is empty.
 func (c *channel) run(ctx context.Context) error {
 	for {
 		c.mu.Lock()
@@ -94,7 +93,6 @@ func (c *channel) run(ctx context.Context) error {
 	}
 }
 
-// next reads a message.
 func (c *channel) next() (*control.Frame, error) {
 	var head [headBytes]byte
 	if _, err := io.ReadFull(c.sock, head[:]); err != nil {
@@ -118,7 +116,6 @@ func (c *channel) next() (*control.Frame, error) {
 	return f, nil
 }
 
-// tune prepares a socket.
 func tune(sock *net.TCPConn) error {
 	return provider.SetTimeouts(sock, keepAlive, keepAliveInterval, userTimeoutDefault)
 }

@@ -18,7 +18,7 @@ import (
 	"kvferry/transport/rdma/verbs/control"
 )
 
-// sockets is the two ends of a connection of this host.
+// sockets returns both ends of a loopback connection.
 func sockets(t *testing.T) (a, b *net.TCPConn) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -51,8 +51,7 @@ func credits(n uint64) *control.Frame {
 	return &control.Frame{Body: &control.Frame_Credits{Credits: &control.Credits{Stripe: 1, Posted: n}}}
 }
 
-// Both ends tell at once, and read what the other told, in order. What was told before
-// the end of run is written.
+// Messages arrive in order while both ends send. run writes everything queued before it ends.
 func TestChannelCarriesMessagesInOrder(t *testing.T) {
 	const messages = 2000
 	a, b := sockets(t)
@@ -108,7 +107,7 @@ func TestChannelCarriesMessagesInOrder(t *testing.T) {
 	}
 }
 
-// written is the bytes of messages, one by one, as one side of a generation writes them.
+// written returns each message as one side of a generation encodes it.
 func written(t *testing.T, dial bool, fs ...*control.Frame) [][]byte {
 	t.Helper()
 	c := newChannel(nil, helloOf, dial)
@@ -120,7 +119,7 @@ func written(t *testing.T, dial bool, fs ...*control.Frame) [][]byte {
 	return c.queue
 }
 
-// Whoever is between the two nodes can only end the session.
+// Tampering with the channel can only end the session.
 func TestChannelRefusesWhatIsNotThePeers(t *testing.T) {
 	changed := func(b []byte, at int) []byte {
 		b = bytes.Clone(b)
@@ -136,7 +135,7 @@ func TestChannelRefusesWhatIsNotThePeers(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		raw  [][]byte
-		good int // messages before
+		good int // valid messages before the error
 		want string
 	}{
 		{"nothing is changed", dialer, 3, "EOF"},
@@ -177,7 +176,7 @@ func TestChannelRefusesWhatIsNotThePeers(t *testing.T) {
 	}
 }
 
-// A message with the right sum that is none is refused, too.
+// An undecodable message is rejected even if its HMAC is valid.
 func TestChannelRefusesWhatIsNoMessage(t *testing.T) {
 	a, b := sockets(t)
 	seal, _ := sealers(helloOf, true)
@@ -192,7 +191,7 @@ func TestChannelRefusesWhatIsNoMessage(t *testing.T) {
 	}
 }
 
-// tell never waits: a peer that does not read is given up, for good.
+// send never blocks. It fails permanently if the peer does not read.
 func TestChannelOfASlowPeer(t *testing.T) {
 	c := newChannel(nil, helloOf, true)
 	large := &control.Frame{Body: &control.Frame_Bye{Bye: &control.Bye{Reason: strings.Repeat("x", 1<<20-16)}}}
@@ -221,7 +220,7 @@ func TestChannelRefusesToTellTooMuch(t *testing.T) {
 	}
 }
 
-// What was queued when its context is done is written; then run ends.
+// run flushes the queue before it returns.
 func TestChannelWritesItsLastWords(t *testing.T) {
 	a, b := sockets(t)
 	c := newChannel(a, helloOf, true)
@@ -248,7 +247,7 @@ func TestChannelWritesItsLastWords(t *testing.T) {
 			t.Fatalf("message %d: got %v, error %v", n, f, err)
 		}
 	}
-	if err := newChannel(a, helloOf, true).run(ctx); err != nil { // nothing waits
+	if err := newChannel(a, helloOf, true).run(ctx); err != nil { // the queue is empty
 		t.Error(err)
 	}
 	c = newChannel(a, helloOf, true)
@@ -260,7 +259,7 @@ func TestChannelWritesItsLastWords(t *testing.T) {
 	}
 }
 
-// What is queued at the moment at which the context is done is written, too.
+// A message queued just as the context ends is written too.
 func TestChannelLosesNoLastWord(t *testing.T) {
 	a, b := sockets(t)
 	read := newChannel(b, helloOf, false)
@@ -271,7 +270,7 @@ func TestChannelLosesNoLastWord(t *testing.T) {
 			t.Fatalf("message %d: got %v, error %v", n, f, err)
 		}
 	}
-	words := newChannel(nil, helloOf, true) // they are sealed in order, whoever queues them
+	words := newChannel(nil, helloOf, true) // a second channel produces the same sequence of HMACs
 	for n := uint64(0); n < 200; n += 2 {
 		ctx, cancel := context.WithCancel(t.Context())
 		ended := make(chan error)
@@ -281,7 +280,7 @@ func TestChannelLosesNoLastWord(t *testing.T) {
 			t.Fatal(err)
 		}
 		expect(n)
-		c.mu.Lock() // run waits, or is about to; it looks whether something is left
+		c.mu.Lock() // blocks run's check of the queue
 		cancel()
 		c.queue, c.write = append(c.queue, words.queue[n+1]), words.write
 		c.mu.Unlock()
@@ -292,8 +291,8 @@ func TestChannelLosesNoLastWord(t *testing.T) {
 	}
 }
 
-// A lost probe ends no channel that is idle: all probes fit in the user timeout, by which the
-// kernel ends a connection that is probed.
+// All keep-alive probes fit in the user timeout, so one lost probe does not close an idle
+// connection.
 func TestProbesFitInTheUserTimeout(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

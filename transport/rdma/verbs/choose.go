@@ -9,17 +9,17 @@ import (
 	"strings"
 )
 
-// Pick names a port, and perhaps a GID, by hand: it wins over every choice.
+// Pick names a port and optionally a GID, overriding the automatic choice.
 type Pick struct {
 	Device string
-	Port   int // 0: each that is active
-	GID    int // index; -1: chosen
+	Port   int // 0 means all active ports
+	GID    int // index; -1 chooses automatically
 }
 
-// maxGID is the last entry of a table that a queue pair can name: it has 8 bits for it.
+// maxGID is the largest GID index, because a queue pair stores it in 8 bits.
 const maxGID = 255
 
-// ParsePick reads DEVICE, DEVICE:PORT or DEVICE:PORT/GID: mlx5_0, mlx5_0:1, mlx5_0:1/3.
+// ParsePick parses DEVICE, DEVICE:PORT or DEVICE:PORT/GID, such as mlx5_0:1/3.
 func ParsePick(s string) (Pick, error) {
 	p := Pick{GID: -1}
 	wrong := func(what string) (Pick, error) {
@@ -47,28 +47,27 @@ func ParsePick(s string) (Pick, error) {
 	return p, nil
 }
 
-// Choice is a port that is used, with the address that it uses.
+// Choice is a selected port with its address.
 type Choice struct {
 	Device *Device
 	Port   *Port
 	GID    GID
-	Why    string // for people
+	Why    string // human-readable reason
 }
 
-// Name is the port as ParsePick reads it.
+// Name returns DEVICE:PORT.
 func (c Choice) Name() string { return fmt.Sprintf("%s:%d", c.Device.Name, c.Port.Number) }
 
-// Pass is a port that is not used, and why.
+// Pass is a port that was not selected, with the reason.
 type Pass struct {
 	Name string
 	Why  string
 }
 
-// Choose says which ports of a host are used: those that picks name, in their order;
-// without picks, all that are active, of the fastest rate that is there: a slow port
-// for management beside fast ones would take a stripe and hold up the others. Virtual
-// functions are not used beside the physical one that is their card. An error
-// is a pick that cannot be had; without picks there is none, and perhaps no choice.
+// Choose selects the ports to use. With picks, it returns those in order, or an error if one is
+// unusable. Without picks it never fails, but may select nothing. It then takes the active
+// ports with the highest rate, because a stripe on a slow management port would delay the
+// others. It skips a virtual function if its physical function is selected.
 func Choose(devices []Device, picks []Pick) (chosen []Choice, passed []Pass, err error) {
 	if len(picks) > 0 {
 		return choosePicks(devices, picks)
@@ -163,7 +162,7 @@ func listed(devices []Device) string {
 	return "are " + joined(devices, func(d Device) string { return d.Name })
 }
 
-// choosePort says which address a port uses, or why it cannot be used.
+// choosePort chooses a port's address, or returns why the port is unusable.
 func choosePort(d *Device, p *Port, index int) (Choice, error) {
 	c := Choice{Device: d, Port: p}
 	switch {
@@ -179,11 +178,14 @@ func choosePort(d *Device, p *Port, index int) (Choice, error) {
 	return c, err
 }
 
-// ChooseGID says which entry of a port's table is used: the one at index, or with -1 the
-// best. On InfiniBand that is the first. On RoCE, in this order: one whose interface is
-// up and here, not in another network namespace; v2, which is routed; not of a container
-// or a bridge, whose addresses other hosts cannot reach; IPv4, then IPv6, then link-local;
-// the lowest index.
+// ChooseGID returns the port's GID at index, or the best one if index is -1, with an
+// explanation. On InfiniBand the best is the first. On RoCE it prefers, in this order:
+//
+//  1. an interface that is up, then one in this network namespace;
+//  2. RoCE v2, which is routable;
+//  3. no container or bridge interface, which other hosts cannot reach;
+//  4. IPv4, then IPv6, then link-local;
+//  5. the lowest index.
 func ChooseGID(p *Port, index int) (GID, string, error) {
 	if len(p.GIDs) == 0 {
 		return GID{}, "", errors.New("its GID table is empty: on RoCE, give its network interface an address")
@@ -216,7 +218,7 @@ func ChooseGID(p *Port, index int) (GID, string, error) {
 	return best, fmt.Sprintf("GID %d, the best of %d: %s", best.Index, len(p.GIDs), describe(best)), nil
 }
 
-// first orders what is true before what is not.
+// first sorts true before false.
 func first(a, b bool) int {
 	switch {
 	case a == b:
@@ -227,7 +229,7 @@ func first(a, b bool) int {
 	return 1
 }
 
-// virtualPrefixes begin the names of interfaces whose addresses stay on the host.
+// virtualPrefixes match the names of interfaces that other hosts cannot reach.
 var virtualPrefixes = []string{"docker", "br-", "virbr", "cni", "cali", "flannel", "cilium", "lxc", "veth", "tunl", "lo"}
 
 func virtual(netdev string) bool {
@@ -259,15 +261,15 @@ func joined[T any](items []T, name func(T) string) string {
 	return strings.Join(names, ", ")
 }
 
-// Place is where an engine's memory is, such as a GPU.
+// Place is the location of an engine's memory, such as a GPU.
 type Place struct {
-	Path string // as Device.Path; "" for memory of the host
-	NUMA int    // node; -1: not known
+	Path string // like Device.Path; "" for host memory
+	NUMA int    // NUMA node; -1 if unknown
 }
 
-// Near is the choices that are as near as any to a place, in their order, and why:
-// those that share most of the way from the root complex; without such a way, those of
-// the NUMA node; else all.
+// Near returns the choices nearest to p, in their order, with an explanation. Nearest are those
+// that share the longest PCIe path with p; failing that, those on its NUMA node; failing that,
+// all.
 func Near(choices []Choice, p Place) ([]Choice, string) {
 	shared := make([]int, len(choices))
 	most := 0
@@ -295,7 +297,7 @@ func Near(choices []Choice, p Place) ([]Choice, string) {
 	return choices, "none is known to be nearer"
 }
 
-// sharedPath is how many steps from the root complex two devices have in common.
+// sharedPath returns the number of leading elements that two PCIe paths share.
 func sharedPath(a, b string) int {
 	if a == "" || b == "" {
 		return 0

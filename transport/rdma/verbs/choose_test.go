@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// The tables of the drivers that are out there.
+// The cases are GID tables of real drivers.
 func TestChooseGIDOfEachDriver(t *testing.T) {
 	for _, c := range []struct {
 		name string
@@ -96,8 +96,8 @@ func TestChooseTheFastPortsThatAreActive(t *testing.T) {
 	}
 }
 
-// An explicit choice wins, in its order, and one that cannot be had is an error that
-// says what there is.
+// Picks override the automatic choice and keep their order. An unusable pick gives an error
+// that lists the alternatives.
 func TestPicksWin(t *testing.T) {
 	x := twoSockets(t)
 	devices := x.devices()
@@ -178,7 +178,7 @@ func TestNear(t *testing.T) {
 	}
 }
 
-// A device may have no ports, and one that another pick passed over is not its reason.
+// A device without ports gets its own error, not the reason from another pick.
 func TestPickOfADeviceWithoutPorts(t *testing.T) {
 	x := newTree(t)
 	x.device("a", "mlx5_core", "pci0000:00/0000:00:02.0", 0)
@@ -189,7 +189,7 @@ func TestPickOfADeviceWithoutPorts(t *testing.T) {
 	}
 }
 
-// iWARP says Ethernet as RoCE does; what it is is in node_type.
+// iWARP and RoCE both report Ethernet. Only node_type distinguishes them.
 func TestIWARPIsPassedOver(t *testing.T) {
 	x := newTree(t)
 	x.net("eth0", "up")
@@ -204,7 +204,7 @@ func TestIWARPIsPassedOver(t *testing.T) {
 	}
 }
 
-// A card's virtual functions share its link; in a guest that has nothing else, they are used.
+// Virtual functions are used only if their physical function is not, as in a virtual machine.
 func TestVirtualFunctionsBesideTheirCard(t *testing.T) {
 	x := newTree(t)
 	x.net("eth0", "up")

@@ -8,105 +8,102 @@ import (
 	"kvferry/internal/provider"
 )
 
-// Config is one provider. Bind is required; the zero value of everything else is
-// ready to use.
+// Config configures a provider. Only Bind is required.
 type Config struct {
-	// Bind is the host:port at which peers reach the channel of a session, by TCP. It
-	// carries queue pair numbers and grants, no payload. Port 0 takes a free one.
+	// Bind is the TCP host:port for control channels, which carry queue pair numbers and grants
+	// but no payload. Port 0 picks a free port.
 	Bind string
 
-	// AdvertiseHost is the host that peers dial. "" means the host of Bind, which is
-	// then not a wildcard.
+	// AdvertiseHost is the host that peers dial. It defaults to Bind's, unless that is a
+	// wildcard.
 	AdvertiseHost string
 
-	// AdvertisePort is the port that peers dial, where address translation gives it another
-	// number. 0 means the one that is listened on.
+	// AdvertisePort is the port that peers dial, for use behind NAT. 0 means the listening
+	// port.
 	AdvertisePort int
 
-	// Devices are the ports to use, in this order. Empty: those that Choose takes.
+	// Devices lists the ports to use, in order. If it is empty, Choose selects them.
 	Devices []Pick
 
-	// QueuePairs is how many stripes a pair of ports has, 1 to 16. 0 means 2. The side
-	// that dials decides.
+	// QueuePairs is the number of stripes per pair of ports, 1 to 16. The dialer's value
+	// applies. 0 means 2.
 	QueuePairs int
 
-	// ChunkBytes is how much one arrival tells of at most, 4 KiB to 1 GiB. 0 means
-	// 4 MiB.
+	// ChunkBytes is the most payload per arrival, 4 KiB to 1 GiB. 0 means 4 MiB.
 	ChunkBytes int
 
-	// RegionBytes is the most that one registration covers, 4 KiB or more; the device's
-	// own limit holds, too. 0 means 2 GiB.
+	// RegionBytes is the largest single registration, at least 4 KiB. The device's own limit
+	// applies too. 0 means 2 GiB.
 	RegionBytes uint64
 
-	// TrafficClass is that of the packets of RoCE, 0 to 255: the DSCP times 4. It
-	// chooses the lossless class where the network has one.
+	// TrafficClass marks RoCE packets, for example to select a lossless class: DSCP times 4, 0
+	// to 255.
 	TrafficClass int
 
-	// ServiceLevel is that of the packets, 0 to 15 on InfiniBand, 0 to 7 on RoCE.
+	// ServiceLevel is the packets' service level: 0 to 15 on InfiniBand, 0 to 7 on RoCE.
 	ServiceLevel int
 
-	// Timeout is when a packet without an answer is sent again: 4.096 us << Timeout, 1
-	// to 20. 0 means 14, 67 ms.
+	// Timeout, 1 to 20, sets the retransmission timeout to 4.096 us << Timeout. 0 means 14, or
+	// 67 ms.
 	Timeout int
 
-	// Retries is how often, 1 to 6. 0 means 6. 7 means retry forever on some devices.
+	// Retries is the number of retransmissions, 1 to 6; some devices treat 7 as infinite. 0
+	// means 6.
 	Retries int
 
-	// StrictOrdering registers memory without relaxed ordering, which some hosts need
-	// to reach the rate of the link. Arrivals are right with either.
+	// StrictOrdering disables PCIe relaxed ordering. Arrivals are correct either way, but some
+	// hosts reach the link rate only with relaxed ordering.
 	StrictOrdering bool
 
-	// WindowWrites is how many writes a session accepts before ErrFull. 0 means 256.
+	// WindowWrites is how many incomplete writes a session accepts. 0 means 256.
 	WindowWrites int
 
-	// StallTimeout is how long the chain that is next to complete may take, whatever the
-	// device says. 0 means 6s, or what Timeout and Retries may take if that is longer.
+	// StallTimeout aborts a stripe whose oldest chunk does not complete in time, even if the
+	// device reports no error. 0 means 6s, or longer if Timeout and Retries need it.
 	StallTimeout time.Duration
 
-	// GoneTimeout is how long the peer may take to destroy its end of a stripe that was
-	// lost, and this side's device to tell of what the peer says has landed. 0 means 3s.
+	// GoneTimeout bounds two waits: for the peer to destroy its end of a lost stripe, and for
+	// the local device to report arrivals that the peer says have landed. 0 means 3s.
 	GoneTimeout time.Duration
 
-	// DestroyTimeout is how long a fence waits for the device to destroy a queue pair.
-	// 0 means 5s.
+	// DestroyTimeout is how long a fence waits for queue pairs to be destroyed. 0 means 5s.
 	DestroyTimeout time.Duration
 
-	// DialTimeout is how long the channel may take to be made. 0 means 5s.
+	// DialTimeout bounds the time to open a TCP connection. 0 means 5s.
 	DialTimeout time.Duration
 
-	// HandshakeTimeout is how long one side waits for the other's Connect, and for the
-	// queue pairs. 0 means 10s.
+	// HandshakeTimeout bounds the wait for the peer's Connect and its queue pairs. 0 means 10s.
 	HandshakeTimeout time.Duration
 
-	// Sysfs is where the kernel tells of devices. "" means /sys.
+	// Sysfs is the mount point of sysfs. "" means /sys.
 	Sysfs string
 
-	// Log is told what was chosen and what was lost; nil: nobody is.
+	// Log, if set, receives messages about chosen ports and lost stripes.
 	Log func(level Level, text string)
 
 	fabric fabric        // nil: libibverbs
-	drain  time.Duration // drainTimeout, but in tests
+	drain  time.Duration // overrides drainTimeout in tests
 }
 
-// Level is how much a message matters.
+// Level is the severity of a log message.
 type Level uint8
 
 const (
-	// Debug is what was not chosen, and why.
+	// Debug explains why a port was not chosen.
 	Debug Level = iota
-	// Info is what an operator wants to have seen once.
+	// Info reports the ports in use and restored stripes.
 	Info
-	// Warn is what makes it slower than it could be.
+	// Warn reports failures and reduced performance.
 	Warn
 )
 
-// Check says which setting cannot be. Bind may be missing.
+// Check returns an error for the first invalid setting. Bind may be empty.
 func (c Config) Check() error {
 	c.Bind = cmp.Or(c.Bind, "127.0.0.1:0")
 	return c.resolve()
 }
 
-// retriesTake is how long a packet without an answer is sent again, by the formula.
+// retriesTake returns the nominal time until the device gives up on a packet.
 func (c *Config) retriesTake() time.Duration {
 	return retryUnit << c.Timeout * time.Duration(c.Retries+1)
 }

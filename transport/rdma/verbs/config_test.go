@@ -23,7 +23,7 @@ func TestConfigOfABindAlone(t *testing.T) {
 	}
 }
 
-// The deadline of this side outlasts the retries of the device, unless it is set.
+// The default stall timeout outlasts the device's retries.
 func TestStallTimeoutOutlastsRetries(t *testing.T) {
 	for _, c := range []struct {
 		timeout, retries int
@@ -43,7 +43,7 @@ func TestStallTimeoutOutlastsRetries(t *testing.T) {
 	}
 }
 
-// The limits themselves are taken as they are.
+// Boundary values are accepted unchanged.
 func TestConfigAtItsLimits(t *testing.T) {
 	for _, want := range []Config{
 		{

@@ -11,8 +11,7 @@ import (
 	"kvferry/transport/rdma/rdmatest"
 )
 
-// TestSoftRoCEContract is the contract of every provider, between two devices in
-// software.
+// TestSoftRoCEContract runs the conformance suite between two soft-RoCE devices.
 func TestSoftRoCEContract(t *testing.T) {
 	if os.Getenv("KVFERRY_SOFTROCE") == "" {
 		t.Skip("this is not the guest of tests/softroce/run")

@@ -5,24 +5,24 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// chain is requests in the making: for one stripe, in memory that is used again.
+// chain is a stripe's reusable buffer for the work requests of one chunk.
 type chain struct {
 	rows   []row
 	pieces []piece
 }
 
-// bounds is what a stripe takes at once.
+// bounds holds the limits of one chain.
 type bounds struct {
-	card, rail int    // of this side and of the peer
-	rows       int    // requests
-	pieces     int    // of a request
-	request    uint64 // bytes of a request
+	card, rail int    // the local card and the peer's rail
+	rows       int    // requests per chain
+	pieces     int    // pieces per request
+	request    uint64 // bytes per request
 	bytes      uint64
 }
 
-// cut makes requests of the copies from the cursor on, at most b allows, and returns
-// their bytes. Rows that follow each other at the target are one request as long as
-// its pieces last; what crosses the end of a registration is cut there.
+// cut fills the chain from the cursor on, within b, and returns the payload size. Rows that are
+// adjacent in the target share a request while it has room for pieces. A row is split where it
+// crosses from one registration to the next.
 func (c *chain) cut(copies []rdma.Copy, sources []*region, targets []*remoteRegion, at *provider.Cursor, b bounds) (total uint64) {
 	c.rows, c.pieces = c.rows[:0], c.pieces[:0]
 	last := uint64(0) // bytes of the last request
@@ -47,8 +47,8 @@ func (c *chain) cut(copies []rdma.Copy, sources []*region, targets []*remoteRegi
 	return total
 }
 
-// gather adds memory to the last request, if it has room. The pieces of a request are
-// the last ones of the chain, so they stay together.
+// gather adds source memory to request k, the last one, or reports false if it is full. That
+// request's pieces are at the end of c.pieces, so appending keeps them contiguous.
 func (c *chain) gather(k int, from, n uint64, lkey uint32, most int) bool {
 	r := &c.rows[k]
 	p := &r.pieces[len(r.pieces)-1]

@@ -11,8 +11,7 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// space is memory of one side: regions, one after another or with gaps, of which each
-// card knows every registration by a key of its own.
+// space is one side's memory. Each card has its own key for each registration.
 type space struct {
 	base  uint64 // address of bytes[0]
 	bytes []byte
@@ -44,7 +43,7 @@ func (s *space) add(gap, n, piece uint64) (addr uint64, keys [][]uint32) {
 	return addr, keys
 }
 
-// of is the bytes at an address, which all lie in the registration of the key.
+// of returns the bytes at an address, which must lie within the key's registration.
 func (s *space) of(card int, key uint32, addr, n uint64) ([]byte, error) {
 	r, ok := s.byKey[card][key]
 	if !ok || n == 0 || addr < r[0] || addr+n > r[1] {
@@ -53,14 +52,14 @@ func (s *space) of(card int, key uint32, addr, n uint64) ([]byte, error) {
 	return s.bytes[addr-s.base:][:n], nil
 }
 
-// fixedKey is a registration that nobody made.
+// fixedKey is a fake registration.
 type fixedKey uint32
 
 func (k fixedKey) keys() (local, remote uint32) { return uint32(k), ^uint32(k) }
 func (k fixedKey) deregister() error            { return nil }
 
-// cutWorld is copies between two spaces.
-type cutWorld struct {
+// cutFixture is a set of copies between two spaces.
+type cutFixture struct {
 	from, to *space
 	copies   []rdma.Copy
 	sources  []*region
@@ -74,9 +73,9 @@ func drawCutPlace(t *rapid.T, bytes uint64) rdma.Place {
 	return rdma.Place{Offset: rapid.Uint64Range(0, 50).Draw(t, "offset"), Stride: [2]uint64{3 * stride(), stride()}, UnitStride: 9 * stride()}
 }
 
-func drawCutWorld(t *rapid.T) *cutWorld {
+func drawCutFixture(t *rapid.T) *cutFixture {
 	cards, rails := rapid.IntRange(1, 3).Draw(t, "cards"), rapid.IntRange(1, 3).Draw(t, "rails")
-	w := &cutWorld{from: newSpace(1<<40, cards), to: newSpace(1<<63, rails)}
+	w := &cutFixture{from: newSpace(1<<40, cards), to: newSpace(1<<63, rails)}
 	for range rapid.IntRange(1, 3).Draw(t, "copies") {
 		c := rdma.Copy{
 			Bytes: rapid.SampledFrom([]uint64{1, 3, 16, 61, 200}).Draw(t, "bytes"),
@@ -121,8 +120,8 @@ func drawCutWorld(t *rapid.T) *cutWorld {
 	return w
 }
 
-// obvious does the copies row by row, as the doc of rdma.Copy says.
-func (w *cutWorld) obvious() (target []byte) {
+// obvious is the row-by-row reference for the copies.
+func (w *cutFixture) obvious() (target []byte) {
 	target = make([]byte, len(w.to.bytes))
 	for k := range w.copies {
 		c := &w.copies[k]
@@ -144,15 +143,15 @@ func (w *cutWorld) obvious() (target []byte) {
 	return target
 }
 
-func (w *cutWorld) bytes() (n uint64) {
+func (w *cutFixture) bytes() (n uint64) {
 	for i := range w.copies {
 		n += w.copies[i].Rows() * w.copies[i].Bytes
 	}
 	return n
 }
 
-// perform does what a device does with a chain, and says what is wrong with it.
-func (w *cutWorld) perform(rows []row, b bounds, total uint64) error {
+// perform validates a chain and executes it as a device would.
+func (w *cutFixture) perform(rows []row, b bounds, total uint64) error {
 	if len(rows) > b.rows {
 		return fmt.Errorf("%d rows, want at most %d", len(rows), b.rows)
 	}
@@ -201,11 +200,11 @@ func rowBytes(r row) (n uint64) {
 	return n
 }
 
-// Whatever a stripe allows, cutting and performing what was cut does what copying row by
-// row does, a registration is never left, and a cursor that was kept begins there again.
+// For any bounds, the chains equal a row-by-row copy, no request crosses a registration, and a
+// saved cursor resumes at the same place.
 func TestCutIsTheObviousCopy(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		w := drawCutWorld(t)
+		w := drawCutFixture(t)
 		want := w.obvious()
 		bound := func(most uint64) bounds {
 			return bounds{
@@ -215,7 +214,7 @@ func TestCutIsTheObviousCopy(t *testing.T) {
 				bytes:   min(most, rapid.SampledFrom([]uint64{1, 17, 128, 1000, 1 << 20}).Draw(t, "chunk")),
 			}
 		}
-		// A chunk is cut, a record is put behind it, and both are performed.
+		// Cut a chunk, append a record, and execute both.
 		chunk := func(c *chain, at *provider.Cursor, b bounds, left uint64) uint64 {
 			n := c.cut(w.copies, w.sources, w.targets, at, b)
 			if n == 0 || n < min(b.bytes, left) && len(c.rows) < b.rows {

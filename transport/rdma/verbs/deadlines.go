@@ -8,8 +8,7 @@ import (
 	"kvferry/internal/provider"
 )
 
-// watch looks at deadlines: of chains, of ends that the peer is to destroy, and of
-// stripes that are to be offered again.
+// watch periodically enforces the session's deadlines and offers lost stripes again.
 func (s *session) watch() {
 	t := time.NewTicker(watchEvery)
 	defer t.Stop()
@@ -32,7 +31,7 @@ func (s *session) check(now time.Time) {
 		return
 	}
 	s.offering = true
-	s.Running.Go(func() { // a device that hangs holds up no deadline
+	s.Running.Go(func() { // so that a hung device cannot delay the deadline checks
 		for _, i := range offers {
 			s.offer(i)
 		}
@@ -42,7 +41,7 @@ func (s *session) check(now time.Time) {
 	})
 }
 
-// overdueLocked loses stripes, or the session, of which a deadline is over.
+// overdueLocked aborts the stripes, or ends the session, whose deadline has passed.
 func (s *session) overdueLocked(now time.Time) {
 	cfg := &s.provider.config
 	for _, st := range s.stripes {
@@ -51,23 +50,23 @@ func (s *session) overdueLocked(now time.Time) {
 			s.FailLocked(fmt.Errorf("verbs: %s: a failed queue pair with writes in flight was not destroyed within %v: %w", st.card.name(), cfg.drain+cfg.DestroyTimeout, st.why))
 		case len(st.chunks) > 0 && idle:
 			st.abortLocked(fmt.Errorf("verbs: %s: nothing completed within %v", st.card.name(), cfg.StallTimeout))
-		case st.live && st.sent == st.credit && idle: // all that was sent has landed
+		case st.live && st.sent == st.credit && idle: // out of credits with nothing in flight
 			st.abortLocked(fmt.Errorf("verbs: %s: the peer posted no receive within %v", st.card.name(), cfg.StallTimeout))
 		}
 	}
-	for _, st := range s.offers { // one is enough
+	for _, st := range s.offers {
 		if s.State == provider.Up && now.Sub(st.offered) > cfg.HandshakeTimeout {
 			s.FailLocked(fmt.Errorf("verbs: the peer was offered a stripe, and did not answer within %v", cfg.HandshakeTimeout))
 			break
 		}
 	}
-	for _, x := range s.unconfirmed { // one is enough
+	for _, x := range s.unconfirmed {
 		if now.Sub(x.since) > cfg.GoneTimeout {
 			s.FailLocked(fmt.Errorf("verbs: a stripe was lost, and the peer did not confirm within %v that its end is destroyed: %w", cfg.GoneTimeout, x.why))
 			break
 		}
 	}
-	for e, since := range s.closing { // one is enough
+	for e, since := range s.closing {
 		if now.Sub(since) > cfg.GoneTimeout {
 			s.FailLocked(fmt.Errorf("verbs: the peer has ended its writes under grant %s, and the device did not report all arrivals within %v", e.ID, cfg.GoneTimeout))
 			break
@@ -75,7 +74,8 @@ func (s *session) overdueLocked(now time.Time) {
 	}
 }
 
-// dueLocked is which stripes are to be offered now. Those before them are through.
+// dueLocked returns the stripes to offer again, or none while earlier offers are still being
+// made.
 func (s *session) dueLocked(now time.Time) (offers []int) {
 	if s.State != provider.Up || s.offering {
 		return nil
@@ -96,7 +96,8 @@ func (s *session) dueLocked(now time.Time) (offers []int) {
 	return offers
 }
 
-// putOffLocked: the stripe is not there, and is offered again after a while.
+// backOffLocked marks the stripe as missing, and schedules its next offer with backoff and
+// jitter.
 func (w *want) backOffLocked(now time.Time) {
 	w.stripe, w.offered = nil, false
 	w.due = now.Add(w.pause/2 + rand.N(w.pause))

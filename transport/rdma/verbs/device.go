@@ -7,11 +7,10 @@ import (
 	"strings"
 )
 
-// LinkLayer is what a port speaks.
+// LinkLayer is a port's link protocol.
 type LinkLayer uint8
 
-// The link layers of a port. Unspecified is what devices have that are no reliable
-// connections over either, such as EFA.
+// Link layers. Devices without reliable connections, such as EFA, have Unspecified.
 const (
 	Unspecified LinkLayer = iota
 	InfiniBand
@@ -22,7 +21,7 @@ func (l LinkLayer) String() string {
 	return [...]string{"unspecified", "InfiniBand", "Ethernet"}[l]
 }
 
-// GIDType is how packets to and from a GID are framed.
+// GIDType is the packet format that a GID uses.
 type GIDType uint8
 
 // The types of a GID. RoCE v1 stays within a link; v2 is routed, over UDP.
@@ -34,10 +33,10 @@ const (
 
 func (t GIDType) String() string { return [...]string{"IB", "RoCE v1", "RoCE v2"}[t] }
 
-// Family is what kind of address a GID of RoCE is, the best last.
+// Family is the address family of a RoCE GID. Higher values are preferred.
 type Family uint8
 
-// The families of a GID. Two ports that speak have to have the same.
+// Address families. Two ports need the same IP version to connect.
 const (
 	LinkLocal Family = iota // fe80::/10
 	IPv6
@@ -46,17 +45,17 @@ const (
 
 func (f Family) String() string { return [...]string{"link-local IPv6", "IPv6", "IPv4"}[f] }
 
-// GID is an entry of the table of addresses of a port.
+// GID is an entry in a port's address table.
 type GID struct {
 	Index  int
 	Addr   [16]byte // network order, never all zero
 	Type   GIDType
-	NetDev string // the network interface it is of, "" where the kernel names none
+	NetDev string // its network interface; "" if the kernel names none
 	Up     bool   // that interface is up
-	Away   bool   // no interface here has the address: it is of another network namespace
+	Away   bool   // the address belongs to another network namespace
 }
 
-// Family is the kind of address.
+// Family returns the GID's address family.
 func (g GID) Family() Family {
 	switch a := netip.AddrFrom16(g.Addr); {
 	case a.Is4In6():
@@ -67,7 +66,7 @@ func (g GID) Family() Family {
 	return IPv6
 }
 
-// String is the address, as operators know it from ip addr.
+// String formats the GID as an IP address.
 func (g GID) String() string { return netip.AddrFrom16(g.Addr).Unmap().String() }
 
 // parseGID reads eight groups of four digits, as sysfs writes them.
@@ -85,18 +84,18 @@ type Port struct {
 	State  string // ACTIVE, DOWN, INIT, ARMED, ...
 	Link   LinkLayer
 	LID    uint16
-	Gbps   float64 // of the link; 0: the kernel does not say
-	GIDs   []GID   // by index; entries that are empty are left out
+	Gbps   float64 // link rate; 0 if unknown
+	GIDs   []GID   // sorted by index, without empty entries
 }
 
 // Device is an RDMA device of this host.
 type Device struct {
-	Name   string // of the kernel: mlx5_0
-	Driver string // of the kernel: mlx5_core; "" for one in software
-	IWARP  bool   // it speaks iWARP, over Ethernet too
-	PCI    string // address, such as 0000:17:00.0; "" for one in software
-	PF     string // address of the physical function that it is a virtual one of, or ""
+	Name   string // such as mlx5_0
+	Driver string // such as mlx5_core; "" for a software device
+	IWARP  bool   // the device uses iWARP rather than RoCE
+	PCI    string // address, such as 0000:17:00.0; "" for a software device
+	PF     string // for a virtual function, the address of its physical function
 	Path   string // from the root complex to the device: pci0000:15/0000:15:01.0/0000:17:00.0
-	NUMA   int    // node; -1: none is known
+	NUMA   int    // NUMA node; -1 if unknown
 	Ports  []Port // by number
 }

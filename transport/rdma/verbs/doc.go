@@ -1,37 +1,35 @@
-// Package verbs is for real RDMA, InfiniBand and RoCE, through libibverbs: reliable
-// connections, one-sided writes. The library is loaded at run time: one binary runs where
-// there is none, and says so.
+// Package verbs implements rdma.Provider for InfiniBand and RoCE, with one-sided writes over
+// reliable connections. It loads libibverbs at run time, so the same binary runs on hosts
+// without it. The package also builds without cgo, in which case Listen returns an error.
 //
-// # Devices
+// # Terms
 //
-// Which ports and addresses of a host are used, and why, is a pure function of what
-// sysfs has, so that it is tested on hosts that nobody here has seen.
+//   - A card is a local port in use, and a rail is such a port as its peer sees it. The choice
+//     of ports is a pure function of sysfs, so it can be tested without the hardware.
+//   - The channel is a session's TCP control connection, authenticated by the generation's
+//     nonces.
+//   - A stripe is a queue pair between a card and a rail.
+//   - A chunk is a part of a write that is posted as one chain of work requests.
+//   - A record ends each chunk, and holds its size and sequence number. It is sent by
+//     WRITE_WITH_IMM, and the immediate identifies the grant.
 //
-// # Sessions
+// An idle stripe takes the next chunk of the next tag. Each record consumes a receive at the
+// peer, which announces its posted receives as credits on the channel.
 //
-// A session has a channel, a TCP connection that proves with the nonces of its generation
-// that it belongs there, and stripes, which are queue pairs between the ports of both
-// sides. A write is cut into chunks; a free stripe takes the next chunk of the next tag
-// and posts it as one chain. The last request of a chain is a WRITE_WITH_IMM of a record:
-// the immediate names grant and life, the record has the bytes and its number. Receives
-// are posted before the peer may send, and credits by the channel say how many.
+// When a stripe fails, both sides destroy their ends and confirm it. Only then are its
+// unfinished chunks sent on another stripe. The session ends with its last stripe.
 //
-// A stripe that fails is destroyed by both ends, each says so, and only then what was
-// unknown on it goes by another. Where the last stripe goes, the session does.
+// # Stopping writes
 //
-// # What stops
+// A peer with a region's key can write anywhere in the region, so peers must be trusted. The
+// receiver announces grants on the channel, and the sender checks its own writes against them.
+// Revoke therefore leaves an announced grant open and asks the peer to stop. The grant closes
+// when the peer has confirmed and all its arrivals have been counted.
 //
-// A peer is trusted with the key of a region while it is valid: honest senders check each
-// write against its grant, which the receiver tells by the channel, and refuse it in the
-// receiver's name. So Revoke leaves a grant open that the peer may be writing under, asks
-// the peer to end its writes, and closes the grant when it has and all that it counts on
-// was counted. Fence needs nobody: every queue pair is put in error, drained and
-// destroyed. A device that does not destroy one in time keeps the grants of that peer
-// open, and the sources of what it may still read, until it does.
+// Fence does not need the peer: it moves every queue pair to the error state, drains it and
+// destroys it. While a device hangs in that, the peer's grants stay open, and writes that the
+// device may still read stay incomplete.
 //
-// The lock of a provider guards everything but the queue pairs. No call of the library
-// that may take long is made under it: a device that hangs costs its sessions.
-//
-// All cgo and all unsafe of verbs is in this folder. Without cgo the package builds,
-// and Listen says that it did.
+// Provider.mu guards everything except the queue pairs. No slow library call is made under it,
+// so a hung device affects only its own sessions.
 package verbs

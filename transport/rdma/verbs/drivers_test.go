@@ -9,15 +9,14 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// What a host has of each driver that is out there, by what its kernel and its library
-// tell: which port and which GID are used, what a queue pair is asked for, and how
-// memory is cut into registrations.
+// For each real driver's sysfs and limits, check the chosen port and GID, the queue pair size,
+// and the registrations.
 func TestEachDriver(t *testing.T) {
 	const gib = 1 << 30
 	for _, c := range []struct {
 		name     string
-		device   string // as the kernel names it, or udev
-		driver   string // of its PCI function
+		device   string // kernel or udev name
+		driver   string
 		netdev   string
 		nodeType string
 		rate     string
@@ -27,8 +26,8 @@ func TestEachDriver(t *testing.T) {
 		gid     int
 		queue   queueSize
 		request uint64
-		regions []uint64 // of 3 GiB
-		refused string   // it is not used, and why
+		regions []uint64 // the registrations for 3 GiB
+		refused string   // why the device is not used
 	}{
 		{
 			name: "mlx5", device: "mlx5_0", driver: "mlx5_core", netdev: "ens1np0", rate: "400 Gb/sec (4X NDR)",

@@ -10,7 +10,7 @@ import (
 	"kvferry/transport/rdma/verbs/control"
 )
 
-// readEndpoint checks the endpoint of a peer.
+// readEndpoint decodes and validates a peer's endpoint.
 func readEndpoint(b []byte) (*control.Endpoint, error) {
 	e := &control.Endpoint{}
 	if err := proto.Unmarshal(b, e); err != nil {
@@ -42,12 +42,12 @@ func checkRail(r *control.Rail) error {
 	return nil
 }
 
-// pair is two rails that make a stripe: of the dialer, and of the listener.
+// pair holds the dialer's and the listener's rail of a stripe.
 type pair struct{ from, to int }
 
-// pairRails says which rails of two nodes make stripes. Of the rails that fit each
-// other it is the first with the first, and so on, since fabrics are built by rails; the
-// side with fewer uses them more than once. A rail that fits none is not used.
+// pairRails returns the rails of each stripe between two nodes. It pairs compatible rails in
+// order, first with first, as rail-optimized fabrics expect. The side with fewer rails reuses
+// them. A rail without a compatible partner stays unused.
 func pairRails(from, to []*control.Rail, queuePairs int) ([]pair, error) {
 	var once []pair
 	var why error
@@ -56,7 +56,7 @@ func pairRails(from, to []*control.Rail, queuePairs int) ([]pair, error) {
 		if done[i] {
 			continue
 		}
-		// To fit is to be of one kind, so what fits this one fits all that are like it.
+		// Compatibility is an equivalence relation, so handle rail i's whole class at once.
 		var a, b []int
 		for k := range from {
 			if fit(from[i], from[k]) == nil {
@@ -80,7 +80,7 @@ func pairRails(from, to []*control.Rail, queuePairs int) ([]pair, error) {
 		return nil, fmt.Errorf("verbs: no rail of this node fits one of the peer: %w", why)
 	}
 	var pairs []pair
-	for range queuePairs { // of each pair one, then the next: what is over the limit is one less of some
+	for range queuePairs { // round by round, so that the limit trims all pairs evenly
 		pairs = append(pairs, once...)
 	}
 	return pairs[:min(len(pairs), stripesMax)], nil
@@ -88,7 +88,7 @@ func pairRails(from, to []*control.Rail, queuePairs int) ([]pair, error) {
 
 var errLinks = errors.New("one is InfiniBand, the other Ethernet")
 
-// fit says why two rails cannot reach each other.
+// fit returns an error if two rails cannot reach each other.
 func fit(a, b *control.Rail) error {
 	names := func(err error) error { return fmt.Errorf("%s and %s: %w", a.GetName(), b.GetName(), err) }
 	if a.GetLink() != b.GetLink() {

@@ -16,7 +16,7 @@ func rail(name string, link LinkLayer, kind GIDType, address string) *control.Ra
 	return &control.Rail{Name: name, Link: uint32(link), Type: uint32(kind), Gid: a[:]}
 }
 
-// kindsOfRails is one rail of each kind that fits no other kind.
+// kindsOfRails holds one rail from each compatibility class.
 var kindsOfRails = []*control.Rail{
 	rail("ib", InfiniBand, TypeIB, "fe80::1"),
 	rail("v1-ipv6", Ethernet, TypeRoCEv1, "fe80::1"),
@@ -95,7 +95,7 @@ func TestRailsThatFit(t *testing.T) {
 	}
 }
 
-// Rails by number: the kind of each is a letter.
+// Each letter in a case is one rail, and names its class.
 func railsOf(kinds string) (rails []*control.Rail) {
 	for _, k := range kinds {
 		rails = append(rails, kindsOfRails[k-'a'])
@@ -133,8 +133,8 @@ func TestPairRails(t *testing.T) {
 	}
 }
 
-// Every rail that fits one of the other side is used; those of a kind carry the same
-// number of stripes, but for one; and so it stays where there are more than stripesMax.
+// Every compatible rail is used. Stripe counts within a class differ by at most one, even
+// beyond stripesMax.
 func TestRailsAreUsedEvenly(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		kinds := rapid.StringOfN(rapid.SampledFrom([]rune("aabcde")), 1, cardsMax, -1)
@@ -179,7 +179,7 @@ func TestRailsAreUsedEvenly(t *testing.T) {
 				}
 				fits := strings.ContainsRune(other, k)
 				switch {
-				case high == 0 && low == 1<<30: // there is none
+				case high == 0 && low == 1<<30:
 				case fits != (low > 0) || !fits && high > 0:
 					t.Fatalf("rails of kind %c are used %d to %d times; the other side has %q", k, low, high, other)
 				case total <= stripesMax && high-low > queuePairs:

@@ -18,7 +18,6 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// libibverbs is the fabric of this host.
 type libibverbs struct{}
 
 var _ fabric = libibverbs{}
@@ -31,14 +30,14 @@ func openFabric() (fabric, error) {
 	return libibverbs{}, nil
 }
 
-// adapter is a device that is open, with a protection domain.
+// adapter implements nic with libibverbs.
 type adapter struct {
 	name    string
 	port    int
 	limit   Limits
 	context *C.struct_kv_context
 	pd      *C.struct_kv_pd
-	events  *os.File // a second descriptor of the device's events
+	events  *os.File // a duplicate of the device's event descriptor
 
 	mu     sync.Mutex
 	queues map[unsafe.Pointer]uint32 // number of the queue pair, by completion queue
@@ -75,8 +74,7 @@ func (libibverbs) open(device string, port int) (nic, error) {
 	return a, nil
 }
 
-// pollable makes a descriptor of the library one that does not block, and returns
-// another of it that goroutines can wait for.
+// pollable makes a library descriptor non-blocking, and returns a duplicate for Go's poller.
 func pollable(fd int, name string) (*os.File, error) {
 	if err := unix.SetNonblock(fd, true); err != nil {
 		return nil, err
@@ -88,8 +86,7 @@ func pollable(fd int, name string) (*os.File, error) {
 	return os.NewFile(uintptr(own), name), nil
 }
 
-// await calls take until it answers something else than that there is nothing,
-// waiting for the file in between.
+// await calls take until it returns anything but EAGAIN, and waits for f between calls.
 func await(f *os.File, take func() C.int) (C.int, error) {
 	raw, err := f.SyscallConn()
 	if err != nil {
@@ -142,7 +139,7 @@ func (a *adapter) next() (deviceEvent, error) {
 }
 
 func (a *adapter) close() error {
-	_ = a.events.SetReadDeadline(time.Unix(1, 0)) // next returns
+	_ = a.events.SetReadDeadline(time.Unix(1, 0)) // interrupts next
 	_ = a.events.Close()
 	if err := a.call("ibv_dealloc_pd", C.kv_dealloc_pd(a.pd)); err != nil {
 		return err
@@ -150,7 +147,7 @@ func (a *adapter) close() error {
 	return a.call("ibv_close_device", C.kv_close(a.context))
 }
 
-// memoryRegion is memory that the device may read, and perhaps peers write.
+// memoryRegion implements registration with libibverbs.
 type memoryRegion struct {
 	adapter *adapter
 	mr      *C.struct_kv_mr

@@ -14,12 +14,11 @@ import (
 	"kvferry/transport/rdma/rdmatest"
 )
 
-// The faults of a real kernel under the provider, between devices in software:
-// tests/softroce/init runs these.
+// These tests inject faults into a real kernel with soft-RoCE. tests/softroce/init runs them.
 
 const faultBytes = 8 << 20
 
-// twoGuests is a and b on two devices, connected, with a grant of all of b's memory.
+// twoGuests connects a and b on two devices, and grants all of b's memory.
 func twoGuests(t *testing.T, change func(c *Config)) (a, b *guest, from, to rdmatest.Region, id rdma.GrantID) {
 	t.Helper()
 	inGuest(t)
@@ -39,8 +38,7 @@ func changed(name string, change func(c *Config), devices ...string) Config {
 	return c
 }
 
-// again fences what is left of generation 1 on both sides, and moves all of the memory by
-// the next.
+// again fences generation 1 on both sides, and transfers all memory in generation 2.
 func again(a, b *guest, from, to rdmatest.Region, id rdma.GrantID) {
 	a.t.Helper()
 	a.usable()
@@ -57,8 +55,8 @@ func again(a, b *guest, from, to rdmatest.Region, id rdma.GrantID) {
 	b.close()
 }
 
-// A key that is not the region's any more ends the session with that reason. A session
-// with another peer on the same device moves its bytes before, meanwhile and after.
+// A stale key ends the session and blames the peer. Other sessions on the device are
+// unaffected.
 func TestFaultAStaleKeyEndsOnlyItsSession(t *testing.T) {
 	a, b, from, to, id := twoGuests(t, nil)
 	c := listenGuest(t, "c", guestConfig("c", "rxeb"))
@@ -110,8 +108,8 @@ func TestFaultAStaleKeyEndsOnlyItsSession(t *testing.T) {
 	c.close()
 }
 
-// A peer that is killed ends its session at once, by the end of its channel: a device
-// that would try for 7 s more is not waited for.
+// When the peer is killed, the closed channel ends the session at once, without waiting 7 s for
+// the device.
 func TestFaultAPeerThatIsKilledEndsItsWritesAtOnce(t *testing.T) {
 	inGuest(t)
 	a := listenGuest(t, "a", changed("a", func(c *Config) {
@@ -143,13 +141,13 @@ func TestFaultAPeerThatIsKilledEndsItsWritesAtOnce(t *testing.T) {
 	a.close()
 }
 
-// A peer that is stopped takes what its receives are there for, then nothing more. A
-// Quiesce does not wait for it, and when it goes on, so do the writes.
+// A stopped peer accepts writes until its receives run out. Quiesce does not wait for it, and
+// the other writes continue when it resumes.
 func TestFaultAPeerThatIsStoppedGoesOnLater(t *testing.T) {
 	inGuest(t)
 	a := listenGuest(t, "a", changed("a", func(c *Config) {
 		c.ChunkBytes = stoppedChunk
-		c.StallTimeout = 20 * time.Second // so long it waits for a receive, too
+		c.StallTimeout = 20 * time.Second // also bounds the wait for credits
 	}, "rxea"))
 	b := startPeer(t, "rxeb")
 	from := a.memory(peerBytes)
@@ -180,8 +178,8 @@ func TestFaultAPeerThatIsStoppedGoesOnLater(t *testing.T) {
 	a.close()
 }
 
-// A link that is down ends what goes by it, with a reason. The next generation works when
-// it is up again.
+// A link that goes down ends its writes with a reason. The next generation works once the link
+// is back.
 func TestFaultTheOwnLinkThatGoes(t *testing.T)   { linkThatGoes(t, "va") }
 func TestFaultThePeersLinkThatGoes(t *testing.T) { linkThatGoes(t, "vb") }
 
@@ -198,7 +196,7 @@ func linkThatGoes(t *testing.T, name string) {
 	again(a, b, from, to, id)
 }
 
-// Where nothing moves, only the device tells that the link has gone: both sides hear it.
+// On an idle session, both sides learn of a lost link from the device's event.
 func TestFaultALinkThatGoesWhileNothingMoves(t *testing.T) {
 	a, b, from, to, id := twoGuests(t, nil)
 	comes := cutLink(t, "vb")
@@ -211,8 +209,8 @@ func TestFaultALinkThatGoesWhileNothingMoves(t *testing.T) {
 	again(a, b, from, to, id)
 }
 
-// Of a path that carries nothing any more the device tells; the writes end with that
-// reason, and the next generation works.
+// The device reports a path that drops everything. The writes end with that reason, and the
+// next generation works.
 func TestFaultABlackHoleEndsTheWrites(t *testing.T) {
 	a, b, from, to, id := twoGuests(t, func(c *Config) { c.Retries = 3 })
 	flow := a.stream("b", 1, id, from, to)
@@ -233,8 +231,8 @@ func TestFaultABlackHoleEndsTheWrites(t *testing.T) {
 	again(a, b, from, to, id)
 }
 
-// A hole that takes the channel, too, and a device that tries for 8 s: the writes end by
-// the provider's own deadlines, and a fence of the receiver needs nobody.
+// The channel drops packets too, and the device retries for 8 s. The provider's own deadlines
+// end the writes, and the receiver's fence does not need the peer.
 func TestFaultAFenceInABlackHole(t *testing.T) {
 	a, b, from, to, id := twoGuests(t, func(c *Config) {
 		c.Timeout, c.Retries, c.StallTimeout, c.GoneTimeout = 18, 6, 3*time.Second, 2*time.Second
@@ -255,14 +253,14 @@ func TestFaultAFenceInABlackHole(t *testing.T) {
 	}
 	flow.same()
 	over()
-	time.Sleep(200 * time.Millisecond) // for what would come late
+	time.Sleep(200 * time.Millisecond) // give late packets time to arrive
 	if !slices.Equal(fenced, to.Memory.Bytes()) {
 		t.Error("bytes have landed after the fence")
 	}
 	again(a, b, from, to, id)
 }
 
-// A hole of a third of a second is ridden out.
+// The session survives an outage of a third of a second.
 func TestFaultAShortHoleIsRiddenOut(t *testing.T) {
 	a, b, from, to, id := twoGuests(t, func(c *Config) { c.Timeout = 16 }) // 268 ms, 7 times
 	flow := a.stream("b", 1, id, from, to)
@@ -280,7 +278,7 @@ func TestFaultAShortHoleIsRiddenOut(t *testing.T) {
 	b.close()
 }
 
-// One packet of a hundred is lost, both ways: all writes land.
+// All writes land despite 1 % packet loss in both directions.
 func TestFaultLostPacketsAreSentAgain(t *testing.T) {
 	a, b, from, to, id := twoGuests(t, nil)
 	lose(t, "1%", "va", "vb")

@@ -13,8 +13,8 @@ import (
 	"kvferry/transport/rdma/rdmatest"
 )
 
-// Of two rails one goes, in the middle of writes: all land by the other, and when it
-// comes back it carries writes again.
+// If one of two rails fails during writes, the other takes over. The rail is used again when it
+// returns.
 func TestFaultARailWhoseOwnLinkGoes(t *testing.T) {
 	railThatGoes(t, func() (comes func()) { return cutLink(t, "vc") })
 }
@@ -32,7 +32,7 @@ func railThatGoes(t *testing.T, goes func() (comes func())) {
 	flow := a.stream("b", 1, id, from, to)
 	comes := goes()
 	stripes(a, b, 2)
-	a.land(flow.end(true)) // at once: the last write to some places was lost with a stripe
+	a.land(flow.end(true)) // stop now, before later writes hide a lost one
 	flow.same()
 	flow = a.stream("b", 1, id, from, to)
 	comes()
@@ -40,11 +40,11 @@ func railThatGoes(t *testing.T, goes func() (comes func())) {
 	a.land(flow.end(true))
 	flow.same()
 	a.await("two new stripes of the rail carry something", func() bool {
-		ws := a.all(3, id, from, to, 32) // so many at once that no stripe is left out
+		ws := a.all(3, id, from, to, 32) // enough to use every stripe
 		a.post("b", 1, ws)
 		a.land(ws)
 		n := 0
-		for _, number := range a.stripesOf("rxec") { // in a hole others were offered, and lost again
+		for _, number := range a.stripesOf("rxec") { // stripe numbers have changed during the outage
 			if number > 4 && a.uses(number) {
 				n++
 			}
@@ -55,8 +55,8 @@ func railThatGoes(t *testing.T, goes func() (comes func())) {
 	b.close()
 }
 
-// Two devices that are removed under their providers, with their interfaces: all writes
-// land by the other rail. The kernel waits with the removal until the providers close.
+// If one rail's devices are removed, all writes land over the other rail. The kernel completes
+// the removal when the providers close.
 func TestFaultADeviceThatIsRemoved(t *testing.T) {
 	a, b, from, to, id := twoRails(t)
 	flow := a.stream("b", 1, id, from, to)
@@ -84,8 +84,7 @@ func TestFaultADeviceThatIsRemoved(t *testing.T) {
 	flow.same()
 }
 
-// twoRails is a and b on two devices each, with two stripes a pair, all of which have
-// carried something.
+// twoRails connects a and b over two rails with two stripes each, and uses every stripe once.
 func twoRails(t *testing.T) (a, b *guest, from, to rdmatest.Region, id rdma.GrantID) {
 	t.Helper()
 	inGuest(t)
@@ -104,13 +103,13 @@ func twoRails(t *testing.T) (a, b *guest, from, to rdmatest.Region, id rdma.Gran
 	return a, b, from, to, id
 }
 
-// stripes waits until the session has n that carry writes, at both ends.
+// stripes waits until both sides have n live stripes.
 func stripes(a, b *guest, n int) {
 	a.t.Helper()
 	a.await(fmt.Sprintf("%d stripes are live", n), func() bool { return live(a.p, "b") == n && live(b.p, "a") == n })
 }
 
-// stripesOf is the numbers of the stripes of a device that are live.
+// stripesOf returns the numbers of a device's live stripes.
 func (g *guest) stripesOf(device string) (numbers []uint32) {
 	g.p.mu.Lock()
 	defer g.p.mu.Unlock()
@@ -122,7 +121,7 @@ func (g *guest) stripesOf(device string) (numbers []uint32) {
 	return numbers
 }
 
-// uses reports whether something has landed by a stripe.
+// uses reports whether a chunk has landed over the stripe.
 func (g *guest) uses(stripe uint32) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -9,41 +9,38 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// flusher makes what a card has written to memory of devices visible there.
+// flusher makes a card's writes to device memory visible to that device.
 //
-// A GPU may see bytes later than the host sees the completion that tells of them: CUDA
-// calls that writes ordering NONE. PCIe lets no read overtake the writes before it, so when
-// the card has read one byte back, the GPU has everything that the card wrote earlier. The
-// card reads over a queue pair that is connected to itself, as NCCL's does. Where the
-// order of writes is kept anyway, a read costs some microseconds, once for all arrivals that
-// are at hand.
+// The host may see a completion before a GPU sees the bytes (CUDA's writes ordering NONE). A
+// PCIe read cannot overtake earlier writes, so the card reads one byte back through a loopback
+// queue pair, as NCCL does. That costs a few microseconds per batch of arrivals.
 type flusher struct {
 	mu    sync.Mutex // held while the card reads
-	loop  *loop      // nil: it is made when it is needed
-	ended []*loop    // that the device has not destroyed
+	loop  *loop      // created on demand
+	ended []*loop    // failed loops that are not yet destroyed
 }
 
-// loop is a queue pair that is connected to itself, and the byte that it reads to.
+// loop is a queue pair connected to itself, with the buffer that it reads into.
 type loop struct {
-	queue   queue // nil: it is destroyed
+	queue   queue // nil once destroyed
 	memory  *rdma.Memory
 	landing registration
 	ids     uint64
 }
 
-// flush returns when everything that the card wrote to the regions before is visible. The
-// regions are of devices.
+// flush waits until the card's earlier writes to the given device regions are visible.
 func (c *card) flush(regions []*region) error {
 	f := &c.flusher
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for {
-		// The address of the port may have changed since the loop was made: a loop that
-		// fails is made again, once.
+		// If an existing loop fails, retry once with a new one: the port's address may have
+		// changed.
 		fresh := f.loop == nil
 		if fresh {
 			f.destroyEnded()
-			// A loop of a port that is down fails late, one after another, while peers wait for lost stripes.
+			// Fail fast if the port is down. Otherwise each flush would time out in turn, while
+			// peers wait for their lost stripes.
 			if err := c.isDown(); err != nil {
 				return c.unreadable(err)
 			}
@@ -70,7 +67,7 @@ func (c *card) unreadable(err error) error {
 	return fmt.Errorf("verbs: %s cannot read device memory back, so received bytes may not be visible: %w", c.name(), err)
 }
 
-// forget deregisters what a card reads of a region, when it does not read it.
+// forget removes a region's read-back registration, after any flush in progress.
 func (c *card) forget(r *region) error {
 	c.flusher.mu.Lock()
 	defer c.flusher.mu.Unlock()
@@ -79,7 +76,7 @@ func (c *card) forget(r *region) error {
 	return back.deregister()
 }
 
-// isDown returns why the port carries nothing now, nil when it does.
+// isDown returns an error if the port is down.
 func (c *card) isDown() error {
 	c.provider.mu.Lock()
 	defer c.provider.mu.Unlock()
@@ -143,7 +140,7 @@ func (l *loop) read(c *card, regions []*region) error {
 	return nil
 }
 
-// await waits for the completion of a request, and of all before it.
+// await waits until request id and all earlier requests have completed.
 func (l *loop) await(c *card, id uint64) error {
 	var done []completion
 	for start := time.Now(); ; {
@@ -168,8 +165,8 @@ func (l *loop) await(c *card, id uint64) error {
 	}
 }
 
-// destroyEnded destroys loops that have failed. What the device refuses is tried again with
-// the next flush: until then it may still write the byte.
+// destroyEnded destroys failed loops. If the device refuses, the loop is kept for another
+// attempt, because it may still write to its buffer.
 func (f *flusher) destroyEnded() (err error) {
 	f.ended = slices.DeleteFunc(f.ended, func(l *loop) bool {
 		e := l.destroy()
@@ -183,7 +180,7 @@ func (f *flusher) destroyEnded() (err error) {
 
 func (l *loop) destroy() error {
 	if l.queue != nil {
-		_ = l.queue.fail() // one that was never connected has nothing to end
+		_ = l.queue.fail() // an error means that it was never connected
 		if err := l.queue.destroy(); err != nil {
 			return err
 		}
@@ -198,8 +195,7 @@ func (l *loop) destroy() error {
 	return l.memory.Close()
 }
 
-// close ends the flusher of a card that writes nothing any more. What the device refuses is asked for again, for
-// as long as patience.
+// close destroys the loops of an idle card, retrying until timeout.
 func (f *flusher) close(timeout time.Duration) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -217,7 +213,7 @@ func (f *flusher) close(timeout time.Duration) error {
 	}
 }
 
-// reveal makes visible what the arrivals in done tell of, where that is in memory of devices.
+// flushArrivals flushes the device memory that the arrivals in done have written.
 func (st *stripe) flushArrivals(done []completion) error {
 	p := st.provider
 	if p.devices.Load() == 0 {
@@ -237,8 +233,8 @@ func (st *stripe) flushArrivals(done []completion) error {
 	return st.card.flush(regions)
 }
 
-// settle returns when nothing that a destroyed stripe has written to memory of devices is
-// still on its way there: whoever gets the memory next would see it change.
+// settle waits until a destroyed stripe's writes have reached device memory. Otherwise the
+// memory could change after it has been given to its next user.
 func (st *stripe) settle() {
 	p := st.provider
 	if p.devices.Load() == 0 {
@@ -246,8 +242,8 @@ func (st *stripe) settle() {
 	}
 	var regions []*region
 	p.mu.Lock()
-	for _, e := range p.grants { // the order does not matter
-		if e.Peer == st.ID.Peer { // told by this session, or by one since: a queue pair that hangs outlives its own
+	for _, e := range p.grants {
+		if e.Peer == st.ID.Peer { // of any session, because a hung queue pair outlives its own
 			regions = addDevices(regions, e)
 		}
 	}
@@ -261,7 +257,7 @@ func (st *stripe) settle() {
 	}
 }
 
-// addDevices adds the memory of devices that a grant is of, if there is one.
+// addDevices adds a grant's device regions to a set. The grant may be nil.
 func addDevices(to []*region, e *grant) []*region {
 	if e == nil {
 		return to

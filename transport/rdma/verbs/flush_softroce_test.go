@@ -10,8 +10,8 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// A loop connects to itself and reads, by the real library and kernel. The memory is of the
-// host: soft-RoCE has no other.
+// A loopback read works with the real library and kernel. It uses host memory, because
+// soft-RoCE supports no other.
 func TestSoftRoCELoop(t *testing.T) {
 	if os.Getenv("KVFERRY_SOFTROCE") == "" {
 		t.Skip("this is not the guest of tests/softroce/run")

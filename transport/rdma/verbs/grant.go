@@ -11,21 +11,21 @@ import (
 	"kvferry/transport/rdma/verbs/control"
 )
 
-// grant is a grant of this side that is in force, or was revoked and is still open.
+// grant is a local grant that is not yet closed.
 type grant struct {
 	rdma.Grant
 	immediate uint32
 	wire      *control.Grant
-	devices   []*region // of its ranges, those of memory of devices
+	devices   []*region // its regions in device memory
 	revoked   bool
-	announced *session // that may write under it, nil when none does
+	announced *session // the session that may write under it, or nil
 
-	// What came by that session, and what is still to come before the grant is closed.
-	arrived  map[uint32]uint64 // by stripe
-	expected map[uint32]uint64 // set when the peer has ended its writes
+	// That session's arrivals by stripe.
+	arrived  map[uint32]uint64
+	expected map[uint32]uint64 // the peer's final counts; nil until it confirms the revoke
 }
 
-// settled reports whether all that the peer counts on was counted.
+// settled reports whether all of the peer's final arrivals have been counted.
 func (g *grant) settled() bool {
 	if g.expected == nil {
 		return false
@@ -38,7 +38,7 @@ func (g *grant) settled() bool {
 	return true
 }
 
-// wireGrant describes a grant to a peer. Runs that ranges share go once.
+// wireGrant converts a grant to its protobuf form.
 func wireGrant(g *rdma.Grant, immediate uint32) *control.Grant {
 	w := &control.Grant{Id: g.ID[:], Immediate: immediate}
 	lists, index := provider.RunLists(g)
@@ -59,7 +59,7 @@ func wireGrant(g *rdma.Grant, immediate uint32) *control.Grant {
 	return w
 }
 
-// readGrant is the opposite. What it has not checked, Compile does.
+// readGrant converts a grant from its protobuf form. rdma.Compile validates the ranges later.
 func readGrant(w *control.Grant) (g rdma.Grant, err error) {
 	if g.ID, err = readID(w.GetId()); err != nil {
 		return g, err
@@ -94,7 +94,7 @@ func readID(b []byte) (id rdma.GrantID, err error) {
 	return rdma.GrantID(b), nil
 }
 
-// Grant installs a grant, and tells the peer of it if there is a session.
+// Grant installs a grant, and announces it to the peer if a session is up.
 func (p *Provider) Grant(g rdma.Grant) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -128,8 +128,8 @@ func (p *Provider) Grant(g rdma.Grant) error {
 	return nil
 }
 
-// Revoke closes a grant if its peer cannot write under it. Otherwise it leaves it open,
-// and asks the peer to end its writes: then it is closed, and that is told.
+// Revoke closes a grant at once if the peer cannot write under it. Otherwise it reports the
+// grant as open and asks the peer to stop. A second Revoked follows when the grant closes.
 func (p *Provider) Revoke(id rdma.GrantID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -150,13 +150,13 @@ func (p *Provider) Revoke(id rdma.GrantID) {
 	p.releaseLocked(e)
 }
 
-// reachableLocked reports whether something may still land under a grant: its peer was
-// told of it, by a session that still has queue pairs, or had some that would not go.
+// reachableLocked reports whether bytes may still land under a grant: either it was announced
+// to a session that still has queue pairs, or the peer has hung queue pairs.
 func (p *Provider) reachableLocked(e *grant) bool {
 	return e.announced != nil || p.hung[e.Peer] > 0
 }
 
-// releaseLocked ends a revoked grant under which nothing lands any more.
+// releaseLocked removes a revoked grant that is no longer reachable, and emits Revoked.
 func (p *Provider) releaseLocked(e *grant) {
 	delete(p.grants, e.ID)
 	p.slots.release(e.immediate)
@@ -164,9 +164,10 @@ func (p *Provider) releaseLocked(e *grant) {
 	p.core.Emit(rdma.Revoked{Grant: e.ID, Closed: true})
 }
 
-// endedLocked is called when no queue pair of a session is left.
+// endedLocked detaches the grants from a session that has no queue pair left, and closes the
+// revoked ones.
 func (p *Provider) endedLocked(s *session) {
-	for _, e := range p.grants { // each by itself
+	for _, e := range p.grants {
 		if e.Peer != s.ID.Peer {
 			continue
 		}
@@ -180,7 +181,7 @@ func (p *Provider) endedLocked(s *session) {
 	}
 }
 
-// arrivedLocked counts an arrival of a session. It is visible in memory.
+// arrivedLocked counts an arrival whose bytes are visible in memory.
 func (p *Provider) arrivedLocked(s *session, stripe, immediate uint32, bytes uint64) {
 	e := p.slots.find(immediate)
 	if e == nil || e.announced != s {
@@ -194,8 +195,8 @@ func (p *Provider) arrivedLocked(s *session, stripe, immediate uint32, bytes uin
 	p.closeGrantLocked(e)
 }
 
-// closeGrantLocked closes a revoked grant whose peer has ended its writes, once all that
-// it counts on was counted.
+// closeGrantLocked closes a revoked grant if the peer has stopped and all its arrivals have
+// been counted.
 func (p *Provider) closeGrantLocked(e *grant) {
 	if !e.revoked || !e.settled() {
 		return

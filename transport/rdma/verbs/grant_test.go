@@ -14,7 +14,7 @@ import (
 	"kvferry/transport/rdma/verbs/control"
 )
 
-// A grant comes over the channel as it was given, and runs that its ranges share go once.
+// A grant survives encoding, and shared runs are encoded once.
 func TestGrantIsReadAsItWasTold(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		g := rdma.Grant{ID: rdma.GrantID(rapid.SliceOfN(rapid.Byte(), 16, 16).Draw(t, "id"))}
@@ -31,7 +31,7 @@ func TestGrantIsReadAsItWasTold(t *testing.T) {
 		used := map[[2]int]bool{}
 		for range rapid.IntRange(1, 6).Draw(t, "ranges") {
 			k := rapid.IntRange(0, len(runs)-1).Draw(t, "which")
-			n := rapid.IntRange(1, len(runs[k])).Draw(t, "of it") // a part of runs is others
+			n := rapid.IntRange(1, len(runs[k])).Draw(t, "of it") // a prefix counts as a different list
 			used[[2]int{k, n}] = true
 			g.Ranges = append(g.Ranges, rdma.Range{
 				Region: rdma.RegionID(long.Draw(t, "region")), Offset: long.Draw(t, "offset"), UnitStride: long.Draw(t, "unit stride"), Bytes: long.Draw(t, "bytes"),
@@ -67,14 +67,14 @@ func TestGrantsThatAreNone(t *testing.T) {
 	three := &control.Runs{Numbers: []uint32{0, 1, 1}}
 	name := strings.Repeat("0", 32)
 	for want, w := range map[string]*control.Grant{
-		"the id of a grant has 0 bytes, want 16":                             {},
-		"the id of a grant has 15 bytes, want 16":                            {Id: id[1:]},
-		"the id of a grant has 17 bytes, want 16":                            {Id: append(id, 0)},
+		"the id of a grant has 0 bytes, want 16":                                     {},
+		"the id of a grant has 15 bytes, want 16":                                    {Id: id[1:]},
+		"the id of a grant has 17 bytes, want 16":                                    {Id: append(id, 0)},
 		"runs 0 of grant " + name + " have 0 numbers, want a positive multiple of 3": {Id: id, Runs: []*control.Runs{{}}},
 		"runs 1 of grant " + name + " have 4 numbers, want a positive multiple of 3": {Id: id, Runs: []*control.Runs{three, {Numbers: []uint32{0, 1, 1, 0}}}},
-		"range 0 of grant " + name + " has runs 0, want below 0":             {Id: id, Ranges: []*control.Range{{}}},
-		"range 1 of grant " + name + " has runs 1, want below 1":             {Id: id, Runs: []*control.Runs{three}, Ranges: []*control.Range{{}, {Runs: 1}}},
-		"range 0 of grant " + name + " has runs 4294967295, want below 1":    {Id: id, Runs: []*control.Runs{three}, Ranges: []*control.Range{{Runs: 1<<32 - 1}}},
+		"range 0 of grant " + name + " has runs 0, want below 0":                     {Id: id, Ranges: []*control.Range{{}}},
+		"range 1 of grant " + name + " has runs 1, want below 1":                     {Id: id, Runs: []*control.Runs{three}, Ranges: []*control.Range{{}, {Runs: 1}}},
+		"range 0 of grant " + name + " has runs 4294967295, want below 1":            {Id: id, Runs: []*control.Runs{three}, Ranges: []*control.Range{{Runs: 1<<32 - 1}}},
 	} {
 		if g, err := readGrant(w); err == nil || err.Error() != want {
 			t.Errorf("got %+v, error %v; want %s", g, err, want)
@@ -82,8 +82,7 @@ func TestGrantsThatAreNone(t *testing.T) {
 	}
 }
 
-// The description of a grant fits a message, whole, or the grant is refused: a session
-// never ends with what this side may grant.
+// Grant rejects a description too large for one message, so a local grant never ends a session.
 func TestGrantThatFitsAMessage(t *testing.T) {
 	p, _ := partsProvider(t, 1)
 	s := partsSession(t, p, "b", false)
@@ -102,7 +101,7 @@ func TestGrantThatFitsAMessage(t *testing.T) {
 	if err := p.Grant(g); err != nil { // so that the next has an immediate of one byte
 		t.Fatal(err)
 	}
-	runs = make([]rdma.Run, (frameMost-100)/10) // 10 bytes each: a step that nothing uses is long
+	runs = make([]rdma.Run, (frameMost-100)/10) // 10 bytes each, padded by a large unused step
 	for i := range runs {
 		runs[i] = rdma.Run{First: 1<<31 + uint32(i), Count: 1, Step: 1 << 21}
 	}

@@ -18,7 +18,7 @@ import (
 	"kvferry/transport/rdma/rdmatest"
 )
 
-// guest is a provider in the guest of tests/softroce, and what it told.
+// guest is a provider with its recorded events.
 type guest struct {
 	t      *testing.T
 	name   string
@@ -28,14 +28,14 @@ type guest struct {
 
 	mu     sync.Mutex
 	newest rdma.WriteID
-	events []rdma.Event // but completions
+	events []rdma.Event // all except completions
 	ended  map[rdma.WriteID]rdma.Completed
 }
 
-// guestBound is how long what must come may take there.
+// guestBound is the timeout for expected events in the guest.
 const guestBound = 30 * time.Second
 
-// guestChunk makes many chains of little data.
+// guestChunk is small, so that little data makes many chains.
 const guestChunk = 64 << 10
 
 func guestConfig(name string, devices ...string) Config {
@@ -50,13 +50,13 @@ func guestConfig(name string, devices ...string) Config {
 	return c
 }
 
-// inGuest skips a test elsewhere.
+// inGuest skips the test outside the soft-RoCE guest.
 func inGuest(t *testing.T) {
 	t.Helper()
 	if os.Getenv("KVFERRY_SOFTROCE") == "" {
 		t.Skip("this is not the guest of tests/softroce/run")
 	}
-	if err := loadFrom(libraryName); err != nil { // another test has loaded its own
+	if err := loadFrom(libraryName); err != nil { // another test may have loaded a fake
 		t.Fatal(err)
 	}
 }
@@ -99,7 +99,7 @@ func (g *guest) take(evs []rdma.Event) {
 	}
 }
 
-// close closes the provider, within the bound.
+// close closes the provider within guestBound.
 func (g *guest) close() {
 	g.t.Helper()
 	if g.closed {
@@ -134,7 +134,7 @@ func (g *guest) memory(size uint64) rdmatest.Region {
 	return rdmatest.Region{Memory: m, Descriptor: d}
 }
 
-// grant gives a peer all of a region. The id is of the names and the region.
+// grant grants a whole region to a peer. The ID is derived from the names and the region.
 func (g *guest) grant(peer string, to rdmatest.Region) rdma.GrantID {
 	g.t.Helper()
 	id := rdma.GrantID{g.name[0], peer[0], byte(to.Region)}
@@ -144,7 +144,7 @@ func (g *guest) grant(peer string, to rdmatest.Region) rdma.GrantID {
 	return id
 }
 
-// guestSession is how one node names a generation with another.
+// guestSession returns the session ID for a peer and a generation number.
 func guestSession(peer string, number uint64) rdma.SessionID {
 	return rdma.SessionID{Peer: peer, Generation: rdma.Generation{Number: number, Low: number * 3, High: number * 5}}
 }
@@ -158,7 +158,7 @@ func (g *guest) connect(peer string, number uint64, endpoint []byte) {
 	}
 }
 
-// join connects two nodes, and waits until both are.
+// join connects two nodes and waits for both.
 func (g *guest) join(to *guest, number uint64) {
 	g.t.Helper()
 	to.connect(g.name, number, nil)
@@ -183,7 +183,7 @@ func find[E rdma.Event](g *guest, what string, is func(E) bool) (found E) {
 	return found
 }
 
-// await waits within the bound.
+// await waits for a condition, at most guestBound.
 func (g *guest) await(what string, is func() bool) {
 	g.t.Helper()
 	for until := time.Now().Add(guestBound); !is(); time.Sleep(2 * time.Millisecond) {
@@ -193,7 +193,7 @@ func (g *guest) await(what string, is func() bool) {
 	}
 }
 
-// lately is the last events, for people.
+// lately formats the latest events for a failure message.
 func (g *guest) lately() string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -221,7 +221,7 @@ func (g *guest) fence(peer string, number uint64) {
 	}
 }
 
-// usable waits until the ports of a provider carry something again.
+// usable waits until the provider's ports are up again.
 func (g *guest) usable() {
 	g.t.Helper()
 	g.await("its ports are up", func() bool {
@@ -231,7 +231,7 @@ func (g *guest) usable() {
 	})
 }
 
-// write makes a write of bytes from a place of one region to a place of another.
+// write returns a contiguous write between two regions.
 func (g *guest) write(tag rdma.Tag, id rdma.GrantID, from rdmatest.Region, at uint64, to rdmatest.Region, place, bytes uint64) *rdma.Write {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -239,7 +239,7 @@ func (g *guest) write(tag rdma.Tag, id rdma.GrantID, from rdmatest.Region, at ui
 	return &rdma.Write{ID: g.newest, Tag: tag, Grant: id, Copies: []rdma.Copy{rdmatest.Contiguous(from, at, to, place, bytes)}}
 }
 
-// all is n writes that together move all of from to the same places of to.
+// all returns n writes that together copy the whole region.
 func (g *guest) all(tag rdma.Tag, id rdma.GrantID, from, to rdmatest.Region, n uint64) (ws []*rdma.Write) {
 	bytes := from.Descriptor.Bytes / n
 	for i := range n {
@@ -255,7 +255,7 @@ func (g *guest) post(peer string, number uint64, ws []*rdma.Write) {
 	}
 }
 
-// ends is how those of the writes that have ended did.
+// ends returns the completions that the writes have so far.
 func (g *guest) ends(ws []*rdma.Write) (ends []rdma.Completed) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -286,8 +286,8 @@ func (g *guest) land(ws []*rdma.Write) []rdma.Completed {
 	return ends
 }
 
-// cutShort waits until all of the writes have ended, and checks that those which have not
-// landed say why. It counts those that have.
+// cutShort waits for all writes, checks that the failed ones have an error, and returns how
+// many landed.
 func (g *guest) cutShort(ws []*rdma.Write) (landed int) {
 	g.t.Helper()
 	for _, c := range g.some(ws, len(ws)) {
@@ -303,7 +303,7 @@ func (g *guest) cutShort(ws []*rdma.Write) (landed int) {
 	return landed
 }
 
-// same checks that the bytes of those of the writes that landed are those of their sources.
+// same compares the target of each landed write with its source.
 func (g *guest) same(ws []*rdma.Write, from, to rdmatest.Region) {
 	g.t.Helper()
 	ended := map[rdma.WriteID]rdma.Outcome{}
@@ -354,7 +354,7 @@ func cutLink(t *testing.T, name string) (end func()) {
 	return end
 }
 
-// wire makes the pair of an interface what it was when the guest came up.
+// wire restores the initial configuration of an interface's veth pair.
 func wire(t *testing.T, name string) {
 	t.Helper()
 	if pair := []string{"/bin/wire", "va", "vb", "0"}; slices.Contains(pair, name) {

@@ -13,7 +13,7 @@ import (
 
 var errNotYet = errors.New("the peer has not called Connect")
 
-// greet reads the hello, answers it, and gives the connection to its session.
+// greet reads the hello of an accepted connection, answers it, and routes the connection.
 func (p *Provider) greet(accepted net.Conn) {
 	sock := accepted.(*net.TCPConn)
 	err := sock.SetDeadline(time.Now().Add(p.config.HandshakeTimeout))
@@ -44,7 +44,8 @@ func (p *Provider) greet(accepted net.Conn) {
 	}
 }
 
-// routeLocked gives a connection to the session of its hello.
+// routeLocked attaches a connection to the session that its hello proves. Before Connect, this
+// side lacks the nonces to verify the proof, so the peer must dial again.
 func (p *Provider) routeLocked(h hello, sock *net.TCPConn) error {
 	proves := func(g rdma.Generation) bool {
 		want := proof(g, h.from, h.to)
@@ -68,8 +69,7 @@ func (p *Provider) routeLocked(h hello, sock *net.TCPConn) error {
 	return errNotYet
 }
 
-// dial makes the channel of a session. It dials again while the peer has not called
-// Connect.
+// dial opens the session's channel, retrying until the peer has called Connect.
 func (s *session) dial() error {
 	cfg := &s.provider.config
 	until := time.Now().Add(cfg.HandshakeTimeout)
@@ -87,7 +87,7 @@ func (s *session) dial() error {
 	}
 }
 
-// greet says hello and waits for the answer.
+// greet sends the hello and waits for the answer.
 func (s *session) greet(sock *net.TCPConn, until time.Time) error {
 	if err := sock.SetDeadline(until); err != nil {
 		return err

@@ -11,21 +11,19 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// The channel of a session opens with a hello of the dialer, which the listener answers
-// with one byte. Little endian:
+// The dialer opens the channel with a hello, and the listener answers with one byte. A hello
+// is, little endian:
 //
 //	magic u32, version u16, from u16, to u16, reserved u16, number u64, proof 16 bytes,
 //	then the names: from bytes, to bytes
 //
-// The proof is made with the nonces of the generation, which only the two nodes know:
-// they were agreed on over the actors' channel, and never go over this one. Every
-// message that follows is
+// The proof is an HMAC keyed by the generation's nonces. The two nodes agree on those over the
+// actors' connection, and never send them here. Every later message is
 //
 //	bytes u32, sum 16 bytes, message
 //
-// with a sum over the direction, the number of the message and its bytes, by a key of
-// the same nonces. So whoever is not one of the two nodes can neither open a channel
-// nor change, repeat or drop a message of it; he can read it, as he can the payload.
+// where sum is an HMAC of the direction, the sequence number and the message. A third party can
+// read the channel, but cannot open one, or change, replay or drop a message unnoticed.
 const (
 	helloMagic   = 0x4856564b // "KVVH"
 	helloVersion = 1
@@ -34,7 +32,6 @@ const (
 	headBytes    = 4 + proofBytes
 )
 
-// The answers to a hello.
 const (
 	answerWelcome = 1
 	answerNotYet  = 2 // this side has not called Connect; dial again
@@ -44,7 +41,7 @@ const (
 
 const errVersion provider.Rejection = "another version of the channel"
 
-// hello is how a channel says what it belongs to.
+// hello names the session that a new connection belongs to.
 type hello struct {
 	from, to string // names of the dialer and the listener
 	number   uint64
@@ -64,7 +61,7 @@ func (h *hello) encode() []byte {
 	return append(b, h.to...)
 }
 
-// readHello reads one, and not a byte more.
+// readHello reads a hello without reading past its end.
 func readHello(r io.Reader) (h hello, err error) {
 	var b [helloBytes]byte
 	if _, err = io.ReadFull(r, b[:]); err != nil {
@@ -86,7 +83,7 @@ func readHello(r io.Reader) (h hello, err error) {
 	return h, err
 }
 
-// key is the secret of a generation for one use.
+// key derives a key for one purpose from a generation.
 func key(g rdma.Generation, use string) []byte {
 	var b [24]byte
 	binary.LittleEndian.PutUint64(b[0:], g.Low)
@@ -97,7 +94,7 @@ func key(g rdma.Generation, use string) []byte {
 	return m.Sum(nil)
 }
 
-// proof is what a hello of a generation has.
+// proof returns the HMAC that authenticates a hello.
 func proof(g rdma.Generation, from, to string) (p [proofBytes]byte) {
 	m := hmac.New(sha256.New, key(g, "hello"))
 	fmt.Fprintf(m, "%d %s %s", len(from), from, to)
@@ -105,13 +102,13 @@ func proof(g rdma.Generation, from, to string) (p [proofBytes]byte) {
 	return p
 }
 
-// sealer makes the sums of the messages of one direction, in order.
+// sealer computes the HMACs of one direction's messages, in order.
 type sealer struct {
 	key    []byte
 	number uint64
 }
 
-// sealers are those of a generation: for what this side writes, and what it reads.
+// sealers returns the sealers for outgoing and incoming messages.
 func sealers(g rdma.Generation, dial bool) (write, read sealer) {
 	a, b := sealer{key: key(g, "from dialer")}, sealer{key: key(g, "from listener")}
 	if dial {

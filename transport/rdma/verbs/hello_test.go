@@ -31,7 +31,7 @@ func TestHelloIsReadAsItWasWritten(t *testing.T) {
 	})
 }
 
-// A hello of which a byte was changed is refused, or proves nothing.
+// A hello with a changed byte is rejected, or its proof fails.
 func TestHelloThatWasChanged(t *testing.T) {
 	good := someone.encode()
 	for i := range good {
@@ -74,8 +74,7 @@ func TestHelloThatIsRefused(t *testing.T) {
 	}
 }
 
-// A proof is of one generation, one dialer and one listener; where one name ends and the
-// next begins matters, too.
+// A proof depends on the generation, both names, and the boundary between the names.
 func TestProofsDiffer(t *testing.T) {
 	type of struct {
 		g        rdma.Generation
@@ -108,8 +107,7 @@ func TestProofsDiffer(t *testing.T) {
 	})
 }
 
-// FuzzHello reads what anybody may send: it never panics, takes no more than it uses,
-// and what it accepts is the same when it is written again.
+// readHello never panics or reads too far, and what it accepts survives a round trip.
 func FuzzHello(f *testing.F) {
 	f.Add(someone.encode())
 	f.Add((&hello{number: 1}).encode())

@@ -6,29 +6,28 @@ import (
 	"syscall"
 )
 
-// libraryName is what the loader of the system looks for.
 const libraryName = "libibverbs.so.1"
 
-// Limits is what a device and one of its ports can do at most.
+// Limits holds the capabilities of a device and one of its ports.
 type Limits struct {
 	Firmware  string
 	MaxMR     uint64 // bytes of one registration
 	MaxMRs    int
 	MaxQP     int
 	MaxQPWR   int // work requests of a queue pair's send or receive queue
-	MaxSGE    int // pieces of memory in one of them
+	MaxSGE    int // scatter/gather entries per work request
 	MaxCQE    int // entries of a completion queue
-	MTU       int // bytes, that the port uses now
+	MTU       int // the active MTU in bytes
 	MaxMTU    int // bytes
 	MaxMsg    uint32
 	GIDs      int // entries of the port's table
 	DeviceCap uint32
 }
 
-// LoadError is why libibverbs is not there. Everything but verbs works without it.
+// LoadError reports that libibverbs cannot be loaded. The other providers work without it.
 type LoadError struct {
 	Text string
-	Hint string // what to do, where something can be done
+	Hint string // how to fix it, or ""
 }
 
 func (e *LoadError) Error() string {
@@ -39,7 +38,7 @@ func (e *LoadError) Error() string {
 	return text
 }
 
-// CallError is a call of the library that failed.
+// CallError reports a failed libibverbs call.
 type CallError struct {
 	Call   string
 	Device string
@@ -49,7 +48,7 @@ type CallError struct {
 func (e *CallError) Error() string {
 	text := fmt.Sprintf("verbs: %s of %s: %v", e.Call, e.Device, e.Err)
 	switch {
-	// The library says "no such file" of a device that it may not open.
+	// The library also reports missing permissions as ENOENT.
 	case e.Call == "ibv_open_device" && (e.Err == syscall.EACCES || e.Err == syscall.EPERM || e.Err == syscall.ENOENT):
 		text += ": this user may not open /dev/infiniband/uverbs*, or it is not there; in a container, give it the device"
 	case e.Err == syscall.ENOSYS:
@@ -62,7 +61,7 @@ func (e *CallError) Error() string {
 
 func (e *CallError) Unwrap() error { return e.Err }
 
-// mtuBytes is the MTU of a code of the library; 0: the code is none.
+// mtuBytes converts an ibv_mtu value to bytes, or returns 0 if it is invalid.
 func mtuBytes(code int) int {
 	if code < 1 || code > 5 {
 		return 0
@@ -70,7 +69,7 @@ func mtuBytes(code int) int {
 	return 128 << code
 }
 
-// mtuCode is the library's code of an MTU; 0: there is none.
+// mtuCode converts bytes to an ibv_mtu value, or returns 0 if there is none.
 func mtuCode(bytes int) int {
 	for code := 1; code <= 5; code++ {
 		if mtuBytes(code) == bytes {

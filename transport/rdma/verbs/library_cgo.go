@@ -15,7 +15,7 @@ import (
 	"unsafe"
 )
 
-// Library is libibverbs, loaded.
+// Library is a handle to the loaded libibverbs.
 type Library struct{}
 
 var load = sync.OnceValue(func() error { return loadFrom(libraryName) })
@@ -38,7 +38,7 @@ func Open() (*Library, error) {
 	return &Library{}, nil
 }
 
-// Limits asks for the limits of a device and a port. Errors are *CallError.
+// Limits queries a device and one of its ports. Errors are *CallError.
 func (*Library) Limits(device string, port int) (Limits, error) {
 	if port < 1 || port > 255 {
 		return Limits{}, fmt.Errorf("verbs: port of %s is %d, %w", device, port, errPort)
@@ -52,7 +52,7 @@ func (*Library) Limits(device string, port int) (Limits, error) {
 	e := C.kv_open(name, &context, &what)
 	if e == 0 {
 		e = C.kv_query(context, C.uint8_t(port), &d, &p, &what)
-		C.kv_close(context) // all that was asked is known
+		C.kv_close(context)
 	}
 	if e != 0 {
 		return Limits{}, &CallError{Call: C.GoString(what), Device: device, Err: syscall.Errno(e)}

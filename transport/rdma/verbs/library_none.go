@@ -2,16 +2,15 @@
 
 package verbs
 
-// errNoCGO is what a build without cgo answers.
 var errNoCGO = &LoadError{Text: "this binary was built without cgo"}
 
-// Library is libibverbs; this build has none.
+// Library stands in for libibverbs in builds without cgo.
 type Library struct{}
 
-// Open answers that this build was made without cgo.
+// Open returns a *LoadError, because this build has no cgo.
 func Open() (*Library, error) { return nil, errNoCGO }
 
-// Limits is never reached: there is no Library.
+// Limits returns a *LoadError, because this build has no cgo.
 func (*Library) Limits(string, int) (Limits, error) { return Limits{}, errNoCGO }
 
 func openFabric() (fabric, error) {

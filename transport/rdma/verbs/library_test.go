@@ -12,7 +12,7 @@ import (
 	"testing"
 )
 
-// compile makes a library of the fake, or skips the test.
+// compile builds the fake library, or skips the test.
 func compile(t *testing.T, flags ...string) string {
 	t.Helper()
 	gcc, err := exec.LookPath("gcc")
@@ -27,7 +27,7 @@ func compile(t *testing.T, flags ...string) string {
 	return path
 }
 
-// The layouts are the library's: the compiler says so, where its headers are.
+// The compiler checks abi.h against the real headers, if they are installed.
 func TestABI(t *testing.T) {
 	gcc, err := exec.LookPath("gcc")
 	if err != nil {
@@ -77,8 +77,8 @@ func TestLimitsOfALibrary(t *testing.T) {
 	}
 }
 
-// A library that is not there, is none, or lacks a function says so, and leaves one
-// that was loaded before as it is.
+// A missing, invalid or incomplete library gives an error, and does not affect one that is
+// already loaded.
 func TestLibrariesThatCannotBeLoaded(t *testing.T) {
 	if err := loadFrom(compile(t)); err != nil {
 		t.Fatal(err)

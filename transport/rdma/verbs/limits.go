@@ -2,168 +2,155 @@ package verbs
 
 import "time"
 
-// Every limit of the provider, with its reason.
 const (
-	// queuePairsDefault is the stripes of a pair of ports: with two, one is being
-	// posted to while the other completes.
+	// queuePairsDefault is the number of stripes per pair of ports: one can be filled while the
+	// other completes.
 	queuePairsDefault = 2
 	queuePairsMax     = 16
 
-	// stripesMax bounds the live stripes of a session, so the ports of both sides times
-	// the queue pairs.
+	// stripesMax bounds the stripes of a session across all ports.
 	stripesMax = 256
 
-	// chunkBytesDefault is what one chain moves and one arrival tells: large enough that
-	// the record behind it costs nothing, small enough that tags take turns, stripes
-	// share the work and a Quiesce waits little.
+	// chunkBytesDefault makes the cost of the record negligible, yet lets tags take turns,
+	// spreads a write across stripes, and keeps Quiesce quick.
 	chunkBytesDefault = 4 << 20
 	chunkBytesMin     = 4 << 10
 	chunkBytesMax     = 1 << 30
 
-	// stripeWindow is the bytes on the way of a stripe before nothing more is posted to it.
-	// A link of 400 Gb/s with a round trip of 100 us holds 5 MB; what is posted beyond
-	// that only makes other tags, a Quiesce and the end of a stripe wait for it.
+	// stripeWindow bounds a stripe's bytes in flight. A 400 Gb/s link with a 100 us round trip
+	// holds 5 MB. Posting much more only delays other tags, Quiesce and teardown.
 	stripeWindow = 32 << 20
 
-	// sendsWanted is the requests of a send queue: two chains in flight and room for a
-	// third. Devices have less, and get asked for less until they agree; below sendsMin a
-	// chain is not worth its record.
+	// sendsWanted is the send queue depth: two chains in flight and room for a third. It is
+	// halved while the device refuses it. Below sendsMin, chains are too short to be efficient.
 	sendsWanted  = 2048
 	sendsMin     = 64
 	chainDivisor = 3
 
-	// piecesWanted is the pieces of one request, for rows of heads that are gathered.
-	// Some devices have 2, and more make every request of the queue larger.
+	// piecesWanted is the number of scatter/gather entries per request. Some devices allow only
+	// 2, and each entry enlarges every request in the queue.
 	piecesWanted = 8
 
-	// receivesWanted is how many arrivals may wait at the receiver: a GiB of chunks, or
-	// a quarter of the rooms in flight that a small model has. They are topped up when
-	// topUpPart of them are used.
+	// receivesWanted is how many arrivals may be pending at the receiver: 1 GiB of chunks, or a
+	// quarter of a small model's concurrent rooms. Receives are reposted when 1/topUpPart of
+	// them are used.
 	receivesWanted = 256
 	topUpPart      = 4
 
-	// recordBytes is a record of an arrival: its bytes, and its number on the stripe.
+	// recordBytes is the size of a record: the chunk's size and its sequence number on the
+	// stripe.
 	recordBytes = 16
 
-	// regionBytesDefault is one registration: below the 3.5 GiB at which some drivers
-	// with pages of 4 KiB fail, and a multiple of all huge pages.
+	// regionBytesDefault is a multiple of every huge page size, and below the 3.5 GiB at which
+	// some drivers fail to register 4 KiB pages.
 	regionBytesDefault = 2 << 30
 	regionBytesMin     = 4 << 10
 
-	// slotBits of an immediate name a grant, the rest its life: a million grants at
-	// once, and a slot is free for 4,096 grants before a late arrival could be taken for
-	// one of the next.
+	// An immediate holds a grant's slot and the slot's epoch. That allows a million grants at
+	// once. A late arrival could be misattributed only after 4,096 reuses of its slot.
 	slotBits  = 20
 	epochBits = 32 - slotBits
 
-	// timeoutDefault and retriesDefault are when a packet without an answer is given up
-	// by the device: 4.096 us << 14 = 67 ms, seven times, so some half of a second by the
-	// formula and up to 4 s on cards. It rides out a switch that reboots a port.
-	// 7 retries would be for ever on some devices.
+	// By default the device tries a packet seven times, 67 ms apart. That takes half a second
+	// nominally and up to 4 s on real NICs, which outlasts the reset of a switch port. Some
+	// devices treat 7 retries as infinite.
 	retryUnit      = 4096 * time.Nanosecond
 	timeoutDefault = 14
 	timeoutMax     = 20
 	retriesDefault = 6
 	retriesMost    = 6
 
-	// rnrRetries is for a receiver without a receive, which credits rule out; it covers
-	// a receiver that is not ready yet, for a few milliseconds.
+	// rnrRetries gives a receiver a few milliseconds to become ready. Later, credits guarantee
+	// a receive.
 	rnrRetries = 6
 
-	// stallTimeoutDefault is this side's own deadline of the oldest chain: whatever the
-	// device does, after it the stripe is given up. It is longer where retries take longer:
-	// a device may wait four times as long as it is told to, by the InfiniBand specification.
+	// stallTimeoutDefault is the software deadline for a stripe's oldest chunk. It is raised to
+	// retrySlack times the nominal retry time, which the InfiniBand specification lets a device
+	// take.
 	stallTimeoutDefault = 6 * time.Second
 	retrySlack          = 4
 
-	// goneTimeoutDefault is how long a lost stripe waits for the peer to say that its
-	// end is destroyed, before the session is lost: a message and a destroy. The same for
-	// arrivals that the peer counts on and the device does not tell of.
+	// goneTimeoutDefault leaves the peer ample time to destroy a queue pair and send one
+	// message.
 	goneTimeoutDefault = 3 * time.Second
 
-	// drainTimeout is how long a queue pair in error may take to flush: microseconds,
-	// unless the device is dead and completes nothing any more. The same for what a loop reads.
+	// drainTimeout bounds the flush of a failed queue pair, and a loopback read. Both take
+	// microseconds unless the device is dead.
 	drainTimeout = 2 * time.Second
 
-	// flushRegions is how many regions of devices a loop reads back at once: an engine has one
-	// for each pool. flushBytes is a page, of which one byte is read to.
+	// flushRegions is how many device regions one chain reads back; an engine has one per pool.
+	// flushBytes is the size of the read buffer, one page.
 	flushRegions = 16
 	flushBytes   = 4 << 10
 
-	// settleTime is how long what a card has written to a device may be on its way when the
-	// card cannot read it back: PCIe gives up what is not answered after 50 ms.
+	// settleTime is the wait that replaces a failed read-back. PCIe transactions time out after
+	// 50 ms.
 	settleTime = 100 * time.Millisecond
 
-	// destroyTimeoutDefault is how long a fence waits for destroys. What takes longer is
-	// reported as open, and closes by itself.
+	// destroyTimeoutDefault is how long a fence waits for the device before it reports grants
+	// as open.
 	destroyTimeoutDefault = 5 * time.Second
 
-	// redialFirst and redialMost are the pauses of a dialer whose peer has not called
-	// Connect yet.
+	// Backoff for dialing a peer that has not called Connect yet.
 	redialFirst = 5 * time.Millisecond
 	redialMost  = 500 * time.Millisecond
 
-	// restoreFirst and restoreMost are the pauses before a stripe that was lost is
-	// offered again, with jitter: a link that flaps must not cost a handshake a second.
+	// Backoff for restoring a lost stripe. A flapping link must not cost a handshake per
+	// second.
 	restoreFirst = 1 * time.Second
 	restoreMost  = 30 * time.Second
 
-	// userTimeoutDefault is how long what the channel sent may stay unacknowledged.
+	// userTimeoutDefault is how long data on the channel may stay unacknowledged.
 	userTimeoutDefault = 10 * time.Second
 
-	// keepAlive is when a channel on which nothing comes is probed, keepAliveInterval how soon
-	// again. With a user timeout the kernel does not count probes: a channel ends when nothing
-	// has come for so long and one probe is unanswered. So several probes fit before that.
+	// Keep-alive of the channel. Once the user timeout has passed, one unanswered probe closes
+	// the connection, so several probes must fit within it.
 	keepAlive         = 5 * time.Second
 	keepAliveInterval = 1 * time.Second
 
-	// frameMost bounds a message of the channel: a grant with a million runs.
+	// frameMost bounds a channel message, and allows a grant with a million runs.
 	frameMost = 16 << 20
 
-	// queuedMost bounds what waits to be written to a peer that does not read. It has
-	// room for every grant of a pool in pages.
+	// queuedMost bounds the messages queued for a peer that does not read. The grants for a
+	// whole pool fit.
 	queuedMost = 64 << 20
 
-	// lookAgain is when a port is looked at again of which the kernel's files say less than
-	// its event.
+	// portRecheck is the wait before sysfs is read again, if it lags behind a port event.
 	portRecheck = 1 * time.Second
 
-	// wakeEvery is how long a stripe sleeps that nothing wakes: an interrupt that is lost
-	// costs that much, and not the room.
+	// wakeEvery bounds a stripe's sleep, so that a lost interrupt causes only a delay.
 	wakeEvery = 1 * time.Second
 
-	// watchEvery is how often the deadlines of chains are looked at.
+	// watchEvery is the interval between deadline checks.
 	watchEvery = 250 * time.Millisecond
 
-	// spinDefault is how long a stripe that was busy polls before it sleeps: about what
-	// an interrupt costs.
+	// spinDefault is how long a stripe polls before it sleeps, about the cost of an interrupt.
 	spinDefault = 20 * time.Microsecond
 
-	// cardsMax is what a set of cards holds, with one bit over.
+	// cardsMax lets a set of cards fit in a uint64, with one bit to spare.
 	cardsMax = 63
 
-	// x
+	// reasonMost bounds the error texts that peers exchange, so that they cannot flood the log.
 	reasonMost = 500
 
-	// frameSpare is what a frame has around a message, and an id that is not known yet.
+	// frameSpare leaves room for a region's ID and the enclosing frame.
 	frameSpare = 64
 
-	// byeTimeout is how long the last words to the peer may take: they fit the socket's
-	// buffer, unless the peer is stuck.
+	// byeTimeout bounds the write of the final message, which blocks only if the peer is stuck.
 	byeTimeout = 200 * time.Millisecond
 
-	// slotsSpare is how many slots are released after one before it is used again, until
-	// there are as many slots as there can be.
+	// slotsSpare is how many other slots are freed before a slot is reused, while new slots
+	// remain.
 	slotsSpare = 1024
 
-	// drainPause is how long drain rests between polls.
+	// drainPause is the polling interval while a queue pair drains.
 	drainPause = 200 * time.Microsecond
 
-	// Limits of what a peer may tell.
+	// Limits on the regions and grants that a peer may announce.
 	regionsMost = 1 << 16
 	grantsMost  = 1 << slotBits
 
-	// destroyPause is how long destroy rests at first, destroyPauseMost later.
+	// Backoff for destroying a queue pair after the device has refused.
 	destroyPause     = 10 * time.Millisecond
 	destroyPauseMost = time.Second
 )

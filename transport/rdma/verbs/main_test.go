@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// Tests that run at once here wait most of the time, for pauses and deadlines.
+// The parallel tests mostly sleep, so many can run at once.
 func TestMain(m *testing.M) {
 	flag.Parse()
 	given := false

@@ -6,14 +6,14 @@ import (
 	"syscall"
 )
 
-// MemoryError is memory that could not be registered.
+// MemoryError reports a failed memory registration.
 type MemoryError struct {
 	Device string
 	Bytes  uint64
 	DMABuf bool
-	Limit  uint64 // of locked memory of this process; math.MaxUint64: none
+	Limit  uint64 // RLIMIT_MEMLOCK; math.MaxUint64 if unlimited
 	Err    syscall.Errno
-	Ports  int // that register the memory; the kernel counts it as locked once for each
+	Ports  int // the kernel counts the memory as locked once per port
 }
 
 func (e *MemoryError) Error() string {

@@ -18,7 +18,7 @@ var (
 	errAllFailed = errors.New("verbs: no stripe could be made")
 )
 
-// on takes a message of the peer. An error ends the session.
+// on handles a message from the peer. An error ends the session.
 func (s *session) on(f *control.Frame) error {
 	switch b := f.GetBody().(type) {
 	case *control.Frame_Offer:
@@ -82,7 +82,7 @@ func withID(b []byte, handle func(rdma.GrantID)) error {
 	return err
 }
 
-// clean makes a text of the peer's fit for logs. What cannot be printed takes up to four times its length there.
+// clean quotes and truncates a peer's text for logging. Escaping can quadruple its length.
 func clean(s string) string {
 	quoted := fmt.Sprintf("%q", s[:min(len(s), reasonMost)])
 	if len(s) > reasonMost || len(quoted) > reasonMost+2 {
@@ -91,7 +91,7 @@ func clean(s string) string {
 	return quoted
 }
 
-// reason is what a peer is told of an error: it logs no more.
+// reason truncates an error to the length that the peer will log.
 func reason(err error) string {
 	s := err.Error()
 	return strings.ToValidUTF8(s[:min(len(s), reasonMost)], "")
@@ -142,7 +142,7 @@ func (s *session) onRegionLocked(w *control.Region) error {
 	}
 	id := rdma.RegionID(w.GetId())
 	switch {
-	case s.memory[id] != nil: // grants were checked against it
+	case s.memory[id] != nil: // existing grants were validated against the first announcement
 		return fmt.Errorf("the peer announced region %d twice", id)
 	case len(s.memory) >= regionsMost:
 		return fmt.Errorf("the peer announced more than %d regions", regionsMost)
@@ -156,7 +156,7 @@ func (s *session) onGrantLocked(w *control.Grant) error {
 	if err != nil {
 		return err
 	}
-	if s.grants[g.ID] != nil { // told, and asked for
+	if s.grants[g.ID] != nil { // a duplicate announcement
 		return nil
 	}
 	if len(s.grants) >= grantsMost {
@@ -185,7 +185,8 @@ func (s *session) onGrantLocked(w *control.Grant) error {
 	return nil
 }
 
-// onRevokeLocked ends the writes under a grant. What is on the way completes first.
+// onRevokeLocked stops the writes under a grant, and confirms when the chunks in flight have
+// completed.
 func (s *session) onRevokeLocked(id rdma.GrantID) {
 	t := s.grants[id]
 	if t == nil { // nothing was ever posted under it here
@@ -193,13 +194,14 @@ func (s *session) onRevokeLocked(id rdma.GrantID) {
 		return
 	}
 	t.revoked = true
-	t.writes++ // until all are stopped
+	t.writes++ // delays the confirmation until all writes are stopped
 	s.stopLocked(errRevoked, func(w *write) bool { return w.target == t })
 	t.writes--
 	s.closeLocked(t)
 }
 
-// onClosedLocked: the peer has ended its writes under a revoked grant.
+// onClosedLocked handles the peer's confirmation that it has stopped writing under a revoked
+// grant.
 func (s *session) onClosedLocked(c *control.Closed) error {
 	id, err := readID(c.GetId())
 	if err != nil {
@@ -207,7 +209,7 @@ func (s *session) onClosedLocked(c *control.Closed) error {
 	}
 	e := s.provider.grants[id]
 	if e == nil || e.announced != s || !e.revoked {
-		return nil // closed otherwise, or not asked for
+		return nil // already closed, or never revoked
 	}
 	e.expected = map[uint32]uint64{}
 	for _, a := range c.GetArrivals() {
@@ -225,7 +227,7 @@ func (s *session) onAskLocked(id rdma.GrantID) {
 		s.sendLocked(&control.Frame{Body: &control.Frame_None{None: &control.None{Id: id[:]}}})
 		return
 	}
-	// It was told, unless that was meanwhile; what is on the way already is the answer.
+	// If the grant has been announced, that message is on its way and serves as the answer.
 	if e.announced != s {
 		s.announceLocked(e)
 	}

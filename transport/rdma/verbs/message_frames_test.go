@@ -13,8 +13,7 @@ import (
 	"kvferry/transport/rdma/verbs/control"
 )
 
-// framesOf reads messages: of each its length, as u16, and its bytes. What is none is
-// passed over, as the channel ends there.
+// framesOf decodes messages with a u16 length prefix, and skips invalid ones.
 func framesOf(raw []byte) (frames []*control.Frame) {
 	for len(raw) >= 2 && len(frames) < 20 {
 		n := min(int(binary.LittleEndian.Uint16(raw)), len(raw)-2)
@@ -38,7 +37,7 @@ func rawFrames(t testing.TB, frames ...*control.Frame) (raw []byte) {
 	return raw
 }
 
-// frameKinds is a message of each kind, with numbers that a session of peerWorld knows.
+// frameKinds returns one message of each kind, with IDs that peerFixture knows.
 func frameKinds() []*control.Frame {
 	queuePair := &control.QueuePair{Number: 7, Psn: 1, Gid: make([]byte, 16), Mtu: 1024, Receives: 16, Ring: 1 << 40, RingKey: 3}
 	large := &control.QueuePair{Gid: make([]byte, 10000)}
@@ -75,8 +74,8 @@ func frameKinds() []*control.Frame {
 	}
 }
 
-// Whatever messages a peer sends, in whatever order, nobody else feels it, every write
-// completes once, and nothing is left.
+// Whatever a peer sends, other sessions are unaffected, every write completes once, and nothing
+// leaks.
 func TestPeersSayAnything(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var frames []*control.Frame
@@ -106,7 +105,7 @@ func TestPeersSayAnything(t *testing.T) {
 	})
 }
 
-// What a peer may not say ends its session, and says why.
+// A protocol violation ends the session with an explanation.
 func TestMessagesThatEndASession(t *testing.T) {
 	hail := func(n uint32) *control.Frame {
 		return &control.Frame{Body: &control.Frame_Hail{Hail: &control.Hail{Rails: n}}}
@@ -166,7 +165,7 @@ func TestMessagesThatEndASession(t *testing.T) {
 	}
 }
 
-// A session that ends while a stripe of it is made leaves no queue pair behind.
+// A session that ends while it creates a stripe leaks no queue pair.
 func TestSessionThatEndsWhileAStripeIsMade(t *testing.T) {
 	for _, dial := range []bool{false, true} {
 		w := newPeerFixture(t, dial, false)
@@ -198,7 +197,7 @@ func TestSessionThatEndsWhileAStripeIsMade(t *testing.T) {
 	w.end()
 }
 
-// Of two messages each may make what the other is wrong after: all pairs are tried.
+// One message can make another invalid, so try all pairs.
 func TestPeersSayAnyTwoThings(t *testing.T) {
 	kinds := slices.DeleteFunc(frameKinds(), func(f *control.Frame) bool { return proto.Size(f) > textMost })
 	for _, dial := range []bool{false, true} {

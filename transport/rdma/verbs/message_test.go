@@ -39,12 +39,12 @@ func TestTextsOfPeersAreClean(t *testing.T) {
 	})
 }
 
-// peerWorld is a provider between a peer that says anything and an honest one.
+// peerFixture is a provider with one misbehaving and one honest peer.
 type peerFixture struct {
 	t      failer
 	p      *Provider
 	nic    *partsNic
-	s      *session // with the peer that says anything
+	s      *session // with the misbehaving peer
 	honest *session
 	memory *rdma.Memory
 	source rdma.RegionID
@@ -52,15 +52,15 @@ type peerFixture struct {
 }
 
 const (
-	tellable  = 1 // grants of this side, by the first byte of their ids: to either peer
+	tellable  = 1 // local grants, one for each peer; the value is the ID's first byte
 	forHonest = 2
-	theirs    = 3 // grants of the peer: one that was told, and one that is asked for
+	theirs    = 3 // the peer's grants: one announced, one only requested
 	asked     = 4
-	ended     = 5 // grants of this side that it has revoked: of the honest peer, and of the other
+	ended     = 5 // revoked local grants, one for each peer
 	endedHis  = 6
 )
 
-// textMost is what a peer can make this side say, of a text of reasonMost.
+// textMost bounds a log line that quotes a peer's text.
 const textMost = 5 * reasonMost
 
 func idOf(n byte) []byte { return append([]byte{n}, make([]byte, 15)...) }
@@ -148,7 +148,7 @@ func (w *peerFixture) post(s *session, other byte) {
 	}
 }
 
-// others is all that a peer must not change.
+// others describes the state that the misbehaving peer must not change.
 func (w *peerFixture) others() string {
 	w.p.mu.Lock()
 	defer w.p.mu.Unlock()
@@ -175,8 +175,8 @@ func TestAPeerIsToldNoMoreThanItLogs(t *testing.T) {
 	}
 }
 
-// feed gives the session messages until one ends it, and checks after each that nobody
-// else has felt it.
+// feed delivers messages until one ends the session, and checks after each that other state is
+// unchanged.
 func (w *peerFixture) feed(frames []*control.Frame) {
 	before := w.others()
 	for _, f := range frames {
@@ -199,7 +199,7 @@ func (w *peerFixture) feed(frames []*control.Frame) {
 	}
 }
 
-// settle waits until nothing that was posted to the session can be cut.
+// settle waits until the session can cut no more chunks.
 func (w *peerFixture) settle() {
 	for {
 		w.p.mu.Lock()

@@ -17,17 +17,16 @@ import (
 	"kvferry/transport/rdma/verbs/control"
 )
 
-// partsNic is the least that a session needs of a device: queue pairs that complete
-// what is posted, and move nothing.
+// partsNic is a minimal fake device, which completes requests without moving bytes.
 type partsNic struct {
 	limit  Limits
-	refuse func(want queueSize) error // nil: every size is had
-	accept func(l *link) error        // nil: every peer is
+	refuse func(want queueSize) error // nil accepts every size
+	accept func(l *link) error        // nil accepts every peer
 	closed chan struct{}
 
 	mu    sync.Mutex
 	asked []queueSize
-	last  uint32 // number of a queue pair, key of a registration
+	last  uint32 // the last queue pair number or key issued
 	live  int    // queue pairs that are not destroyed
 	known int    // registrations
 	wins  []window
@@ -52,7 +51,7 @@ func (n *partsNic) register(w window, a access) (registration, error) {
 	defer n.mu.Unlock()
 	n.last++
 	n.known++
-	if !a.read && a.remote { // not what a loop reads, and reads to
+	if !a.read && a.remote { // ignore the loopback registrations
 		n.wins = append(n.wins, w)
 	}
 	return &partsKey{n, n.last, n.last | 1<<31}, nil
@@ -180,7 +179,7 @@ func (q *partsQueue) wake() {
 	}
 }
 
-// failer is a test, of testing or of rapid.
+// failer is the common subset of testing.T and rapid.T.
 type failer interface {
 	Helper()
 	Error(args ...any)
@@ -202,7 +201,7 @@ func (f partsFabric) open(device string, port int) (nic, error) {
 // partsLimits is a device that gets by with little memory.
 var partsLimits = Limits{MaxQPWR: 64, MaxSGE: 2, MTU: 4096, MaxMTU: 4096, MaxMsg: 1 << 30}
 
-// partsProvider is a provider with cards, and without sockets.
+// partsProvider returns a provider with fake cards and no sockets.
 func partsProvider(t failer, cards int) (*Provider, *partsNic) {
 	c := Config{Bind: "127.0.0.1:0"}
 	if err := c.resolve(); err != nil {
@@ -221,7 +220,7 @@ func partsProvider(t failer, cards int) (*Provider, *partsNic) {
 	return p, n
 }
 
-// partsSession is a session as Connect makes it, whose channel queues and sends nothing.
+// partsSession adds a session whose channel only queues messages.
 func partsSession(t failer, p *Provider, peer string, dial bool) *session {
 	c := rdma.Connection{Self: "self", Dial: dial, Session: rdma.SessionID{Peer: peer, Generation: rdma.Generation{Number: 1, Low: 2, High: 3}}}
 	s := newSession(p)
@@ -243,7 +242,7 @@ func partsSession(t failer, p *Provider, peer string, dial bool) *session {
 	return s
 }
 
-// partsUp brings a session up: it has a stripe of each of its cards.
+// partsUp brings a session up with one stripe per card.
 func partsUp(t failer, s *session) {
 	t.Helper()
 	queuePair := &control.QueuePair{Number: 9, Gid: make([]byte, 16), Mtu: 4096, Receives: 16}
@@ -295,7 +294,7 @@ func partsEvents(p *Provider) (all []rdma.Event) {
 	}
 }
 
-// partsTold takes the messages that wait for the peer.
+// partsSent removes and returns the messages queued for the peer.
 func partsSent(t failer, s *session) (frames []*control.Frame) {
 	t.Helper()
 	s.channel.mu.Lock()
@@ -311,7 +310,7 @@ func partsSent(t failer, s *session) (frames []*control.Frame) {
 	return frames
 }
 
-// refusesAbove is a device that has queue pairs of so many requests and pieces.
+// refusesAbove imitates a device that refuses queue pairs above the given size.
 func refusesAbove(sends, pieces int, err error) func(queueSize) error {
 	return func(want queueSize) error {
 		if want.Sends > sends || want.Pieces > pieces {

@@ -20,9 +20,8 @@ import (
 	"kvferry/transport/rdma/rdmatest"
 )
 
-// The node b of a test may be another process: this program, started again with
-// KVFERRY_GUEST_PEER. It gives a all of its memory, and does what it is told by stdin,
-// a line each, which it answers by stdout.
+// Node b can run as a separate process: this test binary with KVFERRY_GUEST_PEER set. It grants
+// all its memory to a, reads one command per line from stdin, and replies on stdout.
 const (
 	peerVariable = "KVFERRY_GUEST_PEER"
 	peerBytes    = 2 * faultBytes
@@ -82,7 +81,7 @@ type process struct {
 	in       io.WriteCloser
 	lines    chan string
 	endpoint []byte
-	memory   rdmatest.Region // without bytes here
+	memory   rdmatest.Region // descriptor only
 }
 
 func startPeer(t *testing.T, device string) *process {
@@ -106,7 +105,7 @@ func startPeer(t *testing.T, device string) *process {
 		}
 		close(x.lines)
 	}()
-	t.Cleanup(func() { _ = x.run.Process.Kill() }) // nothing if it has ended
+	t.Cleanup(func() { _ = x.run.Process.Kill() }) // harmless if it has exited
 	var endpoint string
 	if _, err := fmt.Sscanf(x.line(), "%s %d", &endpoint, &x.memory.Region); err != nil {
 		t.Fatal(err)
@@ -139,14 +138,14 @@ func (x *process) signal(s syscall.Signal) {
 // stoppedChunk lets 2 stripes of 256 receives take 4 MiB, a quarter of the peer's memory.
 const stoppedChunk = 8 << 10
 
-// stopInTheMiddle stops the peer and writes to all of its memory: 64 writes, those of the
-// second half with tag 2. It returns when the peer's receives are taken, so some have landed
-// and the others cannot, whatever the speed of the machine.
+// stopInTheMiddle stops the peer and posts 64 writes over all its memory, the second half with
+// tag 2. It returns when the peer's receives are used up, so some writes have landed and the
+// rest cannot.
 func (g *guest) stopInTheMiddle(peer *process, from rdmatest.Region) []*rdma.Write {
 	g.t.Helper()
 	first := []*rdma.Write{g.write(1, peerGrant, from, 0, peer.memory, 0, 8)}
 	g.post("b", 1, first)
-	g.land(first) // so the peer has told of its grant
+	g.land(first) // ensures that the grant was announced
 	peer.signal(syscall.SIGSTOP)
 	ws := g.all(1, peerGrant, from, peer.memory, 64)
 	for _, w := range ws[32:] {

@@ -14,22 +14,22 @@ import (
 	"kvferry/transport/rdma/verbs/control"
 )
 
-// ErrNoDevice is a host without RDMA devices.
+// ErrNoDevice means that the host has no RDMA device.
 var ErrNoDevice = errors.New("verbs: there is no RDMA device on this host")
 
-// Provider is one process's side.
+// Provider implements rdma.Provider with libibverbs.
 type Provider struct {
-	// Fixed by Listen.
+	// Constant after Listen.
 	config   Config
 	fabric   fabric
 	endpoint []byte
 	cards    []*card
-	devices  atomic.Int64 // regions that are memory of devices
+	devices  atomic.Int64 // number of regions in device memory
 
 	mu        sync.Mutex
 	core      provider.Table[*session]
 	memory    map[rdma.RegionID]*region
-	hung      map[string]int // sessions with queue pairs that do not go, by peer
+	hung      map[string]int // by peer: sessions whose queue pairs were not destroyed in time
 	grants    map[rdma.GrantID]*grant
 	slots     slots
 	closeOnce sync.Once
@@ -38,9 +38,8 @@ type Provider struct {
 
 var _ rdma.Provider = (*Provider)(nil)
 
-// Listen starts a provider. Errors: ErrNoDevice on a host without RDMA, a *LoadError where
-// there are devices and no libibverbs, a port that cannot be used (*CallError and
-// others), a bad Config.
+// Listen starts a provider. It returns ErrNoDevice on a host without RDMA, a *LoadError if
+// libibverbs is missing, and other errors for an invalid Config or an unusable port.
 func Listen(c Config) (*Provider, error) {
 	if err := c.resolve(); err != nil {
 		return nil, err
@@ -66,7 +65,6 @@ func newProvider(c Config) *Provider {
 	return p
 }
 
-// closeCards closes the devices.
 func (p *Provider) closeCards() error {
 	var errs []error
 	for _, c := range p.cards {
@@ -76,14 +74,14 @@ func (p *Provider) closeCards() error {
 	return errors.Join(errs...)
 }
 
-// Name is "verbs".
+// Name returns "verbs".
 func (p *Provider) Name() string { return "verbs" }
 
-// Endpoint is where the channel is dialled, and the ports that this side uses.
+// Endpoint returns the channel's address and the ports in use, encoded.
 func (p *Provider) Endpoint() []byte { return p.endpoint }
 
-// Register registers memory with every port that is used. It takes as long as the pages
-// take to be pinned. Errors are *MemoryError among others.
+// Register registers memory with every port in use, and blocks while the pages are pinned. If a
+// device refuses, the error wraps a *MemoryError.
 func (p *Provider) Register(m *rdma.Memory) (rdma.Descriptor, error) {
 	if err := p.begin(); err != nil {
 		return rdma.Descriptor{}, err
@@ -107,7 +105,7 @@ func (p *Provider) Register(m *rdma.Memory) (rdma.Descriptor, error) {
 	return rdma.Descriptor{Region: r.id, Bytes: m.Len()}, nil
 }
 
-// begin lets Close wait for a call of the devices, until running is done once more.
+// begin makes Close wait until the caller calls core.Running.Done.
 func (p *Provider) begin() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -118,7 +116,8 @@ func (p *Provider) begin() error {
 	return nil
 }
 
-// Deregister ends a region. After Close there is none.
+// Deregister removes a region, and blocks while its pages are unpinned. After Close it returns
+// ErrClosed.
 func (p *Provider) Deregister(id rdma.RegionID) error {
 	if err := p.begin(); err != nil {
 		return err
@@ -137,22 +136,22 @@ func (p *Provider) Deregister(id rdma.RegionID) error {
 	var errs []error
 	if r.back != nil {
 		p.devices.Add(-1)
-		for _, c := range p.cards { // a stripe that is lost may have it read just now
+		for _, c := range p.cards { // a lost stripe may be flushing the region
 			errs = append(errs, c.forget(r))
 		}
 	}
-	return errors.Join(append(errs, r.deregister())...) // it takes as long as the pages take to be unpinned
+	return errors.Join(append(errs, r.deregister())...)
 }
 
 // Fence ends a session. Fenced follows when its queue pairs have been destroyed.
 func (p *Provider) Fence(id rdma.SessionID) { p.core.Fence(id) }
 
-// openLocked is the grants of a peer that queue pairs which do not go keep open.
+// openLocked lists the peer's grants if hung queue pairs keep them open.
 func (p *Provider) openLocked(peer string) (open []rdma.OpenGrant) {
 	if p.hung[peer] == 0 {
 		return nil
 	}
-	for _, e := range p.grants { // a set: the order is nobody's
+	for _, e := range p.grants {
 		if e.Peer == peer {
 			open = append(open, rdma.OpenGrant{Grant: e.ID, Reason: "verbs: the device has not destroyed the queue pairs of the peer"})
 		}
@@ -160,13 +159,13 @@ func (p *Provider) openLocked(peer string) (open []rdma.OpenGrant) {
 	return open
 }
 
-// Poll takes events.
+// Poll implements rdma.Provider.
 func (p *Provider) Poll(ctx context.Context, evs []rdma.Event) (int, error) {
 	return p.core.Events.Poll(ctx, evs)
 }
 
-// Close fences everything and waits until no byte moves. An error says what the devices
-// would not let go of; it stays registered until the process ends.
+// Close fences all sessions and waits until no more bytes move. An error names the resources
+// that the devices did not release. They stay registered until the process exits.
 func (p *Provider) Close() error {
 	p.closeOnce.Do(func() { p.closeErr = p.close() })
 	return p.closeErr

@@ -17,29 +17,28 @@ import (
 	"unsafe"
 )
 
-// pollMost is how many completions one call takes.
+// pollMost is the number of completions per call of ibv_poll_cq.
 const pollMost = 64
 
-// queuePair is one end of a reliable connection, with its completion queue.
+// queuePair implements queue with libibverbs.
 type queuePair struct {
 	adapter *adapter
 	qp      *C.struct_kv_qp
 	cq      *C.struct_kv_cq
 	channel *C.struct_kv_comp_channel
 	events  *os.File
-	woken   atomic.Bool // for good
+	woken   atomic.Bool // never reset
 	qpn     uint32
-	has     queueSize // at least what was asked for
+	has     queueSize // the usable capacity
 
-	// What a call is given is made out in C memory: it is the library's until the call
-	// returns, and the library keeps nothing of it.
+	// Argument buffers in C memory. The library uses them only during a call.
 	batch    *[pollMost]C.struct_kv_wc
 	sends    []C.struct_kv_send_wr
 	pieces   []C.struct_kv_sge
 	receives []C.struct_kv_recv_wr
 }
 
-// slice is n values of zero in C memory.
+// slice allocates n zero values in C memory.
 func slice[T any](n int) []T {
 	var v T
 	return unsafe.Slice((*T)(C.calloc(C.size_t(max(n, 1)), C.size_t(unsafe.Sizeof(v)))), n)
@@ -70,8 +69,8 @@ func (a *adapter) queue(want queueSize) (queue, error) {
 	return p, nil
 }
 
-// create makes the completion queue and the queue pair. Of what the device gives, no
-// more is used than was asked for: the completion queue holds that much.
+// create creates the completion queue and the queue pair. Capacity beyond want stays unused,
+// because the completion queue is sized for want.
 func (p *queuePair) create(want queueSize) error {
 	a := p.adapter
 	if e := C.kv_create_cq(a.context, C.int(want.Sends+want.Receives), p.channel, &p.cq); e != 0 {
@@ -96,15 +95,14 @@ func (p *queuePair) create(want queueSize) error {
 func (p *queuePair) number() uint32  { return p.qpn }
 func (p *queuePair) size() queueSize { return p.has }
 
-// destroy ends the queue pair, then what it completed to. After an error it goes on
-// where that was.
+// destroy destroys the queue pair, then its completion queue. After an error, call it again to
+// resume.
 func (p *queuePair) destroy() error {
 	if p.qp != nil {
 		if err := p.destroyQP(); err != nil {
 			return err
 		}
 	}
-	// What is left places nothing any more.
 	if p.cq != nil {
 		if err := p.adapter.call("ibv_destroy_cq", C.kv_destroy_cq(p.cq)); err != nil {
 			return err
@@ -136,12 +134,12 @@ func (p *queuePair) wait() error {
 	if err := p.events.SetReadDeadline(time.Now().Add(wakeEvery)); err != nil {
 		return err
 	}
-	if p.woken.Load() { // it may have been before the deadline was set
+	if p.woken.Load() { // the line above may have overwritten wake's deadline
 		return nil
 	}
 	e, err := await(p.events, func() C.int { return C.kv_take_cq_event(p.channel) })
 	if errors.Is(err, os.ErrDeadlineExceeded) {
-		return nil // woken, or nothing for so long that it is looked at
+		return nil // woken, or wakeEvery has passed
 	}
 	if err != nil {
 		return err
@@ -170,17 +168,15 @@ func (p *queuePair) poll(to []completion) ([]completion, error) {
 	return to, nil
 }
 
-// fromNetwork and toNetwork turn the bytes of a number that the library keeps in the
-// order of the network.
+// networkOrder converts between host and network byte order.
 func networkOrder(v uint32) uint32 {
 	b := (*[4]byte)(unsafe.Pointer(&v))
 	return uint32(b[0])<<24 | uint32(b[1])<<16 | uint32(b[2])<<8 | uint32(b[3])
 }
 
-// The fixed part of a connection.
 const (
-	hopLimit    = 64 // as IP's; 1 would not cross a router
-	minRNRTimer = 12 // 0.64 ms until a sender asks again
+	hopLimit    = 64 // the usual IP default; 1 would not cross a router
+	minRNRTimer = 12 // a sender retries after 0.64 ms
 )
 
 func (p *queuePair) accept(l *link) error {
@@ -256,7 +252,7 @@ func (p *queuePair) post(rows []row, id uint64, opcode C.int, imm *uint32) (post
 			pieces[k] = C.struct_kv_sge{addr: C.uint64_t(x.addr), length: C.uint32_t(x.length), lkey: C.uint32_t(x.lkey)}
 		}
 		*w = C.struct_kv_send_wr{wr_id: C.uint64_t(id), sg_list: &pieces[0], num_sge: C.int(len(r.pieces)), opcode: opcode}
-		remote := (*C.uint64_t)(unsafe.Pointer(&w.wr)) // a union, of which cgo knows the bytes
+		remote := (*C.uint64_t)(unsafe.Pointer(&w.wr)) // cgo exposes a union as raw bytes
 		*remote = C.uint64_t(r.remote)
 		*(*C.uint32_t)(unsafe.Add(unsafe.Pointer(remote), 8)) = C.uint32_t(r.rkey)
 		if i > 0 {

@@ -119,8 +119,8 @@ func (e *end) wait(n int) []completion {
 	return e.done
 }
 
-// Rows of two pieces each, to places in no order: every byte arrives where it belongs,
-// nothing else is written, and the arrival is told once, with its number.
+// Scattered rows of two pieces land exactly, nothing else changes, and one arrival carries the
+// immediate.
 func TestSoftRoCEMovesBytes(t *testing.T) {
 	a, b := ends(t)
 	for i := 0; i < len(a.memory); i += 8 {
@@ -155,8 +155,8 @@ func TestSoftRoCEMovesBytes(t *testing.T) {
 	}
 }
 
-// A key that is none costs the connection: the request names the peer, what comes after
-// it is flushed on both sides, and nothing was written.
+// An invalid key breaks the connection: the request blames the peer, later ones are flushed,
+// and nothing lands.
 func TestSoftRoCEWrongKey(t *testing.T) {
 	a, b := ends(t)
 	bad := []row{{remote: b.start, rkey: b.rkey() + 1, pieces: []piece{{a.start, 64, a.lkey()}}}}
@@ -186,7 +186,7 @@ func TestSoftRoCEWrongKey(t *testing.T) {
 	}
 }
 
-// A fence of the receiver needs nobody: once its queue pair is destroyed nothing lands.
+// Nothing lands once the receiver has destroyed its queue pair.
 func TestSoftRoCEDestroyedReceiver(t *testing.T) {
 	a, b := ends(t)
 	if err := b.qp.fail(); err != nil {
@@ -209,8 +209,8 @@ func TestSoftRoCEDestroyedReceiver(t *testing.T) {
 	}
 }
 
-// A user who may lock 64 KiB registers that much, and is told what is missing of more.
-// The guest runs it as nobody, with that limit.
+// With a 64 KiB limit on locked memory, a larger registration fails with an explanation. The
+// guest runs this test as an unprivileged user.
 func TestSoftRoCEMemoryLimit(t *testing.T) {
 	if os.Getenv("KVFERRY_SOFTROCE") != "nobody" {
 		t.Skip("this is not the user nobody in the guest of tests/softroce/run")

@@ -12,26 +12,26 @@ import (
 	"kvferry/transport/rdma/verbs/control"
 )
 
-// region is registered memory of this side: with every card, in pieces of equal
-// length. It does not change until it is deregistered.
+// region is local memory, registered with every card in pieces of equal length. It is immutable
+// until it is deregistered.
 type region struct {
 	id    rdma.RegionID
 	addr  uint64
 	bytes uint64
 	piece uint64
-	near  uint64 // set of cards
+	near  uint64 // bit set of the nearest cards
 	keys  [][]registration
-	back  []registration // by card, of memory of a device: its beginning, for the card itself to read
+	back  []registration // for device memory: each card's registration for reading back
 }
 
 func addressOf(m *rdma.Memory) uint64 {
 	return uint64(uintptr(unsafe.Pointer(unsafe.SliceData(m.Bytes()))))
 }
 
-// pieces is how many registrations cover bytes.
+// pieces returns the number of registrations that cover bytes.
 func pieces(bytes, piece uint64) int { return int((bytes + piece - 1) / piece) }
 
-// registerAll registers memory with every card, the cards at once: each pins pages.
+// registerAll registers memory with all cards in parallel, because pinning pages is slow.
 func (p *Provider) registerAll(m *rdma.Memory) (*region, error) {
 	near, err := p.nearest(m)
 	if err != nil {
@@ -72,7 +72,7 @@ func (p *Provider) registerAll(m *rdma.Memory) (*region, error) {
 					var failed *MemoryError
 					if errors.As(err, &failed) {
 						failed.Ports = len(p.cards)
-						failed.Bytes = r.bytes // that is what the caller has to make room for
+						failed.Bytes = r.bytes // the limit must allow for the whole region
 					}
 					errs[i] = err
 					return
@@ -96,8 +96,8 @@ func (p *Provider) registerAll(m *rdma.Memory) (*region, error) {
 	return r, nil
 }
 
-// registerBack registers the beginning of memory of a device for a card's own loop, and tries
-// it: memory that cannot be read back is refused when it is registered, not at its first arrival.
+// registerBack registers the start of device memory for reading back, and tests it. Unreadable
+// memory thus fails in Register rather than at its first arrival.
 func (p *Provider) registerBack(r *region, c *card, w window) error {
 	w.bytes = min(flushBytes, r.bytes)
 	back, err := c.nic.register(w, access{read: true})
@@ -105,7 +105,7 @@ func (p *Provider) registerBack(r *region, c *card, w window) error {
 		return err
 	}
 	r.back[c.index] = back
-	if c.isDown() != nil { // it may have no address now
+	if c.isDown() != nil { // the test needs a working port
 		return nil
 	}
 	return c.flush([]*region{r})
@@ -126,15 +126,14 @@ func (r *region) deregister() error {
 	return errors.Join(errs...)
 }
 
-// local is the key of a card for the byte at offset, and the bytes from there to the
-// end of the registration.
+// local returns a card's key for offset, and the bytes left in that registration.
 func (r *region) local(card int, offset uint64) (key uint32, rest uint64) {
 	k := offset / r.piece
 	key, _ = r.keys[card][k].keys()
 	return key, min((k+1)*r.piece, r.bytes) - offset
 }
 
-// wire describes the region to a peer.
+// wire converts the region to its protobuf form.
 func (r *region) wire() *control.Region {
 	w := &control.Region{Id: uint64(r.id), Address: r.addr, Bytes: r.bytes, Piece: r.piece}
 	for i, card := range r.keys {
@@ -151,14 +150,13 @@ func (r *region) wire() *control.Region {
 	return w
 }
 
-// remoteRegion is memory of the peer.
 type remoteRegion struct {
 	addr, bytes, piece uint64
-	near               uint64 // set of the peer's rails
+	near               uint64 // bit set of the peer's nearest rails
 	keys               [][]uint32
 }
 
-// readRegion checks what a peer tells of its memory: rails is how many it has.
+// readRegion validates a region announced by a peer that has the given number of rails.
 func readRegion(w *control.Region, rails int) (*remoteRegion, error) {
 	r := &remoteRegion{addr: w.GetAddress(), bytes: w.GetBytes(), piece: w.GetPiece()}
 	switch {
@@ -186,8 +184,7 @@ func readRegion(w *control.Region, rails int) (*remoteRegion, error) {
 	return r, nil
 }
 
-// remote is the key of a rail for the byte at offset, and the bytes from there to the
-// end of the registration.
+// remote returns a rail's key for offset, and the bytes left in that registration.
 func (r *remoteRegion) remote(rail int, offset uint64) (key uint32, rest uint64) {
 	k := offset / r.piece
 	return r.keys[rail][k], min((k+1)*r.piece, r.bytes) - offset

@@ -11,8 +11,7 @@ import (
 	"kvferry/transport/rdma/verbs/control"
 )
 
-// A region comes over the channel as it is: every byte has the key of its registration,
-// with each rail, and the bytes that are left of it.
+// A region survives encoding: every offset keeps its key on each rail and its remaining length.
 func TestRegionIsReadAsItWasTold(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		rails := rapid.IntRange(1, 4).Draw(t, "rails")
@@ -40,7 +39,7 @@ func TestRegionIsReadAsItWasTold(t *testing.T) {
 			t.Fatal(err)
 		}
 		near := r.near
-		if near == 0 { // it says nothing, so all are
+		if near == 0 { // no preference means all rails
 			near = 1<<rails - 1
 		}
 		if got.addr != r.addr || got.bytes != r.bytes || got.piece != r.piece || got.near != near {
@@ -104,12 +103,12 @@ func TestRegionsThatAreNone(t *testing.T) {
 	}
 }
 
-// What a device takes at once, and in all, is what it says.
+// Registrations respect the device's limits on size and number.
 func TestRegisterInPieces(t *testing.T) {
 	for _, c := range []struct {
 		bytes  uint64
 		limits []Limits
-		want   []uint64 // registrations, by their bytes
+		want   []uint64 // size of each registration
 		err    string
 	}{
 		{bytes: 5 << 30, limits: []Limits{{}}, want: []uint64{2 << 30, 2 << 30, 1 << 30}},
@@ -119,7 +118,7 @@ func TestRegisterInPieces(t *testing.T) {
 		{bytes: 1 << 31, limits: []Limits{{MaxMR: 1<<31 - 1}}, want: []uint64{1<<31 - 4096, 4096}}, // whole pages
 		{bytes: 10000, limits: []Limits{{MaxMR: 4096, MaxMRs: 3}}, want: []uint64{4096, 4096, 10000 - 8192}},
 		{bytes: 10000, limits: []Limits{{MaxMR: 4096, MaxMRs: 2}}, err: "register 10000 bytes with fake_0: it takes 3 registrations of 4096 bytes, and the device has 2"},
-		{bytes: 10000, limits: []Limits{{MaxMR: 100}}, want: []uint64{10000}}, // it is no limit
+		{bytes: 10000, limits: []Limits{{MaxMR: 100}}, want: []uint64{10000}}, // treated as unlimited
 	} {
 		p, _ := partsProvider(t, len(c.limits))
 		var nics []*partsNic
@@ -168,7 +167,7 @@ func TestRegisterInPieces(t *testing.T) {
 	}
 }
 
-// A registration that fails takes those before it along, with every card.
+// A failed registration undoes the earlier ones on every card.
 func TestRegisterThatFails(t *testing.T) {
 	p, _ := partsProvider(t, 2)
 	good, bad := newPartsNic(Limits{}), newPartsNic(Limits{})

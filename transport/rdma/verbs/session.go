@@ -19,13 +19,8 @@ var (
 	errNoGrant  = errors.New("verbs: the receiver gave no such grant")
 )
 
-// session is one generation with a peer: a channel, the stripes that are there, and the
-// writes posted to it.
-//
-// A stripe that fails takes what was on it along: its own end is destroyed, and once
-// the peer says that the other end is, too, what was unknown goes by another stripe.
-// The session ends with its last stripe, with its channel, or with an error that is not
-// the path's.
+// session is one generation of the connection to a peer. It ends when its channel or its last
+// stripe fails, or on an error that another stripe would hit too.
 type session struct {
 	provider.Session
 	provider *Provider
@@ -34,26 +29,26 @@ type session struct {
 	// Guarded by provider.mu.
 	stripes  []*stripe // not yet destroyed
 	channel  *channel
-	rails    int    // of the peer
-	wanted   []want // of who dials
+	rails    int    // the peer's rail count
+	wanted   []want // only at the dialer
 	pending  int    // offers without an answer
-	offering bool   // some are being made
+	offering bool   // a goroutine is making offers
 	offers   map[uint32]*stripe
-	refusal  error  // the first
-	last     uint32 // stripe
+	refusal  error  // why the first offer failed
+	last     uint32 // the highest stripe number so far
 
-	// What it writes.
-	queue  rdma.RoundRobin[*write] // that have something to cut
+	// Outgoing writes, and the peer's regions and grants.
+	queue  rdma.RoundRobin[*write] // writes with unsent bytes
 	live   map[uint64]*write       // accepted and not completed, by sequence
-	newest uint64                  // sequence
+	newest uint64                  // the last sequence number issued
 	memory map[rdma.RegionID]*remoteRegion
 	grants map[rdma.GrantID]*target
-	asked  map[rdma.GrantID][]*write // whose grant has not come
+	asked  map[rdma.GrantID][]*write // writes whose grant has not been announced yet
 
-	unconfirmed map[uint32]*unconfirmed // stripes of which the peer has yet to destroy its end
-	closing     map[*grant]time.Time    // revoked, of which arrivals are still to come, and since when
+	unconfirmed map[uint32]*unconfirmed // lost stripes whose remote end may still exist
+	closing     map[*grant]time.Time    // revoked grants that await arrivals, and since when
 
-	// What it told.
+	// Local regions that the peer knows.
 	announced map[rdma.RegionID]bool
 }
 
@@ -66,7 +61,7 @@ func newSession(p *Provider) *session {
 	}
 }
 
-// Connect starts a session.
+// Connect implements rdma.Provider.
 func (p *Provider) Connect(c rdma.Connection) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -101,7 +96,6 @@ func (p *Provider) Connect(c rdma.Connection) error {
 	return nil
 }
 
-// attachLocked gives a session its channel.
 func (s *session) attachLocked(sock *net.TCPConn) error {
 	if err := sock.SetDeadline(time.Time{}); err != nil {
 		return err
@@ -126,7 +120,6 @@ func (s *session) attachLocked(sock *net.TCPConn) error {
 	return nil
 }
 
-// read takes the peer's messages.
 func (s *session) read() {
 	for {
 		f, err := s.channel.next()
@@ -140,7 +133,7 @@ func (s *session) read() {
 	}
 }
 
-// tellLocked queues a message to the peer.
+// sendLocked queues a message to the peer, unless the session has ended.
 func (s *session) sendLocked(f *control.Frame) {
 	if s.EndedLocked() {
 		return
@@ -150,17 +143,18 @@ func (s *session) sendLocked(f *control.Frame) {
 	}
 }
 
-// upLocked: the session carries writes.
+// upLocked brings the session up and announces the existing grants.
 func (s *session) upLocked() {
 	s.UpLocked()
-	for _, e := range s.provider.grants { // the order is nobody's
+	for _, e := range s.provider.grants {
 		if e.Peer == s.ID.Peer && !e.revoked {
 			s.announceLocked(e)
 		}
 	}
 }
 
-// tellGrantLocked tells the peer of a grant, and before that of its memory.
+// announceLocked sends a grant to the peer, preceded by any regions that the peer does not know
+// yet.
 func (s *session) announceLocked(e *grant) {
 	e.announced, e.expected, e.arrived = s, nil, map[uint32]uint64{}
 	for i := range e.Ranges {
@@ -173,8 +167,7 @@ func (s *session) announceLocked(e *grant) {
 	s.sendLocked(&control.Frame{Body: &control.Frame_Grant{Grant: e.wire}})
 }
 
-// leaveLocked ends connecting or up: what waits is woken and ends, the stripes are
-// destroyed, and reap does the rest.
+// interruptLocked sends Bye, wakes the channel's goroutines and aborts all stripes.
 func (s *session) interruptLocked() {
 	if s.channel != nil {
 		_ = s.channel.send(&control.Frame{Body: &control.Frame_Bye{Bye: &control.Bye{Reason: reason(s.Why)}}})
@@ -186,11 +179,12 @@ func (s *session) interruptLocked() {
 	}
 }
 
-// reap waits for the end of the session and completes what is left of it.
+// reap waits until the session has ended and its stripes are destroyed, then completes its
+// remaining writes. After DestroyTimeout it marks the session as hung and continues.
 func (s *session) reap() {
 	<-s.Context.Done()
 	p := s.provider
-	gone := make(chan struct{}) // closed when the devices have nothing of it any more
+	gone := make(chan struct{}) // closed when all stripes are destroyed
 	go func() {
 		s.Running.Wait()
 		p.mu.Lock()
@@ -202,7 +196,7 @@ func (s *session) reap() {
 			st.discardLocked(s.Why)
 		}
 		clear(s.offers)
-		for len(s.stripes) > 0 { // none is added any more
+		for len(s.stripes) > 0 { // no new stripe can be added
 			ended := s.stripes[0].ended
 			p.mu.Unlock()
 			<-ended
@@ -233,7 +227,7 @@ func (s *session) reap() {
 	s.FinishLocked()
 }
 
-// wait goes on with a session whose stripes were not destroyed in time, when they are.
+// wait finishes the cleanup of a hung session once its stripes are destroyed.
 func (s *session) wait(gone <-chan struct{}) {
 	<-gone
 	p := s.provider
@@ -246,9 +240,8 @@ func (s *session) wait(gone <-chan struct{}) {
 	p.endedLocked(s)
 }
 
-// completeRestLocked completes the writes of a session that is over, in the order in
-// which they were posted: what never left may be posted again, the rest is unknown.
-// What a queue pair that does not go may still read is not completed.
+// completeRestLocked completes the writes of an ended session in posting order. It skips those
+// that a hung queue pair may still read.
 func (s *session) completeRestLocked() {
 	for _, n := range slices.Sorted(maps.Keys(s.live)) {
 		w := s.live[n]

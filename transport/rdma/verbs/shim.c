@@ -42,8 +42,8 @@ static struct library {
 	OPTIONAL(MEMBER)
 } lib;
 
-// find is a function of the library. Version 1.0 of some has other arguments: 1.1 is
-// asked for first. The C library of Alpine knows no versions, and finds the newest.
+// find looks up a library function. It prefers symbol version 1.1, because some functions
+// have other arguments in 1.0. musl has no symbol versions, and finds the newest.
 static void *find(void *handle, const char *name)
 {
 	void *found = 0;
@@ -111,7 +111,7 @@ int kv_query(struct kv_context *context, uint8_t port, struct kv_device_attr *de
 	return error;
 }
 
-// made is 0, or why a call that makes something made nothing.
+// made returns 0 if a constructor succeeded, and otherwise an errno.
 static int made(const void *thing) { return thing ? 0 : errno ? errno : EIO; }
 
 int kv_alloc_pd(struct kv_context *context, struct kv_pd **pd)
@@ -125,7 +125,7 @@ int kv_dealloc_pd(struct kv_pd *pd) { return lib.ibv_dealloc_pd(pd); }
 int kv_reg_mr(struct kv_pd *pd, uint64_t start, size_t n, int access, struct kv_mr **mr)
 {
 	errno = 0;
-	// This one drops what is asked for and the kernel does not know; the other refuses.
+	// This variant ignores optional flags that the kernel does not know; ibv_reg_mr rejects them.
 	if (access & KV_ACCESS_RELAXED_ORDERING && lib.ibv_reg_mr_iova2)
 		return made(*mr = lib.ibv_reg_mr_iova2(pd, (void *)start, n, start, access));
 	return made(*mr = lib.ibv_reg_mr(pd, (void *)start, n, access & ~KV_ACCESS_RELAXED_ORDERING));
@@ -203,7 +203,7 @@ int kv_create_qp(struct kv_pd *pd, struct kv_cq *cq, struct kv_qp_cap *cap, stru
 	struct kv_qp_init_attr a = {.send_cq = cq, .recv_cq = cq, .cap = *cap, .qp_type = KV_QPT_RC};
 	errno = 0;
 	*qp = lib.ibv_create_qp(pd, &a);
-	*cap = a.cap; // what it really has
+	*cap = a.cap; // the actual capacity
 	return made(*qp);
 }
 
@@ -211,8 +211,7 @@ int kv_modify_qp(struct kv_qp *qp, struct kv_qp_attr *attr, int mask) { return l
 
 int kv_destroy_qp(struct kv_qp *qp) { return lib.ibv_destroy_qp(qp); }
 
-// Those that are fast are not functions of the library: it keeps the driver's in
-// the context.
+// The data-path calls are not library symbols. The context holds the driver's function pointers.
 int kv_post_send(struct kv_qp *qp, struct kv_send_wr *wr, struct kv_send_wr **bad) { return qp->context->post_send(qp, wr, bad); }
 
 int kv_post_recv(struct kv_qp *qp, struct kv_recv_wr *wr, struct kv_recv_wr **bad) { return qp->context->post_recv(qp, wr, bad); }

@@ -1,12 +1,12 @@
 #pragma once
 #include "abi.h"
 
-// kv_load loads the library, once for the process. 0, or -1 with the reason in text,
-// which has n bytes.
+// kv_load loads the library for the whole process. It returns 0, or -1 with the reason in
+// text, a buffer of n bytes.
 int kv_load(const char *path, char *text, int n);
 
-// All others return 0 or an errno, but for kv_poll_cq. With what they say which call of
-// the library it is of.
+// The other functions, except kv_poll_cq, return 0 or an errno. An argument named what
+// receives the name of the library call that failed.
 int kv_open(const char *name, struct kv_context **context, const char **what);
 int kv_close(struct kv_context *context);
 int kv_query(struct kv_context *context, uint8_t port, struct kv_device_attr *device, struct kv_port_attr *attr, const char **what);
@@ -19,16 +19,16 @@ int kv_create_channel(struct kv_context *context, struct kv_comp_channel **chann
 int kv_destroy_channel(struct kv_comp_channel *channel);
 int kv_create_cq(struct kv_context *context, int entries, struct kv_comp_channel *channel, struct kv_cq **cq);
 
-// kv_take_cq_event takes an event of a channel, and acknowledges it; EAGAIN: there is none.
+// kv_take_cq_event reads and acknowledges a completion event, or returns EAGAIN.
 int kv_take_cq_event(struct kv_comp_channel *channel);
 
-// kv_take_async_event does so with an event of a device. number is the queue pair's or
-// the port's, cq the address of a completion queue.
+// kv_take_async_event does the same for a device event. It stores the queue pair or port
+// in number, or the completion queue in cq.
 int kv_take_async_event(struct kv_context *context, int *type, uint32_t *number, void **cq);
 int kv_destroy_cq(struct kv_cq *cq);
 
-// kv_create_qp makes a queue pair of reliable connections, for which only what asks for
-// it completes. cap is what is wanted, and then what there is.
+// kv_create_qp creates a reliable-connection queue pair with selective signaling. cap holds
+// the requested capacity, and receives the actual one.
 int kv_create_qp(struct kv_pd *pd, struct kv_cq *cq, struct kv_qp_cap *cap, struct kv_qp **qp);
 int kv_modify_qp(struct kv_qp *qp, struct kv_qp_attr *attr, int mask);
 int kv_destroy_qp(struct kv_qp *qp);

@@ -1,8 +1,7 @@
 package verbs
 
-// slots gives grants the numbers that immediate data has room for: a slot, and which
-// life of it. A slot that is free again waits behind all others that are, so that its
-// next life is as late as can be. Its user locks it.
+// slots assigns each grant a 32-bit immediate, made of a slot index and the slot's epoch. Slots
+// are reused in FIFO order, as late as possible. Provider.mu guards it.
 type slots struct {
 	entries []slot
 	free    []uint32 // oldest first
@@ -13,7 +12,7 @@ type slot struct {
 	epoch uint32
 }
 
-// take gives a grant a number, false when there are too many.
+// take assigns an immediate to a grant, or reports false if all slots are in use.
 func (s *slots) take(g *grant) (immediate uint32, ok bool) {
 	i := uint32(len(s.entries))
 	switch {
@@ -29,7 +28,7 @@ func (s *slots) take(g *grant) (immediate uint32, ok bool) {
 	return s.entries[i].epoch<<slotBits | i, true
 }
 
-// find is the grant of a number, nil when that life is over.
+// find returns the grant of an immediate, or nil if it was released.
 func (s *slots) find(immediate uint32) *grant {
 	i, epoch := immediate&(1<<slotBits-1), immediate>>slotBits
 	if int(i) >= len(s.entries) || s.entries[i].epoch != epoch {
@@ -38,7 +37,7 @@ func (s *slots) find(immediate uint32) *grant {
 	return s.entries[i].grant
 }
 
-// release ends a life.
+// release frees a slot and advances its epoch.
 func (s *slots) release(immediate uint32) {
 	i := immediate & (1<<slotBits - 1)
 	x := &s.entries[i]

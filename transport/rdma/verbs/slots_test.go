@@ -6,14 +6,14 @@ import (
 	"pgregory.net/rapid"
 )
 
-// Numbers are of one grant each while they are in force, and of none once they are not,
-// also when slots are used again and again.
+// An immediate maps to its grant until it is released, and to none afterwards, even when slots
+// are reused.
 func TestSlotsAreAMap(t *testing.T) {
 	all := make([]slot, 1<<slotBits)
 	rapid.Check(t, func(t *rapid.T) {
 		var s slots
 		most := 1 << slotBits
-		if rapid.Bool().Draw(t, "full") { // then the few that are free are used again at once
+		if rapid.Bool().Draw(t, "full") { // a full table reuses free slots at once
 			most = rapid.IntRange(1, 5).Draw(t, "slots")
 			s.entries = all
 			for i := range most {
@@ -61,11 +61,11 @@ func TestSlotsAreAMap(t *testing.T) {
 	})
 }
 
-// A slot rests while slotsSpare others are released, whatever is in force meanwhile.
+// A slot is reused only after slotsSpare others have been released.
 func TestSlotsRest(t *testing.T) {
 	for _, force := range []int{1, 2, 700, 3000} {
 		var s slots
-		released := map[uint32]int{} // of a slot: how many were released before
+		released := map[uint32]int{} // by slot: the number of earlier releases
 		var inForce []uint32
 		n := 0
 		for range 20000 {
@@ -89,7 +89,7 @@ func TestSlotsRest(t *testing.T) {
 	}
 }
 
-// A number comes again when its slot has had all of its lives, each after a rest.
+// An immediate repeats only after its slot has used every epoch.
 func TestNumbersComeAgainLate(t *testing.T) {
 	var s slots
 	first, _ := s.take(&grant{})

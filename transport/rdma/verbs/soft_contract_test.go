@@ -9,8 +9,8 @@ import (
 	"kvferry/transport/rdma/rdmatest"
 )
 
-// softNode starts a provider with devices of a soft fabric: NAME0, NAME1 and so on,
-// each with a path of its own.
+// softNode starts a provider with simulated devices NAME0, NAME1 and so on, each on its own
+// PCIe path.
 func softNode(t *testing.T, f *soft, name string, devices int, change ...func(c *Config)) *Provider {
 	t.Helper()
 	x := softTree(t, name, devices)
@@ -39,7 +39,7 @@ func softTree(t *testing.T, name string, devices int) *tree {
 
 func softAddress(name string, device int) string { return fmt.Sprintf("10.%d.%d.1", name[0], device) }
 
-// gpus registers all memory as if it were of a device.
+// gpus registers all memory as device memory.
 type gpus struct{ *Provider }
 
 func (p gpus) Register(m *rdma.Memory) (rdma.Descriptor, error) {
@@ -50,18 +50,18 @@ func (p gpus) Register(m *rdma.Memory) (rdma.Descriptor, error) {
 	return p.Provider.Register(d)
 }
 
-// The contract, with two devices and one, with memory of devices, and with devices that hold almost nothing.
+// Run the conformance suite with unequal rail counts, with device memory, and with tiny queues.
 func TestContract(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		a, b int
-		gpus bool // the memory is of devices, which see late what was written
+		gpus bool // use device memory, where writes become visible late
 		with func(f *soft)
 	}{
 		{"two rails and one", 2, 1, false, func(*soft) {}},
 		{"memory of devices", 1, 1, true, func(f *soft) {
 			f.shy = 50 * time.Millisecond
-			f.lag = func() time.Duration { return time.Millisecond } // some is still to come when the first is seen
+			f.lag = func() time.Duration { return time.Millisecond } // keeps writes in flight long enough to interrupt
 		}},
 		{"small devices", 1, 2, false, func(f *soft) {
 			f.limit = func(string) Limits {
@@ -76,7 +76,7 @@ func TestContract(t *testing.T) {
 				f := newSoft()
 				c.with(f)
 				if c.gpus {
-					one := func(c *Config) { c.QueuePairs = 1 } // with more, all is posted before the first is seen
+					one := func(c *Config) { c.QueuePairs = 1 } // with more stripes, everything is posted too early to interrupt
 					return gpus{softNode(t, f, "a", c.a, one)}, gpus{softNode(t, f, "b", c.b, one)}
 				}
 				return softNode(t, f, "a", c.a), softNode(t, f, "b", c.b)

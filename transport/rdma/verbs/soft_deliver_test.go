@@ -77,7 +77,7 @@ func (q *softQueue) run() {
 	}
 }
 
-// tryLocked tries until it is answered, or the retries are over.
+// tryLocked retries until there is an answer or the retry time is over.
 func (q *softQueue) tryLocked(send func() Status) Status {
 	f := q.nic.fabric
 	for until := time.Now().Add(f.retry); ; {
@@ -91,7 +91,7 @@ func (q *softQueue) tryLocked(send func() Status) Status {
 	}
 }
 
-// readLocked reads the pieces of a request, nil when one is not there.
+// readLocked gathers a request's pieces, or returns nil if one is not registered.
 func (q *softQueue) readLocked(r *softRequest) []byte {
 	bytes := []byte{}
 	for _, p := range r.pieces {
@@ -104,14 +104,14 @@ func (q *softQueue) readLocked(r *softRequest) []byte {
 	return bytes
 }
 
-// placeLocked is a request that comes to the other end.
+// placeLocked delivers a request to the remote queue pair.
 func (f *soft) placeLocked(from *softNIC, l *link, psn uint32, r *softRequest, bytes []byte) Status {
 	to := f.queues[l.RemoteNumber]
 	switch {
 	case to == nil || to.link.Local.Addr != l.Remote || to.state != takes && to.state != sends, f.cut[[2]string{from.name, to.nic.name}]:
-		return 12 // nobody answers
+		return 12 // no answer
 	case psn == (to.expected-1)&0xffffff:
-		return statusSuccess // it was taken before, and the answer was lost
+		return statusSuccess // a duplicate, whose first ack was lost
 	case psn != to.expected:
 		return 12
 	case r.imm != nil && to.receives == 0:

@@ -17,9 +17,8 @@ import (
 	"kvferry/transport/rdma/rdmatest"
 )
 
-// A device that does not destroy: the fence is answered all the same, says what is open,
-// and the grant closes by itself when the device has done it. A byte that comes until
-// then finds its memory registered.
+// If a destroy hangs, Fenced still comes and lists the open grant. The memory stays registered,
+// and the grant closes when the destroy ends.
 func TestADestroyThatHangs(t *testing.T) {
 	f := newSoft()
 	w := newSoftPair(t, f, 1, 1, func(c *Config) { c.DestroyTimeout = 50 * time.Millisecond })
@@ -64,7 +63,8 @@ func revoked(evs []rdma.Event, g rdma.GrantID, closed bool) (n int) {
 	return n
 }
 
-// The same at the sender: what the device may still read is not given back, the rest is.
+// If a destroy hangs at the sender, only the sources that the device may still read stay in
+// use.
 func TestADestroyThatHangsKeepsSources(t *testing.T) {
 	f := newSoft()
 	w := newSoftPair(t, f, 1, 1, func(c *Config) { c.DestroyTimeout = 50 * time.Millisecond; c.QueuePairs = 1 })
@@ -95,8 +95,8 @@ func TestADestroyThatHangsKeepsSources(t *testing.T) {
 	w.Close()
 }
 
-// A device that hangs when a queue pair is made costs the session, not the fence, and
-// no other session.
+// A hang in creating a queue pair ends that session, but blocks neither the fence nor other
+// sessions.
 func TestAQueuePairThatIsNeverMade(t *testing.T) {
 	f := newSoft()
 	held := make(chan struct{})
@@ -142,8 +142,8 @@ func TestAQueuePairThatIsNeverMade(t *testing.T) {
 	w.Close()
 }
 
-// Records that a device still knows stay mapped: Close says so, and what comes late does
-// not fall into memory of somebody else.
+// Records that are still registered stay mapped, so a late write cannot corrupt other memory.
+// Close reports them.
 func TestRecordsOfAQueuePairThatStays(t *testing.T) {
 	for name, c := range map[string]struct{ stays, goes func(q *softQueue) }{
 		"its destroy hangs":     {func(q *softQueue) { q.hold = make(chan struct{}) }, func(q *softQueue) { close(q.hold) }},
@@ -164,7 +164,7 @@ func TestRecordsOfAQueuePairThatStays(t *testing.T) {
 			if err := w.b.Close(); err == nil || !strings.Contains(err.Error(), "have not destroyed the queue pairs of 1 peers") {
 				t.Errorf("close answers %v", err)
 			}
-			st.records.Bytes()[0]++ // a fault of memory, if it were unmapped
+			st.records.Bytes()[0]++ // would crash if unmapped
 			f.mu.Lock()
 			if st.card.nic.(*softNIC).memory[st.registered.(*softMemory).key] == nil {
 				t.Error("the records are not registered any more")
@@ -179,7 +179,7 @@ func TestRecordsOfAQueuePairThatStays(t *testing.T) {
 	}
 }
 
-// A fence does not wait for a peer that takes the connection and says nothing.
+// A fence does not wait for a peer that accepts the connection but never answers.
 func TestAFenceDoesNotWaitForTheDial(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -222,7 +222,7 @@ func TestAFenceDoesNotWaitForTheDial(t *testing.T) {
 	w.Close()
 }
 
-// Memory of a device is named by its addresses and reached by its file.
+// Device memory is registered through its file and addressed by its device addresses.
 func TestMemoryOfADevice(t *testing.T) {
 	f := newSoft()
 	w := newSoftPair(t, f, 1, 1)
@@ -294,7 +294,7 @@ func TestMemoryThatOneDeviceRefuses(t *testing.T) {
 	}
 }
 
-// Two ports that cannot reach each other say why.
+// Incompatible ports give an error that explains why.
 func TestRailsThatDoNotFit(t *testing.T) {
 	f := newSoft()
 	a := softNode(t, f, "a", 1)

@@ -10,39 +10,38 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// soft is a fabric in software: devices of this process, whose queue pairs keep to the
-// rules of reliable connections, and fail in the ways of hardware when a test says so.
-// One lock guards all of it: what is slow here is slow in the open.
+// soft is an in-process fabric. Its queue pairs behave like reliable connections, and tests
+// inject hardware faults into them. One mutex guards all of it.
 type soft struct {
 	mu     sync.Mutex
 	nics   map[string]*softNIC
-	queues map[uint32]*softQueue // by number; a number that is free is used again at once
+	queues map[uint32]*softQueue // by number; free numbers are reused at once
 	keys   uint32
 	cut    map[[2]string]bool // packets from the first to the second device are lost
 
-	// What tests set before they start.
+	// Set by tests before they start.
 	retry    time.Duration // how long a sender tries
 	onOpen   func(n *softNIC)
-	onNew    func(q *softQueue)               // of each queue pair that is made
-	lag      func() time.Duration             // of each request
-	late     func() time.Duration             // of a request that is late; nil: twice retry
-	slow     func(q *softQueue) time.Duration // of each destroy
-	onPlace  func(Status)                     // of a request that was late
-	injected func(from *softQueue) injected   // of each request
-	refuse   func(want queueSize) error       // of a queue pair that is asked for
+	onNew    func(q *softQueue)               // called for each new queue pair
+	lag      func() time.Duration             // delay of each request
+	late     func() time.Duration             // delay of a late request; nil means twice retry
+	slow     func(q *softQueue) time.Duration // delay of each destroy
+	onPlace  func(Status)                     // receives the result of each late request
+	injected func(from *softQueue) injected   // chooses each request's outcome
+	refuse   func(want queueSize) error       // may reject a new queue pair
 	limit    func(device string) Limits       // nil: softLimits
-	deny     func(w window, x access) error   // of a registration
-	shy      time.Duration                    // until a device sees what was written to its memory, and nobody reads back
+	deny     func(w window, x access) error   // may reject a registration
+	shy      time.Duration                    // delay until writes to device memory are visible without a read-back
 }
 
-// fate is what becomes of a request.
+// injected is the injected outcome of a request.
 type injected uint8
 
 const (
 	arrives   injected = iota
-	noAnswer           // it lands, and the sender is told that it did not
-	isLate             // the sender is told that it did not land, and then it does
-	flushOnly          // the sender's queue pair goes into error, and no request says why
+	noAnswer           // it lands, but fails at the sender
+	isLate             // it fails at the sender, then lands
+	flushOnly          // the sender's queue pair fails with only flush errors
 )
 
 func newSoft() *soft {
@@ -65,14 +64,13 @@ func (f *soft) open(device string, port int) (nic, error) {
 	return n, nil
 }
 
-// sever loses or heals what goes from one device to another, both ways.
+// sever cuts or restores the path between two devices.
 func (f *soft) sever(a, b string, lost bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.cut[[2]string{a, b}], f.cut[[2]string{b, a}] = lost, lost
 }
 
-// softNIC is a device.
 type softNIC struct {
 	fabric *soft
 	name   string
@@ -80,10 +78,10 @@ type softNIC struct {
 	events chan deviceEvent
 	closed chan struct{}
 	memory map[uint32]*softMemory // by key
-	unseen []softWrite            // on their way to memory of devices, oldest first
+	unseen []softWrite            // writes to device memory that are not yet visible, oldest first
 }
 
-// softWrite are written to memory of a device, and not visible there.
+// softWrite is a write to device memory that is not yet visible.
 type softWrite struct{ place, bytes []byte }
 
 func (n *softNIC) limits() Limits {
@@ -118,7 +116,6 @@ func (n *softNIC) close() error {
 	return nil
 }
 
-// softMemory is a registration.
 type softMemory struct {
 	nic    *softNIC
 	key    uint32
@@ -126,7 +123,7 @@ type softMemory struct {
 	bytes  []byte
 	remote bool
 	read   bool
-	mapped bool // bytes are a mapping of its own, of memory of a device
+	mapped bool // bytes is a separate mapping of device memory
 }
 
 func (n *softNIC) register(w window, x access) (registration, error) {
@@ -144,7 +141,7 @@ func (n *softNIC) register(w window, x access) (registration, error) {
 		}
 		m.bytes, m.mapped = b, true
 	} else {
-		m.bytes = unsafe.Slice(*(**byte)(unsafe.Pointer(&w.addr)), w.bytes) // memory of the host, whose address is a number here
+		m.bytes = unsafe.Slice(*(**byte)(unsafe.Pointer(&w.addr)), w.bytes) // host memory, given as a numeric address
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -171,7 +168,7 @@ func (m *softMemory) deregister() error {
 	return nil
 }
 
-// at is n bytes of registered memory, nil when the key or the place is wrong.
+// at returns registered memory, or nil if the key or the range is invalid.
 func (n *softNIC) at(key uint32, addr uint64, bytes uint64, remote bool) []byte {
 	m := n.memory[key]
 	if m == nil || remote && !m.remote || addr < m.addr || addr+bytes > m.addr+uint64(len(m.bytes)) || addr+bytes < addr {
@@ -180,8 +177,8 @@ func (n *softNIC) at(key uint32, addr uint64, bytes uint64, remote bool) []byte 
 	return m.bytes[addr-m.addr:][:bytes]
 }
 
-// placeLocked writes bytes to registered memory. A device sees them later, unless somebody reads
-// its memory back by way of the same card.
+// placeLocked writes to registered memory. In device memory the bytes appear later, or when the
+// same card reads back.
 func (n *softNIC) placeLocked(key uint32, place, bytes []byte) {
 	if n.fabric.shy == 0 || !n.memory[key].mapped {
 		copy(place, bytes)
@@ -197,7 +194,7 @@ func (n *softNIC) placeLocked(key uint32, place, bytes []byte) {
 	n.unseen = append(n.unseen, softWrite{place, bytes})
 }
 
-// showLocked makes everything visible that was written to memory of devices.
+// showLocked makes all pending writes to device memory visible.
 func (n *softNIC) showLocked() {
 	for _, x := range n.unseen {
 		copy(x.place, x.bytes)

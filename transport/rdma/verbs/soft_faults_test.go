@@ -13,8 +13,8 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// What a queue pair can do wrong while others are well costs its stripe and nothing
-// else: every write lands, no byte is wrong, and a stripe takes its place.
+// A fault of one queue pair costs only its stripe: every write lands correctly, and the stripe
+// is replaced.
 func TestAStripeThatFailsIsReplaced(t *testing.T) {
 	tellsNothing := map[string]bool{"nothing completes": true, "nothing completes, and it says so": true, "polls fail": true}
 	for name, fail := range map[string]func(f *soft, q *softQueue){
@@ -42,10 +42,10 @@ func TestAStripeThatFailsIsReplaced(t *testing.T) {
 				continue // see TestArrivalsThatTheDeviceDoesNotTellOf, and the test below it
 			}
 			t.Run(name+", of "+side, func(t *testing.T) {
-				t.Parallel() // most of it is pauses
+				t.Parallel() // mostly sleeps
 				f := newSoft()
 				w := newSoftPair(t, f, 1, 1, func(c *Config) {
-					if name == "nothing completes" { // the others do not wait for it, however slow the machine is
+					if name == "nothing completes" { // only this case may depend on the timeout
 						c.StallTimeout = time.Second
 					}
 				})
@@ -68,7 +68,7 @@ func TestAStripeThatFailsIsReplaced(t *testing.T) {
 				w.same()
 				if name != "a part of a chain is posted" || side == "a" { // b posts nothing
 					eventually(t, "the queue pair is destroyed", func() bool {
-						w.A.MustLand(w.number, w.all(4)...) // until it had one of them
+						w.A.MustLand(w.number, w.all(4)...) // until the faulty stripe has taken a write
 						f.mu.Lock()
 						defer f.mu.Unlock()
 						return victim.state == destroyed
@@ -82,8 +82,8 @@ func TestAStripeThatFailsIsReplaced(t *testing.T) {
 	}
 }
 
-// A device that places bytes and does not tell: the peer ends its writes, and what it
-// counts on never comes. The session ends by that, and with it the grant.
+// If a device places bytes without reporting them, a revoked grant waits for arrivals that
+// never come. The session then ends, which closes the grant.
 func TestArrivalsThatTheDeviceDoesNotTellOf(t *testing.T) {
 	f := newSoft()
 	w := newSoftPair(t, f, 1, 1, func(c *Config) { c.GoneTimeout = 200 * time.Millisecond })
@@ -103,9 +103,8 @@ func TestArrivalsThatTheDeviceDoesNotTellOf(t *testing.T) {
 	w.Close()
 }
 
-// An arrival whose record has not come, as soft-RoCE of Linux 6.1 has told of one under
-// load, be it the first of its stripe: it is not counted, the stripe is drained as any
-// other, and the session ends.
+// Soft-RoCE in Linux 6.1 can report an arrival before its record. Such an arrival is not
+// counted, even if it is the stripe's first. The stripe drains and the session ends.
 func TestAnArrivalWithoutItsRecord(t *testing.T) {
 	f := newSoft()
 	w := newSoftPair(t, f, 1, 1)
@@ -118,7 +117,7 @@ func TestAnArrivalWithoutItsRecord(t *testing.T) {
 		f.mu.Unlock()
 	}
 	eventually(t, "the stripe is destroyed", func() bool {
-		_ = w.a.Post(w.A.Session(w.number), w.all(4)) // until it had one of them
+		_ = w.a.Post(w.A.Session(w.number), w.all(4)) // until the faulty stripe has taken a write
 		select {
 		case <-st.ended:
 			return true
@@ -126,7 +125,7 @@ func TestAnArrivalWithoutItsRecord(t *testing.T) {
 			return false
 		}
 	})
-	w.disconnected(w.A) // the sender counts on it, and it never comes
+	w.disconnected(w.A) // the sender notices the missing arrival
 	w.b.mu.Lock()
 	if st.arrived != 0 || st.refilled != st.flushed {
 		t.Errorf("the stripe counts %d arrivals; of %d receives %d have come back", st.arrived, st.refilled, st.flushed)
@@ -135,8 +134,8 @@ func TestAnArrivalWithoutItsRecord(t *testing.T) {
 	w.Close()
 }
 
-// A stripe of a device that places bytes and does not tell is lost with what it has not told
-// of: the session ends, so that a fence has them written again.
+// If a stripe is lost with unreported arrivals, the session ends, so that the writes are
+// repeated after the fence.
 func TestArrivalsThatAreLostWithTheirStripe(t *testing.T) {
 	f := newSoft()
 	w := newSoftPair(t, f, 1, 1)
@@ -165,7 +164,7 @@ func TestArrivalsThatAreLostWithTheirStripe(t *testing.T) {
 	w.Close()
 }
 
-// A port that its event calls active before the kernel's files do is looked at again.
+// A port is checked again if sysfs lags behind its "active" event.
 func TestAPortThatIsActiveLate(t *testing.T) {
 	f := newSoft()
 	w := newSoftPair(t, f, 2, 1, func(c *Config) { c.QueuePairs = 1 })
@@ -185,7 +184,7 @@ func TestAPortThatIsActiveLate(t *testing.T) {
 	w.Close()
 }
 
-// A queue pair that says that it is full, though by the count it is not, is asked again.
+// A chunk is retried if the device unexpectedly reports a full queue.
 func TestAFullQueueIsNotLost(t *testing.T) {
 	f := newSoft()
 	w := newSoftPair(t, f, 1, 1)
@@ -209,8 +208,7 @@ func TestAFullQueueIsNotLost(t *testing.T) {
 	w.Close()
 }
 
-// One rail of two that carries nothing, or whose port or device goes: its stripes go,
-// all writes land by the other, and a port that comes back is used again.
+// If one of two rails fails, all writes land over the other. A port that returns is used again.
 func TestARailThatGoes(t *testing.T) {
 	for name, c := range map[string]struct {
 		goes, comes func(f *soft)
@@ -250,7 +248,7 @@ func TestARailThatGoes(t *testing.T) {
 			}
 			w.same()
 			eventually(t, "one stripe", func() bool {
-				w.A.MustLand(w.number, w.all(4)...) // until the lost one had one of them
+				w.A.MustLand(w.number, w.all(4)...) // until the faulty stripe has taken a write
 				return live(w.a, "b") == 1 && live(w.b, "a") == 1
 			})
 			if c.comes != nil {
@@ -264,7 +262,7 @@ func TestARailThatGoes(t *testing.T) {
 	}
 }
 
-// A port whose address changes: stripes of the old one go, new ones have the new one.
+// When a port's address changes, its stripes are replaced by ones with the new address.
 func TestAnAddressThatChanges(t *testing.T) {
 	f := newSoft()
 	w := newSoftPair(t, f, 1, 1)
@@ -278,7 +276,7 @@ func TestAnAddressThatChanges(t *testing.T) {
 	for _, q := range old {
 		eventually(t, "the queue pair goes", func() bool { f.mu.Lock(); defer f.mu.Unlock(); return q.state == destroyed })
 	}
-	// Both of a session's stripes went, so the session did, and the next one is made.
+	// The session ended with its two stripes, so connect the next one.
 	w.disconnected(w.A)
 	w.disconnected(w.B)
 	w.A.Fence(w.number)
@@ -295,7 +293,7 @@ func TestAnAddressThatChanges(t *testing.T) {
 	w.Close()
 }
 
-// The last stripe takes the session along, on both sides, and the next generation works.
+// Losing the last stripe ends the session on both sides. The next generation works.
 func TestTheLastStripeEndsTheSession(t *testing.T) {
 	f := newSoft()
 	w := newSoftPair(t, f, 1, 1)
@@ -326,8 +324,8 @@ func TestTheLastStripeEndsTheSession(t *testing.T) {
 	w.Close()
 }
 
-// A key that is not there any more is the peer's fault: the session ends with that, the
-// sessions of others do not notice.
+// A stale key ends the session and blames the peer. Other sessions on the device are
+// unaffected.
 func TestAStaleKeyEndsOnlyItsSession(t *testing.T) {
 	f := newSoft()
 	w := newSoftPair(t, f, 1, 1)

@@ -11,7 +11,7 @@ import (
 	"kvferry/transport/rdma/rdmatest"
 )
 
-// unreadable has so many reads of loops fail.
+// unreadable makes a number of loopback reads fail.
 func unreadable(f *soft, reads *atomic.Int64) {
 	f.retry = time.Millisecond
 	f.injected = func(from *softQueue) injected {
@@ -22,7 +22,7 @@ func unreadable(f *soft, reads *atomic.Int64) {
 	}
 }
 
-// Memory that a card cannot read back is refused when it is registered, and leaves nothing.
+// Register rejects memory that a card cannot read back, and leaks nothing.
 func TestMemoryThatCannotBeReadBackIsRefused(t *testing.T) {
 	f := newSoft()
 	var reads atomic.Int64
@@ -56,15 +56,15 @@ func TestMemoryThatCannotBeReadBackIsRefused(t *testing.T) {
 	}
 }
 
-// gpuWorld has b's memory on a device that sees late what is written, and a grant of it.
-func gpuWorld(t *testing.T, f *soft) *softPair {
+// gpuPair returns a pair in which b has granted device memory.
+func gpuPair(t *testing.T, f *soft) *softPair {
 	f.shy = 100 * time.Millisecond
 	w := newSoftPair(t, f, 2, 2)
 	w.toDevice()
 	return w
 }
 
-// toDevice has b's memory on a device, and grants it anew.
+// toDevice replaces b's memory by device memory, and grants it.
 func (w *softPair) toDevice() {
 	w.t.Helper()
 	d, err := gpus{w.b}.Register(w.to.Memory)
@@ -76,12 +76,12 @@ func (w *softPair) toDevice() {
 	w.grant = w.Grant(w.B, rdmatest.Whole(w.to))
 }
 
-// A loop that has failed is made again, and nobody notices.
+// A failed loop is replaced transparently.
 func TestALoopIsMadeAgain(t *testing.T) {
 	f := newSoft()
 	var reads atomic.Int64
 	unreadable(f, &reads)
-	w := gpuWorld(t, f)
+	w := gpuPair(t, f)
 	for range 5 {
 		reads.Store(1)
 		w.A.MustArrive(w.number, w.all(4)...)
@@ -92,12 +92,13 @@ func TestALoopIsMadeAgain(t *testing.T) {
 	w.Close()
 }
 
-// What cannot be read back is never told of. The session ends, and the next writes it again.
+// An arrival that cannot be flushed is never reported. The session ends, and the next one
+// repeats the write.
 func TestArrivalsThatCannotBeReadBackAreNotTold(t *testing.T) {
 	f := newSoft()
 	var reads atomic.Int64
 	unreadable(f, &reads)
-	w := gpuWorld(t, f)
+	w := gpuPair(t, f)
 	reads.Store(1 << 40)
 	w.A.Post(w.number, w.all(4)...)
 	t.Log(w.disconnected(w.A), w.disconnected(w.B))
@@ -118,8 +119,8 @@ func TestArrivalsThatCannotBeReadBackAreNotTold(t *testing.T) {
 	w.Close()
 }
 
-// A port that is down reads nothing back, and its loop is long in finding that out. The peer does not wait
-// for it: the session goes on by the other port.
+// A flush on a port that is down must not delay the peer. The session continues on the other
+// port.
 func TestAPortOfMemoryOfADeviceGoesDown(t *testing.T) {
 	f := newSoft()
 	f.shy = 20 * time.Millisecond
@@ -128,7 +129,7 @@ func TestAPortOfMemoryOfADeviceGoesDown(t *testing.T) {
 	w.A.MustArrive(w.number, w.all(4)...)
 	f.mu.Lock()
 	f.retry = 300 * time.Millisecond
-	f.lag = func() time.Duration { return 5 * time.Millisecond } // so that all stripes have some
+	f.lag = func() time.Duration { return 5 * time.Millisecond } // spreads the writes over all stripes
 	f.cut[[2]string{"b1", "b1"}] = true
 	f.mu.Unlock()
 	f.sever("a1", "b1", true)
@@ -147,8 +148,7 @@ func TestAPortOfMemoryOfADeviceGoesDown(t *testing.T) {
 	w.Close()
 }
 
-// A stripe that is lost may read memory back that is deregistered meanwhile: its device does not know the key
-// any more.
+// A lost stripe may try to flush a region that has just been deregistered.
 func TestMemoryThatIsGoneIsNotReadBack(t *testing.T) {
 	f := newSoft()
 	p := softNode(t, f, "a", 1)
@@ -175,10 +175,10 @@ func TestMemoryThatIsGoneIsNotReadBack(t *testing.T) {
 	}
 }
 
-// A queue pair that hangs may outlive its session: by the time it goes, another session has the grant.
+// A hung queue pair may outlive its session, so its grant may belong to a later session.
 func TestALostStripeSettlesForEveryGrantOfItsPeer(t *testing.T) {
 	f := newSoft()
-	w := gpuWorld(t, f)
+	w := gpuPair(t, f)
 	w.A.MustArrive(w.number, w.all(4)...)
 	w.b.mu.Lock()
 	st, e := w.b.core.Sessions["a"].stripes[0], w.b.grants[w.grant]
@@ -201,7 +201,7 @@ func TestALostStripeSettlesForEveryGrantOfItsPeer(t *testing.T) {
 	w.Close()
 }
 
-// A device that is busy is asked again to destroy a loop, as for any queue pair.
+// Destroying a loop is retried while the device is busy.
 func TestALoopThatIsBusyWhenItsCardIsClosed(t *testing.T) {
 	f := newSoft()
 	p := softNode(t, f, "a", 1)

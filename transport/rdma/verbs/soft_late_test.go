@@ -11,9 +11,8 @@ import (
 	"kvferry/transport/rdma/rdmatest"
 )
 
-// lateWorld is a world with two stripes of which the first request that a sends is late:
-// a is told that it did not land, and then it does, if b's queue pair is still there. b's
-// device does not stop a queue pair before held is closed.
+// latePair returns a pair with two stripes. a's first request fails, but lands later if b's
+// queue pair still exists. b's device stops no queue pair until held is closed.
 func latePair(t *testing.T) (w *softPair, placed *atomic.Int32, held chan struct{}) {
 	f := newSoft()
 	f.retry = 5 * time.Millisecond
@@ -45,7 +44,7 @@ func latePair(t *testing.T) (w *softPair, placed *atomic.Int32, held chan struct
 	return w, placed, held
 }
 
-// stripeLost waits until a has lost a stripe, and not heard that b has destroyed its end.
+// stripeLost waits until a has a lost stripe that b has not confirmed.
 func (w *softPair) stripeLost() {
 	eventually(w.t, "a stripe is lost", func() bool {
 		w.a.mu.Lock()
@@ -54,8 +53,8 @@ func (w *softPair) stripeLost() {
 	})
 }
 
-// What was unknown on a stripe is not sent again before the peer's end is destroyed, and
-// a grant is not closed before: the late request finds its pages still granted.
+// Until the peer has destroyed its end, lost chunks are not resent and the grant stays open. A
+// late request thus hits only granted pages.
 func TestWhatIsLateFindsItsPagesGranted(t *testing.T) {
 	t.Parallel()
 	w, late, held := latePair(t)
@@ -78,8 +77,7 @@ func TestWhatIsLateFindsItsPagesGranted(t *testing.T) {
 	w.Close()
 }
 
-// A write that is quiesced while a part of it may still land is unknown, not "not posted",
-// and keeps its grant open.
+// A quiesced write that may still land completes as Unknown, and keeps its grant open.
 func TestWhatMayBeLateIsUnknown(t *testing.T) {
 	t.Parallel()
 	w, late, held := latePair(t)
@@ -90,7 +88,7 @@ func TestWhatMayBeLateIsUnknown(t *testing.T) {
 	if c := w.A.AwaitWrites([]*rdma.Write{x})[x.ID]; c.Outcome != rdma.Unknown {
 		t.Errorf("it is %s: %v", c.Outcome, c.Err)
 	}
-	w.b.Revoke(w.grant) // no write under it is left, and it is not closed
+	w.b.Revoke(w.grant) // stays open although all its writes have completed
 	eventually(t, "the late request has come", func() bool { return late.Load() > 0 })
 	if n := revoked(w.B.Seen(), w.grant, true); n != 0 {
 		t.Error("the grant was closed before the late request came")
@@ -100,7 +98,7 @@ func TestWhatMayBeLateIsUnknown(t *testing.T) {
 	w.Close()
 }
 
-// A packet of a connection that is over does not fit the next one that has its number.
+// A queue pair that reuses a number rejects packets of the earlier connection.
 func TestNumbersThatAreUsedAgain(t *testing.T) {
 	f := newSoft()
 	w := newSoftPair(t, f, 1, 1)
@@ -124,13 +122,13 @@ func TestNumbersThatAreUsedAgain(t *testing.T) {
 	w.Close()
 }
 
-// A receiver that takes nothing for a while is sent no more arrivals than it has receives
-// for, and no stripe is lost by that; then all goes on.
+// Credits keep a sender from overrunning a slow receiver. No stripe is lost, and the writes
+// resume.
 func TestAReceiverThatIsSlow(t *testing.T) {
 	f := newSoft()
 	f.limit = func(string) Limits {
 		l := softLimits
-		l.MaxCQE = 128 // of them 32 receives
+		l.MaxCQE = 128 // gives 32 receives
 		return l
 	}
 	w := newSoftPair(t, f, 1, 1)
@@ -156,7 +154,7 @@ func TestAReceiverThatIsSlow(t *testing.T) {
 		}
 		return full == 2
 	})
-	time.Sleep(2 * f.retry) // one more would have been given up by now
+	time.Sleep(2 * f.retry) // an excess arrival would have failed by now
 	if n := live(w.a, "b"); n != 2 {
 		t.Errorf("%d stripes carry writes, want 2", n)
 	}

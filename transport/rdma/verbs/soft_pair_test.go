@@ -9,7 +9,7 @@ import (
 	"kvferry/transport/rdma/rdmatest"
 )
 
-// softWorld is two nodes, connected, with memory, and a grant of all of b's.
+// softPair is two connected nodes, with all of b's memory granted to a.
 type softPair struct {
 	*rdmatest.World
 	t        *testing.T
@@ -34,7 +34,7 @@ func newSoftPair(t *testing.T, f *soft, devicesA, devicesB int, change ...func(c
 	return w
 }
 
-// all is n writes that together move all of the memory.
+// all returns n writes that together copy the whole region.
 func (w *softPair) all(n uint64) (ws []*rdma.Write) {
 	for i := range n {
 		at := i * (softSize / n)
@@ -51,7 +51,7 @@ func (w *softPair) same() {
 	}
 }
 
-// queuesOf is the queue pairs of a device.
+// queuesOf returns the queue pairs of a device.
 func (f *soft) queuesOf(device string) (qs []*softQueue) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -70,7 +70,7 @@ func (f *soft) send(device string, ev deviceEvent) {
 	n.events <- ev
 }
 
-// live is how many stripes of a session of a provider carry writes.
+// live counts the live stripes to a peer.
 func live(p *Provider, peer string) (n int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -82,7 +82,7 @@ func live(p *Provider, peer string) (n int) {
 	return n
 }
 
-// eventually waits for what no event tells of.
+// eventually polls a condition that no event reports.
 func eventually(t *testing.T, what string, is func() bool) {
 	t.Helper()
 	for until := time.Now().Add(30 * time.Second); !is(); time.Sleep(time.Millisecond) {

@@ -7,7 +7,6 @@ import (
 	"time"
 )
 
-// softState is how far a queue pair is.
 type softState uint8
 
 const (
@@ -18,7 +17,6 @@ const (
 	destroyed
 )
 
-// softQueue is a queue pair with its completion queue.
 type softQueue struct {
 	nic   *softNIC
 	qpn   uint32
@@ -27,11 +25,11 @@ type softQueue struct {
 
 	state    softState
 	link     link
-	psn      uint32 // of the next request that it sends
-	expected uint32 // of the next that it takes
+	psn      uint32 // next outgoing sequence number
+	expected uint32 // next incoming sequence number
 	requests []softRequest
-	posted   uint64 // sends, ever
-	taken    uint64 // of them, the newest of which a completion was taken
+	posted   uint64 // total sends posted
+	taken    uint64 // the newest send whose completion was polled
 	receives int
 	done     []softCompletion
 	armed    bool
@@ -40,19 +38,19 @@ type softQueue struct {
 	woken    bool
 
 	// Faults, which tests set.
-	partial   int           // when > 0: the next chain is posted so far, and one less
-	full      int           // so many posts find it full when there is something in it
+	partial   int           // if positive, only partial-1 requests of the next chain are posted
+	full      int           // number of posts to a non-empty queue that fail as full
 	mute      bool          // nothing completes any more
-	deaf      bool          // polls find nothing, as those of a process that has no time
-	hollow    bool          // what comes with a number comes without its bytes
-	pollErr   error         // of every poll
-	hold      chan struct{} // destroy waits for its end
-	unwilling int           // so many destroys fail
-	halfway   int           // so many more fail when the queue pair is gone
+	deaf      bool          // polls return nothing, as if the process were starved
+	hollow    bool          // requests with an immediate lose their payload
+	pollErr   error         // returned by every poll
+	hold      chan struct{} // destroy blocks until it is closed
+	unwilling int           // number of destroys that fail
+	halfway   int           // number of further destroys that fail after removing the queue pair
 	failErr   error
 }
 
-// softCompletion is a completion, and of which send it is; 0: of a receive.
+// softCompletion is a completion with the number of its send, or 0 for a receive.
 type softCompletion struct {
 	completion
 	send uint64
@@ -63,7 +61,7 @@ type softRequest struct {
 	send   uint64
 	id     uint64
 	signal bool
-	read   bool // to the pieces, and not from them
+	read   bool // read into the pieces
 	imm    *uint32
 }
 
@@ -130,7 +128,7 @@ func (q *softQueue) fail() error {
 	return nil
 }
 
-// breakLocked ends all that is outstanding.
+// breakLocked flushes all outstanding requests.
 func (q *softQueue) breakLocked() {
 	if q.state >= broken {
 		return
@@ -262,7 +260,7 @@ func (q *softQueue) poll(to []completion) ([]completion, error) {
 	}
 	n := min(len(q.done), 16)
 	for _, c := range q.done[:n] {
-		if c.send > 0 { // with it, all before it that say nothing are over
+		if c.send > 0 { // also retires the earlier unsignaled sends
 			q.taken = c.send
 		}
 		to = append(to, c.completion)

@@ -14,7 +14,7 @@ import (
 	"kvferry/transport/rdma/verbs/control"
 )
 
-// ends waits for a session of a node to end by itself, and not for long.
+// ends waits briefly for a node's session to disconnect.
 func (w *softPair) ends(n *rdmatest.Node) (why error) {
 	w.t.Helper()
 	eventually(w.t, "the session ends", func() bool {
@@ -28,15 +28,15 @@ func (w *softPair) ends(n *rdmatest.Node) (why error) {
 	return why
 }
 
-// fewReceives is a device of which 64 arrivals use up what the peer may send.
+// fewReceives limits a device so that 64 arrivals use up the peer's credits.
 func fewReceives(string) Limits {
 	l := softLimits
 	l.MaxQPWR = 64
 	return l
 }
 
-// starve mutes a device of the receiver, posts more than it has receives for, and waits
-// until the sender's stripe to it has nothing on the way and may send nothing.
+// starve mutes one of the receiver's devices, and posts until the sender's stripe to it is idle
+// and out of credits.
 func (w *softPair) starve(device string, from rdmatest.Region) (ws []*rdma.Write) {
 	for _, q := range w.f.queuesOf(device) {
 		w.f.mu.Lock()
@@ -62,8 +62,8 @@ func (w *softPair) starve(device string, from rdmatest.Region) (ws []*rdma.Write
 	return ws
 }
 
-// What waits for the near stripe goes by another when that is lost, although nothing was
-// on the way there that would come back.
+// Writes that wait for the nearest stripe move to another when it is lost, even if it had
+// nothing in flight.
 func TestALostStripeWakesTheOthers(t *testing.T) {
 	f := newSoft()
 	f.limit = fewReceives
@@ -89,8 +89,7 @@ func TestALostStripeWakesTheOthers(t *testing.T) {
 	}
 }
 
-// A peer whose device tells of no arrival posts no receive: the writes that wait for one
-// do not wait for ever.
+// Writes do not wait forever for a peer that gives no credits.
 func TestAPeerThatGivesNoCredit(t *testing.T) {
 	f := newSoft()
 	f.limit = fewReceives
@@ -105,8 +104,8 @@ func TestAPeerThatGivesNoCredit(t *testing.T) {
 	w.Close()
 }
 
-// A stripe of which this side's own end is not destroyed keeps its writes: the session
-// ends by that, and the owner fences it.
+// If the local end of a lost stripe cannot be destroyed, the session ends so that it can be
+// fenced.
 func TestAnOwnEndThatIsNotDestroyed(t *testing.T) {
 	f := newSoft()
 	f.lag = func() time.Duration { return 5 * time.Millisecond }
@@ -137,7 +136,7 @@ func TestAnOwnEndThatIsNotDestroyed(t *testing.T) {
 	w.Close()
 }
 
-// While a device hangs that is to make a queue pair, deadlines of other stripes hold.
+// Other stripes' deadlines still apply while creating a queue pair hangs.
 func TestDeadlinesWhileAnOfferHangs(t *testing.T) {
 	f := newSoft()
 	held := make(chan struct{})
@@ -178,14 +177,14 @@ func TestDeadlinesWhileAnOfferHangs(t *testing.T) {
 	w.Close()
 }
 
-// A peer that does not answer an offer reads nothing else either: the session ends.
+// An unanswered offer ends the session, because the peer has stopped reading.
 func TestAnOfferThatIsNotAnswered(t *testing.T) {
 	f := newSoft()
 	held := make(chan struct{})
 	var hang atomic.Bool
 	var calls atomic.Int32
 	f.refuse = func(queueSize) error {
-		if hang.Load() && calls.Add(1) == 2 { // the first is of who offers
+		if hang.Load() && calls.Add(1) == 2 { // the first call is the dialer's
 			<-held
 		}
 		return nil
@@ -205,13 +204,13 @@ func TestAnOfferThatIsNotAnswered(t *testing.T) {
 	w.Close()
 }
 
-// A port that goes while a queue pair of it is offered gets no writes.
+// A port that goes down during an offer gets no writes.
 func TestAPortThatGoesDuringAnOffer(t *testing.T) {
 	f := newSoft()
 	held := make(chan struct{})
 	var calls atomic.Int32
 	f.refuse = func(queueSize) error {
-		if calls.Add(1) == 4 { // both of a, then both of b, or one of each: the last is b's
+		if calls.Add(1) == 4 { // in any order of the four calls, the last is b's
 			<-held
 		}
 		return nil
@@ -234,8 +233,8 @@ func TestAPortThatGoesDuringAnOffer(t *testing.T) {
 	w.Close()
 }
 
-// A peer that tells of a region again, and of less, ends its session: what was granted
-// was checked against the first.
+// Announcing a region twice ends the session, because grants were validated against the first
+// announcement.
 func TestARegionThatIsToldTwice(t *testing.T) {
 	f := newSoft()
 	w := newSoftPair(t, f, 1, 1)
@@ -261,7 +260,7 @@ func TestARegionThatIsToldTwice(t *testing.T) {
 	w.Close()
 }
 
-// needsLink is a queue pair that looks at what it is given, as the real one does.
+// needsLink is a queue pair that dereferences its link, as the real one does.
 type needsLink struct{ queue }
 
 func (q needsLink) send(l *link) error {
@@ -269,7 +268,7 @@ func (q needsLink) send(l *link) error {
 	return q.queue.send(l)
 }
 
-// A peer that says ready for a stripe whose end here was given up.
+// Ready is harmless for a stripe whose local end was discarded.
 func TestReadyForAStripeThatWasGivenUp(t *testing.T) {
 	f := newSoft()
 	w := newSoftPair(t, f, 1, 1)
@@ -282,7 +281,7 @@ func TestReadyForAStripeThatWasGivenUp(t *testing.T) {
 	}
 	st.queue = needsLink{st.queue}
 	held := make(chan struct{})
-	st.using.Lock() // its destroy has not begun
+	st.using.Lock() // holds back its destroy
 	st.discard(errors.New("malformed"))
 	go func() { <-held; st.using.Unlock() }()
 	done := make(chan struct{})
@@ -295,7 +294,7 @@ func TestReadyForAStripeThatWasGivenUp(t *testing.T) {
 	w.Close()
 }
 
-// Close waits for a registration under way: the device it is made with is there.
+// Close keeps the devices open until a registration in progress has finished.
 func TestCloseWaitsForARegistration(t *testing.T) {
 	f := newSoft()
 	p := softNode(t, f, "a", 1)
@@ -329,7 +328,7 @@ func TestCloseWaitsForARegistration(t *testing.T) {
 	}
 }
 
-// The hint of an error is about its call.
+// An error's hint matches the call that failed.
 func TestHintsOfCalls(t *testing.T) {
 	for _, c := range []struct {
 		call string

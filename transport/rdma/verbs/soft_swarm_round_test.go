@@ -9,14 +9,14 @@ import (
 	"kvferry/transport/rdma/rdmatest"
 )
 
-// swarmWrite is one write of a round: a page of the source to one of a grant.
+// swarmWrite copies one source page to one granted page.
 type swarmWrite struct {
 	*rdma.Write
 	grant        int
 	source, page uint64
 }
 
-// round is one grant of pages to each of some rooms, and writes to them.
+// round grants pages to several rooms and writes to them.
 func (s *swarm) round() {
 	rng := s.rng
 	perm := rng.Perm(swarmPages)
@@ -109,7 +109,7 @@ func (s *swarm) round() {
 		if c.Outcome == rdma.Unknown {
 			continue // the device may read it until the fence
 		}
-		for i := range b { // it is given back
+		for i := range b { // the source has been released
 			b[i] = swarmPoison
 		}
 		if c.Outcome == rdma.Landed {
@@ -125,7 +125,7 @@ func (s *swarm) round() {
 		}
 	}
 	if !early {
-		for r := range rooms { // of those that have landed as a whole it is known when it is visible
+		for r := range rooms { // visibility is known only for writes that landed completely
 			if len(landed[r]) == len(pages[r]) && s.arrived(grants[r], expected[r]) {
 				for _, x := range landed[r] {
 					right(x, s.to.Memory.Bytes()[x.page*swarmPage:][:swarmPage])
@@ -146,7 +146,7 @@ func (s *swarm) round() {
 			}
 		}
 	}
-	time.Sleep(s.f.retry * 8) // what is late comes now
+	time.Sleep(s.f.retry * 8) // let late requests land
 	if !s.up {
 		s.fence()
 	}
@@ -157,11 +157,11 @@ func (s *swarm) round() {
 	}
 }
 
-// happens draws: of a thousand times, so many.
+// happens reports true with a probability of rate per thousand.
 func (s *swarm) happens(rate int) bool { return s.rng.IntN(1000) < rate }
 
-// close revokes a grant and waits until it is closed: if its session goes meanwhile, a
-// fence does that.
+// close revokes a grant and waits until it is closed. It fences the session if that fails
+// meanwhile.
 func (s *swarm) close(g rdma.GrantID) {
 	s.b.Revoke(g)
 	s.B.Await("closed, or disconnected", func(evs []rdma.Event) bool {
@@ -185,8 +185,8 @@ func (s *swarm) close(g rdma.GrantID) {
 	}
 }
 
-// arrived waits until the receiver was told of all that is owed under a grant, and
-// reports that: not if its session goes, or the grant is closed, before.
+// arrived waits for a grant's expected arrivals. It reports false if the session or the grant
+// ends first.
 func (s *swarm) arrived(g rdma.GrantID, expected map[uint32]uint64) bool {
 	all := true
 	s.B.Await("arrivals, or the end", func(evs []rdma.Event) bool {

@@ -13,10 +13,9 @@ import (
 	"kvferry/transport/rdma/rdmatest"
 )
 
-// TestSwarm plays rounds of writes between nodes whose devices fail in all the ways that
-// a soft fabric knows, drawn from a seed: no page is written after its grant is closed, no
-// source is read after its write has ended, what has landed is what was sent, every write
-// ends once, and every wait ends. KVFERRY_SEEDS=FIRST-LAST runs other seeds.
+// TestSwarm runs writes under random device faults. It checks that no page changes after its
+// grant closes, no source is read after its write completes, landed bytes are correct, every
+// write completes once, and nothing hangs. KVFERRY_SEEDS=FIRST-LAST selects other seeds.
 func TestSwarm(t *testing.T) {
 	first, last := 1, 12
 	if s := os.Getenv("KVFERRY_SEEDS"); s != "" {
@@ -40,7 +39,7 @@ const (
 	swarmPoison = 0x5A
 )
 
-// swarm is a world in which a writes to b.
+// swarm is one run, in which a writes to b.
 type swarm struct {
 	*rdmatest.World
 	t        *testing.T
@@ -50,7 +49,7 @@ type swarm struct {
 	devices  [2]int
 	number   uint64
 	up       bool
-	rates    struct{ trouble, quiesce, revoke, fence int } // of a thousand
+	rates    struct{ trouble, quiesce, revoke, fence int } // per thousand
 	from, to rdmatest.Region
 }
 
@@ -73,7 +72,7 @@ func newSwarm(t *testing.T, seed uint64) *swarm {
 	}
 	s.a, s.b = softNode(t, s.f, "a", s.devices[0], config), softNode(t, s.f, "b", s.devices[1], config)
 	var b rdma.Provider = s.b
-	if seed%4 == 1 { // b's device memory is not supported, which sees late what was written
+	if seed%4 == 1 { // b uses device memory, where writes become visible late
 		s.f.shy = 30 * time.Millisecond
 		b = gpus{s.b}
 	}
@@ -84,7 +83,7 @@ func newSwarm(t *testing.T, seed uint64) *swarm {
 }
 
 func (s *swarm) play() {
-	// The order of the draws of a device is not the seed's, so it has a source of its own.
+	// Devices draw in a nondeterministic order, so they get a separate generator.
 	s.f.mu.Lock()
 	pick := func(rates ...int) int { return rates[s.rng.IntN(len(rates))] }
 	s.rates.trouble, s.rates.quiesce, s.rates.revoke, s.rates.fence = pick(0, 0, 80), pick(0, 50), pick(0, 50), pick(0, 200)
@@ -118,7 +117,7 @@ func (s *swarm) play() {
 		case 3:
 			q.full = fates.IntN(10)
 		}
-		if q.nic.name[0] == slow { // it does not stop before it is destroyed, either
+		if q.nic.name[0] == slow { // it keeps receiving until it is destroyed
 			q.failErr = &CallError{Call: "ibv_modify_qp to ERR", Device: q.nic.name, Err: syscall.EIO}
 		}
 	}
@@ -135,7 +134,7 @@ func (s *swarm) play() {
 	s.Close()
 }
 
-// connect makes a generation that is up, if there is none.
+// connect connects a new generation unless one is up.
 func (s *swarm) connect() {
 	for tries := 0; !s.up; tries++ {
 		if tries == 20 {
@@ -189,7 +188,7 @@ func (s *swarm) fence() {
 	s.up = false
 }
 
-// trouble does something to the devices.
+// trouble injects a random device fault.
 func (s *swarm) trouble() {
 	a, b := fmt.Sprintf("a%d", s.rng.IntN(s.devices[0])), fmt.Sprintf("b%d", s.rng.IntN(s.devices[1]))
 	victim := []string{a, b}[s.rng.IntN(2)]

@@ -21,7 +21,7 @@ func TestSoftRoCE(t *testing.T) {
 	if err != nil || len(chosen) != 2 || len(passed) != 0 {
 		t.Fatalf("chose %v, passed over %v, error %v; want two ports", chosen, passed, err)
 	}
-	if err := loadFrom(libraryName); err != nil { // another test has loaded its own
+	if err := loadFrom(libraryName); err != nil { // another test may have loaded a fake
 		t.Fatal(err)
 	}
 	lib := &Library{}

@@ -2,30 +2,31 @@ package verbs
 
 import "fmt"
 
-// Status is how a work request ended, as the library numbers it.
+// Status is the result of a work request, an ibv_wc_status.
 type Status uint32
 
-// The statuses that are told apart by more than whose fault they are.
+// Statuses that need special handling.
 const (
 	statusSuccess   Status = 0
 	statusQueuePair Status = 2 // local queue pair operation error
 	statusFlushed   Status = 5
 )
 
-// Blame is whose fault a completion with an error is, and so what helps.
+// Blame classifies the cause of a failed work request.
 type Blame uint8
 
 const (
-	// NoBlame: it succeeded.
+	// NoBlame means success.
 	NoBlame Blame = iota
-	// Flushed: another request of the queue pair failed before it. Where that one never
-	// comes, the link was lost: some kernels flush all when a port goes down.
+	// Flushed means that an earlier request failed. If no such failure is reported, the link
+	// was lost: some kernels flush everything when a port goes down.
 	Flushed
-	// Mine: this side's memory or request is wrong. It is a bug; nothing is tried again.
+	// Mine means that the local request or memory is invalid. That is a bug, and is not
+	// retried.
 	Mine
-	// Peer: the other side refused it, such as a key that is no more.
+	// Peer means that the other side refused the request, for example because of a stale key.
 	Peer
-	// Path: nothing came back. Another path, or a new connection, may do.
+	// Path means that no answer came. Another path or a new connection may work.
 	Path
 )
 
@@ -33,7 +34,6 @@ func (b Blame) String() string {
 	return [...]string{"nobody", "a request before it", "this side", "the peer", "the path"}[b]
 }
 
-// statuses is the names and the blame of each status, by number.
 var statuses = [...]struct {
 	name  string
 	blame Blame
@@ -71,8 +71,7 @@ func (s Status) String() string {
 	return statuses[s].name
 }
 
-// Blame is whose fault it is. What nobody knows is taken for the path's: a new
-// connection is the least that helps.
+// Blame classifies the status. Unknown statuses count as Path, which leads to a new connection.
 func (s Status) Blame() Blame {
 	if int(s) >= len(statuses) {
 		return Path
@@ -80,30 +79,29 @@ func (s Status) Blame() Blame {
 	return statuses[s].blame
 }
 
-// everywhere reports whether any other stripe would do as badly. A local queue pair
-// operation error that is of this program fails on the others, too, and soon there is
-// none; but soft-RoCE says the same of a packet that cannot leave when a link goes.
+// fatal reports whether other stripes would fail in the same way. statusQueuePair is exempt,
+// because soft-RoCE also reports it when a link goes down. If a bug caused it, the other
+// stripes soon fail too.
 func (s Status) fatal() bool {
 	b := s.Blame()
 	return (b == Mine || b == Peer) && s != statusQueuePair
 }
 
-// completion is a work request that ended. Of one that failed only ID, Status, QP and
-// Vendor say anything.
+// completion is a finished work request. Imm and HasImm are valid only on success.
 type completion struct {
 	ID     uint64
 	Status Status
 	Vendor uint32
 	Imm    uint32
-	HasImm bool // it is the arrival of a write of the peer
+	HasImm bool // the peer's WRITE_WITH_IMM consumed this receive
 }
 
-// arrival reports whether it is one that tells of bytes of the peer.
+// arrival reports whether the completion announces a chunk from the peer.
 func (c *completion) arrival() bool {
 	return c.ID == receiveID && c.Status == statusSuccess && c.HasImm
 }
 
-// advice is what may help, for people.
+// advice returns a troubleshooting hint to append to an error.
 func (s Status) advice() string {
 	if s == statusQueuePair {
 		return ": is the link of this port up? If so, this is a bug in this program, or the memory was unmapped"

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// Whose fault it is decides what is tried again: the numbers are the library's.
+// Each ibv_wc_status has the right Blame, which decides what is retried.
 func TestBlame(t *testing.T) {
 	for _, c := range []struct {
 		status Status
@@ -23,8 +23,8 @@ func TestBlame(t *testing.T) {
 	}
 }
 
-// What another stripe would fail at, too, ends the session; a port that went may look like
-// a fault of this side.
+// An error that other stripes would share ends the session. A lost port may look like a local
+// error, and must not.
 func TestStatusesThatEndTheSession(t *testing.T) {
 	for status, want := range map[Status]bool{0: false, 1: true, 2: false, 4: true, 5: false, 9: true, 10: true, 12: false, 24: false} {
 		if got := status.fatal(); got != want {
@@ -61,7 +61,7 @@ func TestEveryStatusHasANameAndABlame(t *testing.T) {
 	}
 }
 
-// A failure says whose fault it is and what helps.
+// A QueueError states the cause and a remedy.
 func TestTextsOfFailures(t *testing.T) {
 	for status, want := range map[Status]string{
 		4:  "verbs: mlx5_0:1: local protection error (vendor error 0x51): caused by this side: this is a bug in this program, or the memory was unmapped",

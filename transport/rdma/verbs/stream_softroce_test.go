@@ -11,25 +11,25 @@ import (
 	"kvferry/transport/rdma/rdmatest"
 )
 
-// stream writes all of a region again and again, each time from elsewhere, until it is
-// stopped or its session is over.
+// stream repeatedly overwrites a region from changing sources, until it is stopped or its
+// session ends.
 type stream struct {
 	g        *guest
 	from, to rdmatest.Region
 	stop     func()
 	stopped  chan struct{} // closed when nothing more is posted
 
-	// Its goroutine's until then.
+	// Owned by the posting goroutine until stopped is closed.
 	posted []*rdma.Write
 	last   []*rdma.Write // by place
 }
 
 const (
 	streamBytes  = 2 * guestChunk // one write: two chains
-	streamWindow = 24             // writes on the way
+	streamWindow = 24             // writes in flight
 )
 
-// stream begins one, and waits until some of it has landed.
+// stream starts a stream and waits until some writes have landed.
 func (g *guest) stream(peer string, number uint64, id rdma.GrantID, from, to rdmatest.Region) *stream {
 	g.t.Helper()
 	stop := make(chan struct{})
@@ -45,8 +45,8 @@ func (g *guest) stream(peer string, number uint64, id rdma.GrantID, from, to rdm
 	return s
 }
 
-// post posts to one place after another, and to each when the write before has ended: so
-// the last that landed says what is there. It leaves the guest time for other things.
+// post cycles through the targets. Each has at most one write in flight, so the last landed
+// write determines its content. It pauses to leave the guest some CPU time.
 func (s *stream) post(session rdma.SessionID, id rdma.GrantID, stop <-chan struct{}) {
 	defer close(s.stopped)
 	places := len(s.last)
@@ -90,7 +90,7 @@ func (s *stream) end(now bool) []*rdma.Write {
 	return s.posted
 }
 
-// same checks the bytes of what landed.
+// same compares the target of each landed write with its source.
 func (s *stream) same() {
 	s.g.t.Helper()
 	<-s.stopped

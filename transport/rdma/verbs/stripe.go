@@ -14,69 +14,68 @@ import (
 	"kvferry/transport/rdma/verbs/control"
 )
 
-// stripe is one end of a queue pair of a session. A poster cuts chunks and posts them,
-// a reaper takes what completes; both end when the stripe is lost, and the reaper then
+// stripe is the local end of a queue pair. Its poster goroutine cuts and posts chunks, and its
+// reaper goroutine handles completions. When the stripe is aborted, both stop and the reaper
 // destroys it.
 type stripe struct {
 	*session
-	number  uint32 // in the session
+	number  uint32 // unique within the session
 	card    *card
-	rail    int // of the peer
-	gid     GID // that this end uses
+	rail    int // the peer's rail
+	gid     GID // the local address
 	mtu     int
 	psn     uint32
 	queue   queue
 	size    queueSize
-	request uint64 // bytes of a request at most
-	chain   chain  // the poster's
-	short   *chunk // the poster's: of which not all was posted
+	request uint64 // most bytes per request
+	chain   chain  // owned by the poster
+	short   *chunk // a partly posted chunk; owned by the poster
 
-	// records is memory for the records of arrivals: receives entries that the peer
-	// writes, then sends entries that this side reads.
+	// records holds size.Receives incoming records, followed by size.Sends outgoing ones.
 	records    *rdma.Memory
 	registered registration
-	ring       uint64 // address of the peer's entries for this end
+	ring       uint64 // address of the peer's incoming records
 	ringKey    uint32
 	ringSize   uint64
 
-	wakes  chan struct{} // holds 1 when the poster may have something to do
-	dying  chan struct{} // closed when it is lost
+	wakes  chan struct{} // wakes the poster
+	dying  chan struct{} // closed when the stripe is aborted
 	posted chan struct{} // closed when the poster has ended
 	ended  chan struct{} // closed when it is destroyed
 
-	using     sync.Mutex // held by calls of others than the two
+	using     sync.Mutex // held while a third goroutine uses the queue pair
 	destroyed bool       // guarded by using
 
-	// The reaper's.
-	arrived  uint64 // receives that arrivals have taken
+	// Owned by the reaper.
+	arrived  uint64 // receives consumed by arrivals
 	refilled uint64 // receives that were posted
-	flushed  uint64 // receives that came back without an arrival
+	flushed  uint64 // receives that completed without an arrival
 
 	// Guarded by provider.mu.
 	link          *link
-	joined        bool // it has left the first state: the peer's packets are taken
+	joined        bool // the queue pair is ready to receive
 	live          bool
 	started       bool // it has a poster and a reaper
 	ending        bool
 	peerGone      bool   // the peer's end is destroyed
-	peerHas       uint64 // arrivals that the peer has counted, once that is so
-	landed        uint64 // chunks of this side
+	peerHas       uint64 // the peer's final arrival count; valid if peerGone
+	landed        uint64 // outgoing chunks that have landed
 	why           error
 	lost          time.Time
 	offered       time.Time
-	chunks        []*chunk  // on the way, oldest first
-	inFlightBytes uint64    // bytes of them
-	moved         time.Time // when the oldest became that
+	chunks        []*chunk // in flight, oldest first
+	inFlightBytes uint64
+	moved         time.Time // time of the last progress
 	used          int       // requests that wait for their completion
-	sent          uint64    // arrivals that this side has sent
+	sent          uint64    // records sent
 	credit        uint64    // receives that the peer has posted
 	ids           uint64
-	full          bool  // the device says so; until something completes
-	want          *want // of who dials
+	full          bool  // the device reported a full queue; reset by the next completion
+	want          *want // only at the dialer
 }
 
-// newStripe makes an end of a stripe. The device may refuse the size: it is asked for
-// less until it does not.
+// newStripe creates the local end of a stripe. It retries with smaller queues if the device
+// refuses.
 func (s *session) newStripe(number uint32, c *card, rail int) (*stripe, error) {
 	p := s.provider
 	p.mu.Lock()
@@ -126,7 +125,7 @@ func (s *session) newStripe(number uint32, c *card, rail int) (*stripe, error) {
 	return st, nil
 }
 
-// sizeOf is what is asked of a device for a queue pair.
+// sizeOf returns the queue pair size to request from a device.
 func sizeOf(l Limits) queueSize {
 	most := func(want, limit int) int {
 		if limit > 0 {
@@ -145,15 +144,14 @@ func sizeOf(l Limits) queueSize {
 	return q
 }
 
-// discard ends a stripe that nothing runs of.
 func (st *stripe) discard(why error) {
 	st.provider.mu.Lock()
 	defer st.provider.mu.Unlock()
 	st.discardLocked(why)
 }
 
-// discardLocked ends a stripe that nothing runs of. The device is not waited for here:
-// the end of the session does that.
+// discardLocked destroys, in the background, a stripe that was never started. The session's
+// reap waits for it.
 func (st *stripe) discardLocked(why error) {
 	st.ending, st.why = true, why
 	close(st.dying)
@@ -162,17 +160,18 @@ func (st *stripe) discardLocked(why error) {
 	go st.destroy()
 }
 
-// describe is what the peer has to know of this end.
+// describe returns what the peer needs to connect to this end.
 func (st *stripe) describe() *control.QueuePair {
 	_, ringKey := st.registered.keys()
 	return &control.QueuePair{
 		Number: st.queue.number(), Psn: st.psn, Lid: uint32(st.card.choice.Port.LID), Gid: slices.Clone(st.gid.Addr[:]), Mtu: uint32(st.mtu),
 		Receives: uint32(st.size.Receives), Ring: addressOf(st.records), RingKey: ringKey,
-		GlobalHeader: true, // some ports of InfiniBand take nothing without, such as virtual functions; all take it
+		GlobalHeader: true, // every port accepts it, and InfiniBand virtual functions require it
 	}
 }
 
-// meet checks what the peer tells of its end, and keeps it.
+// linkTo validates the peer's end, stores its record ring, and returns the connection
+// parameters.
 func (st *stripe) linkTo(q *control.QueuePair) (*link, error) {
 	switch {
 	case len(q.GetGid()) != 16, q.GetNumber() > 0xffffff, q.GetPsn() > 0xffffff, q.GetLid() > 0xffff:
@@ -193,7 +192,7 @@ func (st *stripe) linkTo(q *control.QueuePair) (*link, error) {
 	}, nil
 }
 
-// join brings this end to where it takes the peer's packets, with all receives posted.
+// join makes this end ready to receive, and posts all receives.
 func (st *stripe) join(l *link) error {
 	if err := st.queue.accept(l); err != nil {
 		return fmt.Errorf("%w%s", err, routeHint(err))
@@ -203,7 +202,7 @@ func (st *stripe) join(l *link) error {
 	return err
 }
 
-// routeHint says what an error of a connection that is being made means on RoCE.
+// routeHint returns a troubleshooting hint for an error in connecting over RoCE.
 func routeHint(err error) string {
 	switch {
 	case errors.Is(err, syscall.ETIMEDOUT), errors.Is(err, syscall.EHOSTUNREACH), errors.Is(err, syscall.ENETUNREACH):
@@ -214,8 +213,8 @@ func routeHint(err error) string {
 	return ""
 }
 
-// startLocked adds a stripe to its session. An error is that the session is over, or that
-// the port has changed: what a device tells of it reaches stripes that are added.
+// startLocked adds a stripe to its session and starts its goroutines. It checks the port again,
+// because device events do not reach a stripe before it is added.
 func (st *stripe) startLocked() error {
 	s, now := st.session, &st.card.choice.GID
 	switch {
@@ -233,7 +232,7 @@ func (st *stripe) startLocked() error {
 	return nil
 }
 
-// strikeLocked loses the stripe.
+// abortLocked takes the stripe out of service. The reaper then drains and destroys it.
 func (st *stripe) abortLocked(why error) {
 	if st.ending {
 		return
@@ -241,10 +240,10 @@ func (st *stripe) abortLocked(why error) {
 	st.ending, st.live, st.why, st.lost = true, false, why, time.Now()
 	close(st.dying)
 	st.queue.wake()
-	st.wakeLocked() // what was to go by it, goes by others
+	st.wakeLocked() // more distant stripes may have to take over its writes
 }
 
-// wakeLocked tells the posters of a session that there may be something to do.
+// wakeLocked wakes all posters of the session.
 func (s *session) wakeLocked() {
 	for _, st := range s.stripes {
 		provider.Wake(st.wakes)

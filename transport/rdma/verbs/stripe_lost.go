@@ -9,8 +9,8 @@ import (
 	"kvferry/transport/rdma/verbs/control"
 )
 
-// goneLocked: this end is destroyed. What was on it goes by another stripe once the
-// peer's end is, too.
+// goneLocked removes a destroyed stripe and notifies the peer. Its unfinished chunks wait until
+// the peer has destroyed its end too.
 func (st *stripe) goneLocked() {
 	s := st.session
 	s.stripes = slices.DeleteFunc(s.stripes, func(x *stripe) bool { return x == st })
@@ -31,28 +31,28 @@ func (st *stripe) goneLocked() {
 		c.write.lost++
 		x.chunks = append(x.chunks, *c)
 	}
-	if st.started { // else the peer may have no end of it
+	if st.started { // otherwise the peer may have no end to destroy
 		s.unconfirmed[st.number] = x
 	}
 	if st.peerGone {
 		s.retryChunksLocked(st.number, st.peerHas)
 	}
 	for _, c := range x.chunks {
-		s.settleLocked(c.write) // one that was stopped does not wait
+		s.settleLocked(c.write) // a quiesced write does not wait for the peer
 	}
 	s.failIfNoStripeLocked(st.why)
 }
 
-// lastLocked ends a session that has no stripe, and waits for none.
+// failIfNoStripeLocked ends the session if it has neither a working stripe nor a pending offer.
 func (s *session) failIfNoStripeLocked(why error) {
 	if s.State == provider.Up && s.pending == 0 && !slices.ContainsFunc(s.stripes, func(x *stripe) bool { return !x.ending }) {
 		s.FailLocked(fmt.Errorf("its last stripe was lost: %w", why))
 	}
 }
 
-// backLocked: neither end of a stripe is there any more, so what was unknown on it is
-// not: it goes again, by another. What has landed and the peer's device did not tell of is
-// never told of: the session ends, and the fence has the writers write again.
+// retryChunksLocked requeues a lost stripe's chunks once both its ends are destroyed. If the
+// peer counted fewer arrivals than landed, the rest will never be reported. The session then
+// ends, so that the senders write again after the fence.
 func (s *session) retryChunksLocked(stripe uint32, arrived uint64) {
 	x := s.unconfirmed[stripe]
 	if x == nil {
@@ -73,11 +73,11 @@ func (s *session) retryChunksLocked(stripe uint32, arrived uint64) {
 	s.wakeLocked()
 }
 
-// againLocked gives a write a chunk back.
+// requeueLocked returns a chunk to its write, to be sent again.
 func (s *session) requeueLocked(c *chunk) {
 	w := c.write
 	if s.live[w.sequence] != w {
-		return // it has completed
+		return // the write has completed
 	}
 	w.spans = append(w.spans, c.span)
 	if w.stop == nil && len(w.spans) == 1 {

@@ -10,17 +10,17 @@ import (
 	"kvferry/transport/rdma/verbs/control"
 )
 
-// want is a stripe that there should be.
+// want is a stripe that the dialer tries to keep connected.
 type want struct {
 	pair
-	stripe  *stripe // nil: it was lost, or refused
-	offered bool    // and the offer has no answer yet
+	stripe  *stripe // nil while lost or refused
+	offered bool    // an offer awaits its answer
 	due     time.Time
 	pause   time.Duration
-	settled time.Time // since when the stripe is there
+	settled time.Time // when the stripe was connected
 }
 
-// offer proposes a stripe that there should be.
+// offer creates the local end of wanted[i] and offers it to the peer.
 func (s *session) offer(i int) {
 	p := s.provider
 	p.mu.Lock()
@@ -47,7 +47,7 @@ func (s *session) offer(i int) {
 	}}})
 }
 
-// refusedLocked: a stripe cannot be made now.
+// refusedLocked handles a failed offer and schedules the next attempt.
 func (s *session) refusedLocked(x *want, err error) {
 	s.pending--
 	if s.refusal == nil {
@@ -59,8 +59,8 @@ func (s *session) refusedLocked(x *want, err error) {
 	s.failIfNoStripeLocked(err)
 }
 
-// offeredLocked: an offer is over. With the last one of the handshake the session is up
-// if it has a stripe.
+// offeredLocked ends the handshake once all offers are resolved. The session comes up if it has
+// a stripe.
 func (s *session) offeredLocked() {
 	if s.pending > 0 || s.State != provider.Connecting {
 		return
@@ -80,7 +80,7 @@ func (s *session) offeredLocked() {
 	}
 }
 
-// onOffer makes the other end of a stripe.
+// onOffer creates the listener's end of a stripe and answers the offer.
 func (s *session) onOffer(o *control.Offer) error {
 	p := s.provider
 	p.mu.Lock()
@@ -146,7 +146,7 @@ func (st *stripe) accept(peer *control.QueuePair) (err error) {
 	return err
 }
 
-// onAnswer joins the two ends, or gives the stripe up for a while.
+// onAnswer starts an offered stripe, or schedules another attempt if that fails.
 func (s *session) onAnswer(a *control.Answer) error {
 	p := s.provider
 	p.mu.Lock()
@@ -182,7 +182,7 @@ func (s *session) onAnswer(a *control.Answer) error {
 	return nil
 }
 
-// connect brings the dialer's end to where it sends.
+// connect makes the dialer's end ready to receive and to send.
 func (st *stripe) connect(a *control.Answer) error {
 	if r := a.GetRefused(); r != "" {
 		return fmt.Errorf("the peer refused the stripe: %s", clean(r))
@@ -193,7 +193,7 @@ func (st *stripe) connect(a *control.Answer) error {
 	return st.queue.send(st.link)
 }
 
-// onReady: the dialer's end takes packets, so this one may send.
+// onReady lets the listener's end send, because the dialer's end is ready to receive.
 func (s *session) onReady(r *control.Ready) error {
 	if s.Dial {
 		return errWrongSide

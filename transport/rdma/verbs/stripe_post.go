@@ -8,16 +8,15 @@ import (
 	"time"
 )
 
-// takeLocked makes a chunk of what was cut into the chain, and puts the record of its
-// arrival behind it.
+// takeLocked appends the record to the chain, and returns the chain as a chunk in flight.
 func (st *stripe) takeLocked(w *write, part span) *chunk {
 	local, _ := st.registered.keys()
-	// An entry of this side is used again when its chunk has completed: there are as
-	// many as requests. One of the peer's, when it has posted its receive again.
+	// Neither ring can overrun. The local one has an entry for each request of the send queue,
+	// and credits protect the peer's.
 	own := uint64(st.size.Receives)*recordBytes + st.sent%uint64(st.size.Sends)*recordBytes
 	record := st.records.Bytes()[own:][:recordBytes]
 	binary.LittleEndian.PutUint64(record[0:], part.bytes)
-	binary.LittleEndian.PutUint64(record[8:], st.sent+1) // never 0, which entries are at first
+	binary.LittleEndian.PutUint64(record[8:], st.sent+1) // starts at 1, because unused entries are 0
 	x := &st.chain
 	x.pieces = append(x.pieces, piece{addressOf(st.records) + own, recordBytes, local})
 	x.rows = append(x.rows, row{
@@ -62,7 +61,8 @@ func (st *stripe) post() {
 			if err := st.queue.fail(); err != nil {
 				p.config.Log(Warn, err.Error())
 			} else if c := st.short; c != nil {
-				// What is posted now comes back at once, behind all that was before.
+				// Post the missing last request. It is flushed after the others, which shows
+				// drain that they are done.
 				_, _ = st.queue.write(st.chain.rows[len(st.chain.rows)-1:], c.id, nil)
 			}
 		}
@@ -70,8 +70,8 @@ func (st *stripe) post() {
 	}
 }
 
-// notPosted: n requests of a chunk were posted, the last one not. A queue that is full,
-// though by the count it is not, gets the chunk again when something has completed.
+// notPosted handles a chunk of which only n requests were posted. If the queue was merely full,
+// the chunk is retried after the next completion. Otherwise the stripe is aborted.
 func (st *stripe) notPosted(c *chunk, n int, err error) {
 	st.provider.mu.Lock()
 	defer st.provider.mu.Unlock()
@@ -81,23 +81,23 @@ func (st *stripe) notPosted(c *chunk, n int, err error) {
 			st.untakeLocked(c)
 			return
 		}
-		c.requests = 0 // nothing of it is there
+		c.requests = 0 // no completion will come
 	}
-	// What was posted of it may land, and its end tells nobody. With the queue pair in
-	// error nothing more does, and the chunk is of those that are lost.
+	// The posted requests may land without a record, so treat the chunk as lost with the
+	// stripe.
 	if n > 0 {
 		st.short = c
 	}
 	st.abortLocked(fmt.Errorf("%w: %d requests of a chain were posted, but not the last", err, n))
 }
 
-// untakeLocked takes back the newest chunk.
+// untakeLocked undoes takeLocked for the newest chunk.
 func (st *stripe) untakeLocked(c *chunk) {
 	st.chunks = st.chunks[:len(st.chunks)-1]
 	st.used -= c.requests
 	st.inFlightBytes -= c.span.bytes
 	st.sent--
-	st.full = true // until something completes
+	st.full = true
 	c.write.inFlight--
 	st.requeueLocked(c)
 }

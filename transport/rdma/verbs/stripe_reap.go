@@ -18,7 +18,7 @@ func (st *stripe) abort(why error) {
 	st.abortLocked(why)
 }
 
-// reap takes what completes, until the stripe is lost and drained; then it destroys it.
+// reap handles completions until the stripe is aborted, then drains and destroys it.
 func (st *stripe) reap() {
 	var done []completion
 	idle := time.Now()
@@ -41,7 +41,7 @@ func (st *stripe) reap() {
 			st.abort(err)
 			continue
 		}
-		// What came before it was armed ends no wait.
+		// Poll again, because a completion from before arm does not wake wait.
 		if done, err = st.queue.poll(done[:0]); err == nil && len(done) > 0 {
 			if err = st.take(done); err == nil {
 				idle = time.Now()
@@ -68,8 +68,8 @@ func (st *stripe) isDying() bool {
 	}
 }
 
-// drain waits until everything that was posted has come back: then this side's memory
-// is not read any more. A device that is dead brings nothing back.
+// drain waits until all posted requests have completed, so that no source is read any more. It
+// has a timeout, because a dead device completes nothing.
 func (st *stripe) drain(done []completion) {
 	<-st.posted
 	for until := time.Now().Add(st.provider.config.drain); time.Now().Before(until); {
@@ -91,8 +91,8 @@ func (st *stripe) drain(done []completion) {
 	}
 }
 
-// destroy ends the stripe. What the device refuses is asked for again: until it agrees
-// the memory stays registered, and the session says that the stripe hangs.
+// destroy destroys the queue pair, retrying until the device agrees. Its memory stays
+// registered meanwhile.
 func (st *stripe) destroy() {
 	p := st.provider
 	st.using.Lock()
@@ -116,7 +116,7 @@ func (st *stripe) destroy() {
 	close(st.ended)
 }
 
-// forgetRecords ends the memory for records. What the device does not let go of stays
+// forgetRecords releases the memory of the records. If deregistering fails, the memory stays
 // mapped.
 func (st *stripe) forgetRecords() error {
 	if st.registered != nil {
@@ -124,13 +124,13 @@ func (st *stripe) forgetRecords() error {
 			return err
 		}
 	}
-	if st.records == nil { // there was none
+	if st.records == nil {
 		return nil
 	}
 	return st.records.Close()
 }
 
-// use calls the queue pair, unless it is destroyed or about to be.
+// use runs call, unless the queue pair is being destroyed.
 func (st *stripe) use(call func() error) error {
 	st.using.Lock()
 	defer st.using.Unlock()
@@ -145,7 +145,8 @@ func (st *stripe) reads(w *write) bool {
 	return slices.ContainsFunc(st.chunks, func(c *chunk) bool { return c.write == w && c.requests > 0 })
 }
 
-// take accounts for completions. An error is the stripe's end, or the session's.
+// take handles a batch of completions. If it returns an error, the caller must abort the
+// stripe.
 func (st *stripe) take(done []completion) error {
 	p := st.provider
 	unseen := st.flushArrivals(done)
@@ -156,7 +157,7 @@ func (st *stripe) take(done []completion) error {
 	for i := range done {
 		c := &done[i]
 		switch {
-		case c.arrival() && unseen != nil: // and nor are those behind it, on this stripe
+		case c.arrival() && unseen != nil: // the flush failed, so neither this arrival nor later ones count
 			st.flushed++
 			failed = unseen
 		case c.arrival():
@@ -169,7 +170,7 @@ func (st *stripe) take(done []completion) error {
 			ended = true
 		default:
 			st.failedLocked(c.ID)
-			// The first that is not a flush is the cause.
+			// Prefer the real cause to the flush errors that follow from it.
 			if failed == nil || c.Status.Blame() != Flushed {
 				failed = st.failure(c)
 			}
@@ -193,7 +194,7 @@ func (st *stripe) failure(c *completion) error {
 	return &QueueError{Device: st.card.name(), Status: c.Status, Vendor: c.Vendor}
 }
 
-// completedLocked: the last request of the oldest chunk has completed.
+// completedLocked handles a successful completion, which must belong to the oldest chunk.
 func (st *stripe) completedLocked(id uint64) error {
 	if len(st.chunks) == 0 || st.chunks[0].id+1 != id {
 		return fmt.Errorf("verbs: %s completed request %d, which is not the oldest", st.card.name(), id)
@@ -210,21 +211,22 @@ func (st *stripe) completedLocked(id uint64) error {
 	return nil
 }
 
-// failedLocked: a request has come back without having landed, as far as is known.
+// failedLocked handles a failed request.
 func (st *stripe) failedLocked(id uint64) {
 	for _, c := range st.chunks {
 		if c.id+1 == id {
-			c.requests = 0 // all of it has come back
+			c.requests = 0 // this was the chunk's last request
 		}
 	}
 }
 
-// arrivalLocked: what a record tells of is visible in memory.
+// arrivalLocked validates and counts an incoming record, and reposts receives when they run
+// low.
 func (st *stripe) arrivalLocked(immediate uint32) error {
 	record := st.records.Bytes()[st.arrived%uint64(st.size.Receives)*recordBytes:][:recordBytes]
 	bytes, number := binary.LittleEndian.Uint64(record[0:]), binary.LittleEndian.Uint64(record[8:])
 	if number != st.arrived+1 {
-		st.flushed++ // drain counts what was posted
+		st.flushed++ // drain must account for every receive
 		return fmt.Errorf("verbs: %s: the record of arrival %d has number %d", st.card.name(), st.arrived+1, number)
 	}
 	st.arrived++

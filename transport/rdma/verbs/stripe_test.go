@@ -41,7 +41,7 @@ func TestSizesOfQueuePairs(t *testing.T) {
 		l := Limits{MaxQPWR: limit("requests", 4), MaxSGE: limit("pieces", 1), MaxCQE: limit("completions", 4)}
 		q := sizeOf(l)
 		within := func(got, limit int) bool { return got >= 1 && (limit == 0 || got <= limit) }
-		// A chain has a request and the record behind it, and fits the queue.
+		// A chain holds at least one request and the record, and fits in the queue.
 		if !within(q.Sends, l.MaxQPWR) || !within(q.Receives, l.MaxQPWR) || !within(q.Pieces, l.MaxSGE) || !within(q.Sends+q.Receives, l.MaxCQE) ||
 			q.Chain < 2 || q.Chain > q.Sends {
 			t.Fatalf("of %+v: %+v", l, q)
@@ -49,7 +49,7 @@ func TestSizesOfQueuePairs(t *testing.T) {
 	})
 }
 
-// A device that refuses a size is asked for less until it does not, or for good.
+// A refused queue size is reduced until the device accepts it or the minimum is reached.
 func TestQueuePairsThatAreRefused(t *testing.T) {
 	call := func(err syscall.Errno) error { return &CallError{Call: "ibv_create_qp", Device: "fake_0", Err: err} }
 	halves := []queueSize{{2048, 256, 8, 682}, {1024, 256, 4, 341}, {512, 256, 2, 170}, {256, 256, 1, 85}, {128, 256, 1, 42}, {64, 256, 1, 21}}
@@ -115,7 +115,7 @@ func TestStripesThatCannotBeMade(t *testing.T) {
 	eventually(t, "nothing is left", func() bool { n.mu.Lock(); defer n.mu.Unlock(); return n.live == 0 && n.known == 0 })
 }
 
-// The two ends agree on the smaller MTU, and on nothing that no queue pair can be.
+// The two ends use the smaller MTU, and reject invalid queue pair parameters.
 func TestMeet(t *testing.T) {
 	p, n := partsProvider(t, 1)
 	p.config.TrafficClass, p.config.ServiceLevel = 104, 3
@@ -168,14 +168,14 @@ func TestMeet(t *testing.T) {
 	}
 }
 
-// endOf ends a stripe that nothing runs of, and waits until it has.
+// endOf discards a stripe that was never started, and waits until it is destroyed.
 func endOf(st *stripe) {
 	st.discard(provider.ErrClosed)
 	<-st.ended
 }
 
-// On InfiniBand packets have a global header where both ends know of it: some ports take nothing
-// without. RoCE has no other packets.
+// InfiniBand packets have a global header if both ends support it. RoCE packets always have
+// one.
 func TestGlobalHeaders(t *testing.T) {
 	for _, c := range []struct{ ethernet, peer, want bool }{{false, false, false}, {false, true, true}, {true, false, true}, {true, true, true}} {
 		p, _ := partsProvider(t, 1)

@@ -14,25 +14,24 @@ import (
 	"strings"
 )
 
-// Devices reads the RDMA devices of a host from sysfs, which is at root: "/sys". No
-// device is no error. What cannot be read of a device is an error that names the file.
+// Devices lists the RDMA devices in the sysfs mounted at root, usually "/sys". The list may be
+// empty. If a required file is unreadable, the error names it.
 func Devices(root string) ([]Device, error) {
 	devices, err := readDevices(root)
-	if err != nil || root != hostSysfs { // the files of another host say nothing of this one's addresses
+	if err != nil || root != hostSysfs { // local addresses do not apply to another host's sysfs
 		return devices, err
 	}
-	if addrs, err := net.InterfaceAddrs(); err == nil { // else nothing is known to be away
+	if addrs, err := net.InterfaceAddrs(); err == nil { // on an error, assume that all GIDs are local
 		markAway(devices, addrs)
 	}
 	return devices, nil
 }
 
-// hostSysfs is where this host's devices are.
 const hostSysfs = "/sys"
 
-// markAway marks the GIDs whose address no interface of this network namespace has. A container sees
-// the GIDs of its host, too, and an interface of the host may have the name of one of its own. The
-// kernel makes link-local GIDs of the port itself: those may be of no interface.
+// markAway marks the GIDs whose address is not in this network namespace. A container also sees
+// its host's GIDs, and interface names can be the same in both. Link-local GIDs are exempt,
+// because the kernel derives them from the port rather than from an interface.
 func markAway(devices []Device, here []net.Addr) {
 	own := map[netip.Addr]bool{}
 	for _, a := range here {
@@ -54,16 +53,16 @@ func readDevices(root string) ([]Device, error) {
 	dir := filepath.Join(root, "class", "infiniband")
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil // the kernel has no RDMA, or none was ever loaded
+		return nil, nil // no RDMA module is loaded
 	}
 	if err != nil {
 		return nil, fmt.Errorf("verbs: list devices: %w", err)
 	}
 	var devices []Device
-	for _, e := range entries { // by name
+	for _, e := range entries {
 		d, err := readDevice(root, filepath.Join(dir, e.Name()))
 		if errors.Is(err, fs.ErrNotExist) {
-			continue // it went away meanwhile
+			continue // the device was just removed
 		}
 		if err != nil {
 			return nil, fmt.Errorf("verbs: device %s: %w", e.Name(), err)
@@ -78,7 +77,7 @@ func readDevice(root, dir string) (Device, error) {
 	if real, err := filepath.EvalSymlinks(filepath.Join(dir, "device")); err == nil {
 		d.Path, d.PCI = pciPath(root, real)
 		if d.Path != "" {
-			real = filepath.Join(root, "bus", "pci", "devices", d.PCI) // a part of a function has neither of its own
+			real = filepath.Join(root, "bus", "pci", "devices", d.PCI) // a subfunction uses its parent's driver and NUMA node
 			if function, err := os.Readlink(filepath.Join(real, "physfn")); err == nil {
 				d.PF = filepath.Base(function)
 			}
@@ -110,9 +109,9 @@ func readDevice(root, dir string) (Device, error) {
 	return d, nil
 }
 
-// pciPath is the way from the root complex to a device, and the address of its function.
-// Some hosts have the root complex below another bus (Azure: VMBUS, Arm: platform), and
-// parts of a function (mlx5_core.sf.4) are below it: neither is of the way.
+// pciPath returns the path from the root complex to a device, and its PCI address. The path
+// omits buses above the root complex (VMBUS on Azure, platform on Arm) and subfunctions such as
+// mlx5_core.sf.4.
 func pciPath(root, real string) (path, address string) {
 	base, err := filepath.EvalSymlinks(root)
 	if err != nil {
@@ -140,8 +139,8 @@ func pciPath(root, real string) (path, address string) {
 	return strings.Join(steps[start:end], "/"), steps[end-1]
 }
 
-// pciAddress is an address as sysfs writes it (0000:3b:00.0), of one as lspci (3b:00.0)
-// or nvidia-smi (00000000:3B:00.0) does. "" if it is none.
+// pciAddress converts an address from lspci (3b:00.0) or nvidia-smi (00000000:3B:00.0) to the
+// sysfs form (0000:3b:00.0). It returns "" if s is invalid.
 func pciAddress(s string) string {
 	parts := strings.Split(s, ":")
 	if len(parts) == 2 {
@@ -169,8 +168,7 @@ func isHex(s string) bool {
 	return err == nil
 }
 
-// PCIPath is the way from the root complex to the device of an address, such as a
-// GPU's, for Near. "" where there is none.
+// PCIPath returns the Place.Path of the device at a PCI address, or "" if there is none.
 func PCIPath(root, address string) string {
 	real, err := filepath.EvalSymlinks(filepath.Join(root, "bus", "pci", "devices", pciAddress(address)))
 	if err != nil {
@@ -247,7 +245,7 @@ func readGIDs(root, dir string, link LinkLayer) ([]GID, error) {
 		}
 		if g.NetDev, err = read(filepath.Join(attrs, "ndevs"), e.Name()); err == nil {
 			state, _ := read(filepath.Join(root, "class", "net", g.NetDev), "operstate")
-			g.Up = state == "up" || state == "unknown" // unknown: interfaces that do not tell, such as dummies
+			g.Up = state == "up" || state == "unknown" // dummy interfaces, for example, report "unknown"
 		}
 		gids = append(gids, g)
 	}
@@ -255,13 +253,13 @@ func readGIDs(root, dir string, link LinkLayer) ([]GID, error) {
 	return gids, nil
 }
 
-// read is the text of a file of sysfs, without the newline.
+// read returns the trimmed content of a sysfs file.
 func read(dir, name string) (string, error) {
 	b, err := os.ReadFile(filepath.Join(dir, name))
 	return strings.TrimSpace(string(b)), err
 }
 
-// PCINode is the NUMA node of the device of an address; -1: it is not known.
+// PCINode returns the NUMA node of the device at a PCI address, or -1 if it is unknown.
 func PCINode(root, address string) int {
 	return nodeOf(filepath.Join(root, "bus", "pci", "devices", pciAddress(address)))
 }

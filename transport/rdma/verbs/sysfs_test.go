@@ -41,7 +41,7 @@ func TestDevicesOfAHostWithoutRDMA(t *testing.T) {
 	}
 }
 
-// What is broken is named; a device that goes away while it is read is not broken.
+// Errors name the broken file. A device that disappears during the scan is no error.
 func TestDevicesThatCannotBeRead(t *testing.T) {
 	x := newTree(t)
 	x.device("a", "mlx5_core", "pci0000:00/0000:00:02.0", 0)
@@ -58,7 +58,7 @@ func TestDevicesThatCannotBeRead(t *testing.T) {
 	}
 }
 
-// The files of this host, whatever it has.
+// Reading the real sysfs works on any host.
 func TestDevicesOfThisHost(t *testing.T) {
 	d, err := Devices("/sys")
 	if err != nil {
@@ -67,7 +67,7 @@ func TestDevicesOfThisHost(t *testing.T) {
 	t.Logf("%d devices", len(d))
 }
 
-// Where the root complex is not at the top, and what is below a function.
+// PCIe paths omit buses above the root complex, and subfunctions.
 func TestPCIPaths(t *testing.T) {
 	x := newTree(t)
 	azure := "LNXSYSTM:00/LNXSYBUS:00/ACPI0004:00/VMBUS:00/47505500-0101/pci0101:00/0101:00:00.0"
@@ -117,7 +117,7 @@ func TestPCIPaths(t *testing.T) {
 	}
 }
 
-// A rate that is none is not known; it does not make another port slow.
+// An invalid rate counts as unknown, and does not make other ports look slow.
 func TestRatesThatAreNone(t *testing.T) {
 	x := newTree(t)
 	x.device("a", "mlx5_core", "pci0000:00/0000:00:02.0", 0)
@@ -129,7 +129,7 @@ func TestRatesThatAreNone(t *testing.T) {
 	}
 }
 
-// In a container the entries of its host come first, of an interface that has the same name.
+// In a container, the host's GIDs come first and may name an identically named interface.
 func TestAGIDOfAnotherNamespaceIsNotChosen(t *testing.T) {
 	x := newTree(t)
 	x.net("eth0", "up")
@@ -150,7 +150,7 @@ func TestAGIDOfAnotherNamespaceIsNotChosen(t *testing.T) {
 		1: here("127.0.0.1/8", "10.0.0.1/24", "10.0.0.2/24"),
 		2: here("127.0.0.1/8", "10.0.0.2/24"),
 		3: here("fd00::2/64"),
-		0: here("10.0.0.3/24"), // that one is of the port
+		0: here("10.0.0.3/24"), // derived from the port, not from an interface
 	} {
 		markAway(devices, addrs)
 		if g, why, err := ChooseGID(&devices[0].Ports[0], -1); err != nil || g.Index != want {

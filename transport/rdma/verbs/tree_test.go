@@ -10,8 +10,7 @@ import (
 	"testing"
 )
 
-// tree writes what sysfs would have. Names and forms of files are those of Linux 6.1
-// and of the driver that a device has.
+// tree builds a fake sysfs in the format of Linux 6.1.
 type tree struct {
 	t    *testing.T
 	root string
@@ -44,7 +43,7 @@ func (x *tree) link(target string, path ...string) {
 // net makes a network interface.
 func (x *tree) net(name, operstate string) { x.file(operstate, "class/net", name, "operstate") }
 
-// device makes a device: driver and path are "" for one in software.
+// device adds a device. driver and path are "" for a software device.
 func (x *tree) device(name, driver, path string, numa int) {
 	real := filepath.Join("devices", path)
 	if path == "" {
@@ -98,7 +97,7 @@ func (x *tree) port(device string, number int, state, link, rate string, gids ..
 	}
 }
 
-// sysGID is an address as sysfs writes a GID.
+// sysGID formats an address as sysfs formats a GID.
 func sysGID(addr string) string {
 	a := netip.MustParseAddr(addr).As16()
 	digits := hex.EncodeToString(a[:])
@@ -123,8 +122,8 @@ const (
 	v2 = "RoCE v2"
 )
 
-// twoSockets is a host with four fast NICs on two sockets, one slow one, and a GPU
-// beside each of two of the fast ones.
+// twoSockets builds a two-socket host with four fast NICs, one slow NIC, and two GPUs next to
+// fast NICs.
 func twoSockets(t *testing.T) *tree {
 	x := newTree(t)
 	for i, path := range []string{

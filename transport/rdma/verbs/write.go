@@ -11,57 +11,58 @@ import (
 	"kvferry/transport/rdma/verbs/control"
 )
 
-// write is a write that was accepted. provider.mu guards it.
+// write is a write that Post has accepted. Provider.mu guards it.
 type write struct {
 	*rdma.Write
 	sequence uint64
-	target   *target // its grant, nil until the peer has told of it
+	target   *target // its grant; nil until the peer announces it
 	sources  []*region
 	targets  []*remoteRegion // by copy
-	local    uint64          // cards that are near to its sources
-	remote   uint64          // rails that are near to its targets
+	local    uint64          // bit set of the cards near its sources
+	remote   uint64          // bit set of the rails near its targets
 
-	spans    []span // that no chunk has yet
+	spans    []span // the parts not yet cut into chunks
 	begun    bool   // a chunk was cut
 	inFlight int    // chunks on stripes
-	lost     int    // chunks in limbo
-	stop     error  // nothing more of it is cut, and why
+	lost     int    // chunks on unconfirmed stripes
+	stop     error  // if set, no more chunks are cut
 	landed   []rdma.Arrival
 }
 
-// span is a part of a write: so many bytes from the cursor on.
+// span is a contiguous part of a write's payload.
 type span struct {
 	at    provider.Cursor
 	bytes uint64
 }
 
-// target is a grant of the peer.
+// target is a grant that the peer has announced.
 type target struct {
 	id        rdma.GrantID
 	immediate uint32
 	permit    *rdma.Permit
-	writes    int  // that have not completed
-	revoked   bool // the peer waits for their end
+	writes    int  // incomplete writes
+	revoked   bool // the peer waits for those writes to end
 	landed    map[uint32]uint64
 }
 
-// chunk is a part of a write on a stripe: a chain of requests, and the record behind it.
+// chunk is a part of a write that is in flight on a stripe.
 type chunk struct {
 	write    *write
 	span     span
-	id       uint64 // of its requests; the last has id+1
+	id       uint64 // the ID of its requests; the last one has id+1
 	requests int
 }
 
-// limbo is what was unknown on a stripe whose own end is destroyed, and the peer's not.
+// unconfirmed holds a destroyed stripe's unfinished chunks until the peer has destroyed its end
+// too.
 type unconfirmed struct {
 	chunks []chunk
-	landed uint64 // chunks that the peer has to have counted
+	landed uint64 // arrivals that the peer must have counted
 	since  time.Time
 	why    error
 }
 
-// Post gives writes to a session.
+// Post implements rdma.Provider.
 func (p *Provider) Post(id rdma.SessionID, ws []*rdma.Write) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -94,7 +95,8 @@ func (p *Provider) Post(id rdma.SessionID, ws []*rdma.Write) error {
 	return nil
 }
 
-// Reasons of writes that this side refuses in the receiver's name, which counts them.
+// Reasons for which the sender refuses a write on the receiver's behalf. The receiver counts
+// them.
 const (
 	refusedOutside = 1
 	refusedNoGrant = 2
@@ -107,9 +109,8 @@ var refusals = map[uint32]string{
 	refusedRevoked: "verbs: a write names a revoked grant",
 }
 
-// targetLocked gives a write its grant, and queues it, if the grant covers it. Honest
-// peers check for each other: with the key of a region a device writes wherever it is
-// told to.
+// targetLocked queues a write if t covers it, and refuses it otherwise. The sender must check
+// this, because the device would write anywhere in the region.
 func (s *session) targetLocked(w *write, t *target) {
 	t.writes++
 	w.target = t
@@ -134,14 +135,13 @@ func (s *session) targetLocked(w *write, t *target) {
 	s.queue.Push(w.Tag, w)
 }
 
-// refuseLocked ends a write of which nothing was posted.
+// refuseLocked refuses a write that has not begun, and notifies the peer.
 func (s *session) refuseLocked(w *write, reason uint32, why error) {
 	s.sendLocked(&control.Frame{Body: &control.Frame_Refused{Refused: &control.Refused{Reason: reason}}})
 	s.completeLocked(w, rdma.Refused, why)
 }
 
-// mayCarry reports whether a stripe is as near as any that there is to both ends of a
-// write.
+// mayCarry reports whether no live stripe is nearer than st to the write's source and target.
 func (s *session) mayCarry(st *stripe, w *write) bool {
 	distance := func(x *stripe) int {
 		d := 0
@@ -165,8 +165,8 @@ func (s *session) mayCarry(st *stripe, w *write) bool {
 	return true
 }
 
-// cutLocked cuts the next chunk for a stripe into its chain, nil when there is none or
-// the stripe has no room.
+// cutLocked cuts the next chunk into st.chain. It returns nil if there is no work or the stripe
+// is full.
 func (s *session) cutLocked(st *stripe) *chunk {
 	if !st.live || st.ending || st.full || s.State != provider.Up || st.sent == st.credit || st.size.Sends-st.used < st.size.Chain || st.inFlightBytes >= stripeWindow {
 		return nil
@@ -207,7 +207,7 @@ func (s *session) cutLocked(st *stripe) *chunk {
 	return nil
 }
 
-// endChunkLocked takes a chunk off its write, which completes with the last.
+// endChunkLocked counts a landed chunk, and completes its write if it was the last.
 func (s *session) endChunkLocked(c *chunk, stripe uint32) {
 	w := c.write
 	w.inFlight--
@@ -221,9 +221,9 @@ func (s *session) endChunkLocked(c *chunk, stripe uint32) {
 	s.settleLocked(w)
 }
 
-// settleLocked completes a write when nothing of it is on the way, or will be.
+// settleLocked completes a write if no chunk is in flight and none will follow.
 func (s *session) settleLocked(w *write) {
-	if w.inFlight > 0 || s.live[w.sequence] != w || s.EndedLocked() { // then completeRestLocked does it
+	if w.inFlight > 0 || s.live[w.sequence] != w || s.EndedLocked() { // completeRestLocked handles ended sessions
 		return
 	}
 	switch {
@@ -240,7 +240,7 @@ func (s *session) settleLocked(w *write) {
 	}
 }
 
-// completeLocked tells how a write ended. Nothing reads its source any more.
+// completeLocked completes a write whose source is no longer read.
 func (s *session) completeLocked(w *write, o rdma.Outcome, why error) {
 	delete(s.live, w.sequence)
 	w.spans = nil
@@ -251,33 +251,33 @@ func (s *session) completeLocked(w *write, o rdma.Outcome, why error) {
 	}
 }
 
-// closeLocked answers a revoke of the peer, once the last write has completed.
+// closeLocked confirms the peer's revoke once the grant's last write has completed.
 func (s *session) closeLocked(t *target) {
 	if !t.revoked || t.writes > 0 || s.grants[t.id] != t {
 		return
 	}
 	for _, x := range s.unconfirmed {
 		if slices.ContainsFunc(x.chunks, func(c chunk) bool { return c.write.target == t }) {
-			return // the peer's end of that stripe may still place it
+			return // the chunk may still land through the peer's end of that stripe
 		}
 	}
 	delete(s.grants, t.id)
 	w := &control.Closed{Id: t.id[:]}
-	for stripe, n := range t.landed { // a set: the order is nobody's
+	for stripe, n := range t.landed {
 		w.Arrivals = append(w.Arrivals, &control.Arrivals{Stripe: stripe, Count: n})
 	}
 	s.sendLocked(&control.Frame{Body: &control.Frame_Closed{Closed: w}})
 }
 
-// Quiesce ends every write under a tag: what no chunk has is not cut any more, and the
-// chunks on the way complete, or their stripe is given up.
+// Quiesce stops cutting chunks for a tag. Quiesced follows when its chunks in flight have
+// completed, or their stripes have been destroyed.
 func (p *Provider) Quiesce(tag rdma.Tag) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.core.Tags.InFlight(tag) > 0 {
-		for _, s := range p.core.Sessions { // writes are unordered, so the order of sessions is nobody's
+		for _, s := range p.core.Sessions {
 			if s.State != provider.Up {
-				continue // reap is about to complete what there is
+				continue // reap completes its writes
 			}
 			s.queue.Drop(tag)
 			s.stopLocked(errQuiesced, func(w *write) bool { return w.Tag == tag })
@@ -286,7 +286,7 @@ func (p *Provider) Quiesce(tag rdma.Tag) {
 	p.core.QuiesceLocked(tag)
 }
 
-// stopLocked ends writes in the order in which they were posted.
+// stopLocked stops the matching writes in posting order.
 func (s *session) stopLocked(why error, which func(*write) bool) {
 	var ws []*write
 	for _, w := range s.live {
@@ -304,8 +304,8 @@ func (s *session) stopLocked(why error, which func(*write) bool) {
 	}
 }
 
-// forgetAskedLocked takes a write out of those that wait for a grant. That it was asked
-// for stays known until the answer.
+// forgetAskedLocked removes a write from those that wait for a grant. The map entry stays until
+// the answer, so that the peer is not asked twice.
 func (s *session) forgetAskedLocked(w *write) {
 	s.asked[w.Grant] = slices.DeleteFunc(s.asked[w.Grant], func(x *write) bool { return x == w })
 }

@@ -2,8 +2,8 @@ package verbs
 
 import "testing"
 
-// A write goes by what is as near as any stripe that is there: nearness to this side's
-// memory first, then to the peer's.
+// A write uses the nearest live stripe. Nearness to the source matters more than nearness to
+// the target.
 func TestStripesThatMayCarryAWrite(t *testing.T) {
 	type end struct {
 		card, rail int

@@ -13,7 +13,7 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// pair is two connected providers with one region each, inside a bubble.
+// pair is two connected providers with one region each, in virtual time.
 type pair struct {
 	t        *testing.T
 	net      *Network
@@ -80,7 +80,7 @@ func (p *pair) connect() {
 	next[rdma.Connected](p, p.b)
 }
 
-// next is the next event, which is an E.
+// next returns the next event, which must be an E.
 func next[E rdma.Event](p *pair, from rdma.Provider) (e E) {
 	p.t.Helper()
 	var evs [1]rdma.Event
@@ -101,7 +101,7 @@ func (p *pair) post() {
 	}
 }
 
-// landed is how many bytes are at the target.
+// landed counts the bytes that have reached the target.
 func (p *pair) landed() int { return bytes.Count(p.to.Bytes(), []byte{7}) }
 
 func injected(f Fate) Config {
