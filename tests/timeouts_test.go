@@ -190,9 +190,9 @@ func inCode(t *testing.T) map[string]time.Duration {
 			}
 		}
 	}
-	for _, file := range []string{"run.go", "drive.go"} {
-		found, _ := constantsOf(t, "cmd/node")
-		src, err := os.ReadFile("../cmd/node/" + file)
+	for _, file := range []string{"internal/cli/run.go", "internal/agent/serve.go"} {
+		found, _ := constantsOf(t, filepath.Dir(file))
+		src, err := os.ReadFile("../" + file)
 		if err != nil {
 			t.Fatal(err)
 		}
