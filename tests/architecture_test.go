@@ -29,28 +29,40 @@ var mayImport = map[string]string{
 	"messages":                "kv transport/rdma",
 	"pairing":                 "kv transport/rdma messages",
 	"transfer":                "kv transport/rdma messages",
-	"transport/rdma/mem":      "transport/rdma",
-	"transport/rdma/tcp":      "transport/rdma",
+	"transport/rdma/mem":      "transport/rdma internal/provider",
+	"transport/rdma/tcp":      "transport/rdma internal/provider",
 	"transport/rdma/memcopy":  "",
-	"transport/rdma/shm":      "transport/rdma transport/rdma/memcopy",
-	"transport/rdma/verbs":    "transport/rdma transport/rdma/verbs/control",
+	"transport/rdma/shm":      "transport/rdma internal/provider transport/rdma/memcopy",
+	"transport/rdma/verbs":    "transport/rdma internal/provider transport/rdma/verbs/control",
 	"transport/rdma/rdmatest": "transport/rdma",
 
 	"transport/rdma/verbs/control": "",
 
-	"sim":                    "kv transport/rdma messages pairing transfer internal/engine cluster gossip actors framework",
+	"sim":                    "kv transport/rdma messages pairing transfer internal/engine cluster gossip",
 	"actors":                 "kv transport/rdma messages pairing transfer internal/engine framework",
 	"actors/transport":       "kv transport/rdma messages pairing transfer internal/engine actors framework",
 	"actors/peers":           "kv transport/rdma messages pairing transfer internal/engine actors framework",
 	"actors/registry":        "kv transport/rdma messages pairing transfer internal/engine actors framework",
 	"actors/prefill":         "kv transport/rdma messages pairing transfer internal/engine actors framework",
 	"actors/decode":          "kv transport/rdma messages pairing transfer internal/engine actors framework",
-	"internal/engine":        "kv transport/rdma messages transfer",
+	"internal/engine":        "kv transport/rdma messages pairing transfer",
 	"internal/hostmem":       "",
 	"internal/socket":        "kv transport/rdma messages transfer internal/engine internal/socket/api",
 	"internal/socket/api":    "",
 	"internal/socket/client": "kv transport/rdma messages transfer internal/engine internal/socket internal/socket/api",
 	"internal/textfile":      "",
+	"internal/provider":      "transport/rdma",
+	"internal/numlist":       "",
+	"internal/report":        "",
+	"internal/plot":          "internal/report",
+	"internal/workload":      "internal/textfile",
+	"internal/pattern":       "actors transport/rdma",
+	"kv/kvfile":              "kv internal/numlist internal/textfile",
+	"internal/agent":         "*",
+	"internal/demo":          "*",
+	"internal/roombench":     "*",
+	"internal/cli":           "*",
+	"cmd/kvferry":            "*",
 	"node/remoting":          "framework",
 	"node":                   "*",
 	"cmd/node":               "*",
@@ -266,7 +278,10 @@ func TestPurityTestSeesWhatItIsFor(t *testing.T) {
 
 // mayReadClock is where time comes from. Everybody else gets it as an argument or
 // from a Clock.
-var mayReadClock = []string{"cmd/", "cluster/", "transport/", "node/", "internal/socket/", "tests/", "actors/env.go"}
+var mayReadClock = []string{
+	"cmd/", "cluster/", "transport/", "node/", "tests/", "actors/env.go",
+	"internal/agent/", "internal/cli/", "internal/demo/", "internal/provider/", "internal/roombench/", "internal/socket/",
+}
 
 func TestOnlyTheEdgesReadTheClock(t *testing.T) {
 	eachSelector(t, func(file string, s *ast.SelectorExpr, at token.Position) {

@@ -8,8 +8,7 @@ import (
 	"testing"
 )
 
-// An engine panics on an effect that it has no case for. So whatever effect the
-// code of a machine can make has a case in the engine that carries it out.
+// An engine or a room panics on an unknown effect, so every effect needs a case where it is carried out.
 func TestEnginesCarryOutEveryEffectOfTheirMachines(t *testing.T) {
 	read := func(pattern string) string {
 		files, err := filepath.Glob(pattern)
@@ -33,13 +32,15 @@ func TestEnginesCarryOutEveryEffectOfTheirMachines(t *testing.T) {
 	if len(effects) < 10 {
 		t.Fatalf("%d effects, want at least 10", len(effects))
 	}
-	shared := read("../transfer/party.go") + read("../transfer/outbox.go")
-	for machine, engine := range map[string]string{"../transfer/sender*.go": "../actors/prefill/*.go", "../transfer/receiver*.go": "../actors/decode/*.go"} {
-		made, cases := shared+read(machine), read(engine)
-		for _, e := range effects {
-			if regexp.MustCompile(`[^.\w]`+e[1]+`\{`).MatchString(made) && !strings.Contains(cases, "case transfer."+e[1]+":") {
-				t.Errorf("%s makes %s, and %s has no case for it", machine, e[1], engine)
-			}
+	handled := func(name, in string) {
+		if !regexp.MustCompile(`case .*\b` + name + `[,:]`).MatchString(read(in)) {
+			t.Errorf("%s has no case for the effect %s", in, name)
 		}
+	}
+	for _, e := range effects {
+		handled("transfer."+e[1], "../internal/engine/room*.go")
+	}
+	for _, e := range regexp.MustCompile(`(?m)^\t(\w+) (?:struct|func|=)`).FindAllStringSubmatch(read("../internal/engine/effect.go"), -1) {
+		handled(e[1], "../actors/*.go")
 	}
 }
