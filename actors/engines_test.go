@@ -9,8 +9,8 @@ import (
 	"kvferry/messages"
 )
 
-// An engine that waits for its place, and is stopped meanwhile, is never begun: its memory may be
-// unmapped, and nobody would ever stop it.
+// An engine that is stopped while it waits for its rank is never spawned. Its memory may already be
+// unmapped, and no further StopEngine would arrive.
 func TestAnEngineThatIsStoppedBeforeItBeginsNeverDoes(t *testing.T) {
 	env, _ := newEnv()
 	defer env.System.Shutdown()
@@ -47,7 +47,7 @@ func TestAnEngineThatIsStoppedBeforeItBeginsNeverDoes(t *testing.T) {
 		t.Fatal(err)
 	}
 	stopped := stop(1)
-	end := <-ends // its writes are on the way still, and its place is taken
+	end := <-ends // the first engine still has writes in flight and holds the rank
 	second := spawn(2)
 	<-stop(2)
 	third := spawn(3)
@@ -64,7 +64,7 @@ func TestAnEngineThatIsStoppedBeforeItBeginsNeverDoes(t *testing.T) {
 	}
 }
 
-// An engine that attaches again while the actor of the attachment before is ending waits for that.
+// An engine that attaches again waits until the actor of its previous attachment has stopped.
 func TestAnEngineWaitsForTheEndOfTheOneBefore(t *testing.T) {
 	env, _ := newEnv()
 	defer env.System.Shutdown()
@@ -94,7 +94,7 @@ func TestAnEngineWaitsForTheEndOfTheOneBefore(t *testing.T) {
 			<-ending
 		}
 	}
-	env.System.Root.Send(engines, &actors.StopEngine{Engine: messages.Engine{Instance: "another"}, Done: func(int) { close(end) }}) // it comes after the second
+	env.System.Root.Send(engines, &actors.StopEngine{Engine: messages.Engine{Instance: "another"}, Done: func(int) { close(end) }}) // handled after the second SpawnEngine
 	for range 2 {
 		if err := <-attached; err != nil {
 			t.Error(err)

@@ -25,7 +25,7 @@ func newEnv() (*actors.Env, *observer.ObservedLogs) {
 	return &actors.Env{System: system, Clock: actors.RealClock{}, Log: zap.New(core)}, logs
 }
 
-// trail is what an actor under test saw.
+// trail records the events that an actor under test sees.
 type trail struct {
 	mu   sync.Mutex
 	seen []string
@@ -50,10 +50,10 @@ func (t *trail) want(tb testing.TB, want ...string) {
 	}
 }
 
-// settle lets the throttle of dead letters end, in virtual time.
+// settle advances virtual time until the dead-letter throttle expires.
 func settle() { time.Sleep(2 * time.Second) }
 
-// child panics with what it is told, at the message that it is told.
+// child records the type of each message. It panics on a message of the same type as its field at.
 type child struct {
 	trail *trail
 	at    any
@@ -180,7 +180,7 @@ func TestTimerTicksOnlyForItsPresentArming(t *testing.T) {
 					timer = actors.NewTimer(env, c)
 					timer.Start(time.Second)
 				case string:
-					time.Sleep(2 * time.Second) // the first tick is in the mailbox now
+					time.Sleep(2 * time.Second) // let the first tick reach the mailbox
 					timer.Start(5 * time.Second)
 				case *actors.Tick:
 					seen.add(fmt.Sprint(m.Live(), m.T == timer, time.Since(start)))

@@ -16,7 +16,7 @@ import (
 	"kvferry/tests/virtual"
 )
 
-// Each mailbox that is scheduled runs once, by many goroutines at a time.
+// Each scheduled mailbox runs exactly once, even if many goroutines schedule concurrently.
 func TestLanesRunAllThatIsScheduledOnce(t *testing.T) {
 	lanes := actors.NewLanes(actors.RealClock{})
 	defer lanes.Close()
@@ -44,7 +44,7 @@ func TestLanesRunAllThatIsScheduledOnce(t *testing.T) {
 	}
 }
 
-// What an actor sends runs after it returns, in the order in which it was sent.
+// The mailboxes that an actor schedules run after it returns, in the order of scheduling.
 func TestLanesKeepTheOrderOfWhatOneSends(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		lanes := actors.NewLanes(actors.RealClock{})
@@ -61,8 +61,8 @@ func TestLanesKeepTheOrderOfWhatOneSends(t *testing.T) {
 	})
 }
 
-// Actors that block hold up nobody else for long, however many they are, and even if
-// nothing is sent any more that could wake another lane.
+// Any number of blocked actors delay the other actors only briefly, even if no further message
+// arrives to wake a worker.
 func TestLanesGoOnWhereActorsBlock(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		lanes := actors.NewLanes(actors.RealClock{})
@@ -83,7 +83,7 @@ func TestLanesGoOnWhereActorsBlock(t *testing.T) {
 	})
 }
 
-// An actor that blocks holds up the others once, not each message to them.
+// A blocked actor delays the other actors once, not once per message.
 func TestLanesThatAreStuckDoNotCount(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		lanes := actors.NewLanes(actors.RealClock{})
@@ -95,7 +95,7 @@ func TestLanesThatAreStuckDoNotCount(t *testing.T) {
 			return time.Since(began)
 		}
 		blocked := make(chan bool)
-		for n := range 3 { // as many as there may be
+		for n := range 3 { // block one more worker in each round
 			lanes.Schedule(func() { <-blocked })
 			synctest.Wait()
 			if took := once(); took > 2*time.Millisecond {
@@ -109,14 +109,14 @@ func TestLanesThatAreStuckDoNotCount(t *testing.T) {
 		}
 		close(blocked)
 		synctest.Wait()
-		lanes.Schedule(func() { time.Sleep(time.Microsecond) }) // those count again
+		lanes.Schedule(func() { time.Sleep(time.Microsecond) }) // the unblocked workers count as active again
 		if took := once(); took != time.Microsecond {
 			t.Errorf("when nothing blocks any more, a mailbox ran after %v, want behind the one before", took)
 		}
 	})
 }
 
-// A func that ends its goroutine, as t.FailNow does, ends nothing else.
+// A function that exits its goroutine, as t.FailNow does, does not affect other scheduled functions.
 func TestLanesOutliveTheEndOfAGoroutine(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		lanes := actors.NewLanes(actors.RealClock{})
@@ -136,7 +136,7 @@ func TestLanesOutliveTheEndOfAGoroutine(t *testing.T) {
 	})
 }
 
-// What was taken from the queue is not kept, even if it is never empty.
+// The queue reuses its storage even if it never becomes empty.
 func TestLanesUnderLoadDoNotGrow(t *testing.T) {
 	lanes := actors.NewLanes(actors.RealClock{})
 	defer lanes.Close()
@@ -159,13 +159,13 @@ func TestLanesUnderLoadDoNotGrow(t *testing.T) {
 	}
 	all.Wait()
 	runtime.ReadMemStats(&after)
-	if got := after.TotalAlloc - before.TotalAlloc; got > 4<<20 { // guards allocate a little
+	if got := after.TotalAlloc - before.TotalAlloc; got > 4<<20 { // the watchdog timers allocate a little
 		t.Errorf("%d runs of %d mailboxes allocated %d bytes", chains*each, chains, got)
 	}
 }
 
-// After Close nothing is left of the lanes, and what is scheduled still runs: the
-// bubble ends only if no goroutine is left.
+// After Close, all workers exit and scheduled functions still run. A leaked goroutine would fail the
+// synctest bubble.
 func TestLanesThatAreClosed(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		lanes := actors.NewLanes(actors.RealClock{})
@@ -174,7 +174,7 @@ func TestLanesThatAreClosed(t *testing.T) {
 		running, blocked := make(chan bool), make(chan bool)
 		lanes.Schedule(func() { running <- true; <-blocked })
 		<-running
-		lanes.Schedule(run) // waits
+		lanes.Schedule(run) // queued behind the blocked function
 		lanes.Close()
 		lanes.Schedule(run)
 		synctest.Wait()
@@ -185,7 +185,7 @@ func TestLanesThatAreClosed(t *testing.T) {
 	})
 }
 
-// A lane that has nothing to do is used again: it is why there are lanes.
+// Idle workers are reused, which saves starting a goroutine for each mailbox.
 func TestLanesAreUsedAgain(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		lanes := actors.NewLanes(actors.RealClock{})
@@ -201,14 +201,14 @@ func TestLanesAreUsedAgain(t *testing.T) {
 	})
 }
 
-// goroutine names the goroutine that calls it.
+// goroutine returns the ID of the calling goroutine.
 func goroutine() string {
 	stack := make([]byte, 64)
 	return strings.Fields(string(stack[:runtime.Stack(stack, false)]))[1]
 }
 
-// A room's actor runs where its engine sends to it, and a panic in it ends it and
-// nothing of the engine, which goes on with what it was doing.
+// A room's actor runs in its engine's goroutine. A panic stops only the room's actor, and the engine
+// continues with its current message.
 func TestRoomActorsRunInline(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		env, logs := newEnv()
@@ -248,7 +248,7 @@ func TestRoomActorsRunInline(t *testing.T) {
 		env.System.Root.Send(top, 1)
 		synctest.Wait()
 		room.want(t, "one", "die")
-		// Terminated overtakes what the room had sent: it is a system message.
+		// Terminated is a system message, so it overtakes the messages that the room sent.
 		engine.want(t, "sent one one", "sent die one die", "sent late one die", "terminated", "answer to one", "answer to die")
 		if n := logs.FilterMessage("actor panicked").Len(); n != 1 {
 			t.Errorf("got %d log entries of a panic, want 1", n)
@@ -258,8 +258,8 @@ func TestRoomActorsRunInline(t *testing.T) {
 	})
 }
 
-// Deadlines mostly move on: a timer that is armed for an earlier time is left alone,
-// and its early tick arms it for the time that is meant by then.
+// Postponing a deadline is common, so it does not rearm the timer. The timer fires at the original
+// time and is then rearmed for the current deadline.
 func TestTimerMovesOnWithoutBeingArmedAgain(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		env, _ := newEnv()
@@ -275,7 +275,7 @@ func TestTimerMovesOnWithoutBeingArmedAgain(t *testing.T) {
 				switch m := c.Message().(type) {
 				case *actor.Started:
 					timer = actors.NewTimer(env, c)
-				case string: // something happens, the deadline moves on
+				case string: // activity postpones the deadline
 					due = time.Now().Add(after)
 				case *actors.Tick:
 					if !m.Live() {
@@ -319,8 +319,7 @@ func (c *countingClock) AfterFunc(d time.Duration, f func()) func() {
 	return c.Clock.AfterFunc(d, f)
 }
 
-// BenchmarkDispatch is a message there and back between two actors that are otherwise
-// idle, by who runs them.
+// BenchmarkDispatch measures a round trip between two otherwise idle actors, for each dispatcher.
 func BenchmarkDispatch(b *testing.B) {
 	lanes := actors.NewLanes(actors.RealClock{})
 	defer lanes.Close()

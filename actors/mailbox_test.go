@@ -13,8 +13,8 @@ func (r *recorder) InvokeSystemMessage(m any)           { r.got = append(r.got, 
 func (r *recorder) InvokeUserMessage(m any)             { r.got = append(r.got, m) }
 func (r *recorder) EscalateFailure(reason, message any) {}
 
-// A message that comes while an actor is being spawned waits for its start: the
-// runtime's own mailbox panics in the sender, and never runs again.
+// Messages that arrive while an actor is being spawned are held until it starts. protoactor's
+// default mailbox would panic in the sender and never run again.
 func TestMessagesBeforeTheStartWaitForIt(t *testing.T) {
 	m, r := newMailbox(), &recorder{}
 	m.PostUserMessage(1)
@@ -28,7 +28,7 @@ func TestMessagesBeforeTheStartWaitForIt(t *testing.T) {
 	}
 }
 
-// runner answers each message to itself, until nothing is left of it.
+// runner counts down to zero by posting messages to its own mailbox.
 type runner struct {
 	recorder
 	m actor.Mailbox
@@ -41,8 +41,8 @@ func (r *runner) InvokeUserMessage(m any) {
 	}
 }
 
-// An actor that runs in the goroutine of who sends may send to itself while what came
-// before its start is handed to it.
+// An actor that runs in its sender's goroutine can send to itself while it handles the messages that
+// were held before it started.
 func TestMessagesOfAnActorToItselfBeforeTheStart(t *testing.T) {
 	m := newMailbox()
 	r := &runner{m: m}

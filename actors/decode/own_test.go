@@ -16,9 +16,9 @@ import (
 	"kvferry/messages"
 )
 
-// The engine that decides on a room drops it before a grant: its caller gives up, its pages are
-// refused, or nobody had the room. A sibling that has granted, and landed everything, is told how
-// the room ended, and does not wait for this engine's word up to its limit.
+// The decider can drop a room before it grants: the caller aborts, the pages are invalid, or no
+// prefill instance has the room. A sibling rank that has received all its data then gets the outcome
+// without waiting for its time limit.
 func TestSiblingsHearWhatTheDeciderDropped(t *testing.T) {
 	limit := 100 * time.Millisecond
 	for name, calls := range map[string][]engine.Call{

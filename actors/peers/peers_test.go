@@ -15,8 +15,8 @@ import (
 	"kvferry/tests/virtual"
 )
 
-// A peer whose actor ended begins anew under the same name. The end of the one is not
-// taken for the end of the next, which would then run on without anybody knowing it.
+// A peer actor that stops is replaced by a new one with the same name. The supervisor must not
+// attribute the old actor's termination to the new one, or the new one would run untracked.
 func TestAPeerThatBeginsAnewIsKnown(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		system := actor.NewActorSystem(actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger { return slog.New(slog.DiscardHandler) }))
@@ -35,7 +35,7 @@ func TestAPeerThatBeginsAnewIsKnown(t *testing.T) {
 		}
 		other, b := messages.Node{Name: "other", Incarnation: 1}, messages.Node{Name: "b", Incarnation: 1}
 		peer := actor.NewPID(system.Address(), env.Names.Peer(peers.Name(b)))
-		for round := range 200 { // the order of a map decides whether the next one is met
+		for round := range 200 { // repeat, because the result depends on map iteration order
 			system.Root.Send(top, &actors.NodeUp{Node: other, Address: "nonhost"})
 			system.Root.Send(top, &actors.NodeUp{Node: b, Address: "nonhost"})
 			system.Root.Send(top, &actors.NodeDown{Node: other})

@@ -9,8 +9,8 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// An engine gives way to one that another node attached before, just when the others are to hear
-// of it. Whoever asks then is told who has the place.
+// A new engine loses its rank to an engine that another node attached earlier. An AwaitHeard that
+// arrives after the loss gets an error that names the conflict.
 func TestWhoAsksLateIsToldThatTheEngineIsLost(t *testing.T) {
 	e := newEars(t)
 	second := described(t, "d", messages.Role_ROLE_DECODE, 1, 2)[0]

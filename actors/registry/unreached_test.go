@@ -16,8 +16,8 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// Rooms of a local engine fail at once with instances that are only on a node that is not reached.
-// An instance that is known from another node may work.
+// If an instance exists only on an unreachable node, rooms with it fail at once. An instance that is
+// also known from another node is not affected.
 func TestInstancesOfNodesThatAreNotReachedAreNoPartners(t *testing.T) {
 	engine := func(instance string, role messages.Role, local bool) pairing.EngineStatus {
 		return pairing.EngineStatus{Engine: messages.Engine{Instance: instance}, Role: role, Local: local}
@@ -32,7 +32,7 @@ func TestInstancesOfNodesThatAreNotReachedAreNoPartners(t *testing.T) {
 	}
 }
 
-// ears is a registry, and what it tells the engines of its node.
+// ears runs a registry and records the messages that it sends to local engines.
 type ears struct {
 	system   *actor.ActorSystem
 	registry *actor.PID
@@ -59,7 +59,8 @@ func newEars(t *testing.T) *ears {
 
 func (e *ears) tell(m any) { e.system.Root.Send(e.registry, m) }
 
-// described returns the engines of an instance that caches a component of some heads.
+// described returns the engine descriptions of an instance whose only component has the given number
+// of heads.
 func described(t *testing.T, instance string, role messages.Role, tp, heads int) []*messages.EngineDescription {
 	t.Helper()
 	deployment := kv.Deployment{Model: kv.Model{ID: "m", Components: []kv.Component{
@@ -83,8 +84,8 @@ func described(t *testing.T, instance string, role messages.Role, tp, heads int)
 	return all
 }
 
-// The ranks of a server attach one after another. Each is told with which instances it cannot
-// work because a node is not reached, also where the ranks before it were told already.
+// The ranks of a server attach one after another. Every rank is notified of the instances on
+// unreachable nodes, not just the first rank.
 func TestEachRankIsToldOfInstancesThatAreNotReached(t *testing.T) {
 	e := newEars(t)
 	e.tell(&Unreached{Node: messages.Node{Name: "far", Incarnation: 1}, Instances: []string{"p"}, Why: "no way"})
@@ -108,8 +109,8 @@ func TestEachRankIsToldOfInstancesThatAreNotReached(t *testing.T) {
 	}
 }
 
-// A node that was not reached comes back at another address, with an instance that does not fit.
-// The last that the engines are told is why.
+// An unreachable node returns at another address with an incompatible instance. The last
+// notification to the engines must give the reason for the incompatibility.
 func TestThatANodeIsReachedDoesNotHideWhyItsInstanceDoesNotFit(t *testing.T) {
 	e := newEars(t)
 	e.tell(&Unreached{Node: messages.Node{Name: "far", Incarnation: 1}, Instances: []string{"p"}, Why: "no way"})
@@ -120,7 +121,7 @@ func TestThatANodeIsReachedDoesNotHideWhyItsInstanceDoesNotFit(t *testing.T) {
 	done := make(chan struct{})
 	e.tell(&Status{Reply: func([]pairing.PairStatus, []pairing.EngineStatus) { close(done) }})
 	<-done
-	_ = e.system.Root.PoisonFuture(e.ear).Wait() // it has heard all
+	_ = e.system.Root.PoisonFuture(e.ear).Wait() // wait until all messages are recorded
 	close(e.heard)
 	var last *actors.PairUnfit
 	for m := range e.heard {

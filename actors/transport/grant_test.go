@@ -18,7 +18,7 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// scripted is a provider of which the test makes the events.
+// scripted is a fake provider whose events come from the test.
 type scripted struct {
 	rdma.Provider
 	name   string
@@ -26,12 +26,12 @@ type scripted struct {
 	closed chan struct{}
 	gone   chan rdma.RegionID
 
-	regions rdma.RegionID // the last, of the actor
-	own     bool          // it registers memory of this process only
-	hold    chan struct{} // Register returns when it is closed; nil: at once
+	regions rdma.RegionID // the most recently assigned region ID
+	own     bool          // Register refuses device memory
+	hold    chan struct{} // if set, Register blocks until the channel is closed
 	posted  chan *rdma.Write
-	full    bool          // Post says ErrFull; set before anything is posted
-	quiesce chan rdma.Tag // that it was asked to quiesce
+	full    bool          // Post returns ErrFull; set before the first Post
+	quiesce chan rdma.Tag // receives the tag of each Quiesce call
 }
 
 func newScripted(name string) *scripted {
@@ -83,7 +83,7 @@ func (s *scripted) Poll(ctx context.Context, evs []rdma.Event) (int, error) {
 	}
 }
 
-// grants is a transport actor with two providers, and a grant that is in force with both.
+// grants is a fixture: a transport actor with two providers and one grant installed in both.
 type grants struct {
 	t        *testing.T
 	system   *actor.ActorSystem
@@ -117,7 +117,7 @@ func newGrants(t *testing.T) *grants {
 	return g
 }
 
-// ear is an actor that hears what the transport says.
+// ear returns the Props of an actor that records the transport's replies in g.heard.
 func (g *grants) ear() *actor.Props {
 	return actor.PropsFromFunc(func(c actor.Context) {
 		switch m := c.Message().(type) {
@@ -128,7 +128,7 @@ func (g *grants) ear() *actor.Props {
 	})
 }
 
-// register registers memory of an engine of the owner's name.
+// register registers a new region for g.owner and returns its ID.
 func (g *grants) register() rdma.RegionID {
 	g.t.Helper()
 	m, err := rdma.NewMemory("pool", 4096)
@@ -156,14 +156,14 @@ func hear[M any](g *grants) M {
 	panic("not reached")
 }
 
-// inFlight waits until all before it was taken.
+// inFlight returns the transport's counters, after the transport has handled all earlier messages.
 func (g *grants) inFlight() actors.InFlight {
 	done := make(chan actors.InFlight, 1)
 	g.tell(&actors.InspectTransport{Reply: func(n actors.InFlight) { done <- n }})
 	return <-done
 }
 
-// connect makes a session with a provider, and fence ends it there.
+// connect opens a session on provider p.
 func (g *grants) connect(p *scripted, number uint64) {
 	g.tell(&actors.ConnectSession{Node: g.writer, Provider: p.name, Generation: rdma.Generation{Number: number}, Reply: g.owner})
 }
@@ -177,8 +177,8 @@ func (g *grants) fence(p *scripted, number uint64, open ...rdma.OpenGrant) []rdm
 	return hear[*actors.SessionFenced](g).Open
 }
 
-// What the fence of one provider left open is not closed by the fence of another, to
-// which the session has moved, nor by a fence of a session that is not there.
+// A grant that one provider's fence leaves open stays open. Fencing the session on another provider
+// does not close it, and neither does fencing an unknown session.
 func TestAGrantIsOpenUntilEveryProviderHasClosedIt(t *testing.T) {
 	g := newGrants(t)
 	held := rdma.OpenGrant{Grant: g.id, Reason: "stopped inside a copy"}
@@ -202,7 +202,7 @@ func TestAGrantIsOpenUntilEveryProviderHasClosedIt(t *testing.T) {
 	if hear[*actors.GrantRevoked](g).Closed {
 		t.Error("the grant is closed while one provider has it open")
 	}
-	g.shm.events <- rdma.Revoked{Grant: g.id, Closed: true} // unasked: the process went on, or died
+	g.shm.events <- rdma.Revoked{Grant: g.id, Closed: true} // unsolicited: the writer's process resumed or died
 	if !hear[*actors.GrantRevoked](g).Closed {
 		t.Error("the grant is open")
 	}
@@ -211,8 +211,7 @@ func TestAGrantIsOpenUntilEveryProviderHasClosedIt(t *testing.T) {
 	}
 }
 
-// The memory of an engine that is gone stays registered as long as a grant of it is
-// open, and goes then.
+// The memory of a stopped engine stays registered until its last grant closes.
 func TestTheMemoryOfADeadEngineGoesWithItsLastGrant(t *testing.T) {
 	g := newGrants(t)
 	ended := make(chan int, 1)
@@ -226,7 +225,7 @@ func TestTheMemoryOfADeadEngineGoesWithItsLastGrant(t *testing.T) {
 	if g.inFlight(); len(g.shm.gone)+len(g.tcp.gone) != 0 {
 		t.Error("the memory of an open grant was deregistered")
 	}
-	// The next engine of the same name is not taken for it.
+	// A new engine with the same name keeps its own memory registered.
 	next := g.register()
 	g.shm.events <- rdma.Revoked{Grant: g.id, Closed: true}
 	for _, p := range []*scripted{g.shm, g.tcp} {
@@ -235,7 +234,7 @@ func TestTheMemoryOfADeadEngineGoesWithItsLastGrant(t *testing.T) {
 		}
 	}
 	n := g.inFlight()
-	for wait := time.Now(); n.Engines != 1 && time.Since(wait) < 10*time.Second; n = g.inFlight() { // what deregisters is not the actor
+	for wait := time.Now(); n.Engines != 1 && time.Since(wait) < 10*time.Second; n = g.inFlight() { // deregistration runs outside the actor
 		time.Sleep(time.Millisecond)
 	}
 	if n.Grants != 0 || n.Engines != 1 {
@@ -246,8 +245,8 @@ func TestTheMemoryOfADeadEngineGoesWithItsLastGrant(t *testing.T) {
 	}
 }
 
-// A room cannot choose its provider, so memory that one of them does not reach is
-// refused when it is registered, with what helps, and nothing of it stays registered.
+// A room cannot choose its provider, so registration fails if any provider cannot access the memory.
+// The error gives the remedy, and no provider keeps the memory registered.
 func TestMemoryOfADeviceNeedsProvidersThatReachIt(t *testing.T) {
 	g := newGrants(t)
 	backing, err := rdma.NewMemory("gpu", 4096)
@@ -259,7 +258,7 @@ func TestMemoryOfADeviceNeedsProvidersThatReachIt(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	g.tcp.own = true // the second that is asked
+	g.tcp.own = true // tcp registers second, after shm has succeeded
 	g.tell(&actors.RegisterMemory{Owner: g.owner, Memory: []*rdma.Memory{gpu}})
 	err = hear[*actors.MemoryRegistered](g).Err
 	if !errors.Is(err, rdma.ErrDeviceMemory) || !strings.Contains(err.Error(), `"gpu", 4096 bytes) with tcp`) || !strings.Contains(err.Error(), "verbs alone") {
@@ -272,8 +271,8 @@ func TestMemoryOfADeviceNeedsProvidersThatReachIt(t *testing.T) {
 	}
 }
 
-// A fence that closes what a revoke had left open is told to who had revoked it: the node
-// may be gone by the time that its room wants to know.
+// If a fence closes a grant that a revoke left open, the grant's owner is notified. The room cannot
+// rely on asking later, because the remote node may be gone by then.
 func TestWhatAFenceClosesIsTold(t *testing.T) {
 	g := newGrants(t)
 	g.connect(g.shm, 1)
@@ -299,8 +298,8 @@ func TestWhatAFenceClosesIsTold(t *testing.T) {
 	}
 }
 
-// Grants of an engine that is gone are fenced when nothing else has closed them: no room is there
-// any more that would ask for it, and the engine's memory is not free before.
+// The transport requests a fence for the grants that a stopped engine leaves open. No room remains
+// to request it, and the engine's memory cannot be released until the grants close.
 func TestOpenGrantsOfAnEngineThatIsGoneAreFenced(t *testing.T) {
 	g := newGrants(t)
 	g.connect(g.tcp, 1)

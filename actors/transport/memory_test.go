@@ -8,8 +8,8 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// Providers take long to register a large pool. Meanwhile the actor serves the rooms, and an
-// engine that goes is told when its memory is free, not before.
+// Registering a large pool is slow, so the actor keeps serving rooms in the meantime. If the engine
+// stops during registration, it is notified only after its memory has been released.
 func TestRegisteringHoldsUpNobody(t *testing.T) {
 	g := newGrants(t)
 	hold := make(chan struct{})

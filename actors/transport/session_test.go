@@ -16,7 +16,7 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// recorder is a provider that only remembers what it was asked to connect.
+// recorder is a fake provider that records the generation of each Connect call.
 type recorder struct {
 	rdma.Provider
 	connected chan rdma.Generation
@@ -44,8 +44,8 @@ func (r *recorder) Close() error {
 	return nil
 }
 
-// A generation never takes the place of one that was not fenced: what that one has
-// in flight would be nobody's.
+// A new generation cannot replace an unfenced one, because the old generation's writes in flight
+// would no longer be tracked.
 func TestConnectOverASessionThatIsNotFencedIsRefused(t *testing.T) {
 	system := actor.NewActorSystem(actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger { return slog.New(slog.DiscardHandler) }))
 	env := &actors.Env{System: system, Clock: actors.RealClock{}, Log: zap.NewNop()}

@@ -8,7 +8,7 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// up is grants with a session that carries writes.
+// up returns a grants fixture with a connected session. If full is set, Post returns ErrFull.
 func up(t *testing.T, full bool) (*grants, rdma.SessionID) {
 	g := newGrants(t)
 	g.tcp.full = full
@@ -34,8 +34,8 @@ func (g *grants) asked() int {
 	return len(g.tcp.quiesce) + len(g.shm.quiesce)
 }
 
-// A room whose writes have all ended, none of them as unknown, is quiesced: its
-// provider is not asked, and nothing is kept of it.
+// If all writes of a room have ended with a known outcome, the room is quiesced without a call to
+// the provider. The actor keeps no state for it.
 func TestARoomWithoutWritesInFlightIsQuiesced(t *testing.T) {
 	g, session := up(t, false)
 	for _, o := range []rdma.Outcome{rdma.Landed, rdma.NotPosted, rdma.Refused} {
@@ -51,8 +51,8 @@ func TestARoomWithoutWritesInFlightIsQuiesced(t *testing.T) {
 	}
 }
 
-// One with a write in flight, or of which one is unknown, waits for its provider, which
-// alone knows the generations.
+// If a write is in flight or its outcome is unknown, quiescing waits for the provider. Only the
+// provider knows which generations are affected.
 func TestARoomInDoubtIsQuiescedByItsProvider(t *testing.T) {
 	g, session := up(t, false)
 	quiesced := func(tag rdma.Tag, want ...rdma.Generation) {
@@ -76,7 +76,7 @@ func TestARoomInDoubtIsQuiescedByItsProvider(t *testing.T) {
 	if n := g.asked(); n != 1 {
 		t.Fatalf("a write is in flight: %d questions to providers, want 1", n)
 	}
-	g.post(5, 9) // too late: it is not posted, or it would outlive the answer
+	g.post(5, 9) // must be rejected, or it could still be in flight after RoomQuiesced
 	if m := hear[*actors.WriteNotTaken](g); m.Write != 9 {
 		t.Errorf("got %+v, want write 9 handed back", m)
 	}
@@ -97,7 +97,7 @@ func TestARoomInDoubtIsQuiescedByItsProvider(t *testing.T) {
 	quiesced(<-g.tcp.quiesce, session.Generation)
 }
 
-// A write that waits for the window has moved nothing: it is handed back.
+// A write that is queued behind a full window has moved no data, so quiescing returns it at once.
 func TestARoomWhoseWritesWaitIsQuiescedAtOnce(t *testing.T) {
 	g, _ := up(t, true)
 	g.post(5, 1)
@@ -116,7 +116,8 @@ func TestARoomWhoseWritesWaitIsQuiescedAtOnce(t *testing.T) {
 	}
 }
 
-// The end of an engine waits for each of its rooms, whatever its writes do meanwhile.
+// EndOwner completes once all rooms of the engine are quiesced, whether their writes are queued or
+// in flight.
 func TestTheEndOfAnEngineWhoseWritesWait(t *testing.T) {
 	for _, full := range []bool{true, false} {
 		g, session := up(t, full)

@@ -7,10 +7,10 @@ import (
 	"kvferry/kv"
 )
 
-// The scaling of RoPE is longer than what a node tells others of a fact, where a model has a
-// factor for each frequency. Two that differ in the last one differ still.
+// RoPE scaling with one factor per frequency exceeds the size limit for a fact, so it is shortened.
+// Two values that differ only in the last factor must still differ after shortening.
 func TestLongFactsAreTold(t *testing.T) {
-	const most = 256 // bytes, of package pairing
+	const most = 256 // package pairing's limit for a fact, in bytes
 	factors := strings.Repeat("1.0800000429153442, ", 48)
 	var told []string
 	for _, last := range []string{"1.5", "1.6", "1.5"} {

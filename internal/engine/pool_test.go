@@ -7,8 +7,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// The pool against a bitmap: every page has at most one owner, nothing is lost,
-// and a run is used whole where there is one.
+// The pool is checked against a bitmap: every page has at most one owner, and no page is lost.
 func TestPoolGivesEachPageOnce(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		total := rapid.Uint32Range(0, 64).Draw(t, "total")

@@ -11,7 +11,7 @@ import (
 	"kvferry/kv"
 )
 
-// mixed is an engine with two pools of pages, slots and metadata rows.
+// mixed returns the layout and rank of an engine that has two page pools, slots and metadata rows.
 func mixed(t testing.TB) (*kv.Instance, kv.Rank) {
 	t.Helper()
 	d := kv.Deployment{
@@ -29,8 +29,8 @@ func mixed(t testing.TB) (*kv.Instance, kv.Rank) {
 	return i, kv.Rank{}
 }
 
-// A room gets all that it needs or nothing, no two rooms share a page, a slot or a
-// row, and what is given back can be taken again.
+// A room gets everything it needs or nothing. No two rooms share a page, a slot or a row. Returned
+// pages become free again.
 func TestPoolsGiveWhatARoomNeedsOrNothing(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		i, rank := mixed(&testing.T{})
@@ -106,8 +106,8 @@ func TestPoolsSayWhatNeverFits(t *testing.T) {
 	}
 }
 
-// The share of rooms that the other side does not know yet is kept in each pool, in
-// slots and in rows.
+// Unannounced rooms may hold only a share of each resource: every page pool, the slots and the
+// metadata rows.
 func TestPoolsKeepTheShareOfEach(t *testing.T) {
 	i, rank := mixed(t)
 	p := engine.NewPools(i, rank, 4)

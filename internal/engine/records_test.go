@@ -30,7 +30,8 @@ func TestRecordsKeepTheFirstOutcomeForATime(t *testing.T) {
 	}
 }
 
-// An engine gives its rooms longer limits than this program's: so long somebody may ask.
+// An engine may use a time limit longer than the default. Records are kept for the longest limit,
+// because a peer can ask for an outcome until then.
 func TestRecordsAreKeptForTheLongestLimit(t *testing.T) {
 	now := time.Unix(0, 0)
 	r := NewRecords(10, time.Minute)
