@@ -12,21 +12,22 @@ import (
 	"kvferry/cluster"
 )
 
-// told is where others reach one port of this node. Port 0: none is given, and it is the one that is listened on.
-type told struct {
+// advertisedAddr is the address that peers dial to reach one port of this node. Port 0 stands for
+// the listening port.
+type advertisedAddr struct {
 	host string
 	port int
 }
 
-// String returns the form that Advertise has: host or host:port.
-func (t told) String() string {
-	if t.port == 0 {
-		return t.host
+// String returns host, or host:port if a port is set.
+func (a advertisedAddr) String() string {
+	if a.port == 0 {
+		return a.host
 	}
-	return net.JoinHostPort(t.host, strconv.Itoa(t.port))
+	return net.JoinHostPort(a.host, strconv.Itoa(a.port))
 }
 
-// resolvePorts fills in the ports that are not given.
+// resolvePorts derives unset ports from the gossip port, bind, and checks their range.
 func (c *Config) resolvePorts(bind int) error {
 	for i, p := range []struct {
 		name string
@@ -34,7 +35,7 @@ func (c *Config) resolvePorts(bind int) error {
 	}{{"actor port", &c.ActorPort}, {"data port", &c.DataPort}, {"verbs port", &c.VerbsPort}} {
 		from := ""
 		if *p.port == 0 && bind != 0 {
-			*p.port, from = bind+i+1, fmt.Sprintf(", %d above that of bind", i+1)
+			*p.port, from = bind+i+1, fmt.Sprintf(", %d above the bind port", i+1)
 		}
 		if *p.port < 0 || *p.port > 65535 {
 			return fmt.Errorf("%s: got %d%s, want 0 to 65535", p.name, *p.port, from)
@@ -43,20 +44,21 @@ func (c *Config) resolvePorts(bind int) error {
 	return nil
 }
 
-// resolveAddresses works out what others are told of each port. host is that of Bind.
-func (c *Config) resolveAddresses(host string) error {
-	gossip, err := readTold("advertise", c.Advertise)
+// resolveAddresses sets the advertised address of each port and the listening host of the tcp
+// provider.
+func (c *Config) resolveAddresses() error {
+	gossip, err := parseAdvertised("advertise", c.Advertise)
 	if err != nil {
 		return err
 	}
 	if gossip.host == "" {
-		if gossip.host, err = advertised(host, c.Join); err != nil {
+		if gossip.host, err = advertisedHost(c.bindHost, c.Join); err != nil {
 			return err
 		}
 	}
 	c.Advertise = gossip.String()
 
-	c.dataHost = host
+	c.dataHost = c.bindHost
 	dataHost := gossip.host
 	if c.DataAddress != "" {
 		ip, err := netip.ParseAddr(strings.Trim(c.DataAddress, "[]"))
@@ -69,45 +71,45 @@ func (c *Config) resolveAddresses(host string) error {
 	}
 	for _, a := range []struct {
 		name, setting, host string
-		told                *told
+		addr                *advertisedAddr
 	}{
-		{"advertise actors", c.AdvertiseActors, gossip.host, &c.toldActors},
-		{"advertise data", c.AdvertiseData, dataHost, &c.toldData},
-		{"advertise verbs", c.AdvertiseVerbs, gossip.host, &c.toldVerbs},
+		{"advertise actors", c.AdvertiseActors, gossip.host, &c.actorAddr},
+		{"advertise data", c.AdvertiseData, dataHost, &c.dataAddr},
+		{"advertise verbs", c.AdvertiseVerbs, gossip.host, &c.verbsAddr},
 	} {
-		if *a.told, err = readTold(a.name, a.setting); err != nil {
+		if *a.addr, err = parseAdvertised(a.name, a.setting); err != nil {
 			return err
 		}
-		if a.told.host == "" {
-			a.told.host = a.host
+		if a.addr.host == "" {
+			a.addr.host = a.host
 		}
-		if isLoopback(a.told.host) && !isLoopback(gossip.host) {
-			return fmt.Errorf("%s: others are told %s, which only this machine reaches, and %s of gossip: want an address that they reach", a.name, a.told.host, gossip.host)
+		if isLoopback(a.addr.host) && !isLoopback(gossip.host) {
+			return fmt.Errorf("%s: got loopback address %s while gossip advertises %s, want an address that other nodes can reach", a.name, a.addr.host, gossip.host)
 		}
 	}
 	return nil
 }
 
-// readTold reads a setting of what others are told: a host, host:port or :port. Others cannot dial port
-// 0. Leaving the port out means the one that is listened on.
-func readTold(name, s string) (told, error) {
-	wrong := fmt.Errorf("%s: got %q, want a host that others reach, host:port or :port, with a port of 1 to 65535", name, s)
-	t := told{host: strings.Trim(s, "[]")}
-	if _, err := netip.ParseAddr(t.host); err != nil && strings.Contains(s, ":") {
+// parseAdvertised parses an Advertise setting: host, host:port or :port. It rejects port 0 and
+// wildcard hosts, because peers cannot dial them.
+func parseAdvertised(name, s string) (advertisedAddr, error) {
+	wrong := fmt.Errorf("%s: got %q, want host, host:port or :port, with a host that other nodes can reach and a port from 1 to 65535", name, s)
+	a := advertisedAddr{host: strings.Trim(s, "[]")}
+	if _, err := netip.ParseAddr(a.host); err != nil && strings.Contains(s, ":") {
 		host, text, err := net.SplitHostPort(s)
 		if err != nil {
-			return told{}, wrong
+			return advertisedAddr{}, wrong
 		}
 		port, err := strconv.ParseUint(text, 10, 16)
 		if err != nil || port == 0 {
-			return told{}, wrong
+			return advertisedAddr{}, wrong
 		}
-		t = told{host, int(port)}
+		a = advertisedAddr{host, int(port)}
 	}
-	if ip, err := netip.ParseAddr(t.host); err == nil && ip.IsUnspecified() || strings.ContainsAny(t.host, "/@ ,") {
-		return told{}, wrong
+	if ip, err := netip.ParseAddr(a.host); err == nil && ip.IsUnspecified() || strings.ContainsAny(a.host, "/@ ,") {
+		return advertisedAddr{}, wrong
 	}
-	return t, nil
+	return a, nil
 }
 
 func isLoopback(host string) bool {
@@ -132,8 +134,8 @@ func splitBind(bind string) (host string, port int, err error) {
 	return host, port, nil
 }
 
-// advertised returns the host that peers dial when the node listens on host.
-func advertised(host string, join []string) (string, error) {
+// advertisedHost returns the host that peers dial when the node listens on host.
+func advertisedHost(host string, join []string) (string, error) {
 	bind, err := netip.ParseAddr(host)
 	if err != nil || !bind.IsUnspecified() {
 		return host, err
@@ -142,16 +144,18 @@ func advertised(host string, join []string) (string, error) {
 	return ip.String(), err
 }
 
-// explainPort adds to the error of a port that is taken which ports a node has.
+// explainPort adds advice on choosing ports to an "address in use" error. It returns other errors
+// unchanged.
 func explainPort(err error) error {
-	if err == nil || !isTaken(err) {
+	if err == nil || !isAddrInUse(err) {
 		return err
 	}
-	return fmt.Errorf("%w: a node takes four ports in a row, that of --bind for gossip and the next for actors (--actor-port), data (--data-port) "+
-		"and RDMA (--verbs-port): give each node of a host a --bind with free ones", err)
+	return fmt.Errorf("%w: a node takes four ports in a row, for gossip (--bind), actors (--actor-port), data (--data-port) "+
+		"and RDMA (--verbs-port): choose a --bind port that starts a range of four free ports", err)
 }
 
-// isTaken reports whether another process has a port. memberlist gives the reason as text.
-func isTaken(err error) bool {
+// isAddrInUse reports whether err is EADDRINUSE. It also compares the text, because memberlist does
+// not wrap its errors.
+func isAddrInUse(err error) bool {
 	return errors.Is(err, syscall.EADDRINUSE) || strings.Contains(err.Error(), syscall.EADDRINUSE.Error())
 }

@@ -10,11 +10,13 @@ import (
 	"kvferry/actors"
 )
 
-// Close leaves the cluster in order: no new rooms; the open ones end, or are
-// ended when ctx is over; goodbye to every peer; then gossip, the actors and
-// remoting. It returns when nothing of the node moves any more, however long the
-// providers take to stop. An error says what did not go in order; the node has
-// stopped all the same. A second Close waits for the first and returns the same.
+// Close shuts the node down. It refuses new rooms, waits for the open rooms to end, and notifies the
+// peers. Then it stops gossip, the actors and remoting. Rooms that are still open when ctx ends are
+// aborted.
+//
+// Close always waits for the providers to stop, even after ctx has ended, so that no data moves
+// after it returns. The node has stopped even if Close returns an error. Further calls wait for the
+// first call and return its result.
 func (n *Node) Close(ctx context.Context) error {
 	n.closing.Do(func() { n.closed = n.close(ctx) })
 	return n.closed
@@ -23,7 +25,7 @@ func (n *Node) Close(ctx context.Context) error {
 func (n *Node) close(ctx context.Context) error {
 	var errs []error
 	if n.Err() == nil {
-		errs = append(errs, n.drain(ctx), n.goodbye(ctx))
+		errs = append(errs, n.drain(ctx), n.leavePeers(ctx))
 	}
 	errs = append(errs, n.release(ctx))
 	n.end.Do(func() {
@@ -34,7 +36,7 @@ func (n *Node) close(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// drain waits for the last room to end.
+// drain makes the engines refuse new rooms, and waits for their open rooms to end.
 func (n *Node) drain(ctx context.Context) error {
 	_, err := ask(ctx, n, n.engines, func(reply func(struct{})) any {
 		return &actors.DrainEngines{Done: func() { reply(struct{}{}) }}
@@ -42,16 +44,15 @@ func (n *Node) drain(ctx context.Context) error {
 	return err
 }
 
-// goodbye tells the peers, so that they do not take the end for a crash.
-func (n *Node) goodbye(ctx context.Context) error {
+// leavePeers notifies the peers of the shutdown, so that they do not treat it as a crash.
+func (n *Node) leavePeers(ctx context.Context) error {
 	_, err := ask(ctx, n, n.peers, func(reply func(struct{})) any {
 		return &actors.LeavePeers{Reason: "the node is leaving", Done: func() { reply(struct{}{}) }}
 	})
 	return err
 }
 
-// release stops what was started, the last first, and can be called on a node
-// that was started in part.
+// release stops the components of the node. It also works on a partly started node.
 func (n *Node) release(ctx context.Context) error {
 	var errs []error
 	if n.web != nil {
@@ -60,11 +61,11 @@ func (n *Node) release(ctx context.Context) error {
 	if s := n.sockets.Load(); s != nil {
 		errs = append(errs, s.Close(ctx))
 	}
-	if n.gossip != nil {
-		if ctx.Err() == nil { // else the goodbye has no time: the others see a crash
-			errs = append(errs, n.gossip.Leave(ctx))
+	if g := n.gossip.Load(); g != nil {
+		if ctx.Err() == nil { // with no time left, skip Leave; other nodes then see a crash
+			errs = append(errs, g.Leave(ctx))
 		}
-		errs = append(errs, n.gossip.Close())
+		errs = append(errs, g.Close())
 	}
 	if n.root != nil {
 		n.stopActors()
@@ -78,13 +79,12 @@ func (n *Node) release(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// stopNotice is how often the log says that Close still waits for providers. They
-// stop within some seconds unless a device or the kernel holds them up.
+// stopNotice is the interval between warnings while Close waits for the providers. Providers stop
+// within a few seconds unless a device or the kernel blocks them.
 const stopNotice = 10 * time.Second
 
-// stopActors stops the tree, whatever the caller's context says. It waits without
-// a limit until the transport actor has closed the providers: callers free the
-// memory of their engines after Close, so no byte may move then.
+// stopActors stops the actors and waits until the transport actor has closed the providers. The wait
+// has no time limit, because callers free their engines' memory as soon as Close returns.
 func (n *Node) stopActors() {
 	n.env.System.Root.Stop(n.root)
 	notice := time.NewTicker(stopNotice)
@@ -94,7 +94,7 @@ func (n *Node) stopActors() {
 		case <-n.stopped:
 			return
 		case <-notice.C:
-			n.config.Log.Warn("waiting for the providers to stop: until then memory of engines has to stay mapped",
+			n.config.Log.Warn("waiting for the providers to stop: engine memory must stay mapped until they do",
 				zap.Stringer("node", n.self))
 		}
 	}

@@ -21,124 +21,123 @@ import (
 	"kvferry/transport/rdma/verbs"
 )
 
-// Config is one node. Name is required; the zero value of everything else is
-// ready to use.
+// Config configures a node. Only Name is required.
 type Config struct {
-	// Name is the node's own, unique in the cluster and the same over restarts: 1
-	// to 64 of [A-Za-z0-9._-].
+	// Name identifies the node. It must be unique in the cluster and stay the same across restarts. It
+	// has 1 to 64 characters from [A-Za-z0-9._-].
 	Name string
 
-	// Bind is the host:port of gossip, UDP and TCP; an IPv6 address is in
-	// brackets. "" means 0.0.0.0:7946, and no host 0.0.0.0. Port 0 takes a free one.
+	// Bind is the host:port on which gossip listens, for both UDP and TCP. Write an IPv6 address in
+	// brackets. The default is 0.0.0.0:7946. An empty host means 0.0.0.0, and port 0 selects a free
+	// port.
 	Bind string
 
-	// ActorPort, DataPort and VerbsPort are the TCP ports, at the host of Bind, of the
-	// actors, of the tcp provider and of the verbs provider, which makes its connections
-	// over it. 0 means one, two and three above the port of Bind, or free ones where that
-	// is 0.
+	// ActorPort, DataPort and VerbsPort are the TCP ports for actor messages, the tcp provider and the
+	// verbs provider's connection setup. They default to Bind's port plus 1, 2 and 3. If Bind's port is
+	// 0, they default to free ports. All three listen on Bind's host, unless DataAddress overrides it
+	// for DataPort.
 	ActorPort, DataPort, VerbsPort int
 
-	// DataAddress is the IP address of this machine at which the tcp provider listens, where
-	// data has a network of its own. "" means the host of Bind.
+	// DataAddress is the local IP address on which the tcp provider listens. Set it if data uses a
+	// separate network. The default is Bind's host.
 	DataAddress string
 
-	// Advertise is where peers reach the gossip of this node, if that is not where it
-	// listens: a host, host:port or :port. Without a host it is that of Bind, or where that
-	// is a wildcard, the address of this machine from which it reaches those that it joins
-	// (see cluster.ReachedAt).
+	// Advertise is the gossip address that peers dial: host, host:port or :port. The host and the port
+	// default to those on which gossip listens. If Bind's host is a wildcard, the default host is the
+	// local address that routes to the nodes in Join (see cluster.ReachedAt).
 	Advertise string
 
-	// AdvertiseActors, AdvertiseData and AdvertiseVerbs are the same for the other ports, as
-	// address translation needs it. Without a host they have that of Advertise, and data
-	// that of DataAddress if it is given; without a port, the one that is listened on.
+	// AdvertiseActors, AdvertiseData and AdvertiseVerbs are the addresses that peers dial for the other
+	// three ports, for use behind NAT. They have the same format as Advertise. The port defaults to the
+	// listening port, and the host to Advertise's host. If DataAddress is set and is not a wildcard, it
+	// is the default host for AdvertiseData.
 	AdvertiseActors, AdvertiseData, AdvertiseVerbs string
 
-	// Join is host:port of the gossip of other nodes. They are tried for ever.
+	// Join lists gossip addresses (host:port) of other nodes. The node retries them indefinitely.
 	Join []string
 
-	// GossipKey encrypts gossip: 16, 24 or 32 bytes. nil means plain text.
+	// GossipKey encrypts gossip. It has 16, 24 or 32 bytes. If it is nil, gossip is not encrypted.
 	GossipKey []byte
 
-	// TLS makes both sides of the connections of actors prove who they are. nil means plain
-	// text: whoever reaches the actor port can speak for any node. A host's own system
-	// (Embed.System) has its own.
+	// TLS enables mutual TLS on actor connections. Without it, any client that reaches the actor port
+	// can impersonate any node. TLS is ignored if Embed.System is set.
 	TLS *TLS
 
-	// Cluster is a label that keeps clusters apart which reuse addresses.
+	// Cluster names the cluster. It keeps two clusters apart even if they reuse addresses.
 	Cluster string
 
-	// Timing is how fast gossip is.
+	// Timing sets the intervals and timeouts of gossip.
 	Timing cluster.Timing
 
-	// Providers carry the data, the best first: each pair of nodes uses the first that
-	// both have and that connects them. nil means shm, then verbs where there are RDMA
-	// devices, then tcp. A node with memory of devices has verbs alone.
+	// Providers lists the data transports in order of preference. Two nodes use the first shared
+	// provider that connects. The default is shm, verbs (if the host has RDMA devices), tcp. A node
+	// whose engines use device memory must list only verbs.
 	Providers []string
 
-	// Verbs is the settings of the verbs provider. The node fills in Bind, AdvertiseHost and
-	// AdvertisePort, and Log where it is nil. Of Devices that are named, each must be had.
+	// Verbs configures the verbs provider. The node overwrites Bind, AdvertiseHost and AdvertisePort,
+	// and supplies Log if it is nil. Start fails if a device listed in Devices is unavailable.
 	Verbs verbs.Config
 
-	// Checksum is which frames of the tcp provider have a sum that is checked before an
-	// arrival is told: off, sampled or full. "" means sampled, one of 16.
+	// Checksum selects which frames the tcp provider verifies before it reports their arrival: off,
+	// sampled or full. The default is sampled, which verifies one frame in 16.
 	Checksum tcp.Checksum
 
-	// EngineSocket is the path of a Unix socket at which engines of other processes are
-	// attached. "" means none.
+	// EngineSocket is the path of the Unix socket through which engines in other processes attach. If it
+	// is empty, the node opens no socket.
 	EngineSocket string
 
-	// HTTP is the host:port at which the node answers GET /query, by which routers that were
-	// made for Mooncake learn the name of a prefill server. "" means nowhere.
+	// HTTP is the host:port on which the node serves GET /query. Routers written for Mooncake use it to
+	// look up the name of a prefill server. If it is empty, the node serves no HTTP.
 	HTTP string
 
-	// Rooms and Links are the limits and timeouts of rooms and of node pairs.
+	// Rooms and Links set the limits and timeouts for rooms and for links between nodes.
 	Rooms transfer.Limits
 	Links pairing.Limits
 
-	// Log gets what operators read. nil: nothing is logged.
+	// Log receives the node's log. If it is nil, nothing is logged.
 	Log *zap.Logger
 
-	// Embed runs the node in a host program's actor system; the zero value makes
-	// one of its own.
+	// Embed runs the node inside a host program's actor system. By default the node creates its own.
 	Embed Embed
 
-	// Worked out by resolve.
-	anyProvider                     bool   // Providers was nil
-	dataHost                        string // where the tcp provider listens
-	toldActors, toldData, toldVerbs told
+	// Set by resolve.
+	defaultProviders               bool   // Providers was empty
+	bindHost                       string // the host part of Bind
+	dataHost                       string // the host on which the tcp provider listens
+	actorAddr, dataAddr, verbsAddr advertisedAddr
 }
 
-// TLS is the files that connections of actors are secured with.
+// TLS names the certificate and key files that secure actor connections.
 type TLS = remoting.TLS
 
-// Embed is what a host program, or a simulation, provides in place of what the
-// node would make itself.
+// Embed lets a host program or a simulator supply components that the node would otherwise create.
 type Embed struct {
-	// System is the host's. Its address is how peers reach its actors: the host
-	// has started remoting. nil: the node makes a system, and hardened remoting.
+	// System is the host program's actor system. Its remoting must already be running, because peers
+	// dial the system's address. If System is nil, the node starts its own system and remoting.
 	System *actor.ActorSystem
 
-	// PeerDown is told the address of a node that gossip calls gone, so that the
-	// host's remoting gives the connection up. nil: nobody is told.
+	// PeerDown, if set, is called with the actor address of a node that is down or unreachable. The host
+	// program should close its connection to that address. PeerDown is used only with System.
 	PeerDown func(address string)
 
-	// Prefix is the name of the root actor, the same on all nodes that talk to
-	// each other. "" means kvferry.
+	// Prefix is the name of the root actor. All nodes of a cluster must use the same prefix. The default
+	// is kvferry.
 	Prefix string
 
-	// Providers replace those that Config names, in order of preference. They are
-	// closed with the node.
+	// Providers overrides Config.Providers with running providers, in order of preference. The node
+	// closes them when it stops.
 	Providers []rdma.Provider
 
-	// Gossip carries gossip in place of UDP and TCP.
+	// Gossip replaces the UDP and TCP transport of gossip.
 	Gossip memberlist.Transport
 
-	// Clock and Base put the actors under a simulation.
+	// Clock and Base let a simulator control the actors. Clock supplies their time, and Base adds
+	// options to their Props.
 	Clock actors.Clock
 	Base  []actor.PropsOption
 }
 
-// resolve checks the config and fills in what is not given.
+// resolve validates the config and returns a copy with the defaults filled in.
 func (c Config) resolve() (Config, error) {
 	if err := cluster.CheckName("name", c.Name); err != nil {
 		return c, err
@@ -150,7 +149,8 @@ func (c Config) resolve() (Config, error) {
 	if err != nil {
 		return c, err
 	}
-	c.Bind = net.JoinHostPort(host, strconv.Itoa(port)) // it may have had no host
+	c.Bind = net.JoinHostPort(host, strconv.Itoa(port)) // adds the default host
+	c.bindHost = host
 	if _, text, err := net.SplitHostPort(c.HTTP); c.HTTP != "" {
 		if _, portErr := strconv.ParseUint(text, 10, 16); err != nil || portErr != nil {
 			return c, fmt.Errorf("http: got %q, want host:port", c.HTTP)
@@ -181,11 +181,11 @@ func (c Config) resolve() (Config, error) {
 		return c, err
 	}
 	if len(c.Verbs.Devices) > 0 && !slices.Contains(c.Providers, "verbs") {
-		return c, fmt.Errorf("verbs: devices: %d are named, and providers are %s: want verbs among them", len(c.Verbs.Devices), strings.Join(c.Providers, ", "))
+		return c, fmt.Errorf("verbs: devices: got %d with providers %s, want providers to include verbs", len(c.Verbs.Devices), strings.Join(c.Providers, ", "))
 	}
 	if c.Rooms, err = c.Rooms.Resolve(); err != nil {
 		return c, err
 	}
 	c.Links = c.Links.Resolve()
-	return c, c.resolveAddresses(host)
+	return c, c.resolveAddresses()
 }

@@ -25,9 +25,9 @@ func TestConfigSaysWhatIsWrong(t *testing.T) {
 		"verbs":          {Config{Name: "a", Verbs: verbs.Config{TrafficClass: 256}}, []string{"verbs", "traffic class", "256", "0 to 255"}},
 		"http":           {Config{Name: "a", HTTP: "8998"}, []string{"http", "8998", "host:port"}},
 		"http port":      {Config{Name: "a", HTTP: "127.0.0.1:http"}, []string{"http", "127.0.0.1:http"}},
-		"ports in a row": {Config{Name: "a", Bind: "127.0.0.1:65534"}, []string{"data port", "65536", "2 above that of bind"}},
+		"ports in a row": {Config{Name: "a", Bind: "127.0.0.1:65534"}, []string{"data port", "65536", "2 above the bind port"}},
 		"advertise":      {Config{Name: "a", Bind: "127.0.0.1:0", Advertise: "http://10.0.0.1"}, []string{"advertise", "http://10.0.0.1", "host:port"}},
-		"a wildcard":     {Config{Name: "a", Bind: "127.0.0.1:0", Advertise: "0.0.0.0"}, []string{"advertise", "0.0.0.0", "others reach"}},
+		"a wildcard":     {Config{Name: "a", Bind: "127.0.0.1:0", Advertise: "0.0.0.0"}, []string{"advertise", "0.0.0.0", "other nodes can reach"}},
 		"a port":         {Config{Name: "a", Bind: "127.0.0.1:0", AdvertiseData: ":99999"}, []string{"advertise data", ":99999", ":port"}},
 		"port 0":         {Config{Name: "a", Bind: "127.0.0.1:0", Advertise: ":0"}, []string{"advertise", `":0"`, "1 to 65535"}},
 		"actors at 0":    {Config{Name: "a", Bind: "127.0.0.1:0", AdvertiseActors: "127.0.0.1:0"}, []string{"advertise actors", "127.0.0.1:0", "1 to 65535"}},
@@ -66,15 +66,15 @@ func TestConfigFillsInPorts(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if c.ActorPort != 7001 || c.DataPort != 7002 || c.VerbsPort != 7003 || c.Advertise != "::1" || c.toldActors != (told{"::1", 0}) {
+	if c.ActorPort != 7001 || c.DataPort != 7002 || c.VerbsPort != 7003 || c.Advertise != "::1" || c.actorAddr != (advertisedAddr{"::1", 0}) {
 		t.Errorf("got ports %d and %d, advertise %q", c.ActorPort, c.DataPort, c.Advertise)
 	}
 	c, err = Config{Name: "a", Bind: "127.0.0.1:0", Advertise: "10.0.0.1:99"}.resolve()
 	if err != nil {
 		t.Fatal(err)
 	}
-	if c.ActorPort != 0 || c.DataPort != 0 || c.toldActors.host != "10.0.0.1" {
-		t.Errorf("got ports %d and %d, advertised host %q", c.ActorPort, c.DataPort, c.toldActors.host)
+	if c.ActorPort != 0 || c.DataPort != 0 || c.actorAddr.host != "10.0.0.1" {
+		t.Errorf("got ports %d and %d, advertised host %q", c.ActorPort, c.DataPort, c.actorAddr.host)
 	}
 	c, err = Config{Name: "a", Bind: ":7000", Advertise: "10.0.0.1"}.resolve()
 	if err != nil || c.Bind != "0.0.0.0:7000" {
@@ -82,12 +82,12 @@ func TestConfigFillsInPorts(t *testing.T) {
 	}
 }
 
-// Each port has an outer form, and data may have a network of its own.
-func TestWhatOthersAreToldOfEachPort(t *testing.T) {
+// Each port has its own advertised address, and data can use a separate network.
+func TestEachPortHasAnAdvertisedAddress(t *testing.T) {
 	for _, c := range []struct {
 		config                      Config
 		gossip, actors, data, verbs string
-		listens                     string // for data
+		listens                     string // the listening host of the tcp provider
 	}{
 		{Config{Bind: "10.0.0.1:7000"}, "10.0.0.1", "10.0.0.1", "10.0.0.1", "10.0.0.1", "10.0.0.1"},
 		{Config{Bind: "10.0.0.1:7000", Advertise: ":80"}, "10.0.0.1:80", "10.0.0.1", "10.0.0.1", "10.0.0.1", "10.0.0.1"},
@@ -102,9 +102,9 @@ func TestWhatOthersAreToldOfEachPort(t *testing.T) {
 			t.Error(err)
 			continue
 		}
-		got := []string{r.Advertise, r.toldActors.String(), r.toldData.String(), r.toldVerbs.String(), r.dataHost}
+		got := []string{r.Advertise, r.actorAddr.String(), r.dataAddr.String(), r.verbsAddr.String(), r.dataHost}
 		if want := []string{c.gossip, c.actors, c.data, c.verbs, c.listens}; !slices.Equal(got, want) {
-			t.Errorf("%+v: others are told %q, want %q", c.config, got, want)
+			t.Errorf("%+v: advertised %q, want %q", c.config, got, want)
 		}
 	}
 }

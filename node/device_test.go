@@ -12,11 +12,11 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// reachDevices is set for nodes of tests whose provider reaches memory of a device, as that of a
-// card does.
+// reachDevices names an environment variable. If it is set, test nodes use a provider that can
+// access device memory, as an RDMA NIC can.
 const reachDevices = "KVFERRY_TEST_REACH_DEVICES"
 
-// deviceReach reaches dma-bufs that are memfds.
+// deviceReach is a provider that accepts fake device memory: a memfd that poses as a dma-buf.
 type deviceReach struct{ rdma.Provider }
 
 func (p deviceReach) Register(m *rdma.Memory) (rdma.Descriptor, error) {
@@ -27,10 +27,10 @@ func (p deviceReach) Register(m *rdma.Memory) (rdma.Descriptor, error) {
 	if err != nil {
 		return rdma.Descriptor{}, err
 	}
-	return p.Provider.Register(mapped) // until this process ends
+	return p.Provider.Register(mapped) // stays mapped until the process exits
 }
 
-// gpu exports memory as a driver exports that of its device.
+// gpu returns a function that presents host memory as a dma-buf from a GPU driver.
 func gpu(t *testing.T) func(*rdma.Memory) *rdma.Memory {
 	return func(m *rdma.Memory) *rdma.Memory {
 		d, err := rdma.NewDeviceMemory("gpu", rdma.DMABuf{File: m.File(), Addr: 0x7f42_0000_0000, Bytes: m.Len()})
@@ -41,7 +41,7 @@ func gpu(t *testing.T) func(*rdma.Memory) *rdma.Memory {
 	}
 }
 
-// The cache of a GPU moves without a copy in the engine, where the node reaches the GPU.
+// If the provider can access GPU memory, the cache moves without a staging copy in the engine.
 func TestEnginesHandOverWhatIsInMemoryOfADevice(t *testing.T) {
 	t.Setenv(reachDevices, "1")
 	p := startOwnIn(t, gpu(t), "prefill", messages.Role_ROLE_PREFILL, ownDeployment(3))
@@ -49,7 +49,7 @@ func TestEnginesHandOverWhatIsInMemoryOfADevice(t *testing.T) {
 	handOver(t, p, d)
 }
 
-// A node that has other ways, too, refuses it at once, and says what helps.
+// A node refuses device memory if any of its providers cannot access it. The error gives the remedy.
 func TestMemoryOfADeviceIsRefusedWhereNotEveryProviderReachesIt(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "engines")
 	startProcess(t, "n", path)

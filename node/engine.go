@@ -10,103 +10,113 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 
 	"kvferry/actors"
-	"kvferry/actors/decode"
-	"kvferry/actors/prefill"
 	"kvferry/actors/registry"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
 )
 
-// EngineConfig is an engine that a program attaches to its node.
+// EngineConfig describes an engine to attach to a node.
 type EngineConfig struct {
-	// Instance names the instance that the engine belongs to, Rank its place there.
+	// Instance names the instance that the engine belongs to. Rank is the engine's position in it.
 	Instance string
 	Rank     kv.Rank
 
-	// Layout is the instance: its model, its sizes, and at least this rank's
-	// shards and metadata rows. The engine has one metadata row per room, of at
-	// least actors.MetaHeader bytes.
+	// Layout describes the instance: its model, its parallelism, and the shards and metadata rows of at
+	// least this rank. Each room needs one metadata row of at least actors.MetaHeader bytes.
 	Layout *kv.Instance
 
-	// Memory is the engine's regions, in the order of the indices that its shards
-	// use. It stays mapped until Detach returned.
+	// Memory lists the engine's regions. The shards in Layout refer to them by index. Keep the regions
+	// mapped until Detach returns nil or Node.Close returns.
+	//
+	// Memory has one owner. The engine owns its metadata rows, and each of its tensors from the first
+	// byte to the last. The node refuses a second engine that uses any of these bytes, even through
+	// another mapping of the same file.
 	Memory []*rdma.Memory
 
-	// Near is what the memory is near to, so which RDMA devices carry it: devices by
-	// name, a PCI address such as the GPU's, or a NUMA node. The zero value leaves what
-	// SetNear of each Memory says, or that nothing is known: then all carry it.
+	// Near selects the RDMA devices that carry the memory: by name, by PCI address (such as the GPU's)
+	// or by NUMA node. If Near is zero, each region keeps the value given to its SetNear method. A
+	// region with neither setting uses all devices.
 	Near rdma.Near
 
-	// Limits bounds what the engine holds; the zero value is ready to use.
+	// Limits bounds the engine's resources. The zero value selects the defaults.
 	Limits actors.EngineLimits
 }
 
-// Result is how a room ended on this engine.
+// Result describes how a room ended on this engine.
 type Result struct {
-	// Complete: every byte is where it belongs, on all receivers of the room. With
-	// Excused it speaks of this engine's part alone.
+	// Complete reports that every receiver of the room has all its bytes. If Excused is set, Complete
+	// covers only this engine's part.
 	Complete bool
-	// Excused: no receiver needed anything of this prefill engine, so it took no
-	// part: all was cached, or another rank sent it.
+	// Excused reports that no receiver needed data from this prefill engine, because the data was cached
+	// or another rank sent it.
 	Excused bool
-	// Cause says why not: the first cause, wherever it was seen.
+	// Cause describes the room's first failure, which may have occurred on another node.
 	Cause string
-	// Kind is the cause as a value that a program can act on.
+	// Kind classifies Cause for use by programs.
 	Kind messages.CauseKind
-	// Bytes is what landed (prefill) or arrived (decode) for this engine.
+	// Bytes is the number of bytes that this engine delivered (prefill) or received (decode).
 	Bytes uint64
-	// Copies is how many copies the plans had (prefill).
+	// Copies is the number of planned copies. Only prefill engines set it.
 	Copies uint64
-	// Took is from when the engine opened the room to its end.
+	// Took is the time from when the room got its pages until Wait observed its end.
 	Took time.Duration
 }
 
-// SendRequest is the prefill leg of a room.
+// SendRequest describes the prefill side of a room.
 type SendRequest struct {
+	// Room and Attempt identify the transfer. Both sides must use the same values.
 	Room    uint64
 	Attempt uint32
 	// Tokens is the length of the request.
 	Tokens uint64
-	// Wait is how long the room may wait for pages, and then for decode. 0: the
-	// default of the limits.
+	// Wait limits the total time spent waiting for pages and for the decode side. It is one limit for
+	// both, counted from the call to Open. Zero selects EngineConfig.Limits.Wait. Config.Rooms.WaitMax
+	// caps the value.
 	Wait time.Duration
 }
 
-// ReceiveRequest is the decode leg of a room.
+// ReceiveRequest describes the decode side of a room.
 type ReceiveRequest struct {
+	// Room and Attempt identify the transfer. Both sides must use the same values.
 	Room    uint64
 	Attempt uint32
-	// Prefill is the instance that computes the room, PrefillDP the DP rank there.
+	// Prefill names the instance that computes the request. PrefillDP is the data-parallel rank within
+	// that instance.
 	Prefill   string
 	PrefillDP int
-	// Prefix tokens are held already: [Prefix, Length) is wanted.
+	// The room transfers tokens [Prefix, Length). The decode engine already has the earlier tokens.
 	Prefix, Length uint64
-	Wait           time.Duration
+	// Wait limits the total time spent waiting for pages and for the prefill side. It is one limit
+	// for both, counted from the call to Receive. Its default and cap are those of SendRequest.Wait.
+	Wait time.Duration
 }
 
-// engine is what Prefill and Decode have in common.
+// engine implements the methods that Prefill and Decode share.
 type engine struct {
 	node *Node
 	id   messages.Engine
 	pid  *actor.PID
-	gone chan struct{} // closed when its actor has ended
+	gone chan struct{} // closed when the engine's actor has stopped
 }
 
-// ErrDetached is what an engine answers that was detached, or whose actor failed.
+// send posts a message to the engine's actor.
+func (e *engine) send(m any) { e.node.env.System.Root.Send(e.pid, m) }
+
+// ErrDetached is returned by calls on an engine that has been detached or whose actor has failed.
 var ErrDetached = errors.New("node: the engine is detached")
 
-// ID is the engine's name on the wire: its instance, rank and incarnation.
+// ID returns the engine's instance, rank and incarnation, which identify it to other nodes.
 func (e *engine) ID() messages.Engine { return e.id }
 
-// Holding is what the engine holds now.
+// Holding returns the engine's current resource usage.
 func (e *engine) Holding(ctx context.Context) (actors.Holding, error) {
 	return askEngine(ctx, e, func(reply func(actors.Holding)) any { return &actors.Inspect{Reply: reply} })
 }
 
-// Detach takes the engine out of its roster, ends its rooms, and returns when
-// nothing of it is in flight: then, and not after an error, its memory may be
-// unmapped.
+// Detach removes the engine from its instance's roster, ends its rooms, and waits until none of its
+// transfers is in flight. If Detach returns nil, the caller may unmap the engine's memory. After an
+// error, the memory must stay mapped.
 func (e *engine) Detach(ctx context.Context) error {
 	open, err := ask(ctx, e.node, e.node.engines, func(reply func(int)) any {
 		return &actors.StopEngine{Engine: e.id, Done: reply}
@@ -123,36 +133,42 @@ type Prefill struct{ engine }
 // Decode is an attached decode engine.
 type Decode struct{ engine }
 
-// AttachPrefill attaches a prefill engine. It returns when its memory is
-// registered, it is in its roster, and the nodes that are reached have heard of it. If
-// another node has attached an engine of the same rank before, that one stays, and this one
-// ends: the error says so, or the log where the two nodes meet later.
+// AttachPrefill attaches a prefill engine. It returns once the memory is registered, the engine is
+// in its instance's roster, and all reachable nodes know the engine.
+//
+// AttachPrefill fails if another engine on this node has the same instance and rank, or owns any of
+// the same bytes (see EngineConfig.Memory). If that engine is being detached, AttachPrefill waits
+// for it to stop first.
+//
+// AttachPrefill also fails if another node attached the same instance and rank first. If the two
+// nodes connect only later, the newer engine is detached at that time and the conflict is logged.
 func (n *Node) AttachPrefill(ctx context.Context, c EngineConfig) (*Prefill, error) {
-	e, err := n.attach(ctx, c, prefill.New)
+	e, err := n.attach(ctx, c, messages.Role_ROLE_PREFILL)
 	if err != nil {
 		return nil, fmt.Errorf("attach prefill engine: %w", err)
 	}
 	return &Prefill{*e}, nil
 }
 
-// AttachDecode attaches a decode engine, as AttachPrefill does.
+// AttachDecode attaches a decode engine. The rules of AttachPrefill apply.
 func (n *Node) AttachDecode(ctx context.Context, c EngineConfig) (*Decode, error) {
-	e, err := n.attach(ctx, c, decode.New)
+	e, err := n.attach(ctx, c, messages.Role_ROLE_DECODE)
 	if err != nil {
 		return nil, fmt.Errorf("attach decode engine: %w", err)
 	}
 	return &Decode{*e}, nil
 }
 
-func (n *Node) attach(ctx context.Context, c EngineConfig, props func(actors.EngineConfig) (*actor.Props, error)) (*engine, error) {
+func (n *Node) attach(ctx context.Context, c EngineConfig, role messages.Role) (*engine, error) {
 	if err := c.check(); err != nil {
 		return nil, err
 	}
-	return n.spawnAndAttach(ctx, c, props, nil)
+	return n.spawnAndAttach(ctx, c, role, nil)
 }
 
-// spawnAndAttach attaches an engine whose config was checked. o is nil for one of this program.
-func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, props func(actors.EngineConfig) (*actor.Props, error), o *outside) (*engine, error) {
+// spawnAndAttach attaches an engine whose config is already validated. ext is nil for an engine in
+// this process.
+func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, role messages.Role, ext *external) (*engine, error) {
 	if c.Near.PCI != "" || c.Near.NUMA != nil || len(c.Near.Devices) > 0 {
 		for _, m := range c.Memory {
 			m.SetNear(c.Near)
@@ -160,7 +176,7 @@ func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, props func(ac
 	}
 	id := messages.Engine{Instance: c.Instance, Rank: c.Rank, Incarnation: n.newIncarnation()}
 	attached := make(chan error, 1)
-	m, err := n.spawnEngine(id, c, props, o, func(err error) { attached <- err })
+	m, err := n.spawnMessage(id, c, role, ext, func(err error) { attached <- err })
 	if err != nil {
 		return nil, err
 	}
@@ -172,18 +188,18 @@ func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, props func(ac
 	s, err := ask(ctx, n, n.engines, func(reply func(spawned)) any {
 		m.Gone = func() {
 			close(gone)
-			n.serve(c.Instance, -1)
+			n.countEngines(c.Instance, -1)
 		}
 		m.Reply = func(pid *actor.PID, err error) {
 			if err == nil {
-				n.serve(c.Instance, 1)
+				n.countEngines(c.Instance, 1)
 			}
 			reply(spawned{pid, err})
 		}
 		return m
 	})
-	if err != nil { // it may be spawned yet
-		n.stopEngine(id, o != nil)
+	if err != nil { // the actor may still be spawned
+		n.stopEngine(id, ext != nil)
 		return nil, err
 	}
 	if s.err != nil {
@@ -197,25 +213,26 @@ func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, props func(ac
 		err = n.Err()
 	}
 	if err == nil {
-		err = n.awaitHeard(ctx, id, gone)
+		err = n.awaitKnown(ctx, id, gone)
 	}
 	if err != nil {
-		n.stopEngine(id, o != nil)
+		n.stopEngine(id, ext != nil)
 		return nil, err
 	}
 	return &engine{node: n, id: id, pid: s.pid, gone: gone}, nil
 }
 
-// awaitHeard waits until the other nodes have heard of an engine. One of them may have
-// attached another engine to its place at the same moment: then the error says which.
-func (n *Node) awaitHeard(ctx context.Context, id messages.Engine, gone <-chan struct{}) error {
-	lost, err := await(ctx, n, n.registry, gone, ErrDetached, func(reply func(error)) any {
+// awaitKnown waits until all reachable nodes know the engine. If another node has attached the same
+// rank first, awaitKnown returns an error that names the conflicting engine.
+func (n *Node) awaitKnown(ctx context.Context, id messages.Engine, gone <-chan struct{}) error {
+	lost, err := await(ctx, n, n.registry, gone, func(reply func(error)) any {
 		return &registry.AwaitHeard{Engine: id, Reply: reply}
 	})
 	return cmp.Or(err, lost)
 }
 
-// stopEngine stops an engine that was not attached. wait: its memory is unmapped afterwards.
+// stopEngine stops an engine that failed to attach. If wait is set, it blocks until the engine or
+// the node has stopped. Callers that go on to unmap the engine's memory must set wait.
 func (n *Node) stopEngine(id messages.Engine, wait bool) {
 	stopped := make(chan struct{})
 	n.env.System.Root.Send(n.engines, &actors.StopEngine{Engine: id, Done: func(int) { close(stopped) }})
@@ -228,7 +245,7 @@ func (n *Node) stopEngine(id messages.Engine, wait bool) {
 	}
 }
 
-// check says what is wrong with what the caller gave.
+// check validates the config, including the layout of the engine's own rank.
 func (c *EngineConfig) check() error {
 	if err := actors.CheckName("instance", c.Instance); err != nil {
 		return err
@@ -261,19 +278,19 @@ func (c *EngineConfig) check() error {
 	return fmt.Errorf("rank: the layout has no %s", c.Rank)
 }
 
-// ask sends a message that carries a reply func, and waits for the reply, the
-// context or the end of the node.
+// ask sends an actor a message that carries a reply callback, and waits for the reply. It returns an
+// error if ctx ends or the node stops first.
 func ask[T any](ctx context.Context, n *Node, to *actor.PID, message func(reply func(T)) any) (T, error) {
-	return await(ctx, n, to, nil, nil, message)
+	return await(ctx, n, to, nil, message)
 }
 
-// askEngine is ask of an engine's actor, which may be gone.
+// askEngine is like ask for an engine's actor. It returns ErrDetached if that actor stops first.
 func askEngine[T any](ctx context.Context, e *engine, message func(reply func(T)) any) (T, error) {
-	return await(ctx, e.node, e.pid, e.gone, ErrDetached, message)
+	return await(ctx, e.node, e.pid, e.gone, message)
 }
 
-// await is ask; gone, if it is not nil, ends it with an error.
-func await[T any](ctx context.Context, n *Node, to *actor.PID, gone <-chan struct{}, goneErr error, message func(reply func(T)) any) (T, error) {
+// await is like ask, but also returns ErrDetached if gone is closed first. gone may be nil.
+func await[T any](ctx context.Context, n *Node, to *actor.PID, gone <-chan struct{}, message func(reply func(T)) any) (T, error) {
 	var none T
 	reply := make(chan T, 1)
 	n.env.System.Root.Send(to, message(func(v T) { reply <- v }))
@@ -286,10 +303,10 @@ func await[T any](ctx context.Context, n *Node, to *actor.PID, gone <-chan struc
 		return none, n.Err()
 	case <-gone:
 	}
-	select { // it may have answered before it ended
+	select { // a reply may have arrived before the engine stopped
 	case v := <-reply:
 		return v, nil
 	default:
-		return none, goneErr
+		return none, ErrDetached
 	}
 }

@@ -8,8 +8,8 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// What an engine says of its memory is checked before anybody pairs with it, also
-// when it knows no rank but its own.
+// An engine's memory layout is validated before pairing, even if it describes only the engine's own
+// rank.
 func TestEngineConfigSaysWhatIsWrong(t *testing.T) {
 	sound := func(t *testing.T) EngineConfig {
 		d := kv.Deployment{
@@ -23,7 +23,7 @@ func TestEngineConfigSaysWhatIsWrong(t *testing.T) {
 		if len(reasons) > 0 {
 			t.Fatal(reasons)
 		}
-		i.Engines = i.Engines[1:] // it knows itself alone
+		i.Engines = i.Engines[1:] // keep only the engine's own rank
 		m, err := rdma.NewMemory("m", i.Engines[0].RegionBytes[0])
 		if err != nil {
 			t.Fatal(err)
@@ -34,7 +34,7 @@ func TestEngineConfigSaysWhatIsWrong(t *testing.T) {
 	for _, tc := range []struct {
 		name  string
 		spoil func(c *EngineConfig, e *kv.Engine)
-		want  string // "": nothing is wrong
+		want  string // empty if the config is valid
 	}{
 		{"nothing", func(*EngineConfig, *kv.Engine) {}, ""},
 		{"another rank", func(c *EngineConfig, _ *kv.Engine) { c.Rank.TP = 0 }, "the layout has no dp 0 pp 0 cp 0 tp 0"},

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// free is a port with three free ones above it, as far as anybody knows.
+// free returns the first of four consecutive free ports. It does not reserve them.
 func free(t *testing.T) int {
 	t.Helper()
 	for range 100 {
@@ -36,9 +36,9 @@ func free(t *testing.T) int {
 	return 0
 }
 
-// Another process has one of the ports that a node wants. The node does not start, at
-// once, and says which port of which setting; it never takes another one unasked. Where it
-// may choose, what it tells others is what it listens on.
+// If a configured port is in use, Start fails at once and names the port and its setting. It never
+// falls back to another port. With port 0, the node advertises the ports that it actually listens
+// on.
 func TestFieldB64ATakenPortEndsTheStartByName(t *testing.T) {
 	port := free(t)
 	for above, setting := range []string{"bind", "actor port", "data port"} {
@@ -53,13 +53,13 @@ func TestFieldB64ATakenPortEndsTheStartByName(t *testing.T) {
 			n, err := Start(t.Context(), Config{Name: "a", Bind: fmt.Sprintf("127.0.0.1:%d", port)})
 			if err == nil {
 				_ = n.Close(t.Context())
-				t.Fatal("it started")
+				t.Fatal("Start succeeded, want an error")
 			}
 			if !strings.Contains(err.Error(), setting) || !strings.Contains(err.Error(), fmt.Sprint(port+above)) || !strings.Contains(err.Error(), "in use") || !strings.Contains(err.Error(), "four ports in a row") {
 				t.Errorf("got %v, want %s, %d, that it is in use, and which ports a node takes", err, setting, port+above)
 			}
 			if took := time.Since(since); took > 2*time.Second {
-				t.Errorf("it said so after %v", took)
+				t.Errorf("Start took %v to fail", took)
 			}
 		})
 	}
@@ -69,7 +69,7 @@ func TestFieldB64ATakenPortEndsTheStartByName(t *testing.T) {
 			_ = n.Close(t.Context())
 		}
 		if err == nil || !strings.Contains(err.Error(), "bind: got host 192.0.2.9, want an IP address of this machine") {
-			t.Errorf("got %v, want what is wrong with bind", err)
+			t.Errorf("got %v, want an error that names bind", err)
 		}
 	})
 	t.Run("any", func(t *testing.T) {
@@ -80,7 +80,7 @@ func TestFieldB64ATakenPortEndsTheStartByName(t *testing.T) {
 		for _, address := range []string{n.GossipAddress(), n.Members()[0].Address} {
 			c, err := net.DialTimeout("tcp", address, time.Second)
 			if err != nil {
-				t.Errorf("it tells %s and does not listen there: %v", address, err)
+				t.Errorf("the node advertises %s but does not listen there: %v", address, err)
 				continue
 			}
 			_ = c.Close()

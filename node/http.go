@@ -19,11 +19,11 @@ import (
 )
 
 const (
-	httpReadWait = 5 * time.Second // for a whole request: none has a body
-	httpIdle     = time.Minute     // between two requests of one connection
+	httpReadWait = 5 * time.Second // to read a whole request; requests have no body
+	httpIdle     = time.Minute     // between two requests on one connection
 )
 
-// listenHTTP serves HTTP, if the node has an address for it.
+// listenHTTP starts the HTTP server if Config.HTTP is set.
 func (n *Node) listenHTTP() error {
 	if n.config.HTTP == "" {
 		return nil
@@ -36,7 +36,7 @@ func (n *Node) listenHTTP() error {
 	mux.HandleFunc("GET /query", n.serveQuery)
 	n.web = &http.Server{
 		Addr: l.Addr().String(), Handler: mux, ReadTimeout: httpReadWait, IdleTimeout: httpIdle, MaxHeaderBytes: 16 << 10,
-		ErrorLog: log.New(io.Discard, "", 0), // it is about clients that speak something else
+		ErrorLog: log.New(io.Discard, "", 0), // would only report clients that use another protocol
 	}
 	go func() {
 		if err := n.web.Serve(l); !errors.Is(err, http.ErrServerClosed) {
@@ -47,14 +47,14 @@ func (n *Node) listenHTTP() error {
 	return nil
 }
 
-// queried is what routers ask of a prefill server, by its data-parallel ranks: routers made for
-// Mooncake send requests to prefill and decode at once, and name prefill's engine to decode.
-type queried struct {
+// queryEntry describes one data-parallel rank in the response to GET /query. Routers written for
+// Mooncake send a request to prefill and decode at the same time, and pass EngineID to decode.
+type queryEntry struct {
 	EngineID string   `json:"engine_id"`
-	Workers  struct{} `json:"worker_addr"` // nodes find each other: nobody dials an engine
+	Workers  struct{} `json:"worker_addr"` // always empty: nodes find each other through gossip
 }
 
-// serveQuery answers with the prefill engines of this node.
+// serveQuery responds with the prefill instances of this node.
 func (n *Node) serveQuery(w http.ResponseWriter, r *http.Request) {
 	status, err := n.Status(r.Context())
 	if err != nil {
@@ -67,13 +67,13 @@ func (n *Node) serveQuery(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(ranks) // whoever asked may have gone
+	_ = json.NewEncoder(w).Encode(ranks) // the client may have disconnected
 }
 
-// prefillRanks returns this node's prefill instances by data-parallel rank. vLLM attaches each
-// of these ranks as an instance of its own, whose name ends with _dp and the rank.
-func prefillRanks(engines []pairing.EngineStatus) (map[string]queried, error) {
-	ranks := map[string]queried{}
+// prefillRanks returns this node's prefill instances by data-parallel rank. vLLM attaches each rank
+// as a separate instance named <name>_dp<rank>, so that suffix overrides the engine's own rank.
+func prefillRanks(engines []pairing.EngineStatus) (map[string]queryEntry, error) {
+	ranks := map[string]queryEntry{}
 	for _, e := range engines {
 		if !e.Local || e.Role != messages.Role_ROLE_PREFILL || e.State != pairing.Enrolled {
 			continue
@@ -85,9 +85,9 @@ func prefillRanks(engines []pairing.EngineStatus) (map[string]queried, error) {
 			}
 		}
 		if other, ok := ranks[rank]; ok && other.EngineID != e.Engine.Instance {
-			return nil, fmt.Errorf("this node has two prefill servers, %s and %s, and the request does not say which is meant: give each a node of its own", other.EngineID, e.Engine.Instance)
+			return nil, fmt.Errorf("this node has two prefill servers, %s and %s, and /query can describe only one: run a separate node for each", other.EngineID, e.Engine.Instance)
 		}
-		ranks[rank] = queried{EngineID: e.Engine.Instance}
+		ranks[rank] = queryEntry{EngineID: e.Engine.Instance}
 	}
 	return ranks, nil
 }

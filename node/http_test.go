@@ -16,8 +16,8 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// Routers that were made for Mooncake read "engine_id" of each data-parallel rank, and send it to
-// decode as "remote_engine_id".
+// Routers written for Mooncake read the "engine_id" of each data-parallel rank and send it to decode
+// as "remote_engine_id".
 func TestRoutersLearnTheNameOfPrefill(t *testing.T) {
 	n, err := Start(t.Context(), Config{Name: "n", Bind: "127.0.0.1:0", HTTP: "127.0.0.1:0"})
 	if err != nil {
@@ -48,7 +48,7 @@ func TestRoutersLearnTheNameOfPrefill(t *testing.T) {
 	defer memory.Close()
 	e, err := host{n}.Attach(t.Context(), &socket.Attachment{
 		Role: messages.Role_ROLE_PREFILL, Instance: "prefill-0", Layout: layout, Memory: []*rdma.Memory{memory},
-	}, words{make(chan decide.Word, 16)}.tell)
+	}, inbox{make(chan decide.Word, 16)}.tell)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -69,7 +69,7 @@ func TestPrefillRanks(t *testing.T) {
 	elsewhere.Local, refused.State = false, pairing.Turned
 	for name, tc := range map[string]struct {
 		engines []pairing.EngineStatus
-		want    string // of the answer or the error
+		want    string // the response, or part of the error
 	}{
 		"ranks that share the cache": {[]pairing.EngineStatus{engine(prefill, "p", kv.Rank{}), engine(prefill, "p", kv.Rank{TP: 1})}, `{"0":{"engine_id":"p","worker_addr":{}}}`},
 		"ranks of one instance":      {[]pairing.EngineStatus{engine(prefill, "p", kv.Rank{}), engine(prefill, "p", kv.Rank{DP: 1})}, `{"0":{"engine_id":"p","worker_addr":{}},"1":{"engine_id":"p","worker_addr":{}}}`},

@@ -1,6 +1,6 @@
-// Package node is one node of a cluster, assembled: gossip, remoting, providers
-// and the actors between them. cmd/node starts it from flags; a serving stack
-// starts it inside its own program, and attaches its engines to it:
+// Package node assembles gossip, remoting, data providers and actors into one node of a cluster.
+// The kvferry command starts a node from flags. A Go program can also embed a node and attach its
+// engines directly. Each transfer of a KV cache is called a room:
 //
 //	n, err := node.Start(ctx, node.Config{Name: "prefill-0", Join: seeds})
 //	...
@@ -9,7 +9,7 @@
 //	... compute into room.Place() ...
 //	room.Chunk(8192)
 //	result, err := room.Wait(ctx)
-//	room.Free() // nobody computes into its pages any more
+//	room.Free() // the caller has finished with the pages
 package node
 
 import (
@@ -42,17 +42,16 @@ type Node struct {
 	tree
 	config  Config
 	lanes   *actors.Lanes
-	gossip  *cluster.Gossip
-	asked   atomic.Pointer[cluster.Gossip] // the same, for actors
-	remote  *remoting.Remote               // nil in a host's system
-	sockets atomic.Pointer[socket.Server]  // nil: the node has none
-	web     *http.Server                   // nil: the node has none
+	gossip  atomic.Pointer[cluster.Gossip] // nil until join; actors read it concurrently
+	remote  *remoting.Remote               // nil if Embed.System is set
+	sockets atomic.Pointer[socket.Server]  // nil without Config.EngineSocket
+	web     *http.Server                   // nil without Config.HTTP
 
-	peerDown func(address string) // tells remoting; may be nil
+	peerDown func(address string) // closes the remoting connection to a node; may be nil
 
 	serving struct {
 		sync.Mutex
-		engines map[string]int // of this node, by instance
+		engines map[string]int // number of local engines per instance
 	}
 
 	started      time.Time
@@ -60,16 +59,15 @@ type Node struct {
 	end          sync.Once
 	done         chan struct{} // closed when the node has stopped or failed
 	closing      sync.Once
-	closed       error // of the Close that closed it
+	closed       error // result of the first Close
 	err          error // set before done is closed
 }
 
-// ErrStopped is what a node that was closed answers.
+// ErrStopped is returned by calls on a closed node.
 var ErrStopped = errors.New("node: stopped")
 
-// Start starts a node and returns when it listens. It does not wait for others:
-// they are found for as long as it runs. When ctx ends, nothing happens to a node
-// that has started: Close ends it.
+// Start starts a node and returns once it is listening. The node discovers its peers in the
+// background. ctx applies only to startup; use Close to stop the node.
 func Start(ctx context.Context, c Config) (*Node, error) {
 	c, err := c.resolve()
 	if err != nil {
@@ -104,8 +102,8 @@ func (n *Node) start(ctx context.Context) error {
 	if err := n.spawnActors(ctx); err != nil {
 		return err
 	}
-	// Before other nodes know this one: what an engine is told of their processes assumes that
-	// the node which had the socket before has ended.
+	// Take over the engine socket before joining the cluster. Joining can trigger Server.Share, which
+	// assumes that the socket's previous node has exited.
 	if err := n.listenEngines(); err != nil {
 		return err
 	}
@@ -115,20 +113,18 @@ func (n *Node) start(ctx context.Context) error {
 	return n.join()
 }
 
-// system is the host's, or one of the node's own with hardened remoting.
+// system returns Embed.System if it is set. Otherwise it creates an actor system and starts
+// remoting.
 func (n *Node) system(names actors.Names) (*actor.ActorSystem, error) {
 	if n.config.Embed.System != nil {
 		n.peerDown = n.config.Embed.PeerDown
 		return n.config.Embed.System, nil
 	}
-	host, _, err := splitBind(n.config.Bind)
-	if err != nil {
-		return nil, err
-	}
+	host := n.config.bindHost
 	system := remoting.NewSystem(n.config.Log)
-	n.remote, err = remoting.Start(system, remoting.Config{
+	remote, err := remoting.Start(system, remoting.Config{
 		Bind:       net.JoinHostPort(host, strconv.Itoa(n.config.ActorPort)),
-		Advertise:  n.config.toldActors.String(),
+		Advertise:  n.config.actorAddr.String(),
 		PeerPrefix: names.PeerPrefix(),
 		Self:       n.self.String(),
 		TLS:        n.config.TLS,
@@ -139,11 +135,11 @@ func (n *Node) system(names actors.Names) (*actor.ActorSystem, error) {
 		}
 		return nil, fmt.Errorf("actor port: %w", explainPort(err))
 	}
-	n.peerDown = n.remote.PeerDown
+	n.remote, n.peerDown = remote, remote.PeerDown
 	return system, nil
 }
 
-// spawnActors starts the tree of actors.
+// spawnActors starts the providers and the actors, and waits until the actors are running.
 func (n *Node) spawnActors(ctx context.Context) error {
 	providers, err := n.providers()
 	if err != nil {
@@ -152,12 +148,10 @@ func (n *Node) spawnActors(ctx context.Context) error {
 	started := make(chan error, 1)
 	err = n.spawn(TreeConfig{
 		Env: n.env, Self: n.self, Started: n.started, Cluster: n.config.Cluster, Rooms: n.config.Rooms, Links: n.config.Links,
-		Providers: providers, PeerDown: n.peerDown, Doubt: n.doubt, Unreached: n.unreached,
+		Providers: providers, PeerDown: n.peerDown, Doubt: n.onSuspect, Unreached: n.onConnectFailed,
 	}, func(err error) { started <- err }, n.fail)
 	if err != nil {
-		for _, p := range providers {
-			_ = p.Close() // nothing was asked of it yet
-		}
+		closeUnused(providers)
 		return err
 	}
 	select {
@@ -168,39 +162,39 @@ func (n *Node) spawnActors(ctx context.Context) error {
 	}
 }
 
-// join starts gossip, which tells the peers who comes and goes.
+// join starts gossip and forwards its membership events to the actors.
 func (n *Node) join() error {
-	var who func(context.Context, string) (string, error)
+	var identify func(context.Context, string) (string, error)
 	if n.remote != nil {
-		who = n.remote.Who
+		identify = n.remote.Who
 	}
 	g, err := cluster.Start(context.Background(), cluster.Config{
 		Name: n.self.Name, Incarnation: n.self.Incarnation, Address: n.env.System.Address(),
 		Bind: n.config.Bind, Advertise: n.config.Advertise, Seeds: n.config.Join, Label: n.config.Cluster,
 		VersionMin: messages.ProtocolVersionMin, VersionMax: messages.ProtocolVersion,
 		Key: n.config.GossipKey, Timing: n.config.Timing, Log: n.config.Log, Transport: n.config.Embed.Gossip,
-		AskActors: who,
-	}, n.heard)
-	n.gossip = g
-	n.asked.Store(g)
-	n.serve("", 0) // engines of other processes may be here already
+		AskActors: identify,
+	}, n.onGossip)
+	n.gossip.Store(g)
+	n.countEngines("", 0) // publish engines that have already attached through the socket
 	return explainPort(err)
 }
 
-// doubt has gossip ask a node whose link is suspect, and tells the peers if it does not
-// answer. It does not block.
-func (n *Node) doubt(node messages.Node) {
-	g := n.asked.Load()
+// onSuspect probes a node through gossip when the link to it becomes suspect. If the probe fails,
+// gossip calls onUnreachable. onSuspect does not block.
+func (n *Node) onSuspect(node messages.Node) {
+	g := n.gossip.Load()
 	if g == nil {
 		return
 	}
-	g.Ask(node.Name, node.Incarnation, n.silent)
+	g.Ask(node.Name, node.Incarnation, n.onUnreachable)
 }
 
-// unreached has gossip say that an address which another node tells does not lead to it, with the
-// setting of that node. It does not block.
-func (n *Node) unreached(node messages.Node, endpoint *messages.Endpoint, why string) {
-	g := n.asked.Load()
+// onConnectFailed reports to gossip that a remote node's advertised address does not work, so that
+// both nodes can log the setting to correct. A nil endpoint means the actor address. onConnectFailed
+// does not block.
+func (n *Node) onConnectFailed(node messages.Node, endpoint *messages.Endpoint, why string) {
+	g := n.gossip.Load()
 	if g == nil {
 		return
 	}
@@ -208,42 +202,44 @@ func (n *Node) unreached(node messages.Node, endpoint *messages.Endpoint, why st
 		g.Unanswered(node.Name, node.Incarnation)
 		return
 	}
-	if setting, address := outerSetting(endpoint, why); setting != "" {
+	if setting, address := advertiseFlag(endpoint, why); setting != "" {
 		g.NotReached(node.Name, node.Incarnation, setting, address, why)
 	}
 }
 
-// serve counts engines of an instance, and has gossip tell which instances are here.
-func (n *Node) serve(instance string, change int) {
+// countEngines adds change to an instance's number of local engines. It then publishes the names of
+// all local instances through gossip.
+func (n *Node) countEngines(instance string, change int) {
 	n.serving.Lock()
 	defer n.serving.Unlock()
 	if n.serving.engines[instance] += change; n.serving.engines[instance] == 0 {
 		delete(n.serving.engines, instance)
 	}
-	if g := n.asked.Load(); g != nil {
+	if g := n.gossip.Load(); g != nil {
 		g.Serve(slices.Sorted(maps.Keys(n.serving.engines)))
 	}
 }
 
-// newIncarnation differs from every one before, of this process and of others:
-// the time in its upper bits, chance and a count below.
+// newIncarnation returns a number that distinguishes one start of a node or engine from all others.
+// From high to low, it consists of the time in milliseconds, 12 random bits and an 8-bit counter.
 func (n *Node) newIncarnation() uint64 {
 	return uint64(time.Now().UnixMilli())<<20 | rand.Uint64N(1<<12)<<8 | n.incarnations.Add(1)&0xff
 }
 
-// Self is this process life of the node.
+// Self returns the node's name and incarnation. The incarnation changes with every start.
 func (n *Node) Self() messages.Node { return n.self }
 
-// GossipAddress is where the gossip of the node is reached: what others join.
-func (n *Node) GossipAddress() string { return n.gossip.Self().Gossip }
+// GossipAddress returns the advertised gossip address, which other nodes can list in Config.Join.
+func (n *Node) GossipAddress() string { return n.gossip.Load().Self().Gossip }
 
-// Members is who is there, this node included.
-func (n *Node) Members() []cluster.Member { return n.gossip.Members() }
+// Members returns the current members, including this node.
+func (n *Node) Members() []cluster.Member { return n.gossip.Load().Members() }
 
-// Done is closed when the node has stopped, by Close or because it failed.
+// Done returns a channel that is closed when the node has been closed or has failed.
 func (n *Node) Done() <-chan struct{} { return n.done }
 
-// Err is why the node has stopped: ErrStopped after Close. nil while it runs.
+// Err returns nil while the node runs. Afterwards it returns the failure that stopped the node, or
+// ErrStopped if Close stopped it.
 func (n *Node) Err() error {
 	select {
 	case <-n.done:
@@ -253,8 +249,8 @@ func (n *Node) Err() error {
 	}
 }
 
-// fail ends a node of which an actor failed. Its actors are stopping: that fences
-// all it had in flight.
+// fail marks the node as failed. The root actor calls it and then stops all actors, which fences
+// every transfer in flight.
 func (n *Node) fail(err error) {
 	n.end.Do(func() {
 		n.err = fmt.Errorf("node %s: %w", n.self, err)

@@ -21,25 +21,21 @@ import (
 	"kvferry/transport/rdma/verbs/control"
 )
 
-// maker starts a provider of this node.
+// maker pairs a provider's name with the function that starts it.
 type maker struct {
 	name string
 	make func(n *Node) (rdma.Provider, error)
 }
 
-// makers are the providers that there are, the best first: shared memory moves a byte
-// once, and only between processes of one host; RDMA moves it without a processor.
+// makers lists all providers in order of preference. shm copies each byte only once, but works only
+// within a host. verbs moves data without using the CPU.
 var makers = []maker{
 	{"shm", func(n *Node) (rdma.Provider, error) { return shm.Listen(shm.Config{Sharing: sharing{n}}) }},
 	{"verbs", func(n *Node) (rdma.Provider, error) {
 		c := &n.config
-		host, _, err := splitBind(c.Bind)
-		if err != nil {
-			return nil, err
-		}
 		v := c.Verbs
-		v.Bind = net.JoinHostPort(host, strconv.Itoa(c.VerbsPort))
-		v.AdvertiseHost, v.AdvertisePort = c.toldVerbs.host, c.toldVerbs.port
+		v.Bind = net.JoinHostPort(c.bindHost, strconv.Itoa(c.VerbsPort))
+		v.AdvertiseHost, v.AdvertisePort = c.verbsAddr.host, c.verbsAddr.port
 		if v.Log == nil {
 			v.Log = func(l verbs.Level, text string) { c.Log.Log(verbsLevels[l], text, zap.String("provider", "verbs")) }
 		}
@@ -49,8 +45,8 @@ var makers = []maker{
 		c := &n.config
 		return tcp.Listen(tcp.Config{
 			Bind:          net.JoinHostPort(c.dataHost, strconv.Itoa(c.DataPort)),
-			AdvertiseHost: c.toldData.host,
-			AdvertisePort: c.toldData.port,
+			AdvertiseHost: c.dataAddr.host,
+			AdvertisePort: c.dataAddr.port,
 			Checksum:      c.Checksum,
 		})
 	}},
@@ -58,7 +54,7 @@ var makers = []maker{
 
 var verbsLevels = map[verbs.Level]zapcore.Level{verbs.Debug: zap.DebugLevel, verbs.Info: zap.InfoLevel, verbs.Warn: zap.WarnLevel}
 
-// Providers names the providers that a Config can have, the best first.
+// Providers returns the valid names for Config.Providers, in the default order of preference.
 func Providers() (names []string) {
 	for _, m := range makers {
 		names = append(names, m.name)
@@ -72,11 +68,11 @@ func makerOf(name string) int {
 
 func (c *Config) resolveProviders() error {
 	if len(c.Providers) == 0 {
-		c.Providers, c.anyProvider = Providers(), true
+		c.Providers, c.defaultProviders = Providers(), true
 	}
 	for i, name := range c.Providers {
 		if makerOf(name) < 0 {
-			return fmt.Errorf("providers: got %q, want some of %s", name, strings.Join(Providers(), ", "))
+			return fmt.Errorf("providers: got %q, want one or more of %s", name, strings.Join(Providers(), ", "))
 		}
 		if slices.Contains(c.Providers[:i], name) {
 			return fmt.Errorf("providers: got %s twice, want each once", name)
@@ -85,9 +81,11 @@ func (c *Config) resolveProviders() error {
 	return nil
 }
 
-// providers are the host's, or those that the config names. One that this machine
-// cannot have is left out as long as there is another, but for what the config asks for:
-// other hosts would not reach a node without its tcp, and nobody would hear why.
+// providers returns Embed.Providers if it is set. Otherwise it starts the configured providers and
+// skips those that this host does not support. At least one must start.
+//
+// A failure caused by a setting, such as a port in use, is always an error. Skipping that provider
+// could leave the node unreachable for no visible reason.
 func (n *Node) providers() ([]rdma.Provider, error) {
 	if len(n.config.Embed.Providers) > 0 {
 		return n.config.Embed.Providers, nil
@@ -96,18 +94,16 @@ func (n *Node) providers() ([]rdma.Provider, error) {
 	var failed error
 	for _, name := range n.config.Providers {
 		p, err := makers[makerOf(name)].make(n)
-		if n.config.anyProvider && errors.Is(err, verbs.ErrNoDevice) { // as on most hosts
-			n.config.Log.Debug("a provider has nothing to use here", zap.String("provider", name), zap.Error(err))
+		if n.config.defaultProviders && errors.Is(err, verbs.ErrNoDevice) { // most hosts have no RDMA device
+			n.config.Log.Debug("skipping a provider: this host has no device for it", zap.String("provider", name), zap.Error(err))
 			continue
 		}
-		if setting := n.wanted(name, err); setting != "" {
-			for _, p := range started {
-				_ = p.Close() // nothing was asked of it yet
-			}
+		if setting := n.settingAtFault(name, err); setting != "" {
+			closeUnused(started)
 			return nil, fmt.Errorf("%s: provider %s: %w", setting, name, explainPort(err))
 		}
 		if err != nil {
-			n.config.Log.Warn("a provider cannot start here; nodes reach this one without it", zap.String("provider", name), zap.Error(err))
+			n.config.Log.Warn("skipping a provider that failed to start", zap.String("provider", name), zap.Error(err))
 			failed = errors.Join(failed, fmt.Errorf("provider %s: %w", name, err))
 			continue
 		}
@@ -119,10 +115,16 @@ func (n *Node) providers() ([]rdma.Provider, error) {
 	return started, nil
 }
 
-// wanted returns the setting that asks for what a provider did not get: devices by name, a
-// port that another process has, or an address that this machine does not have. "": nothing
-// that was asked for is missing.
-func (n *Node) wanted(provider string, err error) string {
+// closeUnused closes providers after a failed start. They carried no data, so errors do not matter.
+func closeUnused(providers []rdma.Provider) {
+	for _, p := range providers {
+		_ = p.Close()
+	}
+}
+
+// settingAtFault returns the setting that kept a provider from starting: a named device is unusable,
+// a port is in use, or an address is not local. It returns "" if no setting is at fault.
+func (n *Node) settingAtFault(provider string, err error) string {
 	switch {
 	case err == nil:
 	case provider == "verbs" && len(n.config.Verbs.Devices) > 0:
@@ -138,15 +140,16 @@ func (n *Node) wanted(provider string, err error) string {
 	return ""
 }
 
-// outerSetting returns the setting that has the address of a node's endpoint, and that address. "":
-// no setting has it, or it is not the address that is wrong.
-func outerSetting(e *messages.Endpoint, why string) (setting, address string) {
+// advertiseFlag returns the flag that sets an endpoint's advertised address, and the address itself.
+// why is the connection error. Both results are empty if the provider has no such flag or the error
+// is unrelated to the address.
+func advertiseFlag(e *messages.Endpoint, why string) (setting, address string) {
 	switch e.GetProvider() {
 	case "tcp":
 		return "--advertise-data", string(e.GetEndpoint())
 	case "verbs":
 		v := &control.Endpoint{}
-		if proto.Unmarshal(e.GetEndpoint(), v) == nil && strings.Contains(why, "connect to "+v.GetAddress()+": ") { // else devices do not connect
+		if proto.Unmarshal(e.GetEndpoint(), v) == nil && strings.Contains(why, "connect to "+v.GetAddress()+": ") { // other errors come from the RDMA devices
 			return "--advertise-verbs", v.GetAddress()
 		}
 	}

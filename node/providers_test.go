@@ -13,7 +13,7 @@ import (
 	"kvferry/transport/rdma/verbs"
 )
 
-// sysfsOf is a tree of sysfs with an active RoCE port of mlx5_0, or without any.
+// sysfsOf creates a fake sysfs tree. If device is set, it contains mlx5_0 with an active RoCE port.
 func sysfsOf(t *testing.T, device bool) string {
 	t.Helper()
 	root := t.TempDir()
@@ -36,8 +36,8 @@ func sysfsOf(t *testing.T, device bool) string {
 	return root
 }
 
-// Most hosts have no RDMA, and need not hear of it. One that has devices and cannot use
-// them is told why, and goes on without; what was asked for by name is not gone without.
+// By default, a host without RDMA devices skips verbs without a warning. A host with unusable
+// devices skips verbs and logs the reason. A missing device that the config names is an error.
 func TestProvidersOfAHost(t *testing.T) {
 	absent := []verbs.Pick{{Device: "mlx5_9", GID: -1}}
 	for name, c := range map[string]struct {

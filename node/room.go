@@ -10,20 +10,20 @@ import (
 	"kvferry/messages"
 )
 
-// room is what Send and Receive have in common: the caller's side of one room.
+// room implements the methods that Send and Receive share.
 type room struct {
 	engine *engine
 	id     messages.RoomID
 	handle actors.Handle
 	opened *actors.Opened
 	since  time.Time
-	ended  chan *actors.Ended // one
+	ended  chan *actors.Ended // receives at most one value
 
 	mu     sync.Mutex // Wait may be called by several goroutines
 	result *Result
 }
 
-// room is a caller's side of a room that is yet to be opened.
+// room returns an unopened room with a new handle.
 func (e *engine) room(id uint64, attempt uint32) room {
 	return room{
 		engine: e, id: messages.RoomID{Room: id, Attempt: attempt},
@@ -31,32 +31,31 @@ func (e *engine) room(id uint64, attempt uint32) room {
 	}
 }
 
-// Place is where the engine keeps the room: its pages in each pool, its slot, and
-// its metadata row, of which the first actors.MetaHeader bytes are KVFerry's.
+// Place returns the room's location in the engine's memory: its pages in each pool, its slot and its
+// metadata row. KVFerry reserves the first actors.MetaHeader bytes of that row.
 func (r *room) Place() kv.Placement { return r.opened.At }
 
-// Pages is the pages of the components that keep all tokens: all pages of most
-// models.
+// Pages returns the room's pages for components without a sliding window. For most models, these are
+// all of the room's pages.
 func (r *room) Pages() kv.PageTable { return r.opened.At.Table(0) }
 
-// MetaRow is the metadata row of Place.
+// MetaRow returns the index of the room's metadata row.
 func (r *room) MetaRow() uint32 { return r.opened.At.MetaRow }
 
-// Abort gives the room up. Wait tells how it ended: it may have completed.
+// Abort asks the engine to cancel the room. The room may still complete; Wait returns the outcome.
 func (r *room) Abort(reason string) {
-	r.engine.node.env.System.Root.Send(r.engine.pid, &actors.AbortRoom{Room: r.id, Handle: r.handle, Reason: reason})
+	r.engine.send(&actors.AbortRoom{Room: r.id, Handle: r.handle, Reason: reason})
 }
 
-// Free says, once, that the caller does not touch the pages any more: it neither
-// computes into them nor reads them. They are given away again when KVFerry does
-// not either, which may be later: after a failure, when nothing of the room can
-// read or write them. Every room that was opened has to be freed, however it ended.
+// Free declares that the caller no longer reads or writes the room's pages. Call it once for every
+// opened room, whatever the outcome. The engine reuses the pages only when no transfer can access
+// them. After a failure, that may be some time after Free.
 func (r *room) Free() {
-	r.engine.node.env.System.Root.Send(r.engine.pid, &actors.FreePages{Room: r.id, Handle: r.handle})
+	r.engine.send(&actors.FreePages{Room: r.id, Handle: r.handle})
 }
 
-// Wait waits for the end of the room. After it returned without an error it
-// returns the same again. An error is the context's, or the node's end.
+// Wait waits for the room to end and returns the result. Later calls return the same result. A
+// failed room is reported in the Result; Wait returns an error only if ctx ends or the node stops.
 func (r *room) Wait(ctx context.Context) (Result, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -72,17 +71,17 @@ func (r *room) Wait(ctx context.Context) (Result, error) {
 		return Result{}, r.engine.node.Err()
 	case <-r.engine.gone:
 	}
-	select { // it may have ended before its engine did
+	select { // the room may have ended before the engine stopped
 	case e := <-r.ended:
 		return r.end(e), nil
 	default:
 		return r.end(&actors.Ended{Outcome: &messages.Outcome{Cause: &messages.Cause{
-			Kind: messages.CauseKind_CAUSE_DETACHED, Text: "the engine's actor is gone", Origin: r.engine.id.String(),
+			Kind: messages.CauseKind_CAUSE_DETACHED, Text: "the engine's actor has stopped", Origin: r.engine.id.String(),
 		}}}), nil
 	}
 }
 
-// end keeps how the room ended.
+// end stores and returns the room's result. The caller must hold r.mu.
 func (r *room) end(e *actors.Ended) Result {
 	cause := e.Outcome.GetCause()
 	r.result = &Result{
@@ -92,7 +91,7 @@ func (r *room) end(e *actors.Ended) Result {
 	return *r.result
 }
 
-// causeText reads: aborted: the client went away (decode-1(...)).
+// causeText formats a cause as "text (origin)".
 func causeText(c *messages.Cause) string {
 	if c == nil {
 		return ""
@@ -104,14 +103,14 @@ func causeText(c *messages.Cause) string {
 	return text
 }
 
-// Send is the prefill leg of one room.
+// Send is the prefill side of one room.
 type Send struct{ room }
 
-// Receive is the decode leg of one room.
+// Receive is the decode side of one room.
 type Receive struct{ room }
 
-// Open announces a room and takes source pages for it, waiting for them as long
-// as the request says. *actors.RefusedError says why it cannot be opened.
+// Open announces a room and allocates its source pages. If the pool is full, Open waits; that time
+// counts against q.Wait. If the engine refuses the room, the error is an *actors.RefusedError.
 func (p *Prefill) Open(ctx context.Context, q SendRequest) (*Send, error) {
 	s := &Send{p.room(q.Room, q.Attempt)}
 	err := s.open(ctx, func(opened func(*actors.Opened, error), ended func(*actors.Ended)) any {
@@ -123,8 +122,9 @@ func (p *Prefill) Open(ctx context.Context, q SendRequest) (*Send, error) {
 	return s, nil
 }
 
-// Receive asks for a room and takes pages for it, waiting for them as long as the
-// request says. *actors.RefusedError says why it cannot be opened.
+// Receive requests a room and allocates its destination pages. If the pool is full, Receive waits;
+// that time counts against q.Wait. If the engine refuses the room, the error is an
+// *actors.RefusedError.
 func (d *Decode) Receive(ctx context.Context, q ReceiveRequest) (*Receive, error) {
 	r := &Receive{d.room(q.Room, q.Attempt)}
 	err := r.open(ctx, func(opened func(*actors.Opened, error), ended func(*actors.Ended)) any {
@@ -139,8 +139,8 @@ func (d *Decode) Receive(ctx context.Context, q ReceiveRequest) (*Receive, error
 	return r, nil
 }
 
-// open asks for the room. A caller whose context ends meanwhile does not leave a
-// room behind: it is aborted.
+// open asks the engine to open the room. If ctx ends first, open aborts and frees the room so that
+// it does not leak.
 func (r *room) open(ctx context.Context, message func(opened func(*actors.Opened, error), ended func(*actors.Ended)) any) error {
 	type answer struct {
 		opened *actors.Opened
@@ -161,18 +161,16 @@ func (r *room) open(ctx context.Context, message func(opened func(*actors.Opened
 	return a.err
 }
 
-// Chunk says that the tokens before to are computed, so that they may be sent.
-// The last chunk ends at the length of the request; the state and the metadata row
-// have to be written before it. What does not fit fails the room.
+// Chunk reports that tokens [0, to) are computed and may be sent. The last chunk must end at the
+// length of the request. Write the state slot and the metadata row before reporting the last chunk.
+// An invalid chunk fails the room.
 func (s *Send) Chunk(to uint64) {
-	s.chunk(&actors.SendChunk{Room: s.id, Handle: s.handle, To: to, Whole: true})
+	s.engine.send(&actors.SendChunk{Room: s.id, Handle: s.handle, To: to, Whole: true})
 }
 
-// ChunkLayers says that the layers below a number, at least 1, are computed for the
-// tokens before to, while those above are not: a chunk may be sent layer by layer.
-// Calls for a chunk go up, and Chunk ends it.
+// ChunkLayers reports that layers [0, layers) are computed for tokens [0, to), so that a chunk can
+// be sent layer by layer. layers must be at least 1 and must increase with each call for the same
+// chunk. Call Chunk when the last layer is computed.
 func (s *Send) ChunkLayers(to uint64, layers int) {
-	s.chunk(&actors.SendChunk{Room: s.id, Handle: s.handle, To: to, Layers: layers})
+	s.engine.send(&actors.SendChunk{Room: s.id, Handle: s.handle, To: to, Layers: layers})
 }
-
-func (s *Send) chunk(m *actors.SendChunk) { s.engine.node.env.System.Root.Send(s.engine.pid, m) }

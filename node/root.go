@@ -8,16 +8,15 @@ import (
 	"kvferry/actors"
 )
 
-// child is one of the actors under the root.
+// child describes an actor for the root to spawn.
 type child struct {
 	name  string
 	props *actor.Props
 }
 
-// root is the actor above all others of the node. It only supervises: when one
-// of its children dies, the node as it was is over, because the others have lost
-// what they agreed on with it. The node then stops whole, which fences all that
-// it had in flight, and whoever runs it starts another incarnation.
+// root supervises the node's top-level actors. If one of them dies, root stops them all, because the
+// others depend on the state that was lost. Stopping fences every transfer in flight. To recover,
+// the program must start a new node.
 type root struct {
 	env      *actors.Env
 	children []child
@@ -26,19 +25,20 @@ type root struct {
 	stopped  func()
 
 	// Owned by Receive.
-	names    map[string]string // of children, by PID
+	names    map[string]string // child names by PID
 	stopping bool
 }
 
-// newRoot is the Props of the root. started is called once; failed at most once,
-// after it; stopped once, when the last actor below the root has stopped.
+// newRoot returns the Props of the root actor. The actor calls started once, with the result of
+// spawning its children. It calls failed at most once, if a child dies later. It calls stopped once,
+// after all its descendants have stopped.
 func newRoot(env *actors.Env, children []child, started, failed func(error), stopped func()) *actor.Props {
 	return env.TopProps(func() actor.Actor {
 		return &root{env: env, children: children, started: started, failed: failed, stopped: stopped, names: map[string]string{}}
 	})
 }
 
-// Receive is called by the actor system.
+// Receive implements actor.Actor.
 func (r *root) Receive(c actor.Context) {
 	switch m := c.Message().(type) {
 	case *actor.Started:
@@ -73,6 +73,6 @@ func (r *root) onTerminated(c actor.Context, m *actor.Terminated) {
 		return
 	}
 	r.stopping = true
-	r.failed(fmt.Errorf("the actor %s failed; its log entry has the reason", r.names[m.Who.GetId()]))
+	r.failed(fmt.Errorf("actor %s failed; see the log for the reason", r.names[m.Who.GetId()]))
 	c.Stop(c.Self())
 }

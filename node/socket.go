@@ -5,15 +5,13 @@ import (
 	"os"
 
 	"kvferry/actors"
-	"kvferry/actors/decode"
-	"kvferry/actors/prefill"
 	decide "kvferry/internal/engine"
 	"kvferry/internal/socket"
 	"kvferry/kv"
 	"kvferry/messages"
 )
 
-// listenEngines opens the engine socket, if the node has one.
+// listenEngines opens the engine socket if Config.EngineSocket is set.
 func (n *Node) listenEngines() error {
 	if n.config.EngineSocket == "" {
 		return nil
@@ -26,8 +24,8 @@ func (n *Node) listenEngines() error {
 	return nil
 }
 
-// sharing tells engines of other processes whose processes may copy into their memory: they may
-// outlive this node.
+// sharing notifies external engines of each peer process that can write to their memory. The engines
+// need to know, because such a process can outlive this node.
 type sharing struct{ n *Node }
 
 func (s sharing) Share(peer string, process *os.File) error {
@@ -37,15 +35,15 @@ func (s sharing) Share(peer string, process *os.File) error {
 	return nil
 }
 
-// host attaches engines of other processes.
+// host implements socket.Host. It attaches external engines, which run in other processes.
 type host struct{ n *Node }
 
 var _ socket.Host = host{}
 
-// Node is the node's name and incarnation.
+// Node returns the node's name and incarnation.
 func (h host) Node() messages.Node { return h.n.self }
 
-// Attach attaches an engine that names its own pages.
+// Attach attaches an external engine. Such an engine allocates its own pages.
 func (h host) Attach(ctx context.Context, a *socket.Attachment, tell func(decide.Word)) (socket.Engine, error) {
 	layout := *a.Layout
 	facts := make([]kv.Fact, len(a.Facts))
@@ -53,13 +51,9 @@ func (h host) Attach(ctx context.Context, a *socket.Attachment, tell func(decide
 		facts[i] = kv.Fact(f)
 	}
 	layout.Model.Facts = decide.Facts(facts, a.ValueBytes, a.Hashes)
-	props := prefill.New
-	if a.Role == messages.Role_ROLE_DECODE {
-		props = decode.New
-	}
 	quiet := make(chan struct{})
 	config := EngineConfig{Instance: a.Instance, Rank: a.Rank, Layout: &layout, Memory: a.Memory}
-	e, err := h.n.spawnAndAttach(ctx, config, props, &outside{
+	e, err := h.n.spawnAndAttach(ctx, config, a.Role, &external{
 		own: actors.Own{
 			Naming:    decide.Naming{ValueBytes: a.ValueBytes, Hashes: a.Hashes, Offers: a.Offers, Layers: layers(&layout, a.Rank), Held: a.Held},
 			Addresses: a.Addresses, Tell: tell,
@@ -71,15 +65,15 @@ func (h host) Attach(ctx context.Context, a *socket.Attachment, tell func(decide
 	}
 	go func() {
 		select {
-		case <-e.gone: // by Detach, which has ended the connection, or because its actor failed
-			tell(decide.Broken{Why: "the node has detached the engine: its log says why"})
+		case <-e.gone: // the actor failed, or Detach ran and the connection is already closed
+			tell(decide.Broken{Why: "the node has detached the engine: see the node's log for the reason"})
 		case <-h.n.done:
 		}
 	}()
 	return &attached{e, quiet}, nil
 }
 
-// layers returns the number behind the last layer that a rank has.
+// layers returns the rank's highest layer index plus one.
 func layers(layout *kv.Instance, rank kv.Rank) (n int) {
 	for i := range layout.Engines {
 		for k := range layout.Engines[i].Shards {
@@ -93,28 +87,26 @@ func layers(layout *kv.Instance, rank kv.Rank) (n int) {
 	return n
 }
 
-// outside is what an engine of another process has beyond the others.
-type outside struct {
+// external holds the additional settings of an engine in another process.
+type external struct {
 	own   actors.Own
-	quiet func() // called once, when nothing can touch its memory any more
+	quiet func() // called once, when no transfer can access the engine's memory any more
 }
 
-// attached is an engine of another process.
+// attached implements socket.Engine.
 type attached struct {
 	*engine
-	quiet chan struct{} // closed when nothing can touch its memory any more
+	quiet chan struct{} // closed when no transfer can access the engine's memory any more
 }
 
-// ID is its name on the wire.
-func (a *attached) ID() messages.Engine { return a.id }
-
-// Say hands a call on to the engine's actor.
+// Say forwards a call to the engine's actor.
 func (a *attached) Say(call decide.Call) {
-	a.node.env.System.Root.Send(a.pid, call)
+	a.send(call)
 }
 
-// Detach ends the engine's rooms.
-func (a *attached) Detach(reason string, quiet func()) {
+// Detach stops the engine without blocking. It calls quiet once the engine's memory is safe to
+// unmap.
+func (a *attached) Detach(_ string, quiet func()) {
 	a.node.env.System.Root.Send(a.node.engines, &actors.StopEngine{Engine: a.id, Done: func(int) {}})
 	go func() {
 		<-a.quiet

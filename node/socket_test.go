@@ -25,13 +25,13 @@ import (
 	"kvferry/transport/rdma/tcp"
 )
 
-// words is what an engine was told.
-type words struct{ c chan decide.Word }
+// inbox collects the notifications that a node sends to an engine.
+type inbox struct{ c chan decide.Word }
 
-func (w words) tell(m decide.Word) { w.c <- m }
+func (w inbox) tell(m decide.Word) { w.c <- m }
 
-// next returns the next word about a room of the engine.
-func (w words) next(t *testing.T) decide.Word {
+// next returns the next notification, skipping Pair and Offered.
+func (w inbox) next(t *testing.T) decide.Word {
 	t.Helper()
 	for {
 		select {
@@ -42,13 +42,13 @@ func (w words) next(t *testing.T) decide.Word {
 				return m
 			}
 		case <-time.After(20 * time.Second):
-			t.Fatal("nothing was said for 20 s")
+			t.Fatal("no notification within 20 s")
 		}
 	}
 }
 
-// pair waits for a word on a pair.
-func (w words) pair(t *testing.T) decide.Pair {
+// pair returns the next Pair notification, skipping all others.
+func (w inbox) pair(t *testing.T) decide.Pair {
 	t.Helper()
 	for {
 		select {
@@ -57,13 +57,13 @@ func (w words) pair(t *testing.T) decide.Pair {
 				return p
 			}
 		case <-time.After(20 * time.Second):
-			t.Fatal("nothing was said of a pair for 20 s")
+			t.Fatal("no Pair notification within 20 s")
 		}
 	}
 }
 
-// TestMain runs a node where a test starts this program as one: two nodes of one process share
-// the runtime's remoting, which is made for one.
+// TestMain runs a node instead of the tests if startProcess started this binary. Each node needs its
+// own process, because protoactor's remoting supports only one node per process.
 func TestMain(m *testing.M) {
 	if name := os.Getenv("KVFERRY_TEST_NODE"); name != "" {
 		if err := serveNode(name); err != nil {
@@ -75,7 +75,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// serveNode runs a node until standard input ends. Its first line is its gossip address.
+// serveNode starts a node, prints its gossip address, and runs until standard input is closed.
 func serveNode(name string) error {
 	log, err := zap.NewDevelopment(zap.AddStacktrace(zap.FatalLevel))
 	if err != nil {
@@ -100,7 +100,8 @@ func serveNode(name string) error {
 	return n.Close(ctx)
 }
 
-// startProcess starts a node with an engine socket, and returns its gossip address.
+// startProcess starts a node with an engine socket in a child process, and returns its gossip
+// address.
 func startProcess(t *testing.T, name, path string, join ...string) string {
 	t.Helper()
 	c := exec.Command(os.Args[0], append([]string{path}, join...)...)
@@ -134,11 +135,12 @@ func startProcess(t *testing.T, name, path string, join ...string) string {
 	return strings.TrimSpace(address)
 }
 
-// ownEngine is an engine that names its own pages, at the socket of a node of its own.
+// ownEngine is an engine that allocates its own pages. It attaches to a dedicated node through the
+// engine socket.
 type ownEngine struct {
 	*client.Client
-	words
-	gossip string // address of its node
+	inbox
+	gossip string // the node's gossip address
 	memory *rdma.Memory
 	layout *kv.Instance
 }
@@ -148,7 +150,7 @@ func startOwn(t *testing.T, name string, role messages.Role, d kv.Deployment, jo
 	return startOwnIn(t, func(m *rdma.Memory) *rdma.Memory { return m }, name, role, d, join...)
 }
 
-// startOwnIn starts an engine that hands over what export makes of its memory.
+// startOwnIn starts a node and attaches an engine. export converts the memory before it is attached.
 func startOwnIn(t *testing.T, export func(*rdma.Memory) *rdma.Memory, name string, role messages.Role, d kv.Deployment, join ...string) *ownEngine {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "engines")
@@ -161,7 +163,7 @@ func startOwnIn(t *testing.T, export func(*rdma.Memory) *rdma.Memory, name strin
 	if err != nil {
 		t.Fatal(err)
 	}
-	e := &ownEngine{words: words{make(chan decide.Word, 1024)}, gossip: gossip, memory: memory, layout: layout}
+	e := &ownEngine{inbox: inbox{make(chan decide.Word, 1024)}, gossip: gossip, memory: memory, layout: layout}
 	e.Client, err = client.Dial(t.Context(), path, client.Attach{
 		Attachment: socket.Attachment{
 			Software: "test", Role: role, Instance: name, Layout: layout, Memory: []*rdma.Memory{export(memory)},
@@ -190,7 +192,7 @@ func ownDeployment(layers int) kv.Deployment {
 	}
 }
 
-// fill writes a byte of its own into each row of the pages of an engine, and rows reads them.
+// rows calls visit for every row of every page of the engine.
 func (e *ownEngine) rows(visit func(layer, page, row int, component string, b []byte)) {
 	for i := range e.layout.Engines[0].Shards {
 		s := &e.layout.Engines[0].Shards[i]
@@ -209,8 +211,8 @@ func table(first uint64, pages ...uint32) []kv.PoolTable {
 	return []kv.PoolTable{{PageTable: kv.PageTable{First: first, Pages: pages}}}
 }
 
-// Two engines of other processes hand a request over: into the pages that decode named, from
-// those that prefill named chunk by chunk, with what travels by value.
+// Two external engines transfer a request. Prefill names its source pages chunk by chunk, and the
+// data arrives in the pages that decode named. The inline value arrives too.
 func TestEnginesAtSocketsHandARequestOver(t *testing.T) {
 	p := startOwn(t, "prefill", messages.Role_ROLE_PREFILL, ownDeployment(3))
 	d := startOwn(t, "decode", messages.Role_ROLE_DECODE, ownDeployment(3), p.gossip)
@@ -236,15 +238,15 @@ func handOver(t *testing.T, p, d *ownEngine) {
 	_ = p.Say(decide.Open{Handle: 1, Room: 77, Length: 10, Hash: "same", Limit: limit})
 	_ = d.Say(decide.Receive{Handle: 2, Room: 77, Prefill: decide.Prefill{Address: "prefill:8998", DP: -1}, Length: 10, Pages: table(0, target...), Hash: "same", Limit: limit})
 	if w := p.next(t); w != (decide.Granted{Handle: 1}) {
-		t.Fatalf("prefill was told %#v, want granted", w)
+		t.Fatalf("prefill got %#v, want granted", w)
 	}
 	_ = p.Say(decide.Chunk{Handle: 1, Tokens: 4, Pages: table(0, source[0])})
 	_ = p.Say(decide.Chunk{Handle: 1, Tokens: 10, Pages: table(4, source[1:]...), Last: true, Value: "by value"})
 	if w, ok := d.next(t).(decide.Complete); !ok || w.Handle != 2 || w.Value != "by value" || w.Bytes != 10*2*3*32 {
-		t.Fatalf("decode was told %#v, want complete with the value", w)
+		t.Fatalf("decode got %#v, want complete with the value", w)
 	}
 	if w, ok := p.next(t).(decide.Complete); !ok || w.Handle != 1 {
-		t.Fatalf("prefill was told %#v, want complete", w)
+		t.Fatalf("prefill got %#v, want complete", w)
 	}
 	d.rows(func(layer, page, row int, component string, b []byte) {
 		want := make([]byte, 32)
@@ -257,8 +259,8 @@ func handOver(t *testing.T, p, d *ownEngine) {
 	})
 }
 
-// Routers may ask decode only when prefill has answered. Decode hears of the request before, and may
-// ask for it at once.
+// Some routers contact decode only after prefill has responded. Decode gets an offer earlier, and
+// can request the room immediately.
 func TestDecodeIsOfferedWhatPrefillBegins(t *testing.T) {
 	p := startOwn(t, "prefill", messages.Role_ROLE_PREFILL, ownDeployment(1))
 	d := startOwn(t, "decode", messages.Role_ROLE_DECODE, ownDeployment(1), p.gossip)
@@ -274,15 +276,15 @@ func TestDecodeIsOfferedWhatPrefillBegins(t *testing.T) {
 	case <-time.After(limit):
 	}
 	if o.Room != 9 || o.By.Instance != "prefill" || o.Length != 4 || o.Hash != "h" {
-		t.Fatalf("decode was told %+v, want room 9 of prefill, 4 tokens and the hash", o)
+		t.Fatalf("decode got %+v, want room 9 of prefill, 4 tokens and the hash", o)
 	}
 	_ = d.Say(decide.Receive{Handle: 1, Room: o.Room, Prefill: decide.Prefill{Instance: o.By.Instance, DP: o.By.Rank.DP}, Length: o.Length, Pages: table(0, 1), Hash: o.Hash, Limit: limit})
 	if w, ok := d.next(t).(decide.Complete); !ok || w.Value != "by value" {
-		t.Errorf("decode was told %#v, want complete", w)
+		t.Errorf("decode got %#v, want complete", w)
 	}
 }
 
-// Two prompts that got one room number are never continued with one another's cache.
+// If two different prompts get the same room number, the room fails before any data moves.
 func TestAnotherPromptIsRefusedBeforeAByteMoves(t *testing.T) {
 	p := startOwn(t, "prefill", messages.Role_ROLE_PREFILL, ownDeployment(1))
 	d := startOwn(t, "decode", messages.Role_ROLE_DECODE, ownDeployment(1), p.gossip)
@@ -299,10 +301,10 @@ func TestAnotherPromptIsRefusedBeforeAByteMoves(t *testing.T) {
 		_ = p.Say(decide.Open{Handle: h, Room: room, Length: tc.length, Hash: tc.hash, Limit: limit})
 		for _, e := range []*ownEngine{d, p} {
 			if w, ok := e.next(t).(decide.Failed); !ok || !strings.Contains(w.Cause.GetText(), tc.want) || w.Cause.GetKind() != messages.CauseKind_CAUSE_PROMPT_DIFFERS {
-				t.Errorf("%s was told %#v, want a failure with %q", e.Engine, w, tc.want)
+				t.Errorf("%s got %#v, want a failure with %q", e.Engine, w, tc.want)
 			}
 			if w := e.next(t); w != (decide.Quiet{Handle: h}) {
-				t.Errorf("%s was told %#v, want quiet", e.Engine, w)
+				t.Errorf("%s got %#v, want quiet", e.Engine, w)
 			}
 		}
 	}
@@ -313,14 +315,14 @@ func TestAnotherPromptIsRefusedBeforeAByteMoves(t *testing.T) {
 	})
 }
 
-// Deployments that do not fit are named when they meet, with both values, and each request
-// hears it.
+// Incompatible engines get the reason when they try to pair. Each request fails with the same
+// reason.
 func TestEnginesThatDoNotFitSayWhy(t *testing.T) {
 	p := startOwn(t, "prefill", messages.Role_ROLE_PREFILL, ownDeployment(3))
 	d := startOwn(t, "decode", messages.Role_ROLE_DECODE, ownDeployment(2), p.gossip)
 	for _, e := range []*ownEngine{p, d} {
 		if w := e.pair(t); w.Ready || len(w.Reasons) == 0 || !strings.Contains(w.Reasons[0].GetText(), "layers") {
-			t.Errorf("%s was told %+v, want that the layers differ", e.Engine, w)
+			t.Errorf("%s got %+v, want a layer mismatch", e.Engine, w)
 		}
 	}
 	limit := 60 * time.Second
@@ -328,16 +330,16 @@ func TestEnginesThatDoNotFitSayWhy(t *testing.T) {
 	_ = d.Say(decide.Receive{Handle: 1, Room: 5, Prefill: decide.Prefill{Address: "prefill:8998", DP: -1}, Length: 4, Pages: table(0, 1), Hash: "h", Limit: limit})
 	for _, e := range []*ownEngine{d, p} {
 		if w, ok := e.next(t).(decide.Failed); !ok || !strings.Contains(w.Cause.GetText(), "layers") {
-			t.Errorf("%s was told %#v, want that the layers differ", e.Engine, w)
+			t.Errorf("%s got %#v, want a layer mismatch", e.Engine, w)
 		}
 		if w := e.next(t); w != (decide.Quiet{Handle: 1}) {
-			t.Errorf("%s was told %#v, want quiet", e.Engine, w)
+			t.Errorf("%s got %#v, want quiet", e.Engine, w)
 		}
 	}
 }
 
-// Decode does not wait for a request that prefill's engine was refused, whichever comes first, and
-// whether or not it knows who computes it.
+// If the prefill side of a request is refused, the decode side fails without waiting for its limit.
+// This holds whichever side opens first, and whether or not decode knows the prefill address.
 func TestDecodeHearsWhatPrefillWasRefused(t *testing.T) {
 	p := startOwn(t, "prefill", messages.Role_ROLE_PREFILL, ownDeployment(1))
 	d := startOwn(t, "decode", messages.Role_ROLE_DECODE, ownDeployment(1), p.gossip)
@@ -347,18 +349,18 @@ func TestDecodeHearsWhatPrefillWasRefused(t *testing.T) {
 	for i, tc := range []struct {
 		address string
 		first   *ownEngine
-		limit   time.Duration // of prefill
+		limit   time.Duration // the prefill side's limit
 	}{{"prefill:8998", p, limit}, {"prefill:8998", d, limit}, {"", p, limit}, {"", d, limit}, {"", d, 0}} {
 		h, room := decide.Handle(10+i), uint64(100+i)
 		say := func(e *ownEngine) {
-			if e == p { // without a hash, or without a limit
+			if e == p { // invalid: the hash is missing, and in one case the limit too
 				_ = p.Say(decide.Open{Handle: h, Room: room, Length: 4, Limit: tc.limit})
 				return
 			}
 			_ = d.Say(decide.Receive{Handle: h, Room: room, Prefill: decide.Prefill{Address: tc.address, DP: -1}, Length: 4, Pages: table(0, 1), Hash: "h", Limit: limit})
 		}
 		say(tc.first)
-		time.Sleep(100 * time.Millisecond) // so that it is first
+		time.Sleep(100 * time.Millisecond) // let the first call arrive first
 		say(map[bool]*ownEngine{true: d, false: p}[tc.first == p])
 		want := "hash is missing"
 		if tc.limit == 0 {
@@ -366,17 +368,17 @@ func TestDecodeHearsWhatPrefillWasRefused(t *testing.T) {
 		}
 		for _, e := range []*ownEngine{p, d} {
 			if w, ok := e.next(t).(decide.Failed); !ok || !strings.Contains(w.Cause.GetText(), want) {
-				t.Errorf("%d: %s was told %#v, want a failure with %q", i, e.Engine, w, want)
+				t.Errorf("%d: %s got %#v, want a failure with %q", i, e.Engine, w, want)
 			}
 			if w := e.next(t); w != (decide.Quiet{Handle: h}) {
-				t.Errorf("%d: %s was told %#v, want quiet", i, e.Engine, w)
+				t.Errorf("%d: %s got %#v, want quiet", i, e.Engine, w)
 			}
 		}
 	}
 }
 
-// An engine whose actor has failed hears of it: its connection ends, so it attaches again. Else its
-// rooms would wait for nobody.
+// If an engine's actor fails, the node closes the engine's connection so that the engine can attach
+// again. Otherwise its rooms would hang.
 func TestAnEngineWhoseActorFailsIsDetached(t *testing.T) {
 	n, err := Start(t.Context(), Config{Name: "n", Bind: "127.0.0.1:0", Log: zap.NewNop()})
 	if err != nil {
@@ -389,16 +391,16 @@ func TestAnEngineWhoseActorFailsIsDetached(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	told := words{make(chan decide.Word, 16)}
+	received := inbox{make(chan decide.Word, 16)}
 	e, err := host{n}.Attach(t.Context(), &socket.Attachment{
 		Role: messages.Role_ROLE_DECODE, Instance: "d", Layout: layout, Memory: []*rdma.Memory{memory},
-	}, told.tell)
+	}, received.tell)
 	if err != nil {
 		t.Fatal(err)
 	}
 	n.env.System.Root.Stop(e.(*attached).pid)
-	if w, ok := told.next(t).(decide.Broken); !ok {
-		t.Errorf("the engine was told %#v, want that its connection ends", w)
+	if w, ok := received.next(t).(decide.Broken); !ok {
+		t.Errorf("the engine got %#v, want Broken", w)
 	}
 	quiet := make(chan bool)
 	e.Detach("the test is over", func() { close(quiet) })

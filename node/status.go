@@ -10,16 +10,16 @@ import (
 	"kvferry/pairing"
 )
 
-// statusWait is how long an error waits for its text.
+// statusWait limits how long WaitPaired waits for the status that explains its error.
 const statusWait = time.Second
 
-// Status is what a node knows of engines and pairs.
+// Status lists the instance pairs and engines that a node knows.
 type Status struct {
 	Pairs   []pairing.PairStatus
 	Engines []pairing.EngineStatus
 }
 
-// Status asks the registry.
+// Status returns the node's current view of instance pairs and engines.
 func (n *Node) Status(ctx context.Context) (Status, error) {
 	return ask(ctx, n, n.registry, func(reply func(Status)) any {
 		return &registry.Status{Reply: func(pairs []pairing.PairStatus, engines []pairing.EngineStatus) {
@@ -28,8 +28,8 @@ func (n *Node) Status(ctx context.Context) (Status, error) {
 	})
 }
 
-// WaitPaired waits until two instances, of which one has an engine on this node,
-// work together. An error is the context's, with what is missing until then.
+// WaitPaired waits until the two instances are paired. One of them must have an engine on this node.
+// If ctx ends first, the error wraps the context's error and explains why they are not paired.
 func (n *Node) WaitPaired(ctx context.Context, prefill, decode string) error {
 	_, err := ask(ctx, n, n.registry, func(reply func(struct{})) any {
 		return &registry.AwaitPair{Prefill: prefill, Decode: decode, Ready: func() { reply(struct{}{}) }, Over: func() bool { return ctx.Err() != nil }}
@@ -37,18 +37,18 @@ func (n *Node) WaitPaired(ctx context.Context, prefill, decode string) error {
 	if err == nil || ctx.Err() == nil {
 		return err
 	}
-	// The caller's time is over, and the answer is one message away.
+	// ctx has ended, but the explanation costs only one local message, so allow a little more time.
 	now, cancel := context.WithTimeout(context.WithoutCancel(ctx), statusWait)
 	defer cancel()
 	status, statusErr := n.Status(now)
 	if statusErr != nil {
 		return fmt.Errorf("wait for %s and %s to be paired: %w", prefill, decode, err)
 	}
-	return fmt.Errorf("wait for %s and %s to be paired: %w: %s", prefill, decode, err, missing(status, prefill, decode))
+	return fmt.Errorf("wait for %s and %s to be paired: %w: %s", prefill, decode, err, whyUnpaired(status, prefill, decode))
 }
 
-// missing says why two instances are not paired.
-func missing(s Status, prefill, decode string) string {
+// whyUnpaired explains why two instances are not paired.
+func whyUnpaired(s Status, prefill, decode string) string {
 	for _, p := range s.Pairs {
 		if p.Prefill != prefill || p.Decode != decode {
 			continue

@@ -21,58 +21,60 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// Tree is the actors of one node without its gossip and its remoting, for who has both
-// already: a simulation, above all. None of its methods blocks, so one goroutine can run
-// all of several nodes. What a program says to an engine is in package actors (OpenSend).
+// Tree runs a node's actors without gossip or remoting, for callers that supply their own, such as a
+// simulator. Its methods do not block, so one goroutine can drive several nodes. To use an engine,
+// send its actor messages such as actors.OpenSend.
 type Tree struct{ tree }
 
-// TreeConfig is what the actors of a node are made with.
+// TreeConfig configures the actors of a node.
 type TreeConfig struct {
 	Env     *actors.Env
 	Self    messages.Node
-	Started time.Time // of this process life
+	Started time.Time // when this incarnation started
 	Cluster string
 	Rooms   transfer.Limits
 	Links   pairing.Limits
 
-	// Providers carry the data, the best first. The actors take them over, unless an
-	// error is returned.
+	// Providers lists the data transports in order of preference. The actors close them when they stop.
+	// If NewTree returns an error, the caller must close them.
 	Providers []rdma.Provider
 
-	// PeerDown tells remoting that a node is gone; nil: nobody is told. Doubt has gossip
-	// ask a node; if that does not answer either, Silent follows.
+	// PeerDown, if set, is called with the actor address of a node that is down or unreachable, so that
+	// remoting can close the connection.
 	PeerDown func(address string)
-	Doubt    func(messages.Node)
 
-	// Unreached is told of a node that does not answer at the address of its actors, and with an
-	// endpoint, that this node connects to that in vain. nil: nobody is told.
+	// Doubt, if set, is called when the link to a node becomes suspect. It must not block. It should
+	// start a probe of the node, and call Tree.Silent if the probe fails.
+	Doubt func(messages.Node)
+
+	// Unreached, if set, is called when this node cannot connect to a remote node. endpoint is the data
+	// endpoint that failed, or nil if the remote node's actors do not respond.
 	Unreached func(node messages.Node, endpoint *messages.Endpoint, why string)
 
-	// Nonce draws what names a generation. nil: from the system's source of chance.
+	// Nonce returns the random numbers that identify generations. If it is nil, the system's random
+	// source is used.
 	Nonce func() uint64
 }
 
-// NewTree spawns the actors. started is called once, when they are there or cannot be;
-// failed at most once, after it, when one of those died that a node cannot lose.
+// NewTree spawns the actors. It reports the result of their startup by calling started once. If a
+// top-level actor dies later, the tree calls failed once and stops.
 func NewTree(c TreeConfig, started, failed func(error)) (*Tree, error) {
 	t := &Tree{}
 	return t, t.spawn(c, started, failed)
 }
 
-// Heard takes what gossip tells.
-func (t *Tree) Heard(e cluster.Event) { t.heard(e) }
+// Heard delivers a gossip event to the actors.
+func (t *Tree) Heard(e cluster.Event) { t.onGossip(e) }
 
-// Silent takes that a node which Doubt was asked about did not answer.
-func (t *Tree) Silent(m cluster.Member) { t.silent(m) }
+// Silent reports that a node did not answer the probe that TreeConfig.Doubt requested.
+func (t *Tree) Silent(m cluster.Member) { t.onUnreachable(m) }
 
-// Attach attaches an engine. spawned has its actor; attached tells when it is in its
-// roster, or why it is not; gone, that its actor is gone.
+// Attach starts attaching an engine and reports progress through callbacks. spawned receives the
+// engine's actor, or an error such as a conflict over rank or memory. attached receives nil once the
+// engine is in its instance's roster, or the reason it was refused. gone is called when the actor
+// has stopped.
 func (t *Tree) Attach(id messages.Engine, role messages.Role, c EngineConfig, spawned func(*actor.PID, error), attached func(error), gone func()) error {
-	props := prefill.New
-	if role == messages.Role_ROLE_DECODE {
-		props = decode.New
-	}
-	m, err := t.spawnEngine(id, c, props, nil, attached)
+	m, err := t.spawnMessage(id, c, role, nil, attached)
 	if err != nil {
 		return err
 	}
@@ -81,20 +83,20 @@ func (t *Tree) Attach(id messages.Engine, role messages.Role, c EngineConfig, sp
 	return nil
 }
 
-// Stop stops the actors, which fences all that they had in flight.
+// Stop starts stopping the actors, which fences every transfer in flight.
 func (t *Tree) Stop() { t.env.System.Root.Stop(t.root) }
 
-// tree is the actors of a node, and what is told to them from outside.
+// tree holds a node's actors and forwards events to them. Node and Tree both embed it.
 type tree struct {
 	config    TreeConfig
 	self      messages.Node
 	env       *actors.Env
-	root      *actor.PID // nil: never spawned
+	root      *actor.PID // nil until spawn succeeds
 	engines   *actor.PID
 	registry  *actor.PID
 	peers     *actor.PID
 	transport *actor.PID
-	stopped   chan struct{} // closed when the last actor has stopped, and with it the providers
+	stopped   chan struct{} // closed when all actors and providers have stopped
 }
 
 func (t *tree) spawn(c TreeConfig, started, failed func(error)) error {
@@ -125,14 +127,14 @@ func (t *tree) spawn(c TreeConfig, started, failed func(error)) error {
 		{actors.EnginesName, actors.NewEngines(c.Env, c.Self, t.transport, t.registry, t.peer)},
 	}, started, failed, func() { close(t.stopped) }), names.Root())
 	if err != nil {
-		return fmt.Errorf("spawn %s: %w", names.Root(), err) // root may be another node's
+		return fmt.Errorf("spawn %s: %w", names.Root(), err) // leave t.root nil: the PID may belong to another node
 	}
 	t.root = root
 	return nil
 }
 
-// spawnEngine is the message that spawns an engine's actor, but for who is told.
-func (t *tree) spawnEngine(id messages.Engine, c EngineConfig, props func(actors.EngineConfig) (*actor.Props, error), o *outside, attached func(error)) (*actors.SpawnEngine, error) {
+// spawnMessage builds the message that spawns an engine's actor. The caller sets Reply and Gone.
+func (t *tree) spawnMessage(id messages.Engine, c EngineConfig, role messages.Role, ext *external, attached func(error)) (*actors.SpawnEngine, error) {
 	config := actors.EngineConfig{
 		Env: t.env, Self: id, Node: t.self, Layout: c.Layout, Memory: c.Memory, Limits: c.Limits, Rooms: t.config.Rooms,
 		Registry: t.registry, Transport: t.transport, Peer: t.peer, Attached: attached,
@@ -141,9 +143,13 @@ func (t *tree) spawnEngine(id messages.Engine, c EngineConfig, props func(actors
 	if err != nil {
 		return nil, err
 	}
-	m := &actors.SpawnEngine{Engine: id, Memory: decide.MemoryOf(id, o != nil, c.Layout, regions)}
-	if o != nil {
-		config.Own, m.Quiet = &o.own, o.quiet
+	m := &actors.SpawnEngine{Engine: id, Memory: decide.MemoryOf(id, ext != nil, c.Layout, regions)}
+	if ext != nil {
+		config.Own, m.Quiet = &ext.own, ext.quiet
+	}
+	props := prefill.New
+	if role == messages.Role_ROLE_DECODE {
+		props = decode.New
 	}
 	m.Props, err = props(config)
 	return m, err
@@ -166,8 +172,8 @@ func locate(memory []*rdma.Memory) ([]decide.Region, error) {
 	return regions, nil
 }
 
-// heard passes on what gossip tells. It does not block.
-func (t *tree) heard(e cluster.Event) {
+// onGossip forwards a gossip event to the actors. It does not block.
+func (t *tree) onGossip(e cluster.Event) {
 	switch e := e.(type) {
 	case cluster.Up:
 		t.env.System.Root.Send(t.peers, &actors.NodeUp{Node: nodeOf(e.Member), Address: e.Member.Address})
@@ -175,8 +181,8 @@ func (t *tree) heard(e cluster.Event) {
 		t.env.System.Root.Send(t.registry, &registry.Unreached{Node: nodeOf(e.Member), Instances: e.Instances, Why: e.Why, Over: e.Over})
 	case cluster.Down:
 		node := nodeOf(e.Member)
-		// Remoting itself would take seconds to notice, or for ever. What replaced the
-		// node at its address is not cut off.
+		// Close the connection, because remoting notices a dead node late or never. The exception is a
+		// replaced node: its replacement uses the same address.
 		if t.config.PeerDown != nil && e.Reason != cluster.Replaced {
 			t.config.PeerDown(e.Member.Address)
 		}
@@ -186,14 +192,14 @@ func (t *tree) heard(e cluster.Event) {
 	}
 }
 
-// silent tells that a node answers neither us nor gossip.
-func (t *tree) silent(m cluster.Member) {
-	if t.config.PeerDown != nil { // a connection that hangs would hold up what is said next
+// onUnreachable notifies the peers actor that a node answers neither actor messages nor gossip.
+func (t *tree) onUnreachable(m cluster.Member) {
+	if t.config.PeerDown != nil { // a hung connection would block later messages
 		t.config.PeerDown(m.Address)
 	}
 	node := nodeOf(m)
 	t.env.System.Root.Send(t.peers, &actors.NodeSilent{Node: node, Cause: &messages.Cause{
-		Kind: messages.CauseKind_CAUSE_PEER_LOST, Text: fmt.Sprintf("node %s: silent: neither its actors nor its gossip answer", node), Origin: t.self.String(),
+		Kind: messages.CauseKind_CAUSE_PEER_LOST, Text: fmt.Sprintf("node %s: silent: it answers neither actor messages nor gossip", node), Origin: t.self.String(),
 	}})
 }
 
@@ -201,7 +207,7 @@ func nodeOf(m cluster.Member) messages.Node {
 	return messages.Node{Name: m.Name, Incarnation: m.Incarnation}
 }
 
-// peer is the actor that talks to a node.
+// peer returns the PID of the local actor that manages the link to a node.
 func (t *tree) peer(node messages.Node) *actor.PID {
 	return actors.PID(t.env.System.Address(), t.env.Names.Peer(peers.Name(node)))
 }

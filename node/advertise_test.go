@@ -9,7 +9,7 @@ import (
 	"kvferry/transport/rdma/verbs/control"
 )
 
-// An endpoint that is not reached is named with the setting that has its address.
+// A failed connection to an endpoint is attributed to the flag that sets the endpoint's address.
 func TestAnEndpointHasASetting(t *testing.T) {
 	channel, err := proto.Marshal(&control.Endpoint{Address: "h:3"})
 	if err != nil {
@@ -18,10 +18,10 @@ func TestAnEndpointHasASetting(t *testing.T) {
 	for _, c := range []struct{ provider, endpoint, why, setting, address string }{
 		{"tcp", "h:2", "session did not connect in time", "--advertise-data", "h:2"},
 		{"verbs", string(channel), "session lost: verbs: connect to h:3: refused", "--advertise-verbs", "h:3"},
-		{"verbs", string(channel), "session lost: verbs: no queue pair connects", "", ""}, // the devices
+		{"verbs", string(channel), "session lost: verbs: no queue pair connects", "", ""}, // the devices are at fault, not the address
 		{"shm", "socket", "another network namespace", "", ""},
 	} {
-		setting, address := outerSetting(&messages.Endpoint{Provider: c.provider, Endpoint: []byte(c.endpoint)}, c.why)
+		setting, address := advertiseFlag(&messages.Endpoint{Provider: c.provider, Endpoint: []byte(c.endpoint)}, c.why)
 		if setting != c.setting || address != c.address {
 			t.Errorf("%s, %s: got %q of %q, want %q of %q", c.provider, c.why, setting, address, c.setting, c.address)
 		}
