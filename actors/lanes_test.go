@@ -159,7 +159,7 @@ func TestLanesUnderLoadDoNotGrow(t *testing.T) {
 	}
 	all.Wait()
 	runtime.ReadMemStats(&after)
-	if got := after.TotalAlloc - before.TotalAlloc; got > 4<<20 { // the watchdog timers allocate a little
+	if got := after.TotalAlloc - before.TotalAlloc; got > 4<<20 { // the guard timers allocate a little
 		t.Errorf("%d runs of %d mailboxes allocated %d bytes", chains*each, chains, got)
 	}
 }
