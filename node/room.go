@@ -17,17 +17,18 @@ type room struct {
 	handle actors.Handle
 	opened *actors.Opened
 	since  time.Time
-	ended  chan *actors.Ended // receives at most one value
+	ended  chan struct{} // closed once end is set
+	end    *actors.Ended
 
-	mu     sync.Mutex // Wait may be called by several goroutines
-	result *Result
+	once   sync.Once // Wait may be called by several goroutines
+	result Result
 }
 
 // room returns an unopened room with a new handle.
 func (e *engine) room(id uint64, attempt uint32) room {
 	return room{
 		engine: e, id: messages.RoomID{Room: id, Attempt: attempt},
-		handle: actors.Handle(e.node.env.NextID()), ended: make(chan *actors.Ended, 1),
+		handle: actors.Handle(e.node.env.NextID()), ended: make(chan struct{}),
 	}
 }
 
@@ -57,38 +58,37 @@ func (r *room) Free() {
 // Wait waits for the room to end and returns the result. Later calls return the same result. A
 // failed room is reported in the Result; Wait returns an error only if ctx ends or the node stops.
 func (r *room) Wait(ctx context.Context) (Result, error) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.result != nil {
-		return *r.result, nil
-	}
+	var err error
 	select {
-	case e := <-r.ended:
-		return r.end(e), nil
-	case <-ctx.Done():
-		return Result{}, context.Cause(ctx)
-	case <-r.engine.node.done:
-		return Result{}, r.engine.node.Err()
+	case <-r.ended:
 	case <-r.engine.gone:
+	case <-ctx.Done():
+		err = context.Cause(ctx)
+	case <-r.engine.node.done:
+		err = r.engine.node.Err()
 	}
-	select { // the room may have ended before the engine stopped
-	case e := <-r.ended:
-		return r.end(e), nil
+	select { // a result takes precedence over an error
+	case <-r.ended:
+		return r.resultOf(r.end), nil
 	default:
-		return r.end(&actors.Ended{Outcome: &messages.Outcome{Cause: &messages.Cause{
-			Kind: messages.CauseKind_CAUSE_DETACHED, Text: "the engine's actor has stopped", Origin: r.engine.id.String(),
-		}}}), nil
 	}
+	if err != nil {
+		return Result{}, err
+	}
+	cause := messages.NewCause(messages.CauseKind_CAUSE_DETACHED, "the engine's actor has stopped", r.engine.id.String())
+	return r.resultOf(&actors.Ended{Outcome: &messages.Outcome{Cause: cause}}), nil
 }
 
-// end stores and returns the room's result. The caller must hold r.mu.
-func (r *room) end(e *actors.Ended) Result {
-	cause := e.Outcome.GetCause()
-	r.result = &Result{
-		Complete: e.Outcome.GetComplete(), Excused: e.Excused, Kind: cause.GetKind(), Cause: causeText(cause),
-		Bytes: e.Bytes, Copies: e.Copies, Took: r.engine.node.env.Clock.Now().Sub(r.since),
-	}
-	return *r.result
+// resultOf returns the room's result, which the first call sets.
+func (r *room) resultOf(e *actors.Ended) Result {
+	r.once.Do(func() {
+		cause := e.Outcome.GetCause()
+		r.result = Result{
+			Complete: e.Outcome.GetComplete(), Excused: e.Excused, Kind: cause.GetKind(), Cause: causeText(cause),
+			Bytes: e.Bytes, Copies: e.Copies, Took: r.engine.node.env.Clock.Now().Sub(r.since),
+		}
+	})
+	return r.result
 }
 
 // causeText formats a cause as "text (origin)".
@@ -149,7 +149,7 @@ func (r *room) open(ctx context.Context, message func(opened func(*actors.Opened
 	a, err := askEngine(ctx, r.engine, func(reply func(answer)) any {
 		return message(
 			func(o *actors.Opened, err error) { reply(answer{o, err}) },
-			func(e *actors.Ended) { r.ended <- e },
+			func(e *actors.Ended) { r.end = e; close(r.ended) },
 		)
 	})
 	if err != nil {

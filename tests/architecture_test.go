@@ -24,7 +24,7 @@ import (
 // one says here where it stands.
 var mayImport = map[string]string{
 	"kv":                      "",
-	"transport/rdma":          "internal/hostmem",
+	"transport/rdma":          "internal/hostmem transport/rdma/internal/memfd",
 	"cluster":                 "gossip",
 	"messages":                "kv transport/rdma",
 	"pairing":                 "kv transport/rdma messages",
@@ -36,7 +36,8 @@ var mayImport = map[string]string{
 	"transport/rdma/verbs":    "transport/rdma internal/provider transport/rdma/verbs/control",
 	"transport/rdma/rdmatest": "transport/rdma",
 
-	"transport/rdma/verbs/control": "",
+	"transport/rdma/verbs/control":  "",
+	"transport/rdma/internal/memfd": "internal/hostmem",
 
 	"sim":                    "kv transport/rdma messages pairing transfer internal/engine cluster gossip",
 	"actors":                 "kv transport/rdma messages pairing transfer internal/engine framework",

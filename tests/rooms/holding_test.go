@@ -288,3 +288,23 @@ func TestRanksThatDisagreeOnTheLengthFail(t *testing.T) {
 		o.AtRest()
 	})
 }
+
+func TestEachWaitEndsWithItsOwnContext(t *testing.T) {
+	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+		s := harness.NewOne(w).Open(1, 64)
+		first := make(chan node.Result)
+		go func() {
+			got, _ := s.Wait(w.Ctx(time.Minute))
+			first <- got
+		}()
+		time.Sleep(time.Millisecond)
+		short := w.Ctx(time.Second)
+		if got, err := s.Wait(short); err == nil {
+			t.Errorf("a second Wait outlasted its context, and returned %+v", got)
+		}
+		want := <-first
+		if got, err := s.Wait(short); err != nil || got != want {
+			t.Errorf("after the end: got %+v and %v, want %+v", got, err, want)
+		}
+	})
+}
