@@ -24,6 +24,8 @@ const (
 	coverReattached
 	coverOffered
 	coverRoomCrash
+	coverScenario
+	coverShed
 	things
 )
 
@@ -31,7 +33,7 @@ func (t counter) String() string {
 	return [...]string{
 		"messages that a cut lost", "messages lost", "messages twice", "messages again, seconds later", "sessions broken", "writes lost", "writes landed and not answered",
 		"writes landed late", "arrivals told late", "arrivals lost by a fence", "writes unknown in a session that goes on", "mistakes of callers", "slow fences", "grants left open", "pages quarantined", "receivers checked byte by byte",
-		"room numbers used twice", "servers attached again", "requests taken as offered", "room actors crashed",
+		"room numbers used twice", "servers attached again", "requests taken as offered", "room actors crashed", "scenarios", "requests shed in a crossed burst",
 	}[t]
 }
 

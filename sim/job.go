@@ -18,6 +18,7 @@ type job struct {
 	request *request
 	host    *host
 	from    engine.Prefill
+	delay   time.Duration // before it opens the room
 	handle  engine.Handle
 	engine  *attachment // nil until the router calls the job
 	at      kv.Placement
@@ -33,6 +34,7 @@ type job struct {
 	namesAnothersPages bool
 }
 
+func (j *job) hasEnded() bool { return j.ended }
 func (j *job) failed() bool   { return j.ended && !j.complete }
 func (j *job) hasPages() bool { return j.placed && j.called }
 
@@ -63,7 +65,7 @@ func (j *job) arrive() {
 	if j.sim.strikes(lateCallers, 4) {
 		delay = j.sim.between(0, 3*time.Second)
 	}
-	j.sim.later(delay, j.open)
+	j.sim.later(j.delay+delay, j.open)
 }
 
 func (j *job) open() {

@@ -25,6 +25,12 @@ func filter[T any](all []T, match func(T) bool) (out []T) {
 	return out
 }
 
+func each[T any](all []T, do func(T)) {
+	for _, x := range all {
+		do(x)
+	}
+}
+
 func every[T any](all []T, match func(T) bool) bool {
 	return !slices.ContainsFunc(all, func(x T) bool { return !match(x) })
 }

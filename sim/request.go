@@ -43,6 +43,8 @@ type request struct {
 	prefill, decode side
 	lastChunkDelay  time.Duration
 	mustComplete    bool
+	mayBeShed       bool // prefill may fail it with "no capacity" to break a deadlock
+	eager           bool // a naming prefill engine computes without waiting for grants
 	connected       bool // no fault separates its nodes, so each side must learn the other's outcome
 	retried, over   bool
 }
@@ -140,13 +142,11 @@ func (r *request) start(s *side) {
 	s.started = true
 	r.sim.later(s.delay, func() {
 		jobs := filter(s.jobs, (*job).connect)
-		if r.sim.plan.naming && (s == &r.decode || r.order == prefillFirst) {
+		if r.sim.plan.naming && (s == &r.decode || r.order == prefillFirst || r.eager) {
 			r.schedule(s)
 			return
 		}
-		for _, j := range jobs {
-			j.arrive()
-		}
+		each(jobs, (*job).arrive)
 	})
 }
 
@@ -179,21 +179,21 @@ func (r *request) advance() {
 	case decodeFirst:
 		r.follow(&r.decode, &r.prefill, (*job).hasPages)
 	}
-	if r.over || !r.prefill.ended() || !r.decode.ended() {
+	if r.over || !every(r.prefill.jobs, (*job).hasEnded) || !every(r.decode.jobs, (*job).hasEnded) {
 		return
 	}
 	r.over = true
 	switch failed := find(r.jobs(), (*job).failed); {
 	case failed == nil:
 		r.sim.result.Complete++
+	case r.mayBeShed && failed.cause.GetKind() == messages.CauseKind_CAUSE_NO_CAPACITY:
+		r.sim.covered.add(coverShed)
 	case r.mustComplete:
 		r.sim.fail("not-complete", "room %s failed at %s although no fault was injected: %s", r.room, failed.place, failed.cause.GetText())
 	case !r.sim.healed:
 		r.sim.later(r.sim.between(10*time.Millisecond, 400*time.Millisecond), r.retry)
 	}
 }
-
-func (s *side) ended() bool { return every(s.jobs, func(j *job) bool { return j.ended }) }
 
 // follow calls the second side when the first is ready. If the first has failed, it never does.
 func (r *request) follow(first, second *side, ready func(*job) bool) {

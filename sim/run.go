@@ -45,6 +45,7 @@ type simulation struct {
 	loss         int   // messages lost per 1000
 	slowReceiver *host // the host that the slowHost fault affects
 
+	scenario string // the one that runs, or ""
 	requests []*request
 	numbers  uint64    // request numbers used so far
 	batches  []*[]*job // see schedule

@@ -10,6 +10,15 @@ import (
 func (sim *simulation) finish() {
 	sim.settle("after the faults")
 	sim.loss = pick(sim.rng, 0, 0, 0, 50)
+	if sim.chance(3) == 0 {
+		s := sim.drawScenario()
+		sim.scenario = s.name
+		sim.covered.add(coverScenario)
+		sim.trace("", "", "", "scenario: %s", s.name)
+		s.run(sim)
+		sim.settle("after the scenario")
+		sim.scenario = ""
+	}
 	sim.newRequest().begin()
 	sim.settle("after the last request")
 }

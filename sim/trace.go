@@ -41,6 +41,9 @@ func (sim *simulation) fail(rule, format string, args ...any) {
 	if sim.failed != nil {
 		return
 	}
+	if sim.scenario != "" {
+		format = sim.scenario + ": " + format
+	}
 	sim.failed = &Violation{Rule: rule, Text: fmt.Sprintf(format, args...), At: sim.now}
 	sim.trace("", "", "", "VIOLATION %s: %s", rule, sim.failed.Text)
 }

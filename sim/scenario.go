@@ -1,0 +1,164 @@
+package sim
+
+import (
+	"slices"
+	"time"
+)
+
+// scenario is a scripted workload. It runs on the healed cluster, where no fault can explain a
+// failure or a delay, so its rules are stricter than those for random requests.
+type scenario struct {
+	name string
+	run  func(*simulation)
+}
+
+// promptly is how long a scenario waits for something that needs no time limit to expire. It allows
+// for gossip's delay and for lost messages, and is well below longLimit.
+const promptly = 15 * time.Second
+
+// drawScenario draws a scenario that fits the deployment. Rare deployments prefer the scenarios that need them.
+func (sim *simulation) drawScenario() scenario {
+	switch {
+	case slices.Contains(sim.plan.decodes, unfitName):
+		return scenario{"incompatible instances", incompatible}
+	case len(sim.plan.replicas) > 1 && sim.chance(3) > 0:
+		return scenario{"one replica stalls", stalledReplica}
+	}
+	all := []scenario{
+		{"a queued request ends", endWhileQueued},
+		{"an open room ends", endWhileOpen},
+		{"decode refuses", refusal},
+		{"ranks disagree", disagreement},
+		{"the limit expires", expiry},
+		{"burst", burst},
+		{"decode first", decodeBatch},
+	}
+	if sim.plan.naming {
+		all[len(all)-1] = scenario{"slow callers", slowCallers}
+	}
+	return pick(sim.rng, all...)
+}
+
+// script begins a request between the first replicas, and leaves it to the scenario to call its sides.
+func (sim *simulation) script(length uint64, mustComplete bool) *request {
+	r := sim.newRequest()
+	r.order, r.length, r.prefix, r.mustComplete = scripted, length, 0, mustComplete
+	r.prefill.dp, r.decode.replica = 0, sim.plan.replicas[0]
+	r.begin()
+	return r
+}
+
+// call starts one side of a request. It waits until all ranks have it, so that they see requests in the same order.
+func (r *request) call(s *side) {
+	r.start(s)
+	r.sim.runFor(jitterMost + 2*lagMost)
+}
+
+// expect checks that all jobs reach a state within a time.
+func (sim *simulation) expect(rule string, within time.Duration, jobs []*job, state string, reached func(*job) bool) {
+	if !sim.await(within, func() bool { return every(jobs, reached) }) {
+		j := find(jobs, func(j *job) bool { return !reached(j) })
+		sim.fail(rule, "room %s at %s has no %s after %v", j.request.room, j.place, state, within)
+	}
+}
+
+// expectEnd checks that all jobs end promptly.
+func (sim *simulation) expectEnd(rule string, jobs []*job) {
+	sim.expect(rule, promptly, jobs, "result", (*job).hasEnded)
+}
+
+// fillPool completes requests whose callers keep their pages on one side, until a request of
+// tokensMost no longer fits there. It returns a function that frees the pages.
+func (sim *simulation) fillPool(prefill bool) (free func()) {
+	tokens := sim.plan.decode.pages * decodePageTokens
+	if prefill {
+		tokens = sim.plan.prefill.pages * prefillPageTokens
+	}
+	var holders []*job
+	for range tokens / tokensMost {
+		r := sim.script(tokensMost, true)
+		r.prefill.keep, r.decode.keep = prefill, !prefill
+		r.call(&r.prefill)
+		r.call(&r.decode)
+		sim.expectEnd("dead-end", r.jobs())
+		holders = append(holders, r.jobs()...)
+	}
+	return func() { each(holders, (*job).release) }
+}
+
+// stalledReplica fills prefill with requests for a decode replica that takes none. A request for
+// the other replica must still complete.
+func stalledReplica(sim *simulation) {
+	length, asks := uint64(prefillPageTokens), !sim.plan.naming && sim.chance(3) > 0
+	if asks { // the requests wait in decode's queue; otherwise decode never gets them
+		length = tokensMost
+		defer sim.fillPool(false)()
+	}
+	for range sim.plan.prefill.pages*prefillPageTokens/int(length) + sim.chance(3) {
+		r := sim.script(length, false)
+		r.eager = true
+		if r.call(&r.prefill); asks {
+			r.call(&r.decode)
+		}
+		defer each(r.jobs(), (*job).abort)
+	}
+	sim.runFor(sim.between(0, 2*time.Second))
+	r := sim.newRequest()
+	r.length, r.prefix, r.prefill.dp, r.decode.replica = length, 0, 0, sim.plan.replicas[1]
+	r.begin()
+	sim.expectEnd("starved", r.jobs())
+}
+
+// burst sends more requests than the pools hold. The two sides get them in the same or in opposite order.
+func burst(sim *simulation) {
+	var all []*request
+	for range 3 + sim.chance(3) {
+		all = append(all, sim.script(uint64(tokensMost-sim.chance(8)), true))
+	}
+	atDecode := slices.Clone(all)
+	if sim.chance(3) > 0 {
+		slices.Reverse(atDecode)
+		for _, r := range all {
+			r.mayBeShed = true
+		}
+	}
+	for i, r := range all {
+		r.start(&r.prefill)
+		atDecode[i].call(&atDecode[i].decode)
+	}
+	for _, r := range all {
+		sim.expectEnd("dead-end", r.jobs())
+	}
+}
+
+// decodeBatch takes the whole decode pool, which is more than the share for unannounced rooms. It
+// calls prefill only when all requests have pages.
+func decodeBatch(sim *simulation) {
+	var all []*request
+	for left := sim.plan.decode.pages * decodePageTokens; left > 0; left -= tokensMost {
+		r := sim.script(uint64(min(left, tokensMost)), true)
+		r.call(&r.decode)
+		all = append(all, r)
+	}
+	for _, r := range all {
+		sim.expect("dead-end", promptly, r.decode.jobs, "pages", (*job).hasPages)
+	}
+	for _, r := range all {
+		r.call(&r.prefill)
+	}
+}
+
+// slowCallers makes the callers of naming engines use most of their limit. The request must complete.
+func slowCallers(sim *simulation) {
+	r, long := sim.newRequest(), longLimit*6/10
+	r.prefix = pick(sim.rng, r.prefix, r.length) // with everything cached, some ranks have nothing to send
+	switch {
+	case r.order == prefillFirst:
+		r.lastChunkDelay, r.decode.delay = long, long // the limit restarts in between
+	case sim.chance(3) == 0:
+		r.lastChunkDelay = long
+	default:
+		r.prefill.delay = long
+	}
+	r.begin()
+}

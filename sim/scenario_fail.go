@@ -1,0 +1,148 @@
+package sim
+
+import (
+	"time"
+
+	"kvferry/internal/engine"
+	"kvferry/kv"
+)
+
+// In the scenarios of this file a request must fail, and all its callers must learn that in time.
+
+// incompatible sends a request to a decode instance that is never paired with prefill.
+func incompatible(sim *simulation) {
+	r := sim.newRequest()
+	r.order, r.decode.replica, r.mustComplete = together, replica{unfitName, 0}, false
+	r.begin()
+	sim.expectEnd("waited-out", r.jobs())
+}
+
+// refusal makes one decode rank end a request without opening a room. Prefill may be replaced
+// before it gets the request.
+func refusal(sim *simulation) {
+	r := sim.script(tokensMost, false)
+	j := pick(sim.rng, r.decode.jobs...)
+	if sim.chance(2) == 0 {
+		r.eager = true
+		r.call(&r.prefill)
+	}
+	if sim.plan.naming && sim.chance(2) == 0 {
+		j.delay = time.Second // the other ranks go ahead
+		sim.after(pick(sim.rng, 0, j.delay), j.abort)
+	} else {
+		j.from = engine.Prefill{Instance: prefillName, DP: sim.plan.prefill.dp}
+	}
+	r.call(&r.decode)
+	if !r.prefill.started && sim.chance(2) == 0 {
+		sim.runFor(200 * time.Millisecond)
+		r.connected = false
+		pick(sim.rng, r.prefill.jobs...).host.process.restart()
+		sim.runFor(200 * time.Millisecond)
+	}
+	r.call(&r.prefill)
+	sim.expectEnd("waited-out", r.jobs())
+}
+
+// endWhileQueued ends a request at one rank before the two sides have met. A pooled decode engine
+// has it in its queue then, and a naming one still looks for its prefill.
+func endWhileQueued(sim *simulation) {
+	if !sim.plan.naming {
+		defer sim.fillPool(false)()
+	}
+	r := sim.script(tokensMost, false)
+	r.lastChunkDelay = longLimit
+	r.call(&r.decode)
+	if sim.plan.naming || sim.chance(4) == 0 {
+		sim.endAt(pick(sim.rng, r.decode.jobs...))
+		r.call(&r.prefill)
+	} else {
+		r.call(&r.prefill)
+		sim.endAt(pick(sim.rng, r.jobs()...))
+	}
+	sim.expectEnd("waited-out", r.jobs())
+}
+
+// endWhileOpen ends a request at one rank after decode has granted it. Prefill computes or waits for pages.
+func endWhileOpen(sim *simulation) {
+	if !sim.plan.naming && sim.chance(2) == 0 {
+		defer sim.fillPool(true)()
+	}
+	r := sim.script(tokensMost, false)
+	r.lastChunkDelay = longLimit
+	r.call(&r.prefill)
+	r.call(&r.decode)
+	sim.endAt(pick(sim.rng, r.jobs()...))
+	sim.expectEnd("waited-out", r.jobs())
+}
+
+// endAt ends a job in one of four ways: its caller gives up, its engine is detached, its node is
+// killed, or the actor of its room crashes.
+func (sim *simulation) endAt(j *job) {
+	loss := sim.loss
+	sim.loss = 0 // a killed node cannot repeat a message, so the peers must know of the request by then
+	sim.runFor(500 * time.Millisecond)
+	sim.loss, j.request.connected = loss, false
+	switch p, room, way := j.host.process, j.engine.rooms[j.request.room], sim.chance(4); {
+	case way == 0:
+		sim.scenario += ", detach"
+		p.detach(j.engine.server, 0)
+	case way == 1:
+		sim.scenario += ", kill"
+		p.restart()
+	case way == 2 && room != nil:
+		sim.scenario += ", crash"
+		room.crash()
+	default:
+		sim.scenario += ", abort"
+		j.abort()
+	}
+}
+
+// disagreement gives some ranks another length, hash or prefill. No decode rank may complete.
+// Writers agree with their own receivers where the shapes allow it, so only the decider can notice.
+func disagreement(sim *simulation) {
+	r := sim.script(tokensMost, false)
+	odd := filter(r.jobs(), func(j *job) bool { return j.rank != kv.Rank{} })
+	if len(r.decode.jobs) == 1 {
+		odd = r.decode.jobs
+	}
+	switch {
+	case len(r.decode.jobs) > 1 && sim.plan.prefill.dp > 1:
+		each(r.decode.jobs, func(j *job) { j.from.DP = 0 })
+		each(odd, func(j *job) { j.from.DP = 1 })
+		r.prefill.jobs, r.eager = append(r.prefill.jobs, r.newJobs(replica{prefillName, 1}, engine.Prefill{})...), true
+	case sim.plan.hashes && sim.chance(3) > 0:
+		each(odd, func(j *job) { j.hash += "!" })
+	default:
+		each(odd, func(j *job) { j.length -= 2 })
+	}
+	each(r.decode.jobs, func(j *job) { j.mustFail = true })
+	r.limit, r.connected = 3*time.Second, false
+	r.call(pick(sim.rng, &r.prefill, &r.decode))
+	r.start(&r.prefill)
+	r.start(&r.decode)
+}
+
+// expiry makes one side wait twice: first in its queue, then for the other side. Both waits count towards one limit.
+func expiry(sim *simulation) {
+	const limit, slack = 4 * time.Second, 500 * time.Millisecond
+	sim.loss = 0
+	prefill, endFirstWait := !sim.plan.naming && sim.chance(2) == 0, func() {}
+	if !sim.plan.naming {
+		endFirstWait = sim.fillPool(prefill)
+	}
+	r := sim.script(tokensMost, false)
+	waiter, other := &r.decode, &r.prefill
+	if prefill {
+		waiter, other = other, waiter
+	}
+	if sim.plan.naming && sim.chance(2) == 0 { // decode finds its prefill, which never computes
+		r.prefill.scheduled, endFirstWait = true, func() { r.start(other) }
+	} else {
+		other.skip()
+	}
+	r.limit = limit
+	r.start(waiter)
+	sim.later(pick(sim.rng, limit/2, limit/2, limit+2*slack), endFirstWait)
+	sim.expect("over-limit", limit+slack, waiter.jobs, "result", (*job).hasEnded)
+}
