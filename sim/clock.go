@@ -2,25 +2,24 @@ package sim
 
 import "time"
 
-// epoch is where every clock begins.
+// epoch is the reading of all clocks when a run begins.
 var epoch = time.Unix(1_000_000, 0)
 
-// clock is that of a host, which only goes forward, as a monotonic one does: at a rate of
-// its own, and with jumps when the host was suspended.
+// clock is the monotonic clock of a host. It drifts, and it jumps ahead as after a suspend.
 type clock struct {
-	ppm  int64         // faster than the simulation, in millionths
-	skip time.Duration // jumps so far
+	ppm  int64         // drift in parts per million
+	skip time.Duration // sum of its jumps
 }
 
-// read is what it shows at a time of the simulation.
+// read returns the clock's reading at a simulated time.
 func (c *clock) read(now time.Duration) time.Time { return epoch.Add(c.since(now)) }
 
-// since is how long it has gone from the epoch on, by itself.
+// since returns the reading as a duration since the epoch.
 func (c *clock) since(now time.Duration) time.Duration {
 	return now + time.Duration(int64(now)*c.ppm/1_000_000) + c.skip
 }
 
-// when is the first time of the simulation, not before now, at which it shows t.
+// when returns the simulated time at which the clock reaches t, or now if it already has.
 func (c *clock) when(now time.Duration, t time.Time) time.Duration {
 	want := t.Sub(epoch)
 	if c.since(now) >= want {

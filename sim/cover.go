@@ -1,6 +1,6 @@
 package sim
 
-// counter is something that happens on a bad day, and is counted.
+// counter identifies a kind of event that Coverage counts.
 type counter uint8
 
 const (
@@ -26,7 +26,7 @@ const (
 	coverRoomCrash
 	coverScenario
 	coverShed
-	things
+	counters
 )
 
 func (t counter) String() string {
@@ -37,25 +37,25 @@ func (t counter) String() string {
 	}[t]
 }
 
-// Coverage counts the days with each kind of fault, and how often things happened.
+// Coverage counts the runs with each kind of fault, and the rare events that they reached.
 type Coverage struct {
-	faults [faultKinds]uint64
-	things [things]uint64
+	faults   [faultKinds]uint64
+	counters [counters]uint64
 }
 
-func (c *Coverage) add(t counter) { c.things[t]++ }
+func (c *Coverage) add(t counter) { c.counters[t]++ }
 
-// Add adds what another day covered.
+// Add adds the counts of o.
 func (c *Coverage) Add(o *Coverage) {
 	for i, n := range o.faults {
 		c.faults[i] += n
 	}
-	for i, n := range o.things {
-		c.things[i] += n
+	for i, n := range o.counters {
+		c.counters[i] += n
 	}
 }
 
-// Faults is the days with each kind of fault, by name; Things is the counts.
+// Faults returns the number of runs with each kind of fault, by name.
 func (c *Coverage) Faults() map[string]uint64 {
 	m := map[string]uint64{}
 	for i, n := range c.faults {
@@ -64,10 +64,10 @@ func (c *Coverage) Faults() map[string]uint64 {
 	return m
 }
 
-// Things is how often things happened, by name.
+// Things returns the number of events of each kind, by name.
 func (c *Coverage) Things() map[string]uint64 {
 	m := map[string]uint64{}
-	for i, n := range c.things {
+	for i, n := range c.counters {
 		m[counter(i).String()] = n
 	}
 	return m

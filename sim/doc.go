@@ -1,10 +1,12 @@
-// Package sim plays a bad day from one seed: nodes with the real machines of
-// transfer, pairing and cluster, real bytes in small pools, and around them a simulated
-// network, gossip, network nic and clocks. The seed draws the deployment, the workload
-// and the faults; the same seed plays the same day on every machine. What must hold is
-// checked as it goes, by the invariants of docs/protocol.md. After the faults everything
-// has to end, and every count to be back.
+// Package sim runs randomized fault-injection simulations of a small cluster.
 //
-// Nothing here waits: time is a number, and everything that happens is an entry of one
-// queue.
+// A run steps the real state machines of packages engine, transfer, pairing and cluster, and moves
+// real bytes. Actors, callers, networks, NICs, gossip and clocks are simulated. A seed determines
+// the deployment, the requests and the faults, so a run repeats exactly on every machine.
+//
+// A run has two phases. In the first, random requests meet injected faults. In the heal phase
+// everything must end, all resources must be free again, and new requests must complete. An oracle
+// checks the rules of docs/sim.md throughout.
+//
+// Time is virtual: all events of a run are entries of one queue, on one goroutine.
 package sim

@@ -9,17 +9,16 @@ import (
 	"kvferry/pairing"
 )
 
-// Gossip says who is there, late and now and then wrongly: a node that answers nobody for
-// a while is dead to the others, whatever it does. It is reached directly or through
-// anybody else.
+// Simulated gossip reports membership late, and declares a node dead that is merely unreachable.
 
-// deadAfter and aliveAfter bound how long gossip takes to notice.
+// How long gossip takes to notice a change.
 const (
 	deadAfterLow, deadAfterHigh   = 900 * time.Millisecond, 2800 * time.Millisecond
 	aliveAfterLow, aliveAfterHigh = 20 * time.Millisecond, 400 * time.Millisecond
 )
 
-// updateGossip has gossip look again, everywhere: something has changed.
+// updateGossip schedules the membership changes that follow from a change of the network or of a
+// process.
 func (sim *simulation) updateGossip() {
 	for _, a := range sim.processes {
 		if a.dead {
@@ -38,7 +37,7 @@ func (sim *simulation) updateGossip() {
 	}
 }
 
-// reaches says whether gossip of a hears of b.
+// reaches reports whether a's gossip can reach b, directly or through one other node.
 func (sim *simulation) reaches(a, b *process) bool {
 	if b.dead || b.stopped {
 		return false
@@ -48,7 +47,7 @@ func (sim *simulation) reaches(a, b *process) bool {
 	})
 }
 
-// consider takes in what gossip has found about a processOf of another.
+// consider declares b alive or dead, if its reachability still differs from what p knows.
 func (p *process) consider(b *process) {
 	known, now := slices.Contains(p.known, b), p.sim.reaches(p, b)
 	if known == now {
@@ -60,16 +59,16 @@ func (p *process) consider(b *process) {
 		return
 	}
 	p.known = append(p.known, b)
-	if m := b.member; m.Speaks(p.member) { // others are not admitted
+	if m := b.member; m.Speaks(p.member) { // gossip rejects incompatible protocol versions
 		p.gossiped(cluster.Alive{Member: m})
 	}
 }
 
-// askTakes is how long a node takes to answer that it is where it claims to be.
+// askTakes is the round trip of a direct probe.
 const askTakes = time.Millisecond
 
-// askClaimants asks those that claim the address of another one whether they are there. One
-// that does not answer waits for the death of the other.
+// askClaimants probes the nodes that claim another node's address. A claimant that does not answer has
+// to wait until the other node is declared dead.
 func (p *process) askClaimants() {
 	for _, m := range p.view.Claimants() {
 		p.after(askTakes, func() {
@@ -80,7 +79,7 @@ func (p *process) askClaimants() {
 	}
 }
 
-// gossiped takes one change into the view, and tells the peers' actors.
+// gossiped applies a change to the view and notifies the actors of the affected peers.
 func (p *process) gossiped(c cluster.Change) {
 	next, events := p.view.Step(c)
 	p.view = next

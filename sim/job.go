@@ -24,7 +24,8 @@ type job struct {
 	at      kv.Placement
 	cause   *messages.Cause // why the engine failed the job
 
-	placed, freed      bool // at was allocated; at was given back
+	placed             bool // it has got its pages
+	freed              bool // it has given them back
 	called, aborted    bool
 	granted, computed  bool // prefill only
 	answered           bool // the engine has reported the result

@@ -11,7 +11,7 @@ type mailbox struct {
 	until time.Duration // when the last message is delivered
 }
 
-// put queues a message, which handle stands for.
+// put queues the handler of a message.
 func (m *mailbox) put(handle func()) {
 	sim := m.p.sim
 	if sim.plan.lags && sim.chance(3) == 0 {

@@ -7,22 +7,22 @@ import (
 	"sync/atomic"
 )
 
-// Many plays the seeds from first to first+n-1 on all processors, and calls each with the
-// results, in the order of the seeds, from one goroutine. It ends early with the context, or
-// when each says false. digest is of all days that each was told of.
+// Many runs n seeds from first on, on all processors. It passes the results to each in the order of
+// their seeds, from one goroutine. It stops early if ctx ends or each returns false. The digest covers
+// the results that each has seen.
 func Many(ctx context.Context, first, n uint64, o Options, each func(Result) bool) (digest uint64) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	const ahead = 1024 // results that wait for one before them
+	const ahead = 1024 // how many results may wait for an earlier seed
 	var next atomic.Uint64
-	room := make(chan struct{}, ahead)
+	window := make(chan struct{}, ahead)
 	done := make(chan Result, ahead)
 	var workers sync.WaitGroup
 	for range runtime.GOMAXPROCS(0) {
 		workers.Go(func() {
 			for {
 				select {
-				case room <- struct{}{}:
+				case window <- struct{}{}:
 				case <-ctx.Done():
 					return
 				}
@@ -49,7 +49,7 @@ func Many(ctx context.Context, first, n uint64, o Options, each func(Result) boo
 			}
 			delete(waiting, at)
 			at++
-			<-room
+			<-window
 			if ctx.Err() != nil {
 				continue
 			}
@@ -62,11 +62,11 @@ func Many(ctx context.Context, first, n uint64, o Options, each func(Result) boo
 	return digest
 }
 
-// Shrink leaves out faults of a day that fails, as long as the same rule is broken, and
-// returns those that are left, by number, and how the day goes with them alone.
+// Shrink removes faults from a failing run for as long as the run still breaks the same rule. It
+// returns the numbers of the remaining faults, and the result with only those.
 func Shrink(seed uint64, o Options) (left []int, r Result) {
 	o.Story = nil
-	play := func(keep map[int]bool) Result {
+	runWith := func(keep map[int]bool) Result {
 		p := o
 		p.Keep = func(n int) bool { return keep[n] }
 		return Run(seed, p)
@@ -86,7 +86,7 @@ func Shrink(seed uint64, o Options) (left []int, r Result) {
 				continue
 			}
 			delete(keep, n)
-			if t := play(keep); t.Failed != nil && t.Failed.Rule == rule {
+			if t := runWith(keep); t.Failed != nil && t.Failed.Rule == rule {
 				r, again = t, true
 				continue
 			}
@@ -98,5 +98,5 @@ func Shrink(seed uint64, o Options) (left []int, r Result) {
 			left = append(left, n)
 		}
 	}
-	return left, play(keep)
+	return left, runWith(keep)
 }

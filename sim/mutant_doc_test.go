@@ -8,55 +8,53 @@ import (
 )
 
 const (
-	plantedDoc  = "../docs/planted.md"
-	plantedDays = "testdata/planted_days.txt"
-	plantedAnew = "`KVFERRY_PLANTED=1 go test ./sim -run TestPlantedFaultsAreFound -timeout 2h -rewrite` writes both anew"
+	mutantDoc   = "../docs/planted.md"
+	seedsFile   = "testdata/mutant_seeds.txt"
+	rewriteHint = "`KVFERRY_PLANTED=1 go test ./sim -run TestPlantedFaultsAreFound -timeout 2h -rewrite` regenerates the tables and seeds"
 )
 
-// planted is the text of docs/planted.md, and for each fault a day that shows it.
-//
-// The days stand in a file of their own: every change of the simulator draws other days, and
-// the document stays true.
-type planted struct {
+// findings holds the text of docs/planted.md, and a seed that finds each mutant. The seeds have their
+// own file because they change with every change of the simulator.
+type findings struct {
 	text  string
 	found map[string]finding
 }
 
-// readPlanted reads the document's text and the list of days.
-func readPlanted(t *testing.T) planted {
+// readFindings reads the document's text and the list of seeds.
+func readFindings(t *testing.T) findings {
 	t.Helper()
-	text, err := os.ReadFile(plantedDoc)
+	text, err := os.ReadFile(mutantDoc)
 	if err != nil {
 		t.Fatal(err)
 	}
-	days, err := os.ReadFile(plantedDays)
+	seeds, err := os.ReadFile(seedsFile)
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := planted{string(text), map[string]finding{}}
-	for line := range strings.Lines(string(days)) {
+	p := findings{string(text), map[string]finding{}}
+	for line := range strings.Lines(string(seeds)) {
 		var name string
 		var f finding
-		if _, err := fmt.Sscan(line, &name, &f.rule, &f.day); err != nil {
-			t.Fatalf("%s: %q: %v", plantedDays, line, err)
+		if _, err := fmt.Sscan(line, &name, &f.rule, &f.seed); err != nil {
+			t.Fatalf("%s: %q: %v", seedsFile, line, err)
 		}
 		p.found[name] = f
 	}
 	return p
 }
 
-// check compares the document's tables with those of the tests, or writes them and the days.
-func (p planted) check(t *testing.T) {
+// check compares the tables in the document with the mutants. With -rewrite it writes tables and seeds.
+func (p findings) check(t *testing.T) {
 	t.Helper()
 	if *rewrite {
-		p.writeDays(t)
+		p.writeSeeds(t)
 	}
 	text := p.text
 	for _, s := range []struct{ name, table string }{{"alone", p.alone()}, {"together", p.together()}, {"not found", notFound()}} {
 		before, rest, ok := strings.Cut(text, "<!-- "+s.name+" -->\n")
 		_, after, ok2 := strings.Cut(rest, "<!-- end -->")
 		if !ok || !ok2 {
-			t.Fatalf("%s has no section %s", plantedDoc, s.name)
+			t.Fatalf("%s has no section %s", mutantDoc, s.name)
 		}
 		text = before + "<!-- " + s.name + " -->\n\n" + s.table + "\n<!-- end -->" + after
 	}
@@ -64,30 +62,30 @@ func (p planted) check(t *testing.T) {
 		return
 	}
 	if !*rewrite {
-		t.Errorf("%s has other faults than the tests, or says otherwise what they are: %s", plantedDoc, plantedAnew)
+		t.Errorf("%s differs from the mutants in the tests: %s", mutantDoc, rewriteHint)
 		return
 	}
-	if err := os.WriteFile(plantedDoc, []byte(text), 0o644); err != nil {
+	if err := os.WriteFile(mutantDoc, []byte(text), 0o644); err != nil {
 		t.Fatal(err)
 	}
 }
 
-func (p planted) writeDays(t *testing.T) {
+func (p findings) writeSeeds(t *testing.T) {
 	t.Helper()
 	var b strings.Builder
 	for _, m := range mutants() {
 		if f := p.found[m.name]; f.rule != "" {
-			fmt.Fprintln(&b, m.name, f.rule, f.day)
+			fmt.Fprintln(&b, m.name, f.rule, f.seed)
 		}
 	}
-	if err := os.WriteFile(plantedDays, []byte(b.String()), 0o644); err != nil {
+	if err := os.WriteFile(seedsFile, []byte(b.String()), 0o644); err != nil {
 		t.Fatal(err)
 	}
 }
 
-func (p planted) alone() string {
+func (p findings) alone() string {
 	var b strings.Builder
-	b.WriteString("| fault | what is left out | breaks |\n|---|---|---|\n")
+	b.WriteString("| fault | mistake | breaks |\n|---|---|---|\n")
 	for _, m := range mutants() {
 		if f := p.found[m.name]; m.why == "" {
 			fmt.Fprintf(&b, "| %s | %s | %s |\n", m.name, m.rule, f.rule)
@@ -96,9 +94,9 @@ func (p planted) alone() string {
 	return b.String()
 }
 
-func (p planted) together() string {
+func (p findings) together() string {
 	var b strings.Builder
-	b.WriteString("| fault | what is left out | what keeps the promise | with | breaks |\n|---|---|---|---|---|\n")
+	b.WriteString("| fault | mistake | other safeguard | with | breaks |\n|---|---|---|---|---|\n")
 	for _, m := range mutants() {
 		if f := p.found[m.name]; m.with != "" {
 			fmt.Fprintf(&b, "| %s | %s | %s | %s | %s |\n", m.name, m.rule, m.why, m.with, f.rule)
@@ -109,7 +107,7 @@ func (p planted) together() string {
 
 func notFound() string {
 	var b strings.Builder
-	b.WriteString("| fault | what is left out | why no day shows it |\n|---|---|---|\n")
+	b.WriteString("| fault | mistake | why no seed shows it |\n|---|---|---|\n")
 	for _, m := range mutants() {
 		if m.why != "" && m.with == "" {
 			fmt.Fprintf(&b, "| %s | %s | %s |\n", m.name, m.rule, m.why)

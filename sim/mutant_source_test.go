@@ -13,11 +13,11 @@ import (
 	"strings"
 )
 
-// plantedEnv names the mutant that a process plays.
-const plantedEnv = "KVFERRY_MUTANT"
+// mutantEnv is the environment variable that names the active mutant.
+const mutantEnv = "KVFERRY_MUTANT"
 
-// schemata are sources with all mutants in them: each function that a mutant changes goes
-// on in the mutant's, if it is the one that is played.
+// schemata holds sources that contain all mutants. Each changed function gets a mutated copy, and
+// calls that copy if its mutant is active.
 type schemata struct {
 	root    string
 	sources map[string]*mutated // by path below root
@@ -26,7 +26,7 @@ type schemata struct {
 type mutated struct {
 	text    string
 	packag  string
-	at      map[string][]string // by function: what its body begins with
+	at      map[string][]string // by function: the calls of its copies
 	more    []string            // the mutants' functions
 	entries map[string]int      // by function: where its body begins
 }
@@ -35,7 +35,7 @@ func newSchemata(root string) *schemata {
 	return &schemata{root: root, sources: map[string]*mutated{}}
 }
 
-// add takes in a mutant, or says why it does not fit the sources.
+// add adds a mutant. It returns an error if the edits do not fit the sources.
 func (s *schemata) add(m mutant) error {
 	changed := map[string]string{}
 	for _, e := range m.edits {
@@ -48,12 +48,12 @@ func (s *schemata) add(m mutant) error {
 			text = f.text
 		}
 		if n := strings.Count(text, e.old); n != 1 {
-			return fmt.Errorf("mutant %s: %s has this %d times, want once: the code has moved, so should the mutant:\n%s", m.name, e.file, n, e.old)
+			return fmt.Errorf("mutant %s: %s has this %d times, want once: update the mutant:\n%s", m.name, e.file, n, e.old)
 		}
 		changed[e.file] = strings.Replace(text, e.old, e.new, 1)
 	}
 	for _, file := range slices.Sorted(maps.Keys(changed)) {
-		if err := s.sources[file].plant(m.name, file, changed[file]); err != nil {
+		if err := s.sources[file].mutate(m.name, file, changed[file]); err != nil {
 			return fmt.Errorf("mutant %s: %w", m.name, err)
 		}
 	}
@@ -73,14 +73,14 @@ func (s *schemata) source(file string) (*mutated, error) {
 	return f, nil
 }
 
-// function is one of a file.
+// function is a function declaration with its source text.
 type function struct {
 	decl             *ast.FuncDecl
-	head, name, tail string // its text up to its name, and from behind it
+	head, name, tail string // the text before the name, the name, and the rest
 	body             int    // offset in the file
 }
 
-// functions are those of a text by receiver and name, and what is around them.
+// functions returns the functions of a file by receiver and name, and the text between them.
 func functions(file, text string) (fs map[string]function, around, packag string, err error) {
 	set := token.NewFileSet()
 	f, err := parser.ParseFile(set, file, text, parser.SkipObjectResolution)
@@ -107,8 +107,8 @@ func functions(file, text string) (fs map[string]function, around, packag string
 	return fs, around + text[last:], f.Name.Name, nil
 }
 
-// plant takes the functions of a changed text that differ.
-func (f *mutated) plant(mutant, file, text string) error {
+// mutate adds a copy of each function that differs in text.
+func (f *mutated) mutate(mutant, file, text string) error {
 	was, around, packag, err := functions(file, f.text)
 	if err != nil {
 		return err
@@ -126,19 +126,19 @@ func (f *mutated) plant(mutant, file, text string) error {
 		if old.tail == new.tail {
 			continue
 		}
-		name := new.name + "Planted_" + strings.NewReplacer("-", "_", "+", "__").Replace(mutant)
+		name := new.name + "Mutated_" + strings.NewReplacer("-", "_", "+", "__").Replace(mutant)
 		call, err := callOf(new.decl, name)
 		if err != nil {
 			return err
 		}
 		f.entries[key] = old.body
-		f.at[key] = append(f.at[key], fmt.Sprintf("if plantedMutant == %q { %s }\n", mutant, call))
+		f.at[key] = append(f.at[key], fmt.Sprintf("if activeMutant == %q { %s }\n", mutant, call))
 		f.more = append(f.more, new.head+name+new.tail)
 	}
 	return nil
 }
 
-// callOf calls a function of another name with the arguments of this one.
+// callOf returns a statement that passes d's arguments on to the named function.
 func callOf(d *ast.FuncDecl, name string) (string, error) {
 	var args []string
 	for _, p := range d.Type.Params.List {
@@ -163,7 +163,7 @@ func callOf(d *ast.FuncDecl, name string) (string, error) {
 	return call + "; return", nil
 }
 
-// files are the sources with the mutants, by path below root.
+// files returns the mutated sources by their path below root.
 func (s *schemata) files() map[string][]byte {
 	out := map[string][]byte{}
 	for file, f := range s.sources {
@@ -174,7 +174,7 @@ func (s *schemata) files() map[string][]byte {
 			text = text[:at] + "\n" + strings.Join(f.at[key], "") + text[at:]
 		}
 		out[file] = []byte(text + "\n" + strings.Join(f.more, "\n\n") + "\n")
-		out[path.Join(path.Dir(file), "planted.go")] = fmt.Appendf(nil, "package %s\n\nimport \"os\"\n\nvar plantedMutant = os.Getenv(%q)\n", f.packag, plantedEnv)
+		out[path.Join(path.Dir(file), "mutated.go")] = fmt.Appendf(nil, "package %s\n\nimport \"os\"\n\nvar activeMutant = os.Getenv(%q)\n", f.packag, mutantEnv)
 	}
 	return out
 }

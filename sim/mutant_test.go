@@ -14,32 +14,31 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "write what was found into docs/planted.md")
 
-// mutant is a fault that a program of this kind could have: a rule that it leaves out.
+// mutant is a deliberate mistake in the program, which the simulator should find.
 type mutant struct {
 	name  string
-	rule  string // a part of the protocol, and what is left out of it
-	edits []edit // of the machines' source
-	bug   string // a fault of the world; see Bugs
+	rule  string // "area: mistake"
+	edits []edit
+	bug   string // see Bugs
 
-	// with is another one that is planted too, where this one is not found alone, and why
-	// says what keeps the promise then. Without with, why is the reason for which no day
-	// shows that the rule is needed.
+	// why explains why the mutant alone breaks no rule. If a second safeguard hides it, with names
+	// the mutant that removes that safeguard.
 	with, why string
 }
 
-// edit replaces a text that a file has exactly once, inside of functions.
+// edit replaces a text that occurs exactly once in a file, inside a function.
 type edit struct{ file, old, new string }
 
 const (
-	mutantDays = 10_000 // within which one is found
-	mutantFew  = 1_000  // that one is played alone of which the table says that it is not found so
+	mutantSeeds = 20_000 // a mutant must be found within this many seeds
+	mutantFew   = 1_000  // a mutant with a why must pass this many seeds
 )
 
 func mutants() []mutant {
-	return slices.Concat(worldMutants, senderMutants, receiverMutants, linkMutants, directoryMutants, planMutants, ownMutants)
+	return slices.Concat(bugMutants, senderMutants, receiverMutants, linkMutants, directoryMutants, planMutants, namingMutants, engineMutants)
 }
 
-// together is what is played to find a mutant: itself, and the one that it needs.
+// together returns the mutant combined with the one that its with field names.
 func (m mutant) together() mutant {
 	if m.with == "" {
 		return m
@@ -52,8 +51,8 @@ func (m mutant) together() mutant {
 	return m
 }
 
-// played is every mutant alone, and those that need another one with it.
-func played() []mutant {
+// variants returns all mutants and all their combinations.
+func variants() []mutant {
 	var all []mutant
 	for _, m := range mutants() {
 		all = append(all, m)
@@ -64,20 +63,19 @@ func played() []mutant {
 	return all
 }
 
-// Each rule of the protocol is needed: a program that leaves it out has a bad day. Where
-// that is not so, the table says why. -rewrite writes what is found into the document;
-// with -run of some, only those.
+// The simulator finds every mutant, unless its why field explains why not. -rewrite updates the
+// document for the subtests that ran.
 func TestPlantedFaultsAreFound(t *testing.T) {
 	if os.Getenv("KVFERRY_PLANTED") == "" {
 		t.Skip("takes minutes: KVFERRY_PLANTED=1")
 	}
-	binary := buildMutants(t, played(), "build", "./sim/testdata/planted")
-	doc := readPlanted(t)
+	binary := buildMutants(t, variants(), "build", "./sim/testdata/mutated")
+	doc := readFindings(t)
 	for _, m := range mutants() {
 		t.Run(m.name, func(t *testing.T) {
 			if m.why != "" {
-				if got := binary.play(t, m, 1, mutantFew); got.rule != "" {
-					t.Errorf("found alone, on day %d (%s: %s), although the table says why it is not", got.day, got.rule, got.text)
+				if got := binary.run(t, m, 1, mutantFew); got.rule != "" {
+					t.Errorf("found alone, on seed %d (%s: %s), although the table says why it is not", got.seed, got.rule, got.text)
 				}
 			}
 			if m.why != "" && m.with == "" {
@@ -85,10 +83,10 @@ func TestPlantedFaultsAreFound(t *testing.T) {
 				return
 			}
 			began := time.Now()
-			got := binary.play(t, m.together(), 1, mutantDays)
-			t.Logf("%s | %s | %d | %s | %v", m.together().name, got.rule, got.day, got.text, time.Since(began).Round(100*time.Millisecond))
+			got := binary.run(t, m.together(), 1, mutantSeeds)
+			t.Logf("%s | %s | %d | %s | %v", m.together().name, got.rule, got.seed, got.text, time.Since(began).Round(100*time.Millisecond))
 			if got.rule == "" {
-				t.Errorf("not found in %d days", mutantDays)
+				t.Errorf("not found in %d seeds", mutantSeeds)
 			}
 			doc.found[m.name] = got
 		})
@@ -96,14 +94,13 @@ func TestPlantedFaultsAreFound(t *testing.T) {
 	doc.check(t)
 }
 
-// The document is true: each fault breaks the rule that it names. The list of days says where to
-// look first.
-func TestPlantedFaultsBreakTheirDays(t *testing.T) {
+// Each mutant breaks the rule that the document names. The test tries the recorded seed first.
+func TestPlantedFaultsBreakTheirRules(t *testing.T) {
 	if testing.Short() {
 		t.Skip("-short: builds the simulator once more")
 	}
-	binary := buildMutants(t, played(), "build", "./sim/testdata/planted")
-	doc := readPlanted(t)
+	binary := buildMutants(t, variants(), "build", "./sim/testdata/mutated")
+	doc := readFindings(t)
 	doc.check(t)
 	var left = make(chan mutant)
 	var workers sync.WaitGroup
@@ -114,13 +111,13 @@ func TestPlantedFaultsBreakTheirDays(t *testing.T) {
 				if !ok || want.rule == "" {
 					continue
 				}
-				if got := binary.play(t, m.together(), want.day, 1); got.rule == want.rule {
+				if got := binary.run(t, m.together(), want.seed, 1); got.rule == want.rule {
 					continue
 				}
-				if day := binary.search(t, m.together(), want.rule); day == 0 {
-					t.Errorf("%s breaks %s in none of %d days, and %s says that it does: %s", m.together().name, want.rule, mutantDays, plantedDoc, plantedAnew)
+				if seed := binary.search(t, m.together(), want.rule); seed == 0 {
+					t.Errorf("%s breaks %s in none of %d seeds, and %s says that it does: %s", m.together().name, want.rule, mutantSeeds, mutantDoc, rewriteHint)
 				} else {
-					t.Logf("%s breaks %s on day %d, and %s says %d: %s", m.together().name, want.rule, day, plantedDays, want.day, plantedAnew)
+					t.Logf("%s breaks %s on seed %d, and %s says %d: %s", m.together().name, want.rule, seed, seedsFile, want.seed, rewriteHint)
 				}
 			}
 		})
@@ -132,7 +129,7 @@ func TestPlantedFaultsBreakTheirDays(t *testing.T) {
 	workers.Wait()
 }
 
-// The tables are true: every text is there, once, and the changed functions parse.
+// Every edit matches the sources exactly once, and the result parses.
 func TestMutantsFit(t *testing.T) {
 	names := map[string]bool{}
 	var bugs []string
@@ -145,17 +142,17 @@ func TestMutantsFit(t *testing.T) {
 			bugs = append(bugs, m.bug)
 		}
 		if _, _, ok := strings.Cut(m.rule, ": "); !ok {
-			t.Errorf("%s does not say of which part it is", m.name)
+			t.Errorf("%s has no area in its rule", m.name)
 		}
 		if i := slices.IndexFunc(mutants(), func(o mutant) bool { return o.name == m.with }); m.with != "" && (m.why == "" || i < 0 || mutants()[i].why == "") {
 			t.Errorf("%s is found with %s: both have to say why they are not found alone", m.name, m.with)
 		}
 	}
 	if got, want := fmt.Sprint(bugs), fmt.Sprint(Bugs()); got != want {
-		t.Errorf("faults of the world are %s, want %s", got, want)
+		t.Errorf("the bugs in the table are %s, want %s", got, want)
 	}
 	s := newSchemata("..")
-	for _, m := range played() {
+	for _, m := range variants() {
 		if err := s.add(m); err != nil {
 			t.Error(err)
 		}

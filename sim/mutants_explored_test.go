@@ -11,8 +11,7 @@ import (
 	"time"
 )
 
-// exploredMutants are mutants of package transfer, and where transfer.TestAllInterleavings
-// finds each: in which room, and with what that goes wrong.
+// exploredMutants lists the room and the fault with which transfer.TestAllInterleavings finds each mutant.
 var exploredMutants = []struct{ mutant, room, fault string }{
 	{"done-before-landed", "one pair, checked", "no fault"},
 	{"unpin-at-done", "one pair, checked", "no fault"},
@@ -39,11 +38,11 @@ var exploredMutants = []struct{ mutant, room, fault string }{
 	{"missing-keeps-vote", "one pair, checked", "the arrival of a write is lost"},
 }
 
-// exploredWord is what a bound says that found something.
-var exploredWord = regexp.MustCompile(`explore_test\.go:\d+: broken in (.*?): (.*)`)
+// exploredFailure matches a failure of TestAllInterleavings.
+var exploredFailure = regexp.MustCompile(`explore_test\.go:\d+: broken in (.*?): (.*)`)
 
-// What explores all interleavings of three engines sees faults that are planted in the
-// machines. KVFERRY_PLANTED=all has it try every mutant of package transfer, in all rooms.
+// The exhaustive test of package transfer finds mutants too. KVFERRY_PLANTED=all tries every mutant
+// of that package in all rooms.
 func TestPlantedAreExplored(t *testing.T) {
 	mode := os.Getenv("KVFERRY_PLANTED")
 	if mode == "" {
@@ -69,22 +68,22 @@ func TestPlantedAreExplored(t *testing.T) {
 	}
 }
 
-// exploreMutant is the bound that finds a mutant, and the rule that it breaks; "" for none.
+// exploreMutant returns the case that finds a mutant and the broken rule, or empty strings.
 func exploreMutant(t *testing.T, binary mutantBinary, name, room string) (where, what string, took time.Duration) {
 	t.Helper()
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	test := "TestAllInterleavings/" + strings.ReplaceAll(room, " ", "_")
-	play := exec.CommandContext(ctx, string(binary), "-test.run="+test, "-test.failfast", "-scenes=20000")
-	play.Dir = "../transfer"
-	play.Env = append(os.Environ(), plantedEnv+"="+name)
-	out, err := play.CombinedOutput()
+	run := exec.CommandContext(ctx, string(binary), "-test.run="+test, "-test.failfast", "-scenes=20000")
+	run.Dir = "../transfer"
+	run.Env = append(os.Environ(), mutantEnv+"="+name)
+	out, err := run.CombinedOutput()
 	took = time.Since(began).Round(10 * time.Millisecond)
 	if err == nil {
 		return "", "", took
 	}
-	found := exploredWord.FindStringSubmatch(string(out))
+	found := exploredFailure.FindStringSubmatch(string(out))
 	if found == nil {
 		t.Fatalf("mutant %s: %v\n%.3000s", name, err, out)
 	}

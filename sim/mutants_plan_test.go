@@ -1,13 +1,13 @@
 package sim
 
-// planMutants are faults of the plan (kv), and of what an engine's actor keeps (actors).
+// planMutants are mutations of the planner, and of an engine's pools, queue and records.
 var planMutants = []mutant{
 	{
-		name: "page-before-finished", rule: "writing: a page that the border of a chunk cuts is copied whole, and not again",
+		name: "page-before-finished", rule: "writing: a partly computed page is copied whole, and never again",
 		edits: []edit{{"kv/plan.go", "r := t.rows.within(from/q, rowsTo(to, q, t.openRow && c.Last))", "up := func(n uint64) uint64 { return min(p.Length, (n+3)/4*4) }\n\t\tr := t.rows.within(up(from)/q, up(to)/q)"}},
 	},
 	{
-		name: "border-page-twice", rule: "writing: a page that the border of a chunk cuts is copied whole, and again when it is finished",
+		name: "border-page-twice", rule: "writing: a partly computed page is copied whole, and again when it is finished",
 		edits: []edit{{"kv/plan.go", "r := t.rows.within(from/q, rowsTo(to, q, t.openRow && c.Last))", "r := t.rows.within(from/q, min(p.Length, (to+3)/4*4)/q)"}},
 	},
 	{
@@ -15,7 +15,7 @@ var planMutants = []mutant{
 		edits: []edit{{"kv/plan.go", "r := t.rows.within(from/q, rowsTo(to, q, t.openRow && c.Last))", "r := t.rows.within((from+q-1)/q, (to+q-1)/q)"}},
 	},
 	{
-		name: "page-ranges", rule: "opening: pages are granted whole, not by strides, and a writer writes what is its sibling's",
+		name: "page-ranges", rule: "opening: grants cover whole pages, and a writer overwrites the heads of its sibling",
 		edits: []edit{
 			{"kv/plan.go", "r := rowsOf(count, m.heads, box.RowBytes, m.target, m.target)\n\t\t\tfor _, t := range m.tensors {\n\t\t\t\tout = append(out, Range{", "r := rowsOf(count, m.heads, box.RowBytes, m.target, m.target)\n\t\t\tr = pattern{bytes: m.target.page, count: [2]uint32{1, 1}}\n\t\t\tfor _, t := range m.tensors {\n\t\t\t\tout = append(out, Range{"},
 			{"kv/plan.go", "Target: Place{t.target.region, t.target.offset + uint64(g.target)*m.target.row, m.target.page, r.target},", "Target: Place{t.target.region, t.target.offset - uint64(box.Heads.Low)*m.target.head*min(1, m.target.page/m.target.head-1) + uint64(g.target)*m.target.row, m.target.page, r.target},"},
@@ -29,7 +29,7 @@ var planMutants = []mutant{
 		edits: []edit{{"kv/plan.go", "Target: Place{t.target.region, t.target.offset + uint64(g.target)*m.target.row, m.target.page, r.target},", "Target: Place{t.target.region, t.target.offset - uint64(box.Heads.Low)*m.target.head*min(1, m.target.page/m.target.head-1) + uint64(g.target)*m.target.row, m.target.page, r.target},"}},
 	},
 	{
-		name: "cached-written", rule: "opening: a grant begins with a whole page, and what decode has of it is written again",
+		name: "cached-written", rule: "opening: a grant starts at a page boundary, so cached tokens are overwritten",
 		edits: []edit{{"kv/rows.go", "tlo, thi := target.keeps(c, prefix, length)", "tlo, thi := target.keeps(c, prefix&^1, length)"}},
 	},
 	{
@@ -42,7 +42,7 @@ var planMutants = []mutant{
 	},
 	{
 		name: "meta-by-two", rule: "writing: every writer of the last stage writes the metadata row",
-		why:   "all write the same into it",
+		why:   "they all write the same bytes",
 		edits: []edit{{"kv/pair.go", "p.Meta = f.metaWriter(r, n, writers) == w\n\treturn p, nil", "p.Meta = w >= (r.PrefillDP+1)*f.prefill.perDP()-f.prefill.CP*f.prefill.TP\n\treturn p, nil"}},
 	},
 	{
@@ -55,42 +55,42 @@ var planMutants = []mutant{
 	},
 	{
 		name: "digest-of-less", rule: "opening: the digest has no destination ranges",
-		why:   "both sides run one program here, and plan alike",
+		why:   "both sides run the same planner in the simulator",
 		edits: []edit{{"kv/digest.go", "\te.ranges(targets)\n\treturn", "\treturn"}},
 	},
 	{
 		name: "record-replaced", rule: "outcome: a later outcome replaces the one that is recorded",
 		why:   "a room ends once",
-		edits: []edit{{"actors/records.go", "\tif _, ok := r.by[id]; ok {\n\t\treturn\n\t}\n", "\tif old, ok := r.by[id]; ok {\n\t\told.outcome = o\n\t\tr.by[id] = old\n\t\treturn\n\t}\n"}},
+		edits: []edit{{"internal/engine/records.go", "\tif _, ok := r.by[id]; ok {\n\t\treturn\n\t}\n", "\tif old, ok := r.by[id]; ok {\n\t\told.outcome = o\n\t\tr.by[id] = old\n\t\treturn\n\t}\n"}},
 	},
 	{
-		name: "record-short", rule: "outcome: an outcome is kept for less than a voter waits",
-		edits: []edit{{"actors/records.go", "now.Sub(r.by[s.order[0]].at) >= r.keep {", "now.Sub(r.by[s.order[0]].at) >= r.keep/600 {"}},
+		name: "record-short", rule: "outcome: records expire while peers still need them",
+		edits: []edit{{"internal/engine/records.go", "now.Sub(r.by[s.order[0]].at) >= r.keep {", "now.Sub(r.by[s.order[0]].at) >= r.keep/600 {"}},
 	},
 	{
-		name: "newest-attempt-forgotten", rule: "messages: nobody remembers that a later attempt has ended",
-		why:   "a former attempt has a record of its own",
-		edits: []edit{{"actors/records.go", "\tif last, ok := r.last[id.Room]; !ok || last < id.Attempt {", "\tif last, ok := r.last[id.Room]; !ok && last > id.Attempt {"}},
+		name: "newest-attempt-forgotten", rule: "messages: the newest ended attempt of a room is not remembered",
+		why:   "earlier attempts have their own records",
+		edits: []edit{{"internal/engine/records.go", "\tif last, ok := r.last[id.Room]; !ok || last < id.Attempt {", "\tif last, ok := r.last[id.Room]; !ok && last > id.Attempt {"}},
 	},
 	{
-		name: "records-of-one-peer", rule: "draining: a peer with many rooms pushes out the records of others",
-		why:   "there is one peer instance here",
-		edits: []edit{{"actors/records.go", "if most == nil || len(s.order) > len(most.order) {", "if most == nil {"}},
+		name: "records-of-one-peer", rule: "draining: a busy peer evicts the records of other peers",
+		why:   "the simulator never fills the store",
+		edits: []edit{{"internal/engine/records.go", "return len(a.order) - len(b.order)", "return 0"}},
 	},
 	{
-		name: "pages-twice", rule: "draining: pages that are taken are given to the next room too",
-		edits: []edit{{"actors/pool.go", "\te.first, e.count = e.first+n, e.count-n\n", "\te.first, e.count = e.first+n-1, e.count-n+1\n"}},
+		name: "pages-twice", rule: "draining: the pool gives out a page twice",
+		edits: []edit{{"internal/engine/pool.go", "\te.first, e.count = e.first+n, e.count-n\n", "\te.first, e.count = e.first+n-1, e.count-n+1\n"}},
 	},
 	{
 		name: "pages-lost", rule: "pages: not every page comes back",
-		edits: []edit{{"actors/pools.go", "\tp.rows.Give([]uint32{at.MetaRow})\n}", "\tp.rows.Give([]uint32{at.MetaRow})\n\tif at.MetaRow == 1 {\n\t\tp.pages[0].free.Take(1)\n\t}\n}"}},
+		edits: []edit{{"internal/engine/pools.go", "\tp.rows.Give([]uint32{at.MetaRow})\n}", "\tp.rows.Give([]uint32{at.MetaRow})\n\tif at.MetaRow == 1 {\n\t\tp.pages[0].free.Take(1)\n\t}\n}"}},
 	},
 	{
 		name: "waiting-without-limit", rule: "deadlines: a caller waits for pages without a limit",
-		edits: []edit{{"actors/waiting.go", "w.entries = append(w.entries, waiting[T]{v, until})", "w.entries = append(w.entries, waiting[T]{v, until.Add(time.Hour)})"}},
+		edits: []edit{{"internal/engine/waiting.go", "w.entries = append(w.entries, waiting[T]{v, until})", "w.entries = append(w.entries, waiting[T]{v, until.Add(time.Hour)})"}},
 	},
 	{
-		name: "overtaken", rule: "opening: a caller that waits for pages is overtaken by those that came later",
-		edits: []edit{{"actors/waiting.go", "\tfor _, e := range w.entries {\n\t\tif may(e.value) {\n\t\t\treturn e.value, true", "\tfor i := range w.entries {\n\t\te := w.entries[len(w.entries)-1-i]\n\t\tif may(e.value) {\n\t\t\treturn e.value, true"}},
+		name: "overtaken", rule: "opening: the queue serves the newest caller first",
+		edits: []edit{{"internal/engine/waiting.go", "\tfor _, e := range w.entries {\n\t\tif may(e.value) {\n\t\t\treturn e.value, true", "\tfor i := range w.entries {\n\t\te := w.entries[len(w.entries)-1-i]\n\t\tif may(e.value) {\n\t\t\treturn e.value, true"}},
 	},
 }

@@ -1,18 +1,18 @@
 package sim
 
-// senderMutants are faults of transfer.Sender, and of what both machines of a room share.
+// senderMutants are mutations of transfer.Sender and of the code that it shares with Receiver.
 var senderMutants = []mutant{
 	{
-		name: "repost-without-fence", rule: "writing: a write that is unknown is posted again at once, not behind a fence",
+		name: "repost-without-fence", rule: "writing: a write with an unknown outcome is posted again without a fence",
 		edits: []edit{{"transfer/sender_write.go", "if s.fencedBelow[w.target.receiver] > w.generation.Number {", "if s.fencedBelow[w.target.receiver] >= 0 {"}},
 	},
 	{
-		name: "posts-without-limit", rule: "writing: a write is posted as often as it fails",
-		why:   "the limits of writing end the room, only later",
+		name: "posts-without-limit", rule: "writing: a failing write is retried without a limit",
+		why:   "the room times out",
 		edits: []edit{{"transfer/sender_write.go", "if w.posts >= s.limits.Posts {", "if w.posts < 0 {"}},
 	},
 	{
-		name: "refused-is-landed", rule: "transport: refused counts as landed",
+		name: "refused-is-landed", rule: "transport: a refused write counts as landed",
 		why: "a write is refused only when its room has ended",
 		edits: []edit{
 			{"transfer/sender_write.go", "case rdma.Landed:", "case rdma.Landed, rdma.Refused:"},
@@ -20,26 +20,26 @@ var senderMutants = []mutant{
 		},
 	},
 	{
-		name: "partial-not-counted", rule: "outcome: done leaves out what landed of unknown writes",
+		name: "partial-not-counted", rule: "outcome: Done omits the arrivals of writes with an unknown outcome",
 		edits: []edit{{"transfer/sender_write.go", "addCapped(counts[i].arrivals, countOf(t.partial, counts[i].stripe))", "addCapped(counts[i].arrivals, 0)"}},
 	},
 	{
-		name: "unknown-is-landed", rule: "writing: unknown counts as landed",
+		name: "unknown-is-landed", rule: "writing: a write with an unknown outcome counts as landed",
 		edits: []edit{
 			{"transfer/sender_write.go", "case rdma.Landed:", "case rdma.Landed, rdma.Unknown:"},
 			{"transfer/sender_write.go", "\tcase rdma.Unknown:\n\t\tt.unknown = addGeneration(t.unknown, ev.Generation)\n\t\tfor _, a", "\tcase 0:\n\t\tfor _, a"},
 		},
 	},
 	{
-		name: "window-leak-machine", rule: "writing: a write that has completed counts against the window still",
+		name: "window-leak-machine", rule: "writing: a completed write keeps its place in the sender's window",
 		edits: []edit{{"transfer/sender_write.go", "\tdelete(s.flying, id)\n\treturn w", "\treturn w"}},
 	},
 	{
-		name: "done-before-landed", rule: "outcome: done is said when everything is posted, not landed",
+		name: "done-before-landed", rule: "outcome: Done is sent when all writes are posted, before they have landed",
 		edits: []edit{{"transfer/sender_write.go", "t.next == len(s.chunks) && t.landed == len(t.writes)", "t.next == len(s.chunks) && len(t.todo) == 0"}},
 	},
 	{
-		name: "done-before-last", rule: "outcome: done is said before the last chunk",
+		name: "done-before-last", rule: "outcome: Done is sent before the last chunk",
 		edits: []edit{{"transfer/sender_write.go", "return s.lastChunk() && t.next == len(s.chunks)", "return len(s.chunks) > 0 && t.next == len(s.chunks)"}},
 	},
 	{
@@ -58,43 +58,43 @@ var senderMutants = []mutant{
 		edits: []edit{{"transfer/sender_open.go", "case last.Last && last.To != t.length:", "case last.Last && last.To > t.length:"}},
 	},
 	{
-		name: "unknown-is-quiet", rule: "draining: a writer says that it is quiet, and does not name the generations on which a write is unknown",
+		name: "unknown-is-quiet", rule: "draining: Quiet omits the generations of writes with an unknown outcome",
 		edits: []edit{{"transfer/sender_end.go", "&messages.Quiet{Unknown: wireGenerations(t.unknown)}", "&messages.Quiet{}"}},
 	},
 	{
-		name: "drained-queue-is-quiet", rule: "draining: quiet is said when the room's queue is empty, before its writes have completed",
+		name: "drained-queue-is-quiet", rule: "draining: Quiet is sent while writes are in flight",
 		edits: []edit{{"transfer/sender_end.go", "if !s.posted {", "if len(s.targets) >= 0 {"}},
 	},
 	{
-		name: "completions-are-quiet", rule: "draining: quiet is said when every write has completed here, without Quiesce",
-		why:   "the completions of the writes have told all that Quiesce says",
+		name: "completions-are-quiet", rule: "draining: Quiet is sent without a Quiesce once all writes have completed",
+		why:   "the completions carry the same information",
 		edits: []edit{{"transfer/sender_end.go", "if !s.posted {", "if len(s.flying) == 0 {"}},
 	},
 	{
 		name: "quiesced-list-dropped", rule: "transport: the list that Quiesce returns is dropped",
-		why:   "the completions of the writes have told it",
+		why:   "the completions carry the same information",
 		edits: []edit{{"transfer/sender_end.go", "for _, g := range ev.Unknown {", "for _, g := range ev.Unknown[:0] {"}},
 	},
 	{
-		name: "unknown-not-kept", rule: "draining: the generation of an unknown write is not kept for quiet",
+		name: "unknown-not-kept", rule: "draining: a sender forgets the generation of a write with an unknown outcome",
 		edits: []edit{{"transfer/sender_write.go", "\t\tt.unknown = addGeneration(t.unknown, ev.Generation)\n", ""}},
 	},
 	{
-		name: "quiet-once", rule: "messages: quiet is said once",
-		with: "no-drain-limit", why: "a grant that stays open is fenced when the limit of draining has passed",
+		name: "quiet-once", rule: "messages: Quiet is not repeated",
+		with: "no-drain-limit", why: "open grants are fenced when the drain limit expires",
 		edits: []edit{{"transfer/sender_end.go", "s.repeat(t.receiver, topicQuiet, rdma.GrantID{}, &messages.Quiet{Unknown: wireGenerations(t.unknown)})", "s.send(t.receiver, &messages.Quiet{Unknown: wireGenerations(t.unknown)})"}},
 	},
 	{
-		name: "quiet-not-told", rule: "draining: receivers do not hear quiet",
-		with: "no-drain-limit", why: "a grant that stays open is fenced when the limit of draining has passed",
+		name: "quiet-not-told", rule: "draining: Quiet is never sent",
+		with: "no-drain-limit", why: "open grants are fenced when the drain limit expires",
 		edits: []edit{{"transfer/sender_end.go", "\t\tif t.grantSeen {", "\t\tif t.grantSeen && t.receiver == (messages.Engine{}) {"}},
 	},
 	{
-		name: "unpin-at-vote", rule: "draining: sources are unpinned with the last done, not with the outcome",
+		name: "unpin-at-vote", rule: "draining: sources are unpinned at the last Done, before the outcome",
 		edits: []edit{{"transfer/sender_write.go", "\t\ts.move(SenderVoted)\n", "\t\ts.move(SenderVoted)\n\t\ts.unpin()\n"}},
 	},
 	{
-		name: "unpin-at-done", rule: "draining: sources are unpinned with the first done",
+		name: "unpin-at-done", rule: "draining: sources are unpinned at the first Done",
 		edits: []edit{{"transfer/sender_write.go", "\t\t\tt.done = true\n", "\t\t\tt.done = true\n\t\t\ts.unpin()\n"}},
 	},
 	{
@@ -106,44 +106,44 @@ var senderMutants = []mutant{
 		edits: []edit{{"transfer/sender_end.go", "\tcase SenderVoted:\n\t\tif s.forwarded == nil {", "\tcase SenderVoted:\n\tcase SenderClosed:\n\t\tif s.forwarded == nil {"}},
 	},
 	{
-		name: "voted-writer-silent", rule: "outcome: a writer that has voted does not hand its cause to the decider",
-		why:   "the room completes, or another limit ends it: the cause comes later",
+		name: "voted-writer-silent", rule: "outcome: a writer that has voted does not forward its failure to the decider",
+		why:   "the room completes or times out",
 		edits: []edit{{"transfer/sender_end.go", "\t\t\ts.repeat(s.decider(), topicFailed, rdma.GrantID{}, &messages.Failed{Cause: c, Voted: true})\n", ""}},
 	},
 	{
-		name: "writer-guesses", rule: "outcome: a voted writer whose decider is lost says failed, not unknown",
+		name: "writer-guesses", rule: "outcome: a writer that loses the decider after voting reports failed, not unknown",
 		edits: []edit{{"transfer/sender_end.go", "s.end(s.unknown(\"the decider %s was lost after this side's vote: %s\", ev.Engine, cause.GetText()))", "s.end(&messages.Outcome{Cause: cause})"}},
 	},
 	{
-		name: "writer-guesses-in-time", rule: "outcome: a voted writer that hears nothing says failed, not unknown",
+		name: "writer-guesses-in-time", rule: "outcome: a writer whose vote times out reports failed, not unknown",
 		edits: []edit{{"transfer/sender.go", "s.end(s.unknown(\"the decider %s sent no outcome within the limit after this side's vote\", s.decider()))", "s.end(&messages.Outcome{Cause: s.causeOf(messages.CauseKind_CAUSE_EXPIRED, \"no word\")})"}},
 	},
 	{
-		name: "writer-hopes", rule: "outcome: a voted writer whose decider is lost says complete, not unknown",
+		name: "writer-hopes", rule: "outcome: a writer that loses the decider after voting reports complete, not unknown",
 		edits: []edit{{"transfer/sender_end.go", "s.end(s.unknown(\"the decider %s was lost after this side's vote: %s\", ev.Engine, cause.GetText()))", "s.end(&messages.Outcome{Complete: true})"}},
 	},
 	{
-		name: "outcome-of-anybody", rule: "outcome: a writer takes the outcome of any receiver",
-		why:   "a receiver that has not voted fails by itself, and then the decider fails the room too",
+		name: "outcome-of-anybody", rule: "outcome: a writer accepts an outcome from any receiver",
+		why:   "if a receiver fails before voting, the decider fails the room too",
 		edits: []edit{{"transfer/sender_end.go", "if len(s.targets) == 0 || from != s.decider() {", "if len(s.targets) == 0 || !s.isReceiver(from) {"}},
 	},
 	{
-		name: "complete-before-vote", rule: "outcome: a writer that has not voted takes a complete outcome",
-		why:   "a decider completes only what every writer has voted for",
+		name: "complete-before-vote", rule: "outcome: a writer accepts a complete outcome before it has voted",
+		why:   "the decider completes only after all writers have voted",
 		edits: []edit{{"transfer/sender_end.go", "case o.GetComplete() && s.state != SenderVoted:", "case o.GetComplete() && s.ended():"}},
 	},
 	{
-		name: "grant-part-alone", rule: "opening: a part of a grant counts alone",
+		name: "grant-part-alone", rule: "opening: one part of a grant counts as the whole grant",
 		edits: []edit{{"transfer/sender_grant.go", "case t.got == len(t.parts):", "case t.got > 0:"}},
 	},
 	{
 		name: "digest-not-compared", rule: "opening: a grant of another plan is served",
-		why:   "both sides run one program here, and plan alike",
+		why:   "both sides run the same planner in the simulator",
 		edits: []edit{{"transfer/sender_grant.go", "if digest != p.digest {", "if len(digest) == 0 {"}},
 	},
 	{
-		name: "roster-not-compared", rule: "opening: a grant of another roster generation is served",
-		why:   "an engine that has changed is another incarnation, from which no room of the old roster takes anything",
+		name: "roster-not-compared", rule: "opening: a grant for other rosters is served",
+		why:   "a changed engine has a new incarnation, which old rooms reject",
 		edits: []edit{{"transfer/sender_grant.go", "\tcase p.rosters != s.rosters():\n\t\ts.refuse(t, &p, s.rosterAnswer())\n", ""}},
 	},
 	{
@@ -152,26 +152,26 @@ var senderMutants = []mutant{
 	},
 	{
 		name: "declined-ignored", rule: "opening: a writer goes on although a receiver has declined",
-		why:   "the decider tells the failure too",
+		why:   "the decider reports the failure too",
 		edits: []edit{{"transfer/sender_grant.go", "\t\ts.send(from, &messages.DeclinedAck{})\n\t\ts.fail(cleanCause(d.GetCause(), from))", "\t\ts.send(from, &messages.DeclinedAck{})"}},
 	},
 	{
-		name: "failed-ignored", rule: "opening: a writer that hears failed tells its caller, and goes on writing",
-		why:   "its writes are refused, and its limits end it",
+		name: "failed-ignored", rule: "opening: a writer keeps writing after a failed outcome",
+		why:   "its writes are refused, and it times out",
 		edits: []edit{{"transfer/sender_end.go", "\t\ts.cause = o.GetCause()\n\t\ts.acked(from, topicFailed)\n\t\ts.end(o)\n", "\t\ts.cause = o.GetCause()\n\t\ts.acked(from, topicFailed)\n\t\ts.conclude(o, false)\n"}},
 	},
 	{
-		name: "missing-ignored-by-writer", rule: "outcome: a writer does not post again what the receiver misses",
-		why:   "the room fails by its limit: it costs another attempt",
+		name: "missing-ignored-by-writer", rule: "outcome: a writer does not repeat writes that the receiver reports missing",
+		why:   "the room times out and is retried",
 		edits: []edit{{"transfer/sender_write.go", "if w.state == writeLanded && slices.Contains(list, w.generation) {", "if w.state == writeFlying && slices.Contains(list, w.generation) {"}},
 	},
 	{
-		name: "missing-keeps-vote", rule: "outcome: a writer whose done is taken back keeps its vote",
-		why:   "the room fails by its limit: it costs another attempt; shown by playing all interleavings of three engines",
+		name: "missing-keeps-vote", rule: "outcome: a writer keeps its vote although arrivals are missing",
+		why:   "the room times out and is retried; TestAllInterleavings finds it",
 		edits: []edit{{"transfer/sender_write.go", "\tif s.state == SenderVoted {\n\t\ts.absoluteBy.set", "\tif s.state == SenderClosed {\n\t\ts.absoluteBy.set"}},
 	},
 	{
-		name: "done-once", rule: "messages: done is said once",
+		name: "done-once", rule: "messages: Done is not repeated",
 		edits: []edit{{"transfer/sender_write.go", "s.repeat(t.receiver, topicDone, t.grant, done)", "s.send(t.receiver, done)"}},
 	},
 	{
@@ -199,18 +199,17 @@ var senderMutants = []mutant{
 	},
 	{
 		name: "gone-room-grants", rule: "messages: a grant for a room that is gone is acknowledged as if it were served",
-		why:   "the receiver waits for the writer up to its limit: it costs time",
+		why:   "the receiver times out",
 		edits: []edit{{"transfer/answer.go", "return &messages.GrantAck{Id: b.GetId(), Refused: refusal(record)}", "return &messages.GrantAck{Id: b.GetId()}"}},
 	},
 	{
-		name: "early-vote-stale", rule: "outcome: of an early voter the first word stands, not that it has failed",
-
-		why:   "a vote is repeated until its room takes it",
+		name: "early-vote-stale", rule: "outcome: an early failure does not replace an early vote",
+		why:   "a vote is repeated until its room acknowledges it",
 		edits: []edit{{"transfer/early.go", "\t\t\tv.votes[i].body = body\n", ""}},
 	},
 	{
 		name: "lost-peer-resent", rule: "messages: messages to a peer that is lost are repeated",
-		why:   "a room that has ended tells for some time only: it costs messages",
+		why:   "an ended room stops repeating after a while",
 		edits: []edit{{"transfer/outbox.go", "\to.drop(func(k outKey) bool { return k.to != peer })\n", ""}},
 	},
 	{
@@ -219,8 +218,8 @@ var senderMutants = []mutant{
 		edits: []edit{{"transfer/outbox.go", "\to.suspect[peer] = true\n", ""}},
 	},
 	{
-		name: "suspect-silent-after", rule: "messages: resends to a peer that was suspect do not go on",
-		why:   "a new generation follows, with which all is said again",
+		name: "suspect-silent-after", rule: "messages: resends do not resume when a suspect peer recovers",
+		why:   "the next generation resends everything",
 		edits: []edit{{"transfer/outbox.go", "\t\tdelete(o.suspect, peer)\n", ""}},
 	},
 
@@ -253,20 +252,20 @@ var senderMutants = []mutant{
 		edits: []edit{{"transfer/party.go", "return earliest(p.outcomeBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())", "p.voteBy.clear()\n\treturn earliest(p.outcomeBy.at, p.localBy.at, p.lingerBy.at, p.absoluteBy.at, p.box.next(), p.now.Add(time.Minute))"}},
 	},
 	{
-		name: "no-word-limit", rule: "deadlines: a room that has failed waits for the decider's word without a limit, on either side",
+		name: "no-word-limit", rule: "deadlines: a failed room waits for the decider's outcome without a limit",
 		edits: []edit{{"transfer/party.go", "return earliest(p.outcomeBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())", "if p.outcomeBy.isSet() {\n\t\tp.outcomeBy.set(p.now.Add(time.Hour))\n\t}\n\treturn earliest(p.outcomeBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())"}},
 	},
 	{
-		name: "no-linger-limit", rule: "deadlines: a room that has ended tells without a limit, on either side",
+		name: "no-linger-limit", rule: "deadlines: an ended room repeats its messages without a limit",
 		edits: []edit{{"transfer/party.go", "return earliest(p.outcomeBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())", "if p.lingerBy.isSet() {\n\t\tp.lingerBy.set(p.now.Add(time.Hour))\n\t}\n\treturn earliest(p.outcomeBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())"}},
 	},
 	{
-		name: "no-local-limit", rule: "deadlines: the answer of the own node is waited for without a limit, on either side",
-		why:   "the own transport always answers here",
+		name: "no-local-limit", rule: "deadlines: a room waits for its own transport without a limit",
+		why:   "the simulated transport always answers",
 		edits: []edit{{"transfer/party.go", "return earliest(p.outcomeBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())", "if p.localBy.isSet() {\n\t\tp.localBy.set(p.now.Add(time.Hour))\n\t}\n\treturn earliest(p.outcomeBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())"}},
 	},
 	{
-		name: "left-not-counted", rule: "outcome: done does not count what writes that were lost have left on a stripe",
+		name: "left-not-counted", rule: "outcome: Done omits the arrivals that lost writes left on a stripe",
 		edits: []edit{{"transfer/sender_write.go", "counts[i].arrivals = addCapped(counts[i].arrivals, countOf(t.partial, counts[i].stripe))", "counts[i].arrivals = addCapped(counts[i].arrivals, 0)"}},
 	},
 }

@@ -7,13 +7,13 @@ import (
 	"kvferry/internal/engine"
 )
 
-// nicKind is how a network nic places bytes, and so what a revoke can do.
+// nicKind says which side places the bytes of a write. That decides what a revoke can do.
 type nicKind uint8
 
 const (
-	checked nicKind = iota // the receiver places them: a revoke closes at once (tcp)
-	remote                 // the sender's nic does: a revoke asks the peer, or a fence closes (verbs)
-	stuck                  // a process stopped inside a copy keeps a grant open, whatever is fenced (shm)
+	checked nicKind = iota // the receiver places them, so a revoke closes a grant at once (tcp)
+	remote                 // the sender places them, so closing a grant takes its answer or a fence (verbs)
+	stuck                  // like checked, but a sender that stops inside a copy keeps the grant open (shm)
 )
 
 func (k nicKind) String() string { return [...]string{"checked", "remote", "stuck"}[k] }
@@ -21,20 +21,20 @@ func (k nicKind) String() string { return [...]string{"checked", "remote", "stuc
 var errDown = errors.New("no connection")
 
 const (
-	nicWindow  = 3                      // writes of a session that are taken
-	nicStripes = 2                      // that a write is spread over
-	nicRetry   = 300 * time.Millisecond // until a packet that nobody answers is given up
-	nicDial    = 2 * time.Second        // until a session is made
+	nicWindow  = 3                      // writes in flight per session
+	nicStripes = 2                      // stripes per session
+	nicRetry   = 300 * time.Millisecond // time until an unanswered packet counts as lost
+	nicDial    = 2 * time.Second        // time limit for connecting a session
 )
 
-// nic is the provider of a process, and the hardware below it, which goes on when the
-// process is stopped.
+// nic stands in for the transport of a process and for the hardware below it. The hardware keeps
+// running while the process is stopped.
 type nic struct {
 	p        *process
 	sim      *simulation
 	sessions []*session
-	leaked   []*session // that a planted fault has not fenced
-	grants   []*grant   // that are not closed
+	leaked   []*session // sessions that an injected bug has left unfenced
+	grants   []*grant   // not closed yet
 	tags     []*tag
 	inbox    mailbox // of the transport's actor
 }

@@ -10,20 +10,20 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// grant is a grant of this side.
+// grant allows a peer to write into this node's memory.
 type grant struct {
-	id      rdma.GrantID
-	room    *room
-	writer  messages.Node
-	mask    bitset // of the engine's memory: which bytes it covers
-	revoked bool
-	closed  bool
-	frozen  time.Duration   // a stopped process keeps it open until then; stuck
-	since   rdma.Generation // of that process
-	asked   bool            // the peer was asked to end its writes
+	id       rdma.GrantID
+	room     *room
+	writer   messages.Node
+	mask     bitset // the bytes that it covers
+	revoked  bool
+	closed   bool
+	frozen   time.Duration   // a stopped sender keeps it open until this time
+	frozenOn rdma.Generation // the generation of that sender
+	asked    bool            // the peer was asked to end its writes
 }
 
-// land places a piece at the receiver, if its nic still lets it in.
+// land delivers a piece to the receiver, if its session and grant still allow that.
 func (sim *simulation) land(q *piece, s *session, other *process, answer func(rdma.Outcome)) {
 	c := other.nic
 	t := c.session(s.nic.p.id)
@@ -40,16 +40,16 @@ func (sim *simulation) land(q *piece, s *session, other *process, answer func(rd
 		}
 	}
 	g := c.grant(q.write.grant)
-	if other.stopped && !other.dead && sim.plan.nic != remote { // it places them when it goes on
+	if other.stopped && !other.dead && sim.plan.nic != remote { // the receiver places the bytes when it resumes
 		sim.after(50*time.Millisecond, func() { sim.land(q, s, other, answer) })
 		return
 	}
-	frozen := g != nil && sim.now < g.frozen && s.gen == g.since
+	frozen := g != nil && sim.now < g.frozen && s.gen == g.frozenOn
 	if other.dead || !frozen && (t == nil || t.gen != s.gen && !sim.bug("sessions-by-name") || t.over) {
 		sim.after(nicRetry, func() { s.giveUp(q.write) })
 		return
 	}
-	// What the receiver places itself, it does not for a grant that is not in force.
+	// A receiver that places the bytes itself checks the grant first.
 	if !frozen && sim.plan.nic != remote && (g == nil || g.revoked) {
 		answer(rdma.Refused)
 		return
@@ -73,8 +73,8 @@ func (sim *simulation) land(q *piece, s *session, other *process, answer func(rd
 		sim.after(0, func() { answer(rdma.Landed); arrived() })
 		return
 	}
-	// The sender hears that it has landed before the receiver does. Until then nobody
-	// may rely on the bytes.
+	// The sender learns before the receiver that the piece has landed. The receiver must not rely on the
+	// bytes until it gets the arrival.
 	sim.covered.add(coverLateArrival)
 	o := &unreported{grant: g, piece: q, report: arrived}
 	t.unreported = append(t.unreported, o)
@@ -86,17 +86,17 @@ func (sim *simulation) land(q *piece, s *session, other *process, answer func(rd
 	sim.after(late, func() { t.report(o) })
 }
 
-// unreported is what has landed, and is not told yet.
+// unreported is a piece that has landed, but whose arrival the receiver has not seen yet.
 type unreported struct {
 	grant  *grant
 	piece  *piece
 	report func()
 }
 
-// report tells it.
+// report delivers an arrival, after the earlier ones of its stripe.
 func (s *session) report(o *unreported) {
 	if i := slices.Index(s.unreported, o); i >= 0 && !s.nic.p.dead {
-		for _, before := range slices.Clone(s.unreported[:i]) { // a stripe is in order
+		for _, before := range slices.Clone(s.unreported[:i]) {
 			if before.piece.stripe == o.piece.stripe {
 				s.report(before)
 			}
@@ -106,8 +106,8 @@ func (s *session) report(o *unreported) {
 	}
 }
 
-// settle takes what is unreported before a fence destroys the session. What the peer's nic has
-// placed may be lost with its arrival, and then so is all behind it.
+// settle delivers the remaining arrivals before a fence destroys the session. A remote NIC may lose an
+// arrival together with its bytes; it then loses the rest of that stripe too.
 func (s *session) settle() {
 	sim := s.nic.sim
 	lost := map[*stripe]bool{}
@@ -123,7 +123,7 @@ func (s *session) settle() {
 	s.unreported = nil
 }
 
-// vanish takes back bytes whose arrival is never told, as far as they are the room's.
+// vanish erases the bytes of a lost arrival, if the room still owns them.
 func (sim *simulation) vanish(o *unreported) {
 	if o.grant.closed || o.grant.room.released {
 		return
@@ -132,16 +132,16 @@ func (sim *simulation) vanish(o *unreported) {
 	o.piece.eachRow(func(_, to, n uint64) { e.poison(e.memory[to : to+n]) })
 }
 
-// hasUnreported says whether something of a room has landed and was not told yet.
+// hasUnreported reports whether an arrival for the room is still to be delivered.
 func (s *session) hasUnreported(r *room) bool {
 	return slices.ContainsFunc(s.unreported, func(o *unreported) bool { return o.grant.room == r })
 }
 
-// place writes bytes, and checks that it may.
+// place checks a piece against its grant and writes it into memory.
 func (sim *simulation) place(q *piece, other *process, g *grant) {
 	switch {
 	case g == nil:
-		sim.fail("no-grant", "a write of %s lands at %s under a grant that is not there", q.write.room.id, other.id)
+		sim.fail("no-grant", "a write of %s lands at %s under an unknown grant", q.write.room.id, other.id)
 		return
 	case g.closed, !g.room.ownsPages():
 		sim.fail("after-close", "a byte of room %s lands at %s after its grant was closed", q.write.room.id, other.id)
@@ -249,7 +249,7 @@ func (c *nic) revoke(e *attachment, f engine.Revoke) {
 	case g.revoked:
 	case sim.plan.nic == stuck && s != nil && !sim.healed && sim.chance(4) == 0:
 		sim.covered.add(coverStuckGrant)
-		g.since, g.frozen = s.gen, sim.now+sim.between(200*time.Millisecond, 3*time.Second)
+		g.frozenOn, g.frozen = s.gen, sim.now+sim.between(200*time.Millisecond, 3*time.Second)
 		sim.after(g.frozen-sim.now, func() { c.close(g) })
 		answer.Closed = sim.bug("slot-without-fence")
 	case sim.plan.nic == remote && s != nil && !s.over && !sim.bug("revoke-lies"):
@@ -271,13 +271,12 @@ func (c *nic) close(g *grant) {
 	}
 }
 
-// ask has the peer's nic end its writes under a grant; it answers when nothing of them
-// is on the way.
+// ask asks the peer's NIC to end its writes under a grant. closeIfEnded sends the answer.
 func (c *nic) ask(g *grant, s *session) {
 	sim := c.sim
 	other := sim.processOf(g.writer)
 	if sim.isCut(data, c.p.host, other.host) {
-		sim.after(nicRetry, func() { // the connection says it again
+		sim.after(nicRetry, func() { // the connection retransmits
 			if !g.closed && !s.over && !s.broken && !c.p.dead {
 				c.ask(g, s)
 			}
@@ -306,8 +305,8 @@ func (c *nic) ask(g *grant, s *session) {
 	})
 }
 
-// closeIfEnded answers a revoke of the peer when no write under the grant is left here,
-// and none was unknown: that one a fence has to end.
+// closeIfEnded confirms a peer's revoke once no write under the grant is left. After a write with an
+// unknown outcome it never does: only a fence can close that grant.
 func (c *nic) closeIfEnded(peer messages.Node, id rdma.GrantID) {
 	sim := c.sim
 	if sim.plan.nic != remote {
@@ -320,7 +319,7 @@ func (c *nic) closeIfEnded(peer messages.Node, id rdma.GrantID) {
 		return
 	}
 	if s := owner.nic.session(c.p.id); s == nil || s.announced[id] || t.unsure[id] {
-		return // it has not heard of the revoke yet, or a fence has to end it
+		return // the revoke has not arrived yet, or a write had an unknown outcome
 	}
 	if slices.ContainsFunc(t.writes, func(x *write) bool { return x.grant == id }) || slices.ContainsFunc(t.queue, func(x *write) bool { return x.grant == id }) {
 		return
@@ -334,7 +333,7 @@ func (c *nic) closeIfEnded(peer messages.Node, id rdma.GrantID) {
 		if owner.dead || g.closed || s == nil || s.gen != t.gen || s.over {
 			return
 		}
-		for _, o := range slices.Clone(s.unreported) { // it says how many there are
+		for _, o := range slices.Clone(s.unreported) { // the receiver gets all arrivals before the grant closes
 			if o.grant == g {
 				s.report(o)
 			}

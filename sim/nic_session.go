@@ -9,29 +9,30 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// session is one generation with a peer.
+// session is this node's end of one generation with a peer.
 type session struct {
 	nic         *nic
 	peer        messages.Node
 	gen         rdma.Generation
 	up          bool
-	announced   map[rdma.GrantID]bool // grants of this side that the peer's nic knows
+	announced   map[rdma.GrantID]bool // this node's grants that the peer's NIC knows
 	broken      bool                  // disconnected
 	fencing     bool
-	over        bool     // fenced: nothing moves any more
-	writes      []*write // taken, in order
-	queue       []*write // that wait
+	over        bool     // fenced, or the process is dead
+	writes      []*write // in flight, oldest first
+	queue       []*write // waiting for the window
 	unreported  []*unreported
 	stripes     [nicStripes]*stripe
-	stripeCount uint32                // there were so far
-	unsure      map[rdma.GrantID]bool // grants of the peer under which a write was unknown
+	stripeCount uint32                // stripes created so far
+	unsure      map[rdma.GrantID]bool // the peer's grants under which a write had an unknown outcome
 }
 
 func (c *nic) session(peer messages.Node) *session {
 	return find(c.sessions, func(s *session) bool { return s.peer == peer })
 }
 
-// busiest is a session with something on the way, if one has; nil when there is none.
+// busiest returns a session with traffic if there is one, or else any session or nil. n varies the
+// choice.
 func (c *nic) busiest(n int) *session {
 	for i := range c.sessions {
 		if s := c.sessions[(n+i)%len(c.sessions)]; len(s.writes)+len(s.unreported) > 0 {
@@ -44,7 +45,7 @@ func (c *nic) busiest(n int) *session {
 	return c.sessions[n%len(c.sessions)]
 }
 
-// connect makes a session, when both sides have asked for the same.
+// connect creates a session. It comes up once the peer has created the same generation.
 func (c *nic) connect(peer messages.Node, e pairing.Connect) {
 	if old := c.session(peer); old != nil {
 		c.sim.fail("connect-before-fence", "%s connects generation %d with %s, and %d is not fenced", c.p.id, e.Generation.Number, peer, old.gen.Number)
@@ -91,7 +92,7 @@ func (s *session) dial(until time.Duration) {
 	sim.after(50*time.Millisecond, func() { s.dial(until) })
 }
 
-// disconnect ends a session by itself. The other side notices, now or later.
+// disconnect breaks a session.
 func (s *session) disconnect(why error) {
 	if s.broken || s.over {
 		return
@@ -105,8 +106,7 @@ func (s *session) disconnect(why error) {
 	s.breakPeer()
 }
 
-// breakPeer has the peer's nic notice that this side is gone: by a packet, or by its own
-// retries.
+// breakPeer makes the other end of the session break, after a reset packet or a timeout.
 func (s *session) breakPeer() {
 	sim := s.nic.sim
 	other := sim.processOf(s.peer)
@@ -121,7 +121,7 @@ func (s *session) breakPeer() {
 	})
 }
 
-// finish completes what the session has: what never left may be posted again.
+// finish completes all writes of the session. Those that have begun get an unknown outcome.
 func (s *session) finish() {
 	for _, x := range slices.Clone(s.writes) {
 		if x.began {
@@ -136,15 +136,15 @@ func (s *session) finish() {
 	s.queue = nil
 }
 
-// fence ends a generation at this side. It needs nobody.
+// fence ends a generation at this node. It does not need the peer.
 func (c *nic) fence(peer messages.Node, g rdma.Generation) {
 	s := c.session(peer)
-	if s == nil || s.gen != g { // it moves nothing; what is open, is
+	if s == nil || s.gen != g { // never connected, or already fenced
 		c.answerFence(peer, g)
 		return
 	}
 	l := c.p.link(peer)
-	if c.sim.bug("gossip-is-fence") && l != nil && l.gone || c.sim.bug("fence-does-nothing") { // what is on the way goes on
+	if c.sim.bug("gossip-is-fence") && l != nil && l.gone || c.sim.bug("fence-does-nothing") { // writes in flight still land
 		remove(&c.sessions, s)
 		c.leaked = append(c.leaked, s)
 		c.fenced(peer, g)

@@ -10,7 +10,7 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// write is a write from when it was posted until it completes.
+// write is a posted write that has not completed.
 type write struct {
 	room    *room
 	tag     *tag
@@ -24,29 +24,29 @@ type write struct {
 	done    bool
 }
 
-// piece is what goes over one stripe.
+// piece is the part of a write that travels on one stripe.
 type piece struct {
 	write  *write
 	stripe *stripe
-	copies []kv.Copy // of the write; of these the piece has every step'th, from first on
+	copies []kv.Copy // all copies of the write; the piece has those at first, first+step, and so on
 	first  int
 	step   int
-	bytes  []byte // once it has left
+	bytes  []byte // read from the source when the piece is sent
 	n      uint64
-	landed bool // and answered
+	landed bool // the sender knows that it has landed
 }
 
-// stripe is one stripe. It is in order: behind what is lost nothing is answered any more.
+// stripe is an ordered channel of a session, like a queue pair.
 type stripe struct {
 	number uint32
-	after  time.Duration // nothing lands before
-	back   time.Duration // no answer comes before
-	dead   bool          // what leaves from now on does not arrive
+	after  time.Duration // when its last piece lands
+	back   time.Duration // when its last answer arrives
+	dead   bool          // a piece was lost, so later pieces are lost too
 
-	unanswered bool // an answer was lost, so all behind it are
+	unanswered bool // an answer was lost, so later answers are lost too
 }
 
-// stripe is the stripe of an index, made anew where it was lost.
+// stripe returns the stripe at an index. It replaces a lost stripe with a new one.
 func (s *session) stripe(i int) *stripe {
 	if s.stripes[i] == nil {
 		s.stripes[i] = &stripe{number: s.stripeCount}
@@ -98,11 +98,11 @@ func (s *session) begin(x *write) {
 	s.writes = append(s.writes, x)
 	for i, q := range x.pieces {
 		q.stripe = s.stripe(i)
-		s.nic.sim.after(s.nic.sim.latency(), func() { s.leave(q) })
+		s.nic.sim.after(s.nic.sim.latency(), func() { s.send(q) })
 	}
 }
 
-// notTaken gives a write back.
+// notTaken returns a write to its room without sending it.
 func (x *write) notTaken() {
 	x.room.engine.answer(x.room.id, &engine.WriteNotTaken{Room: x.room.id, Write: x.id, Err: errDown})
 	if x.session != nil {
@@ -132,18 +132,18 @@ func (sim *simulation) drawDelivery() delivery {
 	return arrives
 }
 
-// leave reads the sources of a piece, and sends it.
-func (s *session) leave(q *piece) {
+// send reads the bytes of a piece from its source and sends them.
+func (s *session) send(q *piece) {
 	x, sim := q.write, s.nic.sim
 	if x.done || s.over || s.broken || s.nic.p.dead {
 		return
 	}
 	other := sim.processOf(s.peer)
 	if t := other.nic.session(s.nic.p.id); sim.plan.nic == remote && t != nil && t.gen == s.gen && !t.announced[x.grant] {
-		sim.after(sim.latency(), func() { s.answered(q, rdma.Refused) }) // there is no such grant
+		sim.after(sim.latency(), func() { s.answered(q, rdma.Refused) }) // the sender's NIC does not know the grant
 		return
 	}
-	if !slices.Contains(s.stripes[:], q.stripe) { // it was lost before anything of the write had left
+	if !slices.Contains(s.stripes[:], q.stripe) { // the stripe was lost before the write began
 		q.stripe = s.stripe(q.first)
 	}
 	x.began = true
@@ -195,10 +195,10 @@ func (s *session) leave(q *piece) {
 	}
 }
 
-// giveUp is a packet that nobody answered.
+// giveUp handles the timeout of a piece.
 func (s *session) giveUp(x *write) {
 	sim := s.nic.sim
-	if !x.done && !s.over && !s.broken && sim.plan.nic == remote && !sim.healed && sim.chance(3) == 0 { // one queue pair of several
+	if !x.done && !s.over && !s.broken && sim.plan.nic == remote && !sim.healed && sim.chance(3) == 0 { // only some queue pairs fail
 		sim.covered.add(coverUnknown)
 		s.loseStripes(x)
 		return
@@ -208,7 +208,7 @@ func (s *session) giveUp(x *write) {
 	}
 }
 
-// answered takes the end of one piece.
+// answered handles the answer to a piece.
 func (s *session) answered(q *piece, o rdma.Outcome) {
 	x := q.write
 	if x.done || s.over || s.broken || s.nic.p.dead {
@@ -259,7 +259,7 @@ func (s *session) complete(x *write, o rdma.Outcome) {
 	s.nic.closeIfEnded(s.peer, x.grant)
 }
 
-// ended counts a write off its room.
+// ended removes a write from the count of its tag.
 func (c *nic) ended(x *write, o rdma.Outcome) {
 	t := x.tag
 	t.flying--
@@ -272,7 +272,7 @@ func (c *nic) ended(x *write, o rdma.Outcome) {
 	}
 }
 
-// loseStripes gives up the stripeCount of a write, and all that is on them. The others go on.
+// loseStripes fails the stripes of a write, with all writes on them. The session stays up.
 func (s *session) loseStripes(x *write) {
 	for i, l := range s.stripes {
 		if slices.ContainsFunc(x.pieces, func(q *piece) bool { return q.stripe == l }) {
@@ -286,7 +286,7 @@ func (s *session) loseStripes(x *write) {
 	}
 }
 
-// quiesce ends the writes of a room: what has not left does not.
+// quiesce cancels the writes of a room that have not begun, and waits for the others.
 func (c *nic) quiesce(e *attachment, f engine.Quiesce) {
 	t := c.tag(f.Tag)
 	if t == nil {

@@ -35,8 +35,10 @@ type plan struct {
 func (p *plan) mild() bool { return len(p.kinds) == 0 && p.requests == 1 && p.loss < 60 }
 
 func (p *plan) String() string {
+	var kinds []string
+	each(p.kinds, func(k faultKind) { kinds = append(kinds, k.String()) })
 	return fmt.Sprintf("prefill %+v; decode %+v as %v; naming engines: %v; %s NIC; %d requests within %v; %d faults of %q; loss %d/1000, duplicates %d/1000, delays up to %v",
-		p.prefill, p.decode, p.replicas, p.naming, p.nic, p.requests, p.busyFor, p.faults, p.kinds, p.loss, p.twice, p.slowest)
+		p.prefill, p.decode, p.replicas, p.naming, p.nic, p.requests, p.busyFor, p.faults, kinds, p.loss, p.twice, p.slowest)
 }
 
 func draw(rng *rand.Rand, naming bool) plan {

@@ -2,16 +2,17 @@ package sim
 
 import "time"
 
-// queue is what is to happen, by time, and in the order in which it was put for one time.
+// queue holds future events, ordered by time and then by insertion. It has its own heap because
+// container/heap would allocate for every event.
 type queue struct {
 	heap []entry
 	last uint64
 
-	// Most of it is what actors tell each other, at the time that it is: that is behind all
-	// of the heap for this time, and needs no sorting.
+	// Most events are messages that are due at once. They bypass the heap, and run after the heap's
+	// entries for the current time.
 	now  time.Duration
 	soon []task
-	head int // the first of them that has not been taken
+	head int // index of the next task in soon
 }
 
 type entry struct {
@@ -20,15 +21,15 @@ type entry struct {
 	task
 }
 
-// task is what a process does, or the simulation.
+// task is one event.
 type task struct {
-	p  *process // nil: the simulation
+	p  *process // the process that runs it; may be nil
 	do func()
 }
 
 func (a *entry) before(b *entry) bool { return a.at < b.at || a.at == b.at && a.order < b.order }
 
-// put adds what happens at a time, that of the entry taken last or later.
+// put adds a task. at must not be earlier than the last task taken.
 func (q *queue) put(at time.Duration, t task) {
 	if at == q.now {
 		q.soon = append(q.soon, t)
@@ -46,12 +47,12 @@ func (q *queue) put(at time.Duration, t task) {
 	}
 }
 
-// due says whether there is something up to a time.
+// due reports whether a task is due at or before end.
 func (q *queue) due(end time.Duration) bool {
 	return q.head < len(q.soon) && q.now <= end || len(q.heap) > 0 && q.heap[0].at <= end
 }
 
-// next takes the first out; there is one.
+// next removes and returns the earliest task. The queue must not be empty.
 func (q *queue) next() (at time.Duration, t task) {
 	if q.head < len(q.soon) && (len(q.heap) == 0 || q.heap[0].at > q.now) {
 		t = q.soon[q.head]
@@ -66,7 +67,7 @@ func (q *queue) next() (at time.Duration, t task) {
 	return e.at, e.task
 }
 
-// pop takes the first out of the heap.
+// pop removes and returns the top of the heap.
 func (q *queue) pop() entry {
 	e := q.heap[0]
 	last := len(q.heap) - 1

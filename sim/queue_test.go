@@ -7,27 +7,26 @@ import (
 	"time"
 )
 
-// What happens comes by time, and for one time in the order in which it was put, whatever
-// is put meanwhile.
+// Tasks come out ordered by time and then by insertion, even when puts and takes alternate.
 func TestQueueIsInOrder(t *testing.T) {
-	type thing struct {
+	type event struct {
 		at time.Duration
 		n  int
 	}
 	for seed := range uint64(200) {
 		rng := rand.New(rand.NewPCG(seed, 1))
 		var q queue
-		var waiting []thing // the slow queue
-		n, now, last := 0, time.Duration(0), thing{}
+		var waiting []event // the reference
+		n, now, last := 0, time.Duration(0), event{}
 		for range 300 {
 			if len(waiting) == 0 || rng.IntN(5) > 1 && n < 150 {
-				x := thing{now + time.Duration(rng.IntN(4)), n}
+				x := event{now + time.Duration(rng.IntN(4)), n}
 				n++
 				waiting = append(waiting, x)
 				q.put(x.at, task{do: func() { last = x }})
 				continue
 			}
-			slices.SortStableFunc(waiting, func(a, b thing) int { return int(a.at - b.at) })
+			slices.SortStableFunc(waiting, func(a, b event) int { return int(a.at - b.at) })
 			want := waiting[0]
 			waiting = waiting[1:]
 			if q.due(want.at-1) || !q.due(want.at) {
@@ -38,7 +37,7 @@ func TestQueueIsInOrder(t *testing.T) {
 				t.Fatalf("seed %d: got %v at %v, want %v", seed, last, at, want)
 			}
 			if now = at; rng.IntN(10) == 0 && (len(waiting) == 0 || waiting[0].at > now+1) {
-				now++ // the world waits until then, and nothing happens
+				now++ // time passes without an event
 			}
 		}
 	}

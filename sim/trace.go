@@ -7,11 +7,11 @@ import (
 	"kvferry/messages"
 )
 
-// Line is one counter that happened.
+// Line is one line of a trace.
 type Line struct {
 	At   time.Duration `json:"-"`
 	Ms   float64       `json:"ms"`
-	Who  string        `json:"who"`            // a node, an engine, or "" for the simulation
+	Who  string        `json:"who"`            // a node, an engine, or "" for the simulator itself
 	Peer string        `json:"peer,omitempty"` // the other side
 	Room string        `json:"room,omitempty"`
 	What string        `json:"what"`
@@ -19,14 +19,14 @@ type Line struct {
 
 // Violation is an invariant that did not hold.
 type Violation struct {
-	Rule string        `json:"rule"` // short, the same for one kind
+	Rule string        `json:"rule"` // the name of the rule in docs/sim.md
 	Text string        `json:"text"`
 	At   time.Duration `json:"-"`
 }
 
 func (v *Violation) Error() string { return fmt.Sprintf("%s: %s (at %v)", v.Rule, v.Text, v.At) }
 
-// tell adds a line to the story, when somebody reads it.
+// trace adds a line to the trace, if tracing is on.
 func (sim *simulation) trace(who, peer, room, format string, args ...any) {
 	if sim.options.Story == nil {
 		return
@@ -36,7 +36,7 @@ func (sim *simulation) trace(who, peer, room, format string, args ...any) {
 	})
 }
 
-// fail notes the first violation; the simulation then stops.
+// fail records the first violation. The run stops after the current event.
 func (sim *simulation) fail(rule, format string, args ...any) {
 	if sim.failed != nil {
 		return
@@ -48,7 +48,7 @@ func (sim *simulation) fail(rule, format string, args ...any) {
 	sim.trace("", "", "", "VIOLATION %s: %s", rule, sim.failed.Text)
 }
 
-// note mixes what happened into the digest of the day.
+// note mixes an event into the digest of the run.
 func (sim *simulation) note(kind byte, numbers ...uint64) {
 	h := sim.digest ^ uint64(kind)
 	h = (h ^ uint64(sim.now)) * fnvPrime

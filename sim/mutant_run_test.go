@@ -14,15 +14,15 @@ import (
 	"time"
 )
 
-// mutantLimit is for one that loops.
+// mutantLimit stops a mutant that loops forever.
 const mutantLimit = 5 * time.Minute
 
-// mutantBinary plays days with every mutant in it, each behind its name in the environment.
+// mutantBinary is a program that contains all mutants. An environment variable activates one.
 type mutantBinary string
 
-// finding is the day on which a mutant was found, and how; without a rule it was not.
+// finding is the seed and the violation that expose a mutant. The rule is empty if none did.
 type finding struct {
-	day        uint64
+	seed       uint64
 	rule, text string
 }
 
@@ -52,7 +52,7 @@ func buildMutants(t *testing.T, all []mutant, how, what string) mutantBinary {
 	if err != nil {
 		t.Fatal(err)
 	}
-	list, binary := filepath.Join(dir, "overlay.json"), filepath.Join(dir, "planted")
+	list, binary := filepath.Join(dir, "overlay.json"), filepath.Join(dir, "mutated")
 	if err := os.WriteFile(list, j, 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -64,24 +64,24 @@ func buildMutants(t *testing.T, all []mutant, how, what string) mutantBinary {
 	return mutantBinary(binary)
 }
 
-// play is the first bad day of a mutant among some.
-func (b mutantBinary) play(t *testing.T, m mutant, first, days uint64) (f finding) {
+// run returns the first failing run of a mutant in a range of seeds.
+func (b mutantBinary) run(t *testing.T, m mutant, first, seeds uint64) (f finding) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), mutantLimit)
 	defer cancel()
-	play := exec.CommandContext(ctx, string(b), fmt.Sprintf("-first=%d", first), fmt.Sprintf("-days=%d", days), "-bug="+m.bug)
-	play.Env = append(os.Environ(), plantedEnv+"="+m.name, "GOGC=400", fmt.Sprintf("GOMAXPROCS=%d", runtime.GOMAXPROCS(0)))
-	out, err := play.Output()
+	run := exec.CommandContext(ctx, string(b), fmt.Sprintf("-first=%d", first), fmt.Sprintf("-seeds=%d", seeds), "-bug="+m.bug)
+	run.Env = append(os.Environ(), mutantEnv+"="+m.name, "GOGC=400", fmt.Sprintf("GOMAXPROCS=%d", runtime.GOMAXPROCS(0)))
+	out, err := run.Output()
 	var exit *exec.ExitError
 	switch {
 	case ctx.Err() != nil:
-		t.Errorf("%s: a day does not end", m.name)
+		t.Errorf("%s: a run does not end", m.name)
 	case errors.As(err, &exit):
 		t.Errorf("%s: the program dies: %s", m.name, exit.Stderr)
 	case err != nil:
 		t.Error(err)
 	case len(out) > 0:
-		if _, err := fmt.Sscanf(string(out), "%d %s", &f.day, &f.rule); err != nil {
+		if _, err := fmt.Sscanf(string(out), "%d %s", &f.seed, &f.rule); err != nil {
 			t.Errorf("%s: %v: %s", m.name, err, out)
 		}
 		f.rule = strings.TrimSuffix(f.rule, ":")
@@ -90,15 +90,15 @@ func (b mutantBinary) play(t *testing.T, m mutant, first, days uint64) (f findin
 	return f
 }
 
-// search returns the first day on which a mutant breaks a rule, or 0.
+// search returns the first seed on which a mutant breaks a rule, or 0.
 func (b mutantBinary) search(t *testing.T, m mutant, rule string) uint64 {
 	t.Helper()
-	for day := uint64(0); day < mutantDays; {
-		f := b.play(t, m, day+1, mutantDays-day)
+	for seed := uint64(0); seed < mutantSeeds; {
+		f := b.run(t, m, seed+1, mutantSeeds-seed)
 		if f.rule == rule || f.rule == "" {
-			return f.day
+			return f.seed
 		}
-		day = f.day
+		seed = f.seed
 	}
 	return 0
 }

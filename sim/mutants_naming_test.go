@@ -1,0 +1,146 @@
+package sim
+
+// namingMutants are mutations of the code that only naming engines use.
+var namingMutants = []mutant{
+	{
+		name: "page-of-two", rule: "pages: a page is given to a room although another one may write it",
+		edits: []edit{{"internal/engine/pages.go", "if by := owner[page]; by != 0 {", "if by := owner[page]; by != 0 && by == h {"}},
+	},
+	{
+		name: "page-named-twice", rule: "pages: a room may name a page twice",
+		why:   "the plan of a room refuses such pages too",
+		edits: []edit{{"internal/engine/pages.go", "if by := owner[page]; by != 0 {", "if by := owner[page]; by != 0 && by != h {"}},
+	},
+	{
+		name: "slot-of-two", rule: "pages: a slot is given to a room although another one may write it",
+		edits: []edit{{"internal/engine/pages.go", "return tables, append(slices.Clone(tables), kv.PoolTable{Window: SlotsWindow, PageTable: kv.PageTable{Pages: []uint32{q.Slot}}}), nil", "return tables, tables, nil"}},
+	},
+	{
+		name: "pages-not-trimmed", rule: "pages: a room is given every page that its engine names, not those that it needs",
+		edits: []edit{{"internal/engine/pages.go", "list := t.Pages[skip : skip+uint64(n)]", "list := t.Pages[skip*0:]"}},
+	},
+	{
+		name: "quiet-with-failed", rule: "pages: Quiet is sent as soon as the room has failed",
+		edits: []edit{{"internal/engine/request.go", "if !q.ended || !q.released || q.taken {", "if m.naming() {\nq.released = q.released || q.ended\n}\nif !q.ended || !q.released || q.taken {"}},
+	},
+	{
+		name: "pages-at-failure", rule: "pages: the pages of a failed room may be named again before it is quiet",
+		why:   "engines wait for Quiet before they reuse pages",
+		edits: []edit{{"internal/engine/request.go", "case m.naming() && q.failed:\n", "case m.naming() && q.failed:\nm.pages.give(q.owns)\nq.owns = nil\n"}},
+	},
+	{
+		name: "held-forgotten", rule: "pages: an engine that attaches again may name pages that its earlier rooms may write",
+		edits: []edit{{"internal/engine/machine.go", "m.inherit(c.Naming.Held)", "m.inherit(nil)"}},
+	},
+	{
+		name: "number-again", rule: "rooms: a room number may be used again when its room has ended",
+		why:   "the record of the room's outcome refuses the number too",
+		edits: []edit{{"internal/engine/naming.go", " || m.numbers.used(m.now, number, limit)", ""}},
+	},
+	{
+		name: "number-of-open-room", rule: "rooms: the number of an open room may be used again",
+		edits: []edit{{"internal/engine/naming.go", "return m.requests[id] != nil || ", "return "}},
+	},
+	{
+		name: "not-dropped", rule: "drops: prefill is not notified of requests that decode gives up",
+		edits: []edit{{"internal/engine/request.go", "if !m.prefill && cause != nil &&", "if false &&"}},
+	},
+	{
+		name: "dropped-once", rule: "drops: a drop is not repeated",
+		edits: []edit{{"internal/engine/drops.go", "return !now.Before(p.until)", "return true"}},
+	},
+	{
+		name: "unasked-not-dropped", rule: "drops: prefill is not notified of an abort that comes instead of Receive",
+		edits: []edit{{"internal/engine/naming.go", "m.abandon(messages.RoomID{Room: c.Room}, c.Prefill, cause)", "m.record(messages.RoomID{Room: c.Room}, \"\", &messages.Outcome{Cause: cause})"}},
+	},
+	{
+		name: "asked-once", rule: "finding: prefill is asked once whether it has a room",
+		edits: []edit{{"internal/engine/inquiry.go", "\t\t\tm.ask(q, state)\n", ""}},
+	},
+	{
+		name: "strange-address-is-nobody", rule: "finding: a request that names an unknown address finds no prefill",
+		edits: []edit{{"internal/engine/find.go", "\t\t\t\treturn name\n\t\t\t}\n\t\t}\n", "return name\n}\n}\nreturn from.Address\n"}},
+	},
+	{
+		name: "first-rank-asked", rule: "finding: only the first DP rank of prefill is asked for a room",
+		edits: []edit{{"internal/engine/inquiry.go", "(q.from.DP < 0 || q.from.DP == r.DP)", "r.DP == 0"}},
+	},
+	{
+		name: "no-look-limit", rule: "deadlines: decode looks for a request's prefill without a time limit",
+		edits: []edit{{"internal/engine/queue.go", "\tm.queue.Add(q, deadline)", "if m.naming() {\ndeadline = deadline.Add(1000 * q.prompt.Limit)\n}\nm.queue.Add(q, deadline)"}},
+	},
+	{
+		name: "stopped-in-silence", rule: "drops: a detached engine does not drop its queued requests",
+		edits: []edit{{"internal/engine/machine.go", "m.abort(q, cause)", "m.refuse(q, cause)"}},
+	},
+	{
+		name: "pages-gap", rule: "writing: prefill may leave out pages between those of two chunks",
+		edits: []edit{{"internal/engine/chunk.go", "if t.First < have.First || t.First > end {", "if t.First < have.First {\n\t\treturn nil\n\t}\n\tif t.First = min(t.First, end); t.First > end {"}},
+	},
+	{
+		name: "value-of-any-size", rule: "writing: prefill does not check the size of the value",
+		why:   "the receiver checks it too",
+		edits: []edit{{"internal/engine/chunk.go", "len(c.Value) != m.config.Naming.ValueBytes:", "len(c.Value) > 1<<20:"}},
+	},
+	{
+		name: "windows-with-each", rule: "writing: every chunk must name the window's pages, not only the last",
+		edits: []edit{{"internal/engine/chunk.go", "Last: c.Last, WindowsLast: true,", "Last: c.Last,"}},
+	},
+	{
+		name: "windows-of-last-chunk", rule: "writing: only the last chunk's tokens of a window are sent",
+		edits: []edit{{"kv/plan.go", "\t\treturn 0, c.To\n", "\t\treturn c.From, c.To\n"}},
+	},
+	{
+		name: "length-not-compared", rule: "opening: a writer does not compare the length of its prompt with decode's",
+		why:   "the last chunk has to end where decode's prompt does",
+		edits: []edit{{"transfer/sender_own.go", "case length != s.prompt.Length:", "case length != s.prompt.Length && s.unpinned:"}},
+	},
+	{
+		name: "hash-not-compared", rule: "opening: a writer does not compare the hash of its prompt with decode's",
+		edits: []edit{{"transfer/sender_own.go", "case hash != s.prompt.Hash:", "case hash != s.prompt.Hash && s.unpinned:"}},
+	},
+	{
+		name: "early-grant-not-compared", rule: "opening: a writer does not compare its prompt with a grant that came first",
+		edits: []edit{{"transfer/sender_open.go", "\ts.comparePrompts()\n", ""}},
+	},
+	{
+		name: "limit-goes-on", rule: "deadlines: prefill's limit does not restart at its last chunk",
+		edits: []edit{{"transfer/sender_open.go", "\t\ts.beginAgain()\n", ""}},
+	},
+	{
+		name: "engine-limit-ignored", rule: "deadlines: rooms ignore the limit that their engine gave",
+		edits: []edit{{"transfer/limits.go", "\tl.Wait, l.Stall, l.Grace = limit, limit, limit\n", ""}},
+	},
+	{
+		name: "late-caller-not-waited-for", rule: "deadlines: a room that a grant opened at prefill expires before decode's limit",
+		edits: []edit{{"transfer/sender_own.go", "s.own && !s.announced && s.answerBy.at.Before(by)", "s.own && s.announced && s.answerBy.at.Before(by)"}},
+	},
+	{
+		name: "excused-before-last", rule: "outcome: an excused writer is complete before its last chunk",
+		edits: []edit{{"transfer/sender.go", "if s.announced && (!s.own || s.lastChunk()) {", "if s.announced {"}},
+	},
+	{
+		name: "excuse-ends-with-room", rule: "opening: excuses are no longer repeated once the room has failed",
+		edits: []edit{{"transfer/receiver_decide.go", "return k.topic == topicFailed || k.topic == topicExcused", "return k.topic == topicFailed"}},
+	},
+	{
+		name: "excused-abort-is-complete", rule: "outcome: an excused writer completes although its caller gave up",
+		edits: []edit{{"transfer/sender_end.go", "\t\t\tif s.own {\n\t\t\t\ts.leave(c)\n\t\t\t\treturn\n\t\t\t}\n", ""}},
+	},
+	{
+		name: "value-of-anybody", rule: "outcome: the value is accepted from any writer",
+		edits: []edit{
+			{"transfer/sender_write.go", "if t.pair.Meta {\n\t\t\t\tdone.Value", "if s.own {\n\t\t\t\tdone.Value"},
+			{"transfer/receiver_land.go", "if r.config.Own && w.value {", "if r.config.Own {"},
+		},
+	},
+	{
+		name: "value-not-sent", rule: "outcome: Done does not carry the value",
+		edits: []edit{{"transfer/sender_write.go", "\t\t\t\tdone.Value = []byte(s.chunks[len(s.chunks)-1].Value)\n", ""}},
+	},
+	{
+		name: "granted-by-one", rule: "opening: Granted is sent after the first of several grants",
+		why:   "chunks wait for the other grants, so it only holds pages longer",
+		edits: []edit{{"transfer/sender_own.go", "len(s.unanswered()) > 0 {", "len(s.unanswered()) == len(s.targets) {"}},
+	},
+}
