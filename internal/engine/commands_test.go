@@ -147,9 +147,11 @@ func (p *player) ofRoom(name string, f fields) Event {
 		p.step(report(transfer.ReleasePages{}, transfer.Closed{}))
 		return &RoomExited{&Room{ID: id}}
 	case "crash":
-		return &RoomExited{&Room{ID: id, voted: f.has("voted"), grants: make([]grant, f.number("grants", 0))}}
+		return &RoomExited{&Room{
+			ID: id, voted: f.has("voted"), grants: make([]grant, f.number("grants", 0)), granters: []messages.Engine{{}}, unsettled: f.number("writes", 0),
+		}}
 	case "quiesced":
-		return &RoomQuiesced{Room: id, Unknown: make([]rdma.Generation, f.number("unknown", 0))}
+		return &RoomQuiesced{Room: id}
 	case "revoked":
 		return &GrantRevoked{Room: id, Closed: f.has("closed")}
 	}

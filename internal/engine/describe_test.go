@@ -18,7 +18,7 @@ func describeEvent(ev transfer.Event) string {
 	case transfer.Received:
 		return fmt.Sprintf("%T", ev.Body)
 	case transfer.Succeed:
-		return fmt.Sprintf("the cleanup, with %d unknown generations", len(ev.Unknown))
+		return fmt.Sprintf("the cleanup, with Quiet for %d receivers", len(ev.Granted))
 	case transfer.Chunk:
 		text := fmt.Sprintf("tokens %d to %d, value %q, pages%s", ev.From, ev.To, ev.Value, describePages(ev.Source.Tables))
 		if ev.Layers > 0 {

@@ -95,8 +95,8 @@ type (
 
 // Events about the engine itself and its rooms.
 type (
-	// RoomQuiesced reports that a room has no write in flight. It always goes to the Machine: the
-	// transport reports Unknown only once, and a room that crashed would lose it.
+	// RoomQuiesced reports that a room has no write in flight. It always goes to the Machine, which
+	// needs it if the room has crashed.
 	RoomQuiesced struct {
 		Room    messages.RoomID
 		Tag     rdma.Tag

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/pairing"
 	"kvferry/transfer"
@@ -18,14 +19,14 @@ import (
 type inquiries struct {
 	askAt     time.Time              // when the next inquiry is due
 	reported  messages.Inquire_Queue // the state in the last inquiry
-	announced bool                   // it has pages at prefill and, if another rank decides, at the decider
+	announced bool                   // it has pages at prefill or, if another rank decides, at the decider
 	absent    bool                   // prefill's caller has not opened it yet
 	crowded   bool                   // it would not fit beside prefill's rooms that have no grant
 	contacts  []messages.Engine      // prefill engines that have it
-	awaited   bool                   // another rank has asked the decider about it
+	follows   bool                   // it gets pages only after it has pages at the decider
 }
 
-// inquiry is the latest inquiry that prefill has from one decode engine about one room.
+// inquiry is the latest inquiry from one decode engine about one room.
 type inquiry struct {
 	from  messages.Engine
 	queue messages.Inquire_Queue
@@ -38,6 +39,7 @@ func (m *Machine) inquire() {
 	for _, q := range slices.SortedStableFunc(m.queue.Each, func(a, b *request) int { return a.askAt.Compare(b.askAt) }) {
 		if (!m.now.Before(q.askAt) || q.reported != state) && len(m.out) < limit {
 			m.ask(q, state)
+			m.askDecider(q)
 		}
 		m.wakeFrom(q.askAt)
 		if m.now.Sub(q.since) < inquiryPause { // mayExceedShare changes its answer then
@@ -60,9 +62,11 @@ func (m *Machine) queueState() messages.Inquire_Queue {
 	return messages.Inquire_BLOCKED
 }
 
-// ask sends an inquiry to the prefill engines that may compute a request, and to its decider. A
-// naming engine may have to ask every instance, so it asks only the first rank of each DP group.
+// ask sends an inquiry to the prefill engines that may compute a request. A naming engine may have
+// to ask every instance, so it begins with only the first rank of each DP group. If the request keeps
+// waiting it asks all ranks, because each must fail the request if this engine is lost.
 func (m *Machine) ask(q *request, state messages.Inquire_Queue) {
+	allRanks := !m.naming() || m.now.Sub(q.since) >= inquiryEvery
 	q.askAt, q.reported = m.now.Add(inquiryEvery), state
 	for _, name := range m.candidates(q.from) {
 		p := m.Pairs[name]
@@ -70,34 +74,25 @@ func (m *Machine) ask(q *request, state messages.Inquire_Queue) {
 			continue
 		}
 		for _, to := range p.PrefillEngine {
-			if r := to.Engine.Rank; (q.from.DP < 0 || q.from.DP == r.DP) && (isFirst(r) || !m.naming()) {
+			if r := to.Engine.Rank; (q.from.DP < 0 || q.from.DP == r.DP) && (isFirst(r) || allRanks) {
 				m.Send(q.id, p, to.Engine, &messages.Inquire{Queue: state, Length: q.prompt.Length})
 			}
 		}
-		if !m.naming() && !isFirst(m.self.Rank) && !q.announced {
-			m.Send(q.id, p, m.siblings(p)[0], &messages.Inquire{})
-		}
 	}
 }
 
-// siblings returns the decode engines of this engine's DP group, the decider first.
-func (m *Machine) siblings(p *messages.Pairing) (all []messages.Engine) {
-	for _, e := range p.DecodeEngine {
-		if e.Engine.Rank.DP == m.self.Rank.DP {
-			all = append(all, e.Engine)
-		}
-	}
-	return all
-}
+// follower reports whether this is a pooled decode engine that is not the decider.
+func (m *Machine) follower() bool { return !m.prefill && !m.naming() && !isFirst(m.self.Rank) }
 
-// tellSiblings reports to the other ranks that the decider has pages for an announced request. It
-// saves the messages if no rank has asked and no request is queued here.
-func (m *Machine) tellSiblings(q *request) {
-	if p := m.Pairs[q.from.Instance]; p != nil && isFirst(m.self.Rank) && !q.released && (q.awaited || m.queue.Len() > 0) {
-		for _, to := range m.siblings(p)[1:] {
-			m.Send(q.id, p, to, &messages.Inquired{Known: true})
-		}
+// askDecider asks whether a follower's request has pages at the decider. It reports whether it asked.
+func (m *Machine) askDecider(q *request) bool {
+	p := m.Pairs[q.from.Instance]
+	if p == nil || !m.follower() || q.announced {
+		return false
 	}
+	decider, _ := p.Member(false, kv.Rank{DP: m.self.Rank.DP})
+	m.Send(q.id, p, decider.Engine, &messages.Inquire{})
+	return true
 }
 
 // onInquired handles the answer of a prefill engine or of the decider.
@@ -115,6 +110,8 @@ func (m *Machine) onInquired(a Arrival, answer *messages.Inquired) {
 		m.abort(q, failure(answer.GetFailed()))
 	case sibling:
 		q.announced = q.announced || answer.GetKnown()
+		// If the decider still lacks the request, its caller may be waiting for this rank's pages.
+		q.follows = answer.GetWaiting() || m.now.Sub(q.since) < inquiryEvery
 	default:
 		if (answer.GetKnown() || answer.GetWaiting()) && !slices.Contains(q.contacts, a.From) {
 			q.contacts = append(q.contacts, a.From)
@@ -124,19 +121,13 @@ func (m *Machine) onInquired(a Arrival, answer *messages.Inquired) {
 	}
 }
 
-// onInquire answers an inquiry. Prefill also remembers it, to report later changes by itself.
+// onInquire answers an inquiry at prefill or at the decider, and remembers it to report later changes.
 func (m *Machine) onInquire(a Arrival, body *messages.Inquire) {
 	answer := m.answer(a.ID)
 	if m.prefill && !m.naming() && !m.backlogBeside(a.From) { // requests for a backlogged replica would be shed
 		answer.Crowded = !m.pools.Within(m.pools.Claim(0, min(body.GetLength(), transfer.LengthMost)), m.unannounced, 100)
 	}
 	m.reply(a, answer)
-	if !m.prefill {
-		if q := m.requests[a.ID]; q != nil {
-			q.awaited = true
-		}
-		return
-	}
 	if m.Records.Get(m.now, a.ID) != nil {
 		return
 	}
@@ -164,13 +155,13 @@ func (m *Machine) answer(id messages.RoomID) *messages.Inquired {
 		return &messages.Inquired{Known: m.prefill, Failed: o.GetCause()}
 	}
 	q := m.requests[id]
-	return &messages.Inquired{Known: q != nil && q.room != nil && (m.prefill || !q.inShare), Waiting: q != nil && q.room == nil}
+	return &messages.Inquired{Known: q != nil && q.room != nil, Waiting: q != nil && q.room == nil}
 }
 
 // answerInquiries sends the new state of a room to the decode engines that have asked for it.
 func (m *Machine) answerInquiries(id messages.RoomID) {
 	for _, i := range m.asked[id] {
-		if p := m.Pairs[i.from.Instance]; p != nil {
+		if p := m.PairingOf(nil, i.from.Instance); p != nil {
 			m.Send(id, p, i.from, m.answer(id))
 		}
 	}

@@ -93,7 +93,7 @@ const (
 	inquiryPause  = 20 * time.Millisecond
 	inquiriesMost = 64
 
-	// askedMost is how many rooms without a caller prefill remembers inquiries for. It equals the
+	// askedMost is how many rooms without a caller an engine remembers inquiries for. It equals the
 	// default length of a decode queue. Forgetting is safe, because decode asks again.
 	askedMost = 4096
 

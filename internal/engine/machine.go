@@ -65,7 +65,8 @@ type Machine struct {
 	requests    map[messages.RoomID]*request
 	queue       Waiting[*request] // requests without a room: they wait for pages, or look for their prefill
 	pools       *Pools
-	unannounced Claim // held by rooms that have no pages on the other side yet
+	unannounced Claim                          // held by rooms that have no pages on the other side yet
+	asked       map[messages.RoomID][]*inquiry // requests that are queued at other engines
 
 	// Naming engines only.
 	handles map[Handle]*request
@@ -78,10 +79,9 @@ type Machine struct {
 	moved    time.Time // when the queue last advanced
 
 	// Prefill only.
-	unopened   int                            // rooms without a caller
-	asked      map[messages.RoomID][]*inquiry // requests that wait at decode engines
-	backlogged map[replica]time.Time          // decode replicas that take no requests, and when that report expires
-	boundUntil time.Time                      // StalledShare applies until then, even if no request waits
+	unopened   int                   // rooms without a caller
+	backlogged map[replica]time.Time // decode replicas that take no requests, and when that report expires
+	boundUntil time.Time             // StalledShare applies until then, even if no request waits
 }
 
 // New returns the machine of an engine that is being attached.

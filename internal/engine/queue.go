@@ -8,8 +8,8 @@ import "kvferry/messages"
 // Announced requests may overtake and use the rest.
 //
 // The ranks of one instance must also serve the same requests, although messages reach them at
-// different times. So at decode only the decider follows prefill's answers, and the other ranks
-// follow the decider. At prefill a request overtakes only if the engine is the sole rank.
+// different times. So at decode only the decider chooses among queued requests, and the other ranks
+// follow it. At prefill a request overtakes only if the engine is the sole rank.
 
 func (m *Machine) enqueue(q *request) {
 	if m.queue.Len() == 0 {
@@ -30,6 +30,7 @@ func (m *Machine) enqueue(q *request) {
 	} else if m.naming() || m.queue.Len() <= inquiriesMost {
 		m.ask(q, m.queueState())
 	}
+	q.follows = m.askDecider(q)
 }
 
 func (m *Machine) dequeue(q *request) { m.queue.Remove(func(w *request) bool { return w == q }) }
@@ -67,6 +68,8 @@ func (m *Machine) next() *request {
 		return nil
 	case m.prefill:
 		return m.nextToSend(head)
+	case head.follows:
+		return m.first(func(q *request) bool { return q.announced })
 	case head.announced || m.withinShare(head):
 		return head
 	}
@@ -78,7 +81,7 @@ func (m *Machine) next() *request {
 	}
 	// A large head gains nothing from an empty share, so it does not hold up requests that fit in it.
 	skip := m.large(head) && m.now.Sub(head.since) >= inquiryEvery
-	return m.first(func(q *request) bool { return q.announced || skip && m.withinShare(q) })
+	return m.first(func(q *request) bool { return q.announced || skip && !q.follows && m.withinShare(q) })
 }
 
 // first returns the first queued request that matches, or nil. It skips requests that wait for
@@ -140,10 +143,9 @@ func (m *Machine) enterShare(q *request) {
 	if q.reported != messages.Inquire_MOVING {
 		m.ask(q, messages.Inquire_MOVING) // prefill must stop treating it as stalled
 	}
-	if q.inShare = !q.announced && !m.granted(q); q.inShare {
+	// A follower does not know which requests the decider counts, so it counts all.
+	if q.inShare = m.follower() || !q.announced && !m.granted(q); q.inShare {
 		m.unannounced = m.unannounced.Add(q.claim)
-	} else {
-		m.tellSiblings(q)
 	}
 }
 
@@ -151,7 +153,6 @@ func (m *Machine) enterShare(q *request) {
 func (m *Machine) leaveShare(q *request) {
 	if q != nil && q.inShare {
 		q.inShare, m.unannounced = false, m.unannounced.Sub(q.claim)
-		m.tellSiblings(q)
 	}
 }
 
@@ -161,7 +162,9 @@ func (m *Machine) timedOut(q *request) *messages.Cause {
 		return m.cause(messages.CauseKind_CAUSE_EXPIRED, "%s", m.notFound(q))
 	}
 	why := m.pools.Free()
-	if !m.prefill && !q.announced && !m.withinShare(q) && m.pools.fits(q.claim) {
+	if q.follows && !q.announced {
+		why += ", and the first rank has no pages for the request"
+	} else if !m.prefill && !q.announced && !m.withinShare(q) && m.pools.fits(q.claim) {
 		why += ", but they are reserved for rooms that have pages at prefill"
 	}
 	return m.cause(messages.CauseKind_CAUSE_NO_CAPACITY, "waited %v for the pages of tokens %d to %d: %s", q.prompt.Limit, q.prefix, q.prompt.Length, why)

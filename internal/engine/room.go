@@ -204,7 +204,7 @@ func (r *Room) send(e transfer.Send) {
 	switch e.Body.(type) {
 	case *messages.Landed:
 		r.voted = true
-	case *messages.Done: // only the last Done is a vote
+	case *messages.Done, *messages.ExcusedAck: // a sender votes with the last of these
 		r.voted = r.voted || r.State() == transfer.SenderVoted.String()
 	}
 	if r.outcome != nil { // go through the engine, so that it records the outcome before a peer learns it

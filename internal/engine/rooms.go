@@ -2,7 +2,6 @@ package engine
 
 import (
 	"fmt"
-	"slices"
 	"time"
 
 	"kvferry/messages"
@@ -20,10 +19,9 @@ type entry struct {
 	notify   bool     // the actor crashed, and a cleanup room must report the failure to the peers
 	cleanup  bool     // the room holds nothing and only reports a failure
 
-	from    Prefill           // decode
-	replica replica           // prefill: the receivers, once Peer is set
-	tag     rdma.Tag          // prefill
-	unknown []rdma.Generation // prefill: from all RoomQuiesced so far
+	from    Prefill  // decode
+	replica replica  // prefill: the receivers, once Peer is set
+	tag     rdma.Tag // prefill
 }
 
 func (r *entry) View() State                    { return r.State }
@@ -189,11 +187,11 @@ func (m *Machine) onQuiesced(ev *RoomQuiesced) {
 	if r == nil || r.tag != ev.Tag {
 		return
 	}
-	if r.unknown = append(r.unknown, ev.Unknown...); r.exited != nil {
+	if r.exited != nil {
 		m.retire(r)
 		return
 	}
-	m.deliver(r, transfer.Quiesced{Unknown: slices.Clone(r.unknown)})
+	m.deliver(r, transfer.Quiesced{Unknown: ev.Unknown})
 }
 
 // onRevoked closes the grants of a crashed receiver, with a fence if a revoke is not enough.
@@ -222,10 +220,16 @@ func (m *Machine) retire(r *entry) {
 		return
 	}
 	granters, cause := r.exited.granters, r.Outcome.Cause
+	if r.exited.unsettled > 0 {
+		// Quiet must list every generation on which a write may still land. The crash may have lost
+		// completions, and RoomQuiesced omits generations that only this side has fenced. So no Quiet
+		// is sent, and the receivers close their grants with a revoke or a fence.
+		granters = nil
+	}
 	r.exited, r.Closed, r.notify, r.cleanup = nil, false, false, true
 	if m.prefill {
 		m.startSender(r, m.now, transfer.SenderConfig{Announced: true},
-			transfer.Succeed{Pairing: r.Pairing, DecodeDP: r.replica.dp, Granted: granters, Unknown: slices.Clone(r.unknown), Cause: cause})
+			transfer.Succeed{Pairing: r.Pairing, DecodeDP: r.replica.dp, Granted: granters, Cause: cause})
 	} else {
 		m.startReceiver(r, m.now, transfer.ReceiverConfig{}, transfer.Abort{Cause: cause})
 	}
