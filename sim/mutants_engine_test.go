@@ -167,7 +167,22 @@ var engineMutants = []mutant{
 		edits: []edit{{"internal/engine/rooms.go", "if !r.notify {", "if true {"}},
 	},
 	{
-		name: "crash-forgets-unknown", rule: "crashes: the cleanup sender omits the generations of writes with an unknown outcome",
-		edits: []edit{{"internal/engine/rooms.go", "Unknown: slices.Clone(r.unknown), Cause", "Cause"}},
+		name: "crash-forgets-unknown", rule: "crashes: the cleanup sender sends Quiet although a write may still land",
+		edits: []edit{{"internal/engine/rooms.go", "\t\tgranters = nil\n", ""}},
+	},
+	{
+		name: "crash-after-excuse-fails", rule: "crashes: a sender whose vote ends with an excuse does not count as having voted",
+		edits: []edit{{"internal/engine/room.go", ", *messages.ExcusedAck:", ":"}},
+	},
+	{
+		name: "decode-ranks-choose", rule: "order: each decode rank chooses among its queued requests by itself",
+		edits: []edit{
+			{"internal/engine/queue.go", "case head.follows:", "case false:"},
+			{"internal/engine/queue.go", "!q.follows && m.w", "m.w"},
+		},
+	},
+	{
+		name: "only-first-rank-asked", rule: "drops: only the first prefill rank learns of a request that waits at a naming engine",
+		edits: []edit{{"internal/engine/inquiry.go", "!m.naming() || m.now.Sub(q.since) >= inquiryEvery", "!m.naming()"}},
 	},
 }
