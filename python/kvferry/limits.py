@@ -77,3 +77,11 @@ RESERVE_SPARE = 512 << 20
 
 # What travels by value with a room: the node's own bound.
 VALUE_BYTES = 64 << 10
+
+# Bytes that a vLLM worker loads inline in one step, while all requests of that step wait. The copy takes about 1.5 ms
+# over PCIe 4 and 7 ms on one CPU core: a fraction of a decode step on either. Larger caches load in the background.
+INLINE_BYTES = 32 << 20
+
+# Slots in which a vLLM worker lists the caches that wait for their requests. A few dozen wait at a time, so collisions
+# are rare, and a collision only makes one cache load in the background.
+ARRIVAL_SLOTS = 4096

@@ -21,6 +21,7 @@ from kvferry import Component, Engine, Model, Offer, Prefill, State
 from kvferry.staging import Cache, Pool
 from kvferry.staging.sending import Sending
 from kvferry.vllm import receiver, setup, stage
+from kvferry.vllm.arrivals import Reader
 from kvferry.vllm.prompt import Prompt
 from kvferry.vllm.receiver import Receiver
 from kvferry.vllm.scheduler import Setup
@@ -372,6 +373,23 @@ def test_what_came_early_is_copied_when_the_gpu_has_let_go_of_the_blocks(offerin
     assert offering.finished() == ({"d"}, set())
     assert (offering.decode.read([5, 6], 8) == want).all()
     assert offering.ended(offering.decode) == ["d"]
+
+
+@pytest.mark.parametrize("dropped", [False, True])
+def test_an_inline_load_has_ended_when_it_returns(offering: Pair, dropped: bool) -> None:
+    room, prompt, decode = next(offering.rooms), Prompt(8, b"h"), offering.decode
+    table = Reader(decode.engine.arrivals.address)
+    offering.prefill.write([1, 2], room)
+    want = decode.read([5, 6], 8) if dropped else offering.prefill.read([1, 2], 8)
+    send(offering, room, prompt, [1, 2], [8])
+    until(lambda: table.has(room, prompt))
+    if dropped:
+        decode.engine.forget(room, "others need its place")
+    assert decode.made.load(Receive("d", room, "prefill", prompt, 0, 0, [[5, 6]], 20.0, inline=True)) != dropped
+    assert (decode.read([5, 6], 8) == want).all()
+    assert not table.has(room, prompt)
+    assert decode.made.finished() == (set(), set()), "vLLM expects no report of an inline load"
+    assert [offering.ended(side) for side in (offering.prefill, decode)] == [["p"], ["d"]]
 
 
 def test_what_came_early_is_not_taken_for_another_prompt(offering: Pair) -> None:

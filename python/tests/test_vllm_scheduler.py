@@ -37,7 +37,7 @@ def request(name: str, length: int, params: Any, **more: Any) -> Any:
         "prompt_token_ids": list(range(length)),
         "num_prompt_tokens": length,
         "prompt_embeds": None,
-        "sampling_params": SimpleNamespace(skip_reading_prefix_cache=False),
+        "sampling_params": SimpleNamespace(skip_reading_prefix_cache=False, seed=None),
         "lora_request": None,
         "cache_salt": None,
         "mm_features": [],
@@ -410,7 +410,7 @@ def test_with_state_nothing_of_one_token_moves() -> None:
 def test_with_state_prefill_answers_for_each_token_of_a_prompt() -> None:
     """vLLM asks for the probability of all, and computes them at decode again."""
     server = Server(has_state=True)
-    asked = SimpleNamespace(skip_reading_prefix_cache=True)
+    asked = SimpleNamespace(skip_reading_prefix_cache=True, seed=None)
     made = with_state(server, "a", 10, TO_PREFILL, sampling_params=asked)
     assert (made.num_prompt_tokens, len(made.prompt_token_ids), made.max_tokens) == (10, 10, 5)
     assert server.schedule(made) == 0

@@ -23,6 +23,7 @@ from vllm.distributed.kv_transfer.kv_connector.v1.metrics import KVConnectorStat
 
 from ..description import Rank
 from . import setup, stats
+from .inline import Support
 from .scheduler import Scheduler
 from .steps import Call
 from .worker import Worker
@@ -48,11 +49,16 @@ class Progress(KVConnectorWorkerMetadata):  # type: ignore[misc]
     sent: dict[str, int]  # prefill's staging pages are free
     received: dict[str, int]  # decode's are
     slots: int = 0  # of the staging pool, for state; 0: not said
+    support: tuple[Support, ...] = ()  # for inline loads; each worker reports it once
 
     def aggregate(self, other: Progress) -> Progress:
         """Adds what another worker says, or the same one later."""
         return Progress(
-            _sum(self.granted, other.granted), _sum(self.sent, other.sent), _sum(self.received, other.received), self.slots or other.slots
+            _sum(self.granted, other.granted),
+            _sum(self.sent, other.sent),
+            _sum(self.received, other.received),
+            self.slots or other.slots,
+            self.support + other.support,
         )
 
 
@@ -74,15 +80,21 @@ class Stats(KVConnectorStats):  # type: ignore[misc]
 
 
 def guarded(answer: Callable[[], Any]) -> Callable[[Hook], Hook]:
-    """Has a hook log what it raises, and answer so that vLLM computes by itself."""
+    """Has a hook log what it raises, and answer so that vLLM computes by itself.
+
+    While a step with inline loads is being planned, no answer is safe: the model could read blocks that no worker loads.
+    Then the exception reaches vLLM.
+    """
 
     def wrap(hook: Hook) -> Hook:
         @functools.wraps(hook)
-        def guard(*args: Any, **options: Any) -> Any:
+        def guard(self: KVFerryConnector, *args: Any, **options: Any) -> Any:
             try:
-                return hook(*args, **options)
+                return hook(self, *args, **options)
             except Exception:
                 log.exception("KVFerry's connector for vLLM failed in %s", hook.__name__)
+                if self._worker is None and self._scheduler.inline.blocks:
+                    raise
                 return answer()
 
         return cast(Hook, guard)
@@ -117,7 +129,7 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
     @guarded(lambda: (0, False))
     def get_num_new_matched_tokens(self, request: Any, num_computed_tokens: int) -> tuple[int | None, bool]:
         tokens = self._scheduler.match(request.request_id, num_computed_tokens)
-        return tokens, bool(tokens)
+        return tokens, bool(tokens) and not self._scheduler.is_inline(request.request_id)
 
     @guarded(tuple)
     def get_loaded_kv_cache_group_ids(self, request: Any) -> tuple[int, ...]:
@@ -142,13 +154,22 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         calls = self._scheduler.step(after, lambda name: self._transferred(state.resolve_block_ids(name)))
         return Step(calls, idle=not after)
 
-    @guarded(lambda: None)
     def update_connector_output(self, connector_output: Any) -> None:
+        # vLLM keeps invalid blocks in the prefix cache while it recomputes them, and even if their request ends first.
+        # The eviction is not guarded: a server that cannot evict them must stop.
+        if self._scheduler.inline.enabled and connector_output.invalid_block_ids:
+            self._kv_cache_manager.evict_blocks(connector_output.invalid_block_ids)
+        self._update_progress(connector_output)
+
+    @guarded(lambda: None)
+    def _update_progress(self, connector_output: Any) -> None:
         if progress := connector_output.kv_connector_worker_meta:
             self._scheduler.grant(progress.granted)
             self._scheduler.end(progress.sent, progress.received)
             if progress.slots:
                 self._scheduler.limit(progress.slots)
+            for support in progress.support:
+                self._scheduler.inline.connect(support)
 
     @guarded(lambda: (False, None))
     def request_finished_all_groups(self, request: Any, block_ids: tuple[list[int], ...]) -> tuple[bool, dict[str, Any] | None]:
@@ -174,11 +195,13 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     def register_kv_caches(self, kv_caches: dict[str, Any]) -> None:
         """Attaches the worker. What is wrong is raised, and ends the start of the server."""
+        from vllm.distributed.kv_transfer import get_kv_transfer_group
         from vllm.distributed.parallel_state import get_pp_group, get_tensor_model_parallel_rank
 
         rank = Rank(pp=get_pp_group().rank_in_group, tp=get_tensor_model_parallel_rank())
         config = self._kv_cache_config
-        self._worker.attach(kv_caches, [group.layer_names for group in config.transfer_groups], config.num_blocks, rank)
+        exclusive = get_kv_transfer_group() is self and len(config.transfer_groups) == len(config.kv_cache_groups)
+        self._worker.attach(kv_caches, [group.layer_names for group in config.transfer_groups], config.num_blocks, rank, exclusive)
 
     @guarded(lambda: None)
     def bind_connector_metadata(self, connector_metadata: Any) -> None:
@@ -186,7 +209,7 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         self._worker.begin(connector_metadata.calls, connector_metadata.idle)
 
     def start_load_kv(self, forward_context: Any, **more: Any) -> None:
-        """Does nothing: `bind_connector_metadata` has asked for what is to be loaded."""
+        """Does nothing: `bind_connector_metadata` has made the inline loads and started the others."""
 
     def wait_for_layer_load(self, layer_name: str) -> None:
         """Does nothing: requests are computed only when they are loaded."""
@@ -204,6 +227,10 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         finished, failed = self._worker.finished()
         return KVConnectorTransferResults(finished_recving=finished, failed_recving=failed)
 
+    def get_block_ids_with_load_errors(self) -> set[int]:
+        """Returns the blocks of failed inline loads. It is not guarded: no other answer is safe."""
+        return cast("set[int]", self._worker.invalid_blocks())
+
     def get_finished(self, finished_req_ids: set[str]) -> tuple[set[str] | None, set[str] | None]:
         return None, self.get_transfer_results(finished_req_ids).finished_recving
 
@@ -211,9 +238,10 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
     def build_connector_worker_meta(self) -> KVConnectorWorkerMetadata | None:
         granted, (sent, received) = self._worker.granted(), self._worker.ended()
         slots, self._worker.slots = self._worker.slots, 0  # said once
-        if not (granted or sent or received or slots):
+        support, self._worker.support = self._worker.support, None
+        if not (granted or sent or received or slots or support):
             return None
-        return Progress(dict.fromkeys(granted, 1), dict.fromkeys(sent, 1), dict.fromkeys(received, 1), slots)
+        return Progress(dict.fromkeys(granted, 1), dict.fromkeys(sent, 1), dict.fromkeys(received, 1), slots, (support,) if support else ())
 
     # Numbers, and the end, on both sides.
 

@@ -15,6 +15,7 @@ from ..room import Offer, Pages, State
 from ..staging import Pool
 from ..staging.receiving import Receiving
 from ..staging.transfer import own_pages
+from .arrivals import Writer
 from .prompt import Prompt
 from .tables import NULL_BLOCK
 
@@ -22,11 +23,11 @@ from .tables import NULL_BLOCK
 class Early:
     """A transfer that keeps what has arrived in the staging pages until it is claimed."""
 
-    def __init__(self, receiving: Receiving, offer: Offer, pages: int) -> None:
+    def __init__(self, receiving: Receiving, offer: Offer, pages: int, arrivals: Writer) -> None:
         """receiving: asks for the offered request, with the pages of `stand_ins`. pages: how many staging pages it has."""
         self.room, self.pages, self.prompt = receiving.room, pages, Prompt(offer.length, offer.hash)
         self.claimed = False
-        self._receiving = receiving
+        self._receiving, self._arrivals = receiving, arrivals
         self._dropped = False
         self._arrived = math.inf  # when the cache was here
 
@@ -37,6 +38,7 @@ class Early:
 
         after: CUDA events after which the pages may be written.
         """
+        self._arrivals.remove(self.room.number, self.prompt)
         self._receiving._tables = [(own_pages(pool, table), table.first_token, table.window) for table in pages]
         self._receiving._prefix, self._receiving._after, self.claimed = prefix, after, True
         self.room.deadline = time.monotonic() + self.room.limit
@@ -52,7 +54,7 @@ class Early:
     def drop(self, reason: str) -> None:
         """Gives the room up. If the cache is here, it is forgotten."""
         self._dropped = True
-        self._receiving.abort(reason)
+        self.abort(reason)
 
     def fit(self) -> None:
         self._receiving.fit()
@@ -61,6 +63,7 @@ class Early:
         self._receiving.take(staged)
 
     def abort(self, reason: str) -> None:
+        self._arrivals.remove(self.room.number, self.prompt)
         self._receiving.abort(reason)
 
     def look(self) -> bool:
@@ -70,6 +73,8 @@ class Early:
         if told.state is State.COMPLETE and self._arrived == math.inf:
             self._arrived = time.monotonic()
             self.room.deadline = self._arrived + self.room.limit  # for decode's request
+            if self.room.state is State.OPEN:
+                self._arrivals.add(self.room.number, self.prompt)
         if time.monotonic() >= self.room.deadline and not self._dropped:
             self.drop("decode has not got the request within the room's limit")
         return self._dropped and told.quiet

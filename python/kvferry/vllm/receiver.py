@@ -39,6 +39,15 @@ class Receiver:
         """Asks for the cache of a request. If nobody can have it, the request fails at once."""
         self._loads[call.request] = _Load(self._ask(call))
 
+    def load(self, call: Receive) -> bool:
+        """Loads a cache inline, and reports whether that succeeded. It waits for local copies only, never for a node."""
+        load = self._loads[call.request] = _Load(self._ask(call))
+        self._engine.wait_for_copies()
+        if load.room.state is not State.COMPLETE:
+            self._engine.abort(load.room, "the cache is no longer in the staging pool")
+            self._engine.wait_for_copies()  # one may have begun before the abort
+        return self._report(call.request, load)
+
     def _ask(self, call: Receive) -> Room:
         prompt, prefill = call.prompt, Prefill(instance=call.instance)
         try:
@@ -99,14 +108,18 @@ class Receiver:
         for name, load in self._loads.items():
             if load.reported or load.room.state < State.COMPLETE or not load.room.quiet:
                 continue
-            load.reported = True
             finished.add(name)
-            self._numbers.count(load.room, load.began)
-            if load.room.state is State.FAILED:
+            if not self._report(name, load):
                 failed.add(name)
-                if not load.dropped:
-                    log.warning("request %s is computed without prefill's cache: %s", name, load.room.cause)
         return finished, failed
+
+    def _report(self, name: str, load: _Load) -> bool:
+        """Counts and logs a load that has ended, and reports whether it succeeded."""
+        load.reported = True
+        self._numbers.count(load.room, load.began)
+        if load.room.state is State.FAILED and not load.dropped:
+            log.warning("request %s is computed without prefill's cache: %s", name, load.room.cause)
+        return load.room.state is State.COMPLETE
 
     def ended(self) -> list[str]:
         """Returns the requests whose staging pages are free since the last call."""

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from .budget import Budget
+from .inline import Inline
 from .params import Receive as Wish
 from .prompt import Prompt
 from .steps import Call, Decline, Drop, Receive
@@ -23,6 +24,8 @@ class _State(enum.Enum):
 class _Request:
     wish: Wish
     prompt: Prompt
+    may_inline: bool
+    inline: bool = False  # the last match promised an inline load
     state: _State = _State.WAITS
     prefix: int = 0  # tokens that were here when it was chosen to load, in whole blocks
 
@@ -39,17 +42,19 @@ class _Room:
 class Receives:
     """The requests that other servers have begun."""
 
-    def __init__(self, budget: Budget, block_tokens: int, limit: float, limit_if_computed: float, has_state: bool = False) -> None:
+    def __init__(
+        self, budget: Budget, inline: Inline, block_tokens: int, limit: float, limit_if_computed: float, has_state: bool = False
+    ) -> None:
         """has_state: prompts have one token more than moves. Decode computes it, from the state before it."""
         self.calls: list[Call] = []  # for the workers
-        self._budget, self._block_tokens = budget, block_tokens
+        self._budget, self._inline, self._block_tokens = budget, inline, block_tokens
         self._limit, self._limit_if_computed, self._has_state = limit, limit_if_computed, has_state
         self._requests: dict[str, _Request] = {}
         self._rooms: dict[int, _Room] = {}
 
-    def begin(self, name: str, wish: Wish, prompt: Prompt) -> None:
+    def begin(self, name: str, wish: Wish, prompt: Prompt, may_inline: bool) -> None:
         """Takes a new request."""
-        self._requests[name] = _Request(wish, prompt)
+        self._requests[name] = _Request(wish, prompt, may_inline)
         self._rooms.setdefault(wish.room, _Room()).requests.add(name)
 
     def match(self, name: str, computed: int) -> int | None:
@@ -69,7 +74,21 @@ class Receives:
             return request.prompt.length - computed
         # vLLM computes the last token in any case. If all were loaded, it would free the block in which that token's window begins.
         last = request.prompt.length - 1
-        return last - computed if last % self._block_tokens else last + 1 - computed
+        request.inline = request.may_inline and computed < last and self._fits_inline(request)
+        # vLLM asks again if it cannot run the request at once. Then a background load makes use of the wait.
+        request.may_inline = False
+        return last - computed if request.inline or last % self._block_tokens else last + 1 - computed
+
+    def is_inline(self, name: str) -> bool:
+        """Reports whether the tokens that `match` has just returned are loaded inline."""
+        request = self._requests.get(name)
+        return request is not None and request.state is _State.WAITS and request.inline
+
+    def _fits_inline(self, request: _Request) -> bool:
+        # Workers copy in order, so the step would also wait for a background load, which may have any size.
+        background = self._budget.blocks - self._budget.free - self._inline.blocks
+        blocks = self._blocks(request.prompt.length, request.prefix)
+        return not background and self._inline.accepts(request.wish.room, request.prompt, blocks)
 
     def allocate(self, name: str, loaded: int, blocks: Callable[[], Sequence[Sequence[int]]]) -> None:
         """Has a request loaded into its blocks, or computed here if no token is to be loaded."""
@@ -84,12 +103,17 @@ class Receives:
         wish, length, size = request.wish, request.prompt.length, self._block_tokens
         room = self._rooms[wish.room]
         room.used, request.state = True, _State.LOADS
+        if request.inline:
+            self._inline.add(request.prefix, self._blocks(length, request.prefix))
+            room.loading, request.state = "", _State.OVER  # vLLM makes no further call when an inline load ends
         self._budget.take(name, self._blocks(length, request.prefix))
         first = request.prefix // size
         groups = blocks()
         parts, ends = [group[first : -(-length // size)] for group in groups], [group[-1] if group else NULL_BLOCK for group in groups]
         limit = self._limit_if_computed if wish.computed else self._limit
-        self.calls.append(Receive(name, wish.room, wish.instance, request.prompt, request.prefix, first * size, parts, limit, ends))
+        self.calls.append(
+            Receive(name, wish.room, wish.instance, request.prompt, request.prefix, first * size, parts, limit, ends, request.inline)
+        )
 
     def finish(self, name: str, reason: str) -> None:
         """Forgets a request, which ended for a reason."""

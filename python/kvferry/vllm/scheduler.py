@@ -13,6 +13,7 @@ from typing import Any
 from ..limits import STAGING_SLOTS
 from . import params, prompt
 from .budget import Budget
+from .inline import Inline, can_repeat
 from .receives import Receives
 from .sends import Sends
 from .steps import Call
@@ -53,7 +54,8 @@ class Scheduler:
         if setup.has_state:
             self.limit(STAGING_SLOTS[0])  # until the workers say how many there are
         self._sends = Sends(self._sending, setup.block_tokens, longest, setup.workers, setup.limit)
-        self._receives = Receives(self._receiving, setup.block_tokens, setup.limit, setup.limit_if_computed, setup.has_state)
+        self.inline = Inline(setup.workers)
+        self._receives = Receives(self._receiving, self.inline, setup.block_tokens, setup.limit, setup.limit_if_computed, setup.has_state)
 
     @property
     def has_calls(self) -> bool:
@@ -75,7 +77,7 @@ class Scheduler:
             return
         found = prompt.describe(request, self._setup.has_state)
         if isinstance(wish, params.Receive):
-            self._receives.begin(request.request_id, wish, found)
+            self._receives.begin(request.request_id, wish, found, can_repeat(request))
             return
         if not found.length:
             return  # its answer has no parameters, and decode computes it
@@ -89,7 +91,13 @@ class Scheduler:
 
     def match(self, name: str, computed: int) -> int | None:
         """Returns how many tokens after those that are computed can be loaded; None: ask again later."""
-        return self._receives.match(name, computed) if self._sends.may_begin(name) else None
+        if self.inline.may_share(computed) or not self._sends.may_begin(name):
+            return None
+        return self._receives.match(name, computed)
+
+    def is_inline(self, name: str) -> bool:
+        """Reports whether the tokens that `match` has just returned are loaded inline."""
+        return self._receives.is_inline(name)
 
     def allocate(self, name: str, loaded: int, blocks: Callable[[], Sequence[Sequence[int]]]) -> None:
         """Is called when a request has blocks."""
@@ -105,6 +113,7 @@ class Scheduler:
             self._sends.compute(name, tokens, lambda name=name: blocks(name))  # type: ignore[misc]
         calls = [*self._sends.calls, *self._receives.calls]
         self._sends.calls, self._receives.calls = [], []
+        self.inline.reset()
         return calls
 
     def grant(self, granted: Mapping[str, int]) -> None:

@@ -13,6 +13,7 @@ from ..staging import Pool, StagedEngine
 from ..staging.copier import Copy
 from ..staging.receiving import Receiving
 from ..staging.room import StagedRoom
+from .arrivals import Writer
 from .early import Early, stand_ins
 from .layers import LayeredSending
 from .prompt import Prompt
@@ -27,6 +28,8 @@ class Stage(StagedEngine):
 
         limit: seconds for which these are kept.
         """
+        self.arrivals = Writer()
+        self.page_bytes = sum(section.page_bytes for section in pool.sections.values())
         self._changed = threading.Event()
         self._early_pages, self._limit = early_pages, limit
         self.last_layer = max(layer.layer for tensor in pool.tensors for layer in tensor.layers)  # that this worker has
@@ -86,7 +89,7 @@ class Stage(StagedEngine):
             room = StagedRoom(offer.number, next(self._handles), self._limit)
             tables = stand_ins(self._means.pool, offer.length)
             receiving = Receiving(self._means, room, offer.prefill, offer.length, 0, tables, 0, offer.hash, ())
-            self._transfers[room.handle] = Early(receiving, offer, pages)
+            self._transfers[room.handle] = Early(receiving, offer, pages, self.arrivals)
             self._look([room.handle])
 
     def forget(self, number: int, reason: str) -> None:

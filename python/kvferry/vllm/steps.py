@@ -43,6 +43,7 @@ class Receive:
     blocks: Sequence[Sequence[int]]
     limit: float
     ends: Sequence[int] = ()
+    inline: bool = False  # the model reads the blocks in this step
 
 
 @dataclass(frozen=True)

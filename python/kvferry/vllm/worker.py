@@ -11,7 +11,7 @@ from ..client import Engine
 from ..description import Model, Rank, Size
 from ..staging import Pool
 from ..unsupported import UnsupportedError
-from . import layout, setup, versions
+from . import inline, layout, setup, versions
 from .layout import number
 from .params import instance_of
 from .receiver import Receiver
@@ -31,19 +31,22 @@ class Worker:
     sender: Sender | None = None
     receiver: Receiver | None = None
     slots = 0  # for state, of each staging pool
+    support: inline.Support | None = None
 
     def __init__(self, config: Any, setup: Setup) -> None:
         self.numbers = Numbers()
         self._config, self._setup = config, setup
         self._engines: list[Stage] = []
         self._idle = False
+        self._unloaded: dict[str, Receive] = {}  # inline loads of this step that have not succeeded, by request
 
-    def attach(self, tensors: Mapping[str, Any], groups: Sequence[Sequence[str]], blocks: int, rank: Rank) -> None:
+    def attach(self, tensors: Mapping[str, Any], groups: Sequence[Sequence[str]], blocks: int, rank: Rank, exclusive: bool) -> None:
         """Attaches the cache of this worker to the server's node. An error ends the start of the server.
 
         tensors: by the names of layers.
         groups: the names of the layers that have the same blocks.
         blocks: that the scheduler gives out.
+        exclusive: KVFerry is the only connector, and moves all cache groups.
         """
         config, parallel = self._config.model_config, self._config.parallel_config
         size = Size(pp=parallel.pipeline_parallel_size, tp=parallel.tensor_parallel_size)
@@ -55,7 +58,7 @@ class Worker:
             raise UnsupportedError("KVFerry does not move the cache of models yet whose layers all have state")
         name = identity.model_name(config.served_model_name, config.model)
         model = Model(name, found.components, config.revision or "", {**identity.facts(config.hf_text_config), **found.facts})
-        socket = setup.node_socket(self._config)
+        socket, version = setup.node_socket(self._config), versions.log_version()
 
         def attached(role: Literal["prefill", "decode"]) -> tuple[Stage, Tables, Numbers]:
             """Attaches with a pool of its own: memory has one owner."""
@@ -70,7 +73,7 @@ class Worker:
                 instance=instance,
                 model=model,
                 tensors=pool.tensors,
-                software=f"vllm {versions.log_version()}",
+                software=f"vllm {version}",
                 rank=rank,
                 size=size,
                 hashes=True,
@@ -86,7 +89,12 @@ class Worker:
         if self._setup.sends:
             self.sender = Sender(*attached("prefill"))
         if self._setup.receives:
-            self.receiver = Receiver(*attached("decode"))
+            stage, tables, numbers = attached("decode")
+            self.receiver = Receiver(stage, tables, numbers)
+            if reason := inline.obstacle(self._config, version, found.windows, exclusive):
+                log.info("all caches are loaded in the background: %s", reason)
+            else:
+                self.support = inline.Support(stage.arrivals.address, found.pages * stage.page_bytes)
 
     def _kept(self, size: Size, tp: int) -> layout.Kept:
         """Returns how vLLM keeps the state of the model."""
@@ -98,13 +106,27 @@ class Worker:
 
     def begin(self, calls: Sequence[Call], idle: bool) -> None:
         """Does what the scheduler has decided for the step that begins. idle: no token is computed in it."""
+        # This comes first, so that the loads count as failed if anything below raises.
+        self._unloaded = {call.request: call for call in calls if isinstance(call, Receive) and call.inline}
         sender, receiver, self._idle = self.sender, self.receiver, idle and not self._setup.in_step
         if sender:
             acts: dict[type, Callable[[Any], None]] = {Open: sender.open, Drop: sender.drop, Release: sender.release}
             self._act(calls, acts)
             sender.begin([call for call in calls if isinstance(call, Chunk)])
         if receiver:
-            self._act(calls, {Receive: receiver.receive, Drop: receiver.drop, Decline: receiver.decline})
+            self._act(calls, {Receive: self._receive, Drop: receiver.drop, Decline: receiver.decline})
+
+    def _receive(self, call: Receive) -> None:
+        assert self.receiver is not None
+        if not call.inline:
+            self.receiver.receive(call)
+        elif self.receiver.load(call):
+            del self._unloaded[call.request]
+
+    def invalid_blocks(self) -> set[int]:
+        """Returns the blocks of the inline loads that have failed since the last call."""
+        failed, self._unloaded = self._unloaded, {}
+        return {block for call in failed.values() for group in call.blocks for block in group}
 
     def end(self) -> None:
         """Copies what was computed in the step that ends."""

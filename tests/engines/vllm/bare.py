@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import tempfile
 import time
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Literal
@@ -56,6 +56,8 @@ CHUNK = 64
 LONGEST = 512
 # What a request generates, if the model is asked.
 TOKEN = 5
+# This vLLM has model runner V1, which can recompute a running request.
+REWINDS = hasattr(VllmConfig, "use_v2_model_runner")
 
 Role = Literal["kv_producer", "kv_consumer"]
 
@@ -63,11 +65,12 @@ Role = Literal["kv_producer", "kv_consumer"]
 class Engine:
     """One engine, which runs in the thread that calls `step`."""
 
-    def __init__(self, role: Role, model: Path, name: str, places: Places = FULL, ahead: int = 0) -> None:
+    def __init__(self, role: Role, model: Path, name: str, places: Places = FULL, ahead: int = 0, policy: str = "recompute") -> None:
         """model is the folder of one whose configuration is read.
 
         places: of its layers.
         ahead: steps that are planned before the scheduler hears how an earlier one has ended.
+        policy: vLLM's kv_load_failure_policy.
         """
         self.name = name
         self._ahead = ahead
@@ -77,12 +80,13 @@ class Engine:
         self._groups = {layer: group for layer, (group, _) in zip(LAYERS, places, strict=True)}
         transfer = KVTransferConfig(
             kv_connector="KVFerryConnector", kv_connector_module_path="kvferry.vllm", kv_role=role, engine_id=name,
-            kv_load_failure_policy="recompute",
+            kv_load_failure_policy=policy,
         )  # fmt: skip
         config = EngineArgs(
             model=str(model), dtype="float32", enforce_eager=True, max_model_len=LONGEST, block_size=BLOCK, max_num_seqs=8,
             max_num_batched_tokens=CHUNK, async_scheduling=ahead > 0, kv_transfer_config=transfer,
         ).create_engine_config()  # fmt: skip
+        config.scheduler_config.async_scheduling = ahead > 0  # the CPU platform turns it off
         config.cache_config.num_gpu_blocks = BLOCKS
         if hasattr(config.cache_config, "mamba_cache_mode"):
             config.cache_config.mamba_cache_mode = "align"  # as for all models with state and a prefix cache
@@ -111,6 +115,13 @@ class Engine:
         self.answers: dict[str, Any] = {}
         # By request, the tokens that the model was run for.
         self.computed: dict[str, int] = {}
+        # By request, the number of tokens that its client has received.
+        self.generated: Counter[str] = Counter()
+
+    @property
+    def stage(self) -> Any:
+        """Returns the staging engine of a decode worker."""
+        return self.worker._worker.receiver._engine
 
     def ask(self, name: str, prompt: Sequence[int], params: object = None, tokens: int = 1) -> None:
         """Adds a request, as a client's `kv_transfer_params` make it."""
@@ -126,8 +137,8 @@ class Engine:
         """Takes the blocks of all running requests, which begin again later."""
         self.scheduler.reset_prefix_cache(reset_running_requests=True)
 
-    def step(self) -> None:
-        """Runs one step."""
+    def step(self, failing: str = "") -> None:
+        """Runs one step. failing: a request whose inline load fails. It alone may read wrong rows, and they stay wrong."""
         planned = self.scheduler.schedule()
         scheduled = dict(planned.num_scheduled_tokens)
         for layer in self._layers.values():
@@ -137,7 +148,7 @@ class Engine:
             self._driver.pre_forward(planned)
             for number, name in enumerate(LAYERS):
                 self.on_layer(number)
-                self._compute(name, scheduled)
+                self._compute(name, {request: count for request, count in scheduled.items() if request != failing})
             self._driver.finish_forward()
             for name, count in scheduled.items():
                 self.computed[name] = self.computed.get(name, 0) + count
@@ -151,6 +162,7 @@ class Engine:
         while len(self._run) > self._ahead:
             for outputs in self.scheduler.update_from_output(*self._run.popleft()).values():
                 for output in outputs.outputs:
+                    self.generated[output.request_id] += len(output.new_token_ids)
                     if output.finish_reason is not None:
                         self.answers[output.request_id] = output.kv_transfer_params
 

@@ -23,12 +23,12 @@ FROM_PREFILL = {"do_remote_prefill": True}
 class Both:
     """Both engines, and what requests to them have in common."""
 
-    def __init__(self, model: Path, places: Places = FULL, ahead: int = 0) -> None:
-        """Starts both. places, ahead: as for `Engine`."""
+    def __init__(self, model: Path, places: Places = FULL, ahead: int = 0, policy: str = "recompute") -> None:
+        """Starts both. places, ahead, policy: as for `Engine`."""
         # Nodes find each other by this folder. Prefill would offer its prompts to another pair's decode.
         with mock.patch.object(tempfile, "tempdir", tempfile.mkdtemp()):
             self.prefill = Engine("kv_producer", model, f"prefill-{secrets.token_hex(4)}", places, ahead)
-            self.decode = Engine("kv_consumer", model, f"decode-{secrets.token_hex(4)}", places, ahead)
+            self.decode = Engine("kv_consumer", model, f"decode-{secrets.token_hex(4)}", places, ahead, policy)
         self._model, self._requests = model, 0
 
     def go(self, prompt: Sequence[int]) -> None:
@@ -51,7 +51,7 @@ class Both:
             prompt = self.prompt(5)
             name = self.ask(self.decode, prompt, self.until(self.prefill, self.ask(self.prefill, prompt, TO_PREFILL)))
             self.until(self.decode, name)
-            if self.decode.computed[name] == 1:
+            if self.decode.computed.get(name) == 1:
                 return
             assert time.monotonic() < end, f"no prompt moves {ANSWERED_S} s after a node died"
             time.sleep(0.1)

@@ -70,6 +70,7 @@ CHECKS = (
     Check("leaving", faults.leaving),
     Check("killed", faults.killed),
     Check("tp-1-to-2", deployments.one_to_two),
+    Check("inline", deployments.inline),
     Check("tp-2-to-1", deployments.two_to_one),
     Check("small-pool", traffic.small_pool),
     Check("compare", compare),

@@ -5,17 +5,21 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 
+from ..lab import TESTS
 from ..models import WIDE_HEADS, prompts
 from ..requests import Answer
 from . import routers
 from .lab import Lab
 from .servers import KVFERRY, Pair, Role
-from .traffic import LENGTHS, all_moved, base, check, check_free, together
+from .traffic import COUNTED_S, LENGTHS, all_moved, base, check, check_free, together, wait_until_moving
 
 # Servers refuse several answers to one prompt where nothing is drawn. This draws the most probable token.
 DRAWN: dict[str, object] = {"temperature": 1, "top_k": 1}
 # Dynamo takes only names of connectors that it knows.
 FOR_DYNAMO = KVFERRY | {"kv_connector": "NixlConnector"}
+FAILING = KVFERRY | {"kv_connector_module_path": "engines.vllm.failing"}
+# A cache reaches decode's staging pool within milliseconds of prefill's answer.
+STAGED_S = 1
 
 
 def one_to_two(lab: Lab) -> str:
@@ -29,6 +33,29 @@ def two_to_one(lab: Lab) -> str:
     model = lab.model(WIDE_HEADS)
     servers = lab.pair(Role(model, tensor_parallel=2), Role(model, core=1, options=("--no-enable-prefix-caching",)))
     return f"{with_ranks(lab, servers)}; without a prefix cache {two_answers(lab, servers)}"
+
+
+def inline(lab: Lab) -> str:
+    """An inline load that fails on one of two ranks is recomputed with the same tokens, and leaves the prefix cache right."""
+    model = lab.model(WIDE_HEADS)
+    path = {"PYTHONPATH": f"{lab.site}:{TESTS}"}
+    servers = lab.pair(Role(model), Role(model, tensor_parallel=2, connector=FAILING, environment=path))
+    wait_until_moving(servers)
+    before, lengths = servers.decode.failed(), (5, 33, 64, 97, 200, 333)
+    for answers in (1, 2):
+        for prompt in prompts(time.time_ns(), lengths):
+            params = routers.prefill(servers, prompt)
+            time.sleep(STAGED_S)
+            check(lab, [prompt] * answers, choices(routers.decode(servers, prompt, params, n=answers, **DRAWN)))
+            check(lab, [prompt], [servers.decode.complete(prompt)])
+    want, until = 2 * sum(length % 2 for length in lengths), time.monotonic() + COUNTED_S
+    while (failed := servers.decode.failed() - before) != want:
+        assert time.monotonic() < until, f"{failed} inline loads failed, want {want}"
+        time.sleep(0.1)
+    asked = prompts(time.time_ns(), LENGTHS)
+    check(lab, asked, together(lambda prompt: routers.nixl(servers, prompt), asked))
+    check_free(servers)
+    return f"all answers are right after {servers.decode.failed() - before} failed inline loads"
 
 
 def with_ranks(lab: Lab, servers: Pair) -> str:

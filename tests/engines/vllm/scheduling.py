@@ -17,6 +17,7 @@ import vllm
 
 from kvferry.vllm import sends
 
+from . import inline
 from .bare import CHUNK, LONGEST, start_alone
 from .both import FROM_PREFILL, TO_PREFILL, Both
 from .caches import BLOCK, FULL, HALF, LAYERS, PAGE, SEVERAL, STATE, STATE_AND_WINDOWS, WINDOW, Places
@@ -153,11 +154,16 @@ class Cases(Both):
                 case()
                 ahead.check_free()
 
+    def inline_loads(self) -> None:
+        """A cache that has arrived is loaded within the request's first step, where a failure of that load is harmless."""
+        inline.check(self._model)
+
     def at_random(self) -> None:
         """Requests of every kind come, leave and lose their blocks in any order."""
         with mock.patch.object(sends, "LEASE", LEASE_S):
-            for places in (HALF, HALF, HALF, SEVERAL, STATE, STATE_AND_WINDOWS):
-                both, seed = Both(self._model, places, ahead=1), secrets.randbelow(10**6)
+            for places in (FULL, HALF, HALF, HALF, SEVERAL, STATE, STATE_AND_WINDOWS):
+                ahead = 0 if places is FULL else 1  # inline loads need steps that do not overlap
+                both, seed = Both(self._model, places, ahead), secrets.randbelow(10**6)
                 try:
                     Chance(both, seed).play(100)
                     both.check_free()
@@ -268,7 +274,7 @@ def main(model: str, names: Sequence[str]) -> None:
         cases.moves, cases.short, cases.both_at_once, cases.layers_leave, cases.prefill_preempted, cases.decode_preempted, cases.prefix,
         cases.windows, cases.several_groups, cases.state, cases.planned_ahead, cases.at_random, cases.two_answers, cases.two_prompts,
         cases.leaves_in_queue, cases.leaves_while_loading, cases.wrong_params, cases.full_pool, cases.full_pools, cases.node_silent,
-        cases.node_killed, cases.moves,
+        cases.node_killed, cases.moves, cases.inline_loads,
     ]  # fmt: skip
     asked = [getattr(cases, name) for name in names] or every
     failed = []
