@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import logging
 import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -93,7 +94,11 @@ class InlineCases(Both):
         }[fault]:
             if fault == "gone":
                 stage.forget(room_of(params["remote_request_id"]), "injected fault")
-            yield
+            logging.disable(logging.ERROR)  # the expected errors would flood the report
+            try:
+                yield
+            finally:
+                logging.disable(logging.NOTSET)
 
 
 def check(model: Path) -> None:
