@@ -181,6 +181,9 @@ def test_the_other_side_hears_of_rooms_that_fail_without_a_node(own_pair: Pair, 
         lambda number: prefill.open(number, length=4),
         lambda number: decode.receive(number, Prefill(), length=4, pages=[Pages([number])]),
     ]
+    # If the node passed the first room on before it died, the other side would fail that room with a cause of its own.
+    own_pair.nodes[lost].process.send_signal(signal.SIGSTOP)
+    os.waitpid(own_pair.nodes[lost].process.pid, os.WUNTRACED)
     before = starts[lost](1)
     own_pair.nodes[lost].kill()
     until(lambda: before.state is State.FAILED)
