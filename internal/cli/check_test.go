@@ -152,6 +152,7 @@ func TestCheckRefuses(t *testing.T) {
 		{"a layer twice", replace("layers: 0-3", "layers: 0-3,2"), sound1, 1, []string{"has layer 2 twice"}},
 		{"a layer twice, in quotes", replace("layers: 0-3", "layers: \"0-3,2\""), sound1, 1, []string{"has layer 2 twice"}},
 		{"a list of layers without quotes", replace("layers: 0-3", "layers: 0,1-2,3"), sound1, 0, []string{"work together"}},
+		{"layers of another YAML type", replace("layers: 4", "layers: !x 4"), sound1, 1, []string{"want a count or a list"}},
 		{"layers backwards", replace("layers: 0-3", "layers: 3-0"), sound1, 1, []string{"begins at 3 and ends at 0"}},
 		{"very many layers", replace("layers: 4", "layers: 2000000000"), sound1, 1, []string{"model.components[0].layers: is 2000000000"}},
 		{"all at once", replace("tp: 2", "tp: 0"), replace("dtype: bf16", "dtype: x"), 1, []string{"parallel.tp: is 0", `dtype is "x"`}},

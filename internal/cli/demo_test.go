@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestAZeroThatIsGivenIsNoDefault(t *testing.T) {
+func TestDemoRejectsAnExplicitZero(t *testing.T) {
 	for flag, want := range map[string]string{
 		"--scale":            "--scale is 0, want more than 0 and at most 1000",
 		"--rooms":            "--rooms is 0, want 1 to",

@@ -29,10 +29,10 @@ func runSim(t *testing.T, args ...string) (string, error) {
 func TestSim(t *testing.T) {
 	text, err := runSim(t, "--seed", "7")
 	if err != nil || !strings.Contains(text, "starts as p0#") || !strings.Contains(text, "the faults are over") || !strings.Contains(text, "digest ") {
-		t.Errorf("error %v, told:\n%.500s", err, text)
+		t.Errorf("error %v, trace:\n%.500s", err, text)
 	}
 	if again, _ := runSim(t, "--seed", "7"); again != text {
-		t.Error("the same seed is told differently")
+		t.Error("the same seed gives different traces")
 	}
 	var results [2]simResult
 	for i := range results {
@@ -55,8 +55,8 @@ func TestSim(t *testing.T) {
 
 // An injected bug gives exit code 1, the seed, the violated rule and a trace. Shrinking keeps the same
 // violation.
-func TestSimOfADayThatFails(t *testing.T) {
-	trace := filepath.Join(t.TempDir(), "story.jsonl")
+func TestSimReportsAFailingRun(t *testing.T) {
+	trace := filepath.Join(t.TempDir(), "trace.jsonl")
 	seed := 1
 	for seed < 10000 && sim.Run(uint64(seed), sim.Options{Bug: "unpin-early"}).Failed == nil {
 		seed++
@@ -85,8 +85,8 @@ func TestSimOfADayThatFails(t *testing.T) {
 	}
 }
 
-func TestSimShrinksNoGoodDay(t *testing.T) {
-	day := func(args ...string) (r simResult) {
+func TestSimDoesNotShrinkAPassingRun(t *testing.T) {
+	run := func(args ...string) (r simResult) {
 		out, err := runSim(t, append(args, "--seed", "1195", "-o", "json")...)
 		if err != nil {
 			t.Fatal(err)
@@ -96,7 +96,7 @@ func TestSimShrinksNoGoodDay(t *testing.T) {
 		}
 		return r
 	}
-	if got, want := day("--shrink"), day(); got.Digest != want.Digest {
+	if got, want := run("--shrink"), run(); got.Digest != want.Digest {
 		t.Errorf("the digest is %s, and %s without --shrink", got.Digest, want.Digest)
 	}
 }

@@ -6,7 +6,7 @@ import (
 )
 
 // With 1,001 tokens in groups of 8, the last token is either sent or reported as unsent.
-func TestWhatIsNotSentIsSaid(t *testing.T) {
+func TestUnsentTokensAreReported(t *testing.T) {
 	const lost = "`v` has one row for 8 tokens, and nothing carries"
 	inGroups := func(more string) string {
 		return strings.Replace(replace("head_bytes: 4, dtype: bf16", "head_bytes: 4, dtype: bf16, row_tokens: 8"+more), "page_tokens: 4", "page_tokens: 16", 1)
@@ -34,7 +34,7 @@ func TestWhatIsNotSentIsSaid(t *testing.T) {
 }
 
 // Check and plan report a component that only one side has.
-func TestOneSidedComponentsAreSaid(t *testing.T) {
+func TestOneSidedComponentsAreReported(t *testing.T) {
 	draft := replace("parallel:", "    - {name: draft, kind: paged, layers: 4-4, heads: 4, head_bytes: 8, dtype: bf16, optional: true}\nparallel:")
 	for _, tc := range []struct{ name, prefill, decode, want string }{
 		{"on decode", sound1, draft, "nothing carries `draft`: decode declares it and prefill does not"},

@@ -178,7 +178,7 @@ func TestAnInterruptEndsTheRoomsAndTheNodes(t *testing.T) {
 	}
 }
 
-func TestANodeThatFailsInTheStartIsSaid(t *testing.T) {
+func TestAFailedStartNamesTheNode(t *testing.T) {
 	s := testDemo(t, testModel, "tp=2", "tp=1", nil)
 	f := newFakeCluster()
 	f.failing = "decode-1"

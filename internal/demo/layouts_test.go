@@ -9,7 +9,7 @@ import (
 
 // These layouts have no short form: keys and values in one tensor, pages grouped by head, interleaving
 // in groups of rows, and a partly filled last row.
-func TestWhatOnlyFilesSayArrives(t *testing.T) {
+func TestLayoutsWithoutAShortFormArrive(t *testing.T) {
 	deployment := func(kv, rest string) string {
 		return `model:
   id: odd

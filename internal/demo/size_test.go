@@ -60,7 +60,7 @@ func regions(i *kv.Instance) uint64 {
 	return n
 }
 
-func TestFewerLayersAreSaidWithTheReason(t *testing.T) {
+func TestDroppedLayersAreReportedWithTheReason(t *testing.T) {
 	s, err := sizeOf(t, "qwen3-235b-a22b", "tp=8,pp=2", "tp=2", 8<<30, nil)
 	if err != nil {
 		t.Fatal(err)

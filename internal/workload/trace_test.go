@@ -30,7 +30,7 @@ func readAll(t *testing.T, text string) ([]Request, error) {
 	}
 }
 
-func TestBothTraceFormatsAreTold(t *testing.T) {
+func TestBothTraceFormatsAreDetected(t *testing.T) {
 	long := `{"timestamp": 5, "input_length": 1100, "output_length": 1, "hash_ids": [1, 2, 9], "x": "` + strings.Repeat("y", 200_000) + `"}`
 	mooncake := `{"timestamp": 0, "input_length": 1030, "output_length": 500, "hash_ids": [1, 2, 3]}` + "\n\n" + long
 	got, err := readAll(t, mooncake)

@@ -15,10 +15,10 @@ import (
 )
 
 var (
-	soak = flag.Duration("soak", 0, "play random faults for so long")
-	seed = flag.Uint64("seed", 0, "of the faults and the load (default: a new one)")
-	keep = flag.Bool("logs", false, "keep the logs of the nodes, also when all is well")
-	only = flag.String("fault", "", "play only the faults whose name has this")
+	soak = flag.Duration("soak", 0, "inject random faults for this long")
+	seed = flag.Uint64("seed", 0, "seed for the faults and the load (default: random)")
+	keep = flag.Bool("logs", false, "keep the logs of the nodes even if the test passes")
+	only = flag.String("fault", "", "inject only the faults whose name contains this text")
 )
 
 const (
@@ -47,7 +47,7 @@ func asked() bool {
 
 func TestChaos(t *testing.T) {
 	if !asked() {
-		t.Skip("it takes minutes, and a machine that does nothing else: ask for it with -run TestChaos")
+		t.Skip("needs several minutes on an idle machine: run it with -run TestChaos")
 	}
 	if *seed == 0 {
 		*seed = rand.Uint64N(1 << 32)
@@ -154,7 +154,7 @@ func (c *cluster) end(after string) tally {
 			break
 		}
 		if time.Now().After(stop) {
-			c.t.Fatalf("%s: after %v are open: %s", after, endMost, strings.Join(open, "; "))
+			c.t.Fatalf("%s: still open after %v: %s", after, endMost, strings.Join(open, "; "))
 		}
 	}
 	count, wrong := c.load.result()

@@ -168,7 +168,7 @@ func (l *load) ended(p *process, e *agent.Event) {
 	name := attemptName(e.Room, e.Attempt)
 	a := l.attempts[name]
 	if a == nil {
-		l.badLocked("%s tells the end of room %s, which has ended or never was", p.name, name)
+		l.badLocked("%s reported an outcome for room %s, which is not open", p.name, name)
 		return
 	}
 	for i := range a.sides {
@@ -241,7 +241,7 @@ func (l *load) failedLocked(name string, a *attempt, g side) {
 		if g.end != nil {
 			reason = g.end.Reason
 		}
-		l.badLocked("room %s of %s and %s failed, whom the fault spares: %s: %s", name, p.name, d.name, g.process.name, reason)
+		l.badLocked("room %s of %s and %s failed although the fault spares this pair: %s: %s", name, p.name, d.name, g.process.name, reason)
 	}
 }
 
