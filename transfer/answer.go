@@ -19,7 +19,7 @@ func Opens(body any) bool {
 // nil if no reply is due. The reply lets a peer that is still resending learn the
 // outcome. record is the room's outcome, or nil if the engine does not know it.
 //
-// The reply is never Quiet, which may only follow the engine's own Quiesce or Fence.
+// The reply is never Quiet: an engine may send Quiet only after its own Quiesce or Fence.
 func AnswerFor(record *messages.Outcome, body any) any {
 	switch b := body.(type) {
 	case *messages.Known:

@@ -21,9 +21,9 @@ type SenderConfig struct {
 	// Wait is how long the room may wait for the other side. Zero means Limits.Wait.
 	Wait time.Duration
 
-	// Own is true if the engine names its own pages instead of getting them from KVFerry.
-	// Prompt describes the caller's request and is set only with Announced. Without Own,
-	// Prompt is optional and its Limit is ignored.
+	// Own is true if the engine names its own pages: it allocates them itself instead of
+	// getting them from KVFerry. Prompt describes the caller's request and is set only if
+	// Announced is true. If Own is false, Prompt is optional and its Limit is ignored.
 	Own    bool
 	Prompt Prompt
 }

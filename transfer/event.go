@@ -115,8 +115,8 @@ type (
 
 	// Fenced reports that this node has fenced a generation with the node of Engines,
 	// whether or not this room asked for it. Open lists the grants that the fence could
-	// not close. Others is true if another generation exists, which may still write under
-	// grants that a revoke left open.
+	// not close. Others is true if another generation with that node is open or still
+	// being fenced. That generation may write under grants that a revoke left open.
 	Fenced struct {
 		Engines    []messages.Engine
 		Generation rdma.Generation

@@ -107,8 +107,8 @@ func (p *party) decider() messages.Engine {
 
 func (p *party) isReceiver(e messages.Engine) bool { return slices.Contains(p.receivers, e) }
 
-// memberOf looks e up in the room's rosters. ok is true if e is there. other is true if
-// another incarnation holds e's rank.
+// memberOf reports whether e is on one of the room's rosters (ok), and whether a
+// different incarnation holds e's rank instead (other).
 func (p *party) memberOf(e messages.Engine) (ok, other bool) {
 	prefill := e.Instance == p.pairing.Prefill
 	if !prefill && e.Instance != p.pairing.Decode {

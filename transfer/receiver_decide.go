@@ -92,7 +92,7 @@ func (r *Receiver) onLanded(from messages.Engine, vote *messages.Landed) {
 }
 
 // otherRequest returns how the request behind a vote differs from this receiver's, or nil.
-// Receivers may have no writer in common, so only the decider sees all of them.
+// Receivers may have no writer in common, so only the decider can compare all requests.
 func (r *Receiver) otherRequest(from messages.Engine, vote *messages.Landed) *messages.Cause {
 	c, kind := &r.config, messages.CauseKind_CAUSE_PROMPT_DIFFERS
 	switch {
@@ -128,8 +128,8 @@ func (r *Receiver) isSender(e messages.Engine) bool {
 	return e.Instance == r.pairing.Prefill && e.Rank.DP == r.route.PrefillDP
 }
 
-// fail ends the room with cause c. The exception is a receiver that has sent its vote: it
-// only forwards c to the decider, which may already have completed the room.
+// fail ends the room with cause c. A receiver that has voted and is not the decider only
+// forwards c to the decider, which may already have completed the room.
 func (r *Receiver) fail(c *messages.Cause) {
 	switch {
 	case r.state == ReceiverWaiting:
@@ -187,7 +187,8 @@ func (r *Receiver) stop() {
 	}
 }
 
-// decline sends Declined to the named writers, unless a grant has been sent.
+// decline sends Declined to all named writers. It sends nothing if any of them has been
+// sent a grant.
 func (r *Receiver) decline() {
 	for _, w := range r.writers {
 		if w.named && w.sent {

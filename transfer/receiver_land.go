@@ -201,7 +201,7 @@ func (r *Receiver) onDone(w *writer, d *messages.Done) {
 		r.fail(r.causeOf(messages.CauseKind_CAUSE_PROTOCOL, "writer %s wrote %d bytes, the grant covers %d", w.engine, d.GetBytes(), w.bytes))
 		return
 	}
-	if w.bytes > 0 && !slices.ContainsFunc(counts, func(c count) bool { return c.arrivals > 0 }) { // the room would complete without waiting for any byte
+	if w.bytes > 0 && !slices.ContainsFunc(counts, func(c count) bool { return c.arrivals > 0 }) { // accepting this Done would complete the room without waiting for any byte
 		r.fail(r.causeOf(messages.CauseKind_CAUSE_PROTOCOL, "writer %s reports no arrival, but the grant covers %d bytes", w.engine, w.bytes))
 		return
 	}

@@ -76,7 +76,8 @@ func (r *Receiver) onPaired(ev Paired) {
 	}
 }
 
-// elect plans for every writer, then installs the grants and excuses the rest.
+// elect plans the transfer from each named writer and installs its grant. It excuses the
+// other elected senders. The decider also excuses the senders that no receiver elected.
 func (r *Receiver) elect() {
 	full := r.pairing.Fit.Candidates(r.route, r.self.Rank)
 	named := r.pairing.Fit.Writers(r.route, r.self.Rank, r.config.Prefix, r.config.Length)

@@ -50,7 +50,7 @@ type Sender struct {
 	granted bool   // Granted has been emitted
 
 	answerBy   deadline      // for the receivers' grants and excuses
-	answerIn   time.Duration // the duration behind answerBy, for error texts
+	answerIn   time.Duration // the timeout from which answerBy was set, for error texts
 	chunkBy    deadline      // for the first chunk; starts with the first grant
 	progressBy deadline      // for the next write to land, while writes are pending
 }

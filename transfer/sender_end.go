@@ -76,8 +76,8 @@ func (s *Sender) drain() {
 	s.emit(Quiesce{})
 }
 
-// quiesceAgain repeats a Quiesce that has timed out. As a last resort, it also fences the
-// connections that still have writes in flight.
+// quiesceAgain repeats a Quiesce that has timed out. It also requests a fence for each
+// receiver to which a write is still in flight.
 func (s *Sender) quiesceAgain() {
 	s.localBy.set(s.now.Add(s.limits.Local))
 	s.emit(Quiesce{})

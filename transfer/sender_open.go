@@ -178,7 +178,7 @@ func (s *Sender) allExcused() bool {
 	return len(s.targets) > 0
 }
 
-// excused successfully ends the part of a sender that no receiver needs.
+// excused closes a sender that no receiver needs, and reports its part as complete.
 func (s *Sender) excused() { s.endExcused(&messages.Outcome{Complete: true}) }
 
 func (s *Sender) endExcused(o *messages.Outcome) {
@@ -246,7 +246,8 @@ func (s *Sender) checkChunk(c Chunk) *messages.Cause {
 }
 
 // fits checks the chunks from first to last against t's grant, and returns nil if they
-// match. They must start at or before its prefix and end exactly at its length.
+// match. They must start at or before the grant's prefix and must not exceed its length.
+// A chunk marked Last must end exactly at that length.
 func (s *Sender) fits(t *target, first, last Chunk) *messages.Cause {
 	if t.state != granted {
 		return nil

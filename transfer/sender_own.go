@@ -64,7 +64,7 @@ func (s *Sender) emitGranted() {
 }
 
 // waitFor keeps an unannounced room open for as long as the receiver waits, so that a
-// late caller still finds it.
+// late caller still finds it. It does nothing unless the engine names its own pages.
 func (s *Sender) waitFor(remaining time.Duration) {
 	if by := s.now.Add(remaining); s.own && !s.announced && s.answerBy.at.Before(by) {
 		s.answerBy.set(by)
@@ -82,6 +82,6 @@ func (s *Sender) beginAgain() {
 	}
 }
 
-// leave fails the part of a sender that no receiver needs. The room may complete without
-// it.
+// leave closes a sender that no receiver needs, and reports its part as failed with cause
+// c. The room may still complete.
 func (s *Sender) leave(c *messages.Cause) { s.endExcused(&messages.Outcome{Cause: c}) }
