@@ -11,8 +11,8 @@ type backoff struct {
 // reset cancels the resend and restores the shortest delay.
 func (b *backoff) reset() { *b = backoff{} }
 
-// next schedules the next resend. jitter is a random number, or 0 for no jitter. It
-// randomizes half of the delay, so that two nodes do not resend in lockstep.
+// next schedules the next resend after 50% to 100% of the delay, so that two nodes do not
+// resend in lockstep. jitter is a random number that picks the time; 0 always picks 50%.
 func (b *backoff) next(now time.Time, least, most time.Duration, jitter uint64) {
 	b.wait = min(max(2*b.wait, least), most)
 	b.at = now.Add(spread(b.wait, jitter))

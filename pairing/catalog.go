@@ -67,10 +67,10 @@ func (d *Directory) onCatalogAck(from messages.Node, a *messages.CatalogAck) {
 		return
 	}
 	if n.version == 0 {
-		// The peer's catalog is missing here. The acknowledgement may predate the loss of
-		// the link, so the peer may believe that this node still has that catalog. Defer
-		// the acknowledgement: resending the local catalog shows the peer that its own is
-		// missing.
+		// This node does not have the peer's catalog. The peer may believe that it does,
+		// because the acknowledgement may predate the loss of the link. Do not count the
+		// acknowledgement yet, so that the local catalog is resent. Its Have field makes
+		// the peer send its own catalog again.
 		n.acked = max(n.acked, a.GetVersion())
 	} else {
 		n.catalog.acked = max(n.catalog.acked, a.GetVersion())

@@ -43,8 +43,8 @@ type (
 		Cause *messages.Cause
 	}
 
-	// LinkFenced forwards a Link's FencedHere. It answers FenceNode, and also follows
-	// every generation that was up, even if the node is lost.
+	// LinkFenced forwards a Link's FencedHere. It answers FenceNode. It also arrives after
+	// the end of every generation that was up, even if the node is lost.
 	LinkFenced struct {
 		Node       messages.Node
 		Generation rdma.Generation

@@ -35,7 +35,8 @@ func latest(a uint64, others ...uint64) uint64 {
 	return a
 }
 
-// unknownSender records the latest answered envelope with a wrong source or destination.
+// unknownSender records a wrong combination of source and destination, and the number of
+// the latest such envelope that the Link has answered.
 type unknownSender struct {
 	from, to messages.Node
 	number   uint64

@@ -52,7 +52,7 @@ func (l *Link) onHello(number uint64, h *messages.Hello) {
 }
 
 // maxAhead limits how far a Hello's generation may exceed the highest one known here, so
-// that generation numbers cannot overflow. No real link redials that often. HelloAck
+// that generation numbers cannot overflow. No real link redials 2^32 times. HelloAck
 // needs no such limit, because it must echo this node's nonce.
 const maxAhead = 1 << 32
 

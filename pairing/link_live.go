@@ -12,7 +12,7 @@ type liveness struct {
 	pingAt     time.Time // end of the current interval, while a generation is agreed
 	heard      bool      // traffic has arrived in this interval
 	asked      bool      // a ping has been sent in this interval
-	sentBefore [2]uint64 // the last number sent before [0] this interval and [1] the previous one
+	sentBefore [2]uint64 // the last envelope number sent before an interval began: [0] the current, [1] the previous
 	missed     int       // consecutive intervals or Hellos without an answer
 	good       int       // consecutive intervals with an answer, while suspect
 

@@ -23,7 +23,7 @@ type pair struct {
 
 	// The report is rebuilt when rejected or one of these inputs changes.
 	rosters [2]*roster      // prefill, decode
-	nodes   []messages.Node // the result of counterparts
+	nodes   []messages.Node // the nodes to which this node needs a link; see counterparts
 	reaches []reach         // the link state of each of those nodes
 
 	// pairing is set from PairUp until PairDown. waiting is true while PairWaiting

@@ -118,7 +118,7 @@ func (d *Directory) supersedes(newer, older messages.Node) bool {
 }
 
 // contest handles contenders for an occupied slot. A remote holder is probed. A local
-// holder is known to be alive, and keeps the slot unless a contender attached before it.
+// holder is known to be alive. It keeps the slot unless attachedBefore returns a contender.
 func (d *Directory) contest(s *slot) {
 	if s.holder.local {
 		if first := d.attachedBefore(s); first != nil {
@@ -139,7 +139,7 @@ func (d *Directory) contest(s *slot) {
 // attachedBefore returns the remote contender to which a local holder must yield, or nil.
 // Two engines can attach to the same slot before their nodes have met. Both nodes then
 // pick the earlier one, by the timestamp in its incarnation. A wrong clock can change the
-// winner, but cannot displace an engine older than Limits.Settle.
+// winner, but cannot displace an engine that has been attached for Limits.Settle.
 func (d *Directory) attachedBefore(s *slot) *claim {
 	if d.now.Sub(s.holder.since) >= d.c.Limits.Settle {
 		return nil
