@@ -2,9 +2,9 @@ package messages
 
 import "strings"
 
-// CauseTextMost limits the text of a cause, in bytes. A caller's text or a list of
-// mismatched layers can be longer. Without the limit the message could be too large to
-// send, and peers would not learn of the failure.
+// CauseTextMost limits the text of a cause, in bytes. A long text, such as a caller's
+// reason or a list of mismatched layers, could otherwise make the message too large to
+// send. Peers would then not learn of the failure.
 const CauseTextMost = 8 << 10
 
 // NewCause returns a Cause observed by origin. It passes text through CutText with the
@@ -13,8 +13,8 @@ func NewCause(kind CauseKind, text, origin string) *Cause {
 	return &Cause{Kind: kind, Text: CutText(text, CauseTextMost), Origin: origin}
 }
 
-// CutText truncates text to most bytes and replaces invalid UTF-8, which protobuf
-// rejects, with "?".
+// CutText truncates text to a maximum length in bytes, given by most. It replaces invalid
+// UTF-8 with "?", because protobuf rejects it.
 func CutText(text string, most int) string {
 	return strings.ToValidUTF8(text[:min(len(text), most)], "?")
 }

@@ -10,7 +10,7 @@ import (
 const NameMax = 64
 
 // CheckName returns an error unless name consists of 1 to NameMax characters from
-// [A-Za-z0-9._-]. The argument what, such as "node" or "instance", starts the error text.
+// [A-Za-z0-9._-]. The error text starts with the first argument, such as "node" or "instance".
 // Names become part of actor names, in which '/' and '$' are reserved.
 func CheckName(what, name string) error {
 	if name == "" || len(name) > NameMax {

@@ -4,7 +4,8 @@ import "fmt"
 
 // NewRoom wraps body in a Room message. It panics if body is not one of Room's body types.
 //
-// NewRoom and Unwrap run for every message. Protobuf reflection would take more than twice as long.
+// NewRoom and Unwrap use type switches because they run for every message. Protobuf
+// reflection would take more than twice as long.
 func NewRoom(id RoomID, from, to Engine, body any) *Room {
 	r := &Room{Room: id.Room, Attempt: id.Attempt, From: from.Ref(), To: to.Ref()}
 	switch b := body.(type) {
