@@ -27,7 +27,7 @@ func (a advertisedAddr) String() string {
 	return net.JoinHostPort(a.host, strconv.Itoa(a.port))
 }
 
-// resolvePorts derives unset ports from the gossip port, bind, and checks their range.
+// resolvePorts derives unset ports from the gossip port (bind) and checks their range.
 func (c *Config) resolvePorts(bind int) error {
 	for i, p := range []struct {
 		name string

@@ -29,14 +29,14 @@ type EngineConfig struct {
 	// Memory lists the engine's regions. The shards in Layout refer to them by index. Keep the regions
 	// mapped until Detach returns nil or Node.Close returns.
 	//
-	// Memory has one owner. The engine owns its metadata rows, and each of its tensors from the first
-	// byte to the last. The node refuses a second engine that uses any of these bytes, even through
-	// another mapping of the same file.
+	// Each byte belongs to at most one engine. An engine owns its metadata rows, and each of its
+	// tensors from the first byte to the last. The node refuses a second engine that uses any of these
+	// bytes, even through another mapping of the same file.
 	Memory []*rdma.Memory
 
-	// Near selects the RDMA devices that carry the memory: by name, by PCI address (such as the GPU's)
-	// or by NUMA node. If Near is zero, each region keeps the value given to its SetNear method. A
-	// region with neither setting uses all devices.
+	// Near selects the RDMA devices that transfer this memory: by name, by PCI address (such as the
+	// GPU's) or by NUMA node. If Near is zero, each region keeps the value given to its SetNear method.
+	// A region with neither setting uses all devices.
 	Near rdma.Near
 
 	// Limits bounds the engine's resources. The zero value selects the defaults.
@@ -141,7 +141,8 @@ type Decode struct{ engine }
 // for it to stop first.
 //
 // AttachPrefill also fails if another node attached the same instance and rank first. If the two
-// nodes connect only later, the newer engine is detached at that time and the conflict is logged.
+// nodes connect only later, an engine that has been attached for Config.Links.Settle stays attached.
+// Otherwise the newer engine is detached at that time. The conflict is logged.
 func (n *Node) AttachPrefill(ctx context.Context, c EngineConfig) (*Prefill, error) {
 	e, err := n.attach(ctx, c, messages.Role_ROLE_PREFILL)
 	if err != nil {

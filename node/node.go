@@ -103,7 +103,7 @@ func (n *Node) start(ctx context.Context) error {
 		return err
 	}
 	// Take over the engine socket before joining the cluster. Joining can trigger Server.Share, which
-	// assumes that the socket's previous node has exited.
+	// assumes that the previous node to listen on this socket has exited.
 	if err := n.listenEngines(); err != nil {
 		return err
 	}

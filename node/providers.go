@@ -82,7 +82,8 @@ func (c *Config) resolveProviders() error {
 }
 
 // providers returns Embed.Providers if it is set. Otherwise it starts the configured providers and
-// skips those that this host does not support. At least one must start.
+// skips those that fail to start, for example because this host does not support them. At least one
+// must start.
 //
 // A failure caused by a setting, such as a port in use, is always an error. Skipping that provider
 // could leave the node unreachable for no visible reason.
