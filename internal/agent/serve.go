@@ -204,7 +204,12 @@ func (s *server) attach(ctx context.Context, spec EngineSpec) (err error) {
 // scatter occupies every second page of the pool. It opens and aborts a one-page room for each
 // page, and frees only every second room. An aborted room keeps its page until it is freed.
 func (s *server) scatter(ctx context.Context) error {
-	const firstRoom = 1 << 40 // no loop reaches this number
+	// No loop reaches these room numbers. Each role has its own range, because an abort also
+	// ends the room with the same number at the other side.
+	firstRoom := uint64(1 << 40)
+	if s.spec.Role == Decode {
+		firstRoom *= 2
+	}
 	for i := range uint64(s.spec.Pages) {
 		r, err := s.engine.Open(ctx, node.ReceiveRequest{Room: firstRoom + i, Prefill: Prefill, Length: uint64(s.spec.Deployment.PageTokens)})
 		if err != nil {
