@@ -45,7 +45,7 @@ const (
 	benchSecondsMax = 3600
 	benchRoundsMax  = 1000
 
-	// These match the default and the maximum of the tcp provider.
+	// The default and the maximum number of connections match those of the tcp provider.
 	benchConnections    = 4
 	benchConnectionsMax = 64
 

@@ -135,7 +135,7 @@ func (f *blockFlags) runLimits(ctx context.Context, c *cobra.Command) error {
 	if err != nil {
 		return err
 	}
-	const measurements = 9 // three ways to copy for two arrangements, and three raw loops
+	const measurements = 9 // 3 copy methods x 2 block arrangements, plus 3 raw loops
 	if err := f.begin(c, measurements*len(config.Blocks)); err != nil {
 		return err
 	}

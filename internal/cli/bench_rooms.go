@@ -92,7 +92,8 @@ Exit codes: 0 on success; 1 on an error, a failed room or wrong bytes.`,
 	return c
 }
 
-// newBench validates the flags and sizes a benchmark. An empty bytes selects small rooms.
+// newBench validates the flags and sizes a benchmark. bytes is the room size as --bytes gives it. If
+// it is empty, --tokens and --page set the size.
 func (f *benchRoomsFlags) newBench(bytes string) (_ *roombench.Bench, err error) {
 	c := f.rooms
 	c.Config, err = f.config()
@@ -147,7 +148,7 @@ func (f *benchRoomsFlags) runEngine(ctx context.Context, c *cobra.Command) error
 	if err := cmp.Or(smallErr, largeErr); err != nil {
 		return err
 	}
-	if err := f.begin(c, 4); err != nil { // two sizes, each inside and at the socket
+	if err := f.begin(c, 4); err != nil { // two room sizes, with and without the engine socket
 		return err
 	}
 	result := &roombench.EngineResult{Provider: f.rooms.Provider, Rounds: f.rounds}

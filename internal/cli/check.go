@@ -152,7 +152,8 @@ func writeReasons(w io.Writer, fit *kv.Fit) {
 	writeList(w, "These deployments cannot work together, for "+report.Count(len(fit.Reasons()), "reason"), fit.Reasons(), "")
 }
 
-// writeList prints a title, the reasons and end. It prints nothing if there are no reasons.
+// writeList prints a title, one line per reason, and then the string end. It prints nothing if there
+// are no reasons.
 func writeList(w io.Writer, title string, reasons []kv.Reason, end string) {
 	if len(reasons) == 0 {
 		return
@@ -164,8 +165,8 @@ func writeList(w io.Writer, title string, reasons []kv.Reason, end string) {
 	fmt.Fprint(w, end)
 }
 
-// headline extends describe with the model and the total number of ranks. The total avoids confusion,
-// because engines count ranks differently.
+// headline returns the text of describe, with the model and the total number of ranks. It includes the
+// total because SGLang and vLLM count ranks differently.
 func headline(d *kv.Deployment) string {
 	ranks := d.TP * d.PP * max(1, d.CP)
 	if !d.DPAttention {

@@ -73,7 +73,8 @@ work; 1 otherwise.`,
 	return c
 }
 
-// check validates the flags. Zero selects a default, so an explicit zero is rejected.
+// check validates the flags. Where Config treats zero as "use the default", check rejects an explicit
+// zero. given reports whether the user set a flag.
 func (f *demoFlags) check(given func(flag string) bool) error {
 	ifGiven := func(ok bool, flag string, got any, want string, args ...any) error {
 		return require(ok || !given(flag), flag, got, want, args...)

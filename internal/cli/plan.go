@@ -82,7 +82,7 @@ func (f *planFlags) run(c *cobra.Command) error {
 	}
 	r := request{prefix: uint64(f.prefix), length: uint64(f.tokens)}
 	fit := kv.MatchDeployments(prefill, decode, 1, 1)
-	if !fit.Compatible() { // a malformed page list takes precedence
+	if !fit.Compatible() { // report a malformed page list ahead of the incompatibility
 		if err := cmp.Or(checkPages(c, "src-pages", f.source, prefill.PageTokens, 0, r.length),
 			checkPages(c, "dst-pages", f.target, decode.PageTokens, r.prefix, r.length)); err != nil {
 			return err
@@ -195,7 +195,8 @@ func parsePages(flag, list string) ([]uint32, error) {
 	return pages, nil
 }
 
-// checkPages validates a page list against the page size alone.
+// checkPages checks the syntax and length of a page list. It needs only the page size, so it also
+// works for incompatible deployments.
 func checkPages(c *cobra.Command, flag, list string, pageTokens uint32, prefix, length uint64) error {
 	pages, err := parsePages(flag, list)
 	if _, want := kv.PagesFor(pageTokens, prefix, length); err == nil && c.Flags().Changed(flag) && len(pages) != want {

@@ -106,8 +106,8 @@ func (r *request) pair(p *kv.Pair) ([]sent, error) {
 	return out, nil
 }
 
-// runs splits the request into chunks whose pages are consecutive on both sides. It ignores the pages
-// of sliding windows.
+// runs splits the request into chunks whose pages are consecutive on both sides. The pages of sliding
+// windows do not affect the split.
 func (r *request) runs(p *kv.Pair) []kv.Chunk {
 	source, target := r.source[p.Writer], r.target[p.Receiver]
 	from, ok := r.fit.Prefill().Pool(p.Writer, 0)
@@ -189,8 +189,9 @@ func recordsOf(c *kv.Copy, source, target uint64) []record {
 	return out
 }
 
-// steps holds the row stride of the source and target tensors. A stride is 0 if it changes at page
-// boundaries. width is the bytes per row, over all transferred heads.
+// steps holds the row strides of the source and target tensors. A stride is 0 if the distance between
+// rows is different across a page boundary. width is the size of one row in bytes, summed over all
+// transferred heads.
 type steps struct{ source, target, width uint64 }
 
 func stepsOf(p *kv.Pair, s *sent, from, to *kv.Engine, fit *kv.Fit) steps {
