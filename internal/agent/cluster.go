@@ -76,7 +76,7 @@ func (c Cluster) Start(ctx context.Context, launch Launcher) error {
 	return g.Wait()
 }
 
-// peersOf returns the instances that have the other role than m.
+// peersOf returns the decode instances if m is a prefill node, and the prefill instances otherwise.
 func (c Cluster) peersOf(m *Member) (peers []string) {
 	for _, other := range c {
 		if e := &other.Engine; e.Role != m.Engine.Role && !slices.Contains(peers, e.Instance) {

@@ -29,8 +29,8 @@ type Load struct {
 	Profile string // path prefix for pprof files; empty for none
 }
 
-// Ahead returns how many more rooms prefill keeps open than decode. Prefill learns later that a
-// room has ended, so without this lead decode would wait for it.
+// Ahead returns how many more rooms prefill keeps open than decode. A room ends later at prefill than
+// at decode, so without this lead decode would wait for prefill to open the next one.
 func Ahead(inFlight int) int { return max(1, inFlight/8) }
 
 // Loop runs one side of a benchmark: it opens a new room whenever one ends. Both sides number
@@ -88,8 +88,8 @@ func (l *Loop) receiveRoom(ctx context.Context, id uint64) (sample, error) {
 	return sample{end, end.Sub(began)}, err
 }
 
-// Send runs the prefill side. awaitDecode must block until the decode side has finished, and
-// return its Measurement.Next. Send then aborts the rooms that it had opened beyond that number.
+// Send runs the prefill side. awaitDecode must block until the decode side has finished, and return
+// its Measurement.Next. Send then aborts its open rooms with that number or a higher one.
 func (l *Loop) Send(ctx context.Context, awaitDecode func(context.Context) (uint64, error)) (m Measurement, err error) {
 	var next, end atomic.Uint64
 	next.Store(l.First)
@@ -119,7 +119,8 @@ func (l *Loop) Send(ctx context.Context, awaitDecode func(context.Context) (uint
 	return m, err
 }
 
-// sendRoom sends one room. decoding is canceled once end has its final value.
+// sendRoom sends one room. end holds the first room number that decode does not receive. The context
+// decoding is canceled once that number is known.
 func (l *Loop) sendRoom(ctx, decoding context.Context, id uint64, end *atomic.Uint64) error {
 	r, err := l.Open(ctx, node.ReceiveRequest{Room: id, Length: l.Tokens})
 	if err != nil {

@@ -13,8 +13,8 @@ import (
 	"kvferry/node/remoting"
 )
 
-// Remoting only delivers messages to actors below kvferry/peers. These names cannot collide
-// with a real peer, because a peer's name ends in an incarnation number.
+// Remoting delivers messages only to actors under the path kvferry/peers, so the probe's actors use it
+// too. Their names cannot collide with a real peer's, which ends in an incarnation number.
 const (
 	echoName  = "kvferry/peers/bench-echo"
 	askerName = "kvferry/peers/bench-asker"

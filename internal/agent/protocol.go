@@ -77,8 +77,9 @@ type EngineSpec struct {
 	Deployment *kv.Deployment
 	Pages      uint32 // per tensor
 
-	// LoopRooms, if set, makes this a benchmark engine with at most that many open rooms. It
-	// takes RunLoop in place of Open. It has no canaries, so unused pages cost no memory.
+	// LoopRooms, if set, makes this a benchmark engine with at most that many open rooms. Such an
+	// engine accepts RunLoop and rejects Open. Its memory is not filled with canaries (see
+	// pattern.Guard), so unused pages cost no memory.
 	LoopRooms int
 	Scatter   bool // occupy every second page, so that no room gets adjacent pages
 }
@@ -99,7 +100,7 @@ type Event struct {
 	Room    uint64
 	Attempt uint32
 	OK      bool   // the transfer completed; Wrong may still be set
-	Kind    string // the kind of failure; empty if the engine never opened the room
+	Kind    string // the kind of failure; empty if the engine reported no outcome
 	Reason  string
 	Bytes   uint64
 	Copies  uint64

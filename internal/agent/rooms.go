@@ -31,7 +31,7 @@ const (
 // room is this engine's side of one room, from its Open command to its event.
 type room struct {
 	*Command
-	opening context.Context // canceled when the room is aborted
+	opening context.Context // canceled when the room is aborted or finished
 	cancel  context.CancelCauseFunc
 	opened  Room // nil until the room has pages
 }
@@ -70,7 +70,8 @@ func (s *server) abort(c *Command) {
 	}
 }
 
-// endRooms aborts all rooms and waits for them. It calls abandon if they take longer than stopWait.
+// endRooms aborts all rooms and waits for them. It calls abandon to cut the wait short: at once if the
+// node has failed, and otherwise after stopWait.
 func (s *server) endRooms(abandon context.CancelCauseFunc) {
 	defer abandon(nil)
 	close(s.queue)

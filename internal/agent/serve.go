@@ -56,7 +56,7 @@ func Serve(ctx context.Context, host Host, probe *Probe, in io.Reader, out io.Wr
 		host: host, probe: probe, log: log, commands: make(chan *Command), out: json.NewEncoder(out),
 		queue: make(chan *room, roomQueue), rooms: make(map[messages.RoomID]*room),
 	}
-	// Rooms have their own context, so that they can end in order after the input has ended.
+	// Rooms have their own context, so that they can still end cleanly after the input is closed.
 	rooms, abandonRooms := context.WithCancelCause(ctx)
 	s.running.Go(func() { s.openRooms(rooms) })
 	input, endInput := context.WithCancelCause(ctx)
