@@ -14,10 +14,10 @@ import (
 )
 
 const (
-	roomWait   = 2 * time.Minute  // for a room to get pages
+	roomWait   = 2 * time.Minute  // for a room to get pages, and for its other side
 	deathWait  = 4 * time.Second  // for the surviving nodes to end a dead node's rooms
 	finishWait = 30 * time.Second // for the final memory check and the exit of the nodes
-	killWait   = 2 * time.Second  // before a node that is still running at the end is killed
+	killWait   = 2 * time.Second  // for a node to exit before it is killed
 
 	// instanceRooms bounds the rooms in flight per decode DP rank. It lets one room be
 	// transferred while others are filled and checked.

@@ -67,7 +67,7 @@ func (p *runner) runRooms(ctx context.Context) error {
 }
 
 // dispatch starts the requests that have arrived, while there is space. It returns the time until the
-// next arrival, or 0 if it has to wait for a room to end.
+// next arrival. It returns 0 if no request is left, or if a room has to end first.
 func (p *runner) dispatch() time.Duration {
 	for p.next < len(p.rooms) {
 		r := p.rooms[p.next]
@@ -121,7 +121,8 @@ func (p *runner) choose(r workload.Request) (to *target, prefillDP int, ok bool)
 		fits(to.tokens, r.Tokens, p.decodePages, p.decode) && fits(p.used[prefillDP], r.Tokens, p.prefillPages, p.prefill)
 }
 
-// fits reports whether a pool has space for more tokens. It allows one wasted page per room.
+// fits reports whether a pool that holds `used` tokens has space for `more`. It reserves one page per
+// room, because a room's last page may be partly empty. Any request fits an empty pool.
 func fits(used, more uint64, pages uint32, d *kv.Deployment) bool {
 	return used == 0 || used+more+(instanceRooms+1)*uint64(d.PageTokens) <= uint64(pages)*uint64(d.PageTokens)
 }

@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// targetBytes is how much a demo transfers by default. It safely exceeds 4 GiB, and takes only
-	// seconds on a slow machine.
+	// targetBytes is how much a demo aims to transfer when it chooses the number of layers. It is well
+	// above the 4 GiB that the help promises, and takes only seconds on a slow machine.
 	targetBytes = 5 << 30
 	// minBytes is the least that a demo transfers if it may choose the number of rooms.
 	minBytes = 9 << 29
@@ -147,7 +147,7 @@ func (s *Plan) cut(prefill, decode *kv.Deployment, layers int) {
 	s.prefill, s.decode = cutLayers(prefill, layers), cutLayers(decode, layers)
 }
 
-// giveSlots gives each engine slots, if the model has state.
+// giveSlots sets the number of state slots per engine, if the model keeps state per request.
 func (s *Plan) giveSlots(budget uint64) {
 	each := slotBytes(s.prefill) + uint64(s.DecodeInstances)*slotBytes(s.decode)
 	if each == 0 {
@@ -157,7 +157,8 @@ func (s *Plan) giveSlots(budget uint64) {
 	s.prefill.Slots, s.decode.Slots = slots, slots
 }
 
-// pools sizes each pool for the largest room, plus up to eight average ones.
+// pools sizes each pool for the largest room, plus up to eight average ones. It also sets s.fit, and
+// returns an error if the scaled deployments are incompatible.
 func (s *Plan) pools(budget uint64) error {
 	perToken := s.tokenBytes()
 	mean := uint64(0)
