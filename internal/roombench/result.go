@@ -135,7 +135,7 @@ func (r *Result) WriteText(w io.Writer) {
 		t, sum := report.Table{{"NODE", "MESSAGE", "PER ROOM"}}, 0.0
 		for _, m := range c.Messages {
 			sum += m.PerRoom
-			if m.PerRoom >= 0.01 { // rarer messages belong to the link between the nodes
+			if m.PerRoom >= 0.01 { // omit rarer messages: they maintain the link and are not part of a room
 				t.Add(m.Node, m.What, fmt.Sprintf("%.2f", m.PerRoom))
 			}
 		}

@@ -26,8 +26,8 @@ const (
 	// killWait is how long a node may take to exit before it is killed.
 	killWait = 10 * time.Second
 
-	// shortRound divides the duration of the warm-up and of the message count. That is long
-	// enough to grow the pools, open the connections and run a few thousand rooms.
+	// The warm-up and the round that counts messages each last Config.Duration / shortRound. That is
+	// long enough to grow the pools, open the connections and run a few thousand rooms.
 	shortRound = 4
 )
 
@@ -68,7 +68,7 @@ func (b *Bench) withNodes(ctx context.Context, sockets string, measure func() er
 	return cmp.Or(err, nodes.Close(killWait))
 }
 
-// Rooms measures each number of rooms in flight, together with its limit.
+// Rooms measures the rooms and their baseline for each entry of Config.InFlight.
 func (b *Bench) Rooms(ctx context.Context) (*Result, error) {
 	r := &Result{Provider: b.config.Provider, Model: b.deployment.Model.ID, Tokens: b.tokens, RoomBytes: b.RoomBytes, Rounds: b.config.Rounds}
 	for _, n := range b.config.InFlight {
@@ -117,7 +117,7 @@ func (b *Bench) measure(ctx context.Context, r *Result) error {
 	return nil
 }
 
-// addRound measures a case and its limit once. The limit is the bare transport for large rooms,
+// addRound measures a case and its baseline once. The baseline is the bare transport for large rooms,
 // and the bare remoting for small ones.
 func (b *Bench) addRound(ctx context.Context, c *caseResult) error {
 	load := agent.Load{InFlight: c.InFlight, Duration: b.config.Duration}

@@ -24,7 +24,8 @@ func benchModel() kv.Model {
 
 // Defaults and limits of Config.
 const (
-	// InFlightMax is the default limit of open rooms in a decode engine.
+	// InFlightMax bounds each entry of Config.InFlight. It equals a decode engine's default limit of
+	// open rooms.
 	InFlightMax = 4096
 
 	// DefaultPage is the most common page size of serving engines, in tokens.
@@ -67,8 +68,8 @@ func New(c Config) (_ *Bench, err error) {
 		}
 	}
 	b := &Bench{config: c, large: c.Bytes > 0, tokens: cmp.Or(c.Tokens, page), next: 1}
-	// Size the pools for twice the open rooms. Decode limits the share of its pool for rooms that
-	// prefill has not announced yet, and an ended room frees its pages with a short delay.
+	// Size the pools for twice the open rooms, for two reasons. Rooms that prefill has not announced
+	// yet may use only part of decode's pool. A room also keeps its pages briefly after it ends.
 	most := slices.Max(c.InFlight)
 	b.rooms = 2 * (most + agent.Ahead(most))
 	b.deployment = &kv.Deployment{

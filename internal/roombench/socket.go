@@ -32,7 +32,8 @@ type socketEngine struct {
 	rooms  map[engine.Handle]*socketRoom
 }
 
-// dial attaches an engine with the same cache as the one inside the node, but without metadata rows.
+// dial attaches an engine to a node's engine socket. The engine has its own cache, with the same
+// layout as the engine inside the node but without metadata rows.
 func (b *Bench) dial(ctx context.Context, sockets, role string) (*socketEngine, error) {
 	d := *b.deployment
 	d.MetaRows, d.MetaRowBytes = 0, 0
