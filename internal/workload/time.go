@@ -104,8 +104,9 @@ func parseDate(text string, order dateOrder) (year, month, day int, _ dateOrder,
 	return year, month, day, order, err
 }
 
-// monthAndDay decides which of a and b is the month. A date written with points has the day first.
-// Otherwise a number above 12 decides, in this date or in an earlier one.
+// monthAndDay decides which of a and b is the month. If points is set, the date has dots, as in
+// 16.11.2023, and the day comes first. Otherwise a number above 12 is the day. If there is no such
+// number, the order of the file's earlier dates applies.
 func monthAndDay(a, b int, points bool, order dateOrder) (month, day int, _ dateOrder, err error) {
 	known := order
 	switch {
@@ -144,7 +145,7 @@ func isWeekday(text string) bool {
 	return false
 }
 
-// isShort reports whether text is a prefix of name with at least three letters.
+// isShort reports whether text has at least three letters and is a prefix of name, ignoring case.
 func isShort(text, name string) bool {
 	return len(text) >= 3 && len(text) <= len(name) && strings.EqualFold(text, name[:len(text)])
 }

@@ -74,15 +74,16 @@ var (
 	// than first turns.
 	mooncakeShared = [10]float64{0.021, 0.187, 0.527, 0.333, 0.368, 0.449, 0.505, 0.530, 0.506, 0.445}
 
-	// mooncakeReuse is the distribution of the shared fraction of those prompts. Most of them continue
-	// a conversation, so the fraction is high.
+	// mooncakeReuse is the distribution of how much of a prompt is shared, among the requests that
+	// mooncakeShared counts. Most of them continue a conversation, so they share a large fraction.
 	mooncakeReuse = []quantile{
 		{0, 0.015}, {0.05, 0.148}, {0.10, 0.288}, {0.20, 0.519}, {0.30, 0.652}, {0.40, 0.765}, {0.50, 0.847},
 		{0.60, 0.905}, {0.70, 0.937}, {0.80, 0.961}, {0.90, 0.981}, {0.95, 0.990}, {1, 1},
 	}
 )
 
-// valueAt interpolates the quantile u, which is in [0, 1).
+// valueAt returns the value at quantile u in [0, 1), by linear interpolation between the entries of
+// qs.
 func valueAt(qs []quantile, u float64) float64 {
 	for i := 1; i < len(qs); i++ {
 		if lo, hi := qs[i-1], qs[i]; u <= hi.at {
