@@ -62,7 +62,8 @@ func (c *Cache) visitor(room uint64, visit visitRow) func(kv.Row) {
 	}
 }
 
-// rows visits every row whose last token is in [from, to) and that has a page in at.
+// rows visits every row whose last token is in [from, to). It skips rows for which the placement has
+// no page.
 func (c *Cache) rows(room uint64, at *kv.Placement, from, to uint64, visit visitRow) {
 	c.instance.EachRow(c.engine.Rank, at, from, to, c.visitor(room, visit))
 }

@@ -14,14 +14,14 @@ import (
 //	seed, seed+patternStep, seed+2*patternStep, ...
 //
 // The seed is a hash of the room, component, layer, head and row, so a misplaced row differs in almost
-// every byte. Filling costs one addition per word, which is faster than the memory.
+// every byte. Filling costs one addition per word, so memory bandwidth limits its speed.
 const (
 	patternStep  = 0x9e3779b97f4a7c15
 	patternHead  = 0xd6e8feb86659fd93
 	patternToken = 0xa0761d6478bd642f
 
-	// canary fills all decode memory that is not granted. A stray byte has the same value, and goes
-	// unnoticed, with a probability of 1/256.
+	// canary fills all decode memory that is not granted, so that a stray write shows as another
+	// value. One in 256 stray bytes happens to equal the canary and goes unnoticed.
 	canary = 0xc5
 
 	metaComponent = "metadata" // the component name that seeds the metadata row
@@ -116,7 +116,7 @@ type Damage struct {
 	First string // location of the first wrong byte
 }
 
-// Add counts n wrong bytes. It calls where only for the first damage.
+// Add counts n wrong bytes. If they are the first ones, it sets d.First to the result of where().
 func (d *Damage) Add(n uint64, where func() string) {
 	if n == 0 {
 		return
