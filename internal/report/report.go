@@ -104,7 +104,7 @@ func Count(n int, noun string) string {
 	return fmt.Sprintf("%d %s", n, noun)
 }
 
-// Each returns one figure for each round.
+// Each calls figure on each round and returns the results in order.
 func Each[T any](rounds []T, figure func(T) float64) (all []float64) {
 	for _, r := range rounds {
 		all = append(all, figure(r))
