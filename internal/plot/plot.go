@@ -34,14 +34,15 @@ type Series struct {
 	Points []Point
 }
 
-// Point is a median with the range of its rounds.
+// Point is the median of several benchmark rounds, with their minimum and maximum.
 type Point struct {
 	X         uint64
 	Y         float64
 	Low, High float64 // both 0 if unknown
 }
 
-// Add inserts a point with the median y and the range of rounds. Points stay sorted by x.
+// Add inserts the point (x, y). The minimum and maximum of rounds, if any, become its Low and High.
+// Points stay sorted by x.
 func (s *Series) Add(x uint64, y float64, rounds ...float64) {
 	p := Point{X: x, Y: y}
 	if len(rounds) > 0 {
