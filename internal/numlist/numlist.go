@@ -7,9 +7,9 @@ import (
 	"strings"
 )
 
-// Parse expands a list such as 3,7,10-12, in the order given. The list may hold at most limit
-// numbers, none above largest and none twice. noun names one number in errors, such as "page".
-// An error continues a sentence that starts with the name of the list.
+// Parse expands a list such as 3,7,10-12, in the order given. The list may hold at most limit numbers,
+// none above largest and none twice. noun is what errors call an entry, such as "page". Errors read
+// like "has page 3 twice", so the caller must prefix the name of the list.
 func Parse(list, noun string, largest uint32, limit int) ([]uint32, error) {
 	var numbers []uint32
 	total := uint64(0)
