@@ -23,8 +23,8 @@ func parseEngine(s string) (string, error) {
 //
 // In SGLang, tp already includes all context-parallel ranks.
 //
-// In vLLM, tp includes the dcp ranks but not the cp ranks, and both interleave tokens. Each dp rank
-// has its own tp ranks, even with dp attention.
+// In vLLM, tp includes the dcp ranks but not the cp ranks. Both dcp and cp interleave tokens. Each dp
+// rank has its own tp ranks, even with dp attention.
 func (d *draft) convertSizes() error {
 	if d.engine == "vllm" {
 		d.DPAttention = false

@@ -11,7 +11,8 @@ import (
 	"kvferry/kv"
 )
 
-// draft is a deployment that is being parsed, with the fields that finish has yet to apply.
+// draft is a deployment that is being parsed. Its extra fields hold settings that draft.finish applies
+// to the deployment.
 type draft struct {
 	kv.Deployment
 	dtype    kv.DType // 0 keeps the model's type

@@ -48,7 +48,7 @@ func unfenced(text []byte) []byte {
 		return text
 	}
 	at := bytes.Index(text, []byte(fence))
-	first := bytes.IndexByte(text[at:], '\n') // found, because a newline precedes the closing fence
+	first := bytes.IndexByte(text[at:], '\n') // never -1, because a newline precedes the closing fence
 	return append(bytes.Clone(text[:at]), text[at+first:bytes.LastIndex(text, []byte("\n"+fence))+1]...)
 }
 
