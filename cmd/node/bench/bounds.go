@@ -15,14 +15,16 @@ const (
 	// PoolMax bounds a pool. A few times the size of the last-level cache is already enough.
 	PoolMax = 64 << 30
 
-	// unitsMax bounds the units per pool, because a layout stores a 4-byte index for each.
+	// unitsMax bounds the units (rows or pages; see layout) per pool, because a layout stores a 4-byte
+	// index for each.
 	unitsMax = 1 << 28
 
 	// writesMin is the fewest writes that must fit into a pool, so that several can be in flight.
 	writesMin = 4
 
-	// windowBytes and windowWrites bound the writes in flight. The first matches the raw loop with 4
-	// connections, and the second matches the providers' queues.
+	// windowBytes and windowWrites bound the writes in flight, but writesMin writes are always
+	// allowed. windowBytes matches the raw loop with 4 connections, and windowWrites matches the
+	// providers' queues.
 	windowBytes  = 64 << 20
 	windowWrites = 256
 
@@ -34,7 +36,8 @@ const (
 	// of each page is written.
 	pageBytes = 64 << 10
 
-	// sampleBytes is how much is verified after each measurement. It takes a few milliseconds.
+	// sampleBytes is roughly how much is verified after each measurement of a provider, which takes a
+	// few milliseconds. The sample consists of whole rows, and has at least one.
 	sampleBytes = 8 << 20
 
 	// chunkRows is how many rows a copier lists at a time. The list fits into the L1 cache.

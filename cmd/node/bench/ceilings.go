@@ -23,8 +23,8 @@ type Limits struct {
 	CopyLimit   float64 `json:"copy_limit_gb_per_s"`
 	CopyLimitBy string  `json:"copy_limit_by"`
 
-	// The raw loop with Scattered, Gathered and Spread rows. TCPCPUPerGB is the CPU time of both
-	// processes with Scattered rows.
+	// The throughput of the raw loop with Scattered, Gathered and Spread rows. TCPCPUPerGB is the CPU
+	// seconds per GB of both processes, with Scattered rows.
 	TCPLimit    float64 `json:"tcp_limit_gb_per_s"`
 	TCPGathered float64 `json:"tcp_gathered_gb_per_s"`
 	TCPSpread   float64 `json:"tcp_spread_gb_per_s"`

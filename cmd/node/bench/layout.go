@@ -32,7 +32,8 @@ type Spec struct {
 	Pool  uint64 // bytes per pool
 }
 
-// batchOf returns the rows per write. If asked is 0, it returns enough for BatchBytes.
+// batchOf returns the rows per write. If asked is 0, it returns as many as fit into BatchBytes, and at
+// least one.
 func batchOf(block uint64, asked int) int {
 	if asked > 0 {
 		return asked

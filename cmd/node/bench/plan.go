@@ -22,7 +22,8 @@ const (
 	// extrapolated from the first copies.
 	rowsMax = 1 << 25
 
-	// writeOuts is the number of timed expansions. An untimed one first touches the memory.
+	// writeOuts is how many times the expansion into rows is timed. An untimed expansion runs first,
+	// so that page faults are not measured.
 	writeOuts = 5
 )
 

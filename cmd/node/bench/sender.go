@@ -44,7 +44,7 @@ type sender struct {
 // measureBlocks opens a sender and calls measure for each block size.
 func measureBlocks[T any](ctx context.Context, c Config, provider string, blocks []uint64, measure func(*sender, uint64) (*T, error)) (out []T, err error) {
 	defer func() {
-		if err != nil { // a cancellation causes all kinds of secondary errors
+		if err != nil { // report a cancellation rather than the errors that it causes
 			err = cmp.Or(ctx.Err(), err)
 		}
 	}()

@@ -10,7 +10,7 @@ type TransportConfig struct {
 	Config
 	Provider string
 	Blocks   []uint64 // row sizes in bytes; each is measured separately
-	Batch    int      // rows per write; 0 means enough for BatchBytes
+	Batch    int      // rows per write; 0 means as many as fit into BatchBytes
 	Rows     Rows
 }
 
