@@ -249,7 +249,9 @@ func (j *job) onGranted() {
 	if j.granted || j.answered || !j.prefill() {
 		j.sim.fail("told-twice", "%s gets an unexpected Granted for room %s", j.place, j.request.room)
 	}
-	j.granted = true
+	if j.granted = true; j.request.abortOnGrant {
+		j.abort()
+	}
 	j.request.advance()
 }
 

@@ -177,7 +177,7 @@ func (s *session) send(q *piece) {
 		sim.after(due(sim.latency()), func() { sim.land(q, s, other, func(rdma.Outcome) {}) })
 		sim.after(nicRetry, func() { s.giveUp(x) })
 	default:
-		d := sim.latency()
+		d := sim.latency() + sim.writeDelay
 		if sim.slowReceiver == other.host && sim.strikes(slowHost, 1) {
 			d += sim.between(0, 100*time.Millisecond)
 		}

@@ -45,6 +45,7 @@ type request struct {
 	mustComplete    bool
 	mayBeShed       bool // prefill may fail it with "no capacity" to break a deadlock
 	eager           bool // a naming prefill engine computes without waiting for grants
+	abortOnGrant    bool // a prefill rank gives up when it is granted
 	connected       bool // no fault separates its nodes, so each side must learn the other's outcome
 	retried, over   bool
 }
@@ -66,7 +67,7 @@ func (sim *simulation) newRequest() *request {
 	sim.numbers++
 	r.id, r.length = messages.RoomID{Room: sim.numbers, Attempt: 1}, 1+uint64(sim.chance(tokensMost))
 	if sim.chance(3) == 0 {
-		r.prefix = uint64(sim.chance(int(r.length) + 1))
+		r.prefix = min(r.length, uint64(sim.chance(int(r.length)+4)))
 	}
 	r.prefill.replica, r.decode.replica = replica{prefillName, sim.chance(p.prefill.dp)}, pick(sim.rng, p.replicas...)
 	if r.mustComplete {

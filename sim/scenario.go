@@ -31,10 +31,14 @@ func (sim *simulation) drawScenario() scenario {
 		{"ranks disagree", disagreement},
 		{"the limit expires", expiry},
 		{"burst", burst},
-		{"decode first", decodeBatch},
 	}
 	if sim.plan.naming {
-		all[len(all)-1] = scenario{"slow callers", slowCallers}
+		all = append(all, scenario{"slow callers", slowCallers}, scenario{"prefill gives up", abortOnGrant}, scenario{"the decider never asks", absentDecider})
+	} else {
+		all = append(all, scenario{"decode first", decodeBatch}, scenario{"burst", burst})
+	}
+	if sim.plan.nic == remote {
+		all = append(all, scenario{"a fence is reported late", lateFenceReport})
 	}
 	return pick(sim.rng, all...)
 }

@@ -5,6 +5,7 @@ import (
 
 	"kvferry/internal/engine"
 	"kvferry/kv"
+	"kvferry/transport/rdma"
 )
 
 // In the scenarios of this file a request must fail, and all its callers must learn that in time.
@@ -27,8 +28,7 @@ func refusal(sim *simulation) {
 		r.call(&r.prefill)
 	}
 	if sim.plan.naming && sim.chance(2) == 0 {
-		j.delay = time.Second // the other ranks go ahead
-		sim.after(pick(sim.rng, 0, j.delay), j.abort)
+		j.abort()
 	} else {
 		j.from = engine.Prefill{Instance: prefillName, DP: sim.plan.prefill.dp}
 	}
@@ -41,6 +41,39 @@ func refusal(sim *simulation) {
 	}
 	r.call(&r.prefill)
 	sim.expectEnd("waited-out", r.jobs())
+}
+
+// absentDecider lets the other ranks transfer and vote. Then the decider gives up without opening the room.
+func absentDecider(sim *simulation) {
+	r := sim.script(tokensMost, false)
+	decider := r.decode.jobs[0]
+	r.eager, decider.delay = true, time.Second
+	r.call(&r.prefill)
+	r.call(&r.decode)
+	sim.after(decider.delay/2, decider.abort)
+	sim.expectEnd("waited-out", r.jobs())
+}
+
+// abortOnGrant makes each prefill rank give up when it is granted. Decode has all tokens, so it
+// excuses some ranks, and the room may fail before a lost excuse is repeated.
+func abortOnGrant(sim *simulation) {
+	r := sim.newRequest()
+	r.order, r.prefix, r.mustComplete, r.abortOnGrant, sim.loss = together, r.length, false, true, 100
+	r.begin()
+	sim.expectEnd("waited-out", r.jobs())
+}
+
+// lateFenceReport fails a room while a write is in flight on a new generation. The report that the
+// old generation is fenced arrives just then, and must not free the pages.
+func lateFenceReport(sim *simulation) {
+	r := sim.script(1, false)
+	r.lastChunkDelay, r.connected, sim.writeDelay = time.Second, false, time.Second
+	r.call(&r.prefill)
+	r.call(&r.decode)
+	j := r.decode.jobs[0]
+	j.host.process.supervisor.stall(1500 * time.Millisecond)
+	j.host.process.fenceLink(r.prefill.jobs[0].host.process.id, rdma.Generation{}, "injected fault")
+	sim.after(1400*time.Millisecond, j.abort)
 }
 
 // endWhileQueued ends a request at one rank before the two sides have met. A pooled decode engine
@@ -78,18 +111,21 @@ func endWhileOpen(sim *simulation) {
 // endAt ends a job in one of four ways: its caller gives up, its engine is detached, its node is
 // killed, or the actor of its room crashes.
 func (sim *simulation) endAt(j *job) {
-	loss := sim.loss
-	sim.loss = 0 // a killed node cannot repeat a message, so the peers must know of the request by then
-	sim.runFor(500 * time.Millisecond)
+	const detaches, isKilled, crashes = 0, 1, 2
+	loss, way := sim.loss, sim.chance(4)
+	if way == isKilled || j.prefill() || sim.chance(3) == 0 {
+		sim.loss = 0 // only a living decode node repeats its drops, so the peers must know of the request first
+		sim.runFor(500 * time.Millisecond)
+	}
 	sim.loss, j.request.connected = loss, false
-	switch p, room, way := j.host.process, j.engine.rooms[j.request.room], sim.chance(4); {
-	case way == 0:
+	switch p, room := j.host.process, j.engine.rooms[j.request.room]; {
+	case way == detaches:
 		sim.scenario += ", detach"
 		p.detach(j.engine.server, 0)
-	case way == 1:
+	case way == isKilled:
 		sim.scenario += ", kill"
 		p.restart()
-	case way == 2 && room != nil:
+	case way == crashes && room != nil:
 		sim.scenario += ", crash"
 		room.crash()
 	default:

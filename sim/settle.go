@@ -6,20 +6,18 @@ import (
 	"time"
 )
 
-// finish runs the heal phase. Everything that is open must end, and new requests must complete.
+// finish runs the heal phase. When everything has ended, it runs a scenario or one more request.
 func (sim *simulation) finish() {
 	sim.settle("after the faults")
-	sim.loss = pick(sim.rng, 0, 0, 0, 50)
-	if sim.chance(3) == 0 {
-		s := sim.drawScenario()
+	sim.loss = pick(sim.rng, 0, 0, 50)
+	if s := sim.drawScenario(); sim.chance(3) == 0 || sim.plan.naming && sim.chance(2) == 0 {
 		sim.scenario = s.name
 		sim.covered.add(coverScenario)
 		sim.trace("", "", "", "scenario: %s", s.name)
 		s.run(sim)
-		sim.settle("after the scenario")
-		sim.scenario = ""
+	} else {
+		sim.newRequest().begin()
 	}
-	sim.newRequest().begin()
 	sim.settle("after the last request")
 }
 
