@@ -84,10 +84,12 @@ func (e *attachment) stepWithBug(ev engine.Event) []engine.Effect {
 		case sim.bug("votes-dropped") && m.GetLanded() != nil && e.rooms[m.ID()] == nil:
 			return []engine.Effect{&engine.ToPeer{Node: x.Node, Body: messages.NewRoom(m.ID(), e.id, from, &messages.LandedAck{})}}
 		}
-	case engine.Abort:
-		forget = forget || sim.bug("drop-not-recorded")
 	}
 	effects := e.machine.Step(e.p.time(), ev)
+	for _, effect := range effects {
+		_, drops := effect.(*engine.Drop)
+		forget = forget || drops && sim.bug("drop-not-recorded")
+	}
 	if forget || sim.bug("unknown-failure-forgotten") && m.GetOutcome() != nil {
 		e.machine.Records = engine.NewRecords(256, time.Minute)
 	}

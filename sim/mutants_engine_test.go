@@ -9,7 +9,10 @@ var engineMutants = []mutant{
 	},
 	{
 		name: "engine-drop-not-recorded", rule: "drops: an engine keeps no record of a request that it dropped",
-		edits: []edit{{"internal/engine/request.go", "\tm.record(id, from.Instance, &messages.Outcome{Cause: cause})\n", ""}},
+		edits: []edit{
+			{"internal/engine/request.go", "\tm.record(id, from.Instance, &messages.Outcome{Cause: cause})\n", ""},
+			{"internal/engine/message.go", "\tm.record(a.ID, a.From.Instance, o)\n", ""},
+		},
 	},
 	{
 		name: "engine-free-ignored", rule: "draining: pages go to the next room before their caller has freed them",
