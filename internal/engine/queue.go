@@ -80,8 +80,9 @@ func (m *Machine) next() *request {
 		return head
 	}
 	// A large head gains nothing from an empty share, so it does not hold up requests that fit in it.
-	skip := m.large(head) && m.now.Sub(head.since) >= inquiryEvery
-	return m.first(func(q *request) bool { return q.announced || skip && !q.follows && m.withinShare(q) })
+	// That applies only while prefill has neither: otherwise the two sides would serve different orders.
+	skip := m.large(head) && head.absent && m.now.Sub(head.since) >= inquiryEvery
+	return m.first(func(q *request) bool { return q.announced || skip && q.absent && !q.follows && m.withinShare(q) })
 }
 
 // first returns the first queued request that matches, or nil. It skips requests that wait for
