@@ -41,10 +41,11 @@ type simulation struct {
 	processes []*process // including dead ones, oldest first
 	counter   uint64     // see unique
 
-	healed       bool          // the heal phase has begun
-	loss         int           // messages lost per 1000
-	writeDelay   time.Duration // extra travel time of every write
-	slowReceiver *host         // the host that the slowHost fault affects
+	healed       bool                      // the heal phase has begun
+	loss         int                       // messages lost per 1000
+	muted        func(*messages.Room) bool // selects messages that are lost; may be nil
+	writeDelay   time.Duration             // extra travel time of every write
+	slowReceiver *host                     // the host that the slowHost fault affects
 
 	scenario string // the one that runs, or ""
 	requests []*request

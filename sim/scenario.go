@@ -43,11 +43,19 @@ func (sim *simulation) drawScenario() scenario {
 	return pick(sim.rng, all...)
 }
 
+func (sim *simulation) runScenario(s scenario) {
+	sim.scenario = s.name
+	sim.covered.add(coverScenario)
+	sim.trace("", "", "", "scenario: %s", s.name)
+	s.run(sim)
+}
+
 // script begins a request between the first replicas, and leaves it to the scenario to call its sides.
 func (sim *simulation) script(length uint64, mustComplete bool) *request {
 	r := sim.newRequest()
 	r.order, r.length, r.prefix, r.mustComplete = scripted, length, 0, mustComplete
 	r.prefill.dp, r.decode.replica = 0, sim.plan.replicas[0]
+	r.id.Attempt += uint32(r.id.Room % 2) // varies a naming engine's room number, which selects the writers
 	r.begin()
 	return r
 }

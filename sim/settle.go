@@ -10,12 +10,12 @@ import (
 func (sim *simulation) finish() {
 	sim.settle("after the faults")
 	sim.loss = pick(sim.rng, 0, 0, 50)
-	if s := sim.drawScenario(); sim.chance(3) == 0 || sim.plan.naming && sim.chance(2) == 0 {
-		sim.scenario = s.name
-		sim.covered.add(coverScenario)
-		sim.trace("", "", "", "scenario: %s", s.name)
-		s.run(sim)
-	} else {
+	switch s := sim.drawScenario(); {
+	case sim.chance(3) == 0 || sim.plan.naming && sim.chance(2) == 0:
+		sim.runScenario(s)
+	case sim.chance(25) == 0:
+		sim.runScenario(pick(sim.rng, muteScenarios...))
+	default:
 		sim.newRequest().begin()
 	}
 	sim.settle("after the last request")
@@ -31,11 +31,16 @@ func (sim *simulation) await(limit time.Duration, done func() bool) bool {
 	return false
 }
 
-// settle waits until the cluster is idle. The limit is the longest chain of deadlines: a link is
-// redialed after its longest pause, and then two attempts each wait, write, vote, drain and linger.
-func (sim *simulation) settle(when string) {
+// settleLimit returns the longest chain of deadlines: a link is redialed after its longest pause,
+// and then two attempts each wait, write, vote, drain and linger.
+func (sim *simulation) settleLimit() time.Duration {
 	l := &sim.plan.limits
-	limit := 30*time.Second + 2*(max(3*longLimit, longLimit+l.Grace+l.Stall)+l.Vote+l.Drain+l.Refence+l.Linger)
+	return 30*time.Second + 2*(max(3*longLimit, longLimit+l.Grace+l.Stall)+l.Vote+l.Drain+l.Refence+l.Linger)
+}
+
+// settle waits until the cluster is idle.
+func (sim *simulation) settle(when string) {
+	limit := sim.settleLimit()
 	over := func(r *request) bool { return r.over }
 	if !sim.await(limit, func() bool { return sim.pending == 0 && every(sim.requests, over) && sim.busy() == "" }) {
 		sim.fail("stuck", "%v %s: %s", limit, when, cmp.Or(sim.busy(), "a request has not ended"))

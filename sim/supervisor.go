@@ -150,6 +150,9 @@ func (p *process) toEngines(ev engine.Event) {
 // sendToNode sends a message about a room to any node, including this one.
 func (p *process) sendToNode(out *engine.ToPeer) {
 	m := out.Body.(*messages.Room)
+	if p.sim.muted != nil && p.sim.muted(m) {
+		return
+	}
 	if p.sim.options.Story != nil {
 		p.sim.trace(placeOf(m.GetFrom().Engine()).String(), placeOf(m.GetTo().Engine()).String(), m.ID().String(), "sends %s", describe(m.Unwrap()))
 	}
