@@ -51,7 +51,7 @@ func (e *attachment) carry(effect engine.Effect) {
 		e.startRoom(f.Room)
 	case *engine.Deliver:
 		if r := e.rooms[f.Room]; r != nil {
-			sim.garbleChunk(f)
+			r.garbleChunk(f)
 			r.send(f)
 		}
 	case engine.StopRoom:

@@ -64,12 +64,14 @@ func (j *job) mistakenChunk(c *engine.Chunk, from uint64) {
 }
 
 // garbleChunk sometimes gives a chunk wrong bounds on its way to the room. Machine never does that,
-// but a custom engine actor can.
-func (sim *simulation) garbleChunk(d *engine.Deliver) {
+// but a custom engine actor can. A room gets at most one such chunk, because two could agree with each other.
+func (r *room) garbleChunk(d *engine.Deliver) {
+	sim := r.engine.sim
 	c, ok := d.Events[0].(transfer.Chunk)
-	if !ok || sim.plan.naming || c.Layers > 0 || !sim.strikes(callerErrors, 8) {
+	if !ok || sim.plan.naming || c.Layers > 0 || !sim.strikes(callerErrors, 8) || r.garbled {
 		return
 	}
+	r.garbled = true
 	sim.covered.add(coverMistake)
 	switch sim.chance(4) {
 	case 0:

@@ -175,6 +175,7 @@ var engineMutants = []mutant{
 	},
 	{
 		name: "crash-after-excuse-fails", rule: "crashes: a sender whose vote ends with an excuse does not count as having voted",
+		why:   "the excuse must come after the last Done, just before a crash; TestRoomNotesTheVoteOfASender covers it",
 		edits: []edit{{"internal/engine/room.go", ", *messages.ExcusedAck:", ":"}},
 	},
 	{

@@ -52,7 +52,6 @@ var linkMutants = []mutant{
 	},
 	{
 		name: "generation-not-above", rule: "pairing: a hello may reuse a generation number",
-		why: "nonces distinguish generations with the same number",
 		edits: []edit{
 			{"pairing/link_hello.go", "Generation: l.top + 1, Nonce: l.nonce,", "Generation: 1, Nonce: l.nonce,"},
 			{"pairing/link_hello.go", "number := max(h.GetGeneration(), l.top+1)", "number := max(h.GetGeneration(), 1)"},
@@ -159,7 +158,6 @@ var linkMutants = []mutant{
 var directoryMutants = []mutant{
 	{
 		name: "former-holder-not-fenced", rule: "pairing: a new incarnation is paired before the old one is fenced",
-		why:   "a Link first fences what an earlier incarnation left",
 		edits: []edit{{"pairing/roster.go", "for _, u := range s.unfenced {", "for _, u := range s.unfenced[:0] {"}},
 	},
 	{

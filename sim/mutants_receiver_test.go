@@ -46,7 +46,6 @@ var receiverMutants = []mutant{
 	},
 	{
 		name: "writer-death-ignored", rule: "draining: a receiver ignores the loss of a writer that is not done",
-		why:   "rooms end by their limits: it costs time",
 		edits: []edit{{"transfer/receiver_decide.go", "if needed && r.open() {", "if needed && r.state < 0 {"}},
 	},
 	{
@@ -86,7 +85,6 @@ var receiverMutants = []mutant{
 	},
 	{
 		name: "failure-not-taken", rule: "outcome: the decider acknowledges a failure, and forgets it",
-		why:   "a participant that fails has not voted, so the room times out",
 		edits: []edit{{"transfer/receiver_decide.go", "\t\tr.fail(cleanCause(f.GetCause(), from))\n", ""}},
 	},
 	{

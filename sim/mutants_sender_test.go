@@ -185,12 +185,11 @@ var senderMutants = []mutant{
 	},
 	{
 		name: "outcome-not-recorded", rule: "outcome: the engine does not record an outcome",
-		with: "tombstone-not-left", why: "a room that fails leaves a tombstone too",
 		edits: []edit{{"transfer/party.go", "\tp.emit(Record{Outcome: o})\n", ""}},
 	},
 	{
 		name: "tombstone-not-left", rule: "draining: a room that failed leaves no tombstone",
-		with: "outcome-not-recorded", why: "the outcome is recorded too",
+		why:   "Machine ignores this effect, because the record of the outcome is its tombstone",
 		edits: []edit{{"transfer/party.go", "\t\tp.emit(Tombstone{Outcome: o})\n", ""}},
 	},
 	{
@@ -199,7 +198,6 @@ var senderMutants = []mutant{
 	},
 	{
 		name: "gone-room-grants", rule: "messages: a grant for a room that is gone is acknowledged as if it were served",
-		why:   "the receiver times out",
 		edits: []edit{{"transfer/answer.go", "return &messages.GrantAck{Id: b.GetId(), Refused: refusal(record)}", "return &messages.GrantAck{Id: b.GetId()}"}},
 	},
 	{

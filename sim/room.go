@@ -17,6 +17,7 @@ type room struct {
 	alarm   alarm
 	state   string // the last one in the trace
 
+	garbled  bool // see garbleChunk
 	released bool // it has reported that it no longer touches its pages
 }
 
