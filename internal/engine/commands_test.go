@@ -193,10 +193,10 @@ func (p *player) ofNode(name string, f fields) Event {
 			p.step(p.see(f))
 		}
 		d := kv.Deployment{Model: testModel(fields{}), TP: 1, PP: 2, DP: 1, PageTokens: 2, Layout: kv.NHD}
-		from := d
+		from, pages := d, uint32(f.number("smallest", 8))
 		from.DP = f.number("dp", 1)
 		return &pairing.PairUp{Pairing: &messages.Pairing{
-			Prefill: prefill, Decode: decode, Fit: kv.MatchDeployments(&from, &d, 8, 8),
+			Prefill: prefill, Decode: decode, Fit: kv.MatchDeployments(&from, &d, pages, pages),
 			PrefillEngine: members(prefill, from.DP, f.number("ranks", 2)), DecodeEngine: members(decode, 1, f.number("receivers", 1)),
 		}}
 	case "unfit":

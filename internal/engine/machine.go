@@ -176,6 +176,12 @@ func (m *Machine) onTick() {
 func (m *Machine) onPeers(ev Event) {
 	switch ev := ev.(type) {
 	case *pairing.PairUp:
+		switch p := ev.Pairing; m.self.Instance {
+		case p.Prefill:
+			m.pools.matchSmallest(p.Fit.Prefill(), m.self.Rank.DP)
+		case p.Decode:
+			m.pools.matchSmallest(p.Fit.Decode(), m.self.Rank.DP)
+		}
 		m.onPair(Pair{Prefill: ev.Pairing.Prefill, Decode: ev.Pairing.Decode, Ready: true})
 	case *PairWaiting:
 		m.onPair(Pair{Prefill: ev.Prefill, Decode: ev.Decode, Reasons: []*messages.Reason{{Field: "link", Text: ev.Why}}})

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"fmt"
+	"slices"
 
 	"kvferry/kv"
 )
@@ -12,6 +13,7 @@ type Pools struct {
 	slots *Pool // nil if the model has no state
 	rows  *Pool
 	all   []*Pool // in the order of a Claim: pages by window, slots, rows
+	spare Claim   // never allocated; see matchSmallest
 }
 
 type pagePool struct {
@@ -34,7 +36,27 @@ func NewPools(i *kv.Instance, r kv.Rank, rows uint32) *Pools {
 		p.all = append(p.all, p.slots)
 	}
 	p.all = append(p.all, p.rows)
+	p.spare = make(Claim, len(p.all))
 	return p
+}
+
+// matchSmallest uses only as many pages of each pool as the smallest rank of the DP group has. A
+// request needs pages at all ranks. A larger rank that ran ahead would hold pages for other requests
+// than its siblings, and they would wait for each other.
+func (p *Pools) matchSmallest(instance *kv.Instance, dp int) {
+	clear(p.spare)
+	for _, e := range instance.Engines {
+		if e.Rank.DP != dp {
+			continue
+		}
+		for _, other := range instance.Pools(e.Rank) {
+			for i, own := range p.pages {
+				if other.Window == own.Window && other.Stripe() == own.Stripe() && other.Pages < own.Pages {
+					p.spare[i] = max(p.spare[i], own.Pages-other.Pages)
+				}
+			}
+		}
+	}
 }
 
 // Claim returns what a request needs for the tokens [prefix, length). At prefill the prefix is 0.
@@ -53,7 +75,7 @@ func (p *Pools) Claim(prefix, length uint64) Claim {
 // Within reports whether two claims together fit in a percentage of each pool. others may be nil.
 func (p *Pools) Within(c, others Claim, percent int) bool {
 	for i, pool := range p.all {
-		share := uint64(pool.Total()) * uint64(percent) / 100
+		share := uint64(pool.Total()-p.spare[i]) * uint64(percent) / 100
 		other := uint64(0)
 		if others != nil {
 			other = uint64(others[i])
@@ -69,14 +91,14 @@ func (p *Pools) Within(c, others Claim, percent int) bool {
 func (p *Pools) TooLarge(prefix, length uint64) string {
 	c := p.Claim(prefix, length)
 	for i, pool := range p.all {
-		if c[i] <= pool.Total() {
+		if c[i] <= pool.Total()-p.spare[i] {
 			continue
 		}
 		if i >= len(p.pages) {
 			return "the engine has no slot or no metadata row"
 		}
 		return fmt.Sprintf("tokens %d to %d need %d pages of %d tokens%s, the pool has %d",
-			prefix, length, c[i], p.pages[i].PageTokens, windowOf(p.pages[i].Window), pool.Total())
+			prefix, length, c[i], p.pages[i].PageTokens, windowOf(p.pages[i].Window), pool.Total()-p.spare[i])
 	}
 	return ""
 }
@@ -91,7 +113,11 @@ func windowOf(w uint64) string {
 // Free describes the free pages and rows, for error messages.
 func (p *Pools) Free() string {
 	pages, total := p.Pages()
-	return fmt.Sprintf("%d of %d pages and %d of %d rows are free", pages, total, p.rows.Free(), p.rows.Total())
+	text := fmt.Sprintf("%d of %d pages and %d of %d rows are free", pages, total, p.rows.Free(), p.rows.Total())
+	if slices.Max(p.spare) > 0 {
+		text += ", and another rank has a smaller pool"
+	}
+	return text
 }
 
 // Pages returns the free and total pages, summed over all pools.
@@ -105,7 +131,7 @@ func (p *Pools) Pages() (free, total uint32) {
 // fits reports whether a claim is free now.
 func (p *Pools) fits(c Claim) bool {
 	for i, pool := range p.all {
-		if c[i] > pool.Free() {
+		if c[i] > pool.Free()-min(pool.Free(), p.spare[i]) {
 			return false
 		}
 	}
