@@ -158,6 +158,7 @@ var linkMutants = []mutant{
 var directoryMutants = []mutant{
 	{
 		name: "former-holder-not-fenced", rule: "pairing: a new incarnation is paired before the old one is fenced",
+		why:   "a Link first fences what an earlier incarnation left",
 		edits: []edit{{"pairing/roster.go", "for _, u := range s.unfenced {", "for _, u := range s.unfenced[:0] {"}},
 	},
 	{
@@ -185,7 +186,6 @@ var directoryMutants = []mutant{
 	},
 	{
 		name: "loss-not-told", rule: "draining: engines do not learn that another engine is lost",
-		why:   "rooms end by their limits: it costs time",
 		edits: []edit{{"pairing/slot.go", "\td.emit(EngineLost{Engine: old.Engine, Cause: cause})\n", ""}},
 	},
 	{
@@ -240,7 +240,6 @@ var directoryMutants = []mutant{
 	},
 	{
 		name: "newest-incarnation-wins", rule: "pairing: of two nodes at one address the higher incarnation always wins",
-		why:   "a dead incarnation loses its claim",
 		edits: []edit{{"cluster/view.go", "\tfor j, c := range v.claims {\n\t\tif !c.up || !clash(m, c.Member) {", "\tfor j, c := range v.claims {\n\t\tif clash(m, c.Member) && c.Incarnation > m.Incarnation {\n\t\t\treturn nil, false\n\t\t}\n\t\tif !c.up || !clash(m, c.Member) {"}},
 	},
 	{

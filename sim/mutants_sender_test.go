@@ -180,7 +180,6 @@ var senderMutants = []mutant{
 	},
 	{
 		name: "receiver-death-ignored", rule: "draining: a writer does not fail when a receiver dies",
-		why:   "the decider fails the room, or a limit does: it costs time",
 		edits: []edit{{"transfer/sender_end.go", "\ts.box.lost(ev.Engine)\n\tif !s.isReceiver(ev.Engine) {", "\ts.box.lost(ev.Engine)\n\tif s.state >= 0 {"}},
 	},
 	{
