@@ -33,7 +33,8 @@ type Hello[S any] struct {
 
 // Serve accepts connections in the background until the provider closes. It calls greet for
 // each in a new goroutine; greet must read the hello and then call Route or GreetedLocked.
-// limit bounds both the connections that have not sent a hello and the parked ones.
+// limit applies separately to the connections that have not sent a hello, and to the parked
+// ones, which have sent it and wait for this side's Connect.
 func (t *Table[S]) Serve(l net.Listener, limit int, greet func(net.Conn)) {
 	t.listener = l
 	t.Running.Go(func() {
@@ -72,7 +73,8 @@ func (t *Table[S]) admit(conn net.Conn, limit int, greet func(net.Conn)) {
 	t.Running.Go(func() { greet(conn) })
 }
 
-// GreetedLocked makes the caller responsible for closing an accepted connection.
+// GreetedLocked removes conn from the connections whose hello is awaited. The caller becomes
+// responsible for closing it.
 func (t *Table[S]) GreetedLocked(conn net.Conn) {
 	t.greeting = slices.DeleteFunc(t.greeting, func(c net.Conn) bool { return c == conn })
 }

@@ -32,8 +32,8 @@ type Options struct {
 	// AfterFunc starts a timer. nil means the machine's clock.
 	AfterFunc func(d time.Duration, f func()) (cancel func())
 
-	// OpenLocked lists the grants to a peer that a fence could not close. nil means that
-	// a fence always closes them.
+	// OpenLocked lists the grants under which a peer's bytes may still land after a fence. nil
+	// means that a fence always stops all writes.
 	OpenLocked func(peer string) []rdma.OpenGrant
 }
 

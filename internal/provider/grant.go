@@ -26,7 +26,8 @@ func (c *Core) CheckGrantLocked(id rdma.GrantID, inUse bool) error {
 	return nil
 }
 
-// Target is a grant of a provider that places incoming bytes itself. It is immutable.
+// Target holds a grant with its permit and memory, for providers that check and copy incoming
+// writes at the receiver. It is immutable.
 type Target struct {
 	rdma.Grant
 	Permit *rdma.Permit

@@ -91,8 +91,8 @@ func (t *Table[S]) PostLocked(id rdma.SessionID, ws []*rdma.Write) (S, error) {
 	return s, nil
 }
 
-// Fence implements rdma.Provider.Fence for providers whose sessions move no more bytes
-// once Done is closed.
+// Fence implements rdma.Provider.Fence for providers whose fence is complete once the session's
+// Done is closed.
 func (t *Table[S]) Fence(id rdma.SessionID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -107,9 +107,10 @@ func (t *Table[S]) Fence(id rdma.SessionID) {
 	}
 }
 
-// BeginFenceLocked marks a generation and all older ones as fenced. If that ends a session,
-// it returns the session, and the provider must call RemoveLocked and FencedLocked when
-// no more bytes move. Otherwise it emits Fenced itself and returns false.
+// BeginFenceLocked marks a generation and all older ones as fenced. If the peer's session is
+// among them, it ends the session and returns it. The provider must then call RemoveLocked and
+// FencedLocked when no more bytes move. If there is no such session, or the provider is closed,
+// it emits Fenced itself and returns false.
 func (t *Table[S]) BeginFenceLocked(id rdma.SessionID) (S, bool) {
 	t.Fences.End(id)
 	t.Tags.Fenced()
