@@ -58,7 +58,7 @@ func (c *Config) resolve() error {
 }
 
 // Fate is the injected outcome of one write. The zero value lets the write land at once.
-// If the receiver refuses the write, only Delay applies.
+// If no grant covers the write, it is refused after Delay and the other fields are ignored.
 type Fate struct {
 	// Delay postpones the write, and Quiesce can cancel it meanwhile. The session's other
 	// writes wait too, unless Config.Unordered is set.

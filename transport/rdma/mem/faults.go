@@ -19,8 +19,9 @@ type FaultsConfig struct {
 	// Lose reports whether a landed write should complete as Unknown.
 	Lose func(rdma.Completed) bool
 
-	// Full reports whether Post should return ErrFull although there is room. It is called only
-	// while the session has a write in flight, because the caller retries after a completion.
+	// Full reports whether Post should return ErrFull although the window is not full. It is
+	// called only while the session has a write in flight, because the caller retries after a
+	// completion.
 	Full func(rdma.SessionID) bool
 
 	// Delay returns how long to hold back the events of one Poll.

@@ -54,9 +54,9 @@ func (n *Network) Provider(name string) *Provider {
 	return p
 }
 
-// Pump has the clock call take whenever p, a provider of this network, has new events. It
-// replaces the goroutine that waits in Poll, and needs a clock that runs on one goroutine.
-// Its signature fits actors.Env.Pump.
+// Pump schedules calls of take on the clock whenever p, a provider of this network, has new
+// events. It replaces the goroutine that waits in Poll, and needs a clock that runs on one
+// goroutine. Its signature fits actors.Env.Pump.
 func (n *Network) Pump(p rdma.Provider, take func() bool) {
 	core, scheduled := &p.(*Provider).core, false
 	core.OnEvent = func() {
@@ -104,7 +104,7 @@ type waiter struct {
 }
 
 // whenLocked calls run as soon as ready reports true. If the clock runs on one goroutine,
-// no copy can be in progress, so that is at once.
+// no copy can be in progress, so run is called at once.
 func (n *Network) whenLocked(ready func() bool, run func()) {
 	n.waiters = append(n.waiters, waiter{ready, run})
 	n.runWaitersLocked()

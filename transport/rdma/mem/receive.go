@@ -50,7 +50,7 @@ func (s *session) landLocked(w *write, g *grant, limit uint64) (rdma.Outcome, er
 	landed := uint64(0)
 	for at.Next(w.Copies) {
 		switch {
-		// A late write has already left its sender, so only a fence stops it.
+		// A late write has already left its sender, so a disconnect does not stop it.
 		case s.State == provider.Fencing, s.EndedLocked() && w.injected.Late <= 0, landed == limit:
 			return provider.Interrupted(landed > 0), errors.New("mem: the session ended before the write had landed")
 		case g.closed:

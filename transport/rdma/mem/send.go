@@ -136,8 +136,8 @@ func (p *Provider) Quiesce(tag rdma.Tag) {
 	p.core.QuiesceLocked(tag)
 }
 
-// cancelLocked completes as NotPosted the dequeued writes, and the active writes that match
-// and are not being copied.
+// cancelLocked cancels the dequeued writes and the active writes that match. They complete as
+// NotPosted, except for those that are already being copied.
 func (s *session) cancelLocked(dequeued []*write, match func(*write) bool, why error) {
 	for _, w := range slices.Clone(s.active) {
 		if !match(w) {
