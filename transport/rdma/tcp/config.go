@@ -21,7 +21,7 @@ type Config struct {
 	// port.
 	AdvertisePort int
 
-	// Connections is the number of connections to a peer that this side dials, 1 to 64. 0 means
+	// Connections is how many connections this side opens when it dials a peer, 1 to 64. 0 means
 	// 4.
 	Connections int
 

@@ -204,7 +204,8 @@ type incoming struct {
 }
 
 // readv makes one system call, and reports false if no data is ready. It is the only place
-// where bytes enter granted memory, and it holds the grant open meanwhile.
+// where bytes enter granted memory, and it read-locks grant.landing so that Revoke waits for the
+// call.
 func (c *conn) readv(fd uintptr) bool {
 	in := &c.in
 	if in.grant != nil {
@@ -233,7 +234,7 @@ func (c *conn) readv(fd uintptr) bool {
 	}
 }
 
-// count adds n received bytes to the checksum. The caller must still hold the grant open.
+// count adds n received bytes to the checksum. The caller must still hold grant.landing.
 func (in *incoming) count(n uint64) {
 	if in.summed && in.grant != nil && in.left > trailerBytes {
 		in.sum = in.vec.sum(in.sum, 0, min(n, in.left-trailerBytes))

@@ -30,8 +30,8 @@ const (
 	rowsMax   = 8192
 	bodyMax   = bodyBytes + piecesMax*pieceBytes + runsMax*runBytes
 
-	// sliverBytes is the least room in a frame for which splitting a unit is worth an extra
-	// piece.
+	// sliverBytes is the free space below which a frame is sent as it is. Filling it with part
+	// of a unit would cost an extra piece.
 	sliverBytes = 64 << 10
 
 	// iovecsMax is the kernel's limit for one readv or writev (UIO_MAXIOV).

@@ -12,10 +12,10 @@
 // # Stopping writes
 //
 // Only non-blocking system calls touch registered memory, so stopping a write never waits for
-// the peer. Revoke waits for the current read, and the rest of that frame is discarded and
-// refused. Quiesce waits for the current write, and the rest of that frame is padded with zeros
-// and marked, so that the receiver does not count it. Fence interrupts the goroutines, waits
-// for them, and closes the sockets.
+// the peer. Revoke waits for the current readv, and the rest of that frame is discarded and
+// refused. Quiesce waits for the current writev, and the rest of that frame is padded with zeros
+// and marked, so that the receiver does not count it. Fence interrupts the goroutines, waits for
+// them, and closes the sockets.
 //
 // The lock order is Provider.mu, session.mu, conn.reading. grant.landing is taken alone.
 package tcp

@@ -109,8 +109,8 @@ func (in *incoming) place(g *grant) {
 	in.vec = in.made
 }
 
-// arrive emits Arrived for a complete frame and returns the ack's status. It holds the grant
-// open, so that Arrived cannot follow Revoked.
+// arrive emits Arrived for a complete frame and returns the ack's status. It read-locks
+// grant.landing, so that Arrived cannot follow Revoked.
 func (c *conn) arrive(g *grant, whole bool) (status uint8) {
 	in := &c.in
 	if in.refused == "" && whole {

@@ -107,7 +107,8 @@ func (s *session) reap() {
 	s.FinishLocked()
 }
 
-// endLocked marks writes as ended, in the order in which they were posted.
+// endLocked marks the matching writes as ended, and returns them in posting order. The caller
+// must hold session.mu.
 func (s *session) endLocked(which func(*write) bool) (ended []*write) {
 	for _, n := range slices.Sorted(maps.Keys(s.live)) {
 		if w := s.live[n]; which(w) {
