@@ -77,7 +77,8 @@ const (
 	collapseRest = 9
 
 	// refsTries and refsPause govern retries after ETOOMANYREFS, which means that this user has
-	// too many descriptors in transit. That passes quickly. The provider blocks meanwhile.
+	// too many descriptors in transit. The condition is brief. The provider blocks during the
+	// retries.
 	refsTries = 50
 	refsPause = 1 * time.Millisecond
 

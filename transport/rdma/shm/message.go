@@ -10,9 +10,10 @@ import (
 )
 
 // A session uses a SOCK_SEQPACKET socket. The dialer sends hello. Once the listener has called
-// Connect, it sends welcome with its table and board. The dialer replies attach with its own.
-// Each side also sends regions before the first grant that needs them, and gone when it
-// deregisters one. Every message is little endian and starts with
+// Connect, it sends welcome with its table and board. The dialer replies with attach, which
+// carries its own. Each side also sends a regions message before the first grant that needs
+// those regions, and a gone message when it deregisters one. Every message is little endian and
+// starts with
 //
 //	magic u32, version u16, kind u16
 //

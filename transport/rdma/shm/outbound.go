@@ -36,7 +36,8 @@ func newOutbound(s socket) *outbound {
 // errMalformed marks a protocol violation, which ends the session.
 var errMalformed = errors.New("malformed message")
 
-// open receives regions until a message of kind last brings the table and the board.
+// open receives the peer's regions, then its table and board. last is the kind of the message
+// that carries those two.
 func (o *outbound) open(last kind) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()

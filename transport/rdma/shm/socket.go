@@ -24,7 +24,8 @@ func newSocket(conn *net.UnixConn) (socket, error) {
 // errNotReading means that the peer's socket buffer is full.
 var errNotReading = errors.New("the peer does not read its messages")
 
-// send sends a message without blocking. A healthy peer always has room for it.
+// send sends a message without waiting for buffer space, which a healthy peer always has. It may
+// sleep briefly after ETOOMANYREFS.
 func (s socket) send(b []byte, fds ...int) error {
 	var rights []byte
 	if len(fds) > 0 {
