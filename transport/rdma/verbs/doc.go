@@ -27,8 +27,8 @@
 // when the peer has confirmed and all its arrivals have been counted.
 //
 // Fence does not need the peer: it moves every queue pair to the error state, drains it and
-// destroys it. While a device hangs in that, the peer's grants stay open, and writes that the
-// device may still read stay incomplete.
+// destroys it. If a device hangs during these steps, the peer's grants stay open, and writes
+// that the device may still read stay incomplete.
 //
 // Provider.mu guards everything except the queue pairs. No slow library call is made under it,
 // so a hung device affects only its own sessions.

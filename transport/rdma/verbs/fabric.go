@@ -70,9 +70,9 @@ type queue interface {
 	// destroy destroys the queue pair. Afterwards it neither reads nor writes memory.
 	destroy() error
 
-	// write posts rows as one chain and returns how many were posted. The last row always
-	// completes, as id+1. The others complete only if they fail, as id. With imm, the last row
-	// consumes one of the peer's receives.
+	// write posts rows as one chain and returns how many were posted. The last row is signaled
+	// and has the ID id+1. The others have the ID id, and produce a completion only if they
+	// fail. With imm, the last row consumes one of the peer's receives.
 	write(rows []row, id uint64, imm *uint32) (posted int, err error)
 	// read is like write, but reads from the remote addresses. Only loopback queue pairs use
 	// it.
@@ -82,7 +82,8 @@ type queue interface {
 
 	// poll appends a bounded number of completions.
 	poll(to []completion) ([]completion, error)
-	// arm makes the next completion wake wait. Earlier completions may not wake it.
+	// arm requests a notification for the next completion, which makes wait return. Earlier
+	// completions might not cause one.
 	arm() error
 	// wait blocks until there is a completion after arm, or until wake. It may return
 	// spuriously.

@@ -243,7 +243,7 @@ func (st *stripe) settle() {
 	var regions []*region
 	p.mu.Lock()
 	for _, e := range p.grants {
-		if e.Peer == st.ID.Peer { // of any session, because a hung queue pair outlives its own
+		if e.Peer == st.ID.Peer { // in any session: a hung queue pair outlives its session
 			regions = addDevices(regions, e)
 		}
 	}

@@ -44,8 +44,8 @@ func (p *Provider) greet(accepted net.Conn) {
 	}
 }
 
-// routeLocked attaches a connection to the session that its hello proves. Before Connect, this
-// side lacks the nonces to verify the proof, so the peer must dial again.
+// routeLocked attaches a connection to its session if the hello's proof is valid. Before
+// Connect, this side lacks the nonces to verify the proof, so the peer must dial again.
 func (p *Provider) routeLocked(h hello, sock *net.TCPConn) error {
 	proves := func(g rdma.Generation) bool {
 		want := proof(g, h.from, h.to)

@@ -38,7 +38,7 @@ func Open() (*Library, error) {
 	return &Library{}, nil
 }
 
-// Limits queries a device and one of its ports. Errors are *CallError.
+// Limits queries a device and one of its ports. A failed library call gives a *CallError.
 func (*Library) Limits(device string, port int) (Limits, error) {
 	if port < 1 || port > 255 {
 		return Limits{}, fmt.Errorf("verbs: port of %s is %d, %w", device, port, errPort)

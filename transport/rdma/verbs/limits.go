@@ -64,9 +64,9 @@ const (
 	// a receive.
 	rnrRetries = 6
 
-	// stallTimeoutDefault is the software deadline for a stripe's oldest chunk. It is raised to
-	// retrySlack times the nominal retry time, which the InfiniBand specification lets a device
-	// take.
+	// stallTimeoutDefault is the software deadline for a stripe's oldest chunk. The InfiniBand
+	// specification lets a device take retrySlack times the nominal retry time, so the deadline
+	// is raised to that if necessary.
 	stallTimeoutDefault = 6 * time.Second
 	retrySlack          = 4
 
@@ -139,8 +139,8 @@ const (
 	// byeTimeout bounds the write of the final message, which blocks only if the peer is stuck.
 	byeTimeout = 200 * time.Millisecond
 
-	// slotsSpare is how many other slots are freed before a slot is reused, while new slots
-	// remain.
+	// slotsSpare delays the reuse of slots: a freed slot is reused only if more than this many
+	// are free, or no new slot is left.
 	slotsSpare = 1024
 
 	// drainPause is the polling interval while a queue pair drains.

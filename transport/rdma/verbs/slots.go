@@ -1,7 +1,7 @@
 package verbs
 
 // slots assigns each grant a 32-bit immediate, made of a slot index and the slot's epoch. Slots
-// are reused in FIFO order, as late as possible. Provider.mu guards it.
+// are reused in FIFO order, after the delay that slotsSpare sets. Provider.mu guards it.
 type slots struct {
 	entries []slot
 	free    []uint32 // oldest first

@@ -43,7 +43,7 @@ type stripe struct {
 	posted chan struct{} // closed when the poster has ended
 	ended  chan struct{} // closed when it is destroyed
 
-	using     sync.Mutex // held while a third goroutine uses the queue pair
+	using     sync.Mutex // held while the channel's reader uses the queue pair
 	destroyed bool       // guarded by using
 
 	// Owned by the reaper.

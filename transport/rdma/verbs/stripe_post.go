@@ -61,8 +61,8 @@ func (st *stripe) post() {
 			if err := st.queue.fail(); err != nil {
 				p.config.Log(Warn, err.Error())
 			} else if c := st.short; c != nil {
-				// Post the missing last request. It is flushed after the others, which shows
-				// drain that they are done.
+				// Post the missing last request. It is flushed after the others, so drain can
+				// wait for its completion.
 				_, _ = st.queue.write(st.chain.rows[len(st.chain.rows)-1:], c.id, nil)
 			}
 		}

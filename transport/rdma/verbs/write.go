@@ -141,7 +141,8 @@ func (s *session) refuseLocked(w *write, reason uint32, why error) {
 	s.completeLocked(w, rdma.Refused, why)
 }
 
-// mayCarry reports whether no live stripe is nearer than st to the write's source and target.
+// mayCarry reports whether st is one of the nearest live stripes for the write. Being near the
+// source counts for more than being near the target.
 func (s *session) mayCarry(st *stripe, w *write) bool {
 	distance := func(x *stripe) int {
 		d := 0
