@@ -33,7 +33,8 @@ func outsideIsRefused(t *testing.T, w *World) {
 	Randomize(from, 1)
 	to.Fill(canary)
 	other.Fill(canary)
-	// Rows of 100 at 1000, 1300, ...; units of 1000 bytes, pages 2, 4 and 6.
+	// Units 2, 4 and 6 start at 3000, 5000 and 7000. Each has three rows of 100 bytes, 300
+	// apart.
 	rows := rdma.Range{
 		Region: to.Region, Offset: 1000, UnitStride: 1000, Bytes: 100, Count: [2]uint32{1, 3}, Stride: [2]uint64{0, 300},
 		Runs: []rdma.Run{{First: 2, Count: 3, Step: 2}},

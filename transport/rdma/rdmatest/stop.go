@@ -29,7 +29,8 @@ func (w *World) stream(number uint64, tag rdma.Tag, g rdma.GrantID, from, to Reg
 	return ws
 }
 
-// afterSomeBytes waits until a transfer has reached an offset that grows with the round.
+// afterSomeBytes waits until a transfer has reached an offset that grows with the round. It
+// gives up after a bounded number of spins.
 func afterSomeBytes(to Region, round int) {
 	b := to.Memory.Bytes()
 	for at, spins := round*len(b)/Rounds, 0; b[at] == canary && spins < 1<<20; spins++ {
@@ -46,8 +47,8 @@ func nothingLandsAfterRevoked(t *testing.T, w *World) {
 	from, to := w.Register(w.A, size), w.Register(w.B, size)
 	from.Fill(clean)
 	refused := 0
-	// On a busy machine all writes may land before the revoke, so add rounds until one does
-	// not.
+	// On a busy machine all writes may land before the revoke, so add rounds until a write is
+	// refused.
 	for round := 0; round < Rounds || refused == 0 && round < 16*Rounds; round++ {
 		to.Fill(canary)
 		g := w.Grant(w.B, Whole(to))
