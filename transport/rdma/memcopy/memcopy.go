@@ -17,15 +17,16 @@ const (
 	aheadBytes = 64
 )
 
-// Row is one contiguous copy. Both ends must lie outside the Go heap and stay mapped.
+// Row is one contiguous copy. Source and target must lie outside the Go heap and stay mapped.
 type Row struct {
 	Target, Source unsafe.Pointer
 	Bytes          uint64
 }
 
-// Rows copies rows in order. ahead is the source of the row after the last, or nil. If stream
-// is set, rows of 1 KiB or more bypass the caches where possible, which suits data that is not
-// read soon. An atomic operation after the call publishes all copied bytes.
+// Rows copies rows in order. ahead, if not nil, is the source that the caller will copy next;
+// Rows prefetches it. If stream is set, rows of 1 KiB or more bypass the caches where possible,
+// which suits data that is not read soon. An atomic operation after the call publishes all
+// copied bytes.
 func Rows(rows []Row, ahead unsafe.Pointer, stream bool) {
 	stream = stream && Streams
 	for i := range rows {
