@@ -125,7 +125,8 @@ type runsSum struct {
 	units uint64 // the number of units
 }
 
-// sum checks and summarizes runs. If steps is set, a run of several units needs a step above 0.
+// sum checks and summarizes runs. If steps is true, it rejects a run that has several units and
+// a step of 0.
 func (c *checker) sum(runs []Run, steps bool) (s runsSum, err error) {
 	for i, run := range runs {
 		last, err := c.lastOf(i, run.First, run.Count, run.Step)
@@ -209,7 +210,8 @@ func (c *Copy) Check(field string, source, target uint64) error {
 	return t.within(c.Target.Offset, c.Target.UnitStride, targetTop, c.Count, c.Target.Stride, c.Bytes, target)
 }
 
-// at prefixes the field of a *RangeError with list[i]. Valid input thus pays for no formatting.
+// at prefixes the field of a *RangeError with list[i]. Adding the prefix afterwards avoids
+// formatting it for valid input.
 func at(list string, i int, err error) error {
 	if e, ok := err.(*RangeError); ok {
 		e.Field = fmt.Sprintf("%s[%d]%s", list, i, e.Field)

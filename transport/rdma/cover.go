@@ -76,8 +76,8 @@ type rows struct {
 	stride [2]uint64
 }
 
-// blocks returns how many of n units lie in the part, where the first is at address a and the
-// others follow every step bytes. It also returns 0 if only a check of each row could decide.
+// blocks returns how many leading units, out of n, lie in the part. The units start at address a
+// and are step bytes apart. A result of 0 is inconclusive: the caller must then check each row.
 func (p *part) blocks(a uint64, r *rows, n, step uint64) uint64 {
 	x, ok := p.locate(a, r.bytes)
 	if !ok || p.reach(&x, r.count[1], r.stride[1]) < r.count[1] || p.reach(&x, r.count[0], r.stride[0]) < r.count[0] {
@@ -130,8 +130,8 @@ func (f *family) blocks(key, a uint64, r *rows, n, step uint64) (uint64, *part) 
 }
 
 // Covers checks that each target row of c lies inside one row of one range. Adjacent rows of a
-// range count as one. Otherwise it returns a *RangeError with field and the first address
-// outside. The copy must have passed Check.
+// range count as one. If a row lies outside, Covers returns a *RangeError with field and that
+// row's address. The copy must have passed Check.
 func (p *Permit) Covers(field string, c *Copy) error {
 	r := rows{c.Bytes, [2]uint64{uint64(c.Count[0]), uint64(c.Count[1])}, c.Target.Stride}
 	var hint *part

@@ -38,8 +38,8 @@ func (f *Fences) Ended(s SessionID) bool {
 	return x != nil && (s.Generation.Number < x.number || slices.Contains(x.exact, s.Generation))
 }
 
-// Admit returns the result of Connect for s: nil, ErrExists, ErrFenceFirst or ErrFenced. live
-// is the peer's current session, or nil.
+// Admit returns the result of Connect for s: nil, ErrExists, ErrFenceFirst or ErrFenced. live is
+// the current session with that peer, or nil.
 func (f *Fences) Admit(s SessionID, live *SessionID) error {
 	switch {
 	case f.Ended(s):

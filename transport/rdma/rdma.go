@@ -201,13 +201,14 @@ type (
 		Err     error
 	}
 
-	// Completed reports the end of a write. For a landed write, Arrivals is the least that the
-	// receiver will count on each stripe. For an unknown write, it covers the parts known to
-	// have landed. The receiver counts those too, so leaving them out could hide a lost
+	// Completed reports the end of a write. An arrival is the receiver's notification that one
+	// part of a write has landed. For Landed, Arrivals holds the minimum number that the
+	// receiver will count on each stripe. For Unknown, it covers the parts known to have landed:
+	// the receiver counts those too, and could otherwise reach its expected total despite a lost
 	// arrival. Other outcomes have no arrivals.
 	//
-	// Each stripe delivers in order. Arrivals that the sender knows of are counted before any
-	// others, and if one is lost, all later ones are lost too.
+	// Each stripe delivers in order. The receiver counts the arrivals that the sender knows of
+	// before any others. If an arrival is lost, all later ones on its stripe are lost too.
 	Completed struct {
 		Session  SessionID
 		ID       WriteID
@@ -294,7 +295,8 @@ type Connection struct {
 // granted ranges from Grant until Revoked{Closed: true}. If Revoked left the grant open, the
 // peer owns them until its session is Fenced.
 //
-// A fence alone does not end a grant: the next generation can repeat unknown writes under it.
+// A fence alone does not end a grant: writes that completed as Unknown can be posted again under
+// it in the next generation.
 type Provider interface {
 	// Name returns the provider's name, such as "tcp".
 	Name() string

@@ -26,7 +26,7 @@ func (r *Regions) Add(m *Memory) RegionID {
 	return r.last
 }
 
-// Bytes returns the mapping of a region, or nil if the ID is unknown.
+// Bytes returns the mapping of a region, or nil for device memory or an unknown ID.
 func (r *Regions) Bytes(id RegionID) []byte {
 	if x := r.byID[id]; x != nil {
 		return x.bytes

@@ -32,8 +32,8 @@ func (t *Tags) Posted(tag Tag) {
 	x.reported = false
 }
 
-// Completed counts a write that has ended. After the write's Completed, the caller must emit ev
-// due times.
+// Completed counts a write that has ended. due is the number of Quiesce calls that can be
+// answered. The caller must emit the write's Completed event, then ev once for each call.
 func (t *Tags) Completed(tag Tag, s SessionID, o Outcome) (due int, ev Quiesced) {
 	x := t.tags[tag]
 	x.inFlight--
@@ -55,8 +55,8 @@ func (t *Tags) InFlight(tag Tag) int {
 	return 0
 }
 
-// Quiesce returns the answer if no write of the tag is in flight. Otherwise the last Completed
-// returns it.
+// Quiesce returns the Quiesced event and true if no write of the tag is in flight. Otherwise
+// Tags.Completed returns the event when the last write ends.
 func (t *Tags) Quiesce(tag Tag) (ev Quiesced, now bool) {
 	x := t.tags[tag]
 	switch {
