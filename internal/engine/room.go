@@ -34,9 +34,10 @@ type Room struct {
 	report  []transfer.Effect // the effects of this step that need the engine
 
 	// Sender only.
-	copies    uint64
-	unsettled int               // writes in flight, and writes whose outcome was unknown
-	granters  []messages.Engine // receivers that have sent a grant
+	copies     uint64
+	unsettled  int               // writes in flight, and writes whose outcome was unknown
+	granters   []messages.Engine // receivers that have sent a grant
+	neverQuiet bool              // it replaces a crashed sender whose writes may still land
 
 	// Receiver only.
 	elected bool    // it has chosen its writers, so it notifies prefill itself when it fails
@@ -202,6 +203,10 @@ func (r *Room) route(effects []transfer.Effect) {
 
 func (r *Room) send(e transfer.Send) {
 	switch e.Body.(type) {
+	case *messages.Quiet:
+		if r.neverQuiet { // a repeated grant makes the sender offer it
+			return
+		}
 	case *messages.Landed:
 		r.voted = true
 	case *messages.Done, *messages.ExcusedAck: // a sender votes with the last of these

@@ -1,6 +1,8 @@
 package engine
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 
 	"kvferry/messages"
@@ -23,6 +25,20 @@ func TestRoomNotesTheVoteOfASender(t *testing.T) {
 			if r.send(transfer.Send{Body: last}); r.voted != (state == transfer.SenderVoted) {
 				t.Errorf("%T in state %s: voted is %v", last, state, r.voted)
 			}
+		}
+	}
+}
+
+// A cleanup sender withholds Quiet, whatever prompts it, if writes of the crashed sender may still land.
+func TestCleanupWithholdsQuiet(t *testing.T) {
+	for writes, want := range []int{1, 0} {
+		p := &player{t: t}
+		for _, command := range []string{"engine pooled prefill", "fits p=p d=d", "open room=1", "grant room=1 d=d", fmt.Sprint("crash room=1 writes=", writes)} {
+			p.play(strings.Fields(command))
+		}
+		r := p.m.Step(p.now, &RoomQuiesced{Room: messages.RoomID{Room: 1}})[0].(StartRoom).Room
+		if r.send(transfer.Send{Body: &messages.Quiet{}}); len(r.out) != want {
+			t.Errorf("%d unsettled writes: got %d effects for Quiet, want %d", writes, len(r.out), want)
 		}
 	}
 }

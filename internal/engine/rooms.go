@@ -19,9 +19,10 @@ type entry struct {
 	notify   bool     // the actor crashed, and a cleanup room must report the failure to the peers
 	cleanup  bool     // the room holds nothing and only reports a failure
 
-	from    Prefill  // decode
-	replica replica  // prefill: the receivers, once Peer is set
-	tag     rdma.Tag // prefill
+	from       Prefill  // decode
+	replica    replica  // prefill: the receivers, once Peer is set
+	tag        rdma.Tag // prefill
+	neverQuiet bool     // prefill: see retire
 }
 
 func (r *entry) View() State                    { return r.State }
@@ -62,7 +63,7 @@ func (m *Machine) open(q *request) {
 func (m *Machine) startSender(r *entry, since time.Time, c transfer.SenderConfig, first ...transfer.Event) {
 	c.Self, c.Room, c.Limits, c.Own = m.self, r.ID, m.config.Rooms, m.naming()
 	r.tag = rdma.Tag(m.config.NewTag())
-	m.emit(StartRoom{&Room{ID: r.ID, self: m.self, tag: r.tag, first: first, begin: func() (transfer.Machine, []transfer.Effect, error) {
+	m.emit(StartRoom{&Room{ID: r.ID, self: m.self, tag: r.tag, neverQuiet: r.neverQuiet, first: first, begin: func() (transfer.Machine, []transfer.Effect, error) {
 		s, effects := transfer.NewSender(since, c)
 		return s, effects, nil
 	}}})
@@ -224,7 +225,7 @@ func (m *Machine) retire(r *entry) {
 		// Quiet must list every generation on which a write may still land. The crash may have lost
 		// completions, and RoomQuiesced omits generations that only this side has fenced. So no Quiet
 		// is sent, and the receivers close their grants with a revoke or a fence.
-		granters = nil
+		granters, r.neverQuiet = nil, true
 	}
 	r.exited, r.Closed, r.notify, r.cleanup = nil, false, false, true
 	if m.prefill {

@@ -38,8 +38,9 @@ type Router[R Entry] struct {
 
 	self     messages.Engine
 	prefill  bool
-	attempts map[uint64]uint32 // the newest open attempt of each room number
-	paused   map[string]string // peer instances whose new rooms wait, with the reason
+	attempts map[uint64]uint32              // the newest open attempt of each room number
+	paused   map[string]string              // peer instances whose new rooms wait, with the reason
+	lost     map[string][]transfer.PeerLost // by peer instance: lost engines that its pairing still lists
 	suspects map[messages.Node]bool
 	out      []Effect
 }
@@ -51,6 +52,7 @@ func NewRouter[R Entry](self messages.Engine, role messages.Role, l Limits) *Rou
 		Pairs:   map[string]*messages.Pairing{}, Unfit: map[string]*messages.Cause{}, Rooms: map[messages.RoomID]R{},
 		self: self, prefill: role == messages.Role_ROLE_PREFILL,
 		attempts: map[uint64]uint32{}, paused: map[string]string{}, suspects: map[messages.Node]bool{},
+		lost: map[string][]transfer.PeerLost{},
 	}
 }
 

@@ -97,6 +97,9 @@ func (t *Router[R]) Pair(r R) {
 	}
 	r.SetPairing(p)
 	t.deliver(r, transfer.Paired{Pairing: p})
+	for _, lost := range t.lost[s.Peer] { // the room opens between EngineLost and PairDown
+		t.deliver(r, lost)
+	}
 	for _, node := range slices.SortedFunc(maps.Keys(t.suspects), messages.Node.Compare) {
 		if at := t.enginesAt(p, node); len(at) > 0 {
 			t.deliver(r, transfer.Suspect{Engines: at, Suspect: true})
@@ -111,6 +114,7 @@ func (t *Router[R]) onPairUp(p *messages.Pairing) {
 	}
 	t.Pairs[peer] = p
 	delete(t.paused, peer)
+	delete(t.lost, peer)
 	delete(t.Unfit, peer)
 	for r := range t.Each {
 		if r.View().Peer == peer {
@@ -143,6 +147,7 @@ func (t *Router[R]) onPairDown(ev *pairing.PairDown) {
 	}
 	delete(t.Pairs, peer)
 	delete(t.paused, peer)
+	delete(t.lost, peer)
 	for r := range t.Each {
 		if r.View().Peer == peer {
 			t.deliver(r, transfer.Unpaired{Instance: peer, Cause: ev.Cause})
@@ -154,6 +159,11 @@ func (t *Router[R]) onEngineLost(ev *pairing.EngineLost) {
 	if ev.Engine == t.self {
 		t.emit(Replaced{ev.Cause})
 		return
+	}
+	for peer, p := range t.Pairs {
+		if _, ok := Member(p, ev.Engine); ok {
+			t.lost[peer] = append(t.lost[peer], transfer.PeerLost(*ev))
+		}
 	}
 	for r := range t.Each {
 		if _, ok := Member(r.View().Pairing, ev.Engine); ok {
