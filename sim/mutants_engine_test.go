@@ -171,7 +171,7 @@ var engineMutants = []mutant{
 	},
 	{
 		name: "crash-forgets-unknown", rule: "crashes: the cleanup sender sends Quiet although a write may still land",
-		edits: []edit{{"internal/engine/rooms.go", "\t\tgranters = nil\n", ""}},
+		edits: []edit{{"internal/engine/rooms.go", "if r.exited.unsettled > 0 {", "if false {"}},
 	},
 	{
 		name: "crash-after-excuse-fails", rule: "crashes: a sender whose vote ends with an excuse does not count as having voted",

@@ -101,6 +101,13 @@ func (sim *simulation) fillPool(prefill bool) (free func()) {
 // stalledReplica fills prefill with requests for a decode replica that takes none. A request for
 // the other replica must still complete.
 func stalledReplica(sim *simulation) {
+	healthy := func(length uint64) {
+		r := sim.newRequest()
+		r.length, r.prefix, r.prefill.dp, r.decode.replica = length, 0, 0, sim.plan.replicas[1]
+		r.begin()
+		sim.expectEnd("starved", r.jobs())
+	}
+	healthy(1) // prefill may still count this replica as backlogged from before the heal phase
 	length, asks := uint64(prefillPageTokens), !sim.plan.naming && sim.chance(3) > 0
 	if asks { // the requests wait in decode's queue; otherwise decode never gets them
 		length = tokensMost
@@ -115,10 +122,7 @@ func stalledReplica(sim *simulation) {
 		defer each(r.jobs(), (*job).abort)
 	}
 	sim.runFor(sim.between(0, 2*time.Second))
-	r := sim.newRequest()
-	r.length, r.prefix, r.prefill.dp, r.decode.replica = length, 0, 0, sim.plan.replicas[1]
-	r.begin()
-	sim.expectEnd("starved", r.jobs())
+	healthy(length)
 }
 
 // burst sends more requests than the pools hold. The two sides get them in the same or in opposite order.
