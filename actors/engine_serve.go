@@ -41,7 +41,7 @@ func (e *Engine) Serve(c actor.Context) {
 	case *actor.Stopping:
 		e.Stop()
 		e.step(c, engine.Draining{})
-	case *actor.Stopped: // callers learn it only now, when no room can send their pages any more
+	case *actor.Stopped: // fail the requests only after all rooms have stopped, so that none posts another write
 		e.step(c, engine.Stopped{})
 	case *actor.Restarting:
 	default:

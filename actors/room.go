@@ -10,7 +10,7 @@ import (
 // roomActor is the sender or receiver of one room. It owns room until it exits; then the engine
 // takes room back.
 type roomActor struct {
-	engine *Engine // for the fields that no longer change once rooms exist
+	engine *Engine // shared with the engine's actor: read only fields that are fixed after attaching
 	room   *engine.Room
 	timer  *Timer
 	listed bool // in Env.routes
@@ -45,7 +45,7 @@ func (r *roomActor) step(c actor.Context, ev engine.Event) {
 
 func (r *roomActor) carry(c actor.Context, effects []engine.Effect) {
 	e, id := r.engine, r.room.ID
-	if p := r.room.Pairing(); p != nil && !r.listed && !r.room.Closed() { // before anything can be answered
+	if p := r.room.Pairing(); p != nil && !r.listed && !r.room.Closed() { // list the room before sending, so that replies find it
 		r.listed = true
 		e.Env.routes.rooms.put(roomKey{e.pid.Id, id}, roomRoute{c.Self(), p})
 	}

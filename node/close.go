@@ -69,6 +69,7 @@ func (n *Node) release(ctx context.Context) error {
 	}
 	if n.root != nil {
 		n.stopActors()
+		n.releaseClaims()
 	}
 	if n.lanes != nil {
 		n.lanes.Close()

@@ -86,6 +86,9 @@ type Config struct {
 	// is empty, the node opens no socket.
 	EngineSocket string
 
+	// SocketLimits are the limits of the engines that attach through EngineSocket.
+	SocketLimits actors.EngineLimits
+
 	// HTTP is the host:port on which the node serves GET /query. Routers written for Mooncake use it to
 	// look up the name of a prefill server. If it is empty, the node serves no HTTP.
 	HTTP string

@@ -11,6 +11,7 @@ import (
 
 	"kvferry/actors"
 	"kvferry/actors/registry"
+	decide "kvferry/internal/engine"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
@@ -94,10 +95,11 @@ type ReceiveRequest struct {
 
 // engine implements the methods that Prefill and Decode share.
 type engine struct {
-	node *Node
-	id   messages.Engine
-	pid  *actor.PID
-	gone chan struct{} // closed when the engine's actor has stopped
+	node   *Node
+	id     messages.Engine
+	pid    *actor.PID
+	gone   chan struct{} // closed when the engine's actor has stopped
+	memory *decide.Memory
 }
 
 // send posts a message to the engine's actor.
@@ -121,6 +123,9 @@ func (e *engine) Detach(ctx context.Context) error {
 	open, err := ask(ctx, e.node, e.node.engines, func(reply func(int)) any {
 		return &actors.StopEngine{Engine: e.id, Done: reply}
 	})
+	if err == nil && open == 0 {
+		unclaim(e.memory) // the caller may attach it elsewhere at once
+	}
 	if err == nil && open > 0 {
 		err = fmt.Errorf("node: engine %s: %d grants could not be closed: peers may still write its memory until the node stops", e.id, open)
 	}
@@ -181,6 +186,13 @@ func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, role messages
 	if err != nil {
 		return nil, err
 	}
+	release := func() { unclaim(m.Memory) }
+	if ext == nil {
+		if err := n.claim(m.Memory); err != nil {
+			return nil, err
+		}
+		m.Quiet = release
+	}
 	type spawned struct {
 		pid *actor.PID
 		err error
@@ -194,12 +206,17 @@ func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, role messages
 		m.Reply = func(pid *actor.PID, err error) {
 			if err == nil {
 				n.countEngines(c.Instance, 1)
+			} else {
+				release()
 			}
 			reply(spawned{pid, err})
 		}
 		return m
 	})
 	if err != nil { // the actor may still be spawned
+		if n.Err() != nil {
+			release()
+		}
 		n.stopEngine(id, ext != nil)
 		return nil, err
 	}
@@ -220,7 +237,7 @@ func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, role messages
 		n.stopEngine(id, ext != nil)
 		return nil, err
 	}
-	return &engine{node: n, id: id, pid: s.pid, gone: gone}, nil
+	return &engine{node: n, id: id, pid: s.pid, gone: gone, memory: m.Memory}, nil
 }
 
 // awaitKnown waits until all reachable nodes know the engine. If another node has attached the same

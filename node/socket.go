@@ -13,6 +13,9 @@ import (
 
 // listenEngines opens the engine socket if Config.EngineSocket is set.
 func (n *Node) listenEngines() error {
+	if _, err := n.config.SocketLimits.Resolve(); err != nil {
+		return err
+	}
 	if n.config.EngineSocket == "" {
 		return nil
 	}
@@ -52,7 +55,7 @@ func (h host) Attach(ctx context.Context, a *socket.Attachment, tell func(decide
 	}
 	layout.Model.Facts = decide.Facts(facts, a.ValueBytes, a.Hashes)
 	quiet := make(chan struct{})
-	config := EngineConfig{Instance: a.Instance, Rank: a.Rank, Layout: &layout, Memory: a.Memory}
+	config := EngineConfig{Instance: a.Instance, Rank: a.Rank, Layout: &layout, Memory: a.Memory, Limits: h.n.config.SocketLimits}
 	e, err := h.n.spawnAndAttach(ctx, config, a.Role, &external{
 		own: actors.Own{
 			Naming:    decide.Naming{ValueBytes: a.ValueBytes, Hashes: a.Hashes, Offers: a.Offers, Layers: layers(&layout, a.Rank), Held: a.Held},

@@ -39,7 +39,7 @@ var namingMutants = []mutant{
 	},
 	{
 		name: "number-of-open-room", rule: "rooms: the number of an open room may be used again",
-		edits: []edit{{"internal/engine/naming.go", "return m.requests[id] != nil || ", "return "}},
+		edits: []edit{{"internal/engine/naming.go", "m.requests[id] != nil || m.numbers.used(m.now, number, limit) || m.spent(id)", "m.numbers.used(m.now, number, limit)"}},
 	},
 	{
 		name: "not-dropped", rule: "drops: prefill is not notified of requests that decode gives up",
@@ -55,7 +55,7 @@ var namingMutants = []mutant{
 	},
 	{
 		name: "asked-once", rule: "finding: prefill is asked once whether it has a room",
-		edits: []edit{{"internal/engine/inquiry.go", "\t\t\tm.ask(q, state)\n", ""}},
+		edits: []edit{{"internal/engine/inquiry.go", "\t\t\tm.askAgain(q, state)\n", ""}},
 	},
 	{
 		name: "strange-address-is-nobody", rule: "finding: a request that names an unknown address finds no prefill",
@@ -113,7 +113,7 @@ var namingMutants = []mutant{
 	},
 	{
 		name: "late-caller-not-waited-for", rule: "deadlines: a room that a grant opened at prefill expires before decode's limit",
-		edits: []edit{{"transfer/sender_own.go", "s.own && !s.announced && s.answerBy.at.Before(by)", "s.own && s.announced && s.answerBy.at.Before(by)"}},
+		edits: []edit{{"transfer/sender_own.go", "!s.announced && s.answerBy.at.Before(by)", "s.announced && s.answerBy.at.Before(by)"}},
 	},
 	{
 		name: "excused-before-last", rule: "outcome: an excused writer is complete before its last chunk",

@@ -64,9 +64,9 @@ func (s *Sender) emitGranted() {
 }
 
 // waitFor keeps an unannounced room open for as long as the receiver waits, so that a
-// late caller still finds it. It does nothing unless the engine names its own pages.
+// late caller still finds it.
 func (s *Sender) waitFor(remaining time.Duration) {
-	if by := s.now.Add(remaining); s.own && !s.announced && s.answerBy.at.Before(by) {
+	if by := s.now.Add(remaining); !s.announced && s.answerBy.at.Before(by) {
 		s.answerBy.set(by)
 	}
 }

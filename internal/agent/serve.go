@@ -193,7 +193,8 @@ func (s *server) attach(ctx context.Context, spec EngineSpec) (err error) {
 	}
 	s.engine, err = s.host.Attach(ctx, spec.Role, node.EngineConfig{
 		Instance: spec.Instance, Rank: spec.Rank, Layout: layout, Memory: s.cache.Memory,
-		Limits: actors.EngineLimits{Rooms: spec.LoopRooms, Waiting: spec.LoopRooms, UnopenedRooms: spec.LoopRooms},
+		// On a busy machine a decode engine may stall. Its requests must wait then, not fail.
+		Limits: actors.EngineLimits{Rooms: spec.LoopRooms, Waiting: spec.LoopRooms, UnopenedRooms: spec.LoopRooms, StalledShare: 100},
 	})
 	if err == nil && spec.Scatter {
 		err = s.scatter(ctx)

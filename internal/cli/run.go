@@ -98,6 +98,8 @@ and exits. A second signal, at least two seconds after the first, ends it immedi
 	flags.StringVar(&f.tls.KeyFile, "actors-key", "", "PEM file of the private key for --actors-cert")
 	flags.StringVar(&f.tls.ServerName, "actors-name", "", "name to verify in the certificates of other nodes, instead of their addresses")
 	flags.StringVar(&f.config.EngineSocket, "engine-socket", "", "path of a Unix socket where engines in other processes, such as SGLang, attach")
+	flags.DurationVar(&f.config.SocketLimits.StallAfter, "stall-after", 0, "how long a computed request may wait for decode before it counts as stalled (default 1s)")
+	flags.IntVar(&f.config.SocketLimits.StalledShare, "stalled-share", 0, "percentage of a prefill pool that stalled requests may hold while another decode replica takes requests; 100 means no bound (default 75)")
 	flags.StringVar(&f.config.HTTP, "http", "", "host:port that serves GET /query, for routers built for Mooncake (default: off)")
 	flags.DurationVar(&f.config.Timing.DeadMemory, "gossip-dead-memory", 0, "how long gossip keeps contacting a node that was declared dead, so that it can rejoin after a partition (default 30s)")
 	flags.StringVar(&f.logLevel, "log-level", "info", "debug, info, warn or error")

@@ -48,7 +48,9 @@ func (d *Drops) Step(now time.Time, ev Event) []*ToPeer {
 	}
 	switch ev := ev.(type) {
 	case *Drop:
-		d.recent = append(d.recent, recentDrop{ev, now.Add(dropKeep)})
+		if !ev.Met {
+			d.recent = append(d.recent, recentDrop{ev, now.Add(dropKeep)})
+		}
 		for _, s := range d.Prefills() {
 			d.notify(now, ev, s, ev.Except)
 		}

@@ -9,7 +9,7 @@ import (
 
 // Event is the input of a step: a caller's call, a type of this file, or one of PairUp, PairDown,
 // EngineLost, Seen, LinkSuspect and LinkLost of package pairing. Actors pass their messages in
-// unchanged, so events are pointers, except for the Call types and the empty structs.
+// unchanged, so events are pointers, except for the Call types, the empty structs and transfer.MetaRead.
 type Event any
 
 // Events from the peer actors and the registry.
@@ -113,7 +113,7 @@ type (
 	// RoomExited hands a Room back after its actor has stopped or crashed. It must follow all
 	// RoomEffects of that room.
 	RoomExited struct{ Room *Room }
-	// Attached reports that the engine is in its roster and may take requests.
+	// Attached reports that the engine is in its roster. A pooled engine refuses requests until then.
 	Attached struct{}
 	// Draining makes the engine refuse new requests.
 	Draining struct{}

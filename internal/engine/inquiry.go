@@ -20,8 +20,8 @@ type inquiries struct {
 	askAt     time.Time              // when the next inquiry is due
 	reported  messages.Inquire_Queue // the state in the last inquiry
 	announced bool                   // it has pages at prefill or, if another rank decides, at the decider
-	absent    bool                   // prefill's caller has not opened it yet
-	crowded   bool                   // it would not fit beside prefill's rooms that have no grant
+	absent    bool                   // the engine that would announce it has not seen it
+	crowded   bool                   // prefill's rooms without a grant leave too few pages for it
 	contacts  []messages.Engine      // prefill engines that have it
 	follows   bool                   // it gets pages only after it has pages at the decider
 }
@@ -38,25 +38,66 @@ func (m *Machine) inquire() {
 	state, limit := m.queueState(), len(m.out)+inquiriesMost
 	for _, q := range slices.SortedStableFunc(m.queue.Each, func(a, b *request) int { return a.askAt.Compare(b.askAt) }) {
 		if (!m.now.Before(q.askAt) || q.reported != state) && len(m.out) < limit {
-			m.ask(q, state)
-			m.askDecider(q)
+			m.askAgain(q, state)
 		}
 		m.wakeFrom(q.askAt)
-		if m.now.Sub(q.since) < inquiryPause { // mayExceedShare changes its answer then
-			m.wakeFrom(m.now)
+		if at := q.since.Add(routerSkew); m.now.Before(at) { // mayExceedShare changes its answer then
+			m.wakeFrom(at)
 		}
 	}
 }
 
+// askAgain repeats an inquiry. In a long queue, a follower leaves it to the decider to inform prefill.
+func (m *Machine) askAgain(q *request, state messages.Inquire_Queue) {
+	long := m.queue.Len() > queueShort && m.queue.entries[0].value != q
+	if long && q.follows && !q.announced && !q.askAt.IsZero() {
+		q.reported = state
+	} else {
+		m.ask(q, state)
+	}
+	if m.askDecider(q); long {
+		q.askAt = m.now.Add(inquirySlow)
+	}
+}
+
+// checkSiblings asks the other decode ranks about each room that has reached its time limit. If a
+// rank still lacks the room, onInquired fails it; the decider would otherwise wait for that rank's vote.
+func (m *Machine) checkSiblings() {
+	var due []*request
+	for _, q := range m.requests {
+		switch {
+		case q.room == nil || q.ended:
+		case m.now.Before(q.askAt):
+			m.wakeFrom(q.askAt)
+		case q.room.Pairing != nil:
+			due = append(due, q)
+		}
+	}
+	slices.SortFunc(due, func(a, b *request) int { return compareIDs(a.id, b.id) })
+	for _, q := range due {
+		q.askAt = m.now.Add(inquirySlow)
+		m.wakeBy(q.askAt)
+		for _, to := range q.room.Pairing.DecodeEngine {
+			if to.Engine.Rank.DP == m.self.Rank.DP && to.Engine != m.self {
+				m.Send(q.id, q.room.Pairing, to.Engine, &messages.Inquire{})
+			}
+		}
+	}
+}
+
+// leads reports whether this engine is the decider of several decode ranks.
+func (m *Machine) leads() bool { return !m.prefill && isFirst(m.self.Rank) && !m.soleRank() }
+
 // queueState returns the state of decode's queue.
 func (m *Machine) queueState() messages.Inquire_Queue {
-	if m.naming() || m.now.Sub(m.moved) < m.config.Limits.StallAfter {
+	after := m.config.Limits.StallAfter
+	if m.naming() || m.queue.Len() == 0 || m.now.Sub(m.moved) < after && m.now.Sub(m.queue.entries[0].value.since) < 2*after {
 		return messages.Inquire_MOVING
 	}
 	switch q := m.next(); {
 	case q == nil: // the queue waits for prefill, not for pages
 		return messages.Inquire_MOVING
-	case m.pools.Within(q.claim, m.unannounced, 100):
+	case m.now.Sub(m.moved) < after || m.pools.Within(q.claim, m.unannounced, 100):
 		return messages.Inquire_FULL
 	}
 	return messages.Inquire_BLOCKED
@@ -99,7 +140,11 @@ func (m *Machine) askDecider(q *request) bool {
 func (m *Machine) onInquired(a Arrival, answer *messages.Inquired) {
 	q, sibling := m.requests[a.ID], a.From.Instance == m.self.Instance
 	switch {
-	case q == nil || q.room != nil:
+	case q == nil:
+	case q.room != nil:
+		if sibling && m.leads() && !answer.GetKnown() && answer.GetFailed() == nil {
+			m.abort(q, m.cause(messages.CauseKind_CAUSE_EXPIRED, "receiver %s has not opened the room within %v", a.From, q.prompt.Limit))
+		}
 	case m.naming():
 		if answer.GetKnown() && !sibling {
 			q.from = Prefill{Instance: a.From.Instance, DP: a.From.Rank.DP}
@@ -110,13 +155,16 @@ func (m *Machine) onInquired(a Arrival, answer *messages.Inquired) {
 		m.abort(q, failure(answer.GetFailed()))
 	case sibling:
 		q.announced = q.announced || answer.GetKnown()
+		q.absent = !answer.GetKnown() && !answer.GetWaiting()
 		// If the decider still lacks the request, its caller may be waiting for this rank's pages.
 		q.follows = answer.GetWaiting() || m.now.Sub(q.since) < inquiryEvery
 	default:
 		if (answer.GetKnown() || answer.GetWaiting()) && !slices.Contains(q.contacts, a.From) {
 			q.contacts = append(q.contacts, a.From)
 		}
-		q.absent, q.crowded = len(q.contacts) == 0, answer.GetCrowded()
+		if q.crowded = answer.GetCrowded(); isFirst(a.From.Rank) && isFirst(m.self.Rank) {
+			q.absent = !slices.Contains(q.contacts, a.From)
+		}
 		q.announced = q.announced || answer.GetKnown() && isFirst(a.From.Rank) && isFirst(m.self.Rank)
 	}
 }
@@ -124,7 +172,7 @@ func (m *Machine) onInquired(a Arrival, answer *messages.Inquired) {
 // onInquire answers an inquiry at prefill or at the decider, and remembers it to report later changes.
 func (m *Machine) onInquire(a Arrival, body *messages.Inquire) {
 	answer := m.answer(a.ID)
-	if m.prefill && !m.naming() && !m.backlogBeside(a.From) { // requests for a backlogged replica would be shed
+	if m.prefill && !m.naming() && !answer.Known && !m.backlogBeside(a.From) { // requests for a backlogged replica would be shed
 		answer.Crowded = !m.pools.Within(m.pools.Claim(0, min(body.GetLength(), transfer.LengthMost)), m.unannounced, 100)
 	}
 	m.reply(a, answer)

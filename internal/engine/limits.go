@@ -17,8 +17,8 @@ type Limits struct {
 	// capacity", so that the router learns of the overload at once.
 	Waiting int
 
-	// UnopenedRooms is how many rooms of a prefill engine may have a grant but no caller yet.
-	// They hold no pages.
+	// UnopenedRooms is how many rooms of a prefill engine may have a grant while their caller has
+	// not come or is still queued. They hold no pages.
 	UnopenedRooms int
 
 	// UnannouncedShare is the percentage of each decode pool (pages, slots, metadata rows) for
@@ -26,14 +26,15 @@ type Limits struct {
 	// full pools do not wait for each other.
 	UnannouncedShare int
 
-	// StalledShare is the percentage of each prefill pool that stalled requests may hold while
-	// another decode instance could use it. Stalled requests beyond it fail with "no capacity".
-	// 100 turns the bound off.
+	// StalledShare is the percentage of each prefill pool that stalled requests may hold or queue for
+	// while another decode replica could use it. Those beyond it fail with "no capacity". 100 lifts
+	// the bound; deadlocks are still broken.
 	StalledShare int
 
 	// StallAfter is how long a decode queue must stand still before its requests count as stalled.
-	// A computed request also stalls if no decode engine asks for it within this time. The default
-	// of 1 s is far above the duration of a transfer, and far below the limits of callers.
+	// They also stall if the oldest has waited twice as long. A computed request stalls if no decode
+	// engine asks for it within StallAfter. The default of 1 s is far above the duration of a
+	// transfer, and far below the limits of callers.
 	StallAfter time.Duration
 
 	// Records is how many outcomes are kept for late messages and callers, and RecordsKeep for how
@@ -84,9 +85,18 @@ const (
 	// rooms a second it covers 17 minutes, which is longer than the limits that engines give.
 	numbersMost = 1 << 20
 
-	// inquiryEvery is how often decode asks about a waiting request. Prefill reports changes by
-	// itself, so repeating only makes up for lost messages.
+	// inquiryEvery is how often decode asks about a waiting request. Repeats replace lost messages
+	// and keep the report of a full queue current.
 	inquiryEvery = 200 * time.Millisecond
+
+	// inquirySlow replaces inquiryEvery for all but the head of a queue longer than queueShort.
+	// Every rank asks every rank, so a long queue would otherwise flood the link.
+	inquirySlow = time.Second
+	queueShort  = 8
+
+	// routerSkew is how much later a request may reach one side than the other when a router asks
+	// both at once. Only after that does an engine draw conclusions from the other side's silence.
+	routerSkew = 200 * time.Millisecond
 
 	// inquiryPause is the shortest interval between two passes over the queue, and inquiriesMost
 	// is about how many messages one pass sends. Together they bound the cost of a long queue.

@@ -64,6 +64,7 @@ type Machine struct {
 
 	requests    map[messages.RoomID]*request
 	queue       Waiting[*request] // requests without a room: they wait for pages, or look for their prefill
+	moved       time.Time         // when the queue last advanced
 	pools       *Pools
 	unannounced Claim                          // held by rooms that have no pages on the other side yet
 	asked       map[messages.RoomID][]*inquiry // requests that are queued at other engines
@@ -76,7 +77,6 @@ type Machine struct {
 	// Decode only.
 	votes    *transfer.EarlyVotes
 	prefills instances
-	moved    time.Time // when the queue last advanced
 
 	// Prefill only.
 	unopened   int                   // rooms without a caller
@@ -140,7 +140,8 @@ func (m *Machine) Step(now time.Time, ev Event) []Effect {
 // Deadline returns when the next Tick is due, or the zero time.
 func (m *Machine) Deadline() time.Time { return m.wake }
 
-// Idle reports whether no room is open and no request waits for pages.
+// Idle reports whether no room is open and no request waits for pages. Requests that look for their
+// prefill do not count.
 func (m *Machine) Idle() bool { return len(m.Rooms) == 0 && (m.naming() || m.queue.Len() == 0) }
 
 func (m *Machine) naming() bool { return m.config.Naming != nil }
@@ -168,6 +169,9 @@ func (m *Machine) onTick() {
 		m.shed()
 	} else {
 		m.inquire()
+	}
+	if m.leads() {
+		m.checkSiblings()
 	}
 	m.wakeBy(m.queue.Due())
 }
@@ -221,7 +225,9 @@ func (m *Machine) onStopped() {
 		m.abort(q, cause)
 	}
 	for r := range m.Each {
-		if r.Outcome == nil {
+		if r.Outcome == nil && r.started.voted {
+			r.Outcome = &messages.Outcome{Cause: m.cause(messages.CauseKind_CAUSE_UNKNOWN_OUTCOME, "%s after its vote; the decider knows how the room ended", cause.Text)}
+		} else if r.Outcome == nil {
 			r.Outcome = &messages.Outcome{Cause: cause}
 		}
 		m.drop(r.ID, r.from, r.Outcome.GetCause(), nil)

@@ -40,11 +40,16 @@ func (m *Machine) onMessageAtPrefill(a Arrival, r *entry) {
 		m.meet(r, a)
 	}
 	m.deliver(r, transfer.Received{From: a.From, Body: a.Body})
+	if r.request == nil && m.queuedLater(r.ID) != nil {
+		m.supersede(r)
+	}
 }
 
 // meet binds a prefill room to the decode instance that sends its first message.
 func (m *Machine) meet(r *entry, a Arrival) {
-	delete(m.backlogged, replicaOf(a.From))
+	if len(m.asked[r.ID]) == 0 { // the request did not queue there
+		delete(m.backlogged, replicaOf(a.From))
+	}
 	if q := r.request; q != nil && !q.computed.IsZero() && m.stalled(q) {
 		m.noteBacklog(a.From, m.now.Sub(q.computed))
 	}
@@ -54,12 +59,12 @@ func (m *Machine) meet(r *entry, a Arrival) {
 	m.Pair(r)
 }
 
-// onDropped ends a prefill room that decode has given up, unless another decode instance has the request.
+// onDropped ends a prefill room that decode has given up, unless another decode replica has the request.
 func (m *Machine) onDropped(a Arrival, cause *messages.Cause) {
 	r := m.Rooms[a.ID]
-	queuedElsewhere := slices.ContainsFunc(m.asked[a.ID], func(i *inquiry) bool { return i.from.Instance != a.From.Instance })
+	queuedElsewhere := slices.ContainsFunc(m.asked[a.ID], func(i *inquiry) bool { return replicaOf(i.from) != replicaOf(a.From) })
 	switch {
-	case r != nil && r.Peer == a.From.Instance, r != nil && r.Peer == "" && !queuedElsewhere:
+	case r != nil && r.replica == replicaOf(a.From), r != nil && r.Peer == "" && !queuedElsewhere:
 		m.deliver(r, transfer.Abort{Cause: failure(cause)})
 	case r == nil && !queuedElsewhere:
 		m.record(a.ID, a.From.Instance, &messages.Outcome{Cause: failure(cause)})
@@ -106,7 +111,7 @@ func (m *Machine) onMessageAtDecode(a Arrival, r *entry) {
 // onEarlyFailure decides a room that has failed elsewhere before the decider opened it. Without an
 // answer the sender would wait beyond its own time limit.
 func (m *Machine) onEarlyFailure(a Arrival, f *messages.Failed) {
-	if f.GetVoted() && m.requests[a.ID] == nil || !isFirst(m.self.Rank) {
+	if q := m.requests[a.ID]; f.GetVoted() && (q == nil || q.room != nil) || !isFirst(m.self.Rank) {
 		// After a vote the room may have completed, with its record evicted since. Do not guess.
 		m.votes.Keep(m.now, a.ID, a.From, f)
 		return

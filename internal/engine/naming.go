@@ -51,7 +51,7 @@ func (m *Machine) inherit(rooms []Held) {
 	for _, h := range rooms {
 		q := &request{handle: h.Handle, ended: true, failed: true}
 		m.handles[h.Handle] = q
-		if m.pages.take(h.Handle, h.Pages) == nil { // a conflict means shared sources, or a room that was refused
+		if m.pages.take(h.Handle, h.Pages) == nil { // conflicts are harmless: prefill rooms share pages, and a refused room owned none
 			q.owns = h.Pages
 		}
 	}
@@ -97,7 +97,7 @@ func (m *Machine) wrongRole() *messages.Cause {
 // used reports whether a room number is in use or was used recently. limit is the new request's time limit.
 func (m *Machine) used(number uint64, limit time.Duration) bool {
 	id := messages.RoomID{Room: number}
-	return m.requests[id] != nil || m.numbers.used(m.now, number, limit) || !m.prefill && m.Rooms[id] != nil
+	return m.requests[id] != nil || m.numbers.used(m.now, number, limit) || m.spent(id)
 }
 
 // place makes a request the owner of the pages that its call names. If that is not possible, it

@@ -56,6 +56,17 @@ func MemoryOf(id messages.Engine, naming bool, layout *kv.Instance, regions []Re
 	return m
 }
 
+// Conflict returns an error if two engines share a byte. If other is m, it compares m's regions with each other.
+func (m *Memory) Conflict(other *Memory) error {
+	for _, a := range m.extents {
+		if i := slices.IndexFunc(other.extents, func(b span) bool { return a.overlaps(b) && (other != m || a.region != b.region) }); i >= 0 {
+			return fmt.Errorf("memory[%d] of engine %s: got bytes that belong to memory[%d] of engine %s, want memory that nothing else uses",
+				a.region, m.engine, other.extents[i].region, other.engine)
+		}
+	}
+	return nil
+}
+
 // Owners gives each byte of a node's memory to one engine. Two engines on the same bytes would give
 // out the same pages and overwrite each other without an error. The zero value is ready to use.
 type Owners struct{ all []*Memory }
@@ -69,11 +80,8 @@ func (o *Owners) Claim(m *Memory) (messages.Engine, error) {
 		if other != m && m.naming && other.naming && m.engine.Instance == other.engine.Instance && m.engine.Rank == other.engine.Rank {
 			continue
 		}
-		for _, a := range m.extents {
-			if i := slices.IndexFunc(other.extents, func(b span) bool { return a.overlaps(b) && (other != m || a.region != b.region) }); i >= 0 {
-				return other.engine, fmt.Errorf("memory[%d] of engine %s: got bytes that belong to memory[%d] of engine %s, want memory that nothing else uses",
-					a.region, m.engine, other.extents[i].region, other.engine)
-			}
+		if err := m.Conflict(other); err != nil {
+			return other.engine, err
 		}
 	}
 	o.all = append(o.all, m)

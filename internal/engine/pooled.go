@@ -56,7 +56,7 @@ func (m *Machine) badCall(send bool, q *request) *messages.Cause {
 		return m.cause(protocol, "prefill is \"\", want the name of an instance")
 	case other != nil && other.ended && other.released:
 		return m.cause(protocol, "the pages of room %s were not freed", q.id)
-	case other != nil, !send && m.Rooms[q.id] != nil && m.Ended(m.now, q.id) == nil:
+	case other != nil, m.spent(q.id):
 		return m.cause(protocol, "room %s is open already", q.id)
 	}
 	return nil

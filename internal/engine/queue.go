@@ -3,7 +3,7 @@ package engine
 import "kvferry/messages"
 
 // Two full pools can wait for each other: prefill's is full of requests that are queued at decode,
-// and decode's is full of requests that are queued at prefill. To avoid that, decode gives only
+// and decode's is full of requests that are queued at prefill. To make that rare, decode gives only
 // UnannouncedShare of its pool to unannounced requests, those that have no pages at prefill.
 // Announced requests may overtake and use the rest.
 //
@@ -79,9 +79,9 @@ func (m *Machine) next() *request {
 	if m.mayExceedShare(head) {
 		return head
 	}
-	// A large head gains nothing from an empty share, so it does not hold up requests that fit in it.
+	// A head that is larger than the share will never fit in it, so smaller requests may pass.
 	// That applies only while prefill has neither: otherwise the two sides would serve different orders.
-	skip := m.large(head) && head.absent && m.now.Sub(head.since) >= inquiryEvery
+	skip := m.large(head) && head.absent && m.now.Sub(head.since) >= routerSkew
 	return m.first(func(q *request) bool { return q.announced || skip && q.absent && !q.follows && m.withinShare(q) })
 }
 
@@ -92,8 +92,8 @@ func (m *Machine) first(match func(*request) bool) *request {
 	return q
 }
 
-// nextToSend prefers a request that decode has granted, because it holds pages there. The head of
-// the queue is no longer overtaken after half of its time limit, unless it is stalled.
+// nextToSend prefers a request that decode has granted, because it holds pages there. Once the head
+// of the queue has waited for half of its limit, nothing overtakes it unless it is stalled.
 func (m *Machine) nextToSend(head *request) *request {
 	if m.unopened == 0 || !m.soleRank() || m.now.Sub(head.since) > head.prompt.Limit/2 && m.stalledAt(head) == nil {
 		return head
@@ -120,12 +120,11 @@ func (m *Machine) large(q *request) bool {
 	return !m.pools.Within(q.claim, nil, m.config.Limits.UnannouncedShare)
 }
 
-// mayExceedShare reports whether the head of the queue gets pages beyond the share. That is meant
-// for a caller that opens prefill's side only after it has pages here, and would otherwise wait in
-// vain. Prefill must not have the request. Also, either the request is large,
-// or the whole queue fits, so that no request is left waiting.
+// mayExceedShare reports whether the head of the queue gets pages beyond the share. This serves a
+// caller that opens prefill's side only after it has pages here. It applies if prefill has not seen
+// the request, and either the request is large or the whole queue fits.
 func (m *Machine) mayExceedShare(head *request) bool {
-	if m.now.Sub(head.since) < inquiryPause || !head.absent && m.Pairs[head.from.Instance] != nil {
+	if m.now.Sub(head.since) < routerSkew || !head.absent && m.Pairs[head.from.Instance] != nil {
 		return false
 	}
 	if head.crowded && m.now.Sub(head.since) < head.prompt.Limit/2 { // the rooms at prefill may need this pool first

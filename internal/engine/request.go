@@ -51,6 +51,8 @@ func (m *Machine) admit(q *request, refusal *messages.Cause) bool {
 	}
 	if m.draining {
 		refusal = m.cause(messages.CauseKind_CAUSE_DETACHED, "engine %s takes no rooms: its node is leaving", m.self)
+	} else if later := m.queuedLater(q.id); later != nil {
+		refusal = m.Superseded(q.id, later.id.Attempt).Cause
 	} else {
 		m.supersedeEarlier(q.id)
 	}
@@ -79,6 +81,12 @@ func (m *Machine) refuseEnded(q *request) bool {
 	}
 	m.refuse(q, cause)
 	return true
+}
+
+// queuedLater returns a queued request for a later attempt of a room, or nil.
+func (m *Machine) queuedLater(id messages.RoomID) *request {
+	q, _ := m.queue.First(func(q *request) bool { return q.id.Room == id.Room && q.id.Attempt > id.Attempt })
+	return q
 }
 
 // supersedeEarlier ends the earlier attempts of a room, whether they are open or queued.
@@ -125,7 +133,8 @@ func (m *Machine) abandon(id messages.RoomID, from Prefill, cause *messages.Caus
 // completed or may have.
 func (m *Machine) drop(id messages.RoomID, from Prefill, cause *messages.Cause, except []messages.Member) {
 	if !m.prefill && cause != nil && cause.Kind != messages.CauseKind_CAUSE_UNKNOWN_OUTCOME {
-		m.emit(&Drop{Room: id, From: m.self, Prefill: from, Cause: cause, Except: except})
+		r := m.Rooms[id]
+		m.emit(&Drop{Room: id, From: m.self, Prefill: from, Cause: cause, Except: except, Met: r != nil && r.met && m.draining})
 	}
 }
 

@@ -15,11 +15,13 @@ type entry struct {
 	State
 	request  *request // nil if a grant opened the room and the caller has not come
 	released bool     // the room no longer touches pages
+	started  *Room    // belongs to its actor; read it only after Stopped
 	exited   *Room    // set once the actor has exited
 	notify   bool     // the actor crashed, and a cleanup room must report the failure to the peers
 	cleanup  bool     // the room holds nothing and only reports a failure
 
 	from       Prefill  // decode
+	met        bool     // decode: prefill's caller has opened the room
 	replica    replica  // prefill: the receivers, once Peer is set
 	tag        rdma.Tag // prefill
 	neverQuiet bool     // prefill: see retire
@@ -37,6 +39,12 @@ func (m *Machine) addRoom(id messages.RoomID, q *request) *entry {
 	}
 	m.Add(r)
 	return r
+}
+
+// spent reports whether a room with this ID is open and cannot take a caller.
+func (m *Machine) spent(id messages.RoomID) bool {
+	r := m.Rooms[id]
+	return r != nil && (r.request != nil || r.Outcome != nil) && m.Ended(m.now, id) == nil // otherwise its record refuses the caller
 }
 
 // open gives a request its room. A new sender or receiver is dated back to the call, so that time
@@ -57,16 +65,21 @@ func (m *Machine) open(q *request) {
 		q.room.request, q.released = q, q.room.released
 		m.deliver(q.room, transfer.Open{Wait: q.prompt.Limit, Waited: m.now.Sub(q.since), Prompt: q.prompt})
 	}
+	if m.leads() {
+		q.askAt = q.since.Add(q.prompt.Limit)
+		m.wakeBy(q.askAt)
+	}
 	m.answerInquiries(q.id)
 }
 
 func (m *Machine) startSender(r *entry, since time.Time, c transfer.SenderConfig, first ...transfer.Event) {
 	c.Self, c.Room, c.Limits, c.Own = m.self, r.ID, m.config.Rooms, m.naming()
 	r.tag = rdma.Tag(m.config.NewTag())
-	m.emit(StartRoom{&Room{ID: r.ID, self: m.self, tag: r.tag, neverQuiet: r.neverQuiet, first: first, begin: func() (transfer.Machine, []transfer.Effect, error) {
+	r.started = &Room{ID: r.ID, self: m.self, tag: r.tag, neverQuiet: r.neverQuiet, first: first, begin: func() (transfer.Machine, []transfer.Effect, error) {
 		s, effects := transfer.NewSender(since, c)
 		return s, effects, nil
-	}}})
+	}}
+	m.emit(StartRoom{r.started})
 }
 
 func (m *Machine) startReceiver(r *entry, since time.Time, c transfer.ReceiverConfig, first ...transfer.Event) {
@@ -75,9 +88,10 @@ func (m *Machine) startReceiver(r *entry, since time.Time, c transfer.ReceiverCo
 	if m.naming() {
 		c.Own, c.ValueBytes = true, m.config.Naming.ValueBytes
 	}
-	m.emit(StartRoom{&Room{ID: r.ID, self: m.self, naming: c.Own, first: first, begin: func() (transfer.Machine, []transfer.Effect, error) {
+	r.started = &Room{ID: r.ID, self: m.self, naming: c.Own, first: first, begin: func() (transfer.Machine, []transfer.Effect, error) {
 		return transfer.NewReceiver(since, c)
-	}}})
+	}}
+	m.emit(StartRoom{r.started})
 	if r.Pairing != nil { // a cleanup room addresses the peers of the room that crashed
 		m.deliver(r, transfer.Paired{Pairing: r.Pairing})
 	}
@@ -110,7 +124,7 @@ func (m *Machine) onRoomEffects(ev *RoomEffects) {
 		case transfer.Send:
 			m.Send(r.ID, r.Pairing, e.To, e.Body)
 		case transfer.Announced:
-			if isFirst(m.self.Rank) { // other ranks cannot tell whether the decider has pages
+			if r.met = true; isFirst(m.self.Rank) { // other ranks cannot tell whether the decider has pages
 				m.leaveShare(r.request)
 			}
 		case transfer.Granted:
@@ -143,7 +157,7 @@ func (m *Machine) onRoomEffects(ev *RoomEffects) {
 
 // reachedBy returns the prefill engines that learn of a receiver's failure without a Drop.
 func (m *Machine) reachedBy(r *entry, elected bool, cause *messages.Cause) []messages.Member {
-	lost := r.Pairing != m.Pairs[r.Peer] || cause.Kind == messages.CauseKind_CAUSE_PEER_LOST // an engine may be back by now
+	lost := r.Pairing != m.Pairs[r.Peer] || cause.Kind == messages.CauseKind_CAUSE_PEER_LOST // a replacement engine would not hear from this room
 	alone := !isFirst(m.self.Rank) && cause.Origin == m.self.String()                        // the decider may not have the room
 	if !elected || lost || alone {
 		return nil
@@ -199,7 +213,7 @@ func (m *Machine) onQuiesced(ev *RoomQuiesced) {
 func (m *Machine) onRevoked(ev *GrantRevoked) {
 	r := m.Rooms[ev.Room]
 	if r == nil || r.exited == nil {
-		return // the grant is revoked again when the room has exited, if that is needed
+		return // onRoomExited revokes any grant that is still open
 	}
 	if open := r.exited.revoked(ev); open != nil {
 		m.emit(&FenceLink{Node: open.writer.Node, Reason: fmt.Sprintf("the actor of room %s failed", r.ID)})

@@ -11,7 +11,8 @@ import (
 
 // A request is stalled at prefill if decode does not take it; Limits.StallAfter defines that.
 // Stalled requests are ordinary backpressure and keep waiting. Prefill sheds them, newest first,
-// only when they block requests for another decode replica or are part of a deadlock.
+// only when they block requests for another decode replica or are part of a deadlock. A naming
+// engine's queue is not visible, so there they count as blocking whenever they exceed StalledShare.
 
 // replica is one DP group of a decode instance. Each has its own pools.
 type replica struct {
@@ -29,11 +30,11 @@ func (m *Machine) replicas() (n int) {
 	return n
 }
 
-// reportLasts returns how long a report of a full queue is trusted. Decode repeats it much more often.
-func (m *Machine) reportLasts() time.Duration { return m.config.Limits.StallAfter + 5*inquiryEvery }
+// reportLasts returns how long the report of a full queue is trusted. Decode repeats it sooner.
+func (m *Machine) reportLasts() time.Duration { return m.config.Limits.StallAfter + inquirySlow }
 
-// noteBacklog notes that a decode engine takes no requests at present. late is how long it made a
-// computed request wait. The note lasts that much longer, because the next grant may be as late.
+// noteBacklog marks the replica of a decode engine as full, for reportLasts plus late. late is the
+// delay of its last grant; the next one may take as long.
 func (m *Machine) noteBacklog(e messages.Engine, late time.Duration) {
 	m.backlogged[replicaOf(e)] = m.now.Add(late + m.reportLasts())
 }
@@ -89,17 +90,18 @@ func (m *Machine) shed() {
 	bounded := m.config.Limits.StalledShare < 100 && m.replicas() > 1
 	granted := m.first(func(q *request) bool { return m.granted(q) && !m.stalled(q) })
 	if bounded && len(m.backlogged) < m.replicas() {
-		m.enforceShare(granted, stalled)
-	} else if granted != nil {
-		m.makeRoom(granted, stalled, bounded, busy)
+		m.enforceShare(stalled)
+	}
+	if granted != nil {
+		m.makeRoom(granted, stalled, bounded && m.now.Sub(m.moved) >= m.config.Limits.StallAfter, busy)
 	}
 }
 
 // enforceShare limits stalled requests to StalledShare while some replica still takes requests.
 // A pooled engine does so only if another request waits for pages or did so recently. A naming
-// engine always does, because its queue is not visible here. granted is the first queued request
-// with a grant, or nil.
-func (m *Machine) enforceShare(granted *request, stalled []*request) {
+// engine always does, because its queue is not visible here.
+func (m *Machine) enforceShare(stalled []*request) {
+	granted := m.first(func(q *request) bool { return m.granted(q) && m.forOthers(q) })
 	if granted != nil && slices.ContainsFunc(stalled, m.unasked) {
 		// Decode has granted a later request without asking for these, so they would stall too.
 		for q := range m.queue.Each {
@@ -108,13 +110,25 @@ func (m *Machine) enforceShare(granted *request, stalled []*request) {
 			}
 		}
 	}
-	waiter := cmp.Or(granted, m.first(func(q *request) bool { return !m.stalled(q) }))
+	waiter := cmp.Or(granted, m.first(m.forOthers))
 	if waiter != nil {
 		m.boundUntil = m.now.Add(m.reportLasts())
 	}
 	if m.naming() || m.now.Before(m.boundUntil) {
 		m.keepOldest(stalled, m.config.Limits.StalledShare, waiter)
 	}
+}
+
+// forOthers reports whether a queued request may be for a replica that is not backlogged. If no decode
+// engine has mentioned a new request, its inquiry may still be on the way.
+func (m *Machine) forOthers(q *request) bool {
+	if slices.ContainsFunc(m.asked[q.id], func(i *inquiry) bool { return !m.backlogged[replicaOf(i.from)].IsZero() }) {
+		return false
+	}
+	if r := m.Rooms[q.id]; r != nil {
+		return m.backlogged[r.replica].IsZero()
+	}
+	return m.now.Sub(q.since) >= routerSkew || m.now.Before(m.boundUntil)
 }
 
 // makeRoom sheds just enough for a granted request to get pages. It sheds requests that are stalled
@@ -136,8 +150,9 @@ func (m *Machine) makeRoom(waiter *request, stalled []*request, bounded, busy bo
 // for the waiter, which may be nil. The oldest request alone may exceed the percentage.
 func (m *Machine) keepOldest(stalled []*request, percent int, waiter *request) {
 	var kept Claim
+	counted := map[[2]uint64]bool{}
 	for _, q := range stalled {
-		with := kept.Add(q.claim)
+		with := kept.Add(m.weigh(q, counted))
 		if (kept == nil || m.pools.Within(with, nil, percent)) && (waiter == nil || m.pools.Within(waiter.claim, with, 100)) {
 			kept = with
 			continue
@@ -149,4 +164,23 @@ func (m *Machine) keepOldest(stalled []*request, percent int, waiter *request) {
 		m.abort(q, m.cause(messages.CauseKind_CAUSE_NO_CAPACITY,
 			"no capacity: %s for at least %v, and prefill needs its pages for other requests", why, m.config.Limits.StallAfter))
 	}
+}
+
+// weigh returns the claim of a request without the pages that are already counted, and counts its
+// pages. Requests of a naming engine may share pages, for example those of a system prompt.
+func (m *Machine) weigh(q *request, counted map[[2]uint64]bool) Claim {
+	if !m.naming() {
+		return q.claim
+	}
+	c := slices.Clone(q.claim)
+	for i, pool := range m.pages.pools {
+		c[i] = 0
+		for _, page := range q.at.Table(pool.Window).Pages {
+			if key := [2]uint64{pool.Window, uint64(page)}; !counted[key] {
+				counted[key] = true
+				c[i]++
+			}
+		}
+	}
+	return c
 }

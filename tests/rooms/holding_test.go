@@ -29,7 +29,8 @@ func TestMemoryHasOneOwner(t *testing.T) {
 		for _, second.Memory = range [][]*rdma.Memory{o.D.Memory, {remapped}} {
 			_, asDecode := o.B.AttachDecode(w.Ctx(time.Minute), second)
 			_, asPrefill := o.B.AttachPrefill(w.Ctx(time.Minute), second)
-			for _, err := range []error{asDecode, asPrefill} {
+			_, elsewhere := o.A.AttachDecode(w.Ctx(time.Minute), second)
+			for _, err := range []error{asDecode, asPrefill, elsewhere} {
 				if err == nil || !strings.Contains(err.Error(), "engine second(") || !strings.Contains(err.Error(), o.D.ID().String()) {
 					t.Errorf("a second engine on %s: got %v, want an error that names both engines", second.Memory[0].Name(), err)
 				}
@@ -39,8 +40,11 @@ func TestMemoryHasOneOwner(t *testing.T) {
 		if err := o.D.Decode.Detach(w.Ctx(time.Minute)); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := o.B.AttachDecode(w.Ctx(time.Minute), second); err != nil {
-			t.Errorf("after the owner was detached: %v", err)
+		for _, m := range []*harness.Member{w.Start("c", "10.0.0.3"), o.B} {
+			if _, err := m.AttachDecode(w.Ctx(time.Minute), second); err != nil {
+				t.Errorf("after the owner was detached or closed: %v", err)
+			}
+			m.Close(w.Ctx(time.Minute))
 		}
 	})
 }
@@ -72,10 +76,13 @@ const (
 	prefillFirst order = "prefill first"
 	decodeFirst  order = "decode first"
 	prefillOnly  order = "prefill only"
+	skewed       order = "prefill 100 ms later"
 )
 
-// move runs a room on all ranks and returns the first failure. With keep, decode does not free its pages.
-func move(o *harness.Instances, room, length uint64, in order, keep bool) error {
+const forever = 24 * time.Hour
+
+// move runs a room on all ranks and returns the first failure. Decode frees its pages after hold.
+func move(o *harness.Instances, room, length uint64, in order, hold time.Duration) error {
 	ctx := o.Cluster.Ctx(time.Hour)
 	var sent, asked, done sync.WaitGroup
 	sent.Add(len(o.Prefill))
@@ -94,6 +101,8 @@ func move(o *harness.Instances, room, length uint64, in order, keep bool) error 
 		done.Go(func() {
 			if in == decodeFirst {
 				asked.Wait()
+			} else if in == skewed {
+				time.Sleep(100 * time.Millisecond)
 			}
 			s, err := e.Prefill.Open(ctx, node.SendRequest{Room: room, Tokens: length})
 			if sent.Done(); !failed(node.Result{Complete: true}, err) {
@@ -118,9 +127,7 @@ func move(o *harness.Instances, room, length uint64, in order, keep bool) error 
 			if !failed(r.Wait(ctx)) {
 				e.Check(room, r.Place(), 0, length)
 			}
-			if !keep {
-				r.Free()
-			}
+			time.AfterFunc(hold, r.Free)
 		})
 	}
 	done.Wait()
@@ -139,14 +146,14 @@ func TestAFullDecodeInstanceDoesNotStopPrefillForOthers(t *testing.T) {
 			t.Run(fmt.Sprint("tp ", tp, in), func(t *testing.T) {
 				harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 					both := deploy(w, tp, "full", "other")
-					if err := move(both[0], 1, 1024, together, true); err != nil {
+					if err := move(both[0], 1, 1024, together, forever); err != nil {
 						t.Fatal(err)
 					}
 					var stuck sync.WaitGroup
 					var shed atomic.Int32
 					for room := range uint64(40) {
 						stuck.Go(func() {
-							if since := time.Now(); noCapacity(move(both[0], 100+room, 64, in[0], false)) && time.Since(since) < 5*time.Second {
+							if since := time.Now(); noCapacity(move(both[0], 100+room, 64, in[0], 0)) && time.Since(since) < 5*time.Second {
 								shed.Add(1)
 							}
 						})
@@ -154,7 +161,7 @@ func TestAFullDecodeInstanceDoesNotStopPrefillForOthers(t *testing.T) {
 					}
 					since := time.Now()
 					for room := range uint64(20) {
-						if err := move(both[1], 200+room, 64+room*40, in[1], false); err != nil {
+						if err := move(both[1], 200+room, 64+room*40, in[1], 0); err != nil {
 							t.Errorf("room %d for the other instance: %v", room, err)
 						}
 					}
@@ -196,7 +203,7 @@ func TestNoOrderOfTheTwoSidesIsADeadEnd(t *testing.T) {
 				for _, length := range []uint64{16, 768, 769, 1024} {
 					room++
 					since := time.Now()
-					if err := move(o, room, length, in, false); err != nil || time.Since(since) > time.Second {
+					if err := move(o, room, length, in, 0); err != nil || time.Since(since) > time.Second {
 						t.Errorf("tp %d, %s, %d tokens: %v after %v", tp, in, length, err, time.Since(since))
 					}
 				}
@@ -225,7 +232,7 @@ func TestDeadlockBetweenPoolsIsBroken(t *testing.T) {
 			o := harness.NewOne(w)
 			first, since := o.Recv(1, length), time.Now()
 			second := make(chan error)
-			go func() { second <- move(instances(w, o), 2, length, together, false) }()
+			go func() { second <- move(instances(w, o), 2, length, together, 0) }()
 			time.Sleep(time.Millisecond)
 			o.Open(1, length).Chunk(length)
 			got, _ := first.Wait(w.Ctx(time.Minute))

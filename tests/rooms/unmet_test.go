@@ -1,18 +1,20 @@
 package rooms
 
 import (
+	"context"
 	"fmt"
 	"testing"
 	"time"
 
 	"kvferry/kv"
+	"kvferry/messages"
 	"kvferry/node"
 	"kvferry/tests/harness"
 )
 
 // queueAtDecode fills decode's pool and queues room 7 behind it. The channel gets the error of Receive.
 func queueAtDecode(w *harness.Cluster, o *harness.One) <-chan error {
-	if err := move(instances(w, o), 1, 1024, together, true); err != nil {
+	if err := move(instances(w, o), 1, 1024, together, forever); err != nil {
 		w.T.Fatal(err)
 	}
 	ended := make(chan error, 1)
@@ -111,4 +113,43 @@ func TestQueuedDecodeLearnsWhatPrefillGaveUp(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestTheDeciderDoesNotOutwaitItsLimitForAMissingRank(t *testing.T) {
+	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+		o, since := deploy(w, 2, "d")[0], time.Now()
+		o.Decode = o.Decode[:1]
+		if _, got := o.Carry(harness.Ask{Room: 1, Length: 64, Wait: 3 * time.Second}); got[0].Complete || time.Since(since) > 4*time.Second {
+			t.Errorf("ended after %v with %+v", time.Since(since), got)
+		}
+	})
+}
+
+func TestARankThatIsDetachedAfterItsVoteReportsNoFailure(t *testing.T) {
+	for _, side := range []string{"prefill", "decode"} {
+		harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+			o, ask := deploy(w, 2, "d")[0], harness.Ask{Room: 1, Length: 64}
+			go (&harness.Pair{Cluster: w, Decode: o.Decode[0]}).Receive(ask)
+			detach := map[string]func(context.Context) error{"prefill": o.Prefill[1].Prefill.Detach, "decode": o.Decode[1].Decode.Detach}[side]
+			time.AfterFunc(time.Second, func() { detach(w.Ctx(time.Minute)) })
+			sent, received := (&harness.Instances{Cluster: w, Prefill: o.Prefill[1:], Decode: o.Decode[1:]}).Carry(ask)
+			if got := map[string]node.Result{"prefill": sent[0], "decode": received[0]}[side]; got.Kind != messages.CauseKind_CAUSE_UNKNOWN_OUTCOME {
+				t.Errorf("%s: got %+v, want an unknown outcome", side, got)
+			}
+		})
+	}
+}
+
+func TestNewEnginesMayReuseTheNumberOfARoomThatWasOpen(t *testing.T) {
+	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+		o := harness.NewOne(w)
+		o.Recv(1, 64)
+		o.Open(1, 64)
+		time.Sleep(time.Second)
+		o.D.Decode.Detach(w.Ctx(time.Minute))
+		o.P.Prefill.Detach(w.Ctx(time.Minute))
+		time.Sleep(time.Second)
+		o.P, o.D = w.Attach(o.A, "p", o.PrefillLayout, kv.Rank{}, true), w.Attach(o.B, "d", o.DecodeLayout, kv.Rank{}, false)
+		instances(w, o).Completes(harness.Ask{Room: 1, Length: 64})
+	})
 }
