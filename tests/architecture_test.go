@@ -48,6 +48,7 @@ var mayImport = map[string]string{
 	"actors/decode":          "kv transport/rdma messages pairing transfer internal/engine actors framework",
 	"internal/engine":        "kv transport/rdma messages pairing transfer",
 	"internal/hostmem":       "",
+	"scripts":                "",
 	"internal/socket":        "kv transport/rdma messages transfer internal/engine internal/socket/api",
 	"internal/socket/api":    "",
 	"internal/socket/client": "kv transport/rdma messages transfer internal/engine internal/socket internal/socket/api",

@@ -36,7 +36,7 @@ var timed = []string{
 
 // nameless are the files that may have a unit of time outside of a constant, and why.
 var nameless = map[string]string{
-	"actors/limits.go":              "Resolve: the defaults, which this test takes from it",
+	"internal/engine/limits.go":     "Resolve: the defaults, which this test takes from it",
 	"cluster/config.go":             "Resolve: the same",
 	"pairing/limits.go":             "Resolve: the same",
 	"transfer/limits.go":            "Resolve: the same, and what bounds them",
@@ -62,7 +62,7 @@ func settings(t *testing.T) map[string]any {
 		t.Fatal(err)
 	}
 	return map[string]any{
-		"transfer.Limits": rooms, "pairing.Limits": pairing.Limits{}.Resolve(), "cluster.Timing": timing, "actors.EngineLimits": engine,
+		"transfer.Limits": rooms, "pairing.Limits": pairing.Limits{}.Resolve(), "cluster.Timing": timing, "engine.Limits": engine,
 		"tcp.Config": tcp.Config{}, "shm.Config": shm.Config{}, "verbs.Config": verbs.Config{}, "remoting.Config": remoting.Config{},
 	}
 }
