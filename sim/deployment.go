@@ -26,7 +26,7 @@ const (
 	servicePort       = ":30000" // requests may name an instance by its name and this port
 )
 
-// place is one rank of an instance. Engines come and go there.
+// place is one rank of an instance. At most one engine is attached there at a time.
 type place struct {
 	instance string
 	rank     kv.Rank
@@ -50,7 +50,7 @@ type shape struct{ tp, pp, dp, pages int }
 type deployment struct {
 	prefill, decode shape
 	decodes         []string  // names of the decode instances
-	replicas        []replica // of the decode instances that fit prefill
+	replicas        []replica // of the decode instances that are compatible with prefill
 	naming          bool      // engines name their own pages
 	hashes, state   bool      // requests carry hashes; the model has state
 	layouts         map[layoutKey]*kv.Instance
@@ -74,7 +74,7 @@ func drawDeployment(rng *rand.Rand, naming bool) deployment {
 		d.prefill.dp = 2
 	}
 	switch n := rng.IntN(40); {
-	case d.decode.tp*d.decode.pp > 2: // large enough
+	case d.decode.tp*d.decode.pp > 2: // a second replica could exceed hostsMost
 	case n < 2:
 		d.decode.dp, d.replicas = 2, append(d.replicas, replica{decodeName, 1})
 	case n < 4:

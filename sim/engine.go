@@ -17,7 +17,7 @@ type attachment struct {
 	machine  *engine.Machine
 	inbox    mailbox
 	alarm    alarm
-	rooms    map[messages.RoomID]*room // whose actors run
+	rooms    map[messages.RoomID]*room // rooms with a running actor
 	detached bool
 
 	// The socket of a naming engine.
@@ -43,7 +43,7 @@ func (e *attachment) step(ev engine.Event) {
 	e.alarm.arm()
 }
 
-// carry carries out an effect of the machine, or one that rooms have in common with it.
+// carry carries out an effect of the machine. Rooms use it for the effect types that they share with the machine.
 func (e *attachment) carry(effect engine.Effect) {
 	sim, p := e.sim, e.p
 	switch f := effect.(type) {

@@ -25,7 +25,7 @@ const (
 	crash                         // a process dies, and another starts at its address
 	otherVersion                  // like crash, and the new process speaks another protocol version
 	otherLayout                   // like crash, and the new process has larger pools
-	leave                         // a process says goodbye and exits later
+	leave                         // a process announces that it leaves, and restarts later
 	pause                         // a process stops for a while
 	clockJump                     // the clock of a host jumps ahead
 	dropSession                   // a session breaks
@@ -71,7 +71,8 @@ func (k faultKind) disconnects() bool {
 
 func (p *plan) has(k faultKind) bool { return slices.Contains(p.kinds, k) }
 
-// strikes reports whether a recurring fault happens this time. If the run has it, it does once in n times.
+// strikes reports whether a recurring fault happens this time. The chance is 1 in n if the plan includes
+// the fault, and 0 in the heal phase.
 func (sim *simulation) strikes(k faultKind, n int) bool {
 	return !sim.healed && sim.plan.has(k) && sim.chance(n) == 0
 }

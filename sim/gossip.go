@@ -9,7 +9,7 @@ import (
 	"kvferry/pairing"
 )
 
-// Simulated gossip reports membership late, and declares a node dead that is merely unreachable.
+// Simulated gossip reports membership late, and declares an unreachable node dead even if it still runs.
 
 // How long gossip takes to notice a change.
 const (

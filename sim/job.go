@@ -24,7 +24,7 @@ type job struct {
 	at      kv.Placement
 	cause   *messages.Cause // why the engine failed the job
 
-	placed             bool // it has got its pages
+	placed             bool // it has received its pages
 	freed              bool // it has given them back
 	called, aborted    bool
 	granted, computed  bool // prefill only
@@ -57,7 +57,7 @@ func (j *job) connect() bool {
 	return !j.ended
 }
 
-// jitterMost is how far the ranks of one side are apart, unless callers are late.
+// jitterMost is the longest time between the calls at the ranks of one side, without the lateCallers fault.
 const jitterMost = 30 * time.Millisecond
 
 // arrive opens the room after a short delay.
@@ -174,7 +174,7 @@ func (j *job) computeFrom(from uint64) {
 	})
 }
 
-// sendChunk computes and sends the first layers of the tokens [from, to). 0 means all layers.
+// sendChunk computes and sends the first layers of the tokens [from, to). If layers is 0, it sends all layers.
 func (j *job) sendChunk(from, to uint64, layers int) {
 	if j.ended || j.aborted {
 		return
@@ -205,7 +205,7 @@ func (j *job) sendChunk(from, to uint64, layers int) {
 	j.call(c)
 }
 
-// pages returns the pages that a chunk names. Only the last chunk names those of the window.
+// pages returns the pages that a chunk names. Only the last chunk names the pages of the sliding window.
 func (j *job) pages(from, to uint64) (out []kv.PoolTable) {
 	for _, t := range j.at.Tables {
 		if t.Window == 0 {

@@ -7,9 +7,9 @@ import (
 	"sync/atomic"
 )
 
-// Many runs n seeds from first on, on all processors. It passes the results to each in the order of
-// their seeds, from one goroutine. It stops early if ctx ends or each returns false. The digest covers
-// the results that each has seen.
+// Many runs n seeds from first on, on all processors. It calls the callback each with every result, in
+// seed order and from one goroutine. It stops early if ctx ends or the callback returns false. The
+// digest covers the results passed to the callback.
 func Many(ctx context.Context, first, n uint64, o Options, each func(Result) bool) (digest uint64) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

@@ -12,7 +12,7 @@ type nicKind uint8
 
 const (
 	checked nicKind = iota // the receiver places them, so a revoke closes a grant at once (tcp)
-	remote                 // the sender places them, so closing a grant takes its answer or a fence (verbs)
+	remote                 // the sender places them, so a grant closes only with the sender's answer or a fence (verbs)
 	stuck                  // like checked, but a sender that stops inside a copy keeps the grant open (shm)
 )
 

@@ -19,7 +19,7 @@ type grant struct {
 	revoked  bool
 	closed   bool
 	frozen   time.Duration   // a stopped sender keeps it open until this time
-	frozenOn rdma.Generation // the generation of that sender
+	frozenOn rdma.Generation // the generation on which that sender writes
 	asked    bool            // the peer was asked to end its writes
 }
 

@@ -179,7 +179,7 @@ func (c *nic) fence(peer messages.Node, g rdma.Generation) {
 	})
 }
 
-// fenced closes the revoked grants of a peer after a fence, except for frozen ones.
+// fenced closes the revoked grants of a peer and reports the fence. Grants that a stopped sender holds stay open.
 func (c *nic) fenced(peer messages.Node, gen rdma.Generation) {
 	for _, g := range filter(c.grants, func(g *grant) bool { return g.writer == peer && g.revoked && c.sim.now >= g.frozen }) {
 		g.closed = c.sim.bug("fence-closes-silently")

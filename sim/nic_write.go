@@ -62,7 +62,7 @@ type tag struct {
 	room    *room
 	flying  int
 	unsure  bool              // a write had an unknown outcome
-	unknown []rdma.Generation // of those writes, unless fenced
+	unknown []rdma.Generation // the unfenced generations of such writes
 	asked   bool              // a Quiesce waits
 }
 

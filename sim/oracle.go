@@ -36,7 +36,8 @@ func (r *room) noteGranted(m *engine.ToPeer) {
 	}
 }
 
-// noteEnded notes the rooms whose outcome an engine has received from its room or acknowledged to the decider.
+// noteEnded marks a room as ended when it reports its outcome to the engine, or when the engine
+// acknowledges a failure to the decider.
 func (e *attachment) noteEnded(ev engine.Event, effects []engine.Effect) {
 	if f, ok := ev.(*engine.RoomEffects); ok && outcomeIn(f) != nil {
 		e.ended[f.Room] = true
@@ -147,7 +148,7 @@ func (j *job) checkResult(cause *messages.Cause, value string) {
 	switch {
 	case j.answered:
 		sim.fail("told-twice", "%s gets a second result for room %s", j.place, id)
-	case cause.GetKind() == messages.CauseKind_CAUSE_ACTOR_DIED: // the engine may have set it, not the room
+	case cause.GetKind() == messages.CauseKind_CAUSE_ACTOR_DIED: // the engine may set this cause itself, so checkEffects may not see it
 		j.engine.checkOutcome(id, cause)
 	case cause != nil:
 		j.checkNotified()

@@ -20,7 +20,7 @@ type link struct {
 	alarm   alarm
 	up      bool
 	gone    bool // gossip has declared the peer dead
-	back    bool // gossip has seen the peer again since
+	back    bool // gossip has reported the peer alive after declaring it dead
 	closed  bool
 }
 

@@ -9,7 +9,7 @@ import (
 	"kvferry/transfer"
 )
 
-// namingEvery selects the runs with naming engines: those whose seed it divides.
+// A run has naming engines if its seed is a multiple of namingEvery.
 const namingEvery = 4
 
 // plan is what a seed draws before the run begins.
@@ -20,7 +20,7 @@ type plan struct {
 
 	requests int
 	order    order
-	limit    time.Duration // that callers give
+	limit    time.Duration // the time limit that callers pass
 	busyFor  time.Duration // requests arrive during this time
 	healAt   time.Duration // when the heal phase begins
 

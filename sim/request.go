@@ -60,7 +60,7 @@ type side struct {
 	scheduled bool // it has asked the allocator of a naming engine for pages
 }
 
-// newRequest draws a request. The caller may change it before it calls begin.
+// newRequest draws a request. Its fields may be changed until begin is called.
 func (sim *simulation) newRequest() *request {
 	p := &sim.plan
 	r := &request{sim: sim, order: p.order, limit: p.limit, mustComplete: sim.healed || p.mild()}
@@ -196,7 +196,7 @@ func (r *request) advance() {
 	}
 }
 
-// follow calls the second side when the first is ready. If the first has failed, it never does.
+// follow calls the second side when the first is ready. If the first side fails before that, it skips the second.
 func (r *request) follow(first, second *side, ready func(*job) bool) {
 	if !second.started && slices.ContainsFunc(first.jobs, (*job).failed) {
 		second.skip()

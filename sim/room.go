@@ -15,7 +15,7 @@ type room struct {
 	machine *engine.Room
 	inbox   mailbox
 	alarm   alarm
-	state   string // the last one in the trace
+	state   string // the state that was last traced
 
 	garbled  bool // see garbleChunk
 	released bool // it has reported that it no longer touches its pages

@@ -47,7 +47,7 @@ type simulation struct {
 	writeDelay   time.Duration             // extra travel time of every write
 	slowReceiver *host                     // the host that the slowHost fault affects
 
-	scenario string // the one that runs, or ""
+	scenario string // the name of the running scenario, or ""
 	requests []*request
 	numbers  uint64    // request numbers used so far
 	batches  []*[]*job // see schedule

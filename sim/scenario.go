@@ -60,7 +60,8 @@ func (sim *simulation) script(length uint64, mustComplete bool) *request {
 	return r
 }
 
-// call starts one side of a request. It waits until all ranks have it, so that they see requests in the same order.
+// call starts one side of a request. It waits until all ranks have the request, so that they see
+// requests in the same order.
 func (r *request) call(s *side) {
 	r.start(s)
 	r.sim.runFor(jitterMost + 2*lagMost)

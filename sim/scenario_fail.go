@@ -76,8 +76,8 @@ func lateFenceReport(sim *simulation) {
 	sim.after(1400*time.Millisecond, j.abort)
 }
 
-// endWhileQueued ends a request at one rank before the two sides have met. A pooled decode engine
-// has it in its queue then, and a naming one still looks for its prefill.
+// endWhileQueued ends a request at one rank before the two sides have met. At that point the request
+// waits for pages in a pooled decode engine, or looks for its prefill in a naming one.
 func endWhileQueued(sim *simulation) {
 	if !sim.plan.naming {
 		defer sim.fillPool(false)()
@@ -114,7 +114,7 @@ func (sim *simulation) endAt(j *job) {
 	const detaches, isKilled, crashes = 0, 1, 2
 	loss, way := sim.loss, sim.chance(4)
 	if way == isKilled || j.prefill() || sim.chance(3) == 0 {
-		sim.loss = 0 // only a living decode node repeats its drops, so the peers must know of the request first
+		sim.loss = 0 // let the peers learn of the request first: only a running decode node resends drops
 		sim.runFor(500 * time.Millisecond)
 	}
 	sim.loss, j.request.connected = loss, false
@@ -134,7 +134,7 @@ func (sim *simulation) endAt(j *job) {
 	}
 }
 
-// disagreement gives some ranks another length, hash or prefill. No decode rank may complete.
+// disagreement gives some ranks a different length, hash or prefill DP group. No decode rank may complete.
 // Writers agree with their own receivers where the shapes allow it, so only the decider can notice.
 func disagreement(sim *simulation) {
 	r := sim.script(tokensMost, false)

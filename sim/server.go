@@ -19,12 +19,12 @@ type server struct {
 	inode   uint64        // identifies the memory
 	engine  *attachment   // nil while the server is detached
 	earlier []*attachment // detached engines that may still touch the memory
-	jobs    []*job        // that hold pages or wait for the node, oldest first
+	jobs    []*job        // jobs that hold pages or wait for the node, oldest first
 
 	// Naming engines only.
 	pools []kv.Pool
 	free  [][]uint32 // pages by pool, with the slots last
-	// spoiled is set if a caller named another request's page and the node could not know. The
+	// spoiled is set if a caller named another request's page and the node could not detect it. The
 	// oracle then stops checking this memory.
 	spoiled bool
 }
