@@ -39,7 +39,7 @@ type (
 		Prefill        string
 		PrefillDP      int
 		Prefix, Length uint64
-		Wait           time.Duration // as in OpenSend, and so are the callbacks
+		Wait           time.Duration // Wait, Opened and Ended work as in OpenSend
 		Opened         func(*Opened, error)
 		Ended          func(*Ended)
 	}

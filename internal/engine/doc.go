@@ -6,7 +6,7 @@
 //
 //   - Machine is one engine.
 //   - Room is one room (the transfer of one request) of an engine. It wraps a sender or receiver of
-//     package transfer and tracks what that has in flight.
+//     package transfer and tracks its writes and grants in flight.
 //   - Drops belongs to the node. It notifies prefill of requests that decode has given up.
 //
 // A request gets its pages from one of two sources. A pooled engine leaves allocation to the

@@ -10,9 +10,10 @@ import (
 	"kvferry/pairing"
 )
 
-// Drops notifies prefill engines of requests that decode has given up, until they acknowledge it.
-// It belongs to the node, because the decode engine may be gone before they do. Prefill engines
-// that appear within dropKeep are notified too: the request may have reached a replacement.
+// Drops notifies prefill engines of requests that decode has given up. It repeats each drop until it is
+// acknowledged or dropKeep has passed. Drops belongs to the node, because the decode engine may be
+// detached in the meantime. Prefill engines that appear within dropKeep are notified too: the request
+// may have reached a replacement.
 type Drops struct {
 	prefills instances
 	recent   []recentDrop // oldest first
@@ -68,7 +69,7 @@ func (d *Drops) Step(now time.Time, ev Event) []*ToPeer {
 	return d.out
 }
 
-// Deadline returns when the next Tick is due. It is the zero time if all drops are acknowledged.
+// Deadline returns when the next Tick is due. It returns the zero time if no drop is pending.
 func (d *Drops) Deadline() time.Time { return d.wake }
 
 // Prefills returns the known prefill instances, sorted by name. A new engine needs them as events.

@@ -74,7 +74,7 @@ type (
 		Prefill Prefill
 		Cause   *messages.Cause
 		Except  []messages.Member // prefill engines that the room notifies itself
-		Met     bool              // both callers had the room and decode is leaving, so later prefill engines need not learn of it
+		Met     bool              // skip prefill engines that appear later: both callers opened the room, and decode is leaving
 	}
 	// Quarantined reports pages that stay blocked because their grants cannot be closed.
 	Quarantined struct {

@@ -64,7 +64,7 @@ type (
 		Bytes      uint64
 		Arrivals   []rdma.Arrival
 	}
-	// WriteNotTaken returns a write because there is no session or its copies are malformed.
+	// WriteNotTaken reports that a write was not started: there is no session, or the write's copies are malformed.
 	WriteNotTaken struct {
 		Room  messages.RoomID
 		Write rdma.WriteID

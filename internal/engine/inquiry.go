@@ -11,7 +11,7 @@ import (
 	"kvferry/transfer"
 )
 
-// A request that is queued at decode has no room, so no grant tells prefill about it. Decode sends
+// A request that is queued at decode has no room, so prefill cannot learn of it from a grant. Decode sends
 // inquiries instead. Through them each side learns whether the other has the request, has pages for
 // it, or has given it up.
 
@@ -19,8 +19,8 @@ import (
 type inquiries struct {
 	askAt     time.Time              // when the next inquiry is due
 	reported  messages.Inquire_Queue // the state in the last inquiry
-	announced bool                   // it has pages at prefill or, if another rank decides, at the decider
-	absent    bool                   // the engine that would announce it has not seen it
+	announced bool                   // at the decider: the request has pages at prefill; at a follower: it has pages at the decider
+	absent    bool                   // prefill (at a follower: the decider) has not seen the request
 	crowded   bool                   // prefill's rooms without a grant leave too few pages for it
 	contacts  []messages.Engine      // prefill engines that have it
 	follows   bool                   // it gets pages only after it has pages at the decider
@@ -61,7 +61,7 @@ func (m *Machine) askAgain(q *request, state messages.Inquire_Queue) {
 }
 
 // checkSiblings asks the other decode ranks about each room that has reached its time limit. If a
-// rank still lacks the room, onInquired fails it; the decider would otherwise wait for that rank's vote.
+// rank still lacks the room, onInquired aborts the room; the decider would otherwise wait for that rank's vote.
 func (m *Machine) checkSiblings() {
 	var due []*request
 	for _, q := range m.requests {
@@ -136,7 +136,7 @@ func (m *Machine) askDecider(q *request) bool {
 	return true
 }
 
-// onInquired handles the answer of a prefill engine or of the decider.
+// onInquired handles the answer of a prefill engine or of another decode rank.
 func (m *Machine) onInquired(a Arrival, answer *messages.Inquired) {
 	q, sibling := m.requests[a.ID], a.From.Instance == m.self.Instance
 	switch {
@@ -169,7 +169,7 @@ func (m *Machine) onInquired(a Arrival, answer *messages.Inquired) {
 	}
 }
 
-// onInquire answers an inquiry at prefill or at the decider, and remembers it to report later changes.
+// onInquire answers an inquiry from a decode engine, and remembers it to report later changes.
 func (m *Machine) onInquire(a Arrival, body *messages.Inquire) {
 	answer := m.answer(a.ID)
 	if m.prefill && !m.naming() && !answer.Known && !m.backlogBeside(a.From) { // requests for a backlogged replica would be shed
@@ -215,7 +215,7 @@ func (m *Machine) answerInquiries(id messages.RoomID) {
 	}
 }
 
-// onContactLost ends the requests that are known, from inquiries, to have been at a lost engine.
+// onContactLost ends the requests that a lost engine also had, according to its inquiries or answers.
 func (m *Machine) onContactLost(ev *pairing.EngineLost) {
 	for _, q := range m.queue.Remove(func(q *request) bool { return slices.Contains(q.contacts, ev.Engine) }) {
 		m.refuse(q, failure(ev.Cause))

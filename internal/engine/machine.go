@@ -149,7 +149,7 @@ func (m *Machine) naming() bool { return m.config.Naming != nil }
 // wakeBy schedules a Tick no later than at. The zero time schedules none.
 func (m *Machine) wakeBy(at time.Time) { m.wake = earliest(m.wake, at) }
 
-// wakeFrom is wakeBy for work that may be batched: the Tick is at least inquiryPause away.
+// wakeFrom schedules a Tick like wakeBy, but at least inquiryPause ahead, so that work is batched.
 func (m *Machine) wakeFrom(at time.Time) { m.wakeBy(m.now.Add(max(at.Sub(m.now), inquiryPause))) }
 
 // earliest returns the earlier of two times, where the zero time means never.

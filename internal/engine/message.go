@@ -45,7 +45,7 @@ func (m *Machine) onMessageAtPrefill(a Arrival, r *entry) {
 	}
 }
 
-// meet binds a prefill room to the decode instance that sends its first message.
+// meet binds a prefill room to the first decode replica that sends it a message.
 func (m *Machine) meet(r *entry, a Arrival) {
 	if len(m.asked[r.ID]) == 0 { // the request did not queue there
 		delete(m.backlogged, replicaOf(a.From))
@@ -109,7 +109,7 @@ func (m *Machine) onMessageAtDecode(a Arrival, r *entry) {
 }
 
 // onEarlyFailure decides a room that has failed elsewhere before the decider opened it. Without an
-// answer the sender would wait beyond its own time limit.
+// answer the reporting engine would wait beyond its own time limit.
 func (m *Machine) onEarlyFailure(a Arrival, f *messages.Failed) {
 	if q := m.requests[a.ID]; f.GetVoted() && (q == nil || q.room != nil) || !isFirst(m.self.Rank) {
 		// After a vote the room may have completed, with its record evicted since. Do not guess.

@@ -59,7 +59,7 @@ func (m *Machine) inherit(rooms []Held) {
 
 func (m *Machine) inherited(q *request) bool { return m.requests[q.id] != q }
 
-// admitNaming checks the handle, the room number and the prompt of a request, and then calls admit.
+// admitNaming checks the handle, role, room number and prompt of a request, and reports whether it is admitted.
 func (m *Machine) admitNaming(send bool, q *request) bool {
 	const protocol = messages.CauseKind_CAUSE_PROTOCOL
 	var refusal *messages.Cause

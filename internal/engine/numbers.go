@@ -5,7 +5,7 @@ import "time"
 // numbers remembers the room numbers of ended requests. It keeps each for the longest time limit
 // seen so far, because the other side may still send messages about the room for that long.
 //
-// Invariant: order lists each key of by once, oldest first.
+// Invariant: numbers.order lists each key of numbers.by once, oldest first.
 type numbers struct {
 	by    map[uint64]time.Time // when the room ended
 	order []uint64

@@ -8,7 +8,8 @@ import (
 	"kvferry/messages"
 )
 
-// Region locates a region of an engine in a file. A file is the same however it is opened or mapped.
+// Region locates a region of an engine in a file. Device and Inode identify the file, however it is
+// opened or mapped.
 type Region struct{ Device, Inode, Offset uint64 }
 
 // Memory is the memory that one attachment of an engine uses.

@@ -58,7 +58,7 @@ func (p *pages) size(at int) uint32 {
 	return p.pools[at].Pages
 }
 
-// trim cuts tables down to the pages for the tokens [prefix, length). It returns an error if one is
+// trim cuts tables down to the pages for the tokens [prefix, length). It returns an error if a page is
 // missing or out of range.
 func (p *pages) trim(tables []kv.PoolTable, prefix, length uint64) ([]kv.PoolTable, error) {
 	for _, t := range tables {
@@ -117,7 +117,7 @@ func (t *taken) String() string {
 	return fmt.Sprintf("page %d%s", t.page, windowText(t.window))
 }
 
-// take makes a request the owner of all the pages, or of none and returns the first conflict. A page
+// take makes a request the owner of all the pages. On a conflict it takes none and returns that conflict. A page
 // that is listed twice conflicts with itself. The page numbers must be in range.
 func (p *pages) take(h Handle, tables []kv.PoolTable) *taken {
 	if p.owner == nil {

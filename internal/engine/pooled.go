@@ -44,7 +44,7 @@ func (m *Machine) openPooled(send bool, q *request) {
 	}
 }
 
-// badCall returns why a call is refused without any effect on the room that it names, or nil.
+// badCall returns why a call is invalid, or nil. Refusing such a call does not affect the room that it names.
 func (m *Machine) badCall(send bool, q *request) *messages.Cause {
 	const protocol = messages.CauseKind_CAUSE_PROTOCOL
 	switch other := m.requests[q.id]; {

@@ -40,9 +40,9 @@ func NewPools(i *kv.Instance, r kv.Rank, rows uint32) *Pools {
 	return p
 }
 
-// matchSmallest uses only as many pages of each pool as the smallest rank of the DP group has. A
-// request needs pages at all ranks. A larger rank that ran ahead would hold pages for other requests
-// than its siblings, and they would wait for each other.
+// matchSmallest limits each pool to its smallest size among the ranks of the DP group. A request needs
+// pages at all ranks. A rank with a larger pool could run ahead and serve different requests, and the
+// ranks would then wait for each other.
 func (p *Pools) matchSmallest(instance *kv.Instance, dp int) {
 	clear(p.spare)
 	for _, e := range instance.Engines {
@@ -128,7 +128,7 @@ func (p *Pools) Pages() (free, total uint32) {
 	return free, total
 }
 
-// fits reports whether a claim is free now.
+// fits reports whether the pools have enough free for a claim.
 func (p *Pools) fits(c Claim) bool {
 	for i, pool := range p.all {
 		if c[i] > pool.Free()-min(pool.Free(), p.spare[i]) {

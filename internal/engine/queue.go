@@ -80,7 +80,8 @@ func (m *Machine) next() *request {
 		return head
 	}
 	// A head that is larger than the share will never fit in it, so smaller requests may pass.
-	// That applies only while prefill has neither: otherwise the two sides would serve different orders.
+	// That applies only while prefill has seen neither request. Otherwise the two sides would serve them in
+	// different orders.
 	skip := m.large(head) && head.absent && m.now.Sub(head.since) >= routerSkew
 	return m.first(func(q *request) bool { return q.announced || skip && q.absent && !q.follows && m.withinShare(q) })
 }
@@ -92,8 +93,9 @@ func (m *Machine) first(match func(*request) bool) *request {
 	return q
 }
 
-// nextToSend prefers a request that decode has granted, because it holds pages there. Once the head
-// of the queue has waited for half of its limit, nothing overtakes it unless it is stalled.
+// nextToSend returns the prefill request that gets pages next. A sole rank prefers a granted request,
+// because that holds pages at decode. Once the head of the queue has waited for half of its limit, it is
+// overtaken only if it is stalled.
 func (m *Machine) nextToSend(head *request) *request {
 	if m.unopened == 0 || !m.soleRank() || m.now.Sub(head.since) > head.prompt.Limit/2 && m.stalledAt(head) == nil {
 		return head
@@ -138,7 +140,7 @@ func (m *Machine) mayExceedShare(head *request) bool {
 	return m.pools.fits(all) || m.large(head)
 }
 
-// enterShare accounts for a request that has got its pages.
+// enterShare counts a request that has just received pages as unannounced, unless it has pages on the other side.
 func (m *Machine) enterShare(q *request) {
 	if q.reported != messages.Inquire_MOVING {
 		m.ask(q, messages.Inquire_MOVING) // prefill must stop treating it as stalled

@@ -11,7 +11,7 @@ import (
 // bounded by count and by age. When it is full, it evicts the oldest record of the peer instance
 // with the most records, so one busy peer cannot evict the records of the others.
 //
-// Invariant: each key of by is listed once in the shelf of its peer, oldest first.
+// Invariant: each key of Records.by is listed once in the shelf of its peer, oldest first.
 type Records struct {
 	limit   int
 	keep    time.Duration

@@ -25,7 +25,7 @@ type request struct {
 	// Pooled engines only.
 	onOpened func(*Opened, error)
 	onEnded  func(*Ended)
-	taken    bool // at is taken from the pools
+	taken    bool // the pages in request.at are allocated from the pools
 	inShare  bool // it counts towards Machine.unannounced
 	freed    bool // the caller no longer touches the pages
 
@@ -43,7 +43,7 @@ type request struct {
 }
 
 // admit registers a new request and reports whether it may go on. If refusal is set, or the engine
-// has its own reason, the request fails on both sides.
+// itself refuses the request, the request fails on both sides.
 func (m *Machine) admit(q *request, refusal *messages.Cause) bool {
 	q.since, m.requests[q.id] = m.now, q
 	if m.refuseEnded(q) {
@@ -129,8 +129,8 @@ func (m *Machine) abandon(id messages.RoomID, from Prefill, cause *messages.Caus
 	}
 }
 
-// drop notifies prefill that a request has failed at decode. It does nothing for a room that has
-// completed or may have.
+// drop notifies prefill that a request has failed at decode. It does nothing if the room has completed
+// or its outcome is unknown.
 func (m *Machine) drop(id messages.RoomID, from Prefill, cause *messages.Cause, except []messages.Member) {
 	if !m.prefill && cause != nil && cause.Kind != messages.CauseKind_CAUSE_UNKNOWN_OUTCOME {
 		r := m.Rooms[id]

@@ -204,7 +204,7 @@ func (r *Room) route(effects []transfer.Effect) {
 func (r *Room) send(e transfer.Send) {
 	switch e.Body.(type) {
 	case *messages.Quiet:
-		if r.neverQuiet { // a repeated grant makes the sender offer it
+		if r.neverQuiet { // the sender would otherwise answer a repeated grant with Quiet
 			return
 		}
 	case *messages.Landed:

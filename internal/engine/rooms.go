@@ -41,14 +41,14 @@ func (m *Machine) addRoom(id messages.RoomID, q *request) *entry {
 	return r
 }
 
-// spent reports whether a room with this ID is open and cannot take a caller.
+// spent reports whether an open room with this ID already has a caller or an outcome.
 func (m *Machine) spent(id messages.RoomID) bool {
 	r := m.Rooms[id]
-	return r != nil && (r.request != nil || r.Outcome != nil) && m.Ended(m.now, id) == nil // otherwise its record refuses the caller
+	return r != nil && (r.request != nil || r.Outcome != nil) && m.Ended(m.now, id) == nil // refuseEnded handles rooms that have ended
 }
 
-// open gives a request its room. A new sender or receiver is dated back to the call, so that time
-// in the queue counts towards the caller's limit.
+// open gives a request its room. A new sender or receiver takes the time of the call as its start time,
+// so that time in the queue counts towards the caller's limit.
 func (m *Machine) open(q *request) {
 	m.dequeue(q)
 	switch q.room = m.Rooms[q.id]; {

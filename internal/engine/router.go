@@ -124,8 +124,8 @@ func (t *Router[R]) Superseded(id messages.RoomID, by uint32) *messages.Outcome 
 	return &messages.Outcome{Cause: t.cause(messages.CauseKind_CAUSE_SUPERSEDED, "attempt %d of room %d is over: attempt %d has begun", id.Attempt, id.Room, by)}
 }
 
-// Ended returns why it is too late to open a room, or nil: the room has an outcome, or a later
-// attempt has begun.
+// Ended returns why it is too late to open a room: it has an outcome, or a later attempt has begun.
+// Otherwise it returns nil.
 func (t *Router[R]) Ended(now time.Time, id messages.RoomID) *messages.Cause {
 	if o := t.Records.Get(now, id); o != nil {
 		return cmp.Or(o.GetCause(), t.cause(messages.CauseKind_CAUSE_PROTOCOL, "it has completed before"))

@@ -9,10 +9,11 @@ import (
 	"kvferry/messages"
 )
 
-// A request is stalled at prefill if decode does not take it; Limits.StallAfter defines that.
+// A request is stalled at prefill if decode does not take it; see Limits.StallAfter.
 // Stalled requests are ordinary backpressure and keep waiting. Prefill sheds them, newest first,
-// only when they block requests for another decode replica or are part of a deadlock. A naming
-// engine's queue is not visible, so there they count as blocking whenever they exceed StalledShare.
+// only when they block requests for another decode replica or are part of a deadlock. The Machine cannot
+// see a naming engine's queue, so in such an engine they count as blocking whenever they exceed
+// StalledShare.
 
 // replica is one DP group of a decode instance. Each has its own pools.
 type replica struct {
@@ -33,8 +34,8 @@ func (m *Machine) replicas() (n int) {
 // reportLasts returns how long the report of a full queue is trusted. Decode repeats it sooner.
 func (m *Machine) reportLasts() time.Duration { return m.config.Limits.StallAfter + inquirySlow }
 
-// noteBacklog marks the replica of a decode engine as full, for reportLasts plus late. late is the
-// delay of its last grant; the next one may take as long.
+// noteBacklog marks the replica of a decode engine as backlogged. The mark lasts for reportLasts plus
+// late, the delay of the replica's last grant, because the next grant may take as long.
 func (m *Machine) noteBacklog(e messages.Engine, late time.Duration) {
 	m.backlogged[replicaOf(e)] = m.now.Add(late + m.reportLasts())
 }
@@ -98,8 +99,8 @@ func (m *Machine) shed() {
 }
 
 // enforceShare limits stalled requests to StalledShare while some replica still takes requests.
-// A pooled engine does so only if another request waits for pages or did so recently. A naming
-// engine always does, because its queue is not visible here.
+// In a pooled engine the limit applies only if another request waits for pages, or has waited recently.
+// In a naming engine it always applies, because its queue is not visible here.
 func (m *Machine) enforceShare(stalled []*request) {
 	granted := m.first(func(q *request) bool { return m.granted(q) && m.forOthers(q) })
 	if granted != nil && slices.ContainsFunc(stalled, m.unasked) {
@@ -131,9 +132,9 @@ func (m *Machine) forOthers(q *request) bool {
 	return m.now.Sub(q.since) >= routerSkew || m.now.Before(m.boundUntil)
 }
 
-// makeRoom sheds just enough for a granted request to get pages. It sheds requests that are stalled
-// at another replica, and requests that are deadlocked with the waiter: they wait for the decode
-// pages of granted requests, and nothing else here will free a page.
+// makeRoom sheds just enough for a granted request to get pages. If bounded is set, it sheds requests
+// that are stalled at another replica. Unless busy is set, it sheds requests that wait for the decode
+// pages of granted requests: no other request here will free a page, so they are deadlocked.
 func (m *Machine) makeRoom(waiter *request, stalled []*request, bounded, busy bool) {
 	granter := m.Rooms[waiter.id].replica
 	stalled = slices.DeleteFunc(stalled, func(q *request) bool {
@@ -166,8 +167,8 @@ func (m *Machine) keepOldest(stalled []*request, percent int, waiter *request) {
 	}
 }
 
-// weigh returns the claim of a request without the pages that are already counted, and counts its
-// pages. Requests of a naming engine may share pages, for example those of a system prompt.
+// weigh returns the claim of a request without the pages in counted, and adds its pages to counted.
+// Requests of a naming engine may share pages, for example those of a system prompt.
 func (m *Machine) weigh(q *request, counted map[[2]uint64]bool) Claim {
 	if !m.naming() {
 		return q.claim
