@@ -81,7 +81,7 @@ func (c *copier) turn(w *write) outcome {
 		}
 		w.start(k)
 	}
-	if w.grant.dead {
+	if w.grant.dead() {
 		return c.refuse(w, refusedRevoked)
 	}
 	stream := w.bytes >= streamBytesMin

@@ -12,7 +12,12 @@ type known struct {
 	permit  *rdma.Permit
 	ids     []rdma.RegionID
 	regions []*mapping
-	dead    bool // one of its regions was unmapped
+}
+
+// dead reports whether one of the grant's regions was unmapped. An unfinished write may still hold
+// a grant that the cache has evicted.
+func (k *known) dead() bool {
+	return slices.ContainsFunc(k.regions, func(m *mapping) bool { return m.bytes == nil })
 }
 
 // target returns the memory of one of the grant's regions.
@@ -89,7 +94,7 @@ func (c *copier) read(id rdma.GrantID, k *known) (raw []byte, err error) {
 		offset, length := v.at(at+entryOffset).Load(), v.at(at+entryLength).Load()
 		if v.at(at+entryLow).Load() != low || v.at(at+entryHigh).Load() != high {
 			err = refusedUnknown
-		} else if length > descriptionMax || offset < tableArena || offset > tableBytes-length {
+		} else if length > descriptionMax || length < uint64(len(raw)) || offset < tableArena || offset > tableBytes-length {
 			err = refusedBroken
 		} else {
 			n = length
@@ -117,12 +122,11 @@ func (c *copier) remember(id rdma.GrantID, k *known) {
 	c.known[id] = k
 }
 
-// unmapGone unmaps the regions that the peer has deregistered, and marks their grants as dead.
+// unmapGone unmaps the regions that the peer has deregistered, and evicts their grants.
 func (c *copier) unmapGone() {
 	for _, m := range c.out.takeGone() {
 		for id, k := range c.known {
 			if slices.Contains(k.regions, m) {
-				k.dead = true
 				delete(c.known, id)
 			}
 		}
