@@ -39,7 +39,7 @@ var namingMutants = []mutant{
 	},
 	{
 		name: "number-of-open-room", rule: "rooms: the number of an open room may be used again",
-		edits: []edit{{"internal/engine/naming.go", "m.requests[id] != nil || m.numbers.used(m.now, number, limit) || m.spent(id)", "m.numbers.used(m.now, number, limit)"}},
+		edits: []edit{{"internal/engine/naming.go", "m.requests[id] != nil || m.numbers.used(m.now, number, limit) || m.spent(id)", "id.Attempt > 0 || m.numbers.used(m.now, number, limit)"}},
 	},
 	{
 		name: "not-dropped", rule: "drops: prefill is not notified of requests that decode gives up",

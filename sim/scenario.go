@@ -3,6 +3,8 @@ package sim
 import (
 	"slices"
 	"time"
+
+	"kvferry/kv"
 )
 
 // scenario is a scripted workload. It runs on the healed cluster, where no fault can explain a
@@ -18,11 +20,13 @@ const promptly = 15 * time.Second
 
 // drawScenario draws a scenario that fits the deployment. Rare deployments prefer the scenarios that need them.
 func (sim *simulation) drawScenario() scenario {
-	switch {
+	switch p, d := sim.plan.prefill, sim.plan.decode; {
 	case slices.Contains(sim.plan.decodes, unfitName):
 		return scenario{"incompatible instances", incompatible}
 	case len(sim.plan.replicas) > 1 && sim.chance(3) > 0:
 		return scenario{"one replica stalls", stalledReplica}
+	case sim.plan.hashes && p.tp == d.tp && p.pp == d.pp && p.tp*p.pp > 1 && sim.chance(2) == 0: // ranks share no writer
+		return scenario{"ranks disagree", disagreement}
 	}
 	all := []scenario{
 		{"a queued request ends", endWhileQueued},
@@ -35,7 +39,7 @@ func (sim *simulation) drawScenario() scenario {
 	if sim.plan.naming {
 		all = append(all, scenario{"slow callers", slowCallers}, scenario{"prefill gives up", abortOnGrant}, scenario{"the decider never asks", absentDecider})
 	} else {
-		all = append(all, scenario{"decode first", decodeBatch}, scenario{"burst", burst})
+		all = append(all, scenario{"decode first", decodeBatch}, scenario{"burst", burst}, scenario{"ranks queue in opposite orders", oppositeQueues})
 	}
 	if sim.plan.nic == remote {
 		all = append(all, scenario{"a fence is reported late", lateFenceReport})
@@ -142,6 +146,34 @@ func burst(sim *simulation) {
 	for i, r := range all {
 		r.start(&r.prefill)
 		atDecode[i].call(&atDecode[i].decode)
+	}
+	for _, r := range all {
+		sim.expectEnd("dead-end", r.jobs())
+	}
+}
+
+// oppositeQueues queues requests at a full decode instance, in one order at the decider and in the
+// opposite order at the other ranks. All must complete once the pool is free.
+func oppositeQueues(sim *simulation) {
+	const requests, gap = 5, 2 * jitterMost
+	sim.loss = 0
+	free := sim.fillPool(false)
+	var all []*request
+	for i := range time.Duration(requests) {
+		r := sim.script(tokensMost, true)
+		for _, j := range r.decode.jobs {
+			if j.delay = i * gap; j.rank != (kv.Rank{DP: j.rank.DP}) {
+				j.delay = (requests - i) * gap
+			}
+		}
+		r.mayBeShed = true
+		r.start(&r.decode)
+		all = append(all, r)
+	}
+	sim.runFor(2 * time.Second)
+	free()
+	for _, r := range all {
+		r.call(&r.prefill)
 	}
 	for _, r := range all {
 		sim.expectEnd("dead-end", r.jobs())
