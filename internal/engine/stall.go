@@ -151,11 +151,13 @@ func (m *Machine) makeRoom(waiter *request, stalled []*request, bounded, busy bo
 // for the waiter, which may be nil. The oldest request alone may exceed the percentage.
 func (m *Machine) keepOldest(stalled []*request, percent int, waiter *request) {
 	var kept Claim
-	counted := map[[2]uint64]bool{}
+	counted := map[[2]uint64]bool{} // the window and number of each page that is kept
 	for _, q := range stalled {
-		with := kept.Add(m.weigh(q, counted))
+		claim, pages := m.weigh(q, counted)
+		with := kept.Add(claim)
 		if (kept == nil || m.pools.Within(with, nil, percent)) && (waiter == nil || m.pools.Within(waiter.claim, with, 100)) {
 			kept = with
+			maps.Copy(counted, pages)
 			continue
 		}
 		why := "no decode engine has asked for the request"
@@ -167,21 +169,21 @@ func (m *Machine) keepOldest(stalled []*request, percent int, waiter *request) {
 	}
 }
 
-// weigh returns the claim of a request without the pages in counted, and adds its pages to counted.
+// weigh returns the claim and the pages of a request, without the pages in counted.
 // Requests of a naming engine may share pages, for example those of a system prompt.
-func (m *Machine) weigh(q *request, counted map[[2]uint64]bool) Claim {
+func (m *Machine) weigh(q *request, counted map[[2]uint64]bool) (Claim, map[[2]uint64]bool) {
 	if !m.naming() {
-		return q.claim
+		return q.claim, nil
 	}
-	c := slices.Clone(q.claim)
+	c, pages := slices.Clone(q.claim), map[[2]uint64]bool{}
 	for i, pool := range m.pages.pools {
 		c[i] = 0
 		for _, page := range q.at.Table(pool.Window).Pages {
 			if key := [2]uint64{pool.Window, uint64(page)}; !counted[key] {
-				counted[key] = true
+				pages[key] = true
 				c[i]++
 			}
 		}
 	}
-	return c
+	return c, pages
 }
