@@ -4065,7 +4065,7 @@ func (x *Inquire) GetLength() uint64 {
 
 type Inquired struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Known         bool                   `protobuf:"varint,1,opt,name=known,proto3" json:"known,omitempty"`     // the room is open here; at the decider, prefill has announced it too
+	Known         bool                   `protobuf:"varint,1,opt,name=known,proto3" json:"known,omitempty"`     // the room is open here
 	Waiting       bool                   `protobuf:"varint,2,opt,name=waiting,proto3" json:"waiting,omitempty"` // the request waits for pages here
 	Failed        *Cause                 `protobuf:"bytes,3,opt,name=failed,proto3" json:"failed,omitempty"`    // the room has failed here
 	Crowded       bool                   `protobuf:"varint,4,opt,name=crowded,proto3" json:"crowded,omitempty"` // the request would not fit beside prefill's rooms that have no grant yet
