@@ -1,0 +1,287 @@
+package kv
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"testing"
+)
+
+// trip is a request between two deployments.
+type trip struct {
+	prefill, decode *Deployment
+	prefix, length  uint64
+	ends            []uint64 // where chunks end, ascending; one more ends at length
+	cut             int      // above 0: of each chunk the layers below it go first
+}
+
+func (r trip) String() string {
+	return fmt.Sprintf("tokens [%d,%d) in chunks to %v, layers cut at %d, from %+v to %+v", r.prefix, r.length, r.ends, r.cut, *r.prefill, *r.decode)
+}
+
+// chunks are the chunks of the request, without where the writer keeps it.
+func (r trip) chunks() []Chunk {
+	var out []Chunk
+	from := uint64(0)
+	for _, to := range append(slices.Clone(r.ends), r.length) {
+		if to > r.length || to < r.length && to <= from {
+			continue
+		}
+		c := Chunk{From: from, To: to, Last: to == r.length}
+		if r.cut > 0 {
+			c.Layers, c.More = LayerRange{0, r.cut}, true
+			out = append(out, c)
+			c.Layers, c.More = LayerRange{r.cut, 1000}, false
+		}
+		out = append(out, c)
+		from = to
+		if to == r.length {
+			break
+		}
+	}
+	return out
+}
+
+// laidOut is a deployment with room for a request, three slots and four metadata
+// rows.
+func laidOut(t *testing.T, d *Deployment, length uint64) *Instance {
+	t.Helper()
+	of := *d
+	of.MetaRows, of.MetaRowBytes, of.Slots = 4, 24, 3
+	i, reasons := of.Instance(uint32(length/uint64(d.PageTokens)) + 4)
+	if len(reasons) > 0 {
+		t.Fatalf("no instance: %v", reasons)
+	}
+	return i
+}
+
+// lies is where a rank keeps a request, found token by token. Pages are in order,
+// backwards or shuffled, as the number says.
+func (i *Instance) lies(e *Engine, prefix, length, order uint64) Placement {
+	p := Placement{Slot: uint32(order+uint64(e.Rank.TP)) % 3, MetaRow: uint32(order+uint64(e.Rank.TP)) % 4}
+	for n := range e.Shards {
+		s := &e.Shards[n]
+		c := i.Model.component(s.Component)
+		if c.Kind != Paged || slices.ContainsFunc(p.Tables, func(t PoolTable) bool { return t.Window == c.Window }) {
+			continue
+		}
+		from := prefix
+		if c.Window > 0 && length > c.Window && prefix < length {
+			from = i.floor(max(prefix, length-c.Window), s.PageTokens)
+		}
+		stripe := uint64(s.PageTokens)
+		if i.Split.Turn() > 0 {
+			stripe *= uint64(i.CP)
+		}
+		var stripes []uint64
+		for token := from; token < length; token++ {
+			mine := i.Split != PageRanges || i.owner(token, 1, s.PageTokens, length) == e.Rank.CP
+			if k := token / stripe; mine && prefix < length && (len(stripes) == 0 || stripes[len(stripes)-1] != k) {
+				stripes = append(stripes, k)
+			}
+		}
+		table := PoolTable{Window: c.Window}
+		if len(stripes) > 0 {
+			table.First = stripes[0] * stripe
+		}
+		pages := countTo(int(s.Layers[0].Pages))
+		switch order % 3 {
+		case 0:
+			pages = pages[1:]
+		case 1:
+			slices.Reverse(pages)
+		default:
+			rand.New(rand.NewPCG(order, uint64(e.Rank.TP))).Shuffle(len(pages), func(a, b int) { pages[a], pages[b] = pages[b], pages[a] })
+		}
+		table.Pages = pages[:len(stripes)]
+		p.Tables = append(p.Tables, table)
+	}
+	slices.SortFunc(p.Tables, func(a, b PoolTable) int { return int(a.Window) - int(b.Window) })
+	return p
+}
+
+// origin is what a row is of the model. The metadata row is the component "".
+type origin struct {
+	component   string
+	layer, head int
+	row         uint64
+}
+
+// labels is the regions of an engine with a number in the place of each byte: that
+// of its row's origin, times rowMost, and its place in the row, so that no two look
+// alike. 0 is in the place of what is nobody's.
+type labels [][]uint32
+
+// rowMost is more bytes than a row has here.
+const rowMost = 64
+
+func newLabels(e *Engine) labels {
+	out := make(labels, len(e.RegionBytes))
+	for n, size := range e.RegionBytes {
+		out[n] = make([]uint32, size)
+	}
+	return out
+}
+
+// ledger numbers origins.
+type ledger map[origin]uint32
+
+func (l ledger) number(o origin) uint32 {
+	if l[o] == 0 {
+		l[o] = uint32(len(l)) + 1
+	}
+	return l[o]
+}
+
+// full is the memory of an engine that has the rows of a request from a token on,
+// by the slow loop, as far as has says.
+func (l ledger) full(i *Instance, e *Engine, at *Placement, from, length uint64, has func(c *Component, row uint64) bool) labels {
+	mem := newLabels(e)
+	fill := func(region uint32, offset, bytes uint64, o origin) {
+		label := l.number(o) * rowMost
+		for n := range min(bytes, rowMost) {
+			mem[region][offset+n] = label + uint32(n)
+		}
+	}
+	i.rows(e, at, from, length, func(c *Component, layer, head int, row uint64, region uint32, offset uint64) {
+		if has(c, row) {
+			fill(region, offset, c.HeadBytes, origin{c.Name, layer, head, row})
+		}
+	})
+	fill(e.Meta.Region, e.Meta.Offset+uint64(at.MetaRow)*e.Meta.RowBytes, e.Meta.RowBytes, origin{})
+	return mem
+}
+
+// arrives moves the request in three rooms, and requires that every receiver has
+// what the slow loop says, each byte written once.
+func (r trip) arrives(t *testing.T) {
+	t.Helper()
+	arrivesBetween(t, r, laidOut(t, r.prefill, r.length), laidOut(t, r.decode, r.length))
+}
+
+// arrivesBetween is arrives between instances that may be no deployments.
+func arrivesBetween(t *testing.T, r trip, p, d *Instance) {
+	t.Helper()
+	fit := Match(p, d)
+	if !fit.Compatible() {
+		t.Fatalf("%v: not compatible: %v", r, fit.Reasons())
+	}
+	l := make(ledger)
+	for room := range uint64(3) {
+		s := &scene{
+			fit: fit, route: Route{PrefillDP: int(room) % p.DP, DecodeDP: int(room+1) % d.DP, Room: room},
+			prefix: r.prefix, length: r.length, chunks: r.chunks(),
+			source: map[Rank]*Placement{}, target: map[Rank]*Placement{},
+		}
+		sources := make(map[Rank]labels)
+		for n := range p.Engines {
+			e := &p.Engines[n]
+			at := p.lies(e, 0, r.length, room+1)
+			s.source[e.Rank] = &at
+			sources[e.Rank] = l.full(p, e, &at, 0, r.length, func(*Component, uint64) bool { return true })
+		}
+		for n := range d.Engines {
+			e := &d.Engines[n]
+			if e.Rank.DP != s.route.DecodeDP {
+				continue
+			}
+			at := d.lies(e, r.prefix, r.length, room)
+			s.target[e.Rank] = &at
+			due := l.full(d, e, &at, r.prefix, r.length, s.sent)
+			if err := s.arrivesAt(e, sources, due); err != nil {
+				t.Fatalf("room %d, receiver %v: %v\n%v", room, e.Rank, err, r)
+			}
+		}
+	}
+}
+
+// sent answers whether prefill has a row of a component: of a window it keeps what
+// begins at a page of its own.
+func (s *scene) sent(c *Component, row uint64) bool {
+	if s.fit.prefill.Model.component(c.Name) == nil {
+		return false
+	}
+	for n := range s.fit.prefill.Engines {
+		if h := s.fit.prefill.Engines[n].shard(c.Name); h != nil && c.Window > 0 && s.length > c.Window {
+			return row >= s.fit.prefill.floor(s.length-c.Window, h.PageTokens)
+		}
+	}
+	return true
+}
+
+// arrivesAt moves the request to one receiver and compares.
+func (s *scene) arrivesAt(e *Engine, sources map[Rank]labels, due labels) error {
+	mem := newLabels(e)
+	for n := range s.fit.prefill.Engines {
+		w := s.fit.prefill.Engines[n].Rank
+		if w.DP != s.route.PrefillDP {
+			continue
+		}
+		p, err := s.fit.Pair(s.route, w, e.Rank, s.prefix, s.length)
+		if err != nil {
+			return err
+		}
+		targets, err := p.Targets(s.target[e.Rank])
+		if err != nil {
+			return err
+		}
+		granted, left := newLabels(e), 0
+		for k := range targets {
+			g := &targets[k]
+			g.expand(func(at uint64) {
+				for b := range g.Bytes {
+					granted[g.Region][at+b]++
+					left++
+				}
+			})
+		}
+		for _, c := range s.chunks {
+			c.Source = *s.source[w]
+			copies, err := p.Copies(c, s.target[e.Rank])
+			if err != nil {
+				return err
+			}
+			for k := range copies {
+				moved, err := copies[k].carry(sources[w], mem, granted)
+				if err != nil {
+					return fmt.Errorf("writer %v: %w: %+v", w, err, copies[k])
+				}
+				left -= moved
+			}
+		}
+		if left != 0 {
+			return fmt.Errorf("writer %v: %d bytes were granted and not written", w, left)
+		}
+	}
+	for region := range due {
+		for at, want := range due[region] {
+			if got := mem[region][at]; got != want {
+				return fmt.Errorf("region %d byte %d is byte %d of row %d of the request, want byte %d of row %d (row 0 is none)",
+					region, at, got%rowMost, got/rowMost, want%rowMost, want/rowMost)
+			}
+		}
+	}
+	return nil
+}
+
+// carry moves the bytes of a copy, and says how many.
+func (c *Copy) carry(from, to, granted labels) (moved int, err error) {
+	c.expand(func(source, target uint64) {
+		s, d := from[c.Source.Region], to[c.Target.Region]
+		if err == nil && (source+c.Bytes > uint64(len(s)) || target+c.Bytes > uint64(len(d))) {
+			err = fmt.Errorf("a row from byte %d to %d is outside of its region", source, target)
+		}
+		for b := uint64(0); err == nil && b < c.Bytes; b++ {
+			if n := granted[c.Target.Region][target+b]; n != 1 {
+				err = fmt.Errorf("byte %d is written and was granted %d times", target+b, n)
+			} else if s[source+b] == 0 {
+				err = fmt.Errorf("byte %d comes from byte %d, which is not of the request", target+b, source+b)
+			} else if d[target+b] != 0 {
+				err = fmt.Errorf("byte %d is written twice", target+b)
+			}
+			d[target+b] = s[source+b]
+			moved++
+		}
+	})
+	return moved, err
+}

@@ -1,0 +1,134 @@
+package tests
+
+import (
+	"fmt"
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// pure packages decide: they get time and chance as arguments, and touch nothing.
+var pure = []string{"internal/engine", "kv", "messages", "pairing", "transfer"}
+
+// impure is what a pure package may not import, and why.
+var impure = map[string]string{
+	"sync":                   "a pure package has one caller",
+	"sync/atomic":            "a pure package has one caller",
+	"os":                     "it would depend on more than its arguments",
+	"net":                    "it would act",
+	"net/http":               "it would act",
+	"math/rand":              "chance is an argument",
+	"math/rand/v2":           "chance is an argument",
+	"crypto/rand":            "chance is an argument",
+	"log":                    "it would act",
+	"log/slog":               "it would act",
+	"context":                "it would wait",
+	"go.uber.org/zap":        "it would act",
+	"github.com/google/uuid": "chance is an argument",
+}
+
+func TestPurePackagesArePure(t *testing.T) {
+	for _, name := range pure {
+		files, err := filepath.Glob(filepath.Join("..", name, "*.go"))
+		if err != nil || len(files) == 0 {
+			t.Fatalf("%s: %d files, %v", name, len(files), err)
+		}
+		for _, file := range files {
+			if strings.HasSuffix(file, "_test.go") || strings.HasSuffix(file, ".pb.go") {
+				continue
+			}
+			src, err := os.ReadFile(file)
+			if err != nil {
+				t.Fatal(err)
+			}
+			for _, err := range impurities(file, string(src)) {
+				t.Error(err)
+			}
+		}
+	}
+}
+
+// impurities is where a file reads a clock, starts a goroutine or imports what
+// acts.
+func impurities(file, src string) []error {
+	set := token.NewFileSet()
+	parsed, err := parser.ParseFile(set, file, src, 0)
+	if err != nil {
+		return []error{err}
+	}
+	var errs []error
+	for _, i := range parsed.Imports {
+		if why, bad := impure[strings.Trim(i.Path.Value, `"`)]; bad {
+			errs = append(errs, fmt.Errorf("%s imports %s: %s", set.Position(i.Pos()), i.Path.Value, why))
+		}
+	}
+	ast.Inspect(parsed, func(n ast.Node) bool {
+		switch n := n.(type) {
+		case *ast.GoStmt:
+			errs = append(errs, fmt.Errorf("%s starts a goroutine in a pure package", set.Position(n.Pos())))
+		case *ast.SelectorExpr:
+			if isClock(n) {
+				errs = append(errs, fmt.Errorf("%s reads time.%s: time is an argument", set.Position(n.Pos()), n.Sel.Name))
+			}
+		}
+		return true
+	})
+	return errs
+}
+
+func isClock(n *ast.SelectorExpr) bool {
+	pkg, ok := n.X.(*ast.Ident)
+	return ok && pkg.Name == "time" &&
+		slices.Contains([]string{"Now", "Since", "Until", "After", "AfterFunc", "Sleep", "Tick", "NewTimer", "NewTicker"}, n.Sel.Name)
+}
+
+func TestPurityTestSeesWhatItIsFor(t *testing.T) {
+	for _, src := range []string{
+		"package p\nimport \"time\"\nvar _ = time.Now()",
+		"package p\nimport \"time\"\nfunc f() { time.Sleep(1) }",
+		"package p\nimport \"sync\"\nvar _ sync.Mutex",
+		"package p\nfunc f() { go f() }",
+		"package p\nimport \"math/rand/v2\"\nvar _ = rand.Int()",
+	} {
+		if errs := impurities("planted.go", src); len(errs) != 1 {
+			t.Errorf("%q: %d errors, want 1: %v", src, len(errs), errs)
+		}
+	}
+	if errs := impurities("fine.go", "package p\nimport \"time\"\nfunc f(now time.Time) time.Time { return now.Add(time.Second) }"); len(errs) > 0 {
+		t.Errorf("a pure file: %v", errs)
+	}
+}
+
+// mayReadClock is where time comes from. Everybody else gets it as an argument or
+// from a Clock.
+var mayReadClock = []string{
+	"cmd/", "cluster/", "transport/", "node/", "tests/", "actors/env.go",
+	"internal/agent/", "internal/cli/", "internal/demo/", "internal/provider/", "internal/roombench/", "internal/socket/",
+}
+
+func TestOnlyTheEdgesReadTheClock(t *testing.T) {
+	eachSelector(t, func(file string, s *ast.SelectorExpr, at token.Position) {
+		if isClock(s) && !strings.HasSuffix(file, "_test.go") &&
+			!slices.ContainsFunc(mayReadClock, func(edge string) bool { return strings.HasPrefix(file, edge) }) {
+			t.Errorf("%s reads time.%s: only %v may", at, s.Sel.Name, mayReadClock)
+		}
+	})
+}
+
+// Virtual time is that of package tests/virtual, which says why.
+func TestVirtualClocksAreSafeUnderTheRaceDetector(t *testing.T) {
+	eachSelector(t, func(file string, s *ast.SelectorExpr, at token.Position) {
+		if pkg, ok := s.X.(*ast.Ident); ok && pkg.Name == "synctest" && s.Sel.Name == "Test" && !strings.HasPrefix(file, "tests/virtual/") {
+			t.Errorf("%s calls synctest.Test, want virtual.Test", at)
+		}
+	})
+}
+
+// racedList names the packages whose tests .ci/run plays with the race detector, a line each.
+// Where no goroutine is started it finds nothing, and costs five times the processor.
+const racedList = "../.ci/raced"
