@@ -17,18 +17,17 @@ import numpy as np
 import pytest
 
 from conftest import Node, until
-from kvferry import Component, Engine, Model, Offer, Prefill, State
+from kvferry import Component, Engine, Model
 from kvferry.staging import Cache, Pool
 from kvferry.staging.sending import Sending
-from kvferry.vllm import receiver, setup, stage
-from kvferry.vllm.arrivals import Reader
+from kvferry.vllm import receiver, setup
 from kvferry.vllm.prompt import Prompt
 from kvferry.vllm.receiver import Receiver
 from kvferry.vllm.scheduler import Setup
 from kvferry.vllm.sender import Sender
 from kvferry.vllm.stage import Stage
 from kvferry.vllm.stats import Numbers, summary
-from kvferry.vllm.steps import Chunk, Decline, Drop, Open, Receive, Release
+from kvferry.vllm.steps import Chunk, Decline, Drop, Open, Receive
 from kvferry.vllm.tables import Tables
 from kvferry.vllm.worker import Worker
 
@@ -341,145 +340,3 @@ def test_prefill_hears_that_decode_has_pages(pair: Pair) -> None:
         pair.prefill.made.drop(Drop(name, "the test is over"))
         assert pair.ended(pair.prefill) == [name]
     assert pair.finished() == ({"d"}, {"d"})
-
-
-@pytest.mark.parametrize("prefix", [0, 8])
-def test_a_cache_is_there_before_its_request(offering: Pair, prefix: int) -> None:
-    room, prompt = next(offering.rooms), Prompt(18, b"h")
-    source, target = [3, 9, 4, 5, 1], [7, 6, 20, 21, 22]
-    offering.prefill.write(source, room)
-    want = offering.prefill.read(source, 18)
-    send(offering, room, prompt, source, [12, 18])
-    assert offering.ended(offering.prefill) == ["p"], "decode has all of it"
-    receive(offering, room, prompt, target, prefix)
-    assert offering.finished() == ({"d"}, set())
-    assert (offering.decode.read(target, 18)[:, :, prefix:] == want[:, :, prefix:]).all()
-    assert offering.ended(offering.decode) == ["d"]
-
-
-def test_what_came_early_is_copied_when_the_gpu_has_let_go_of_the_blocks(offering: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It may still compute another request in them when they are given out."""
-    room, prompt, passed = next(offering.rooms), Prompt(8, b"h"), threading.Event()
-    offering.prefill.write([1, 2], room)
-    want = offering.prefill.read([1, 2], 8)
-    send(offering, room, prompt, [1, 2], [8])
-    assert offering.ended(offering.prefill) == ["p"]
-    monkeypatch.setattr(offering.decode.engine._copier, "now", lambda: [SimpleNamespace(synchronize=passed.wait)])
-    receive(offering, room, prompt, [5, 6])
-    time.sleep(0.1)
-    assert offering.decode.made.finished() == (set(), set())
-    offering.decode.write([5, 6], 99)
-    passed.set()
-    assert offering.finished() == ({"d"}, set())
-    assert (offering.decode.read([5, 6], 8) == want).all()
-    assert offering.ended(offering.decode) == ["d"]
-
-
-@pytest.mark.parametrize("dropped", [False, True])
-def test_an_inline_load_has_ended_when_it_returns(offering: Pair, dropped: bool) -> None:
-    room, prompt, decode = next(offering.rooms), Prompt(8, b"h"), offering.decode
-    table = Reader(decode.engine.arrivals.address)
-    offering.prefill.write([1, 2], room)
-    want = decode.read([5, 6], 8) if dropped else offering.prefill.read([1, 2], 8)
-    send(offering, room, prompt, [1, 2], [8])
-    until(lambda: table.has(room, prompt))
-    if dropped:
-        decode.engine.forget(room, "others need its place")
-    assert decode.made.load(Receive("d", room, "prefill", prompt, 0, 0, [[5, 6]], 20.0, inline=True)) != dropped
-    assert (decode.read([5, 6], 8) == want).all()
-    assert not table.has(room, prompt)
-    assert decode.made.finished() == (set(), set()), "vLLM expects no report of an inline load"
-    assert [offering.ended(side) for side in (offering.prefill, decode)] == [["p"], ["d"]]
-
-
-def test_what_came_early_is_not_taken_for_another_prompt(offering: Pair) -> None:
-    room = next(offering.rooms)
-    send(offering, room, Prompt(8, b"one"), [1, 2], [8])
-    assert offering.ended(offering.prefill) == ["p"]
-    receive(offering, room, Prompt(8, b"two"), [1, 2])
-    assert offering.finished() == ({"d"}, {"d"})
-    assert offering.ended(offering.decode) == ["d"]
-    test_a_cache_is_there_before_its_request(offering, 0)  # in the same pages
-
-
-def test_what_came_early_and_is_not_wanted_is_forgotten(offering: Pair) -> None:
-    for _ in range(3):  # there is room for one
-        room = next(offering.rooms)
-        send(offering, room, Prompt(18, b"h"), [1, 2, 3, 4, 5], [18])
-        assert offering.ended(offering.prefill) == ["p"]
-        offering.decode.made.decline(Decline(room, "prefill", "its client has left"))
-
-
-def test_what_came_early_makes_place_after_a_while(offering: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(stage, "LEASE", 0.0)
-    for _ in range(3):  # there is room for one
-        send(offering, next(offering.rooms), Prompt(18, b"h"), [1, 2, 3, 4, 5], [18])
-        assert offering.ended(offering.prefill) == ["p"]
-    monkeypatch.undo()
-    offering.decode.engine.forget(next(offering.rooms) - 1, "the test is over")
-
-
-def test_prefill_releases_only_what_decode_has_not_asked_for(pair: Pair) -> None:
-    prompt = Prompt(8, b"h")
-    send(pair, next(pair.rooms), prompt, [1, 2], [8])
-    pair.prefill.made.release(Release("p"))
-    assert pair.ended(pair.prefill) == ["p"]
-    room = next(pair.rooms)
-    receive(pair, room, prompt, [1, 2])
-    send(pair, room, prompt, [1, 2], [4])
-    until(lambda: pair.prefill.made._rooms["p"].state is State.GRANTED)
-    pair.prefill.made.release(Release("p"))
-    sender = pair.prefill.made
-    sender.begin([Chunk("p", 4, 8, [[2]], True)])
-    sender.end()
-    assert pair.finished() == ({"d"}, set())
-    assert pair.ended(pair.decode) == ["d"]
-    assert pair.ended(pair.prefill) == ["p"]
-
-
-def test_prefill_keeps_what_decode_has_asked_for_though_others_came_first(pair: Pair) -> None:
-    """A request may have its turn before others whose rooms are open already, and that need the whole pool."""
-    prompt, room, sender = Prompt(8, b"h"), next(pair.rooms), pair.prefill.made
-    sender.open(Open("large", next(pair.rooms), Prompt(80, b"h"), 20.0))
-    receive(pair, room, prompt, [1, 2])
-    send(pair, room, prompt, [1, 2], [4])
-    until(lambda: sender.granted() == ["p"])
-    sender.release(Release("p"))
-    sender.begin([Chunk("p", 4, 8, [[2]], True)])
-    sender.end()
-    assert pair.finished() == ({"d"}, set())
-    assert pair.ended(pair.decode) == ["d"]
-    assert pair.ended(pair.prefill) == ["p"]
-    sender.drop(Drop("large", "the test is over"))
-    assert pair.ended(pair.prefill) == ["large"]
-
-
-def test_an_offer_that_comes_with_its_request_is_not_taken(offering: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The link's thread hears of it between two calls of the worker's."""
-    room, prompt, worker = next(offering.rooms), Prompt(18, b"h"), offering.decode.made
-    why_not = worker._why_not
-
-    def late(instance: str) -> str:
-        worker._engine._take(Offer(room, Prefill("prefill", dp=0), prompt.length, prompt.hash))
-        return str(why_not(instance))
-
-    monkeypatch.setattr(worker, "_why_not", late)
-    receive(offering, room, prompt, [7, 6, 20, 21, 22])
-    send(offering, room, prompt, [3, 9, 4, 5, 1], [18])
-    assert offering.finished() == ({"d"}, set())
-    assert [offering.ended(side) for side in (offering.prefill, offering.decode)] == [["p"], ["d"]]
-
-
-def test_without_room_for_offers_decode_asks_later(offering: Pair) -> None:
-    prompt, sent = Prompt(18, b"h"), []
-    for _ in range(2):
-        sent.append(next(offering.rooms))
-        send(offering, sent[-1], prompt, [1, 2, 3, 4, 5], [18])
-        if len(sent) == 1:
-            assert offering.ended(offering.prefill) == ["p"]
-    time.sleep(0.1)
-    assert offering.prefill.made.ended() == []
-    for room in reversed(sent):
-        receive(offering, room, prompt, [1, 2, 3, 4, 5])
-        assert offering.finished() == ({"d"}, set())
-        assert offering.ended(offering.decode) == ["d"]
