@@ -62,7 +62,7 @@ func compiled(t *testing.T) (*api, []string) {
 		}
 		exports[p.ImportPath] = p.Export
 		path := strings.Split(p.ImportPath, "/")
-		if path[0]+"/" == module && path[1] != "tests" && p.Name != "main" && !slices.Contains(path, "internal") {
+		if path[0]+"/" == module && path[1] != "tests" && p.Name != "main" && p.Export != "" && !slices.Contains(path, "internal") {
 			importable = append(importable, p.ImportPath)
 		}
 	}
