@@ -119,7 +119,7 @@ func TestFieldB75NodesOfOneHostThatAreApartFindAProvider(t *testing.T) {
 		names, addresses := namespaces(t)
 		a := run(t, inside(names[0]), "--name", "a", "--bind", addresses[0]+":7946")
 		b := run(t, inside(names[1]), "--name", "b", "--bind", addresses[1]+":7946", "--providers", "shm", "--join", addresses[0])
-		awaitLog(t, b.logged, "no provider that both nodes have connects them", `"a#`, `"shm"`)
+		awaitLog(t, b.logged, "no common provider connects the two nodes", `"a#`, `"shm"`)
 		if len(a.lines("link up")) > 0 || len(a.lines("does not reach", "another network namespace")) != 1 {
 			t.Errorf("they are linked, or nobody says why not:\n%s", a.all())
 		}
