@@ -252,7 +252,7 @@ func (c *nic) revoke(e *attachment, f engine.Revoke) {
 		g.frozenOn, g.frozen = s.gen, sim.now+sim.between(200*time.Millisecond, 3*time.Second)
 		sim.after(g.frozen-sim.now, func() { c.close(g) })
 		answer.Closed = sim.bug("slot-without-fence")
-	case sim.plan.nic == remote && s != nil && !s.over && !sim.bug("revoke-lies"):
+	case sim.plan.nic == remote && s != nil && s.up && !s.over && !sim.bug("revoke-lies"): // the peer learns of grants when a session comes up
 		g.asked = true
 		c.ask(g, s)
 	default:

@@ -22,6 +22,7 @@ type link struct {
 	gone    bool // gossip has declared the peer dead
 	back    bool // gossip has reported the peer alive after declaring it dead
 	closed  bool
+	suspect bool
 }
 
 func (p *process) link(peer messages.Node) *link {
@@ -105,6 +106,7 @@ func (l *link) carry(effect pairing.LinkEffect) {
 		p.sim.trace(p.id.Name, peer.Name, "", "link down: %s", e.Cause.GetText())
 		p.toDirectory(pairing.LinkDown{Node: peer})
 	case pairing.SuspectChanged:
+		l.suspect = e.Suspect
 		p.sim.trace(p.id.Name, peer.Name, "", "suspect: %v", e.Suspect)
 		p.toDirectory(pairing.LinkSuspect{Node: peer, Suspect: e.Suspect})
 		p.toEngines(&pairing.LinkSuspect{Node: peer, Suspect: e.Suspect})

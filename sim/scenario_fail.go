@@ -116,6 +116,10 @@ func (sim *simulation) endAt(j *job) {
 	if way == isKilled || j.prefill() || sim.chance(3) == 0 {
 		sim.loss = 0 // let the peers learn of the request first: only a running decode node resends drops
 		sim.runFor(500 * time.Millisecond)
+		if !sim.trusted() { // an earlier fault can still make a link suspect, which holds back new rooms
+			sim.await(promptly, sim.trusted)
+			sim.runFor(500 * time.Millisecond)
+		}
 	}
 	sim.loss, j.request.connected = loss, false
 	switch p, room := j.host.process, j.engine.rooms[j.request.room]; {
@@ -132,6 +136,11 @@ func (sim *simulation) endAt(j *job) {
 		sim.scenario += ", abort"
 		j.abort()
 	}
+}
+
+// trusted reports whether no link is suspect.
+func (sim *simulation) trusted() bool {
+	return every(sim.hosts, func(h *host) bool { return every(h.process.links, func(l *link) bool { return !l.suspect }) })
 }
 
 // disagreement gives some ranks a different length, hash or prefill DP group. No decode rank may complete.
