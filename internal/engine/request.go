@@ -25,9 +25,10 @@ type request struct {
 	// Pooled engines only.
 	onOpened func(*Opened, error)
 	onEnded  func(*Ended)
-	taken    bool // the pages in request.at are allocated from the pools
-	inShare  bool // it counts towards Machine.unannounced
-	freed    bool // the caller no longer touches the pages
+	queued   time.Duration // how long it waited for pages, here or at decode
+	taken    bool          // the pages in request.at are allocated from the pools
+	inShare  bool          // it counts towards Machine.unannounced
+	freed    bool          // the caller no longer touches the pages
 
 	// Prefill only.
 	tokens   uint64    // computed in all layers
@@ -157,6 +158,7 @@ func (m *Machine) refuse(q *request, cause *messages.Cause) {
 	if m.naming() {
 		m.emit(Tell{Failed{q.handle, cause}})
 	} else {
+		cause = m.blameQueue(q, m.now.Sub(q.since), cause)
 		m.emit(Callback(func() { q.onOpened(nil, &RefusedError{Room: q.id, Kind: cause.Kind, Text: cause.Text}) }))
 	}
 	m.settle(q)
@@ -174,9 +176,22 @@ func (m *Machine) finish(q *request, result *Ended) {
 	case m.naming():
 		m.emit(Tell{Complete{q.handle, result.Bytes, result.Value}})
 	case q.onEnded != nil:
+		if cause := m.blameQueue(q, q.queued, result.Outcome.GetCause()); cause != result.Outcome.GetCause() {
+			result.Outcome = &messages.Outcome{Cause: cause}
+		}
 		m.emit(Callback(func() { q.onEnded(result) }))
 	}
 	m.settle(q)
+}
+
+// blameQueue turns an expiry into "no capacity" for a caller that spent most of its time in the
+// queue. Under overload, requests get pages just before their limit, and a router needs to tell
+// that from a peer that never came. Any other cause, or nil, is returned unchanged.
+func (m *Machine) blameQueue(q *request, queued time.Duration, cause *messages.Cause) *messages.Cause {
+	if cause.GetKind() != messages.CauseKind_CAUSE_EXPIRED || queued <= m.now.Sub(q.since)/2 {
+		return cause
+	}
+	return m.cause(messages.CauseKind_CAUSE_NO_CAPACITY, "waited %v for pages, and then the room expired: %s", queued.Round(time.Millisecond), cause.Text)
 }
 
 // release notes that a room no longer touches the pages of its request, which may be nil.

@@ -51,6 +51,7 @@ func (m *Machine) spent(id messages.RoomID) bool {
 // so that time in the queue counts towards the caller's limit.
 func (m *Machine) open(q *request) {
 	m.dequeue(q)
+	q.queued = m.now.Sub(q.since)
 	switch q.room = m.Rooms[q.id]; {
 	case !m.prefill:
 		q.room = m.addRoom(q.id, q)
@@ -132,6 +133,9 @@ func (m *Machine) onRoomEffects(ev *RoomEffects) {
 				m.emit(Tell{Granted{q.handle}})
 			}
 		case transfer.Record:
+			if q := r.request; q != nil && m.prefill && len(m.asked[r.ID]) > 0 { // it is still in decode's queue
+				q.queued = m.now.Sub(q.since)
+			}
 			r.Outcome = e.Outcome
 			m.record(r.ID, r.Peer, e.Outcome)
 		case transfer.Tombstone: // the record serves as the tombstone

@@ -258,8 +258,8 @@ func TestWaitIsOneLimit(t *testing.T) {
 			} else {
 				got = p.Receive(ask)
 			}
-			if took := time.Since(since); took != wait || got.Kind != messages.CauseKind_CAUSE_EXPIRED || !strings.Contains(got.Cause, "3s") {
-				t.Errorf("%s: ended after %v with %+v, want it to expire after %v", side, took, got, wait)
+			if took := time.Since(since); took != wait || got.Kind != messages.CauseKind_CAUSE_NO_CAPACITY || !strings.Contains(got.Cause, "3s") {
+				t.Errorf("%s: ended after %v with %+v, want no capacity after %v", side, took, got, wait)
 			}
 		})
 	}
