@@ -123,14 +123,17 @@ def test_a_wrong_call_is_a_failed_room(pair: Pair) -> None:
     a, b = pair.sides(separate(64, 4), separate(64, 4), tokens=64)
     wrong: list[tuple[Callable[[], Room], str]] = [
         (
-            lambda: b.engine.receive(7, Prefill(), length=65, pages=[Pages(range(17))]),
+            lambda: b.engine.receive(next(pair.numbers), Prefill(), length=65, pages=[Pages(range(17))]),
             "the request needs 17 staging pages, and the pool has 16",
         ),
-        (lambda: b.engine.receive(7, Prefill(), length=4, pages=[Pages([64])]), "pages: got 64 to 64, want 0 to 63"),
-        (lambda: b.engine.receive(7, Prefill(), length=4, prefix=1, pages=[Pages([1], 1)]), "first_token: got 1, want a multiple of the 4"),
+        (lambda: b.engine.receive(next(pair.numbers), Prefill(), length=4, pages=[Pages([64])]), "pages: got 64 to 64, want 0 to 63"),
+        (
+            lambda: b.engine.receive(next(pair.numbers), Prefill(), length=4, prefix=1, pages=[Pages([1], 1)]),
+            "first_token: got 1, want a multiple of the 4",
+        ),
         (lambda: b.engine.receive(0, Prefill(), length=4, pages=[Pages([1])]), "number: got 0"),
-        (lambda: b.engine.receive(7, Prefill(), length=8, pages=[Pages([1])]), ""),
-        (lambda: a.engine.open(7, length=65), "the request needs 17 staging pages"),
+        (lambda: b.engine.receive(next(pair.numbers), Prefill(), length=8, pages=[Pages([1])]), ""),
+        (lambda: a.engine.open(next(pair.numbers), length=65), "the request needs 17 staging pages"),
     ]
     for call, text in wrong:
         room = call()
