@@ -2,6 +2,7 @@ package sim
 
 import (
 	"slices"
+	"strings"
 	"time"
 
 	"kvferry/internal/engine"
@@ -187,7 +188,7 @@ func (r *request) advance() {
 	switch failed := find(r.jobs(), (*job).failed); {
 	case failed == nil:
 		r.sim.result.Complete++
-	case r.mayBeShed && failed.cause.GetKind() == messages.CauseKind_CAUSE_NO_CAPACITY:
+	case r.mayBeShed && failed.cause.GetKind() == messages.CauseKind_CAUSE_NO_CAPACITY && !strings.Contains(failed.cause.GetText(), "expired"):
 		r.sim.covered.add(coverShed)
 	case r.mustComplete:
 		r.sim.fail("not-complete", "room %s failed at %s although no fault was injected: %s", r.room, failed.place, failed.cause.GetText())

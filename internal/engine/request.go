@@ -191,7 +191,7 @@ func (m *Machine) blameQueue(q *request, queued time.Duration, cause *messages.C
 	if cause.GetKind() != messages.CauseKind_CAUSE_EXPIRED || queued <= m.now.Sub(q.since)/2 {
 		return cause
 	}
-	return m.cause(messages.CauseKind_CAUSE_NO_CAPACITY, "waited %v for pages, and then the room expired: %s", queued.Round(time.Millisecond), cause.Text)
+	return m.cause(messages.CauseKind_CAUSE_NO_CAPACITY, "waited %.3gs for pages, and then the room expired: %s", queued.Seconds(), cause.Text)
 }
 
 // release notes that a room no longer touches the pages of its request, which may be nil.
