@@ -107,9 +107,8 @@ type origin struct {
 	row         uint64
 }
 
-// labels is the regions of an engine with a number in the place of each byte: that
-// of its row's origin, times rowMost, and its place in the row, so that no two look
-// alike. 0 is in the place of what is nobody's.
+// labels mirrors an engine's regions with one unique number per byte: the row's origin times
+// rowMost, plus the byte's offset in the row. Bytes outside any row are 0.
 type labels [][]uint32
 
 // rowMost is more bytes than a row has here.
