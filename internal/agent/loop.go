@@ -119,8 +119,8 @@ func (l *Loop) Send(ctx context.Context, awaitDecode func(context.Context) (uint
 	return m, err
 }
 
-// sendRoom sends one room. end holds the first room number that decode does not receive. The context
-// decoding is canceled once that number is known.
+// sendRoom sends one room. end holds the first room number that decode does not receive. Once that
+// number is known, the caller cancels the `decoding` context.
 func (l *Loop) sendRoom(ctx, decoding context.Context, id uint64, end *atomic.Uint64) error {
 	r, err := l.Open(ctx, node.ReceiveRequest{Room: id, Length: l.Tokens})
 	if err != nil {

@@ -14,7 +14,8 @@ import (
 )
 
 // Remoting delivers messages only to actors under the path kvferry/peers, so the probe's actors use it
-// too. Their names cannot collide with a real peer's, which ends in an incarnation number.
+// too. Their names cannot collide with those of real peer actors, because a peer actor's name ends in
+// an incarnation number.
 const (
 	echoName  = "kvferry/peers/bench-echo"
 	askerName = "kvferry/peers/bench-asker"

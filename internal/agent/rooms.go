@@ -210,7 +210,8 @@ func eventOf(result node.Result, err error) Event {
 }
 
 // chunkEnds splits a request into chunks as a prefill scheduler does. Every second room uses an
-// odd chunk size, because real chunks share a step with other requests and end within a page.
+// odd chunk size, so that its chunks end in the middle of a page. Real chunks do that, because the
+// scheduler divides the tokens of one prefill step among several requests.
 func chunkEnds(room, tokens, chunk uint64) (ends []uint64) {
 	if room%2 == 1 && chunk > 2 {
 		chunk = chunk - chunk%2 - 1

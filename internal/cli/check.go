@@ -152,8 +152,8 @@ func writeReasons(w io.Writer, fit *kv.Fit) {
 	writeList(w, "These deployments cannot work together, for "+report.Count(len(fit.Reasons()), "reason"), fit.Reasons(), "")
 }
 
-// writeList prints a title, one line per reason, and then the string end. It prints nothing if there
-// are no reasons.
+// writeList prints a title and one line per reason, followed by the argument `end`. It prints nothing
+// if there are no reasons.
 func writeList(w io.Writer, title string, reasons []kv.Reason, end string) {
 	if len(reasons) == 0 {
 		return

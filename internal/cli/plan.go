@@ -120,9 +120,9 @@ func warnOfPoolSize(w io.Writer, side kv.Side, i *kv.Instance, pages uint32) {
 	}
 }
 
-// places returns the pages that hold tokens [prefix, length) in each engine of the first DP rank. It
-// takes them from list if the flag is set, and counts from 0 otherwise. pool is the smallest pool size
-// that contains these pages.
+// places returns the pages that hold tokens [prefix, length) in each engine of the first DP rank. The
+// page numbers come from list if the user set the named flag, and are 0, 1, 2 and so on otherwise.
+// pool is the smallest pool size that contains these pages.
 func places(c *cobra.Command, flag, list string, i *kv.Instance, prefix, length uint64) (at map[kv.Rank]*kv.Placement, pool uint32, err error) {
 	given := c.Flags().Changed(flag)
 	pages, err := parsePages(flag, list)

@@ -189,9 +189,9 @@ func recordsOf(c *kv.Copy, source, target uint64) []record {
 	return out
 }
 
-// steps holds the row strides of the source and target tensors. A stride is 0 if the distance between
-// rows is different across a page boundary. width is the size of one row in bytes, summed over all
-// transferred heads.
+// steps holds the row strides of the source and target tensors. A stride is 0 if the rows are not
+// evenly spaced: the step from one page's last row to the next page's first differs from the step
+// within a page. width is the size of one row in bytes, summed over all transferred heads.
 type steps struct{ source, target, width uint64 }
 
 func stepsOf(p *kv.Pair, s *sent, from, to *kv.Engine, fit *kv.Fit) steps {

@@ -171,8 +171,8 @@ func (p *runner) onRoom(r *room, n *member, e *agent.Event) {
 	p.answered(r, n)
 }
 
-// onExit records that a node has exited. The other nodes of its rooms get deathWait to detect
-// the failure themselves.
+// onExit records that a node has exited. Each room that was waiting for it stays open for up to
+// deathWait, so that the room's other nodes can detect the failure themselves.
 func (p *runner) onExit(n *member) {
 	n.ended = true
 	for _, r := range p.open {

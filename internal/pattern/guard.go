@@ -10,8 +10,8 @@ import (
 // Guard detects stray writes to the memory of a decode engine.
 //
 // A page is clean while it holds only canaries. It becomes dirty when a room takes it, and clean again
-// when that room completes. The pages of a failed room stay dirty until a later room completes in
-// them. Only clean pages are checked for stray writes.
+// when that room completes. The pages of a failed room stay dirty until a later room reuses them
+// and completes. Only clean pages are checked for stray writes.
 type Guard struct {
 	cache *Cache
 	pools []kv.Pool

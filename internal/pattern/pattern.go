@@ -131,7 +131,7 @@ func (d *Damage) Add(n uint64, where func() string) {
 type Place struct {
 	Component   string
 	Layer, Head int
-	Row         uint64 // index within the request (usually the token), or within the slot for state
+	Row         uint64 // index in the request (usually the token number); for a slot component, index in the slot
 }
 
 func (p Place) String() string {

@@ -41,8 +41,8 @@ type Point struct {
 	Low, High float64 // both 0 if unknown
 }
 
-// Add inserts the point (x, y). The minimum and maximum of rounds, if any, become its Low and High.
-// Points stay sorted by x.
+// Add inserts the point (x, y). If the values of the individual rounds are given, their minimum and
+// maximum become the point's Low and High. Points stay sorted by x.
 func (s *Series) Add(x uint64, y float64, rounds ...float64) {
 	p := Point{X: x, Y: y}
 	if len(rounds) > 0 {

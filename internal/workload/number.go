@@ -27,9 +27,9 @@ var (
 // wholeNumber parses the forms that programs and spreadsheets write: "1024", "1,024", "1 024",
 // "1024.0" and "1.024e3".
 //
-// It rejects ambiguous forms. "1.024" is a fraction in some locales and a whole number in others. So
-// is "1,024", unless the caller sets commas to say that a comma separates thousands. "1.02E+03" may
-// have been rounded.
+// It rejects ambiguous forms. "1.024" is a fraction in some locales and a whole number in others.
+// "1,024" is ambiguous in the same way, unless `commas` is true, which means that a comma separates
+// thousands. "1.02E+03" may have been rounded.
 func wholeNumber(text string, commas bool) (uint64, error) {
 	s := strings.TrimSpace(text)
 	if n, err := strconv.ParseUint(s, 10, 64); err == nil {

@@ -69,9 +69,9 @@ var (
 		{0.70, 13196}, {0.80, 17869}, {0.90, 27367}, {0.95, 39552}, {0.97, 52219}, {0.99, 85401}, {0.999, 121301}, {1, 126195},
 	}
 
-	// mooncakeShared is the fraction of requests that share more than the common first 512 tokens with
-	// an earlier request. It is given per decile of prompt length, because follow-up turns are longer
-	// than first turns.
+	// mooncakeShared is the fraction of requests that share a prefix of more than 512 tokens with an
+	// earlier request. (All requests share the first 512.) It is given per decile of prompt length,
+	// because follow-up turns are longer than first turns.
 	mooncakeShared = [10]float64{0.021, 0.187, 0.527, 0.333, 0.368, 0.449, 0.505, 0.530, 0.506, 0.445}
 
 	// mooncakeReuse is the distribution of how much of a prompt is shared, among the requests that

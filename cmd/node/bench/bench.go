@@ -43,7 +43,7 @@ func Median(of []float64) float64 {
 // subject is a provider or a baseline. It is measured once per round.
 type subject struct {
 	name string
-	// run writes until d has passed and it has done `least` writes.
+	// run takes one measurement, which lasts at least d. `least` is the minimum number of writes.
 	run   func(ctx context.Context, d time.Duration, least int) (Rate, error)
 	pass  int // number of writes that cover the pool once
 	rates []Rate

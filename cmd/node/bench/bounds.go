@@ -23,8 +23,8 @@ const (
 	writesMin = 4
 
 	// windowBytes and windowWrites bound the writes in flight, but writesMin writes are always
-	// allowed. windowBytes matches the raw loop with 4 connections, and windowWrites matches the
-	// providers' queues.
+	// allowed. windowBytes is what the raw loop keeps in flight over 4 connections, and windowWrites
+	// matches the length of the providers' queues.
 	windowBytes  = 64 << 20
 	windowWrites = 256
 

@@ -30,8 +30,9 @@ func (s *sample) clear(target []byte) {
 	}
 }
 
-// check counts the sample's wrong bytes after n writes, which start at write `first` and wrap around.
-// Rows in those writes must match the source. All other rows must still be zero.
+// check counts the sample's wrong bytes after n consecutive writes. `first` is the index of the first
+// one, and the index wraps to 0 at the end of the layout. Rows in those writes must match the source.
+// All other rows must still be zero.
 func (s *sample) check(target []byte, first, n int) (checked, wrong uint64) {
 	for _, i := range s.rows {
 		behind := (i/s.layout.Batch - first%s.layout.writes + s.layout.writes) % s.layout.writes

@@ -57,8 +57,8 @@ func (w *writer) run(ctx context.Context, d time.Duration, least int) (Rate, err
 	return r, nil
 }
 
-// write posts writes until d has passed and it has posted `least` writes. It waits for all of them to
-// land, and returns their number.
+// write keeps posting writes for at least d. `least` is the minimum number to post. It waits for all
+// of them to land, and returns their number.
 func (w *writer) write(ctx context.Context, start time.Time, d time.Duration, least int) (int, error) {
 	posted, landed := 0, 0
 	for {
