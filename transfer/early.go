@@ -10,8 +10,9 @@ import (
 // EarlyVotes stores votes that reach a decider before its caller has opened the room. It
 // limits their total number, their number per peer instance and their age.
 //
-// The engine does not acknowledge these votes. A later attempt may replace the room
-// before it is ever opened, and a voter learns that only if it keeps resending.
+// The engine does not acknowledge these votes. A later attempt of the same request may
+// replace the room before it is opened. A voter learns of that only from the reply to a
+// resent vote, and an acknowledgement would stop its resends.
 //
 // Invariants:
 //

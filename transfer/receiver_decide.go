@@ -91,8 +91,9 @@ func (r *Receiver) onLanded(from messages.Engine, vote *messages.Landed) {
 	}
 }
 
-// otherRequest returns how the request behind a vote differs from this receiver's, or nil.
-// Receivers may have no writer in common, so only the decider can compare all requests.
+// otherRequest returns how the request behind a vote differs from this receiver's, or
+// nil. A writer sees only the requests of its own receivers, and two receivers may share
+// no writer. Only the decider can therefore compare all requests.
 func (r *Receiver) otherRequest(from messages.Engine, vote *messages.Landed) *messages.Cause {
 	c, kind := &r.config, messages.CauseKind_CAUSE_PROMPT_DIFFERS
 	switch {

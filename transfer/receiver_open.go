@@ -116,8 +116,8 @@ func (r *Receiver) elect() {
 
 // electForAll does the decider's part of the election. It sets r.participants and returns
 // the senders that no receiver elected. own lists the decider's named writers. The
-// decider cannot know which senders the other receivers excuse, so it sends the outcome
-// to all senders that they elected.
+// decider sends the outcome to every sender that another receiver elected, because it
+// cannot know which of those senders were excused.
 func (r *Receiver) electForAll(own []kv.Rank) (unelected []kv.Rank) {
 	if !r.decides() {
 		return nil

@@ -160,8 +160,9 @@ func (s *Sender) onOutcome(from messages.Engine, wire *messages.Outcome) {
 	}
 	if len(s.targets) == 0 || from != s.decider() {
 		// A receiver whose room has ended answers a late Done with its recorded outcome.
-		// The decider may have ended the room without knowing of this writer, so report
-		// the failure to the decider, which replies with the outcome.
+		// That outcome is not final, and the decider may not send its own unasked: it may
+		// have ended the room without knowing of this writer. Send Failed to the decider,
+		// which replies with the final outcome.
 		if s.isReceiver(from) && !wire.GetComplete() {
 			s.fail(cleanOutcome(wire, from).GetCause())
 		}

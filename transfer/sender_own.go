@@ -42,7 +42,8 @@ func (s *Sender) otherPrompt(t *target) *messages.Cause {
 	return nil
 }
 
-// reject fails the room for the caller, even if no receiver needs this engine.
+// reject is like fail, but reports a failure to the caller even if every target has
+// excused this engine.
 func (s *Sender) reject(c *messages.Cause) {
 	if s.allExcused() {
 		s.leave(c)

@@ -253,8 +253,9 @@ func (s *Sender) lastChunk() bool {
 }
 
 // arrivals returns the arrival counts that the receiver must reach, and the total bytes
-// written. The counts include arrivals from partly landed writes on the same stripes.
-// Otherwise such an arrival could hide the loss of another.
+// written. The counts include arrivals from partly landed writes on the same stripes. The
+// receiver counts those too, so without them it could reach the expected count while an
+// arrival of a landed write is missing.
 func (t *target) arrivals() (counts []count, bytes uint64) {
 	for _, w := range t.writes {
 		bytes += w.bytes
