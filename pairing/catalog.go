@@ -67,10 +67,11 @@ func (d *Directory) onCatalogAck(from messages.Node, a *messages.CatalogAck) {
 		return
 	}
 	if n.version == 0 {
-		// This node does not have the peer's catalog. The peer may believe that it does,
-		// because the acknowledgement may predate the loss of the link. Do not count the
-		// acknowledgement yet, so that the local catalog is resent. Its Have field makes
-		// the peer send its own catalog again.
+		// This node does not have the peer's catalog. It may have discarded that catalog
+		// when the link was lost. This acknowledgement may predate that loss, so the peer
+		// may still consider its catalog delivered. Do not count the acknowledgement yet,
+		// so that the local catalog is resent. The Have field of that message makes the
+		// peer send its own catalog again.
 		n.acked = max(n.acked, a.GetVersion())
 	} else {
 		n.catalog.acked = max(n.catalog.acked, a.GetVersion())

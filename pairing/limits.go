@@ -17,7 +17,8 @@ type Limits struct {
 	ProbeTimeout time.Duration
 
 	// ResendMin is the delay before an unacknowledged message is resent. It doubles up to
-	// ResendMax. A Link randomizes half of the delay.
+	// ResendMax. A Link waits a random 50% to 100% of the delay, and a Directory always
+	// waits 50%.
 	ResendMin, ResendMax time.Duration
 	// RedialMin is the delay between the end of a generation and the next proposal. It
 	// doubles up to RedialMax, with jitter. It is reset once a generation has stayed up
@@ -95,7 +96,8 @@ func (l Limits) Resolve() Limits {
 	// A host has 8 or 16 devices; 1024 leaves room for tests and for one rank per
 	// slice of a device.
 	l.Engines = cmp.Or(l.Engines, 1024)
-	// A node sends one report per pair: its instances times those of the other role.
+	// A node sends one report per pair. Each of its instances forms a pair with every
+	// instance of the other role.
 	l.Words = cmp.Or(l.Words, 4096)
 	return l
 }

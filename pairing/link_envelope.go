@@ -35,8 +35,8 @@ func latest(a uint64, others ...uint64) uint64 {
 	return a
 }
 
-// unknownSender records a wrong combination of source and destination, and the number of
-// the latest such envelope that the Link has answered.
+// unknownSender records the source and destination of envelopes that do not belong to
+// this Link. number identifies the latest of them that the Link has answered.
 type unknownSender struct {
 	from, to messages.Node
 	number   uint64

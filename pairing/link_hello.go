@@ -45,7 +45,7 @@ func (l *Link) onHello(number uint64, h *messages.Hello) {
 		l.sendAck() // the peer has not received the answer
 		return
 	case l.phase == proposing && l.low:
-		return // the Hellos crossed and this node's wins; the peer will answer it
+		return // both nodes sent a Hello; the local one wins, and the peer will answer it
 	}
 	l.pending = h
 	l.drop(l.cause(messages.CauseKind_CAUSE_TRANSPORT, "it began a new generation"))

@@ -103,8 +103,9 @@ func (d *Directory) sees(r *roster) bool {
 }
 
 // gather builds an instance's roster from the holders of its slots. If the engines that
-// agree with the first one form a complete instance, the others are left out. An engine
-// started with a running instance's name but other sizes therefore does not disturb it.
+// agree with the first one form a complete instance, the others are left out. A running
+// instance is therefore not disturbed by an engine that starts with the same instance
+// name but different parallel sizes.
 func gather(instance string, slots []*slot) *roster {
 	r := rosterOf(instance, slots)
 	if r.whole() {
