@@ -33,8 +33,8 @@ type Hello[S any] struct {
 
 // Serve accepts connections in the background until the provider closes. It calls greet for
 // each in a new goroutine; greet must read the hello and then call Route or GreetedLocked.
-// limit applies separately to the connections that have not sent a hello, and to the parked
-// ones, which have sent it and wait for this side's Connect.
+// A connection is parked if it has sent its hello and waits for this side's Connect. limit
+// applies separately to parked connections and to those that have not sent a hello.
 func (t *Table[S]) Serve(l net.Listener, limit int, greet func(net.Conn)) {
 	t.listener = l
 	t.Running.Go(func() {

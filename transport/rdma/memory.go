@@ -148,8 +148,9 @@ const (
 	// might never finish.
 	reserveBytes = 4 << 20
 
-	// reserve checks the host's free memory every reserveCheck bytes. It continues while
-	// reserveSpare bytes are free, because the kernel releases file caches gradually.
+	// reserve checks the host's free memory every reserveCheck bytes. As long as reserveSpare
+	// bytes are free, it continues even if the rest does not seem to fit: the kernel frees more
+	// memory as it gradually releases file caches.
 	reserveCheck = 64 << 20
 	reserveSpare = 512 << 20
 )

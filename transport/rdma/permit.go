@@ -22,8 +22,8 @@ type part struct {
 	stride [2]uint64
 }
 
-// family holds the parts with the same region and unit stride, sorted by their start. For
-// interleaved parts, that is the start within a unit.
+// family holds the parts with the same region and unit stride, sorted by their start.
+// Interleaved parts are sorted by their start modulo the unit stride.
 type family struct {
 	region  RegionID
 	unit    uint64
@@ -162,7 +162,8 @@ func (f *family) sortBy(span func(*part) (start, end uint64)) {
 	}
 }
 
-// cost returns how many parts are visited in total by one search for each part's start.
+// cost simulates a search for the start of each part, and returns the total number of parts
+// visited.
 func (f *family) cost() int {
 	n := 0
 	for i := range f.parts {

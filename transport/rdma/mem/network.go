@@ -54,9 +54,9 @@ func (n *Network) Provider(name string) *Provider {
 	return p
 }
 
-// Pump schedules calls of take on the clock whenever p, a provider of this network, has new
-// events. It replaces the goroutine that waits in Poll, and needs a clock that runs on one
-// goroutine. Its signature fits actors.Env.Pump.
+// Pump makes the network's clock call take whenever p has new events. p must be a provider of
+// this network. Pump replaces the goroutine that waits in Poll, and needs a clock that runs on
+// one goroutine. Its signature fits actors.Env.Pump.
 func (n *Network) Pump(p rdma.Provider, take func() bool) {
 	core, scheduled := &p.(*Provider).core, false
 	core.OnEvent = func() {

@@ -154,8 +154,8 @@ func (n *Node) AwaitWrites(ws []*rdma.Write) map[rdma.WriteID]rdma.Completed {
 	return got
 }
 
-// AwaitArrivals waits until everything that a generation has landed under a grant is visible at
-// the peer.
+// AwaitArrivals waits until the peer has reported every arrival that this node's completions
+// list for the given generation and grant.
 func (n *Node) AwaitArrivals(number uint64, g rdma.GrantID) {
 	n.t.Helper()
 	want := map[arrivalKey]uint64{}

@@ -56,8 +56,9 @@
 // The seals and length of each received file are checked, shared data is copied before it is
 // validated, and no send blocks. Use tcp for peers that you trust less.
 //
-// The kernel charges a page to the cgroup of the process that touches it first. If it supports
-// MADV_COLLAPSE, the used parts of a region get huge pages when the region is first shared.
+// The kernel charges a page to the cgroup of the process that touches it first. If the kernel
+// supports MADV_COLLAPSE, the used parts of a region get huge pages when the region is first
+// shared.
 //
 // # Unreachable peers
 //

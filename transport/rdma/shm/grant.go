@@ -114,8 +114,8 @@ func (p *Provider) closeLocked(g *grant) bool {
 	return true
 }
 
-// awaitCopy calls the function over until it reports true or CopyTimeout has passed. It takes
-// the mutex for each call.
+// awaitCopy polls until over() returns true or CopyTimeout has passed. It takes the mutex for
+// each call.
 func (p *Provider) awaitCopy(over func() bool) {
 	deadline := time.Now().Add(p.config.CopyTimeout)
 	for pause := time.Duration(copyPauseMin); ; pause = min(2*pause, copyPauseMax) {

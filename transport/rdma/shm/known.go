@@ -14,8 +14,8 @@ type known struct {
 	regions []*mapping
 }
 
-// dead reports whether one of the grant's regions was unmapped. An unfinished write may still hold
-// a grant that the cache has evicted.
+// dead reports whether one of the grant's regions was unmapped. Evicting such a grant from the
+// cache is not enough, because an unfinished write may still refer to it.
 func (k *known) dead() bool {
 	return slices.ContainsFunc(k.regions, func(m *mapping) bool { return m.bytes == nil })
 }

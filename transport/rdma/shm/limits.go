@@ -60,8 +60,8 @@ const (
 	copyPauseMin = 20 * time.Microsecond
 	copyPauseMax = time.Millisecond
 
-	// stoppedPause is the polling interval after CopyTimeout. It delays only the pages of one
-	// grant.
+	// stoppedPause is the polling interval after CopyTimeout. It can be long, because it only
+	// delays the release of one grant's pages.
 	stoppedPause = 20 * time.Millisecond
 
 	// bellPause bounds the receiver's sleep, in case the peer corrupts the bell as the session

@@ -63,8 +63,8 @@ func (p *Provider) Name() string { return "shm" }
 // Endpoint returns the socket's name together with its host and network namespace.
 func (p *Provider) Endpoint() []byte { return p.endpoint.encode() }
 
-// Register implements rdma.Provider. A peer maps the region from the first grant that
-// names it until Deregister.
+// Register implements rdma.Provider. A peer maps the region when it is first granted a part of
+// it, and keeps the mapping until Deregister.
 func (p *Provider) Register(m *rdma.Memory) (rdma.Descriptor, error) { return p.core.Register(m) }
 
 // Deregister removes a region and asks the peers to unmap it.

@@ -85,7 +85,7 @@ func (s socket) take(b []byte) (n int, fds []int, err error) {
 	fds, err = descriptors(rights[:rightsBytes])
 	switch {
 	case err != nil:
-	case flags&unix.MSG_CTRUNC != 0: // not for lack of room in rights
+	case flags&unix.MSG_CTRUNC != 0: // the rights buffer is large enough, so the cause is the limit on open files
 		err = fmt.Errorf("the kernel could not pass all descriptors: this process has too many files open: %w", unix.EMFILE)
 	case flags&unix.MSG_TRUNC != 0:
 		err = fmt.Errorf("a message of more than %d bytes", len(b))

@@ -28,7 +28,8 @@ type conn struct {
 	readOnce  func(fd uintptr) bool // c.readv, stored to avoid an allocation per call
 	readError error
 
-	// writing guards out. The writer holds it, or briefly the reader when it sends an ack.
+	// writing guards out. The writer goroutine holds it while sending. The reader goroutine
+	// takes it briefly to send an ack.
 	writing   sync.Mutex
 	out       outgoing
 	writeOnce func(fd uintptr) bool // writev
@@ -38,7 +39,8 @@ type conn struct {
 	acksMu sync.Mutex
 	acks   []byte
 
-	// reading is held during each write system call that reads a source.
+	// reading is held during each writev, because the kernel may then be reading a write's
+	// source memory.
 	reading   sync.Mutex
 	frame     uint64 // number of the frame in out; guarded by reading
 	abandoned bool   // that frame's source must no longer be read; guarded by reading

@@ -35,8 +35,8 @@ type session struct {
 }
 
 type write struct {
-	// Copied from Write, which the caller may reuse while an abandoned frame is still being
-	// sent.
+	// id and tag are copies, because the caller may reuse the rdma.Write while an abandoned
+	// frame of it is still being sent.
 	id  rdma.WriteID
 	tag rdma.Tag
 
