@@ -146,8 +146,8 @@ type Decode struct{ engine }
 // for it to stop first.
 //
 // AttachPrefill also fails if another node attached the same instance and rank first. If the two
-// nodes connect only later, an engine that has been attached for Config.Links.Settle stays attached.
-// Otherwise the newer engine is detached at that time. The conflict is logged.
+// nodes are not connected yet, both engines attach. When the nodes connect, the newer engine is
+// detached, unless it has already been attached for Config.Links.Settle. The conflict is logged.
 func (n *Node) AttachPrefill(ctx context.Context, c EngineConfig) (*Prefill, error) {
 	e, err := n.attach(ctx, c, messages.Role_ROLE_PREFILL)
 	if err != nil {

@@ -7,8 +7,9 @@ import (
 	decide "kvferry/internal/engine"
 )
 
-// claims lists the memory of the engines that this process has attached, with their nodes. Each
-// node refuses a second owner by itself; this list extends that to the other nodes of the process.
+// claims lists the memory of the engines that this process has attached, with their nodes. A node
+// detects overlapping memory only among its own engines. This list detects it between different nodes
+// in one process.
 var claims = struct {
 	sync.Mutex
 	by map[*decide.Memory]*Node

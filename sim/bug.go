@@ -107,7 +107,8 @@ func (e *attachment) releaseEarlyIfBug(id messages.RoomID) {
 	}
 }
 
-// forgetDropsIfBug makes all pending drops expire.
+// forgetDropsIfBug makes all pending drops expire. A drop notifies prefill that decode has given up a
+// request.
 func (p *process) forgetDropsIfBug() {
 	if p.sim.bug("drops-forgotten") {
 		p.drops.Step(p.time().Add(time.Hour), engine.Tick{})

@@ -22,7 +22,7 @@ const (
 	decodePageTokens  = 2
 	tokensMost        = 12       // per request
 	slots             = 12       // state slots and metadata rows per engine
-	valueBytes        = 8        // small data per room of a naming engine
+	valueBytes        = 8        // size of the value that a naming engine sends with a room's last chunk
 	servicePort       = ":30000" // requests may name an instance by its name and this port
 )
 
@@ -51,7 +51,7 @@ type deployment struct {
 	prefill, decode shape
 	decodes         []string  // names of the decode instances
 	replicas        []replica // of the decode instances that are compatible with prefill
-	naming          bool      // engines name their own pages
+	naming          bool      // servers allocate pages and name them in calls; otherwise engines are pooled
 	hashes, state   bool      // requests carry hashes; the model has state
 	layouts         map[layoutKey]*kv.Instance
 }

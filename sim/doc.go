@@ -8,5 +8,8 @@
 // everything must end, all resources must be free again, and new requests must complete. An oracle
 // checks the rules of docs/sim.md throughout.
 //
+// The engines of a run are of one of two kinds. For a pooled engine, the node allocates the pages.
+// A naming engine allocates its own pages and names them in its calls to the node.
+//
 // Time is virtual: all events of a run are entries of one queue, on one goroutine.
 package sim

@@ -110,7 +110,7 @@ func (j *job) receive() engine.Receive {
 	}
 	if mistaken {
 		j.mistakenReceive(&c)
-	} else if !j.sim.healed && len(c.Pages) > 0 && j.sim.chance(2) == 0 { // the allocator forgets the pages of earlier attachments
+	} else if !j.sim.healed && len(c.Pages) > 0 && j.sim.chance(2) == 0 { // imitate an allocator that reuses a page still held by an earlier attachment
 		j.takePage(&c.Pages[0], func(other *job) bool { return other.engine != j.engine })
 	}
 	return c

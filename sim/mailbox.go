@@ -41,7 +41,7 @@ func (a *alarm) arm() {
 	}
 	at := a.p.host.clock.when(a.p.sim.now, due)
 	if a.armed && a.at <= at {
-		return // the earlier ring arms the alarm again
+		return // a ring is already scheduled by then, and it rearms the alarm
 	}
 	if a.rings == nil {
 		a.rings = a.ring

@@ -7,9 +7,9 @@ import (
 	"sync/atomic"
 )
 
-// Many runs n seeds from first on, on all processors. It calls the callback each with every result, in
-// seed order and from one goroutine. It stops early if ctx ends or the callback returns false. The
-// digest covers the results passed to the callback.
+// Many runs n consecutive seeds, starting at first, on all processors. It passes every result to the
+// callback, in seed order and from one goroutine. It stops early if ctx ends or the callback returns
+// false. The digest covers the results passed to the callback.
 func Many(ctx context.Context, first, n uint64, o Options, each func(Result) bool) (digest uint64) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

@@ -63,7 +63,7 @@ func (sim *simulation) schedule() {
 	}
 }
 
-// need returns the first token and the number of the job's pages in a pool.
+// need returns the token at which the job's pages in a pool start, and how many pages it needs.
 func (j *job) need(pool *kv.Pool) (uint64, int) {
 	if j.prefill() {
 		return pool.Need(0, j.length)

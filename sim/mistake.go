@@ -63,8 +63,9 @@ func (j *job) mistakenChunk(c *engine.Chunk, from uint64) {
 	j.trace("the caller makes a mistake: %+v", *c)
 }
 
-// garbleChunk sometimes gives a chunk wrong bounds on its way to the room. Machine never does that,
-// but a custom engine actor can. A room gets at most one such chunk, because two could agree with each other.
+// garbleChunk sometimes gives a chunk wrong bounds on its way to the room. engine.Machine never does
+// that, but a custom engine actor can. A room gets at most one such chunk, because a second error
+// could hide the first.
 func (r *room) garbleChunk(d *engine.Deliver) {
 	sim := r.engine.sim
 	c, ok := d.Events[0].(transfer.Chunk)

@@ -106,8 +106,8 @@ func (s *session) report(o *unreported) {
 	}
 }
 
-// settle delivers the remaining arrivals before a fence destroys the session. A remote NIC may lose an
-// arrival together with its bytes; it then loses the rest of that stripe too.
+// settle delivers the remaining arrivals before a fence destroys the session. A NIC of kind remote
+// (verbs) may lose an arrival together with its bytes; it then loses the rest of that stripe too.
 func (s *session) settle() {
 	sim := s.nic.sim
 	lost := map[*stripe]bool{}
@@ -252,7 +252,7 @@ func (c *nic) revoke(e *attachment, f engine.Revoke) {
 		g.frozenOn, g.frozen = s.gen, sim.now+sim.between(200*time.Millisecond, 3*time.Second)
 		sim.after(g.frozen-sim.now, func() { c.close(g) })
 		answer.Closed = sim.bug("slot-without-fence")
-	case sim.plan.nic == remote && s != nil && s.up && !s.over && !sim.bug("revoke-lies"): // the peer learns of grants when a session comes up
+	case sim.plan.nic == remote && s != nil && s.up && !s.over && !sim.bug("revoke-lies"): // the peer knows the grant only if the session is up
 		g.asked = true
 		c.ask(g, s)
 	default:

@@ -55,8 +55,8 @@ func (s *session) stripe(i int) *stripe {
 	return s.stripes[i]
 }
 
-// tag counts the writes of a room. It exists while a write is in flight, and after an unknown
-// outcome until the room is quiesced.
+// tag counts the writes of a room. It exists while a write is in flight. If a write has an unknown
+// outcome, the tag remains until the room is quiesced.
 type tag struct {
 	id      rdma.Tag
 	room    *room

@@ -118,7 +118,7 @@ func (r *room) ownsPages() bool {
 		return false
 	case e.detached:
 		return slices.Contains(e.server.earlier, e)
-	case j.freed: // each request with pages has one metadata row, so the engine must hold more rows than its callers do
+	case j.freed: // if the engine still holds this room's pages, it has more metadata rows in use than jobs with pages (one row each)
 		h := e.machine.Holding()
 		return int(h.RowsTotal-h.RowsFree) > len(filter(e.server.jobs, (*job).hasPages))
 	}

@@ -159,8 +159,8 @@ func (l *link) close() {
 	}
 }
 
-// arrive passes an envelope to the link with its sender. If that incarnation is unknown, a link
-// with another incarnation of the same node answers.
+// arrive passes an envelope to the link whose peer sent it. If the sender's incarnation has no link,
+// the envelope goes to a link to another incarnation of the same node.
 func (p *process) arrive(e *messages.Envelope) {
 	from := e.GetFrom().Node()
 	l := p.link(from)

@@ -22,8 +22,8 @@ const (
 const (
 	attemptsMost = 3
 
-	// longLimit is the time limit of a request that must complete. Reordered messages can delay a
-	// grant in many parts by several seconds.
+	// longLimit is the time limit of a request that must complete. If a grant is sent in many parts,
+	// reordered messages can delay it by several seconds.
 	longLimit = 30 * time.Second
 )
 

@@ -14,11 +14,12 @@ type scenario struct {
 	run  func(*simulation)
 }
 
-// promptly is how long a scenario waits for something that needs no time limit to expire. It allows
-// for gossip's delay and for lost messages, and is well below longLimit.
+// promptly is how long a scenario waits for an event that must happen without any timeout firing. It
+// allows for gossip's delay and for lost messages, and is well below longLimit.
 const promptly = 15 * time.Second
 
-// drawScenario draws a scenario that fits the deployment. Rare deployments prefer the scenarios that need them.
+// drawScenario draws a scenario that fits the deployment. Some scenarios need a rare kind of
+// deployment, so it prefers them when the run has one.
 func (sim *simulation) drawScenario() scenario {
 	switch p, d := sim.plan.prefill, sim.plan.decode; {
 	case slices.Contains(sim.plan.decodes, unfitName):
@@ -180,8 +181,8 @@ func oppositeQueues(sim *simulation) {
 	}
 }
 
-// decodeBatch takes the whole decode pool, which is more than the share for unannounced rooms. It
-// calls prefill only when all requests have pages.
+// decodeBatch fills the whole decode pool with rooms that prefill has not announced, which exceeds
+// engine.Limits.UnannouncedShare. It calls prefill only when all requests have pages.
 func decodeBatch(sim *simulation) {
 	var all []*request
 	for left := sim.plan.decode.pages * decodePageTokens; left > 0; left -= tokensMost {

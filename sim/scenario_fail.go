@@ -54,8 +54,9 @@ func absentDecider(sim *simulation) {
 	sim.expectEnd("waited-out", r.jobs())
 }
 
-// abortOnGrant makes each prefill rank give up when it is granted. Decode has all tokens, so it
-// excuses some ranks, and the room may fail before a lost excuse is repeated.
+// abortOnGrant makes each prefill rank give up when it gets Granted. Decode already has all tokens,
+// so it sends Excused to the ranks that need not write. If that message is lost, the room may fail
+// before it is resent.
 func abortOnGrant(sim *simulation) {
 	r := sim.newRequest()
 	r.order, r.prefix, r.mustComplete, r.abortOnGrant, sim.loss = together, r.length, false, true, 100
@@ -144,7 +145,8 @@ func (sim *simulation) trusted() bool {
 }
 
 // disagreement gives some ranks a different length, hash or prefill DP group. No decode rank may complete.
-// Writers agree with their own receivers where the shapes allow it, so only the decider can notice.
+// Where the parallelism of the two sides allows it, each sender gets the same values as its
+// receivers, so only the decider can notice the mismatch.
 func disagreement(sim *simulation) {
 	r := sim.script(tokensMost, false)
 	odd := filter(r.jobs(), func(j *job) bool { return j.rank != kv.Rank{} })

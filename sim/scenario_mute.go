@@ -35,7 +35,7 @@ func lostOutcome(sim *simulation) {
 		each(r.jobs(), (*job).abort)
 	case 1:
 		r.decode.jobs[0].host.process.restart()
-	case 2: // the decider's room closes, so its engine must answer its own writers from the record
+	case 2: // the decider's room closes, so its engine must answer that room's senders from the recorded outcome
 		r.connected, sim.loss = len(r.decode.jobs) == 1, 0
 		sim.runFor(limits.Linger)
 	default:
