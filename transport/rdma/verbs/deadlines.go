@@ -41,7 +41,7 @@ func (s *session) check(now time.Time) {
 	})
 }
 
-// overdueLocked aborts the stripes, or ends the session, whose deadline has passed.
+// overdueLocked aborts stalled stripes, and ends the session if any other deadline has passed.
 func (s *session) overdueLocked(now time.Time) {
 	cfg := &s.provider.config
 	for _, st := range s.stripes {

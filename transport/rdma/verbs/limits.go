@@ -31,9 +31,9 @@ const (
 	// 2, and each entry enlarges every request in the queue.
 	piecesWanted = 8
 
-	// receivesWanted is how many arrivals may be pending at the receiver: 1 GiB of chunks, or a
-	// quarter of a small model's concurrent rooms. Receives are reposted when 1/topUpPart of
-	// them are used.
+	// receivesWanted is how many arrivals may be pending at the receiver. That is enough for 1
+	// GiB in chunks of the default size, or for one chunk each from a quarter of a small model's
+	// concurrent rooms. Receives are reposted when 1/topUpPart of them are used.
 	receivesWanted = 256
 	topUpPart      = 4
 
