@@ -47,7 +47,7 @@ func (i *Instance) AppendCanonical(b []byte) []byte {
 	for _, c := range i.Model.Components {
 		e.str(c.Name)
 		kind := uint64(c.Kind)
-		if c.OpenRow { // nodes that know none make the same hash of a component without
+		if c.OpenRow { // if unset, the hash matches that of nodes that do not know OpenRow
 			kind += 1 << 8
 		}
 		e.u64(kind)
@@ -69,7 +69,7 @@ func (i *Instance) AppendCanonical(b []byte) []byte {
 	for n := range i.Engines {
 		e.engine(&i.Engines[n])
 	}
-	if len(i.Model.Facts) > 0 { // nodes that know none make the same hash of an instance without
+	if len(i.Model.Facts) > 0 { // without facts, the hash matches that of nodes that do not know Facts
 		e.int(len(i.Model.Facts))
 		for _, f := range i.Model.Facts {
 			e.str(f.Name)

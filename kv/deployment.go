@@ -20,18 +20,19 @@ type Deployment struct {
 	// DPAttention: the DP ranks share the TP ranks, as in DP attention. Each has
 	// TP/DP of them, and there are TP in all. Otherwise there are TP of each DP rank.
 	DPAttention bool
-	// StateOverCP: the heads of Slot components are divided over the CP ranks too, and not held whole by each.
-	// Rank (tp, cp) has part tp*CP + cp of them. So engines do whose CP ranks are some of their TP ranks.
+	// StateOverCP: the heads of Slot components are divided over the CP ranks too, and not held
+	// whole by each. Rank (tp, cp) has part tp*CP + cp of them. Engines use this layout if they
+	// count their CP ranks within their TP ranks.
 	StateOverCP  bool
 	PPLayers     []int  // layers of each stage; none: as even as possible, the earlier stages take the rest
 	PageTokens   uint32 // at least 1
-	PageAlign    uint64 // a page of a tensor begins at a multiple of so many bytes from its first; 0 and 1: no padding
+	PageAlign    uint64 // a tensor's page stride is rounded up to a multiple of this many bytes; 0 and 1: no padding
 	Layout       Layout
 	Slots        uint32 // of each rank, if the model has Slot components; 0: as many as metadata rows, at least 1
 	MetaRows     uint32 // metadata rows of each rank, 0 for none
 	MetaRowBytes uint64 // of one of them
 
-	// Assumed names what whoever wrote the deployment left to its default, for people to read.
+	// Assumed lists, for display, the settings that were left at their defaults.
 	Assumed []string
 }
 
@@ -55,9 +56,9 @@ func (d *Deployment) partOf(c *Component, r Rank) (parts, part int) {
 	return d.attentionTP(), r.TP
 }
 
-// Malformed is everything by which this is no deployment at all: a number below
-// 1, stages that are not cut as they are counted, a component twice. Field is
-// where the file says it.
+// Malformed returns every structural error of the deployment, such as a number below 1, PPLayers
+// that disagree with the number of stages or layers, or a duplicate component. Each Reason.Field
+// names the field in the deployment file.
 func (d *Deployment) Malformed() []Reason {
 	v := &validator{i: &Instance{Model: d.Model}}
 	below := func(field string, n int) {
@@ -86,7 +87,7 @@ func (d *Deployment) Malformed() []Reason {
 	}
 	v.model()
 	if len(d.Model.Components) > maxComponents {
-		return sortReasons(v.reasons) // refused by their number, without work that grows with it
+		return sortReasons(v.reasons) // too many components: already refused, so skip the work per component
 	}
 	v.tensors(d.Layout)
 	layers := d.layers()
@@ -121,9 +122,9 @@ func (d *Deployment) stages(v *validator, layers int) {
 	}
 }
 
-// layers are the layers that the stages divide: those that any component has, but
-// for optional ones, ascending. A draft model's layers beyond them are the last
-// stage's.
+// layers returns the layers that are divided among the stages, ascending: those of the required
+// components, or of the optional ones if the required ones have none. A draft model's layers
+// beyond them are the last stage's.
 func (d *Deployment) layers() []int {
 	for _, optional := range []bool{false, true} {
 		var all []int
@@ -140,8 +141,8 @@ func (d *Deployment) layers() []int {
 	return nil
 }
 
-// tensors refuses components that cannot lie in one tensor. layout is that of those that have none
-// of their own.
+// tensors refuses components that cannot lie in one tensor. layout is the default for components
+// without a Layout.
 func (v *validator) tensors(layout Layout) {
 	first := make(map[string]*Component)
 	for n := range v.i.Model.Components {
@@ -188,8 +189,8 @@ func SplitLayers(layers, pp int) []int {
 	return out
 }
 
-// share is the part [lo, hi) of total that the n-th of parts gets: as even as
-// possible, the earlier ones take the rest. So pages are cut over CP ranks, too.
+// share is the part [lo, hi) of total that the n-th of parts gets: as even as possible, the
+// earlier ones take the rest. Pages are divided among CP ranks in the same way.
 func share[T int | uint64](total, parts, n T) (lo, hi T) {
 	each, rest := total/parts, total%parts
 	lo = n*each + min(n, rest)
@@ -200,9 +201,9 @@ func share[T int | uint64](total, parts, n T) (lo, hi T) {
 	return lo, hi
 }
 
-// HeadsOf is what rank of tp ranks holds of so many heads: its part of them where
-// tp divides heads, one that it shares with its neighbours where heads divides
-// tp. Otherwise there is no such deployment: false.
+// HeadsOf returns the heads that the given rank holds, out of tp ranks. If tp divides heads,
+// each rank holds an equal share. If heads divides tp, adjacent ranks hold the same single head.
+// Otherwise there is no such deployment: false.
 func HeadsOf(heads, tp, rank int) (HeadRange, bool) {
 	switch {
 	case heads < 1 || tp < 1:
@@ -279,9 +280,9 @@ func (d *Deployment) Instance(pages uint32) (*Instance, []Reason) {
 	return i, nil
 }
 
-// MatchDeployments is Match of what the deployments come to, with so many pages
-// in each tensor of both sides: every reason why one cannot work by itself, and
-// why the two do not work together.
+// MatchDeployments builds both instances, with the given number of pages per tensor, and matches
+// them. The Fit has every reason why one cannot work by itself, and why the two do not work
+// together.
 func MatchDeployments(prefill, decode *Deployment, prefillPages, decodePages uint32) *Fit {
 	p, whyP := prefill.Instance(prefillPages)
 	d, whyD := decode.Instance(decodePages)
@@ -300,8 +301,8 @@ func MatchDeployments(prefill, decode *Deployment, prefillPages, decodePages uin
 	return f
 }
 
-// engine lays out one rank that serves these layers, the stage, of the main ones. Sizes beyond 64 bits are
-// capped, for Validate to refuse.
+// engine lays out one rank. main lists the layers of all stages, and stage those of the rank's
+// stage. Sizes beyond 64 bits are capped, for Validate to refuse.
 func (d *Deployment) engine(r Rank, main, stage []int, pages uint32) Engine {
 	e := Engine{Rank: r}
 	at := uint64(0)
@@ -336,9 +337,8 @@ func (d *Deployment) engine(r Rank, main, stage []int, pages uint32) Engine {
 	return e
 }
 
-// layersOf is the layers that a rank of a stage has of a component: those of the
-// stage, and in the last one those that no stage has. It walks the stage where it can:
-// there may be as many stages as layers.
+// layersOf returns the component's layers that belong to a stage. The last stage also gets those
+// that are not in main. It walks the stage where it can: there may be as many stages as layers.
 func (c *Component) layersOf(main, stage []int, last bool) (layers []int) {
 	if !last {
 		for _, l := range stage {
@@ -365,7 +365,7 @@ func (d *Deployment) slots() uint32 {
 	return max(1, d.MetaRows)
 }
 
-// shard is a component's part of a rank, but for where it lies.
+// shard returns a rank's shard of a component, without layers and strides.
 func (d *Deployment) shard(c *Component, r Rank) Shard {
 	parts, part := d.partOf(c, r)
 	heads, _ := HeadsOf(c.Heads, parts, part)

@@ -28,7 +28,7 @@ func (p *Pair) Digest(prefillRoster, decodeRoster [32]byte, targets []Range) [32
 		e.u64(b.Start)
 		e.u64(b.Step)
 		e.u64(b.Rows)
-		if b.Width > 1 { // nodes that know no width make the same digest of a box without
+		if b.Width > 1 { // at width 1, the digest matches that of nodes that do not know Width
 			e.u64(b.Width)
 		}
 	}
@@ -83,7 +83,7 @@ func (e *encoder) ranges(rs []Range) {
 	}
 }
 
-// sameRuns is slices.Equal, without a look at what is the same memory.
+// sameRuns is like slices.Equal, but skips the comparison if a and b are the same memory.
 func sameRuns(a, b []Run) bool {
 	if len(a) != len(b) {
 		return false

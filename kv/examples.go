@@ -14,15 +14,15 @@ type Example struct {
 	PrefillInstances, DecodeInstances int
 }
 
-// Examples are the deployments that are known by name. The caller owns what it
-// gets. Pages and layouts are those of the engine where the source names none, and
-// the cache is of the model's type, also where the source has it in fp8: neither
-// changes who sends which layers and heads to whom.
+// Examples are the deployments that are known by name. The caller owns what it gets. If the
+// source names no page size or layout, the engine's default is used. The cache has the model's
+// type even if the source uses fp8. Neither choice changes which layers and heads go from which
+// rank to which.
 //
-// Not all that is published is here. Without the parallelism inside of one of the
-// sides: sglang-gb200-1, sglang-gb200-2, k2-128h200, study-104h800,
-// sglang-pp-dsv31, sglang-pp-qwen235, user-glm5.2-pp2, user-glm5.2-dp32. Without
-// the model: mooncake-rbg.
+// Not all that is published is here. These are omitted because the parallelism of one side is
+// unknown: sglang-gb200-1, sglang-gb200-2, k2-128h200, study-104h800, sglang-pp-dsv31,
+// sglang-pp-qwen235, user-glm5.2-pp2, user-glm5.2-dp32. Omitted because the model is unknown:
+// mooncake-rbg.
 func Examples() []Example {
 	out := make([]Example, len(examples))
 	for i, e := range examples {
@@ -47,9 +47,9 @@ type engineDefaults struct {
 }
 
 var (
-	// What its NIXL connector asks for, and its default.
+	// vLLM's default page size, and the layout that its NIXL connector asks for.
 	vllm = engineDefaults{16, HND}
-	// It leaves the size to the kernel: this is what its MLA kernels take.
+	// SGLang lets the kernel choose the page size. This is the size for its MLA kernels.
 	sglang = engineDefaults{latentPage, NHD}
 	trtllm = engineDefaults{32, HND}
 )

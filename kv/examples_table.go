@@ -3,14 +3,13 @@ package kv
 const (
 	// latentPage is the pages that FlashMLA takes, on any engine.
 	latentPage = 64
-	// compressedPage is the pages of models with one row for 128 tokens, which hold
+	// compressedPage is the page size for models with one row per 128 tokens. A page must hold
 	// whole rows.
 	compressedPage = 256
 )
 
-// examples is the published deployments. Where a source gives a TP of all ranks
-// and a DP that is no more than it, and as many GPUs as the TP, the DP ranks share
-// the TP ranks.
+// examples is the published deployments. The DP ranks are taken to share the TP ranks if the
+// source's TP equals its number of GPUs and its DP is at most its TP.
 var examples = []exampleRow{
 	{"sglang-doc-llama", "llama-3.1-8b", sglang, exampleSide{instances: 1}, exampleSide{instances: 1}, "the first example of SGLang's manual: two GPUs of one node"},
 	{"sglang-doc-dsv3", "deepseek-v3", sglang, exampleSide{instances: 1, tp: 16, dp: 8, attention: true}, exampleSide{instances: 1, tp: 16, dp: 8, attention: true},

@@ -39,8 +39,8 @@ func (h holding) near(first, last int) holding {
 // perDP is how many engines a DP rank has.
 func (i *Instance) perDP() int { return i.PP * i.CP * i.TP }
 
-// parts is how many parts of the rows of a component CP ranks hold: 1 if each holds
-// all.
+// parts returns the number of parts into which the CP ranks divide a component's rows, or 1 if
+// each rank holds all rows.
 func (i *Instance) parts(c *Component) int {
 	if i.Split == Copies || c.Kind == Slot {
 		return 1

@@ -12,7 +12,7 @@ package kv
 
 import "fmt"
 
-// Kind says what a component has one row of.
+// Kind says whether a component has rows per token or per request.
 type Kind uint8
 
 const (
@@ -47,12 +47,12 @@ type Component struct {
 	DType     DType
 	Optional  bool // sent if both sides have it; missing on one side is no error
 
-	// RowTokens is how many tokens one row stands for: 1 (0 means 1), or 4 or 128 of
-	// a compressed cache. A row exists when all its tokens are computed. A Slot
-	// component with RowTokens above 1 is the state of the group that is still open:
-	// it is needed only if the length is no multiple of RowTokens.
+	// RowTokens is how many tokens one row stands for: 1 (0 means 1), or 4 or 128 of a
+	// compressed cache. A row exists when all its tokens are computed. A Slot component with
+	// RowTokens above 1 holds the state of the last, incomplete group of tokens. It is needed
+	// only if the request's length is not a multiple of RowTokens.
 	RowTokens uint32
-	// OpenRow: the last row of a request is sent although not all of its tokens are there, as of
+	// OpenRow sends the last row of a request even if it is incomplete (open), for example for
 	// values that kernels store in groups of 8 tokens. Without it the open row is left out: it
 	// means nothing yet, or a Slot component carries what it is made from. See Fit.Unsent.
 	OpenRow bool
@@ -61,11 +61,11 @@ type Component struct {
 	// SlotRows is the rows of one slot of a Slot component; 0 means 1.
 	SlotRows uint32
 
-	// Tensor names the tensor that Deployment puts the component into, beside the
-	// others of that name: the sections q, k and v of a convolution's state. "" for
-	// one of its own. Layout and PageAlign are of that tensor, where they are not the
-	// Deployment's: keys first in a page and then their scales is hnd. All three are a
-	// matter of layout alone, and the two sides may differ.
+	// Tensor names the tensor that Deployment puts the component into, beside the others of that
+	// name: the sections q, k and v of a convolution's state. "" for one of its own. Layout and
+	// PageAlign, if set, override the Deployment's for that tensor. For example, a page that
+	// holds all keys and then their scales has the layout hnd. All three are a matter of layout
+	// alone, and the two sides may differ.
 	Tensor    string
 	Layout    Layout
 	PageAlign uint64
@@ -79,8 +79,8 @@ func (c *Component) rowsOf(length uint64) uint64 {
 	return rowsTo(length, uint64(c.rowTokens()), c.OpenRow)
 }
 
-// rowsTo is how many rows of q tokens are there when so many tokens are computed. open: the one that
-// is not complete counts.
+// rowsTo is how many rows of q tokens are there when so many tokens are computed. If open is
+// set, an incomplete last row counts too.
 func rowsTo(tokens, q uint64, open bool) uint64 {
 	if open {
 		tokens += q - 1
@@ -96,15 +96,16 @@ type Model struct {
 	ID         string
 	Revision   string // "" is a revision like any other: it must be equal
 	Components []Component
-	// Facts is what else must be equal, because rows of the same size would mean something
-	// else: RoPE as resolved, scales, an adapter. Ascending by name, each name once.
+	// Facts lists other settings that must be equal on both sides, because they change the
+	// meaning of a row but not its size: the resolved RoPE parameters, scales, an adapter.
+	// Ascending by name, each name once.
 	Facts []Fact
 }
 
 // Fact is a name and a value, for people to read.
 type Fact struct{ Name, Value string }
 
-// FactPages is the name of the fact that engines state which name their own pages. They work
+// FactPages is the name of a fact stated by engines that choose their own pages. They work
 // together only with one another.
 const FactPages = "pages"
 
@@ -143,9 +144,8 @@ type Shard struct {
 	HeadStride uint64
 }
 
-// RowOffset is where the row of a page, a row of the page, and a head of the
-// model starts in the region of t, one of the shard's Layers. The head is one of
-// the shard's.
+// RowOffset returns the offset, in t's region, of the given page, row within the page, and head
+// of the model. t is one of the shard's Layers. The head is one of the shard's.
 func (s *Shard) RowOffset(t LayerTensor, page, row uint32, head int) uint64 {
 	return t.Offset + uint64(page)*s.PageStride + uint64(row)*s.RowStride + uint64(head-s.Heads.Low)*s.HeadStride
 }
@@ -172,9 +172,10 @@ type HeadRange struct{ Low, High int }
 
 func (h HeadRange) String() string { return fmt.Sprintf("[%d,%d)", h.Low, h.High) }
 
-// MetaRows is where an engine keeps the metadata rows of its requests: Rows rows
-// of RowBytes, one after another from Offset of a region. Of rows of unlike size
-// the two sides share the beginning; 0 rows: the engine neither sends nor takes any.
+// MetaRows is where an engine keeps the metadata rows of its requests: Rows rows of RowBytes,
+// one after another from Offset of a region. If the two sides' rows differ in size, only the
+// leading bytes that fit both are copied. An engine with 0 rows neither sends nor receives
+// metadata.
 type MetaRows struct {
 	Region   uint32
 	Offset   uint64
@@ -198,9 +199,9 @@ type Instance struct {
 	Engines        []Engine // in roster order, one per rank
 }
 
-// PageTable lists pages of one engine in the order of their tokens. Pages[k]
-// holds what the engine has of the tokens from First + k*stripe to the next, where
-// stripe is its Pool's; First is a multiple of it.
+// PageTable lists pages of one engine in the order of their tokens. Pages[k] holds the engine's
+// share of the tokens [First + k*stripe, First + (k+1)*stripe), where stripe is Pool.Stripe.
+// First is a multiple of stripe.
 type PageTable struct {
 	First uint64
 	Pages []uint32

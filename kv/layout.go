@@ -7,11 +7,11 @@ import (
 	"strings"
 )
 
-// Layout is the order in which the rows of a tensor follow each other, from the
-// outermost direction to the innermost: nhd, hnd, or an order of layer, page,
-// part, row and head, with commas. A page holds its rows, so it stands outside of
-// row. A part is one of the components that share a tensor; without it the parts stand
-// just outside of head. Parts inside of head have equally many heads.
+// Layout is the order in which the rows of a tensor follow each other, from the outermost
+// direction to the innermost: nhd, hnd, or an order of layer, page, part, row and head, with
+// commas. A page holds its rows, so it stands outside of row. A part is one of the components
+// that share a tensor; if the layout omits part, it comes just before head. Parts inside of head
+// have equally many heads.
 type Layout string
 
 const (
@@ -66,7 +66,8 @@ func (l Layout) partsInHeads() bool {
 	return err == nil && slices.Index(axes, axisPart) > slices.Index(axes, axisHead)
 }
 
-// ParseLayout reads a layout, whatever its case. Nothing is nhd, which nearly all engines have.
+// ParseLayout reads a layout, whatever its case. The empty string means nhd, which nearly all
+// engines have.
 func ParseLayout(s string) (Layout, error) {
 	l := cmp.Or(Layout(strings.ToLower(strings.Join(strings.Fields(s), ""))), NHD)
 	_, err := l.axes()
@@ -76,7 +77,7 @@ func ParseLayout(s string) (Layout, error) {
 // tensor is components that lie in one tensor of an engine, side by side.
 type tensor struct {
 	components []*Component
-	shards     []Shard // of each component: what it holds, but for the layers and the strides
+	shards     []Shard // one per component; layOut fills in the layers and strides
 }
 
 // layOut lays the tensor of some layers out from byte at on, and says where it

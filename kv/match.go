@@ -18,10 +18,9 @@ type Fit struct {
 	prefillPools, decodePools [][]Pool // of each engine, if they work together
 }
 
-// Match answers whether a prefill and a decode instance work together, with
-// every reason why not, in an order of their own. Both sides of a pair get the
-// same answer. The instances may come off the wire; they are not changed and must
-// not be changed afterwards.
+// Match answers whether a prefill and a decode instance work together, with every reason why
+// not, in a deterministic order. Both sides of a pair get the same answer. The instances may
+// come off the wire; they are not changed and must not be changed afterwards.
 func Match(prefill, decode *Instance) *Fit {
 	f := &Fit{prefill: prefill, decode: decode}
 	for _, r := range prefill.Validate() {
@@ -44,8 +43,9 @@ func Match(prefill, decode *Instance) *Fit {
 	return f
 }
 
-// maxTurnRatio is how many turns of one side may lie in a turn of the other: each is a
-// part of every plan. Engines take turns of a token or of a block of at most 256.
+// maxTurnRatio bounds the ratio of the two sides' turn lengths (see InTurns), because each short
+// turn within a long one adds to every plan. Engines take turns of a token or of a block of at
+// most 256.
 const maxTurnRatio = 256
 
 // compareTurns compares the turns that CP ranks take on both sides.
@@ -87,11 +87,11 @@ func (f *Fit) compareModels() {
 		f.refuse("revision", "", p.Revision, d.Revision,
 			"model revision differs: prefill has %q, decode %q: load the same revision on both sides, or leave it out on both", p.Revision, d.Revision)
 	}
-	if max(len(p.Facts), len(d.Facts)) <= maxFacts { // more are refused by their number
+	if max(len(p.Facts), len(d.Facts)) <= maxFacts { // validation refuses more than maxFacts
 		f.compareFacts(p.Facts, d.Facts)
 	}
 	if max(len(p.Components), len(d.Components)) > maxComponents {
-		return // refused by their number
+		return // validation refuses more than maxComponents
 	}
 	for i := range p.Components {
 		c := &p.Components[i]
@@ -211,8 +211,8 @@ func (f *Fit) compareLayers(p, d *Component) {
 	}
 }
 
-// lacking refuses what a side lacks of a component: it holds has, and who of the
-// other side has more.
+// lacking records that side lacks part of a component. has describes what it holds, more what it
+// lacks, and who the ranks of the other side that hold the missing part.
 func (f *Fit) lacking(side Side, field, component, prefill, decode, has, more, who, fix string) {
 	other, verb := Prefill, "sends"
 	if side == Prefill {
@@ -250,8 +250,8 @@ func (f *Fit) compareMeta() {
 	}
 }
 
-// metaBytes is the size of the metadata rows of the instance, 0 for none. last:
-// only the last stage has to have them. Validate has seen to it that they agree.
+// metaBytes is the size of the metadata rows of the instance, 0 for none. If last is set, only
+// the last stage is considered. Validate has seen to it that they agree.
 func (i *Instance) metaBytes(last bool) uint64 {
 	for n := range i.Engines {
 		e := &i.Engines[n]
@@ -296,7 +296,7 @@ func (f *Fit) coverOne(side Side, i, other *Instance, dp int, c *Component) []ho
 	return out
 }
 
-// placeOf names a part of an instance, as far as it has more than one.
+// placeOf formats a DP rank and a CP part for a message. It omits either if there is only one.
 func (i *Instance) placeOf(dp, part, parts int) string {
 	var out string
 	if i.DP > 1 {
@@ -361,8 +361,8 @@ func (h holding) headsOf(layer int) string {
 	return strings.Join(out, " ")
 }
 
-// holders says which ranks of the first DP rank hold something of a hole of the
-// other side: "stage 3 (tp 0-7)".
+// holders describes the ranks, within the first DP rank, that hold any part of a box that the
+// other side lacks: "stage 3 (tp 0-7)".
 func (i *Instance) holders(component string, hole Box) string {
 	tps := make(map[int][]int)
 	var stages []int

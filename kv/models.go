@@ -27,10 +27,10 @@ var sameCache = map[string][]string{
 	"glm-5":         {"glm-5.1"},
 }
 
-// TokenBytes is what each token adds to a request for good: the components that
-// keep all tokens, of compressed rows the part that is one token's. Windows and
-// state are not in it, as they do not grow; optional components are not, as they
-// belong to a draft model. It is exact where rows stand for a power of two.
+// TokenBytes returns the bytes that each token permanently adds to a request. It counts the
+// components that keep all tokens, and divides a compressed row among its tokens. Windows and
+// state are not in it, as they do not grow; optional components are not, as they belong to a
+// draft model. The result is exact if each RowTokens is a power of two.
 func (m *Model) TokenBytes() float64 {
 	n := 0.0
 	for i := range m.Components {

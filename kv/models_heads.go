@@ -52,8 +52,8 @@ func windowModels() []Model {
 		modelOf("mistral-7b-v0.1", lastTokens(4096, keysValues(firstLayers(32), 8, 128, 128))),
 		alike("gemma-2-27b", 46, everyLayer(46, 2, 1), 4096, 16, 128),
 		alike("gemma-3-27b", 62, everyLayer(62, 6, 5), 1024, 16, 128),
-		// Layers that attend to all tokens have fewer heads, twice as wide. Keys and
-		// values are equal there, and are counted as engines store them: both.
+		// Layers that attend to all tokens have fewer heads, twice as wide. Keys and values are
+		// equal in those layers, but both count, because engines store both.
 		modelOf("gemma-4-31b", keysValues(everyLayer(60, 6, 5), 4, 512, 512), lastTokens(1024, keysValues(otherLayers(60, everyLayer(60, 6, 5)), 16, 256, 256))),
 		modelOf("gemma-4-26b-a4b", keysValues(everyLayer(30, 6, 5), 2, 512, 512), lastTokens(1024, keysValues(otherLayers(30, everyLayer(30, 6, 5)), 8, 256, 256))),
 		alike("gpt-oss-120b", 36, everyLayer(36, 2, 1), 128, 8, 64),

@@ -10,8 +10,8 @@ func latentModels() []Model {
 	mla := func(id string, layers, drafts int) Model {
 		return modelOf(id, latentRows(firstLayers(layers)), draftParts(latentRows(layersBehind(layers, drafts))))
 	}
-	// An indexer is on every layer, or on those in owners while the others use what
-	// the one before them found. The draft layer has its own.
+	// owners lists the layers that have an indexer. Any other layer reuses the result of the
+	// preceding indexer. The draft layer has its own.
 	sparse := func(id string, layers int, owners []int) Model {
 		return modelOf(id, latentRows(firstLayers(layers)), sparseIndex(owners), draftParts(latentRows(layersBehind(layers, 1)), sparseIndex(layersBehind(layers, 1))))
 	}
@@ -29,17 +29,18 @@ func latentModels() []Model {
 
 // compressedModels are the models that cache one row for several tokens.
 func compressedModels() []Model {
-	// Both begin otherwise, and then layers of 4 and of 128 tokens a row alternate.
+	// The two models differ in their first two layers. After those, layers with 4 and with 128
+	// tokens per row alternate.
 	return []Model{
 		compressedModel("deepseek-v4-flash", 43, nil),
 		compressedModel("deepseek-v4-pro", 61, []int{0, 1}),
 	}
 }
 
-// compressedModel is DeepSeek-V4 as SGLang caches it: rows for 4 tokens on the even
-// layers from 2 on, with an indexer; rows for 128 tokens on the odd ones from 3 on
-// and on more; and a window of 128 tokens on all, the draft layer too. All paged
-// components are in pages of the same tokens, so pages hold a multiple of 128.
+// compressedModel is DeepSeek-V4 as SGLang caches it: rows for 4 tokens on the even layers from
+// 2 on, with an indexer; rows for 128 tokens on the odd ones from 3 on and on the layers listed
+// in more; and a window of 128 tokens on all, the draft layer too. All paged components are in
+// pages of the same tokens, so pages hold a multiple of 128.
 func compressedModel(id string, layers int, more []int) Model {
 	few, many := everyLayer(layers, 2, 2), append(more, everyLayer(layers, 2, 3)...)
 	each := func(cs []Component, set func(c *Component)) []Component {
@@ -57,10 +58,9 @@ func compressedModel(id string, layers int, more []int) Model {
 			func(c *Component) { c.RowTokens, c.PageAlign = tokens, latentBytes })
 	}
 	index := each(sparseIndex(few), func(c *Component) { c.Name, c.Tensor, c.RowTokens = "c4."+c.Name, "c4.index", 4 })
-	// The size of what engines keep of the group that is still open is an assumption,
-	// and no published figure: the input of the compressor, a row for each token of
-	// the group, of the 512 elements of a latent (of the 128 of an index) in f32, as
-	// they are before they are compressed and quantised.
+	// The size of an incomplete group's state is assumed, not published. The state is taken to
+	// be the compressor's input, before compression and quantisation: one f32 row per token of
+	// the group, with 512 elements for a latent and 128 for an index.
 	open := func(name string, layers []int, tokens uint32, elements uint64) Component {
 		return Component{Name: name, Kind: Slot, Layers: layers, Heads: 1, HeadBytes: elements * F32.Bytes(), DType: F32, RowTokens: tokens, SlotRows: tokens}
 	}

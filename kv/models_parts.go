@@ -2,8 +2,8 @@ package kv
 
 import "slices"
 
-// The parts that models are put together from. Each returns components of its own:
-// no two share a list of layers.
+// The parts that models are put together from. Each returns new components. modelOf copies their
+// lists of layers, so that no two components of a model share one.
 
 // modelOf is a model of some parts.
 func modelOf(id string, parts ...[]Component) Model {
@@ -48,9 +48,9 @@ func inOneTensor(name string, cs ...[]Component) []Component {
 	return all
 }
 
-// sparseIndex is the side buffer in which sparse attention looks for the tokens to
-// attend to: of each a key of 128 elements in fp8 and its scale in f32, 132 bytes.
-// A page holds the keys, then the scales.
+// sparseIndex is the side buffer in which sparse attention looks for the tokens to attend to.
+// For each token it holds a key of 128 elements in fp8 and its scale in f32, 132 bytes. A page
+// holds the keys, then the scales.
 func sparseIndex(layers []int) []Component {
 	return inOneTensor("index", sharedRows("index.k", layers, 128*FP8E4M3.Bytes(), FP8E4M3), sharedRows("index.scale", layers, F32.Bytes(), F32))
 }
@@ -63,9 +63,9 @@ func lastTokens(window uint64, cs []Component) []Component {
 	return cs
 }
 
-// draftParts is components of the layers that guess tokens ahead. Engines run with
-// and without them, so they are optional. Those of no layers are left out: the
-// model has none.
+// draftParts is components of the layers that guess tokens ahead. Engines run with and without
+// them, so they are optional. Components without layers are dropped, because the model then has
+// no draft layers.
 func draftParts(parts ...[]Component) []Component {
 	cs := slices.DeleteFunc(slices.Concat(parts...), func(c Component) bool { return len(c.Layers) == 0 })
 	for i := range cs {
@@ -80,7 +80,7 @@ func draftParts(parts ...[]Component) []Component {
 // firstLayers is the layers [0, n).
 func firstLayers(n int) []int { return everyLayer(n, 1, 0) }
 
-// layersBehind is the n layers behind the first so many.
+// layersBehind returns the layer numbers [layers, layers+n).
 func layersBehind(layers, n int) []int { return everyLayer(layers+n, 1, layers) }
 
 // everyLayer is the layers below n from first on, step apart.

@@ -35,8 +35,8 @@ func mamba2(layers []int, heads, dim, groups, state int) []Component {
 		convSection("x", layers, heads, dim), convSection("b", layers, groups, state), convSection("c", layers, groups, state)}
 }
 
-// mamba1 is the state of Mamba-1, which has channels and no heads: 128 of them are
-// called one here, so that they go over any TP that engines use. Only x passes
+// mamba1 is the state of Mamba-1, which has channels and no heads. Each group of 128 channels
+// counts as one head here, so that the heads divide over any TP that engines use. Only x passes
 // through the convolution.
 func mamba1(layers []int, channels, state int) []Component {
 	const dim = 128
@@ -51,7 +51,7 @@ func stateModels() []Model {
 		return modelOf(id, keysValues(full, 2, 256, 256), deltaNet(otherLayers(layers, full), 16, valueHeads),
 			draftParts(keysValues(layersBehind(layers, drafts), 2, 256, 256)))
 	}
-	// So it is here, but the last layer attends as well.
+	// In Kimi K3, every fourth layer and the last layer attend to all tokens.
 	fullOfKimi := append(everyLayer(93, 4, 3), 92)
 	jamba := everyLayer(32, 8, 4)
 	return []Model{

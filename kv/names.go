@@ -8,16 +8,15 @@ import (
 )
 
 var (
-	// tuned matches the words by which model hubs tell apart weights of one model that were trained further, or
-	// dated.
+	// tuned matches the words that model hubs add to the names of fine-tuned or dated weights.
 	tuned = regexp.MustCompile(`^(instruct|chat|it|pt|base|hf|thinking|exp|original|terminus|speciale|preview|[0-9]{4}|[0-9]{6}|[0-9]{8}|[0-9]+k)$`)
 
-	// rounded matches the words that say how weights were rounded. The type of the cache is a setting of the
-	// engine's, whatever it is.
+	// rounded matches the words that say how weights were rounded. They do not determine the
+	// cache type, which is an engine setting.
 	rounded = regexp.MustCompile(`^(quantized|(bf|fp|mxfp|nvfp|int|nf)[0-9]+|w[0-9]+a(fp)?[0-9]+|awq|gptq|gguf|bnb|qat|autoround|[0-9]+bit)$`)
 
-	// manner matches the words that may follow a rounded one: the groups that share a scale, scales for the cache,
-	// the release.
+	// manner matches the words that may follow a match of rounded. They name the groups that
+	// share a scale, scales for the cache, or the release.
 	manner = regexp.MustCompile(`^(dynamic|static|block|channel|kv|v[0-9]+)$`)
 
 	// beforeWord matches the dot of "quantized.w8a8", and none in a number.
@@ -58,8 +57,8 @@ func LookupModel(name string) (Model, bool) {
 	return Model{}, false
 }
 
-// modelWords returns the words of a name that say which model it is. A word that is not known stays: it may tell of
-// another cache, as that of a distilled or a draft model.
+// modelWords returns the words of a name that say which model it is. Unknown words are kept,
+// because they may indicate a different cache, such as that of a distilled or a draft model.
 func modelWords(name string) []string {
 	words := strings.FieldsFunc(beforeWord.ReplaceAllString(name, "-$1"), func(r rune) bool { return r == '-' || r == '_' })
 	if len(words) > 0 && slices.Contains(makers, words[0]) {
@@ -98,14 +97,14 @@ func (m Model) CachedIn(t DType) (Model, error) {
 			c.HeadBytes, c.DType = c.HeadBytes/c.DType.Bytes()*t.Bytes(), t
 		}
 	}
-	if !changed && t != FP8E4M3 { // rows that mix types are of this one for the most part
+	if !changed && t != FP8E4M3 { // rows that mix types are mostly FP8E4M3 already
 		return Model{}, fmt.Errorf("%s caches rows of fp8 mixed with other types, and not in %v: leave dtype out", m.ID, t)
 	}
 	return m, nil
 }
 
-// DefaultPage returns the tokens of a page for a deployment that gives none: 16, and of a cache with rows for
-// several tokens enough for two of the largest.
+// DefaultPage returns the default page size in tokens. It is 16, raised if necessary so that a
+// page holds whole rows, and at least two of the rows that cover the most tokens.
 func (m *Model) DefaultPage() uint32 {
 	page := uint32(16)
 	for i := range m.Components {

@@ -14,7 +14,7 @@ type lattice struct {
 	layer     int
 	offset    uint64
 	strides   [3]uint64
-	spans     [4]uint64 // of the whole, and of what is within 1, 2, 3 strides
+	spans     [4]uint64 // spans[n] is the extent in bytes without the n outermost directions
 }
 
 func (l *lattice) String() string {
@@ -49,9 +49,9 @@ func latticeOf(s *Shard, t *LayerTensor, c *Component) lattice {
 	return l
 }
 
-// overlaps refuses tensors of an engine that share a byte. Tensors may be
-// interleaved (by page, by token, by head) if they repeat with the same strides;
-// where that is not so, and they are not apart, they count as overlapping.
+// overlaps refuses tensors of an engine that share a byte. Tensors may be interleaved (by page,
+// by token, by head) if they repeat with the same strides; with different strides, they count as
+// overlapping if their extents intersect.
 func (v *validator) overlaps(e *Engine) {
 	regions := make([][]lattice, len(e.RegionBytes))
 	for n := range e.Shards {
@@ -75,8 +75,8 @@ func (v *validator) overlaps(e *Engine) {
 	}
 }
 
-// collision finds two tensors that share a byte, looking at what lies within
-// depth strides of each.
+// collision finds two tensors that share a byte, ignoring the outermost directions of each.
+// depth is the number of directions to ignore.
 func collision(ls []lattice, depth int) (a, b string, found bool) {
 	slices.SortStableFunc(ls, func(x, y lattice) int { return cmp.Compare(x.offset, y.offset) })
 	for lo := 0; lo < len(ls); {

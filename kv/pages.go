@@ -27,7 +27,8 @@ func PackPages(pages []uint32) []Run {
 		if n > 0 && extend(&runs[n-1], p) {
 			continue
 		}
-		// Two pages at some distance are no run if the second begins one.
+		// If p directly follows the second page of a two-page run with a gap, move that page
+		// into a new run with p.
 		if n > 0 {
 			if r := &runs[n-1]; r.Count == 2 && r.Step != 1 && uint64(r.First)+uint64(r.Step)+1 == uint64(p) {
 				last := r.First + r.Step

@@ -15,9 +15,10 @@ type Box struct {
 	Layers    []int // ascending
 	Heads     HeadRange
 	RowBytes  uint64 // of one row of one head
-	// Start, Step, Rows are the rows that are sent: Start, Start+Step, ... Of a Slot
-	// component they are the rows of the slot. Width is how many stand side by side at each
-	// step, 1 but where CP ranks take turns of several; Start may be inside of the first.
+	// Start, Step, Rows are the rows that are sent: Start, Start+Step, ... Of a Slot component
+	// they are the rows of the slot. Width is the number of consecutive rows at each step. It is
+	// 1 unless CP ranks take turns of several rows. Start may lie in the middle of the first
+	// such group.
 	Start, Step, Rows, Width uint64
 }
 
@@ -38,8 +39,8 @@ type Pair struct {
 	sourceMeta, targetMeta MetaRows
 }
 
-// track is what the components have in common that keep the same rows in the same
-// pages, and one sequence of these rows.
+// track is one sequence of rows to send. Components that keep the same rows in the same pages
+// share their tracks.
 type track struct {
 	window         uint64
 	rowTokens      uint32
@@ -81,9 +82,9 @@ type placed struct {
 	offset uint64
 }
 
-// Pair is what writer sends to receiver of the route for a request of which the
-// tokens [prefix, length) are wanted: nothing but the metadata row, or nothing at
-// all, if the plan wants nothing of that writer.
+// Pair returns what writer sends to receiver on route r, when the tokens [prefix, length) are
+// wanted. If no rows are needed from that writer, the pair has only the metadata row, or is
+// empty.
 func (f *Fit) Pair(r Route, writer, receiver Rank, prefix, length uint64) (*Pair, error) {
 	w, n, err := f.parties(r, writer, receiver)
 	if err != nil {
@@ -209,7 +210,7 @@ func (p *Pair) send(b elected, m move, sent rows, source, target *Shard) {
 	})
 	m.heads = uint32(b.heads.High - b.heads.Low)
 	if source.HeadsOutside() || target.HeadsOutside() {
-		m.heads = 1 // a unit of a range is a page, and has to hold its rows
+		m.heads = 1 // one move per head: a range's rows must lie within one page stride
 	}
 	for h := b.heads.Low; h < b.heads.High; h += int(m.heads) {
 		m.tensors = tensorPairs(b.layers, h, source, target)
@@ -259,13 +260,13 @@ func (p *Pair) tracksOf(c *Component, source, target *Shard) (first, n int) {
 	return first, len(p.tracks) - first
 }
 
-// poolOf is the pool of a window, which is there.
+// poolOf returns the pool of a window. The pool must exist.
 func poolOf(pools []Pool, window uint64) Pool {
 	return pools[slices.IndexFunc(pools, func(p Pool) bool { return p.Window == window })]
 }
 
-// needed answers whether a Slot component is part of a request of a length: the
-// state of a group that is still open is none if the last group is complete.
+// needed reports whether a request of the given length has state in a Slot component. With
+// RowTokens above 1, it has state only if its last group of tokens is incomplete.
 func (c *Component) needed(length uint64) bool {
 	return length > 0 && (c.rowTokens() == 1 || length%uint64(c.rowTokens()) > 0)
 }

@@ -23,7 +23,7 @@ func rowsOf(count, heads uint32, rowBytes uint64, source, target strides) patter
 		inner, outer = outer, inner
 	}
 	p := pattern{bytes: rowBytes}
-	// A direction of one row is none, and one without a gap makes rows longer.
+	// Drop a direction with a count of 1, and merge a contiguous direction into the row.
 	if inner.count == 1 || p.grow(inner) {
 		inner = outer
 		outer = dim{count: 1}
@@ -35,7 +35,7 @@ func rowsOf(count, heads uint32, rowBytes uint64, source, target strides) patter
 		outer = dim{count: 1}
 	}
 	if outer.count == 1 {
-		// One direction stands first; the unused one has stride 0.
+		// If only one direction remains, it goes at index 0; the unused one has stride 0.
 		inner, outer = dim{count: 1}, inner
 	}
 	p.count = [2]uint32{outer.count, inner.count}

@@ -12,17 +12,18 @@ type Chunk struct {
 	From, To uint64
 	Layers   LayerRange // of From to To; the zero value is all
 	Source   Placement  // where the writer keeps the request
-	// Last: To is the length, so that the state of the request goes along, and with
-	// the last layers the metadata row.
+	// Last means that To is the request's length. The request's state is sent with this chunk,
+	// and the metadata row with its last layers.
 	Last bool
 	// More: other layers of the same tokens follow.
 	More bool
-	// WindowsLast: the pages of windows are known with the last chunk alone, and all that is
-	// wanted of them goes with it.
+	// WindowsLast means that the pages of windowed components are not known until the last
+	// chunk, which then sends all their wanted rows.
 	WindowsLast bool
 }
 
-// tokens are those that the chunk moves of components that keep a window, 0 for all tokens.
+// tokens returns the tokens that the chunk moves for components with the given window. Window 0
+// means components that keep all tokens.
 func (c *Chunk) tokens(window uint64) (from, to uint64) {
 	switch {
 	case window == 0 || !c.WindowsLast:
@@ -36,7 +37,7 @@ func (c *Chunk) tokens(window uint64) (from, to uint64) {
 // LayerRange is the layers [Low, High) by their numbers. The zero value is all.
 type LayerRange struct{ Low, High int }
 
-// of is the part of ascending tensors that the range has.
+// of returns the tensors whose layers are in the range. tensors must be sorted by layer.
 func (l LayerRange) of(tensors []tensorPair) []tensorPair {
 	if l == (LayerRange{}) {
 		return tensors
@@ -135,8 +136,8 @@ func (p *Pair) checkTarget(at *Placement) error {
 	return nil
 }
 
-// check answers whether a placement has tables for the pools of a rank, and no
-// others, with exactly what each needs of [prefix, length), in pages that are there.
+// check returns an error unless the placement has exactly the pages that each pool needs for
+// [prefix, length), all within the pool's size, and no pages of any other pool.
 func (p *Placement) check(side Side, pools []Pool, prefix, length uint64) error {
 	for i, t := range p.Tables {
 		if i > 0 && p.Tables[i-1].Window >= t.Window {
@@ -158,7 +159,8 @@ func (p *Placement) check(side Side, pools []Pool, prefix, length uint64) error 
 	return nil
 }
 
-// below refuses pages that not every tensor of a pool has.
+// below returns an error if a page is not below limit, the page count of the pool's smallest
+// tensor.
 func below(side Side, pages []uint32, limit uint32) error {
 	if len(pages) == 0 {
 		return nil
@@ -175,9 +177,8 @@ type targetGroup struct {
 	runs         []Run
 }
 
-// targetGroups cuts rows at the target's page borders: of a sequence without
-// gaps these are a first page that begins inside, whole pages, and a last page
-// that ends inside.
+// targetGroups cuts rows at the target's page borders. A sequence without gaps gives up to three
+// groups: a partial first page, the whole pages, and a partial last page.
 func targetGroups(r rows, w walk) []targetGroup {
 	type pages struct {
 		target, rows uint32
@@ -186,7 +187,7 @@ func targetGroups(r rows, w walk) []targetGroup {
 	var groups []pages
 	p := r.pieces()
 	if w.gap == 0 {
-		p.now = p.left // at the target one piece goes on with the other
+		p.now = p.left // the pieces are contiguous at the target, so treat them as one
 	}
 	for p.left > 0 {
 		n := w.left()
@@ -213,10 +214,10 @@ func targetGroups(r rows, w walk) []targetGroup {
 	return out
 }
 
-// Copies are what a chunk moves: its rows that are complete with it, and were not
-// before it, of those that the pair sends; with Last the state too, and at the end
-// the metadata row. target is what Targets was given. Every row of every copy lies
-// inside a tensor of both sides, and inside the ranges of Targets.
+// Copies returns the copies for those of the pair's rows that the chunk completes. With Last
+// they include the state and, unless More is set, the metadata row. target is what Targets was
+// given. Every row of every copy lies inside a tensor of both sides, and inside the ranges of
+// Targets.
 func (p *Pair) Copies(c Chunk, target *Placement) ([]Copy, error) {
 	if c.From > c.To {
 		return nil, fmt.Errorf("chunk begins at token %d and ends at %d", c.From, c.To)

@@ -11,7 +11,7 @@ import (
 // of a pool share their page numbers.
 type Pool struct {
 	Window     uint64 // in tokens; 0: the components keep all
-	PageTokens uint32 // rows that one page of this engine has, in tokens
+	PageTokens uint32 // this engine's page size, in tokens
 	Pages      uint32 // every tensor of the pool has at least these
 
 	split Split
@@ -27,9 +27,9 @@ func (p Pool) Stripe() uint64 {
 	return uint64(p.PageTokens)
 }
 
-// From is the first token that the pool has to keep of a request of which
-// [prefix, length) is wanted: prefix, or with a window the start of the page in
-// which max(prefix, length - window) is.
+// From returns the first token that the pool must keep when [prefix, length) is wanted. Without
+// a window, that is prefix. With one, it is max(prefix, length - window), rounded down to the
+// start of a page.
 func (p Pool) From(prefix, length uint64) uint64 {
 	if p.Window == 0 || prefix >= length {
 		return prefix
@@ -38,9 +38,9 @@ func (p Pool) From(prefix, length uint64) uint64 {
 	return from - from%p.Stripe()
 }
 
-// Need is the pages that hold this engine's part of the tokens [prefix, length):
-// first is the First of their table, n is how many they are. A prefill engine
-// keeps what a prefix of 0 asks for. There are none if prefix is length.
+// Need is the pages that hold this engine's part of the tokens [prefix, length): first is the
+// First of their table, n is how many they are. For a prefill engine, pass a prefix of 0. There
+// are none if prefix is length.
 func (p Pool) Need(prefix, length uint64) (first uint64, n int) {
 	stripe := p.Stripe()
 	from := p.From(prefix, length)
@@ -77,8 +77,8 @@ func (p Pool) Check(side Side, t PageTable, prefix, length uint64) error {
 	return nil
 }
 
-// Pools are the pools of a rank, by window. The instance has at least this rank's
-// shards.
+// Pools are the pools of a rank, by window. The instance may be incomplete, as long as it has
+// this rank's shards.
 func (i *Instance) Pools(r Rank) []Pool {
 	var out []Pool
 	e := i.engine(r)
@@ -119,8 +119,9 @@ func (i *Instance) Pool(r Rank, window uint64) (Pool, bool) {
 	return Pool{}, false
 }
 
-// Slots is how many slots a rank has: what every tensor of its Slot components
-// has. has: it holds such components, so that each request needs one.
+// Slots returns a rank's slot count: the minimum over the tensors of its Slot components. The
+// result has reports whether the rank holds Slot components, in which case each request needs a
+// slot.
 func (i *Instance) Slots(r Rank) (slots uint32, has bool) {
 	e := i.engine(r)
 	if e == nil {

@@ -34,15 +34,14 @@ type Reason struct {
 	Decode    string
 	Text      string
 
-	// value is what a reason about one instance found, until At says which side
-	// that instance is.
+	// value is the offending value in a reason about a single instance. At copies it to Prefill
+	// or Decode.
 	value string
 }
 
 func (r Reason) Error() string { return r.Text }
 
-// At says on which side the instance stands that a reason from Validate or from
-// Deployment.Instance is about.
+// At attributes a reason from Validate or Deployment.Instance to side s.
 func (r Reason) At(s Side) Reason {
 	switch s {
 	case Prefill:
@@ -54,8 +53,8 @@ func (r Reason) At(s Side) Reason {
 	return r
 }
 
-// sortReasons gives reasons an order of their own: by field, component and text.
-// What is said twice is said once.
+// sortReasons gives reasons an order of their own: by field, component and text. It removes
+// duplicates.
 func sortReasons(rs []Reason) []Reason {
 	slices.SortStableFunc(rs, func(a, b Reason) int {
 		return cmp.Or(

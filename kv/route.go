@@ -47,14 +47,15 @@ func (i *Instance) index(r Rank) (int, bool) {
 	return ((r.DP*i.PP+r.PP)*i.CP+r.CP)*i.TP + r.TP, true
 }
 
-// elect chooses one of n who could do the same, alike on both sides, so that the
-// receivers of a room, and rooms, spread over all of them. ordinal is the place
-// of the receiver in its DP rank.
+// elect chooses one of n equivalent writers. Both sides make the same choice. It varies with the
+// receiver and the room, which spreads the load over all n. ordinal is the place of the receiver
+// in its DP rank.
 func elect(ordinal int, room uint64, n int) int {
 	return int((uint64(ordinal)%uint64(n) + room%uint64(n)) % uint64(n))
 }
 
-// elected is a box that a receiver needs, of those rows that the writer keeps.
+// elected is a box that a receiver needs, with its chosen writer. It covers only the rows that
+// this writer keeps.
 type elected struct {
 	writer int // index into the prefill roster
 	c      *Component
@@ -62,9 +63,9 @@ type elected struct {
 	heads  HeadRange
 }
 
-// boxes visits every box that the receiver (an index into the decode roster)
-// needs, with the elected writer. Boxes are as large as their holders are the
-// same, so that a plan stays small.
+// boxes visits every box that the receiver (an index into the decode roster) needs, with the
+// elected writer. Layers and heads with the same holders form one box, so that a plan stays
+// small.
 func (f *Fit) boxes(r Route, receiver int, visit func(elected)) {
 	e := &f.decode.Engines[receiver]
 	ordinal := receiver - r.DecodeDP*f.decode.perDP()
@@ -174,7 +175,8 @@ func insertSorted(list []int, v int) []int {
 	return slices.Insert(list, at, v)
 }
 
-// metaWriter elects among the last stage, those who write anyway before others.
+// metaWriter elects a rank of the last stage, preferring those that already write to the
+// receiver.
 func (f *Fit) metaWriter(r Route, receiver int, writers []int) int {
 	last := f.prefill.CP * f.prefill.TP
 	hi := (r.PrefillDP + 1) * f.prefill.perDP()

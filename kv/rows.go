@@ -4,7 +4,8 @@ package kv
 // (r - phase) mod step < width. While there are any, lo is the first and hi is behind the last.
 type rows struct{ lo, hi, phase, step, width uint64 }
 
-// sequence is the rows of [lo, hi) that are in step with a phase. phase + width is at most step.
+// sequence returns the rows r of [lo, hi) with (r - phase) mod step < width. phase + width is at
+// most step.
 func sequence(lo, hi, phase, step, width uint64) rows {
 	r := rows{lo, hi, phase, step, width}
 	if r.before(hi) <= r.before(lo) {
@@ -19,7 +20,7 @@ func sequence(lo, hi, phase, step, width uint64) rows {
 	return r
 }
 
-// place is how far a row is from where the last step began, at or before it.
+// place returns a row's offset within its step: (row - phase) mod step.
 func (r rows) place(row uint64) uint64 { return (row%r.step + r.step - r.phase) % r.step }
 
 // before is how many rows of the endless sequence are below a row.
@@ -36,9 +37,9 @@ func (r rows) within(lo, hi uint64) rows {
 	return sequence(lo, max(lo, hi), r.phase, r.step, r.width)
 }
 
-// pieces is how a sequence is cut before pages cut it: rows that stand alone repeat in one pattern,
-// and are one piece. Others are a piece for each width, of which the first and the last may be
-// shorter.
+// pieces iterates over the evenly spaced parts of a sequence, ignoring page borders. A sequence
+// of width 1 is a single piece. Otherwise each group of width consecutive rows is a piece, and
+// the first and the last may be shorter.
 type pieces struct{ left, now, next uint64 }
 
 func (r rows) pieces() pieces {
@@ -78,8 +79,8 @@ func (l lane) turns() (n, i, turn uint64) {
 	return 1, 0, 1
 }
 
-// keeps is the rows [lo, hi) that are this rank's part of a request of a length,
-// in turns.
+// keeps returns the range [lo, hi) that contains this rank's rows of a request. If ranks take
+// turns, mine selects the rank's rows from it.
 func (l lane) keeps(c *Component, prefix, length uint64) (lo, hi uint64) {
 	q := uint64(c.rowTokens())
 	lo, hi = l.From(prefix, length)/q, c.rowsOf(length)
@@ -96,15 +97,16 @@ func (l lane) mine(lo, hi uint64) rows {
 	return sequence(lo, hi, i*turn, n*turn, turn)
 }
 
-// local is the place of a row that the rank keeps among all that it would keep of
-// a request.
+// local converts a row of the request, which this rank must keep, to its index among the rank's
+// own rows.
 func (l lane) local(row uint64) uint64 {
 	n, _, turn := l.turns()
 	return row/(n*turn)*turn + row%turn
 }
 
-// common is the rows that a writer keeps and a receiver needs, of a request of
-// which [prefix, length) is wanted: one sequence, but for sides that take turns of unlike length.
+// common is the rows that a writer keeps and a receiver needs, of a request of which
+// [prefix, length) is wanted. There are several sequences only if the two sides take turns of
+// different lengths.
 func common(c *Component, source, target lane, prefix, length uint64) []rows {
 	if prefix >= length {
 		return nil
@@ -114,8 +116,9 @@ func common(c *Component, source, target lane, prefix, length uint64) []rows {
 	lo, hi := max(slo, tlo), min(shi, thi)
 	sn, si, sturn := source.turns()
 	tn, ti, tturn := target.turns()
-	// What is kept together on both sides is width rows, and is counted in these. One side has
-	// a turn of one, as turns are powers of two. A side that takes none goes with the other.
+	// Count in units of width rows, which are consecutive on both sides. Turns are powers of
+	// two, so the shorter turn is one unit and divides the longer. If one side takes no turns,
+	// the other side's turn is the unit.
 	width := min(sturn, tturn)
 	if sn == 1 {
 		width = tturn

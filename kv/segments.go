@@ -2,8 +2,8 @@ package kv
 
 import "math"
 
-// segment is a piece of a sequence of rows that lies within one page of each side:
-// rows rows from these rows of their pages.
+// segment is a piece of a sequence of rows that lies within one page of each side. source and
+// target are its first row within each page, and rows is its length.
 type segment struct {
 	source, target, rows uint32
 }
@@ -38,7 +38,7 @@ func (l lane) walk(r rows, t PageTable) walk {
 	return w
 }
 
-// steps is how many of its own rows a rank has from one row of a piece to the next.
+// steps returns the distance between successive rows of a piece, counted in the rank's own rows.
 func (l lane) steps(r rows) uint64 {
 	if r.width > 1 {
 		return 1
@@ -50,7 +50,8 @@ func (l lane) steps(r rows) uint64 {
 // left is how many rows of the sequence are in the present page.
 func (w *walk) left() uint32 { return (w.size - w.row + w.step - 1) / w.step }
 
-// skip goes on by n rows, which may end in another page. piece: another one begins.
+// skip goes on by n rows, which may end in another page. If piece is set, a new piece begins, so
+// it skips the gap too.
 func (w *walk) skip(n uint32, piece bool) {
 	at := uint64(w.row) + uint64(n)*uint64(w.step)
 	if piece {
@@ -85,8 +86,8 @@ type growing struct {
 	runs                   []PairRun // of the second pass
 }
 
-// cut returns the groups of some rows, which go so through both sides. It goes
-// through the pages twice, to allocate once.
+// cut splits r at the page borders of both walks, and groups the equal segments. It goes through
+// the pages twice, to allocate once.
 func cut(r rows, source, target walk) []group {
 	period := source.period() / gcd64(source.period(), target.period()) * target.period()
 	c := &cutter{
@@ -113,8 +114,8 @@ func cut(r rows, source, target walk) []group {
 	return groups
 }
 
-// natural is the pages from one period of rows to the next. It only guides how runs
-// are made: one that is out of range guides nothing.
+// natural is the pages from one period of rows to the next. It is only a hint for forming runs,
+// so capping it at 32 bits is harmless.
 func natural(period uint64, w *walk) uint32 {
 	return uint32(min(period*uint64(w.step)/uint64(w.size), math.MaxUint32))
 }
@@ -153,8 +154,8 @@ func (c *cutter) pass() {
 	}
 }
 
-// find returns the group of a segment. Groups follow one another as they did the
-// last time, the ends of the range apart, so that it seldom has to search.
+// find returns the group of a segment. Except at the ends of the range, groups recur in the same
+// order, so it tries the previous group's successor before it searches.
 func (c *cutter) find(s segment) *growing {
 	if c.last < len(c.groups) {
 		if n := c.groups[c.last].next; n < len(c.groups) && c.groups[n].segment == s {
@@ -177,7 +178,7 @@ func (c *cutter) find(s segment) *growing {
 	return &c.groups[at]
 }
 
-// add puts a pair of pages to a group: to its run if it goes on with it.
+// add adds a pair of pages to a group. It extends the group's current run if possible.
 func (c *cutter) add(g *growing, source, target uint32) {
 	r := &g.run
 	up := source > g.lastSource && target > g.lastTarget
@@ -190,7 +191,8 @@ func (c *cutter) add(g *growing, source, target uint32) {
 		r.SourceStep, r.TargetStep = source-g.lastSource, target-g.lastTarget
 		r.Count = 2
 	case up && r.Count == 2 && source-g.lastSource == c.natSource && target-g.lastTarget == c.natTarget:
-		// Two pages at some distance are no run if the second begins a real one.
+		// The new pair follows the run's second pair at the natural step, so move that second
+		// pair into a new run with it.
 		r.Count, r.SourceStep, r.TargetStep = 1, 1, 1
 		g.finish()
 		*r = PairRun{Source: g.lastSource, Target: g.lastTarget, Count: 2, SourceStep: c.natSource, TargetStep: c.natTarget}
@@ -201,9 +203,9 @@ func (c *cutter) add(g *growing, source, target uint32) {
 	g.lastSource, g.lastTarget = source, target
 }
 
-// follow takes the pages that go on with a run one by one on both sides, and says
-// how many: the most frequent case needs no decision for each page. No page is the
-// last of 32 bits, so that none follows 0.
+// follow extends the run while the pages are consecutive on both sides, and returns how many it
+// took. It is a fast path for the most frequent case. No page has the number 2^32-1, so s+1 and
+// t+1 cannot wrap to 0.
 func (g *growing) follow(sources, targets []uint32) int {
 	r := &g.run
 	if r.Count < 2 || r.SourceStep != 1 || r.TargetStep != 1 {

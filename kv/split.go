@@ -10,8 +10,8 @@ import (
 // Split is how the CP ranks of an instance share the tokens of a request. It does not apply to
 // metadata rows, nor to Slot components, whose heads may be divided: see Deployment.StateOverCP.
 //
-// The two low bits are one of the constants. The others are, of Interleaved, the logarithm
-// of the rows of a turn: see InTurns.
+// The two low bits are one of the constants. For Interleaved, the remaining bits hold the base-2
+// logarithm of the rows per turn: see InTurns.
 type Split uint8
 
 const (

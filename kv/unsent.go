@@ -7,9 +7,10 @@ import (
 	"strings"
 )
 
-// Unsent returns what nothing carries of a request of a length, or of some request if length is 0: components
-// that one side alone has, and the tokens at the end that do not fill a row of several tokens. That is right for
-// what decode makes anew, and a loss for anything else. None for instances that do not work together.
+// Unsent returns the parts of a request of the given length that are not transferred. A length
+// of 0 stands for any request. These parts are components that one side alone has, and the
+// tokens at the end that do not fill a row of several tokens. Omitting them is correct if decode
+// recomputes them, and loses data otherwise. None for instances that do not work together.
 func (f *Fit) Unsent(length uint64) []Reason {
 	if !f.Compatible() {
 		return nil

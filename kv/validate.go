@@ -24,8 +24,8 @@ const (
 	// maxName is the characters of a component's name: names stand in what people read.
 	maxName = 256
 
-	// maxReasons bounds what a malformed instance makes us say. Behind it the
-	// reasons only repeat themselves.
+	// maxReasons bounds what a malformed instance makes us say. Further reasons would only be
+	// repetitions.
 	maxReasons = 64
 )
 
@@ -46,7 +46,7 @@ type validator struct {
 	i       *Instance
 	reasons []Reason
 	faults  int               // found, also those beyond maxReasons
-	sound   bool              // the model is
+	sound   bool              // the model has no faults
 	size    map[uint64]uint32 // page size of the instance, by window
 	sizeOf  map[uint64]Rank
 	meta    uint64 // bytes of a metadata row, 0 before the first
@@ -70,8 +70,8 @@ func (i *Instance) Validate() []Reason {
 	return sortReasons(v.reasons)
 }
 
-// ValidateRank is Validate of what one rank says, in an instance that may lack the
-// others: what an engine can be told before anybody pairs with it.
+// ValidateRank is like Validate, but checks one rank of an instance that may lack the others. An
+// engine can thus learn of its errors before pairing.
 func (i *Instance) ValidateRank(r Rank) []Reason {
 	v := &validator{i: i, size: map[uint64]uint32{}, sizeOf: map[uint64]Rank{}}
 	v.model()
@@ -97,7 +97,7 @@ func (v *validator) refuse(field, component, got, format string, a ...any) {
 	}
 }
 
-// spot is where a fault is. Its words are made only when there is one.
+// spot is where a fault is. It is formatted only when a fault is reported.
 type spot struct {
 	part      string // "": a component
 	rank      *Rank  // whose shard it is; nil: the component as the model declares it
@@ -164,7 +164,7 @@ func (v *validator) model() {
 	}
 }
 
-// rowsOf checks what a component has one row of.
+// rowsOf checks a component's Kind, RowTokens, OpenRow, SlotRows and Window.
 func (v *validator) rowsOf(where spot, c *Component) {
 	refuse := func(field string, got uint64, format string, a ...any) {
 		v.refuse(field, c.Name, strconv.FormatUint(got, 10), "%s: "+format, append([]any{where}, a...)...)
@@ -306,7 +306,8 @@ func (v *validator) metaRows() {
 	for n := range v.i.Engines {
 		v.metaRow(&v.i.Engines[n])
 	}
-	// Half of the stage with rows would leave some receivers without a writer.
+	// If only some ranks of the last stage had metadata rows, some receivers would have no
+	// writer for theirs.
 	for dp := range v.i.DP {
 		hi := (dp + 1) * v.i.perDP()
 		last := v.i.Engines[hi-v.i.CP*v.i.TP : hi]
@@ -370,7 +371,8 @@ func (v *validator) inside(e *Engine, component string, what func() string, regi
 	}
 }
 
-// facts refuses what could not be compared: names that are no names, out of order or twice.
+// facts refuses facts that cannot be compared: those with an empty name or unprintable text, and
+// those that are out of order or repeated.
 func (v *validator) facts(facts []Fact) {
 	if !v.within("facts", "", spot{part: "model"}, len(facts), 0, maxFacts) {
 		return

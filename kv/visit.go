@@ -10,9 +10,8 @@ type Row struct {
 	Offset    uint64 // where its HeadBytes bytes begin
 }
 
-// EachRow visits the rows of Paged components that are complete when the tokens
-// before to are computed, and were not when those before from were: as far as the
-// rank keeps them, and the placement has a page for them. It goes tensor by tensor
+// EachRow visits the rows of Paged components that the tokens [from, to) complete. It skips rows
+// that the rank does not keep, or for which the placement has no page. It goes tensor by tensor
 // and row by row: it is for filling and comparing memory, not for moving it.
 func (i *Instance) EachRow(r Rank, at *Placement, from, to uint64, visit func(Row)) {
 	i.eachRow(r, at, visit, func(c *Component) (lo, hi uint64) {
@@ -87,9 +86,9 @@ func (s *Shard) each(c *Component, t LayerTensor, page, within uint32, row uint6
 	}
 }
 
-// RequestBytes is what a request takes in the engines of one DP rank of an instance
-// together, of which the tokens [prefix, length) are wanted: what decode engines
-// are sent, if the pages of both sides are alike.
+// RequestBytes returns the bytes that the tokens [prefix, length) of a request occupy in all
+// engines of one DP rank. That is what decode engines receive if both sides have the same page
+// size.
 func (i *Instance) RequestBytes(prefix, length uint64) uint64 {
 	n := uint64(0)
 	for k := range min(i.perDP(), len(i.Engines)) {

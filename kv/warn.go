@@ -12,12 +12,12 @@ const (
 	// sends some hundred million messages a second at most, a core far fewer.
 	smallRow = 512
 
-	// unevenLoad is how much more than the average the busiest writer sends, in
-	// percent, before it is said: stages that differ by a layer are no news.
+	// unevenLoad is the busiest writer's load, in percent of the average, above which there is a
+	// warning. It tolerates stages that differ by a layer.
 	unevenLoad = 150
 
-	// loadTokens and loadRooms are the requests that the load is taken from: a long
-	// prompt, and as many rooms as spread the elections of any replication in use.
+	// loadTokens and loadRooms define the sample requests for estimating the load: a long
+	// prompt, and enough rooms to spread the elections over any number of replicas in use.
 	loadTokens = 8192
 	loadRooms  = 64
 
@@ -26,9 +26,9 @@ const (
 	loadPairs = 1 << 17
 )
 
-// Warnings are what works between the instances and costs more than it has to, in
-// an order of their own: small rows, writers that send far more than others, page
-// sizes that cut every page. None for instances that do not work together.
+// Warnings returns the avoidable costs of a compatible pair of instances, in a deterministic
+// order: small rows, writers that send far more than others, page sizes that cut every page.
+// None for instances that do not work together.
 func (f *Fit) Warnings() []Reason {
 	if !f.Compatible() {
 		return nil
@@ -53,7 +53,7 @@ func (f *warner) warn(field, component, prefill, decode, format string, a ...any
 // rows warns of components that go in small rows.
 func (f *warner) rows() {
 	small := make(map[string]uint64) // the bytes of its smallest rows
-	whole := make(map[string]uint64) // what a page of the pair has of it
+	whole := make(map[string]uint64) // the total bytes per page of the move with those rows
 	for _, r := range f.Receivers(Route{}) {
 		pairs, err := f.Pairs(Route{}, r, 0, loadTokens)
 		if err != nil {
@@ -79,7 +79,7 @@ func (f *warner) rows() {
 			continue
 		}
 		names := []string{c.Name}
-		for k := n + 1; k < len(f.components); k++ { // what goes alike is said once
+		for k := n + 1; k < len(f.components); k++ { // components with the same row size share one warning
 			if o := f.components[k].Name; small[o] == bytes {
 				names = append(names, o)
 				small[o] = 0
@@ -94,8 +94,8 @@ func (f *warner) rows() {
 	}
 }
 
-// rowBytes is the bytes of the rows of a move, within a piece of pages that both
-// sides have whole, and of all that the piece has.
+// rowBytes considers the longest segment of a move that fits in one page on both sides. It
+// returns the size of each contiguous copy in that segment, and the segment's total size.
 func (p *Pair) rowBytes(m *move) (bytes, all uint64) {
 	t := &p.tracks[m.track]
 	count := min(uint64(t.source.pageRows)/t.source.steps(t.rows), uint64(t.target.pageRows)/t.target.steps(t.rows))
