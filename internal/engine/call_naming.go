@@ -58,7 +58,7 @@ type (
 	Freed struct{ Handle Handle }
 )
 
-// Prefill identifies the instance that computes a request, as far as the request knows it.
+// Prefill identifies the instance that computes a request. The request may leave any field unspecified.
 type Prefill struct {
 	Instance string
 	Address  string // host:port; ignored if no known instance has it

@@ -74,7 +74,7 @@ type (
 		Prefill Prefill
 		Cause   *messages.Cause
 		Except  []messages.Member // prefill engines that the room notifies itself
-		Met     bool              // skip prefill engines that appear later: both callers opened the room, and decode is leaving
+		Met     bool              // both callers opened the room and decode is draining, so prefill engines that appear later are not notified
 	}
 	// Quarantined reports pages that stay blocked because their grants cannot be closed.
 	Quarantined struct {

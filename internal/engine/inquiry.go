@@ -15,13 +15,14 @@ import (
 // inquiries instead. Through them each side learns whether the other has the request, has pages for
 // it, or has given it up.
 
-// inquiries is what decode has learned about a queued request.
+// inquiries is what decode has learned about a queued request. For the decider, "upstream" means prefill.
+// For the other decode ranks (the followers), it means the decider.
 type inquiries struct {
 	askAt     time.Time              // when the next inquiry is due
 	reported  messages.Inquire_Queue // the state in the last inquiry
-	announced bool                   // at the decider: the request has pages at prefill; at a follower: it has pages at the decider
-	absent    bool                   // prefill (at a follower: the decider) has not seen the request
-	crowded   bool                   // prefill's rooms without a grant leave too few pages for it
+	announced bool                   // the request has pages upstream
+	absent    bool                   // the upstream engine has not seen the request
+	crowded   bool                   // prefill has too few pages for it, because rooms that wait for a grant hold them
 	contacts  []messages.Engine      // prefill engines that have it
 	follows   bool                   // it gets pages only after it has pages at the decider
 }
@@ -156,7 +157,8 @@ func (m *Machine) onInquired(a Arrival, answer *messages.Inquired) {
 	case sibling:
 		q.announced = q.announced || answer.GetKnown()
 		q.absent = !answer.GetKnown() && !answer.GetWaiting()
-		// If the decider still lacks the request, its caller may be waiting for this rank's pages.
+		// After inquiryEvery, follow the decider only if it has the request queued. If it lacks the request, the
+		// caller may be waiting for this rank's pages before it calls the decider.
 		q.follows = answer.GetWaiting() || m.now.Sub(q.since) < inquiryEvery
 	default:
 		if (answer.GetKnown() || answer.GetWaiting()) && !slices.Contains(q.contacts, a.From) {
@@ -172,7 +174,7 @@ func (m *Machine) onInquired(a Arrival, answer *messages.Inquired) {
 // onInquire answers an inquiry from a decode engine, and remembers it to report later changes.
 func (m *Machine) onInquire(a Arrival, body *messages.Inquire) {
 	answer := m.answer(a.ID)
-	if m.prefill && !m.naming() && !answer.Known && !m.backlogBeside(a.From) { // requests for a backlogged replica would be shed
+	if m.prefill && !m.naming() && !answer.Known && !m.backlogBeside(a.From) { // if another replica is backlogged, shedding its requests would free pages
 		answer.Crowded = !m.pools.Within(m.pools.Claim(0, min(body.GetLength(), transfer.LengthMost)), m.unannounced, 100)
 	}
 	m.reply(a, answer)
@@ -215,7 +217,7 @@ func (m *Machine) answerInquiries(id messages.RoomID) {
 	}
 }
 
-// onContactLost ends the requests that a lost engine also had, according to its inquiries or answers.
+// onContactLost ends the requests that a lost engine had asked about, or had reported as open or queued.
 func (m *Machine) onContactLost(ev *pairing.EngineLost) {
 	for _, q := range m.queue.Remove(func(q *request) bool { return slices.Contains(q.contacts, ev.Engine) }) {
 		m.refuse(q, failure(ev.Cause))

@@ -26,9 +26,10 @@ type Limits struct {
 	// full pools do not wait for each other.
 	UnannouncedShare int
 
-	// StalledShare is the percentage of each prefill pool that stalled requests may hold or queue for
-	// while another decode replica could use it. Those beyond it fail with "no capacity". 100 lifts
-	// the bound; deadlocks are still broken.
+	// StalledShare is the percentage of each prefill pool that stalled requests may claim, counting both the
+	// pages they hold and those they wait for. It applies while requests for another decode replica could use
+	// the pool. Stalled requests beyond the share fail with "no capacity". 100 lifts the bound; deadlocks are
+	// still broken.
 	StalledShare int
 
 	// StallAfter is how long a decode queue must stand still before its requests count as stalled.
@@ -103,8 +104,8 @@ const (
 	inquiryPause  = 20 * time.Millisecond
 	inquiriesMost = 64
 
-	// askedMost is how many rooms without a caller an engine remembers inquiries for. It equals the
-	// default length of a decode queue. Forgetting is safe, because decode asks again.
+	// askedMost limits the inquiries that an engine remembers: it counts the rooms that have no caller here.
+	// It equals the default length of a decode queue. Forgetting is safe, because decode asks again.
 	askedMost = 4096
 
 	// dropFirst is the delay before an unacknowledged drop is sent again. The delay doubles up to

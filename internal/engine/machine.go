@@ -52,7 +52,7 @@ type Held struct {
 //     and, in a pooled engine, the caller has freed it.
 //  3. A crashed room releases its pages only after its writes are quiesced and its grants closed.
 //  4. An outcome is recorded before any message carries it.
-//  5. When a request fails, the other side is notified, whether or not the two have met.
+//  5. When a request fails, the other side is notified, even if the two have exchanged no message about it.
 //  6. A request's time limit counts from its call, wherever it waits.
 type Machine struct {
 	*Router[*entry]

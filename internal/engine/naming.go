@@ -51,7 +51,7 @@ func (m *Machine) inherit(rooms []Held) {
 	for _, h := range rooms {
 		q := &request{handle: h.Handle, ended: true, failed: true}
 		m.handles[h.Handle] = q
-		if m.pages.take(h.Handle, h.Pages) == nil { // conflicts are harmless: prefill rooms share pages, and a refused room owned none
+		if m.pages.take(h.Handle, h.Pages) == nil { // ignore a conflict: prefill rooms may share pages, and a refused room may list pages that it never owned
 			q.owns = h.Pages
 		}
 	}

@@ -185,8 +185,9 @@ func (m *Machine) finish(q *request, result *Ended) {
 }
 
 // blameQueue turns an expiry into "no capacity" for a caller that spent most of its time in the
-// queue. Under overload, requests get pages just before their limit, and a router needs to tell
-// that from a peer that never came. Any other cause, or nil, is returned unchanged.
+// queue. Under overload, requests get pages just before their time limit and then expire. A router must be
+// able to distinguish this from a peer that never opened the room. Any other cause, or nil, is returned
+// unchanged.
 func (m *Machine) blameQueue(q *request, queued time.Duration, cause *messages.Cause) *messages.Cause {
 	if cause.GetKind() != messages.CauseKind_CAUSE_EXPIRED || queued <= m.now.Sub(q.since)/2 {
 		return cause

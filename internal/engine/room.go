@@ -142,9 +142,9 @@ func (r *Room) step(now time.Time, ev transfer.Event) {
 	r.route(r.machine.Step(now, ev))
 }
 
-// outdated reports whether a revoke left a grant open on a newer generation than the fenced one.
-// The transport's answer to a revoke can overtake the report of an earlier fence, and that fence
-// does not close the grant.
+// outdated reports whether the fence f is too old to close a grant: a newer generation was already current
+// when a revoke left that grant open. The transport's answer to a revoke can overtake the report of an
+// earlier fence, and that fence does not close the grant.
 func (r *Room) outdated(f transfer.Fenced) bool {
 	return slices.ContainsFunc(r.grants, func(g grant) bool {
 		return g.session > f.Generation.Number && slices.Contains(f.Engines, g.writer.Engine)

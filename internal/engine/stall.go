@@ -34,8 +34,8 @@ func (m *Machine) replicas() (n int) {
 // reportLasts returns how long the report of a full queue is trusted. Decode repeats it sooner.
 func (m *Machine) reportLasts() time.Duration { return m.config.Limits.StallAfter + inquirySlow }
 
-// noteBacklog marks the replica of a decode engine as backlogged. The mark lasts for reportLasts plus
-// late, the delay of the replica's last grant, because the next grant may take as long.
+// noteBacklog marks the replica of a decode engine as backlogged. The argument late is the delay of the
+// replica's last grant. The next grant may take as long, so the mark lasts for reportLasts() + late.
 func (m *Machine) noteBacklog(e messages.Engine, late time.Duration) {
 	m.backlogged[replicaOf(e)] = m.now.Add(late + m.reportLasts())
 }
@@ -104,7 +104,8 @@ func (m *Machine) shed() {
 func (m *Machine) enforceShare(stalled []*request) {
 	granted := m.first(func(q *request) bool { return m.granted(q) && m.forOthers(q) })
 	if granted != nil && slices.ContainsFunc(stalled, m.unasked) {
-		// Decode has granted a later request without asking for these, so they would stall too.
+		// Add the queued requests that are older than the granted one and that decode has not asked for: they
+		// would stall too.
 		for q := range m.queue.Each {
 			if q.since.Before(granted.since) && !m.granted(q) && len(m.asked[q.id]) == 0 {
 				stalled = append(stalled, q)
@@ -120,8 +121,9 @@ func (m *Machine) enforceShare(stalled []*request) {
 	}
 }
 
-// forOthers reports whether a queued request may be for a replica that is not backlogged. If no decode
-// engine has mentioned a new request, its inquiry may still be on the way.
+// forOthers reports whether a queued request may be for a replica that is not backlogged. A request without
+// a grant counts only after routerSkew, because an inquiry from a backlogged replica may still be on the
+// way. Before boundUntil it counts at once.
 func (m *Machine) forOthers(q *request) bool {
 	if slices.ContainsFunc(m.asked[q.id], func(i *inquiry) bool { return !m.backlogged[replicaOf(i.from)].IsZero() }) {
 		return false
@@ -133,8 +135,8 @@ func (m *Machine) forOthers(q *request) bool {
 }
 
 // makeRoom sheds just enough for a granted request to get pages. If bounded is set, it sheds requests
-// that are stalled at another replica. Unless busy is set, it sheds requests that wait for the decode
-// pages of granted requests: no other request here will free a page, so they are deadlocked.
+// that are stalled at another replica. If busy is false, no other request here will free a page. It then
+// also sheds deadlocked requests: those that wait at decode for pages that granted requests hold.
 func (m *Machine) makeRoom(waiter *request, stalled []*request, bounded, busy bool) {
 	granter := m.Rooms[waiter.id].replica
 	stalled = slices.DeleteFunc(stalled, func(q *request) bool {
