@@ -153,7 +153,7 @@ type Arrival struct {
 func (e *Engine) Arrive(c actor.Context, m *FromPeer, opens func(body any) bool, supersede func(*RoomBase)) (Arrival, bool) {
 	a, ok := e.router.Arrive(e.Env.Clock.Now(), m, opens, func(r *customRoom) { supersede((*RoomBase)(r)) })
 	e.flush(c)
-	if _, dropped := a.Body.(*messages.Dropped); dropped { // only for actors that ask for it
+	if _, dropped := a.Body.(*messages.Dropped); dropped { // pass on a Dropped only if opens accepts it
 		ok = ok && opens(a.Body)
 	}
 	return Arrival{a.ID, a.From, a.Body, e.Room(a.ID)}, ok

@@ -111,8 +111,8 @@ type (
 		Err     error
 	}
 	// EndOwner ends the writes and grants of an engine and deregisters its memory. Done gets the
-	// number of grants that could not be closed. The memory stays registered until they are;
-	// then Quiet is called, if it is set.
+	// number of grants that could not be closed. The memory stays registered until all grants are closed; then
+	// Quiet is called, if it is set.
 	EndOwner struct {
 		Owner *actor.PID
 		Done  func(open int)

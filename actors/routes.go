@@ -12,7 +12,7 @@ import (
 // routes lets the peer and transport actors reach engines and rooms without a forwarding hop.
 type routes struct {
 	engines table[messages.Engine, *actor.PID] // maintained by the supervisor of the engines
-	rooms   table[roomKey, roomRoute]          // a room lists itself from its pairing until it closes
+	rooms   table[roomKey, roomRoute]          // a room adds itself once it is paired, and removes itself when it closes
 }
 
 type roomKey struct {

@@ -45,7 +45,7 @@ const landEvery = 500 * time.Millisecond
 const triesLogged = 4
 
 // unansweredMost is the number of unanswered handshake messages between two calls of Config.Unreached. The
-// first three take about a second, later ones at most 12 s.
+// first call comes after about a second, and later calls are at most 12 s apart.
 const unansweredMost = 3
 
 func newPeer(c Config, node messages.Node, address string, highest uint64, unfenced []rdma.Generation) *actor.Props {
@@ -70,7 +70,7 @@ func (p *peer) Receive(c actor.Context) {
 	case *actor.Started:
 		p.onStarted(c)
 	case *messages.Envelope:
-		if m.GetFrom().Node() == p.node && m.GetHello() == nil { // the remote node hears this one
+		if m.GetFrom().Node() == p.node && m.GetHello() == nil { // any message but Hello shows that this node's messages arrive
 			p.unanswered = 0
 		}
 		p.step(c, pairing.EnvelopeReceived{Envelope: m})

@@ -1,5 +1,5 @@
 // Package registry provides the actor that tracks local and remote engines and pairs their instances. It
-// steps a pairing.Directory, which takes descriptors and deduplicates peers.
+// steps a pairing.Directory, which makes the decisions, and carries out its effects.
 package registry
 
 import (

@@ -23,8 +23,8 @@ type Unreached struct {
 // apart names a prefill and a decode instance.
 type apart struct{ prefill, decode string }
 
-// partners returns the pairs of a local instance with an instance that is only on unreachable nodes, each
-// with the reason.
+// partners returns every pair in which one instance is local and the other is only on unreachable nodes.
+// Each value says why the node is unreachable.
 func partners(engines []pairing.EngineStatus, nodes map[messages.Node]*Unreached) map[apart]string {
 	known := map[string]bool{}
 	for _, e := range engines {

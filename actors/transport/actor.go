@@ -34,8 +34,8 @@ const (
 	// pumpEvents is the most events that one Poll takes. Each batch costs one message.
 	pumpEvents = 256
 
-	// movedEvery is the shortest interval between two DataMoved messages. They replace pings, so a
-	// tenth of the ping interval is often enough.
+	// movedEvery is the shortest interval between two DataMoved messages. They replace pings, so ten per ping
+	// interval are sufficient.
 	movedEvery = 50 * time.Millisecond
 )
 

@@ -129,7 +129,8 @@ func (a *Actor) forgetIfClosed(id rdma.GrantID) {
 // provider still has open. A fence closes nothing in the other providers.
 //
 // It also sends GrantRevoked for each revoked grant that the fence has closed. The room may have seen the
-// fence too early to use it, and cannot ask for another one if the node is gone.
+// fence before it could count it as closing the grant. If the node is gone, the room cannot ask for another
+// fence.
 func (a *Actor) fencedGrants(c actor.Context, p *provider, writer messages.Node, left []rdma.OpenGrant) (open []rdma.OpenGrant) {
 	for _, id := range slices.SortedFunc(maps.Keys(a.grants), rdma.GrantID.Compare) {
 		g := a.grants[id]

@@ -117,7 +117,7 @@ func (a *Actor) dropQueue(c actor.Context, s *session, err error) {
 	}
 }
 
-// notTaken returns a write that no provider has accepted to its room.
+// notTaken reports to a room that no provider has accepted its write.
 func (a *Actor) notTaken(c actor.Context, w *write, err error) {
 	c.Send(a.env.RoomOr(w.owner, w.room), &actors.WriteNotTaken{Room: w.room, Write: w.name, Err: err})
 	a.ended(w, rdma.NotPosted)
