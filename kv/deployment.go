@@ -235,7 +235,7 @@ func (d *Deployment) Instance(pages uint32) (*Instance, []Reason) {
 	for _, c := range d.Model.Components {
 		if parts, _ := d.partOf(&c, Rank{}); !dividesOver(c.Heads, parts) {
 			v.refuse("heads", c.Name, fmt.Sprintf("%d heads, tp %d", c.Heads, parts),
-				"%s has %d heads, which do not go over tp %d: use a tp that divides %d or a multiple of %d", c.Name, c.Heads, parts, c.Heads, c.Heads)
+				"%s has %d heads, which cannot be divided by tp %d: use a tp that divides %d or a multiple of %d", c.Name, c.Heads, parts, c.Heads, c.Heads)
 		}
 	}
 	if n := mulCapped(mulCapped(uint64(d.attentionTP()), uint64(d.PP)), mulCapped(uint64(d.DP), uint64(d.cp()))); n > maxEngines {

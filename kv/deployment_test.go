@@ -103,7 +103,7 @@ func TestDeploymentsThatAreNone(t *testing.T) {
 		{"pp_layers of another sum", func(d *Deployment) { d.PPLayers = []int{2, 3} }, true, "pp_layers", "sum to 5 layers, want the 4"},
 		{"a stage of no layer", func(d *Deployment) { d.PPLayers = []int{4, 0} }, true, "pp_layers", "stage 1 has 0 layers"},
 		{"a component twice", func(d *Deployment) { d.Model.Components[1].Name = "k" }, true, "components", "twice"},
-		{"heads that do not go over tp", func(d *Deployment) { d.TP = 3 }, false, "heads", "k has 8 heads, which do not go over tp 3"},
+		{"heads that do not go over tp", func(d *Deployment) { d.TP = 3 }, false, "heads", "k has 8 heads, which cannot be divided by tp 3"},
 		{"too many ranks", func(d *Deployment) { d.DP, d.TP = 1<<40, 8 }, false, "parallel", "more than 16384 engines"},
 		{"too many tensors", func(d *Deployment) {
 			d.DP, d.TP, d.PP, d.PPLayers, d.Model.Components[0].Layers = 1024, 8, 1, nil, seq(0, 16384)

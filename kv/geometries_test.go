@@ -6,7 +6,7 @@ func geometries() []geometry {
 			name:    "phi-4 tp 2 to tp 4: 10 heads do not go over 4",
 			prefill: served(Deployment{TP: 2}, gqa(2, 10)...),
 			decode:  served(Deployment{TP: 4}, gqa(2, 10)...),
-			refused: "decode: k has 10 heads, which do not go over tp 4: use a tp that divides 10 or a multiple of 10",
+			refused: "decode: k has 10 heads, which cannot be divided by tp 4: use a tp that divides 10 or a multiple of 10",
 		},
 		{
 			name:    "phi-4 tp 5 to tp 2: 10 heads are cut within a rank",
@@ -27,7 +27,7 @@ func geometries() []geometry {
 			name:    "falcon-h1 tp 2 to tp 16: 24 ssm heads do not go over 16",
 			prefill: served(Deployment{TP: 2}, falconH1()...),
 			decode:  served(Deployment{TP: 16}, falconH1()...),
-			refused: "decode: ssm has 24 heads, which do not go over tp 16: use a tp that divides 24 or a multiple of 24",
+			refused: "decode: ssm has 24 heads, which cannot be divided by tp 16: use a tp that divides 24 or a multiple of 24",
 		},
 		{
 			name:    "3 to 2: neither size divides the other",

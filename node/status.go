@@ -63,5 +63,5 @@ func whyUnpaired(s Status, prefill, decode string) string {
 		}
 		return text
 	}
-	return "no engine of one of them is known"
+	return "at least one of the two instances has no known engine"
 }

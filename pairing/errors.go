@@ -33,7 +33,7 @@ func (e *Occupied) Error() string {
 	if at == "" {
 		at = "this node"
 	}
-	return fmt.Sprintf("engine %s: its place is held by %s on node %s (%s), which answers: stop that one first",
+	return fmt.Sprintf("engine %s: its place is held by %s on node %s (%s), which is still alive: stop that engine first",
 		e.Engine, e.Holder, e.Node, at)
 }
 

@@ -172,7 +172,7 @@ func (l *Link) onGreeted(e *messages.Envelope) {
 	default:
 		body := unwrap(e)
 		if body == nil {
-			l.notFit(e.GetNumber(), "body", fmt.Sprintf("%T", e.GetBody()), "one of this version")
+			l.notFit(e.GetNumber(), "body", fmt.Sprintf("%T", e.GetBody()), "a message type of this protocol version")
 			return
 		}
 		l.emit(Deliver{Body: body})

@@ -83,7 +83,7 @@ func (d *Directory) remoteNode(node messages.Node) *remoteNode {
 
 func (d *Directory) onLinkUp(ev LinkUp) {
 	if ev.Generation == (rdma.Generation{}) {
-		panic(fmt.Sprintf("pairing: link up with %s without its generation: what is replaced could not be fenced", ev.Node))
+		panic(fmt.Sprintf("pairing: link up with %s without its generation, which is needed to fence replaced engines", ev.Node))
 	}
 	n := d.remoteNode(ev.Node)
 	n.up, n.suspect, n.superseded = true, false, false

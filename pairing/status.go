@@ -62,7 +62,7 @@ func (s *slot) state(c *claim) (EngineState, string) {
 	case s.ending != messages.Engine{}:
 		return Contending, fmt.Sprintf("%s is being detached", s.ending)
 	case s.asked:
-		return Contending, fmt.Sprintf("node %s, where %s is, is being probed", s.holder.node, s.holder.Engine)
+		return Contending, fmt.Sprintf("probing node %s, which hosts the current holder %s", s.holder.node, s.holder.Engine)
 	}
 	return Turned, fmt.Sprintf("%s on node %s holds the place", s.holder.Engine, s.holder.node)
 }

@@ -17,7 +17,7 @@ import (
 //  1. A grant is sent only after it is installed, and is revoked once.
 //  2. In the states checking, revoking and voted, every named writer has sent Done, and
 //     all arrivals listed there are counted. Every elected engine that was excused has
-//     acknowledged its excuse.
+//     acknowledged its excuse, or is lost.
 //  3. In the state voted, no grant is live.
 //  4. The decider records the outcome once, before it sends it. It completes the room
 //     only in the state voted, and only with every receiver's vote.

@@ -222,7 +222,7 @@ func (s *Sender) expireOpen() {
 	case s.progressBy.passed(s.now):
 		s.fail(s.causeOf(messages.CauseKind_CAUSE_NO_PROGRESS, "no byte landed for %v, with %d writes in flight", s.limits.Progress, len(s.flying)))
 	case s.absoluteBy.passed(s.now):
-		s.fail(s.causeOf(messages.CauseKind_CAUSE_EXPIRED, "writing took longer than the limit for its length"))
+		s.fail(s.causeOf(messages.CauseKind_CAUSE_EXPIRED, "writing exceeded the time limit for this prompt length"))
 	}
 }
 

@@ -216,16 +216,16 @@ func (s *Sender) checkChunk(c Chunk) *messages.Cause {
 		return bad("has no token")
 	}
 	if c.Layers < 0 {
-		return bad("ends before layer %d, want at least 0", c.Layers)
+		return bad("has %d layers, want at least 0", c.Layers)
 	}
 	if n := len(s.chunks); n > 0 {
 		switch before := s.chunks[n-1]; {
 		case before.Layers > 0 && c.From == before.From && c.To == before.To && c.Last != before.Last:
-			return bad("has last %t, want %t, as for its layers below %d: all parts of a chunk must agree", c.Last, before.Last, before.Layers)
+			return bad("has last %t, want %t as in its earlier part with %d layers: all parts of a chunk must agree", c.Last, before.Last, before.Layers)
 		case before.Layers > 0 && (c.From != before.From || c.To != before.To):
-			return bad("comes after the layers below %d of chunk [%d,%d), want its other layers first", before.Layers, before.From, before.To)
+			return bad("comes after the layers below %d of chunk [%d,%d): finish that chunk first", before.Layers, before.From, before.To)
 		case before.Layers > 0 && c.Layers > 0 && c.Layers <= before.Layers:
-			return bad("has the layers below %d, want more than those below %d that came before", c.Layers, before.Layers)
+			return bad("has %d layers, want more than the previous %d", c.Layers, before.Layers)
 		case before.Layers > 0:
 		case before.Last:
 			return bad("comes after the last one, which ended at token %d", before.To)

@@ -1,5 +1,5 @@
 // Package registry provides the actor that tracks local and remote engines and pairs their instances. It
-// steps a pairing.Directory, which makes the decisions, and carries out its effects.
+// steps a pairing.Directory, which collects the engines' descriptors and keeps one engine per rank.
 package registry
 
 import (
@@ -167,7 +167,7 @@ func (a *Actor) carry(c actor.Context, effects []pairing.DirectoryEffect) {
 		case pairing.PairUp:
 			a.config.Env.Log.Info("paired", zap.String("prefill", e.Pairing.Prefill), zap.String("decode", e.Pairing.Decode))
 			for _, r := range e.Pairing.Fit.Unsent(0) {
-				a.config.Env.Log.Warn("not all of a request is sent", zap.String("prefill", e.Pairing.Prefill), zap.String("decode", e.Pairing.Decode), zap.String("reason", r.Text))
+				a.config.Env.Log.Warn("this pair transfers only part of a request's cache", zap.String("prefill", e.Pairing.Prefill), zap.String("decode", e.Pairing.Decode), zap.String("reason", r.Text))
 			}
 			c.Send(a.config.Engines, &e)
 		case pairing.PairWaiting:

@@ -183,7 +183,7 @@ func writeCheck(w io.Writer, fit *kv.Fit, model *kv.Model) error {
 	}
 	fmt.Fprint(w, "These deployments work together.\n\n")
 	writeList(w, "Not all of a request is sent", fit.Unsent(0), "\n")
-	writeList(w, "It costs more than it has to", fit.Warnings(), "\n")
+	writeList(w, "Avoidable transfer costs", fit.Warnings(), "\n")
 	ranges := sharesPages(fit.Prefill()) || sharesPages(fit.Decode())
 	t := newColumns(w, "RECEIVER\tWRITER\tSENDS\tLAYERS\tHEADS\tBYTES/TOKEN")
 	for _, r := range fit.Receivers(kv.Route{}) {

@@ -34,7 +34,7 @@ func TestSizesAsEnginesCountThem(t *testing.T) {
 		{"heads that are shared out are not shared by tokens", "qwen3-32b", "engine=vllm,tp=8,dcp=2", 1, "tp 8 has 1 for each of the 8 heads of `k`"},
 		{"state is divided over all ranks", "kimi-k3", "engine=sglang,tp=16,dcp=16", 0, "tp 1, pp 1, dp 1, cp 16 (tokens, state by heads), pages of 16 tokens, nhd: 16 ranks"},
 		{"state is divided over all ranks of a dp rank", "kimi-k3", "engine=sglang,tp=16,dp=4,dp_attention=true,dcp=2", 0, "tp 8, pp 1, dp 4 (dp attention: tp 2 in each), cp 2 (tokens, state by heads)"},
-		{"state that does not divide over them", "kimi-k3", "engine=sglang,tp=64,dcp=64", 2, "ssm has 96 heads, which do not go over tp 64"},
+		{"state that does not divide over them", "kimi-k3", "engine=sglang,tp=64,dcp=64", 2, "ssm has 96 heads, which cannot be divided by tp 64"},
 		{"rows of several tokens", "deepseek-v4-flash", "engine=sglang,tp=8,dcp=8", 1, "how sglang splits `c4`, which has 4 tokens per row"},
 		{"ranks that do not divide", "deepseek-r1", "engine=sglang,tp=6,cp=4", 1, "tp 6 is not a multiple of the 4 ranks"},
 		{"copies that were asked for", "deepseek-r1", "engine=vllm,tp=8,cp=2,cp_split=copies", 0, "cp 2 (copies)"},

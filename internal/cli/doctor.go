@@ -180,7 +180,7 @@ func placeOf(f *doctorFlags) (verbs.Place, error) {
 	case numa:
 		n, err := strconv.ParseUint(number, 10, 16)
 		if err != nil {
-			return none, fmt.Errorf("--near is %q, want numa:N with N the number of a node, or a PCI address such as 0000:19:00.0", f.near)
+			return none, fmt.Errorf("--near is %q, want numa:N with N a NUMA node number, or a PCI address such as 0000:19:00.0", f.near)
 		}
 		return verbs.Place{NUMA: int(n)}, nil
 	}

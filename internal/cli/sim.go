@@ -92,7 +92,7 @@ func (f *simFlags) run(ctx context.Context, c *cobra.Command) error {
 	case f.seeds == 0 && c.Flags().Changed("seeds"):
 		return fmt.Errorf("--seeds is 0, want at least 1")
 	case f.seeds > 1 && f.seed > math.MaxUint64-(f.seeds-1):
-		return fmt.Errorf("--seeds is %d from --seed %d on: the last seed is %d", f.seeds, f.seed, uint64(math.MaxUint64))
+		return fmt.Errorf("--seeds %d starting at --seed %d exceeds the largest seed, %d", f.seeds, f.seed, uint64(math.MaxUint64))
 	case f.seeds > 1 && (f.trace != "" || f.shrink):
 		return fmt.Errorf("--trace and --shrink are for a single run: leave out --seeds")
 	case f.bug != "" && !slices.Contains(sim.Bugs(), f.bug):

@@ -44,7 +44,7 @@ const (
 	RoomsMax       = 1 << 20
 )
 
-// Config holds the flags of "kvferry demo". A zero number selects the flag's default.
+// Config holds the flags of "kvferry demo". A zero count or size selects the flag's default.
 type Config struct {
 	DecodeInstances int
 	Rooms           int
@@ -172,7 +172,7 @@ func (s *Plan) pools(budget uint64) error {
 	s.prefillPages, s.decodePages = pages(s.prefill), pages(s.decode)
 	s.fit = kv.MatchDeployments(s.prefill, s.decode, s.prefillPages, s.decodePages)
 	if !s.fit.Compatible() {
-		return fmt.Errorf("with fewer layers: %w", s.fit.Reasons()[0])
+		return fmt.Errorf("after scaling the deployments for the demo: %w", s.fit.Reasons()[0])
 	}
 	note := fmt.Sprintf("pools of %s tokens", report.Grouped(tokens))
 	if s.slotBytes() > 0 {

@@ -23,8 +23,8 @@ type (
 		Opened func(*Opened, error)
 		Ended  func(*Ended) // called once if Opened had no error
 	}
-	// SendChunk reports that the tokens before To are computed: in all layers if Whole is set,
-	// otherwise in the layers below Layers.
+	// SendChunk reports that the tokens before To are computed: in the layers below Layers,
+	// or in all layers if Whole is set and Layers is 0.
 	SendChunk struct {
 		Room   messages.RoomID
 		Handle Handle

@@ -33,9 +33,9 @@ func (m *Machine) onNamedChunk(q *request, c Chunk) error {
 	case c.Last && c.Tokens != q.prompt.Length:
 		return fmt.Errorf("it is the last, and the prompt has %d tokens", q.prompt.Length)
 	case m.config.Naming.Layers > 0 && c.Layers >= m.config.Naming.Layers:
-		return fmt.Errorf("it is computed in the layers below %d, which are all that the engine has: want 0, for all layers", c.Layers)
+		return fmt.Errorf("layers is %d, which covers all of the engine's layers: want 0 for all layers", c.Layers)
 	case c.Last && c.Layers == 0 && len(c.Value) != m.config.Naming.ValueBytes:
-		return fmt.Errorf("got %d bytes by value, the engine is attached with %d", len(c.Value), m.config.Naming.ValueBytes)
+		return fmt.Errorf("got %d bytes by value, but the engine attached with %d", len(c.Value), m.config.Naming.ValueBytes)
 	}
 	for _, t := range c.Pages {
 		if err := m.extend(q, t); err != nil {

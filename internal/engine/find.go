@@ -112,7 +112,7 @@ func (m *Machine) notFound(q *request) string {
 	if more := len(paired) - pairedShown; more > 0 {
 		paired = append(paired[:pairedShown], fmt.Sprintf("%d more", more))
 	}
-	return fmt.Sprintf("no prefill instance that is paired with this one had the room within %v: the request names %s, and paired are %s",
+	return fmt.Sprintf("no paired prefill instance opened the room within %v: the request names %s; paired instances: %s",
 		q.prompt.Limit, m.describe(q.from), strings.Join(paired, ", "))
 }
 

@@ -80,7 +80,7 @@ func (m *Machine) admitNaming(send bool, q *request) bool {
 	case !m.config.Naming.Hashes:
 		q.prompt.Hash = ""
 	case q.prompt.Hash == "":
-		refusal = m.cause(protocol, "hash is missing, and the engine said that it gives one")
+		refusal = m.cause(protocol, "hash is missing, but the engine attached with prompt hashes")
 	}
 	m.handles[q.handle] = q
 	m.Records.KeepFor(q.prompt.Limit) // the other side's caller may come that late
@@ -127,7 +127,7 @@ func (m *Machine) explain(q *request, t *taken) error {
 	if other := m.handles[t.by]; !m.inherited(other) {
 		owner = fmt.Sprintf("room %d", other.id.Room)
 	}
-	return fmt.Errorf("%s is asked for by room %d, and %s (handle %d) may still write it: it is free when that is complete or quiet", t, q.id.Room, owner, t.by)
+	return fmt.Errorf("%s is asked for by room %d, and %s (handle %d) may still write it: it is free once that room is complete or quiet", t, q.id.Room, owner, t.by)
 }
 
 // offer announces a request to decode ahead of the router. That is possible only if a single decode

@@ -89,7 +89,7 @@ func (m *Machine) onPooledChunk(q *request, c *SendChunk) {
 	case c.To <= q.tokens || c.To > length:
 		m.abort(q, m.cause(bad, "chunk ends at token %d, want more than %d and at most %d", c.To, q.tokens, length))
 	case !c.Whole && c.Layers < 1:
-		m.abort(q, m.cause(bad, "chunk has the layers below %d, want at least 1", c.Layers))
+		m.abort(q, m.cause(bad, "chunk has %d computed layers, want at least 1", c.Layers))
 	default:
 		if c.Whole && c.To == length {
 			m.emit(StampMeta{q.at.MetaRow, q.id})

@@ -149,7 +149,7 @@ func (r *Result) Figure() *plot.Figure {
 	rate := plot.Panel{X: "rooms in flight, logarithmic", Y: "per second", XText: report.Grouped, Log: true, Series: []plot.Series{
 		{Name: "rooms"}, {Name: "limit: small remoting requests", Dashed: true},
 	}}
-	latency := plot.Panel{X: rate.X, Y: "ms from grant to complete", XText: report.Grouped, Log: true, Series: []plot.Series{
+	latency := plot.Panel{X: rate.X, Y: "ms from Receive to completion", XText: report.Grouped, Log: true, Series: []plot.Series{
 		{Name: "p50"}, {Name: "p99"}, {Name: "idle remoting round trip", Dashed: true},
 	}}
 	unit, limit := 1.0, func(x round) float64 { return x.RemotingPerS }

@@ -117,7 +117,7 @@ func monthAndDay(a, b int, points bool, order dateOrder) (month, day int, _ date
 	}
 	switch {
 	case order != orderUnknown && known != order:
-		return 0, 0, order, fmt.Errorf("dates above have day and month in the other order: write all as year-month-day")
+		return 0, 0, order, fmt.Errorf("earlier lines use the opposite order of day and month: write all as year-month-day")
 	case known == monthFirst:
 		return a, b, known, nil
 	case known == dayFirst || a == b:

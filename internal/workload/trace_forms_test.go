@@ -123,7 +123,7 @@ func TestWhatATraceLeavesOpenIsRefusedWithTheWayOut(t *testing.T) {
 	mooncake := func(oldnew ...string) string { return rewrite(t, mooncakeSample, oldnew...) }
 	for text, want := range map[string]string{
 		azure("2023-11-16", "11/05/2023"):                                            `line 2: TIMESTAMP is "11/05/2023 18:17:03.9799600": the order of day and month is ambiguous: write the year first`,
-		azure("2023-11-16", "16/11/2023", "2023-11-17", "11/17/2023"):                "line 4: TIMESTAMP is \"11/17/2023 00:00:00.5000000\": dates above have day and month in the other order",
+		azure("2023-11-16", "16/11/2023", "2023-11-17", "11/17/2023"):                "line 4: TIMESTAMP is \"11/17/2023 00:00:00.5000000\": earlier lines use the opposite order of day and month",
 		azure("2023-11-16", "16/11/23"):                                              "year of four digits",
 		azure("2023-11-17", "2023-11-31"):                                            "line 4: TIMESTAMP is \"2023-11-31 00:00:00.5000000\", and there is no such day",
 		azure("2023-11-16 18:17:03.9799600", "17:04.0"):                              "line 2: TIMESTAMP is \"17:04.0\", which lacks hours or seconds",

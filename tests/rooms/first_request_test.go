@@ -177,7 +177,7 @@ func TestAShardOfNoLayerIsRefusedAtAttach(t *testing.T) {
 		if want := `component "v": layers is 0, want 1 to`; err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("attached with %v, want %q", err, want)
 		}
-		if err := there[0].WaitPaired(w.Ctx(5*time.Second), "p", "d"); err == nil || !strings.Contains(err.Error(), "no engine of one of them is known") {
+		if err := there[0].WaitPaired(w.Ctx(5*time.Second), "p", "d"); err == nil || !strings.Contains(err.Error(), "at least one of the two instances has no known engine") {
 			t.Errorf("paired with %v, want no engine of p to be known", err)
 		}
 	})

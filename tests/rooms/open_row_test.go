@@ -36,7 +36,7 @@ func TestTheLastRowIsSentOrSaidNotToBe(t *testing.T) {
 				if open {
 					want = 0
 				}
-				if said := logs.FilterMessage("not all of a request is sent").Len(); said != want {
+				if said := logs.FilterMessage("this pair transfers only part of a request's cache").Len(); said != want {
 					t.Errorf("the nodes say %d times that not all is sent, want %d: %v", said, want, logs.All())
 				}
 				last := func(e *harness.Engine, at kv.Placement, visit func(row []byte)) {

@@ -166,7 +166,7 @@ func reserve(fd int, n uint64) error {
 			}
 			// The kernel overcommits: it would kill processes rather than fail this call.
 			if free, err := hostmem.Free(hostmem.Host); err == nil && free < reserveSpare && ofHost > free {
-				return fmt.Errorf("reserve %d bytes: %d are taken, and %d are free: want a host, or a container, with as much free memory", n, at, free)
+				return fmt.Errorf("reserve %d bytes: %d are taken, and %d are free: the host or container needs more free memory", n, at, free)
 			}
 		}
 		some := min(n-at, reserveBytes)
@@ -175,7 +175,7 @@ func reserve(fd int, n uint64) error {
 		case errors.Is(err, unix.EOPNOTSUPP), errors.Is(err, unix.ENOSYS):
 			return nil // some sandboxes allocate only on first use
 		case err != nil:
-			return fmt.Errorf("reserve %d bytes: the kernel allocated only %d: %w: want a host, or a container, with as much free memory", n, at, err)
+			return fmt.Errorf("reserve %d bytes: the kernel allocated only %d: %w: the host or container needs more free memory", n, at, err)
 		default:
 			at += some
 		}

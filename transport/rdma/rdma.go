@@ -11,8 +11,8 @@
 //  4. After Quiesced, every write of that tag has completed and no longer reads its source.
 //     Quiesce never waits for the peer.
 //  5. After Fenced, that generation neither reads nor writes memory, except under the grants
-//     that the event lists as open. All earlier arrivals have been reported. Fence never waits
-//     for the peer.
+//     that the event lists as open. All earlier arrivals have been reported. Fenced comes within a
+//     bounded time, even if the peer never answers.
 //  6. Arrived counts only bytes that are visible in the receiver's memory.
 //
 // Only Register, Deregister, Poll and Close block. The first two wait while a device pins or
@@ -369,5 +369,8 @@ type RangeError struct {
 }
 
 func (e *RangeError) Error() string {
+	if e.Got <= e.Want { // no upper limit was exceeded
+		return fmt.Sprintf("rdma: %s of region %d: %s", e.Field, e.Region, e.Text)
+	}
 	return fmt.Sprintf("rdma: %s of region %d: %s: got %d, want at most %d", e.Field, e.Region, e.Text, e.Got, e.Want)
 }

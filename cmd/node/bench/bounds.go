@@ -49,7 +49,7 @@ const (
 	// hugeBytes is the huge page size on amd64, and on arm64 with 4 KiB pages.
 	hugeBytes = 2 << 20
 
-	// answerWait bounds every wait for the receiver. Filling a large pool takes seconds.
+	// answerWait bounds the wait for the receiver's answer to a command. Filling a large pool takes seconds.
 	answerWait = 60 * time.Second
 
 	// killWait is how long the receiver process may take to exit before it is killed.

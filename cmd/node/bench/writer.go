@@ -94,7 +94,7 @@ func (w *writer) complete(ctx context.Context) (landed int, err error) {
 		switch ev := ev.(type) {
 		case rdma.Completed:
 			if ev.Outcome != rdma.Landed {
-				return landed, fmt.Errorf("a write is %s: %w", ev.Outcome, ev.Err)
+				return landed, fmt.Errorf("a write ended with outcome %s: %w", ev.Outcome, ev.Err)
 			}
 			w.waiting[ev.ID] = false
 			landed++

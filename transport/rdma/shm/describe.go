@@ -94,7 +94,7 @@ func parseRanges(b []byte) ([]rdma.Range, error) {
 		}
 	}
 	if uint64(len(b)) != nRanges*describedRangeBytes {
-		return nil, fmt.Errorf("description of %d bytes has %d for %d ranges", total, len(b), nRanges)
+		return nil, fmt.Errorf("description of %d bytes has %d bytes left for %d ranges", total, len(b), nRanges)
 	}
 	ranges := make([]rdma.Range, nRanges)
 	for i := range ranges {

@@ -54,7 +54,7 @@
 //
 // It cannot make this process crash, access other memory, block forever or leak descriptors.
 // The seals and length of each received file are checked, shared data is copied before it is
-// validated, and no send blocks. Use tcp for peers that you trust less.
+// validated, and no send waits for the peer. Use tcp for peers that you trust less.
 //
 // The kernel charges a page to the cgroup of the process that touches it first. If the kernel
 // supports MADV_COLLAPSE, the used parts of a region get huge pages when the region is first

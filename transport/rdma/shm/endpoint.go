@@ -20,12 +20,12 @@ type UnreachableError struct {
 
 // Values of UnreachableError.Reason.
 const (
-	OtherHost      = "the peer is on another host, or this one was started again"
+	OtherHost      = "the peer is on another host, or this host has rebooted"
 	OtherNamespace = "the peer is in another network namespace"
 	OtherUser      = "the peer runs as another user"
-	NoProcess      = "the end of the peer's process cannot be watched"
+	NoProcess      = "cannot monitor the peer's process for exit"
 	NoMemory       = "memory cannot be handed over"
-	BadEndpoint    = "the peer's endpoint is not one of shared memory"
+	BadEndpoint    = "the peer's endpoint is not a shared-memory endpoint"
 )
 
 func (e *UnreachableError) Error() string { return fmt.Sprintf("shm: %s: %v", e.Reason, e.Err) }

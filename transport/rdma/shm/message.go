@@ -87,7 +87,7 @@ func parseHello(b []byte) (h hello, err error) {
 	h.generation = rdma.Generation{Number: le.Uint64(b), Low: le.Uint64(b[8:]), High: le.Uint64(b[16:])}
 	from, to, names := int(le.Uint16(b[24:])), int(le.Uint16(b[26:])), b[28:]
 	if from > provider.NameMax || to > provider.NameMax || len(names) != from+to {
-		return h, fmt.Errorf("hello has names of %d and %d bytes in %d", from, to, len(names))
+		return h, fmt.Errorf("hello has names of %d and %d bytes in a payload of %d", from, to, len(names))
 	}
 	h.from, h.to = string(names[:from]), string(names[from:])
 	return h, nil

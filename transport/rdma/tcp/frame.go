@@ -134,7 +134,10 @@ func (d *body) parse(b []byte, payload uint64) error {
 	copy(d.grant[:], b)
 	d.stripe = le.Uint32(b[16:])
 	pieces, runs := le.Uint32(b[20:]), le.Uint32(b[24:])
-	if pieces == 0 || pieces > piecesMax || runs == 0 || runs > runsMax || le.Uint32(b[28:]) != 0 {
+	if reserved := le.Uint32(b[28:]); reserved != 0 {
+		return fmt.Errorf("body has %d in its reserved field, want 0", reserved)
+	}
+	if pieces == 0 || pieces > piecesMax || runs == 0 || runs > runsMax {
 		return fmt.Errorf("body has %d pieces and %d runs, want 1 to %d and 1 to %d", pieces, runs, piecesMax, runsMax)
 	}
 	if want := bodyBytes + int(pieces)*pieceBytes + int(runs)*runBytes; len(b) != want {

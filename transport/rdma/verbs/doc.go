@@ -31,6 +31,6 @@
 // destroys it. If a device hangs during these steps, the peer's grants stay open, and writes
 // that the device may still read stay incomplete.
 //
-// Provider.mu guards everything except the queue pairs. No slow library call is made under it,
+// Provider.mu guards all state that has no lock of its own. No slow library call is made under it,
 // so a hung device affects only its own sessions.
 package verbs

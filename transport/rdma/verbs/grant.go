@@ -76,7 +76,7 @@ func readGrant(w *control.Grant) (g rdma.Grant, err error) {
 	}
 	for i, r := range w.GetRanges() {
 		if int(r.GetRuns()) >= len(runs) {
-			return g, fmt.Errorf("range %d of grant %s has runs %d, want below %d", i, g.ID, r.GetRuns(), len(runs))
+			return g, fmt.Errorf("range %d of grant %s refers to run list %d, but there are only %d", i, g.ID, r.GetRuns(), len(runs))
 		}
 		g.Ranges = append(g.Ranges, rdma.Range{
 			Region: rdma.RegionID(r.GetRegion()), Offset: r.GetOffset(), UnitStride: r.GetUnitStride(), Bytes: r.GetBytes(),

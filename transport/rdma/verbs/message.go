@@ -60,7 +60,7 @@ func (s *session) on(f *control.Frame) error {
 	case *control.Frame_Refused:
 		reason := refusals[b.Refused.GetReason()]
 		if reason == "" {
-			return fmt.Errorf("the peer refused a write for reason %d, want one of %d", b.Refused.GetReason(), len(refusals))
+			return fmt.Errorf("the peer refused a write for unknown reason %d, want 1 to %d", b.Refused.GetReason(), len(refusals))
 		}
 		p.core.Emit(rdma.Stale{Peer: s.ID.Peer, Reason: reason})
 	case *control.Frame_Credits:
