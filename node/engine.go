@@ -32,7 +32,7 @@ type EngineConfig struct {
 	//
 	// Each byte belongs to at most one engine. An engine owns its metadata rows, and each of its
 	// tensors from the first byte to the last. The node refuses a second engine that uses any of these
-	// bytes, even through another mapping of the same file.
+	// bytes, even through another mapping of the same file or, for host memory, in another process.
 	Memory []*rdma.Memory
 
 	// Near selects the RDMA devices that transfer this memory: by name, by PCI address (such as the
@@ -188,7 +188,7 @@ func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, role messages
 	}
 	release := func() { unclaim(m.Memory) }
 	if ext == nil {
-		if err := n.claim(m.Memory); err != nil {
+		if err := n.claim(m.Memory, c.Memory); err != nil {
 			return nil, err
 		}
 		m.Quiet = release

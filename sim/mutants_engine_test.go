@@ -67,7 +67,7 @@ var engineMutants = []mutant{
 	},
 	{
 		name: "memory-by-offset", rule: "owners: memory conflicts only if it starts at the same byte",
-		edits: []edit{{"internal/engine/owners.go", "a.from < b.to && b.from < a.to", "a.from == b.from"}},
+		edits: []edit{{"internal/engine/owners.go", "a.From < b.To && b.From < a.To", "a.From == b.From"}},
 	},
 	{
 		name: "memory-before-quiet", rule: "owners: a pooled engine may reuse its memory while old grants are open",

@@ -16,17 +16,17 @@ type Region struct{ Device, Inode, Offset uint64 }
 type Memory struct {
 	engine  messages.Engine
 	naming  bool
-	extents []span
+	extents []Span
 }
 
-// span is the bytes [from, to) of a file.
-type span struct {
-	file     [2]uint64
-	from, to uint64
-	region   uint32
+// Span is the bytes [From, To) of a file.
+type Span struct {
+	File     [2]uint64 // device and inode
+	From, To uint64
+	Region   uint32
 }
 
-func (a span) overlaps(b span) bool { return a.file == b.file && a.from < b.to && b.from < a.to }
+func (a Span) overlaps(b Span) bool { return a.File == b.File && a.From < b.To && b.From < a.To }
 
 // MemoryOf returns the memory of an engine: its metadata rows, and each tensor from its first byte to its last.
 func MemoryOf(id messages.Engine, naming bool, layout *kv.Instance, regions []Region) *Memory {
@@ -34,7 +34,7 @@ func MemoryOf(id messages.Engine, naming bool, layout *kv.Instance, regions []Re
 	add := func(region uint32, from, to uint64) {
 		if int(region) < len(regions) && from < to {
 			r := regions[region]
-			m.extents = append(m.extents, span{[2]uint64{r.Device, r.Inode}, r.Offset + from, r.Offset + to, region})
+			m.extents = append(m.extents, Span{[2]uint64{r.Device, r.Inode}, r.Offset + from, r.Offset + to, region})
 		}
 	}
 	components := map[string]kv.Component{}
@@ -57,12 +57,29 @@ func MemoryOf(id messages.Engine, naming bool, layout *kv.Instance, regions []Re
 	return m
 }
 
+// Without returns the bytes of m that none of the others has.
+func (m *Memory) Without(others ...*Memory) []Span {
+	left := slices.Clone(m.extents)
+	for _, other := range others {
+		for _, b := range other.extents {
+			for i, a := range left { // the appended parts lie beyond b
+				if a.overlaps(b) {
+					left[i].To, a.From = b.From, b.To
+					left = append(left, a)
+				}
+			}
+			left = slices.DeleteFunc(left, func(a Span) bool { return a.From >= a.To })
+		}
+	}
+	return left
+}
+
 // Conflict returns an error if two engines share a byte. If other is m, it compares m's regions with each other.
 func (m *Memory) Conflict(other *Memory) error {
 	for _, a := range m.extents {
-		if i := slices.IndexFunc(other.extents, func(b span) bool { return a.overlaps(b) && (other != m || a.region != b.region) }); i >= 0 {
+		if i := slices.IndexFunc(other.extents, func(b Span) bool { return a.overlaps(b) && (other != m || a.Region != b.Region) }); i >= 0 {
 			return fmt.Errorf("memory[%d] of engine %s: got bytes that belong to memory[%d] of engine %s, want memory that nothing else uses",
-				a.region, m.engine, other.extents[i].region, other.engine)
+				a.Region, m.engine, other.extents[i].Region, other.engine)
 		}
 	}
 	return nil
