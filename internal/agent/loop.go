@@ -89,7 +89,8 @@ func (l *Loop) receiveRoom(ctx context.Context, id uint64) (sample, error) {
 }
 
 // Send runs the prefill side. awaitDecode must block until the decode side has finished, and return
-// its Measurement.Next. Send then aborts its open rooms with that number or a higher one.
+// the first room number that decode did not use (Measurement.Next). Send then aborts the open rooms
+// with that number or a higher one.
 func (l *Loop) Send(ctx context.Context, awaitDecode func(context.Context) (uint64, error)) (m Measurement, err error) {
 	var next, end atomic.Uint64
 	next.Store(l.First)

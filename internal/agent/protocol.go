@@ -24,7 +24,7 @@ const (
 	Attach Op = "attach" // allocate the engine's memory and attach the engine
 	Pair   Op = "pair"   // wait until the engine's instance is paired with all Peers
 	Open   Op = "open"   // run this engine's side of a room; answered when the room ends
-	Abort  Op = "abort"  // abort a room; has no answer, but the room's Open gets one
+	Abort  Op = "abort"  // abort a room; not answered, but the room's Open command is still answered
 	Stat   Op = "stat"   // report the resources in use, and check the memory outside of rooms
 	Stop   Op = "stop"   // abort all rooms, detach, check all memory and exit
 

@@ -114,7 +114,8 @@ func checkOf(fit *kv.Fit) checkJSON {
 	for _, r := range fit.Receivers(kv.Route{}) {
 		receiver := receiverJSON{Rank: rankOf(r), Writers: []rankJSON{}}
 		for _, w := range fit.Candidates(kv.Route{}, r) {
-			// Omit a writer that sends only the metadata row, as plan does. The text output lists it.
+			// Like "kvferry plan", omit a writer that sends only the metadata row. The text output of
+			// "kvferry check" does list such a writer.
 			if p, err := fit.Pair(kv.Route{}, w, r, 0, sampleLength); err == nil && len(p.Boxes) > 0 {
 				receiver.Writers = append(receiver.Writers, rankOf(w))
 			}

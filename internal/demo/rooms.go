@@ -207,7 +207,7 @@ func (p *runner) flip(r *room) (kv.Rank, *pattern.Byte) {
 	return kv.Rank{}, nil
 }
 
-// answered stops waiting for a node. It closes the room after the last one.
+// answered removes n from the nodes that the room waits for, and closes the room if none is left.
 func (p *runner) answered(r *room, n *member) {
 	if r.waiting = slices.DeleteFunc(r.waiting, func(w *member) bool { return w == n }); len(r.waiting) == 0 {
 		p.close(r)

@@ -128,7 +128,7 @@ func (c *Cache) Check(d *Damage, room uint64, at *kv.Placement, from, to uint64)
 }
 
 // checkUnwritten checks that the rows of tokens [from, to) still hold canaries. It skips a partly
-// filled row that starts before from, because that row may have been sent.
+// filled row that starts before token `from`, because that row may have been sent.
 func (c *Cache) checkUnwritten(d *Damage, at *kv.Placement, from, to uint64) {
 	visit := c.visitor(0, d.untouched)
 	c.instance.EachRow(c.engine.Rank, at, from, to, func(r kv.Row) {

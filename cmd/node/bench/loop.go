@@ -83,7 +83,7 @@ func (p *loop) move(d time.Duration, least int) (uint64, error) {
 	return uint64(p.next.Load()-first) * p.layout.writeBytes(), err
 }
 
-// send sends frames until more returns false, with up to loopWindow unacknowledged.
+// send sends frames until more() returns false. At most loopWindow frames are unacknowledged at a time.
 func (s *stream) send(l *layout, memory []byte, more func() (int, bool)) error {
 	var head [headBytes]byte
 	var answer [numberBytes]byte

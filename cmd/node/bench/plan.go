@@ -18,8 +18,8 @@ const (
 	buildsMin = 5
 	buildTime = 200 * time.Millisecond
 
-	// rowsMax bounds the expanded rows, which take 24 bytes each. For a larger plan, the time is
-	// extrapolated from the first copies.
+	// rowsMax bounds the expanded rows, which take 24 bytes each. If a plan has more rows, only its
+	// first strided copies are expanded, and the measured time is scaled up to the whole plan.
 	rowsMax = 1 << 25
 
 	// writeOuts is how many times the expansion into rows is timed. An untimed expansion runs first,
