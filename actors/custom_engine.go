@@ -148,8 +148,8 @@ type Arrival struct {
 }
 
 // Arrive checks a message from a node and reports whether the engine must act on it. It answers or
-// discards all other messages. opens reports whether a message may open a room. supersede must abort
-// a room, because a message of a later attempt has come.
+// discards all other messages. opens reports whether a message may open a room. If the message belongs to a
+// later attempt of an open room, Arrive calls supersede, which must abort the earlier attempt.
 func (e *Engine) Arrive(c actor.Context, m *FromPeer, opens func(body any) bool, supersede func(*RoomBase)) (Arrival, bool) {
 	a, ok := e.router.Arrive(e.Env.Clock.Now(), m, opens, func(r *customRoom) { supersede((*RoomBase)(r)) })
 	e.flush(c)

@@ -118,7 +118,7 @@ func (r *room) ownsPages() bool {
 		return false
 	case e.detached:
 		return slices.Contains(e.server.earlier, e)
-	case j.freed: // if the engine still holds this room's pages, it has more metadata rows in use than jobs with pages (one row each)
+	case j.freed: // each job with pages uses one metadata row, so an extra row in use counts as this room still holding its pages
 		h := e.machine.Holding()
 		return int(h.RowsTotal-h.RowsFree) > len(filter(e.server.jobs, (*job).hasPages))
 	}

@@ -26,7 +26,7 @@ func (sim *simulation) drawScenario() scenario {
 		return scenario{"incompatible instances", incompatible}
 	case len(sim.plan.replicas) > 1 && sim.chance(3) > 0:
 		return scenario{"one replica stalls", stalledReplica}
-	case sim.plan.hashes && p.tp == d.tp && p.pp == d.pp && p.tp*p.pp > 1 && sim.chance(2) == 0: // ranks share no writer
+	case sim.plan.hashes && p.tp == d.tp && p.pp == d.pp && p.tp*p.pp > 1 && sim.chance(2) == 0: // no two decode ranks receive from the same prefill rank
 		return scenario{"ranks disagree", disagreement}
 	}
 	all := []scenario{

@@ -55,8 +55,8 @@ func absentDecider(sim *simulation) {
 }
 
 // abortOnGrant makes each prefill rank give up when it gets Granted. Decode already has all tokens,
-// so it sends Excused to the ranks that need not write. If that message is lost, the room may fail
-// before it is resent.
+// so it sends Excused to the ranks that need not write. If an Excused message is lost, the room may fail
+// before decode resends the message.
 func abortOnGrant(sim *simulation) {
 	r := sim.newRequest()
 	r.order, r.prefix, r.mustComplete, r.abortOnGrant, sim.loss = together, r.length, false, true, 100

@@ -122,14 +122,14 @@ func (m *Machine) large(q *request) bool {
 	return !m.pools.Within(q.claim, nil, m.config.Limits.UnannouncedShare)
 }
 
-// mayExceedShare reports whether the head of the queue gets pages beyond the share. This serves a
-// caller that opens prefill's side only after it has pages here. It applies if prefill has not seen
-// the request, and either the request is large or the whole queue fits.
+// mayExceedShare reports whether the head of the queue gets pages beyond the share. The exception exists
+// for callers that wait for pages at decode before they open the room at prefill. It applies if prefill has
+// not seen the request, and either the request is large or the whole queue fits.
 func (m *Machine) mayExceedShare(head *request) bool {
 	if m.now.Sub(head.since) < routerSkew || !head.absent && m.Pairs[head.from.Instance] != nil {
 		return false
 	}
-	if head.crowded && m.now.Sub(head.since) < head.prompt.Limit/2 { // the rooms at prefill may need this pool first
+	if head.crowded && m.now.Sub(head.since) < head.prompt.Limit/2 { // the requests that fill prefill's pool may need pages here before prefill can serve the head
 		return false
 	}
 	var all Claim
