@@ -3,8 +3,9 @@ package provider
 import "time"
 
 const (
-	// WindowWritesDefault is how many incomplete writes a session accepts before ErrFull.
-	// The bound keeps Quiesce and the round robin cheap; writes need no buffers.
+	// WindowWritesDefault is how many incomplete writes a session accepts before ErrFull. The
+	// bound keeps Quiesce and the round robin cheap. It is not a memory limit, because writes
+	// need no buffers.
 	WindowWritesDefault = 256
 	windowWritesMax     = 1 << 20
 

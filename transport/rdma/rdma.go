@@ -202,11 +202,11 @@ type (
 	}
 
 	// Completed reports the end of a write. An arrival is the receiver's notification that one
-	// part of a write has landed. For Landed, Arrivals holds the minimum number that the
-	// receiver will count on each stripe. For Unknown, it holds the arrivals of the parts known
-	// to have landed, because the receiver counts those too. If they were left out of the total
-	// that the receiver expects, they could make up for a lost arrival and hide the loss. Other
-	// outcomes have no arrivals.
+	// part of a write has landed. For Landed, Arrivals holds the minimum number that the receiver
+	// will count on each stripe. For Unknown, it holds the arrivals of the parts known to have
+	// landed, because the receiver counts those too. The total that the receiver expects must
+	// include them. Otherwise its count could reach that total even though another arrival was
+	// lost. Other outcomes have no arrivals.
 	//
 	// Each stripe delivers in order. The arrivals that Completed reports reach the receiver
 	// before any that it does not report. If an arrival is lost, all later ones on its stripe

@@ -27,10 +27,10 @@ type Config struct {
 // Sharing is notified of the processes that can write into this process's memory. If the memory
 // outlives this process, its owner needs to know which processes may still write to it.
 type Sharing interface {
-	// Share is called once per session, before the peer receives any memory. If the memory
-	// belonged to a process that has exited, the peer's copies to that process have stopped
-	// before the call. process is the peer's pidfd; Share must not close it. Share may block,
-	// and an error ends the session.
+	// Share is called once per session, before the peer receives any memory. This process may
+	// have taken the memory over from one that has exited. In that case, the peer has already
+	// stopped copying to the old process when Share is called. process is the peer's pidfd; Share
+	// must not close it. Share may block, and an error ends the session.
 	Share(peer string, process *os.File) error
 }
 

@@ -7,8 +7,8 @@
 // A session uses an abstract Unix socket, over which each side passes file descriptors for:
 //
 //   - its table of grants, sealed so that the peer can only read it;
-//   - its board, on which the peer reports arrivals, and names the grant that it is
-//     using in a word called the slot;
+//   - its board, on which the peer reports arrivals. One 64-bit word of the board, the
+//     slot, identifies the grant that the peer is using;
 //   - its regions, each before the first grant that refers to it.
 //
 // Grants, arrivals and refusals then travel through shared memory alone. Grant writes the table

@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// process is the process at the other end of a socket. Only this process is watched: it is
-// responsible for any others to which it passes the memory.
+// process is the process at the other end of a socket. If that peer passes the memory on to other
+// processes, it is responsible for them: only the peer itself is watched.
 type process struct {
 	pidfd *os.File
 	raw   syscall.RawConn

@@ -311,7 +311,8 @@ func (c *conn) acknowledge(number uint64, status uint8) error {
 	return nil
 }
 
-// tryWritev is like writev, but does not make the caller wait for a full socket.
+// tryWritev is like writev, but reports true even if the socket is full, so that the caller does
+// not wait.
 func (c *conn) tryWritev(fd uintptr) bool {
 	if !c.writev(fd) {
 		c.out.wrote, c.out.err = 0, nil

@@ -15,7 +15,7 @@ import (
 // endian:
 //
 //	magic u32, version u16, stripe u16, stripes u16, from u16, to u16, reserved u16,
-//	number u64, low u64, high u64, then the names: from bytes, to bytes
+//	number u64, low u64, high u64, then two names, whose lengths are "from" and "to"
 const (
 	helloMagic   = 0x4859524b // "KRYH"
 	welcomeMagic = 0x5759524b // "KRYW"

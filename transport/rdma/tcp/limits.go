@@ -37,8 +37,9 @@ const (
 	// iovecsMax is the kernel's limit for one readv or writev (UIO_MAXIOV).
 	iovecsMax = 1024
 
-	// sampleEvery is the interval between checksummed frames with ChecksumSampled. It detects a
-	// link that flips bits within about 100 MiB, and costs less than 1 % of the throughput.
+	// sampleEvery is the interval between checksummed frames with ChecksumSampled. If a link
+	// flips bits, sampling detects that within about 100 MiB of traffic. Sampling costs less than
+	// 1 % of the throughput.
 	sampleEvery = 16
 
 	// discardBytes is the size of the discard and padding buffers, enough for efficient system

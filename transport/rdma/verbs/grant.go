@@ -150,8 +150,9 @@ func (p *Provider) Revoke(id rdma.GrantID) {
 	p.releaseLocked(e)
 }
 
-// reachableLocked reports whether bytes may still land under a grant: either it was announced
-// to a session that still has queue pairs, or the peer has hung queue pairs.
+// reachableLocked reports whether bytes may still land under a grant: either it was announced to
+// a session that still has queue pairs, or a local device has not yet destroyed the queue pairs
+// of a hung session with the peer.
 func (p *Provider) reachableLocked(e *grant) bool {
 	return e.announced != nil || p.hung[e.Peer] > 0
 }

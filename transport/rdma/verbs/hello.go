@@ -15,7 +15,7 @@ import (
 // is, little endian:
 //
 //	magic u32, version u16, from u16, to u16, reserved u16, number u64, proof 16 bytes,
-//	then the names: from bytes, to bytes
+//	then two names, whose lengths are "from" and "to"
 //
 // The proof is an HMAC keyed by the generation's nonces. The two nodes agree on those over the
 // actors' connection, and never send them here. Every later message is

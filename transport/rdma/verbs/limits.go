@@ -32,8 +32,8 @@ const (
 	piecesWanted = 8
 
 	// receivesWanted is how many arrivals may be pending at the receiver. That is enough for 1
-	// GiB in chunks of the default size, or for one chunk each from a quarter of a small model's
-	// concurrent rooms. Receives are reposted when 1/topUpPart of them are used.
+	// GiB in chunks of the default size, or for a quarter of the concurrent rooms to send one
+	// chunk each if the model is small. Receives are reposted when 1/topUpPart of them are used.
 	receivesWanted = 256
 	topUpPart      = 4
 
@@ -60,8 +60,8 @@ const (
 	retriesDefault = 6
 	retriesMost    = 6
 
-	// rnrRetries gives a receiver a few milliseconds to become ready. Later, credits guarantee
-	// a receive.
+	// rnrRetries gives a receiver a few milliseconds to become ready. Once it is ready, credits
+	// guarantee that it has a receive posted for each record.
 	rnrRetries = 6
 
 	// stallTimeoutDefault is the software deadline for a stripe's oldest chunk. The InfiniBand
