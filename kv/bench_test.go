@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// benchPair is one rank of TP 2 to one of TP 4 of an 80-layer model: half of the
-// heads that the writer has, in rows of 512 bytes.
+// benchPair returns the pair from one rank of TP 2 to one of TP 4 of an 80-layer model: half of
+// the heads that the writer has, in rows of 512 bytes.
 func benchPair(b testing.TB, tokens uint64) *Pair {
 	b.Helper()
 	model, _ := LookupModel("llama-3.1-70b")
@@ -66,8 +66,8 @@ type tokenRecord struct {
 	bytes          uint32
 }
 
-// tokenLoop is the obvious loop for the same plan: a record for every token of
-// every layer, into a slice that is used again.
+// tokenLoop runs the obvious loop for the same plan: a record for every token of every layer,
+// into a slice that is used again.
 func tokenLoop(p *Pair, source, target []uint32, layers int, out []tokenRecord) []tokenRecord {
 	out = out[:0]
 	for i := range p.moves {

@@ -36,8 +36,8 @@ func (e *encoder) rank(r Rank) {
 	e.int(r.TP)
 }
 
-// AppendCanonical appends everything that the instance says to b, in a form
-// that is equal only for equal instances: what a roster hash is made from.
+// AppendCanonical appends the instance's description to b, in a form that is equal only for equal
+// instances. Roster hashes are computed from this form.
 func (i *Instance) AppendCanonical(b []byte) []byte {
 	e := encoder(b)
 	e.str("kvferry instance 2")

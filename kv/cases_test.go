@@ -19,7 +19,7 @@ type geometry struct {
 	refused         string   // instead: why they do not work together
 }
 
-// served is a model in a deployment: what it does not say is 1, pages of 16 tokens
+// served returns a deployment of the components. Unset fields default to 1, pages of 16 tokens
 // and NHD.
 func served(d Deployment, cs ...Component) *Deployment {
 	of := *declared(max(1, d.TP), 16, cs...)
@@ -34,7 +34,7 @@ func served(d Deployment, cs ...Component) *Deployment {
 	return &of
 }
 
-// gqa is keys and values of the first layers; 8 bytes stand for a head of 128.
+// gqa returns keys and values of the first layers; 8 bytes stand for a head of 128.
 func gqa(layers, heads int) []Component {
 	return []Component{
 		{Name: "k", Layers: seq(0, layers), Heads: heads, HeadBytes: 8},
@@ -42,14 +42,14 @@ func gqa(layers, heads int) []Component {
 	}
 }
 
-// gqaOn is gqa of some layers.
+// gqaOn returns keys and values, like gqa, for the given layers.
 func gqaOn(layers []int, heads int) []Component {
 	cs := gqa(1, heads)
 	cs[0].Layers, cs[1].Layers = layers, layers
 	return cs
 }
 
-// mla is latents of 512 + 64 of the first layers, and an index of some of them.
+// mla returns latents of 512 + 64 of the first layers, and an index of some of them.
 func mla(layers int, index ...int) []Component {
 	cs := []Component{{Name: "latent", Layers: seq(0, layers), Heads: 1, HeadBytes: 18}}
 	if len(index) > 0 {
@@ -58,12 +58,12 @@ func mla(layers int, index ...int) []Component {
 	return cs
 }
 
-// draft is a draft model's layer behind the model's.
+// draft returns a draft model's layer behind the model's.
 func draft(cs []Component) []Component {
 	return append(slices.Clone(cs), Component{Name: "draft", Layers: []int{100}, Heads: 1, HeadBytes: 18, Optional: true})
 }
 
-// recurrent is the state of the layers of a hybrid model: ssm of some heads, and a
+// recurrent returns the state of the layers of a hybrid model: ssm of some heads, and a
 // convolution with sections of so many heads, of three rows.
 func recurrent(layers []int, ssm int, sections ...int) []Component {
 	cs := []Component{{Name: "ssm", Kind: Slot, Layers: layers, Heads: ssm, HeadBytes: 16}}
@@ -73,8 +73,8 @@ func recurrent(layers []int, ssm int, sections ...int) []Component {
 	return cs
 }
 
-// kimiK3 is latents of every fourth layer, and the state of the others, in sixteen
-// stages of two layers.
+// kimiK3 returns latents of every fourth layer, and the state of the others, in sixteen stages of
+// two layers.
 func kimiK3() []Component {
 	var full, linear []int
 	for l := range 32 {
@@ -87,7 +87,7 @@ func kimiK3() []Component {
 	return append([]Component{{Name: "latent", Layers: full, Heads: 1, HeadBytes: 18}}, recurrent(linear, 96, 96, 96, 96)...)
 }
 
-// swa is keys and values that keep a window.
+// swa returns keys and values that keep a window.
 func swa(window uint64, layers []int, heads int, k, v uint64) []Component {
 	return []Component{
 		{Name: "swa.k", Layers: layers, Heads: heads, HeadBytes: k, Window: window},
@@ -95,8 +95,8 @@ func swa(window uint64, layers []int, heads int, k, v uint64) []Component {
 	}
 }
 
-// deepseekV4 is a window, rows of 4 and of 128 tokens, and the state
-// of the groups that are open.
+// deepseekV4 returns a window, rows of 4 and of 128 tokens, and the state of the groups that are
+// open.
 func deepseekV4() []Component {
 	return []Component{
 		{Name: "swa", Layers: seq(0, 4), Heads: 1, HeadBytes: 5, Window: 128},
@@ -108,17 +108,17 @@ func deepseekV4() []Component {
 	}
 }
 
-// gptOss is as many layers that keep all tokens as of a window.
+// gptOss returns as many layers that keep all tokens as of a window.
 func gptOss() []Component { return append(gqa(2, 8), swa(128, []int{2, 3}, 8, 4, 4)...) }
 
-// mimoV2 is keys and values of two sizes, and more heads of a window.
+// mimoV2 returns keys and values of two sizes, and more heads of a window.
 func mimoV2() []Component {
 	return append([]Component{
 		{Name: "k", Layers: []int{0}, Heads: 4, HeadBytes: 12}, {Name: "v", Layers: []int{0}, Heads: 4, HeadBytes: 8},
 	}, swa(128, seq(1, 5), 8, 12, 8)...)
 }
 
-// gemma4 is heads of two sizes: few large ones, and many of a window.
+// gemma4 returns heads of two sizes: few large ones, and many of a window.
 func gemma4() []Component {
 	return append([]Component{
 		{Name: "k", Layers: []int{5}, Heads: 4, HeadBytes: 32}, {Name: "v", Layers: []int{5}, Heads: 4, HeadBytes: 32},
@@ -135,10 +135,10 @@ func nemotron3() []Component {
 
 func falconH1() []Component { return append(gqa(2, 2), recurrent(seq(0, 2), 24)...) }
 
-// minimaxM3 is keys and values, and an index of one head of most layers.
+// minimaxM3 returns keys and values, and an index of one head of most layers.
 func minimaxM3() []Component { return append(gqa(4, 4), mla(4, 1, 2, 3)[1]) }
 
-// rankName is a rank without the directions in which its instance has one.
+// rankName returns a rank without the directions in which its instance has one.
 func rankName(i *Instance, r Rank) string {
 	var out []string
 	for _, d := range []struct {
@@ -179,9 +179,9 @@ func (p *Pair) sends() []string {
 	return parts
 }
 
-// sent is what the geometry expects, of a fit: lines as "writer > receiver: what"
-// of the first two writers and the last of the first and the last receiver, and the
-// bytes to all receivers of a DP rank.
+// sent returns what the geometry expects, of a fit: lines as "writer > receiver: what" of the
+// first two writers and the last of the first and the last receiver, and the bytes to all
+// receivers of a DP rank.
 func sent(t *testing.T, f *Fit, prefix, length uint64) (lines []string, bytes uint64) {
 	t.Helper()
 	receivers := f.Receivers(Route{})

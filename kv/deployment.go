@@ -8,8 +8,8 @@ import (
 	"strconv"
 )
 
-// Deployment is how a model is served, as people write it: from it follows what
-// every rank holds, and where.
+// Deployment is a user's description of how a model is served. It determines what every rank
+// holds, and where.
 type Deployment struct {
 	Model      Model
 	TP, PP, DP int // at least 1
@@ -17,8 +17,8 @@ type Deployment struct {
 	// Split says how CP ranks share the tokens. Prefill: Copies or PageRanges. Decode
 	// context parallelism is Interleaved.
 	Split Split
-	// DPAttention: the DP ranks share the TP ranks, as in DP attention. Each has
-	// TP/DP of them, and there are TP in all. Otherwise there are TP of each DP rank.
+	// DPAttention: the DP ranks share the TP ranks, as in DP attention. The field TP is then the
+	// total, and each DP rank gets TP/DP of them. Otherwise TP is the number per DP rank.
 	DPAttention bool
 	// StateOverCP: the heads of Slot components are divided over the CP ranks too, and not held
 	// whole by each. Rank (tp, cp) has part tp*CP + cp of them. Engines use this layout if they
@@ -36,10 +36,10 @@ type Deployment struct {
 	Assumed []string
 }
 
-// cp is the CP size, at least 1.
+// cp returns the CP size, at least 1.
 func (d *Deployment) cp() int { return max(1, d.CP) }
 
-// attentionTP is the TP size within a DP rank.
+// attentionTP returns the TP size within a DP rank.
 func (d *Deployment) attentionTP() int {
 	if d.DPAttention {
 		return d.TP / d.DP
@@ -123,8 +123,8 @@ func (d *Deployment) stages(v *validator, layers int) {
 }
 
 // layers returns the layers that are divided among the stages, ascending: those of the required
-// components, or of the optional ones if the required ones have none. A draft model's layers
-// beyond them are the last stage's.
+// components, or of the optional ones if the required ones have none. Any other layers, such as a
+// draft model's, belong to the last stage.
 func (d *Deployment) layers() []int {
 	for _, optional := range []bool{false, true} {
 		var all []int
@@ -178,8 +178,8 @@ func (v *validator) tensors(layout Layout) {
 	}
 }
 
-// SplitLayers is the layers of each of pp stages: as even as possible, the
-// earlier stages take the rest. pp is at least 1.
+// SplitLayers returns the number of layers in each of pp stages. The split is as even as
+// possible, and the earlier stages take the remainder. pp is at least 1.
 func SplitLayers(layers, pp int) []int {
 	out := make([]int, pp)
 	for n := range out {
@@ -189,8 +189,9 @@ func SplitLayers(layers, pp int) []int {
 	return out
 }
 
-// share is the part [lo, hi) of total that the n-th of parts gets: as even as possible, the
-// earlier ones take the rest. Pages are divided among CP ranks in the same way.
+// share divides total into the given number of parts and returns part n as [lo, hi). The split is
+// as even as possible, and the earlier parts take the remainder. Pages are divided among CP ranks
+// in the same way.
 func share[T int | uint64](total, parts, n T) (lo, hi T) {
 	each, rest := total/parts, total%parts
 	lo = n*each + min(n, rest)
@@ -223,10 +224,9 @@ func dividesOver(heads, tp int) bool {
 	return ok
 }
 
-// Instance is the instance that is deployed, with so many pages in each paged
-// tensor, or every reason why it cannot work. Each rank has one region: its tensors
-// one after another, in the order of the model's components, then the metadata
-// rows.
+// Instance returns the deployed instance, with the given number of pages in each paged tensor, or
+// every reason why it cannot work. Each rank has one region: its tensors one after another, in
+// the order of the model's components, then the metadata rows.
 func (d *Deployment) Instance(pages uint32) (*Instance, []Reason) {
 	if rs := d.Malformed(); len(rs) > 0 {
 		return nil, rs
@@ -321,7 +321,7 @@ func (d *Deployment) engine(r Rank, main, stage []int, pages uint32) Engine {
 				t.components, t.shards = append(t.components, o), append(t.shards, d.shard(o, r))
 			}
 		}
-		axes, _ := cmp.Or(c.Layout, d.Layout).axes() // Malformed has refused another
+		axes, _ := cmp.Or(c.Layout, d.Layout).axes() // Malformed has rejected invalid layouts
 		if c.Kind == Slot {
 			at = t.layOut(axes, layers, d.slots(), cmp.Or(c.PageAlign, 1), at)
 		} else {
@@ -338,7 +338,8 @@ func (d *Deployment) engine(r Rank, main, stage []int, pages uint32) Engine {
 }
 
 // layersOf returns the component's layers that belong to a stage. The last stage also gets those
-// that are not in main. It walks the stage where it can: there may be as many stages as layers.
+// that are not in main. For the other stages it iterates over stage, not over all layers, because
+// there may be as many stages as layers.
 func (c *Component) layersOf(main, stage []int, last bool) (layers []int) {
 	if !last {
 		for _, l := range stage {
@@ -357,7 +358,7 @@ func (c *Component) layersOf(main, stage []int, last bool) (layers []int) {
 	return layers
 }
 
-// slots is the slots of a rank.
+// slots returns the number of slots per rank.
 func (d *Deployment) slots() uint32 {
 	if d.Slots > 0 {
 		return d.Slots
@@ -376,7 +377,7 @@ func (d *Deployment) shard(c *Component, r Rank) Shard {
 	return s
 }
 
-// mulCapped and addCapped are the product and the sum, or 2^64-1 if that is less.
+// mulCapped and addCapped return the product and the sum, capped at 2^64-1.
 func mulCapped(a, b uint64) uint64 {
 	if hi, lo := bits.Mul64(a, b); hi == 0 {
 		return lo

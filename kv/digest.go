@@ -5,9 +5,9 @@ import (
 	"slices"
 )
 
-// Digest is the hash of the logical plan: both roster generations, the two
-// engines, boxes, tokens and destination ranges. Both sides compute the same;
-// source pages and chunks are no part of it.
+// Digest returns the hash of the logical plan: both roster generations, the two engines, boxes,
+// tokens and destination ranges. Both sides compute the same; source pages and chunks are no part
+// of it.
 func (p *Pair) Digest(prefillRoster, decodeRoster [32]byte, targets []Range) [32]byte {
 	e := make(encoder, 0, p.digestBytes(targets))
 	e.str("kvferry plan 2")
@@ -36,7 +36,7 @@ func (p *Pair) Digest(prefillRoster, decodeRoster [32]byte, targets []Range) [32
 	return sha256.Sum256(e)
 }
 
-// digestBytes is about how long the canonical form is.
+// digestBytes estimates the length of the canonical form.
 func (p *Pair) digestBytes(targets []Range) int {
 	n := 256
 	for i := range p.Boxes {
@@ -53,8 +53,8 @@ func (p *Pair) digestBytes(targets []Range) int {
 	return n
 }
 
-// ranges appends ranges; runs that several share are said once. Whether they
-// share memory makes no difference, only whether they are equal.
+// ranges appends rs. A list of runs that several ranges have in common is encoded once. Whether
+// they share memory makes no difference, only whether they are equal.
 func (e *encoder) ranges(rs []Range) {
 	var tables [][]Run
 	e.int(len(rs))
@@ -83,7 +83,8 @@ func (e *encoder) ranges(rs []Range) {
 	}
 }
 
-// sameRuns is like slices.Equal, but skips the comparison if a and b are the same memory.
+// sameRuns reports whether a and b are equal. It skips the comparison if they are the same
+// memory.
 func sameRuns(a, b []Run) bool {
 	if len(a) != len(b) {
 		return false

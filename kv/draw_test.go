@@ -71,7 +71,7 @@ func drawModel(t *rapid.T) Model {
 	return m
 }
 
-// withDraft is the model with a draft model beside it, or not.
+// withDraft returns the model with or without a draft model.
 func withDraft(t *rapid.T, m Model, who string) Model {
 	m.Components = slices.Clone(m.Components)
 	if rapid.IntRange(0, 2).Draw(t, who+" has a draft model") > 0 {

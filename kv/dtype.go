@@ -29,7 +29,7 @@ func (d DType) String() string {
 	return fmt.Sprintf("dtype %d", uint8(d))
 }
 
-// Bytes is the size of one element, 0 for no element type.
+// Bytes returns the size of one element, 0 for no element type.
 func (d DType) Bytes() uint64 {
 	for _, t := range dtypes {
 		if t.dtype == d {

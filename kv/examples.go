@@ -14,7 +14,7 @@ type Example struct {
 	PrefillInstances, DecodeInstances int
 }
 
-// Examples are the deployments that are known by name. The caller owns what it gets. If the
+// Examples returns the deployments that are known by name. The caller owns what it gets. If the
 // source names no page size or layout, the engine's default is used. The cache has the model's
 // type even if the source uses fp8. Neither choice changes which layers and heads go from which
 // rank to which.
@@ -54,7 +54,7 @@ var (
 	trtllm = engineDefaults{32, HND}
 )
 
-// pages is the engine with pages of so many tokens.
+// pages returns e with a page size of n tokens.
 func (e engineDefaults) pages(n uint32) engineDefaults { return engineDefaults{n, e.layout} }
 
 // exampleRow is an example as the table has it: the numbers that engines are

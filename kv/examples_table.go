@@ -1,7 +1,7 @@
 package kv
 
 const (
-	// latentPage is the pages that FlashMLA takes, on any engine.
+	// latentPage is the page size, in tokens, that FlashMLA requires, on any engine.
 	latentPage = 64
 	// compressedPage is the page size for models with one row per 128 tokens. A page must hold
 	// whole rows.

@@ -26,7 +26,7 @@ func (r *reader) u32() uint32 {
 	return binary.LittleEndian.Uint32(v[:])
 }
 
-// number is mostly small, and sometimes as hostile as a number can be.
+// number returns a value that is mostly small, and sometimes as hostile as a number can be.
 func (r *reader) number(small byte) uint64 {
 	v := r.u8()
 	switch v {
@@ -122,8 +122,8 @@ func (r *reader) instance(d *Deployment) *Instance {
 	return i
 }
 
-// fuzzed is the deployments that a fuzzer begins with: keys and values alone, or
-// everything that models have beside them, its tokens split over CP ranks or not.
+// fuzzed returns the deployments that a fuzzer begins with: keys and values alone, or everything
+// that models have beside them, its tokens split over CP ranks or not.
 func fuzzed(base uint8, prefillTP, decodeTP int) (prefill, decode *Deployment) {
 	if base%4 == 0 {
 		return attentionOf(3, 4, prefillTP, 1, 2), attentionOf(3, 4, decodeTP)
@@ -243,7 +243,7 @@ func checkRows(t *testing.T, fit *Fit, prefix, length uint64) {
 	}
 }
 
-// firstPages is a placement in the first pages of every pool.
+// firstPages returns a placement in the first pages of every pool.
 func (i *Instance) firstPages(r Rank, prefix, length uint64) Placement {
 	var p Placement
 	for _, pool := range i.Pools(r) {

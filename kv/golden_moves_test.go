@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// moved is the rows that a pair moves, as offsets at the source and the target, in
-// the order of the target.
+// moved returns the rows that a pair moves, as offsets at the source and the target, in the order
+// of the target.
 func moved(t *testing.T, p *Pair, c Chunk, at *Placement) (from, to []uint64) {
 	t.Helper()
 	copies, err := p.Copies(c, at)
@@ -30,7 +30,7 @@ func moved(t *testing.T, p *Pair, c Chunk, at *Placement) (from, to []uint64) {
 	return from, to
 }
 
-// pairOf is the pair of two ranks of two deployments, in room 0.
+// pairOf returns the pair of two ranks of two deployments, in room 0.
 func pairOf(t *testing.T, prefill, decode *Deployment, writer, receiver Rank, length uint64) *Pair {
 	t.Helper()
 	p, err := mustMatch(t, prefill, decode).Pair(Route{}, writer, receiver, 0, length)

@@ -10,7 +10,7 @@ import (
 // same questions. Where that system is right, the one rule must give the same;
 // where it is known to be wrong, the table has the right answer and says so.
 
-// attentionOf is a deployment of k and v.
+// attentionOf returns a deployment of k and v.
 func attentionOf(layers, heads, tp int, ppLayers ...int) *Deployment {
 	m := Model{ID: "golden"}
 	all := make([]int, layers)
@@ -45,8 +45,8 @@ func mustMatch(t testing.TB, p, d *Deployment) *Fit {
 // the receiver's head Target on.
 type slice struct{ Source, N, Target int }
 
-// slicesOf are the head slices of k that a receiver takes from each writer that
-// holds it, whoever is elected: the union over rooms.
+// slicesOf returns the head slices of k that a receiver takes from each writer that holds it,
+// whoever is elected: the union over rooms.
 func slicesOf(f *Fit, receiver int) map[int][]slice {
 	out := make(map[int][]slice)
 	r := f.Receivers(Route{})[receiver]

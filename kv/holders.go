@@ -25,18 +25,20 @@ func (c *class) spansOf(h HeadRange) []span {
 	return c.spans[lo : lo+n]
 }
 
-// holding is who holds what of one component within one DP rank: every layer of
-// the component is in exactly one class. Classes are in the order of their first layers.
+// holding records which engines of one DP rank hold which layers and heads of one component.
+// Every layer of the component is in exactly one class. Classes are in the order of their first
+// layers.
 type holding []class
 
-// near returns the classes that may have layers from first to last, without a look at each of the others.
+// near returns the classes that may have a layer in [first, last]. It finds them by binary
+// search.
 func (h holding) near(first, last int) holding {
 	lo, _ := slices.BinarySearchFunc(h, first, func(c class, layer int) int { return cmp.Compare(c.reach, layer) })
 	n, _ := slices.BinarySearchFunc(h[lo:], last+1, func(c class, layer int) int { return cmp.Compare(c.layers[0], layer) })
 	return h[lo : lo+n]
 }
 
-// perDP is how many engines a DP rank has.
+// perDP returns how many engines a DP rank has.
 func (i *Instance) perDP() int { return i.PP * i.CP * i.TP }
 
 // parts returns the number of parts into which the CP ranks divide a component's rows, or 1 if
@@ -121,7 +123,7 @@ func spans(total int, engines []int, heads map[int]HeadRange) []span {
 	return out
 }
 
-// holes are the boxes of a component that nobody holds.
+// holes returns the boxes of a component that no engine holds.
 func (h holding) holes() []Box {
 	var out []Box
 	for _, c := range h {
@@ -137,7 +139,7 @@ func (h holding) holes() []Box {
 	return out
 }
 
-// shard is what the engine holds of a component, nil for nothing.
+// shard returns the engine's shard of a component, or nil if it has none.
 func (e *Engine) shard(component string) *Shard {
 	for i := range e.Shards {
 		if e.Shards[i].Component == component {
@@ -147,14 +149,14 @@ func (e *Engine) shard(component string) *Shard {
 	return nil
 }
 
-// intersect is the range of heads in both.
+// intersect returns the range of heads in both.
 func (h HeadRange) intersect(o HeadRange) (HeadRange, bool) {
 	r := HeadRange{max(h.Low, o.Low), min(h.High, o.High)}
 	return r, r.Low < r.High
 }
 
-// layersIn are those of the ascending layers that the shard has, ascending: the same slice
-// if it has them all.
+// layersIn returns those of the ascending layers that the shard has, ascending: the same slice if
+// it has them all.
 func (s *Shard) layersIn(layers []int) []int {
 	if s.hasAll(layers) {
 		return layers

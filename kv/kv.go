@@ -61,26 +61,26 @@ type Component struct {
 	// SlotRows is the rows of one slot of a Slot component; 0 means 1.
 	SlotRows uint32
 
-	// Tensor names the tensor that Deployment puts the component into, beside the others of that
-	// name: the sections q, k and v of a convolution's state. "" for one of its own. Layout and
-	// PageAlign, if set, override the Deployment's for that tensor. For example, a page that
-	// holds all keys and then their scales has the layout hnd. All three are a matter of layout
-	// alone, and the two sides may differ.
+	// Tensor names the tensor in which Deployment places the component. Components with the same
+	// Tensor lie side by side, like the sections q, k and v of a convolution's state. If it is
+	// empty, the component gets its own tensor. Layout and PageAlign, if set, override the
+	// Deployment's for that tensor. For example, a page that holds all keys and then their scales
+	// has the layout hnd. All three are a matter of layout alone, and the two sides may differ.
 	Tensor    string
 	Layout    Layout
 	PageAlign uint64
 }
 
-// rowTokens is the tokens of a row, at least 1.
+// rowTokens returns the number of tokens per row, at least 1.
 func (c *Component) rowTokens() uint32 { return max(1, c.RowTokens) }
 
-// rowsOf is how many rows a request of so many tokens has.
+// rowsOf returns the number of rows in a request of the given length, in tokens.
 func (c *Component) rowsOf(length uint64) uint64 {
 	return rowsTo(length, uint64(c.rowTokens()), c.OpenRow)
 }
 
-// rowsTo is how many rows of q tokens are there when so many tokens are computed. If open is
-// set, an incomplete last row counts too.
+// rowsTo returns the number of rows that the computed tokens fill, at q tokens per row. If open
+// is set, an incomplete last row counts too.
 func rowsTo(tokens, q uint64, open bool) uint64 {
 	if open {
 		tokens += q - 1
@@ -88,7 +88,7 @@ func rowsTo(tokens, q uint64, open bool) uint64 {
 	return tokens / q
 }
 
-// slotRows is the rows of a slot, at least 1.
+// slotRows returns the number of rows per slot, at least 1.
 func (c *Component) slotRows() uint32 { return max(1, c.SlotRows) }
 
 // Model is what is cached. Two deployments pair only if their models agree.
@@ -150,7 +150,7 @@ func (s *Shard) RowOffset(t LayerTensor, page, row uint32, head int) uint64 {
 	return t.Offset + uint64(page)*s.PageStride + uint64(row)*s.RowStride + uint64(head-s.Heads.Low)*s.HeadStride
 }
 
-// pageRows is how many rows of the component a page, or a slot, has.
+// pageRows returns how many rows of the component a page, or a slot, has.
 func (s *Shard) pageRows(c *Component) uint32 {
 	if c.Kind == Slot {
 		return c.slotRows()
@@ -221,7 +221,7 @@ type PoolTable struct {
 	PageTable
 }
 
-// Table is the pages in the pool of a window; none if there are none.
+// Table returns the request's pages in the pool of a window, or an empty table if it has none.
 func (p *Placement) Table(window uint64) PageTable {
 	for i := range p.Tables {
 		if p.Tables[i].Window == window {
@@ -231,8 +231,8 @@ func (p *Placement) Table(window uint64) PageTable {
 	return PageTable{}
 }
 
-// AllTokens is a placement of a request that has pages in the pool of window 0
-// alone, which is the whole cache of most models.
+// AllTokens returns a placement of a request that has pages in the pool of window 0 alone, which
+// is the whole cache of most models.
 func AllTokens(t PageTable, metaRow uint32) Placement {
 	return Placement{Tables: []PoolTable{{PageTable: t}}, MetaRow: metaRow}
 }

@@ -10,8 +10,8 @@ import (
 // Layout is the order in which the rows of a tensor follow each other, from the outermost
 // direction to the innermost: nhd, hnd, or an order of layer, page, part, row and head, with
 // commas. A page holds its rows, so it stands outside of row. A part is one of the components
-// that share a tensor; if the layout omits part, it comes just before head. Parts inside of head
-// have equally many heads.
+// that share a tensor; if the layout omits part, it comes just before head. If part comes after
+// head, all components of the tensor must have the same number of heads.
 type Layout string
 
 const (
@@ -30,7 +30,7 @@ const (
 	axisHead  axis = "head"
 )
 
-// axes is the layout, outermost first; an error says what is wrong with it.
+// axes returns the layout's axes, outermost first, or an error if the layout is invalid.
 func (l Layout) axes() ([]axis, error) {
 	switch l {
 	case NHD:
@@ -80,9 +80,9 @@ type tensor struct {
 	shards     []Shard // one per component; layOut fills in the layers and strides
 }
 
-// layOut lays the tensor of some layers out from byte at on, and says where it
-// ends. It has so many pages, or slots; each begins at a multiple of align bytes
-// from the first, if align is above 1.
+// layOut places the tensor for the given layers at the byte offset at, and returns the offset of
+// its end. The tensor has the given number of pages or slots. Each begins at a multiple of align
+// bytes from the first, if align is above 1.
 func (t *tensor) layOut(axes []axis, layers []int, pages uint32, align, at uint64) (end uint64) {
 	size := make([]uint64, len(t.components)) // of what lies within the axis
 	part := make([]uint64, len(t.components)) // where the component begins
@@ -127,7 +127,7 @@ func (t *tensor) layOut(axes []axis, layers []int, pages uint32, align, at uint6
 	return addCapped(at, size[0])
 }
 
-// alignCapped is the next multiple of align, or 2^64-1 if that is less.
+// alignCapped rounds n up to a multiple of align, capped at 2^64-1.
 func alignCapped(n, align uint64) uint64 {
 	if align < 2 || n%align == 0 {
 		return n

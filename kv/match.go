@@ -60,13 +60,13 @@ func (f *Fit) compareTurns() {
 // Compatible answers whether the two instances work together.
 func (f *Fit) Compatible() bool { return len(f.reasons) == 0 }
 
-// Reasons are all causes why the instances do not work together.
+// Reasons returns all reasons why the instances do not work together.
 func (f *Fit) Reasons() []Reason { return f.reasons }
 
-// Prefill is the prefill instance that was matched.
+// Prefill returns the prefill instance that was matched.
 func (f *Fit) Prefill() *Instance { return f.prefill }
 
-// Decode is the decode instance that was matched.
+// Decode returns the decode instance that was matched.
 func (f *Fit) Decode() *Instance { return f.decode }
 
 func (f *Fit) refuse(field, component, prefill, decode, format string, a ...any) {
@@ -211,8 +211,9 @@ func (f *Fit) compareLayers(p, d *Component) {
 	}
 }
 
-// lacking records that side lacks part of a component. has describes what it holds, more what it
-// lacks, and who the ranks of the other side that hold the missing part.
+// lacking records that side lacks part of a component. The argument "has" describes what it
+// holds, and "more" describes what it lacks. "who" names the ranks of the other side that hold
+// the missing part.
 func (f *Fit) lacking(side Side, field, component, prefill, decode, has, more, who, fix string) {
 	other, verb := Prefill, "sends"
 	if side == Prefill {
@@ -226,7 +227,7 @@ func (f *Fit) lacking(side Side, field, component, prefill, decode, has, more, w
 		side, has, component, by, verb, more, fix)
 }
 
-// windowText is a window as a sentence has it.
+// windowText formats a window for a message.
 func windowText(tokens uint64) string {
 	if tokens == 0 {
 		return "all tokens"
@@ -250,8 +251,8 @@ func (f *Fit) compareMeta() {
 	}
 }
 
-// metaBytes is the size of the metadata rows of the instance, 0 for none. If last is set, only
-// the last stage is considered. Validate has seen to it that they agree.
+// metaBytes returns the size of the metadata rows of the instance, 0 for none. If last is set,
+// only the last stage is considered. Validate has seen to it that they agree.
 func (i *Instance) metaBytes(last bool) uint64 {
 	for n := range i.Engines {
 		e := &i.Engines[n]
@@ -280,8 +281,8 @@ func (f *Fit) cover() {
 	}
 }
 
-// coverOne finds the holders of a component in one DP rank of a side, by the parts
-// of the rows that its CP ranks hold, and refuses the holes.
+// coverOne finds the holders of a component in one DP rank of a side. It returns one holding for
+// each part into which the CP ranks divide the rows, and records a reason for each hole.
 func (f *Fit) coverOne(side Side, i, other *Instance, dp int, c *Component) []holding {
 	out := make([]holding, i.parts(c))
 	for part := range out {
@@ -330,7 +331,7 @@ func (f *Fit) uncovered(side Side, other *Instance, held holding, place string, 
 	f.lacking(side, field, c.Name, prefill, decode, has+place, more, other.holders(c.Name, hole), fix)
 }
 
-// layers are those that somebody holds something of.
+// layers returns the layers in which at least one head has a holder.
 func (h holding) layers() []int {
 	var out []int
 	for _, class := range h {
@@ -342,7 +343,7 @@ func (h holding) layers() []int {
 	return out
 }
 
-// headsOf are the heads of a layer that somebody holds, as text.
+// headsOf returns the heads of a layer that have a holder, as text.
 func (h holding) headsOf(layer int) string {
 	var out []string
 	for _, class := range h {

@@ -16,7 +16,7 @@ func Models() []Model {
 	return out
 }
 
-// sameCache is the names of models that cache what another one does. They are
+// sameCache maps a model's ID to the IDs of other models with the same cache components. They are
 // models of their own: their weights differ, so that they do not pair.
 var sameCache = map[string][]string{
 	"llama-3.1-70b": {"llama-3.3-70b"},
@@ -42,9 +42,9 @@ func (m *Model) TokenBytes() float64 {
 	return n
 }
 
-// RequestBytes is what a request of a length takes in the whole model, each byte
-// counted once: all rows that are complete, the last tokens of the windows (not
-// the rest of their pages), and the state. Optional components are not counted.
+// RequestBytes returns the bytes that a request of the given length occupies in the whole model,
+// each byte counted once: all rows that are complete, the last tokens of the windows (not the
+// rest of their pages), and the state. Optional components are not counted.
 func (m *Model) RequestBytes(length uint64) uint64 {
 	n := uint64(0)
 	for i := range m.Components {
@@ -65,7 +65,7 @@ func (m *Model) RequestBytes(length uint64) uint64 {
 	return n
 }
 
-// rowBytes is a row of the component in all its layers and heads.
+// rowBytes returns the size of one row of the component, summed over all its layers and heads.
 func (c *Component) rowBytes() uint64 {
 	return uint64(len(c.Layers)) * uint64(c.Heads) * c.HeadBytes
 }

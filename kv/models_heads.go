@@ -1,6 +1,6 @@
 package kv
 
-// headModels are the models that cache keys and values of all tokens.
+// headModels returns the models that cache keys and values of all tokens.
 func headModels() []Model {
 	var out []Model
 	for _, m := range []struct {
@@ -37,8 +37,7 @@ func headModels() []Model {
 		draftParts(keysValues(layersBehind(60, 1), 4, 128, 128), index(layersBehind(60, 1)))))
 }
 
-// windowModels are the models of which some layers, or all, keep the last tokens
-// alone.
+// windowModels returns the models in which some or all layers keep only the last tokens.
 func windowModels() []Model {
 	// alike has the same heads in both kinds of layers.
 	alike := func(id string, layers int, full []int, window uint64, heads, dim int, more ...Component) Model {
@@ -46,8 +45,8 @@ func windowModels() []Model {
 	}
 	fullOfMiMo := append([]int{0}, everyLayer(48, 6, 5)...)
 	return []Model{
-		// Every fourth layer attends to all tokens. The others attend within a chunk of 8,192 tokens,
-		// which the last 8,192 always hold.
+		// Every fourth layer attends to all tokens. The others attend within a chunk of 8,192
+		// tokens. A window of 8,192 tokens always covers that chunk.
 		alike("llama-4-maverick-17b-128e", 48, everyLayer(48, 4, 3), 8192, 8, 128),
 		modelOf("mistral-7b-v0.1", lastTokens(4096, keysValues(firstLayers(32), 8, 128, 128))),
 		alike("gemma-2-27b", 46, everyLayer(46, 2, 1), 4096, 16, 128),

@@ -5,7 +5,7 @@ package kv
 // 64 tokens.
 const packedLatentBytes = 512 + 4*4 + 64*2
 
-// latentModels are the models that cache a latent: MLA, some with an indexer.
+// latentModels returns the models that cache a latent: MLA, some with an indexer.
 func latentModels() []Model {
 	mla := func(id string, layers, drafts int) Model {
 		return modelOf(id, latentRows(firstLayers(layers)), draftParts(latentRows(layersBehind(layers, drafts))))
@@ -27,7 +27,7 @@ func latentModels() []Model {
 	}
 }
 
-// compressedModels are the models that cache one row for several tokens.
+// compressedModels returns the models that cache one row for several tokens.
 func compressedModels() []Model {
 	// The two models differ in their first two layers. After those, layers with 4 and with 128
 	// tokens per row alternate.
@@ -37,10 +37,10 @@ func compressedModels() []Model {
 	}
 }
 
-// compressedModel is DeepSeek-V4 as SGLang caches it: rows for 4 tokens on the even layers from
-// 2 on, with an indexer; rows for 128 tokens on the odd ones from 3 on and on the layers listed
-// in more; and a window of 128 tokens on all, the draft layer too. All paged components are in
-// pages of the same tokens, so pages hold a multiple of 128.
+// compressedModel returns DeepSeek-V4 as SGLang caches it: rows for 4 tokens on the even layers
+// from 2 on, with an indexer; rows for 128 tokens on the odd ones from 3 on and on the layers
+// listed in more; and a window of 128 tokens on all, the draft layer too. All paged components
+// have the same page size, so it must be a multiple of 128 tokens.
 func compressedModel(id string, layers int, more []int) Model {
 	few, many := everyLayer(layers, 2, 2), append(more, everyLayer(layers, 2, 3)...)
 	each := func(cs []Component, set func(c *Component)) []Component {

@@ -5,7 +5,7 @@ import "slices"
 // The parts that models are put together from. Each returns new components. modelOf copies their
 // lists of layers, so that no two components of a model share one.
 
-// modelOf is a model of some parts.
+// modelOf builds a model from the given components.
 func modelOf(id string, parts ...[]Component) Model {
 	return Model{ID: id, Components: cloneComponents(slices.Concat(parts...))}
 }
@@ -18,8 +18,8 @@ func cloneComponents(cs []Component) []Component {
 	return out
 }
 
-// keysValues is the cache of attention with heads: dimK and dimV are the elements
-// of one head of keys and of values.
+// keysValues returns the cache of attention with heads: dimK and dimV are the elements of one
+// head of keys and of values.
 func keysValues(layers []int, heads, dimK, dimV int) []Component {
 	part := func(name string, dim int) Component {
 		return Component{Name: name, Kind: Paged, Layers: layers, Heads: heads, HeadBytes: uint64(dim) * BF16.Bytes(), DType: BF16}
@@ -27,13 +27,13 @@ func keysValues(layers []int, heads, dimK, dimV int) []Component {
 	return []Component{part("k", dimK), part("v", dimV)}
 }
 
-// latentRows is the cache of MLA: one row of a compressed key and value of 512
-// elements and of a rotated key of 64, in all models that are known here.
+// latentRows returns the cache of MLA: one row of a compressed key and value of 512 elements and
+// of a rotated key of 64, in all models that are known here.
 func latentRows(layers []int) []Component {
 	return sharedRows("latent", layers, (512+64)*BF16.Bytes(), BF16)
 }
 
-// sharedRows is a component with one row for all heads.
+// sharedRows returns a component with one row for all heads.
 func sharedRows(name string, layers []int, bytes uint64, dtype DType) []Component {
 	return []Component{{Name: name, Kind: Paged, Layers: layers, Heads: 1, HeadBytes: bytes, DType: dtype}}
 }
@@ -48,14 +48,14 @@ func inOneTensor(name string, cs ...[]Component) []Component {
 	return all
 }
 
-// sparseIndex is the side buffer in which sparse attention looks for the tokens to attend to.
-// For each token it holds a key of 128 elements in fp8 and its scale in f32, 132 bytes. A page
-// holds the keys, then the scales.
+// sparseIndex returns the side buffer in which sparse attention looks for the tokens to attend
+// to. For each token it holds a key of 128 elements in fp8 and its scale in f32, 132 bytes. A
+// page holds the keys, then the scales.
 func sparseIndex(layers []int) []Component {
 	return inOneTensor("index", sharedRows("index.k", layers, 128*FP8E4M3.Bytes(), FP8E4M3), sharedRows("index.scale", layers, F32.Bytes(), F32))
 }
 
-// lastTokens is components that keep the last tokens alone.
+// lastTokens sets the window of each component, prefixes its name with "swa.", and returns cs.
 func lastTokens(window uint64, cs []Component) []Component {
 	for i := range cs {
 		cs[i].Name, cs[i].Window = "swa."+cs[i].Name, window
@@ -63,9 +63,9 @@ func lastTokens(window uint64, cs []Component) []Component {
 	return cs
 }
 
-// draftParts is components of the layers that guess tokens ahead. Engines run with and without
-// them, so they are optional. Components without layers are dropped, because the model then has
-// no draft layers.
+// draftParts returns the components, marked as belonging to the draft layers, which predict
+// tokens ahead. Engines run with and without them, so they are optional. Components without
+// layers are dropped, because the model then has no draft layers.
 func draftParts(parts ...[]Component) []Component {
 	cs := slices.DeleteFunc(slices.Concat(parts...), func(c Component) bool { return len(c.Layers) == 0 })
 	for i := range cs {
@@ -77,13 +77,13 @@ func draftParts(parts ...[]Component) []Component {
 	return cs
 }
 
-// firstLayers is the layers [0, n).
+// firstLayers returns the layers [0, n).
 func firstLayers(n int) []int { return everyLayer(n, 1, 0) }
 
 // layersBehind returns the layer numbers [layers, layers+n).
 func layersBehind(layers, n int) []int { return everyLayer(layers+n, 1, layers) }
 
-// everyLayer is the layers below n from first on, step apart.
+// everyLayer returns the layers first, first+step, ... that are below n.
 func everyLayer(n, step, first int) []int {
 	var out []int
 	for l := first; l < n; l += step {
@@ -92,12 +92,12 @@ func everyLayer(n, step, first int) []int {
 	return out
 }
 
-// otherLayers is the layers below n that are not in some.
+// otherLayers returns the layers below n that are not in some.
 func otherLayers(n int, some []int) []int {
 	return slices.DeleteFunc(firstLayers(n), func(l int) bool { return slices.Contains(some, l) })
 }
 
-// markedLayers is the layers at which a pattern has a mark.
+// markedLayers returns the layers at which a pattern has a mark.
 func markedLayers(pattern string, mark byte) []int {
 	var out []int
 	for l := range len(pattern) {

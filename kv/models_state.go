@@ -2,48 +2,48 @@ package kv
 
 import "strings"
 
-// State that does not grow: of each request, the recurrent state of every head
-// ("ssm") in f32 and the last inputs of a short convolution in bf16. The inputs
-// are sections of one tensor, side by side; each is divided over TP by itself, so
-// each is a component whose heads are the groups of channels that stay together.
+// This file describes state that does not grow. Each request has the recurrent state of every
+// head ("ssm") in f32 and the last inputs of a short convolution in bf16. The inputs are sections
+// of one tensor, side by side; each is divided over TP by itself, so each is a component whose
+// heads are the groups of channels that stay together.
 
 // convRows is the inputs that a convolution of four taps keeps.
 const convRows = 4 - 1
 
-// headState is the state of heads of so many elements.
+// headState returns the recurrent state, with the given number of elements per head.
 func headState(layers []int, heads, elements int) Component {
 	return Component{Name: "ssm", Kind: Slot, Layers: layers, Heads: heads, HeadBytes: uint64(elements) * F32.Bytes(), DType: F32}
 }
 
-// convSection is one section of the state of the convolution.
+// convSection returns one section of the state of the convolution.
 func convSection(name string, layers []int, heads, channels int) Component {
 	return Component{Name: "conv." + name, Kind: Slot, Layers: layers, Heads: heads, HeadBytes: uint64(channels) * BF16.Bytes(), DType: BF16,
 		SlotRows: convRows, Tensor: "conv"}
 }
 
-// deltaNet is the state of linear attention by the delta rule, whose heads are 128
-// wide: a matrix for each value head, and the inputs of query, key and value.
+// deltaNet returns the state of linear attention by the delta rule, whose heads are 128 wide: a
+// matrix for each value head, and the inputs of query, key and value.
 func deltaNet(layers []int, keyHeads, valueHeads int) []Component {
 	const dim = 128
 	return []Component{headState(layers, valueHeads, dim*dim),
 		convSection("q", layers, keyHeads, dim), convSection("k", layers, keyHeads, dim), convSection("v", layers, valueHeads, dim)}
 }
 
-// mamba2 is the state of Mamba-2: B and C are shared by the heads of a group.
+// mamba2 returns the state of Mamba-2: B and C are shared by the heads of a group.
 func mamba2(layers []int, heads, dim, groups, state int) []Component {
 	return []Component{headState(layers, heads, dim*state),
 		convSection("x", layers, heads, dim), convSection("b", layers, groups, state), convSection("c", layers, groups, state)}
 }
 
-// mamba1 is the state of Mamba-1, which has channels and no heads. Each group of 128 channels
-// counts as one head here, so that the heads divide over any TP that engines use. Only x passes
-// through the convolution.
+// mamba1 returns the state of Mamba-1, which has channels and no heads. Each group of 128
+// channels counts as one head here, so that the heads divide over any TP that engines use. Only x
+// passes through the convolution.
 func mamba1(layers []int, channels, state int) []Component {
 	const dim = 128
 	return []Component{headState(layers, channels/dim, dim*state), convSection("x", layers, channels/dim, dim)}
 }
 
-// stateModels are the models of which some layers, or all, have state.
+// stateModels returns the models of which some layers, or all, have state.
 func stateModels() []Model {
 	// Every fourth layer attends to all tokens, with heads of 256 elements.
 	qwen := func(id string, layers, valueHeads, drafts int) Model {
@@ -73,7 +73,7 @@ func stateModels() []Model {
 	}
 }
 
-// nemotronModel is a model of layers that are one thing each: M is Mamba-2, * attends,
+// nemotronModel returns a model with one layer per character of pattern: M is Mamba-2, * attends,
 // the others (- and E) cache nothing. A draft layer attends.
 func nemotronModel(id, pattern string, kvHeads, heads, state, drafts int) Model {
 	return modelOf(id, keysValues(markedLayers(pattern, '*'), kvHeads, 128, 128), mamba2(markedLayers(pattern, 'M'), heads, 64, 8, state),

@@ -43,8 +43,8 @@ type modelFigures struct {
 	kHeadBytes, vHeadBytes, heads, draftLayers uint64
 }
 
-// figuresOf is the same of a model here. The state of open groups is not in them:
-// the collected figures do not count it.
+// figuresOf returns the figures of m. The state of open groups is not in them: the collected
+// figures do not count it.
 func figuresOf(m *Model) modelFigures {
 	var f modelFigures
 	layers := func(of func(c *Component) bool) uint64 {

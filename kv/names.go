@@ -29,9 +29,10 @@ var makers = []string{"meta", "nvidia", "ai21", "openai"}
 // version is the word at the end of some names, for the release of the weights.
 var version = regexp.MustCompile(`^v[0-9]+\.[0-9]+$`)
 
-// LookupModel finds a model by its ID, whatever its case, or by the name that it has on model hubs: with an
-// organisation, and with words such as Instruct or FP8. Only an ID says a type of the cache, as deepseek-v3.2-fp8 does:
-// any other name leads to the model with its usual one.
+// LookupModel finds a model by its ID, whatever its case, or by the name that it has on model
+// hubs: with an organisation, and with words such as Instruct or FP8. Only an exact ID, such as
+// deepseek-v3.2-fp8, selects a cache type. Any other name returns the model with its usual cache
+// type.
 func LookupModel(name string) (Model, bool) {
 	models := Models()
 	find := func(same func(id string) bool) (Model, bool) {
@@ -47,7 +48,8 @@ func LookupModel(name string) (Model, bool) {
 	}
 	name = strings.Trim(name, " /")
 	words := modelWords(name[strings.LastIndex(name, "/")+1:])
-	// Models has a model ahead of its forms with another cache, so that the first match is the usual one.
+	// Models lists each model before its variants with other cache types, so that the first match
+	// is the usual one.
 	if m, ok := find(func(id string) bool { return slices.Equal(modelWords(id), words) }); ok {
 		return m, ok
 	}

@@ -24,7 +24,8 @@ func (l *lattice) String() string {
 	return fmt.Sprintf("%s layer %d", l.component, l.layer)
 }
 
-// latticeOf is a tensor of a shard that was found valid by itself.
+// latticeOf returns the lattice of one tensor of a shard. The shard must have passed its own
+// checks.
 func latticeOf(s *Shard, t *LayerTensor, c *Component) lattice {
 	l := lattice{component: s.Component, layer: t.Layer, offset: t.Offset}
 	counts := [3]uint32{t.Pages, s.pageRows(c), uint32(s.Heads.High - s.Heads.Low)}
@@ -80,7 +81,7 @@ func (v *validator) overlaps(e *Engine) {
 func collision(ls []lattice, depth int) (a, b string, found bool) {
 	slices.SortStableFunc(ls, func(x, y lattice) int { return cmp.Compare(x.offset, y.offset) })
 	for lo := 0; lo < len(ls); {
-		// A cluster is tensors whose intervals hang together.
+		// A cluster is a chain of tensors with overlapping extents.
 		end := ls[lo].offset + ls[lo].spans[depth]
 		hi := lo + 1
 		for hi < len(ls) && ls[hi].offset < end {
@@ -97,8 +98,8 @@ func collision(ls []lattice, depth int) (a, b string, found bool) {
 	return "", "", false
 }
 
-// within takes a cluster one stride deeper: it has no collision if all tensors
-// repeat with the same stride and do not collide within it.
+// within looks for a collision in a cluster, one direction further in. There is none if all
+// tensors repeat with the same stride and do not collide within one stride.
 func within(ls []lattice, depth int) (a, b string, found bool) {
 	if depth == len(ls[0].strides) {
 		return ls[0].String(), ls[1].String(), true

@@ -18,7 +18,7 @@ func PagesFor(pageTokens uint32, from, to uint64) (first uint64, n int) {
 	return first, int((to-1)/p - from/p + 1)
 }
 
-// PackPages packs a list of pages into runs of one step. Only ascending runs are
+// PackPages packs a list of pages into runs, each with a constant step. Only ascending runs are
 // made; a list in no order costs one run for one or two pages.
 func PackPages(pages []uint32) []Run {
 	var runs []Run
@@ -42,7 +42,7 @@ func PackPages(pages []uint32) []Run {
 	return runs
 }
 
-// extend adds page p to a run if it goes on with it.
+// extend adds page p to r if p continues the run, and reports whether it did.
 func extend(r *Run, p uint32) bool {
 	last := uint64(r.First) + uint64(r.Count-1)*uint64(r.Step)
 	if uint64(p) <= last || r.Count == math.MaxUint32 {
@@ -59,8 +59,8 @@ func extend(r *Run, p uint32) bool {
 	return true
 }
 
-// UnpackPages is the inverse of PackPages for runs that came off the wire: at
-// most limit pages, nothing allocated before that is known.
+// UnpackPages reverses PackPages for runs that came off the wire. It checks that they name at
+// most limit pages before it allocates anything.
 func UnpackPages(runs []Run, limit int) ([]uint32, error) {
 	total := uint64(0)
 	for i, r := range runs {

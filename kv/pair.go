@@ -62,8 +62,8 @@ type move struct {
 // slotTrack is the track of Slot components.
 const slotTrack = -1
 
-// strides are the bytes from one page, row and head to the next of a side, and
-// from one row that is sent to the next.
+// strides holds one side's page, row and head strides, in bytes. step is the distance between
+// successive rows that are sent.
 type strides struct{ page, row, head, step uint64 }
 
 func stridesOf(s *Shard) strides {
@@ -105,8 +105,8 @@ func (f *Fit) Pair(r Route, writer, receiver Rank, prefix, length uint64) (*Pair
 	return p, nil
 }
 
-// Pairs is Pair of each of the receiver's Candidates, in roster order, at the cost of
-// little more than one.
+// Pairs returns the Pair for each of the receiver's Candidates, in roster order. It costs little
+// more than one call of Pair.
 func (f *Fit) Pairs(r Route, receiver Rank, prefix, length uint64) ([]*Pair, error) {
 	_, n, err := f.parties(r, Rank{DP: r.PrefillDP}, receiver)
 	if err != nil {
@@ -145,7 +145,8 @@ func checkSpan(prefix, length uint64) error {
 	return nil
 }
 
-// newPair is a pair without boxes, of engines by their places in the rosters.
+// newPair returns a pair without boxes. w and n are the roster indices of the writer and the
+// receiver.
 func (f *Fit) newPair(w, n int, prefix, length uint64) *Pair {
 	we, re := &f.prefill.Engines[w], &f.decode.Engines[n]
 	return &Pair{

@@ -7,7 +7,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// Pairs are the pairs of every candidate, as Pair makes them one by one.
+// Pairs must return the pairs of every candidate, as Pair makes them one by one.
 func TestPairsAreThoseOfTheCandidates(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := drawScene(t)

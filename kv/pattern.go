@@ -13,9 +13,9 @@ type dim struct {
 	source, target uint64
 }
 
-// rowsOf is the pattern of count x heads rows of rowBytes, with whatever is
-// contiguous on both sides made one row. The outer direction is the one with the
-// larger stride at the target, so that the rows of a grant nest.
+// rowsOf returns the pattern of count x heads rows of rowBytes, with whatever is contiguous on
+// both sides made one row. The outer direction is the one with the larger stride at the target,
+// so that the rows of a grant nest.
 func rowsOf(count, heads uint32, rowBytes uint64, source, target strides) pattern {
 	inner := dim{heads, source.head, target.head}
 	outer := dim{count, source.step, target.step}
@@ -44,8 +44,8 @@ func rowsOf(count, heads uint32, rowBytes uint64, source, target strides) patter
 	return p
 }
 
-// grow makes the row as long as the direction, if it goes on without a gap on
-// both sides.
+// grow merges the rows along d into one row if they are contiguous on both sides, and reports
+// whether it did.
 func (p *pattern) grow(d dim) bool {
 	if d.source != p.bytes || d.target != p.bytes {
 		return false

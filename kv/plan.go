@@ -5,9 +5,9 @@ import (
 	"slices"
 )
 
-// Chunk is the tokens [From, To) that one step of prefill finished, or some layers
-// of them, and where the request is. The chunks of a request go on from one
-// another, and so do the layers of a chunk.
+// Chunk is the tokens [From, To) that one step of prefill finished, or some layers of them, and
+// where the request is. Each chunk of a request starts where the previous one ended. The same
+// holds for the layer ranges of a chunk.
 type Chunk struct {
 	From, To uint64
 	Layers   LayerRange // of From to To; the zero value is all
@@ -48,8 +48,8 @@ func (l LayerRange) of(tensors []tensorPair) []tensorPair {
 	return tensors[lo:max(lo, hi)]
 }
 
-// Targets are the destination ranges that the receiver grants to this writer. at
-// is where the receiver keeps the request: in each pool exactly the pages of Need.
+// Targets returns the destination ranges that the receiver grants to this writer. at is where the
+// receiver keeps the request: in each pool exactly the pages of Need.
 func (p *Pair) Targets(at *Placement) ([]Range, error) {
 	if err := p.checkTarget(at); err != nil {
 		return nil, err
@@ -95,8 +95,7 @@ func (p *Pair) Targets(at *Placement) ([]Range, error) {
 	return out, nil
 }
 
-// records is how many ranges or copies the plan has, given the groups of each
-// track.
+// records returns how many ranges or copies the plan has, given the groups of each track.
 func (p *Pair) records(groups func(track int) int) int {
 	n := 1
 	for i := range p.moves {
@@ -109,11 +108,11 @@ func (p *Pair) records(groups func(track int) int) int {
 	return n
 }
 
-// sendsMeta answers whether the pair has a metadata row. The elected writer of a
-// pair of instances that keep none sends nothing.
+// sendsMeta answers whether the pair has a metadata row. If the instances keep no metadata rows,
+// even the elected writer sends none.
 func (p *Pair) sendsMeta() bool { return p.Meta && p.targetMeta.Rows > 0 }
 
-// metaBytes is what of a metadata row both sides have.
+// metaBytes returns the smaller of the two sides' metadata row sizes.
 func (p *Pair) metaBytes() uint64 { return min(p.sourceMeta.RowBytes, p.targetMeta.RowBytes) }
 
 // sendsSlot answers whether the pair has state.
@@ -121,8 +120,8 @@ func (p *Pair) sendsSlot() bool {
 	return slices.ContainsFunc(p.moves, func(m move) bool { return m.track == slotTrack })
 }
 
-// checkTarget checks where the receiver keeps the request. Within the pages and
-// slots of a valid instance every row is inside of its region.
+// checkTarget checks where the receiver keeps the request. In a valid instance, a row lies inside
+// its region whenever its page or slot number is in range.
 func (p *Pair) checkTarget(at *Placement) error {
 	if err := at.check(Decode, p.targetPools, p.Prefix, p.Length); err != nil {
 		return err
@@ -171,7 +170,7 @@ func below(side Side, pages []uint32, limit uint32) error {
 	return nil
 }
 
-// targetGroup is the pages of the target of which the same rows are written.
+// targetGroup lists the target pages that are written at the same row positions.
 type targetGroup struct {
 	target, rows uint32
 	runs         []Run

@@ -95,8 +95,8 @@ func (s *scene) sources() map[Rank]memory {
 	return out
 }
 
-// wanted is the memory of a receiver when all is done, by the slow loop, and
-// which of its bytes have to be written.
+// wanted returns the memory of a receiver when all is done, by the slow loop, and which of its
+// bytes have to be written.
 func (s *scene) wanted(e *Engine) (mem, needed memory) {
 	mem, needed = newMemory(e, canary), newMemory(e, 0)
 	s.fit.decode.rows(e, s.target[e.Rank], s.prefix, s.length, func(c *Component, layer, head int, row uint64, region uint32, at uint64) {
@@ -129,10 +129,9 @@ func (s *scene) wanted(e *Engine) (mem, needed memory) {
 	return mem, needed
 }
 
-// TestPlanMovesExactlyTheNeededBytes is the property of the whole package: what a
-// receiver holds afterwards is what the slow loop says, each byte once, nothing
-// outside, everything within what was granted, in whatever chunks it came.
-// -rapid.checks=100000 runs so many cases.
+// TestPlanMovesExactlyTheNeededBytes checks the property of the whole package: what a receiver
+// holds afterwards is what the slow loop says, each byte once, nothing outside, everything within
+// what was granted, in whatever chunks it came. -rapid.checks=100000 runs so many cases.
 func TestPlanMovesExactlyTheNeededBytes(t *testing.T) {
 	seeded(t)
 	rapid.Check(t, func(t *rapid.T) {

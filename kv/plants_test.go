@@ -32,7 +32,7 @@ func gaps(i *Instance, times uint64) *Instance {
 	return i
 }
 
-// with is a copy of the deployment that is changed.
+// with returns a copy of the deployment that is changed.
 func (d *Deployment) with(change func(d *Deployment)) *Deployment {
 	of := *d
 	of.Model.Components = slices.Clone(d.Model.Components)
@@ -52,8 +52,8 @@ func (d *Deployment) withSplit(cp int, s Split) *Deployment {
 	return d.with(func(d *Deployment) { d.CP, d.Split = cp, s })
 }
 
-// declared is a deployment of components that are declared as they come: in bytes, on
-// layers 0 and 1 if they name none.
+// declared returns a deployment of components that are declared as they come: in bytes, on layers
+// 0 and 1 if they name none.
 func declared(tp int, page uint32, cs ...Component) *Deployment {
 	d := &Deployment{Model: Model{ID: "m"}, TP: tp, PP: 1, DP: 1, PageTokens: page, Layout: NHD}
 	for _, c := range cs {
@@ -234,7 +234,7 @@ func TestStateGoesToItsSlot(t *testing.T) {
 	}
 }
 
-// windowOf is k of all tokens and swa of a window.
+// windowOf returns k of all tokens and swa of a window.
 func windowOf(tp int, page uint32, window uint64) *Deployment {
 	return declared(tp, page, Component{Name: "k", Heads: 2, HeadBytes: 2}, Component{Name: "swa", Heads: 2, HeadBytes: 3, Window: window})
 }

@@ -18,8 +18,8 @@ type Pool struct {
 	cp, n int // this rank's place, and the size
 }
 
-// Stripe is how many tokens of the request there are from one page of this engine
-// to the next: those of a page, times the CP size where ranks take turns.
+// Stripe returns how many tokens of the request there are from one page of this engine to the
+// next: those of a page, times the CP size where ranks take turns.
 func (p Pool) Stripe() uint64 {
 	if p.split.Turn() > 0 {
 		return uint64(p.PageTokens) * uint64(p.n)
@@ -38,9 +38,9 @@ func (p Pool) From(prefix, length uint64) uint64 {
 	return from - from%p.Stripe()
 }
 
-// Need is the pages that hold this engine's part of the tokens [prefix, length): first is the
-// First of their table, n is how many they are. For a prefill engine, pass a prefix of 0. There
-// are none if prefix is length.
+// Need returns the range of pages that hold this engine's part of the tokens [prefix, length):
+// first is the First of their table, n is how many they are. For a prefill engine, pass a prefix
+// of 0. There are none if prefix is length.
 func (p Pool) Need(prefix, length uint64) (first uint64, n int) {
 	stripe := p.Stripe()
 	from := p.From(prefix, length)
@@ -77,7 +77,7 @@ func (p Pool) Check(side Side, t PageTable, prefix, length uint64) error {
 	return nil
 }
 
-// Pools are the pools of a rank, by window. The instance may be incomplete, as long as it has
+// Pools returns the pools of a rank, by window. The instance may be incomplete, as long as it has
 // this rank's shards.
 func (i *Instance) Pools(r Rank) []Pool {
 	var out []Pool
@@ -100,7 +100,7 @@ func (i *Instance) Pools(r Rank) []Pool {
 	return out
 }
 
-// allPools are the Pools of each engine, in roster order.
+// allPools returns the Pools of each engine, in roster order.
 func (i *Instance) allPools() [][]Pool {
 	all := make([][]Pool, len(i.Engines))
 	for n := range i.Engines {
@@ -109,7 +109,7 @@ func (i *Instance) allPools() [][]Pool {
 	return all
 }
 
-// Pool is the pool of a window; false if the rank has none.
+// Pool returns the pool of a window; false if the rank has none.
 func (i *Instance) Pool(r Rank, window uint64) (Pool, bool) {
 	for _, p := range i.Pools(r) {
 		if p.Window == window {
@@ -120,8 +120,8 @@ func (i *Instance) Pool(r Rank, window uint64) (Pool, bool) {
 }
 
 // Slots returns a rank's slot count: the minimum over the tensors of its Slot components. The
-// result has reports whether the rank holds Slot components, in which case each request needs a
-// slot.
+// second result reports whether the rank holds Slot components, in which case each request needs
+// a slot.
 func (i *Instance) Slots(r Rank) (slots uint32, has bool) {
 	e := i.engine(r)
 	if e == nil {
@@ -151,7 +151,7 @@ func (i *Instance) engine(r Rank) *Engine {
 	return &i.Engines[n]
 }
 
-// fewest is the pages that every layer of the shard has.
+// fewest returns the smallest page count among the shard's layers.
 func (s *Shard) fewest() uint32 {
 	if len(s.Layers) == 0 {
 		return 0

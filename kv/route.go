@@ -10,12 +10,12 @@ type Route struct {
 	Room                uint64
 }
 
-// Receivers are the engines of the route's decode DP rank in roster order; the
-// first is the decider. None for a DP rank beyond the size.
+// Receivers returns the engines of the route's decode DP rank in roster order; the first is the
+// decider. None for a DP rank beyond the size.
 func (f *Fit) Receivers(r Route) []Rank { return f.decode.ranksOf(r.DecodeDP) }
 
-// Senders are all engines of the route's prefill DP rank in roster order. None
-// for a DP rank beyond the size.
+// Senders returns all engines of the route's prefill DP rank in roster order. None for a DP rank
+// beyond the size.
 func (f *Fit) Senders(r Route) []Rank { return f.prefill.ranksOf(r.PrefillDP) }
 
 func (i *Instance) ranksOf(dp int) []Rank {
@@ -30,7 +30,7 @@ func (i *Instance) ranksOf(dp int) []Rank {
 	return out
 }
 
-// dpRange is where the engines of a DP rank stand in the roster.
+// dpRange returns the roster indices [lo, hi) of a DP rank's engines.
 func (i *Instance) dpRange(dp int) (lo, hi int, ok bool) {
 	if dp < 0 || dp >= i.DP {
 		return 0, 0, false
@@ -39,7 +39,7 @@ func (i *Instance) dpRange(dp int) (lo, hi int, ok bool) {
 	return lo, hi, hi <= len(i.Engines)
 }
 
-// index is where a rank stands in the roster of a valid instance.
+// index returns a rank's index in the roster of a valid instance.
 func (i *Instance) index(r Rank) (int, bool) {
 	if r.DP < 0 || r.DP >= i.DP || r.PP < 0 || r.PP >= i.PP || r.CP < 0 || r.CP >= i.CP || r.TP < 0 || r.TP >= i.TP {
 		return 0, false
@@ -99,9 +99,8 @@ func (f *Fit) place(r Route, receiver Rank) (int, bool) {
 	return f.decode.index(receiver)
 }
 
-// Candidates are the engines that write to one receiver of the route in some
-// request, in roster order. The metadata writer is one of them. None for a
-// receiver that is not of the route.
+// Candidates returns the engines that write to one receiver of the route in some request, in
+// roster order. The metadata writer is one of them. None for a receiver that is not of the route.
 func (f *Fit) Candidates(r Route, receiver Rank) []Rank {
 	n, ok := f.place(r, receiver)
 	if !ok {
@@ -111,9 +110,8 @@ func (f *Fit) Candidates(r Route, receiver Rank) []Rank {
 	return f.prefill.ranks(insertSorted(writers, f.metaWriter(r, n, writers)))
 }
 
-// Writers are those of the Candidates that write to the receiver when it wants the
-// tokens [prefix, length) of a request: they have a row of it, its state, or its
-// metadata row.
+// Writers returns those of the Candidates that write to the receiver when it wants the tokens
+// [prefix, length) of a request: they have a row of it, its state, or its metadata row.
 func (f *Fit) Writers(r Route, receiver Rank, prefix, length uint64) []Rank {
 	n, ok := f.place(r, receiver)
 	if !ok {
@@ -139,7 +137,7 @@ func (f *Fit) Writers(r Route, receiver Rank, prefix, length uint64) []Rank {
 	return f.prefill.ranks(writers)
 }
 
-// ranks are the ranks of engines.
+// ranks returns the ranks of the engines with the given roster indices.
 func (i *Instance) ranks(engines []int) []Rank {
 	out := make([]Rank, len(engines))
 	for n, e := range engines {
@@ -148,9 +146,9 @@ func (i *Instance) ranks(engines []int) []Rank {
 	return out
 }
 
-// MetaWriter is the rank of the last prefill stage that writes the metadata row
-// of one receiver: one that sends to it anyway, where there is one. The zero
-// rank for a receiver that is not of the route.
+// MetaWriter returns the rank of the last prefill stage that writes the metadata row of one
+// receiver: one that sends to it anyway, where there is one. The zero rank for a receiver that is
+// not of the route.
 func (f *Fit) MetaWriter(r Route, receiver Rank) Rank {
 	n, ok := f.place(r, receiver)
 	if !ok {
@@ -159,7 +157,7 @@ func (f *Fit) MetaWriter(r Route, receiver Rank) Rank {
 	return f.prefill.Engines[f.metaWriter(r, n, f.dataWriters(r, n))].Rank
 }
 
-// dataWriters are the elected writers of a receiver, ascending.
+// dataWriters returns the elected writers of a receiver, ascending.
 func (f *Fit) dataWriters(r Route, receiver int) []int {
 	var out []int
 	f.boxes(r, receiver, func(b elected) { out = insertSorted(out, b.writer) })

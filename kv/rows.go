@@ -1,7 +1,7 @@
 package kv
 
-// rows is an ascending sequence of rows of a component: those r of [lo, hi) with
-// (r - phase) mod step < width. While there are any, lo is the first and hi is behind the last.
+// rows is an ascending sequence of rows of a component: those r of [lo, hi) with (r - phase) mod
+// step < width. Unless the sequence is empty, lo is its first row and hi is one past its last.
 type rows struct{ lo, hi, phase, step, width uint64 }
 
 // sequence returns the rows r of [lo, hi) with (r - phase) mod step < width. phase + width is at
@@ -23,7 +23,7 @@ func sequence(lo, hi, phase, step, width uint64) rows {
 // place returns a row's offset within its step: (row - phase) mod step.
 func (r rows) place(row uint64) uint64 { return (row%r.step + r.step - r.phase) % r.step }
 
-// before is how many rows of the endless sequence are below a row.
+// before returns how many rows of the endless sequence are below a row.
 func (r rows) before(row uint64) uint64 {
 	at := row % r.step
 	return row/r.step*r.width + min(max(at, r.phase)-r.phase, r.width)
@@ -31,7 +31,7 @@ func (r rows) before(row uint64) uint64 {
 
 func (r rows) count() uint64 { return r.before(r.hi) - r.before(r.lo) }
 
-// within is the rows of the sequence that are in [lo, hi).
+// within returns the rows of the sequence that are in [lo, hi).
 func (r rows) within(lo, hi uint64) rows {
 	lo, hi = max(lo, r.lo), min(hi, r.hi)
 	return sequence(lo, max(lo, hi), r.phase, r.step, r.width)
@@ -66,12 +66,14 @@ type lane struct {
 	pageRows uint32 // rows of a page
 }
 
-// laneOf is how the engine that holds shard s of component c keeps its rows.
+// laneOf returns the lane that describes how the engine that holds shard s of component c keeps
+// its rows.
 func laneOf(pools []Pool, c *Component, s *Shard) lane {
 	return lane{poolOf(pools, c.Window), s.pageRows(c)}
 }
 
-// turns is how many ranks take turns, which one this is, and the rows of a turn.
+// turns returns the number of ranks that take turns, this rank's index among them, and the rows
+// per turn.
 func (l lane) turns() (n, i, turn uint64) {
 	if turn := l.split.Turn(); turn > 0 && l.n > 1 {
 		return uint64(l.n), uint64(l.cp), uint64(turn)
@@ -91,7 +93,7 @@ func (l lane) keeps(c *Component, prefix, length uint64) (lo, hi uint64) {
 	return lo, max(lo, hi)
 }
 
-// mine is the rows of [lo, hi) that are this rank's turn.
+// mine returns the rows of [lo, hi) that fall in this rank's turns.
 func (l lane) mine(lo, hi uint64) rows {
 	n, i, turn := l.turns()
 	return sequence(lo, hi, i*turn, n*turn, turn)
@@ -104,7 +106,7 @@ func (l lane) local(row uint64) uint64 {
 	return row/(n*turn)*turn + row%turn
 }
 
-// common is the rows that a writer keeps and a receiver needs, of a request of which
+// common returns the rows that a writer keeps and a receiver needs, of a request of which
 // [prefix, length) is wanted. There are several sequences only if the two sides take turns of
 // different lengths.
 func common(c *Component, source, target lane, prefix, length uint64) []rows {
@@ -137,7 +139,7 @@ func common(c *Component, source, target lane, prefix, length uint64) []rows {
 				out = append(out, r)
 			}
 			if tturn == 1 {
-				break // the others of this k are a period away
+				break // the next match for this k is a whole period later
 			}
 		}
 	}

@@ -8,13 +8,13 @@ type segment struct {
 	source, target, rows uint32
 }
 
-// group is the pages that are cut alike, as runs of pairs of them.
+// group lists, as runs, the pairs of source and target pages that have the same segment.
 type group struct {
 	segment
 	runs []PairRun
 }
 
-// walk is where a sequence of rows goes through the pages of one side.
+// walk is a cursor that follows a sequence of rows through the pages of one side.
 type walk struct {
 	pages []uint32
 	size  uint32 // rows of a page
@@ -24,7 +24,7 @@ type walk struct {
 	gap   uint32 // rows between two pieces
 }
 
-// walk is how the rows go through the pages of a lane. The table covers them.
+// walk returns a cursor at the first row of r in the lane's pages. The table must cover r.
 func (l lane) walk(r rows, t PageTable) walk {
 	at := l.local(r.lo)
 	w := walk{
@@ -47,7 +47,7 @@ func (l lane) steps(r rows) uint64 {
 	return r.step / n
 }
 
-// left is how many rows of the sequence are in the present page.
+// left returns how many rows of the sequence are in the present page.
 func (w *walk) left() uint32 { return (w.size - w.row + w.step - 1) / w.step }
 
 // skip goes on by n rows, which may end in another page. If piece is set, a new piece begins, so
@@ -60,8 +60,8 @@ func (w *walk) skip(n uint32, piece bool) {
 	w.page, w.row = w.page+at/uint64(w.size), uint32(at%uint64(w.size))
 }
 
-// period is how many rows of the sequence there are until it is at the same row of
-// a page again.
+// period returns the number of rows after which the sequence is at the same position within a
+// page again.
 func (w *walk) period() uint64 { return uint64(w.size / gcd(w.size, w.step)) }
 
 // cutter cuts a sequence of rows at the borders of both sides' pages. Where page
@@ -114,8 +114,8 @@ func cut(r rows, source, target walk) []group {
 	return groups
 }
 
-// natural is the pages from one period of rows to the next. It is only a hint for forming runs,
-// so capping it at 32 bits is harmless.
+// natural returns the number of pages from one period of rows to the next. It is only a hint for
+// forming runs, so capping it at 32 bits is harmless.
 func natural(period uint64, w *walk) uint32 {
 	return uint32(min(period*uint64(w.step)/uint64(w.size), math.MaxUint32))
 }

@@ -30,8 +30,9 @@ const (
 	turnShift = 2 // where the logarithm of a turn begins
 )
 
-// InTurns is the split in which CP ranks take turns of so many rows: rank c of n holds the
-// rows r with (r / rows) mod n = c. rows is a power of two, up to 65,536; false for another.
+// InTurns returns the split in which CP ranks take turns of the given number of rows: rank c of n
+// holds the rows r with (r / rows) mod n = c. It returns false unless rows is a power of two up
+// to 65,536.
 func InTurns(rows uint32) (Split, bool) {
 	if rows == 0 || rows > maxPageTokens || rows&(rows-1) != 0 {
 		return 0, false
@@ -39,7 +40,7 @@ func InTurns(rows uint32) (Split, bool) {
 	return Interleaved | Split(bits.TrailingZeros32(rows)<<turnShift), true
 }
 
-// Turn is the rows that a rank takes in its turn, 0 if the ranks take no turns.
+// Turn returns the number of rows that a rank takes in its turn, 0 if the ranks take no turns.
 func (s Split) Turn() uint32 {
 	if s&splitKind != Interleaved || !s.Known() {
 		return 0

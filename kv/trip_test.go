@@ -19,7 +19,7 @@ func (r trip) String() string {
 	return fmt.Sprintf("tokens [%d,%d) in chunks to %v, layers cut at %d, from %+v to %+v", r.prefix, r.length, r.ends, r.cut, *r.prefill, *r.decode)
 }
 
-// chunks are the chunks of the request, without where the writer keeps it.
+// chunks returns the chunks of the request, without where the writer keeps it.
 func (r trip) chunks() []Chunk {
 	var out []Chunk
 	from := uint64(0)
@@ -42,8 +42,7 @@ func (r trip) chunks() []Chunk {
 	return out
 }
 
-// laidOut is a deployment with room for a request, three slots and four metadata
-// rows.
+// laidOut returns a deployment with room for a request, three slots and four metadata rows.
 func laidOut(t *testing.T, d *Deployment, length uint64) *Instance {
 	t.Helper()
 	of := *d
@@ -55,8 +54,8 @@ func laidOut(t *testing.T, d *Deployment, length uint64) *Instance {
 	return i
 }
 
-// lies is where a rank keeps a request, found token by token. Pages are in order,
-// backwards or shuffled, as the number says.
+// lies returns where a rank keeps a request, found token by token. Pages are in order, backwards
+// or shuffled, as the number says.
 func (i *Instance) lies(e *Engine, prefix, length, order uint64) Placement {
 	p := Placement{Slot: uint32(order+uint64(e.Rank.TP)) % 3, MetaRow: uint32(order+uint64(e.Rank.TP)) % 4}
 	for n := range e.Shards {
@@ -132,8 +131,8 @@ func (l ledger) number(o origin) uint32 {
 	return l[o]
 }
 
-// full is the memory of an engine that has the rows of a request from a token on,
-// by the slow loop, as far as has says.
+// full returns the memory of an engine that has the rows of a request from a token on, by the
+// slow loop, as far as has says.
 func (l ledger) full(i *Instance, e *Engine, at *Placement, from, length uint64, has func(c *Component, row uint64) bool) labels {
 	mem := newLabels(e)
 	fill := func(region uint32, offset, bytes uint64, o origin) {
@@ -158,7 +157,7 @@ func (r trip) arrives(t *testing.T) {
 	arrivesBetween(t, r, laidOut(t, r.prefill, r.length), laidOut(t, r.decode, r.length))
 }
 
-// arrivesBetween is arrives between instances that may be no deployments.
+// arrivesBetween runs the checks of arrives on instances that need not come from deployments.
 func arrivesBetween(t *testing.T, r trip, p, d *Instance) {
 	t.Helper()
 	fit := Match(p, d)

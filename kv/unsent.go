@@ -30,8 +30,8 @@ func (f *Fit) Unsent(length uint64) []Reason {
 	return sortReasons(out)
 }
 
-// oneSided returns a reason for the components that only one side has, if a request of the length has anything of
-// them. They are optional: others are refused.
+// oneSided returns a reason for the components that only one side has, if a request of the given
+// length has rows or state in them. They are optional: others are refused.
 func (f *Fit) oneSided(side Side, length uint64) []Reason {
 	has, hasNot, other := &f.prefill.Model, &f.decode.Model, Decode
 	if side == Decode {
@@ -64,7 +64,8 @@ func (c *Component) inRequest(length uint64) bool {
 	return c.rowsOf(length) > 0
 }
 
-// openLayers are the layers of a component on which nothing carries the tokens of an open row.
+// openLayers returns the layers of a component on which nothing carries the tokens of an open
+// row.
 func (f *Fit) openLayers(c *Component) []int {
 	if c.Kind != Paged || c.rowTokens() == 1 || c.OpenRow {
 		return nil

@@ -21,7 +21,7 @@ const (
 	maxSlotRows   = 1 << 16
 	maxRegion     = 1 << 56 // bytes
 
-	// maxName is the characters of a component's name: names stand in what people read.
+	// maxName limits the characters in a name, because names appear in messages that people read.
 	maxName = 256
 
 	// maxReasons bounds what a malformed instance makes us say. Further reasons would only be
@@ -70,8 +70,8 @@ func (i *Instance) Validate() []Reason {
 	return sortReasons(v.reasons)
 }
 
-// ValidateRank is like Validate, but checks one rank of an instance that may lack the others. An
-// engine can thus learn of its errors before pairing.
+// ValidateRank applies the checks of Validate to one rank of an instance that may lack the
+// others. An engine can thus learn of its errors before pairing.
 func (i *Instance) ValidateRank(r Rank) []Reason {
 	v := &validator{i: i, size: map[uint64]uint32{}, sizeOf: map[uint64]Rank{}}
 	v.model()
@@ -195,8 +195,8 @@ func (v *validator) rowsOf(where spot, c *Component) {
 	}
 }
 
-// ascending refuses layers that are out of range, out of order, or there twice.
-// The first one says enough.
+// ascending refuses layers that are out of range, out of order, or there twice. It reports only
+// the first fault.
 func (v *validator) ascending(component string, where spot, n int, layer func(int) int) bool {
 	for k := range n {
 		l := layer(k)
@@ -295,7 +295,7 @@ func (v *validator) engine(e *Engine) {
 		seen[s.Component] = true
 		v.shard(e, s, c)
 	}
-	// Whether tensors overlap is a question only if each is what it should be.
+	// Check for overlaps only if the model and each tensor are valid.
 	if v.sound && v.faults == before {
 		v.overlaps(e)
 	}
@@ -342,8 +342,8 @@ func (v *validator) metaRow(e *Engine) {
 	}
 }
 
-// extent is the end of rows of width bytes: one at each of count strides from
-// offset; false if it is beyond 64 bits.
+// extent returns the end of count rows that start at offset, are width bytes long and lie stride
+// bytes apart. It returns false if the end overflows 64 bits.
 func extent(offset uint64, count uint32, stride, width uint64) (uint64, bool) {
 	if count == 0 {
 		return offset, true

@@ -44,8 +44,8 @@ func (v *validator) shard(e *Engine, s *Shard, c *Component) {
 	}
 }
 
-// pageTokens checks the page size of a shard: there is one in an instance for all
-// components of a window, and pages hold whole rows.
+// pageTokens checks the page size of a shard. Within an instance, all components with the same
+// window must have the same page size. Pages must hold whole rows.
 func (v *validator) pageTokens(e *Engine, s *Shard, c *Component, where spot) bool {
 	if c.Kind == Slot {
 		if s.PageTokens != 0 {
@@ -135,7 +135,7 @@ func (s *Shard) HeadsOutside() bool {
 	return s.Heads.High-s.Heads.Low > 1 && s.HeadStride >= s.PageStride // equal with a single page
 }
 
-// most is the pages of the largest layer of the shard.
+// most returns the largest page count among the shard's layers.
 func (s *Shard) most() uint32 {
 	pages := uint32(0)
 	for _, l := range s.Layers {

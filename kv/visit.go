@@ -5,7 +5,7 @@ type Row struct {
 	Component *Component
 	Layer     int
 	Head      int
-	Row       uint64 // of the request; of a Slot component, of the slot
+	Row       uint64 // index within the request or, for a Slot component, within the slot
 	Region    uint32
 	Offset    uint64 // where its HeadBytes bytes begin
 }
@@ -19,8 +19,8 @@ func (i *Instance) EachRow(r Rank, at *Placement, from, to uint64, visit func(Ro
 	})
 }
 
-// EachOpenRow is EachRow for the last rows of a request of a length that are sent although they are not complete:
-// see Component.OpenRow.
+// EachOpenRow visits, like EachRow, the incomplete last rows that are sent for a request of the
+// given length: see Component.OpenRow.
 func (i *Instance) EachOpenRow(r Rank, at *Placement, length uint64, visit func(Row)) {
 	i.eachRow(r, at, visit, func(c *Component) (lo, hi uint64) {
 		return length / uint64(c.rowTokens()), c.rowsOf(length)

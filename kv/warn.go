@@ -8,8 +8,8 @@ import (
 )
 
 const (
-	// smallRow is the bytes below which a row costs more than what it carries: a NIC
-	// sends some hundred million messages a second at most, a core far fewer.
+	// smallRow is the row size, in bytes, below which the overhead per row costs more than the
+	// payload: a NIC sends some hundred million messages a second at most, a core far fewer.
 	smallRow = 512
 
 	// unevenLoad is the busiest writer's load, in percent of the average, above which there is a
@@ -21,8 +21,8 @@ const (
 	loadTokens = 8192
 	loadRooms  = 64
 
-	// loadPairs bounds the pairs that are looked at for the load of all rooms: half a
-	// second of work. Of larger deployments fewer rooms are taken, and at least one.
+	// loadPairs limits the pairs that the load estimate examines over all rooms, to half a second
+	// of work. For larger deployments it samples fewer rooms, but at least one.
 	loadPairs = 1 << 17
 )
 
@@ -135,7 +135,7 @@ func (f *warner) pages() {
 	}
 }
 
-// pageOf is the page size of a component.
+// pageOf returns the page size of a component.
 func (i *Instance) pageOf(component string) uint32 {
 	for n := range i.Engines {
 		if s := i.Engines[n].shard(component); s != nil {
@@ -179,7 +179,7 @@ func (f *warner) load() {
 	}
 }
 
-// Bytes is what the pair sends of a request, without the metadata row.
+// Bytes returns the number of bytes that the pair sends for a request, without the metadata row.
 func (p *Pair) Bytes() uint64 {
 	n := uint64(0)
 	for _, b := range p.Boxes {

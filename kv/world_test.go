@@ -11,7 +11,7 @@ import (
 // their cache holds. The tests move bytes by the plan and compare with a loop over
 // (component, layer, head, row).
 
-// cell is what one byte of a row holds: a function of where it is logically.
+// cell returns what one byte of a row holds: a function of where it is logically.
 func cell(component string, layer, head int, token uint64, n int) byte {
 	h := uint64(14695981039346656037)
 	mix := func(v uint64) { h = (h ^ v) * 1099511628211 }
@@ -38,8 +38,8 @@ func newMemory(e *Engine, fill byte) memory {
 	return m
 }
 
-// owner is the CP rank that keeps a row of a request of so many tokens, the slow
-// way; -1: all do.
+// owner returns the CP rank that keeps a row of a request of so many tokens, the slow way; -1:
+// all do.
 func (i *Instance) owner(row uint64, rowTokens, page uint32, tokens uint64) int {
 	switch {
 	case i.Split.Turn() > 0:
@@ -63,7 +63,7 @@ func (i *Instance) owner(row uint64, rowTokens, page uint32, tokens uint64) int 
 	return -1
 }
 
-// floor is the start of the page of a token.
+// floor returns the start of the page of a token.
 func (i *Instance) floor(token uint64, page uint32) uint64 {
 	stripe := uint64(page)
 	if i.Split.Turn() > 0 {
@@ -176,7 +176,7 @@ func (r *Range) expand(visit func(at uint64)) {
 	}
 }
 
-// nests is the promise of a range that a provider builds on.
+// nests checks the promise of a range that a provider builds on.
 func (r *Range) nests() error {
 	in := r.Bytes
 	for n := 1; n >= 0; n-- {
