@@ -73,8 +73,8 @@ type Limits struct {
 	Posts int
 
 	// Chunks is the maximum number of Chunk events in a room. A prompt of a million
-	// tokens needs 4,096 chunks of 256 tokens. It also fits as 64 chunks of 16,384
-	// tokens, each sent layer by layer in up to 1,024 events.
+	// tokens needs 4,096 chunks of 256 tokens. The default also allows that prompt to be
+	// sent as 64 chunks of 16,384 tokens, each sent layer by layer in up to 1,024 events.
 	Chunks int
 
 	// GrantRuns is the maximum number of page runs in one part of a grant, and GrantParts

@@ -36,7 +36,7 @@ type pending struct {
 	outKey
 	bodies func(now time.Time) []any // called for each send, because a grant's parts carry the remaining time
 	due    time.Time
-	pause  time.Duration // the delay that follows the resend at due
+	pause  time.Duration // the delay between the next resend and the one after it
 }
 
 // outbox resends messages until they are acknowledged.

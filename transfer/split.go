@@ -2,9 +2,9 @@ package transfer
 
 import "kvferry/kv"
 
-// split groups copies, in order, into writes whose size in bytes is limited by most. A
-// larger copy is cut between its units (pages or slots). A single unit is never cut, even
-// if it exceeds the limit.
+// split groups copies, in order, into writes. The argument "most" is the maximum size of
+// a write, in bytes. A larger copy is cut between its units (pages or slots). A single
+// unit is never cut, even if it exceeds the limit.
 func split(copies []kv.Copy, most uint64) [][]kv.Copy {
 	var out [][]kv.Copy
 	all := make([]kv.Copy, 0, len(copies)) // backs all writes; the current write is all[from:]
