@@ -15,8 +15,9 @@ type LinkConfig struct {
 
 	// FirstNumber must be at least the highest envelope number that an earlier Link
 	// between the same incarnations used. Nanoseconds since the node started will do,
-	// because no Link sends that fast. If it is too low, the peer drops this Link's
-	// envelopes until its Hello or Ping supplies the right number.
+	// because no Link sends that fast. If FirstNumber is too low, the peer drops this
+	// Link's envelopes until this Link learns the right number from the peer's Hello or
+	// Ping.
 	FirstNumber uint64
 
 	// FirstGeneration must be at least the highest generation that an earlier Link

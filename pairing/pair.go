@@ -21,7 +21,8 @@ type pair struct {
 	report   *messages.Readiness                // the local readiness report; replaced, never modified
 	rejected map[messages.Node]*messages.Reason // nodes with an engine whose slot is held by another engine
 
-	// The report is rebuilt when rejected or one of these inputs changes.
+	// A change to the rejected map, or to one of the following fields, causes the report
+	// to be rebuilt.
 	rosters [2]*roster      // prefill, decode
 	nodes   []messages.Node // the nodes to which this node needs a link; see counterparts
 	reaches []reach         // the link state of each of those nodes
