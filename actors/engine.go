@@ -66,6 +66,8 @@ type Engine struct {
 	children map[string]*engine.Room        // by actor ID, until the actor has exited
 	running  map[messages.RoomID]*actor.PID // until the room is closed
 
+	inspections []*inspection
+
 	// For custom actors.
 	router  *engine.Router[*customRoom]
 	byActor map[string]*RoomBase

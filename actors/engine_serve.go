@@ -7,6 +7,7 @@ import (
 	"go.uber.org/zap"
 
 	"kvferry/internal/engine"
+	"kvferry/internal/observe"
 	"kvferry/messages"
 )
 
@@ -23,6 +24,10 @@ func (e *Engine) Serve(c actor.Context) {
 		}
 	case *Inspect:
 		m.Reply(e.machine.Holding())
+	case *observe.Inspect:
+		e.onInspect(c, m)
+	case *roomViewed:
+		e.onRoomViewed(m.room, &m.view)
 	case *DrainEngine:
 		e.draining, e.drained = true, append(e.drained, m.Done)
 		e.step(c, engine.Draining{})
@@ -52,7 +57,7 @@ func (e *Engine) Serve(c actor.Context) {
 func (e *Engine) startMachine(c actor.Context) {
 	config := engine.Config{
 		Self: e.Self, Role: e.Role, Layout: e.Layout, MetaRows: e.Kv.Meta.Rows, Limits: e.Limits, Rooms: e.Rooms,
-		NewTag: e.Env.NextID, NewGrantID: e.Env.NewGrantID,
+		NewTag: e.Env.NextID, NewGrantID: e.Env.NewGrantID, Reports: e.Env.Recorder != nil,
 	}
 	if e.Own != nil {
 		config.Naming = &e.Own.Naming
@@ -66,6 +71,7 @@ func (e *Engine) onRoomGone(c actor.Context, pid *actor.PID) {
 	if room := e.children[pid.Id]; room != nil && !e.stopping {
 		delete(e.children, pid.Id)
 		delete(e.running, room.ID)
+		e.onRoomViewed(room.ID, nil)
 		e.step(c, &engine.RoomExited{Room: room})
 	}
 }
@@ -106,6 +112,8 @@ func (e *Engine) carry(c actor.Context, effect engine.Effect) {
 		e.Own.Tell(f.Word)
 	case *engine.Drop:
 		c.Send(e.supervisor, f)
+	case *engine.Report:
+		e.Env.Recorder.RoomEnded(f)
 	case engine.Quarantined:
 		e.Env.Log.Warn("pages are quarantined until their grants can be closed", zap.Stringer("room", f.Room), zap.Int("pages", f.Pages), zap.String("reason", f.Reason))
 	case engine.Replaced:
@@ -128,6 +136,7 @@ func (e *Engine) carryShared(c actor.Context, effect engine.Effect) {
 	case engine.Revoke:
 		c.Send(e.Transport, &RevokeGrant{Owner: e.pid, Room: f.Room, Grant: f.Grant})
 	case engine.Ignored:
+		e.Env.Recorder.Count(observe.IgnoredMessages)
 		if _, logged := e.ignored.LoadOrStore(f.Why, true); !logged {
 			e.Env.Log.Warn("dropped a message; this reason is logged only once", zap.Stringer("engine", e.Self), zap.String("why", f.Why), zap.String("detail", f.Detail))
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 	"go.uber.org/zap"
 
+	"kvferry/internal/observe"
 	"kvferry/transport/rdma"
 )
 
@@ -63,6 +64,9 @@ type Env struct {
 
 	// GrantID returns the ID for a new grant. Calls do not overlap. If it is nil, IDs come from crypto/rand.
 	GrantID func() rdma.GrantID
+
+	// Recorder receives what the node shows to operators. It may be nil.
+	Recorder *observe.Recorder
 
 	ids     atomic.Uint64
 	drawing sync.Mutex // held while GrantID runs

@@ -24,6 +24,8 @@ func (r *roomActor) Receive(c actor.Context) {
 		r.carry(c, r.room.Start(r.engine.Env.Clock.Now()))
 	case *engine.Deliver, *FromPeer, *WriteDone, *WriteNotTaken, *GrantInstalled, *GrantArrived, *GrantRevoked:
 		r.step(c, m)
+	case viewRoom:
+		c.Send(r.engine.pid, &roomViewed{r.room.ID, r.room.View()})
 	case *Tick:
 		if m.Live() {
 			r.step(c, transfer.Tick{})

@@ -5,6 +5,8 @@ import (
 
 	"github.com/asynkron/protoactor-go/actor"
 	"go.uber.org/zap"
+
+	"kvferry/internal/observe"
 )
 
 // StopOnPanic is the supervision strategy of all actors: a child that panics is stopped. It is never
@@ -45,6 +47,7 @@ func (k *cell) crashed(c actor.Context) {
 	if r == nil {
 		return
 	}
+	k.env.Recorder.Count(observe.Panics)
 	k.env.Log.Error("actor panicked",
 		zap.String("pid", c.Self().GetId()),
 		zap.String("message", fmt.Sprintf("%T", c.Message())),

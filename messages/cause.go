@@ -13,6 +13,11 @@ func NewCause(kind CauseKind, text, origin string) *Cause {
 	return &Cause{Kind: kind, Text: CutText(text, CauseTextMost), Origin: origin}
 }
 
+// Name returns the kind's name for programs and logs, for example "peer-lost" for CAUSE_PEER_LOST.
+func (k CauseKind) Name() string {
+	return strings.ReplaceAll(strings.ToLower(strings.TrimPrefix(k.String(), "CAUSE_")), "_", "-")
+}
+
 // CutText truncates text to a maximum length in bytes, given by most. It replaces invalid
 // UTF-8 with "?", because protobuf rejects it.
 func CutText(text string, most int) string {

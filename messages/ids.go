@@ -50,6 +50,19 @@ func (e Engine) String() string {
 	return fmt.Sprintf("%s(%s)#%x", e.Instance, e.Rank, e.Incarnation)
 }
 
+// Short names the engine for people, without its incarnation: for example "decode-0/dp1.tp0".
+func (e Engine) Short() string { return e.Instance + "/" + e.ShortRank() }
+
+// ShortRank formats the rank. It omits the DP, PP and CP ranks where they are 0.
+func (e Engine) ShortRank() (text string) {
+	for i, n := range [...]int{e.Rank.DP, e.Rank.PP, e.Rank.CP} {
+		if n != 0 {
+			text += [...]string{"dp", "pp", "cp"}[i] + strconv.Itoa(n) + "."
+		}
+	}
+	return text + "tp" + strconv.Itoa(e.Rank.TP)
+}
+
 // Ref converts e to its protobuf form.
 func (e Engine) Ref() *EngineRef {
 	return &EngineRef{

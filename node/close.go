@@ -71,6 +71,9 @@ func (n *Node) release(ctx context.Context) error {
 		n.stopActors()
 		n.releaseClaims()
 	}
+	if n.stopObserving != nil {
+		n.stopObserving()
+	}
 	if n.lanes != nil {
 		n.lanes.Close()
 	}

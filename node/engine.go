@@ -75,6 +75,8 @@ type SendRequest struct {
 	// both, counted from the call to Open. Zero selects EngineConfig.Limits.Wait. Config.Rooms.WaitMax
 	// caps the value.
 	Wait time.Duration
+	// RequestID is the caller's own ID for the request. Logs, traces and "kvferry room" show it.
+	RequestID string
 }
 
 // ReceiveRequest describes the decode side of a room.
@@ -91,6 +93,8 @@ type ReceiveRequest struct {
 	// Wait limits the total time spent waiting for pages and for the prefill side. It is one limit
 	// for both, counted from the call to Receive. Its default and cap are those of SendRequest.Wait.
 	Wait time.Duration
+	// RequestID works as in SendRequest.
+	RequestID string
 }
 
 // engine implements the methods that Prefill and Decode share.
@@ -201,11 +205,11 @@ func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, role messages
 	s, err := ask(ctx, n, n.engines, func(reply func(spawned)) any {
 		m.Gone = func() {
 			close(gone)
-			n.countEngines(c.Instance, -1)
+			n.setEngine(id, nil)
 		}
 		m.Reply = func(pid *actor.PID, err error) {
 			if err == nil {
-				n.countEngines(c.Instance, 1)
+				n.setEngine(id, &engine{node: n, id: id, pid: pid, gone: gone})
 			} else {
 				release()
 			}

@@ -32,6 +32,7 @@ import (
 
 	"kvferry/actors"
 	"kvferry/cluster"
+	"kvferry/internal/observe"
 	"kvferry/internal/socket"
 	"kvferry/messages"
 	"kvferry/node/remoting"
@@ -47,11 +48,14 @@ type Node struct {
 	sockets atomic.Pointer[socket.Server]  // nil without Config.EngineSocket
 	web     *http.Server                   // nil without Config.HTTP
 
+	events        *observe.Events
+	stopObserving func() // nil until startObserving
+
 	peerDown func(address string) // closes the remoting connection to a node; may be nil
 
 	serving struct {
 		sync.Mutex
-		engines map[string]int // number of local engines per instance
+		engines map[messages.Engine]*engine // whose actors run
 	}
 
 	started      time.Time
@@ -73,8 +77,10 @@ func Start(ctx context.Context, c Config) (*Node, error) {
 	if err != nil {
 		return nil, fmt.Errorf("node: %w", err)
 	}
-	n := &Node{config: c, done: make(chan struct{})}
-	n.serving.engines = map[string]int{}
+	events := observe.NewEvents(c.Name)
+	c.Log = events.Tee(c.Log)
+	n := &Node{config: c, events: events, done: make(chan struct{})}
+	n.serving.engines = map[messages.Engine]*engine{}
 	n.started = c.Embed.Clock.Now()
 	n.self = messages.Node{Name: c.Name, Incarnation: n.newIncarnation()}
 	if err := n.start(ctx); err != nil {
@@ -99,6 +105,7 @@ func (n *Node) start(ctx context.Context) error {
 		System: system, Clock: n.config.Embed.Clock, Names: names, Base: n.config.Embed.Base, Lanes: n.lanes,
 		Log: n.config.Log.With(zap.String("node", n.config.Name)),
 	}
+	n.startObserving()
 	if err := n.spawnActors(ctx); err != nil {
 		return err
 	}
@@ -176,7 +183,7 @@ func (n *Node) join() error {
 		AskActors: identify,
 	}, n.onGossip)
 	n.gossip.Store(g)
-	n.countEngines("", 0) // publish engines that have already attached through the socket
+	n.setEngine(messages.Engine{}, nil) // publish engines that have already attached through the socket
 	return explainPort(err)
 }
 
@@ -207,16 +214,20 @@ func (n *Node) onConnectFailed(node messages.Node, endpoint *messages.Endpoint, 
 	}
 }
 
-// countEngines adds change to an instance's number of local engines. It then publishes the names of
-// all local instances through gossip.
-func (n *Node) countEngines(instance string, change int) {
+// setEngine adds a local engine, or removes it if e is nil. It then publishes the names of all local
+// instances through gossip.
+func (n *Node) setEngine(id messages.Engine, e *engine) {
 	n.serving.Lock()
 	defer n.serving.Unlock()
-	if n.serving.engines[instance] += change; n.serving.engines[instance] == 0 {
-		delete(n.serving.engines, instance)
+	if n.serving.engines[id] = e; e == nil {
+		delete(n.serving.engines, id)
+	}
+	instances := map[string]bool{}
+	for id := range n.serving.engines {
+		instances[id.Instance] = true
 	}
 	if g := n.gossip.Load(); g != nil {
-		g.Serve(slices.Sorted(maps.Keys(n.serving.engines)))
+		g.Serve(slices.Sorted(maps.Keys(instances)))
 	}
 }
 

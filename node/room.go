@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"kvferry/actors"
+	decide "kvferry/internal/engine"
 	"kvferry/kv"
 	"kvferry/messages"
 )
@@ -114,7 +115,9 @@ type Receive struct{ room }
 func (p *Prefill) Open(ctx context.Context, q SendRequest) (*Send, error) {
 	s := &Send{p.room(q.Room, q.Attempt)}
 	err := s.open(ctx, func(opened func(*actors.Opened, error), ended func(*actors.Ended)) any {
-		return &actors.OpenSend{Room: s.id, Handle: s.handle, Tokens: q.Tokens, Wait: q.Wait, Opened: opened, Ended: ended}
+		return &actors.OpenSend{
+			Room: s.id, Handle: s.handle, Tokens: q.Tokens, Wait: q.Wait, Opened: opened, Ended: ended, Label: decide.Label{RequestID: q.RequestID},
+		}
 	})
 	if err != nil {
 		return nil, err
@@ -130,7 +133,7 @@ func (d *Decode) Receive(ctx context.Context, q ReceiveRequest) (*Receive, error
 	err := r.open(ctx, func(opened func(*actors.Opened, error), ended func(*actors.Ended)) any {
 		return &actors.OpenReceive{
 			Room: r.id, Handle: r.handle, Prefill: q.Prefill, PrefillDP: q.PrefillDP, Prefix: q.Prefix, Length: q.Length, Wait: q.Wait,
-			Opened: opened, Ended: ended,
+			Opened: opened, Ended: ended, Label: decide.Label{RequestID: q.RequestID},
 		}
 	})
 	if err != nil {

@@ -34,6 +34,7 @@ type peer struct {
 	unanswered int                // handshake messages sent since the remote node last answered
 	dials      *messages.Endpoint // the endpoint that this side dials; nil if the other side dials
 	came       bool               // a generation has been up, so the endpoint is reachable
+	view       view
 }
 
 // landEvery is how often engines get WritesLand. It is a tenth of the time after which a room without
@@ -73,6 +74,7 @@ func (p *peer) Receive(c actor.Context) {
 		if m.GetFrom().Node() == p.node && m.GetHello() == nil { // any message but Hello shows that this node's messages arrive
 			p.unanswered = 0
 		}
+		p.view.noteOffer(m)
 		p.step(c, pairing.EnvelopeReceived{Envelope: m})
 	case *actors.ToPeer:
 		p.step(c, pairing.Submit{Body: m.Body})
@@ -99,6 +101,7 @@ func (p *peer) Receive(c actor.Context) {
 			p.step(c, pairing.Tick{})
 		}
 	case *actor.Stopping:
+		p.config.Env.Recorder.RemoveLink(p.node)
 		if p.timer != nil {
 			p.timer.Stop()
 		}
@@ -125,6 +128,8 @@ func (p *peer) onStarted(c actor.Context) {
 		FirstNumber: uint64(now.Sub(p.config.Started)), FirstGeneration: p.highest, Unfenced: p.unfenced,
 		Nonce: p.config.nonce, Limits: p.config.Limits,
 	})
+	p.view.State = "connecting"
+	p.config.Env.Recorder.SetLink(p.node, p.view.Link)
 	p.carry(c, p.link.Step(now, pairing.Tick{}))
 }
 
@@ -135,6 +140,9 @@ func (p *peer) step(c actor.Context, ev pairing.LinkEvent) {
 // carry carries out the link's effects in order and sets the timer.
 func (p *peer) carry(c actor.Context, effects []pairing.LinkEffect) {
 	for _, effect := range effects {
+		if p.view.note(effect, p.config.Endpoints) {
+			p.config.Env.Recorder.SetLink(p.node, p.view.Link)
+		}
 		switch e := effect.(type) {
 		case pairing.Transmit:
 			c.Send(p.target, e.Envelope)

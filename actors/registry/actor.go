@@ -13,6 +13,7 @@ import (
 	"go.uber.org/zap"
 
 	"kvferry/actors"
+	"kvferry/internal/observe"
 	"kvferry/messages"
 	"kvferry/pairing"
 )
@@ -197,6 +198,7 @@ func (a *Actor) carry(c actor.Context, effects []pairing.DirectoryEffect) {
 	a.tellReady()
 	a.tellHeard()
 	a.tellApart(c)
+	a.config.Env.Recorder.Touch()
 }
 
 func (a *Actor) onAwaitHeard(m *AwaitHeard) {
@@ -272,6 +274,7 @@ func (a *Actor) tellReady() {
 
 // ignore counts an ignored message. It logs the first one for each field.
 func (a *Actor) ignore(e pairing.Ignored) {
+	a.config.Env.Recorder.Count(observe.IgnoredMessages)
 	if a.ignored[e.Field]++; a.ignored[e.Field] == 1 {
 		a.config.Env.Log.Warn("ignored a message from a peer; this field is logged only once", zap.Stringer("peer", e.From),
 			zap.String("field", e.Field), zap.String("got", e.Got), zap.String("want", e.Want))

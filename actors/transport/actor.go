@@ -14,6 +14,7 @@ import (
 	"go.uber.org/zap"
 
 	"kvferry/actors"
+	"kvferry/internal/observe"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
 )
@@ -236,6 +237,7 @@ func (a *Actor) inFlight() actors.InFlight {
 // refused counts data that a provider refused. It logs each reason once, so that a peer cannot fill the
 // log.
 func (a *Actor) refused(ev rdma.Stale) {
+	a.env.Recorder.Count(observe.RefusedData)
 	if a.stale[ev.Reason]++; a.stale[ev.Reason] == 1 {
 		a.env.Log.Warn("refused data from a peer; this reason is logged only once",
 			zap.String("peer", ev.Peer), zap.String("reason", ev.Reason))

@@ -7,6 +7,7 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 
 	"kvferry/actors"
+	"kvferry/internal/observe"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
 )
@@ -17,6 +18,7 @@ type session struct {
 	provider   *provider
 	id         rdma.SessionID
 	up         bool
+	connected  bool                    // it has been up
 	reply      *actor.PID              // the peer actor
 	queue      rdma.RoundRobin[*write] // writes that wait for space in the window
 	generation rdma.Generation
@@ -50,7 +52,7 @@ func (a *Actor) onConnectSession(c actor.Context, m *actors.ConnectSession) {
 
 func (a *Actor) connected(c actor.Context, ev rdma.Connected) {
 	if s := a.sessionOf(ev.Session); s != nil {
-		s.up = true
+		s.up, s.connected = true, true
 		c.Send(s.reply, &actors.SessionUp{Node: s.node, Generation: s.generation})
 	}
 }
@@ -72,6 +74,9 @@ func (a *Actor) onFenceSession(c actor.Context, m *actors.FenceSession) {
 	}
 	s.up, s.reply = false, m.Reply
 	a.dropQueue(c, s, errFenced)
+	if s.connected { // a provider that never connected is not worth an alert
+		a.env.Recorder.Count(observe.Fences)
+	}
 	s.provider.Fence(id)
 }
 

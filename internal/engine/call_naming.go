@@ -19,6 +19,7 @@ type (
 		Length uint64        // tokens of the prompt
 		Hash   string        // of the prompt; empty if the engine gives none
 		Limit  time.Duration // time limit of the room; it restarts at the last chunk
+		Label  Label
 	}
 
 	// Chunk reports what prefill has computed.
@@ -43,6 +44,7 @@ type (
 		Slot    uint32
 		Hash    string
 		Limit   time.Duration
+		Label   Label
 	}
 
 	// Abort gives up a request. If the engine never called Open or Receive for it, Room (and at

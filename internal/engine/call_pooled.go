@@ -22,6 +22,7 @@ type (
 		Wait   time.Duration // total time to wait for pages and for decode; 0 means Limits.Wait
 		Opened func(*Opened, error)
 		Ended  func(*Ended) // called once if Opened had no error
+		Label  Label
 	}
 	// SendChunk reports that the tokens before To are computed: in the layers below Layers,
 	// or in all layers if Whole is set and Layers is 0.
@@ -42,6 +43,7 @@ type (
 		Wait           time.Duration // Wait, Opened and Ended work as in OpenSend
 		Opened         func(*Opened, error)
 		Ended          func(*Ended)
+		Label          Label
 	}
 	// AbortRoom gives up a request on either side.
 	AbortRoom struct {

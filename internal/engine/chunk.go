@@ -12,6 +12,7 @@ import (
 // sendChunk gives a checked chunk to the request's room.
 func (m *Machine) sendChunk(q *request, c transfer.Chunk) {
 	q.chunked, q.tokens = true, c.From
+	q.times.FirstChunk = cmp.Or(q.times.FirstChunk, m.now)
 	if c.Layers == 0 {
 		q.tokens = c.To
 	}

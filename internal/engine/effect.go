@@ -7,7 +7,7 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// Effect is one thing to do after a step: a type of this file, or, from a Room, *RoomEffects or
+// Effect is one thing to do after a step: a type of this file, *Report, or, from a Room, *RoomEffects or
 // transfer.ReadMeta. Effects are carried out in order. Those that travel on as messages (ToPeer,
 // FenceLink, Deliver, Drop) are pointers.
 type Effect any

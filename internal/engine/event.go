@@ -109,6 +109,8 @@ type (
 
 		bytes, copies uint64 // see Room
 		elected       bool
+		times         roomTimes
+		payload       uint64
 	}
 	// RoomExited hands a Room back after its actor has stopped or crashed. It must follow all
 	// RoomEffects of that room.

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
@@ -20,6 +21,7 @@ type Config struct {
 	Limits   Limits          // resolved
 	Rooms    transfer.Limits // resolved
 	Naming   *Naming         // nil for a pooled engine
+	Reports  bool            // emit a *Report for each result
 
 	NewTag     func() uint64       // returns a number that is unique within the node
 	NewGrantID func() rdma.GrantID // called by rooms, so it must be safe for concurrent use
@@ -121,6 +123,9 @@ func (m *Machine) Step(now time.Time, ev Event) []Effect {
 	case *WriteDone, *WriteNotTaken, *GrantInstalled, *GrantArrived: // their room no longer runs
 	case Attached:
 		m.attached = true
+		for _, q := range m.handles { // inherited requests count their age from here
+			q.since = cmp.Or(q.since, now)
+		}
 	case Draining:
 		m.draining = true
 	case Stopped:
@@ -231,6 +236,7 @@ func (m *Machine) onStopped() {
 			r.Outcome = &messages.Outcome{Cause: cause}
 		}
 		m.drop(r.ID, r.from, r.Outcome.GetCause(), nil)
+		r.request.noteTimes(r.started)
 		m.finish(r.request, &Ended{Outcome: r.Outcome})
 	}
 	m.wake = time.Time{}

@@ -12,7 +12,10 @@ import (
 func (m *Machine) onNamingCall(call Call) {
 	switch c := call.(type) {
 	case Open:
-		q := &request{id: messages.RoomID{Room: c.Room}, handle: c.Handle, prompt: transfer.Prompt{Length: c.Length, Hash: c.Hash, Limit: c.Limit}}
+		q := &request{
+			id: messages.RoomID{Room: c.Room}, handle: c.Handle, prompt: transfer.Prompt{Length: c.Length, Hash: c.Hash, Limit: c.Limit},
+			label: c.Label,
+		}
 		if m.admitNaming(true, q) {
 			m.open(q)
 			m.offer(q)
@@ -20,7 +23,7 @@ func (m *Machine) onNamingCall(call Call) {
 	case Receive:
 		q := &request{
 			id: messages.RoomID{Room: c.Room}, handle: c.Handle, prompt: transfer.Prompt{Length: c.Length, Hash: c.Hash, Limit: c.Limit},
-			from: c.Prefill, prefix: c.Prefix,
+			from: c.Prefill, prefix: c.Prefix, label: c.Label,
 		}
 		if m.admitNaming(false, q) && m.place(q, c) {
 			m.enqueue(q)

@@ -12,11 +12,12 @@ func (m *Machine) onPooledCall(call Event) {
 	case *OpenSend:
 		m.openPooled(true, &request{
 			id: c.Room, handle: c.Handle, prompt: transfer.Prompt{Length: c.Tokens, Limit: c.Wait}, onOpened: c.Opened, onEnded: c.Ended,
+			label: c.Label,
 		})
 	case *OpenReceive:
 		m.openPooled(false, &request{
 			id: c.Room, handle: c.Handle, prompt: transfer.Prompt{Length: c.Length, Limit: c.Wait}, onOpened: c.Opened, onEnded: c.Ended,
-			from: Prefill{Instance: c.Prefill, DP: c.PrefillDP}, prefix: c.Prefix,
+			from: Prefill{Instance: c.Prefill, DP: c.PrefillDP}, prefix: c.Prefix, label: c.Label,
 		})
 	case *SendChunk:
 		if q := m.requests[c.Room]; q != nil && q.handle == c.Handle && q.taken && !q.released && m.prefill {

@@ -49,7 +49,7 @@ func (m *Machine) serve() {
 			return
 		}
 		q.at, q.taken = m.pools.Take(q.prefix, q.prompt.Length)
-		m.moved = m.now
+		m.moved, q.times.Placed = m.now, m.now
 		if !m.prefill {
 			m.emit(ClearMeta{q.at.MetaRow})
 		}
@@ -163,11 +163,16 @@ func (m *Machine) timedOut(q *request) *messages.Cause {
 	if m.naming() {
 		return m.cause(messages.CauseKind_CAUSE_EXPIRED, "%s", m.notFound(q))
 	}
+	return m.cause(messages.CauseKind_CAUSE_NO_CAPACITY, "waited %v for the pages of tokens %d to %d: %s", q.prompt.Limit, q.prefix, q.prompt.Length, m.whyNoPages(q))
+}
+
+// whyNoPages explains why a request is still queued.
+func (m *Machine) whyNoPages(q *request) string {
 	why := m.pools.Free()
 	if q.follows && !q.announced {
 		why += ", and the first rank has no pages for the request"
 	} else if !m.prefill && !q.announced && !m.withinShare(q) && m.pools.fits(q.claim) {
 		why += ", but they are reserved for rooms that have pages at prefill"
 	}
-	return m.cause(messages.CauseKind_CAUSE_NO_CAPACITY, "waited %v for the pages of tokens %d to %d: %s", q.prompt.Limit, q.prefix, q.prompt.Length, why)
+	return why
 }

@@ -22,6 +22,12 @@ type request struct {
 	ended, failed bool // the caller has the result
 	released      bool // the room no longer touches the pages
 
+	// For reports only.
+	label   Label
+	times   Times
+	payload uint64
+	outcome *messages.Outcome
+
 	// Pooled engines only.
 	onOpened func(*Opened, error)
 	onEnded  func(*Ended)
@@ -40,6 +46,7 @@ type request struct {
 	prefix      uint64
 	owns        []kv.PoolTable // naming engines: the pages and the slot that it owns in Machine.pages
 	quarantined bool
+	quarantine  string // the reason
 	inquiries
 }
 
@@ -161,6 +168,7 @@ func (m *Machine) refuse(q *request, cause *messages.Cause) {
 		cause = m.blameQueue(q, m.now.Sub(q.since), cause)
 		m.emit(Callback(func() { q.onOpened(nil, &RefusedError{Room: q.id, Kind: cause.Kind, Text: cause.Text}) }))
 	}
+	m.report(q, &messages.Outcome{Cause: cause}, false)
 	m.settle(q)
 }
 
@@ -181,6 +189,7 @@ func (m *Machine) finish(q *request, result *Ended) {
 		}
 		m.emit(Callback(func() { q.onEnded(result) }))
 	}
+	m.report(q, result.Outcome, result.Excused)
 	m.settle(q)
 }
 

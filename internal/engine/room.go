@@ -21,15 +21,16 @@ type Room struct {
 	self   messages.Engine
 	tag    rdma.Tag
 	naming bool
-	begin  func() (transfer.Machine, []transfer.Effect, error)
+	begin  func() (roomMachine, []transfer.Effect, error)
 	first  []transfer.Event // the events that Start handles
 
-	machine transfer.Machine
+	machine roomMachine
 	pairing *messages.Pairing
 	outcome *messages.Outcome
 	closed  bool
 	voted   bool   // the room may complete elsewhere, so this side must not report a failure
 	bytes   uint64 // landed or arrived
+	times   roomTimes
 	out     []Effect
 	report  []transfer.Effect // the effects of this step that need the engine
 
@@ -42,6 +43,14 @@ type Room struct {
 	// Receiver only.
 	elected bool    // it has chosen its writers, so it notifies prefill itself when it fails
 	grants  []grant // grants that are not known to be closed
+}
+
+// roomMachine is a transfer.Sender or a transfer.Receiver.
+type roomMachine interface {
+	transfer.Machine
+	Progress() transfer.Progress
+	Payload() uint64
+	WaitsFor() string
 }
 
 type grant struct {
@@ -97,7 +106,9 @@ func (r *Room) Step(now time.Time, ev Event) []Effect {
 	}
 	out := r.out
 	if len(r.report) > 0 {
-		out = append(out, &RoomEffects{Room: r.ID, Effects: r.report, bytes: r.bytes, copies: r.copies, elected: r.elected})
+		out = append(out, &RoomEffects{
+			Room: r.ID, Effects: r.report, bytes: r.bytes, copies: r.copies, elected: r.elected, times: r.times, payload: r.payload(),
+		})
 	}
 	r.out, r.report = nil, nil
 	return out
@@ -140,6 +151,15 @@ func (r *Room) step(now time.Time, ev transfer.Event) {
 		}
 	}
 	r.route(r.machine.Step(now, ev))
+	r.times.note(now, r.machine.Progress())
+}
+
+// payload returns the bytes that have moved, but no more than the room has: writes may be repeated.
+func (r *Room) payload() uint64 {
+	if r.outcome.GetComplete() {
+		return r.machine.Payload()
+	}
+	return min(r.bytes, r.machine.Payload())
 }
 
 // outdated reports whether the fence f is too old to close a grant: a newer generation was already current

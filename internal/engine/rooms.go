@@ -13,6 +13,7 @@ import (
 // nothing of the room is in flight.
 type entry struct {
 	State
+	since    time.Time
 	request  *request // nil if a grant opened the room and the caller has not come
 	released bool     // the room no longer touches pages
 	started  *Room    // belongs to its actor; read it only after Stopped
@@ -31,7 +32,7 @@ func (r *entry) View() State                    { return r.State }
 func (r *entry) SetPairing(p *messages.Pairing) { r.Pairing = p }
 
 func (m *Machine) addRoom(id messages.RoomID, q *request) *entry {
-	r := &entry{State: State{ID: id}, request: q}
+	r := &entry{State: State{ID: id}, since: m.now, request: q}
 	if q != nil {
 		r.Peer, r.from = q.from.Instance, q.from
 	} else {
@@ -76,7 +77,7 @@ func (m *Machine) open(q *request) {
 func (m *Machine) startSender(r *entry, since time.Time, c transfer.SenderConfig, first ...transfer.Event) {
 	c.Self, c.Room, c.Limits, c.Own = m.self, r.ID, m.config.Rooms, m.naming()
 	r.tag = rdma.Tag(m.config.NewTag())
-	r.started = &Room{ID: r.ID, self: m.self, tag: r.tag, neverQuiet: r.neverQuiet, first: first, begin: func() (transfer.Machine, []transfer.Effect, error) {
+	r.started = &Room{ID: r.ID, self: m.self, tag: r.tag, neverQuiet: r.neverQuiet, first: first, begin: func() (roomMachine, []transfer.Effect, error) {
 		s, effects := transfer.NewSender(since, c)
 		return s, effects, nil
 	}}
@@ -89,7 +90,7 @@ func (m *Machine) startReceiver(r *entry, since time.Time, c transfer.ReceiverCo
 	if m.naming() {
 		c.Own, c.ValueBytes = true, m.config.Naming.ValueBytes
 	}
-	r.started = &Room{ID: r.ID, self: m.self, naming: c.Own, first: first, begin: func() (transfer.Machine, []transfer.Effect, error) {
+	r.started = &Room{ID: r.ID, self: m.self, naming: c.Own, first: first, begin: func() (roomMachine, []transfer.Effect, error) {
 		return transfer.NewReceiver(since, c)
 	}}
 	m.emit(StartRoom{r.started})
@@ -120,6 +121,9 @@ func (m *Machine) onRoomEffects(ev *RoomEffects) {
 	if r == nil {
 		return
 	}
+	if q := r.request; q != nil && !q.ended {
+		q.times.roomTimes, q.payload = ev.times, ev.payload
+	}
 	for _, effect := range ev.Effects {
 		switch e := effect.(type) {
 		case transfer.Send:
@@ -148,7 +152,7 @@ func (m *Machine) onRoomEffects(ev *RoomEffects) {
 			r.released = true
 			m.release(r.request)
 		case transfer.Quarantine:
-			r.request.quarantined = true
+			r.request.quarantined, r.request.quarantine = true, e.Reason
 			m.emit(Quarantined{r.ID, PagesOf(r.request.at), e.Reason})
 		case transfer.Closed:
 			r.Closed = true
@@ -191,6 +195,7 @@ func (m *Machine) onRoomExited(room *Room) {
 
 // failCrashed sets the outcome of a room whose actor crashed before it had one.
 func (m *Machine) failCrashed(r *entry) {
+	r.request.noteTimes(r.exited)
 	cause := m.cause(messages.CauseKind_CAUSE_ACTOR_DIED, "the room's actor failed; its log entry has the reason")
 	if r.exited.voted {
 		cause = m.cause(messages.CauseKind_CAUSE_UNKNOWN_OUTCOME, "the room's actor failed after its vote; the decider knows how the room ended")

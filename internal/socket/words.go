@@ -2,11 +2,9 @@ package socket
 
 import (
 	"fmt"
-	"strings"
 
 	"kvferry/internal/engine"
 	"kvferry/internal/socket/api"
-	"kvferry/messages"
 )
 
 // write returns a word as the engine gets it.
@@ -20,7 +18,7 @@ func write(w engine.Word) *api.ToEngine {
 		}}}
 	case engine.Failed:
 		return &api.ToEngine{Body: &api.ToEngine_Failed{Failed: &api.Failed{
-			Handle: uint64(w.Handle), Kind: KindText(w.Cause.GetKind()), Text: w.Cause.GetText(), Origin: w.Cause.GetOrigin(),
+			Handle: uint64(w.Handle), Kind: w.Cause.GetKind().Name(), Text: w.Cause.GetText(), Origin: w.Cause.GetOrigin(),
 		}}}
 	case engine.Quiet:
 		return &api.ToEngine{Body: &api.ToEngine_Quiet{Quiet: &api.Quiet{Handle: uint64(w.Handle)}}}
@@ -48,10 +46,4 @@ func pair(w engine.Pair) *api.Pair {
 		})
 	}
 	return p
-}
-
-// KindText returns the name of a cause for programs: peer-lost of CAUSE_PEER_LOST.
-func KindText(k messages.CauseKind) string {
-	name, _ := strings.CutPrefix(k.String(), "CAUSE_")
-	return strings.ReplaceAll(strings.ToLower(name), "_", "-")
 }

@@ -90,7 +90,7 @@ func word(m *api.ToEngine) engine.Word {
 	return nil
 }
 
-// kind returns the cause with this name, which socket.KindText gave it.
+// kind returns the cause with this name, as CauseKind.Name gives it.
 func kind(text string) messages.CauseKind {
 	name := "CAUSE_" + strings.ToUpper(strings.ReplaceAll(text, "-", "_"))
 	return messages.CauseKind(messages.CauseKind_value[name])

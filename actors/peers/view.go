@@ -1,0 +1,76 @@
+package peers
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"kvferry/internal/status"
+	"kvferry/messages"
+	"kvferry/pairing"
+)
+
+// view follows a link's effects, to describe the link to operators.
+type view struct {
+	status.Link
+	offered []*messages.Endpoint // by the remote node
+	failed  map[string]string    // why each provider last failed to connect
+}
+
+// noteOffer remembers the providers in a handshake message.
+func (v *view) noteOffer(e *messages.Envelope) {
+	if hello := e.GetHello(); hello != nil {
+		v.offered = hello.GetEndpoints()
+	} else if ack := e.GetHelloAck(); ack != nil {
+		v.offered = ack.GetEndpoints()
+	}
+}
+
+// note applies an effect, and reports whether it concerns the description.
+func (v *view) note(effect pairing.LinkEffect, own []*messages.Endpoint) bool {
+	switch e := effect.(type) {
+	case pairing.Up:
+		v.State, v.Provider, v.Why = "up", e.Provider, v.whyChosen(e.Provider, own)
+	case pairing.Down:
+		v.State, v.LastError = "down", e.Cause.GetText()
+	case pairing.Lost:
+		v.State, v.LastError = "down", e.Cause.GetText()
+	case pairing.SuspectChanged:
+		if e.Suspect && v.State == "up" {
+			v.State = "suspect"
+		} else if !e.Suspect && v.State == "suspect" {
+			v.State = "up"
+		}
+	case pairing.Misfit:
+		v.LastError = "the nodes are incompatible: " + e.Field + ": got " + e.Got + ", want " + e.Want
+	case pairing.ProviderFailed:
+		if v.failed == nil {
+			v.failed = map[string]string{}
+		}
+		v.failed[e.Provider] = e.Reason
+		v.Why = v.whyChosen("", own)
+	default:
+		return false
+	}
+	return true
+}
+
+// whyChosen explains why the providers that this node prefers to the chosen one are not in use.
+func (v *view) whyChosen(chosen string, own []*messages.Endpoint) string {
+	var reasons []string
+	for _, e := range own {
+		name := e.GetProvider()
+		if name == chosen {
+			break
+		}
+		switch {
+		case !slices.ContainsFunc(v.offered, func(o *messages.Endpoint) bool { return o.GetProvider() == name }):
+			reasons = append(reasons, name+": the peer does not offer it")
+		case v.failed[name] != "":
+			reasons = append(reasons, name+": "+strings.TrimPrefix(v.failed[name], name+": "))
+		case chosen != "":
+			reasons = append(reasons, name+": the peer prefers "+chosen)
+		}
+	}
+	return cmp.Or(strings.Join(reasons, "; "), "first choice of this node")
+}

@@ -1,0 +1,188 @@
+package engine
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"kvferry/kv"
+	"kvferry/messages"
+)
+
+// Inspection is a snapshot of an engine for operators. It shares no mutable memory with the Machine.
+type Inspection struct {
+	Engine    messages.Engine
+	Prefill   bool
+	Model     string
+	Addresses []string // by which requests name the instance; the actor sets them
+
+	Rooms, Queued int            // requests without a result: with a room, and without one
+	Oldest        time.Time      // the earliest call among them; zero if there are none
+	InFlight      map[string]int // the same requests, by the instance on the other side
+
+	PagesTotal, PagesHeld, PagesQuarantined int
+
+	Requests []*Live // those that the Selection matches, oldest first
+	Omitted  int     // matching requests beyond Selection.Limit
+}
+
+// First reports whether the engine is the first rank of its DP group.
+func (in *Inspection) First() bool { return isFirst(in.Engine.Rank) }
+
+// Live is a request that is open or still holds pages.
+type Live struct {
+	Report
+	Holder Holder
+	Tables []kv.PoolTable // the pages that it holds
+	// Running is set if the room's actor knows more. Pass that actor's RoomView to Add.
+	Running bool
+}
+
+// Holder names what keeps a request's pages from being reused. It is empty if the request has none.
+type Holder string
+
+// The holders of pages.
+const (
+	HeldByRoom       Holder = "room"
+	HeldByCaller     Holder = "caller"
+	HeldByQuarantine Holder = "quarantine"
+)
+
+// Selection chooses the requests that an Inspection lists. The zero value chooses none.
+type Selection struct {
+	Match func(messages.RoomID, Label, Holder) bool
+	Limit int
+}
+
+// RoomView is what only a running Room knows about its request.
+type RoomView struct {
+	times    roomTimes
+	bytes    uint64
+	waitsFor string
+}
+
+// View returns the room's current progress.
+func (r *Room) View() RoomView { return RoomView{r.times, r.payload(), r.machine.WaitsFor()} }
+
+// Add completes a Live with the view of its room. The Machine's own reason for a wait is more specific,
+// so it takes precedence.
+func (l *Live) Add(v RoomView) {
+	l.roomTimes, l.Bytes, l.WaitsFor = v.times, v.bytes, cmp.Or(l.WaitsFor, v.waitsFor)
+}
+
+// Inspect returns a snapshot. It changes nothing.
+func (m *Machine) Inspect(s Selection) *Inspection {
+	h := m.Holding()
+	in := &Inspection{
+		Engine: m.self, Prefill: m.prefill, Model: m.config.Layout.Model.ID, Queued: h.Waiting, InFlight: map[string]int{},
+		PagesTotal: int(h.PagesTotal), PagesHeld: int(h.PagesTotal - h.PagesFree), PagesQuarantined: h.Quarantined,
+	}
+	var chosen []*request
+	for q := range m.everyRequest {
+		if !q.ended {
+			in.Oldest = earliest(in.Oldest, q.since)
+			in.InFlight[m.peerOf(q)]++
+			if q.room != nil {
+				in.Rooms++
+			}
+		}
+		if s.Match != nil && s.Match(q.id, q.label, m.holderOf(q)) {
+			chosen = append(chosen, q)
+		}
+	}
+	if m.naming() && m.prefill {
+		in.PagesHeld = m.sourcePages()
+	}
+	slices.SortFunc(chosen, func(a, b *request) int {
+		return cmp.Or(a.since.Compare(b.since), compareIDs(a.id, b.id), cmp.Compare(a.handle, b.handle))
+	})
+	in.Omitted = max(0, len(chosen)-s.Limit)
+	for _, q := range chosen[:len(chosen)-in.Omitted] {
+		in.Requests = append(in.Requests, m.live(q))
+	}
+	return in
+}
+
+// everyRequest yields the requests, including inherited ones. For a room that a grant opened before its
+// caller came, it yields a stand-in.
+func (m *Machine) everyRequest(yield func(*request) bool) {
+	for _, q := range m.requests {
+		if !yield(q) {
+			return
+		}
+	}
+	for _, q := range m.handles {
+		if m.inherited(q) && !yield(q) {
+			return
+		}
+	}
+	for _, r := range m.Rooms {
+		if r.request == nil && r.Outcome == nil && m.requests[r.ID] == nil && !yield(&request{id: r.ID, since: r.since, room: r}) {
+			return
+		}
+	}
+}
+
+// sourcePages counts the pages that the rooms of a naming prefill engine may read. Requests may share pages.
+func (m *Machine) sourcePages() (n int) {
+	for _, pool := range m.pages.pools {
+		seen := make([]bool, pool.Pages)
+		for _, q := range m.handles {
+			at := m.heldBy(q)
+			for _, page := range at.Table(pool.Window).Pages {
+				if !q.released && !seen[page] {
+					seen[page] = true
+					n++
+				}
+			}
+		}
+	}
+	return n
+}
+
+// heldBy returns the pages of a request. Only an inherited request owns pages without a placement.
+func (m *Machine) heldBy(q *request) kv.Placement {
+	if len(q.at.Tables) > 0 {
+		return q.at
+	}
+	return kv.Placement{Tables: slices.DeleteFunc(slices.Clone(q.owns), func(t kv.PoolTable) bool { return t.Window == SlotsWindow })}
+}
+
+func (m *Machine) holderOf(q *request) Holder {
+	switch {
+	case !q.taken && (!m.naming() || PagesOf(m.heldBy(q)) == 0):
+		return ""
+	case q.released && q.ended:
+		return HeldByCaller
+	case q.quarantined && !q.released:
+		return HeldByQuarantine
+	}
+	return HeldByRoom
+}
+
+func (m *Machine) live(q *request) *Live {
+	l := &Live{Report: *m.reportOf(q), Holder: m.holderOf(q), Running: q.room != nil && !q.room.Closed}
+	if at := m.heldBy(q); l.Holder != "" {
+		l.Tables, l.Pages = slices.Clone(at.Tables), PagesOf(at) // page lists only grow, so they can be shared
+	}
+	switch asked := m.asked[q.id]; {
+	case l.Holder == HeldByCaller:
+		l.WaitsFor = "the caller to free the pages"
+	case l.Holder == HeldByQuarantine:
+		l.WaitsFor = "a grant that cannot be closed yet: " + q.quarantine
+	case q.room == nil && q.ended:
+		l.WaitsFor = "the writes of an earlier attachment to stop"
+	case q.room == nil && m.naming():
+		l.WaitsFor = "a prefill instance to have the request; it names " + m.describe(q.from)
+	case q.room == nil && m.Earlier(q.id) != nil:
+		l.WaitsFor = "an earlier attempt of the room to end"
+	case q.room == nil:
+		l.WaitsFor = "pages: " + m.whyNoPages(q)
+	case !l.Running:
+		l.WaitsFor = "its writes and grants to end"
+	case m.prefill && !q.computed.IsZero() && len(asked) > 0 && !m.naming():
+		l.WaitsFor = fmt.Sprintf("pages at %s, where the request is queued", asked[0].from.Short())
+	}
+	return l
+}

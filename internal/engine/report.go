@@ -1,0 +1,189 @@
+package engine
+
+import (
+	"cmp"
+	"time"
+
+	"kvferry/messages"
+	"kvferry/transfer"
+)
+
+// Label connects a room with the serving engine's logs and traces. It has no effect on the transfer.
+type Label struct {
+	RequestID   string
+	Traceparent string // in the W3C Trace Context format
+}
+
+// Report describes one engine's side of a room. As an effect, a *Report follows each result.
+type Report struct {
+	Label
+	Times
+	Engine  messages.Engine
+	Prefill bool
+	Room    messages.RoomID
+	Peer    string // the instance on the other side; empty while unknown
+	Paired  bool   // Peer is a real instance, and not just a name from a request
+
+	Tokens, Prefix uint64
+	Pages          int
+	Bytes          uint64 // a repeated write counts once
+
+	Outcome  *messages.Outcome // nil until the caller has the result
+	Excused  bool
+	WaitsFor string // set only in an Inspection
+}
+
+// Times holds when a room reached each of its steps. A step that it has not reached is zero.
+type Times struct {
+	Called     time.Time
+	Placed     time.Time // the request has its pages
+	FirstChunk time.Time // prefill only
+	Computed   time.Time // prefill only: the last chunk
+	roomTimes
+	Ended time.Time
+}
+
+// roomTimes holds when each field of transfer.Progress first became true.
+type roomTimes struct{ Met, Moving, Landed time.Time }
+
+func (t *roomTimes) note(now time.Time, p transfer.Progress) {
+	first := func(at *time.Time, reached bool) {
+		if reached && at.IsZero() {
+			*at = now
+		}
+	}
+	first(&t.Met, p.Met)
+	first(&t.Moving, p.Moving)
+	first(&t.Landed, p.Landed)
+}
+
+// Stage is a part of a room's time. Stages follow the critical path: work that overlaps an earlier
+// stage, such as sending one chunk while the next is computed, counts towards the earlier stage.
+type Stage uint8
+
+// The stages, in order.
+const (
+	StageQueue     Stage = iota // until the request has pages
+	StageCompute                // prefill only: until the last chunk
+	StagePeer                   // until the other side has opened the room
+	StageFirstByte              // decode only: until the first write has arrived
+	StageTransfer               // until all data of this engine has landed
+	StageCommit                 // until the outcome
+	Stages                      // the number of stages
+)
+
+var stageNames = [Stages]string{"queue", "compute", "peer", "first_byte", "transfer", "commit"}
+
+func (s Stage) String() string { return stageNames[s] }
+
+// Has reports whether this side of a room has a stage.
+func (r *Report) Has(s Stage) bool {
+	return (s != StageCompute || r.Prefill) && (s != StageFirstByte || !r.Prefill)
+}
+
+// Split divides the time from the call to the result into stages, and returns the last stage that the
+// room reached. now stands in for the time of the result if there is none yet.
+func (r *Report) Split(now time.Time) (took [Stages]time.Duration, last Stage) {
+	if !r.Ended.IsZero() {
+		now = r.Ended
+	}
+	whole, sum := max(now.Sub(r.Called), 0), time.Duration(0)
+	for i, end := range [...]time.Time{r.Placed, r.Computed, r.Met, r.Moving, r.Landed} {
+		switch s := Stage(i); {
+		case !r.Has(s):
+		case !end.IsZero():
+			took[s] = max(min(end.Sub(r.Called), whole)-sum, 0)
+			sum += took[s]
+		case !r.Outcome.GetComplete() && r.Landed.IsZero(): // a room without data to move skips steps
+			took[s] = whole - sum
+			return took, s
+		}
+	}
+	took[StageCommit] = whole - sum
+	return took, StageCommit
+}
+
+// First reports whether the engine is the first rank of its DP group. Counting only these reports
+// counts each room once per side.
+func (r *Report) First() bool { return isFirst(r.Engine.Rank) }
+
+// Class tells an operator where to look for the cause of a failure. It is empty unless the room failed.
+//
+//	caller    an engine or its client gave up the request
+//	late      one side did not open or compute the request in time
+//	capacity  a pool or a queue was full
+//	stalled   both sides had the request, but its data or votes stopped coming
+//	network   a write failed
+//	peer      a node or an engine died or left
+//	mismatch  the deployments or the requests of the two sides differ
+//	bug       an engine or KVFerry broke the protocol
+func (r *Report) Class() string {
+	if r.Outcome == nil || r.Outcome.GetComplete() {
+		return ""
+	}
+	switch r.Outcome.GetCause().GetKind() {
+	case messages.CauseKind_CAUSE_ABORTED, messages.CauseKind_CAUSE_SUPERSEDED, messages.CauseKind_CAUSE_DECLINED:
+		return "caller"
+	case messages.CauseKind_CAUSE_EXPIRED:
+		if _, last := r.Split(r.Ended); last < StageTransfer {
+			return "late"
+		}
+		return "stalled"
+	case messages.CauseKind_CAUSE_NO_CAPACITY:
+		return "capacity"
+	case messages.CauseKind_CAUSE_NO_PROGRESS:
+		return "stalled"
+	case messages.CauseKind_CAUSE_TRANSPORT:
+		return "network"
+	case messages.CauseKind_CAUSE_PEER_LOST, messages.CauseKind_CAUSE_DETACHED, messages.CauseKind_CAUSE_ROSTER_CHANGED,
+		messages.CauseKind_CAUSE_UNKNOWN_OUTCOME:
+		return "peer"
+	case messages.CauseKind_CAUSE_NOT_PAIRED, messages.CauseKind_CAUSE_PLAN_DIFFERS, messages.CauseKind_CAUSE_PROMPT_DIFFERS:
+		return "mismatch"
+	}
+	return "bug"
+}
+
+// reportOf returns what the Machine knows of a request.
+func (m *Machine) reportOf(q *request) *Report {
+	r := &Report{
+		Label: q.label, Times: q.times, Engine: m.self, Prefill: m.prefill, Room: q.id, Peer: m.peerOf(q),
+		Tokens: q.prompt.Length, Prefix: q.prefix, Pages: PagesOf(q.at), Bytes: q.payload, Outcome: q.outcome,
+	}
+	r.Called, r.Computed = cmp.Or(q.since, m.now), q.computed // since is zero for an invalid call
+	if m.naming() {
+		r.Placed = r.Called
+	}
+	r.Paired = m.Pairs[r.Peer] != nil || m.Unfit[r.Peer] != nil || q.room != nil && q.room.Pairing != nil
+	return r
+}
+
+// peerOf returns the instance on the other side of a request, or "" if it is unknown.
+func (m *Machine) peerOf(q *request) string {
+	if r := m.Rooms[q.id]; r != nil && r.Peer != "" {
+		return r.Peer
+	}
+	if asked := m.asked[q.id]; m.prefill && len(asked) > 0 {
+		return asked[0].from.Instance
+	}
+	if q.room != nil {
+		return q.room.Peer
+	}
+	return q.from.Instance
+}
+
+// noteTimes copies the progress of a room whose actor has exited. q may be nil.
+func (q *request) noteTimes(r *Room) {
+	if q != nil && !q.ended {
+		q.times.roomTimes, q.payload = r.times, r.bytes
+	}
+}
+
+// report notes the result of a request and emits its Report.
+func (m *Machine) report(q *request, o *messages.Outcome, excused bool) {
+	if q.outcome, q.times.Ended = o, m.now; m.config.Reports {
+		r := m.reportOf(q)
+		r.Excused = excused
+		m.emit(r)
+	}
+}

@@ -1,0 +1,56 @@
+package observe
+
+import (
+	"maps"
+	"slices"
+	"sync"
+
+	"kvferry/internal/status"
+	"kvferry/messages"
+)
+
+// links holds the latest report of each peer actor.
+type links struct {
+	mu sync.Mutex
+	to map[messages.Node]status.Link
+}
+
+// SetLink records the state of the link to a node.
+func (r *Recorder) SetLink(peer messages.Node, link status.Link) {
+	if r == nil {
+		return
+	}
+	r.links.mu.Lock()
+	defer r.links.mu.Unlock()
+	if r.links.to == nil {
+		r.links.to = map[messages.Node]status.Link{}
+	}
+	link.Node, link.Peer = r.node, peer.Name
+	r.links.to[peer] = link
+	r.Touch()
+}
+
+// RemoveLink forgets the link to a node.
+func (r *Recorder) RemoveLink(peer messages.Node) {
+	if r == nil {
+		return
+	}
+	r.links.mu.Lock()
+	defer r.links.mu.Unlock()
+	delete(r.links.to, peer)
+	r.Touch()
+}
+
+// Links returns the link to the newest incarnation of each node, sorted by name.
+func (r *Recorder) Links() []status.Link {
+	r.links.mu.Lock()
+	defer r.links.mu.Unlock()
+	all := []status.Link{}
+	peers := slices.SortedFunc(maps.Keys(r.links.to), messages.Node.Compare)
+	for i, peer := range peers {
+		if i+1 == len(peers) || peers[i+1].Name != peer.Name {
+			all = append(all, r.links.to[peer])
+		}
+	}
+	return all
+}

@@ -1,0 +1,63 @@
+package observe
+
+import (
+	"strconv"
+
+	"go.uber.org/zap"
+
+	"kvferry/internal/engine"
+)
+
+// The messages of the log line that each room gets.
+const (
+	roomComplete = "room complete"
+	roomFailed   = "room failed"
+)
+
+var stageKeys = func() (keys [engine.Stages]string) {
+	for s := range engine.Stages {
+		keys[s] = s.String() + "_us"
+	}
+	return keys
+}()
+
+// LogRooms returns a Sink that logs each room once per side at level info. The first rank writes that
+// line. Other ranks log at level debug, unless the failure began with them. A failed room is no warning,
+// because its cause, such as a lost link, is logged once where it is noticed.
+func LogRooms(log *zap.Logger) Sink {
+	var fields []zap.Field
+	return func(batch []*engine.Report) {
+		for _, r := range batch {
+			level, message, cause := zap.DebugLevel, roomComplete, r.Outcome.GetCause()
+			if !r.Outcome.GetComplete() {
+				message = roomFailed
+			}
+			if r.First() || cause != nil && cause.GetOrigin() == r.Engine.String() {
+				level = zap.InfoLevel
+			}
+			if line := log.Check(level, message); line != nil {
+				line.Time, fields = r.Ended, roomFields(fields[:0], r)
+				line.Write(fields...)
+			}
+		}
+	}
+}
+
+func roomFields(fields []zap.Field, r *engine.Report) []zap.Field {
+	fields = append(fields,
+		zap.String("room", strconv.FormatUint(r.Room.Room, 10)+"."+strconv.Itoa(int(r.Room.Attempt))), zap.String("request_id", r.RequestID),
+		zap.String("role", Role(r.Prefill)), zap.String("prefill", pairOf(r).prefill), zap.String("decode", pairOf(r).decode),
+		zap.String("rank", r.Engine.ShortRank()), zap.Uint64("tokens", r.Tokens), zap.Uint64("bytes", r.Bytes),
+		zap.Int64("total_us", r.Ended.Sub(r.Called).Microseconds()))
+	took, last := r.Split(r.Ended)
+	for s := range engine.Stages {
+		if r.Has(s) {
+			fields = append(fields, zap.Int64(stageKeys[s], took[s].Microseconds()))
+		}
+	}
+	if c := causeOf(r); c != nil {
+		fields = append(fields, zap.Stringer("stage", last), zap.String("kind", c.Kind), zap.String("class", c.Class),
+			zap.String("cause", c.Text), zap.String("origin", c.Origin))
+	}
+	return fields
+}

@@ -1,0 +1,128 @@
+package observe
+
+import (
+	"cmp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"kvferry/internal/engine"
+	"kvferry/internal/status"
+	"kvferry/messages"
+)
+
+// matcher returns a function that reports whether a room has the ID of a status.RoomQuery.
+func matcher(id string) func(messages.RoomID, engine.Label) bool {
+	roomText, attemptText, hasAttempt := strings.Cut(id, ".")
+	room, roomErr := strconv.ParseUint(roomText, 10, 64)
+	attempt, attemptErr := strconv.ParseUint(attemptText, 10, 32)
+	return func(r messages.RoomID, l engine.Label) bool {
+		if id == "" || l.RequestID == id || len(id) >= partialIDLeast && strings.Contains(l.RequestID, id) {
+			return true
+		}
+		return roomErr == nil && r.Room == room && (!hasAttempt || attemptErr == nil && uint64(r.Attempt) == attempt)
+	}
+}
+
+// SelectRooms chooses the live rooms of a query. A room whose pages only the caller holds is not live.
+func SelectRooms(q status.RoomQuery) engine.Selection {
+	matches := matcher(q.ID)
+	return engine.Selection{Limit: q.Limit, Match: func(id messages.RoomID, l engine.Label, h engine.Holder) bool {
+		return h != engine.HeldByCaller && matches(id, l)
+	}}
+}
+
+// Rooms lists the live rooms of a node's engines, oldest first and up to a limit, and then the ended rooms.
+func Rooms(node string, now time.Time, engines []*engine.Inspection, ended []*engine.Report, limit int) status.Rooms {
+	list := status.Rooms{Rooms: []status.Room{}}
+	var live []*engine.Live
+	for _, in := range engines {
+		live, list.Omitted = append(live, in.Requests...), list.Omitted+in.Omitted
+	}
+	slices.SortStableFunc(live, func(a, b *engine.Live) int { return a.Called.Compare(b.Called) })
+	list.Omitted += max(0, len(live)-limit)
+	type side struct {
+		engine messages.Engine
+		room   messages.RoomID
+	}
+	listed := map[side]bool{} // a failed room is in both lists until it releases its pages
+	for _, l := range live[:min(len(live), limit)] {
+		listed[side{l.Engine, l.Room}] = true
+		list.Rooms = append(list.Rooms, roomOf(node, now, &l.Report))
+	}
+	for _, r := range ended {
+		if !listed[side{r.Engine, r.Room}] {
+			list.Rooms = append(list.Rooms, roomOf(node, now, r))
+		}
+	}
+	return list
+}
+
+// Role returns the name of a side.
+func Role(prefill bool) string {
+	if prefill {
+		return status.Prefill
+	}
+	return status.Decode
+}
+
+func roomOf(node string, now time.Time, r *engine.Report) status.Room {
+	took, last := r.Split(now)
+	room := status.Room{
+		Room: r.Room.Room, Attempt: r.Room.Attempt, RequestID: r.RequestID,
+		Node: node, Role: Role(r.Prefill), Instance: r.Engine.Instance, Rank: r.Engine.ShortRank(), Peer: r.Peer,
+		Tokens: r.Tokens, Prefix: r.Prefix, Pages: r.Pages, Bytes: r.Bytes,
+		Started: r.Called, Stage: last.String(), WaitsFor: r.WaitsFor, Excused: r.Excused, Cause: causeOf(r),
+	}
+	if r.Outcome.GetComplete() {
+		room.Outcome = status.Complete
+	} else if r.Outcome != nil {
+		room.Outcome = status.Failed
+	}
+	var whole time.Duration
+	for s := range last + 1 {
+		if whole += took[s]; r.Has(s) {
+			room.Stages = append(room.Stages, status.Stage{Name: s.String(), Seconds: took[s].Seconds()})
+		}
+	}
+	room.Seconds, room.Steps = whole.Seconds(), stepsOf(r, room.Outcome)
+	return room
+}
+
+func stepsOf(r *engine.Report, outcome string) (steps []status.Step) {
+	add := func(at time.Time, text string) {
+		if !at.IsZero() { // a grant can come before the call, and then counts from the call
+			steps = append(steps, status.Step{Seconds: max(0, at.Sub(r.Called).Seconds()), Text: text})
+		}
+	}
+	add(r.Called, "opened")
+	if r.Placed.After(r.Called) {
+		add(r.Placed, "got its pages")
+	}
+	if r.Prefill {
+		if !r.FirstChunk.Equal(r.Computed) {
+			add(r.FirstChunk, "first chunk computed")
+		}
+		add(r.Computed, "last chunk computed")
+		add(r.Met, "granted by decode")
+		add(r.Moving, "first write posted")
+		add(r.Landed, "all writes landed")
+	} else {
+		add(r.Met, "prefill has the request")
+		add(r.Moving, "first data arrived")
+		add(r.Landed, "all data arrived")
+	}
+	add(r.Ended, outcome)
+	slices.SortStableFunc(steps, func(a, b status.Step) int { return cmp.Compare(a.Seconds, b.Seconds) })
+	return steps
+}
+
+// causeOf returns why a room failed, or nil if it has not.
+func causeOf(r *engine.Report) *status.Cause {
+	if r.Outcome == nil || r.Outcome.GetComplete() {
+		return nil
+	}
+	c := r.Outcome.GetCause()
+	return &status.Cause{Kind: c.GetKind().Name(), Class: r.Class(), Text: c.GetText(), Origin: c.GetOrigin()}
+}

@@ -1,0 +1,108 @@
+package status
+
+import "time"
+
+// Node is what one node reports about itself.
+type Node struct {
+	Name        string    `json:"name"`
+	Incarnation uint64    `json:"incarnation,string"`
+	Started     time.Time `json:"started"`
+	Draining    bool      `json:"draining"`
+	Engines     []Engine  `json:"engines"` // attached to this node
+	Pairs       []Pair    `json:"pairs"`   // with an engine on this node; the figures cover those engines
+	Links       []Link    `json:"links"`
+	Counters    Counters  `json:"counters"`
+}
+
+// Engine is one rank of an instance.
+type Engine struct {
+	Node     string `json:"node"`
+	Role     string `json:"role"`
+	Instance string `json:"instance"`
+	Rank     string `json:"rank"`
+	Model    string `json:"model"`
+	State    string `json:"state"`         // a pairing.EngineState
+	Why      string `json:"why,omitempty"` // why it is not in service
+	// Addresses are the host:port pairs by which requests name the instance, if the engine gave any.
+	Addresses []string `json:"addresses,omitempty"`
+	Load
+}
+
+// Load is the work and the pages of an engine. For an engine that names its own pages, only pages that
+// rooms may read or write count as held.
+type Load struct {
+	Rooms            int     `json:"rooms"`  // open, without an outcome
+	Queued           int     `json:"queued"` // requests that have no room yet
+	OldestSeconds    float64 `json:"oldest_seconds"`
+	PagesTotal       int     `json:"pages_total"`
+	PagesHeld        int     `json:"pages_held"` // includes the quarantined pages
+	PagesQuarantined int     `json:"pages_quarantined"`
+}
+
+// Pair is a prefill instance with a decode instance.
+type Pair struct {
+	Prefill        string   `json:"prefill"`
+	Decode         string   `json:"decode"`
+	Ready          bool     `json:"ready"`
+	State          string   `json:"state"` // a pairing.PairState, "draining" or "unreachable"
+	Why            []string `json:"why,omitempty"`
+	PrefillEngines Count    `json:"prefill_engines"`
+	DecodeEngines  Count    `json:"decode_engines"`
+	Links          []Link   `json:"links"`     // between the nodes of the two instances
+	InFlight       int      `json:"in_flight"` // requests without an outcome
+	Traffic
+}
+
+// Count compares how many engines of an instance are known with how many it needs.
+type Count struct {
+	Have int `json:"have"`
+	Want int `json:"want"`
+}
+
+// Traffic sums the ended rooms of a pair. Rooms are counted by the first rank of each DP group. Bytes
+// are counted by all ranks, for complete rooms only.
+type Traffic struct {
+	Complete       uint64   `json:"complete"`
+	Failed         uint64   `json:"failed"`
+	Bytes          uint64   `json:"bytes"`
+	BytesPerSecond float64  `json:"bytes_per_second"` // over the last few seconds
+	LastFailure    *Failure `json:"last_failure,omitempty"`
+}
+
+// Failure is the end of a failed room.
+type Failure struct {
+	Room uint64    `json:"room,string"`
+	Time time.Time `json:"time"`
+	Cause
+}
+
+// Link is the data connection between two nodes, as Node sees it.
+type Link struct {
+	Node      string `json:"node"`
+	Peer      string `json:"peer"`
+	State     string `json:"state"` // "connecting", "up", "suspect" or "down"
+	Provider  string `json:"provider,omitempty"`
+	Why       string `json:"why,omitempty"` // why this provider carries the data
+	LastError string `json:"last_error,omitempty"`
+}
+
+// Counters counts what has happened since the node started.
+type Counters struct {
+	Fences          uint64 `json:"fences"`
+	DeadLetters     uint64 `json:"dead_letters"`     // messages for actors that do not exist
+	Panics          uint64 `json:"panics"`           // of actors
+	RefusedData     uint64 `json:"refused_data"`     // writes and connections that a provider refused
+	IgnoredMessages uint64 `json:"ignored_messages"` // valid in form, but not from or for a known engine
+	ForgedMessages  uint64 `json:"forged_messages"`  // dropped by remoting's firewall
+	LostReports     uint64 `json:"lost_reports"`     // ended rooms that logs, metrics and traces missed
+}
+
+// Event is one entry of a node's log at level info or above. Complete rooms are left out.
+type Event struct {
+	Sequence uint64            `json:"sequence"` // counts from 1 at each start of the node
+	Time     time.Time         `json:"time"`
+	Node     string            `json:"node"`
+	Level    string            `json:"level"`
+	Message  string            `json:"message"`
+	Fields   map[string]string `json:"fields,omitempty"`
+}

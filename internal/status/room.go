@@ -1,0 +1,118 @@
+package status
+
+import "time"
+
+// Values of Room.Role and Engine.Role.
+const (
+	Prefill = "prefill"
+	Decode  = "decode"
+)
+
+// Values of Room.Outcome.
+const (
+	Complete = "complete"
+	Failed   = "failed"
+)
+
+// Room is one engine's side of a room.
+type Room struct {
+	Room      uint64 `json:"room,string"` // a string, because JavaScript would round it
+	Attempt   uint32 `json:"attempt"`
+	RequestID string `json:"request_id,omitempty"` // the serving engine's ID for the request
+	Node      string `json:"node"`
+	Role      string `json:"role"`
+	Instance  string `json:"instance"`
+	Rank      string `json:"rank"`
+	Peer      string `json:"peer,omitempty"` // the instance on the other side, once it is known
+
+	Tokens uint64 `json:"tokens"`
+	Prefix uint64 `json:"prefix,omitempty"` // tokens that decode already had
+	Pages  int    `json:"pages"`
+	Bytes  uint64 `json:"bytes"` // moved so far
+
+	Started time.Time `json:"started"`
+	Seconds float64   `json:"seconds"` // from Started to the outcome, or to now
+	Stages  []Stage   `json:"stages"`  // consecutive; they add up to Seconds
+	Steps   []Step    `json:"steps"`
+
+	// Stage is the current stage, or the one in which the room ended.
+	Stage    string `json:"stage"`
+	WaitsFor string `json:"waits_for,omitempty"` // empty once the room has ended and released its pages
+
+	Outcome string `json:"outcome,omitempty"` // empty until the room has one
+	Excused bool   `json:"excused,omitempty"` // no receiver needed data from this prefill engine
+	Cause   *Cause `json:"cause,omitempty"`
+}
+
+// Stage is the time that a room spent in one stage. engine.Stage lists the names.
+type Stage struct {
+	Name    string  `json:"name"`
+	Seconds float64 `json:"seconds"`
+}
+
+// Step is one moment in the life of a room.
+type Step struct {
+	Seconds float64 `json:"seconds"` // since Room.Started
+	Text    string  `json:"text"`
+}
+
+// Cause explains why a room failed.
+type Cause struct {
+	Kind   string `json:"kind"`  // as at the engine socket, for example "peer-lost"
+	Class  string `json:"class"` // where to look; engine.Report.Class lists the values
+	Text   string `json:"text"`
+	Origin string `json:"origin,omitempty"` // the engine or node that noticed the failure
+}
+
+// RoomQuery selects rooms.
+type RoomQuery struct {
+	Live   bool   `json:"live"`         // rooms that are open or still hold pages, oldest first
+	Ended  bool   `json:"ended"`        // recently ended rooms, newest first
+	Failed bool   `json:"failed"`       // like Ended, but only failures
+	ID     string `json:"id,omitempty"` // ROOM, ROOM.ATTEMPT, or a request ID; empty matches all
+	Limit  int    `json:"limit"`        // applies to live and ended rooms separately
+}
+
+// Rooms answers a RoomQuery.
+type Rooms struct {
+	Rooms   []Room    `json:"rooms"`
+	Omitted int       `json:"omitted,omitempty"` // live rooms beyond the limit
+	Missing []Missing `json:"missing,omitempty"`
+}
+
+// Missing names a node that did not answer, so that a partial answer does not pass for a whole one.
+type Missing struct {
+	Node string `json:"node"`
+	Why  string `json:"why"`
+}
+
+// Pages lists who holds the pages of each engine.
+type Pages struct {
+	Pools   []Pool    `json:"pools"`
+	Missing []Missing `json:"missing,omitempty"`
+}
+
+// Pool is the pages of one engine.
+type Pool struct {
+	Node     string `json:"node"`
+	Role     string `json:"role"`
+	Instance string `json:"instance"`
+	Rank     string `json:"rank"`
+	Load
+	Holders []Holder `json:"holders"` // oldest first
+	Omitted int      `json:"omitted,omitempty"`
+}
+
+// Holder is one request that keeps pages from being reused.
+type Holder struct {
+	Room      uint64    `json:"room,string"` // 0 for a room of an earlier attachment
+	Attempt   uint32    `json:"attempt"`
+	RequestID string    `json:"request_id,omitempty"`
+	Peer      string    `json:"peer,omitempty"`
+	By        string    `json:"by"` // "room", "caller" or "quarantine"
+	Pages     int       `json:"pages"`
+	Numbers   string    `json:"numbers"` // for example "0-15,32"; long lists are cut
+	Since     time.Time `json:"since"`
+	Seconds   float64   `json:"seconds"`
+	Why       string    `json:"why"`
+}
