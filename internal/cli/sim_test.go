@@ -128,7 +128,7 @@ func TestSimRefuses(t *testing.T) {
 		{"--seeds 5 --shrink", "--trace and --shrink are for a single run"},
 		{"--seeds 5 --trace x", "--trace and --shrink are for a single run"},
 		{"--seeds 0", "--seeds is 0, want at least 1"},
-		{"--seed 18446744073709551615 --seeds 2", "the last seed is 18446744073709551615"},
+		{"--seed 18446744073709551615 --seeds 2", "the largest seed, 18446744073709551615"},
 		{"--bug nothing", `--bug is "nothing", want one of`},
 		{"--trace /nowhere/x", "--trace: open /nowhere/x"},
 	} {

@@ -25,15 +25,15 @@ func TestMisusedChunksNeverSendWhatIsNotComputed(t *testing.T) {
 			compute()
 			s.ChunkLayers(tokens, 1)
 			s.Chunk(tokens)
-		}, "the layers below 0, want at least 1"},
-		"a negative layer": {func(s *node.Send, compute func()) { s.ChunkLayers(tokens, -1); compute(); s.Chunk(tokens) }, "the layers below -1, want at least 1"},
-		"layers go down":   {func(s *node.Send, compute func()) { compute(); s.ChunkLayers(tokens, 2); s.ChunkLayers(tokens, 1) }, "layers below 1"},
-		"layers twice":     {func(s *node.Send, compute func()) { compute(); s.ChunkLayers(tokens, 1); s.ChunkLayers(tokens, 1) }, "layers below 1"},
+		}, "0 computed layers, want at least 1"},
+		"a negative layer": {func(s *node.Send, compute func()) { s.ChunkLayers(tokens, -1); compute(); s.Chunk(tokens) }, "-1 computed layers, want at least 1"},
+		"layers go down":   {func(s *node.Send, compute func()) { compute(); s.ChunkLayers(tokens, 2); s.ChunkLayers(tokens, 1) }, "has 1 layers, want more"},
+		"layers twice":     {func(s *node.Send, compute func()) { compute(); s.ChunkLayers(tokens, 1); s.ChunkLayers(tokens, 1) }, "has 1 layers, want more"},
 		"other tokens amid layers": {func(s *node.Send, compute func()) {
 			compute()
 			s.ChunkLayers(100, 1)
 			s.Chunk(tokens)
-		}, "want its other layers first"},
+		}, "finish that chunk first"},
 		"no token":       {func(s *node.Send, compute func()) { s.Chunk(0) }, "ends at token 0"},
 		"backwards":      {func(s *node.Send, compute func()) { compute(); s.Chunk(100); s.Chunk(50) }, "ends at token 50, want more than 100"},
 		"beyond the end": {func(s *node.Send, compute func()) { compute(); s.Chunk(tokens + 1) }, "at most 512"},

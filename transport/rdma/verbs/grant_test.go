@@ -67,14 +67,14 @@ func TestGrantsThatAreNone(t *testing.T) {
 	three := &control.Runs{Numbers: []uint32{0, 1, 1}}
 	name := strings.Repeat("0", 32)
 	for want, w := range map[string]*control.Grant{
-		"the id of a grant has 0 bytes, want 16":                                     {},
-		"the id of a grant has 15 bytes, want 16":                                    {Id: id[1:]},
-		"the id of a grant has 17 bytes, want 16":                                    {Id: append(id, 0)},
-		"runs 0 of grant " + name + " have 0 numbers, want a positive multiple of 3": {Id: id, Runs: []*control.Runs{{}}},
-		"runs 1 of grant " + name + " have 4 numbers, want a positive multiple of 3": {Id: id, Runs: []*control.Runs{three, {Numbers: []uint32{0, 1, 1, 0}}}},
-		"range 0 of grant " + name + " has runs 0, want below 0":                     {Id: id, Ranges: []*control.Range{{}}},
-		"range 1 of grant " + name + " has runs 1, want below 1":                     {Id: id, Runs: []*control.Runs{three}, Ranges: []*control.Range{{}, {Runs: 1}}},
-		"range 0 of grant " + name + " has runs 4294967295, want below 1":            {Id: id, Runs: []*control.Runs{three}, Ranges: []*control.Range{{Runs: 1<<32 - 1}}},
+		"the id of a grant has 0 bytes, want 16":                                            {},
+		"the id of a grant has 15 bytes, want 16":                                           {Id: id[1:]},
+		"the id of a grant has 17 bytes, want 16":                                           {Id: append(id, 0)},
+		"runs 0 of grant " + name + " have 0 numbers, want a positive multiple of 3":        {Id: id, Runs: []*control.Runs{{}}},
+		"runs 1 of grant " + name + " have 4 numbers, want a positive multiple of 3":        {Id: id, Runs: []*control.Runs{three, {Numbers: []uint32{0, 1, 1, 0}}}},
+		"range 0 of grant " + name + " refers to run list 0, but there are only 0":          {Id: id, Ranges: []*control.Range{{}}},
+		"range 1 of grant " + name + " refers to run list 1, but there are only 1":          {Id: id, Runs: []*control.Runs{three}, Ranges: []*control.Range{{}, {Runs: 1}}},
+		"range 0 of grant " + name + " refers to run list 4294967295, but there are only 1": {Id: id, Runs: []*control.Runs{three}, Ranges: []*control.Range{{Runs: 1<<32 - 1}}},
 	} {
 		if g, err := readGrant(w); err == nil || err.Error() != want {
 			t.Errorf("got %+v, error %v; want %s", g, err, want)

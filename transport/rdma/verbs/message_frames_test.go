@@ -141,7 +141,7 @@ func TestMessagesThatEndASession(t *testing.T) {
 		{true, false, []*control.Frame{upFrame}, errWrongSide.Error()},
 		{true, true, []*control.Frame{{Body: &control.Frame_Credits{Credits: &control.Credits{Stripe: 1, Posted: 15}}}}, "the peer reports 15 posted receives on stripe 1, previously 16;"},
 		{true, true, []*control.Frame{{Body: &control.Frame_Credits{Credits: &control.Credits{Stripe: 1, Posted: 1 << 20}}}}, "the peer reports 1048576 posted receives on stripe 1, previously 16;"},
-		{true, true, []*control.Frame{{Body: &control.Frame_Refused{Refused: &control.Refused{Reason: 9}}}}, "the peer refused a write for reason 9, want one of 3"},
+		{true, true, []*control.Frame{{Body: &control.Frame_Refused{Refused: &control.Refused{Reason: 9}}}}, "the peer refused a write for unknown reason 9, want 1 to 3"},
 		{true, true, []*control.Frame{regionFrame(2, 64, 64, 1)}, "region 2 has keys of 1 rails, want 2"},
 		{true, true, []*control.Frame{regionFrame(1, 64, 64, 2)}, "the peer announced region 1 twice"},
 		{true, true, []*control.Frame{grantFrame(asked, 2, 64)}, "grant 04000000000000000000000000000000: rdma: ranges[0] of region 2: the region is not registered"},
