@@ -31,7 +31,7 @@ type StopEngine struct {
 	Done   func(open int)
 }
 
-// DrainEngines drains every engine of the node.
+// DrainEngines drains every engine of the node, including those that attach later.
 type DrainEngines struct{ Done func() }
 
 // engineEnded reports that the transport has ended the writes and grants of a stopped engine.
@@ -57,6 +57,8 @@ type Engines struct {
 	owners  engine.Owners
 	drops   *engine.Drops
 	timer   *Timer // for drops
+
+	draining bool
 }
 
 type engineEntry struct {
@@ -156,6 +158,9 @@ func (e *Engines) onSpawnEngine(c actor.Context, m *SpawnEngine) {
 		return
 	}
 	e.engines[place(m.Engine)] = &engineEntry{engine: m.Engine, pid: pid, gone: m.Gone, quiet: m.Quiet}
+	if e.draining {
+		c.Send(pid, &DrainEngine{Done: func() {}})
+	}
 	e.env.routes.engines.put(m.Engine, pid)
 	for _, seen := range e.drops.Prefills() {
 		c.Send(pid, seen)
@@ -190,6 +195,7 @@ func (entry *engineEntry) dropNext(stopped messages.Engine) {
 
 // onDrainEngines calls Done when every engine has drained or exited.
 func (e *Engines) onDrainEngines(c actor.Context, m *DrainEngines) {
+	e.draining = true
 	var left atomic.Int64 // the engines answer from their own actors
 	left.Store(int64(len(e.engines)) + 1)
 	one := func() {

@@ -268,7 +268,7 @@ func whyNot(err error) string {
 // knows no other node there.
 func (g *Gossip) targets(ctx context.Context) (all []string, own bool) {
 	found := map[string]struct{}{}
-	for _, seed := range g.config.Seeds {
+	for _, seed := range g.seeds() {
 		for _, address := range g.lookup(ctx, seed) {
 			found[address] = struct{}{}
 		}

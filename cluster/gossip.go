@@ -67,6 +67,8 @@ type Gossip struct {
 
 		claimants map[string]*claimant // by gossip name: nodes that claimed the address of a member
 
+		added []string // seeds from Join
+
 		closing bool // nobody is asked any more
 	}
 	rejoining sync.WaitGroup
@@ -204,6 +206,10 @@ func (g *Gossip) Serve(instances []string) {
 
 // Self is this node as others see it.
 func (g *Gossip) Self() Member { return g.self }
+
+// Health returns memberlist's health score. It is 0 for a healthy node, and rises while this node's own
+// probes fail or other nodes suspect it.
+func (g *Gossip) Health() int { return g.list.GetHealthScore() }
 
 // Members is everybody who is up, this node included, by name.
 func (g *Gossip) Members() []Member {

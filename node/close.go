@@ -12,7 +12,7 @@ import (
 
 // Close shuts the node down. It refuses new rooms, waits for the open rooms to end, and notifies the
 // peers. Then it stops gossip, the actors and remoting. Rooms that are still open when ctx ends are
-// aborted.
+// aborted, and the peers then see a crash. To avoid that, call Drain first or set Config.DrainTimeout.
 //
 // Close always waits for the providers to stop, even after ctx has ended, so that no data moves
 // after it returns. The node has stopped even if Close returns an error. Further calls wait for the
@@ -36,12 +36,18 @@ func (n *Node) close(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// drain makes the engines refuse new rooms, and waits for their open rooms to end.
+// drain waits for the open rooms. Unless a drain has begun or has a configured limit, only ctx limits it.
 func (n *Node) drain(ctx context.Context) error {
-	_, err := ask(ctx, n, n.engines, func(reply func(struct{})) any {
-		return &actors.DrainEngines{Done: func() { reply(struct{}{}) }}
-	})
-	return err
+	if n.departure.begun.Load() || n.config.DrainTimeout > 0 {
+		return n.Drain(ctx)
+	}
+	n.announceDrain()
+	delay := n.drainDelay()
+	if deadline, ok := ctx.Deadline(); ok {
+		delay = min(delay, time.Until(deadline)/2)
+	}
+	n.pause(ctx, delay)
+	return n.drainEngines(ctx)
 }
 
 // leavePeers notifies the peers of the shutdown, so that they do not treat it as a crash.

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/asynkron/protoactor-go/actor"
 	"github.com/hashicorp/memberlist"
@@ -89,9 +90,25 @@ type Config struct {
 	// SocketLimits are the limits of the engines that attach through EngineSocket.
 	SocketLimits actors.EngineLimits
 
-	// HTTP is the host:port on which the node serves GET /query. Routers written for Mooncake use it to
-	// look up the name of a prefill server. If it is empty, the node serves no HTTP.
+	// HTTP is the host:port on which the node serves its probes, metrics, API and page (see
+	// docs/http.md). If it is empty, the node serves no HTTP.
 	HTTP string
+
+	// HTTPOptional marks HTTP as a default that the user did not choose. If the port is taken, or another
+	// node on this host needs it later, the node uses a free port instead.
+	HTTPOptional bool
+
+	// HTTPToken is the bearer token that lets other hosts drain the node and send other POST requests. If
+	// it is empty, only this host can.
+	HTTPToken string
+
+	// DrainDelay is how long a draining node still accepts rooms after it has reported that it is not
+	// ready. Zero means 2 s if a router reads /v1/routes on any node, and otherwise no delay.
+	DrainDelay time.Duration
+
+	// DrainTimeout is the time from the start of a drain until the open rooms are aborted. Zero means 20 s
+	// for Drain, while Close is then limited only by its context.
+	DrainTimeout time.Duration
 
 	// Rooms and Links set the limits and timeouts for rooms and for links between nodes.
 	Rooms transfer.Limits
@@ -158,6 +175,9 @@ func (c Config) resolve() (Config, error) {
 		if _, portErr := strconv.ParseUint(text, 10, 16); err != nil || portErr != nil {
 			return c, fmt.Errorf("http: got %q, want host:port", c.HTTP)
 		}
+	}
+	if c.DrainDelay < 0 || c.DrainTimeout < 0 {
+		return c, fmt.Errorf("drain delay and timeout: got %v and %v, want 0 or more", c.DrainDelay, c.DrainTimeout)
 	}
 	if err := c.resolvePorts(port); err != nil {
 		return c, err

@@ -47,6 +47,14 @@ func (n *Node) listenHTTP() error {
 	return nil
 }
 
+// HTTPAddress returns the host:port on which the node serves HTTP, or "" if it serves none.
+func (n *Node) HTTPAddress() string {
+	if n.web == nil {
+		return ""
+	}
+	return n.web.Addr
+}
+
 // queryEntry describes one data-parallel rank in the response to GET /query. Routers written for
 // Mooncake send a request to prefill and decode at the same time, and pass EngineID to decode.
 type queryEntry struct {

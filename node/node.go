@@ -58,6 +58,7 @@ type Node struct {
 		engines map[messages.Engine]*engine // whose actors run
 	}
 
+	departure    *departure
 	started      time.Time
 	incarnations atomic.Uint64
 	end          sync.Once
@@ -79,7 +80,7 @@ func Start(ctx context.Context, c Config) (*Node, error) {
 	}
 	events := observe.NewEvents(c.Name)
 	c.Log = events.Tee(c.Log)
-	n := &Node{config: c, events: events, done: make(chan struct{})}
+	n := &Node{config: c, events: events, departure: newDeparture(), done: make(chan struct{})}
 	n.serving.engines = map[messages.Engine]*engine{}
 	n.started = c.Embed.Clock.Now()
 	n.self = messages.Node{Name: c.Name, Incarnation: n.newIncarnation()}

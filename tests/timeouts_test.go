@@ -64,6 +64,7 @@ func settings(t *testing.T) map[string]any {
 	return map[string]any{
 		"transfer.Limits": rooms, "pairing.Limits": pairing.Limits{}.Resolve(), "cluster.Timing": timing, "engine.Limits": engine,
 		"tcp.Config": tcp.Config{}, "shm.Config": shm.Config{}, "verbs.Config": verbs.Config{}, "remoting.Config": remoting.Config{},
+		"node.Config": node.Config{},
 	}
 }
 

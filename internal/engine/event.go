@@ -119,6 +119,12 @@ type (
 	Attached struct{}
 	// Draining makes the engine refuse new requests.
 	Draining struct{}
+	// AbortAll ends a drain by aborting every request and room. Aborted receives their number. A room
+	// that has voted may still complete.
+	AbortAll struct {
+		Why     string
+		Aborted func(int)
+	}
 	// Stopped ends all requests. It is the last event, and no room runs any more.
 	Stopped struct{}
 	// Tick is due at a machine's Deadline.

@@ -128,6 +128,8 @@ func (m *Machine) Step(now time.Time, ev Event) []Effect {
 		}
 	case Draining:
 		m.draining = true
+	case *AbortAll:
+		m.onAbortAll(ev)
 	case Stopped:
 		m.onStopped()
 	case Tick:
@@ -219,6 +221,24 @@ func (m *Machine) onPair(p Pair) {
 		m.emit(Tell{p})
 	}
 	m.findAll()
+}
+
+func (m *Machine) onAbortAll(ev *AbortAll) {
+	m.draining = true
+	cause := m.cause(messages.CauseKind_CAUSE_DETACHED, "%s", ev.Why)
+	aborted := m.queue.Len()
+	for r := range m.Each {
+		if r.Outcome == nil && !r.cleanup {
+			m.deliver(r, transfer.Abort{Cause: cause})
+			if r.request != nil || m.requests[r.ID] == nil { // otherwise its request is in the queue
+				aborted++
+			}
+		}
+	}
+	for _, q := range m.queue.Remove(func(*request) bool { return true }) {
+		m.abort(q, cause)
+	}
+	m.emit(Callback(func() { ev.Aborted(aborted) }))
 }
 
 // onStopped fails all requests. No page is released: the supervisor first has to end what the
