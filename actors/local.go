@@ -22,6 +22,7 @@ type (
 	NodeDown struct {
 		Node  messages.Node
 		Cause *messages.Cause
+		Left  bool // the node left on purpose
 	}
 	// NodeSilent reports that a node with a suspect link has not answered a gossip probe either.
 	NodeSilent struct {

@@ -70,7 +70,7 @@ func (g *Gossip) applyAliveLocked(n note) []Event {
 	delete(g.mu.doubted, n.name) // but not left: news of its instances may come behind its goodbye
 	m, err := g.admit(n)
 	if err != nil {
-		g.log.Warn("not a member of this cluster", zap.String("gossip name", n.name),
+		g.log.Warn("not a member of this cluster", zap.String("gossip_name", n.name),
 			zap.String("gossip", n.gossip), zap.Error(err))
 		return nil
 	}

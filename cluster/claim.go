@@ -185,7 +185,7 @@ func (g *Gossip) contestOwn(m Member, c *claimant) {
 	at, _ := netip.ParseAddrPort(m.Gossip) // else it is no address of this machine
 	g.log.Error("another node has the address that this one advertises, and only one of them can be reached there: correct "+setting+
 		" of the one that is elsewhere", zap.Stringer("this", g.self), zap.Stringer("other", m), zap.String("actors", m.Address),
-		zap.String("gossip", m.Gossip), zap.Bool("address of this machine", thisMachine.has(at.Addr())))
+		zap.String("gossip", m.Gossip), zap.Bool("local_address", thisMachine.has(at.Addr())))
 }
 
 // contestOwnActors asks at this node's own address of actors which process is there, says which of

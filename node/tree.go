@@ -186,7 +186,7 @@ func (t *tree) onGossip(e cluster.Event) {
 		if t.config.PeerDown != nil && e.Reason != cluster.Replaced {
 			t.config.PeerDown(e.Member.Address)
 		}
-		t.env.System.Root.Send(t.peers, &actors.NodeDown{Node: node, Cause: &messages.Cause{
+		t.env.System.Root.Send(t.peers, &actors.NodeDown{Node: node, Left: e.Reason == cluster.Left, Cause: &messages.Cause{
 			Kind: messages.CauseKind_CAUSE_PEER_LOST, Text: fmt.Sprintf("node %s: %s", node, e.Reason), Origin: t.self.String(),
 		}})
 	}

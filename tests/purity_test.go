@@ -13,7 +13,7 @@ import (
 )
 
 // pure packages decide: they get time and chance as arguments, and touch nothing.
-var pure = []string{"internal/engine", "kv", "messages", "pairing", "transfer"}
+var pure = []string{"internal/engine", "internal/status", "kv", "messages", "pairing", "transfer"}
 
 // impure is what a pure package may not import, and why.
 var impure = map[string]string{

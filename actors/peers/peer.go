@@ -10,6 +10,7 @@ import (
 
 	"github.com/asynkron/protoactor-go/actor"
 	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
 
 	"kvferry/actors"
 	"kvferry/messages"
@@ -34,6 +35,8 @@ type peer struct {
 	unanswered int                // handshake messages sent since the remote node last answered
 	dials      *messages.Endpoint // the endpoint that this side dials; nil if the other side dials
 	came       bool               // a generation has been up, so the endpoint is reachable
+	parting    bool               // one of the two nodes leaves on purpose
+	warned     bool               // the current outage has been logged as a warning
 	view       view
 }
 
@@ -74,6 +77,7 @@ func (p *peer) Receive(c actor.Context) {
 		if m.GetFrom().Node() == p.node && m.GetHello() == nil { // any message but Hello shows that this node's messages arrive
 			p.unanswered = 0
 		}
+		p.parting = p.parting || m.GetBye() != nil && m.GetFrom().Node() == p.node
 		p.view.noteOffer(m)
 		p.step(c, pairing.EnvelopeReceived{Envelope: m})
 	case *actors.ToPeer:
@@ -91,10 +95,12 @@ func (p *peer) Receive(c actor.Context) {
 	case *actors.ProbeNode:
 		p.step(c, pairing.Probe{})
 	case *actors.NodeDown:
+		p.parting = p.parting || m.Left
 		p.step(c, pairing.GossipDown{Cause: m.Cause})
 	case *actors.NodeSilent:
 		p.step(c, pairing.Silent{Cause: m.Cause})
 	case *actors.LeavePeers:
+		p.parting = true
 		p.step(c, pairing.Leave{Reason: m.Reason})
 	case *actors.Tick:
 		if m.Live() {
@@ -216,20 +222,30 @@ func (p *peer) deliver(c actor.Context, body any) {
 	c.Send(p.config.Registry, m)
 }
 
+// level returns the log level for a change of the link. Only the first sign of each outage is a warning,
+// and a node that leaves is no outage.
+func (p *peer) level(failing bool) zapcore.Level {
+	first := failing && p.came && !p.warned && !p.parting // greet and try report a link that never comes up
+	if p.warned = failing; first {
+		return zap.WarnLevel
+	}
+	return zap.InfoLevel
+}
+
 // announce reports a change of the link, first to the registry and then to the engines.
 func (p *peer) announce(c actor.Context, effect pairing.LinkEffect) {
 	var m any
 	log := p.config.Env.Log.With(zap.Stringer("peer", p.node))
 	switch e := effect.(type) {
 	case pairing.Up:
-		p.tried, p.came = nil, true
+		p.tried, p.came, p.warned = nil, true, false
 		log.Info("link up", zap.String("provider", e.Provider), zap.Stringer("generation", e.Generation))
 		m = &actors.LinkUp{Node: p.node, Address: p.address, Provider: e.Provider, Generation: e.Generation}
 	case pairing.Down:
-		log.Warn("link down", zap.Stringer("generation", e.Generation), zap.String("cause", e.Cause.GetText()))
+		log.Log(p.level(true), "link down", zap.Stringer("generation", e.Generation), zap.String("cause", e.Cause.GetText()))
 		m = &actors.LinkDown{Node: p.node, Generation: e.Generation, Cause: e.Cause}
 	case pairing.SuspectChanged:
-		log.Warn("link suspect", zap.Bool("suspect", e.Suspect))
+		log.Log(p.level(e.Suspect), "link suspect", zap.Bool("suspect", e.Suspect))
 		if e.Suspect && p.config.Doubt != nil {
 			p.config.Doubt(p.node)
 		}
@@ -238,7 +254,7 @@ func (p *peer) announce(c actor.Context, effect pairing.LinkEffect) {
 		c.Send(c.Parent(), &fenced{node: p.node, generation: e.Generation})
 		m = &actors.LinkFenced{Node: p.node, Generation: e.Generation, Open: e.Open, Others: e.Others}
 	case pairing.Lost:
-		log.Info("link lost", zap.String("cause", e.Cause.GetText()))
+		log.Log(p.level(true), "link lost", zap.String("cause", e.Cause.GetText()))
 		m = &actors.LinkLost{Node: p.node, Cause: e.Cause}
 	default:
 		panic(fmt.Sprintf("peers: link with %s asked for %T", p.node, effect))

@@ -136,7 +136,7 @@ func (s *Supervisor) onNodeUp(c actor.Context, m *actors.NodeUp) {
 	props := newPeer(s.config, m.Node, m.Address, s.highest, slices.Clone(s.unfenced[m.Node]))
 	pid, err := c.SpawnNamed(props, Name(m.Node))
 	if err != nil {
-		s.config.Env.Log.Error("spawn peer", zap.Stringer("node", m.Node), zap.Error(err))
+		s.config.Env.Log.Error("starting a peer actor failed", zap.Stringer("peer", m.Node), zap.Error(err))
 		return
 	}
 	s.peers[m.Node] = &entry{pid: pid, address: m.Address}

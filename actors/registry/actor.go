@@ -172,12 +172,12 @@ func (a *Actor) carry(c actor.Context, effects []pairing.DirectoryEffect) {
 			}
 			c.Send(a.config.Engines, &e)
 		case pairing.PairWaiting:
-			a.config.Env.Log.Warn("new rooms of a pair wait", zap.String("prefill", e.Prefill), zap.String("decode", e.Decode), zap.Strings("reasons", texts(e.Reasons)))
+			a.config.Env.Log.Info("pair not ready; its new rooms wait", zap.String("prefill", e.Prefill), zap.String("decode", e.Decode), zap.Strings("reasons", texts(e.Reasons)))
 			c.Send(a.config.Engines, &actors.PairWaiting{Prefill: e.Prefill, Decode: e.Decode, Why: strings.Join(texts(e.Reasons), "; ")})
 		case pairing.PairUnfit:
 			a.tellUnfit(c, e)
 		case pairing.PairDown:
-			a.config.Env.Log.Warn("pair down", zap.String("prefill", e.Prefill), zap.String("decode", e.Decode), zap.String("cause", e.Cause.GetText()))
+			a.config.Env.Log.Info("pair down", zap.String("prefill", e.Prefill), zap.String("decode", e.Decode), zap.String("cause", e.Cause.GetText()))
 			c.Send(a.config.Engines, &e)
 		case pairing.Seen:
 			c.Send(a.config.Engines, &e)

@@ -92,7 +92,7 @@ func (a *Actor) deregister(regions []*messages.Region) {
 		for _, key := range region.Keys {
 			p := a.provider(key.Provider)
 			if err := p.Deregister(rdma.RegionID(key.Region)); err != nil && !errors.Is(err, rdma.ErrClosed) {
-				a.env.Log.Error("deregister; the memory stays reachable until the node stops",
+				a.env.Log.Error("deregistering failed; the memory stays reachable until the node stops",
 					zap.String("provider", key.Provider), zap.Uint64("region", key.Region), zap.Error(err))
 			}
 		}

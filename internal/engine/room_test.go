@@ -11,7 +11,7 @@ import (
 
 // senderIn is a sender that only has a state.
 type senderIn struct {
-	transfer.Machine
+	roomMachine
 	state transfer.SenderState
 }
 

@@ -106,7 +106,7 @@ func (g *guarded) drop(b *remote.MessageBatch, e *remote.MessageEnvelope, why st
 	}
 	g.firewall.log.Warn("message of a peer dropped", zap.String("peer", g.peer), zap.String("why", why),
 		zap.String("type", at(b.GetTypeNames(), e.GetTypeId())), zap.String("target", at(b.GetTargets(), e.GetTarget()).GetId()),
-		zap.Int64("dropped so far", n))
+		zap.Int64("dropped", n))
 }
 
 // at is element i, or the zero value where there is none.
