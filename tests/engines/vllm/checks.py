@@ -11,6 +11,7 @@ from ..lab import ROOT
 from ..models import WIDE_HEADS
 from . import NEWEST, deployments, faults, traffic
 from .compare import compare
+from .getting_started import walk
 from .lab import Lab
 
 
@@ -59,6 +60,7 @@ CHECKS = (
     Check("scheduler", scheduler, quick=True),
     Check("newest", newest, quick=True),
     Check("offline", offline, quick=True),
+    Check("getting-started", walk),
     Check("hybrids", hybrids),
     Check("router", traffic.router),
     Check("control", traffic.control),

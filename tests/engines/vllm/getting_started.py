@@ -1,0 +1,108 @@
+"""Runs the blocks of docs/getting-started.md as a new user would, and checks what they print."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import re
+import shutil
+import subprocess
+import sys
+import time
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from transformers import AutoTokenizer
+
+from ..hosts import hosts
+from ..lab import ROOT
+from ..models import WIDE_HEADS
+from ..processes import Process
+from ..report import Skip
+from .lab import Lab
+from .servers import BLOCK, CACHE_BYTES, LONGEST, cpu_environment
+
+ADDRESSES = {"A": "10.0.0.1", "B": "10.0.0.2"}
+PROMPT = "The capital of France is"
+# The only change to the page's commands: what vLLM needs on a small machine without a GPU.
+ON_A_CPU = f" --dtype float32 --enforce-eager --max-model-len {LONGEST} --block-size {BLOCK} --kv-cache-memory-bytes {CACHE_BYTES}"
+# A user repeats a command until the servers have started. They take a minute on two cores.
+PATIENCE_S = 300
+# For each block that ends: a part of its command, and the patterns that its output must match.
+EXPECTED = {
+    "config check": [r"kvferry\.yaml"],
+    "kvferry members": [r"(?m)^a\b.*alive", r"(?m)^b\b.*alive"],
+    "kvferry preflight": [r"prefill.*decode.*\bready\b.*tcp"],
+    "/v1/completions": ['"choices"'],
+    "kvferry room ": ["cmpl-", "complete", "granted by decode", "all data arrived"],
+    "/api/v1/query": [rf'"role":"{role}"\}},"value":\[[\d.]+,"1"\]' for role in ("prefill", "decode")],
+    "kvferry leave": [r"\bb\b"],
+}
+BROWSER = (
+    "chromium --headless --no-sandbox --disable-gpu --no-first-run --disable-background-networking --disable-component-update "
+    "--user-data-dir=browser --virtual-time-budget=3000 --dump-dom"
+)
+
+
+class Host:
+    """A shell on one host, in an empty home directory."""
+
+    def __init__(self, prefix: Sequence[str], home: Path, environment: Mapping[str, str], running: list[Process]) -> None:
+        self.home = home
+        self._shell = [*prefix, "env", "-C", str(home), "bash", "-eo", "pipefail", "-c"]
+        self._environment = {**environment, "HOME": str(home), "TMPDIR": str(home)}
+        self._running = running
+
+    def start(self, script: str) -> Process:
+        """Starts a script that keeps running."""
+        self._running.append(Process(script, [*self._shell, script], self._environment, self.home / f"{len(self._running)}.log"))
+        return self._running[-1]
+
+    def run(self, script: str, patterns: Sequence[str]) -> str:
+        """Repeats a script until it succeeds and its output matches all patterns. Returns the output."""
+        until = time.monotonic() + PATIENCE_S
+        while True:
+            done = subprocess.run([*self._shell, script], env=self._environment, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
+            if done.returncode == 0 and all(re.search(pattern, done.stdout) for pattern in patterns):
+                return done.stdout
+            for process in self._running:
+                assert process.alive(), f"{process.name}\nhas exited:\n{process.tail()}"
+            assert time.monotonic() < until, f"{script}\nexits with {done.returncode}, want 0 and {patterns}:\n{done.stdout}{done.stderr}"
+            time.sleep(2)
+
+
+def walk(lab: Lab) -> str:
+    """Goes from a clone to a request that the commands, the page and Prometheus all show."""
+    if missing := [program for program in ("curl", "chromium", "prometheus") if not shutil.which(program)]:
+        raise Skip(f"not installed: {', '.join(missing)}")
+    lab.stop()
+    page = (ROOT / "docs" / "getting-started.md").read_text()
+    (_, _, install), *blocks = re.findall(r"```sh\n# on (A|B|each host)(, keeps running)?\n(.*?)\n```", page, re.DOTALL)
+    assert 1 + len(blocks) == page.count("```sh"), "a block does not say where it runs"
+    model, site = lab.model(WIDE_HEADS), lab.scratch()
+    environment = cpu_environment([site], lab.folder) | {"MODEL": str(model), "no_proxy": "*", "VLLM_CPU_OMP_THREADS_BIND": "nobind"}
+    environment |= {"PATH": f"{site}/bin:{Path(sys.executable).parent}:{environment['PATH']}", "OMP_NUM_THREADS": "1"}
+    running: list[Process] = []
+    with hosts(ADDRESSES) as prefixes, contextlib.ExitStack() as stack:
+        into_site = {"PATH": environment["PATH"], "PIP_TARGET": str(site), "PIP_NO_DEPS": "1", "PIP_QUIET": "1"}
+        subprocess.run(["bash", "-ec", install], cwd=ROOT, env=lab.environment() | into_site, check=True)  # the hosts have no internet
+        shells = {name: Host(prefix, lab.scratch(), environment, running) for name, prefix in prefixes.items()}
+        for host, keeps_running, script in blocks:
+            if keeps_running:
+                stack.callback(shells[host].start(script + ON_A_CPU if "vllm serve" in script else script).stop)
+                continue
+            [patterns] = [patterns for part, patterns in EXPECTED.items() if part in script]
+            print(f"{host}$ {script}\n{shells[host].run(script, patterns)}", flush=True)
+            if "kvferry room " in script:
+                _check_request(lab, shells[host], re.findall(r"<(http://.*?)>", page)[0])
+    return f"{1 + len(blocks)} blocks; the commands, the page and Prometheus show the request"
+
+
+def _check_request(lab: Lab, host: Host, url: str) -> None:
+    """Checks that the answer is the model's, and that the page shows its room."""
+    model, answer = lab.model(WIDE_HEADS), json.loads((host.home / "answer.json").read_text())
+    tokenizer = AutoTokenizer.from_pretrained(model)
+    want = tokenizer.decode(lab.oracle(model).answer(tokenizer.encode(PROMPT)))
+    assert answer["choices"][0]["text"] == want, f"got {answer}, want the text {want!r}"
+    room = json.loads(host.run("kvferry rooms --ended -o json", []))["rooms"][0]["room"]
+    host.run(f"{BROWSER} {url}", [room, re.escape(answer["id"])])
