@@ -48,6 +48,7 @@ var mayImport = map[string]string{
 	"actors/decode":          "kv transport/rdma messages pairing transfer internal/engine actors framework",
 	"internal/engine":        "kv transport/rdma messages pairing transfer",
 	"internal/status":        "",
+	"internal/ctl":           "internal/report internal/status",
 	"internal/page":          "",
 	"internal/observe":       "kv transport/rdma messages pairing transfer internal/engine internal/status",
 	"internal/hostmem":       "",

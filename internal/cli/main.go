@@ -8,6 +8,8 @@ import (
 	"runtime/debug"
 
 	"github.com/spf13/cobra"
+
+	"kvferry/internal/ctl"
 )
 
 // gcPercent is the default for GOGC. KV caches are not on the Go heap, so the heap holds only tens of
@@ -34,9 +36,7 @@ const (
 )
 
 // exitCode is the error of a command that has already printed why it failed.
-type exitCode int
-
-func (e exitCode) Error() string { return fmt.Sprintf("exit code %d", int(e)) }
+type exitCode = ctl.ExitCode
 
 // exitOf returns the exit code for a command's error, and the text that remains to be printed.
 func exitOf(err error) (code int, text string) {
@@ -55,6 +55,13 @@ func newRootCommand(version string) *cobra.Command {
 		SilenceErrors: true,
 	}
 	root.AddCommand(newDemoCommand(), newRunCommand(), newCheckCommand(), newPlanCommand(), newModelsCommand(), newDoctorCommand(), newSimCommand(), newBenchCommand(), newVersionCommand(version))
+	root.AddGroup(&cobra.Group{ID: "local", Title: "Run, plan and measure:"})
+	for _, c := range root.Commands() {
+		if c.Name() != "version" {
+			c.GroupID = "local"
+		}
+	}
+	ctl.AddCommands(root)
 	return root
 }
 

@@ -9,8 +9,10 @@ import (
 	"testing"
 
 	"kvferry/cmd/node/bench"
+	"kvferry/internal/ctl"
 	"kvferry/internal/demo"
 	"kvferry/internal/roombench"
+	"kvferry/internal/status"
 	"kvferry/sim"
 	"kvferry/tests/released"
 )
@@ -31,6 +33,18 @@ var outputs = map[string]reflect.Type{
 	}](),
 	"kvferry sim -o json": reflect.TypeFor[simResult](),
 	"kvferry sim --trace": reflect.TypeFor[sim.Line](),
+
+	"kvferry members -o json":   reflect.TypeFor[status.Cluster](),
+	"kvferry engines -o json":   reflect.TypeFor[status.Cluster](),
+	"kvferry pairs -o json":     reflect.TypeFor[status.Cluster](),
+	"kvferry rooms -o json":     reflect.TypeFor[status.Rooms](),
+	"kvferry room -o json":      reflect.TypeFor[ctl.RoomDetail](),
+	"kvferry pages -o json":     reflect.TypeFor[status.Pages](),
+	"kvferry events -o json":    reflect.TypeFor[status.Event](),
+	"kvferry drain -o json":     reflect.TypeFor[status.Drain](),
+	"kvferry leave -o json":     reflect.TypeFor[status.Drain](),
+	"kvferry join -o json":      reflect.TypeFor[status.Joined](),
+	"kvferry preflight -o json": reflect.TypeFor[status.Check](),
 }
 
 func TestReleasedFlagsStay(t *testing.T) {

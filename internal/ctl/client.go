@@ -1,0 +1,155 @@
+package ctl
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"strings"
+
+	"kvferry/internal/status"
+)
+
+// direct uses no proxy and follows no redirect, so a request and its token reach only the given address.
+var direct = &http.Transport{DialContext: (&net.Dialer{Timeout: answerWait}).DialContext, TLSHandshakeTimeout: answerWait, DisableKeepAlives: true}
+
+// client calls the HTTP API of one node.
+type client struct {
+	base      *url.URL
+	tokenFile string
+	node      string // restricts queries to this node, if set
+}
+
+func (o *options) newClient(address string) (*client, error) {
+	full := address
+	if !strings.Contains(address, "://") {
+		full = "http://" + address
+	}
+	base, err := url.Parse(full)
+	if err != nil || base.Host == "" || full != address && base.Port() == "" || base.Scheme != "http" && base.Scheme != "https" {
+		return nil, fmt.Errorf("--address or %s is %q, want host:port or an HTTP URL", addressVariable, address)
+	}
+	if base.Hostname() == "" {
+		base.Host = "127.0.0.1" + base.Host
+	}
+	return &client{base, cmp.Or(o.tokenFile, os.Getenv(tokenVariable)), o.node}, nil
+}
+
+func (c *client) url(path string, query url.Values) string {
+	all, u := url.Values{}, c.base.JoinPath("v1", path)
+	if maps.Copy(all, query); c.node != "" {
+		all.Set("node", c.node)
+	}
+	u.RawQuery = all.Encode()
+	return u.String()
+}
+
+// do sends a request and returns the body of a successful response.
+func (c *client) do(ctx context.Context, method, url string, header http.Header, body []byte) (io.ReadCloser, error) {
+	request, err := http.NewRequestWithContext(ctx, method, url, bytes.NewReader(body))
+	if err != nil {
+		return nil, err
+	}
+	maps.Copy(request.Header, header)
+	response, err := direct.RoundTrip(request)
+	if err != nil {
+		return nil, fmt.Errorf("no node answers at %s (%w); --address must be the --http of a running node, by default %d above its gossip port", c.base.Host, err, httpPortOffset)
+	}
+	if response.StatusCode == http.StatusOK {
+		return response.Body, nil
+	}
+	defer response.Body.Close()
+	var refusal status.Error
+	if json.NewDecoder(io.LimitReader(response.Body, bodyBytesMost)).Decode(&refusal) != nil || refusal.Error == "" {
+		return nil, c.errNotANode(errors.New(response.Status))
+	}
+	if response.StatusCode == http.StatusUnauthorized {
+		refusal.Error += "; give the node's token with --token-file"
+	}
+	return nil, errors.New(refusal.Error)
+}
+
+func (c *client) errNotANode(err error) error {
+	return fmt.Errorf("%s does not answer like a KVFerry node: %w", c.base.Host, err)
+}
+
+// get returns the answer to a query.
+func get[T any](ctx context.Context, c *client, path string, query url.Values) (answer T, err error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, answerWait, fmt.Errorf("timed out after %v", answerWait))
+	defer cancel()
+	body, err := c.do(ctx, http.MethodGet, c.url(path, query), nil, nil)
+	if err != nil {
+		return answer, err
+	}
+	defer body.Close()
+	if err := json.NewDecoder(body).Decode(&answer); err != nil {
+		return answer, c.errNotANode(err)
+	}
+	return answer, nil
+}
+
+// post requests a change, and calls each for every value of the response as it arrives.
+func post[T any](ctx context.Context, c *client, path string, arguments map[string]any, each func(T) error) error {
+	header := http.Header{"Content-Type": {"application/json"}}
+	if c.tokenFile != "" {
+		text, err := os.ReadFile(c.tokenFile)
+		if err != nil {
+			return fmt.Errorf("--token-file: %w", err)
+		}
+		token := strings.TrimSpace(string(text))
+		if token == "" || printable(token) != token {
+			return fmt.Errorf("--token-file: %s has no token, want one line of text", c.tokenFile)
+		}
+		header.Set("Authorization", "Bearer "+token)
+	}
+	request, err := json.Marshal(arguments)
+	if err != nil {
+		return err
+	}
+	body, err := c.do(ctx, http.MethodPost, c.url(path, nil), header, request)
+	if err != nil {
+		return err
+	}
+	return eachLine(c, body, "", each)
+}
+
+// follow calls each for every server-sent event, until the node ends the stream.
+func follow[T any](ctx context.Context, c *client, path string, query url.Values, each func(T) error) error {
+	body, err := c.do(ctx, http.MethodGet, c.url(path, query), http.Header{"Accept": {"text/event-stream"}}, nil)
+	if err != nil {
+		return err
+	}
+	return eachLine(c, body, "data:", each)
+}
+
+// eachLine decodes the JSON in the lines that have a prefix, and closes body.
+func eachLine[T any](c *client, body io.ReadCloser, prefix string, each func(T) error) error {
+	defer body.Close()
+	lines := bufio.NewScanner(body)
+	for lines.Buffer(nil, bodyBytesMost); lines.Scan(); {
+		line, ok := bytes.CutPrefix(lines.Bytes(), []byte(prefix))
+		if !ok {
+			continue
+		}
+		var value T
+		if err := json.Unmarshal(line, &value); err != nil {
+			return c.errNotANode(err)
+		}
+		if err := each(value); err != nil {
+			return err
+		}
+	}
+	if err := lines.Err(); err != nil {
+		return fmt.Errorf("lost the connection to %s: %w", c.base.Host, err)
+	}
+	return nil
+}

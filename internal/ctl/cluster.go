@@ -1,0 +1,90 @@
+package ctl
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"kvferry/internal/status"
+)
+
+func membersCommand(o *options) *cobra.Command {
+	return o.shows(&cobra.Command{Use: "members", Short: "List the nodes of the cluster"}, clusterQuery(drawMembers))
+}
+
+func enginesCommand(o *options) *cobra.Command {
+	return o.shows(&cobra.Command{Use: "engines", Short: "List the attached engines with their load"}, clusterQuery(drawEngines))
+}
+
+func pairsCommand(o *options) *cobra.Command {
+	return o.shows(&cobra.Command{Use: "pairs", Short: "List prefill-decode pairs: state, provider and throughput"}, clusterQuery(drawPairs))
+}
+
+func clusterQuery(draw func(*screen, status.Cluster)) query {
+	return func(ctx context.Context, c *client) (view, error) {
+		cluster, err := get[status.Cluster](ctx, c, "cluster", nil)
+		return view{json: cluster, missing: cluster.Missing, draw: func(s *screen) { draw(s, cluster) }}, err
+	}
+}
+
+func drawMembers(s *screen, c status.Cluster) {
+	t := newTable("NODE", "STATE", "GOSSIP", "ENGINES", "UPTIME", "PROTOCOL?", "")
+	for _, m := range c.Members {
+		var engines, uptime, note string
+		if m.State != "unreachable" {
+			engines, uptime = fmt.Sprint(m.Engines), duration(m.UptimeSeconds)
+		}
+		if m.Name == c.Self {
+			note = "(this node)"
+		}
+		t.add(m.Name, m.State, m.Gossip, engines, uptime, m.Protocol, note)
+	}
+	s.table(t, "No members.")
+}
+
+func drawEngines(s *screen, c status.Cluster) {
+	t := newTable("ENGINE", "ROLE", "STATE", "ROOMS", "QUEUED", "PAGES", "NODE", "OLDEST?", "MODEL?", "DETAIL")
+	for _, e := range c.Engines {
+		var oldest string
+		if e.OldestSeconds > 0 {
+			oldest = duration(e.OldestSeconds)
+		}
+		t.add(e.Instance+"/"+e.Rank, e.Role, e.State, e.Rooms, e.Queued, fmt.Sprintf("%d/%d", e.PagesHeld, e.PagesTotal), e.Node, oldest, e.Model,
+			joinDistinct("; ", e.Why, quarantined(e.Load)))
+	}
+	s.table(t, "No engine is attached.")
+}
+
+func drawPairs(s *screen, c status.Cluster) {
+	t := newTable("PREFILL", "DECODE", "STATE", "PROVIDER", "IN-FLIGHT", "GB/S", "COMPLETE?", "FAILED?", "DETAIL")
+	for _, p := range c.Pairs {
+		var providers []string
+		for _, l := range p.Links {
+			providers = append(providers, l.Provider)
+		}
+		t.add(p.Prefill, p.Decode, p.State, joinDistinct(",", providers...), p.InFlight, fmt.Sprintf("%.3f", p.BytesPerSecond/1e9), p.Complete, p.Failed, pairDetail(p))
+	}
+	s.table(t, `No pairs: a pair needs a prefill and a decode instance. See "kvferry engines".`)
+}
+
+// pairDetail explains the state and the provider of a pair, and its last errors.
+func pairDetail(p status.Pair) string {
+	incomplete := func(role string, c status.Count) string {
+		if c.Have >= c.Want {
+			return ""
+		}
+		return fmt.Sprintf("%d of %d %s engines", c.Have, c.Want, role)
+	}
+	notes := append([]string{incomplete(status.Prefill, p.PrefillEngines), incomplete(status.Decode, p.DecodeEngines)}, p.Why...)
+	for _, l := range p.Links {
+		if l.State != "up" {
+			notes = append(notes, fmt.Sprintf("link from %s to %s is %s", l.Node, l.Peer, l.State))
+		}
+		notes = append(notes, prefixed(l.Provider+": ", l.Why), prefixed("last link error: ", l.LastError))
+	}
+	if f := p.LastFailure; f != nil {
+		notes = append(notes, fmt.Sprintf("last failure %s, room %d (%s): %s", ago(f.Time), f.Room, f.Class, f.Text))
+	}
+	return joinDistinct("; ", notes...)
+}

@@ -1,0 +1,232 @@
+package ctl
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/sync/errgroup"
+
+	"kvferry/internal/report"
+	"kvferry/internal/status"
+)
+
+// RoomDetail is the JSON of "kvferry room".
+type RoomDetail struct {
+	Rooms   []status.Room    `json:"rooms"`
+	Pools   []status.Pool    `json:"pools"`             // with only these rooms as holders
+	Omitted int              `json:"omitted,omitempty"` // further rooms that match the ID
+	Missing []status.Missing `json:"missing,omitempty"`
+}
+
+func roomCommand(o *options) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "room ID",
+		Short: "Show one transfer on both sides: stages, pages and cause",
+		Long: `Show a live or recently ended room on both sides. ID is a room number,
+ROOM.ATTEMPT, the engine's request ID, or at least 8 characters of that ID.
+The exit code is 2 if no room matches.`,
+		Example:           "  kvferry room 4711\n  kvferry room chatcmpl-8f14e45f --watch",
+		ValidArgsFunction: o.completeRooms,
+		Args: func(_ *cobra.Command, args []string) error {
+			if len(args) != 1 || args[0] == "" {
+				return fmt.Errorf(`ID is %q, want one room number or request ID; "kvferry rooms" lists them`, strings.Join(args, " "))
+			}
+			return nil
+		},
+	}
+	return o.shows(c, func(ctx context.Context, node *client) (view, error) {
+		id := c.Flags().Arg(0)
+		d, err := node.roomDetail(ctx, id)
+		return view{json: d, missing: d.Missing, notFound: len(d.Rooms) == 0, draw: func(s *screen) { d.draw(s, id) }}, err
+	})
+}
+
+// roomDetail finds the rooms with an ID, and then asks for each by its number, because the other side
+// may know the request by another ID.
+func (c *client) roomDetail(ctx context.Context, id string) (RoomDetail, error) {
+	found, err := c.rooms(ctx, "all", id, detailEntries)
+	d := RoomDetail{Rooms: []status.Room{}, Pools: []status.Pool{}, Missing: found.Missing}
+	if err != nil || len(found.Rooms) == 0 {
+		return d, err
+	}
+	matches := groupBy(found.Rooms, idOf)
+	answers := make([]status.Rooms, min(len(matches), detailRooms))
+	var pages status.Pages
+	var g errgroup.Group
+	g.Go(func() (err error) { pages, err = c.pages(ctx, detailEntries); return })
+	for i := range answers {
+		exact := fmt.Sprintf("%d.%d", matches[i][0].Room, matches[i][0].Attempt)
+		g.Go(func() (err error) { answers[i], err = c.rooms(ctx, "all", exact, detailEntries); return })
+	}
+	if err := g.Wait(); err != nil {
+		return d, err
+	}
+	d.Omitted, d.Missing = len(matches)-len(answers), append(d.Missing, pages.Missing...)
+	for _, a := range answers {
+		d.Rooms, d.Missing = append(d.Rooms, a.Rooms...), append(d.Missing, a.Missing...)
+	}
+	slices.SortFunc(d.Missing, func(a, b status.Missing) int { return strings.Compare(a.Node, b.Node) })
+	d.Missing = slices.CompactFunc(d.Missing, func(a, b status.Missing) bool { return a.Node == b.Node })
+	d.Pools = poolsOf(pages.Pools, d.Rooms)
+	return d, nil
+}
+
+// poolsOf returns the pools in which the entries may hold pages, without other holders.
+func poolsOf(all []status.Pool, entries []status.Room) []status.Pool {
+	pools := []status.Pool{}
+	for _, p := range all {
+		own := slices.DeleteFunc(slices.Clone(entries), func(r status.Room) bool { return r.Instance != p.Instance || r.Rank != p.Rank })
+		p.Holders = slices.DeleteFunc(slices.Clone(p.Holders), func(h status.Holder) bool {
+			return !slices.ContainsFunc(own, func(r status.Room) bool { return r.Room == h.Room && r.Attempt == h.Attempt })
+		})
+		if len(p.Holders) > 0 || len(own) > 0 && p.Omitted > 0 {
+			pools = append(pools, p)
+		}
+	}
+	return pools
+}
+
+func (d RoomDetail) draw(s *screen, id string) {
+	if len(d.Rooms) == 0 {
+		s.printf("No room matches %s. Nodes remember only their live and most recent rooms.", id)
+	}
+	for _, sides := range groupRooms(d.Rooms) {
+		drawRoom(s, sides, d.Pools)
+	}
+	if d.Omitted > 0 {
+		s.gap()
+		s.printf("Matching rooms not shown: %d. Give more of the ID.", d.Omitted)
+	}
+}
+
+func drawRoom(s *screen, sides []side, pools []status.Pool) {
+	all := slices.Concat(sides...)
+	var axis axis
+	axis.start = slices.MinFunc(all, func(a, b status.Room) int { return a.Started.Compare(b.Started) }).Started
+	var requests, causes []string
+	var tokens, prefix uint64
+	for _, r := range all {
+		axis.seconds = max(axis.seconds, endOf(r).Sub(axis.start).Seconds())
+		requests, tokens, prefix = append(requests, r.RequestID), max(tokens, r.Tokens), max(prefix, r.Prefix)
+	}
+	for _, side := range sides {
+		if c := side.slowest().Cause; c != nil {
+			causes = append(causes, causeText(c))
+		}
+	}
+	state := "live for"
+	if outcome := all.slowest().Outcome; outcome != "" {
+		state = outcome + " after"
+	}
+	s.gap()
+	s.printf("Room %s: %s %s", idOf(all[0]), state, duration(axis.seconds))
+	s.field("request", joinDistinct(", ", requests...))
+	s.field("opened", axis.start.Local().Format(time.DateTime+".000 MST"))
+	s.field("tokens", fmt.Sprintf("%s (%s cached at decode)", report.Grouped(tokens), report.Grouped(prefix)))
+	s.field("cause", joinDistinct("; ", causes...))
+	for _, side := range sides {
+		drawSide(s, side, axis, poolsOf(pools, side))
+	}
+	for _, role := range []string{status.Prefill, status.Decode} {
+		if !slices.ContainsFunc(all, func(r status.Room) bool { return r.Role == role }) {
+			s.gap()
+			s.printf("%s%s: no engine reports this room", strings.ToUpper(role), prefixed(" ", all[0].Peer))
+		}
+	}
+}
+
+// field adds a labelled line, unless text is empty.
+func (s *screen) field(label, text string) {
+	if text != "" {
+		s.hang(fmt.Sprintf("  %-11s", label), text)
+	}
+}
+
+func drawSide(s *screen, side side, axis axis, pools []status.Pool) {
+	r := side.slowest()
+	s.gap()
+	s.printf("%s %s/%s on %s", strings.ToUpper(r.Role), r.Instance, r.Rank, r.Node)
+	opened := r.Started.Sub(axis.start).Seconds()
+	at := opened
+	for i, stage := range r.Stages {
+		label, mark := fmt.Sprintf("  %-11s%7s  ", stage.Name, duration(stage.Seconds)), ""
+		if i == len(r.Stages)-1 {
+			mark = map[string]string{"": " now", status.Failed: " failed"}[r.Outcome]
+		}
+		s.hang(label+axis.bar(at, stage.Seconds, min(barColumnsMost, s.width-len(label+" failed")))+mark, "")
+		at += stage.Seconds
+	}
+	label := "steps"
+	for _, step := range r.Steps {
+		s.hang(fmt.Sprintf("  %-11s%7s  ", label, "+"+duration(opened+step.Seconds)), step.Text)
+		label = ""
+	}
+	s.field("waits for", r.WaitsFor)
+	s.field("moved", report.Bytes(side.bytes()))
+	var ranks, pages rankNotes
+	for _, other := range side {
+		text := stateOf(other)
+		if other.WaitsFor != r.WaitsFor {
+			text += prefixed(", waits for ", other.WaitsFor)
+		}
+		ranks.add(other.Rank, text)
+	}
+	for _, p := range pools {
+		for _, h := range p.Holders {
+			pages.add(p.Rank, fmt.Sprintf("%d held by the %s (%s)", h.Pages, h.By, pageNumbers(h)))
+		}
+		if len(p.Holders) == 0 {
+			pages.add(p.Rank, "unknown, the pool has too many holders to list")
+		}
+	}
+	if len(side) > 1 {
+		ranks.draw(s, "ranks")
+	}
+	if pages.draw(s, "pages"); len(pages) == 0 {
+		s.field("pages", "none held")
+	}
+}
+
+// axis is the time span that the bars of a room share.
+type axis struct {
+	start   time.Time
+	seconds float64
+}
+
+// bar draws an interval. One that is shorter than a column appears as a thin line.
+func (a axis) bar(from, seconds float64, columns int) string {
+	columns = max(1, columns)
+	column := func(t float64) int { return int(math.Round(min(1, report.Ratio(t, a.seconds)) * float64(columns))) }
+	left, right := column(from), column(from+seconds)
+	fill := "█"
+	if right <= left {
+		left = min(left, columns-1)
+		right, fill = left+1, "|"
+	}
+	return strings.Repeat("·", left) + strings.Repeat(fill, right-left) + strings.Repeat("·", columns-right)
+}
+
+// rankNotes merges the ranks that have the same text, so that the odd one stands out.
+type rankNotes []rankNote
+
+type rankNote struct{ ranks, text string }
+
+func (n *rankNotes) add(rank, text string) {
+	if i := slices.IndexFunc(*n, func(note rankNote) bool { return note.text == text }); i >= 0 {
+		(*n)[i].ranks += " " + rank
+	} else {
+		*n = append(*n, rankNote{rank, text})
+	}
+}
+
+func (n rankNotes) draw(s *screen, label string) {
+	for _, note := range n {
+		s.field(label, note.ranks+": "+note.text)
+		label = ""
+	}
+}

@@ -1,0 +1,88 @@
+package ctl
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"kvferry/internal/status"
+)
+
+// side holds the ranks of one instance in one room.
+type side []status.Room
+
+// groupRooms groups entries by room, in order of appearance, and each room by side, prefill first.
+func groupRooms(entries []status.Room) (rooms [][]side) {
+	for _, room := range groupBy(entries, idOf) {
+		slices.SortStableFunc(room, func(a, b status.Room) int {
+			return cmp.Or(cmp.Compare(b.Role, a.Role), cmp.Compare(len(a.Rank), len(b.Rank)), cmp.Compare(a.Rank, b.Rank))
+		})
+		rooms = append(rooms, groupBy(room, func(r status.Room) string { return r.Instance }))
+	}
+	return rooms
+}
+
+func groupBy(entries []status.Room, key func(status.Room) string) (groups []side) {
+	index := map[string]int{}
+	for _, r := range entries {
+		i, ok := index[key(r)]
+		if !ok {
+			i, groups = len(groups), append(groups, nil)
+			index[key(r)] = i
+		}
+		groups[i] = append(groups[i], r)
+	}
+	return groups
+}
+
+// slowest returns the rank that holds the side up: the one that is furthest behind, or that took longest.
+func (s side) slowest() status.Room {
+	progress := func(r status.Room) int {
+		return slices.Index([]bool{r.Outcome == "", r.WaitsFor != "", r.Outcome == status.Failed, !r.Excused, true}, true)
+	}
+	return slices.MinFunc(s, func(a, b status.Room) int {
+		return cmp.Or(progress(a)-progress(b), len(a.Stages)-len(b.Stages), cmp.Compare(b.Seconds, a.Seconds))
+	})
+}
+
+func (s side) bytes() (sum uint64) {
+	for _, r := range s {
+		sum += r.Bytes
+	}
+	return sum
+}
+
+func idOf(r status.Room) string { return roomID(r.Room, r.Attempt) }
+
+func roomID(room uint64, attempt uint32) string {
+	if attempt == 0 {
+		return fmt.Sprint(room)
+	}
+	return fmt.Sprintf("%d.%d", room, attempt)
+}
+
+func stateOf(r status.Room) string { return cmp.Or(r.Outcome, r.Stage) }
+
+func endOf(r status.Room) time.Time {
+	return r.Started.Add(time.Duration(r.Seconds * float64(time.Second)))
+}
+
+func ago(t time.Time) string { return duration(time.Since(t).Seconds()) + " ago" }
+
+// explain returns why a room failed, what it waits for, or else where most of its time went.
+func explain(r status.Room) string {
+	waits := prefixed("waits for ", r.WaitsFor)
+	switch {
+	case r.Cause != nil:
+		return joinDistinct("; ", fmt.Sprintf("in stage %s (%s): %s", r.Stage, r.Cause.Class, r.Cause.Text), waits)
+	case r.Excused:
+		return "had nothing to send"
+	case waits != "" || len(r.Stages) == 0 || r.Seconds == 0:
+		return waits
+	}
+	longest := slices.MaxFunc(r.Stages, func(a, b status.Stage) int { return cmp.Compare(a.Seconds, b.Seconds) })
+	return fmt.Sprintf("%.0f%% %s", 100*longest.Seconds/r.Seconds, longest.Name)
+}
+
+func clock(t time.Time) string { return t.Local().Format(time.TimeOnly) }
