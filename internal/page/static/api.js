@@ -1,0 +1,43 @@
+// Reads the node's HTTP API.
+import {distinct} from './parts.js';
+
+export const limits = {
+  refreshMs: 1000,
+  answerMs: 10000, // longer than a node waits for the others, so that a partial answer still arrives
+  entries: 200, // a room has one entry per engine, so this is a dozen rooms at TP 8
+  holders: 5, // per engine; the oldest ones are those that matter
+  detailRooms: 8, // shown for an ID that matches several
+  detailEntries: 1000, // engines of one room, and holders of one pool
+  recentRooms: 20, // in the lists of ended and failed rooms
+  rows: 100, // of a table; more would only slow the page down
+  drawnPairs: 12, // more lines cannot be told apart, so the map becomes a matrix
+  samples: 60, // of the throughput's history
+};
+
+async function get(path, query = {}) {
+  const response = await fetch(`v1/${path}?${new URLSearchParams(query)}`, {signal: AbortSignal.timeout(limits.answerMs)});
+  if (response.ok) return response.json();
+  throw new Error((await response.json().catch(() => ({}))).error ?? `HTTP ${response.status}`);
+}
+
+const missingOf = answers => answers.flatMap(answer => answer.missing ?? []);
+
+export async function loadOverview() {
+  const rooms = state => get('rooms', {state, limit: limits.entries});
+  const answers = await Promise.all([get('cluster'), rooms('live'), rooms('ended'), rooms('failed'), get('pages', {limit: limits.holders})]);
+  const [cluster, live, ended, failed, {pools}] = answers;
+  return {cluster, live, ended, failed, pools, missing: missingOf(answers), time: Date.now()};
+}
+
+// loadRoom finds the rooms with an ID, and then asks for each by its number, because the other side may
+// know the request by another ID.
+export async function loadRoom(id) {
+  const find = id => get('rooms', {state: 'all', id, limit: limits.detailEntries});
+  const [found, pages] = await Promise.all([find(id), get('pages', {limit: limits.detailEntries})]);
+  const matches = distinct(found.rooms.map(r => `${r.room}.${r.attempt}`));
+  const answers = await Promise.all(matches.slice(0, limits.detailRooms).map(find));
+  return {
+    entries: answers.flatMap(answer => answer.rooms), pools: pages.pools,
+    omitted: matches.length - answers.length, missing: missingOf([found, pages, ...answers]),
+  };
+}

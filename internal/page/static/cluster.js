@@ -1,0 +1,82 @@
+// The summary, and the tables of pages, pairs and nodes.
+import {limits} from './api.js';
+import {h} from './dom.js';
+import {badge, byName, clock, count, distinct, duration, empty, engineOf, groups, meter, number, omitted, rate, roomID, roomLink, sum, table} from './parts.js';
+import {groupRooms, roles} from './rooms.js';
+
+export const throughputOf = cluster => sum(cluster.pairs, pair => pair.bytes_per_second);
+
+function sparkline(samples) {
+  const peak = Math.max(1, ...samples);
+  const points = samples.map((value, i) => `${i},${1 - value / peak}`).join(' ');
+  return h('svg.sparkline', {viewBox: `0 0 ${Math.max(1, samples.length - 1)} 1`, preserveAspectRatio: 'none', 'aria-hidden': true}, h('polyline', {points}));
+}
+
+export function summary({cluster, live}, samples) {
+  const tile = (name, value, note) => h('div', h('dt', name), h('dd.value', value), h('dd.muted', note));
+  const share = (name, all, isFine, fine, problem) => {
+    const n = all.filter(isFine).length;
+    return tile(name, `${n} of ${all.length}`, n < all.length ? badge(`${all.length - n} ${problem}`) : n ? badge(fine, 'good') : 'none yet');
+  };
+  const rooms = groupRooms(live.rooms);
+  const [held, total, quarantined] = ['held', 'total', 'quarantined'].map(kind => sum(cluster.engines, e => e[`pages_${kind}`]));
+  return [
+    tile('Throughput', rate(throughputOf(cluster)), sparkline(samples)),
+    tile('Live rooms', `${rooms.length}${live.omitted ? '+' : ''}`, rooms.length ? `oldest ${duration(rooms[0].seconds)}, in ${rooms[0].lead.stage}` : 'nothing waits'),
+    tile('Pages held', number(held), quarantined ? badge(`${number(quarantined)} quarantined`, 'bad') : `of ${number(total)}`),
+    share('Pairs ready', cluster.pairs, pair => pair.ready, 'all ready', 'not ready'),
+    share('Nodes alive', cluster.members, m => m.state === 'alive', 'all alive', 'out of service'),
+  ];
+}
+
+// pages lists the oldest holders. Ranks of an instance that hold the same pages share a row.
+export function pages({pools}) {
+  const holders = pools.flatMap(pool => pool.holders.map(holder => ({...holder, pool}))).sort((a, b) => Date.parse(a.since) - Date.parse(b.since));
+  if (!holders.length) return empty('No pages are held', 'Pages appear here while a room, its caller or a quarantine keeps them from being reused.');
+  const keyOf = x => [x.pool.instance, roomID(x), x.by, x.numbers].join(' ');
+  const rows = groups(holders, keyOf);
+  const row = ([x, ...others]) => [keyOf(x),
+    [roomLink(x), h('small', x.request_id)], [x.pool.instance, h('small', [x, ...others].map(x => x.pool.rank).sort(byName).join(', '))],
+    badge(x.by), duration(x.seconds), [`${number(x.pages)} of ${number(x.pool.pages_total)}`, h('small', x.numbers)], x.why];
+  return [
+    table(['Room', 'Engines', 'Held by', 'For', 'Pages', 'Why'], rows.slice(0, limits.rows).map(row)),
+    omitted(sum(pools, pool => pool.omitted ?? 0) + rows.slice(limits.rows).flat().length, 'Newer holders', 'kvferry pages --limit'),
+  ];
+}
+
+function pairDetail(pair) {
+  const notes = distinct([
+    ...roles.map(role => [role, pair[`${role}_engines`]]).map(([role, {have, want}]) => have < want && `${have} of ${want} ${role} engines`),
+    ...pair.why ?? [],
+    ...pair.links.flatMap(link => [
+      link.state !== 'up' && `link from ${link.node} to ${link.peer} is ${link.state}`,
+      link.why && `${link.provider}: ${link.why}`, link.last_error && `last link error: ${link.last_error}`]),
+  ]);
+  const failure = pair.last_failure;
+  return [notes.join('; '), failure && h('small', `Last failure at ${clock(failure.time)}, room `, roomLink(failure), `: ${failure.text}`)];
+}
+
+export function pairs({cluster: {pairs}}) {
+  if (!pairs.length) return empty('No pairs', 'A pair needs a prefill and a decode instance on different nodes.');
+  const row = pair => [`${pair.prefill} ${pair.decode}`,
+    pair.prefill, pair.decode, badge(pair.state), distinct(pair.links.map(link => link.provider)).join(', '),
+    rate(pair.bytes_per_second), number(pair.in_flight), number(pair.complete), number(pair.failed), pairDetail(pair)];
+  return [
+    table(['Prefill', 'Decode', 'State', 'Provider', 'Throughput', 'In flight', 'Complete', 'Failed', 'Detail'],
+      pairs.toSorted((a, b) => a.ready - b.ready).slice(0, limits.rows).map(row)),
+    omitted(pairs.length - limits.rows, 'Pairs', 'kvferry pairs'),
+  ];
+}
+
+export function nodes({cluster}) {
+  const row = m => {
+    const engines = cluster.engines.filter(e => e.node === m.name);
+    const [held, total] = [sum(engines, e => e.pages_held), sum(engines, e => e.pages_total)];
+    return [m.name, m.name, badge(m.state), m.gossip, m.state !== 'unreachable' && duration(m.uptime_seconds),
+      total > 0 && [`${number(held)} of ${number(total)}`, meter(held, total)],
+      [groups(engines, e => e.instance).map(ranks => `${ranks[0].instance} (${ranks[0].model}, ${count(ranks.length, 'rank')})`).join(', '),
+        engines.filter(e => e.why).map(e => h('p', badge(e.state), ` ${engineOf(e)}: ${e.why}`))]];
+  };
+  return table(['Node', 'State', 'Gossip', 'Uptime', 'Pages held', 'Engines'],
+    cluster.members.toSorted((a, b) => (a.state === 'alive') - (b.state === 'alive')).map(row));
+}

@@ -1,0 +1,69 @@
+// Updates the document in place, so that focus, selection and scroll positions survive.
+// Strings only ever become text nodes or attribute values.
+
+const SVG = 'http://www.w3.org/2000/svg';
+
+// h describes an element: h('a.id', {href}, 'text'). The attributes are optional. `key` identifies a row
+// across updates, and `style` is an object.
+export function h(selector, ...children) {
+  const [tag, ...classes] = selector.split('.');
+  const {key, style = {}, ...attributes} = children[0]?.constructor === Object && !children[0].tag ? children.shift() : {};
+  attributes.class = [...classes, attributes.class ?? ''].join(' ').trim();
+  return {tag, key, style, attributes, children};
+}
+
+// render makes content the children of a region. It leaves a region alone while text in it is selected.
+// The row that contains `focused` keeps its place even if it is no longer part of content.
+export function render(region, content, focused = document.activeElement) {
+  const selection = getSelection();
+  const held = !selection.isCollapsed && selection.containsNode(region, true);
+  region.classList.toggle('held', held);
+  if (!held) patchChildren(region, [content], focused);
+}
+
+const keys = new WeakMap();
+
+function patchChildren(parent, children, focused) {
+  const before = [...parent.childNodes];
+  const unused = new Map(before.map(node => [keys.get(node), node]));
+  const nodes = children.flat(Infinity).flatMap((child, index) => {
+    if (!child && child !== 0) return [];
+    const key = `${child.tag} ${child.key ?? `#${index}`}`;
+    const node = unused.get(key) ?? create(parent, child.tag);
+    unused.delete(key);
+    keys.set(node, key);
+    patch(node, child, focused);
+    return [node];
+  });
+  const wanted = new Set(nodes);
+  before.forEach((node, index) => {
+    if (wanted.has(node)) return;
+    if (!node.contains(focused)) return node.remove();
+    node.classList.add('outdated');
+    nodes.splice(index, 0, node);
+  });
+  let next = parent.firstChild;
+  for (const node of nodes) {
+    if (node === next || node.contains(focused)) next = node.nextSibling; // moving a node would blur it
+    else parent.insertBefore(node, next);
+  }
+}
+
+function create(parent, tag) {
+  return tag ? document.createElementNS(tag === 'svg' ? SVG : parent.namespaceURI, tag) : new Text();
+}
+
+function patch(node, child, focused) {
+  if (!child.tag) {
+    if (node.data !== String(child)) node.data = child;
+    return;
+  }
+  for (const name of node.getAttributeNames()) {
+    if (!(name in child.attributes)) node.removeAttribute(name);
+  }
+  for (const [name, value] of Object.entries(child.attributes)) {
+    if (node.getAttribute(name) !== String(value)) node.setAttribute(name, value);
+  }
+  for (const [name, value] of Object.entries(child.style)) node.style.setProperty(name, value);
+  patchChildren(node, child.children, focused);
+}

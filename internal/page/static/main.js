@@ -1,0 +1,123 @@
+// Keeps the page up to date, and handles its controls.
+import {limits, loadOverview, loadRoom} from './api.js';
+import {nodes, pages, pairs, summary, throughputOf} from './cluster.js';
+import {h, render} from './dom.js';
+import {map} from './map.js';
+import {badge, clock, empty, missingNotices} from './parts.js';
+import {roomDetail} from './room.js';
+import {endedRooms, failures, legend, liveRooms} from './rooms.js';
+
+const $ = selector => document.querySelector(selector);
+const each = (selector, action) => document.querySelectorAll(selector).forEach(action);
+const identity = ({cluster}) => [cluster.name && `${cluster.name} · `, `seen from ${cluster.self}`];
+const views = {identity, summary, map, failures, live: liveRooms, pages, ended: endedRooms, pairs, nodes};
+const dialog = $('dialog');
+
+let overview; // the last answer
+let error; // why the last request failed
+let samples = []; // of the throughput
+let paused = false;
+let shown; // the room in the dialog: {id, opener, detail}
+
+function drawState() {
+  each('.state', state => render(state, paused ? badge('Paused') : error ? badge('Offline', 'bad') : badge(overview ? 'Live' : 'Connecting', 'busy')));
+  each('.pause', button => render(button, paused ? 'Resume' : 'Pause'));
+  document.body.classList.toggle('still', paused || Boolean(error));
+  render($('#notices'), error
+    ? h('p.notice.bad', h('strong', 'The node does not answer. '), overview && `This is the state at ${clock(overview.time)}. `, `Retrying. (${error.message})`)
+    : missingNotices(overview?.missing ?? []));
+}
+
+async function refreshOverview() {
+  try {
+    const answer = await loadOverview();
+    if (paused) return;
+    [overview, error] = [answer, null];
+  } catch (failure) {
+    error = failure;
+    return drawState();
+  }
+  samples = [...samples, throughputOf(overview.cluster)].slice(-limits.samples);
+  document.title = `${overview.cluster.self} · KVFerry`;
+  for (const [id, view] of Object.entries(views)) render($(`#${id}`), view(overview, samples), shown?.opener);
+  drawState();
+}
+
+async function refreshRoom() {
+  const room = shown;
+  if (!room) return;
+  const detail = await loadRoom(room.id).catch(failure => failure);
+  if (room !== shown || paused && room.detail) return;
+  let notice;
+  if (detail instanceof Error) {
+    notice = `Cannot load the room: ${detail.message}`;
+  } else if (detail.entries.length < room.detail?.entries.length && detail.entries.every(r => r.outcome) && room.detail.entries.every(r => r.outcome)) {
+    notice = 'Some nodes no longer report this room. This is its last known state.'; // a busy node forgets within seconds
+  } else {
+    room.detail = detail;
+  }
+  render($('#room'), [notice && h('p.notice', notice), room.detail && roomDetail(room.detail)]);
+}
+
+// repeat waits for each answer before it asks again, so that a slow node gets no backlog.
+async function repeat(refresh) {
+  try {
+    if (!paused && !document.hidden) await refresh();
+  } finally {
+    setTimeout(repeat, limits.refreshMs, refresh);
+  }
+}
+
+// route opens the room that the URL names as #room=ID, or closes the dialog.
+function route() {
+  const id = new URLSearchParams(location.hash.slice(1)).get('room');
+  shown = id ? {id, opener: shown?.opener ?? document.activeElement} : null;
+  if (!shown) return dialog.close();
+  getSelection().removeAllRanges();
+  render($('#room-title'), `Room ${id}`);
+  render($('#room'), empty('Loading…'));
+  dialog.showModal();
+  refreshRoom();
+}
+
+function setTheme(theme) {
+  document.documentElement.dataset.theme = theme;
+  render($('#theme'), `Theme: ${theme}`);
+}
+
+// storage runs an action on the local storage, which a browser may forbid.
+function storage(action) {
+  try {
+    return action(localStorage);
+  } catch {
+    return null;
+  }
+}
+
+$('#theme').addEventListener('click', () => {
+  const next = {auto: 'dark', dark: 'light'}[document.documentElement.dataset.theme] ?? 'auto';
+  setTheme(next);
+  storage(s => s.setItem('kvferry-theme', next));
+});
+$('#search').addEventListener('submit', event => {
+  event.preventDefault();
+  location.hash = new URLSearchParams({room: $('#search input').value.trim()});
+});
+each('.pause', button => button.addEventListener('click', () => {
+  paused = !paused;
+  drawState();
+}));
+$('#close').addEventListener('click', () => dialog.close());
+dialog.addEventListener('close', () => {
+  if (dialog.open || !shown) return;
+  shown = null;
+  history.pushState(null, '', location.pathname + location.search);
+});
+addEventListener('hashchange', route);
+
+setTheme(storage(s => s.getItem('kvferry-theme')) ?? 'auto');
+each('.legend', list => render(list, legend()));
+drawState();
+repeat(refreshOverview);
+repeat(refreshRoom);
+route();

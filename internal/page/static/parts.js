@@ -1,0 +1,57 @@
+// Formats and small elements that all views share.
+import {h} from './dom.js';
+
+export const sum = (list, value) => list.reduce((total, item) => total + value(item), 0);
+export const most = (list, value) => list.reduce((best, item) => Math.max(best, value(item)), 0);
+export const distinct = list => [...new Set(list.filter(Boolean))];
+export const groups = (list, key) => [...Map.groupBy(list, key).values()];
+export const byName = new Intl.Collator('en', {numeric: true}).compare;
+
+export const number = n => n.toLocaleString('en');
+export const count = (n, noun) => `${number(n)} ${noun}${n === 1 ? '' : 's'}`;
+export const percent = (part, whole) => `${whole > 0 ? 100 * part / whole : 0}%`;
+
+// clock formats a time, with its date unless that is today.
+export function clock(time) {
+  const date = new Date(time);
+  return date.toDateString() === new Date().toDateString() ? date.toLocaleTimeString('en-GB') : date.toLocaleString('sv');
+}
+
+function scaled(value, step, [unit, ...larger]) {
+  return value >= 999.5 && larger.length ? scaled(value / step, step, larger) : `${Number(value.toPrecision(3))}\u00a0${unit}`;
+}
+
+export const bytes = n => scaled(n, 1024, ['B', 'KiB', 'MiB', 'GiB', 'TiB']);
+export const rate = n => scaled(n, 1000, ['B/s', 'kB/s', 'MB/s', 'GB/s', 'TB/s']);
+
+export function duration(seconds) {
+  for (const [size, unit] of [[86400, 'd'], [3600, 'h'], [60, 'min']]) {
+    if (seconds >= 2 * size) return `${Math.floor(seconds / size)}\u00a0${unit}`;
+  }
+  return scaled(Math.round(seconds * 1e6), 1000, ['µs', 'ms', 's']);
+}
+
+// Each tone has a symbol, so that colour is never the only signal.
+export const symbols = {good: '✓', busy: '●', warn: '!', bad: '✕'};
+const tones = {
+  ready: 'good', alive: 'good', complete: 'good', live: 'busy', room: 'busy',
+  failed: 'bad', unreachable: 'bad', mismatched: 'bad', quarantine: 'bad',
+};
+export const toneOf = state => tones[state] ?? 'warn';
+export const badge = (text, tone = toneOf(text)) => h('span.badge', {class: tone}, h('span', {'aria-hidden': true}, symbols[tone]), text);
+
+export const roomID = r => r.attempt ? `${r.room}.${r.attempt}` : r.room;
+export const engineOf = e => `${e.instance}/${e.rank}`;
+export const roomLink = r => h('a.id', {href: `#room=${roomID(r)}`}, roomID(r));
+export const meter = (part, whole) => h('span.meter', h('span', {style: {width: percent(part, whole)}}));
+export const empty = (title, ...hint) => h('div.empty', h('strong', title), h('p', hint));
+export const omitted = (n, what, command) => n > 0 && h('p.more', `${what} not shown: ${number(n)}. See `, h('code', command), '.');
+export const missingNotices = missing => groups(missing, m => m.why).map(same =>
+  h('p.notice', h('strong', `Incomplete: no data from ${distinct(same.map(m => m.node)).join(', ')}. `), same[0].why));
+
+// table takes each row as [key, ...cells].
+export function table(titles, rows) {
+  return h('table.list',
+    h('thead', h('tr', titles.map(title => h('th', {scope: 'col'}, title)))),
+    h('tbody', rows.map(([key, ...cells]) => h('tr', {key}, cells.map(cell => h('td', cell))))));
+}

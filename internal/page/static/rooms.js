@@ -1,0 +1,92 @@
+// The lists of rooms and failures.
+import {limits} from './api.js';
+import {h} from './dom.js';
+import {badge, byName, bytes, clock, distinct, duration, empty, engineOf, groups, most, omitted, percent, roomID, roomLink, sum} from './parts.js';
+
+export const roles = ['prefill', 'decode'];
+
+export const stages = {
+  queue: 'until the request has pages',
+  compute: 'until prefill has computed the last chunk',
+  peer: 'until the other side has opened the room',
+  first_byte: 'until the first data arrives',
+  transfer: 'until all data has landed',
+  commit: 'until all ranks agree on the outcome',
+};
+
+// slowest returns the rank that holds the others up: the one that is furthest behind, or that took longest.
+function slowest(ranks) {
+  const progress = r => [!r.outcome, r.waits_for, r.outcome === 'failed', !r.excused, true].findIndex(Boolean);
+  return ranks.toSorted((a, b) => progress(a) - progress(b) || a.stages.length - b.stages.length || b.seconds - a.seconds)[0];
+}
+
+// startOf returns seconds since 1970. Date.parse alone would drop the microseconds.
+const startOf = r => Math.floor(Date.parse(r.started) / 1000) + Number(r.started.match(/\.\d+/)?.[0] ?? 0);
+
+// groupRooms groups entries by room and side, and gives each entry its offset from the room's start.
+export function groupRooms(entries) {
+  return groups(entries, roomID).map(group => {
+    const start = Math.min(...group.map(startOf));
+    const all = group.map(r => ({...r, offset: startOf(r) - start})).sort((a, b) => byName(b.role, a.role) || byName(a.rank, b.rank));
+    const seconds = most(all, r => r.offset + r.seconds);
+    return {
+      id: roomID(all[0]), all, start, seconds, end: start + seconds, lead: slowest(all), requests: distinct(all.map(r => r.request_id)).join(', '),
+      sides: groups(all, r => r.instance).map(ranks => ({ranks, lead: slowest(ranks), bytes: sum(ranks, r => r.bytes)})),
+    };
+  });
+}
+
+// bar draws consecutive stages on an axis that spans `seconds`.
+export function bar({offset, stages}, seconds) {
+  const describe = stage => `${stage.name} ${duration(stage.seconds)}`;
+  return h('div.bar', {role: 'img', 'aria-label': stages.map(describe).join(', ')},
+    h('span', {style: {width: percent(offset, seconds)}}),
+    stages.map(stage => h('span.stage', {class: stage.name, title: describe(stage), style: {width: percent(stage.seconds, seconds)}})));
+}
+
+export const legend = () => Object.entries(stages).map(([name, title]) => h('li', {title}, h('span.stage', {class: name}), name));
+export const stateBadge = r => r.outcome ? badge(r.outcome) : badge(r.stage, 'busy');
+
+// explain returns what a room waits for, why it failed, or else where most of its time went.
+export function explain(r) {
+  if (r.waits_for) return `waits for ${r.waits_for}`;
+  if (r.cause) return `in stage ${r.stage} (${r.cause.class})`;
+  if (r.excused) return 'had nothing to send';
+  const [longest] = r.stages.toSorted((a, b) => b.seconds - a.seconds);
+  return r.seconds > 0 && `${Math.round(100 * longest.seconds / r.seconds)}% ${longest.name}`;
+}
+
+function waterfall(rooms) {
+  const seconds = most(rooms, room => room.seconds);
+  const lane = ({lead, bytes: moved}) => h('div.lane',
+    h('span', h('span.role', lead.role), ' ', engineOf(lead)), bar(lead, seconds),
+    h('span.figure', duration(lead.seconds)), h('span.figure.muted', bytes(moved)), h('span', stateBadge(lead), ' ', explain(lead)));
+  return h('ul.rows.waterfall', rooms.map(room =>
+    h('li', {key: room.id}, h('div', roomLink(room.lead), h('small', room.requests)), h('div', room.sides.map(lane)))));
+}
+
+export const liveRooms = ({live}) => [
+  waterfall(groupRooms(live.rooms)),
+  !live.rooms.length && empty('No live rooms', 'A room is the transfer of one request’s cache. Nothing is waiting.'),
+  omitted(live.omitted, 'Newer entries', 'kvferry rooms --limit'),
+];
+
+// recent returns the newest rooms. In a full list, the oldest room may lack some of its engines.
+function recent({rooms: entries}) {
+  const rooms = groupRooms(entries);
+  if (entries.length >= limits.entries && rooms.length > 1) rooms.pop();
+  return rooms.slice(0, limits.recentRooms);
+}
+
+export const endedRooms = ({ended}) => [
+  waterfall(recent(ended)),
+  !ended.rooms.length && empty('No room has ended yet', 'Send a request through your router, and its stages appear here.'),
+];
+
+export const failures = ({failed}) => [
+  h('ul.rows', recent(failed).map(({id, lead, requests, end}) => h('li', {key: id},
+    h('div.spread', h('span', badge(lead.cause.class, 'bad'), ' ', roomLink(lead)), h('small', clock(end * 1000))),
+    h('p', lead.cause.text),
+    h('small', `${engineOf(lead)} in stage ${lead.stage}`, requests && ` · ${requests}`)))),
+  !failed.rooms.length && empty('No failures', 'A room that fails appears here with its cause.'),
+];
