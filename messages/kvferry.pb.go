@@ -2341,11 +2341,12 @@ func (x *Reason) GetText() string {
 
 // Room carries a message between two engines about one room (one transfer).
 type Room struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Room    uint64                 `protobuf:"varint,1,opt,name=room,proto3" json:"room,omitempty"`
-	Attempt uint32                 `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
-	From    *EngineRef             `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
-	To      *EngineRef             `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Room        uint64                 `protobuf:"varint,1,opt,name=room,proto3" json:"room,omitempty"`
+	Attempt     uint32                 `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	From        *EngineRef             `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
+	To          *EngineRef             `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
+	Traceparent string                 `protobuf:"bytes,5,opt,name=traceparent,proto3" json:"traceparent,omitempty"` // the W3C trace context that the sender's caller gave, if any
 	// Types that are valid to be assigned to Body:
 	//
 	//	*Room_Grant
@@ -2434,6 +2435,13 @@ func (x *Room) GetTo() *EngineRef {
 		return x.To
 	}
 	return nil
+}
+
+func (x *Room) GetTraceparent() string {
+	if x != nil {
+		return x.Traceparent
+	}
+	return ""
 }
 
 func (x *Room) GetBody() isRoom_Body {
@@ -4219,8 +4227,9 @@ func (*DroppedAck) Descriptor() ([]byte, []int) {
 // is lost, decode waits for the router.
 type Offered struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Length        uint64                 `protobuf:"varint,1,opt,name=length,proto3" json:"length,omitempty"` // tokens of the prompt
-	Hash          []byte                 `protobuf:"bytes,2,opt,name=hash,proto3" json:"hash,omitempty"`      // the prompt's hash, if the engine gives one
+	Length        uint64                 `protobuf:"varint,1,opt,name=length,proto3" json:"length,omitempty"`                       // tokens of the prompt
+	Hash          []byte                 `protobuf:"bytes,2,opt,name=hash,proto3" json:"hash,omitempty"`                            // the prompt's hash, if the engine gives one
+	RequestId     string                 `protobuf:"bytes,3,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"` // prefill's ID for the request, if the engine gives one
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4267,6 +4276,13 @@ func (x *Offered) GetHash() []byte {
 		return x.Hash
 	}
 	return nil
+}
+
+func (x *Offered) GetRequestId() string {
+	if x != nil {
+		return x.RequestId
+	}
+	return ""
 }
 
 // Answer rejects a room message. It is sent once and is never answered.
@@ -4586,12 +4602,13 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\tcomponent\x18\x02 \x01(\tR\tcomponent\x12\x18\n" +
 	"\aprefill\x18\x03 \x01(\tR\aprefill\x12\x16\n" +
 	"\x06decode\x18\x04 \x01(\tR\x06decode\x12\x12\n" +
-	"\x04text\x18\x05 \x01(\tR\x04text\"\x88\v\n" +
+	"\x04text\x18\x05 \x01(\tR\x04text\"\xaa\v\n" +
 	"\x04Room\x12\x12\n" +
 	"\x04room\x18\x01 \x01(\x04R\x04room\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12)\n" +
 	"\x04from\x18\x03 \x01(\v2\x15.kvferry.v1.EngineRefR\x04from\x12%\n" +
-	"\x02to\x18\x04 \x01(\v2\x15.kvferry.v1.EngineRefR\x02to\x12)\n" +
+	"\x02to\x18\x04 \x01(\v2\x15.kvferry.v1.EngineRefR\x02to\x12 \n" +
+	"\vtraceparent\x18\x05 \x01(\tR\vtraceparent\x12)\n" +
 	"\x05grant\x18\n" +
 	" \x01(\v2\x11.kvferry.v1.GrantH\x00R\x05grant\x123\n" +
 	"\tgrant_ack\x18\v \x01(\v2\x14.kvferry.v1.GrantAckH\x00R\bgrantAck\x12)\n" +
@@ -4724,10 +4741,12 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\aDropped\x12'\n" +
 	"\x05cause\x18\x01 \x01(\v2\x11.kvferry.v1.CauseR\x05cause\"\f\n" +
 	"\n" +
-	"DroppedAck\"5\n" +
+	"DroppedAck\"T\n" +
 	"\aOffered\x12\x16\n" +
 	"\x06length\x18\x01 \x01(\x04R\x06length\x12\x12\n" +
-	"\x04hash\x18\x02 \x01(\fR\x04hash\"s\n" +
+	"\x04hash\x18\x02 \x01(\fR\x04hash\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x03 \x01(\tR\trequestId\"s\n" +
 	"\x06Answer\x12\x14\n" +
 	"\x05field\x18\x01 \x01(\tR\x05field\x12\x10\n" +
 	"\x03got\x18\x02 \x01(\tR\x03got\x12\x12\n" +

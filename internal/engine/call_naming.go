@@ -109,10 +109,11 @@ type (
 	// Offered reports to decode that prefill has started a request. Decode may ask for the cache
 	// before the router forwards the request.
 	Offered struct {
-		Room   uint64
-		By     messages.Engine
-		Length uint64
-		Hash   string
+		Room      uint64
+		By        messages.Engine
+		Length    uint64
+		Hash      string
+		RequestID string // prefill's
 	}
 )
 

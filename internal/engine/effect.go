@@ -53,6 +53,8 @@ type (
 	Deliver struct {
 		Room   messages.RoomID
 		Events []transfer.Event
+
+		traceparent string // of a caller that opens a running room
 	}
 	// StopRoom stops the actor of a closed room. RoomExited answers it.
 	StopRoom struct{ Room messages.RoomID }

@@ -107,10 +107,11 @@ type (
 		Room    messages.RoomID
 		Effects []transfer.Effect
 
-		bytes, copies uint64 // see Room
-		elected       bool
-		times         roomTimes
-		payload       uint64
+		bytes, copies   uint64 // see Room
+		elected         bool
+		times           roomTimes
+		payload         uint64
+		peerTraceparent string
 	}
 	// RoomExited hands a Room back after its actor has stopped or crashed. It must follow all
 	// RoomEffects of that room.

@@ -16,6 +16,9 @@ func (m *Machine) onMessage(ev *FromPeer) {
 	}
 	if a, ok := m.Arrive(m.now, ev, opens, m.supersede); ok {
 		handle(a, m.Rooms[a.ID])
+		if r := m.Rooms[a.ID]; r != nil {
+			r.peerTraceparent = cmp.Or(r.peerTraceparent, labelText(ev.Body.(*messages.Room).GetTraceparent()))
+		}
 	}
 }
 

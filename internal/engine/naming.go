@@ -141,14 +141,14 @@ func (m *Machine) offer(q *request) {
 	}
 	for _, p := range m.Pairs {
 		for _, to := range p.DecodeEngine {
-			m.Send(q.id, p, to.Engine, &messages.Offered{Length: q.prompt.Length, Hash: []byte(q.prompt.Hash)})
+			m.Send(q.id, p, to.Engine, &messages.Offered{Length: q.prompt.Length, Hash: []byte(q.prompt.Hash), RequestId: q.label.RequestID})
 		}
 	}
 }
 
 func (m *Machine) onOffered(a Arrival, o *messages.Offered) {
 	if m.naming() && m.config.Naming.Offers && !m.draining && m.requests[a.ID] == nil && len(o.GetHash()) <= HashBytesMost {
-		m.emit(Tell{Offered{Room: a.ID.Room, By: a.From, Length: o.GetLength(), Hash: string(o.GetHash())}})
+		m.emit(Tell{Offered{Room: a.ID.Room, By: a.From, Length: o.GetLength(), Hash: string(o.GetHash()), RequestID: labelText(o.GetRequestId())}})
 	}
 }
 

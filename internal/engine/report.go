@@ -8,12 +8,6 @@ import (
 	"kvferry/transfer"
 )
 
-// Label connects a room with the serving engine's logs and traces. It has no effect on the transfer.
-type Label struct {
-	RequestID   string
-	Traceparent string // in the W3C Trace Context format
-}
-
 // Report describes one engine's side of a room. As an effect, a *Report follows each result.
 type Report struct {
 	Label
@@ -23,6 +17,8 @@ type Report struct {
 	Room    messages.RoomID
 	Peer    string // the instance on the other side; empty while unknown
 	Paired  bool   // Peer is a real instance, and not just a name from a request
+
+	PeerTraceparent string // of the other side's Label, if the two sides have met
 
 	Tokens, Prefix uint64
 	Pages          int
@@ -153,6 +149,9 @@ func (m *Machine) reportOf(q *request) *Report {
 	r.Called, r.Computed = cmp.Or(q.since, m.now), q.computed // since is zero for an invalid call
 	if m.naming() {
 		r.Placed = r.Called
+	}
+	if q.room != nil {
+		r.PeerTraceparent = q.room.peerTraceparent
 	}
 	r.Paired = m.Pairs[r.Peer] != nil || m.Unfit[r.Peer] != nil || q.room != nil && q.room.Pairing != nil
 	return r

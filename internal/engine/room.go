@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -33,6 +34,8 @@ type Room struct {
 	times   roomTimes
 	out     []Effect
 	report  []transfer.Effect // the effects of this step that need the engine
+
+	traceparent, peerTraceparent string // see withTraceparent
 
 	// Sender only.
 	copies     uint64
@@ -76,11 +79,13 @@ func (r *Room) Start(now time.Time) []Effect {
 func (r *Room) Step(now time.Time, ev Event) []Effect {
 	switch ev := ev.(type) {
 	case *Deliver:
+		r.traceparent = cmp.Or(r.traceparent, ev.traceparent)
 		for _, each := range ev.Events {
 			r.step(now, each)
 		}
 	case *FromPeer:
 		m := ev.Body.(*messages.Room)
+		r.peerTraceparent = cmp.Or(r.peerTraceparent, labelText(m.GetTraceparent()))
 		r.step(now, transfer.Received{From: m.GetFrom().Engine(), Body: m.Unwrap()})
 	case *WriteDone:
 		if ev.Outcome != rdma.Unknown {
@@ -108,6 +113,7 @@ func (r *Room) Step(now time.Time, ev Event) []Effect {
 	if len(r.report) > 0 {
 		out = append(out, &RoomEffects{
 			Room: r.ID, Effects: r.report, bytes: r.bytes, copies: r.copies, elected: r.elected, times: r.times, payload: r.payload(),
+			peerTraceparent: r.peerTraceparent,
 		})
 	}
 	r.out, r.report = nil, nil
@@ -236,7 +242,7 @@ func (r *Room) send(e transfer.Send) {
 		r.report = append(r.report, e)
 		return
 	}
-	r.out = append(r.out, address(r.ID, r.pairing, r.self, e.To, e.Body))
+	r.out = append(r.out, withTraceparent(address(r.ID, r.pairing, r.self, e.To, e.Body), r.traceparent))
 }
 
 // FenceFor addresses a room's request for a fence to the node of its peer.

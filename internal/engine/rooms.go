@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
@@ -20,6 +21,8 @@ type entry struct {
 	exited   *Room    // set once the actor has exited
 	notify   bool     // the actor crashed, and a cleanup room must report the failure to the peers
 	cleanup  bool     // the room holds nothing and only reports a failure
+
+	peerTraceparent string
 
 	from       Prefill  // decode
 	met        bool     // decode: prefill's caller has opened the room
@@ -65,7 +68,9 @@ func (m *Machine) open(q *request) {
 	default:
 		m.unopened--
 		q.room.request, q.released = q, q.room.released
-		m.deliver(q.room, transfer.Open{Wait: q.prompt.Limit, Waited: m.now.Sub(q.since), Prompt: q.prompt})
+		if d := m.deliver(q.room, transfer.Open{Wait: q.prompt.Limit, Waited: m.now.Sub(q.since), Prompt: q.prompt}); d != nil {
+			d.traceparent = q.label.Traceparent
+		}
 	}
 	if m.leads() {
 		q.askAt = q.since.Add(q.prompt.Limit)
@@ -81,7 +86,7 @@ func (m *Machine) startSender(r *entry, since time.Time, c transfer.SenderConfig
 		s, effects := transfer.NewSender(since, c)
 		return s, effects, nil
 	}}
-	m.emit(StartRoom{r.started})
+	m.start(r)
 }
 
 func (m *Machine) startReceiver(r *entry, since time.Time, c transfer.ReceiverConfig, first ...transfer.Event) {
@@ -93,7 +98,7 @@ func (m *Machine) startReceiver(r *entry, since time.Time, c transfer.ReceiverCo
 	r.started = &Room{ID: r.ID, self: m.self, naming: c.Own, first: first, begin: func() (roomMachine, []transfer.Effect, error) {
 		return transfer.NewReceiver(since, c)
 	}}
-	m.emit(StartRoom{r.started})
+	m.start(r)
 	if r.Pairing != nil { // a cleanup room addresses the peers of the room that crashed
 		m.deliver(r, transfer.Paired{Pairing: r.Pairing})
 	}
@@ -101,6 +106,13 @@ func (m *Machine) startReceiver(r *entry, since time.Time, c transfer.ReceiverCo
 	for _, vote := range m.votes.Take(m.now, r.ID) {
 		m.deliver(r, vote)
 	}
+}
+
+func (m *Machine) start(r *entry) {
+	if r.request != nil {
+		r.started.traceparent = r.request.label.Traceparent
+	}
+	m.emit(StartRoom{r.started})
 }
 
 // decline starts a cleanup room for a request that a pooled decode engine has refused. Unlike a
@@ -124,6 +136,7 @@ func (m *Machine) onRoomEffects(ev *RoomEffects) {
 	if q := r.request; q != nil && !q.ended {
 		q.times.roomTimes, q.payload = ev.times, ev.payload
 	}
+	r.peerTraceparent = cmp.Or(r.peerTraceparent, ev.peerTraceparent)
 	for _, effect := range ev.Effects {
 		switch e := effect.(type) {
 		case transfer.Send:

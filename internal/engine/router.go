@@ -137,22 +137,25 @@ func (t *Router[R]) Ended(now time.Time, id messages.RoomID) *messages.Cause {
 }
 
 // deliver gives an event to a room. Consecutive events for one room share a message.
-func (t *Router[R]) deliver(r R, ev transfer.Event) {
+// It returns that message, or nil if the room has closed or starts with this event.
+func (t *Router[R]) deliver(r R, ev transfer.Event) *Deliver {
 	s := r.View()
 	if s.Closed {
-		return
+		return nil
 	}
 	if n := len(t.out); n > 0 {
 		if d, ok := t.out[n-1].(*Deliver); ok && d.Room == s.ID {
 			d.Events = append(d.Events, ev)
-			return
+			return d
 		}
 		if start, ok := t.out[n-1].(StartRoom); ok && start.Room.ID == s.ID {
 			start.Room.first = append(start.Room.first, ev)
-			return
+			return nil
 		}
 	}
-	t.emit(&Deliver{Room: s.ID, Events: []transfer.Event{ev}})
+	d := &Deliver{Room: s.ID, Events: []transfer.Event{ev}}
+	t.emit(d)
+	return d
 }
 
 // Member finds one incarnation of an engine in a pairing, which may be nil.

@@ -59,6 +59,7 @@ func (f *form) open(m *api.Open) (engine.Call, error) {
 	c := engine.Open{
 		Handle: engine.Handle(m.GetHandle()), Room: m.GetRoom(), Length: m.GetLength(),
 		Hash: string(m.GetHash()), Limit: time.Duration(m.GetLimitMs()) * time.Millisecond,
+		Label: engine.NewLabel(string(m.GetRequestId()), string(m.GetTraceparent())),
 	}
 	return c, checkRoom(c.Room, c.Hash, c.Limit)
 }
@@ -80,6 +81,7 @@ func (f *form) receive(m *api.Receive) (engine.Call, error) {
 		Handle: engine.Handle(m.GetHandle()), Room: m.GetRoom(), Prefill: prefill(m.GetPrefill()),
 		Length: m.GetLength(), Prefix: m.GetPrefix(), Slot: m.GetSlot(),
 		Hash: string(m.GetHash()), Limit: time.Duration(m.GetLimitMs()) * time.Millisecond,
+		Label: engine.NewLabel(string(m.GetRequestId()), string(m.GetTraceparent())),
 	}
 	var err error
 	c.Pages, err = f.tables(m.GetPages())

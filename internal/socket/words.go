@@ -25,7 +25,7 @@ func write(w engine.Word) *api.ToEngine {
 	case engine.Offered:
 		dp := uint32(w.By.Rank.DP)
 		return &api.ToEngine{Body: &api.ToEngine_Offered{Offered: &api.Offered{
-			Room: w.Room, Prefill: &api.Prefill{Instance: w.By.Instance, Dp: &dp}, Length: w.Length, Hash: []byte(w.Hash),
+			Room: w.Room, Prefill: &api.Prefill{Instance: w.By.Instance, Dp: &dp}, Length: w.Length, Hash: []byte(w.Hash), RequestId: w.RequestID,
 		}}}
 	case engine.Pair:
 		return &api.ToEngine{Body: &api.ToEngine_Pair{Pair: pair(w)}}

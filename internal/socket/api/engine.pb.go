@@ -1196,12 +1196,16 @@ func (x *Pages) GetPages() []byte {
 
 // Open says that prefill has a request. (prefill)
 type Open struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Handle        uint64                 `protobuf:"varint,1,opt,name=handle,proto3" json:"handle,omitempty"`                  // of this engine for this room: all later messages name it, and it never comes again
-	Room          uint64                 `protobuf:"varint,2,opt,name=room,proto3" json:"room,omitempty"`                      // the number that both sides were given for the request; not 0
-	Length        uint64                 `protobuf:"varint,3,opt,name=length,proto3" json:"length,omitempty"`                  // tokens of the prompt, exactly
-	Hash          []byte                 `protobuf:"bytes,4,opt,name=hash,proto3" json:"hash,omitempty"`                       // of all that its cache depends on, up to 64 bytes; where Attach.hashes
-	LimitMs       uint32                 `protobuf:"varint,5,opt,name=limit_ms,json=limitMs,proto3" json:"limit_ms,omitempty"` // for the room; it begins again at the last chunk. At least 1
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Handle  uint64                 `protobuf:"varint,1,opt,name=handle,proto3" json:"handle,omitempty"`                  // of this engine for this room: all later messages name it, and it never comes again
+	Room    uint64                 `protobuf:"varint,2,opt,name=room,proto3" json:"room,omitempty"`                      // the number that both sides were given for the request; not 0
+	Length  uint64                 `protobuf:"varint,3,opt,name=length,proto3" json:"length,omitempty"`                  // tokens of the prompt, exactly
+	Hash    []byte                 `protobuf:"bytes,4,opt,name=hash,proto3" json:"hash,omitempty"`                       // of all that its cache depends on, up to 64 bytes; where Attach.hashes
+	LimitMs uint32                 `protobuf:"varint,5,opt,name=limit_ms,json=limitMs,proto3" json:"limit_ms,omitempty"` // for the room; it begins again at the last chunk. At least 1
+	// Optional, for logs and traces. They are bytes so that no value can make the frame invalid.
+	// The node keeps the first 128 bytes of each.
+	RequestId     []byte `protobuf:"bytes,6,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"` // the engine's own ID for the request
+	Traceparent   []byte `protobuf:"bytes,7,opt,name=traceparent,proto3" json:"traceparent,omitempty"`              // the W3C trace context of the request
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1269,6 +1273,20 @@ func (x *Open) GetLimitMs() uint32 {
 		return x.LimitMs
 	}
 	return 0
+}
+
+func (x *Open) GetRequestId() []byte {
+	if x != nil {
+		return x.RequestId
+	}
+	return nil
+}
+
+func (x *Open) GetTraceparent() []byte {
+	if x != nil {
+		return x.Traceparent
+	}
+	return nil
 }
 
 // Chunk says what is computed. (prefill)
@@ -1444,6 +1462,8 @@ type Receive struct {
 	Slot          uint32                 `protobuf:"varint,7,opt,name=slot,proto3" json:"slot,omitempty"`
 	Hash          []byte                 `protobuf:"bytes,8,opt,name=hash,proto3" json:"hash,omitempty"`
 	LimitMs       uint32                 `protobuf:"varint,9,opt,name=limit_ms,json=limitMs,proto3" json:"limit_ms,omitempty"`
+	RequestId     []byte                 `protobuf:"bytes,10,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"` // as in Open
+	Traceparent   []byte                 `protobuf:"bytes,11,opt,name=traceparent,proto3" json:"traceparent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1539,6 +1559,20 @@ func (x *Receive) GetLimitMs() uint32 {
 		return x.LimitMs
 	}
 	return 0
+}
+
+func (x *Receive) GetRequestId() []byte {
+	if x != nil {
+		return x.RequestId
+	}
+	return nil
+}
+
+func (x *Receive) GetTraceparent() []byte {
+	if x != nil {
+		return x.Traceparent
+	}
+	return nil
 }
 
 // Abort gives a room up; Failed and Quiet follow, or Complete if it was so far. It may name a
@@ -2277,7 +2311,8 @@ type Offered struct {
 	Room          uint64                 `protobuf:"varint,1,opt,name=room,proto3" json:"room,omitempty"`
 	Prefill       *Prefill               `protobuf:"bytes,2,opt,name=prefill,proto3" json:"prefill,omitempty"`
 	Length        uint64                 `protobuf:"varint,3,opt,name=length,proto3" json:"length,omitempty"`
-	Hash          []byte                 `protobuf:"bytes,4,opt,name=hash,proto3" json:"hash,omitempty"` // as prefill has it: what the engine's own request has must be compared with it
+	Hash          []byte                 `protobuf:"bytes,4,opt,name=hash,proto3" json:"hash,omitempty"`                            // as prefill has it: what the engine's own request has must be compared with it
+	RequestId     string                 `protobuf:"bytes,5,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"` // prefill's, for a Receive that has none of its own yet
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2338,6 +2373,13 @@ func (x *Offered) GetHash() []byte {
 		return x.Hash
 	}
 	return nil
+}
+
+func (x *Offered) GetRequestId() string {
+	if x != nil {
+		return x.RequestId
+	}
+	return ""
 }
 
 // Shared tells, before it is so, that the process of another node may copy into the memory
@@ -2487,13 +2529,16 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x06window\x18\x01 \x01(\x04R\x06window\x12\x1f\n" +
 	"\vfirst_token\x18\x02 \x01(\x04R\n" +
 	"firstToken\x12\x14\n" +
-	"\x05pages\x18\x03 \x01(\fR\x05pages\"y\n" +
+	"\x05pages\x18\x03 \x01(\fR\x05pages\"\xba\x01\n" +
 	"\x04Open\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x12\n" +
 	"\x04room\x18\x02 \x01(\x04R\x04room\x12\x16\n" +
 	"\x06length\x18\x03 \x01(\x04R\x06length\x12\x12\n" +
 	"\x04hash\x18\x04 \x01(\fR\x04hash\x12\x19\n" +
-	"\blimit_ms\x18\x05 \x01(\rR\alimitMs\"\xbd\x01\n" +
+	"\blimit_ms\x18\x05 \x01(\rR\alimitMs\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x06 \x01(\fR\trequestId\x12 \n" +
+	"\vtraceparent\x18\a \x01(\fR\vtraceparent\"\xbd\x01\n" +
 	"\x05Chunk\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x16\n" +
 	"\x06tokens\x18\x02 \x01(\x04R\x06tokens\x12.\n" +
@@ -2506,7 +2551,7 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x13\n" +
 	"\x02dp\x18\x03 \x01(\rH\x00R\x02dp\x88\x01\x01B\x05\n" +
-	"\x03_dp\"\x8e\x02\n" +
+	"\x03_dp\"\xcf\x02\n" +
 	"\aReceive\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x12\n" +
 	"\x04room\x18\x02 \x01(\x04R\x04room\x124\n" +
@@ -2516,7 +2561,11 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x05pages\x18\x06 \x03(\v2\x18.kvferry.engine.v1.PagesR\x05pages\x12\x12\n" +
 	"\x04slot\x18\a \x01(\rR\x04slot\x12\x12\n" +
 	"\x04hash\x18\b \x01(\fR\x04hash\x12\x19\n" +
-	"\blimit_ms\x18\t \x01(\rR\alimitMs\"\x81\x01\n" +
+	"\blimit_ms\x18\t \x01(\rR\alimitMs\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\n" +
+	" \x01(\fR\trequestId\x12 \n" +
+	"\vtraceparent\x18\v \x01(\fR\vtraceparent\"\x81\x01\n" +
 	"\x05Abort\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x12\n" +
@@ -2564,12 +2613,14 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x04text\x18\x03 \x01(\tR\x04text\x12\x16\n" +
 	"\x06origin\x18\x04 \x01(\tR\x06origin\"\x1f\n" +
 	"\x05Quiet\x12\x16\n" +
-	"\x06handle\x18\x01 \x01(\x04R\x06handle\"\x7f\n" +
+	"\x06handle\x18\x01 \x01(\x04R\x06handle\"\x9e\x01\n" +
 	"\aOffered\x12\x12\n" +
 	"\x04room\x18\x01 \x01(\x04R\x04room\x124\n" +
 	"\aprefill\x18\x02 \x01(\v2\x1a.kvferry.engine.v1.PrefillR\aprefill\x12\x16\n" +
 	"\x06length\x18\x03 \x01(\x04R\x06length\x12\x12\n" +
-	"\x04hash\x18\x04 \x01(\fR\x04hash\"\x1c\n" +
+	"\x04hash\x18\x04 \x01(\fR\x04hash\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x05 \x01(\tR\trequestId\"\x1c\n" +
 	"\x06Shared\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node*?\n" +
 	"\x04Role\x12\x14\n" +

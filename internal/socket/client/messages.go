@@ -20,6 +20,7 @@ func message(c engine.Call) *api.ToNode {
 	case engine.Open:
 		return &api.ToNode{Body: &api.ToNode_Open{Open: &api.Open{
 			Handle: uint64(c.Handle), Room: c.Room, Length: c.Length, Hash: []byte(c.Hash), LimitMs: milliseconds(c.Limit),
+			RequestId: []byte(c.Label.RequestID), Traceparent: []byte(c.Label.Traceparent),
 		}}}
 	case engine.Chunk:
 		return &api.ToNode{Body: &api.ToNode_Chunk{Chunk: &api.Chunk{
@@ -30,6 +31,7 @@ func message(c engine.Call) *api.ToNode {
 		return &api.ToNode{Body: &api.ToNode_Receive{Receive: &api.Receive{
 			Handle: uint64(c.Handle), Room: c.Room, Prefill: prefill(c.Prefill), Length: c.Length, Prefix: c.Prefix,
 			Pages: pages(c.Pages), Slot: c.Slot, Hash: []byte(c.Hash), LimitMs: milliseconds(c.Limit),
+			RequestId: []byte(c.Label.RequestID), Traceparent: []byte(c.Label.Traceparent),
 		}}}
 	case engine.Abort:
 		return &api.ToNode{Body: &api.ToNode_Abort{Abort: &api.Abort{
@@ -83,7 +85,9 @@ func word(m *api.ToEngine) engine.Word {
 		}}
 	case *api.ToEngine_Offered:
 		by := messages.Engine{Instance: b.Offered.GetPrefill().GetInstance(), Rank: kv.Rank{DP: int(b.Offered.GetPrefill().GetDp())}}
-		return engine.Offered{Room: b.Offered.GetRoom(), By: by, Length: b.Offered.GetLength(), Hash: string(b.Offered.GetHash())}
+		return engine.Offered{
+			Room: b.Offered.GetRoom(), By: by, Length: b.Offered.GetLength(), Hash: string(b.Offered.GetHash()), RequestID: b.Offered.GetRequestId(),
+		}
 	case *api.ToEngine_Quiet:
 		return engine.Quiet{Handle: engine.Handle(b.Quiet.GetHandle())}
 	}
