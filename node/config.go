@@ -14,6 +14,7 @@ import (
 
 	"kvferry/actors"
 	"kvferry/cluster"
+	"kvferry/internal/tracing"
 	"kvferry/node/remoting"
 	"kvferry/pairing"
 	"kvferry/transfer"
@@ -117,6 +118,9 @@ type Config struct {
 	// Log receives the node's log. If it is nil, nothing is logged.
 	Log *zap.Logger
 
+	// Tracing exports OpenTelemetry spans for rooms. It is off by default.
+	Tracing Tracing
+
 	// Embed runs the node inside a host program's actor system. By default the node creates its own.
 	Embed Embed
 
@@ -129,6 +133,9 @@ type Config struct {
 
 // TLS names the certificate and key files that secure actor connections.
 type TLS = remoting.TLS
+
+// Tracing selects where spans go and how many rooms get them.
+type Tracing = tracing.Config
 
 // Embed lets a host program or a simulator supply components that the node would otherwise create.
 type Embed struct {
@@ -198,6 +205,9 @@ func (c Config) resolve() (Config, error) {
 		return c, err
 	}
 	if err := c.Checksum.Check(); err != nil {
+		return c, err
+	}
+	if err := c.Tracing.Check(); err != nil {
 		return c, err
 	}
 	if err := c.Verbs.Check(); err != nil {

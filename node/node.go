@@ -49,6 +49,7 @@ type Node struct {
 	web     *http.Server                   // nil without Config.HTTP
 
 	events        *observe.Events
+	metrics       http.Handler
 	stopObserving func() // nil until startObserving
 
 	peerDown func(address string) // closes the remoting connection to a node; may be nil
@@ -106,7 +107,9 @@ func (n *Node) start(ctx context.Context) error {
 		System: system, Clock: n.config.Embed.Clock, Names: names, Base: n.config.Embed.Base, Lanes: n.lanes,
 		Log: n.config.Log.With(zap.String("node", n.config.Name)),
 	}
-	n.startObserving()
+	if err := n.startObserving(ctx); err != nil {
+		return err
+	}
 	if err := n.spawnActors(ctx); err != nil {
 		return err
 	}

@@ -4,19 +4,28 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"net/http"
 	"slices"
 	"strings"
 
 	"github.com/asynkron/protoactor-go/actor"
 
 	decide "kvferry/internal/engine"
+	"kvferry/internal/metrics"
 	"kvferry/internal/observe"
 	"kvferry/internal/status"
+	"kvferry/internal/tracing"
 )
 
-// startObserving creates the recorder that the actors report to.
-func (n *Node) startObserving() {
-	recorder := observe.NewRecorder(n.config.Name, observe.LogRooms(n.env.Log))
+// startObserving creates the recorder that the actors report to, with its log, metrics and traces.
+func (n *Node) startObserving(ctx context.Context) error {
+	tracer, err := tracing.Start(ctx, n.config.Tracing, n.config.Cluster, n.config.Name, n.env.Log)
+	if err != nil {
+		return err
+	}
+	rooms := metrics.NewRooms()
+	n.metrics = metrics.Handler(rooms, n.metricsState)
+	recorder := observe.NewRecorder(n.config.Name, rooms.Record, observe.LogRooms(n.env.Log), tracer.Record)
 	stream, root := n.env.System.EventStream, n.env.Names.Root()+"/"
 	letters := stream.Subscribe(func(event any) {
 		if letter, ok := event.(*actor.DeadLetterEvent); ok && isLost(root, letter.PID.GetId()) {
@@ -27,7 +36,33 @@ func (n *Node) startObserving() {
 	n.stopObserving = func() {
 		stream.Unsubscribe(letters)
 		recorder.Flush()
+		tracer.Close()
 	}
+	return nil
+}
+
+// Metrics returns the handler behind /metrics, for a host program that has its own HTTP server.
+func (n *Node) Metrics() http.Handler { return n.metrics }
+
+// metricsState returns what a scrape reports. If the actors do not answer, it returns what is known without them.
+func (n *Node) metricsState(ctx context.Context) metrics.State {
+	local, err := n.localStatus(ctx)
+	if err != nil {
+		local = status.Node{Name: n.self.Name, Links: n.env.Recorder.Links(), Counters: n.counters()}
+	}
+	state := metrics.State{Node: local, Responsive: err == nil}
+	if g := n.gossip.Load(); g != nil {
+		state.Members = len(g.Members())
+	}
+	return state
+}
+
+func (n *Node) counters() status.Counters {
+	c := n.env.Recorder.Counters()
+	if n.remote != nil {
+		c.ForgedMessages = uint64(n.remote.Dropped())
+	}
+	return c
 }
 
 // isLost reports whether a dead letter for an actor is worth counting. The actors of a host program are
@@ -69,9 +104,7 @@ func (n *Node) localStatus(ctx context.Context) (status.Node, error) {
 	}
 	s := n.env.Recorder.Node(n.env.Clock.Now(), known.Pairs, known.Engines, engines)
 	s.Incarnation, s.Started = n.self.Incarnation, n.started
-	if n.remote != nil {
-		s.Counters.ForgedMessages = uint64(n.remote.Dropped())
-	}
+	s.Counters = n.counters()
 	return s, nil
 }
 

@@ -7,6 +7,7 @@ import (
 
 	"kvferry/actors"
 	decide "kvferry/internal/engine"
+	"kvferry/internal/tracing"
 	"kvferry/kv"
 	"kvferry/messages"
 )
@@ -112,11 +113,12 @@ type Receive struct{ room }
 
 // Open announces a room and allocates its source pages. If the pool is full, Open waits; that time
 // counts against q.Wait. If the engine refuses the room, the error is an *actors.RefusedError.
+// The OpenTelemetry span in ctx, if any, becomes the parent of the room's span.
 func (p *Prefill) Open(ctx context.Context, q SendRequest) (*Send, error) {
 	s := &Send{p.room(q.Room, q.Attempt)}
 	err := s.open(ctx, func(opened func(*actors.Opened, error), ended func(*actors.Ended)) any {
 		return &actors.OpenSend{
-			Room: s.id, Handle: s.handle, Tokens: q.Tokens, Wait: q.Wait, Opened: opened, Ended: ended, Label: decide.Label{RequestID: q.RequestID},
+			Room: s.id, Handle: s.handle, Tokens: q.Tokens, Wait: q.Wait, Opened: opened, Ended: ended, Label: labelOf(ctx, q.RequestID),
 		}
 	})
 	if err != nil {
@@ -127,19 +129,23 @@ func (p *Prefill) Open(ctx context.Context, q SendRequest) (*Send, error) {
 
 // Receive requests a room and allocates its destination pages. If the pool is full, Receive waits;
 // that time counts against q.Wait. If the engine refuses the room, the error is an
-// *actors.RefusedError.
+// *actors.RefusedError. The OpenTelemetry span in ctx, if any, becomes the parent of the room's span.
 func (d *Decode) Receive(ctx context.Context, q ReceiveRequest) (*Receive, error) {
 	r := &Receive{d.room(q.Room, q.Attempt)}
 	err := r.open(ctx, func(opened func(*actors.Opened, error), ended func(*actors.Ended)) any {
 		return &actors.OpenReceive{
 			Room: r.id, Handle: r.handle, Prefill: q.Prefill, PrefillDP: q.PrefillDP, Prefix: q.Prefix, Length: q.Length, Wait: q.Wait,
-			Opened: opened, Ended: ended, Label: decide.Label{RequestID: q.RequestID},
+			Opened: opened, Ended: ended, Label: labelOf(ctx, q.RequestID),
 		}
 	})
 	if err != nil {
 		return nil, err
 	}
 	return r, nil
+}
+
+func labelOf(ctx context.Context, requestID string) decide.Label {
+	return decide.NewLabel(requestID, tracing.Traceparent(ctx))
 }
 
 // open asks the engine to open the room. If ctx ends first, open aborts and frees the room so that

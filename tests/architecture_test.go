@@ -51,6 +51,8 @@ var mayImport = map[string]string{
 	"internal/ctl":           "internal/report internal/status",
 	"internal/page":          "",
 	"internal/observe":       "kv transport/rdma messages pairing transfer internal/engine internal/status",
+	"internal/metrics":       "kv transport/rdma messages pairing transfer internal/engine internal/observe internal/status",
+	"internal/tracing":       "kv transport/rdma messages pairing transfer internal/engine internal/observe internal/status",
 	"internal/hostmem":       "",
 	"scripts":                "",
 	"internal/socket":        "kv transport/rdma messages transfer internal/engine internal/socket/api",

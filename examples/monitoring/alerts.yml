@@ -1,0 +1,111 @@
+# docs/monitoring.md says what to do about each alert.
+groups:
+  - name: kvferry
+    rules:
+      - alert: KVFerryNodeDown
+        expr: up{job="kvferry"} == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus cannot scrape {{ $labels.instance }}."
+          runbook: docs/monitoring.md#kvferrynodedown
+
+      - alert: KVFerryNodeStuck
+        expr: kvferry_node_responsive == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The actors of {{ $labels.instance }} do not answer."
+          runbook: docs/monitoring.md#kvferrynodestuck
+
+      - alert: KVFerryTransfersFailing
+        expr: |
+          sum by (job, role) (rate(kvferry_room_failures_total{class=~"network|stalled|peer"}[5m]))
+            / sum by (job, role) (rate(kvferry_rooms_total[5m])) > 0.01
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "Over 1 % of rooms fail at {{ $labels.role }} because of the network or a peer."
+          runbook: docs/monitoring.md#kvferrytransfersfailing
+
+      - alert: KVFerryRequestsLate
+        expr: |
+          sum by (job, role) (rate(kvferry_room_failures_total{class="late"}[5m]))
+            / sum by (job, role) (rate(kvferry_rooms_total[5m])) > 0.05
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Over 5 % of rooms expire at {{ $labels.role }} before data moves."
+          runbook: docs/monitoring.md#kvferryrequestslate
+
+      - alert: KVFerryOutOfCapacity
+        expr: rate(kvferry_rank_failures_total{class="capacity"}[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Rooms fail on {{ $labels.instance }} because a pool or queue is full."
+          runbook: docs/monitoring.md#kvferryoutofcapacity
+
+      - alert: KVFerryRequestsMismatched
+        expr: rate(kvferry_rank_failures_total{class="mismatch"}[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The two sides of rooms on {{ $labels.instance }} do not match."
+          runbook: docs/monitoring.md#kvferryrequestsmismatched
+
+      - alert: KVFerryPairNotReady
+        expr: kvferry_pair_ready == 0 unless kvferry_pair_mismatched == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.prefill }} and {{ $labels.decode }} are not paired."
+          runbook: docs/monitoring.md#kvferrypairnotready
+
+      - alert: KVFerryPagesQuarantined
+        expr: kvferry_engine_quarantined_pages > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.engine }} cannot reuse the pages of failed rooms."
+          runbook: docs/monitoring.md#kvferrypagesquarantined
+
+      - alert: KVFerryLinksFlapping
+        expr: increase(kvferry_fences_total[5m]) > 3
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Data connections of {{ $labels.instance }} keep being replaced."
+          runbook: docs/monitoring.md#kvferrylinksflapping
+
+      - alert: KVFerryGossipUnhealthy
+        expr: kvferry_gossip_health_score > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Gossip probes of {{ $labels.instance }} go unanswered."
+          runbook: docs/monitoring.md#kvferrygossipunhealthy
+
+      - alert: KVFerryUnexpectedTraffic
+        expr: rate(kvferry_forged_messages_total[5m]) + rate(kvferry_refused_data_total[5m]) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps refusing messages or data."
+          runbook: docs/monitoring.md#kvferryunexpectedtraffic
+
+      - alert: KVFerryBug
+        expr: |
+          increase(kvferry_actor_panics_total[15m]) > 0
+            or increase(kvferry_rank_failures_total{class="bug"}[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "An actor crashed or the protocol was broken on {{ $labels.instance }}."
+          runbook: docs/monitoring.md#kvferrybug
+
+      - alert: KVFerryReportsLost
+        expr: increase(kvferry_lost_reports_total[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Logs, metrics and traces of {{ $labels.instance }} miss rooms."
+          runbook: docs/monitoring.md#kvferryreportslost

@@ -1,0 +1,132 @@
+# promtool test rules alerts_test.yml
+# In each test the job "kvferry" has the fault. The job "healthy" has not, and must raise no alert.
+rule_files: [alerts.yml]
+tests:
+  - name: KVFerryNodeDown
+    input_series:
+      - {series: 'up{job="kvferry"}', values: 0x40}
+      - {series: 'up{job="healthy"}', values: 1x40}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="KVFerryNodeDown",job="kvferry"}', value: 1}]
+
+  - name: KVFerryNodeStuck
+    input_series:
+      - {series: 'kvferry_node_responsive{job="kvferry"}', values: 0x40}
+      - {series: 'kvferry_node_responsive{job="healthy"}', values: 1x40}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="KVFerryNodeStuck",job="kvferry"}', value: 1}]
+
+  - name: KVFerryTransfersFailing
+    input_series:
+      - {series: 'kvferry_room_failures_total{job="kvferry",role="decode",class="network"}', values: 0+60x40}
+      - {series: 'kvferry_room_failures_total{job="healthy",role="decode",class="network"}', values: 0+0x40}
+      - {series: 'kvferry_room_failures_total{job="kvferry",role="decode",class="caller"}', values: 0+60x40}
+      - {series: 'kvferry_room_failures_total{job="healthy",role="decode",class="caller"}', values: 0+60x40}
+      - {series: 'kvferry_rooms_total{job="kvferry",role="decode"}', values: 0+600x40}
+      - {series: 'kvferry_rooms_total{job="healthy",role="decode"}', values: 0+600x40}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="KVFerryTransfersFailing",job="kvferry"}', value: 1}]
+
+  - name: KVFerryRequestsLate
+    input_series:
+      - {series: 'kvferry_room_failures_total{job="kvferry",role="decode",class="late"}', values: 0+60x40}
+      - {series: 'kvferry_room_failures_total{job="healthy",role="decode",class="late"}', values: 0+0x40}
+      - {series: 'kvferry_rooms_total{job="kvferry",role="decode"}', values: 0+600x40}
+      - {series: 'kvferry_rooms_total{job="healthy",role="decode"}', values: 0+600x40}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="KVFerryRequestsLate",job="kvferry"}', value: 1}]
+
+  - name: KVFerryOutOfCapacity
+    input_series:
+      - {series: 'kvferry_rank_failures_total{job="kvferry",class="capacity"}', values: 0+60x40}
+      - {series: 'kvferry_rank_failures_total{job="healthy",class="capacity"}', values: 0+0x40}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="KVFerryOutOfCapacity",job="kvferry"}', value: 1}]
+
+  - name: KVFerryRequestsMismatched
+    input_series:
+      - {series: 'kvferry_rank_failures_total{job="kvferry",class="mismatch"}', values: 0+60x40}
+      - {series: 'kvferry_rank_failures_total{job="healthy",class="mismatch"}', values: 0+0x40}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="KVFerryRequestsMismatched",job="kvferry"}', value: 1}]
+
+  - name: KVFerryPairNotReady
+    input_series:
+      - {series: 'kvferry_pair_ready{job="kvferry",prefill="p",decode="d"}', values: 0x40}
+      - {series: 'kvferry_pair_ready{job="healthy",prefill="p",decode="d"}', values: 0x40}
+      - {series: 'kvferry_pair_mismatched{job="kvferry",prefill="p",decode="d"}', values: 0x40}
+      - {series: 'kvferry_pair_mismatched{job="healthy",prefill="p",decode="d"}', values: 1x40}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="KVFerryPairNotReady",job="kvferry"}', value: 1}]
+
+  - name: KVFerryPagesQuarantined
+    input_series:
+      - {series: 'kvferry_engine_quarantined_pages{job="kvferry",engine="d"}', values: 8x40}
+      - {series: 'kvferry_engine_quarantined_pages{job="healthy",engine="d"}', values: 0x40}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="KVFerryPagesQuarantined",job="kvferry"}', value: 1}]
+
+  - name: KVFerryLinksFlapping
+    input_series:
+      - {series: 'kvferry_fences_total{job="kvferry"}', values: 0+60x40}
+      - {series: 'kvferry_fences_total{job="healthy"}', values: 0+0x40}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="KVFerryLinksFlapping",job="kvferry"}', value: 1}]
+
+  - name: KVFerryGossipUnhealthy
+    input_series:
+      - {series: 'kvferry_gossip_health_score{job="kvferry"}', values: 3x40}
+      - {series: 'kvferry_gossip_health_score{job="healthy"}', values: 0x40}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="KVFerryGossipUnhealthy",job="kvferry"}', value: 1}]
+
+  - name: KVFerryUnexpectedTraffic
+    input_series:
+      - {series: 'kvferry_forged_messages_total{job="kvferry"}', values: 0+60x40}
+      - {series: 'kvferry_forged_messages_total{job="healthy"}', values: 0+0x40}
+      - {series: 'kvferry_refused_data_total{job="kvferry"}', values: 0+0x40}
+      - {series: 'kvferry_refused_data_total{job="healthy"}', values: 0+0x40}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="KVFerryUnexpectedTraffic",job="kvferry"}', value: 1}]
+
+  - name: KVFerryBug
+    input_series:
+      - {series: 'kvferry_actor_panics_total{job="kvferry"}', values: 0+0x40}
+      - {series: 'kvferry_actor_panics_total{job="healthy"}', values: 0+0x40}
+      - {series: 'kvferry_rank_failures_total{job="kvferry",class="bug"}', values: 0x20 1x20}
+      - {series: 'kvferry_rank_failures_total{job="healthy",class="bug"}', values: 0+0x40}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="KVFerryBug",job="kvferry"}', value: 1}]
+
+  - name: KVFerryReportsLost
+    input_series:
+      - {series: 'kvferry_lost_reports_total{job="kvferry"}', values: 0+60x40}
+      - {series: 'kvferry_lost_reports_total{job="healthy"}', values: 0+0x40}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="KVFerryReportsLost",job="kvferry"}', value: 1}]

@@ -1,0 +1,194 @@
+package metrics_test
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"net/http"
+	"net/http/httptest"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"kvferry/internal/engine"
+	"kvferry/internal/metrics"
+	"kvferry/internal/status"
+	"kvferry/kv"
+	"kvferry/messages"
+	"kvferry/node"
+	"kvferry/tests/harness"
+)
+
+// exposition is the text of one or more scrapes.
+type exposition string
+
+func scrape(t *testing.T, h http.Handler) exposition {
+	t.Helper()
+	w := httptest.NewRecorder()
+	if h.ServeHTTP(w, httptest.NewRequest("GET", "/metrics", nil)); w.Code != http.StatusOK {
+		t.Fatalf("got status %d: %s", w.Code, w.Body)
+	}
+	return exposition(w.Body.String())
+}
+
+func scrapeAll(w *harness.Cluster) (all exposition) {
+	time.Sleep(time.Second) // reports come in batches
+	for _, m := range w.Nodes {
+		all += scrape(w.T, m.Metrics())
+	}
+	return all
+}
+
+// sum adds up the series that begin with a prefix, and counts them.
+func (e exposition) sum(prefix string) (sum float64, series int) {
+	for line := range strings.Lines(string(e)) {
+		if strings.HasPrefix(line, prefix) {
+			v, _ := strconv.ParseFloat(strings.TrimSpace(line[strings.LastIndexByte(line, ' '):]), 64)
+			sum, series = sum+v, series+1
+		}
+	}
+	return sum, series
+}
+
+func (e exposition) want(t *testing.T, prefix string, want float64) {
+	t.Helper()
+	if got, series := e.sum(prefix); series == 0 || math.Abs(got-want) > 1e-9 {
+		t.Errorf("%s: got %v in %d series, want %v", prefix, got, series, want)
+	}
+}
+
+func instances(w *harness.Cluster, prefillTP, decodeTP int) *harness.Instances {
+	p, _ := w.AttachAll("p", harness.Layout(w.T, harness.ModelOf(2, 4, 16), prefillTP, 1, 16, kv.NHD, 64), 1, true)
+	d, _ := w.AttachAll("d", harness.Layout(w.T, harness.ModelOf(2, 4, 16), decodeTP, 1, 16, kv.NHD, 64), 5, false)
+	time.Sleep(10 * time.Second)
+	return &harness.Instances{Cluster: w, Prefill: p, Decode: d}
+}
+
+func TestClusterSumsCountRoomsAndBytesOnce(t *testing.T) {
+	for _, tp := range [][2]int{{1, 1}, {4, 1}, {1, 2}, {2, 4}} {
+		harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+			_, received := instances(w, tp[0], tp[1]).Carry(harness.Ask{Room: 1, Length: 100})
+			var bytes float64
+			for _, r := range received {
+				bytes += float64(r.Bytes)
+			}
+			e := scrapeAll(w)
+			for _, role := range []string{`role="prefill"`, `role="decode"`} {
+				e.want(t, `kvferry_rooms_total{outcome="complete",`+role, 1)
+				e.want(t, `kvferry_pair_rooms_total{decode="d",outcome="complete",prefill="p",`+role, 1)
+				e.want(t, `kvferry_room_duration_seconds_count{`+role, 1)
+			}
+			for _, name := range []string{"sent", "received", "pair"} {
+				e.want(t, "kvferry_"+name+"_bytes_total", bytes)
+			}
+		})
+	}
+}
+
+func TestGaugesAndStagesFollowARoom(t *testing.T) {
+	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+		o := harness.NewOne(w)
+		s, r := o.Open(1, 32), o.Recv(1, 32)
+		defer s.Free()
+		defer r.Free()
+		e := scrapeAll(w)
+		e.want(t, `kvferry_engine_held_pages{engine="d"`, 4)
+		e.want(t, `kvferry_engine_oldest_request_seconds{engine="d"`, 1)
+		e.want(t, `kvferry_pair_in_flight_requests`, 2)
+		e.want(t, `kvferry_links{state="up"`, 2)
+		e.want(t, `kvferry_gossip_members`, 4)
+		s.Chunk(32)
+		e = scrapeAll(w)
+		e.want(t, `kvferry_pair_in_flight_requests`, 0)
+		e.want(t, `kvferry_room_stage_duration_seconds_sum{role="prefill",stage="compute"`, 1)
+		whole, _ := e.sum("kvferry_room_duration_seconds_sum")
+		e.want(t, "kvferry_room_stage_duration_seconds_sum", whole)
+	})
+}
+
+func TestAFailureOfAnotherRankAloneIsVisible(t *testing.T) {
+	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+		s, err := instances(w, 2, 1).Prefill[1].Prefill.Open(t.Context(), node.SendRequest{Room: 1, Tokens: 16, Wait: time.Second})
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, _ = s.Wait(t.Context())
+		s.Free()
+		e := scrapeAll(w)
+		e.want(t, `kvferry_rank_failures_total{class="late",role="prefill"`, 1)
+		e.want(t, `kvferry_rooms_total`, 0)
+	})
+}
+
+func TestRolloutsAndInventedNamesLeaveNoSeries(t *testing.T) {
+	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+		o := harness.NewOne(w)
+		_, before := scrapeAll(w).sum("kvferry_")
+		for i := range uint64(5) {
+			name := fmt.Sprint("rollout-", i)
+			p := w.Attach(o.A, name, o.PrefillLayout, kv.Rank{}, true)
+			pair := harness.Instances{Cluster: w, Prefill: []*harness.Engine{p}, Decode: []*harness.Engine{o.D}}
+			pair.Completes(harness.Ask{Room: 1 + i, Length: 16, From: name})
+			if err := p.Prefill.Detach(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			if r, err := o.D.Decode.Receive(t.Context(), node.ReceiveRequest{Room: 100 + i, Prefill: "no-" + name, Length: 16, Wait: time.Second}); err == nil {
+				_, _ = r.Wait(t.Context())
+				r.Free()
+			}
+		}
+		e := scrapeAll(w)
+		e.want(t, `kvferry_rooms_total{outcome="failed"`, 5)
+		if _, after := e.sum("kvferry_"); after != before {
+			t.Errorf("got %d series, want %d as at the start", after, before)
+		}
+	})
+}
+
+func TestNoFailureCreatesASeries(t *testing.T) {
+	rooms := metrics.NewRooms()
+	h := metrics.Handler(rooms, func(context.Context) metrics.State { return metrics.State{} })
+	_, before := scrape(t, h).sum("kvferry_")
+	for kind := range messages.CauseKind(100) {
+		r := &engine.Report{Outcome: &messages.Outcome{Cause: &messages.Cause{Kind: kind}}}
+		for _, step := range []*time.Time{&r.Called, &r.Placed, &r.Met, &r.Moving, &r.Landed} {
+			*step = time.Now()
+			rooms.Record([]*engine.Report{r})
+		}
+	}
+	e := scrape(t, h)
+	e.want(t, "kvferry_room_failures_total", 500)
+	if _, after := e.sum("kvferry_"); after != before {
+		t.Errorf("got %d series, want %d as at the start", after, before)
+	}
+}
+
+func TestContendersForARankShareItsSeries(t *testing.T) {
+	engines := []status.Engine{{State: "contending"}, {State: "enrolled"}, {State: "refused"}}
+	h := metrics.Handler(metrics.NewRooms(), func(context.Context) metrics.State { return metrics.State{Node: status.Node{Engines: engines}} })
+	scrape(t, h).want(t, "kvferry_engine_enrolled", 1)
+}
+
+func TestAStuckNodeStillServesItsCounters(t *testing.T) {
+	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+		o := harness.NewOne(w)
+		o.B.Hold(o.D.ID(), 5*time.Second)
+		e := scrape(t, o.B.Metrics())
+		e.want(t, "kvferry_node_responsive", 0)
+		e.want(t, "kvferry_fences_total", 0)
+		time.Sleep(5 * time.Second)
+		scrape(t, o.B.Metrics()).want(t, "kvferry_node_responsive", 1)
+	})
+}
+
+func BenchmarkRecord(b *testing.B) {
+	r := &engine.Report{Outcome: &messages.Outcome{Complete: true}, Bytes: 1 << 20}
+	for i, step := range []*time.Time{&r.Called, &r.Placed, &r.Met, &r.Moving, &r.Landed, &r.Ended} {
+		*step = time.Now().Add(time.Duration(i) * time.Millisecond)
+	}
+	rooms, batch := metrics.NewRooms(), []*engine.Report{r}
+	for b.Loop() {
+		rooms.Record(batch)
+	}
+}
