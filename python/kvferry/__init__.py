@@ -5,7 +5,7 @@ from .description import Component, Layer, Model, Rank, Size, Tensor
 from .keeper import NodeError
 from .memory import Region
 from .pair import Pair, Reason
-from .room import Cause, Held, Offer, Pages, Prefill, Room, State
+from .room import Cause, Held, Label, Offer, Pages, Prefill, Room, State
 
 __all__ = [
     "AttachError",
@@ -13,6 +13,7 @@ __all__ = [
     "Component",
     "Engine",
     "Held",
+    "Label",
     "Layer",
     "Model",
     "NodeError",

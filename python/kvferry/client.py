@@ -25,7 +25,7 @@ from . import encoding
 from .description import Model, Rank, Size, Tensor
 from .link import Link
 from .pair import Pair
-from .room import Cause, Held, Offer, Pages, Prefill, Room, State
+from .room import NO_LABEL, Cause, Held, Label, Offer, Pages, Prefill, Room, State
 
 __all__ = ["AttachError", "Engine"]
 
@@ -122,19 +122,20 @@ class Engine:
             raise AttachError(link.refused or f"the node has not answered within {timeout:g} s: {link.why_not.text}")
         return cls(link)
 
-    def open(self, number: int, *, length: int, hash: bytes = b"", limit: float = 300.0) -> Room:
+    def open(self, number: int, *, length: int, hash: bytes = b"", limit: float = 300.0, label: Label = NO_LABEL) -> Room:
         """Says that this prefill rank has a request. (prefill)
 
         number: the room's, which both sides were given for the request; not 0.
         length: tokens of the prompt, exactly.
         hash: of all that its cache depends on (tokens, adapter, images, salt, weights), up to 64 bytes.
         limit: seconds that the room may take; they begin again at the last chunk.
+        label: the request's ID and trace context, for the node's log, commands and traces.
         """
 
         return self._begin(
             number,
             limit,
-            lambda handle: encoding.open(handle, number, length, hash, limit),
+            lambda handle: encoding.open(handle, number, length, hash, limit, label),
             lambda reason: (encoding.decline(next(self._handles), number, Prefill(), reason),),
         )
 
@@ -183,6 +184,7 @@ class Engine:
         slot: int = 0,
         hash: bytes = b"",
         limit: float = 300.0,
+        label: Label = NO_LABEL,
     ) -> Room:
         """Asks for the cache of a request, into pages that are the room's until it is quiet. (decode)
 
@@ -192,7 +194,7 @@ class Engine:
         return self._begin(
             number,
             limit,
-            lambda handle: encoding.receive(handle, number, prefill, length, prefix, pages, slot, hash, limit),
+            lambda handle: encoding.receive(handle, number, prefill, length, prefix, pages, slot, hash, limit, label),
             lambda reason: (encoding.decline(next(self._handles), number, prefill, reason),),
             self._ask,
         )

@@ -10,7 +10,7 @@ from . import limits
 from .description import Model, Rank, Size, Tensor
 from .memory import Exported, Region
 from .messages import ToNode
-from .room import Pages, Prefill
+from .room import Label, Pages, Prefill
 
 VERSION = 1
 ROLES = {"prefill": 1, "decode": 2}
@@ -91,7 +91,7 @@ def attach(
     return message, regions
 
 
-def open(handle: int, room: int, length: int, hash: bytes, limit: float) -> Any:
+def open(handle: int, room: int, length: int, hash: bytes, limit: float, label: Label) -> Any:
     return ToNode(
         open={
             "handle": handle,
@@ -99,6 +99,8 @@ def open(handle: int, room: int, length: int, hash: bytes, limit: float) -> Any:
             "length": _tokens("length", length),
             "hash": _bytes("hash", hash),
             "limit_ms": _milliseconds(limit),
+            "request_id": _label(label.request_id),
+            "traceparent": _label(label.traceparent),
         }
     )
 
@@ -118,7 +120,16 @@ def chunk(handle: int, tokens: int, pages: Sequence[Pages], slot: int, layers: i
 
 
 def receive(
-    handle: int, room: int, prefill: Prefill, length: int, prefix: int, pages: Sequence[Pages], slot: int, hash: bytes, limit: float
+    handle: int,
+    room: int,
+    prefill: Prefill,
+    length: int,
+    prefix: int,
+    pages: Sequence[Pages],
+    slot: int,
+    hash: bytes,
+    limit: float,
+    label: Label,
 ) -> Any:
     return ToNode(
         receive={
@@ -131,6 +142,8 @@ def receive(
             "slot": _whole("slot", slot, 0, _U32),
             "hash": _bytes("hash", hash),
             "limit_ms": _milliseconds(limit),
+            "request_id": _label(label.request_id),
+            "traceparent": _label(label.traceparent),
         }
     )
 
@@ -146,6 +159,10 @@ def decline(handle: int, room: int, prefill: Prefill, reason: str) -> Any:
 def _text(reason: object) -> str:
     """Returns a reason as a message can have it: engines hand on what they got, such as an error."""
     return str(reason).encode(errors="replace").decode()
+
+
+def _label(text: object) -> bytes:
+    return b"" if text is None else str(text).encode(errors="replace")[: limits.LABEL_BYTES]
 
 
 def _whole(field: str, got: int, low: int, high: int) -> int:

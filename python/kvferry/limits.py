@@ -7,6 +7,9 @@ WORD_BYTES = 64 << 20
 # what a hundred requests of 131,072 pages say. At the bound the connection ends.
 QUEUE_BYTES = 64 << 20
 
+# The node keeps this much of a request ID or a traceparent. Clients choose them, and a frame that is too long would end the attachment.
+LABEL_BYTES = 128
+
 # Descriptors that the kernel takes with one message (SCM_MAX_FD).
 DESCRIPTORS = 253
 

@@ -199,7 +199,7 @@ class Link:
                 log.log(*pair.line())
             self.pairs = {**self.pairs, other: pair}
         elif kind == "offered":
-            self.offered(Offer(said.room, Prefill(said.prefill.instance, dp=said.prefill.dp), said.length, said.hash))
+            self.offered(Offer(said.room, Prefill(said.prefill.instance, dp=said.prefill.dp), said.length, said.hash, said.request_id))
         elif kind == "shared":
             self._tenure.share(said.node, descriptor)
             for tenure in self._past:

@@ -49,6 +49,17 @@ class Prefill:
 
 
 @dataclass(frozen=True)
+class Label:
+    """Connects a room with the engine's logs and traces. No value of it fails a room."""
+
+    request_id: str = ""  # the engine's own ID for the request
+    traceparent: str = ""  # the W3C trace context of the request
+
+
+NO_LABEL = Label()
+
+
+@dataclass(frozen=True)
 class Offer:
     """A request that prefill has begun, and that decode may ask for before its own request comes."""
 
@@ -56,6 +67,7 @@ class Offer:
     prefill: Prefill
     length: int  # tokens of the prompt
     hash: bytes  # as prefill has it
+    request_id: str = ""  # prefill's
 
 
 @dataclass(frozen=True)

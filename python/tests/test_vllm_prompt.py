@@ -16,7 +16,7 @@ def hashed(name: str, path: str) -> bytes:
     request = SimpleNamespace(
         prompt_token_ids=[1, 2, 3], num_prompt_tokens=3, prompt_embeds=None, cache_salt=None, mm_features=[], sampling_params=sampling
     )
-    request.lora_request = adapter
+    request.lora_request, request.request_id, request.trace_headers = adapter, "r", None
     return describe(request).hash
 
 

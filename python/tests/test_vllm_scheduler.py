@@ -40,6 +40,7 @@ def request(name: str, length: int, params: Any, **more: Any) -> Any:
         "sampling_params": SimpleNamespace(skip_reading_prefix_cache=False, seed=None),
         "lora_request": None,
         "cache_salt": None,
+        "trace_headers": None,
         "mm_features": [],
         "status": Status.FINISHED_LENGTH_CAPPED,
     }

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import re
 import subprocess
 import sys
 import tempfile
@@ -24,6 +25,7 @@ class Workplace:
         """folder is for models and logs; site has the installed package kvferry."""
         self.folder = folder
         self.site = site
+        self.program_log = ""  # standard error of the latest `program` and its nodes
 
     @property
     def program_path(self) -> Path:
@@ -59,7 +61,13 @@ class Workplace:
         environment["PYTHONPATH"] = ":".join([*map(str, path), environment["PYTHONPATH"], str(TESTS)])
         done = subprocess.run([sys.executable, "-m", module, *arguments], env=environment, check=False, capture_output=True, text=True)
         assert done.returncode == 0, done.stderr
+        self.program_log = done.stderr
         return done.stdout.strip()
+
+
+def request_ids(log: str, role: str) -> list[str]:
+    """Returns the request ID of each complete room that a node has logged for a role."""
+    return re.findall(rf'room complete.*"request_id": ?"([^"]*)".*"role": ?"{role}"', log)
 
 
 def wrong(oracle: Oracle, prompts: Sequence[Sequence[int]], answers: Sequence[Answer]) -> list[str]:

@@ -92,7 +92,7 @@ class Manager(BaseKVManager):  # type: ignore[misc]
         reason = request.to_finish or request.finished_reason
         text = f"refused by {'prefill' if self.prefill else 'decode'}: {getattr(reason, 'message', None) or 'no reason'}"
         if self.prefill:
-            room = self.engine.open(request.bootstrap_room, length=prompt.length, hash=prompt.hash, limit=self.limit)
+            room = self.engine.open(request.bootstrap_room, length=prompt.length, hash=prompt.hash, limit=self.limit, label=prompt.label)
             self.engine.abort(room, text)
         else:
             address = NetworkAddress(request.bootstrap_host, request.bootstrap_port).to_host_port_str()

@@ -5,10 +5,12 @@ from __future__ import annotations
 import hashlib
 import json
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import numpy
+
+from ..room import NO_LABEL, Label
 
 
 @dataclass(frozen=True)
@@ -17,6 +19,7 @@ class Prompt:
 
     length: int
     hash: bytes  # of all that the cache depends on
+    label: Label = field(default=NO_LABEL, compare=False)  # each side has its own
 
 
 def describe(request: Any, adapters: Any) -> Prompt:
@@ -42,4 +45,19 @@ def describe(request: Any, adapters: Any) -> Prompt:
     said = json.dumps([adapter, key, request.cache_salt, get_serving().weight_version, request.input_embeds], default=str)
     digest = hashlib.blake2b(said.encode(), digest_size=32)
     digest.update(numpy.asarray(tokens, "<i8").tobytes())
-    return Prompt(len(tokens), digest.digest())
+    return Prompt(len(tokens), digest.digest(), Label(request.rid, _traceparent(request)))
+
+
+def _traceparent(request: Any) -> str:
+    """Returns the context of the request's root span, or "" if SGLang does not trace it."""
+    try:
+        context = request.time_stats.trace_ctx
+        if not context.tracing_enable:
+            return ""
+        from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
+
+        headers: dict[str, str] = {}
+        TraceContextTextMapPropagator().inject(headers, context.root_span_context)
+    except (AttributeError, ImportError):  # these are SGLang's internals, and a change in them must not fail requests
+        return ""
+    return headers.get("traceparent", "")

@@ -81,6 +81,7 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
             slot=slot,
             hash=prompt.hash,
             limit=manager.limit,
+            label=prompt.label,
         )
         if self.given_up:
             manager.engine.abort(self.room, self.given_up)

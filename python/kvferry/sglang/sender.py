@@ -35,7 +35,9 @@ class Sender(Side, BaseKVSender):  # type: ignore[misc]
     def begin(self, prompt: Prompt, request: Any) -> None:
         """Opens the room. SGLang's queue does not say which request a sender is for; our hook does."""
         self._length = prompt.length
-        self.room = self.kv_mgr.engine.open(self.number, length=prompt.length, hash=prompt.hash, limit=self.kv_mgr.limit)
+        self.room = self.kv_mgr.engine.open(
+            self.number, length=prompt.length, hash=prompt.hash, limit=self.kv_mgr.limit, label=prompt.label
+        )
 
     def poll(self) -> int:
         room = self.room

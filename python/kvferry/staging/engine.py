@@ -11,7 +11,7 @@ from typing import Any
 
 from .. import encoding
 from ..client import Engine
-from ..room import Cause, Pages, Prefill, Room, State
+from ..room import NO_LABEL, Cause, Label, Pages, Prefill, Room, State
 from .copier import Copier, Copy
 from .pool import Pool
 from .receiving import Receiving
@@ -49,8 +49,8 @@ class StagedEngine(Engine):
         self._link.changed = self._follow_node
         _engines.add(self)
 
-    def open(self, number: int, *, length: int, hash: bytes = b"", limit: float = 300.0) -> Room:
-        told = super().open(number, length=length, hash=hash, limit=limit)
+    def open(self, number: int, *, length: int, hash: bytes = b"", limit: float = 300.0, label: Label = NO_LABEL) -> Room:
+        told = super().open(number, length=length, hash=hash, limit=limit, label=label)
         if told.state is State.FAILED:
             return told
         with self._lock:
@@ -102,6 +102,7 @@ class StagedEngine(Engine):
         slot: int = 0,
         hash: bytes = b"",
         limit: float = 300.0,
+        label: Label = NO_LABEL,
     ) -> Room:
         """Asks for the cache of a request, as `Engine.receive`.
 
@@ -115,7 +116,9 @@ class StagedEngine(Engine):
             return room
         with self._lock:
             try:
-                self._transfers[room.handle] = Receiving(self._means, room, prefill, length, prefix, pages, slot, hash, self._copier.now())
+                self._transfers[room.handle] = Receiving(
+                    self._means, room, prefill, length, prefix, pages, slot, hash, label, self._copier.now()
+                )
                 self._look([room.handle])
             except Exception as e:
                 room.quiet = True

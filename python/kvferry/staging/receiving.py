@@ -7,7 +7,7 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
-from ..room import Cause, Pages, Prefill, Room, State
+from ..room import Cause, Label, Pages, Prefill, Room, State
 from .copier import Copy
 from .room import StagedRoom
 from .transfer import Means, own_pages, own_slot
@@ -30,13 +30,14 @@ class Receiving:
         pages: Sequence[Pages],
         slot: int,
         hash: bytes,
+        label: Label,
         after: Sequence[Any],
     ) -> None:
         """Takes what `Engine.receive` gets, and CUDA events after which the pages may be written.
 
         Raises ValueError if the cache does not have the pages or the slot.
         """
-        self.room, self._after = room, after
+        self.room, self._label, self._after = room, label, after
         self._means, self._prefill, self._length, self._prefix, self._hash = means, prefill, length, prefix, hash
         self._tables = [(own_pages(means.pool, table), table.first_token, table.window) for table in pages]
         self._slot, self._staged_slot = own_slot(means.pool, slot), 0
@@ -71,6 +72,7 @@ class Receiving:
             pages=[Pages(self._pages(numbers, first), first, window) for numbers, first, window in self._tables],
             slot=self._staged_slot,
             hash=self._hash,
+            label=self._label,
             limit=max(0.001, self.room.deadline - time.monotonic()),
         )
 

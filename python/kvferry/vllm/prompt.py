@@ -5,9 +5,11 @@ from __future__ import annotations
 import array
 import hashlib
 import json
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import PurePath
 from typing import Any
+
+from ..room import NO_LABEL, Label
 
 
 @dataclass(frozen=True)
@@ -16,6 +18,7 @@ class Prompt:
 
     length: int
     hash: bytes  # of all that the cache depends on
+    label: Label = field(default=NO_LABEL, compare=False)  # each side has its own
 
 
 def describe(request: Any, has_state: bool = False) -> Prompt:
@@ -38,7 +41,7 @@ def describe(request: Any, has_state: bool = False) -> Prompt:
     # Prefill's answer has something for each token, such as its probability, and vLLM loads nothing at decode.
     is_whole = (request.sampling_params or request.pooling_params).skip_reading_prefix_cache
     length = 0 if has_state and (is_mixed or is_whole) else request.num_prompt_tokens - has_state
-    return Prompt(length, digest.digest())
+    return Prompt(length, digest.digest(), Label(request.request_id, (request.trace_headers or {}).get("traceparent", "")))
 
 
 def shorten(request: Any) -> None:

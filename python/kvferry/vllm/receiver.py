@@ -64,6 +64,7 @@ class Receiver:
                     slot=slot,
                     hash=prompt.hash,
                     limit=call.limit,
+                    label=prompt.label,
                 )
         except ValueError as error:
             reason = str(error)

@@ -26,7 +26,9 @@ class Sender:
 
     def open(self, call: Open) -> None:
         """Tells the node of a request."""
-        self._rooms[call.request] = self._engine.open(call.room, length=call.prompt.length, hash=call.prompt.hash, limit=call.limit)
+        self._rooms[call.request] = self._engine.open(
+            call.room, length=call.prompt.length, hash=call.prompt.hash, limit=call.limit, label=call.prompt.label
+        )
 
     def drop(self, call: Drop) -> None:
         """Gives a request up, if it is here."""

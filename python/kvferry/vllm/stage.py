@@ -8,7 +8,7 @@ from typing import Any
 
 from ..client import Engine
 from ..limits import LOOK_SECONDS
-from ..room import Cause, Offer, Pages, Prefill, Room, State
+from ..room import NO_LABEL, Cause, Label, Offer, Pages, Prefill, Room, State
 from ..staging import Pool, StagedEngine
 from ..staging.copier import Copy
 from ..staging.receiving import Receiving
@@ -38,8 +38,8 @@ class Stage(StagedEngine):
         if early_pages:
             engine.on_offer(self._take)
 
-    def open(self, number: int, *, length: int, hash: bytes = b"", limit: float = 300.0) -> Room:
-        told = Engine.open(self, number, length=length, hash=hash, limit=limit)
+    def open(self, number: int, *, length: int, hash: bytes = b"", limit: float = 300.0, label: Label = NO_LABEL) -> Room:
+        told = Engine.open(self, number, length=length, hash=hash, limit=limit, label=label)
         if told.state is State.FAILED:
             return told
         with self._lock:
@@ -88,7 +88,7 @@ class Stage(StagedEngine):
             # All under one lock: else the request itself could come meanwhile, and be the second to ask for the room.
             room = StagedRoom(offer.number, next(self._handles), self._limit)
             tables = stand_ins(self._means.pool, offer.length)
-            receiving = Receiving(self._means, room, offer.prefill, offer.length, 0, tables, 0, offer.hash, ())
+            receiving = Receiving(self._means, room, offer.prefill, offer.length, 0, tables, 0, offer.hash, Label(offer.request_id), ())
             self._transfers[room.handle] = Early(receiving, offer, pages, self.arrivals)
             self._look([room.handle])
 

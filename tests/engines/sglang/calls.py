@@ -17,16 +17,20 @@ from typing import Any
 import numpy
 import psutil
 import torch
+from opentelemetry import propagate
 from sglang.srt.configs.model_config import ModelConfig
 from sglang.srt.disaggregation.base.conn import KVArgs, KVPoll
 from sglang.srt.disaggregation.utils import DisaggregationMode, MetadataBuffers, setup_state_kv_args
 from sglang.srt.managers.schedule_batch import FINISH_ABORT
 from sglang.srt.mem_cache.memory_pool import MHATokenToKVPool
+from sglang.srt.observability.req_time_stats import SchedulerReqTimeStats
+from sglang.srt.observability.trace import TraceReqContext
 from sglang.srt.runtime_context import SpawnRanks, publish
 from sglang.srt.server_args import prepare_server_args
 from sglang.srt.speculative.spec_info import SpeculativeAlgorithm
 
-from kvferry.sglang import activate, hooks
+from kvferry import Label
+from kvferry.sglang import activate, hooks, prompt
 from kvferry.sglang.manager import Manager
 from kvferry.sglang.pool import shared
 from kvferry.sglang.receiver import Receiver
@@ -85,7 +89,7 @@ class Server:
         return SimpleNamespace(
             bootstrap_host="127.0.0.1", bootstrap_port=self.bootstrap_port, bootstrap_room=room, disagg_prefill_dp_rank=None,
             origin_input_ids=ids, origin_input_ids_unpadded=ids, output_ids=array("q"), extra_key=None, lora_id=None,
-            cache_salt=None, input_embeds=None, to_finish=None, finished_reason=None,
+            cache_salt=None, input_embeds=None, to_finish=None, finished_reason=None, rid=f"request-{room}",
         )  # fmt: skip
 
     def side(self, make: Any, request: Any) -> Any:
@@ -140,6 +144,16 @@ class Calls:
         receiver.clear()
         receiver.clear()
         assert room not in self.decode.manager.receivers
+
+    def traced(self, room: int) -> None:
+        """A request's label has its root span only if SGLang traces it."""
+        request, traceparent = self.prefill.request(room), "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
+        request.time_stats = SchedulerReqTimeStats()
+        assert prompt.describe(request, {}).label == Label(request.rid)
+        context = request.time_stats.trace_ctx = TraceReqContext(request.rid)
+        context.tracing_enable, context.root_span_context = True, propagate.extract({"traceparent": traceparent})
+        assert prompt.describe(request, {}).label == Label(request.rid, traceparent)
+        context.tracing_enable = False  # it has no spans for SGLang to end
 
     def prefill_gives_up(self, room: int) -> None:
         """An abort between two chunks fails both sides, and decode learns why."""
@@ -304,7 +318,7 @@ def main(path: str, names: Sequence[str]) -> None:
     cases = [
         calls.moves, calls.prefill_gives_up, calls.decode_gives_up, calls.given_up_late, calls.decode_never_asks, calls.decode_refuses,
         calls.prefill_refuses, calls.other_prompt, calls.used_room, calls.bad_room, calls.metadata_on_a_gpu,
-        calls.node_dies,
+        calls.traced, calls.node_dies,
     ]  # fmt: skip
     failed = []
     for case in cases:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from ..lab import wrong
+from ..lab import request_ids, wrong
 from ..models import FOUR_LAYERS, prompts
 from . import deployments, nodes, traffic
 from .lab import Lab
@@ -43,11 +43,13 @@ def pair(lab: Lab, staged: bool = False) -> str:
     model = lab.model(FOUR_LAYERS)
     servers = lab.pair(Deployment(model, environment=STAGED if staged else {}))
     asked = prompts(seed=1)
-    answers = [servers.ask(prompt)[1] for prompt in asked]
-    errors = wrong(lab.oracle(model), asked, answers)
+    answers = [servers.ask(prompt) for prompt in asked]
+    errors = wrong(lab.oracle(model), asked, [decode for _, decode in answers])
     assert not errors, "\n".join(errors)
-    for server in (servers.prefill, servers.decode):
-        assert staged == ("staging pool" in server.process.log.read_text()), "the path is another one"
+    for role, server, first in zip(("prefill", "decode"), (servers.prefill, servers.decode), answers[0], strict=True):
+        log = server.process.log.read_text()
+        assert staged == ("staging pool" in log), "the path is another one"
+        assert first.content["meta_info"]["id"] in request_ids(log, role), f"the {role} node did not log the ID of {first}"
     return f"{len(asked)} of {len(asked)} answers are right"
 
 

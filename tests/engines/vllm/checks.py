@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from dataclasses import dataclass
 
 from .. import environment
 from ..fault import build_without_copying
-from ..lab import ROOT
+from ..lab import ROOT, request_ids
 from ..models import WIDE_HEADS
 from . import NEWEST, deployments, faults, traffic
 from .compare import compare
@@ -47,7 +48,11 @@ def newest(lab: Lab) -> str:
 def offline(lab: Lab) -> str:
     """Two engines without servers. When their nodes copy nothing, no answer is right."""
     faulty = build_without_copying(ROOT, lab.scratch())
-    return lab.program("engines.vllm.offline", str(lab.model(WIDE_HEADS)), str(lab.program_path), str(faulty))
+    words = lab.program("engines.vllm.offline", str(lab.model(WIDE_HEADS)), str(lab.program_path), str(faulty))
+    for role in ("prefill", "decode"):
+        ids = request_ids(lab.program_log, role)  # offline, vLLM numbers its requests and adds a random suffix
+        assert ids and all(re.fullmatch(r"\d+-[0-9a-f]{8}", one) for one in ids), f"the {role} node logged the request IDs {ids}"
+    return words
 
 
 def hybrids(lab: Lab) -> str:

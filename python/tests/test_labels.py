@@ -1,0 +1,55 @@
+"""Request IDs and trace contexts on their way from an engine to its node."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import test_vllm_rooms
+from conftest import Node, Pair, until
+from kvferry import Label, Pages, Prefill, State, encoding
+from kvferry.vllm.prompt import Prompt, describe
+from test_vllm_scheduler import request
+
+
+def wait_for_id(node: Node, request_id: str) -> None:
+    until(lambda: any("room complete" in line and f'"{request_id}"' in line for line in node.log.read_text().splitlines()))
+
+
+@pytest.mark.parametrize(
+    ("given", "logged"),
+    [("chat-1", "chat-1"), ("x" * (10 << 20), "x" * 128), ("a\n\x1b\ud800", "a???"), ("y" * 127 + "é", "y" * 127 + "?"), (4711, "4711")],
+    ids=["plain", "longer than a frame", "unprintable", "cut inside a character", "a number"],
+)
+def test_no_label_fails_a_room(pair: Pair, given: Any, logged: str) -> None:
+    number, label = next(pair.numbers), Label(given, given)
+    decode = pair.decode.engine.receive(number, Prefill(), length=4, pages=[Pages([3])], hash=b"h", label=label)
+    prefill = pair.prefill.engine.open(number, length=4, hash=b"h", label=label)
+    pair.prefill.engine.chunk(prefill, 4, [Pages([7])], last=True, value=b"123")
+    assert decode.wait(30)
+    assert decode.state is State.COMPLETE, decode
+    for node in pair.nodes:
+        wait_for_id(node, logged)
+
+
+@pytest.mark.parametrize("early", [0, 5])
+def test_a_cache_has_decodes_id_unless_it_is_fetched_early(tmp_path: Path, early: int) -> None:
+    pair = test_vllm_rooms.Pair(tmp_path, early)
+    try:
+        test_vllm_rooms.send(pair, 1, Prompt(8, b"h", Label("at-prefill")), [1, 2], [8])
+        if early:
+            pair.ended(pair.prefill)
+        test_vllm_rooms.receive(pair, 1, Prompt(8, b"h", Label("at-decode")), [5, 6])
+        assert pair.finished() == ({"d"}, set())
+        wait_for_id(pair.nodes[0], "at-prefill")
+        wait_for_id(pair.nodes[1], "at-prefill" if early else "at-decode")
+    finally:
+        pair.close()
+
+
+def test_the_trace_header_of_a_vllm_request_is_sent() -> None:
+    label = describe(request("r", 4, None, trace_headers={"traceparent": "00-t"})).label
+    for call in (encoding.open(1, 1, 4, b"", 1, label).open, encoding.receive(1, 1, Prefill(), 4, 0, [], 0, b"", 1, label).receive):
+        assert (call.request_id, call.traceparent) == (b"r", b"00-t")
