@@ -50,9 +50,10 @@ func (n *Node) metricsState(ctx context.Context) metrics.State {
 	if err != nil {
 		local = status.Node{Name: n.self.Name, Links: n.env.Recorder.Links(), Counters: n.counters()}
 	}
+	local.Draining = n.draining()
 	state := metrics.State{Node: local, Responsive: err == nil}
 	if g := n.gossip.Load(); g != nil {
-		state.Members = len(g.Members())
+		state.Members, state.GossipHealth = len(g.Members()), g.Health()
 	}
 	return state
 }

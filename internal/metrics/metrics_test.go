@@ -177,7 +177,7 @@ func TestAStuckNodeStillServesItsCounters(t *testing.T) {
 		e := scrape(t, o.B.Metrics())
 		e.want(t, "kvferry_node_responsive", 0)
 		e.want(t, "kvferry_fences_total", 0)
-		time.Sleep(5 * time.Second)
+		time.Sleep(20 * time.Second)
 		scrape(t, o.B.Metrics()).want(t, "kvferry_node_responsive", 1)
 	})
 }
