@@ -62,7 +62,7 @@ func (n *Node) leavePeers(ctx context.Context) error {
 func (n *Node) release(ctx context.Context) error {
 	var errs []error
 	if n.web != nil {
-		errs = append(errs, n.web.Close())
+		n.web.Close()
 	}
 	if s := n.sockets.Load(); s != nil {
 		errs = append(errs, s.Close(ctx))

@@ -178,7 +178,7 @@ func (c Config) resolve() (Config, error) {
 	}
 	c.Bind = net.JoinHostPort(host, strconv.Itoa(port)) // adds the default host
 	c.bindHost = host
-	if _, text, err := net.SplitHostPort(c.HTTP); c.HTTP != "" {
+	if _, text, err := net.SplitHostPort(c.HTTP); c.HTTP != "" && (err != nil || !c.HTTPOptional) {
 		if _, portErr := strconv.ParseUint(text, 10, 16); err != nil || portErr != nil {
 			return c, fmt.Errorf("http: got %q, want host:port", c.HTTP)
 		}

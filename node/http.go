@@ -2,57 +2,59 @@ package node
 
 import (
 	"encoding/json"
-	"errors"
 	"fmt"
-	"io"
-	"log"
 	"net"
 	"net/http"
 	"strconv"
 	"strings"
-	"time"
 
-	"go.uber.org/zap"
-
+	"kvferry/internal/page"
+	"kvferry/internal/web"
 	"kvferry/messages"
 	"kvferry/pairing"
 )
 
-const (
-	httpReadWait = 5 * time.Second // to read a whole request; requests have no body
-	httpIdle     = time.Minute     // between two requests on one connection
-)
-
-// listenHTTP starts the HTTP server if Config.HTTP is set.
-func (n *Node) listenHTTP() error {
-	if n.config.HTTP == "" {
+// listenHTTP opens the HTTP port if Config.HTTP is set.
+func (n *Node) listenHTTP() (err error) {
+	c := &n.config
+	if c.HTTP == "" {
 		return nil
 	}
-	l, err := net.Listen("tcp", n.config.HTTP)
+	n.web, err = web.Listen(web.Config{
+		Address: c.HTTP, Optional: c.HTTPOptional, Token: c.HTTPToken, Log: n.env.Log, Node: operated{n}, Survey: n.survey,
+		Mounts: map[string]http.Handler{"/": page.Handler(), "/metrics": n.metrics, "/query": http.HandlerFunc(n.serveQuery)},
+	})
 	if err != nil {
 		return fmt.Errorf("http: %w", err)
 	}
-	mux := http.NewServeMux()
-	mux.HandleFunc("GET /query", n.serveQuery)
-	n.web = &http.Server{
-		Addr: l.Addr().String(), Handler: mux, ReadTimeout: httpReadWait, IdleTimeout: httpIdle, MaxHeaderBytes: 16 << 10,
-		ErrorLog: log.New(io.Discard, "", 0), // would only report clients that use another protocol
-	}
-	go func() {
-		if err := n.web.Serve(l); !errors.Is(err, http.ErrServerClosed) {
-			n.env.Log.Error("serving HTTP failed", zap.Error(err))
-		}
-	}()
-	n.env.Log.Info("serving HTTP", zap.String("address", n.web.Addr))
 	return nil
 }
 
-// HTTPAddress returns the host:port on which the node serves HTTP, or "" if it serves none.
+// requiredPorts returns each host:port that the node must get, even if the optional HTTP listener of another
+// node has it.
+func (c *Config) requiredPorts() (all []string) {
+	if c.Embed.Gossip == nil {
+		all = append(all, c.Bind)
+	}
+	if c.Embed.System == nil {
+		all = append(all, net.JoinHostPort(c.bindHost, strconv.Itoa(c.ActorPort)))
+	}
+	if len(c.Embed.Providers) == 0 {
+		all = append(all, net.JoinHostPort(c.dataHost, strconv.Itoa(c.DataPort)), net.JoinHostPort(c.bindHost, strconv.Itoa(c.VerbsPort)))
+	}
+	if c.HTTP != "" && !c.HTTPOptional {
+		all = append(all, c.HTTP)
+	}
+	return all
+}
+
+// HTTPAddress returns the host:port on which the node serves HTTP, or "" if it serves none. With
+// Config.HTTPOptional, the port can change while the node runs.
 func (n *Node) HTTPAddress() string {
 	if n.web == nil {
 		return ""
 	}
-	return n.web.Addr
+	return n.web.Address()
 }
 
 // queryEntry describes one data-parallel rank in the response to GET /query. Routers written for

@@ -25,7 +25,7 @@ func TestRoutersLearnTheNameOfPrefill(t *testing.T) {
 	}
 	defer n.Close(context.Background())
 	get := func() string {
-		answer, err := http.Get("http://" + n.web.Addr + "/query")
+		answer, err := http.Get("http://" + n.HTTPAddress() + "/query")
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -33,7 +33,10 @@ import (
 	"kvferry/actors"
 	"kvferry/cluster"
 	"kvferry/internal/observe"
+	"kvferry/internal/preflight"
 	"kvferry/internal/socket"
+	"kvferry/internal/survey"
+	"kvferry/internal/web"
 	"kvferry/messages"
 	"kvferry/node/remoting"
 )
@@ -46,7 +49,7 @@ type Node struct {
 	gossip  atomic.Pointer[cluster.Gossip] // nil until join; actors read it concurrently
 	remote  *remoting.Remote               // nil if Embed.System is set
 	sockets atomic.Pointer[socket.Server]  // nil without Config.EngineSocket
-	web     *http.Server                   // nil without Config.HTTP
+	web     *web.Server                    // nil without Config.HTTP
 
 	events        *observe.Events
 	metrics       http.Handler
@@ -59,6 +62,8 @@ type Node struct {
 		engines map[messages.Engine]*engine // whose actors run
 	}
 
+	survey       *survey.Survey
+	checker      *preflight.Checker
 	departure    *departure
 	started      time.Time
 	incarnations atomic.Uint64
@@ -98,6 +103,9 @@ func (n *Node) start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	for _, address := range n.config.requiredPorts() {
+		defer web.Reserve(address)()
+	}
 	system, err := n.system(names)
 	if err != nil {
 		return err
@@ -118,10 +126,17 @@ func (n *Node) start(ctx context.Context) error {
 	if err := n.listenEngines(); err != nil {
 		return err
 	}
+	n.startQueries()
 	if err := n.listenHTTP(); err != nil {
 		return err
 	}
-	return n.join()
+	if err := n.join(); err != nil {
+		return err
+	}
+	if n.web != nil {
+		n.web.Serve()
+	}
+	return nil
 }
 
 // system returns Embed.System if it is set. Otherwise it creates an actor system and starts
@@ -138,6 +153,7 @@ func (n *Node) system(names actors.Names) (*actor.ActorSystem, error) {
 		Advertise:  n.config.actorAddr.String(),
 		PeerPrefix: names.PeerPrefix(),
 		Self:       n.self.String(),
+		Answer:     operated{n},
 		TLS:        n.config.TLS,
 	}, n.config.Log)
 	if err != nil {

@@ -76,6 +76,11 @@ var mayImport = map[string]string{
 	"cmd/node":               "*",
 	"cmd/node/bench":         "*",
 
+	"internal/survey":    "cluster internal/status",
+	"internal/preflight": "actors transport/rdma",
+	"internal/web":       "actors transport/rdma cluster internal/preflight internal/survey",
+
+	"tests/api":           "*",
 	"tests":               "*",
 	"tests/fabric":        "*",
 	"tests/engines":       "*",

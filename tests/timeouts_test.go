@@ -31,6 +31,7 @@ const timeoutsPage = "../docs/timeouts.md"
 // timed are the packages whose times are those of a node.
 var timed = []string{
 	"actors", "actors/decode", "actors/peers", "actors/prefill", "actors/registry", "actors/transport", "cluster", "internal/engine", "internal/provider", "internal/socket", "kv", "messages", "node",
+	"internal/preflight", "internal/survey", "internal/web",
 	"node/remoting", "pairing", "transfer", "transport/rdma", "transport/rdma/memcopy", "transport/rdma/shm", "transport/rdma/tcp", "transport/rdma/verbs",
 }
 
@@ -43,6 +44,7 @@ var nameless = map[string]string{
 	"transfer/wire.go":              "milliseconds on the wire",
 	"transfer/receiver_open.go":     "milliseconds on the wire",
 	"internal/provider/settings.go": "what bounds a setting",
+	"internal/web/post.go":          "seconds on the wire",
 	"internal/socket/calls.go":      "milliseconds on the wire",
 }
 

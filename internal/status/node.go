@@ -16,13 +16,14 @@ type Node struct {
 
 // Engine is one rank of an instance.
 type Engine struct {
-	Node     string `json:"node"`
-	Role     string `json:"role"`
-	Instance string `json:"instance"`
-	Rank     string `json:"rank"`
-	Model    string `json:"model"`
-	State    string `json:"state"`         // a pairing.EngineState
-	Why      string `json:"why,omitempty"` // why it is not in service
+	Node          string `json:"node"`
+	Role          string `json:"role"`
+	Instance      string `json:"instance"`
+	Rank          string `json:"rank"`
+	Model         string `json:"model"`
+	ModelRevision string `json:"model_revision,omitempty"`
+	State         string `json:"state"`         // a pairing.EngineState
+	Why           string `json:"why,omitempty"` // why it is not in service
 	// Addresses are the host:port pairs by which requests name the instance, if the engine gave any.
 	Addresses []string `json:"addresses,omitempty"`
 	Load
@@ -48,8 +49,9 @@ type Pair struct {
 	Why            []string `json:"why,omitempty"`
 	PrefillEngines Count    `json:"prefill_engines"`
 	DecodeEngines  Count    `json:"decode_engines"`
-	Links          []Link   `json:"links"`     // between the nodes of the two instances
-	InFlight       int      `json:"in_flight"` // requests without an outcome
+	Rosters        string   `json:"rosters,omitempty"` // see Route
+	Links          []Link   `json:"links"`             // between the nodes of the two instances
+	InFlight       int      `json:"in_flight"`         // requests without an outcome
 	Traffic
 }
 

@@ -41,6 +41,9 @@ type Config struct {
 	// Remote.Who. "" means that it does not say.
 	Self string
 
+	// Answer answers the queries of other nodes; see Remote.Query. If it is nil, they are refused.
+	Answer Answerer
+
 	// PeerPrefix is what the ids of the actors start with that other nodes may
 	// address. "" means "kvferry/peers/".
 	PeerPrefix string

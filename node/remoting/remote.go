@@ -35,6 +35,10 @@ type Remote struct {
 	address  string
 	close    sync.Once
 
+	answer    Answerer
+	answering atomic.Int64 // queries in progress
+	queries   pool
+
 	credentials credentials.TransportCredentials // of connections to peers
 }
 
@@ -62,6 +66,8 @@ func Start(system *actor.ActorSystem, config Config, log *zap.Logger) (*Remote, 
 		gate:     &gate{system: system, door: newDoor(), max: c.MessageMax, log: log},
 		lines:    newLines(),
 		self:     c.Self,
+		answer:   c.Answer,
+		queries:  pool{conns: map[string]*pooled{}},
 		firewall: &firewall{prefix: c.PeerPrefix, max: c.MessageMax, log: log},
 	}
 	options, err := r.options(c)
@@ -93,7 +99,7 @@ func (r *Remote) options(c Config) ([]remote.ConfigOption, error) {
 		grpc.ForceServerCodecV2(counting{encoding.GetCodecV2("proto")}),
 		grpc.ChainStreamInterceptor(r.firewall.stream),
 		grpc.ChainUnaryInterceptor(r.firewall.unary),
-		grpc.UnknownServiceHandler(r.tellWho),
+		grpc.UnknownServiceHandler(r.serveOwn),
 	}
 	dial := []grpc.DialOption{
 		grpc.WithNoProxy(), // peers are dialled themselves, whatever the environment says
@@ -196,6 +202,7 @@ func (r *Remote) Close() error {
 		r.gate.door.shut()
 		r.gate.door.wait()
 		r.firewall.closed.Store(true)
+		r.queries.close()
 		r.lines.end()
 		for _, id := range []string{"EndpointSupervisor", "activator"} {
 			if err := r.system.Root.StopFuture(r.system.NewLocalPID(id)).Wait(); err != nil {

@@ -13,13 +13,16 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
-// whoMethod asks a process who it is. The answer comes over the connection of the question, so that
-// it says nothing of the address of the one that asks.
+// whoMethod asks a process for its identity. The answer uses the connection of the request, so it
+// arrives even if the asking node advertises a wrong address.
 const whoMethod = "/kvferry.v1.Who/Ask"
 
-// tellWho answers Who. The framework's server calls it for each method that it does not have.
-func (r *Remote) tellWho(_ any, s grpc.ServerStream) error {
-	if method, _ := grpc.MethodFromServerStream(s); method != whoMethod || r.self == "" {
+// serveOwn serves KVFerry's own methods. The framework's server calls it for each method that it does not have.
+func (r *Remote) serveOwn(_ any, s grpc.ServerStream) error {
+	switch method, _ := grpc.MethodFromServerStream(s); {
+	case method == queryMethod && r.answer != nil:
+		return r.serveQuery(s)
+	case method != whoMethod || r.self == "":
 		return status.Error(codes.Unimplemented, method)
 	}
 	if err := s.RecvMsg(&emptypb.Empty{}); err != nil {
@@ -28,28 +31,34 @@ func (r *Remote) tellWho(_ any, s grpc.ServerStream) error {
 	return s.SendMsg(wrapperspb.String(r.self))
 }
 
-// Who asks the process at an address who it is, and returns its Config.Self. "" means that it does
-// not say; an error, why there is no answer.
+// Who returns Config.Self of the process at an address, or "" if that process does not report one.
 func (r *Remote) Who(ctx context.Context, address string) (string, error) {
-	conn, err := grpc.NewClient("passthrough:///"+address, grpc.WithNoProxy(), grpc.WithTransportCredentials(r.credentials),
-		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: dialLeast}))
+	conn, err := r.dial(address)
 	if err != nil {
 		return "", err
 	}
 	defer conn.Close()
 	self := &wrapperspb.StringValue{}
-	switch err := conn.Invoke(ctx, whoMethod, &emptypb.Empty{}, self); status.Code(err) {
-	case codes.OK:
-		return self.GetValue(), nil
-	case codes.Unimplemented:
-		return "", nil
-	case codes.DeadlineExceeded:
-		return "", errors.New("no answer in time")
-	default:
-		text := status.Convert(err).Message()
-		if _, cause, ok := strings.Cut(text, "Error while dialing: "); ok { // the rest is gRPC's
-			text = strings.TrimSuffix(cause, `"`)
-		}
-		return "", errors.New(text)
+	if err := conn.Invoke(ctx, whoMethod, &emptypb.Empty{}, self); err != nil && status.Code(err) != codes.Unimplemented {
+		return "", plainError(err)
 	}
+	return self.GetValue(), nil
+}
+
+// dial returns a connection that is separate from those of actors. It connects on first use.
+func (r *Remote) dial(address string) (*grpc.ClientConn, error) {
+	return grpc.NewClient("passthrough:///"+address, grpc.WithNoProxy(), grpc.WithTransportCredentials(r.credentials),
+		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: dialLeast}))
+}
+
+// plainError removes gRPC's wrapping from an error.
+func plainError(err error) error {
+	if status.Code(err) == codes.DeadlineExceeded {
+		return errors.New("no answer in time")
+	}
+	text := status.Convert(err).Message()
+	if _, cause, ok := strings.Cut(text, "Error while dialing: "); ok {
+		text = strings.TrimSuffix(cause, `"`)
+	}
+	return errors.New(text)
 }

@@ -1,0 +1,41 @@
+package preflight
+
+import (
+	"fmt"
+	"time"
+)
+
+const (
+	// bytesDefault and bytesMost are the payload of one data check. The default spans several writes.
+	bytesDefault = 4 << 20
+	bytesMost    = 64 << 20
+
+	// scratchesMost is how many scratch regions a node holds for sending, and how many for receiving.
+	scratchesMost = 2
+
+	// checksMost is how many data checks run at a time in the cluster.
+	checksMost = 8
+
+	// bareChecksMost limits the data checks of a cluster without pairs. Up to 64 nodes, it covers every
+	// pair of nodes in both directions.
+	bareChecksMost = 4096
+
+	// linkWait is how long a data check waits for the link, because a node may just have joined.
+	linkWait = 3 * time.Second
+
+	// moveWait limits each side of a data check, and checkWait the whole check. The difference lets the
+	// receiver report what it waited for.
+	moveWait  = 10 * time.Second
+	checkWait = 12 * time.Second
+
+	// runMost limits a preflight. Checks that have not run by then fail.
+	runMost = 10 * time.Minute
+)
+
+// CheckBytes returns an error if a data check cannot move so many bytes. Zero selects the default.
+func CheckBytes(bytes uint64) error {
+	if bytes > bytesMost {
+		return fmt.Errorf("bytes: got %d, want at most %d", bytes, bytesMost)
+	}
+	return nil
+}

@@ -1,0 +1,117 @@
+package preflight
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"kvferry/internal/status"
+)
+
+// Plan lists the checks of a preflight. The data checks come last and have no result yet. nodes must be sorted.
+func Plan(nodes []string, routes status.Routes, engines []status.Engine) []status.Check {
+	checks := nodeChecks(nodes, routes.Missing, engines)
+	fits, paths := fitChecks(routes)
+	answering := slices.DeleteFunc(slices.Clone(nodes), func(node string) bool {
+		return slices.ContainsFunc(routes.Missing, func(m status.Missing) bool { return m.Node == node })
+	})
+	if len(paths) == 0 {
+		paths = barePaths(answering)
+	}
+	checks = slices.Concat(checks, fits, dataChecks(nodes, paths))
+	for i := range checks {
+		checks[i].Total = len(checks)
+	}
+	return checks
+}
+
+func nodeChecks(nodes []string, missing []status.Missing, engines []status.Engine) (checks []status.Check) {
+	faults := map[string][]string{}
+	for _, m := range missing {
+		faults[m.Node] = append(faults[m.Node], m.Why)
+	}
+	for _, e := range engines {
+		if e.State != "enrolled" {
+			faults[e.Node] = append(faults[e.Node], fmt.Sprintf("engine %s %s is %s: %s", e.Instance, e.Rank, e.State, e.Why))
+		}
+	}
+	for _, node := range nodes {
+		checks = append(checks, status.Check{Kind: "node", From: node, OK: len(faults[node]) == 0, Why: strings.Join(faults[node], "; ")})
+	}
+	if len(checks) == 1 && checks[0].OK {
+		checks[0].Why = "it is the only member, so no data was moved"
+	}
+	return checks
+}
+
+// path is a direction in which data moves between two nodes.
+type path struct{ from, to string }
+
+// fitChecks judges the pairs, and returns the paths of those that may carry data. Two instances of different
+// models or revisions need not fit, provided that each has a counterpart of its own.
+func fitChecks(routes status.Routes) (checks []status.Check, paths map[path]bool) {
+	instances, paired, matched := map[string]status.Instance{}, map[string]bool{}, map[string]bool{}
+	for _, in := range routes.Instances {
+		instances[in.Name] = in
+	}
+	sameModel := func(r status.Route) bool {
+		p, d := instances[r.Prefill], instances[r.Decode]
+		return p.Model == d.Model && p.ModelRevision == d.ModelRevision
+	}
+	for _, r := range routes.Pairs {
+		if paired[r.Prefill], paired[r.Decode] = true, true; sameModel(r) {
+			matched[r.Prefill], matched[r.Decode] = true, true
+		}
+	}
+	paths = map[path]bool{}
+	for _, r := range routes.Pairs {
+		if !sameModel(r) && matched[r.Prefill] && matched[r.Decode] {
+			continue
+		}
+		check := status.Check{Kind: "fit", From: r.Prefill, To: r.Decode, OK: r.Ready}
+		if !r.Ready {
+			check.Why = r.State + ": " + strings.Join(r.Why, "; ")
+		}
+		checks = append(checks, check)
+		for _, from := range instances[r.Prefill].Nodes {
+			for _, to := range instances[r.Decode].Nodes {
+				paths[path{from, to}] = true
+			}
+		}
+	}
+	for _, in := range routes.Instances {
+		if !paired[in.Name] {
+			checks = append(checks, status.Check{Kind: "fit", From: in.Name, Why: "the cluster has only " + in.Role + " instances"})
+		}
+	}
+	maps.DeleteFunc(paths, func(p path, _ bool) bool { return p.from == p.to })
+	return checks, paths
+}
+
+// barePaths connects each node with as many of the following nodes as bareChecksMost allows.
+func barePaths(nodes []string) map[path]bool {
+	paths := map[path]bool{}
+	for i, from := range nodes {
+		for step := range min(len(nodes)-1, max(1, bareChecksMost/len(nodes))) {
+			paths[path{from, nodes[(i+1+step)%len(nodes)]}] = true
+		}
+	}
+	return paths
+}
+
+// dataChecks orders the paths by the distance of their nodes in the list, so that checks that run at the
+// same time use different nodes.
+func dataChecks(nodes []string, paths map[path]bool) (checks []status.Check) {
+	index := map[string]int{}
+	for i, node := range nodes {
+		index[node] = i
+	}
+	for _, p := range slices.SortedFunc(maps.Keys(paths), func(a, b path) int {
+		return cmp.Or(cmp.Compare(index[b.to]-index[b.from], index[a.to]-index[a.from]), cmp.Compare(a.from, b.from))
+	}) {
+		checks = append(checks, status.Check{Kind: "data", From: p.from, To: p.to})
+	}
+	return checks
+}

@@ -1,0 +1,143 @@
+package survey
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"time"
+
+	"kvferry/internal/status"
+)
+
+// Kind selects what a Query asks for.
+type Kind string
+
+// The kinds of queries.
+const (
+	KindNode   Kind = "node"
+	KindPairs  Kind = "pairs"  // like KindNode, with only the links of pairs, and within Query.Limit
+	KindRoutes Kind = "routes" // like KindNode, with only what decides readiness, and the engines' load
+	KindRooms  Kind = "rooms"
+	KindPages  Kind = "pages"
+	KindEvents Kind = "events"
+)
+
+// Query asks one node about itself.
+type Query struct {
+	Kind   Kind             `json:"kind"`
+	Limit  int              `json:"limit,omitempty"`
+	Rooms  status.RoomQuery `json:"rooms,omitzero"`
+	Router bool             `json:"router,omitempty"` // a router acts on the answer
+
+	// Hold delays the answer by up to holdMost, until the node has news beyond Digest or After.
+	Hold   bool   `json:"hold,omitempty"`
+	Digest string `json:"digest,omitempty"` // of the previous answer
+	After  uint64 `json:"after,omitempty"`  // the sequence number of the last known event
+}
+
+// Answer answers a Query.
+type Answer struct {
+	Node         status.Node    `json:"node,omitzero"`
+	Routes       []status.Route `json:"routes,omitempty"` // left out if Digest equals the query's
+	Digest       string         `json:"digest,omitempty"`
+	OmittedPairs int            `json:"omitted_pairs,omitempty"`
+	Rooms        status.Rooms   `json:"rooms,omitzero"`
+	Pages        status.Pages   `json:"pages,omitzero"`
+	Events       []status.Event `json:"events,omitempty"`
+}
+
+// Local is what a node knows about itself.
+type Local interface {
+	Status(context.Context) (status.Node, error)
+	Rooms(context.Context, status.RoomQuery) (status.Rooms, error)
+	Pages(ctx context.Context, limit int) (status.Pages, error)
+	// Events returns the events after a sequence number, and a channel that is closed when there are more.
+	Events(after uint64) ([]status.Event, <-chan struct{})
+	// Changed returns a channel that is closed when Status or the members may have changed.
+	Changed() <-chan struct{}
+}
+
+// Answer answers a query about the local node.
+func (s *Survey) Answer(ctx context.Context, q Query) (Answer, error) {
+	for held := time.After(holdMost); ; time.Sleep(pace) {
+		a, news, err := s.answerNow(ctx, q)
+		if err != nil || !q.Hold || a.Digest != q.Digest || len(a.Events) > 0 {
+			return a, err
+		}
+		select {
+		case <-news:
+		case <-held:
+			q.Hold = false
+		case <-ctx.Done():
+			return Answer{}, context.Cause(ctx)
+		}
+	}
+}
+
+// answerNow also returns a channel that is closed when the answer may be out of date.
+func (s *Survey) answerNow(ctx context.Context, q Query) (a Answer, news <-chan struct{}, err error) {
+	if err := s.answers.Acquire(ctx, 1); err != nil {
+		return a, nil, err
+	}
+	defer s.answers.Release(1)
+	limit := min(max(q.Limit, 1), entriesMost)
+	switch q.Kind {
+	case KindNode:
+		a.Node, err = s.node.Status(ctx)
+	case KindPairs:
+		a.Node, err = s.node.Status(ctx)
+		a = withinLimit(a.Node, q.Limit)
+	case KindRoutes:
+		news = s.node.Changed()
+		a.Node, err = s.node.Status(ctx)
+		a = readiness(a.Node, q.Digest)
+	case KindRooms:
+		q.Rooms.Limit = limit
+		a.Rooms, err = s.node.Rooms(ctx, q.Rooms)
+	case KindPages:
+		a.Pages, err = s.node.Pages(ctx, limit)
+	case KindEvents:
+		a.Events, news = s.node.Events(q.After)
+		a.Events = lastOf(a.Events, limit)
+	default:
+		err = fmt.Errorf("kind: got %q, which this version does not know", q.Kind)
+	}
+	return a, news, err
+}
+
+// withinLimit leaves out a node's pairs if they and their links are more than limit.
+func withinLimit(n status.Node, limit int) Answer {
+	a := Answer{Node: n}
+	a.Node.Links = nil
+	for _, p := range n.Pairs {
+		limit -= 1 + len(p.Links)
+	}
+	if limit < 0 {
+		a.Node.Pairs, a.OmittedPairs = nil, len(n.Pairs)
+	}
+	return a
+}
+
+// readiness reduces a status to what routers need.
+func readiness(n status.Node, knownDigest string) Answer {
+	a := Answer{Node: status.Node{Draining: n.Draining, Engines: n.Engines}, Routes: routesOf(n.Pairs)}
+	engines := slices.Clone(n.Engines)
+	for i := range engines {
+		engines[i].Load = status.Load{}
+	}
+	if a.Digest = digest(n.Draining, engines, a.Routes); a.Digest == knownDigest {
+		a.Routes = nil
+	}
+	return a
+}
+
+func digest(values ...any) string {
+	h := sha256.New()
+	_ = json.NewEncoder(h).Encode(values) // the types of package status always encode
+	return hex.EncodeToString(h.Sum(nil)[:8])
+}
+
+func lastOf[T any](list []T, n int) []T { return list[max(0, len(list)-n):] }

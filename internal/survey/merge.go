@@ -1,0 +1,198 @@
+package survey
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"sort"
+	"strings"
+	"time"
+
+	"kvferry/cluster"
+	"kvferry/internal/status"
+)
+
+func missing(all []result) (list []status.Missing) {
+	for _, r := range all {
+		if r.err != nil {
+			list = append(list, status.Missing{Node: r.member.Name, Why: r.err.Error()})
+		} else if r.OmittedPairs > 0 {
+			list = append(list, status.Missing{Node: r.member.Name, Why: fmt.Sprintf("its %d pairs are too many to list with all others; ask for this node alone", r.OmittedPairs)})
+		}
+	}
+	return list
+}
+
+func enginesOf(all []result) []status.Engine {
+	engines := []status.Engine{}
+	for _, r := range all {
+		engines = append(engines, r.Node.Engines...)
+	}
+	slices.SortStableFunc(engines, func(a, b status.Engine) int { return cmp.Compare(a.Instance, b.Instance) })
+	return engines
+}
+
+// mergeCluster merges answers of KindPairs. Unless they are from the whole cluster, the pairs stay as each
+// node reports them.
+func mergeCluster(now time.Time, all []result, whole bool) status.Cluster {
+	c := status.Cluster{Members: []status.Member{}, Engines: enginesOf(all), Pairs: []status.Pair{}, Missing: missing(all)}
+	for _, r := range all {
+		c.Members = append(c.Members, memberOf(now, r))
+		if !whole {
+			c.Pairs = append(c.Pairs, r.Node.Pairs...)
+		}
+	}
+	if whole {
+		c.Pairs = mergePairs(all)
+	}
+	return c
+}
+
+func memberOf(now time.Time, r result) status.Member {
+	m := status.Member{Name: r.member.Name, Gossip: r.member.Gossip, State: "unreachable", Protocol: r.member.VersionMax}
+	if r.err == nil {
+		m.State, m.Engines, m.UptimeSeconds = "alive", len(r.Node.Engines), max(0, now.Sub(r.Node.Started).Seconds())
+	}
+	if r.Node.Draining {
+		m.State = "draining"
+	}
+	return m
+}
+
+// sides holds the figures of a pair, summed over the nodes of each side.
+type sides struct {
+	prefill, decode status.Pair
+	decodeAnswered  bool
+	links           []status.Link
+}
+
+func mergePairs(all []result) []status.Pair {
+	all = slices.Clone(all)
+	sums := map[pairName]sides{}
+	for i, r := range all {
+		all[i].Routes = routesOf(r.Node.Pairs)
+		for _, p := range r.Node.Pairs {
+			s := sums[pairName{p.Prefill, p.Decode}]
+			side := &s.prefill
+			if slices.ContainsFunc(r.Node.Engines, func(e status.Engine) bool { return e.Instance == p.Decode }) {
+				side, s.decodeAnswered = &s.decode, true
+			}
+			addFigures(side, p)
+			s.links = append(s.links, p.Links...)
+			sums[pairName{p.Prefill, p.Decode}] = s
+		}
+	}
+	pairs := []status.Pair{}
+	for _, r := range judgePairs(all, instancesOf(all)) {
+		p := sums[pairName{r.Prefill, r.Decode}].figures()
+		p.Prefill, p.Decode, p.Ready, p.State, p.Why = r.Prefill, r.Decode, r.Ready, r.State, r.Why
+		p.PrefillEngines, p.DecodeEngines, p.Rosters = r.PrefillEngines, r.DecodeEngines, r.Rosters
+		pairs = append(pairs, p)
+	}
+	return pairs
+}
+
+func addFigures(sum *status.Pair, p status.Pair) {
+	sum.InFlight += p.InFlight
+	sum.Complete += p.Complete
+	sum.Failed += p.Failed
+	sum.Bytes += p.Bytes
+	sum.BytesPerSecond += p.BytesPerSecond
+	sum.LastFailure = later(sum.LastFailure, p.LastFailure)
+}
+
+// figures counts each room once. Decode decides outcomes, so its figures count. A room can be open or fail
+// on one side alone, so for those the higher count applies.
+func (s sides) figures() status.Pair {
+	p := s.decode
+	if !s.decodeAnswered {
+		p = s.prefill
+	}
+	p.InFlight, p.Failed = max(p.InFlight, s.prefill.InFlight), max(p.Failed, s.prefill.Failed)
+	p.LastFailure, p.Links = later(p.LastFailure, s.prefill.LastFailure), mergeLinks(s.links)
+	return p
+}
+
+func later(a, b *status.Failure) *status.Failure {
+	if a == nil || b != nil && b.Time.After(a.Time) {
+		return b
+	}
+	return a
+}
+
+// mergeLinks lists each link once, in the worse of its two states.
+func mergeLinks(views []status.Link) []status.Link {
+	links, index := []status.Link{}, map[[2]string]int{}
+	for _, l := range views {
+		i, known := index[[2]string{l.Peer, l.Node}]
+		if !known {
+			index[[2]string{l.Node, l.Peer}], links = len(links), append(links, l)
+			continue
+		}
+		kept, other := links[i], l
+		if insight(other.Why) > insight(kept.Why) {
+			kept, other = other, kept
+		}
+		if kept.State == "up" {
+			kept.State = other.State
+		}
+		kept.LastError = cmp.Or(kept.LastError, other.LastError)
+		links[i] = kept
+	}
+	return links
+}
+
+// insight ranks the explanations of package peers for a choice of provider. Only the side that dials learns
+// why a provider failed; the other side sees a preference.
+func insight(why string) int {
+	switch {
+	case !strings.Contains(why, ": "): // no provider was passed over
+		return 0
+	case strings.Contains(why, ": the peer prefers "):
+		return 1
+	}
+	return 2
+}
+
+// mergeRooms lists the live rooms, oldest first, and then the ended ones, newest first.
+func mergeRooms(all []result, limit int) status.Rooms {
+	list := status.Rooms{Missing: missing(all)}
+	live, ended := []status.Room{}, []status.Room{}
+	for _, r := range all {
+		list.Omitted += r.Rooms.Omitted
+		for _, room := range r.Rooms.Rooms {
+			if room.Outcome == "" || room.WaitsFor != "" {
+				live = append(live, room)
+			} else {
+				ended = append(ended, room)
+			}
+		}
+	}
+	slices.SortStableFunc(live, func(a, b status.Room) int { return a.Started.Compare(b.Started) })
+	slices.SortStableFunc(ended, func(a, b status.Room) int {
+		return cmp.Compare(b.Started.Sub(a.Started).Seconds()+b.Seconds, a.Seconds)
+	})
+	list.Omitted += max(0, len(live)-limit)
+	list.Rooms = append(live[:min(len(live), limit)], ended[:min(len(ended), limit)]...)
+	return list
+}
+
+// eventsAfter returns each member's events beyond a sequence number, oldest first.
+func eventsAfter(all []result, after map[cluster.Member]uint64) []status.Event {
+	events := []status.Event{}
+	for _, r := range all {
+		known := sort.Search(len(r.Events), func(i int) bool { return r.Events[i].Sequence > after[r.member] })
+		events = append(events, r.Events[known:]...)
+	}
+	slices.SortStableFunc(events, func(a, b status.Event) int { return a.Time.Compare(b.Time) })
+	return events
+}
+
+// recentEvents returns the last limit events, followed by a warning for each missing node.
+func recentEvents(now time.Time, all []result, limit int) []status.Event {
+	events := lastOf(eventsAfter(all, nil), limit)
+	for _, m := range missing(all) {
+		events = append(events, status.Event{Time: now, Node: m.Node, Level: "warn", Message: "the events of this node are missing", Fields: map[string]string{"why": m.Why}})
+	}
+	return events
+}

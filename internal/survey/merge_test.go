@@ -1,0 +1,133 @@
+package survey
+
+import (
+	"fmt"
+	"reflect"
+	"strings"
+	"testing"
+	"time"
+
+	"kvferry/cluster"
+	"kvferry/internal/status"
+)
+
+// healthy returns the answers of a ready pair: p on node a, and d on nodes b and c.
+func healthy() (all []result) {
+	for i, role := range []string{status.Prefill, status.Decode, status.Decode} {
+		all = append(all, result{member: cluster.Member{Name: "abc"[i : i+1]}, Answer: Answer{Node: status.Node{
+			Engines: []status.Engine{{Instance: role[:1], Role: role, State: "enrolled", Addresses: []string{role + ":80"}}},
+			Pairs: []status.Pair{{
+				Prefill: "p", Decode: "d", Ready: true, State: "ready", Rosters: "1",
+				PrefillEngines: status.Count{Have: 1, Want: 1}, DecodeEngines: status.Count{Have: 2, Want: 2},
+			}},
+		}}})
+	}
+	return all
+}
+
+func (r *result) pair() *status.Pair { return &r.Node.Pairs[0] }
+func (r *result) lose()              { r.Answer, r.err = Answer{}, errLate }
+
+func (r *result) report(state string, why ...string) {
+	r.pair().Ready, r.pair().State, r.pair().Why = false, state, why
+}
+
+func routesFrom(all []result) status.Routes {
+	for i := range all {
+		all[i].Answer = readiness(all[i].Node, "")
+	}
+	return mergeRoutes(all)
+}
+
+func TestReadiness(t *testing.T) {
+	for name, tc := range map[string]struct {
+		change func([]result)
+		want   string
+	}{
+		"only load changes":  {func(r []result) { r[0].Node.Engines[0].Rooms = 9 }, "ready []"},
+		"one node waits":     {func(r []result) { r[2].report("waiting", "no link") }, "waiting [no link]"},
+		"an unknown state":   {func(r []result) { r[2].report("novel") }, "novel []"},
+		"one node drains":    {func(r []result) { r[2].Node.Draining = true }, "draining [node c is draining]"},
+		"one node is silent": {func(r []result) { r[2].lose() }, "unreachable [1 of 2 engines of d"},
+		"one side is silent": {func(r []result) { r[0].lose() }, "unreachable [0 of 1 engines of p"},
+		"an engine refused":  {func(r []result) { r[2].Node.Engines[0].State = "refused" }, "unreachable [1 of 2"},
+		"a stale view":       {func(r []result) { r[1].pair().Rosters = "2" }, "waiting [the nodes do not agree"},
+		"a restarted node":   {func(r []result) { r[1].Node.Pairs = nil }, "gathering [node b has not heard"},
+		"no node knows it":   {func(r []result) { r[0].Node.Pairs, r[1].Node.Pairs, r[2].Node.Pairs = nil, nil, nil }, "gathering [node a"},
+		"each reason once": {func(r []result) {
+			r[0].report("mismatched", "heads", "node b#1: heads")
+			r[1].report("waiting", "heads", "dtype")
+		}, "mismatched [heads dtype]"},
+	} {
+		all := healthy()
+		tc.change(all)
+		pairs := routesOf(mergePairs(all))
+		routes, ready := routesFrom(all), tc.want == "ready []"
+		if got := routes.Pairs[0]; !strings.HasPrefix(fmt.Sprint(got.State, " ", got.Why), tc.want) || got.Ready != ready || !reflect.DeepEqual(pairs, routes.Pairs) {
+			t.Errorf("%s: got routes %+v and pairs %+v, want %s", name, got, pairs, tc.want)
+		}
+		if same := routes.Revision == routesFrom(healthy()).Revision; same != ready {
+			t.Errorf("%s: the revision is unchanged: %v", name, same)
+		}
+	}
+}
+
+func TestRoomsAndBytesCountOnce(t *testing.T) {
+	type traffic = status.Traffic
+	early, late := &status.Failure{Time: time.Unix(1, 0)}, &status.Failure{Time: time.Unix(2, 0)}
+	for name, tc := range map[string]struct {
+		nodes []traffic // the others do not answer
+		want  traffic
+	}{
+		"decode counts":       {[]traffic{{Complete: 4, Bytes: 99}, {Complete: 3, Bytes: 40}, {Bytes: 50}}, traffic{Complete: 3, Bytes: 90}},
+		"decode is missing":   {[]traffic{{Complete: 4, Bytes: 99}}, traffic{Complete: 4, Bytes: 99}},
+		"both saw a failure":  {[]traffic{{Failed: 1, LastFailure: early}, {Failed: 1, LastFailure: late}, {}}, traffic{Failed: 1, LastFailure: late}},
+		"only prefill saw it": {[]traffic{{Failed: 1, LastFailure: early}, {}, {}}, traffic{Failed: 1, LastFailure: early}},
+		"only decode saw it":  {[]traffic{{}, {Failed: 1, LastFailure: early}, {}}, traffic{Failed: 1, LastFailure: early}},
+	} {
+		all := healthy()[:len(tc.nodes)]
+		for i := range all {
+			all[i].pair().Traffic = tc.nodes[i]
+		}
+		if got := mergePairs(all)[0].Traffic; got != tc.want {
+			t.Errorf("%s: got %+v, want %+v", name, got, tc.want)
+		}
+	}
+}
+
+func TestLinkComesFromTheSideThatKnowsWhy(t *testing.T) {
+	for _, why := range []string{"", "first choice of this node", "shm: the peer prefers tcp"} {
+		dialer := status.Link{Node: "a", Peer: "b", State: "up", Why: "shm: another host"}
+		other := status.Link{Node: "b", Peer: "a", State: "down", Why: why, LastError: "reset"}
+		for _, views := range [][]status.Link{{dialer, other}, {other, dialer}} {
+			if got := mergeLinks(views); len(got) != 1 || got[0].Why != dialer.Why || got[0].State != "down" || got[0].LastError != "reset" {
+				t.Errorf("got %+v from %+v", got, views)
+			}
+		}
+	}
+}
+
+func TestOmittedPairsAreDeclared(t *testing.T) {
+	all := healthy()
+	all[0].Answer = withinLimit(all[0].Node, 0)
+	if c := mergeCluster(time.Time{}, all, true); len(c.Pairs) != 0 || len(c.Missing) != 1 || c.Members[0].State != "alive" {
+		t.Errorf("got %+v", c)
+	}
+}
+
+func TestOrderAndLimitOfRooms(t *testing.T) {
+	room := func(start int64, seconds float64, outcome, waits string) status.Room {
+		return status.Room{Room: uint64(start), Started: time.Unix(start, 0), Seconds: seconds, Outcome: outcome, WaitsFor: waits}
+	}
+	all := healthy()
+	all[0].Rooms = status.Rooms{Omitted: 5, Rooms: []status.Room{room(3, 0, "", "x"), room(2, 0, "", "x"), room(6, 1, "complete", "")}}
+	all[1].Rooms.Rooms = []status.Room{room(1, 0, "failed", "a fence"), room(4, 9, "failed", ""), room(5, 1, "complete", "")}
+	all[2].lose()
+	got, order := mergeRooms(all, 2), ""
+	for _, r := range got.Rooms {
+		order += fmt.Sprint(r.Room)
+	}
+	if order != "1246" || got.Omitted != 6 || len(got.Missing) != 1 {
+		t.Errorf("got %+v", got)
+	}
+}

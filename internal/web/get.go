@@ -1,0 +1,129 @@
+package web
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"strconv"
+	"strings"
+
+	"kvferry/internal/status"
+)
+
+func (s *Server) limited(next handler) handler {
+	return func(w *response, r *http.Request) error {
+		if !s.readers.TryAcquire(1) {
+			return refuse(http.StatusTooManyRequests, "this node already serves %d requests and streams; ask another node", readersMost)
+		}
+		defer s.readers.Release(1)
+		return next(w, r)
+	}
+}
+
+func (s *Server) status(r *http.Request) (status.Node, error) {
+	ctx, cancel := context.WithTimeoutCause(r.Context(), localWait, fmt.Errorf("the node's actors did not answer within %v", localWait))
+	defer cancel()
+	return s.config.Node.Status(ctx)
+}
+
+// probe serves /healthz or /readyz. Readiness depends on neither engines nor peers: an engine starts after
+// its sidecar is ready, and DNS may list only ready nodes as seeds.
+func (s *Server) probe(readiness bool) handler {
+	return func(w *response, r *http.Request) error {
+		node, err := s.status(r)
+		if err != nil {
+			return err
+		}
+		if readiness && node.Draining {
+			return errors.New("the node is draining")
+		}
+		return w.send("text/plain; charset=utf-8", []byte("ok\n"))
+	}
+}
+
+func (s *Server) node(w *response, r *http.Request) error {
+	if name := r.FormValue("node"); name != "" {
+		return w.result(s.config.Survey.Node(name))
+	}
+	return w.result(s.status(r))
+}
+
+func (s *Server) cluster(w *response, r *http.Request) error {
+	return w.result(s.config.Survey.Cluster(r.FormValue("node")))
+}
+
+var roomStates = map[string]status.RoomQuery{"live": {Live: true}, "ended": {Ended: true}, "failed": {Failed: true}, "all": {Live: true, Ended: true}}
+
+func (s *Server) rooms(w *response, r *http.Request) (err error) {
+	q, ok := roomStates[cmp.Or(r.FormValue("state"), "live")]
+	if !ok {
+		return refuse(http.StatusBadRequest, "state: got %q, want live, ended, failed or all", r.FormValue("state"))
+	}
+	if q.Limit, err = limitOf(r); err != nil {
+		return err
+	}
+	q.ID = r.FormValue("id")
+	return w.result(s.config.Survey.Rooms(r.FormValue("node"), q))
+}
+
+func (s *Server) pages(w *response, r *http.Request) error {
+	limit, err := limitOf(r)
+	if err != nil {
+		return err
+	}
+	return w.result(s.config.Survey.Pages(r.FormValue("node"), limit))
+}
+
+func (s *Server) events(w *response, r *http.Request) error {
+	limit, err := limitOf(r)
+	if err != nil {
+		return err
+	}
+	if !wantsStream(r) {
+		return w.result(s.config.Survey.Events(r.FormValue("node"), limit))
+	}
+	return s.config.Survey.WatchEvents(r.Context(), r.FormValue("node"), limit, func(events []status.Event) error {
+		if len(events) == 0 {
+			return w.send(typeEvents, []byte(": heartbeat\n\n"))
+		}
+		for _, e := range events {
+			if err := w.event("", e); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+func (s *Server) routeList(w *response, r *http.Request) error {
+	if !wantsStream(r) {
+		return w.result(s.config.Survey.Routes(r.FormValue("node")))
+	}
+	sent := ""
+	return s.config.Survey.WatchRoutes(r.Context(), r.FormValue("node"), func(routes status.Routes) error {
+		if routes.Revision != sent {
+			sent = routes.Revision
+			return w.event("id: "+sent+"\n", routes)
+		}
+		loads := status.Loads{Revision: sent, Load: map[string]status.Load{}}
+		for _, in := range routes.Instances {
+			loads.Load[in.Name] = in.Load
+		}
+		return w.event("event: load\n", loads)
+	})
+}
+
+func wantsStream(r *http.Request) bool {
+	return r.Method == http.MethodGet && strings.Contains(r.Header.Get("Accept"), typeEvents)
+}
+
+func limitOf(r *http.Request) (int, error) {
+	text := cmp.Or(r.FormValue("limit"), strconv.Itoa(limitDefault))
+	limit, err := strconv.Atoi(text)
+	if err != nil || limit < 1 || limit > limitMost {
+		return 0, refuse(http.StatusBadRequest, "limit: got %q, want 1 to %d", text, limitMost)
+	}
+	return limit, nil
+}

@@ -1,0 +1,85 @@
+package web
+
+import (
+	"crypto/subtle"
+	"net"
+	"net/http"
+	"net/netip"
+	"net/url"
+	"os"
+	"slices"
+	"strings"
+)
+
+// guard decides which requests a server accepts. Any client that reaches the port may read. Commands need
+// the token, or must come from this host.
+//
+// A browser on this host also runs the scripts of other sites. Those are recognized by their origin or, if
+// the site has pointed its own DNS name at this host, by that name.
+type guard struct {
+	token    string
+	loopback bool     // the server listens on a loopback address
+	names    []string // of this host
+	origins  http.CrossOriginProtection
+}
+
+func newGuard(c Config, l net.Listener) *guard {
+	configured, _, _ := net.SplitHostPort(c.Address)
+	hostname, _ := os.Hostname() // without it, clients must use an address
+	return &guard{token: c.Token, loopback: l != nil && ipOf(l.Addr().String()).IsLoopback(), names: []string{"localhost", configured, hostname}}
+}
+
+func (g *guard) before(next http.Handler) http.Handler {
+	return handler(func(w *response, r *http.Request) error {
+		w.Header().Set("X-Content-Type-Options", "nosniff")
+		err := g.check(r)
+		if err == nil {
+			next.ServeHTTP(w.ResponseWriter, r)
+		}
+		return err
+	})
+}
+
+func (g *guard) check(r *http.Request) error {
+	if err := g.origins.Check(r); err != nil {
+		return refuse(http.StatusForbidden, "%v", err)
+	}
+	command := r.Method != http.MethodGet && r.Method != http.MethodHead
+	switch {
+	case g.hasToken(r):
+	case command && !fromThisHost(r) && g.token == "":
+		return refuse(http.StatusForbidden, "this node has no HTTP token, so it accepts commands only from its own host")
+	case command && !fromThisHost(r):
+		return refuse(http.StatusUnauthorized, "authorization: got no valid token, want the node's HTTP token for a command from another host")
+	case (command || g.loopback) && !g.ownName(r.Host):
+		return refuse(http.StatusForbidden, "host: got %q, want localhost or an IP address, or else the node's HTTP token", r.Host)
+	}
+	return nil
+}
+
+func (g *guard) hasToken(r *http.Request) bool {
+	scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
+	return g.token != "" && strings.EqualFold(scheme, "Bearer") && subtle.ConstantTimeCompare([]byte(token), []byte(g.token)) == 1
+}
+
+func (g *guard) ownName(hostPort string) bool {
+	host := (&url.URL{Host: hostPort}).Hostname()
+	_, err := netip.ParseAddr(host)
+	return err == nil || host == "" || slices.ContainsFunc(g.names, func(name string) bool { return strings.EqualFold(name, host) })
+}
+
+// fromThisHost reports whether the client is on this host, and is not a proxy that declares itself.
+func fromThisHost(r *http.Request) bool {
+	if r.Header.Get("Forwarded") != "" || r.Header.Get("X-Forwarded-For") != "" {
+		return false
+	}
+	client := ipOf(r.RemoteAddr)
+	local, ok := r.Context().Value(http.LocalAddrContextKey).(net.Addr)
+	return client.IsLoopback() || ok && client.IsValid() && client == ipOf(local.String())
+}
+
+// ipOf returns the IP address of ip:port, or the invalid address.
+func ipOf(address string) netip.Addr {
+	parsed, _ := netip.ParseAddrPort(address)
+	return parsed.Addr().Unmap()
+}

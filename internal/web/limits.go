@@ -1,0 +1,39 @@
+package web
+
+import "time"
+
+const (
+	readWait = 5 * time.Second // to read a whole request
+	idleMost = time.Minute     // between two requests on one connection
+
+	// writeWait is how long a client may take to read a response, or one message of a stream. A slower
+	// client is disconnected.
+	writeWait = 10 * time.Second
+
+	// localWait is how long the local actors have to answer a probe.
+	localWait = 2 * time.Second
+
+	// closeWait lets the last line of a stream leave before the server closes.
+	closeWait = 250 * time.Millisecond
+
+	// progressEvery is the interval between the lines that report a drain.
+	progressEvery = 250 * time.Millisecond
+
+	// drainMost is the longest time limit that a request may set for a drain.
+	drainMost = 24 * time.Hour
+
+	// moveWait is how long a starting node waits for another node to give up a port.
+	moveWait = 2 * time.Second
+
+	// requestBytesMost limits the headers of a request, and also its body.
+	requestBytesMost = 16 << 10
+
+	// readersMost limits concurrent GET requests under /v1, including streams. Probes and commands are
+	// exempt, so that viewers cannot keep an operator out.
+	readersMost = 1024
+
+	// limitDefault and limitMost apply to the parameter limit. With limitMost, the rooms of one node still
+	// fit into one answer between nodes.
+	limitDefault = 200
+	limitMost    = 5000
+)

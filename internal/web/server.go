@@ -1,0 +1,141 @@
+// Package web serves a node's HTTP API, which docs/http.md describes.
+package web
+
+import (
+	"context"
+	"errors"
+	"io"
+	"log"
+	"net"
+	"net/http"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+	"golang.org/x/sync/semaphore"
+
+	"kvferry/internal/status"
+	"kvferry/internal/survey"
+)
+
+// Node is the node that a Server controls.
+type Node interface {
+	// Status returns an error if the node's actors do not answer.
+	Status(context.Context) (status.Node, error)
+	// Drain starts a drain unless one has begun, and returns a channel that is closed when it has ended.
+	Drain(timeout time.Duration, leave bool) <-chan struct{}
+	DrainProgress(context.Context) status.Drain
+	Join(ctx context.Context, addresses []string) (status.Joined, error)
+	// Preflight passes each result to report. Calls of report do not overlap.
+	Preflight(ctx context.Context, bytes uint64, report func(status.Check) error) error
+}
+
+// Config configures a Server.
+type Config struct {
+	Address  string // host:port
+	Optional bool   // use a free port if Address is taken, or when another node reserves its port
+	Token    string // authorizes POST requests from other hosts
+	Log      *zap.Logger
+
+	Node   Node
+	Survey *survey.Survey
+	Mounts map[string]http.Handler // further handlers, by the pattern of http.ServeMux
+}
+
+// Server is a node's HTTP server.
+type Server struct {
+	config  Config
+	http    *http.Server
+	readers *semaphore.Weighted
+	cancel  context.CancelFunc // ends the streams
+
+	mu       sync.Mutex
+	listener net.Listener // nil after Close, or if an optional server found no port
+	unclaim  func()       // releases the claim on an optional listener's port
+	serving  bool
+}
+
+// Listen opens the server's port. Requests wait until Serve is called.
+func Listen(c Config) (*Server, error) {
+	ctx, cancel := context.WithCancel(context.Background())
+	s := &Server{config: c, cancel: cancel, readers: semaphore.NewWeighted(readersMost), unclaim: func() {}}
+	s.http = &http.Server{
+		ReadTimeout: readWait, WriteTimeout: writeWait, IdleTimeout: idleMost, MaxHeaderBytes: requestBytesMost,
+		BaseContext: func(net.Listener) context.Context { return ctx },
+		ErrorLog:    log.New(io.Discard, "", 0), // would only report clients that use another protocol
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err := s.listen(); err != nil {
+		return nil, err
+	}
+	s.http.Handler = newGuard(c, s.listener).before(s.routes())
+	return s, nil
+}
+
+func (s *Server) routes() http.Handler {
+	api := http.NewServeMux()
+	for path, h := range map[string]handler{
+		"/v1/node": s.node, "/v1/cluster": s.cluster, "/v1/rooms": s.rooms, "/v1/pages": s.pages, "/v1/events": s.events, "/v1/routes": s.routeList,
+	} {
+		api.Handle(path, only(http.MethodGet, s.limited(h)))
+	}
+	for path, h := range map[string]handler{
+		"/v1/drain": s.drain(false), "/v1/leave": s.drain(true), "/v1/join": s.join, "/v1/preflight": s.preflight,
+	} {
+		api.Handle(path, only(http.MethodPost, h))
+	}
+	api.Handle("/v1/", handler(func(_ *response, r *http.Request) error {
+		return refuse(http.StatusNotFound, "path: got %q, which this version does not serve", r.URL.Path)
+	}))
+	api.Handle("/healthz", only(http.MethodGet, s.probe(false)))
+	api.Handle("/readyz", only(http.MethodGet, s.probe(true)))
+	for pattern, h := range s.config.Mounts {
+		api.Handle(pattern, only(http.MethodGet, h))
+	}
+	return api
+}
+
+// Serve starts answering requests. It does not block.
+func (s *Server) Serve() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.serving = true
+	s.accept()
+}
+
+// accept serves the current listener. The caller holds s.mu.
+func (s *Server) accept() {
+	l := s.listener
+	if l == nil || !s.serving {
+		return
+	}
+	s.config.Log.Info("serving HTTP", zap.String("address", l.Addr().String()))
+	go func() {
+		if err := s.http.Serve(l); !errors.Is(err, http.ErrServerClosed) && !errors.Is(err, net.ErrClosed) {
+			s.config.Log.Error("serving HTTP failed", zap.Error(err))
+		}
+	}()
+}
+
+// Address returns the host:port on which the server listens, or "" if it does not.
+func (s *Server) Address() string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.listener == nil {
+		return ""
+	}
+	return s.listener.Addr().String()
+}
+
+// Close ends all streams and connections.
+func (s *Server) Close() {
+	s.mu.Lock()
+	s.closeListener()
+	s.mu.Unlock()
+	s.cancel()
+	ctx, cancel := context.WithTimeout(context.Background(), closeWait)
+	defer cancel()
+	_ = s.http.Shutdown(ctx) // connections that are still busy are cut next
+	_ = s.http.Close()
+}

@@ -1,0 +1,98 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"kvferry/actors"
+	"kvferry/cluster"
+	"kvferry/internal/preflight"
+	"kvferry/internal/status"
+	"kvferry/internal/survey"
+	"kvferry/messages"
+)
+
+// operated implements survey.Node and web.Node, without adding their methods to Node's public API.
+type operated struct{ n *Node }
+
+func (o operated) Self() cluster.Member      { return o.n.gossip.Load().Self() }
+func (o operated) Members() []cluster.Member { return o.n.Members() }
+func (o operated) Changed() <-chan struct{}  { return o.n.env.Recorder.Changed() }
+
+func (o operated) Events(after uint64) ([]status.Event, <-chan struct{}) {
+	return o.n.events.After(after)
+}
+
+func (o operated) Rooms(ctx context.Context, q status.RoomQuery) (status.Rooms, error) {
+	return o.n.localRooms(ctx, q)
+}
+
+func (o operated) Pages(ctx context.Context, limit int) (status.Pages, error) {
+	return o.n.localPages(ctx, limit)
+}
+
+func (o operated) Ask(ctx context.Context, m cluster.Member, q survey.Query) (survey.Answer, error) {
+	return askNode[survey.Answer](ctx, o.n, m, query{Survey: &q})
+}
+
+// Status also waits for the transport actor, because a node whose transport hangs serves no room.
+func (o operated) Status(ctx context.Context) (status.Node, error) {
+	if _, err := ask(ctx, o.n, o.n.transport, func(reply func(actors.InFlight)) any { return &actors.InspectTransport{Reply: reply} }); err != nil {
+		return status.Node{}, err
+	}
+	known, err := o.n.Status(ctx)
+	if err != nil {
+		return status.Node{}, err
+	}
+	rosters := map[[2]string]string{}
+	for _, p := range known.Pairs {
+		rosters[[2]string{p.Prefill, p.Decode}] = fmt.Sprintf("%x-%x", p.PrefillRoster[:6], p.DecodeRoster[:6])
+	}
+	s, err := o.n.localStatus(ctx)
+	s.Draining = o.n.draining()
+	for i, p := range s.Pairs {
+		s.Pairs[i].Rosters = rosters[[2]string{p.Prefill, p.Decode}]
+		if s.Draining && p.Ready {
+			s.Pairs[i].Ready, s.Pairs[i].State, s.Pairs[i].Why = false, "draining", []string{"node " + s.Name + " is draining"}
+		}
+	}
+	return s, err
+}
+
+func (o operated) Drain(timeout time.Duration, leave bool) <-chan struct{} {
+	o.n.beginDrain(timeout, leave)
+	return o.n.departure.drained
+}
+
+func (o operated) DrainProgress(ctx context.Context) status.Drain {
+	d := o.n.departure
+	p := status.Drain{Node: o.n.self.Name, Seconds: time.Since(*d.announced.Load()).Seconds()}
+	select {
+	case <-d.drained:
+		p.Done = true
+	default:
+	}
+	p.Rooms, _ = o.n.openRooms(ctx) // the drain ends in time even if the engines do not answer
+	p.Aborted = int(d.aborted.Load())
+	return p
+}
+
+func (o operated) Join(ctx context.Context, addresses []string) (j status.Joined, err error) {
+	j.Contacted, j.Errors, err = o.n.gossip.Load().Join(ctx, addresses)
+	return j, err
+}
+
+func (o operated) Preflight(ctx context.Context, bytes uint64, report func(status.Check) error) error {
+	nodes := map[string]messages.Node{}
+	for _, m := range o.Members() {
+		nodes[m.Name] = nodeOf(m)
+	}
+	routes, engines, err := o.n.survey.Deployment()
+	if err != nil {
+		return err
+	}
+	return o.n.checker.Run(ctx, preflight.Plan(slices.Sorted(maps.Keys(nodes)), routes, engines), nodes, bytes, report)
+}

@@ -1,0 +1,86 @@
+package node
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"time"
+
+	"kvferry/cluster"
+	"kvferry/internal/preflight"
+	"kvferry/internal/survey"
+	"kvferry/messages"
+)
+
+// query is what one node asks another over the actor port. No query drains, stops or configures a node.
+type query struct {
+	To     messages.Node      `json:"to"`
+	Survey *survey.Query      `json:"survey,omitempty"`
+	Check  *preflight.Request `json:"check,omitempty"`
+}
+
+// startQueries creates what asks and answers queries. The actors must be running.
+func (n *Node) startQueries() {
+	n.survey = survey.New(operated{n})
+	n.checker = preflight.New(preflight.Config{Env: n.env, Self: n.self, Transport: n.transport, Stopped: n.stopped, Ask: n.askForCheck})
+}
+
+func (n *Node) askForCheck(ctx context.Context, to messages.Node, r preflight.Request) (preflight.Moved, error) {
+	for _, m := range n.Members() {
+		if nodeOf(m) == to {
+			return askNode[preflight.Moved](ctx, n, m, query{Check: &r})
+		}
+	}
+	return preflight.Moved{}, fmt.Errorf("node %s does not know node %s as a member", n.self.Name, to.Name)
+}
+
+// askNode sends a query to a member, which may be this node.
+func askNode[T any](ctx context.Context, n *Node, m cluster.Member, q query) (answer T, err error) {
+	if q.To = nodeOf(m); q.To == n.self {
+		local, err := n.answer(ctx, q)
+		answer, _ = local.(T)
+		return answer, err
+	}
+	if n.remote == nil {
+		return answer, fmt.Errorf("node %s cannot ask it, because it runs in another program's actor system", n.self.Name)
+	}
+	b, err := json.Marshal(q)
+	if err == nil {
+		b, err = n.remote.Query(ctx, m.Address, b)
+	}
+	if err == nil {
+		err = json.Unmarshal(b, &answer)
+	}
+	return answer, err
+}
+
+// Answer implements remoting.Answerer.
+func (o operated) Answer(ctx context.Context, encoded []byte) ([]byte, error) {
+	var q query
+	if err := json.Unmarshal(encoded, &q); err != nil {
+		return nil, fmt.Errorf("query: %w", err)
+	}
+	answer, err := o.n.answer(ctx, q)
+	if err != nil {
+		return nil, err
+	}
+	return json.Marshal(answer)
+}
+
+func (n *Node) answer(ctx context.Context, q query) (any, error) {
+	switch {
+	case n.gossip.Load() == nil: // gossip starts last
+		return nil, errors.New("the node is starting")
+	case q.To != n.self:
+		return nil, fmt.Errorf("node %s answers at its address", n.self)
+	case q.Survey != nil:
+		if q.Survey.Router {
+			n.departure.routed.Store(new(time.Now()))
+		}
+		return n.survey.Answer(ctx, *q.Survey)
+	case q.Check != nil:
+		return n.checker.Answer(ctx, *q.Check)
+	}
+	return nil, errors.New("query: got a kind that this version does not know")
+}

@@ -1,0 +1,73 @@
+package api
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"sync"
+	"testing"
+
+	"kvferry/internal/status"
+	"kvferry/node"
+)
+
+func address(port int) string { return fmt.Sprint("127.0.0.1:", port) }
+
+// freePorts returns the first of n free ports, below the range from which the kernel assigns ports.
+func freePorts(t *testing.T, n int) int {
+search:
+	for range 100 {
+		first := 12000 + rand.IntN(6000)
+		for i := range n {
+			l, err := net.Listen("tcp", address(first+i))
+			if err != nil {
+				continue search
+			}
+			l.Close()
+		}
+		return first
+	}
+	t.Fatal("found no free ports")
+	return 0
+}
+
+func TestNodesFourPortsApartStart(t *testing.T) {
+	for name, waves := range map[string][][]int{"ascending": {{0}, {1}}, "descending": {{1}, {0}}, "at once": {{0, 1, 2, 3, 4, 5}}} {
+		t.Run(name, func(t *testing.T) {
+			c, first := newCluster(t), freePorts(t, 25)
+			for _, wave := range waves {
+				var starting sync.WaitGroup
+				nodes, errs := make([]*node.Node, len(wave)), make([]error, len(wave))
+				for i, k := range wave {
+					starting.Go(func() {
+						nodes[i], errs[i] = node.Start(c.ctx, node.Config{Name: fmt.Sprint("n", k), Bind: address(first + 4*k), HTTP: address(first + 4*k + 4), HTTPOptional: true})
+					})
+				}
+				starting.Wait()
+				c.check(errors.Join(errs...))
+				c.nodes = append(c.nodes, nodes...)
+			}
+			for _, n := range c.nodes {
+				if got := get[status.Node](c, n, "/v1/node").Name; got != n.Self().Name {
+					t.Errorf("%s answers at the address of %s", got, n.Self())
+				}
+			}
+		})
+	}
+}
+
+func TestOnlyAnOptionalListenerInTheWayMoves(t *testing.T) {
+	c, port := newCluster(t), freePorts(t, 4)
+	a := c.start("a", func(c *node.Config) { c.HTTP, c.HTTPOptional = address(port), true })
+	if c.start("elsewhere", func(c *node.Config) { c.Bind = fmt.Sprint("127.0.0.2:", port) }); a.HTTPAddress() != address(port) {
+		t.Error("the listener moved for a node on another IP address")
+	}
+	b := c.start("b", func(c *node.Config) { c.HTTP = address(port) })
+	if _, err := node.Start(c.ctx, node.Config{Name: "c", Bind: address(port)}); err == nil || b.HTTPAddress() != address(port) {
+		t.Error("a configured listener gave up its port")
+	}
+	if n := c.start("last", func(c *node.Config) { c.HTTP, c.HTTPOptional = address(65536), true }); c.code(n, "/healthz") != 200 {
+		t.Error("a default beyond the last port is not replaced")
+	}
+}
