@@ -15,11 +15,11 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// readAttach reads how an engine describes itself, and maps the memory that its files are.
-// The files stay the caller's. An error is a *RefusedError with every reason.
+// readAttach validates an engine's description and maps its memory. The caller keeps ownership of files. An
+// error is a *RefusedError that lists every reason.
 func readAttach(a *api.Attach, files []*os.File) (*Attachment, error) {
 	var r refusal
-	if a.GetVersion() != Version { // its fields may mean something else
+	if a.GetVersion() != Version { // the other fields may have different meanings
 		r.add("version", a.GetVersion(), Version, "the engine speaks another version of this protocol")
 		return nil, r.err()
 	}
@@ -55,10 +55,10 @@ func readAttach(a *api.Attach, files []*os.File) (*Attachment, error) {
 	return out, nil
 }
 
-// unmap lets go of the engine's memory.
+// unmap releases the node's mappings of the engine's memory.
 func (a *Attachment) unmap() {
 	for _, m := range a.Memory {
-		_ = m.Close() // it was mapped, and is not registered
+		_ = m.Close() // cannot fail: the memory is mapped and not registered
 	}
 	a.Memory = nil
 }
@@ -67,7 +67,7 @@ func rank(r *api.Rank) kv.Rank {
 	return kv.Rank{DP: int(r.GetDp()), PP: int(r.GetPp()), CP: int(r.GetCp()), TP: int(r.GetTp())}
 }
 
-// memory maps the regions, or opens those of a device, as far as that can be done.
+// memory maps host regions and opens device regions. It records a reason for each one that fails.
 func (r *refusal) memory(instance string, a *api.Attach, files []*os.File) []*rdma.Memory {
 	regions, devices := a.GetRegions(), r.devices(a)
 	if len(regions) != len(files) || len(regions) == 0 {
@@ -94,13 +94,13 @@ func (r *refusal) memory(instance string, a *api.Attach, files []*os.File) []*rd
 		}
 		all = append(all, m)
 		if m.Len() != regions[i] {
-			r.add(field, fmt.Sprintf("a memfd of %d bytes", m.Len()), fmt.Sprintf("the %d bytes that the message says", regions[i]), "")
+			r.add(field, fmt.Sprintf("a memfd of %d bytes", m.Len()), fmt.Sprintf("the %d bytes that the message declares", regions[i]), "")
 		}
 	}
 	return all
 }
 
-// devices returns the regions that are memory of a device, by their indices.
+// devices returns the regions in device memory, by index.
 func (r *refusal) devices(a *api.Attach) map[uint32]*api.Device {
 	all := map[uint32]*api.Device{}
 	for i, d := range a.GetDevices() {
@@ -136,7 +136,7 @@ func isAddress(a string) bool {
 	return err == nil && portErr == nil && n > 0 && host != "" && len(a) <= addressBytesMax
 }
 
-// facts returns the facts by name.
+// facts validates the facts and returns them sorted by name.
 func (r *refusal) facts(all []*api.Fact) []Fact {
 	if !r.most("model.facts", len(all), factsMax) {
 		return nil

@@ -13,8 +13,7 @@ import (
 	"kvferry/kv"
 )
 
-// BenchmarkCallAndWord measures a call of an engine that is answered at once: what the socket
-// adds to a room.
+// BenchmarkCallAndWord measures one round trip, which is the latency that the socket adds to a room.
 func BenchmarkCallAndWord(b *testing.B) {
 	h := newHost()
 	path := filepath.Join(b.TempDir(), "engines")

@@ -14,33 +14,33 @@ import (
 	"kvferry/messages"
 )
 
-// form is what the calls of one engine can name. What they mean is checked by package engine.
-type form struct {
+// callReader checks that an engine's calls refer only to pages that exist. Package engine checks their
+// meaning.
+type callReader struct {
 	pools []kv.Pool
-	slots uint32 // 0 without state
+	slots uint32 // 0 if the model has no state
 }
 
-func formOf(a *Attachment) *form {
+func newCallReader(a *Attachment) *callReader {
 	slots, _ := a.Layout.Slots(a.Rank)
-	return &form{pools: a.Layout.Pools(a.Rank), slots: slots}
+	return &callReader{pools: a.Layout.Pools(a.Rank), slots: slots}
 }
 
-// read reads a call, and returns the handle that it names. With an error the handle is 0 if
-// the message leaves open which room it is about.
-func (f *form) read(m *api.ToNode) (engine.Call, engine.Handle, error) {
+// read decodes a call and returns its handle. On error, the handle is 0 if the message identifies no room.
+func (r *callReader) read(m *api.ToNode) (engine.Call, engine.Handle, error) {
 	var c engine.Call
 	var h uint64
 	var err error
 	switch b := m.GetBody().(type) {
 	case *api.ToNode_Open:
 		h = b.Open.GetHandle()
-		c, err = f.open(b.Open)
+		c, err = r.open(b.Open)
 	case *api.ToNode_Chunk:
 		h = b.Chunk.GetHandle()
-		c, err = f.chunk(b.Chunk)
+		c, err = r.chunk(b.Chunk)
 	case *api.ToNode_Receive:
 		h = b.Receive.GetHandle()
-		c, err = f.receive(b.Receive)
+		c, err = r.receive(b.Receive)
 	case *api.ToNode_Abort:
 		h = b.Abort.GetHandle()
 		c = abort(b.Abort)
@@ -55,7 +55,7 @@ func (f *form) read(m *api.ToNode) (engine.Call, engine.Handle, error) {
 	return c, engine.Handle(h), err
 }
 
-func (f *form) open(m *api.Open) (engine.Call, error) {
+func (r *callReader) open(m *api.Open) (engine.Call, error) {
 	c := engine.Open{
 		Handle: engine.Handle(m.GetHandle()), Room: m.GetRoom(), Length: m.GetLength(),
 		Hash: string(m.GetHash()), Limit: time.Duration(m.GetLimitMs()) * time.Millisecond,
@@ -64,19 +64,19 @@ func (f *form) open(m *api.Open) (engine.Call, error) {
 	return c, checkRoom(c.Room, c.Hash, c.Limit)
 }
 
-func (f *form) chunk(m *api.Chunk) (engine.Call, error) {
+func (r *callReader) chunk(m *api.Chunk) (engine.Call, error) {
 	c := engine.Chunk{
 		Handle: engine.Handle(m.GetHandle()), Tokens: m.GetTokens(), Slot: m.GetSlot(),
 		Layers: int(m.GetLayers()), Last: m.GetLast(), Value: string(m.GetValue()),
 	}
 	var err error
-	if c.Pages, err = f.tables(m.GetPages()); err == nil && len(c.Value) > valueBytesMax {
+	if c.Pages, err = r.tables(m.GetPages()); err == nil && len(c.Value) > valueBytesMax {
 		err = fmt.Errorf("value is %d bytes long, want at most %d", len(c.Value), valueBytesMax)
 	}
 	return c, err
 }
 
-func (f *form) receive(m *api.Receive) (engine.Call, error) {
+func (r *callReader) receive(m *api.Receive) (engine.Call, error) {
 	c := engine.Receive{
 		Handle: engine.Handle(m.GetHandle()), Room: m.GetRoom(), Prefill: prefill(m.GetPrefill()),
 		Length: m.GetLength(), Prefix: m.GetPrefix(), Slot: m.GetSlot(),
@@ -84,7 +84,7 @@ func (f *form) receive(m *api.Receive) (engine.Call, error) {
 		Label: engine.NewLabel(string(m.GetRequestId()), string(m.GetTraceparent())),
 	}
 	var err error
-	c.Pages, err = f.tables(m.GetPages())
+	c.Pages, err = r.tables(m.GetPages())
 	return c, errors.Join(checkRoom(c.Room, c.Hash, c.Limit), err)
 }
 
@@ -95,8 +95,8 @@ func abort(m *api.Abort) engine.Call {
 	}
 }
 
-// prefill reads the name of a prefill engine. It comes from a client's request, so what
-// cannot name anything is left out, as a name that nothing has.
+// prefill decodes a reference to a prefill engine. It comes from a client's request, so an invalid name or
+// address is treated as absent.
 func prefill(m *api.Prefill) engine.Prefill {
 	p := engine.Prefill{Instance: m.GetInstance(), Address: m.GetAddress(), DP: -1}
 	if messages.CheckName("instance", p.Instance) != nil {
@@ -111,7 +111,7 @@ func prefill(m *api.Prefill) engine.Prefill {
 	return p
 }
 
-// checkRoom checks what Open and Receive have in common.
+// checkRoom checks the fields that Open and Receive share.
 func checkRoom(room uint64, hash string, limit time.Duration) error {
 	switch {
 	case room == 0:
@@ -124,14 +124,14 @@ func checkRoom(room uint64, hash string, limit time.Duration) error {
 	return nil
 }
 
-// tables reads lists of pages, and returns them by window.
-func (f *form) tables(lists []*api.Pages) ([]kv.PoolTable, error) {
-	if len(lists) > len(f.pools) {
-		return nil, fmt.Errorf("%d lists of pages, want one for each of the %d windows at most", len(lists), len(f.pools))
+// tables decodes page lists and returns them sorted by window.
+func (r *callReader) tables(lists []*api.Pages) ([]kv.PoolTable, error) {
+	if len(lists) > len(r.pools) {
+		return nil, fmt.Errorf("%d lists of pages, want one for each of the %d windows at most", len(lists), len(r.pools))
 	}
 	out := make([]kv.PoolTable, 0, len(lists))
 	for _, l := range lists {
-		t, err := f.table(l)
+		t, err := r.table(l)
 		if err != nil {
 			return nil, fmt.Errorf("pages of window %d: %w", l.GetWindow(), err)
 		}
@@ -140,15 +140,15 @@ func (f *form) tables(lists []*api.Pages) ([]kv.PoolTable, error) {
 	slices.SortFunc(out, func(a, b kv.PoolTable) int { return cmp.Compare(a.Window, b.Window) })
 	for i := 1; i < len(out); i++ {
 		if out[i].Window == out[i-1].Window {
-			return nil, fmt.Errorf("pages of window %d are there twice", out[i].Window)
+			return nil, fmt.Errorf("pages of window %d are listed twice", out[i].Window)
 		}
 	}
 	return out, nil
 }
 
-func (f *form) table(l *api.Pages) (t kv.PoolTable, err error) {
+func (r *callReader) table(l *api.Pages) (t kv.PoolTable, err error) {
 	b := l.GetPages()
-	pool := slices.IndexFunc(f.pools, func(p kv.Pool) bool { return p.Window == l.GetWindow() })
+	pool := slices.IndexFunc(r.pools, func(p kv.Pool) bool { return p.Window == l.GetWindow() })
 	switch {
 	case pool < 0:
 		return t, errors.New("the engine has no component with that window")
@@ -164,7 +164,7 @@ func (f *form) table(l *api.Pages) (t kv.PoolTable, err error) {
 		t.Pages[i] = page
 		highest = max(highest, page)
 	}
-	if most := f.pools[pool].Pages; len(t.Pages) > 0 && highest >= most {
+	if most := r.pools[pool].Pages; len(t.Pages) > 0 && highest >= most {
 		return t, fmt.Errorf("page %d is named, and there are %d pages", highest, most)
 	}
 	return t, nil

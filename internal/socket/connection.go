@@ -16,36 +16,35 @@ import (
 	"kvferry/messages"
 )
 
-// connection is the connection of one engine, and what is left of it until nothing touches
-// the engine's memory any more.
+// connection serves one engine. It outlives the socket until no transfer can access the engine's memory.
 type connection struct {
-	// Fixed when the connection is taken.
+	// Set when the connection is accepted.
 	server *Server
 	conn   *net.UnixConn
 	outbox *Outbox
 	ended  chan struct{} // closed when the connection has ended and its engine is detached
-	quiet  chan struct{} // closed when nothing touches the memory any more
+	quiet  chan struct{} // closed when no transfer can access the memory
 
-	// Fixed by greet.
+	// Set by greet.
 	*Attachment
-	name  string // of the engine, for people
+	name  string // the engine's name in logs and errors
 	files []fileID
-	form  *form
+	calls *callReader
 
 	// Guarded by server.mu.
-	before   []inherited // what is not over of it
-	welcomed bool        // it is told of what changes
+	before   []inherited // earlier attachments that are not quiet yet
+	welcomed bool        // the engine receives updates
 
-	// Fixed before ready is closed.
+	// Set before ready is closed.
 	ready  chan struct{}
-	engine Engine // nil: it was refused
+	engine Engine // nil if the engine was refused
 
 	mu   sync.Mutex
 	open rooms
-	why  error // the connection ends; the first cause
+	why  error // the first reason to end the connection
 }
 
-// run serves a connection until it has ended and nothing touches its engine's memory any more.
+// run serves a connection until it has ended and no transfer can access its engine's memory.
 func (c *connection) run(ctx context.Context) {
 	defer c.conn.Close()
 	reader := NewFrameReader(c.conn, callBytesMax)
@@ -64,15 +63,15 @@ func (c *connection) run(ctx context.Context) {
 	writing.Go(func() { c.write(ctx) })
 	why := c.read(reader)
 	cancel(why)
-	calm := c.detach(why)
+	detached := c.detach(why)
 	close(c.ended)
-	_ = c.conn.SetWriteDeadline(time.Now().Add(lastWordWait))
-	_ = c.outbox.Put(refused(why)) // if it still listens
+	_ = c.conn.SetWriteDeadline(time.Now().Add(refusalWait))
+	_ = c.outbox.Put(refused(why)) // the engine may be gone
 	c.outbox.Close()
 	writing.Wait()
 	_ = c.conn.Close()
 	c.server.forget(c)
-	<-calm
+	<-detached
 	c.unmap()
 	c.server.release(c)
 }
@@ -94,7 +93,7 @@ func (c *connection) greet(r *FrameReader) error {
 	defer closeFiles(files)
 	a := m.GetAttach()
 	if a == nil {
-		return errors.New("first message: it is no attach")
+		return errors.New("first message: got another kind, want attach")
 	}
 	if c.Attachment, err = readAttach(a, files); err != nil {
 		return err
@@ -104,14 +103,14 @@ func (c *connection) greet(r *FrameReader) error {
 		c.unmap()
 		return err
 	}
-	c.form = formOf(c.Attachment)
+	c.calls = newCallReader(c.Attachment)
 	if err = c.limit(time.Time{}); err != nil {
 		c.unmap()
 	}
 	return err
 }
 
-// limit sets until when the connection may be read, unless it has to end.
+// limit sets the read deadline, unless the connection is already ending.
 func (c *connection) limit(t time.Time) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -128,14 +127,14 @@ func roleText(r messages.Role) string {
 	return "decode"
 }
 
-// refuse tells the engine why it is not attached, or not any more.
+// refuse logs why the engine is refused and sends it the reason.
 func (c *connection) refuse(why error) {
 	if errors.Is(why, io.EOF) {
-		return // it only looked whether a node is here
+		return // the client only checked that a node is listening
 	}
 	c.server.log.Warn("engine refused", zap.String("engine", c.name), zap.Error(why))
-	_ = c.conn.SetWriteDeadline(time.Now().Add(lastWordWait))
-	_ = WriteFrame(c.conn, refused(why)) // the log has it
+	_ = c.conn.SetWriteDeadline(time.Now().Add(refusalWait))
+	_ = WriteFrame(c.conn, refused(why)) // the reason is already logged
 }
 
 func refused(why error) *api.ToEngine {
@@ -153,7 +152,7 @@ func refused(why error) *api.ToEngine {
 	return &api.ToEngine{Body: &api.ToEngine_Refused{Refused: out}}
 }
 
-// write attaches the engine, and then writes what it is told.
+// write attaches the engine and then sends its notifications.
 func (c *connection) write(ctx context.Context) {
 	e, err := c.server.host.Attach(ctx, c.Attachment, c.tell)
 	if err != nil {
@@ -175,7 +174,7 @@ func (c *connection) write(ctx context.Context) {
 	}
 }
 
-// end makes the connection end, for the first cause that it is given. It does not wait.
+// end starts closing the connection and keeps the first reason. It does not block.
 func (c *connection) end(why error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -187,10 +186,10 @@ func (c *connection) endLocked(why error) {
 		return
 	}
 	c.why = why
-	_ = c.conn.SetReadDeadline(time.Unix(1, 0)) // read returns
+	_ = c.conn.SetReadDeadline(time.Unix(1, 0)) // unblocks read
 }
 
-// read takes calls until the connection ends, and returns why.
+// read handles calls until the connection ends, and returns the reason.
 func (c *connection) read(r *FrameReader) error {
 	for {
 		m := &api.ToNode{}
@@ -205,10 +204,10 @@ func (c *connection) read(r *FrameReader) error {
 		}
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		if c.why != nil { // it made the reading end
+		if c.why != nil { // end interrupted the read
 			return c.why
 		}
-		if errors.Is(err, io.EOF) || errors.Is(err, unix.ECONNRESET) { // reset: it had not read everything
+		if errors.Is(err, io.EOF) || errors.Is(err, unix.ECONNRESET) { // a reset means that the engine left messages unread
 			err = errors.New("the engine closed its connection, or its process ended")
 		}
 		c.why = err
@@ -216,15 +215,14 @@ func (c *connection) read(r *FrameReader) error {
 	}
 }
 
-// detach ends the engine's rooms. The channel is closed when nothing touches its memory any
-// more.
+// detach ends the engine's rooms. The channel is closed when no transfer can access its memory.
 func (c *connection) detach(why error) <-chan struct{} {
-	calm := make(chan struct{})
+	detached := make(chan struct{})
 	if <-c.ready; c.engine == nil {
-		close(calm)
-		return calm
+		close(detached)
+		return detached
 	}
 	c.server.log.Info("engine of another process detached", zap.Stringer("engine", c.engine.ID()), zap.String("reason", why.Error()))
-	c.engine.Detach(why.Error(), sync.OnceFunc(func() { close(calm) }))
-	return calm
+	c.engine.Detach(why.Error(), sync.OnceFunc(func() { close(detached) }))
+	return detached
 }

@@ -17,7 +17,7 @@ import (
 	"kvferry/kv"
 )
 
-// A call whose handle says which room it is about fails that room alone.
+// A malformed call with a valid handle fails only its own room.
 func TestAMalformedCallFailsItsRoomAlone(t *testing.T) {
 	h := newHost()
 	path, s := listen(t, h)
@@ -29,7 +29,7 @@ func TestAMalformedCallFailsItsRoomAlone(t *testing.T) {
 	}
 	for _, x := range []struct {
 		want   string
-		drops  bool // prefill is told, which may wait for the room
+		drops  bool // prefill is notified, since it may be waiting
 		change func(*engine.Receive)
 	}{
 		{"room is 0", false, func(r *engine.Receive) { r.Room = 0 }},
@@ -38,7 +38,7 @@ func TestAMalformedCallFailsItsRoomAlone(t *testing.T) {
 		{"limit is 24h0m0.001s", true, func(r *engine.Receive) { r.Limit = 24*time.Hour + time.Millisecond }},
 		{"page 32 is named", true, func(r *engine.Receive) { r.Pages = []kv.PoolTable{pages(0, 0, 32)} }},
 		{"no component with that window", true, func(r *engine.Receive) { r.Pages = []kv.PoolTable{pages(7, 0, 1)} }},
-		{"window 0 are there twice", true, func(r *engine.Receive) { r.Pages = []kv.PoolTable{pages(0, 0, 1), pages(0, 16, 2)} }},
+		{"window 0 are listed twice", true, func(r *engine.Receive) { r.Pages = []kv.PoolTable{pages(0, 0, 1), pages(0, 16, 2)} }},
 	} {
 		bad := good
 		x.change(&bad)
@@ -80,7 +80,7 @@ func TestAMalformedChunkAbortsItsRoom(t *testing.T) {
 	c, _ := dial(t, path, prefillEngine(t))
 	e := take(t, h.engines, "engine")
 	for _, call := range []engine.Call{
-		engine.Chunk{Handle: 9, Tokens: 40}, // its room is over: nothing of it reaches the node
+		engine.Chunk{Handle: 9, Tokens: 40}, // the room has ended, so the call is dropped
 		engine.Open{Handle: 1, Room: 5, Length: 40, Hash: "h", Limit: time.Minute},
 		engine.Chunk{Handle: 1, Tokens: 40, Pages: []kv.PoolTable{pages(0, 0, 99)}},
 	} {
@@ -128,7 +128,7 @@ func TestACallWithoutARoomEndsTheConnection(t *testing.T) {
 	}
 }
 
-// An engine that does not read costs its own connection, and the node's actors do not wait.
+// An engine that stops reading is disconnected, and never blocks the node's actors.
 func TestAnEngineThatDoesNotReadLosesItsConnection(t *testing.T) {
 	h := newHost()
 	path, s := listen(t, h)
@@ -144,10 +144,10 @@ func TestAnEngineThatDoesNotReadLosesItsConnection(t *testing.T) {
 	value := strings.Repeat("v", 64<<10)
 	e.tell(engine.Granted{Handle: 1})
 	take(t, blocked, "word")
-	for range 1100 { // the engine reads again only when this is over
+	for range 1100 { // the engine does not read during this loop
 		e.tell(engine.Complete{Handle: 1, Value: value})
 	}
-	if reason := take(t, e.detached, "end of the engine"); !strings.Contains(reason, "does not read: 64 MiB wait for it") {
+	if reason := take(t, e.detached, "end of the engine"); !strings.Contains(reason, "does not read: 64 MiB are queued") {
 		t.Errorf("detached because %q", reason)
 	}
 	close(block)
@@ -194,10 +194,10 @@ func TestASocketOfALivingNodeIsNotTaken(t *testing.T) {
 	if info, err := os.Stat(path); err != nil || info.Mode().Perm() != 0o600 {
 		t.Errorf("the socket file is %v, %v, want mode 0600", info.Mode(), err)
 	}
-	if _, err := socket.Listen(path, h, zaptest.NewLogger(t)); err == nil || !strings.Contains(err.Error(), "living node") {
+	if _, err := socket.Listen(path, h, zaptest.NewLogger(t)); err == nil || !strings.Contains(err.Error(), "running node") {
 		t.Errorf("a second node: %v", err)
 	}
-	c, _ := dial(t, path, prefillEngine(t)) // the first is still there
+	c, _ := dial(t, path, prefillEngine(t)) // the first engine is still attached
 	e := take(t, h.engines, "engine")
 	c.Close()
 	take(t, e.detached, "end of the engine")
@@ -217,7 +217,7 @@ func TestASocketOfADeadNodeIsReplaced(t *testing.T) {
 	if err := os.WriteFile(path, []byte("a file"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := socket.Listen(path, newHost(), zaptest.NewLogger(t)); err == nil || !strings.Contains(err.Error(), "no socket") {
+	if _, err := socket.Listen(path, newHost(), zaptest.NewLogger(t)); err == nil || !strings.Contains(err.Error(), "not a socket") {
 		t.Errorf("listen over a file: %v", err)
 	}
 }

@@ -35,7 +35,7 @@ func TestWhatAnEngineSaysOfItselfReachesTheNode(t *testing.T) {
 	closeServer(t, s)
 }
 
-// Memory of a device is not mapped. The node has a descriptor of its own, until the engine is gone.
+// The node does not map device memory. It keeps a descriptor until the engine detaches.
 func TestMemoryOfADeviceReachesTheNode(t *testing.T) {
 	h := newHost()
 	path, s := listen(t, h)

@@ -9,7 +9,7 @@ import (
 	"kvferry/internal/socket/api"
 )
 
-// What the fuzz targets reach into.
+// Internals that the fuzz targets use.
 
 func Parse(b []byte, m proto.Message) error { return parse(b, m) }
 
@@ -17,7 +17,7 @@ func ReadAttach(a *api.Attach, files []*os.File) (*Attachment, error) { return r
 
 func (a *Attachment) Unmap() { a.unmap() }
 
-// ReadCall reads a call as the node does of this engine.
+// ReadCall decodes a call of the given engine.
 func ReadCall(a *Attachment, m *api.ToNode) (engine.Call, engine.Handle, error) {
-	return formOf(a).read(m)
+	return newCallReader(a).read(m)
 }

@@ -14,27 +14,26 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// headBytes is the length of a message, little endian, which stands before it.
+// headBytes is the size of a frame's little-endian length prefix.
 const headBytes = 4
 
-// FrameReader reads frames from a connection, each with the files that came beside its bytes.
-// One goroutine uses it.
+// FrameReader reads frames and the files sent with them. It is not safe for concurrent use.
 type FrameReader struct {
 	conn   *net.UnixConn
-	most   uint32 // bytes of a message
+	most   uint32 // maximum message size in bytes
 	buffer []byte
-	rights []byte // room for the descriptors of one message of the kernel
+	rights []byte // buffer for the descriptors of one recvmsg call
 }
 
-// NewFrameReader returns a reader of conn, which stays the caller's, for messages of so many
-// bytes at most.
+// NewFrameReader returns a reader that rejects messages larger than most bytes. The caller keeps ownership
+// of conn.
 func NewFrameReader(conn *net.UnixConn, most uint32) *FrameReader {
 	return &FrameReader{conn: conn, most: most, rights: make([]byte, unix.CmsgSpace(4*filesPerMessage))}
 }
 
-// Read reads the next frame into m, and returns its files, which are the caller's. More than
-// filesMax files are an error. At the end of the connection the error is io.EOF, or
-// io.ErrUnexpectedEOF within a frame. After an error the connection cannot be read any more.
+// Read reads the next frame into m and returns its files, which the caller must close. More than filesMax
+// files are an error. It returns io.EOF if the connection ends between frames, and io.ErrUnexpectedEOF
+// within one. The reader is unusable after an error.
 func (r *FrameReader) Read(m proto.Message, filesMax int) (files []*os.File, err error) {
 	defer func() {
 		if err != nil {
@@ -65,8 +64,8 @@ func (r *FrameReader) Read(m proto.Message, filesMax int) (files []*os.File, err
 	return
 }
 
-// fill reads all of b. The kernel never gives bytes of b together with descriptors that were
-// sent beside later bytes, so what comes here belongs to this frame.
+// fill reads exactly len(b) bytes. The kernel never delivers descriptors ahead of the bytes they were sent
+// with, so all received files belong to this frame.
 func (r *FrameReader) fill(b []byte, files *[]*os.File, filesMax int) error {
 	for done := 0; done < len(b); {
 		n, rights, flags, _, err := r.conn.ReadMsgUnix(b[done:], r.rights)
@@ -91,7 +90,7 @@ func (r *FrameReader) fill(b []byte, files *[]*os.File, filesMax int) error {
 	return nil
 }
 
-// filesOf returns the files whose descriptors are in control messages, also with an error.
+// filesOf extracts the files from control messages. It returns them even on error.
 func filesOf(b []byte) (files []*os.File, err error) {
 	if len(b) == 0 {
 		return nil, nil
@@ -127,8 +126,8 @@ func appendFrame(b []byte, m proto.Message) ([]byte, error) {
 	return b, nil
 }
 
-// WriteFrame writes one frame, with files beside its first bytes. It waits until the
-// connection has taken all of it. The files stay the caller's.
+// WriteFrame writes one frame with its files, and blocks until the kernel has accepted it. The caller keeps
+// ownership of the files.
 func WriteFrame(conn *net.UnixConn, m proto.Message, files ...*os.File) error {
 	b, err := appendFrame(nil, m)
 	if err != nil {
@@ -137,8 +136,8 @@ func WriteFrame(conn *net.UnixConn, m proto.Message, files ...*os.File) error {
 	return writeAll(conn, b, files...)
 }
 
-// writeAll writes all of b, with files beside its first bytes: each byte carries as many as the
-// kernel takes with one message, and the last of these bytes the rest of b too.
+// writeAll writes b and attaches the files to its first bytes, up to filesPerMessage for each byte. The
+// rest of b goes with the last group of files.
 func writeAll(conn *net.UnixConn, b []byte, files ...*os.File) error {
 	for len(files) > 0 {
 		some := files[:min(len(files), filesPerMessage)]
@@ -156,26 +155,26 @@ func writeAll(conn *net.UnixConn, b []byte, files ...*os.File) error {
 				return err
 			}
 		}
-		n, err := patiently(func() (int, error) {
+		n, err := retrySend(func() (int, error) {
 			n, _, err := conn.WriteMsgUnix(b[:n], unix.UnixRights(fds...), nil)
 			return n, err
 		})
-		runtime.KeepAlive(some) // else one that nobody needs any more may have been closed
+		runtime.KeepAlive(some) // the garbage collector must not close the files during the send
 		if err != nil {
 			return err
 		}
 		b = b[n:]
 	}
-	if len(b) == 0 { // writing nothing fails where the other side is gone
+	if len(b) == 0 { // even an empty write fails if the peer is gone
 		return nil
 	}
 	_, err := conn.Write(b)
 	return err
 }
 
-// patiently sends again what failed because too many descriptors of this user are on their way in
-// sockets: others take theirs within moments.
-func patiently(send func() (int, error)) (n int, err error) {
+// retrySend repeats a send while this user has too many descriptors in flight. Their receivers normally
+// read them within milliseconds.
+func retrySend(send func() (int, error)) (n int, err error) {
 	for tries := 0; ; tries++ {
 		if n, err = send(); !errors.Is(err, unix.ETOOMANYREFS) || tries == refsTries {
 			return n, err
@@ -184,8 +183,7 @@ func patiently(send func() (int, error)) (n int, err error) {
 	}
 }
 
-// control calls do with the descriptor of a file. File.Fd would change how every copy of the
-// descriptor waits.
+// control calls do with a file's descriptor. File.Fd would put all duplicates of it into blocking mode.
 func control(f *os.File, do func(fd int) error) error {
 	raw, err := f.SyscallConn()
 	if err != nil {
@@ -195,7 +193,7 @@ func control(f *os.File, do func(fd int) error) error {
 	return errors.Join(e, err)
 }
 
-// duplicate returns another file for the same descriptor.
+// duplicate returns a file with a duplicate of f's descriptor.
 func duplicate(f *os.File) (*os.File, error) {
 	var own *os.File
 	err := control(f, func(fd int) error {

@@ -41,11 +41,9 @@ func pair(t testing.TB) (a, b *net.UnixConn) {
 	return ends[0], ends[1]
 }
 
-// FuzzFrame sends frames in pieces, with descriptors beside any of their bytes, and sometimes
-// bytes that are no frames. Each frame comes out as it was, with its own files.
-//
-// The script is read in steps: the length of a frame, and of how many pieces, each with a
-// descriptor or without.
+// FuzzFrame sends fragmented frames with descriptors on arbitrary bytes, and sometimes garbage. Each frame
+// must arrive intact with its own files. Each step of the script gives a frame's length, its number of
+// fragments, and which of them carry a descriptor.
 func FuzzFrame(f *testing.F) {
 	f.Add([]byte{5, 1, 1}, []byte{})
 	f.Add([]byte{200, 3, 0, 1, 1, 0, 0, 9, 4, 1, 1, 1, 1}, []byte{})
@@ -124,7 +122,7 @@ func frameOf(t testing.TB, m proto.Message) []byte {
 	return frame[:n]
 }
 
-// said returns the first message of a client.
+// said returns the first message that a client sends.
 func said(f *testing.F, a client.Attach) *api.ToNode {
 	f.Helper()
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: filepath.Join(f.TempDir(), "s"), Net: "unix"})
@@ -154,8 +152,7 @@ func said(f *testing.F, a client.Attach) *api.ToNode {
 	return m
 }
 
-// FuzzAttach reads descriptions of engines. One that is taken is sound, and one that is not
-// has a reason.
+// FuzzAttach checks that an accepted description is valid, and that a refused one has a reason.
 func FuzzAttach(f *testing.F) {
 	small := prefillEngine(f)
 	for _, a := range []client.Attach{small, decodeEngine(f)} {
@@ -191,8 +188,7 @@ func FuzzAttach(f *testing.F) {
 	})
 }
 
-// FuzzCall reads calls. One that is taken names a room, and nothing that the engine does not
-// have.
+// FuzzCall checks that an accepted call identifies a room and refers only to pages that exist.
 func FuzzCall(f *testing.F) {
 	p, d := prefillEngine(f), decodeEngine(f)
 	numbers := []byte{1, 0, 0, 0, 31, 0, 0, 0}

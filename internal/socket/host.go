@@ -1,5 +1,5 @@
-// Package socket is the engine socket of a node: it attaches engines of other processes, with
-// their memory, and carries what the two say to each other.
+// Package socket implements a node's engine socket. It attaches engines of other processes with their
+// memory, and carries their calls and the node's notifications.
 package socket
 
 import (
@@ -11,60 +11,58 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// Host attaches engines: the node whose socket it is.
+// Host is the node that owns the socket.
 type Host interface {
-	// Attach attaches an engine, and returns when its memory is registered and the cluster is
-	// told of it. tell is called from an actor with what the engine is told, in order; it
-	// must not block. An error may be a *RefusedError; nothing touches the memory after one.
+	// Attach returns once the engine's memory is registered and the engine is announced to the cluster. An
+	// actor calls tell with each notification, in order; tell must not block. An error may be a *RefusedError.
+	// After an error, nothing accesses the memory.
 	Attach(ctx context.Context, a *Attachment, tell func(engine.Word)) (Engine, error)
 
-	// Node is the node's name and incarnation, as messages.Node has them.
+	// Node returns the node's name and incarnation.
 	Node() messages.Node
 }
 
 // Engine is an engine that a Host has attached.
 type Engine interface {
-	// ID is its name on the wire.
+	// ID returns the engine's identity in the cluster.
 	ID() messages.Engine
 
-	// Say hands a call on. It does not block. Pages that the call names are there.
+	// Say forwards a call whose page numbers are in range. It does not block.
 	Say(engine.Call)
 
-	// Detach ends the engine's rooms. quiet is called once, when nothing can touch its memory
-	// any more: mostly within milliseconds, and late where a process that may write into it
-	// was stopped. Then, and not before, the memory may be unmapped.
+	// Detach ends the engine's rooms, and calls quiet once when no transfer can access its memory. That takes
+	// milliseconds, unless a process that may write to it is stopped. The memory must stay mapped until then.
 	Detach(reason string, quiet func())
 }
 
-// Attachment is what one rank of an engine says of itself.
+// Attachment describes one rank of an engine.
 type Attachment struct {
-	Software string // for people
+	Software string // for logs only
 	Role     messages.Role
 	Instance string
 	Rank     kv.Rank
-	// Layout is the instance: its model, its sizes, and this rank's shards. It has no
-	// metadata rows.
+	// Layout holds the instance's model and sizes, and this rank's shards. It has no metadata rows.
 	Layout *kv.Instance
-	// Memory is the regions, in the order of the indices that the shards use.
+	// Memory lists the regions, which the shards refer to by index.
 	Memory     []*rdma.Memory
-	Facts      []Fact // of the model, in the order of their names
+	Facts      []Fact // sorted by name
 	Addresses  []string
-	ValueBytes int  // that travel by value with each room
-	Hashes     bool // rooms have the hash of their prompts
-	Offers     bool // decode hears of requests that prefill has begun
+	ValueBytes int  // size of each room's inline value
+	Hashes     bool // rooms carry a hash of their prompt
+	Offers     bool // decode is notified when prefill begins a request
 
-	// Held are the rooms of earlier attachments of this memory that may still touch pages.
-	// Say hands on engine.Freed for each when it does not any more.
+	// Held lists the rooms of earlier attachments of this memory that may still access pages. The server calls
+	// Say with engine.Freed when one no longer can.
 	Held []engine.Held
 }
 
-// Fact is what both sides must have alike beside the shape of the cache.
+// Fact is a setting, other than the cache's shape, that must be equal on both sides.
 type Fact struct{ Name, Value string }
 
-// RefusedError is every reason why an engine is not attached.
+// RefusedError lists every reason why an engine was refused.
 type RefusedError struct{ Reasons []Reason }
 
-// Reason is one of them.
+// Reason describes one invalid field.
 type Reason struct{ Field, Got, Want, Text string }
 
 func (e *RefusedError) Error() string {

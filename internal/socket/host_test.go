@@ -20,13 +20,13 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// patience is how long a test waits for what must come.
+// patience is how long a test waits for an expected event.
 const patience = 60 * time.Second
 
-// host attaches engines as a node does, and lets the test say what they are told.
+// host is a fake node whose notifications the test controls.
 type host struct {
 	engines chan *attached
-	fail    error // of Attach
+	fail    error // returned by Attach
 }
 
 // attached is an engine of host.
@@ -35,7 +35,7 @@ type attached struct {
 	tell     func(engine.Word)
 	calls    chan engine.Call
 	detached chan string // the reason
-	quiet    func()      // fixed before detached
+	quiet    func()      // set before the send on detached
 }
 
 func newHost() *host { return &host{engines: make(chan *attached, 64)} }
@@ -60,7 +60,7 @@ func (e *attached) Detach(reason string, quiet func()) {
 	e.detached <- reason
 }
 
-// take returns what comes next.
+// take returns the next value from a channel.
 func take[T any](t *testing.T, from <-chan T, what string) T {
 	t.Helper()
 	select {
@@ -135,7 +135,7 @@ func newMemory(t testing.TB, n uint64) *rdma.Memory {
 	return m
 }
 
-// dial attaches an engine, and returns what it is told.
+// dial attaches an engine and returns its notifications.
 func dial(t *testing.T, path string, a client.Attach) (*client.Client, <-chan engine.Word) {
 	t.Helper()
 	words := make(chan engine.Word, 1024)
@@ -150,7 +150,7 @@ func dial(t *testing.T, path string, a client.Attach) (*client.Client, <-chan en
 	return c, words
 }
 
-// dialTell attaches an engine that hears what it is told by itself.
+// dialTell attaches an engine that has its own Tell function.
 func dialTell(t *testing.T, path string, a client.Attach) (*client.Client, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
@@ -196,8 +196,7 @@ func descriptors(t *testing.T) int {
 	return len(all)
 }
 
-// mapped returns how often this process has memory of newMemory mapped: once by the engine,
-// and once by the node.
+// mapped counts this process's mappings of memory from newMemory. The engine and the node each have one.
 func mapped(t *testing.T) int {
 	t.Helper()
 	maps, err := os.ReadFile("/proc/self/maps")
@@ -207,7 +206,7 @@ func mapped(t *testing.T) int {
 	return strings.Count(string(maps), "memfd:kvferry-engine")
 }
 
-// eventually waits until something holds.
+// eventually waits until a condition holds.
 func eventually(t *testing.T, what string, holds func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(patience); !holds(); time.Sleep(time.Millisecond) {

@@ -7,7 +7,7 @@ import (
 	"kvferry/kv"
 )
 
-// instance returns the instance with what this rank holds, after package kv has checked it.
+// instance builds the instance with this rank's shards, and validates it with package kv.
 func (r *refusal) instance(a *api.Attach) *kv.Instance {
 	split := kv.Copies
 	if name := a.GetCpSplit(); name != "" {
@@ -37,7 +37,7 @@ func (r *refusal) instance(a *api.Attach) *kv.Instance {
 	return out
 }
 
-// counts checks every number of things in the layout, before anything is made of them.
+// counts checks the lengths of the layout's lists before memory is allocated for them.
 func (r *refusal) counts(a *api.Attach) bool {
 	ok := r.most("model.components", len(a.GetModel().GetComponents()), componentsMax)
 	ok = r.most("tensors", len(a.GetTensors()), componentsMax) && ok
@@ -66,7 +66,7 @@ func (r *refusal) component(c *api.Component) kv.Component {
 	var err error
 	if out.DType, err = kv.ParseDType(c.GetDtype()); err != nil {
 		r.add(c.GetName()+".dtype", c.GetDtype(), "bf16, f16, f32, fp8_e4m3, fp8_e5m2, int8 or uint8", "")
-		out.DType = kv.UINT8 // of which package kv has nothing more to say
+		out.DType = kv.UINT8 // keeps package kv from reporting the field again
 	}
 	return out
 }

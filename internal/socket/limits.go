@@ -6,82 +6,79 @@ import (
 	"kvferry/messages"
 )
 
-// Version is the version of the protocol that this build speaks.
+// Version is the protocol version of this build.
 const Version = 1
 
-// Every limit of the engine socket, with its reason.
+// The limits of the engine socket.
 const (
 	// pagesMax bounds the page numbers of one call, over all windows. A request of
 	// 1,048,576 tokens in pages of one token has that many, and its windows have fewer.
 	pagesMax = 2 << 20
 
-	// callBytesMax holds the longest call: its page numbers, of 4 bytes each, a value and
-	// names.
+	// callBytesMax fits the longest call: its 4-byte page numbers, an inline value and names.
 	callBytesMax = 4*pagesMax + 1<<20
 
-	// partsMax bounds the strings and nested messages of one frame: an attachment has one for
-	// each layer of each tensor, some thousands. Without it a frame of empty messages, of two
-	// bytes each, would take a hundred times its size when it is parsed.
+	// partsMax limits the strings and nested messages in a frame. An attachment has one per layer and tensor,
+	// a few thousand in all. Without the limit, a frame of empty two-byte messages would grow a hundredfold
+	// when parsed.
 	partsMax = 1 << 16
 
 	// bufferKeptMax is the largest buffer that a connection keeps from one frame to the next.
 	// Calls with 131,072 pages fit.
 	bufferKeptMax = 1 << 20
 
-	// RegionsMax bounds the regions of an engine: keys and values of 500 layers, each in a
-	// memfd of its own. Each costs the node a descriptor and a mapping.
+	// RegionsMax allows separate memfds for the keys and values of 500 layers. Each region costs the node a
+	// descriptor and a mapping.
 	RegionsMax = 1024
 
-	// filesPerMessage is how many descriptors the kernel takes with one message (SCM_MAX_FD).
+	// filesPerMessage is the kernel's limit on descriptors per message (SCM_MAX_FD).
 	filesPerMessage = 253
 
 	// firstMessageWait is how long a new connection may take for its first message. An engine
 	// sends it at once; one that is swapped out needs seconds.
 	firstMessageWait = 10 * time.Second
 
-	// queueBytesMax bounds what waits to be written to the other side: 1,000 rooms that end
-	// with the longest values, or calls with 16 million pages. Behind more than that there is
-	// a process that does not read.
+	// queueBytesMax limits unsent data. It fits 1,000 results with the largest inline value, or calls with 16
+	// million pages. A larger backlog means that the peer has stopped reading.
 	queueBytesMax = 64 << 20
 
-	// WordBytesMax bounds one message to an engine. Attached is the longest: it has the pages
-	// of all rooms that are left of an earlier attachment.
+	// WordBytesMax limits a message to an engine. The longest is Attached, which lists all pages that earlier
+	// attachments still hold.
 	WordBytesMax = queueBytesMax
 
 	// connectionsMax bounds the connections of a node. Each engine needs one, and two if it
 	// has both roles; a host has a few dozen.
 	connectionsMax = 1024
 
-	// ownerWait is how long an attachment waits for the one before it on the same memory,
-	// whose end the node may learn of a moment later than the engine.
+	// ownerWait is how long an attachment waits for the previous owner of its memory. The node may notice a
+	// closed connection slightly later than the engine.
 	ownerWait = time.Second
 
-	// lastWordWait is how long the node tries to tell an engine why it ends the connection.
-	lastWordWait = time.Second
+	// refusalWait is how long the node tries to send an engine the reason for closing its connection.
+	refusalWait = time.Second
 
-	// shareWait is how long Share waits until an engine's socket has taken one message. It
-	// has room for some hundred, so one that does not take it has stopped reading long ago.
+	// shareWait is how long Share waits for an engine's socket to accept a message. The socket buffers
+	// hundreds, so a full one means that the engine has stopped reading.
 	shareWait = time.Second
 
-	// acceptPause is how long the listener rests when the process has no descriptor left.
+	// acceptPause is the delay before the next accept when the process has run out of descriptors.
 	acceptPause = 50 * time.Millisecond
 
-	// refsTries and refsPause are how often, and how soon, descriptors are sent again that the
-	// kernel does not take now: as many as this user may have open are on their way in sockets,
-	// and whoever gets them takes them within moments.
+	// refsTries and refsPause control the retries after ETOOMANYREFS. The kernel limits a user's descriptors
+	// in flight, and receivers normally read them within milliseconds.
 	refsTries = 100
 	refsPause = 10 * time.Millisecond
 
-	// lockWait is how long Listen waits for another node that is making its socket in the
-	// same directory, which takes it less than a millisecond.
+	// lockWait is how long Listen waits while another node creates a socket in the same directory. That
+	// normally takes less than a millisecond.
 	lockWait = 2 * time.Second
 
-	// valueBytesMax bounds what travels by value with a room. More belongs in a slot
-	// component, which goes by way of shared memory or RDMA.
+	// valueBytesMax limits a room's inline value. Larger data belongs in a slot component, which moves over
+	// shared memory or RDMA.
 	valueBytesMax = 64 << 10
 
-	// A room's limit is at least one tick of a timer, and at most a day: its number may not be
-	// used again for as long.
+	// A room's time limit is at least one timer tick. It is at most a day, because the room's number cannot be
+	// reused for that long.
 	limitMin = time.Millisecond
 	limitMax = 24 * time.Hour
 
@@ -92,27 +89,27 @@ const (
 	componentsMax = 1 << 8
 	layersMax     = 1 << 14
 
-	// factsMax bounds the facts of a model: some dozen for its attention. Every peer is told all
-	// of them, and package kv takes 64 with those of this socket. Who has one for each tensor
-	// states a hash of them all.
+	// factsMax limits a model's facts, since every peer receives all of them. Attention needs a few dozen.
+	// Package kv allows 64, including those that the node adds. An engine with a fact per tensor should send
+	// one hash of them.
 	factsMax = 56
 
-	// textBytesMax bounds names and values that the node shows to people or compares.
+	// textBytesMax limits names and values that the node displays or compares.
 	textBytesMax = 4 << 10
 
-	// reasonBytesMax bounds the reason of an abort, which every node of the room is told.
+	// reasonBytesMax limits the reason for an abort, which is sent to every node of the room.
 	reasonBytesMax = 1 << 10
 
 	// addressesMax bounds the addresses of one server: a name and an address for each of its
 	// interfaces.
 	addressesMax = 64
 
-	// addressBytesMax holds the longest DNS name, brackets and a port.
+	// addressBytesMax fits the longest DNS name, brackets and a port.
 	addressBytesMax = 262
 )
 
-// The reason of an abort fits into a cause, and a value into a queue: if this does not
-// compile, change a constant above.
+// Compile-time checks: an abort's reason fits in a cause, a call in the queue, and pages and value in a
+// call.
 const (
 	_ uint = messages.CauseTextMost - reasonBytesMax
 	_ uint = queueBytesMax - callBytesMax

@@ -17,8 +17,8 @@ import (
 // pathBytesMax is the longest path that fits into the address of a socket.
 const pathBytesMax = 107
 
-// listen makes the socket file, which only this user can connect to. The file of a node that
-// is gone is replaced; that of a living one is refused.
+// listen creates a socket that only this user can connect to. It replaces a stale socket file, and fails if
+// a running node listens on the path.
 func listen(path string) (*net.UnixListener, error) {
 	if path == "" || len(path) > pathBytesMax {
 		return nil, fmt.Errorf("engine socket %q: the path is %d bytes long, want 1 to %d", path, len(path), pathBytesMax)
@@ -31,8 +31,7 @@ func listen(path string) (*net.UnixListener, error) {
 	if err := removeStale(path); err != nil {
 		return nil, fmt.Errorf("engine socket %s: %w", path, err)
 	}
-	// The file gets the mode that its socket has when it is bound, so that it is never open
-	// to others.
+	// Set the mode before binding, so that the file is never accessible to other users.
 	config := net.ListenConfig{Control: func(_, _ string, raw syscall.RawConn) error {
 		var failed error
 		err := raw.Control(func(fd uintptr) { failed = unix.Fchmod(int(fd), 0o600) })
@@ -45,8 +44,8 @@ func listen(path string) (*net.UnixListener, error) {
 	return l.(*net.UnixListener), nil
 }
 
-// lockDirectory keeps other nodes from making a socket in the same directory: of two that
-// find a stale file, one would remove the other's new socket.
+// lockDirectory serializes the creation of sockets in a directory. If two nodes found the same stale file,
+// one could otherwise remove the other's new socket.
 func lockDirectory(dir string) (unlock func(), err error) {
 	f, err := os.Open(dir)
 	if err != nil {
@@ -73,23 +72,23 @@ func removeStale(path string) error {
 		return err
 	}
 	if info.Mode()&fs.ModeSocket == 0 {
-		return errors.New("there is a file that is no socket")
+		return errors.New("the file exists and is not a socket")
 	}
 	conn, err := net.DialTimeout("unix", path, lockWait)
 	if errors.Is(err, unix.ECONNREFUSED) {
 		return os.Remove(path)
 	}
 	if err != nil {
-		return fmt.Errorf("look whether a node listens on it: %w", err)
+		return fmt.Errorf("check for a running node: %w", err)
 	}
 	defer conn.Close()
 	if peer, err := peerOf(conn.(*net.UnixConn)); err == nil {
-		return fmt.Errorf("a living node listens on it, process %d: want a path of its own for each node", peer.Pid)
+		return fmt.Errorf("a running node listens on it, process %d: want a separate path for each node", peer.Pid)
 	}
-	return errors.New("a living node listens on it: want a path of its own for each node")
+	return errors.New("a running node listens on it: want a separate path for each node")
 }
 
-// peerOf returns who is at the other end of a connection.
+// peerOf returns the credentials of the connected process.
 func peerOf(conn *net.UnixConn) (peer *unix.Ucred, err error) {
 	raw, err := conn.SyscallConn()
 	if err != nil {
@@ -99,15 +98,15 @@ func peerOf(conn *net.UnixConn) (peer *unix.Ucred, err error) {
 	return peer, errors.Join(e, err)
 }
 
-// checkUser refuses processes of other users: an engine's calls reach into memory, and
-// what it is told names rooms of others. It returns the process, 0 for one of another pid namespace.
+// checkUser refuses other users except root, because calls give access to memory and notifications reveal
+// requests. It returns the process ID, or 0 for a process in another PID namespace.
 func checkUser(conn *net.UnixConn) (process int32, err error) {
 	peer, err := peerOf(conn)
 	if err != nil {
-		return 0, fmt.Errorf("who connects: %w", err)
+		return 0, fmt.Errorf("read peer credentials: %w", err)
 	}
 	if own := os.Geteuid(); peer.Uid != 0 && int(peer.Uid) != own {
-		return 0, fmt.Errorf("process %d is of user %d, want %d, the user of the node, or root", peer.Pid, peer.Uid, own)
+		return 0, fmt.Errorf("process %d belongs to user %d, want %d, the user of the node, or root", peer.Pid, peer.Uid, own)
 	}
 	return peer.Pid, nil
 }

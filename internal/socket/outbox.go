@@ -12,31 +12,31 @@ import (
 )
 
 // ErrNotReading is returned when the other side has left queueBytesMax bytes unread.
-var ErrNotReading = fmt.Errorf("it does not read: %d MiB wait for it", queueBytesMax>>20)
+var ErrNotReading = fmt.Errorf("the peer does not read: %d MiB are queued", queueBytesMax>>20)
 
-// Outbox sends frames over a connection, and queues what the connection does not take at once,
-// so that whoever has something to say never waits.
+// Outbox sends frames without blocking its callers. It queues data that the socket cannot accept
+// immediately.
 type Outbox struct {
 	conn *net.UnixConn
 	raw  syscall.RawConn
-	wake chan struct{} // holds 1 when there is something for Run
+	wake chan struct{} // signals Run that there is work
 
 	mu      sync.Mutex
-	running bool // Run was called: before, others write to the connection
+	running bool // Run has started; until then the handshake writes to conn directly
 	queue   []byte
 	files   []queuedFile // in the order of their frames
-	writing int          // bytes that Run has taken out of queue and not written
+	writing int          // bytes that Run has dequeued but not yet written
 	closed  bool
 }
 
-// queuedFile goes beside the frame that begins at an offset of the queue.
+// queuedFile is sent with the frame that starts at offset at in the queue.
 type queuedFile struct {
 	at      int
 	file    *os.File
 	written chan struct{} // closed when the kernel has the frame
 }
 
-// NewOutbox returns the outbox of conn, which stays the caller's.
+// NewOutbox returns an Outbox for conn. The caller keeps ownership of conn.
 func NewOutbox(conn *net.UnixConn) *Outbox {
 	raw, err := conn.SyscallConn()
 	if err != nil {
@@ -45,16 +45,15 @@ func NewOutbox(conn *net.UnixConn) *Outbox {
 	return &Outbox{conn: conn, raw: raw, wake: make(chan struct{}, 1)}
 }
 
-// Put queues a message. It does not wait. It returns ErrNotReading at the bound, and
-// net.ErrClosed after Close.
+// Put queues a message without blocking. It returns ErrNotReading if the queue is full, and net.ErrClosed
+// after Close.
 func (o *Outbox) Put(m proto.Message) error {
 	_, err := o.put(m, nil)
 	return err
 }
 
-// PutFile is Put of a message with a file, which the outbox closes. The channel is closed when
-// the kernel has both: the other side gets them even if this process ends. It stays open if the
-// connection ends before.
+// PutFile is like Put, but also sends a file and then closes it. The channel is closed once the kernel has
+// both, so the peer receives them even if this process dies. It stays open if the connection ends first.
 func (o *Outbox) PutFile(m proto.Message, file *os.File) (written <-chan struct{}, err error) {
 	if written, err = o.put(m, file); err != nil {
 		_ = file.Close()
@@ -79,7 +78,7 @@ func (o *Outbox) put(m proto.Message, file *os.File) (written <-chan struct{}, e
 	}
 	o.queue = b
 	if file == nil && before == 0 && o.writing == 0 && o.running && o.sendLocked() {
-		return nil, nil // no other goroutine had to run for it
+		return nil, nil // sent without waking Run
 	}
 	if file != nil {
 		f := queuedFile{before, file, make(chan struct{})}
@@ -90,12 +89,12 @@ func (o *Outbox) put(m proto.Message, file *os.File) (written <-chan struct{}, e
 	return written, nil
 }
 
-// sendLocked sends what the connection takes at once, and reports whether that was all. An error
-// is left for Run to meet.
+// sendLocked sends as much as possible without blocking, and reports whether the queue is empty. Run
+// handles any error when it retries.
 func (o *Outbox) sendLocked() bool {
 	sent := 0
 	if err := o.raw.Control(func(fd uintptr) {
-		sent, _ = unix.SendmsgN(int(fd), o.queue, nil, nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL) // 0 with an error
+		sent, _ = unix.SendmsgN(int(fd), o.queue, nil, nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL) // 0 on error
 	}); err != nil {
 		return false
 	}
@@ -103,7 +102,7 @@ func (o *Outbox) sendLocked() bool {
 	return len(o.queue) == 0
 }
 
-// Close ends the outbox: Run writes what is queued and returns.
+// Close makes Run return after it has written the queue.
 func (o *Outbox) Close() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -169,7 +168,7 @@ func (o *Outbox) write(b []byte, files []queuedFile) (err error) {
 	return writeAll(o.conn, b[done:])
 }
 
-// take returns what is queued, and leaves an empty buffer in its place.
+// take returns the queue and replaces it with spare.
 func (o *Outbox) take(spare []byte) (b []byte, files []queuedFile, closed bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -179,7 +178,7 @@ func (o *Outbox) take(spare []byte) (b []byte, files []queuedFile, closed bool) 
 	return b, files, o.closed
 }
 
-// drop forgets what is queued: nothing will write it.
+// drop discards the queue and closes the Outbox.
 func (o *Outbox) drop() {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -34,7 +34,7 @@ func TestMemoryHasOneOwner(t *testing.T) {
 	if mapped(t) != 2 {
 		t.Error("the memory of an engine that is not quiet is unmapped")
 	}
-	go func() { // the next one comes when the memory is about to become free
+	go func() { // the next engine attaches just before the memory becomes free
 		time.Sleep(20 * time.Millisecond)
 		e.quiet()
 	}()
@@ -49,7 +49,7 @@ func TestMemoryHasOneOwner(t *testing.T) {
 	}
 }
 
-// Each export of a device's memory is another file.
+// Each export of device memory creates a new file.
 func TestMemoryOfADeviceHasOneOwner(t *testing.T) {
 	h := newHost()
 	path, s := listen(t, h)
@@ -89,8 +89,8 @@ func TestOneMemfdIsOneRegion(t *testing.T) {
 	closeServer(t, s)
 }
 
-// An engine that attaches its memory again is told which pages are not free yet, and its node
-// too, until they are.
+// When an engine reattaches, both it and its node learn which pages are still held, and when they become
+// free.
 func TestPagesOfEarlierRoomsAreHeldUntilTheyAreQuiet(t *testing.T) {
 	h := newHost()
 	path, s := listen(t, h)
@@ -106,7 +106,7 @@ func TestPagesOfEarlierRoomsAreHeldUntilTheyAreQuiet(t *testing.T) {
 		}
 		take(t, before.calls, "call")
 	}
-	// Decode computes nothing for others: a chunk names no pages of a room.
+	// A chunk from a decode engine adds no pages to a room.
 	if err := first.Say(engine.Chunk{Handle: 9, Tokens: 40, Pages: []kv.PoolTable{pages(0, 32, 9, 3)}}); err != nil {
 		t.Fatal(err)
 	}

@@ -12,18 +12,15 @@ import (
 	"kvferry/internal/engine"
 )
 
-// fileID names a memfd, whichever descriptor or process it is reached by. A region is all of a
-// memfd, so two regions share bytes exactly if their files are the same.
-//
-// Memory of a device is named by the process that has it and its address there: each export of it
-// is another file.
+// fileID identifies a memfd across descriptors and processes. A region is a whole memfd, so two regions
+// overlap exactly if their IDs are equal. Device memory is identified by its process and address, because
+// each export creates a new file.
 type fileID struct {
 	device, inode uint64
 	process       int32
 }
 
-// files returns the files of the engine's memory, in the order of its regions. process is the
-// engine's; 0: it is not known here.
+// files returns the ID of each region. process is the engine's process ID, or 0 if it is unknown.
 func (a *Attachment) files(process int32) ([]fileID, error) {
 	var r refusal
 	all := make([]fileID, len(a.Memory))
@@ -43,14 +40,14 @@ func (a *Attachment) files(process int32) ([]fileID, error) {
 	return all, r.err()
 }
 
-// inherited is an earlier attachment of the same memory that was not quiet, and its rooms.
+// inherited holds the open rooms of an earlier attachment of the same memory.
 type inherited struct {
 	from  *connection
 	rooms []engine.Held
 }
 
-// claim makes a connection the owner of its memory. While a connection that has ended may
-// still touch it, only the same engine can have it.
+// claim makes a connection the owner of its memory. While rooms of a closed connection may still access
+// that memory, only the same engine can claim it.
 func (s *Server) claim(ctx context.Context, c *connection) error {
 	deadline := time.NewTimer(ownerWait)
 	defer deadline.Stop()
@@ -69,7 +66,7 @@ func (s *Server) claim(ctx context.Context, c *connection) error {
 	}
 }
 
-// tryClaim returns, with an error, a channel that is closed when it may be tried again.
+// tryClaim makes one attempt. On error, the channel is closed when another attempt may succeed.
 func (s *Server) tryClaim(c *connection) (over <-chan struct{}, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -101,8 +98,7 @@ func (s *Server) tryClaim(c *connection) (over <-chan struct{}, err error) {
 	return nil, nil
 }
 
-// continues reports whether c is the engine that o was, so that page numbers of both mean the
-// same bytes.
+// continues reports whether c is the same engine as o, so that their page numbers refer to the same bytes.
 func (c *connection) continues(o *connection) bool {
 	return c.Role == o.Role && c.Instance == o.Instance && c.Rank == o.Rank && slices.Equal(c.files, o.files) &&
 		bytes.Equal(c.Layout.AppendCanonical(nil), o.Layout.AppendCanonical(nil))
@@ -117,8 +113,7 @@ func isClosed(c <-chan struct{}) bool {
 	}
 }
 
-// release ends the ownership of a connection whose memory nothing touches any more, and tells
-// the engine if it is there again.
+// release ends a quiet connection's ownership of its memory, and notifies the engine if it has reattached.
 func (s *Server) release(c *connection) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -131,7 +126,7 @@ func (s *Server) release(c *connection) {
 	}
 }
 
-// freeLocked says of each room that an earlier attachment left whether it is over.
+// freeLocked frees the rooms of earlier attachments that have become quiet.
 func (c *connection) freeLocked() {
 	c.before = slices.DeleteFunc(c.before, func(b inherited) bool {
 		if !isClosed(b.from.quiet) {

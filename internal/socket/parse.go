@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// parse reads a message that is no larger in memory than a few times its bytes.
+// parse unmarshals a message, unless it has so many parts that it would use far more memory than b.
 func parse(b []byte, m proto.Message) error {
 	parts := 0
 	if err := countParts(b, m.ProtoReflect().Descriptor(), &parts); err != nil {
@@ -17,8 +17,8 @@ func parse(b []byte, m proto.Message) error {
 	return proto.Unmarshal(b, m)
 }
 
-// countParts counts the strings and messages in the bytes of a message, and returns an error
-// at partsMax. Messages of this protocol do not contain themselves, so it ends soon.
+// countParts counts the strings and nested messages in b, and fails beyond partsMax. The protocol has no
+// recursive messages, so the depth is bounded.
 func countParts(b []byte, d protoreflect.MessageDescriptor, parts *int) error {
 	for len(b) > 0 {
 		number, kind, n := protowire.ConsumeTag(b)

@@ -10,7 +10,7 @@ import (
 	"kvferry/internal/socket/api"
 )
 
-// A message of two bytes for each part would take a hundred times its size in memory.
+// A message of two-byte parts would grow a hundredfold in memory.
 func TestAMessageOfManyPartsIsRefusedBeforeItIsRead(t *testing.T) {
 	for _, c := range []struct {
 		parts int

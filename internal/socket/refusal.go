@@ -10,7 +10,7 @@ import (
 // refusal collects the reasons why an engine cannot be attached.
 type refusal struct{ reasons []Reason }
 
-// add notes a reason. Its text names what was got and what is wanted.
+// add records a reason, with the actual and the expected value.
 func (r *refusal) add(field string, got, want any, format string, a ...any) {
 	reason := Reason{Field: field, Got: fmt.Sprint(got), Want: fmt.Sprint(want)}
 	reason.Text = fmt.Sprintf(format, a...)
@@ -28,7 +28,7 @@ func orNothing(got string) string {
 	return got
 }
 
-// most notes a number that is above its bound, and reports whether it is not.
+// most reports whether a number is within its limit, and records a reason if not.
 func (r *refusal) most(field string, got, most int) bool {
 	if got <= most {
 		return true
@@ -37,7 +37,7 @@ func (r *refusal) most(field string, got, most int) bool {
 	return false
 }
 
-// layout notes what package kv says of an instance. Its sentences end with what it wants.
+// layout records the reasons from package kv. Their texts end with the expected value.
 func (r *refusal) layout(reasons []kv.Reason) {
 	for _, k := range reasons {
 		field := k.Field

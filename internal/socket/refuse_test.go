@@ -52,7 +52,7 @@ func TestARefusalOfTheNodeReachesTheEngine(t *testing.T) {
 	}
 }
 
-// What an engine hands over is closed and unmapped here, however its attachment ends.
+// The node closes and unmaps an engine's files however the attachment ends.
 func TestRefusedEnginesLeaveNothingBehind(t *testing.T) {
 	h := newHost()
 	path, s := listen(t, h)
@@ -84,12 +84,12 @@ func TestRefusedEnginesLeaveNothingBehind(t *testing.T) {
 		{"a device's memory in another page", "want the same", attach(devices(&api.Device{Offset: 1})), []*os.File{good}},
 		{"memory of another length", "a memfd of 4096 bytes, want the 8192", attach(func(a *api.Attach) { a.Regions[0] = 8192 }), []*os.File{good}},
 		{"more descriptors than any engine has", "at most 1024", attach(func(*api.Attach) {}), repeated(good, 1500)},
-		{"a call before attach", "no attach", &api.ToNode{Body: &api.ToNode_Open{Open: &api.Open{Handle: 1}}}, []*os.File{good}},
-		{"nothing", "no attach", &api.ToNode{}, nil},
+		{"a call before attach", "want attach", &api.ToNode{Body: &api.ToNode_Open{Open: &api.Open{Handle: 1}}}, []*os.File{good}},
+		{"nothing", "want attach", &api.ToNode{}, nil},
 	} {
 		conn := rawDial(t, path)
 		m := c.m
-		if len(c.files) > 1000 { // a message has to be as long as it has pieces of descriptors
+		if len(c.files) > 1000 { // a message needs one byte for each group of descriptors
 			m.GetAttach().Software = strings.Repeat("x", 100)
 		}
 		_ = socket.WriteFrame(conn, m, c.files...)

@@ -10,15 +10,14 @@ import (
 	"kvferry/kv"
 )
 
-// rooms is the rooms of one attachment that have not ended, with the pages that they may
-// touch.
+// rooms tracks the open rooms of one attachment and the pages that they may access.
 type rooms struct {
 	by    map[engine.Handle]*openRoom
-	began uint64 // how many there were
+	began uint64 // rooms opened so far
 }
 
 type openRoom struct {
-	number uint64 // in the order in which they came
+	number uint64 // position in arrival order
 	pages  []kv.PoolTable
 }
 
@@ -34,7 +33,7 @@ func (r *rooms) begin(h engine.Handle, pages []kv.PoolTable) {
 
 func (r *rooms) end(h engine.Handle) { delete(r.by, h) }
 
-// all returns the rooms in the order in which they came.
+// all returns the rooms in arrival order.
 func (r *rooms) all() []engine.Held {
 	handles := make([]engine.Handle, 0, len(r.by))
 	for h := range r.by {
@@ -48,13 +47,13 @@ func (r *rooms) all() []engine.Held {
 	return out
 }
 
-// held returns rooms as an engine is told of them.
+// held converts rooms to their protobuf form.
 func held(rooms []engine.Held) []*api.Held {
 	out := make([]*api.Held, len(rooms))
 	for i, room := range rooms {
 		out[i] = &api.Held{Handle: uint64(room.Handle)}
 		for _, t := range room.Pages {
-			if t.Window == engine.SlotsWindow { // the message has pages only
+			if t.Window == engine.SlotsWindow { // the message has no field for slots
 				continue
 			}
 			b := make([]byte, 0, 4*len(t.Pages))

@@ -15,7 +15,7 @@ import (
 
 // Server is the engine socket of a node. Each connection is one attachment of one engine.
 type Server struct {
-	// Fixed by Listen.
+	// Set by Listen.
 	host     Host
 	log      *zap.Logger
 	listener *net.UnixListener
@@ -25,16 +25,16 @@ type Server struct {
 	accepting sync.WaitGroup
 	running   sync.WaitGroup // connections
 
-	// mu is taken before that of a connection.
+	// Lock mu before any connection's mu.
 	mu          sync.Mutex
 	connections map[*connection]bool
-	owners      []*connection       // of memory; those whose connection has ended too, until they are quiet
+	owners      []*connection       // connections that own memory, including closed ones that are not quiet yet
 	shared      map[string]*os.File // pidfds of the processes that may copy into engines' memory, by node
 }
 
 var errStopped = errors.New("the node closes its engine socket")
 
-// Listen makes the socket at path, and attaches the engines that connect to it to host.
+// Listen creates the socket at path. Engines that connect are attached to host.
 func Listen(path string, host Host, log *zap.Logger) (*Server, error) {
 	l, err := listen(path)
 	if err != nil {
@@ -46,14 +46,14 @@ func Listen(path string, host Host, log *zap.Logger) (*Server, error) {
 	return s, nil
 }
 
-// accept takes connections until the listener is closed.
+// accept accepts connections until the listener is closed.
 func (s *Server) accept() {
 	for {
 		conn, err := s.listener.AcceptUnix()
 		switch {
 		case errors.Is(err, net.ErrClosed):
 			return
-		case err != nil: // the process has no descriptor left, most likely
+		case err != nil: // most likely out of descriptors
 			time.Sleep(acceptPause)
 			continue
 		}
@@ -62,7 +62,7 @@ func (s *Server) accept() {
 			ended: make(chan struct{}), quiet: make(chan struct{}), ready: make(chan struct{}),
 		}
 		if err := s.serve(c); err != nil {
-			c.refuse(err) // a new socket has room for it
+			c.refuse(err) // does not block: a new socket's buffer is empty
 			_ = conn.Close()
 		}
 	}
@@ -85,16 +85,16 @@ func (s *Server) serve(c *connection) error {
 	return nil
 }
 
-// forget makes room for another connection.
+// forget frees a connection's slot.
 func (s *Server) forget(c *connection) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.connections, c)
 }
 
-// Close ends all connections, detaches their engines, and waits until nothing touches their
-// memory any more. If ctx is done before, its error names those that may still be touched:
-// their memory stays mapped. Until then no other node can have the socket.
+// Close ends all connections, detaches their engines, and waits until no transfer can access their memory.
+// If ctx ends first, the error names the remaining engines, and their memory stays mapped. No other node
+// can take over the socket during the wait.
 func (s *Server) Close(ctx context.Context) error {
 	s.mu.Lock()
 	s.stopping(errStopped)
@@ -127,7 +127,7 @@ func (s *Server) Close(ctx context.Context) error {
 	return errors.Join(late, err)
 }
 
-// late names the engines that are not quiet.
+// late returns an error that names the engines that are not quiet.
 func (s *Server) late(ctx context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

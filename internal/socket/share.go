@@ -11,13 +11,13 @@ import (
 	"kvferry/messages"
 )
 
-// Share tells every decode engine that the process of another node may copy into its memory
-// from now on. process is a pidfd, and stays the caller's. Share returns when the engines will
-// learn of it even if this node dies at once; those that attach later are told first of all.
-// After an error the process must not be given any of their memory.
+// Share notifies every decode engine that another node's process may start copying into its memory. process
+// is a pidfd, which the caller keeps. Once Share returns, the engines get the notification even if this
+// node dies. Engines that attach later get it first. After an error, the process must not be given access
+// to their memory.
 //
-// Whoever calls Share has heard from that process, after its copies for nodes that have ended
-// were over: an engine that has survived such a node takes it for free of that process.
+// Call Share only after that process has finished its copies for nodes that have exited. An engine that
+// outlived such a node takes the notification as proof that those copies are over.
 func (s *Server) Share(node string, process *os.File) error {
 	own, err := duplicate(process)
 	if err != nil {
@@ -63,8 +63,7 @@ func (s *Server) dropEndedLocked() {
 	}
 }
 
-// shareLocked names a process to one engine. The func that it returns waits until the engine
-// will learn of it.
+// shareLocked queues the notification for one engine. The returned function waits until the kernel has it.
 func (c *connection) shareLocked(node string, process *os.File) func(deadline <-chan time.Time) error {
 	own, err := duplicate(process)
 	if err != nil {
@@ -72,13 +71,13 @@ func (c *connection) shareLocked(node string, process *os.File) func(deadline <-
 	}
 	written, err := c.outbox.PutFile(shared(node), own)
 	if err != nil {
-		c.end(fmt.Errorf("the engine cannot be told: %w", err))
+		c.end(fmt.Errorf("cannot notify the engine: %w", err))
 	}
 	return func(deadline <-chan time.Time) error {
 		select {
-		case <-written: // nil after an error: then only quiet will do
+		case <-written: // nil after an error, which leaves the other two cases
 			return nil
-		case <-c.quiet: // no room of it will hand its memory to anybody
+		case <-c.quiet: // the engine has no room left that could grant access
 			return nil
 		case <-deadline:
 			err := fmt.Errorf("%s does not read: a message has waited for %s", c.name, shareWait)

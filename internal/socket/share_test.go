@@ -67,8 +67,7 @@ func share(t *testing.T, s *socket.Server, node string, process *os.File) {
 	}
 }
 
-// Decode engines learn of each process that may copy into their memory: those that are
-// attached, and those that attach later.
+// Both current and future decode engines learn of each process that may copy into their memory.
 func TestDecodeEnginesLearnWhoMayCopy(t *testing.T) {
 	alive, _ := process(t)
 	dying, kill := process(t)
@@ -115,12 +114,12 @@ func TestDecodeEnginesLearnWhoMayCopy(t *testing.T) {
 		e.quiet()
 	}
 	closeServer(t, s)
-	if got := descriptors(t); got > before-1 { // without the one that this test has for the killed process
+	if got := descriptors(t); got > before-1 { // minus the test's own descriptor for the killed process
 		t.Errorf("%d descriptors are open, want %d", got, before-1)
 	}
 }
 
-// Share does not wait for an engine that is stopped: it loses its connection.
+// Share disconnects a stopped engine instead of waiting for it.
 func TestShareOutlivesAnEngineThatDoesNotRead(t *testing.T) {
 	h := newHost()
 	path, s := listen(t, h)
@@ -145,6 +144,6 @@ func TestShareOutlivesAnEngineThatDoesNotRead(t *testing.T) {
 	close(block)
 	take(t, c.Done(), "end of the connection")
 	e.quiet()
-	share(t, s, "n2#1", alive) // nobody is left to be told
+	share(t, s, "n2#1", alive) // no engine is left to notify
 	closeServer(t, s)
 }

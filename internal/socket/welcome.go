@@ -11,8 +11,8 @@ import (
 	"kvferry/messages"
 )
 
-// welcome tells an engine that it is attached, what is left of the attachments before, and
-// which processes may copy into its memory. It returns when the kernel has all of that.
+// welcome confirms an attachment. It sends the rooms that earlier attachments still hold, and the processes
+// that may copy into the memory. It returns when the kernel has accepted these messages.
 func (s *Server) welcome(c *connection) error {
 	if err := c.conn.SetWriteDeadline(time.Now().Add(firstMessageWait)); err != nil {
 		return err
@@ -28,13 +28,13 @@ func (s *Server) welcome(c *connection) error {
 		_ = f.Close()
 	}
 	if err != nil {
-		return fmt.Errorf("tell the engine that it is attached: %w", err)
+		return fmt.Errorf("confirm the attachment: %w", err)
 	}
 	s.log.Info("engine of another process attached", zap.Stringer("engine", c.engine.ID()), zap.String("software", c.Software), zap.Int("held", len(a.GetHeld())))
 	return c.conn.SetWriteDeadline(time.Time{})
 }
 
-// greeting returns what welcome says. What changes from then on is queued behind it.
+// greeting returns the data that welcome sends. Later changes are queued behind it.
 func (s *Server) greeting(c *connection) (a *api.Attached, processes map[string]*os.File, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -42,7 +42,7 @@ func (s *Server) greeting(c *connection) (a *api.Attached, processes map[string]
 	a.Held = held(c.Held)
 	c.welcomed = true
 	c.freeLocked()
-	if c.Role != messages.Role_ROLE_DECODE { // nothing is copied into its memory
+	if c.Role != messages.Role_ROLE_DECODE { // only decode's memory is written
 		return a, nil, nil
 	}
 	s.dropEndedLocked()

@@ -67,8 +67,8 @@ func tensor(s *kv.Shard) *api.Tensor {
 	return t
 }
 
-// Held is a room of an earlier attachment of the memory that may still touch its pages. The
-// node says Quiet of it.
+// Held is a room of an earlier attachment that may still access its pages. The node sends Quiet when it no
+// longer can.
 type Held struct {
 	Handle engine.Handle
 	Pages  []kv.PoolTable

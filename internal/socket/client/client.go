@@ -1,5 +1,5 @@
-// Package client attaches an engine to a node over the node's engine socket: what tests and
-// benchmarks use in place of an engine.
+// Package client attaches an engine to a node through the engine socket. Tests and benchmarks use it in
+// place of a serving engine.
 package client
 
 import (
@@ -15,29 +15,28 @@ import (
 	"kvferry/internal/socket/api"
 )
 
-// Attach is one rank of an engine. Its memory stays the caller's.
+// Attach describes one rank of an engine. The caller keeps ownership of the memory.
 type Attach struct {
 	socket.Attachment
 
-	// Tell is called with what the node says, in order, from one goroutine. While it runs
-	// nothing else is read.
+	// Tell receives the node's notifications in order, on one goroutine. Reading pauses while it runs.
 	Tell func(engine.Word)
 
-	// Shared is called in the same way with the process of another node, a pidfd, which may
-	// copy into the memory from now on. The file is the callee's. nil: nobody asks.
+	// Shared, if set, is called like Tell with the pidfd of another node that may start copying into the
+	// memory. It must close the file.
 	Shared func(node string, process *os.File)
 }
 
 // Client is an engine that is attached to a node.
 type Client struct {
-	Engine string // as the node names it
+	Engine string // the node's name for this engine
 	Node   string // name#incarnation
 	Held   []Held // rooms of an earlier attachment that are not quiet
 
 	conn    *net.UnixConn
 	outbox  *socket.Outbox
 	done    chan struct{}
-	err     error // fixed before done is closed
+	err     error // set before done is closed
 	running sync.WaitGroup
 }
 
@@ -62,7 +61,7 @@ func Dial(ctx context.Context, path string, a Attach) (*Client, error) {
 	}
 	c.outbox = socket.NewOutbox(c.conn)
 	c.running.Go(func() {
-		_ = c.outbox.Run() // the reader finds out why
+		_ = c.outbox.Run() // the reader reports the error
 		_ = c.conn.CloseWrite()
 	})
 	c.running.Go(func() {
@@ -80,7 +79,7 @@ func (c *Client) attach(r *socket.FrameReader, a *Attach) error {
 	}
 	wrote := socket.WriteFrame(c.conn, attach(&a.Attachment), files...)
 	m := &api.ToEngine{}
-	if _, err := r.Read(m, 0); err != nil { // an answer may come although not all was written
+	if _, err := r.Read(m, 0); err != nil { // the node may answer even if the write failed
 		return errors.Join(wrote, err)
 	}
 	if m.GetAttached() == nil {
@@ -90,7 +89,7 @@ func (c *Client) attach(r *socket.FrameReader, a *Attach) error {
 	return nil
 }
 
-// read hands on what the node says, until the connection ends.
+// read dispatches the node's messages until the connection ends.
 func (c *Client) read(r *socket.FrameReader, a *Attach) error {
 	for {
 		m := &api.ToEngine{}
@@ -108,23 +107,23 @@ func (c *Client) read(r *socket.FrameReader, a *Attach) error {
 		for _, f := range files {
 			_ = f.Close()
 		}
-		if w := word(m); w != nil {
+		if w := notification(m); w != nil {
 			a.Tell(w)
 		}
 	}
 }
 
-// Say queues a call. It does not wait.
+// Say queues a call. It does not block.
 func (c *Client) Say(call engine.Call) error { return c.outbox.Put(message(call)) }
 
-// Done is closed when the connection has ended.
+// Done returns a channel that is closed when the connection has ended.
 func (c *Client) Done() <-chan struct{} { return c.done }
 
-// Err returns why the connection has ended, after Done is closed.
+// Err returns why the connection ended. Call it only after Done is closed.
 func (c *Client) Err() error { return c.err }
 
-// Close ends the attachment. The node may touch the memory for some time yet: whoever attaches
-// it again is told what is held.
+// Close ends the attachment. The node may still access the memory for a while; the next attachment of that
+// memory learns which pages are held.
 func (c *Client) Close() error {
 	err := c.conn.Close()
 	c.outbox.Close()

@@ -14,7 +14,7 @@ import (
 	"kvferry/messages"
 )
 
-// message returns the message of a call.
+// message converts a call to its protobuf form.
 func message(c engine.Call) *api.ToNode {
 	switch c := c.(type) {
 	case engine.Open:
@@ -64,8 +64,8 @@ func pages(tables []kv.PoolTable) []*api.Pages {
 	return out
 }
 
-// word returns what the node says, nil if this version does not know it.
-func word(m *api.ToEngine) engine.Word {
+// notification decodes a message from the node. It returns nil for an unknown kind.
+func notification(m *api.ToEngine) engine.Word {
 	switch b := m.GetBody().(type) {
 	case *api.ToEngine_Pair:
 		w := engine.Pair{Prefill: b.Pair.GetPrefill(), Decode: b.Pair.GetDecode(), Ready: b.Pair.GetReady()}
@@ -94,16 +94,16 @@ func word(m *api.ToEngine) engine.Word {
 	return nil
 }
 
-// kind returns the cause with this name, as CauseKind.Name gives it.
+// kind is the inverse of CauseKind.Name.
 func kind(text string) messages.CauseKind {
 	name := "CAUSE_" + strings.ToUpper(strings.ReplaceAll(text, "-", "_"))
 	return messages.CauseKind(messages.CauseKind_value[name])
 }
 
-// refused returns the reasons of a refusal.
+// refused converts a refusal to an error.
 func refused(m *api.ToEngine) error {
 	if m.GetRefused() == nil {
-		return errors.New("the node answers something else than attached or refused")
+		return errors.New("got an unexpected answer from the node, want attached or refused")
 	}
 	out := &socket.RefusedError{}
 	for _, r := range m.GetRefused().GetReasons() {

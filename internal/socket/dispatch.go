@@ -13,10 +13,10 @@ import (
 	"kvferry/messages"
 )
 
-// take hands a call to the engine. An error ends the connection: the call does not say which
-// room it is about.
+// take forwards a call to the engine's actor. It returns an error, which ends the connection, if the call
+// does not identify a room.
 func (c *connection) take(m *api.ToNode) error {
-	call, h, err := c.form.read(m)
+	call, h, err := c.calls.read(m)
 	if h == 0 {
 		return fmt.Errorf("malformed call: %w", err)
 	}
@@ -24,12 +24,12 @@ func (c *connection) take(m *api.ToNode) error {
 	case engine.Open:
 		return c.begin(call, h, nil, call.Room, engine.Prefill{}, err)
 	case engine.Receive:
-		// One that does not name what it needs is refused by the engine, and holds nothing.
-		holds, _ := engine.Holds(c.form.pools, c.form.slots, call)
+		// If pages are missing, the actor refuses the call and the room holds nothing.
+		holds, _ := engine.Holds(c.calls.pools, c.calls.slots, call)
 		return c.begin(call, h, holds, call.Room, call.Prefill, err)
 	case engine.Chunk:
 		if c.Role != messages.Role_ROLE_PREFILL || !c.extend(h, call.Pages) {
-			return nil // decode computes nothing for others; or the room has ended meanwhile
+			return nil // decode has no chunks, or the room has already ended
 		}
 		if err != nil {
 			c.engine.Say(engine.Abort{Handle: h, Reason: malformed(err)})
@@ -44,8 +44,8 @@ func malformed(err error) string {
 	return messages.CutText("malformed call: "+err.Error(), reasonBytesMax)
 }
 
-// begin hands on the first call of a room, or ends the room if the call is malformed. Then
-// the other side, which may wait for the room, is told as of an abort.
+// begin forwards the first call of a room. If the call is malformed, it fails the room and sends an abort,
+// because the other side may be waiting.
 func (c *connection) begin(call engine.Call, h engine.Handle, pages []kv.PoolTable, room uint64, from engine.Prefill, err error) error {
 	c.mu.Lock()
 	twice := c.open.has(h)
@@ -55,7 +55,7 @@ func (c *connection) begin(call engine.Call, h engine.Handle, pages []kv.PoolTab
 	c.mu.Unlock()
 	switch {
 	case twice:
-		return fmt.Errorf("malformed call: handle %d names an open room already: an engine never repeats one", h)
+		return fmt.Errorf("malformed call: handle %d names an open room already: handles must not be reused", h)
 	case err == nil:
 		c.engine.Say(call)
 		return nil
@@ -70,7 +70,7 @@ func (c *connection) begin(call engine.Call, h engine.Handle, pages []kv.PoolTab
 	return nil
 }
 
-// extend notes more pages of a room, and reports whether it is open.
+// extend adds pages to a room, and reports whether the room is open.
 func (c *connection) extend(h engine.Handle, pages []kv.PoolTable) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -81,7 +81,7 @@ func (c *connection) extend(h engine.Handle, pages []kv.PoolTable) bool {
 	return r != nil
 }
 
-// tell queues a word for the engine. It does not wait.
+// tell queues a notification for the engine. It does not block.
 func (c *connection) tell(w engine.Word) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -95,6 +95,6 @@ func (c *connection) tell(w engine.Word) {
 		return
 	}
 	if err := c.outbox.Put(write(w)); err != nil && !errors.Is(err, net.ErrClosed) {
-		c.endLocked(fmt.Errorf("the engine cannot be told: %w", err))
+		c.endLocked(fmt.Errorf("cannot notify the engine: %w", err))
 	}
 }

@@ -7,7 +7,7 @@ import (
 	"kvferry/internal/socket/api"
 )
 
-// write returns a word as the engine gets it.
+// write converts a notification to its protobuf form.
 func write(w engine.Word) *api.ToEngine {
 	switch w := w.(type) {
 	case engine.Granted:
@@ -30,7 +30,7 @@ func write(w engine.Word) *api.ToEngine {
 	case engine.Pair:
 		return &api.ToEngine{Body: &api.ToEngine_Pair{Pair: pair(w)}}
 	}
-	panic(fmt.Sprintf("socket: unknown word %T", w))
+	panic(fmt.Sprintf("socket: unknown notification %T", w))
 }
 
 // shared returns the message that names the process of another node.
