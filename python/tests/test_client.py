@@ -71,7 +71,7 @@ def test_a_chunk_may_come_layer_by_layer(pair: Pair) -> None:
 
 
 @pytest.mark.parametrize(
-    ("then", "why"), [({"layers": LAYERS, "last": True}, "want 0, for all layers"), ({"value": b"abc"}, "last false, want true")]
+    ("then", "why"), [({"layers": LAYERS, "last": True}, "want 0 for all layers"), ({"value": b"abc"}, "last false, want true")]
 )
 def test_parts_of_a_chunk_that_do_not_fit_are_named(pair: Pair, then: dict[str, Any], why: str) -> None:
     number = next(pair.numbers)
