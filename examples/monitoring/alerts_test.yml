@@ -3,6 +3,7 @@
 rule_files: [alerts.yml]
 tests:
   - name: KVFerryNodeDown
+    interval: 1m
     input_series:
       - {series: 'up{job="kvferry"}', values: 0x40}
       - {series: 'up{job="healthy"}', values: 1x40}
@@ -12,6 +13,7 @@ tests:
         exp_samples: [{labels: '{alertname="KVFerryNodeDown",job="kvferry"}', value: 1}]
 
   - name: KVFerryNodeStuck
+    interval: 1m
     input_series:
       - {series: 'kvferry_node_responsive{job="kvferry"}', values: 0x40}
       - {series: 'kvferry_node_responsive{job="healthy"}', values: 1x40}
@@ -21,6 +23,7 @@ tests:
         exp_samples: [{labels: '{alertname="KVFerryNodeStuck",job="kvferry"}', value: 1}]
 
   - name: KVFerryTransfersFailing
+    interval: 1m
     input_series:
       - {series: 'kvferry_room_failures_total{job="kvferry",role="decode",class="network"}', values: 0+60x40}
       - {series: 'kvferry_room_failures_total{job="healthy",role="decode",class="network"}', values: 0+0x40}
@@ -34,6 +37,7 @@ tests:
         exp_samples: [{labels: '{alertname="KVFerryTransfersFailing",job="kvferry"}', value: 1}]
 
   - name: KVFerryRequestsLate
+    interval: 1m
     input_series:
       - {series: 'kvferry_room_failures_total{job="kvferry",role="decode",class="late"}', values: 0+60x40}
       - {series: 'kvferry_room_failures_total{job="healthy",role="decode",class="late"}', values: 0+0x40}
@@ -45,6 +49,7 @@ tests:
         exp_samples: [{labels: '{alertname="KVFerryRequestsLate",job="kvferry"}', value: 1}]
 
   - name: KVFerryOutOfCapacity
+    interval: 1m
     input_series:
       - {series: 'kvferry_rank_failures_total{job="kvferry",class="capacity"}', values: 0+60x40}
       - {series: 'kvferry_rank_failures_total{job="healthy",class="capacity"}', values: 0+0x40}
@@ -54,6 +59,7 @@ tests:
         exp_samples: [{labels: '{alertname="KVFerryOutOfCapacity",job="kvferry"}', value: 1}]
 
   - name: KVFerryRequestsMismatched
+    interval: 1m
     input_series:
       - {series: 'kvferry_rank_failures_total{job="kvferry",class="mismatch"}', values: 0+60x40}
       - {series: 'kvferry_rank_failures_total{job="healthy",class="mismatch"}', values: 0+0x40}
@@ -63,6 +69,7 @@ tests:
         exp_samples: [{labels: '{alertname="KVFerryRequestsMismatched",job="kvferry"}', value: 1}]
 
   - name: KVFerryPairNotReady
+    interval: 1m
     input_series:
       - {series: 'kvferry_pair_ready{job="kvferry",prefill="p",decode="d"}', values: 0x40}
       - {series: 'kvferry_pair_ready{job="healthy",prefill="p",decode="d"}', values: 0x40}
@@ -74,6 +81,7 @@ tests:
         exp_samples: [{labels: '{alertname="KVFerryPairNotReady",job="kvferry"}', value: 1}]
 
   - name: KVFerryPagesQuarantined
+    interval: 1m
     input_series:
       - {series: 'kvferry_engine_quarantined_pages{job="kvferry",engine="d"}', values: 8x40}
       - {series: 'kvferry_engine_quarantined_pages{job="healthy",engine="d"}', values: 0x40}
@@ -83,6 +91,7 @@ tests:
         exp_samples: [{labels: '{alertname="KVFerryPagesQuarantined",job="kvferry"}', value: 1}]
 
   - name: KVFerryLinksFlapping
+    interval: 1m
     input_series:
       - {series: 'kvferry_fences_total{job="kvferry"}', values: 0+60x40}
       - {series: 'kvferry_fences_total{job="healthy"}', values: 0+0x40}
@@ -92,6 +101,7 @@ tests:
         exp_samples: [{labels: '{alertname="KVFerryLinksFlapping",job="kvferry"}', value: 1}]
 
   - name: KVFerryGossipUnhealthy
+    interval: 1m
     input_series:
       - {series: 'kvferry_gossip_health_score{job="kvferry"}', values: 3x40}
       - {series: 'kvferry_gossip_health_score{job="healthy"}', values: 0x40}
@@ -101,6 +111,7 @@ tests:
         exp_samples: [{labels: '{alertname="KVFerryGossipUnhealthy",job="kvferry"}', value: 1}]
 
   - name: KVFerryUnexpectedTraffic
+    interval: 1m
     input_series:
       - {series: 'kvferry_forged_messages_total{job="kvferry"}', values: 0+60x40}
       - {series: 'kvferry_forged_messages_total{job="healthy"}', values: 0+0x40}
@@ -112,6 +123,7 @@ tests:
         exp_samples: [{labels: '{alertname="KVFerryUnexpectedTraffic",job="kvferry"}', value: 1}]
 
   - name: KVFerryBug
+    interval: 1m
     input_series:
       - {series: 'kvferry_actor_panics_total{job="kvferry"}', values: 0+0x40}
       - {series: 'kvferry_actor_panics_total{job="healthy"}', values: 0+0x40}
@@ -123,6 +135,7 @@ tests:
         exp_samples: [{labels: '{alertname="KVFerryBug",job="kvferry"}', value: 1}]
 
   - name: KVFerryReportsLost
+    interval: 1m
     input_series:
       - {series: 'kvferry_lost_reports_total{job="kvferry"}', values: 0+60x40}
       - {series: 'kvferry_lost_reports_total{job="healthy"}', values: 0+0x40}
