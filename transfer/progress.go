@@ -12,12 +12,14 @@ type Progress struct {
 	Met    bool // sender: every receiver has answered; receiver: prefill's caller has opened the room
 	Moving bool // a write has been posted, or has arrived
 	Landed bool // all data of this engine has landed, and the room has not ended yet
+	Main   bool // sender: it writes the decider's metadata, as exactly one sender of a complete room does
 }
 
 // Progress returns the sender's progress.
 func (s *Sender) Progress() Progress {
 	waits := slices.ContainsFunc(s.targets, func(t *target) bool { return t.state != granted && t.state != excused })
-	return Progress{Met: len(s.targets) > 0 && !waits, Moving: s.posted, Landed: s.state == SenderVoted}
+	main := slices.ContainsFunc(s.targets, func(t *target) bool { return t.pair != nil && t.pair.Meta && t.receiver == s.decider() })
+	return Progress{Met: len(s.targets) > 0 && !waits, Moving: s.posted, Landed: s.state == SenderVoted, Main: main}
 }
 
 // Progress returns the receiver's progress.

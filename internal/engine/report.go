@@ -39,8 +39,11 @@ type Times struct {
 	Ended time.Time
 }
 
-// roomTimes holds when each field of transfer.Progress first became true.
-type roomTimes struct{ Met, Moving, Landed time.Time }
+// roomTimes holds when each step of transfer.Progress was first reached.
+type roomTimes struct {
+	Met, Moving, Landed time.Time
+	main                bool // see Representative
+}
 
 func (t *roomTimes) note(now time.Time, p transfer.Progress) {
 	first := func(at *time.Time, reached bool) {
@@ -51,6 +54,7 @@ func (t *roomTimes) note(now time.Time, p transfer.Progress) {
 	first(&t.Met, p.Met)
 	first(&t.Moving, p.Moving)
 	first(&t.Landed, p.Landed)
+	t.main = t.main || p.Main
 }
 
 // Stage is a part of a room's time. Stages follow the critical path: work that overlaps an earlier
@@ -102,6 +106,13 @@ func (r *Report) Split(now time.Time) (took [Stages]time.Duration, last Stage) {
 // First reports whether the engine is the first rank of its DP group. Counting only these reports
 // counts each room once per side.
 func (r *Report) First() bool { return isFirst(r.Engine.Rank) }
+
+// Representative reports whether this rank's stages stand for its side. A complete room has exactly one
+// such rank per side. At prefill it is not always the first: ranks with replicated heads take turns, and
+// the others are excused before any data moves.
+func (r *Report) Representative() bool {
+	return r.main || r.First() && !(r.Prefill && r.Outcome.GetComplete())
+}
 
 // Class tells an operator where to look for the cause of a failure. It is empty unless the room failed.
 //

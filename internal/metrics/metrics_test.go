@@ -18,6 +18,8 @@ import (
 	"kvferry/messages"
 	"kvferry/node"
 	"kvferry/tests/harness"
+	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/mem"
 )
 
 // exposition is the text of one or more scrapes.
@@ -58,9 +60,9 @@ func (e exposition) want(t *testing.T, prefix string, want float64) {
 	}
 }
 
-func instances(w *harness.Cluster, prefillTP, decodeTP int) *harness.Instances {
-	p, _ := w.AttachAll("p", harness.Layout(w.T, harness.ModelOf(2, 4, 16), prefillTP, 1, 16, kv.NHD, 64), 1, true)
-	d, _ := w.AttachAll("d", harness.Layout(w.T, harness.ModelOf(2, 4, 16), decodeTP, 1, 16, kv.NHD, 64), 5, false)
+func instances(w *harness.Cluster, heads, prefillTP, decodeTP int) *harness.Instances {
+	p, _ := w.AttachAll("p", harness.Layout(w.T, harness.ModelOf(2, heads, 16), prefillTP, 1, 16, kv.NHD, 64), 1, true)
+	d, _ := w.AttachAll("d", harness.Layout(w.T, harness.ModelOf(2, heads, 16), decodeTP, 1, 16, kv.NHD, 64), 5, false)
 	time.Sleep(10 * time.Second)
 	return &harness.Instances{Cluster: w, Prefill: p, Decode: d}
 }
@@ -68,7 +70,7 @@ func instances(w *harness.Cluster, prefillTP, decodeTP int) *harness.Instances {
 func TestClusterSumsCountRoomsAndBytesOnce(t *testing.T) {
 	for _, tp := range [][2]int{{1, 1}, {4, 1}, {1, 2}, {2, 4}} {
 		harness.Test(t, func(t *testing.T, w *harness.Cluster) {
-			_, received := instances(w, tp[0], tp[1]).Carry(harness.Ask{Room: 1, Length: 100})
+			_, received := instances(w, 4, tp[0], tp[1]).Carry(harness.Ask{Room: 1, Length: 100})
 			var bytes float64
 			for _, r := range received {
 				bytes += float64(r.Bytes)
@@ -84,6 +86,19 @@ func TestClusterSumsCountRoomsAndBytesOnce(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestStagesComeFromARankThatSends(t *testing.T) {
+	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+		w.Fate = func(string, string, *rdma.Write) mem.Fate { return mem.Fate{Delay: 100 * time.Millisecond} }
+		o := instances(w, 1, 4, 1)
+		for room := range uint64(8) { // the ranks take turns; in the last rooms decode has every token
+			o.Completes(harness.Ask{Room: 1 + room, Length: 16, Prefix: room / 4 * 16})
+		}
+		e := scrapeAll(w)
+		e.want(t, `kvferry_room_duration_seconds_count{role="prefill"`, 8)
+		e.want(t, `kvferry_room_duration_seconds_bucket{role="prefill",le="0.05"`, 0)
+	})
 }
 
 func TestGaugesAndStagesFollowARoom(t *testing.T) {
@@ -109,7 +124,7 @@ func TestGaugesAndStagesFollowARoom(t *testing.T) {
 
 func TestAFailureOfAnotherRankAloneIsVisible(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
-		s, err := instances(w, 2, 1).Prefill[1].Prefill.Open(t.Context(), node.SendRequest{Room: 1, Tokens: 16, Wait: time.Second})
+		s, err := instances(w, 4, 2, 1).Prefill[1].Prefill.Open(t.Context(), node.SendRequest{Room: 1, Tokens: 16, Wait: time.Second})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -109,10 +109,12 @@ func (m *Rooms) Record(batch []*engine.Report) {
 
 func (s *side) countComplete(r *engine.Report) {
 	s.bytes.Add(float64(r.Bytes)) // each rank moves its own part
-	if !r.First() {
+	if r.First() {
+		s.complete.Inc()
+	}
+	if !r.Representative() {
 		return
 	}
-	s.complete.Inc()
 	took, _ := r.Split(r.Ended)
 	var whole time.Duration
 	for stage, histogram := range s.stages {

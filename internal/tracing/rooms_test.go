@@ -19,9 +19,9 @@ import (
 	"kvferry/tests/harness"
 )
 
-// traced runs f on two instances of two ranks each. It checks that stages cover each side exactly, and
-// returns the spans of the sides.
-func traced(t *testing.T, ratio float64, f func(*harness.Instances)) (sides tracetest.SpanStubs) {
+// traced runs f on two instances with the given TP sizes and one replicated head. It checks that stages
+// cover each side exactly, and returns the spans of the sides.
+func traced(t *testing.T, tp [2]int, ratio float64, f func(*harness.Instances)) (sides tracetest.SpanStubs) {
 	exporter := tracetest.NewInMemoryExporter()
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		w.Config = func(host string, c *node.Config) {
@@ -31,8 +31,9 @@ func traced(t *testing.T, ratio float64, f func(*harness.Instances)) (sides trac
 				c.Tracing.Provider = sdk.NewTracerProvider(sdk.WithSyncer(exporter))
 			}
 		}
-		layout := harness.Layout(t, harness.SmallModel(), 2, 1, 16, kv.NHD, 64)
-		p, d := w.AttachInstance("p", layout, true, w.Start("a", "10.0.0.1")), w.AttachInstance("d", layout, false, w.Start("b", "10.0.0.2"))
+		layout := func(tp int) *kv.Instance { return harness.Layout(t, harness.ModelOf(2, 1, 16), tp, 1, 16, kv.NHD, 64) }
+		p := w.AttachInstance("p", layout(tp[0]), true, w.Start("a", "10.0.0.1"))
+		d := w.AttachInstance("d", layout(tp[1]), false, w.Start("b", "10.0.0.2"))
 		time.Sleep(10 * time.Second)
 		f(&harness.Instances{Cluster: w, Prefill: p, Decode: d})
 	})
@@ -73,6 +74,8 @@ func carry(o *harness.Instances, spans [2]trace.SpanContext, delays [2]time.Dura
 			_, _ = s.Wait(t.Context())
 			s.Free()
 		})
+	}
+	for rank := range o.Decode {
 		time.AfterFunc(delays[1], func() {
 			r, err := o.Decode[rank].Decode.Receive(trace.ContextWithSpanContext(t.Context(), spans[1]), node.ReceiveRequest{Room: 1, Prefill: "p", Length: 32})
 			if err != nil {
@@ -87,6 +90,12 @@ func carry(o *harness.Instances, spans [2]trace.SpanContext, delays [2]time.Dura
 }
 
 func TestBothSidesJoinOneTrace(t *testing.T) {
+	for _, tp := range [][2]int{{1, 1}, {4, 1}, {2, 4}} {
+		joinOneTrace(t, tp)
+	}
+}
+
+func joinOneTrace(t *testing.T, tp [2]int) {
 	type sides = [2]trace.SpanContext // prefill, decode
 	span := func(traceID, spanID byte, flags trace.TraceFlags) trace.SpanContext {
 		return trace.NewSpanContext(trace.SpanContextConfig{TraceID: trace.TraceID{traceID}, SpanID: trace.SpanID{spanID}, TraceFlags: flags, Remote: true})
@@ -105,12 +114,12 @@ func TestBothSidesJoinOneTrace(t *testing.T) {
 		"decode declines":     {given: sides{none, unsampled}},
 	} {
 		for _, delays := range [][2]time.Duration{{0, time.Second}, {time.Second, 0}} {
-			t.Run(fmt.Sprint(name, delays), func(t *testing.T) {
+			t.Run(fmt.Sprint(name, tp, delays), func(t *testing.T) {
 				ratio := 1.0 // always against the engine's flag
 				if c.spans > 0 {
 					ratio = -1
 				}
-				got, links := traced(t, ratio, func(o *harness.Instances) { carry(o, c.given, delays) }), 0
+				got, links := traced(t, tp, ratio, func(o *harness.Instances) { carry(o, c.given, delays) }), 0
 				for _, s := range got {
 					side := slices.Index([]string{"kvferry.send", "kvferry.receive"}, s.Name)
 					if links += len(s.Links); !s.Parent.Equal(c.parents[side]) || s.Status.Code != codes.Unset {
@@ -130,7 +139,7 @@ func TestBothSidesJoinOneTrace(t *testing.T) {
 
 func TestWithoutATraceparentBothSidesSampleAlike(t *testing.T) {
 	traces := map[trace.TraceID]int{}
-	for _, s := range traced(t, 0.25, func(o *harness.Instances) {
+	for _, s := range traced(t, [2]int{2, 2}, 0.25, func(o *harness.Instances) {
 		for room := range uint64(200) {
 			o.Completes(harness.Ask{Room: 1 + room, Length: 16})
 		}
@@ -149,7 +158,7 @@ func TestWithoutATraceparentBothSidesSampleAlike(t *testing.T) {
 
 func TestAFailureOfAnyRankHasItsCause(t *testing.T) {
 	for rank := range 2 {
-		got := traced(t, 1, func(o *harness.Instances) {
+		got := traced(t, [2]int{2, 2}, 1, func(o *harness.Instances) {
 			s, err := o.Prefill[rank].Prefill.Open(context.Background(), node.SendRequest{Room: 1, Tokens: 32, RequestID: "chat\n\xff1"})
 			if err != nil {
 				o.Cluster.T.Fatal(err)

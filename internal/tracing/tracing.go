@@ -49,14 +49,14 @@ func (t *Tracer) Close() {
 	}
 }
 
-// Record is an observe.Sink. The first rank stands for its side. Other ranks add a span only for a
+// Record is an observe.Sink. One rank stands for its side. Other ranks add a span only for a
 // failure that began with them.
 func (t *Tracer) Record(batch []*engine.Report) {
 	if t == nil {
 		return
 	}
 	for _, r := range batch {
-		if cause := r.Outcome.GetCause(); !r.First() && (cause == nil || cause.GetOrigin() != r.Engine.String()) {
+		if cause := r.Outcome.GetCause(); !r.Representative() && (cause == nil || cause.GetOrigin() != r.Engine.String()) {
 			continue
 		}
 		if parent, links := t.parentOf(r); parent.IsSampled() {
