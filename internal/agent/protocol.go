@@ -29,7 +29,7 @@ const (
 	Stop   Op = "stop"   // abort all rooms, detach, check all memory and exit
 
 	RunLoop Op = "loop"     // run a Loop; a prefill engine answers only after EndLoop
-	EndLoop Op = "end-loop" // end a prefill engine's loop; decode has received all rooms below Room
+	EndLoop Op = "end-loop" // end a prefill engine's loop; Command.Room is the first room number that decode did not use
 	Echo    Op = "echo"     // measure the round trips to another node's Probe
 	Usage   Op = "usage"    // report the CPU time of the process
 

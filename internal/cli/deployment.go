@@ -86,7 +86,7 @@ func (f *deploymentFlags) read(c *cobra.Command) (prefill, decode *kv.Deployment
 	prefill, prefillErr := f.readSide("--prefill", f.prefill)
 	decode, decodeErr := f.readSide("--decode", f.decode)
 	if fmt.Sprint(prefillErr) == fmt.Sprint(decodeErr) {
-		decodeErr = nil // report an error in a shared model or file once
+		decodeErr = nil // both sides share a faulty model or file: report the error only once
 	}
 	err = errors.Join(prefillErr, decodeErr)
 	if err == nil && c.Flags().Changed("model") && f.model != "" && isFile(f.prefill) && isFile(f.decode) {

@@ -146,7 +146,8 @@ func (c *Cache) page(pool kv.Pool, page uint32, visit visitRow) {
 
 // slot visits all rows of one slot.
 func (c *Cache) slot(slot uint32, visit visitRow) {
-	c.instance.EachState(c.engine.Rank, slot, 1<<40-1, c.visitor(0, visit)) // at this length every kind of state has rows
+	// 1<<40-1 is a request length, in tokens, at which every kind of state has rows.
+	c.instance.EachState(c.engine.Rank, slot, 1<<40-1, c.visitor(0, visit))
 }
 
 func fillCanary(_ uint64, _ Place, row []byte) { fillCanaries(row) }
