@@ -22,7 +22,7 @@ type inquiries struct {
 	reported  messages.Inquire_Queue // the state in the last inquiry
 	announced bool                   // the request has pages upstream
 	absent    bool                   // the upstream engine has not seen the request
-	crowded   bool                   // it does not fit in prefill's pool beside the rooms that wait there for a grant
+	crowded   bool                   // rooms that wait for a grant leave too little of prefill's pool for the request
 	contacts  []messages.Engine      // prefill engines that have it
 	follows   bool                   // it gets pages only after it has pages at the decider
 }

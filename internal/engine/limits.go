@@ -104,8 +104,8 @@ const (
 	inquiryPause  = 20 * time.Millisecond
 	inquiriesMost = 64
 
-	// askedMost is the number of rooms without a local caller for which an engine remembers inquiries. It
-	// equals the default length of a decode queue. Forgetting is safe, because decode asks again.
+	// askedMost is how many rooms an engine remembers inquiries for, not counting rooms with a local caller.
+	// It equals the default length of a decode queue. Forgetting is safe, because decode asks again.
 	askedMost = 4096
 
 	// dropFirst is the delay before an unacknowledged drop is sent again. The delay doubles up to

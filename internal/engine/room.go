@@ -235,7 +235,7 @@ func (r *Room) send(e transfer.Send) {
 		}
 	case *messages.Landed:
 		r.voted = true
-	case *messages.Done, *messages.ExcusedAck: // a sender votes with the last of these
+	case *messages.Done, *messages.ExcusedAck: // the last such message that a sender sends is its vote
 		r.voted = r.voted || r.State() == transfer.SenderVoted.String()
 	}
 	if r.outcome != nil { // go through the engine, so that it records the outcome before a peer learns it
