@@ -7,10 +7,10 @@ import (
 	"kvferry/transfer"
 )
 
-// roomActor is the sender or receiver of one room. It owns room until it exits; then the engine
-// takes room back.
+// roomActor is the sender or receiver of one room. The actor owns its engine.Room until it exits; then
+// ownership returns to the engine.
 type roomActor struct {
-	engine *Engine // shared with the engine's actor: read only fields that are fixed after attaching
+	engine *Engine // shared with the engine's actor, so read a field only if it is fixed after attaching
 	room   *engine.Room
 	timer  *Timer
 	listed bool // in Env.routes
