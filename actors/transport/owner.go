@@ -104,8 +104,8 @@ func (e *ending) tell() {
 	}
 }
 
-// onTick fences the nodes that may still write the memory of stopped engines. No room is left to ask for
-// that.
+// onTick fences the nodes that may still write the memory of stopped engines. The rooms of those engines
+// have exited, so they cannot ask for a fence themselves.
 func (a *Actor) onTick(c actor.Context) {
 	now := a.env.Clock.Now()
 	var next time.Time
