@@ -152,7 +152,7 @@ func (r *request) start(s *side) {
 	})
 }
 
-// schedule makes one side of a naming engine wait for pages, once.
+// schedule queues the jobs of one side for pages from the allocator of naming engines, once.
 func (r *request) schedule(s *side) {
 	if !s.scheduled {
 		s.scheduled, r.sim.batches = true, append(r.sim.batches, &s.jobs)

@@ -82,7 +82,7 @@ func indexOf(all []engine.Held, h engine.Handle) int {
 // overSocket sends a message between a naming engine and its node.
 func (sim *simulation) overSocket(direction *mailbox, handle func()) {
 	direction.stall(sim.between(20*time.Microsecond, 120*time.Microsecond))
-	if !sim.healed && sim.chance(16) == 0 { // the scheduler polls only between two steps
+	if !sim.healed && sim.chance(16) == 0 { // an inference engine polls the socket only between its compute steps
 		direction.stall(sim.between(0, 30*time.Millisecond))
 	}
 	direction.put(handle)
