@@ -208,9 +208,8 @@ type (
 	// include them. Otherwise its count could reach that total even though another arrival was
 	// lost. Other outcomes have no arrivals.
 	//
-	// Each stripe delivers in order. The arrivals that Completed reports reach the receiver
-	// before any that it does not report. If an arrival is lost, all later ones on its stripe
-	// are lost too.
+	// Each stripe delivers in order. The receiver gets the arrivals listed in Completed events
+	// before any unlisted ones. If an arrival is lost, all later ones on its stripe are lost too.
 	Completed struct {
 		Session  SessionID
 		ID       WriteID

@@ -107,8 +107,8 @@ func (b board) ring() {
 }
 
 // sleep waits until the bell has rung since the last call, or returns false once ended reports
-// true. Counts made before the ring are visible afterwards. A peer that corrupts the bell can
-// only cause spurious or late wake-ups.
+// true. Everything that the sender counted before it rang is visible when sleep returns true. A
+// peer that corrupts the bell can only cause spurious or late wake-ups.
 func (b board) sleep(ended func() bool) bool {
 	bell := b.at32(boardBell)
 	for !ended() {

@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// tune sets a connection's socket options. Go sets TCP_NODELAY, and the kernel sizes buffers
-// best.
+// tune sets a connection's socket options. It leaves TCP_NODELAY to Go, which enables it, and the
+// buffer sizes to the kernel, whose automatic sizing works best.
 func tune(c *net.TCPConn, cfg *Config) error {
 	interval, userTimeout := probing(cfg.KeepAlive, cfg.UserTimeout)
 	if err := provider.SetTimeouts(c, cfg.KeepAlive, interval, userTimeout); err != nil {

@@ -39,7 +39,7 @@ type window struct {
 // access holds the permissions of a registration.
 type access struct {
 	remote  bool // peers with the key may write it
-	relaxed bool // peers' writes may become visible in any order, but all before their arrival
+	relaxed bool // peers' writes may become visible in any order, but all before their arrival is reported
 	read    bool // a loopback queue pair may read it; peers never get this key
 }
 

@@ -11,9 +11,10 @@ import (
 
 // flusher makes a card's writes to device memory visible to that device.
 //
-// The host may see a completion before a GPU sees the bytes (CUDA's writes ordering NONE). A
-// PCIe read cannot overtake earlier writes, so the card reads one byte back through a loopback
-// queue pair, as NCCL does. That costs a few microseconds per batch of arrivals.
+// The host may see a completion before a GPU sees the bytes. (CUDA reports such a GPU as
+// CU_GPU_DIRECT_RDMA_WRITES_ORDERING_NONE.) A PCIe read cannot overtake earlier writes, so the
+// card reads one byte back through a loopback queue pair, as NCCL does. That costs a few
+// microseconds per batch of arrivals.
 type flusher struct {
 	mu    sync.Mutex // held while the card reads
 	loop  *loop      // created on demand
@@ -40,7 +41,7 @@ func (c *card) flush(regions []*region) error {
 		if fresh {
 			f.destroyEnded()
 			// Fail fast if the port is down. Otherwise each flush would time out in turn, while
-			// peers wait for their lost stripes.
+			// peers wait for this side to confirm that its ends of the lost stripes are destroyed.
 			if err := c.isDown(); err != nil {
 				return c.unreadable(err)
 			}

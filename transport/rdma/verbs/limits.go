@@ -31,9 +31,10 @@ const (
 	// 2, and each entry enlarges every request in the queue.
 	piecesWanted = 8
 
-	// receivesWanted is how many arrivals may be pending at the receiver. That is enough for 1
-	// GiB in chunks of the default size, or for a quarter of the concurrent rooms to send one
-	// chunk each if the model is small. Receives are reposted when 1/topUpPart of them are used.
+	// receivesWanted is how many arrivals may be pending at the receiver. With chunks of the
+	// default size, that is enough for 1 GiB. With a small model, where each room sends one chunk,
+	// it is enough for a quarter of the concurrent rooms. Receives are reposted when 1/topUpPart
+	// of them are used.
 	receivesWanted = 256
 	topUpPart      = 4
 
