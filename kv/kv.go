@@ -53,8 +53,9 @@ type Component struct {
 	// only if the request's length is not a multiple of RowTokens.
 	RowTokens uint32
 	// OpenRow sends the last row of a request even if it is incomplete (open), for example for
-	// values that kernels store in groups of 8 tokens. Without it the open row is left out: it
-	// means nothing yet, or a Slot component carries what it is made from. See Fit.Unsent.
+	// values that kernels store in groups of 8 tokens. Without OpenRow that row is not sent,
+	// because it holds no valid data yet or because a Slot component carries the inputs for
+	// computing it. See Fit.Unsent.
 	OpenRow bool
 	// Window is how many of the last tokens a Paged component keeps; 0 for all.
 	Window uint64
@@ -65,7 +66,8 @@ type Component struct {
 	// Tensor lie side by side, like the sections q, k and v of a convolution's state. If it is
 	// empty, the component gets its own tensor. Layout and PageAlign, if set, override the
 	// Deployment's for that tensor. For example, a page that holds all keys and then their scales
-	// has the layout hnd. All three are a matter of layout alone, and the two sides may differ.
+	// has the layout hnd. Tensor, Layout and PageAlign affect only the memory layout, so they may
+	// differ between the two sides.
 	Tensor    string
 	Layout    Layout
 	PageAlign uint64
@@ -214,8 +216,8 @@ type Placement struct {
 	MetaRow uint32
 }
 
-// PoolTable is the pages of a request in one pool, which is named by the window
-// of its components.
+// PoolTable lists a request's pages in one pool. Window identifies the pool: all its components
+// have that window.
 type PoolTable struct {
 	Window uint64
 	PageTable
@@ -242,8 +244,8 @@ type Run struct {
 	First, Count, Step uint32
 }
 
-// Range is strided bytes of one side, as transport/rdma.Range has it: rows of
-// Bytes at Offset + unit*UnitStride + i*Stride[0] + j*Stride[1].
+// Range describes strided memory on one side, like transport/rdma.Range. Each row is Bytes long
+// and starts at Offset + unit*UnitStride + i*Stride[0] + j*Stride[1].
 type Range struct {
 	Component  string // "" is the metadata row
 	Layer      int
@@ -272,8 +274,8 @@ type Place struct {
 	Stride     [2]uint64
 }
 
-// Copy is a strided family of row copies between one tensor pair, for every pair
-// of units of Runs; as transport/rdma.Copy has it.
+// Copy describes strided row copies from one tensor to another, like transport/rdma.Copy. The
+// same copies are made for each pair of source and target units in Runs.
 type Copy struct {
 	Component      string // "" is the metadata row
 	Layer          int

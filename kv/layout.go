@@ -9,9 +9,9 @@ import (
 
 // Layout is the order in which the rows of a tensor follow each other, from the outermost
 // direction to the innermost: nhd, hnd, or an order of layer, page, part, row and head, with
-// commas. A page holds its rows, so it stands outside of row. A part is one of the components
-// that share a tensor; if the layout omits part, it comes just before head. If part comes after
-// head, all components of the tensor must have the same number of heads.
+// commas. Because a page contains rows, page must come before row. A part is one of the
+// components that share a tensor; if the layout omits part, it comes just before head. If part
+// comes after head, all components of the tensor must have the same number of heads.
 type Layout string
 
 const (
@@ -59,8 +59,8 @@ func (l Layout) axes() ([]axis, error) {
 	return out, nil
 }
 
-// partsInHeads reports whether the parts of a tensor stand inside of its heads, as a key and its
-// value side by side do.
+// partsInHeads reports whether part comes after head in the layout, as when each head stores its
+// key and its value side by side.
 func (l Layout) partsInHeads() bool {
 	axes, err := l.axes()
 	return err == nil && slices.Index(axes, axisPart) > slices.Index(axes, axisHead)

@@ -109,8 +109,8 @@ func (f *Fit) compareModels() {
 	}
 }
 
-// compareFacts compares what else has to be equal. A fact that one side does not state
-// counts as a difference: nobody can say that it is the same.
+// compareFacts records a reason for each fact that differs between the two models. A fact that
+// one side does not state counts as a difference: nobody can say that it is the same.
 func (f *Fit) compareFacts(p, d []Fact) {
 	const none = "nothing"
 	differ := func(name, prefill, decode string) {
@@ -252,7 +252,8 @@ func (f *Fit) compareMeta() {
 }
 
 // metaBytes returns the size of the metadata rows of the instance, 0 for none. If last is set,
-// only the last stage is considered. Validate has seen to it that they agree.
+// only the last stage is considered. Validate ensures that all engines with metadata rows use the
+// same size.
 func (i *Instance) metaBytes(last bool) uint64 {
 	for n := range i.Engines {
 		e := &i.Engines[n]

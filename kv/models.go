@@ -28,9 +28,9 @@ var sameCache = map[string][]string{
 }
 
 // TokenBytes returns the bytes that each token permanently adds to a request. It counts the
-// components that keep all tokens, and divides a compressed row among its tokens. Windows and
-// state are not in it, as they do not grow; optional components are not, as they belong to a
-// draft model. The result is exact if each RowTokens is a power of two.
+// components that keep all tokens, and divides a compressed row among its tokens. It excludes
+// windows and state, which do not grow, and optional components, which belong to a draft model.
+// The result is exact if each RowTokens is a power of two.
 func (m *Model) TokenBytes() float64 {
 	n := 0.0
 	for i := range m.Components {

@@ -27,8 +27,8 @@ func keysValues(layers []int, heads, dimK, dimV int) []Component {
 	return []Component{part("k", dimK), part("v", dimV)}
 }
 
-// latentRows returns the cache of MLA: one row of a compressed key and value of 512 elements and
-// of a rotated key of 64, in all models that are known here.
+// latentRows returns the cache of MLA: in all models known here, each row has 512 elements for
+// the compressed key and value, plus 64 for the rotated key.
 func latentRows(layers []int) []Component {
 	return sharedRows("latent", layers, (512+64)*BF16.Bytes(), BF16)
 }

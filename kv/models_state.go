@@ -4,8 +4,8 @@ import "strings"
 
 // This file describes state that does not grow. Each request has the recurrent state of every
 // head ("ssm") in f32 and the last inputs of a short convolution in bf16. The inputs are sections
-// of one tensor, side by side; each is divided over TP by itself, so each is a component whose
-// heads are the groups of channels that stay together.
+// of one tensor, side by side; each section is divided over TP separately, so it is a separate
+// component. A head of that component is a group of channels that is never split across ranks.
 
 // convRows is the inputs that a convolution of four taps keeps.
 const convRows = 4 - 1

@@ -106,7 +106,8 @@ func (m Model) CachedIn(t DType) (Model, error) {
 }
 
 // DefaultPage returns the default page size in tokens. It is 16, raised if necessary so that a
-// page holds whole rows, and at least two of the rows that cover the most tokens.
+// page holds a whole number of rows of every component, and at least two rows of the component
+// with the largest RowTokens.
 func (m *Model) DefaultPage() uint32 {
 	page := uint32(16)
 	for i := range m.Components {

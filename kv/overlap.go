@@ -6,9 +6,8 @@ import (
 	"slices"
 )
 
-// lattice is the bytes of one tensor: rows that repeat in up to three
-// directions, the largest stride first, each at least as large as what lies
-// within it.
+// lattice describes the bytes of one tensor as rows that repeat in up to three nested directions,
+// the largest stride first. Each stride is at least the extent of the directions inside it.
 type lattice struct {
 	component string // "" is the metadata rows
 	layer     int

@@ -19,7 +19,7 @@ func PagesFor(pageTokens uint32, from, to uint64) (first uint64, n int) {
 }
 
 // PackPages packs a list of pages into runs, each with a constant step. Only ascending runs are
-// made; a list in no order costs one run for one or two pages.
+// made; an unordered list needs a run for every one or two pages.
 func PackPages(pages []uint32) []Run {
 	var runs []Run
 	for _, p := range pages {

@@ -70,8 +70,8 @@ func stridesOf(s *Shard) strides {
 	return strides{page: s.PageStride, row: s.RowStride, head: s.HeadStride, step: s.RowStride}
 }
 
-// tensorPair is one layer of a move: where its first head of its first row of page
-// 0 is, on both sides.
+// tensorPair locates one layer of a move on both sides: it gives the position of the move's first
+// head in row 0 of page 0.
 type tensorPair struct {
 	layer          int
 	source, target placed

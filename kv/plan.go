@@ -5,9 +5,9 @@ import (
 	"slices"
 )
 
-// Chunk is the tokens [From, To) that one step of prefill finished, or some layers of them, and
-// where the request is. Each chunk of a request starts where the previous one ended. The same
-// holds for the layer ranges of a chunk.
+// Chunk describes the tokens [From, To) that one prefill step finished, in all layers or only
+// some, and where the writer stores the request. Each chunk of a request starts where the
+// previous one ended. The same holds for the layer ranges of a chunk.
 type Chunk struct {
 	From, To uint64
 	Layers   LayerRange // of From to To; the zero value is all
@@ -294,7 +294,7 @@ func (t *track) checkSource(table PageTable, r rows) error {
 	return below(Prefill, table.Pages[first-from:last-from+1], t.source.Pages)
 }
 
-// copies appends one copy for each tensor pair of a move, and group.
+// copies appends one copy per group for each of the move's tensor pairs in the given layers.
 func (p *Pair) copies(out []Copy, m *move, groups []group, layers LayerRange) []Copy {
 	box := &p.Boxes[m.box]
 	tensors := layers.of(m.tensors)

@@ -6,20 +6,19 @@ import (
 	"slices"
 )
 
-// Pool is the part of an engine's memory in which a request has pages of one
-// kind: those of the components that keep the same window of tokens. Components
-// of a pool share their page numbers.
+// Pool is the part of an engine's memory that holds the pages of all components with the same
+// window. Components of a pool share their page numbers.
 type Pool struct {
 	Window     uint64 // in tokens; 0: the components keep all
 	PageTokens uint32 // this engine's page size, in tokens
 	Pages      uint32 // every tensor of the pool has at least these
 
 	split Split
-	cp, n int // this rank's place, and the size
+	cp, n int // this engine's CP rank, and the number of CP ranks
 }
 
-// Stripe returns how many tokens of the request there are from one page of this engine to the
-// next: those of a page, times the CP size where ranks take turns.
+// Stripe returns the distance, in tokens of the request, between the starts of this engine's
+// successive pages. That is PageTokens, multiplied by the CP size if the ranks take turns.
 func (p Pool) Stripe() uint64 {
 	if p.split.Turn() > 0 {
 		return uint64(p.PageTokens) * uint64(p.n)

@@ -164,7 +164,7 @@ func (f *Fit) dataWriters(r Route, receiver int) []int {
 	return out
 }
 
-// insertSorted adds v to an ascending list that does not have it.
+// insertSorted adds v to an ascending list, unless the list already contains it.
 func insertSorted(list []int, v int) []int {
 	at, found := slices.BinarySearch(list, v)
 	if found {

@@ -106,8 +106,8 @@ func (l lane) local(row uint64) uint64 {
 	return row/(n*turn)*turn + row%turn
 }
 
-// common returns the rows that a writer keeps and a receiver needs, of a request of which
-// [prefix, length) is wanted. There are several sequences only if the two sides take turns of
+// common returns the rows that a writer keeps and a receiver needs when the tokens
+// [prefix, length) are wanted. There are several sequences only if the two sides take turns of
 // different lengths.
 func common(c *Component, source, target lane, prefix, length uint64) []rows {
 	if prefix >= length {

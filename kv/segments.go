@@ -64,9 +64,9 @@ func (w *walk) skip(n uint32, piece bool) {
 // page again.
 func (w *walk) period() uint64 { return uint64(w.size / gcd(w.size, w.step)) }
 
-// cutter cuts a sequence of rows at the borders of both sides' pages. Where page
-// sizes do not divide one another there are as many groups as cuts in one common
-// period, and two more at the ends.
+// cutter cuts a sequence of rows at the borders of both sides' pages. If neither page size
+// divides the other, the cuts repeat with a period common to both sides. There is then one group
+// per cut in that period, plus one for each end of the sequence.
 type cutter struct {
 	rows                 rows
 	source, target       walk

@@ -24,13 +24,13 @@ const (
 	// maxName limits the characters in a name, because names appear in messages that people read.
 	maxName = 256
 
-	// maxReasons bounds what a malformed instance makes us say. Further reasons would only be
-	// repetitions.
+	// maxReasons limits the number of reasons reported for a malformed instance. Further reasons
+	// would only be repetitions.
 	maxReasons = 64
 )
 
-// printable reports whether a name can stand in a line of text and cannot pretend to
-// be another.
+// printable reports whether a name has at most maxName characters, all printable. Such a name
+// fits in a line of text and cannot use control characters to imitate another name.
 func printable(name string) bool {
 	n := 0
 	for _, r := range name {

@@ -53,7 +53,7 @@ func (f *warner) warn(field, component, prefill, decode, format string, a ...any
 // rows warns of components that go in small rows.
 func (f *warner) rows() {
 	small := make(map[string]uint64) // the bytes of its smallest rows
-	whole := make(map[string]uint64) // the total bytes per page of the move with those rows
+	whole := make(map[string]uint64) // bytes per page segment, in the move that has the smallest rows
 	for _, r := range f.Receivers(Route{}) {
 		pairs, err := f.Pairs(Route{}, r, 0, loadTokens)
 		if err != nil {
