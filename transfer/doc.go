@@ -6,10 +6,10 @@
 // The comments use these terms:
 //   - The caller is the local code that opened the room. A room is announced once the
 //     prefill caller has opened it.
-//   - A receiver elects the senders that hold its part of the cache. It sends a grant,
-//     the permission to write to its pages, to those that it needs for this request.
-//     These are its named writers. It sends the others an excuse, which says that it
-//     needs nothing from them.
+//   - A receiver elects the senders that hold its part of the cache. Each elected sender
+//     that it needs for this request gets a grant: the permission to write to the
+//     receiver's pages. These senders are its named writers. The others get an
+//     excuse, which says that the receiver needs nothing from them.
 //   - A write lands when its bytes reach the receiver. The receiver's transport reports
 //     this as one or more arrivals.
 //   - A participant is a receiver or a named writer. It votes by reporting that its part

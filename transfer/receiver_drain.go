@@ -98,9 +98,9 @@ func (r *Receiver) onQuiet(w *writer, q *messages.Quiet) {
 	r.send(w.engine, &messages.QuietAck{})
 }
 
-// closeQuiet handles a quiet writer's grant that its revoke left open. The grant is
-// closed if every generation listed in Quiet is fenced here. Otherwise closeQuiet
-// requests the missing fences.
+// closeQuiet handles a grant that stayed open after Revoke, once its writer has sent
+// Quiet. The grant is closed if every generation listed in Quiet is fenced here. Otherwise
+// closeQuiet requests the missing fences.
 func (r *Receiver) closeQuiet(w *writer) {
 	if r.state != ReceiverDraining || w.state != grantOpen || !w.quiet {
 		return

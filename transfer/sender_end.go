@@ -160,9 +160,9 @@ func (s *Sender) onOutcome(from messages.Engine, wire *messages.Outcome) {
 	}
 	if len(s.targets) == 0 || from != s.decider() {
 		// A receiver whose room has ended answers a late Done with its recorded outcome.
-		// That outcome is not final, and the decider may not send its own unasked: it may
-		// have ended the room without knowing of this writer. Send Failed to the decider,
-		// which replies with the final outcome.
+		// That outcome is not final. The decider may have ended the room without knowing
+		// of this writer, and then sends its outcome only on request. Send Failed to the
+		// decider, which replies with the final outcome.
 		if s.isReceiver(from) && !wire.GetComplete() {
 			s.fail(cleanOutcome(wire, from).GetCause())
 		}
