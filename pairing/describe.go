@@ -49,8 +49,8 @@ func Describe(d Described) *messages.EngineDescription {
 }
 
 // slotRows returns the slot_rows field of a component. A paged component has no slots, so
-// there the value 1 encodes OpenRow. An older node refuses that value, which is safer
-// than silently omitting the row.
+// it reuses the field: 1 means that OpenRow is set. An older node refuses that value,
+// which is safer than silently omitting the row.
 func slotRows(c *kv.Component) uint32 {
 	if c.Kind == kv.Paged && c.OpenRow {
 		return 1
