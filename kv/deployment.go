@@ -161,7 +161,7 @@ func (v *validator) tensors(layout Layout) {
 				"%s and %s are both in tensor %q: want the same kind, layers, window, row_tokens, slot_rows, layout and page_align", o.Name, c.Name, c.Tensor)
 		}
 		if l := cmp.Or(c.Layout, layout); c.Heads != o.Heads && l.partsInHeads() {
-			v.refuse("layout", c.Name, string(l), "%s has %d heads and %s %d, both in tensor %q with part inside of head (%s): want the same heads, or a layout of their own with part outside of head",
+			v.refuse("layout", c.Name, string(l), "%s has %d heads and %s %d, both in tensor %q with part inside of head (%s): want equal head counts, or a layout that lists part before head",
 				o.Name, o.Heads, c.Name, c.Heads, c.Tensor, l)
 		}
 	}

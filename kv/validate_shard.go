@@ -71,7 +71,7 @@ func (v *validator) pageTokens(e *Engine, s *Shard, c *Component, where spot) bo
 	}
 	if size := v.size[c.Window]; s.PageTokens != size {
 		v.refuse("page_tokens", s.Component, strconv.FormatUint(uint64(s.PageTokens), 10),
-			"%s: pages hold %d tokens, those of rank %v %d: want one page size in an instance, for all components of a window",
+			"%s: pages hold %d tokens, but those of rank %v hold %d: want one page size in an instance, for all components of a window",
 			where, s.PageTokens, v.sizeOf[c.Window], size)
 	}
 	return true
@@ -101,7 +101,7 @@ func (v *validator) strides(where spot, s *Shard, c *Component) (span uint64, ok
 			continue
 		}
 		if d.stride < span {
-			v.refuse(d.field, s.Component, strconv.FormatUint(d.stride, 10), "%s: %s is %d bytes, want at least the %d that lie within it: rows would overlap",
+			v.refuse(d.field, s.Component, strconv.FormatUint(d.stride, 10), "%s: %s is %d bytes, want at least %d, the size of the inner dimensions: rows would overlap",
 				where, d.field, d.stride, span)
 			return 0, false
 		}

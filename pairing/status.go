@@ -56,7 +56,7 @@ func (d *Directory) Engines() []EngineStatus {
 func (s *slot) state(c *claim) (EngineState, string) {
 	switch {
 	case c == s.holder && len(s.unfenced) > 0:
-		return Fencing, fmt.Sprintf("a former engine of this rank may still be written to in generation %s with node %s", s.unfenced[0].generation, s.unfenced[0].node)
+		return Fencing, fmt.Sprintf("writes of this rank's previous engine may still land in generation %s with node %s", s.unfenced[0].generation, s.unfenced[0].node)
 	case c == s.holder:
 		return Enrolled, ""
 	case s.ending != messages.Engine{}:

@@ -181,7 +181,7 @@ func (l *Limits) relations() error {
 		{2*l.ResendMost <= l.Word, fmt.Sprintf("Word is %v, want at least two ResendMost (%v): a lost outcome must have time to be resent", l.Word, l.ResendMost)},
 		{2*l.Progress <= l.Stall, fmt.Sprintf("Stall is %v, want at least two Progress (%v): the sender knows the cause and must fail first", l.Stall, l.Progress)},
 		{l.Stall < l.Grace, fmt.Sprintf("Grace is %v, want more than Stall (%v): otherwise a stall is never detected", l.Grace, l.Stall)},
-		{l.Wait+l.Decide+2*l.ResendMost <= l.Vote, fmt.Sprintf("Vote is %v, want at least Wait (%v), Decide (%v) and two ResendMost (%v): the decider's limit passes first", l.Vote, l.Wait, l.Decide, l.ResendMost)},
+		{l.Wait+l.Decide+2*l.ResendMost <= l.Vote, fmt.Sprintf("Vote is %v, want at least Wait (%v), Decide (%v) and two ResendMost (%v) together, so that the decider times out first", l.Vote, l.Wait, l.Decide, l.ResendMost)},
 		{l.Word <= l.Linger, fmt.Sprintf("Linger is %v, want at least Word (%v)", l.Linger, l.Word)},
 		{l.Vote <= l.EarlyKeep, fmt.Sprintf("EarlyKeep is %v, want at least Vote (%v)", l.EarlyKeep, l.Vote)},
 		{l.EarlyShare <= l.EarlyVotes, fmt.Sprintf("EarlyShare is %d, want at most EarlyVotes (%d)", l.EarlyShare, l.EarlyVotes)},

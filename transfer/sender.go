@@ -26,7 +26,7 @@ import (
 //     does not answer in time, the outcome is unknown. Only a Missing message withdraws
 //     the vote.
 //  6. Sources are unpinned once, in the state quiet or closed, with no write in flight.
-//  7. In the state quiet, every receiver that granted is sent the generations on which a
+//  7. In the state quiet, each granting receiver gets Quiet, with the generations on which a
 //     write to it had an unknown result. Resends stop when the receiver acknowledges or
 //     is lost, or when Linger has passed.
 //  8. Every state except closed has a deadline.

@@ -98,7 +98,7 @@ func (f *planFlags) run(c *cobra.Command) error {
 	}
 	r.fit = kv.MatchDeployments(prefill, decode, sources, targets)
 	if !r.fit.Compatible() {
-		return fmt.Errorf("the page numbers need too large a pool: %w", r.fit.Reasons()[0])
+		return fmt.Errorf("a pool with these page numbers would be too large: %w", r.fit.Reasons()[0])
 	}
 	for _, lost := range r.fit.Unsent(r.length) {
 		fmt.Fprintf(c.ErrOrStderr(), "not sent: %s\n", lost.Text)

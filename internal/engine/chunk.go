@@ -28,7 +28,7 @@ func (m *Machine) sendChunk(q *request, c transfer.Chunk) {
 func (m *Machine) onNamedChunk(q *request, c Chunk) error {
 	switch {
 	case c.Tokens < q.tokens:
-		return fmt.Errorf("the one before ended at token %d", q.tokens)
+		return fmt.Errorf("the previous chunk already ended at token %d", q.tokens)
 	case c.Tokens > q.prompt.Length:
 		return fmt.Errorf("the prompt has %d tokens", q.prompt.Length)
 	case c.Last && c.Tokens != q.prompt.Length:
@@ -36,7 +36,7 @@ func (m *Machine) onNamedChunk(q *request, c Chunk) error {
 	case m.config.Naming.Layers > 0 && c.Layers >= m.config.Naming.Layers:
 		return fmt.Errorf("layers is %d, which covers all of the engine's layers: want 0 for all layers", c.Layers)
 	case c.Last && c.Layers == 0 && len(c.Value) != m.config.Naming.ValueBytes:
-		return fmt.Errorf("got %d bytes by value, but the engine attached with %d", len(c.Value), m.config.Naming.ValueBytes)
+		return fmt.Errorf("the value has %d bytes, want the %d declared at attach", len(c.Value), m.config.Naming.ValueBytes)
 	}
 	for _, t := range c.Pages {
 		if err := m.extend(q, t); err != nil {
@@ -71,7 +71,7 @@ func (m *Machine) extend(q *request, t kv.PoolTable) error {
 		return fmt.Errorf("pages%s begin with token %d, want a multiple of the %d tokens of a page", windowText(t.Window), t.First, stripe)
 	}
 	if top := slices.Max(t.Pages); top >= pool.Pages {
-		return fmt.Errorf("page%s is %d, want below the %d of the pool", windowText(t.Window), top, pool.Pages)
+		return fmt.Errorf("page%s is %d, want less than the pool's %d pages", windowText(t.Window), top, pool.Pages)
 	}
 	i := slices.IndexFunc(q.at.Tables, func(o kv.PoolTable) bool { return o.Window == t.Window })
 	if i < 0 {
@@ -92,7 +92,7 @@ func (m *Machine) extend(q *request, t kv.PoolTable) error {
 	n := min(len(again), len(t.Pages))
 	for k := range n {
 		if again[k] != t.Pages[k] {
-			return fmt.Errorf("page%s for token %d is %d, and was %d", windowText(t.Window), t.First+uint64(k)*stripe, t.Pages[k], again[k])
+			return fmt.Errorf("page%s for token %d is %d, but an earlier chunk named page %d", windowText(t.Window), t.First+uint64(k)*stripe, t.Pages[k], again[k])
 		}
 	}
 	have.Pages = append(have.Pages, t.Pages[n:]...)

@@ -37,7 +37,7 @@ func (p *pages) holds(q Receive) (tables, all []kv.PoolTable, err error) {
 		return tables, tables, err
 	}
 	if q.Slot >= p.slots {
-		return nil, nil, fmt.Errorf("slot is %d, want below the %d of the engine", q.Slot, p.slots)
+		return nil, nil, fmt.Errorf("slot is %d, want less than the engine's %d slots", q.Slot, p.slots)
 	}
 	return tables, append(slices.Clone(tables), kv.PoolTable{Window: SlotsWindow, PageTable: kv.PageTable{Pages: []uint32{q.Slot}}}), nil
 }
@@ -89,7 +89,7 @@ func (p *pages) trim(tables []kv.PoolTable, prefix, length uint64) ([]kv.PoolTab
 		skip := (first - t.First) / stripe
 		list := t.Pages[skip : skip+uint64(n)]
 		if top := slices.Max(list); top >= pool.Pages {
-			return nil, fmt.Errorf("pages%s: got page %d, want below the %d of the pool", windowText(pool.Window), top, pool.Pages)
+			return nil, fmt.Errorf("pages%s: got page %d, want less than the pool's %d pages", windowText(pool.Window), top, pool.Pages)
 		}
 		out = append(out, kv.PoolTable{Window: pool.Window, PageTable: kv.PageTable{First: first, Pages: list}})
 	}

@@ -52,11 +52,11 @@ func (c *checker) fail(part, text string, got, want uint64) error {
 func (c *checker) pattern(bytes uint64, count [2]uint32, runs int) error {
 	switch {
 	case bytes == 0 || bytes > math.MaxInt64:
-		return c.fail(".bytes", "a row must have at least 1 byte", bytes, math.MaxInt64)
+		return c.fail(".bytes", "the length of a row is 0 or too large", bytes, math.MaxInt64)
 	case count[0] == 0 || count[1] == 0:
 		return c.fail(".count", "counts must be at least 1", 0, math.MaxUint32)
 	case runs == 0 || runs > runsMax:
-		return c.fail(".runs", "there must be at least 1 run", uint64(runs), runsMax)
+		return c.fail(".runs", "there are no runs or too many", uint64(runs), runsMax)
 	}
 	return nil
 }
@@ -234,7 +234,7 @@ func CheckWrites(ws []*Write, length func(RegionID) (uint64, bool)) error {
 // are checked later, against the receiver's grant.
 func (w *Write) Check(length func(RegionID) (uint64, bool)) error {
 	if len(w.Copies) == 0 || len(w.Copies) > copiesMax {
-		return &RangeError{Field: ".copies", Got: uint64(len(w.Copies)), Want: copiesMax, Text: "a write must have at least 1 copy"}
+		return &RangeError{Field: ".copies", Got: uint64(len(w.Copies)), Want: copiesMax, Text: "a write has no copies or too many"}
 	}
 	var total uint64
 	for i := range w.Copies {

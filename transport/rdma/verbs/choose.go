@@ -137,7 +137,7 @@ func choosePicks(devices []Device, picks []Pick) (chosen []Choice, passed []Pass
 		switch {
 		case found:
 		case p.Port != 0:
-			return nil, nil, fmt.Errorf("device %s: it has no port %d, it has %d", p.Device, p.Port, len(d.Ports))
+			return nil, nil, fmt.Errorf("device %s: it has no port %d (port count: %d)", p.Device, p.Port, len(d.Ports))
 		default:
 			return nil, nil, fmt.Errorf("device %s: none of its ports can be used: %s", p.Device, why)
 		}

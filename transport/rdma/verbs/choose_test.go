@@ -123,7 +123,7 @@ func TestPicksWin(t *testing.T) {
 	}
 	for pick, want := range map[string]string{
 		"mlx5_7":     "device mlx5_7: there is none of this name; there are mlx5_0, mlx5_1, mlx5_2, mlx5_3, mlx5_9",
-		"mlx5_0:2":   "device mlx5_0: it has no port 2, it has 1",
+		"mlx5_0:2":   "device mlx5_0: it has no port 2 (port count: 1)",
 		"mlx5_0:1/9": "device mlx5_0:1: its GID table has no entry 9; it has 0, 1, 2, 3",
 	} {
 		if _, _, err := Choose(devices, picks(pick)); err == nil || err.Error() != want {

@@ -24,7 +24,8 @@ type Provider struct {
 	fabric   fabric
 	endpoint []byte
 	cards    []*card
-	devices  atomic.Int64 // number of regions in device memory
+
+	devices atomic.Int64 // number of regions in device memory
 
 	mu        sync.Mutex
 	core      provider.Table[*session]
