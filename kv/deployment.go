@@ -24,7 +24,7 @@ type Deployment struct {
 	// whole by each. Rank (tp, cp) has part tp*CP + cp of them. Engines use this layout if they
 	// count their CP ranks within their TP ranks.
 	StateOverCP  bool
-	PPLayers     []int  // layers of each stage; none: as even as possible, the earlier stages take the rest
+	PPLayers     []int  // layer count of each stage; if empty, the split is as even as possible and earlier stages take the remainder
 	PageTokens   uint32 // at least 1
 	PageAlign    uint64 // a tensor's page stride is rounded up to a multiple of this many bytes; 0 and 1: no padding
 	Layout       Layout

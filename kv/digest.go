@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// Digest returns the hash of the logical plan: both roster generations, the two engines, boxes,
+// Digest returns the hash of the logical plan: both roster hashes, the two engines, boxes,
 // tokens and destination ranges. Both sides compute the same; source pages and chunks are no part
 // of it.
 func (p *Pair) Digest(prefillRoster, decodeRoster [32]byte, targets []Range) [32]byte {

@@ -10,7 +10,7 @@ import (
 type Example struct {
 	ID, Note        string
 	Prefill, Decode Deployment
-	// How many of each there are; 0 where it is not said, or any number.
+	// The number of instances on each side; 0 if the source gives no number or allows any.
 	PrefillInstances, DecodeInstances int
 }
 

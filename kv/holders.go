@@ -68,8 +68,8 @@ func (i *Instance) holdings(dp int, c *Component, part int) holding {
 		}
 	}
 	var h holding
-	var of [][]int            // of each class: the engines that hold all of it
-	begins := map[int][]int{} // the classes by the first of these engines
+	var of [][]int            // for each class, the engines that hold its layers
+	begins := map[int][]int{} // class indices, keyed by the class's first engine (-1 if none)
 	for n, layer := range c.Layers {
 		first := -1
 		if len(engines[n]) > 0 {

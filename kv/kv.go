@@ -47,7 +47,7 @@ type Component struct {
 	DType     DType
 	Optional  bool // sent if both sides have it; missing on one side is no error
 
-	// RowTokens is how many tokens one row stands for: 1 (0 means 1), or 4 or 128 of a
+	// RowTokens is the number of tokens per row; 0 means 1. It is 1, or for example 4 or 128 in a
 	// compressed cache. A row exists when all its tokens are computed. A Slot component with
 	// RowTokens above 1 holds the state of the last, incomplete group of tokens. It is needed
 	// only if the request's length is not a multiple of RowTokens.
@@ -233,8 +233,8 @@ func (p *Placement) Table(window uint64) PageTable {
 	return PageTable{}
 }
 
-// AllTokens returns a placement of a request that has pages in the pool of window 0 alone, which
-// is the whole cache of most models.
+// AllTokens returns the placement of a request whose pages are all in the pool that keeps all
+// tokens (window 0). For most models, that pool is the whole cache.
 func AllTokens(t PageTable, metaRow uint32) Placement {
 	return Placement{Tables: []PoolTable{{PageTable: t}}, MetaRow: metaRow}
 }

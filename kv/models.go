@@ -1,8 +1,8 @@
 package kv
 
 // Models returns the models that are known by name, from the configurations that they
-// are published with. The caller owns the result. The cache is of its usual
-// type, unless the ID says another: see CachedIn.
+// are published with. The caller owns the result. Each model has its usual cache element
+// type, unless its ID names another: see CachedIn.
 func Models() []Model {
 	var out []Model
 	for _, family := range [][]Model{headModels(), windowModels(), latentModels(), compressedModels(), stateModels()} {

@@ -29,8 +29,8 @@ func headModels() []Model {
 	}
 
 	// Keys and values, and an indexer on all but the first three layers: one key of
-	// 128 elements for all heads. That it is bf16, and that the draft layer has one,
-	// are assumptions.
+	// 128 elements for all heads. It is assumed that this key is bf16 and that the
+	// draft layer has an indexer too.
 	index := func(layers []int) []Component { return sharedRows("index", layers, 128*BF16.Bytes(), BF16) }
 	return append(out, modelOf("minimax-m3",
 		keysValues(firstLayers(60), 4, 128, 128), index(everyLayer(60, 1, 3)),
@@ -39,7 +39,7 @@ func headModels() []Model {
 
 // windowModels returns the models in which some or all layers keep only the last tokens.
 func windowModels() []Model {
-	// alike has the same heads in both kinds of layers.
+	// alike builds a model whose full-attention and windowed layers have the same head count and size.
 	alike := func(id string, layers int, full []int, window uint64, heads, dim int, more ...Component) Model {
 		return modelOf(id, keysValues(full, heads, dim, dim), lastTokens(window, keysValues(otherLayers(layers, full), heads, dim, dim)), more)
 	}
@@ -58,7 +58,7 @@ func windowModels() []Model {
 		alike("gpt-oss-120b", 36, everyLayer(36, 2, 1), 128, 8, 64),
 		alike("gpt-oss-20b", 24, everyLayer(24, 2, 1), 128, 8, 64),
 		modelOf("mimo-v2-flash", keysValues(fullOfMiMo, 4, 192, 128), lastTokens(128, keysValues(otherLayers(48, fullOfMiMo), 8, 192, 128))),
-		// The three draft layers are taken to go on with the pattern, so that they have
+		// The three draft layers are assumed to continue the layer pattern, which gives them
 		// windows. No configuration says so.
 		alike("step-3.7-flash", 45, everyLayer(45, 4, 0), 512, 8, 128, draftParts(lastTokens(512, keysValues(layersBehind(45, 3), 8, 128, 128)))...),
 	}

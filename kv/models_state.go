@@ -7,7 +7,7 @@ import "strings"
 // of one tensor, side by side; each section is divided over TP separately, so it is a separate
 // component. A head of that component is a group of channels that is never split across ranks.
 
-// convRows is the inputs that a convolution of four taps keeps.
+// convRows is the number of past inputs that a four-tap convolution keeps.
 const convRows = 4 - 1
 
 // headState returns the recurrent state, with the given number of elements per head.

@@ -15,8 +15,8 @@ var (
 	// cache type, which is an engine setting.
 	rounded = regexp.MustCompile(`^(quantized|(bf|fp|mxfp|nvfp|int|nf)[0-9]+|w[0-9]+a(fp)?[0-9]+|awq|gptq|gguf|bnb|qat|autoround|[0-9]+bit)$`)
 
-	// manner matches the words that may follow a match of rounded. They name the groups that
-	// share a scale, scales for the cache, or the release.
+	// manner matches the words that may follow a match of rounded. Such a word says which
+	// values share a scale, that the cache has scales (kv), or which release it is (v2).
 	manner = regexp.MustCompile(`^(dynamic|static|block|channel|kv|v[0-9]+)$`)
 
 	// beforeWord matches the dot of "quantized.w8a8", and none in a number.

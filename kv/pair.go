@@ -34,7 +34,7 @@ type Pair struct {
 	tracks                 []track
 	sourcePools            []Pool // of the writer
 	targetPools            []Pool // of the receiver
-	sourceSlots            uint32 // every Slot tensor of the plan has at least these
+	sourceSlots            uint32 // the smallest slot count among the plan's Slot tensors
 	targetSlots            uint32
 	sourceMeta, targetMeta MetaRows
 }

@@ -1,6 +1,7 @@
 package kv
 
-// pattern is the rows of one page of a move: Bytes at i*Stride[0] + j*Stride[1].
+// pattern describes the rows that a move copies within one page. Each row has the length bytes.
+// Row (i, j) is at offset i*source[0] + j*source[1] in the source, and likewise in the target.
 type pattern struct {
 	bytes          uint64
 	count          [2]uint32
@@ -13,8 +14,8 @@ type dim struct {
 	source, target uint64
 }
 
-// rowsOf returns the pattern of count x heads rows of rowBytes, with whatever is contiguous on
-// both sides made one row. The outer direction is the one with the larger stride at the target,
+// rowsOf returns the pattern of count x heads rows of rowBytes each. It merges rows that are
+// contiguous on both sides. The outer direction is the one with the larger stride at the target,
 // so that the rows of a grant nest.
 func rowsOf(count, heads uint32, rowBytes uint64, source, target strides) pattern {
 	inner := dim{heads, source.head, target.head}

@@ -10,10 +10,10 @@ import (
 // previous one ended. The same holds for the layer ranges of a chunk.
 type Chunk struct {
 	From, To uint64
-	Layers   LayerRange // of From to To; the zero value is all
+	Layers   LayerRange // the layers finished for these tokens; the zero value means all
 	Source   Placement  // where the writer keeps the request
-	// Last means that To is the request's length. The request's state is sent with this chunk,
-	// and the metadata row with its last layers.
+	// Last means that To is the request's length. The request's state is sent with this chunk.
+	// The metadata row is sent too, unless More is set.
 	Last bool
 	// More: other layers of the same tokens follow.
 	More bool
@@ -48,8 +48,9 @@ func (l LayerRange) of(tensors []tensorPair) []tensorPair {
 	return tensors[lo:max(lo, hi)]
 }
 
-// Targets returns the destination ranges that the receiver grants to this writer. at is where the
-// receiver keeps the request: in each pool exactly the pages of Need.
+// Targets returns the destination ranges that the receiver grants to this writer. The argument at
+// says where the receiver keeps the request. For each pool, it must list exactly the pages that
+// Pool.Need requires.
 func (p *Pair) Targets(at *Placement) ([]Range, error) {
 	if err := p.checkTarget(at); err != nil {
 		return nil, err

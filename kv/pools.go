@@ -11,7 +11,7 @@ import (
 type Pool struct {
 	Window     uint64 // in tokens; 0: the components keep all
 	PageTokens uint32 // this engine's page size, in tokens
-	Pages      uint32 // every tensor of the pool has at least these
+	Pages      uint32 // the smallest page count among the pool's tensors
 
 	split Split
 	cp, n int // this engine's CP rank, and the number of CP ranks
@@ -38,8 +38,8 @@ func (p Pool) From(prefix, length uint64) uint64 {
 }
 
 // Need returns the range of pages that hold this engine's part of the tokens [prefix, length):
-// first is the First of their table, n is how many they are. For a prefill engine, pass a prefix
-// of 0. There are none if prefix is length.
+// first is the value for PageTable.First, and n is the number of pages. For a prefill engine, pass
+// a prefix of 0. If prefix equals length, n is 0.
 func (p Pool) Need(prefix, length uint64) (first uint64, n int) {
 	stripe := p.Stripe()
 	from := p.From(prefix, length)

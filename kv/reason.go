@@ -53,8 +53,7 @@ func (r Reason) At(s Side) Reason {
 	return r
 }
 
-// sortReasons gives reasons an order of their own: by field, component and text. It removes
-// duplicates.
+// sortReasons sorts reasons by field, component and text, and removes duplicates.
 func sortReasons(rs []Reason) []Reason {
 	slices.SortStableFunc(rs, func(a, b Reason) int {
 		return cmp.Or(

@@ -2,9 +2,8 @@ package kv
 
 import "slices"
 
-// Route is what the election for one room depends on: the DP rank of the
-// prefill instance that computes it, the DP rank of the decode instance that
-// takes it, and the room.
+// Route holds the inputs for electing the writers of a room: the prefill DP rank that computes
+// the request, the decode DP rank that receives it, and the room's number.
 type Route struct {
 	PrefillDP, DecodeDP int
 	Room                uint64
@@ -90,8 +89,8 @@ func (f *Fit) boxes(r Route, receiver int, visit func(elected)) {
 	}
 }
 
-// place finds a receiver of the route; false for anybody else, and for
-// instances that do not work together.
+// place returns the receiver's index in the decode roster. It returns false if the rank is not a
+// receiver of the route, or if the instances do not work together.
 func (f *Fit) place(r Route, receiver Rank) (int, bool) {
 	if !f.Compatible() || receiver.DP != r.DecodeDP || r.PrefillDP < 0 || r.PrefillDP >= f.prefill.DP {
 		return 0, false
@@ -99,8 +98,9 @@ func (f *Fit) place(r Route, receiver Rank) (int, bool) {
 	return f.decode.index(receiver)
 }
 
-// Candidates returns the engines that write to one receiver of the route in some request, in
-// roster order. The metadata writer is one of them. None for a receiver that is not of the route.
+// Candidates returns, in roster order, the engines that may write to the receiver, depending on
+// which tokens it wants. The metadata writer is one of them. It returns nil if the rank is not a
+// receiver of the route.
 func (f *Fit) Candidates(r Route, receiver Rank) []Rank {
 	n, ok := f.place(r, receiver)
 	if !ok {
@@ -146,9 +146,9 @@ func (i *Instance) ranks(engines []int) []Rank {
 	return out
 }
 
-// MetaWriter returns the rank of the last prefill stage that writes the metadata row of one
-// receiver: one that sends to it anyway, where there is one. The zero rank for a receiver that is
-// not of the route.
+// MetaWriter returns the rank that writes the receiver's metadata row. It chooses from the last
+// prefill stage, and prefers a rank that already sends data to the receiver. It returns the zero
+// Rank if the receiver does not belong to the route.
 func (f *Fit) MetaWriter(r Route, receiver Rank) Rank {
 	n, ok := f.place(r, receiver)
 	if !ok {

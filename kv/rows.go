@@ -23,7 +23,7 @@ func sequence(lo, hi, phase, step, width uint64) rows {
 // place returns a row's offset within its step: (row - phase) mod step.
 func (r rows) place(row uint64) uint64 { return (row%r.step + r.step - r.phase) % r.step }
 
-// before returns how many rows of the endless sequence are below a row.
+// before returns how many rows of the sequence are below row, ignoring the bounds lo and hi.
 func (r rows) before(row uint64) uint64 {
 	at := row % r.step
 	return row/r.step*r.width + min(max(at, r.phase)-r.phase, r.width)
@@ -50,7 +50,7 @@ func (r rows) pieces() pieces {
 	return pieces{count, min(count, r.width-r.place(r.lo)), r.width}
 }
 
-// take goes on by n rows of the present piece, and reports whether another one begins.
+// take advances by n rows within the current piece, and reports whether a new piece begins.
 func (p *pieces) take(n uint64) bool {
 	p.left, p.now = p.left-n, p.now-n
 	if p.now > 0 || p.left == 0 {
@@ -66,8 +66,7 @@ type lane struct {
 	pageRows uint32 // rows of a page
 }
 
-// laneOf returns the lane that describes how the engine that holds shard s of component c keeps
-// its rows.
+// laneOf returns the lane of component c in one engine, given that engine's pools and its shard s.
 func laneOf(pools []Pool, c *Component, s *Shard) lane {
 	return lane{poolOf(pools, c.Window), s.pageRows(c)}
 }

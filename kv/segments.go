@@ -79,7 +79,7 @@ type cutter struct {
 // growing is a group in the making.
 type growing struct {
 	segment
-	next                   int // the group that came after this one, the last time
+	next                   int // index of the group that most recently followed this one
 	run                    PairRun
 	lastSource, lastTarget uint32
 	n                      int       // finished runs

@@ -17,8 +17,8 @@ type Split uint8
 const (
 	// Copies: every CP rank holds all tokens.
 	Copies Split = iota
-	// PageRanges: CP rank c holds the c-th part of the pages of the request, as even
-	// as possible, the earlier ranks take the rest.
+	// PageRanges: CP rank c holds the c-th part of the request's pages. The split is as even
+	// as possible, and the earlier ranks take the remainder.
 	PageRanges
 	// Interleaved: CP rank c of n holds the rows r with r mod n = c, one after
 	// another: decode context parallelism. It is InTurns of 1.
@@ -26,7 +26,7 @@ const (
 )
 
 const (
-	splitKind = 3 // the bits of the constant
+	splitKind = 3 // mask for the bits that hold Copies, PageRanges or Interleaved
 	turnShift = 2 // where the logarithm of a turn begins
 )
 

@@ -31,7 +31,8 @@ func (f *Fit) Unsent(length uint64) []Reason {
 }
 
 // oneSided returns a reason for the components that only one side has, if a request of the given
-// length has rows or state in them. They are optional: others are refused.
+// length has rows or state in them. These components are all optional, because Match refuses a
+// required component that only one side has.
 func (f *Fit) oneSided(side Side, length uint64) []Reason {
 	has, hasNot, other := &f.prefill.Model, &f.decode.Model, Decode
 	if side == Decode {

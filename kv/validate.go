@@ -7,8 +7,8 @@ import (
 	"unicode"
 )
 
-// Limits of what an instance may say. They are far beyond any engine and keep
-// every product of two numbers within 64 bits where it must be.
+// Limits on the description of an instance. They are far above what any engine needs, and low
+// enough that unchecked products of two values fit in 64 bits.
 const (
 	maxEngines    = 1 << 14
 	maxTensors    = 1 << 20 // of all engines: a layer of a component in a rank
@@ -45,7 +45,7 @@ func printable(name string) bool {
 type validator struct {
 	i       *Instance
 	reasons []Reason
-	faults  int               // found, also those beyond maxReasons
+	faults  int               // number of faults, including those beyond maxReasons
 	sound   bool              // the model has no faults
 	size    map[uint64]uint32 // page size of the instance, by window
 	sizeOf  map[uint64]Rank

@@ -22,7 +22,7 @@ func (v *validator) shard(e *Engine, s *Shard, c *Component) {
 		return
 	}
 	if c.HeadBytes < 1 || c.HeadBytes > maxHeadBytes || c.Heads > maxHeads {
-		return // said about the model already
+		return // already reported by v.model
 	}
 	span, ok := v.strides(where, s, c)
 	if !ok {

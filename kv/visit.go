@@ -58,8 +58,8 @@ func (i *Instance) eachRow(r Rank, at *Placement, visit func(Row), of func(c *Co
 	}
 }
 
-// EachState visits the rows of the Slot components that a request of a length has,
-// in a slot of the rank.
+// EachState visits the rows in the given slot of rank r. It skips Slot components in which a
+// request of the given length has no state.
 func (i *Instance) EachState(r Rank, slot uint32, length uint64, visit func(Row)) {
 	e := i.engine(r)
 	if e == nil {

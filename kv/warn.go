@@ -50,7 +50,7 @@ func (f *warner) warn(field, component, prefill, decode, format string, a ...any
 	f.warnings = append(f.warnings, Reason{Field: field, Component: component, Prefill: prefill, Decode: decode, Text: fmt.Sprintf(format, a...)})
 }
 
-// rows warns of components that go in small rows.
+// rows warns of components that are sent in rows of fewer than smallRow bytes.
 func (f *warner) rows() {
 	small := make(map[string]uint64) // the bytes of its smallest rows
 	whole := make(map[string]uint64) // bytes per page segment, in the move that has the smallest rows
