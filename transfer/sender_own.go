@@ -33,8 +33,9 @@ func (s *Sender) comparePrompts() {
 	}
 }
 
-// otherPrompt returns how the prompt of a receiver differs from the caller's, or nil. If KVFerry
-// gives out the pages, a grant is not compared here: fits compares it with each chunk.
+// otherPrompt returns how the prompt of a receiver differs from the caller's, or nil. It checks a
+// grant only if the engine names its own pages. For other engines, Sender.fits checks the
+// grant's token range against each chunk.
 func (s *Sender) otherPrompt(t *target) *messages.Cause {
 	if s.prompt.Length > 0 && (t.state == granted && s.own || t.state == excused && t.length > 0) {
 		return s.differs(t.receiver, t.length, t.prompt)

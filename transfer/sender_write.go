@@ -254,8 +254,8 @@ func (s *Sender) lastChunk() bool {
 
 // arrivals returns the arrival counts that the receiver must reach, and the total bytes
 // written. The counts include arrivals from partly landed writes on the same stripes. The
-// receiver counts those too, so without them it could reach the expected count while an
-// arrival of a landed write is missing.
+// receiver counts those arrivals too. If the expected counts omitted them, they could hide
+// a missing arrival of a landed write.
 func (t *target) arrivals() (counts []count, bytes uint64) {
 	for _, w := range t.writes {
 		bytes += w.bytes
@@ -270,7 +270,8 @@ func (t *target) arrivals() (counts []count, bytes uint64) {
 }
 
 // onMissing reposts the writes of the generations whose arrivals were lost. It withdraws
-// the sender's vote, which is safe because that receiver cannot have voted.
+// the sender's vote, which is safe because a receiver that still lacks arrivals cannot
+// have voted.
 func (s *Sender) onMissing(from messages.Engine, m *messages.Missing) {
 	id, bad := grantID("grant", m.GetGrant())
 	list, bad2 := generations("generations", m.GetGenerations(), &s.limits)
