@@ -75,8 +75,8 @@ func (l Limits) Resolve() Limits {
 	l.RedialReset = cmp.Or(l.RedialReset, 10*time.Second)
 	// Long enough to dial another host and set up queue pairs on a busy machine.
 	l.ConnectTimeout = cmp.Or(l.ConnectTimeout, 5*time.Second)
-	// Long enough that a host without shared memory does not try it at every
-	// fence; short enough that a repaired device comes back by itself.
+	// Long enough that a host without shared memory does not retry the shm provider after
+	// every fence; short enough that a repaired device is used again automatically.
 	l.ProviderRetry = cmp.Or(l.ProviderRetry, time.Minute)
 	l.LeaveTimeout = cmp.Or(l.LeaveTimeout, 2*time.Second)
 	// Longer than the peer keeps resending Bye.

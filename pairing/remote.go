@@ -32,7 +32,7 @@ type remoteNode struct {
 
 	// The delivery of the local catalog to the node.
 	catalog   delivery
-	acked     uint64 // an acknowledged version, deferred until the node's catalog arrives
+	acked     uint64 // a version that the node acknowledged; moves to catalog.acked once the node's own catalog arrives
 	refusedBy string // why the node refused the local catalog, if it did
 
 	reports    map[pairName]*messages.Readiness // readiness reports from the node
