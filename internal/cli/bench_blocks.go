@@ -166,7 +166,7 @@ func (f *blockFlags) runTransport(ctx context.Context, c *cobra.Command) error {
 		require(f.batch >= 1 || !c.Flags().Changed("batch"), "batch", f.batch, "at least 1"), err); err != nil {
 		return err
 	}
-	measurements, limit, setup := 4, "best copy, 1 thread", "2 processes" // the provider and three ways to copy
+	measurements, limit, setup := 4, "best copy, 1 thread", "2 processes" // 4 measurements: the provider and 3 copy methods
 	switch f.provider {
 	case "tcp":
 		measurements, limit, setup = 2, "raw loop", report.Count(f.connections, "connection")+", "+setup
