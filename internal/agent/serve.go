@@ -205,8 +205,8 @@ func (s *server) attach(ctx context.Context, spec EngineSpec) (err error) {
 // scatter occupies every second page of the pool. It opens and aborts a one-page room for each
 // page, and frees only every second room. An aborted room keeps its page until it is freed.
 func (s *server) scatter(ctx context.Context) error {
-	// No loop reaches these room numbers. Each role has its own range, because an abort also
-	// ends the room with the same number at the other side.
+	// These room numbers are higher than any that a benchmark Loop uses. Each role has its own range,
+	// because an abort also ends the room with the same number at the other side.
 	firstRoom := uint64(1 << 40)
 	if s.spec.Role == Decode {
 		firstRoom *= 2
