@@ -208,8 +208,9 @@ type (
 	// include them. Otherwise its count could reach that total even though another arrival was
 	// lost. Other outcomes have no arrivals.
 	//
-	// Each stripe delivers in order. The receiver gets the arrivals listed in Completed events
-	// before any unlisted ones. If an arrival is lost, all later ones on its stripe are lost too.
+	// Each stripe delivers in order. The receiver may also get arrivals that no Completed event
+	// lists, but only after the listed ones. If an arrival is lost, all later ones on its stripe
+	// are lost too.
 	Completed struct {
 		Session  SessionID
 		ID       WriteID

@@ -4,8 +4,8 @@
 //
 // # Terms
 //
-//   - A card is a local port in use, and a rail is such a port as its peer sees it. The choice
-//     of ports is a pure function of sysfs, so it can be tested without the hardware.
+//   - A card is a local port in use. A node describes each of its cards to its peers as a rail.
+//     The choice of ports is a pure function of sysfs, so it can be tested without the hardware.
 //   - The channel is a session's TCP control connection, authenticated by the generation's
 //     nonces.
 //   - A stripe is a queue pair between a card and a rail.

@@ -9,7 +9,7 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// flusher makes a card's writes to device memory visible to that device.
+// flusher ensures that a GPU or similar device sees the bytes that a card wrote to its memory.
 //
 // The host may see a completion before a GPU sees the bytes. (CUDA reports such a GPU as
 // CU_GPU_DIRECT_RDMA_WRITES_ORDERING_NONE.) A PCIe read cannot overtake earlier writes, so the

@@ -72,7 +72,7 @@ func (p *Provider) registerAll(m *rdma.Memory) (*region, error) {
 					var failed *MemoryError
 					if errors.As(err, &failed) {
 						failed.Ports = len(p.cards)
-						failed.Bytes = r.bytes // the limit must allow for the whole region
+						failed.Bytes = r.bytes // report the whole region: RLIMIT_MEMLOCK must cover all of it
 					}
 					errs[i] = err
 					return
