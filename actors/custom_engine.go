@@ -147,9 +147,10 @@ type Arrival struct {
 	Room *RoomBase // nil if the room is not open
 }
 
-// Arrive checks a message from a node and reports whether the engine must act on it. It answers or
-// discards all other messages. opens reports whether a message may open a room. If the message belongs to a
-// later attempt of an open room, Arrive calls supersede, which must abort the earlier attempt.
+// Arrive checks a message from a node and reports whether the engine must act on it. If not, Arrive
+// has answered or discarded the message. The callback opens reports whether a message may open a room.
+// If the message belongs to a later attempt of an open room, Arrive calls supersede, which must abort the
+// earlier attempt.
 func (e *Engine) Arrive(c actor.Context, m *FromPeer, opens func(body any) bool, supersede func(*RoomBase)) (Arrival, bool) {
 	a, ok := e.router.Arrive(e.Env.Clock.Now(), m, opens, func(r *customRoom) { supersede((*RoomBase)(r)) })
 	e.flush(c)

@@ -44,8 +44,8 @@ type engineEnded struct {
 type engineQuiet struct{ engine messages.Engine }
 
 // Engines supervises the engine actors of a node and broadcasts link and pairing events to them. When an
-// engine exits, it asks the transport to end the engine's writes and grants. Until then the engine stays
-// on its roster, and no other engine can take its rank or its memory.
+// engine exits, Engines asks the transport to end the engine's writes and grants. Until the transport
+// answers, the engine stays on its roster, and no other engine can take its rank or its memory.
 type Engines struct {
 	env       *Env
 	self      messages.Node

@@ -18,7 +18,7 @@ type (
 		Node    messages.Node
 		Address string
 	}
-	// NodeDown reports that gossip has declared a node dead, left or replaced.
+	// NodeDown reports that, according to gossip, a node is dead, has left or has been replaced.
 	NodeDown struct {
 		Node  messages.Node
 		Cause *messages.Cause

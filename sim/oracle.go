@@ -118,7 +118,9 @@ func (r *room) ownsPages() bool {
 		return false
 	case e.detached:
 		return slices.Contains(e.server.earlier, e)
-	case j.freed: // each job with pages uses one metadata row, so an extra row in use counts as this room still holding its pages
+	case j.freed:
+		// Each job with pages uses one metadata row. If more rows than that are in use, assume that this
+		// room still holds its pages.
 		h := e.machine.Holding()
 		return int(h.RowsTotal-h.RowsFree) > len(filter(e.server.jobs, (*job).hasPages))
 	}

@@ -19,7 +19,7 @@ type scenario struct {
 const promptly = 15 * time.Second
 
 // drawScenario draws a scenario that fits the deployment. Some scenarios need a rare kind of
-// deployment, so it prefers them when the run has one.
+// deployment. If the run has such a deployment, drawScenario prefers the scenario that needs it.
 func (sim *simulation) drawScenario() scenario {
 	switch p, d := sim.plan.prefill, sim.plan.decode; {
 	case slices.Contains(sim.plan.decodes, unfitName):

@@ -117,7 +117,8 @@ const (
 	// has been declared dead.
 	dropKeep = time.Minute
 
-	// dropsMost is how many drops a node keeps. Beyond it, prefill waits for its own limit.
+	// dropsMost is how many drops a node keeps. If a drop is discarded because of this bound,
+	// the request waits at prefill until its time limit.
 	dropsMost = 1 << 16
 
 	// pairedShown is how many paired instances an error lists. A name has up to 64 bytes.

@@ -80,8 +80,8 @@ func (m *Machine) next() *request {
 		return head
 	}
 	// A head that is larger than the share will never fit in it, so smaller requests may pass.
-	// That applies only while prefill has seen neither request. Otherwise the two sides would serve them in
-	// different orders.
+	// A request may pass only while prefill has seen neither that request nor the head. Otherwise the two
+	// sides would serve them in different orders.
 	skip := m.large(head) && head.absent && m.now.Sub(head.since) >= routerSkew
 	return m.first(func(q *request) bool { return q.announced || skip && q.absent && !q.follows && m.withinShare(q) })
 }

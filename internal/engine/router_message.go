@@ -33,8 +33,9 @@ func forRoom(body any) bool {
 	return true
 }
 
-// Arrive checks a message from a node and reports whether the engine must act on it. It answers or
-// discards all other messages. opens reports whether a message is of use before its room is open.
+// Arrive checks a message from a node and reports whether the engine must act on it. If not, Arrive
+// has answered or discarded the message. The callback opens reports whether a message is of use before
+// its room is open.
 //
 // A message of a later attempt ends the earlier attempt through supersede. That message is not
 // acknowledged, so the peer repeats it.
