@@ -37,7 +37,7 @@ func TestValidateRefusesByName(t *testing.T) {
 		{"heads that end before they begin", func(i *Instance) { i.Engines[0].Shards[0].Heads = HeadRange{2, 2} }, "heads", "heads are [2,2)"},
 		{"negative heads", func(i *Instance) { i.Engines[0].Shards[0].Heads = HeadRange{math.MinInt, 2} }, "heads", "want a range"},
 		{"no page", func(i *Instance) { i.Engines[0].Shards[0].PageTokens = 0 }, "page_tokens", "page_tokens is 0"},
-		{"two page sizes", func(i *Instance) { i.Engines[3].Shards[0].PageTokens = 2 }, "page_tokens", "pages hold 2 tokens, but those of rank dp hold 0 pp 0 cp 0 tp 0 4"},
+		{"two page sizes", func(i *Instance) { i.Engines[3].Shards[0].PageTokens = 2 }, "page_tokens", "pages hold 2 tokens, but those of rank dp 0 pp 0 cp 0 tp 0 hold 4"},
 		{"a layer of the shard twice", func(i *Instance) { s := &i.Engines[0].Shards[0]; s.Layers[1].Layer = s.Layers[0].Layer }, "layers", "layer 0 is there twice"},
 		{"a layer that the component lacks", func(i *Instance) { i.Engines[0].Shards[0].Layers[1].Layer = 77 }, "layers", "holds layer 77, which the component does not have (0-3)"},
 		{"layers out of order", func(i *Instance) { l := i.Engines[0].Shards[0].Layers; l[0], l[1] = l[1], l[0] }, "layers", "layer 0  is listed after layer 1"},
