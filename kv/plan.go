@@ -141,7 +141,7 @@ func (p *Pair) checkTarget(at *Placement) error {
 func (p *Placement) check(side Side, pools []Pool, prefix, length uint64) error {
 	for i, t := range p.Tables {
 		if i > 0 && p.Tables[i-1].Window >= t.Window {
-			return fmt.Errorf("%s pages: window %d  is listed after window %d, want them ascending", side, t.Window, p.Tables[i-1].Window)
+			return fmt.Errorf("%s pages: window %d is listed after window %d, want them ascending", side, t.Window, p.Tables[i-1].Window)
 		}
 		if !slices.ContainsFunc(pools, func(q Pool) bool { return q.Window == t.Window }) && len(t.Pages) > 0 {
 			return fmt.Errorf("%s pages: got %d pages of window %d, and the engine has no component with that window", side, len(t.Pages), t.Window)

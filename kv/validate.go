@@ -209,7 +209,7 @@ func (v *validator) ascending(component string, where spot, n int, layer func(in
 			return false
 		}
 		if k > 0 && layer(k-1) > l {
-			v.refuse("layers", component, strconv.Itoa(l), "%s: layer %d  is listed after layer %d, want them ascending", where, l, layer(k-1))
+			v.refuse("layers", component, strconv.Itoa(l), "%s: layer %d is listed after layer %d, want them ascending", where, l, layer(k-1))
 			return false
 		}
 	}
@@ -382,7 +382,7 @@ func (v *validator) facts(facts []Fact) {
 		case f.Name == "" || !printable(f.Name) || !printable(f.Value):
 			v.refuse("facts", "", "", "fact %d of the model is %q = %q, want a name and a value of at most %d printable characters", n, f.Name, f.Value, maxName)
 		case n > 0 && facts[n-1].Name >= f.Name:
-			v.refuse("facts", "", f.Name, "fact %q of the model  is listed after %q, want each name once, in order", f.Name, facts[n-1].Name)
+			v.refuse("facts", "", f.Name, "fact %q of the model is listed after %q, want each name once, in order", f.Name, facts[n-1].Name)
 		}
 	}
 }

@@ -40,7 +40,7 @@ func TestValidateRefusesByName(t *testing.T) {
 		{"two page sizes", func(i *Instance) { i.Engines[3].Shards[0].PageTokens = 2 }, "page_tokens", "pages hold 2 tokens, but those of rank dp 0 pp 0 cp 0 tp 0 hold 4"},
 		{"a layer of the shard twice", func(i *Instance) { s := &i.Engines[0].Shards[0]; s.Layers[1].Layer = s.Layers[0].Layer }, "layers", "layer 0 is there twice"},
 		{"a layer that the component lacks", func(i *Instance) { i.Engines[0].Shards[0].Layers[1].Layer = 77 }, "layers", "holds layer 77, which the component does not have (0-3)"},
-		{"layers out of order", func(i *Instance) { l := i.Engines[0].Shards[0].Layers; l[0], l[1] = l[1], l[0] }, "layers", "layer 0  is listed after layer 1"},
+		{"layers out of order", func(i *Instance) { l := i.Engines[0].Shards[0].Layers; l[0], l[1] = l[1], l[0] }, "layers", "layer 0 is listed after layer 1"},
 		{"no pages", func(i *Instance) { i.Engines[0].Shards[0].Layers[0].Pages = 0 }, "pages", "0 pages"},
 		{"heads that alias", func(i *Instance) { i.Engines[0].Shards[0].HeadStride = 3 }, "head_stride", "head_stride is 3 bytes, want at least the 4"},
 		{"heads at one place", func(i *Instance) { i.Engines[0].Shards[0].HeadStride = 0 }, "head_stride", "rows would overlap"},

@@ -179,7 +179,7 @@ func (r *Receiver) end(o *messages.Outcome) {
 }
 
 // stop cancels the deadlines and resends of the open room, but keeps resending Failed and
-// Excused. An excused engine gets no outcome, so without its excuse it would wait until
+// Excused. An excused engine may get no outcome, so without its excuse it would wait until
 // it timed out.
 func (r *Receiver) stop() {
 	r.box.drop(func(k outKey) bool { return k.topic == topicFailed || k.topic == topicExcused })
