@@ -201,16 +201,16 @@ type (
 		Err     error
 	}
 
-	// Completed reports the end of a write. An arrival is the receiver's notification that one
-	// part of a write has landed. For Landed, Arrivals holds the minimum number that the receiver
-	// will count on each stripe. For Unknown, it holds the arrivals of the parts known to have
-	// landed, because the receiver counts those too. The total that the receiver expects must
-	// include them. Otherwise its count could reach that total even though another arrival was
-	// lost. Other outcomes have no arrivals.
+	// Completed reports the end of a write. An arrival notifies the receiver that one part of a
+	// write has landed. The field Arrivals depends on the outcome:
 	//
-	// Each stripe delivers in order. The receiver may also get arrivals that no Completed event
-	// lists, but only after the listed ones. If an arrival is lost, all later ones on its stripe
-	// are lost too.
+	//   - Landed: the receiver will count at least these arrivals.
+	//   - Unknown: these parts are known to have landed. The sender must add them to the total that
+	//     the receiver waits for. If it did not, they could make up for a lost arrival.
+	//   - Other outcomes have no arrivals.
+	//
+	// Each stripe delivers arrivals in order, and delivers none after it has lost one. The arrivals
+	// that Completed events list come first on a stripe. Further ones may follow.
 	Completed struct {
 		Session  SessionID
 		ID       WriteID
