@@ -79,7 +79,7 @@ type EngineSpec struct {
 
 	// LoopRooms, if set, makes this a benchmark engine with at most that many open rooms. Such an
 	// engine accepts RunLoop and rejects Open. Its memory is not filled with canaries (see
-	// pattern.Guard), so unused pages cost no memory.
+	// pattern.Guard).
 	LoopRooms int
 	Scatter   bool // occupy every second page, so that no room gets adjacent pages
 }

@@ -206,11 +206,12 @@ type (
 	//
 	//   - Landed: the receiver will count at least these arrivals.
 	//   - Unknown: these parts are known to have landed. The sender must add them to the total that
-	//     the receiver waits for. If it did not, they could make up for a lost arrival.
+	//     the receiver waits for. Otherwise the receiver, which counts them too, could reach that
+	//     total even though another arrival was lost.
 	//   - Other outcomes have no arrivals.
 	//
-	// Each stripe delivers arrivals in order, and delivers none after it has lost one. The arrivals
-	// that Completed events list come first on a stripe. Further ones may follow.
+	// Each stripe delivers arrivals in order, and delivers none after it has lost one. A stripe may
+	// also deliver arrivals that are not listed in any Completed event, but only after the listed ones.
 	Completed struct {
 		Session  SessionID
 		ID       WriteID

@@ -183,7 +183,8 @@ func choosePort(d *Device, p *Port, index int) (Choice, error) {
 //
 //  1. an interface that is up, then one in this network namespace;
 //  2. RoCE v2, which is routable;
-//  3. no container or bridge interface, which other hosts cannot reach;
+//  3. any interface other than a container or bridge interface, because other hosts cannot reach
+//     those;
 //  4. IPv4, then IPv6, then link-local;
 //  5. the lowest index.
 func ChooseGID(p *Port, index int) (GID, string, error) {
