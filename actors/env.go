@@ -163,8 +163,9 @@ func (t *Timer) Stop() {
 	t.cancel, t.due = nil, time.Time{}
 }
 
-// At arms the timer for a tick no later than due. The zero time disarms it. An earlier arming is kept,
-// because deadlines mostly move later and an early tick is cheaper than re-arming.
+// At arms the timer for a tick no later than due. The zero time disarms it. If At has already armed it
+// for due or sooner, the timer stays unchanged, because deadlines mostly move later and an early tick is
+// cheaper than re-arming.
 func (t *Timer) At(due time.Time) {
 	switch {
 	case due.IsZero():

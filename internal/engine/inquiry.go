@@ -24,7 +24,7 @@ type inquiries struct {
 	absent    bool                   // the upstream engine has not seen the request
 	crowded   bool                   // rooms that wait for a grant leave too little of prefill's pool for the request
 	contacts  []messages.Engine      // prefill engines that have it
-	follows   bool                   // it gets pages only after it has pages at the decider
+	follows   bool                   // this rank gives the request pages only after the decider has done so
 }
 
 // inquiry is the latest inquiry from one decode engine about one room.
@@ -174,7 +174,7 @@ func (m *Machine) onInquired(a Arrival, answer *messages.Inquired) {
 // onInquire answers an inquiry from a decode engine, and remembers it to report later changes.
 func (m *Machine) onInquire(a Arrival, body *messages.Inquire) {
 	answer := m.answer(a.ID)
-	if m.prefill && !m.naming() && !answer.Known && !m.backlogBeside(a.From) { // if another replica is backlogged, shedding its requests would free pages
+	if m.prefill && !m.naming() && !answer.Known && !m.backlogBeside(a.From) { // do not report Crowded while another replica is backlogged: shedding that replica's requests would free pages
 		answer.Crowded = !m.pools.Within(m.pools.Claim(0, min(body.GetLength(), transfer.LengthMost)), m.unannounced, 100)
 	}
 	m.reply(a, answer)

@@ -135,9 +135,9 @@ func (m *Machine) forOthers(q *request) bool {
 }
 
 // makeRoom sheds just enough for a granted request to get pages. If bounded is set, it sheds requests
-// that are stalled at another replica. If busy is false, no other request here will free a page, so
-// makeRoom also sheds deadlocked requests. A request is deadlocked if it is queued at decode while granted
-// requests hold the decode pages that it needs.
+// that are stalled at another replica or that no decode engine has asked for. If busy is false, no other
+// request here will free a page, so makeRoom also sheds deadlocked requests. A request is deadlocked if it
+// is queued at decode while granted requests hold the decode pages that it needs.
 func (m *Machine) makeRoom(waiter *request, stalled []*request, bounded, busy bool) {
 	granter := m.Rooms[waiter.id].replica
 	stalled = slices.DeleteFunc(stalled, func(q *request) bool {
