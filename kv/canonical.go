@@ -2,8 +2,8 @@ package kv
 
 import "encoding/binary"
 
-// encoder appends values in one unambiguous form: integers as 8 bytes, big
-// endian; strings and lists behind their length.
+// encoder appends values in an unambiguous form. Integers take 8 bytes, big-endian. Strings and
+// lists are prefixed with their length.
 type encoder []byte
 
 func (e *encoder) u64(v uint64) { *e = binary.BigEndian.AppendUint64(*e, v) }
@@ -47,7 +47,7 @@ func (i *Instance) AppendCanonical(b []byte) []byte {
 	for _, c := range i.Model.Components {
 		e.str(c.Name)
 		kind := uint64(c.Kind)
-		if c.OpenRow { // if unset, the hash matches that of nodes that do not know OpenRow
+		if c.OpenRow { // if unset, the hash matches that of nodes that do not support OpenRow
 			kind += 1 << 8
 		}
 		e.u64(kind)
@@ -69,7 +69,7 @@ func (i *Instance) AppendCanonical(b []byte) []byte {
 	for n := range i.Engines {
 		e.engine(&i.Engines[n])
 	}
-	if len(i.Model.Facts) > 0 { // without facts, the hash matches that of nodes that do not know Facts
+	if len(i.Model.Facts) > 0 { // without facts, the hash matches that of nodes that do not support Facts
 		e.int(len(i.Model.Facts))
 		for _, f := range i.Model.Facts {
 			e.str(f.Name)

@@ -13,24 +13,24 @@ import (
 type Deployment struct {
 	Model      Model
 	TP, PP, DP int // at least 1
-	CP         int // 0 is 1
-	// Split says how CP ranks share the tokens. Prefill: Copies or PageRanges. Decode
-	// context parallelism is Interleaved.
+	CP         int // 0 means 1
+	// Split specifies how tokens are divided among the CP ranks. Prefill uses Copies or PageRanges.
+	// Decode context parallelism uses Interleaved.
 	Split Split
-	// DPAttention: the DP ranks share the TP ranks, as in DP attention. The field TP is then the
-	// total, and each DP rank gets TP/DP of them. Otherwise TP is the number per DP rank.
+	// DPAttention means that the DP ranks share the TP ranks, as in DP attention. The field TP is
+	// then the total, and each DP rank gets TP/DP of them. Otherwise TP is the number per DP rank.
 	DPAttention bool
-	// StateOverCP: the heads of Slot components are divided over the CP ranks too, and not held
-	// whole by each. Rank (tp, cp) has part tp*CP + cp of them. Engines use this layout if they
-	// count their CP ranks within their TP ranks.
+	// StateOverCP means that the heads of Slot components are also divided among the CP ranks,
+	// instead of being replicated on each. Rank (tp, cp) holds part tp*CP + cp. Engines use this
+	// layout if they count their CP ranks within their TP ranks.
 	StateOverCP  bool
 	PPLayers     []int  // layer count of each stage; if empty, the split is as even as possible and earlier stages take the remainder
 	PageTokens   uint32 // at least 1
-	PageAlign    uint64 // a tensor's page stride is rounded up to a multiple of this many bytes; 0 and 1: no padding
+	PageAlign    uint64 // a tensor's page stride is rounded up to a multiple of this many bytes; 0 or 1 means no padding
 	Layout       Layout
-	Slots        uint32 // of each rank, if the model has Slot components; 0: as many as metadata rows, at least 1
-	MetaRows     uint32 // metadata rows of each rank, 0 for none
-	MetaRowBytes uint64 // of one of them
+	Slots        uint32 // slots per rank, if the model has Slot components; 0 means max(1, MetaRows)
+	MetaRows     uint32 // metadata rows per rank; may be 0
+	MetaRowBytes uint64 // size of one metadata row
 
 	// Assumed lists, for display, the settings that were left at their defaults.
 	Assumed []string
@@ -87,7 +87,7 @@ func (d *Deployment) Malformed() []Reason {
 	}
 	v.model()
 	if len(d.Model.Components) > maxComponents {
-		return sortReasons(v.reasons) // too many components: already refused, so skip the work per component
+		return sortReasons(v.reasons) // too many components: already reported, so skip the per-component checks
 	}
 	v.tensors(d.Layout)
 	layers := d.layers()
@@ -103,7 +103,7 @@ func (d *Deployment) Malformed() []Reason {
 	return sortReasons(v.reasons)
 }
 
-// stages checks pp_layers against the stages and the layers.
+// stages checks pp_layers against the number of stages and layers.
 func (d *Deployment) stages(v *validator, layers int) {
 	if len(d.PPLayers) != d.PP {
 		v.refuse("pp_layers", "", strconv.Itoa(len(d.PPLayers)), "pp_layers has %d entries, want %d (pp)", len(d.PPLayers), d.PP)
@@ -122,9 +122,9 @@ func (d *Deployment) stages(v *validator, layers int) {
 	}
 }
 
-// layers returns the layers that are divided among the stages, ascending: those of the required
-// components, or of the optional ones if the required ones have none. Any other layers, such as a
-// draft model's, belong to the last stage.
+// layers returns the layers that are divided among the stages, in ascending order: those of the
+// required components, or of the optional ones if the required ones have none. Any other layers,
+// such as a draft model's, belong to the last stage.
 func (d *Deployment) layers() []int {
 	for _, optional := range []bool{false, true} {
 		var all []int
@@ -141,8 +141,8 @@ func (d *Deployment) layers() []int {
 	return nil
 }
 
-// tensors refuses components that cannot lie in one tensor. layout is the default for components
-// without a Layout.
+// tensors rejects components that name the same tensor but cannot share it. layout is the default
+// for components without a Layout.
 func (v *validator) tensors(layout Layout) {
 	first := make(map[string]*Component)
 	for n := range v.i.Model.Components {
@@ -202,9 +202,9 @@ func share[T int | uint64](total, parts, n T) (lo, hi T) {
 	return lo, hi
 }
 
-// HeadsOf returns the heads that the given rank holds, out of tp ranks. If tp divides heads,
-// each rank holds an equal share. If heads divides tp, adjacent ranks hold the same single head.
-// Otherwise there is no such deployment: false.
+// HeadsOf returns the heads that the given rank holds, out of tp ranks. If tp divides heads, each
+// rank holds an equal share. If heads divides tp, adjacent ranks hold the same single head.
+// Otherwise the heads cannot be distributed, and HeadsOf returns false.
 func HeadsOf(heads, tp, rank int) (HeadRange, bool) {
 	switch {
 	case heads < 1 || tp < 1:
@@ -218,7 +218,7 @@ func HeadsOf(heads, tp, rank int) (HeadRange, bool) {
 	return HeadRange{}, false
 }
 
-// dividesOver reports whether HeadsOf has an answer.
+// dividesOver reports whether HeadsOf can distribute the heads over tp ranks.
 func dividesOver(heads, tp int) bool {
 	_, ok := HeadsOf(heads, tp, 0)
 	return ok
@@ -281,8 +281,7 @@ func (d *Deployment) Instance(pages uint32) (*Instance, []Reason) {
 }
 
 // MatchDeployments builds both instances, with the given number of pages per tensor, and matches
-// them. The Fit has every reason why one cannot work by itself, and why the two do not work
-// together.
+// them. The Fit lists every reason why either deployment is invalid or the two are incompatible.
 func MatchDeployments(prefill, decode *Deployment, prefillPages, decodePages uint32) *Fit {
 	p, whyP := prefill.Instance(prefillPages)
 	d, whyD := decode.Instance(decodePages)
@@ -302,14 +301,14 @@ func MatchDeployments(prefill, decode *Deployment, prefillPages, decodePages uin
 }
 
 // engine lays out one rank. main lists the layers of all stages, and stage those of the rank's
-// stage. Sizes beyond 64 bits are capped, for Validate to refuse.
+// stage. Sizes that overflow 64 bits are capped, so that validation rejects them.
 func (d *Deployment) engine(r Rank, main, stage []int, pages uint32) Engine {
 	e := Engine{Rank: r}
 	at := uint64(0)
 	for n := range d.Model.Components {
 		c := &d.Model.Components[n]
 		if c.Tensor != "" && slices.ContainsFunc(d.Model.Components[:n], func(o Component) bool { return o.Tensor == c.Tensor }) {
-			continue // laid out with the first of its tensor
+			continue // already laid out with the first component of its tensor
 		}
 		layers := c.layersOf(main, stage, r.PP == d.PP-1)
 		if len(layers) == 0 {

@@ -5,9 +5,9 @@ import (
 	"slices"
 )
 
-// Digest returns the hash of the logical plan: both roster hashes, the two engines, boxes,
-// tokens and destination ranges. Both sides compute the same; source pages and chunks are no part
-// of it.
+// Digest returns the hash of the logical plan: both roster hashes, the two engines, boxes, tokens
+// and destination ranges. Both sides compute the same digest. It does not cover source pages or
+// chunks.
 func (p *Pair) Digest(prefillRoster, decodeRoster [32]byte, targets []Range) [32]byte {
 	e := make(encoder, 0, p.digestBytes(targets))
 	e.str("kvferry plan 2")
@@ -28,7 +28,7 @@ func (p *Pair) Digest(prefillRoster, decodeRoster [32]byte, targets []Range) [32
 		e.u64(b.Start)
 		e.u64(b.Step)
 		e.u64(b.Rows)
-		if b.Width > 1 { // at width 1, the digest matches that of nodes that do not know Width
+		if b.Width > 1 { // at width 1, the digest matches that of nodes that do not support Width
 			e.u64(b.Width)
 		}
 	}
@@ -53,8 +53,8 @@ func (p *Pair) digestBytes(targets []Range) int {
 	return n
 }
 
-// ranges appends rs. A list of runs that several ranges have in common is encoded once. Whether
-// they share memory makes no difference, only whether they are equal.
+// ranges appends rs. A list of runs that several ranges have in common is encoded once. Lists are
+// compared by value, so the encoding does not depend on whether they share memory.
 func (e *encoder) ranges(rs []Range) {
 	var tables [][]Run
 	e.int(len(rs))
@@ -83,7 +83,7 @@ func (e *encoder) ranges(rs []Range) {
 	}
 }
 
-// sameRuns reports whether a and b are equal. It skips the comparison if they are the same
+// sameRuns reports whether a and b are equal. It skips the comparison if they refer to the same
 // memory.
 func sameRuns(a, b []Run) bool {
 	if len(a) != len(b) {

@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// dtypes are the names of the element types, as deployment files write them.
+// dtypes lists each element type with its name in deployment files and its size.
 var dtypes = [...]struct {
 	dtype DType
 	name  string
@@ -29,7 +29,7 @@ func (d DType) String() string {
 	return fmt.Sprintf("dtype %d", uint8(d))
 }
 
-// Bytes returns the size of one element, 0 for no element type.
+// Bytes returns the size of one element, or 0 if d is not a valid type.
 func (d DType) Bytes() uint64 {
 	for _, t := range dtypes {
 		if t.dtype == d {
@@ -39,13 +39,14 @@ func (d DType) Bytes() uint64 {
 	return 0
 }
 
-// dtypeAliases are the names that engines and torch have for the element types.
+// dtypeAliases maps the names used by engines and torch to element types.
 var dtypeAliases = map[string]DType{
 	"bfloat16": BF16, "float16": F16, "fp16": F16, "half": F16, "float32": F32, "fp32": F32, "float": F32,
 	"fp8": FP8E4M3, "float8_e4m3fn": FP8E4M3, "float8_e5m2": FP8E5M2,
 }
 
-// ParseDType reads an element type by its name, whatever its case, or by the one that engines have for it.
+// ParseDType parses the name of an element type, ignoring case. It also accepts the aliases that
+// engines use.
 func ParseDType(s string) (DType, error) {
 	name := strings.TrimPrefix(strings.ToLower(s), "torch.")
 	if t, ok := dtypeAliases[name]; ok {
@@ -80,7 +81,7 @@ func (k Kind) String() string {
 	return fmt.Sprintf("kind %d", uint8(k))
 }
 
-// ParseKind reads a kind by its name.
+// ParseKind parses the name of a Kind.
 func ParseKind(s string) (Kind, error) {
 	for _, k := range []Kind{Paged, Slot} {
 		if strings.EqualFold(s, k.String()) {

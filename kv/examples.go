@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// Example is a deployment of prefill and decode that somebody has published: a
-// recipe, a guide, a benchmark, or a report of what went wrong.
+// Example is a prefill and decode deployment taken from a published recipe, guide, benchmark or bug
+// report.
 type Example struct {
 	ID, Note        string
 	Prefill, Decode Deployment
@@ -14,15 +14,15 @@ type Example struct {
 	PrefillInstances, DecodeInstances int
 }
 
-// Examples returns the deployments that are known by name. The caller owns what it gets. If the
-// source names no page size or layout, the engine's default is used. The cache has the model's
-// type even if the source uses fp8. Neither choice changes which layers and heads go from which
-// rank to which.
+// Examples returns the built-in example deployments. The caller owns the result. If the source
+// names no page size or layout, the engine's default is used. The cache has the model's type even
+// if the source uses fp8. Neither choice changes which layers and heads go from which rank to
+// which.
 //
-// Not all that is published is here. These are omitted because the parallelism of one side is
-// unknown: sglang-gb200-1, sglang-gb200-2, k2-128h200, study-104h800, sglang-pp-dsv31,
-// sglang-pp-qwen235, user-glm5.2-pp2, user-glm5.2-dp32. Omitted because the model is unknown:
-// mooncake-rbg.
+// Some published deployments are not included. The following are omitted because the parallelism of
+// one side is unknown: sglang-gb200-1, sglang-gb200-2, k2-128h200, study-104h800, sglang-pp-dsv31,
+// sglang-pp-qwen235, user-glm5.2-pp2, user-glm5.2-dp32. The deployment mooncake-rbg is omitted
+// because its model is unknown.
 func Examples() []Example {
 	out := make([]Example, len(examples))
 	for i, e := range examples {
@@ -31,7 +31,7 @@ func Examples() []Example {
 	return out
 }
 
-// LookupExample finds an example by its id, whatever its case.
+// LookupExample returns the example with the given ID, ignoring case.
 func LookupExample(id string) (Example, bool) {
 	i := slices.IndexFunc(examples, func(e exampleRow) bool { return strings.EqualFold(e.id, id) })
 	if i < 0 {
@@ -40,7 +40,7 @@ func LookupExample(id string) (Example, bool) {
 	return examples[i].example(), true
 }
 
-// engineDefaults is the page size and the layout of an inference engine.
+// engineDefaults holds the default page size and layout of an inference engine.
 type engineDefaults struct {
 	page   uint32
 	layout Layout
@@ -57,8 +57,7 @@ var (
 // pages returns e with a page size of n tokens.
 func (e engineDefaults) pages(n uint32) engineDefaults { return engineDefaults{n, e.layout} }
 
-// exampleRow is an example as the table has it: the numbers that engines are
-// started with.
+// exampleRow is an entry in the examples table. It holds the engines' launch parameters.
 type exampleRow struct {
 	id, model       string
 	engine          engineDefaults
@@ -69,7 +68,7 @@ type exampleRow struct {
 // exampleSide is one side of an example.
 type exampleSide struct {
 	instances  int
-	tp, pp, dp int  // 0 is 1
+	tp, pp, dp int  // 0 means 1
 	attention  bool // the DP ranks share the TP ranks
 	page       uint32
 	noDraft    bool // runs without the draft model that the other side has

@@ -8,7 +8,7 @@ const (
 	compressedPage = 256
 )
 
-// examples is the published deployments. The DP ranks are taken to share the TP ranks if the
+// examples lists the published deployments. The DP ranks are assumed to share the TP ranks if the
 // source's TP equals its number of GPUs and its DP is at most its TP.
 var examples = []exampleRow{
 	{"sglang-doc-llama", "llama-3.1-8b", sglang, exampleSide{instances: 1}, exampleSide{instances: 1}, "the first example of SGLang's manual: two GPUs of one node"},

@@ -5,20 +5,20 @@ import (
 	"slices"
 )
 
-// span is a range of heads that the same engines hold. No holder: a hole.
+// span is a range of heads that the same engines hold. A span without holders is a hole.
 type span struct {
 	heads   HeadRange
 	holders []int // indices into Instance.Engines, in roster order
 }
 
-// class is the layers of a component that the same engines hold.
+// class groups the layers of a component that the same engines hold.
 type class struct {
 	layers []int
-	spans  []span // ascending; together they are all heads of the component
+	spans  []span // in ascending order; together they cover all heads of the component
 	reach  int    // the highest layer of this class and of those before it
 }
 
-// spansOf returns the spans that have some of the heads.
+// spansOf returns the spans that overlap h.
 func (c *class) spansOf(h HeadRange) []span {
 	lo, _ := slices.BinarySearchFunc(c.spans, h.Low+1, func(s span, head int) int { return cmp.Compare(s.heads.High, head) })
 	n, _ := slices.BinarySearchFunc(c.spans[lo:], h.High, func(s span, head int) int { return cmp.Compare(s.heads.Low, head) })
@@ -38,7 +38,7 @@ func (h holding) near(first, last int) holding {
 	return h[lo : lo+n]
 }
 
-// perDP returns how many engines a DP rank has.
+// perDP returns the number of engines per DP rank.
 func (i *Instance) perDP() int { return i.PP * i.CP * i.TP }
 
 // parts returns the number of parts into which the CP ranks divide a component's rows, or 1 if
@@ -50,7 +50,7 @@ func (i *Instance) parts(c *Component) int {
 	return i.CP
 }
 
-// holdings finds who holds a part of component c within DP rank dp of a valid
+// holdings determines which engines hold the given part of component c within DP rank dp of a valid
 // instance.
 func (i *Instance) holdings(dp int, c *Component, part int) holding {
 	engines := make([][]int, len(c.Layers))
@@ -94,7 +94,7 @@ func (i *Instance) holdings(dp int, c *Component, part int) holding {
 	return h
 }
 
-// spans cuts [0, total) where the set of holders changes.
+// spans splits the heads [0, total) wherever the set of holders changes.
 func spans(total int, engines []int, heads map[int]HeadRange) []span {
 	cuts := []int{0, total}
 	for _, e := range engines {
@@ -149,14 +149,14 @@ func (e *Engine) shard(component string) *Shard {
 	return nil
 }
 
-// intersect returns the range of heads in both.
+// intersect returns the intersection of h and o, and whether it is non-empty.
 func (h HeadRange) intersect(o HeadRange) (HeadRange, bool) {
 	r := HeadRange{max(h.Low, o.Low), min(h.High, o.High)}
 	return r, r.Low < r.High
 }
 
-// layersIn returns those of the ascending layers that the shard has, ascending: the same slice if
-// it has them all.
+// layersIn filters a sorted list of layers down to those that the shard holds, preserving their
+// order. If the shard holds all of them, it returns the same slice.
 func (s *Shard) layersIn(layers []int) []int {
 	if s.hasAll(layers) {
 		return layers
@@ -174,7 +174,7 @@ func (s *Shard) layersIn(layers []int) []int {
 	return out
 }
 
-// hasAll answers whether the shard has all of the ascending layers.
+// hasAll reports whether the shard holds all the given layers, which must be sorted.
 func (s *Shard) hasAll(layers []int) bool {
 	n := 0
 	for _, l := range layers {

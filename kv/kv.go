@@ -1,13 +1,13 @@
-// Package kv says what moves: what the cache of a model looks like in the
-// memory of an engine, whether two deployments fit together, and which bytes
-// to copy where. Everything here is a function of its arguments.
+// Package kv determines what a transfer moves: how a model's cache is laid out in an engine's
+// memory, whether two deployments are compatible, and which bytes to copy where. All results depend
+// only on the arguments.
 //
-// There is one rule. A tensor that an engine registered is a box in the logical
-// space (component, layer, head, row). What must move between a prefill engine and
-// a decode engine is the intersection of their boxes, restricted to the rows that
-// decode needs and does not have yet. Tensor parallelism, pipeline stages, context
-// parallelism, replicated heads, page sizes and page-inner orders are boxes and
-// strides; none of them has code of its own. docs/kv.md has pictures.
+// Planning follows a single rule. A tensor that an engine registered is a box in the logical space
+// (component, layer, head, row). What must move between a prefill engine and a decode engine is the
+// intersection of their boxes, restricted to the rows that decode needs and does not have yet.
+// Tensor parallelism, pipeline stages, context parallelism, replicated heads, page sizes and
+// layouts within a page are all expressed as boxes and strides, so none of them needs special code.
+// See docs/kv.md for diagrams.
 package kv
 
 import "fmt"
@@ -16,10 +16,10 @@ import "fmt"
 type Kind uint8
 
 const (
-	// Paged components have one row per RowTokens tokens and head, in pages.
+	// Paged components are stored in pages. Each head has one row per RowTokens tokens.
 	Paged Kind = iota + 1
-	// Slot components have SlotRows rows per request and head, in slots: the state
-	// of a mamba layer, or of a group of tokens that is not complete yet.
+	// Slot components are stored in slots. Each head has SlotRows rows per request. They hold the
+	// state of a Mamba layer or of an incomplete group of tokens.
 	Slot
 )
 
@@ -36,16 +36,16 @@ const (
 	UINT8
 )
 
-// Component is one kind of cached tensor of a model: "k", "v", "latent", ...
-// Both sides of a pair declare it alike.
+// Component is one kind of cached tensor of a model: "k", "v", "latent", ... Both sides of a pair
+// must declare it identically.
 type Component struct {
 	Name      string
 	Kind      Kind
-	Layers    []int  // the layers of the model that have it, ascending
-	Heads     int    // of the whole model, at least 1; 1 for latent
-	HeadBytes uint64 // of one row of one head
+	Layers    []int  // model layers that have this component, in ascending order
+	Heads     int    // head count of the whole model, at least 1; a latent has 1
+	HeadBytes uint64 // size of one row of one head
 	DType     DType
-	Optional  bool // sent if both sides have it; missing on one side is no error
+	Optional  bool // sent only if both sides have it; either side may omit it
 
 	// RowTokens is the number of tokens per row; 0 means 1. It is 1, or for example 4 or 128 in a
 	// compressed cache. A row exists when all its tokens are computed. A Slot component with
@@ -57,9 +57,9 @@ type Component struct {
 	// because it holds no valid data yet or because a Slot component carries the inputs for
 	// computing it. See Fit.Unsent.
 	OpenRow bool
-	// Window is how many of the last tokens a Paged component keeps; 0 for all.
+	// Window is the number of most recent tokens that a Paged component keeps; 0 means all tokens.
 	Window uint64
-	// SlotRows is the rows of one slot of a Slot component; 0 means 1.
+	// SlotRows is the number of rows per slot of a Slot component; 0 means 1.
 	SlotRows uint32
 
 	// Tensor names the tensor in which Deployment places the component. Components with the same
@@ -93,25 +93,25 @@ func rowsTo(tokens, q uint64, open bool) uint64 {
 // slotRows returns the number of rows per slot, at least 1.
 func (c *Component) slotRows() uint32 { return max(1, c.SlotRows) }
 
-// Model is what is cached. Two deployments pair only if their models agree.
+// Model describes the data that a model caches. Two deployments pair only if their models agree.
 type Model struct {
 	ID         string
-	Revision   string // "" is a revision like any other: it must be equal
+	Revision   string // must be equal on both sides; "" is not a wildcard
 	Components []Component
-	// Facts lists other settings that must be equal on both sides, because they change the
-	// meaning of a row but not its size: the resolved RoPE parameters, scales, an adapter.
-	// Ascending by name, each name once.
+	// Facts lists other settings that must be equal on both sides, because they change the meaning
+	// of a row but not its size: the resolved RoPE parameters, scales, an adapter. The list must be
+	// sorted by name, without duplicate names.
 	Facts []Fact
 }
 
-// Fact is a name and a value, for people to read.
+// Fact is a human-readable name and value.
 type Fact struct{ Name, Value string }
 
-// FactPages is the name of a fact stated by engines that choose their own pages. They work
-// together only with one another.
+// FactPages is the name of a fact stated by engines that choose their own pages. Such engines are
+// compatible only with each other.
 const FactPages = "pages"
 
-// Rank is the place of an engine in its instance. Roster order is (DP, PP, CP, TP).
+// Rank is the position of an engine in its instance. Roster order is (DP, PP, CP, TP).
 type Rank struct {
 	DP, PP, CP, TP int
 }
@@ -130,29 +130,29 @@ func (r Rank) String() string {
 	return fmt.Sprintf("dp %d pp %d cp %d tp %d", r.DP, r.PP, r.CP, r.TP)
 }
 
-// Shard is what one engine holds of one component: a box, and how it lies in
-// memory. The row of (page p, row r of the page, head h) of a layer starts at
+// Shard describes the box of one component that one engine holds, and its memory layout. The row of
+// (page p, row r of the page, head h) of a layer starts at
 //
 //	Offset(layer) + p*PageStride + r*RowStride + (h-Heads.Low)*HeadStride
 //
 // For a Slot component a page is a slot.
 type Shard struct {
 	Component  string
-	Layers     []LayerTensor // ascending by layer
+	Layers     []LayerTensor // sorted by layer
 	Heads      HeadRange
 	PageTokens uint32 // a multiple of the component's RowTokens; 0 for a Slot component
-	PageStride uint64 // bytes; at least what the rows of a page span
+	PageStride uint64 // in bytes; at least the extent of a page's rows
 	RowStride  uint64
 	HeadStride uint64
 }
 
-// RowOffset returns the offset, in t's region, of the given page, row within the page, and head
-// of the model. t is one of the shard's Layers. The head is one of the shard's.
+// RowOffset returns the offset, in t's region, of the given page, row within the page, and head of
+// the model. t must be one of s.Layers, and head must be in s.Heads.
 func (s *Shard) RowOffset(t LayerTensor, page, row uint32, head int) uint64 {
 	return t.Offset + uint64(page)*s.PageStride + uint64(row)*s.RowStride + uint64(head-s.Heads.Low)*s.HeadStride
 }
 
-// pageRows returns how many rows of the component a page, or a slot, has.
+// pageRows returns the number of rows per page or slot of the component.
 func (s *Shard) pageRows(c *Component) uint32 {
 	if c.Kind == Slot {
 		return c.slotRows()
@@ -160,8 +160,8 @@ func (s *Shard) pageRows(c *Component) uint32 {
 	return s.PageTokens / c.rowTokens()
 }
 
-// LayerTensor is one layer of a shard: Pages pages, or slots, from Offset of a
-// region.
+// LayerTensor locates one layer of a shard. Its pages or slots start at Offset in Region, and Pages
+// is their count.
 type LayerTensor struct {
 	Layer  int
 	Region uint32 // index into the regions that the engine registered
@@ -169,14 +169,14 @@ type LayerTensor struct {
 	Pages  uint32
 }
 
-// HeadRange is the heads [Low, High) of the model.
+// HeadRange is the range [Low, High) of a model's heads.
 type HeadRange struct{ Low, High int }
 
 func (h HeadRange) String() string { return fmt.Sprintf("[%d,%d)", h.Low, h.High) }
 
-// MetaRows is where an engine keeps the metadata rows of its requests: Rows rows of RowBytes,
-// one after another from Offset of a region. If the two sides' rows differ in size, only the
-// leading bytes that fit both are copied. An engine with 0 rows neither sends nor receives
+// MetaRows describes where an engine stores its requests' metadata rows. The rows are contiguous,
+// RowBytes long each, and start at Offset in Region. If the two sides' rows differ in size, only
+// the leading bytes that fit both are copied. An engine with 0 rows neither sends nor receives
 // metadata.
 type MetaRows struct {
 	Region   uint32
@@ -185,7 +185,7 @@ type MetaRows struct {
 	Rows     uint32
 }
 
-// Engine is one rank of an instance and what it holds.
+// Engine describes one rank of an instance and the data that it holds.
 type Engine struct {
 	Rank        Rank
 	Shards      []Shard // at most one per component
@@ -193,11 +193,11 @@ type Engine struct {
 	RegionBytes []uint64 // length of each region that the engine registered
 }
 
-// Instance is the engines that serve one model replica together.
+// Instance describes the engines that together serve one model replica.
 type Instance struct {
 	Model          Model
-	DP, PP, CP, TP int      // sizes, at least 1
-	Split          Split    // of the tokens of a request, over the CP ranks
+	DP, PP, CP, TP int      // parallelism sizes, each at least 1
+	Split          Split    // how a request's tokens are divided among the CP ranks
 	Engines        []Engine // in roster order, one per rank
 }
 
@@ -209,10 +209,10 @@ type PageTable struct {
 	Pages []uint32
 }
 
-// Placement is where one engine keeps one request.
+// Placement describes where one engine stores one request.
 type Placement struct {
 	Tables  []PoolTable // one per pool that the request has pages in
-	Slot    uint32      // of the Slot components
+	Slot    uint32      // the request's slot in all Slot components
 	MetaRow uint32
 }
 
@@ -239,7 +239,7 @@ func AllTokens(t PageTable, metaRow uint32) Placement {
 	return Placement{Tables: []PoolTable{{PageTable: t}}, MetaRow: metaRow}
 }
 
-// Run is Count units: the i-th is unit First + i*Step.
+// Run is a sequence of Count units. The i-th unit is First + i*Step.
 type Run struct {
 	First, Count, Step uint32
 }
@@ -247,7 +247,7 @@ type Run struct {
 // Range describes strided memory on one side, like transport/rdma.Range. Each row is Bytes long
 // and starts at Offset + unit*UnitStride + i*Stride[0] + j*Stride[1].
 type Range struct {
-	Component  string // "" is the metadata row
+	Component  string // empty for the metadata row
 	Layer      int
 	Region     uint32
 	Offset     uint64
@@ -258,8 +258,8 @@ type Range struct {
 	Runs       []Run // shared between ranges of one plan
 }
 
-// PairRun is Count pairs of units: the i-th is (Source + i*SourceStep,
-// Target + i*TargetStep).
+// PairRun is a sequence of Count pairs of units. The i-th pair is
+// (Source + i*SourceStep, Target + i*TargetStep).
 type PairRun struct {
 	Source, Target         uint32
 	Count                  uint32
@@ -277,7 +277,7 @@ type Place struct {
 // Copy describes strided row copies from one tensor to another, like transport/rdma.Copy. The
 // same copies are made for each pair of source and target units in Runs.
 type Copy struct {
-	Component      string // "" is the metadata row
+	Component      string // empty for the metadata row
 	Layer          int
 	Source, Target Place
 	Bytes          uint64

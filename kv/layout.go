@@ -7,11 +7,11 @@ import (
 	"strings"
 )
 
-// Layout is the order in which the rows of a tensor follow each other, from the outermost
-// direction to the innermost: nhd, hnd, or an order of layer, page, part, row and head, with
-// commas. Because a page contains rows, page must come before row. A part is one of the
-// components that share a tensor; if the layout omits part, it comes just before head. If part
-// comes after head, all components of the tensor must have the same number of heads.
+// Layout specifies the order of a tensor's dimensions, from outermost to innermost. It is nhd, hnd,
+// or a comma-separated permutation of layer, page, part, row and head. Because a page contains
+// rows, page must come before row. A part is one of the components that share a tensor; if the
+// layout omits part, it comes just before head. If part comes after head, all components of the
+// tensor must have the same number of heads.
 type Layout string
 
 const (
@@ -19,7 +19,7 @@ const (
 	HND Layout = "hnd" // layer,page,part,head,row
 )
 
-// axis is one direction of a layout.
+// axis is one dimension of a layout.
 type axis string
 
 const (
@@ -66,15 +66,15 @@ func (l Layout) partsInHeads() bool {
 	return err == nil && slices.Index(axes, axisPart) > slices.Index(axes, axisHead)
 }
 
-// ParseLayout reads a layout, whatever its case. The empty string means nhd, which nearly all
-// engines have.
+// ParseLayout parses a layout, ignoring case. The empty string means nhd, which nearly all engines
+// use.
 func ParseLayout(s string) (Layout, error) {
 	l := cmp.Or(Layout(strings.ToLower(strings.Join(strings.Fields(s), ""))), NHD)
 	_, err := l.axes()
 	return l, err
 }
 
-// tensor is components that lie in one tensor of an engine, side by side.
+// tensor groups the components that are stored side by side in one tensor of an engine.
 type tensor struct {
 	components []*Component
 	shards     []Shard // one per component; layOut fills in the layers and strides
@@ -84,8 +84,8 @@ type tensor struct {
 // its end. The tensor has the given number of pages or slots. Each begins at a multiple of align
 // bytes from the first, if align is above 1.
 func (t *tensor) layOut(axes []axis, layers []int, pages uint32, align, at uint64) (end uint64) {
-	size := make([]uint64, len(t.components)) // of what lies within the axis
-	part := make([]uint64, len(t.components)) // where the component begins
+	size := make([]uint64, len(t.components)) // size of the dimensions inside the current axis
+	part := make([]uint64, len(t.components)) // offset of each component
 	layer := make([]uint64, len(t.components))
 	for n, c := range t.components {
 		size[n] = c.HeadBytes

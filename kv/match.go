@@ -7,20 +7,21 @@ import (
 	"strings"
 )
 
-// Fit is the answer to whether two instances work together, and what follows
-// from it for every room: who sends, who receives, what. It never changes.
+// Fit is the result of matching two instances. It records whether they are compatible, and
+// determines each room's senders, receivers and data. It is immutable.
 type Fit struct {
 	prefill, decode *Instance
 	reasons         []Reason
-	components      []Component   // that both sides have, in the order of prefill
-	held            [][][]holding // by prefill DP rank, component, and part of the rows
+	components      []Component   // components that both sides have, in prefill's order
+	held            [][][]holding // indexed by prefill DP rank, component and CP part
 
-	prefillPools, decodePools [][]Pool // of each engine, if they work together
+	prefillPools, decodePools [][]Pool // indexed by engine; set only if the instances are compatible
 }
 
-// Match answers whether a prefill and a decode instance work together, with every reason why
-// not, in a deterministic order. Both sides of a pair get the same answer. The instances may
-// come off the wire; they are not changed and must not be changed afterwards.
+// Match checks whether a prefill and a decode instance are compatible, and records every
+// incompatibility in a deterministic order. Both sides of a pair get the same result. The instances
+// may be unvalidated input from the network. Match does not modify them, and the caller must not
+// modify them afterwards.
 func Match(prefill, decode *Instance) *Fit {
 	f := &Fit{prefill: prefill, decode: decode}
 	for _, r := range prefill.Validate() {
@@ -44,11 +45,11 @@ func Match(prefill, decode *Instance) *Fit {
 }
 
 // maxTurnRatio bounds the ratio of the two sides' turn lengths (see InTurns), because each short
-// turn within a long one adds to every plan. Engines take turns of a token or of a block of at
-// most 256.
+// turn within a long one adds to every plan. In practice, a turn is one token or a block of at most
+// 256 tokens.
 const maxTurnRatio = 256
 
-// compareTurns compares the turns that CP ranks take on both sides.
+// compareTurns checks that the ratio of the two sides' CP turn lengths is at most maxTurnRatio.
 func (f *Fit) compareTurns() {
 	p, d := f.prefill.Split.Turn(), f.decode.Split.Turn()
 	if f.prefill.CP > 1 && f.decode.CP > 1 && min(p, d) > 0 && max(p, d)/min(p, d) > maxTurnRatio {
@@ -57,10 +58,10 @@ func (f *Fit) compareTurns() {
 	}
 }
 
-// Compatible answers whether the two instances work together.
+// Compatible reports whether the two instances are compatible.
 func (f *Fit) Compatible() bool { return len(f.reasons) == 0 }
 
-// Reasons returns all reasons why the instances do not work together.
+// Reasons returns all reasons why the instances are incompatible.
 func (f *Fit) Reasons() []Reason { return f.reasons }
 
 // Prefill returns the prefill instance that was matched.
@@ -76,7 +77,7 @@ func (f *Fit) refuse(field, component, prefill, decode, format string, a ...any)
 	})
 }
 
-// compareModels compares what the two sides declare, field by field.
+// compareModels compares the two sides' models, field by field.
 func (f *Fit) compareModels() {
 	p, d := &f.prefill.Model, &f.decode.Model
 	if p.ID != d.ID {
@@ -87,11 +88,11 @@ func (f *Fit) compareModels() {
 		f.refuse("revision", "", p.Revision, d.Revision,
 			"model revision differs: prefill has %q, decode %q: load the same revision on both sides, or leave it out on both", p.Revision, d.Revision)
 	}
-	if max(len(p.Facts), len(d.Facts)) <= maxFacts { // validation refuses more than maxFacts
+	if max(len(p.Facts), len(d.Facts)) <= maxFacts { // validation rejects more than maxFacts
 		f.compareFacts(p.Facts, d.Facts)
 	}
 	if max(len(p.Components), len(d.Components)) > maxComponents {
-		return // validation refuses more than maxComponents
+		return // validation rejects more than maxComponents
 	}
 	for i := range p.Components {
 		c := &p.Components[i]
@@ -109,8 +110,8 @@ func (f *Fit) compareModels() {
 	}
 }
 
-// compareFacts records a reason for each fact that differs between the two models. A fact that
-// one side does not state counts as a difference: nobody can say that it is the same.
+// compareFacts records a reason for each fact that differs between the two models. A fact that one
+// side does not state counts as a difference, because the values cannot be shown to be equal.
 func (f *Fit) compareFacts(p, d []Fact) {
 	const none = "nothing"
 	differ := func(name, prefill, decode string) {
@@ -133,7 +134,7 @@ func (f *Fit) compareFacts(p, d []Fact) {
 	}
 }
 
-// missing refuses a component that only one side has.
+// missing rejects a component that only one side has.
 func (f *Fit) missing(name string, has, hasNot Side) {
 	values := map[Side]string{has: "declared", hasNot: "missing"}
 	f.refuse("components", name, values[Prefill], values[Decode],
@@ -141,7 +142,7 @@ func (f *Fit) missing(name string, has, hasNot Side) {
 		has, name, hasNot, name, has)
 }
 
-// component finds a component by name, nil for none.
+// component returns the named component, or nil if there is none.
 func (m *Model) component(name string) *Component {
 	for i := range m.Components {
 		if m.Components[i].Name == name {
@@ -189,7 +190,7 @@ func (f *Fit) compareComponents(p, d *Component) {
 	}
 }
 
-// compareLayers refuses layers of a component that only one side has.
+// compareLayers rejects layers of a component that only one side has.
 func (f *Fit) compareLayers(p, d *Component) {
 	for _, c := range []struct {
 		less, more *Component
@@ -198,7 +199,7 @@ func (f *Fit) compareLayers(p, d *Component) {
 	}{{d, p, Decode, f.prefill}, {p, d, Prefill, f.decode}} {
 		var extra []int
 		for _, l := range c.more.Layers {
-			if _, has := slices.BinarySearch(c.less.Layers, l); !has { // ascending, as Validate wants
+			if _, has := slices.BinarySearch(c.less.Layers, l); !has { // Validate requires sorted layers
 				extra = append(extra, l)
 			}
 		}
@@ -235,8 +236,8 @@ func windowText(tokens uint64) string {
 	return fmt.Sprintf("the last %d tokens", tokens)
 }
 
-// compareMeta compares the metadata rows: each receiver gets one from a rank of
-// the last prefill stage.
+// compareMeta checks that the two sides' metadata rows are compatible. Each receiver gets its row
+// from a rank of the last prefill stage.
 func (f *Fit) compareMeta() {
 	p, d := f.prefill.metaBytes(true), f.decode.metaBytes(false)
 	for n := range f.decode.Engines {
@@ -251,9 +252,9 @@ func (f *Fit) compareMeta() {
 	}
 }
 
-// metaBytes returns the size of the metadata rows of the instance, 0 for none. If last is set,
-// only the last stage is considered. Validate ensures that all engines with metadata rows use the
-// same size.
+// metaBytes returns the instance's metadata row size, or 0 if it has no metadata rows. If last is
+// set, only the last stage is considered. Validate ensures that all engines with metadata rows use
+// the same size.
 func (i *Instance) metaBytes(last bool) uint64 {
 	for n := range i.Engines {
 		e := &i.Engines[n]
@@ -264,8 +265,8 @@ func (i *Instance) metaBytes(last bool) uint64 {
 	return 0
 }
 
-// cover finds the holders of every component, and refuses what somebody needs
-// and nobody holds.
+// cover finds the holders of every component, and records a reason for each required part that no
+// engine holds.
 func (f *Fit) cover() {
 	f.held = make([][][]holding, f.prefill.DP)
 	for dp := range f.prefill.DP {
@@ -310,8 +311,8 @@ func (i *Instance) placeOf(dp, part, parts int) string {
 	return out
 }
 
-// uncovered refuses a hole in a component: layers and heads that nobody of a side
-// holds and the other side has.
+// uncovered records a reason for a hole in a component: layers and heads that the other side has,
+// but that no engine of this side holds.
 func (f *Fit) uncovered(side Side, other *Instance, held holding, place string, c *Component, hole Box) {
 	layers := held.layers()
 	field, more := "layers", FormatLayers(hole.Layers)
@@ -363,8 +364,8 @@ func (h holding) headsOf(layer int) string {
 	return strings.Join(out, " ")
 }
 
-// holders describes the ranks, within the first DP rank, that hold any part of a box that the
-// other side lacks: "stage 3 (tp 0-7)".
+// holders describes the ranks, within the first DP rank, that hold any part of a box that the other
+// side lacks, for example "stage 3 (tp 0-7)".
 func (i *Instance) holders(component string, hole Box) string {
 	tps := make(map[int][]int)
 	var stages []int

@@ -1,8 +1,8 @@
 package kv
 
-// Models returns the models that are known by name, from the configurations that they
-// are published with. The caller owns the result. Each model has its usual cache element
-// type, unless its ID names another: see CachedIn.
+// Models returns the built-in models, which are derived from their published configurations. The
+// caller owns the result. Each model has its usual cache element type, unless its ID names another:
+// see CachedIn.
 func Models() []Model {
 	var out []Model
 	for _, family := range [][]Model{headModels(), windowModels(), latentModels(), compressedModels(), stateModels()} {
@@ -17,7 +17,7 @@ func Models() []Model {
 }
 
 // sameCache maps a model's ID to the IDs of other models with the same cache components. They are
-// models of their own: their weights differ, so that they do not pair.
+// distinct models and cannot be paired, because their weights differ.
 var sameCache = map[string][]string{
 	"llama-3.1-70b": {"llama-3.3-70b"},
 	"glm-4.5":       {"glm-4.6", "glm-4.7"},

@@ -6,7 +6,7 @@ func headModels() []Model {
 	for _, m := range []struct {
 		id                 string
 		layers, heads, dim int
-		drafts             int // layers behind the others, of the same shape
+		drafts             int // number of draft layers; they follow the main layers and have the same shape
 	}{
 		{id: "llama-3.1-8b", layers: 32, heads: 8, dim: 128},
 		{id: "llama-3.1-70b", layers: 80, heads: 8, dim: 128},
@@ -28,9 +28,9 @@ func headModels() []Model {
 			draftParts(keysValues(layersBehind(m.layers, m.drafts), m.heads, m.dim, m.dim))))
 	}
 
-	// Keys and values, and an indexer on all but the first three layers: one key of
-	// 128 elements for all heads. It is assumed that this key is bf16 and that the
-	// draft layer has an indexer too.
+	// MiniMax-M3 caches keys and values, and has an indexer on all but the first three layers. The
+	// indexer stores one 128-element key that all heads share. It is assumed that this key is bf16
+	// and that the draft layer has an indexer too.
 	index := func(layers []int) []Component { return sharedRows("index", layers, 128*BF16.Bytes(), BF16) }
 	return append(out, modelOf("minimax-m3",
 		keysValues(firstLayers(60), 4, 128, 128), index(everyLayer(60, 1, 3)),
@@ -51,15 +51,15 @@ func windowModels() []Model {
 		modelOf("mistral-7b-v0.1", lastTokens(4096, keysValues(firstLayers(32), 8, 128, 128))),
 		alike("gemma-2-27b", 46, everyLayer(46, 2, 1), 4096, 16, 128),
 		alike("gemma-3-27b", 62, everyLayer(62, 6, 5), 1024, 16, 128),
-		// Layers that attend to all tokens have fewer heads, twice as wide. Keys and values are
-		// equal in those layers, but both count, because engines store both.
+		// Layers that attend to all tokens have fewer heads, which are twice as wide. Keys and
+		// values are equal in those layers, but both count, because engines store both.
 		modelOf("gemma-4-31b", keysValues(everyLayer(60, 6, 5), 4, 512, 512), lastTokens(1024, keysValues(otherLayers(60, everyLayer(60, 6, 5)), 16, 256, 256))),
 		modelOf("gemma-4-26b-a4b", keysValues(everyLayer(30, 6, 5), 2, 512, 512), lastTokens(1024, keysValues(otherLayers(30, everyLayer(30, 6, 5)), 8, 256, 256))),
 		alike("gpt-oss-120b", 36, everyLayer(36, 2, 1), 128, 8, 64),
 		alike("gpt-oss-20b", 24, everyLayer(24, 2, 1), 128, 8, 64),
 		modelOf("mimo-v2-flash", keysValues(fullOfMiMo, 4, 192, 128), lastTokens(128, keysValues(otherLayers(48, fullOfMiMo), 8, 192, 128))),
 		// The three draft layers are assumed to continue the layer pattern, which gives them
-		// windows. No configuration says so.
+		// windows. No published configuration confirms this.
 		alike("step-3.7-flash", 45, everyLayer(45, 4, 0), 512, 8, 128, draftParts(lastTokens(512, keysValues(layersBehind(45, 3), 8, 128, 128)))...),
 	}
 }

@@ -1,11 +1,11 @@
 package kv
 
-// packedLatentBytes is the row of sparse attention in fp8, as FlashMLA has it: 512 bytes
-// of fp8, four scales in f32, and the rotated key of 64 elements in bf16. Its pages hold
-// 64 tokens.
+// packedLatentBytes is the size of an fp8 sparse-attention row in FlashMLA's format: 512 bytes of
+// fp8, four scales in f32, and the rotated key of 64 elements in bf16. FlashMLA's pages hold 64
+// tokens.
 const packedLatentBytes = 512 + 4*4 + 64*2
 
-// latentModels returns the models that cache a latent: MLA, some with an indexer.
+// latentModels returns the MLA models, which cache a latent. Some also have an indexer.
 func latentModels() []Model {
 	mla := func(id string, layers, drafts int) Model {
 		return modelOf(id, latentRows(firstLayers(layers)), draftParts(latentRows(layersBehind(layers, drafts))))
@@ -37,10 +37,10 @@ func compressedModels() []Model {
 	}
 }
 
-// compressedModel returns DeepSeek-V4 as SGLang caches it: rows for 4 tokens on the even layers
-// from 2 on, with an indexer; rows for 128 tokens on the odd ones from 3 on and on the layers
-// listed in more; and a window of 128 tokens on all, the draft layer too. All paged components
-// have the same page size, so it must be a multiple of 128 tokens.
+// compressedModel returns DeepSeek-V4 as SGLang caches it. Even layers starting at 2 have one row
+// per 4 tokens and an indexer. Odd layers starting at 3, and the layers listed in more, have one
+// row per 128 tokens. Every layer, including the draft layer, has a 128-token window. All paged
+// components have the same page size, so it must be a multiple of 128 tokens.
 func compressedModel(id string, layers int, more []int) Model {
 	few, many := everyLayer(layers, 2, 2), append(more, everyLayer(layers, 2, 3)...)
 	each := func(cs []Component, set func(c *Component)) []Component {
@@ -49,9 +49,9 @@ func compressedModel(id string, layers int, more []int) Model {
 		}
 		return cs
 	}
-	// A latent row is 584 bytes: 448 of fp8, a rotated key of 64 elements in bf16, and
-	// eight of scales and padding. A page holds the scales behind the rest, and is
-	// padded to a multiple of 576 bytes.
+	// A latent row is 584 bytes: 448 bytes of fp8, a rotated key of 64 elements in bf16, and 8
+	// bytes of scales and padding. A page stores the scales after the other data, and is padded to
+	// a multiple of 576 bytes.
 	const latentBytes, scaleBytes = 448 + 64*2, 8
 	latents := func(name string, layers []int, tokens uint32) []Component {
 		return each(inOneTensor(name, sharedRows(name, layers, latentBytes, UINT8), sharedRows(name+".scale", layers, scaleBytes, UINT8)),

@@ -2,8 +2,8 @@ package kv
 
 import "slices"
 
-// The parts that models are put together from. Each returns new components. modelOf copies their
-// lists of layers, so that no two components of a model share one.
+// This file contains the building blocks of models. Each returns new components. modelOf copies
+// their lists of layers, so that no two components of a model share one.
 
 // modelOf builds a model from the given components.
 func modelOf(id string, parts ...[]Component) Model {
@@ -18,8 +18,8 @@ func cloneComponents(cs []Component) []Component {
 	return out
 }
 
-// keysValues returns the cache of attention with heads: dimK and dimV are the elements of one
-// head of keys and of values.
+// keysValues returns the key and value components of multi-head attention. dimK and dimV are the
+// number of elements per key head and per value head.
 func keysValues(layers []int, heads, dimK, dimV int) []Component {
 	part := func(name string, dim int) Component {
 		return Component{Name: name, Kind: Paged, Layers: layers, Heads: heads, HeadBytes: uint64(dim) * BF16.Bytes(), DType: BF16}
@@ -27,13 +27,13 @@ func keysValues(layers []int, heads, dimK, dimV int) []Component {
 	return []Component{part("k", dimK), part("v", dimV)}
 }
 
-// latentRows returns the cache of MLA: in all models known here, each row has 512 elements for
+// latentRows returns the MLA cache component. In all built-in models, each row has 512 elements for
 // the compressed key and value, plus 64 for the rotated key.
 func latentRows(layers []int) []Component {
 	return sharedRows("latent", layers, (512+64)*BF16.Bytes(), BF16)
 }
 
-// sharedRows returns a component with one row for all heads.
+// sharedRows returns a component whose rows are shared by all heads.
 func sharedRows(name string, layers []int, bytes uint64, dtype DType) []Component {
 	return []Component{{Name: name, Kind: Paged, Layers: layers, Heads: 1, HeadBytes: bytes, DType: dtype}}
 }
@@ -48,9 +48,9 @@ func inOneTensor(name string, cs ...[]Component) []Component {
 	return all
 }
 
-// sparseIndex returns the side buffer in which sparse attention looks for the tokens to attend
-// to. For each token it holds a key of 128 elements in fp8 and its scale in f32, 132 bytes. A
-// page holds the keys, then the scales.
+// sparseIndex returns the side buffer in which sparse attention looks for the tokens to attend to.
+// For each token it holds a key of 128 elements in fp8 and its scale in f32, for a total of 132
+// bytes. A page holds the keys, then the scales.
 func sparseIndex(layers []int) []Component {
 	return inOneTensor("index", sharedRows("index.k", layers, 128*FP8E4M3.Bytes(), FP8E4M3), sharedRows("index.scale", layers, F32.Bytes(), F32))
 }
@@ -97,7 +97,7 @@ func otherLayers(n int, some []int) []int {
 	return slices.DeleteFunc(firstLayers(n), func(l int) bool { return slices.Contains(some, l) })
 }
 
-// markedLayers returns the layers at which a pattern has a mark.
+// markedLayers returns the layers whose character in pattern equals mark.
 func markedLayers(pattern string, mark byte) []int {
 	var out []int
 	for l := range len(pattern) {

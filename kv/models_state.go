@@ -15,14 +15,14 @@ func headState(layers []int, heads, elements int) Component {
 	return Component{Name: "ssm", Kind: Slot, Layers: layers, Heads: heads, HeadBytes: uint64(elements) * F32.Bytes(), DType: F32}
 }
 
-// convSection returns one section of the state of the convolution.
+// convSection returns one section of the convolution state.
 func convSection(name string, layers []int, heads, channels int) Component {
 	return Component{Name: "conv." + name, Kind: Slot, Layers: layers, Heads: heads, HeadBytes: uint64(channels) * BF16.Bytes(), DType: BF16,
 		SlotRows: convRows, Tensor: "conv"}
 }
 
-// deltaNet returns the state of linear attention by the delta rule, whose heads are 128 wide: a
-// matrix for each value head, and the inputs of query, key and value.
+// deltaNet returns the state of delta-rule linear attention with a head size of 128. It consists of
+// a matrix for each value head and the convolution inputs for query, key and value.
 func deltaNet(layers []int, keyHeads, valueHeads int) []Component {
 	const dim = 128
 	return []Component{headState(layers, valueHeads, dim*dim),
@@ -43,7 +43,7 @@ func mamba1(layers []int, channels, state int) []Component {
 	return []Component{headState(layers, channels/dim, dim*state), convSection("x", layers, channels/dim, dim)}
 }
 
-// stateModels returns the models of which some layers, or all, have state.
+// stateModels returns the models in which some or all layers have state.
 func stateModels() []Model {
 	// Every fourth layer attends to all tokens, with heads of 256 elements.
 	qwen := func(id string, layers, valueHeads, drafts int) Model {
@@ -60,8 +60,8 @@ func stateModels() []Model {
 		qwen("qwen3.5-122b-a10b", 48, 64, 1),
 		qwen("qwen3.5-397b-a17b", 60, 64, 1),
 		modelOf("kimi-k3", latentRows(fullOfKimi), deltaNet(otherLayers(93, fullOfKimi), 96, 96)),
-		// Attention and Mamba-2 side by side in every layer. B and C have 256 channels
-		// each: one group, which every rank has.
+		// Every layer has both attention and Mamba-2. B and C have 256 channels each and form a
+		// single group, which is replicated on every rank.
 		modelOf("falcon-h1-7b", keysValues(firstLayers(44), 2, 128, 128), mamba2(firstLayers(44), 24, 128, 1, 256)),
 		modelOf("jamba-1.5-mini", keysValues(jamba, 8, 128, 128), mamba1(otherLayers(32, jamba), 8192, 16)),
 		nemotronModel("nemotron-h-56b", "M-M-M-M*"+strings.Repeat("-M-M-M-M-M*", 9)+"-M-M-M-M-M-", 8, 256, 256, 0),
@@ -73,8 +73,8 @@ func stateModels() []Model {
 	}
 }
 
-// nemotronModel returns a model with one layer per character of pattern: M is Mamba-2, * attends,
-// the others (- and E) cache nothing. A draft layer attends.
+// nemotronModel returns a model with one layer per character of pattern: M is Mamba-2, * is
+// attention, and the others (- and E) cache nothing. Draft layers use attention.
 func nemotronModel(id, pattern string, kvHeads, heads, state, drafts int) Model {
 	return modelOf(id, keysValues(markedLayers(pattern, '*'), kvHeads, 128, 128), mamba2(markedLayers(pattern, 'M'), heads, 64, 8, state),
 		draftParts(keysValues(layersBehind(len(pattern), drafts), kvHeads, 128, 128)))

@@ -11,26 +11,27 @@ var (
 	// tuned matches the words that model hubs add to the names of fine-tuned or dated weights.
 	tuned = regexp.MustCompile(`^(instruct|chat|it|pt|base|hf|thinking|exp|original|terminus|speciale|preview|[0-9]{4}|[0-9]{6}|[0-9]{8}|[0-9]+k)$`)
 
-	// rounded matches the words that say how weights were rounded. They do not determine the
-	// cache type, which is an engine setting.
+	// rounded matches the words that describe how the weights are quantized. They do not determine
+	// the cache type, which is an engine setting.
 	rounded = regexp.MustCompile(`^(quantized|(bf|fp|mxfp|nvfp|int|nf)[0-9]+|w[0-9]+a(fp)?[0-9]+|awq|gptq|gguf|bnb|qat|autoround|[0-9]+bit)$`)
 
 	// manner matches the words that may follow a match of rounded. Such a word says which
 	// values share a scale, that the cache has scales (kv), or which release it is (v2).
 	manner = regexp.MustCompile(`^(dynamic|static|block|channel|kv|v[0-9]+)$`)
 
-	// beforeWord matches the dot of "quantized.w8a8", and none in a number.
+	// beforeWord matches a dot before a letter, as in "quantized.w8a8", but not a dot within a
+	// number.
 	beforeWord = regexp.MustCompile(`\.([a-z])`)
 )
 
-// makers are the words that hubs put before the name of a model.
+// makers lists the vendor prefixes that hubs add to model names.
 var makers = []string{"meta", "nvidia", "ai21", "openai"}
 
-// version is the word at the end of some names, for the release of the weights.
+// version matches the suffix that identifies the release of the weights in some names.
 var version = regexp.MustCompile(`^v[0-9]+\.[0-9]+$`)
 
-// LookupModel finds a model by its ID, whatever its case, or by the name that it has on model
-// hubs: with an organisation, and with words such as Instruct or FP8. Only an exact ID, such as
+// LookupModel finds a model by its ID, ignoring case, or by its name on a model hub, which may
+// include an organisation and words such as Instruct or FP8. Only an exact ID, such as
 // deepseek-v3.2-fp8, selects a cache type. Any other name returns the model with its usual cache
 // type.
 func LookupModel(name string) (Model, bool) {
@@ -59,22 +60,23 @@ func LookupModel(name string) (Model, bool) {
 	return Model{}, false
 }
 
-// modelWords returns the words of a name that say which model it is. Unknown words are kept,
-// because they may indicate a different cache, such as that of a distilled or a draft model.
+// modelWords returns the words of a name that identify the model. Unknown words are kept, because
+// they may indicate a different cache, such as that of a distilled or a draft model.
 func modelWords(name string) []string {
 	words := strings.FieldsFunc(beforeWord.ReplaceAllString(name, "-$1"), func(r rune) bool { return r == '-' || r == '_' })
 	if len(words) > 0 && slices.Contains(makers, words[0]) {
 		words = words[1:]
 	}
-	goesOn := false // the previous word is about rounding
+	goesOn := false // whether the previous word describes quantization
 	return slices.DeleteFunc(words, func(word string) bool {
 		goesOn = rounded.MatchString(word) || goesOn && manner.MatchString(word)
 		return goesOn || tuned.MatchString(word)
 	})
 }
 
-// CachedIn returns the model with keys, values and latents of another element type. The error says why a model has no
-// such cache here: its rows mix types, or the layout that engines give them in that type is not known.
+// CachedIn returns a copy of the model whose keys, values and latents have element type t. It
+// returns an error if the model's rows mix types and t is not FP8E4M3, or if the layout that
+// engines use for them with type t is unknown.
 func (m Model) CachedIn(t DType) (Model, error) {
 	m.Components = cloneComponents(m.Components)
 	sparse := slices.ContainsFunc(m.Components, func(c Component) bool { return c.Name == "index.k" })
@@ -92,8 +94,8 @@ func (m Model) CachedIn(t DType) (Model, error) {
 		case name == "latent" && sparse && t == FP8E4M3:
 			c.HeadBytes, c.DType = packedLatentBytes, UINT8
 		case name == "latent" && sparse, name == "index":
-			// Kernels pack latents in fp8_e4m3 alone, and engines differ in whether the keys of an index follow the
-			// type of the cache.
+			// Kernels pack latents only in fp8_e4m3, and engines differ in whether index keys use
+			// the cache's element type.
 			return Model{}, fmt.Errorf("the layout of `%s` of %s in %v is not known here: describe the components in a file", c.Name, m.ID, t)
 		default:
 			c.HeadBytes, c.DType = c.HeadBytes/c.DType.Bytes()*t.Bytes(), t

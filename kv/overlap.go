@@ -6,14 +6,14 @@ import (
 	"slices"
 )
 
-// lattice describes the bytes of one tensor as rows that repeat in up to three nested directions,
-// the largest stride first. Each stride is at least the extent of the directions inside it.
+// lattice describes the bytes of one tensor as rows that repeat in up to three nested dimensions,
+// the largest stride first. Each stride is at least the extent of the dimensions inside it.
 type lattice struct {
-	component string // "" is the metadata rows
+	component string // empty for the metadata rows
 	layer     int
 	offset    uint64
 	strides   [3]uint64
-	spans     [4]uint64 // spans[n] is the extent in bytes without the n outermost directions
+	spans     [4]uint64 // spans[n] is the extent in bytes without the n outermost dimensions
 }
 
 func (l *lattice) String() string {
@@ -49,8 +49,8 @@ func latticeOf(s *Shard, t *LayerTensor, c *Component) lattice {
 	return l
 }
 
-// overlaps refuses tensors of an engine that share a byte. Tensors may be interleaved (by page,
-// by token, by head) if they repeat with the same strides; with different strides, they count as
+// overlaps rejects tensors of an engine that share a byte. Tensors may be interleaved (by page, by
+// token, by head) if they repeat with the same strides; with different strides, they count as
 // overlapping if their extents intersect.
 func (v *validator) overlaps(e *Engine) {
 	regions := make([][]lattice, len(e.RegionBytes))
@@ -75,8 +75,8 @@ func (v *validator) overlaps(e *Engine) {
 	}
 }
 
-// collision finds two tensors that share a byte, ignoring the outermost directions of each.
-// depth is the number of directions to ignore.
+// collision finds two tensors that share a byte, ignoring the outermost dimensions of each. depth
+// is the number of dimensions to ignore.
 func collision(ls []lattice, depth int) (a, b string, found bool) {
 	slices.SortStableFunc(ls, func(x, y lattice) int { return cmp.Compare(x.offset, y.offset) })
 	for lo := 0; lo < len(ls); {
@@ -97,8 +97,8 @@ func collision(ls []lattice, depth int) (a, b string, found bool) {
 	return "", "", false
 }
 
-// within looks for a collision in a cluster, one direction further in. There is none if all
-// tensors repeat with the same stride and do not collide within one stride.
+// within looks for a collision in a cluster, one dimension further in. There is none if all tensors
+// repeat with the same stride and do not collide within one stride.
 func within(ls []lattice, depth int) (a, b string, found bool) {
 	if depth == len(ls[0].strides) {
 		return ls[0].String(), ls[1].String(), true

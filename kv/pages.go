@@ -6,9 +6,9 @@ import (
 	"slices"
 )
 
-// PagesFor answers which pages hold the tokens [from, to): first is the token
-// that the first of them begins with, n is how many they are. pageTokens is at
-// least 1; from == to needs no page.
+// PagesFor returns the range of pages that hold the tokens [from, to): first is the token at which
+// the first page starts, and n is the number of pages. pageTokens must be at least 1. If from
+// equals to, n is 0.
 func PagesFor(pageTokens uint32, from, to uint64) (first uint64, n int) {
 	p := uint64(pageTokens)
 	first = from - from%p
@@ -18,8 +18,8 @@ func PagesFor(pageTokens uint32, from, to uint64) (first uint64, n int) {
 	return first, int((to-1)/p - from/p + 1)
 }
 
-// PackPages packs a list of pages into runs, each with a constant step. Only ascending runs are
-// made; an unordered list needs a run for every one or two pages.
+// PackPages packs a list of pages into runs, each with a constant step. It produces only ascending
+// runs, so an unordered list needs a run for every one or two pages.
 func PackPages(pages []uint32) []Run {
 	var runs []Run
 	for _, p := range pages {
@@ -59,7 +59,7 @@ func extend(r *Run, p uint32) bool {
 	return true
 }
 
-// UnpackPages reverses PackPages for runs that came off the wire. It checks that they name at
+// UnpackPages reverses PackPages for runs received from the network. It checks that they name at
 // most limit pages before it allocates anything.
 func UnpackPages(runs []Run, limit int) ([]uint32, error) {
 	total := uint64(0)
@@ -87,7 +87,7 @@ func UnpackPages(runs []Run, limit int) ([]uint32, error) {
 	return pages, nil
 }
 
-// repeatedPage finds a page that stands twice in a list.
+// repeatedPage returns a page that occurs more than once in the list, if there is one.
 func repeatedPage(pages []uint32) (uint32, bool) {
 	if len(pages) == 0 {
 		return 0, false
@@ -103,7 +103,7 @@ func repeatedPage(pages []uint32) (uint32, bool) {
 		}
 		return 0, false
 	}
-	// Few pages of a large pool: sorting is cheaper than a map of the pool.
+	// For a few pages from a large pool, sorting is cheaper than a bitmap of the whole pool.
 	sorted := slices.Sorted(slices.Values(pages))
 	for i := 1; i < len(sorted); i++ {
 		if sorted[i] == sorted[i-1] {

@@ -6,34 +6,34 @@ import (
 	"slices"
 )
 
-// maxTokens bounds a token number, so that no sum of two overflows.
+// maxTokens bounds token positions, so that the sum of two cannot overflow.
 const maxTokens = 1 << 40
 
 // Box is a part of the logical space that one writer sends to one receiver.
 type Box struct {
 	Component string
-	Layers    []int // ascending
+	Layers    []int // in ascending order
 	Heads     HeadRange
-	RowBytes  uint64 // of one row of one head
-	// Start, Step, Rows are the rows that are sent: Start, Start+Step, ... Of a Slot component
-	// they are the rows of the slot. Width is the number of consecutive rows at each step. It is
-	// 1 unless CP ranks take turns of several rows. Start may lie in the middle of the first
-	// such group.
+	RowBytes  uint64 // size of one row of one head
+	// Start, Step and Rows describe the rows to send: Start, Start+Step, and so on. For a Slot
+	// component, they are the rows of the slot. Width is the number of consecutive rows at each
+	// step. It is 1 unless CP ranks take turns of several rows. Start may lie in the middle of the
+	// first such group.
 	Start, Step, Rows, Width uint64
 }
 
-// Pair is what one writer sends to one receiver of a room: the logical plan. It
-// is small, knows no pages, and is the same on both sides. It is read only.
+// Pair is the logical plan of what one writer sends to one receiver of a room. It is small,
+// independent of page numbers, and identical on both sides. It is read-only.
 type Pair struct {
 	Writer, Receiver Rank
-	Prefix, Length   uint64 // the tokens [Prefix, Length) are wanted
-	Meta             bool   // the writer sends the metadata row too
-	Boxes            []Box  // none if nothing but the metadata row is sent
+	Prefix, Length   uint64 // the receiver needs the tokens [Prefix, Length)
+	Meta             bool   // whether the writer also sends the metadata row
+	Boxes            []Box  // empty if only the metadata row is sent
 
 	moves                  []move
 	tracks                 []track
-	sourcePools            []Pool // of the writer
-	targetPools            []Pool // of the receiver
+	sourcePools            []Pool // the writer's pools
+	targetPools            []Pool // the receiver's pools
 	sourceSlots            uint32 // the smallest slot count among the plan's Slot tensors
 	targetSlots            uint32
 	sourceMeta, targetMeta MetaRows
@@ -49,10 +49,10 @@ type track struct {
 	source, target lane
 }
 
-// move is a box and how it lies in the memory of both sides.
+// move describes a box and its memory layout on both sides.
 type move struct {
 	box            int
-	heads          uint32 // of the box; 1 where a side keeps the pages of each head apart
+	heads          uint32 // the box's head count, or 1 if either side stores each head's pages separately
 	track          int    // index into Pair.tracks; slotTrack for a Slot component
 	rows           uint32
 	source, target strides
@@ -82,9 +82,9 @@ type placed struct {
 	offset uint64
 }
 
-// Pair returns what writer sends to receiver on route r, when the tokens [prefix, length) are
-// wanted. If no rows are needed from that writer, the pair has only the metadata row, or is
-// empty.
+// Pair returns what writer sends to receiver on route r, when the receiver needs the tokens
+// [prefix, length). If no rows are needed from that writer, the pair has only the metadata row, or
+// is empty.
 func (f *Fit) Pair(r Route, writer, receiver Rank, prefix, length uint64) (*Pair, error) {
 	w, n, err := f.parties(r, writer, receiver)
 	if err != nil {
@@ -157,7 +157,7 @@ func (f *Fit) newPair(w, n int, prefix, length uint64) *Pair {
 	}
 }
 
-// parties finds the two engines of a pair.
+// parties returns the roster indices of the writer and the receiver.
 func (f *Fit) parties(r Route, writer, receiver Rank) (w, n int, err error) {
 	if !f.Compatible() {
 		return 0, 0, fmt.Errorf("plan: the instances do not work together: %w", f.reasons[0])
@@ -202,7 +202,7 @@ func (p *Pair) add(b elected, source, target *Shard) {
 	}
 }
 
-// send appends a sequence of the rows of an elected box.
+// send appends the Box and the moves for one row sequence of an elected box.
 func (p *Pair) send(b elected, m move, sent rows, source, target *Shard) {
 	m.box = len(p.Boxes)
 	p.Boxes = append(p.Boxes, Box{
@@ -219,7 +219,7 @@ func (p *Pair) send(b elected, m move, sent rows, source, target *Shard) {
 	}
 }
 
-// tensorPairs finds where a head of some layers begins on both sides.
+// tensorPairs returns the position of head on both sides, for each of the given layers.
 func tensorPairs(layers []int, head int, source, target *Shard) []tensorPair {
 	out := make([]tensorPair, 0, len(layers))
 	s, t := 0, 0
@@ -240,7 +240,8 @@ func tensorPairs(layers []int, head int, source, target *Shard) []tensorPair {
 	return out
 }
 
-// tracksOf finds the n tracks of a Paged component, or makes them: one for each sequence of its rows.
+// tracksOf returns the first index and the count of a Paged component's tracks, creating them if
+// necessary. There is one track per row sequence.
 func (p *Pair) tracksOf(c *Component, source, target *Shard) (first, n int) {
 	q := c.rowTokens()
 	same := func(t track) bool { return t.window == c.Window && t.rowTokens == q && t.openRow == c.OpenRow }

@@ -1,22 +1,23 @@
 package kv
 
-// pattern describes the rows that a move copies within one page. Each row has the length bytes.
-// Row (i, j) is at offset i*source[0] + j*source[1] in the source, and likewise in the target.
+// pattern describes the rows that a move copies within one page. The bytes field is the length of
+// each row. Row (i, j) is at offset i*source[0] + j*source[1] in the source, and likewise in the
+// target.
 type pattern struct {
 	bytes          uint64
 	count          [2]uint32
 	source, target [2]uint64
 }
 
-// dim is one direction in which rows repeat.
+// dim is one dimension in which rows repeat.
 type dim struct {
 	count          uint32
 	source, target uint64
 }
 
 // rowsOf returns the pattern of count x heads rows of rowBytes each. It merges rows that are
-// contiguous on both sides. The outer direction is the one with the larger stride at the target,
-// so that the rows of a grant nest.
+// contiguous on both sides. The outer dimension is the one with the larger stride at the target, so
+// that the rows of a grant nest.
 func rowsOf(count, heads uint32, rowBytes uint64, source, target strides) pattern {
 	inner := dim{heads, source.head, target.head}
 	outer := dim{count, source.step, target.step}
@@ -24,7 +25,7 @@ func rowsOf(count, heads uint32, rowBytes uint64, source, target strides) patter
 		inner, outer = outer, inner
 	}
 	p := pattern{bytes: rowBytes}
-	// Drop a direction with a count of 1, and merge a contiguous direction into the row.
+	// Drop a dimension with a count of 1, and merge a contiguous dimension into the row.
 	if inner.count == 1 || p.grow(inner) {
 		inner = outer
 		outer = dim{count: 1}
@@ -36,7 +37,7 @@ func rowsOf(count, heads uint32, rowBytes uint64, source, target strides) patter
 		outer = dim{count: 1}
 	}
 	if outer.count == 1 {
-		// If only one direction remains, it goes at index 0; the unused one has stride 0.
+		// If only one dimension remains, it goes at index 0; the unused one has stride 0.
 		inner, outer = dim{count: 1}, inner
 	}
 	p.count = [2]uint32{outer.count, inner.count}

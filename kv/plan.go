@@ -15,10 +15,10 @@ type Chunk struct {
 	// Last means that To is the request's length. The request's state is sent with this chunk.
 	// The metadata row is sent too, unless More is set.
 	Last bool
-	// More: other layers of the same tokens follow.
+	// More means that other layers of the same tokens follow.
 	More bool
-	// WindowsLast means that the pages of windowed components are not known until the last
-	// chunk, which then sends all their wanted rows.
+	// WindowsLast means that the pages of windowed components are not known until the last chunk,
+	// which then sends all their required rows.
 	WindowsLast bool
 }
 
@@ -34,7 +34,7 @@ func (c *Chunk) tokens(window uint64) (from, to uint64) {
 	return c.From, c.From
 }
 
-// LayerRange is the layers [Low, High) by their numbers. The zero value is all.
+// LayerRange is the range [Low, High) of layer numbers. The zero value means all layers.
 type LayerRange struct{ Low, High int }
 
 // of returns the tensors whose layers are in the range. tensors must be sorted by layer.
@@ -96,7 +96,8 @@ func (p *Pair) Targets(at *Placement) ([]Range, error) {
 	return out, nil
 }
 
-// records returns how many ranges or copies the plan has, given the groups of each track.
+// records returns an upper bound on the number of ranges or copies in the plan, given the number
+// of groups in each track.
 func (p *Pair) records(groups func(track int) int) int {
 	n := 1
 	for i := range p.moves {
@@ -109,20 +110,20 @@ func (p *Pair) records(groups func(track int) int) int {
 	return n
 }
 
-// sendsMeta answers whether the pair has a metadata row. If the instances keep no metadata rows,
+// sendsMeta reports whether the pair sends a metadata row. If the instances keep no metadata rows,
 // even the elected writer sends none.
 func (p *Pair) sendsMeta() bool { return p.Meta && p.targetMeta.Rows > 0 }
 
 // metaBytes returns the smaller of the two sides' metadata row sizes.
 func (p *Pair) metaBytes() uint64 { return min(p.sourceMeta.RowBytes, p.targetMeta.RowBytes) }
 
-// sendsSlot answers whether the pair has state.
+// sendsSlot reports whether the pair sends any Slot component.
 func (p *Pair) sendsSlot() bool {
 	return slices.ContainsFunc(p.moves, func(m move) bool { return m.track == slotTrack })
 }
 
-// checkTarget checks where the receiver keeps the request. In a valid instance, a row lies inside
-// its region whenever its page or slot number is in range.
+// checkTarget validates the receiver's placement. In a valid instance, a row lies inside its region
+// whenever its page or slot number is in range.
 func (p *Pair) checkTarget(at *Placement) error {
 	if err := at.check(Decode, p.targetPools, p.Prefix, p.Length); err != nil {
 		return err
@@ -177,8 +178,8 @@ type targetGroup struct {
 	runs         []Run
 }
 
-// targetGroups cuts rows at the target's page borders. A sequence without gaps gives up to three
-// groups: a partial first page, the whole pages, and a partial last page.
+// targetGroups splits rows at the target's page boundaries. A sequence without gaps gives up to
+// three groups: a partial first page, the whole pages, and a partial last page.
 func targetGroups(r rows, w walk) []targetGroup {
 	type pages struct {
 		target, rows uint32
@@ -214,10 +215,10 @@ func targetGroups(r rows, w walk) []targetGroup {
 	return out
 }
 
-// Copies returns the copies for those of the pair's rows that the chunk completes. With Last
-// they include the state and, unless More is set, the metadata row. target is what Targets was
-// given. Every row of every copy lies inside a tensor of both sides, and inside the ranges of
-// Targets.
+// Copies returns the copies for those of the pair's rows that the chunk completes. If Last is set,
+// they include the state and, unless More is set, the metadata row. target must be the placement
+// that was passed to Targets. Every row of every copy lies inside a tensor on each side, and inside
+// the ranges that Targets returns.
 func (p *Pair) Copies(c Chunk, target *Placement) ([]Copy, error) {
 	if c.From > c.To {
 		return nil, fmt.Errorf("chunk begins at token %d and ends at %d", c.From, c.To)
@@ -278,7 +279,7 @@ func (p *Pair) Copies(c Chunk, target *Placement) ([]Copy, error) {
 	return out, nil
 }
 
-// checkSource answers whether the table of the writer has the pages of the rows.
+// checkSource returns an error unless the writer's page table has valid pages for all rows of r.
 func (t *track) checkSource(table PageTable, r rows) error {
 	stripe, q := t.source.Stripe(), uint64(t.rowTokens)
 	if table.First%stripe != 0 {

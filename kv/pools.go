@@ -9,7 +9,7 @@ import (
 // Pool is the part of an engine's memory that holds the pages of all components with the same
 // window. Components of a pool share their page numbers.
 type Pool struct {
-	Window     uint64 // in tokens; 0: the components keep all
+	Window     uint64 // in tokens; 0 means that the components keep all tokens
 	PageTokens uint32 // this engine's page size, in tokens
 	Pages      uint32 // the smallest page count among the pool's tensors
 
@@ -26,9 +26,9 @@ func (p Pool) Stripe() uint64 {
 	return uint64(p.PageTokens)
 }
 
-// From returns the first token that the pool must keep when [prefix, length) is wanted. Without
-// a window, that is prefix. With one, it is max(prefix, length - window), rounded down to the
-// start of a page.
+// From returns the first token that the pool must keep when the tokens [prefix, length) are
+// requested. Without a window, that is prefix. With one, it is max(prefix, length - window),
+// rounded down to the start of a page.
 func (p Pool) From(prefix, length uint64) uint64 {
 	if p.Window == 0 || prefix >= length {
 		return prefix
@@ -58,7 +58,7 @@ func (p Pool) Need(prefix, length uint64) (first uint64, n int) {
 	return lo * stripe, int(hi - lo)
 }
 
-// Check answers whether a table has exactly the pages of Need.
+// Check returns an error unless the table has exactly the pages that Need requires.
 func (p Pool) Check(side Side, t PageTable, prefix, length uint64) error {
 	first, n := p.Need(prefix, length)
 	stripe := p.Stripe()
@@ -76,8 +76,8 @@ func (p Pool) Check(side Side, t PageTable, prefix, length uint64) error {
 	return nil
 }
 
-// Pools returns the pools of a rank, by window. The instance may be incomplete, as long as it has
-// this rank's shards.
+// Pools returns the pools of a rank, sorted by window. The instance may be incomplete, as long as
+// it has this rank's shards.
 func (i *Instance) Pools(r Rank) []Pool {
 	var out []Pool
 	e := i.engine(r)
@@ -108,7 +108,7 @@ func (i *Instance) allPools() [][]Pool {
 	return all
 }
 
-// Pool returns the pool of a window; false if the rank has none.
+// Pool returns the rank's pool for the given window, or false if there is none.
 func (i *Instance) Pool(r Rank, window uint64) (Pool, bool) {
 	for _, p := range i.Pools(r) {
 		if p.Window == window {
@@ -138,9 +138,9 @@ func (i *Instance) Slots(r Rank) (slots uint32, has bool) {
 	return slots, has
 }
 
-// engine finds a rank, nil if it is not there.
+// engine returns the engine with rank r, or nil if there is none.
 func (i *Instance) engine(r Rank) *Engine {
-	n, ok := i.index(r) // where it is in a whole instance
+	n, ok := i.index(r) // the rank's index if the instance is complete
 	if !ok || n >= len(i.Engines) || i.Engines[n].Rank != r {
 		n = slices.IndexFunc(i.Engines, func(e Engine) bool { return e.Rank == r })
 	}

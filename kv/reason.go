@@ -25,8 +25,8 @@ func (s Side) String() string {
 	return "side " + strconv.Itoa(int(s))
 }
 
-// Reason is one cause why two deployments do not work together, or one does not
-// work at all. Prefill and Decode are the values of both sides, "" for none.
+// Reason describes one way in which two deployments are incompatible, or one is invalid. Prefill
+// and Decode hold each side's value, or "" if it has none.
 type Reason struct {
 	Field     string
 	Component string
@@ -67,7 +67,8 @@ func sortReasons(rs []Reason) []Reason {
 	return slices.Compact(rs)
 }
 
-// FormatLayers writes ascending layers as people do: "0-31,40". "none" for none.
+// FormatLayers formats sorted layers as ranges, such as "0-31,40". It returns "none" for an empty
+// list.
 func FormatLayers(layers []int) string {
 	if len(layers) == 0 {
 		return "none"

@@ -10,11 +10,11 @@ type Route struct {
 }
 
 // Receivers returns the engines of the route's decode DP rank in roster order; the first is the
-// decider. None for a DP rank beyond the size.
+// decider. It returns nil if the DP rank is out of range.
 func (f *Fit) Receivers(r Route) []Rank { return f.decode.ranksOf(r.DecodeDP) }
 
-// Senders returns all engines of the route's prefill DP rank in roster order. None for a DP rank
-// beyond the size.
+// Senders returns all engines of the route's prefill DP rank in roster order. It returns nil if the
+// DP rank is out of range.
 func (f *Fit) Senders(r Route) []Rank { return f.prefill.ranksOf(r.PrefillDP) }
 
 func (i *Instance) ranksOf(dp int) []Rank {
@@ -47,8 +47,8 @@ func (i *Instance) index(r Rank) (int, bool) {
 }
 
 // elect chooses one of n equivalent writers. Both sides make the same choice. It varies with the
-// receiver and the room, which spreads the load over all n. ordinal is the place of the receiver
-// in its DP rank.
+// receiver and the room, which spreads the load over all n. ordinal is the receiver's index within
+// its DP rank.
 func elect(ordinal int, room uint64, n int) int {
 	return int((uint64(ordinal)%uint64(n) + room%uint64(n)) % uint64(n))
 }
@@ -90,7 +90,7 @@ func (f *Fit) boxes(r Route, receiver int, visit func(elected)) {
 }
 
 // place returns the receiver's index in the decode roster. It returns false if the rank is not a
-// receiver of the route, or if the instances do not work together.
+// receiver of the route, or if the instances are incompatible.
 func (f *Fit) place(r Route, receiver Rank) (int, bool) {
 	if !f.Compatible() || receiver.DP != r.DecodeDP || r.PrefillDP < 0 || r.PrefillDP >= f.prefill.DP {
 		return 0, false
@@ -99,7 +99,7 @@ func (f *Fit) place(r Route, receiver Rank) (int, bool) {
 }
 
 // Candidates returns, in roster order, the engines that may write to the receiver, depending on
-// which tokens it wants. The metadata writer is one of them. It returns nil if the rank is not a
+// which tokens it needs. The metadata writer is one of them. It returns nil if the rank is not a
 // receiver of the route.
 func (f *Fit) Candidates(r Route, receiver Rank) []Rank {
 	n, ok := f.place(r, receiver)
@@ -110,8 +110,9 @@ func (f *Fit) Candidates(r Route, receiver Rank) []Rank {
 	return f.prefill.ranks(insertSorted(writers, f.metaWriter(r, n, writers)))
 }
 
-// Writers returns those of the Candidates that write to the receiver when it wants the tokens
-// [prefix, length) of a request: they have a row of it, its state, or its metadata row.
+// Writers returns the Candidates that write to the receiver when it needs the tokens
+// [prefix, length) of a request. Each of them sends at least one row, the request's state or its
+// metadata row.
 func (f *Fit) Writers(r Route, receiver Rank, prefix, length uint64) []Rank {
 	n, ok := f.place(r, receiver)
 	if !ok {
@@ -157,7 +158,7 @@ func (f *Fit) MetaWriter(r Route, receiver Rank) Rank {
 	return f.prefill.Engines[f.metaWriter(r, n, f.dataWriters(r, n))].Rank
 }
 
-// dataWriters returns the elected writers of a receiver, ascending.
+// dataWriters returns the sorted roster indices of a receiver's elected writers.
 func (f *Fit) dataWriters(r Route, receiver int) []int {
 	var out []int
 	f.boxes(r, receiver, func(b elected) { out = insertSorted(out, b.writer) })

@@ -37,9 +37,9 @@ func (r rows) within(lo, hi uint64) rows {
 	return sequence(lo, max(lo, hi), r.phase, r.step, r.width)
 }
 
-// pieces iterates over the evenly spaced parts of a sequence, ignoring page borders. A sequence
-// of width 1 is a single piece. Otherwise each group of width consecutive rows is a piece, and
-// the first and the last may be shorter.
+// pieces iterates over the evenly spaced parts of a sequence, ignoring page boundaries. A sequence
+// of width 1 is a single piece. Otherwise each group of width consecutive rows is a piece, and the
+// first and the last may be shorter.
 type pieces struct{ left, now, next uint64 }
 
 func (r rows) pieces() pieces {
@@ -60,10 +60,10 @@ func (p *pieces) take(n uint64) bool {
 	return true
 }
 
-// lane is how one side keeps the rows of a component.
+// lane describes how one side stores the rows of a component.
 type lane struct {
 	Pool
-	pageRows uint32 // rows of a page
+	pageRows uint32 // rows per page
 }
 
 // laneOf returns the lane of component c in one engine, given that engine's pools and its shard s.
@@ -105,9 +105,8 @@ func (l lane) local(row uint64) uint64 {
 	return row/(n*turn)*turn + row%turn
 }
 
-// common returns the rows that a writer keeps and a receiver needs when the tokens
-// [prefix, length) are wanted. There are several sequences only if the two sides take turns of
-// different lengths.
+// common returns the rows that a writer keeps and a receiver needs for the tokens [prefix, length).
+// There are several sequences only if the two sides take turns of different lengths.
 func common(c *Component, source, target lane, prefix, length uint64) []rows {
 	if prefix >= length {
 		return nil

@@ -17,10 +17,10 @@ type group struct {
 // walk is a cursor that follows a sequence of rows through the pages of one side.
 type walk struct {
 	pages []uint32
-	size  uint32 // rows of a page
-	page  uint64 // index of the page of the first row
-	row   uint32 // and its place in that page
-	step  uint32 // from one row of a piece to the next
+	size  uint32 // rows per page
+	page  uint64 // index into pages of the current page
+	row   uint32 // current row within that page
+	step  uint32 // distance between successive rows of a piece
 	gap   uint32 // rows between two pieces
 }
 
@@ -47,11 +47,11 @@ func (l lane) steps(r rows) uint64 {
 	return r.step / n
 }
 
-// left returns how many rows of the sequence are in the present page.
+// left returns how many rows of the sequence remain in the current page.
 func (w *walk) left() uint32 { return (w.size - w.row + w.step - 1) / w.step }
 
-// skip goes on by n rows, which may end in another page. If piece is set, a new piece begins, so
-// it skips the gap too.
+// skip advances by n rows, possibly into another page. If piece is set, a new piece begins, so it
+// skips the gap too.
 func (w *walk) skip(n uint32, piece bool) {
 	at := uint64(w.row) + uint64(n)*uint64(w.step)
 	if piece {
@@ -64,9 +64,9 @@ func (w *walk) skip(n uint32, piece bool) {
 // page again.
 func (w *walk) period() uint64 { return uint64(w.size / gcd(w.size, w.step)) }
 
-// cutter cuts a sequence of rows at the borders of both sides' pages. If neither page size
-// divides the other, the cuts repeat with a period common to both sides. There is then one group
-// per cut in that period, plus one for each end of the sequence.
+// cutter cuts a sequence of rows at the page boundaries of both sides. If neither page size divides
+// the other, the cuts repeat with a period common to both sides. There is then one group per cut in
+// that period, plus one for each end of the sequence.
 type cutter struct {
 	rows                 rows
 	source, target       walk
@@ -76,18 +76,18 @@ type cutter struct {
 	last   int
 }
 
-// growing is a group in the making.
+// growing is a group under construction.
 type growing struct {
 	segment
 	next                   int // index of the group that most recently followed this one
 	run                    PairRun
 	lastSource, lastTarget uint32
-	n                      int       // finished runs
-	runs                   []PairRun // of the second pass
+	n                      int       // number of finished runs
+	runs                   []PairRun // filled in by the second pass
 }
 
-// cut splits r at the page borders of both walks, and groups the equal segments. It goes through
-// the pages twice, to allocate once.
+// cut splits r at the page boundaries of both walks, and groups the equal segments. It makes two
+// passes over the pages, so that the runs need only one allocation.
 func cut(r rows, source, target walk) []group {
 	period := source.period() / gcd64(source.period(), target.period()) * target.period()
 	c := &cutter{
@@ -120,7 +120,7 @@ func natural(period uint64, w *walk) uint32 {
 	return uint32(min(period*uint64(w.step)/uint64(w.size), math.MaxUint32))
 }
 
-// pass goes once through the rows.
+// pass iterates over the rows once and adds each segment to its group.
 func (c *cutter) pass() {
 	s, t := c.source, c.target
 	for p := c.rows.pieces(); p.left > 0; {
@@ -203,9 +203,9 @@ func (c *cutter) add(g *growing, source, target uint32) {
 	g.lastSource, g.lastTarget = source, target
 }
 
-// follow extends the run while the pages are consecutive on both sides, and returns how many it
-// took. It is a fast path for the most frequent case. No page has the number 2^32-1, so s+1 and
-// t+1 cannot wrap to 0.
+// follow extends the run while the pages are consecutive on both sides, and returns the number of
+// pairs added. It is a fast path for the most frequent case. No page has the number 2^32-1, so s+1
+// and t+1 cannot wrap to 0.
 func (g *growing) follow(sources, targets []uint32) int {
 	r := &g.run
 	if r.Count < 2 || r.SourceStep != 1 || r.TargetStep != 1 {
@@ -222,7 +222,7 @@ func (g *growing) follow(sources, targets []uint32) int {
 	return n
 }
 
-// finish ends the run of a group.
+// finish ends the group's current run.
 func (g *growing) finish() {
 	if g.run.Count == 0 {
 		return

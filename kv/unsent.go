@@ -7,10 +7,10 @@ import (
 	"strings"
 )
 
-// Unsent returns the parts of a request of the given length that are not transferred. A length
-// of 0 stands for any request. These parts are components that one side alone has, and the
-// tokens at the end that do not fill a row of several tokens. Omitting them is correct if decode
-// recomputes them, and loses data otherwise. None for instances that do not work together.
+// Unsent returns the parts of a request of the given length that are not transferred. A length of 0
+// stands for any request. These parts are components that only one side has, and trailing tokens
+// that do not fill a multi-token row. Omitting them is correct if decode recomputes them, and loses
+// data otherwise. Unsent returns nil if the instances are incompatible.
 func (f *Fit) Unsent(length uint64) []Reason {
 	if !f.Compatible() {
 		return nil
@@ -31,7 +31,7 @@ func (f *Fit) Unsent(length uint64) []Reason {
 }
 
 // oneSided returns a reason for the components that only one side has, if a request of the given
-// length has rows or state in them. These components are all optional, because Match refuses a
+// length has rows or state in them. These components are all optional, because Match rejects a
 // required component that only one side has.
 func (f *Fit) oneSided(side Side, length uint64) []Reason {
 	has, hasNot, other := &f.prefill.Model, &f.decode.Model, Decode
@@ -57,7 +57,7 @@ func (f *Fit) oneSided(side Side, length uint64) []Reason {
 		strings.Join(names, "`, `"), side, it, other, it, it, it)}}
 }
 
-// inRequest reports whether a request of a length has a row, or state, of the component.
+// inRequest reports whether a request of the given length has any rows or state in the component.
 func (c *Component) inRequest(length uint64) bool {
 	if c.Kind == Slot {
 		return c.needed(length)
@@ -65,8 +65,8 @@ func (c *Component) inRequest(length uint64) bool {
 	return c.rowsOf(length) > 0
 }
 
-// openLayers returns the layers of a component on which nothing carries the tokens of an open
-// row.
+// openLayers returns the layers of c in which no component transfers the tokens of an incomplete
+// last row.
 func (f *Fit) openLayers(c *Component) []int {
 	if c.Kind != Paged || c.rowTokens() == 1 || c.OpenRow {
 		return nil

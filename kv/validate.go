@@ -11,17 +11,17 @@ import (
 // enough that unchecked products of two values fit in 64 bits.
 const (
 	maxEngines    = 1 << 14
-	maxTensors    = 1 << 20 // of all engines: a layer of a component in a rank
+	maxTensors    = 1 << 20 // total over all engines; a tensor is one layer of one component on one rank
 	maxComponents = 1 << 8
 	maxFacts      = 1 << 6
-	maxLayers     = 1 << 14 // layer numbers are below it
+	maxLayers     = 1 << 14 // exclusive upper bound on layer numbers
 	maxHeads      = 1 << 14
 	maxHeadBytes  = 1 << 32
 	maxPageTokens = 1 << 16
 	maxSlotRows   = 1 << 16
 	maxRegion     = 1 << 56 // bytes
 
-	// maxName limits the characters in a name, because names appear in messages that people read.
+	// maxName limits the characters in a name, because names appear in user-facing messages.
 	maxName = 256
 
 	// maxReasons limits the number of reasons reported for a malformed instance. Further reasons
@@ -41,7 +41,7 @@ func printable(name string) bool {
 	return true
 }
 
-// validator collects what is wrong with one instance.
+// validator collects the faults of one instance.
 type validator struct {
 	i       *Instance
 	reasons []Reason
@@ -49,14 +49,14 @@ type validator struct {
 	sound   bool              // the model has no faults
 	size    map[uint64]uint32 // page size of the instance, by window
 	sizeOf  map[uint64]Rank
-	meta    uint64 // bytes of a metadata row, 0 before the first
+	meta    uint64 // metadata row size in bytes; 0 until the first one is seen
 	metaOf  Rank
 }
 
-// Validate says everything that is wrong with the instance by itself: sizes that
-// do not fit, ranks or layers that are missing or there twice, memory that is
-// beyond its region or that two tensors share. A valid instance can be planned
-// with: no number in it overflows, and no row of it is outside of its region.
+// Validate checks the instance in isolation and returns up to 64 faults: invalid sizes, missing or
+// duplicate ranks or layers, and memory that exceeds its region or is shared by two tensors. A
+// valid instance is safe to use for planning: none of its numbers overflows, and every row lies
+// inside its region.
 func (i *Instance) Validate() []Reason {
 	v := &validator{i: i, size: map[uint64]uint32{}, sizeOf: map[uint64]Rank{}}
 	v.model()
@@ -70,8 +70,8 @@ func (i *Instance) Validate() []Reason {
 	return sortReasons(v.reasons)
 }
 
-// ValidateRank applies the checks of Validate to one rank of an instance that may lack the
-// others. An engine can thus learn of its errors before pairing.
+// ValidateRank applies the checks of Validate to one rank of an instance that may lack the others.
+// An engine can thus detect its errors before pairing.
 func (i *Instance) ValidateRank(r Rank) []Reason {
 	v := &validator{i: i, size: map[uint64]uint32{}, sizeOf: map[uint64]Rank{}}
 	v.model()
@@ -89,7 +89,7 @@ func (i *Instance) ValidateRank(r Rank) []Reason {
 	return sortReasons(v.reasons)
 }
 
-// refuse notes a reason. got is the value that the side has.
+// refuse records a reason. got is the offending value.
 func (v *validator) refuse(field, component, got, format string, a ...any) {
 	v.faults++
 	if len(v.reasons) < maxReasons {
@@ -97,10 +97,10 @@ func (v *validator) refuse(field, component, got, format string, a ...any) {
 	}
 }
 
-// spot is where a fault is. It is formatted only when a fault is reported.
+// spot is the location of a fault. It is formatted only when a fault is reported.
 type spot struct {
-	part      string // "": a component
-	rank      *Rank  // whose shard it is; nil: the component as the model declares it
+	part      string // empty if the fault is in a component
+	rank      *Rank  // rank that holds the shard; nil for the model's declaration of the component
 	component string
 }
 
@@ -114,7 +114,7 @@ func (s spot) String() string {
 	return fmt.Sprintf("component %q", s.component)
 }
 
-// within refuses a number that is not from lo to hi.
+// within reports whether got is in [lo, hi], and records a reason if it is not.
 func (v *validator) within(field, component string, where spot, got, lo, hi int) bool {
 	if lo <= got && got <= hi {
 		return true
@@ -125,7 +125,7 @@ func (v *validator) within(field, component string, where spot, got, lo, hi int)
 
 func (v *validator) model() {
 	for _, f := range [...]struct{ field, name string }{{"id", v.i.Model.ID}, {"revision", v.i.Model.Revision}} {
-		if !printable(f.name) { // no message could carry it
+		if !printable(f.name) { // such a name cannot be included in a message
 			v.refuse(f.field, "", "", "the %s of the model is %q, want at most %d printable characters", f.field, f.name, maxName)
 		}
 	}
@@ -195,8 +195,8 @@ func (v *validator) rowsOf(where spot, c *Component) {
 	}
 }
 
-// ascending refuses layers that are out of range, out of order, or there twice. It reports only
-// the first fault.
+// ascending rejects layers that are out of range, out of order or duplicated. It reports only the
+// first fault.
 func (v *validator) ascending(component string, where spot, n int, layer func(int) int) bool {
 	for k := range n {
 		l := layer(k)
@@ -216,7 +216,7 @@ func (v *validator) ascending(component string, where spot, n int, layer func(in
 	return true
 }
 
-// directions checks the sizes of the instance and how tokens are split.
+// directions checks the instance's parallelism sizes and how tokens are split.
 func (v *validator) directions() bool {
 	i := v.i
 	ok := true
@@ -273,7 +273,7 @@ func (v *validator) sizes() bool {
 	return true
 }
 
-// engine checks what one rank holds.
+// engine checks the regions and shards of one rank.
 func (v *validator) engine(e *Engine) {
 	before := v.faults
 	seen := make(map[string]bool, len(e.Shards))
@@ -354,7 +354,7 @@ func extent(offset uint64, count uint32, stride, width uint64) (uint64, bool) {
 	return b, hi == 0 && c1 == 0 && c2 == 0
 }
 
-// inside refuses memory that is beyond its region.
+// inside rejects memory that extends beyond its region.
 func (v *validator) inside(e *Engine, component string, what func() string, region uint32, offset, end uint64, fits bool) {
 	if uint64(region) >= uint64(len(e.RegionBytes)) {
 		v.refuse("region", component, strconv.FormatUint(uint64(region), 10), "rank %v: %s are in region %d, want below the %d regions of the engine",
@@ -371,7 +371,7 @@ func (v *validator) inside(e *Engine, component string, what func() string, regi
 	}
 }
 
-// facts refuses facts that cannot be compared: those with an empty name or unprintable text, and
+// facts rejects facts that cannot be compared: those with an empty name or unprintable text, and
 // those that are out of order or repeated.
 func (v *validator) facts(facts []Fact) {
 	if !v.within("facts", "", spot{part: "model"}, len(facts), 0, maxFacts) {

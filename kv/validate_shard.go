@@ -7,7 +7,7 @@ import (
 	"strconv"
 )
 
-// shard checks one shard by itself: its box, its strides, its bounds.
+// shard checks the box, strides and bounds of one shard in isolation.
 func (v *validator) shard(e *Engine, s *Shard, c *Component) {
 	where := spot{rank: &e.Rank, component: s.Component}
 	if h := s.Heads; h.Low < 0 || h.Low >= h.High || h.High > c.Heads {
@@ -77,8 +77,8 @@ func (v *validator) pageTokens(e *Engine, s *Shard, c *Component, where spot) bo
 	return true
 }
 
-// strides checks that no two rows of a page, and no two pages, share a byte.
-// span is what the rows of a page span, in all heads.
+// strides checks that no two rows of a page, and no two pages, share a byte. span is the extent in
+// bytes of one page's rows, across all heads.
 func (v *validator) strides(where spot, s *Shard, c *Component) (span uint64, ok bool) {
 	type direction struct {
 		field  string
@@ -129,10 +129,10 @@ func (v *validator) strides(where spot, s *Shard, c *Component) (span uint64, ok
 	return span, ok
 }
 
-// HeadsOutside reports whether the pages of a tensor lie within its heads: all pages of one head, then all
-// of the next.
+// HeadsOutside reports whether the head dimension is outside the page dimension, so that all pages
+// of one head precede those of the next.
 func (s *Shard) HeadsOutside() bool {
-	return s.Heads.High-s.Heads.Low > 1 && s.HeadStride >= s.PageStride // equal with a single page
+	return s.Heads.High-s.Heads.Low > 1 && s.HeadStride >= s.PageStride // the strides are equal if there is only one page
 }
 
 // most returns the largest page count among the shard's layers.

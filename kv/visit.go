@@ -7,12 +7,12 @@ type Row struct {
 	Head      int
 	Row       uint64 // index within the request or, for a Slot component, within the slot
 	Region    uint32
-	Offset    uint64 // where its HeadBytes bytes begin
+	Offset    uint64 // start of the row, which is HeadBytes long
 }
 
 // EachRow visits the rows of Paged components that the tokens [from, to) complete. It skips rows
-// that the rank does not keep, or for which the placement has no page. It goes tensor by tensor
-// and row by row: it is for filling and comparing memory, not for moving it.
+// that the rank does not keep, or for which the placement has no page. It visits each row of each
+// tensor individually, so it is meant for filling and comparing memory, not for transfers.
 func (i *Instance) EachRow(r Rank, at *Placement, from, to uint64, visit func(Row)) {
 	i.eachRow(r, at, visit, func(c *Component) (lo, hi uint64) {
 		return from / uint64(c.rowTokens()), to / uint64(c.rowTokens())
@@ -27,7 +27,8 @@ func (i *Instance) EachOpenRow(r Rank, at *Placement, length uint64, visit func(
 	})
 }
 
-// eachRow visits the rows [lo, hi) of each Paged component, as far as the rank has them.
+// eachRow visits the rows [lo, hi) of each Paged component, skipping those that the rank does not
+// hold.
 func (i *Instance) eachRow(r Rank, at *Placement, visit func(Row), of func(c *Component) (lo, hi uint64)) {
 	e := i.engine(r)
 	if e == nil {
@@ -79,7 +80,7 @@ func (i *Instance) EachState(r Rank, slot uint32, length uint64, visit func(Row)
 	}
 }
 
-// each visits a row of a page in all heads of a tensor of the shard.
+// each visits one row of a page of tensor t, once for each of the shard's heads.
 func (s *Shard) each(c *Component, t LayerTensor, page, within uint32, row uint64, visit func(Row)) {
 	for h := s.Heads.Low; h < s.Heads.High; h++ {
 		visit(Row{c, t.Layer, h, row, t.Region, s.RowOffset(t, page, within, h)})

@@ -9,11 +9,12 @@ import (
 
 const (
 	// smallRow is the row size, in bytes, below which the overhead per row costs more than the
-	// payload: a NIC sends some hundred million messages a second at most, a core far fewer.
+	// payload: a NIC sends at most a few hundred million messages per second, and a CPU core far
+	// fewer.
 	smallRow = 512
 
-	// unevenLoad is the busiest writer's load, in percent of the average, above which there is a
-	// warning. It tolerates stages that differ by a layer.
+	// unevenLoad is the busiest writer's load, in percent of the average, above which a warning is
+	// issued. It tolerates stages that differ by a layer.
 	unevenLoad = 150
 
 	// loadTokens and loadRooms define the sample requests for estimating the load: a long
@@ -26,9 +27,9 @@ const (
 	loadPairs = 1 << 17
 )
 
-// Warnings returns the avoidable costs of a compatible pair of instances, in a deterministic
-// order: small rows, writers that send far more than others, page sizes that cut every page.
-// None for instances that do not work together.
+// Warnings returns the avoidable costs of a compatible pair of instances, in a deterministic order:
+// small rows, writers that send far more than others, and page sizes that force every page to be
+// split. It returns nil if the instances are incompatible.
 func (f *Fit) Warnings() []Reason {
 	if !f.Compatible() {
 		return nil
@@ -52,7 +53,7 @@ func (f *warner) warn(field, component, prefill, decode, format string, a ...any
 
 // rows warns of components that are sent in rows of fewer than smallRow bytes.
 func (f *warner) rows() {
-	small := make(map[string]uint64) // the bytes of its smallest rows
+	small := make(map[string]uint64) // smallest row size in bytes, by component
 	whole := make(map[string]uint64) // bytes per page segment, in the move that has the smallest rows
 	for _, r := range f.Receivers(Route{}) {
 		pairs, err := f.Pairs(Route{}, r, 0, loadTokens)
@@ -63,7 +64,7 @@ func (f *warner) rows() {
 			for i := range p.moves {
 				m := &p.moves[i]
 				if m.track == slotTrack {
-					continue // once in a request
+					continue // state is sent only once per request
 				}
 				box := &p.Boxes[m.box]
 				if bytes, all := p.rowBytes(m); bytes < smallRow && (small[box.Component] == 0 || bytes < small[box.Component]) {
@@ -107,7 +108,7 @@ func (p *Pair) rowBytes(m *move) (bytes, all uint64) {
 	return r.bytes, max(1, count) * uint64(m.heads) * box.RowBytes
 }
 
-// rowOrder says how the first engine that holds a component lays out its rows.
+// rowOrder describes how the first engine that holds a component lays out its rows.
 func rowOrder(i *Instance, c *Component) string {
 	for n := range i.Engines {
 		if s := i.Engines[n].shard(c.Name); s != nil {
@@ -117,7 +118,7 @@ func rowOrder(i *Instance, c *Component) string {
 	return ""
 }
 
-// pages warns of page sizes that do not divide one another.
+// pages warns of page sizes where neither side's size divides the other's.
 func (f *warner) pages() {
 	seen := make(map[[2]uint32]bool)
 	for n := range f.components {
