@@ -84,7 +84,7 @@ type Limits struct {
 	GrantRuns, GrantParts int
 
 	// Entries limits the length of each list in a room message, such as the arrivals in
-	// Done and the generations in Quiet.
+	// Done and the generations in Quiet. A grant's page runs are limited by GrantRuns instead.
 	Entries int
 
 	// EarlyVotes is how many votes a decider stores for rooms that are not open yet.

@@ -254,8 +254,8 @@ func (s *Sender) lastChunk() bool {
 
 // arrivals returns the arrival counts that the receiver must reach, and the total bytes
 // written. The counts include arrivals from partly landed writes on the same stripes. The
-// receiver counts those arrivals too. If the expected counts omitted them, they could hide
-// a missing arrival of a landed write.
+// receiver counts those arrivals too. If they were left out here, the receiver could reach
+// the expected count while an arrival of a landed write is still missing.
 func (t *target) arrivals() (counts []count, bytes uint64) {
 	for _, w := range t.writes {
 		bytes += w.bytes
