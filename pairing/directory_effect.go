@@ -38,9 +38,9 @@ type (
 		Reasons         []*messages.Reason
 	}
 
-	// PairUnfit reports that no room can run between two instances with complete rosters:
-	// they are incompatible, or this node's engines were left off a roster. A PairUnfit
-	// without Reasons retracts the report after a roster has changed.
+	// PairUnfit reports that two instances cannot run any room, although both rosters are
+	// complete. The instances are incompatible, or this node's engines were left off a roster.
+	// A PairUnfit without Reasons retracts the report after a roster has changed.
 	PairUnfit struct {
 		Prefill, Decode string
 		Reasons         []*messages.Reason
