@@ -38,7 +38,7 @@ func (n *Node) close(ctx context.Context) error {
 
 // drain waits for the open rooms. Unless a drain has begun or has a configured limit, only ctx limits it.
 func (n *Node) drain(ctx context.Context) error {
-	if n.departure.begun.Load() || n.config.DrainTimeout > 0 {
+	if n.departure.begun.Load() || n.limits.Load().drainTimeout > 0 {
 		return n.Drain(ctx)
 	}
 	n.announceDrain()

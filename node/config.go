@@ -164,6 +164,12 @@ type Embed struct {
 	Base  []actor.PropsOption
 }
 
+// Check returns the first error that Start finds before it opens any port or file.
+func (c Config) Check() error {
+	_, err := c.resolve()
+	return err
+}
+
 // resolve validates the config and returns a copy with the defaults filled in.
 func (c Config) resolve() (Config, error) {
 	if err := cluster.CheckName("name", c.Name); err != nil {
@@ -183,8 +189,8 @@ func (c Config) resolve() (Config, error) {
 			return c, fmt.Errorf("http: got %q, want host:port", c.HTTP)
 		}
 	}
-	if c.DrainDelay < 0 || c.DrainTimeout < 0 {
-		return c, fmt.Errorf("drain delay and timeout: got %v and %v, want 0 or more", c.DrainDelay, c.DrainTimeout)
+	if _, err := c.liveLimits(); err != nil {
+		return c, err
 	}
 	if err := c.resolvePorts(port); err != nil {
 		return c, err

@@ -77,7 +77,7 @@ func (n *Node) draining() bool { return n.departure.announced.Load() != nil }
 // beginDrain starts the drain unless it has begun. A further call can only shorten the time limit.
 func (n *Node) beginDrain(timeout time.Duration, leave bool) {
 	d := n.departure
-	timeout = cmp.Or(timeout, n.config.DrainTimeout, drainTimeoutDefault)
+	timeout = cmp.Or(timeout, n.limits.Load().drainTimeout, drainTimeoutDefault)
 	if n.announceDrain(); !d.begun.Swap(true) {
 		go n.runDrain(timeout)
 	}
@@ -97,9 +97,9 @@ func (n *Node) announceDrain() {
 // drainDelay returns how long the node accepts rooms after it has announced a drain.
 func (n *Node) drainDelay() time.Duration {
 	if at := n.departure.routed.Load(); at != nil && time.Since(*at) < routerMemory && len(n.attachedEngines()) > 0 {
-		return cmp.Or(n.config.DrainDelay, drainDelayDefault)
+		return cmp.Or(n.limits.Load().drainDelay, drainDelayDefault)
 	}
-	return n.config.DrainDelay
+	return n.limits.Load().drainDelay
 }
 
 func (n *Node) runDrain(timeout time.Duration) {

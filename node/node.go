@@ -45,6 +45,7 @@ import (
 type Node struct {
 	tree
 	config  Config
+	limits  atomic.Pointer[liveLimits] // overrides config; see Reload
 	lanes   *actors.Lanes
 	gossip  atomic.Pointer[cluster.Gossip] // nil until join; actors read it concurrently
 	remote  *remoting.Remote               // nil if Embed.System is set
@@ -88,6 +89,7 @@ func Start(ctx context.Context, c Config) (*Node, error) {
 	c.Log = events.Tee(c.Log)
 	n := &Node{config: c, events: events, departure: newDeparture(), done: make(chan struct{})}
 	n.serving.engines = map[messages.Engine]*engine{}
+	_ = n.Reload(c) // resolve has validated c
 	n.started = c.Embed.Clock.Now()
 	n.self = messages.Node{Name: c.Name, Incarnation: n.newIncarnation()}
 	if err := n.start(ctx); err != nil {
@@ -259,6 +261,9 @@ func (n *Node) newIncarnation() uint64 {
 
 // Self returns the node's name and incarnation. The incarnation changes with every start.
 func (n *Node) Self() messages.Node { return n.self }
+
+// Log returns the node's logger. Its entries go to Config.Log and to the node's list of events.
+func (n *Node) Log() *zap.Logger { return n.env.Log }
 
 // GossipAddress returns the advertised gossip address, which other nodes can list in Config.Join.
 func (n *Node) GossipAddress() string { return n.gossip.Load().Self().Gossip }

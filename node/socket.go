@@ -13,9 +13,6 @@ import (
 
 // listenEngines opens the engine socket if Config.EngineSocket is set.
 func (n *Node) listenEngines() error {
-	if _, err := n.config.SocketLimits.Resolve(); err != nil {
-		return err
-	}
 	if n.config.EngineSocket == "" {
 		return nil
 	}
@@ -54,8 +51,8 @@ func (h host) Attach(ctx context.Context, a *socket.Attachment, tell func(decide
 		facts[i] = kv.Fact(f)
 	}
 	layout.Model.Facts = decide.Facts(facts, a.ValueBytes, a.Hashes)
-	quiet := make(chan struct{})
-	config := EngineConfig{Instance: a.Instance, Rank: a.Rank, Layout: &layout, Memory: a.Memory, Limits: h.n.config.SocketLimits}
+	quiet, limits := make(chan struct{}), h.n.limits.Load()
+	config := EngineConfig{Instance: a.Instance, Rank: a.Rank, Layout: &layout, Memory: a.Memory, Limits: limits.socket}
 	e, err := h.n.spawnAndAttach(ctx, config, a.Role, &external{
 		own: actors.Own{
 			Naming:    decide.Naming{ValueBytes: a.ValueBytes, Hashes: a.Hashes, Offers: a.Offers, Layers: layers(&layout, a.Rank), Held: a.Held},
@@ -66,14 +63,24 @@ func (h host) Attach(ctx context.Context, a *socket.Attachment, tell func(decide
 	if err != nil {
 		return nil, err
 	}
-	go func() {
+	go h.watch(e, limits, tell)
+	return &attached{e, quiet}, nil
+}
+
+// watch passes reloaded limits to an engine's actor, and notifies the engine when the actor is gone.
+func (h host) watch(e *engine, limits *liveLimits, tell func(decide.Word)) {
+	for {
 		select {
+		case <-limits.replaced:
+			limits = h.n.limits.Load()
+			e.send(&decide.StallLimits{After: limits.socket.StallAfter, Share: limits.socket.StalledShare})
 		case <-e.gone: // the actor failed, or Detach ran and the connection is already closed
 			tell(decide.Broken{Why: "the node has detached the engine: see the node's log for the reason"})
+			return
 		case <-h.n.done:
+			return
 		}
-	}()
-	return &attached{e, quiet}, nil
+	}
 }
 
 // layers returns the rank's highest layer index plus one.

@@ -69,6 +69,7 @@ var mayImport = map[string]string{
 	"internal/agent":         "*",
 	"internal/demo":          "*",
 	"internal/roombench":     "*",
+	"internal/settings":      "*",
 	"internal/cli":           "*",
 	"cmd/kvferry":            "*",
 	"node/remoting":          "framework",

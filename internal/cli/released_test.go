@@ -25,6 +25,7 @@ var outputs = map[string]reflect.Type{
 	"kvferry bench rooms -o json":     reflect.TypeFor[roombench.Result](),
 	"kvferry bench transport -o json": reflect.TypeFor[bench.Transport](),
 	"kvferry check -o json":           reflect.TypeFor[checkJSON](),
+	"kvferry config print -o json":    reflect.TypeFor[configJSON](),
 	"kvferry demo -o json":            reflect.TypeFor[demo.Result](),
 	"kvferry doctor -o json":          reflect.TypeFor[doctorResult](),
 	"kvferry models -o json":          reflect.TypeFor[modelsJSON](),

@@ -1,6 +1,8 @@
 package engine
 
 import (
+	"time"
+
 	"kvferry/messages"
 	"kvferry/pairing"
 	"kvferry/transfer"
@@ -125,6 +127,11 @@ type (
 	AbortAll struct {
 		Why     string
 		Aborted func(int)
+	}
+	// StallLimits replaces Limits.StallAfter and Limits.StalledShare, also for open requests.
+	StallLimits struct {
+		After time.Duration
+		Share int
 	}
 	// Stopped ends all requests. It is the last event, and no room runs any more.
 	Stopped struct{}

@@ -130,6 +130,9 @@ func (m *Machine) Step(now time.Time, ev Event) []Effect {
 		m.draining = true
 	case *AbortAll:
 		m.onAbortAll(ev)
+	case *StallLimits:
+		m.config.Limits.StallAfter, m.config.Limits.StalledShare = ev.After, ev.Share
+		m.wakeFrom(now) // the pending Tick was scheduled for the old limits
 	case Stopped:
 		m.onStopped()
 	case Tick:

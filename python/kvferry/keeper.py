@@ -21,6 +21,7 @@ import threading
 import time
 from collections.abc import Iterator, Mapping
 from pathlib import Path
+from typing import Any
 
 from . import limits, program
 
@@ -34,7 +35,7 @@ class NodeError(RuntimeError):
 class Keeper:
     """Runs a node as soon as no other rank does, and again whenever it has ended."""
 
-    def __init__(self, folder: Path, name: str, host: str, port: int, settings: Mapping[str, str]) -> None:
+    def __init__(self, folder: Path, name: str, host: str, port: int, settings: Mapping[str, Any]) -> None:
         """Begins. The node listens on host, an IP address, at the port and those above it; 0: at free ones."""
         self.socket = str(folder / f"{name}.sock")
         self._folder, self._name, self._host, self._port, self._settings = folder, name, host, port, settings
@@ -66,7 +67,7 @@ class Keeper:
                 if (process.poll() or 0) > 0:  # else it runs, or was killed
                     raise NodeError(f"it ended with exit code {process.returncode}, and says above why")
                 log.info("the KVFerry node %s of this server runs at %s", self._name, _address(self._host, self._port))
-                if not ipaddress.ip_address(self._host).is_loopback and "gossip-key-file" not in self._settings:
+                if not ipaddress.ip_address(self._host).is_loopback and not self._settings.get("gossip-key-file"):
                     log.warning("whoever reaches %s can join the KVFerry node of this server: set KVFERRY_GOSSIP_KEY_FILE", self._host)
                 while True:
                     self._wait_for_end(process, file)
@@ -99,11 +100,9 @@ class Keeper:
         # One after the other: then each finds those before it, and no two take the same ports.
         with _locked(self._folder / "start.lock"):
             self._port = self._port or _free_ports(self._host)  # it keeps them, since others know it by them
-            command = [program.path(), "run", "--name", self._name, "--bind", _address(self._host, self._port)]
-            command += ["--engine-socket", self.socket, *(f"--join={address}" for address in self._others())]
-            command += [f"--{flag}={value}" for flag, value in self._settings.items()]
             process = subprocess.Popen(
-                [sys.executable, "-I", "-S", str(Path(__file__).with_name("leash.py")), str(os.getpid()), *command],
+                [sys.executable, "-I", "-S", str(Path(__file__).with_name("leash.py")), str(os.getpid()), *self._command()],
+                env={k: v for k, v in os.environ.items() if k != "NOTIFY_SOCKET"},  # only the server reports to systemd
                 stdin=subprocess.DEVNULL,
                 start_new_session=True,  # Ctrl-C is for the server, and its end is the node's
             )
@@ -113,6 +112,15 @@ class Keeper:
             while process.poll() is None and not self._is_there():
                 time.sleep(0.02)
         return process
+
+    def _command(self) -> list[str]:
+        """Returns the node's command line. Flags override the user's settings, so it has only the necessary ones."""
+        defaults = {"name": self._name, "log-rooms": "false"}  # the node writes to the server's log, which has a line per request
+        flags = {key: value for key, value in defaults.items() if key not in self._settings}
+        flags["bind"] = _address(self._host, self._port)
+        flags["engine-socket"] = self.socket
+        flags["join"] = ",".join([*self._others(), *self._settings.get("join", [])])
+        return [program.path(), "run", *(f"--{key}={value}" for key, value in flags.items())]
 
     def _others(self) -> Iterator[str]:
         """Yields where the nodes of this user's other servers on this host are joined."""

@@ -33,8 +33,8 @@ MISSED_ROOMS = 4096
 # Names of nodes and instances: the node's own bound.
 NAME_BYTES = 64
 
-# A node takes a port for gossip, and the three above it: for its actors, data and RDMA.
-NODE_PORTS = 4
+# A node takes a port for gossip, and the four above it: for its actors, data, RDMA and HTTP.
+NODE_PORTS = 5
 
 # Ranges of ports that are tried for a node. Where a hundred are taken, something else is wrong.
 PORT_TRIES = 100

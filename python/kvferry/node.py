@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import ipaddress
+import json
 import os
 import re
 import socket
@@ -12,6 +13,7 @@ import subprocess
 import tempfile
 import threading
 from pathlib import Path
+from typing import Any
 
 from . import limits, program
 from .keeper import Keeper, NodeError
@@ -30,8 +32,8 @@ def for_server(host: str, port: int | str) -> str:
     If KVFERRY_ENGINE_SOCKET names a socket, that is it. Otherwise the first rank that calls
     this starts a node for the server; its other ranks on this host share that node, and the
     node ends with them. The node listens on the server's address, on free ports, and joins
-    those of this user's other servers on this host. KVFERRY_JOIN, KVFERRY_BIND and so on set
-    the flags of `kvferry run`.
+    those of this user's other servers on this host. KVFERRY_JOIN, KVFERRY_BIND and so on, or the
+    file that KVFERRY_CONFIG names, configure it as they do `kvferry run`.
 
     Raises NodeError where no node can be had.
     """
@@ -56,26 +58,28 @@ def name_of(host: str, port: int | str) -> str:
 
 def _keeper(name: str, host: str) -> Keeper:
     settings = _settings()
-    bind = settings.pop("bind", None)
-    if bind is None:
+    bind = settings.get("bind")
+    if not bind:
         address, port = _resolve(host), "0"
     else:
         address, _, port = bind.rpartition(":")
-    address = address.strip("[]")
+    address = address.strip("[]") or "0.0.0.0"
     try:
         return Keeper(_folder(), name, str(ipaddress.ip_address(address)), int(port), settings)
     except ValueError as e:
-        raise NodeError(f"KVFERRY_BIND: got {bind!r}, want ip:port") from e
+        source = "KVFERRY_BIND" if os.environ.get("KVFERRY_BIND") else "KVFERRY_CONFIG: bind"
+        raise NodeError(f"{source}: got {bind!r}, want ip:port") from e
 
 
-def _settings() -> dict[str, str]:
-    """Returns the flags of `kvferry run` that the environment sets: KVFERRY_BIND is --bind, and so on."""
+def _settings() -> dict[str, Any]:
+    """Returns the settings that the user has given in variables or in a file. The node reads them itself."""
     try:
-        page = subprocess.run([program.path(), "run", "--help"], capture_output=True, text=True, check=True).stdout
-    except (OSError, subprocess.CalledProcessError) as e:
+        printed = subprocess.run([program.path(), "config", "print", "-o", "json"], capture_output=True, encoding="utf-8", check=False)
+    except OSError as e:
         raise NodeError(f"the program kvferry does not run: {e}") from e
-    variables = {flag: "KVFERRY_" + flag.upper().replace("-", "_") for flag in re.findall("^ +--([a-z-]+)", page, re.M)}
-    return {flag: os.environ[variable] for flag, variable in variables.items() if os.environ.get(variable)}
+    if printed.returncode:
+        raise NodeError(printed.stderr.strip() or f"the program kvferry ended with exit code {printed.returncode}")
+    return {s["key"]: s["value"] for s in json.loads(printed.stdout)["settings"] if s["source"] != "default"}
 
 
 def _resolve(host: str) -> str:

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from conftest import until
-from kvferry import NodeError, node
+from kvferry import NodeError, node, program
 
 RANK = """
 import logging, sys, time
@@ -146,6 +146,26 @@ def test_settings_have_the_names_of_flags(start: Start) -> None:
     assert '"gossip":"127.0.0.2:' in rank.said()
 
 
+def test_a_file_configures_the_node(start: Start, tmp_path: Path) -> None:
+    file = tmp_path / "kvferry.yaml"
+    file.write_text("name: mine\nbind: 127.0.0.2:0\njoin: [127.0.0.2:1]\nlog-json: true\nlog-rooms: true\n")
+    rank = start("127.0.0.1", 30000, KVFERRY_CONFIG=str(file), NOTIFY_SOCKET=str(tmp_path / "notify"))
+    rank.socket()
+    until(lambda: '"member":"mine#' in rank.said() and '"gossip":"127.0.0.2:' in rank.said())
+    process = Path(f"/proc/{pid(tmp_path, node.name_of('127.0.0.1', 30000))}")
+    assert b"--join=127.0.0.2:1" in (process / "cmdline").read_bytes()
+    assert b"--log-rooms" not in (process / "cmdline").read_bytes()
+    assert "systemd" not in rank.said()  # a notification would fail, and be logged
+
+
+def test_the_log_has_a_command_that_reaches_the_node(start: Start) -> None:
+    rank = start("127.0.0.1", 30000)
+    rank.socket()
+    until(lambda: "kvferry members" in rank.said())
+    arguments = re.findall('"kvferry (members [^"]*)"', rank.said())[0].split()
+    assert node.name_of("127.0.0.1", 30000) in subprocess.check_output([program.path(), *arguments], text=True)
+
+
 def test_a_setting_that_is_wrong_is_named(monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     monkeypatch.setenv("KVFERRY_BIND", "here")
@@ -153,9 +173,13 @@ def test_a_setting_that_is_wrong_is_named(monkeypatch: pytest.MonkeyPatch, tmp_p
         node.for_server("127.0.0.1", 1)
     monkeypatch.delenv("KVFERRY_BIND")
     monkeypatch.setenv("KVFERRY_LOG_LEVEL", "loud")
+    with pytest.raises(NodeError, match='KVFERRY_LOG_LEVEL: log-level: got "loud"'):
+        node.for_server("127.0.0.1", 1)
+    monkeypatch.delenv("KVFERRY_LOG_LEVEL")
+    monkeypatch.setenv("KVFERRY_CHECKSUM", "some")
     with pytest.raises(NodeError, match="it ended with exit code 1, and says above why"):
         node.for_server("127.0.0.1", 1)
-    assert 'log-level: got "loud"' in capfd.readouterr().err
+    assert 'KVFERRY_CHECKSUM: checksum: got "some"' in capfd.readouterr().err
     with pytest.raises(NodeError, match="host: got 'no such host'"):
         node.for_server("no such host", 1)
 

@@ -1,0 +1,135 @@
+package cli
+
+import (
+	"bufio"
+	"cmp"
+	"io"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+
+	"kvferry/internal/settings"
+)
+
+const (
+	// logDelay is how long a line may stay in the buffer: too short for a reader to notice.
+	logDelay = 100 * time.Millisecond
+
+	// logBufferBytes holds the lines of one logDelay at 1,000 rooms per second.
+	logBufferBytes = 64 << 10
+
+	// roomComplete is the message that package observe logs for each successful room.
+	roomComplete = "room complete"
+)
+
+// logCore writes a node's log. It buffers the frequent lines, which are those of complete rooms and of
+// level debug. Any other line flushes the buffer, so a crash does not lose it.
+type logCore struct {
+	zapcore.Core
+	level zap.AtomicLevel
+	rooms *atomic.Bool
+}
+
+func newLogCore(w io.Writer, s settings.Log) *logCore {
+	config := zap.NewProductionEncoderConfig()
+	config.EncodeTime = newTimeEncoder()
+	encoder := zapcore.NewConsoleEncoder(config)
+	if s.JSON {
+		encoder = zapcore.NewJSONEncoder(config)
+	}
+	c := &logCore{level: zap.NewAtomicLevel(), rooms: new(atomic.Bool)}
+	c.Core = zapcore.NewCore(encoder, newLogBuffer(w), c.level)
+	c.reload(s)
+	return c
+}
+
+// reload applies the settings that can change at run time, also to derived loggers.
+func (c *logCore) reload(s settings.Log) {
+	c.level.SetLevel(s.Level)
+	c.rooms.Store(s.Rooms)
+}
+
+func (c *logCore) With(fields []zap.Field) zapcore.Core {
+	return &logCore{c.Core.With(fields), c.level, c.rooms}
+}
+
+func (c *logCore) Check(entry zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore.CheckedEntry {
+	if c.Enabled(entry.Level) && (entry.Message != roomComplete || c.rooms.Load()) {
+		return checked.AddCore(entry, c)
+	}
+	return checked
+}
+
+func (c *logCore) Write(entry zapcore.Entry, fields []zap.Field) error {
+	err := c.Core.Write(entry, fields)
+	if entry.Level == zap.DebugLevel || entry.Message == roomComplete {
+		return err
+	}
+	return cmp.Or(err, c.Sync())
+}
+
+// logBuffer delays lines by at most logDelay. Unlike zapcore.BufferedWriteSyncer, it runs no timer while
+// it is empty, and it recovers from a failed write.
+type logBuffer struct {
+	mu        sync.Mutex
+	out       io.Writer
+	lines     *bufio.Writer
+	scheduled bool
+}
+
+func newLogBuffer(out io.Writer) *logBuffer {
+	return &logBuffer{out: out, lines: bufio.NewWriterSize(out, logBufferBytes)}
+}
+
+func (b *logBuffer) Write(line []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if len(line) > b.lines.Available() { // keep lines whole: an engine may write to the same file
+		_ = b.flush() // the log is the only place to report it
+	}
+	if !b.scheduled {
+		b.scheduled = true
+		time.AfterFunc(logDelay, b.onTimer)
+	}
+	return b.lines.Write(line)
+}
+
+func (b *logBuffer) onTimer() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.scheduled = false
+	_ = b.flush()
+}
+
+func (b *logBuffer) Sync() error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.flush()
+}
+
+func (b *logBuffer) flush() error {
+	defer b.lines.Reset(b.out) // clears an error, such as that of a full disk
+	return b.lines.Flush()
+}
+
+// newTimeEncoder returns an equivalent of zapcore.ISO8601TimeEncoder for local time that formats each
+// second only once.
+func newTimeEncoder() zapcore.TimeEncoder {
+	type second struct {
+		unix        int64
+		clock, zone string
+	}
+	var last atomic.Pointer[second]
+	return func(t time.Time, to zapcore.PrimitiveArrayEncoder) {
+		s := last.Load()
+		if s == nil || s.unix != t.Unix() {
+			s = &second{t.Unix(), t.Local().Format("2006-01-02T15:04:05."), t.Local().Format("Z0700")}
+			last.Store(s)
+		}
+		ms := t.Nanosecond() / 1e6
+		to.AppendString(s.clock + string([]byte{byte('0' + ms/100), byte('0' + ms/10%10), byte('0' + ms%10)}) + s.zone)
+	}
+}

@@ -1,0 +1,137 @@
+package cli
+
+import (
+	"errors"
+	"os"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+
+	decide "kvferry/internal/engine"
+	"kvferry/internal/observe"
+	"kvferry/internal/settings"
+	"kvferry/messages"
+	"kvferry/tests/virtual"
+)
+
+// transcript records writes. It is safe for concurrent use.
+type transcript struct {
+	mu            sync.Mutex
+	text          strings.Builder
+	writes, split int // split counts those that end within a line
+	failNext      bool
+}
+
+func (w *transcript) Write(p []byte) (int, error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.failNext {
+		w.failNext = false
+		return 0, errors.New("disk full")
+	}
+	if w.writes++; p[len(p)-1] != '\n' {
+		w.split++
+	}
+	return w.text.Write(p)
+}
+
+func (w *transcript) String() string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.text.String()
+}
+
+func endedRoom(complete bool) []*decide.Report {
+	r := &decide.Report{}
+	r.Outcome, r.Called, r.Ended = &messages.Outcome{Complete: complete}, time.Now(), time.Now()
+	return []*decide.Report{r}
+}
+
+func TestTheLogBuffersOnlyFrequentLines(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		out := &transcript{}
+		core := newLogCore(out, settings.Log{Rooms: true})
+		log := zap.New(core).With(zap.String("node", "a"))
+		logRooms := observe.LogRooms(log)
+		expect := func(when string, want int) {
+			t.Helper()
+			synctest.Wait()
+			if got := strings.Count(out.String(), "\n"); got != want {
+				t.Fatalf("%s: got %d lines, want %d", when, got, want)
+			}
+		}
+		logRooms(endedRoom(true))
+		expect("after a room", 0)
+		log.Warn("link lost")
+		expect("after a warning", 2)
+		for round := range 2 {
+			for range 1000 {
+				logRooms(endedRoom(true))
+			}
+			time.Sleep(logDelay)
+			expect("after the delay", 1002+1000*round)
+		}
+		if out.writes > 20 || out.split > 0 {
+			t.Errorf("got %d writes, %d of them ending within a line", out.writes, out.split)
+		}
+		core.reload(settings.Log{})
+		logRooms(endedRoom(true))
+		logRooms(endedRoom(false))
+		expect("without log-rooms", 2003)
+	})
+}
+
+func TestTheLogRecoversFromAFailedWriteAndRestsWhenIdle(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		out := &transcript{failNext: true}
+		buffer := newLogBuffer(out)
+		for _, line := range []string{"lost\n", "kept\n"} {
+			_, _ = buffer.Write([]byte(line))
+			time.Sleep(logDelay)
+			synctest.Wait()
+		}
+		if out.String() != "kept\n" || buffer.scheduled {
+			t.Errorf("got %q, timer running: %v", out, buffer.scheduled)
+		}
+	})
+}
+
+func TestLogTimesAreISO8601(t *testing.T) {
+	out := &transcript{}
+	core, want := newLogCore(out, settings.Log{}), ""
+	for i := range 3000 {
+		at := time.Unix(1_800_000_000, int64(i%1500)*1_999_999)
+		_ = core.Write(zapcore.Entry{Time: at, Message: "m"}, nil)
+		want += at.Format("2006-01-02T15:04:05.000Z0700") + "\tinfo\tm\n"
+	}
+	if out.String() != want {
+		t.Errorf("got %.200s, want %.200s", out, want)
+	}
+}
+
+func BenchmarkRoomLine(b *testing.B) {
+	file, err := os.Create(b.TempDir() + "/log")
+	if err != nil {
+		b.Fatal(err)
+	}
+	defer file.Close()
+	config := zap.NewProductionEncoderConfig()
+	config.EncodeTime = zapcore.ISO8601TimeEncoder
+	for name, core := range map[string]zapcore.Core{
+		"unbuffered": zapcore.NewCore(zapcore.NewConsoleEncoder(config), file, zap.InfoLevel),
+		"text":       newLogCore(file, settings.Log{Rooms: true}),
+		"json":       newLogCore(file, settings.Log{Rooms: true, JSON: true}),
+	} {
+		b.Run(name, func(b *testing.B) {
+			logRooms, room := observe.LogRooms(zap.New(core)), endedRoom(true)
+			for b.Loop() {
+				logRooms(room)
+			}
+		})
+	}
+}

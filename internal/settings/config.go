@@ -1,0 +1,174 @@
+package settings
+
+import (
+	"cmp"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"math"
+	"net"
+	"net/netip"
+	"os"
+	"strconv"
+	"strings"
+	"syscall"
+
+	"kvferry/cluster"
+	"kvferry/node"
+	"kvferry/transport/rdma/verbs"
+)
+
+// The special values of the key http, and the distance of its default port from the bind port.
+const (
+	httpAuto   = "auto"
+	httpOff    = "off"
+	httpOffset = 4
+)
+
+// Config reads the files that the settings name and returns the node's configuration, or all problems.
+// It listens on no port.
+func (s *Settings) Config() (node.Config, error) {
+	s.readSecrets()
+	s.checkTLS()
+	s.checkAddresses()
+	s.node.Verbs.Devices = nil
+	for _, text := range s.devices {
+		pick, err := verbs.ParsePick(text)
+		if s.reject("rdma-device", err); err == nil {
+			s.node.Verbs.Devices = append(s.node.Verbs.Devices, pick)
+		}
+	}
+	s.checkNode()
+	return s.derived().node, s.Err()
+}
+
+// checkNode records the values that the node rejects. The node reports one at a time, so each is
+// replaced by its default to uncover the next.
+func (s *Settings) checkNode() {
+	trial, replaced := *s, map[string]bool{}
+	for err := trial.derived().node.Check(); err != nil; err = trial.derived().node.Check() {
+		p := s.attribute(err)
+		if p.from == (origin{}) || replaced[p.key] {
+			if len(s.problems) == 0 { // otherwise it may only follow from a replacement
+				s.problems = append(s.problems, p)
+			}
+			return
+		}
+		s.problems, replaced[p.key] = append(s.problems, p), true
+		k, _ := trial.key(p.key)
+		if k.reset(); trial.devices == nil {
+			trial.node.Verbs.Devices = nil
+		}
+	}
+}
+
+// derived returns a copy in which the values that follow from other values are filled in.
+func (s *Settings) derived() *Settings {
+	d := *s
+	c := &d.node
+	if _, given := s.origins["name"]; !given {
+		c.Name = defaultName(s.host, c.Bind, s.random)
+	}
+	c.Tracing.Ratio = cmp.Or(s.traceRatio, -1) // to the node, 0 means the default
+	switch strings.ToLower(c.HTTP) {
+	case httpAuto:
+		c.HTTP, c.HTTPOptional = defaultHTTP(cmp.Or(c.Bind, defaultBind)), true
+	case httpOff, "false": // tools that use YAML 1.1 rewrite off as false
+		c.HTTP = ""
+	}
+	return &d
+}
+
+// defaultName returns the host name. It appends a non-default port, so that the nodes of one host get
+// different names. For port 0 it appends the random number instead.
+func defaultName(host, bind string, random uint32) string {
+	port, ok := portOf(bind)
+	if !ok || host == "" || port == cluster.DefaultPort {
+		return host // the node reports an invalid address or name
+	}
+	suffix := fmt.Sprintf("-%d", port)
+	if port == 0 {
+		suffix = fmt.Sprintf("-%08x", random)
+	}
+	return host[:min(len(host), cluster.NameMax-len(suffix))] + suffix
+}
+
+// defaultHTTP returns the loopback address above the node's other ports. It selects a free port if bind
+// does, or if no port is left above.
+func defaultHTTP(bind string) string {
+	if port, ok := portOf(bind); ok && port != 0 && port+httpOffset <= math.MaxUint16 {
+		return fmt.Sprintf("127.0.0.1:%d", port+httpOffset)
+	}
+	return "127.0.0.1:0"
+}
+
+func portOf(address string) (int, bool) {
+	_, text, _ := net.SplitHostPort(address) // an error leaves text empty
+	port, err := strconv.ParseUint(text, 10, 16)
+	return int(port), err == nil
+}
+
+func notVisibleASCII(r rune) bool { return r <= ' ' || r > '~' }
+
+// checkAddresses checks the addresses that the node only looks at while it opens its ports.
+func (s *Settings) checkAddresses() {
+	for _, seed := range s.node.Join {
+		host, _, err := net.SplitHostPort(seed)
+		port, ok := portOf(seed)
+		if err != nil {
+			host, port, ok = strings.Trim(seed, "[]"), cluster.DefaultPort, true
+		}
+		ip, _ := netip.ParseAddr(host) // invalid for a DNS name
+		name := host != "" && !strings.ContainsAny(host, "/:[]") && !strings.ContainsFunc(host, notVisibleASCII)
+		if !ok || port == 0 || ip.IsUnspecified() || !ip.IsValid() && !name {
+			s.reject("join", fmt.Errorf("got %q, want the host or host:port of another node", seed))
+		}
+	}
+	if got, most := len(s.node.EngineSocket), len(syscall.RawSockaddrUnix{}.Path)-1; got > most {
+		s.reject("engine-socket", fmt.Errorf("got a path of %d bytes, want at most %d", got, most))
+	}
+}
+
+// readSecrets reads the gossip key and the HTTP token. No error quotes them.
+func (s *Settings) readSecrets() {
+	if s.keyFile != "" {
+		key, err := cluster.ReadKey(s.keyFile)
+		s.node.GossipKey = key
+		s.reject("gossip-key-file", err)
+	}
+	if s.tokenFile != "" {
+		text, err := readText(s.tokenFile)
+		token := strings.TrimSpace(string(text))
+		if err == nil && (token == "" || strings.ContainsFunc(token, notVisibleASCII)) {
+			err = fmt.Errorf("got %d bytes in %s, want one word of ASCII characters", len(token), s.tokenFile)
+		}
+		s.node.HTTPToken = token
+		s.reject("http-token-file", err)
+	}
+}
+
+// checkTLS enables TLS if any of its keys is set, and checks that its files are complete and usable.
+func (s *Settings) checkTLS() {
+	if s.tls == (node.TLS{}) {
+		return
+	}
+	s.node.TLS = &s.tls
+	read := func(name, path string) ([]byte, bool) {
+		pem, err := os.ReadFile(path)
+		if path == "" {
+			err = errors.New("got none, want a file: the actors' TLS needs actors-ca, actors-cert and actors-key")
+		}
+		s.reject(name, err)
+		return pem, err == nil
+	}
+	if ca, ok := read("actors-ca", s.tls.CAFile); ok && !x509.NewCertPool().AppendCertsFromPEM(ca) {
+		s.reject("actors-ca", fmt.Errorf("got no certificate in %s, want at least one in PEM format", s.tls.CAFile))
+	}
+	cert, hasCert := read("actors-cert", s.tls.CertFile)
+	if key, hasKey := read("actors-key", s.tls.KeyFile); hasCert && hasKey {
+		if _, err := tls.X509KeyPair(cert, key); err != nil {
+			s.reject("actors-cert", fmt.Errorf("got %s and %s, want a certificate and its key: %w", s.tls.CertFile, s.tls.KeyFile, err))
+		}
+	}
+}

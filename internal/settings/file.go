@@ -1,0 +1,108 @@
+package settings
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"strings"
+
+	"gopkg.in/yaml.v3"
+
+	"kvferry/internal/textfile"
+)
+
+// fileBytesMost bounds what is read from a wrong path, such as that of a log. The example has 6 KB.
+const fileBytesMost = 1 << 20
+
+// readText returns the text of a file, in any encoding that package textfile reads.
+func readText(path string) ([]byte, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	text, err := io.ReadAll(io.LimitReader(textfile.NewReader(f), fileBytesMost+1))
+	if len(text) > fileBytesMost {
+		return nil, fmt.Errorf("got a larger file, want at most %d bytes", fileBytesMost)
+	}
+	return text, err
+}
+
+// readFile returns the entries of s.File by key. It walks the YAML nodes itself, because a decoded map
+// has neither the line numbers nor the text as it was typed.
+func (s *Settings) readFile() map[string]any {
+	pairs, err := readPairs(s.File)
+	if path, ok := errors.AsType[*fs.PathError](err); ok {
+		err = path.Err // the origin has the path
+	}
+	if err != nil {
+		s.problems = append(s.problems, problem{origin{Source: s.File}, "", err.Error()})
+	}
+	entries, lines := map[string]any{}, map[string]int{}
+	for i := 0; i < len(pairs); i += 2 {
+		name, value, from := pairs[i].Value, pairs[i+1], origin{s.File, pairs[i].Line}
+		k, known := s.key(name)
+		text, err := textOf(k, value)
+		switch {
+		case !known && value.Kind == yaml.MappingNode && len(value.Content) > 0:
+			err = errors.New("unknown key, and keys are not nested: " + s.advice(name+"-"+value.Content[0].Value))
+		case !known:
+			err = errors.New("unknown key: " + s.advice(name))
+		case lines[name] != 0:
+			err = fmt.Errorf("got the key again, want it once: it is also in line %d", lines[name])
+		}
+		if lines[name] = from.Line; err != nil {
+			s.problems = append(s.problems, problem{from, name, err.Error()})
+		} else if value.ShortTag() != "!!null" {
+			entries[name] = entry{text, from}
+		}
+	}
+	return entries
+}
+
+// readPairs returns the keys and values of all documents in a file, alternating.
+func readPairs(path string) (pairs []*yaml.Node, err error) {
+	text, err := readText(path)
+	if err != nil {
+		return nil, err
+	}
+	for decoder := yaml.NewDecoder(bytes.NewReader(text)); ; {
+		var document yaml.Node
+		if err := decoder.Decode(&document); errors.Is(err, io.EOF) {
+			return pairs, nil
+		} else if err != nil {
+			return nil, fmt.Errorf(`%s: want "key: value" lines without tabs, and quotes around an address such as "[::1]:7946"`,
+				strings.TrimPrefix(err.Error(), "yaml: "))
+		}
+		root := document.Content[0]
+		if root.Kind != yaml.MappingNode && root.ShortTag() != "!!null" {
+			return nil, fmt.Errorf(`line %d: got %s, want "key: value" lines`, root.Line, kinds[root.Kind])
+		}
+		pairs = append(pairs, root.Content...)
+	}
+}
+
+var kinds = map[yaml.Kind]string{yaml.ScalarNode: "plain text", yaml.SequenceNode: "a list", yaml.MappingNode: "nested keys", yaml.AliasNode: "an alias"}
+
+// textOf returns a YAML value in the form that key.set parses.
+func textOf(k key, value *yaml.Node) (string, error) {
+	value = cmp.Or(value.Alias, value)
+	items := []*yaml.Node{value}
+	if _, list := k.field.(*[]string); list && value.Kind == yaml.SequenceNode {
+		items = value.Content
+	}
+	var texts []string
+	for _, item := range items {
+		if item = cmp.Or(item.Alias, item); item.Kind != yaml.ScalarNode {
+			return "", k.mismatch(kinds[item.Kind])
+		}
+		if item.ShortTag() != "!!null" {
+			texts = append(texts, strings.TrimSpace(item.Value))
+		}
+	}
+	return strings.Join(texts, ","), nil
+}

@@ -1,0 +1,124 @@
+package settings
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"kvferry/cluster"
+	"kvferry/internal/tracing"
+	"kvferry/node"
+)
+
+// key describes one setting. Its flag, variable, help and documentation all derive from it.
+type key struct {
+	name    string
+	field   any    // points into a Settings; see value.go for the types
+	unit    string // the unit or format of the value
+	initial string // the default, if it is not the zero value
+	zero    string // what 0 or an empty value means; "" if it has no special meaning
+	reloads bool   // SIGHUP applies a change
+	subject string // how the node's errors name the setting, if not by name with spaces for dashes
+	help    string
+}
+
+const (
+	advertised = "host, host:port or :port"
+	duration   = "duration such as 500ms or 30s"
+	boolean    = "true or false"
+)
+
+// keys returns all keys, bound to the fields of s.
+func (s *Settings) keys() []key {
+	c := &s.node
+	return []key{
+		{name: "name", field: &c.Name, unit: "name", initial: s.host,
+			help: "Node name, unique in the cluster. The default gets the port appended if bind has a non-default port."},
+		{name: "cluster", field: &c.Cluster, unit: "name", zero: "kvferry",
+			help: "Cluster label. Nodes with another label are ignored."},
+		{name: "join", field: &c.Join, unit: "list of host or host:port", zero: "wait to be joined", subject: "seed",
+			help: "Gossip addresses of other nodes. They are retried indefinitely."},
+		{name: "engine-socket", field: &c.EngineSocket, unit: "path", zero: "no socket",
+			help: "Unix socket where engines in other processes, such as SGLang, attach."},
+
+		{name: "bind", field: &c.Bind, unit: "ip:port", initial: defaultBind, zero: defaultBind,
+			help: "Address for gossip. Port 0 picks free ports."},
+		{name: "actor-port", field: &c.ActorPort, unit: "port", zero: "the bind port + 1",
+			help: "Port for actor messages."},
+		{name: "data-port", field: &c.DataPort, unit: "port", zero: "the bind port + 2",
+			help: "Port of the tcp provider."},
+		{name: "verbs-port", field: &c.VerbsPort, unit: "port", zero: "the bind port + 3",
+			help: "Port for RDMA connection setup."},
+		{name: "data-address", field: &c.DataAddress, unit: "IP address", zero: "the bind address",
+			help: "Local address of the tcp provider, for a separate data network."},
+		{name: "advertise", field: &c.Advertise, unit: advertised, zero: "bind, or for a wildcard the local address that reaches join",
+			help: "Gossip address at which other nodes reach this one."},
+		{name: "advertise-actors", field: &c.AdvertiseActors, unit: advertised, zero: "the host of advertise",
+			help: "Like advertise, for the actor port."},
+		{name: "advertise-data", field: &c.AdvertiseData, unit: advertised, zero: "data-address, or the host of advertise",
+			help: "Like advertise, for the data port."},
+		{name: "advertise-verbs", field: &c.AdvertiseVerbs, unit: advertised, zero: "the host of advertise",
+			help: "Like advertise, for the verbs port."},
+		{name: "http", field: &c.HTTP, unit: "host:port, auto or off", initial: httpAuto, zero: httpOff,
+			help: "Address for the page, metrics, health checks, commands and routers. auto is 127.0.0.1 at the bind port + 4."},
+
+		{name: "http-token-file", field: &s.tokenFile, unit: "path", zero: "only this host may do so",
+			help: "File with the token that lets other hosts call drain, leave, join and preflight."},
+		{name: "gossip-key-file", field: &s.keyFile, unit: "path", zero: "no encryption",
+			help: "File with a base64 key of 16, 24 or 32 bytes that encrypts gossip."},
+		{name: "actors-ca", field: &s.tls.CAFile, unit: "path", zero: "no TLS",
+			help: "PEM file of the CA that signs the certificates of all nodes. Needs actors-cert and actors-key."},
+		{name: "actors-cert", field: &s.tls.CertFile, unit: "path", zero: "no TLS",
+			help: "PEM file of this node's certificate, valid for its advertised address."},
+		{name: "actors-key", field: &s.tls.KeyFile, unit: "path", zero: "no TLS",
+			help: "PEM file of the private key for actors-cert."},
+		{name: "actors-name", field: &s.tls.ServerName, unit: "DNS name", zero: "their addresses",
+			help: "Name to verify in the certificates of other nodes."},
+
+		{name: "providers", field: &c.Providers, unit: "list of names", zero: strings.Join(node.Providers(), ","),
+			help: "Data transports, in order of preference."},
+		{name: "checksum", field: (*string)(&c.Checksum), unit: "off, sampled or full", zero: "sampled",
+			help: "Which tcp frames are checked with CRC32C."},
+		{name: "rdma-device", field: &s.devices, unit: "list of DEVICE[:PORT[/GID]]", zero: "automatic choice", subject: "devices",
+			help: "RDMA ports to use."},
+		{name: "rdma-traffic-class", field: &c.Verbs.TrafficClass, unit: "0 to 255", zero: "class 0", subject: "traffic class",
+			help: "Traffic class of RoCE packets: the DSCP times 4."},
+		{name: "rdma-service-level", field: &c.Verbs.ServiceLevel, unit: "0 to 15", zero: "level 0", subject: "service level",
+			help: "Service level of RDMA packets. RoCE has levels up to 7."},
+		{name: "rdma-queue-pairs", field: &c.Verbs.QueuePairs, unit: "1 to 16", zero: "2", subject: "queue pairs",
+			help: "Queue pairs between two RDMA ports."},
+
+		{name: "stall-after", field: &c.SocketLimits.StallAfter, unit: duration, zero: "1s", reloads: true,
+			help: "How long a computed request may wait for decode before it counts as stalled."},
+		{name: "stalled-share", field: &c.SocketLimits.StalledShare, unit: "percent", zero: "75", reloads: true, subject: "StalledShare",
+			help: "Share of a prefill pool that stalled requests may hold while another decode replica takes requests. 100 is no bound."},
+		{name: "drain-delay", field: &c.DrainDelay, unit: duration, zero: "2s if a router reads the routes, otherwise none", reloads: true,
+			help: "How long a draining node still accepts rooms, so that routers can react."},
+		{name: "drain-timeout", field: &c.DrainTimeout, unit: duration, zero: "20s", reloads: true,
+			help: "Time from the start of a drain until the open rooms are aborted."},
+		{name: "gossip-dead-memory", field: &c.Timing.DeadMemory, unit: duration, zero: "30s",
+			help: "How long gossip keeps contacting a node that was declared dead, so that it can rejoin after a partition."},
+
+		{name: "log-level", field: &s.Log.Level, unit: "debug, info, warn or error", initial: "info", zero: "info", reloads: true,
+			help: "Lowest level that is logged."},
+		{name: "log-rooms", field: &s.Log.Rooms, unit: boolean, initial: "true", reloads: true,
+			help: "Log a line for each complete room. Failed rooms are logged in either case."},
+		{name: "log-json", field: &s.Log.JSON, unit: boolean,
+			help: "Log as JSON."},
+		{name: "trace-endpoint", field: &c.Tracing.Endpoint, unit: "URL", zero: "no traces", subject: "tracing: endpoint",
+			help: "OTLP collector that receives the spans of rooms, such as http://localhost:4318."},
+		{name: "trace-ratio", field: &s.traceRatio, unit: "0 to 1", initial: fmt.Sprint(tracing.DefaultRatio), zero: "none", subject: "tracing: ratio",
+			help: "Share of rooms to trace among those without a traceparent from an engine. Use the same on all nodes."},
+	}
+}
+
+var defaultBind = fmt.Sprintf("0.0.0.0:%d", cluster.DefaultPort)
+
+// key returns the key of a name.
+func (s *Settings) key(name string) (key, bool) {
+	keys := s.keys()
+	if i := slices.IndexFunc(keys, func(k key) bool { return k.name == name }); i >= 0 {
+		return keys[i], true
+	}
+	return key{}, false
+}

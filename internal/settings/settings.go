@@ -1,0 +1,150 @@
+// Package settings reads the settings of a node from flags, KVFERRY_* variables and a YAML file, in this
+// order of precedence. It remembers where each value came from, so that errors can point there.
+package settings
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"reflect"
+	"regexp"
+	"strings"
+
+	"github.com/knadh/koanf/providers/confmap"
+	"github.com/knadh/koanf/providers/env/v2"
+	"github.com/knadh/koanf/providers/posflag"
+	"github.com/knadh/koanf/v2"
+	"github.com/spf13/pflag"
+	"go.uber.org/zap/zapcore"
+
+	"kvferry/node"
+)
+
+// FileFlag is the flag that names the file. It has a variable, but is not a key of the file.
+const FileFlag = "config"
+
+const envPrefix = "KVFERRY_"
+
+// Settings holds a value for every key.
+type Settings struct {
+	File     string   // the file that was read, or ""
+	Log      Log      // for the caller's logger
+	Warnings []string // about variables that look like misspelled settings
+
+	node               node.Config
+	keyFile, tokenFile string
+	tls                node.TLS
+	devices            []string
+	traceRatio         float64
+
+	host     string
+	random   uint32            // for the default name
+	origins  map[string]origin // by key; a default has no entry
+	problems []problem
+}
+
+// Log holds the settings of the log.
+type Log struct {
+	Level       zapcore.Level
+	Rooms, JSON bool
+}
+
+// entry is an unparsed value. The fields are exported because koanf copies values by reflection.
+type entry struct {
+	Text string
+	From origin
+}
+
+func defaults() *Settings {
+	host, _ := os.Hostname() // the node rejects an empty name
+	s := &Settings{host: host, random: rand.Uint32(), origins: map[string]origin{}}
+	for _, k := range s.keys() {
+		k.reset()
+	}
+	return s
+}
+
+// AddFlags registers FileFlag and a flag for every key.
+func AddFlags(flags *pflag.FlagSet) {
+	flags.SortFlags = false
+	flags.String(FileFlag, "", `YAML file with settings. "kvferry config example" prints one.`)
+	for _, k := range defaults().keys() {
+		k.addFlag(flags)
+	}
+}
+
+// Load reads the parsed flags of AddFlags, the environment, and the file that either of them names. It
+// continues after a problem, so that Err and Config can report all of them.
+func Load(flags *pflag.FlagSet, environ []string) *Settings {
+	s, overrides, all := defaults(), koanf.New("."), koanf.New(".")
+	err := errors.Join(
+		overrides.Load(env.Provider("", env.Opt{Prefix: envPrefix, TransformFunc: s.fromVariable, EnvironFunc: func() []string { return environ }}), nil),
+		overrides.Load(posflag.ProviderWithFlag(flags, ".", nil, fromFlag), nil))
+	if file, _ := overrides.Get(FileFlag).(entry); file.Text != "" {
+		s.File = file.Text
+		err = errors.Join(err, all.Load(confmap.Provider(s.readFile(), ""), nil))
+	}
+	s.reject("", errors.Join(err, all.Merge(overrides)))
+	for _, k := range s.keys() {
+		if e, ok := all.Get(k.name).(entry); ok {
+			s.origins[k.name] = e.From
+			s.reject(k.name, k.set(e.Text))
+		}
+	}
+	return s
+}
+
+func fromFlag(f *pflag.Flag) (string, any) {
+	text := f.Value.String()
+	if list, ok := f.Value.(pflag.SliceValue); ok {
+		text = strings.Join(list.GetSlice(), ",")
+	}
+	return f.Name, entry{text, origin{Source: "--" + f.Name}}
+}
+
+// serviceLink matches the values that Kubernetes sets for each service of a namespace. A service named
+// kvferry-data, for example, gives every pod KVFERRY_DATA_PORT=tcp://10.0.0.1:80.
+var serviceLink = regexp.MustCompile(`^\w+_PORT=(tcp|udp|sctp)://`)
+
+// fromVariable returns the key and the entry of a variable, or "" to skip it. An unknown variable is not
+// an error, because the Python package and Kubernetes use the same prefix.
+func (s *Settings) fromVariable(variable, text string) (string, any) {
+	name := normalize(variable)
+	if text = strings.TrimSpace(text); text == "" || serviceLink.MatchString(variable+"="+text) {
+		return "", nil
+	}
+	if _, ok := s.key(name); ok || name == FileFlag {
+		return name, entry{text, origin{Source: variable}}
+	}
+	if similar := s.misspelled(name); similar != "" {
+		s.Warnings = append(s.Warnings, fmt.Sprintf("%s is not a setting: did you mean %s?", variable, variableOf(similar)))
+	}
+	return "", nil
+}
+
+func variableOf(name string) string {
+	return envPrefix + strings.ToUpper(strings.ReplaceAll(name, "-", "_"))
+}
+
+// normalize converts the name of a variable to the spelling of keys.
+func normalize(name string) string {
+	return strings.ToLower(strings.ReplaceAll(strings.TrimPrefix(name, envPrefix), "_", "-"))
+}
+
+// Update copies the values that can change at run time from next. It returns those changes as key=value,
+// and the changed keys that need a restart.
+func (s *Settings) Update(next *Settings) (changed, restart []string) {
+	current := s.keys()
+	for i, k := range next.keys() {
+		switch {
+		case reflect.DeepEqual(current[i].value(), k.value()):
+		case k.reloads:
+			reflect.ValueOf(current[i].field).Elem().Set(reflect.ValueOf(k.field).Elem())
+			changed = append(changed, fmt.Sprintf("%s=%v", k.name, k.value()))
+		default:
+			restart = append(restart, k.name)
+		}
+	}
+	return changed, restart
+}

@@ -1,0 +1,37 @@
+package node
+
+import (
+	"fmt"
+	"time"
+
+	"kvferry/actors"
+)
+
+// liveLimits is one version of the settings that Reload can change. It is never modified.
+type liveLimits struct {
+	socket                   actors.EngineLimits
+	drainDelay, drainTimeout time.Duration
+	replaced                 chan struct{} // closed when there is a newer version
+}
+
+// Reload applies SocketLimits, DrainDelay and DrainTimeout of c to the running node, and ignores the other
+// fields. Engines that are already attached through the socket adopt StallAfter and StalledShare. A drain
+// in progress keeps its limits. If Reload returns an error, it has changed nothing.
+func (n *Node) Reload(c Config) error {
+	limits, err := c.liveLimits()
+	if err != nil {
+		return fmt.Errorf("node: %w", err)
+	}
+	if old := n.limits.Swap(limits); old != nil {
+		close(old.replaced)
+	}
+	return nil
+}
+
+func (c *Config) liveLimits() (*liveLimits, error) {
+	if c.DrainDelay < 0 || c.DrainTimeout < 0 {
+		return nil, fmt.Errorf("drain delay and timeout: got %v and %v, want 0 or more", c.DrainDelay, c.DrainTimeout)
+	}
+	socket, err := c.SocketLimits.Resolve()
+	return &liveLimits{socket, c.DrainDelay, c.DrainTimeout, make(chan struct{})}, err
+}
