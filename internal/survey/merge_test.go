@@ -131,3 +131,27 @@ func TestOrderAndLimitOfRooms(t *testing.T) {
 		t.Errorf("got %+v", got)
 	}
 }
+
+// BenchmarkRoutesOfAThousandNodes measures one change of readiness, with half of the nodes on each side.
+func BenchmarkRoutesOfAThousandNodes(b *testing.B) {
+	for _, width := range []int{10, 1} {
+		b.Run(fmt.Sprint(width, " nodes per instance"), func(b *testing.B) {
+			all, whole := make([]result, 1000), status.Count{Have: width, Want: width}
+			for i := range all {
+				role := []string{status.Prefill, status.Decode}[i/500]
+				own := fmt.Sprint(role, i%500/width)
+				all[i].member.Name, all[i].Node.Engines = fmt.Sprint(i), []status.Engine{{Instance: own, Role: role, State: "enrolled"}}
+				for k := range 500 / width {
+					r := status.Route{Prefill: own, Decode: fmt.Sprint(status.Decode, k), Ready: true, PrefillEngines: whole, DecodeEngines: whole}
+					if role == status.Decode {
+						r.Prefill, r.Decode = fmt.Sprint(status.Prefill, k), own
+					}
+					all[i].Routes = append(all[i].Routes, r)
+				}
+			}
+			for b.Loop() {
+				mergeRoutes(all)
+			}
+		})
+	}
+}

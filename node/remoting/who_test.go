@@ -36,3 +36,44 @@ func TestAProcessSaysWhoItIs(t *testing.T) {
 		})
 	}
 }
+
+// oracle answers a query with 1 MiB for each of its bytes. It holds an empty query until the caller gives up.
+type oracle struct{}
+
+func (oracle) Answer(ctx context.Context, query []byte) ([]byte, error) {
+	if len(query) == 0 {
+		<-ctx.Done()
+		time.Sleep(100 * time.Millisecond)
+	}
+	return make([]byte, min(len(query), 17)<<20), ctx.Err()
+}
+
+func TestQueriesAreBoundedAndUseTLS(t *testing.T) {
+	dir := authority(t)
+	listen := func(c remoting.Config) *remoting.Remote {
+		r, err := remoting.Start(remoting.NewSystem(zap.NewNop()), c, zap.NewNop())
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { r.Close() })
+		return r
+	}
+	r := listen(remoting.Config{Bind: "127.0.0.1:0", Answer: oracle{}, TLS: &remoting.TLS{CAFile: dir + "/ca.pem", CertFile: dir + "/cert.pem", KeyFile: dir + "/key.pem"}})
+	plain := start(t, "127.0.0.1:0", "")
+	if _, err := r.Query(t.Context(), plain.address, []byte{1}); err == nil || !strings.Contains(err.Error(), "handshake") {
+		t.Errorf("a node without TLS: got %v", err)
+	}
+	brief, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+	defer cancel()
+	if _, err := r.Query(brief, r.Address(), nil); err == nil || err.Error() != "no answer in time" {
+		t.Errorf("a node that hangs: got %v", err)
+	}
+	for size, want := range map[int]string{17: "answer: got", 1 << 20: "query: got"} {
+		if _, err := r.Query(t.Context(), r.Address(), make([]byte, size)); err == nil || !strings.HasPrefix(err.Error(), want) {
+			t.Errorf("got %v, want %q", err, want)
+		}
+	}
+	if answer, err := r.Query(t.Context(), r.Address(), make([]byte, 16)); err != nil || len(answer) != 16<<20 {
+		t.Errorf("got %d bytes, %v", len(answer), err)
+	}
+}
