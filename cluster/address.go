@@ -10,14 +10,14 @@ import (
 	"time"
 )
 
-// lookWait is how long the start of a node waits for the name of a host.
+// lookWait limits a DNS lookup while a node starts.
 const lookWait = 2 * time.Second
 
-// machine is what is asked about addresses.
+// machine answers questions about addresses. Tests replace it.
 type machine struct {
-	local  func() ([]net.Addr, error)                      // of this machine, all
-	route  func(to string) (netip.Addr, error)             // of this machine, from which packets leave to host:port
-	lookup func(name string) (all []netip.Addr, err error) // of a host
+	local  func() ([]net.Addr, error)                      // all local addresses
+	route  func(to string) (netip.Addr, error)             // the source address of packets to host:port
+	lookup func(name string) (all []netip.Addr, err error) // the addresses of a host
 }
 
 var thisMachine = machine{net.InterfaceAddrs, routeTo, lookupHost}
@@ -38,15 +38,13 @@ func lookupHost(name string) ([]netip.Addr, error) {
 	return net.DefaultResolver.LookupNetIP(ctx, "ip", name)
 }
 
-// somewhere are addresses that no host has, beyond every network of this machine: the
-// way to them is the default route.
+// somewhere lists documentation addresses. No host has them, so they select the default route.
 var somewhere = []string{"192.0.2.1:9", "[2001:db8::1]:9"}
 
-// ReachedAt is the address of this machine that others reach, where a node listens on
-// all of them. It is the one from which packets leave to a seed; where none of those has
-// a route, the only one there is, or that of the default route. A bridge of containers
-// may come first among the addresses of a machine, and is none that others reach: so what
-// is left open is not guessed, and the error says what to set.
+// ReachedAt returns the address to advertise for a node that listens on a wildcard. It prefers the source
+// address of the route to a seed, then the only local address, then that of the default route. Otherwise it
+// returns an error instead of guessing, because the first address may be a container bridge that other
+// hosts cannot reach.
 func ReachedAt(bind netip.Addr, seeds []string) (netip.Addr, error) {
 	return thisMachine.reachedAt(bind, seeds)
 }
@@ -86,8 +84,8 @@ func (m machine) reachedAt(bind netip.Addr, seeds []string) (netip.Addr, error) 
 	return netip.Addr{}, fmt.Errorf("advertise: bind %s is every address of this machine, and no route says which of %s others reach: name one", bind, strings.Join(all, ", "))
 }
 
-// resolve is the address of a host that is named, one that a node can have which listens
-// at bind: gossip itself carries addresses, not names.
+// resolve returns an address of a host name that a listener on bind can serve. Gossip carries only
+// addresses.
 func (m machine) resolve(name string, bind netip.Addr) (netip.Addr, error) {
 	all, err := m.lookup(name)
 	if err != nil {
@@ -101,7 +99,7 @@ func (m machine) resolve(name string, bind netip.Addr) (netip.Addr, error) {
 	return netip.Addr{}, fmt.Errorf("cluster: advertise: %s is %v, and bind %s takes IPv4 alone: want a bind of [::]", name, all, bind)
 }
 
-// checkReach says why other hosts cannot reach this node at the address that they are told.
+// checkReach returns an error if other hosts cannot reach the advertised address.
 func (m machine) checkReach(told netip.Addr, seeds []string) error {
 	switch {
 	case told.IsUnspecified(), told.IsMulticast(), told == netip.AddrFrom4([4]byte{255, 255, 255, 255}):
@@ -129,7 +127,7 @@ func (m machine) isElsewhere(seed string) bool {
 	host, _, _ := net.SplitHostPort(seed) // seedAddress checked it
 	all, err := m.lookup(host)
 	if err != nil {
-		return false // it may come later
+		return false // the name may resolve later
 	}
 	return !slices.ContainsFunc(all, func(ip netip.Addr) bool { return ip.IsUnspecified() || m.has(ip) })
 }
@@ -137,7 +135,7 @@ func (m machine) isElsewhere(seed string) bool {
 // has reports whether an address is one of this machine.
 func (m machine) has(ip netip.Addr) bool {
 	if ip.IsLoopback() {
-		return true // of its network an interface lists one address alone
+		return true // the interface lists only one of the loopback addresses
 	}
 	all, err := m.local()
 	return err == nil && slices.ContainsFunc(all, func(a net.Addr) bool {

@@ -21,7 +21,7 @@ const lostMax = 1024
 // joinsMax is how many addresses are tried at once.
 const joinsMax = 8
 
-// apply takes one note into the view, and says what is to be told.
+// apply applies a note to the view and returns the resulting events.
 func (g *Gossip) apply(n note) []Event {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -37,15 +37,15 @@ func (g *Gossip) applyLocked(n note) []Event {
 	case noteGone:
 		return g.applyGoneLocked(n)
 	case noteSilent:
-		if g.mu.doubted[n.name] != n.doubt {
-			return nil // gossip knows better meanwhile
+		if g.mu.suspected[n.name] != n.death {
+			return nil // gossip has newer information
 		}
-		delete(g.mu.doubted, n.name)
-		return g.buryLocked(*n.doubt, Dead)
+		delete(g.mu.suspected, n.name)
+		return g.removeLocked(*n.death, Dead)
 	case noteGoodbye:
-		if d := g.mu.doubted[n.name]; d != nil { // it answers until it is gone
-			delete(g.mu.doubted, n.name)
-			return g.buryLocked(*d, Left)
+		if d := g.mu.suspected[n.name]; d != nil { // a leaving node answers probes until it stops
+			delete(g.mu.suspected, n.name)
+			return g.removeLocked(*d, Left)
 		}
 		if _, known := g.mu.alive[n.name]; known {
 			g.mu.left[n.name] = struct{}{}
@@ -67,7 +67,7 @@ func (g *Gossip) applyLocked(n note) []Event {
 func (g *Gossip) applyAliveLocked(n note) []Event {
 	g.mu.alive[n.name] = n.gossip
 	delete(g.mu.lost, n.gossip)
-	delete(g.mu.doubted, n.name) // but not left: news of its instances may come behind its goodbye
+	delete(g.mu.suspected, n.name) // keep g.mu.left: a metadata update may arrive after the goodbye
 	m, err := g.admit(n)
 	if err != nil {
 		g.log.Warn("not a member of this cluster", zap.String("gossip_name", n.name),
@@ -87,32 +87,32 @@ func (g *Gossip) applyAliveLocked(n note) []Event {
 	return events
 }
 
-// applyGoneLocked takes that gossip calls a node gone. Of a death that is what somebody said,
-// who may have been cut off from everybody: the node itself is asked first.
+// applyGoneLocked handles gossip's report that a node is gone. A report of death may come from a node that
+// was itself cut off, so the node is probed first.
 func (g *Gossip) applyGoneLocked(n note) []Event {
 	delete(g.mu.alive, n.name)
 	if _, said := g.mu.left[n.name]; said {
 		delete(g.mu.left, n.name)
-		return g.buryLocked(n, Left)
+		return g.removeLocked(n, Left)
 	}
 	if len(g.mu.lost) < lostMax {
 		g.mu.lost[n.gossip] = time.Now()
 	}
-	if g.mu.doubted[n.name] != nil {
+	if g.mu.suspected[n.name] != nil {
 		return nil
 	}
 	m, err := g.admit(n)
 	if err != nil || g.mu.closing || !slices.Contains(g.mu.view.Members(), m) {
-		return g.buryLocked(n, Dead)
+		return g.removeLocked(n, Dead)
 	}
-	g.mu.doubted[n.name] = &n
-	g.asking.Go(func() { g.doubt(&n, m) })
+	g.mu.suspected[n.name] = &n
+	g.asking.Go(func() { g.confirmDeath(&n, m) })
 	return nil
 }
 
-// doubt asks a node that gossip calls dead, until it does not answer or gossip has heard
-// that it lives, which is a matter of some rounds.
-func (g *Gossip) doubt(n *note, m Member) {
+// confirmDeath probes a node that gossip has declared dead, until it stops answering or gossip refutes the
+// report, which takes a few rounds.
+func (g *Gossip) confirmDeath(n *note, m Member) {
 	for g.answers(m) {
 		select {
 		case <-time.After(g.config.Timing.ProbeInterval):
@@ -120,20 +120,20 @@ func (g *Gossip) doubt(n *note, m Member) {
 			return
 		}
 		g.mu.Lock()
-		doubted := g.mu.doubted[n.name] == n
+		suspected := g.mu.suspected[n.name] == n
 		g.mu.Unlock()
-		if !doubted {
+		if !suspected {
 			return
 		}
 	}
-	g.inbox.put(note{kind: noteSilent, name: n.name, doubt: n})
+	g.inbox.put(note{kind: noteSilent, name: n.name, death: n})
 }
 
-// buryLocked takes a node out of the view.
-func (g *Gossip) buryLocked(n note, reason Reason) []Event {
+// removeLocked removes a node from the view.
+func (g *Gossip) removeLocked(n note, reason Reason) []Event {
 	m, err := g.admit(n)
 	if err != nil {
-		return nil // never was a member, and that was said
+		return nil // it never was a member, which has been logged
 	}
 	return g.stepLocked(Gone{m.Name, m.Incarnation, reason})
 }
@@ -154,7 +154,7 @@ func (g *Gossip) stepLocked(c Change) []Event {
 	return events
 }
 
-// admit is the member that a note is about, or why it is none of this cluster.
+// admit returns the member that a note describes, or why it does not belong to this cluster.
 func (g *Gossip) admit(n note) (Member, error) {
 	m, err := parseMeta(n.meta)
 	if err != nil {
@@ -173,12 +173,12 @@ func (g *Gossip) admit(n note) (Member, error) {
 	return m, nil
 }
 
-// rejoin tries seeds and lost members, now and then again and again: after a
-// partition that lasted, memberlist does not find the others by itself.
+// rejoin periodically contacts seeds and lost members, because memberlist does not recover from a long
+// partition by itself.
 func (g *Gossip) rejoin(ctx context.Context) {
 	tick := time.NewTicker(g.config.Timing.Rejoin)
 	defer tick.Stop()
-	alone := false // as logged
+	alone := false // the warning has been logged
 	home := false  // this node answers at the address that it advertises
 	for {
 		g.lookAgain()
@@ -214,8 +214,7 @@ func (g *Gossip) meetOwn(ctx context.Context) bool {
 	return false
 }
 
-// join tries each address, a few at once, and says how many answered, and why the others
-// did not.
+// join contacts the addresses, a few at a time. It returns how many answered, and why the others did not.
 func (g *Gossip) join(ctx context.Context, targets []string) (joined int, reasons []string) {
 	var wg sync.WaitGroup
 	var mu sync.Mutex
@@ -246,9 +245,8 @@ func (g *Gossip) join(ctx context.Context, targets []string) (joined int, reason
 	return joined, reasons
 }
 
-// whyNot is the cause of a failed join, which memberlist gives as the end of a text. A
-// seed that cannot read what it is sent closes the connection, or answers what cannot be
-// read here: then people have to look at two settings.
+// whyNot extracts the cause of a failed join from memberlist's error text. A closed connection or an
+// unreadable answer points to a different key or cluster name, so it adds that hint.
 func whyNot(err error) string {
 	text := strings.TrimSpace(err.Error())
 	text = text[strings.LastIndex(text, "\n")+1:]
@@ -293,7 +291,7 @@ func (g *Gossip) targets(ctx context.Context) (all []string, own bool) {
 	return slices.Sorted(maps.Keys(found)), own
 }
 
-// lookup is a seed as ip:port, all of them where a name has several.
+// lookup returns every ip:port of a seed.
 func (g *Gossip) lookup(ctx context.Context, seed string) []string {
 	host, port, _ := net.SplitHostPort(seed) // checked by resolve
 	if ip := net.ParseIP(host); ip != nil {

@@ -10,29 +10,27 @@ import (
 	"go.uber.org/zap"
 )
 
-// formerLife is how long the former incarnation of a node that was restarted may claim its
-// address without a warning. Gossip takes seconds to call that dead, and more of them
-// the larger the cluster is.
+// formerLife is how long the previous incarnation of a restarted node may claim its address without a
+// warning. Gossip takes seconds to declare it dead, and longer in large clusters.
 const formerLife = 30 * time.Second
 
-// askWait is how long a process at an address of actors has to say who it is.
+// askWait is how long the process at an actor address has to identify itself.
 const askWait = 2 * time.Second
 
-// claimsMax bounds how many nodes are remembered that claimed the address of another one.
+// claimsMax limits how many claimants are remembered.
 const claimsMax = 1024
 
 // claimant is a node that claims the address of a member.
 type claimant struct {
 	since time.Time
-	asked bool // a goroutine asks it now
+	asked bool // a goroutine is probing it
 }
 
 // isNew reports whether a claimant may be a former process at that address, which gossip has
 // yet to call dead.
 func (c *claimant) isNew() bool { return time.Since(c.since) < formerLife }
 
-// contestLocked has each node asked that claims the address of a member and is not asked
-// yet.
+// contestLocked starts probing each claimant that is not being probed yet.
 func (g *Gossip) contestLocked() {
 	if g.mu.closing {
 		return
@@ -42,7 +40,7 @@ func (g *Gossip) contestLocked() {
 		c := g.mu.claimants[name]
 		if c == nil {
 			if len(g.mu.claimants) >= claimsMax {
-				clear(g.mu.claimants) // those that are asked end by themselves
+				clear(g.mu.claimants) // running probes end by themselves
 			}
 			c = &claimant{since: time.Now()}
 			g.mu.claimants[name] = c
@@ -54,8 +52,8 @@ func (g *Gossip) contestLocked() {
 	}
 }
 
-// contest asks a node that claims the address of a member until it has answered there, or
-// claims it no more. Gossip may call the member dead meanwhile, which decides it too.
+// contest probes a claimant until it answers at the contested address or no longer claims it. The conflict
+// also ends if gossip declares the member dead.
 func (g *Gossip) contest(m Member, c *claimant) {
 	for wait := g.config.Timing.ProbeInterval; ; wait = min(2*wait, g.config.Timing.Rejoin) {
 		rivals := g.rivals(m, c)
@@ -75,8 +73,7 @@ func (g *Gossip) contest(m Member, c *claimant) {
 	}
 }
 
-// rivals returns the members whose address a node claims. If there are none any more, the
-// node is not asked any more either.
+// rivals returns the members whose address a node claims. If none is left, it marks the probing as ended.
 func (g *Gossip) rivals(m Member, c *claimant) []Member {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -87,10 +84,10 @@ func (g *Gossip) rivals(m Member, c *claimant) []Member {
 	return nil
 }
 
-// contestOthers asks at each address that a node shares with other members which process is there.
+// contestOthers finds out which process is at each address that a node shares with other members.
 func (g *Gossip) contestOthers(m Member, c *claimant, rivals []Member) {
 	here := g.answers(m)
-	var actors []Member // that share the address of actors alone
+	var actors []Member // rivals that share only the actor address
 	for _, r := range rivals {
 		switch {
 		case !sameGossip(m, r):
@@ -112,8 +109,8 @@ func (g *Gossip) contestOthers(m Member, c *claimant, rivals []Member) {
 	}
 }
 
-// contestActors asks the process at an address of actors who it is. Where it does not say,
-// likelier decides. Without an answer nobody is replaced.
+// contestActors asks the process at an actor address for its identity. If it reports none, likelier
+// decides. If it does not answer, no member is replaced.
 func (g *Gossip) contestActors(m Member, rivals []Member) {
 	there, err := g.askActors(m.Address)
 	if err != nil {
@@ -135,7 +132,7 @@ func (g *Gossip) contestActors(m Member, rivals []Member) {
 	g.sayNotReached(m, settingActors, m.Address, why)
 }
 
-// askActors asks the process at an address of actors who it is. "": it does not say.
+// askActors returns the identity of the process at an actor address, or "" if it reports none.
 func (g *Gossip) askActors(address string) (string, error) {
 	if g.config.AskActors == nil {
 		return "", nil
@@ -152,11 +149,10 @@ func (g *Gossip) askActors(address string) (string, error) {
 	return g.config.AskActors(ctx, address)
 }
 
-// likelier reports whether, of two nodes that tell one address of actors, the first is the one that
-// is there, as far as their addresses say.
+// likelier reports whether a is more likely than b to own the actor address that both advertise.
 func likelier(a, b Member) bool {
 	atHome := func(m Member) bool {
-		host, _, _ := net.SplitHostPort(m.Address) // checkAddress took it
+		host, _, _ := net.SplitHostPort(m.Address) // validated by checkAddress
 		gossip, _, _ := net.SplitHostPort(m.Gossip)
 		return host == gossip
 	}
@@ -166,8 +162,7 @@ func likelier(a, b Member) bool {
 	return a.Incarnation < b.Incarnation
 }
 
-// contestOwn says that another node claims the address of this one, unless that may be
-// a former incarnation.
+// contestOwn logs that another node claims this node's address, unless it may be a previous incarnation.
 func (g *Gossip) contestOwn(m Member, c *claimant) {
 	if m.Name == g.self.Name && c.isNew() {
 		return
@@ -182,15 +177,14 @@ func (g *Gossip) contestOwn(m Member, c *claimant) {
 	if g.again.said(gossipName(m)) {
 		return
 	}
-	at, _ := netip.ParseAddrPort(m.Gossip) // else it is no address of this machine
+	at, _ := netip.ParseAddrPort(m.Gossip) // an invalid address counts as not local
 	g.log.Error("another node has the address that this one advertises, and only one of them can be reached there: correct "+setting+
 		" of the one that is elsewhere", zap.Stringer("this", g.self), zap.Stringer("other", m), zap.String("actors", m.Address),
 		zap.String("gossip", m.Gossip), zap.Bool("local_address", thisMachine.has(at.Addr())))
 }
 
-// contestOwnActors asks at this node's own address of actors which process is there, says which of
-// the two nodes has a wrong setting, and reports whether there was an answer. Address translation may
-// not lead back to this node: that is no error.
+// contestOwnActors asks which process is at this node's own actor address, logs which node has the wrong
+// setting, and reports whether it got an answer. Behind NAT there may be none, which is not an error.
 func (g *Gossip) contestOwnActors(m Member) bool {
 	there, err := g.askActors(g.self.Address)
 	switch {
@@ -204,8 +198,7 @@ func (g *Gossip) contestOwnActors(m Member) bool {
 	return true
 }
 
-// checkOwnReach says that a member cannot reach this node, where it is plain from the two
-// addresses.
+// checkOwnReach logs an error if this node advertises loopback to a member on another host.
 func (g *Gossip) checkOwnReach(m Member) {
 	own, err := netip.ParseAddrPort(g.self.Gossip)
 	if err != nil || !own.Addr().IsLoopback() || !thisMachine.isElsewhere(m.Gossip) {

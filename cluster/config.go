@@ -14,60 +14,55 @@ import (
 	"go.uber.org/zap"
 )
 
-// DefaultPort is the gossip port where none is named, UDP and TCP.
+// DefaultPort is the default gossip port, for both UDP and TCP.
 const DefaultPort = 7946
 
-// Config is how a node takes part in gossip. Name and Address are required; the
-// zero value of everything else is ready to use.
+// Config configures gossip. Only Name and Address are required.
 type Config struct {
-	// Name is the node's own, unique in the cluster, the same over restarts.
+	// Name identifies the node. It is unique in the cluster and stays the same across restarts.
 	Name string
 
-	// Incarnation is this process life. It must differ from all earlier ones of
-	// this name, and should be higher. 0 means NewIncarnation().
+	// Incarnation identifies this start of the node. It must differ from all earlier ones, and should be
+	// higher. 0 means NewIncarnation().
 	Incarnation uint64
 
 	// Address is where this node's actors are reached, host:port.
 	Address string
 
-	// AskActors asks the process at an address of actors who it is, and returns what
-	// Member.String has of it. "" means that the process does not say; an error, why there is no
-	// answer. nil means that no process says: of two nodes that tell one address, the one whose
-	// gossip is at that host is taken, or else the one that was started first.
+	// AskActors returns the identity of the process at an actor address, in the form of Member.String, or ""
+	// if the process reports none. If AskActors is nil and two nodes advertise one address, the node whose
+	// gossip is on that host wins, or else the older one.
 	AskActors func(ctx context.Context, address string) (member string, err error)
 
 	// Bind is the ip:port to listen on, UDP and TCP; an IPv6 address is in
 	// brackets. Port 0 takes a free one. "" means 0.0.0.0:7946.
 	Bind string
 
-	// Advertise is the host or host:port that others are told; of a name it is the
-	// address. "" means the address of Bind, or where that is a wildcard, what ReachedAt
-	// says, which the log names. Without a port it is the port that is listened on; port 0 is
-	// refused. An address of this machine alone, such as 127.0.0.1, is refused if a
-	// seed is on another one.
+	// Advertise is the host or host:port that other nodes dial. A name is resolved once. "" means the address
+	// of Bind or, for a wildcard, the result of ReachedAt, which is logged. The port defaults to the listening
+	// port and must not be 0. A loopback address is refused if a seed is on another host.
 	Advertise string
 
-	// Seeds are host or host:port of nodes to join by. They are tried for ever, so
-	// that it does not matter who starts first. The node itself may be among them.
+	// Seeds lists nodes to join, as host or host:port. They are retried indefinitely, so nodes may start in
+	// any order. The list may include this node.
 	Seeds []string
 
-	// Label keeps clusters apart that reuse addresses: others are not heard. ""
-	// is a label like any other.
+	// Label keeps clusters apart that reuse addresses. Nodes with another label are ignored. "" is a valid
+	// label.
 	Label string
 
 	// VersionMin and VersionMax are the protocol versions that this node speaks. A
 	// node with none in common is not a member. 0 means 1.
 	VersionMin, VersionMax uint32
 
-	// Key encrypts gossip: 16, 24 or 32 bytes, see ReadKey. nil means plain text,
-	// and everybody who reaches the port can join.
+	// Key encrypts gossip. It has 16, 24 or 32 bytes; see ReadKey. Without it, any client that reaches the
+	// port can join.
 	Key []byte
 
-	// Timing is how fast gossip is.
+	// Timing sets the intervals and timeouts.
 	Timing Timing
 
-	// Log gets who joins and leaves, and the warnings of gossip itself. nil means
-	// nothing is logged.
+	// Log receives membership changes and memberlist's warnings. If it is nil, nothing is logged.
 	Log *zap.Logger
 
 	// Transport carries the packets in place of UDP and TCP, for simulations; Bind
@@ -75,37 +70,35 @@ type Config struct {
 	Transport memberlist.Transport
 }
 
-// Timing is how fast gossip is. With the defaults a crash is seen after about 3 s:
-// one or two probes, and SuspicionMult * max(1, log10 n) * ProbeInterval of doubt.
-// The zero value of a field means its default.
+// Timing sets the intervals and timeouts of gossip. Zero fields select defaults, with which a crash is
+// detected after about 3 s: one or two probes, plus a suspicion period of SuspicionMult * max(1, log10 n) *
+// ProbeInterval.
 type Timing struct {
-	// ProbeInterval is how often one other node is probed. Shorter sees a crash
-	// sooner; longer forgives a starved process. 0 means 500ms.
+	// ProbeInterval is how often one other node is probed. A shorter interval detects crashes sooner, and a
+	// longer one tolerates starved processes. 0 means 500ms.
 	ProbeInterval time.Duration
-	// ProbeTimeout is how long an answer may take before others are asked to
-	// probe too. Want about the 99th percentile of the round trip; less than
-	// ProbeInterval. 0 means 200ms.
+	// ProbeTimeout is how long an answer may take before other nodes are asked to probe too. Set it near the
+	// 99th percentile of the round trip, and below ProbeInterval. 0 means 200ms.
 	ProbeTimeout time.Duration
 	// SuspicionMult is how many probe intervals a suspect has to defend itself. 0
 	// means 4.
 	SuspicionMult int
 	// GossipInterval is how often news is passed on. 0 means 100ms.
 	GossipInterval time.Duration
-	// StreamTimeout bounds one exchange of whole state, and so one attempt to
-	// join. 0 means 3s.
+	// StreamTimeout limits one full state exchange, and thus one attempt to join. 0 means 3s.
 	StreamTimeout time.Duration
-	// Rejoin is how often seeds and lost members are tried. A healed partition
-	// closes within about that. 0 means 5s.
+	// Rejoin is how often seeds and lost members are contacted, and so about how long the cluster takes to
+	// recover after a partition. 0 means 5s.
 	Rejoin time.Duration
 	// Forget is how long a dead member's address is tried; seeds are tried for
 	// ever. 0 means 1h.
 	Forget time.Duration
-	// DeadMemory is how long the dead are still told the news: one that was only cut
-	// off for less finds back by that, another by Rejoin. 0 means 30s.
+	// DeadMemory is how long dead nodes still receive gossip. A node that was cut off for longer returns
+	// through Rejoin. 0 means 30s.
 	DeadMemory time.Duration
 }
 
-// Resolve is t with defaults in the zero fields, or what is wrong with it.
+// Resolve validates t and fills in the defaults.
 func (t Timing) Resolve() (Timing, error) {
 	for _, f := range []struct {
 		value *time.Duration
@@ -139,15 +132,13 @@ func (t Timing) Resolve() (Timing, error) {
 	return t, nil
 }
 
-// NewIncarnation makes an incarnation for this process life: microseconds of the
-// clock above 12 random bits. Later ones are higher while the clock does not go
-// back; nothing but speed depends on it.
+// NewIncarnation returns the time in microseconds, followed by 12 random bits. Later values are higher
+// unless the clock goes back, which affects only how fast a restart is recognized.
 func NewIncarnation() uint64 {
 	return uint64(time.Now().UnixMicro())<<12 | rand.Uint64N(1<<12)
 }
 
-// resolve is the configuration with its zero values replaced, or which field
-// cannot be.
+// resolve validates the config and fills in the defaults.
 func (c Config) resolve() (Config, error) {
 	if c.Incarnation == 0 {
 		c.Incarnation = NewIncarnation()
@@ -176,7 +167,7 @@ func (c Config) resolve() (Config, error) {
 	if c.Timing, err = c.Timing.Resolve(); err != nil {
 		return c, fmt.Errorf("cluster: %w", err)
 	}
-	seeds := make([]string, len(c.Seeds)) // not the caller's
+	seeds := make([]string, len(c.Seeds)) // leave the caller's slice unchanged
 	for i, s := range c.Seeds {
 		if seeds[i], err = seedAddress(s); err != nil {
 			return c, fmt.Errorf("cluster: %w", err)
@@ -193,7 +184,7 @@ func (c Config) self(gossip string) Member {
 	}
 }
 
-// seedAddress is a seed with its port.
+// seedAddress validates a seed and adds the default port.
 func seedAddress(seed string) (string, error) {
 	full := seed
 	if _, _, err := net.SplitHostPort(seed); err != nil {
@@ -205,14 +196,14 @@ func seedAddress(seed string) (string, error) {
 	return full, nil
 }
 
-// endpoint is where to listen and what to tell others. A tell port of 0 means the
-// one that is listened on.
+// endpoint holds the listening and the advertised address. An advertised port of 0 means the listening
+// port.
 type endpoint struct {
 	bind     netip.Addr
 	bindPort int
 	tell     netip.Addr
 	tellPort int
-	chosen   bool // tell was picked among this machine's addresses
+	chosen   bool // the advertised address was selected automatically
 }
 
 // endpoint works out Bind and Advertise on a machine.
@@ -242,7 +233,7 @@ func (c Config) endpoint(m machine) (endpoint, error) {
 	return e, nil
 }
 
-// advertise reads what others are to be told; port 0: none was given.
+// advertise parses Config.Advertise. It returns port 0 if none is given.
 func (m machine) advertise(s string, bind netip.Addr) (netip.Addr, int, error) {
 	host, port := strings.Trim(s, "[]"), 0
 	if ip, err := netip.ParseAddr(host); err == nil {

@@ -16,18 +16,17 @@ import (
 	"go.uber.org/zap"
 )
 
-// ErrClosed is what a closed Gossip answers.
+// ErrClosed is returned by calls on a closed Gossip.
 var ErrClosed = errors.New("cluster: closed")
 
-// leaveWait is how long Leave waits at most. Passing the goodbye on takes a few
-// gossip intervals; where all leave together, nobody is left to take it.
+// leaveWait limits Leave. Spreading the goodbye takes a few gossip intervals, and never finishes if all
+// nodes leave together.
 const leaveWait = time.Second
 
-// exchangeEvery is how often whole state is exchanged with somebody: what gossip missed
-// comes with it.
+// exchangeEvery is the interval between full state exchanges, which repair what gossip has missed.
 const exchangeEvery = 5 * time.Second
 
-// asks is how often Ask asks.
+// asks is the number of pings in one direct probe.
 const asks = 2
 
 // Gossip is this node's part in the cluster.
@@ -40,19 +39,19 @@ type Gossip struct {
 	log     *zap.Logger
 	inbox   *inbox
 	meta    atomic.Pointer[[]byte] // of this node, for gossip
-	again   lately                 // what was said of nodes that claim the address of another one
-	cancel  context.CancelFunc     // ends the rejoin loop, and doubts
-	stopped <-chan struct{}        // by cancel
+	again   lately                 // warnings about addresses that were logged recently
+	cancel  context.CancelFunc     // ends the rejoin loop and the probes
+	stopped <-chan struct{}        // closed by cancel
 	detach  func() bool            // from the context of Start
 
-	// Leave and Close, one at a time.
+	// ending serializes Leave and Close.
 	ending sync.Mutex
 	closed bool
 
-	// updating has a place while the library tells others of this node's engines: it reads its own
-	// record unguarded. In virtual time, whoever waits for a mutex stops the clock.
+	// updating serializes UpdateNode, which reads memberlist's own record without a lock. It is a channel
+	// because waiting for a mutex would stop virtual time.
 	updating chan struct{}
-	told     *[]byte // of meta, the last that it has told
+	told     *[]byte // the last meta that was published
 
 	mu struct {
 		sync.Mutex
@@ -61,24 +60,23 @@ type Gossip struct {
 		lost  map[string]time.Time // gossip addresses of the dead, and since when
 		left  map[string]struct{}  // gossip names that said goodbye
 
-		doubted map[string]*note // by gossip name: who is called dead, and is being asked
+		suspected map[string]*note // by gossip name: nodes that were declared dead and are being probed
 
-		unreached map[string]*unreached // by gossip name: nodes that this machine has no way to
+		unreached map[string]*unreached // by gossip name: nodes to which this host has no route
 
 		claimants map[string]*claimant // by gossip name: nodes that claimed the address of a member
 
 		added []string // seeds from Join
 
-		closing bool // nobody is asked any more
+		closing bool // no further probe starts
 	}
 	rejoining sync.WaitGroup
 	asking    sync.WaitGroup // begun under mu while not closing
 	telling   sync.WaitGroup
 }
 
-// Start joins the cluster and tells, in order and from one goroutine, who comes
-// and goes; this node itself is not told. It does not wait for a seed: those are
-// tried for ever. When ctx is done, the Gossip closes.
+// Start joins the cluster without waiting for a seed, and passes events about other nodes to tell, in order
+// and from one goroutine. The Gossip closes when ctx ends.
 //
 // tell must not block for long, and must not call Close or Leave.
 func Start(ctx context.Context, config Config, tell func(Event)) (*Gossip, error) {
@@ -103,7 +101,7 @@ func Start(ctx context.Context, config Config, tell func(Event)) (*Gossip, error
 	g.mu.alive = map[string]string{}
 	g.mu.lost = map[string]time.Time{}
 	g.mu.left = map[string]struct{}{}
-	g.mu.doubted = map[string]*note{}
+	g.mu.suspected = map[string]*note{}
 	g.mu.unreached = map[string]*unreached{}
 	g.mu.claimants = map[string]*claimant{}
 	g.log.Info("gossip started",
@@ -116,7 +114,7 @@ func Start(ctx context.Context, config Config, tell func(Event)) (*Gossip, error
 	return g, nil
 }
 
-// listConfig is the configuration of memberlist.
+// listConfig returns the configuration of memberlist.
 func (g *Gossip) listConfig() (*memberlist.Config, error) {
 	c := g.config
 	meta, err := encodeMeta(c.self(""))
@@ -134,7 +132,7 @@ func (g *Gossip) listConfig() (*memberlist.Config, error) {
 	conf.ProbeInterval = c.Timing.ProbeInterval
 	conf.ProbeTimeout = c.Timing.ProbeTimeout
 	conf.SuspicionMult = c.Timing.SuspicionMult
-	conf.SuspicionMaxTimeoutMult = 3 // a suspect that nobody else suspects: at most three times as long
+	conf.SuspicionMaxTimeoutMult = 3 // an unconfirmed suspicion lasts at most three times as long
 	conf.GossipInterval = c.Timing.GossipInterval
 	conf.TCPTimeout = c.Timing.StreamTimeout
 	conf.GossipToTheDeadTime = c.Timing.DeadMemory
@@ -142,7 +140,7 @@ func (g *Gossip) listConfig() (*memberlist.Config, error) {
 	// what is missed comes with the next exchange of whole state.
 	conf.RetransmitMult = 6
 	conf.PushPullInterval = exchangeEvery
-	conf.EnableCompression = false // it makes a table of 80 KiB for each packet, to save some bytes of it
+	conf.EnableCompression = false // it allocates 80 KiB for each packet to save a few bytes
 	conf.AwarenessMaxMultiplier = 4
 	if c.Transport != nil {
 		conf.Transport = c.Transport
@@ -166,15 +164,15 @@ func (g *Gossip) listConfig() (*memberlist.Config, error) {
 	return conf, nil
 }
 
-// serveWait is how long the news of other instances may take to be passed on.
+// serveWait limits the wait for a metadata update to spread.
 const serveWait = time.Second
 
-// Serve tells others which instances have engines on this node, as far as there is room. It
-// does not block. A node that cannot be reached is known by that: see Unreached.
+// Serve publishes the instances that have engines on this node, as many as fit into the metadata. Nodes
+// without a route to this one report them in Unreached. Serve does not block.
 func (g *Gossip) Serve(instances []string) {
 	meta, err := encodeMeta(g.config.self(""))
 	if err != nil {
-		return // it was fine at the start
+		return // Start has validated it
 	}
 	meta = appendInstances(meta, instances)
 	if bytes.Equal(meta, *g.meta.Swap(&meta)) {
@@ -186,42 +184,40 @@ func (g *Gossip) Serve(instances []string) {
 		return
 	}
 	g.asking.Go(func() {
-		g.updating <- struct{}{} // for a serveWait at most
+		g.updating <- struct{}{} // held for at most serveWait
 		defer func() { <-g.updating }()
 		select {
-		case <-g.stopped: // a node that leaves has nothing to tell, and would wait for it in vain
+		case <-g.stopped: // the update of a leaving node would only time out
 			return
 		default:
 		}
 		now := g.meta.Load()
-		if now == g.told { // with the engines that came at the same moment
+		if now == g.told { // a concurrent call has published it
 			return
 		}
 		g.told = now
-		if err := g.list.UpdateNode(serveWait); err != nil { // it comes with the next exchange of whole state
+		if err := g.list.UpdateNode(serveWait); err != nil { // the next full state exchange carries it
 			g.log.Debug("instances were not passed on", zap.Error(err))
 		}
 	})
 }
 
-// Self is this node as others see it.
+// Self returns this node as other nodes see it.
 func (g *Gossip) Self() Member { return g.self }
 
 // Health returns memberlist's health score. It is 0 for a healthy node, and rises while this node's own
 // probes fail or other nodes suspect it.
 func (g *Gossip) Health() int { return g.list.GetHealthScore() }
 
-// Members is everybody who is up, this node included, by name.
+// Members returns the current members, including this node, sorted by name.
 func (g *Gossip) Members() []Member {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.mu.view.Members()
 }
 
-// Ask asks a member directly whether it is there, and calls silent if it does not
-// answer, from a goroutine of its own: within two ProbeTimeouts, for one packet may get
-// lost. It does not block. Who is not up is not asked. The view stays as it is: gossip as
-// a whole finds out in its own time.
+// Ask probes a member in the background, and calls silent if it does not answer within two ProbeTimeouts,
+// which allows for one lost packet. It ignores nodes that are not members, and does not change the view.
 func (g *Gossip) Ask(name string, incarnation uint64, silent func(Member)) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -237,9 +233,9 @@ func (g *Gossip) Ask(name string, incarnation uint64, silent func(Member)) {
 	})
 }
 
-// answers asks a node itself.
+// answers reports whether a node answers a direct ping.
 func (g *Gossip) answers(m Member) bool {
-	at, err := net.ResolveUDPAddr("udp", m.Gossip) // gossip itself gave it, as ip:port
+	at, err := net.ResolveUDPAddr("udp", m.Gossip) // it is ip:port, so there is no lookup
 	if err != nil {
 		return false
 	}
@@ -251,11 +247,9 @@ func (g *Gossip) answers(m Member) bool {
 	return false
 }
 
-// Leave says goodbye, so that others tell Left at once and do not look for this
-// node any more. It returns when the goodbye is on its way, or after a second: one
-// that nobody took reads as Dead. An error is the context's. Close is still to be
-// called. What was told stays told: members do not go Down here because this node
-// leaves.
+// Leave announces that this node leaves, so that other nodes report Left at once and stop contacting it. It
+// returns when the goodbye has been sent, or after a second. Nodes that miss it report Dead. Leave produces
+// no local events, and the caller must still call Close.
 func (g *Gossip) Leave(ctx context.Context) error {
 	g.ending.Lock()
 	defer g.ending.Unlock()
@@ -291,8 +285,8 @@ func (g *Gossip) Leave(ctx context.Context) error {
 	}
 }
 
-// Close stops gossip without a goodbye, and waits until nothing of it runs. After
-// it nothing is told. It may be called again.
+// Close stops gossip without a goodbye and waits for its goroutines. No event follows. It may be called
+// again.
 func (g *Gossip) Close() error {
 	g.ending.Lock()
 	defer g.ending.Unlock()
@@ -306,9 +300,8 @@ func (g *Gossip) Close() error {
 	g.mu.closing = true
 	g.mu.Unlock()
 	g.asking.Wait()
-	g.rejoining.Wait() // before Shutdown: a Leave may not find it shut down
-	// Probes are not joined by Shutdown. One lasts an interval, scaled by how
-	// unwell this node believes to be.
+	g.rejoining.Wait() // memberlist's Leave must not run after Shutdown
+	// Shutdown does not wait for probes. A probe lasts one interval, scaled by the health score.
 	probe := g.config.Timing.ProbeInterval * time.Duration(g.list.GetHealthScore()+1)
 	err := g.list.Shutdown()
 	time.Sleep(probe)
@@ -320,7 +313,7 @@ func (g *Gossip) Close() error {
 	return nil
 }
 
-// run is the one goroutine that tells.
+// run delivers the events.
 func (g *Gossip) run() {
 	for {
 		notes, ok := g.inbox.take()

@@ -9,13 +9,13 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// note is what a callback of memberlist heard, copied.
+// note is an input to the view, from a callback of memberlist or from a probe.
 type note struct {
 	kind   noteKind
 	name   string // gossip name
 	gossip string // address
 	meta   []byte
-	doubt  *note  // of noteSilent: what gossip had said
+	death  *note  // for noteSilent: gossip's report of the death
 	member Member // of noteHere and noteActorsHere
 }
 
@@ -24,18 +24,17 @@ type noteKind uint8
 const (
 	noteAlive noteKind = iota
 	noteGone
-	noteSilent // gossip said that it is dead, and it did not answer this node either
+	noteSilent // declared dead, and did not answer a direct probe either
 	noteGoodbye
-	noteLook       // there may be a way to it now
+	noteLook       // check again for a route to the node
 	noteHere       // it claims the gossip address of a member, and answered there
-	noteActorsHere // the same of the address of its actors
+	noteActorsHere // likewise, for the actor address
 	noteNotReached // another node does not reach this one
 )
 
-// inbox takes notes from memberlist's callbacks, which hold its lock, to the
-// goroutine that tells. It never blocks the one that puts.
+// inbox queues notes for Gossip.run. put never blocks, because memberlist's callbacks hold its lock.
 type inbox struct {
-	wake chan struct{} // holds one
+	wake chan struct{} // has capacity 1
 	mu   struct {
 		sync.Mutex
 		notes  []note
@@ -61,7 +60,7 @@ func (b *inbox) ring() {
 	}
 }
 
-// take waits for notes; not ok means closed, and what was left is dropped.
+// take waits for notes. After close it returns false and drops the remaining notes.
 func (b *inbox) take() ([]note, bool) {
 	for range b.wake {
 		b.mu.Lock()
@@ -85,11 +84,11 @@ func (b *inbox) close() {
 	b.ring()
 }
 
-// goodbye starts the message of a node that leaves; its gossip name follows.
-// memberlist itself tells its callbacks only that a node is gone.
+// goodbye starts the message of a leaving node, followed by its gossip name. memberlist's callbacks do not
+// distinguish leaving from dying.
 const goodbye = "\x01bye "
 
-// delegate is what memberlist calls, under its lock: it copies and puts.
+// delegate receives memberlist's callbacks. They hold its lock, so it only queues copies.
 type delegate struct {
 	meta  *atomic.Pointer[[]byte]
 	inbox *inbox
@@ -100,10 +99,10 @@ var (
 	_ memberlist.EventDelegate = delegate{}
 )
 
-// NodeMeta is this node's metadata, at most MetaMax bytes.
+// NodeMeta returns this node's metadata, at most MetaMax bytes.
 func (d delegate) NodeMeta(int) []byte { return *d.meta.Load() }
 
-// NotifyMsg takes a goodbye, and that a node does not reach this one.
+// NotifyMsg receives goodbyes and complaints.
 func (d delegate) NotifyMsg(b []byte) {
 	if name, ok := strings.CutPrefix(string(b), goodbye); ok {
 		d.inbox.put(note{kind: noteGoodbye, name: name})
@@ -113,7 +112,7 @@ func (d delegate) NotifyMsg(b []byte) {
 	}
 }
 
-// GetBroadcasts has nothing to say.
+// GetBroadcasts returns no broadcasts.
 func (d delegate) GetBroadcasts(int, int) [][]byte { return nil }
 
 // LocalState is empty: everything is in the metadata.
@@ -122,13 +121,13 @@ func (d delegate) LocalState(bool) []byte { return nil }
 // MergeRemoteState ignores what others add.
 func (d delegate) MergeRemoteState([]byte, bool) {}
 
-// NotifyJoin hears of a node that is alive.
+// NotifyJoin reports a live node.
 func (d delegate) NotifyJoin(n *memberlist.Node) { d.put(noteAlive, n) }
 
-// NotifyUpdate hears of a node whose metadata changed.
+// NotifyUpdate reports changed metadata.
 func (d delegate) NotifyUpdate(n *memberlist.Node) { d.put(noteAlive, n) }
 
-// NotifyLeave hears of a node that is dead or left.
+// NotifyLeave reports a node that has died or left.
 func (d delegate) NotifyLeave(n *memberlist.Node) { d.put(noteGone, n) }
 
 func (d delegate) put(kind noteKind, n *memberlist.Node) {

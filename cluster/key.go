@@ -7,9 +7,8 @@ import (
 	"strings"
 )
 
-// ReadKey reads a gossip key from a file: base64 of 16, 24 or 32 bytes, for
-// AES-128, -192 or -256, with white space around it at most. Whoever can read it
-// can join; keep it from others (mode 0600).
+// ReadKey reads a gossip key from a file: 16, 24 or 32 bytes in base64, for AES-128, -192 or -256.
+// Surrounding white space is ignored. The key lets its holder join, so give the file mode 0600.
 func ReadKey(path string) ([]byte, error) {
 	text, err := os.ReadFile(path)
 	if err != nil {

@@ -7,11 +7,11 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// portTries is how often a free port is looked for that can be had for both UDP and TCP.
+// portTries limits the search for a port that is free for both UDP and TCP.
 const portTries = 10
 
-// listen opens the gossip port. memberlist would do it too, but tells others the port that
-// it listens on where that is a free one, whatever they are to be told.
+// listen opens the gossip port. If memberlist chose a free port itself, it would override the advertised
+// port.
 func (e endpoint) listen(log *log.Logger) (*memberlist.NetTransport, error) {
 	tries := 1
 	if e.bindPort == 0 {

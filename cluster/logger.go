@@ -11,18 +11,18 @@ import (
 	"go.uber.org/zap/zapcore"
 )
 
-// bridge returns the logger that memberlist gets: its lines "[LEVEL] memberlist: text"
-// go to zap at that level. From leaving on they are for debugging alone: this node closes its ports
-// while memberlist still probes, and memberlist takes that for a fault of the network.
+// bridge returns a logger that forwards memberlist's lines, "[LEVEL] memberlist: text", to zap. Once
+// leaving is closed they get level debug, because memberlist mistakes the closing ports for a network
+// fault.
 func bridge(to *zap.Logger, leaving <-chan struct{}) *log.Logger {
 	return log.New(&bridgeWriter{to: to.WithOptions(zap.WithCaller(false)), leaving: leaving}, "", 0)
 }
 
-// sayAgain is how long a warning of gossip is not said again: where half of a network is
-// broken it has the same one for every probe.
+// sayAgain is how long repeats of a warning are suppressed. A partly broken network causes the same warning
+// for every probe.
 const sayAgain = time.Minute
 
-// warningsMost is how many warnings are remembered to have been said.
+// warningsMost limits how many logged warnings are remembered.
 const warningsMost = 1024
 
 type bridgeWriter struct {
@@ -52,7 +52,7 @@ func (l *lately) said(warning string) bool {
 	return false
 }
 
-// hints are what people can do about a warning of memberlist, by how that begins.
+// hints holds advice for memberlist's warnings, by their prefix.
 var hints = map[string]string{
 	"Refuting a suspect message": noAnswer,
 	"Refuting a dead message":    noAnswer,

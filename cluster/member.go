@@ -1,9 +1,7 @@
-// Package cluster says who is there: the members by incarnation, as a pure value
-// (View), and the adapter over gossip that feeds it (Gossip). It knows no actor
-// and no message; it tells what changed by calling one func.
+// Package cluster tracks the members of a cluster by incarnation. View is the pure state, and Gossip feeds
+// it from memberlist and reports changes through one callback. The package knows no actors.
 //
-// That gossip calls a node dead is a reason to end its rooms. It is not a fence:
-// the node may still write.
+// A node that gossip declares dead may still write. Its death ends its rooms, but is not a fence.
 package cluster
 
 import (
@@ -13,11 +11,11 @@ import (
 	"strings"
 )
 
-// Member is one process life of a node, and how it is reached.
+// Member is one incarnation of a node, with its addresses.
 type Member struct {
-	// Name is the node's, the same over restarts. See CheckName.
+	// Name stays the same across restarts. See CheckName.
 	Name string
-	// Incarnation is this process life of it.
+	// Incarnation changes with every start.
 	Incarnation uint64
 	// Address is where its actors are reached, host:port.
 	Address string
@@ -29,23 +27,23 @@ type Member struct {
 	VersionMin, VersionMax uint32
 }
 
-// String is the form in logs: name#incarnation.
+// String returns name#incarnation, as used in logs.
 func (m Member) String() string { return fmt.Sprintf("%s#%x", m.Name, m.Incarnation) }
 
-// Speaks says whether the two have a protocol version in common.
+// Speaks reports whether two members have a protocol version in common.
 func (m Member) Speaks(with Member) bool {
 	return m.VersionMin <= with.VersionMax && with.VersionMin <= m.VersionMax
 }
 
-// Event is what a Gossip or a View tells: Up or Down, and a Gossip also Unreached. For one incarnation they
-// alternate, beginning with Up; after a partition the same incarnation may come
-// Up again. A Down of what is replaced comes before the Up that replaces it.
+// Event is Up, Down or, from a Gossip, Unreached. For one incarnation, Up and Down alternate, beginning
+// with Up. It may come Up again after a partition. A replaced member goes Down before its replacement comes
+// Up.
 type Event interface{ event() }
 
-// Up is a member that is there.
+// Up reports a new member.
 type Up struct{ Member Member }
 
-// Down is a member that was Up and is not any more.
+// Down reports that a member is gone.
 type Down struct {
 	Member Member
 	Reason Reason
@@ -58,7 +56,7 @@ func (Down) event() {}
 type Reason uint8
 
 const (
-	// Dead: it does not answer, to us or to those that we hear.
+	// Dead: it answers neither this node nor the nodes that this one reaches.
 	Dead Reason = iota + 1
 	// Left: it said goodbye. A goodbye that got lost reads as Dead.
 	Left
@@ -66,7 +64,7 @@ const (
 	Replaced
 )
 
-// String is the reason in one word.
+// String returns the reason in one word.
 func (r Reason) String() string {
 	switch r {
 	case Dead:
@@ -82,8 +80,8 @@ func (r Reason) String() string {
 // NameMax is how long a name or a label may be, in bytes.
 const NameMax = 64
 
-// CheckName says why name cannot be a node's name or a label; what is the field,
-// for the error. It is 1 to NameMax of [A-Za-z0-9._-].
+// CheckName validates a node name or a label: 1 to NameMax characters from [A-Za-z0-9._-]. what names the
+// field in the error.
 func CheckName(what, name string) error {
 	if name == "" || len(name) > NameMax {
 		return fmt.Errorf("%s: got %d bytes, want 1 to %d", what, len(name), NameMax)
@@ -98,11 +96,10 @@ func CheckName(what, name string) error {
 	return nil
 }
 
-// addressMax is the longest address: a DNS name of 253 bytes, a colon, a port
-// would be more, but must fit its one byte of length.
+// addressMax is the longest address whose length fits into one byte. The longest DNS names exceed it.
 const addressMax = 255
 
-// checkAddress says why address is not one that a peer can dial.
+// checkAddress returns an error unless a peer can dial the address.
 func checkAddress(what, address string) error {
 	if len(address) > addressMax {
 		return fmt.Errorf("%s: got %d bytes, want at most %d", what, len(address), addressMax)

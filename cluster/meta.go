@@ -7,7 +7,7 @@ import (
 	"fmt"
 )
 
-// MetaMax is what gossip carries of a member, in bytes.
+// MetaMax is the size limit of a member's metadata, in bytes.
 const MetaMax = 512
 
 // metaVersion is the first byte of metadata. Later fields are appended and old
@@ -18,8 +18,8 @@ const metaVersion = 1
 // protocol versions.
 const metaFixed = 1 + 8 + 4 + 4
 
-// encodeMeta is m for gossip: the fixed part, then name, address and label, each
-// after one byte of length. Gossip itself carries the gossip address.
+// encodeMeta encodes the fixed part, and then name, address and label, each after a length byte. memberlist
+// carries the gossip address.
 func encodeMeta(m Member) ([]byte, error) {
 	if err := checkMember(m); err != nil {
 		return nil, err
@@ -40,8 +40,8 @@ func encodeMeta(m Member) ([]byte, error) {
 	return b, nil
 }
 
-// parseMeta is the member that metadata describes, without its gossip address. It
-// believes nothing: what comes back is a member that encodeMeta accepts.
+// parseMeta decodes and validates untrusted metadata. The result has no gossip address, and encodeMeta
+// accepts it.
 func parseMeta(b []byte) (Member, error) {
 	if len(b) > MetaMax {
 		return Member{}, fmt.Errorf("metadata: got %d bytes, want at most %d", len(b), MetaMax)
@@ -70,7 +70,7 @@ func parseMeta(b []byte) (Member, error) {
 	return m, nil
 }
 
-// checkMember says which field of a member is not one.
+// checkMember validates the fields of a member.
 func checkMember(m Member) error {
 	if err := CheckName("name", m.Name); err != nil {
 		return err
@@ -89,15 +89,15 @@ func checkMember(m Member) error {
 	return checkAddress("address", m.Address)
 }
 
-// gossipName is the name that gossip knows m by: one for each incarnation, so
-// that a restart never has to reclaim a name.
+// gossipName returns m's name in memberlist. It includes the incarnation, so a restart never has to reclaim
+// a name.
 func gossipName(m Member) string { return fmt.Sprintf("%s-%016x", m.Name, m.Incarnation) }
 
-// instancesMost is how many instances of a node are told.
+// instancesMost limits the instances in a node's metadata.
 const instancesMost = 255
 
-// appendInstances adds the names of instances to metadata: how many, then each after one
-// byte of length. What has no room is left out.
+// appendInstances adds a count to metadata, and then each instance name after a length byte. It skips names
+// that do not fit.
 func appendInstances(meta []byte, instances []string) []byte {
 	at := len(meta)
 	if at >= MetaMax || len(instances) == 0 {

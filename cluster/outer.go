@@ -8,17 +8,17 @@ import (
 	"go.uber.org/zap"
 )
 
-// settingActors is the setting of the address at which others reach the actors of a node.
+// settingActors is the flag for a node's advertised actor address.
 const settingActors = "--advertise-actors"
 
-// outerSettings are the settings that a node can be told to correct.
+// outerSettings lists the flags that a complaint may name.
 var outerSettings = []string{settingActors, "--advertise-data", "--advertise-verbs"}
 
-// notReached starts the message to a node that is not reached at an address that it tells; a
-// complaint follows. Gossip carries it, because it reaches nodes whose other ports are wrong.
+// notReached starts a message with a complaint. Gossip carries it, because gossip still works when the
+// node's other advertised addresses are wrong.
 const notReached = "\x01not reached "
 
-// complaint is what a node tells another one that it does not reach. It changes nothing but the log.
+// complaint reports to a node that one of its advertised addresses is unreachable. It is only logged.
 type complaint struct {
 	Setting string `json:"setting"`
 	Address string `json:"address"`
@@ -26,15 +26,14 @@ type complaint struct {
 	By      string `json:"by"`
 }
 
-// What a complaint has at most, in bytes: its reason, and all of it.
+// The size limits of a complaint's reason and of a whole complaint, in bytes.
 const (
 	whyMost       = 500
 	complaintMost = 2 << 10
 )
 
-// Unanswered asks who is at the address of a member's actors, which do not answer this node. If it
-// is not that member, and its gossip does answer, the logs of both nodes name the setting. It does not
-// block.
+// Unanswered checks the actor address of a member whose actors do not answer. If the member is not there
+// but answers gossip, both nodes log the setting to correct. It does not block.
 func (g *Gossip) Unanswered(name string, incarnation uint64) {
 	if g.config.AskActors == nil {
 		return
@@ -53,8 +52,8 @@ func (g *Gossip) Unanswered(name string, incarnation uint64) {
 	})
 }
 
-// NotReached says that this node does not reach another port of a member, at the address which that
-// tells by a setting. If its gossip answers, the logs of both nodes name the setting. It does not block.
+// NotReached reports that an address that a member advertises through a setting is unreachable. If the
+// member answers gossip, both nodes log the setting to correct. It does not block.
 func (g *Gossip) NotReached(name string, incarnation uint64, setting, address, why string) {
 	g.about(name, incarnation, func(m Member) {
 		if g.answers(m) {
@@ -63,7 +62,7 @@ func (g *Gossip) NotReached(name string, incarnation uint64, setting, address, w
 	})
 }
 
-// about calls do with a member, from a goroutine of its own. A node that is not up is left out.
+// about calls do in a new goroutine, if the node is a member.
 func (g *Gossip) about(name string, incarnation uint64, do func(Member)) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -74,10 +73,10 @@ func (g *Gossip) about(name string, incarnation uint64, do func(Member)) {
 	}
 }
 
-// sayNotReached logs that a node is not at an address that it tells, and tells that node.
+// sayNotReached logs that a node is unreachable at an advertised address, and sends it a complaint.
 func (g *Gossip) sayNotReached(m Member, setting, address, why string) {
 	select {
-	case <-g.stopped: // the question may have been cut short
+	case <-g.stopped: // the probe may have been canceled
 		return
 	default:
 	}
@@ -101,7 +100,7 @@ func (g *Gossip) sayNotReached(m Member, setting, address, why string) {
 	}
 }
 
-// hearNotReachedLocked takes that another node does not reach this one.
+// hearNotReachedLocked handles a complaint.
 func (g *Gossip) hearNotReachedLocked(text []byte) {
 	var c complaint
 	if err := json.Unmarshal(text, &c); err != nil || !slices.Contains(outerSettings, c.Setting) ||
@@ -111,7 +110,7 @@ func (g *Gossip) hearNotReachedLocked(text []byte) {
 	g.sayOwnSetting(c.Setting, c.Address, c.Why, c.By)
 }
 
-// sayOwnSetting logs that others do not reach this node at an address that a setting has.
+// sayOwnSetting logs that one of this node's advertised addresses is unreachable.
 func (g *Gossip) sayOwnSetting(setting, address, why, by string) {
 	if g.again.said(setting) {
 		return

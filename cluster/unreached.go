@@ -10,30 +10,30 @@ import (
 	"go.uber.org/zap"
 )
 
-// unreachedKeep is how long a node that this machine has no way to counts as there after gossip
-// had last heard of it. Gossip calls it dead and alive in turns, since others reach it.
+// unreachedKeep is how long a node without a route is remembered after gossip last reported it alive. Other
+// nodes reach it, so gossip alternates between dead and alive.
 const unreachedKeep = time.Minute
 
-// Unreached is a node that others know, and that this machine has no way to: it has no address
-// of the IP version of the other one, or no route. It is no member, and not Up before there is a
-// way. It is told again when its instances change, and with Over when it is reached or gone.
+// Unreached reports a node that other nodes know, but to which this host has no route, for example because
+// their IP versions differ. It is not a member until a route exists. The event repeats when the node's
+// instances change, and with Over when it becomes reachable or is gone.
 type Unreached struct {
 	Member    Member
-	Instances []string // whose engines it has
+	Instances []string // with engines on the node
 	Why       string   // with both addresses
 	Over      bool
 }
 
 func (Unreached) event() {}
 
-// unreached is a node that this machine has no way to.
+// unreached is a node to which this host has no route.
 type unreached struct {
-	note  note // the last that gossip said of it
+	note  note // gossip's latest report
 	heard time.Time
 	told  Unreached
 }
 
-// noWay returns why no packet of this machine can reach an address; nil: one may.
+// noWay returns an error if this host has no route to an address.
 func (m machine) noWay(address string) error {
 	if _, err := netip.ParseAddrPort(address); err != nil {
 		return nil
@@ -47,8 +47,8 @@ func (m machine) noWay(address string) error {
 	return nil
 }
 
-// noWay returns why this machine has no way to a node that is not a member yet. A member that
-// is not reached any more is gossip's to call dead.
+// noWay returns an error if this host has no route to a node that is not yet a member. Gossip itself
+// detects members that become unreachable.
 func (g *Gossip) noWay(m Member) error {
 	if g.config.Transport != nil || slices.Contains(g.mu.view.Members(), m) {
 		return nil
@@ -56,8 +56,7 @@ func (g *Gossip) noWay(m Member) error {
 	return thisMachine.noWay(m.Gossip)
 }
 
-// holdUnreachedLocked keeps a node out of the view that this machine has no way to, and
-// reports whether it is one.
+// holdUnreachedLocked keeps a node without a route out of the view, and reports whether it did.
 func (g *Gossip) holdUnreachedLocked(n note, m Member) (told []Event, held bool) {
 	why := g.noWay(m)
 	old := g.mu.unreached[n.name]
@@ -88,7 +87,7 @@ func (g *Gossip) holdUnreachedLocked(n note, m Member) (told []Event, held bool)
 	return []Event{u.told}, true
 }
 
-// lookAgain looks again for a way to each node that had none.
+// lookAgain schedules a new route check for each node that had no route.
 func (g *Gossip) lookAgain() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -97,7 +96,7 @@ func (g *Gossip) lookAgain() {
 	}
 }
 
-// lookLocked looks for a way to one node.
+// lookLocked checks for a route to one node.
 func (g *Gossip) lookLocked(name string) []Event {
 	u := g.mu.unreached[name]
 	_, alive := g.mu.alive[name]

@@ -13,13 +13,13 @@ import (
 // have the same node name, the same actor address or the same gossip address.
 // What is Up never clashes:
 //
-//  1. A newcomer that clashes with no member is Up.
-//  2. A newcomer that claims the address of a member (of actors or of gossip) is
+//  1. A contender that clashes with no member is Up.
+//  2. A contender that claims the address of a member (of actors or of gossip) is
 //     held until it has answered at that address itself. Then it replaces that member,
 //     at once: an address has one process. What a node says of its address is a
 //     setting, which may be wrong, and replaces nobody. So all nodes come to have the
 //     same member at an address, in whatever order they hear of those that claim it.
-//  3. Any other newcomer is held. A held one is Up as soon as gossip calls dead, or
+//  3. Any other contender is held. A held one is Up as soon as gossip calls dead, or
 //     gone, all that it clashes with.
 //  4. The death of an incarnation that is not Up changes nothing. So the late death
 //     of the old one does not cut its successor.
@@ -37,30 +37,30 @@ type claim struct {
 	Member
 	up     bool
 	here   bool // not up, and has answered at its gossip address
-	actors bool // not up, and has answered at the address of its actors
+	actors bool // not up, and has answered at its actor address
 }
 
 // Change is what Step takes: Alive, Gone, Answered or AnsweredActors.
 type Change interface{ change() }
 
-// Alive says that gossip holds this incarnation alive.
+// Alive reports that gossip considers an incarnation alive.
 type Alive struct{ Member Member }
 
-// Gone says that gossip holds this incarnation dead or gone.
+// Gone reports that an incarnation has died or left.
 type Gone struct {
 	Name        string
 	Incarnation uint64
 	Reason      Reason // Dead or Left
 }
 
-// Answered says that this incarnation was asked at the gossip address that it claims, and
-// answered. See View.Claimants.
+// Answered reports that an incarnation has answered at the gossip address that it claims. See
+// View.Claimants.
 type Answered struct {
 	Name        string
 	Incarnation uint64
 }
 
-// AnsweredActors says the same of the address of its actors.
+// AnsweredActors is like Answered, for the actor address.
 type AnsweredActors struct {
 	Name        string
 	Incarnation uint64
@@ -71,10 +71,10 @@ func (Gone) change()           {}
 func (Answered) change()       {}
 func (AnsweredActors) change() {}
 
-// NewView is the view of a node that has heard of nobody.
+// NewView returns a view without other members.
 func NewView(self Member) View { return View{self: self} }
 
-// Step is the view after one change, and what is to be told of it, in order.
+// Step returns the view after a change, and the resulting events in order.
 func (v View) Step(change Change) (View, []Event) {
 	w := View{v.self, slices.Clone(v.claims)}
 	switch c := change.(type) {
@@ -114,10 +114,10 @@ func (v *View) alive(m Member) []Event {
 	return v.settle(events)
 }
 
-// forget drops what was answered at the addresses of a newcomer: another process may be there now.
-func (v *View) forget(newcomer Member) {
+// forget discards earlier answers at the addresses of a contender, because another process may be there.
+func (v *View) forget(contender Member) {
 	for i, c := range v.claims {
-		if samePlace(c.Member, newcomer) {
+		if samePlace(c.Member, contender) {
 			v.claims[i].here, v.claims[i].actors = false, false
 		}
 	}
@@ -145,8 +145,8 @@ func (v *View) answered(name string, incarnation uint64, note func(*claim)) []Ev
 	return v.settle(nil)
 }
 
-// settle raises what may be Up now, the highest incarnation first. It ends: each raise
-// uses up an answer, or adds a member.
+// settle admits the claims that may be Up, highest incarnation first. It terminates because each admission
+// consumes an answer or adds a member.
 func (v *View) settle(events []Event) []Event {
 	order := make([]int, len(v.claims))
 	for i := range order {
@@ -177,9 +177,9 @@ func (v *View) settle(events []Event) []Event {
 	return events
 }
 
-// replaces reports whether a claim may be Up, and which claims are not Up then.
-func (v *View) replaces(newcomer claim) (replaced []int, ok bool) {
-	m := newcomer.Member
+// replaces reports whether a claim may be Up, and which members it would replace.
+func (v *View) replaces(contender claim) (replaced []int, ok bool) {
+	m := contender.Member
 	if clash(m, v.self) {
 		return nil, false
 	}
@@ -187,7 +187,7 @@ func (v *View) replaces(newcomer claim) (replaced []int, ok bool) {
 		if !c.up || !clash(m, c.Member) {
 			continue
 		}
-		if !newcomer.provenAgainst(c.Member) {
+		if !contender.provenAgainst(c.Member) {
 			return nil, false
 		}
 		replaced = append(replaced, j)
@@ -200,7 +200,7 @@ func (c claim) provenAgainst(other Member) bool {
 	return c.here && sameGossip(c.Member, other) || c.actors && c.Address == other.Address
 }
 
-// Members is everybody who is Up, and this node, by name.
+// Members returns the members that are Up, including this node, sorted by name.
 func (v View) Members() []Member {
 	members := []Member{v.self}
 	for _, c := range v.claims {
@@ -212,7 +212,7 @@ func (v View) Members() []Member {
 	return members
 }
 
-// Held is who gossip holds alive but who is not Up, by name and incarnation.
+// Held returns the live incarnations that are not Up, sorted by name and incarnation.
 func (v View) Held() []Member {
 	var members []Member
 	for _, c := range v.claims {
@@ -234,7 +234,7 @@ func (v View) Rivals(m Member) []Member {
 	return slices.DeleteFunc(v.Against(m), func(other Member) bool { return !samePlace(m, other) })
 }
 
-// Against is who of those that are there m clashes with, by name.
+// Against returns the members that clash with m, sorted by name.
 func (v View) Against(m Member) []Member {
 	var members []Member
 	for _, other := range v.Members() {

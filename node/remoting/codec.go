@@ -11,12 +11,12 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// fieldsMost is how many fields a frame may have, in all that is decoded of it: a message of
-// a full batch has its envelope, target, sender and type name, and those have up to 16.
+// fieldsMost limits the decoded fields of a frame. Each message of a batch has an envelope, a target, a
+// sender and a type name, with up to 16 fields in all.
 const fieldsMost = 32 * batch
 
-// counting refuses a frame of more fields than an honest one has, before they are made: an
-// empty envelope is two bytes on the wire, and a hundred in memory.
+// counting refuses a frame with too many fields before decoding it. An empty envelope takes two bytes on
+// the wire, but a hundred in memory.
 type counting struct{ encoding.CodecV2 }
 
 // Unmarshal decodes a frame.
@@ -33,9 +33,8 @@ func (c counting) Unmarshal(data mem.BufferSlice, v any) error {
 	return c.CodecV2.Unmarshal(mem.BufferSlice{whole}, v)
 }
 
-// fields is how many of most are left when those of an encoded message are taken, and those
-// of the messages in it; below 0 if there are more. What is no message ends the count: the
-// decoder says so.
+// fields subtracts the fields of an encoded message, including nested ones, from most. A negative result
+// means that there are too many. Malformed input ends the count, and the decoder reports it.
 func fields(b []byte, m protoreflect.MessageDescriptor, most int) int {
 	for len(b) > 0 && most >= 0 {
 		number, kind, tag := protowire.ConsumeTag(b)

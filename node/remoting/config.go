@@ -1,19 +1,16 @@
-// Package remoting carries actor messages between nodes: the actor framework's own
-// remoting, made safe to listen with. As it comes, any peer can stop any actor, or
-// the process; large batches break healthy connections; and shutting it down can
-// crash. Here
+// Package remoting carries actor messages and queries between nodes. It hardens the actor framework's
+// remoting, in which any peer can stop any actor or the process, large batches break healthy connections,
+// and shutdown can crash:
 //
-//   - a firewall lets in only KVFerry's messages, for the actors of peers, of known
-//     types, from the address that the connection is from;
-//   - a gate in front of every foreign PID turns what cannot cross (not a protobuf,
-//     too large, closed) into dead letters, where the framework would drop it
-//     unsaid or lose the connection;
-//   - panics of handlers end one stream, not the process;
-//   - a peer that hangs is noticed, in KeepaliveTime and KeepaliveTimeout.
+//   - A firewall admits only known KVFerry messages for peer actors, from the connection's own address.
+//   - A gate turns messages that cannot be sent into dead letters. The framework would drop them silently
+//     or lose the connection.
+//   - A panic in a handler ends one stream, not the process.
+//   - A hung peer is detected within KeepaliveTime plus KeepaliveTimeout.
 //
-// What stays true of it: delivery is at most once, unflushed, possibly late and to
-// another incarnation; in order from one sender to one target while a connection
-// lasts. A message is not changed after it was sent: it is marshalled later.
+// Delivery is at most once and is not flushed. A message may arrive late, or at another incarnation.
+// Messages from one sender to one target stay in order while a connection lasts. Do not change a message
+// after sending it, because it is marshalled later.
 package remoting
 
 import (
@@ -25,45 +22,38 @@ import (
 	"time"
 )
 
-// Config is how a node listens for other nodes' actors. Bind is required; the zero
-// value of everything else is ready to use.
+// Config configures remoting. Only Bind is required.
 type Config struct {
 	// Bind is the host:port to listen on; an IPv6 address is in brackets. Port 0
 	// takes a free one.
 	Bind string
 
-	// Advertise is the host or host:port that peers dial and that PIDs carry. ""
-	// means that of Bind, which is then no wildcard. Without a port, or with port
-	// 0, it is the port that is listened on.
+	// Advertise is the host or host:port that peers dial and that PIDs carry. "" means Bind, which must then
+	// not be a wildcard. A missing or zero port means the listening port.
 	Advertise string
 
-	// Self is what this process answers to those that ask who is at its address; see
-	// Remote.Who. "" means that it does not say.
+	// Self is the identity that Remote.Who returns for this process. It may be empty.
 	Self string
 
 	// Answer answers the queries of other nodes; see Remote.Query. If it is nil, they are refused.
 	Answer Answerer
 
-	// PeerPrefix is what the ids of the actors start with that other nodes may
-	// address. "" means "kvferry/peers/".
+	// PeerPrefix is the ID prefix of the actors that other nodes may address. "" means "kvferry/peers/".
 	PeerPrefix string
 
-	// TLS makes both sides prove who they are. nil means plain text, and whoever
-	// reaches the port can talk to the peer actors.
+	// TLS authenticates both sides. Without it, any client that reaches the port can talk to the peer actors.
 	TLS *TLS
 
 	// MessageMax is the largest message, in bytes; equal on all nodes. Up to 64 of
 	// them travel in one frame. 0 means 256 KiB.
 	MessageMax int
 
-	// KeepaliveTime is how long a connection may be silent before the peer is
-	// asked whether it is there; 10s is the least. KeepaliveTimeout is how long it
-	// may take to answer. Shorter sees a hung peer sooner. 0 means 10s and 3s.
+	// KeepaliveTime is how long a connection may be idle before a ping, at least 10s. KeepaliveTimeout is how
+	// long the answer may take. Shorter times detect a hung peer sooner. 0 means 10s and 3s.
 	KeepaliveTime, KeepaliveTimeout time.Duration
 
-	// SequenceBase is where the numbers of unnamed actors begin. It must differ
-	// from life to life of the process, or a late answer meant for the one before
-	// is taken for one of this. 0 means the clock, in nanoseconds.
+	// SequenceBase is the first number for unnamed actors. It must differ between starts, or a late answer for
+	// the previous process could reach an actor of this one. 0 means the time in nanoseconds.
 	SequenceBase uint64
 }
 
@@ -79,10 +69,10 @@ const (
 	// once.
 	silentMost = 10 * time.Second
 
-	// pingsLeast is how far apart a peer's pings have to be: half of what peers do.
+	// pingsLeast is the shortest interval allowed between a peer's pings: half of the interval that peers use.
 	pingsLeast = 5 * time.Second
 
-	// dialLeast is how long one attempt to connect may take at least.
+	// dialLeast is the shortest timeout for one attempt to connect.
 	dialLeast = time.Second
 
 	// endWait is how long Close waits for the readers of connections that it has cut.
@@ -92,17 +82,16 @@ const (
 // batch is how many messages one frame may hold.
 const batch = 64
 
-// refusedMost is after how many messages that no version of KVFerry sends a stream ends.
+// refusedMost is the number of invalid messages after which a stream is closed.
 const refusedMost = 100
 
-// envelope is the most that a message of KVFerry adds in a frame.
+// envelope is the largest overhead of one message in a frame.
 const envelope = 1 << 10
 
-// frameMax is the largest frame, with slack for the names in it.
+// frameMax returns the size limit of a frame, with slack for the names in it.
 func (c Config) frameMax() int { return batch*(c.MessageMax+envelope) + 1<<20 }
 
-// resolve is the configuration with its zero values replaced, or which field
-// cannot be.
+// resolve validates the config and fills in the defaults.
 func (c Config) resolve() (Config, error) {
 	if c.PeerPrefix == "" {
 		c.PeerPrefix = "kvferry/peers/"
@@ -131,7 +120,7 @@ func (c Config) resolve() (Config, error) {
 	return c, nil
 }
 
-// place is where to listen and what to tell.
+// place holds the listening and the advertised address.
 type place struct {
 	host string
 	port int // 0: to be chosen
@@ -160,8 +149,7 @@ func (c Config) place() (place, error) {
 	return p, nil
 }
 
-// bindHost is the host as the framework wants it, which puts a colon and the port
-// behind it.
+// bindHost returns the host in a form to which the framework can append ":port".
 func (p place) bindHost() string {
 	if strings.Contains(p.host, ":") {
 		return "[" + p.host + "]"
@@ -169,7 +157,7 @@ func (p place) bindHost() string {
 	return p.host
 }
 
-// address is what PIDs carry, when port is listened on.
+// address returns the advertised address, given the listening port.
 func (p place) address(port int) string {
 	if p.at != 0 {
 		port = p.at

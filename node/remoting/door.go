@@ -10,17 +10,17 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// door counts who is inside, and can be shut.
+// door counts operations in progress, and can refuse further ones.
 type door struct {
 	mu     sync.Mutex
 	isShut bool
 	inside int
-	empty  chan struct{} // closed once shut and nobody is inside
+	empty  chan struct{} // closed once the door is shut and all operations have ended
 }
 
 func newDoor() *door { return &door{empty: make(chan struct{})} }
 
-// enter lets one in, who leaves afterwards; false after shut. It may be nested.
+// enter begins an operation, which leave ends. It returns false after shut. Calls may nest.
 func (d *door) enter() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -40,7 +40,7 @@ func (d *door) leave() {
 	}
 }
 
-// shut lets nobody in any more. It is called once.
+// shut refuses further operations. Call it only once.
 func (d *door) shut() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -50,12 +50,11 @@ func (d *door) shut() {
 	}
 }
 
-// wait returns when all are out after shut.
+// wait returns when the door is shut and all operations have ended.
 func (d *door) wait() { <-d.empty }
 
-// lines are the connections that this node opened. The framework has no way to
-// close one that is being opened: told that the peer is down meanwhile, it opens
-// another. So they are ended from below.
+// lines tracks outgoing streams, so that they can be canceled at the gRPC level. The framework cannot close
+// a connection that is being opened: if the peer is reported down meanwhile, it opens another.
 type lines struct {
 	door *door
 	life context.Context
@@ -68,9 +67,8 @@ func newLines() *lines {
 	return l
 }
 
-// end ends all connections, whatever they are doing, and lets no more be opened. It
-// returns when their readers have seen it, or after a second: one that a peer never
-// answered rightly has no reader.
+// end cancels all streams and refuses new ones. It waits for their readers, but only for endWait, because a
+// stream whose handshake failed has no reader.
 func (l *lines) end() {
 	l.door.shut()
 	l.cut()
@@ -101,8 +99,7 @@ func (l *lines) open(ctx context.Context, desc *grpc.StreamDesc, conn *grpc.Clie
 	return &line{stream, over}, nil
 }
 
-// line is one stream. The framework reads it until it ends, so that is where it is
-// over.
+// line is one stream. The framework reads it until it fails, so an error marks its end.
 type line struct {
 	grpc.ClientStream
 	over func()

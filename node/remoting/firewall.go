@@ -21,7 +21,7 @@ import (
 // messagePackage is the protobuf package whose messages may cross.
 const messagePackage = "kvferry.v1."
 
-// firewall looks at what peers send before the framework acts on it.
+// firewall filters incoming messages before the framework handles them.
 type firewall struct {
 	prefix  string // of the ids that may be addressed
 	max     int    // bytes of one message
@@ -30,7 +30,7 @@ type firewall struct {
 	closed  atomic.Bool
 }
 
-// stream guards the one stream method. What panics below it ends the stream.
+// stream guards the stream methods. A panic in a handler ends only its stream.
 func (f *firewall) stream(srv any, s grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) (err error) {
 	defer func() {
 		if r := recover(); r != nil {
@@ -42,7 +42,7 @@ func (f *firewall) stream(srv any, s grpc.ServerStream, info *grpc.StreamServerI
 	return next(srv, &guarded{ServerStream: s, firewall: f})
 }
 
-// unary refuses: the framework's calls of this kind are for diagnosis, and panic.
+// unary refuses all unary calls. The framework's are for diagnosis, and can panic.
 func (f *firewall) unary(_ context.Context, _ any, info *grpc.UnaryServerInfo, _ grpc.UnaryHandler) (any, error) {
 	return nil, status.Error(codes.Unimplemented, info.FullMethod)
 }
@@ -51,11 +51,11 @@ func (f *firewall) unary(_ context.Context, _ any, info *grpc.UnaryServerInfo, _
 type guarded struct {
 	grpc.ServerStream
 	firewall *firewall
-	peer     string // the address that it says it is from; "" before it did
+	peer     string // the address that the peer declared; "" until then
 	refused  int    // messages that no version of KVFerry sends
 }
 
-// RecvMsg receives one frame and takes out of it what may not pass.
+// RecvMsg receives one frame and removes the messages that are not allowed.
 func (g *guarded) RecvMsg(m any) error {
 	if err := g.ServerStream.RecvMsg(m); err != nil {
 		return err
@@ -98,7 +98,7 @@ func (g *guarded) filter(b *remote.MessageBatch) {
 	b.Envelopes = keep
 }
 
-// drop counts, and logs the 1st, 2nd, 4th, 8th, ... so that nobody fills the log.
+// drop counts a dropped message. It logs only at powers of two, so that a peer cannot fill the log.
 func (g *guarded) drop(b *remote.MessageBatch, e *remote.MessageEnvelope, why string) {
 	n := g.firewall.dropped.Add(1)
 	if bits.OnesCount64(uint64(n)) != 1 {
@@ -109,7 +109,7 @@ func (g *guarded) drop(b *remote.MessageBatch, e *remote.MessageEnvelope, why st
 		zap.Int64("dropped", n))
 }
 
-// at is element i, or the zero value where there is none.
+// at returns element i, or the zero value if there is none.
 func at[T any](all []T, i int32) T {
 	var none T
 	if i < 0 || int(i) >= len(all) {
@@ -120,7 +120,7 @@ func at[T any](all []T, i int32) T {
 
 const unknownType = "unknown type"
 
-// refuse says why an envelope may not pass; "" lets it.
+// refuse returns why an envelope is not allowed, or "" if it is.
 func (g *guarded) refuse(b *remote.MessageBatch, e *remote.MessageEnvelope) string {
 	name := at(b.GetTypeNames(), e.GetTypeId())
 	target := at(b.GetTargets(), e.GetTarget())
@@ -155,8 +155,8 @@ func (g *guarded) refuse(b *remote.MessageBatch, e *remote.MessageEnvelope) stri
 	return ""
 }
 
-// watching says whether this is one of the messages that watching an actor of
-// another node consists of, and which actor over there it is about.
+// watching reports whether a message belongs to the watch protocol, and returns the remote actor that it
+// names.
 func watching(name string, data []byte) (bool, *actor.PID) {
 	switch name {
 	case "actor.Watch":

@@ -8,8 +8,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// gate stands before everything that leaves for another node. Once its door is shut
-// nothing passes, and nothing is inside: the framework's end races with its senders.
+// gate checks every outgoing message. Close shuts its door and waits for the senders, because the
+// framework's shutdown races with them.
 type gate struct {
 	system *actor.ActorSystem
 	door   *door
@@ -17,7 +17,7 @@ type gate struct {
 	log    *zap.Logger
 }
 
-// before puts the gate before what the framework resolves a foreign PID to.
+// before wraps the framework's resolver for remote PIDs with the gate.
 func (g *gate) before(resolve actor.AddressResolver) actor.AddressResolver {
 	return func(pid *actor.PID) (actor.Process, bool) {
 		p, ok := resolve(pid)
@@ -31,7 +31,7 @@ type gated struct {
 	gate *gate
 }
 
-// SendUserMessage sends what can cross. The rest becomes a dead letter.
+// SendUserMessage sends a protobuf message within the size limit. Any other becomes a dead letter.
 func (p gated) SendUserMessage(to *actor.PID, message any) {
 	_, content, sender := actor.UnwrapEnvelope(message)
 	m, ok := content.(proto.Message)
@@ -51,7 +51,7 @@ func (p gated) SendUserMessage(to *actor.PID, message any) {
 	p.Process.SendUserMessage(to, message)
 }
 
-// SendSystemMessage sends what watching consists of. Nothing else may cross.
+// SendSystemMessage sends the messages of the watch protocol and refuses all others.
 func (p gated) SendSystemMessage(to *actor.PID, message any) {
 	switch message.(type) {
 	case *actor.Watch, *actor.Unwatch, *actor.Terminated:
@@ -70,7 +70,7 @@ func (p gated) SendSystemMessage(to *actor.PID, message any) {
 // Stop is refused.
 func (p gated) Stop(to *actor.PID) { p.SendSystemMessage(to, &actor.Stop{}) }
 
-// refuse is for what our own code should not have sent.
+// refuse logs and discards a message that only a bug can have sent.
 func (p gated) refuse(to *actor.PID, message any, sender *actor.PID, why string) {
 	p.gate.log.Error("message cannot leave the node", zap.String("type", fmt.Sprintf("%T", message)),
 		zap.String("to", to.GetAddress()+"/"+to.GetId()), zap.String("why", why))

@@ -19,11 +19,11 @@ import (
 	"google.golang.org/grpc/keepalive"
 )
 
-// portTries is how often a free port is looked for: another process may take it
-// between the look and the listen.
+// portTries limits the search for a free port. Another process may take a port between the check and the
+// listen.
 const portTries = 5
 
-// Remote is a started remoting.
+// Remote is a running remoting endpoint.
 type Remote struct {
 	system   *actor.ActorSystem
 	remote   *remote.Remote
@@ -42,10 +42,9 @@ type Remote struct {
 	credentials credentials.TransportCredentials // of connections to peers
 }
 
-// Start listens, and gives system its address. Call it before anything is spawned
-// in the system: a PID that was made earlier is of no use to other nodes. A system
-// that already has remoting of its own is refused: use that, with PeerDown's event
-// published on its event stream.
+// Start listens and gives system its address. Call it before spawning any actor, because earlier PIDs lack
+// that address. Start refuses a system that already has remoting. With such a system, publish PeerDown's
+// event on its event stream instead.
 func Start(system *actor.ActorSystem, config Config, log *zap.Logger) (*Remote, error) {
 	c, err := config.resolve()
 	if err != nil {
@@ -85,7 +84,7 @@ func Start(system *actor.ActorSystem, config Config, log *zap.Logger) (*Remote, 
 	return r, nil
 }
 
-// options is the framework's configuration, but for the place.
+// options returns the framework's configuration, except for the addresses.
 func (r *Remote) options(c Config) ([]remote.ConfigOption, error) {
 	server := []grpc.ServerOption{
 		grpc.MaxRecvMsgSize(c.frameMax()),
@@ -102,7 +101,7 @@ func (r *Remote) options(c Config) ([]remote.ConfigOption, error) {
 		grpc.UnknownServiceHandler(r.serveOwn),
 	}
 	dial := []grpc.DialOption{
-		grpc.WithNoProxy(), // peers are dialled themselves, whatever the environment says
+		grpc.WithNoProxy(), // ignore proxy settings in the environment
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: dialLeast}),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: c.KeepaliveTime, Timeout: c.KeepaliveTimeout}),
 		grpc.WithChainStreamInterceptor(r.lines.open),
@@ -121,12 +120,12 @@ func (r *Remote) options(c Config) ([]remote.ConfigOption, error) {
 		remote.WithServerOptions(server...),
 		remote.WithDialOptions(append(dial, grpc.WithTransportCredentials(r.credentials))...),
 		remote.WithEndpointWriterBatchSize(batch),
-		remote.WithEndpointWriterQueueSize(256), // to begin with: the default takes 16 MB a peer
+		remote.WithEndpointWriterQueueSize(256), // initial size: the default takes 16 MB for each peer
 	}, nil
 }
 
-// listen starts the framework, on a free port where none is given. It looks first
-// whether it can: the framework finds out too late to leave no trace of itself.
+// listen starts the framework, on a free port if none is given. It tests the port first, because a failed
+// start of the framework leaves state behind.
 func (r *Remote) listen(where place, options []remote.ConfigOption) error {
 	tries := 1
 	if where.port == 0 {
@@ -145,7 +144,7 @@ func (r *Remote) listen(where place, options []remote.ConfigOption) error {
 	return err
 }
 
-// canListen is the port that can be listened on.
+// canListen checks that the port is free and returns its number.
 func canListen(where place) (int, error) {
 	l, err := net.Listen("tcp", net.JoinHostPort(where.host, strconv.Itoa(where.port)))
 	if err != nil {
@@ -173,29 +172,26 @@ func (r *Remote) start(where place, port int, options []remote.ConfigOption) (er
 	return nil
 }
 
-// Address is host:port, what PIDs carry and peers dial.
+// Address returns the host:port that PIDs carry and peers dial.
 func (r *Remote) Address() string { return r.address }
 
-// Dropped is how many messages of peers the firewall did not let in.
+// Dropped returns how many messages the firewall has dropped.
 func (r *Remote) Dropped() int64 { return r.firewall.dropped.Load() }
 
-// PeerDown says that the node at this address is gone, or is another one now: its
-// connection is closed, who watches an actor there sees it terminated at once, and
-// the next message connects anew. Messages that were sent before may still arrive;
-// those of the next moments may get lost with the old connection.
+// PeerDown closes the connection to a node that is gone or replaced. Watchers of its actors get Terminated
+// at once, and the next message reconnects. Earlier messages may still arrive, and those sent right
+// afterwards may be lost.
 func (r *Remote) PeerDown(address string) {
 	r.system.EventStream.Publish(&remote.EndpointTerminatedEvent{Address: address})
 }
 
-// Close stops listening and ends all connections. What was not sent yet is lost:
-// say goodbye to peers first, and wait for their answer. Who watches an actor of
-// another node sees it terminated; from now on messages to other nodes become dead
-// letters. It takes up to 4 s while a peer is being dialled.
+// Close stops listening and ends all connections. Unsent messages are lost, so say goodbye to peers first
+// and wait for their answers. Watchers of remote actors get Terminated, and later messages to other nodes
+// become dead letters. Close takes up to 4 s while a peer is being dialled.
 //
-// The order: nothing goes out any more, nothing comes in, the connections end (the
-// framework tells EndpointTerminated for each), then its actors, then the listener.
-// The framework's own shutdown is not used: it drops the table of connections while
-// their readers still use it.
+// It stops outgoing messages, incoming messages, the connections, the framework's actors and the listener,
+// in that order. The framework's graceful shutdown is not used, because it drops the table of connections
+// while their readers still use it.
 func (r *Remote) Close() error {
 	var failed error
 	r.close.Do(func() {

@@ -7,7 +7,7 @@ import (
 	"os"
 )
 
-// TLS is mutual: each side shows a certificate of the one authority. TLS 1.3.
+// TLS configures mutual TLS 1.3. Both sides present a certificate from the same authority.
 type TLS struct {
 	// CAFile is the authority that peers' certificates are signed by, PEM.
 	CAFile string
@@ -20,7 +20,7 @@ type TLS struct {
 	ServerName string
 }
 
-// load reads the files, once: a change of them counts from the next start.
+// load reads the files. Changes to them take effect at the next start.
 func (t TLS) load() (server, client *tls.Config, err error) {
 	certificate, err := tls.LoadX509KeyPair(t.CertFile, t.KeyFile)
 	if err != nil {
