@@ -189,7 +189,7 @@ func (g *Gossip) rejoin(ctx context.Context) {
 		}
 		switch now := len(targets) > 0 && joined == 0 && len(g.list.Members()) == 1; {
 		case now && !alone && ctx.Err() == nil:
-			g.log.Warn("no seed lets this node join yet; trying on", zap.Strings("tried", reasons),
+			g.log.Warn("no seed lets this node join yet; still trying", zap.Strings("tried", reasons),
 				zap.Duration("every", g.config.Timing.Rejoin))
 			alone = true
 		case !now:

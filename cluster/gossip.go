@@ -151,7 +151,7 @@ func (g *Gossip) listConfig() (*memberlist.Config, error) {
 		return nil, err
 	}
 	if e.chosen {
-		c.Log.Info("gossip advertises one address of this machine, for it listens on all",
+		c.Log.Info("gossip advertises one address of this machine, because it listens on all",
 			zap.String("bind", c.Bind), zap.Stringer("advertise", e.tell))
 	}
 	l, err := e.listen(conf.Logger)

@@ -56,11 +56,11 @@ func (l *lately) said(warning string) bool {
 var hints = map[string]string{
 	"Refuting a suspect message": noAnswer,
 	"Refuting a dead message":    noAnswer,
-	"Was able to connect to":     ": its answers by UDP do not come here: " + checkAdvertise,
+	"Was able to connect to":     ": its answers by UDP do not arrive: " + checkAdvertise,
 }
 
 const (
-	noAnswer       = ": unless this node was stopped for a while, others get no answer of it: " + checkAdvertise
+	noAnswer       = ": unless this node was stopped for a while, its answers do not reach other nodes: " + checkAdvertise
 	checkAdvertise = "check that --advertise is an address of this node, and that no firewall is between them"
 )
 

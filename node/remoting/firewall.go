@@ -76,7 +76,7 @@ func (g *guarded) RecvMsg(m any) error {
 		g.peer = server.GetAddress()
 	case *remote.RemoteMessage_MessageBatch:
 		if g.filter(t.MessageBatch); g.refused > refusedMost {
-			g.firewall.log.Warn("connection of a peer cut off, for what it sends", zap.String("peer", g.peer), zap.Int("refused", g.refused))
+			g.firewall.log.Warn("closed the connection of a peer that sends invalid messages", zap.String("peer", g.peer), zap.Int("refused", g.refused))
 			return status.Errorf(codes.InvalidArgument, "%d messages that are none of KVFerry's", g.refused)
 		}
 	}
