@@ -37,7 +37,7 @@ type Remote struct {
 
 	answer    Answerer
 	answering atomic.Int64 // queries in progress
-	queries   pool
+	queries   *pool
 
 	credentials credentials.TransportCredentials // of connections to peers
 }
@@ -66,7 +66,7 @@ func Start(system *actor.ActorSystem, config Config, log *zap.Logger) (*Remote, 
 		lines:    newLines(),
 		self:     c.Self,
 		answer:   c.Answer,
-		queries:  pool{conns: map[string]*pooled{}},
+		queries:  &pool{conns: map[string]*pooled{}},
 		firewall: &firewall{prefix: c.PeerPrefix, max: c.MessageMax, log: log},
 	}
 	options, err := r.options(c)
