@@ -94,6 +94,8 @@ var mayImport = map[string]string{
 	"tests/rooms":         "*",
 	"tests/seeded":        "*",
 	"tests/chaos":         "*",
+	"tests/browser":       "",
+	"tests/incident":      "*",
 	"tests/virtual":       "",
 	"scripts/testsummary": "",
 }

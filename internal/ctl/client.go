@@ -3,7 +3,6 @@ package ctl
 import (
 	"bufio"
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -24,9 +23,9 @@ var direct = &http.Transport{DialContext: (&net.Dialer{Timeout: answerWait}).Dia
 
 // client calls the HTTP API of one node.
 type client struct {
-	base      *url.URL
-	tokenFile string
-	node      string // restricts queries to this node, if set
+	base  *url.URL
+	token string
+	node  string // restricts queries to this node, if set
 }
 
 func (o *options) newClient(address string) (*client, error) {
@@ -41,7 +40,23 @@ func (o *options) newClient(address string) (*client, error) {
 	if base.Hostname() == "" {
 		base.Host = "127.0.0.1" + base.Host
 	}
-	return &client{base, cmp.Or(o.tokenFile, os.Getenv(tokenVariable)), o.node}, nil
+	c := &client{base: base, node: o.node}
+	return c, c.readToken("--token-file", o.tokenFile)
+}
+
+// readToken sets the token from the file that a setting names, if it names one.
+func (c *client) readToken(setting, file string) error {
+	if file == "" {
+		return nil
+	}
+	text, err := os.ReadFile(file)
+	if err != nil {
+		return fmt.Errorf("%s: %w", setting, err)
+	}
+	if c.token = strings.TrimSpace(string(text)); c.token == "" || printable(c.token) != c.token {
+		return fmt.Errorf("%s: %s has no token, want one line of text", setting, file)
+	}
+	return nil
 }
 
 func (c *client) url(path string, query url.Values) string {
@@ -60,6 +75,9 @@ func (c *client) do(ctx context.Context, method, url string, header http.Header,
 		return nil, err
 	}
 	maps.Copy(request.Header, header)
+	if c.token != "" {
+		request.Header.Set("Authorization", "Bearer "+c.token)
+	}
 	response, err := direct.RoundTrip(request)
 	if err != nil {
 		return nil, fmt.Errorf("no node answers at %s (%w); --address must be the --http of a running node, by default %d above its gossip port", c.base.Host, err, httpPortOffset)
@@ -99,23 +117,16 @@ func get[T any](ctx context.Context, c *client, path string, query url.Values) (
 
 // post requests a change, and calls each for every value of the response as it arrives.
 func post[T any](ctx context.Context, c *client, path string, arguments map[string]any, each func(T) error) error {
-	header := http.Header{"Content-Type": {"application/json"}}
-	if c.tokenFile != "" {
-		text, err := os.ReadFile(c.tokenFile)
-		if err != nil {
-			return fmt.Errorf("--token-file: %w", err)
+	if c.token == "" { // the node's own file, which a user who only queries may be unable to read
+		if err := c.readToken(tokenVariable, os.Getenv(tokenVariable)); err != nil {
+			return err
 		}
-		token := strings.TrimSpace(string(text))
-		if token == "" || printable(token) != token {
-			return fmt.Errorf("--token-file: %s has no token, want one line of text", c.tokenFile)
-		}
-		header.Set("Authorization", "Bearer "+token)
 	}
 	request, err := json.Marshal(arguments)
 	if err != nil {
 		return err
 	}
-	body, err := c.do(ctx, http.MethodPost, c.url(path, nil), header, request)
+	body, err := c.do(ctx, http.MethodPost, c.url(path, nil), http.Header{"Content-Type": {"application/json"}}, request)
 	if err != nil {
 		return err
 	}

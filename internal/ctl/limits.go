@@ -31,6 +31,6 @@ const (
 	barColumnsMost = 72
 
 	// tailLines is how many last lines --watch keeps of an output that is taller than the terminal. They
-	// hold the warnings and the last failure.
+	// hold the last failure.
 	tailLines = 7
 )
