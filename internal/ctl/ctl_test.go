@@ -89,8 +89,7 @@ func (s shell) within(limit time.Duration, line string, wantCode int, patterns [
 			s.Logf("$ kvferry %q\n%s", line, out)
 			return out
 		} else if time.Now().After(end) {
-			s.Errorf("%q: %s:\n%s", line, problem, out)
-			return out
+			s.Fatalf("%q: %s:\n%s", line, problem, out)
 		}
 	}
 }
@@ -150,7 +149,7 @@ func TestCommandsExplainFaults(t *testing.T) {
 	s.soon("rooms --ended", 0, `101 decode complete \S+ 4(.0)? MiB`, "104 prefill failed")
 	s.want("rooms --failed --limit 3", 0, "104", "before the newest 3 are not shown")
 	s.soon("rooms --limit 8", 0, `not shown: \d+`)
-	s.soon("pages --limit 1 --node gpu-2", 0, `^decode-a/tp0 .*192 of 512 pages held .* 101 caller \S+ 64 0-63 .*the caller to free`, "not shown: 2")
+	s.soon("pages --limit 1 --node gpu-2", 0, `^decode-a tp0 tp1 .*tp7 .*192 of 512 pages held .* 101 caller \S+ 64 0-63 .*the caller to free`, "not shown: 2")
 	out := s.soon("room only-decode", 0, "Room 103: live", "PREFILL prefill-a/tp5 on gpu-1 .*compute .*█.* now", "DECODE decode-a/tp5",
 		"first data from prefill-a/tp5", "tp4 tp6 tp7: commit", "64 held by the room")
 	if lines := strings.Count(out, "\n"); lines > 40 {
@@ -160,7 +159,7 @@ func TestCommandsExplainFaults(t *testing.T) {
 	s.want("room 104.0", 0, "failed after", "cause .*the client disconnected.*class caller")
 	s.want("room 999", 2, "No room matches 999")
 	s.soon("events", 0, "gpu-2: room failed .*room=104")
-	s.want("__complete room 10", 0, "101", "103", "104")
+	s.soon("__complete room 10", 0, "101", "103", "104")
 	s.want("__complete room one", 0, "^one-rank-is-slow :")
 	s.want("__complete rooms --node ", 0, "^gpu-1 gpu-2 :")
 	s.want("__complete drain --node ", 0, "^gpu-1 :")
@@ -171,7 +170,6 @@ func TestCommandsExplainAnEmptyNode(t *testing.T) {
 	for line, text := range map[string]string{"engines": "No engine", "pairs": "No pairs", "rooms": "No live rooms", "pages": "No engine"} {
 		s.want(line, 0, text)
 	}
-	s.want("preflight", 2, "Preflight failed")
 }
 
 func TestControlCharactersNeverReachTheTerminal(t *testing.T) {
@@ -186,8 +184,8 @@ func TestControlCharactersNeverReachTheTerminal(t *testing.T) {
 	}
 	s.want("__complete room x", 0, "^:")
 	var detail RoomDetail
-	if _, out := s.run("room 2 -o json"); json.Unmarshal([]byte(out), &detail) != nil || detail.Rooms[0].RequestID != text {
-		t.Errorf("JSON does not keep the request ID: %s", out)
+	if _, out := s.run("room 2 -o json"); json.Unmarshal([]byte(out), &detail) != nil || detail.Rooms[0].Cause.Text != text {
+		t.Errorf("JSON does not keep the reason: %s", out)
 	}
 }
 

@@ -36,13 +36,18 @@ func (c *client) pages(ctx context.Context, limit int) (status.Pages, error) {
 
 func drawPages(s *screen, pools []status.Pool) {
 	idle := 0
-	for _, p := range pools {
+	for _, same := range groupBy(pools, poolState) {
+		p := same[0]
 		if p.PagesHeld == 0 && len(p.Holders) == 0 {
-			idle++
+			idle += len(same)
 			continue
 		}
+		var ranks []string
+		for _, other := range same {
+			ranks = append(ranks, other.Rank)
+		}
 		s.gap()
-		s.printf("%s/%s (%s on %s): %d of %d pages held%s", p.Instance, p.Rank, p.Role, p.Node, p.PagesHeld, p.PagesTotal, prefixed(", ", quarantined(p.Load)))
+		s.printf("%s %s (%s on %s): %d of %d pages held%s", p.Instance, strings.Join(ranks, " "), p.Role, p.Node, p.PagesHeld, p.PagesTotal, prefixed(", ", quarantined(p.Load)))
 		t := newTable("ROOM", "HOLDER", "FOR", "PAGES", "NUMBERS", "REQUEST?", "WHY")
 		for _, h := range p.Holders {
 			t.add(roomID(h.Room, h.Attempt), h.By, duration(h.Seconds), h.Pages, pageNumbers(h), h.RequestID, h.Why)
@@ -58,6 +63,15 @@ func drawPages(s *screen, pools []status.Pool) {
 		s.gap()
 		s.printf("No pages are held at %d of %s.", idle, report.Count(len(pools), "engine"))
 	}
+}
+
+// poolState is equal for the ranks that can share a table: all but their times are the same.
+func poolState(p status.Pool) string {
+	state := []any{p.Instance, p.Node, p.PagesTotal, p.PagesHeld, p.PagesQuarantined, p.Omitted}
+	for _, h := range p.Holders {
+		state = append(state, h.Room, h.Attempt, h.By, h.Pages, h.Numbers, h.Why)
+	}
+	return fmt.Sprintln(state...)
 }
 
 // pageNumbers returns the pages of a holder, with spaces at which a long list can wrap.

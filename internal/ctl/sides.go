@@ -18,12 +18,13 @@ func groupRooms(entries []status.Room) (rooms [][]side) {
 		slices.SortStableFunc(room, func(a, b status.Room) int {
 			return cmp.Or(cmp.Compare(b.Role, a.Role), cmp.Compare(len(a.Rank), len(b.Rank)), cmp.Compare(a.Rank, b.Rank))
 		})
-		rooms = append(rooms, groupBy(room, func(r status.Room) string { return r.Instance }))
+		rooms = append(rooms, groupBy(side(room), func(r status.Room) string { return r.Instance }))
 	}
 	return rooms
 }
 
-func groupBy(entries []status.Room, key func(status.Room) string) (groups []side) {
+// groupBy groups the entries that have the same key, in order of appearance.
+func groupBy[S ~[]E, E any](entries S, key func(E) string) (groups []S) {
 	index := map[string]int{}
 	for _, r := range entries {
 		i, ok := index[key(r)]
@@ -75,7 +76,7 @@ func explain(r status.Room) string {
 	waits := prefixed("waits for ", r.WaitsFor)
 	switch {
 	case r.Cause != nil:
-		return joinDistinct("; ", fmt.Sprintf("in stage %s (%s): %s", r.Stage, r.Cause.Class, r.Cause.Text), waits)
+		return joinDistinct("; ", fmt.Sprintf("in stage %s, class %s: %s", r.Stage, r.Cause.Class, r.Cause.Text), waits)
 	case r.Excused:
 		return "had nothing to send"
 	case waits != "" || len(r.Stages) == 0 || r.Seconds == 0:

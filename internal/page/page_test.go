@@ -44,7 +44,7 @@ func open(t *testing.T, base string) tab {
 			}
 		}
 	})
-	p.WaitText(".state", "Live")
+	p.WaitText(".state", "Updating")
 	return p
 }
 
@@ -116,7 +116,7 @@ func (p tab) illustrate(name, scheme string, width, height int) {
 	if *update {
 		p.Prefer(scheme)
 		p.Resize(width, height)
-		p.Screenshot("../../docs/img/" + name + ".png")
+		p.Screenshot("../../docs/img/" + name + ".webp")
 	}
 }
 
@@ -155,19 +155,20 @@ func TestPageExplainsFaults(t *testing.T) {
 	traffic(60)
 	c.Send(prefill, 18446744073709551615, "chatcmpl-d3d94468").Compute() // decode never comes
 	traffic(120)
+	p.WaitText("#map", "prefill-a", "4 ranks on gpu-1", "B/s", "idle")
 	p.WaitText("#live", "18446744073709551615", "waits for a decode engine to ask", "prefill-a/tp3", "waits for this engine to compute")
 	p.WaitText("#pages tbody tr", "4709", "decode-b", "64 of 512", "0-63", "the caller to free the pages")
+	p.WaitText("#pages", "tp3: waits for this engine to compute")
 	p.WaitText("#failures li", "caller", "4710", "the client disconnected")
 	p.WaitText("#ended", fmt.Sprint(room), "complete", "4 MiB")
-	p.WaitText("#map", "prefill-a", "4 ranks on gpu-1", "B/s", "idle")
 	p.WaitText("#pairs", "ready", "tcp: ", "Last failure")
-	p.illustrate("page", "light", 1360, 1020)
+	p.illustrate("page", "light", 1360, 950)
 	p.audit("busy")
 
 	p.Visit("about:blank")
 	p.Visit(p.base + "#room=8f14e45f") // only decode knows this ID
 	p.WaitText("#room", "4711", "prefill-a/tp3", "data from prefill-a/tp3", "64 pages held by the room", "granted by decode")
-	p.illustrate("room", "dark", 868, 940)
+	p.illustrate("room", "dark", 952, 920)
 	p.audit("room")
 	p.Press("Escape")
 
@@ -181,6 +182,8 @@ func TestPageExplainsFaults(t *testing.T) {
 	p.WaitText("#failures", "peer 4712", "gpu-4")
 	p.audit("frozen")
 	process.Kill()
+	p.WaitText("#nodes tbody tr", "gpu-4", "gone")
+	p.WaitText("#summary", "Nodes alive 3 of 4")
 	p.Visit(p.base + "#room=4712")
 	p.WaitText("#room", "A node or an engine died or left", "No prefill engine reports this room")
 	p.audit("failure")
@@ -297,6 +300,6 @@ func TestPageFromEmptyToLargeToGone(t *testing.T) {
 	p.WaitText(".state", "Offline")
 	p.audit("gone")
 	c.Start("gpu-9", func(c *node.Config) { c.HTTP, c.Join = address, nil })
-	p.WaitText("header", "seen from gpu-9", "Live")
+	p.WaitText("header", "seen from gpu-9", "Updating")
 	p.check(`!$("#notices").innerText`)
 }

@@ -9,7 +9,9 @@ import (
 	"net/url"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -43,14 +45,15 @@ func Find(t testing.TB) string {
 	return ""
 }
 
-// Open starts a browser, which ends with the test, and loads a URL whose host is an IP address or localhost.
+// Open starts a browser, which ends with the test, and loads a URL. No other host can be reached.
 // wrapper precedes the browser's command line, for example "ip", "netns", "exec", "a".
 func Open(t testing.TB, url string, wrapper ...string) *Page {
 	t.Helper()
 	p := &Page{t: t}
 	p.start(slices.Concat(wrapper, []string{Find(t), "--headless", "--remote-debugging-pipe", "--user-data-dir=" + t.TempDir(),
 		"--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync",
-		"--disable-extensions", "--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE " + p.hostOf(url), "--disable-lcd-text", "about:blank"}))
+		"--disable-extensions", "--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE " + p.hostOf(url),
+		"--disable-lcd-text", "--hide-scrollbars", "about:blank"}))
 	var tab struct{ TargetID, SessionID string }
 	p.Call("Target.createTarget", Args{"url": "about:blank"}, &tab)
 	p.Call("Target.attachToTarget", Args{"targetId": tab.TargetID, "flatten": true}, &tab)
@@ -165,10 +168,10 @@ func (p *Page) Requests() []string {
 	return p.requests
 }
 
-// Screenshot writes the window to a PNG file.
+// Screenshot writes the window to a .png or .webp file.
 func (p *Page) Screenshot(file string) {
 	p.t.Helper()
 	var shot struct{ Data []byte }
-	p.Call("Page.captureScreenshot", nil, &shot)
+	p.Call("Page.captureScreenshot", Args{"format": strings.TrimPrefix(filepath.Ext(file), "."), "quality": 90}, &shot)
 	p.must(os.WriteFile(file, shot.Data, 0o644))
 }

@@ -4,6 +4,7 @@ import {distinct} from './parts.js';
 export const limits = {
   refreshMs: 1000,
   answerMs: 10000, // longer than a node waits for the others, so that a partial answer still arrives
+  goneMs: 300000, // a node stays listed after its end, so that the cluster does not look unharmed
   entries: 200, // a room has one entry per engine, so this is a dozen rooms at TP 8
   holders: 5, // per engine; the oldest ones are those that matter
   detailRooms: 8, // shown for an ID that matches several

@@ -6,6 +6,12 @@ import {groupRooms, roles} from './rooms.js';
 
 export const throughputOf = cluster => sum(cluster.pairs, pair => pair.bytes_per_second);
 
+// departed returns the earlier members that have recently left or died. The API no longer lists them.
+export function departed(earlier, members, now) {
+  const names = new Set(members.map(m => m.name));
+  return earlier.filter(m => !names.has(m.name)).map(m => ({gone: now, ...m, state: 'gone'})).filter(m => now - m.gone < limits.goneMs);
+}
+
 function sparkline(samples) {
   const peak = Math.max(1, ...samples);
   const points = samples.map((value, i) => `${i},${1 - value / peak}`).join(' ');
@@ -35,11 +41,13 @@ export function pages({pools}) {
   if (!holders.length) return empty('No pages are held', 'Pages appear here while a room, its caller or a quarantine keeps them from being reused.');
   const keyOf = x => [x.pool.instance, roomID(x), x.by, x.numbers].join(' ');
   const rows = groups(holders, keyOf);
-  const row = ([x, ...others]) => [keyOf(x),
-    [roomLink(x), h('small', x.request_id)], [x.pool.instance, h('small', [x, ...others].map(x => x.pool.rank).sort(byName).join(', '))],
-    badge(x.by), duration(x.seconds), [`${number(x.pages)} of ${number(x.pool.pages_total)}`, h('small', x.numbers)], x.why];
+  const ranksOf = holders => holders.map(x => x.pool.rank).sort(byName).join(', ');
+  const row = (same, x) => [keyOf(x),
+    [roomLink(x), h('small', x.request_id)], [x.pool.instance, h('small', ranksOf(same))],
+    badge(x.by), duration(x.seconds), [`${number(x.pages)} of ${number(x.pool.pages_total)}`, h('small', x.numbers)],
+    groups(same, x => x.why).map(some => h('p', some.length < same.length && `${ranksOf(some)}: `, some[0].why))];
   return [
-    table(['Room', 'Engines', 'Held by', 'For', 'Pages', 'Why'], rows.slice(0, limits.rows).map(row)),
+    table(['Room', 'Engines', 'Held by', 'For', 'Pages', 'Why'], rows.slice(0, limits.rows).map(same => row(same, same[0]))),
     omitted(sum(pools, pool => pool.omitted ?? 0) + rows.slice(limits.rows).flat().length, 'Newer holders', 'kvferry pages --limit'),
   ];
 }
@@ -72,7 +80,7 @@ export function nodes({cluster}) {
   const row = m => {
     const engines = cluster.engines.filter(e => e.node === m.name);
     const [held, total] = [sum(engines, e => e.pages_held), sum(engines, e => e.pages_total)];
-    return [m.name, m.name, badge(m.state), m.gossip, m.state !== 'unreachable' && duration(m.uptime_seconds),
+    return [m.name, m.name, badge(m.state), m.gossip, m.gone ? `until ${clock(m.gone)}` : m.state !== 'unreachable' && duration(m.uptime_seconds),
       total > 0 && [`${number(held)} of ${number(total)}`, meter(held, total)],
       [groups(engines, e => e.instance).map(ranks => `${ranks[0].instance} (${ranks[0].model}, ${count(ranks.length, 'rank')})`).join(', '),
         engines.filter(e => e.why).map(e => h('p', badge(e.state), ` ${engineOf(e)}: ${e.why}`))]];

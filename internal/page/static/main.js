@@ -1,6 +1,6 @@
 // Keeps the page up to date, and handles its controls.
 import {limits, loadOverview, loadRoom} from './api.js';
-import {nodes, pages, pairs, summary, throughputOf} from './cluster.js';
+import {departed, nodes, pages, pairs, summary, throughputOf} from './cluster.js';
 import {h, render} from './dom.js';
 import {map} from './map.js';
 import {badge, clock, empty, missingNotices} from './parts.js';
@@ -20,7 +20,7 @@ let paused = false;
 let shown; // the room in the dialog: {id, opener, detail}
 
 function drawState() {
-  each('.state', state => render(state, paused ? badge('Paused') : error ? badge('Offline', 'bad') : badge(overview ? 'Live' : 'Connecting', 'busy')));
+  each('.state', state => render(state, paused ? badge('Paused') : error ? badge('Offline', 'bad') : badge(overview ? 'Updating' : 'Connecting', 'busy')));
   each('.pause', button => render(button, paused ? 'Resume' : 'Pause'));
   document.body.classList.toggle('still', paused || Boolean(error));
   render($('#notices'), error
@@ -32,6 +32,7 @@ async function refreshOverview() {
   try {
     const answer = await loadOverview();
     if (paused) return;
+    answer.cluster.members.push(...departed(overview?.cluster.members ?? [], answer.cluster.members, answer.time));
     [overview, error] = [answer, null];
   } catch (failure) {
     error = failure;
@@ -40,6 +41,8 @@ async function refreshOverview() {
   samples = [...samples, throughputOf(overview.cluster)].slice(-limits.samples);
   document.title = `${overview.cluster.self} · KVFerry`;
   for (const [id, view] of Object.entries(views)) render($(`#${id}`), view(overview, samples), shown?.opener);
+  // These lists never shrink, because the page below them would jump with every update.
+  each('#live, #pages', list => list.style.setProperty('min-height', `${list.offsetHeight}px`));
   drawState();
 }
 
@@ -51,7 +54,7 @@ async function refreshRoom() {
   let notice;
   if (detail instanceof Error) {
     notice = `Cannot load the room: ${detail.message}`;
-  } else if (detail.entries.length < room.detail?.entries.length && detail.entries.every(r => r.outcome) && room.detail.entries.every(r => r.outcome)) {
+  } else if (detail.entries.length < room.detail?.entries.length && [...detail.entries, ...room.detail.entries].every(r => r.outcome)) {
     notice = 'Some nodes no longer report this room. This is its last known state.'; // a busy node forgets within seconds
   } else {
     room.detail = detail;
@@ -114,6 +117,7 @@ dialog.addEventListener('close', () => {
   history.pushState(null, '', location.pathname + location.search);
 });
 addEventListener('hashchange', route);
+addEventListener('resize', () => each('#live, #pages', list => list.style.removeProperty('min-height')));
 
 setTheme(storage(s => s.getItem('kvferry-theme')) ?? 'auto');
 each('.legend', list => render(list, legend()));

@@ -50,7 +50,7 @@ export const stateBadge = r => r.outcome ? badge(r.outcome) : badge(r.stage, 'bu
 // explain returns what a room waits for, why it failed, or else where most of its time went.
 export function explain(r) {
   if (r.waits_for) return `waits for ${r.waits_for}`;
-  if (r.cause) return `in stage ${r.stage} (${r.cause.class})`;
+  if (r.cause) return `in stage ${r.stage}, class ${r.cause.class}`;
   if (r.excused) return 'had nothing to send';
   const [longest] = r.stages.toSorted((a, b) => b.seconds - a.seconds);
   return r.seconds > 0 && `${Math.round(100 * longest.seconds / r.seconds)}% ${longest.name}`;
@@ -84,9 +84,9 @@ export const endedRooms = ({ended}) => [
 ];
 
 export const failures = ({failed}) => [
-  h('ul.rows', recent(failed).map(({id, lead, requests, end}) => h('li', {key: id},
+  h('ul.rows', recent(failed).map(({id, lead, sides, requests, end}) => h('li', {key: id},
     h('div.spread', h('span', badge(lead.cause.class, 'bad'), ' ', roomLink(lead)), h('small', clock(end * 1000))),
     h('p', lead.cause.text),
-    h('small', `${engineOf(lead)} in stage ${lead.stage}`, requests && ` · ${requests}`)))),
+    h('small', sides.map(side => `${side.lead.instance} in stage ${side.lead.stage}`).join(', '), requests && ` · ${requests}`)))),
   !failed.rooms.length && empty('No failures', 'A room that fails appears here with its cause.'),
 ];
