@@ -62,5 +62,5 @@ function matrix(cluster, prefills, decodes, peak) {
     h('caption', 'Rows are prefill, columns are decode. ● ready, larger with more traffic · ! not ready · ✕ broken'),
     h('thead', h('tr', h('td'), [...decodes, 'total'].map(name => h('th', {scope: 'col'}, h('span', name))))),
     h('tbody', prefills.map(prefill => h('tr', {key: prefill},
-      h('th', {scope: 'row'}, prefill), decodes.map(decode => cell(pairs.get(`${prefill} ${decode}`))), h('td.figure', total(prefill))))));
+      h('th', {scope: 'row'}, h('span', prefill)), decodes.map(decode => cell(pairs.get(`${prefill} ${decode}`))), h('td.figure', total(prefill))))));
 }
