@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"os"
 	"strings"
@@ -61,11 +62,8 @@ func (s *service) awaitHangup(ctx context.Context, hangups <-chan os.Signal) boo
 
 // reload reads the settings again and applies them if all are valid. It returns a status for systemd.
 func (s *service) reload() string {
-	log, next := s.node.Log(), s.load()
-	config, err := next.Config()
-	if err == nil {
-		err = s.node.Reload(config)
-	}
+	log := s.node.Log()
+	next, err := s.reloadNode()
 	if err != nil {
 		log.Error("settings not reloaded", zap.Error(err))
 		return "running; the last reload failed"
@@ -79,6 +77,20 @@ func (s *service) reload() string {
 	}
 	log.Warn("changed settings need a restart", zap.Strings("keys", restart))
 	return "running; restart to apply " + strings.Join(restart, ", ")
+}
+
+// reloadNode passes the current settings to the node, and returns them.
+func (s *service) reloadNode() (*settings.Settings, error) {
+	// Reading a pipe again would block, or find it empty and reset every key.
+	if info, err := os.Stat(s.settings.File); err == nil && !info.Mode().IsRegular() {
+		return nil, fmt.Errorf("%s: got a pipe, device or directory, want a regular file", s.settings.File)
+	}
+	next := s.load()
+	config, err := next.Config()
+	if err != nil {
+		return nil, err
+	}
+	return next, s.node.Reload(config)
 }
 
 // notify sends lines to systemd, if systemd has asked for them.

@@ -143,6 +143,16 @@ func TestAHangupReloadsAllOrNothing(t *testing.T) {
 	p.awaitSuccess(t)
 }
 
+func TestAPipeIsReadOnlyOnce(t *testing.T) {
+	pipe := t.TempDir() + "/pipe"
+	noError(t, syscall.Mkfifo(pipe, 0o600))
+	p := supervise(t, "", nil, "run", "--bind=127.0.0.1:0", "--config", pipe)
+	go func() { _ = os.WriteFile(pipe, []byte("name: piped"), 0) }()
+	p.log.await(t, "node started.*piped")
+	noError(t, p.Process.Signal(syscall.SIGHUP))
+	p.log.await(t, "settings not reloaded.*want a regular file")
+}
+
 func TestLeaveEndsTheProgramWithSuccess(t *testing.T) {
 	p := supervise(t, "", nil, "run", "--bind", "127.0.0.1:0")
 	if code, _, stderr := kvferry("leave", "--address", p.httpAddress(t)); code != 0 {

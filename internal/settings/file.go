@@ -8,6 +8,7 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"regexp"
 	"strings"
 
 	"gopkg.in/yaml.v3"
@@ -75,15 +76,30 @@ func readPairs(path string) (pairs []*yaml.Node, err error) {
 		if err := decoder.Decode(&document); errors.Is(err, io.EOF) {
 			return pairs, nil
 		} else if err != nil {
-			return nil, fmt.Errorf(`%s: want "key: value" lines without tabs, and quotes around an address such as "[::1]:7946"`,
-				strings.TrimPrefix(err.Error(), "yaml: "))
+			return nil, fmt.Errorf("%s: %s", strings.TrimPrefix(err.Error(), "yaml: "), syntaxAdvice(text))
 		}
 		root := document.Content[0]
 		if root.Kind != yaml.MappingNode && root.ShortTag() != "!!null" {
-			return nil, fmt.Errorf(`line %d: got %s, want "key: value" lines`, root.Line, kinds[root.Kind])
+			return nil, fmt.Errorf(`line %d: got %s, %s`, root.Line, kinds[root.Kind], syntaxAdvice(text))
 		}
 		pairs = append(pairs, root.Content...)
 	}
+}
+
+// syntaxAdvice names the likely cause of a syntax error. The parser's own message rarely does.
+func syntaxAdvice(text []byte) string {
+	const want = `want "key: value" lines`
+	for _, cause := range []struct{ pattern, advice string }{
+		{"^```", "has a Markdown fence"},
+		{`^ *\t`, "is indented with a tab"},
+		{`^[^#\n]*\x{a0}`, "has a no-break space"},
+		{`^[^#"'\n]*\]:\d`, `needs quotes around an address such as "[::1]:7946"`},
+	} {
+		if at := regexp.MustCompile("(?m)" + cause.pattern).FindIndex(text); at != nil {
+			return fmt.Sprintf("%s, but line %d %s", want, 1+bytes.Count(text[:at[0]], []byte("\n")), cause.advice)
+		}
+	}
+	return want
 }
 
 var kinds = map[yaml.Kind]string{yaml.ScalarNode: "plain text", yaml.SequenceNode: "a list", yaml.MappingNode: "nested keys", yaml.AliasNode: "an alias"}
