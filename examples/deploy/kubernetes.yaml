@@ -74,7 +74,7 @@ spec:
             - {name: KVFERRY_ADVERTISE, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
           ports:
             - {name: kvferry-http, containerPort: 7950}
-          # The engine starts only after this probe has passed, so it must not be /readyz.
+          # The engine starts only after this probe has passed, so it must not depend on the engine.
           startupProbe: {httpGet: {path: /healthz, port: 7950}, periodSeconds: 1, failureThreshold: 60}
           livenessProbe: {httpGet: {path: /healthz, port: 7950}, timeoutSeconds: 5}
           readinessProbe: {httpGet: {path: /readyz, port: 7950}, periodSeconds: 2, timeoutSeconds: 2}
