@@ -276,7 +276,7 @@ func (e *Engines) onEngineEnded(c actor.Context, m *engineEnded) {
 	if m.open > 0 {
 		e.env.Log.Error("engine stopped with grants that could not be closed", zap.Stringer("engine", entry.engine), zap.Int("grants", m.open))
 	} else {
-		e.owners.Release(entry.engine) // engineQuiet comes too late for the engines in next
+		e.owners.Release(entry.engine) // do not wait for engineQuiet: the engines in entry.next claim the memory below
 	}
 	delete(e.engines, place(entry.engine))
 	c.Send(e.registry, &DetachEngine{Engine: entry.engine, Cause: detached(entry.engine)})

@@ -51,7 +51,7 @@ type (
 
 	// Silent reports that a suspect peer has also failed to answer a direct gossip ping.
 	// If the link is still suspect, the Link treats this like GossipDown. That saves the
-	// rounds that gossip needs to declare a node dead, which grow with the cluster.
+	// rounds that gossip needs to declare a node dead. A larger cluster needs more rounds.
 	Silent struct{ Cause *messages.Cause }
 
 	// Probe checks whether the peer responds. Probed answers it within

@@ -9,7 +9,7 @@ import (
 )
 
 // Succeed turns a new Sender into a cleanup sender, and must be its first event. A
-// cleanup sender replaces a Sender whose actor died before sending any Done. The room's
+// cleanup sender replaces a Sender whose actor died before it voted. The room's
 // writes have already stopped, so it only sends Failed to the decider and Quiet to the
 // receivers that granted. (Sender)
 type Succeed struct {

@@ -76,7 +76,7 @@ type (
 		Prefill Prefill
 		Cause   *messages.Cause
 		Except  []messages.Member // prefill engines that the room notifies itself
-		Met     bool              // both callers opened the room and decode is draining, so prefill engines that appear later are not notified
+		Met     bool              // do not notify prefill engines that appear later; set if both callers opened the room and decode is draining
 	}
 	// Quarantined reports pages that stay blocked because their grants cannot be closed.
 	Quarantined struct {
