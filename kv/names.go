@@ -15,8 +15,8 @@ var (
 	// the cache type, which is an engine setting.
 	rounded = regexp.MustCompile(`^(quantized|(bf|fp|mxfp|nvfp|int|nf)[0-9]+|w[0-9]+a(fp)?[0-9]+|awq|gptq|gguf|bnb|qat|autoround|[0-9]+bit)$`)
 
-	// manner matches the words that may follow a match of rounded. Such a word says which
-	// values share a scale, that the cache has scales (kv), or which release it is (v2).
+	// manner matches the words that may follow a quantization word (see rounded). They name the
+	// scaling method (such as block or channel), the presence of cache scales (kv), or a release (v2).
 	manner = regexp.MustCompile(`^(dynamic|static|block|channel|kv|v[0-9]+)$`)
 
 	// beforeWord matches a dot before a letter, as in "quantized.w8a8", but not a dot within a
@@ -75,8 +75,8 @@ func modelWords(name string) []string {
 }
 
 // CachedIn returns a copy of the model whose keys, values and latents have element type t. It
-// returns an error if the model's rows mix types and t is not FP8E4M3, or if the layout that
-// engines use for them with type t is unknown.
+// returns an error if the model's rows mix types and t is not FP8E4M3, or if it is unknown how
+// engines lay out one of the model's components in type t.
 func (m Model) CachedIn(t DType) (Model, error) {
 	m.Components = cloneComponents(m.Components)
 	sparse := slices.ContainsFunc(m.Components, func(c Component) bool { return c.Name == "index.k" })
