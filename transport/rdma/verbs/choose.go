@@ -82,7 +82,7 @@ func Choose(devices []Device, picks []Pick) (chosen []Choice, passed []Pass, err
 			chosen = append(chosen, c)
 		}
 	}
-	// Functions of one card share its link: a second stripe over it gains nothing.
+	// A virtual function shares the link of its physical function, so using both gains nothing.
 	all := chosen
 	chosen = slices.DeleteFunc(slices.Clone(all), func(c Choice) bool {
 		i := slices.IndexFunc(all, func(of Choice) bool { return c.Device.PF != "" && of.Device.PCI == c.Device.PF })

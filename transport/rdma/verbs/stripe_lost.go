@@ -51,8 +51,8 @@ func (s *session) failIfNoStripeLocked(why error) {
 }
 
 // retryChunksLocked requeues a lost stripe's chunks once both its ends are destroyed. If the
-// peer counted fewer arrivals than this side saw land, the missing arrivals will never be
-// reported. The session then ends, so that the senders write again after the fence.
+// peer's arrival count is below this side's count of landed chunks, the missing arrivals will
+// never be reported. The session then ends, so that the senders write again after the fence.
 func (s *session) retryChunksLocked(stripe uint32, arrived uint64) {
 	x := s.unconfirmed[stripe]
 	if x == nil {
