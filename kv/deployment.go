@@ -22,7 +22,7 @@ type Deployment struct {
 	DPAttention bool
 	// StateOverCP means that the heads of Slot components are also divided among the CP ranks,
 	// instead of being replicated on each. Rank (tp, cp) holds part tp*CP + cp. Engines use this
-	// layout if they count their CP ranks within their TP ranks.
+	// layout if their TP size is a total that includes the CP ranks.
 	StateOverCP  bool
 	PPLayers     []int  // layer count of each stage; if empty, the split is as even as possible and earlier stages take the remainder
 	PageTokens   uint32 // at least 1

@@ -44,9 +44,9 @@ func Match(prefill, decode *Instance) *Fit {
 	return f
 }
 
-// maxTurnRatio bounds the ratio of the two sides' turn lengths (see InTurns), because each short
-// turn within a long one adds to every plan. In practice, a turn is one token or a block of at most
-// 256 tokens.
+// maxTurnRatio bounds the ratio of the two sides' turn lengths (see InTurns), because the number
+// of row sequences in every plan grows with that ratio. In practice, a turn is one token or a block
+// of at most 256 tokens.
 const maxTurnRatio = 256
 
 // compareTurns checks that the ratio of the two sides' CP turn lengths is at most maxTurnRatio.

@@ -125,7 +125,7 @@ func (v *validator) within(field, component string, where spot, got, lo, hi int)
 
 func (v *validator) model() {
 	for _, f := range [...]struct{ field, name string }{{"id", v.i.Model.ID}, {"revision", v.i.Model.Revision}} {
-		if !printable(f.name) { // such a name cannot be included in a message
+		if !printable(f.name) { // such a name is safe in a message only if it is quoted
 			v.refuse(f.field, "", "", "the %s of the model is %q, want at most %d printable characters", f.field, f.name, maxName)
 		}
 	}

@@ -10,7 +10,7 @@ type Row struct {
 	Offset    uint64 // start of the row, which is HeadBytes long
 }
 
-// EachRow visits the rows of Paged components that the tokens [from, to) complete. It skips rows
+// EachRow visits, in each Paged component, the rows whose last token is in [from, to). It skips rows
 // that the rank does not keep, or for which the placement has no page. It visits each row of each
 // tensor individually, so it is meant for filling and comparing memory, not for transfers.
 func (i *Instance) EachRow(r Rank, at *Placement, from, to uint64, visit func(Row)) {
