@@ -29,7 +29,7 @@ type Config struct {
 	// applies. 0 means 2.
 	QueuePairs int
 
-	// ChunkBytes is the most payload per arrival, 4 KiB to 1 GiB. 0 means 4 MiB.
+	// ChunkBytes is the maximum payload of one chunk, 4 KiB to 1 GiB. 0 means 4 MiB.
 	ChunkBytes int
 
 	// RegionBytes is the largest single registration, at least 4 KiB. The device's own limit
