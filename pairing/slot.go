@@ -17,8 +17,8 @@ type slot struct {
 	holder     *claim   // nil if the slot is free
 	contenders []*claim // in arrival order
 
-	// asked is true while the holder's node is being probed. retryAt is the time of the
-	// next probe, after a probe got no result or contenders were rejected.
+	// asked is true while the holder's node is being probed. retryAt is when the slot is
+	// reconsidered. It applies if the probe gets no result, or if contenders were rejected.
 	asked   bool
 	retryAt time.Time
 

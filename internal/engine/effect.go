@@ -7,9 +7,9 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// Effect is one thing to do after a step: a type of this file, *Report, or, from a Room, *RoomEffects or
-// transfer.ReadMeta. Effects are carried out in order. Those that travel on as messages (ToPeer,
-// FenceLink, Deliver, Drop) are pointers.
+// Effect is one thing to do after a step: a type declared in this file, or *Report. A Room may also return
+// *RoomEffects and transfer.ReadMeta. Effects are carried out in order. Those that travel on as messages
+// (ToPeer, FenceLink, Deliver, Drop) are pointers.
 type Effect any
 
 // Effects for the peer actors and the transport.

@@ -62,7 +62,7 @@ func (m *Memory) Without(others ...*Memory) []Span {
 	left := slices.Clone(m.extents)
 	for _, other := range others {
 		for _, b := range other.extents {
-			for i, a := range left { // the appended parts lie beyond b
+			for i, a := range left { // the loop need not visit the spans that it appends: they start where b ends
 				if a.overlaps(b) {
 					left[i].To, a.From = b.From, b.To
 					left = append(left, a)
