@@ -14,18 +14,40 @@ import (
 	"net/url"
 	"os"
 	"strings"
+	"time"
 
 	"kvferry/internal/status"
 )
 
-// direct uses no proxy and follows no redirect, so a request and its token reach only the given address.
-var direct = &http.Transport{DialContext: (&net.Dialer{Timeout: answerWait}).DialContext, TLSHandshakeTimeout: answerWait, DisableKeepAlives: true}
+// newTransport returns a transport that uses no proxy and follows no redirect, so a request and its token
+// reach only the given address. A request fails if the node sends nothing for the given time.
+func newTransport(silence time.Duration) *http.Transport {
+	return &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
+		conn, err := (&net.Dialer{Timeout: answerWait}).DialContext(ctx, network, address)
+		if err != nil {
+			return nil, err
+		}
+		return timedConn{conn, silence}, nil
+	}}
+}
+
+// timedConn limits the time of each Read.
+type timedConn struct {
+	net.Conn
+	limit time.Duration
+}
+
+func (c timedConn) Read(b []byte) (int, error) {
+	_ = c.SetReadDeadline(time.Now().Add(c.limit)) // on a closed connection, the read fails too
+	return c.Conn.Read(b)
+}
 
 // client calls the HTTP API of one node.
 type client struct {
-	base  *url.URL
-	token string
-	node  string // restricts queries to this node, if set
+	transport *http.Transport
+	base      *url.URL
+	token     string
+	node      string // restricts queries to this node, if set
 }
 
 func (o *options) newClient(address string) (*client, error) {
@@ -40,7 +62,7 @@ func (o *options) newClient(address string) (*client, error) {
 	if base.Hostname() == "" {
 		base.Host = "127.0.0.1" + base.Host
 	}
-	c := &client{base: base, node: o.node}
+	c := &client{transport: newTransport(silenceMost), base: base, node: o.node}
 	return c, c.readToken("--token-file", o.tokenFile)
 }
 
@@ -78,7 +100,7 @@ func (c *client) do(ctx context.Context, method, url string, header http.Header,
 	if c.token != "" {
 		request.Header.Set("Authorization", "Bearer "+c.token)
 	}
-	response, err := direct.RoundTrip(request)
+	response, err := c.transport.RoundTrip(request)
 	if err != nil {
 		return nil, fmt.Errorf("no node answers at %s (%w); --address must be the --http of a running node, by default %d above its gossip port", c.base.Host, err, httpPortOffset)
 	}

@@ -7,6 +7,9 @@ const (
 	// answer still arrives.
 	answerWait = 10 * time.Second
 
+	// silenceMost ends a stream from a frozen node. It is several times the longest check of a preflight.
+	silenceMost = time.Minute
+
 	// completionWait limits a query for the shell, which blocks the user's typing.
 	completionWait = 3 * time.Second
 

@@ -136,3 +136,18 @@ func TestBrokenAnswersAreNoSuccess(t *testing.T) {
 		server.Close()
 	}
 }
+
+func TestStreamsEndWhenTheNodeFallsSilent(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.(http.Flusher).Flush()
+		<-t.Context().Done()
+	}))
+	t.Cleanup(server.Close)
+	c := &client{transport: newTransport(100 * time.Millisecond), base: &url.URL{Scheme: "http", Host: server.Listener.Addr().String()}}
+	ignore := func(any) error { return nil }
+	for _, err := range []error{post(t.Context(), c, "drain", nil, ignore), follow(t.Context(), c, "events", nil, ignore)} {
+		if !errors.Is(err, os.ErrDeadlineExceeded) {
+			t.Errorf("got %v, want a time-out", err)
+		}
+	}
+}
