@@ -57,7 +57,7 @@ func (e *Engine) Serve(c actor.Context) {
 func (e *Engine) startMachine(c actor.Context) {
 	config := engine.Config{
 		Self: e.Self, Role: e.Role, Layout: e.Layout, MetaRows: e.Kv.Meta.Rows, Limits: e.Limits, Rooms: e.Rooms,
-		NewTag: e.Env.NextID, NewGrantID: e.Env.NewGrantID, Reports: e.Env.Recorder != nil,
+		NewTag: e.Env.NextID, NewGrantID: e.Env.NewGrantID, Reports: e.Env.ReportRooms,
 	}
 	if e.Own != nil {
 		config.Naming = &e.Own.Naming

@@ -65,8 +65,10 @@ type Env struct {
 	// GrantID returns the ID for a new grant. Calls do not overlap. If it is nil, IDs come from crypto/rand.
 	GrantID func() rdma.GrantID
 
-	// Recorder receives what the node shows to operators. It may be nil.
-	Recorder *observe.Recorder
+	// Recorder receives what the node shows to operators. It may be nil. It gets the ended rooms only
+	// if ReportRooms is set.
+	Recorder    *observe.Recorder
+	ReportRooms bool
 
 	ids     atomic.Uint64
 	drawing sync.Mutex // held while GrantID runs

@@ -121,6 +121,10 @@ type Config struct {
 	// Tracing exports OpenTelemetry spans for rooms. It is off by default.
 	Tracing Tracing
 
+	// Unrecorded keeps ended rooms out of the log, the metrics, the traces and the HTTP API. That saves
+	// a few microseconds per room.
+	Unrecorded bool
+
 	// Embed runs the node inside a host program's actor system. By default the node creates its own.
 	Embed Embed
 

@@ -32,7 +32,7 @@ func (n *Node) startObserving(ctx context.Context) error {
 			recorder.Count(observe.DeadLetters)
 		}
 	})
-	n.env.Recorder = recorder
+	n.env.Recorder, n.env.ReportRooms = recorder, !n.config.Unrecorded
 	n.stopObserving = func() {
 		stream.Unsubscribe(letters)
 		recorder.Flush()

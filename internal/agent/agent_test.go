@@ -37,6 +37,7 @@ func TestMain(m *testing.M) {
 // loneHost is a node without peers: pairing and opening a room block until they are canceled.
 type loneHost struct{ attached node.EngineConfig }
 
+func (*loneHost) HTTPAddress() string       { return "" }
 func (*loneHost) GossipAddress() string     { return "lone:1" }
 func (*loneHost) Members() []cluster.Member { return make([]cluster.Member, 1) }
 func (*loneHost) Done() <-chan struct{}     { return nil }

@@ -11,6 +11,7 @@ import (
 // Host is the node that Serve drives. Tests substitute a fake.
 type Host interface {
 	GossipAddress() string
+	HTTPAddress() string
 	Members() []cluster.Member
 	WaitPaired(ctx context.Context, prefill, decode string) error
 	Attach(ctx context.Context, role string, c node.EngineConfig) (*Engine, error)

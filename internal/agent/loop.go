@@ -24,6 +24,7 @@ type Load struct {
 	// For rooms only.
 	First   uint64 // number of the first room
 	Tokens  uint64
+	Rate    int    // rooms per second; 0 means as many as possible
 	Check   bool   // fill each room and check every byte
 	Count   bool   // count the actors' messages
 	Profile string // path prefix for pprof files; empty for none
@@ -54,6 +55,9 @@ func (l *Loop) Receive(ctx context.Context) (Measurement, error) {
 		workers.Go(func() error {
 			for len(samples[i]) == 0 || time.Since(began) < l.Duration {
 				id := next.Add(1) - 1
+				if l.Rate > 0 {
+					time.Sleep(time.Duration(id-l.First)*time.Second/time.Duration(l.Rate) - time.Since(began))
+				}
 				s, err := l.receiveRoom(ctx, id)
 				if err := cmp.Or(err, ctx.Err()); err != nil {
 					return fmt.Errorf("room %d: %w", id, err)
@@ -162,7 +166,10 @@ func (s *server) runLoop(ctx context.Context, c *Command) (m Measurement, err er
 		}
 		defer func() { err = errors.Join(err, stop()) }()
 	}
-	l, counter := Loop{c.Load, c.Prefill, s.engine.Open, s.cache}, &s.probe.counter
+	l, counter := Loop{c.Load, c.Prefill, s.engine.Open, s.cache}, &messageCounter{}
+	if s.probe != nil {
+		counter = &s.probe.counter
+	}
 	counter.on.Store(l.Count)
 	if s.spec.Role == Decode {
 		m, err = l.Receive(ctx)

@@ -89,6 +89,7 @@ type Event struct {
 	Op       Op
 	Error    string      // Failed
 	Gossip   string      // Ready: the node's gossip address
+	HTTP     string      // Ready: the node's HTTP address, if it has one
 	Remoting string      // Ready: the address of the node's Probe, if it has one
 	Measured Measurement `json:",omitzero"` // RunLoop, Echo, Usage
 

@@ -63,7 +63,7 @@ func Serve(ctx context.Context, host Host, probe *Probe, in io.Reader, out io.Wr
 	defer endInput(nil)
 	go func() { endInput(s.read(input, in)) }()
 
-	ready := Event{Op: Ready, Gossip: host.GossipAddress()}
+	ready := Event{Op: Ready, Gossip: host.GossipAddress(), HTTP: host.HTTPAddress()}
 	if probe != nil {
 		ready.Remoting = probe.remote.Address()
 	}
@@ -139,7 +139,7 @@ func (s *server) execute(ctx context.Context, c *Command) (err error) {
 	if c.Op != Attach && s.engine == nil {
 		return errors.New("no engine is attached")
 	}
-	if (c.Op == RunLoop || c.Op == Echo) && s.probe == nil {
+	if (c.Load.Count || c.Op == Echo) && s.probe == nil {
 		return errors.New("the node has no probe: start it with --drive-probe")
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, c.Wait, fmt.Errorf("timed out after %v", c.Wait))

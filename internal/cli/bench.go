@@ -27,7 +27,8 @@ meaningful on a busy machine. 1 GB is 1e9 bytes.`,
 		Use: "peer", Short: "Run the receiving process of bench transport and bench limits", Hidden: true, Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error { return bench.Serve(c.InOrStdin(), c.OutOrStdout()) },
 	}
-	c.AddCommand(newBenchTransportCommand(), newBenchLimitsCommand(), newBenchPlanCommand(), newBenchRoomsCommand(), newBenchEngineCommand(), peer)
+	c.AddCommand(newBenchTransportCommand(), newBenchLimitsCommand(), newBenchPlanCommand(), newBenchRoomsCommand(), newBenchEngineCommand(),
+		newBenchMonitoringCommand(), peer)
 	return c
 }
 
@@ -56,7 +57,7 @@ const (
 
 func (f *benchFlags) add(c *cobra.Command, seconds float64) {
 	c.Flags().Float64Var(&f.seconds, "seconds", seconds, "duration of one measurement; a round has several")
-	c.Flags().IntVar(&f.rounds, "rounds", benchRounds, "number of rounds; the medians are printed")
+	c.Flags().IntVar(&f.rounds, "rounds", cmp.Or(f.rounds, benchRounds), "number of rounds; the medians are printed")
 	f.output.add(c)
 }
 

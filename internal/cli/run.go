@@ -21,7 +21,7 @@ import (
 const leaveWait = 5 * time.Second
 
 // driveFlags are the hidden flags of package agent.
-type driveFlags struct{ drive, probe, count bool }
+type driveFlags struct{ drive, probe, count, unrecorded bool }
 
 func newRunCommand() *cobra.Command {
 	var f driveFlags
@@ -73,7 +73,8 @@ and exits. A second signal, at least two seconds after the first, ends it immedi
 	flags.BoolVar(&f.drive, "drive", false, "take commands from standard input; for demo, bench and tests")
 	flags.BoolVar(&f.probe, "drive-probe", false, "with --drive: enable the benchmark commands")
 	flags.BoolVar(&f.count, "drive-count", false, "with --drive-probe: enable message counts")
-	for _, name := range []string{"drive", "drive-probe", "drive-count"} {
+	flags.BoolVar(&f.unrecorded, "drive-unrecorded", false, "with --drive: do not record ended rooms")
+	for _, name := range []string{"drive", "drive-probe", "drive-count", "drive-unrecorded"} {
 		_ = flags.MarkHidden(name)
 	}
 	return c
@@ -102,7 +103,7 @@ func run(c *cobra.Command, f driveFlags) error {
 	if err != nil {
 		return err
 	}
-	config.Log = log
+	config.Log, config.Unrecorded = log, f.drive && f.unrecorded
 	// One stop request can arrive as several signals: timeout(1) signals the process and then its
 	// group. So further signals are ignored until the node has had time to notify its peers.
 	again := config.Links.Resolve().LeaveTimeout

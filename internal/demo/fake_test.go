@@ -67,6 +67,7 @@ type fakeSide struct {
 	result node.Result
 }
 
+func (n *fakeNode) HTTPAddress() string       { return "" }
 func (n *fakeNode) GossipAddress() string     { return n.name + ":1" }
 func (n *fakeNode) Members() []cluster.Member { return make([]cluster.Member, 1) }
 func (n *fakeNode) Done() <-chan struct{}     { return n.done }

@@ -1,5 +1,5 @@
 // Package roombench measures the rate and latency of rooms between two child nodes. It
-// implements "kvferry bench rooms" and "kvferry bench engine".
+// implements "kvferry bench rooms", "engine" and "monitoring".
 package roombench
 
 import (
@@ -29,13 +29,27 @@ const (
 	// The warm-up and the round that counts messages each last Config.Duration / shortRound. That is
 	// long enough to grow the pools, open the connections and run a few thousand rooms.
 	shortRound = 4
+
+	// batchesWait lets the nodes log and count the last rooms of a round, so that the round includes that work.
+	batchesWait = 250 * time.Millisecond
+
+	// scrapeEvery is a common interval for Prometheus. pageEvery is how often the page refreshes.
+	scrapeEvery = 15 * time.Second
+	pageEvery   = time.Second
+
+	// tracedAmong is a number of rooms among which the default ratio is all but certain to trace one.
+	tracedAmong = 20_000
 )
 
-// Bench measures rooms of one size. Use it for a single call of Rooms or Engine.
+// pageRequests are the requests of one refresh of the page.
+var pageRequests = []string{"cluster", "pages?limit=5", "rooms?state=live&limit=200", "rooms?state=ended&limit=200", "rooms?state=failed&limit=200"}
+
+// Bench measures rooms of one size. Use it for a single call of Rooms, Engine or Monitoring.
 type Bench struct {
 	RoomBytes uint64
 
 	config     Config
+	flags      []string // of both nodes
 	deployment *kv.Deployment
 	pages      uint32 // per pool
 	rooms      int    // limit of open rooms per engine
@@ -51,7 +65,7 @@ type Bench struct {
 // listens on an engine socket in that directory, named after its role.
 func (b *Bench) withNodes(ctx context.Context, sockets string, measure func() error) error {
 	member := func(role string) *agent.Member {
-		flags := []string{"--providers", b.config.Provider, "--log-level", "warn", "--drive-probe", fmt.Sprint("--drive-count=", b.config.Messages)}
+		flags := append([]string{"--providers", b.config.Provider}, b.flags...)
 		if sockets != "" {
 			flags = append(flags, "--engine-socket", filepath.Join(sockets, role))
 		}
@@ -183,15 +197,17 @@ func (b *Bench) loop(ctx context.Context, load agent.Load) (prefill, decode agen
 }
 
 // echo measures bare requests from decode to prefill. The returned CPU time covers both nodes.
-func (b *Bench) echo(ctx context.Context, load agent.Load) (m agent.Measurement, err error) {
-	ask := func(n *agent.Member, c agent.Command) agent.Measurement {
-		e, askErr := n.Ask(ctx, c)
-		err = cmp.Or(err, askErr)
-		return e.Measured
-	}
-	usage := agent.Command{Op: agent.Usage}
-	before := ask(b.prefill, usage).CPU + ask(b.decode, usage).CPU
-	m = ask(b.decode, agent.Command{Op: agent.Echo, Load: load, EchoTo: b.prefill.Ready.Remoting, Wait: load.Duration + roundWait})
-	m.CPU = ask(b.prefill, usage).CPU + ask(b.decode, usage).CPU - before
-	return m, err
+func (b *Bench) echo(ctx context.Context, load agent.Load) (agent.Measurement, error) {
+	before, beforeErr := b.usage(ctx)
+	e, err := b.decode.Ask(ctx, agent.Command{Op: agent.Echo, Load: load, EchoTo: b.prefill.Ready.Remoting, Wait: load.Duration + roundWait})
+	after, afterErr := b.usage(ctx)
+	e.Measured.CPU = after - before
+	return e.Measured, cmp.Or(beforeErr, err, afterErr)
+}
+
+// usage returns the CPU time that both nodes have used so far.
+func (b *Bench) usage(ctx context.Context) (time.Duration, error) {
+	prefill, prefillErr := b.prefill.Ask(ctx, agent.Command{Op: agent.Usage})
+	decode, decodeErr := b.decode.Ask(ctx, agent.Command{Op: agent.Usage})
+	return prefill.Measured.CPU + decode.Measured.CPU, cmp.Or(prefillErr, decodeErr)
 }

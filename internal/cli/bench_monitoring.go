@@ -1,0 +1,57 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"kvferry/internal/roombench"
+)
+
+const (
+	// monitoringRounds is the default number of rounds. The difference is small beside the noise of one round.
+	monitoringRounds = 20
+
+	// monitoringInFlight lets the rooms catch up with their rate after a pause.
+	monitoringInFlight = 4
+
+	// monitoringRateMax is far more rooms per second than two nodes can transfer.
+	monitoringRateMax = 1_000_000
+)
+
+func newBenchMonitoringCommand() *cobra.Command {
+	f := benchRoomsFlags{
+		benchFlags: benchFlags{pool: benchPool, rounds: monitoringRounds},
+		rooms:      roombench.Config{InFlight: []int{monitoringInFlight}, Provider: "shm"},
+	}
+	var rate int
+	c := &cobra.Command{
+		Use:   "monitoring",
+		Short: "Measure the cost of the log, metrics, traces and page",
+		Long: `Monitoring starts two pairs of nodes on this machine. They take turns to transfer small rooms at
+a fixed rate. One pair records nothing. The other logs each room, is scraped, and exports traces
+at the default ratio. In a third turn it also serves a router's stream and an open page.
+
+The result is the processor time of each turn, and its difference from the first.
+
+Exit codes: 0 on success; 1 on an error or a failed room.`,
+		Args: cobra.NoArgs,
+		RunE: interruptible(func(ctx context.Context, c *cobra.Command) error {
+			b, err := f.newBench("")
+			if err := cmp.Or(err, inRange("rate", rate, 1, monitoringRateMax)); err != nil {
+				return err
+			}
+			result, err := b.Monitoring(ctx, rate, func(round int) { fmt.Fprintf(c.ErrOrStderr(), "\rround %d of %d", round, f.rounds) })
+			if fmt.Fprintln(c.ErrOrStderr()); err != nil {
+				return err
+			}
+			return f.output.print(c.OutOrStdout(), jsonIndented(result), result.WriteText)
+		}),
+	}
+	c.Flags().IntVar(&rate, "rate", 1000, "rooms per second")
+	f.add(c, 2)
+	c.Flags().Lookup("rounds").Usage = "number of rounds; the means are printed"
+	return c
+}

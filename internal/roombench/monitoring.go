@@ -1,0 +1,137 @@
+package roombench
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"math"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"kvferry/internal/agent"
+	"kvferry/internal/report"
+)
+
+// MonitoringResult is the JSON output of bench monitoring.
+type MonitoringResult struct {
+	Rounds int               `json:"rounds"`
+	Cases  []*monitoringCase `json:"cases"`
+}
+
+// monitoringCase holds the means of the rounds. Percentages are of one core, for both nodes together.
+type monitoringCase struct {
+	Name          string  `json:"name"`
+	RoomsPerS     float64 `json:"rooms_per_s"`
+	Percent       float64 `json:"cpu_percent"`
+	MorePercent   float64 `json:"more_percent"`   // than the case "off" in the same round
+	MarginPercent float64 `json:"margin_percent"` // two standard errors of MorePercent
+
+	nodes           *Bench
+	viewers         []*viewer
+	rates, percents []float64
+}
+
+// Monitoring measures the processor time of rooms at a fixed rate, on two pairs of nodes that take
+// turns. One pair records nothing. The other has the default log, metrics and traces, and is measured
+// with and without viewers. progress is called after each round.
+func (b *Bench) Monitoring(ctx context.Context, rate int, progress func(round int)) (*MonitoringResult, error) {
+	var exports atomic.Int64
+	collector := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body)
+		exports.Add(1)
+	}))
+	defer collector.Close()
+	off, on := *b, *b
+	off.flags = []string{"--log-level", "warn", "--drive-unrecorded"}
+	on.flags = []string{"--http", "127.0.0.1:0", "--trace-endpoint", collector.URL}
+	r := &MonitoringResult{Rounds: b.config.Rounds}
+	err := off.withNodes(ctx, "", func() error {
+		return on.withNodes(ctx, "", func() error {
+			r.Cases = []*monitoringCase{
+				{Name: "off", nodes: &off},
+				{Name: "log, metrics, traces", nodes: &on, viewers: on.scrapers()},
+				{Name: "and a router and a page", nodes: &on, viewers: slices.Concat(on.scrapers(), on.routerAndPage())},
+			}
+			return r.measure(ctx, rate, progress)
+		})
+	})
+	if err == nil && exports.Load() == 0 && on.next > tracedAmong {
+		err = fmt.Errorf("the nodes exported no span for %d rooms", on.next)
+	}
+	return r, err
+}
+
+func (r *MonitoringResult) measure(ctx context.Context, rate int, progress func(int)) error {
+	for round := range 1 + r.Rounds { // round 0 warms up
+		for i := range r.Cases {
+			if err := r.Cases[(i+round)%len(r.Cases)].addRound(ctx, rate); err != nil {
+				return err
+			}
+		}
+		progress(round)
+	}
+	for _, c := range r.Cases {
+		var more []float64
+		for i, percent := range c.percents {
+			more = append(more, percent-r.Cases[0].percents[i])
+		}
+		c.RoomsPerS, _ = meanAndMargin(c.rates[1:])
+		c.Percent, _ = meanAndMargin(c.percents[1:])
+		c.MorePercent, c.MarginPercent = meanAndMargin(more[1:])
+	}
+	return nil
+}
+
+func (c *monitoringCase) addRound(ctx context.Context, rate int) error {
+	b := c.nodes
+	before, err := b.usage(ctx)
+	if err != nil {
+		return err
+	}
+	var group errgroup.Group
+	for _, v := range c.viewers {
+		group.Go(func() error { return v.run(ctx, b.config.Duration) })
+	}
+	group.Go(func() error {
+		_, decode, err := b.loop(ctx, agent.Load{InFlight: b.config.InFlight[0], Duration: b.config.Duration, Rate: rate})
+		c.rates = append(c.rates, float64(decode.Completed)/b.config.Duration.Seconds())
+		return err
+	})
+	if err := group.Wait(); err != nil {
+		return err
+	}
+	time.Sleep(batchesWait)
+	after, err := b.usage(ctx)
+	c.percents = append(c.percents, 100*(after-before).Seconds()/b.config.Duration.Seconds())
+	return err
+}
+
+// meanAndMargin returns the mean and twice its standard error.
+func meanAndMargin(values []float64) (mean, margin float64) {
+	n, squares := float64(len(values)), 0.0
+	for _, v := range values {
+		mean += v / n
+	}
+	for _, v := range values {
+		squares += (v - mean) * (v - mean)
+	}
+	return mean, 2 * math.Sqrt(report.Ratio(squares, n*(n-1)))
+}
+
+// WriteText prints the result as a table.
+func (r *MonitoringResult) WriteText(w io.Writer) {
+	t := report.Table{{"MONITORING", "ROOMS/S", "CPU %", "MORE %"}}
+	for i, c := range r.Cases {
+		more := ""
+		if i > 0 {
+			more = fmt.Sprintf("%.1f +/- %.1f", c.MorePercent, c.MarginPercent)
+		}
+		t.Add(c.Name, formatRate(c.RoomsPerS), fmt.Sprintf("%.1f", c.Percent), more)
+	}
+	fmt.Fprintf(w, "percent of one core, for both nodes together; means of %s\n\n%s", report.Count(r.Rounds, "round"), t.Text(""))
+}
