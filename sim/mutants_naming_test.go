@@ -71,7 +71,7 @@ var namingMutants = []mutant{
 	},
 	{
 		name: "stopped-in-silence", rule: "drops: a detached engine does not drop its queued requests",
-		edits: []edit{{"internal/engine/machine.go", "m.abort(q, cause)", "m.refuse(q, cause)"}},
+		edits: []edit{{"internal/engine/machine.go", "m.abort(q, cause)\n\t}\n\tfor r :=", "m.refuse(q, cause)\n\t}\n\tfor r :="}},
 	},
 	{
 		name: "pages-gap", rule: "writing: prefill may leave out pages between those of two chunks",

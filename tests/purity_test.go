@@ -108,7 +108,8 @@ func TestPurityTestSeesWhatItIsFor(t *testing.T) {
 // from a Clock.
 var mayReadClock = []string{
 	"cmd/", "cluster/", "transport/", "node/", "tests/", "actors/env.go",
-	"internal/agent/", "internal/cli/", "internal/ctl/", "internal/demo/", "internal/provider/", "internal/preflight/", "internal/survey/", "internal/web/", "internal/roombench/", "internal/socket/", "internal/tracing/",
+	"internal/agent/", "internal/cli/", "internal/ctl/", "internal/demo/", "internal/provider/", "internal/preflight/",
+	"internal/observe/", "internal/survey/", "internal/web/", "internal/roombench/", "internal/socket/", "internal/tracing/",
 }
 
 func TestOnlyTheEdgesReadTheClock(t *testing.T) {

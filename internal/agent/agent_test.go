@@ -161,7 +161,7 @@ func TestServeRejectsInvalidCommands(t *testing.T) {
 		{`nonsense`, "read a command: invalid character"},
 		{string(attach) + string(attach), "already attached"},
 		{string(attach) + `{"op": "open"} {"op": "open"}`, "already open"},
-		{string(attach) + `{"op": "loop"}`, "no probe"},
+		{string(attach) + `{"op": "echo"}`, "no probe"},
 	} {
 		var out strings.Builder
 		r, w := io.Pipe() // stays open, so only the command can end Serve

@@ -24,7 +24,7 @@ type Load struct {
 	// For rooms only.
 	First   uint64 // number of the first room
 	Tokens  uint64
-	Rate    int    // rooms per second; 0 means as many as possible
+	Rate    int    // rooms per second, in batches of InFlight; 0 means as many as possible
 	Check   bool   // fill each room and check every byte
 	Count   bool   // count the actors' messages
 	Profile string // path prefix for pprof files; empty for none
@@ -56,7 +56,8 @@ func (l *Loop) Receive(ctx context.Context) (Measurement, error) {
 			for len(samples[i]) == 0 || time.Since(began) < l.Duration {
 				id := next.Add(1) - 1
 				if l.Rate > 0 {
-					time.Sleep(time.Duration(id-l.First)*time.Second/time.Duration(l.Rate) - time.Since(began))
+					before := (id - l.First) / uint64(l.InFlight) * uint64(l.InFlight) // rooms in earlier batches
+					time.Sleep(time.Duration(before)*time.Second/time.Duration(l.Rate) - time.Since(began))
 				}
 				s, err := l.receiveRoom(ctx, id)
 				if err := cmp.Or(err, ctx.Err()); err != nil {

@@ -14,8 +14,9 @@ const (
 	// monitoringRounds is the default number of rounds. The difference is small beside the noise of one round.
 	monitoringRounds = 20
 
-	// monitoringInFlight lets the rooms catch up with their rate after a pause.
-	monitoringInFlight = 4
+	// monitoringInFlight is how many rooms start together, as after one step of an engine. Single rooms
+	// would spend most of their processor time on waking threads, and that noise would hide the difference.
+	monitoringInFlight = 40
 
 	// monitoringRateMax is far more rooms per second than two nodes can transfer.
 	monitoringRateMax = 1_000_000
@@ -30,11 +31,11 @@ func newBenchMonitoringCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "monitoring",
 		Short: "Measure the cost of the log, metrics, traces and page",
-		Long: `Monitoring starts two pairs of nodes on this machine. They take turns to transfer small rooms at
-a fixed rate. One pair records nothing. The other logs each room, is scraped, and exports traces
-at the default ratio. In a third turn it also serves a router's stream and an open page.
+		Long: `Monitoring starts three pairs of nodes on this machine, which transfer small rooms at the same
+fixed rate. The first pair records nothing. The second logs each room, is scraped, and exports
+traces at the default ratio. The third also serves a router's stream and an open page.
 
-The result is the processor time of each turn, and its difference from the first.
+The result is the processor time of each pair, and its difference from the first.
 
 Exit codes: 0 on success; 1 on an error or a failed room.`,
 		Args: cobra.NoArgs,

@@ -12,10 +12,10 @@ import (
 
 // Inspection is a snapshot of an engine for operators. It shares no mutable memory with the Machine.
 type Inspection struct {
-	Engine    messages.Engine
-	Prefill   bool
-	Model     string
-	Addresses []string // by which requests name the instance; the actor sets them
+	Engine          messages.Engine
+	Prefill         bool
+	Model, Revision string
+	Addresses       []string // by which requests name the instance; the actor sets them
 
 	Rooms, Queued int            // requests without a result: with a room, and without one
 	Oldest        time.Time      // the earliest call among them; zero if there are none
@@ -75,7 +75,8 @@ func (l *Live) Add(v RoomView) {
 func (m *Machine) Inspect(s Selection) *Inspection {
 	h := m.Holding()
 	in := &Inspection{
-		Engine: m.self, Prefill: m.prefill, Model: m.config.Layout.Model.ID, Queued: h.Waiting, InFlight: map[string]int{},
+		Engine: m.self, Prefill: m.prefill, Model: m.config.Layout.Model.ID, Revision: m.config.Layout.Model.Revision,
+		Queued: h.Waiting, InFlight: map[string]int{},
 		PagesTotal: int(h.PagesTotal), PagesHeld: int(h.PagesTotal - h.PagesFree), PagesQuarantined: h.Quarantined,
 	}
 	var chosen []*request
@@ -118,8 +119,10 @@ func (m *Machine) everyRequest(yield func(*request) bool) {
 		}
 	}
 	for _, r := range m.Rooms {
-		if r.request == nil && r.Outcome == nil && m.requests[r.ID] == nil && !yield(&request{id: r.ID, since: r.since, room: r}) {
-			return
+		if r.request == nil && r.Outcome == nil && m.requests[r.ID] == nil {
+			if !yield(&request{id: r.ID, since: r.since, room: r, times: Times{Placed: r.since}}) { // it is in no queue for pages
+				return
+			}
 		}
 	}
 }

@@ -21,7 +21,7 @@ var stageKeys = func() (keys [engine.Stages]string) {
 	return keys
 }()
 
-// LogRooms returns a Sink that logs each room once per side at level info. The first rank writes that
+// LogRooms returns a Sink that logs each room once per side at level info. One rank writes that
 // line. Other ranks log at level debug, unless the failure began with them. A failed room is no warning,
 // because its cause, such as a lost link, is logged once where it is noticed.
 func LogRooms(log *zap.Logger) Sink {
@@ -32,7 +32,7 @@ func LogRooms(log *zap.Logger) Sink {
 			if !r.Outcome.GetComplete() {
 				message = roomFailed
 			}
-			if r.First() || cause != nil && cause.GetOrigin() == r.Engine.String() {
+			if r.Representative() || cause != nil && cause.GetOrigin() == r.Engine.String() {
 				level = zap.InfoLevel
 			}
 			if line := log.Check(level, message); line != nil {

@@ -22,7 +22,8 @@ func (r *Recorder) Node(now time.Time, pairs []pairing.PairStatus, known []pairi
 			here[name] = true
 			node.Engines = append(node.Engines, status.Engine{
 				Node: r.node, Role: Role(e.Role == messages.Role_ROLE_PREFILL), Instance: name, Rank: e.Engine.ShortRank(),
-				Model: local[i].Model, Addresses: local[i].Addresses, State: e.State.String(), Why: e.Text, Load: loadOf(now, local[i]),
+				Model: local[i].Model, ModelRevision: local[i].Revision, Addresses: local[i].Addresses,
+				State: e.State.String(), Why: e.Text, Load: loadOf(now, local[i]),
 			})
 		}
 		toNode := func(l status.Link) bool { return l.Peer == e.Node.Name }

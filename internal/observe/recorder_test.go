@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"go.uber.org/zap"
@@ -13,6 +12,7 @@ import (
 	"kvferry/internal/status"
 	"kvferry/kv"
 	"kvferry/messages"
+	"kvferry/tests/virtual"
 )
 
 func ended(room uint64, complete bool) *engine.Report {
@@ -58,7 +58,7 @@ func TestABlockedSinkHoldsUpNoActor(t *testing.T) {
 }
 
 func TestTrafficCountsRoomsOnceAndItsRateDecays(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		r := NewRecorder("a")
 		for i := range uint64(100) {
 			other := ended(i, i > 0)

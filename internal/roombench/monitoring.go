@@ -36,9 +36,9 @@ type monitoringCase struct {
 	rates, percents []float64
 }
 
-// Monitoring measures the processor time of rooms at a fixed rate, on two pairs of nodes that take
-// turns. One pair records nothing. The other has the default log, metrics and traces, and is measured
-// with and without viewers. progress is called after each round.
+// Monitoring measures the processor time of rooms at a fixed rate, on three pairs of nodes. The first
+// records nothing. The others have the default log, metrics and traces, and the third also has viewers.
+// progress is called after each round.
 func (b *Bench) Monitoring(ctx context.Context, rate int, progress func(round int)) (*MonitoringResult, error) {
 	var exports atomic.Int64
 	collector := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
@@ -46,18 +46,21 @@ func (b *Bench) Monitoring(ctx context.Context, rate int, progress func(round in
 		exports.Add(1)
 	}))
 	defer collector.Close()
-	off, on := *b, *b
+	off, on, viewed := *b, *b, *b
 	off.flags = []string{"--log-level", "warn", "--drive-unrecorded"}
 	on.flags = []string{"--http", "127.0.0.1:0", "--trace-endpoint", collector.URL}
+	viewed.flags = on.flags
 	r := &MonitoringResult{Rounds: b.config.Rounds}
 	err := off.withNodes(ctx, "", func() error {
 		return on.withNodes(ctx, "", func() error {
-			r.Cases = []*monitoringCase{
-				{Name: "off", nodes: &off},
-				{Name: "log, metrics, traces", nodes: &on, viewers: on.scrapers()},
-				{Name: "and a router and a page", nodes: &on, viewers: slices.Concat(on.scrapers(), on.routerAndPage())},
-			}
-			return r.measure(ctx, rate, progress)
+			return viewed.withNodes(ctx, "", func() error {
+				r.Cases = []*monitoringCase{
+					{Name: "off", nodes: &off},
+					{Name: "log, metrics, traces", nodes: &on, viewers: on.scrapers()},
+					{Name: "and a router and a page", nodes: &viewed, viewers: slices.Concat(viewed.scrapers(), viewed.routerAndPage())},
+				}
+				return r.measure(ctx, rate, progress)
+			})
 		})
 	})
 	if err == nil && exports.Load() == 0 && on.next > tracedAmong {
@@ -66,12 +69,18 @@ func (b *Bench) Monitoring(ctx context.Context, rate int, progress func(round in
 	return r, err
 }
 
+// measure runs the cases at the same time, so that a change in the machine's speed affects all alike.
+// Their batches take turns, so that they do not compete for the processor.
 func (r *MonitoringResult) measure(ctx context.Context, rate int, progress func(int)) error {
+	turn := time.Duration(r.Cases[0].nodes.config.InFlight[0]) * time.Second / time.Duration(rate*len(r.Cases))
 	for round := range 1 + r.Rounds { // round 0 warms up
+		var cases errgroup.Group
 		for i := range r.Cases {
-			if err := r.Cases[(i+round)%len(r.Cases)].addRound(ctx, rate); err != nil {
-				return err
-			}
+			cases.Go(func() error { return r.Cases[(i+round)%len(r.Cases)].addRound(ctx, rate) })
+			time.Sleep(turn)
+		}
+		if err := cases.Wait(); err != nil {
+			return err
 		}
 		progress(round)
 	}

@@ -62,7 +62,8 @@ class Host:
         """Repeats a script until it succeeds and its output matches all patterns. Returns the output."""
         until = time.monotonic() + PATIENCE_S
         while True:
-            done = subprocess.run([*self._shell, script], env=self._environment, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
+            command = [*self._shell, script]
+            done = subprocess.run(command, env=self._environment, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
             if done.returncode == 0 and all(re.search(pattern, done.stdout) for pattern in patterns):
                 return done.stdout
             for process in self._running:
