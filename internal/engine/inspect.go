@@ -119,10 +119,8 @@ func (m *Machine) everyRequest(yield func(*request) bool) {
 		}
 	}
 	for _, r := range m.Rooms {
-		if r.request == nil && r.Outcome == nil && m.requests[r.ID] == nil {
-			if !yield(&request{id: r.ID, since: r.since, room: r, times: Times{Placed: r.since}}) { // it is in no queue for pages
-				return
-			}
+		if r.request == nil && r.Outcome == nil && m.requests[r.ID] == nil && !yield(&request{id: r.ID, since: r.since, room: r}) {
+			return
 		}
 	}
 }

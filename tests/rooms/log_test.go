@@ -2,6 +2,8 @@ package rooms
 
 import (
 	"fmt"
+	"os"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -28,6 +30,12 @@ func roomLine(t *testing.T, logs *observer.ObservedLogs, room int, role string) 
 	lines := logs.FilterField(zap.String("room", fmt.Sprint(room, ".0"))).FilterField(zap.String("role", role)).All()
 	if len(lines) != 1 || lines[0].Level != zap.InfoLevel {
 		t.Fatalf("room %d at %s: got %v, want one line at level info", room, role, lines)
+	}
+	page, _ := os.ReadFile("../../docs/operating.md")
+	for key := range lines[0].ContextMap() {
+		if _, table, _ := strings.Cut(string(page), "## Logs"); !strings.Contains(table, "`"+key+"`") {
+			t.Errorf("docs/operating.md does not list the key %s", key)
+		}
 	}
 	return lines[0].ContextMap()
 }
