@@ -70,7 +70,7 @@ func (d *Directory) onCatalogAck(from messages.Node, a *messages.CatalogAck) {
 		// This node does not have the peer's catalog. It may have discarded that catalog
 		// when the link was lost. This acknowledgement may predate that loss, so the peer
 		// may still consider its catalog delivered. Do not count the acknowledgement yet,
-		// so that the local catalog is resent. The Have field of that message makes the
+		// so that the local catalog is resent. The resent catalog's Have field makes the
 		// peer send its own catalog again.
 		n.acked = max(n.acked, a.GetVersion())
 	} else {

@@ -90,7 +90,8 @@ const (
 	// and keep the report of a full queue current.
 	inquiryEvery = 200 * time.Millisecond
 
-	// inquirySlow replaces inquiryEvery for all but the head of a queue longer than queueShort.
+	// inquirySlow replaces inquiryEvery when more than queueShort requests are queued. The request
+	// at the head of the queue still uses inquiryEvery.
 	// Every rank asks every rank, so a long queue would otherwise flood the link.
 	inquirySlow = time.Second
 	queueShort  = 8
