@@ -22,8 +22,8 @@ const (
 	loadTokens = 8192
 	loadRooms  = 64
 
-	// loadPairs limits the pairs that the load estimate examines over all rooms, to half a second
-	// of work. For larger deployments it samples fewer rooms, but at least one.
+	// loadPairs limits the total number of pairs that the load estimate examines. That many pairs
+	// take half a second. For larger deployments the estimate samples fewer rooms, but at least one.
 	loadPairs = 1 << 17
 )
 
@@ -128,7 +128,7 @@ func (f *warner) pages() {
 		}
 		p, d := f.prefill.pageOf(c.Name), f.decode.pageOf(c.Name)
 		if g := gcd(p, d); g < min(p, d) && !seen[[2]uint32{p, d}] {
-			seen[[2]uint32{p, d}] = true // pools of other windows may have the same pages
+			seen[[2]uint32{p, d}] = true // pools of other windows may have the same page sizes
 			f.warn("page_tokens", c.Name, strconv.Itoa(int(p)), strconv.Itoa(int(d)),
 				"pages of %d tokens on prefill and %d on decode do not divide one another: every page is cut, into pieces of as little as %d tokens: use page sizes of which one divides the other",
 				p, d, g)

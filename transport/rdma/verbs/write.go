@@ -166,8 +166,8 @@ func (s *session) mayCarry(st *stripe, w *write) bool {
 	return true
 }
 
-// cutLocked cuts the next chunk into st.chain. It returns nil if there is no work or the stripe
-// is full.
+// cutLocked cuts the next chunk from a queued write, and stores its work requests in st.chain. It
+// returns nil if there is no work or the stripe is full.
 func (s *session) cutLocked(st *stripe) *chunk {
 	if !st.live || st.ending || st.full || s.State != provider.Up || st.sent == st.credit || st.size.Sends-st.used < st.size.Chain || st.inFlightBytes >= stripeWindow {
 		return nil
