@@ -2,6 +2,7 @@ package tcp
 
 import (
 	"cmp"
+	"crypto/tls"
 	"fmt"
 	"time"
 
@@ -54,6 +55,22 @@ type Config struct {
 	// KeepAlive is how long a connection may be idle before it is probed, at most 32767s. Three
 	// unanswered probes end the session. 0 means 5s.
 	KeepAlive time.Duration
+
+	// TLS encrypts every connection and authenticates both of its ends. nil means plaintext. A
+	// provider with TLS and one without refuse each other.
+	TLS *TLS
+}
+
+// TLS configures mutual TLS 1.3. The functions are called for each connection, so that they can
+// return renewed certificates. Both are required.
+type TLS struct {
+	// Server returns the configuration of an accepted connection. It must require and verify the
+	// client's certificate.
+	Server func() *tls.Config
+
+	// Client returns the configuration of a dialed connection. An empty ServerName means the
+	// dialed host.
+	Client func() *tls.Config
 }
 
 // Checksum selects which frames carry a checksum.
