@@ -54,6 +54,7 @@ var mayImport = map[string]string{
 	"internal/metrics":       "kv transport/rdma messages pairing transfer internal/engine internal/observe internal/status",
 	"internal/tracing":       "kv transport/rdma messages pairing transfer internal/engine internal/observe internal/status",
 	"internal/hostmem":       "",
+	"internal/certs":         "",
 	"scripts":                "",
 	"internal/socket":        "kv transport/rdma messages transfer internal/engine internal/socket/api",
 	"internal/socket/api":    "",
