@@ -2,7 +2,6 @@ package tcp
 
 import (
 	"cmp"
-	"crypto/tls"
 	"fmt"
 	"time"
 
@@ -45,7 +44,8 @@ type Config struct {
 	// DialTimeout bounds the time to open a TCP connection. 0 means 5s.
 	DialTimeout time.Duration
 
-	// HandshakeTimeout is how long one side waits for the other's Connect. 0 means 10s.
+	// HandshakeTimeout is how long one side waits for the other's Connect. It includes the TLS
+	// handshake. 0 means 10s.
 	HandshakeTimeout time.Duration
 
 	// UserTimeout ends the session if the peer's kernel acknowledges no sent data for this
@@ -59,18 +59,6 @@ type Config struct {
 	// TLS encrypts every connection and authenticates both of its ends. nil means plaintext. A
 	// provider with TLS and one without refuse each other.
 	TLS *TLS
-}
-
-// TLS configures mutual TLS 1.3. The functions are called for each connection, so that they can
-// return renewed certificates. Both are required.
-type TLS struct {
-	// Server returns the configuration of an accepted connection. It must require and verify the
-	// client's certificate.
-	Server func() *tls.Config
-
-	// Client returns the configuration of a dialed connection. An empty ServerName means the
-	// dialed host.
-	Client func() *tls.Config
 }
 
 // Checksum selects which frames carry a checksum.
@@ -104,6 +92,9 @@ func (c *Config) resolve() error {
 	s.Timeout("user timeout", &c.UserTimeout, userTimeoutDefault)
 	s.Duration("keep-alive", &c.KeepAlive, keepAliveDefault, keepAliveMost)
 	s.Address(c.Bind, &c.AdvertiseHost, c.AdvertisePort)
+	if c.TLS != nil {
+		s.Check(c.TLS.check())
+	}
 	return s.Err
 }
 

@@ -3,7 +3,6 @@ package tcp
 import (
 	"errors"
 	"io"
-	"net"
 	"sync"
 	"syscall"
 
@@ -17,8 +16,8 @@ import (
 // cannot deadlock.
 type conn struct {
 	*session
+	stream
 	stripe uint32
-	sock   *net.TCPConn
 	raw    syscall.RawConn
 	wake   chan struct{} // wakes the writer
 
@@ -39,8 +38,7 @@ type conn struct {
 	acksMu sync.Mutex
 	acks   []byte
 
-	// reading is held during each writev, because the kernel may then be reading a write's
-	// source memory.
+	// reading is held during each writev or gather, because they read a write's source memory.
 	reading   sync.Mutex
 	frame     uint64 // number of the frame in out; guarded by reading
 	abandoned bool   // that frame's source must no longer be read; guarded by reading
@@ -60,12 +58,12 @@ type sent struct {
 	bytes  int
 }
 
-func newConn(s *session, stripe uint32, sock *net.TCPConn) (*conn, error) {
-	raw, err := sock.SyscallConn()
+func newConn(s *session, stripe uint32, st stream) (*conn, error) {
+	raw, err := st.sock.SyscallConn()
 	if err != nil {
 		return nil, err
 	}
-	c := &conn{session: s, stripe: stripe, sock: sock, raw: raw, wake: make(chan struct{}, 1)}
+	c := &conn{session: s, stripe: stripe, stream: st, raw: raw, wake: make(chan struct{}, 1)}
 	c.readOnce, c.writeOnce, c.tryOnce = c.readv, c.writev, c.tryWritev
 	return c, nil
 }
@@ -170,6 +168,9 @@ func (o *outgoing) close() {
 
 // writeAll writes all of vec, blocking while the socket is full.
 func (c *conn) writeAll() error {
+	if c.records != nil {
+		return c.encryptAll()
+	}
 	for c.out.left > 0 {
 		if err := c.writeStep(c.writeOnce); err != nil {
 			return err
@@ -205,17 +206,25 @@ type incoming struct {
 	read    int
 }
 
-// readv makes one system call, and reports false if no data is ready. It is the only place
-// where bytes enter granted memory, and it read-locks grant.landing so that Revoke waits for the
-// call.
-func (c *conn) readv(fd uintptr) bool {
-	in := &c.in
-	if in.grant != nil {
-		in.grant.landing.RLock()
-		defer in.grant.landing.RUnlock()
-		if in.grant.closed {
+// lockGrant read-locks grant.landing, so that Revoke waits, and refuses the rest of the frame if
+// the grant is closed. It returns the grant to unlock, or nil if the frame is already refused.
+// Bytes enter granted memory only under this lock, in readv and scatter.
+func (in *incoming) lockGrant() *grant {
+	g := in.grant
+	if g != nil {
+		g.landing.RLock()
+		if g.closed {
 			in.refuse(errRevoked.Error())
 		}
+	}
+	return g
+}
+
+// readv makes one system call, and reports false if no data is ready.
+func (c *conn) readv(fd uintptr) bool {
+	in := &c.in
+	if g := in.lockGrant(); g != nil {
+		defer g.landing.RUnlock()
 	}
 	for {
 		n, e := in.vec.call(unix.SYS_READV, fd)
@@ -264,6 +273,9 @@ func (in *incoming) refuse(why string) {
 
 // readAll reads the payload and the trailer into vec.
 func (c *conn) readAll() error {
+	if c.records != nil {
+		return c.decryptAll()
+	}
 	for in := &c.in; in.left > 0; {
 		if err := c.raw.Read(c.readOnce); err != nil {
 			return err
@@ -279,7 +291,8 @@ func (c *conn) readAll() error {
 
 var errTooManyAcks = errors.New("the peer sends frames and does not read their acks")
 
-// acknowledge queues an ack and writes it at once if the socket is free.
+// acknowledge queues an ack and writes it at once if the socket is free. With TLS it leaves the
+// ack to the writer, because flushing a record can block.
 func (c *conn) acknowledge(number uint64, status uint8) error {
 	var b [headBytes]byte
 	h := head{kind: kindAck, status: status, number: number}
@@ -291,8 +304,8 @@ func (c *conn) acknowledge(number uint64, status uint8) error {
 	}
 	c.acks = append(c.acks, b[:]...)
 	c.acksMu.Unlock()
-	if !c.writing.TryLock() {
-		provider.Wake(c.wake) // the writer is busy, and sends the ack next
+	if c.records != nil || !c.writing.TryLock() {
+		provider.Wake(c.wake) // the writer sends the ack next
 		return nil
 	}
 	defer c.writing.Unlock()

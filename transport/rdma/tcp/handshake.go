@@ -1,6 +1,8 @@
 package tcp
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
 	"net"
 	"time"
@@ -12,15 +14,21 @@ import (
 // greet reads the hello of an accepted connection and routes it to its session.
 func (p *Provider) greet(accepted net.Conn) {
 	sock := accepted.(*net.TCPConn)
+	st := stream{sock: sock}
 	var h hello
 	err := p.handshake(sock, func() (err error) {
-		h, err = readHello(sock)
+		if err = p.config.TLS.accept(&st); err == nil {
+			h, err = readHello(st.plaintext())
+		}
+		if errors.Is(err, errPeerPlain) || errors.Is(err, errPeerTLS) {
+			_ = writeReply(sock, mismatchMagic)
+		}
 		return err
 	})
 	p.core.Route(sock, &provider.Hello[*session]{
 		Session:     rdma.SessionID{Peer: h.from, Generation: h.generation},
 		To:          h.to,
-		AdoptLocked: func(s *session) error { return s.adoptLocked(h, sock) },
+		AdoptLocked: func(s *session) error { return s.adoptLocked(h, st) },
 		Close:       func() { _ = sock.Close() },
 	}, err)
 }
@@ -40,39 +48,43 @@ func (p *Provider) handshake(sock *net.TCPConn, exchange func() error) error {
 }
 
 // adoptLocked attaches a connection that the peer dialed.
-func (s *session) adoptLocked(h hello, sock *net.TCPConn) error {
+func (s *session) adoptLocked(h hello, st stream) error {
 	if s.conns == nil {
 		s.conns = make([]*conn, h.stripes)
 	}
 	if len(s.conns) != int(h.stripes) {
 		return provider.ErrUnexpected
 	}
-	return s.attachLocked(uint32(h.stripe), sock)
+	return s.attachLocked(uint32(h.stripe), st)
 }
 
 // dial opens the connection of one stripe.
 func (s *session) dial(stripe uint32) {
 	h := hello{from: s.Self, to: s.ID.Peer, generation: s.ID.Generation, stripe: uint16(stripe), stripes: uint16(len(s.conns))}
+	var st stream
 	greet := func(sock *net.TCPConn) error {
+		st.sock = sock
 		return s.provider.handshake(sock, func() error {
-			if _, err := sock.Write(h.encode()); err != nil {
+			if err := s.provider.config.TLS.dial(&st, string(s.Endpoint)); err != nil {
 				return err
 			}
-			return readWelcome(sock)
+			// Read even if the write fails: the peer may have sent its reason before it closed.
+			_, err := st.plaintext().Write(h.encode())
+			return cmp.Or(readWelcome(st.plaintext()), err)
 		})
 	}
-	attach := func(sock *net.TCPConn) error { return s.attachLocked(stripe, sock) }
+	attach := func(*net.TCPConn) error { return s.attachLocked(stripe, st) }
 	if err := s.DialTCP(string(s.Endpoint), s.provider.config.DialTimeout, greet, attach); err != nil {
 		s.Fail(fmt.Errorf("tcp: stripe %d: connect to %s: %w", stripe, s.Endpoint, err))
 	}
 }
 
 // attachLocked adds a connection to the session. The last one brings the session up.
-func (s *session) attachLocked(stripe uint32, sock *net.TCPConn) error {
+func (s *session) attachLocked(stripe uint32, st stream) error {
 	if s.conns[stripe] != nil {
 		return provider.ErrUnexpected
 	}
-	c, err := newConn(s, stripe, sock)
+	c, err := newConn(s, stripe, st)
 	if err != nil {
 		return err
 	}
@@ -82,7 +94,7 @@ func (s *session) attachLocked(stripe uint32, sock *net.TCPConn) error {
 	}
 	if !s.Dial {
 		for _, c := range s.conns {
-			if err := writeWelcome(c.sock); err != nil { // cannot block: the send buffer is empty
+			if err := writeWelcome(c.plaintext()); err != nil { // cannot block: the send buffer is empty
 				s.FailLocked(fmt.Errorf("tcp: welcome: %w", err))
 				return nil
 			}
@@ -90,6 +102,9 @@ func (s *session) attachLocked(stripe uint32, sock *net.TCPConn) error {
 	}
 	s.UpLocked()
 	for _, c := range s.conns {
+		if c.records != nil {
+			c.records.start()
+		}
 		s.Running.Go(c.write)
 		s.Running.Go(c.read)
 	}

@@ -16,10 +16,16 @@ import (
 //
 //	magic u32, version u16, stripe u16, stripes u16, from u16, to u16, reserved u16,
 //	number u64, low u64, high u64, then two names, whose lengths are "from" and "to"
+//
+// If only one side uses TLS, the listener sends a plaintext welcome with mismatchMagic and closes
+// the connection. That reply only selects the dialer's error message.
 const (
-	helloMagic   = 0x4859524b // "KRYH"
-	welcomeMagic = 0x5759524b // "KRYW"
-	version      = 2
+	helloMagic    = 0x4859524b // "KRYH"
+	welcomeMagic  = 0x5759524b // "KRYW"
+	mismatchMagic = 0x4d59524b // "KRYM"
+	version       = 2
+
+	tlsMagic = 0x0316 // the first two bytes of a TLS handshake
 
 	helloBytes   = 40
 	welcomeBytes = 8
@@ -53,6 +59,9 @@ func readHello(r io.Reader) (h hello, err error) {
 		return h, err
 	}
 	le := binary.LittleEndian
+	if le.Uint16(b[0:]) == tlsMagic {
+		return h, errPeerTLS
+	}
 	if m := le.Uint32(b[0:]); m != helloMagic {
 		return h, fmt.Errorf("hello begins with %#x, want %#x", m, uint32(helloMagic))
 	}
@@ -73,9 +82,11 @@ func readHello(r io.Reader) (h hello, err error) {
 	return h, err
 }
 
-func writeWelcome(c net.Conn) error {
+func writeWelcome(c net.Conn) error { return writeReply(c, welcomeMagic) }
+
+func writeReply(c net.Conn, magic uint32) error {
 	var b [welcomeBytes]byte
-	binary.LittleEndian.PutUint32(b[0:], welcomeMagic)
+	binary.LittleEndian.PutUint32(b[0:], magic)
 	binary.LittleEndian.PutUint16(b[4:], version)
 	_, err := c.Write(b[:])
 	return err
@@ -83,8 +94,13 @@ func writeWelcome(c net.Conn) error {
 
 func readWelcome(c net.Conn) error {
 	var b [welcomeBytes]byte
-	if _, err := io.ReadFull(c, b[:]); err != nil {
+	switch _, err := io.ReadFull(c, b[:]); {
+	case isAlert(err, alertReceived): // in TLS 1.3 the client's handshake ends before the server verifies it
+		return explainTLS(err)
+	case err != nil:
 		return fmt.Errorf("the peer closed the connection, or never answered it: %w", err)
+	case binary.LittleEndian.Uint32(b[0:]) == mismatchMagic:
+		return errPeerTLS
 	}
 	if m, v := binary.LittleEndian.Uint32(b[0:]), binary.LittleEndian.Uint16(b[4:]); m != welcomeMagic || v != version {
 		return fmt.Errorf("welcome is %#x version %d, want %#x version %d", m, v, uint32(welcomeMagic), version)

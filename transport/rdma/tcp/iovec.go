@@ -58,6 +58,20 @@ func (v *iovecs) advance(n uint64) {
 	*v = s
 }
 
+// copyTo fills b from the front of v, which must be long enough.
+func (v iovecs) copyTo(b []byte) {
+	for i := 0; len(b) > 0; i++ {
+		b = b[copy(b, unsafe.Slice(v[i].Base, v[i].Len)):]
+	}
+}
+
+// copyFrom copies b to the front of v, which must be long enough.
+func (v iovecs) copyFrom(b []byte) {
+	for i := 0; len(b) > 0; i++ {
+		b = b[copy(unsafe.Slice(v[i].Base, v[i].Len), b):]
+	}
+}
+
 // sum adds the bytes from offset skip up to offset n to a CRC32C.
 func (v iovecs) sum(crc uint32, skip, n uint64) uint32 {
 	for i := 0; n > 0; i++ {

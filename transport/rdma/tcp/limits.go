@@ -46,6 +46,17 @@ const (
 	// calls.
 	discardBytes = 64 << 10
 
+	// recordBytes is the most plaintext that a TLS record holds.
+	recordBytes = 16 << 10
+
+	// batchRecords is how many TLS records one system call sends: enough to make the call's cost
+	// small, and few enough to stay in the CPU cache.
+	batchRecords = 16
+
+	// pendingBytesMax bounds the unsent TLS records of a connection. Only the replies to a flood
+	// of key updates can exceed one batch by this much.
+	pendingBytesMax = 2 * batchRecords * recordBytes
+
 	// acksMax bounds the queued acks for a peer that sends frames but does not read.
 	acksMax = 4 * windowFrames
 

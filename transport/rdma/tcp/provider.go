@@ -17,6 +17,19 @@
 // and marked, so that the receiver does not count it. Fence interrupts the goroutines, waits for
 // them, and closes the sockets.
 //
+// # TLS
+//
+// With Config.TLS, every connection begins with a mutual TLS 1.3 handshake, and the same messages
+// follow inside of it. A copy of one record to or from a private buffer takes the place of each
+// writev and readv, under the same locks, so stopping a write works as above. A record is copied to
+// granted memory only after it has been authenticated. One that fails ends the session, and its
+// frame does not arrive.
+//
+// A failed handshake ends the dialer's session with the reason. The listener emits Stale with the
+// reason and keeps waiting, so that an unauthenticated connection cannot end a session.
+//
+// # Locks
+//
 // The lock order is Provider.mu, session.mu, conn.reading. grant.landing is taken alone.
 package tcp
 
@@ -45,7 +58,7 @@ var _ rdma.Provider = (*Provider)(nil)
 type grant struct {
 	*provider.Target
 
-	// landing is read-locked during each system call that writes the grant's memory.
+	// landing is read-locked during each system call or copy that writes the grant's memory.
 	landing sync.RWMutex
 	closed  bool // guarded by landing: nothing lands any more
 }

@@ -18,6 +18,8 @@ func (c *conn) read() {
 		c.provider.core.Emit(rdma.Stale{Peer: c.ID.Peer, Reason: "tcp: malformed message"})
 	case errors.Is(err, errChecksum):
 		c.provider.core.Emit(rdma.Stale{Peer: c.ID.Peer, Reason: errChecksum.Error()})
+	case isBadRecord(err):
+		c.provider.core.Emit(rdma.Stale{Peer: c.ID.Peer, Reason: "tcp: a TLS record failed authentication"})
 	}
 	c.Fail(fmt.Errorf("tcp: stripe %d: read: %w", c.stripe, provider.ExplainEOF(err)))
 }
@@ -30,7 +32,7 @@ func (m *malformed) Unwrap() error { return m.err }
 
 func (c *conn) readMessages() error {
 	for {
-		if _, err := io.ReadFull(c.sock, c.in.head[:]); err != nil {
+		if _, err := io.ReadFull(c.plaintext(), c.in.head[:]); err != nil {
 			return err
 		}
 		h, err := parseHead(c.in.head[:])
@@ -59,7 +61,7 @@ func (c *conn) takeFrame(h *head) error {
 		in.raw = make([]byte, h.body)
 	}
 	in.raw = in.raw[:h.body]
-	if _, err := io.ReadFull(c.sock, in.raw); err != nil {
+	if _, err := io.ReadFull(c.plaintext(), in.raw); err != nil {
 		return err
 	}
 	if err := in.body.parse(in.raw, h.payload); err != nil {
