@@ -31,3 +31,16 @@ func TestContractWithSmallFrames(t *testing.T) {
 		return listen(t, c), listen(t, c)
 	})
 }
+
+func TestContractWithTLS(t *testing.T) {
+	rdmatest.Run(t, func(t *testing.T) (a, b rdma.Provider) {
+		return listen(t, Config{Checksum: ChecksumOff, TLS: fixed(member())}), listen(t, Config{TLS: fixed(member())})
+	})
+}
+
+func TestContractWithTLSAndSmallFrames(t *testing.T) {
+	rdmatest.Run(t, func(t *testing.T) (a, b rdma.Provider) {
+		c := Config{FrameBytes: 100_000, Connections: 3, Checksum: ChecksumFull, TLS: fixed(member())}
+		return listen(t, c), listen(t, c)
+	})
+}

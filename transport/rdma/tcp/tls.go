@@ -104,7 +104,7 @@ const (
 	errPeerTLS     provider.Rejection = "the peer uses TLS and this node does not: set --tls-ca, --tls-cert and --tls-key on both"
 	errPeerCA      provider.Rejection = "the peer has no certificate from a CA in this node's --tls-ca"
 	errPeerExpired provider.Rejection = "the peer's --tls-cert or its CA has expired or is not yet valid"
-	errPeerName    provider.Rejection = "the peer's --tls-cert does not name the host that the peer advertises"
+	errPeerName    provider.Rejection = "the peer's --tls-cert lacks the host name that this node verifies"
 	errOwnCert     provider.Rejection = "the peer rejected this node's --tls-cert: check its dates, its host names and the peer's --tls-ca"
 	errHandshake   provider.Rejection = "the TLS 1.3 handshake failed: check --tls-ca, --tls-cert and --tls-key on both nodes"
 )
