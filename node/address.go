@@ -1,10 +1,13 @@
 package node
 
 import (
+	"crypto/sha256"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"net"
 	"net/netip"
+	"os"
 	"strconv"
 	"strings"
 	"syscall"
@@ -25,6 +28,19 @@ func (a advertisedAddr) String() string {
 		return a.host
 	}
 	return net.JoinHostPort(a.host, strconv.Itoa(a.port))
+}
+
+// defaultName returns a name for the node at a gossip port of this host.
+func defaultName(port int) string {
+	host, _ := os.Hostname()
+	name := fmt.Sprintf("%s-%d", host, port)
+	if port == 0 {
+		name = fmt.Sprintf("%s-%08x", host, rand.Uint32())
+	}
+	if cluster.CheckName("name", name) != nil { // the host's name is too long or has other characters
+		name = fmt.Sprintf("node-%.8x", sha256.Sum256([]byte(name)))
+	}
+	return name
 }
 
 // resolvePorts derives unset ports from the gossip port (bind) and checks their range.

@@ -76,6 +76,9 @@ func (n *Node) release(ctx context.Context) error {
 	if n.root != nil {
 		n.stopActors()
 		n.releaseClaims()
+		for s := range n.storages.Range {
+			n.closeStorage(s.(*storage))
+		}
 	}
 	if n.stopObserving != nil {
 		n.stopObserving()

@@ -16,17 +16,14 @@ import (
 	"kvferry/cluster"
 	"kvferry/internal/tracing"
 	"kvferry/node/remoting"
-	"kvferry/pairing"
-	"kvferry/transfer"
 	"kvferry/transport/rdma"
-	"kvferry/transport/rdma/tcp"
-	"kvferry/transport/rdma/verbs"
 )
 
-// Config configures a node. Only Name is required.
+// Config configures a node. Every field has a default.
 type Config struct {
 	// Name identifies the node. It must be unique in the cluster and stay the same across restarts. It
-	// has 1 to 64 characters from [A-Za-z0-9._-].
+	// has 1 to 64 characters from [A-Za-z0-9._-]. The default is the host's name and Bind's port, or
+	// a random number in place of port 0.
 	Name string
 
 	// Bind is the host:port on which gossip listens, for both UDP and TCP. Write an IPv6 address in
@@ -69,7 +66,7 @@ type Config struct {
 	Cluster string
 
 	// Timing sets the intervals and timeouts of gossip.
-	Timing cluster.Timing
+	Timing GossipTiming
 
 	// Providers lists the data transports in order of preference. Two nodes use the first shared
 	// provider that connects. The default is shm, verbs (if the host has RDMA devices), tcp. A node
@@ -78,18 +75,18 @@ type Config struct {
 
 	// Verbs configures the verbs provider. The node overwrites Bind, AdvertiseHost and AdvertisePort,
 	// and supplies Log if it is nil. Start fails if a device listed in Devices is unavailable.
-	Verbs verbs.Config
+	Verbs VerbsConfig
 
 	// Checksum selects which frames the tcp provider verifies before it reports their arrival: off,
 	// sampled or full. The default is sampled, which verifies one frame in 16.
-	Checksum tcp.Checksum
+	Checksum Checksum
 
 	// EngineSocket is the path of the Unix socket through which engines in other processes attach. If it
 	// is empty, the node opens no socket.
 	EngineSocket string
 
 	// SocketLimits are the limits of the engines that attach through EngineSocket.
-	SocketLimits actors.EngineLimits
+	SocketLimits EngineLimits
 
 	// HTTP is the host:port on which the node serves its probes, metrics, API and page (see
 	// docs/http.md). If it is empty, the node serves no HTTP.
@@ -112,8 +109,8 @@ type Config struct {
 	DrainTimeout time.Duration
 
 	// Rooms and Links set the limits and timeouts for rooms and for links between nodes.
-	Rooms transfer.Limits
-	Links pairing.Limits
+	Rooms RoomLimits
+	Links LinkLimits
 
 	// Log receives the node's log. If it is nil, nothing is logged.
 	Log *zap.Logger
@@ -176,9 +173,6 @@ func (c Config) Check() error {
 
 // resolve validates the config and returns a copy with the defaults filled in.
 func (c Config) resolve() (Config, error) {
-	if err := cluster.CheckName("name", c.Name); err != nil {
-		return c, err
-	}
 	if c.Bind == "" {
 		c.Bind = net.JoinHostPort("0.0.0.0", strconv.Itoa(cluster.DefaultPort))
 	}
@@ -188,6 +182,12 @@ func (c Config) resolve() (Config, error) {
 	}
 	c.Bind = net.JoinHostPort(host, strconv.Itoa(port)) // adds the default host
 	c.bindHost = host
+	if c.Name == "" {
+		c.Name = defaultName(port)
+	}
+	if err := cluster.CheckName("name", c.Name); err != nil {
+		return c, err
+	}
 	if _, text, err := net.SplitHostPort(c.HTTP); c.HTTP != "" && (err != nil || !c.HTTPOptional) {
 		if _, portErr := strconv.ParseUint(text, 10, 16); err != nil || portErr != nil {
 			return c, fmt.Errorf("http: got %q, want host:port", c.HTTP)

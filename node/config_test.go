@@ -13,7 +13,7 @@ func TestConfigSaysWhatIsWrong(t *testing.T) {
 		config Config
 		want   []string
 	}{
-		"no name":        {Config{}, []string{"name", "0 bytes"}},
+		"no name":        {Config{Bind: "127.0.0.1:0"}, nil},
 		"name":           {Config{Name: "a/b"}, []string{"name", "a/b"}},
 		"bind":           {Config{Name: "a", Bind: "here"}, []string{"bind", "here", "host:port"}},
 		"bind host":      {Config{Name: "a", Bind: "localhost:1"}, []string{"bind", "localhost", "IP"}},

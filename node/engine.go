@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/asynkron/protoactor-go/actor"
@@ -12,37 +13,8 @@ import (
 	"kvferry/actors"
 	"kvferry/actors/registry"
 	decide "kvferry/internal/engine"
-	"kvferry/kv"
 	"kvferry/messages"
-	"kvferry/transport/rdma"
 )
-
-// EngineConfig describes an engine to attach to a node.
-type EngineConfig struct {
-	// Instance names the instance that the engine belongs to. Rank is the engine's position in it.
-	Instance string
-	Rank     kv.Rank
-
-	// Layout describes the instance: its model, its parallelism, and the shards and metadata rows of at
-	// least this rank. Each room needs one metadata row of at least actors.MetaHeader bytes.
-	Layout *kv.Instance
-
-	// Memory lists the engine's regions. The shards in Layout refer to them by index. Keep the regions
-	// mapped until Detach returns nil or Node.Close returns.
-	//
-	// Each byte belongs to at most one engine. An engine owns its metadata rows, and each of its
-	// tensors from the first byte to the last. The node refuses a second engine that uses any of these
-	// bytes, even through another mapping of the same file or, for host memory, in another process.
-	Memory []*rdma.Memory
-
-	// Near selects the RDMA devices that transfer this memory: by name, by PCI address (such as the
-	// GPU's) or by NUMA node. If Near is zero, each region keeps the value given to its SetNear method.
-	// A region with neither setting uses all devices.
-	Near rdma.Near
-
-	// Limits bounds the engine's resources. The zero value selects the defaults.
-	Limits actors.EngineLimits
-}
 
 // Result describes how a room ended on this engine.
 type Result struct {
@@ -50,15 +22,15 @@ type Result struct {
 	// covers only this engine's part.
 	Complete bool
 	// Excused reports that no receiver needed data from this prefill engine, because the data was cached
-	// or another rank sent it.
+	// or another rank sent it. It is not set with OwnPages.
 	Excused bool
 	// Cause describes the room's first failure, which may have occurred on another node.
 	Cause string
-	// Kind classifies Cause for use by programs.
-	Kind messages.CauseKind
+	// Kind is the code of Cause. Err returns it as an error.
+	Kind CauseKind
 	// Bytes is the number of bytes that this engine delivered (prefill) or received (decode).
 	Bytes uint64
-	// Copies is the number of planned copies. Only prefill engines set it.
+	// Copies is the number of planned copies. Only prefill engines without OwnPages set it.
 	Copies uint64
 	// Took is the time from when the room got its pages until Wait observed its end.
 	Took time.Duration
@@ -77,6 +49,9 @@ type SendRequest struct {
 	Wait time.Duration
 	// RequestID is the caller's own ID for the request. Logs, traces and "kvferry room" show it.
 	RequestID string
+	// Place names the request's pages, and Hash identifies its prompt. Both are only for engines with OwnPages.
+	Place *Placement
+	Hash  string
 }
 
 // ReceiveRequest describes the decode side of a room.
@@ -85,7 +60,8 @@ type ReceiveRequest struct {
 	Room    uint64
 	Attempt uint32
 	// Prefill names the instance that computes the request. PrefillDP is the data-parallel rank within
-	// that instance.
+	// that instance. In Transfer, Prefill defaults to "prefill". With OwnPages, an empty name searches all
+	// paired instances, and a PrefillDP of -1 all ranks.
 	Prefill   string
 	PrefillDP int
 	// The room transfers tokens [Prefix, Length). The decode engine already has the earlier tokens.
@@ -93,8 +69,10 @@ type ReceiveRequest struct {
 	// Wait limits the total time spent waiting for pages and for the prefill side. It is one limit
 	// for both, counted from the call to Receive. Its default and cap are those of SendRequest.Wait.
 	Wait time.Duration
-	// RequestID works as in SendRequest.
+	// RequestID, Place and Hash work as in SendRequest.
 	RequestID string
+	Place     *Placement
+	Hash      string
 }
 
 // engine implements the methods that Prefill and Decode share.
@@ -103,7 +81,11 @@ type engine struct {
 	id     messages.Engine
 	pid    *actor.PID
 	gone   chan struct{} // closed when the engine's actor has stopped
+	quiet  chan struct{} // closed when no transfer can access the engine's memory any more
 	memory *decide.Memory
+
+	storage *storage    // nil for an engine in another process
+	named   *namedRooms // nil without OwnPages
 }
 
 // send posts a message to the engine's actor.
@@ -113,11 +95,20 @@ func (e *engine) send(m any) { e.node.env.System.Root.Send(e.pid, m) }
 var ErrDetached = errors.New("node: the engine is detached")
 
 // ID returns the engine's instance, rank and incarnation, which identify it to other nodes.
-func (e *engine) ID() messages.Engine { return e.id }
+func (e *engine) ID() EngineID { return e.id }
+
+// Node returns the node that the engine is attached to.
+func (e *engine) Node() *Node { return e.node }
+
+// Layout returns the position of the engine's tensors in its Memory. The caller must not change it.
+func (e *engine) Layout() *Layout { return e.storage.layout }
+
+// Memory returns the engine's regions. Those that the node allocated are valid until Detach or Node.Close.
+func (e *engine) Memory() []*Memory { return slices.Clone(e.storage.regions) }
 
 // Holding returns the engine's current resource usage.
-func (e *engine) Holding(ctx context.Context) (actors.Holding, error) {
-	return askEngine(ctx, e, func(reply func(actors.Holding)) any { return &actors.Inspect{Reply: reply} })
+func (e *engine) Holding(ctx context.Context) (Holding, error) {
+	return askEngine(ctx, e, func(reply func(Holding)) any { return &actors.Inspect{Reply: reply} })
 }
 
 // Detach removes the engine from its instance's roster, ends its rooms, and waits until none of its
@@ -129,6 +120,7 @@ func (e *engine) Detach(ctx context.Context) error {
 	})
 	if err == nil && open == 0 {
 		unclaim(e.memory) // the caller may attach it elsewhere at once
+		e.node.closeStorage(e.storage)
 	}
 	if err == nil && open > 0 {
 		err = fmt.Errorf("node: engine %s: %d grants could not be closed: peers may still write its memory until the node stops", e.id, open)
@@ -169,16 +161,66 @@ func (n *Node) AttachDecode(ctx context.Context, c EngineConfig) (*Decode, error
 	return &Decode{*e}, nil
 }
 
-func (n *Node) attach(ctx context.Context, c EngineConfig, role messages.Role) (*engine, error) {
-	if err := c.check(); err != nil {
-		return nil, err
-	}
-	return n.spawnAndAttach(ctx, c, role, nil)
+// StartPrefill starts a node with one prefill engine. It combines [Start] and [Node.AttachPrefill]. To stop
+// both, close the engine's Node.
+func StartPrefill(ctx context.Context, c Config, e EngineConfig) (*Prefill, error) {
+	return startWith(ctx, c, e, (*Node).AttachPrefill)
 }
 
-// spawnAndAttach attaches an engine whose config is already validated. ext is nil for an engine in
-// this process.
-func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, role messages.Role, ext *external) (*engine, error) {
+// StartDecode starts a node with one decode engine, like [StartPrefill].
+func StartDecode(ctx context.Context, c Config, e EngineConfig) (*Decode, error) {
+	return startWith(ctx, c, e, (*Node).AttachDecode)
+}
+
+func startWith[E any](ctx context.Context, c Config, e EngineConfig, attach func(*Node, context.Context, EngineConfig) (*E, error)) (*E, error) {
+	n, err := Start(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	attached, err := attach(n, ctx, e)
+	if err != nil {
+		return nil, errors.Join(err, n.Close(ctx))
+	}
+	return attached, nil
+}
+
+// attach attaches an engine in this process.
+func (n *Node) attach(ctx context.Context, c EngineConfig, role messages.Role) (*engine, error) {
+	c, err := c.resolve(role)
+	if err != nil {
+		return nil, err
+	}
+	var how attachment
+	var named *namedRooms
+	if c.OwnPages != nil {
+		named, how.own = c.nameOwnPages()
+	}
+	s, err := newStorage(&c)
+	if err != nil {
+		return nil, err
+	}
+	s.pin() // against a concurrent Close
+	defer s.unpin()
+	n.storages.Store(s, nil)
+	c.Memory, how.unmaps = s.regions, c.Memory == nil
+	e, err := n.spawnAndAttach(ctx, c, role, how)
+	if err != nil {
+		n.closeStorage(s)
+		return nil, err
+	}
+	e.storage, e.named = s, named
+	return e, nil
+}
+
+// attachment holds what distinguishes the kinds of engines.
+type attachment struct {
+	own      *actors.Own // set if the engine names its pages
+	external bool        // the engine runs in another process
+	unmaps   bool        // the node unmaps the memory if attaching fails
+}
+
+// spawnAndAttach attaches an engine whose config is already validated.
+func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, role messages.Role, how attachment) (*engine, error) {
 	if c.Near.PCI != "" || c.Near.NUMA != nil || len(c.Near.Devices) > 0 {
 		for _, m := range c.Memory {
 			m.SetNear(c.Near)
@@ -186,16 +228,20 @@ func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, role messages
 	}
 	id := messages.Engine{Instance: c.Instance, Rank: c.Rank, Incarnation: n.newIncarnation()}
 	attached := make(chan error, 1)
-	m, err := n.spawnMessage(id, c, role, ext, func(err error) { attached <- err })
+	m, err := n.spawnMessage(id, c, role, how, func(err error) { attached <- err })
 	if err != nil {
 		return nil, err
 	}
 	release := func() { unclaim(m.Memory) }
-	if ext == nil {
+	if !how.external {
 		if err := n.claim(m.Memory, c.Memory); err != nil {
 			return nil, err
 		}
-		m.Quiet = release
+	}
+	quiet := make(chan struct{})
+	m.Quiet = func() {
+		release()
+		close(quiet)
 	}
 	type spawned struct {
 		pid *actor.PID
@@ -221,7 +267,7 @@ func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, role messages
 		if n.Err() != nil {
 			release()
 		}
-		n.stopEngine(id, ext != nil)
+		n.stopEngine(id, how.unmaps)
 		return nil, err
 	}
 	if s.err != nil {
@@ -238,10 +284,10 @@ func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, role messages
 		err = n.awaitKnown(ctx, id, gone)
 	}
 	if err != nil {
-		n.stopEngine(id, ext != nil)
+		n.stopEngine(id, how.unmaps)
 		return nil, err
 	}
-	return &engine{node: n, id: id, pid: s.pid, gone: gone, memory: m.Memory}, nil
+	return &engine{node: n, id: id, pid: s.pid, gone: gone, quiet: quiet, memory: m.Memory}, nil
 }
 
 // awaitKnown waits until all reachable nodes know the engine. If another node has attached the same
@@ -263,41 +309,8 @@ func (n *Node) stopEngine(id messages.Engine, wait bool) {
 	}
 	select {
 	case <-stopped:
-	case <-n.done:
+	case <-n.stopped:
 	}
-}
-
-// check validates the config, including the layout of the engine's own rank.
-func (c *EngineConfig) check() error {
-	if err := actors.CheckName("instance", c.Instance); err != nil {
-		return err
-	}
-	if c.Layout == nil {
-		return errors.New("layout is missing")
-	}
-	for i := range c.Layout.Engines {
-		e := &c.Layout.Engines[i]
-		if e.Rank != c.Rank {
-			continue
-		}
-		if e.Meta.Rows < 1 || e.Meta.RowBytes < actors.MetaHeader {
-			return fmt.Errorf("meta: got %d rows of %d bytes, want at least 1 row of at least %d bytes", e.Meta.Rows, e.Meta.RowBytes, actors.MetaHeader)
-		}
-		if len(c.Memory) != len(e.RegionBytes) {
-			return fmt.Errorf("memory: got %d regions, the layout has %d", len(c.Memory), len(e.RegionBytes))
-		}
-		for k, m := range c.Memory {
-			if m.Len() != e.RegionBytes[k] {
-				return fmt.Errorf("memory[%d]: got %d bytes, the layout has %d", k, m.Len(), e.RegionBytes[k])
-			}
-		}
-		var errs []error
-		for _, r := range c.Layout.ValidateRank(c.Rank) {
-			errs = append(errs, r)
-		}
-		return errors.Join(errs...)
-	}
-	return fmt.Errorf("rank: the layout has no %s", c.Rank)
 }
 
 // ask sends an actor a message that carries a reply callback, and waits for the reply. It returns an

@@ -40,7 +40,7 @@ func TestEngineConfigSaysWhatIsWrong(t *testing.T) {
 		{"another rank", func(c *EngineConfig, _ *kv.Engine) { c.Rank.TP = 0 }, "the layout has no dp 0 pp 0 cp 0 tp 0"},
 		{"no rank of the sizes", func(c *EngineConfig, e *kv.Engine) { c.Rank.TP, e.Rank.TP = 2, 2 }, "beyond dp 1 pp 1 cp 1 tp 2"},
 		{"no layout", func(c *EngineConfig, _ *kv.Engine) { c.Layout = nil }, "layout is missing"},
-		{"no memory", func(c *EngineConfig, _ *kv.Engine) { c.Memory = nil }, "got 0 regions, the layout has 1"},
+		{"no memory", func(c *EngineConfig, _ *kv.Engine) { c.Memory = []*Memory{} }, "got 0 regions, the layout has 1"},
 		{"metadata rows too small", func(_ *EngineConfig, e *kv.Engine) { e.Meta.RowBytes = 8 }, "at least 16 bytes"},
 		{"metadata rows beyond the region", func(_ *EngineConfig, e *kv.Engine) { e.Meta.Offset += 64 }, "metadata rows begin at byte"},
 		{"a tensor beyond the region", func(_ *EngineConfig, e *kv.Engine) { e.Shards[0].Layers[1].Pages++ }, "overlap"},

@@ -63,6 +63,8 @@ type Node struct {
 		engines map[messages.Engine]*engine // whose actors run
 	}
 
+	storages sync.Map // its keys are the open *storage of all engines
+
 	survey       *survey.Survey
 	checker      *preflight.Checker
 	departure    *departure
@@ -260,7 +262,7 @@ func (n *Node) newIncarnation() uint64 {
 }
 
 // Self returns the node's name and incarnation. The incarnation changes with every start.
-func (n *Node) Self() messages.Node { return n.self }
+func (n *Node) Self() ID { return n.self }
 
 // Log returns the node's logger. Its entries go to Config.Log and to the node's list of events.
 func (n *Node) Log() *zap.Logger { return n.env.Log }
@@ -269,7 +271,7 @@ func (n *Node) Log() *zap.Logger { return n.env.Log }
 func (n *Node) GossipAddress() string { return n.gossip.Load().Self().Gossip }
 
 // Members returns the current members, including this node.
-func (n *Node) Members() []cluster.Member { return n.gossip.Load().Members() }
+func (n *Node) Members() []Member { return n.gossip.Load().Members() }
 
 // Done returns a channel that is closed when the node has been closed or has failed.
 func (n *Node) Done() <-chan struct{} { return n.done }

@@ -2,13 +2,13 @@ package node
 
 import (
 	"context"
+	"fmt"
 	"sync"
 	"time"
 
 	"kvferry/actors"
 	decide "kvferry/internal/engine"
 	"kvferry/internal/tracing"
-	"kvferry/kv"
 	"kvferry/messages"
 )
 
@@ -17,36 +17,50 @@ type room struct {
 	engine *engine
 	id     messages.RoomID
 	handle actors.Handle
-	opened *actors.Opened
+	cache  *Cache
 	since  time.Time
 	ended  chan struct{} // closed once end is set
 	end    *actors.Ended
+	quiet  chan struct{} // with OwnPages: closed when no transfer can access the pages
 
 	once   sync.Once // Wait may be called by several goroutines
 	result Result
 }
 
-// room returns an unopened room with a new handle.
-func (e *engine) room(id uint64, attempt uint32) room {
+// room returns an unopened room for tokens [from, to), with a new handle.
+func (e *engine) room(id uint64, attempt uint32, from, to uint64) room {
 	return room{
 		engine: e, id: messages.RoomID{Room: id, Attempt: attempt},
 		handle: actors.Handle(e.node.env.NextID()), ended: make(chan struct{}),
+		cache: &Cache{storage: e.storage, from: from, to: to},
 	}
 }
 
+func (r *room) onEnded(e *actors.Ended) {
+	r.end = e
+	close(r.ended)
+}
+
+// Cache returns the room's bytes. At decode, read them only when the room is complete.
+func (r *room) Cache() *Cache { return r.cache }
+
 // Place returns the room's location in the engine's memory: its pages in each pool, its slot and its
-// metadata row. KVFerry reserves the first actors.MetaHeader bytes of that row.
-func (r *room) Place() kv.Placement { return r.opened.At }
+// metadata row. KVFerry reserves the first MetaHeader bytes of that row.
+func (r *room) Place() Placement { return r.cache.at }
 
 // Pages returns the room's pages for components without a sliding window. For most models, these are
 // all of the room's pages.
-func (r *room) Pages() kv.PageTable { return r.opened.At.Table(0) }
+func (r *room) Pages() PageTable { return r.cache.at.Table(0) }
 
 // MetaRow returns the index of the room's metadata row.
-func (r *room) MetaRow() uint32 { return r.opened.At.MetaRow }
+func (r *room) MetaRow() uint32 { return r.cache.at.MetaRow }
 
 // Abort asks the engine to cancel the room. The room may still complete; Wait returns the outcome.
 func (r *room) Abort(reason string) {
+	if r.engine.named != nil {
+		r.engine.send(decide.Abort{Handle: r.handle, Reason: reason})
+		return
+	}
 	r.engine.send(&actors.AbortRoom{Room: r.id, Handle: r.handle, Reason: reason})
 }
 
@@ -54,11 +68,12 @@ func (r *room) Abort(reason string) {
 // opened room, whatever the outcome. The engine reuses the pages only when no transfer can access
 // them. After a failure, that may be some time after Free.
 func (r *room) Free() {
+	r.cache.freed.Store(true)
 	r.engine.send(&actors.FreePages{Room: r.id, Handle: r.handle})
 }
 
 // Wait waits for the room to end and returns the result. Later calls return the same result. A
-// failed room is reported in the Result; Wait returns an error only if ctx ends or the node stops.
+// failed room is reported by [Result.Err]; Wait returns an error only if ctx ends or the node stops.
 func (r *room) Wait(ctx context.Context) (Result, error) {
 	var err error
 	select {
@@ -112,10 +127,13 @@ type Send struct{ room }
 type Receive struct{ room }
 
 // Open announces a room and allocates its source pages. If the pool is full, Open waits; that time
-// counts against q.Wait. If the engine refuses the room, the error is an *actors.RefusedError.
+// counts against q.Wait. If the engine refuses the room, the error is a *[RefusedError].
 // The OpenTelemetry span in ctx, if any, becomes the parent of the room's span.
 func (p *Prefill) Open(ctx context.Context, q SendRequest) (*Send, error) {
-	s := &Send{p.room(q.Room, q.Attempt)}
+	if err := p.checkPooled(q.Place, q.Hash); err != nil {
+		return nil, err
+	}
+	s := &Send{p.room(q.Room, q.Attempt, 0, q.Tokens)}
 	err := s.open(ctx, func(opened func(*actors.Opened, error), ended func(*actors.Ended)) any {
 		return &actors.OpenSend{
 			Room: s.id, Handle: s.handle, Tokens: q.Tokens, Wait: q.Wait, Opened: opened, Ended: ended, Label: labelOf(ctx, q.RequestID),
@@ -128,10 +146,13 @@ func (p *Prefill) Open(ctx context.Context, q SendRequest) (*Send, error) {
 }
 
 // Receive requests a room and allocates its destination pages. If the pool is full, Receive waits;
-// that time counts against q.Wait. If the engine refuses the room, the error is an
-// *actors.RefusedError. The OpenTelemetry span in ctx, if any, becomes the parent of the room's span.
+// that time counts against q.Wait. If the engine refuses the room, the error is a
+// *[RefusedError]. The OpenTelemetry span in ctx, if any, becomes the parent of the room's span.
 func (d *Decode) Receive(ctx context.Context, q ReceiveRequest) (*Receive, error) {
-	r := &Receive{d.room(q.Room, q.Attempt)}
+	if err := d.checkPooled(q.Place, q.Hash); err != nil {
+		return nil, err
+	}
+	r := &Receive{d.room(q.Room, q.Attempt, q.Prefix, q.Length)}
 	err := r.open(ctx, func(opened func(*actors.Opened, error), ended func(*actors.Ended)) any {
 		return &actors.OpenReceive{
 			Room: r.id, Handle: r.handle, Prefill: q.Prefill, PrefillDP: q.PrefillDP, Prefix: q.Prefix, Length: q.Length, Wait: q.Wait,
@@ -142,6 +163,17 @@ func (d *Decode) Receive(ctx context.Context, q ReceiveRequest) (*Receive, error
 		return nil, err
 	}
 	return r, nil
+}
+
+// checkPooled returns an error unless both the engine and the request leave allocation to the node.
+func (e *engine) checkPooled(at *Placement, hash string) error {
+	switch {
+	case e.named != nil:
+		return errNamed
+	case at != nil || hash != "":
+		return errNotNamed
+	}
+	return nil
 }
 
 func labelOf(ctx context.Context, requestID string) decide.Label {
@@ -158,7 +190,7 @@ func (r *room) open(ctx context.Context, message func(opened func(*actors.Opened
 	a, err := askEngine(ctx, r.engine, func(reply func(answer)) any {
 		return message(
 			func(o *actors.Opened, err error) { reply(answer{o, err}) },
-			func(e *actors.Ended) { r.end = e; close(r.ended) },
+			r.onEnded,
 		)
 	})
 	if err != nil {
@@ -166,7 +198,9 @@ func (r *room) open(ctx context.Context, message func(opened func(*actors.Opened
 		r.Free()
 		return err
 	}
-	r.opened, r.since = a.opened, r.engine.node.env.Clock.Now()
+	if a.err == nil {
+		r.cache.at, r.since = a.opened.At, r.engine.node.env.Clock.Now()
+	}
 	return a.err
 }
 
@@ -174,6 +208,10 @@ func (r *room) open(ctx context.Context, message func(opened func(*actors.Opened
 // length of the request. Write the state slot and the metadata row before reporting the last chunk.
 // An invalid chunk fails the room.
 func (s *Send) Chunk(to uint64) {
+	if s.engine.named != nil {
+		s.namedChunk(to, 0)
+		return
+	}
 	s.engine.send(&actors.SendChunk{Room: s.id, Handle: s.handle, To: to, Whole: true})
 }
 
@@ -181,5 +219,12 @@ func (s *Send) Chunk(to uint64) {
 // be sent layer by layer. layers must be at least 1 and must increase with each call for the same
 // chunk. Call Chunk when the last layer is computed.
 func (s *Send) ChunkLayers(to uint64, layers int) {
-	s.engine.send(&actors.SendChunk{Room: s.id, Handle: s.handle, To: to, Layers: layers})
+	switch {
+	case s.engine.named == nil:
+		s.engine.send(&actors.SendChunk{Room: s.id, Handle: s.handle, To: to, Layers: layers})
+	case layers < 1:
+		s.Abort(fmt.Sprintf("chunk has %d computed layers, want at least 1", layers))
+	default:
+		s.namedChunk(to, layers)
+	}
 }

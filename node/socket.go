@@ -51,20 +51,20 @@ func (h host) Attach(ctx context.Context, a *socket.Attachment, tell func(decide
 		facts[i] = kv.Fact(f)
 	}
 	layout.Model.Facts = decide.Facts(facts, a.ValueBytes, a.Hashes)
-	quiet, limits := make(chan struct{}), h.n.limits.Load()
+	limits := h.n.limits.Load()
 	config := EngineConfig{Instance: a.Instance, Rank: a.Rank, Layout: &layout, Memory: a.Memory, Limits: limits.socket}
-	e, err := h.n.spawnAndAttach(ctx, config, a.Role, &external{
-		own: actors.Own{
+	e, err := h.n.spawnAndAttach(ctx, config, a.Role, attachment{
+		own: &actors.Own{
 			Naming:    decide.Naming{ValueBytes: a.ValueBytes, Hashes: a.Hashes, Offers: a.Offers, Layers: layers(&layout, a.Rank), Held: a.Held},
 			Addresses: a.Addresses, Tell: tell,
 		},
-		quiet: func() { close(quiet) },
+		external: true, unmaps: true,
 	})
 	if err != nil {
 		return nil, err
 	}
 	go h.watch(e, limits, tell)
-	return &attached{e, quiet}, nil
+	return &attached{e}, nil
 }
 
 // watch passes reloaded limits to an engine's actor, and notifies the engine when the actor is gone.
@@ -97,17 +97,8 @@ func layers(layout *kv.Instance, rank kv.Rank) (n int) {
 	return n
 }
 
-// external holds the additional settings of an engine in another process.
-type external struct {
-	own   actors.Own
-	quiet func() // called once, when no transfer can access the engine's memory any more
-}
-
 // attached implements socket.Engine.
-type attached struct {
-	*engine
-	quiet chan struct{} // closed when no transfer can access the engine's memory any more
-}
+type attached struct{ *engine }
 
 // Say forwards a call to the engine's actor.
 func (a *attached) Say(call decide.Call) {

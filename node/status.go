@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"kvferry/actors/registry"
-	"kvferry/pairing"
 )
 
 // statusWait limits how long WaitPaired waits for the status that explains its error.
@@ -15,14 +14,14 @@ const statusWait = time.Second
 
 // Status lists the instance pairs and engines that a node knows.
 type Status struct {
-	Pairs   []pairing.PairStatus
-	Engines []pairing.EngineStatus
+	Pairs   []PairStatus
+	Engines []EngineStatus
 }
 
 // Status returns the node's current view of instance pairs and engines.
 func (n *Node) Status(ctx context.Context) (Status, error) {
 	return ask(ctx, n, n.registry, func(reply func(Status)) any {
-		return &registry.Status{Reply: func(pairs []pairing.PairStatus, engines []pairing.EngineStatus) {
+		return &registry.Status{Reply: func(pairs []PairStatus, engines []EngineStatus) {
 			reply(Status{Pairs: pairs, Engines: engines})
 		}}
 	})

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"errors"
 	"fmt"
 	"syscall"
 	"time"
@@ -72,9 +73,12 @@ func (t *Tree) Silent(m cluster.Member) { t.onUnreachable(m) }
 // Attach starts attaching an engine and reports progress through callbacks. spawned receives the
 // engine's actor, or an error such as a conflict over rank or memory. attached receives nil once the
 // engine is in its instance's roster, or the reason it was refused. gone is called when the actor
-// has stopped.
+// has stopped. c must have Layout and Memory, and no OwnPages.
 func (t *Tree) Attach(id messages.Engine, role messages.Role, c EngineConfig, spawned func(*actor.PID, error), attached func(error), gone func()) error {
-	m, err := t.spawnMessage(id, c, role, nil, attached)
+	if c.Layout == nil || c.OwnPages != nil {
+		return errors.New("engine config: got OwnPages or no Layout, want Layout and Memory for a Tree")
+	}
+	m, err := t.spawnMessage(id, c, role, attachment{}, attached)
 	if err != nil {
 		return err
 	}
@@ -134,19 +138,16 @@ func (t *tree) spawn(c TreeConfig, started, failed func(error)) error {
 }
 
 // spawnMessage builds the message that spawns an engine's actor. The caller sets Reply and Gone.
-func (t *tree) spawnMessage(id messages.Engine, c EngineConfig, role messages.Role, ext *external, attached func(error)) (*actors.SpawnEngine, error) {
+func (t *tree) spawnMessage(id messages.Engine, c EngineConfig, role messages.Role, how attachment, attached func(error)) (*actors.SpawnEngine, error) {
 	config := actors.EngineConfig{
 		Env: t.env, Self: id, Node: t.self, Layout: c.Layout, Memory: c.Memory, Limits: c.Limits, Rooms: t.config.Rooms,
-		Registry: t.registry, Transport: t.transport, Peer: t.peer, Attached: attached,
+		Registry: t.registry, Transport: t.transport, Peer: t.peer, Attached: attached, Own: how.own,
 	}
 	regions, err := locate(c.Memory)
 	if err != nil {
 		return nil, err
 	}
-	m := &actors.SpawnEngine{Engine: id, Memory: decide.MemoryOf(id, ext != nil, c.Layout, regions)}
-	if ext != nil {
-		config.Own, m.Quiet = &ext.own, ext.quiet
-	}
+	m := &actors.SpawnEngine{Engine: id, Memory: decide.MemoryOf(id, how.external, c.Layout, regions)}
 	props := prefill.New
 	if role == messages.Role_ROLE_DECODE {
 		props = decode.New

@@ -1,0 +1,16 @@
+package socket
+
+import "time"
+
+// CheckNaming applies the socket's limits to an engine in the node's own process that names its pages.
+func CheckNaming(valueBytes uint32, addresses []string) error {
+	var r refusal
+	r.most("meta bytes", int(valueBytes), valueBytesMax)
+	r.addresses(addresses)
+	return r.err()
+}
+
+// CheckRoom applies the socket's limits to a request of such an engine.
+func CheckRoom(room uint64, hash string, limit time.Duration) error {
+	return checkRoom(room, hash, limit)
+}

@@ -1,0 +1,142 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"errors"
+)
+
+// Source is the cache of a request while prefill computes it. Its methods start sending before the
+// computation ends; calling them is optional. They must not be called concurrently.
+type Source struct {
+	*Cache
+	room *Send
+}
+
+// Chunk reports that tokens [0, to) are computed. They must not change afterwards. The chunk that ends
+// the request is sent only when the callback returns nil, so a callback that fails never completes a
+// transfer. An invalid chunk fails the room.
+func (s *Source) Chunk(to uint64) {
+	if to != s.to {
+		s.room.Chunk(to)
+	}
+}
+
+// ChunkLayers reports that layers [0, layers) of tokens [0, to) are computed; see [Send.ChunkLayers].
+func (s *Source) ChunkLayers(to uint64, layers int) { s.room.ChunkLayers(to, layers) }
+
+// Transfer runs the prefill side of a room. It opens the room, calls compute to fill the cache, sends
+// the cache and waits for the outcome. It returns a nil error only if the room is complete.
+//
+// If compute fails or panics, or ctx ends, Transfer aborts the room and passes that error or panic on.
+// If the room fails first, the context of compute ends, and Transfer returns the room's error. The pages
+// are freed in every case. With [OwnPages], compute may be nil if the pages are already filled.
+func (p *Prefill) Transfer(ctx context.Context, q SendRequest, compute func(context.Context, *Source) error) (Result, error) {
+	if compute == nil && p.named == nil {
+		return Result{}, invalid("compute: got nil, want a function that fills the pages")
+	}
+	if err := p.enter(); err != nil {
+		return Result{}, err
+	}
+	defer p.storage.unpin()
+	open := p.Open
+	if p.named != nil {
+		open = p.openNamed
+	}
+	s, err := open(ctx, q)
+	if err != nil {
+		return Result{}, err
+	}
+	reason := "the prefill callback did not return"
+	defer func() { s.finish(reason) }()
+
+	computing, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	go func() {
+		if _, err := s.outcome(computing); err != nil {
+			s.abortIfEnded(ctx) // decode need not wait until compute returns
+			cancel(err)
+		}
+	}()
+	if compute != nil && ctx.Err() == nil {
+		err = compute(computing, &Source{s.cache, s})
+	}
+	switch stopped := computing.Err(); {
+	case stopped != nil && (err == nil || errors.Is(err, stopped) || errors.Is(err, context.Cause(computing))):
+	case err != nil:
+		reason = "prefill failed: " + err.Error()
+		return Result{}, err
+	default:
+		s.Chunk(q.Tokens)
+	}
+	reason = contextEnded
+	result, roomErr := s.outcome(ctx)
+	return result, cmp.Or(roomErr, err) // an excused room completes without compute
+}
+
+// Transfer runs the decode side of a room. It opens the room and waits for the cache. If the room is
+// complete, it calls use and returns that function's error. Otherwise it returns the room's error, or
+// aborts the room when ctx ends.
+//
+// The pages are freed when Transfer returns or use panics, so generate the request's tokens inside use.
+// With [OwnPages], the pages remain the caller's. use may be nil.
+func (d *Decode) Transfer(ctx context.Context, q ReceiveRequest, use func(context.Context, *Cache) error) (Result, error) {
+	if err := d.enter(); err != nil {
+		return Result{}, err
+	}
+	defer d.storage.unpin()
+	open := d.receiveNamed
+	if d.named == nil {
+		open, q.Prefill = d.Receive, cmp.Or(q.Prefill, defaultPrefill)
+	}
+	r, err := open(ctx, q)
+	if err != nil {
+		return Result{}, err
+	}
+	defer r.finish(contextEnded)
+	result, err := r.outcome(ctx)
+	if err != nil || use == nil {
+		return result, err
+	}
+	r.cache.value = []byte(r.end.Value)
+	return result, use(ctx, r.cache)
+}
+
+const contextEnded = "the caller's context ended"
+
+// enter pins the engine's memory for a call.
+func (e *engine) enter() error {
+	if !e.storage.pin() {
+		return cmp.Or(e.node.Err(), ErrDetached)
+	}
+	return nil
+}
+
+func (r *room) abortIfEnded(ctx context.Context) {
+	if ctx.Err() != nil {
+		r.Abort(contextEnded)
+	}
+}
+
+// outcome waits like Wait, and also returns a failed room as an error.
+func (r *room) outcome(ctx context.Context) (Result, error) {
+	result, err := r.Wait(ctx)
+	if err != nil || result.Complete {
+		return result, err
+	}
+	return result, cmp.Or(context.Cause(ctx), result.Err())
+}
+
+// finish aborts the room unless it has ended, and returns its pages to their allocator.
+func (r *room) finish(reason string) {
+	select {
+	case <-r.ended:
+	default:
+		r.Abort(reason)
+	}
+	if r.engine.named != nil {
+		r.awaitQuiet()
+	} else {
+		r.Free()
+	}
+}
