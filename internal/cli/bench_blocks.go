@@ -28,6 +28,7 @@ type blockFlags struct {
 	provider string
 	batch    int
 	rows     string
+	tls      bool
 }
 
 func (f *blockFlags) add(c *cobra.Command, seconds float64) {
@@ -85,10 +86,14 @@ connects this host's ports to each other; "kvferry doctor" lists them.
 sender, and fill every second row of a 64 KiB page at the receiver. Scattered blocks of 64 KiB
 are then measured for comparison.
 
+--tls also measures tcp with mutual TLS 1.3, in the same rounds and between the same pools. It
+makes its own temporary certificates.
+
 SIZE is a number of bytes, optionally followed by KiB, MiB or GiB.
 
 Exit codes: 0 on success; 1 on an error or wrong bytes.`,
 		Example: `  kvferry bench transport --provider tcp --block 64KiB --batch 128
+  kvferry bench transport --provider tcp --tls
   kvferry bench transport --provider shm --block 2KiB,4KiB,64KiB,1MiB --plot shm.svg
   kvferry bench transport --provider tcp --rows strided --block 512,2KiB -o json`,
 		Args: cobra.NoArgs,
@@ -98,13 +103,14 @@ Exit codes: 0 on success; 1 on an error or wrong bytes.`,
 	c.Flags().StringVar(&f.blocks, "block", "64KiB", "block sizes (SIZE,SIZE,...)")
 	c.Flags().IntVar(&f.batch, "batch", 0, fmt.Sprintf("blocks per write (default: enough for %s)", report.Bytes(bench.BatchBytes)))
 	c.Flags().StringVar(&f.rows, "rows", string(bench.Scattered), "arrangement of the blocks: scattered or strided")
+	c.Flags().BoolVar(&f.tls, "tls", false, "measure tcp with TLS beside plain tcp")
 	f.add(c, 1)
 	return c
 }
 
 // read validates the flags and converts them. blocksFlag names the flag with the block sizes.
 func (f *blockFlags) read(blocksFlag string) (c bench.TransportConfig, err error) {
-	c = bench.TransportConfig{Provider: f.provider, Batch: f.batch, Rows: cmp.Or(bench.Rows(f.rows), bench.Scattered)}
+	c = bench.TransportConfig{Provider: f.provider, Batch: f.batch, TLS: f.tls, Rows: cmp.Or(bench.Rows(f.rows), bench.Scattered)}
 	c.Config, err = f.config()
 	c.Connections = f.connections
 	free, freeErr := hostmem.Free(hostmem.Host)
@@ -163,6 +169,7 @@ func (f *blockFlags) runLimits(ctx context.Context, c *cobra.Command) error {
 func (f *blockFlags) runTransport(ctx context.Context, c *cobra.Command) error {
 	config, err := f.read("block")
 	if err := cmp.Or(oneOf("provider", f.provider, bench.Providers...), oneOf("rows", f.rows, string(bench.Scattered), string(bench.Strided)),
+		require(!f.tls || f.provider == "tcp", "provider", f.provider, "tcp with --tls"),
 		require(f.batch >= 1 || !c.Flags().Changed("batch"), "batch", f.batch, "at least 1"), err); err != nil {
 		return err
 	}
@@ -183,6 +190,11 @@ func (f *blockFlags) runTransport(ctx context.Context, c *cobra.Command) error {
 		out.table[0] = append(out.table[0], "64 KIB GB/S", "OF 64 KIB")
 		out.series = append(out.series, plot.Series{Name: f.provider + ", scattered blocks of 64 KiB", Dashed: true})
 	}
+	if f.tls {
+		measurements++
+		out.table[0] = append(out.table[0], "TLS GB/S", "OF PLAIN", "TLS CPU S/GB")
+		out.series = append(out.series, plot.Series{Name: "tcp with TLS"})
+	}
 	if err := f.begin(c, measurements*len(config.Blocks)); err != nil {
 		return err
 	}
@@ -199,6 +211,10 @@ func (f *blockFlags) runTransport(ctx context.Context, c *cobra.Command) error {
 		if r.Rows == bench.Strided {
 			cells = append(cells, report.Digits(r.GBPerS64K), fmt.Sprintf("%.2f", r.FractionOf64K))
 			out.series[2].Add(r.Block, r.GBPerS64K, report.Each(r.Rounds, func(r bench.Round) float64 { return r.GBPerS64K })...)
+		}
+		if f.tls {
+			cells = append(cells, report.Digits(r.TLSGBPerS), fmt.Sprintf("%.2f", r.TLSFraction), fmt.Sprintf("%.3f", r.TLSCPUPerGB))
+			out.series[len(out.series)-1].Add(r.Block, r.TLSGBPerS, report.Each(r.Rounds, func(r bench.Round) float64 { return r.TLSGBPerS })...)
 		}
 		out.table.Add(cells...)
 	}

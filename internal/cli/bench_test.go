@@ -29,6 +29,7 @@ var benchSmall = []string{"--seconds", "0.1", "--rounds", "1", "--pool", "64MiB"
 func TestBenchTransport(t *testing.T) {
 	for _, args := range [][]string{
 		{"--provider", "tcp"}, {"--provider", "tcp", "--rows", "strided", "--block", "2KiB"},
+		{"--provider", "tcp", "--block", "4KiB,64KiB", "--tls"},
 		{"--provider", "shm", "--batch", "16"}, {"--provider", "mem", "--block", "64KiB,1MiB"},
 	} {
 		out, err := runBench(t, append(append([]string{"transport", "-o", "json"}, benchSmall...), args...)...)
@@ -44,6 +45,9 @@ func TestBenchTransport(t *testing.T) {
 			want := []string{"gb_per_s", "limit_gb_per_s", "fraction", "cpu_s_per_gb", "block", "batch"}
 			if args[len(args)-1] == "2KiB" {
 				want = append(want, "gb_per_s_64k", "fraction_of_64k")
+			}
+			if args[len(args)-1] == "--tls" {
+				want = append(want, "tls_gb_per_s", "tls_fraction", "tls_cpu_s_per_gb")
 			}
 			for _, field := range want {
 				if v, ok := got[field].(float64); !ok || !(v > 0) {
@@ -141,6 +145,7 @@ func TestBenchRefuses(t *testing.T) {
 		code int
 	}{
 		{"transport --provider udp", `--provider is "udp", want tcp, shm, mem or verbs`, exitFailure},
+		{"transport --provider shm --tls", "want tcp with --tls", exitFailure},
 		{"transport --rows wild", `--rows is "wild", want scattered or strided`, exitFailure},
 		{"transport --batch 0", "--batch is 0, want at least 1", exitFailure},
 		{"transport --batch 3 --rows strided --block 2KiB", "--batch is 3, want a multiple of the 16 blocks", exitFailure},

@@ -16,22 +16,24 @@ import (
 // request is a command from the sender to the receiver.
 type request struct {
 	Do          string
-	Provider    string // open: empty for no provider
-	Connections int    // open, loop
-	Pool        uint64 // open
-	Spec        Spec   // loop, clear, check
-	First       int    // check: the first write that landed
-	Landed      int    // check: the number of writes that landed
-	Bytes       uint64 // check: total bytes landed since open
+	Provider    string       // listen
+	TLS         *credentials // listen: nil for plaintext
+	Connections int          // listen, loop
+	Pool        uint64       // open
+	Spec        Spec         // loop, clear, check
+	First       int          // check: the first write that landed
+	Landed      int          // check: the number of writes that landed
+	Bytes       uint64       // check: total bytes landed since open
 }
 
 // Values of request.Do.
 const (
-	doOpen  = "open"  // create the pool and the provider
-	doLoop  = "loop"  // serve the raw loop
-	doClear = "clear" // clear the sample of a layout
-	doCheck = "check" // verify the sample
-	doUsage = "usage" // report the CPU time used
+	doOpen   = "open"   // create the pool
+	doListen = "listen" // add a provider
+	doLoop   = "loop"   // serve the raw loop
+	doClear  = "clear"  // clear the sample of a layout
+	doCheck  = "check"  // verify the sample
+	doUsage  = "usage"  // report the CPU time used
 )
 
 // answer is the reply to one request.

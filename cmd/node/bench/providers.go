@@ -14,16 +14,20 @@ import (
 var Providers = []string{"tcp", "shm", "mem", "verbs"}
 
 // openProvider opens a provider that works between processes.
-func openProvider(name string, connections int) (rdma.Provider, error) {
-	switch name {
+func openProvider(o request) (rdma.Provider, error) {
+	switch o.Provider {
 	case "tcp":
-		return opened(tcp.Listen(tcp.Config{Bind: "127.0.0.1:0", Connections: connections}))
+		setting, err := o.TLS.setting()
+		if err != nil {
+			return nil, err
+		}
+		return opened(tcp.Listen(tcp.Config{Bind: "127.0.0.1:0", Connections: o.Connections, TLS: setting}))
 	case "shm":
 		return opened(shm.Listen(shm.Config{}))
 	case "verbs":
-		return opened(verbs.Listen(verbs.Config{Bind: "127.0.0.1:0", QueuePairs: connections}))
+		return opened(verbs.Listen(verbs.Config{Bind: "127.0.0.1:0", QueuePairs: o.Connections}))
 	}
-	return nil, fmt.Errorf("provider is %q, want tcp, shm or verbs", name)
+	return nil, fmt.Errorf("provider is %q, want tcp, shm or verbs", o.Provider)
 }
 
 // opened converts a constructor's result. On an error it returns a nil interface, not a typed nil.

@@ -3,6 +3,7 @@ package bench
 import (
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"net"
 	"sync"
@@ -22,29 +23,32 @@ var generation = rdma.Generation{Number: 1, Low: 1, High: 1}
 
 // receiver owns the target pool and handles the sender's requests one at a time.
 type receiver struct {
-	open      func(name string, connections int) (rdma.Provider, error)
+	open      func(request) (rdma.Provider, error)
 	pool      *pool
-	provider  rdma.Provider // nil if only the baselines are measured
+	providers []rdma.Provider
 	listeners []net.Listener
 	layouts   map[Spec]*sample
 	running   sync.WaitGroup
 
 	mu      sync.Mutex
-	arrived uint64 // bytes that the provider has reported
+	arrived uint64 // bytes that the providers have reported
 	failed  error
 	changed chan struct{} // signaled when arrived or failed may have changed
 }
 
 var _ peer = (*receiver)(nil)
 
-func newReceiver(open func(string, int) (rdma.Provider, error)) *receiver {
+func newReceiver(open func(request) (rdma.Provider, error)) *receiver {
 	return &receiver{open: open, layouts: map[Spec]*sample{}, changed: make(chan struct{}, 1)}
 }
 
-func (r *receiver) ask(o request) (answer, error) {
+func (r *receiver) ask(o request) (a answer, err error) {
 	switch o.Do {
 	case doOpen:
-		return r.onOpen(o)
+		r.pool, err = newPool("bench-target", o.Pool)
+		return a, err
+	case doListen:
+		return r.onListen(o)
 	case doLoop:
 		return r.onLoop(o)
 	case doClear:
@@ -61,34 +65,33 @@ func (r *receiver) ask(o request) (answer, error) {
 	return answer{}, fmt.Errorf("unknown request %q", o.Do)
 }
 
-// onOpen creates the pool and grants all of it to the sender.
-func (r *receiver) onOpen(o request) (a answer, err error) {
-	if r.pool, err = newPool("bench-target", o.Pool); err != nil || o.Provider == "" {
-		return a, err
-	}
-	if r.provider, err = r.open(o.Provider, o.Connections); err != nil {
-		return a, err
-	}
-	r.running.Go(r.poll)
-	d, err := r.provider.Register(r.pool.memory)
+// onListen opens a provider and grants the whole pool to the sender.
+func (r *receiver) onListen(o request) (a answer, err error) {
+	p, err := r.open(o)
 	if err != nil {
 		return a, err
 	}
-	a.Region, a.Endpoint = d.Region, r.provider.Endpoint()
+	r.providers = append(r.providers, p)
+	r.running.Go(func() { r.poll(p) })
+	d, err := p.Register(r.pool.memory)
+	if err != nil {
+		return a, err
+	}
+	a.Region, a.Endpoint = d.Region, p.Endpoint()
 	rand.Read(a.Grant[:])
-	if err := r.provider.Grant(rdma.Grant{ID: a.Grant, Peer: senderName, Ranges: []rdma.Range{{
-		Region: a.Region, Bytes: o.Pool, Count: [2]uint32{1, 1}, Runs: []rdma.Run{{Count: 1, Step: 1}},
+	if err := p.Grant(rdma.Grant{ID: a.Grant, Peer: senderName, Ranges: []rdma.Range{{
+		Region: a.Region, Bytes: d.Bytes, Count: [2]uint32{1, 1}, Runs: []rdma.Run{{Count: 1, Step: 1}},
 	}}}); err != nil {
 		return a, err
 	}
-	return a, r.provider.Connect(rdma.Connection{Session: rdma.SessionID{Peer: senderName, Generation: generation}, Self: receiverName})
+	return a, p.Connect(rdma.Connection{Session: rdma.SessionID{Peer: senderName, Generation: generation}, Self: receiverName})
 }
 
 // poll consumes the provider's events until the provider is closed.
-func (r *receiver) poll() {
+func (r *receiver) poll(p rdma.Provider) {
 	var evs [64]rdma.Event
 	for {
-		n, err := r.provider.Poll(context.Background(), evs[:])
+		n, err := p.Poll(context.Background(), evs[:])
 		if n == 0 && err != nil {
 			return
 		}
@@ -180,8 +183,8 @@ func (r *receiver) close() error {
 		_ = l.Close()
 	}
 	var err error
-	if r.provider != nil {
-		err = r.provider.Close()
+	for _, p := range r.providers {
+		err = errors.Join(err, p.Close())
 	}
 	r.running.Wait()
 	if r.pool != nil {

@@ -31,7 +31,7 @@ func TestWrongBytesAreSeen(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		w := s.writer(l)
+		w := s.writer(s.plain, l)
 		some, err := s.local.sampleOf(l.Spec)
 		if err != nil {
 			t.Fatal(err)

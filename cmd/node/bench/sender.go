@@ -30,15 +30,21 @@ type sender struct {
 	peer   peer
 	local  *receiver // the peer, if it runs in this process
 
-	provider rdma.Provider // nil if only the baselines are measured
-	session  rdma.SessionID
-	region   rdma.RegionID
-	target   rdma.RegionID
-	grant    rdma.GrantID
-	landed   uint64 // total bytes written through the provider
+	open             func(request) (rdma.Provider, error)
+	plain, encrypted route
+	session          rdma.SessionID
+	landed           uint64 // total bytes written over both routes
 
 	loops []*loop
 	own   *pool // target of the copy baseline if the peer is another process
+}
+
+// route is a provider that connects the source pool to the target pool.
+type route struct {
+	provider rdma.Provider // nil if the route is not measured
+	region   rdma.RegionID
+	target   rdma.RegionID
+	grant    rdma.GrantID
 }
 
 // measureBlocks opens a sender and calls measure for each block size.
@@ -65,26 +71,24 @@ func measureBlocks[T any](ctx context.Context, c Config, provider string, blocks
 
 // openSender starts a receiver. It connects through the named provider, unless the name is empty.
 func openSender(ctx context.Context, c Config, provider string) (s *sender, err error) {
-	s = &sender{config: c, session: rdma.SessionID{Peer: receiverName, Generation: generation}}
+	s = &sender{config: c, open: openProvider, session: rdma.SessionID{Peer: receiverName, Generation: generation}}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, s.close())
 		}
 	}()
-	open := openProvider
 	if provider == "mem" {
 		network, err := mem.NewNetwork(mem.Config{})
 		if err != nil {
 			return s, err
 		}
-		open = func(string, int) (rdma.Provider, error) { return network.Provider("mem"), nil }
-		s.local = newReceiver(open)
+		s.open = func(request) (rdma.Provider, error) { return network.Provider("mem"), nil }
+		s.local = newReceiver(s.open)
 		s.peer = s.local
 	} else if s.peer, err = startProcess(ctx, c.Peer); err != nil {
 		return s, err
 	}
-	a, err := s.peer.ask(request{Do: doOpen, Provider: provider, Connections: c.Connections, Pool: c.Pool})
-	if err != nil {
+	if _, err := s.peer.ask(request{Do: doOpen, Pool: c.Pool}); err != nil {
 		return s, err
 	}
 	if s.source, err = newPool("bench-source", c.Pool); err != nil {
@@ -94,34 +98,51 @@ func openSender(ctx context.Context, c Config, provider string) (s *sender, err 
 	if provider == "" {
 		return s, nil
 	}
-	if s.provider, err = open(provider, c.Connections); err != nil {
-		return s, err
-	}
-	return s, s.connect(ctx, a)
+	return s, s.connect(ctx, &s.plain, provider, nil)
 }
 
-// connect opens the session, given the receiver's answer to doOpen.
-func (s *sender) connect(ctx context.Context, a answer) error {
-	d, err := s.provider.Register(s.source.memory)
+// connectTLS opens the encrypted route, unless it is open.
+func (s *sender) connectTLS(ctx context.Context) error {
+	if s.encrypted.provider != nil {
+		return nil
+	}
+	c, err := newCredentials()
 	if err != nil {
 		return err
 	}
-	s.region, s.target, s.grant = d.Region, a.Region, a.Grant
-	if err := s.provider.Connect(rdma.Connection{Session: s.session, Self: senderName, Dial: true, Endpoint: a.Endpoint}); err != nil {
+	return s.connect(ctx, &s.encrypted, "tcp", c)
+}
+
+// connect opens a provider on each side, and a session between them. c is nil for plaintext.
+func (s *sender) connect(ctx context.Context, r *route, provider string, c *credentials) error {
+	o := request{Do: doListen, Provider: provider, Connections: s.config.Connections, TLS: c}
+	a, err := s.peer.ask(o)
+	if err != nil {
+		return err
+	}
+	if r.provider, err = s.open(o); err != nil {
+		return err
+	}
+	d, err := r.provider.Register(s.source.memory)
+	if err != nil {
+		return err
+	}
+	r.region, r.target, r.grant = d.Region, a.Region, a.Grant
+	if err := r.provider.Connect(rdma.Connection{Session: s.session, Self: senderName, Dial: true, Endpoint: a.Endpoint}); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, answerWait)
 	defer cancel()
 	for {
 		var evs [1]rdma.Event
-		if _, err := s.provider.Poll(ctx, evs[:]); err != nil {
-			return fmt.Errorf("%s: connect: %w", s.provider.Name(), err)
+		if _, err := r.provider.Poll(ctx, evs[:]); err != nil {
+			return fmt.Errorf("%s: connect: %w", r.provider.Name(), err)
 		}
 		switch ev := evs[0].(type) {
 		case rdma.Connected:
 			return nil
 		case rdma.Disconnected:
-			return fmt.Errorf("%s: connect: %w", s.provider.Name(), ev.Err)
+			return fmt.Errorf("%s: connect: %w", r.provider.Name(), ev.Err)
 		}
 	}
 }
@@ -151,15 +172,17 @@ func (s *sender) usage() (time.Duration, error) {
 	return agent.CPUTime() + a.CPU, err
 }
 
-// close stops both sides. It closes the sender's provider first, so that no write is in flight when
+// close stops both sides. It closes the sender's providers first, so that no write is in flight when
 // the receiver frees its pool.
 func (s *sender) close() error {
 	for _, p := range s.loops {
 		p.close()
 	}
 	var errs []error
-	if s.provider != nil {
-		errs = append(errs, s.provider.Close())
+	for _, r := range []route{s.plain, s.encrypted} {
+		if r.provider != nil {
+			errs = append(errs, r.provider.Close())
+		}
 	}
 	if s.peer != nil {
 		errs = append(errs, s.peer.close())

@@ -12,6 +12,7 @@ type TransportConfig struct {
 	Blocks   []uint64 // row sizes in bytes; each is measured separately
 	Batch    int      // rows per write; 0 means as many as fit into BatchBytes
 	Rows     Rows
+	TLS      bool // also measure tcp with mutual TLS, between the same pools
 }
 
 // Transport is a provider's throughput for one row size.
@@ -39,6 +40,11 @@ type Transport struct {
 	CPUPerGB      float64 `json:"cpu_s_per_gb"`
 	LimitCPUPerGB float64 `json:"limit_cpu_s_per_gb"`
 
+	// With TransportConfig.TLS only: the figures of tcp with TLS. TLSFraction is TLSGBPerS / GBPerS.
+	TLSGBPerS   float64 `json:"tls_gb_per_s,omitempty"`
+	TLSFraction float64 `json:"tls_fraction,omitempty"`
+	TLSCPUPerGB float64 `json:"tls_cpu_s_per_gb,omitempty"`
+
 	OthersCores float64 `json:"others_cores"` // cores used by other processes meanwhile
 	Rounds      []Round `json:"rounds"`
 }
@@ -48,6 +54,7 @@ type Round struct {
 	GBPerS      float64 `json:"gb_per_s"`
 	LimitGBPerS float64 `json:"limit_gb_per_s"`
 	GBPerS64K   float64 `json:"gb_per_s_64k,omitempty"`
+	TLSGBPerS   float64 `json:"tls_gb_per_s,omitempty"`
 }
 
 // wideBlock is the row size that strided rows are compared with. It is a typical page size.
@@ -84,20 +91,27 @@ func (s *sender) transport(ctx context.Context, c *TransportConfig, block uint64
 	if err != nil {
 		return nil, err
 	}
-	provider := &subject{name: c.Provider, run: s.writer(l).run, pass: l.writes}
+	provider := &subject{name: c.Provider, run: s.writer(s.plain, l).run, pass: l.writes}
 	limits, err := s.limits(ctx, c.Provider, l)
 	if err != nil {
 		return nil, err
 	}
 	all := append(limits, provider)
-	var wide *subject
+	var wide, encrypted *subject
 	if c.Rows == Strided {
 		w, err := newLayout(c.wide())
 		if err != nil {
 			return nil, err
 		}
-		wide = &subject{name: c.Provider, run: s.writer(w).run, pass: w.writes}
+		wide = &subject{name: c.Provider, run: s.writer(s.plain, w).run, pass: w.writes}
 		all = append(all, wide)
+	}
+	if c.TLS {
+		if err := s.connectTLS(ctx); err != nil {
+			return nil, err
+		}
+		encrypted = &subject{name: "tcp with TLS", run: s.writer(s.encrypted, l).run, pass: l.writes}
+		all = append(all, encrypted)
 	}
 	cores, err := s.takeTurns(ctx, all)
 	if err != nil {
@@ -110,7 +124,7 @@ func (s *sender) transport(ctx context.Context, c *TransportConfig, block uint64
 	if c.Provider == "tcp" {
 		t.Connections = c.Connections
 	}
-	t.sum(provider, best(limits), wide)
+	t.sum(provider, best(limits), wide, encrypted)
 	return t, nil
 }
 
@@ -123,8 +137,8 @@ func (s *sender) limits(ctx context.Context, provider string, l *layout) ([]*sub
 	return []*subject{p}, err
 }
 
-// sum fills in the figures from the measured subjects. wide may be nil.
-func (t *Transport) sum(provider, limit, wide *subject) {
+// sum fills in the figures from the measured subjects. wide and encrypted may be nil.
+func (t *Transport) sum(provider, limit, wide, encrypted *subject) {
 	t.GBPerS, t.LimitGBPerS, t.Limit = provider.gbPerS(), limit.gbPerS(), limit.name
 	t.Fraction = t.GBPerS / t.LimitGBPerS
 	t.CPUPerGB, t.LimitCPUPerGB = provider.median(Rate.cpuPerGB), limit.median(Rate.cpuPerGB)
@@ -137,5 +151,12 @@ func (t *Transport) sum(provider, limit, wide *subject) {
 	if wide != nil {
 		t.GBPerS64K = wide.gbPerS()
 		t.FractionOf64K = t.GBPerS / t.GBPerS64K
+	}
+	if encrypted != nil {
+		t.TLSGBPerS, t.TLSCPUPerGB = encrypted.gbPerS(), encrypted.median(Rate.cpuPerGB)
+		t.TLSFraction = t.TLSGBPerS / t.GBPerS
+		for i, r := range encrypted.rates {
+			t.Rounds[i].TLSGBPerS = r.GBPerS()
+		}
 	}
 }

@@ -63,7 +63,10 @@ func TestPeerEndsWithItsInput(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := p.ask(request{Do: doOpen, Provider: "tcp", Connections: 1, Pool: 1 << 20}); err != nil {
+	if _, err := p.ask(request{Do: doOpen, Pool: 1 << 20}); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := p.ask(request{Do: doListen, Provider: "tcp", Connections: 1}); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := p.ask(request{Do: "dance"}); err == nil {

@@ -12,6 +12,7 @@ import (
 // writer cycles through the writes of a layout and keeps the provider's queue full.
 type writer struct {
 	*sender
+	route
 	layout  *layout
 	writes  []*rdma.Write
 	waiting []bool // whether each write is in flight
@@ -20,14 +21,14 @@ type writer struct {
 	evs     [64]rdma.Event
 }
 
-func (s *sender) writer(l *layout) *writer {
+func (s *sender) writer(r route, l *layout) *writer {
 	w := &writer{
-		layout: l, sender: s,
+		layout: l, sender: s, route: r,
 		waiting: make([]bool, l.writes), window: int(min(windowWrites, max(writesMin, windowBytes/l.writeBytes()))),
 	}
 	for i := range l.writes {
 		w.writes = append(w.writes, &rdma.Write{
-			ID: rdma.WriteID(i), Tag: 1, Grant: s.grant, Copies: []rdma.Copy{l.copyOf(i, s.region, s.target)},
+			ID: rdma.WriteID(i), Tag: 1, Grant: r.grant, Copies: []rdma.Copy{l.copyOf(i, r.region, r.target)},
 		})
 	}
 	return w

@@ -89,11 +89,15 @@ func (l *linked) scattered(rng *rand.Rand, rowBytes uint64, n int) *rdma.Write {
 
 // BenchmarkWrite writes 8 MiB at a time, of rows scattered over pools larger than
 // the caches; a few writes are in flight.
-func BenchmarkWrite(b *testing.B) {
+func BenchmarkWrite(b *testing.B) { benchmarkWrite(b, Config{}) }
+
+func BenchmarkWriteTLS(b *testing.B) { benchmarkWrite(b, Config{TLS: fixed(member())}) }
+
+func benchmarkWrite(b *testing.B, c Config) {
 	const writeBytes, poolBytes, inFlight = 8 << 20, 512 << 20, 8
 	for _, rowBytes := range []uint64{1 << 20, 64 << 10, 4 << 10, 1 << 10} {
 		b.Run(fmt.Sprintf("row=%dK", rowBytes>>10), func(b *testing.B) {
-			l := link(b, Config{}, poolBytes)
+			l := link(b, c, poolBytes)
 			rng := rand.New(rand.NewPCG(1, 2))
 			var ws [64]*rdma.Write
 			for i := range ws {
