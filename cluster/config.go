@@ -59,6 +59,10 @@ type Config struct {
 	// port can join.
 	Key []byte
 
+	// KeyFile overrides Key with a file of keys, one per line, which is read again when it changes. The first
+	// key encrypts, and all are accepted.
+	KeyFile string
+
 	// Timing sets the intervals and timeouts.
 	Timing Timing
 

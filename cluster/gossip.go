@@ -86,11 +86,13 @@ func Start(ctx context.Context, config Config, tell func(Event)) (*Gossip, error
 	}
 	inner, cancel := context.WithCancel(context.Background())
 	g := &Gossip{config: c, tell: tell, log: c.Log, inbox: newInbox(), updating: make(chan struct{}, 1), cancel: cancel, stopped: inner.Done()}
-	conf, err := g.listConfig()
+	conf, err := g.listConfig(inner)
 	if err != nil {
+		cancel()
 		return nil, err
 	}
 	if g.list, err = memberlist.Create(conf); err != nil {
+		cancel()
 		if c.Transport == nil {
 			err = errors.Join(err, conf.Transport.Shutdown())
 		}
@@ -106,7 +108,7 @@ func Start(ctx context.Context, config Config, tell func(Event)) (*Gossip, error
 	g.mu.claimants = map[string]*claimant{}
 	g.log.Info("gossip started",
 		zap.Stringer("member", g.self), zap.String("gossip", g.self.Gossip),
-		zap.String("actors", g.self.Address), zap.Bool("encrypted", len(c.Key) > 0))
+		zap.String("actors", g.self.Address), zap.Bool("encrypted", conf.EncryptionEnabled()))
 
 	g.telling.Go(g.run)
 	g.rejoining.Go(func() { g.rejoin(inner) })
@@ -114,8 +116,8 @@ func Start(ctx context.Context, config Config, tell func(Event)) (*Gossip, error
 	return g, nil
 }
 
-// listConfig returns the configuration of memberlist.
-func (g *Gossip) listConfig() (*memberlist.Config, error) {
+// listConfig returns the configuration of memberlist. Its keys follow their file until ctx ends.
+func (g *Gossip) listConfig(ctx context.Context) (*memberlist.Config, error) {
 	c := g.config
 	meta, err := encodeMeta(c.self(""))
 	if err != nil {
@@ -124,7 +126,9 @@ func (g *Gossip) listConfig() (*memberlist.Config, error) {
 	conf := memberlist.DefaultLANConfig()
 	conf.Name = gossipName(c.self(""))
 	conf.Label = c.Label
-	conf.SecretKey = c.Key
+	if conf.Keyring, err = c.keyring(ctx); err != nil {
+		return nil, fmt.Errorf("cluster: %w", err)
+	}
 	conf.Logger = bridge(c.Log.Named("gossip"), g.stopped)
 	g.meta.Store(&meta)
 	conf.Delegate = delegate{&g.meta, g.inbox}

@@ -1,28 +1,51 @@
 package cluster
 
 import (
+	"bytes"
+	"context"
 	"encoding/base64"
+	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
+
+	"github.com/hashicorp/memberlist"
+
+	"kvferry/internal/filewatch"
 )
 
-// ReadKey reads a gossip key from a file: 16, 24 or 32 bytes in base64, for AES-128, -192 or -256.
-// Surrounding white space is ignored. The key lets its holder join, so give the file mode 0600.
+// ReadKey returns the first gossip key in a file. Each line has one key: 16, 24 or 32 bytes in base64, for
+// AES-128, -192 or -256. A key lets its holder join, so give the file mode 0600.
 func ReadKey(path string) ([]byte, error) {
 	text, err := os.ReadFile(path)
 	if err != nil {
 		return nil, fmt.Errorf("gossip key: %w", err)
 	}
-	key, err := base64.StdEncoding.DecodeString(strings.TrimSpace(string(text)))
+	keys, err := parseKeys(path, text)
 	if err != nil {
-		// The cause would show part of the key.
-		return nil, fmt.Errorf("gossip key %s: got text that is not base64", path)
+		return nil, err
 	}
-	if err := checkKey(key); err != nil {
-		return nil, fmt.Errorf("gossip key %s: %w", path, err)
+	return keys[0], nil
+}
+
+// parseKeys returns at least one key, or an error.
+func parseKeys(path string, text []byte) (keys [][]byte, err error) {
+	for word := range strings.FieldsSeq(string(text)) {
+		key, err := base64.StdEncoding.DecodeString(word)
+		if err != nil {
+			// The cause would show part of the key.
+			return nil, fmt.Errorf("gossip key %s: got text that is not base64", path)
+		}
+		if err := checkKey(key); err != nil {
+			return nil, fmt.Errorf("gossip key %s: %w", path, err)
+		}
+		keys = append(keys, key)
 	}
-	return key, nil
+	if keys == nil {
+		return nil, fmt.Errorf("gossip key %s: %w", path, checkKey(nil))
+	}
+	return keys, nil
 }
 
 func checkKey(key []byte) error {
@@ -31,4 +54,36 @@ func checkKey(key []byte) error {
 		return nil
 	}
 	return fmt.Errorf("got %d bytes, want 16, 24 or 32", len(key))
+}
+
+// keyring returns the keys, which may be none. They follow KeyFile until ctx ends.
+func (c Config) keyring(ctx context.Context) (*memberlist.Keyring, error) {
+	if c.KeyFile == "" {
+		return memberlist.NewKeyring(nil, c.Key)
+	}
+	ring := &memberlist.Keyring{}
+	return ring, filewatch.Watch{What: "gossip keys", Paths: []string{c.KeyFile}, Log: c.Log, Apply: func(contents [][]byte) error {
+		keys, err := parseKeys(c.KeyFile, contents[0])
+		if err != nil {
+			return err
+		}
+		return setKeys(ring, keys)
+	}}.Start(ctx)
+}
+
+// setKeys makes ring encrypt with keys[0] and accept exactly keys. The ring is never empty meanwhile, which
+// would turn encryption off.
+func setKeys(ring *memberlist.Keyring, keys [][]byte) error {
+	err := errors.Join(ring.AddKey(keys[0]), ring.UseKey(keys[0]))
+	retired := func(key []byte) bool {
+		return !slices.ContainsFunc(keys, func(k []byte) bool { return bytes.Equal(k, key) })
+	}
+	// Remove only from the end: RemoveKey shifts later keys within a slice that decryption reads unlocked.
+	for held := ring.GetKeys(); err == nil && slices.ContainsFunc(held, retired); held = ring.GetKeys() {
+		err = ring.RemoveKey(held[len(held)-1])
+	}
+	for _, key := range keys[1:] {
+		err = errors.Join(err, ring.AddKey(key))
+	}
+	return err
 }

@@ -83,6 +83,9 @@ func (n *Node) release(ctx context.Context) error {
 	if n.stopObserving != nil {
 		n.stopObserving()
 	}
+	if n.security.stop != nil {
+		n.security.stop()
+	}
 	if n.lanes != nil {
 		n.lanes.Close()
 	}

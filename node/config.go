@@ -14,6 +14,7 @@ import (
 
 	"kvferry/actors"
 	"kvferry/cluster"
+	"kvferry/internal/socket"
 	"kvferry/internal/tracing"
 	"kvferry/node/remoting"
 	"kvferry/transport/rdma"
@@ -58,8 +59,18 @@ type Config struct {
 	// GossipKey encrypts gossip. It has 16, 24 or 32 bytes. If it is nil, gossip is not encrypted.
 	GossipKey []byte
 
-	// TLS enables mutual TLS on actor connections. Without it, any client that reaches the actor port
-	// can impersonate any node. TLS is ignored if Embed.System is set.
+	// GossipKeyFile overrides GossipKey with a file of base64 keys, one per line. The first key encrypts,
+	// and all are accepted. The file is read again when it changes.
+	GossipKeyFile string
+
+	// Certificates enables TLS for actor messages, the tcp provider's data and HTTP. Without it, any client
+	// that reaches the ports can impersonate any node. Set it on all nodes or on none. "kvferry keygen"
+	// makes the files, which are read again when they change. Certificates does not apply to gossip, verbs,
+	// Embed.System or Embed.Providers; see docs/security.md.
+	Certificates *TLS
+
+	// TLS is like Certificates, but applies only to actor messages, for which it takes precedence. It is
+	// ignored if Embed.System is set.
 	TLS *TLS
 
 	// Cluster names the cluster. It keeps two clusters apart even if they reuse addresses.
@@ -84,6 +95,10 @@ type Config struct {
 	// EngineSocket is the path of the Unix socket through which engines in other processes attach. If it
 	// is empty, the node opens no socket.
 	EngineSocket string
+
+	// EngineSocketGroup is the name or number of a group whose members may use EngineSocket. By default
+	// only the node's user and root may.
+	EngineSocketGroup string
 
 	// SocketLimits are the limits of the engines that attach through EngineSocket.
 	SocketLimits EngineLimits
@@ -126,13 +141,14 @@ type Config struct {
 	Embed Embed
 
 	// Set by resolve.
+	socketGroup                    int    // the ID of EngineSocketGroup
 	defaultProviders               bool   // Providers was empty
 	bindHost                       string // the host part of Bind
 	dataHost                       string // the host on which the tcp provider listens
 	actorAddr, dataAddr, verbsAddr advertisedAddr
 }
 
-// TLS names the certificate and key files that secure actor connections.
+// TLS names the certificate and key files that secure connections.
 type TLS = remoting.TLS
 
 // Tracing selects where spans go and how many rooms get them.
@@ -197,6 +213,9 @@ func (c Config) resolve() (Config, error) {
 		return c, err
 	}
 	if err := c.resolvePorts(port); err != nil {
+		return c, err
+	}
+	if c.socketGroup, err = socket.LookupGroup(c.EngineSocketGroup); err != nil {
 		return c, err
 	}
 	if c.Cluster == "" {

@@ -21,7 +21,7 @@ func (n *Node) listenHTTP() (err error) {
 		return nil
 	}
 	n.web, err = web.Listen(web.Config{
-		Address: c.HTTP, Optional: c.HTTPOptional, Token: c.HTTPToken, Log: n.env.Log, Node: operated{n}, Survey: n.survey,
+		Address: c.HTTP, Optional: c.HTTPOptional, Token: c.HTTPToken, TLS: n.security.http, Log: n.env.Log, Node: operated{n}, Survey: n.survey,
 		Mounts: map[string]http.Handler{"/": page.Handler(), "/metrics": n.metrics, "/query": http.HandlerFunc(n.serveQuery)},
 	})
 	if err != nil {

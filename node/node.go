@@ -56,6 +56,7 @@ type Node struct {
 	metrics       http.Handler
 	stopObserving func() // nil until startObserving
 
+	security security
 	peerDown func(address string) // closes the remoting connection to a node; may be nil
 
 	serving struct {
@@ -110,6 +111,9 @@ func (n *Node) start(ctx context.Context) error {
 	for _, address := range n.config.requiredPorts() {
 		defer web.Reserve(address)()
 	}
+	if err := n.security.start(&n.config); err != nil {
+		return err
+	}
 	system, err := n.system(names)
 	if err != nil {
 		return err
@@ -158,7 +162,7 @@ func (n *Node) system(names actors.Names) (*actor.ActorSystem, error) {
 		PeerPrefix: names.PeerPrefix(),
 		Self:       n.self.String(),
 		Answer:     operated{n},
-		TLS:        n.config.TLS,
+		TLSSource:  n.security.actors,
 	}, n.config.Log)
 	if err != nil {
 		if errors.Is(err, syscall.EADDRNOTAVAIL) {
@@ -175,6 +179,9 @@ func (n *Node) spawnActors(ctx context.Context) error {
 	providers, err := n.providers()
 	if err != nil {
 		return err
+	}
+	for _, warning := range n.config.unprotected(providers) {
+		n.env.Log.Warn(warning)
 	}
 	started := make(chan error, 1)
 	err = n.spawn(TreeConfig{
@@ -204,7 +211,7 @@ func (n *Node) join() error {
 		Bind: n.config.Bind, Advertise: n.config.Advertise, Seeds: n.config.Join, Label: n.config.Cluster,
 		VersionMin: messages.ProtocolVersionMin, VersionMax: messages.ProtocolVersion,
 		Key: n.config.GossipKey, Timing: n.config.Timing, Log: n.config.Log, Transport: n.config.Embed.Gossip,
-		AskActors: identify,
+		KeyFile: n.config.GossipKeyFile, AskActors: identify,
 	}, n.onGossip)
 	n.gossip.Store(g)
 	n.setEngine(messages.Engine{}, nil) // publish engines that have already attached through the socket

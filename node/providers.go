@@ -48,6 +48,7 @@ var makers = []maker{
 			AdvertiseHost: c.dataAddr.host,
 			AdvertisePort: c.dataAddr.port,
 			Checksum:      c.Checksum,
+			TLS:           n.security.data,
 		})
 	}},
 }

@@ -16,7 +16,7 @@ func (n *Node) listenEngines() error {
 	if n.config.EngineSocket == "" {
 		return nil
 	}
-	s, err := socket.Listen(n.config.EngineSocket, host{n}, n.env.Log)
+	s, err := socket.Listen(n.config.EngineSocket, n.config.socketGroup, host{n}, n.env.Log)
 	if err != nil {
 		return err
 	}

@@ -31,7 +31,7 @@ const timeoutsPage = "../docs/timeouts.md"
 // timed are the packages whose times are those of a node.
 var timed = []string{
 	"actors", "actors/decode", "actors/peers", "actors/prefill", "actors/registry", "actors/transport", "cluster", "internal/engine", "internal/provider", "internal/socket", "kv", "messages", "node",
-	"internal/preflight", "internal/survey", "internal/web",
+	"internal/preflight", "internal/survey", "internal/web", "internal/filewatch",
 	"node/remoting", "pairing", "transfer", "transport/rdma", "transport/rdma/memcopy", "transport/rdma/shm", "transport/rdma/tcp", "transport/rdma/verbs",
 }
 

@@ -59,12 +59,12 @@ func Issue(ca Pair, r Request) (Pair, error) {
 		KeyUsage:              x509.KeyUsageDigitalSignature,
 		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 		BasicConstraintsValid: true,
-		DNSNames:              []string{NodeName},
 	}
 	if c.NotAfter.After(issuer.Leaf.NotAfter) {
 		c.NotAfter = issuer.Leaf.NotAfter
 	}
 	if !r.Client {
+		c.DNSNames = []string{NodeName}
 		c.ExtKeyUsage = append(c.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
 	}
 	for _, host := range r.Hosts {

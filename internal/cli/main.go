@@ -54,7 +54,7 @@ func newRootCommand(version string) *cobra.Command {
 		SilenceUsage:  true,
 		SilenceErrors: true,
 	}
-	root.AddCommand(newDemoCommand(), newRunCommand(), newConfigCommand(), newCheckCommand(), newPlanCommand(), newModelsCommand(), newDoctorCommand(), newSimCommand(), newBenchCommand(), newVersionCommand(version))
+	root.AddCommand(newDemoCommand(), newRunCommand(), newConfigCommand(), newKeygenCommand(), newCheckCommand(), newPlanCommand(), newModelsCommand(), newDoctorCommand(), newSimCommand(), newBenchCommand(), newVersionCommand(version))
 	root.AddGroup(&cobra.Group{ID: "local", Title: "Run, plan and measure:"})
 	for _, c := range root.Commands() {
 		if c.Name() != "version" {

@@ -46,8 +46,10 @@ addresses with --advertise, --advertise-actors, --advertise-data and --advertise
 --data-address moves the tcp provider's data to a separate network.
 
 By default, anyone who can reach these ports can join the cluster and impersonate any node.
---gossip-key-file protects gossip. --actors-ca, --actors-cert and --actors-key protect the
-actors. Use both protections, or keep the ports on a private network. Data is not encrypted.
+--tls-ca, --tls-cert and --tls-key protect actor messages, tcp data and HTTP, and
+--gossip-key-file protects gossip. Use both on all nodes, or keep the ports on a private network.
+"kvferry keygen" makes the files, and the node reads them again when they change. Data sent by
+verbs is never encrypted. The engine socket is open to this user and to --engine-socket-group.
 
 Two nodes use the first of --providers that can connect them:
   shm    shared memory, for processes of the same user on the same host

@@ -63,6 +63,9 @@ func (o *options) newClient(address string) (*client, error) {
 		base.Host = "127.0.0.1" + base.Host
 	}
 	c := &client{transport: newTransport(silenceMost), base: base, node: o.node}
+	if err := o.secure(c, full == address); err != nil {
+		return nil, err
+	}
 	return c, c.readToken("--token-file", o.tokenFile)
 }
 
@@ -101,6 +104,9 @@ func (c *client) do(ctx context.Context, method, url string, header http.Header,
 		request.Header.Set("Authorization", "Bearer "+c.token)
 	}
 	response, err := c.transport.RoundTrip(request)
+	if err != nil && strings.Contains(err.Error(), "tls: ") { // a peer's alert has no exported type
+		return nil, fmt.Errorf("TLS with %s failed (%w); check that the node has certificates, and that --tls-ca and --tls-cert belong to its cluster", c.base.Host, err)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("no node answers at %s (%w); --address must be the --http of a running node, by default %d above its gossip port", c.base.Host, err, httpPortOffset)
 	}

@@ -6,6 +6,8 @@ import (
 	"fmt"
 
 	"github.com/spf13/cobra"
+
+	"kvferry/internal/certs"
 )
 
 // ExitCode is the error of a command that has already printed its result. Other errors exit with 1.
@@ -42,6 +44,7 @@ const inspectGroup = "inspect"
 type options struct {
 	host                             host
 	address, tokenFile, node, output string
+	tls                              certs.Files
 }
 
 func (o *options) json() bool { return o.output == "json" }
@@ -55,6 +58,7 @@ func (o *options) addTo(c *cobra.Command) {
 	f := c.Flags()
 	f.StringVar(&o.address, "address", "", "`host:port` or URL of a node's HTTP API (default $"+addressVariable+",\nor else this host's node, usually "+o.host.standard+")")
 	f.StringVar(&o.tokenFile, "token-file", "", "`file` with the token that a node requires for changes\nfrom another host (default $"+tokenVariable+")")
+	o.addTLSFlags(f)
 	f.StringVar(&o.node, "node", "", nodeUsage)
 	f.StringVarP(&o.output, "output", "o", "text", "text or json")
 	// Registration fails only for a flag that does not exist.

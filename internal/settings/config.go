@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"crypto/tls"
 	"crypto/x509"
-	"errors"
 	"fmt"
 	"math"
 	"net"
@@ -15,6 +14,7 @@ import (
 	"syscall"
 
 	"kvferry/cluster"
+	"kvferry/internal/certs"
 	"kvferry/node"
 	"kvferry/transport/rdma/verbs"
 )
@@ -30,7 +30,7 @@ const (
 // It listens on no port.
 func (s *Settings) Config() (node.Config, error) {
 	s.readSecrets()
-	s.checkTLS()
+	s.node.Certificates, s.node.TLS = s.checkTLS("tls", s.tls), s.checkTLS("actors", s.actorsTLS)
 	s.checkAddresses()
 	s.node.Verbs.Devices = nil
 	for _, text := range s.devices {
@@ -135,6 +135,9 @@ func (s *Settings) readSecrets() {
 	if s.keyFile != "" {
 		key, err := cluster.ReadKey(s.keyFile)
 		s.node.GossipKey = key
+		if info, err := os.Stat(s.keyFile); err == nil && info.Mode().IsRegular() { // a pipe can be read only once
+			s.node.GossipKeyFile = s.keyFile
+		}
 		s.reject("gossip-key-file", err)
 	}
 	if s.tokenFile != "" {
@@ -148,27 +151,33 @@ func (s *Settings) readSecrets() {
 	}
 }
 
-// checkTLS enables TLS if any of its keys is set, and checks that its files are complete and usable.
-func (s *Settings) checkTLS() {
-	if s.tls == (node.TLS{}) {
-		return
+// checkTLS checks that the files of the keys with a prefix are complete and usable. It returns nil if none of
+// those keys is set.
+func (s *Settings) checkTLS(prefix string, t node.TLS) *node.TLS {
+	if t == (node.TLS{}) {
+		return nil
 	}
-	s.node.TLS = &s.tls
-	read := func(name, path string) ([]byte, bool) {
+	known := len(s.problems)
+	read := func(suffix, path string) ([]byte, bool) {
 		pem, err := os.ReadFile(path)
 		if path == "" {
-			err = errors.New("got none, want a file: the actors' TLS needs actors-ca, actors-cert and actors-key")
+			err = fmt.Errorf("got none, want a file: TLS needs %[1]s-ca, %[1]s-cert and %[1]s-key", prefix)
 		}
-		s.reject(name, err)
+		s.reject(prefix+suffix, err)
 		return pem, err == nil
 	}
-	if ca, ok := read("actors-ca", s.tls.CAFile); ok && !x509.NewCertPool().AppendCertsFromPEM(ca) {
-		s.reject("actors-ca", fmt.Errorf("got no certificate in %s, want at least one in PEM format", s.tls.CAFile))
+	if ca, ok := read("-ca", t.CAFile); ok && !x509.NewCertPool().AppendCertsFromPEM(ca) {
+		s.reject(prefix+"-ca", fmt.Errorf("got no certificate in %s, want at least one in PEM format", t.CAFile))
 	}
-	cert, hasCert := read("actors-cert", s.tls.CertFile)
-	if key, hasKey := read("actors-key", s.tls.KeyFile); hasCert && hasKey {
+	cert, hasCert := read("-cert", t.CertFile)
+	if key, hasKey := read("-key", t.KeyFile); hasCert && hasKey {
 		if _, err := tls.X509KeyPair(cert, key); err != nil {
-			s.reject("actors-cert", fmt.Errorf("got %s and %s, want a certificate and its key: %w", s.tls.CertFile, s.tls.KeyFile, err))
+			s.reject(prefix+"-cert", fmt.Errorf("got %s and %s, want a certificate and its key: %w", t.CertFile, t.KeyFile, err))
 		}
 	}
+	if len(s.problems) == known {
+		_, err := certs.Load(certs.Files(t))
+		s.reject(prefix+"-cert", err)
+	}
+	return &t
 }

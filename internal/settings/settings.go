@@ -34,7 +34,7 @@ type Settings struct {
 
 	node               node.Config
 	keyFile, tokenFile string
-	tls                node.TLS
+	tls, actorsTLS     node.TLS
 	devices            []string
 	traceRatio         float64
 

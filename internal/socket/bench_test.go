@@ -17,7 +17,7 @@ import (
 func BenchmarkCallAndWord(b *testing.B) {
 	h := newHost()
 	path := filepath.Join(b.TempDir(), "engines")
-	s, err := socket.Listen(path, h, zap.NewNop())
+	s, err := socket.Listen(path, socket.NoGroup, h, zap.NewNop())
 	if err != nil {
 		b.Fatal(err)
 	}

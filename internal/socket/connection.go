@@ -81,7 +81,7 @@ func (c *connection) greet(r *FrameReader) error {
 	if err := c.limit(time.Now().Add(firstMessageWait)); err != nil {
 		return err
 	}
-	process, err := checkUser(c.conn)
+	process, err := checkUser(c.conn, c.server.group)
 	if err != nil {
 		return &RefusedError{[]Reason{{Field: "user", Text: err.Error()}}}
 	}

@@ -194,7 +194,7 @@ func TestASocketOfALivingNodeIsNotTaken(t *testing.T) {
 	if info, err := os.Stat(path); err != nil || info.Mode().Perm() != 0o600 {
 		t.Errorf("the socket file is %v, %v, want mode 0600", info.Mode(), err)
 	}
-	if _, err := socket.Listen(path, h, zaptest.NewLogger(t)); err == nil || !strings.Contains(err.Error(), "running node") {
+	if _, err := socket.Listen(path, socket.NoGroup, h, zaptest.NewLogger(t)); err == nil || !strings.Contains(err.Error(), "running node") {
 		t.Errorf("a second node: %v", err)
 	}
 	c, _ := dial(t, path, prefillEngine(t)) // the first engine is still attached
@@ -209,7 +209,7 @@ func TestASocketOfADeadNodeIsReplaced(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "engines")
 	l := stale(t, path)
 	defer l.Close()
-	s, err := socket.Listen(path, newHost(), zaptest.NewLogger(t))
+	s, err := socket.Listen(path, socket.NoGroup, newHost(), zaptest.NewLogger(t))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -217,7 +217,7 @@ func TestASocketOfADeadNodeIsReplaced(t *testing.T) {
 	if err := os.WriteFile(path, []byte("a file"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := socket.Listen(path, newHost(), zaptest.NewLogger(t)); err == nil || !strings.Contains(err.Error(), "not a socket") {
+	if _, err := socket.Listen(path, socket.NoGroup, newHost(), zaptest.NewLogger(t)); err == nil || !strings.Contains(err.Error(), "not a socket") {
 		t.Errorf("listen over a file: %v", err)
 	}
 }

@@ -76,7 +76,7 @@ func take[T any](t *testing.T, from <-chan T, what string) T {
 func listen(t *testing.T, h socket.Host) (path string, s *socket.Server) {
 	t.Helper()
 	path = filepath.Join(t.TempDir(), "engines")
-	s, err := socket.Listen(path, h, zaptest.NewLogger(t))
+	s, err := socket.Listen(path, socket.NoGroup, h, zaptest.NewLogger(t))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -17,9 +17,9 @@ import (
 // pathBytesMax is the longest path that fits into the address of a socket.
 const pathBytesMax = 107
 
-// listen creates a socket that only this user can connect to. It replaces a stale socket file, and fails if
-// a running node listens on the path.
-func listen(path string) (*net.UnixListener, error) {
+// listen creates a socket that only this user and group can connect to. It replaces a stale socket file, and
+// fails if a running node listens on the path.
+func listen(path string, group int) (*net.UnixListener, error) {
 	if path == "" || len(path) > pathBytesMax {
 		return nil, fmt.Errorf("engine socket %q: the path is %d bytes long, want 1 to %d", path, len(path), pathBytesMax)
 	}
@@ -40,6 +40,9 @@ func listen(path string) (*net.UnixListener, error) {
 	l, err := config.Listen(context.Background(), "unix", path)
 	if err != nil {
 		return nil, fmt.Errorf("engine socket %s: %w", path, err)
+	}
+	if err := openTo(path, group); err != nil {
+		return nil, errors.Join(err, l.Close())
 	}
 	return l.(*net.UnixListener), nil
 }
@@ -86,27 +89,4 @@ func removeStale(path string) error {
 		return fmt.Errorf("a running node listens on it, process %d: want a separate path for each node", peer.Pid)
 	}
 	return errors.New("a running node listens on it: want a separate path for each node")
-}
-
-// peerOf returns the credentials of the connected process.
-func peerOf(conn *net.UnixConn) (peer *unix.Ucred, err error) {
-	raw, err := conn.SyscallConn()
-	if err != nil {
-		return nil, err
-	}
-	e := raw.Control(func(fd uintptr) { peer, err = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED) })
-	return peer, errors.Join(e, err)
-}
-
-// checkUser refuses other users except root, because calls give access to memory and notifications reveal
-// requests. It returns the process ID, or 0 for a process in another PID namespace.
-func checkUser(conn *net.UnixConn) (process int32, err error) {
-	peer, err := peerOf(conn)
-	if err != nil {
-		return 0, fmt.Errorf("read peer credentials: %w", err)
-	}
-	if own := os.Geteuid(); peer.Uid != 0 && int(peer.Uid) != own {
-		return 0, fmt.Errorf("process %d belongs to user %d, want %d, the user of the node, or root", peer.Pid, peer.Uid, own)
-	}
-	return peer.Pid, nil
 }

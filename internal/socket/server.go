@@ -17,6 +17,7 @@ import (
 type Server struct {
 	// Set by Listen.
 	host     Host
+	group    int
 	log      *zap.Logger
 	listener *net.UnixListener
 	stop     context.Context
@@ -34,13 +35,14 @@ type Server struct {
 
 var errStopped = errors.New("the node closes its engine socket")
 
-// Listen creates the socket at path. Engines that connect are attached to host.
-func Listen(path string, host Host, log *zap.Logger) (*Server, error) {
-	l, err := listen(path)
+// Listen creates the socket at path, for the node's user and for group, which may be NoGroup. Engines that
+// connect are attached to host.
+func Listen(path string, group int, host Host, log *zap.Logger) (*Server, error) {
+	l, err := listen(path, group)
 	if err != nil {
 		return nil, err
 	}
-	s := &Server{host: host, log: log, listener: l, connections: map[*connection]bool{}, shared: map[string]*os.File{}}
+	s := &Server{host: host, group: group, log: log, listener: l, connections: map[*connection]bool{}, shared: map[string]*os.File{}}
 	s.stop, s.stopping = context.WithCancelCause(context.Background())
 	s.accepting.Go(s.accept)
 	return s, nil

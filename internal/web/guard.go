@@ -11,13 +11,18 @@ import (
 	"strings"
 )
 
-// guard decides which requests a server accepts. Any client that reaches the port may read. Commands need
-// the token, or must come from this host.
+// public lists the paths that need neither TLS nor credentials, because their clients support none.
+var public = []string{"/healthz", "/readyz", "/query"}
+
+// guard decides which requests a server accepts. Commands need the token, or must come from this host. Any
+// client may read from a server without TLS. With TLS, other hosts must use it, and need a certificate or
+// the token to read.
 //
 // A browser on this host also runs the scripts of other sites. Those are recognized by their origin or, if
 // the site has pointed its own DNS name at this host, by that name.
 type guard struct {
 	token    string
+	tls      bool
 	loopback bool     // the server listens on a loopback address
 	names    []string // of this host
 	origins  http.CrossOriginProtection
@@ -26,7 +31,7 @@ type guard struct {
 func newGuard(c Config, l net.Listener) *guard {
 	configured, _, _ := net.SplitHostPort(c.Address)
 	hostname, _ := os.Hostname() // without it, clients must use an address
-	return &guard{token: c.Token, loopback: l != nil && ipOf(l.Addr().String()).IsLoopback(), names: []string{"localhost", configured, hostname}}
+	return &guard{token: c.Token, tls: c.TLS != nil, loopback: l != nil && ipOf(l.Addr().String()).IsLoopback(), names: []string{"localhost", configured, hostname}}
 }
 
 func (g *guard) before(next http.Handler) http.Handler {
@@ -45,13 +50,20 @@ func (g *guard) check(r *http.Request) error {
 		return refuse(http.StatusForbidden, "%v", err)
 	}
 	command := r.Method != http.MethodGet && r.Method != http.MethodHead
+	private := g.tls && !slices.Contains(public, r.URL.EscapedPath())
+	restricted := private && !fromThisHost(r)
+	encrypted, certified := tlsOf(r)
 	switch {
+	case restricted && !encrypted:
+		return refuse(http.StatusForbidden, "got plain HTTP from another host, want HTTPS; commands use it with --tls-ca")
 	case g.hasToken(r):
+	case restricted && !command && !certified:
+		return refuse(http.StatusUnauthorized, "authorization: got none that is valid, want a client certificate (--tls-cert) or the node's HTTP token")
 	case command && !fromThisHost(r) && g.token == "":
 		return refuse(http.StatusForbidden, "this node has no HTTP token, so it accepts commands only from its own host")
 	case command && !fromThisHost(r):
 		return refuse(http.StatusUnauthorized, "authorization: got no valid token, want the node's HTTP token for a command from another host")
-	case (command || g.loopback) && !g.ownName(r.Host):
+	case (command || (g.loopback || private) && !certified) && !g.ownName(r.Host):
 		return refuse(http.StatusForbidden, "host: got %q, want localhost or an IP address, or else the node's HTTP token", r.Host)
 	}
 	return nil

@@ -3,6 +3,7 @@ package web
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"io"
 	"log"
@@ -37,6 +38,9 @@ type Config struct {
 	Token    string // authorizes POST requests from other hosts
 	Log      *zap.Logger
 
+	// TLS, if set, returns the configuration for one connection. Other hosts must then authenticate.
+	TLS func() *tls.Config
+
 	Node   Node
 	Survey *survey.Survey
 	Mounts map[string]http.Handler // further handlers, by the pattern of http.ServeMux
@@ -62,6 +66,7 @@ func Listen(c Config) (*Server, error) {
 	s.http = &http.Server{
 		ReadTimeout: readWait, WriteTimeout: writeWait, IdleTimeout: idleMost, MaxHeaderBytes: requestBytesMost,
 		BaseContext: func(net.Listener) context.Context { return ctx },
+		ConnContext: withConn,
 		ErrorLog:    log.New(io.Discard, "", 0), // would only report clients that use another protocol
 	}
 	s.mu.Lock()
@@ -110,7 +115,10 @@ func (s *Server) accept() {
 	if l == nil || !s.serving {
 		return
 	}
-	s.config.Log.Info("serving HTTP", zap.String("address", l.Addr().String()))
+	s.config.Log.Info("serving HTTP", zap.String("address", l.Addr().String()), zap.Bool("tls", s.config.TLS != nil))
+	if s.config.TLS != nil {
+		l = dualListener{l, s.config.TLS}
+	}
 	go func() {
 		if err := s.http.Serve(l); !errors.Is(err, http.ErrServerClosed) && !errors.Is(err, net.ErrClosed) {
 			s.config.Log.Error("serving HTTP failed", zap.Error(err))

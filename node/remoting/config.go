@@ -44,6 +44,9 @@ type Config struct {
 	// TLS authenticates both sides. Without it, any client that reaches the port can talk to the peer actors.
 	TLS *TLS
 
+	// TLSSource overrides TLS, whose files are read only once.
+	TLSSource TLSSource
+
 	// MessageMax is the largest message, in bytes; equal on all nodes. Up to 64 of
 	// them travel in one frame. 0 means 256 KiB.
 	MessageMax int

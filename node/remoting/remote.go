@@ -14,7 +14,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/keepalive"
 )
@@ -80,7 +79,7 @@ func Start(system *actor.ActorSystem, config Config, log *zap.Logger) (*Remote, 
 	handlers := system.ProcessRegistry.RemoteHandlers
 	handlers[len(handlers)-1] = r.gate.before(handlers[len(handlers)-1])
 	r.address = system.Address()
-	log.Info("remoting started", zap.String("address", r.address), zap.String("bind", c.Bind), zap.Bool("tls", c.TLS != nil))
+	log.Info("remoting started", zap.String("address", r.address), zap.String("bind", c.Bind), zap.Bool("tls", c.TLS != nil || c.TLSSource != nil))
 	return r, nil
 }
 
@@ -107,15 +106,11 @@ func (r *Remote) options(c Config) ([]remote.ConfigOption, error) {
 		grpc.WithChainStreamInterceptor(r.lines.open),
 		grpc.WithDefaultCallOptions(grpc.MaxCallSendMsgSize(c.frameMax())),
 	}
-	r.credentials = insecure.NewCredentials()
-	if c.TLS != nil {
-		accept, connect, err := c.TLS.load()
-		if err != nil {
-			return nil, err
-		}
-		server = append(server, grpc.Creds(credentials.NewTLS(accept)))
-		r.credentials = credentials.NewTLS(connect)
+	var err error
+	if r.credentials, err = c.credentials(); err != nil {
+		return nil, err
 	}
+	server = append(server, grpc.Creds(r.credentials))
 	return []remote.ConfigOption{
 		remote.WithServerOptions(server...),
 		remote.WithDialOptions(append(dial, grpc.WithTransportCredentials(r.credentials))...),

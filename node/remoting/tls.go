@@ -1,50 +1,65 @@
 package remoting
 
 import (
+	"cmp"
+	"context"
 	"crypto/tls"
-	"crypto/x509"
 	"fmt"
-	"os"
+	"net"
+
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
+
+	"kvferry/internal/certs"
 )
 
-// TLS configures mutual TLS 1.3. Both sides present a certificate from the same authority.
+// TLS configures mutual TLS 1.3. Both sides present a certificate from a trusted authority.
 type TLS struct {
-	// CAFile is the authority that peers' certificates are signed by, PEM.
+	// CAFile has the authorities that sign the certificates of all nodes, PEM.
 	CAFile string
 	// CertFile and KeyFile are this node's certificate, for both directions (server
 	// and client authentication), and its key, PEM.
 	CertFile, KeyFile string
-	// ServerName is the name that peers' certificates must have, where all share
-	// one. "" means the host that is dialled, so certificates name their host or
-	// IP address.
+	// ServerName is the name that peers' certificates must have, where all share one. "" means
+	// "kvferry" if CertFile has that name, as those of "kvferry keygen" do. Otherwise it means the
+	// host that is dialed.
 	ServerName string
 }
 
-// load reads the files. Changes to them take effect at the next start.
-func (t TLS) load() (server, client *tls.Config, err error) {
-	certificate, err := tls.LoadX509KeyPair(t.CertFile, t.KeyFile)
+// TLSSource supplies the TLS configuration of each new connection, so that certificates can change.
+type TLSSource interface {
+	Server() *tls.Config
+	Client() *tls.Config // an empty ServerName means the host that is dialed
+}
+
+// credentials returns the credentials for both incoming and outgoing connections.
+func (c Config) credentials() (credentials.TransportCredentials, error) {
+	switch {
+	case c.TLSSource != nil:
+		return currentTLS{credentials.NewTLS(nil), c.TLSSource}, nil
+	case c.TLS == nil:
+		return insecure.NewCredentials(), nil
+	}
+	store, err := certs.Load(certs.Files(*c.TLS))
 	if err != nil {
-		return nil, nil, fmt.Errorf("remoting: tls: certificate: %w", err)
+		return nil, fmt.Errorf("remoting: tls: %w", err)
 	}
-	pem, err := os.ReadFile(t.CAFile)
-	if err != nil {
-		return nil, nil, fmt.Errorf("remoting: tls: authority: %w", err)
-	}
-	authority := x509.NewCertPool()
-	if !authority.AppendCertsFromPEM(pem) {
-		return nil, nil, fmt.Errorf("remoting: tls: authority %s: got no certificate in it", t.CAFile)
-	}
-	server = &tls.Config{
-		Certificates: []tls.Certificate{certificate},
-		ClientCAs:    authority,
-		ClientAuth:   tls.RequireAndVerifyClientCert,
-		MinVersion:   tls.VersionTLS13,
-	}
-	client = &tls.Config{
-		Certificates: []tls.Certificate{certificate},
-		RootCAs:      authority,
-		ServerName:   t.ServerName,
-		MinVersion:   tls.VersionTLS13,
-	}
-	return server, client, nil
+	return currentTLS{credentials.NewTLS(nil), store}, nil
+}
+
+// currentTLS runs each handshake with the source's current configuration.
+type currentTLS struct {
+	credentials.TransportCredentials // only describes the protocol
+	source                           TLSSource
+}
+
+func (c currentTLS) Clone() credentials.TransportCredentials { return c }
+
+func (c currentTLS) ServerHandshake(conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	return credentials.NewTLS(c.source.Server()).ServerHandshake(conn)
+}
+
+func (c currentTLS) ClientHandshake(ctx context.Context, authority string, conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	config := c.source.Client()
+	return credentials.NewTLS(config).ClientHandshake(ctx, cmp.Or(config.ServerName, authority), conn)
 }

@@ -1,0 +1,92 @@
+package certs
+
+import (
+	"context"
+	"crypto/x509"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+
+	"kvferry/internal/filewatch"
+)
+
+const (
+	// expiryNotice is how long before a certificate expires the log warns. A short-lived one is reported in
+	// the last quarter of its life, because automatic renewal commonly happens with a third left.
+	expiryNotice = 30 * 24 * time.Hour
+
+	// remindEvery is the interval between those warnings.
+	remindEvery = 24 * time.Hour
+)
+
+// Store holds a node's certificate and CAs. It is safe for concurrent use.
+type Store struct {
+	files   Files
+	current atomic.Pointer[identity]
+
+	// Used only by the goroutine of Watch.
+	expiring *x509.Certificate // the node's certificate, or an issuer that expires earlier
+	remindAt time.Time
+}
+
+// Load reads the files once. It fails if a peer with the same CAs would refuse the certificate.
+func Load(f Files) (*Store, error) {
+	contents, err := filewatch.Read(f.paths()...)
+	if err != nil {
+		return nil, err
+	}
+	s := &Store{files: f}
+	return s, s.apply(contents)
+}
+
+// Watch is like Load, but also follows changes to the files and logs their expiry until ctx ends.
+func Watch(ctx context.Context, f Files, log *zap.Logger) (*Store, error) {
+	s := &Store{files: f}
+	return s, filewatch.Watch{What: "certificates", Paths: f.paths(), Log: log, Apply: s.apply, Polled: func() { s.remind(time.Now(), log) }}.Start(ctx)
+}
+
+func (f Files) paths() []string { return []string{f.CAFile, f.CertFile, f.KeyFile} }
+
+func (s *Store) apply(contents [][]byte) error {
+	id, err := s.files.parse(contents)
+	if err != nil {
+		return err
+	}
+	var paths [][]*x509.Certificate
+	for _, use := range []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth} {
+		if paths, err = verify(id.chain, id.roots, id.peerName, use); err != nil {
+			return fmt.Errorf("got %s, want a valid certificate for both server and client use from a CA in %s: %w", s.files.CertFile, s.files.CAFile, err)
+		}
+	}
+	s.current.Store(id)
+	s.expiring = firstToExpire(paths)
+	s.remindAt = s.expiring.NotAfter.Add(-min(expiryNotice, s.expiring.NotAfter.Sub(s.expiring.NotBefore)/4))
+	return nil
+}
+
+// firstToExpire returns the certificate that ends the longest-lived path.
+func firstToExpire(paths [][]*x509.Certificate) *x509.Certificate {
+	byEnd := func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }
+	var ends []*x509.Certificate
+	for _, path := range paths {
+		ends = append(ends, slices.MinFunc(path, byEnd))
+	}
+	return slices.MaxFunc(ends, byEnd)
+}
+
+func (s *Store) remind(now time.Time, log *zap.Logger) {
+	if now.Before(s.remindAt) {
+		return
+	}
+	log = log.With(zap.String("file", s.files.CertFile), zap.Stringer("subject", s.expiring.Subject), zap.Time("expires", s.expiring.NotAfter))
+	if left := s.expiring.NotAfter.Sub(now); left > 0 {
+		log.Warn("a certificate expires soon; replace its file")
+		s.remindAt = now.Add(min(remindEvery, left))
+		return
+	}
+	log.Error("a certificate has expired; new connections fail until its file is replaced")
+	s.remindAt = now.Add(remindEvery)
+}

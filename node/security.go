@@ -1,0 +1,75 @@
+package node
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+
+	"go.uber.org/zap"
+
+	"kvferry/internal/certs"
+	"kvferry/node/remoting"
+	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/tcp"
+)
+
+// security holds the TLS settings of each port. Those of a port without TLS are nil.
+type security struct {
+	actors remoting.TLSSource
+	data   *tcp.TLS
+	http   func() *tls.Config
+	stop   context.CancelFunc // stops following the files; nil before start
+}
+
+// start reads the certificates, and follows their files until stop is called.
+func (s *security) start(c *Config) error {
+	ctx, stop := context.WithCancel(context.Background())
+	s.stop = stop
+	if c.Certificates != nil {
+		store, err := watchCertificates(ctx, *c.Certificates, c.Log)
+		if err != nil {
+			return fmt.Errorf("certificates: %w", err)
+		}
+		s.actors, s.data, s.http = store, &tcp.TLS{Server: store.Server, Client: store.Client}, store.HTTP
+	}
+	if c.TLS != nil && c.Embed.System == nil {
+		store, err := watchCertificates(ctx, *c.TLS, c.Log)
+		if err != nil {
+			return fmt.Errorf("tls: %w", err)
+		}
+		s.actors = store
+	}
+	return nil
+}
+
+func watchCertificates(ctx context.Context, t TLS, log *zap.Logger) (*certs.Store, error) {
+	if t.CAFile == "" || t.CertFile == "" || t.KeyFile == "" {
+		return nil, fmt.Errorf("got %+v, want CAFile, CertFile and KeyFile", t)
+	}
+	return certs.Watch(ctx, certs.Files(t), log)
+}
+
+// unprotected returns a warning for each kind of traffic that the node's certificates do not cover. It
+// returns none without certificates, because the user then expects no encryption.
+func (c *Config) unprotected(providers []rdma.Provider) (warnings []string) {
+	if c.Certificates == nil && c.TLS == nil {
+		return nil
+	}
+	if len(c.GossipKey) == 0 && c.GossipKeyFile == "" {
+		warnings = append(warnings, "gossip is not encrypted, so any host that reaches it can add and remove members; set --gossip-key-file")
+	}
+	if c.Embed.System != nil {
+		warnings = append(warnings, "the certificates do not apply to actor messages; secure the remoting of Embed.System")
+	}
+	for _, p := range providers {
+		switch {
+		case p.Name() == "verbs":
+			warnings = append(warnings, "data sent by verbs is not encrypted; isolate the RDMA network, or set --providers shm,tcp")
+		case p.Name() == "tcp" && len(c.Embed.Providers) > 0:
+			warnings = append(warnings, "the certificates do not apply to Embed.Providers; set tcp.Config.TLS")
+		case p.Name() == "tcp" && c.Certificates == nil:
+			warnings = append(warnings, "data sent by tcp is not encrypted; set --tls-ca, --tls-cert and --tls-key")
+		}
+	}
+	return warnings
+}
