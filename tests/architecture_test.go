@@ -206,10 +206,6 @@ func TestArchitectureTestSeesABadImport(t *testing.T) {
 // race detector, which would see only the tests themselves.
 var ownPrograms = []string{"tests/chaos", "tests/processes"}
 
-// manyRemotes are packages whose tests start several nodes in one process. The actor framework replaces
-// gRPC's global logger at each start, which the race detector reports.
-var manyRemotes = []string{"internal/ctl", "tests/api"}
-
 func TestPackagesWithGoroutinesAreRaced(t *testing.T) {
 	starts := map[string]bool{} // goroutines, in its own code
 	tested := map[string]bool{} // has tests, and whether one of them starts goroutines
@@ -226,7 +222,7 @@ func TestPackagesWithGoroutinesAreRaced(t *testing.T) {
 		name := strings.TrimPrefix(p.ImportPath, "kvferry/")
 		ofTests, hasTests := tested[name]
 		uses := func(dep string) bool { return starts[strings.TrimPrefix(dep, "kvferry/")] }
-		if hasTests && !slices.Contains(manyRemotes, name) && !slices.Contains(ownPrograms, name) && (ofTests || starts[name] || slices.ContainsFunc(p.Deps, uses)) {
+		if hasTests && !slices.Contains(ownPrograms, name) && (ofTests || starts[name] || slices.ContainsFunc(p.Deps, uses)) {
 			want = append(want, "./"+name)
 		}
 	}

@@ -24,7 +24,7 @@ import (
 )
 
 // Nodes under test are processes of their own: this binary again, which reads
-// commands and prints what happens. (Two remotings in one process share globals.)
+// commands and prints what happens. Tests can freeze and kill them.
 const childVariable = "KVFERRY_REMOTING_TEST_CHILD"
 
 func TestMain(m *testing.M) {
@@ -55,7 +55,13 @@ func child(bind, tlsDir string) error {
 	if tlsDir != "" {
 		config.TLS = &remoting.TLS{CAFile: tlsDir + "/ca.pem", CertFile: tlsDir + "/cert.pem", KeyFile: tlsDir + "/key.pem"}
 	}
-	r, err := remoting.Start(system, config, log)
+	var r endpoint
+	var err error
+	if bind == stock {
+		r = startStock(system)
+	} else {
+		r, err = remoting.Start(system, config, log)
+	}
 	if err != nil {
 		return err
 	}
@@ -99,6 +105,9 @@ func receive(c actor.Context) {
 	switch m := c.Message().(type) {
 	case *messages.Envelope:
 		out("got", m.Number)
+		if s := c.Sender(); s != nil {
+			out("from", s.Address, s.Id, s.RequestId, c.MessageHeader().Get("key"))
+		}
 		if m.Number < 1000 && m.From.GetName() != "" {
 			c.Send(actor.NewPID(m.From.GetName(), "kvferry/peers/echo"), &messages.Envelope{Number: m.Number + 1000})
 		}
@@ -114,7 +123,7 @@ func receive(c actor.Context) {
 	}
 }
 
-func command(system *actor.ActorSystem, r *remoting.Remote, echo *actor.PID, w []string) {
+func command(system *actor.ActorSystem, r endpoint, echo *actor.PID, w []string) {
 	var to *actor.PID
 	if len(w) > 2 {
 		to = actor.NewPID(w[1], w[2])
@@ -127,6 +136,11 @@ func command(system *actor.ActorSystem, r *remoting.Remote, echo *actor.PID, w [
 		pad := &messages.Envelope_NotFit{NotFit: &messages.NotFit{Field: strings.Repeat("x", int(number(4)))}}
 		for i := range number(3) {
 			system.Root.Send(to, &messages.Envelope{Number: i + 1, Body: pad})
+		}
+	case "requests": // count
+		for i := range number(3) {
+			sender := &actor.PID{Address: r.Address(), Id: fmt.Sprint("s", i%3), RequestId: uint32(i)}
+			system.Root.Send(to, &actor.MessageEnvelope{Message: &messages.Envelope{}, Sender: sender, Header: map[string]string{"key": fmt.Sprint("v", i)}})
 		}
 	case "foreign":
 		system.Root.Send(to, wrapperspb.String("x"))

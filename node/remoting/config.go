@@ -1,16 +1,15 @@
-// Package remoting carries actor messages and queries between nodes. It hardens the actor framework's
-// remoting, in which any peer can stop any actor or the process, large batches break healthy connections,
-// and shutdown can crash:
+// Package remoting carries actor messages and queries between nodes. It speaks the gRPC protocol of the
+// actor framework's remoting, so a peer may run either. It does not run the framework's implementation,
+// which replaces the process's gRPC logger and lets any peer stop any actor or the process. Here:
 //
 //   - A firewall admits only known KVFerry messages for peer actors, from the connection's own address.
-//   - A gate turns messages that cannot be sent into dead letters. The framework would drop them silently
-//     or lose the connection.
+//   - Messages that cannot be sent become dead letters, and do not affect the connection.
+//   - Sending never blocks. A connection that has 256 MiB of unsent messages is closed.
 //   - A panic in a handler ends one stream, not the process.
 //   - A hung peer is detected within KeepaliveTime plus KeepaliveTimeout.
 //
 // Delivery is at most once and is not flushed. A message may arrive late, or at another incarnation.
-// Messages from one sender to one target stay in order while a connection lasts. Do not change a message
-// after sending it, because it is marshalled later.
+// Messages from one sender to one target stay in order while a connection lasts.
 package remoting
 
 import (
@@ -78,9 +77,14 @@ const (
 	// dialLeast is the shortest timeout for one attempt to connect.
 	dialLeast = time.Second
 
-	// endWait is how long Close waits for the readers of connections that it has cut.
-	endWait = time.Second
+	// redialPause is how long an address is not dialled after a failed attempt. Otherwise each message for a
+	// dead peer would cost an attempt and a log line.
+	redialPause = 2 * time.Second
 )
+
+// queuedMost limits the unsent bytes for one peer, unless one frame may be larger. It holds 1,000 messages of
+// the default maximum size, or 250,000 small ones, so only a peer that has stopped reading reaches it.
+const queuedMost = 256 << 20
 
 // batch is how many messages one frame may hold.
 const batch = 64
@@ -150,14 +154,6 @@ func (c Config) place() (place, error) {
 		return place{}, fmt.Errorf("remoting: advertise: got %q with bind %q, want the host that peers dial", c.Advertise, c.Bind)
 	}
 	return p, nil
-}
-
-// bindHost returns the host in a form to which the framework can append ":port".
-func (p place) bindHost() string {
-	if strings.Contains(p.host, ":") {
-		return "[" + p.host + "]"
-	}
-	return p.host
 }
 
 // address returns the advertised address, given the listening port.

@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/asynkron/protoactor-go/actor"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 )
@@ -46,54 +45,18 @@ func TestPlaceIsWhatPIDsCarry(t *testing.T) {
 		{"0.0.0.0:0", "10.0.0.1", "0.0.0.0", "10.0.0.1:5"},
 		{":0", "node-1", "", "node-1:5"},
 		{"0.0.0.0:8090", "node-1:9", "0.0.0.0", "node-1:9"},
-		{"[::]:0", "fd00::1", "[::]", "[fd00::1]:5"},
-		{"[::1]:0", "", "[::1]", "[::1]:5"},
-		{"[::]:8090", "[fd00::1]:9", "[::]", "[fd00::1]:9"},
+		{"[::]:0", "fd00::1", "::", "[fd00::1]:5"},
+		{"[::1]:0", "", "::1", "[::1]:5"},
+		{"[::]:8090", "[fd00::1]:9", "::", "[fd00::1]:9"},
 	} {
 		p, err := Config{Bind: c.bind, Advertise: c.advertise}.place()
 		if err != nil {
 			t.Errorf("%+v: %v", c, err)
 			continue
 		}
-		if got := p.address(5); p.bindHost() != c.host || p.port == 0 && got != c.address || p.port != 0 && p.address(p.port) != c.address {
-			t.Errorf("%+v: got %s and %s", c, p.bindHost(), got)
+		if got := p.address(5); p.host != c.host || p.port == 0 && got != c.address || p.port != 0 && p.address(p.port) != c.address {
+			t.Errorf("%+v: got %s and %s", c, p.host, got)
 		}
-	}
-}
-
-// ignored is an envelope's process that counts.
-type ignored struct{ user, system int }
-
-func (p *ignored) SendUserMessage(*actor.PID, any)   { p.user++ }
-func (p *ignored) SendSystemMessage(*actor.PID, any) { p.system++ }
-func (p *ignored) Stop(*actor.PID)                   {}
-
-func TestNothingPassesAClosedGateAndCloseWaitsForWhoIsInside(t *testing.T) {
-	g := &gate{system: NewSystem(zap.NewNop()), door: newDoor(), max: 1000, log: zap.NewNop()}
-	p := &ignored{}
-	to := actor.NewPID("127.0.0.1:1", "kvferry/peers/x")
-	process, _ := g.before(func(*actor.PID) (actor.Process, bool) { return p, true })(to)
-	process.SendUserMessage(to, &actor.PID{})
-	if !g.door.enter() {
-		t.Fatal("got refused, want in")
-	}
-	done := make(chan struct{})
-	go func() { g.door.shut(); g.door.wait(); close(done) }()
-	for g.door.enter() { // until it is shut
-		g.door.leave()
-	}
-	select {
-	case <-done:
-		t.Fatal("wait returned with one inside")
-	default:
-	}
-	g.door.leave()
-	<-done
-	process.SendUserMessage(to, &actor.PID{})
-	process.SendSystemMessage(to, &actor.Watch{Watcher: actor.NewPID("nonhost", "nobody")})
-	process.Stop(to)
-	if p.user != 1 || p.system != 0 {
-		t.Errorf("got %+v, want one user message from before", p)
 	}
 }
 

@@ -1,7 +1,6 @@
 package remoting
 
 import (
-	"context"
 	"math/bits"
 	"runtime/debug"
 	"strings"
@@ -21,7 +20,7 @@ import (
 // messagePackage is the protobuf package whose messages may cross.
 const messagePackage = "kvferry.v1."
 
-// firewall filters incoming messages before the framework handles them.
+// firewall filters incoming messages before the inbox delivers them.
 type firewall struct {
 	prefix  string // of the ids that may be addressed
 	max     int    // bytes of one message
@@ -40,11 +39,6 @@ func (f *firewall) stream(srv any, s grpc.ServerStream, info *grpc.StreamServerI
 		}
 	}()
 	return next(srv, &guarded{ServerStream: s, firewall: f})
-}
-
-// unary refuses all unary calls. The framework's are for diagnosis, and can panic.
-func (f *firewall) unary(_ context.Context, _ any, info *grpc.UnaryServerInfo, _ grpc.UnaryHandler) (any, error) {
-	return nil, status.Error(codes.Unimplemented, info.FullMethod)
 }
 
 // guarded is one incoming stream.

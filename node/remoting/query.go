@@ -90,7 +90,7 @@ type pooled struct {
 	idle  *time.Timer
 }
 
-func (p *pool) take(address string, dial func(string) (*grpc.ClientConn, error)) (*pooled, error) {
+func (p *pool) take(address string, dial func(string, ...grpc.DialOption) (*grpc.ClientConn, error)) (*pooled, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {

@@ -17,7 +17,7 @@ func TestQueryConnectionsAreSharedAndCloseWhenIdle(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		p, r := pool{conns: map[string]*pooled{}}, &Remote{credentials: insecure.NewCredentials()}
 		first, _ := p.take("a", r.dial)
-		second, err := p.take("a", func(string) (*grpc.ClientConn, error) { return nil, errors.New("dialed twice") })
+		second, err := p.take("a", func(string, ...grpc.DialOption) (*grpc.ClientConn, error) { return nil, errors.New("dialed twice") })
 		if err != nil {
 			t.Fatal(err)
 		}

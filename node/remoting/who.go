@@ -17,7 +17,7 @@ import (
 // arrives even if the asking node advertises a wrong address.
 const whoMethod = "/kvferry.v1.Who/Ask"
 
-// serveOwn serves KVFerry's own methods. The framework's server calls it for each method that it does not have.
+// serveOwn serves KVFerry's own methods. The server calls it for each method that it does not have.
 func (r *Remote) serveOwn(_ any, s grpc.ServerStream) error {
 	switch method, _ := grpc.MethodFromServerStream(s); {
 	case method == queryMethod && r.answer != nil:
@@ -45,10 +45,10 @@ func (r *Remote) Who(ctx context.Context, address string) (string, error) {
 	return self.GetValue(), nil
 }
 
-// dial returns a connection that is separate from those of actors. It connects on first use.
-func (r *Remote) dial(address string) (*grpc.ClientConn, error) {
-	return grpc.NewClient("passthrough:///"+address, grpc.WithNoProxy(), grpc.WithTransportCredentials(r.credentials),
-		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: dialLeast}))
+// dial returns a new connection, which connects on first use. It ignores proxy settings in the environment.
+func (r *Remote) dial(address string, options ...grpc.DialOption) (*grpc.ClientConn, error) {
+	return grpc.NewClient("passthrough:///"+address, append(options, grpc.WithNoProxy(), grpc.WithTransportCredentials(r.credentials),
+		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: dialLeast}))...)
 }
 
 // plainError removes gRPC's wrapping from an error.

@@ -1,0 +1,202 @@
+package remoting
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+
+	"github.com/asynkron/protoactor-go/actor"
+	"github.com/asynkron/protoactor-go/remote"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+)
+
+// outbox is the actor.Process behind all PIDs of other nodes. It queues messages by address, and never
+// blocks a sender. Each queue has a goroutine that writes it to a connection; see writer.go.
+type outbox struct {
+	system     *actor.ActorSystem
+	log        *zap.Logger
+	dial       func(address string) (*grpc.ClientConn, error)
+	messageMax int // bytes
+	queueMax   int // bytes
+	writers    sync.WaitGroup
+
+	mu     sync.Mutex
+	queues map[string]*queue // nil after close
+}
+
+// queue holds the state of one connection, and ends with it.
+type queue struct {
+	address string
+	cancel  context.CancelFunc
+	wake    chan struct{} // signals that letters were added
+
+	// Guarded by outbox.mu until the queue is removed.
+	letters []letter
+	bytes   int
+	watches map[watch]bool
+}
+
+// watch names a local actor and the remote actor that it watches, by their IDs.
+type watch struct{ watcher, watched string }
+
+// SendUserMessage sends a protobuf message within the size limit. Any other becomes a dead letter.
+func (o *outbox) SendUserMessage(to *actor.PID, message any) {
+	header, content, sender := actor.UnwrapEnvelope(message)
+	l := letter{to: to, sender: sender, message: content}
+	if header != nil && header.Length() > 0 {
+		l.header = &remote.MessageHeader{HeaderData: header.ToMap()}
+	}
+	if err := l.encode(o.messageMax); err != nil {
+		o.refuse(l, err)
+		return
+	}
+	switch queued, open := o.push(l); {
+	case !open:
+		o.discard(l)
+	case queued > o.queueMax: // dropping single messages would leave gaps in a connection
+		o.warn(to.Address, fmt.Errorf("got %d unsent bytes, want at most %d", queued, o.queueMax))
+		o.disconnect(to.Address)
+	}
+}
+
+// SendSystemMessage sends the messages of the watch protocol and refuses all others.
+func (o *outbox) SendSystemMessage(to *actor.PID, message any) {
+	switch message.(type) {
+	case *actor.Watch, *actor.Unwatch, *actor.Terminated:
+		o.SendUserMessage(to, message)
+	default:
+		o.refuse(letter{to: to, message: message}, errors.New("only the node of an actor stops it"))
+	}
+}
+
+// Stop is refused.
+func (o *outbox) Stop(to *actor.PID) { o.SendSystemMessage(to, &actor.Stop{}) }
+
+// push queues a letter, and returns the size of its queue in bytes. It returns false after close.
+func (o *outbox) push(l letter) (queued int, open bool) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.queues == nil {
+		return 0, false
+	}
+	q := o.queues[l.to.Address]
+	if q == nil {
+		q = o.open(l.to.Address)
+	}
+	switch m := l.message.(type) {
+	case *actor.Watch:
+		q.watches[watch{m.GetWatcher().GetId(), l.to.Id}] = true
+	case *actor.Unwatch:
+		delete(q.watches, watch{m.GetWatcher().GetId(), l.to.Id})
+	}
+	q.letters = append(q.letters, l)
+	q.bytes += l.size()
+	select {
+	case q.wake <- struct{}{}:
+	default:
+	}
+	return q.bytes, true
+}
+
+// open adds a queue and starts its writer. The caller holds mu.
+func (o *outbox) open(address string) *queue {
+	ctx, cancel := context.WithCancel(context.Background())
+	q := &queue{address: address, cancel: cancel, wake: make(chan struct{}, 1), watches: map[watch]bool{}}
+	o.queues[address] = q
+	o.writers.Go(func() { o.write(ctx, q) })
+	return q
+}
+
+// pop moves the oldest letters of a queue to into, and returns their number.
+func (o *outbox) pop(q *queue, into []letter) int {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	n := copy(into, q.letters)
+	for _, l := range into[:n] {
+		q.bytes -= l.size()
+	}
+	clear(q.letters[:n])
+	q.letters = q.letters[n:]
+	return n
+}
+
+func (o *outbox) warn(address string, err error) {
+	o.log.Warn("actor connection to a peer failed", zap.String("address", address), zap.Error(plainError(err)))
+}
+
+// disconnect reports an address as down. The event comes back to onEvent, which removes the queue.
+func (o *outbox) disconnect(address string) {
+	o.system.EventStream.Publish(&remote.EndpointTerminatedEvent{Address: address})
+}
+
+// onEvent removes the queue of an address that is reported down, and stops its writer.
+func (o *outbox) onEvent(event any) {
+	down, ok := event.(*remote.EndpointTerminatedEvent)
+	if !ok {
+		return
+	}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if q := o.queues[down.Address]; q != nil {
+		delete(o.queues, down.Address)
+		q.cancel()
+	}
+}
+
+// abandon discards the letters of a removed queue and ends its watches.
+func (o *outbox) abandon(q *queue) {
+	for w := range q.watches {
+		o.notify(w, q.address, actor.TerminatedReason_AddressTerminated)
+	}
+	for _, l := range q.letters {
+		if _, ok := l.message.(*actor.Watch); !ok { // its dead letter would cause a second Terminated
+			o.discard(l)
+		}
+	}
+}
+
+// onStopped ends a watch of a remote actor that has stopped, if that watch exists.
+func (o *outbox) onStopped(w watch, address string) {
+	o.mu.Lock()
+	q := o.queues[address]
+	exists := q != nil && q.watches[w]
+	if exists {
+		delete(q.watches, w)
+	}
+	o.mu.Unlock()
+	if exists {
+		o.notify(w, address, actor.TerminatedReason_Stopped)
+	}
+}
+
+// notify sends Terminated to a watcher.
+func (o *outbox) notify(w watch, address string, why actor.TerminatedReason) {
+	if p, ok := o.system.ProcessRegistry.GetLocal(w.watcher); ok {
+		p.SendSystemMessage(o.system.NewLocalPID(w.watcher), &actor.Terminated{Who: actor.NewPID(address, w.watched), Why: why})
+	}
+}
+
+// refuse logs and discards a message that only a bug can have sent.
+func (o *outbox) refuse(l letter, why error) {
+	o.log.Error("message cannot leave the node", zap.String("type", fmt.Sprintf("%T", l.message)),
+		zap.String("to", l.to.GetAddress()+"/"+l.to.GetId()), zap.String("why", why.Error()))
+	o.discard(l)
+}
+
+// discard publishes a dead letter. The caller must not hold mu, because subscribers send messages.
+func (o *outbox) discard(l letter) {
+	o.system.EventStream.Publish(&actor.DeadLetterEvent{PID: l.to, Message: l.message, Sender: l.sender})
+}
+
+// close removes all queues, refuses further letters and waits for the writers.
+func (o *outbox) close() {
+	o.mu.Lock()
+	for _, q := range o.queues {
+		q.cancel()
+	}
+	o.queues = nil
+	o.mu.Unlock()
+	o.writers.Wait()
+}

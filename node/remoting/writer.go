@@ -1,0 +1,100 @@
+package remoting
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"runtime"
+	"time"
+
+	"github.com/asynkron/protoactor-go/remote"
+	"google.golang.org/grpc"
+)
+
+// write connects and sends the letters of a queue, until the connection fails or the queue is removed,
+// which ends ctx. It never reconnects: the next message opens another queue.
+func (o *outbox) write(ctx context.Context, q *queue) {
+	opened := false
+	conn, err := o.dial(q.address)
+	if err == nil {
+		defer conn.Close() // last, because it can block while the peer hangs
+		opened, err = o.stream(ctx, conn, q)
+	}
+	if ctx.Err() == nil {
+		o.warn(q.address, err)
+	}
+	if !opened {
+		select {
+		case <-time.After(redialPause):
+		case <-ctx.Done():
+		}
+	}
+	if ctx.Err() == nil {
+		o.disconnect(q.address)
+	}
+	<-ctx.Done() // the queue is removed, so no sender can reach it
+	o.abandon(q)
+}
+
+// stream runs one stream. It returns whether the handshake succeeded, and why the stream ended.
+func (o *outbox) stream(ctx context.Context, conn *grpc.ClientConn, q *queue) (opened bool, err error) {
+	ctx, end := context.WithCancelCause(ctx)
+	defer end(nil)
+	late := time.AfterFunc(handshakeTimeout, func() { end(errors.New("no answer in time")) })
+	s, err := o.handshake(ctx, conn)
+	late.Stop()
+	if err != nil {
+		return false, cmp.Or(context.Cause(ctx), err)
+	}
+	o.system.EventStream.Publish(&remote.EndpointConnectedEvent{Address: q.address})
+	o.writers.Go(func() { end(awaitEnd(s)) })
+	letters := make([]letter, batch)
+	for {
+		select {
+		case <-ctx.Done():
+			return true, context.Cause(ctx)
+		case <-q.wake:
+		}
+		if err := o.flush(s, q, letters); err != nil && err != io.EOF { // after EOF, awaitEnd has the cause
+			return true, err
+		}
+	}
+}
+
+// handshake opens a stream, declares this node's address and waits for the answer.
+func (o *outbox) handshake(ctx context.Context, conn *grpc.ClientConn) (remote.Remoting_ReceiveClient, error) {
+	s, err := remote.NewRemotingClient(conn).Receive(ctx)
+	if err != nil {
+		return nil, err
+	}
+	self := &remote.ServerConnection{SystemId: o.system.ID, Address: o.system.Address()}
+	request := &remote.ConnectRequest{ConnectionType: &remote.ConnectRequest_ServerConnection{ServerConnection: self}}
+	_ = s.Send(&remote.RemoteMessage{MessageType: &remote.RemoteMessage_ConnectRequest{ConnectRequest: request}}) // Recv reports a failure
+	answer, err := s.Recv()
+	if err == nil && answer.GetConnectResponse() == nil {
+		return nil, errors.New("handshake: got another frame, want a connect response")
+	}
+	return s, err
+}
+
+// flush sends frames until the queue is empty. letters is its buffer.
+func (o *outbox) flush(s remote.Remoting_ReceiveClient, q *queue, letters []letter) error {
+	for n := o.pop(q, letters); n > 0; n = o.pop(q, letters) {
+		err := s.Send(pack(letters[:n]))
+		clear(letters[:n])
+		if err != nil {
+			return err
+		}
+		runtime.Gosched() // lets runnable actors fill the next frame
+	}
+	return nil
+}
+
+// awaitEnd returns why a stream has ended. After the handshake, a peer only writes to disconnect.
+func awaitEnd(s remote.Remoting_ReceiveClient) error {
+	if _, err := s.Recv(); err != nil && err != io.EOF {
+		return err
+	}
+	return errors.New("the peer has disconnected")
+}
