@@ -83,6 +83,8 @@ var mayImport = map[string]string{
 	"internal/preflight": "actors transport/rdma",
 	"internal/web":       "actors transport/rdma cluster internal/preflight internal/survey",
 
+	"examples/serving": "*",
+
 	"tests/api":           "*",
 	"tests":               "*",
 	"tests/fabric":        "*",

@@ -107,7 +107,7 @@ func TestPurityTestSeesWhatItIsFor(t *testing.T) {
 // mayReadClock is where time comes from. Everybody else gets it as an argument or
 // from a Clock.
 var mayReadClock = []string{
-	"cmd/", "cluster/", "transport/", "node/", "tests/", "actors/env.go",
+	"cmd/", "examples/", "cluster/", "transport/", "node/", "tests/", "actors/env.go",
 	"internal/agent/", "internal/cli/", "internal/ctl/", "internal/demo/", "internal/provider/", "internal/preflight/",
 	"internal/observe/", "internal/survey/", "internal/web/", "internal/roombench/", "internal/socket/", "internal/tracing/",
 }
