@@ -7,6 +7,8 @@ package cluster
 import (
 	"fmt"
 	"net"
+	"net/netip"
+	"regexp"
 	"strconv"
 	"strings"
 )
@@ -99,6 +101,9 @@ func CheckName(what, name string) error {
 // addressMax is the longest address whose length fits into one byte. The longest DNS names exceed it.
 const addressMax = 255
 
+// hostName excludes the characters that have a meaning in a URL, because gRPC parses addresses as URLs.
+var hostName = regexp.MustCompile(`^[\w.-]*$`)
+
 // checkAddress returns an error unless a peer can dial the address.
 func checkAddress(what, address string) error {
 	if len(address) > addressMax {
@@ -111,13 +116,16 @@ func checkAddress(what, address string) error {
 	if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 {
 		return fmt.Errorf("%s: got port %q, want 1 to 65535", what, port)
 	}
-	if ip := net.ParseIP(host); host == "" || ip != nil && ip.IsUnspecified() {
+	ip, _ := netip.ParseAddr(host) // invalid for a DNS name
+	if plain := ip.WithZone("").Unmap(); host == "" || plain.IsUnspecified() || plain.IsMulticast() {
 		return fmt.Errorf("%s: got host %q, want one that peers can dial", what, host)
 	}
-	for i := range len(host) {
-		if c := host[i]; c <= ' ' || c > '~' || c == '/' {
-			return fmt.Errorf("%s: got host %q, want a DNS name or an IP address", what, host)
-		}
+	name := host
+	if ip.IsValid() {
+		name = ip.Zone()
+	}
+	if !hostName.MatchString(name) {
+		return fmt.Errorf("%s: got host %q, want a DNS name or an IP address", what, host)
 	}
 	return nil
 }

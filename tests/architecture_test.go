@@ -96,6 +96,7 @@ var mayImport = map[string]string{
 	"tests/processes":     "*",
 	"tests/released":      "*",
 	"tests/rooms":         "*",
+	"tests/security":      "*",
 	"tests/seeded":        "*",
 	"tests/chaos":         "*",
 	"tests/browser":       "",

@@ -31,6 +31,15 @@ const (
 	entriesMost = 20_000
 	pairsMost   = 100_000
 
+	// elementsMost limits the entries of all lists in one answer. Real entries take more than 32 bytes on
+	// average, so a real answer reaches the size limit of 16 MiB first.
+	elementsMost = 1 << 19
+
+	// enginesMost limits the engines in one answer, and addressesMost the addresses of each, because merging
+	// them takes quadratic time. They equal the limits of the engine socket.
+	enginesMost   = 1024
+	addressesMost = 64
+
 	// reasonsMost limits the reasons that are listed for one pair.
 	reasonsMost = 256
 )

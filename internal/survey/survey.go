@@ -161,6 +161,9 @@ func (s *Survey) ask(ctx context.Context, m cluster.Member, q Query, wait time.D
 	ctx, cancel := context.WithTimeoutCause(ctx, wait, errLate)
 	defer cancel()
 	a, err := s.node.Ask(ctx, m, q)
+	if err == nil {
+		err = a.check(m.Name)
+	}
 	if err != nil {
 		return result{member: m, err: err}
 	}

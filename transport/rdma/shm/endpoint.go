@@ -61,17 +61,21 @@ func newEndpoint() (endpoint, error) {
 	}
 	var name [16]byte
 	_, _ = rand.Read(name[:]) // it never fails
-	return endpoint{strings.TrimSpace(string(boot)), network, "@kvferry-" + hex.EncodeToString(name[:])}, nil
+	return endpoint{strings.TrimSpace(string(boot)), network, socketPrefix + hex.EncodeToString(name[:])}, nil
 }
 
 func (e *endpoint) encode() []byte {
 	return []byte(strings.Join([]string{endpointScheme, e.boot, e.network, e.socket}, " "))
 }
 
+// socketPrefix begins the name of every provider's socket. It keeps a peer from directing this process to
+// another service of the host.
+const socketPrefix = "@kvferry-"
+
 // reach parses a peer's endpoint, and returns an error if it is unreachable from e.
 func (e *endpoint) reach(raw []byte) (peer endpoint, err error) {
 	tokens := strings.Split(string(raw), " ")
-	if len(tokens) != 4 || tokens[0] != endpointScheme || !strings.HasPrefix(tokens[3], "@") || len(tokens[3]) > 100 {
+	if len(tokens) != 4 || tokens[0] != endpointScheme || !strings.HasPrefix(tokens[3], socketPrefix) || len(tokens[3]) > 100 {
 		return peer, &UnreachableError{BadEndpoint, fmt.Errorf("got %.200q", raw)}
 	}
 	peer = endpoint{tokens[1], tokens[2], tokens[3]}

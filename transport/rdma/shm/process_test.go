@@ -311,11 +311,12 @@ func TestWhyMemoryCannotBeSharedIsToldAtOnce(t *testing.T) {
 	}
 	here := endpoint{"boot", "net:[1]", "@x"}
 	for raw, want := range map[string]string{
-		"":                       BadEndpoint,
-		"shm2 boot net:[1] @x":   BadEndpoint,
-		"shm1 boot net:[1] /x":   BadEndpoint,
-		"shm1 reboot net:[1] @x": OtherHost,
-		"shm1 boot net:[2] @x":   OtherNamespace,
+		"":                               BadEndpoint,
+		"shm1 boot net:[1] @x":           BadEndpoint,
+		"shm2 boot net:[1] @kvferry-x":   BadEndpoint,
+		"shm1 boot net:[1] /x":           BadEndpoint,
+		"shm1 reboot net:[1] @kvferry-x": OtherHost,
+		"shm1 boot net:[2] @kvferry-x":   OtherNamespace,
 	} {
 		var unreachable *UnreachableError
 		if _, err := here.reach([]byte(raw)); !errors.As(err, &unreachable) || unreachable.Reason != want {

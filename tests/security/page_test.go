@@ -1,0 +1,58 @@
+package security
+
+import (
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/spf13/pflag"
+
+	"kvferry/internal/settings"
+	"kvferry/node"
+)
+
+// Only the addresses are replaced. The nodes run in this process, so that engines can attach to them.
+func TestTheCommandsOfThePageMakeASecuredCluster(t *testing.T) {
+	f := newFixture(t)
+	page, err := os.ReadFile("../../docs/security.md")
+	f.check(err)
+	t.Chdir(f.dir)
+	var configs []node.Config
+	for _, line := range regexp.MustCompile(`(?m)^    kvferry (.*)`).FindAllStringSubmatch(strings.ReplaceAll(string(page), "\\\n", ""), -1) {
+		switch command, args, _ := strings.Cut(line[1], " "); command {
+		case "keygen":
+			f.check(f.kvferry(line[1]))
+		case "run":
+			flags := pflag.NewFlagSet("run", pflag.ContinueOnError)
+			settings.AddFlags(flags)
+			f.check(flags.Parse(strings.Fields(args)))
+			c, err := settings.Load(flags, nil).Config()
+			if f.check(err); c.Certificates == nil || c.GossipKeyFile == "" {
+				t.Fatalf("%s: not secured", line[1])
+			}
+			if configs = append(configs, c); len(configs) == 2 {
+				f.pair(configs[0], configs[1])
+			}
+		default:
+			f.check(f.kvferry(line[1] + " --address " + f.a.HTTPAddress()))
+		}
+	}
+	f.healthy()
+	f.d = f.attach(f.start(f.config("keys/decode-1")), "added")
+	f.healthy()
+	if f.a.logged("not encrypted") > 0 {
+		t.Error(f.a.logs.All())
+	}
+}
+
+func TestActorsTLSLeavesDataAndHTTPPlain(t *testing.T) {
+	f := secured(t, func(c *node.Config) { c.TLS, c.Certificates = c.Certificates, nil })
+	if code := f.request(nil, "GET /v1/node", remote); code != 200 || f.a.logged("tcp is not encrypted") != 1 {
+		t.Errorf("got status %d and the log %v", code, f.a.logs.All())
+	}
+	if _, err := f.remoting(nil).Who(f.ctx, f.a.Members()[0].Address); err == nil {
+		t.Error("the actor port answers in plain text")
+	}
+	f.healthy()
+}
