@@ -218,7 +218,7 @@ func (x Inquire_Queue) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Inquire_Queue.Descriptor instead.
 func (Inquire_Queue) EnumDescriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{49, 0}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{50, 0}
 }
 
 // NodeRef identifies one incarnation of a node. Each restart begins a new incarnation.
@@ -444,6 +444,7 @@ type Envelope struct {
 	//	*Envelope_ReadinessAck
 	//	*Envelope_Room
 	Body          isEnvelope_Body `protobuf_oneof:"body"`
+	Query         *QueryPart      `protobuf:"bytes,40,opt,name=query,proto3" json:"query,omitempty"` // replaces body, between the query actors of two nodes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -621,6 +622,13 @@ func (x *Envelope) GetRoom() *Room {
 	return nil
 }
 
+func (x *Envelope) GetQuery() *QueryPart {
+	if x != nil {
+		return x.Query
+	}
+	return nil
+}
+
 type isEnvelope_Body interface {
 	isEnvelope_Body()
 }
@@ -697,6 +705,92 @@ func (*Envelope_ReadinessAck) isEnvelope_Body() {}
 
 func (*Envelope_Room) isEnvelope_Body() {}
 
+// QueryPart is a query, a part of its answer, or the request for the next part. It is
+// used if one of the two nodes runs in another program's actor system.
+type QueryPart struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`                       // chosen at random by the asker
+	WaitMs        uint32                 `protobuf:"varint,2,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"` // how long the asker waits; above 0 only in the query itself
+	Offset        uint64                 `protobuf:"varint,3,opt,name=offset,proto3" json:"offset,omitempty"`               // within the answer
+	Data          []byte                 `protobuf:"bytes,4,opt,name=data,proto3" json:"data,omitempty"`
+	More          bool                   `protobuf:"varint,5,opt,name=more,proto3" json:"more,omitempty"`  // the answer has a further part
+	Error         string                 `protobuf:"bytes,6,opt,name=error,proto3" json:"error,omitempty"` // replaces the answer
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *QueryPart) Reset() {
+	*x = QueryPart{}
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *QueryPart) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*QueryPart) ProtoMessage() {}
+
+func (x *QueryPart) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use QueryPart.ProtoReflect.Descriptor instead.
+func (*QueryPart) Descriptor() ([]byte, []int) {
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *QueryPart) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *QueryPart) GetWaitMs() uint32 {
+	if x != nil {
+		return x.WaitMs
+	}
+	return 0
+}
+
+func (x *QueryPart) GetOffset() uint64 {
+	if x != nil {
+		return x.Offset
+	}
+	return 0
+}
+
+func (x *QueryPart) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
+func (x *QueryPart) GetMore() bool {
+	if x != nil {
+		return x.More
+	}
+	return false
+}
+
+func (x *QueryPart) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
 // Endpoint describes how to dial one of the sender's providers. Only that provider
 // interprets the bytes.
 type Endpoint struct {
@@ -709,7 +803,7 @@ type Endpoint struct {
 
 func (x *Endpoint) Reset() {
 	*x = Endpoint{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[4]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -721,7 +815,7 @@ func (x *Endpoint) String() string {
 func (*Endpoint) ProtoMessage() {}
 
 func (x *Endpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[4]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -734,7 +828,7 @@ func (x *Endpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Endpoint.ProtoReflect.Descriptor instead.
 func (*Endpoint) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{4}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Endpoint) GetProvider() string {
@@ -769,7 +863,7 @@ type Hello struct {
 
 func (x *Hello) Reset() {
 	*x = Hello{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[5]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -781,7 +875,7 @@ func (x *Hello) String() string {
 func (*Hello) ProtoMessage() {}
 
 func (x *Hello) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[5]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -794,7 +888,7 @@ func (x *Hello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hello.ProtoReflect.Descriptor instead.
 func (*Hello) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{5}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Hello) GetCluster() string {
@@ -868,7 +962,7 @@ type HelloAck struct {
 
 func (x *HelloAck) Reset() {
 	*x = HelloAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[6]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -880,7 +974,7 @@ func (x *HelloAck) String() string {
 func (*HelloAck) ProtoMessage() {}
 
 func (x *HelloAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[6]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -893,7 +987,7 @@ func (x *HelloAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloAck.ProtoReflect.Descriptor instead.
 func (*HelloAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{6}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *HelloAck) GetVersion() uint32 {
@@ -949,7 +1043,7 @@ type Ping struct {
 
 func (x *Ping) Reset() {
 	*x = Ping{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[7]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -961,7 +1055,7 @@ func (x *Ping) String() string {
 func (*Ping) ProtoMessage() {}
 
 func (x *Ping) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[7]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -974,7 +1068,7 @@ func (x *Ping) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ping.ProtoReflect.Descriptor instead.
 func (*Ping) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{7}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Ping) GetSequence() uint64 {
@@ -1008,7 +1102,7 @@ type Pong struct {
 
 func (x *Pong) Reset() {
 	*x = Pong{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[8]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1020,7 +1114,7 @@ func (x *Pong) String() string {
 func (*Pong) ProtoMessage() {}
 
 func (x *Pong) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[8]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1033,7 +1127,7 @@ func (x *Pong) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pong.ProtoReflect.Descriptor instead.
 func (*Pong) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{8}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Pong) GetSequence() uint64 {
@@ -1059,7 +1153,7 @@ type Bye struct {
 
 func (x *Bye) Reset() {
 	*x = Bye{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[9]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1071,7 +1165,7 @@ func (x *Bye) String() string {
 func (*Bye) ProtoMessage() {}
 
 func (x *Bye) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[9]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1084,7 +1178,7 @@ func (x *Bye) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bye.ProtoReflect.Descriptor instead.
 func (*Bye) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{9}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Bye) GetReason() string {
@@ -1102,7 +1196,7 @@ type ByeAck struct {
 
 func (x *ByeAck) Reset() {
 	*x = ByeAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[10]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1114,7 +1208,7 @@ func (x *ByeAck) String() string {
 func (*ByeAck) ProtoMessage() {}
 
 func (x *ByeAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[10]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1127,7 +1221,7 @@ func (x *ByeAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ByeAck.ProtoReflect.Descriptor instead.
 func (*ByeAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{10}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{11}
 }
 
 // NotFit rejects an envelope. It is sent once and is never answered.
@@ -1143,7 +1237,7 @@ type NotFit struct {
 
 func (x *NotFit) Reset() {
 	*x = NotFit{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[11]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1155,7 +1249,7 @@ func (x *NotFit) String() string {
 func (*NotFit) ProtoMessage() {}
 
 func (x *NotFit) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[11]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1168,7 +1262,7 @@ func (x *NotFit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NotFit.ProtoReflect.Descriptor instead.
 func (*NotFit) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{11}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *NotFit) GetNumber() uint64 {
@@ -1214,7 +1308,7 @@ type Catalog struct {
 
 func (x *Catalog) Reset() {
 	*x = Catalog{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[12]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1226,7 +1320,7 @@ func (x *Catalog) String() string {
 func (*Catalog) ProtoMessage() {}
 
 func (x *Catalog) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[12]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1239,7 +1333,7 @@ func (x *Catalog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Catalog.ProtoReflect.Descriptor instead.
 func (*Catalog) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{12}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Catalog) GetVersion() uint64 {
@@ -1287,7 +1381,7 @@ type CatalogAck struct {
 
 func (x *CatalogAck) Reset() {
 	*x = CatalogAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[13]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1299,7 +1393,7 @@ func (x *CatalogAck) String() string {
 func (*CatalogAck) ProtoMessage() {}
 
 func (x *CatalogAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[13]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1312,7 +1406,7 @@ func (x *CatalogAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CatalogAck.ProtoReflect.Descriptor instead.
 func (*CatalogAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{13}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *CatalogAck) GetVersion() uint64 {
@@ -1351,7 +1445,7 @@ type EngineDescription struct {
 
 func (x *EngineDescription) Reset() {
 	*x = EngineDescription{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[14]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1363,7 +1457,7 @@ func (x *EngineDescription) String() string {
 func (*EngineDescription) ProtoMessage() {}
 
 func (x *EngineDescription) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[14]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1376,7 +1470,7 @@ func (x *EngineDescription) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EngineDescription.ProtoReflect.Descriptor instead.
 func (*EngineDescription) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{14}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *EngineDescription) GetEngine() *EngineRef {
@@ -1473,7 +1567,7 @@ type Region struct {
 
 func (x *Region) Reset() {
 	*x = Region{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[15]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1485,7 +1579,7 @@ func (x *Region) String() string {
 func (*Region) ProtoMessage() {}
 
 func (x *Region) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[15]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1498,7 +1592,7 @@ func (x *Region) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Region.ProtoReflect.Descriptor instead.
 func (*Region) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{15}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Region) GetBytes() uint64 {
@@ -1526,7 +1620,7 @@ type RegionKey struct {
 
 func (x *RegionKey) Reset() {
 	*x = RegionKey{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[16]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1538,7 +1632,7 @@ func (x *RegionKey) String() string {
 func (*RegionKey) ProtoMessage() {}
 
 func (x *RegionKey) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[16]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1551,7 +1645,7 @@ func (x *RegionKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionKey.ProtoReflect.Descriptor instead.
 func (*RegionKey) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{16}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RegionKey) GetProvider() string {
@@ -1587,7 +1681,7 @@ type Model struct {
 
 func (x *Model) Reset() {
 	*x = Model{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[17]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1599,7 +1693,7 @@ func (x *Model) String() string {
 func (*Model) ProtoMessage() {}
 
 func (x *Model) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[17]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1612,7 +1706,7 @@ func (x *Model) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Model.ProtoReflect.Descriptor instead.
 func (*Model) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{17}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Model) GetId() string {
@@ -1654,7 +1748,7 @@ type Fact struct {
 
 func (x *Fact) Reset() {
 	*x = Fact{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[18]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1666,7 +1760,7 @@ func (x *Fact) String() string {
 func (*Fact) ProtoMessage() {}
 
 func (x *Fact) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[18]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1679,7 +1773,7 @@ func (x *Fact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fact.ProtoReflect.Descriptor instead.
 func (*Fact) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{18}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Fact) GetName() string {
@@ -1714,7 +1808,7 @@ type Component struct {
 
 func (x *Component) Reset() {
 	*x = Component{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[19]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1726,7 +1820,7 @@ func (x *Component) String() string {
 func (*Component) ProtoMessage() {}
 
 func (x *Component) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[19]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1739,7 +1833,7 @@ func (x *Component) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Component.ProtoReflect.Descriptor instead.
 func (*Component) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{19}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Component) GetName() string {
@@ -1824,7 +1918,7 @@ type Span struct {
 
 func (x *Span) Reset() {
 	*x = Span{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[20]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1836,7 +1930,7 @@ func (x *Span) String() string {
 func (*Span) ProtoMessage() {}
 
 func (x *Span) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[20]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1849,7 +1943,7 @@ func (x *Span) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Span.ProtoReflect.Descriptor instead.
 func (*Span) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{20}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Span) GetFirst() uint32 {
@@ -1889,7 +1983,7 @@ type Shard struct {
 
 func (x *Shard) Reset() {
 	*x = Shard{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[21]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1901,7 +1995,7 @@ func (x *Shard) String() string {
 func (*Shard) ProtoMessage() {}
 
 func (x *Shard) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[21]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1914,7 +2008,7 @@ func (x *Shard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shard.ProtoReflect.Descriptor instead.
 func (*Shard) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{21}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Shard) GetComponent() string {
@@ -1985,7 +2079,7 @@ type LayerTensor struct {
 
 func (x *LayerTensor) Reset() {
 	*x = LayerTensor{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[22]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1997,7 +2091,7 @@ func (x *LayerTensor) String() string {
 func (*LayerTensor) ProtoMessage() {}
 
 func (x *LayerTensor) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[22]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2010,7 +2104,7 @@ func (x *LayerTensor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LayerTensor.ProtoReflect.Descriptor instead.
 func (*LayerTensor) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{22}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *LayerTensor) GetLayer() uint32 {
@@ -2053,7 +2147,7 @@ type MetaRows struct {
 
 func (x *MetaRows) Reset() {
 	*x = MetaRows{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[23]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2065,7 +2159,7 @@ func (x *MetaRows) String() string {
 func (*MetaRows) ProtoMessage() {}
 
 func (x *MetaRows) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[23]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2078,7 +2172,7 @@ func (x *MetaRows) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaRows.ProtoReflect.Descriptor instead.
 func (*MetaRows) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{23}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *MetaRows) GetRegion() uint32 {
@@ -2126,7 +2220,7 @@ type Readiness struct {
 
 func (x *Readiness) Reset() {
 	*x = Readiness{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[24]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2138,7 +2232,7 @@ func (x *Readiness) String() string {
 func (*Readiness) ProtoMessage() {}
 
 func (x *Readiness) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[24]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2151,7 +2245,7 @@ func (x *Readiness) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Readiness.ProtoReflect.Descriptor instead.
 func (*Readiness) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{24}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Readiness) GetPrefill() string {
@@ -2214,7 +2308,7 @@ type ReadinessAck struct {
 
 func (x *ReadinessAck) Reset() {
 	*x = ReadinessAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[25]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2226,7 +2320,7 @@ func (x *ReadinessAck) String() string {
 func (*ReadinessAck) ProtoMessage() {}
 
 func (x *ReadinessAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[25]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2239,7 +2333,7 @@ func (x *ReadinessAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadinessAck.ProtoReflect.Descriptor instead.
 func (*ReadinessAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{25}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ReadinessAck) GetPrefill() string {
@@ -2276,7 +2370,7 @@ type Reason struct {
 
 func (x *Reason) Reset() {
 	*x = Reason{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[26]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2288,7 +2382,7 @@ func (x *Reason) String() string {
 func (*Reason) ProtoMessage() {}
 
 func (x *Reason) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[26]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2301,7 +2395,7 @@ func (x *Reason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reason.ProtoReflect.Descriptor instead.
 func (*Reason) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{26}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Reason) GetField() string {
@@ -2381,7 +2475,7 @@ type Room struct {
 
 func (x *Room) Reset() {
 	*x = Room{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[27]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2393,7 +2487,7 @@ func (x *Room) String() string {
 func (*Room) ProtoMessage() {}
 
 func (x *Room) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[27]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2406,7 +2500,7 @@ func (x *Room) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Room.ProtoReflect.Descriptor instead.
 func (*Room) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{27}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Room) GetRoom() uint64 {
@@ -2856,7 +2950,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[28]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2868,7 +2962,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[28]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2881,7 +2975,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{28}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Grant) GetId() []byte {
@@ -3001,7 +3095,7 @@ type WindowPages struct {
 
 func (x *WindowPages) Reset() {
 	*x = WindowPages{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[29]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3013,7 +3107,7 @@ func (x *WindowPages) String() string {
 func (*WindowPages) ProtoMessage() {}
 
 func (x *WindowPages) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[29]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3026,7 +3120,7 @@ func (x *WindowPages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WindowPages.ProtoReflect.Descriptor instead.
 func (*WindowPages) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{29}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *WindowPages) GetWindow() uint64 {
@@ -3066,7 +3160,7 @@ type GrantAck struct {
 
 func (x *GrantAck) Reset() {
 	*x = GrantAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[30]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3078,7 +3172,7 @@ func (x *GrantAck) String() string {
 func (*GrantAck) ProtoMessage() {}
 
 func (x *GrantAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[30]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3091,7 +3185,7 @@ func (x *GrantAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrantAck.ProtoReflect.Descriptor instead.
 func (*GrantAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{30}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *GrantAck) GetId() []byte {
@@ -3145,7 +3239,7 @@ type Known struct {
 
 func (x *Known) Reset() {
 	*x = Known{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[31]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3157,7 +3251,7 @@ func (x *Known) String() string {
 func (*Known) ProtoMessage() {}
 
 func (x *Known) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[31]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3170,7 +3264,7 @@ func (x *Known) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Known.ProtoReflect.Descriptor instead.
 func (*Known) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{31}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{32}
 }
 
 type KnownAck struct {
@@ -3181,7 +3275,7 @@ type KnownAck struct {
 
 func (x *KnownAck) Reset() {
 	*x = KnownAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[32]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3193,7 +3287,7 @@ func (x *KnownAck) String() string {
 func (*KnownAck) ProtoMessage() {}
 
 func (x *KnownAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[32]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3206,7 +3300,7 @@ func (x *KnownAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KnownAck.ProtoReflect.Descriptor instead.
 func (*KnownAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{32}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{33}
 }
 
 // Excused reports that the receiver needs nothing from this engine (receiver -> writer).
@@ -3223,7 +3317,7 @@ type Excused struct {
 
 func (x *Excused) Reset() {
 	*x = Excused{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[33]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3235,7 +3329,7 @@ func (x *Excused) String() string {
 func (*Excused) ProtoMessage() {}
 
 func (x *Excused) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[33]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3248,7 +3342,7 @@ func (x *Excused) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Excused.ProtoReflect.Descriptor instead.
 func (*Excused) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{33}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Excused) GetPrefillRoster() []byte {
@@ -3296,7 +3390,7 @@ type ExcusedAck struct {
 
 func (x *ExcusedAck) Reset() {
 	*x = ExcusedAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[34]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3308,7 +3402,7 @@ func (x *ExcusedAck) String() string {
 func (*ExcusedAck) ProtoMessage() {}
 
 func (x *ExcusedAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[34]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3321,7 +3415,7 @@ func (x *ExcusedAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExcusedAck.ProtoReflect.Descriptor instead.
 func (*ExcusedAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{34}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ExcusedAck) GetKnown() bool {
@@ -3349,7 +3443,7 @@ type Declined struct {
 
 func (x *Declined) Reset() {
 	*x = Declined{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[35]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3361,7 +3455,7 @@ func (x *Declined) String() string {
 func (*Declined) ProtoMessage() {}
 
 func (x *Declined) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[35]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3374,7 +3468,7 @@ func (x *Declined) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Declined.ProtoReflect.Descriptor instead.
 func (*Declined) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{35}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Declined) GetCause() *Cause {
@@ -3393,7 +3487,7 @@ type DeclinedAck struct {
 
 func (x *DeclinedAck) Reset() {
 	*x = DeclinedAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[36]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3405,7 +3499,7 @@ func (x *DeclinedAck) String() string {
 func (*DeclinedAck) ProtoMessage() {}
 
 func (x *DeclinedAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[36]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3418,7 +3512,7 @@ func (x *DeclinedAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeclinedAck.ProtoReflect.Descriptor instead.
 func (*DeclinedAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{36}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DeclinedAck) GetUnknown() []*Generation {
@@ -3442,7 +3536,7 @@ type Done struct {
 
 func (x *Done) Reset() {
 	*x = Done{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[37]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3454,7 +3548,7 @@ func (x *Done) String() string {
 func (*Done) ProtoMessage() {}
 
 func (x *Done) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[37]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3467,7 +3561,7 @@ func (x *Done) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Done.ProtoReflect.Descriptor instead.
 func (*Done) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{37}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Done) GetGrant() []byte {
@@ -3511,7 +3605,7 @@ type Arrivals struct {
 
 func (x *Arrivals) Reset() {
 	*x = Arrivals{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[38]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3523,7 +3617,7 @@ func (x *Arrivals) String() string {
 func (*Arrivals) ProtoMessage() {}
 
 func (x *Arrivals) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[38]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3536,7 +3630,7 @@ func (x *Arrivals) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Arrivals.ProtoReflect.Descriptor instead.
 func (*Arrivals) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{38}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Arrivals) GetGeneration() *Generation {
@@ -3572,7 +3666,7 @@ type Missing struct {
 
 func (x *Missing) Reset() {
 	*x = Missing{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[39]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3584,7 +3678,7 @@ func (x *Missing) String() string {
 func (*Missing) ProtoMessage() {}
 
 func (x *Missing) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[39]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3597,7 +3691,7 @@ func (x *Missing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Missing.ProtoReflect.Descriptor instead.
 func (*Missing) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{39}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Missing) GetGrant() []byte {
@@ -3622,7 +3716,7 @@ type MissingAck struct {
 
 func (x *MissingAck) Reset() {
 	*x = MissingAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[40]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3634,7 +3728,7 @@ func (x *MissingAck) String() string {
 func (*MissingAck) ProtoMessage() {}
 
 func (x *MissingAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[40]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3647,7 +3741,7 @@ func (x *MissingAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissingAck.ProtoReflect.Descriptor instead.
 func (*MissingAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{40}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{41}
 }
 
 // Landed is a receiver's vote (receiver -> decider). LandedAck or Outcome acknowledges
@@ -3664,7 +3758,7 @@ type Landed struct {
 
 func (x *Landed) Reset() {
 	*x = Landed{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[41]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3676,7 +3770,7 @@ func (x *Landed) String() string {
 func (*Landed) ProtoMessage() {}
 
 func (x *Landed) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[41]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3689,7 +3783,7 @@ func (x *Landed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Landed.ProtoReflect.Descriptor instead.
 func (*Landed) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{41}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Landed) GetLength() uint64 {
@@ -3728,7 +3822,7 @@ type LandedAck struct {
 
 func (x *LandedAck) Reset() {
 	*x = LandedAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[42]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3740,7 +3834,7 @@ func (x *LandedAck) String() string {
 func (*LandedAck) ProtoMessage() {}
 
 func (x *LandedAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[42]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3753,7 +3847,7 @@ func (x *LandedAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LandedAck.ProtoReflect.Descriptor instead.
 func (*LandedAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{42}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{43}
 }
 
 // Failed reports a failure (participant -> decider). If voted is true, the participant
@@ -3768,7 +3862,7 @@ type Failed struct {
 
 func (x *Failed) Reset() {
 	*x = Failed{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[43]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3780,7 +3874,7 @@ func (x *Failed) String() string {
 func (*Failed) ProtoMessage() {}
 
 func (x *Failed) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[43]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3793,7 +3887,7 @@ func (x *Failed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failed.ProtoReflect.Descriptor instead.
 func (*Failed) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{43}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Failed) GetCause() *Cause {
@@ -3818,7 +3912,7 @@ type FailedAck struct {
 
 func (x *FailedAck) Reset() {
 	*x = FailedAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[44]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3830,7 +3924,7 @@ func (x *FailedAck) String() string {
 func (*FailedAck) ProtoMessage() {}
 
 func (x *FailedAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[44]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3843,7 +3937,7 @@ func (x *FailedAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailedAck.ProtoReflect.Descriptor instead.
 func (*FailedAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{44}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{45}
 }
 
 // Outcome reports how the room ended (decider -> every participant).
@@ -3857,7 +3951,7 @@ type Outcome struct {
 
 func (x *Outcome) Reset() {
 	*x = Outcome{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[45]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3869,7 +3963,7 @@ func (x *Outcome) String() string {
 func (*Outcome) ProtoMessage() {}
 
 func (x *Outcome) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[45]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3882,7 +3976,7 @@ func (x *Outcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
 func (*Outcome) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{45}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Outcome) GetComplete() bool {
@@ -3907,7 +4001,7 @@ type OutcomeAck struct {
 
 func (x *OutcomeAck) Reset() {
 	*x = OutcomeAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[46]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3919,7 +4013,7 @@ func (x *OutcomeAck) String() string {
 func (*OutcomeAck) ProtoMessage() {}
 
 func (x *OutcomeAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[46]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3932,7 +4026,7 @@ func (x *OutcomeAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutcomeAck.ProtoReflect.Descriptor instead.
 func (*OutcomeAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{46}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{47}
 }
 
 // Quiet reports that the writer's writes for this room have stopped (writer -> each
@@ -3946,7 +4040,7 @@ type Quiet struct {
 
 func (x *Quiet) Reset() {
 	*x = Quiet{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[47]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3958,7 +4052,7 @@ func (x *Quiet) String() string {
 func (*Quiet) ProtoMessage() {}
 
 func (x *Quiet) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[47]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3971,7 +4065,7 @@ func (x *Quiet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quiet.ProtoReflect.Descriptor instead.
 func (*Quiet) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{47}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Quiet) GetUnknown() []*Generation {
@@ -3989,7 +4083,7 @@ type QuietAck struct {
 
 func (x *QuietAck) Reset() {
 	*x = QuietAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[48]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4001,7 +4095,7 @@ func (x *QuietAck) String() string {
 func (*QuietAck) ProtoMessage() {}
 
 func (x *QuietAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[48]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4014,7 +4108,7 @@ func (x *QuietAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuietAck.ProtoReflect.Descriptor instead.
 func (*QuietAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{48}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{49}
 }
 
 // Inquire reports that a request waits at a decode engine, and asks for its state at a prefill
@@ -4029,7 +4123,7 @@ type Inquire struct {
 
 func (x *Inquire) Reset() {
 	*x = Inquire{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[49]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4041,7 +4135,7 @@ func (x *Inquire) String() string {
 func (*Inquire) ProtoMessage() {}
 
 func (x *Inquire) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[49]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4054,7 +4148,7 @@ func (x *Inquire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Inquire.ProtoReflect.Descriptor instead.
 func (*Inquire) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{49}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Inquire) GetQueue() Inquire_Queue {
@@ -4083,7 +4177,7 @@ type Inquired struct {
 
 func (x *Inquired) Reset() {
 	*x = Inquired{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[50]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4095,7 +4189,7 @@ func (x *Inquired) String() string {
 func (*Inquired) ProtoMessage() {}
 
 func (x *Inquired) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[50]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4108,7 +4202,7 @@ func (x *Inquired) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Inquired.ProtoReflect.Descriptor instead.
 func (*Inquired) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{50}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Inquired) GetKnown() bool {
@@ -4150,7 +4244,7 @@ type Dropped struct {
 
 func (x *Dropped) Reset() {
 	*x = Dropped{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[51]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4162,7 +4256,7 @@ func (x *Dropped) String() string {
 func (*Dropped) ProtoMessage() {}
 
 func (x *Dropped) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[51]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4175,7 +4269,7 @@ func (x *Dropped) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Dropped.ProtoReflect.Descriptor instead.
 func (*Dropped) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{51}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Dropped) GetCause() *Cause {
@@ -4193,7 +4287,7 @@ type DroppedAck struct {
 
 func (x *DroppedAck) Reset() {
 	*x = DroppedAck{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[52]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4205,7 +4299,7 @@ func (x *DroppedAck) String() string {
 func (*DroppedAck) ProtoMessage() {}
 
 func (x *DroppedAck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[52]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4218,7 +4312,7 @@ func (x *DroppedAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DroppedAck.ProtoReflect.Descriptor instead.
 func (*DroppedAck) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{52}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{53}
 }
 
 // Offered reports that prefill has begun a request, so that decode can open the room
@@ -4236,7 +4330,7 @@ type Offered struct {
 
 func (x *Offered) Reset() {
 	*x = Offered{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[53]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4248,7 +4342,7 @@ func (x *Offered) String() string {
 func (*Offered) ProtoMessage() {}
 
 func (x *Offered) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[53]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4261,7 +4355,7 @@ func (x *Offered) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Offered.ProtoReflect.Descriptor instead.
 func (*Offered) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{53}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Offered) GetLength() uint64 {
@@ -4298,7 +4392,7 @@ type Answer struct {
 
 func (x *Answer) Reset() {
 	*x = Answer{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[54]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4310,7 +4404,7 @@ func (x *Answer) String() string {
 func (*Answer) ProtoMessage() {}
 
 func (x *Answer) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[54]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4323,7 +4417,7 @@ func (x *Answer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Answer.ProtoReflect.Descriptor instead.
 func (*Answer) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{54}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Answer) GetField() string {
@@ -4366,7 +4460,7 @@ type Cause struct {
 
 func (x *Cause) Reset() {
 	*x = Cause{}
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[55]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4378,7 +4472,7 @@ func (x *Cause) String() string {
 func (*Cause) ProtoMessage() {}
 
 func (x *Cause) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_v1_kvferry_proto_msgTypes[55]
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4391,7 +4485,7 @@ func (x *Cause) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cause.ProtoReflect.Descriptor instead.
 func (*Cause) Descriptor() ([]byte, []int) {
-	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{55}
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Cause) GetKind() CauseKind {
@@ -4435,7 +4529,7 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"Generation\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x10\n" +
 	"\x03low\x18\x02 \x01(\x04R\x03low\x12\x12\n" +
-	"\x04high\x18\x03 \x01(\x04R\x04high\"\xd1\x05\n" +
+	"\x04high\x18\x03 \x01(\x04R\x04high\"\xfe\x05\n" +
 	"\bEnvelope\x12'\n" +
 	"\x04from\x18\x01 \x01(\v2\x13.kvferry.v1.NodeRefR\x04from\x12#\n" +
 	"\x02to\x18\x02 \x01(\v2\x13.kvferry.v1.NodeRefR\x02to\x12\x18\n" +
@@ -4454,8 +4548,16 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"catalogAck\x125\n" +
 	"\treadiness\x18\x16 \x01(\v2\x15.kvferry.v1.ReadinessH\x00R\treadiness\x12?\n" +
 	"\rreadiness_ack\x18\x17 \x01(\v2\x18.kvferry.v1.ReadinessAckH\x00R\freadinessAck\x12&\n" +
-	"\x04room\x18\x1e \x01(\v2\x10.kvferry.v1.RoomH\x00R\x04roomB\x06\n" +
-	"\x04body\"B\n" +
+	"\x04room\x18\x1e \x01(\v2\x10.kvferry.v1.RoomH\x00R\x04room\x12+\n" +
+	"\x05query\x18( \x01(\v2\x15.kvferry.v1.QueryPartR\x05queryB\x06\n" +
+	"\x04body\"\x8a\x01\n" +
+	"\tQueryPart\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x17\n" +
+	"\await_ms\x18\x02 \x01(\rR\x06waitMs\x12\x16\n" +
+	"\x06offset\x18\x03 \x01(\x04R\x06offset\x12\x12\n" +
+	"\x04data\x18\x04 \x01(\fR\x04data\x12\x12\n" +
+	"\x04more\x18\x05 \x01(\bR\x04more\x12\x14\n" +
+	"\x05error\x18\x06 \x01(\tR\x05error\"B\n" +
 	"\bEndpoint\x12\x1a\n" +
 	"\bprovider\x18\x01 \x01(\tR\bprovider\x12\x1a\n" +
 	"\bendpoint\x18\x02 \x01(\fR\bendpoint\"\x91\x02\n" +
@@ -4795,7 +4897,7 @@ func file_kvferry_v1_kvferry_proto_rawDescGZIP() []byte {
 }
 
 var file_kvferry_v1_kvferry_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_kvferry_v1_kvferry_proto_msgTypes = make([]protoimpl.MessageInfo, 56)
+var file_kvferry_v1_kvferry_proto_msgTypes = make([]protoimpl.MessageInfo, 57)
 var file_kvferry_v1_kvferry_proto_goTypes = []any{
 	(Role)(0),                 // 0: kvferry.v1.Role
 	(CauseKind)(0),            // 1: kvferry.v1.CauseKind
@@ -4804,142 +4906,144 @@ var file_kvferry_v1_kvferry_proto_goTypes = []any{
 	(*EngineRef)(nil),         // 4: kvferry.v1.EngineRef
 	(*Generation)(nil),        // 5: kvferry.v1.Generation
 	(*Envelope)(nil),          // 6: kvferry.v1.Envelope
-	(*Endpoint)(nil),          // 7: kvferry.v1.Endpoint
-	(*Hello)(nil),             // 8: kvferry.v1.Hello
-	(*HelloAck)(nil),          // 9: kvferry.v1.HelloAck
-	(*Ping)(nil),              // 10: kvferry.v1.Ping
-	(*Pong)(nil),              // 11: kvferry.v1.Pong
-	(*Bye)(nil),               // 12: kvferry.v1.Bye
-	(*ByeAck)(nil),            // 13: kvferry.v1.ByeAck
-	(*NotFit)(nil),            // 14: kvferry.v1.NotFit
-	(*Catalog)(nil),           // 15: kvferry.v1.Catalog
-	(*CatalogAck)(nil),        // 16: kvferry.v1.CatalogAck
-	(*EngineDescription)(nil), // 17: kvferry.v1.EngineDescription
-	(*Region)(nil),            // 18: kvferry.v1.Region
-	(*RegionKey)(nil),         // 19: kvferry.v1.RegionKey
-	(*Model)(nil),             // 20: kvferry.v1.Model
-	(*Fact)(nil),              // 21: kvferry.v1.Fact
-	(*Component)(nil),         // 22: kvferry.v1.Component
-	(*Span)(nil),              // 23: kvferry.v1.Span
-	(*Shard)(nil),             // 24: kvferry.v1.Shard
-	(*LayerTensor)(nil),       // 25: kvferry.v1.LayerTensor
-	(*MetaRows)(nil),          // 26: kvferry.v1.MetaRows
-	(*Readiness)(nil),         // 27: kvferry.v1.Readiness
-	(*ReadinessAck)(nil),      // 28: kvferry.v1.ReadinessAck
-	(*Reason)(nil),            // 29: kvferry.v1.Reason
-	(*Room)(nil),              // 30: kvferry.v1.Room
-	(*Grant)(nil),             // 31: kvferry.v1.Grant
-	(*WindowPages)(nil),       // 32: kvferry.v1.WindowPages
-	(*GrantAck)(nil),          // 33: kvferry.v1.GrantAck
-	(*Known)(nil),             // 34: kvferry.v1.Known
-	(*KnownAck)(nil),          // 35: kvferry.v1.KnownAck
-	(*Excused)(nil),           // 36: kvferry.v1.Excused
-	(*ExcusedAck)(nil),        // 37: kvferry.v1.ExcusedAck
-	(*Declined)(nil),          // 38: kvferry.v1.Declined
-	(*DeclinedAck)(nil),       // 39: kvferry.v1.DeclinedAck
-	(*Done)(nil),              // 40: kvferry.v1.Done
-	(*Arrivals)(nil),          // 41: kvferry.v1.Arrivals
-	(*Missing)(nil),           // 42: kvferry.v1.Missing
-	(*MissingAck)(nil),        // 43: kvferry.v1.MissingAck
-	(*Landed)(nil),            // 44: kvferry.v1.Landed
-	(*LandedAck)(nil),         // 45: kvferry.v1.LandedAck
-	(*Failed)(nil),            // 46: kvferry.v1.Failed
-	(*FailedAck)(nil),         // 47: kvferry.v1.FailedAck
-	(*Outcome)(nil),           // 48: kvferry.v1.Outcome
-	(*OutcomeAck)(nil),        // 49: kvferry.v1.OutcomeAck
-	(*Quiet)(nil),             // 50: kvferry.v1.Quiet
-	(*QuietAck)(nil),          // 51: kvferry.v1.QuietAck
-	(*Inquire)(nil),           // 52: kvferry.v1.Inquire
-	(*Inquired)(nil),          // 53: kvferry.v1.Inquired
-	(*Dropped)(nil),           // 54: kvferry.v1.Dropped
-	(*DroppedAck)(nil),        // 55: kvferry.v1.DroppedAck
-	(*Offered)(nil),           // 56: kvferry.v1.Offered
-	(*Answer)(nil),            // 57: kvferry.v1.Answer
-	(*Cause)(nil),             // 58: kvferry.v1.Cause
+	(*QueryPart)(nil),         // 7: kvferry.v1.QueryPart
+	(*Endpoint)(nil),          // 8: kvferry.v1.Endpoint
+	(*Hello)(nil),             // 9: kvferry.v1.Hello
+	(*HelloAck)(nil),          // 10: kvferry.v1.HelloAck
+	(*Ping)(nil),              // 11: kvferry.v1.Ping
+	(*Pong)(nil),              // 12: kvferry.v1.Pong
+	(*Bye)(nil),               // 13: kvferry.v1.Bye
+	(*ByeAck)(nil),            // 14: kvferry.v1.ByeAck
+	(*NotFit)(nil),            // 15: kvferry.v1.NotFit
+	(*Catalog)(nil),           // 16: kvferry.v1.Catalog
+	(*CatalogAck)(nil),        // 17: kvferry.v1.CatalogAck
+	(*EngineDescription)(nil), // 18: kvferry.v1.EngineDescription
+	(*Region)(nil),            // 19: kvferry.v1.Region
+	(*RegionKey)(nil),         // 20: kvferry.v1.RegionKey
+	(*Model)(nil),             // 21: kvferry.v1.Model
+	(*Fact)(nil),              // 22: kvferry.v1.Fact
+	(*Component)(nil),         // 23: kvferry.v1.Component
+	(*Span)(nil),              // 24: kvferry.v1.Span
+	(*Shard)(nil),             // 25: kvferry.v1.Shard
+	(*LayerTensor)(nil),       // 26: kvferry.v1.LayerTensor
+	(*MetaRows)(nil),          // 27: kvferry.v1.MetaRows
+	(*Readiness)(nil),         // 28: kvferry.v1.Readiness
+	(*ReadinessAck)(nil),      // 29: kvferry.v1.ReadinessAck
+	(*Reason)(nil),            // 30: kvferry.v1.Reason
+	(*Room)(nil),              // 31: kvferry.v1.Room
+	(*Grant)(nil),             // 32: kvferry.v1.Grant
+	(*WindowPages)(nil),       // 33: kvferry.v1.WindowPages
+	(*GrantAck)(nil),          // 34: kvferry.v1.GrantAck
+	(*Known)(nil),             // 35: kvferry.v1.Known
+	(*KnownAck)(nil),          // 36: kvferry.v1.KnownAck
+	(*Excused)(nil),           // 37: kvferry.v1.Excused
+	(*ExcusedAck)(nil),        // 38: kvferry.v1.ExcusedAck
+	(*Declined)(nil),          // 39: kvferry.v1.Declined
+	(*DeclinedAck)(nil),       // 40: kvferry.v1.DeclinedAck
+	(*Done)(nil),              // 41: kvferry.v1.Done
+	(*Arrivals)(nil),          // 42: kvferry.v1.Arrivals
+	(*Missing)(nil),           // 43: kvferry.v1.Missing
+	(*MissingAck)(nil),        // 44: kvferry.v1.MissingAck
+	(*Landed)(nil),            // 45: kvferry.v1.Landed
+	(*LandedAck)(nil),         // 46: kvferry.v1.LandedAck
+	(*Failed)(nil),            // 47: kvferry.v1.Failed
+	(*FailedAck)(nil),         // 48: kvferry.v1.FailedAck
+	(*Outcome)(nil),           // 49: kvferry.v1.Outcome
+	(*OutcomeAck)(nil),        // 50: kvferry.v1.OutcomeAck
+	(*Quiet)(nil),             // 51: kvferry.v1.Quiet
+	(*QuietAck)(nil),          // 52: kvferry.v1.QuietAck
+	(*Inquire)(nil),           // 53: kvferry.v1.Inquire
+	(*Inquired)(nil),          // 54: kvferry.v1.Inquired
+	(*Dropped)(nil),           // 55: kvferry.v1.Dropped
+	(*DroppedAck)(nil),        // 56: kvferry.v1.DroppedAck
+	(*Offered)(nil),           // 57: kvferry.v1.Offered
+	(*Answer)(nil),            // 58: kvferry.v1.Answer
+	(*Cause)(nil),             // 59: kvferry.v1.Cause
 }
 var file_kvferry_v1_kvferry_proto_depIdxs = []int32{
 	3,  // 0: kvferry.v1.Envelope.from:type_name -> kvferry.v1.NodeRef
 	3,  // 1: kvferry.v1.Envelope.to:type_name -> kvferry.v1.NodeRef
-	8,  // 2: kvferry.v1.Envelope.hello:type_name -> kvferry.v1.Hello
-	9,  // 3: kvferry.v1.Envelope.hello_ack:type_name -> kvferry.v1.HelloAck
-	10, // 4: kvferry.v1.Envelope.ping:type_name -> kvferry.v1.Ping
-	11, // 5: kvferry.v1.Envelope.pong:type_name -> kvferry.v1.Pong
-	12, // 6: kvferry.v1.Envelope.bye:type_name -> kvferry.v1.Bye
-	13, // 7: kvferry.v1.Envelope.bye_ack:type_name -> kvferry.v1.ByeAck
-	14, // 8: kvferry.v1.Envelope.not_fit:type_name -> kvferry.v1.NotFit
-	15, // 9: kvferry.v1.Envelope.catalog:type_name -> kvferry.v1.Catalog
-	16, // 10: kvferry.v1.Envelope.catalog_ack:type_name -> kvferry.v1.CatalogAck
-	27, // 11: kvferry.v1.Envelope.readiness:type_name -> kvferry.v1.Readiness
-	28, // 12: kvferry.v1.Envelope.readiness_ack:type_name -> kvferry.v1.ReadinessAck
-	30, // 13: kvferry.v1.Envelope.room:type_name -> kvferry.v1.Room
-	7,  // 14: kvferry.v1.Hello.endpoints:type_name -> kvferry.v1.Endpoint
-	5,  // 15: kvferry.v1.HelloAck.generation:type_name -> kvferry.v1.Generation
-	7,  // 16: kvferry.v1.HelloAck.endpoints:type_name -> kvferry.v1.Endpoint
-	5,  // 17: kvferry.v1.Ping.generation:type_name -> kvferry.v1.Generation
-	5,  // 18: kvferry.v1.Pong.generation:type_name -> kvferry.v1.Generation
-	17, // 19: kvferry.v1.Catalog.engines:type_name -> kvferry.v1.EngineDescription
-	4,  // 20: kvferry.v1.EngineDescription.engine:type_name -> kvferry.v1.EngineRef
-	0,  // 21: kvferry.v1.EngineDescription.role:type_name -> kvferry.v1.Role
-	20, // 22: kvferry.v1.EngineDescription.model:type_name -> kvferry.v1.Model
-	24, // 23: kvferry.v1.EngineDescription.shards:type_name -> kvferry.v1.Shard
-	26, // 24: kvferry.v1.EngineDescription.meta:type_name -> kvferry.v1.MetaRows
-	18, // 25: kvferry.v1.EngineDescription.regions:type_name -> kvferry.v1.Region
-	19, // 26: kvferry.v1.Region.keys:type_name -> kvferry.v1.RegionKey
-	22, // 27: kvferry.v1.Model.components:type_name -> kvferry.v1.Component
-	21, // 28: kvferry.v1.Model.facts:type_name -> kvferry.v1.Fact
-	23, // 29: kvferry.v1.Component.layers:type_name -> kvferry.v1.Span
-	25, // 30: kvferry.v1.Shard.layers:type_name -> kvferry.v1.LayerTensor
-	29, // 31: kvferry.v1.Readiness.reasons:type_name -> kvferry.v1.Reason
-	4,  // 32: kvferry.v1.Room.from:type_name -> kvferry.v1.EngineRef
-	4,  // 33: kvferry.v1.Room.to:type_name -> kvferry.v1.EngineRef
-	31, // 34: kvferry.v1.Room.grant:type_name -> kvferry.v1.Grant
-	33, // 35: kvferry.v1.Room.grant_ack:type_name -> kvferry.v1.GrantAck
-	34, // 36: kvferry.v1.Room.known:type_name -> kvferry.v1.Known
-	35, // 37: kvferry.v1.Room.known_ack:type_name -> kvferry.v1.KnownAck
-	36, // 38: kvferry.v1.Room.excused:type_name -> kvferry.v1.Excused
-	37, // 39: kvferry.v1.Room.excused_ack:type_name -> kvferry.v1.ExcusedAck
-	38, // 40: kvferry.v1.Room.declined:type_name -> kvferry.v1.Declined
-	39, // 41: kvferry.v1.Room.declined_ack:type_name -> kvferry.v1.DeclinedAck
-	40, // 42: kvferry.v1.Room.done:type_name -> kvferry.v1.Done
-	42, // 43: kvferry.v1.Room.missing:type_name -> kvferry.v1.Missing
-	43, // 44: kvferry.v1.Room.missing_ack:type_name -> kvferry.v1.MissingAck
-	44, // 45: kvferry.v1.Room.landed:type_name -> kvferry.v1.Landed
-	45, // 46: kvferry.v1.Room.landed_ack:type_name -> kvferry.v1.LandedAck
-	46, // 47: kvferry.v1.Room.failed:type_name -> kvferry.v1.Failed
-	47, // 48: kvferry.v1.Room.failed_ack:type_name -> kvferry.v1.FailedAck
-	48, // 49: kvferry.v1.Room.outcome:type_name -> kvferry.v1.Outcome
-	49, // 50: kvferry.v1.Room.outcome_ack:type_name -> kvferry.v1.OutcomeAck
-	50, // 51: kvferry.v1.Room.quiet:type_name -> kvferry.v1.Quiet
-	51, // 52: kvferry.v1.Room.quiet_ack:type_name -> kvferry.v1.QuietAck
-	57, // 53: kvferry.v1.Room.answer:type_name -> kvferry.v1.Answer
-	52, // 54: kvferry.v1.Room.inquire:type_name -> kvferry.v1.Inquire
-	53, // 55: kvferry.v1.Room.inquired:type_name -> kvferry.v1.Inquired
-	54, // 56: kvferry.v1.Room.dropped:type_name -> kvferry.v1.Dropped
-	55, // 57: kvferry.v1.Room.dropped_ack:type_name -> kvferry.v1.DroppedAck
-	56, // 58: kvferry.v1.Room.offered:type_name -> kvferry.v1.Offered
-	23, // 59: kvferry.v1.Grant.pages:type_name -> kvferry.v1.Span
-	32, // 60: kvferry.v1.Grant.windows:type_name -> kvferry.v1.WindowPages
-	23, // 61: kvferry.v1.WindowPages.pages:type_name -> kvferry.v1.Span
-	58, // 62: kvferry.v1.GrantAck.refused:type_name -> kvferry.v1.Cause
-	58, // 63: kvferry.v1.ExcusedAck.refused:type_name -> kvferry.v1.Cause
-	58, // 64: kvferry.v1.Declined.cause:type_name -> kvferry.v1.Cause
-	5,  // 65: kvferry.v1.DeclinedAck.unknown:type_name -> kvferry.v1.Generation
-	41, // 66: kvferry.v1.Done.arrivals:type_name -> kvferry.v1.Arrivals
-	5,  // 67: kvferry.v1.Arrivals.generation:type_name -> kvferry.v1.Generation
-	5,  // 68: kvferry.v1.Missing.generations:type_name -> kvferry.v1.Generation
-	58, // 69: kvferry.v1.Failed.cause:type_name -> kvferry.v1.Cause
-	58, // 70: kvferry.v1.Outcome.cause:type_name -> kvferry.v1.Cause
-	5,  // 71: kvferry.v1.Quiet.unknown:type_name -> kvferry.v1.Generation
-	2,  // 72: kvferry.v1.Inquire.queue:type_name -> kvferry.v1.Inquire.Queue
-	58, // 73: kvferry.v1.Inquired.failed:type_name -> kvferry.v1.Cause
-	58, // 74: kvferry.v1.Dropped.cause:type_name -> kvferry.v1.Cause
-	48, // 75: kvferry.v1.Answer.outcome:type_name -> kvferry.v1.Outcome
-	1,  // 76: kvferry.v1.Cause.kind:type_name -> kvferry.v1.CauseKind
-	77, // [77:77] is the sub-list for method output_type
-	77, // [77:77] is the sub-list for method input_type
-	77, // [77:77] is the sub-list for extension type_name
-	77, // [77:77] is the sub-list for extension extendee
-	0,  // [0:77] is the sub-list for field type_name
+	9,  // 2: kvferry.v1.Envelope.hello:type_name -> kvferry.v1.Hello
+	10, // 3: kvferry.v1.Envelope.hello_ack:type_name -> kvferry.v1.HelloAck
+	11, // 4: kvferry.v1.Envelope.ping:type_name -> kvferry.v1.Ping
+	12, // 5: kvferry.v1.Envelope.pong:type_name -> kvferry.v1.Pong
+	13, // 6: kvferry.v1.Envelope.bye:type_name -> kvferry.v1.Bye
+	14, // 7: kvferry.v1.Envelope.bye_ack:type_name -> kvferry.v1.ByeAck
+	15, // 8: kvferry.v1.Envelope.not_fit:type_name -> kvferry.v1.NotFit
+	16, // 9: kvferry.v1.Envelope.catalog:type_name -> kvferry.v1.Catalog
+	17, // 10: kvferry.v1.Envelope.catalog_ack:type_name -> kvferry.v1.CatalogAck
+	28, // 11: kvferry.v1.Envelope.readiness:type_name -> kvferry.v1.Readiness
+	29, // 12: kvferry.v1.Envelope.readiness_ack:type_name -> kvferry.v1.ReadinessAck
+	31, // 13: kvferry.v1.Envelope.room:type_name -> kvferry.v1.Room
+	7,  // 14: kvferry.v1.Envelope.query:type_name -> kvferry.v1.QueryPart
+	8,  // 15: kvferry.v1.Hello.endpoints:type_name -> kvferry.v1.Endpoint
+	5,  // 16: kvferry.v1.HelloAck.generation:type_name -> kvferry.v1.Generation
+	8,  // 17: kvferry.v1.HelloAck.endpoints:type_name -> kvferry.v1.Endpoint
+	5,  // 18: kvferry.v1.Ping.generation:type_name -> kvferry.v1.Generation
+	5,  // 19: kvferry.v1.Pong.generation:type_name -> kvferry.v1.Generation
+	18, // 20: kvferry.v1.Catalog.engines:type_name -> kvferry.v1.EngineDescription
+	4,  // 21: kvferry.v1.EngineDescription.engine:type_name -> kvferry.v1.EngineRef
+	0,  // 22: kvferry.v1.EngineDescription.role:type_name -> kvferry.v1.Role
+	21, // 23: kvferry.v1.EngineDescription.model:type_name -> kvferry.v1.Model
+	25, // 24: kvferry.v1.EngineDescription.shards:type_name -> kvferry.v1.Shard
+	27, // 25: kvferry.v1.EngineDescription.meta:type_name -> kvferry.v1.MetaRows
+	19, // 26: kvferry.v1.EngineDescription.regions:type_name -> kvferry.v1.Region
+	20, // 27: kvferry.v1.Region.keys:type_name -> kvferry.v1.RegionKey
+	23, // 28: kvferry.v1.Model.components:type_name -> kvferry.v1.Component
+	22, // 29: kvferry.v1.Model.facts:type_name -> kvferry.v1.Fact
+	24, // 30: kvferry.v1.Component.layers:type_name -> kvferry.v1.Span
+	26, // 31: kvferry.v1.Shard.layers:type_name -> kvferry.v1.LayerTensor
+	30, // 32: kvferry.v1.Readiness.reasons:type_name -> kvferry.v1.Reason
+	4,  // 33: kvferry.v1.Room.from:type_name -> kvferry.v1.EngineRef
+	4,  // 34: kvferry.v1.Room.to:type_name -> kvferry.v1.EngineRef
+	32, // 35: kvferry.v1.Room.grant:type_name -> kvferry.v1.Grant
+	34, // 36: kvferry.v1.Room.grant_ack:type_name -> kvferry.v1.GrantAck
+	35, // 37: kvferry.v1.Room.known:type_name -> kvferry.v1.Known
+	36, // 38: kvferry.v1.Room.known_ack:type_name -> kvferry.v1.KnownAck
+	37, // 39: kvferry.v1.Room.excused:type_name -> kvferry.v1.Excused
+	38, // 40: kvferry.v1.Room.excused_ack:type_name -> kvferry.v1.ExcusedAck
+	39, // 41: kvferry.v1.Room.declined:type_name -> kvferry.v1.Declined
+	40, // 42: kvferry.v1.Room.declined_ack:type_name -> kvferry.v1.DeclinedAck
+	41, // 43: kvferry.v1.Room.done:type_name -> kvferry.v1.Done
+	43, // 44: kvferry.v1.Room.missing:type_name -> kvferry.v1.Missing
+	44, // 45: kvferry.v1.Room.missing_ack:type_name -> kvferry.v1.MissingAck
+	45, // 46: kvferry.v1.Room.landed:type_name -> kvferry.v1.Landed
+	46, // 47: kvferry.v1.Room.landed_ack:type_name -> kvferry.v1.LandedAck
+	47, // 48: kvferry.v1.Room.failed:type_name -> kvferry.v1.Failed
+	48, // 49: kvferry.v1.Room.failed_ack:type_name -> kvferry.v1.FailedAck
+	49, // 50: kvferry.v1.Room.outcome:type_name -> kvferry.v1.Outcome
+	50, // 51: kvferry.v1.Room.outcome_ack:type_name -> kvferry.v1.OutcomeAck
+	51, // 52: kvferry.v1.Room.quiet:type_name -> kvferry.v1.Quiet
+	52, // 53: kvferry.v1.Room.quiet_ack:type_name -> kvferry.v1.QuietAck
+	58, // 54: kvferry.v1.Room.answer:type_name -> kvferry.v1.Answer
+	53, // 55: kvferry.v1.Room.inquire:type_name -> kvferry.v1.Inquire
+	54, // 56: kvferry.v1.Room.inquired:type_name -> kvferry.v1.Inquired
+	55, // 57: kvferry.v1.Room.dropped:type_name -> kvferry.v1.Dropped
+	56, // 58: kvferry.v1.Room.dropped_ack:type_name -> kvferry.v1.DroppedAck
+	57, // 59: kvferry.v1.Room.offered:type_name -> kvferry.v1.Offered
+	24, // 60: kvferry.v1.Grant.pages:type_name -> kvferry.v1.Span
+	33, // 61: kvferry.v1.Grant.windows:type_name -> kvferry.v1.WindowPages
+	24, // 62: kvferry.v1.WindowPages.pages:type_name -> kvferry.v1.Span
+	59, // 63: kvferry.v1.GrantAck.refused:type_name -> kvferry.v1.Cause
+	59, // 64: kvferry.v1.ExcusedAck.refused:type_name -> kvferry.v1.Cause
+	59, // 65: kvferry.v1.Declined.cause:type_name -> kvferry.v1.Cause
+	5,  // 66: kvferry.v1.DeclinedAck.unknown:type_name -> kvferry.v1.Generation
+	42, // 67: kvferry.v1.Done.arrivals:type_name -> kvferry.v1.Arrivals
+	5,  // 68: kvferry.v1.Arrivals.generation:type_name -> kvferry.v1.Generation
+	5,  // 69: kvferry.v1.Missing.generations:type_name -> kvferry.v1.Generation
+	59, // 70: kvferry.v1.Failed.cause:type_name -> kvferry.v1.Cause
+	59, // 71: kvferry.v1.Outcome.cause:type_name -> kvferry.v1.Cause
+	5,  // 72: kvferry.v1.Quiet.unknown:type_name -> kvferry.v1.Generation
+	2,  // 73: kvferry.v1.Inquire.queue:type_name -> kvferry.v1.Inquire.Queue
+	59, // 74: kvferry.v1.Inquired.failed:type_name -> kvferry.v1.Cause
+	59, // 75: kvferry.v1.Dropped.cause:type_name -> kvferry.v1.Cause
+	49, // 76: kvferry.v1.Answer.outcome:type_name -> kvferry.v1.Outcome
+	1,  // 77: kvferry.v1.Cause.kind:type_name -> kvferry.v1.CauseKind
+	78, // [78:78] is the sub-list for method output_type
+	78, // [78:78] is the sub-list for method input_type
+	78, // [78:78] is the sub-list for extension type_name
+	78, // [78:78] is the sub-list for extension extendee
+	0,  // [0:78] is the sub-list for field type_name
 }
 
 func init() { file_kvferry_v1_kvferry_proto_init() }
@@ -4961,7 +5065,7 @@ func file_kvferry_v1_kvferry_proto_init() {
 		(*Envelope_ReadinessAck)(nil),
 		(*Envelope_Room)(nil),
 	}
-	file_kvferry_v1_kvferry_proto_msgTypes[27].OneofWrappers = []any{
+	file_kvferry_v1_kvferry_proto_msgTypes[28].OneofWrappers = []any{
 		(*Room_Grant)(nil),
 		(*Room_GrantAck)(nil),
 		(*Room_Known)(nil),
@@ -4994,7 +5098,7 @@ func file_kvferry_v1_kvferry_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvferry_v1_kvferry_proto_rawDesc), len(file_kvferry_v1_kvferry_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   56,
+			NumMessages:   57,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
