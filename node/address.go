@@ -34,7 +34,10 @@ func (a advertisedAddr) String() string {
 func defaultName(port int) string {
 	host, _ := os.Hostname()
 	name := fmt.Sprintf("%s-%d", host, port)
-	if port == 0 {
+	switch port {
+	case cluster.DefaultPort:
+		name = host
+	case 0:
 		name = fmt.Sprintf("%s-%08x", host, rand.Uint32())
 	}
 	if cluster.CheckName("name", name) != nil { // the host's name is too long or has other characters

@@ -1,13 +1,16 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"go.uber.org/zap"
 
 	"kvferry/actors"
+	"kvferry/transport/rdma"
 )
 
 // Close shuts the node down. It refuses new rooms, waits for the open rooms to end, and notifies the
@@ -15,8 +18,8 @@ import (
 // aborted, and the peers then see a crash. To avoid that, call Drain first or set Config.DrainTimeout.
 //
 // Close always waits for the providers to stop, even after ctx has ended, so that no data moves
-// after it returns. The node has stopped even if Close returns an error. Further calls wait for the
-// first call and return its result.
+// after it returns. If a provider cannot ensure that, the error matches [ErrUnfenced]. The node has
+// stopped even if Close returns an error. Further calls wait for the first call and return its result.
 func (n *Node) Close(ctx context.Context) error {
 	n.closing.Do(func() { n.closed = n.close(ctx) })
 	return n.closed
@@ -73,9 +76,14 @@ func (n *Node) release(ctx context.Context) error {
 		}
 		errs = append(errs, g.Close())
 	}
+	if n.relay != nil {
+		errs = append(errs, n.relay.Close())
+	}
 	if n.root != nil {
 		n.stopActors()
-		n.releaseClaims()
+		if errs = append(errs, n.unfenced); n.unfenced == nil {
+			n.releaseClaims()
+		}
 		for s := range n.storages.Range {
 			n.closeStorage(s.(*storage))
 		}
@@ -93,6 +101,31 @@ func (n *Node) release(ctx context.Context) error {
 		errs = append(errs, n.remote.Close())
 	}
 	return errors.Join(errs...)
+}
+
+// ErrUnfenced means that a node has stopped, but a peer may still write its engines' memory: a process
+// was suspended in the middle of a copy, or an RDMA device hangs. Do not use that memory again.
+var ErrUnfenced = errors.New("node: a peer may still write the engines' memory")
+
+// watchClose returns providers that record the errors of their Close in n.unfenced.
+func (n *Node) watchClose(providers []rdma.Provider) (watched []rdma.Provider) {
+	for _, p := range providers {
+		watched = append(watched, watchedProvider{p, n})
+	}
+	return watched
+}
+
+type watchedProvider struct {
+	rdma.Provider
+	node *Node
+}
+
+func (p watchedProvider) Close() error {
+	err := p.Provider.Close()
+	if err != nil {
+		p.node.unfenced = fmt.Errorf("%w: %w", cmp.Or(p.node.unfenced, ErrUnfenced), err)
+	}
+	return err
 }
 
 // stopNotice is the interval between warnings while Close waits for the providers. Providers stop

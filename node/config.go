@@ -23,8 +23,8 @@ import (
 // Config configures a node. Every field has a default.
 type Config struct {
 	// Name identifies the node. It must be unique in the cluster and stay the same across restarts. It
-	// has 1 to 64 characters from [A-Za-z0-9._-]. The default is the host's name and Bind's port, or
-	// a random number in place of port 0.
+	// has 1 to 64 characters from [A-Za-z0-9._-]. The default is the host's name, followed by Bind's
+	// port unless that is 7946, or by a random number for port 0.
 	Name string
 
 	// Bind is the host:port on which gossip listens, for both UDP and TCP. Write an IPv6 address in

@@ -12,7 +12,6 @@ import (
 
 	"kvferry/actors"
 	"kvferry/actors/registry"
-	decide "kvferry/internal/engine"
 	"kvferry/messages"
 )
 
@@ -77,12 +76,11 @@ type ReceiveRequest struct {
 
 // engine implements the methods that Prefill and Decode share.
 type engine struct {
-	node   *Node
-	id     messages.Engine
-	pid    *actor.PID
-	gone   chan struct{} // closed when the engine's actor has stopped
-	quiet  chan struct{} // closed when no transfer can access the engine's memory any more
-	memory *decide.Memory
+	node  *Node
+	id    messages.Engine
+	pid   *actor.PID
+	gone  chan struct{} // closed when the engine's actor has stopped
+	quiet chan struct{} // closed when no transfer can access the engine's memory any more
 
 	storage *storage    // nil for an engine in another process
 	named   *namedRooms // nil without OwnPages
@@ -113,19 +111,26 @@ func (e *engine) Holding(ctx context.Context) (Holding, error) {
 
 // Detach removes the engine from its instance's roster, ends its rooms, and waits until none of its
 // transfers is in flight. If Detach returns nil, the caller may unmap the engine's memory. After an
-// error, the memory must stay mapped.
+// error, the memory must stay mapped; a further call waits until it is safe to unmap.
 func (e *engine) Detach(ctx context.Context) error {
 	open, err := ask(ctx, e.node, e.node.engines, func(reply func(int)) any {
 		return &actors.StopEngine{Engine: e.id, Done: reply}
 	})
-	if err == nil && open == 0 {
-		unclaim(e.memory) // the caller may attach it elsewhere at once
+	if err != nil {
+		return err
+	}
+	if open > 0 {
+		return fmt.Errorf("node: engine %s: %d grants could not be closed: peers may still write its memory until the node stops", e.id, open)
+	}
+	select { // the supervisor does not count the grants of an engine that stopped earlier
+	case <-e.quiet:
 		e.node.closeStorage(e.storage)
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	case <-e.node.done:
+		return e.node.Err()
 	}
-	if err == nil && open > 0 {
-		err = fmt.Errorf("node: engine %s: %d grants could not be closed: peers may still write its memory until the node stops", e.id, open)
-	}
-	return err
 }
 
 // Prefill is an attached prefill engine.
@@ -287,7 +292,7 @@ func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, role messages
 		n.stopEngine(id, how.unmaps)
 		return nil, err
 	}
-	return &engine{node: n, id: id, pid: s.pid, gone: gone, quiet: quiet, memory: m.Memory}, nil
+	return &engine{node: n, id: id, pid: s.pid, gone: gone, quiet: quiet}, nil
 }
 
 // awaitKnown waits until all reachable nodes know the engine. If another node has attached the same

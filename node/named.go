@@ -17,7 +17,8 @@ import (
 // OwnPages configures an engine whose pages the host program allocates. Each request names its pages in
 // its field Place, and lends them to Transfer. Transfer returns only when nothing can read or write them
 // for that room any more, even if its context has ended or its callback panics. While a peer is
-// unreachable, that lasts until the peer is fenced. Decode refuses pages that another room may still write.
+// unreachable, that lasts until the peer is fenced. The one exception is an error that matches
+// [ErrUnfenced]. Decode refuses pages that another room may still write.
 //
 // Such an engine has no Open or Receive. Each room needs a new number other than 0, and Attempt must be 0.
 // The engine pairs with engines that also name their pages, including those on an engine socket.
@@ -173,12 +174,18 @@ func (s *Send) namedChunk(to uint64, layers int) {
 
 // awaitQuiet waits until no transfer can access the room's pages. It has no time limit, because the host
 // reuses the pages as soon as Transfer returns. An engine that stops sends no notice for single rooms.
-func (r *room) awaitQuiet() {
+func (r *room) awaitQuiet() error {
+	defer r.engine.named.rooms.Delete(r.handle)
 	r.cache.freed.Store(true)
 	select {
 	case <-r.quiet:
 	case <-r.engine.quiet:
 	case <-r.engine.node.stopped:
+		select {
+		case <-r.quiet:
+		default:
+			return r.engine.node.unfenced
+		}
 	}
-	r.engine.named.rooms.Delete(r.handle)
+	return nil
 }

@@ -1,15 +1,3 @@
-// Package node assembles gossip, remoting, data providers and actors into one node of a cluster.
-// The kvferry command starts a node from flags. A Go program can also embed a node and attach its
-// engines directly. Each transfer of a KV cache is called a room:
-//
-//	n, err := node.Start(ctx, node.Config{Name: "prefill-0", Join: seeds})
-//	...
-//	engine, err := n.AttachPrefill(ctx, node.EngineConfig{...})
-//	room, err := engine.Open(ctx, node.SendRequest{Room: 42, Tokens: 8192})
-//	... compute into room.Place() ...
-//	room.Chunk(8192)
-//	result, err := room.Wait(ctx)
-//	room.Free() // the caller has finished with the pages
 package node
 
 import (
@@ -34,6 +22,7 @@ import (
 	"kvferry/cluster"
 	"kvferry/internal/observe"
 	"kvferry/internal/preflight"
+	"kvferry/internal/relay"
 	"kvferry/internal/socket"
 	"kvferry/internal/survey"
 	"kvferry/internal/web"
@@ -64,9 +53,11 @@ type Node struct {
 		engines map[messages.Engine]*engine // whose actors run
 	}
 
+	unfenced error    // matches ErrUnfenced, or is nil; read it only after stopped is closed
 	storages sync.Map // its keys are the open *storage of all engines
 
 	survey       *survey.Survey
+	relay        *relay.Relay
 	checker      *preflight.Checker
 	departure    *departure
 	started      time.Time
@@ -134,7 +125,9 @@ func (n *Node) start(ctx context.Context) error {
 	if err := n.listenEngines(); err != nil {
 		return err
 	}
-	n.startQueries()
+	if err := n.startQueries(); err != nil {
+		return err
+	}
 	if err := n.listenHTTP(); err != nil {
 		return err
 	}
@@ -186,7 +179,7 @@ func (n *Node) spawnActors(ctx context.Context) error {
 	started := make(chan error, 1)
 	err = n.spawn(TreeConfig{
 		Env: n.env, Self: n.self, Started: n.started, Cluster: n.config.Cluster, Rooms: n.config.Rooms, Links: n.config.Links,
-		Providers: providers, PeerDown: n.peerDown, Doubt: n.onSuspect, Unreached: n.onConnectFailed,
+		Providers: n.watchClose(providers), PeerDown: n.peerDown, Doubt: n.onSuspect, Unreached: n.onConnectFailed,
 	}, func(err error) { started <- err }, n.fail)
 	if err != nil {
 		closeUnused(providers)

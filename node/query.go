@@ -5,10 +5,12 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"kvferry/cluster"
 	"kvferry/internal/preflight"
+	"kvferry/internal/relay"
 	"kvferry/internal/survey"
 	"kvferry/messages"
 )
@@ -21,9 +23,37 @@ type query struct {
 }
 
 // startQueries creates what asks and answers queries. The actors must be running.
-func (n *Node) startQueries() {
+func (n *Node) startQueries() (err error) {
 	n.survey = survey.New(operated{n})
 	n.checker = preflight.New(preflight.Config{Env: n.env, Self: n.self, Transport: n.transport, Stopped: n.stopped, Ask: n.askForCheck})
+	n.relay, err = relay.Start(relay.Config{
+		// The firewall admits the prefix of peers, and no node has a "$" in its name.
+		System: n.env.System, Name: n.env.Names.Peer("$queries"), Self: n.self, Address: n.addressOf, Answer: operated{n}.Answer,
+	})
+	return err
+}
+
+// addressOf returns the actor address of a member, or "".
+func (n *Node) addressOf(node messages.Node) string {
+	if g := n.gossip.Load(); g != nil {
+		for _, m := range g.Members() {
+			if nodeOf(m) == node {
+				return m.Address
+			}
+		}
+	}
+	return ""
+}
+
+// sendQuery uses a connection of its own if both nodes own their remoting, and otherwise actor messages.
+func (n *Node) sendQuery(ctx context.Context, m cluster.Member, q []byte) ([]byte, error) {
+	if n.remote != nil {
+		answer, err := n.remote.Query(ctx, m.Address, q)
+		if err == nil || !strings.Contains(err.Error(), "answers no queries") {
+			return answer, err
+		}
+	}
+	return n.relay.Query(ctx, nodeOf(m), m.Address, q)
 }
 
 func (n *Node) askForCheck(ctx context.Context, to messages.Node, r preflight.Request) (preflight.Moved, error) {
@@ -42,12 +72,9 @@ func askNode[T any](ctx context.Context, n *Node, m cluster.Member, q query) (an
 		answer, _ = local.(T)
 		return answer, err
 	}
-	if n.remote == nil {
-		return answer, fmt.Errorf("node %s cannot ask it, because it runs in another program's actor system", n.self.Name)
-	}
 	b, err := json.Marshal(q)
 	if err == nil {
-		b, err = n.remote.Query(ctx, m.Address, b)
+		b, err = n.sendQuery(ctx, m, b)
 	}
 	if err == nil {
 		err = json.Unmarshal(b, &answer)

@@ -31,7 +31,7 @@ func (s *Source) ChunkLayers(to uint64, layers int) { s.room.ChunkLayers(to, lay
 // If compute fails or panics, or ctx ends, Transfer aborts the room and passes that error or panic on.
 // If the room fails first, the context of compute ends, and Transfer returns the room's error. The pages
 // are freed in every case. With [OwnPages], compute may be nil if the pages are already filled.
-func (p *Prefill) Transfer(ctx context.Context, q SendRequest, compute func(context.Context, *Source) error) (Result, error) {
+func (p *Prefill) Transfer(ctx context.Context, q SendRequest, compute func(context.Context, *Source) error) (_ Result, err error) {
 	if compute == nil && p.named == nil {
 		return Result{}, invalid("compute: got nil, want a function that fills the pages")
 	}
@@ -48,7 +48,8 @@ func (p *Prefill) Transfer(ctx context.Context, q SendRequest, compute func(cont
 		return Result{}, err
 	}
 	reason := "the prefill callback did not return"
-	defer func() { s.finish(reason) }()
+	defer func() { s.finish(reason, &err) }()
+	clear(s.cache.Meta()) // the row may hold the bytes of an earlier request
 
 	computing, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -61,7 +62,9 @@ func (p *Prefill) Transfer(ctx context.Context, q SendRequest, compute func(cont
 	if compute != nil && ctx.Err() == nil {
 		err = compute(computing, &Source{s.cache, s})
 	}
-	switch stopped := computing.Err(); {
+	// After a cancellation the cache may be incomplete even if compute returns nil. computing can end
+	// later than ctx, so check both.
+	switch stopped := cmp.Or(ctx.Err(), computing.Err()); {
 	case stopped != nil && (err == nil || errors.Is(err, stopped) || errors.Is(err, context.Cause(computing))):
 	case err != nil:
 		reason = "prefill failed: " + err.Error()
@@ -80,7 +83,7 @@ func (p *Prefill) Transfer(ctx context.Context, q SendRequest, compute func(cont
 //
 // The pages are freed when Transfer returns or use panics, so generate the request's tokens inside use.
 // With [OwnPages], the pages remain the caller's. use may be nil.
-func (d *Decode) Transfer(ctx context.Context, q ReceiveRequest, use func(context.Context, *Cache) error) (Result, error) {
+func (d *Decode) Transfer(ctx context.Context, q ReceiveRequest, use func(context.Context, *Cache) error) (_ Result, err error) {
 	if err := d.enter(); err != nil {
 		return Result{}, err
 	}
@@ -93,7 +96,7 @@ func (d *Decode) Transfer(ctx context.Context, q ReceiveRequest, use func(contex
 	if err != nil {
 		return Result{}, err
 	}
-	defer r.finish(contextEnded)
+	defer r.finish(contextEnded, &err)
 	result, err := r.outcome(ctx)
 	if err != nil || use == nil {
 		return result, err
@@ -127,16 +130,17 @@ func (r *room) outcome(ctx context.Context) (Result, error) {
 	return result, cmp.Or(context.Cause(ctx), result.Err())
 }
 
-// finish aborts the room unless it has ended, and returns its pages to their allocator.
-func (r *room) finish(reason string) {
+// finish aborts the room unless it has ended, and returns its pages to their allocator. If they are not
+// safe to reuse, it adds that to *err.
+func (r *room) finish(reason string, err *error) {
 	select {
 	case <-r.ended:
 	default:
 		r.Abort(reason)
 	}
-	if r.engine.named != nil {
-		r.awaitQuiet()
-	} else {
+	if r.engine.named == nil {
 		r.Free()
+	} else if unfenced := r.awaitQuiet(); unfenced != nil {
+		*err = errors.Join(*err, unfenced)
 	}
 }

@@ -79,6 +79,10 @@ var mayImport = map[string]string{
 	"cmd/node":               "*",
 	"cmd/node/bench":         "*",
 
+	"internal/relay":  "transport/rdma messages framework",
+	"node/nodetest":   "*",
+	"tests/embedding": "*",
+
 	"internal/survey":    "cluster internal/status",
 	"internal/preflight": "actors transport/rdma",
 	"internal/web":       "actors transport/rdma cluster internal/preflight internal/survey",

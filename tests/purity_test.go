@@ -108,7 +108,7 @@ func TestPurityTestSeesWhatItIsFor(t *testing.T) {
 // from a Clock.
 var mayReadClock = []string{
 	"cmd/", "examples/", "cluster/", "transport/", "node/", "tests/", "actors/env.go",
-	"internal/agent/", "internal/certs/", "internal/filewatch/", "internal/cli/", "internal/ctl/", "internal/demo/", "internal/provider/", "internal/preflight/",
+	"internal/agent/", "internal/certs/", "internal/filewatch/", "internal/cli/", "internal/ctl/", "internal/demo/", "internal/provider/", "internal/preflight/", "internal/relay/",
 	"internal/observe/", "internal/survey/", "internal/web/", "internal/roombench/", "internal/socket/", "internal/tracing/",
 }
 

@@ -31,7 +31,7 @@ const timeoutsPage = "../docs/timeouts.md"
 // timed are the packages whose times are those of a node.
 var timed = []string{
 	"actors", "actors/decode", "actors/peers", "actors/prefill", "actors/registry", "actors/transport", "cluster", "internal/engine", "internal/provider", "internal/socket", "kv", "messages", "node",
-	"internal/preflight", "internal/survey", "internal/web", "internal/filewatch",
+	"internal/preflight", "internal/relay", "internal/survey", "internal/web", "internal/filewatch",
 	"node/remoting", "pairing", "transfer", "transport/rdma", "transport/rdma/memcopy", "transport/rdma/shm", "transport/rdma/tcp", "transport/rdma/verbs",
 }
 
@@ -46,6 +46,7 @@ var nameless = map[string]string{
 	"internal/provider/settings.go": "what bounds a setting",
 	"internal/web/post.go":          "seconds on the wire",
 	"internal/socket/calls.go":      "milliseconds on the wire",
+	"internal/relay/relay.go":       "milliseconds on the wire",
 }
 
 // settings are the structs that have times, with the defaults where a function of the

@@ -89,19 +89,42 @@ func TestJoinRetriesItsSeeds(t *testing.T) {
 	c.awaitMembers()
 }
 
-// A node in another program's actor system answers queries like an older version.
-func TestNodeWithoutQueriesIsMissing(t *testing.T) {
+// inHost runs a node in an actor system whose remoting admits messages for actors with the prefix.
+func inHost(t *testing.T, prefix string) func(*node.Config) {
 	system := remoting.NewSystem(zap.NewNop())
-	remote, err := remoting.Start(system, remoting.Config{Bind: "127.0.0.1:0"}, zap.NewNop())
+	remote, err := remoting.Start(system, remoting.Config{Bind: "127.0.0.1:0", PeerPrefix: prefix}, zap.NewNop())
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { remote.Close() })
+	return func(c *node.Config) { c.Embed.System = system }
+}
+
+func TestNodesInActorSystemsOfHostsAskAndAnswer(t *testing.T) {
+	first, second := inHost(t, ""), inHost(t, "")
 	c := newCluster(t)
-	a, b := c.start("a"), c.start("b", func(c *node.Config) { c.Embed.System = system })
+	p, d := c.prefill(c.start("a", first), "p"), c.decode(c.start("b", second), "d")
+	c.start("viewer")
+	c.awaitMembers()
+	_, err := open(c.ctx, p, d, 1)
+	c.check(err)
+	for _, n := range c.nodes {
+		c.eventually("a ready pair", func() bool {
+			routes := get[status.Routes](c, n, "/v1/routes")
+			return len(ready(routes)) == 1 && routes.Missing == nil
+		})
+		c.eventually("both sides of the room", func() bool { return len(get[status.Rooms](c, n, "/v1/rooms").Rooms) == 2 })
+	}
+}
+
+// Node b drops actor messages, so it answers no query, like an older version.
+func TestNodeWithoutQueriesIsMissing(t *testing.T) {
+	older := inHost(t, "other/peers/")
+	c := newCluster(t)
+	a, b := c.start("a"), c.start("b", older)
 	c.awaitMembers()
 	for n, other := range map[*node.Node]string{a: "b", b: "a"} {
-		if m := get[status.Cluster](c, n, "/v1/cluster").Missing; len(m) != 1 || m[0].Node != other || !strings.Contains(m[0].Why, "actor system") {
+		if m := get[status.Cluster](c, n, "/v1/cluster").Missing; len(m) != 1 || m[0].Node != other || !strings.Contains(m[0].Why, "answer") {
 			t.Errorf("got %+v, want %s missing", m, other)
 		}
 	}

@@ -1,0 +1,139 @@
+// Package nodetest runs real nodes in virtual time, for tests of programs that embed package node. The
+// network is in memory, so a test opens no port, and a timeout of minutes passes in milliseconds.
+//
+//	func TestPrefillNeverComes(t *testing.T) {
+//		nodetest.Run(t, func(t *testing.T, c *nodetest.Cluster) {
+//			engine := node.EngineConfig{Model: "llama-3.1-8b", Pages: 4}
+//			_, decode := c.Prefill(engine), c.Decode(engine)
+//			_, err := decode.Transfer(t.Context(), node.ReceiveRequest{Room: 1, Length: 10, Wait: time.Minute}, nil)
+//			if !errors.Is(err, node.ErrExpired) {
+//				t.Errorf("got %v, want an expired room", err)
+//			}
+//		})
+//	}
+//
+// The rules of [testing/synctest] apply: the test's goroutines must end, and must not wait for real I/O.
+package nodetest
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"slices"
+	"testing"
+	"time"
+
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest"
+
+	"kvferry/node"
+	"kvferry/node/remoting"
+	"kvferry/tests/fabric"
+	"kvferry/tests/virtual"
+	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/mem"
+)
+
+// Cluster is a set of nodes on one network. Call its methods from the test's goroutine. They fail the
+// test on an error.
+type Cluster struct {
+	t       *testing.T
+	control *fabric.Net
+	data    *mem.Network
+	seeds   []string
+	nodes   []*node.Node
+}
+
+// Run calls test in virtual time with an empty cluster, and closes all nodes afterwards.
+func Run(t *testing.T, test func(*testing.T, *Cluster)) {
+	t.Helper()
+	virtual.Test(t, func(t *testing.T) {
+		data, err := mem.NewNetwork(mem.Config{})
+		c := &Cluster{t: t, control: fabric.New(1), data: data}
+		c.check(err)
+		t.Cleanup(c.close)
+		test(t, c)
+	})
+}
+
+// settle is longer than the probes and log throttles that outlive a node.
+const settle = time.Minute
+
+func (c *Cluster) close() {
+	ctx, cancel := context.WithTimeout(context.Background(), settle)
+	defer cancel()
+	for _, n := range c.nodes {
+		_ = n.Close(ctx) // a test may leave rooms open and links cut
+	}
+	time.Sleep(settle)
+}
+
+func (c *Cluster) check(err error) {
+	c.t.Helper()
+	if err != nil {
+		c.t.Fatal(err)
+	}
+}
+
+// Config returns the config for one more node, on a host of its own. The test may change its limits, and
+// spawn actors in its Embed.System. Pass it to Start, or to code that starts and closes the node itself.
+func (c *Cluster) Config() node.Config {
+	number := len(c.seeds) + 1
+	host := fmt.Sprintf("10.0.%d.%d", number/256, number%256)
+	system := remoting.NewSystem(zap.NewNop())
+	config := node.Config{
+		Name: fmt.Sprintf("node-%d", number), Bind: host + ":7946", Join: slices.Clone(c.seeds),
+		Log: zaptest.NewLogger(c.t, zaptest.Level(zap.WarnLevel)),
+		Embed: node.Embed{
+			System: system, PeerDown: c.control.Attach(system, host+":7947").PeerDown,
+			Providers: []rdma.Provider{c.data.Provider(host)}, Gossip: c.control.Transport(host, 7946),
+		},
+	}
+	c.seeds = append(c.seeds, config.Bind)
+	return config
+}
+
+// Start starts a node from a result of Config.
+func (c *Cluster) Start(config node.Config) *node.Node {
+	c.t.Helper()
+	if config.Embed.Gossip == nil {
+		c.t.Fatal("config: got one for a real network, want a result of Cluster.Config")
+	}
+	n, err := node.Start(c.t.Context(), config)
+	c.check(err)
+	c.nodes = append(c.nodes, n)
+	return n
+}
+
+// Prefill starts a node with one prefill engine.
+func (c *Cluster) Prefill(config node.EngineConfig) *node.Prefill {
+	c.t.Helper()
+	p, err := c.Start(c.Config()).AttachPrefill(c.t.Context(), config)
+	c.check(err)
+	return p
+}
+
+// Decode starts a node with one decode engine.
+func (c *Cluster) Decode(config node.EngineConfig) *node.Decode {
+	c.t.Helper()
+	d, err := c.Start(c.Config()).AttachDecode(c.t.Context(), config)
+	c.check(err)
+	return d
+}
+
+// Cut drops all traffic between two nodes until Heal. Any goroutine may call it.
+func (c *Cluster) Cut(a, b *node.Node) {
+	c.control.Cut(hostOf(a), hostOf(b))
+	c.data.Cut(hostOf(a), hostOf(b))
+}
+
+// Heal undoes Cut. Any goroutine may call it.
+func (c *Cluster) Heal(a, b *node.Node) {
+	c.control.Heal(hostOf(a), hostOf(b))
+	c.data.Heal(hostOf(a), hostOf(b))
+}
+
+func hostOf(n *node.Node) string {
+	host, _, _ := net.SplitHostPort(n.GossipAddress())
+	return host
+}

@@ -1,0 +1,105 @@
+// Package embedding tests package node as a host program uses it.
+package embedding
+
+import (
+	"go/ast"
+	"go/doc"
+	"go/parser"
+	"go/token"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+func check(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func read(t *testing.T, path string) string {
+	t.Helper()
+	text, err := os.ReadFile("../../" + path)
+	check(t, err)
+	return string(text)
+}
+
+func parse(t *testing.T, source string) *ast.File {
+	t.Helper()
+	file, err := parser.ParseFile(token.NewFileSet(), "", source, parser.ParseComments)
+	check(t, err)
+	return file
+}
+
+// statements counts every statement at any depth, including those in headers and function literals.
+func statements(file *ast.File) (count int) {
+	for n := range ast.Preorder(file) {
+		switch n.(type) {
+		case *ast.BlockStmt:
+		case ast.Stmt:
+			count++
+		}
+	}
+	return count
+}
+
+// documented returns the first code block of a package comment.
+func documented(t *testing.T, path string) string {
+	block := regexp.MustCompile(`(?m)^\t.*\n(\n?\t.*\n)*`).FindString(parse(t, read(t, path)).Doc.Text())
+	if block == "" {
+		t.Fatalf("%s has no code in its package comment", path)
+	}
+	return block
+}
+
+func TestFirstExampleHasAtMost15Statements(t *testing.T) {
+	if got := statements(parse(t, "package p; func f() { if err := g(func() { h() }); err != nil { return } }")); got != 4 {
+		t.Fatalf("counted %d statements in the sample, want 4", got)
+	}
+	source := read(t, "node/example_test.go")
+	file := parse(t, source)
+	if examples := doc.Examples(file); len(file.Decls) != 2 || len(examples) != 1 || examples[0].Name != "" || examples[0].Output == "" {
+		t.Error("want only the imports and the package's example, with its output")
+	}
+	if got := statements(file); got > 15 {
+		t.Errorf("got %d statements, want at most 15", got)
+	}
+	if !strings.Contains(source, "func Example() {\n"+documented(t, "node/doc.go")+"\t// Output:") {
+		t.Error("the program in the package comment differs from the example")
+	}
+}
+
+// The other module consists of the code in the package comments, so that code can use no helper.
+func TestAnotherModuleTakesThisOneAsDocumented(t *testing.T) {
+	if testing.Short() {
+		t.Skip("builds two modules")
+	}
+	root, err := filepath.Abs("../..")
+	check(t, err)
+	recipes := regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(read(t, "docs/embedding.md"), -1)
+	if len(recipes) != 2 {
+		t.Fatalf("got %d recipes, want replace and workspace", len(recipes))
+	}
+	for _, recipe := range recipes {
+		dir := t.TempDir()
+		for name, text := range map[string]string{
+			"go.sum":  read(t, "go.sum"), // saves asking the checksum database
+			"main.go": `package main; import ("context"; "fmt"; "log"; "kvferry/node"); func main() {` + documented(t, "node/doc.go") + "}",
+			"main_test.go": `package main; import ("errors"; "testing"; "time"; "kvferry/node"; "kvferry/node/nodetest");` +
+				documented(t, "node/nodetest/nodetest.go") + "func Example() {\nmain()\n// Output: hello <nil>\n}",
+		} {
+			check(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
+		}
+		script := "go mod init host\n" + strings.ReplaceAll(recipe[1], "../kvferry", `"$CHECKOUT"`) + "go test -v -vet=off -timeout=2m"
+		cmd := exec.CommandContext(t.Context(), "sh", "-ec", script)
+		// The test downloads nothing. With -e, tidy skips modules that only the tests of dependencies need.
+		cmd.Dir, cmd.Env = dir, append(os.Environ(), "CHECKOUT="+root, "GOPROXY=off", "GOFLAGS=-e", "GOWORK=")
+		if out, err := cmd.CombinedOutput(); err != nil || strings.Count(string(out), "--- PASS") != 2 {
+			t.Errorf("%s: %v\n%s", script, err, out)
+		}
+	}
+}
