@@ -8,22 +8,24 @@ import (
 	"time"
 
 	"github.com/asynkron/protoactor-go/actor"
-	"github.com/asynkron/protoactor-go/remote"
+	"go.uber.org/zap"
 
 	"kvferry/node"
+	"kvferry/node/remoting"
 )
 
 // A node runs inside the host's actor system, and shares its remoting.
 func Example_actorSystem() {
 	ctx := context.Background()
 	system := actor.NewActorSystem()
-	remoting := remote.NewRemote(system, remote.Configure("127.0.0.1", 0))
-	remoting.Start()
-	defer remoting.Shutdown(false)
+	// This remoting admits only KVFerry's messages. docs/embedding.md shows protoactor's own.
+	remote, err := remoting.Start(system, remoting.Config{Bind: "127.0.0.1:0"}, zap.NewNop())
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer remote.Close()
 
-	embed := node.Embed{System: system, PeerDown: func(address string) {
-		system.EventStream.Publish(&remote.EndpointTerminatedEvent{Address: address})
-	}}
+	embed := node.Embed{System: system, PeerDown: remote.PeerDown}
 	engine := node.EngineConfig{Model: "llama-3.1-8b", Pages: 4}
 	decode, err := node.StartDecode(ctx, node.Config{Bind: "127.0.0.1:0", Embed: embed}, engine)
 	if err != nil {

@@ -1,0 +1,46 @@
+package embedding
+
+import (
+	"encoding/json"
+	"errors"
+	"net/http"
+	"testing"
+	"time"
+
+	"github.com/asynkron/protoactor-go/remote"
+	"go.uber.org/zap"
+
+	"kvferry/internal/status"
+	"kvferry/node"
+	"kvferry/node/remoting"
+)
+
+// The framework's Start replaces gRPC's global logger, so no other test of this package may use gRPC.
+func TestNodeWorksOverTheFrameworksOwnRemoting(t *testing.T) {
+	ctx, system := within(t, time.Minute), remoting.NewSystem(zap.NewNop())
+	host := remote.NewRemote(system, remote.Configure("127.0.0.1", 0))
+	host.Start()
+	defer host.Shutdown(false)
+	config := node.Config{Bind: "127.0.0.1:0", HTTP: "127.0.0.1:0"}
+	p, err := node.StartPrefill(ctx, config, small(false))
+	check(t, err)
+	defer p.Node().Close(ctx)
+	config.Join = []string{p.Node().GossipAddress()}
+	config.Embed = node.Embed{System: system, PeerDown: func(address string) {
+		system.EventStream.Publish(&remote.EndpointTerminatedEvent{Address: address})
+	}}
+	d, err := node.StartDecode(ctx, config, small(false))
+	check(t, err)
+	defer d.Node().Close(ctx)
+
+	x := pair{p: p, d: d}
+	sent := x.send(ctx, 1, fill)
+	check(t, errors.Join(<-x.receive(ctx, 1, verify), <-sent))
+	for _, n := range []*node.Node{p.Node(), d.Node()} {
+		for routes := (status.Routes{}); len(routes.Pairs) != 1 || !routes.Pairs[0].Ready; time.Sleep(10 * time.Millisecond) {
+			response, err := http.Get("http://" + n.HTTPAddress() + "/v1/routes")
+			check(t, err)
+			check(t, errors.Join(json.NewDecoder(response.Body).Decode(&routes), response.Body.Close(), ctx.Err()))
+		}
+	}
+}
