@@ -39,6 +39,23 @@ type (
 	Row = kv.Row
 )
 
+// The values of a Component's Kind.
+const (
+	Paged = kv.Paged // rows for each token
+	Slot  = kv.Slot  // state for each request
+)
+
+// The values of a Component's DType.
+const (
+	BF16    = kv.BF16
+	F16     = kv.F16
+	F32     = kv.F32
+	FP8E4M3 = kv.FP8E4M3
+	FP8E5M2 = kv.FP8E5M2
+	INT8    = kv.INT8
+	UINT8   = kv.UINT8
+)
+
 // Memory and its location.
 type (
 	// Memory is a region of host or device memory. See [NewMemory] and [NewDeviceMemory].

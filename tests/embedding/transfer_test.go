@@ -12,7 +12,6 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/node"
 	"kvferry/node/nodetest"
@@ -25,9 +24,9 @@ var errHost = errors.New("the host failed")
 // small returns an engine with a full cache, a sliding window and state.
 func small(own bool) node.EngineConfig {
 	c := node.EngineConfig{Pages: 8, Deployment: &node.Deployment{PageTokens: 4, Model: node.Model{ID: "m", Components: []node.Component{
-		{Name: "k", Kind: kv.Paged, Layers: []int{0, 1}, Heads: 2, HeadBytes: 32, DType: kv.BF16},
-		{Name: "w", Kind: kv.Paged, Layers: []int{1}, Heads: 2, HeadBytes: 32, DType: kv.BF16, Window: 4},
-		{Name: "s", Kind: kv.Slot, Layers: []int{0}, Heads: 2, HeadBytes: 32, DType: kv.F32},
+		{Name: "k", Kind: node.Paged, Layers: []int{0, 1}, Heads: 2, HeadBytes: 32, DType: node.BF16},
+		{Name: "w", Kind: node.Paged, Layers: []int{1}, Heads: 2, HeadBytes: 32, DType: node.BF16, Window: 4},
+		{Name: "s", Kind: node.Slot, Layers: []int{0}, Heads: 2, HeadBytes: 32, DType: node.F32},
 	}}}}
 	if own {
 		c.OwnPages = &node.OwnPages{MetaBytes: 4}
