@@ -205,7 +205,10 @@ func (n *Node) join() error {
 		VersionMin: messages.ProtocolVersionMin, VersionMax: messages.ProtocolVersion,
 		Key: n.config.GossipKey, Timing: n.config.Timing, Log: n.config.Log, Transport: n.config.Embed.Gossip,
 		KeyFile: n.config.GossipKeyFile, AskActors: identify,
-	}, n.onGossip)
+	}, func(e cluster.Event) {
+		n.onGossip(e)
+		n.survey.OnGossip(e)
+	})
 	n.gossip.Store(g)
 	n.setEngine(messages.Engine{}, nil) // publish engines that have already attached through the socket
 	return explainPort(err)

@@ -3,6 +3,7 @@ package ctl
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -32,7 +33,9 @@ func drawMembers(s *screen, c status.Cluster) {
 	t := newTable("NODE", "STATE", "GOSSIP", "ENGINES", "UPTIME", "PROTOCOL?", "")
 	for _, m := range c.Members {
 		var engines, uptime, note string
-		if m.State != "unreachable" {
+		if !m.Died.IsZero() {
+			note = "since " + m.Died.Local().Format(time.TimeOnly)
+		} else if m.State != "unreachable" {
 			engines, uptime = fmt.Sprint(m.Engines), duration(m.UptimeSeconds)
 		}
 		if m.Name == c.Self {

@@ -182,7 +182,7 @@ func TestPageExplainsFaults(t *testing.T) {
 	p.WaitText("#failures", "peer 4712", "gpu-4")
 	p.audit("frozen")
 	process.Kill()
-	p.WaitText("#nodes tbody tr", "gpu-4", "gone")
+	p.WaitText("#nodes tbody tr", "gpu-4", "dead")
 	p.WaitText("#summary", "Nodes alive 3 of 4")
 	p.Visit(p.base + "#room=4712")
 	p.WaitText("#room", "A node or an engine died or left", "No prefill engine reports this room")

@@ -41,8 +41,8 @@ const (
 	tracedAmong = 20_000
 )
 
-// pageRequests are the requests of one refresh of the page.
-var pageRequests = []string{"cluster", "pages?limit=5", "rooms?state=live&limit=200", "rooms?state=ended&limit=200", "rooms?state=failed&limit=200"}
+// pageRequests are the requests of one refresh of the page, for a pair of two engines.
+var pageRequests = []string{"cluster", "pages?limit=5", "rooms?state=live&limit=200", "rooms?state=ended&limit=42", "rooms?state=failed&limit=42"}
 
 // Bench measures rooms of one size. Use it for a single call of Rooms, Engine or Monitoring.
 type Bench struct {

@@ -1,5 +1,7 @@
 package status
 
+import "time"
+
 // Cluster merges the reports of all nodes.
 type Cluster struct {
 	Name    string    `json:"name"`
@@ -10,14 +12,15 @@ type Cluster struct {
 	Missing []Missing `json:"missing,omitempty"`
 }
 
-// Member is a node that gossip knows.
+// Member is a node that gossip knows, or has recently declared dead.
 type Member struct {
-	Name          string  `json:"name"`
-	Gossip        string  `json:"gossip"` // host:port
-	State         string  `json:"state"`  // "alive", "draining" or "unreachable"
-	UptimeSeconds float64 `json:"uptime_seconds"`
-	Engines       int     `json:"engines"`
-	Protocol      uint32  `json:"protocol"` // the newest version that it speaks
+	Name          string    `json:"name"`
+	Gossip        string    `json:"gossip"` // host:port
+	State         string    `json:"state"`  // "alive", "draining", "unreachable" or "dead"
+	Died          time.Time `json:"died,omitzero"`
+	UptimeSeconds float64   `json:"uptime_seconds"`
+	Engines       int       `json:"engines"`
+	Protocol      uint32    `json:"protocol"` // the newest version that it speaks
 }
 
 // Drain reports the progress of a drain.

@@ -43,6 +43,7 @@ type Survey struct {
 	flights          singleflight.Group
 	routes           feed[status.Routes]
 	events           feed[[]result]
+	dead             deaths
 }
 
 // result is a member's answer, or why there is none.
@@ -74,6 +75,9 @@ func (s *Survey) Cluster(name string) (status.Cluster, error) {
 	all, err := s.fanOut(name, Query{Kind: KindPairs, Limit: pairsMost}, pairsMost)
 	c := mergeCluster(time.Now(), all, name == "")
 	c.Name, c.Self = s.node.Self().Label, s.node.Self().Name
+	if name == "" {
+		c.Members = append(c.Members, s.dead.recent(time.Now(), c.Members)...)
+	}
 	return c, err
 }
 

@@ -4,7 +4,6 @@ import {distinct} from './parts.js';
 export const limits = {
   refreshMs: 1000,
   answerMs: 10000, // longer than a node waits for the others, so that a partial answer still arrives
-  goneMs: 300000, // a node stays listed after its end, so that the cluster does not look unharmed
   entries: 200, // a room has one entry per engine, so this is a dozen rooms at TP 8
   holders: 5, // per engine; the oldest ones are those that matter
   detailRooms: 8, // shown for an ID that matches several
@@ -23,9 +22,15 @@ async function get(path, query = {}) {
 
 const missingOf = answers => answers.flatMap(answer => answer.missing ?? []);
 
-export async function loadOverview() {
-  const rooms = state => get('rooms', {state, limit: limits.entries});
-  const answers = await Promise.all([get('cluster'), rooms('live'), rooms('ended'), rooms('failed'), get('pages', {limit: limits.holders})]);
+// recentEntries returns how many entries fill a list of recent rooms. More would only cost the nodes time.
+function recentEntries(cluster) {
+  const engines = (cluster?.pairs ?? []).reduce((most, p) => Math.max(most, p.prefill_engines.want + p.decode_engines.want), 0);
+  return Math.min(limits.entries, engines * (limits.recentRooms + 1)) || limits.entries;
+}
+
+export async function loadOverview(lastCluster) {
+  const rooms = async (state, limit = recentEntries(lastCluster)) => ({...await get('rooms', {state, limit}), limit});
+  const answers = await Promise.all([get('cluster'), rooms('live', limits.entries), rooms('ended'), rooms('failed'), get('pages', {limit: limits.holders})]);
   const [cluster, live, ended, failed, {pools}] = answers;
   return {cluster, live, ended, failed, pools, missing: missingOf(answers), time: Date.now()};
 }

@@ -6,12 +6,6 @@ import {groupRooms, roles} from './rooms.js';
 
 export const throughputOf = cluster => sum(cluster.pairs, pair => pair.bytes_per_second);
 
-// departed returns the earlier members that have recently left or died. The API no longer lists them.
-export function departed(earlier, members, now) {
-  const names = new Set(members.map(m => m.name));
-  return earlier.filter(m => !names.has(m.name)).map(m => ({gone: now, ...m, state: 'gone'})).filter(m => now - m.gone < limits.goneMs);
-}
-
 function sparkline(samples) {
   const peak = Math.max(1, ...samples);
   const points = samples.map((value, i) => `${i},${1 - value / peak}`).join(' ');
@@ -80,7 +74,7 @@ export function nodes({cluster}) {
   const row = m => {
     const engines = cluster.engines.filter(e => e.node === m.name);
     const [held, total] = [sum(engines, e => e.pages_held), sum(engines, e => e.pages_total)];
-    return [m.name, m.name, badge(m.state), m.gossip, m.gone ? `until ${clock(m.gone)}` : m.state !== 'unreachable' && duration(m.uptime_seconds),
+    return [m.name, m.name, badge(m.state), m.gossip, m.died ? `until ${clock(Date.parse(m.died))}` : m.state !== 'unreachable' && duration(m.uptime_seconds),
       total > 0 && [`${number(held)} of ${number(total)}`, meter(held, total)],
       [groups(engines, e => e.instance).map(ranks => `${ranks[0].instance} (${ranks[0].model}, ${count(ranks.length, 'rank')})`).join(', '),
         engines.filter(e => e.why).map(e => h('p', badge(e.state), ` ${engineOf(e)}: ${e.why}`))]];

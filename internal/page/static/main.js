@@ -1,6 +1,6 @@
 // Keeps the page up to date, and handles its controls.
 import {limits, loadOverview, loadRoom} from './api.js';
-import {departed, nodes, pages, pairs, summary, throughputOf} from './cluster.js';
+import {nodes, pages, pairs, summary, throughputOf} from './cluster.js';
 import {h, render} from './dom.js';
 import {map} from './map.js';
 import {badge, clock, empty, missingNotices} from './parts.js';
@@ -30,9 +30,8 @@ function drawState() {
 
 async function refreshOverview() {
   try {
-    const answer = await loadOverview();
+    const answer = await loadOverview(overview?.cluster);
     if (paused) return;
-    answer.cluster.members.push(...departed(overview?.cluster.members ?? [], answer.cluster.members, answer.time));
     [overview, error] = [answer, null];
   } catch (failure) {
     error = failure;

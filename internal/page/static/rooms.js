@@ -72,9 +72,9 @@ export const liveRooms = ({live}) => [
 ];
 
 // recent returns the newest rooms. In a full list, the oldest room may lack some of its engines.
-function recent({rooms: entries}) {
+function recent({rooms: entries, limit}) {
   const rooms = groupRooms(entries);
-  if (entries.length >= limits.entries && rooms.length > 1) rooms.pop();
+  if (entries.length >= limit && rooms.length > 1) rooms.pop();
   return rooms.slice(0, limits.recentRooms);
 }
 
