@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import importlib.metadata
 import json
 import re
 import shutil
@@ -80,13 +81,13 @@ def walk(lab: Lab) -> str:
     page = (ROOT / "docs" / "getting-started.md").read_text()
     (_, _, install), *blocks = re.findall(r"```sh\n# on (A|B|each host)(, keeps running)?\n(.*?)\n```", page, re.DOTALL)
     assert 1 + len(blocks) == page.count("```sh"), "a block does not say where it runs"
-    model, site = lab.model(WIDE_HEADS), lab.scratch()
-    environment = cpu_environment([site], lab.folder) | {"MODEL": str(model), "no_proxy": "*", "VLLM_CPU_OMP_THREADS_BIND": "nobind"}
+    assert install == "pip install .", "scripts/engines has installed the clone with that command, and the page names another"
+    model, site = lab.model(WIDE_HEADS), lab.site
+    environment = cpu_environment([site, _named_vllm(lab.scratch())], lab.folder)
+    environment |= {"MODEL": str(model), "no_proxy": "*", "VLLM_CPU_OMP_THREADS_BIND": "nobind"}
     environment |= {"PATH": f"{site}/bin:{Path(sys.executable).parent}:{environment['PATH']}", "OMP_NUM_THREADS": "1"}
     running: list[Process] = []
     with hosts(ADDRESSES) as prefixes, contextlib.ExitStack() as stack:
-        into_site = {"PATH": environment["PATH"], "PIP_TARGET": str(site), "PIP_NO_DEPS": "1", "PIP_QUIET": "1"}
-        subprocess.run(["bash", "-ec", install], cwd=ROOT, env=lab.environment() | into_site, check=True)  # the hosts have no internet
         shells = {name: Host(prefix, lab.scratch(), environment, running) for name, prefix in prefixes.items()}
         for host, keeps_running, script in blocks:
             if keeps_running:
@@ -97,6 +98,14 @@ def walk(lab: Lab) -> str:
             if "kvferry room " in script:
                 _check_request(lab, shells[host], re.findall(r"<(http://.*?)>", page)[0])
     return f"{1 + len(blocks)} blocks; the commands, the page and Prometheus show the request"
+
+
+def _named_vllm(folder: Path) -> Path:
+    """Registers the package vllm-cpu under the name vllm, which `vllm serve` looks up. Returns the folder, for PYTHONPATH."""
+    version = importlib.metadata.version("vllm-cpu") + "+cpu"
+    (info := folder / f"vllm-{version}.dist-info").mkdir()
+    (info / "METADATA").write_text(f"Metadata-Version: 2.1\nName: vllm\nVersion: {version}\n")
+    return folder
 
 
 def _check_request(lab: Lab, host: Host, url: str) -> None:
