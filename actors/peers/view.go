@@ -65,11 +65,12 @@ func (v *view) whyChosen(chosen string, own []*messages.Endpoint) string {
 		}
 		switch {
 		case !slices.ContainsFunc(v.offered, func(o *messages.Endpoint) bool { return o.GetProvider() == name }):
-			reasons = append(reasons, name+": the peer does not offer it")
+			reasons = append(reasons, "not "+name+": the peer does not offer it")
 		case v.failed[name] != "":
-			reasons = append(reasons, name+": "+strings.TrimPrefix(v.failed[name], name+": "))
+			wrapped := strings.Split(v.failed[name], name+": ") // the innermost error has the reason
+			reasons = append(reasons, "not "+name+": "+wrapped[len(wrapped)-1])
 		case chosen != "":
-			reasons = append(reasons, name+": the peer prefers "+chosen)
+			reasons = append(reasons, "not "+name+": the peer prefers "+chosen)
 		}
 	}
 	return cmp.Or(strings.Join(reasons, "; "), "first choice of this node")
