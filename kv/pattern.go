@@ -15,9 +15,9 @@ type dim struct {
 	source, target uint64
 }
 
-// rowsOf returns the pattern of count x heads rows of rowBytes each. It merges rows that are
-// contiguous on both sides. The outer dimension is the one with the larger stride at the target, so
-// that the rows of a grant nest.
+// rowsOf returns the pattern that copies count rows for each head. Each row is rowBytes long. Rows
+// that are contiguous on both sides are merged. The outer dimension is the one with the larger
+// stride at the target, so that a grant's inner dimension fits within one outer stride.
 func rowsOf(count, heads uint32, rowBytes uint64, source, target strides) pattern {
 	inner := dim{heads, source.head, target.head}
 	outer := dim{count, source.step, target.step}

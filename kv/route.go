@@ -98,9 +98,9 @@ func (f *Fit) place(r Route, receiver Rank) (int, bool) {
 	return f.decode.index(receiver)
 }
 
-// Candidates returns, in roster order, the engines that may write to the receiver, depending on
-// which tokens it needs. The metadata writer is one of them. It returns nil if the rank is not a
-// receiver of the route.
+// Candidates returns, in roster order, all engines that may write to the receiver, including the
+// metadata writer. Which of them do write depends on the tokens that the receiver needs: see
+// Writers. Candidates returns nil if the rank is not a receiver of the route.
 func (f *Fit) Candidates(r Route, receiver Rank) []Rank {
 	n, ok := f.place(r, receiver)
 	if !ok {
