@@ -63,7 +63,8 @@ type (
 		Row  uint32
 		Room messages.RoomID
 	}
-	// ClearMeta zeroes a metadata row. Prefill's rows may be shorter and would leave old bytes in it.
+	// ClearMeta zeroes a metadata row. Prefill may write a shorter row into it, which would
+	// otherwise leave old bytes at the end.
 	ClearMeta struct{ Row uint32 }
 	// Callback runs a callback that the caller of a pooled engine supplied.
 	Callback func()

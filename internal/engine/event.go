@@ -104,7 +104,7 @@ type (
 		Tag     rdma.Tag
 		Unknown []rdma.Generation // generations on which a write had an unknown outcome
 	}
-	// RoomEffects carries the effects of one step of a room that need the engine, in order.
+	// RoomEffects carries, in order, the effects that the engine must handle after one step of a room.
 	RoomEffects struct {
 		Room    messages.RoomID
 		Effects []transfer.Effect

@@ -137,7 +137,8 @@ func (t *Router[R]) Ended(now time.Time, id messages.RoomID) *messages.Cause {
 }
 
 // deliver gives an event to a room. Consecutive events for one room share a message.
-// It returns that message, or nil if the room has closed or starts with this event.
+// It returns that message. It returns nil if the room has closed, or if the event was added to the
+// room's pending StartRoom effect instead.
 func (t *Router[R]) deliver(r R, ev transfer.Event) *Deliver {
 	s := r.View()
 	if s.Closed {
