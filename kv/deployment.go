@@ -26,7 +26,7 @@ type Deployment struct {
 	StateOverCP  bool
 	PPLayers     []int  // layer count of each stage; if empty, the split is as even as possible and earlier stages take the remainder
 	PageTokens   uint32 // at least 1
-	PageAlign    uint64 // a tensor's page stride is rounded up to a multiple of this many bytes; 0 or 1 means no padding
+	PageAlign    uint64 // a paged tensor's page stride is rounded up to a multiple of this many bytes; 0 or 1 means no padding
 	Layout       Layout
 	Slots        uint32 // slots per rank, if the model has Slot components; 0 means max(1, MetaRows)
 	MetaRows     uint32 // metadata rows per rank; may be 0

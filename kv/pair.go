@@ -15,10 +15,10 @@ type Box struct {
 	Layers    []int // in ascending order
 	Heads     HeadRange
 	RowBytes  uint64 // size of one row of one head
-	// Start, Step and Rows describe the rows to send: Start, Start+Step, and so on. For a Slot
-	// component, they are the rows of the slot. Width is the number of consecutive rows at each
-	// step. It is 1 unless CP ranks take turns of several rows. Start may lie in the middle of the
-	// first such group.
+	// The rows to send form groups of Width consecutive rows, and a group begins every Step rows.
+	// Start is the first row to send, and may lie in the middle of a group. Rows is the total
+	// number of rows. Width is 1 unless CP ranks take turns of several rows. For a Slot component,
+	// the rows are those of the slot.
 	Start, Step, Rows, Width uint64
 }
 

@@ -116,9 +116,9 @@ func common(c *Component, source, target lane, prefix, length uint64) []rows {
 	lo, hi := max(slo, tlo), min(shi, thi)
 	sn, si, sturn := source.turns()
 	tn, ti, tturn := target.turns()
-	// Count in units of width rows, which are consecutive on both sides. Turns are powers of
-	// two, so the shorter turn is one unit and divides the longer. If one side takes no turns,
-	// the other side's turn is the unit.
+	// From here on, count in units: blocks of rows that are consecutive on both sides. width is
+	// the number of rows per unit. Turns are powers of two, so the shorter turn is one unit and
+	// divides the longer. If one side takes no turns, the other side's turn is the unit.
 	width := min(sturn, tturn)
 	if sn == 1 {
 		width = tturn
