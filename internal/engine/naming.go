@@ -133,8 +133,8 @@ func (m *Machine) explain(q *request, t *taken) error {
 	return fmt.Errorf("%s is asked for by room %d, and %s (handle %d) may still write it: it is free once that room is complete or quiet", t, q.id.Room, owner, t.by)
 }
 
-// offer announces a request to decode ahead of the router. That is possible only if a single decode
-// instance is paired. Only the first rank of a DP group sends the offer.
+// offer notifies the decode engines of a request before the request router forwards it to them. That is
+// possible only if a single decode instance is paired. Only the first rank of a DP group sends the offer.
 func (m *Machine) offer(q *request) {
 	if !m.config.Naming.Offers || len(m.Pairs) != 1 || !isFirst(m.self.Rank) {
 		return

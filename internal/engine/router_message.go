@@ -34,8 +34,8 @@ func forRoom(body any) bool {
 }
 
 // Arrive checks a message from a node and reports whether the engine must act on it. If not, Arrive
-// has answered or discarded the message. The callback opens reports whether a message is of use before
-// its room is open.
+// has answered or discarded the message. It calls opens(body) to learn whether the engine can use a
+// message whose room is not open yet.
 //
 // A message of a later attempt ends the earlier attempt through supersede. That message is not
 // acknowledged, so the peer repeats it.

@@ -50,7 +50,8 @@ func (m *Machine) backlogBeside(e messages.Engine) bool {
 	return false
 }
 
-// stalledAt returns a current inquiry that reports a request in a full queue, or nil.
+// stalledAt returns an unexpired inquiry in which a decode engine reports that q waits in a full or
+// blocked queue. It returns nil if there is none.
 func (m *Machine) stalledAt(q *request) (worst *inquiry) {
 	for _, i := range m.asked[q.id] {
 		if i.queue != messages.Inquire_MOVING && m.now.Sub(i.at) < m.reportLasts() && (worst == nil || i.queue > worst.queue) {
