@@ -81,7 +81,7 @@ func (l lane) turns() (n, i, turn uint64) {
 }
 
 // keeps returns the range [lo, hi) that contains this rank's rows of a request. If ranks take
-// turns, mine selects the rank's rows from it.
+// turns, the range includes other ranks' rows too; lane.mine filters those out.
 func (l lane) keeps(c *Component, prefix, length uint64) (lo, hi uint64) {
 	q := uint64(c.rowTokens())
 	lo, hi = l.From(prefix, length)/q, c.rowsOf(length)
