@@ -115,7 +115,8 @@ func (m *Machine) onMessageAtDecode(a Arrival, r *entry) {
 // answer the reporting engine would wait beyond its own time limit.
 func (m *Machine) onEarlyFailure(a Arrival, f *messages.Failed) {
 	if q := m.requests[a.ID]; f.GetVoted() && (q == nil || q.room != nil) || !isFirst(m.self.Rank) {
-		// After a vote the room may have completed, with its record evicted since. Do not guess.
+		// If the reporting engine has voted, the room may have completed and its record may have been
+		// evicted. Do not guess the outcome.
 		m.votes.Keep(m.now, a.ID, a.From, f)
 		return
 	}

@@ -40,7 +40,7 @@ func NewPools(i *kv.Instance, r kv.Rank, rows uint32) *Pools {
 	return p
 }
 
-// matchSmallest limits each pool to its smallest size among the ranks of the DP group. A request needs
+// matchSmallest limits each page pool to its smallest size among the ranks of the DP group. A request needs
 // pages at all ranks. A rank with a larger pool could run ahead and serve different requests, and the
 // ranks would then wait for each other.
 func (p *Pools) matchSmallest(instance *kv.Instance, dp int) {

@@ -12,8 +12,8 @@ import (
 // A request is stalled at prefill if decode does not take it; see Limits.StallAfter.
 // Stalled requests are ordinary backpressure and keep waiting. Prefill sheds them, newest first,
 // only when they block requests for another decode replica or are part of a deadlock. The Machine cannot
-// see a naming engine's queue, so in such an engine they count as blocking whenever they exceed
-// StalledShare.
+// see a naming engine's queue, so that engine's stalled requests count as blocking whenever they
+// exceed StalledShare.
 
 // replica is one DP group of a decode instance. Each has its own pools.
 type replica struct {
