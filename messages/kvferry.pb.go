@@ -4171,6 +4171,7 @@ type Inquired struct {
 	Waiting       bool                   `protobuf:"varint,2,opt,name=waiting,proto3" json:"waiting,omitempty"` // the request waits for pages here
 	Failed        *Cause                 `protobuf:"bytes,3,opt,name=failed,proto3" json:"failed,omitempty"`    // the room has failed here
 	Crowded       bool                   `protobuf:"varint,4,opt,name=crowded,proto3" json:"crowded,omitempty"` // the request would not fit beside prefill's rooms that have no grant yet
+	Turn          uint64                 `protobuf:"varint,5,opt,name=turn,proto3" json:"turn,omitempty"`       // the order in which requests got their pages here; 0 if the engine does not say
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4231,6 +4232,13 @@ func (x *Inquired) GetCrowded() bool {
 		return x.Crowded
 	}
 	return false
+}
+
+func (x *Inquired) GetTurn() uint64 {
+	if x != nil {
+		return x.Turn
+	}
+	return 0
 }
 
 // Dropped reports that decode will never grant this room (decode engine -> every engine
@@ -4834,12 +4842,13 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\n" +
 	"\x06MOVING\x10\x00\x12\b\n" +
 	"\x04FULL\x10\x01\x12\v\n" +
-	"\aBLOCKED\x10\x02\"\x7f\n" +
+	"\aBLOCKED\x10\x02\"\x93\x01\n" +
 	"\bInquired\x12\x14\n" +
 	"\x05known\x18\x01 \x01(\bR\x05known\x12\x18\n" +
 	"\awaiting\x18\x02 \x01(\bR\awaiting\x12)\n" +
 	"\x06failed\x18\x03 \x01(\v2\x11.kvferry.v1.CauseR\x06failed\x12\x18\n" +
-	"\acrowded\x18\x04 \x01(\bR\acrowded\"2\n" +
+	"\acrowded\x18\x04 \x01(\bR\acrowded\x12\x12\n" +
+	"\x04turn\x18\x05 \x01(\x04R\x04turn\"2\n" +
 	"\aDropped\x12'\n" +
 	"\x05cause\x18\x01 \x01(\v2\x11.kvferry.v1.CauseR\x05cause\"\f\n" +
 	"\n" +

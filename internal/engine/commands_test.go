@@ -167,7 +167,7 @@ func (f fields) peer() messages.Engine {
 func (p *player) ofPeer(name string, f fields) Event {
 	body := map[string]any{
 		"offered":     &messages.Offered{Length: f.prompt().Length, Hash: []byte(f.prompt().Hash)},
-		"found":       &messages.Inquired{Known: true},
+		"found":       &messages.Inquired{Known: true, Turn: uint64(f.number("turn", 0))},
 		"absent":      &messages.Inquired{Crowded: f.has("crowded")},
 		"queued":      &messages.Inquired{Waiting: true},
 		"given-up":    &messages.Inquired{Failed: aReason},

@@ -24,6 +24,7 @@ type inquiries struct {
 	absent    bool                   // the upstream engine has not seen the request
 	crowded   bool                   // rooms that wait for a grant leave too little of prefill's pool for the request
 	contacts  []messages.Engine      // prefill engines that have it
+	turn      uint64                 // the request's position in the order in which the decider gives out pages
 	follows   bool                   // this rank gives the request pages only after the decider has done so
 }
 
@@ -155,7 +156,7 @@ func (m *Machine) onInquired(a Arrival, answer *messages.Inquired) {
 	case answer.GetFailed() != nil:
 		m.abort(q, failure(answer.GetFailed()))
 	case sibling:
-		q.announced = q.announced || answer.GetKnown()
+		q.announced, q.turn = q.announced || answer.GetKnown(), max(q.turn, answer.GetTurn())
 		q.absent = !answer.GetKnown() && !answer.GetWaiting()
 		// After inquiryEvery, follow the decider only if it has the request queued. If it lacks the request, the
 		// caller may be waiting for this rank's pages before it calls the decider.
@@ -205,7 +206,11 @@ func (m *Machine) answer(id messages.RoomID) *messages.Inquired {
 		return &messages.Inquired{Known: m.prefill, Failed: o.GetCause()}
 	}
 	q := m.requests[id]
-	return &messages.Inquired{Known: q != nil && q.room != nil, Waiting: q != nil && q.room == nil}
+	answer := &messages.Inquired{Known: q != nil && q.room != nil, Waiting: q != nil && q.room == nil}
+	if answer.Known && m.leads() {
+		answer.Turn = q.turn
+	}
+	return answer
 }
 
 // answerInquiries sends the new state of a room to the decode engines that have asked for it.

@@ -79,6 +79,7 @@ type Machine struct {
 	// Decode only.
 	votes    *transfer.EarlyVotes
 	prefills instances
+	turns    uint64 // how many requests have received pages
 
 	// Prefill only.
 	unopened   int                   // rooms without a caller

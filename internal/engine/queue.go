@@ -38,7 +38,7 @@ func (m *Machine) dequeue(q *request) { m.queue.Remove(func(w *request) bool { r
 // serve gives pages to queued requests for as long as the pools allow.
 func (m *Machine) serve() {
 	for !m.naming() && m.queue.Len() > 0 {
-		q := m.next()
+		q := m.inTurn(m.next())
 		if q == nil || len(m.Rooms) >= m.config.Limits.Rooms && m.Rooms[q.id] == nil {
 			return
 		}
@@ -51,6 +51,8 @@ func (m *Machine) serve() {
 		q.at, q.taken = m.pools.Take(q.prefix, q.prompt.Length)
 		m.moved, q.times.Placed = m.now, m.now
 		if !m.prefill {
+			m.turns++
+			q.turn = m.turns
 			m.emit(ClearMeta{q.at.MetaRow})
 		}
 		m.enterShare(q)
@@ -84,6 +86,20 @@ func (m *Machine) next() *request {
 	// sides would serve them in different orders.
 	skip := m.large(head) && head.absent && m.now.Sub(head.since) >= routerSkew
 	return m.first(func(q *request) bool { return q.announced || skip && q.absent && !q.follows && m.withinShare(q) })
+}
+
+// inTurn replaces a follower's choice, which may be nil, with any request that got its pages earlier at
+// the decider. Followers that served those requests in different orders could wait for each other.
+func (m *Machine) inTurn(choice *request) *request {
+	if choice == nil || choice.turn == 0 {
+		return choice
+	}
+	for q := range m.queue.Each {
+		if q.turn != 0 && q.turn < choice.turn && m.Earlier(q.id) == nil {
+			choice = q
+		}
+	}
+	return choice
 }
 
 // first returns the first queued request that matches, or nil. It skips requests that wait for
