@@ -2,6 +2,7 @@ package cli
 
 import (
 	"bufio"
+	"bytes"
 	"cmp"
 	"io"
 	"sync"
@@ -21,6 +22,13 @@ const (
 	// logBufferBytes holds the lines of one logDelay at 1,000 rooms per second.
 	logBufferBytes = 64 << 10
 
+	// logWait is how long a caller waits for a log that blocks, such as a full pipe. Actors log too, so it is
+	// shorter than the silence that makes a link suspect.
+	logWait = 500 * time.Millisecond
+
+	// logWritesMost is how many writes of up to logBufferBytes may wait for a blocked log.
+	logWritesMost = 256
+
 	// roomComplete is the message that package observe logs for each successful room.
 	roomComplete = "room complete"
 )
@@ -29,8 +37,9 @@ const (
 // level debug. Any other line flushes the buffer, so a crash does not lose it.
 type logCore struct {
 	zapcore.Core
-	level zap.AtomicLevel
-	rooms *atomic.Bool
+	level  zap.AtomicLevel
+	rooms  *atomic.Bool
+	output *logOutput
 }
 
 func newLogCore(w io.Writer, s settings.Log) *logCore {
@@ -40,8 +49,8 @@ func newLogCore(w io.Writer, s settings.Log) *logCore {
 	if s.JSON {
 		encoder = zapcore.NewJSONEncoder(config)
 	}
-	c := &logCore{level: zap.NewAtomicLevel(), rooms: new(atomic.Bool)}
-	c.Core = zapcore.NewCore(encoder, newLogBuffer(w), c.level)
+	c := &logCore{level: zap.NewAtomicLevel(), rooms: new(atomic.Bool), output: &logOutput{out: w}}
+	c.Core = zapcore.NewCore(encoder, newLogBuffer(c.output), c.level)
 	c.reload(s)
 	return c
 }
@@ -53,7 +62,7 @@ func (c *logCore) reload(s settings.Log) {
 }
 
 func (c *logCore) With(fields []zap.Field) zapcore.Core {
-	return &logCore{c.Core.With(fields), c.level, c.rooms}
+	return &logCore{c.Core.With(fields), c.level, c.rooms, c.output}
 }
 
 func (c *logCore) Check(entry zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore.CheckedEntry {
@@ -64,6 +73,9 @@ func (c *logCore) Check(entry zapcore.Entry, checked *zapcore.CheckedEntry) *zap
 }
 
 func (c *logCore) Write(entry zapcore.Entry, fields []zap.Field) error {
+	if lines := c.output.takeDropped(); lines > 0 {
+		zap.New(c.Core).Warn("the log was blocked, and lines were dropped", zap.Int64("lines", lines))
+	}
 	err := c.Core.Write(entry, fields)
 	if entry.Level == zap.DebugLevel || entry.Message == roomComplete {
 		return err
@@ -113,6 +125,49 @@ func (b *logBuffer) Sync() error {
 func (b *logBuffer) flush() error {
 	defer b.lines.Reset(b.out) // clears an error, such as that of a full disk
 	return b.lines.Flush()
+}
+
+// logOutput keeps a blocked log from stopping the node. Calls of Write must not overlap.
+type logOutput struct {
+	out     io.Writer
+	last    chan error   // receives the result of the latest write, and is then closed
+	pending atomic.Int64 // writes
+	dropped atomic.Int64 // lines
+}
+
+// Write waits at most logWait. Behind an unfinished write it queues or drops the lines, and returns at once.
+func (o *logOutput) Write(lines []byte) (int, error) {
+	if o.pending.Load() == logWritesMost {
+		o.dropped.Add(int64(bytes.Count(lines, []byte("\n"))))
+		return len(lines), nil
+	}
+	queued, previous, done := o.pending.Add(1) > 1, o.last, make(chan error, 1)
+	o.last, lines = done, bytes.Clone(lines)
+	go func() {
+		defer close(done)
+		if queued {
+			<-previous
+		}
+		_, err := o.out.Write(lines)
+		o.pending.Add(-1)
+		done <- err
+	}()
+	var err error
+	if !queued {
+		select {
+		case err = <-done:
+		case <-time.After(logWait):
+		}
+	}
+	return len(lines), err
+}
+
+// takeDropped returns and resets the count of dropped lines, once the log has caught up.
+func (o *logOutput) takeDropped() int64 {
+	if o.pending.Load() > 0 {
+		return 0
+	}
+	return o.dropped.Swap(0)
 }
 
 // newTimeEncoder returns an equivalent of zapcore.ISO8601TimeEncoder for local time that formats each

@@ -3,6 +3,7 @@ package cli
 import (
 	"errors"
 	"os"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -99,6 +100,40 @@ func TestTheLogRecoversFromAFailedWriteAndRestsWhenIdle(t *testing.T) {
 			t.Errorf("got %q, timer running: %v", out, buffer.scheduled)
 		}
 	})
+}
+
+// gatedWriter blocks until open is closed.
+type gatedWriter struct {
+	transcript
+	open chan struct{}
+}
+
+func (w *gatedWriter) Write(p []byte) (int, error) {
+	<-w.open
+	return w.transcript.Write(p)
+}
+
+func TestABlockedLogStopsNoCallerAndCountsWhatItDrops(t *testing.T) {
+	out := &gatedWriter{open: make(chan struct{})}
+	core := newLogCore(out, settings.Log{})
+	log := zap.New(core)
+	for i := range logWritesMost + 7 {
+		log.Info(strconv.Itoa(i))
+	}
+	noError(t, log.Sync())
+	close(out.open)
+	<-core.output.last
+	log.Info("last")
+	out.await(t, "last")
+	lines := strings.Split(strings.TrimSpace(out.String()), "\n")
+	for i, line := range lines[:logWritesMost] {
+		if !strings.HasSuffix(line, "\t"+strconv.Itoa(i)) {
+			t.Fatalf("line %d is %q", i, line)
+		}
+	}
+	if rest := lines[logWritesMost:]; len(rest) != 2 || !strings.Contains(rest[0], `"lines": 7`) {
+		t.Errorf("got %q, want a warning about 7 lines, and the last line", rest)
+	}
 }
 
 func TestLogTimesAreISO8601(t *testing.T) {
