@@ -62,6 +62,7 @@ func (p *player) step(ev Event) {
 	for _, e := range p.m.Step(p.now, ev) {
 		p.describe(e)
 	}
+	p.checkInspection()
 }
 
 func (f fields) room() messages.RoomID {

@@ -164,6 +164,9 @@ func (m *Machine) holderOf(q *request) Holder {
 
 func (m *Machine) live(q *request) *Live {
 	l := &Live{Report: *m.reportOf(q), Holder: m.holderOf(q), Running: q.room != nil && !q.room.Closed}
+	if !q.ended && m.requests[q.id] == nil { // a stand-in, so the engine computes nothing yet
+		l.Placed = time.Time{}
+	}
 	if at := m.heldBy(q); l.Holder != "" {
 		l.Tables, l.Pages = slices.Clone(at.Tables), PagesOf(at) // page lists only grow, so they can be shared
 	}

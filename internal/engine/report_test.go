@@ -49,3 +49,19 @@ func TestOnlyProtocolViolationsAreClassedAsBugs(t *testing.T) {
 		}
 	}
 }
+
+// checkInspection runs after every step of every scenario, because an operator may look at any moment.
+func (p *player) checkInspection() {
+	in := p.m.Inspect(Selection{Limit: RoomsMost, Match: func(messages.RoomID, Label, Holder) bool { return true }})
+	if in.PagesQuarantined > in.PagesHeld || in.PagesHeld > in.PagesTotal {
+		p.t.Errorf("%d pages are quarantined and %d held, of %d", in.PagesQuarantined, in.PagesHeld, in.PagesTotal)
+	}
+	for _, l := range in.Requests {
+		if _, stage := l.Split(p.now); l.Running && p.m.requests[l.Room] == nil && stage != StageQueue {
+			p.t.Errorf("room %s is in stage %s before its request has come", l.Room, stage)
+		}
+		if !l.Running && l.WaitsFor == "" || l.Holder != "" && l.Placed.Before(l.Called) {
+			p.t.Errorf("room %s lacks a reason or an age: %+v", l.Room, l)
+		}
+	}
+}
