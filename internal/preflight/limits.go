@@ -23,8 +23,9 @@ const (
 	// linkWait is how long a data check waits for the link, because a node may just have joined.
 	linkWait = 3 * time.Second
 
-	// moveWait limits each side of a data check, and checkWait the whole check. The difference lets the
-	// receiver report what it waited for.
+	// writeWait limits the writes of a data check, moveWait each side, and checkWait the whole check. The
+	// differences let the sender and the receiver report what they waited for.
+	writeWait = 9 * time.Second
 	moveWait  = 10 * time.Second
 	checkWait = 12 * time.Second
 

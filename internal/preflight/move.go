@@ -128,6 +128,8 @@ func (c *Checker) write(ctx context.Context, r Request) (moved Moved, err error)
 	if slices.Contains(r.Target.Keys, nil) { // the transport would crash on it
 		return moved, fmt.Errorf("target: got a null among its %d keys, want none", len(r.Target.Keys))
 	}
+	ctx, cancel := context.WithTimeout(ctx, writeWait)
+	defer cancel()
 	p := newPattern(r.Seed, r.Bytes)
 	s, err := c.newScratch(ctx, c.sending, p, sourceStride)
 	if err != nil {

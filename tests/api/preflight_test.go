@@ -131,6 +131,9 @@ func (f *faulty) Revoke(id rdma.GrantID) {
 func (f *faulty) Poll(ctx context.Context, events []rdma.Event) (int, error) {
 	n, err := f.Provider.Poll(ctx, events)
 	for _, e := range events[:n] {
+		if _, completed := e.(rdma.Completed); completed && f.fault == "slow" {
+			time.Sleep(11 * time.Second) // longer than either side of a check waits
+		}
 		if _, revoked := e.(rdma.Revoked); revoked && f.fault == "flip" {
 			f.memory.Load().Bytes()[f.flip] ^= 1
 		}
@@ -171,6 +174,14 @@ func TestPreflightFindsFaults(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+func TestPreflightBlamesSlowWritesAndNotASilentNode(t *testing.T) {
+	c := newCluster(t)
+	c.faultyPair("slow", 0)
+	if data := c.preflight(`{"bytes":1}`)["data"]; len(data) != 1 || !strings.Contains(data[0].Why, "the writes to land") {
+		t.Errorf("got %+v", data)
 	}
 }
 
