@@ -73,6 +73,7 @@ type (
 		Node       messages.Node
 		Generation rdma.Generation
 		Reply      *actor.PID
+		Leaving    bool // one of the two nodes leaves on purpose
 	}
 	// SessionUp reports that a session can carry writes.
 	SessionUp struct {

@@ -165,7 +165,7 @@ func (p *peer) carry(c actor.Context, effects []pairing.LinkEffect) {
 				Node: p.node, Provider: e.Provider, Generation: e.Generation, Dial: e.Dial, Endpoint: e.Endpoint, Reply: c.Self(),
 			})
 		case pairing.FenceSession:
-			c.Send(p.config.Transport, &actors.FenceSession{Node: p.node, Generation: e.Generation, Reply: c.Self()})
+			c.Send(p.config.Transport, &actors.FenceSession{Node: p.node, Generation: e.Generation, Reply: c.Self(), Leaving: p.parting})
 		case pairing.Probed:
 			c.Send(p.config.Registry, &actors.NodeProbed{Node: p.node, Alive: e.Alive})
 		case pairing.NotSent: // the sender repeats the message
