@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
 )
 
 // lostMax bounds how many dead members' addresses are remembered.
@@ -148,6 +149,7 @@ func (g *Gossip) stepLocked(c Change) []Event {
 				zap.String("actors", e.Member.Address), zap.String("gossip", e.Member.Gossip))
 			g.checkOwnReach(e.Member)
 		case Down:
+			g.lostMember.Store(true)
 			g.log.Info("member down", zap.Stringer("member", e.Member), zap.Stringer("reason", e.Reason))
 		}
 	}
@@ -189,7 +191,7 @@ func (g *Gossip) rejoin(ctx context.Context) {
 		}
 		switch now := len(targets) > 0 && joined == 0 && len(g.list.Members()) == 1; {
 		case now && !alone && ctx.Err() == nil:
-			g.log.Warn("no seed lets this node join yet; still trying", zap.Strings("tried", reasons),
+			g.log.Log(g.aloneLevel(), "no seed lets this node join yet; still trying", zap.Strings("tried", reasons),
 				zap.Duration("every", g.config.Timing.Rejoin))
 			alone = true
 		case !now:
@@ -201,6 +203,15 @@ func (g *Gossip) rejoin(ctx context.Context) {
 		case <-tick.C:
 		}
 	}
+}
+
+// aloneLevel returns the log level for a node without peers. If it had peers, they have either left on
+// purpose, or their loss has been logged.
+func (g *Gossip) aloneLevel() zapcore.Level {
+	if g.lostMember.Load() {
+		return zap.InfoLevel
+	}
+	return zap.WarnLevel
 }
 
 // meetOwn reports whether this node answers at the address that it advertises. If it does not, another

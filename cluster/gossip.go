@@ -73,6 +73,8 @@ type Gossip struct {
 	rejoining sync.WaitGroup
 	asking    sync.WaitGroup // begun under mu while not closing
 	telling   sync.WaitGroup
+
+	lostMember atomic.Bool // a member has left or died
 }
 
 // Start joins the cluster without waiting for a seed, and passes events about other nodes to tell, in order

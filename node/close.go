@@ -35,7 +35,7 @@ func (n *Node) close(ctx context.Context) error {
 		n.err = ErrStopped
 		close(n.done)
 	})
-	n.config.Log.Info("node stopped", zap.Stringer("node", n.self))
+	n.config.Log.Info("node stopped", zap.Stringer("member", n.self))
 	return errors.Join(errs...)
 }
 
@@ -144,7 +144,7 @@ func (n *Node) stopActors() {
 			return
 		case <-notice.C:
 			n.config.Log.Warn("waiting for the providers to stop: engine memory must stay mapped until they do",
-				zap.Stringer("node", n.self))
+				zap.Stringer("member", n.self))
 		}
 	}
 }

@@ -80,7 +80,7 @@ func Start(ctx context.Context, c Config) (*Node, error) {
 		return nil, fmt.Errorf("node: %w", err)
 	}
 	events := observe.NewEvents(c.Name)
-	c.Log = events.Tee(c.Log)
+	c.Log = events.Tee(c.Log).With(zap.String("node", c.Name))
 	n := &Node{config: c, events: events, departure: newDeparture(), done: make(chan struct{})}
 	n.serving.engines = map[messages.Engine]*engine{}
 	_ = n.Reload(c) // resolve has validated c
@@ -89,7 +89,7 @@ func Start(ctx context.Context, c Config) (*Node, error) {
 	if err := n.start(ctx); err != nil {
 		return nil, fmt.Errorf("node %s: %w", c.Name, errors.Join(err, n.release(ctx)))
 	}
-	c.Log.Info("node started", zap.Stringer("node", n.self), zap.String("gossip", n.GossipAddress()),
+	c.Log.Info("node started", zap.Stringer("member", n.self), zap.String("gossip", n.GossipAddress()),
 		zap.String("actors", n.env.System.Address()))
 	return n, nil
 }
@@ -112,7 +112,7 @@ func (n *Node) start(ctx context.Context) error {
 	n.lanes = actors.NewLanes(n.config.Embed.Clock)
 	n.env = &actors.Env{
 		System: system, Clock: n.config.Embed.Clock, Names: names, Base: n.config.Embed.Base, Lanes: n.lanes,
-		Log: n.config.Log.With(zap.String("node", n.config.Name)),
+		Log: n.config.Log,
 	}
 	if err := n.startObserving(ctx); err != nil {
 		return err

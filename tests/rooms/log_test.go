@@ -142,7 +142,7 @@ func TestADeathIsOneWarningAndLeavingIsNone(t *testing.T) {
 		warnings := func() []observer.LoggedEntry {
 			time.Sleep(time.Minute)
 			return logs.Filter(func(e observer.LoggedEntry) bool {
-				return e.Level >= zap.WarnLevel && e.ContextMap()["node"] != "dies" && e.ContextMap()["node"] != nil
+				return e.Level >= zap.WarnLevel && e.ContextMap()["node"] != "dies"
 			}).All()
 		}
 		logs.TakeAll()
