@@ -49,7 +49,7 @@ func TestAnAddressThatOthersCannotReachIsNamed(t *testing.T) {
 
 	// At start-up the node cannot know that this address is unreachable.
 	lost := startIn(t, s.names[0], "--name", "lost", "--bind", "0.0.0.0:9000", "--advertise", "10.232.0.77", "--join", s.addresses[1])
-	awaitLog(t, lost, "--advertise", "no answer")
+	awaitLog(t, lost, "--advertise", "its answers")
 }
 
 // Nodes on one host need no explicit names. On a port conflict, the error says which flag to set.
