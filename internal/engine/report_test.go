@@ -2,6 +2,7 @@ package engine
 
 import (
 	"math/rand/v2"
+	"strings"
 	"testing"
 	"time"
 
@@ -62,6 +63,18 @@ func (p *player) checkInspection() {
 		}
 		if !l.Running && l.WaitsFor == "" || l.Holder != "" && l.Placed.Before(l.Called) {
 			p.t.Errorf("room %s lacks a reason or an age: %+v", l.Room, l)
+		}
+	}
+}
+
+func TestAGrantWithoutARequestIsInStageQueue(t *testing.T) {
+	for _, engine := range []string{"engine prefill", "engine pooled prefill"} {
+		p := &player{t: t, now: at(0)}
+		for _, command := range []string{engine, "fits p=p d=d", "grant room=1 d=d"} {
+			p.play(strings.Fields(command)) // calls checkInspection
+		}
+		if rooms := p.m.Inspect(Selection{}).Rooms; rooms != 1 {
+			t.Errorf("%s: got %d rooms, want 1", engine, rooms)
 		}
 	}
 }
