@@ -146,8 +146,9 @@ type Shard struct {
 	HeadStride uint64
 }
 
-// RowOffset returns the offset, in t's region, of the given page, row within the page, and head of
-// the model. t must be one of s.Layers, and head must be in s.Heads.
+// RowOffset returns the offset of one head's row in t's region. row is an index within the page,
+// and head is an index among all heads of the model.
+// t must be one of s.Layers, and head must be in s.Heads.
 func (s *Shard) RowOffset(t LayerTensor, page, row uint32, head int) uint64 {
 	return t.Offset + uint64(page)*s.PageStride + uint64(row)*s.RowStride + uint64(head-s.Heads.Low)*s.HeadStride
 }
