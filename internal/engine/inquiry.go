@@ -22,7 +22,7 @@ type inquiries struct {
 	reported  messages.Inquire_Queue // the state in the last inquiry
 	announced bool                   // the request has pages upstream
 	absent    bool                   // the upstream engine has not seen the request
-	crowded   bool                   // rooms that wait for a grant leave too little of prefill's pool for the request
+	crowded   bool                   // the request does not fit in prefill's pool, because rooms without a grant hold too much of it
 	contacts  []messages.Engine      // prefill engines that have it
 	turn      uint64                 // the request's position in the order in which the decider gives out pages
 	follows   bool                   // this rank gives the request pages only after the decider has done so

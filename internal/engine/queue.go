@@ -88,8 +88,9 @@ func (m *Machine) next() *request {
 	return m.first(func(q *request) bool { return q.announced || skip && q.absent && !q.follows && m.withinShare(q) })
 }
 
-// inTurn replaces a follower's choice, which may be nil, with any request that got its pages earlier at
-// the decider. Followers that served those requests in different orders could wait for each other.
+// inTurn makes a follower serve requests in the decider's order. It returns the queued request that got its
+// pages first at the decider. If choice is nil or has no turn yet, it returns choice instead.
+// Followers that served requests in different orders could wait for each other.
 func (m *Machine) inTurn(choice *request) *request {
 	if choice == nil || choice.turn == 0 {
 		return choice
