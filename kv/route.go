@@ -111,8 +111,8 @@ func (f *Fit) Candidates(r Route, receiver Rank) []Rank {
 }
 
 // Writers returns the Candidates that write to the receiver when it needs the tokens
-// [prefix, length) of a request. Each of them sends at least one row, the request's state or its
-// metadata row.
+// [prefix, length) of a request. The MetaWriter is always included, even if the instances keep no
+// metadata rows. Every other writer sends at least one row or the request's state.
 func (f *Fit) Writers(r Route, receiver Rank, prefix, length uint64) []Rank {
 	n, ok := f.place(r, receiver)
 	if !ok {

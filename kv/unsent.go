@@ -7,10 +7,10 @@ import (
 	"strings"
 )
 
-// Unsent returns the parts of a request of the given length that are not transferred. A length of 0
-// stands for any request. These parts are components that only one side has, and trailing tokens
-// that do not fill a multi-token row. Omitting them is correct if decode recomputes them, and loses
-// data otherwise. Unsent returns nil if the instances are incompatible.
+// Unsent returns the parts of a request of the given length that are not transferred: components
+// that only one side has, and trailing tokens that do not fill a multi-token row. Omitting them is
+// correct if decode recomputes them, and loses data otherwise. A length of 0 stands for any
+// request. Unsent returns nil if the instances are incompatible.
 func (f *Fit) Unsent(length uint64) []Reason {
 	if !f.Compatible() {
 		return nil
