@@ -105,7 +105,7 @@ const (
 	inquiryPause  = 20 * time.Millisecond
 	inquiriesMost = 64
 
-	// askedMost is how many rooms an engine remembers inquiries for, not counting rooms with a local caller.
+	// askedMost limits the number of rooms in Machine.asked. Rooms with a local caller do not count.
 	// It equals the default length of a decode queue. Forgetting is safe, because decode asks again.
 	askedMost = 4096
 

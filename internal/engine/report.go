@@ -108,8 +108,8 @@ func (r *Report) Split(now time.Time) (took [Stages]time.Duration, last Stage) {
 func (r *Report) First() bool { return isFirst(r.Engine.Rank) }
 
 // Representative reports whether this rank's stages stand for its side. A complete room has exactly one
-// such rank per side. At prefill it is not always the first: ranks with replicated heads take turns, and
-// the others are excused before any data moves.
+// such rank per side. At prefill it is not always the first rank: if several ranks hold the same heads,
+// the room number determines which of them write, and the rest are excused before any data moves.
 func (r *Report) Representative() bool {
 	return r.main || r.First() && !(r.Prefill && r.Outcome.GetComplete())
 }
