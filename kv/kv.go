@@ -76,7 +76,7 @@ type Component struct {
 // rowTokens returns the number of tokens per row, at least 1.
 func (c *Component) rowTokens() uint32 { return max(1, c.RowTokens) }
 
-// rowsOf returns the number of rows in a request of the given length, in tokens.
+// rowsOf returns the number of rows in a request that is length tokens long.
 func (c *Component) rowsOf(length uint64) uint64 {
 	return rowsTo(length, uint64(c.rowTokens()), c.OpenRow)
 }
