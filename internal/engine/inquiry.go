@@ -25,7 +25,7 @@ type inquiries struct {
 	crowded   bool                   // the request does not fit in prefill's pool, because rooms without a grant hold too much of it
 	contacts  []messages.Engine      // prefill engines that have it
 	turn      uint64                 // the request's position in the order in which the decider gives out pages
-	follows   bool                   // this rank gives the request pages only after the decider has done so
+	follows   bool                   // this rank allocates pages for the request only after the decider has done so
 }
 
 // inquiry is the latest inquiry from one decode engine about one room.

@@ -17,7 +17,7 @@ type Inspection struct {
 	Model, Revision string
 	Addresses       []string // by which requests name the instance; the actor sets them
 
-	Rooms, Queued int            // requests without a result: with a room, and without one
+	Rooms, Queued int            // requests that have no result yet; Rooms counts those with a room, Queued the rest
 	Oldest        time.Time      // the earliest call among them; zero if there are none
 	InFlight      map[string]int // the same requests, by the instance on the other side
 

@@ -106,7 +106,8 @@ func (t *Router[R]) reply(a Arrival, body any) {
 	}
 }
 
-// reject answers a message with the field that is wrong. It never answers an Answer, which could loop.
+// reject replies with an Answer that names the message's wrong field. It never replies to an Answer,
+// because that could loop.
 func (t *Router[R]) reject(a Arrival, field, got, want string) {
 	t.emit(Ignored{"the field " + field + " is wrong", "got " + got + ", want " + want})
 	if _, ok := a.Body.(*messages.Answer); !ok {
