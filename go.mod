@@ -2,6 +2,8 @@ module kvferry
 
 go 1.26.0
 
+toolchain go1.26.10
+
 require (
 	github.com/asynkron/protoactor-go v0.0.0-20240822202345-3c0e61ca19c9
 	github.com/coreos/go-systemd/v22 v22.8.0

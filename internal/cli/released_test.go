@@ -19,16 +19,17 @@ import (
 
 // outputs maps each JSON output to the Go type of its objects.
 var outputs = map[string]reflect.Type{
-	"kvferry bench engine -o json":    reflect.TypeFor[roombench.EngineResult](),
-	"kvferry bench limits -o json":    reflect.TypeFor[bench.Limits](),
-	"kvferry bench plan -o json":      reflect.TypeFor[benchPlanJSON](),
-	"kvferry bench rooms -o json":     reflect.TypeFor[roombench.Result](),
-	"kvferry bench transport -o json": reflect.TypeFor[bench.Transport](),
-	"kvferry check -o json":           reflect.TypeFor[checkJSON](),
-	"kvferry config print -o json":    reflect.TypeFor[configJSON](),
-	"kvferry demo -o json":            reflect.TypeFor[demo.Result](),
-	"kvferry doctor -o json":          reflect.TypeFor[doctorResult](),
-	"kvferry models -o json":          reflect.TypeFor[modelsJSON](),
+	"kvferry bench engine -o json":     reflect.TypeFor[roombench.EngineResult](),
+	"kvferry bench limits -o json":     reflect.TypeFor[bench.Limits](),
+	"kvferry bench monitoring -o json": reflect.TypeFor[roombench.MonitoringResult](),
+	"kvferry bench plan -o json":       reflect.TypeFor[benchPlanJSON](),
+	"kvferry bench rooms -o json":      reflect.TypeFor[roombench.Result](),
+	"kvferry bench transport -o json":  reflect.TypeFor[bench.Transport](),
+	"kvferry check -o json":            reflect.TypeFor[checkJSON](),
+	"kvferry config print -o json":     reflect.TypeFor[configJSON](),
+	"kvferry demo -o json":             reflect.TypeFor[demo.Result](),
+	"kvferry doctor -o json":           reflect.TypeFor[doctorResult](),
+	"kvferry models -o json":           reflect.TypeFor[modelsJSON](),
 	"kvferry plan -o json": reflect.TypeFor[struct {
 		Copies []copyJSON `json:"copies"`
 	}](),
