@@ -7,8 +7,8 @@ import (
 	"kvferry/messages"
 )
 
-// Call is an Event from a naming engine. The socket has checked the form of its fields; the
-// Machine checks their meaning.
+// Call is an Event from a naming engine. The socket has checked the form of the call's fields; the
+// Machine checks the meaning of the fields.
 type Call interface{ call() }
 
 type (
@@ -16,9 +16,9 @@ type (
 	Open struct {
 		Handle Handle
 		Room   uint64
-		Length uint64        // tokens of the prompt
-		Hash   string        // of the prompt; empty if the engine gives none
-		Limit  time.Duration // time limit of the room; it restarts at the last chunk
+		Length uint64        // number of tokens in the prompt
+		Hash   string        // hash of the prompt; empty if the engine gives no hash
+		Limit  time.Duration // time limit of the room; the limit restarts at the last chunk
 		Label  Label
 	}
 
@@ -38,7 +38,7 @@ type (
 		Handle  Handle
 		Room    uint64
 		Prefill Prefill
-		Length  uint64 // tokens of the prompt
+		Length  uint64 // number of tokens in the prompt
 		Prefix  uint64 // tokens that decode already has
 		Pages   []kv.PoolTable
 		Slot    uint32
@@ -47,8 +47,8 @@ type (
 		Label   Label
 	}
 
-	// Abort gives up a request. If the engine never called Open or Receive for it, Room (and at
-	// decode Prefill) identifies it instead of Handle.
+	// Abort gives up a request. If the engine never called Open or Receive for the request, Room identifies
+	// the request instead of Handle. At decode, such an Abort also uses Prefill.
 	Abort struct {
 		Handle  Handle
 		Reason  string
@@ -63,7 +63,7 @@ type (
 // Prefill identifies the instance that computes a request. The request may leave any field unspecified.
 type Prefill struct {
 	Instance string
-	Address  string // host:port; ignored if no known instance has it
+	Address  string // host:port; ignored if no known instance has this address
 	DP       int    // -1 if unknown
 }
 
@@ -77,13 +77,14 @@ func (Freed) call()   {}
 type Word interface{ word() }
 
 type (
-	// Granted reports to prefill that decode has pages for the room, or needs nothing from this rank.
+	// Granted reports to prefill that decode has pages for the room, or that decode needs nothing from this
+	// rank.
 	Granted struct{ Handle Handle }
 
 	// Complete reports that every byte has arrived. The room no longer touches its pages.
 	Complete struct {
 		Handle Handle
-		Bytes  uint64 // sent or received by this rank
+		Bytes  uint64 // bytes sent or received by this rank
 		Value  string // at decode: the Value of the last chunk
 	}
 
@@ -96,10 +97,10 @@ type (
 	// Quiet reports that a failed room no longer touches its pages.
 	Quiet struct{ Handle Handle }
 
-	// Broken reports an error that belongs to no single room. It ends the connection.
+	// Broken reports an error that belongs to no single room. The notice ends the engine's connection.
 	Broken struct{ Why string }
 
-	// Pair reports whether this engine's instance can work with another one.
+	// Pair reports whether this engine's instance can work with another instance.
 	Pair struct {
 		Prefill, Decode string
 		Ready           bool
@@ -113,7 +114,7 @@ type (
 		By        messages.Engine
 		Length    uint64
 		Hash      string
-		RequestID string // prefill's
+		RequestID string // the request ID from prefill's Label
 	}
 )
 

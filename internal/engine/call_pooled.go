@@ -8,8 +8,8 @@ import (
 	"kvferry/messages"
 )
 
-// Handle identifies one caller's request. It is never reused, so a late call cannot affect
-// another request with the same room ID.
+// Handle identifies one caller's request. A handle is never reused, so a late call cannot affect another
+// request with the same room ID.
 type Handle uint64
 
 // The calls of a pooled engine. Their callbacks run in the engine's actor and must not block.
@@ -24,8 +24,8 @@ type (
 		Ended  func(*Ended) // called once if Opened had no error
 		Label  Label
 	}
-	// SendChunk reports that the tokens before To are computed: in the layers below Layers,
-	// or in all layers if Whole is set and Layers is 0.
+	// SendChunk reports that the tokens before To are computed in the layers below Layers. To report that
+	// the tokens are computed in all layers, set Whole and leave Layers at 0.
 	SendChunk struct {
 		Room   messages.RoomID
 		Handle Handle
@@ -51,8 +51,8 @@ type (
 		Handle Handle
 		Reason string
 	}
-	// FreePages reports that the caller no longer touches its pages. They return to the pool
-	// once the room has released them too.
+	// FreePages reports that the caller no longer touches its pages. The pages return to the pool once the
+	// room has released them too.
 	FreePages struct {
 		Room   messages.RoomID
 		Handle Handle

@@ -24,7 +24,8 @@ func (m *Machine) sendChunk(q *request, c transfer.Chunk) {
 	m.deliver(q.room, c)
 }
 
-// onNamedChunk checks a chunk of a naming engine, adds its pages to the request and sends it.
+// onNamedChunk checks a chunk of a naming engine, adds the chunk's pages to the request, and gives the
+// chunk to the request's room.
 func (m *Machine) onNamedChunk(q *request, c Chunk) error {
 	switch {
 	case c.Tokens < q.tokens:
@@ -56,7 +57,8 @@ func (m *Machine) onNamedChunk(q *request, c Chunk) error {
 	return nil
 }
 
-// extend adds pages to those of earlier chunks. It only appends, because the room still reads the earlier entries.
+// extend adds pages to the pages of earlier chunks. It only appends, because the room still reads the
+// earlier entries.
 func (m *Machine) extend(q *request, t kv.PoolTable) error {
 	at := m.pages.at(t.Window)
 	if at < 0 || t.Window == SlotsWindow {

@@ -10,10 +10,10 @@ import (
 	"kvferry/pairing"
 )
 
-// Drops notifies prefill engines of requests that decode has given up. It repeats each drop until it is
-// acknowledged or dropKeep has passed. Drops belongs to the node, because the decode engine may be
-// detached in the meantime. Prefill engines that appear within dropKeep are notified too: the request
-// may have reached a replacement.
+// Drops notifies prefill engines of requests that decode has given up. It repeats each drop until the
+// drop is acknowledged, for at most dropKeep. Drops belongs to the node, because the decode engine may be
+// detached while a drop is still being repeated. Prefill engines that appear within dropKeep are notified
+// too: the request may have reached a replacement engine.
 type Drops struct {
 	prefills instances
 	recent   []recentDrop // oldest first
@@ -72,7 +72,8 @@ func (d *Drops) Step(now time.Time, ev Event) []*ToPeer {
 // Deadline returns when the next Tick is due. It returns the zero time if no drop is pending.
 func (d *Drops) Deadline() time.Time { return d.wake }
 
-// Prefills returns the known prefill instances, sorted by name. A new engine needs them as events.
+// Prefills returns the known prefill instances, sorted by name. A new engine must receive each returned
+// Seen as an event.
 func (d *Drops) Prefills() []*pairing.Seen {
 	return slices.SortedFunc(maps.Values(d.prefills), func(a, b *pairing.Seen) int { return cmp.Compare(a.Instance, b.Instance) })
 }

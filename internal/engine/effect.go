@@ -7,16 +7,17 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// Effect is one thing to do after a step: a type declared in this file, or *Report. A Room may also return
-// *RoomEffects and transfer.ReadMeta. Effects are carried out in order. Those that travel on as messages
-// (ToPeer, FenceLink, Deliver, Drop) are pointers.
+// Effect is one thing to do after a step: a type declared in this file, or *Report. A Room may also
+// return *RoomEffects and transfer.ReadMeta. Effects are carried out in order. Effects that are forwarded
+// as messages (ToPeer, FenceLink, Deliver, Drop) are pointers.
 type Effect any
 
 // Effects for the peer actors and the transport.
 type (
-	// ToPeer is a message for a node, possibly this one. It is lost while the link is down.
+	// ToPeer is a message for a node, possibly the local node. The message is lost if it is sent while the
+	// link is down.
 	ToPeer = pairing.SendTo
-	// FenceLink asks to end a generation. The zero Generation means the current one.
+	// FenceLink asks to end a generation. The zero Generation means the current generation.
 	FenceLink struct {
 		Node       messages.Node
 		Generation rdma.Generation
@@ -47,14 +48,14 @@ type (
 
 // Effects within the engine and its node.
 type (
-	// StartRoom hands a Room to a new actor, which calls its Start method.
+	// StartRoom hands a Room to a new actor, which calls the Room's Start method.
 	StartRoom struct{ Room *Room }
 	// Deliver carries events to a running Room.
 	Deliver struct {
 		Room   messages.RoomID
 		Events []transfer.Event
 
-		traceparent string // of a caller that opens a running room
+		traceparent string // the traceparent of a caller that opens a running room
 	}
 	// StopRoom stops the actor of a closed room. RoomExited answers it.
 	StopRoom struct{ Room messages.RoomID }
@@ -63,8 +64,8 @@ type (
 		Row  uint32
 		Room messages.RoomID
 	}
-	// ClearMeta zeroes a metadata row. Prefill may write a shorter row into it, which would
-	// otherwise leave old bytes at the end.
+	// ClearMeta zeroes a metadata row. Prefill's rows may be shorter than decode's. Without the zeroing, old
+	// bytes would remain at the end of decode's row.
 	ClearMeta struct{ Row uint32 }
 	// Callback runs a callback that the caller of a pooled engine supplied.
 	Callback func()

@@ -28,7 +28,7 @@ type (
 		Provider   string
 		Generation rdma.Generation
 	}
-	// LinkDown reports that a generation has ended. Another may follow.
+	// LinkDown reports that a generation has ended. Another generation may follow.
 	LinkDown struct {
 		Node       messages.Node
 		Generation rdma.Generation
@@ -54,7 +54,8 @@ type (
 	}
 )
 
-// Events from the transport. They go to the Room while it runs, and to the Machine afterwards.
+// Events from the transport. They go to the Room while the Room runs, and to the Machine after the Room
+// has stopped.
 type (
 	// WriteDone reports the outcome of a write.
 	WriteDone struct {
@@ -72,7 +73,7 @@ type (
 		Write rdma.WriteID
 		Err   error
 	}
-	// GrantInstalled reports that a grant is in force, or why it is not.
+	// GrantInstalled reports that a grant is in force, or why the grant could not be installed.
 	GrantInstalled struct {
 		Room  messages.RoomID
 		Grant rdma.GrantID
@@ -86,19 +87,20 @@ type (
 		Arrival    rdma.Arrival
 		Bytes      uint64
 	}
-	// GrantRevoked answers a revoke. If the grant stays open, a second GrantRevoked follows when it closes.
+	// GrantRevoked answers a revoke. If the grant stays open, a second GrantRevoked follows when the grant
+	// closes.
 	GrantRevoked struct {
 		Room    messages.RoomID
 		Grant   rdma.GrantID
 		Closed  bool
-		Session uint64 // the number of the current generation with the writer; 0 if there is none
+		Session uint64 // the number of the current generation with the writer; 0 if no generation is current
 	}
 )
 
 // Events about the engine itself and its rooms.
 type (
-	// RoomQuiesced reports that a room has no write in flight. It always goes to the Machine, which
-	// needs it if the room has crashed.
+	// RoomQuiesced reports that a room has no write in flight. The event always goes to the Machine, because
+	// the Machine needs the event if the room has crashed.
 	RoomQuiesced struct {
 		Room    messages.RoomID
 		Tag     rdma.Tag
@@ -115,20 +117,22 @@ type (
 		payload         uint64
 		peerTraceparent string
 	}
-	// RoomExited hands a Room back after its actor has stopped or crashed. It must follow all
+	// RoomExited hands a Room back after its actor has stopped or crashed. RoomExited must follow all
 	// RoomEffects of that room.
 	RoomExited struct{ Room *Room }
-	// Attached reports that the engine is in its roster. A pooled engine refuses requests until then.
+	// Attached reports that the engine is in its roster. A pooled engine refuses requests until it receives
+	// this event.
 	Attached struct{}
 	// Draining makes the engine refuse new requests.
 	Draining struct{}
-	// AbortAll ends a drain by aborting every request and room. Aborted receives their number. A room
-	// that has voted may still complete.
+	// AbortAll ends a drain by aborting every request and room. Aborted receives the number of requests and
+	// rooms that were aborted. A room that has voted may still complete.
 	AbortAll struct {
 		Why     string
 		Aborted func(int)
 	}
-	// StallLimits replaces Limits.StallAfter and Limits.StalledShare, also for open requests.
+	// StallLimits replaces Limits.StallAfter and Limits.StalledShare. The new limits also apply to requests
+	// that are already open.
 	StallLimits struct {
 		After time.Duration
 		Share int

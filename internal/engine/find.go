@@ -42,7 +42,7 @@ func (m *Machine) candidates(from Prefill) []string {
 	return slices.Compact(names)
 }
 
-// dpSize returns the number of DP groups of a prefill instance, or 0 if it is unknown.
+// dpSize returns the number of DP groups of a prefill instance, or 0 if the instance is unknown.
 func (m *Machine) dpSize(instance string) int {
 	if p := m.Pairs[instance]; p != nil {
 		return p.Fit.Prefill().DP
@@ -53,8 +53,9 @@ func (m *Machine) dpSize(instance string) int {
 	return 0
 }
 
-// find fails a queued decode request that no instance can serve. In a naming engine it also opens
-// the room as soon as instance and DP rank are certain; otherwise inquiries have to find them.
+// find fails a queued decode request that no instance can serve. In a naming engine find also opens the
+// room as soon as the prefill instance and its DP rank are certain. If either is uncertain, inquiries
+// have to determine the instance and the rank.
 func (m *Machine) find(q *request) {
 	name, candidates := m.prefills.named(q.from), m.candidates(q.from)
 	switch size := m.dpSize(name); {
@@ -80,7 +81,8 @@ func (m *Machine) findAll() {
 	m.inquire()
 }
 
-// onSeen updates a prefill instance. If it is gone, a naming engine fails the requests that name it.
+// onSeen updates a prefill instance. If the instance is gone, a naming engine fails the requests that
+// name the instance.
 func (m *Machine) onSeen(s *pairing.Seen) {
 	if len(s.Members) == 0 && m.naming() {
 		for _, q := range m.queue.Remove(func(q *request) bool { return m.prefills.named(q.from) == s.Instance }) {
@@ -92,7 +94,8 @@ func (m *Machine) onSeen(s *pairing.Seen) {
 	m.findAll()
 }
 
-// notFound explains why no prefill was found for a request: what it names, and which instances are paired.
+// notFound explains why no prefill was found for a request. The text says which prefill the request
+// names, and which instances are paired.
 func (m *Machine) notFound(q *request) string {
 	var paired []string
 	for _, name := range slices.Sorted(maps.Keys(m.Pairs)) {

@@ -11,21 +11,21 @@ import (
 	"kvferry/transfer"
 )
 
-// A request that is queued at decode has no room, so prefill cannot learn of it from a grant. Decode sends
-// inquiries instead. Through them each side learns whether the other has the request, has pages for
-// it, or has given it up.
+// A request that is queued at decode has no room, so prefill cannot learn of the request from a grant.
+// Decode sends inquiries instead. Through the inquiries and their answers, each side learns the state of
+// the request on the other side: whether the request is known, has pages, or has been given up.
 
 // inquiries is what decode has learned about a queued request. For the decider, "upstream" means prefill.
-// For the other decode ranks (the followers), it means the decider.
+// For the other decode ranks (the followers), "upstream" means the decider.
 type inquiries struct {
 	askAt     time.Time              // when the next inquiry is due
-	reported  messages.Inquire_Queue // the state in the last inquiry
+	reported  messages.Inquire_Queue // the queue state that the last inquiry reported
 	announced bool                   // the request has pages upstream
 	absent    bool                   // the upstream engine has not seen the request
-	crowded   bool                   // the request does not fit in prefill's pool, because rooms without a grant hold too much of it
-	contacts  []messages.Engine      // prefill engines that have it
+	crowded   bool                   // the request does not fit in prefill's pool, because rooms without a grant hold too much of the pool
+	contacts  []messages.Engine      // prefill engines that have the request
 	turn      uint64                 // the request's position in the order in which the decider gives out pages
-	follows   bool                   // this rank allocates pages for the request only after the decider has done so
+	follows   bool                   // this rank allocates pages for the request only after the decider has allocated its own pages
 }
 
 // inquiry is the latest inquiry from one decode engine about one room.
@@ -43,13 +43,13 @@ func (m *Machine) inquire() {
 			m.askAgain(q, state)
 		}
 		m.wakeFrom(q.askAt)
-		if at := q.since.Add(routerSkew); m.now.Before(at) { // mayExceedShare changes its answer then
+		if at := q.since.Add(routerSkew); m.now.Before(at) { // mayExceedShare may change its answer once routerSkew has passed
 			m.wakeFrom(at)
 		}
 	}
 }
 
-// askAgain repeats an inquiry. In a long queue, a follower leaves it to the decider to inform prefill.
+// askAgain repeats an inquiry. In a long queue, a follower relies on the decider to inform prefill.
 func (m *Machine) askAgain(q *request, state messages.Inquire_Queue) {
 	long := m.queue.Len() > queueShort && m.queue.entries[0].value != q
 	if long && q.follows && !q.announced && !q.askAt.IsZero() {
@@ -62,8 +62,9 @@ func (m *Machine) askAgain(q *request, state messages.Inquire_Queue) {
 	}
 }
 
-// checkSiblings asks the other decode ranks about each room that has reached its time limit. If a
-// rank still lacks the room, onInquired aborts the room; the decider would otherwise wait for that rank's vote.
+// checkSiblings asks the other decode ranks about each room that has reached its time limit. If a rank
+// still lacks the room, onInquired aborts the room. The decider would otherwise wait for a vote from the
+// rank that lacks the room.
 func (m *Machine) checkSiblings() {
 	var due []*request
 	for _, q := range m.requests {
@@ -105,9 +106,9 @@ func (m *Machine) queueState() messages.Inquire_Queue {
 	return messages.Inquire_BLOCKED
 }
 
-// ask sends an inquiry to the prefill engines that may compute a request. A naming engine may have
-// to ask every instance, so it begins with only the first rank of each DP group. If the request keeps
-// waiting it asks all ranks, because each must fail the request if this engine is lost.
+// ask sends an inquiry to the prefill engines that may compute a request. A naming engine may have to ask
+// every instance, so it begins with only the first rank of each DP group. If the request keeps waiting,
+// the engine asks all ranks, because each prefill rank must fail the request if this engine is lost.
 func (m *Machine) ask(q *request, state messages.Inquire_Queue) {
 	allRanks := !m.naming() || m.now.Sub(q.since) >= inquiryEvery
 	q.askAt, q.reported = m.now.Add(inquiryEvery), state
@@ -127,7 +128,8 @@ func (m *Machine) ask(q *request, state messages.Inquire_Queue) {
 // follower reports whether this is a pooled decode engine that is not the decider.
 func (m *Machine) follower() bool { return !m.prefill && !m.naming() && !isFirst(m.self.Rank) }
 
-// askDecider asks whether a follower's request has pages at the decider. It reports whether it asked.
+// askDecider asks whether a follower's request has pages at the decider. It reports whether it sent an
+// inquiry.
 func (m *Machine) askDecider(q *request) bool {
 	p := m.Pairs[q.from.Instance]
 	if p == nil || !m.follower() || q.announced {
@@ -158,8 +160,8 @@ func (m *Machine) onInquired(a Arrival, answer *messages.Inquired) {
 	case sibling:
 		q.announced, q.turn = q.announced || answer.GetKnown(), max(q.turn, answer.GetTurn())
 		q.absent = !answer.GetKnown() && !answer.GetWaiting()
-		// After inquiryEvery, follow the decider only if it has the request queued. If it lacks the request, the
-		// caller may be waiting for this rank's pages before it calls the decider.
+		// After inquiryEvery, follow the decider only if the request is in the decider's queue. If the decider
+		// lacks the request, the caller may be waiting for this rank's pages before calling the decider.
 		q.follows = answer.GetWaiting() || m.now.Sub(q.since) < inquiryEvery
 	default:
 		if (answer.GetKnown() || answer.GetWaiting()) && !slices.Contains(q.contacts, a.From) {
@@ -172,10 +174,11 @@ func (m *Machine) onInquired(a Arrival, answer *messages.Inquired) {
 	}
 }
 
-// onInquire answers an inquiry from a decode engine, and remembers it to report later changes.
+// onInquire answers an inquiry from a decode engine. It remembers the inquiry, so that later changes of
+// the room's state can be reported to the decode engine.
 func (m *Machine) onInquire(a Arrival, body *messages.Inquire) {
 	answer := m.answer(a.ID)
-	if m.prefill && !m.naming() && !answer.Known && !m.backlogBeside(a.From) { // do not report Crowded while another replica is backlogged: shedding that replica's requests would free pages
+	if m.prefill && !m.naming() && !answer.Known && !m.backlogBeside(a.From) { // do not report Crowded while another replica is backlogged: shedding the backlogged replica's requests would free pages
 		answer.Crowded = !m.pools.Within(m.pools.Claim(0, min(body.GetLength(), transfer.LengthMost)), m.unannounced, 100)
 	}
 	m.reply(a, answer)
@@ -193,7 +196,7 @@ func (m *Machine) onInquire(a Arrival, body *messages.Inquire) {
 	}
 }
 
-// forgetInquiry removes the inquiry that the sender of a message made about its room.
+// forgetInquiry removes the inquiry that the sender of a message made about the message's room.
 func (m *Machine) forgetInquiry(a Arrival) {
 	if all, ok := m.asked[a.ID]; ok {
 		m.asked[a.ID] = slices.DeleteFunc(all, func(i *inquiry) bool { return i.from == a.From })
@@ -213,7 +216,7 @@ func (m *Machine) answer(id messages.RoomID) *messages.Inquired {
 	return answer
 }
 
-// answerInquiries sends the new state of a room to the decode engines that have asked for it.
+// answerInquiries sends the new state of a room to the decode engines that have asked about the room.
 func (m *Machine) answerInquiries(id messages.RoomID) {
 	for _, i := range m.asked[id] {
 		if p := m.PairingOf(nil, i.from.Instance); p != nil {
@@ -222,7 +225,8 @@ func (m *Machine) answerInquiries(id messages.RoomID) {
 	}
 }
 
-// onContactLost ends the requests that a lost engine had asked about, or had reported as open or queued.
+// onContactLost ends the requests that a lost engine had asked about. It also ends the requests that the
+// lost engine had reported as open or queued.
 func (m *Machine) onContactLost(ev *pairing.EngineLost) {
 	for _, q := range m.queue.Remove(func(q *request) bool { return slices.Contains(q.contacts, ev.Engine) }) {
 		m.refuse(q, failure(ev.Cause))

@@ -15,15 +15,15 @@ type Inspection struct {
 	Engine          messages.Engine
 	Prefill         bool
 	Model, Revision string
-	Addresses       []string // by which requests name the instance; the actor sets them
+	Addresses       []string // the addresses by which requests name the instance; the actor sets this field
 
-	Rooms, Queued int            // requests that have no result yet; Rooms counts those with a room, Queued the rest
-	Oldest        time.Time      // the earliest call among them; zero if there are none
-	InFlight      map[string]int // the same requests, by the instance on the other side
+	Rooms, Queued int            // requests that have no result yet; Rooms counts requests with a room, Queued requests without a room
+	Oldest        time.Time      // the earliest call of a request without a result; zero if there is no such request
+	InFlight      map[string]int // the number of requests without a result, by the instance on the other side
 
 	PagesTotal, PagesHeld, PagesQuarantined int
 
-	Requests []*Live // those that the Selection matches, oldest first
+	Requests []*Live // the requests that the Selection matches, oldest first
 	Omitted  int     // matching requests beyond Selection.Limit
 }
 
@@ -34,12 +34,14 @@ func (in *Inspection) First() bool { return isFirst(in.Engine.Rank) }
 type Live struct {
 	Report
 	Holder Holder
-	Tables []kv.PoolTable // the pages that it holds
-	// Running is set if the room's actor knows more. Pass that actor's RoomView to Add.
+	Tables []kv.PoolTable // the pages that the request holds
+	// Running is set if the room's actor knows more about the request than the Machine does. Pass the
+	// actor's RoomView to Add.
 	Running bool
 }
 
-// Holder names what keeps a request's pages from being reused. It is empty if the request has none.
+// Holder names what keeps a request's pages from being reused. The Holder is empty if the request has no
+// pages.
 type Holder string
 
 // The holders of pages.
@@ -49,7 +51,7 @@ const (
 	HeldByQuarantine Holder = "quarantine"
 )
 
-// Selection chooses the requests that an Inspection lists. The zero value chooses none.
+// Selection chooses the requests that an Inspection lists. The zero value chooses no request.
 type Selection struct {
 	Match func(messages.RoomID, Label, Holder) bool
 	Limit int
@@ -65,8 +67,8 @@ type RoomView struct {
 // View returns the room's current progress.
 func (r *Room) View() RoomView { return RoomView{r.times, r.payload(), r.machine.WaitsFor()} }
 
-// Add completes a Live with the view of its room. The Machine's own reason for a wait is more specific,
-// so it takes precedence.
+// Add completes a Live with the view of its room. The Machine's own reason for a wait is more specific
+// than the room's reason, so the Machine's reason takes precedence.
 func (l *Live) Add(v RoomView) {
 	l.roomTimes, l.Bytes, l.WaitsFor = v.times, v.bytes, cmp.Or(l.WaitsFor, v.waitsFor)
 }
@@ -105,8 +107,8 @@ func (m *Machine) Inspect(s Selection) *Inspection {
 	return in
 }
 
-// everyRequest yields the requests, including inherited ones. For a room that a grant opened before its
-// caller came, it yields a stand-in.
+// everyRequest yields the requests, including requests inherited from an earlier attachment. A grant can
+// open a room before the room's caller comes. For such a room, everyRequest yields a stand-in request.
 func (m *Machine) everyRequest(yield func(*request) bool) {
 	for _, q := range m.requests {
 		if !yield(q) {
@@ -164,7 +166,7 @@ func (m *Machine) holderOf(q *request) Holder {
 
 func (m *Machine) live(q *request) *Live {
 	l := &Live{Report: *m.reportOf(q), Holder: m.holderOf(q), Running: q.room != nil && !q.room.Closed}
-	if !q.ended && m.requests[q.id] == nil { // a stand-in, so the engine computes nothing yet
+	if !q.ended && m.requests[q.id] == nil { // q is a stand-in from everyRequest, so the engine computes nothing yet
 		l.Placed = time.Time{}
 	}
 	if at := m.heldBy(q); l.Holder != "" {

@@ -7,16 +7,17 @@ import (
 	"kvferry/messages"
 )
 
-// labelBytesMost limits each field of a Label. Clients choose them, and a node remembers thousands.
+// labelBytesMost limits each field of a Label. Clients choose the values of the fields, and a node
+// remembers thousands of labels.
 const labelBytesMost = 128
 
-// Label connects a room with the serving engine's logs and traces. It has no effect on the transfer.
+// Label connects a room with the serving engine's logs and traces. A Label has no effect on the transfer.
 type Label struct {
 	RequestID   string
-	Traceparent string // in the W3C Trace Context format; a malformed one counts as none
+	Traceparent string // in the W3C Trace Context format; a malformed value is treated as absent
 }
 
-// NewLabel accepts any text. It cuts what is too long, and replaces what is not printable with "?".
+// NewLabel accepts any text. It cuts text that is too long, and replaces unprintable characters with "?".
 func NewLabel(requestID, traceparent string) Label {
 	return Label{labelText(requestID), labelText(traceparent)}
 }

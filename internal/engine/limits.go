@@ -9,41 +9,41 @@ import (
 
 // Limits bounds what one engine holds. A zero field takes its default.
 type Limits struct {
-	// Rooms is how many rooms may be open at once. Each costs a few kilobytes. The default of
-	// 4096 is more than one engine decodes at once.
+	// Rooms is how many rooms may be open at once. Each room costs a few kilobytes. The default of 4096 is
+	// more than the number of requests that one engine decodes at once.
 	Rooms int
 
-	// Waiting is how many requests may wait for pages. Further ones are refused with "no
-	// capacity", so that the router learns of the overload at once.
+	// Waiting is how many requests may wait for pages. Further requests are refused with "no capacity", so
+	// that the router learns of the overload at once.
 	Waiting int
 
-	// UnopenedRooms is how many rooms of a prefill engine may have a grant while their caller has
-	// not come or is still queued. They hold no pages.
+	// UnopenedRooms is how many rooms of a prefill engine may have a grant before their caller opens them.
+	// The caller of such a room has not come yet or is still queued. These rooms hold no pages.
 	UnopenedRooms int
 
-	// UnannouncedShare is the percentage of each decode pool (pages, slots, metadata rows) for
-	// rooms that have no pages at prefill yet. The rest stays available for rooms that do, so two
-	// full pools do not wait for each other.
+	// UnannouncedShare is the percentage of each decode pool (pages, slots, metadata rows) for rooms that
+	// have no pages at prefill yet. The rest of the pool stays available for rooms that have pages at
+	// prefill, so two full pools do not wait for each other.
 	UnannouncedShare int
 
 	// StalledShare is the percentage of each prefill pool that stalled requests may claim, counting both the
-	// pages they hold and those they wait for. It applies while requests for another decode replica could use
-	// the pool. Stalled requests beyond the share fail with "no capacity". 100 lifts the bound; deadlocks are
-	// still broken.
+	// pages they hold and the pages they wait for. The share applies while requests for another decode
+	// replica could use the pool. Stalled requests beyond the share fail with "no capacity". A value of 100
+	// lifts the bound; deadlocks are still broken.
 	StalledShare int
 
-	// StallAfter is how long a decode queue must stand still before its requests count as stalled.
-	// They also stall if the oldest has waited twice as long. A computed request stalls if no decode
-	// engine asks for it within StallAfter. The default of 1 s is far above the duration of a
-	// transfer, and far below the limits of callers.
+	// StallAfter is how long a decode queue must stand still before its requests count as stalled. The
+	// queued requests also count as stalled if the oldest request has waited for twice StallAfter. A
+	// computed request stalls if no decode engine asks for it within StallAfter. The default of 1 s is far
+	// above the duration of a transfer, and far below the time limits of callers.
 	StallAfter time.Duration
 
-	// Records is how many outcomes are kept for late messages and callers, and RecordsKeep for how
-	// long. A peer repeats a message for less than a minute.
+	// Records is how many outcomes are kept for late messages and callers. RecordsKeep is how long each
+	// outcome is kept. A peer repeats a message for less than a minute.
 	Records     int
 	RecordsKeep time.Duration
 
-	// Wait is the time limit of a request that gives none.
+	// Wait is the time limit of a request that specifies no limit of its own.
 	Wait time.Duration
 }
 
@@ -76,46 +76,48 @@ func (l Limits) Resolve() (Limits, error) {
 }
 
 const (
-	// RoomsMost is how many requests a naming engine may have open: far more than it decodes at once.
+	// RoomsMost is how many requests a naming engine may have open: far more than an engine decodes at once.
 	RoomsMost = 1 << 16
 
 	// HashBytesMost is the maximum size of a prompt's hash. The longest hashes in use have 512 bits.
 	HashBytesMost = 64
 
-	// numbersMost is how many used room numbers are remembered, at about 50 bytes each. At 1,000
-	// rooms a second it covers 17 minutes, which is longer than the limits that engines give.
+	// numbersMost is how many used room numbers are remembered, at about 50 bytes each. At 1,000 rooms a
+	// second the remembered numbers cover 17 minutes, which is longer than the time limits that engines
+	// give.
 	numbersMost = 1 << 20
 
-	// inquiryEvery is how often decode asks about a waiting request. Repeats replace lost messages
-	// and keep the report of a full queue current.
+	// inquiryEvery is how often decode asks about a waiting request. Repeated inquiries replace lost
+	// messages and keep the report of a full queue current.
 	inquiryEvery = 200 * time.Millisecond
 
-	// inquirySlow replaces inquiryEvery when more than queueShort requests are queued. The request
-	// at the head of the queue still uses inquiryEvery.
-	// Every rank asks every rank, so a long queue would otherwise flood the link.
+	// inquirySlow replaces inquiryEvery when more than queueShort requests are queued. The request at the
+	// head of the queue still uses inquiryEvery. Every decode rank asks every prefill rank, so a long queue
+	// would otherwise flood the link.
 	inquirySlow = time.Second
 	queueShort  = 8
 
-	// routerSkew is how much later a request may reach one side than the other when a router asks
-	// both at once. Only after that does an engine draw conclusions from the other side's silence.
+	// routerSkew is how much later a request may reach one side than the other when a router asks both sides
+	// at once. An engine draws conclusions from the other side's silence only after routerSkew has passed.
 	routerSkew = 200 * time.Millisecond
 
-	// inquiryPause is the shortest interval between two passes over the queue, and inquiriesMost
-	// is about how many messages one pass sends. Together they bound the cost of a long queue.
+	// inquiryPause is the shortest interval between two passes over the queue, and inquiriesMost is about
+	// how many messages one pass sends. Together the two constants bound the cost of a long queue.
 	inquiryPause  = 20 * time.Millisecond
 	inquiriesMost = 64
 
-	// askedMost limits the number of rooms in Machine.asked. Rooms with a local caller do not count.
-	// It equals the default length of a decode queue. Forgetting is safe, because decode asks again.
+	// askedMost limits the number of rooms in Machine.asked. Rooms with a local caller do not count. The
+	// limit equals the default length of a decode queue. Forgetting an inquiry is safe, because decode asks
+	// again.
 	askedMost = 4096
 
-	// dropFirst is the delay before an unacknowledged drop is sent again. The delay doubles up to
-	// dropMost, as for the messages of rooms.
+	// dropFirst is the delay before an unacknowledged drop is sent again. The delay doubles up to dropMost,
+	// like the delay for repeating the messages of rooms.
 	dropFirst = 200 * time.Millisecond
 	dropMost  = time.Second
 
-	// dropKeep is how long a drop is repeated. A prefill engine that does not answer for this long
-	// has been declared dead.
+	// dropKeep is how long a drop is repeated. A prefill engine that does not answer within dropKeep has
+	// been declared dead.
 	dropKeep = time.Minute
 
 	// dropsMost is how many drops a node keeps. If a drop is discarded because of this bound,
@@ -125,8 +127,8 @@ const (
 	// pairedShown is how many paired instances an error lists. A name has up to 64 bytes.
 	pairedShown = 8
 
-	// factBytesMost is the longest value of a fact that package pairing accepts. A longer value is
-	// cut to factShown bytes, which leaves space for its length and hash.
+	// factBytesMost is the longest value of a fact that package pairing accepts. A longer value is cut to
+	// factShown bytes, which leaves space for the length and hash of the full value.
 	factBytesMost = 256
 	factShown     = 160
 )

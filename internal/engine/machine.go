@@ -18,8 +18,8 @@ type Config struct {
 	Role     messages.Role
 	Layout   *kv.Instance
 	MetaRows uint32
-	Limits   Limits          // resolved
-	Rooms    transfer.Limits // resolved
+	Limits   Limits          // with defaults filled in by Resolve
+	Rooms    transfer.Limits // with defaults filled in by Resolve
 	Naming   *Naming         // nil for a pooled engine
 	Reports  bool            // emit a *Report for each result
 
@@ -31,11 +31,11 @@ type Config struct {
 type Naming struct {
 	ValueBytes int  // size of the Value of a last chunk
 	Hashes     bool // requests carry the hash of their prompt
-	Offers     bool // prefill sends Offered notices, and decode passes them on
+	Offers     bool // prefill sends Offered notices, and decode passes the notices on to its caller
 	Layers     int  // one more than the engine's last layer; 0 if unknown
 
-	// Held lists, oldest first, the rooms of an earlier attachment that may still touch this
-	// memory. A Freed call follows for each.
+	// Held lists, oldest first, the rooms of an earlier attachment that may still touch this engine's
+	// memory. A Freed call follows for each of these rooms.
 	Held []Held
 }
 
@@ -45,17 +45,18 @@ type Held struct {
 	Pages  []kv.PoolTable
 }
 
-// Machine decides for one engine.
+// Machine makes the decisions of one engine.
 //
 // Invariants, after every Step:
 //
 //  1. Every request gets exactly one result.
-//  2. A page that a room may write has one owner. It is free only when the room has released it
-//     and, in a pooled engine, the caller has freed it.
-//  3. A crashed room releases its pages only after its writes are quiesced and its grants closed.
+//  2. A page that a room may write has one owner. The page is free only after the room has released it.
+//     In a pooled engine, the caller must also have freed the page.
+//  3. A crashed room releases its pages only after its writes are quiesced and its grants are closed.
 //  4. An outcome is recorded before any message carries it.
-//  5. When a request fails, the other side is notified, even if the two have exchanged no message about it.
-//  6. A request's time limit counts from its call, wherever it waits.
+//  5. When a request fails, the other side is notified, even if the two sides have exchanged no
+//     message about the request.
+//  6. A request's time limit counts from its call, wherever the request waits.
 type Machine struct {
 	*Router[*entry]
 	config Config
@@ -68,7 +69,7 @@ type Machine struct {
 	queue       Waiting[*request] // requests without a room: they wait for pages, or look for their prefill
 	moved       time.Time         // when the queue last advanced
 	pools       *Pools
-	unannounced Claim                          // held by rooms that have no pages on the other side yet
+	unannounced Claim                          // the total claim of the rooms that have no pages on the other side yet
 	asked       map[messages.RoomID][]*inquiry // requests that are queued at other engines
 
 	// Naming engines only.
@@ -83,8 +84,8 @@ type Machine struct {
 
 	// Prefill only.
 	unopened   int                   // rooms without a caller
-	backlogged map[replica]time.Time // decode replicas that take no requests, and when that report expires
-	boundUntil time.Time             // StalledShare applies until then, even if no request waits
+	backlogged map[replica]time.Time // decode replicas that take no requests, each with the time at which its entry expires
+	boundUntil time.Time             // StalledShare applies until this time, even if no request waits
 }
 
 // New returns the machine of an engine that is being attached.
@@ -121,10 +122,10 @@ func (m *Machine) Step(now time.Time, ev Event) []Effect {
 		m.onQuiesced(ev)
 	case *GrantRevoked:
 		m.onRevoked(ev)
-	case *WriteDone, *WriteNotTaken, *GrantInstalled, *GrantArrived: // their room no longer runs
+	case *WriteDone, *WriteNotTaken, *GrantInstalled, *GrantArrived: // the room of these events no longer runs
 	case Attached:
 		m.attached = true
-		for _, q := range m.handles { // inherited requests count their age from here
+		for _, q := range m.handles { // inherited requests count their age from the Attached event
 			q.since = cmp.Or(q.since, now)
 		}
 	case Draining:
@@ -157,7 +158,7 @@ func (m *Machine) Idle() bool { return len(m.Rooms) == 0 && (m.naming() || m.que
 
 func (m *Machine) naming() bool { return m.config.Naming != nil }
 
-// wakeBy schedules a Tick no later than at. The zero time schedules none.
+// wakeBy schedules a Tick no later than at. The zero time schedules no Tick.
 func (m *Machine) wakeBy(at time.Time) { m.wake = earliest(m.wake, at) }
 
 // wakeFrom schedules a Tick like wakeBy, but at least inquiryPause ahead, so that work is batched.
@@ -187,7 +188,8 @@ func (m *Machine) onTick() {
 	m.wakeBy(m.queue.Due())
 }
 
-// onPeers applies a change of the other instances to the requests. The Router has applied it to the rooms.
+// onPeers applies a change of the other instances to the requests. The Router has already applied the
+// change to the rooms.
 func (m *Machine) onPeers(ev Event) {
 	switch ev := ev.(type) {
 	case *pairing.PairUp:
@@ -234,7 +236,7 @@ func (m *Machine) onAbortAll(ev *AbortAll) {
 	for r := range m.Each {
 		if r.Outcome == nil && !r.cleanup {
 			m.deliver(r, transfer.Abort{Cause: cause})
-			if r.request != nil || m.requests[r.ID] == nil { // otherwise its request is in the queue
+			if r.request != nil || m.requests[r.ID] == nil { // otherwise the room's request is queued, and is already counted
 				aborted++
 			}
 		}

@@ -34,7 +34,7 @@ func (m *Machine) onMessageAtPrefill(a Arrival, r *entry) {
 	}
 	if r == nil {
 		if m.unopened >= m.config.Limits.UnopenedRooms || len(m.Rooms) >= m.config.Limits.Rooms {
-			return // not acknowledged, so decode sends it again
+			return // not acknowledged, so decode sends the message again
 		}
 		r = m.addRoom(a.ID, nil)
 		m.startSender(r, m.now, transfer.SenderConfig{})
@@ -48,9 +48,9 @@ func (m *Machine) onMessageAtPrefill(a Arrival, r *entry) {
 	}
 }
 
-// meet binds a prefill room to the first decode replica that sends it a message.
+// meet binds a prefill room to the first decode replica that sends a message to the room.
 func (m *Machine) meet(r *entry, a Arrival) {
-	if len(m.asked[r.ID]) == 0 { // the request did not queue there
+	if len(m.asked[r.ID]) == 0 { // the request did not queue at the replica that sent the message
 		delete(m.backlogged, replicaOf(a.From))
 	}
 	if q := r.request; q != nil && !q.computed.IsZero() && m.stalled(q) {
@@ -112,10 +112,10 @@ func (m *Machine) onMessageAtDecode(a Arrival, r *entry) {
 }
 
 // onEarlyFailure decides a room that has failed elsewhere before the decider opened it. Without an
-// answer the reporting engine would wait beyond its own time limit.
+// answer, the engine that reported the failure would wait beyond its own time limit.
 func (m *Machine) onEarlyFailure(a Arrival, f *messages.Failed) {
 	if q := m.requests[a.ID]; f.GetVoted() && (q == nil || q.room != nil) || !isFirst(m.self.Rank) {
-		// If the reporting engine has voted, the room may have completed and its record may have been
+		// If the reporting engine has voted, the room may have completed and the room's record may have been
 		// evicted. Do not guess the outcome.
 		m.votes.Keep(m.now, a.ID, a.From, f)
 		return
@@ -123,12 +123,13 @@ func (m *Machine) onEarlyFailure(a Arrival, f *messages.Failed) {
 	o := &messages.Outcome{Cause: failure(f.GetCause())}
 	m.record(a.ID, a.From.Instance, o)
 	m.reply(a, o)
-	if a.From.Instance != m.self.Instance { // a sibling notifies prefill itself
+	if a.From.Instance != m.self.Instance { // another rank of this decode instance notifies prefill itself
 		m.drop(a.ID, Prefill{Instance: a.From.Instance}, o.Cause, nil)
 	}
 }
 
-// failure adapts a peer's cause, which may be nil or too long, for a room that cannot complete here.
+// failure adapts a peer's cause for a room that cannot complete in this engine. The peer's cause may be
+// nil, and its text may be too long.
 func failure(c *messages.Cause) *messages.Cause {
 	kind := c.GetKind()
 	if c == nil || kind == messages.CauseKind_CAUSE_UNKNOWN_OUTCOME {

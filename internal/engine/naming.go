@@ -62,7 +62,8 @@ func (m *Machine) inherit(rooms []Held) {
 
 func (m *Machine) inherited(q *request) bool { return m.requests[q.id] != q }
 
-// admitNaming checks the handle, role, room number and prompt of a request, and reports whether it is admitted.
+// admitNaming checks the handle, role, room number and prompt of a request, and reports whether the
+// request is admitted.
 func (m *Machine) admitNaming(send bool, q *request) bool {
 	const protocol = messages.CauseKind_CAUSE_PROTOCOL
 	var refusal *messages.Cause
@@ -86,7 +87,7 @@ func (m *Machine) admitNaming(send bool, q *request) bool {
 		refusal = m.cause(protocol, "hash is missing, but the engine attached with prompt hashes")
 	}
 	m.handles[q.handle] = q
-	m.Records.KeepFor(q.prompt.Limit) // the other side's caller may come that late
+	m.Records.KeepFor(q.prompt.Limit) // the other side's caller may come as late as the end of the time limit
 	return m.admit(q, refusal)
 }
 
@@ -103,8 +104,8 @@ func (m *Machine) used(number uint64, limit time.Duration) bool {
 	return m.requests[id] != nil || m.numbers.used(m.now, number, limit) || m.spent(id)
 }
 
-// place makes a request the owner of the pages that its call names. If that is not possible, it
-// aborts the request and returns false.
+// place makes a request the owner of the pages that the Receive call names. If the request cannot own the
+// pages, place aborts the request and returns false.
 func (m *Machine) place(q *request, c Receive) bool {
 	tables, owns, err := m.pages.holds(c)
 	if err == nil {
@@ -118,7 +119,7 @@ func (m *Machine) place(q *request, c Receive) bool {
 	return true
 }
 
-// explain turns a conflict over a page into an error that names both rooms. It returns nil for nil.
+// explain turns a conflict over a page into an error that names both rooms. It returns nil if t is nil.
 func (m *Machine) explain(q *request, t *taken) error {
 	switch {
 	case t == nil:
@@ -133,8 +134,9 @@ func (m *Machine) explain(q *request, t *taken) error {
 	return fmt.Errorf("%s is asked for by room %d, and %s (handle %d) may still write it: it is free once that room is complete or quiet", t, q.id.Room, owner, t.by)
 }
 
-// offer notifies the decode engines of a request before the request router forwards it to them. That is
-// possible only if a single decode instance is paired. Only the first rank of a DP group sends the offer.
+// offer notifies the decode engines of a request before the request router forwards the request to
+// decode. An offer is possible only if a single decode instance is paired. Only the first rank of a DP
+// group sends the offer.
 func (m *Machine) offer(q *request) {
 	if !m.config.Naming.Offers || len(m.Pairs) != 1 || !isFirst(m.self.Rank) {
 		return
@@ -152,5 +154,5 @@ func (m *Machine) onOffered(a Arrival, o *messages.Offered) {
 	}
 }
 
-// isFirst reports whether a rank is the first of its DP group. At decode that rank is the decider.
+// isFirst reports whether a rank is the first of its DP group. At decode the first rank is the decider.
 func isFirst(r kv.Rank) bool { return r == kv.Rank{DP: r.DP} }

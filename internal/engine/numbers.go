@@ -2,8 +2,9 @@ package engine
 
 import "time"
 
-// numbers remembers the room numbers of ended requests. It keeps each for the longest time limit
-// seen so far, because the other side may still send messages about the room for that long.
+// numbers remembers the room numbers of ended requests. It keeps each number for the longest time limit
+// seen so far, because the other side may still send messages about the room until such a limit has
+// passed.
 //
 // Invariant: numbers.order lists each key of numbers.by once, oldest first.
 type numbers struct {

@@ -8,8 +8,8 @@ import (
 	"kvferry/messages"
 )
 
-// Region locates a region of an engine in a file. Device and Inode identify the file, however it is
-// opened or mapped.
+// Region locates a region of an engine in a file. Device and Inode identify the file, regardless of how
+// the file is opened or mapped.
 type Region struct{ Device, Inode, Offset uint64 }
 
 // Memory is the memory that one attachment of an engine uses.
@@ -57,12 +57,12 @@ func MemoryOf(id messages.Engine, naming bool, layout *kv.Instance, regions []Re
 	return m
 }
 
-// Without returns the bytes of m that none of the others has.
+// Without returns the bytes of m that belong to no Memory in others.
 func (m *Memory) Without(others ...*Memory) []Span {
 	left := slices.Clone(m.extents)
 	for _, other := range others {
 		for _, b := range other.extents {
-			for i, a := range left { // the loop need not visit the spans that it appends: they start where b ends
+			for i, a := range left { // the loop need not visit the spans that it appends: the appended spans start where b ends
 				if a.overlaps(b) {
 					left[i].To, a.From = b.From, b.To
 					left = append(left, a)
@@ -74,7 +74,8 @@ func (m *Memory) Without(others ...*Memory) []Span {
 	return left
 }
 
-// Conflict returns an error if two engines share a byte. If other is m, it compares m's regions with each other.
+// Conflict returns an error if two engines share a byte. If other is m, Conflict compares m's regions
+// with each other.
 func (m *Memory) Conflict(other *Memory) error {
 	for _, a := range m.extents {
 		if i := slices.IndexFunc(other.extents, func(b Span) bool { return a.overlaps(b) && (other != m || a.Region != b.Region) }); i >= 0 {
@@ -106,7 +107,7 @@ func (o *Owners) Claim(m *Memory) (messages.Engine, error) {
 	return m.engine, nil
 }
 
-// Release ends the claim of an engine. Call it only when nothing can touch the memory any more.
+// Release ends the claim of an engine. Call Release only when nothing can touch the memory any more.
 func (o *Owners) Release(e messages.Engine) {
 	o.all = slices.DeleteFunc(o.all, func(m *Memory) bool { return m.engine == e })
 }

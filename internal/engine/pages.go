@@ -8,14 +8,14 @@ import (
 	"kvferry/kv"
 )
 
-// pages tracks which request may write each page of a naming decode engine. Each pool numbers its
-// own pages, and its window identifies the pool.
+// pages tracks which request may write each page of a naming decode engine. Each pool numbers its own
+// pages. A pool is identified by its window.
 //
 // Invariant: a page has at most one owner.
 type pages struct {
 	pools []kv.Pool
 	slots uint32     // 0 if the model has no state
-	owner [][]Handle // by pool and page, with the slots last; 0 means free; allocated on first use
+	owner [][]Handle // indexed by pool and page, with the slots last; 0 means free; allocated on first use
 }
 
 // SlotsWindow is the window of a table that lists state slots instead of pages.
@@ -117,8 +117,8 @@ func (t *taken) String() string {
 	return fmt.Sprintf("page %d%s", t.page, windowText(t.window))
 }
 
-// take makes a request the owner of all the pages. On a conflict it takes none and returns that conflict. A page
-// that is listed twice conflicts with itself. The page numbers must be in range.
+// take makes a request the owner of all the pages. On a conflict it takes no page and returns the
+// conflict. A page that is listed twice conflicts with itself. The page numbers must be in range.
 func (p *pages) take(h Handle, tables []kv.PoolTable) *taken {
 	if p.owner == nil {
 		p.owner = make([][]Handle, len(p.pools)+1)

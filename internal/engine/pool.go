@@ -8,7 +8,8 @@ import (
 // Pool allocates pages, slots or metadata rows. It prefers low numbers and long runs, because long
 // runs make small plans.
 //
-// Invariants: free is ascending, its extents neither overlap nor touch, and their lengths sum to Free().
+// Invariants: free is ascending, its extents neither overlap nor touch, and the extents' lengths sum to
+// Free().
 type Pool struct {
 	total uint32
 	left  uint32
@@ -32,8 +33,8 @@ func (p *Pool) Total() uint32 { return p.total }
 // Free returns the number of free pages.
 func (p *Pool) Free() uint32 { return p.left }
 
-// Take allocates n pages: from one run if possible, otherwise from the longest runs. If fewer than
-// n are free, it takes none and returns false.
+// Take allocates n pages: from one run if possible, otherwise from the longest runs. If fewer than n
+// pages are free, Take allocates nothing and returns false.
 func (p *Pool) Take(n uint32) ([]uint32, bool) {
 	if n > p.left {
 		return nil, false
@@ -46,7 +47,8 @@ func (p *Pool) Take(n uint32) ([]uint32, bool) {
 	return pages, true
 }
 
-// choose returns the index of the first extent with n pages, or else of the longest extent.
+// choose returns the index of the first extent with at least n pages. If no extent is long enough, choose
+// returns the index of the longest extent.
 func (p *Pool) choose(n uint32) int {
 	longest := 0
 	for i, e := range p.free {
@@ -73,7 +75,8 @@ func (p *Pool) takeFrom(i int, n uint32, pages []uint32) []uint32 {
 	return pages
 }
 
-// Give frees pages that Take allocated. It panics on any other page, which would end up with two owners.
+// Give frees pages that Take allocated. It panics on any other page, because such a page would end up
+// with two owners.
 func (p *Pool) Give(pages []uint32) {
 	sorted := slices.Sorted(slices.Values(pages))
 	for len(sorted) > 0 {

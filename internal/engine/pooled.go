@@ -45,7 +45,8 @@ func (m *Machine) openPooled(send bool, q *request) {
 	}
 }
 
-// badCall returns why a call is invalid, or nil. Refusing such a call does not affect the room that it names.
+// badCall returns why a call is invalid, or nil. Refusing an invalid call does not affect the room that
+// the call names.
 func (m *Machine) badCall(send bool, q *request) *messages.Cause {
 	const protocol = messages.CauseKind_CAUSE_PROTOCOL
 	switch other := m.requests[q.id]; {

@@ -13,7 +13,7 @@ type Pools struct {
 	slots *Pool // nil if the model has no state
 	rows  *Pool
 	all   []*Pool // in the order of a Claim: pages by window, slots, rows
-	spare Claim   // never allocated; see matchSmallest
+	spare Claim   // the amount of each pool that is never allocated; see matchSmallest
 }
 
 type pagePool struct {
@@ -40,9 +40,9 @@ func NewPools(i *kv.Instance, r kv.Rank, rows uint32) *Pools {
 	return p
 }
 
-// matchSmallest limits each page pool to its smallest size among the ranks of the DP group. A request needs
-// pages at all ranks. A rank with a larger pool could run ahead and serve different requests, and the
-// ranks would then wait for each other.
+// matchSmallest limits each page pool to the size of the smallest corresponding pool among the ranks of
+// the DP group. A request needs pages at all ranks. A rank with a larger pool could run ahead and serve
+// different requests, and the ranks would end up waiting for each other.
 func (p *Pools) matchSmallest(instance *kv.Instance, dp int) {
 	clear(p.spare)
 	for _, e := range instance.Engines {
@@ -87,7 +87,8 @@ func (p *Pools) Within(c, others Claim, percent int) bool {
 	return true
 }
 
-// TooLarge explains why a request would not fit even in empty pools. It returns "" if it would fit.
+// TooLarge explains why a request would not fit even in empty pools. It returns "" if the request would
+// fit.
 func (p *Pools) TooLarge(prefix, length uint64) string {
 	c := p.Claim(prefix, length)
 	for i, pool := range p.all {
@@ -128,7 +129,7 @@ func (p *Pools) Pages() (free, total uint32) {
 	return free, total
 }
 
-// fits reports whether the pools have enough free for a claim.
+// fits reports whether the pools have enough free pages, slots and rows for a claim.
 func (p *Pools) fits(c Claim) bool {
 	for i, pool := range p.all {
 		if c[i] > pool.Free()-min(pool.Free(), p.spare[i]) {
@@ -138,7 +139,8 @@ func (p *Pools) fits(c Claim) bool {
 	return true
 }
 
-// Take allocates what a request needs. If that is not free, it takes nothing and returns false.
+// Take allocates the pages, slot and metadata row that a request needs. If any pool has too little free
+// space, Take allocates nothing and returns false.
 func (p *Pools) Take(prefix, length uint64) (kv.Placement, bool) {
 	c := p.Claim(prefix, length)
 	if !p.fits(c) {

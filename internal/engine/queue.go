@@ -2,14 +2,15 @@ package engine
 
 import "kvferry/messages"
 
-// Two full pools can wait for each other: prefill's is full of requests that are queued at decode,
-// and decode's is full of requests that are queued at prefill. To make that rare, decode gives only
-// UnannouncedShare of its pool to unannounced requests, those that have no pages at prefill.
-// Announced requests may overtake and use the rest.
+// Two full pools can wait for each other: prefill's pool is full of requests that are queued at decode,
+// and decode's pool is full of requests that are queued at prefill. To make this deadlock rare, decode
+// gives only UnannouncedShare of its pool to unannounced requests. A request is unannounced while it has
+// no pages at prefill. Announced requests may overtake unannounced requests and use the rest of the pool.
 //
-// The ranks of one instance must also serve the same requests, although messages reach them at
+// The ranks of one instance must also serve the same requests, although messages reach the ranks at
 // different times. So at decode only the decider chooses among queued requests, and the other ranks
-// follow it. At prefill a request overtakes only if the engine is the sole rank.
+// follow the decider's choice. At prefill a request overtakes earlier requests only if the engine is the
+// sole rank.
 
 func (m *Machine) enqueue(q *request) {
 	if m.queue.Len() == 0 {
@@ -62,7 +63,8 @@ func (m *Machine) serve() {
 	}
 }
 
-// next returns the request that gets pages next, or nil. It may not fit yet.
+// next returns the request that gets pages next, or nil. The pools may not have enough free pages for the
+// request yet.
 func (m *Machine) next() *request {
 	head := m.first(func(*request) bool { return true })
 	switch {
@@ -81,16 +83,17 @@ func (m *Machine) next() *request {
 	if m.mayExceedShare(head) {
 		return head
 	}
-	// A head that is larger than the share will never fit in it, so smaller requests may pass.
-	// A request may pass only while prefill has seen neither that request nor the head. Otherwise the two
-	// sides would serve them in different orders.
+	// If the head of the queue is larger than UnannouncedShare, the head will never fit in the share, so
+	// smaller requests may overtake it. A smaller request may overtake only while prefill has seen neither
+	// the smaller request nor the head. Otherwise prefill and decode would serve the two requests in
+	// different orders.
 	skip := m.large(head) && head.absent && m.now.Sub(head.since) >= routerSkew
 	return m.first(func(q *request) bool { return q.announced || skip && q.absent && !q.follows && m.withinShare(q) })
 }
 
-// inTurn makes a follower serve requests in the decider's order. It returns the queued request that got its
-// pages first at the decider. If choice is nil or has no turn yet, it returns choice instead.
-// Followers that served requests in different orders could wait for each other.
+// inTurn makes a follower serve requests in the decider's order. It returns the queued request that got
+// its pages first at the decider. If choice is nil, inTurn returns nil. If choice has no turn yet, inTurn
+// returns choice. Followers that served requests in different orders could wait for each other.
 func (m *Machine) inTurn(choice *request) *request {
 	if choice == nil || choice.turn == 0 {
 		return choice
@@ -103,16 +106,16 @@ func (m *Machine) inTurn(choice *request) *request {
 	return choice
 }
 
-// first returns the first queued request that matches, or nil. It skips requests that wait for
-// their earlier attempt to end, so that they hold up no others.
+// first returns the first queued request that matches, or nil. It skips requests that wait for their
+// earlier attempt to end, so that the skipped requests do not delay the rest of the queue.
 func (m *Machine) first(match func(*request) bool) *request {
 	q, _ := m.queue.First(func(q *request) bool { return match(q) && m.Earlier(q.id) == nil })
 	return q
 }
 
 // nextToSend returns the prefill request that gets pages next. A sole rank prefers a granted request,
-// because that holds pages at decode. Once the head of the queue has waited for half of its limit, it is
-// overtaken only if it is stalled.
+// because a granted request holds pages at decode. This preference ends once the head of the queue has
+// waited for half of its time limit. A stalled head, however, can be overtaken at any time.
 func (m *Machine) nextToSend(head *request) *request {
 	if m.unopened == 0 || !m.soleRank() || m.now.Sub(head.since) > head.prompt.Limit/2 && m.stalledAt(head) == nil {
 		return head
@@ -134,19 +137,20 @@ func (m *Machine) withinShare(q *request) bool {
 	return m.pools.Within(q.claim, m.unannounced, m.config.Limits.UnannouncedShare)
 }
 
-// large reports whether a request alone exceeds the share.
+// large reports whether a request alone exceeds UnannouncedShare.
 func (m *Machine) large(q *request) bool {
 	return !m.pools.Within(q.claim, nil, m.config.Limits.UnannouncedShare)
 }
 
-// mayExceedShare reports whether the head of the queue gets pages beyond the share. The exception exists
-// for callers that wait for pages at decode before they open the room at prefill. It applies if prefill has
-// not seen the request, and either the request is large or the whole queue fits.
+// mayExceedShare reports whether the head of the queue gets pages beyond UnannouncedShare. This exception
+// exists for callers that wait for pages at decode before they open the room at prefill. The exception
+// has two requirements. First, prefill has not seen the head. Second, either the head alone exceeds the
+// share, or the whole queue fits in the free pages.
 func (m *Machine) mayExceedShare(head *request) bool {
 	if m.now.Sub(head.since) < routerSkew || !head.absent && m.Pairs[head.from.Instance] != nil {
 		return false
 	}
-	if head.crowded && m.now.Sub(head.since) < head.prompt.Limit/2 { // the requests that fill prefill's pool may need pages here before prefill can serve the head
+	if head.crowded && m.now.Sub(head.since) < head.prompt.Limit/2 { // the requests that fill prefill's pool may need pages at this engine before prefill can serve the head
 		return false
 	}
 	var all Claim
@@ -157,18 +161,19 @@ func (m *Machine) mayExceedShare(head *request) bool {
 	return m.pools.fits(all) || m.large(head)
 }
 
-// enterShare counts a request that has just received pages as unannounced, unless it has pages on the other side.
+// enterShare counts a request that has just received pages as unannounced. A request that has pages on
+// the other side is not counted, except by a follower.
 func (m *Machine) enterShare(q *request) {
 	if q.reported != messages.Inquire_MOVING {
-		m.ask(q, messages.Inquire_MOVING) // prefill must stop treating it as stalled
+		m.ask(q, messages.Inquire_MOVING) // prefill must stop treating the request as stalled
 	}
-	// A follower does not know which requests the decider counts, so it counts all.
+	// A follower does not know which requests the decider counts, so the follower counts every request.
 	if q.inShare = m.follower() || !q.announced && !m.granted(q); q.inShare {
 		m.unannounced = m.unannounced.Add(q.claim)
 	}
 }
 
-// leaveShare stops counting a request, which may be nil, as unannounced.
+// leaveShare stops counting the request q as unannounced. q may be nil.
 func (m *Machine) leaveShare(q *request) {
 	if q != nil && q.inShare {
 		q.inShare, m.unannounced = false, m.unannounced.Sub(q.claim)

@@ -7,17 +7,17 @@ import (
 	"kvferry/messages"
 )
 
-// Records keeps the outcomes of ended rooms, to answer repeated messages and late callers. It is
-// bounded by count and by age. When it is full, it evicts the oldest record of the peer instance
-// with the most records, so one busy peer cannot evict the records of the others.
+// Records keeps the outcomes of ended rooms, to answer repeated messages and late callers. The store
+// limits both the number and the age of its records. When the store is full, it evicts the oldest record
+// of the peer instance with the most records, so one busy peer cannot evict the records of other peers.
 //
 // Invariant: each key of Records.by is listed once in the shelf of its peer, oldest first.
 type Records struct {
 	limit   int
 	keep    time.Duration
 	by      map[messages.RoomID]record
-	last    map[uint64]uint32 // the newest attempt of each room in by
-	shelves []*shelf          // one per peer; few
+	last    map[uint64]uint32 // the newest attempt of each room in Records.by
+	shelves []*shelf          // one shelf per peer; there are few peers
 }
 
 type record struct {

@@ -18,7 +18,7 @@ type Report struct {
 	Peer    string // the instance on the other side; empty while unknown
 	Paired  bool   // Peer is a real instance, and not just a name from a request
 
-	PeerTraceparent string // of the other side's Label, if the two sides have met
+	PeerTraceparent string // the Traceparent of the other side's Label, if the two sides have met
 
 	Tokens, Prefix uint64
 	Pages          int
@@ -29,12 +29,13 @@ type Report struct {
 	WaitsFor string // set only in an Inspection
 }
 
-// Times holds when a room reached each of its steps. A step that it has not reached is zero.
+// Times holds when a room reached each of its steps. The time is zero for a step that the room has not
+// reached.
 type Times struct {
 	Called     time.Time
 	Placed     time.Time // the request has its pages
 	FirstChunk time.Time // prefill only
-	Computed   time.Time // prefill only: the last chunk
+	Computed   time.Time // prefill only: when the last chunk came
 	roomTimes
 	Ended time.Time
 }
@@ -82,7 +83,7 @@ func (r *Report) Has(s Stage) bool {
 }
 
 // Split divides the time from the call to the result into stages, and returns the last stage that the
-// room reached. now stands in for the time of the result if there is none yet.
+// room reached. If the room has no result yet, the argument now stands in for the time of the result.
 func (r *Report) Split(now time.Time) (took [Stages]time.Duration, last Stage) {
 	if !r.Ended.IsZero() {
 		now = r.Ended
@@ -103,18 +104,20 @@ func (r *Report) Split(now time.Time) (took [Stages]time.Duration, last Stage) {
 	return took, StageCommit
 }
 
-// First reports whether the engine is the first rank of its DP group. Counting only these reports
-// counts each room once per side.
+// First reports whether the engine is the first rank of its DP group. Counting only the reports of first
+// ranks counts each room once per side.
 func (r *Report) First() bool { return isFirst(r.Engine.Rank) }
 
 // Representative reports whether this rank's stages stand for its side. A complete room has exactly one
-// such rank per side. At prefill it is not always the first rank: if several ranks hold the same heads,
-// the room number determines which of them write, and the rest are excused before any data moves.
+// representative rank per side. At prefill the representative is not always the first rank. If several
+// ranks hold the same heads, the room number determines which of these ranks write. The other ranks are
+// excused before any data moves.
 func (r *Report) Representative() bool {
 	return r.main || r.First() && !(r.Prefill && r.Outcome.GetComplete())
 }
 
-// Class tells an operator where to look for the cause of a failure. It is empty unless the room failed.
+// Class tells an operator where to look for the cause of a failure. The class is empty unless the room
+// failed.
 //
 //	caller    an engine or its client gave up the request
 //	late      one side did not open or compute the request in time
@@ -157,7 +160,7 @@ func (m *Machine) reportOf(q *request) *Report {
 		Label: q.label, Times: q.times, Engine: m.self, Prefill: m.prefill, Room: q.id, Peer: m.peerOf(q),
 		Tokens: q.prompt.Length, Prefix: q.prefix, Pages: PagesOf(q.at), Bytes: q.payload, Outcome: q.outcome,
 	}
-	r.Called, r.Computed = cmp.Or(q.since, m.now), q.computed // since is zero for an invalid call
+	r.Called, r.Computed = cmp.Or(q.since, m.now), q.computed // q.since is zero for an invalid call
 	if m.naming() {
 		r.Placed = r.Called
 	}
@@ -168,7 +171,7 @@ func (m *Machine) reportOf(q *request) *Report {
 	return r
 }
 
-// peerOf returns the instance on the other side of a request, or "" if it is unknown.
+// peerOf returns the instance on the other side of a request, or "" if the instance is unknown.
 func (m *Machine) peerOf(q *request) string {
 	if r := m.Rooms[q.id]; r != nil && r.Peer != "" {
 		return r.Peer

@@ -8,13 +8,13 @@ import (
 	"kvferry/transfer"
 )
 
-// request is one caller's side of a room. It lasts from the call until the caller has the result
+// request is one caller's side of a room. A request lasts from the call until the caller has the result
 // and the pages are free.
 type request struct {
 	id     messages.RoomID
 	handle Handle
 	prompt transfer.Prompt
-	since  time.Time // of the call; prompt.Limit counts from here
+	since  time.Time // the time of the call, from which prompt.Limit counts
 	claim  Claim
 	at     kv.Placement
 	room   *entry // nil until the request leaves the queue
@@ -31,27 +31,27 @@ type request struct {
 	// Pooled engines only.
 	onOpened func(*Opened, error)
 	onEnded  func(*Ended)
-	queued   time.Duration // how long it waited for pages, here or at decode
+	queued   time.Duration // how long the request waited for pages, in this engine or at decode
 	taken    bool          // the pages in request.at are allocated from the pools
-	inShare  bool          // it counts towards Machine.unannounced
+	inShare  bool          // the request counts towards Machine.unannounced
 	freed    bool          // the caller no longer touches the pages
 
 	// Prefill only.
-	tokens   uint64    // computed in all layers
+	tokens   uint64    // the number of tokens that are computed in all layers
 	chunked  bool      // a chunk has gone to the room
 	computed time.Time // when the last chunk came
 
 	// Decode only.
 	from        Prefill
 	prefix      uint64
-	owns        []kv.PoolTable // naming engines: the pages and the slot that it owns in Machine.pages
+	owns        []kv.PoolTable // naming engines: the pages and the slot that the request owns in Machine.pages
 	quarantined bool
-	quarantine  string // the reason
+	quarantine  string // the reason for the quarantine
 	inquiries
 }
 
-// admit registers a new request and reports whether it may go on. If refusal is set, or the engine
-// itself refuses the request, the request fails on both sides.
+// admit registers a new request and reports whether the request may proceed. A non-nil refusal fails the
+// request on both sides. The request also fails on both sides if the engine itself refuses it.
 func (m *Machine) admit(q *request, refusal *messages.Cause) bool {
 	q.since, m.requests[q.id] = m.now, q
 	if m.refuseEnded(q) {
@@ -70,12 +70,13 @@ func (m *Machine) admit(q *request, refusal *messages.Cause) bool {
 	}
 	q.claim = m.pools.Claim(q.prefix, q.prompt.Length)
 	if m.naming() {
-		q.claim[len(q.claim)-1] = 0 // it has no metadata rows
+		q.claim[len(q.claim)-1] = 0 // a naming engine has no metadata rows
 	}
 	return true
 }
 
-// refuseEnded refuses a request whose room has already ended here, and reports whether it did.
+// refuseEnded refuses a request whose room has already ended in this engine. It reports whether it
+// refused the request.
 func (m *Machine) refuseEnded(q *request) bool {
 	cause := m.Ended(m.now, q.id)
 	if cause == nil {
@@ -114,8 +115,8 @@ func (m *Machine) supersede(r *entry) {
 	m.deliver(r, transfer.Abort{Cause: m.Superseded(r.ID, r.ID.Attempt+1).Cause})
 }
 
-// abort gives up a request. A request without a room fails at once. Otherwise the room decides the
-// result, and it may still complete.
+// abort gives up a request. A request without a room fails at once. If the request has a room, the room
+// decides the result and may still complete.
 func (m *Machine) abort(q *request, cause *messages.Cause) {
 	switch {
 	case q.ended:
@@ -128,7 +129,7 @@ func (m *Machine) abort(q *request, cause *messages.Cause) {
 	}
 }
 
-// abandon fails a room that no caller will open here, and notifies the other side.
+// abandon fails a room that no caller will open in this engine, and notifies the other side.
 func (m *Machine) abandon(id messages.RoomID, from Prefill, cause *messages.Cause) {
 	m.record(id, from.Instance, &messages.Outcome{Cause: cause})
 	m.drop(id, from, cause, nil)
@@ -137,8 +138,8 @@ func (m *Machine) abandon(id messages.RoomID, from Prefill, cause *messages.Caus
 	}
 }
 
-// drop notifies prefill that a request has failed at decode. It does nothing if the room has completed
-// or its outcome is unknown.
+// drop notifies prefill that a request has failed at decode. It does nothing for a completed room. It
+// also does nothing for a room whose outcome is unknown.
 func (m *Machine) drop(id messages.RoomID, from Prefill, cause *messages.Cause, except []messages.Member) {
 	if !m.prefill && cause != nil && cause.Kind != messages.CauseKind_CAUSE_UNKNOWN_OUTCOME {
 		r := m.Rooms[id]
@@ -146,8 +147,8 @@ func (m *Machine) drop(id messages.RoomID, from Prefill, cause *messages.Cause, 
 	}
 }
 
-// record stores the outcome of a room. If the room's request is still queued, here or at decode,
-// it learns the outcome at once.
+// record stores the outcome of a room. A request for the room that is still queued, in this engine or at
+// decode, learns the outcome at once.
 func (m *Machine) record(id messages.RoomID, peer string, o *messages.Outcome) {
 	m.Records.Put(m.now, id, peer, o)
 	if q := m.requests[id]; q != nil && q.room == nil {
@@ -159,7 +160,7 @@ func (m *Machine) record(id messages.RoomID, peer string, o *messages.Outcome) {
 	delete(m.asked, id)
 }
 
-// refuse fails a request that never had a room. Only its caller is notified.
+// refuse fails a request that never had a room. Only the request's caller is notified.
 func (m *Machine) refuse(q *request, cause *messages.Cause) {
 	m.dequeue(q)
 	q.ended, q.failed, q.released = true, true, true
@@ -194,10 +195,10 @@ func (m *Machine) finish(q *request, result *Ended) {
 	m.settle(q)
 }
 
-// blameQueue turns an expiry into "no capacity" for a caller that spent most of its time in the
-// queue. Under overload, requests get pages just before their time limit and then expire. A router must be
-// able to distinguish this from a peer that never opened the room. Any other cause, or nil, is returned
-// unchanged.
+// blameQueue turns an expiry into "no capacity" for a caller that spent most of its time in the queue.
+// Under overload, requests get pages just before their time limit and then expire. A router must be able
+// to distinguish such an expiry from an expiry caused by a peer that never opened the room. Any other
+// cause, or nil, is returned unchanged.
 func (m *Machine) blameQueue(q *request, queued time.Duration, cause *messages.Cause) *messages.Cause {
 	if cause.GetKind() != messages.CauseKind_CAUSE_EXPIRED || queued <= m.now.Sub(q.since)/2 {
 		return cause
@@ -205,7 +206,7 @@ func (m *Machine) blameQueue(q *request, queued time.Duration, cause *messages.C
 	return m.cause(messages.CauseKind_CAUSE_NO_CAPACITY, "waited %.3gs for pages, and then the room expired: %s", queued.Seconds(), cause.Text)
 }
 
-// release notes that a room no longer touches the pages of its request, which may be nil.
+// release notes that a room no longer touches the pages of its request q. q may be nil.
 func (m *Machine) release(q *request) {
 	if q != nil && !q.released {
 		q.released = true
@@ -214,8 +215,8 @@ func (m *Machine) release(q *request) {
 	}
 }
 
-// settle frees the pages of a request that nothing uses any more, and forgets the request when it
-// is over. No other function frees a page.
+// settle frees the pages of a request once nothing uses the pages any more. If the caller also has the
+// result, settle forgets the request. No other function frees a page.
 func (m *Machine) settle(q *request) {
 	if q.taken && q.released && q.freed {
 		q.taken = false

@@ -14,8 +14,9 @@ import (
 // Room runs the sender or receiver of one room. It talks to peers and to the transport directly,
 // and involves the engine only for outcomes and pages.
 //
-// It notes what it has in flight before it returns the effects. If its actor crashes, the Machine
-// gets the Room back in RoomExited and cleans up from those notes.
+// A Room records the writes and grants that it has in flight before it returns the effects. If the Room's
+// actor crashes, the Machine gets the Room back in RoomExited and cleans up the recorded writes and
+// grants.
 type Room struct {
 	ID messages.RoomID
 
@@ -30,7 +31,7 @@ type Room struct {
 	outcome *messages.Outcome
 	closed  bool
 	voted   bool   // the room may complete elsewhere, so this side must not report a failure
-	bytes   uint64 // landed or arrived
+	bytes   uint64 // bytes that have landed (sender) or arrived (receiver)
 	times   roomTimes
 	out     []Effect
 	report  []transfer.Effect // the effects of this step that need the engine
@@ -41,10 +42,10 @@ type Room struct {
 	copies     uint64
 	unsettled  int               // writes in flight, and writes whose outcome was unknown
 	granters   []messages.Engine // receivers that have sent a grant
-	neverQuiet bool              // it replaces a crashed sender whose writes may still land
+	neverQuiet bool              // this sender replaces a crashed sender whose writes may still land
 
 	// Receiver only.
-	elected bool    // it has chosen its writers, so it notifies prefill itself when it fails
+	elected bool    // the receiver has chosen its writers, so it notifies prefill itself when it fails
 	grants  []grant // grants that are not known to be closed
 }
 
@@ -62,8 +63,8 @@ type grant struct {
 	session uint64 // the generation that was current when a revoke left the grant open
 }
 
-// Start creates the sender or receiver. It is separate from the Machine's step so that a panic in
-// it ends this room only.
+// Start creates the sender or receiver. Start is separate from the Machine's step, so that a panic in
+// Start ends only this room.
 func (r *Room) Start(now time.Time) []Effect {
 	machine, effects, err := r.begin()
 	if err != nil {
@@ -128,7 +129,7 @@ func (r *Room) Deadline() time.Time {
 	return r.machine.Deadline()
 }
 
-// Pairing returns the room's pairing, or nil if it has none yet.
+// Pairing returns the room's pairing, or nil if the room is not paired yet.
 func (r *Room) Pairing() *messages.Pairing { return r.pairing }
 
 // Closed reports whether the room has nothing left to do.
@@ -169,16 +170,17 @@ func (r *Room) payload() uint64 {
 	return min(r.bytes, r.machine.Payload())
 }
 
-// outdated reports whether the fence f is too old to close a grant: a newer generation was already current
-// when a revoke left that grant open. The transport's answer to a revoke can overtake the report of an
-// earlier fence, and that fence does not close the grant.
+// outdated reports whether the fence f is too old to close a grant: a newer generation was already
+// current when a revoke left the grant open. The transport's answer to a revoke can overtake the report
+// of an earlier fence, and the earlier fence does not close the grant.
 func (r *Room) outdated(f transfer.Fenced) bool {
 	return slices.ContainsFunc(r.grants, func(g grant) bool {
 		return g.session > f.Generation.Number && slices.Contains(f.Engines, g.writer.Engine)
 	})
 }
 
-// revoked notes the answer to a revoke. It returns the grant if that is still open.
+// revoked notes the answer to a revoke. It returns the grant if the grant is still open, and nil
+// otherwise.
 func (r *Room) revoked(ev *GrantRevoked) *grant {
 	i := slices.IndexFunc(r.grants, func(g grant) bool { return g.id == ev.Grant })
 	switch {
@@ -236,17 +238,17 @@ func (r *Room) send(e transfer.Send) {
 		}
 	case *messages.Landed:
 		r.voted = true
-	case *messages.Done, *messages.ExcusedAck: // the last such message that a sender sends is its vote
+	case *messages.Done, *messages.ExcusedAck: // the last Done or ExcusedAck that a sender sends is its vote
 		r.voted = r.voted || r.State() == transfer.SenderVoted.String()
 	}
-	if r.outcome != nil { // go through the engine, so that it records the outcome before a peer learns it
+	if r.outcome != nil { // send through the engine, so that the outcome is recorded before a peer learns the outcome
 		r.report = append(r.report, e)
 		return
 	}
 	r.out = append(r.out, withTraceparent(address(r.ID, r.pairing, r.self, e.To, e.Body), r.traceparent))
 }
 
-// FenceFor addresses a room's request for a fence to the node of its peer.
+// FenceFor addresses a room's request for a fence to the node of the peer engine f.Peer.
 func FenceFor(id messages.RoomID, p *messages.Pairing, f transfer.Fence) *FenceLink {
 	return &FenceLink{Node: mustMember(id, p, f.Peer).Node, Generation: f.Generation, Reason: fmt.Sprintf("room %s cannot end without a fence", id)}
 }

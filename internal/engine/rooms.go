@@ -10,14 +10,14 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// entry is the Machine's view of an open room. It lasts until the room's actor has exited and
+// entry is the Machine's view of an open room. An entry lasts until the room's actor has exited and
 // nothing of the room is in flight.
 type entry struct {
 	State
 	since    time.Time
 	request  *request // nil if a grant opened the room and the caller has not come
 	released bool     // the room no longer touches pages
-	started  *Room    // belongs to its actor; read it only after Stopped
+	started  *Room    // belongs to the room's actor; read this Room only after Stopped
 	exited   *Room    // set once the actor has exited
 	notify   bool     // the actor crashed, and a cleanup room must report the failure to the peers
 	cleanup  bool     // the room holds nothing and only reports a failure
@@ -115,8 +115,8 @@ func (m *Machine) start(r *entry) {
 	m.emit(StartRoom{r.started})
 }
 
-// decline starts a cleanup room for a request that a pooled decode engine has refused. Unlike a
-// Drop, it also reaches the other decode ranks, and prefill nodes of protocol version 1.
+// decline starts a cleanup room for a request that a pooled decode engine has refused. Unlike a Drop, a
+// cleanup room also reaches the other decode ranks, and prefill nodes of protocol version 1.
 func (m *Machine) decline(q *request, cause *messages.Cause) {
 	_, paused := m.paused[q.from.Instance]
 	if m.prefill || m.naming() || m.draining || m.Pairs[q.from.Instance] == nil || paused ||
@@ -150,7 +150,7 @@ func (m *Machine) onRoomEffects(ev *RoomEffects) {
 				m.emit(Tell{Granted{q.handle}})
 			}
 		case transfer.Record:
-			if q := r.request; q != nil && m.prefill && len(m.asked[r.ID]) > 0 { // it is still in decode's queue
+			if q := r.request; q != nil && m.prefill && len(m.asked[r.ID]) > 0 { // the request is still in decode's queue
 				q.queued = m.now.Sub(q.since)
 			}
 			r.Outcome = e.Outcome
@@ -206,7 +206,7 @@ func (m *Machine) onRoomExited(room *Room) {
 	}
 }
 
-// failCrashed sets the outcome of a room whose actor crashed before it had one.
+// failCrashed sets the outcome of a room whose actor crashed before the room had an outcome.
 func (m *Machine) failCrashed(r *entry) {
 	r.request.noteTimes(r.exited)
 	cause := m.cause(messages.CauseKind_CAUSE_ACTOR_DIED, "the room's actor failed; its log entry has the reason")
@@ -231,7 +231,8 @@ func (m *Machine) onQuiesced(ev *RoomQuiesced) {
 	m.deliver(r, transfer.Quiesced{Unknown: ev.Unknown})
 }
 
-// onRevoked closes the grants of a crashed receiver, with a fence if a revoke is not enough.
+// onRevoked closes the grants of a crashed receiver. If a revoke leaves a grant open, onRevoked requests
+// a fence.
 func (m *Machine) onRevoked(ev *GrantRevoked) {
 	r := m.Rooms[ev.Room]
 	if r == nil || r.exited == nil {
@@ -244,8 +245,8 @@ func (m *Machine) onRevoked(ev *GrantRevoked) {
 	}
 }
 
-// retire releases the pages of a room that has nothing in flight. It then forgets the room, or
-// starts a cleanup room in its place.
+// retire releases the pages of a room that has nothing in flight. Afterwards retire either forgets the
+// room or replaces the room with a cleanup room.
 func (m *Machine) retire(r *entry) {
 	r.released = true
 	m.release(r.request)

@@ -16,20 +16,20 @@ type State struct {
 	ID      messages.RoomID
 	Peer    string            // the instance on the other side; empty while unknown
 	Pairing *messages.Pairing // nil until the room is paired
-	Outcome *messages.Outcome // nil until the room has one
+	Outcome *messages.Outcome // nil until the room has an outcome
 	Closed  bool              // the room takes no more events
 }
 
-// Entry is an open room in a Router. It is a pointer type: nil means that there is no room.
+// Entry is an open room in a Router. An Entry is a pointer type: nil means that there is no room.
 type Entry interface {
 	comparable
 	View() State
 	SetPairing(*messages.Pairing)
 }
 
-// Router is the part of an engine that does not deal with pages. It tracks pairings, open rooms
-// and past outcomes, and routes messages and link events to rooms. Its methods queue effects until
-// Flush. It is generic because package actors offers it to custom engine actors, with their own Entry.
+// Router is the part of an engine that does not deal with pages. It tracks pairings, open rooms and past
+// outcomes, and routes messages and link events to rooms. Its methods queue effects until Flush. Router
+// is generic because package actors offers it to custom engine actors, which have their own Entry type.
 type Router[R Entry] struct {
 	Records *Records
 	Pairs   map[string]*messages.Pairing // by peer instance
@@ -40,7 +40,7 @@ type Router[R Entry] struct {
 	prefill  bool
 	attempts map[uint64]uint32              // the newest open attempt of each room number
 	paused   map[string]string              // peer instances whose new rooms wait, with the reason
-	lost     map[string][]transfer.PeerLost // by peer instance: lost engines that its pairing still lists
+	lost     map[string][]transfer.PeerLost // by peer instance: lost engines that the pairing with the peer still lists
 	suspects map[messages.Node]bool
 	out      []Effect
 }
@@ -69,7 +69,7 @@ func (t *Router[R]) cause(kind messages.CauseKind, format string, args ...any) *
 	return messages.NewCause(kind, fmt.Sprintf(format, args...), t.self.String())
 }
 
-// Add registers a room. It panics if a room with that ID is open.
+// Add registers a room. It panics if a room with the same ID is open.
 func (t *Router[R]) Add(r R) {
 	id := r.View().ID
 	if _, open := t.Rooms[id]; open {
@@ -103,7 +103,8 @@ func compareIDs(a, b messages.RoomID) int {
 	return cmp.Or(cmp.Compare(a.Room, b.Room), cmp.Compare(a.Attempt, b.Attempt))
 }
 
-// Earlier returns an earlier attempt of a room that has no outcome yet, or nil.
+// Earlier returns an earlier attempt of a room if the earlier attempt has no outcome yet. Otherwise it
+// returns nil.
 func (t *Router[R]) Earlier(id messages.RoomID) (none R) {
 	attempt := t.attempts[id.Room]
 	if r, open := t.Rooms[messages.RoomID{Room: id.Room, Attempt: attempt}]; open && attempt < id.Attempt && r.View().Outcome == nil {
@@ -124,8 +125,8 @@ func (t *Router[R]) Superseded(id messages.RoomID, by uint32) *messages.Outcome 
 	return &messages.Outcome{Cause: t.cause(messages.CauseKind_CAUSE_SUPERSEDED, "attempt %d of room %d is over: attempt %d has begun", id.Attempt, id.Room, by)}
 }
 
-// Ended returns why it is too late to open a room: it has an outcome, or a later attempt has begun.
-// Otherwise it returns nil.
+// Ended returns why it is too late to open a room: the room has an outcome, or a later attempt has begun.
+// Ended returns nil if the room can still be opened.
 func (t *Router[R]) Ended(now time.Time, id messages.RoomID) *messages.Cause {
 	if o := t.Records.Get(now, id); o != nil {
 		return cmp.Or(o.GetCause(), t.cause(messages.CauseKind_CAUSE_PROTOCOL, "it has completed before"))
@@ -136,9 +137,9 @@ func (t *Router[R]) Ended(now time.Time, id messages.RoomID) *messages.Cause {
 	return nil
 }
 
-// deliver gives an event to a room. Consecutive events for one room share a message.
-// It returns that message. It returns nil if the room has closed, or if the event was added to the
-// room's pending StartRoom effect instead.
+// deliver gives an event to a room. Consecutive events for one room share one Deliver message, which
+// deliver returns. If the room has closed, deliver returns nil. It also returns nil if the event was
+// added to the room's pending StartRoom effect instead of a Deliver message.
 func (t *Router[R]) deliver(r R, ev transfer.Event) *Deliver {
 	s := r.View()
 	if s.Closed {
@@ -159,7 +160,7 @@ func (t *Router[R]) deliver(r R, ev transfer.Event) *Deliver {
 	return d
 }
 
-// Member finds one incarnation of an engine in a pairing, which may be nil.
+// Member finds one incarnation of an engine in the pairing p. p may be nil.
 func Member(p *messages.Pairing, e messages.Engine) (messages.Member, bool) {
 	if p == nil {
 		return messages.Member{}, false
@@ -168,7 +169,8 @@ func Member(p *messages.Pairing, e messages.Engine) (messages.Member, bool) {
 	return m, ok && m.Engine == e
 }
 
-// PairingOf returns the room's pairing p or, if that is nil, a current pairing that includes the instance.
+// PairingOf returns the room's pairing p. If p is nil, PairingOf returns a current pairing that includes
+// the instance.
 func (t *Router[R]) PairingOf(p *messages.Pairing, instance string) *messages.Pairing {
 	if p == nil && instance == t.self.Instance && len(t.Pairs) > 0 {
 		// Every pairing lists this instance. Taking the lowest name keeps the choice deterministic.

@@ -9,8 +9,8 @@ import (
 	"kvferry/transfer"
 )
 
-// OnLink passes an event about a link or a pairing to the rooms that it affects. It reports whether
-// ev was such an event.
+// OnLink passes an event about a link or a pairing to the rooms that the event affects. It reports
+// whether ev was about a link or a pairing.
 func (t *Router[R]) OnLink(ev Event) bool {
 	switch ev := ev.(type) {
 	case *pairing.PairUp:
@@ -44,7 +44,7 @@ func (t *Router[R]) OnLink(ev Event) bool {
 		}
 	case *pairing.LinkLost:
 		delete(t.suspects, ev.Node)
-	case *LinkDown: // rooms notice it through their writes and the next LinkUp
+	case *LinkDown: // rooms notice the end of a generation through their writes and the next LinkUp
 	case *pairing.Seen:
 	default:
 		return false
@@ -61,7 +61,7 @@ func (t *Router[R]) deliverAt(node messages.Node, event func([]messages.Engine) 
 	}
 }
 
-// enginesAt returns the other engines of a pairing that are on the node.
+// enginesAt returns the engines of a pairing that are on the node, excluding this engine.
 func (t *Router[R]) enginesAt(p *messages.Pairing, node messages.Node) (at []messages.Engine) {
 	if p == nil {
 		return nil
@@ -84,7 +84,7 @@ func (t *Router[R]) peerIn(prefill, decode string) (string, bool) {
 	return prefill, decode == t.self.Instance
 }
 
-// Pair gives an unpaired room the current pairing with its peer, if there is one.
+// Pair gives an unpaired room the current pairing with its peer, if such a pairing exists.
 func (t *Router[R]) Pair(r R) {
 	s := r.View()
 	p := t.Pairs[s.Peer]

@@ -17,14 +17,14 @@ type Arrival struct {
 	node messages.Node
 }
 
-// Direct reports whether a message may bypass the engine and go to its running room, which has the
-// pairing p. Arrive would accept such a message without deciding anything.
+// Direct reports whether a message may bypass the engine and go directly to the running room. p is the
+// room's pairing. Arrive would accept such a message without deciding anything.
 func Direct(p *messages.Pairing, from messages.Node, m *messages.Room) bool {
 	sender, ok := Member(p, m.GetFrom().Engine())
 	return ok && sender.Node == from && forRoom(m.Unwrap())
 }
 
-// forRoom reports whether a message is for a sender or receiver rather than for its engine.
+// forRoom reports whether a message is for a sender or receiver rather than for the engine itself.
 func forRoom(body any) bool {
 	switch body.(type) {
 	case nil, *messages.Inquire, *messages.Inquired, *messages.Offered, *messages.Dropped, *messages.DroppedAck:
@@ -33,12 +33,12 @@ func forRoom(body any) bool {
 	return true
 }
 
-// Arrive checks a message from a node and reports whether the engine must act on it. If not, Arrive
-// has answered or discarded the message. It calls opens(body) to learn whether the engine can use a
-// message whose room is not open yet.
+// Arrive checks a message from a node and reports whether the engine must act on the message. If Arrive
+// returns false, it has answered or discarded the message. Arrive calls opens(body) to learn whether the
+// engine can use a message whose room is not open yet.
 //
-// A message of a later attempt ends the earlier attempt through supersede. That message is not
-// acknowledged, so the peer repeats it.
+// A message of a later attempt ends the earlier attempt through supersede. The later attempt's message is
+// not acknowledged, so the peer repeats it.
 func (t *Router[R]) Arrive(now time.Time, m *FromPeer, opens func(body any) bool, supersede func(R)) (Arrival, bool) {
 	wire, _ := m.Body.(*messages.Room)
 	a := Arrival{ID: wire.ID(), From: wire.GetFrom().Engine(), Body: wire.Unwrap(), node: m.Node}
@@ -50,7 +50,7 @@ func (t *Router[R]) Arrive(now time.Time, m *FromPeer, opens func(body any) bool
 		t.reject(a, "to", to.String(), t.self.String())
 		return a, false
 	}
-	if _, ok := a.Body.(*messages.Dropped); ok { // accepted from unpaired instances too
+	if _, ok := a.Body.(*messages.Dropped); ok { // Dropped is accepted from unpaired instances too
 		t.reply(a, &messages.DroppedAck{})
 		return a, true
 	}
@@ -107,7 +107,7 @@ func (t *Router[R]) reply(a Arrival, body any) {
 }
 
 // reject replies with an Answer that names the message's wrong field. It never replies to an Answer,
-// because that could loop.
+// because two engines could otherwise exchange Answers forever.
 func (t *Router[R]) reject(a Arrival, field, got, want string) {
 	t.emit(Ignored{"the field " + field + " is wrong", "got " + got + ", want " + want})
 	if _, ok := a.Body.(*messages.Answer); !ok {

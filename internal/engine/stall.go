@@ -9,13 +9,13 @@ import (
 	"kvferry/messages"
 )
 
-// A request is stalled at prefill if decode does not take it; see Limits.StallAfter.
-// Stalled requests are ordinary backpressure and keep waiting. Prefill sheds them, newest first,
-// only when they block requests for another decode replica or are part of a deadlock. The Machine cannot
-// see a naming engine's queue, so that engine's stalled requests count as blocking whenever they
-// exceed StalledShare.
+// A request is stalled at prefill if decode does not take it; see Limits.StallAfter. Stalled requests are
+// ordinary backpressure and keep waiting. Prefill sheds stalled requests, newest first, in only two
+// cases. In the first case, they block requests for another decode replica. In the second case, they are
+// part of a deadlock. The Machine cannot see a naming engine's queue, so a naming engine's stalled
+// requests count as blocking whenever they exceed StalledShare.
 
-// replica is one DP group of a decode instance. Each has its own pools.
+// replica is one DP group of a decode instance. Each replica has its own pools.
 type replica struct {
 	instance string
 	dp       int
@@ -31,16 +31,18 @@ func (m *Machine) replicas() (n int) {
 	return n
 }
 
-// reportLasts returns how long the report of a full queue is trusted. Decode repeats it sooner.
+// reportLasts returns how long the report of a full queue is trusted. Decode repeats the report before
+// this time has passed.
 func (m *Machine) reportLasts() time.Duration { return m.config.Limits.StallAfter + inquirySlow }
 
 // noteBacklog marks the replica of a decode engine as backlogged. The argument late is the delay of the
-// replica's last grant. The next grant may take as long, so the mark lasts for reportLasts() + late.
+// replica's last grant. The next grant may have the same delay, so the mark lasts for reportLasts() +
+// late.
 func (m *Machine) noteBacklog(e messages.Engine, late time.Duration) {
 	m.backlogged[replicaOf(e)] = m.now.Add(late + m.reportLasts())
 }
 
-// backlogBeside reports whether a replica other than that of the decode engine is backlogged.
+// backlogBeside reports whether any replica is backlogged, apart from the replica of the decode engine e.
 func (m *Machine) backlogBeside(e messages.Engine) bool {
 	for r, until := range m.backlogged {
 		if r != replicaOf(e) && m.now.Before(until) {
@@ -51,7 +53,7 @@ func (m *Machine) backlogBeside(e messages.Engine) bool {
 }
 
 // stalledAt returns an unexpired inquiry in which a decode engine reports that q waits in a full or
-// blocked queue. It returns nil if there is none.
+// blocked queue. It returns nil if there is no such inquiry.
 func (m *Machine) stalledAt(q *request) (worst *inquiry) {
 	for _, i := range m.asked[q.id] {
 		if i.queue != messages.Inquire_MOVING && m.now.Sub(i.at) < m.reportLasts() && (worst == nil || i.queue > worst.queue) {
@@ -61,7 +63,7 @@ func (m *Machine) stalledAt(q *request) (worst *inquiry) {
 	return worst
 }
 
-// unasked reports whether a request is computed and no decode engine has asked for it.
+// unasked reports whether q is a computed request that no decode engine has asked for.
 func (m *Machine) unasked(q *request) bool {
 	return !q.computed.IsZero() && q.room.Peer == "" && len(m.asked[q.id]) == 0
 }
@@ -70,7 +72,7 @@ func (m *Machine) stalled(q *request) bool {
 	return !q.ended && (m.stalledAt(q) != nil || m.unasked(q) && m.now.Sub(q.computed) >= m.config.Limits.StallAfter)
 }
 
-// shed fails the stalled requests that are in the way of others.
+// shed fails the stalled requests that block other requests.
 func (m *Machine) shed() {
 	maps.DeleteFunc(m.backlogged, func(r replica, until time.Time) bool { return !m.now.Before(until) || m.Pairs[r.instance] == nil })
 	var stalled []*request
@@ -99,14 +101,15 @@ func (m *Machine) shed() {
 	}
 }
 
-// enforceShare limits stalled requests to StalledShare while some replica still takes requests.
-// In a pooled engine the limit applies only if another request waits for pages, or has waited recently.
-// In a naming engine it always applies, because its queue is not visible here.
+// enforceShare limits stalled requests to StalledShare while some replica still takes requests. In a
+// pooled engine the limit applies only while another request waits for pages, and for reportLasts()
+// afterwards. In a naming engine the limit always applies, because the Machine cannot see the engine's
+// queue.
 func (m *Machine) enforceShare(stalled []*request) {
 	granted := m.first(func(q *request) bool { return m.granted(q) && m.forOthers(q) })
 	if granted != nil && slices.ContainsFunc(stalled, m.unasked) {
-		// Add the queued requests that are older than the granted one and that decode has not asked for: they
-		// would stall too.
+		// Consider the queued requests that are older than the granted request. If decode has not asked for
+		// such a request, the request would stall too, so add it to the stalled requests.
 		for q := range m.queue.Each {
 			if q.since.Before(granted.since) && !m.granted(q) && len(m.asked[q.id]) == 0 {
 				stalled = append(stalled, q)
@@ -122,9 +125,9 @@ func (m *Machine) enforceShare(stalled []*request) {
 	}
 }
 
-// forOthers reports whether a queued request may be for a replica that is not backlogged. A request without
-// a grant counts only after routerSkew, because an inquiry from a backlogged replica may still be on the
-// way. Before boundUntil it counts at once.
+// forOthers reports whether a queued request may be for a replica that is not backlogged. For a request
+// without a grant, forOthers returns true only after the request has waited for routerSkew, because an
+// inquiry from a backlogged replica may still be on the way. Before boundUntil this delay does not apply.
 func (m *Machine) forOthers(q *request) bool {
 	if slices.ContainsFunc(m.asked[q.id], func(i *inquiry) bool { return !m.backlogged[replicaOf(i.from)].IsZero() }) {
 		return false
@@ -135,10 +138,14 @@ func (m *Machine) forOthers(q *request) bool {
 	return m.now.Sub(q.since) >= routerSkew || m.now.Before(m.boundUntil)
 }
 
-// makeRoom sheds just enough for a granted request to get pages. If bounded is set, it sheds requests
-// that are stalled at another replica or that no decode engine has asked for. If busy is false, no other
-// request here will free a page, so makeRoom also sheds deadlocked requests. A request is deadlocked if it
-// is queued at decode while granted requests hold the decode pages that it needs.
+// makeRoom sheds just enough stalled requests for the granted request waiter to get pages.
+//
+// If bounded is set, makeRoom sheds two kinds of requests: requests that are stalled at a replica other
+// than the waiter's replica, and requests that no decode engine has asked for.
+//
+// If busy is false, no other request in this engine will free a page, so makeRoom also sheds deadlocked
+// requests. A deadlocked request is queued at decode, waiting for decode pages that granted requests
+// hold.
 func (m *Machine) makeRoom(waiter *request, stalled []*request, bounded, busy bool) {
 	granter := m.Rooms[waiter.id].replica
 	stalled = slices.DeleteFunc(stalled, func(q *request) bool {
@@ -151,8 +158,9 @@ func (m *Machine) makeRoom(waiter *request, stalled []*request, bounded, busy bo
 	m.keepOldest(stalled, 100, waiter)
 }
 
-// keepOldest fails stalled requests until the rest fit in a percentage of the pools and leave space
-// for the waiter, which may be nil. The oldest request alone may exceed the percentage.
+// keepOldest fails stalled requests until the remaining stalled requests fit in a percentage of the
+// pools. If waiter is not nil, the remaining requests must also leave space for waiter. The oldest
+// request alone may exceed the percentage.
 func (m *Machine) keepOldest(stalled []*request, percent int, waiter *request) {
 	var kept Claim
 	counted := map[[2]uint64]bool{} // the window and number of each page that is kept
@@ -173,8 +181,8 @@ func (m *Machine) keepOldest(stalled []*request, percent int, waiter *request) {
 	}
 }
 
-// weigh returns the claim and the pages of a request, without the pages in counted.
-// Requests of a naming engine may share pages, for example those of a system prompt.
+// weigh returns the claim and the pages of a request, without the pages in counted. Requests of a naming
+// engine may share pages, for example the pages of a system prompt.
 func (m *Machine) weigh(q *request, counted map[[2]uint64]bool) (Claim, map[[2]uint64]bool) {
 	if !m.naming() {
 		return q.claim, nil

@@ -34,7 +34,7 @@ func (w *Waiting[T]) First(may func(T) bool) (T, bool) {
 	return none, false
 }
 
-// Left returns the time until an entry's deadline, or 0 if it is not queued.
+// Left returns the time until an entry's deadline, or 0 if the entry is not queued.
 func (w *Waiting[T]) Left(v T, now time.Time) time.Duration {
 	for _, e := range w.entries {
 		if e.value == v {
