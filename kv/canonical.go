@@ -47,7 +47,7 @@ func (i *Instance) AppendCanonical(b []byte) []byte {
 	for _, c := range i.Model.Components {
 		e.str(c.Name)
 		kind := uint64(c.Kind)
-		if c.OpenRow { // if unset, the hash matches that of nodes that do not support OpenRow
+		if c.OpenRow { // if OpenRow is unset, nodes that do not support OpenRow compute the same hash
 			kind += 1 << 8
 		}
 		e.u64(kind)
@@ -69,7 +69,7 @@ func (i *Instance) AppendCanonical(b []byte) []byte {
 	for n := range i.Engines {
 		e.engine(&i.Engines[n])
 	}
-	if len(i.Model.Facts) > 0 { // without facts, the hash matches that of nodes that do not support Facts
+	if len(i.Model.Facts) > 0 { // without facts, nodes that do not support Facts compute the same hash
 		e.int(len(i.Model.Facts))
 		for _, f := range i.Model.Facts {
 			e.str(f.Name)

@@ -18,11 +18,12 @@ type Deployment struct {
 	// Decode context parallelism uses Interleaved.
 	Split Split
 	// DPAttention means that the DP ranks share the TP ranks, as in DP attention. The field TP is
-	// then the total, and each DP rank gets TP/DP of them. Otherwise TP is the number per DP rank.
+	// then the total, and each DP rank gets TP/DP TP ranks. Otherwise TP counts the TP ranks of one
+	// DP rank.
 	DPAttention bool
 	// StateOverCP means that the heads of Slot components are also divided among the CP ranks,
-	// instead of being replicated on each. Rank (tp, cp) holds part tp*CP + cp. Engines use this
-	// layout if their TP size is a total that includes the CP ranks.
+	// instead of being replicated on each CP rank. Rank (tp, cp) holds part tp*CP + cp. Engines use
+	// this layout if their TP size is a total that includes the CP ranks.
 	StateOverCP  bool
 	PPLayers     []int  // layer count of each stage; if empty, the split is as even as possible and earlier stages take the remainder
 	PageTokens   uint32 // at least 1
@@ -47,8 +48,8 @@ func (d *Deployment) attentionTP() int {
 	return d.TP
 }
 
-// partOf returns the number of parts into which the heads of a component are divided, and which of them a
-// rank holds.
+// partOf returns the number of parts into which the heads of a component are divided, and the index
+// of the part that rank r holds.
 func (d *Deployment) partOf(c *Component, r Rank) (parts, part int) {
 	if d.StateOverCP && c.Kind == Slot {
 		return d.attentionTP() * d.cp(), r.TP*d.cp() + r.CP
@@ -122,9 +123,9 @@ func (d *Deployment) stages(v *validator, layers int) {
 	}
 }
 
-// layers returns the layers that are divided among the stages, in ascending order: those of the
-// required components, or of the optional ones if the required ones have none. Any other layers,
-// such as a draft model's, belong to the last stage.
+// layers returns the layers that are divided among the stages, in ascending order. These are the
+// required components' layers. If the required components have no layers, the optional components'
+// layers are used. Any other layers, such as draft layers, belong to the last stage.
 func (d *Deployment) layers() []int {
 	for _, optional := range []bool{false, true} {
 		var all []int
@@ -141,8 +142,8 @@ func (d *Deployment) layers() []int {
 	return nil
 }
 
-// tensors rejects components that name the same tensor but cannot share it. layout is the default
-// for components without a Layout.
+// tensors rejects components that name the same tensor but cannot share that tensor. The argument
+// `layout` is the default for components without a Layout.
 func (v *validator) tensors(layout Layout) {
 	first := make(map[string]*Component)
 	for n := range v.i.Model.Components {
@@ -189,9 +190,9 @@ func SplitLayers(layers, pp int) []int {
 	return out
 }
 
-// share divides total into the given number of parts and returns part n as [lo, hi). The split is
-// as even as possible, and the earlier parts take the remainder. Pages are divided among CP ranks
-// in the same way.
+// share divides `total` into the given number of parts and returns part n as [lo, hi). The split is
+// as even as possible, and the earlier parts take the remainder. Pages are divided among CP ranks in
+// the same way.
 func share[T int | uint64](total, parts, n T) (lo, hi T) {
 	each, rest := total/parts, total%parts
 	lo = n*each + min(n, rest)
@@ -202,9 +203,9 @@ func share[T int | uint64](total, parts, n T) (lo, hi T) {
 	return lo, hi
 }
 
-// HeadsOf returns the heads that the given rank holds, out of tp ranks. If tp divides heads, each
-// rank holds an equal share. If heads divides tp, adjacent ranks hold the same single head.
-// Otherwise the heads cannot be distributed, and HeadsOf returns false.
+// HeadsOf returns the heads that the given rank holds, out of tp ranks. If tp divides the head
+// count, each rank holds an equal share. If the head count divides tp, adjacent ranks hold the same
+// single head. Otherwise the heads cannot be distributed, and HeadsOf returns false.
 func HeadsOf(heads, tp, rank int) (HeadRange, bool) {
 	switch {
 	case heads < 1 || tp < 1:
@@ -225,8 +226,8 @@ func dividesOver(heads, tp int) bool {
 }
 
 // Instance returns the deployed instance, with the given number of pages in each paged tensor, or
-// every reason why it cannot work. Each rank has one region: its tensors one after another, in
-// the order of the model's components, then the metadata rows.
+// every reason why the deployment cannot work. Each rank has one region, which holds the rank's
+// tensors one after another, in the order of the model's components, then the metadata rows.
 func (d *Deployment) Instance(pages uint32) (*Instance, []Reason) {
 	if rs := d.Malformed(); len(rs) > 0 {
 		return nil, rs
@@ -280,8 +281,9 @@ func (d *Deployment) Instance(pages uint32) (*Instance, []Reason) {
 	return i, nil
 }
 
-// MatchDeployments builds both instances, with the given number of pages per tensor, and matches
-// them. The Fit lists every reason why either deployment is invalid or the two are incompatible.
+// MatchDeployments builds both instances, with the given number of pages per tensor, and matches the
+// instances. The Fit lists every reason why either deployment is invalid or the two deployments are
+// incompatible.
 func MatchDeployments(prefill, decode *Deployment, prefillPages, decodePages uint32) *Fit {
 	p, whyP := prefill.Instance(prefillPages)
 	d, whyD := decode.Instance(decodePages)
@@ -300,8 +302,8 @@ func MatchDeployments(prefill, decode *Deployment, prefillPages, decodePages uin
 	return f
 }
 
-// engine lays out one rank. main lists the layers of all stages, and stage those of the rank's
-// stage. Sizes that overflow 64 bits are capped, so that validation rejects them.
+// engine lays out one rank. `main` lists the layers of all stages, and `stage` lists the layers of
+// the rank's stage. Sizes that overflow 64 bits are capped, so that validation rejects them.
 func (d *Deployment) engine(r Rank, main, stage []int, pages uint32) Engine {
 	e := Engine{Rank: r}
 	at := uint64(0)
@@ -336,9 +338,9 @@ func (d *Deployment) engine(r Rank, main, stage []int, pages uint32) Engine {
 	return e
 }
 
-// layersOf returns the component's layers that belong to a stage. The last stage also gets those
-// that are not in main. For the other stages it iterates over stage, not over all layers, because
-// there may be as many stages as layers.
+// layersOf returns the component's layers that belong to a stage. The last stage also gets the
+// layers that are not in the list `main`. For the other stages, layersOf iterates over the list
+// `stage`, not over all layers, because there may be as many stages as layers.
 func (c *Component) layersOf(main, stage []int, last bool) (layers []int) {
 	if !last {
 		for _, l := range stage {

@@ -6,8 +6,8 @@ import (
 )
 
 // Digest returns the hash of the logical plan: both roster hashes, the two engines, boxes, tokens
-// and destination ranges. Both sides compute the same digest. It does not cover source pages or
-// chunks.
+// and destination ranges. Both sides compute the same digest. The digest does not cover source pages
+// or chunks.
 func (p *Pair) Digest(prefillRoster, decodeRoster [32]byte, targets []Range) [32]byte {
 	e := make(encoder, 0, p.digestBytes(targets))
 	e.str("kvferry plan 2")
@@ -28,7 +28,7 @@ func (p *Pair) Digest(prefillRoster, decodeRoster [32]byte, targets []Range) [32
 		e.u64(b.Start)
 		e.u64(b.Step)
 		e.u64(b.Rows)
-		if b.Width > 1 { // at width 1, the digest matches that of nodes that do not support Width
+		if b.Width > 1 { // at width 1, nodes that do not support Width compute the same digest
 			e.u64(b.Width)
 		}
 	}
@@ -54,7 +54,7 @@ func (p *Pair) digestBytes(targets []Range) int {
 }
 
 // ranges appends rs. A list of runs that several ranges have in common is encoded once. Lists are
-// compared by value, so the encoding does not depend on whether they share memory.
+// compared by value, so the encoding does not depend on whether the lists share memory.
 func (e *encoder) ranges(rs []Range) {
 	var tables [][]Run
 	e.int(len(rs))
@@ -83,8 +83,8 @@ func (e *encoder) ranges(rs []Range) {
 	}
 }
 
-// sameRuns reports whether a and b are equal. It skips the comparison if they refer to the same
-// memory.
+// sameRuns reports whether a and b are equal. It skips the comparison if both slices refer to the
+// same memory.
 func sameRuns(a, b []Run) bool {
 	if len(a) != len(b) {
 		return false

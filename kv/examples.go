@@ -10,19 +10,18 @@ import (
 type Example struct {
 	ID, Note        string
 	Prefill, Decode Deployment
-	// The number of instances on each side; 0 if the source gives no number or allows any.
+	// The number of instances on each side. 0 means that the source does not fix the number.
 	PrefillInstances, DecodeInstances int
 }
 
-// Examples returns the built-in example deployments. The caller owns the result. If the source
-// names no page size or layout, the engine's default is used. The cache has the model's type even
-// if the source uses fp8. Neither choice changes which layers and heads go from which rank to
-// which.
+// Examples returns the built-in example deployments. The caller owns the result. If the source names
+// no page size or layout, the engine's default is used. The cache has the model's type even if the
+// source uses fp8. Neither choice changes which layers and heads go from which rank to which rank.
 //
-// Some published deployments are not included. The following are omitted because the parallelism of
-// one side is unknown: sglang-gb200-1, sglang-gb200-2, k2-128h200, study-104h800, sglang-pp-dsv31,
-// sglang-pp-qwen235, user-glm5.2-pp2, user-glm5.2-dp32. The deployment mooncake-rbg is omitted
-// because its model is unknown.
+// Some published deployments are not included. The following deployments are omitted because the
+// parallelism of one side is unknown: sglang-gb200-1, sglang-gb200-2, k2-128h200, study-104h800,
+// sglang-pp-dsv31, sglang-pp-qwen235, user-glm5.2-pp2, user-glm5.2-dp32. The deployment mooncake-rbg
+// is omitted because its model is unknown.
 func Examples() []Example {
 	out := make([]Example, len(examples))
 	for i, e := range examples {
@@ -47,9 +46,10 @@ type engineDefaults struct {
 }
 
 var (
-	// vLLM's default page size, and the layout that its NIXL connector asks for.
+	// vLLM's default page size, and the layout that vLLM's NIXL connector asks for.
 	vllm = engineDefaults{16, HND}
-	// SGLang lets the kernel choose the page size. This is the size for its MLA kernels.
+	// SGLang lets the kernel choose the page size. latentPage is the page size for SGLang's MLA
+	// kernels.
 	sglang = engineDefaults{latentPage, NHD}
 	trtllm = engineDefaults{32, HND}
 )
@@ -57,7 +57,7 @@ var (
 // pages returns e with a page size of n tokens.
 func (e engineDefaults) pages(n uint32) engineDefaults { return engineDefaults{n, e.layout} }
 
-// exampleRow is an entry in the examples table. It holds the engines' launch parameters.
+// exampleRow is an entry in the examples table. The entry holds the engines' launch parameters.
 type exampleRow struct {
 	id, model       string
 	engine          engineDefaults

@@ -9,7 +9,8 @@ const (
 )
 
 // examples lists the published deployments. The DP ranks are assumed to share the TP ranks if the
-// source's TP equals its number of GPUs and its DP is at most its TP.
+// source meets two conditions. The TP size must equal the number of GPUs. The DP size must be at
+// most the TP size.
 var examples = []exampleRow{
 	{"sglang-doc-llama", "llama-3.1-8b", sglang, exampleSide{instances: 1}, exampleSide{instances: 1}, "the first example of SGLang's manual: two GPUs of one node"},
 	{"sglang-doc-dsv3", "deepseek-v3", sglang, exampleSide{instances: 1, tp: 16, dp: 8, attention: true}, exampleSide{instances: 1, tp: 16, dp: 8, attention: true},

@@ -14,8 +14,8 @@ type span struct {
 // class groups the layers of a component that the same engines hold.
 type class struct {
 	layers []int
-	spans  []span // in ascending order; together they cover all heads of the component
-	reach  int    // the highest layer of this class and of those before it
+	spans  []span // in ascending order; together the spans cover all heads of the component
+	reach  int    // the highest layer of this class and of all earlier classes
 }
 
 // spansOf returns the spans that overlap h.
@@ -30,7 +30,7 @@ func (c *class) spansOf(h HeadRange) []span {
 // layers.
 type holding []class
 
-// near returns the classes that may have a layer in [first, last]. It finds them by binary
+// near returns the classes that may have a layer in [first, last]. The classes are found by binary
 // search.
 func (h holding) near(first, last int) holding {
 	lo, _ := slices.BinarySearchFunc(h, first, func(c class, layer int) int { return cmp.Compare(c.reach, layer) })
@@ -68,7 +68,7 @@ func (i *Instance) holdings(dp int, c *Component, part int) holding {
 		}
 	}
 	var h holding
-	var of [][]int            // for each class, the engines that hold its layers
+	var of [][]int            // for each class, the engines that hold the class's layers
 	begins := map[int][]int{} // class indices, keyed by the class's first engine (-1 if none)
 	for n, layer := range c.Layers {
 		first := -1
@@ -139,7 +139,7 @@ func (h holding) holes() []Box {
 	return out
 }
 
-// shard returns the engine's shard of a component, or nil if it has none.
+// shard returns the engine's shard of a component, or nil if the engine has no such shard.
 func (e *Engine) shard(component string) *Shard {
 	for i := range e.Shards {
 		if e.Shards[i].Component == component {
@@ -149,14 +149,14 @@ func (e *Engine) shard(component string) *Shard {
 	return nil
 }
 
-// intersect returns the intersection of h and o, and whether it is non-empty.
+// intersect returns the intersection of h and o, and whether the intersection is non-empty.
 func (h HeadRange) intersect(o HeadRange) (HeadRange, bool) {
 	r := HeadRange{max(h.Low, o.Low), min(h.High, o.High)}
 	return r, r.Low < r.High
 }
 
-// layersIn filters a sorted list of layers down to those that the shard holds, preserving their
-// order. If the shard holds all of them, it returns the same slice.
+// layersIn filters a sorted list of layers down to the layers that the shard holds, preserving their
+// order. If the shard holds all listed layers, layersIn returns the same slice.
 func (s *Shard) layersIn(layers []int) []int {
 	if s.hasAll(layers) {
 		return layers

@@ -5,9 +5,9 @@
 // Planning follows a single rule. A tensor that an engine registered is a box in the logical space
 // (component, layer, head, row). What must move between a prefill engine and a decode engine is the
 // intersection of their boxes, restricted to the rows that decode needs and does not have yet.
-// Tensor parallelism, pipeline stages, context parallelism, replicated heads, page sizes and
-// layouts within a page are all expressed as boxes and strides, so none of them needs special code.
-// See docs/kv.md for diagrams.
+// Tensor parallelism, pipeline stages, context parallelism, replicated heads, page sizes and layouts
+// within a page are all expressed as boxes and strides, so none of these features needs special
+// code. See docs/kv.md for diagrams.
 package kv
 
 import "fmt"
@@ -18,8 +18,8 @@ type Kind uint8
 const (
 	// Paged components are stored in pages. Each head has one row per RowTokens tokens.
 	Paged Kind = iota + 1
-	// Slot components are stored in slots. Each head has SlotRows rows per request. They hold the
-	// state of a Mamba layer or of an incomplete group of tokens.
+	// Slot components are stored in slots. Each head has SlotRows rows per request. Slot components
+	// hold the state of a Mamba layer or of an incomplete group of tokens.
 	Slot
 )
 
@@ -37,25 +37,26 @@ const (
 )
 
 // Component is one kind of cached tensor of a model: "k", "v", "latent", ... Both sides of a pair
-// must declare it identically.
+// must declare the component identically.
 type Component struct {
 	Name      string
 	Kind      Kind
 	Layers    []int  // model layers that have this component, in ascending order
-	Heads     int    // head count of the whole model, at least 1; a latent has 1
+	Heads     int    // head count of the whole model, at least 1; a latent has 1 head
 	HeadBytes uint64 // size of one row of one head
 	DType     DType
-	Optional  bool // sent only if both sides have it; either side may omit it
+	Optional  bool // either side may omit the component, which is then not sent
 
-	// RowTokens is the number of tokens per row; 0 means 1. It is 1, or for example 4 or 128 in a
-	// compressed cache. A row exists when all its tokens are computed. A Slot component with
-	// RowTokens above 1 holds the state of the last, incomplete group of tokens. It is needed
-	// only if the request's length is not a multiple of RowTokens.
+	// RowTokens is the number of tokens per row; 0 means 1. A row covers one token, except in a
+	// compressed cache, where a row covers for example 4 or 128 tokens. A row exists when all its
+	// tokens are computed. A Slot component with RowTokens above 1 holds the state of the last,
+	// incomplete group of tokens. That state is needed only if the request's length is not a
+	// multiple of RowTokens.
 	RowTokens uint32
 	// OpenRow sends the last row of a request even if it is incomplete (open), for example for
-	// values that kernels store in groups of 8 tokens. Without OpenRow that row is not sent,
-	// because it holds no valid data yet or because a Slot component carries the inputs for
-	// computing it. See Fit.Unsent.
+	// values that kernels store in groups of 8 tokens. Without OpenRow that row is not sent. Either
+	// the row holds no valid data yet, or a Slot component carries the inputs for computing the row.
+	// See Fit.Unsent.
 	OpenRow bool
 	// Window is the number of most recent tokens that a Paged component keeps; 0 means all tokens.
 	Window uint64
@@ -63,11 +64,11 @@ type Component struct {
 	SlotRows uint32
 
 	// Tensor names the tensor in which Deployment places the component. Components with the same
-	// Tensor lie side by side, like the sections q, k and v of a convolution's state. If it is
+	// Tensor lie side by side, like the sections q, k and v of a convolution's state. If Tensor is
 	// empty, the component gets its own tensor. Layout and PageAlign, if set, override the
-	// Deployment's for that tensor. For example, a page that holds all keys and then their scales
-	// has the layout hnd. Tensor, Layout and PageAlign affect only the memory layout, so they may
-	// differ between the two sides.
+	// Deployment's settings for that tensor. For example, a page that holds all keys and then their
+	// scales has the layout hnd. Tensor, Layout and PageAlign affect only the memory layout, so they
+	// may differ between the two sides.
 	Tensor    string
 	Layout    Layout
 	PageAlign uint64
@@ -76,13 +77,13 @@ type Component struct {
 // rowTokens returns the number of tokens per row, at least 1.
 func (c *Component) rowTokens() uint32 { return max(1, c.RowTokens) }
 
-// rowsOf returns the number of rows in a request that is length tokens long.
+// rowsOf returns the number of rows in a request of the given length in tokens.
 func (c *Component) rowsOf(length uint64) uint64 {
 	return rowsTo(length, uint64(c.rowTokens()), c.OpenRow)
 }
 
-// rowsTo returns the number of rows that the computed tokens fill, at q tokens per row. If open
-// is set, an incomplete last row counts too.
+// rowsTo returns the number of rows that the computed tokens fill, at q tokens per row. If the flag
+// `open` is set, an incomplete last row counts too.
 func rowsTo(tokens, q uint64, open bool) uint64 {
 	if open {
 		tokens += q - 1
@@ -130,8 +131,8 @@ func (r Rank) String() string {
 	return fmt.Sprintf("dp %d pp %d cp %d tp %d", r.DP, r.PP, r.CP, r.TP)
 }
 
-// Shard describes the box of one component that one engine holds, and its memory layout. The row of
-// (page p, row r of the page, head h) of a layer starts at
+// Shard describes the box of one component that one engine holds, and the memory layout of that box.
+// The row of (page p, row r of the page, head h) of a layer starts at
 //
 //	Offset(layer) + p*PageStride + r*RowStride + (h-Heads.Low)*HeadStride
 //
@@ -146,9 +147,9 @@ type Shard struct {
 	HeadStride uint64
 }
 
-// RowOffset returns the offset of one head's row in t's region. row is an index within the page,
-// and head is an index among all heads of the model.
-// t must be one of s.Layers, and head must be in s.Heads.
+// RowOffset returns the offset of one head's row in t's region. The argument `row` is an index
+// within the page, and `head` is an index among all heads of the model. t must be one of s.Layers,
+// and `head` must be in s.Heads.
 func (s *Shard) RowOffset(t LayerTensor, page, row uint32, head int) uint64 {
 	return t.Offset + uint64(page)*s.PageStride + uint64(row)*s.RowStride + uint64(head-s.Heads.Low)*s.HeadStride
 }
@@ -161,8 +162,8 @@ func (s *Shard) pageRows(c *Component) uint32 {
 	return s.PageTokens / c.rowTokens()
 }
 
-// LayerTensor locates one layer of a shard. Its pages or slots start at Offset in Region, and Pages
-// is their count.
+// LayerTensor locates one layer of a shard. The layer's pages or slots start at Offset in Region.
+// Pages is the number of those pages or slots.
 type LayerTensor struct {
 	Layer  int
 	Region uint32 // index into the regions that the engine registered
@@ -176,8 +177,8 @@ type HeadRange struct{ Low, High int }
 func (h HeadRange) String() string { return fmt.Sprintf("[%d,%d)", h.Low, h.High) }
 
 // MetaRows describes where an engine stores its requests' metadata rows. The rows are contiguous,
-// RowBytes long each, and start at Offset in Region. If the two sides' rows differ in size, only
-// the leading bytes that fit both are copied. An engine with 0 rows neither sends nor receives
+// RowBytes long each, and start at Offset in Region. If the two sides' rows differ in size, only the
+// leading bytes that fit both rows are copied. An engine with 0 rows neither sends nor receives
 // metadata.
 type MetaRows struct {
 	Region   uint32
@@ -186,10 +187,10 @@ type MetaRows struct {
 	Rows     uint32
 }
 
-// Engine describes one rank of an instance and the data that it holds.
+// Engine describes one rank of an instance and the data that the rank holds.
 type Engine struct {
 	Rank        Rank
-	Shards      []Shard // at most one per component
+	Shards      []Shard // at most one shard per component
 	Meta        MetaRows
 	RegionBytes []uint64 // length of each region that the engine registered
 }
@@ -199,7 +200,7 @@ type Instance struct {
 	Model          Model
 	DP, PP, CP, TP int      // parallelism sizes, each at least 1
 	Split          Split    // how a request's tokens are divided among the CP ranks
-	Engines        []Engine // in roster order, one per rank
+	Engines        []Engine // in roster order, one engine per rank
 }
 
 // PageTable lists pages of one engine in the order of their tokens. Pages[k] holds the engine's
@@ -212,19 +213,20 @@ type PageTable struct {
 
 // Placement describes where one engine stores one request.
 type Placement struct {
-	Tables  []PoolTable // one per pool that the request has pages in
+	Tables  []PoolTable // one table per pool that the request has pages in
 	Slot    uint32      // the request's slot in all Slot components
 	MetaRow uint32
 }
 
-// PoolTable lists a request's pages in one pool. Window identifies the pool: all its components
-// have that window.
+// PoolTable lists a request's pages in one pool. Window identifies the pool: all components of the
+// pool have that window.
 type PoolTable struct {
 	Window uint64
 	PageTable
 }
 
-// Table returns the request's pages in the pool of a window, or an empty table if it has none.
+// Table returns the request's pages in the pool of a window, or an empty table if the request has no
+// pages there.
 func (p *Placement) Table(window uint64) PageTable {
 	for i := range p.Tables {
 		if p.Tables[i].Window == window {

@@ -7,11 +7,11 @@ import (
 	"strings"
 )
 
-// Layout specifies the order of a tensor's dimensions, from outermost to innermost. It is nhd, hnd,
-// or a comma-separated permutation of layer, page, part, row and head. Because a page contains
-// rows, page must come before row. A part is one of the components that share a tensor; if the
-// layout omits part, it comes just before head. If part comes after head, all components of the
-// tensor must have the same number of heads.
+// Layout specifies the order of a tensor's dimensions, from outermost to innermost. A layout is nhd,
+// hnd, or a comma-separated permutation of layer, page, part, row and head. Because a page contains
+// rows, "page" must come before "row". A part is one of the components that share a tensor. If the
+// layout omits "part", that dimension comes just before "head". If "part" comes after "head", all
+// components of the tensor must have the same number of heads.
 type Layout string
 
 const (
@@ -59,7 +59,7 @@ func (l Layout) axes() ([]axis, error) {
 	return out, nil
 }
 
-// partsInHeads reports whether part comes after head in the layout, as when each head stores its
+// partsInHeads reports whether "part" comes after "head" in the layout, as when each head stores its
 // key and its value side by side.
 func (l Layout) partsInHeads() bool {
 	axes, err := l.axes()
@@ -77,12 +77,12 @@ func ParseLayout(s string) (Layout, error) {
 // tensor groups the components that are stored side by side in one tensor of an engine.
 type tensor struct {
 	components []*Component
-	shards     []Shard // one per component; layOut fills in the layers and strides
+	shards     []Shard // one shard per component; layOut fills in the layers and strides
 }
 
-// layOut places the tensor for the given layers at the byte offset at, and returns the offset of
-// its end. The tensor has the given number of pages or slots. Each begins at a multiple of align
-// bytes from the first, if align is above 1.
+// layOut places the tensor for the given layers at the byte offset `at`, and returns the offset of
+// the tensor's end. The tensor has the given number of pages or slots. If `align` is above 1, the
+// stride between pages or slots is a multiple of `align` bytes.
 func (t *tensor) layOut(axes []axis, layers []int, pages uint32, align, at uint64) (end uint64) {
 	size := make([]uint64, len(t.components)) // size of the dimensions inside the current axis
 	part := make([]uint64, len(t.components)) // offset of each component
@@ -127,7 +127,7 @@ func (t *tensor) layOut(axes []axis, layers []int, pages uint32, align, at uint6
 	return addCapped(at, size[0])
 }
 
-// alignCapped rounds n up to a multiple of align, capped at 2^64-1.
+// alignCapped rounds n up to a multiple of `align`, capped at 2^64-1.
 func alignCapped(n, align uint64) uint64 {
 	if align < 2 || n%align == 0 {
 		return n

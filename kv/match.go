@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// Fit is the result of matching two instances. It records whether they are compatible, and
-// determines each room's senders, receivers and data. It is immutable.
+// Fit is the result of matching two instances. A Fit records whether the instances are compatible,
+// and determines each room's senders, receivers and data. A Fit is immutable.
 type Fit struct {
 	prefill, decode *Instance
 	reasons         []Reason
@@ -20,8 +20,8 @@ type Fit struct {
 
 // Match checks whether a prefill and a decode instance are compatible, and records every
 // incompatibility in a deterministic order. Both sides of a pair get the same result. The instances
-// may be unvalidated input from the network. Match does not modify them, and the caller must not
-// modify them afterwards.
+// may be unvalidated input from the network. Match does not modify the instances, and the caller
+// must not modify them afterwards.
 func Match(prefill, decode *Instance) *Fit {
 	f := &Fit{prefill: prefill, decode: decode}
 	for _, r := range prefill.Validate() {
@@ -212,9 +212,9 @@ func (f *Fit) compareLayers(p, d *Component) {
 	}
 }
 
-// lacking records that side lacks part of a component. The argument "has" describes what it
-// holds, and "more" describes what it lacks. "who" names the ranks of the other side that hold
-// the missing part.
+// lacking records that the given side lacks part of a component. The argument `has` describes what
+// that side holds, and `more` describes the missing part. The argument `who` names the ranks of the
+// other side that hold the missing part.
 func (f *Fit) lacking(side Side, field, component, prefill, decode, has, more, who, fix string) {
 	other, verb := Prefill, "sends"
 	if side == Prefill {
@@ -252,9 +252,9 @@ func (f *Fit) compareMeta() {
 	}
 }
 
-// metaBytes returns the instance's metadata row size, or 0 if it has no metadata rows. If last is
-// set, only the last stage is considered. Validate ensures that all engines with metadata rows use
-// the same size.
+// metaBytes returns the instance's metadata row size, or 0 if the instance has no metadata rows. If
+// the flag `last` is set, only the last stage is considered. Validate ensures that all engines with
+// metadata rows use the same size.
 func (i *Instance) metaBytes(last bool) uint64 {
 	for n := range i.Engines {
 		e := &i.Engines[n]
@@ -299,7 +299,8 @@ func (f *Fit) coverOne(side Side, i, other *Instance, dp int, c *Component) []ho
 	return out
 }
 
-// placeOf formats a DP rank and a CP part for a message. It omits either if there is only one.
+// placeOf formats a DP rank and a CP part for a message. The DP rank is omitted if the instance has
+// only one DP rank. The CP part is omitted if there is only one part.
 func (i *Instance) placeOf(dp, part, parts int) string {
 	var out string
 	if i.DP > 1 {
@@ -312,7 +313,7 @@ func (i *Instance) placeOf(dp, part, parts int) string {
 }
 
 // uncovered records a reason for a hole in a component: layers and heads that the other side has,
-// but that no engine of this side holds.
+// but that no engine of the given side holds.
 func (f *Fit) uncovered(side Side, other *Instance, held holding, place string, c *Component, hole Box) {
 	layers := held.layers()
 	field, more := "layers", FormatLayers(hole.Layers)

@@ -1,8 +1,8 @@
 package kv
 
 // Models returns the built-in models, which are derived from their published configurations. The
-// caller owns the result. Each model has its usual cache element type, unless its ID names another:
-// see CachedIn.
+// caller owns the result. Each model has its usual cache element type, unless its ID names another
+// type: see CachedIn.
 func Models() []Model {
 	var out []Model
 	for _, family := range [][]Model{headModels(), windowModels(), latentModels(), compressedModels(), stateModels()} {
@@ -16,8 +16,8 @@ func Models() []Model {
 	return out
 }
 
-// sameCache maps a model's ID to the IDs of other models with the same cache components. They are
-// distinct models and cannot be paired, because their weights differ.
+// sameCache maps a model's ID to the IDs of other models with the same cache components. These
+// models are distinct and cannot be paired, because their weights differ.
 var sameCache = map[string][]string{
 	"llama-3.1-70b": {"llama-3.3-70b"},
 	"glm-4.5":       {"glm-4.6", "glm-4.7"},
@@ -27,10 +27,10 @@ var sameCache = map[string][]string{
 	"glm-5":         {"glm-5.1"},
 }
 
-// TokenBytes returns the bytes that each token permanently adds to a request. It counts the
-// components that keep all tokens, and divides a compressed row among its tokens. It excludes
-// windows and state, which do not grow, and optional components, which belong to a draft model.
-// The result is exact if each RowTokens is a power of two.
+// TokenBytes returns the bytes that each token permanently adds to a request. TokenBytes counts the
+// components that keep all tokens, and divides a compressed row among the row's tokens. The result
+// excludes windows and state, which do not grow, and optional components, which belong to a draft
+// model. The result is exact if each RowTokens is a power of two.
 func (m *Model) TokenBytes() float64 {
 	n := 0.0
 	for i := range m.Components {
@@ -43,8 +43,8 @@ func (m *Model) TokenBytes() float64 {
 }
 
 // RequestBytes returns the bytes that a request of the given length occupies in the whole model,
-// each byte counted once: all rows that are complete, the last tokens of the windows (not the
-// rest of their pages), and the state. Optional components are not counted.
+// each byte counted once: all rows that are complete, the last tokens of the windows (not the rest
+// of the windows' pages), and the state. Optional components are not counted.
 func (m *Model) RequestBytes(length uint64) uint64 {
 	n := uint64(0)
 	for i := range m.Components {
@@ -65,7 +65,8 @@ func (m *Model) RequestBytes(length uint64) uint64 {
 	return n
 }
 
-// rowBytes returns the size of one row of the component, summed over all its layers and heads.
+// rowBytes returns the size of one row of the component, summed over all the component's layers and
+// heads.
 func (c *Component) rowBytes() uint64 {
 	return uint64(len(c.Layers)) * uint64(c.Heads) * c.HeadBytes
 }

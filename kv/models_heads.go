@@ -6,7 +6,7 @@ func headModels() []Model {
 	for _, m := range []struct {
 		id                 string
 		layers, heads, dim int
-		drafts             int // number of draft layers; they follow the main layers and have the same shape
+		drafts             int // number of draft layers, which follow the main layers and have the main layers' shape
 	}{
 		{id: "llama-3.1-8b", layers: 32, heads: 8, dim: 128},
 		{id: "llama-3.1-70b", layers: 80, heads: 8, dim: 128},
@@ -45,21 +45,22 @@ func windowModels() []Model {
 	}
 	fullOfMiMo := append([]int{0}, everyLayer(48, 6, 5)...)
 	return []Model{
-		// Every fourth layer attends to all tokens. The others attend within a chunk of 8,192
+		// Every fourth layer attends to all tokens. The other layers attend within a chunk of 8,192
 		// tokens. A window of 8,192 tokens always covers that chunk.
 		alike("llama-4-maverick-17b-128e", 48, everyLayer(48, 4, 3), 8192, 8, 128),
 		modelOf("mistral-7b-v0.1", lastTokens(4096, keysValues(firstLayers(32), 8, 128, 128))),
 		alike("gemma-2-27b", 46, everyLayer(46, 2, 1), 4096, 16, 128),
 		alike("gemma-3-27b", 62, everyLayer(62, 6, 5), 1024, 16, 128),
 		// Layers that attend to all tokens have fewer heads, which are twice as wide. Keys and
-		// values are equal in those layers, but both count, because engines store both.
+		// values are equal in those layers, but the model lists both components, because engines
+		// store both components.
 		modelOf("gemma-4-31b", keysValues(everyLayer(60, 6, 5), 4, 512, 512), lastTokens(1024, keysValues(otherLayers(60, everyLayer(60, 6, 5)), 16, 256, 256))),
 		modelOf("gemma-4-26b-a4b", keysValues(everyLayer(30, 6, 5), 2, 512, 512), lastTokens(1024, keysValues(otherLayers(30, everyLayer(30, 6, 5)), 8, 256, 256))),
 		alike("gpt-oss-120b", 36, everyLayer(36, 2, 1), 128, 8, 64),
 		alike("gpt-oss-20b", 24, everyLayer(24, 2, 1), 128, 8, 64),
 		modelOf("mimo-v2-flash", keysValues(fullOfMiMo, 4, 192, 128), lastTokens(128, keysValues(otherLayers(48, fullOfMiMo), 8, 192, 128))),
-		// The three draft layers are assumed to continue the layer pattern, which gives them
-		// windows. No published configuration confirms this.
+		// The three draft layers are assumed to continue the layer pattern, which gives the draft
+		// layers windows. No published configuration confirms this assumption.
 		alike("step-3.7-flash", 45, everyLayer(45, 4, 0), 512, 8, 128, draftParts(lastTokens(512, keysValues(layersBehind(45, 3), 8, 128, 128)))...),
 	}
 }

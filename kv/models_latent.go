@@ -5,13 +5,14 @@ package kv
 // tokens.
 const packedLatentBytes = 512 + 4*4 + 64*2
 
-// latentModels returns the MLA models, which cache a latent. Some also have an indexer.
+// latentModels returns the MLA models, which cache a latent. Some of these models also have an
+// indexer.
 func latentModels() []Model {
 	mla := func(id string, layers, drafts int) Model {
 		return modelOf(id, latentRows(firstLayers(layers)), draftParts(latentRows(layersBehind(layers, drafts))))
 	}
-	// owners lists the layers that have an indexer. Any other layer reuses the result of the
-	// preceding indexer. The draft layer has its own.
+	// The argument `owners` lists the layers that have an indexer. Any other layer reuses the result
+	// of the preceding indexer. The draft layer has its own indexer.
 	sparse := func(id string, layers int, owners []int) Model {
 		return modelOf(id, latentRows(firstLayers(layers)), sparseIndex(owners), draftParts(latentRows(layersBehind(layers, 1)), sparseIndex(layersBehind(layers, 1))))
 	}
@@ -29,8 +30,8 @@ func latentModels() []Model {
 
 // compressedModels returns the models that cache one row for several tokens.
 func compressedModels() []Model {
-	// The two models differ in their first two layers. After those, layers with 4 and with 128
-	// tokens per row alternate.
+	// The two models differ in their first two layers. After those two layers, layers with 4 and
+	// with 128 tokens per row alternate.
 	return []Model{
 		compressedModel("deepseek-v4-flash", 43, nil),
 		compressedModel("deepseek-v4-pro", 61, []int{0, 1}),
@@ -38,9 +39,10 @@ func compressedModels() []Model {
 }
 
 // compressedModel returns DeepSeek-V4 as SGLang caches it. Even layers starting at 2 have one row
-// per 4 tokens and an indexer. Odd layers starting at 3, and the layers listed in more, have one
-// row per 128 tokens. Every layer, including the draft layer, has a 128-token window. All paged
-// components have the same page size, so it must be a multiple of 128 tokens.
+// per 4 tokens and an indexer. Odd layers starting at 3, and the layers listed in the argument
+// `more`, have one row per 128 tokens. Every layer, including the draft layer, has a 128-token
+// window. All paged components have the same page size, so that size must be a multiple of 128
+// tokens.
 func compressedModel(id string, layers int, more []int) Model {
 	few, many := everyLayer(layers, 2, 2), append(more, everyLayer(layers, 2, 3)...)
 	each := func(cs []Component, set func(c *Component)) []Component {
@@ -58,9 +60,9 @@ func compressedModel(id string, layers int, more []int) Model {
 			func(c *Component) { c.RowTokens, c.PageAlign = tokens, latentBytes })
 	}
 	index := each(sparseIndex(few), func(c *Component) { c.Name, c.Tensor, c.RowTokens = "c4."+c.Name, "c4.index", 4 })
-	// The size of an incomplete group's state is assumed, not published. The state is taken to
-	// be the compressor's input, before compression and quantisation: one f32 row per token of
-	// the group, with 512 elements for a latent and 128 for an index.
+	// The size of an incomplete group's state is assumed, not published. The state is taken to be
+	// the compressor's input, before compression and quantisation: one f32 row per token of the
+	// group, with 512 elements for a latent and 128 elements for an index.
 	open := func(name string, layers []int, tokens uint32, elements uint64) Component {
 		return Component{Name: name, Kind: Slot, Layers: layers, Heads: 1, HeadBytes: elements * F32.Bytes(), DType: F32, RowTokens: tokens, SlotRows: tokens}
 	}

@@ -2,8 +2,8 @@ package kv
 
 import "slices"
 
-// This file contains the building blocks of models. Each returns new components. modelOf copies
-// their lists of layers, so that no two components of a model share one.
+// This file contains the building blocks of models. Each building block returns new components.
+// modelOf copies the components' lists of layers, so that no two components of a model share a list.
 
 // modelOf builds a model from the given components.
 func modelOf(id string, parts ...[]Component) Model {
@@ -28,7 +28,7 @@ func keysValues(layers []int, heads, dimK, dimV int) []Component {
 }
 
 // latentRows returns the MLA cache component. In all built-in models, each row has 512 elements for
-// the compressed key and value, plus 64 for the rotated key.
+// the compressed key and value, plus 64 elements for the rotated key.
 func latentRows(layers []int) []Component {
 	return sharedRows("latent", layers, (512+64)*BF16.Bytes(), BF16)
 }
@@ -38,8 +38,8 @@ func sharedRows(name string, layers []int, bytes uint64, dtype DType) []Componen
 	return []Component{{Name: name, Kind: Paged, Layers: layers, Heads: 1, HeadBytes: bytes, DType: dtype}}
 }
 
-// inOneTensor puts components into a tensor whose pages hold all rows of the first,
-// then all rows of the next.
+// inOneTensor puts components into a tensor whose pages hold all rows of the first component, then
+// all rows of the next component.
 func inOneTensor(name string, cs ...[]Component) []Component {
 	all := slices.Concat(cs...)
 	for i := range all {
@@ -49,13 +49,14 @@ func inOneTensor(name string, cs ...[]Component) []Component {
 }
 
 // sparseIndex returns the side buffer in which sparse attention looks for the tokens to attend to.
-// For each token it holds a key of 128 elements in fp8 and its scale in f32, for a total of 132
-// bytes. A page holds the keys, then the scales.
+// For each token the buffer holds a key of 128 elements in fp8 and the key's scale in f32, for a
+// total of 132 bytes. A page holds the keys, then the scales.
 func sparseIndex(layers []int) []Component {
 	return inOneTensor("index", sharedRows("index.k", layers, 128*FP8E4M3.Bytes(), FP8E4M3), sharedRows("index.scale", layers, F32.Bytes(), F32))
 }
 
-// lastTokens sets the window of each component, prefixes its name with "swa.", and returns cs.
+// lastTokens sets the window of each component, prefixes the component's name with "swa.", and
+// returns cs.
 func lastTokens(window uint64, cs []Component) []Component {
 	for i := range cs {
 		cs[i].Name, cs[i].Window = "swa."+cs[i].Name, window
@@ -63,9 +64,9 @@ func lastTokens(window uint64, cs []Component) []Component {
 	return cs
 }
 
-// draftParts returns the components, marked as belonging to the draft layers, which predict
-// tokens ahead. Engines run with and without them, so they are optional. Components without
-// layers are dropped, because the model then has no draft layers.
+// draftParts returns the components, marked as belonging to the draft layers, which predict tokens
+// ahead. Engines run with and without draft layers, so the components are optional. Components
+// without layers are dropped, because the model then has no draft layers.
 func draftParts(parts ...[]Component) []Component {
 	cs := slices.DeleteFunc(slices.Concat(parts...), func(c Component) bool { return len(c.Layers) == 0 })
 	for i := range cs {
@@ -83,7 +84,7 @@ func firstLayers(n int) []int { return everyLayer(n, 1, 0) }
 // layersBehind returns the layer numbers [layers, layers+n).
 func layersBehind(layers, n int) []int { return everyLayer(layers+n, 1, layers) }
 
-// everyLayer returns the layers first, first+step, ... that are below n.
+// everyLayer returns the layers `first`, `first+step`, ... that are below n.
 func everyLayer(n, step, first int) []int {
 	var out []int
 	for l := first; l < n; l += step {
@@ -92,12 +93,12 @@ func everyLayer(n, step, first int) []int {
 	return out
 }
 
-// otherLayers returns the layers below n that are not in some.
+// otherLayers returns the layers below n that are not in the list `some`.
 func otherLayers(n int, some []int) []int {
 	return slices.DeleteFunc(firstLayers(n), func(l int) bool { return slices.Contains(some, l) })
 }
 
-// markedLayers returns the layers whose character in pattern equals mark.
+// markedLayers returns the layers whose character in the string `pattern` equals the byte `mark`.
 func markedLayers(pattern string, mark byte) []int {
 	var out []int
 	for l := range len(pattern) {

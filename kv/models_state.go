@@ -2,10 +2,11 @@ package kv
 
 import "strings"
 
-// This file describes state that does not grow. Each request has the recurrent state of every
-// head ("ssm") in f32 and the last inputs of a short convolution in bf16. The inputs are sections
-// of one tensor, side by side; each section is divided over TP separately, so it is a separate
-// component. A head of that component is a group of channels that is never split across ranks.
+// This file describes state that does not grow. Each request has the recurrent state of every head
+// ("ssm") in f32 and the last inputs of a short convolution in bf16. The inputs are sections of one
+// tensor, side by side. Each section is divided over the TP ranks separately, so each section is a
+// separate component. A head of that component is a group of channels that is never split across
+// ranks.
 
 // convRows is the number of past inputs that a four-tap convolution keeps.
 const convRows = 4 - 1
@@ -21,8 +22,8 @@ func convSection(name string, layers []int, heads, channels int) Component {
 		SlotRows: convRows, Tensor: "conv"}
 }
 
-// deltaNet returns the state of delta-rule linear attention with a head size of 128. It consists of
-// a matrix for each value head and the convolution inputs for query, key and value.
+// deltaNet returns the state of delta-rule linear attention with a head size of 128. The state
+// consists of a matrix for each value head and the convolution inputs for query, key and value.
 func deltaNet(layers []int, keyHeads, valueHeads int) []Component {
 	const dim = 128
 	return []Component{headState(layers, valueHeads, dim*dim),
@@ -35,9 +36,9 @@ func mamba2(layers []int, heads, dim, groups, state int) []Component {
 		convSection("x", layers, heads, dim), convSection("b", layers, groups, state), convSection("c", layers, groups, state)}
 }
 
-// mamba1 returns the state of Mamba-1, which has channels and no heads. Each group of 128
-// channels counts as one head here, so that the heads divide over any TP that engines use. Only x
-// passes through the convolution.
+// mamba1 returns the state of Mamba-1, which has channels and no heads. Each group of 128 channels
+// counts as one head here, so that the heads divide over any TP size that engines use. Only x passes
+// through the convolution.
 func mamba1(layers []int, channels, state int) []Component {
 	const dim = 128
 	return []Component{headState(layers, channels/dim, dim*state), convSection("x", layers, channels/dim, dim)}
@@ -73,8 +74,8 @@ func stateModels() []Model {
 	}
 }
 
-// nemotronModel returns a model with one layer per character of pattern: M is Mamba-2, * is
-// attention, and the others (- and E) cache nothing. Draft layers use attention.
+// nemotronModel returns a model with one layer per character of `pattern`: M is Mamba-2, * is
+// attention, and the other layer types (- and E) cache nothing. Draft layers use attention.
 func nemotronModel(id, pattern string, kvHeads, heads, state, drafts int) Model {
 	return modelOf(id, keysValues(markedLayers(pattern, '*'), kvHeads, 128, 128), mamba2(markedLayers(pattern, 'M'), heads, 64, 8, state),
 		draftParts(keysValues(layersBehind(len(pattern), drafts), kvHeads, 128, 128)))

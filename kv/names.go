@@ -11,12 +11,13 @@ var (
 	// tuned matches the words that model hubs add to the names of fine-tuned or dated weights.
 	tuned = regexp.MustCompile(`^(instruct|chat|it|pt|base|hf|thinking|exp|original|terminus|speciale|preview|[0-9]{4}|[0-9]{6}|[0-9]{8}|[0-9]+k)$`)
 
-	// rounded matches the words that describe how the weights are quantized. They do not determine
-	// the cache type, which is an engine setting.
+	// rounded matches the words that describe how the weights are quantized. These words do not
+	// determine the cache type, which is an engine setting.
 	rounded = regexp.MustCompile(`^(quantized|(bf|fp|mxfp|nvfp|int|nf)[0-9]+|w[0-9]+a(fp)?[0-9]+|awq|gptq|gguf|bnb|qat|autoround|[0-9]+bit)$`)
 
-	// manner matches the words that may follow a quantization word (see rounded). They name the
-	// scaling method (such as block or channel), the presence of cache scales (kv), or a release (v2).
+	// manner matches the words that may follow a quantization word (see rounded). The matched words
+	// name the scaling method (such as block or channel), the presence of cache scales (kv), or a
+	// release (v2).
 	manner = regexp.MustCompile(`^(dynamic|static|block|channel|kv|v[0-9]+)$`)
 
 	// beforeWord matches a dot before a letter, as in "quantized.w8a8", but not a dot within a
@@ -30,7 +31,7 @@ var makers = []string{"meta", "nvidia", "ai21", "openai"}
 // version matches the suffix that identifies the release of the weights in some names.
 var version = regexp.MustCompile(`^v[0-9]+\.[0-9]+$`)
 
-// LookupModel finds a model by its ID, ignoring case, or by its name on a model hub, which may
+// LookupModel finds a model by its ID, ignoring case, or by its name on a model hub. A hub name may
 // include an organisation and words such as Instruct or FP8. Only an exact ID, such as
 // deepseek-v3.2-fp8, selects a cache type. Any other name returns the model with its usual cache
 // type.
@@ -50,7 +51,7 @@ func LookupModel(name string) (Model, bool) {
 	name = strings.Trim(name, " /")
 	words := modelWords(name[strings.LastIndex(name, "/")+1:])
 	// Models lists each model before its variants with other cache types, so that the first match
-	// is the usual one.
+	// has the usual cache type.
 	if m, ok := find(func(id string) bool { return slices.Equal(modelWords(id), words) }); ok {
 		return m, ok
 	}
@@ -61,7 +62,7 @@ func LookupModel(name string) (Model, bool) {
 }
 
 // modelWords returns the words of a name that identify the model. Unknown words are kept, because
-// they may indicate a different cache, such as that of a distilled or a draft model.
+// such words may indicate a different cache, such as the cache of a distilled or a draft model.
 func modelWords(name string) []string {
 	words := strings.FieldsFunc(beforeWord.ReplaceAllString(name, "-$1"), func(r rune) bool { return r == '-' || r == '_' })
 	if len(words) > 0 && slices.Contains(makers, words[0]) {
@@ -74,9 +75,9 @@ func modelWords(name string) []string {
 	})
 }
 
-// CachedIn returns a copy of the model whose keys, values and latents have element type t. It
-// returns an error if the model's rows mix types and t is not FP8E4M3, or if it is unknown how
-// engines lay out one of the model's components in type t.
+// CachedIn returns a copy of the model whose keys, values and latents have element type t. A model
+// whose rows mix types accepts only FP8E4M3; any other t is an error. CachedIn also returns an error
+// if the engines' layout of a component in type t is unknown.
 func (m Model) CachedIn(t DType) (Model, error) {
 	m.Components = cloneComponents(m.Components)
 	sparse := slices.ContainsFunc(m.Components, func(c Component) bool { return c.Name == "index.k" })
@@ -107,9 +108,9 @@ func (m Model) CachedIn(t DType) (Model, error) {
 	return m, nil
 }
 
-// DefaultPage returns the default page size in tokens. It is 16, raised if necessary so that a
-// page holds a whole number of rows of every component, and at least two rows of the component
-// with the largest RowTokens.
+// DefaultPage returns the default page size in tokens. The size is 16, raised if necessary to meet
+// two requirements. A page must hold a whole number of rows of every component. A page must also
+// hold at least two rows of the component with the largest RowTokens.
 func (m *Model) DefaultPage() uint32 {
 	page := uint32(16)
 	for i := range m.Components {

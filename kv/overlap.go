@@ -7,7 +7,7 @@ import (
 )
 
 // lattice describes the bytes of one tensor as rows that repeat in up to three nested dimensions,
-// the largest stride first. Each stride is at least the extent of the dimensions inside it.
+// the largest stride first. Each stride is at least the extent of the dimensions inside that stride.
 type lattice struct {
 	component string // empty for the metadata rows
 	layer     int
@@ -23,8 +23,8 @@ func (l *lattice) String() string {
 	return fmt.Sprintf("%s layer %d", l.component, l.layer)
 }
 
-// latticeOf returns the lattice of one tensor of a shard. The shard must have passed its own
-// checks.
+// latticeOf returns the lattice of one tensor of a shard. The shard must have passed
+// validator.shard.
 func latticeOf(s *Shard, t *LayerTensor, c *Component) lattice {
 	l := lattice{component: s.Component, layer: t.Layer, offset: t.Offset}
 	counts := [3]uint32{t.Pages, s.pageRows(c), uint32(s.Heads.High - s.Heads.Low)}
@@ -50,7 +50,7 @@ func latticeOf(s *Shard, t *LayerTensor, c *Component) lattice {
 }
 
 // overlaps rejects tensors of an engine that share a byte. Tensors may be interleaved (by page, by
-// token, by head) if they repeat with the same strides; with different strides, they count as
+// token, by head) if they repeat with the same strides. Tensors with different strides count as
 // overlapping if their extents intersect.
 func (v *validator) overlaps(e *Engine) {
 	regions := make([][]lattice, len(e.RegionBytes))
@@ -75,8 +75,8 @@ func (v *validator) overlaps(e *Engine) {
 	}
 }
 
-// collision finds two tensors that share a byte, ignoring the outermost dimensions of each. depth
-// is the number of dimensions to ignore.
+// collision finds two tensors that share a byte, ignoring the outermost dimensions of each tensor.
+// The argument `depth` is the number of dimensions to ignore.
 func collision(ls []lattice, depth int) (a, b string, found bool) {
 	slices.SortStableFunc(ls, func(x, y lattice) int { return cmp.Compare(x.offset, y.offset) })
 	for lo := 0; lo < len(ls); {
@@ -97,8 +97,9 @@ func collision(ls []lattice, depth int) (a, b string, found bool) {
 	return "", "", false
 }
 
-// within looks for a collision in a cluster, one dimension further in. There is none if all tensors
-// repeat with the same stride and do not collide within one stride.
+// within looks for a collision in a cluster, one dimension further in. Tensors with different
+// strides count as colliding. If all tensors repeat with the same stride, only one stride needs to
+// be checked.
 func within(ls []lattice, depth int) (a, b string, found bool) {
 	if depth == len(ls[0].strides) {
 		return ls[0].String(), ls[1].String(), true

@@ -6,9 +6,9 @@ import (
 	"slices"
 )
 
-// PagesFor returns the range of pages that hold the tokens [from, to): first is the token at which
-// the first page starts, and n is the number of pages. pageTokens must be at least 1. If from
-// equals to, n is 0.
+// PagesFor returns the range of pages that hold the tokens [from, to). The result `first` is the
+// token at which the first page starts, and n is the number of pages. pageTokens must be at least 1.
+// If from == to, n is 0.
 func PagesFor(pageTokens uint32, from, to uint64) (first uint64, n int) {
 	p := uint64(pageTokens)
 	first = from - from%p
@@ -27,8 +27,8 @@ func PackPages(pages []uint32) []Run {
 		if n > 0 && extend(&runs[n-1], p) {
 			continue
 		}
-		// If p directly follows the second page of a two-page run with a gap, move that page
-		// into a new run with p.
+		// The last run may consist of two pages with a gap. If p directly follows the second page of
+		// such a run, move that second page into a new run with p.
 		if n > 0 {
 			if r := &runs[n-1]; r.Count == 2 && r.Step != 1 && uint64(r.First)+uint64(r.Step)+1 == uint64(p) {
 				last := r.First + r.Step
@@ -42,7 +42,7 @@ func PackPages(pages []uint32) []Run {
 	return runs
 }
 
-// extend adds page p to r if p continues the run, and reports whether it did.
+// extend adds page p to r if p continues the run, and reports whether p was added.
 func extend(r *Run, p uint32) bool {
 	last := uint64(r.First) + uint64(r.Count-1)*uint64(r.Step)
 	if uint64(p) <= last || r.Count == math.MaxUint32 {
@@ -59,8 +59,8 @@ func extend(r *Run, p uint32) bool {
 	return true
 }
 
-// UnpackPages reverses PackPages for runs received from the network. It checks that they name at
-// most limit pages before it allocates anything.
+// UnpackPages reverses PackPages for runs received from the network. It checks that the runs name at
+// most `limit` pages before allocating anything.
 func UnpackPages(runs []Run, limit int) ([]uint32, error) {
 	total := uint64(0)
 	for i, r := range runs {

@@ -6,7 +6,7 @@ import (
 	"slices"
 )
 
-// maxTokens bounds token positions, so that the sum of two cannot overflow.
+// maxTokens bounds token positions, so that the sum of two positions cannot overflow.
 const maxTokens = 1 << 40
 
 // Box is a part of the logical space that one writer sends to one receiver.
@@ -16,14 +16,14 @@ type Box struct {
 	Heads     HeadRange
 	RowBytes  uint64 // size of one row of one head
 	// The rows to send form groups of Width consecutive rows, and a group begins every Step rows.
-	// Start is the first row to send, and may lie in the middle of a group. Rows is the total
-	// number of rows. Width is 1 unless CP ranks take turns of several rows. For a Slot component,
-	// the rows are those of the slot.
+	// Start is the first row to send, and may lie in the middle of a group. Rows is the total number
+	// of rows. Width is 1 unless CP ranks take turns of several rows. For a Slot component, these
+	// fields refer to the rows of the slot.
 	Start, Step, Rows, Width uint64
 }
 
-// Pair is the logical plan of what one writer sends to one receiver of a room. It is small,
-// independent of page numbers, and identical on both sides. It is read-only.
+// Pair is the logical plan of what one writer sends to one receiver of a room. The plan is small,
+// independent of page numbers, and identical on both sides. A Pair is read-only.
 type Pair struct {
 	Writer, Receiver Rank
 	Prefix, Length   uint64 // the receiver needs the tokens [Prefix, Length)
@@ -62,15 +62,15 @@ type move struct {
 // slotTrack is the track of Slot components.
 const slotTrack = -1
 
-// strides holds one side's page, row and head strides, in bytes. step is the distance between
-// successive rows that are sent.
+// strides holds one side's page, row and head strides, in bytes. The field `step` is the distance
+// between successive rows that are sent.
 type strides struct{ page, row, head, step uint64 }
 
 func stridesOf(s *Shard) strides {
 	return strides{page: s.PageStride, row: s.RowStride, head: s.HeadStride, step: s.RowStride}
 }
 
-// tensorPair locates one layer of a move on both sides: it gives the position of the move's first
+// tensorPair locates one layer of a move on both sides, by giving the position of the move's first
 // head in row 0 of page 0.
 type tensorPair struct {
 	layer          int
@@ -82,7 +82,7 @@ type placed struct {
 	offset uint64
 }
 
-// Pair returns what writer sends to receiver on route r, when the receiver needs the tokens
+// Pair returns what the writer sends to the receiver on route r, when the receiver needs the tokens
 // [prefix, length). If no rows are needed from that writer, the pair has only the metadata row, or
 // is empty.
 func (f *Fit) Pair(r Route, writer, receiver Rank, prefix, length uint64) (*Pair, error) {
@@ -181,8 +181,8 @@ func (f *Fit) parties(r Route, writer, receiver Rank) (w, n int, err error) {
 	return w, n, nil
 }
 
-// add appends an elected box, if it has rows in this request, and finds its rows
-// on both sides.
+// add appends an elected box to the pair, and locates the box's rows on both sides. A box without
+// rows in this request is skipped.
 func (p *Pair) add(b elected, source, target *Shard) {
 	m := move{source: stridesOf(source), target: stridesOf(target)}
 	if b.c.Kind == Slot {
@@ -219,7 +219,7 @@ func (p *Pair) send(b elected, m move, sent rows, source, target *Shard) {
 	}
 }
 
-// tensorPairs returns the position of head on both sides, for each of the given layers.
+// tensorPairs returns the position of the given head on both sides, for each of the given layers.
 func tensorPairs(layers []int, head int, source, target *Shard) []tensorPair {
 	out := make([]tensorPair, 0, len(layers))
 	s, t := 0, 0
@@ -240,8 +240,8 @@ func tensorPairs(layers []int, head int, source, target *Shard) []tensorPair {
 	return out
 }
 
-// tracksOf returns the first index and the count of a Paged component's tracks, creating them if
-// necessary. There is one track per row sequence.
+// tracksOf returns the first index and the count of a Paged component's tracks, creating the tracks
+// if necessary. There is one track per row sequence.
 func (p *Pair) tracksOf(c *Component, source, target *Shard) (first, n int) {
 	q := c.rowTokens()
 	same := func(t track) bool { return t.window == c.Window && t.rowTokens == q && t.openRow == c.OpenRow }
@@ -267,8 +267,8 @@ func poolOf(pools []Pool, window uint64) Pool {
 	return pools[slices.IndexFunc(pools, func(p Pool) bool { return p.Window == window })]
 }
 
-// needed reports whether a request of the given length has state in a Slot component. With
-// RowTokens above 1, it has state only if its last group of tokens is incomplete.
+// needed reports whether a request of the given length has state in a Slot component. With RowTokens
+// above 1, the request has state only if its last group of tokens is incomplete.
 func (c *Component) needed(length uint64) bool {
 	return length > 0 && (c.rowTokens() == 1 || length%uint64(c.rowTokens()) > 0)
 }

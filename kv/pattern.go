@@ -1,6 +1,6 @@
 package kv
 
-// pattern describes the rows that a move copies within one page. The bytes field is the length of
+// pattern describes the rows that a move copies within one page. The field `bytes` is the length of
 // each row. Row (i, j) is at offset i*source[0] + j*source[1] in the source, and likewise in the
 // target.
 type pattern struct {
@@ -15,8 +15,8 @@ type dim struct {
 	source, target uint64
 }
 
-// rowsOf returns the pattern that copies count rows for each head. Each row is rowBytes long. Rows
-// that are contiguous on both sides are merged. The outer dimension is the one with the larger
+// rowsOf returns the pattern that copies `count` rows for each head. Each row is rowBytes long. Rows
+// that are contiguous on both sides are merged. The outer dimension is the dimension with the larger
 // stride at the target, so that a grant's inner dimension fits within one outer stride.
 func rowsOf(count, heads uint32, rowBytes uint64, source, target strides) pattern {
 	inner := dim{heads, source.head, target.head}
@@ -37,7 +37,8 @@ func rowsOf(count, heads uint32, rowBytes uint64, source, target strides) patter
 		outer = dim{count: 1}
 	}
 	if outer.count == 1 {
-		// If only one dimension remains, it goes at index 0; the unused one has stride 0.
+		// If only one dimension remains, that dimension goes at index 0. The unused dimension has
+		// stride 0.
 		inner, outer = dim{count: 1}, inner
 	}
 	p.count = [2]uint32{outer.count, inner.count}
@@ -47,7 +48,7 @@ func rowsOf(count, heads uint32, rowBytes uint64, source, target strides) patter
 }
 
 // grow merges the rows along d into one row if they are contiguous on both sides, and reports
-// whether it did.
+// whether the rows were merged.
 func (p *pattern) grow(d dim) bool {
 	if d.source != p.bytes || d.target != p.bytes {
 		return false

@@ -5,12 +5,12 @@ import (
 	"slices"
 )
 
-// Chunk describes the tokens [From, To) that one prefill step finished, in all layers or only
-// some, and where the writer stores the request. Each chunk of a request starts where the
-// previous one ended. The same holds for the layer ranges of a chunk.
+// Chunk describes the tokens [From, To) that one prefill step finished, in all layers or only some
+// layers, and where the writer stores the request. Each chunk of a request starts where the previous
+// chunk ended. Likewise, each layer range of a chunk starts where the previous range ended.
 type Chunk struct {
 	From, To uint64
-	Layers   LayerRange // the layers finished for these tokens; the zero value means all
+	Layers   LayerRange // the layers finished for these tokens; the zero value means all layers
 	Source   Placement  // where the writer keeps the request
 	// Last means that To is the request's length. The request's state is sent with this chunk.
 	// The metadata row is sent too, unless More is set.
@@ -18,7 +18,7 @@ type Chunk struct {
 	// More means that other layers of the same tokens follow.
 	More bool
 	// WindowsLast means that the pages of windowed components are not known until the last chunk,
-	// which then sends all their required rows.
+	// which then sends all required rows of those components.
 	WindowsLast bool
 }
 
@@ -37,7 +37,7 @@ func (c *Chunk) tokens(window uint64) (from, to uint64) {
 // LayerRange is the range [Low, High) of layer numbers. The zero value means all layers.
 type LayerRange struct{ Low, High int }
 
-// of returns the tensors whose layers are in the range. tensors must be sorted by layer.
+// of returns the tensors whose layers are in the range. The given tensors must be sorted by layer.
 func (l LayerRange) of(tensors []tensorPair) []tensorPair {
 	if l == (LayerRange{}) {
 		return tensors
@@ -48,9 +48,9 @@ func (l LayerRange) of(tensors []tensorPair) []tensorPair {
 	return tensors[lo:max(lo, hi)]
 }
 
-// Targets returns the destination ranges that the receiver grants to this writer. The argument at
-// says where the receiver keeps the request. For each pool, it must list exactly the pages that
-// Pool.Need requires.
+// Targets returns the destination ranges that the receiver grants to this writer. The argument `at`
+// says where the receiver keeps the request. For each pool, that placement must list exactly the
+// pages that Pool.Need requires.
 func (p *Pair) Targets(at *Placement) ([]Range, error) {
 	if err := p.checkTarget(at); err != nil {
 		return nil, err
@@ -111,7 +111,7 @@ func (p *Pair) records(groups func(track int) int) int {
 }
 
 // sendsMeta reports whether the pair sends a metadata row. If the instances keep no metadata rows,
-// even the elected writer sends none.
+// even the elected writer sends no such row.
 func (p *Pair) sendsMeta() bool { return p.Meta && p.targetMeta.Rows > 0 }
 
 // metaBytes returns the smaller of the two sides' metadata row sizes.
@@ -123,7 +123,7 @@ func (p *Pair) sendsSlot() bool {
 }
 
 // checkTarget validates the receiver's placement. In a valid instance, a row lies inside its region
-// whenever its page or slot number is in range.
+// whenever the row's page or slot number is in range.
 func (p *Pair) checkTarget(at *Placement) error {
 	if err := at.check(Decode, p.targetPools, p.Prefix, p.Length); err != nil {
 		return err
@@ -137,8 +137,9 @@ func (p *Pair) checkTarget(at *Placement) error {
 	return nil
 }
 
-// check returns an error unless the placement has exactly the pages that each pool needs for
-// [prefix, length), all within the pool's size, and no pages of any other pool.
+// check returns an error if the placement does not fit the given pools. The placement must have
+// exactly the pages that each pool needs for [prefix, length). Every page number must be below the
+// pool's page count. The placement must have no pages of any other pool.
 func (p *Placement) check(side Side, pools []Pool, prefix, length uint64) error {
 	for i, t := range p.Tables {
 		if i > 0 && p.Tables[i-1].Window >= t.Window {
@@ -160,8 +161,8 @@ func (p *Placement) check(side Side, pools []Pool, prefix, length uint64) error 
 	return nil
 }
 
-// below returns an error if a page is not below limit, the page count of the pool's smallest
-// tensor.
+// below returns an error if a page number is not below `limit`, the page count of the pool's
+// smallest tensor.
 func below(side Side, pages []uint32, limit uint32) error {
 	if len(pages) == 0 {
 		return nil
@@ -188,7 +189,7 @@ func targetGroups(r rows, w walk) []targetGroup {
 	var groups []pages
 	p := r.pieces()
 	if w.gap == 0 {
-		p.now = p.left // the pieces are contiguous at the target, so treat them as one
+		p.now = p.left // the pieces are contiguous at the target, so treat them as one piece
 	}
 	for p.left > 0 {
 		n := w.left()
@@ -215,10 +216,11 @@ func targetGroups(r rows, w walk) []targetGroup {
 	return out
 }
 
-// Copies returns the copies for those of the pair's rows that the chunk completes. If Last is set,
-// they include the state and, unless More is set, the metadata row. target must be the placement
-// that was passed to Targets. Every row of every copy lies inside a tensor on each side, and inside
-// the ranges that Targets returns.
+// Copies returns the copies for the pair's rows that the chunk completes. If c.Last is set, the
+// copies include the request's state. The copies of such a chunk also include the metadata row,
+// unless c.More is set. The argument `target` must be the placement that was passed to Targets.
+// Every row of every copy lies inside a tensor on each side, and inside the ranges that Targets
+// returns.
 func (p *Pair) Copies(c Chunk, target *Placement) ([]Copy, error) {
 	if c.From > c.To {
 		return nil, fmt.Errorf("chunk begins at token %d and ends at %d", c.From, c.To)

@@ -18,7 +18,7 @@ type Pool struct {
 }
 
 // Stripe returns the distance, in tokens of the request, between the starts of this engine's
-// successive pages. That is PageTokens, multiplied by the CP size if the ranks take turns.
+// successive pages. The distance is PageTokens, multiplied by the CP size if the ranks take turns.
 func (p Pool) Stripe() uint64 {
 	if p.split.Turn() > 0 {
 		return uint64(p.PageTokens) * uint64(p.n)
@@ -27,8 +27,8 @@ func (p Pool) Stripe() uint64 {
 }
 
 // From returns the first token that the pool must keep when the tokens [prefix, length) are
-// requested. Without a window, that is prefix. With one, it is max(prefix, length - window),
-// rounded down to the start of a page.
+// requested. Without a window, the result is `prefix`. With a window, the result is max(prefix,
+// length - window), rounded down to the start of a page.
 func (p Pool) From(prefix, length uint64) uint64 {
 	if p.Window == 0 || prefix >= length {
 		return prefix
@@ -37,9 +37,9 @@ func (p Pool) From(prefix, length uint64) uint64 {
 	return from - from%p.Stripe()
 }
 
-// Need returns the range of pages that hold this engine's part of the tokens [prefix, length):
-// first is the value for PageTable.First, and n is the number of pages. For a prefill engine, pass
-// a prefix of 0. If prefix equals length, n is 0.
+// Need returns the range of pages that hold this engine's part of the tokens [prefix, length). The
+// result `first` is the value for PageTable.First, and n is the number of pages. For a prefill
+// engine, pass a prefix of 0. If prefix == length, n is 0.
 func (p Pool) Need(prefix, length uint64) (first uint64, n int) {
 	stripe := p.Stripe()
 	from := p.From(prefix, length)
@@ -76,8 +76,8 @@ func (p Pool) Check(side Side, t PageTable, prefix, length uint64) error {
 	return nil
 }
 
-// Pools returns the pools of a rank, sorted by window. The instance may be incomplete, as long as
-// it has this rank's shards.
+// Pools returns the pools of a rank, sorted by window. The instance may be incomplete, but must have
+// this rank's shards.
 func (i *Instance) Pools(r Rank) []Pool {
 	var out []Pool
 	e := i.engine(r)
@@ -108,7 +108,7 @@ func (i *Instance) allPools() [][]Pool {
 	return all
 }
 
-// Pool returns the rank's pool for the given window, or false if there is none.
+// Pool returns the rank's pool for the given window, or false if the rank has no such pool.
 func (i *Instance) Pool(r Rank, window uint64) (Pool, bool) {
 	for _, p := range i.Pools(r) {
 		if p.Window == window {

@@ -25,8 +25,8 @@ func (s Side) String() string {
 	return "side " + strconv.Itoa(int(s))
 }
 
-// Reason describes one way in which two deployments are incompatible, or one is invalid. Prefill
-// and Decode hold each side's value, or "" if it has none.
+// Reason describes one way in which two deployments are incompatible, or one deployment is invalid.
+// Prefill and Decode hold each side's value, or "" if that side has no value.
 type Reason struct {
 	Field     string
 	Component string
@@ -34,8 +34,8 @@ type Reason struct {
 	Decode    string
 	Text      string
 
-	// value is the offending value in a reason about a single instance. At copies it to Prefill
-	// or Decode.
+	// value is the offending value in a reason about a single instance. The method At copies the
+	// value to Prefill or Decode.
 	value string
 }
 

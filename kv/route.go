@@ -2,15 +2,15 @@ package kv
 
 import "slices"
 
-// Route holds the inputs for electing the writers of a room: the prefill DP rank that computes
-// the request, the decode DP rank that receives it, and the room's number.
+// Route holds the inputs for electing the writers of a room: the prefill DP rank that computes the
+// request, the decode DP rank that receives the request, and the room's number.
 type Route struct {
 	PrefillDP, DecodeDP int
 	Room                uint64
 }
 
-// Receivers returns the engines of the route's decode DP rank in roster order; the first is the
-// decider. It returns nil if the DP rank is out of range.
+// Receivers returns the engines of the route's decode DP rank in roster order. The first engine is
+// the decider. Receivers returns nil if the DP rank is out of range.
 func (f *Fit) Receivers(r Route) []Rank { return f.decode.ranksOf(r.DecodeDP) }
 
 // Senders returns all engines of the route's prefill DP rank in roster order. It returns nil if the
@@ -46,15 +46,15 @@ func (i *Instance) index(r Rank) (int, bool) {
 	return ((r.DP*i.PP+r.PP)*i.CP+r.CP)*i.TP + r.TP, true
 }
 
-// elect chooses one of n equivalent writers. Both sides make the same choice. It varies with the
-// receiver and the room, which spreads the load over all n. ordinal is the receiver's index within
-// its DP rank.
+// elect chooses one of n equivalent writers. Both sides make the same choice. The choice varies with
+// the receiver and the room, which spreads the load over all n writers. The argument `ordinal` is
+// the receiver's index within its DP rank.
 func elect(ordinal int, room uint64, n int) int {
 	return int((uint64(ordinal)%uint64(n) + room%uint64(n)) % uint64(n))
 }
 
-// elected is a box that a receiver needs, with its chosen writer. It covers only the rows that
-// this writer keeps.
+// elected is a box that a receiver needs, with the writer chosen for that box. The box covers only
+// the rows that this writer keeps.
 type elected struct {
 	writer int // index into the prefill roster
 	c      *Component
@@ -90,7 +90,7 @@ func (f *Fit) boxes(r Route, receiver int, visit func(elected)) {
 }
 
 // place returns the receiver's index in the decode roster. It returns false if the rank is not a
-// receiver of the route, or if the instances are incompatible.
+// receiver of the route. It also returns false if the instances are incompatible.
 func (f *Fit) place(r Route, receiver Rank) (int, bool) {
 	if !f.Compatible() || receiver.DP != r.DecodeDP || r.PrefillDP < 0 || r.PrefillDP >= f.prefill.DP {
 		return 0, false
@@ -99,7 +99,7 @@ func (f *Fit) place(r Route, receiver Rank) (int, bool) {
 }
 
 // Candidates returns, in roster order, all engines that may write to the receiver, including the
-// metadata writer. Which of them do write depends on the tokens that the receiver needs: see
+// metadata writer. Which candidates do write depends on the tokens that the receiver needs: see
 // Writers. Candidates returns nil if the rank is not a receiver of the route.
 func (f *Fit) Candidates(r Route, receiver Rank) []Rank {
 	n, ok := f.place(r, receiver)
@@ -110,7 +110,7 @@ func (f *Fit) Candidates(r Route, receiver Rank) []Rank {
 	return f.prefill.ranks(insertSorted(writers, f.metaWriter(r, n, writers)))
 }
 
-// Writers returns the Candidates that write to the receiver when it needs the tokens
+// Writers returns the Candidates that write to the receiver when the receiver needs the tokens
 // [prefix, length) of a request. The MetaWriter is always included, even if the instances keep no
 // metadata rows. Every other writer sends at least one row or the request's state.
 func (f *Fit) Writers(r Route, receiver Rank, prefix, length uint64) []Rank {
@@ -147,9 +147,9 @@ func (i *Instance) ranks(engines []int) []Rank {
 	return out
 }
 
-// MetaWriter returns the rank that writes the receiver's metadata row. It chooses from the last
-// prefill stage, and prefers a rank that already sends data to the receiver. It returns the zero
-// Rank if the receiver does not belong to the route.
+// MetaWriter returns the rank that writes the receiver's metadata row. MetaWriter chooses from the
+// last prefill stage, and prefers a rank that already sends data to the receiver. MetaWriter returns
+// the zero Rank if the receiver does not belong to the route.
 func (f *Fit) MetaWriter(r Route, receiver Rank) Rank {
 	n, ok := f.place(r, receiver)
 	if !ok {
@@ -165,7 +165,7 @@ func (f *Fit) dataWriters(r Route, receiver int) []int {
 	return out
 }
 
-// insertSorted adds v to an ascending list, unless the list already contains it.
+// insertSorted adds v to an ascending list, unless the list already contains v.
 func insertSorted(list []int, v int) []int {
 	at, found := slices.BinarySearch(list, v)
 	if found {
@@ -174,7 +174,7 @@ func insertSorted(list []int, v int) []int {
 	return slices.Insert(list, at, v)
 }
 
-// metaWriter elects a rank of the last stage, preferring those that already write to the
+// metaWriter elects a rank of the last stage, preferring the ranks that already write to the
 // receiver.
 func (f *Fit) metaWriter(r Route, receiver int, writers []int) int {
 	last := f.prefill.CP * f.prefill.TP

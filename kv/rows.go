@@ -1,11 +1,12 @@
 package kv
 
-// rows is an ascending sequence of rows of a component: those r of [lo, hi) with (r - phase) mod
-// step < width. Unless the sequence is empty, lo is its first row and hi is one past its last.
+// rows is an ascending sequence of rows of a component: the rows r of [lo, hi) with (r - phase) mod
+// step < width. Unless the sequence is empty, lo is the sequence's first row and hi is one past the
+// last row.
 type rows struct{ lo, hi, phase, step, width uint64 }
 
-// sequence returns the rows r of [lo, hi) with (r - phase) mod step < width. phase + width is at
-// most step.
+// sequence returns the rows r of [lo, hi) with (r - phase) mod step < width. The caller must ensure
+// that phase + width <= step.
 func sequence(lo, hi, phase, step, width uint64) rows {
 	r := rows{lo, hi, phase, step, width}
 	if r.before(hi) <= r.before(lo) {
@@ -23,7 +24,8 @@ func sequence(lo, hi, phase, step, width uint64) rows {
 // place returns a row's offset within its step: (row - phase) mod step.
 func (r rows) place(row uint64) uint64 { return (row%r.step + r.step - r.phase) % r.step }
 
-// before returns how many rows of the sequence are below row, ignoring the bounds lo and hi.
+// before returns how many rows of the sequence are below the given row, ignoring the bounds lo and
+// hi.
 func (r rows) before(row uint64) uint64 {
 	at := row % r.step
 	return row/r.step*r.width + min(max(at, r.phase)-r.phase, r.width)
@@ -38,8 +40,8 @@ func (r rows) within(lo, hi uint64) rows {
 }
 
 // pieces iterates over the evenly spaced parts of a sequence, ignoring page boundaries. A sequence
-// of width 1 is a single piece. Otherwise each group of width consecutive rows is a piece, and the
-// first and the last may be shorter.
+// of width 1 is a single piece. Otherwise each group of `width` consecutive rows is a piece. The
+// first and the last piece may be shorter.
 type pieces struct{ left, now, next uint64 }
 
 func (r rows) pieces() pieces {
@@ -71,8 +73,8 @@ func laneOf(pools []Pool, c *Component, s *Shard) lane {
 	return lane{poolOf(pools, c.Window), s.pageRows(c)}
 }
 
-// turns returns the number of ranks that take turns, this rank's index among them, and the rows
-// per turn.
+// turns returns the number of ranks that take turns, this rank's index among those ranks, and the
+// rows per turn.
 func (l lane) turns() (n, i, turn uint64) {
 	if turn := l.split.Turn(); turn > 0 && l.n > 1 {
 		return uint64(l.n), uint64(l.cp), uint64(turn)
@@ -80,8 +82,8 @@ func (l lane) turns() (n, i, turn uint64) {
 	return 1, 0, 1
 }
 
-// keeps returns the range [lo, hi) that contains this rank's rows of a request. If ranks take
-// turns, the range includes other ranks' rows too; lane.mine filters those out.
+// keeps returns the range [lo, hi) that contains this rank's rows of a request. If ranks take turns,
+// the range includes other ranks' rows too; lane.mine filters those rows out.
 func (l lane) keeps(c *Component, prefix, length uint64) (lo, hi uint64) {
 	q := uint64(c.rowTokens())
 	lo, hi = l.From(prefix, length)/q, c.rowsOf(length)
@@ -98,8 +100,8 @@ func (l lane) mine(lo, hi uint64) rows {
 	return sequence(lo, hi, i*turn, n*turn, turn)
 }
 
-// local converts a row of the request, which this rank must keep, to its index among the rank's
-// own rows.
+// local converts a row of the request to an index among the rank's own rows. This rank must keep the
+// given row.
 func (l lane) local(row uint64) uint64 {
 	n, _, turn := l.turns()
 	return row/(n*turn)*turn + row%turn
@@ -116,9 +118,10 @@ func common(c *Component, source, target lane, prefix, length uint64) []rows {
 	lo, hi := max(slo, tlo), min(shi, thi)
 	sn, si, sturn := source.turns()
 	tn, ti, tturn := target.turns()
-	// From here on, count in units: blocks of rows that are consecutive on both sides. width is
-	// the number of rows per unit. Turns are powers of two, so the shorter turn is one unit and
-	// divides the longer. If one side takes no turns, the other side's turn is the unit.
+	// From here on, count in units: blocks of rows that are consecutive on both sides. The variable
+	// `width` is the number of rows per unit. Turns are powers of two, so the shorter turn is one
+	// unit and divides the longer turn. If one side takes no turns, the other side's turn is the
+	// unit.
 	width := min(sturn, tturn)
 	if sn == 1 {
 		width = tturn

@@ -2,8 +2,9 @@ package kv
 
 import "math"
 
-// segment is a piece of a sequence of rows that lies within one page of each side. source and
-// target are its first row within each page, and rows is its length.
+// segment is a piece of a sequence of rows that lies within one page of each side. The fields
+// `source` and `target` give the segment's first row within each side's page. The field `rows` is
+// the segment's row count.
 type segment struct {
 	source, target, rows uint32
 }
@@ -18,7 +19,7 @@ type group struct {
 type walk struct {
 	pages []uint32
 	size  uint32 // rows per page
-	page  uint64 // index into pages of the current page
+	page  uint64 // index of the current page in walk.pages
 	row   uint32 // current row within that page
 	step  uint32 // distance between successive rows of a piece
 	gap   uint32 // rows between two pieces
@@ -50,8 +51,8 @@ func (l lane) steps(r rows) uint64 {
 // left returns how many rows of the sequence remain in the current page.
 func (w *walk) left() uint32 { return (w.size - w.row + w.step - 1) / w.step }
 
-// skip advances by n rows, possibly into another page. If piece is set, a new piece begins, so it
-// skips the gap too.
+// skip advances by n rows, possibly into another page. If the flag `piece` is set, a new piece
+// begins, so the cursor also skips the gap between the pieces.
 func (w *walk) skip(n uint32, piece bool) {
 	at := uint64(w.row) + uint64(n)*uint64(w.step)
 	if piece {
@@ -66,7 +67,7 @@ func (w *walk) period() uint64 { return uint64(w.size / gcd(w.size, w.step)) }
 
 // cutter cuts a sequence of rows at the page boundaries of both sides. If neither page size divides
 // the other, the cuts repeat with a period common to both sides. There is then one group per cut in
-// that period, plus one for each end of the sequence.
+// that period, plus one group for each end of the sequence.
 type cutter struct {
 	rows                 rows
 	source, target       walk
@@ -79,7 +80,7 @@ type cutter struct {
 // growing is a group under construction.
 type growing struct {
 	segment
-	next                   int // index of the group that most recently followed this one
+	next                   int // index of the group that most recently followed this group
 	run                    PairRun
 	lastSource, lastTarget uint32
 	n                      int       // number of finished runs
@@ -114,8 +115,8 @@ func cut(r rows, source, target walk) []group {
 	return groups
 }
 
-// natural returns the number of pages from one period of rows to the next. It is only a hint for
-// forming runs, so capping it at 32 bits is harmless.
+// natural returns the number of pages from one period of rows to the next. The result is only a hint
+// for forming runs, so capping the result at 32 bits is harmless.
 func natural(period uint64, w *walk) uint32 {
 	return uint32(min(period*uint64(w.step)/uint64(w.size), math.MaxUint32))
 }
@@ -155,7 +156,7 @@ func (c *cutter) pass() {
 }
 
 // find returns the group of a segment. Except at the ends of the range, groups recur in the same
-// order, so it tries the previous group's successor before it searches.
+// order, so the method tries the previous group's successor before searching all groups.
 func (c *cutter) find(s segment) *growing {
 	if c.last < len(c.groups) {
 		if n := c.groups[c.last].next; n < len(c.groups) && c.groups[n].segment == s {
@@ -204,8 +205,8 @@ func (c *cutter) add(g *growing, source, target uint32) {
 }
 
 // follow extends the run while the pages are consecutive on both sides, and returns the number of
-// pairs added. It is a fast path for the most frequent case. No page has the number 2^32-1, so s+1
-// and t+1 cannot wrap to 0.
+// pairs added. This method is a fast path for the most frequent case. No page has the number 2^32-1,
+// so s+1 and t+1 cannot wrap to 0.
 func (g *growing) follow(sources, targets []uint32) int {
 	r := &g.run
 	if r.Count < 2 || r.SourceStep != 1 || r.TargetStep != 1 {

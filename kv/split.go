@@ -7,11 +7,12 @@ import (
 	"strings"
 )
 
-// Split specifies how the CP ranks of an instance share the tokens of a request. It does not apply
-// to metadata rows, nor to Slot components, whose heads may be divided: see Deployment.StateOverCP.
+// Split specifies how the CP ranks of an instance share the tokens of a request. The split does not
+// apply to metadata rows, nor to Slot components, whose heads may be divided: see
+// Deployment.StateOverCP.
 //
-// The two low bits are one of the constants. For Interleaved, the remaining bits hold the base-2
-// logarithm of the rows per turn: see InTurns.
+// The two low bits are Copies, PageRanges or Interleaved. For Interleaved, the remaining bits hold
+// the base-2 logarithm of the rows per turn: see InTurns.
 type Split uint8
 
 const (
@@ -21,7 +22,7 @@ const (
 	// even as possible, and the earlier ranks take the remainder.
 	PageRanges
 	// Interleaved means that CP rank c of n holds the rows r with r mod n = c and stores them
-	// contiguously, as in decode context parallelism. It equals InTurns(1).
+	// contiguously, as in decode context parallelism. Interleaved equals InTurns(1).
 	Interleaved
 )
 
@@ -31,8 +32,8 @@ const (
 )
 
 // InTurns returns the split in which CP ranks take turns of the given number of rows: rank c of n
-// holds the rows r with (r / rows) mod n = c. It returns false unless rows is a power of two up
-// to 65,536.
+// holds the rows r with (r / rows) mod n = c. InTurns returns false unless the argument `rows` is a
+// power of two up to 65,536.
 func InTurns(rows uint32) (Split, bool) {
 	if rows == 0 || rows > maxPageTokens || rows&(rows-1) != 0 {
 		return 0, false

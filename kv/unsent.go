@@ -8,8 +8,8 @@ import (
 )
 
 // Unsent returns the parts of a request of the given length that are not transferred: components
-// that only one side has, and trailing tokens that do not fill a multi-token row. Omitting them is
-// correct if decode recomputes them, and loses data otherwise. A length of 0 stands for any
+// that only one side has, and trailing tokens that do not fill a multi-token row. Omitting these
+// parts is correct if decode recomputes them. Otherwise data is lost. A length of 0 stands for any
 // request. Unsent returns nil if the instances are incompatible.
 func (f *Fit) Unsent(length uint64) []Reason {
 	if !f.Compatible() {
@@ -30,9 +30,9 @@ func (f *Fit) Unsent(length uint64) []Reason {
 	return sortReasons(out)
 }
 
-// oneSided returns a reason for the components that only one side has, if a request of the given
-// length has rows or state in them. These components are all optional, because Match rejects a
-// required component that only one side has.
+// oneSided returns a reason for the components that only the given side has. A component counts only
+// if a request of the given length has rows or state in that component. These components are all
+// optional, because Match rejects a required component that only one side has.
 func (f *Fit) oneSided(side Side, length uint64) []Reason {
 	has, hasNot, other := &f.prefill.Model, &f.decode.Model, Decode
 	if side == Decode {

@@ -7,7 +7,7 @@ import (
 	"unicode"
 )
 
-// Limits on the description of an instance. They are far above what any engine needs, and low
+// Limits on the description of an instance. The limits are far above what any engine needs, and low
 // enough that unchecked products of two values fit in 64 bits.
 const (
 	maxEngines    = 1 << 14
@@ -45,17 +45,17 @@ func printable(name string) bool {
 type validator struct {
 	i       *Instance
 	reasons []Reason
-	faults  int               // number of faults, including those beyond maxReasons
+	faults  int               // number of faults, including the faults beyond maxReasons
 	sound   bool              // the model has no faults
 	size    map[uint64]uint32 // page size of the instance, by window
 	sizeOf  map[uint64]Rank
-	meta    uint64 // metadata row size in bytes; 0 until the first one is seen
+	meta    uint64 // metadata row size in bytes; 0 until the first engine with metadata rows is seen
 	metaOf  Rank
 }
 
 // Validate checks the instance in isolation and returns up to 64 faults: invalid sizes, missing or
-// duplicate ranks or layers, and memory that exceeds its region or is shared by two tensors. A
-// valid instance is safe to use for planning: none of its numbers overflows, and every row lies
+// duplicate ranks or layers, and memory that exceeds its region or is shared by two tensors. A valid
+// instance is safe to use for planning: none of the instance's numbers overflows, and every row lies
 // inside its region.
 func (i *Instance) Validate() []Reason {
 	v := &validator{i: i, size: map[uint64]uint32{}, sizeOf: map[uint64]Rank{}}
@@ -70,8 +70,8 @@ func (i *Instance) Validate() []Reason {
 	return sortReasons(v.reasons)
 }
 
-// ValidateRank applies the checks of Validate to one rank of an instance that may lack the others.
-// An engine can thus detect its errors before pairing.
+// ValidateRank applies the checks of Validate to one rank of an instance that may lack the other
+// ranks. An engine can thus detect its errors before pairing.
 func (i *Instance) ValidateRank(r Rank) []Reason {
 	v := &validator{i: i, size: map[uint64]uint32{}, sizeOf: map[uint64]Rank{}}
 	v.model()
@@ -89,7 +89,7 @@ func (i *Instance) ValidateRank(r Rank) []Reason {
 	return sortReasons(v.reasons)
 }
 
-// refuse records a reason. got is the offending value.
+// refuse records a reason. The argument `got` is the offending value.
 func (v *validator) refuse(field, component, got, format string, a ...any) {
 	v.faults++
 	if len(v.reasons) < maxReasons {
@@ -97,7 +97,7 @@ func (v *validator) refuse(field, component, got, format string, a ...any) {
 	}
 }
 
-// spot is the location of a fault. It is formatted only when a fault is reported.
+// spot is the location of a fault. A spot is formatted only when a fault is reported.
 type spot struct {
 	part      string // empty if the fault is in a component
 	rank      *Rank  // rank that holds the shard; nil for the model's declaration of the component
@@ -114,7 +114,7 @@ func (s spot) String() string {
 	return fmt.Sprintf("component %q", s.component)
 }
 
-// within reports whether got is in [lo, hi], and records a reason if it is not.
+// within reports whether the value `got` is in [lo, hi], and records a reason otherwise.
 func (v *validator) within(field, component string, where spot, got, lo, hi int) bool {
 	if lo <= got && got <= hi {
 		return true
@@ -125,7 +125,7 @@ func (v *validator) within(field, component string, where spot, got, lo, hi int)
 
 func (v *validator) model() {
 	for _, f := range [...]struct{ field, name string }{{"id", v.i.Model.ID}, {"revision", v.i.Model.Revision}} {
-		if !printable(f.name) { // such a name is safe in a message only if it is quoted
+		if !printable(f.name) { // such a name is safe in a message only when quoted
 			v.refuse(f.field, "", "", "the %s of the model is %q, want at most %d printable characters", f.field, f.name, maxName)
 		}
 	}
@@ -239,7 +239,7 @@ func (v *validator) sizes() bool {
 		return false
 	}
 	i := v.i
-	want := uint64(i.DP) * uint64(i.PP) * uint64(i.CP) * uint64(i.TP) // each is below 2^15
+	want := uint64(i.DP) * uint64(i.PP) * uint64(i.CP) * uint64(i.TP) // each factor is below 2^15
 	if want > maxEngines || uint64(len(i.Engines)) != want {
 		v.refuse("engines", "", strconv.Itoa(len(i.Engines)), "%d engines, want dp %d x pp %d x cp %d x tp %d = %d, at most %d",
 			len(i.Engines), i.DP, i.PP, i.CP, i.TP, want, maxEngines)
@@ -306,8 +306,8 @@ func (v *validator) metaRows() {
 	for n := range v.i.Engines {
 		v.metaRow(&v.i.Engines[n])
 	}
-	// If only some ranks of the last stage had metadata rows, some receivers would have no
-	// writer for theirs.
+	// If only some ranks of the last stage had metadata rows, some receivers would have no writer
+	// for their metadata row.
 	for dp := range v.i.DP {
 		hi := (dp + 1) * v.i.perDP()
 		last := v.i.Engines[hi-v.i.CP*v.i.TP : hi]
@@ -342,8 +342,8 @@ func (v *validator) metaRow(e *Engine) {
 	}
 }
 
-// extent returns the end of count rows that start at offset, are width bytes long and lie stride
-// bytes apart. It returns false if the end overflows 64 bits.
+// extent returns the end of `count` rows that start at `offset`. The rows are `width` bytes long and
+// lie `stride` bytes apart. The second result is false if the end overflows 64 bits.
 func extent(offset uint64, count uint32, stride, width uint64) (uint64, bool) {
 	if count == 0 {
 		return offset, true
@@ -371,8 +371,8 @@ func (v *validator) inside(e *Engine, component string, what func() string, regi
 	}
 }
 
-// facts rejects facts that cannot be compared: those with an empty name or unprintable text, and
-// those that are out of order or repeated.
+// facts rejects facts that cannot be compared. Each fact must have a name. Names and values must be
+// printable. The names must be in ascending order, without repetition.
 func (v *validator) facts(facts []Fact) {
 	if !v.within("facts", "", spot{part: "model"}, len(facts), 0, maxFacts) {
 		return

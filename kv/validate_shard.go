@@ -77,8 +77,8 @@ func (v *validator) pageTokens(e *Engine, s *Shard, c *Component, where spot) bo
 	return true
 }
 
-// strides checks that no two rows of a page, and no two pages, share a byte. span is the extent in
-// bytes of one page's rows, across all heads.
+// strides checks that no two rows of a page, and no two pages, share a byte. The result `span` is
+// the extent in bytes of one page's rows, across all heads.
 func (v *validator) strides(where spot, s *Shard, c *Component) (span uint64, ok bool) {
 	type direction struct {
 		field  string
@@ -130,7 +130,7 @@ func (v *validator) strides(where spot, s *Shard, c *Component) (span uint64, ok
 }
 
 // HeadsOutside reports whether the head dimension is outside the page dimension, so that all pages
-// of one head precede those of the next.
+// of one head precede the pages of the next head.
 func (s *Shard) HeadsOutside() bool {
 	return s.Heads.High-s.Heads.Low > 1 && s.HeadStride >= s.PageStride // the strides are equal if there is only one page
 }

@@ -10,9 +10,10 @@ type Row struct {
 	Offset    uint64 // start of the row, which is HeadBytes long
 }
 
-// EachRow visits, in each Paged component, the rows whose last token is in [from, to). It skips rows
-// that the rank does not keep, or for which the placement has no page. It visits each row of each
-// tensor individually, so it is meant for filling and comparing memory, not for transfers.
+// EachRow visits, in each Paged component, the rows whose last token is in [from, to). Rows that the
+// rank does not keep are skipped. Rows without a page in the placement are skipped too. EachRow
+// visits each row of each tensor individually, and so is meant for filling and comparing memory, not
+// for transfers.
 func (i *Instance) EachRow(r Rank, at *Placement, from, to uint64, visit func(Row)) {
 	i.eachRow(r, at, visit, func(c *Component) (lo, hi uint64) {
 		return from / uint64(c.rowTokens()), to / uint64(c.rowTokens())
@@ -27,7 +28,7 @@ func (i *Instance) EachOpenRow(r Rank, at *Placement, length uint64, visit func(
 	})
 }
 
-// eachRow visits the rows [lo, hi) of each Paged component, skipping those that the rank does not
+// eachRow visits the rows [lo, hi) of each Paged component, skipping the rows that the rank does not
 // hold.
 func (i *Instance) eachRow(r Rank, at *Placement, visit func(Row), of func(c *Component) (lo, hi uint64)) {
 	e := i.engine(r)
@@ -87,9 +88,8 @@ func (s *Shard) each(c *Component, t LayerTensor, page, within uint32, row uint6
 	}
 }
 
-// RequestBytes returns the bytes that the tokens [prefix, length) of a request occupy in all
-// engines of one DP rank. That is what decode engines receive if both sides have the same page
-// size.
+// RequestBytes returns the bytes that the tokens [prefix, length) of a request occupy in all engines
+// of one DP rank. Decode engines receive that many bytes if both sides have the same page size.
 func (i *Instance) RequestBytes(prefix, length uint64) uint64 {
 	n := uint64(0)
 	for k := range min(i.perDP(), len(i.Engines)) {

@@ -9,12 +9,12 @@ import (
 
 const (
 	// smallRow is the row size, in bytes, below which the overhead per row costs more than the
-	// payload: a NIC sends at most a few hundred million messages per second, and a CPU core far
-	// fewer.
+	// payload: a NIC sends at most a few hundred million messages per second, and a CPU core sends
+	// far fewer messages.
 	smallRow = 512
 
 	// unevenLoad is the busiest writer's load, in percent of the average, above which a warning is
-	// issued. It tolerates stages that differ by a layer.
+	// issued. This threshold tolerates stages that differ by a layer.
 	unevenLoad = 150
 
 	// loadTokens and loadRooms define the sample requests for estimating the load: a long
@@ -23,13 +23,14 @@ const (
 	loadRooms  = 64
 
 	// loadPairs limits the total number of pairs that the load estimate examines. That many pairs
-	// take half a second. For larger deployments the estimate samples fewer rooms, but at least one.
+	// take half a second. For larger deployments the estimate samples fewer rooms, but at least one
+	// room.
 	loadPairs = 1 << 17
 )
 
 // Warnings returns the avoidable costs of a compatible pair of instances, in a deterministic order:
-// small rows, writers that send far more than others, and page sizes that force every page to be
-// split. It returns nil if the instances are incompatible.
+// small rows, writers that send far more than other writers, and page sizes that force every page to
+// be split. Warnings returns nil if the instances are incompatible.
 func (f *Fit) Warnings() []Reason {
 	if !f.Compatible() {
 		return nil
@@ -108,7 +109,7 @@ func (p *Pair) rowBytes(m *move) (bytes, all uint64) {
 	return r.bytes, max(1, count) * uint64(m.heads) * box.RowBytes
 }
 
-// rowOrder describes how the first engine that holds a component lays out its rows.
+// rowOrder describes how the first engine that holds a component lays out that component's rows.
 func rowOrder(i *Instance, c *Component) string {
 	for n := range i.Engines {
 		if s := i.Engines[n].shard(c.Name); s != nil {
@@ -118,7 +119,7 @@ func rowOrder(i *Instance, c *Component) string {
 	return ""
 }
 
-// pages warns of page sizes where neither side's size divides the other's.
+// pages warns of page sizes where neither side's size divides the other side's size.
 func (f *warner) pages() {
 	seen := make(map[[2]uint32]bool)
 	for n := range f.components {
@@ -146,7 +147,7 @@ func (i *Instance) pageOf(component string) uint32 {
 	return 1
 }
 
-// load warns of a writer that sends far more than the average.
+// load warns of a writer that sends far more bytes than the average sender.
 func (f *warner) load() {
 	senders := f.Senders(Route{})
 	sent := make([]uint64, len(senders))
