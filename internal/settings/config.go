@@ -39,6 +39,9 @@ func (s *Settings) Config() (node.Config, error) {
 			s.node.Verbs.Devices = append(s.node.Verbs.Devices, pick)
 		}
 	}
+	if _, given := s.origins["name"]; given && s.node.Name == "" { // the node would choose a name
+		s.reject("name", fmt.Errorf(`got "", want 1 to %d characters`, cluster.NameMax))
+	}
 	s.checkNode()
 	return s.derived().node, s.Err()
 }

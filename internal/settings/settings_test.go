@@ -53,7 +53,7 @@ func TestFlagsOverrideVariablesOverrideTheFile(t *testing.T) {
 // This also keeps key.subject equal to the words in the node's errors.
 func TestAWrongValueOfAnyKeyIsLocated(t *testing.T) {
 	wrong := map[string]string{
-		"name": "a b", "cluster": "a/b", "join": "a:0|a:b|0.0.0.0|a b|http://a:1|:1", "engine-socket": strings.Repeat("s", 108),
+		"name": "a b|''", "cluster": "a/b", "join": "a:0|a:b|0.0.0.0|a b|http://a:1|:1", "engine-socket": strings.Repeat("s", 108),
 		"bind": "here|here:1|127.0.0.1:70000", "actor-port": "70000|x|-1", "data-port": "70000|1.5", "verbs-port": "70000", "data-address": "x",
 		"advertise": "0.0.0.0", "advertise-actors": "a:0", "advertise-data": "a b", "advertise-verbs": "a:b", "http": "7950|true",
 		"http-token-file": "empty|words", "gossip-key-file": "empty", "actors-ca": "words", "actors-cert": "[a]", "actors-key": "[a]", "actors-name": "{a: b}",
