@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"kvferry/cluster"
@@ -13,6 +12,7 @@ import (
 	"kvferry/internal/relay"
 	"kvferry/internal/survey"
 	"kvferry/messages"
+	"kvferry/node/remoting"
 )
 
 // query is what one node asks another over the actor port. No query drains, stops or configures a node.
@@ -49,7 +49,7 @@ func (n *Node) addressOf(node messages.Node) string {
 func (n *Node) sendQuery(ctx context.Context, m cluster.Member, q []byte) ([]byte, error) {
 	if n.remote != nil {
 		answer, err := n.remote.Query(ctx, m.Address, q)
-		if err == nil || !strings.Contains(err.Error(), "answers no queries") {
+		if !errors.Is(err, remoting.ErrNoQueries) {
 			return answer, err
 		}
 	}

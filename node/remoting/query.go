@@ -29,6 +29,9 @@ const (
 	queriesMost = 4096
 )
 
+// ErrNoQueries is returned by Query if the process at the address has no Config.Answer.
+var ErrNoQueries = errors.New("the node answers no queries: it runs an older version, or in another program's actor system")
+
 // Answerer answers queries. Answer is called concurrently, and must return when ctx ends.
 type Answerer interface {
 	Answer(ctx context.Context, query []byte) ([]byte, error)
@@ -68,7 +71,7 @@ func (r *Remote) Query(ctx context.Context, address string, query []byte) ([]byt
 	case codes.OK:
 		return answer.Value, nil
 	case codes.Unimplemented:
-		return nil, errors.New("the node answers no queries: it runs an older version, or in another program's actor system")
+		return nil, ErrNoQueries
 	case codes.DeadlineExceeded:
 		r.queries.retire(address, conn) // the host may be gone, and another may take over its address
 		fallthrough

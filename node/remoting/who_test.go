@@ -2,6 +2,7 @@ package remoting_test
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"testing"
 	"time"
@@ -46,6 +47,24 @@ func (oracle) Answer(ctx context.Context, query []byte) ([]byte, error) {
 		time.Sleep(100 * time.Millisecond)
 	}
 	return make([]byte, min(len(query), 17)<<20), ctx.Err()
+}
+
+// forwarder fails with the error that it got from a third node.
+type forwarder struct{}
+
+func (forwarder) Answer(context.Context, []byte) ([]byte, error) { return nil, remoting.ErrNoQueries }
+
+func TestErrNoQueriesDescribesOnlyTheAskedNode(t *testing.T) {
+	for _, answer := range []remoting.Answerer{nil, forwarder{}} {
+		r, err := remoting.Start(remoting.NewSystem(zap.NewNop()), remoting.Config{Bind: "127.0.0.1:0", Answer: answer}, zap.NewNop())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer r.Close()
+		if _, err := r.Query(t.Context(), r.Address(), nil); err == nil || errors.Is(err, remoting.ErrNoQueries) != (answer == nil) {
+			t.Errorf("answerer %T: got %v", answer, err)
+		}
+	}
 }
 
 func TestQueriesAreBoundedAndUseTLS(t *testing.T) {
