@@ -1,9 +1,12 @@
 package node
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"iter"
+	"math"
+	"slices"
 	"sync/atomic"
 )
 
@@ -71,8 +74,9 @@ func (c *Cache) each(walk func(visit func(Row))) iter.Seq2[Row, []byte] {
 	}
 }
 
-// WriteToken copies b to the start of a token's bytes, in the order of Rows. It fails if this rank holds
-// fewer bytes of the token. If the two sides divide heads or layers differently, use Rows.
+// WriteToken copies b to the start of a token's bytes, in the order of Rows but with sliding windows last.
+// It fails if this rank holds fewer bytes of the token. If the two sides divide heads or layers
+// differently, use Rows.
 func (c *Cache) WriteToken(token uint64, b []byte) error {
 	return c.copyToken(token, len(b), func(row []byte) { b = b[copy(row, b):] })
 }
@@ -90,18 +94,22 @@ func (c *Cache) copyToken(token uint64, size int, move func(row []byte)) error {
 	if token < c.from || token >= c.to {
 		return fmt.Errorf("node: token: got %d, want at least %d and less than %d", token, c.from, c.to)
 	}
-	rows, held := c.Rows(token, token+1), 0
-	for r, row := range rows {
+	var rows []Row
+	held := 0
+	for r, row := range c.Rows(token, token+1) {
 		if row == nil {
 			return fmt.Errorf("node: token %d: got device memory in region %d, want host memory", token, r.Region)
 		}
-		held += len(row)
+		rows, held = append(rows, r), held+len(row)
 	}
 	if size > held {
 		return fmt.Errorf("node: token %d: got %d bytes, want at most the %d that this rank holds", token, size, held)
 	}
-	for _, row := range rows {
-		move(row)
+	// One side may lack the rows of a window. With the shortest window last, that shifts no other bytes.
+	reach := func(r Row) uint64 { return cmp.Or(uint64(r.Component.Window), math.MaxUint64) }
+	slices.SortStableFunc(rows, func(a, b Row) int { return cmp.Compare(reach(b), reach(a)) })
+	for _, r := range rows {
+		move(c.storage.bytes(r.Region, r.Offset, r.Component.HeadBytes))
 	}
 	return nil
 }

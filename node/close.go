@@ -83,9 +83,9 @@ func (n *Node) release(ctx context.Context) error {
 		n.stopActors()
 		if errs = append(errs, n.unfenced); n.unfenced == nil {
 			n.releaseClaims()
-		}
-		for s := range n.storages.Range {
-			n.closeStorage(s.(*storage))
+			for s := range n.storages.Range { // unfenced memory may still be registered, so it stays mapped
+				n.closeStorage(s.(*storage))
+			}
 		}
 	}
 	if n.stopObserving != nil {

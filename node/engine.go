@@ -111,7 +111,8 @@ func (e *engine) Holding(ctx context.Context) (Holding, error) {
 
 // Detach removes the engine from its instance's roster, ends its rooms, and waits until none of its
 // transfers is in flight. If Detach returns nil, the caller may unmap the engine's memory. After an
-// error, the memory must stay mapped; a further call waits until it is safe to unmap.
+// error, the memory must stay mapped; a further call waits until it is safe to unmap. Detach does not
+// wait for the callbacks of Transfer; see EngineConfig.Memory.
 func (e *engine) Detach(ctx context.Context) error {
 	open, err := ask(ctx, e.node, e.node.engines, func(reply func(int)) any {
 		return &actors.StopEngine{Engine: e.id, Done: reply}

@@ -26,8 +26,8 @@ type EngineConfig struct {
 	Layout *Layout
 
 	// Memory lists the engine's regions. The shards in Layout refer to them by index. Keep the regions
-	// mapped until Detach returns nil or Node.Close returns. If Memory is nil, the node allocates host
-	// memory and releases it at that point.
+	// mapped until Detach returns nil or Node.Close returns, and until every Transfer has returned: neither
+	// call waits for callbacks. If Memory is nil, the node allocates host memory and releases it at that point.
 	//
 	// Each byte belongs to at most one engine. An engine owns its metadata rows, and each of its
 	// tensors from the first byte to the last. The node refuses a second engine that uses any of these

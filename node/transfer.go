@@ -107,12 +107,17 @@ func (d *Decode) Transfer(ctx context.Context, q ReceiveRequest, use func(contex
 
 const contextEnded = "the caller's context ended"
 
-// enter pins the engine's memory for a call.
+// enter pins the engine's memory for a call, unless the engine has stopped.
 func (e *engine) enter() error {
-	if !e.storage.pin() {
-		return cmp.Or(e.node.Err(), ErrDetached)
+	select { // pin alone succeeds for as long as another callback runs
+	case <-e.gone:
+	case <-e.node.done:
+	default:
+		if e.storage.pin() {
+			return nil
+		}
 	}
-	return nil
+	return cmp.Or(e.node.Err(), ErrDetached)
 }
 
 func (r *room) abortIfEnded(ctx context.Context) {

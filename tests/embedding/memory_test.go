@@ -99,6 +99,9 @@ func TestCloseReportsMemoryThatMayStillBeWritten(t *testing.T) {
 		time.Sleep(time.Second)
 		want(t, x.d.Node().Close(within(t, 0)), node.ErrUnfenced)
 		want(t, <-received, node.ErrUnfenced)
+		if x.d.Memory()[0].Bytes() == nil {
+			t.Error("memory that may still be written was unmapped")
+		}
 		again.Instance, again.Memory = "again", []*node.Memory{m}
 		_, err = x.p.Node().AttachDecode(t.Context(), again)
 		wantText(t, err, "nothing else uses")
@@ -217,4 +220,21 @@ func TestEngineConfigsAreReadAndChecked(t *testing.T) {
 			wantText(t, err, text)
 		}
 	})
+}
+
+// The callback of the first room keeps the memory mapped.
+func TestNoTransferBeginsAfterMemoryIsHandedBack(t *testing.T) {
+	for _, reason := range []error{node.ErrDetached, node.ErrStopped} {
+		bothKinds(t, reason.Error(), func(t *testing.T, x *pair) {
+			<-x.send(t.Context(), 1, func(context.Context, *node.Source) error {
+				if reason == node.ErrDetached {
+					want(t, x.p.Detach(t.Context()), nil)
+				} else {
+					_ = x.p.Node().Close(within(t, 0))
+				}
+				want(t, <-x.send(t.Context(), 2, func(context.Context, *node.Source) error { return errHost }), reason)
+				return nil
+			})
+		})
+	}
 }
