@@ -35,7 +35,7 @@ func newBenchMonitoringCommand() *cobra.Command {
 fixed rate. The first pair records nothing. The second logs each room, is scraped, and exports
 traces at the default ratio. The third also serves a router's stream and an open page.
 
-The result is the processor time of each pair, and its difference from the first.
+The result is the processor time of each node, and its difference from the first pair's.
 
 Exit codes: 0 on success; 1 on an error or a failed room.`,
 		Args: cobra.NoArgs,

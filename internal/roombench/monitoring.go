@@ -23,17 +23,35 @@ type MonitoringResult struct {
 	Cases  []*monitoringCase `json:"cases"`
 }
 
-// monitoringCase holds the means of the rounds. Percentages are of one core, for both nodes together.
+// monitoringCase holds the means of the rounds for one pair of nodes.
 type monitoringCase struct {
-	Name          string  `json:"name"`
-	RoomsPerS     float64 `json:"rooms_per_s"`
+	Name      string   `json:"name"`
+	RoomsPerS float64  `json:"rooms_per_s"`
+	Prefill   nodeCost `json:"prefill"`
+	Decode    nodeCost `json:"decode"`
+
+	nodes   *Bench
+	viewers []*viewer
+	rates   []float64
+}
+
+// nodeCost is the processor time of one node, in percent of a core. It is scaled to the requested rate,
+// so that a pair that falls behind does not look cheaper.
+type nodeCost struct {
 	Percent       float64 `json:"cpu_percent"`
 	MorePercent   float64 `json:"more_percent"`   // than the case "off" in the same round
 	MarginPercent float64 `json:"margin_percent"` // two standard errors of MorePercent
 
-	nodes           *Bench
-	viewers         []*viewer
-	rates, percents []float64
+	rounds []float64 // the first one warms up
+}
+
+func (c *nodeCost) summarize(off nodeCost) {
+	var more []float64
+	for i, percent := range c.rounds {
+		more = append(more, percent-off.rounds[i])
+	}
+	c.Percent, _ = meanAndMargin(c.rounds[1:])
+	c.MorePercent, c.MarginPercent = meanAndMargin(more[1:])
 }
 
 // Monitoring measures the processor time of rooms at a fixed rate, on three pairs of nodes. The first
@@ -85,13 +103,9 @@ func (r *MonitoringResult) measure(ctx context.Context, rate int, progress func(
 		progress(round)
 	}
 	for _, c := range r.Cases {
-		var more []float64
-		for i, percent := range c.percents {
-			more = append(more, percent-r.Cases[0].percents[i])
-		}
 		c.RoomsPerS, _ = meanAndMargin(c.rates[1:])
-		c.Percent, _ = meanAndMargin(c.percents[1:])
-		c.MorePercent, c.MarginPercent = meanAndMargin(more[1:])
+		c.Prefill.summarize(r.Cases[0].Prefill)
+		c.Decode.summarize(r.Cases[0].Decode)
 	}
 	return nil
 }
@@ -116,7 +130,9 @@ func (c *monitoringCase) addRound(ctx context.Context, rate int) error {
 	}
 	time.Sleep(batchesWait)
 	after, err := b.usage(ctx)
-	c.percents = append(c.percents, 100*(after-before).Seconds()/b.config.Duration.Seconds())
+	seconds := b.config.Duration.Seconds() * c.rates[len(c.rates)-1] / float64(rate)
+	c.Prefill.rounds = append(c.Prefill.rounds, 100*(after.prefill-before.prefill).Seconds()/seconds)
+	c.Decode.rounds = append(c.Decode.rounds, 100*(after.decode-before.decode).Seconds()/seconds)
 	return err
 }
 
@@ -134,13 +150,17 @@ func meanAndMargin(values []float64) (mean, margin float64) {
 
 // WriteText prints the result as a table.
 func (r *MonitoringResult) WriteText(w io.Writer) {
-	t := report.Table{{"MONITORING", "ROOMS/S", "CPU %", "MORE %"}}
+	t := report.Table{{"MONITORING", "ROOMS/S", "PREFILL %", "MORE", "DECODE %", "MORE"}}
 	for i, c := range r.Cases {
-		more := ""
-		if i > 0 {
-			more = fmt.Sprintf("%.1f +/- %.1f", c.MorePercent, c.MarginPercent)
+		row := []any{c.Name, formatRate(c.RoomsPerS)}
+		for _, n := range []nodeCost{c.Prefill, c.Decode} {
+			more := ""
+			if i > 0 {
+				more = fmt.Sprintf("%.1f +/- %.1f", n.MorePercent, n.MarginPercent)
+			}
+			row = append(row, fmt.Sprintf("%.1f", n.Percent), more)
 		}
-		t.Add(c.Name, formatRate(c.RoomsPerS), fmt.Sprintf("%.1f", c.Percent), more)
+		t.Add(row...)
 	}
-	fmt.Fprintf(w, "percent of one core, for both nodes together; means of %s\n\n%s", report.Count(r.Rounds, "round"), t.Text(""))
+	fmt.Fprintf(w, "percent of one core for each node; means of %s\n\n%s", report.Count(r.Rounds, "round"), t.Text(""))
 }

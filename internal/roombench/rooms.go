@@ -201,13 +201,15 @@ func (b *Bench) echo(ctx context.Context, load agent.Load) (agent.Measurement, e
 	before, beforeErr := b.usage(ctx)
 	e, err := b.decode.Ask(ctx, agent.Command{Op: agent.Echo, Load: load, EchoTo: b.prefill.Ready.Remoting, Wait: load.Duration + roundWait})
 	after, afterErr := b.usage(ctx)
-	e.Measured.CPU = after - before
+	e.Measured.CPU = after.prefill - before.prefill + after.decode - before.decode
 	return e.Measured, cmp.Or(beforeErr, err, afterErr)
 }
 
-// usage returns the CPU time that both nodes have used so far.
-func (b *Bench) usage(ctx context.Context) (time.Duration, error) {
+type cpuTimes struct{ prefill, decode time.Duration }
+
+// usage returns the CPU time that each node has used so far.
+func (b *Bench) usage(ctx context.Context) (cpuTimes, error) {
 	prefill, prefillErr := b.prefill.Ask(ctx, agent.Command{Op: agent.Usage})
 	decode, decodeErr := b.decode.Ask(ctx, agent.Command{Op: agent.Usage})
-	return prefill.Measured.CPU + decode.Measured.CPU, cmp.Or(prefillErr, decodeErr)
+	return cpuTimes{prefill.Measured.CPU, decode.Measured.CPU}, cmp.Or(prefillErr, decodeErr)
 }
