@@ -2,17 +2,12 @@ package remoting
 
 import (
 	"context"
-	"errors"
-	"io"
 	"log/slog"
-	"strings"
 
 	"github.com/asynkron/protoactor-go/actor"
 	"go.uber.org/zap"
 	"go.uber.org/zap/exp/zapslog"
 	"go.uber.org/zap/zapcore"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 // NewSystem returns an actor system that writes its warnings to log. A host program's own system keeps its
@@ -37,27 +32,10 @@ func Handler(log *zap.Logger) slog.Handler {
 
 type capped struct{ slog.Handler }
 
-// Handle logs a record, at Warn at most. It leaves out lost connections: the link to that peer warns
-// once, and knows whether the peer has left on purpose.
+// Handle logs a record, at Warn at most.
 func (h capped) Handle(ctx context.Context, r slog.Record) error {
-	if isLostConnection(r) {
-		return nil
-	}
 	r.Level = min(r.Level, slog.LevelWarn)
 	return h.Handler.Handle(ctx, r)
-}
-
-// isLostConnection reports whether a record only says that a connection ended or could not be made. A
-// failure of TLS says more, because it names a wrong setting.
-func isLostConnection(r slog.Record) (lost bool) {
-	for a := range r.Attrs {
-		if err, ok := a.Value.Any().(error); ok && strings.HasPrefix(r.Message, "Endpoint") {
-			code := status.Code(err)
-			lost = (code == codes.Unavailable || code == codes.Canceled || errors.Is(err, io.EOF)) &&
-				!strings.Contains(err.Error(), "tls: ") && !strings.Contains(err.Error(), "authentication handshake")
-		}
-	}
-	return lost
 }
 
 // WithAttrs keeps the limit.

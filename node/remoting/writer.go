@@ -6,10 +6,18 @@ import (
 	"errors"
 	"io"
 	"runtime"
+	"strings"
 	"time"
 
 	"github.com/asynkron/protoactor-go/remote"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+var (
+	errNoAnswer     = errors.New("no answer in time")
+	errDisconnected = errors.New("the peer has disconnected")
 )
 
 // write connects and sends the letters of a queue, until the connection fails or the queue is removed,
@@ -21,7 +29,7 @@ func (o *outbox) write(ctx context.Context, q *queue) {
 		defer conn.Close() // last, because it can block while the peer hangs
 		opened, err = o.stream(ctx, conn, q)
 	}
-	if ctx.Err() == nil {
+	if ctx.Err() == nil && !peerIsGone(err) {
 		o.warn(q.address, err)
 	}
 	if !opened {
@@ -37,11 +45,21 @@ func (o *outbox) write(ctx context.Context, q *queue) {
 	o.abandon(q)
 }
 
+// peerIsGone reports whether an error only says that a connection ended or could not be made. Such an error
+// is not logged here: the link to the peer warns once, and knows whether the peer left on purpose. A
+// failure of TLS says more, because it points to a wrong setting.
+func peerIsGone(err error) bool {
+	if text := err.Error(); strings.Contains(text, "tls: ") || strings.Contains(text, "x509: ") || strings.Contains(text, "certificate") {
+		return false
+	}
+	return errors.Is(err, errNoAnswer) || errors.Is(err, errDisconnected) || status.Code(err) == codes.Unavailable
+}
+
 // stream runs one stream. It returns whether the handshake succeeded, and why the stream ended.
 func (o *outbox) stream(ctx context.Context, conn *grpc.ClientConn, q *queue) (opened bool, err error) {
 	ctx, end := context.WithCancelCause(ctx)
 	defer end(nil)
-	late := time.AfterFunc(handshakeTimeout, func() { end(errors.New("no answer in time")) })
+	late := time.AfterFunc(handshakeTimeout, func() { end(errNoAnswer) })
 	s, err := o.handshake(ctx, conn)
 	late.Stop()
 	if err != nil {
@@ -96,5 +114,5 @@ func awaitEnd(s remote.Remoting_ReceiveClient) error {
 	if _, err := s.Recv(); err != nil && err != io.EOF {
 		return err
 	}
-	return errors.New("the peer has disconnected")
+	return errDisconnected
 }
