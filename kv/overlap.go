@@ -98,8 +98,8 @@ func collision(ls []lattice, depth int) (a, b string, found bool) {
 }
 
 // within looks for a collision in a cluster, one dimension further in. Tensors with different
-// strides count as colliding. If all tensors repeat with the same stride, only one stride needs to
-// be checked.
+// strides count as colliding. If all tensors repeat with the same stride, it is enough to check one
+// repetition, with the offsets taken modulo that stride.
 func within(ls []lattice, depth int) (a, b string, found bool) {
 	if depth == len(ls[0].strides) {
 		return ls[0].String(), ls[1].String(), true
