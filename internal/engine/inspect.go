@@ -17,7 +17,7 @@ type Inspection struct {
 	Model, Revision string
 	Addresses       []string // the addresses by which requests name the instance; the actor sets this field
 
-	Rooms, Queued int            // requests that have no result yet; Rooms counts requests with a room, Queued requests without a room
+	Rooms, Queued int            // the number of requests that have no result yet, with a room (Rooms) and without a room (Queued)
 	Oldest        time.Time      // the earliest call of a request without a result; zero if there is no such request
 	InFlight      map[string]int // the number of requests without a result, by the instance on the other side
 

@@ -144,8 +144,9 @@ func (m *Machine) large(q *request) bool {
 
 // mayExceedShare reports whether the head of the queue gets pages beyond UnannouncedShare. This exception
 // exists for callers that wait for pages at decode before they open the room at prefill. The exception
-// has two requirements. First, prefill has not seen the head. Second, either the head alone exceeds the
-// share, or the whole queue fits in the free pages.
+// has three requirements. First, prefill has not seen the head, or is not paired. Second, either the head
+// alone exceeds the share, or the whole queue fits in the free pages. Third, the head has waited for
+// routerSkew. If prefill's pool is crowded, the head must also have waited for half of its time limit.
 func (m *Machine) mayExceedShare(head *request) bool {
 	if m.now.Sub(head.since) < routerSkew || !head.absent && m.Pairs[head.from.Instance] != nil {
 		return false

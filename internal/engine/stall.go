@@ -138,7 +138,8 @@ func (m *Machine) forOthers(q *request) bool {
 	return m.now.Sub(q.since) >= routerSkew || m.now.Before(m.boundUntil)
 }
 
-// makeRoom sheds just enough stalled requests for the granted request waiter to get pages.
+// makeRoom sheds just enough stalled requests to let waiter get pages. The argument waiter is a queued
+// request that has a grant.
 //
 // If bounded is set, makeRoom sheds two kinds of requests: requests that are stalled at a replica other
 // than the waiter's replica, and requests that no decode engine has asked for.
