@@ -14,9 +14,9 @@ import (
 // public lists the paths that need neither TLS nor credentials, because their clients support none.
 var public = []string{"/healthz", "/readyz", "/query"}
 
-// guard decides which requests a server accepts. Commands need the token, or must come from this host. Any
-// client may read from a server without TLS. With TLS, other hosts must use it, and need a certificate or
-// the token to read.
+// guard decides which requests a server accepts. Commands need the token, or must come from the node's user or
+// root on this host. Any client may read from a server without TLS. With TLS, other hosts must use it, and
+// need a certificate or the token to read.
 //
 // A browser on this host also runs the scripts of other sites. Those are recognized by their origin or, if
 // the site has pointed its own DNS name at this host, by that name.
@@ -26,12 +26,16 @@ type guard struct {
 	loopback bool     // the server listens on a loopback address
 	names    []string // of this host
 	origins  http.CrossOriginProtection
+	owner    func(*http.Request) error // checks the user of a client on this host
 }
 
 func newGuard(c Config, l net.Listener) *guard {
 	configured, _, _ := net.SplitHostPort(c.Address)
 	hostname, _ := os.Hostname() // without it, clients must use an address
-	return &guard{token: c.Token, tls: c.TLS != nil, loopback: l != nil && ipOf(l.Addr().String()).IsLoopback(), names: []string{"localhost", configured, hostname}}
+	return &guard{
+		token: c.Token, tls: c.TLS != nil, owner: checkOwner,
+		loopback: l != nil && ipOf(l.Addr().String()).IsLoopback(), names: []string{"localhost", configured, hostname},
+	}
 }
 
 func (g *guard) before(next http.Handler) http.Handler {
@@ -65,8 +69,22 @@ func (g *guard) check(r *http.Request) error {
 		return refuse(http.StatusUnauthorized, "authorization: got no valid token, want the node's HTTP token for a command from another host")
 	case (command || (g.loopback || private) && !certified) && !g.ownName(r.Host):
 		return refuse(http.StatusForbidden, "host: got %q, want localhost or an IP address, or else the node's HTTP token", r.Host)
+	case command:
+		return g.checkLocalCommand(r)
 	}
 	return nil
+}
+
+// checkLocalCommand checks a command that comes from this host without the token.
+func (g *guard) checkLocalCommand(r *http.Request) error {
+	switch err := g.owner(r); {
+	case err == nil:
+		return nil
+	case g.token == "":
+		return refuse(http.StatusForbidden, "client: %v, want root or the node's user (%d), because this node has no --http-token-file", err, os.Geteuid())
+	default:
+		return refuse(http.StatusUnauthorized, "client: %v, want root, the node's user (%d) or the node's HTTP token", err, os.Geteuid())
+	}
 }
 
 func (g *guard) hasToken(r *http.Request) bool {

@@ -25,6 +25,10 @@ const (
 	// moveWait is how long a starting node waits for another node to give up a port.
 	moveWait = 2 * time.Second
 
+	// ownerReads limits the searches for a client's socket. The kernel's list is not a snapshot, and can
+	// skip a socket while others close.
+	ownerReads = 3
+
 	// requestBytesMost limits the headers of a request, and also its body.
 	requestBytesMost = 16 << 10
 

@@ -35,7 +35,7 @@ type Node interface {
 type Config struct {
 	Address  string // host:port
 	Optional bool   // use a free port if Address is taken, or when another node reserves its port
-	Token    string // authorizes POST requests from other hosts
+	Token    string // authorizes POST requests from other hosts and users
 	Log      *zap.Logger
 
 	// TLS, if set, returns the configuration for one connection. Other hosts must then authenticate.

@@ -42,7 +42,7 @@ func TestGuard(t *testing.T) {
 		if key, value, ok := strings.Cut(tc.header, ": "); ok {
 			r.Header.Set(key, value)
 		}
-		g := &guard{token: tc.token, loopback: tc.loopback, names: []string{"localhost"}}
+		g := &guard{token: tc.token, loopback: tc.loopback, names: []string{"localhost"}, owner: func(*http.Request) error { return nil }}
 		g.before(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { served = true })).ServeHTTP(w, r)
 		if w.Code != tc.want || served != (tc.want == 200) {
 			t.Errorf("%s: got %d %s, want %d", name, w.Code, w.Body, tc.want)
