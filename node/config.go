@@ -69,8 +69,8 @@ type Config struct {
 	// Embed.System or Embed.Providers; see docs/security.md.
 	Certificates *TLS
 
-	// TLS is like Certificates, but applies only to actor messages, for which it takes precedence. It is
-	// ignored if Embed.System is set.
+	// TLS is like Certificates, but applies only to actor messages, for which it takes precedence. The node
+	// starts even if its own CAFile does not vouch for its certificate. TLS is ignored if Embed.System is set.
 	TLS *TLS
 
 	// Cluster names the cluster. It keeps two clusters apart even if they reuse addresses.
@@ -112,7 +112,7 @@ type Config struct {
 	HTTPOptional bool
 
 	// HTTPToken is the bearer token that lets other hosts drain the node and send other POST requests. If
-	// it is empty, only this host can.
+	// it is empty, only root and the node's user on this host can.
 	HTTPToken string
 
 	// DrainDelay is how long a draining node still accepts rooms after it has reported that it is not

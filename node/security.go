@@ -26,14 +26,14 @@ func (s *security) start(c *Config) error {
 	ctx, stop := context.WithCancel(context.Background())
 	s.stop = stop
 	if c.Certificates != nil {
-		store, err := watchCertificates(ctx, *c.Certificates, c.Log)
+		store, err := watchCertificates(ctx, *c.Certificates, certs.Strict, c.Log)
 		if err != nil {
 			return fmt.Errorf("certificates: %w", err)
 		}
 		s.actors, s.data, s.http = store, &tcp.TLS{Server: store.Server, Client: store.Client}, store.HTTP
 	}
 	if c.TLS != nil && c.Embed.System == nil {
-		store, err := watchCertificates(ctx, *c.TLS, c.Log)
+		store, err := watchCertificates(ctx, *c.TLS, certs.Lenient, c.Log)
 		if err != nil {
 			return fmt.Errorf("tls: %w", err)
 		}
@@ -42,11 +42,11 @@ func (s *security) start(c *Config) error {
 	return nil
 }
 
-func watchCertificates(ctx context.Context, t TLS, log *zap.Logger) (*certs.Store, error) {
+func watchCertificates(ctx context.Context, t TLS, policy certs.Policy, log *zap.Logger) (*certs.Store, error) {
 	if t.CAFile == "" || t.CertFile == "" || t.KeyFile == "" {
 		return nil, fmt.Errorf("got %+v, want CAFile, CertFile and KeyFile", t)
 	}
-	return certs.Watch(ctx, certs.Files(t), log)
+	return certs.Watch(ctx, certs.Files(t), policy, log)
 }
 
 // unprotected returns a warning for each kind of traffic that the node's certificates do not cover. It

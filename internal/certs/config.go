@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strings"
 )
 
 // Files names PEM files.
@@ -22,14 +23,15 @@ type Files struct {
 
 // identity is one version of a node's files. It is never modified.
 type identity struct {
-	roots    *x509.CertPool
-	pair     tls.Certificate
-	chain    []*x509.Certificate // of pair, leaf first
-	peerName string
+	roots     *x509.CertPool
+	pair      tls.Certificate
+	chain     []*x509.Certificate // of pair, leaf first
+	peerName  string
+	anyClient bool // every client certificate from roots counts as a node
 }
 
 // parse reads the contents of CAFile, CertFile and KeyFile.
-func (f Files) parse(contents [][]byte) (id *identity, err error) {
+func (f Files) parse(contents [][]byte, policy Policy) (id *identity, err error) {
 	id = &identity{peerName: f.ServerName}
 	if id.roots, err = parsePool(f.CAFile, contents[0]); err != nil {
 		return nil, err
@@ -40,24 +42,35 @@ func (f Files) parse(contents [][]byte) (id *identity, err error) {
 	if id.pair, err = tls.X509KeyPair(contents[1], contents[2]); err != nil {
 		return nil, fmt.Errorf("got %s and %s, want a certificate and its key: %w", f.CertFile, f.KeyFile, err)
 	}
-	if slices.Contains(id.chain[0].DNSNames, NodeName) {
+	id.anyClient = policy == Lenient && !strings.HasPrefix(id.chain[0].Issuer.CommonName, caPrefix)
+	if !id.anyClient && slices.Contains(id.chain[0].DNSNames, NodeName) {
 		id.peerName = cmp.Or(id.peerName, NodeName)
 	}
 	return id, nil
 }
 
-// parseAll returns the certificates in a file. Unlike the standard library, it refuses a truncated one.
+// parseAll returns the certificates in a file.
 func parseAll(path string, text []byte) (all []*x509.Certificate, err error) {
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		if c, err := x509.ParseCertificate(block.Bytes); err == nil {
 			all = append(all, c)
 		}
-		text = rest
 	}
-	if len(all) == 0 || bytes.Contains(text, []byte("-----")) {
-		return nil, fmt.Errorf("got no certificate or a truncated one in %s, want certificates in PEM format", path)
+	if len(all) == 0 {
+		return nil, fmt.Errorf("got no certificate in %s, want certificates in PEM format", path)
 	}
 	return all, nil
+}
+
+// checkComplete refuses a file whose last PEM block is truncated, which the standard library ignores.
+func checkComplete(path string, text []byte) error {
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		text = rest
+	}
+	if bytes.Contains(text, []byte("-----")) {
+		return fmt.Errorf("got a truncated certificate in %s, want certificates in PEM format", path)
+	}
+	return nil
 }
 
 func parsePool(path string, text []byte) (*x509.CertPool, error) {
@@ -91,6 +104,9 @@ func (s *Store) Server() *tls.Config {
 	id := s.current.Load()
 	c := id.config()
 	c.ClientAuth = tls.RequireAndVerifyClientCert
+	if id.anyClient {
+		return c
+	}
 	// The CA may also sign for HTTP clients and other services. A node is a client that could be the server.
 	c.VerifyConnection = func(state tls.ConnectionState) error {
 		_, err := verify(state.PeerCertificates, id.roots, id.peerName, x509.ExtKeyUsageServerAuth)
@@ -134,7 +150,7 @@ func (f Files) HTTPClient(host string) (*tls.Config, error) {
 		return nil, err
 	}
 	roots, err := parsePool(f.CAFile, text)
-	if err != nil {
+	if err = cmp.Or(err, checkComplete(f.CAFile, text)); err != nil {
 		return nil, err
 	}
 	c.InsecureSkipVerify = true // replaced by VerifyConnection, because the built-in check takes only one name

@@ -19,6 +19,9 @@ import (
 // address, so that a certificate can be issued before the node's address is known.
 const NodeName = "kvferry"
 
+// caPrefix begins the common name of every CA that NewCA makes.
+const caPrefix = "KVFerry CA "
+
 // Pair is a certificate and its private key, both PEM.
 type Pair struct{ Cert, Key []byte }
 
@@ -34,7 +37,7 @@ type Request struct {
 func NewCA(notAfter time.Time) (Pair, error) {
 	return sign(&x509.Certificate{
 		// The suffix distinguishes the old CA from the new one during a rotation.
-		Subject:               pkix.Name{CommonName: "KVFerry CA " + rand.Text()[:8]},
+		Subject:               pkix.Name{CommonName: caPrefix + rand.Text()[:8]},
 		NotAfter:              notAfter,
 		KeyUsage:              x509.KeyUsageCertSign,
 		IsCA:                  true,

@@ -1,9 +1,11 @@
 package certs
 
 import (
+	"cmp"
 	"context"
 	"crypto/x509"
 	"fmt"
+	"os"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -22,45 +24,86 @@ const (
 	remindEvery = 24 * time.Hour
 )
 
+// Policy selects which files a Store accepts.
+type Policy int
+
+const (
+	// Strict requires complete, regular files, and a certificate that a peer with the same CAs would accept.
+	Strict Policy = iota
+
+	// Lenient keeps existing settings for the actor port working. It starts with any files that crypto/tls
+	// can load, and reads pipes once. Unless the certificate is from Issue, it gives NodeName no meaning, and
+	// admits every client of the CAs.
+	Lenient
+)
+
 // Store holds a node's certificate and CAs. It is safe for concurrent use.
 type Store struct {
 	files   Files
+	policy  Policy
 	current atomic.Pointer[identity]
 
 	// Used only by the goroutine of Watch.
 	expiring *x509.Certificate // the node's certificate, or an issuer that expires earlier
 	remindAt time.Time
+	verified bool // the current files pass the checks of Strict
 }
 
-// Load reads the files once. It fails if a peer with the same CAs would refuse the certificate.
-func Load(f Files) (*Store, error) {
-	contents, err := filewatch.Read(f.paths()...)
-	if err != nil {
+// Load reads the files once.
+func Load(f Files, policy Policy) (*Store, error) {
+	if err := filewatch.CheckRegular(f.paths()...); err != nil && policy == Strict {
 		return nil, err
 	}
-	s := &Store{files: f}
+	var contents [][]byte
+	for _, path := range f.paths() {
+		b, err := os.ReadFile(path)
+		if err != nil {
+			return nil, err
+		}
+		contents = append(contents, b)
+	}
+	s := &Store{files: f, policy: policy}
 	return s, s.apply(contents)
 }
 
-// Watch is like Load, but also follows changes to the files and logs their expiry until ctx ends.
-func Watch(ctx context.Context, f Files, log *zap.Logger) (*Store, error) {
-	s := &Store{files: f}
+// Watch is like Load, but also follows changes to regular files and logs their expiry until ctx ends.
+func Watch(ctx context.Context, f Files, policy Policy, log *zap.Logger) (*Store, error) {
+	if filewatch.CheckRegular(f.paths()...) != nil {
+		return Load(f, policy)
+	}
+	s := &Store{files: f, policy: policy}
 	return s, filewatch.Watch{What: "certificates", Paths: f.paths(), Log: log, Apply: s.apply, Polled: func() { s.remind(time.Now(), log) }}.Start(ctx)
 }
 
 func (f Files) paths() []string { return []string{f.CAFile, f.CertFile, f.KeyFile} }
 
+// verifyOwn returns the paths from the node's certificate to its own CAs.
+func (f Files) verifyOwn(id *identity) (paths [][]*x509.Certificate, err error) {
+	for _, use := range []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth} {
+		if paths, err = verify(id.chain, id.roots, id.peerName, use); err != nil {
+			return nil, fmt.Errorf("got %s, want a valid certificate for both server and client use from a CA in %s: %w", f.CertFile, f.CAFile, err)
+		}
+	}
+	return paths, nil
+}
+
 func (s *Store) apply(contents [][]byte) error {
-	id, err := s.files.parse(contents)
+	id, err := s.files.parse(contents, s.policy)
 	if err != nil {
 		return err
 	}
-	var paths [][]*x509.Certificate
-	for _, use := range []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth} {
-		if paths, err = verify(id.chain, id.roots, id.peerName, use); err != nil {
-			return fmt.Errorf("got %s, want a valid certificate for both server and client use from a CA in %s: %w", s.files.CertFile, s.files.CAFile, err)
+	truncated := cmp.Or(checkComplete(s.files.CAFile, contents[0]), checkComplete(s.files.CertFile, contents[1]))
+	paths, err := s.files.verifyOwn(id)
+	if err = cmp.Or(truncated, err); err != nil {
+		// Under either policy, a running node does not exchange its files for worse ones.
+		leaf, now := id.chain[0], time.Now()
+		worse := s.verified || truncated != nil || now.Before(leaf.NotBefore) || now.After(leaf.NotAfter)
+		if s.policy == Strict || s.current.Load() != nil && worse {
+			return err
 		}
+		paths = [][]*x509.Certificate{{leaf}}
 	}
+	s.verified = err == nil
 	s.current.Store(id)
 	s.expiring = firstToExpire(paths)
 	s.remindAt = s.expiring.NotAfter.Add(-min(expiryNotice, s.expiring.NotAfter.Sub(s.expiring.NotBefore)/4))

@@ -37,7 +37,7 @@ type Watch struct {
 
 // Start applies the files, and then follows them in the background until ctx ends.
 func (w Watch) Start(ctx context.Context) (err error) {
-	if w.applied, err = Read(w.Paths...); err != nil {
+	if w.applied, err = read(w.Paths...); err != nil {
 		return err
 	}
 	if err := w.Apply(w.applied); err != nil {
@@ -60,7 +60,7 @@ func (w Watch) Start(ctx context.Context) (err error) {
 }
 
 func (w *Watch) poll() {
-	contents, err := Read(w.Paths...)
+	contents, err := read(w.Paths...)
 	if !slices.EqualFunc(contents, w.previous, bytes.Equal) {
 		w.previous, w.logged = contents, false
 		return
@@ -80,12 +80,22 @@ func (w *Watch) poll() {
 	}
 }
 
-// Read returns the contents of regular files. It refuses a pipe, which could block a poll indefinitely.
-func Read(paths ...string) (contents [][]byte, err error) {
+// CheckRegular refuses files that cannot be watched. A pipe could block a poll indefinitely.
+func CheckRegular(paths ...string) error {
 	for _, path := range paths {
 		if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() {
-			return nil, fmt.Errorf("%s: got a pipe, device or directory, want a regular file", path)
+			return fmt.Errorf("%s: got a pipe, device or directory, want a regular file", path)
 		}
+	}
+	return nil
+}
+
+// read returns the contents of regular files.
+func read(paths ...string) (contents [][]byte, err error) {
+	if err := CheckRegular(paths...); err != nil {
+		return nil, err
+	}
+	for _, path := range paths {
 		b, err := os.ReadFile(path)
 		if err != nil {
 			return nil, err

@@ -30,7 +30,7 @@ const (
 // It listens on no port.
 func (s *Settings) Config() (node.Config, error) {
 	s.readSecrets()
-	s.node.Certificates, s.node.TLS = s.checkTLS("tls", s.tls), s.checkTLS("actors", s.actorsTLS)
+	s.node.Certificates, s.node.TLS = s.checkTLS("tls", s.tls, certs.Strict), s.checkTLS("actors", s.actorsTLS, certs.Lenient)
 	s.checkAddresses()
 	s.node.Verbs.Devices = nil
 	for _, text := range s.devices {
@@ -156,12 +156,16 @@ func (s *Settings) readSecrets() {
 
 // checkTLS checks that the files of the keys with a prefix are complete and usable. It returns nil if none of
 // those keys is set.
-func (s *Settings) checkTLS(prefix string, t node.TLS) *node.TLS {
+func (s *Settings) checkTLS(prefix string, t node.TLS, policy certs.Policy) *node.TLS {
 	if t == (node.TLS{}) {
 		return nil
 	}
-	known := len(s.problems)
+	known, piped := len(s.problems), false
 	read := func(suffix, path string) ([]byte, bool) {
+		if info, err := os.Stat(path); err == nil && info.Mode()&os.ModeNamedPipe != 0 {
+			piped = true // it can be read only once, which is left to the node
+			return nil, false
+		}
 		pem, err := os.ReadFile(path)
 		if path == "" {
 			err = fmt.Errorf("got none, want a file: TLS needs %[1]s-ca, %[1]s-cert and %[1]s-key", prefix)
@@ -178,8 +182,8 @@ func (s *Settings) checkTLS(prefix string, t node.TLS) *node.TLS {
 			s.reject(prefix+"-cert", fmt.Errorf("got %s and %s, want a certificate and its key: %w", t.CertFile, t.KeyFile, err))
 		}
 	}
-	if len(s.problems) == known {
-		_, err := certs.Load(certs.Files(t))
+	if len(s.problems) == known && (!piped || policy == certs.Strict) {
+		_, err := certs.Load(certs.Files(t), policy)
 		s.reject(prefix+"-cert", err)
 	}
 	return &t

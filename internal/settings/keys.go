@@ -64,8 +64,8 @@ func (s *Settings) keys() []key {
 		{name: "http", field: &c.HTTP, unit: "host:port, auto or off", initial: httpAuto, zero: httpOff,
 			help: "Address for the page, metrics, health checks, commands and routers. auto is 127.0.0.1 at the bind port + 4."},
 
-		{name: "http-token-file", field: &s.tokenFile, unit: "path", zero: "only this host may do so",
-			help: "File with the token that lets other hosts call drain, leave, join and preflight."},
+		{name: "http-token-file", field: &s.tokenFile, unit: "path", zero: "only root and the node's user on this host may do so",
+			help: "File with the token that lets other hosts and users call drain, leave, join and preflight."},
 		{name: "gossip-key-file", field: &s.keyFile, unit: "path", zero: "no encryption",
 			help: "File with base64 keys of 16, 24 or 32 bytes, one per line. The first encrypts gossip, and all are accepted."},
 		{name: "tls-ca", field: &s.tls.CAFile, unit: "path", zero: "no TLS",
@@ -82,7 +82,7 @@ func (s *Settings) keys() []key {
 			help: "Like tls-cert, for actor messages only."},
 		{name: "actors-key", field: &s.actorsTLS.KeyFile, unit: "path", zero: "tls-key",
 			help: "Like tls-key, for actor messages only."},
-		{name: "actors-name", field: &s.actorsTLS.ServerName, unit: "DNS name", zero: "kvferry if actors-cert has that name, otherwise their addresses",
+		{name: "actors-name", field: &s.actorsTLS.ServerName, unit: "DNS name", zero: "kvferry if keygen made actors-cert, otherwise their addresses",
 			help: "Like tls-name, for actors-cert."},
 
 		{name: "providers", field: &c.Providers, unit: "list of names", zero: strings.Join(node.Providers(), ","),

@@ -21,8 +21,8 @@ type TLS struct {
 	// and client authentication), and its key, PEM.
 	CertFile, KeyFile string
 	// ServerName is the name that peers' certificates must have, where all share one. "" means
-	// "kvferry" if CertFile has that name, as those of "kvferry keygen" do. Otherwise it means the
-	// host that is dialed.
+	// "kvferry" if CertFile is from "kvferry keygen" or, in a node's Config.Certificates, has that
+	// name. Otherwise it means the host that is dialed.
 	ServerName string
 }
 
@@ -40,7 +40,7 @@ func (c Config) credentials() (credentials.TransportCredentials, error) {
 	case c.TLS == nil:
 		return insecure.NewCredentials(), nil
 	}
-	store, err := certs.Load(certs.Files(*c.TLS))
+	store, err := certs.Load(certs.Files(*c.TLS), certs.Lenient)
 	if err != nil {
 		return nil, fmt.Errorf("remoting: tls: %w", err)
 	}
