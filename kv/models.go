@@ -43,8 +43,9 @@ func (m *Model) TokenBytes() float64 {
 }
 
 // RequestBytes returns the bytes that a request of the given length occupies in the whole model,
-// each byte counted once: all rows that are complete, the last tokens of the windows (not the rest
-// of the windows' pages), and the state. Optional components are not counted.
+// each byte counted once: all complete rows, the incomplete last row if OpenRow is set, the last
+// tokens of the windows (not the rest of the windows' pages), and the state. Optional components are
+// not counted.
 func (m *Model) RequestBytes(length uint64) uint64 {
 	n := uint64(0)
 	for i := range m.Components {

@@ -193,7 +193,7 @@ func (c *cutter) add(g *growing, source, target uint32) {
 		r.Count = 2
 	case up && r.Count == 2 && source-g.lastSource == c.natSource && target-g.lastTarget == c.natTarget:
 		// The new pair is exactly one period after the run's second pair. Remove the second pair
-		// from the run, and start a new run with these two pairs.
+		// from the run, and start a new run that holds the removed pair and the new pair.
 		r.Count, r.SourceStep, r.TargetStep = 1, 1, 1
 		g.finish()
 		*r = PairRun{Source: g.lastSource, Target: g.lastTarget, Count: 2, SourceStep: c.natSource, TargetStep: c.natTarget}
