@@ -162,7 +162,7 @@ func (m *Machine) mayExceedShare(head *request) bool {
 	return m.pools.fits(all) || m.large(head)
 }
 
-// enterShare counts a request that has just received pages as unannounced. A request that has pages on
+// enterShare counts q as unannounced. It is called when q receives its pages. A request that has pages on
 // the other side is not counted, except by a follower.
 func (m *Machine) enterShare(q *request) {
 	if q.reported != messages.Inquire_MOVING {

@@ -83,7 +83,7 @@ func (r *Report) Has(s Stage) bool {
 }
 
 // Split divides the time from the call to the result into stages, and returns the last stage that the
-// room reached. If the room has no result yet, the argument now stands in for the time of the result.
+// room reached. If the room has no result yet, the last stage ends at the time `now`.
 func (r *Report) Split(now time.Time) (took [Stages]time.Duration, last Stage) {
 	if !r.Ended.IsZero() {
 		now = r.Ended
