@@ -54,9 +54,9 @@ type Component struct {
 	// multiple of RowTokens.
 	RowTokens uint32
 	// OpenRow sends the last row of a request even if it is incomplete (open), for example for
-	// values that kernels store in groups of 8 tokens. Without OpenRow that row is not sent. Either
-	// the row holds no valid data yet, or a Slot component carries the inputs for computing the row.
-	// See Fit.Unsent.
+	// values that kernels store in groups of 8 tokens. Without OpenRow that row is not sent, which is
+	// correct if the row holds no valid data yet, or if a Slot component carries the inputs for
+	// computing the row. See Fit.Unsent.
 	OpenRow bool
 	// Window is the number of most recent tokens that a Paged component keeps; 0 means all tokens.
 	Window uint64

@@ -7,7 +7,7 @@ import (
 )
 
 // lattice describes the bytes of one tensor as rows that repeat in up to three nested dimensions,
-// the largest stride first. Each stride is at least the extent of the dimensions inside that stride.
+// the largest stride first. A dimension's stride is at least the extent of its inner dimensions.
 type lattice struct {
 	component string // empty for the metadata rows
 	layer     int

@@ -28,7 +28,7 @@ func (p Pool) Stripe() uint64 {
 
 // From returns the first token that the pool must keep when the tokens [prefix, length) are
 // requested. Without a window, the result is `prefix`. With a window, the result is max(prefix,
-// length - window), rounded down to the start of a page.
+// length - window), rounded down to the start of a page. An empty range always gives `prefix`.
 func (p Pool) From(prefix, length uint64) uint64 {
 	if p.Window == 0 || prefix >= length {
 		return prefix

@@ -50,8 +50,9 @@ type request struct {
 	inquiries
 }
 
-// admit registers a new request and reports whether the request may proceed. A non-nil refusal fails the
-// request on both sides. The request also fails on both sides if the engine itself refuses it.
+// admit registers a new request and reports whether the request may proceed. It refuses the request if
+// the argument refusal is not nil, the room has ended, the engine is draining, or a later attempt is
+// queued. A refused request fails on both sides.
 func (m *Machine) admit(q *request, refusal *messages.Cause) bool {
 	q.since, m.requests[q.id] = m.now, q
 	if m.refuseEnded(q) {
