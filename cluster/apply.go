@@ -215,8 +215,8 @@ func (g *Gossip) aloneLevel() zapcore.Level {
 }
 
 // meetOwn reports whether this node answers at the address that it advertises. If it does not, another
-// node may be there: this one joins it, so that the logs of both name the setting. See contestOwn.
-// Address translation may not lead back to this node either: then the join has no answer, which is no error.
+// node may be there, so meetOwn joins that address. Both nodes then log the setting to correct; see
+// contestOwn. Behind NAT, a node may be unable to reach its own address, so a failed join is not an error.
 func (g *Gossip) meetOwn(ctx context.Context) bool {
 	if g.answers(g.self) {
 		return true

@@ -92,7 +92,7 @@ func (w *bridgeWriter) Write(line []byte) (int, error) {
 	if bytes.HasPrefix(text, []byte("Failed fallback TCP ping")) || bytes.HasPrefix(text, []byte("Push/Pull with")) {
 		level = zapcore.InfoLevel // repeated for a silent node, about which its link warns once
 	}
-	// A node that connects again has another port.
+	// Ignore a trailing port number when detecting repeats, because it changes with each connection.
 	if level >= zapcore.WarnLevel && w.again.said(strings.TrimRight(string(text), "0123456789")) {
 		return len(line), nil
 	}

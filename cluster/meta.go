@@ -114,7 +114,8 @@ func appendInstances(meta []byte, instances []string) []byte {
 	return b
 }
 
-// instancesOf returns the names of instances in metadata that parseMeta accepts. They may be left out.
+// instancesOf returns the names of instances in metadata that parseMeta accepts. It returns nil if the
+// metadata lists none.
 func instancesOf(meta []byte) []string {
 	b := meta[metaFixed:]
 	for range 3 { // name, address and label

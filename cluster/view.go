@@ -8,21 +8,21 @@ import (
 // View is the members as one node sees them. It is a pure value: Step returns the
 // next one and what changed, and leaves the old one as it was.
 //
-// Gossip knows each incarnation under a name of its own, so for a while it may
-// hold several incarnations alive that cannot all be there: two clash when they
+// Gossip tracks each incarnation under a separate name, so for a while it may
+// report clashing incarnations as alive. Two incarnations clash when they
 // have the same node name, the same actor address or the same gossip address.
 // What is Up never clashes:
 //
 //  1. A contender that clashes with no member is Up.
 //  2. A contender that claims the address of a member (of actors or of gossip) is
 //     held until it has answered at that address itself. Then it replaces that member,
-//     at once: an address has one process. What a node says of its address is a
-//     setting, which may be wrong, and replaces nobody. So all nodes come to have the
+//     at once: an address has one process. Advertising an address is not enough to
+//     replace a member, because the setting may be wrong. So all nodes come to have the
 //     same member at an address, in whatever order they hear of those that claim it.
-//  3. Any other contender is held. A held one is Up as soon as gossip calls dead, or
-//     gone, all that it clashes with.
-//  4. The death of an incarnation that is not Up changes nothing. So the late death
-//     of the old one does not cut its successor.
+//  3. Any other contender is held. It comes Up as soon as gossip reports that every
+//     member it clashes with has died or left.
+//  4. The death of an incarnation that is not Up changes nothing. So a late report
+//     of an old incarnation's death does not remove its replacement.
 //  5. No node replaces this node itself.
 //
 // The number of an incarnation comes from a clock, and decides nothing but the order

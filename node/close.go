@@ -39,7 +39,8 @@ func (n *Node) close(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// drain waits for the open rooms. Unless a drain has begun or has a configured limit, only ctx limits it.
+// drain waits for the open rooms. It uses Drain and its time limit if a drain has already begun or
+// Config.DrainTimeout is set. Otherwise only ctx limits the wait.
 func (n *Node) drain(ctx context.Context) error {
 	if n.departure.begun.Load() || n.limits.Load().drainTimeout > 0 {
 		return n.Drain(ctx)

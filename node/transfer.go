@@ -109,7 +109,7 @@ const contextEnded = "the caller's context ended"
 
 // enter pins the engine's memory for a call, unless the engine has stopped.
 func (e *engine) enter() error {
-	select { // pin alone succeeds for as long as another callback runs
+	select { // check first: pin succeeds even on a stopped engine while another callback runs
 	case <-e.gone:
 	case <-e.node.done:
 	default:

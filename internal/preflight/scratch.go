@@ -69,8 +69,8 @@ func (s *scratch) receive(c actor.Context) {
 	}
 }
 
-// await passes the transport's messages to handle until it is done or fails. It discards the messages that
-// are queued behind the last one, since the answers to the next step cannot be among them.
+// await passes the transport's messages to handle until it is done or fails. It then discards the rest of the
+// current batch, which cannot contain answers to the next step.
 func (s *scratch) await(ctx context.Context, what string, handle func(any) (done bool, err error)) error {
 	for {
 		s.mu.Lock()

@@ -13,8 +13,8 @@ import (
 
 // Share notifies every decode engine that another node's process may start copying into its memory. process
 // is a pidfd, which the caller keeps. Once Share returns, the engines get the notification even if this
-// node dies. Engines that attach later get it first. After an error, the process must not be given access
-// to their memory.
+// node dies. Engines that attach later get it before any other notification. After an error, the process
+// must not be given access to their memory.
 //
 // Call Share only after that process has finished its copies for nodes that have exited. An engine that
 // outlived such a node takes the notification as proof that those copies are over.

@@ -142,8 +142,8 @@ func mergeLinks(views []status.Link) []status.Link {
 	return links
 }
 
-// insight ranks the explanations of package peers for a choice of provider. Only the side that dials learns
-// why a provider failed; the other side sees a preference.
+// insight ranks a link's Why, in which package peers explains the choice of provider, by how informative it
+// is. Only the side that dials learns why a provider failed; the other side sees a preference.
 func insight(why string) int {
 	switch {
 	case !strings.Contains(why, ": "): // no provider was passed over

@@ -60,7 +60,7 @@ func (s *Survey) pollEvents(ctx context.Context, last result, members int) (resu
 	// Every node logs its start, so only the first query is not held.
 	next := s.ask(ctx, last.member, Query{Kind: KindEvents, Limit: limit, Hold: after > 0, After: after}, waitFor(members))
 	fresh := len(next.Events) > 0
-	next.Events = lastOf(append(last.Events, next.Events...), limit) // watchers read only the earlier part
+	next.Events = lastOf(append(last.Events, next.Events...), limit) // append is safe: watchers do not read past len(last.Events)
 	return next, fresh
 }
 

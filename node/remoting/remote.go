@@ -39,8 +39,8 @@ type Remote struct {
 }
 
 // Start listens and gives system its address. Call it before spawning any actor, because earlier PIDs lack
-// that address. Start refuses a system that already has remoting. With such a system, publish PeerDown's
-// event on its event stream instead.
+// that address. Start refuses a system that already has remoting. To get the effect of PeerDown on such a
+// system, publish a remote.EndpointTerminatedEvent on its event stream.
 func Start(system *actor.ActorSystem, config Config, log *zap.Logger) (*Remote, error) {
 	c, err := config.resolve()
 	if err != nil {

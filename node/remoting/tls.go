@@ -20,9 +20,9 @@ type TLS struct {
 	// CertFile and KeyFile are this node's certificate, for both directions (server
 	// and client authentication), and its key, PEM.
 	CertFile, KeyFile string
-	// ServerName is the name that peers' certificates must have, where all share one. "" means
-	// "kvferry" if CertFile is from "kvferry keygen" or, in a node's Config.Certificates, has that
-	// name. Otherwise it means the host that is dialed.
+	// ServerName is the name that peers' certificates must have, where all share one. The default
+	// is "kvferry" if CertFile is from "kvferry keygen". In a node's Config.Certificates, that default
+	// also applies to any CertFile issued for "kvferry". Otherwise the default is the host that is dialed.
 	ServerName string
 }
 
