@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -29,21 +30,23 @@ func (s *Server) Share(node string, process *os.File) error {
 	}
 	s.shared[node] = own
 	s.dropEndedLocked()
-	var waits []func(deadline <-chan time.Time) error
+	var waits []func() error
 	for _, c := range s.owners {
 		if c.Role == messages.Role_ROLE_DECODE && c.welcomed {
 			waits = append(waits, c.shareLocked(node, own))
 		}
 	}
 	s.mu.Unlock()
-	deadline := time.After(shareWait)
-	var errs []error
-	for _, wait := range waits {
-		if err := wait(deadline); err != nil {
-			errs = append(errs, fmt.Errorf("share with %s: %w", node, err))
-		}
+	errs := make([]error, len(waits))
+	var all sync.WaitGroup
+	for i, wait := range waits {
+		all.Go(func() { errs[i] = wait() })
 	}
-	return errors.Join(errs...)
+	all.Wait()
+	if err := errors.Join(errs...); err != nil {
+		return fmt.Errorf("share with %s: %w", node, err)
+	}
+	return nil
 }
 
 // dropEndedLocked forgets processes that have ended.
@@ -64,22 +67,22 @@ func (s *Server) dropEndedLocked() {
 }
 
 // shareLocked queues the notification for one engine. The returned function waits until the kernel has it.
-func (c *connection) shareLocked(node string, process *os.File) func(deadline <-chan time.Time) error {
+func (c *connection) shareLocked(node string, process *os.File) func() error {
 	own, err := duplicate(process)
 	if err != nil {
-		return func(<-chan time.Time) error { return err }
+		return func() error { return err }
 	}
 	written, err := c.outbox.PutFile(shared(node), own)
 	if err != nil {
 		c.end(fmt.Errorf("cannot notify the engine: %w", err))
 	}
-	return func(deadline <-chan time.Time) error {
+	return func() error {
 		select {
 		case <-written: // nil after an error, which leaves the other two cases
 			return nil
 		case <-c.quiet: // the engine has no room left that could grant access
 			return nil
-		case <-deadline:
+		case <-time.After(shareWait):
 			err := fmt.Errorf("%s does not read: a message has waited for %s", c.name, shareWait)
 			c.end(err)
 			return err

@@ -1,6 +1,7 @@
 package socket_test
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"strings"
@@ -146,4 +147,36 @@ func TestShareOutlivesAnEngineThatDoesNotRead(t *testing.T) {
 	e.quiet()
 	share(t, s, "n2#1", alive) // no engine is left to notify
 	closeServer(t, s)
+}
+
+// The engines share one time limit, and its end must not affect an engine that does read.
+func TestShareOutlivesSeveralEnginesThatDoNotRead(t *testing.T) {
+	h := newHost()
+	path, s := listen(t, h)
+	defer closeServer(t, s)
+	for i, reads := range []bool{false, true, false, true, true, false} {
+		a, block := decodeEngine(t), make(chan struct{})
+		a.Instance, a.Tell = fmt.Sprint("reads-", reads, "-", i), func(engine.Word) { <-block }
+		a.Shared = func(_ string, process *os.File) { process.Close() }
+		c, err := dialTell(t, path, a)
+		if err != nil {
+			t.Fatal(err)
+		}
+		e := take(t, h.engines, "engine")
+		defer func() {
+			close(block)
+			c.Close()
+			take(t, e.detached, "end of the engine")
+			e.quiet()
+		}()
+		for n := 0; n < 100 && !reads; n++ {
+			e.tell(engine.Complete{Handle: 1, Value: strings.Repeat("v", 64<<10)})
+		}
+	}
+	alive, _ := process(t)
+	result := make(chan error, 1)
+	go func() { result <- s.Share("n2#1", alive) }()
+	if got := fmt.Sprint(take(t, result, "result of Share")); strings.Count(got, "reads-false") != 3 || strings.Contains(got, "reads-true") {
+		t.Errorf("got %s, want an error that names exactly the engines that do not read", got)
+	}
 }
