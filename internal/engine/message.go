@@ -123,7 +123,7 @@ func (m *Machine) onEarlyFailure(a Arrival, f *messages.Failed) {
 	o := &messages.Outcome{Cause: failure(f.GetCause())}
 	m.record(a.ID, a.From.Instance, o)
 	m.reply(a, o)
-	if a.From.Instance != m.self.Instance { // another rank of this decode instance notifies prefill itself
+	if a.From.Instance != m.self.Instance { // if a rank of this decode instance reported the failure, that rank notifies prefill
 		m.drop(a.ID, Prefill{Instance: a.From.Instance}, o.Cause, nil)
 	}
 }

@@ -148,8 +148,8 @@ func (m *Machine) drop(id messages.RoomID, from Prefill, cause *messages.Cause, 
 	}
 }
 
-// record stores the outcome of a room. A request for the room that is still queued, in this engine or at
-// decode, learns the outcome at once.
+// record stores the outcome of a room. If the room's request is still queued, in this engine or at
+// decode, the request learns the outcome at once.
 func (m *Machine) record(id messages.RoomID, peer string, o *messages.Outcome) {
 	m.Records.Put(m.now, id, peer, o)
 	if q := m.requests[id]; q != nil && q.room == nil {
