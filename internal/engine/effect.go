@@ -55,7 +55,7 @@ type (
 		Room   messages.RoomID
 		Events []transfer.Event
 
-		traceparent string // the traceparent of a caller that opens a running room
+		traceparent string // the caller's traceparent; set if a grant started the room before the caller opened it
 	}
 	// StopRoom stops the actor of a closed room. RoomExited answers it.
 	StopRoom struct{ Room messages.RoomID }

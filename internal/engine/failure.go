@@ -6,7 +6,7 @@ import (
 	"kvferry/messages"
 )
 
-// Failure is a target for errors.Is that stands for some kinds of causes.
+// Failure is a target for errors.Is. It matches an error if Kinds lists the kind of the error's cause.
 type Failure struct {
 	Text  string
 	Kinds []messages.CauseKind

@@ -166,7 +166,7 @@ func (m *Machine) holderOf(q *request) Holder {
 
 func (m *Machine) live(q *request) *Live {
 	l := &Live{Report: *m.reportOf(q), Holder: m.holderOf(q), Running: q.room != nil && !q.room.Closed}
-	if !q.ended && m.requests[q.id] == nil { // q is a stand-in from everyRequest, so the engine computes nothing yet
+	if !q.ended && m.requests[q.id] == nil { // q is a stand-in from everyRequest: no caller has opened the room, so q has no pages yet
 		l.Placed = time.Time{}
 	}
 	if at := m.heldBy(q); l.Holder != "" {
