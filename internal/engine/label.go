@@ -34,8 +34,9 @@ func labelText(text string) string {
 	}, strings.ToValidUTF8(text, "?"))
 }
 
-// withTraceparent adds a traceparent to the messages by which the two sides of a room meet, so that one
-// engine's trace can hold both sides.
+// withTraceparent adds a traceparent to e if e sends one of the message types listed below. The two sides
+// of a room exchange their traceparents in these messages, so that the trace of either engine can
+// include both sides.
 func withTraceparent(e Effect, traceparent string) Effect {
 	if to, ok := e.(*ToPeer); ok && traceparent != "" {
 		switch m := to.Body.(*messages.Room); m.Unwrap().(type) {

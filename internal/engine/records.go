@@ -25,7 +25,7 @@ type record struct {
 	at      time.Time
 }
 
-// shelf lists the rooms with one peer instance. The peer is "" if it was unknown.
+// shelf lists the recorded rooms that share a peer instance. The peer is "" if it was unknown.
 type shelf struct {
 	peer  string
 	order []messages.RoomID
