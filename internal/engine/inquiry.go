@@ -160,7 +160,7 @@ func (m *Machine) onInquired(a Arrival, answer *messages.Inquired) {
 	case sibling:
 		q.announced, q.turn = q.announced || answer.GetKnown(), max(q.turn, answer.GetTurn())
 		q.absent = !answer.GetKnown() && !answer.GetWaiting()
-		// After inquiryEvery, follow the decider only if the request is in the decider's queue. If the decider
+		// A request older than inquiryEvery waits for the decider only if it is queued there. If the decider
 		// lacks the request, the caller may be waiting for this rank's pages before calling the decider.
 		q.follows = answer.GetWaiting() || m.now.Sub(q.since) < inquiryEvery
 	default:

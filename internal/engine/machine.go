@@ -152,8 +152,8 @@ func (m *Machine) Step(now time.Time, ev Event) []Effect {
 // Deadline returns when the next Tick is due, or the zero time.
 func (m *Machine) Deadline() time.Time { return m.wake }
 
-// Idle reports whether no room is open and no request waits for pages. Requests that look for their
-// prefill do not count.
+// Idle reports whether no room is open and no request waits for pages. The queued requests of a naming
+// engine do not count: they wait only to learn their prefill instance and DP rank.
 func (m *Machine) Idle() bool { return len(m.Rooms) == 0 && (m.naming() || m.queue.Len() == 0) }
 
 func (m *Machine) naming() bool { return m.config.Naming != nil }
