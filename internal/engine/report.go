@@ -22,7 +22,7 @@ type Report struct {
 
 	Tokens, Prefix uint64
 	Pages          int
-	Bytes          uint64 // a repeated write counts once
+	Bytes          uint64 // in a complete room, a repeated write counts once
 
 	Outcome  *messages.Outcome // nil until the caller has the result
 	Excused  bool
