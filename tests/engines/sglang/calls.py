@@ -264,7 +264,7 @@ class Calls:
         self.compute(sender, last=False)
         engine = self.decode.manager.engine
         name = engine.node.partition("#")[0]
-        node = next(child for child in psutil.Process().children(recursive=True) if name in child.cmdline())
+        node = next(child for child in psutil.Process().children(recursive=True) if f"--name={name}" in child.cmdline())
         node.kill()
         until(receiver, KVPoll.Failed)
         until(sender, KVPoll.Failed)

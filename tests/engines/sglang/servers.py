@@ -168,6 +168,7 @@ def cpu_environment(site: Path, temporary: Path) -> dict[str, str]:
         "SGLANG_USE_CPU_ENGINE": "1",
         "OMP_NUM_THREADS": "1",
         "TMPDIR": str(temporary),
+        "KVFERRY_LOG_ROOMS": "true",
     }
 
 

@@ -151,6 +151,7 @@ def cpu_environment(path: Sequence[Path], temporary: Path) -> dict[str, str]:
     return os.environ | {
         "PYTHONPATH": ":".join(map(str, path)),
         "TMPDIR": str(temporary),
+        "KVFERRY_LOG_ROOMS": "true",
         "VLLM_NO_USAGE_STATS": "1",
         "DO_NOT_TRACK": "1",
         "VLLM_HOST_IP": "127.0.0.1",
