@@ -95,7 +95,9 @@ func (r *Report) Split(now time.Time) (took [Stages]time.Duration, last Stage) {
 		case !end.IsZero():
 			took[s] = max(min(end.Sub(r.Called), whole)-sum, 0)
 			sum += took[s]
-		case !r.Outcome.GetComplete() && r.Landed.IsZero(): // the room got no further than this stage; in a complete or landed room, a zero time only means a step skipped for lack of data to move
+		case !r.Outcome.GetComplete() && r.Landed.IsZero():
+			// The room got no further than this stage. Complete and landed rooms are excluded: in those
+			// rooms, a zero time means that the room skipped the step because it had no data to move.
 			took[s] = whole - sum
 			return took, s
 		}

@@ -18,7 +18,7 @@ type Arrival struct {
 }
 
 // Direct reports whether a message may bypass the engine and go directly to the running room. p is the
-// room's pairing. Arrive would accept such a message without deciding anything.
+// room's pairing. The bypass is safe because Arrive would accept the message and do nothing else.
 func Direct(p *messages.Pairing, from messages.Node, m *messages.Room) bool {
 	sender, ok := Member(p, m.GetFrom().Engine())
 	return ok && sender.Node == from && forRoom(m.Unwrap())
