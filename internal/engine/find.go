@@ -19,8 +19,8 @@ func (all instances) update(s *pairing.Seen) {
 	}
 }
 
-// named returns the instance that a request names, directly or by address. It returns "" if any
-// instance may have the request.
+// named returns the instance that a request names, directly or by address. It returns "" if the request
+// gives neither an instance nor a known address. In that case every instance is a candidate.
 func (all instances) named(from Prefill) string {
 	if from.Instance == "" && from.Address != "" {
 		for _, name := range slices.Sorted(maps.Keys(all)) {

@@ -96,8 +96,8 @@ func (r *Report) Split(now time.Time) (took [Stages]time.Duration, last Stage) {
 			took[s] = max(min(end.Sub(r.Called), whole)-sum, 0)
 			sum += took[s]
 		case !r.Outcome.GetComplete() && r.Landed.IsZero():
-			// The room got no further than this stage. Complete and landed rooms are excluded: in those
-			// rooms, a zero time means that the room skipped the step because it had no data to move.
+			// The room got no further than this stage. This case does not apply if the room is complete or
+			// its data has landed. A zero time then means that the room had no data to move and skipped the step.
 			took[s] = whole - sum
 			return took, s
 		}
