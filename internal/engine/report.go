@@ -89,18 +89,19 @@ func (r *Report) Split(now time.Time) (took [Stages]time.Duration, last Stage) {
 		now = r.Ended
 	}
 	whole, sum := max(now.Sub(r.Called), 0), time.Duration(0)
+	// A room that has no data to move skips some steps. Their stages take no time.
+	dataDone := r.Outcome.GetComplete() || !r.Landed.IsZero()
 	for i, end := range [...]time.Time{r.Placed, r.Computed, r.Met, r.Moving, r.Landed} {
-		switch s := Stage(i); {
-		case !r.Has(s):
-		case !end.IsZero():
-			took[s] = max(min(end.Sub(r.Called), whole)-sum, 0)
-			sum += took[s]
-		case !r.Outcome.GetComplete() && r.Landed.IsZero():
-			// The room got no further than this stage. This case does not apply if the room is complete or
-			// its data has landed. A zero time then means that the room had no data to move and skipped the step.
+		s := Stage(i)
+		if !r.Has(s) || end.IsZero() && dataDone {
+			continue
+		}
+		if end.IsZero() { // the room has not finished this stage
 			took[s] = whole - sum
 			return took, s
 		}
+		took[s] = max(min(end.Sub(r.Called), whole)-sum, 0)
+		sum += took[s]
 	}
 	took[StageCommit] = whole - sum
 	return took, StageCommit
