@@ -144,7 +144,8 @@ func (m *Machine) sourcePages() (n int) {
 	return n
 }
 
-// heldBy returns the pages of a request. Only an inherited request owns pages without a placement.
+// heldBy returns the pages of a request. An inherited request has no placement in q.at, so its pages
+// come from q.owns.
 func (m *Machine) heldBy(q *request) kv.Placement {
 	if len(q.at.Tables) > 0 {
 		return q.at

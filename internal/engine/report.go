@@ -111,10 +111,11 @@ func (r *Report) Split(now time.Time) (took [Stages]time.Duration, last Stage) {
 // ranks counts each room once per side.
 func (r *Report) First() bool { return isFirst(r.Engine.Rank) }
 
-// Representative reports whether this rank's stages stand for its side. A complete room has exactly one
-// representative rank per side. At prefill the representative is not always the first rank. If several
-// ranks hold the same heads, the room number determines which of these ranks write. The other ranks are
-// excused before any data moves.
+// Representative reports whether to use this rank's stage durations for its whole side (prefill or decode).
+// A complete room has exactly one representative rank per side.
+//
+// At prefill the representative is not always the first rank. If several ranks hold the same heads, the
+// room number determines which of these ranks write. The other ranks are excused before any data moves.
 func (r *Report) Representative() bool {
 	return r.main || r.First() && !(r.Prefill && r.Outcome.GetComplete())
 }

@@ -35,9 +35,9 @@ func (m *Machine) replicas() (n int) {
 // this time has passed.
 func (m *Machine) reportLasts() time.Duration { return m.config.Limits.StallAfter + inquirySlow }
 
-// noteBacklog marks the replica of a decode engine as backlogged. The argument late is the delay of the
-// replica's last grant. The next grant may have the same delay, so the mark lasts for reportLasts() +
-// late.
+// noteBacklog marks the replica of a decode engine as backlogged. The argument late is how long a
+// computed request waited for the replica's last grant, or 0. The next grant may have the same delay, so
+// the mark lasts for reportLasts() + late.
 func (m *Machine) noteBacklog(e messages.Engine, late time.Duration) {
 	m.backlogged[replicaOf(e)] = m.now.Add(late + m.reportLasts())
 }
