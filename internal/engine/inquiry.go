@@ -196,7 +196,7 @@ func (m *Machine) onInquire(a Arrival, body *messages.Inquire) {
 	}
 }
 
-// forgetInquiry removes the inquiry that the sender of a message made about the message's room.
+// forgetInquiry removes the inquiry of the engine a.From about the room a.ID.
 func (m *Machine) forgetInquiry(a Arrival) {
 	if all, ok := m.asked[a.ID]; ok {
 		m.asked[a.ID] = slices.DeleteFunc(all, func(i *inquiry) bool { return i.from == a.From })

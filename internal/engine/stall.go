@@ -108,8 +108,8 @@ func (m *Machine) shed() {
 func (m *Machine) enforceShare(stalled []*request) {
 	granted := m.first(func(q *request) bool { return m.granted(q) && m.forOthers(q) })
 	if granted != nil && slices.ContainsFunc(stalled, m.unasked) {
-		// Consider the queued requests that are older than the granted request. If decode has not asked for
-		// such a request, the request would stall too, so add it to the stalled requests.
+		// Also count a queued request as stalled if it is older than the granted request and decode has
+		// not asked for it. It would stall once it was computed.
 		for q := range m.queue.Each {
 			if q.since.Before(granted.since) && !m.granted(q) && len(m.asked[q.id]) == 0 {
 				stalled = append(stalled, q)
