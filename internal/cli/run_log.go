@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 
+	"kvferry/internal/observe"
 	"kvferry/internal/settings"
 )
 
@@ -28,9 +29,6 @@ const (
 
 	// logWritesMost is how many writes of up to logBufferBytes may wait for a blocked log.
 	logWritesMost = 256
-
-	// roomComplete is the message that package observe logs for each successful room.
-	roomComplete = "room complete"
 )
 
 // logCore writes a node's log. It buffers the frequent lines, which are those of complete rooms and of
@@ -66,7 +64,7 @@ func (c *logCore) With(fields []zap.Field) zapcore.Core {
 }
 
 func (c *logCore) Check(entry zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore.CheckedEntry {
-	if c.Enabled(entry.Level) && (entry.Message != roomComplete || c.rooms.Load()) {
+	if c.Enabled(entry.Level) && (entry.Message != observe.RoomComplete || c.rooms.Load()) {
 		return checked.AddCore(entry, c)
 	}
 	return checked
@@ -77,7 +75,7 @@ func (c *logCore) Write(entry zapcore.Entry, fields []zap.Field) error {
 		zap.New(c.Core).Warn("the log was blocked, and lines were dropped", zap.Int64("lines", lines))
 	}
 	err := c.Core.Write(entry, fields)
-	if entry.Level == zap.DebugLevel || entry.Message == roomComplete {
+	if entry.Level == zap.DebugLevel || entry.Message == observe.RoomComplete {
 		return err
 	}
 	return cmp.Or(err, c.Sync())

@@ -69,7 +69,7 @@ func (c *eventCore) With(fields []zap.Field) zapcore.Core {
 }
 
 func (c *eventCore) Check(entry zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore.CheckedEntry {
-	if c.Enabled(entry.Level) && entry.Message != roomComplete {
+	if c.Enabled(entry.Level) && entry.Message != RoomComplete {
 		return checked.AddCore(entry, c)
 	}
 	return checked

@@ -10,7 +10,7 @@ import (
 
 // The messages of the log line that each room gets.
 const (
-	roomComplete = "room complete"
+	RoomComplete = "room complete"
 	roomFailed   = "room failed"
 )
 
@@ -28,7 +28,7 @@ func LogRooms(log *zap.Logger) Sink {
 	var fields []zap.Field
 	return func(batch []*engine.Report) {
 		for _, r := range batch {
-			level, message, cause := zap.DebugLevel, roomComplete, r.Outcome.GetCause()
+			level, message, cause := zap.DebugLevel, RoomComplete, r.Outcome.GetCause()
 			if !r.Outcome.GetComplete() {
 				message = roomFailed
 			}
