@@ -97,6 +97,9 @@ func describeMessage(m *messages.Room) string {
 	case *messages.Inquire:
 		return strings.TrimSuffix(fmt.Sprintf("ask %s for room %d: %s", to, n, b.GetQueue()), ": MOVING")
 	case *messages.Inquired:
+		if b.GetTurn() > 0 {
+			return fmt.Sprintf("answer %s on room %d: known %t, turn %d", to, n, b.GetKnown(), b.GetTurn())
+		}
 		return fmt.Sprintf("answer %s on room %d: known %t, waiting %t, crowded %t, failed %q", to, n, b.GetKnown(), b.GetWaiting(), b.GetCrowded(), b.GetFailed().GetText())
 	case *messages.Offered:
 		return fmt.Sprintf("offer room %d to %s", n, to.Instance)
