@@ -58,6 +58,10 @@ func deploymentSeeds() []string {
 	} {
 		seeds = append(seeds, strings.Replace(everything, change[0], change[1], 1))
 	}
+	for _, key := range []string{"model", "parallel", "pp_layers", "page_tokens", "layout", "page_align", "slots"} {
+		other := strings.ToUpper(key) // keys are case-insensitive
+		seeds = append(seeds, other+": {x: 1}\n", other+": [[]]\n", other+": x\n"+other+": x\n")
+	}
 	return seeds
 }
 

@@ -42,13 +42,13 @@ func (r *fileReader) mapping(n *yaml.Node, path string, fields []field, required
 	seen := make(map[string]bool)
 	for i := 0; i+1 < len(n.Content); i += 2 {
 		key, value := n.Content[i], n.Content[i+1]
-		at := join(path, key.Value)
 		k := slices.IndexFunc(fields, func(f field) bool { return strings.EqualFold(f.name, key.Value) })
 		if k < 0 {
-			r.fail(key, at, "no such field, want %s", fieldNames(fields))
+			r.fail(key, join(path, key.Value), "no such field, want %s", fieldNames(fields))
 			continue
 		}
 		f := &fields[k]
+		at := join(path, f.name) // errors use the documented spelling
 		value = resolve(value)
 		switch {
 		case seen[f.name]:
