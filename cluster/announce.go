@@ -1,5 +1,20 @@
 package cluster
 
+import (
+	"bytes"
+	"slices"
+	"time"
+
+	"github.com/hashicorp/memberlist"
+	"go.uber.org/zap"
+)
+
+// announcePrefix starts a packet that carries the sender's new metadata.
+const announcePrefix = "\x01engines "
+
+// publishWait limits the wait for a metadata update to spread.
+const publishWait = time.Second
+
 // Engines summarizes the engines of a node, so that other nodes can tell whether they need a link to it.
 type Engines struct {
 	Prefill, Decode bool     // the node has an engine of this role
@@ -7,7 +22,7 @@ type Engines struct {
 	More            bool     // some instances are not listed, for lack of space
 }
 
-// Announced reports a member's engines. It follows each Up of a member that has called Announce, and is
+// Announced reports a member's engines. It follows each Up of a member that has announced any, and is
 // repeated when the engines change.
 type Announced struct {
 	Member  Member
@@ -16,5 +31,117 @@ type Announced struct {
 
 func (Announced) event() {}
 
-// Announce publishes this node's engines. It includes Serve, and does not block.
-func (g *Gossip) Announce(e Engines) { g.Serve(e.Instances) }
+// announcement is one version of a node's engines.
+type announcement struct {
+	Engines
+	sequence uint64 // grows with each change; 0 if the node has announced nothing
+}
+
+// event returns an Announced that shares no memory with a.
+func (a announcement) event(m Member) Event {
+	a.Instances = slices.Clone(a.Instances)
+	return Announced{m, a.Engines}
+}
+
+func (e Engines) equal(o Engines) bool {
+	return e.Prefill == o.Prefill && e.Decode == o.Decode && e.More == o.More && slices.Equal(e.Instances, o.Instances)
+}
+
+// Announce publishes this node's engines. It includes Serve, and does not block. A node starts without
+// engines, so announcing none at first sends nothing.
+func (g *Gossip) Announce(e Engines) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.announceLocked(e)
+}
+
+// Serve publishes the instances that have engines on this node, as many as fit into the metadata. Nodes
+// without a route to this one report them in Unreached. Serve does not block.
+func (g *Gossip) Serve(instances []string) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if own := g.mu.own; own.sequence > 0 {
+		g.announceLocked(Engines{Prefill: own.Prefill, Decode: own.Decode, Instances: instances})
+		return
+	}
+	if meta := appendInstances(g.identity, instances); !g.mu.closing && !bytes.Equal(meta, *g.meta.Swap(&meta)) {
+		g.asking.Go(g.publish)
+	}
+}
+
+func (g *Gossip) announceLocked(e Engines) {
+	e.Instances = slices.Compact(slices.Sorted(slices.Values(e.Instances)))
+	served := g.mu.own.sequence == 0 && len(*g.meta.Load()) > len(g.identity)
+	if g.mu.closing || e.equal(g.mu.own.Engines) && !served {
+		return
+	}
+	g.mu.own = announcement{e, g.mu.own.sequence + 1}
+	meta := appendAnnouncement(g.identity, g.mu.own)
+	g.meta.Store(&meta)
+	g.asking.Go(g.publish)
+	g.asking.Go(func() { g.sendToMembers(&meta) })
+}
+
+// publish hands the current metadata to memberlist, which spreads it by gossip.
+func (g *Gossip) publish() {
+	g.updating <- struct{}{} // held for at most publishWait
+	defer func() { <-g.updating }()
+	select {
+	case <-g.stopped: // the update of a leaving node would only time out
+		return
+	default:
+	}
+	now := g.meta.Load()
+	if now == g.published { // by a concurrent call
+		return
+	}
+	g.published = now
+	if err := g.list.UpdateNode(publishWait); err != nil { // gossip keeps sending it
+		g.log.Debug("the metadata update is still spreading", zap.Error(err))
+	}
+}
+
+// sendToMembers sends metadata directly to each member, until newer metadata replaces it. Gossip makes up
+// for lost packets.
+func (g *Gossip) sendToMembers(meta *[]byte) {
+	packet := append([]byte(announcePrefix), *meta...)
+	for _, m := range g.Members() {
+		if g.meta.Load() != meta {
+			return
+		}
+		if m == g.self {
+			continue
+		}
+		if err := g.list.SendToAddress(memberlist.Address{Addr: m.Gossip, Name: gossipName(m)}, packet); err != nil {
+			g.log.Debug("cannot send an announcement", zap.Stringer("to", m), zap.Error(err))
+		}
+	}
+}
+
+// applyAnnouncementLocked handles the untrusted metadata in a packet from sendToMembers. It ignores nodes
+// that are not members, whose engines arrive by gossip.
+func (g *Gossip) applyAnnouncementLocked(meta []byte) []Event {
+	sender, err := parseMeta(meta)
+	if err != nil {
+		return nil
+	}
+	m, up := g.mu.view.member(sender.Name, sender.Incarnation)
+	if sender.Gossip = m.Gossip; !up || sender != m {
+		return nil
+	}
+	return g.recordAnnouncementLocked(gossipName(m), m, meta)
+}
+
+// recordAnnouncementLocked keeps the announcement in a node's metadata if it is the newest one, and reports
+// it if the node is a member.
+func (g *Gossip) recordAnnouncementLocked(name string, m Member, meta []byte) []Event {
+	a := announcementOf(meta)
+	if key(m) == key(g.self) || a.sequence <= g.mu.announced[name].sequence {
+		return nil
+	}
+	g.mu.announced[name] = a
+	if !g.mu.view.isUp(m) {
+		return nil
+	}
+	return []Event{a.event(m)}
+}

@@ -52,6 +52,8 @@ func (g *Gossip) applyLocked(n note) []Event {
 			g.mu.left[n.name] = struct{}{}
 		}
 		return nil
+	case noteAnnounced:
+		return g.applyAnnouncementLocked(n.meta)
 	case noteLook:
 		return g.lookLocked(n.name)
 	case noteHere:
@@ -79,6 +81,7 @@ func (g *Gossip) applyAliveLocked(n note) []Event {
 	if held {
 		return events
 	}
+	events = append(events, g.recordAnnouncementLocked(n.name, m, n.meta)...)
 	events = append(events, g.stepLocked(Alive{m})...)
 	if slices.Contains(g.mu.view.Held(), m) && len(g.mu.view.Rivals(m)) == 0 {
 		g.log.Warn("held back: a node has the name of another one, and is no member until gossip calls that dead: give each node a --name of its own",
@@ -132,6 +135,7 @@ func (g *Gossip) confirmDeath(n *note, m Member) {
 
 // removeLocked removes a node from the view.
 func (g *Gossip) removeLocked(n note, reason Reason) []Event {
+	delete(g.mu.announced, n.name)
 	m, err := g.admit(n)
 	if err != nil {
 		return nil // it never was a member, which has been logged
@@ -140,14 +144,19 @@ func (g *Gossip) removeLocked(n note, reason Reason) []Event {
 }
 
 func (g *Gossip) stepLocked(c Change) []Event {
-	next, events := g.mu.view.Step(c)
+	next, changes := g.mu.view.Step(c)
 	g.mu.view = next
-	for _, event := range events {
+	var events []Event
+	for _, event := range changes {
+		events = append(events, event)
 		switch e := event.(type) {
 		case Up:
 			g.log.Info("member up", zap.Stringer("member", e.Member),
 				zap.String("actors", e.Member.Address), zap.String("gossip", e.Member.Gossip))
 			g.checkOwnReach(e.Member)
+			if a, ok := g.mu.announced[gossipName(e.Member)]; ok {
+				events = append(events, a.event(e.Member))
+			}
 		case Down:
 			g.lostMember.Store(true)
 			g.log.Info("member down", zap.Stringer("member", e.Member), zap.Stringer("reason", e.Reason))

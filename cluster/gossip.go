@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -32,17 +31,18 @@ const asks = 2
 // Gossip is this node's part in the cluster.
 type Gossip struct {
 	// Fixed by Start.
-	config  Config
-	self    Member
-	list    *memberlist.Memberlist
-	tell    func(Event)
-	log     *zap.Logger
-	inbox   *inbox
-	meta    atomic.Pointer[[]byte] // of this node, for gossip
-	again   lately                 // warnings about addresses that were logged recently
-	cancel  context.CancelFunc     // ends the rejoin loop and the probes
-	stopped <-chan struct{}        // closed by cancel
-	detach  func() bool            // from the context of Start
+	config   Config
+	self     Member
+	identity []byte // the metadata without engines
+	list     *memberlist.Memberlist
+	tell     func(Event)
+	log      *zap.Logger
+	inbox    *inbox
+	meta     atomic.Pointer[[]byte] // of this node, for gossip
+	again    lately                 // warnings about addresses that were logged recently
+	cancel   context.CancelFunc     // ends the rejoin loop and the probes
+	stopped  <-chan struct{}        // closed by cancel
+	detach   func() bool            // from the context of Start
 
 	// ending serializes Leave and Close.
 	ending sync.Mutex
@@ -50,8 +50,8 @@ type Gossip struct {
 
 	// updating serializes UpdateNode, which reads memberlist's own record without a lock. It is a channel
 	// because waiting for a mutex would stop virtual time.
-	updating chan struct{}
-	told     *[]byte // the last meta that was published
+	updating  chan struct{}
+	published *[]byte // the last meta that was published
 
 	mu struct {
 		sync.Mutex
@@ -65,6 +65,9 @@ type Gossip struct {
 		unreached map[string]*unreached // by gossip name: nodes to which this host has no route
 
 		claimants map[string]*claimant // by gossip name: nodes that claimed the address of a member
+
+		own       announcement            // of this node
+		announced map[string]announcement // by gossip name: the newest one of each node in the view
 
 		added []string // seeds from Join
 
@@ -103,6 +106,7 @@ func Start(ctx context.Context, config Config, tell func(Event)) (*Gossip, error
 	g.self = c.self(g.list.LocalNode().Address())
 	g.mu.view = NewView(g.self)
 	g.mu.alive = map[string]string{}
+	g.mu.announced = map[string]announcement{}
 	g.mu.lost = map[string]time.Time{}
 	g.mu.left = map[string]struct{}{}
 	g.mu.suspected = map[string]*note{}
@@ -132,6 +136,7 @@ func (g *Gossip) listConfig(ctx context.Context) (*memberlist.Config, error) {
 		return nil, fmt.Errorf("cluster: %w", err)
 	}
 	conf.Logger = bridge(c.Log.Named("gossip"), g.stopped)
+	g.identity = meta
 	g.meta.Store(&meta)
 	conf.Delegate = delegate{&g.meta, g.inbox}
 	conf.Events = delegate{&g.meta, g.inbox}
@@ -168,44 +173,6 @@ func (g *Gossip) listConfig(ctx context.Context) (*memberlist.Config, error) {
 	conf.BindAddr, conf.BindPort = e.bind.String(), l.GetAutoBindPort()
 	conf.AdvertiseAddr, conf.AdvertisePort = e.tell.String(), cmp.Or(e.tellPort, conf.BindPort)
 	return conf, nil
-}
-
-// serveWait limits the wait for a metadata update to spread.
-const serveWait = time.Second
-
-// Serve publishes the instances that have engines on this node, as many as fit into the metadata. Nodes
-// without a route to this one report them in Unreached. Serve does not block.
-func (g *Gossip) Serve(instances []string) {
-	meta, err := encodeMeta(g.config.self(""))
-	if err != nil {
-		return // Start has validated it
-	}
-	meta = appendInstances(meta, instances)
-	if bytes.Equal(meta, *g.meta.Swap(&meta)) {
-		return
-	}
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if g.mu.closing {
-		return
-	}
-	g.asking.Go(func() {
-		g.updating <- struct{}{} // held for at most serveWait
-		defer func() { <-g.updating }()
-		select {
-		case <-g.stopped: // the update of a leaving node would only time out
-			return
-		default:
-		}
-		now := g.meta.Load()
-		if now == g.told { // a concurrent call has published it
-			return
-		}
-		g.told = now
-		if err := g.list.UpdateNode(serveWait); err != nil { // the next full state exchange carries it
-			g.log.Debug("instances were not passed on", zap.Error(err))
-		}
-	})
 }
 
 // Self returns this node as other nodes see it.

@@ -30,6 +30,7 @@ const (
 	noteHere       // it claims the gossip address of a member, and answered there
 	noteActorsHere // likewise, for the actor address
 	noteNotReached // another node does not reach this one
+	noteAnnounced  // a node sent its metadata directly
 )
 
 // inbox queues notes for Gossip.run. put never blocks, because memberlist's callbacks hold its lock.
@@ -102,8 +103,11 @@ var (
 // NodeMeta returns this node's metadata, at most MetaMax bytes.
 func (d delegate) NodeMeta(int) []byte { return *d.meta.Load() }
 
-// NotifyMsg receives goodbyes and complaints.
+// NotifyMsg receives announcements, goodbyes and complaints.
 func (d delegate) NotifyMsg(b []byte) {
+	if meta, ok := bytes.CutPrefix(b, []byte(announcePrefix)); ok && len(meta) <= MetaMax {
+		d.inbox.put(note{kind: noteAnnounced, meta: bytes.Clone(meta)})
+	}
 	if name, ok := strings.CutPrefix(string(b), goodbye); ok {
 		d.inbox.put(note{kind: noteGoodbye, name: name})
 	}

@@ -37,9 +37,9 @@ func (m Member) Speaks(with Member) bool {
 	return m.VersionMin <= with.VersionMax && with.VersionMin <= m.VersionMax
 }
 
-// Event is Up, Down or, from a Gossip, Unreached. For one incarnation, Up and Down alternate, beginning
-// with Up. It may come Up again after a partition. A replaced member goes Down before its replacement comes
-// Up.
+// Event is Up, Down or, from a Gossip, Announced or Unreached. For one incarnation, Up and Down alternate,
+// beginning with Up. It may come Up again after a partition. A replaced member goes Down before its
+// replacement comes Up.
 type Event interface{ event() }
 
 // Up reports a new member.

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 )
 
 // MetaMax is the size limit of a member's metadata, in bytes.
@@ -99,13 +100,18 @@ const instancesMost = 255
 // appendInstances adds a count to metadata, and then each instance name after a length byte. It skips names
 // that do not fit.
 func appendInstances(meta []byte, instances []string) []byte {
-	at := len(meta)
-	if at >= MetaMax || len(instances) == 0 {
+	if len(meta) >= MetaMax || len(instances) == 0 {
 		return meta
 	}
+	return appendNames(meta, instances, MetaMax)
+}
+
+// appendNames returns a copy of meta with a count and the valid names that fit within size bytes.
+func appendNames(meta []byte, names []string, size int) []byte {
+	at := len(meta)
 	b := append(bytes.Clone(meta), 0)
-	for _, name := range instances {
-		if len(name) > 255 || len(b)+1+len(name) > MetaMax || b[at] == instancesMost {
+	for _, name := range names {
+		if CheckName("instance", name) != nil || len(b)+1+len(name) > size || b[at] == instancesMost {
 			continue
 		}
 		b[at]++
@@ -117,24 +123,71 @@ func appendInstances(meta []byte, instances []string) []byte {
 // instancesOf returns the names of instances in metadata that parseMeta accepts. It returns nil if the
 // metadata lists none.
 func instancesOf(meta []byte) []string {
+	names, _ := cutInstances(meta)
+	return names
+}
+
+// cutInstances is like instancesOf, and also returns the bytes after a valid list.
+func cutInstances(meta []byte) (names []string, rest []byte) {
 	b := meta[metaFixed:]
 	for range 3 { // name, address and label
 		b = b[1+int(b[0]):]
 	}
 	if len(b) == 0 {
-		return nil
+		return nil, nil
 	}
-	var names []string
 	for n := b[0]; n > 0; n-- {
 		if b = b[1:]; len(b) == 0 || len(b) < 1+int(b[0]) {
-			return nil
+			return nil, nil
 		}
 		name := string(b[1 : 1+int(b[0])])
 		if CheckName("instance", name) != nil {
-			return nil
+			return nil, nil
 		}
 		names = append(names, name)
 		b = b[int(b[0]):]
 	}
-	return names
+	return names, b[1:]
+}
+
+// announcementSize is the length of the flags and the sequence number, which follow the instances. They
+// always fit, because encodeMeta returns at most 403 bytes.
+const announcementSize = 1 + 8
+
+// The flags of an announcement. Parsers ignore unknown ones.
+const (
+	flagPrefill = 1 << iota
+	flagDecode
+	flagMore
+)
+
+// appendAnnouncement adds the instances to metadata in the format of appendInstances, and then the flags and
+// the sequence number. It sets flagMore if it skips a name.
+func appendAnnouncement(meta []byte, a announcement) []byte {
+	b := appendNames(meta, a.Instances, MetaMax-announcementSize)
+	var flags byte
+	if a.Prefill {
+		flags |= flagPrefill
+	}
+	if a.Decode {
+		flags |= flagDecode
+	}
+	if a.More || int(b[len(meta)]) < len(a.Instances) {
+		flags |= flagMore
+	}
+	return binary.BigEndian.AppendUint64(append(b, flags), a.sequence)
+}
+
+// announcementOf returns the announcement in metadata that parseMeta accepts, or the zero value if there is
+// no valid one.
+func announcementOf(meta []byte) announcement {
+	names, rest := cutInstances(meta)
+	if len(rest) < announcementSize {
+		return announcement{}
+	}
+	slices.Sort(names)
+	return announcement{
+		Engines{Prefill: rest[0]&flagPrefill != 0, Decode: rest[0]&flagDecode != 0, More: rest[0]&flagMore != 0, Instances: slices.Compact(names)},
+		binary.BigEndian.Uint64(rest[1:]),
+	}
 }
