@@ -28,12 +28,14 @@ type (
 	// To a peer actor.
 	ToPeer    = engine.ToPeer
 	FenceLink = engine.FenceLink
+	UseLink   = engine.UseLink
 	ProbeNode = pairing.ProbeNode
 
 	// From a peer actor.
 	FromPeer    = engine.FromPeer
 	LinkUp      = engine.LinkUp
 	LinkDown    = engine.LinkDown
+	LinkUnused  = engine.LinkUnused
 	LinkFenced  = engine.LinkFenced
 	WritesLand  = engine.WritesLand
 	LinkSuspect = pairing.LinkSuspect

@@ -129,6 +129,8 @@ func (e *Engine) carryShared(c actor.Context, effect engine.Effect) {
 	switch f := effect.(type) {
 	case *ToPeer:
 		e.Env.sendToNode(c, f, e.Node, e.Peer, e.supervisor)
+	case *UseLink:
+		c.Send(e.Peer(f.Node), f)
 	case *FenceLink:
 		c.Send(e.Peer(f.Node), f)
 	case engine.Quiesce:

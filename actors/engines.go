@@ -109,7 +109,7 @@ func (e *Engines) Receive(c actor.Context) {
 		if m.Live() {
 			e.stepDrops(c, engine.Tick{})
 		}
-	case *EngineLost, *PairUp, *PairWaiting, *PairUnfit, *PairDown, *LinkUp, *LinkDown, *LinkSuspect, *LinkFenced, *LinkLost, *WritesLand:
+	case *EngineLost, *PairUp, *PairWaiting, *PairUnfit, *PairDown, *LinkUp, *LinkDown, *LinkSuspect, *LinkFenced, *LinkLost, *LinkUnused, *WritesLand:
 		e.forward(c, m)
 	case *actor.Terminated:
 		e.onTerminated(c, m)

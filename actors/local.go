@@ -73,7 +73,7 @@ type (
 		Node       messages.Node
 		Generation rdma.Generation
 		Reply      *actor.PID
-		Leaving    bool // one of the two nodes leaves on purpose
+		Leaving    bool // the end is planned: the link goes idle, or one of the two nodes leaves
 	}
 	// SessionUp reports that a session can carry writes.
 	SessionUp struct {

@@ -1037,6 +1037,7 @@ type Ping struct {
 	Sequence      uint64                 `protobuf:"varint,1,opt,name=sequence,proto3" json:"sequence,omitempty"`
 	Generation    *Generation            `protobuf:"bytes,2,opt,name=generation,proto3" json:"generation,omitempty"`                    // the sender's current generation; zero if it has none
 	NumberSeen    uint64                 `protobuf:"varint,3,opt,name=number_seen,json=numberSeen,proto3" json:"number_seen,omitempty"` // as in Hello
+	Idle          bool                   `protobuf:"varint,4,opt,name=idle,proto3" json:"idle,omitempty"`                               // the sender offers to end the generation, because no room needs it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1090,6 +1091,13 @@ func (x *Ping) GetNumberSeen() uint64 {
 		return x.NumberSeen
 	}
 	return 0
+}
+
+func (x *Ping) GetIdle() bool {
+	if x != nil {
+		return x.Idle
+	}
+	return false
 }
 
 type Pong struct {
@@ -1302,6 +1310,7 @@ type Catalog struct {
 	Parts         uint32                 `protobuf:"varint,3,opt,name=parts,proto3" json:"parts,omitempty"`
 	Engines       []*EngineDescription   `protobuf:"bytes,4,rep,name=engines,proto3" json:"engines,omitempty"`
 	Have          uint64                 `protobuf:"varint,5,opt,name=have,proto3" json:"have,omitempty"` // version of the receiver's catalog that the sender holds; 0 requests a resend
+	Kept          []*EngineRef           `protobuf:"bytes,6,rep,name=kept,proto3" json:"kept,omitempty"`  // further engines, whose descriptions the receiver has acknowledged before
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1371,10 +1380,18 @@ func (x *Catalog) GetHave() uint64 {
 	return 0
 }
 
+func (x *Catalog) GetKept() []*EngineRef {
+	if x != nil {
+		return x.Kept
+	}
+	return nil
+}
+
 type CatalogAck struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Version       uint64                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
 	Refused       string                 `protobuf:"bytes,2,opt,name=refused,proto3" json:"refused,omitempty"` // why the catalog was refused; empty if it was accepted
+	Keeps         bool                   `protobuf:"varint,3,opt,name=keeps,proto3" json:"keeps,omitempty"`    // the sender understands Catalog.kept
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1421,6 +1438,13 @@ func (x *CatalogAck) GetRefused() string {
 		return x.Refused
 	}
 	return ""
+}
+
+func (x *CatalogAck) GetKeeps() bool {
+	if x != nil {
+		return x.Keeps
+	}
+	return false
 }
 
 // EngineDescription gives an engine's identity, its cache layout and the keys to its
@@ -4592,14 +4616,15 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\tendpoints\x18\x04 \x03(\v2\x14.kvferry.v1.EndpointR\tendpoints\x12\x1a\n" +
 	"\bprovider\x18\x05 \x01(\tR\bprovider\x12\x1f\n" +
 	"\vnumber_seen\x18\x06 \x01(\x04R\n" +
-	"numberSeen\"{\n" +
+	"numberSeen\"\x8f\x01\n" +
 	"\x04Ping\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x126\n" +
 	"\n" +
 	"generation\x18\x02 \x01(\v2\x16.kvferry.v1.GenerationR\n" +
 	"generation\x12\x1f\n" +
 	"\vnumber_seen\x18\x03 \x01(\x04R\n" +
-	"numberSeen\"Z\n" +
+	"numberSeen\x12\x12\n" +
+	"\x04idle\x18\x04 \x01(\bR\x04idle\"Z\n" +
 	"\x04Pong\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x126\n" +
 	"\n" +
@@ -4612,17 +4637,19 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x14\n" +
 	"\x05field\x18\x02 \x01(\tR\x05field\x12\x10\n" +
 	"\x03got\x18\x03 \x01(\tR\x03got\x12\x12\n" +
-	"\x04want\x18\x04 \x01(\tR\x04want\"\x9a\x01\n" +
+	"\x04want\x18\x04 \x01(\tR\x04want\"\xc5\x01\n" +
 	"\aCatalog\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x12\n" +
 	"\x04part\x18\x02 \x01(\rR\x04part\x12\x14\n" +
 	"\x05parts\x18\x03 \x01(\rR\x05parts\x127\n" +
 	"\aengines\x18\x04 \x03(\v2\x1d.kvferry.v1.EngineDescriptionR\aengines\x12\x12\n" +
-	"\x04have\x18\x05 \x01(\x04R\x04have\"@\n" +
+	"\x04have\x18\x05 \x01(\x04R\x04have\x12)\n" +
+	"\x04kept\x18\x06 \x03(\v2\x15.kvferry.v1.EngineRefR\x04kept\"V\n" +
 	"\n" +
 	"CatalogAck\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x18\n" +
-	"\arefused\x18\x02 \x01(\tR\arefused\"\xb1\x03\n" +
+	"\arefused\x18\x02 \x01(\tR\arefused\x12\x14\n" +
+	"\x05keeps\x18\x03 \x01(\bR\x05keeps\"\xb1\x03\n" +
 	"\x11EngineDescription\x12-\n" +
 	"\x06engine\x18\x01 \x01(\v2\x15.kvferry.v1.EngineRefR\x06engine\x12$\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x10.kvferry.v1.RoleR\x04role\x12'\n" +
@@ -4991,68 +5018,69 @@ var file_kvferry_v1_kvferry_proto_depIdxs = []int32{
 	5,  // 18: kvferry.v1.Ping.generation:type_name -> kvferry.v1.Generation
 	5,  // 19: kvferry.v1.Pong.generation:type_name -> kvferry.v1.Generation
 	18, // 20: kvferry.v1.Catalog.engines:type_name -> kvferry.v1.EngineDescription
-	4,  // 21: kvferry.v1.EngineDescription.engine:type_name -> kvferry.v1.EngineRef
-	0,  // 22: kvferry.v1.EngineDescription.role:type_name -> kvferry.v1.Role
-	21, // 23: kvferry.v1.EngineDescription.model:type_name -> kvferry.v1.Model
-	25, // 24: kvferry.v1.EngineDescription.shards:type_name -> kvferry.v1.Shard
-	27, // 25: kvferry.v1.EngineDescription.meta:type_name -> kvferry.v1.MetaRows
-	19, // 26: kvferry.v1.EngineDescription.regions:type_name -> kvferry.v1.Region
-	20, // 27: kvferry.v1.Region.keys:type_name -> kvferry.v1.RegionKey
-	23, // 28: kvferry.v1.Model.components:type_name -> kvferry.v1.Component
-	22, // 29: kvferry.v1.Model.facts:type_name -> kvferry.v1.Fact
-	24, // 30: kvferry.v1.Component.layers:type_name -> kvferry.v1.Span
-	26, // 31: kvferry.v1.Shard.layers:type_name -> kvferry.v1.LayerTensor
-	30, // 32: kvferry.v1.Readiness.reasons:type_name -> kvferry.v1.Reason
-	4,  // 33: kvferry.v1.Room.from:type_name -> kvferry.v1.EngineRef
-	4,  // 34: kvferry.v1.Room.to:type_name -> kvferry.v1.EngineRef
-	32, // 35: kvferry.v1.Room.grant:type_name -> kvferry.v1.Grant
-	34, // 36: kvferry.v1.Room.grant_ack:type_name -> kvferry.v1.GrantAck
-	35, // 37: kvferry.v1.Room.known:type_name -> kvferry.v1.Known
-	36, // 38: kvferry.v1.Room.known_ack:type_name -> kvferry.v1.KnownAck
-	37, // 39: kvferry.v1.Room.excused:type_name -> kvferry.v1.Excused
-	38, // 40: kvferry.v1.Room.excused_ack:type_name -> kvferry.v1.ExcusedAck
-	39, // 41: kvferry.v1.Room.declined:type_name -> kvferry.v1.Declined
-	40, // 42: kvferry.v1.Room.declined_ack:type_name -> kvferry.v1.DeclinedAck
-	41, // 43: kvferry.v1.Room.done:type_name -> kvferry.v1.Done
-	43, // 44: kvferry.v1.Room.missing:type_name -> kvferry.v1.Missing
-	44, // 45: kvferry.v1.Room.missing_ack:type_name -> kvferry.v1.MissingAck
-	45, // 46: kvferry.v1.Room.landed:type_name -> kvferry.v1.Landed
-	46, // 47: kvferry.v1.Room.landed_ack:type_name -> kvferry.v1.LandedAck
-	47, // 48: kvferry.v1.Room.failed:type_name -> kvferry.v1.Failed
-	48, // 49: kvferry.v1.Room.failed_ack:type_name -> kvferry.v1.FailedAck
-	49, // 50: kvferry.v1.Room.outcome:type_name -> kvferry.v1.Outcome
-	50, // 51: kvferry.v1.Room.outcome_ack:type_name -> kvferry.v1.OutcomeAck
-	51, // 52: kvferry.v1.Room.quiet:type_name -> kvferry.v1.Quiet
-	52, // 53: kvferry.v1.Room.quiet_ack:type_name -> kvferry.v1.QuietAck
-	58, // 54: kvferry.v1.Room.answer:type_name -> kvferry.v1.Answer
-	53, // 55: kvferry.v1.Room.inquire:type_name -> kvferry.v1.Inquire
-	54, // 56: kvferry.v1.Room.inquired:type_name -> kvferry.v1.Inquired
-	55, // 57: kvferry.v1.Room.dropped:type_name -> kvferry.v1.Dropped
-	56, // 58: kvferry.v1.Room.dropped_ack:type_name -> kvferry.v1.DroppedAck
-	57, // 59: kvferry.v1.Room.offered:type_name -> kvferry.v1.Offered
-	24, // 60: kvferry.v1.Grant.pages:type_name -> kvferry.v1.Span
-	33, // 61: kvferry.v1.Grant.windows:type_name -> kvferry.v1.WindowPages
-	24, // 62: kvferry.v1.WindowPages.pages:type_name -> kvferry.v1.Span
-	59, // 63: kvferry.v1.GrantAck.refused:type_name -> kvferry.v1.Cause
-	59, // 64: kvferry.v1.ExcusedAck.refused:type_name -> kvferry.v1.Cause
-	59, // 65: kvferry.v1.Declined.cause:type_name -> kvferry.v1.Cause
-	5,  // 66: kvferry.v1.DeclinedAck.unknown:type_name -> kvferry.v1.Generation
-	42, // 67: kvferry.v1.Done.arrivals:type_name -> kvferry.v1.Arrivals
-	5,  // 68: kvferry.v1.Arrivals.generation:type_name -> kvferry.v1.Generation
-	5,  // 69: kvferry.v1.Missing.generations:type_name -> kvferry.v1.Generation
-	59, // 70: kvferry.v1.Failed.cause:type_name -> kvferry.v1.Cause
-	59, // 71: kvferry.v1.Outcome.cause:type_name -> kvferry.v1.Cause
-	5,  // 72: kvferry.v1.Quiet.unknown:type_name -> kvferry.v1.Generation
-	2,  // 73: kvferry.v1.Inquire.queue:type_name -> kvferry.v1.Inquire.Queue
-	59, // 74: kvferry.v1.Inquired.failed:type_name -> kvferry.v1.Cause
-	59, // 75: kvferry.v1.Dropped.cause:type_name -> kvferry.v1.Cause
-	49, // 76: kvferry.v1.Answer.outcome:type_name -> kvferry.v1.Outcome
-	1,  // 77: kvferry.v1.Cause.kind:type_name -> kvferry.v1.CauseKind
-	78, // [78:78] is the sub-list for method output_type
-	78, // [78:78] is the sub-list for method input_type
-	78, // [78:78] is the sub-list for extension type_name
-	78, // [78:78] is the sub-list for extension extendee
-	0,  // [0:78] is the sub-list for field type_name
+	4,  // 21: kvferry.v1.Catalog.kept:type_name -> kvferry.v1.EngineRef
+	4,  // 22: kvferry.v1.EngineDescription.engine:type_name -> kvferry.v1.EngineRef
+	0,  // 23: kvferry.v1.EngineDescription.role:type_name -> kvferry.v1.Role
+	21, // 24: kvferry.v1.EngineDescription.model:type_name -> kvferry.v1.Model
+	25, // 25: kvferry.v1.EngineDescription.shards:type_name -> kvferry.v1.Shard
+	27, // 26: kvferry.v1.EngineDescription.meta:type_name -> kvferry.v1.MetaRows
+	19, // 27: kvferry.v1.EngineDescription.regions:type_name -> kvferry.v1.Region
+	20, // 28: kvferry.v1.Region.keys:type_name -> kvferry.v1.RegionKey
+	23, // 29: kvferry.v1.Model.components:type_name -> kvferry.v1.Component
+	22, // 30: kvferry.v1.Model.facts:type_name -> kvferry.v1.Fact
+	24, // 31: kvferry.v1.Component.layers:type_name -> kvferry.v1.Span
+	26, // 32: kvferry.v1.Shard.layers:type_name -> kvferry.v1.LayerTensor
+	30, // 33: kvferry.v1.Readiness.reasons:type_name -> kvferry.v1.Reason
+	4,  // 34: kvferry.v1.Room.from:type_name -> kvferry.v1.EngineRef
+	4,  // 35: kvferry.v1.Room.to:type_name -> kvferry.v1.EngineRef
+	32, // 36: kvferry.v1.Room.grant:type_name -> kvferry.v1.Grant
+	34, // 37: kvferry.v1.Room.grant_ack:type_name -> kvferry.v1.GrantAck
+	35, // 38: kvferry.v1.Room.known:type_name -> kvferry.v1.Known
+	36, // 39: kvferry.v1.Room.known_ack:type_name -> kvferry.v1.KnownAck
+	37, // 40: kvferry.v1.Room.excused:type_name -> kvferry.v1.Excused
+	38, // 41: kvferry.v1.Room.excused_ack:type_name -> kvferry.v1.ExcusedAck
+	39, // 42: kvferry.v1.Room.declined:type_name -> kvferry.v1.Declined
+	40, // 43: kvferry.v1.Room.declined_ack:type_name -> kvferry.v1.DeclinedAck
+	41, // 44: kvferry.v1.Room.done:type_name -> kvferry.v1.Done
+	43, // 45: kvferry.v1.Room.missing:type_name -> kvferry.v1.Missing
+	44, // 46: kvferry.v1.Room.missing_ack:type_name -> kvferry.v1.MissingAck
+	45, // 47: kvferry.v1.Room.landed:type_name -> kvferry.v1.Landed
+	46, // 48: kvferry.v1.Room.landed_ack:type_name -> kvferry.v1.LandedAck
+	47, // 49: kvferry.v1.Room.failed:type_name -> kvferry.v1.Failed
+	48, // 50: kvferry.v1.Room.failed_ack:type_name -> kvferry.v1.FailedAck
+	49, // 51: kvferry.v1.Room.outcome:type_name -> kvferry.v1.Outcome
+	50, // 52: kvferry.v1.Room.outcome_ack:type_name -> kvferry.v1.OutcomeAck
+	51, // 53: kvferry.v1.Room.quiet:type_name -> kvferry.v1.Quiet
+	52, // 54: kvferry.v1.Room.quiet_ack:type_name -> kvferry.v1.QuietAck
+	58, // 55: kvferry.v1.Room.answer:type_name -> kvferry.v1.Answer
+	53, // 56: kvferry.v1.Room.inquire:type_name -> kvferry.v1.Inquire
+	54, // 57: kvferry.v1.Room.inquired:type_name -> kvferry.v1.Inquired
+	55, // 58: kvferry.v1.Room.dropped:type_name -> kvferry.v1.Dropped
+	56, // 59: kvferry.v1.Room.dropped_ack:type_name -> kvferry.v1.DroppedAck
+	57, // 60: kvferry.v1.Room.offered:type_name -> kvferry.v1.Offered
+	24, // 61: kvferry.v1.Grant.pages:type_name -> kvferry.v1.Span
+	33, // 62: kvferry.v1.Grant.windows:type_name -> kvferry.v1.WindowPages
+	24, // 63: kvferry.v1.WindowPages.pages:type_name -> kvferry.v1.Span
+	59, // 64: kvferry.v1.GrantAck.refused:type_name -> kvferry.v1.Cause
+	59, // 65: kvferry.v1.ExcusedAck.refused:type_name -> kvferry.v1.Cause
+	59, // 66: kvferry.v1.Declined.cause:type_name -> kvferry.v1.Cause
+	5,  // 67: kvferry.v1.DeclinedAck.unknown:type_name -> kvferry.v1.Generation
+	42, // 68: kvferry.v1.Done.arrivals:type_name -> kvferry.v1.Arrivals
+	5,  // 69: kvferry.v1.Arrivals.generation:type_name -> kvferry.v1.Generation
+	5,  // 70: kvferry.v1.Missing.generations:type_name -> kvferry.v1.Generation
+	59, // 71: kvferry.v1.Failed.cause:type_name -> kvferry.v1.Cause
+	59, // 72: kvferry.v1.Outcome.cause:type_name -> kvferry.v1.Cause
+	5,  // 73: kvferry.v1.Quiet.unknown:type_name -> kvferry.v1.Generation
+	2,  // 74: kvferry.v1.Inquire.queue:type_name -> kvferry.v1.Inquire.Queue
+	59, // 75: kvferry.v1.Inquired.failed:type_name -> kvferry.v1.Cause
+	59, // 76: kvferry.v1.Dropped.cause:type_name -> kvferry.v1.Cause
+	49, // 77: kvferry.v1.Answer.outcome:type_name -> kvferry.v1.Outcome
+	1,  // 78: kvferry.v1.Cause.kind:type_name -> kvferry.v1.CauseKind
+	79, // [79:79] is the sub-list for method output_type
+	79, // [79:79] is the sub-list for method input_type
+	79, // [79:79] is the sub-list for extension type_name
+	79, // [79:79] is the sub-list for extension extendee
+	0,  // [0:79] is the sub-list for field type_name
 }
 
 func init() { file_kvferry_v1_kvferry_proto_init() }

@@ -78,6 +78,7 @@ type ReceiveRequest struct {
 type engine struct {
 	node  *Node
 	id    messages.Engine
+	role  messages.Role
 	pid   *actor.PID
 	gone  chan struct{} // closed when the engine's actor has stopped
 	quiet chan struct{} // closed when no transfer can access the engine's memory any more
@@ -261,7 +262,7 @@ func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, role messages
 		}
 		m.Reply = func(pid *actor.PID, err error) {
 			if err == nil {
-				n.setEngine(id, &engine{node: n, id: id, pid: pid, gone: gone})
+				n.setEngine(id, &engine{node: n, id: id, role: role, pid: pid, gone: gone})
 			} else {
 				release()
 			}
@@ -293,7 +294,7 @@ func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, role messages
 		n.stopEngine(id, how.unmaps)
 		return nil, err
 	}
-	return &engine{node: n, id: id, pid: s.pid, gone: gone, quiet: quiet}, nil
+	return &engine{node: n, id: id, role: role, pid: s.pid, gone: gone, quiet: quiet}, nil
 }
 
 // awaitKnown waits until all reachable nodes know the engine. If another node has attached the same

@@ -179,7 +179,7 @@ func (n *Node) spawnActors(ctx context.Context) error {
 	started := make(chan error, 1)
 	err = n.spawn(TreeConfig{
 		Env: n.env, Self: n.self, Started: n.started, Cluster: n.config.Cluster, Rooms: n.config.Rooms, Links: n.config.Links,
-		Providers: n.watchClose(providers), PeerDown: n.peerDown, Doubt: n.onSuspect, Unreached: n.onConnectFailed,
+		Providers: n.watchClose(providers), PeerDown: n.peerDown, Doubt: n.onSuspect, Unreached: n.onConnectFailed, OnDemand: true,
 	}, func(err error) { started <- err }, n.fail)
 	if err != nil {
 		closeUnused(providers)
@@ -241,8 +241,8 @@ func (n *Node) onConnectFailed(node messages.Node, endpoint *messages.Endpoint, 
 	}
 }
 
-// setEngine adds a local engine, or removes it if e is nil. It then publishes the names of all local
-// instances through gossip.
+// setEngine adds a local engine, or removes it if e is nil. It then publishes the roles and instances of
+// all local engines through gossip.
 func (n *Node) setEngine(id messages.Engine, e *engine) {
 	n.serving.Lock()
 	defer n.serving.Unlock()
@@ -250,11 +250,15 @@ func (n *Node) setEngine(id messages.Engine, e *engine) {
 		delete(n.serving.engines, id)
 	}
 	instances := map[string]bool{}
-	for id := range n.serving.engines {
+	roles := map[messages.Role]bool{}
+	for id, e := range n.serving.engines {
+		roles[e.role] = true
 		instances[id.Instance] = true
 	}
 	if g := n.gossip.Load(); g != nil {
-		g.Serve(slices.Sorted(maps.Keys(instances)))
+		g.Announce(cluster.Engines{
+			Prefill: roles[messages.Role_ROLE_PREFILL], Decode: roles[messages.Role_ROLE_DECODE], Instances: slices.Sorted(maps.Keys(instances)),
+		})
 	}
 }
 

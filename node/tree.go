@@ -55,6 +55,10 @@ type TreeConfig struct {
 	// Nonce returns the random numbers that identify generations. If it is nil, the system's random
 	// source is used.
 	Nonce func() uint64
+
+	// OnDemand opens links only where engines need them, as a Node does. The caller's gossip must then
+	// pass cluster.Announced to Tree.Heard. Otherwise the tree keeps a link to every member.
+	OnDemand bool
 }
 
 // NewTree spawns the actors. It reports the result of their startup by calling started once. If a
@@ -117,6 +121,7 @@ func (t *tree) spawn(c TreeConfig, started, failed func(error)) error {
 	peerProps, err := peers.New(peers.Config{
 		Env: c.Env, Self: c.Self, Cluster: c.Cluster, Endpoints: endpoints(c.Providers), Limits: c.Links, Started: c.Started,
 		Registry: t.registry, Engines: t.engines, Transport: t.transport, Doubt: c.Doubt, Unreached: c.Unreached, Nonce: c.Nonce,
+		OnDemand: c.OnDemand,
 	})
 	if err != nil {
 		return err
@@ -178,6 +183,10 @@ func (t *tree) onGossip(e cluster.Event) {
 	switch e := e.(type) {
 	case cluster.Up:
 		t.env.System.Root.Send(t.peers, &actors.NodeUp{Node: nodeOf(e.Member), Address: e.Member.Address})
+	case cluster.Announced:
+		t.env.System.Root.Send(t.peers, &pairing.NodeListed{
+			Node: nodeOf(e.Member), Prefill: e.Engines.Prefill, Decode: e.Engines.Decode, Instances: e.Engines.Instances, More: e.Engines.More,
+		})
 	case cluster.Unreached:
 		t.env.System.Root.Send(t.registry, &registry.Unreached{Node: nodeOf(e.Member), Instances: e.Instances, Why: e.Why, Over: e.Over})
 	case cluster.Down:

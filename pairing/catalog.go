@@ -32,7 +32,7 @@ func partSize(w *messages.EngineDescription) int { return proto.Size(w) + partEn
 func (d *Directory) changed() {
 	slices.SortFunc(d.local, func(a, b *claim) int { return a.place().compare(b.place()) })
 	d.version++
-	d.parts = [][]*messages.EngineDescription{nil}
+	d.parts = [][]*claim{nil}
 	size := partHeader
 	for _, c := range d.local {
 		n := partSize(c.wire)
@@ -41,17 +41,33 @@ func (d *Directory) changed() {
 			size = partHeader
 		}
 		last := len(d.parts) - 1
-		d.parts[last] = append(d.parts[last], c.wire)
+		d.parts[last] = append(d.parts[last], c)
 		size += n
+	}
+	for _, n := range d.remotes {
+		d.planOpen(n, 0)
+		d.attend(n)
+		if n.idle || n.listed != nil {
+			d.heardBy = d.now.Add(d.c.Limits.ProbeTimeout)
+		}
 	}
 }
 
 // sendCatalog sends every part, because a catalog is acknowledged only as a whole.
+// The first copy only names the engines that the node has acknowledged before. A resent copy
+// describes them all, in case the node has lost them.
 func (d *Directory) sendCatalog(n *remoteNode) {
-	for i, engines := range d.parts {
-		d.emit(SendTo{Node: n.node, Body: &messages.Catalog{
-			Version: d.version, Part: uint32(i), Parts: uint32(len(d.parts)), Engines: engines, Have: n.version,
-		}})
+	brief := n.keeps && n.refusedBy == "" && n.catalog.sent != d.version
+	for i, claims := range d.parts {
+		part := &messages.Catalog{Version: d.version, Part: uint32(i), Parts: uint32(len(d.parts)), Have: n.version}
+		for _, c := range claims {
+			if brief && c.version <= n.catalog.acked {
+				part.Kept = append(part.Kept, c.wire.GetEngine())
+			} else {
+				part.Engines = append(part.Engines, c.wire)
+			}
+		}
+		d.emit(SendTo{Node: n.node, Body: part})
 	}
 }
 
@@ -76,9 +92,11 @@ func (d *Directory) onCatalogAck(from messages.Node, a *messages.CatalogAck) {
 	} else {
 		n.catalog.acked = max(n.catalog.acked, a.GetVersion())
 	}
-	d.unchanged = a.GetVersion() != d.version || n.refusedBy == a.GetRefused()
-	if a.GetVersion() == d.version {
+	n.keeps = a.GetKeeps()
+	d.attend(n)
+	if a.GetVersion() == d.version && n.refusedBy != a.GetRefused() {
 		n.refusedBy = a.GetRefused()
+		d.touchNode(n)
 	}
 }
 
@@ -91,6 +109,7 @@ func (d *Directory) onCatalog(from messages.Node, c *messages.Catalog) {
 	if n.superseded {
 		return // another incarnation has taken over the sender's address
 	}
+	d.attend(n)
 	n.acked = min(n.acked, c.GetHave())
 	if c.GetHave() < n.catalog.acked {
 		// The peer has lost state that it acknowledged. Send everything again.
@@ -108,8 +127,24 @@ func (d *Directory) onCatalog(from messages.Node, c *messages.Catalog) {
 		// Ignore a late part: a newer version is being assembled.
 	case d.malformed(n, c):
 	default:
-		d.assemble(n, c)
+		if c, known := n.expand(c); known { // otherwise the node resends it in full
+			d.assemble(n, c)
+		}
 	}
+}
+
+// expand returns a catalog part in which the kept engines are described too. It reports whether
+// all of them are known.
+func (n *remoteNode) expand(c *messages.Catalog) (*messages.Catalog, bool) {
+	full := &messages.Catalog{Version: c.GetVersion(), Part: c.GetPart(), Parts: c.GetParts(), Engines: slices.Clip(c.GetEngines())}
+	for _, kept := range c.GetKept() {
+		i := slices.IndexFunc(n.claims, func(o *claim) bool { return o.Engine == kept.Engine() })
+		if i < 0 {
+			return nil, false
+		}
+		full.Engines = append(full.Engines, n.claims[i].wire)
+	}
+	return full, true
 }
 
 // malformed reports whether a part is invalid, and if so refuses its catalog.
@@ -176,6 +211,7 @@ func (d *Directory) serve(n *remoteNode) {
 	n.version, n.refused, n.assembly = version, "", assembly{}
 	d.ackCatalog(n)
 	d.apply(n, claims)
+	d.planCheck(n)
 }
 
 // apply replaces a node's claims with those of its new catalog. Known engines keep their
@@ -199,13 +235,13 @@ func (d *Directory) apply(n *remoteNode, claims []*claim) {
 		n.claims = append(n.claims, c)
 		s.contenders = append(slices.Clone(s.contenders), c)
 	}
-	d.inOrder(d.settle)
+	d.eachUnsettled(d.settle)
 	for _, c := range slices.Clone(n.claims) {
 		if !stays[c.Engine] {
 			d.withdraw(n, []*claim{c}, d.cause(messages.CauseKind_CAUSE_DETACHED, fmt.Sprintf("engine %s was detached from node %s", c.Engine, n.node)))
 		}
 	}
-	d.inOrder(d.settle)
+	d.eachUnsettled(d.settle)
 }
 
 // refuseCatalog rejects a catalog. It also withdraws the node's earlier claims, which are
@@ -216,12 +252,12 @@ func (d *Directory) refuseCatalog(n *remoteNode, version uint64, field, got, wan
 	d.emit(Ignored{From: n.node, Field: field, Got: got, Want: want})
 	d.ackCatalog(n)
 	d.withdraw(n, n.claims, d.cause(messages.CauseKind_CAUSE_PROTOCOL, fmt.Sprintf("node %s: %s", n.node, n.refused)))
-	d.inOrder(d.settle)
+	d.eachUnsettled(d.settle)
 }
 
 func (d *Directory) ackCatalog(n *remoteNode) {
 	if n.version > 0 {
 		n.catalog.acked, n.acked = max(n.catalog.acked, n.acked), 0
 	}
-	d.emit(SendTo{Node: n.node, Body: &messages.CatalogAck{Version: n.version, Refused: n.refused}})
+	d.emit(SendTo{Node: n.node, Body: &messages.CatalogAck{Version: n.version, Refused: n.refused, Keeps: true}})
 }

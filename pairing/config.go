@@ -38,6 +38,10 @@ type LinkConfig struct {
 	VersionMin, VersionMax uint32
 
 	Limits Limits
+
+	// OnDemand makes the Link start idle, and go idle whenever no room needs it. Only such a
+	// Link emits Requested, Unused and Idle.
+	OnDemand bool
 }
 
 // DirectoryConfig configures a Directory.

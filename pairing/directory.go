@@ -22,23 +22,31 @@ type Directory struct {
 	out []DirectoryEffect
 
 	remotes map[messages.Node]*remoteNode
+	owners  map[string]*remoteNode // by address: the node whose link last came up there
 	slots   map[place]*slot
 	ordered []*slot            // the slots, sorted by place
 	rosters map[string]*roster // by instance name; each has at least one engine
-	sides   [2][]*roster       // the prefill rosters and the decode rosters, sorted by name
 	pairs   map[pairName]*pair
+	byName  []*pair // the pairs, sorted
 
+	arriving []*claim // local engines that do not contend for a slot yet; see admitArriving
 	local    []*claim // engines attached to this node, sorted by place
 	version  uint64   // version of the local catalog
-	parts    [][]*messages.EngineDescription
-	sequence uint64 // sequence of the latest local readiness report
+	parts    [][]*claim
+	heardBy  time.Time // Heard waits for nodes without an open link until then; zero afterwards
+	sequence uint64    // sequence of the latest local readiness report
 
-	contested []*slot // slots with a holder and contenders; recomputed by review
+	attending         []*remoteNode // the nodes that the current step must visit
+	deadlines         deadlines
+	inbound, outbound permits       // separate, so that nodes cannot wait for each other's permits
+	pace              time.Duration // see paceWeight
+
+	unsettled []*slot // sorted by place; includes every slot that is not settled
 	reaches   []reach // scratch buffer for updateReport
-	unchanged bool    // the current step cannot affect any roster or pair
 
-	stale  map[string]bool            // instances whose roster must be rebuilt
-	causes map[string]*messages.Cause // why each instance last lost an engine
+	touched []string                   // instances whose pairs the current step must review
+	stale   map[string]bool            // instances whose roster must be rebuilt
+	causes  map[string]*messages.Cause // why each instance last lost an engine
 }
 
 // place identifies one rank of one instance. It is the key of a slot.
@@ -54,15 +62,16 @@ func (p place) compare(o place) int {
 func (p place) String() string { return fmt.Sprintf("%s(%s)", p.instance, p.rank) }
 
 // claim is an engine as its node describes it. It is immutable, except for the cached
-// fields model and like.
+// fields model and like, and for version.
 type claim struct {
 	Described
-	node  messages.Node
-	local bool
-	since time.Time // when the engine attached; local engines only
-	wire  *messages.EngineDescription
-	model []byte // the encoded model from wire
-	like  *claim // a claim of the same instance that is known to agree with this one
+	node    messages.Node
+	local   bool
+	since   time.Time // when the engine attached; local engines only
+	version uint64    // the first version of the local catalog that lists it; local engines only
+	wire    *messages.EngineDescription
+	model   []byte // the encoded model from wire
+	like    *claim // a claim of the same instance that is known to agree with this one
 }
 
 // sameModel reports whether the encoded models of two engines are identical.
@@ -92,7 +101,8 @@ func NewDirectory(c DirectoryConfig) *Directory {
 		pairs:    map[pairName]*pair{},
 		version:  c.FirstVersion + 1,
 		sequence: c.FirstVersion,
-		parts:    [][]*messages.EngineDescription{nil},
+		parts:    [][]*claim{nil},
+		owners:   map[string]*remoteNode{},
 		stale:    map[string]bool{},
 		causes:   map[string]*messages.Cause{},
 	}
@@ -101,7 +111,7 @@ func NewDirectory(c DirectoryConfig) *Directory {
 // Step handles one event and returns the effects to carry out, in order. The time must
 // not decrease between calls.
 func (d *Directory) Step(now time.Time, ev DirectoryEvent) []DirectoryEffect {
-	d.now, d.out, d.unchanged = now, nil, false
+	d.now, d.out = now, nil
 	switch ev := ev.(type) {
 	case Attach:
 		d.onAttach(ev.Description)
@@ -109,6 +119,12 @@ func (d *Directory) Step(now time.Time, ev DirectoryEvent) []DirectoryEffect {
 		d.onDetach(ev)
 	case LinkUp:
 		d.onLinkUp(ev)
+	case NodeListed:
+		d.onNodeListed(ev)
+	case LinkRequested:
+		d.onLinkRequested(ev)
+	case LinkIdle:
+		d.onLinkIdle(ev)
 	case LinkDown:
 		d.onLinkDown(ev)
 	case LinkSuspect:
@@ -132,11 +148,13 @@ func (d *Directory) Step(now time.Time, ev DirectoryEvent) []DirectoryEffect {
 	default:
 		panic(fmt.Sprintf("pairing: directory event %T", ev))
 	}
-	if !d.unchanged {
-		d.rebuild()
-		d.review()
+	if reached(now, d.heardBy) {
+		d.heardBy = time.Time{}
 	}
-	d.sendAllDue()
+	d.admitArriving()
+	d.rebuild()
+	d.review()
+	d.visitRemotes()
 	return d.out
 }
 
@@ -144,27 +162,38 @@ func (d *Directory) emit(e DirectoryEffect) { d.out = append(d.out, e) }
 
 // Deadline returns when the next Tick is due, or the zero time if none is.
 func (d *Directory) Deadline() time.Time {
-	var t time.Time
-	for _, n := range d.remotes {
-		t = earlier(t, d.nextSend(n))
+	t := d.heardBy
+	if len(d.deadlines) > 0 {
+		t = earlier(t, d.deadlines[0].deadline)
 	}
-	for _, s := range d.slots {
+	if len(d.arriving) > 0 {
+		t = earlier(t, d.admitAt(d.arriving[0]))
+	}
+	for _, s := range d.unsettled {
 		t = earlier(t, s.retryAt)
 	}
 	return t
 }
 
 func (d *Directory) onAttach(w *messages.EngineDescription) {
-	e := w.GetEngine().Engine()
 	described, err := Parse(w)
-	if err == nil {
-		err = d.room(w)
-	}
 	if err != nil {
+		d.emit(Refused{Engine: w.GetEngine().Engine(), Err: err})
+		return
+	}
+	d.arriving = append(d.arriving, &claim{Described: described, node: d.c.Self, wire: w, local: true, since: d.now})
+	for _, n := range d.remotes {
+		d.planOpen(n, 0)
+	}
+}
+
+// admit makes a local engine a contender for its slot.
+func (d *Directory) admit(c *claim) {
+	e := c.Engine
+	if err := d.checkSpace(c.wire); err != nil {
 		d.emit(Refused{Engine: e, Err: err})
 		return
 	}
-	c := &claim{Described: described, node: d.c.Self, wire: w, local: true, since: d.now}
 	s := d.slot(c.place())
 	for _, o := range s.claims() {
 		if o.Engine != e {
@@ -181,8 +210,8 @@ func (d *Directory) onAttach(w *messages.EngineDescription) {
 	d.settle(s)
 }
 
-// room returns an error if the local catalog has no space for the engine.
-func (d *Directory) room(w *messages.EngineDescription) error {
+// checkSpace returns an error if the local catalog has no space for the engine.
+func (d *Directory) checkSpace(w *messages.EngineDescription) error {
 	if size, most := partSize(w), d.c.Limits.PartBytes-partHeader; size > most {
 		return &FieldError{Field: "size", Got: fmt.Sprintf("%d bytes", size), Want: fmt.Sprintf("at most %d: one part of a catalog", most)}
 	}
@@ -196,10 +225,14 @@ func (d *Directory) room(w *messages.EngineDescription) error {
 func (d *Directory) Version() uint64 { return d.version }
 
 // Heard reports whether every reachable node has acknowledged the given catalog version.
-// If so, the catalogs that those nodes sent earlier have arrived too.
+// If so, the catalogs that those nodes sent earlier have arrived too. For
+// Limits.ProbeTimeout after a change, it also waits for nodes whose link is idle or not yet open.
 func (d *Directory) Heard(version uint64) bool {
 	for _, n := range d.remotes {
-		if n.reachable() && n.catalog.acked < version {
+		if n.catalog.acked >= version {
+			continue
+		}
+		if n.reachable() && !n.idle || !d.heardBy.IsZero() && (n.reachable() || n.address == "" && d.wants(n)) {
 			return false
 		}
 	}
@@ -207,6 +240,7 @@ func (d *Directory) Heard(version uint64) bool {
 }
 
 func (d *Directory) onDetach(ev Detach) {
+	d.arriving = slices.DeleteFunc(d.arriving, func(c *claim) bool { return c.Engine == ev.Engine })
 	s := d.slots[place{ev.Engine.Instance, ev.Engine.Rank}]
 	if s == nil {
 		return

@@ -71,6 +71,9 @@ type (
 		Members   []messages.Member // only Engine and Node are set
 	}
 
+	// OpenLink passes Open to a node's Link. It follows only NodeListed or LinkRequested.
+	OpenLink struct{ Node messages.Node }
+
 	// ProbeNode checks whether a node responds. NodeProbed answers it.
 	ProbeNode struct{ Node messages.Node }
 
@@ -103,3 +106,4 @@ func (Seen) directoryEffect()        {}
 func (ProbeNode) directoryEffect()   {}
 func (FenceNode) directoryEffect()   {}
 func (Ignored) directoryEffect()     {}
+func (OpenLink) directoryEffect()    {}

@@ -28,6 +28,21 @@ type (
 		Generation rdma.Generation
 	}
 
+	// NodeListed reports a node's engines according to gossip. The node must have an on-demand
+	// Link. NodeListed must be repeated for each new Link, after the LinkLost of the old one.
+	NodeListed struct {
+		Node            messages.Node
+		Prefill, Decode bool // the node has an engine of this role
+		Instances       []string
+		More            bool // Instances is incomplete
+	}
+
+	// LinkRequested forwards a Link's Requested. OpenLink answers it.
+	LinkRequested struct{ Node messages.Node }
+
+	// LinkIdle forwards a Link's Idle. The node still counts as reachable.
+	LinkIdle struct{ Node messages.Node }
+
 	// LinkDown reports that the generation with Node has ended. Another may follow.
 	LinkDown struct{ Node messages.Node }
 
@@ -89,3 +104,6 @@ func (CatalogAcked) directoryEvent()      {}
 func (ReadinessReceived) directoryEvent() {}
 func (ReadinessAcked) directoryEvent()    {}
 func (Tick) directoryEvent()              {}
+func (NodeListed) directoryEvent()        {}
+func (LinkRequested) directoryEvent()     {}
+func (LinkIdle) directoryEvent()          {}

@@ -17,8 +17,8 @@ type Limits struct {
 	ProbeTimeout time.Duration
 
 	// ResendMin is the delay before an unacknowledged message is resent. It doubles up to
-	// ResendMax. A Link waits a random 50% to 100% of the delay, and a Directory always
-	// waits 50%.
+	// ResendMax. A Link waits a random 50% to 100% of the delay, and a Directory waits 50%,
+	// or longer while its peers answer slowly.
 	ResendMin, ResendMax time.Duration
 	// RedialMin is the delay between the end of a generation and the next proposal. It
 	// doubles up to RedialMax, with jitter. It is reset once a generation has stayed up
@@ -47,11 +47,33 @@ type Limits struct {
 	PartBytes, Parts, Engines int
 	// Words limits the number of readiness reports stored per remote node.
 	Words int
+
+	// IdleAfter is how long an on-demand link stays up after its last room.
+	IdleAfter time.Duration
+	// KeepOpen keeps on-demand links up without rooms.
+	KeepOpen bool
+	// Handshakes limits the nodes that this node is contacting at a time. The same limit
+	// applies to the nodes whose first handshake it is answering.
+	Handshakes int
+	// HandshakeSpacing spreads the handshakes with a node that has announced engines: each
+	// other node waits a random time of up to this much per node with engines.
+	HandshakeSpacing time.Duration
+	// ReportDelay is how long a report about an incomplete roster must stay unchanged before
+	// it is sent over an idle link.
+	ReportDelay time.Duration
 }
 
 // partBytesMost leaves space for the envelope within the 256 KiB limit of a remoting
 // message. A larger part could never be sent and would be retried forever.
 const partBytesMost = 252 << 10
+
+// A Directory's pace is the moving average of the time that an exchange with a remote node
+// takes. paceWeight is about the number of exchanges in that average. The resend delay is at
+// least paceFactor times the pace, because times on an overloaded host vary that much.
+const (
+	paceWeight = 4
+	paceFactor = 8
+)
 
 // Resolve returns l with defaults in its zero fields.
 func (l Limits) Resolve() Limits {
@@ -99,5 +121,17 @@ func (l Limits) Resolve() Limits {
 	// A node sends one report per pair. Each of its instances forms a pair with every
 	// instance of the other role.
 	l.Words = cmp.Or(l.Words, 4096)
+
+	// Pinging for this long costs about as much processor time as a few handshakes, and a pair
+	// with steady traffic never pays for one.
+	l.IdleAfter = cmp.Or(l.IdleAfter, 30*time.Second)
+	// A handshake takes milliseconds, so 500 nodes are met within seconds. More at a time
+	// would only lengthen each one on a busy host.
+	l.Handshakes = cmp.Or(l.Handshakes, 4)
+	// About the processor time of one handshake.
+	l.HandshakeSpacing = cmp.Or(l.HandshakeSpacing, 2*time.Millisecond)
+	// While an instance starts, its roster changes with every rank. Each node sees that for
+	// itself, so only a state that lasts is worth a connection.
+	l.ReportDelay = cmp.Or(l.ReportDelay, 2*time.Second)
 	return l
 }

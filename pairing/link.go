@@ -18,9 +18,10 @@ const (
 	connecting                  // the generation is agreed; its session is not connected yet
 	up                          // the session carries writes
 	ended                       // the peer is lost, or this node has left
+	idle                        // no generation, and none is needed
 )
 
-var phaseNames = [...]string{waiting: "waiting", proposing: "proposing", answering: "answering", connecting: "connecting", up: "up", ended: "ended"}
+var phaseNames = [...]string{waiting: "waiting", proposing: "proposing", answering: "answering", connecting: "connecting", up: "up", ended: "ended", idle: "idle"}
 
 // Link is one end of the connection between two node incarnations. It is not safe for
 // concurrent use.
@@ -39,6 +40,7 @@ type Link struct {
 	numbers
 	generation
 	liveness
+	demand
 
 	// Proposing and redialling.
 	top        uint64          // the highest generation that this side answered or agreed to
@@ -77,8 +79,8 @@ type generation struct {
 }
 
 // NewLink returns the Link to one incarnation of a peer. The first Tick is due
-// immediately and sends Hello. NewLink panics if Nonce, Self or Peer is missing, or if
-// Self equals Peer.
+// immediately, and sends Hello unless c.OnDemand is set. NewLink panics if Nonce, Self or
+// Peer is missing, or if Self equals Peer.
 func NewLink(now time.Time, c LinkConfig) *Link {
 	if c.Nonce == nil || c.Self == c.Peer || c.Self == (messages.Node{}) || c.Peer == (messages.Node{}) {
 		panic(fmt.Sprintf("pairing: link from %s to %s: want two different nodes and a Nonce function", c.Self, c.Peer))
@@ -87,10 +89,14 @@ func NewLink(now time.Time, c LinkConfig) *Link {
 	if c.VersionMax == 0 {
 		c.VersionMin, c.VersionMax = messages.ProtocolVersionMin, messages.ProtocolVersion
 	}
-	return &Link{
+	l := &Link{
 		c: c, self: c.Self.Ref(), peer: c.Peer.Ref(), low: c.Self.Compare(c.Peer) < 0, phase: waiting, redialAt: now,
-		numbers: numbers{sent: c.FirstNumber}, top: c.FirstGeneration, failed: map[string]time.Time{}, blamed: map[string]string{},
+		numbers: numbers{sent: c.FirstNumber}, top: c.FirstGeneration,
 	}
+	if c.OnDemand {
+		l.phase = idle
+	}
+	return l
 }
 
 // Step handles one event and returns the effects to carry out, in order. The time must
@@ -122,6 +128,10 @@ func (l *Link) Step(now time.Time, ev LinkEvent) []LinkEffect {
 		if l.suspect {
 			l.lose(ev.Cause, l.now)
 		}
+	case Open:
+		l.wake()
+	case Use:
+		l.use()
 	case Probe:
 		l.onProbe()
 	case Leave:
@@ -170,11 +180,13 @@ func (l *Link) proceed() {
 }
 
 func (l *Link) onTick() {
-	due := func(t time.Time) bool { return !t.IsZero() && !l.now.Before(t) }
+	due := func(t time.Time) bool { return reached(l.now, t) }
 	switch l.phase {
 	case proposing:
 		if due(l.resend.at) {
-			l.unanswered()
+			if !l.waking() { // while waking, the pings are counted
+				l.unanswered(l.resend.at)
+			}
 			l.sendHello()
 		}
 	case answering, connecting:
@@ -182,7 +194,10 @@ func (l *Link) onTick() {
 			l.onLimit()
 		}
 	}
-	if l.agreed() && due(l.pingAt) {
+	if due(l.wakeBy) {
+		l.failWake(l.cause(messages.CauseKind_CAUSE_EXPIRED, "the idle link did not come up in time"))
+	}
+	if l.watching() && due(l.pingAt) {
 		l.onPingDue()
 	}
 	if due(l.probeAt) {
@@ -200,6 +215,9 @@ func (l *Link) onTick() {
 // agreed reports whether the handshake of the current generation has finished.
 func (l *Link) agreed() bool { return l.phase == connecting || l.phase == up }
 
+// watching reports whether the Link pings its peer.
+func (l *Link) watching() bool { return l.agreed() || l.waking() }
+
 // Deadline returns when the next Tick is due, or the zero time if none is.
 func (l *Link) Deadline() time.Time {
 	var d time.Time
@@ -209,10 +227,10 @@ func (l *Link) Deadline() time.Time {
 	if !l.begun {
 		return l.redialAt
 	}
-	idle := len(l.fences) == 0
+	fenced := len(l.fences) == 0
 	switch l.phase {
 	case waiting:
-		if idle && l.leaveAt.IsZero() {
+		if fenced && l.leaveAt.IsZero() {
 			d = earlier(d, l.redialAt)
 		}
 	case proposing:
@@ -220,13 +238,13 @@ func (l *Link) Deadline() time.Time {
 	case answering, connecting:
 		d = earlier(d, l.limitAt)
 	case ended:
-		if idle {
+		if fenced {
 			return l.closeAt
 		}
 		return d
 	}
-	if l.agreed() {
-		d = earlier(d, l.pingAt)
+	if l.watching() {
+		d = earlier(earlier(d, l.pingAt), l.wakeBy)
 	}
 	d = earlier(d, l.probeAt)
 	if !l.leaveAt.IsZero() {

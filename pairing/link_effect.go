@@ -40,11 +40,23 @@ type (
 	}
 
 	// Down reports that the generation accepts no more writes. FencedHere follows, and
-	// then another Up unless the Link ends.
+	// then another Up unless the Link ends. Down also reports that an idle Link has failed to
+	// come up; Generation may then be zero.
 	Down struct {
 		Generation rdma.Generation
 		Cause      *messages.Cause
 	}
+
+	// Requested reports that the peer wants a first handshake. The Link waits for Open.
+	Requested struct{}
+
+	// Unused reports that no room has used the Link for Limits.IdleAfter. If a room still
+	// depends on the peer, Use must answer.
+	Unused struct{}
+
+	// Idle reports that the generation has ended because neither node needs it. FencedHere
+	// follows. The Link still carries messages, but no longer watches the peer.
+	Idle struct{ Generation rdma.Generation }
 
 	// SuspectChanged reports that the peer has stopped answering or has recovered.
 	// Resends pause while it is suspect.
@@ -110,3 +122,6 @@ func (Misfit) linkEffect()         {}
 func (ProviderFailed) linkEffect() {}
 func (Left) linkEffect()           {}
 func (Closed) linkEffect()         {}
+func (Requested) linkEffect()      {}
+func (Unused) linkEffect()         {}
+func (Idle) linkEffect()           {}

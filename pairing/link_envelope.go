@@ -116,6 +116,9 @@ func (l *Link) onSubmit(body any) {
 	case !l.greeted:
 		l.emit(NotSent{Body: body, Reason: "no hello was exchanged yet"})
 	default:
+		l.submitAt = l.now
+		l.useFor(body)
+		l.proceed() // a waking Link sends its Hello first, so that the peer need not send one too
 		l.transmit(l.c.Peer, body)
 	}
 }
@@ -143,6 +146,9 @@ func (l *Link) onEnvelope(e *messages.Envelope) {
 		l.taken = e.GetNumber()
 		l.onNotFit(b.NotFit)
 	default:
+		if l.unopened() && e.GetBye() == nil { // the peer is talking to an earlier Link
+			l.emit(Requested{})
+		}
 		if !l.greeted && !l.confirms(e.GetPing()) {
 			return
 		}
@@ -175,6 +181,7 @@ func (l *Link) onGreeted(e *messages.Envelope) {
 			l.notFit(e.GetNumber(), "body", fmt.Sprintf("%T", e.GetBody()), "a message type of this protocol version")
 			return
 		}
+		l.useFor(body)
 		l.emit(Deliver{Body: body})
 	}
 }

@@ -54,6 +54,14 @@ type (
 	// rounds that gossip needs to declare a node dead. A larger cluster needs more rounds.
 	Silent struct{ Cause *messages.Cause }
 
+	// Open starts a handshake if the Link is idle. Unless a room needs it, the Link goes idle
+	// again as soon as it is up.
+	Open struct{}
+
+	// Use reports that a room depends on the peer. The Link comes up, and stays up until it
+	// has emitted Unused. A room's message has the same effect.
+	Use struct{}
+
 	// Probe checks whether the peer responds. Probed answers it within
 	// Limits.ProbeTimeout.
 	Probe struct{}
@@ -78,3 +86,5 @@ func (Silent) linkEvent()           {}
 func (Probe) linkEvent()            {}
 func (Leave) linkEvent()            {}
 func (Tick) linkEvent()             {}
+func (Open) linkEvent()             {}
+func (Use) linkEvent()              {}

@@ -2,6 +2,7 @@ package pairing
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"kvferry/messages"
@@ -48,7 +49,14 @@ func (l *Link) onHello(number uint64, h *messages.Hello) {
 		return // both nodes sent a Hello; the local one wins, and the peer will answer it
 	}
 	l.pending = h
-	l.drop(l.cause(messages.CauseKind_CAUSE_TRANSPORT, "it began a new generation"))
+	switch {
+	case l.unopened():
+		l.emit(Requested{})
+	case l.phase == idle:
+		l.wake()
+	default:
+		l.drop(l.cause(messages.CauseKind_CAUSE_TRANSPORT, "the peer began a new generation"))
+	}
 }
 
 // maxAhead limits how far a Hello's generation may exceed the highest one known here, so
@@ -190,8 +198,7 @@ func (l *Link) finishHandshake() {
 	l.phase = connecting
 	l.limitAt = l.now.Add(l.c.Limits.ConnectTimeout)
 	l.firstPing = l.pings + 1
-	l.missed, l.good, l.heard, l.asked, l.sentBefore = 0, 0, false, false, [2]uint64{}
-	l.pingAt = l.now.Add(l.c.Limits.PingEvery)
+	l.restartWatch()
 	if !l.probeAt.IsZero() {
 		l.probed(true)
 	}
@@ -201,13 +208,16 @@ func (l *Link) finishHandshake() {
 }
 
 // endpoints returns the local endpoints by preference, with recently failed providers
-// last.
+// last. A waking Link prefers its last provider, because a room is waiting.
 func (l *Link) endpoints() []*messages.Endpoint {
 	var good, bad []*messages.Endpoint
 	for _, e := range l.c.Endpoints {
-		if l.works(e.GetProvider()) {
+		switch {
+		case l.waking() && e.GetProvider() == l.proven:
+			good = slices.Insert(good, 0, e)
+		case l.works(e.GetProvider()):
 			good = append(good, e)
-		} else {
+		default:
 			bad = append(bad, e)
 		}
 	}

@@ -9,7 +9,7 @@ import (
 // liveness tracks whether the peer answers, in intervals of Limits.PingEvery.
 type liveness struct {
 	pings      uint64    // sequence of the last ping
-	pingAt     time.Time // end of the current interval, while a generation is agreed
+	pingAt     time.Time // end of the current interval, while the Link is watching
 	heard      bool      // traffic has arrived in this interval
 	asked      bool      // a ping has been sent in this interval
 	sentBefore [2]uint64 // the last envelope number sent before an interval began: [0] the current, [1] the previous
@@ -20,15 +20,24 @@ type liveness struct {
 	probePing uint64    // the lowest pong sequence that answers the probe
 }
 
+// restartWatch forgets earlier answers and misses, and begins an interval.
+func (l *Link) restartWatch() {
+	l.missed, l.good, l.heard, l.asked, l.sentBefore = 0, 0, false, false, [2]uint64{}
+	l.pingAt = l.now.Add(l.c.Limits.PingEvery)
+}
+
 // ping sends a Ping that carries this node's current generation.
 func (l *Link) ping() {
 	l.pings++
 	l.asked = true
-	l.transmit(l.c.Peer, &messages.Ping{Sequence: l.pings, Generation: messages.GenerationWire(l.gen), NumberSeen: l.taken})
+	if l.mayIdle() {
+		l.offer = l.pings
+	}
+	l.transmit(l.c.Peer, &messages.Ping{Sequence: l.pings, Generation: messages.GenerationWire(l.gen), NumberSeen: l.taken, Idle: l.mayIdle()})
 }
 
-// onPingDue ends an interval. It pings the peer if no traffic has arrived or if the link
-// is suspect.
+// onPingDue ends an interval. It pings the peer if no traffic has arrived, if the link is
+// suspect, or if its use has just ended.
 func (l *Link) onPingDue() {
 	switch {
 	case l.heard:
@@ -38,19 +47,23 @@ func (l *Link) onPingDue() {
 		}
 	case l.asked:
 		l.good = 0
-		l.unanswered()
+		l.unanswered(l.pingAt)
 	}
 	l.sentBefore = [2]uint64{l.sent, l.sentBefore[0]}
 	quiet := !l.heard
 	l.heard, l.asked = false, false
-	if quiet || l.suspect {
+	if unused := l.expireUse(); quiet || l.suspect || unused {
 		l.ping()
 	}
 	l.pingAt = l.now.Add(l.c.Limits.PingEvery)
 }
 
-// unanswered counts one unanswered ping or Hello.
-func (l *Link) unanswered() {
+// unanswered counts one unanswered ping or Hello, unless the Tick for its deadline is late.
+// This process is then too busy to tell: the answer may be waiting to be read.
+func (l *Link) unanswered(deadline time.Time) {
+	if l.now.Sub(deadline) > l.c.Limits.PingEvery/2 {
+		return
+	}
 	if l.missed++; l.missed >= l.c.Limits.SuspectAfter && l.greeted {
 		l.setSuspect(true)
 	}
@@ -75,7 +88,10 @@ func (l *Link) onPing(p *messages.Ping) {
 	if l.confirms(p) {
 		l.confirm()
 	} else if l.agreed() && p.GetGeneration().Rdma() != l.gen {
-		l.drop(l.cause(messages.CauseKind_CAUSE_TRANSPORT, "it gave up the generation"))
+		l.drop(l.cause(messages.CauseKind_CAUSE_TRANSPORT, "the peer gave up the generation"))
+	}
+	if p.GetIdle() && l.mayIdle() {
+		l.goIdle()
 	}
 	l.transmit(l.c.Peer, &messages.Pong{Sequence: p.GetSequence(), Generation: messages.GenerationWire(l.gen)})
 }
@@ -85,7 +101,10 @@ func (l *Link) onPong(p *messages.Pong) {
 		l.probed(true)
 	}
 	if l.agreed() && p.GetSequence() >= l.firstPing && p.GetGeneration().Rdma() != l.gen {
-		l.drop(l.cause(messages.CauseKind_CAUSE_TRANSPORT, "it gave up the generation"))
+		l.drop(l.cause(messages.CauseKind_CAUSE_TRANSPORT, "the peer gave up the generation"))
+	}
+	if p.GetSequence() >= l.offer {
+		l.offer = 0 // the peer has kept the generation
 	}
 }
 
@@ -101,7 +120,7 @@ func (l *Link) onProbe() {
 	}
 	l.probeAt = l.now.Add(l.c.Limits.ProbeTimeout)
 	l.probePing = l.pings + 1
-	if l.greeted {
+	if l.wake(); l.greeted {
 		l.ping()
 	}
 }
@@ -130,7 +149,7 @@ func (l *Link) end(cause *messages.Cause, closeAt time.Time) {
 	if !l.probeAt.IsZero() {
 		l.probed(false)
 	}
-	l.pending = nil
+	l.pending, l.offer = nil, 0
 	l.drop(cause)
 	l.phase = ended
 	l.closeAt = closeAt
@@ -152,7 +171,8 @@ func (l *Link) onBye(b *messages.Bye) {
 	}
 }
 
-// onLeave sends Bye, unless the peer is lost or has never completed a handshake.
+// onLeave sends Bye, unless the peer is lost or has never completed a handshake. An idle
+// Link leaves the goodbye to gossip, unless its last message may still be on the way.
 func (l *Link) onLeave(reason string) {
 	if !l.leaveAt.IsZero() {
 		return
@@ -168,7 +188,7 @@ func (l *Link) onLeave(reason string) {
 	if l.phase == proposing || l.phase == answering {
 		l.drop(l.cause(messages.CauseKind_CAUSE_PEER_LOST, "this node leaves"))
 	}
-	if !l.greeted {
+	if !l.greeted || l.phase == idle && l.now.Sub(l.submitAt) > l.c.Limits.LeaveTimeout {
 		l.left(false)
 		return
 	}

@@ -2,6 +2,7 @@ package pairing
 
 import (
 	"slices"
+	"time"
 
 	"kvferry/messages"
 	"kvferry/transport/rdma"
@@ -29,10 +30,13 @@ func (l *Link) onConnected(g rdma.Generation) {
 
 func (l *Link) goUp() {
 	l.phase = up
-	l.upSince = l.now
+	l.upSince, l.wakeBy = l.now, time.Time{}
 	l.rejections = [2]Misfit{}
 	l.setSuspect(false)
 	l.emit(Up{Generation: l.gen, Provider: l.provider})
+	if l.mayIdle() {
+		l.ping()
+	}
 }
 
 func (l *Link) onDisconnected(ev Disconnected) {
@@ -62,6 +66,9 @@ func (l *Link) blame(reason string) {
 	if !l.opened || l.connected {
 		return
 	}
+	if l.failed == nil {
+		l.failed, l.blamed = map[string]time.Time{}, map[string]string{}
+	}
 	l.failed[l.provider] = l.now
 	if l.blamed[l.provider] != reason {
 		l.blamed[l.provider] = reason
@@ -72,6 +79,14 @@ func (l *Link) blame(reason string) {
 // drop ends the current generation or proposal, if any, and fences an opened session. No
 // new handshake starts until that fence has finished.
 func (l *Link) drop(cause *messages.Cause) {
+	if l.offer != 0 && !l.suspect { // the peer accepts an offer by ending the generation
+		l.goIdle()
+		return
+	}
+	l.offer = 0
+	if l.waking() && l.pending == nil { // yielding to the peer's Hello is no failure
+		l.failWake(cause)
+	}
 	if l.phase == up {
 		if l.now.Sub(l.upSince) >= l.c.Limits.RedialReset {
 			l.attempts = 0

@@ -3,6 +3,7 @@ package pairing
 import (
 	"maps"
 	"slices"
+	"time"
 
 	"kvferry/kv"
 	"kvferry/messages"
@@ -21,6 +22,10 @@ type pair struct {
 	report   *messages.Readiness                // the local readiness report; replaced, never modified
 	rejected map[messages.Node]*messages.Reason // nodes with an engine whose slot is held by another engine
 
+	recipients []*remoteNode // of the report
+	heldUntil  time.Time     // see holdsBack
+	touched    bool          // the current step must review the pair
+
 	// A change to the rejected map, or to one of the following fields, causes the report
 	// to be rebuilt.
 	rosters [2]*roster      // prefill, decode
@@ -34,31 +39,47 @@ type pair struct {
 	unfit   bool // PairUnfit has been emitted and not retracted
 }
 
-// review removes obsolete pairs and updates all others.
+// touch makes the current step review the pairs of an instance.
+func (d *Directory) touch(instance string) {
+	if !slices.Contains(d.touched, instance) {
+		d.touched = append(d.touched, instance)
+	}
+}
+
+// review updates the pairs that the current step has affected.
 func (d *Directory) review() {
-	d.contested = d.contested[:0]
-	for _, s := range d.ordered {
-		if s.holder != nil && len(s.contenders) > 0 {
-			d.contested = append(d.contested, s)
+	for _, p := range d.byName {
+		if p.touched || slices.Contains(d.touched, p.name.prefill) || slices.Contains(d.touched, p.name.decode) {
+			p.touched = false
+			d.consider(p, d.rosters[p.name.prefill], d.rosters[p.name.decode])
 		}
 	}
-	var over []pairName
-	for name := range d.pairs { // sorted below
-		if !ours(d.rosters[name.prefill], d.rosters[name.decode]) {
-			over = append(over, name)
+	d.touched = d.touched[:0]
+	d.unsettled = slices.DeleteFunc(d.unsettled, (*slot).settled)
+}
+
+// formPairs removes obsolete pairs and adds the missing ones.
+func (d *Directory) formPairs() {
+	for _, p := range d.byName {
+		if !ours(d.rosters[p.name.prefill], d.rosters[p.name.decode]) {
+			d.removePair(p)
 		}
 	}
-	slices.SortFunc(over, pairName.compare)
-	for _, name := range over {
-		d.removePair(d.pairs[name])
-	}
-	for _, p := range d.sides[0] {
-		for _, q := range d.sides[1] {
-			if ours(p, q) {
-				d.consider(pairName{p.instance, q.instance}, p, q)
-			}
+	add := func(prefill, decode *roster) {
+		if name := (pairName{prefill.instance, decode.instance}); ours(prefill, decode) && d.pairs[name] == nil {
+			d.pairs[name] = &pair{name: name, touched: true}
 		}
 	}
+	for _, r := range d.rosters {
+		if !r.local {
+			continue
+		}
+		for _, other := range d.rosters {
+			add(r, other)
+			add(other, r)
+		}
+	}
+	d.byName = slices.SortedFunc(maps.Values(d.pairs), func(a, b *pair) int { return a.name.compare(b.name) })
 	maps.DeleteFunc(d.causes, func(instance string, _ *messages.Cause) bool { return d.rosters[instance] == nil })
 }
 
@@ -75,9 +96,7 @@ func (d *Directory) removePair(p *pair) {
 		d.emitUnfit(p, false, nil)
 	}
 	delete(d.pairs, p.name)
-	for _, n := range d.remotes {
-		delete(n.deliveries, p.name)
-	}
+	d.address(p, nil)
 }
 
 // down emits PairDown if the instances are paired. The cause comes from the instance
@@ -99,12 +118,7 @@ func (d *Directory) down(p *pair, prefill *roster) {
 }
 
 // consider updates one pair from its rosters and emits any change of its state.
-func (d *Directory) consider(name pairName, prefill, decode *roster) {
-	p := d.pairs[name]
-	if p == nil {
-		p = &pair{name: name}
-		d.pairs[name] = p
-	}
+func (d *Directory) consider(p *pair, prefill, decode *roster) {
 	whole := prefill.whole() && decode.whole()
 	if p.pairing != nil && (!whole || p.pairing.PrefillRoster != prefill.hash || p.pairing.DecodeRoster != decode.hash) {
 		d.down(p, prefill)
@@ -125,7 +139,7 @@ func (d *Directory) consider(name pairName, prefill, decode *roster) {
 		d.up(p, prefill, decode)
 	case p.pairing != nil && !p.waiting:
 		p.waiting = true
-		d.emit(PairWaiting{Prefill: name.prefill, Decode: name.decode, Reasons: d.waitReasons(p)})
+		d.emit(PairWaiting{Prefill: p.name.prefill, Decode: p.name.decode, Reasons: d.waitReasons(p)})
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -32,22 +33,24 @@ func (d *Directory) updateReport(p *pair, prefill, decode *roster) {
 	}
 	rejected := d.rejected(p.name)
 	others := !maps.EqualFunc(rejected, p.rejected, func(a, b *messages.Reason) bool { return a.Text == b.Text })
-	if changed || others {
-		if w := d.buildReport(p, prefill, decode); p.report == nil || others || !proto.Equal(w, p.report) {
-			d.sequence++
-			w.Sequence = d.sequence
-			p.report, p.rejected = w, rejected
+	if !changed && !others {
+		return
+	}
+	if w := d.buildReport(p, prefill, decode); p.report == nil || others || !proto.Equal(w, p.report) {
+		d.sequence++
+		w.Sequence = d.sequence
+		p.report, p.rejected, p.heldUntil = w, rejected, time.Time{}
+		if !prefill.whole() || !decode.whole() {
+			p.heldUntil = d.now.Add(d.c.Limits.ReportDelay + paceFactor*d.pace)
 		}
 	}
-	for _, n := range d.remotes {
-		if slices.Contains(p.nodes, n.node) || rejected[n.node] != nil {
-			if n.deliveries[p.name] == nil {
-				n.deliveries[p.name] = &delivery{}
-			}
-		} else {
-			delete(n.deliveries, p.name)
+	var to []*remoteNode
+	for _, node := range slices.AppendSeq(slices.Clip(p.nodes), maps.Keys(rejected)) {
+		if n := d.remotes[node]; n != nil {
+			to = append(to, n)
 		}
 	}
+	d.address(p, to)
 }
 
 // buildReport returns the current readiness report for a pair. It keeps the previous
@@ -100,8 +103,8 @@ func shared(prefill, decode *roster) []*messages.Reason {
 // each with a reason that names the holder.
 func (d *Directory) rejected(name pairName) map[messages.Node]*messages.Reason {
 	var all map[messages.Node]*messages.Reason
-	for _, s := range d.contested {
-		if s.place.instance != name.prefill && s.place.instance != name.decode {
+	for _, s := range d.unsettled {
+		if s.holder == nil || s.place.instance != name.prefill && s.place.instance != name.decode {
 			continue
 		}
 		for _, c := range s.contenders {
@@ -228,10 +231,14 @@ func (d *Directory) onReadiness(from messages.Node, w *messages.Readiness) {
 		d.emit(Ignored{From: from, Field: "readiness reports", Got: fmt.Sprint(len(n.reports) + 1), Want: fmt.Sprintf("at most %d", d.c.Limits.Words)})
 		return
 	}
-	d.unchanged = known.GetSequence() >= w.GetSequence()
-	if !d.unchanged {
-		n.reports[name] = w
-		known = w
+	if w.GetSequence() > known.GetSequence() {
+		if n.reports == nil {
+			n.reports = map[pairName]*messages.Readiness{}
+		}
+		n.reports[name], known = w, w
+		if p := d.pairs[name]; p != nil {
+			p.touched = true
+		}
 	}
 	// A lower sequence means that the peer lost its state. Acknowledge the highest
 	// sequence seen, so that it continues from there.
@@ -267,17 +274,17 @@ func checkReport(w *messages.Readiness) (field, got, want string) {
 
 func (d *Directory) onReadinessAck(from messages.Node, a *messages.ReadinessAck) {
 	n := d.remotes[from]
-	name := pairName{a.GetPrefill(), a.GetDecode()}
-	if n == nil || n.deliveries[name] == nil {
+	p := d.pairs[pairName{a.GetPrefill(), a.GetDecode()}]
+	if n == nil || n.deliveries[p] == nil {
 		return
 	}
 	if a.GetSequence() > d.sequence {
 		// An earlier Directory of this node reached a higher sequence. Continue above it.
 		d.sequence = a.GetSequence()
-		d.pairs[name].report = nil // forces a new report
+		p.report, p.touched = nil, true // forces a new report
 		return
 	}
-	b := n.deliveries[name]
+	b := n.deliveries[p]
 	b.acked = max(b.acked, a.GetSequence())
-	d.unchanged = true
+	d.attend(n)
 }

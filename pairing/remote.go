@@ -15,7 +15,11 @@ type remoteNode struct {
 	node    messages.Node
 	address string // empty until the link first comes up
 	up      bool
+	idle    bool // the link is idle; up stays true
 	suspect bool
+	random  uint64 // the state of jitter
+	contact
+	scheduling
 
 	// superseded is true if another node has since connected from the same address.
 	superseded bool
@@ -34,38 +38,10 @@ type remoteNode struct {
 	catalog   delivery
 	acked     uint64 // a version that the node acknowledged; moves to catalog.acked once the node's own catalog arrives
 	refusedBy string // why the node refused the local catalog, if it did
+	keeps     bool   // the node understands Catalog.kept
 
 	reports    map[pairName]*messages.Readiness // readiness reports from the node
-	deliveries map[pairName]*delivery           // local readiness reports to the node
-}
-
-// delivery tracks a versioned message that is resent until it is acknowledged.
-type delivery struct {
-	acked uint64
-	sent  uint64 // the version last sent; the backoff applies to it
-	again backoff
-}
-
-// due reports whether the current version must be sent, because it is new or its
-// acknowledgement is overdue.
-func (b *delivery) due(now time.Time, current uint64) bool {
-	return b.acked < current && (b.sent != current || !now.Before(b.again.at))
-}
-
-func (b *delivery) markSent(now time.Time, current uint64, l *Limits) {
-	if b.sent != current {
-		b.sent = current
-		b.again.reset()
-	}
-	b.again.next(now, l.ResendMin, l.ResendMax, 0)
-}
-
-// at returns the time of the next resend, or the zero time if none is needed.
-func (b *delivery) at(current uint64) time.Time {
-	if b.acked >= current {
-		return time.Time{}
-	}
-	return b.again.at
+	deliveries map[*pair]*delivery              // local readiness reports to the node
 }
 
 // reachable reports whether messages should be sent to the node. Messages to a suspect
@@ -75,7 +51,7 @@ func (n *remoteNode) reachable() bool { return n.up && !n.suspect }
 func (d *Directory) remoteNode(node messages.Node) *remoteNode {
 	n := d.remotes[node]
 	if n == nil {
-		n = &remoteNode{node: node, reports: map[pairName]*messages.Readiness{}, deliveries: map[pairName]*delivery{}}
+		n = &remoteNode{node: node, random: pairSeed(d.c.Self, node)}
 		d.remotes[node] = n
 	}
 	return n
@@ -86,16 +62,35 @@ func (d *Directory) onLinkUp(ev LinkUp) {
 		panic(fmt.Sprintf("pairing: link up with %s without its generation, which is needed to fence replaced engines", ev.Node))
 	}
 	n := d.remoteNode(ev.Node)
-	n.up, n.suspect, n.superseded = true, false, false
-	n.address, n.carried = ev.Address, ev.Generation
-	n.resume()
-	// The handshake proves that this incarnation owns the address, so no other one does.
-	for _, o := range d.remotes {
-		if o != n && ev.Address != "" && o.address == ev.Address {
-			o.superseded = true
-		}
+	if !n.reachable() || !n.idle { // an idle link has lost no message
+		n.resume()
+		d.touchNode(n)
 	}
-	d.inOrder(d.settle)
+	d.attend(n)
+	n.up, n.idle, n.suspect, n.superseded = true, false, false, false
+	n.address, n.carried = ev.Address, ev.Generation
+	n.opened, n.openAt = true, time.Time{}
+	// The handshake proves that this incarnation owns the address, so no other one does.
+	if o := d.owners[ev.Address]; o != nil && o != n && ev.Address != "" && o.address == ev.Address {
+		o.superseded = true
+	}
+	d.owners[ev.Address] = n
+	d.eachUnsettled(d.settle)
+}
+
+func (d *Directory) onLinkIdle(ev LinkIdle) {
+	if n := d.remotes[ev.Node]; n != nil {
+		n.idle = true
+		d.attend(n)
+	}
+}
+
+// touchNode makes the current step review the pairs of a node's engines, and visit the node.
+func (d *Directory) touchNode(n *remoteNode) {
+	for _, c := range n.claims {
+		d.touch(c.Engine.Instance)
+	}
+	d.attend(n)
 }
 
 // resume makes all unacknowledged messages due immediately.
@@ -108,7 +103,8 @@ func (n *remoteNode) resume() {
 
 func (d *Directory) onLinkDown(ev LinkDown) {
 	if n := d.remotes[ev.Node]; n != nil {
-		n.up = false
+		n.up, n.idle = false, false
+		d.touchNode(n)
 	}
 }
 
@@ -120,6 +116,7 @@ func (d *Directory) onLinkSuspect(ev LinkSuspect) {
 	if n.suspect = ev.Suspect; !n.suspect {
 		n.resume()
 	}
+	d.touchNode(n)
 }
 
 // onLinkLost removes a node and all its engines.
@@ -129,9 +126,14 @@ func (d *Directory) onLinkLost(ev LinkLost) {
 		return
 	}
 	d.withdraw(n, n.claims, ev.Cause)
+	n.returnPermit()
+	d.deadlines.set(n, time.Time{})
+	if d.owners[n.address] == n {
+		delete(d.owners, n.address)
+	}
 	// Contenders that were waiting for a probe of this node can take its slots.
 	delete(d.remotes, ev.Node)
-	d.inOrder(d.settle)
+	d.eachUnsettled(d.settle)
 }
 
 // withdraw removes the given claims of a node from their slots.
@@ -142,57 +144,6 @@ func (d *Directory) withdraw(n *remoteNode, gone []*claim, cause *messages.Cause
 			d.leave(s, c, cause)
 		}
 	}
-}
-
-// sendAllDue sends the catalogs and readiness reports that are due to reachable nodes.
-func (d *Directory) sendAllDue() {
-	var due []*remoteNode
-	for _, n := range d.remotes { // sorted below
-		if n.reachable() && (n.catalog.due(d.now, d.version) || len(d.dueReports(n)) > 0) {
-			due = append(due, n)
-		}
-	}
-	slices.SortFunc(due, func(a, b *remoteNode) int { return messages.Node.Compare(a.node, b.node) })
-	for _, n := range due {
-		d.sendDue(n)
-	}
-}
-
-// dueReports returns, sorted, the pairs whose readiness report must be sent to n.
-func (d *Directory) dueReports(n *remoteNode) (due []pairName) {
-	for name, b := range n.deliveries {
-		if p := d.pairs[name]; p != nil && b.due(d.now, p.report.GetSequence()) {
-			due = append(due, name)
-		}
-	}
-	slices.SortFunc(due, pairName.compare)
-	return due
-}
-
-func (d *Directory) sendDue(n *remoteNode) {
-	if n.catalog.due(d.now, d.version) {
-		n.catalog.markSent(d.now, d.version, &d.c.Limits)
-		d.sendCatalog(n)
-	}
-	for _, name := range d.dueReports(n) {
-		p := d.pairs[name]
-		n.deliveries[name].markSent(d.now, p.report.GetSequence(), &d.c.Limits)
-		d.emit(SendTo{Node: n.node, Body: p.reportFor(n.node)})
-	}
-}
-
-// nextSend returns when the next resend to n is due, or the zero time if none is.
-func (d *Directory) nextSend(n *remoteNode) time.Time {
-	if !n.reachable() {
-		return time.Time{}
-	}
-	t := n.catalog.at(d.version)
-	for name, b := range n.deliveries {
-		if p := d.pairs[name]; p != nil {
-			t = earlier(t, b.at(p.report.GetSequence()))
-		}
-	}
-	return t
 }
 
 // pairName identifies a pair by the names of its instances.

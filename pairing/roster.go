@@ -55,30 +55,34 @@ func (d *Directory) rebuild() {
 	if len(d.stale) == 0 {
 		return
 	}
-	slots := map[string][]*slot{}
-	for _, s := range d.ordered {
-		if d.stale[s.place.instance] && s.holder != nil {
-			slots[s.place.instance] = append(slots[s.place.instance], s)
-		}
-	}
+	regroup := false
 	for _, instance := range sorted(d.stale, strings.Compare) {
 		before := d.rosters[instance]
-		if len(slots[instance]) == 0 {
+		if slots := d.heldSlots(instance); len(slots) == 0 {
 			delete(d.rosters, instance)
 		} else {
-			d.rosters[instance] = gather(instance, slots[instance])
+			d.rosters[instance] = gather(instance, slots)
 		}
-		d.see(before, d.rosters[instance])
+		after := d.rosters[instance]
+		regroup = regroup || before == nil || after == nil || before.role != after.role || before.local != after.local
+		d.touch(instance)
+		d.see(before, after)
 	}
 	clear(d.stale)
-	d.sides = [2][]*roster{}
-	for _, instance := range sorted(d.rosters, strings.Compare) {
-		r, side := d.rosters[instance], 1
-		if r.role == messages.Role_ROLE_PREFILL {
-			side = 0
-		}
-		d.sides[side] = append(d.sides[side], r)
+	if regroup {
+		d.formPairs()
 	}
+}
+
+// heldSlots returns the slots of an instance that have a holder, sorted by rank.
+func (d *Directory) heldSlots(instance string) (held []*slot) {
+	i, _ := slices.BinarySearchFunc(d.ordered, place{instance: instance}, slotAt)
+	for ; i < len(d.ordered) && d.ordered[i].place.instance == instance; i++ {
+		if d.ordered[i].holder != nil {
+			held = append(held, d.ordered[i])
+		}
+	}
+	return held
 }
 
 // see emits Seen when a prefill instance changes.

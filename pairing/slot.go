@@ -51,6 +51,20 @@ func (s *slot) empty() bool {
 	return s.holder == nil && len(s.contenders) == 0 && len(s.unfenced) == 0 && s.ending == messages.Engine{}
 }
 
+// settled reports whether a slot has a holder and waits for nothing.
+func (s *slot) settled() bool {
+	return s.holder != nil && len(s.contenders) == 0 && len(s.unfenced) == 0 && !s.asked && s.retryAt.IsZero()
+}
+
+// unsettle notes that a slot is about to change.
+func (d *Directory) unsettle(s *slot) {
+	if i, found := slices.BinarySearchFunc(d.unsettled, s.place, slotAt); !found {
+		d.unsettled = slices.Insert(d.unsettled, i, s)
+	}
+	d.touch(s.place.instance)
+}
+
+// slot returns a slot that the caller may change. It creates the slot if necessary.
 func (d *Directory) slot(p place) *slot {
 	s := d.slots[p]
 	if s == nil {
@@ -59,12 +73,13 @@ func (d *Directory) slot(p place) *slot {
 		i, _ := slices.BinarySearchFunc(d.ordered, p, slotAt)
 		d.ordered = slices.Insert(d.ordered, i, s)
 	}
+	d.unsettle(s)
 	return s
 }
 
-// inOrder calls f for every slot, sorted by place.
-func (d *Directory) inOrder(f func(*slot)) {
-	for _, s := range slices.Clone(d.ordered) { // f may remove the slot
+// eachUnsettled calls f for every unsettled slot, sorted by place.
+func (d *Directory) eachUnsettled(f func(*slot)) {
+	for _, s := range slices.Clone(d.unsettled) { // f may remove the slot
 		f(s)
 	}
 }
@@ -95,6 +110,7 @@ func (d *Directory) settle(s *slot) {
 		delete(d.slots, s.place)
 		i, _ := slices.BinarySearchFunc(d.ordered, s.place, slotAt)
 		d.ordered = slices.Delete(d.ordered, i, i+1)
+		d.unsettled = slices.DeleteFunc(d.unsettled, func(o *slot) bool { return o == s })
 	}
 }
 
@@ -196,7 +212,7 @@ func (d *Directory) occupied(holder, c *claim) *Occupied {
 
 // reprobe reconsiders the slots whose retry time has passed.
 func (d *Directory) reprobe() {
-	d.inOrder(func(s *slot) {
+	d.eachUnsettled(func(s *slot) {
 		if !s.retryAt.IsZero() && !d.now.Before(s.retryAt) {
 			s.asked, s.retryAt = false, time.Time{}
 			d.settle(s)
@@ -206,7 +222,7 @@ func (d *Directory) reprobe() {
 
 // onNodeProbed settles the slots that were waiting for this probe.
 func (d *Directory) onNodeProbed(ev NodeProbed) {
-	d.inOrder(func(s *slot) {
+	d.eachUnsettled(func(s *slot) {
 		if !s.asked || s.holder == nil || s.holder.node != ev.Node {
 			return
 		}
@@ -258,6 +274,7 @@ func (d *Directory) enrol(s *slot) {
 	if c.local {
 		d.local = append(d.local, c)
 		d.changed()
+		c.version = d.version
 		d.emit(Attached{Engine: c.Engine})
 	}
 	d.stale[s.place.instance] = true
@@ -284,7 +301,7 @@ func (d *Directory) vacate(s *slot, cause *messages.Cause) {
 
 // leave removes a holder or a contender from a slot. The caller must then call settle.
 func (d *Directory) leave(s *slot, c *claim, cause *messages.Cause) {
-	if s.holder == c {
+	if d.unsettle(s); s.holder == c {
 		d.vacate(s, cause)
 		return
 	}
@@ -303,7 +320,7 @@ func (d *Directory) onLinkFenced(ev LinkFenced) {
 	if n := d.remotes[ev.Node]; n != nil && n.carried == ev.Generation {
 		n.carried = rdma.Generation{}
 	}
-	d.inOrder(func(s *slot) {
+	d.eachUnsettled(func(s *slot) {
 		before := len(s.unfenced)
 		s.unfenced = slices.DeleteFunc(s.unfenced, func(u carrier) bool {
 			return u.node == ev.Node && u.generation == ev.Generation

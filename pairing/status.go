@@ -10,8 +10,8 @@ import (
 // Pairs returns the status of every pair that has an engine on this node, sorted by name.
 func (d *Directory) Pairs() []PairStatus {
 	var all []PairStatus
-	for _, name := range sorted(d.pairs, pairName.compare) {
-		p := d.pairs[name]
+	for _, p := range d.byName {
+		name := p.name
 		prefill, decode := d.rosters[name.prefill], d.rosters[name.decode]
 		all = append(all, PairStatus{
 			Prefill: name.prefill, Decode: name.decode,
@@ -22,6 +22,12 @@ func (d *Directory) Pairs() []PairStatus {
 		})
 	}
 	return all
+}
+
+// Paired reports whether a pair is Ready.
+func (d *Directory) Paired(prefill, decode string) bool {
+	p := d.pairs[pairName{prefill, decode}]
+	return p != nil && p.pairing != nil && !p.waiting
 }
 
 func (p *pair) state(prefill, decode *roster) PairState {
@@ -40,7 +46,7 @@ func (p *pair) state(prefill, decode *roster) PairState {
 // rank the holder comes first, followed by the contenders in arrival order.
 func (d *Directory) Engines() []EngineStatus {
 	var all []EngineStatus
-	d.inOrder(func(s *slot) {
+	for _, s := range d.ordered {
 		for _, c := range s.claims() {
 			e := EngineStatus{Engine: c.Engine, Role: c.Role, Node: c.node, Local: c.local}
 			e.State, e.Text = s.state(c)
@@ -49,7 +55,7 @@ func (d *Directory) Engines() []EngineStatus {
 			}
 			all = append(all, e)
 		}
-	})
+	}
 	return all
 }
 

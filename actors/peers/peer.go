@@ -21,7 +21,7 @@ import (
 // peer is the actor for one incarnation of a remote node. It steps a pairing.Link and carries out the
 // effects.
 type peer struct {
-	config   Config
+	config   *Config
 	node     messages.Node
 	address  string            // of the remote node's actors
 	highest  uint64            // the highest generation that any earlier peer actor connected
@@ -37,6 +37,7 @@ type peer struct {
 	came       bool               // a generation has been up, so the endpoint is reachable
 	parting    bool               // one of the two nodes leaves on purpose
 	warned     bool               // the current outage has been logged as a warning
+	idle       bool               // the last generation went idle, and nothing has failed since
 	view       view
 }
 
@@ -52,7 +53,7 @@ const triesLogged = 4
 // first call comes after about a second, and later calls are at most 12 s apart.
 const unansweredMost = 3
 
-func newPeer(c Config, node messages.Node, address string, highest uint64, unfenced []rdma.Generation) *actor.Props {
+func newPeer(c *Config, node messages.Node, address string, highest uint64, unfenced []rdma.Generation) *actor.Props {
 	return c.Env.Props(func() actor.Actor {
 		return &peer{config: c, node: node, address: address, highest: highest, unfenced: unfenced}
 	})
@@ -92,6 +93,10 @@ func (p *peer) Receive(c actor.Context) {
 		p.onDataMoved(c, m)
 	case *actors.FenceLink:
 		p.step(c, pairing.FenceWanted{Generation: m.Generation, Reason: m.Reason})
+	case *pairing.OpenLink:
+		p.step(c, pairing.Open{})
+	case *actors.UseLink:
+		p.step(c, pairing.Use{})
 	case *actors.ProbeNode:
 		p.step(c, pairing.Probe{})
 	case *actors.NodeDown:
@@ -132,10 +137,8 @@ func (p *peer) onStarted(c actor.Context) {
 	p.link = pairing.NewLink(now, pairing.LinkConfig{
 		Self: p.config.Self, Peer: p.node, Cluster: p.config.Cluster, Endpoints: p.config.Endpoints,
 		FirstNumber: uint64(now.Sub(p.config.Started)), FirstGeneration: p.highest, Unfenced: p.unfenced,
-		Nonce: p.config.nonce, Limits: p.config.Limits,
+		Nonce: p.config.nonce, Limits: p.config.Limits, OnDemand: p.config.OnDemand,
 	})
-	p.view.State = "connecting"
-	p.config.Env.Recorder.SetLink(p.node, p.view.Link)
 	p.carry(c, p.link.Step(now, pairing.Tick{}))
 }
 
@@ -165,9 +168,17 @@ func (p *peer) carry(c actor.Context, effects []pairing.LinkEffect) {
 				Node: p.node, Provider: e.Provider, Generation: e.Generation, Dial: e.Dial, Endpoint: e.Endpoint, Reply: c.Self(),
 			})
 		case pairing.FenceSession:
-			c.Send(p.config.Transport, &actors.FenceSession{Node: p.node, Generation: e.Generation, Reply: c.Self(), Leaving: p.parting})
+			c.Send(p.config.Transport, &actors.FenceSession{Node: p.node, Generation: e.Generation, Reply: c.Self(), Leaving: p.parting || p.idle})
 		case pairing.Probed:
 			c.Send(p.config.Registry, &actors.NodeProbed{Node: p.node, Alive: e.Alive})
+		case pairing.Requested:
+			c.Send(p.config.Registry, &pairing.LinkRequested{Node: p.node})
+		case pairing.Unused:
+			c.Send(p.config.Engines, &actors.LinkUnused{Node: p.node})
+		case pairing.Idle:
+			p.idle = true
+			p.config.Env.Log.Debug("link idle", zap.Stringer("peer", p.node), zap.Stringer("generation", e.Generation))
+			c.Send(p.config.Registry, &pairing.LinkIdle{Node: p.node})
 		case pairing.NotSent: // the sender repeats the message
 		case pairing.Left:
 			p.config.Env.Log.Debug("said goodbye", zap.Stringer("peer", p.node), zap.Bool("acknowledged", e.Acknowledged))
@@ -235,17 +246,22 @@ func (p *peer) level(failing bool) zapcore.Level {
 // announce reports a change of the link, first to the registry and then to the engines.
 func (p *peer) announce(c actor.Context, effect pairing.LinkEffect) {
 	var m any
-	log := p.config.Env.Log.With(zap.Stringer("peer", p.node))
+	log, peer := p.config.Env.Log, zap.Stringer("peer", p.node)
 	switch e := effect.(type) {
 	case pairing.Up:
-		p.tried, p.came, p.warned = nil, true, false
-		log.Info("link up", zap.String("provider", e.Provider), zap.Stringer("generation", e.Generation))
+		level := zap.InfoLevel
+		if p.idle { // waking is routine
+			level = zap.DebugLevel
+		}
+		p.tried, p.came, p.warned, p.idle = nil, true, false, false
+		log.Log(level, "link up", peer, zap.String("provider", e.Provider), zap.Stringer("generation", e.Generation))
 		m = &actors.LinkUp{Node: p.node, Address: p.address, Provider: e.Provider, Generation: e.Generation}
 	case pairing.Down:
-		log.Log(p.level(true), "link down", zap.Stringer("generation", e.Generation), zap.String("cause", e.Cause.GetText()))
+		p.idle = false
+		log.Log(p.level(true), "link down", peer, zap.Stringer("generation", e.Generation), zap.String("cause", e.Cause.GetText()))
 		m = &actors.LinkDown{Node: p.node, Generation: e.Generation, Cause: e.Cause}
 	case pairing.SuspectChanged:
-		log.Log(p.level(e.Suspect), "link suspect", zap.Bool("suspect", e.Suspect))
+		log.Log(p.level(e.Suspect), "link suspect", peer, zap.Bool("suspect", e.Suspect))
 		if e.Suspect && p.config.Doubt != nil {
 			p.config.Doubt(p.node)
 		}
@@ -254,7 +270,9 @@ func (p *peer) announce(c actor.Context, effect pairing.LinkEffect) {
 		c.Send(c.Parent(), &fenced{node: p.node, generation: e.Generation})
 		m = &actors.LinkFenced{Node: p.node, Generation: e.Generation, Open: e.Open, Others: e.Others}
 	case pairing.Lost:
-		log.Log(p.level(true), "link lost", zap.String("cause", e.Cause.GetText()))
+		if p.view.opened() {
+			log.Log(p.level(true), "link lost", peer, zap.String("cause", e.Cause.GetText()))
+		}
 		m = &actors.LinkLost{Node: p.node, Cause: e.Cause}
 	default:
 		panic(fmt.Sprintf("peers: link with %s asked for %T", p.node, effect))

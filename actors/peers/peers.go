@@ -39,6 +39,10 @@ type Config struct {
 	Registry  *actor.PID
 	Engines   *actor.PID
 	Transport *actor.PID
+
+	// OnDemand opens links only where engines need them. The supervisor must then get a *pairing.NodeListed
+	// for each node with engines, after its NodeUp and whenever its engines change.
+	OnDemand bool
 }
 
 // Name returns the name of the actor for one incarnation of a node.
@@ -60,8 +64,9 @@ type Supervisor struct {
 type entry struct {
 	pid     *actor.PID
 	address string
-	gone    bool           // gossip reported the node down, so the actor is not restarted
-	again   *actors.NodeUp // gossip reported the node up again before the actor had exited
+	gone    bool                // gossip reported the node down, so the actor is not restarted
+	again   *actors.NodeUp      // gossip reported the node up again before the actor had exited
+	listed  *pairing.NodeListed // nil if the node has announced no engines
 }
 
 // A peer actor reports its generations to the supervisor, so that they can be fenced if it crashes.
@@ -98,6 +103,8 @@ func (s *Supervisor) Receive(c actor.Context) {
 		s.onNodeUp(c, m)
 	case *actors.NodeDown:
 		s.onNodeDown(c, m)
+	case *pairing.NodeListed:
+		s.onNodeListed(c, m)
 	case *actors.NodeSilent:
 		if e := s.peers[m.Node]; e != nil { // the actor restarts, and reconnects if the node is alive
 			c.Send(e.pid, m)
@@ -133,13 +140,22 @@ func (s *Supervisor) onNodeUp(c actor.Context, m *actors.NodeUp) {
 		}
 		return
 	}
-	props := newPeer(s.config, m.Node, m.Address, s.highest, slices.Clone(s.unfenced[m.Node]))
+	props := newPeer(&s.config, m.Node, m.Address, s.highest, slices.Clone(s.unfenced[m.Node]))
 	pid, err := c.SpawnNamed(props, Name(m.Node))
 	if err != nil {
 		s.config.Env.Log.Error("starting a peer actor failed", zap.Stringer("peer", m.Node), zap.Error(err))
 		return
 	}
 	s.peers[m.Node] = &entry{pid: pid, address: m.Address}
+}
+
+// onNodeListed passes a node's engines to the registry, once the node has an actor that can open a link.
+func (s *Supervisor) onNodeListed(c actor.Context, m *pairing.NodeListed) {
+	if e := s.peers[m.Node]; e != nil && s.config.OnDemand {
+		if e.listed = m; !e.gone {
+			c.Send(s.config.Registry, m)
+		}
+	}
 }
 
 func (s *Supervisor) onFenced(m *fenced) {
@@ -186,6 +202,9 @@ func (s *Supervisor) onPeerGone(c actor.Context, m *peerGone) {
 		for _, g := range s.unfenced[node] {
 			c.Send(s.config.Transport, &actors.FenceSession{Node: node, Generation: g, Reply: c.Self()})
 		}
+	}
+	if e.listed != nil {
+		s.onNodeListed(c, e.listed)
 	}
 	s.leftIfAlone()
 }

@@ -26,22 +26,36 @@ func (v *view) noteOffer(e *messages.Envelope) {
 	}
 }
 
+// opened reports whether this node has begun a handshake. Until then it has no link to show.
+func (v *view) opened() bool { return v.State != "" }
+
 // note applies an effect, and reports whether it concerns the description.
 func (v *view) note(effect pairing.LinkEffect, own []*messages.Endpoint) bool {
 	switch e := effect.(type) {
+	case pairing.Transmit:
+		if v.opened() || e.Envelope.GetHello() == nil && e.Envelope.GetHelloAck() == nil {
+			return false
+		}
+		v.State = "connecting"
+	case pairing.Idle:
+		v.State = "idle"
 	case pairing.Up:
 		v.State, v.Provider, v.Why = "up", e.Provider, v.whyChosen(e.Provider, own)
 	case pairing.Down:
 		v.State, v.LastError = "down", e.Cause.GetText()
 	case pairing.Lost:
+		if !v.opened() {
+			return false
+		}
 		v.State, v.LastError = "down", e.Cause.GetText()
 	case pairing.SuspectChanged:
-		if e.Suspect && v.State == "up" {
+		if e.Suspect && (v.State == "up" || v.State == "idle") {
 			v.State = "suspect"
 		} else if !e.Suspect && v.State == "suspect" {
 			v.State = "up"
 		}
 	case pairing.Misfit:
+		v.State = cmp.Or(v.State, "connecting")
 		v.LastError = "the nodes are incompatible: " + e.Field + ": got " + e.Got + ", want " + e.Want
 	case pairing.ProviderFailed:
 		if v.failed == nil {

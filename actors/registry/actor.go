@@ -102,6 +102,12 @@ func (a *Actor) Receive(c actor.Context) {
 		a.step(c, *m)
 	case *actors.NodeProbed:
 		a.step(c, *m)
+	case *pairing.NodeListed:
+		a.step(c, *m)
+	case *pairing.LinkRequested:
+		a.step(c, *m)
+	case *pairing.LinkIdle:
+		a.step(c, *m)
 	case *AwaitPair:
 		a.awaiting = append(a.awaiting, m)
 		a.tellReady()
@@ -186,6 +192,8 @@ func (a *Actor) carry(c actor.Context, effects []pairing.DirectoryEffect) {
 			c.Send(a.config.Engines, &e)
 		case pairing.ProbeNode:
 			c.Send(a.config.Peer(e.Node), &e)
+		case pairing.OpenLink:
+			c.Send(a.config.Peer(e.Node), &e)
 		case pairing.FenceNode:
 			c.Send(a.config.Peer(e.Node), &actors.FenceLink{Node: e.Node, Generation: e.Generation, Reason: e.Reason})
 		case pairing.Ignored:
@@ -253,18 +261,11 @@ func (a *Actor) tellUnfit(c actor.Context, e pairing.PairUnfit) {
 
 // tellReady answers each AwaitPair whose pair is ready.
 func (a *Actor) tellReady() {
-	if len(a.awaiting) == 0 {
-		return
-	}
-	ready := map[[2]string]bool{}
-	for _, p := range a.directory.Pairs() {
-		ready[[2]string{p.Prefill, p.Decode}] = p.State == pairing.Ready
-	}
 	a.awaiting = slices.DeleteFunc(a.awaiting, func(m *AwaitPair) bool {
 		if m.Over() {
 			return true
 		}
-		if !ready[[2]string{m.Prefill, m.Decode}] {
+		if !a.directory.Paired(m.Prefill, m.Decode) {
 			return false
 		}
 		m.Ready()

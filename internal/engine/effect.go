@@ -9,7 +9,7 @@ import (
 
 // Effect is one thing to do after a step: a type declared in this file, or *Report. A Room may also
 // return *RoomEffects and transfer.ReadMeta. Effects are carried out in order. Effects that are forwarded
-// as messages (ToPeer, FenceLink, Deliver, Drop) are pointers.
+// as messages (ToPeer, UseLink, FenceLink, Deliver, Drop) are pointers.
 type Effect any
 
 // Effects for the peer actors and the transport.
@@ -17,6 +17,9 @@ type (
 	// ToPeer is a message for a node, possibly the local node. The message is lost if it is sent while the
 	// link is down.
 	ToPeer = pairing.SendTo
+	// UseLink reports that a room depends on a node, so the link must be up until the next LinkUnused.
+	UseLink struct{ Node messages.Node }
+
 	// FenceLink asks to end a generation. The zero Generation means the current generation.
 	FenceLink struct {
 		Node       messages.Node

@@ -34,6 +34,9 @@ type (
 		Generation rdma.Generation
 		Cause      *messages.Cause
 	}
+	// LinkUnused reports that a link is about to go idle. UseLink prevents that.
+	LinkUnused struct{ Node messages.Node }
+
 	// LinkFenced reports that this node has fenced a generation; see pairing.FencedHere.
 	LinkFenced struct {
 		Node       messages.Node

@@ -59,6 +59,7 @@ func (m *Machine) meet(r *entry, a Arrival) {
 	m.forgetInquiry(a)
 	m.leaveShare(r.request)
 	r.Peer, r.replica = a.From.Instance, replicaOf(a.From)
+	r.decodeDP = &r.replica.dp
 	m.Pair(r)
 }
 

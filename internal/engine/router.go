@@ -18,6 +18,8 @@ type State struct {
 	Pairing *messages.Pairing // nil until the room is paired
 	Outcome *messages.Outcome // nil until the room has an outcome
 	Closed  bool              // the room takes no more events
+
+	decodeDP *int // prefill: the DP rank of the receivers; nil if unknown
 }
 
 // Entry is an open room in a Router. An Entry is a pointer type: nil means that there is no room.
@@ -42,6 +44,7 @@ type Router[R Entry] struct {
 	paused   map[string]string              // peer instances whose new rooms wait, with the reason
 	lost     map[string][]transfer.PeerLost // by peer instance: lost engines that the pairing with the peer still lists
 	suspects map[messages.Node]bool
+	used     map[messages.Node]bool // the nodes whose links stay up for this engine
 	out      []Effect
 }
 
@@ -52,7 +55,7 @@ func NewRouter[R Entry](self messages.Engine, role messages.Role, l Limits) *Rou
 		Pairs:   map[string]*messages.Pairing{}, Unfit: map[string]*messages.Cause{}, Rooms: map[messages.RoomID]R{},
 		self: self, prefill: role == messages.Role_ROLE_PREFILL,
 		attempts: map[uint64]uint32{}, paused: map[string]string{}, suspects: map[messages.Node]bool{},
-		lost: map[string][]transfer.PeerLost{},
+		lost: map[string][]transfer.PeerLost{}, used: map[messages.Node]bool{},
 	}
 }
 

@@ -25,7 +25,10 @@ func (t *Router[R]) OnLink(ev Event) bool {
 		t.onPairDown(ev)
 	case *pairing.EngineLost:
 		t.onEngineLost(ev)
+	case *LinkUnused:
+		t.onLinkUnused(ev.Node)
 	case *LinkUp:
+		delete(t.used, ev.Node) // the last UseLink may have gone to an earlier link
 		t.deliverAt(ev.Node, func(at []messages.Engine) transfer.Event {
 			return transfer.NewGeneration{Engines: at, Number: ev.Generation.Number}
 		})
@@ -44,6 +47,7 @@ func (t *Router[R]) OnLink(ev Event) bool {
 		}
 	case *pairing.LinkLost:
 		delete(t.suspects, ev.Node)
+		delete(t.used, ev.Node)
 	case *LinkDown: // rooms notice the end of a generation through their writes and the next LinkUp
 	case *pairing.Seen:
 	default:
@@ -103,6 +107,40 @@ func (t *Router[R]) Pair(r R) {
 	for _, node := range slices.SortedFunc(maps.Keys(t.suspects), messages.Node.Compare) {
 		if at := t.enginesAt(p, node); len(at) > 0 {
 			t.deliver(r, transfer.Suspect{Engines: at, Suspect: true})
+		}
+	}
+	t.watchReceivers(s, p)
+}
+
+// watchReceivers keeps the links to a room's receivers up. The room must notice the death of any receiver,
+// even one with which it has exchanged no message. The links to its senders come up with the grants.
+func (t *Router[R]) watchReceivers(s State, p *messages.Pairing) {
+	dp := s.decodeDP
+	if !t.prefill {
+		dp = &t.self.Rank.DP
+	}
+	self, _ := Member(p, t.self)
+	for _, m := range p.DecodeEngine {
+		if (dp == nil || *dp == m.Engine.Rank.DP) && m.Node != self.Node {
+			t.use(m.Node)
+		}
+	}
+}
+
+func (t *Router[R]) use(node messages.Node) {
+	if !t.used[node] {
+		t.used[node] = true
+		t.emit(&UseLink{node})
+	}
+}
+
+// onLinkUnused keeps a link up if the pairing of an open room includes the node.
+func (t *Router[R]) onLinkUnused(node messages.Node) {
+	delete(t.used, node)
+	for _, r := range t.Rooms { // iteration order does not matter
+		if len(t.enginesAt(r.View().Pairing, node)) > 0 {
+			t.use(node)
+			return
 		}
 	}
 }
