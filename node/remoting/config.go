@@ -7,9 +7,10 @@
 //   - Sending never blocks. A connection that has 256 MiB of unsent messages is closed.
 //   - A panic in a handler ends one stream, not the process.
 //   - A hung peer is detected within KeepaliveTime plus KeepaliveTimeout.
+//   - A connection without messages or watches closes after 2s, and the next message opens another.
 //
 // Delivery is at most once and is not flushed. A message may arrive late, or at another incarnation.
-// Messages from one sender to one target stay in order while a connection lasts.
+// Messages from one sender to one target stay in order unless a connection fails.
 package remoting
 
 import (
@@ -78,9 +79,20 @@ const (
 	dialLeast = time.Second
 
 	// redialPause is how long an address is not dialled after a failed attempt. Otherwise each message for a
-	// dead peer would cost an attempt and a log line.
+	// dead peer would cost an attempt and a log line. A connection from that address ends the pause.
 	redialPause = 2 * time.Second
+
+	// actorIdle is how long an unused connection for actor messages stays open. A link that is in use
+	// sends a ping at least every second, so it keeps its connection.
+	actorIdle = 2 * time.Second
 )
+
+// windowBytes is the flow control window, enough for 1 GB/s at a round trip of 1 ms. It is fixed, because
+// gRPC sizes a dynamic window by answering almost every message with a ping.
+const windowBytes = 1 << 20
+
+// replyBufferBytes is the read buffer of an outgoing actor connection, which receives only control frames.
+const replyBufferBytes = 1 << 10
 
 // queuedMost limits the unsent bytes for one peer, unless one frame may be larger. It holds 1,000 messages of
 // the default maximum size, or 250,000 small ones, so only a peer that has stopped reading reaches it.

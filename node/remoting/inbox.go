@@ -25,7 +25,8 @@ func (in *inbox) Receive(s remote.Remoting_ReceiveServer) error {
 		if err != nil {
 			return err
 		}
-		if frame.GetConnectRequest() != nil {
+		if request := frame.GetConnectRequest(); request != nil {
+			in.outbox.onConnected(request.GetServerConnection().GetAddress())
 			answer := &remote.RemoteMessage_ConnectResponse{ConnectResponse: &remote.ConnectResponse{MemberId: in.system.ID}}
 			if err := s.Send(&remote.RemoteMessage{MessageType: answer}); err != nil {
 				return err

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
+	"time"
 
 	"github.com/asynkron/protoactor-go/actor"
 	"github.com/asynkron/protoactor-go/remote"
@@ -20,6 +22,7 @@ type outbox struct {
 	dial       func(address string) (*grpc.ClientConn, error)
 	messageMax int // bytes
 	queueMax   int // bytes
+	idleAfter  time.Duration
 	writers    sync.WaitGroup
 
 	mu     sync.Mutex
@@ -31,6 +34,7 @@ type queue struct {
 	address string
 	cancel  context.CancelFunc
 	wake    chan struct{} // signals that letters were added
+	paused  atomic.Bool   // the attempt to connect has failed; see redialPause
 
 	// Guarded by outbox.mu until the queue is removed.
 	letters []letter
@@ -120,6 +124,38 @@ func (o *outbox) pop(q *queue, into []letter) int {
 	clear(q.letters[:n])
 	q.letters = q.letters[n:]
 	return n
+}
+
+// isUnused reports whether a queue has neither letters nor watches.
+func (o *outbox) isUnused(q *queue) bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return q.unused()
+}
+
+func (q *queue) unused() bool { return len(q.letters) == 0 && len(q.watches) == 0 }
+
+// removeIfUnused removes an unused queue without reporting its address as down. It returns whether it did.
+func (o *outbox) removeIfUnused(q *queue) bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.queues[q.address] != q || !q.unused() {
+		return false
+	}
+	delete(o.queues, q.address)
+	q.cancel()
+	return true
+}
+
+// onConnected ends the pause of an address from which a peer has connected, so that a restarted peer gets
+// its answers at once.
+func (o *outbox) onConnected(address string) {
+	o.mu.Lock()
+	q := o.queues[address]
+	o.mu.Unlock()
+	if q != nil && q.paused.Load() {
+		o.disconnect(address)
+	}
 }
 
 func (o *outbox) warn(address string, err error) {

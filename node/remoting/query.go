@@ -20,7 +20,7 @@ const queryMethod = "/kvferry.v1.Query/Ask"
 const (
 	// queryIdle is how long an unused connection for queries stays open. It spans the refreshes of a
 	// viewer, and is below silentMost, after which the server would close it.
-	queryIdle = 5 * time.Second
+	queryIdle = 3 * time.Second
 
 	queryBytesMost  = 128 << 10
 	answerBytesMost = 16 << 20

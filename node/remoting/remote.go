@@ -1,6 +1,7 @@
 package remoting
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -83,6 +84,8 @@ func (r *Remote) options(c Config) ([]grpc.ServerOption, error) {
 	server := []grpc.ServerOption{
 		grpc.MaxRecvMsgSize(c.frameMax()),
 		grpc.MaxConcurrentStreams(16),
+		grpc.StaticStreamWindowSize(windowBytes),
+		grpc.StaticConnWindowSize(windowBytes),
 		grpc.ConnectionTimeout(handshakeTimeout),
 		grpc.WaitForHandlers(true), // Close leaves nothing running
 		// Peers ping every KeepaliveTime, on idle connections too. Without this they
@@ -102,15 +105,30 @@ func (r *Remote) options(c Config) ([]grpc.ServerOption, error) {
 
 // attach gives the system its address, and routes messages for other addresses to the outbox.
 func (r *Remote) attach(c Config) {
-	pings := grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: c.KeepaliveTime, Timeout: c.KeepaliveTimeout})
 	r.outbox = &outbox{
 		system: r.system, log: r.log, queues: map[string]*queue{},
-		messageMax: c.MessageMax, queueMax: max(queuedMost, c.frameMax()),
-		dial: func(address string) (*grpc.ClientConn, error) { return r.dial(address, pings) },
+		messageMax: c.MessageMax, queueMax: max(queuedMost, c.frameMax()), idleAfter: actorIdle,
+		dial: func(address string) (*grpc.ClientConn, error) { return r.dial(address, actorOptions(c)...) },
 	}
 	r.events = r.system.EventStream.Subscribe(r.outbox.onEvent)
 	r.system.ProcessRegistry.Address = r.address
 	r.system.ProcessRegistry.RegisterAddressResolver(func(*actor.PID) (actor.Process, bool) { return r.outbox, true })
+}
+
+// actorOptions returns the options of an outgoing connection for actor messages.
+func actorOptions(c Config) []grpc.DialOption {
+	return []grpc.DialOption{
+		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: c.KeepaliveTime, Timeout: c.KeepaliveTimeout}),
+		grpc.WithStaticStreamWindowSize(windowBytes),
+		grpc.WithReadBufferSize(replyBufferBytes),
+		grpc.WithIdleTimeout(0), // the writer closes the connection
+		// Only the peer's kernel must answer within dialLeast. A busy process gets more time, because
+		// another attempt would add to its load.
+		grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
+			return (&net.Dialer{Timeout: dialLeast, KeepAlive: -1}).DialContext(ctx, "tcp", address)
+		}),
+		connectWithin(handshakeTimeout),
+	}
 }
 
 // serve accepts connections in the background until Close.

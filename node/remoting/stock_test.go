@@ -3,9 +3,14 @@ package remoting_test
 import (
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/asynkron/protoactor-go/actor"
 	"github.com/asynkron/protoactor-go/remote"
+	"go.uber.org/zap"
+
+	"kvferry/messages"
+	"kvferry/node/remoting"
 )
 
 // stock, in place of an address to bind, makes a child run the framework's own remoting.
@@ -48,5 +53,26 @@ func TestOrderSendersHeadersAndWatchesMatchTheFrameworksRemoting(t *testing.T) {
 			b.do("stop %s %s", b.address, echo)
 			a.expect("terminated " + b.address + " Stopped")
 		})
+	}
+}
+
+func TestTheFrameworksRemotingAcceptsThatUnusedConnectionsClose(t *testing.T) {
+	system := remoting.NewSystem(zap.NewNop())
+	r, err := remoting.Start(system, remoting.Config{Bind: "127.0.0.1:0"}, zap.NewNop())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Close()
+	r.SetIdleAfter(time.Millisecond)
+	if _, err := system.Root.SpawnNamed(actor.PropsFromFunc(func(actor.Context) {}), echo); err != nil {
+		t.Fatal(err)
+	}
+	peer := start(t, stock, "")
+	peer.do("watch %s %s", r.Address(), echo)
+	peer.expect("watching")
+	for i := range uint64(5) {
+		system.Root.Send(actor.NewPID(peer.address, echo), &messages.Envelope{Number: i})
+		peer.expect(fmt.Sprint("got ", i), "got", "terminated")
+		remoting.Eventually(t, "the connection is closed", func() bool { return r.Connections() == 0 })
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"strings"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
@@ -47,8 +48,13 @@ func (r *Remote) Who(ctx context.Context, address string) (string, error) {
 
 // dial returns a new connection, which connects on first use. It ignores proxy settings in the environment.
 func (r *Remote) dial(address string, options ...grpc.DialOption) (*grpc.ClientConn, error) {
-	return grpc.NewClient("passthrough:///"+address, append(options, grpc.WithNoProxy(), grpc.WithTransportCredentials(r.credentials),
-		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: dialLeast}))...)
+	defaults := []grpc.DialOption{grpc.WithNoProxy(), grpc.WithTransportCredentials(r.credentials), connectWithin(dialLeast)}
+	return grpc.NewClient("passthrough:///"+address, append(defaults, options...)...)
+}
+
+// connectWithin limits one attempt to connect, including TLS and the peer's first frame.
+func connectWithin(d time.Duration) grpc.DialOption {
+	return grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: d})
 }
 
 // plainError removes gRPC's wrapping from an error.

@@ -18,21 +18,34 @@ import (
 var (
 	errNoAnswer     = errors.New("no answer in time")
 	errDisconnected = errors.New("the peer has disconnected")
+	errUnused       = errors.New("the connection is unused")
 )
 
-// write connects and sends the letters of a queue, until the connection fails or the queue is removed,
-// which ends ctx. It never reconnects: the next message opens another queue.
+// write sends the letters of a queue until the queue is removed, which ends ctx. It connects again only
+// for letters that arrive while an unused connection closes. After a failure, the next message opens
+// another queue.
 func (o *outbox) write(ctx context.Context, q *queue) {
+	for again := true; again; {
+		again = o.connect(ctx, q)
+	}
+}
+
+// connect runs one connection of a queue, and reports whether the queue needs another.
+func (o *outbox) connect(ctx context.Context, q *queue) (again bool) {
 	opened := false
 	conn, err := o.dial(q.address)
 	if err == nil {
 		defer conn.Close() // last, because it can block while the peer hangs
 		opened, err = o.stream(ctx, conn, q)
 	}
+	if err == errUnused && !o.removeIfUnused(q) && ctx.Err() == nil {
+		return true
+	}
 	if ctx.Err() == nil && !peerIsGone(err) {
 		o.warn(q.address, err)
 	}
 	if !opened {
+		q.paused.Store(true)
 		select {
 		case <-time.After(redialPause):
 		case <-ctx.Done():
@@ -43,6 +56,7 @@ func (o *outbox) write(ctx context.Context, q *queue) {
 	}
 	<-ctx.Done() // the queue is removed, so no sender can reach it
 	o.abandon(q)
+	return false
 }
 
 // peerIsGone reports whether an error only says that a connection ended or could not be made. Such an error
@@ -68,15 +82,26 @@ func (o *outbox) stream(ctx context.Context, conn *grpc.ClientConn, q *queue) (o
 	o.system.EventStream.Publish(&remote.EndpointConnectedEvent{Address: q.address})
 	o.writers.Go(func() { end(awaitEnd(s)) })
 	letters := make([]letter, batch)
+	idle := time.NewTimer(o.idleAfter)
+	defer idle.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return true, context.Cause(ctx)
+		case <-idle.C:
+			if o.isUnused(q) {
+				// The peer ends the stream when it has delivered every message. Wait for that, so that
+				// the next connection cannot overtake this one. Keepalives detect a peer that hangs.
+				_ = s.CloseSend() // never fails
+				<-ctx.Done()
+				return true, errUnused
+			}
 		case <-q.wake:
 		}
 		if err := o.flush(s, q, letters); err != nil && err != io.EOF { // after EOF, awaitEnd has the cause
 			return true, err
 		}
+		idle.Reset(o.idleAfter)
 	}
 }
 
