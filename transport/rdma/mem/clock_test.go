@@ -5,6 +5,7 @@ import (
 	"context"
 	"runtime"
 	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -39,6 +40,54 @@ func (c *manualClock) advance(d time.Duration) {
 		t.f()
 	}
 	c.now = end
+}
+
+// orderedClock runs timers by itself, one at a time and in the order of their deadlines. Its time moves
+// only from one timer to the next, so the load of the machine cannot reorder timers that start together.
+type orderedClock struct {
+	mu      sync.Mutex
+	manual  manualClock
+	running bool
+}
+
+func (c *orderedClock) Now() time.Time {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.manual.Now()
+}
+
+func (c *orderedClock) AfterFunc(d time.Duration, f func()) func() {
+	if d >= time.Second { // a time-out, which must not delay the other timers
+		return machineClock{}.AfterFunc(d, f)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	cancel := c.manual.AfterFunc(d, f)
+	if !c.running {
+		c.running = true
+		go c.run()
+	}
+	return func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		cancel()
+	}
+}
+
+func (c *orderedClock) run() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for len(c.manual.timers) > 0 {
+		t := *c.manual.timers[0]
+		c.manual.timers = c.manual.timers[1:]
+		wait := t.at - c.manual.now
+		c.mu.Unlock()
+		time.Sleep(wait)
+		t.f()
+		c.mu.Lock()
+		c.manual.now = max(c.manual.now, t.at)
+	}
+	c.running = false
 }
 
 func TestWritesOvertakeEachOtherOnlyIfUnordered(t *testing.T) {

@@ -31,7 +31,7 @@ func TestContractWithUnorderedWrites(t *testing.T) {
 	for name, delay := range map[string]time.Duration{"revoke closes at once": 0, "revoke is delayed": time.Millisecond} {
 		t.Run(name, func(t *testing.T) {
 			rdmatest.Run(t, func(t *testing.T) (a, b rdma.Provider) {
-				n := newNetwork(t, Config{Unordered: true, RevokeDelay: delay, Fate: staggered})
+				n := newNetwork(t, Config{Clock: &orderedClock{}, Unordered: true, RevokeDelay: delay, Fate: staggered})
 				return n.Provider("a"), n.Provider("b")
 			})
 		})
