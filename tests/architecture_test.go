@@ -70,6 +70,7 @@ var mayImport = map[string]string{
 	"kv/kvfile":              "kv internal/numlist internal/textfile",
 	"internal/agent":         "*",
 	"internal/demo":          "*",
+	"internal/clusterbench":  "*",
 	"internal/roombench":     "*",
 	"internal/settings":      "*",
 	"internal/cli":           "*",

@@ -2,6 +2,8 @@ package agent
 
 import (
 	"context"
+	"fmt"
+	"time"
 
 	"kvferry/cluster"
 	"kvferry/kv"
@@ -17,6 +19,21 @@ type Host interface {
 	Attach(ctx context.Context, role string, c node.EngineConfig) (*Engine, error)
 	Done() <-chan struct{}
 	Err() error
+}
+
+// meetEvery is how often Meet counts the members. It is long, so that a hundred waiting nodes cost little.
+const meetEvery = 100 * time.Millisecond
+
+// awaitMembers waits until a node knows a number of members, including itself.
+func awaitMembers(ctx context.Context, host Host, want int) error {
+	for got := len(host.Members()); got != want; got = len(host.Members()) {
+		select {
+		case <-time.After(meetEvery):
+		case <-ctx.Done():
+			return fmt.Errorf("got %d members, want %d: %w", got, want, context.Cause(ctx))
+		}
+	}
+	return nil
 }
 
 // Engine is an attached engine of either role.

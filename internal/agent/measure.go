@@ -60,9 +60,9 @@ func summarize(samples []sample, began time.Time, d time.Duration) Measurement {
 // CPUTime returns the user and system time that this process has used.
 func CPUTime() time.Duration { return readClock(unix.CLOCK_PROCESS_CPUTIME_ID) }
 
-// monotonic reads the host's monotonic clock. Unlike the monotonic readings of package time,
+// Monotonic reads the host's monotonic clock. Unlike the monotonic readings of package time,
 // its values can be compared between processes.
-func monotonic() time.Duration { return readClock(unix.CLOCK_MONOTONIC) }
+func Monotonic() time.Duration { return readClock(unix.CLOCK_MONOTONIC) }
 
 func readClock(id int32) time.Duration {
 	var t unix.Timespec

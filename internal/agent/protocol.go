@@ -22,6 +22,7 @@ type Op string
 // The operations.
 const (
 	Attach Op = "attach" // allocate the engine's memory and attach the engine
+	Meet   Op = "meet"   // wait until the node knows Members members; needs no engine
 	Pair   Op = "pair"   // wait until the engine's instance is paired with all Peers
 	Open   Op = "open"   // run this engine's side of a room; answered when the room ends
 	Abort  Op = "abort"  // abort a room; not answered, but the room's Open command is still answered
@@ -33,8 +34,9 @@ const (
 	Echo    Op = "echo"     // measure the round trips to another node's Probe
 	Usage   Op = "usage"    // report the CPU time of the process
 
-	Ready  Op = "ready"  // event only: the node has started
-	Failed Op = "failed" // event only: a command or the node failed, and the process exits
+	Ready     Op = "ready"     // event only: the node has started
+	Submitted Op = "submitted" // event only: see Command.ReportSubmitted
+	Failed    Op = "failed"    // event only: a command or the node failed, and the process exits
 )
 
 // The roles of an engine.
@@ -50,10 +52,11 @@ type Command struct {
 	// pages and for the other side.
 	Wait time.Duration
 
-	Engine EngineSpec `json:",omitzero"` // Attach
-	Peers  []string   // Pair: instances of the other role
-	Load   Load       `json:",omitzero"` // RunLoop, Echo
-	EchoTo string     // Echo: the other node's Event.Remoting
+	Engine  EngineSpec `json:",omitzero"` // Attach
+	Members int        // Meet
+	Peers   []string   // Pair: instances of the other role
+	Load    Load       `json:",omitzero"` // RunLoop, Echo
+	EchoTo  string     // Echo: the other node's Event.Remoting
 
 	// Open and Abort
 	Room      uint64
@@ -65,6 +68,9 @@ type Command struct {
 	Chunk     uint64        // tokens per chunk; 0 means ChunkTokens
 	Flip      *pattern.Byte // a byte that prefill corrupts before it sends
 	Reason    string        // why the room is aborted
+
+	// ReportSubmitted makes prefill send a Submitted event when it has no more chunks to submit.
+	ReportSubmitted bool
 }
 
 func (c *Command) id() messages.RoomID { return messages.RoomID{Room: c.Room, Attempt: c.Attempt} }

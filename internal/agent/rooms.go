@@ -152,13 +152,16 @@ func (s *server) send(ctx context.Context, r *room, at *kv.Placement) Event {
 		if s.fillChunk(r, at, from, to, ended); ended() {
 			break
 		}
-		firstSend, from = cmp.Or(firstSend, monotonic()), to
+		firstSend, from = cmp.Or(firstSend, Monotonic()), to
 		if r.Room%layeredEvery == 0 {
 			if half := s.cache.MiddleLayer(); half > 0 {
 				r.opened.(layerChunker).ChunkLayers(to, half)
 			}
 		}
 		r.opened.(chunker).Chunk(to)
+	}
+	if r.ReportSubmitted {
+		s.emit(Event{Op: Submitted, Room: r.Room, Attempt: r.Attempt})
 	}
 	e := <-outcome
 	e.FirstSend = firstSend
@@ -191,7 +194,7 @@ func (s *server) receive(ctx context.Context, r *room, hold *pattern.Hold) Event
 	defer r.opened.Free()
 	e := eventOf(r.opened.Wait(ctx))
 	if e.OK { // the pages of a failed room stay dirty, because late writes may still land
-		e.Done = monotonic()
+		e.Done = Monotonic()
 		e.Wrong = hold.Check(r.Room, r.Tokens)
 		hold.Restore()
 	}

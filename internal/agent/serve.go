@@ -136,7 +136,7 @@ func (s *server) run(ctx context.Context) error {
 }
 
 func (s *server) execute(ctx context.Context, c *Command) (err error) {
-	if c.Op != Attach && s.engine == nil {
+	if c.Op != Attach && c.Op != Meet && s.engine == nil {
 		return errors.New("no engine is attached")
 	}
 	if (c.Load.Count || c.Op == Echo) && s.probe == nil {
@@ -153,6 +153,8 @@ func (s *server) execute(ctx context.Context, c *Command) (err error) {
 		return nil
 	case Attach:
 		err = s.attach(ctx, c.Engine)
+	case Meet:
+		err = awaitMembers(ctx, s.host, c.Members)
 	case Pair:
 		err = s.pair(ctx, c.Peers)
 	case Stat:

@@ -28,7 +28,7 @@ meaningful on a busy machine. 1 GB is 1e9 bytes.`,
 		RunE: func(c *cobra.Command, _ []string) error { return bench.Serve(c.InOrStdin(), c.OutOrStdout()) },
 	}
 	c.AddCommand(newBenchTransportCommand(), newBenchLimitsCommand(), newBenchPlanCommand(), newBenchRoomsCommand(), newBenchEngineCommand(),
-		newBenchMonitoringCommand(), peer)
+		newBenchMonitoringCommand(), newBenchClusterCommand(), peer)
 	return c
 }
 

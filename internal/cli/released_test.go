@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"kvferry/cmd/node/bench"
+	"kvferry/internal/clusterbench"
 	"kvferry/internal/ctl"
 	"kvferry/internal/demo"
 	"kvferry/internal/roombench"
@@ -19,6 +20,7 @@ import (
 
 // outputs maps each JSON output to the Go type of its objects.
 var outputs = map[string]reflect.Type{
+	"kvferry bench cluster -o json":    reflect.TypeFor[clusterbench.Result](),
 	"kvferry bench engine -o json":     reflect.TypeFor[roombench.EngineResult](),
 	"kvferry bench limits -o json":     reflect.TypeFor[bench.Limits](),
 	"kvferry bench monitoring -o json": reflect.TypeFor[roombench.MonitoringResult](),

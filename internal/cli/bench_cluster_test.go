@@ -1,0 +1,37 @@
+package cli
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+func TestBenchClusterPrintsItsKeysAndKeepsLogs(t *testing.T) {
+	dir := t.TempDir()
+	code, out, text := kvferry(strings.Fields("bench cluster --nodes 4 --ranks 2 --engines with --settle 0s --seconds 0.1 -o json --logs " + dir + " -- --providers tcp")...)
+	if code != 0 || !strings.Contains(text, "4 nodes, 4 engines: idling") {
+		t.Fatalf("got exit code %d and %s", code, text)
+	}
+	checkOutput(t, "kvferry bench cluster -o json", out)
+	if log, err := os.ReadFile(filepath.Join(dir, "4-with-engines", "node-3.log")); !strings.Contains(string(log), `"provider":"tcp"`) {
+		t.Errorf("got %v and log %s, want a link by tcp", err, log)
+	}
+}
+
+func TestBenchClusterExplainsInvalidFlags(t *testing.T) {
+	for flags, want := range map[string]string{
+		"--nodes 0":           "--nodes is 0, want 2 to 1000",
+		"--nodes 6 --ranks 2": "--nodes is 6, want a multiple of 4",
+		"--ranks 0":           "want 1, 2, 4 or 8",
+		"--engines 3":         "want with, without or both",
+		"--tokens 0":          "--tokens is 0",
+		"--timeout 0s":        "--timeout is 0s",
+		"8":                   `unknown command "8"`,
+		"-- --bogus":          "unknown flag: --bogus",
+	} {
+		if code, _, text := kvferry(strings.Fields("bench cluster " + flags)...); code != 1 || !strings.Contains(text, want) {
+			t.Errorf("%s: got exit code %d and %q, want 1 and %q", flags, code, text, want)
+		}
+	}
+}
