@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/hashicorp/memberlist"
 	"go.uber.org/zap"
 )
 
@@ -86,10 +85,8 @@ func (g *Gossip) announceLocked(e Engines) {
 func (g *Gossip) publish() {
 	g.updating <- struct{}{} // held for at most publishWait
 	defer func() { <-g.updating }()
-	select {
-	case <-g.stopped: // the update of a leaving node would only time out
+	if g.isStopped() { // the update of a leaving node would only time out
 		return
-	default:
 	}
 	now := g.meta.Load()
 	if now == g.published { // by a concurrent call
@@ -109,11 +106,8 @@ func (g *Gossip) sendToMembers(meta *[]byte) {
 		if g.meta.Load() != meta {
 			return
 		}
-		if m == g.self {
-			continue
-		}
-		if err := g.list.SendToAddress(memberlist.Address{Addr: m.Gossip, Name: gossipName(m)}, packet); err != nil {
-			g.log.Debug("cannot send an announcement", zap.Stringer("to", m), zap.Error(err))
+		if m != g.self {
+			g.send(gossipName(m), m.Gossip, packet)
 		}
 	}
 }

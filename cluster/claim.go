@@ -31,11 +31,11 @@ type claimant struct {
 func (c *claimant) isNew() bool { return time.Since(c.since) < formerLife }
 
 // contestLocked starts probing each claimant that is not being probed yet.
-func (g *Gossip) contestLocked() {
+func (g *Gossip) contestLocked(claimants []Member) {
 	if g.mu.closing {
 		return
 	}
-	for _, m := range g.mu.view.Claimants() {
+	for _, m := range claimants {
 		name := gossipName(m)
 		c := g.mu.claimants[name]
 		if c == nil {
@@ -77,8 +77,8 @@ func (g *Gossip) contest(m Member, c *claimant) {
 func (g *Gossip) rivals(m Member, c *claimant) []Member {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if slices.Contains(g.mu.view.Claimants(), m) && !g.mu.closing {
-		return g.mu.view.Rivals(m)
+	if v := g.mu.view.around(m); slices.Contains(v.Claimants(), m) && !g.mu.closing {
+		return v.Rivals(m)
 	}
 	c.asked = false
 	return nil

@@ -5,8 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -22,12 +20,6 @@ var ErrClosed = errors.New("cluster: closed")
 // nodes leave together.
 const leaveWait = time.Second
 
-// exchangeEvery is the interval between full state exchanges, which repair what gossip has missed.
-const exchangeEvery = 5 * time.Second
-
-// asks is the number of pings in one direct probe.
-const asks = 2
-
 // Gossip is this node's part in the cluster.
 type Gossip struct {
 	// Fixed by Start.
@@ -38,6 +30,10 @@ type Gossip struct {
 	tell     func(Event)
 	log      *zap.Logger
 	inbox    *inbox
+	load     *loadMeter
+	intake   *intake
+	checking chan struct{}          // one element for each running address check
+	checked  lately                 // gossip names whose actor address was checked recently
 	meta     atomic.Pointer[[]byte] // of this node, for gossip
 	again    lately                 // warnings about addresses that were logged recently
 	cancel   context.CancelFunc     // ends the rejoin loop and the probes
@@ -55,10 +51,10 @@ type Gossip struct {
 
 	mu struct {
 		sync.Mutex
-		view  View
-		alive map[string]string    // gossip address by gossip name, of all that gossip holds alive
-		lost  map[string]time.Time // gossip addresses of the dead, and since when
-		left  map[string]struct{}  // gossip names that said goodbye
+		view roster
+		live *liveSet
+		lost map[string]time.Time // gossip addresses of the dead, and since when
+		left map[string]struct{}  // gossip names that said goodbye
 
 		suspected map[string]*note // by gossip name: nodes that were declared dead and are being probed
 
@@ -68,6 +64,10 @@ type Gossip struct {
 
 		own       announcement            // of this node
 		announced map[string]announcement // by gossip name: the newest one of each node in the view
+
+		exchanges exchangeSchedule
+
+		checks map[addressCheck]struct{} // waiting or running
 
 		added []string // seeds from Join
 
@@ -91,21 +91,29 @@ func Start(ctx context.Context, config Config, tell func(Event)) (*Gossip, error
 	}
 	inner, cancel := context.WithCancel(context.Background())
 	g := &Gossip{config: c, tell: tell, log: c.Log, inbox: newInbox(), updating: make(chan struct{}, 1), cancel: cancel, stopped: inner.Done()}
+	g.load = &loadMeter{start: time.Now(), fastest: c.Timing.ProbeTimeout}
+	g.checking = make(chan struct{}, checksMax)
+	g.mu.live = newLiveSet(gossipName(c.self("")))
 	conf, err := g.listConfig(inner)
 	if err != nil {
 		cancel()
 		return nil, err
 	}
+	g.intake = newIntake(conf.Transport, g.load)
+	conf.Transport = g.intake
+	g.telling.Go(g.intake.forward)
 	if g.list, err = memberlist.Create(conf); err != nil {
 		cancel()
 		if c.Transport == nil {
 			err = errors.Join(err, conf.Transport.Shutdown())
 		}
+		close(g.intake.stop)
 		return nil, fmt.Errorf("cluster: gossip: %w", err)
 	}
 	g.self = c.self(g.list.LocalNode().Address())
-	g.mu.view = NewView(g.self)
-	g.mu.alive = map[string]string{}
+	g.mu.view = newRoster(g.self)
+	g.mu.exchanges.compared = time.Now()
+	g.mu.checks = map[addressCheck]struct{}{}
 	g.mu.announced = map[string]announcement{}
 	g.mu.lost = map[string]time.Time{}
 	g.mu.left = map[string]struct{}{}
@@ -118,6 +126,7 @@ func Start(ctx context.Context, config Config, tell func(Event)) (*Gossip, error
 
 	g.telling.Go(g.run)
 	g.rejoining.Go(func() { g.rejoin(inner) })
+	g.rejoining.Go(g.watch)
 	g.detach = context.AfterFunc(ctx, func() { _ = g.Close() })
 	return g, nil
 }
@@ -138,8 +147,8 @@ func (g *Gossip) listConfig(ctx context.Context) (*memberlist.Config, error) {
 	conf.Logger = bridge(c.Log.Named("gossip"), g.stopped)
 	g.identity = meta
 	g.meta.Store(&meta)
-	conf.Delegate = delegate{&g.meta, g.inbox}
-	conf.Events = delegate{&g.meta, g.inbox}
+	d := delegate{&g.meta, &g.mu.live.digest, g.inbox, g.load}
+	conf.Delegate, conf.Events, conf.Ping = d, d, d
 	conf.ProbeInterval = c.Timing.ProbeInterval
 	conf.ProbeTimeout = c.Timing.ProbeTimeout
 	conf.SuspicionMult = c.Timing.SuspicionMult
@@ -148,9 +157,9 @@ func (g *Gossip) listConfig(ctx context.Context) (*memberlist.Config, error) {
 	conf.TCPTimeout = c.Timing.StreamTimeout
 	conf.GossipToTheDeadTime = c.Timing.DeadMemory
 	// News is passed on at random and may miss a node. More repeats make that rare;
-	// what is missed comes with the next exchange of whole state.
+	// a full state exchange repairs the rest.
 	conf.RetransmitMult = 6
-	conf.PushPullInterval = exchangeEvery
+	conf.PushPullInterval = 0      // see exchangeSchedule
 	conf.EnableCompression = false // it allocates 80 KiB for each packet to save a few bytes
 	conf.AwarenessMaxMultiplier = 4
 	if c.Transport != nil {
@@ -186,38 +195,34 @@ func (g *Gossip) Health() int { return g.list.GetHealthScore() }
 func (g *Gossip) Members() []Member {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.mu.view.Members()
+	return g.mu.view.members()
 }
 
-// Ask probes a member in the background, and calls silent if it does not answer within two ProbeTimeouts,
-// which allows for one lost packet. It ignores nodes that are not members, and does not change the view.
-func (g *Gossip) Ask(name string, incarnation uint64, silent func(Member)) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	i := slices.IndexFunc(g.mu.view.Members(), func(m Member) bool { return m.Name == name && m.Incarnation == incarnation })
-	if i < 0 || g.mu.closing {
-		return
+// send sends a packet to a node, without any guarantee of delivery.
+func (g *Gossip) send(name, address string, packet []byte) {
+	if err := g.list.SendToAddress(memberlist.Address{Addr: address, Name: name}, packet); err != nil {
+		g.log.Debug("cannot send a packet", zap.String("to", name), zap.Error(err))
 	}
-	m := g.mu.view.Members()[i]
-	g.asking.Go(func() {
-		if !g.answers(m) {
-			silent(m)
-		}
-	})
 }
 
-// answers reports whether a node answers a direct ping.
-func (g *Gossip) answers(m Member) bool {
-	at, err := net.ResolveUDPAddr("udp", m.Gossip) // it is ip:port, so there is no lookup
-	if err != nil {
+// sleep waits for d. It returns false at once if this node leaves or closes.
+func (g *Gossip) sleep(d time.Duration) bool {
+	select {
+	case <-time.After(d):
+		return !g.isStopped()
+	case <-g.stopped:
 		return false
 	}
-	for range asks {
-		if _, err := g.list.Ping(gossipName(m), at); err == nil {
-			return true
-		}
+}
+
+// isStopped reports whether this node leaves or closes. It is true whenever mu.closing is.
+func (g *Gossip) isStopped() bool {
+	select {
+	case <-g.stopped:
+		return true
+	default:
+		return false
 	}
-	return false
 }
 
 // Leave announces that this node leaves, so that other nodes report Left at once and stop contacting it. It
@@ -277,6 +282,7 @@ func (g *Gossip) Close() error {
 	// Shutdown does not wait for probes. A probe lasts one interval, scaled by the health score.
 	probe := g.config.Timing.ProbeInterval * time.Duration(g.list.GetHealthScore()+1)
 	err := g.list.Shutdown()
+	close(g.intake.stop)
 	time.Sleep(probe)
 	g.inbox.close()
 	g.telling.Wait()

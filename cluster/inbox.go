@@ -2,9 +2,11 @@ package cluster
 
 import (
 	"bytes"
+	"encoding/binary"
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/hashicorp/memberlist"
 )
@@ -14,7 +16,7 @@ type note struct {
 	kind   noteKind
 	name   string // gossip name
 	gossip string // address
-	meta   []byte
+	meta   []byte // or the payload of a packet
 	death  *note  // for noteSilent: gossip's report of the death
 	member Member // of noteHere and noteActorsHere
 }
@@ -31,6 +33,9 @@ const (
 	noteActorsHere // likewise, for the actor address
 	noteNotReached // another node does not reach this one
 	noteAnnounced  // a node sent its metadata directly
+	noteAck        // a node answered a probe of memberlist
+	noteEchoRequest
+	noteEchoReply
 )
 
 // inbox queues notes for Gossip.run. put never blocks, because memberlist's callbacks hold its lock.
@@ -91,29 +96,52 @@ const goodbye = "\x01bye "
 
 // delegate receives memberlist's callbacks. They hold its lock, so it only queues copies.
 type delegate struct {
-	meta  *atomic.Pointer[[]byte]
-	inbox *inbox
+	meta   *atomic.Pointer[[]byte]
+	digest *atomic.Uint64
+	inbox  *inbox
+	load   *loadMeter
 }
 
 var (
 	_ memberlist.Delegate      = delegate{}
 	_ memberlist.EventDelegate = delegate{}
+	_ memberlist.PingDelegate  = delegate{}
 )
 
 // NodeMeta returns this node's metadata, at most MetaMax bytes.
 func (d delegate) NodeMeta(int) []byte { return *d.meta.Load() }
 
-// NotifyMsg receives announcements, goodbyes and complaints.
+// payloads lists the messages that carry a payload after a prefix, with its size limit.
+var payloads = []struct {
+	prefix string
+	kind   noteKind
+	limit  int
+}{
+	{announcePrefix, noteAnnounced, MetaMax},
+	{notReached, noteNotReached, complaintMost},
+	{echoRequestPrefix, noteEchoRequest, MetaMax},
+	{echoReplyPrefix, noteEchoReply, MetaMax},
+}
+
+// NotifyMsg receives this package's own messages, and ignores unknown ones.
 func (d delegate) NotifyMsg(b []byte) {
-	if meta, ok := bytes.CutPrefix(b, []byte(announcePrefix)); ok && len(meta) <= MetaMax {
-		d.inbox.put(note{kind: noteAnnounced, meta: bytes.Clone(meta)})
-	}
 	if name, ok := strings.CutPrefix(string(b), goodbye); ok {
 		d.inbox.put(note{kind: noteGoodbye, name: name})
 	}
-	if text, ok := bytes.CutPrefix(b, []byte(notReached)); ok && len(text) <= complaintMost {
-		d.inbox.put(note{kind: noteNotReached, meta: bytes.Clone(text)})
+	for _, p := range payloads {
+		if payload, ok := bytes.CutPrefix(b, []byte(p.prefix)); ok && len(payload) <= p.limit {
+			d.inbox.put(note{kind: p.kind, meta: bytes.Clone(payload)})
+		}
 	}
+}
+
+// AckPayload returns the digest of this node's state.
+func (d delegate) AckPayload() []byte { return binary.BigEndian.AppendUint64(nil, d.digest.Load()) }
+
+// NotifyPingComplete reports an ack that arrived within ProbeTimeout.
+func (d delegate) NotifyPingComplete(n *memberlist.Node, took time.Duration, payload []byte) {
+	d.load.recordRoundTrip(time.Now(), took)
+	d.inbox.put(note{kind: noteAck, gossip: n.Address(), meta: bytes.Clone(payload)})
 }
 
 // GetBroadcasts returns no broadcasts.

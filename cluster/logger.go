@@ -37,6 +37,14 @@ type lately struct {
 	at map[string]time.Time
 }
 
+// has reports whether said has recorded a key within sayAgain.
+func (l *lately) has(key string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	at, ok := l.at[key]
+	return ok && time.Since(at) < sayAgain
+}
+
 // said reports whether a warning was logged within sayAgain, and else notes that it is
 // logged now.
 func (l *lately) said(warning string) bool {
@@ -89,7 +97,7 @@ func (w *bridgeWriter) Write(line []byte) (int, error) {
 		return len(line), nil
 	default:
 	}
-	if bytes.HasPrefix(text, []byte("Failed fallback TCP ping")) || bytes.HasPrefix(text, []byte("Push/Pull with")) {
+	if bytes.HasPrefix(text, []byte("Failed fallback TCP ping")) {
 		level = zapcore.InfoLevel // repeated for a silent node, about which its link warns once
 	}
 	// Ignore a trailing port number when detecting repeats, because it changes with each connection.

@@ -124,7 +124,7 @@ func checkAddress(what, address string) error {
 	if ip.IsValid() {
 		name = ip.Zone()
 	}
-	if !hostName.MatchString(name) {
+	if name != "" && !hostName.MatchString(name) {
 		return fmt.Errorf("%s: got host %q, want a DNS name or an IP address", what, host)
 	}
 	return nil

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"slices"
 	"strings"
+	"time"
 
 	"go.uber.org/zap"
 )
@@ -32,53 +33,94 @@ const (
 	complaintMost = 2 << 10
 )
 
-// Unanswered checks the actor address of a member whose actors do not answer. If the member is not there
-// but answers gossip, both nodes log the setting to correct. It does not block.
+// checksMax limits the address checks that run at once, because each may open a connection.
+const checksMax = 2
+
+// overloadedTries is how often an actor address must time out under overload before it is logged as wrong.
+const overloadedTries = 4
+
+// addressCheck identifies the check of one advertised address.
+type addressCheck struct {
+	member  memberKey
+	setting string
+}
+
+// Unanswered checks the actor address of a member whose actors do not answer, unless it was checked within
+// the last minute. If the member is not there but answers gossip, both nodes log the setting to correct. It
+// does not block.
 func (g *Gossip) Unanswered(name string, incarnation uint64) {
 	if g.config.AskActors == nil {
 		return
 	}
-	g.about(name, incarnation, func(m Member) {
-		there, err := g.askActors(m.Address)
-		why := "node " + there + " is there"
-		if err != nil {
-			why = err.Error()
-		} else if there == "" || there == m.String() {
+	g.queueCheck(name, incarnation, settingActors, func(m Member) {
+		if g.checked.has(gossipName(m)) || !g.answers(m) {
 			return
 		}
-		if g.answers(m) {
+		if why := g.actorAddressFault(m); why != "" {
+			if !g.answers(m) { // it has failed meanwhile
+				return
+			}
 			g.sayNotReached(m, settingActors, m.Address, why)
 		}
+		g.checked.said(gossipName(m))
 	})
+}
+
+// actorAddressFault returns why a member is not reached at its actor address, or "".
+func (g *Gossip) actorAddressFault(m Member) string {
+	for try := 1; ; try++ {
+		start := time.Now()
+		there, err := g.askActors(m.Address)
+		switch {
+		case err == nil && (there == "" || there == m.String()):
+			return ""
+		case err == nil:
+			return "node " + there + " is there"
+		case try == overloadedTries || time.Since(start) < askWait || g.load.patience(time.Now()) == 0 || !g.sleep(jitter(askWait)):
+			return err.Error()
+		}
+	}
 }
 
 // NotReached reports that an address that a member advertises through a setting is unreachable. If the
 // member answers gossip, both nodes log the setting to correct. It does not block.
 func (g *Gossip) NotReached(name string, incarnation uint64, setting, address, why string) {
-	g.about(name, incarnation, func(m Member) {
+	g.queueCheck(name, incarnation, setting, func(m Member) {
 		if g.answers(m) {
 			g.sayNotReached(m, setting, address, why)
 		}
 	})
 }
 
-// about calls do in a new goroutine, if the node is a member.
-func (g *Gossip) about(name string, incarnation uint64, do func(Member)) {
+// queueCheck runs check in the background when a slot is free, if the node is still a member then. It does
+// nothing if the same check is waiting or running.
+func (g *Gossip) queueCheck(name string, incarnation uint64, setting string, check func(Member)) {
+	id := addressCheck{memberKey{name, incarnation}, setting}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	for _, m := range g.mu.view.Members() {
-		if m.Name == name && m.Incarnation == incarnation && !g.mu.closing {
-			g.asking.Go(func() { do(m) })
-		}
+	if _, queued := g.mu.checks[id]; queued || g.mu.closing {
+		return
 	}
+	g.mu.checks[id] = struct{}{}
+	g.asking.Go(func() {
+		g.checking <- struct{}{}
+		defer func() { <-g.checking }()
+		g.mu.Lock()
+		m, up := g.mu.view.member(name, incarnation)
+		g.mu.Unlock()
+		if up && !g.isStopped() {
+			check(m)
+		}
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		delete(g.mu.checks, id)
+	})
 }
 
 // sayNotReached logs that a node is unreachable at an advertised address, and sends it a complaint.
 func (g *Gossip) sayNotReached(m Member, setting, address, why string) {
-	select {
-	case <-g.stopped: // the probe may have been canceled
+	if g.isStopped() { // the probe may have been canceled
 		return
-	default:
 	}
 	if g.again.said(setting + gossipName(m)) {
 		return

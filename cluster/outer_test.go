@@ -115,8 +115,9 @@ func TestANodeHearsWhichOfItsPortsIsNotReached(t *testing.T) {
 	if n := a.logs.FilterMessageSnippet("--advertise-actors").Len(); n != 0 {
 		t.Errorf("a port that is reached is called wrong: %v", a.logs.All())
 	}
-	ports.set(self.Address, "")
-	a.Unanswered(self.Name, self.Incarnation)
+	c := startNode(t, "c", "127.0.0.1:0", seeds(a), ask) // nothing listens at its actor address
+	a.awaitMember(t, c.Self())
+	a.Unanswered(c.Self().Name, c.Self().Incarnation)
 	a.awaitLine(t, "--advertise-actors", "reason", "connection refused")
-	b.awaitLine(t, "--advertise-actors", "by", a.Self().String())
+	c.awaitLine(t, "--advertise-actors", "by", a.Self().String())
 }

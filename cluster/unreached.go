@@ -50,7 +50,7 @@ func (m machine) noWay(address string) error {
 // noWay returns an error if this host has no route to a node that is not yet a member. Gossip itself
 // detects members that become unreachable.
 func (g *Gossip) noWay(m Member) error {
-	if g.config.Transport != nil || slices.Contains(g.mu.view.Members(), m) {
+	if g.config.Transport != nil || g.mu.view.isUp(m) {
 		return nil
 	}
 	return thisMachine.noWay(m.Gossip)
@@ -99,7 +99,7 @@ func (g *Gossip) lookAgain() {
 // lookLocked checks for a route to one node.
 func (g *Gossip) lookLocked(name string) []Event {
 	u := g.mu.unreached[name]
-	_, alive := g.mu.alive[name]
+	_, alive := g.mu.live.nodes[name]
 	switch {
 	case u == nil:
 		return nil

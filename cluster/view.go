@@ -212,23 +212,6 @@ func (v View) Members() []Member {
 	return members
 }
 
-// member returns an incarnation, and whether it is Up or is this node.
-func (v *View) member(name string, incarnation uint64) (Member, bool) {
-	if key(v.self) == (memberKey{name, incarnation}) {
-		return v.self, true
-	}
-	if at, found := v.find(name, incarnation); found {
-		return v.claims[at].Member, v.claims[at].up
-	}
-	return Member{}, false
-}
-
-// isUp reports whether Members includes m.
-func (v *View) isUp(m Member) bool {
-	known, up := v.member(m.Name, m.Incarnation)
-	return up && known == m
-}
-
 // Held returns the live incarnations that are not Up, sorted by name and incarnation.
 func (v View) Held() []Member {
 	var members []Member

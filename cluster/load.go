@@ -1,0 +1,134 @@
+package cluster
+
+import (
+	"encoding/binary"
+	"math/bits"
+	"sync"
+	"time"
+)
+
+const (
+	// lateAfter is the delay of a timer, a packet or an answer that is a sign of overload. It is several time
+	// slices of the scheduler.
+	lateAfter = 50 * time.Millisecond
+
+	// watchEvery is how often a node checks its own timers. Signs within one such period count once.
+	watchEvery = time.Second
+
+	// signPeriods is for how many periods a sign counts.
+	signPeriods = 20
+
+	// patienceStep is the extra time that a silent node gets for each sign after the first. A single delay is
+	// no overload.
+	patienceStep = 2 * time.Second
+
+	// patienceMax limits the extra time, so that even a node under permanent overload detects failures.
+	patienceMax = 10 * time.Second
+)
+
+// loadMeter collects signs of overload. Only things that happen late are signs. Missing answers, refutations
+// and memberlist's health score are not, because crashes and partitions cause them on healthy hosts too.
+type loadMeter struct {
+	start time.Time
+
+	mu       sync.Mutex
+	signs    uint64        // bit i is set if there was a sign i periods before period
+	period   int64         // counted from start
+	starved  time.Time     // when this process itself was last late
+	answered time.Time     // when the last round trip ended
+	fastest  time.Duration // the shortest round trip, which is taken as the network's share
+}
+
+// advanceLocked drops the signs that have expired.
+func (l *loadMeter) advanceLocked(now time.Time) {
+	if period := int64(now.Sub(l.start) / watchEvery); period > l.period {
+		l.signs = l.signs << (period - l.period) & (1<<signPeriods - 1)
+		l.period = period
+	}
+}
+
+// recordLocal records that this process does something now that it should have done at due.
+func (l *loadMeter) recordLocal(now, due time.Time) {
+	if now.Sub(due) <= lateAfter {
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.advanceLocked(now)
+	l.signs |= 1
+	l.starved = now
+}
+
+// recordRoundTrip records how long another node took to answer.
+func (l *loadMeter) recordRoundTrip(now time.Time, took time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.answered, l.fastest = now, min(l.fastest, max(took, 0))
+	if took-l.fastest > lateAfter {
+		l.advanceLocked(now)
+		l.signs |= 1
+	}
+}
+
+// starvedSince reports whether this process was late after t.
+func (l *loadMeter) starvedSince(t time.Time) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.starved.After(t)
+}
+
+// answeredSince reports whether a round trip ended after t.
+func (l *loadMeter) answeredSince(t time.Time) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.answered.After(t)
+}
+
+// patience returns the extra time that a silent node gets. It is 0 without overload.
+func (l *loadMeter) patience(now time.Time) time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.advanceLocked(now)
+	return min(time.Duration(max(bits.OnesCount64(l.signs)-1, 0))*patienceStep, patienceMax)
+}
+
+// An echo measures a round trip of any length, whereas memberlist reports only acks within ProbeTimeout. A
+// request has a time stamp and the sender's gossip name after its prefix, and the reply repeats both.
+const (
+	echoRequestPrefix = "\x01echo? "
+	echoReplyPrefix   = "\x01echo! "
+	echoStampSize     = 8
+)
+
+// watch checks this process's timers, and stands in for acks while none arrive.
+func (g *Gossip) watch() {
+	for due := time.Now().Add(watchEvery); g.sleep(watchEvery); due = time.Now().Add(watchEvery) {
+		now := time.Now()
+		g.load.recordLocal(now, due)
+		g.mu.Lock()
+		name, address, ok := g.mu.live.pick()
+		if ok && g.mu.exchanges.withoutDigests(now) {
+			g.exchangeIfDueLocked(address)
+		}
+		g.mu.Unlock()
+		if t := g.config.Timing; ok && !g.load.answeredSince(now.Add(-t.ProbeInterval-t.ProbeTimeout)) {
+			request := binary.BigEndian.AppendUint64([]byte(echoRequestPrefix), uint64(now.Sub(g.load.start)))
+			g.send(name, address, append(request, gossipName(g.self)...))
+		}
+	}
+}
+
+// applyEchoLocked answers a request from a known node, or records a reply to this node.
+func (g *Gossip) applyEchoLocked(n note) {
+	if len(n.meta) < echoStampSize || g.isStopped() {
+		return
+	}
+	stamp, name := time.Duration(binary.BigEndian.Uint64(n.meta)), string(n.meta[echoStampSize:])
+	sender, known := g.mu.live.nodes[name]
+	switch age := time.Since(g.load.start); {
+	case n.kind == noteEchoRequest && known:
+		g.asking.Go(func() { g.send(name, sender.address, append([]byte(echoReplyPrefix), n.meta...)) })
+	case n.kind == noteEchoReply && name == g.mu.live.self && 0 <= stamp && stamp <= age:
+		g.load.recordRoundTrip(time.Now(), age-stamp)
+	}
+}
