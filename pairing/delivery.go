@@ -49,7 +49,7 @@ func (d *Directory) markSent(n *remoteNode, b *delivery, current uint64) {
 
 // holdsBack reports whether a pair's readiness report must wait before it goes to n; see Limits.ReportDelay.
 func (d *Directory) holdsBack(p *pair, n *remoteNode) bool {
-	return (n.idle || n.permit != nil) && d.now.Before(p.heldUntil)
+	return n.idle && d.now.Before(p.heldUntil)
 }
 
 // hasNews reports whether a message for n is ready to be sent for the first time.

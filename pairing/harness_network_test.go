@@ -35,7 +35,7 @@ func (w *harness) fly(f flight) {
 		times = 2
 	}
 	for range times {
-		delay := time.Millisecond
+		delay := time.Millisecond + w.latency
 		if w.chance != nil && w.jitter > 0 {
 			delay += time.Duration(w.chance(w.jitter)) * time.Millisecond
 		}

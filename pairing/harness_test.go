@@ -22,13 +22,17 @@ type harness struct {
 	nodes map[string]*node
 	addrs map[string]*node // the node currently at each address
 
-	cut    map[[2]string]bool // from a to b, by name
-	hold   map[[2]string]bool
-	held   []flight
-	chance func(n int) int // returns a number below n; nil disables random faults
-	loss   int             // percentage of envelopes
-	twice  int
-	jitter int // milliseconds
+	cut     map[[2]string]bool // from a to b, by name
+	hold    map[[2]string]bool
+	held    []flight
+	chance  func(n int) int // returns a number below n; nil disables random faults
+	loss    int             // percentage of envelopes
+	twice   int
+	jitter  int           // milliseconds
+	latency time.Duration // added to every envelope
+
+	onDemand bool // for the nodes that start later
+	limits   Limits
 
 	trace    map[string]bool // "link", "wire", "directory"
 	log      strings.Builder
@@ -67,12 +71,14 @@ type flight struct {
 
 // node is one incarnation of a node.
 type node struct {
-	w       *harness
-	id      messages.Node
-	address string
-	dead    bool
-	dir     *Directory
-	links   map[messages.Node]*Link
+	w        *harness
+	id       messages.Node
+	address  string
+	dead     bool
+	onDemand bool
+	engines  []*messages.EngineDescription // as announced by gossip
+	dir      *Directory
+	links    map[messages.Node]*Link
 	// Per-peer state that outlives a Link, as in the Link's parent actor.
 	peerAddress map[messages.Node]string
 	numbers     map[messages.Node]uint64
@@ -149,13 +155,13 @@ func (w *harness) run(d time.Duration) {
 // start starts a node incarnation at an address.
 func (w *harness) start(name string, incarnation uint64, address string) *node {
 	n := &node{
-		w: w, id: messages.Node{Name: name, Incarnation: incarnation}, address: address,
+		w: w, id: messages.Node{Name: name, Incarnation: incarnation}, address: address, onDemand: w.onDemand,
 		links: map[messages.Node]*Link{}, peerAddress: map[messages.Node]string{}, numbers: map[messages.Node]uint64{},
 		nonces: incarnation << 16, armed: map[any]time.Time{}, sessions: map[messages.Node]*session{}, opened: map[messages.Node][]rdma.Generation{}, slowFence: time.Millisecond,
 		used: map[messages.Node][]messages.Engine{}, said: map[messages.Node]uint64{}, heard: map[messages.Node]uint64{}, up: map[messages.Node]rdma.Generation{},
 		pairs: map[string]*messages.Pairing{}, ready: map[string]bool{}, attached: map[place]messages.Engine{},
 	}
-	n.dir = NewDirectory(DirectoryConfig{Self: n.id})
+	n.dir = NewDirectory(DirectoryConfig{Self: n.id, Limits: w.limits})
 	if w.nodes[name] == nil {
 		w.order = append(w.order, name)
 	}
@@ -185,7 +191,7 @@ func (w *harness) meet(a, b *node) {
 func (n *node) open(peer messages.Node, address string, first uint64) {
 	n.peerAddress[peer] = address
 	c := LinkConfig{
-		Self: n.id, Peer: peer, Cluster: "test", FirstNumber: first,
+		Self: n.id, Peer: peer, Cluster: "test", FirstNumber: first, OnDemand: n.onDemand, Limits: n.w.limits,
 		Nonce: func() uint64 { n.nonces++; return n.nonces },
 	}
 	if s := n.sessions[peer]; s != nil {
@@ -205,6 +211,7 @@ func (n *node) open(peer messages.Node, address string, first uint64) {
 		c.Endpoints = append(c.Endpoints, &messages.Endpoint{Provider: p, Endpoint: []byte(p + "@" + n.address)})
 	}
 	n.links[peer] = NewLink(n.w.now, c)
+	n.list(peer)
 	n.arm(n.links[peer], func() { n.step(peer, Tick{}) })
 }
 
@@ -261,6 +268,7 @@ func (n *node) stepDirectory(ev DirectoryEvent) {
 	if n.dead {
 		return
 	}
+	n.announce(ev)
 	before := map[string]string{}
 	if n.w.seen != nil {
 		before = statesOf(n.dir)
@@ -276,8 +284,8 @@ func (n *node) stepDirectory(ev DirectoryEvent) {
 	n.arm(n.dir, func() { n.stepDirectory(Tick{}) })
 }
 
-// checkReviewed checks that another review would change nothing, so that a step never
-// skips a necessary one.
+// checkReviewed checks that a review of all pairs and nodes would change nothing, so
+// that a step never skips one that it has affected.
 func (w *harness) checkReviewed(n *node, ev DirectoryEvent) {
 	d := n.dir
 	deliveries := func() (k int) {
@@ -288,8 +296,19 @@ func (w *harness) checkReviewed(n *node, ev DirectoryEvent) {
 	}
 	said, sequence, before := d.out, d.sequence, deliveries()
 	d.out = nil
+	for _, s := range slices.Clone(d.ordered) {
+		if !s.settled() && !slices.Contains(d.unsettled, s) {
+			w.violate("%s: after %T slot %s is not listed as unsettled", n.id, ev, s.place)
+		}
+		d.touch(s.place.instance)
+	}
+	for _, o := range d.remotes {
+		d.attend(o)
+	}
 	d.rebuild()
+	d.formPairs()
 	d.review()
+	d.visitRemotes()
 	if len(d.out) > 0 || d.sequence != sequence || deliveries() != before {
 		w.violate("%s: after %T a pair still needed a review: %v", n.id, ev, d.out)
 	}
@@ -298,94 +317,3 @@ func (w *harness) checkReviewed(n *node, ev DirectoryEvent) {
 
 // post queues an event for the Directory, like a message between actors.
 func (n *node) post(ev DirectoryEvent) { n.w.after(0, func() { n.stepDirectory(ev) }) }
-
-// carryOut carries out a Link effect.
-func (n *node) carryOut(peer messages.Node, e LinkEffect) {
-	w := n.w
-	w.say(kindOf(e), n, "%s", printLink(peer, e))
-	switch e := e.(type) {
-	case Transmit:
-		n.transmit(peer, e.Envelope)
-	case Connect:
-		n.connect(peer, e)
-	case FenceSession:
-		n.fence(peer, e.Generation)
-	case Deliver:
-		n.deliver(peer, e.Body)
-	case Up:
-		n.checkUp(peer, e.Generation)
-		n.up[peer] = e.Generation
-		for _, p := range n.pairs {
-			for _, m := range append(slices.Clone(p.PrefillEngine), p.DecodeEngine...) {
-				if m.Node == peer {
-					n.use(m)
-				}
-			}
-		}
-		n.post(LinkUp{Node: peer, Address: n.peerAddress[peer], Generation: e.Generation})
-	case Down:
-		delete(n.up, peer)
-		n.post(LinkDown{Node: peer})
-	case SuspectChanged:
-		n.post(LinkSuspect{Node: peer, Suspect: e.Suspect})
-	case FencedHere:
-		n.post(LinkFenced(e.at(peer)))
-	case Lost:
-		n.post(LinkLost{Node: peer, Cause: e.Cause})
-	case Probed:
-		n.post(NodeProbed{Node: peer, Alive: e.Alive})
-	case Closed:
-		if s := n.sessions[peer]; s != nil {
-			w.violate("%s: closed with generation %s of %s not fenced", n.id, s.gen, peer)
-		}
-		delete(n.links, peer)
-	}
-}
-
-func (f FencedHere) at(peer messages.Node) LinkFenced {
-	return LinkFenced{Node: peer, Generation: f.Generation}
-}
-
-// order carries out a Directory effect.
-func (n *node) order(e DirectoryEffect) {
-	n.w.say("directory", n, "%s", printDirectory(e))
-	switch e := e.(type) {
-	case SendTo:
-		n.w.after(0, func() { n.step(e.Node, Submit{Body: e.Body}) })
-	case ProbeNode:
-		if n.w.noProbes {
-			return
-		}
-		if n.links[e.Node] == nil {
-			n.w.after(0, func() { n.stepDirectory(NodeProbed{Node: e.Node}) })
-			return
-		}
-		n.w.after(0, func() { n.step(e.Node, Probe{}) })
-	case FenceNode:
-		n.w.after(0, func() { n.step(e.Node, FenceWanted{Generation: e.Generation, Reason: e.Reason}) })
-	case Attached:
-		n.attached[place{e.Engine.Instance, e.Engine.Rank}] = e.Engine
-	case Refused:
-		for _, d := range n.wanted {
-			if d.GetEngine().Engine() == e.Engine {
-				n.w.after(time.Second, func() { n.stepDirectory(Attach{Description: d}) })
-			}
-		}
-	case PairUp:
-		n.checkPair(e.Pairing)
-		name := e.Pairing.Prefill + "+" + e.Pairing.Decode
-		n.pairs[name], n.ready[name] = e.Pairing, true
-	case PairUnfit:
-	case PairWaiting:
-		n.ready[e.Prefill+"+"+e.Decode] = false
-	case PairDown:
-		delete(n.pairs, e.Prefill+"+"+e.Decode)
-		delete(n.ready, e.Prefill+"+"+e.Decode)
-	case EngineLost:
-		p := place{e.Engine.Instance, e.Engine.Rank}
-		if n.attached[p] == e.Engine { // a lost local engine stops and is detached
-			delete(n.attached, p)
-			n.w.after(5*time.Millisecond, func() { n.stepDirectory(Detach(e)) })
-		}
-	}
-}

@@ -49,6 +49,12 @@ func printLink(peer messages.Node, e LinkEffect) string {
 		return fmt.Sprintf("provider %s does not reach %s: %s", e.Provider, peer, e.Reason)
 	case Left:
 		return fmt.Sprintf("left %s: acknowledged %v", peer, e.Acknowledged)
+	case Idle:
+		return fmt.Sprintf("idle %s", peer)
+	case Unused:
+		return fmt.Sprintf("unused %s", peer)
+	case Requested:
+		return fmt.Sprintf("requested by %s", peer)
 	case Closed:
 		return fmt.Sprintf("closed %s", peer)
 	}
@@ -63,6 +69,9 @@ func printEnvelope(e *messages.Envelope) string {
 	case *messages.Envelope_HelloAck:
 		return s + fmt.Sprintf("hello-ack %s by %s version %d", b.HelloAck.GetGeneration().Rdma(), b.HelloAck.GetProvider(), b.HelloAck.GetVersion())
 	case *messages.Envelope_Ping:
+		if b.Ping.GetIdle() {
+			s += "idle-"
+		}
 		return s + fmt.Sprintf("ping %d %s seen %d", b.Ping.GetSequence(), b.Ping.GetGeneration().Rdma(), b.Ping.GetNumberSeen())
 	case *messages.Envelope_Pong:
 		return s + fmt.Sprintf("pong %d %s", b.Pong.GetSequence(), b.Pong.GetGeneration().Rdma())
@@ -81,7 +90,11 @@ func printBody(body any) string {
 	case *messages.Room:
 		return fmt.Sprintf("body %d", b.GetRoom())
 	case *messages.Catalog:
-		return fmt.Sprintf("catalog %d part %d of %d: %d engines, have %d", b.GetVersion(), b.GetPart(), b.GetParts(), len(b.GetEngines()), b.GetHave())
+		kept := ""
+		if n := len(b.GetKept()); n > 0 {
+			kept = fmt.Sprintf(", %d kept", n)
+		}
+		return fmt.Sprintf("catalog %d part %d of %d: %d engines%s, have %d", b.GetVersion(), b.GetPart(), b.GetParts(), len(b.GetEngines()), kept, b.GetHave())
 	case *messages.CatalogAck:
 		return strings.TrimSuffix(fmt.Sprintf("catalog-ack %d: %s", b.GetVersion(), b.GetRefused()), ": ")
 	case *messages.Readiness:
@@ -118,6 +131,8 @@ func printDirectory(e DirectoryEffect) string {
 		return fmt.Sprintf("pair down %s+%s: %s", e.Prefill, e.Decode, e.Cause.GetText())
 	case EngineLost:
 		return fmt.Sprintf("engine lost %s: %s", e.Engine, e.Cause.GetText())
+	case OpenLink:
+		return fmt.Sprintf("open %s", e.Node)
 	case ProbeNode:
 		return fmt.Sprintf("probe %s", e.Node)
 	case FenceNode:

@@ -113,9 +113,7 @@ func (w *trouble) act(t *rapid.T) {
 			if rapid.Bool().Draw(t, "forgets numbers") {
 				first = 0
 			}
-			delete(a.up, b.id)
-			a.stepDirectory(LinkDown{Node: b.id})
-			a.open(b.id, a.peerAddress[b.id], first)
+			a.forgetLink(b.id, first)
 		}
 	case 6:
 		a.step(b.id, GossipDown{Cause: &messages.Cause{Kind: messages.CauseKind_CAUSE_PEER_LOST, Text: "gossip is wrong"}})
@@ -190,8 +188,11 @@ func TestRandomFaults(t *testing.T) {
 }
 
 func (w *trouble) check(t *rapid.T) {
+	if w.onDemand && len(w.queue) > 0 {
+		w.violate("%d timers are still running without rooms", len(w.queue))
+	}
 	w.chatter()
-	w.run(time.Second)
+	w.run(400 * time.Millisecond)
 	for _, a := range fixture {
 		n := w.nodes[a]
 		for _, b := range fixture {

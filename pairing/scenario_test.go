@@ -75,7 +75,7 @@ func playIn(t *testing.T, w *harness, text string) string {
 
 // command runs one line of a scenario.
 func (w *harness) command(f []string) error {
-	for _, kind := range []func([]string) (bool, error){w.harnessCommand, w.linkCommand, w.directoryCommand} {
+	for _, kind := range []func([]string) (bool, error){w.harnessCommand, w.linkCommand, w.directoryCommand, w.demandCommand} {
 		if known, err := kind(f); known {
 			return err
 		}
@@ -201,9 +201,7 @@ func (w *harness) linkCommand(f []string) (bool, error) {
 		if arg(3) == "all" {
 			first = 0
 		}
-		delete(n.up, peer)
-		n.stepDirectory(LinkDown{Node: peer})
-		n.open(peer, n.peerAddress[peer], first)
+		n.forgetLink(peer, first)
 	default:
 		return false, nil
 	}

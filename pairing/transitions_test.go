@@ -189,7 +189,7 @@ func comparePicture(t *testing.T, page, name string, rows []string) string {
 		events[arrow] = append(events[arrow], f[1])
 	}
 	var b strings.Builder
-	b.WriteString("```mermaid\nstateDiagram-v2\n    [*] --> waiting\n")
+	b.WriteString("```mermaid\nstateDiagram-v2\n    [*] --> idle\n")
 	for _, arrow := range slices.Sorted(maps.Keys(events)) {
 		fmt.Fprintf(&b, "    %s: %s\n", arrow, strings.Join(events[arrow], ", "))
 	}
@@ -202,6 +202,9 @@ func comparePicture(t *testing.T, page, name string, rows []string) string {
 
 // play injects random faults and then lets the nodes recover.
 func (w *trouble) play(t *rapid.T) {
+	if w.onDemand = rapid.Bool().Draw(t, "on demand"); w.onDemand {
+		w.limits = Limits{IdleAfter: 100 * time.Millisecond, Handshakes: rapid.IntRange(1, 3).Draw(t, "handshakes")}
+	}
 	w.incarnation = 100
 	w.chance = chance(rapid.Uint64().Draw(t, "seed"))
 	for _, name := range fixture {

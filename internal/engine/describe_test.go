@@ -55,6 +55,8 @@ func (p *player) describe(e Effect) {
 		p.say("quiesce room %d", e.Room.Room)
 	case Revoke:
 		p.say("revoke a grant of room %d", e.Room.Room)
+	case *UseLink:
+		p.say("use the link to %s", e.Node.Name)
 	case *FenceLink:
 		p.say("fence: %s", e.Reason)
 	case StampMeta, ClearMeta, StopRoom:

@@ -1,0 +1,122 @@
+package pairing
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+)
+
+// script runs scenario commands, separated by semicolons, and returns their trace.
+func script(t *testing.T, w *harness, format string, args ...any) string {
+	t.Helper()
+	trace := playIn(t, w, "> "+strings.ReplaceAll(fmt.Sprintf(format, args...), "; ", "\n> "))
+	if w.bad != "" {
+		t.Fatal(w.bad)
+	}
+	return trace
+}
+
+const idlePair = "on-demand on; idle-after 1s; start p 1; start d 1; meet p d; attach p prefill P 0 of 1 #11; attach d decode D 0 of 1 #21; run 5s"
+
+// startMany starts nodes with one engine each, and introduces all nodes to each other.
+func startMany(t *testing.T, w *harness, role string, count int) {
+	for i := range count {
+		script(t, w, "on-demand on; start %[1]s%[2]d 1; attach %[1]s%[2]d %[1]s %[1]s%[2]d 0 of 1 #1", role, i)
+	}
+	script(t, w, "meet %s", strings.Join(w.order, " "))
+}
+
+func TestARoomMayBeginAtAnyMomentWhileALinkGoesIdle(t *testing.T) {
+	for _, way := range []string{"p d", "d p"} {
+		woke := map[bool]int{}
+		for at := 1490 * time.Millisecond; at < 1520*time.Millisecond; at += 500 * time.Microsecond {
+			w := newHarness()
+			script(t, w, idlePair+"; say d p; run 100ms")
+			trace := script(t, w, "trace link directory; run %v; say %s; run 15ms; show", at-100*time.Millisecond, way)
+			if strings.Count(trace, "#1: up\n") != 2 || !strings.Contains(trace, "deliver") || strings.Contains(trace, "down") || strings.Contains(trace, "waiting") {
+				t.Fatalf("a message after %v: want it delivered, both ends up and no failure, got\n%s", at, trace)
+			}
+			woke[strings.Contains(trace, "idle")]++
+		}
+		if len(woke) != 2 {
+			t.Errorf("the moments are all on one side of going idle: %v", woke)
+		}
+	}
+}
+
+func TestAPeerThatDiesDuringAWakeUpBecomesSuspectInTime(t *testing.T) {
+	for _, nodes := range [][3]string{{"p", "d", "p"}, {"p", "d", "d"}, {"d", "p", "p"}, {"d", "p", "d"}} {
+		for at := time.Duration(0); at < 6*time.Millisecond; at += time.Millisecond {
+			w := newHarness()
+			trace := script(t, w, idlePair+"; mute on; trace link; say %s %s; run %v; crash %s; run 2510ms", nodes[0], nodes[1], at, nodes[2])
+			if !strings.Contains(trace, "suspect "+nodes[2]+"#1: true") {
+				t.Errorf("%v, crash after %v: the peer is not suspect:\n%s", nodes, at, trace)
+			}
+		}
+	}
+}
+
+func TestAnObserverWhoseTicksAreLateSuspectsNoPeer(t *testing.T) {
+	for late, want := range map[time.Duration]bool{0: true, 200 * time.Millisecond: true, 300 * time.Millisecond: false} {
+		w := newHarness()
+		script(t, w, "start a 1; start b 1; meet a b; run 20ms")
+		l := w.nodes["a"].links[w.nodes["b"].id]
+		for range 10 {
+			l.Step(l.Deadline().Add(late), Tick{})
+		}
+		if l.suspect != want {
+			t.Errorf("ticks are %v late: suspect is %v, want %v", late, l.suspect, want)
+		}
+	}
+}
+
+func TestHandshakesAreBoundedAndEachCatalogIsSentOnce(t *testing.T) {
+	const peers = 40
+	w := newHarness()
+	startMany(t, w, "prefill", peers)
+	startMany(t, w, "decode", 1)
+	d, peak, trace := w.nodes["decode0"], 0, ""
+	for range 300 {
+		trace += script(t, w, "trace wire; run 1ms")
+		busy := 0
+		for _, l := range d.links {
+			if l.phase != idle && l.phase != up {
+				busy++
+			}
+		}
+		peak = max(peak, busy)
+	}
+	if most := 2 * d.dir.c.Limits.Handshakes; peak > most || len(d.ready) != peers {
+		t.Errorf("got %d handshakes at a time and %d pairs, want at most %d and %d", peak, len(d.ready), most, peers)
+	}
+	if got := strings.Count(trace, ": 1 engines"); got != 2*peers {
+		t.Errorf("got %d catalogs, want %d", got, 2*peers)
+	}
+}
+
+func TestNodesThatDoNotAnswerDelayOthersByOnePermit(t *testing.T) {
+	w := newHarness()
+	w.limits.Handshakes = 1
+	startMany(t, w, "prefill", 1)
+	startMany(t, w, "decode", 1)
+	script(t, w, "crash prefill0; run 1ms")
+	script(t, w, "start p 1; attach p prefill P 0 of 1 #1; start dead 1; attach dead decode X 0 of 1 #1; meet p dead; crash dead; run 1ms")
+	if script(t, w, "meet p decode0; run 1900ms"); w.nodes["p"].ready["P+decode0"] {
+		t.Fatal("paired while both permits were taken")
+	}
+	if script(t, w, "run 200ms"); !w.nodes["p"].ready["P+decode0"] {
+		t.Error("not paired after the permits have expired")
+	}
+}
+
+func TestSlowPeersCauseNoRepeatedCatalogs(t *testing.T) {
+	const peers = 12
+	w := newHarness()
+	w.latency = 200 * time.Millisecond // a round trip takes three times the first resend delay
+	startMany(t, w, "prefill", peers)
+	startMany(t, w, "decode", 1)
+	if got := strings.Count(script(t, w, "trace wire; run 30s"), ": 1 engines"); got != 2*peers {
+		t.Errorf("got %d catalogs, want %d", got, 2*peers)
+	}
+}
