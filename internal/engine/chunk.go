@@ -35,7 +35,7 @@ func (m *Machine) onNamedChunk(q *request, c Chunk) error {
 	case c.Last && c.Tokens != q.prompt.Length:
 		return fmt.Errorf("it is the last, and the prompt has %d tokens", q.prompt.Length)
 	case m.config.Naming.Layers > 0 && c.Layers >= m.config.Naming.Layers:
-		return fmt.Errorf("layers is %d, which covers all of the engine's layers: want 0 for all layers", c.Layers)
+		return fmt.Errorf("layers is %d: want 0 for all layers, or a count below %d", c.Layers, m.config.Naming.Layers)
 	case c.Last && c.Layers == 0 && len(c.Value) != m.config.Naming.ValueBytes:
 		return fmt.Errorf("the value has %d bytes, want the %d declared at attach", len(c.Value), m.config.Naming.ValueBytes)
 	}

@@ -60,7 +60,7 @@ func (m *Machine) find(q *request) {
 	name, candidates := m.prefills.named(q.from), m.candidates(q.from)
 	switch size := m.dpSize(name); {
 	case size > 0 && q.from.DP >= size:
-		m.abort(q, m.cause(messages.CauseKind_CAUSE_PROTOCOL, "prefill dp rank is %d, instance %s has %d: want 0 to %d", q.from.DP, name, size, size-1))
+		m.abort(q, m.cause(messages.CauseKind_CAUSE_PROTOCOL, "prefill dp rank is %d, instance %s has dp size %d: want 0 to %d", q.from.DP, name, size, size-1))
 	case len(candidates) > 0 && !slices.ContainsFunc(candidates, func(c string) bool { return m.Unfit[c] == nil }):
 		m.abort(q, m.Unfit[candidates[0]])
 	case m.naming() && name != "" && (q.from.DP >= 0 || size == 1):

@@ -160,8 +160,8 @@ func (m *Machine) onInquired(a Arrival, answer *messages.Inquired) {
 	case sibling:
 		q.announced, q.turn = q.announced || answer.GetKnown(), max(q.turn, answer.GetTurn())
 		q.absent = !answer.GetKnown() && !answer.GetWaiting()
-		// A request older than inquiryEvery waits for the decider only if it is queued there. If the decider
-		// lacks the request, the caller may be waiting for this rank's pages before calling the decider.
+		// After inquiryEvery, stop waiting for a decider that does not have the request. The caller may be
+		// waiting for this rank's pages before calling the decider.
 		q.follows = answer.GetWaiting() || m.now.Sub(q.since) < inquiryEvery
 	default:
 		if (answer.GetKnown() || answer.GetWaiting()) && !slices.Contains(q.contacts, a.From) {

@@ -35,8 +35,7 @@ type Live struct {
 	Report
 	Holder Holder
 	Tables []kv.PoolTable // the pages that the request holds
-	// Running is set if the room's actor knows more about the request than the Machine does. Pass the
-	// actor's RoomView to Add.
+	// Running is set while the request's room has an actor. Live.Add then fills in the room's progress.
 	Running bool
 }
 

@@ -106,7 +106,7 @@ const (
 	inquiryPause  = 20 * time.Millisecond
 	inquiriesMost = 64
 
-	// askedMost limits the number of rooms in Machine.asked. Rooms with a local caller do not count. The
+	// askedMost limits the number of rooms in Machine.asked. Rooms in Machine.requests do not count. The
 	// limit equals the default length of a decode queue. Forgetting an inquiry is safe, because decode asks
 	// again.
 	askedMost = 4096

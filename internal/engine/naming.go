@@ -131,7 +131,7 @@ func (m *Machine) explain(q *request, t *taken) error {
 	if other := m.handles[t.by]; !m.inherited(other) {
 		owner = fmt.Sprintf("room %d", other.id.Room)
 	}
-	return fmt.Errorf("%s is asked for by room %d, and %s (handle %d) may still write it: it is free once that room is complete or quiet", t, q.id.Room, owner, t.by)
+	return fmt.Errorf("%s is asked for by room %d, and %s (handle %d) may still write it: wait until that handle is complete or quiet", t, q.id.Room, owner, t.by)
 }
 
 // offer notifies the decode engines of a request before the request router forwards the request to

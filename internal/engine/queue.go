@@ -162,8 +162,8 @@ func (m *Machine) mayExceedShare(head *request) bool {
 	return m.pools.fits(all) || m.large(head)
 }
 
-// enterShare counts q as unannounced. It is called when q receives its pages. A request that has pages on
-// the other side is not counted, except by a follower.
+// enterShare is called on both sides when q receives its pages. It adds them to m.unannounced if q has no
+// pages on the other side yet. A follower always adds them.
 func (m *Machine) enterShare(q *request) {
 	if q.reported != messages.Inquire_MOVING {
 		m.ask(q, messages.Inquire_MOVING) // prefill must stop treating the request as stalled

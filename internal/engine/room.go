@@ -161,7 +161,7 @@ func (r *Room) step(now time.Time, ev transfer.Event) {
 	r.times.note(now, r.machine.Progress())
 }
 
-// payload returns the bytes that have moved, capped at the machine's Payload, because r.bytes counts a
+// payload returns the bytes that have moved, capped at r.machine.Payload, because r.bytes counts a
 // repeated write each time.
 func (r *Room) payload() uint64 {
 	if r.outcome.GetComplete() {

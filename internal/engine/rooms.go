@@ -259,7 +259,7 @@ func (m *Machine) retire(r *entry) {
 	}
 	granters, cause := r.exited.granters, r.Outcome.Cause
 	if r.exited.unsettled > 0 {
-		// Quiet must list every generation on which a write may still land. The crash may have lost
+		// A messages.Quiet must list every generation on which a write may still land. The crash may have lost
 		// completions, and RoomQuiesced omits generations that only this side has fenced. So no Quiet
 		// is sent, and the receivers close their grants with a revoke or a fence.
 		granters, r.neverQuiet = nil, true

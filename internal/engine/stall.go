@@ -178,7 +178,7 @@ func (m *Machine) keepOldest(stalled []*request, percent int, waiter *request) {
 			why = "decode engine " + at.from.String() + " has had no pages for its queue"
 		}
 		m.abort(q, m.cause(messages.CauseKind_CAUSE_NO_CAPACITY,
-			"no capacity: %s for at least %v, and prefill needs its pages for other requests", why, m.config.Limits.StallAfter))
+			"no capacity: %s for at least %v, and prefill needs this request's pages for others", why, m.config.Limits.StallAfter))
 	}
 }
 
