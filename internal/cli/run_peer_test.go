@@ -2,6 +2,7 @@ package cli
 
 import (
 	"encoding/json"
+	"fmt"
 	"net/http"
 	"os"
 	"strings"
@@ -28,29 +29,58 @@ func (p *supervised) warnings(t *testing.T, node string) (found []string) {
 	return found
 }
 
+// link opens the link between two nodes without engines, by a preflight.
+func link(t *testing.T, a, b *supervised) {
+	t.Helper()
+	a.httpAddress(t) // the node has started
+	a.log.await(t, "member up")
+	b.log.await(t, "member up")
+	if code, stdout, stderr := kvferry("preflight", "--address", b.httpAddress(t)); code != 0 {
+		t.Fatalf("preflight: exit code %d: %s%s", code, stdout, stderr)
+	}
+	a.log.await(t, "link up")
+	b.log.await(t, "link up")
+}
+
 // The libraries log too, so this takes whole processes.
 func TestAPeerThatFailsIsOneWarningAndOneThatLeavesIsNone(t *testing.T) {
-	for signal, faults := range map[os.Signal]int{syscall.SIGTERM: 0, syscall.SIGKILL: 1, syscall.SIGSTOP: 1} {
-		t.Run(signal.String(), func(t *testing.T) {
+	for _, tc := range []struct {
+		signal           os.Signal
+		keepOpen         bool
+		warnings, fences int
+	}{
+		{syscall.SIGTERM, true, 0, 0}, {syscall.SIGKILL, true, 1, 1}, {syscall.SIGSTOP, true, 1, 1},
+		{syscall.SIGTERM, false, 0, 0}, {syscall.SIGKILL, false, 1, 0},
+	} {
+		t.Run(fmt.Sprint(tc.signal, ", keep open: ", tc.keepOpen), func(t *testing.T) {
 			t.Parallel()
-			environ := []string{"KVFERRY_BIND=127.0.0.1:0", "KVFERRY_LOG_JSON=true", "KVFERRY_PROVIDERS=tcp"}
+			environ := []string{"KVFERRY_BIND=127.0.0.1:0", "KVFERRY_LOG_JSON=true", "KVFERRY_PROVIDERS=tcp", fmt.Sprint("KVFERRY_LINK_KEEP_OPEN=", tc.keepOpen)}
 			a := supervise(t, "", environ, "run", "--name", "a")
 			b := supervise(t, "", environ, "run", "--name", "b", "--join", a.log.await(t, `"gossip":"(.*?)"`))
-			a.log.await(t, "link up")
-			b.log.await(t, "link up")
-			noError(t, a.Process.Signal(signal))
-			b.log.await(t, "no seed lets")
-			if got := append(a.warnings(t, "a"), b.warnings(t, "b")...); len(got) != faults {
-				t.Errorf("got %d warnings, want %d: %s", len(got), faults, got)
+			link(t, a, b)
+			for end := time.Now().Add(time.Minute); !tc.keepOpen && b.status(t).Links[0].State != "idle"; time.Sleep(10 * time.Millisecond) {
+				if time.Now().After(end) {
+					t.Fatal("the link does not go idle")
+				}
 			}
-			response, err := (&http.Client{Timeout: time.Minute}).Get("http://" + b.httpAddress(t) + "/v1/node")
-			noError(t, err)
-			defer response.Body.Close()
-			var n status.Node
-			noError(t, json.NewDecoder(response.Body).Decode(&n))
-			if n.Counters.Fences != uint64(faults) {
-				t.Errorf("got %d fences, want %d", n.Counters.Fences, faults)
+			noError(t, a.Process.Signal(tc.signal))
+			b.log.await(t, "no seed lets")
+			b.log.await(t, "link lost")
+			if got := append(a.warnings(t, "a"), b.warnings(t, "b")...); len(got) != tc.warnings {
+				t.Errorf("got %d warnings, want %d: %s", len(got), tc.warnings, got)
+			}
+			if got := b.status(t).Counters.Fences; got != uint64(tc.fences) {
+				t.Errorf("got %d fences, want %d", got, tc.fences)
 			}
 		})
 	}
+}
+
+func (p *supervised) status(t *testing.T) (n status.Node) {
+	t.Helper()
+	response, err := (&http.Client{Timeout: time.Minute}).Get("http://" + p.httpAddress(t) + "/v1/node")
+	noError(t, err)
+	defer response.Body.Close()
+	noError(t, json.NewDecoder(response.Body).Decode(&n))
+	return n
 }

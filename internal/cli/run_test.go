@@ -163,8 +163,8 @@ func TestLeaveEndsTheProgramWithSuccess(t *testing.T) {
 
 func TestAFrozenPeerDoesNotFailAShutdown(t *testing.T) {
 	a := supervise(t, "", nil, "run", "--bind", "127.0.0.1:0")
-	b := supervise(t, "", nil, "run", "--bind", "127.0.0.1:0", "--drain-timeout", "100ms", "--join", a.log.await(t, `"gossip": "(.*?)"`))
-	b.log.await(t, "link up")
+	b := supervise(t, "", nil, "run", "--bind", "127.0.0.1:0", "--drain-timeout", "100ms", "--link-keep-open", "--join", a.log.await(t, `"gossip": "(.*?)"`))
+	link(t, a, b)
 	noError(t, a.Process.Signal(syscall.SIGSTOP))
 	noError(t, b.Process.Signal(syscall.SIGTERM))
 	b.awaitSuccess(t)

@@ -127,7 +127,7 @@ def test_servers_of_one_host_find_each_other(start: Start) -> None:
     ranks = [start("127.0.0.1", 30000), start("localhost", 30001)]
     for rank in ranks:
         rank.socket()
-    until(lambda: all("link up" in rank.said() for rank in ranks), 10)
+    until(lambda: all("member up" in rank.said() for rank in ranks), 10)
 
 
 def test_a_server_that_starts_again_at_once_has_a_node_of_its_own(start: Start) -> None:

@@ -2,11 +2,6 @@ package processes
 
 import (
 	"fmt"
-	"io"
-	"os"
-	"os/exec"
-	"path/filepath"
-	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -14,48 +9,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"kvferry/internal/agent"
 	"kvferry/kv"
 	"kvferry/node"
 	"kvferry/tests/harness"
 )
-
-// running is a node process without an engine.
-type running struct {
-	*logged
-	cmd     *exec.Cmd
-	address string // gossip address
-}
-
-// run starts a node and waits until it listens. before is an optional wrapper command, such as unshare
-// or ip.
-func run(t *testing.T, before []string, args ...string) *running {
-	t.Helper()
-	path, err := program()
-	if err != nil {
-		t.Fatal(err)
-	}
-	command := append(append(before[:len(before):len(before)], path, "run"), args...)
-	r := &running{logged: &logged{}, cmd: exec.Command(command[0], command[1:]...)}
-	r.cmd.Stderr, r.cmd.Stdout = r.logged, io.Discard
-	r.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := r.cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = r.cmd.Process.Kill(); _ = r.cmd.Wait() })
-	awaitLog(t, r.logged, "node started")
-	r.address = regexp.MustCompile(`"gossip": ?"([^"]+)"`).FindStringSubmatch(r.lines("node started")[0])[1]
-	return r
-}
-
-// files counts the open file descriptors of the process.
-func (r *running) files(t *testing.T) int {
-	t.Helper()
-	all, err := os.ReadDir(filepath.Join("/proc", fmt.Sprint(r.cmd.Process.Pid), "fd"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	return len(all)
-}
 
 // A prefill engine paired with 128 decode ranks on four nodes has four sessions, one per node.
 func TestFieldB37ANodeHasOneSessionForAllItsRanks(t *testing.T) {
@@ -63,6 +21,7 @@ func TestFieldB37ANodeHasOneSessionForAllItsRanks(t *testing.T) {
 		s := &harness.Sessions{Open: map[string]int{}}
 		w.Config = func(host string, c *node.Config) {
 			if host == "10.0.0.1" {
+				c.Links.KeepOpen = true
 				s.Provider = c.Embed.Providers[0]
 				c.Embed.Providers[0] = s
 			}
@@ -92,10 +51,10 @@ func TestFieldB37ANodeHasOneSessionForAllItsRanks(t *testing.T) {
 // descriptors are available again.
 func TestFieldB37DescriptorsLevelOffAndTheirLimitIsSurvived(t *testing.T) {
 	harness.Long(t, "waits for descriptors")
-	a := run(t, nil, "--name", "a", "--bind", "127.0.0.1:0", "--providers", "tcp")
+	a := serve(t, nil, agent.Prefill, "a", "--bind", "127.0.0.1:0", "--providers", "tcp", "--link-keep-open")
 	peer := func(name string) *running {
 		t.Helper()
-		return run(t, nil, "--name", name, "--bind", "127.0.0.1:0", "--providers", "tcp", "--join", a.address)
+		return serve(t, nil, agent.Decode, name, "--bind", "127.0.0.1:0", "--providers", "tcp", "--join", a.address)
 	}
 	peer("stays")
 	awaitLog(t, a.logged, "link up", `"stays#`)
@@ -142,9 +101,9 @@ func TestFieldB37DescriptorsLevelOffAndTheirLimitIsSurvived(t *testing.T) {
 // twice. Restarted with the same name and port, it rejoins within two seconds.
 func TestFieldB42ASignalEndsAProcessInTime(t *testing.T) {
 	harness.Long(t, "waits for six processes")
-	a := run(t, nil, "--name", "a", "--bind", "127.0.0.1:0")
+	a := run(t, nil, "--name", "a", "--bind", "127.0.0.1:0", "--link-keep-open")
 	b := run(t, nil, "--name", "b", "--bind", "127.0.0.1:0", "--join", a.address)
-	awaitLog(t, a.logged, "link up")
+	link(t, nil, b.logged, 1)
 	stop := func(r *running, signals int) {
 		t.Helper()
 		since := time.Now()
@@ -163,10 +122,10 @@ func TestFieldB42ASignalEndsAProcessInTime(t *testing.T) {
 	}
 	again := func() {
 		t.Helper()
-		before := len(a.lines("link up"))
+		before := len(a.lines("member up"))
 		since := time.Now()
 		b = run(t, nil, "--name", "b", "--bind", b.address, "--join", a.address)
-		for len(a.lines("link up")) == before {
+		for len(a.lines("member up")) == before {
 			if time.Since(since) > 20*time.Second {
 				t.Fatalf("it is no member again:\n%s", a.all())
 			}
@@ -175,6 +134,7 @@ func TestFieldB42ASignalEndsAProcessInTime(t *testing.T) {
 		if took := time.Since(since); took > 2*time.Second {
 			t.Errorf("it was a member again after %v", took)
 		}
+		link(t, nil, b.logged, 1)
 	}
 	stop(b, 1)
 	if left := a.lines("left"); len(left) == 0 {

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"kvferry/internal/agent"
 )
 
 // inside returns a command prefix that runs a program in a network namespace.
@@ -18,8 +20,8 @@ func inside(namespace string, more ...string) []string {
 // four spellings of its address is still one member.
 func TestFieldB63NodesReachEachOtherByIPv6AndByName(t *testing.T) {
 	t.Run("loopback", func(t *testing.T) {
-		a := run(t, nil, "--name", "a", "--bind", "[::1]:0")
-		b := run(t, nil, "--name", "b", "--bind", "[::1]:0", "--providers", "tcp", "--join", a.address)
+		a := serve(t, nil, agent.Prefill, "a", "--bind", "[::1]:0")
+		b := serve(t, nil, agent.Decode, "b", "--bind", "[::1]:0", "--providers", "tcp", "--join", a.address)
 		awaitLog(t, b.logged, "link up", `"a#`, `"tcp"`)
 		if !strings.HasPrefix(b.address, "[::1]:") {
 			t.Errorf("its address is %s, want brackets", b.address)
@@ -39,10 +41,10 @@ func TestFieldB63NodesReachEachOtherByIPv6AndByName(t *testing.T) {
 			t.Skip(err)
 		}
 	}
-	a := run(t, inside(names[0]), "--name", "a", "--bind", "[::]:7946", "--advertise", "six-a")
-	b := run(t, inside(names[1]), "--name", "b", "--bind", "[::]:7946", "--advertise", "six-b",
+	a := serve(t, inside(names[0]), agent.Prefill, "a", "--bind", "[::]:7946", "--advertise", "six-a")
+	b := serve(t, inside(names[1]), agent.Decode, "b", "--bind", "[::]:7946", "--advertise", "six-b",
 		"--join", "six-a,[fd07:0::1]:7946,fd07::1,"+addresses[0]+":7946")
-	c := run(t, inside(names[1]), "--name", "c", "--bind", "[::]:7956", "--join", addresses[0])
+	c := serve(t, inside(names[1]), agent.Decode, "c", "--bind", "[::]:7956", "--join", addresses[0])
 	for peer, l := range map[string]*running{`"a#`: b, `"b#`: a, `"c#`: a} {
 		awaitLog(t, l.logged, "link up", peer)
 	}
@@ -75,8 +77,8 @@ func TestFieldB48ANodeBehindABridgeTellsTheAddressThatOthersReach(t *testing.T) 
 	for _, ns := range names {
 		output(t, "ip", "-n", ns, "addr", "add", "172.17.0.1/16", "dev", "lo") // lo is listed first
 	}
-	a := run(t, inside(names[0]), "--name", "a", "--bind", "0.0.0.0:7946", "--advertise", addresses[0])
-	b := run(t, inside(names[1]), "--name", "b", "--bind", "0.0.0.0:7946", "--join", addresses[0])
+	a := serve(t, inside(names[0]), agent.Prefill, "a", "--bind", "0.0.0.0:7946", "--advertise", addresses[0])
+	b := serve(t, inside(names[1]), agent.Decode, "b", "--bind", "0.0.0.0:7946", "--join", addresses[0])
 	awaitLog(t, a.logged, "link up", `"b#`)
 	if b.address != addresses[1]+":7946" {
 		t.Errorf("it tells %s, want %s", b.address, addresses[1])
@@ -96,7 +98,7 @@ func TestFieldB48ANodeBehindABridgeTellsTheAddressThatOthersReach(t *testing.T) 
 // memory. If that fails, they log the reason once and use the next provider. A node without another
 // provider is rejected with a reason.
 func TestFieldB75NodesOfOneHostThatAreApartFindAProvider(t *testing.T) {
-	a := run(t, nil, "--name", "a", "--bind", "127.0.0.1:0")
+	a := serve(t, nil, agent.Prefill, "a", "--bind", "127.0.0.1:0")
 	for name, before := range map[string][]string{
 		"ipc":  {"unshare", "--ipc"},
 		"pid":  {"unshare", "--pid", "--fork", "--kill-child", "--mount-proc"},
@@ -105,7 +107,7 @@ func TestFieldB75NodesOfOneHostThatAreApartFindAProvider(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			output(t, append(before[:len(before):len(before)], "true")...)
-			b := run(t, before, "--name", name, "--bind", "127.0.0.1:0", "--join", a.address)
+			b := serve(t, before, agent.Decode, name, "--bind", "127.0.0.1:0", "--join", a.address)
 			awaitLog(t, b.logged, "link up", `"a#`)
 			up := b.lines("link up")[0]
 			why := append(b.lines("does not reach"), a.lines("does not reach", `"`+name+"#")...)
@@ -117,8 +119,8 @@ func TestFieldB75NodesOfOneHostThatAreApartFindAProvider(t *testing.T) {
 	}
 	t.Run("shm only", func(t *testing.T) {
 		names, addresses := namespaces(t)
-		a := run(t, inside(names[0]), "--name", "a", "--bind", addresses[0]+":7946")
-		b := run(t, inside(names[1]), "--name", "b", "--bind", addresses[1]+":7946", "--providers", "shm", "--join", addresses[0])
+		a := serve(t, inside(names[0]), agent.Prefill, "a", "--bind", addresses[0]+":7946")
+		b := serve(t, inside(names[1]), agent.Decode, "b", "--bind", addresses[1]+":7946", "--providers", "shm", "--join", addresses[0])
 		awaitLog(t, b.logged, "no common provider connects the two nodes", `"a#`, `"shm"`)
 		if len(a.lines("link up")) > 0 || len(a.lines("does not reach", "another network namespace")) != 1 {
 			t.Errorf("they are linked, or nobody says why not:\n%s", a.all())

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"kvferry/internal/agent"
 	"kvferry/tests/harness"
 )
 
@@ -108,8 +109,8 @@ func awaitLog(t *testing.T, l *logged, with ...string) {
 // Nodes in the same namespace use shared memory.
 func TestNodesThatCannotShareMemoryUseTCP(t *testing.T) {
 	names, addresses := namespaces(t)
-	a := startIn(t, names[0], "--name", "a", "--bind", addresses[0]+":7946")
-	b := startIn(t, names[1], "--name", "b", "--bind", addresses[1]+":7946", "--join", addresses[0]+":7946")
+	a := serve(t, inside(names[0]), agent.Prefill, "a", "--bind", addresses[0]+":7946").logged
+	b := serve(t, inside(names[1]), agent.Decode, "b", "--bind", addresses[1]+":7946", "--join", addresses[0]+":7946").logged
 	awaitLog(t, a, "link up", `"tcp"`)
 	awaitLog(t, b, "link up", `"tcp"`)
 	why := append(a.lines("does not reach"), b.lines("does not reach")...)
@@ -124,7 +125,7 @@ func TestNodesThatCannotShareMemoryUseTCP(t *testing.T) {
 	if !strings.Contains(strings.Join(why, ""), "another network namespace") {
 		t.Errorf("the reason is not said: %s", why)
 	}
-	beside := startIn(t, names[0], "--name", "c", "--bind", addresses[0]+":7956", "--join", addresses[0]+":7946")
+	beside := serve(t, inside(names[0]), agent.Decode, "c", "--bind", addresses[0]+":7956", "--join", addresses[0]+":7946").logged
 	awaitLog(t, beside, "link up", `"peer": "a#`, `"shm"`)
 }
 
@@ -133,8 +134,8 @@ func TestNodesThatCannotShareMemoryUseTCP(t *testing.T) {
 func TestAHostThatVanishesIsGivenUpAndComesBack(t *testing.T) {
 	harness.Long(t, "waits for a host to be given up")
 	names, addresses := namespaces(t)
-	a := startIn(t, names[0], "--name", "a", "--bind", addresses[0]+":7946", "--providers", "tcp")
-	startIn(t, names[1], "--name", "b", "--bind", addresses[1]+":7946", "--providers", "tcp", "--join", addresses[0]+":7946")
+	a := serve(t, inside(names[0]), agent.Prefill, "a", "--bind", addresses[0]+":7946", "--providers", "tcp").logged
+	serve(t, inside(names[1]), agent.Decode, "b", "--bind", addresses[1]+":7946", "--providers", "tcp", "--join", addresses[0]+":7946")
 	awaitLog(t, a, "link up")
 	set := func(state string) {
 		t.Helper()

@@ -18,6 +18,7 @@ import (
 	"testing"
 	"time"
 
+	"kvferry/internal/agent"
 	"kvferry/tests/harness"
 )
 
@@ -199,8 +200,8 @@ func TestRunFindsOthersAndLeaves(t *testing.T) {
 	a, aLog := runNode(t, "--name", "a")
 	address := aLog.find(t, regexp.MustCompile(`"gossip": ?"([^"]+)"`))
 	b, bLog := runNode(t, "--name", "b", "--join", address)
-	aLog.find(t, regexp.MustCompile(`(?i)(join|link up).*b#`))
-	bLog.find(t, regexp.MustCompile(`(?i)(join|link up).*a#`))
+	aLog.find(t, regexp.MustCompile(`member up.*b#`))
+	bLog.find(t, regexp.MustCompile(`member up.*a#`))
 	for _, c := range []*exec.Cmd{b, a} {
 		if err := c.Process.Signal(syscall.SIGTERM); err != nil {
 			t.Fatal(err)
@@ -215,9 +216,9 @@ func TestRunFindsOthersAndLeaves(t *testing.T) {
 // timeout(1) signals a process and then its group. The node treats both signals as one stop request,
 // and notifies its peers.
 func TestSignalsOfOneMomentAreOneRequest(t *testing.T) {
-	a := run(t, nil, "--name", "a", "--bind", "127.0.0.1:0")
+	a := run(t, nil, "--name", "a", "--bind", "127.0.0.1:0", "--link-keep-open")
 	b := run(t, nil, "--name", "b", "--bind", "127.0.0.1:0", "--join", a.address)
-	awaitLog(t, a.logged, "link up", `"b#`)
+	link(t, nil, b.logged, 1)
 	for range 2 {
 		if err := b.cmd.Process.Signal(syscall.SIGTERM); err != nil {
 			t.Fatal(err)
@@ -232,9 +233,9 @@ func TestSignalsOfOneMomentAreOneRequest(t *testing.T) {
 
 // The peer is frozen, so a graceful leave would run into its time-out.
 func TestALaterSignalEndsANodeAtOnce(t *testing.T) {
-	a := run(t, nil, "--name", "a", "--bind", "127.0.0.1:0")
+	a := run(t, nil, "--name", "a", "--bind", "127.0.0.1:0", "--link-keep-open")
 	b := run(t, nil, "--name", "b", "--bind", "127.0.0.1:0", "--join", a.address)
-	awaitLog(t, b.logged, "link up", `"a#`)
+	link(t, nil, b.logged, 1)
 	if err := a.cmd.Process.Signal(syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
@@ -258,20 +259,26 @@ func TestALaterSignalEndsANodeAtOnce(t *testing.T) {
 // The peer of a frozen process loses the link; tests/failures checks how soon. When the process
 // continues, the link comes back up with the same incarnation.
 func TestAStoppedProcessIsGivenUpAndComesBack(t *testing.T) {
-	_, log := runNode(t, "--name", "a")
-	address := log.find(t, regexp.MustCompile(`"gossip": ?"([^"]+)"`))
-	b, _ := runNode(t, "--name", "b", "--join", address)
-	log.find(t, regexp.MustCompile(`link up`))
-	since := time.Now()
-	if err := b.Process.Signal(syscall.SIGSTOP); err != nil {
-		t.Fatal(err)
+	for _, flag := range []string{"--link-keep-open=true", "--link-keep-open=false"} {
+		t.Run(flag, func(t *testing.T) {
+			t.Parallel()
+			a := serve(t, nil, agent.Prefill, "a", "--bind", "127.0.0.1:0", flag)
+			b := serve(t, nil, agent.Decode, "b", "--bind", "127.0.0.1:0", "--join", a.address)
+			awaitLog(t, a.logged, "link up")
+			if err := b.cmd.Process.Signal(syscall.SIGSTOP); err != nil {
+				t.Fatal(err)
+			}
+			awaitLog(t, a.logged, "link lost")
+			if err := b.cmd.Process.Signal(syscall.SIGCONT); err != nil {
+				t.Fatal(err)
+			}
+			for stop := time.Now().Add(20 * time.Second); len(a.lines("link up")) < 2; time.Sleep(20 * time.Millisecond) {
+				if time.Now().After(stop) {
+					t.Fatalf("the link does not come up again:\n%s", a.all())
+				}
+			}
+		})
 	}
-	log.find(t, regexp.MustCompile(`link lost`))
-	t.Logf("lost after %v", time.Since(since))
-	if err := b.Process.Signal(syscall.SIGCONT); err != nil {
-		t.Fatal(err)
-	}
-	log.find(t, regexp.MustCompile(`(?s)link lost.*link up`))
 }
 
 // lineLog collects a process's log and lets a test wait for a line.

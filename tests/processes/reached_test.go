@@ -2,8 +2,11 @@ package processes
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"time"
+
+	"kvferry/internal/agent"
 )
 
 // One node advertises the actor address of another. The real owner of the address stays the member, in
@@ -75,11 +78,11 @@ func TestAWrongOuterPortIsNamed(t *testing.T) {
 			t.Parallel()
 			host := newSegment(t, 1)
 			at := func(port int) string { return fmt.Sprintf("%s:%d", host.addresses[0], port) }
-			third := startIn(t, host.names[0], "--name", "b", "--providers", "tcp", "--bind", at(7000))
+			third := serve(t, inside(host.names[0]), agent.Decode, "b", "--providers", "tcp", "--bind", at(7000)).logged
 			awaitLog(t, third, "node started")
-			peer := startIn(t, host.names[0], "--name", "a", "--providers", "tcp", "--bind", at(7010), "--join", at(7000))
+			peer := serve(t, inside(host.names[0]), agent.Prefill, "a", "--providers", "tcp", "--bind", at(7010), "--join", at(7000)).logged
 			awaitLog(t, peer, "link up")
-			wrong := startIn(t, host.names[0], "--name", "z", "--providers", "tcp", "--bind", at(7020), "--join", at(7010), c.setting, at(c.port))
+			wrong := serve(t, inside(host.names[0]), agent.Decode, "z", "--providers", "tcp", "--bind", at(7020), "--join", at(7010), c.setting, at(c.port)).logged
 			awaitLog(t, peer, "member up", `"z#`)
 			since := time.Now()
 			awaitLog(t, wrong, "\terror\t", c.setting, at(c.port), c.why)
@@ -94,4 +97,18 @@ func TestAWrongOuterPortIsNamed(t *testing.T) {
 			}
 		})
 	}
+}
+
+// Nodes without engines try each other's data port only in a preflight.
+func TestPreflightFindsAWrongDataPortBeforeEnginesAttach(t *testing.T) {
+	t.Parallel()
+	host := newSegment(t, 1)
+	at, in := host.addresses[0], inside(host.names[0])
+	a := run(t, in, "--name", "a", "--providers", "tcp", "--bind", at+":7000")
+	wrong := run(t, in, "--name", "z", "--providers", "tcp", "--bind", at+":7010", "--join", a.address, "--advertise-data", at+":5")
+	awaitLog(t, a.logged, "member up")
+	if out, err := preflight(t, in, a.logged); err == nil || !strings.Contains(string(out), "refused") {
+		t.Errorf("got %v: %s", err, out)
+	}
+	awaitLog(t, wrong.logged, "\terror\t", "--advertise-data", at+":5")
 }

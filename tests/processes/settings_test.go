@@ -63,9 +63,5 @@ func TestNodesOfOneHostNeedNoNames(t *testing.T) {
 	}
 	startIn(t, s.names[0], "--bind", "0.0.0.0:7950", "--join", "127.0.0.1")
 	startIn(t, s.names[0], "--bind", "0.0.0.0:0", "--join", "127.0.0.1")
-	for stop := time.Now().Add(time.Minute); len(first.lines("link up")) < 2; time.Sleep(20 * time.Millisecond) {
-		if time.Now().After(stop) {
-			t.Fatalf("three nodes of one host without names do not work together:\n%s", first.all())
-		}
-	}
+	link(t, inside(s.names[0]), first, 2)
 }

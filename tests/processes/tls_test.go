@@ -14,6 +14,8 @@ import (
 	"regexp"
 	"testing"
 	"time"
+
+	"kvferry/internal/agent"
 )
 
 // oneCertificate creates a self-signed certificate that serves as both the CA and the node
@@ -54,16 +56,15 @@ func TestNodesWithCertificatesTalkToNobodyElse(t *testing.T) {
 		t.Fatal(err)
 	}
 	certificate, key := oneCertificate(t)
-	secure := []string{"--actors-ca", certificate, "--actors-cert", certificate, "--actors-key", key}
-	_, a := runNode(t, append(secure, "--name", "a")...)
-	address := a.find(t, regexp.MustCompile(`"gossip": ?"([^"]+)"`))
-	_, plain := runNode(t, "--name", "plain", "--join", address)
-	plain.find(t, regexp.MustCompile(`member up.*a#`))
-	_, b := runNode(t, append(secure, "--name", "b", "--join", address)...)
-	b.find(t, regexp.MustCompile(`link up.*"peer": ?"a#`))
-	a.find(t, regexp.MustCompile(`link up.*"peer": ?"b#`))
-	if regexp.MustCompile(`link up.*plain#`).MatchString(a.String()) || regexp.MustCompile(`link up`).MatchString(plain.String()) {
-		t.Errorf("there is a link with one that shows no certificate:\n%s\n%s", a.String(), plain.String())
+	secure := []string{"--bind", "127.0.0.1:0", "--actors-ca", certificate, "--actors-cert", certificate, "--actors-key", key}
+	a := serve(t, nil, agent.Prefill, "a", secure...)
+	plain := serve(t, nil, agent.Decode, "plain", "--bind", "127.0.0.1:0", "--join", a.address)
+	awaitLog(t, plain.logged, "\twarn\t", `"a#`) // its handshake has failed
+	b := serve(t, nil, agent.Decode, "b", append(secure, "--join", a.address)...)
+	awaitLog(t, b.logged, "link up", `"a#`)
+	awaitLog(t, a.logged, "link up", `"b#`)
+	if len(a.lines("link up", "plain#"))+len(plain.lines("link up")) > 0 {
+		t.Errorf("there is a link with a node that has no certificate:\n%s\n%s", a.all(), plain.all())
 	}
 	out, err := exec.Command(path, "run", "--actors-ca", certificate).CombinedOutput()
 	if want := "actors-cert: got none"; err == nil || !regexp.MustCompile(want).Match(out) {
