@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"fmt"
 	"net"
 	"slices"
@@ -248,6 +249,24 @@ func (c Config) resolve() (Config, error) {
 	if c.Rooms, err = c.Rooms.Resolve(); err != nil {
 		return c, err
 	}
+	if err := checkLinks(c.Links); err != nil {
+		return c, err
+	}
 	c.Links = c.Links.Resolve()
 	return c, c.resolveAddresses()
+}
+
+// checkLinks rejects negative limits for on-demand links.
+func checkLinks(l LinkLimits) error {
+	return cmp.Or(
+		notNegative("Links.IdleAfter", l.IdleAfter), notNegative("Links.Handshakes", l.Handshakes),
+		notNegative("Links.HandshakeSpacing", l.HandshakeSpacing), notNegative("Links.ReportDelay", l.ReportDelay),
+	)
+}
+
+func notNegative[T int | time.Duration](field string, got T) error {
+	if got < 0 {
+		return fmt.Errorf("%s: got %v, want 0 or more", field, got)
+	}
+	return nil
 }

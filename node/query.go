@@ -25,7 +25,7 @@ type query struct {
 // startQueries creates what asks and answers queries. The actors must be running.
 func (n *Node) startQueries() (err error) {
 	n.survey = survey.New(operated{n})
-	n.checker = preflight.New(preflight.Config{Env: n.env, Self: n.self, Transport: n.transport, Stopped: n.stopped, Ask: n.askForCheck})
+	n.checker = preflight.New(preflight.Config{Env: n.env, Self: n.self, Transport: n.transport, Peer: n.peer, Stopped: n.stopped, Ask: n.askForCheck})
 	n.relay, err = relay.Start(relay.Config{
 		// The relay is named like a peer actor, so that the firewall admits its messages. The name cannot
 		// collide with that of a real peer, because node names contain no "$".

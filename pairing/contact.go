@@ -37,6 +37,9 @@ func mayHave(listed *NodeListed, instance string) bool {
 
 // wants reports whether this node needs a node's catalog.
 func (d *Directory) wants(n *remoteNode) bool {
+	if d.c.Limits.AllEngines && n.listed != nil && (n.listed.Prefill || n.listed.Decode) {
+		return true
+	}
 	return d.awaits(n) || slices.ContainsFunc(d.local, func(c *claim) bool { return related(n.listed, c) })
 }
 

@@ -52,6 +52,9 @@ type Limits struct {
 	IdleAfter time.Duration
 	// KeepOpen keeps on-demand links up without rooms.
 	KeepOpen bool
+	// AllEngines makes a node fetch the catalog of every node that has engines, even if they
+	// do not concern its own.
+	AllEngines bool
 	// Handshakes limits the nodes that this node is contacting at a time. The same limit
 	// applies to the nodes whose first handshake it is answering.
 	Handshakes int

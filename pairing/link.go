@@ -132,6 +132,8 @@ func (l *Link) Step(now time.Time, ev LinkEvent) []LinkEffect {
 		l.wake()
 	case Use:
 		l.use()
+	case Hold:
+		l.onHold(ev.Held)
 	case Probe:
 		l.onProbe()
 	case Leave:

@@ -62,6 +62,10 @@ type (
 	// has emitted Unused. A room's message has the same effect.
 	Use struct{}
 
+	// Hold keeps the Link up for a user other than rooms, until a Hold with Held false. Unlike
+	// Use, it does not delay going idle afterwards.
+	Hold struct{ Held bool }
+
 	// Probe checks whether the peer responds. Probed answers it within
 	// Limits.ProbeTimeout.
 	Probe struct{}
@@ -88,3 +92,4 @@ func (Leave) linkEvent()            {}
 func (Tick) linkEvent()             {}
 func (Open) linkEvent()             {}
 func (Use) linkEvent()              {}
+func (Hold) linkEvent()             {}

@@ -9,6 +9,7 @@ import (
 // demand tracks whether rooms need an on-demand Link. docs/protocol.md has the rules D1 to D8.
 type demand struct {
 	usedAt   time.Time // the last use by a room; zero if the Link is not in use
+	held     bool      // see Hold
 	polled   bool      // Unused has been emitted since usedAt
 	offer    uint64    // sequence of the last unanswered ping that offered to go idle; 0 if there is none
 	wakeBy   time.Time // deadline of the current wake-up; zero if there is none
@@ -24,7 +25,7 @@ func (l *Link) unopened() bool { return l.phase == idle && !l.greeted }
 
 // needed reports whether this node has a reason to keep a generation.
 func (l *Link) needed() bool {
-	return !l.c.OnDemand || l.c.Limits.KeepOpen || !l.usedAt.IsZero() || !l.probeAt.IsZero()
+	return !l.c.OnDemand || l.c.Limits.KeepOpen || l.held || !l.usedAt.IsZero() || !l.probeAt.IsZero()
 }
 
 // mayIdle reports whether this node is willing to end the current generation.
@@ -37,6 +38,14 @@ func (l *Link) use() {
 	if l.c.OnDemand {
 		l.usedAt, l.polled = l.now, false
 		l.wake()
+	}
+}
+
+func (l *Link) onHold(held bool) {
+	if l.held = held; held {
+		l.wake()
+	} else if l.mayIdle() {
+		l.ping() // offers to go idle
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	"go.uber.org/zap/zapcore"
 
 	"kvferry/actors"
+	"kvferry/internal/observe"
 	"kvferry/messages"
 	"kvferry/pairing"
 	"kvferry/transport/rdma"
@@ -38,6 +39,7 @@ type peer struct {
 	parting    bool               // one of the two nodes leaves on purpose
 	warned     bool               // the current outage has been logged as a warning
 	idle       bool               // the last generation went idle, and nothing has failed since
+	holds      []uint64           // the IDs of the HoldLink messages that are in force
 	view       view
 }
 
@@ -97,6 +99,11 @@ func (p *peer) Receive(c actor.Context) {
 		p.step(c, pairing.Open{})
 	case *actors.UseLink:
 		p.step(c, pairing.Use{})
+	case *observe.HoldLink:
+		p.hold(c, m.ID, true)
+		m.Reply(p.view.Link)
+	case *observe.ReleaseLink:
+		p.hold(c, m.ID, false)
 	case *actors.ProbeNode:
 		p.step(c, pairing.Probe{})
 	case *actors.NodeDown:
@@ -120,6 +127,15 @@ func (p *peer) Receive(c actor.Context) {
 	default:
 		p.config.Env.Unexpected(c)
 	}
+}
+
+// hold adds or removes a holder of the link.
+func (p *peer) hold(c actor.Context, id uint64, held bool) {
+	p.holds = slices.DeleteFunc(p.holds, func(other uint64) bool { return other == id })
+	if held {
+		p.holds = append(p.holds, id)
+	}
+	p.step(c, pairing.Hold{Held: len(p.holds) > 0})
 }
 
 func (p *peer) onDataMoved(c actor.Context, m *actors.DataMoved) {

@@ -13,6 +13,7 @@ import (
 // view follows a link's effects, to describe the link to operators.
 type view struct {
 	status.Link
+	trusted string               // the state to which a suspect link returns
 	offered []*messages.Endpoint // by the remote node
 	failed  map[string]string    // why each provider last failed to connect
 }
@@ -49,10 +50,10 @@ func (v *view) note(effect pairing.LinkEffect, own []*messages.Endpoint) bool {
 		}
 		v.State, v.LastError = "down", e.Cause.GetText()
 	case pairing.SuspectChanged:
-		if e.Suspect && (v.State == "up" || v.State == "idle") {
-			v.State = "suspect"
+		if e.Suspect && v.Healthy() {
+			v.State, v.trusted = "suspect", v.State
 		} else if !e.Suspect && v.State == "suspect" {
-			v.State = "up"
+			v.State = v.trusted
 		}
 	case pairing.Misfit:
 		v.State = cmp.Or(v.State, "connecting")

@@ -81,7 +81,7 @@ func pairDetail(p status.Pair) string {
 	}
 	notes := append([]string{incomplete(status.Prefill, p.PrefillEngines), incomplete(status.Decode, p.DecodeEngines)}, p.Why...)
 	for _, l := range p.Links {
-		if l.State != "up" {
+		if !l.Healthy() {
 			notes = append(notes, fmt.Sprintf("link from %s to %s is %s", l.Node, l.Peer, l.State))
 		}
 		notes = append(notes, prefixed(l.Provider+": ", l.Why), prefixed("last link error: ", l.LastError))

@@ -122,6 +122,22 @@ func TestGaugesAndStagesFollowARoom(t *testing.T) {
 	})
 }
 
+func TestAnIdleLinkIsNoFault(t *testing.T) {
+	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+		o := instances(w, 1, 1, 1)
+		for room := range uint64(2) {
+			o.Completes(harness.Ask{Room: 1 + room, Length: 16})
+			time.Sleep(time.Minute)
+		}
+		e := scrapeAll(w)
+		e.want(t, `kvferry_links{state="idle"`, 2)
+		e.want(t, `kvferry_provider_links`, 2)
+		e.want(t, `kvferry_pair_ready`, 2)
+		e.want(t, `kvferry_fences_total`, 0)
+		e.want(t, `kvferry_refused_data_total`, 0)
+	})
+}
+
 func TestAFailureOfAnotherRankAloneIsVisible(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		s, err := instances(w, 4, 2, 1).Prefill[1].Prefill.Open(t.Context(), node.SendRequest{Room: 1, Tokens: 16, Wait: time.Second})

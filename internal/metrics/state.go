@@ -84,10 +84,10 @@ func (s series) counters(c status.Counters) {
 
 // links counts links instead of naming their peers, which would take a series for every two nodes.
 func (s series) links(links []status.Link) {
-	states := map[string]float64{"connecting": 0, "up": 0, "suspect": 0, "down": 0}
+	states := map[string]float64{"connecting": 0, "up": 0, "idle": 0, "suspect": 0, "down": 0}
 	providers := map[string]float64{}
 	for _, l := range links {
-		if states[l.State]++; l.State == "up" {
+		if states[l.State]++; l.Healthy() {
 			providers[l.Provider]++
 		}
 	}
@@ -95,7 +95,7 @@ func (s series) links(links []status.Link) {
 		s.with("state", state).send("kvferry_links", n, "Data connections to other nodes.")
 	}
 	for provider, n := range providers {
-		s.with("provider", provider).send("kvferry_provider_links", n, "Data connections that are up.")
+		s.with("provider", provider).send("kvferry_provider_links", n, "Data connections that are up or idle.")
 	}
 }
 

@@ -9,6 +9,16 @@ import (
 	"kvferry/messages"
 )
 
+// HoldLink asks a peer actor to bring its link up, and to keep it up until a ReleaseLink with the same ID. It
+// may be repeated. Reply gets the link's current state; it runs in that actor and must not block.
+type HoldLink struct {
+	ID    uint64
+	Reply func(status.Link)
+}
+
+// ReleaseLink ends a HoldLink.
+type ReleaseLink struct{ ID uint64 }
+
 // links holds the latest report of each peer actor.
 type links struct {
 	mu sync.Mutex

@@ -16,6 +16,10 @@ func (r *Recorder) Node(now time.Time, pairs []pairing.PairStatus, known []pairi
 	node := status.Node{Name: r.node, Engines: []status.Engine{}, Pairs: []status.Pair{}, Links: r.Links(), Counters: r.Counters()}
 	linksTo := map[string][]status.Link{} // by instance
 	here := map[string]bool{}             // instances with an engine on this node
+	byPeer := make(map[string]status.Link, len(node.Links))
+	for _, l := range node.Links {
+		byPeer[l.Peer] = l
+	}
 	for _, e := range known {
 		name := e.Engine.Instance
 		if i := slices.IndexFunc(local, func(in *engine.Inspection) bool { return in.Engine == e.Engine }); i >= 0 {
@@ -27,8 +31,8 @@ func (r *Recorder) Node(now time.Time, pairs []pairing.PairStatus, known []pairi
 			})
 		}
 		toNode := func(l status.Link) bool { return l.Peer == e.Node.Name }
-		if i := slices.IndexFunc(node.Links, toNode); i >= 0 && !slices.ContainsFunc(linksTo[name], toNode) {
-			linksTo[name] = append(linksTo[name], node.Links[i])
+		if l, ok := byPeer[e.Node.Name]; ok && !slices.ContainsFunc(linksTo[name], toNode) {
+			linksTo[name] = append(linksTo[name], l)
 		}
 	}
 	for _, p := range pairs {

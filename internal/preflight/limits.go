@@ -13,21 +13,25 @@ const (
 	// scratchesMost is how many scratch regions a node holds for sending, and how many for receiving.
 	scratchesMost = 2
 
-	// checksMost is how many data checks run at a time in the cluster.
+	// checksMost is how many data checks run at a time in the cluster, and thus how many links they hold.
 	checksMost = 8
 
 	// bareChecksMost limits the data checks of a cluster without pairs. Up to 64 nodes, it covers every
 	// pair of nodes in both directions.
 	bareChecksMost = 4096
 
-	// linkWait is how long a data check waits for the link, because a node may just have joined.
-	linkWait = 3 * time.Second
+	// linkWait is how long a data check waits for its link. The first handshake may include a provider whose
+	// packets are dropped, which takes pairing.Limits.ConnectTimeout to give up.
+	linkWait = 8 * time.Second
 
-	// writeWait limits the writes of a data check, moveWait each side, and checkWait the whole check. The
-	// differences let the sender and the receiver report what they waited for.
+	// linkPoll is how often it asks meanwhile: about the time of one handshake.
+	linkPoll = 5 * time.Millisecond
+
+	// writeWait limits the writes of a data check, moveWait each side once its link is up, and checkWait the
+	// whole check. The differences let the sender and the receiver report what they waited for.
 	writeWait = 9 * time.Second
 	moveWait  = 10 * time.Second
-	checkWait = 12 * time.Second
+	checkWait = 20 * time.Second
 
 	// runMost limits a preflight. Checks that have not run by then fail.
 	runMost = 10 * time.Minute

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"kvferry/actors"
+	"kvferry/internal/observe"
 	"kvferry/internal/status"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
@@ -36,12 +37,14 @@ func (c *Checker) Answer(ctx context.Context, r Request) (Moved, error) {
 	if err := CheckBytes(r.Bytes); err != nil {
 		return Moved{}, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, moveWait)
-	defer cancel()
-	provider, err := c.awaitLink(ctx, r.Peer.Name)
+	hold := c.Env.NextID()
+	defer c.Env.System.Root.Send(c.Peer(r.Peer), &observe.ReleaseLink{ID: hold})
+	provider, err := c.holdLink(ctx, r.Peer, hold)
 	if err != nil {
 		return Moved{}, err
 	}
+	ctx, cancel := context.WithTimeout(ctx, moveWait)
+	defer cancel()
 	if r.Target != nil {
 		return c.write(ctx, r)
 	}
@@ -52,27 +55,33 @@ func (c *Checker) Answer(ctx context.Context, r Request) (Moved, error) {
 	return moved, nil
 }
 
-// awaitLink waits until the link to a node is up, and returns its provider.
-func (c *Checker) awaitLink(ctx context.Context, peer string) (string, error) {
+// holdLink holds the link to a node, waits until it is up, and returns its provider. The state comes from the
+// peer actor itself, because a link that was up before the hold may have gone idle since.
+func (c *Checker) holdLink(ctx context.Context, peer messages.Node, id uint64) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, linkWait)
 	defer cancel()
-	for {
-		changed, link := c.Env.Recorder.Changed(), status.Link{State: "absent"}
-		for _, l := range c.Env.Recorder.Links() {
-			if l.Peer == peer {
-				link = l
-			}
-		}
-		if link.State == "up" {
-			return link.Provider, nil
-		}
+	link, replies := status.Link{State: "absent"}, make(chan status.Link, 1)
+	hold := &observe.HoldLink{ID: id, Reply: func(l status.Link) {
 		select {
-		case <-changed:
+		case replies <- l:
+		default:
+		}
+	}}
+	for again := time.After(0); link.State != "up"; {
+		select {
+		case <-again:
+			c.Env.System.Root.Send(c.Peer(peer), hold)
+			again = time.After(linkPoll)
+		case link = <-replies:
 		case <-ctx.Done():
+			if link.State == "idle" || link.State == "" { // the hold has begun a handshake
+				link.State = "connecting"
+			}
 			facts := slices.DeleteFunc([]string{link.State, link.LastError, link.Why}, func(s string) bool { return s == "" })
-			return "", fmt.Errorf("the link from %s to %s is %s", c.Self.Name, peer, strings.Join(facts, "; "))
+			return "", fmt.Errorf("the link from %s to %s is %s", c.Self.Name, peer.Name, strings.Join(facts, "; "))
 		}
 	}
+	return link.Provider, nil
 }
 
 func (c *Checker) receive(ctx context.Context, r Request) (Moved, error) {

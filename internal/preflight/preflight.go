@@ -23,7 +23,8 @@ type Config struct {
 	Env       *actors.Env
 	Self      messages.Node
 	Transport *actor.PID
-	Stopped   <-chan struct{} // closed when the providers have stopped
+	Peer      func(messages.Node) *actor.PID // returns the peer actor for a node
+	Stopped   <-chan struct{}                // closed when the providers have stopped
 	// Ask passes a request to Checker.Answer on a node, which may be the local one.
 	Ask func(context.Context, messages.Node, Request) (Moved, error)
 }

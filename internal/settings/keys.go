@@ -106,6 +106,10 @@ func (s *Settings) keys() []key {
 			help: "How long a draining node still accepts rooms, so that routers can react."},
 		{name: "drain-timeout", field: &c.DrainTimeout, unit: duration, zero: "20s", reloads: true,
 			help: "Time from the start of a drain until the open rooms are aborted."},
+		{name: "link-idle-after", field: &c.Links.IdleAfter, unit: duration, zero: "30s",
+			help: "How long the link to another node stays up after its last room."},
+		{name: "link-keep-open", field: &c.Links.KeepOpen, unit: boolean,
+			help: "Never let this node's links go idle. Each then costs pings and connections, but no room waits for a handshake."},
 		{name: "gossip-dead-memory", field: &c.Timing.DeadMemory, unit: duration, zero: "30s",
 			help: "How long gossip keeps contacting a node that was declared dead, so that it can rejoin after a partition."},
 

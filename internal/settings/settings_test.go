@@ -60,6 +60,7 @@ func TestAWrongValueOfAnyKeyIsLocated(t *testing.T) {
 		"tls-ca": "words", "tls-cert": "[a]", "tls-key": "[a]", "tls-name": "{a: b}", "engine-socket-group": "no-such-group",
 		"providers": "udp|[tcp, tcp]|[[tcp]]", "checksum": "some", "rdma-device": "a:b|mlx5_0\nproviders: tcp", "rdma-traffic-class": "256", "rdma-service-level": "16",
 		"rdma-queue-pairs": "17", "stall-after": "5|-1s", "stalled-share": "101|75%", "drain-delay": "-1s", "drain-timeout": "soon", "gossip-dead-memory": "-1s",
+		"link-idle-after": "30|-1s", "link-keep-open": "always",
 		"log-level": "loud", "log-rooms": "some", "log-json": "2", "trace-endpoint": "a:4318|http://me:s3cret@a", "trace-ratio": "2|-1|NaN|0,5",
 	}
 	all := "" // one wrong value for each key
@@ -190,7 +191,8 @@ func TestZeroMeansWhatTheNodeUses(t *testing.T) {
 	if row := regexp.MustCompile("DrainTimeout` \\| (\\w+)").FindSubmatch(page); row != nil {
 		s.node.DrainTimeout, _ = time.ParseDuration(string(row[1]))
 	}
-	for _, name := range []string{"stall-after", "stalled-share", "gossip-dead-memory", "drain-timeout"} {
+	s.node.Links = s.node.Links.Resolve()
+	for _, name := range []string{"link-idle-after", "stall-after", "stalled-share", "gossip-dead-memory", "drain-timeout"} {
 		if k, _ := s.key(name); fmt.Sprint(k.value()) != k.zero {
 			t.Errorf("%s: zero means %v, but the table says %s", name, k.value(), k.zero)
 		}

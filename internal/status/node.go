@@ -82,11 +82,14 @@ type Failure struct {
 type Link struct {
 	Node      string `json:"node"`
 	Peer      string `json:"peer"`
-	State     string `json:"state"` // "connecting", "up", "suspect" or "down"
+	State     string `json:"state"` // "connecting", "up", "idle", "suspect" or "down"
 	Provider  string `json:"provider,omitempty"`
 	Why       string `json:"why,omitempty"` // why this provider carries the data
 	LastError string `json:"last_error,omitempty"`
 }
+
+// Healthy reports whether the link is up, or is idle because no room needs it.
+func (l Link) Healthy() bool { return l.State == "up" || l.State == "idle" }
 
 // Counters counts what has happened since the node started.
 type Counters struct {

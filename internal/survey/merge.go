@@ -133,7 +133,7 @@ func mergeLinks(views []status.Link) []status.Link {
 		if insight(other.Why) > insight(kept.Why) {
 			kept, other = other, kept
 		}
-		if kept.State == "up" {
+		if kept.Healthy() {
 			kept.State = other.State
 		}
 		kept.LastError = cmp.Or(kept.LastError, other.LastError)

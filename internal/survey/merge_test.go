@@ -107,6 +107,15 @@ func TestLinkComesFromTheSideThatKnowsWhy(t *testing.T) {
 	}
 }
 
+func TestAnIdleSideDoesNotHideAFault(t *testing.T) {
+	idle, down := status.Link{Node: "a", Peer: "b", State: "idle"}, status.Link{Node: "b", Peer: "a", State: "down"}
+	for _, views := range [][]status.Link{{idle, down}, {down, idle}} {
+		if got := mergeLinks(views); got[0].State != "down" {
+			t.Errorf("got %+v from %+v", got, views)
+		}
+	}
+}
+
 func TestOmittedPairsAreDeclared(t *testing.T) {
 	all := healthy()
 	all[0].Answer = withinLimit(all[0].Node, 0)

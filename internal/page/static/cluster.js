@@ -51,7 +51,7 @@ function pairDetail(pair) {
     ...roles.map(role => [role, pair[`${role}_engines`]]).map(([role, {have, want}]) => have < want && `${have} of ${want} ${role} engines`),
     ...pair.why ?? [],
     ...pair.links.flatMap(link => [
-      link.state !== 'up' && `link from ${link.node} to ${link.peer} is ${link.state}`,
+      !['up', 'idle'].includes(link.state) && `link from ${link.node} to ${link.peer} is ${link.state}`,
       link.why && `${link.provider}: ${link.why}`, link.last_error && `last link error: ${link.last_error}`]),
   ]);
   const failure = pair.last_failure;
