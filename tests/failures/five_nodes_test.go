@@ -24,8 +24,8 @@ type five struct {
 
 func newFive(w *harness.Cluster) *five { return newFiveWith(w, func(string, *node.Config) {}) }
 
-// newFiveWith is newFive with another config of each node.
-func newFiveWith(w *harness.Cluster, config func(host string, c *node.Config)) *five {
+// newStoppable prepares a cluster whose hosts can be stopped. It starts no node.
+func newStoppable(w *harness.Cluster, config func(host string, c *node.Config)) *five {
 	f := &five{w: w, nodes: map[string]*harness.Member{}, legs: map[string]*harness.Engine{}}
 	w.Fate = func(from, to string, _ *rdma.Write) mem.Fate {
 		for _, host := range []string{from, to} {
@@ -40,6 +40,12 @@ func newFiveWith(w *harness.Cluster, config func(host string, c *node.Config)) *
 		c.Embed.Providers[0] = &stillProvider{Provider: c.Embed.Providers[0], f: f, host: host}
 	}
 	w.Net.SetFaults(fabric.Faults{Latency: 200 * time.Microsecond, Hold: true})
+	return f
+}
+
+// newFiveWith is newFive with another config of each node.
+func newFiveWith(w *harness.Cluster, config func(host string, c *node.Config)) *five {
+	f := newStoppable(w, config)
 	two := harness.Layout(w.T, harness.SmallModel(), 2, 1, 16, kv.NHD, 64)
 	one := harness.Layout(w.T, harness.SmallModel(), 1, 1, 16, kv.NHD, 64)
 	other := harness.Layout(w.T, harness.SmallModel(), 1, 1, 8, kv.HND, 128)

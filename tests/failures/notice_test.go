@@ -14,33 +14,35 @@ import (
 	"kvferry/tests/virtual"
 )
 
+// deaths lists the ways in which a node dies.
+var deaths = map[string]func(f *five, name string){
+	// kill -9: its host tells who had connections.
+	"killed": func(f *five, name string) {
+		m := f.nodes[name]
+		m.Down = true
+		f.w.Net.Kill(m.Host)
+		for _, o := range f.nodes {
+			if o != m {
+				f.w.Data.Cut(m.Host, o.Host)
+			}
+		}
+	},
+	// Its host is gone: no FIN, no RST, no completion.
+	"vanished": func(f *five, name string) {
+		m := f.nodes[name]
+		m.Down = true
+		f.silent.Store(m.Host, time.Now().Add(time.Hour))
+		f.w.Net.Crash(m.Host)
+	},
+	// SIGSTOP: connections stay, nothing is answered.
+	"stopped": func(f *five, name string) { f.rest(name, time.Hour); f.nodes[name].Down = true },
+}
+
 // A node dies, in the three ways in which nodes do. At every node that is left the rooms
 // that it had a part in end within noticedWithin, with its name in the cause; and the
 // rooms that it had no part in go on. All settings are the defaults, and time is virtual,
 // so the bound is exact.
 func TestADeadNodeIsNoticedAndOthersAreNotDisturbed(t *testing.T) {
-	deaths := map[string]func(f *five, name string){
-		// kill -9: its host tells who had connections.
-		"killed": func(f *five, name string) {
-			m := f.nodes[name]
-			m.Down = true
-			f.w.Net.Kill(m.Host)
-			for _, o := range f.nodes {
-				if o != m {
-					f.w.Data.Cut(m.Host, o.Host)
-				}
-			}
-		},
-		// Its host is gone: no FIN, no RST, no completion.
-		"vanished": func(f *five, name string) {
-			m := f.nodes[name]
-			m.Down = true
-			f.silent.Store(m.Host, time.Now().Add(time.Hour))
-			f.w.Net.Crash(m.Host)
-		},
-		// SIGSTOP: connections stay, nothing is answered.
-		"stopped": func(f *five, name string) { f.rest(name, time.Hour); f.nodes[name].Down = true },
-	}
 	phases := 9 // of the beat of gossip
 	if virtual.RaceDetector {
 		phases = 1 // it sees the same code in each

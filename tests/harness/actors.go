@@ -10,6 +10,7 @@ import (
 	"kvferry/actors"
 	"kvferry/messages"
 	"kvferry/node"
+	"kvferry/pairing"
 )
 
 // Hold keeps the actor of an engine busy for so long.
@@ -51,3 +52,29 @@ func EngineActor(place string) func(id string) bool {
 // NoticedWithin is the promise: with every setting at its default, the rooms of a dead
 // node have ended everywhere else, for their callers, before this.
 const NoticedWithin = 3 * time.Second
+
+// Sessions returns the number of data sessions that a node has open.
+func (m *Member) Sessions() int {
+	open := make(chan int, 1)
+	m.Fabric.System().Root.Send(actor.NewPID(m.Fabric.Address(), "kvferry/transport"), &actors.InspectTransport{
+		Reply: func(n actors.InFlight) { open <- n.Sessions },
+	})
+	return <-open
+}
+
+// WaitIdle waits until no node has a data session. It fails the test if that takes much longer than
+// Limits.IdleAfter.
+func (w *Cluster) WaitIdle() {
+	w.T.Helper()
+	time.Sleep(time.Second) // for handshakes that have no session yet
+	limit := time.Now().Add(pairing.Limits{}.Resolve().IdleAfter + 5*time.Second)
+	for _, m := range w.Nodes {
+		for !m.Down && m.Sessions() > 0 {
+			if time.Now().After(limit) {
+				w.T.Errorf("sessions of %s: got %d, want 0", m.Self(), m.Sessions())
+				return
+			}
+			time.Sleep(time.Second)
+		}
+	}
+}

@@ -77,6 +77,7 @@ func (e *eagerPrefill) carry(c actor.Context, r *actors.RoomBase, effect transfe
 
 func TestACustomEngineActorMovesARoom(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+		talked := watchEnvelopes(w)
 		o := harness.NewOne(w)
 		if err := o.P.Prefill.Detach(w.Ctx(time.Minute)); err != nil {
 			t.Fatal(err)
@@ -97,6 +98,19 @@ func TestACustomEngineActorMovesARoom(t *testing.T) {
 			Engine: e.Self, Props: env.Props(func() actor.Actor { return &eagerPrefill{e, at} }), Reply: func(*actor.PID, error) {}, Gone: func() {},
 		})
 		if got := (&harness.Pair{Cluster: w, Decode: o.D}).Receive(harness.Ask{Room: 1, Length: 64, From: "custom"}); !got.Complete {
+			t.Error(got.Cause)
+		}
+
+		// The engine must also serve a node that joins later, over a link that has gone idle.
+		later := w.Attach(w.Start("c", "10.0.0.3"), "e", o.DecodeLayout, kv.Rank{}, false)
+		w.WaitIdle()
+		talked()
+		time.Sleep(2 * linkLimits.ReprobeEvery)
+		if got := talked(); got != "" {
+			t.Errorf("without rooms: got messages between %q, want none", got)
+		}
+		o.P.Fill(2, at, 0, 64)
+		if got := (&harness.Pair{Cluster: w, Decode: later}).Receive(harness.Ask{Room: 2, Length: 64, From: "custom"}); !got.Complete {
 			t.Error(got.Cause)
 		}
 	})

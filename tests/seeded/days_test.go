@@ -84,6 +84,8 @@ type day struct {
 	seats []*seat
 	apart map[[2]*host]bool // what is cut, both ways
 
+	idleAfter time.Duration // of on-demand links; 0 if links are always open
+
 	faults      bool
 	troubles    int            // cuts that have yet to heal, what somebody has yet to hear by gossip
 	deaths      map[string]int // by class: messages until one of its actors fails
@@ -156,6 +158,8 @@ func (d *day) play(seed uint64) {
 	if d.story {
 		d.log = zaptest.NewLogger(d.t, zaptest.Level(zap.InfoLevel), zaptest.WrapOptions(zap.WithClock(storyClock{d.loop})))
 	}
+	// Short limits make links go idle and wake in the middle of the faults.
+	d.idleAfter = []time.Duration{0, 100 * time.Millisecond, time.Second, 30 * time.Second}[seed%4]
 	d.build()
 	if !d.loop.Run(time.Minute, d.paired()) {
 		d.fail("the instances are not paired within a minute")

@@ -12,6 +12,7 @@ import (
 	"kvferry/cluster"
 	"kvferry/messages"
 	"kvferry/node"
+	"kvferry/pairing"
 	"kvferry/tests/seeded"
 	"kvferry/transfer"
 	"kvferry/transport/rdma"
@@ -86,6 +87,7 @@ func (h *host) start() {
 		Env: p.env, Self: messages.Node{Name: p.member.Name, Incarnation: p.member.Incarnation}, Started: d.loop.Now(),
 		Rooms:     transfer.Limits{WriteBytes: 4096, Linger: 10 * time.Second},
 		Providers: []rdma.Provider{d.wire.Provider(h.name)}, PeerDown: attached.PeerDown, Doubt: p.doubt, Nonce: d.rng.Uint64,
+		OnDemand: d.idleAfter > 0, Links: pairing.Limits{IdleAfter: d.idleAfter},
 	}, func(err error) {
 		if err != nil {
 			d.fail("%s does not start: %v", h.name, err)
@@ -129,11 +131,25 @@ func (p *process) hear(c cluster.Change, after time.Duration) {
 		p.view, events = p.view.Step(c)
 		for _, e := range events {
 			p.tree.Heard(e)
+			if up, ok := e.(cluster.Up); ok {
+				p.hearEngines(up.Member)
+			}
 		}
 		for _, m := range p.view.Claimants() {
 			p.identify(m)
 		}
 	})
+}
+
+// hearEngines passes on the role and the instance of a member's engines, if its host has any.
+func (p *process) hearEngines(m cluster.Member) {
+	for _, s := range p.day.seats {
+		if s.name == m.Name {
+			prefill := s.role == messages.Role_ROLE_PREFILL
+			p.tree.Heard(cluster.Announced{Member: m, Engines: cluster.Engines{Prefill: prefill, Decode: !prefill, Instances: []string{s.instance}}})
+			return
+		}
+	}
 }
 
 // identify is gossip asking a node whether it is at the address that it claims.

@@ -88,7 +88,10 @@ func (d *day) rest(before map[string]int) {
 
 // notBack is what is not back at rest.
 func (d *day) notBack() (open []string) {
-	answers := 0
+	answers, sessions := 0, 0
+	if d.idleAfter == 0 {
+		sessions = len(d.hosts) - 1
+	}
 	for _, s := range d.seats {
 		s.engine.send(&actors.Inspect{Reply: func(h actors.Holding) {
 			answers++
@@ -101,7 +104,7 @@ func (d *day) notBack() (open []string) {
 	for _, h := range d.hosts {
 		h.process.ask(h.process.env.Names.Transport(), &actors.InspectTransport{Reply: func(n actors.InFlight) {
 			answers++
-			if want := (actors.InFlight{Sessions: 3, Engines: len(h.seats)}); n != want {
+			if want := (actors.InFlight{Sessions: sessions, Engines: len(h.seats)}); n != want {
 				open = append(open, fmt.Sprintf("%s: in flight %+v, want %+v", h.name, n, want))
 			}
 		}})
