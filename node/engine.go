@@ -78,7 +78,6 @@ type ReceiveRequest struct {
 type engine struct {
 	node  *Node
 	id    messages.Engine
-	role  messages.Role
 	pid   *actor.PID
 	gone  chan struct{} // closed when the engine's actor has stopped
 	quiet chan struct{} // closed when no transfer can access the engine's memory any more
@@ -262,7 +261,7 @@ func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, role messages
 		}
 		m.Reply = func(pid *actor.PID, err error) {
 			if err == nil {
-				n.setEngine(id, &engine{node: n, id: id, role: role, pid: pid, gone: gone})
+				n.setEngine(id, &engine{node: n, id: id, pid: pid, gone: gone})
 			} else {
 				release()
 			}
@@ -294,14 +293,18 @@ func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, role messages
 		n.stopEngine(id, how.unmaps)
 		return nil, err
 	}
-	return &engine{node: n, id: id, role: role, pid: s.pid, gone: gone, quiet: quiet}, nil
+	return &engine{node: n, id: id, pid: s.pid, gone: gone, quiet: quiet}, nil
 }
+
+// announceWait is how long an attach waits for the announcement of a node that attaches the same rank at the
+// same moment. The two nodes may have no link yet. A packet crosses a data center in far less.
+const announceWait = 10 * time.Millisecond
 
 // awaitKnown waits until all reachable nodes know the engine. If another node has attached the same
 // rank first, awaitKnown returns an error that names the conflicting engine.
 func (n *Node) awaitKnown(ctx context.Context, id messages.Engine, gone <-chan struct{}) error {
 	lost, err := await(ctx, n, n.registry, gone, func(reply func(error)) any {
-		return &registry.AwaitHeard{Engine: id, Reply: reply}
+		return &registry.AwaitHeard{Engine: id, Reply: reply, NotBefore: n.env.Clock.Now().Add(announceWait)}
 	})
 	return cmp.Or(err, lost)
 }

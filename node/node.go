@@ -50,7 +50,8 @@ type Node struct {
 
 	serving struct {
 		sync.Mutex
-		engines map[messages.Engine]*engine // whose actors run
+		engines map[messages.Engine]*engine       // whose actors run
+		roles   map[messages.Engine]messages.Role // of the engines in the registry, including custom engine actors
 	}
 
 	unfenced error    // matches ErrUnfenced, or is nil; read it only after stopped is closed
@@ -83,6 +84,7 @@ func Start(ctx context.Context, c Config) (*Node, error) {
 	c.Log = events.Tee(c.Log).With(zap.String("node", c.Name))
 	n := &Node{config: c, events: events, departure: newDeparture(), done: make(chan struct{})}
 	n.serving.engines = map[messages.Engine]*engine{}
+	n.serving.roles, n.onServing = map[messages.Engine]messages.Role{}, n.setRole
 	_ = n.Reload(c) // resolve has validated c
 	n.started = c.Embed.Clock.Now()
 	n.self = messages.Node{Name: c.Name, Incarnation: n.newIncarnation()}
@@ -210,7 +212,7 @@ func (n *Node) join() error {
 		n.survey.OnGossip(e)
 	})
 	n.gossip.Store(g)
-	n.setEngine(messages.Engine{}, nil) // publish engines that have already attached through the socket
+	n.setRole(messages.Engine{}, 0) // publish engines that have already attached through the socket
 	return explainPort(err)
 }
 
@@ -241,18 +243,27 @@ func (n *Node) onConnectFailed(node messages.Node, endpoint *messages.Endpoint, 
 	}
 }
 
-// setEngine adds a local engine, or removes it if e is nil. It then publishes the roles and instances of
-// all local engines through gossip.
+// setEngine adds a local engine, or removes it if e is nil.
 func (n *Node) setEngine(id messages.Engine, e *engine) {
 	n.serving.Lock()
 	defer n.serving.Unlock()
 	if n.serving.engines[id] = e; e == nil {
 		delete(n.serving.engines, id)
 	}
+}
+
+// setRole records the role of a local engine, or removes the engine if role is zero. It then publishes the
+// roles and instances of all local engines through gossip.
+func (n *Node) setRole(id messages.Engine, role messages.Role) {
+	n.serving.Lock()
+	defer n.serving.Unlock()
+	if n.serving.roles[id] = role; role == 0 {
+		delete(n.serving.roles, id)
+	}
 	instances := map[string]bool{}
 	roles := map[messages.Role]bool{}
-	for id, e := range n.serving.engines {
-		roles[e.role] = true
+	for id, role := range n.serving.roles {
+		roles[role] = true
 		instances[id.Instance] = true
 	}
 	if g := n.gossip.Load(); g != nil {

@@ -105,6 +105,8 @@ type tree struct {
 	peers     *actor.PID
 	transport *actor.PID
 	stopped   chan struct{} // closed when all actors and providers have stopped
+
+	onServing func(messages.Engine, messages.Role) // see registry.Config.Serving; may be nil
 }
 
 func (t *tree) spawn(c TreeConfig, started, failed func(error)) error {
@@ -127,7 +129,7 @@ func (t *tree) spawn(c TreeConfig, started, failed func(error)) error {
 		return err
 	}
 	registryProps := registry.New(registry.Config{
-		Env: c.Env, Self: c.Self, Limits: c.Links, Started: c.Started, Engines: t.engines, Peer: t.peer,
+		Env: c.Env, Self: c.Self, Limits: c.Links, Started: c.Started, Engines: t.engines, Peer: t.peer, Serving: t.onServing,
 	})
 	root, err := c.Env.System.Root.SpawnNamed(newRoot(c.Env, []child{
 		{actors.TransportName, transportProps},

@@ -27,6 +27,10 @@ type Config struct {
 
 	Engines *actor.PID
 	Peer    func(messages.Node) *actor.PID
+
+	// Serving, if set, is called with the role of each local engine when it begins to attach, and with the
+	// zero role when it has stopped. It must not block.
+	Serving func(messages.Engine, messages.Role)
 }
 
 // Status asks the registry for all pairs and engines.
@@ -46,6 +50,8 @@ type AwaitPair struct {
 type AwaitHeard struct {
 	Engine messages.Engine
 	Reply  func(error)
+	// NotBefore delays a successful reply, so that nodes without a link can report a conflict.
+	NotBefore time.Time
 
 	version uint64
 }
@@ -68,6 +74,9 @@ type Actor struct {
 // New returns the Props of the registry.
 func New(c Config) *actor.Props {
 	c.Limits = c.Limits.Resolve()
+	if c.Serving == nil {
+		c.Serving = func(messages.Engine, messages.Role) {}
+	}
 	return c.Env.Props(func() actor.Actor {
 		return &Actor{
 			config: c, attaching: map[messages.Engine]*actor.PID{}, attached: map[messages.Engine]string{}, ignored: map[string]uint64{},
@@ -83,10 +92,12 @@ func (a *Actor) Receive(c actor.Context) {
 		a.onStarted(c)
 	case *actors.AttachEngine:
 		a.attaching[m.Description.GetEngine().Engine()] = m.Reply
+		a.config.Serving(m.Description.GetEngine().Engine(), m.Description.GetRole())
 		a.step(c, pairing.Attach{Description: m.Description})
 	case *actors.DetachEngine:
 		delete(a.attaching, m.Engine)
 		delete(a.attached, m.Engine)
+		a.config.Serving(m.Engine, 0)
 		a.step(c, *m)
 	case *actors.FromPeer:
 		a.onFromPeer(c, m)
@@ -202,7 +213,6 @@ func (a *Actor) carry(c actor.Context, effects []pairing.DirectoryEffect) {
 			panic(fmt.Sprintf("registry: the directory asked for %T", effect))
 		}
 	}
-	a.timer.At(a.directory.Deadline())
 	a.tellReady()
 	a.tellHeard()
 	a.tellApart(c)
@@ -223,15 +233,23 @@ func (a *Actor) onAwaitHeard(m *AwaitHeard) {
 	a.tellHeard()
 }
 
-// tellHeard answers each AwaitHeard whose engine the other nodes know.
+// tellHeard answers each AwaitHeard whose engine the other nodes know, and sets the timer.
 func (a *Actor) tellHeard() {
+	next := a.directory.Deadline()
 	a.unheard = slices.DeleteFunc(a.unheard, func(m *AwaitHeard) bool {
+		if a.config.Env.Clock.Now().Before(m.NotBefore) {
+			if next.IsZero() || m.NotBefore.Before(next) {
+				next = m.NotBefore
+			}
+			return false
+		}
 		if !a.directory.Heard(m.version) {
 			return false
 		}
 		m.Reply(nil)
 		return true
 	})
+	a.timer.At(next)
 }
 
 // tellLost fails each AwaitHeard for a lost engine.

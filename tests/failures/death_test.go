@@ -124,7 +124,7 @@ func TestNodeStopsWholeWhenItsTransportDies(t *testing.T) {
 				p := harness.NewPair(w)
 				p.Wait()
 				arm.Store(true)
-				w.Start("extra", "10.0.0.4") // something that every one of them hears of
+				w.Attach(w.Start("extra", "10.0.0.4"), "q", p.Prefill[0].Layout, p.Prefill[0].Rank, true) // a new link involves all four actors
 				select {
 				case <-p.Nodes[2].Done():
 				case <-time.After(20 * time.Second):

@@ -258,7 +258,12 @@ func TestACutOfAnIdlePairEndsItsFirstRoomAndHeals(t *testing.T) {
 				c.cut(w, a, b)
 				at := &atomic.Int64{}
 				at.Store(time.Now().UnixNano())
-				f.ends(f.half(7, []string{"p0", "p1"}, "d", at), c.within, func() { w.Net.HealAll(); w.Data.Heal(a, b) })
+				for _, l := range f.ends(f.half(7, []string{"p0", "p1"}, "d", at), 31*time.Second, func() { w.Net.HealAll(); w.Data.Heal(a, b) }) {
+					// Without a grant, p0 cannot know which decode instance has the request, and waits for its own limit.
+					if ungranted := l.name == "p0" && c.name != "data"; l.after >= c.within && !ungranted {
+						t.Errorf("%s ended after %v, want less than %v", l.name, l.after, c.within)
+					}
+				}
 			})
 		})
 	}

@@ -50,6 +50,8 @@ func (e *eagerPrefill) Receive(c actor.Context) {
 		}
 	case *actors.WriteDone:
 		e.TellID(c, m.Room, transfer.Written{Write: m.Write, Generation: m.Generation, Outcome: m.Outcome, Arrivals: m.Arrivals})
+	case *actors.WriteNotTaken:
+		e.TellID(c, m.Room, transfer.NotTaken{Write: m.Write, Err: m.Err})
 	case *actor.Terminated:
 		e.OnTerminated(c, m)
 	case *actors.RoomGone:
