@@ -118,6 +118,9 @@ func (d *Directory) onCatalog(from messages.Node, c *messages.Catalog) {
 			*b = delivery{}
 		}
 	}
+	if n.idled && len(c.GetKept()) == 0 {
+		n.repeatReports()
+	}
 	switch v := c.GetVersion(); {
 	case v <= n.version:
 		// An equal version is a duplicate, and a lower one means that the peer lost its
@@ -129,6 +132,17 @@ func (d *Directory) onCatalog(from messages.Node, c *messages.Catalog) {
 	default:
 		if c, known := n.expand(c); known { // otherwise the node resends it in full
 			d.assemble(n, c)
+		}
+	}
+}
+
+// repeatReports makes the acknowledged readiness reports due again. A node that has forgotten this one sends
+// a full catalog. That may be the only sign: an idle link reports no LinkDown, and Catalog.have shows no loss
+// if the local catalog is still being delivered.
+func (n *remoteNode) repeatReports() {
+	for _, b := range n.deliveries {
+		if b.acked >= b.sent {
+			*b = delivery{}
 		}
 	}
 }

@@ -16,6 +16,7 @@ type remoteNode struct {
 	address string // empty until the link first comes up
 	up      bool
 	idle    bool // the link is idle; up stays true
+	idled   bool // the link has been idle at some time
 	suspect bool
 	random  uint64 // the state of jitter
 	contact
@@ -80,7 +81,7 @@ func (d *Directory) onLinkUp(ev LinkUp) {
 
 func (d *Directory) onLinkIdle(ev LinkIdle) {
 	if n := d.remotes[ev.Node]; n != nil {
-		n.idle = true
+		n.idle, n.idled = true, true
 		d.attend(n)
 	}
 }
