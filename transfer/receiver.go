@@ -110,6 +110,7 @@ func (r *Receiver) Step(now time.Time, ev Event) []Effect {
 		r.onSuspect(ev)
 	case NewGeneration:
 		r.onGeneration(ev)
+		r.repeatGrants(ev.Engines)
 	case GrantInstalled:
 		r.onGrantInstalled(ev)
 	case Arrived:

@@ -116,8 +116,11 @@ func (r *Receiver) onGrantAck(w *writer, a *messages.GrantAck) {
 }
 
 // refusedBy fails the room because a writer will not write. This receiver cannot have
-// voted without that writer.
+// voted without that writer, so the failure is certain even if the writer does not know the outcome.
 func (r *Receiver) refusedBy(c *messages.Cause) {
+	if c.GetKind() == messages.CauseKind_CAUSE_UNKNOWN_OUTCOME {
+		c = messages.NewCause(messages.CauseKind_CAUSE_PEER_LOST, c.GetText(), c.GetOrigin())
+	}
 	if r.open() {
 		r.fail(c)
 	}

@@ -195,6 +195,22 @@ func (r *Receiver) onGrantInstalled(ev GrantInstalled) {
 		r.revoke(w)
 		return
 	}
+	r.sendGrant(w)
+}
+
+// repeatGrants sends the unfinished grants of some writers again, even if they are acknowledged. A writer
+// that has declared this node dead has failed the room without a message, and refuses the grant. A writer
+// that has sent Quiet gets no grant, because it must never write again.
+func (r *Receiver) repeatGrants(to []messages.Engine) {
+	for _, w := range r.writers {
+		if r.open() && w.sent && !w.isDone && !w.quiet && slices.Contains(to, w.engine) && !r.box.waits(outKey{w.engine, topicGrant, w.grant}) {
+			r.sendGrant(w)
+		}
+	}
+}
+
+// sendGrant sends a grant until it is acknowledged.
+func (r *Receiver) sendGrant(w *writer) {
 	w.sent = true
 	r.emit(r.box.put(r.now, outKey{w.engine, topicGrant, w.grant}, func(now time.Time) []any { return r.grantParts(w, now) })...)
 }
