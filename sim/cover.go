@@ -26,6 +26,12 @@ const (
 	coverRoomCrash
 	coverScenario
 	coverShed
+	coverLateAnnouncement
+	coverIdle
+	coverWake
+	coverRoomAtIdle
+	coverIdleRestart
+	coverIdleForgotten
 	counters
 )
 
@@ -34,6 +40,7 @@ func (t counter) String() string {
 		"messages lost to a network cut", "messages lost", "messages duplicated", "messages redelivered seconds later", "sessions broken", "writes lost", "writes landed and not answered",
 		"writes landed late", "arrivals reported late", "arrivals lost by a fence", "unknown writes on a live session", "mistakes of callers", "slow fences", "grants left open", "pages quarantined", "receivers checked byte by byte",
 		"room numbers used twice", "servers attached again", "requests taken as offered", "room actors crashed", "scenarios", "requests shed in a crossed burst",
+		"announcements late", "links gone idle", "links woken", "rooms begun as a link goes idle", "rooms after an idle peer restarted", "rooms after an idle peer forgot the link",
 	}[t]
 }
 

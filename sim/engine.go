@@ -5,6 +5,7 @@ import (
 
 	"kvferry/internal/engine"
 	"kvferry/messages"
+	"kvferry/pairing"
 )
 
 // attachment stands in for the actor of an engine, from attach to detach. It steps an
@@ -70,6 +71,8 @@ func (e *attachment) carry(effect engine.Effect) {
 		p.supervisor.put(func() { p.stepDrops(f) })
 	case *engine.ToPeer:
 		p.sendToNode(f)
+	case *engine.UseLink:
+		p.toLink(f.Node, pairing.Use{})
 	case *engine.FenceLink:
 		p.fenceLink(f.Node, f.Generation, f.Reason)
 	case engine.Quiesce:

@@ -48,6 +48,8 @@ const (
 	sameNumber   // two requests have the same room number
 	roomCrash    // actors of rooms crash
 	slowActors   // engines learn late about links and pairings
+	roomAtIdle   // a request arrives while a link goes idle
+	idlePeerLost // the peer of an idle link restarts or forgets the link, and a request follows at once
 	faultKinds
 )
 
@@ -56,14 +58,14 @@ func (k faultKind) String() string {
 		"cut control", "cut data", "cut gossip", "partition", "cut host", "cut link", "nic loss", "crash", "other version", "other layout",
 		"leave", "pause", "clock jump", "drop session", "stray fence", "link dies", "detach", "second engine", "abort", "preempt",
 		"lost writes", "lost acks", "late writes", "slow receiver", "full pools", "old messages", "caller errors", "late callers",
-		"same room number", "room crash", "slow actors",
+		"same room number", "room crash", "slow actors", "room as link idles", "idle peer lost",
 	}[k]
 }
 
 // disconnects reports whether the fault can keep a participant from learning a room's outcome.
 func (k faultKind) disconnects() bool {
 	switch k {
-	case secondEngine, abortRoom, preempt, slowHost, holdPages, oldMessages, callerErrors, lateCallers, sameNumber:
+	case secondEngine, abortRoom, preempt, slowHost, holdPages, oldMessages, callerErrors, lateCallers, sameNumber, roomAtIdle:
 		return false
 	}
 	return true
@@ -123,7 +125,10 @@ func (sim *simulation) inject(n int, k faultKind, a, b *host, d time.Duration) {
 
 // inject injects the part of a fault that needs a running process.
 func (p *process) inject(n int, k faultKind, d time.Duration) {
-	sim, h, server, session := p.sim, p.host, p.servers[n%len(p.servers)], p.nic.busiest(n)
+	sim, h, server, session := p.sim, p.host, &server{}, p.nic.busiest(n)
+	if len(p.servers) > 0 {
+		server = p.servers[n%len(p.servers)]
+	}
 	caller := find(server.jobs, func(j *job) bool { return !j.ended })
 	switch {
 	case k == nicLoss:
@@ -150,6 +155,8 @@ func (p *process) inject(n int, k faultKind, d time.Duration) {
 		p.fenceLink(session.peer, rdma.Generation{}, "injected fault")
 	case k == linkDies && session != nil && !p.stopped && p.link(session.peer) != nil:
 		p.link(session.peer).close()
+	case k == linkDies && !p.stopped && len(p.links) > 0:
+		p.links[n%len(p.links)].close()
 	case k == detach:
 		p.do(func() { p.detach(server, d/8) })
 	case k == secondEngine && server.engine != nil:

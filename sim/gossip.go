@@ -89,6 +89,7 @@ func (p *process) gossiped(c cluster.Change) {
 		case cluster.Up:
 			p.sim.trace(p.id.Name, e.Member.Name, "", "gossip: up %s", e.Member)
 			p.openLink(nodeOf(e.Member))
+			p.expectAnnouncement(p.sim.processOf(nodeOf(e.Member)))
 		case cluster.Down:
 			p.sim.trace(p.id.Name, e.Member.Name, "", "gossip: %s is %s", e.Member, e.Reason)
 			if l := p.link(nodeOf(e.Member)); l != nil {

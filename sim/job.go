@@ -63,7 +63,9 @@ const jitterMost = 30 * time.Millisecond
 // arrive opens the room after a short delay.
 func (j *job) arrive() {
 	delay := j.sim.between(0, jitterMost)
-	if j.sim.strikes(lateCallers, 4) {
+	if j.request.sudden {
+		delay /= 100
+	} else if j.sim.strikes(lateCallers, 4) {
 		delay = j.sim.between(0, 3*time.Second)
 	}
 	j.sim.later(j.delay+delay, j.open)

@@ -29,13 +29,13 @@ type mutant struct {
 // edit replaces a text that occurs exactly once in a file, inside a function.
 type edit struct{ file, old, new string }
 
-const (
-	mutantSeeds = 20_000 // a mutant must be found within this many seeds
-	mutantFew   = 1_000  // a mutant with a why must pass this many seeds
-)
+// A mutant must be found within mutantSeeds seeds.
+const mutantSeeds = 20_000
+
+var mutantFew = flag.Uint64("few", 1000, "how many seeds a mutant must pass if it is not expected to be found")
 
 func mutants() []mutant {
-	return slices.Concat(bugMutants, senderMutants, receiverMutants, linkMutants, directoryMutants, planMutants, namingMutants, engineMutants)
+	return slices.Concat(bugMutants, senderMutants, receiverMutants, linkMutants, directoryMutants, planMutants, namingMutants, engineMutants, idleMutants)
 }
 
 // together returns the mutant combined with the one that its with field names.
@@ -74,7 +74,7 @@ func TestPlantedFaultsAreFound(t *testing.T) {
 	for _, m := range mutants() {
 		t.Run(m.name, func(t *testing.T) {
 			if m.why != "" {
-				if got := binary.run(t, m, 1, mutantFew); got.rule != "" {
+				if got := binary.run(t, m, 1, *mutantFew); got.rule != "" {
 					t.Errorf("found alone, on seed %d (%s: %s), although the table says why it is not", got.seed, got.rule, got.text)
 				}
 			}

@@ -79,7 +79,7 @@ var linkMutants = []mutant{
 	{
 		name: "loss-is-fence", rule: "pairing: a Link does not fence a peer that is declared dead",
 		why:   "the supervisor of the links fences the remaining generations",
-		edits: []edit{{"pairing/link_live.go", "\tl.pending = nil\n\tl.drop(cause)\n\tl.phase = ended", "\tl.pending, l.opened = nil, false\n\tl.drop(cause)\n\tl.phase = ended"}},
+		edits: []edit{{"pairing/link_live.go", "\tl.drop(cause)\n\tl.phase = ended", "\tl.opened = false\n\tl.drop(cause)\n\tl.phase = ended"}},
 	},
 	{
 		name: "closed-before-fence", rule: "pairing: a Link closes before its fences have returned",
@@ -110,7 +110,7 @@ var linkMutants = []mutant{
 	{
 		name: "hello-once", rule: "messages: a hello is not repeated",
 		edits: []edit{
-			{"pairing/link.go", "if due(l.resend.at) {\n\t\t\tl.unanswered()\n\t\t\tl.sendHello()", "if due(l.resend.at) {\n\t\t\tl.unanswered()\n\t\t\tl.resend.next(l.now, l.c.Limits.ResendMin, l.c.Limits.ResendMax, 0)"},
+			{"pairing/link.go", "l.sendHello()", "l.resend.next(l.now, l.c.Limits.ResendMin, l.c.Limits.ResendMax, 0)"},
 		},
 	},
 	{
@@ -223,16 +223,16 @@ var directoryMutants = []mutant{
 	},
 	{
 		name: "catalog-once", rule: "messages: a catalog is not repeated",
-		edits: []edit{{"pairing/remote.go", "\t\tn.catalog.markSent(d.now, d.version, &d.c.Limits)\n", "\t\tn.catalog.markSent(d.now, d.version, &d.c.Limits)\n\t\tn.catalog.acked = d.version\n"}},
+		edits: []edit{{"pairing/delivery.go", "d.markSent(n, &n.catalog, d.version)", "n.catalog.acked = d.version"}},
 	},
 	{
 		name: "word-once", rule: "messages: a readiness report is not repeated",
-		edits: []edit{{"pairing/remote.go", "\t\tn.deliveries[name].markSent(d.now, p.report.GetSequence(), &d.c.Limits)\n", "\t\tn.deliveries[name].markSent(d.now, p.report.GetSequence(), &d.c.Limits)\n\t\tn.deliveries[name].acked = p.report.GetSequence()\n"}},
+		edits: []edit{{"pairing/delivery.go", "next = earlier(next, n.deliveries[p].again.at)", "n.deliveries[p].acked = p.report.GetSequence()"}},
 	},
 	{
 		name: "old-word-counts", rule: "pairing: an old readiness report replaces a newer one",
 		with: "lower-numbers-taken", why: "the Link discards envelopes with old numbers",
-		edits: []edit{{"pairing/readiness.go", "d.unchanged = known.GetSequence() >= w.GetSequence()", "d.unchanged = false"}},
+		edits: []edit{{"pairing/readiness.go", "if w.GetSequence() > known.GetSequence() {", "if true {"}},
 	},
 	{
 		name: "forgetting-not-noticed", rule: "pairing: a node that has lost a catalog does not get it again",

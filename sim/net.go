@@ -80,11 +80,15 @@ func (sim *simulation) transmit(from, to *host, e *messages.Envelope) {
 		if sim.healed || sim.chance(4) > 0 { // otherwise it takes a second connection and may overtake
 			at = max(at, path.latest)
 			path.latest = at
+		} else {
+			sim.lastOld = max(sim.lastOld, at+lagMost)
 		}
 		sim.queue.put(at, task{do: arrive})
 	}
 	if !sim.healed && sim.plan.old > 0 && sim.chance(1000) < sim.plan.old {
 		sim.covered.add(coverOld)
-		sim.after(sim.between(300*time.Millisecond, 6*time.Second), arrive)
+		d := sim.between(300*time.Millisecond, 6*time.Second)
+		sim.lastOld = max(sim.lastOld, sim.now+d+lagMost)
+		sim.after(d, arrive)
 	}
 }

@@ -30,7 +30,8 @@ func (sim *simulation) outcomesOf(id messages.RoomID) *outcomes {
 
 // noteGranted makes a sender a participant of its room when it acknowledges a grant.
 func (r *room) noteGranted(m *engine.ToPeer) {
-	if m.Body.(*messages.Room).GetGrantAck() != nil {
+	if body := m.Body.(*messages.Room); body.GetGrantAck() != nil {
+		r.receivers = placeOf(body.GetTo().Engine()).replica()
 		v := r.engine.sim.outcomesOf(r.id)
 		v.writers = append(v.writers, r.engine)
 	}

@@ -3,6 +3,7 @@ package sim
 import (
 	"fmt"
 	"slices"
+	"time"
 
 	"kvferry/internal/engine"
 	"kvferry/messages"
@@ -18,9 +19,10 @@ type link struct {
 	machine *pairing.Link
 	inbox   mailbox
 	alarm   alarm
-	up      bool
-	gone    bool // gossip has declared the peer dead
-	back    bool // gossip has reported the peer alive after declaring it dead
+	up      bool          // stays true while the link is idle
+	idleAt  time.Duration // when it last went idle
+	gone    bool          // gossip has declared the peer dead
+	back    bool          // gossip has reported the peer alive after declaring it dead
 	closed  bool
 	suspect bool
 }
@@ -67,10 +69,12 @@ func (p *process) openLink(peer messages.Node) {
 		Self: p.id, Peer: peer, Cluster: "sim", FirstNumber: uint64(p.time().Sub(p.started)), Unfenced: slices.Clone(p.unfenced[peer]),
 		Endpoints: []*messages.Endpoint{{Provider: "sim", Endpoint: []byte(p.host.address)}},
 		Nonce:     func() uint64 { return p.sim.unique() * 0x9E3779B97F4A7C15 },
+		Limits:    p.sim.linkLimits(p.host), OnDemand: p.host.policy != alwaysOn,
 	})
 	l.alarm = alarm{p: p, due: l.machine.Deadline, tick: func() { l.step(pairing.Tick{}) }}
 	p.links = append(p.links, l)
 	l.step(pairing.Tick{})
+	p.list(p.sim.processOf(peer))
 }
 
 func (l *link) step(ev pairing.LinkEvent) {
@@ -87,7 +91,17 @@ func (l *link) carry(effect pairing.LinkEffect) {
 	p, peer := l.p, l.peer
 	switch e := effect.(type) {
 	case pairing.Transmit:
+		l.checkTransmit(e.Envelope)
 		p.sim.transmit(p.host, l.host, e.Envelope)
+		if e.Envelope.GetPing().GetIdle() && !l.pinned() {
+			l.onOffer()
+		}
+	case pairing.Requested:
+		p.toDirectory(pairing.LinkRequested{Node: peer})
+	case pairing.Unused:
+		p.toEngines(&engine.LinkUnused{Node: peer})
+	case pairing.Idle:
+		l.onIdle()
 	case pairing.Deliver:
 		p.deliver(peer, e.Body)
 	case pairing.Connect:
@@ -96,6 +110,9 @@ func (l *link) carry(effect pairing.LinkEffect) {
 	case pairing.FenceSession:
 		p.nic.inbox.put(func() { p.nic.fence(peer, e.Generation) })
 	case pairing.Up:
+		if l.up {
+			p.sim.covered.add(coverWake)
+		}
 		l.up = true
 		p.sim.trace(p.id.Name, peer.Name, "", "link up, generation %d", e.Generation.Number)
 		p.sim.note('u', uint64(p.host.index), e.Generation.Number)
@@ -103,10 +120,12 @@ func (l *link) carry(effect pairing.LinkEffect) {
 		p.toEngines(&engine.LinkUp{Node: peer, Generation: e.Generation})
 	case pairing.Down:
 		l.up = false
+		p.checkOutage(effect)
 		p.sim.trace(p.id.Name, peer.Name, "", "link down: %s", e.Cause.GetText())
 		p.toDirectory(pairing.LinkDown{Node: peer})
 	case pairing.SuspectChanged:
 		l.suspect = e.Suspect
+		p.checkOutage(effect)
 		p.sim.trace(p.id.Name, peer.Name, "", "suspect: %v", e.Suspect)
 		p.toDirectory(pairing.LinkSuspect{Node: peer, Suspect: e.Suspect})
 		p.toEngines(&pairing.LinkSuspect{Node: peer, Suspect: e.Suspect})
@@ -122,6 +141,15 @@ func (l *link) carry(effect pairing.LinkEffect) {
 	default:
 		panic(fmt.Sprintf("link: unknown effect %T", effect))
 	}
+}
+
+func (l *link) onIdle() {
+	sim := l.p.sim
+	l.idleAt = sim.now
+	sim.covered.add(coverIdle)
+	sim.trace(l.p.id.Name, l.peer.Name, "", "link idle")
+	l.p.toDirectory(pairing.LinkIdle{Node: l.peer})
+	l.scheduleIdleLoss()
 }
 
 // onFenced reports a finished fence to the registry and the engines.
@@ -141,6 +169,7 @@ func (l *link) onLost(cause *messages.Cause) {
 	if !l.p.sim.bug("suspects-kept") {
 		l.p.toEngines(&pairing.LinkLost{Node: l.peer, Cause: cause})
 	}
+	l.p.lostAt[l.peer] = max(l.p.sim.now, l.p.supervisor.until) + 2*lagMost
 }
 
 // close ends the peer's actor. If gossip still lists the peer, a new actor takes over. Otherwise

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"kvferry/pairing"
 	"kvferry/transfer"
 )
 
@@ -17,6 +18,9 @@ type plan struct {
 	deployment
 	nic    nicKind
 	limits transfer.Limits
+	links  pairing.Limits
+	policy linkPolicy // of one host; the others open links on demand
+	bare   bool       // one host has no engines
 
 	requests int
 	order    order
@@ -37,8 +41,10 @@ func (p *plan) mild() bool { return len(p.kinds) == 0 && p.requests == 1 && p.lo
 func (p *plan) String() string {
 	var kinds []string
 	each(p.kinds, func(k faultKind) { kinds = append(kinds, k.String()) })
-	return fmt.Sprintf("prefill %+v; decode %+v as %v; naming engines: %v; %s NIC; %d requests within %v; %d faults of %q; loss %d/1000, duplicates %d/1000, delays up to %v",
-		p.prefill, p.decode, p.replicas, p.naming, p.nic, p.requests, p.busyFor, p.faults, kinds, p.loss, p.twice, p.slowest)
+	return fmt.Sprintf("prefill %+v; decode %+v as %v; naming engines: %v; %s NIC; %d requests within %v; %d faults of %q; loss %d/1000, duplicates %d/1000, delays up to %v; "+
+		"links idle after %v, %d handshakes at a time, one host's links %s",
+		p.prefill, p.decode, p.replicas, p.naming, p.nic, p.requests, p.busyFor, p.faults, kinds, p.loss, p.twice, p.slowest,
+		p.links.IdleAfter, p.links.Handshakes, p.policy)
 }
 
 func draw(rng *rand.Rand, naming bool) plan {
@@ -63,7 +69,19 @@ func draw(rng *rand.Rand, naming bool) plan {
 		p.old = 1 + rng.IntN(60)
 	}
 	p.slowest = pick[time.Duration](rng, 2, 2, 20, 400) * time.Millisecond
+	p.links, p.bare = drawLinkLimits(rng), rng.IntN(10) == 0
+	if rng.IntN(6) == 0 {
+		p.policy = pick(rng, keepOpen, alwaysOn)
+	}
 	return p
+}
+
+// drawLinkLimits draws the limits of links. In most runs links go idle between requests, and handshakes queue.
+func drawLinkLimits(rng *rand.Rand) pairing.Limits {
+	if rng.IntN(32) == 0 {
+		return pairing.Limits{}.Resolve()
+	}
+	return pairing.Limits{IdleAfter: pick[time.Duration](rng, 1, 200, 700, 2000) * time.Millisecond, Handshakes: pick(rng, 1, 4)}.Resolve()
 }
 
 // drawLimits draws the limits of rooms. Most runs scale the defaults down, to stay short.

@@ -20,14 +20,15 @@ type host struct {
 	places  []place
 	process *process // nil while the host is down
 	starts  uint64
+	policy  linkPolicy
 	newer   bool // its processes speak only a newer protocol version
 	larger  bool // its engines have larger pools
 
 	paths [hostsMost]netPath // to other hosts, by their index
 }
 
-// hostsMost is the largest cluster: four prefill ranks and four decode ranks.
-const hostsMost = 8
+// hostsMost is the largest cluster: four prefill ranks, four decode ranks and a node without engines.
+const hostsMost = 9
 
 // process is one incarnation of a node.
 type process struct {
@@ -42,7 +43,9 @@ type process struct {
 	leaving bool     // it opens no new links
 
 	view      cluster.View
-	known     []*process // alive according to its gossip
+	known     []*process                       // alive according to its gossip
+	announced *pairing.NodeListed              // its own engines; replaced, never modified
+	listed    map[*process]*pairing.NodeListed // the announcements that have arrived
 	directory *pairing.Directory
 	dirAlarm  alarm
 	paired    map[string]bool // decode instances that are ready to work with prefill
@@ -55,6 +58,10 @@ type process struct {
 	owners     engine.Owners
 	drops      *engine.Drops
 	dropAlarm  alarm
+
+	// For the oracle.
+	resumedAt time.Duration
+	lostAt    map[messages.Node]time.Duration // when the engines learn of the last loss of a peer
 }
 
 // start starts a process on a host, unless one runs there.
@@ -68,7 +75,8 @@ func (sim *simulation) start(h *host) {
 	id := messages.Node{Name: h.name, Incarnation: h.starts*[2]uint64{7919, 104729 - 7919}[h.index%2]%104729 + uint64(h.index)}
 	p := &process{
 		sim: sim, host: h, id: id, started: h.clock.read(sim.now), unfenced: map[messages.Node][]rdma.Generation{}, paired: map[string]bool{},
-		directory: pairing.NewDirectory(pairing.DirectoryConfig{Self: id, SeeAll: true}), drops: engine.NewDrops(),
+		directory: pairing.NewDirectory(pairing.DirectoryConfig{Self: id, SeeAll: true, Limits: sim.linkLimits(h)}), drops: engine.NewDrops(),
+		listed: map[*process]*pairing.NodeListed{}, lostAt: map[messages.Node]time.Duration{},
 	}
 	p.member = cluster.Member{
 		Name: id.Name, Incarnation: id.Incarnation, Address: h.address, Gossip: h.name + ":7946", Label: "sim",
@@ -88,6 +96,12 @@ func (sim *simulation) start(h *host) {
 		p.attach(p.servers[i])
 	}
 	sim.updateGossip()
+}
+
+func (sim *simulation) linkLimits(h *host) pairing.Limits {
+	l := sim.plan.links
+	l.KeepOpen = h.policy == keepOpen
+	return l
 }
 
 // processOf returns the process of an incarnation, which may be dead.
@@ -120,7 +134,7 @@ func (p *process) resume() {
 	for _, event := range p.backlog {
 		p.after(0, event)
 	}
-	p.stopped, p.backlog = false, nil
+	p.stopped, p.backlog, p.resumedAt = false, nil, p.sim.now
 	p.sim.updateGossip()
 }
 
@@ -153,6 +167,8 @@ func (p *process) carryDirectory(effect pairing.DirectoryEffect) {
 	switch e := effect.(type) {
 	case pairing.SendTo:
 		p.toLink(e.Node, pairing.Submit{Body: e.Body})
+	case pairing.OpenLink:
+		p.toLink(e.Node, pairing.Open{})
 	case pairing.Attached:
 		if a := p.engineAt(placeOf(e.Engine)); a != nil {
 			a.send(engine.Attached{})
@@ -192,7 +208,9 @@ func (p *process) carryDirectory(effect pairing.DirectoryEffect) {
 }
 
 func (p *process) onPair(decode string, ready bool, ev engine.Event) {
-	p.paired[decode] = ready
+	if p.paired[decode] = ready; !ready {
+		p.checkOutage(ev)
+	}
 	p.sim.trace(p.id.Name, "", "", "%T for instance %s", ev, decode)
 	p.toEngines(ev)
 }

@@ -46,6 +46,7 @@ type request struct {
 	mustComplete    bool
 	mayBeShed       bool // prefill may fail it with "no capacity" to break a deadlock
 	eager           bool // a naming prefill engine computes without waiting for grants
+	sudden          bool // see suddenRequest
 	abortOnGrant    bool // a prefill rank gives up when it is granted
 	connected       bool // no fault separates its nodes, so each side must learn the other's outcome
 	retried, over   bool

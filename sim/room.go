@@ -17,15 +17,18 @@ type room struct {
 	alarm   alarm
 	state   string // the state that was last traced
 
-	garbled  bool // see garbleChunk
-	released bool // it has reported that it no longer touches its pages
+	startedAt time.Duration
+	receivers replica // a sender learns it from its first grant
+	garbled   bool    // see garbleChunk
+	released  bool    // it has reported that it no longer touches its pages
 }
 
 func (e *attachment) startRoom(machine *engine.Room) {
-	r := &room{engine: e, id: machine.ID, machine: machine, inbox: mailbox{p: e.p}}
+	r := &room{engine: e, id: machine.ID, machine: machine, inbox: mailbox{p: e.p}, startedAt: e.sim.now, receivers: e.server.replica()}
 	r.alarm = alarm{p: e.p, due: machine.Deadline, tick: func() { r.step(transfer.Tick{}) }}
 	e.rooms[r.id] = r
 	r.send(nil)
+	r.checkWatched(nil)
 }
 
 // reachable reports whether peers and the transport may bypass the engine. r may be nil.

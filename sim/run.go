@@ -46,6 +46,11 @@ type simulation struct {
 	muted        func(*messages.Room) bool // selects messages that are lost; may be nil
 	writeDelay   time.Duration             // extra travel time of every write
 	slowReceiver *host                     // the host that the slowHost fault affects
+	lastOld      time.Duration             // when the last message that is out of order arrives
+	idleFaults   int                       // see idleFaultsMost
+	raceOffer    bool                      // a request begins with the next offer to go idle
+	faultless    bool                      // see restWithoutFaults
+	resting      bool                      // see rest
 
 	scenario string // the name of the running scenario, or ""
 	requests []*request
@@ -88,6 +93,10 @@ func (sim *simulation) begin() {
 	for _, name := range sim.plan.decodes {
 		sim.addHosts(name)
 	}
+	if sim.plan.bare {
+		sim.addHost("bare")
+	}
+	pick(sim.rng, sim.hosts...).policy = sim.plan.policy
 	var arrivals []time.Duration
 	for range sim.plan.requests {
 		at := 300*time.Millisecond + sim.between(0, sim.plan.busyFor)
@@ -102,14 +111,17 @@ func (sim *simulation) addHosts(instance string) {
 	spread := sim.chance(2) == 0
 	for n, e := range sim.plan.layout(instance, false).Engines {
 		if n == 0 || spread {
-			h := &host{index: len(sim.hosts), name: fmt.Sprint(instance, n), clock: clock{ppm: pick(sim.rng, 0, sim.rng.Int64N(40_000)-20_000)}}
-			h.address = h.name + ":7947"
-			sim.hosts = append(sim.hosts, h)
-			sim.after(sim.between(0, 50*time.Millisecond), func() { sim.start(h) })
+			sim.addHost(fmt.Sprint(instance, n))
 		}
 		h := sim.hosts[len(sim.hosts)-1]
 		h.places = append(h.places, place{instance, e.Rank})
 	}
+}
+
+func (sim *simulation) addHost(name string) {
+	h := &host{index: len(sim.hosts), name: name, address: name + ":7947", clock: clock{ppm: pick(sim.rng, 0, sim.rng.Int64N(40_000)-20_000)}}
+	sim.hosts = append(sim.hosts, h)
+	sim.after(sim.between(0, 50*time.Millisecond), func() { sim.start(h) })
 }
 
 // after schedules an event outside of any process.

@@ -15,10 +15,13 @@ func (sim *simulation) finish() {
 		sim.runScenario(s)
 	case sim.chance(25) == 0:
 		sim.runScenario(pick(sim.rng, muteScenarios...))
+	case sim.chance(5) == 0:
+		sim.runScenario(pick(sim.rng, idleScenarios...))
 	default:
 		sim.newRequest().begin()
 	}
 	sim.settle("after the last request")
+	sim.rest()
 }
 
 // await runs until done returns true, and reports whether that happened within the limit.
@@ -59,7 +62,7 @@ func (sim *simulation) busy() string {
 
 func (p *process) busy() string {
 	switch {
-	case len(p.links) != len(p.sim.hosts)-1 || !every(p.links, func(l *link) bool { return l.up && !p.sim.processOf(l.peer).dead }):
+	case len(p.links) != len(p.sim.hosts)-1 || !every(p.links, func(l *link) bool { return l.up == l.wanted() && !p.sim.processOf(l.peer).dead }):
 		return "a link is missing, down or left over"
 	case len(p.nic.grants) > 0:
 		return "a grant is open for room " + p.nic.grants[0].room.id.String()

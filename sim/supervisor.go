@@ -41,6 +41,7 @@ func (p *process) attach(s *server) {
 	}
 	e.alarm = alarm{p: p, due: e.machine.Deadline, tick: func() { e.step(engine.Tick{}) }}
 	s.engine = e
+	p.announce()
 	for _, seen := range p.drops.Prefills() {
 		e.send(seen)
 	}
@@ -82,6 +83,7 @@ func (p *process) detach(s *server, pause time.Duration) {
 	clear(e.rooms)
 	e.step(engine.Stopped{})
 	e.detached = true
+	p.announce()
 	replace := func() {
 		if sim.chance(2) == 0 {
 			i := slices.Index(p.servers, s)
