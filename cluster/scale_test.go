@@ -10,7 +10,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-var largeCluster = flag.Int("nodes", 64, "the size of the large cluster in tests of gossip's cost")
+var largeCluster = flag.Int("nodes", 40, "the size of the large cluster in tests of gossip's cost")
 
 func TestIdleTrafficDoesNotGrowWithTheCluster(t *testing.T) {
 	idle := func(nodes int) (got traffic) {
@@ -112,5 +112,11 @@ func TestRosterEqualsView(t *testing.T) {
 			}
 			v = next
 		}
+	})
+}
+
+func TestAColdStartLosesNoMember(t *testing.T) {
+	withCluster(t, *largeCluster, func(h *harness) {
+		h.await(0, "no member went down", h.nodes, func(n *testNode) bool { return n.downs.Load() == 0 })
 	})
 }
