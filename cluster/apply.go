@@ -105,6 +105,7 @@ func (g *Gossip) applyGoneLocked(n note) []Event {
 // removeLocked removes a node from the view.
 func (g *Gossip) removeLocked(n note, reason Reason) []Event {
 	delete(g.mu.announced, n.name)
+	delete(g.mu.echoed, n.name)
 	m, err := g.admit(n)
 	if err != nil {
 		return nil // it never was a member, which has been logged

@@ -67,6 +67,8 @@ type Gossip struct {
 
 		exchanges exchangeSchedule
 
+		echoed map[string]time.Duration // by gossip name: the newest stamp in an echo reply
+
 		checks map[addressCheck]struct{} // waiting or running
 
 		added []string // seeds from Join
@@ -115,6 +117,7 @@ func Start(ctx context.Context, config Config, tell func(Event)) (*Gossip, error
 	g.mu.exchanges.compared = time.Now()
 	g.mu.checks = map[addressCheck]struct{}{}
 	g.mu.announced = map[string]announcement{}
+	g.mu.echoed = map[string]time.Duration{}
 	g.mu.lost = map[string]time.Time{}
 	g.mu.left = map[string]struct{}{}
 	g.mu.suspected = map[string]*note{}

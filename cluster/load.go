@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"encoding/binary"
 	"math/bits"
 	"sync"
 	"time"
@@ -92,14 +91,6 @@ func (l *loadMeter) patience(now time.Time) time.Duration {
 	return min(time.Duration(max(bits.OnesCount64(l.signs)-1, 0))*patienceStep, patienceMax)
 }
 
-// An echo measures a round trip of any length, whereas memberlist reports only acks within ProbeTimeout. A
-// request has a time stamp and the sender's gossip name after its prefix, and the reply repeats both.
-const (
-	echoRequestPrefix = "\x01echo? "
-	echoReplyPrefix   = "\x01echo! "
-	echoStampSize     = 8
-)
-
 // watch checks this process's timers, and stands in for acks while none arrive.
 func (g *Gossip) watch() {
 	for due := time.Now().Add(watchEvery); g.sleep(watchEvery); due = time.Now().Add(watchEvery) {
@@ -112,23 +103,7 @@ func (g *Gossip) watch() {
 		}
 		g.mu.Unlock()
 		if t := g.config.Timing; ok && !g.load.answeredSince(now.Add(-t.ProbeInterval-t.ProbeTimeout)) {
-			request := binary.BigEndian.AppendUint64([]byte(echoRequestPrefix), uint64(now.Sub(g.load.start)))
-			g.send(name, address, append(request, gossipName(g.self)...))
+			g.requestEcho(name, address)
 		}
-	}
-}
-
-// applyEchoLocked answers a request from a known node, or records a reply to this node.
-func (g *Gossip) applyEchoLocked(n note) {
-	if len(n.meta) < echoStampSize || g.isStopped() {
-		return
-	}
-	stamp, name := time.Duration(binary.BigEndian.Uint64(n.meta)), string(n.meta[echoStampSize:])
-	sender, known := g.mu.live.nodes[name]
-	switch age := time.Since(g.load.start); {
-	case n.kind == noteEchoRequest && known:
-		g.asking.Go(func() { g.send(name, sender.address, append([]byte(echoReplyPrefix), n.meta...)) })
-	case n.kind == noteEchoReply && name == g.mu.live.self && 0 <= stamp && stamp <= age:
-		g.load.recordRoundTrip(time.Now(), age-stamp)
 	}
 }

@@ -124,3 +124,16 @@ func TestAddressChecksAreBounded(t *testing.T) {
 		}
 	})
 }
+
+func TestANodeWhoseAnswersAreAllLateIsNotSilent(t *testing.T) {
+	withCluster(t, 4, func(h *harness) {
+		h.net.SetFaults(fabric.Faults{Latency: 500 * time.Millisecond})
+		time.Sleep(15 * time.Second)
+		if took := h.nodes[0].ask("n1"); took != 0 {
+			h.Errorf("a live node was reported after %v", took)
+		}
+		h.await(0, "no member went down", h.nodes, func(n *testNode) bool { return n.downs.Load() == 0 })
+		h.net.Crash(testHost(3))
+		h.awaitGroup(time.Minute, h.nodes[:3])
+	})
+}

@@ -60,21 +60,28 @@ func (g *Gossip) probe(m Member, share float64) probeResult {
 	if err != nil {
 		return probeFailed
 	}
-	start := time.Now()
+	name, start := gossipName(m), time.Now()
 	for pings, failures := 1, 0; ; pings++ {
 		sent := time.Now()
-		if took, err := g.list.Ping(gossipName(m), at); err == nil {
+		if took, err := g.list.Ping(name, at); err == nil {
 			g.load.recordRoundTrip(time.Now(), took)
 			return probeAnswered
 		}
 		if !g.starvedDuringPing(sent) || sent.Sub(start) >= patienceMax {
 			failures++
 		}
+		if g.echoedSince(name, start) {
+			return probeAnswered
+		}
 		waited := time.Since(start)
 		if failures >= pingsPerProbe && waited.Seconds() >= share*g.load.patience(time.Now()).Seconds() {
 			return probeFailed
 		}
-		if pings >= pingsPerProbe && !g.sleep(jitter(max(waited/8, g.config.Timing.ProbeTimeout))) {
+		if pings < pingsPerProbe {
+			continue
+		}
+		g.requestEcho(name, m.Gossip) // under overload, every ack may be too late for Ping
+		if !g.sleep(jitter(max(waited/4, g.config.Timing.ProbeTimeout))) {
 			return probeCanceled
 		}
 	}
