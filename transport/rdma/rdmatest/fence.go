@@ -3,6 +3,7 @@ package rdmatest
 import (
 	"bytes"
 	"errors"
+	"slices"
 	"testing"
 
 	"kvferry/transport/rdma"
@@ -40,6 +41,27 @@ func nothingLandsAfterFenced(t *testing.T, w *World) {
 			if a, ok := ev.(rdma.Arrived); ok && a.Generation == w.B.Session(number).Generation {
 				t.Errorf("round %d: %+v came after Fenced", round, a)
 			}
+		}
+	}
+}
+
+// fenceLeavesNothing checks that an idle peer costs no goroutine and no file descriptor, and
+// that the end of a session is not reported as refused data.
+func fenceLeavesNothing(t *testing.T, w *World) {
+	const size = 4 << 10
+	from, to := w.Register(w.A, size), w.Register(w.B, size)
+	leaks := watchLeaks(t)
+	for _, order := range [][2]*Node{{w.A, w.B}, {w.B, w.A}} {
+		number, g := w.Connect(), w.Grant(w.B, Whole(to))
+		w.A.MustArrive(number, w.Write(1, g, Contiguous(from, 0, to, 0, size)))
+		w.B.Revoke(g)
+		order[0].Fence(number)
+		order[1].Fence(number)
+	}
+	leaks()
+	for _, ev := range slices.Concat(w.A.Seen(), w.B.Seen()) {
+		if _, ok := ev.(rdma.Stale); ok {
+			t.Errorf("got %+v", ev)
 		}
 	}
 }

@@ -36,6 +36,7 @@ func Run(t *testing.T, pair Pair) {
 		{"NothingLandsAfterFencedAtTheReceiver", nothingLandsAfterFenced},
 		{"NothingIsReadAfterFencedAtTheSender", nothingIsReadAfterFenced},
 		{"FenceIsAlwaysAnswered", fenceIsAlwaysAnswered},
+		{"AFencedSessionLeavesNothingBehind", fenceLeavesNothing},
 		{"WhatWasUnknownIsPostedAgainUnderTheSameGrant", postedAgain},
 		{"EveryWriteCompletesOnceWhenThePeerCloses", peerCloses},
 		{"EveryWriteCompletesOnceWhenTheProviderCloses", providerCloses},

@@ -21,7 +21,7 @@ func (k *known) dead() bool {
 }
 
 // target returns the memory of one of the grant's regions.
-func (k *known) target(id rdma.RegionID) []byte { return k.regions[slices.Index(k.ids, id)].bytes }
+func (k *known) target(id rdma.RegionID) *mapping { return k.regions[slices.Index(k.ids, id)] }
 
 // admit returns a write's grant if it covers every row. The error is a refusal or a socket
 // error.

@@ -21,6 +21,9 @@ const (
 	// the L2 cache, where its reader may still find it.
 	streamBytesMin = 1 << 20
 
+	// faultAroundBytes is the aligned block that Linux maps on a read fault by default.
+	faultAroundBytes = 64 << 10
+
 	// entries is the size of the hash table of grants. Keeping it half empty keeps searches
 	// short.
 	entries   = 1 << 16

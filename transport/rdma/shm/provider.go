@@ -64,7 +64,7 @@ func (p *Provider) Name() string { return "shm" }
 func (p *Provider) Endpoint() []byte { return p.endpoint.encode() }
 
 // Register implements rdma.Provider. A peer maps the region when it is first granted a part of
-// it, and keeps the mapping until Deregister.
+// it, and keeps the mapping until Deregister or the end of the session.
 func (p *Provider) Register(m *rdma.Memory) (rdma.Descriptor, error) { return p.core.Register(m) }
 
 // Deregister removes a region and asks the peers to unmap it.

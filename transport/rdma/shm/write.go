@@ -20,7 +20,8 @@ type write struct {
 	grant          *known
 	at             int // index of the current copy
 	rows           rdma.Rows
-	from, to       []byte
+	from           []byte
+	to             *mapping
 	source, target uint64
 	left           uint64 // bytes left in the current row; 0 at the end of the write
 	copied         bool
@@ -58,10 +59,11 @@ func (w *write) gather(rows *[chunkRows]memcopy.Row) (n int, bytes uint64) {
 			take = room
 		}
 		rows[n] = memcopy.Row{
-			Target: unsafe.Pointer(unsafe.SliceData(w.to[w.target:][:take])),
+			Target: unsafe.Pointer(unsafe.SliceData(w.to.bytes[w.target:][:take])),
 			Source: unsafe.Pointer(unsafe.SliceData(w.from[w.source:][:take])),
 			Bytes:  take,
 		}
+		w.to.prefault(w.target, take)
 		n++
 		bytes += take
 		w.source += take
