@@ -3,6 +3,7 @@ package remoting
 import (
 	"context"
 	"log/slog"
+	"slices"
 
 	"github.com/asynkron/protoactor-go/actor"
 	"go.uber.org/zap"
@@ -14,7 +15,22 @@ import (
 // logger.
 func NewSystem(log *zap.Logger, options ...actor.ConfigOption) *actor.ActorSystem {
 	factory := actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger { return slog.New(Handler(log)) })
-	return actor.NewActorSystem(append([]actor.ConfigOption{factory}, options...)...)
+	system := actor.NewActorSystem(append([]actor.ConfigOption{factory}, options...)...)
+	shrink(system.ProcessRegistry.LocalPIDs)
+	return system
+}
+
+// registryBuckets is the size of the table of actors. Each bucket has 32 locks. The framework's 1,024
+// buckets take 3 MB when empty, and the garbage collector lets the heap grow to a multiple of that.
+const registryBuckets = 8
+
+// shrink reduces a table that is not in use yet to registryBuckets.
+func shrink(table *actor.SliceMap) {
+	rest := table.LocalPIDs[registryBuckets:]
+	table.LocalPIDs = slices.Clone(table.LocalPIDs[:registryBuckets])
+	for _, bucket := range rest {
+		bucket.IterCb(func(id string, process any) { table.GetBucket(id).Set(id, process) })
+	}
 }
 
 // Handler forwards the actor framework's log to zap. It drops Info, which lists each connection and whole

@@ -103,3 +103,12 @@ func TestAMessageForAnotherAddressIsNotRelayed(t *testing.T) {
 		t.Errorf("got %v and %d dead letters, want one for the missing local actor", err, dead.Load())
 	}
 }
+
+func TestANewSystemHasTheFrameworksOwnProcesses(t *testing.T) {
+	registry := NewSystem(zap.NewNop()).ProcessRegistry
+	for _, id := range []string{"deadletter", "eventstream"} {
+		if _, ok := registry.GetLocal(id); !ok {
+			t.Errorf("%s is missing", id)
+		}
+	}
+}
