@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -62,6 +63,8 @@ func (c *cluster) launch(name string, args []string) (agent.Process, error) {
 	}
 	cmd := exec.Command(c.Program, args...)
 	cmd.Stderr = log
+	// Linux may divide the processors by session. In one session, all nodes would get the share of one program.
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	p, err := agent.Exec(cmd)
 	wait := p.Wait
 	p.Wait = func() error { return log.explain(wait()) }
