@@ -41,6 +41,7 @@ func TestRoomsGoOnWhileALargePoolIsRegistered(t *testing.T) {
 		}
 		p := harness.NewPair(w)
 		p.Wait()
+		p.Complete(p.Carry(harness.Ask{Room: 1 << 20, Length: 32}, true)) // wakes the links
 		made := sessions["10.0.0.3"].Made
 		on.Store(true)
 		var registered sync.WaitGroup

@@ -164,6 +164,7 @@ func (d *day) play(seed uint64) {
 	if !d.loop.Run(time.Minute, d.paired()) {
 		d.fail("the instances are not paired within a minute")
 	}
+	d.loop.Run(time.Second, func() bool { return d.troubles == 0 }) // until all nodes have heard of each other
 	d.rest(nil)
 	start := d.alive()
 	d.badHours()
