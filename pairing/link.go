@@ -76,6 +76,7 @@ type generation struct {
 	limitAt   time.Time // deadline of the answering or connecting phase
 	upSince   time.Time
 	firstPing uint64 // sequence of the first ping in this generation
+	confirmed bool   // a pong shows that the peer has received a ping of this generation
 }
 
 // NewLink returns the Link to one incarnation of a peer. The first Tick is due

@@ -52,11 +52,15 @@ func (l *Link) onPingDue() {
 	l.sentBefore = [2]uint64{l.sent, l.sentBefore[0]}
 	quiet := !l.heard
 	l.heard, l.asked = false, false
-	if unused := l.expireUse(); quiet || l.suspect || unused {
+	if unused := l.expireUse(); quiet || l.suspect || unused || l.unconfirmed() {
 		l.ping()
 	}
 	l.pingAt = l.now.Add(l.c.Limits.PingEvery)
 }
+
+// unconfirmed reports whether the peer may still wait for the ping that confirms its HelloAck. Other
+// traffic does not replace that ping.
+func (l *Link) unconfirmed() bool { return l.proposer && l.agreed() && !l.confirmed }
 
 // unanswered counts one unanswered ping or Hello, unless the Tick for its deadline is late.
 // This process is then too busy to tell: the answer may be waiting to be read.
@@ -103,6 +107,7 @@ func (l *Link) onPong(p *messages.Pong) {
 	if l.agreed() && p.GetSequence() >= l.firstPing && p.GetGeneration().Rdma() != l.gen {
 		l.drop(l.cause(messages.CauseKind_CAUSE_TRANSPORT, "the peer gave up the generation"))
 	}
+	l.confirmed = l.confirmed || l.agreed() && p.GetSequence() >= l.firstPing
 	if p.GetSequence() >= l.offer {
 		l.offer = 0 // the peer has kept the generation
 	}
