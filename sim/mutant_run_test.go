@@ -70,7 +70,7 @@ func (b mutantBinary) run(t *testing.T, m mutant, first, seeds uint64) (f findin
 	ctx, cancel := context.WithTimeout(t.Context(), mutantLimit)
 	defer cancel()
 	run := exec.CommandContext(ctx, string(b), fmt.Sprintf("-first=%d", first), fmt.Sprintf("-seeds=%d", seeds), "-bug="+m.bug)
-	run.Env = append(os.Environ(), mutantEnv+"="+m.name, "GOGC=400", fmt.Sprintf("GOMAXPROCS=%d", runtime.GOMAXPROCS(0)))
+	run.Env = append(os.Environ(), mutantEnv+"="+m.name, "GOGC=1000", fmt.Sprintf("GOMAXPROCS=%d", runtime.GOMAXPROCS(0)))
 	out, err := run.Output()
 	var exit *exec.ExitError
 	switch {

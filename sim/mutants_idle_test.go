@@ -63,6 +63,10 @@ var idleMutants = []mutant{
 		edits: []edit{{"pairing/catalog.go", "\t\tn.repeatReports()\n", ""}},
 	},
 	{
+		name: "confirmation-once", rule: "idle links: the ping that completes a wake-up is not repeated while other messages arrive",
+		edits: []edit{{"pairing/link_live.go", " || l.unconfirmed() {", " {"}},
+	},
+	{
 		name: "grants-not-repeated", rule: "messages: acknowledged grants are not repeated on a new generation",
 		edits: []edit{{"transfer/receiver.go", "\t\tr.repeatGrants(ev.Engines)\n", ""}},
 	},

@@ -54,6 +54,17 @@ func (sim *simulation) latency() time.Duration {
 	return d
 }
 
+// spares reports whether an envelope that would be lost arrives after all. While requests must complete, only
+// handshakeLossMost messages of handshakes are lost: a longer series delays a wake-up beyond a room's limits.
+func (sim *simulation) spares(e *messages.Envelope) bool {
+	const handshakeLossMost = 1
+	if !sim.healed && !sim.plan.mild() || e.GetHello() == nil && e.GetHelloAck() == nil && e.GetPing() == nil {
+		return false
+	}
+	sim.handshakeLoss++
+	return sim.handshakeLoss > handshakeLossMost
+}
+
 // transmit sends an envelope. The network may lose, delay, reorder or duplicate it.
 func (sim *simulation) transmit(from, to *host, e *messages.Envelope) {
 	times := 1
@@ -61,7 +72,10 @@ func (sim *simulation) transmit(from, to *host, e *messages.Envelope) {
 	case sim.isCut(control, from, to):
 		sim.covered.add(coverCutMessage)
 		return
-	case n < sim.loss:
+	case sim.loseNext != nil && sim.loseNext(e):
+		sim.loseNext = nil
+		return
+	case n < sim.loss && !sim.spares(e):
 		sim.covered.add(coverLostMessage)
 		return
 	case n < sim.loss+sim.plan.twice && !sim.healed:

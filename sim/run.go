@@ -41,16 +41,19 @@ type simulation struct {
 	processes []*process // including dead ones, oldest first
 	counter   uint64     // see unique
 
-	healed       bool                      // the heal phase has begun
-	loss         int                       // messages lost per 1000
-	muted        func(*messages.Room) bool // selects messages that are lost; may be nil
-	writeDelay   time.Duration             // extra travel time of every write
-	slowReceiver *host                     // the host that the slowHost fault affects
-	lastOld      time.Duration             // when the last message that is out of order arrives
-	idleFaults   int                       // see idleFaultsMost
-	raceOffer    bool                      // a request begins with the next offer to go idle
-	faultless    bool                      // see restWithoutFaults
-	resting      bool                      // see rest
+	healed        bool                          // the heal phase has begun
+	loss          int                           // messages lost per 1000
+	muted         func(*messages.Room) bool     // selects messages that are lost; may be nil
+	loseNext      func(*messages.Envelope) bool // selects one envelope that is lost; may be nil
+	writeDelay    time.Duration                 // extra travel time of every write
+	stickGrants   bool                          // every revoke on a stuck NIC leaves its grant open
+	slowReceiver  *host                         // the host that the slowHost fault affects
+	lastOld       time.Duration                 // when the last message that is out of order arrives
+	handshakeLoss int                           // see spares
+	idleFaults    int                           // see idleFaultsMost
+	raceOffer     bool                          // a request begins with the next offer to go idle
+	faultless     bool                          // see restWithoutFaults
+	resting       bool                          // see rest
 
 	scenario string // the name of the running scenario, or ""
 	requests []*request

@@ -45,6 +45,9 @@ func (sim *simulation) drawScenario() scenario {
 	if sim.plan.nic == remote {
 		all = append(all, scenario{"a fence is reported late", lateFenceReport})
 	}
+	if sim.plan.nic == stuck {
+		all = append(all, scenario{"a writer is stuck", stuckWriter})
+	}
 	return pick(sim.rng, all...)
 }
 

@@ -5,6 +5,7 @@ import (
 
 	"kvferry/internal/engine"
 	"kvferry/kv"
+	"kvferry/messages"
 	"kvferry/transport/rdma"
 )
 
@@ -75,6 +76,22 @@ func lateFenceReport(sim *simulation) {
 	j.host.process.supervisor.stall(1500 * time.Millisecond)
 	j.host.process.fenceLink(r.prefill.jobs[0].host.process.id, rdma.Generation{}, "injected fault")
 	sim.after(1400*time.Millisecond, j.abort)
+}
+
+// stuckWriter fails a room while a copy is stopped. Neither the fence, the next generation nor a late Quiet
+// may free the pages.
+func stuckWriter(sim *simulation) {
+	r := sim.script(1, false)
+	r.connected, sim.writeDelay, sim.stickGrants = false, 1500*time.Millisecond, true
+	sim.muted = func(m *messages.Room) bool { return m.GetQuiet() != nil }
+	r.callBoth()
+	sim.runFor(100 * time.Millisecond)
+	j := r.decode.jobs[0]
+	j.abort()
+	sim.runFor(jitterMost)
+	j.host.process.fenceLink(r.prefill.jobs[0].host.process.id, rdma.Generation{}, "injected fault")
+	sim.runFor(300 * time.Millisecond)
+	sim.muted = nil
 }
 
 // endWhileQueued ends a request at one rank before the two sides have met. At that point the request

@@ -1,11 +1,16 @@
 package sim
 
-import "time"
+import (
+	"time"
+
+	"kvferry/messages"
+)
 
 // These scenarios are about links that are idle, or that could go idle.
 var idleScenarios = []scenario{
 	{"links wake", wake},
 	{"a room begins as a link goes idle", crossedOffer},
+	{"a wake-up loses a message", lossyWake},
 	{"an idle peer loses its state", lostIdlePeer},
 	{"engines leave unheard", unheardDetach},
 	{"decode freezes", frozenDecode},
@@ -48,6 +53,19 @@ func crossedOffer(sim *simulation) {
 	sim.raceOffer = true
 	sim.await(sim.plan.links.IdleAfter+4*sim.plan.links.PingEvery, func() bool { return !sim.raceOffer })
 	sim.raceOffer = false
+}
+
+// lossyWake loses one message of a handshake. That may cost the room one resend.
+func lossyWake(sim *simulation) {
+	sim.plan.lags = false
+	sim.restWithoutFaults()
+	sim.loseNext = pick(sim.rng,
+		func(e *messages.Envelope) bool { return e.GetHello() != nil },
+		func(e *messages.Envelope) bool { return e.GetHelloAck() != nil },
+		func(e *messages.Envelope) bool { return e.GetPing() != nil })
+	r := sim.script(1, true)
+	r.callBoth()
+	sim.expect("slow-wake", sim.plan.links.PingEvery*3/2, r.jobs(), "result", (*job).hasEnded)
 }
 
 // lostIdlePeer sends a request right after the peer of an idle link has lost its state. That request may

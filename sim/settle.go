@@ -62,7 +62,7 @@ func (sim *simulation) busy() string {
 
 func (p *process) busy() string {
 	switch {
-	case len(p.links) != len(p.sim.hosts)-1 || !every(p.links, func(l *link) bool { return l.up == l.wanted() && !p.sim.processOf(l.peer).dead }):
+	case len(p.links) != len(p.sim.hosts)-1 || !every(p.links, (*link).settled):
 		return "a link is missing, down or left over"
 	case len(p.nic.grants) > 0:
 		return "a grant is open for room " + p.nic.grants[0].room.id.String()
@@ -79,6 +79,11 @@ func (p *process) busy() string {
 		}
 	}
 	return ""
+}
+
+// settled reports whether the link is up or idle, and has met its peer if the two nodes are related.
+func (l *link) settled() bool {
+	return l.up == l.wanted() && (l.idle() || l.machine.State() == "up") && !l.p.sim.processOf(l.peer).dead
 }
 
 func (s *server) busy() string {

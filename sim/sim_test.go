@@ -14,16 +14,16 @@ var (
 func TestSeeds(t *testing.T) {
 	var events, rooms, complete int
 	failed := 0
-	for s := *base; s < *base+*seeds; s++ {
-		r := Run(s, Options{})
+	Many(t.Context(), *base, *seeds, Options{}, func(r Result) bool {
 		events, rooms, complete = events+r.Events, rooms+r.Rooms, complete+r.Complete
 		if r.Failed != nil {
 			failed++
 			if failed < 30 {
-				t.Errorf("seed %d: %v", s, r.Failed)
+				t.Errorf("seed %d: %v", r.Seed, r.Failed)
 			}
 		}
-	}
+		return true
+	})
 	t.Logf("%d events, %d attempts, %d complete, %d failed", events, rooms, complete, failed)
 }
 
