@@ -137,3 +137,17 @@ func TestANodeWhoseAnswersAreAllLateIsNotSilent(t *testing.T) {
 		h.awaitGroup(time.Minute, h.nodes[:3])
 	})
 }
+
+func TestFalseReportsOfDeathAddNoProbesToOverload(t *testing.T) {
+	withCluster(t, 8, func(h *harness) {
+		time.Sleep(5 * time.Second)
+		h.net.SetFaults(fabric.Faults{Latency: 60 * time.Millisecond})
+		before := h.measure(20 * time.Second)
+		for _, peer := range h.nodes[1:] {
+			h.nodes[0].inbox.put(note{kind: noteGone, name: gossipName(peer.self), gossip: peer.self.Gossip, meta: peer.identity})
+		}
+		if got := h.measure(20 * time.Second); got.packets > 1.1*before.packets {
+			h.Errorf("got %.1f packets per node and second, want %.1f as before", got.packets, before.packets)
+		}
+	})
+}

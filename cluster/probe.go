@@ -23,6 +23,9 @@ const (
 
 	// rechecksPerInterval limits the rate of all such probes. A healed partition causes hundreds at once.
 	rechecksPerInterval = 32
+
+	// refutationWaitsMax limits the wait for a refutation, which is one patience for each open report.
+	refutationWaitsMax = 4
 )
 
 type probeResult uint8
@@ -73,15 +76,15 @@ func (g *Gossip) probe(m Member, share float64) probeResult {
 		if g.echoedSince(name, start) {
 			return probeAnswered
 		}
-		waited := time.Since(start)
-		if failures >= pingsPerProbe && waited.Seconds() >= share*g.load.patience(time.Now()).Seconds() {
+		waited, patience := time.Since(start), time.Duration(share*float64(g.load.patience(time.Now())))
+		if failures >= pingsPerProbe && waited >= patience {
 			return probeFailed
 		}
 		if pings < pingsPerProbe {
 			continue
 		}
 		g.requestEcho(name, m.Gossip) // under overload, every ack may be too late for Ping
-		if !g.sleep(jitter(max(waited/4, g.config.Timing.ProbeTimeout))) {
+		if !g.sleep(jitter(max(waited/4, patience/4, g.config.Timing.ProbeTimeout))) {
 			return probeCanceled
 		}
 	}
@@ -100,7 +103,7 @@ func (g *Gossip) starvedDuringPing(sent time.Time) bool {
 // confirmDeath probes a node that gossip has declared dead, until it stops answering or gossip refutes the
 // report, which takes a few rounds.
 func (g *Gossip) confirmDeath(n *note, m Member) {
-	for intervals := 1; ; intervals = min(2*intervals, recheckIntervalsMax) {
+	for intervals := 1; g.outlastsOverload(n); intervals = min(2*intervals, recheckIntervalsMax) {
 		if g.probe(m, deathPatience) == probeFailed {
 			g.inbox.put(note{kind: noteSilent, name: n.name, death: n})
 			return
@@ -111,11 +114,22 @@ func (g *Gossip) confirmDeath(n *note, m Member) {
 		if !g.sleep(jitter(wait)) {
 			return
 		}
+	}
+}
+
+// outlastsOverload reports whether a report of death still stands. Under overload it first waits for a
+// refutation: most reports are false then, and probes from every node would prolong the overload.
+func (g *Gossip) outlastsOverload(n *note) bool {
+	for start := time.Now(); ; {
 		g.mu.Lock()
-		refuted := g.mu.suspected[n.name] != n
+		stands, reports := g.mu.suspected[n.name] == n, len(g.mu.suspected)
 		g.mu.Unlock()
-		if refuted {
-			return
+		patience := g.load.patience(time.Now())
+		if !stands || time.Since(start) >= patience*time.Duration(min(reports, refutationWaitsMax)) {
+			return stands
+		}
+		if !g.sleep(jitter(patience / 2)) {
+			return false
 		}
 	}
 }
