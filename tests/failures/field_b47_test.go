@@ -16,7 +16,7 @@ import (
 )
 
 // A filter lets only packets through to a node, or only streams. Without streams neither
-// messages nor data reach it, and gossip says that it lives: the pair is not used after
+// messages nor data reach it, and gossip says that it lives: a busy pair is not used after
 // three seconds all the same, and who asks for it hears why. Without packets gossip falls
 // back on streams: the node stays, and is warned of once.
 func TestFieldB47HalfANetworkNeitherHidesNorFlaps(t *testing.T) {
@@ -24,6 +24,8 @@ func TestFieldB47HalfANetworkNeitherHidesNorFlaps(t *testing.T) {
 		harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 			f := newFive(w)
 			d := f.nodes["d"]
+			used := &harness.Pair{Cluster: w, Decode: f.legs["d"], Prefill: []*harness.Engine{f.legs["q"]}}
+			used.Complete(used.Carry(harness.Ask{Room: 9, Length: 32, From: "q"}, true))
 			stop := f.others([]string{"q"}, "e", 1<<20)
 			for _, m := range f.nodes {
 				if m != d {
@@ -45,6 +47,13 @@ func TestFieldB47HalfANetworkNeitherHidesNorFlaps(t *testing.T) {
 			got := (&harness.Pair{Cluster: w, Decode: f.legs["d"]}).Receive(harness.Ask{Room: 1, Length: 32, From: "q", Wait: 5 * time.Second})
 			if got.Complete || !strings.Contains(got.Cause, "no answer from node q#") {
 				t.Errorf("decode ended with %+v, want whom it does not reach", got)
+			}
+			// The links to p are idle. The first room finds the fault, and the next one names it.
+			for i, want := range []string{"prefill p", "no answer from node p"} {
+				got := used.Receive(harness.Ask{Room: uint64(2 + i), Length: 32, Wait: 3 * time.Second})
+				if got.Complete || !strings.Contains(got.Cause, want) {
+					t.Errorf("room %d from p ended with %+v, want a cause with %q", i, got, want)
+				}
 			}
 			if n := stop(); n < 40 {
 				t.Errorf("only %d rooms of others", n)

@@ -121,8 +121,9 @@ func TestFieldB60EveryNodeTellsItselfToWhoeverHasForgotten(t *testing.T) {
 		carry(6, "p1", "d3")
 		for _, m := range on[1:] {
 			s, err := m.Status(w.Ctx(time.Second))
-			if err != nil || len(s.Engines) != 5 || len(m.Members()) != 5 {
-				t.Errorf("%s knows %d engines and %d members, %v, want 5", m.Self(), len(s.Engines), len(m.Members()), err)
+			want := map[byte]int{'p': 4, 'd': 3}[m.Self().Name[0]] // its own engine, and those of the other role
+			if err != nil || len(s.Engines) != want || len(m.Members()) != 5 {
+				t.Errorf("%s knows %d engines and %d members, %v, want %d and 5", m.Self(), len(s.Engines), len(m.Members()), err, want)
 			}
 		}
 		if !killed.Load() {
