@@ -114,7 +114,7 @@ func TestFieldB27ARoomMeetsTheRankThatComputedIt(t *testing.T) {
 			}
 			r := f.room(from[i], to[i], askOf(999, 40))
 			r.fromDP = from[i].layout.DP
-			if err := r.receive(); err == nil || !strings.Contains(err.Error(), fmt.Sprintf("prefill dp rank is %d, instance p%d has %d", r.fromDP, r.fromDP, r.fromDP)) {
+			if err := r.receive(); err == nil || !strings.Contains(err.Error(), fmt.Sprintf("prefill dp rank is %d, instance p%d has dp size %d", r.fromDP, r.fromDP, r.fromDP)) {
 				t.Errorf("a rank that is not there: %v", err)
 			}
 		}

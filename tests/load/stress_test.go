@@ -255,7 +255,7 @@ func (c *chaos) atRest() {
 		m.Fabric.System().Root.Send(actor.NewPID(m.Fabric.Address(), "kvferry/transport"), &actors.InspectTransport{Reply: func(n actors.InFlight) { reply <- n }})
 		select {
 		case n := <-reply:
-			if want := (actors.InFlight{Sessions: 3, Engines: 1}); n != want {
+			if want := (actors.InFlight{Engines: 1}); n != want { // idle links have no session
 				c.w.T.Errorf("node %d: in flight %+v, want %+v", i, n, want)
 			}
 		case <-time.After(time.Minute):
