@@ -182,11 +182,13 @@ func TestAPeerThatConnectsEndsThePauseOfItsAddress(t *testing.T) {
 	b.await(t, 1)
 }
 
-func TestAMessageReachesAPeerThatIsSlowToAccept(t *testing.T) {
+func TestMessagesAndWhoReachAPeerThatIsSlowToAccept(t *testing.T) {
 	r, _ := started(t)
 	peer, l := startCounter(t, "127.0.0.1:0"), listen(t)
 	r.system.Root.Send(actor.NewPID(l.Addr().String(), peer.pid.Id), &messages.Envelope{Number: 1})
-	time.Sleep(dialLeast * 3 / 2)
-	go peer.server.Serve(l)
+	time.AfterFunc(dialLeast*3/2, func() { peer.server.Serve(l) })
+	if _, err := r.Who(t.Context(), l.Addr().String()); err != nil {
+		t.Error(err)
+	}
 	peer.await(t, 1)
 }

@@ -1,7 +1,6 @@
 package remoting
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -117,18 +116,12 @@ func (r *Remote) attach(c Config) {
 
 // actorOptions returns the options of an outgoing connection for actor messages.
 func actorOptions(c Config) []grpc.DialOption {
-	return []grpc.DialOption{
+	return append(patientDial(),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: c.KeepaliveTime, Timeout: c.KeepaliveTimeout}),
 		grpc.WithStaticStreamWindowSize(windowBytes),
 		grpc.WithReadBufferSize(replyBufferBytes),
 		grpc.WithIdleTimeout(0), // the writer closes the connection
-		// Only the peer's kernel must answer within dialLeast. A busy process gets more time, because
-		// another attempt would add to its load.
-		grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
-			return (&net.Dialer{Timeout: dialLeast, KeepAlive: -1}).DialContext(ctx, "tcp", address)
-		}),
-		connectWithin(handshakeTimeout),
-	}
+	)
 }
 
 // serve accepts connections in the background until Close.

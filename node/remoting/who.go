@@ -3,6 +3,7 @@ package remoting
 import (
 	"context"
 	"errors"
+	"net"
 	"strings"
 	"time"
 
@@ -34,7 +35,7 @@ func (r *Remote) serveOwn(_ any, s grpc.ServerStream) error {
 
 // Who returns Config.Self of the process at an address, or "" if that process does not report one.
 func (r *Remote) Who(ctx context.Context, address string) (string, error) {
-	conn, err := r.dial(address)
+	conn, err := r.dial(address, patientDial()...)
 	if err != nil {
 		return "", err
 	}
@@ -50,6 +51,15 @@ func (r *Remote) Who(ctx context.Context, address string) (string, error) {
 func (r *Remote) dial(address string, options ...grpc.DialOption) (*grpc.ClientConn, error) {
 	defaults := []grpc.DialOption{grpc.WithNoProxy(), grpc.WithTransportCredentials(r.credentials), connectWithin(dialLeast)}
 	return grpc.NewClient("passthrough:///"+address, append(defaults, options...)...)
+}
+
+// patientDial returns options with which only the peer's kernel must answer within dialLeast. A busy process
+// gets more time, because another attempt would add to its load.
+func patientDial() []grpc.DialOption {
+	dial := func(ctx context.Context, address string) (net.Conn, error) {
+		return (&net.Dialer{Timeout: dialLeast, KeepAlive: -1}).DialContext(ctx, "tcp", address)
+	}
+	return []grpc.DialOption{grpc.WithContextDialer(dial), connectWithin(handshakeTimeout)}
 }
 
 // connectWithin limits one attempt to connect, including TLS and the peer's first frame.
