@@ -115,7 +115,7 @@ func wantText(t *testing.T, err error, text string) {
 	}
 }
 
-func TestAllocatedMemoryOutlivesCallbacksAndNoMore(t *testing.T) {
+func TestAllocatedMemoryIsUnmappedAfterTheLastCallback(t *testing.T) {
 	bothKinds(t, "", func(t *testing.T, x *pair) {
 		sent := x.send(t.Context(), 1, fill)
 		check(t, <-x.receive(t.Context(), 1, func(ctx context.Context, c *node.Cache) error {

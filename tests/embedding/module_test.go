@@ -74,7 +74,7 @@ func TestFirstExampleHasAtMost15Statements(t *testing.T) {
 }
 
 // The other module consists of the code in the package comments, so that code can use no helper.
-func TestAnotherModuleTakesThisOneAsDocumented(t *testing.T) {
+func TestAnotherModuleCanImportThisOneAsDocumented(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds two modules")
 	}

@@ -23,8 +23,8 @@ func (s *slowClose) Close() error {
 	return s.Provider.Close()
 }
 
-// Callers unmap memory after Close: it returns when the last byte has moved, however long
-// that takes, and also for a node that has failed.
+// Callers unmap memory after Close. It must therefore wait until the providers have stopped, however
+// long that takes, even on a failed node.
 func TestCloseWaitsUntilProvidersHaveStopped(t *testing.T) {
 	for name, fails := range map[string]bool{"node that runs": false, "node that has failed": true} {
 		t.Run(name, func(t *testing.T) {

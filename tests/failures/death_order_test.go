@@ -23,7 +23,7 @@ func killAfter(engine string, when func(any) bool, killed *atomic.Bool) func(*no
 		return func(c actor.ReceiverContext, e *actor.MessageEnvelope) {
 			if strings.Contains(c.Self().GetId(), engine) && strings.Contains(c.Self().GetId(), "/room-") && when(e.Message) && killed.CompareAndSwap(false, true) {
 				next(c, e)
-				panic("planted, after")
+				panic("injected fault after the message")
 			}
 			next(c, e)
 		}
@@ -33,8 +33,8 @@ func killAfter(engine string, when func(any) bool, killed *atomic.Bool) func(*no
 	}
 }
 
-// Effects of a dead room's actor that its Terminated overtook.
-func TestWhatADeadRoomAskedForComesBeforeItsEnd(t *testing.T) {
+// A room actor's Terminated message may overtake its last effects, which must still be carried out.
+func TestADeadRoomsEffectsRunBeforeItsCleanup(t *testing.T) {
 	for name, kill := range map[string]struct {
 		engine string
 		when   func(any) bool
@@ -47,10 +47,10 @@ func TestWhatADeadRoomAskedForComesBeforeItsEnd(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 				var killed atomic.Bool
-				plant := killAfter(kill.engine, kill.when, &killed)
+				inject := killAfter(kill.engine, kill.when, &killed)
 				var spies []*harness.Spy
 				w.Config = func(host string, c *node.Config) {
-					plant(c)
+					inject(c)
 					s := &harness.Spy{Provider: c.Embed.Providers[0], Grants: map[rdma.GrantID]bool{}}
 					spies = append(spies, s)
 					c.Embed.Providers[0] = s

@@ -29,9 +29,8 @@ func roomEvent[T transfer.Event](m any) bool {
 	return ok && slices.ContainsFunc(d.Events, func(ev transfer.Event) bool { return is[T](ev) })
 }
 
-// A room's actor that dies never comes back empty: its engine ends what it had in
-// flight, the others hear that it failed, pages come back, and the next room
-// works.
+// A dead room actor is not restarted. Its engine ends what was in flight, the room fails on all ranks,
+// its pages are freed, and the next room works.
 func TestDeadRoomActorEndsItsRoomAndFreesItsPages(t *testing.T) {
 	for name, kill := range map[string]struct {
 		host string
@@ -47,10 +46,10 @@ func TestDeadRoomActorEndsItsRoomAndFreesItsPages(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			harness.Test(t, func(t *testing.T, w *harness.Cluster) {
-				plant, killed := harness.PanicOnce(func(id string) bool { return strings.Contains(id, "/room-") }, kill.when)
+				inject, killed := harness.PanicOnce(func(id string) bool { return strings.Contains(id, "/room-") }, kill.when)
 				w.Config = func(host string, c *node.Config) {
 					if host == kill.host {
-						plant(c)
+						inject(c)
 					}
 				}
 				p := harness.NewPair(w)
@@ -62,10 +61,10 @@ func TestDeadRoomActorEndsItsRoomAndFreesItsPages(t *testing.T) {
 				all := append(sent, received)
 				for i, r := range all {
 					if r.Complete {
-						t.Errorf("leg %d is complete", i)
+						t.Errorf("caller %d is complete", i)
 					}
 					if !strings.Contains(r.Cause, "actor failed") && !strings.Contains(r.Cause, "engine") {
-						t.Errorf("leg %d: cause is %q", i, r.Cause)
+						t.Errorf("caller %d: cause is %q", i, r.Cause)
 					}
 				}
 				p.Complete(p.Carry(harness.Ask{Room: 2, Length: 100}, true))
@@ -75,17 +74,16 @@ func TestDeadRoomActorEndsItsRoomAndFreesItsPages(t *testing.T) {
 	}
 }
 
-// An engine's actor that dies is a detach: its peers hear that it is lost, and the
-// engine can be attached again.
+// When an engine's actor dies, its peers see the engine as lost, and it can be attached again.
 func TestDeadEngineActorIsADetach(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
-		plant, killed := harness.PanicOnce(func(id string) bool {
+		inject, killed := harness.PanicOnce(func(id string) bool {
 			return strings.Contains(id, "/engines/d-dp0-pp0-cp0-tp0") && !strings.Contains(id, "/room-")
 		}, func(m any) bool {
 			_, ok := m.(*actors.RoomEffects)
 			return ok
 		})
-		w.Config = func(_ string, c *node.Config) { plant(c) }
+		w.Config = func(_ string, c *node.Config) { inject(c) }
 		p := harness.NewPair(w)
 		p.Wait()
 		since := time.Now()
@@ -108,17 +106,17 @@ func TestDeadEngineActorIsADetach(t *testing.T) {
 	})
 }
 
-// When one of the actors dies that the others rely on, the node is over, as a
-// whole: it says why, its peers hear it, and nothing of it moves.
-func TestNodeStopsWholeWhenItsTransportDies(t *testing.T) {
+// When a top-level actor dies, the whole node stops with an error that names the actor, and its peers'
+// rooms fail.
+func TestANodeStopsWhenATopLevelActorDies(t *testing.T) {
 	for _, name := range []string{actors.TransportName, actors.RegistryName, actors.PeersName, actors.EnginesName} {
 		t.Run(name, func(t *testing.T) {
 			harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 				arm := &atomic.Bool{}
-				plant, _ := harness.PanicOnce(func(id string) bool { return id == "kvferry/"+name }, func(any) bool { return arm.Load() })
+				inject, _ := harness.PanicOnce(func(id string) bool { return id == "kvferry/"+name }, func(any) bool { return arm.Load() })
 				w.Config = func(host string, c *node.Config) {
 					if host == "10.0.0.3" {
-						plant(c)
+						inject(c)
 					}
 				}
 				p := harness.NewPair(w)
@@ -128,7 +126,7 @@ func TestNodeStopsWholeWhenItsTransportDies(t *testing.T) {
 				select {
 				case <-p.Nodes[2].Done():
 				case <-time.After(20 * time.Second):
-					t.Fatal("the node runs on")
+					t.Fatal("the node is still running")
 				}
 				if err := p.Nodes[2].Err(); err == nil || !strings.Contains(err.Error(), name) {
 					t.Errorf("the node ended with %v, want the actor's name", err)

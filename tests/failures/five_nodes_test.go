@@ -14,22 +14,23 @@ import (
 	"kvferry/transport/rdma/mem"
 )
 
-// five is two prefill and two decode instances on five nodes: of p each rank has a node.
+// five has five nodes: the prefill instances p (two ranks, a node each) and q, and the decode instances
+// d and e.
 type five struct {
-	w      *harness.Cluster
-	nodes  map[string]*harness.Member // by instance, of p by rank: p0, p1, q, d, e
-	legs   map[string]*harness.Engine
-	silent sync.Map // hosts whose data stands still
+	w       *harness.Cluster
+	nodes   map[string]*harness.Member // by name: p0, p1, q, d, e
+	engines map[string]*harness.Engine
+	stalled sync.Map // maps a host to the time until which its writes stall
 }
 
 func newFive(w *harness.Cluster) *five { return newFiveWith(w, func(string, *node.Config) {}) }
 
 // newStoppable prepares a cluster whose hosts can be stopped. It starts no node.
 func newStoppable(w *harness.Cluster, config func(host string, c *node.Config)) *five {
-	f := &five{w: w, nodes: map[string]*harness.Member{}, legs: map[string]*harness.Engine{}}
+	f := &five{w: w, nodes: map[string]*harness.Member{}, engines: map[string]*harness.Engine{}}
 	w.Fate = func(from, to string, _ *rdma.Write) mem.Fate {
 		for _, host := range []string{from, to} {
-			if at, ok := f.silent.Load(host); ok {
+			if at, ok := f.stalled.Load(host); ok {
 				return mem.Fate{Delay: time.Until(at.(time.Time))}
 			}
 		}
@@ -37,13 +38,13 @@ func newStoppable(w *harness.Cluster, config func(host string, c *node.Config)) 
 	}
 	w.Config = func(host string, c *node.Config) {
 		config(host, c)
-		c.Embed.Providers[0] = &stillProvider{Provider: c.Embed.Providers[0], f: f, host: host}
+		c.Embed.Providers[0] = &stoppableProvider{Provider: c.Embed.Providers[0], f: f, host: host}
 	}
 	w.Net.SetFaults(fabric.Faults{Latency: 200 * time.Microsecond, Hold: true})
 	return f
 }
 
-// newFiveWith is newFive with another config of each node.
+// newFiveWith is like newFive and applies config to each node.
 func newFiveWith(w *harness.Cluster, config func(host string, c *node.Config)) *five {
 	f := newStoppable(w, config)
 	two := harness.Layout(w.T, harness.SmallModel(), 2, 1, 16, kv.NHD, 64)
@@ -55,21 +56,21 @@ func newFiveWith(w *harness.Cluster, config func(host string, c *node.Config)) *
 		rank           kv.Rank
 	}{{"p0", "p", two, kv.Rank{}}, {"p1", "p", two, kv.Rank{TP: 1}}, {"q", "q", one, kv.Rank{}}, {"d", "d", other, kv.Rank{}}, {"e", "e", other, kv.Rank{}}} {
 		f.nodes[n.name] = w.Start(n.name, fmt.Sprintf("10.0.0.%d", i+1))
-		f.legs[n.name] = w.Attach(f.nodes[n.name], n.instance, n.layout, n.rank, i < 3)
+		f.engines[n.name] = w.Attach(f.nodes[n.name], n.instance, n.layout, n.rank, i < 3)
 	}
 	f.paired()
 	return f
 }
 
-// stillProvider fences nothing while its host is stopped or gone: others would see it.
-type stillProvider struct {
+// stoppableProvider delays fences while its host is stopped or gone, because peers would notice them.
+type stoppableProvider struct {
 	rdma.Provider
 	f    *five
 	host string
 }
 
-func (p *stillProvider) Fence(s rdma.SessionID) {
-	if at, ok := p.f.silent.Load(p.host); ok {
+func (p *stoppableProvider) Fence(s rdma.SessionID) {
+	if at, ok := p.f.stalled.Load(p.host); ok {
 		time.AfterFunc(time.Until(at.(time.Time)), func() { p.Provider.Fence(s) })
 		return
 	}
@@ -87,46 +88,46 @@ func (f *five) paired() {
 	}
 }
 
-// rest is a host that is stopped for d, as others see it: nothing leaves it or reaches it,
-// connections stay, and writes to it and from it stand still. (It runs on, unheard.)
-func (f *five) rest(name string, d time.Duration) {
+// pause makes a host appear stopped for d: it is unreachable, its connections stay open, and writes to
+// and from it stall. The node itself keeps running.
+func (f *five) pause(name string, d time.Duration) {
 	host := f.nodes[name].Host
-	f.silent.Store(host, time.Now().Add(d))
+	f.stalled.Store(host, time.Now().Add(d))
 	for _, m := range f.nodes {
 		if m.Host != host {
 			f.w.Net.Cut(host, m.Host)
 		}
 	}
 	time.AfterFunc(d, func() {
-		f.silent.Delete(host)
+		f.stalled.Delete(host)
 		for _, m := range f.nodes {
 			f.w.Net.Heal(host, m.Host)
 		}
 	})
 }
 
-// legEnd is how a leg ended, and how long after the fault.
-type legEnd struct {
+// rankResult is a room's result at one rank, with the time since the fault.
+type rankResult struct {
 	name string
 	node.Result
 	after time.Duration
 }
 
-// half opens a room of two instances and has half of it written. Each leg is told when it
-// ends.
-func (f *five) half(room uint64, prefill []string, decode string, at *atomic.Int64) (ended chan legEnd) {
+// openHalfSent opens a room and sends half of its tokens. The channel gets each rank's result. at holds
+// the time of the fault, in Unix nanoseconds.
+func (f *five) openHalfSent(room uint64, prefill []string, decode string, at *atomic.Int64) (ended chan rankResult) {
 	t := f.w.T
-	ended = make(chan legEnd, 3)
+	ended = make(chan rankResult, 3)
 	end := func(name string, r node.Result) {
-		ended <- legEnd{name, r, time.Duration(time.Now().UnixNano() - at.Load())}
+		ended <- rankResult{name, r, time.Duration(time.Now().UnixNano() - at.Load())}
 	}
-	r, err := f.legs[decode].Decode.Receive(f.w.Ctx(time.Minute), node.ReceiveRequest{Room: room, Prefill: prefill[0][:1], Length: 100})
+	r, err := f.engines[decode].Decode.Receive(f.w.Ctx(time.Minute), node.ReceiveRequest{Room: room, Prefill: prefill[0][:1], Length: 100})
 	if err != nil {
 		t.Fatal(err)
 	}
 	go func() { got, _ := r.Wait(f.w.Ctx(10 * time.Minute)); r.Free(); end(decode, got) }()
 	for _, name := range prefill {
-		s, err := f.legs[name].Prefill.Open(f.w.Ctx(time.Minute), node.SendRequest{Room: room, Tokens: 100})
+		s, err := f.engines[name].Prefill.Open(f.w.Ctx(time.Minute), node.SendRequest{Room: room, Tokens: 100})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -136,12 +137,12 @@ func (f *five) half(room uint64, prefill []string, decode string, at *atomic.Int
 	return ended
 }
 
-// others carries rooms between two instances until it is stopped, and requires that each
-// completes as if nothing had happened.
-func (f *five) others(prefill []string, decode string, first uint64) (stop func() int) {
-	p := &harness.Pair{Cluster: f.w, Decode: f.legs[decode]}
+// keepBusy runs rooms between two instances and requires each to complete without delay. stop returns
+// their number.
+func (f *five) keepBusy(prefill []string, decode string, first uint64) (stop func() int) {
+	p := &harness.Pair{Cluster: f.w, Decode: f.engines[decode]}
 	for _, name := range prefill {
-		p.Prefill = append(p.Prefill, f.legs[name])
+		p.Prefill = append(p.Prefill, f.engines[name])
 	}
 	over, done := make(chan bool), make(chan int)
 	go func() {
@@ -169,7 +170,7 @@ func (f *five) others(prefill []string, decode string, first uint64) (stop func(
 			}()
 			p.Complete(p.Send(q), <-received)
 			if took := time.Since(since); took > 100*time.Millisecond {
-				f.w.T.Errorf("a room of others, %s to %s, took %v", prefill[0][:1], decode, took)
+				f.w.T.Errorf("an unrelated room, %s to %s, took %v", prefill[0][:1], decode, took)
 			}
 			time.Sleep(100 * time.Millisecond)
 		}

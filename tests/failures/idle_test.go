@@ -25,8 +25,8 @@ func newIdleRanks(w *harness.Cluster, config func(*five, *node.Config)) (*five, 
 	var all []*harness.Engine
 	for i, name := range []string{"p0", "p1", "d0", "d1"} {
 		f.nodes[name] = w.Start(name, fmt.Sprintf("10.0.0.%d", i+1))
-		f.legs[name] = w.Attach(f.nodes[name], name[:1], layout, kv.Rank{TP: i % 2}, i < 2)
-		all = append(all, f.legs[name])
+		f.engines[name] = w.Attach(f.nodes[name], name[:1], layout, kv.Rank{TP: i % 2}, i < 2)
+		all = append(all, f.engines[name])
 	}
 	w.WaitIdle()
 	return f, &harness.Instances{Cluster: w, Prefill: all[:2], Decode: all[2:]}
@@ -38,13 +38,13 @@ func defaults(*five, *node.Config) {}
 // that the room ends everywhere within harness.NoticedWithin, because that node is lost.
 func (f *five) openWithout(victim string) (expectLost func()) {
 	t, ctx := f.w.T, f.w.Ctx(time.Hour)
-	ended := make(chan legEnd, len(f.legs))
-	for name, e := range f.legs {
+	ended := make(chan rankResult, len(f.engines))
+	for name, e := range f.engines {
 		if name == victim {
 			continue
 		}
 		go func() {
-			end := legEnd{name: name}
+			end := rankResult{name: name}
 			if e.Prefill != nil {
 				if s, err := e.Prefill.Open(ctx, node.SendRequest{Room: 7, Tokens: 100, Wait: 10 * time.Minute}); err == nil {
 					end.Result, _ = s.Wait(ctx)
@@ -62,10 +62,10 @@ func (f *five) openWithout(victim string) (expectLost func()) {
 	return func() {
 		t.Helper()
 		since := time.Now()
-		for range len(f.legs) - 1 {
+		for range len(f.engines) - 1 {
 			l := <-ended
 			if time.Since(since) >= harness.NoticedWithin || l.Kind != messages.CauseKind_CAUSE_PEER_LOST || !strings.Contains(l.Cause, "node "+victim) {
-				t.Errorf("%s ended after %v with %s %q, want that %s is lost", l.name, time.Since(since), l.Kind, l.Cause, victim)
+				t.Errorf("%s ended after %v with %s %q, want the loss of %s", l.name, time.Since(since), l.Kind, l.Cause, victim)
 			}
 		}
 		t.Logf("ended after %v", time.Since(since))
@@ -81,7 +81,7 @@ func TestADeathAroundAWakeEndsTheRoomInTime(t *testing.T) {
 	const µs = time.Microsecond // a message takes 200 µs
 	delays := []time.Duration{-time.Second, 300 * µs, time.Second, 100 * µs, 500 * µs, 700 * µs}
 	if testing.Short() || virtual.RaceDetector {
-		t.Log("-short: one step of the handshake of four")
+		t.Log("-short: one of four handshake steps")
 		delays = delays[:3]
 	}
 	for how, die := range deaths {
@@ -107,7 +107,7 @@ func TestADeathAroundAWakeEndsTheRoomInTime(t *testing.T) {
 	}
 }
 
-func TestARoomThatIsSilentForMinutesKeepsItsLinksWatched(t *testing.T) {
+func TestARoomWithoutTrafficKeepsItsLinksWatched(t *testing.T) {
 	for _, victim := range []string{"p1", "d0", "d1"} {
 		t.Run(victim, func(t *testing.T) {
 			harness.Test(t, func(t *testing.T, w *harness.Cluster) {
@@ -130,7 +130,7 @@ type bufferedGossip struct {
 func (g bufferedGossip) WriteTo(b []byte, to string) (time.Time, error) {
 	for _, address := range []string{g.Address(), to} {
 		host, _, _ := net.SplitHostPort(address)
-		if until, stopped := g.f.silent.Load(host); stopped {
+		if until, stopped := g.f.stalled.Load(host); stopped {
 			packet := string(b)
 			time.AfterFunc(time.Until(until.(time.Time))+time.Microsecond, func() { g.Transport.WriteTo([]byte(packet), to) })
 			return time.Now(), nil
@@ -147,7 +147,7 @@ func TestAShortStopDuringAWakeFailsNoRoom(t *testing.T) {
 					f, o := newIdleRanks(w, func(f *five, c *node.Config) {
 						c.Embed.Gossip = bufferedGossip{c.Embed.Gossip.(*fabric.Transport), f}
 					})
-					time.AfterFunc(delay, func() { f.rest(victim, 1890*time.Millisecond) })
+					time.AfterFunc(delay, func() { f.pause(victim, 1890*time.Millisecond) })
 					o.Completes(harness.Ask{Room: 1, Length: 100})
 					o.Completes(harness.Ask{Room: 2, Length: 100})
 				})
@@ -176,7 +176,7 @@ func TestGossipRemovesADeadNodeWhoseLinksAreIdle(t *testing.T) {
 		w.Crash(f.nodes["p1"])
 		time.Sleep(10 * time.Second)
 		for name, m := range f.nodes {
-			if !m.Down && knows(w, m, f.legs["p1"]) {
+			if !m.Down && knows(w, m, f.engines["p1"]) {
 				t.Errorf("%s still lists the engine of p1", name)
 			}
 		}
@@ -188,7 +188,7 @@ func TestARestartInPlaceWhileIdleIsNoticedAtOnce(t *testing.T) {
 		t.Run(victim, func(t *testing.T) {
 			harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 				f, o := newIdleRanks(w, defaults)
-				old, side := f.legs[victim], map[string][]*harness.Engine{"p1": o.Prefill, "d1": o.Decode}[victim]
+				old, side := f.engines[victim], map[string][]*harness.Engine{"p1": o.Prefill, "d1": o.Decode}[victim]
 				w.Crash(f.nodes[victim])
 				since := time.Now()
 				side[1] = w.Attach(w.Start(victim, f.nodes[victim].Host), victim[:1], old.Layout, old.Rank, old.Prefill != nil)
@@ -216,11 +216,11 @@ func TestALastEngineThatDetachesInAPartitionIsForgotten(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 				f, _ := newIdleRanks(w, defaults)
-				w.Net.SetFaults(fabric.DefaultFaults) // what is cut is lost
+				w.Net.SetFaults(fabric.DefaultFaults) // a cut drops messages instead of holding them
 				for _, name := range c.from {
 					w.Net.Cut(f.nodes["d1"].Host, f.nodes[name].Host)
 				}
-				e := f.legs["d1"]
+				e := f.engines["d1"]
 				if c.room {
 					(&harness.Pair{Cluster: w, Decode: e}).Receive(harness.Ask{Room: 1, Length: 64})
 				}
@@ -258,7 +258,7 @@ func TestACutOfAnIdlePairEndsItsFirstRoomAndHeals(t *testing.T) {
 				c.cut(w, a, b)
 				at := &atomic.Int64{}
 				at.Store(time.Now().UnixNano())
-				for _, l := range f.ends(f.half(7, []string{"p0", "p1"}, "d", at), 31*time.Second, func() { w.Net.HealAll(); w.Data.Heal(a, b) }) {
+				for _, l := range f.expectFailures(f.openHalfSent(7, []string{"p0", "p1"}, "d", at), 31*time.Second, func() { w.Net.HealAll(); w.Data.Heal(a, b) }) {
 					// Without a grant, p0 cannot know which decode instance has the request, and waits for its own limit.
 					if ungranted := l.name == "p0" && c.name != "data"; l.after >= c.within && !ungranted {
 						t.Errorf("%s ended after %v, want less than %v", l.name, l.after, c.within)

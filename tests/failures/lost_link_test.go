@@ -14,11 +14,9 @@ import (
 	"kvferry/tests/harness"
 )
 
-// A link that ends while gossip still shows the node begins anew, with an actor of the same
-// name. However often that happens, the supervisor knows the one that there is: so it ends
-// when the node is dead. Seen with real nodes: one in some never heard of it, and went on
-// for ever.
-func TestALinkThatIsLostAgainAndAgainEndsWithItsNode(t *testing.T) {
+// A link that fails while gossip still lists the node restarts with an actor of the same name. The
+// supervisor must always track the current actor, so that it can stop it when the node dies.
+func TestARepeatedlyLostLinkEndsWithItsNode(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		core, logs := observer.New(zap.ErrorLevel)
 		w.Log = w.Log.WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core { return zapcore.NewTee(c, core) }))
@@ -28,8 +26,8 @@ func TestALinkThatIsLostAgainAndAgainEndsWithItsNode(t *testing.T) {
 			all = append(all, w.Start(fmt.Sprint("n", i), fmt.Sprintf("10.0.0.%d", i+2)))
 			time.Sleep(5 * time.Second)
 		}
-		// The places of those who go are free in the supervisor's map: who comes anew may
-		// get one that is still to be visited.
+		// Dead nodes leave free slots in the supervisor's map. A restarted link may get a slot that a running
+		// iteration has yet to visit.
 		for _, m := range all[1:6] {
 			w.Crash(m)
 		}
@@ -37,7 +35,7 @@ func TestALinkThatIsLostAgainAndAgainEndsWithItsNode(t *testing.T) {
 		for _, b := range all[6:] {
 			w.Net.Cut(a.Host, b.Host)
 			w.Data.Cut(a.Host, b.Host)
-			time.Sleep(10 * time.Second) // silent after 3 s; the others reach both
+			time.Sleep(10 * time.Second) // unreachable after 3 s; the other nodes still reach both
 			w.Net.Heal(a.Host, b.Host)
 			w.Data.Heal(a.Host, b.Host)
 			time.Sleep(10 * time.Second)
@@ -58,10 +56,9 @@ func TestALinkThatIsLostAgainAndAgainEndsWithItsNode(t *testing.T) {
 	})
 }
 
-// A pair that began many generations heals after a partition as soon as any other. Seen with
-// real nodes: who begins anew counted its generations from one, providers take none that is
-// older than one that was fenced, and so it took as many attempts as there had been before,
-// each after a longer pause.
+// Providers reject generations older than a fenced one. A restarted link that counted from one would
+// need as many attempts as there were generations, with growing backoff. A pair with many generations
+// must heal as fast as any other.
 func TestAPartitionHealsSoonWhateverWasFencedBefore(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		p := harness.NewPair(w)
@@ -72,7 +69,7 @@ func TestAPartitionHealsSoonWhateverWasFencedBefore(t *testing.T) {
 				change(h, "10.0.0.3")
 			}
 		}
-		for range 12 { // sessions break, and others follow
+		for range 12 { // each cut starts a new generation
 			data(w.Data.Cut)
 			time.Sleep(time.Second)
 			data(w.Data.Heal)
@@ -86,7 +83,7 @@ func TestAPartitionHealsSoonWhateverWasFencedBefore(t *testing.T) {
 			data(w.Data.Heal)
 			since := time.Now()
 			p.Wait()
-			if took := time.Since(since); took > 7*time.Second { // Rejoin is 5 s; then hello, and a session
+			if took := time.Since(since); took > 7*time.Second { // Rejoin is 5 s, plus the handshake and the session
 				t.Errorf("healed after %v", took)
 			} else {
 				t.Logf("healed after %v", took)

@@ -20,7 +20,7 @@ import (
 func TestOneSlowPeerDoesNotSlowOthers(t *testing.T) {
 	const fast, slow = 100 * time.Microsecond, 10 * time.Millisecond
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
-		var takes atomic.Int64 // a write to the one that becomes slow
+		var takes atomic.Int64 // duration of a write to the peer that becomes slow
 		takes.Store(int64(fast))
 		w.Fate = func(_, to string, _ *rdma.Write) mem.Fate {
 			if to == "10.0.0.2" {
@@ -40,8 +40,8 @@ func TestOneSlowPeerDoesNotSlowOthers(t *testing.T) {
 			}
 		}
 		room := atomic.Uint64{}
-		// play is how long each room took, to either.
-		play := func() (took [2][]time.Duration) {
+		// run returns the sorted durations of the rooms to each peer.
+		run := func() (took [2][]time.Duration) {
 			var all sync.WaitGroup
 			var mu sync.Mutex
 			until := time.Now().Add(100 * time.Millisecond)
@@ -72,20 +72,20 @@ func TestOneSlowPeerDoesNotSlowOthers(t *testing.T) {
 		of := func(took []time.Duration, share float64) time.Duration {
 			return took[int(share*float64(len(took)-1))].Round(10 * time.Microsecond)
 		}
-		play() // the first of a pair wait for its last word
-		before := play()
+		run() // warm-up: a pair's first rooms wait for its readiness report
+		before := run()
 		takes.Store(int64(slow))
-		after := play()
+		after := run()
 		for i, name := range []string{"the slow one", "the other"} {
 			for j, took := range [][]time.Duration{before[i], after[i]} {
 				t.Logf("%-12s %-6s %5d rooms, half within %v, 99 %% within %v", name, []string{"before", "after"}[j], len(took), of(took, 0.5), of(took, 0.99))
 			}
 		}
 		if of(after[0], 0.5) < slow {
-			t.Errorf("rooms with the slow one take %v: it is not slow", of(after[0], 0.5))
+			t.Errorf("rooms to the slow peer take only %v: the delay has no effect", of(after[0], 0.5))
 		}
 		if was, is := of(before[1], 0.99), of(after[1], 0.99); is > was*11/10 || len(after[1]) < len(before[1])*9/10 {
-			t.Errorf("%d rooms with the other take %v, want %d and %v as before", len(after[1]), is, len(before[1]), was)
+			t.Errorf("%d rooms to the other peer take %v, want %d and %v as before", len(after[1]), is, len(before[1]), was)
 		}
 	})
 }

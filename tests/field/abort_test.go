@@ -16,28 +16,27 @@ import (
 	"kvferry/transport/rdma/mem"
 )
 
-// grantsOf is both kinds of providers: one whose revoke closes a grant, and one whose
-// revoke does not.
-var grantsOf = map[string]func(rdma.Provider) rdma.Provider{
+// revokeModes lists both kinds of provider: a revoke either closes the grant or leaves it open.
+var revokeModes = map[string]func(rdma.Provider) rdma.Provider{
 	"revokes close":      func(p rdma.Provider) rdma.Provider { return p },
 	"revokes leave open": leaveOpen,
 }
 
-// onTheWay is a field in which what a node of prefill writes takes its time, until it is
-// told to be fast, and decode's provider is one of grantsOf. Of each rank of p there is a node.
-func onTheWay(f *field, way time.Duration, ranks int, wrap func(rdma.Provider) rdma.Provider) (fast *atomic.Bool) {
+// delayWrites delays the first prefill node's writes by latency until fast is set. It applies wrap to
+// the decode node's provider. That node must start right after the prefill nodes, one per rank.
+func delayWrites(f *fixture, latency time.Duration, ranks int, wrap func(rdma.Provider) rdma.Provider) (fast *atomic.Bool) {
 	fast = &atomic.Bool{}
 	f.Fate = func(from, _ string, _ *rdma.Write) mem.Fate {
 		if from != "10.0.0.1" || fast.Load() {
 			return mem.Fate{}
 		}
-		return mem.Fate{Late: way}
+		return mem.Fate{Late: latency}
 	}
 	f.configure(func(host string, c *node.Config) {
 		c.Rooms.WriteBytes = 8192
 		switch host {
 		case "10.0.0.1":
-			c.Embed.Providers[0] = lengthen(c.Embed.Providers[0], way)
+			c.Embed.Providers[0] = lengthen(c.Embed.Providers[0], latency)
 		case fmt.Sprint("10.0.0.", ranks+1):
 			c.Embed.Providers[0] = wrap(c.Embed.Providers[0])
 		}
@@ -45,14 +44,14 @@ func onTheWay(f *field, way time.Duration, ranks int, wrap func(rdma.Provider) r
 	return fast
 }
 
-// B01: an aborted request's pages are written on by its writer for some time, and go to
-// nobody else before that is over, also if the writer does not answer any more.
-func TestFieldB01AbortedPagesWaitForTheirWriter(t *testing.T) {
-	for name, wrap := range grantsOf {
+// Writes keep landing in an aborted request's pages for some time. The pages must not be reused until
+// then, even if the writer stops answering.
+func TestAbortedPagesWaitForTheirWriter(t *testing.T) {
+	for name, wrap := range revokeModes {
 		for _, frozen := range []bool{false, true} {
 			t.Run(fmt.Sprint(name, ", frozen ", frozen), func(t *testing.T) {
-				inField(t, func(f *field) {
-					onTheWay(f, 1500*time.Millisecond, 1, wrap) // some 60 writes, 16 at once: 6 s for 31 pages
+				withFixture(t, func(f *fixture) {
+					delayWrites(f, 1500*time.Millisecond, 1, wrap) // some 60 writes, 16 at once: 6 s for 31 pages
 					p := f.side("p", kv.Deployment{Model: harness.SmallModel()}, 128, true)
 					d := f.side("d", kv.Deployment{Model: harness.SmallModel()}, 48, false)
 					other := f.side("q", kv.Deployment{Model: harness.SmallModel()}, 128, true)
@@ -63,14 +62,14 @@ func TestFieldB01AbortedPagesWaitForTheirWriter(t *testing.T) {
 						f.Net.Cut("10.0.0.1", "10.0.0.2")
 						time.AfterFunc(20*time.Second, func() { f.Net.Heal("10.0.0.1", "10.0.0.2") })
 					}
-					a.apart = frozen
+					a.partitioned = frozen
 					a.receives[0].Abort("the client went away")
 					ended := make(chan node.Result)
 					go func() { ended <- a.end(10 * time.Second) }()
 					b := f.room(other, d, harness.Ask{Room: 2, Length: 32 * 16, Wait: time.Minute})
 					b.keep = 5 * time.Second
 					if got := b.carry(time.Minute); !got.Complete {
-						t.Errorf("the room after it ended with %+v", got)
+						t.Errorf("the next room ended with %+v", got)
 					}
 					if got := <-ended; !aborted(got) {
 						t.Errorf("the room ended with %+v, want it aborted", got)
@@ -81,8 +80,8 @@ func TestFieldB01AbortedPagesWaitForTheirWriter(t *testing.T) {
 	}
 }
 
-// begun is a room of which both legs are open and some tokens are computed.
-func (f *field) begun(from, to *side, q harness.Ask, computed uint64) *trip {
+// begun opens both sides of a room and computes the given number of tokens.
+func (f *fixture) begun(from, to *side, q harness.Ask, computed uint64) *attempt {
 	f.T.Helper()
 	r := f.room(from, to, q)
 	if err := r.open(); err != nil {
@@ -94,14 +93,13 @@ func (f *field) begun(from, to *side, q harness.Ask, computed uint64) *trip {
 	return r
 }
 
-// B24: a request is preempted while its writes are under way, and begins again on other
-// pages under the same id. What comes of its first life, last of all, is not taken for
-// the second.
-func TestFieldB24AnAttemptKnowsItsOwnCompletions(t *testing.T) {
-	for name, wrap := range grantsOf {
+// A request is preempted with writes in flight and restarts on other pages under the same room number.
+// Late completions of the first attempt must not count for the second.
+func TestAnAttemptIgnoresCompletionsOfAnEarlierOne(t *testing.T) {
+	for name, wrap := range revokeModes {
 		t.Run(name, func(t *testing.T) {
-			inField(t, func(f *field) {
-				fast := onTheWay(f, 3*time.Second, 1, wrap)
+			withFixture(t, func(f *fixture) {
+				fast := delayWrites(f, 3*time.Second, 1, wrap)
 				p := f.side("p", kv.Deployment{Model: harness.SmallModel()}, 24, true)
 				d := f.side("d", kv.Deployment{Model: harness.SmallModel()}, 24, false)
 				f.begin([]*side{p}, []*side{d})
@@ -125,13 +123,13 @@ func TestFieldB24AnAttemptKnowsItsOwnCompletions(t *testing.T) {
 	}
 }
 
-// B31: one of four ranks fails at once, while another, which is not heard for a second, has
-// bytes on the way. The pages go to nobody else before all four have stopped.
-func TestFieldB31APartThatFailsWaitsForItsSiblings(t *testing.T) {
-	for name, wrap := range grantsOf {
+// One of four ranks fails while another has writes in flight and is unreachable for a second. The pages
+// must not be reused until all four have stopped.
+func TestAFailedRoomsPagesWaitForAllWriters(t *testing.T) {
+	for name, wrap := range revokeModes {
 		t.Run(name, func(t *testing.T) {
-			inField(t, func(f *field) {
-				onTheWay(f, time.Second, 4, wrap)
+			withFixture(t, func(f *fixture) {
+				delayWrites(f, time.Second, 4, wrap)
 				ranks := []*harness.Member{f.node("p0"), f.node("p1"), f.node("p2"), f.node("p3")}
 				p := f.side("p", kv.Deployment{Model: harness.SmallModel(), TP: 4}, 32, true, ranks...)
 				d := f.side("d", kv.Deployment{Model: harness.SmallModel()}, 8, false) // as much as one room needs
@@ -147,7 +145,7 @@ func TestFieldB31APartThatFailsWaitsForItsSiblings(t *testing.T) {
 				next := f.room(other, d, harness.Ask{Room: 3, Length: 128})
 				next.keep = 5 * time.Second
 				if got := next.carry(15 * time.Second); !got.Complete {
-					t.Errorf("the room after it ended with %+v", got)
+					t.Errorf("the next room ended with %+v", got)
 				}
 				if got := <-ended; !aborted(got) || !strings.Contains(got.Cause, "tp 2") {
 					t.Errorf("the room ended with %+v, want it aborted by the third rank", got)
@@ -157,10 +155,10 @@ func TestFieldB31APartThatFailsWaitsForItsSiblings(t *testing.T) {
 	}
 }
 
-// slow is plain, with a first write that takes its time.
-func slow(t *testing.T, d time.Duration, play func(f *field, p, d *side)) {
+// withSlowWrite is like withPair, but the first write takes d.
+func withSlowWrite(t *testing.T, d time.Duration, test func(f *fixture, p, d *side)) {
 	t.Helper()
-	inField(t, func(f *field) {
+	withFixture(t, func(f *fixture) {
 		var begun atomic.Bool
 		f.Fate = func(from, _ string, _ *rdma.Write) mem.Fate {
 			if from == "10.0.0.1" && begun.CompareAndSwap(false, true) {
@@ -171,6 +169,6 @@ func slow(t *testing.T, d time.Duration, play func(f *field, p, d *side)) {
 		p := f.side("p", kv.Deployment{Model: harness.SmallModel()}, 32, true)
 		q := f.side("d", kv.Deployment{Model: harness.SmallModel()}, 32, false)
 		f.begin([]*side{p}, []*side{q})
-		play(f, p, q)
+		test(f, p, q)
 	})
 }

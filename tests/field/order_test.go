@@ -12,19 +12,19 @@ import (
 	"kvferry/tests/harness"
 )
 
-// A burst comes to the two sides in unlike orders, and to the ranks of one side in one order,
-// at moments of their own. Pools hold a few rooms. Ranks that took pages for unlike rooms
-// would wait for each other, up to the limits of all of them.
+// A burst reaches the two sides in different orders. The ranks of one side see the same order with
+// different delays, and their pools hold few rooms. Ranks that allocated pages to different rooms would
+// deadlock until the rooms time out.
 func TestRanksOfAnInstanceDoNotWaitForEachOther(t *testing.T) {
 	harness.Long(t, "hundreds of rooms of up to 8 ranks")
 	cases := []struct {
 		prefill, decode           int    // ranks
-		prefillRooms, decodeRooms uint32 // for which a rank has pages
+		prefillRooms, decodeRooms uint32 // rooms that fit a rank's pool
 		seed                      uint64
 	}{{1, 2, 8, 8, 1}, {2, 2, 8, 8, 5}, {2, 2, 16, 2, 1}, {4, 1, 1, 16, 3}, {4, 1, 1, 16, 6}, {8, 1, 2, 16, 8}}
 	for _, c := range cases[:harness.Fewer(uint64(len(cases)))] {
 		t.Run(fmt.Sprintf("%+v", c), func(t *testing.T) {
-			inField(t, func(f *field) {
+			withFixture(t, func(f *fixture) {
 				const requests, tokens, wait = 96, 64, 20 * time.Second
 				nodes := func(name string, n int) (ms []*harness.Member) {
 					for i := range n {
@@ -48,7 +48,7 @@ func TestRanksOfAnInstanceDoNotWaitForEachOther(t *testing.T) {
 								time.Sleep(10 * time.Microsecond)
 								all.Go(func() {
 									r := f.room(p, d, harness.Ask{Room: uint64(n + 1), Length: tokens, Wait: wait})
-									if got, err := r.oneLeg(s == p, i); err != nil || !got.Complete {
+									if got, err := r.runRank(s == p, i); err != nil || !got.Complete {
 										t.Errorf("room %d, %s rank %d: %v, %+v", r.Room, s.name, i, err, got)
 									}
 								})
@@ -62,8 +62,8 @@ func TestRanksOfAnInstanceDoNotWaitForEachOther(t *testing.T) {
 	}
 }
 
-// oneLeg carries the leg of one engine. Prefill computes for 50 ms, and decode goes on for 50.
-func (r *trip) oneLeg(prefill bool, i int) (node.Result, error) {
+// runRank runs the room on one engine. Prefill computes for 50 ms, and decode holds its pages for 50 ms.
+func (r *attempt) runRank(prefill bool, i int) (node.Result, error) {
 	const busy, within = 50 * time.Millisecond, 3 * time.Minute
 	if prefill {
 		if err := r.sendOn(i); err != nil {

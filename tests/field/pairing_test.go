@@ -9,8 +9,9 @@ import (
 	"kvferry/tests/harness"
 )
 
-// unfit requires that every node says of a pair that it does not work, with all of this.
-func (f *field) unfit(from, to *side, want ...string) {
+// expectMismatch requires both sides to report a mismatch that contains every text in want, and decode
+// to refuse a room.
+func (f *fixture) expectMismatch(from, to *side, want ...string) {
 	f.T.Helper()
 	for _, m := range []*harness.Member{from.on[0], to.on[0]} {
 		err := m.WaitPaired(f.Ctx(10*time.Second), from.name, to.name)
@@ -25,10 +26,10 @@ func (f *field) unfit(from, to *side, want ...string) {
 	}
 }
 
-// B30: the cache is bf16 on one side, in pages of 32768 bytes, and fp8 on the other, in half
-// of that. They are refused with both, nothing is written, and prefill serves another.
-func TestFieldB30UnlikeElementTypesAreRefused(t *testing.T) {
-	inField(t, func(f *field) {
+// One side has bf16 in 32768-byte pages, the other fp8 in pages of half that size. The pair is refused
+// with both values, nothing is written, and prefill still serves a matching instance.
+func TestDifferentElementTypesAreRefused(t *testing.T) {
+	withFixture(t, func(f *fixture) {
 		wide, narrow := harness.ModelOf(1, 8, 256), harness.ModelOf(1, 8, 128) // in pages of 16 tokens
 		for i := range narrow.Components {
 			narrow.Components[i].DType = kv.FP8E4M3
@@ -37,7 +38,7 @@ func TestFieldB30UnlikeElementTypesAreRefused(t *testing.T) {
 		d := f.side("d", kv.Deployment{Model: narrow}, 64, false)
 		good := f.side("good", kv.Deployment{Model: wide}, 64, false)
 		f.begin([]*side{p}, []*side{good})
-		f.unfit(p, d, "bf16", "fp8_e4m3", "256", "128")
+		f.expectMismatch(p, d, "bf16", "fp8_e4m3", "256", "128")
 		for i, pages := range []uint64{4, 64} {
 			if got := f.room(p, good, askOf(uint64(2*i+1), 16*pages)).carry(time.Second); !got.Complete {
 				t.Errorf("a decode instance that fits: %+v", got)
@@ -46,11 +47,10 @@ func TestFieldB30UnlikeElementTypesAreRefused(t *testing.T) {
 	})
 }
 
-// B09: a fleet is rolled from one revision of the model to the next. Like pairs with like,
-// the others are refused with both values, and no request is lost on the way. (Protocol
-// versions: TestStrangersAreNoMembers. There is one mode, push, so none to differ.)
-func TestFieldB09ARolledFleetPairsLikeWithLike(t *testing.T) {
-	inField(t, func(f *field) {
+// During a rolling model upgrade, instances of the same revision pair, the others are refused with both
+// revisions, and no request is lost.
+func TestARollingUpgradePairsOnlyEqualRevisions(t *testing.T) {
+	withFixture(t, func(f *fixture) {
 		of := func(change func(*kv.Model)) kv.Deployment {
 			m := harness.ModelOf(2, 2, 16)
 			m.Revision = "2025-11"
@@ -75,13 +75,13 @@ func TestFieldB09ARolledFleetPairsLikeWithLike(t *testing.T) {
 			if err := a.WaitPaired(f.Ctx(10*time.Second), "p2", q2[i].name); err != nil {
 				t.Error(err)
 			}
-			f.unfit(p[i], q2[i], "revision", "2025-11", "2026-01")
-			f.unfit(p2[i], q[i], "revision", "2026-01", "2025-11")
+			f.expectMismatch(p[i], q2[i], "revision", "2025-11", "2026-01")
+			f.expectMismatch(p2[i], q[i], "revision", "2026-01", "2025-11")
 			if got := f.room(p2[i], q2[i], askOf(uint64(10+i), 40)).carry(time.Second); !got.Complete {
 				t.Errorf("the new revision: %+v", got)
 			}
 		}
-		f.unfit(p[0], f.side("d4", draft, 32, false, c), "draft.k")
+		f.expectMismatch(p[0], f.side("d4", draft, 32, false, c), "draft.k")
 		for _, stop := range stops {
 			if n := stop(); n < 2 {
 				t.Errorf("only %d rooms of the old revision meanwhile", n)

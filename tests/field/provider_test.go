@@ -9,14 +9,14 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// openGrants is a provider as one of real RDMA is: a revoke does not keep out what is on
-// its way, only a fence of the writer does. What is under way lands meanwhile.
+// openGrants behaves like real RDMA: writes in flight still land after a revoke, and only a fence stops
+// them.
 type openGrants struct {
 	rdma.Provider
 
 	mu      sync.Mutex
-	asked   map[rdma.GrantID]rdma.GrantID // what was revoked in place of a grant
-	revoked map[rdma.GrantID]bool         // that are in force all the same
+	asked   map[rdma.GrantID]rdma.GrantID // maps a dummy ID to the grant that it stands for
+	revoked map[rdma.GrantID]bool         // revoked, but still in force
 	next    byte
 }
 
@@ -24,7 +24,7 @@ func leaveOpen(p rdma.Provider) rdma.Provider {
 	return &openGrants{Provider: p, asked: map[rdma.GrantID]rdma.GrantID{}, revoked: map[rdma.GrantID]bool{}}
 }
 
-// Revoke revokes a grant that nobody gave: the provider answers in its own time.
+// Revoke revokes a dummy ID instead, so that the provider answers with its usual timing.
 func (o *openGrants) Revoke(id rdma.GrantID) {
 	o.mu.Lock()
 	o.next++
@@ -33,11 +33,10 @@ func (o *openGrants) Revoke(id rdma.GrantID) {
 	o.asked[other], o.revoked[id] = id, true
 	o.mu.Unlock()
 	o.Provider.Revoke(other)
-	time.AfterFunc(20*time.Second, func() { o.Provider.Revoke(id) }) // nothing is on its way any more
+	time.AfterFunc(20*time.Second, func() { o.Provider.Revoke(id) }) // no write is in flight by then
 }
 
-// Poll says of a revoke that it left the grant open. A fence closes it for the next
-// generations too.
+// Poll reports revoked grants as still open. A fence closes them, for later generations too.
 func (o *openGrants) Poll(ctx context.Context, evs []rdma.Event) (int, error) {
 	n, err := o.Provider.Poll(ctx, evs)
 	o.mu.Lock()
@@ -59,12 +58,12 @@ func (o *openGrants) Poll(ctx context.Context, evs []rdma.Event) (int, error) {
 	return n, err
 }
 
-// replayer posts writes that its node never posted, and keeps those that it did.
+// replayer records its node's writes and lets a test post additional ones.
 type replayer struct {
 	rdma.Provider
 
 	mu      sync.Mutex
-	session rdma.SessionID // that carried the last write
+	session rdma.SessionID // session of the last write
 	posted  []rdma.Write
 	ids     rdma.WriteID
 	ends    map[rdma.WriteID]chan rdma.Completed
@@ -86,14 +85,14 @@ func (r *replayer) Post(s rdma.SessionID, ws []*rdma.Write) error {
 	return r.Provider.Post(s, ws)
 }
 
-// last is the write that was posted last.
+// last returns the most recently posted write.
 func (r *replayer) last() rdma.Write {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.posted[len(r.posted)-1]
 }
 
-// again posts a write on the session that carried the last one, and waits for its end.
+// again posts a write on the session of the last write and waits for its completion.
 func (r *replayer) again(w rdma.Write) rdma.Completed {
 	r.mu.Lock()
 	r.ids++
@@ -108,7 +107,7 @@ func (r *replayer) again(w rdma.Write) rdma.Completed {
 	return <-end
 }
 
-// Poll keeps from the node what it did not ask for.
+// Poll hides the completions of replayed writes from the node.
 func (r *replayer) Poll(ctx context.Context, evs []rdma.Event) (int, error) {
 	for {
 		n, err := r.Provider.Poll(ctx, evs)

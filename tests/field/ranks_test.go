@@ -10,11 +10,10 @@ import (
 	"kvferry/tests/harness"
 )
 
-// B08 and B21 as well: it is one rank of two that gives a request up, or never takes it, of
-// either side, and whoever comes first. All others hear of it at once, their pages are free,
-// and the next attempt is served.
-func TestFieldB08B21OneRankThatGivesUpIsHeardByAll(t *testing.T) {
-	inField(t, func(f *field) {
+// One of two ranks on either side aborts or refuses a request, before or after the others open it. All
+// other ranks fail at once and free their pages, and the next attempt completes.
+func TestOneRankThatGivesUpFailsAllRanksAtOnce(t *testing.T) {
+	withFixture(t, func(f *fixture) {
 		d := kv.Deployment{Model: harness.SmallModel(), TP: 2}
 		p, q := f.side("p", d, 16, true), f.side("d", d, 16, false)
 		f.begin([]*side{p}, []*side{q})
@@ -43,8 +42,8 @@ func TestFieldB08B21OneRankThatGivesUpIsHeardByAll(t *testing.T) {
 							time.Sleep(time.Second)
 							give()
 						}
-						heard := len(r.sends)+len(r.receives) == 0 // they were not opened any more
-						if got := r.end(1100 * time.Millisecond); got.Complete || got.Cause == "" && !heard {
+						allRefused := len(r.sends)+len(r.receives) == 0
+						if got := r.end(1100 * time.Millisecond); got.Complete || got.Cause == "" && !allRefused {
 							t.Errorf("%s: the others ended with %+v", what, got)
 						}
 						time.Sleep(100 * time.Millisecond)
@@ -63,8 +62,9 @@ func TestFieldB08B21OneRankThatGivesUpIsHeardByAll(t *testing.T) {
 	})
 }
 
-// giveUp opens one leg and drops it, or asks for what is refused.
-func (r *trip) giveUp(prefill bool, rank int, refused bool) {
+// giveUp opens the room on one rank and aborts it. If refused is set, it sends an oversized request
+// instead.
+func (r *attempt) giveUp(prefill bool, rank int, refused bool) {
 	tokens := r.Length
 	if refused {
 		tokens = 10_000
@@ -84,6 +84,6 @@ func (r *trip) giveUp(prefill bool, rank int, refused bool) {
 		}
 	}
 	if refused != (err != nil) {
-		r.f.T.Errorf("room %d: a leg of %d tokens: %v", r.Room, tokens, err)
+		r.f.T.Errorf("room %d: a request of %d tokens: %v", r.Room, tokens, err)
 	}
 }

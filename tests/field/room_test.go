@@ -14,10 +14,10 @@ import (
 	"kvferry/tests/harness"
 )
 
-// trip is one attempt of a room between two instances of a field. Its legs are opened,
-// computed and ended by whoever plays it, in any order; end holds it against the oracle.
-type trip struct {
-	f *field
+// attempt is one attempt of a room between two instances. A test opens, computes and ends its ranks in
+// any order; end checks the results.
+type attempt struct {
+	f *fixture
 	harness.Ask
 	from, to       *side
 	fromDP, toDP   int
@@ -27,19 +27,19 @@ type trip struct {
 	receivers      []*harness.Engine
 	computed       []uint64 // by send
 	sent, received []node.Result
-	keep           time.Duration // decode holds its pages so long, and looks again
-	apart          bool          // the two sides do not reach each other: each has its own cause
+	keep           time.Duration // decode holds its pages this long and checks them again
+	partitioned    bool          // the sides cannot reach each other, so their causes may differ
 }
 
-func (f *field) room(from, to *side, q harness.Ask) *trip {
-	return &trip{f: f, Ask: q, from: from, to: to}
+func (f *fixture) room(from, to *side, q harness.Ask) *attempt {
+	return &attempt{f: f, Ask: q, from: from, to: to}
 }
 
-// id tells the attempts of a room apart in what is computed.
-func (r *trip) id() uint64 { return r.Room*16 + uint64(r.Attempt) }
+// id returns the seed of the byte pattern, which differs between attempts.
+func (r *attempt) id() uint64 { return r.Room*16 + uint64(r.Attempt) }
 
-// receive opens the decode legs, on all ranks. An error is that of the first that is refused.
-func (r *trip) receive() error {
+// receive opens the room on all decode ranks. It stops at the first error.
+func (r *attempt) receive() error {
 	for i, e := range r.to.engines {
 		if e.Rank.DP != r.toDP {
 			continue
@@ -51,22 +51,22 @@ func (r *trip) receive() error {
 	return nil
 }
 
-// receiveOn is receive on one engine.
-func (r *trip) receiveOn(i int) error {
+// receiveOn opens the room on one decode engine.
+func (r *attempt) receiveOn(i int) error {
 	e := r.to.engines[i]
-	leg, err := e.Decode.Receive(r.f.Ctx(10*time.Minute), node.ReceiveRequest{
+	opened, err := e.Decode.Receive(r.f.Ctx(10*time.Minute), node.ReceiveRequest{
 		Room: r.Room, Attempt: r.Attempt, Prefill: r.from.name, PrefillDP: r.fromDP, Prefix: r.Prefix, Length: r.Length, Wait: r.Wait,
 	})
 	if err != nil {
 		return err
 	}
-	r.receives, r.receivers = append(r.receives, leg), append(r.receivers, e)
-	r.f.allow(e, leg.Place(), r.Prefix, r.Length)
+	r.receives, r.receivers = append(r.receives, opened), append(r.receivers, e)
+	r.f.allow(e, opened.Place(), r.Prefix, r.Length)
 	return nil
 }
 
-// allow notes what a room may write: its rows, and its metadata row.
-func (f *field) allow(e *harness.Engine, at kv.Placement, prefix, length uint64) {
+// allow records the cache rows and the metadata row that a room may write.
+func (f *fixture) allow(e *harness.Engine, at kv.Placement, prefix, length uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	e.Layout.EachRow(e.Rank, &at, prefix, length, func(row kv.Row) {
@@ -76,8 +76,8 @@ func (f *field) allow(e *harness.Engine, at kv.Placement, prefix, length uint64)
 	f.allowed[e] = append(f.allowed[e], allowed{m.Region, m.Offset + uint64(at.MetaRow)*m.RowBytes, m.RowBytes})
 }
 
-// send opens the prefill legs, on all ranks.
-func (r *trip) send() error {
+// send opens the room on all prefill ranks.
+func (r *attempt) send() error {
 	for i, e := range r.from.engines {
 		if e.Rank.DP != r.fromDP {
 			continue
@@ -89,19 +89,19 @@ func (r *trip) send() error {
 	return nil
 }
 
-// sendOn is send on one engine.
-func (r *trip) sendOn(i int) error {
+// sendOn opens the room on one prefill engine.
+func (r *attempt) sendOn(i int) error {
 	e := r.from.engines[i]
-	leg, err := e.Prefill.Open(r.f.Ctx(10*time.Minute), node.SendRequest{Room: r.Room, Attempt: r.Attempt, Tokens: r.Length, Wait: r.Wait})
+	opened, err := e.Prefill.Open(r.f.Ctx(10*time.Minute), node.SendRequest{Room: r.Room, Attempt: r.Attempt, Tokens: r.Length, Wait: r.Wait})
 	if err != nil {
 		return err
 	}
-	r.sends, r.senders, r.computed = append(r.sends, leg), append(r.senders, e), append(r.computed, 0)
+	r.sends, r.senders, r.computed = append(r.sends, opened), append(r.senders, e), append(r.computed, 0)
 	return nil
 }
 
-// open opens both sides: of even rooms decode first, of odd ones prefill.
-func (r *trip) open() error {
+// open opens both sides: decode first for even rooms, prefill first for odd ones.
+func (r *attempt) open() error {
 	first, second := r.receive, r.send
 	if r.Room%2 == 1 {
 		first, second = second, first
@@ -113,15 +113,15 @@ func (r *trip) open() error {
 }
 
 // compute computes the tokens before to, on all ranks.
-func (r *trip) compute(to uint64) {
+func (r *attempt) compute(to uint64) {
 	for i := range r.sends {
 		r.computeOn(i, to)
 	}
 }
 
-// computeOn is compute on one rank. With the last token comes the side record: whose it
-// is, and which pipeline stage says so.
-func (r *trip) computeOn(i int, to uint64) {
+// computeOn computes on one rank. With the last token it writes the metadata record: the attempt's ID
+// and the pipeline stage.
+func (r *attempt) computeOn(i int, to uint64) {
 	e, at := r.senders[i], r.sends[i].Place()
 	e.Fill(r.id(), at, r.computed[i], to)
 	if to == r.Length {
@@ -133,8 +133,8 @@ func (r *trip) computeOn(i int, to uint64) {
 	r.sends[i].Chunk(to)
 }
 
-// carry plays both legs to the end, and returns how the room ended.
-func (r *trip) carry(within time.Duration) node.Result {
+// carry runs both sides to the end and returns the result.
+func (r *attempt) carry(within time.Duration) node.Result {
 	if err := r.open(); err != nil {
 		return node.Result{Cause: err.Error()}
 	}
@@ -142,9 +142,8 @@ func (r *trip) carry(within time.Duration) node.Result {
 	return r.end(within)
 }
 
-// end waits for all legs, which have to end within a time and to agree, and returns how
-// the room ended.
-func (r *trip) end(within time.Duration) node.Result {
+// end requires all ranks to end within a limit and to agree, and returns the result.
+func (r *attempt) end(within time.Duration) node.Result {
 	var sends sync.WaitGroup
 	sends.Go(func() { r.endSends(within) })
 	r.waitReceives(within)
@@ -152,9 +151,9 @@ func (r *trip) end(within time.Duration) node.Result {
 	return r.agree()
 }
 
-// endSends is end of the prefill legs alone. As soon as one hears that the room is
-// complete, other bytes come into its source pages: nothing may read them any more.
-func (r *trip) endSends(within time.Duration) {
+// endSends waits for the prefill ranks. It overwrites a rank's source pages as soon as the room is
+// complete there, to expose any later read.
+func (r *attempt) endSends(within time.Duration) {
 	r.sent = make([]node.Result, len(r.sends))
 	var all sync.WaitGroup
 	for i, s := range r.sends {
@@ -171,52 +170,52 @@ func (r *trip) endSends(within time.Duration) {
 	all.Wait()
 }
 
-func (r *trip) wait1(wait func(context.Context) (node.Result, error), within time.Duration) node.Result {
+func (r *attempt) wait1(wait func(context.Context) (node.Result, error), within time.Duration) node.Result {
 	ctx, cancel := context.WithTimeout(context.Background(), within)
 	defer cancel()
 	got, err := wait(ctx)
 	if err != nil {
-		r.f.T.Errorf("room %d.%d: a leg has not ended within %v: %v", r.Room, r.Attempt, within, err)
+		r.f.T.Errorf("room %d.%d: a caller has not ended within %v: %v", r.Room, r.Attempt, within, err)
 	}
 	return got
 }
 
-// endReceives is end of the decode legs, after endSends.
-func (r *trip) endReceives(within time.Duration) node.Result {
+// endReceives waits for the decode ranks and returns the agreed result. Call it after endSends.
+func (r *attempt) endReceives(within time.Duration) node.Result {
 	r.waitReceives(within)
 	return r.agree()
 }
 
-func (r *trip) waitReceives(within time.Duration) {
+func (r *attempt) waitReceives(within time.Duration) {
 	r.received = make([]node.Result, len(r.receives))
 	var all sync.WaitGroup
-	for i, leg := range r.receives {
+	for i, opened := range r.receives {
 		all.Go(func() {
-			r.received[i] = r.wait1(leg.Wait, within)
+			r.received[i] = r.wait1(opened.Wait, within)
 			if r.received[i].Complete {
 				r.check(i)
 				time.Sleep(r.keep)
 				r.check(i)
 			}
-			leg.Free()
+			opened.Free()
 		})
 	}
 	all.Wait()
 }
 
-// check compares what one receiver got.
-func (r *trip) check(i int) {
+// check verifies one receiver's cache and metadata.
+func (r *attempt) check(i int) {
 	e, at := r.receivers[i], r.receives[i].Place()
 	e.Check(r.id(), at, r.Prefix, r.Length)
 	record := e.Record(at.MetaRow)
-	whose, stage := binary.LittleEndian.Uint64(record), binary.LittleEndian.Uint64(record[8:])
-	if last := uint64(r.from.layout.PP - 1); whose != r.id() || stage != last {
-		r.f.T.Errorf("room %d.%d: the side record is that of %d.%d from stage %d, want its own from stage %d", r.Room, r.Attempt, whose/16, whose%16, stage, last)
+	owner, stage := binary.LittleEndian.Uint64(record), binary.LittleEndian.Uint64(record[8:])
+	if last := uint64(r.from.layout.PP - 1); owner != r.id() || stage != last {
+		r.f.T.Errorf("room %d.%d: the metadata record is that of %d.%d from stage %d, want its own from stage %d", r.Room, r.Attempt, owner/16, owner%16, stage, last)
 	}
 }
 
 // agree requires one outcome, one cause, and one copy of each byte, and returns the outcome.
-func (r *trip) agree() node.Result {
+func (r *attempt) agree() node.Result {
 	all, bytes := append([]node.Result{}, r.received...), uint64(0)
 	for _, s := range r.sent {
 		if !s.Excused {
@@ -225,8 +224,8 @@ func (r *trip) agree() node.Result {
 		bytes += s.Bytes
 	}
 	for _, got := range all {
-		if got.Complete != all[0].Complete || !r.apart && got.Kind != all[0].Kind || !got.Complete && got.Cause == "" {
-			r.f.T.Errorf("room %d.%d: its legs do not agree: %+v", r.Room, r.Attempt, all)
+		if got.Complete != all[0].Complete || !r.partitioned && got.Kind != all[0].Kind || !got.Complete && got.Cause == "" {
+			r.f.T.Errorf("room %d.%d: its callers do not agree: %+v", r.Room, r.Attempt, all)
 			return got
 		}
 	}
@@ -246,12 +245,12 @@ func (r *trip) agree() node.Result {
 	return all[0]
 }
 
-// aborted says whether a room was given up, for a reason.
+// aborted reports whether a room failed because a caller aborted it.
 func aborted(got node.Result) bool {
 	return !got.Complete && got.Kind == messages.CauseKind_CAUSE_ABORTED
 }
 
-// refusal is the result of a room that was not opened.
+// refusal converts the error of a refused open into a result.
 func refusal(err error) node.Result {
 	got := node.Result{Cause: err.Error()}
 	if refused := new(actors.RefusedError); errors.As(err, &refused) {

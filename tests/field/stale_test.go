@@ -17,12 +17,11 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// B11: a writer uses a reference that it should not have: one that nobody gave, one past
-// the pool, one that is used up, one whose pages are another request's by now, one whose
-// time is over. Each is refused, and no byte changes. (That every provider does so is in
-// their contract: TestContract.)
-func TestFieldB11AReferenceThatIsNotGoodWritesNothing(t *testing.T) {
-	inField(t, func(f *field) {
+// A write is refused and changes no byte if its grant is unknown, used up or expired, if its pages
+// belong to another request, or if it reaches past the pool. Package rdmatest checks this for every
+// provider.
+func TestAWriteWithoutAValidGrantChangesNothing(t *testing.T) {
+	withFixture(t, func(f *fixture) {
 		var rogue *replayer
 		f.configure(func(host string, c *node.Config) {
 			if host == "10.0.0.1" {
@@ -48,7 +47,7 @@ func TestFieldB11AReferenceThatIsNotGoodWritesNothing(t *testing.T) {
 		unknown := used
 		unknown.Grant[3] ^= 1
 		refused("never given", unknown)
-		if got := first.endReceives(time.Second); !got.Complete { // which looks at its bytes again
+		if got := first.endReceives(time.Second); !got.Complete { // also checks the bytes
 			t.Errorf("the room ended with %+v", got)
 		}
 		time.Sleep(100 * time.Millisecond)
@@ -61,7 +60,7 @@ func TestFieldB11AReferenceThatIsNotGoodWritesNothing(t *testing.T) {
 		refused("another request's pages", used)
 		past := rogue.last()
 		past.Copies = slices.Clone(past.Copies)
-		past.Copies[len(past.Copies)-1].Runs = []rdma.PairRun{{Target: 8, Count: 1}} // of the last tensor
+		past.Copies[len(past.Copies)-1].Runs = []rdma.PairRun{{Target: 8, Count: 1}} // in the last tensor
 		refused("a page past the pool", past)
 		next.compute(128)
 		if got := next.end(time.Second); !got.Complete {
@@ -72,16 +71,15 @@ func TestFieldB11AReferenceThatIsNotGoodWritesNothing(t *testing.T) {
 		time.Sleep(time.Second)
 		late := rogue.last()
 		if got := over.end(32 * time.Second); got.Complete || got.Kind != messages.CauseKind_CAUSE_NO_PROGRESS {
-			t.Errorf("a room that nobody goes on with ended with %+v", got)
+			t.Errorf("an abandoned room ended with %+v", got)
 		}
-		refused("its time is over", late)
+		refused("expired", late)
 	})
 }
 
-// B11 as well: the message that names the pages has one past the pool. Prefill refuses it
-// before anything is written.
-func TestFieldB11APagePastThePoolIsRefused(t *testing.T) {
-	inField(t, func(f *field) {
+// A Grant message names a page past the pool. Prefill refuses it before writing anything.
+func TestAPagePastThePoolIsRefused(t *testing.T) {
+	withFixture(t, func(f *fixture) {
 		spoil := func(next actor.ReceiverFunc) actor.ReceiverFunc {
 			return func(c actor.ReceiverContext, e *actor.MessageEnvelope) {
 				if m, ok := e.Message.(*messages.Envelope); ok && m.GetRoom().GetRoom() == 7 {
@@ -102,51 +100,49 @@ func TestFieldB11APagePastThePoolIsRefused(t *testing.T) {
 		f.begin([]*side{p}, []*side{d})
 		r := f.begun(p, d, askOf(7, 40), 40)
 		if got := r.end(time.Second); got.Complete || got.Kind != messages.CauseKind_CAUSE_PLAN_DIFFERS || got.Bytes > 0 {
-			t.Errorf("the room ended with %+v, want that the plans differ", got)
+			t.Errorf("the room ended with %+v, want a plan mismatch", got)
 		}
 		if got := f.room(p, d, askOf(9, 40)).carry(time.Second); !got.Complete {
-			t.Errorf("the room after it ended with %+v", got)
+			t.Errorf("the next room ended with %+v", got)
 		}
 	})
 }
 
-// B25: writes take four ways, and the word that all have landed comes before most of them.
-// Decode is not told that a room is complete before its last byte is there.
-func TestFieldB25NoRoomIsCompleteBeforeItsLastByte(t *testing.T) {
-	inField(t, func(f *field) {
-		var ways *overtaking
+// Writes take four paths with different delays, and the Done message overtakes most of them.
+func TestNoRoomIsCompleteBeforeItsLastByte(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		var paths *overtaking
 		f.configure(func(host string, c *node.Config) {
 			c.Rooms.WriteBytes = 1024
 			if host == "10.0.0.1" {
-				ways = overtake(c.Embed.Providers[0])
-				c.Embed.Providers[0] = ways
+				paths = overtake(c.Embed.Providers[0])
+				c.Embed.Providers[0] = paths
 			}
 		})
 		m := harness.ModelOf(2, 2, 64)
 		p := f.side("p", kv.Deployment{Model: m}, 64, true)
 		d := f.side("d", kv.Deployment{Model: m}, 64, false)
 		f.begin([]*side{p}, []*side{d})
-		f.crowd(p, d, 200, 16) // of 10 writes each: of the 1000 of the report, with as many chances
-		if n := ways.late.Load(); n < 1000 {
+		f.runMany(p, d, 200, 16) // 10 writes per room
+		if n := paths.late.Load(); n < 1000 {
 			t.Errorf("only %d writes were overtaken", n)
 		}
 	})
 }
 
-// B26: decode begins another life: the same name, address, pool and keys. What its old life
-// had said comes again, after everybody has forgotten the rooms that it was about: nothing
-// of it counts, neither as a message nor as a permission to write.
-func TestFieldB26NothingOfAnOldLifeCountsInTheNext(t *testing.T) {
-	inField(t, func(f *field) {
+// Decode restarts with the same name, address, pool and keys. After the old rooms are forgotten, the
+// previous incarnation's messages and a write that it had granted are replayed. None may have an effect.
+func TestMessagesAndGrantsOfAnOldIncarnationAreIgnored(t *testing.T) {
+	withFixture(t, func(f *fixture) {
 		var mu sync.Mutex
-		var heard []*messages.Envelope // by prefill, of decode
-		to := map[string]bool{}        // the actors that heard it
+		var received []*messages.Envelope // from decode to prefill
+		to := map[string]bool{}           // the actors that received them
 		var rogue *replayer
 		keep := func(next actor.ReceiverFunc) actor.ReceiverFunc {
 			return func(c actor.ReceiverContext, e *actor.MessageEnvelope) {
 				if m, ok := e.Message.(*messages.Envelope); ok && strings.HasPrefix(c.Self().GetId(), "kvferry/peers/d-") {
 					mu.Lock()
-					heard, to[c.Self().GetId()] = append(heard, proto.CloneOf(m)), true
+					received, to[c.Self().GetId()] = append(received, proto.CloneOf(m)), true
 					mu.Unlock()
 				}
 				next(c, e)
@@ -163,21 +159,21 @@ func TestFieldB26NothingOfAnOldLifeCountsInTheNext(t *testing.T) {
 		d := f.side("d", kv.Deployment{Model: harness.SmallModel()}, 32, false)
 		f.begin([]*side{p}, []*side{d})
 		if got := f.room(p, d, askOf(1, 100)).carry(time.Second); !got.Complete {
-			t.Errorf("the old life: %+v", got)
+			t.Errorf("the old incarnation: %+v", got)
 		}
 		used := rogue.last()
 		f.Crash(d.on[0])
-		time.Sleep(130 * time.Second) // outcomes are forgotten after two
+		time.Sleep(130 * time.Second) // outcomes are forgotten after two minutes
 		mu.Lock()
-		old := heard
-		heard = nil
+		old := received
+		received = nil
 		mu.Unlock()
 		again := f.side("d", kv.Deployment{Model: harness.SmallModel()}, 32, false, f.Start("d", d.on[0].Host))
 		if err := p.on[0].WaitPaired(f.Ctx(10*time.Second), "p", "d"); err != nil {
 			t.Error(err)
 		}
 		if got := f.room(p, again, askOf(3, 100)).carry(time.Second); !got.Complete {
-			t.Errorf("the new life: %+v", got)
+			t.Errorf("the new incarnation: %+v", got)
 		}
 		r := f.begun(p, again, askOf(5, 100), 50)
 		time.Sleep(100 * time.Millisecond)
@@ -190,20 +186,20 @@ func TestFieldB26NothingOfAnOldLifeCountsInTheNext(t *testing.T) {
 		}
 		mu.Unlock()
 		if got := rogue.again(used); got.Outcome != rdma.Refused {
-			t.Errorf("a write that the old life had permitted: %s", got.Outcome)
+			t.Errorf("a write that the old incarnation had permitted: %s", got.Outcome)
 		}
 		time.Sleep(100 * time.Millisecond)
 		if now := f.holding(p.engines[0]); now.Rooms != before.Rooms || now.PagesFree != before.PagesFree {
-			t.Errorf("what the old life had said changed %+v to %+v", before, now)
+			t.Errorf("the replayed messages changed %+v to %+v", before, now)
 		}
 		r.compute(100)
 		if got := r.end(time.Second); !got.Complete {
-			t.Errorf("the room meanwhile: %+v", got)
+			t.Errorf("the room that was open during the replay: %+v", got)
 		}
 		mu.Lock()
 		defer mu.Unlock()
 		if len(old) < 5 || len(to) != 2 {
-			t.Errorf("%d messages of the old life were sent again, to %d actors", len(old), len(to))
+			t.Errorf("%d messages of the old incarnation were sent again, to %d actors", len(old), len(to))
 		}
 	})
 }

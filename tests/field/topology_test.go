@@ -11,11 +11,10 @@ import (
 	"kvferry/tests/harness"
 )
 
-// grid carries a room between each prefill and each decode instance: all of a side are on
-// one node.
+// grid runs a room from each prefill instance to each decode instance. Each role has one node.
 func grid(t *testing.T, prefill, decode []kv.Deployment) {
 	t.Helper()
-	inField(t, func(f *field) {
+	withFixture(t, func(f *fixture) {
 		var from, to []*side
 		a, b := f.node("a"), f.node("b")
 		for i, d := range prefill {
@@ -36,9 +35,9 @@ func grid(t *testing.T, prefill, decode []kv.Deployment) {
 	})
 }
 
-// B06: stages of unlike cuts meet, some without a layer in common. That is no error, each
-// layer comes from who has it, and no source is given back while a stage still reads.
-func TestFieldB06StagesThatOverlapExchangeTheirLayers(t *testing.T) {
+// The sides split their layers into different pipeline stages, some with no layer in common. Each layer
+// comes from the stage that holds it, and no source is freed while it is being read.
+func TestOverlappingStagesExchangeTheirLayers(t *testing.T) {
 	var all []kv.Deployment
 	for _, pp := range []int{1, 2, 4} {
 		for _, tp := range []int{1, 2} {
@@ -48,16 +47,15 @@ func TestFieldB06StagesThatOverlapExchangeTheirLayers(t *testing.T) {
 	grid(t, all, all)
 }
 
-// B16: where there are fewer heads than ranks, ranks hold copies. One of them sends, and
-// the heads are those of the model, not of a rank times the ranks.
-func TestFieldB16CopiesOfAHeadAreSentOnce(t *testing.T) {
+// With fewer heads than ranks, heads are replicated, and only one replica is sent. The head count is the
+// model's, not the heads per rank times the ranks.
+func TestAReplicatedHeadIsSentOnce(t *testing.T) {
 	of := func(tp int) kv.Deployment { return kv.Deployment{Model: harness.ModelOf(4, 2, 128), TP: tp} }
 	grid(t, []kv.Deployment{of(4), of(8)}, []kv.Deployment{of(1), of(2)})
 }
 
-// B17: the two sides order the inside of a page in their own way, with equal and with
-// unlike TP.
-func TestFieldB17PageInnerOrdersMayDiffer(t *testing.T) {
+// The sides use different orders within a page, with equal and with different TP.
+func TestPageLayoutsMayDiffer(t *testing.T) {
 	of := func(tp int, order kv.Layout) kv.Deployment {
 		return kv.Deployment{Model: harness.ModelOf(3, 8, 32), TP: tp, Layout: order}
 	}
@@ -65,17 +63,17 @@ func TestFieldB17PageInnerOrdersMayDiffer(t *testing.T) {
 		[]kv.Deployment{of(4, kv.NHD), of(4, kv.HND), of(2, kv.NHD), of(2, kv.HND)})
 }
 
-// B23: decode has some of the prompt already, all of it, or none. What comes is the tail,
-// nothing else of its pages changes, and where it needs nothing the source is free at once.
-func TestFieldB23WhatDecodeHasIsNotSent(t *testing.T) {
-	plain(t, 16, 64, func(f *field, p, d *side) {
+// Decode has cached none, part or all of the prompt. Only the rest is sent, and no other byte changes. A
+// rank with nothing to send is excused.
+func TestACachedPrefixIsNotSent(t *testing.T) {
+	withPair(t, 16, 64, func(f *fixture, p, d *side) {
 		for i, wanted := range []uint64{10, 7, 1, 0} {
 			r := f.room(p, d, harness.Ask{Room: uint64(1 + i), Prefix: (10 - wanted) * 16, Length: 160})
 			if got := r.carry(time.Second); !got.Complete {
 				t.Errorf("%d of 10 pages: %+v", wanted, got)
 			}
 		}
-		ranks := []*harness.Member{p.on[0], f.node("q1")} // of two, one has a record to write and the other nothing at all
+		ranks := []*harness.Member{p.on[0], f.node("q1")} // one rank writes the metadata, the other nothing
 		q := f.side("q", kv.Deployment{Model: harness.SmallModel(), TP: 2}, 16, true, ranks...)
 		if err := ranks[1].WaitPaired(f.Ctx(30*time.Second), "q", "d"); err != nil {
 			t.Error(err)
@@ -89,10 +87,10 @@ func TestFieldB23WhatDecodeHasIsNotSent(t *testing.T) {
 	})
 }
 
-// B27: the router picks the prefill rank. Decode meets that one, whatever its own rank and
-// however many there are on either side; one that does not exist is refused by its number.
-func TestFieldB27ARoomMeetsTheRankThatComputedIt(t *testing.T) {
-	inField(t, func(f *field) {
+// The router picks the prefill DP rank, and any decode rank can receive from it at any DP sizes. A
+// nonexistent rank is refused with its number.
+func TestDecodeReceivesFromTheRequestedDPRank(t *testing.T) {
+	withFixture(t, func(f *fixture) {
 		a, b := f.node("a"), f.node("b")
 		m := harness.ModelOf(2, 2, 16)
 		var from, to []*side

@@ -12,21 +12,21 @@ import (
 	"kvferry/tests/harness"
 )
 
-// plain is the smallest of fields: one engine on each side.
-func plain(t *testing.T, prefillPages, decodePages uint32, play func(f *field, p, d *side)) {
+// withPair runs a test with one engine on each side.
+func withPair(t *testing.T, prefillPages, decodePages uint32, test func(f *fixture, p, d *side)) {
 	t.Helper()
-	inField(t, func(f *field) {
+	withFixture(t, func(f *fixture) {
 		p := f.side("p", kv.Deployment{Model: harness.SmallModel()}, prefillPages, true)
 		d := f.side("d", kv.Deployment{Model: harness.SmallModel()}, decodePages, false)
 		f.begin([]*side{p}, []*side{d})
-		play(f, p, d)
+		test(f, p, d)
 	})
 }
 
-// B02: a source waits for decode as long as its caller said. When decode comes later, the
-// pages are those of another request: decode is told so, and not one byte is written.
-func TestFieldB02ALateReceiverGetsNothingOfASourceThatIsGone(t *testing.T) {
-	plain(t, 8, 32, func(f *field, p, d *side) {
+// Prefill holds its pages only for the caller's Wait. Decode arrives after they have gone to another
+// request; its room must expire without a byte written.
+func TestALateReceiverGetsNothingFromAnExpiredSource(t *testing.T) {
+	withPair(t, 8, 32, func(f *fixture, p, d *side) {
 		late := f.room(p, d, harness.Ask{Room: 1, Length: 128, Wait: 2 * time.Second}) // all pages of the source
 		if err := late.send(); err != nil {
 			t.Error(err)
@@ -56,10 +56,9 @@ func TestFieldB02ALateReceiverGetsNothingOfASourceThatIsGone(t *testing.T) {
 	})
 }
 
-// B02 as well: a transfer that begins in time may take longer than the source would have
-// waited.
-func TestFieldB02ASourceIsHeldWhileItIsRead(t *testing.T) {
-	slow(t, 2*time.Second, func(f *field, p, d *side) {
+// A transfer that begins in time may outlast prefill's Wait.
+func TestASourceIsHeldWhileItIsRead(t *testing.T) {
+	withSlowWrite(t, 2*time.Second, func(f *fixture, p, d *side) {
 		r := f.room(p, d, harness.Ask{Room: 1, Length: 128, Wait: 2 * time.Second})
 		if err := r.send(); err != nil {
 			t.Error(err)
@@ -77,10 +76,10 @@ func TestFieldB02ASourceIsHeldWhileItIsRead(t *testing.T) {
 	})
 }
 
-// B08: whenever prefill gives a request up, decode hears it at once, with the reason.
-func TestFieldB08DecodeHearsAtOnceThatPrefillGaveUp(t *testing.T) {
-	plain(t, 16, 64, func(f *field, p, d *side) {
-		heard := func(what string, r *trip, why string) {
+// At whatever stage prefill gives up a request, decode gets the reason.
+func TestDecodeFailsAtOnceWhenPrefillGivesUp(t *testing.T) {
+	withPair(t, 16, 64, func(f *fixture, p, d *side) {
+		expectCause := func(what string, r *attempt, why string) {
 			t.Helper()
 			if got := r.end(time.Second); got.Complete || !strings.Contains(got.Cause, why) {
 				t.Errorf("%s: decode ended with %+v, want %q", what, got, why)
@@ -97,7 +96,7 @@ func TestFieldB08DecodeHearsAtOnceThatPrefillGaveUp(t *testing.T) {
 		r.sends[0].Abort("prompt too long")
 		time.Sleep(time.Second)
 		must(r.receive())
-		heard("before decode asked", r, "prompt too long")
+		expectCause("before decode asked", r, "prompt too long")
 
 		r = f.room(p, d, harness.Ask{Room: 2, Length: 100})
 		must(r.send())
@@ -105,22 +104,22 @@ func TestFieldB08DecodeHearsAtOnceThatPrefillGaveUp(t *testing.T) {
 		time.Sleep(time.Second)
 		r.sends[0].Abort("out of memory")
 		must(r.receive())
-		heard("with sends queued", r, "out of memory")
+		expectCause("with sends queued", r, "out of memory")
 
 		r = f.begun(p, d, harness.Ask{Room: 3, Length: 100}, 20)
 		r.compute(40)
 		time.Sleep(time.Second)
 		r.sends[0].Abort("the scheduler gave up")
-		heard("after the second chunk of five", r, "the scheduler gave up")
+		expectCause("after the second chunk of five", r, "the scheduler gave up")
 
-		// Prefill's pool has 256 tokens: the request is refused there, decode asked before.
+		// Prefill's pool holds 256 tokens, so it refuses a request that decode has already opened.
 		r = f.room(p, d, harness.Ask{Room: 4, Length: 300})
 		must(r.receive())
 		time.Sleep(time.Second)
 		if err := r.send(); err == nil {
 			t.Error("a request that is larger than the pool was opened")
 		}
-		heard("refused for its length, decode first", r, "the pool has 16")
+		expectCause("refused for its length, decode first", r, "the pool has 16")
 
 		r = f.room(p, d, harness.Ask{Room: 5, Length: 300})
 		if err := r.send(); err == nil {
@@ -128,9 +127,9 @@ func TestFieldB08DecodeHearsAtOnceThatPrefillGaveUp(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		must(r.receive())
-		heard("refused for its length, decode later", r, "the pool has 16")
+		expectCause("refused for its length, decode later", r, "the pool has 16")
 
-		// It waits for pages, and its caller does not any more.
+		// The caller gives up while the request is queued for pages.
 		big := f.room(p, d, harness.Ask{Room: 6, Length: 256})
 		must(big.send())
 		r = f.room(p, d, harness.Ask{Room: 7, Length: 100})
@@ -140,16 +139,16 @@ func TestFieldB08DecodeHearsAtOnceThatPrefillGaveUp(t *testing.T) {
 		if _, err := p.engines[0].Prefill.Open(ctx, node.SendRequest{Room: 7, Tokens: 100}); err == nil {
 			t.Error("a request got pages of a full pool")
 		}
-		heard("while it waited for pages", r, "stopped waiting")
+		expectCause("while it waited for pages", r, "stopped waiting")
 		big.sends[0].Abort("enough")
 		big.endSends(time.Second)
 	})
 }
 
-// B21: decode drops a request before it asked for anything, in six ways, fifty times each.
-// The source pages are free at once, not when their time is over.
-func TestFieldB21ADroppedRequestFreesItsSourceAtOnce(t *testing.T) {
-	plain(t, 16, 16, func(f *field, p, d *side) {
+// Decode drops a request in six ways, fifty times each. Prefill frees its pages without waiting for the
+// timeout.
+func TestADroppedRequestFreesItsSourceAtOnce(t *testing.T) {
+	withPair(t, 16, 16, func(f *fixture, p, d *side) {
 		next := uint64(1)
 		ask := func(q node.ReceiveRequest) {
 			t.Helper()
@@ -160,8 +159,8 @@ func TestFieldB21ADroppedRequestFreesItsSourceAtOnce(t *testing.T) {
 				t.Errorf("%+v was opened", q)
 			}
 		}
-		full := f.room(p, d, askOf(1, 160)) // decode's pool has no room beside it
-		arrived := func(r *trip, computed uint64, after time.Duration) {
+		full := f.room(p, d, askOf(1, 160)) // leaves too few decode pages for another request
+		arrived := func(r *attempt, computed uint64, after time.Duration) {
 			if err := r.receive(); err != nil {
 				t.Error(err)
 				return
@@ -172,14 +171,14 @@ func TestFieldB21ADroppedRequestFreesItsSourceAtOnce(t *testing.T) {
 		}
 		for _, way := range []struct {
 			name string
-			drop func(r *trip, n time.Duration)
+			drop func(r *attempt, n time.Duration)
 		}{
-			{"too long for decode", func(r *trip, _ time.Duration) { ask(node.ReceiveRequest{Room: r.Room, Length: 10_000}) }},
-			{"refused for its prefix", func(r *trip, _ time.Duration) { ask(node.ReceiveRequest{Room: r.Room, Prefix: 101, Length: 100}) }},
-			{"refused for its length", func(r *trip, _ time.Duration) { ask(node.ReceiveRequest{Room: r.Room}) }},
-			{"given up when it had arrived", func(r *trip, _ time.Duration) { arrived(r, 60, 0) }},
-			{"given up when prefill was done", func(r *trip, n time.Duration) { arrived(r, 100, n*20*time.Microsecond) }},
-			{"given up in decode's queue", func(r *trip, _ time.Duration) {
+			{"too long for decode", func(r *attempt, _ time.Duration) { ask(node.ReceiveRequest{Room: r.Room, Length: 10_000}) }},
+			{"refused for its prefix", func(r *attempt, _ time.Duration) { ask(node.ReceiveRequest{Room: r.Room, Prefix: 101, Length: 100}) }},
+			{"refused for its length", func(r *attempt, _ time.Duration) { ask(node.ReceiveRequest{Room: r.Room}) }},
+			{"given up when it had arrived", func(r *attempt, _ time.Duration) { arrived(r, 60, 0) }},
+			{"given up when prefill was done", func(r *attempt, n time.Duration) { arrived(r, 100, n*20*time.Microsecond) }},
+			{"given up in decode's queue", func(r *attempt, _ time.Duration) {
 				if len(full.receives) == 0 {
 					if err := full.receive(); err != nil {
 						t.Error(err)
@@ -213,10 +212,9 @@ func TestFieldB21ADroppedRequestFreesItsSourceAtOnce(t *testing.T) {
 
 func askOf(room, length uint64) harness.Ask { return harness.Ask{Room: room, Length: length} }
 
-// B21 as well: decode never comes, and nobody says so. The source is free when the time is
-// over that it may be held.
-func TestFieldB21ASourceThatNobodyAsksForIsFreeInTime(t *testing.T) {
-	plain(t, 16, 16, func(f *field, p, d *side) {
+// Decode never opens the room and sends no notice. Prefill frees its pages when Wait expires.
+func TestAnUnclaimedSourceIsFreedAtItsTimeout(t *testing.T) {
+	withPair(t, 16, 16, func(f *fixture, p, d *side) {
 		r := f.room(p, d, harness.Ask{Room: 1, Length: 100, Wait: 30 * time.Second})
 		if err := r.send(); err != nil {
 			t.Error(err)

@@ -13,7 +13,7 @@ import (
 	"kvferry/pairing"
 )
 
-// Hold keeps the actor of an engine busy for so long.
+// Hold blocks an engine's actor twice in a row, for d each time. It returns when the first block begins.
 func (m *Member) Hold(engine messages.Engine, d time.Duration) {
 	in := make(chan bool, 2)
 	for range 2 { // a backlog
@@ -25,14 +25,14 @@ func (m *Member) Hold(engine messages.Engine, d time.Duration) {
 	<-in
 }
 
-// PanicOnce returns a change of a node's config that makes an actor panic, once: the first for
-// whose ID and message who and when return true. It also returns whether that has happened.
-func PanicOnce(who func(id string) bool, when func(message any) bool) (func(*node.Config), *atomic.Bool) {
+// PanicOnce returns a config change that makes one actor panic: the first whose ID satisfies matchID and
+// whose message satisfies when. The returned flag is set at the panic.
+func PanicOnce(matchID func(id string) bool, when func(message any) bool) (func(*node.Config), *atomic.Bool) {
 	killed := &atomic.Bool{}
 	middleware := func(next actor.ReceiverFunc) actor.ReceiverFunc {
 		return func(c actor.ReceiverContext, e *actor.MessageEnvelope) {
-			if who(c.Self().GetId()) && when(e.Message) && killed.CompareAndSwap(false, true) {
-				panic("planted")
+			if matchID(c.Self().GetId()) && when(e.Message) && killed.CompareAndSwap(false, true) {
+				panic("injected fault")
 			}
 			next(c, e)
 		}
@@ -42,15 +42,16 @@ func PanicOnce(who func(id string) bool, when func(message any) bool) (func(*nod
 	}, killed
 }
 
-// EngineActor reports by its ID whether an actor is that of an engine in this place of the node.
+// EngineActor returns a predicate that matches the actor IDs of engines whose names begin with place,
+// such as "p" or "d-dp0-pp0-cp0-tp0". It does not match their rooms.
 func EngineActor(place string) func(id string) bool {
 	return func(id string) bool {
 		return strings.HasPrefix(id, "kvferry/engines/"+place+"-") && !strings.Contains(id, "/room-")
 	}
 }
 
-// NoticedWithin is the promise: with every setting at its default, the rooms of a dead
-// node have ended everywhere else, for their callers, before this.
+// NoticedWithin is the promised detection time: with default settings, callers on all other nodes see a
+// dead node's rooms fail within it.
 const NoticedWithin = 3 * time.Second
 
 // Sessions returns the number of data sessions that a node has open.

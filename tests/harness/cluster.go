@@ -1,5 +1,5 @@
-// Package harness is what tests of whole nodes share: a cluster in virtual time, engines whose
-// memory says what belongs where, and rooms between them.
+// Package harness provides fixtures for tests of whole nodes: a cluster in virtual time, engines whose
+// memory holds a verifiable pattern, and helpers that run rooms between them.
 package harness
 
 import (
@@ -34,8 +34,8 @@ func Test(t *testing.T, f func(t *testing.T, w *Cluster)) {
 	})
 }
 
-// Cluster is whole nodes in one process and in virtual time: real actors, real
-// gossip and real protocol, over a network in memory. Test makes one.
+// Cluster runs whole nodes in one process and in virtual time. Actors, gossip and protocol are real; the
+// network is in memory. Test creates one.
 type Cluster struct {
 	T     *testing.T
 	Net   *fabric.Net
@@ -43,14 +43,14 @@ type Cluster struct {
 	Nodes map[string]*Member // by host
 	Log   *zap.Logger
 
-	// Fate is what happens to each write; nil: it lands. Set before the first node
-	// is started.
+	// Fate chooses the outcome of each write. If it is nil, every write lands. Set it before starting
+	// the first node.
 	Fate func(from, to string, w *rdma.Write) mem.Fate
 
 	// Config changes the config of each node that is started; nil changes nothing.
 	Config func(host string, c *node.Config)
 
-	Limits actors.EngineLimits // of each engine that is attached
+	Limits actors.EngineLimits // applied to each engine that is attached
 }
 
 // Member is one node of a cluster.
@@ -80,14 +80,14 @@ func NewCluster(t *testing.T) *Cluster {
 	return w
 }
 
-// Ctx bounds what a test waits for, in virtual time.
+// Ctx returns a context that expires after d of virtual time.
 func (w *Cluster) Ctx(d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), d)
 	w.T.Cleanup(cancel)
 	return ctx
 }
 
-// Start starts a node on a host of the network, an IP.
+// Start starts a node on the host with the given IP address.
 func (w *Cluster) Start(name, host string) *Member {
 	w.T.Helper()
 	system := actor.NewActorSystem(actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger { return slog.New(slog.DiscardHandler) }))
@@ -107,7 +107,7 @@ func (w *Cluster) Start(name, host string) *Member {
 	if err != nil {
 		w.T.Fatalf("start %s: %v", name, err)
 	}
-	for other := range w.Nodes { // what a crash at this address had cut
+	for other := range w.Nodes { // undo the cuts of an earlier crash at this address
 		if other != host {
 			w.Data.Heal(host, other)
 		}
@@ -125,7 +125,7 @@ func (w *Cluster) seeds() []string {
 	return all
 }
 
-// Crash ends a node as a power cut does: nothing that it says arrives any more.
+// Crash simulates a power failure: no further traffic from the node arrives.
 func (w *Cluster) Crash(m *Member) {
 	m.Down = true
 	w.Net.Crash(m.Host)
@@ -134,10 +134,10 @@ func (w *Cluster) Crash(m *Member) {
 			w.Data.Cut(m.Host, host)
 		}
 	}
-	go m.Close(w.Ctx(time.Millisecond)) // its goroutines, not its peers
+	go m.Close(w.Ctx(time.Millisecond)) // only ends its goroutines; peers cannot notice
 }
 
-// Close leaves with every node that is up, and lets the last timers end.
+// Close closes every running node and waits for the remaining timers.
 func (w *Cluster) Close() {
 	for _, m := range w.Nodes {
 		if !m.Down {
@@ -179,7 +179,7 @@ func (w *Cluster) Attach(m *Member, instance string, l *kv.Instance, rank kv.Ran
 	return e
 }
 
-// AttachInstance attaches an instance, its ranks in turn to these nodes.
+// AttachInstance attaches the ranks of an instance to the given nodes, round-robin.
 func (w *Cluster) AttachInstance(instance string, l *kv.Instance, prefill bool, on ...*Member) (engines []*Engine) {
 	w.T.Helper()
 	for n := range l.Engines {
@@ -188,8 +188,8 @@ func (w *Cluster) AttachInstance(instance string, l *kv.Instance, prefill bool, 
 	return engines
 }
 
-// Deliver gives an engine a room message of another node, as if it had come; nil is one
-// without a body that it knows.
+// Deliver hands an engine a room message as if another node had sent it. A nil room stands for a message
+// with an unknown body.
 func (w *Cluster) Deliver(to, from *Member, engine *Engine, room *messages.Room) {
 	if room == nil {
 		room = &messages.Room{Room: 1}
@@ -198,7 +198,7 @@ func (w *Cluster) Deliver(to, from *Member, engine *Engine, room *messages.Room)
 	to.Fabric.System().Root.Send(actor.NewPID(to.Fabric.Address(), "kvferry/engines"), &actors.FromPeer{Node: from.Self(), Body: room})
 }
 
-// Rooms is how many actors of rooms a node has.
+// Rooms returns the number of room actors on a node.
 func (m *Member) Rooms() (n int) {
 	for _, bucket := range m.Fabric.System().ProcessRegistry.LocalPIDs.LocalPIDs {
 		bucket.IterCb(func(id string, _ any) {

@@ -20,13 +20,13 @@ func (e *Engine) ID() messages.Engine {
 	return e.Decode.ID()
 }
 
-// Record is the engines' own part of a metadata row.
+// Record returns the engine's payload of a metadata row, without the header.
 func (e *Engine) Record(row uint32) []byte {
 	m := e.KV.Meta
 	return e.Memory[m.Region].Bytes()[m.Offset+uint64(row)*m.RowBytes:][:m.RowBytes][actors.MetaHeader:]
 }
 
-// Engine is what a test attached: its layout and its memory.
+// Engine is an attached engine with its layout and memory.
 type Engine struct {
 	T       *testing.T
 	KV      *kv.Engine
@@ -37,12 +37,12 @@ type Engine struct {
 	Decode  *node.Decode
 }
 
-// Bytes is a row in the memory of the engine.
+// Bytes returns a row's bytes in the engine's memory.
 func (e *Engine) Bytes(r kv.Row) []byte {
 	return e.Memory[r.Region].Bytes()[r.Offset:][:r.Component.HeadBytes]
 }
 
-// pattern returns 16 bytes that say whose row it is.
+// pattern returns 16 bytes that identify a row and its room.
 func pattern(room uint64, r kv.Row) [16]byte {
 	var b [16]byte
 	binary.LittleEndian.PutUint64(b[:], room<<32|r.Row)
@@ -53,7 +53,7 @@ func pattern(room uint64, r kv.Row) [16]byte {
 	return b
 }
 
-// shifted is the pattern with so much added: each 16 bytes of a row are others.
+// shifted adds an offset to each byte of a pattern, so that the 16-byte blocks of a row differ.
 func shifted(p [16]byte, by byte) [16]byte {
 	for i := range p {
 		p[i] += by
@@ -66,7 +66,7 @@ func (e *Engine) Fill(room uint64, at kv.Placement, from, to uint64) {
 	e.Layout.EachRow(e.Rank, &at, from, to, e.filler(room))
 }
 
-// FillState writes the state of a room of so many tokens.
+// FillState writes a room's pattern into its state slot. length is in tokens.
 func (e *Engine) FillState(room uint64, at kv.Placement, length uint64) {
 	e.Layout.EachState(e.Rank, at.Slot, length, e.filler(room))
 }
@@ -74,14 +74,14 @@ func (e *Engine) FillState(room uint64, at kv.Placement, length uint64) {
 func (e *Engine) filler(room uint64) func(kv.Row) {
 	return func(r kv.Row) {
 		p, b := pattern(room, r), e.Bytes(r)
-		for i := 0; i < len(b); i += 16 { // not byte by byte: the race detector looks at each access
+		for i := 0; i < len(b); i += 16 { // in blocks, because the race detector slows down each access
 			next := shifted(p, byte(i/16))
 			copy(b[i:], next[:])
 		}
 	}
 }
 
-// Check wants that no byte of a room is wrong.
+// Check fails the test if any byte of a room differs from its pattern.
 func (e *Engine) Check(room uint64, at kv.Placement, from, to uint64) {
 	e.T.Helper()
 	if wrong := e.Wrong(room, at, from, to); wrong > 0 {
@@ -89,12 +89,12 @@ func (e *Engine) Check(room uint64, at kv.Placement, from, to uint64) {
 	}
 }
 
-// Wrong counts the bytes of a room of `to` tokens that are not the pattern, from
-// token `from` on, and in its state.
+// Wrong counts the bytes that differ from a room's pattern, in tokens [from, to) and in its state. to
+// must be the room's length.
 func (e *Engine) Wrong(room uint64, at kv.Placement, from, to uint64) (wrong int) {
 	compare := func(r kv.Row) {
 		if w := r.Component.Window; w > 0 && r.Row+w < to {
-			return // nobody needs it
+			return // outside the sliding window
 		}
 		p, b := pattern(room, r), e.Bytes(r)
 		for i := 0; i < len(b); i += 16 {

@@ -7,31 +7,31 @@ import (
 	"kvferry/node"
 )
 
-// Instances are the engines of two instances that are paired.
+// Instances holds the engines of two paired instances.
 type Instances struct {
 	Cluster         *Cluster
 	Prefill, Decode []*Engine
 }
 
-// Carry runs every leg of a room.
+// Carry runs a room on every rank of both instances.
 func (o *Instances) Carry(q Ask) (sent, received []node.Result) {
 	received = make([]node.Result, len(o.Decode))
-	var legs sync.WaitGroup
+	var receivers sync.WaitGroup
 	for n, d := range o.Decode {
-		legs.Go(func() { received[n] = (&Pair{Cluster: o.Cluster, Decode: d}).Receive(q) })
+		receivers.Go(func() { received[n] = (&Pair{Cluster: o.Cluster, Decode: d}).Receive(q) })
 	}
 	sent = (&Pair{Cluster: o.Cluster, Prefill: o.Prefill}).Send(q)
-	legs.Wait()
+	receivers.Wait()
 	return sent, received
 }
 
-// Completes requires that a room is complete on every leg.
+// Completes runs a room and requires it to complete on every rank.
 func (o *Instances) Completes(q Ask) {
 	o.Cluster.T.Helper()
 	sent, received := o.Carry(q)
 	for n, r := range append(sent, received...) {
 		if !r.Complete {
-			o.Cluster.T.Errorf("room %d: leg %d: %s", q.Room, n, r.Cause)
+			o.Cluster.T.Errorf("room %d: caller %d: %s", q.Room, n, r.Cause)
 		}
 	}
 }

@@ -6,7 +6,7 @@ import (
 	"kvferry/kv"
 )
 
-// ModelOf is keys and values of so many layers and heads.
+// ModelOf returns a model with a key and a value component of the given shape.
 func ModelOf(layers, heads int, headBytes uint64) kv.Model {
 	m := kv.Model{ID: "field"}
 	for _, name := range []string{"k", "v"} {
@@ -19,13 +19,13 @@ func ModelOf(layers, heads int, headBytes uint64) kv.Model {
 	return m
 }
 
-// Layout is how a deployment lies in memory, with metadata rows.
+// Layout returns the memory layout of a deployment, including metadata rows.
 func Layout(t *testing.T, model kv.Model, tp, pp int, page uint32, order kv.Layout, pages uint32) *kv.Instance {
 	t.Helper()
 	return LayoutOf(t, kv.Deployment{Model: model, TP: tp, PP: pp, PageTokens: page, Layout: order}, pages)
 }
 
-// LayoutOf is layout of any deployment of one DP rank.
+// LayoutOf is like Layout for an arbitrary deployment. It sets DP to 1.
 func LayoutOf(t *testing.T, d kv.Deployment, pages uint32) *kv.Instance {
 	t.Helper()
 	d.DP, d.MetaRows, d.MetaRowBytes = 1, 32, 64
@@ -36,7 +36,7 @@ func LayoutOf(t *testing.T, d kv.Deployment, pages uint32) *kv.Instance {
 	return i
 }
 
-// SmallModel is GQA with few layers, so that a test moves some kilobytes.
+// SmallModel returns a GQA model with three layers, so that a room moves only kilobytes.
 func SmallModel() kv.Model {
 	layers := []int{0, 1, 2}
 	return kv.Model{ID: "small", Components: []kv.Component{
@@ -45,7 +45,7 @@ func SmallModel() kv.Model {
 	}}
 }
 
-// HybridModel has some of everything that is cached, in few bytes.
+// HybridModel returns a small model with every kind of cache component.
 func HybridModel() kv.Model {
 	m := SmallModel()
 	m.ID = "hybrid"

@@ -2,9 +2,8 @@ package harness
 
 import "testing"
 
-// Long skips a test with -short, because it takes long: why says of what. .ci/run plays
-// what -short has left out, which it knows by this text; a test that only does less with
-// -short logs it.
+// Long skips a slow test under -short; why states what makes it slow. .ci/run reruns the tests whose
+// output contains "-short: ", so a test that merely does less under -short must log that prefix.
 func Long(t testing.TB, why string) {
 	t.Helper()
 	if testing.Short() {

@@ -7,7 +7,7 @@ import (
 	"kvferry/node"
 )
 
-// One is a cluster of two nodes with an engine each: one that prefills, and one that decodes.
+// One is a cluster of two nodes: A has the prefill engine P, and B the decode engine D.
 type One struct {
 	w                           *Cluster
 	A, B                        *Member

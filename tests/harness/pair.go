@@ -9,7 +9,7 @@ import (
 	"kvferry/node"
 )
 
-// SendHalf sends half of a room from one engine, and waits for its end.
+// SendHalf sends half of a room's tokens from the first prefill engine and waits for the result.
 func (p *Pair) SendHalf(q Ask) node.Result {
 	p.Cluster.T.Helper()
 	s, err := p.Prefill[0].Prefill.Open(p.Cluster.Ctx(time.Minute), node.SendRequest{Room: q.Room, Tokens: q.Length})
@@ -63,7 +63,7 @@ func (p *Pair) Wait() {
 	}
 }
 
-// Ask is one room of a test.
+// Ask describes the request for one room.
 type Ask struct {
 	Room    uint64
 	Attempt uint32
@@ -73,8 +73,8 @@ type Ask struct {
 	From    string // the prefill instance; "" is p
 }
 
-// Send runs the prefill leg on every rank: opened rank by rank, as the ranks of
-// one engine do in step, then filled and sent in chunks that cut pages.
+// Send runs the prefill side on every rank. It opens the room on all ranks first, as ranks in lockstep
+// do, and then sends chunks that are not aligned to pages.
 func (p *Pair) Send(q Ask) []node.Result {
 	results := make([]node.Result, len(p.Prefill))
 	sends := make([]*node.Send, len(p.Prefill))
@@ -107,7 +107,7 @@ func (p *Pair) Send(q Ask) []node.Result {
 	return results
 }
 
-// Receive runs the decode leg, and checks every byte of a room that is complete.
+// Receive runs the decode side and checks every byte if the room completes.
 func (p *Pair) Receive(q Ask) node.Result {
 	r, err := p.Decode.Decode.Receive(p.Cluster.Ctx(5*time.Minute), node.ReceiveRequest{
 		Room: q.Room, Attempt: q.Attempt, Prefill: cmp.Or(q.From, "p"), Prefix: q.Prefix, Length: q.Length, Wait: q.Wait,
@@ -126,7 +126,7 @@ func (p *Pair) Receive(q Ask) node.Result {
 	return result
 }
 
-// Carry runs both legs of a room, the one that is named first first.
+// Carry runs both sides of a room, starting one 100 ms before the other.
 func (p *Pair) Carry(q Ask, prefillFirst bool) (sent []node.Result, received node.Result) {
 	got := make(chan node.Result)
 	begin := func() { go func() { got <- p.Receive(q) }() }
@@ -140,7 +140,7 @@ func (p *Pair) Carry(q Ask, prefillFirst bool) (sent []node.Result, received nod
 	return sent, <-got
 }
 
-// SendTo is Carry without waiting for the decode leg: its node may die.
+// SendTo is like Carry but does not wait for the decode side, whose node may die.
 func (p *Pair) SendTo(q Ask) ([]node.Result, error) {
 	r, err := p.Decode.Decode.Receive(p.Cluster.Ctx(time.Minute), node.ReceiveRequest{
 		Room: q.Room, Attempt: q.Attempt, Prefill: "p", Prefix: q.Prefix, Length: q.Length, Wait: q.Wait,
@@ -151,10 +151,10 @@ func (p *Pair) SendTo(q Ask) ([]node.Result, error) {
 	return p.Send(q), err
 }
 
-// AtRest requires that nothing is held but what tests hold on purpose.
+// AtRest requires every running engine to have all pages and metadata rows free and no open room.
 func (p *Pair) AtRest() {
 	p.Cluster.T.Helper()
-	time.Sleep(3 * time.Minute) // virtual: rooms linger to tell who does not answer
+	time.Sleep(3 * time.Minute) // ended rooms linger to notify peers that have not acknowledged
 	for _, e := range append([]*Engine{p.Decode}, p.Prefill...) {
 		if e == nil {
 			continue
@@ -180,7 +180,7 @@ func (p *Pair) AtRest() {
 	}
 }
 
-// Complete requires that every leg of a room is complete.
+// Complete requires every result to be complete.
 func (p *Pair) Complete(sent []node.Result, received node.Result) {
 	p.Cluster.T.Helper()
 	for i, s := range sent {

@@ -67,7 +67,7 @@ func (s *SlowRevoker) Revoke(id rdma.GrantID) {
 	})
 }
 
-// WatchClose is a provider that tells when it is closed.
+// WatchClose is a provider that closes the channel Closed when it is closed.
 type WatchClose struct {
 	rdma.Provider
 	Closed chan struct{}

@@ -8,7 +8,7 @@ import (
 	"kvferry/tests/virtual"
 )
 
-// Fewer returns n, or a third of it under the race detector: .ci/run plays all without it.
+// Fewer returns n, or a third of n under the race detector. .ci/run covers all n without the detector.
 func Fewer(n uint64) uint64 {
 	if virtual.RaceDetector {
 		return n / 3
@@ -16,7 +16,7 @@ func Fewer(n uint64) uint64 {
 	return n
 }
 
-// Seeds returns which seeds to play: first to last, or what KVFERRY_SEEDS=FIRST-LAST says.
+// Seeds returns the range of seeds to run. KVFERRY_SEEDS=FIRST-LAST overrides the arguments.
 func Seeds(first, last uint64) (uint64, uint64) {
 	if s := os.Getenv("KVFERRY_SEEDS"); s != "" {
 		a, b, _ := strings.Cut(s, "-")

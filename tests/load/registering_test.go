@@ -12,8 +12,7 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// pinning is a provider that takes as long to register memory as a device does that pins
-// 50 GiB.
+// pinning is a provider that registers memory as slowly as a device that pins 50 GiB.
 type pinning struct {
 	rdma.Provider
 	on    *atomic.Bool
@@ -28,8 +27,8 @@ func (p *pinning) Register(m *rdma.Memory) (rdma.Descriptor, error) {
 	return p.Provider.Register(m)
 }
 
-// While both sides register the memory of another engine, 64 rooms a second run. Each takes
-// pings' way and the data's, and none of them a second.
+// While both nodes register another engine's memory, 64 rooms a second use the message and data paths.
+// No room may take more than a second, and no session may be replaced.
 func TestRoomsGoOnWhileALargePoolIsRegistered(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		var on atomic.Bool
@@ -89,7 +88,7 @@ func TestRoomsGoOnWhileALargePoolIsRegistered(t *testing.T) {
 			t.Errorf("a room took %v while a pool was registered, want at most 1s", took)
 		}
 		if n := sessions["10.0.0.3"].Made; n != made {
-			t.Errorf("%d sessions were made anew", n-made)
+			t.Errorf("%d sessions were replaced, want none", n-made)
 		}
 		registered.Wait()
 	})

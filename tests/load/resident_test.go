@@ -16,9 +16,8 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// A room costs what its messages and plans do, not what its prompt does: two nodes, with unequal
-// TP and pages, take no more memory beside their pools for 128k tokens than for 1k, nor after a
-// thousand rooms.
+// A room needs memory for messages and plans, but not for its data. Apart from their pools, two nodes
+// with different TP and page sizes use about as much for 128k tokens as for 1k, also after 1,000 rooms.
 func TestMemoryGrowsNeitherWithPromptsNorWithRooms(t *testing.T) {
 	harness.Long(t, "prompts of 128k tokens and a thousand rooms")
 	if virtual.RaceDetector {
@@ -27,14 +26,14 @@ func TestMemoryGrowsNeitherWithPromptsNorWithRooms(t *testing.T) {
 	const (
 		long, short = 128 << 10, 1 << 10
 
-		// grows is what may come for 128k tokens, whose cache has 120 MiB, and for 1,000 rooms: plans and
-		// page lists of some KiB, and how each room ended, which is remembered for two minutes.
+		// grows is the allowed growth for 128k tokens (120 MiB of cache) and for 1,000 rooms. It covers plans
+		// and page lists of a few KiB, and outcomes, which are kept for two minutes.
 		grows = 4 << 20
 	)
-	defer debug.SetGCPercent(debug.SetGCPercent(10)) // what is resident is in use
+	defer debug.SetGCPercent(debug.SetGCPercent(10)) // keeps resident memory close to live memory
 	p := newTCPPair(t, long)
 	room := uint64(0)
-	// most returns the most that was resident while so many rooms of a length ran.
+	// most runs rooms of the given length and returns the peak resident memory.
 	most := func(rooms int, tokens uint64) uint64 {
 		debug.FreeOSMemory()
 		var peak atomic.Uint64
@@ -59,7 +58,7 @@ func TestMemoryGrowsNeitherWithPromptsNorWithRooms(t *testing.T) {
 		<-stopped
 		return peak.Load()
 	}
-	most(100, short) // whatever is made once, is
+	most(100, short) // warm-up for one-time allocations
 	first := most(100, short)
 	prompts := most(20, long)
 	after := most(1000, short)
@@ -72,7 +71,7 @@ func TestMemoryGrowsNeitherWithPromptsNorWithRooms(t *testing.T) {
 	}
 }
 
-// resident returns the memory of this process that is not of pools, which are shared memory.
+// resident returns the process's anonymous resident bytes. Pools are shared memory and do not count.
 func resident(t *testing.T) uint64 {
 	text, err := os.ReadFile("/proc/self/status")
 	if err != nil {
@@ -140,7 +139,7 @@ func newTCPPair(t *testing.T, tokens uint32) *tcpPair {
 	return p
 }
 
-// carry carries a room in chunks of 8k tokens, as prefill engines compute them.
+// carry runs a room in chunks of 8k tokens, as prefill engines compute them.
 func (p *tcpPair) carry(t *testing.T, room, tokens uint64) {
 	t.Helper()
 	r, err := p.decode.Receive(t.Context(), node.ReceiveRequest{Room: room, Prefill: "p", Length: tokens})

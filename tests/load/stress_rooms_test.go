@@ -11,8 +11,7 @@ import (
 	"kvferry/tests/harness"
 )
 
-// room plays one room: up to three attempts, of which later ones may begin before
-// the earlier ones have ended.
+// room runs up to three attempts of a room, which may overlap.
 func (c *chaos) room(room uint64) {
 	time.Sleep(c.upTo(25 * time.Second))
 	length := uint64(1 + c.intn(300))
@@ -28,34 +27,34 @@ func (c *chaos) room(room uint64) {
 	all.Wait()
 }
 
-type leg struct {
+type rankResult struct {
 	name     string
 	opened   bool
 	complete bool
-	excused  bool // nobody needed anything of it: it hears no outcome
+	excused  bool // the rank had nothing to send, so it does not learn the outcome
 	kind     messages.CauseKind
 	text     string
 }
 
 func (c *chaos) attempt(room uint64, attempt uint32, length, prefix uint64, abort bool) {
-	legs := make([]leg, 4)
+	results := make([]rankResult, 4)
 	var all sync.WaitGroup
 	victim := -1
 	if abort {
 		victim = c.intn(4)
 	}
 	for i, e := range c.prefill {
-		all.Go(func() { legs[i] = c.sendLeg(e, i, room, attempt, length, victim == i) })
+		all.Go(func() { results[i] = c.runSender(e, i, room, attempt, length, victim == i) })
 	}
 	for i, e := range c.decode {
-		all.Go(func() { legs[2+i] = c.receiveLeg(e, i, room, attempt, length, prefix, victim == 2+i) })
+		all.Go(func() { results[2+i] = c.runReceiver(e, i, room, attempt, length, prefix, victim == 2+i) })
 	}
 	all.Wait()
 	complete := false
-	for _, l := range legs {
+	for _, l := range results {
 		complete = complete || l.complete && !l.excused
 	}
-	for _, l := range legs {
+	for _, l := range results {
 		switch {
 		case l.complete:
 			c.complete.Add(1)
@@ -67,9 +66,9 @@ func (c *chaos) attempt(room uint64, attempt uint32, length, prefix uint64, abor
 			} else {
 				c.refused.Add(1)
 			}
-			cached := prefix == length && strings.Contains(l.name, "prefill") // it may be no participant
+			cached := prefix == length && strings.Contains(l.name, "prefill") // the rank may not take part
 			if complete && !cached {
-				c.w.T.Errorf("room %d.%d [%d,%d): two outcomes: %+v", room, attempt, prefix, length, legs)
+				c.w.T.Errorf("room %d.%d [%d,%d): two outcomes: %+v", room, attempt, prefix, length, results)
 				return
 			}
 		}
@@ -79,26 +78,26 @@ func (c *chaos) attempt(room uint64, attempt uint32, length, prefix uint64, abor
 	}
 }
 
-const legWait = 20 * time.Second
+const roomWait = 20 * time.Second
 
-func (c *chaos) ended(l *leg, wait func() (node.Result, error)) {
+func (c *chaos) ended(l *rankResult, wait func() (node.Result, error)) {
 	got, err := wait()
 	if err != nil {
-		c.w.T.Errorf("%s: nobody told how it ended: %v", l.name, err)
+		c.w.T.Errorf("%s: no result: %v", l.name, err)
 		return
 	}
 	l.complete, l.kind, l.text = got.Complete, got.Kind, got.Cause
 	l.excused = got.Complete && strings.Contains(l.name, "prefill") && got.Copies == 0
 }
 
-func (c *chaos) sendLeg(e *harness.Engine, i int, room uint64, attempt uint32, length uint64, abort bool) leg {
-	l := leg{name: fmt.Sprintf("room %d.%d prefill %d", room, attempt, i)}
+func (c *chaos) runSender(e *harness.Engine, i int, room uint64, attempt uint32, length uint64, abort bool) rankResult {
+	l := rankResult{name: fmt.Sprintf("room %d.%d prefill %d", room, attempt, i)}
 	time.Sleep(c.upTo(300 * time.Millisecond))
 	d := 5 * time.Minute
 	if abort && c.chance(0.3) {
 		d = c.upTo(2 * time.Second)
 	}
-	s, err := e.Prefill.Open(c.w.Ctx(d), node.SendRequest{Room: room, Attempt: attempt, Tokens: length, Wait: legWait})
+	s, err := e.Prefill.Open(c.w.Ctx(d), node.SendRequest{Room: room, Attempt: attempt, Tokens: length, Wait: roomWait})
 	if err != nil {
 		l.text = err.Error()
 		return l
@@ -113,7 +112,7 @@ func (c *chaos) sendLeg(e *harness.Engine, i int, room uint64, attempt uint32, l
 		if to == length {
 			e.FillState(room*16+uint64(attempt), s.Place(), length)
 		}
-		if c.chance(0.3) { // layer by layer, of the layers 0 to 2
+		if c.chance(0.3) { // layer by layer; the model has three
 			s.ChunkLayers(to, 1)
 			s.ChunkLayers(to, 2)
 		}
@@ -128,14 +127,14 @@ func (c *chaos) sendLeg(e *harness.Engine, i int, room uint64, attempt uint32, l
 	return l
 }
 
-func (c *chaos) receiveLeg(e *harness.Engine, i int, room uint64, attempt uint32, length, prefix uint64, abort bool) leg {
-	l := leg{name: fmt.Sprintf("room %d.%d decode %d", room, attempt, i)}
+func (c *chaos) runReceiver(e *harness.Engine, i int, room uint64, attempt uint32, length, prefix uint64, abort bool) rankResult {
+	l := rankResult{name: fmt.Sprintf("room %d.%d decode %d", room, attempt, i)}
 	time.Sleep(c.upTo(300 * time.Millisecond))
 	d := 5 * time.Minute
 	if abort && c.chance(0.3) {
 		d = c.upTo(2 * time.Second)
 	}
-	r, err := e.Decode.Receive(c.w.Ctx(d), node.ReceiveRequest{Room: room, Attempt: attempt, Prefill: "p", Prefix: prefix, Length: length, Wait: legWait})
+	r, err := e.Decode.Receive(c.w.Ctx(d), node.ReceiveRequest{Room: room, Attempt: attempt, Prefill: "p", Prefix: prefix, Length: length, Wait: roomWait})
 	if err != nil {
 		l.text = err.Error()
 		return l
@@ -148,7 +147,7 @@ func (c *chaos) receiveLeg(e *harness.Engine, i int, room uint64, attempt uint32
 	if l.complete {
 		e.Check(room*16+uint64(attempt), r.Place(), prefix, length)
 		time.Sleep(c.upTo(5 * time.Second))
-		e.Check(room*16+uint64(attempt), r.Place(), prefix, length) // and nothing wrote there since
+		e.Check(room*16+uint64(attempt), r.Place(), prefix, length) // detects late writes
 	}
 	r.Free()
 	return l

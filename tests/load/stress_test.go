@@ -21,12 +21,11 @@ import (
 	"kvferry/transport/rdma/mem"
 )
 
-// TestStress plays random rooms on two prefill and two decode nodes through random
-// faults, with gossip, and on goroutines, whose races the detector sees and no seed orders
-// (TestSeededActors has the same on one). It heals, and requires: every leg of every
-// attempt ended once, no leg complete where another failed for a known cause, bytes right
-// when told and when given back, everything back at rest. KVFERRY_SEEDS=first-last picks
-// seeds.
+// TestStress runs random rooms on two prefill and two decode nodes under random faults. Unlike
+// TestSeededActors it uses gossip and goroutines, so the race detector applies but a seed does not fix
+// the order. Every attempt must end on every rank, and no rank may complete while another fails for a
+// known cause. Bytes must be right at completion and at Free, and nothing may be held after the faults.
+// KVFERRY_SEEDS=first-last selects seeds.
 func TestStress(t *testing.T) {
 	harness.Long(t, "thousands of rooms")
 	first, last := harness.Seeds(1, harness.Fewer(6))
@@ -82,10 +81,10 @@ func stress(t *testing.T, seed uint64) {
 	c.loss, c.dup, c.kills = pick(0.1), pick(0.1), pick(0.02)
 	c.lost, c.vanish, c.tear, c.delay, c.late = pick(0.05), pick(0.05), pick(0.02), pick(0.5), pick(0.05)
 	partitions := c.rng.IntN(2) == 0
-	w.Fate = c.fate
+	w.Fate = c.injectWrite
 	w.Config = func(host string, n *node.Config) {
 		n.Embed.Base = append(n.Embed.Base, actor.WithReceiverMiddleware(c.kill))
-		if seed%2 == 0 { // in virtual time the lanes are one: so that actors of a node meet, rooms included
+		if seed%2 == 0 { // virtual time has only one worker; this makes a node's actors and rooms run concurrently
 			n.Embed.Base = append(n.Embed.Base, actor.WithDispatcher(actor.NewDefaultDispatcher(1)))
 		}
 		n.Rooms.WriteBytes = 4096
@@ -131,9 +130,9 @@ func stress(t *testing.T, seed uint64) {
 		c.loss, c.dup, c.kills, c.lost, c.vanish, c.tear, c.delay, c.late, partitions, model.ID, p.TP, p.PP, p.CP, p.Split, d.TP, d.PP, d.CP, d.Split)
 	w.Net.SetFaults(fabric.Faults{Latency: 200 * time.Microsecond, Jitter: 2 * time.Millisecond, MessageLoss: c.loss, MessageDuplicate: c.dup, Hold: c.rng.IntN(2) == 0})
 	c.on.Store(true)
-	var legs sync.WaitGroup
+	var rooms sync.WaitGroup
 	for room := range uint64(60) {
-		legs.Go(func() { c.room(room + 1) })
+		rooms.Go(func() { c.room(room + 1) })
 	}
 	end := time.Now().Add(40 * time.Second)
 	for time.Now().Before(end) {
@@ -172,11 +171,11 @@ func stress(t *testing.T, seed uint64) {
 		}
 	}
 	done := make(chan bool)
-	go func() { legs.Wait(); close(done) }()
+	go func() { rooms.Wait(); close(done) }()
 	select {
 	case <-done:
 	case <-time.After(15 * time.Minute):
-		t.Error("legs have not ended 15 minutes after the heal")
+		t.Error("callers have not ended 15 minutes after the heal")
 		for _, h := range c.holdings() {
 			t.Logf("%+v", h)
 		}
@@ -190,11 +189,11 @@ func stress(t *testing.T, seed uint64) {
 	c.attempt(1000, 0, 100, 0, false)
 	time.Sleep(3 * time.Minute)
 	c.atRest()
-	t.Logf("complete %d failed %d unknown %d refused %d legs; %d actors killed", c.complete.Load(), c.failed.Load(), c.unknown.Load(), c.refused.Load(), c.killed.Load())
+	t.Logf("complete %d failed %d unknown %d refused %d callers; %d actors killed", c.complete.Load(), c.failed.Load(), c.unknown.Load(), c.refused.Load(), c.killed.Load())
 	w.Close()
 }
 
-// kill lets the actor of a room panic, before or after it handled a message.
+// kill randomly makes a room's actor panic before or after it handles a message.
 func (c *chaos) kill(next actor.ReceiverFunc) actor.ReceiverFunc {
 	return func(ctx actor.ReceiverContext, e *actor.MessageEnvelope) {
 		_, lifecycle := e.Message.(actor.AutoReceiveMessage)
@@ -206,11 +205,11 @@ func (c *chaos) kill(next actor.ReceiverFunc) actor.ReceiverFunc {
 		if c.chance(0.5) {
 			next(ctx, e)
 		}
-		panic("planted")
+		panic("injected fault")
 	}
 }
 
-func (c *chaos) fate(from, to string, w *rdma.Write) mem.Fate {
+func (c *chaos) injectWrite(from, to string, w *rdma.Write) mem.Fate {
 	if !c.on.Load() {
 		return mem.Fate{}
 	}

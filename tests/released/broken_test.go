@@ -50,7 +50,7 @@ func checked(t *testing.T, packages ...string) (*api, []Name) {
 	return a, names
 }
 
-func TestBrokenNamesOfGoAreNamed(t *testing.T) {
+func TestIncompatibleGoChangesAreReported(t *testing.T) {
 	for _, tc := range []struct{ was, is, want string }{
 		{"func F(int) {}", "func G(int) {}", "p: F is gone; it was: func(int)"},
 		{"func F(int) {}", "func F(int, string) {}", "p: F has changed\n      from  func(int)\n      to    func(int, string)"},
@@ -78,16 +78,16 @@ func TestBrokenNamesOfGoAreNamed(t *testing.T) {
 	}
 }
 
-func TestNamesOfGoMayComeAndMove(t *testing.T) {
+func TestGoNamesMayBeAddedAndMoved(t *testing.T) {
 	const before = "type T struct{ A int `json:\"a\"` }; func (*T) M(T) []T { return nil }; type L[E any] []E; func F(map[string]*T, L[int], ...T) {}"
 	for _, tc := range []struct {
 		why      string
 		was, now []string
 	}{
-		{"names come", []string{"p: type T struct{ A []int }; type I interface{ M(); n() }"}, []string{"p: type T struct{ A []int; B, c int }; type I interface{ M(); N(); n() }; func F() {}"}},
-		{"names of parameters", []string{"p: func F[E any](a E) (err error) { return nil }"}, []string{"p: func F[T any](b T) error { return nil }"}},
-		{"a method of a value where one of a pointer was", []string{"p: type T int; func (*T) M() {}"}, []string{"p: type T int; func (T) M() {}"}},
-		{"a key that is always there", []string{"p: type T struct{ A int `json:\"a,omitempty\"` }"}, []string{"p: type T struct{ A int `json:\"a\"` }"}},
+		{"names are added", []string{"p: type T struct{ A []int }; type I interface{ M(); n() }"}, []string{"p: type T struct{ A []int; B, c int }; type I interface{ M(); N(); n() }; func F() {}"}},
+		{"parameters are renamed", []string{"p: func F[E any](a E) (err error) { return nil }"}, []string{"p: func F[T any](b T) error { return nil }"}},
+		{"a value receiver replaces a pointer receiver", []string{"p: type T int; func (*T) M() {}"}, []string{"p: type T int; func (T) M() {}"}},
+		{"a key loses omitempty", []string{"p: type T struct{ A int `json:\"a,omitempty\"` }"}, []string{"p: type T struct{ A int `json:\"a\"` }"}},
 		{
 			"types move, and leave aliases", []string{"p: " + before, "q: import \"kvferry/p\"; func G(p.T, p.L[string]) {}; type U = p.T"},
 			[]string{
@@ -101,7 +101,7 @@ func TestNamesOfGoMayComeAndMove(t *testing.T) {
 			[]string{"q: type T struct{ A int }; func F(T) {}", "p: import \"kvferry/q\"; type T = q.T"},
 		},
 		{
-			"fields move to what a struct embeds", []string{"p: type T struct{ A, B int }"},
+			"fields move to embedded structs", []string{"p: type T struct{ A, B int }"},
 			[]string{"p: type Base struct{ A int }; type base struct{ B int }; type T struct{ Base; base }"},
 		},
 	} {
@@ -113,7 +113,7 @@ func TestNamesOfGoMayComeAndMove(t *testing.T) {
 	}
 }
 
-func TestAPackageThatIsGoneIsNamedOnce(t *testing.T) {
+func TestARemovedPackageIsReportedOnce(t *testing.T) {
 	_, was := checked(t, "p: func F() {}; func G() {}", "q: func F() {}")
 	_, now := checked(t, "q: func F() {}")
 	if got := fmt.Sprint(Broken(was, now, nil)); got != "[p is gone, with all of its names]" {
@@ -129,7 +129,7 @@ func command(name string, add func(c *cobra.Command)) []Name {
 	return Flags(root)
 }
 
-func TestBrokenFlagsAreNamed(t *testing.T) {
+func TestIncompatibleFlagChangesAreReported(t *testing.T) {
 	was := command("run", func(c *cobra.Command) { c.Flags().IntP("port", "p", 1, "") })
 	for _, tc := range []struct {
 		now  []Name
@@ -151,7 +151,7 @@ func TestBrokenFlagsAreNamed(t *testing.T) {
 	}
 }
 
-func TestBrokenKeysAreNamed(t *testing.T) {
+func TestIncompatibleKeyChangesAreReported(t *testing.T) {
 	type room struct {
 		ID    int    `json:"id"`
 		Cause string `json:"cause,omitempty"`

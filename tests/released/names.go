@@ -67,7 +67,7 @@ const advice = `Users depend on these names. Restore each one next to its replac
   - a new parameter comes in a new function, or as a field of a Config
   - a new method comes on an interface of its own, not on one that users implement
   - a flag stays, with its type and default; MarkDeprecated hides it and names the new one
-  - a key of JSON stays, beside the new one
+  - a JSON key stays, beside the new one
 tests/released has the lists.`
 
 // Broken returns one line for each released name that is missing or changed. A missing package or

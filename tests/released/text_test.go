@@ -57,7 +57,7 @@ func text(t types.Type) string {
 		}
 		return strings.Join(terms, " | ")
 	default:
-		panic(fmt.Sprintf("a type that text does not know: %T", t))
+		panic(fmt.Sprintf("text: unsupported type %T", t))
 	}
 }
 

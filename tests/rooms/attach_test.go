@@ -13,9 +13,9 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// Two nodes attach an engine of the same rank at the same moment. One serves, and the other is told
-// which one: by the error of its attach, or, if the two nodes meet later, by the end of its engine.
-func TestAnAttachThatLostSaysSo(t *testing.T) {
+// Two nodes attach the same rank at the same moment, and only one engine may serve. The other attach
+// fails with an error that names the winner. If the nodes meet only later, the losing engine stops.
+func TestOnlyOneOfTwoConcurrentAttachesWins(t *testing.T) {
 	for _, met := range []bool{true, false} {
 		t.Run(fmt.Sprintf("met %v", met), func(t *testing.T) {
 			harness.Test(t, func(t *testing.T, w *harness.Cluster) {
@@ -55,7 +55,7 @@ func TestAnAttachThatLostSaysSo(t *testing.T) {
 					case err == nil:
 						serve++
 					case met && !strings.Contains(err.Error(), "its place is held by d("):
-						t.Errorf("%s: got %v, want who has the place", on[i].Self(), err)
+						t.Errorf("%s: got %v, want an error that names the winner", on[i].Self(), err)
 					}
 				}
 				if serve != 1 {

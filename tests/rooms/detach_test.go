@@ -11,15 +11,15 @@ import (
 	"kvferry/tests/harness"
 )
 
-// Detach twice; the second returns before anything is ended. Re-attach meanwhile.
+// The decode engine's actor panics, and the rank is attached again while its grants are being revoked.
 func TestAttachAgainWaitsForTheEndOfTheOldEngine(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
-		plant, killed := harness.PanicOnce(harness.EngineActor("d-dp0-pp0-cp0-tp0"), func(m any) bool {
+		inject, killed := harness.PanicOnce(harness.EngineActor("d-dp0-pp0-cp0-tp0"), func(m any) bool {
 			_, ok := m.(*actors.RoomEffects)
 			return ok
 		})
 		w.Config = func(host string, c *node.Config) {
-			plant(c)
+			inject(c)
 			if host == "10.0.0.2" {
 				c.Embed.Providers[0] = harness.SlowRevoke(c.Embed.Providers[0])
 			}
@@ -77,7 +77,6 @@ func TestDetachOfADeadEngineWaitsForItsGrants(t *testing.T) {
 	})
 }
 
-// Callers of an engine that is gone.
 func TestCallsOnADetachedEngineAreAnswered(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		o := harness.NewOne(w)
@@ -93,8 +92,8 @@ func TestCallsOnADetachedEngineAreAnswered(t *testing.T) {
 	})
 }
 
-// Close with a waiter that expires while no room is open.
-func TestDrainEndsWithALastWaiterThatExpires(t *testing.T) {
+// No room is open during Close, but one request is queued until it expires.
+func TestDrainEndsWhenTheLastQueuedRequestExpires(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		o := harness.NewOne(w)
 		s := o.Open(1, 1024)
@@ -114,7 +113,7 @@ func TestDrainEndsWithALastWaiterThatExpires(t *testing.T) {
 	})
 }
 
-// Close whose context ends during the drain.
+// The context of Close expires during the drain.
 func TestCloseNeverReturnsWhileTheProviderRuns(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		closed := make(chan struct{})
@@ -137,14 +136,13 @@ func TestCloseNeverReturnsWhileTheProviderRuns(t *testing.T) {
 	})
 }
 
-// An engine that dies while the node drains.
-func TestDrainEndsWithAnEngineThatDies(t *testing.T) {
+func TestDrainEndsWhenAnEngineDies(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
-		plant, killed := harness.PanicOnce(harness.EngineActor("d-dp0-pp0-cp0-tp0"), func(m any) bool {
+		inject, killed := harness.PanicOnce(harness.EngineActor("d-dp0-pp0-cp0-tp0"), func(m any) bool {
 			_, ok := m.(*actors.AbortRoom)
 			return ok
 		})
-		w.Config = func(host string, c *node.Config) { plant(c) }
+		w.Config = func(host string, c *node.Config) { inject(c) }
 		o := harness.NewOne(w)
 		r := o.Recv(1, 64)
 		go func() { time.Sleep(time.Second); r.Abort("x") }()

@@ -26,7 +26,7 @@ func (g grantCounter) Grant(grant rdma.Grant) error {
 	return g.Provider.Grant(grant)
 }
 
-// counted has the nodes of a cluster count their grants.
+// counted makes the nodes of a cluster count their grants.
 func counted(w *harness.Cluster) *atomic.Int64 {
 	var given atomic.Int64
 	w.Config = func(_ string, c *node.Config) {
@@ -37,7 +37,8 @@ func counted(w *harness.Cluster) *atomic.Int64 {
 	return &given
 }
 
-// stages is smallModel with so many layers, TP 1, in pages of 16 tokens.
+// stages returns a layout of SmallModel with the given layers and pipeline stages, TP 1 and 16-token
+// pages.
 func stages(t *testing.T, layers, pp int) *kv.Instance {
 	t.Helper()
 	m := harness.SmallModel()
@@ -50,18 +51,16 @@ func stages(t *testing.T, layers, pp int) *kv.Instance {
 	return harness.Layout(t, m, 1, pp, 16, kv.NHD, 8)
 }
 
-// empty takes all tensors from an engine; its metadata rows stay.
+// empty removes all tensors from an engine and keeps its metadata rows.
 func empty(e *kv.Engine) {
 	e.Shards = nil
 	e.Meta.Offset = 0
 	e.RegionBytes = []uint64{e.Meta.RowBytes * uint64(e.Meta.Rows)}
 }
 
-// TestTheErrorsOfTheFirstRequestComeBeforeIt: that the layers of a prefill stage are
-// not decode's, and that a prefill engine holds nothing, is found by other systems
-// when the first request is sent. Here every node says so, by field, as soon as both
-// sides are there; a request gets no grant, and its pages come back.
-func TestTheErrorsOfTheFirstRequestComeBeforeIt(t *testing.T) {
+// Every node reports mismatched layers and empty engines, by field, as soon as both sides are attached.
+// A request gets no grant, and its pages are freed.
+func TestLayerMismatchesAreReportedBeforeTheFirstRequest(t *testing.T) {
 	for _, tc := range []struct {
 		name  string
 		spoil func(t *testing.T) (prefill, decode *kv.Instance)
@@ -77,7 +76,7 @@ func TestTheErrorsOfTheFirstRequestComeBeforeIt(t *testing.T) {
 		{"a prefill stage has other layers than it declares", func(t *testing.T) (*kv.Instance, *kv.Instance) {
 			p := stages(t, 4, 2)
 			for k := range p.Engines[1].Shards {
-				p.Engines[1].Shards[k].Layers[0].Layer = 1 // beside layer 3: nobody has 2
+				p.Engines[1].Shards[k].Layers[0].Layer = 1 // the stage holds layers 1 and 3, and no stage holds 2
 			}
 			return p, stages(t, 4, 1)
 		}, "layers", "prefill holds layers 0-1,3 of `k`, decode stage 0 (tp 0) needs 2"},
@@ -117,12 +116,12 @@ func TestTheErrorsOfTheFirstRequestComeBeforeIt(t *testing.T) {
 					}
 				}
 
-				// Who asks decode all the same is refused at once, with the reason. Prefill
-				// does not know for whom it computes: its room expires.
+				// Decode refuses a request at once, with the reason. Prefill does not know which decode instance a room
+				// is for, so its room expires.
 				var ends []node.Result
 				for _, e := range senders {
 					s, err := e.Prefill.Open(w.Ctx(time.Minute), node.SendRequest{Room: 1, Tokens: 20, Wait: 5 * time.Second})
-					if err != nil { // as well
+					if err != nil { // a refusal is fine too
 						t.Logf("prefill opens no room: %v", err)
 						continue
 					}
@@ -159,9 +158,8 @@ func TestTheErrorsOfTheFirstRequestComeBeforeIt(t *testing.T) {
 	}
 }
 
-// TestAShardOfNoLayerIsRefusedAtAttach: an engine that is wrong by itself is not
-// attached, so that no peer hears of it.
-func TestAShardOfNoLayerIsRefusedAtAttach(t *testing.T) {
+// An invalid engine is not attached, so no peer learns of it.
+func TestAShardWithoutLayersIsRefusedAtAttach(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		l := stages(t, 3, 1)
 		l.Engines[0].Shards[1].Layers = nil
@@ -183,7 +181,7 @@ func TestAShardOfNoLayerIsRefusedAtAttach(t *testing.T) {
 	})
 }
 
-// refused is what the reasons of a pair are about, each with a blank behind it.
+// refused returns the fields named by a pair's mismatch reasons, each followed by a space.
 func refused(s node.Status, prefill, decode string) string {
 	var fields string
 	for _, p := range s.Pairs {
@@ -196,10 +194,9 @@ func refused(s node.Status, prefill, decode string) string {
 	return fields
 }
 
-// TestAnEngineOfNoTensorMayBeThereBesideOthers: a rank without a tensor is no error
-// where the others hold all. As the last stage it writes the metadata row, and that
-// is its part of the room.
-func TestAnEngineOfNoTensorMayBeThereBesideOthers(t *testing.T) {
+// A rank without tensors is valid if the other ranks hold them all. As the last stage, it writes only
+// the metadata row.
+func TestARankWithoutTensorsIsAllowedIfOthersHoldThemAll(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		p := stages(t, 3, 2)
 		whole := stages(t, 3, 1)
@@ -224,8 +221,8 @@ func TestAnEngineOfNoTensorMayBeThereBesideOthers(t *testing.T) {
 	})
 }
 
-// A room that decode opened before the prefill instance was whole ends when it is
-// known that the two do not fit, and not by its limit.
+// Decode opens a room before the prefill instance is complete. The room fails as soon as the mismatch is
+// known, without waiting for its timeout.
 func TestARoomEndsWhenItsPairDoesNotFit(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		receivers, _ := w.AttachAll("d", stages(t, 3, 1), 5, false)
@@ -240,7 +237,7 @@ func TestARoomEndsWhenItsPairDoesNotFit(t *testing.T) {
 		}
 		r.Free()
 
-		// The right instance takes the place of the wrong one: rooms work.
+		// Rooms work once a matching instance replaces the mismatched one.
 		for _, e := range senders {
 			if err := e.Prefill.Detach(w.Ctx(time.Minute)); err != nil {
 				t.Fatal(err)
@@ -257,9 +254,9 @@ func TestARoomEndsWhenItsPairDoesNotFit(t *testing.T) {
 	})
 }
 
-// An engine that differs from the one that is all of its instance, on the same node: the
-// pair comes up without it, and its own rooms end with the reason.
-func TestAnEngineThatDiffersGetsNoRoomAndSpoilsNone(t *testing.T) {
+// An instance is complete with one engine, and a second engine attaches under its name with another
+// layout. The pair becomes ready without the second engine, whose rooms fail with the reason.
+func TestAnInconsistentEngineFailsOnlyItsOwnRooms(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		m := w.Start("d", "10.0.0.5")
 		whole := stages(t, 3, 1)

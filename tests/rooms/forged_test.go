@@ -12,11 +12,9 @@ import (
 	"kvferry/tests/harness"
 )
 
-// Somebody forges one envelope between two nodes, with a number, a number that was seen, or a
-// generation that leaves no room for what comes after it. Messages are lost until the two
-// have heard of it, and no room is: none fails, those after it are as those before, and so is
-// a node that comes later.
-func TestNoForgedNumberIsTheLast(t *testing.T) {
+// One forged envelope carries an extreme sequence number, acknowledged number or generation. Messages
+// may be lost until the nodes resynchronize, but no room fails, and a node that joins later still pairs.
+func TestAForgedNumberDoesNotExhaustALink(t *testing.T) {
 	hello := func(generation uint64) *messages.Envelope_Hello {
 		return &messages.Envelope_Hello{Hello: &messages.Hello{
 			Cluster: "kvferry", VersionMin: 1, VersionMax: 1, Generation: generation, Nonce: 1, Endpoints: []*messages.Endpoint{{Provider: "mem"}},

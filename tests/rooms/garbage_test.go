@@ -14,9 +14,8 @@ import (
 	"kvferry/tests/virtual"
 )
 
-// FuzzRoomMessages has a node of the cluster, whose engine is paired with decode's, send
-// whatever decodes as a room's message to the engines of two others, while a room of theirs
-// is open. That room completes with the right bytes, and everything comes back.
+// FuzzRoomMessages sends arbitrary room messages from a third, paired node to two engines that have a
+// room open. That room must complete with the right bytes.
 func FuzzRoomMessages(f *testing.F) {
 	const room = 7
 	id := messages.RoomID{Room: room}
@@ -58,7 +57,7 @@ func FuzzRoomMessages(f *testing.F) {
 				if how&4 == 0 {
 					to, id = o.A, o.P.Prefill.ID()
 				}
-				if how&8 == 0 { // it gets past who it is from and for
+				if how&8 == 0 { // pass the checks of sender and recipient
 					m.From, m.To = q.Prefill.ID().Ref(), id.Ref()
 				}
 				peer := actors.PID(c.Fabric.Address(), actors.Names{}.Peer(peers.Name(to.Self())))
@@ -67,7 +66,7 @@ func FuzzRoomMessages(f *testing.F) {
 			}
 			s.Chunk(512)
 			if got, err := r.Wait(w.Ctx(time.Minute)); err != nil || !got.Complete {
-				t.Fatalf("%v spoils a room of others: %+v, %v", m, got, err)
+				t.Fatalf("%v broke an unrelated room: %+v, %v", m, got, err)
 			}
 			o.D.Check(room, r.Place(), 0, 512)
 			s.Free()

@@ -195,7 +195,7 @@ func TestBackpressureFailsNothing(t *testing.T) {
 	})
 }
 
-func TestNoOrderOfTheTwoSidesIsADeadEnd(t *testing.T) {
+func TestTheTwoSidesMayOpenInAnyOrder(t *testing.T) {
 	for _, tp := range []int{1, 2} {
 		harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 			o, room := deploy(w, tp, "d")[0], uint64(0)
@@ -243,7 +243,7 @@ func TestDeadlockBetweenPoolsIsBroken(t *testing.T) {
 	}
 }
 
-func TestWaitIsOneLimit(t *testing.T) {
+func TestWaitIncludesTheTimeInTheQueue(t *testing.T) {
 	const wait = 3 * time.Second
 	for _, side := range []string{"prefill", "decode"} {
 		harness.Test(t, func(t *testing.T, w *harness.Cluster) {

@@ -36,9 +36,8 @@ func TestNodesLeaveTogether(t *testing.T) {
 	})
 }
 
-// A node that was closed can be closed again: by a program's defer, or by two of
-// its goroutines.
-func TestCloseAgainSaysTheSame(t *testing.T) {
+// A program may call Close twice, from a defer or from two goroutines.
+func TestCloseIsIdempotent(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		o := harness.NewOne(w)
 		for i := range 2 {
@@ -49,8 +48,8 @@ func TestCloseAgainSaysTheSame(t *testing.T) {
 	})
 }
 
-// A node that cannot start leaves nothing behind, and leaves alone what is not its
-// own: here the tree of another node in the same actor system.
+// A failed start releases the node's own resources and does not disturb another node in the same actor
+// system.
 func TestANodeThatCannotStartClosesItsProviders(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		o := harness.NewOne(w)
@@ -73,7 +72,7 @@ func TestANodeThatCannotStartClosesItsProviders(t *testing.T) {
 		o.P.Fill(1, s.Place(), 0, 64)
 		s.Chunk(64)
 		if got, err := r.Wait(w.Ctx(time.Minute)); err != nil || !got.Complete {
-			t.Errorf("a room of the node that was there: %+v, %v", got, err)
+			t.Errorf("a room of the existing node: %+v, %v", got, err)
 		}
 		s.Free()
 		r.Free()
@@ -93,8 +92,8 @@ func (o openRevokes) Poll(ctx context.Context, evs []rdma.Event) (int, error) {
 	return n, err
 }
 
-// Memory that a peer may still write is not given back as if it were quiet.
-func TestDetachSaysWhatItCouldNotClose(t *testing.T) {
+// Detach must not report success while a peer can still write to the memory.
+func TestDetachReportsGrantsThatStayOpen(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		w.Config = func(host string, c *node.Config) { c.Embed.Providers[0] = openRevokes{c.Embed.Providers[0]} }
 		o := harness.NewOne(w)
@@ -114,13 +113,12 @@ func TestDetachSaysWhatItCouldNotClose(t *testing.T) {
 	})
 }
 
-// Whom decode cannot even let wait for pages is told at prefill too, and does not
-// wait there for a grant that never comes.
+// When decode cannot even queue a request, prefill fails too instead of waiting for a grant.
 func TestNoCapacityAtDecodeIsDeclined(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		o := harness.NewOne(w)
 		s := o.Open(1, 512)
-		time.Sleep(time.Second) // the engines have heard of the pairing too
+		time.Sleep(time.Second) // until the engines know of the pairing too
 		_, err := o.D.Decode.Receive(w.Ctx(time.Minute), node.ReceiveRequest{Room: 1, Prefill: "p", Length: 129 * 8})
 		if err == nil || !strings.Contains(err.Error(), "129 pages") {
 			t.Fatalf("129 pages of 128: got %v", err)
@@ -131,7 +129,7 @@ func TestNoCapacityAtDecodeIsDeclined(t *testing.T) {
 			t.Errorf("prefill ended with %+v, %v, want decode's reason", got, err)
 		}
 		if took := time.Since(since); took > time.Second {
-			t.Errorf("prefill heard of it after %v", took)
+			t.Errorf("prefill ended after %v", took)
 		}
 		s.Free()
 	})

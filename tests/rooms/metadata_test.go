@@ -12,8 +12,8 @@ import (
 	"kvferry/tests/harness"
 )
 
-// TestMetadataRowsOfUnlikeSizeShareTheirBeginning: decode has the beginning of prefill's row, and zeros behind it.
-func TestMetadataRowsOfUnlikeSizeShareTheirBeginning(t *testing.T) {
+// Decode's row begins with prefill's row, and the rest is zeroed.
+func TestAShorterMetadataRowIsPaddedWithZeros(t *testing.T) {
 	const decodeBytes = 64
 	for _, prefillBytes := range []uint64{48, 64} {
 		t.Run(fmt.Sprint(prefillBytes), func(t *testing.T) {
@@ -28,7 +28,7 @@ func TestMetadataRowsOfUnlikeSizeShareTheirBeginning(t *testing.T) {
 				p.Decode = w.Attach(p.Nodes[1], "d", harness.Layout(t, harness.SmallModel(), 1, 1, 16, kv.NHD, 8), kv.Rank{}, false)
 				for row := range uint32(32) {
 					copy(p.Prefill[0].Record(row), bytes.Repeat([]byte{0xab}, decodeBytes))
-					copy(p.Decode.Record(row), bytes.Repeat([]byte{0xcd}, decodeBytes)) // of a former room
+					copy(p.Decode.Record(row), bytes.Repeat([]byte{0xcd}, decodeBytes)) // left over from an earlier room
 				}
 				p.Wait()
 				got := make(chan []byte)

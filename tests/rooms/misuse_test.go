@@ -9,14 +9,13 @@ import (
 	"kvferry/tests/harness"
 )
 
-// However an engine misuses chunks, nothing that it did not call computed is sent: a
-// room completes with the right bytes or ends on both sides with one reason, and
-// everything comes back.
+// However an engine misuses chunks, only data that it declared computed is sent. The room completes with
+// the right bytes or fails on both sides, and all pages are freed.
 func TestMisusedChunksNeverSendWhatIsNotComputed(t *testing.T) {
 	const tokens = 512
 	for name, tc := range map[string]struct {
 		chunks func(s *node.Send, compute func())
-		want   string // of the reason; "" completes
+		want   string // part of the cause; "" if the room completes
 	}{
 		"by layers": {func(s *node.Send, compute func()) { compute(); s.ChunkLayers(tokens, 1); s.Chunk(tokens) }, ""},
 		"no layer, before anything is computed": {func(s *node.Send, compute func()) {

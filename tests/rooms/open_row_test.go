@@ -13,9 +13,9 @@ import (
 	"kvferry/tests/harness"
 )
 
-// TestTheLastRowIsSentOrSaidNotToBe: of values in groups of 8 tokens the last group is not full. Either it
-// arrives, or the logs of both nodes say that it does not.
-func TestTheLastRowIsSentOrSaidNotToBe(t *testing.T) {
+// Values are stored in rows of 8 tokens, and the last row is not full. Either it arrives, or both nodes
+// warn that it is not transferred.
+func TestAPartialLastRowIsSentOrWarnedAbout(t *testing.T) {
 	const tokens = 21
 	for _, open := range []bool{true, false} {
 		t.Run(fmt.Sprintf("open_row %v", open), func(t *testing.T) {
@@ -36,8 +36,8 @@ func TestTheLastRowIsSentOrSaidNotToBe(t *testing.T) {
 				if open {
 					want = 0
 				}
-				if said := logs.FilterMessage("this pair transfers only part of a request's cache").Len(); said != want {
-					t.Errorf("the nodes say %d times that not all is sent, want %d: %v", said, want, logs.All())
+				if logged := logs.FilterMessage("this pair transfers only part of a request's cache").Len(); logged != want {
+					t.Errorf("got %d warnings about a partial transfer, want %d: %v", logged, want, logs.All())
 				}
 				last := func(e *harness.Engine, at kv.Placement, visit func(row []byte)) {
 					e.Layout.EachOpenRow(e.Rank, &at, tokens, func(r kv.Row) { visit(e.Bytes(r)) })

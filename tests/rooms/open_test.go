@@ -10,8 +10,8 @@ import (
 	"kvferry/tests/harness"
 )
 
-// The caller's context ends while the engine is busy: it opens the room, is
-// told to abort it, and keeps its pages for a caller that has gone.
+// The caller's context expires while the engine is busy. The engine opens the room afterwards and must
+// not keep its pages for the departed caller.
 func TestOpenWhoseContextEndsLeaksNothing(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		o := harness.NewOne(w)
@@ -23,15 +23,14 @@ func TestOpenWhoseContextEndsLeaksNothing(t *testing.T) {
 		time.Sleep(5 * time.Minute)
 		h, _ := o.P.Prefill.Holding(w.Ctx(time.Minute))
 		if h.PagesFree != h.PagesTotal {
-			t.Errorf("nobody has a room, and %d of %d pages are free: %+v", h.PagesFree, h.PagesTotal, h)
+			t.Errorf("no room is open, but only %d of %d pages are free: %+v", h.PagesFree, h.PagesTotal, h)
 		}
 	})
 }
 
-// What a caller says of its room is not taken for another caller's room of the
-// same id: neither by one that came second and stopped waiting, nor by one whose
-// room ended long ago.
-func TestCallersSpeakForTheirOwnRoomAlone(t *testing.T) {
+// Two kinds of caller must not affect an open room with the same ID: a duplicate caller that stops
+// waiting, and a caller whose room ended long ago.
+func TestACallerAffectsOnlyItsOwnRoom(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		o := harness.NewOne(w)
 		const room, tokens = 1, 512

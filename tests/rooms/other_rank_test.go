@@ -9,10 +9,9 @@ import (
 	"kvferry/tests/harness"
 )
 
-// A router may have another DP rank of prefill compute the next attempt of a room, when decode
-// has half of the prompt already. The rest is of the new rank, to the byte, and the old one
-// holds nothing, however far it had come.
-func TestTheNextAttemptMayBeOfAnotherRank(t *testing.T) {
+// A router may send a room's next attempt to another prefill DP rank while decode has half of the
+// prompt. Every remaining byte must come from the new rank, and the old rank must free everything.
+func TestTheNextAttemptMayUseAnotherRank(t *testing.T) {
 	const length, prefix = 83, 40
 	for name, sent := range map[string]uint64{"not begun": 0, "in the middle": 50, "complete": length} {
 		for order, prefillFirst := range map[string]bool{"decode first": false, "prefill first": true} {
@@ -38,7 +37,7 @@ func TestTheNextAttemptMayBeOfAnotherRank(t *testing.T) {
 						}
 						return r
 					}
-					// Each rank writes bytes that say which it is.
+					// Each rank writes its own pattern.
 					send := func(attempt uint32, to uint64) *node.Send {
 						s, err := p[attempt].Prefill.Open(w.Ctx(time.Minute), node.SendRequest{Room: 1, Attempt: attempt, Tokens: length})
 						if err != nil {
@@ -65,19 +64,19 @@ func TestTheNextAttemptMayBeOfAnotherRank(t *testing.T) {
 						time.Sleep(100 * time.Millisecond)
 						s = send(1, length)
 					}
-					d.Fill(200, r.Place(), 0, prefix) // what decode has
+					d.Fill(200, r.Place(), 0, prefix) // decode's cached prefix
 					if got, err := r.Wait(w.Ctx(10 * time.Second)); err != nil || !got.Complete {
 						t.Fatalf("the second attempt: %+v, %v", got, err)
 					}
 					d.Check(101, r.Place(), prefix, length)
 					d.Check(200, r.Place(), 0, prefix)
 
-					for leg, wait := range map[string]func() (node.Result, error){
+					for side, wait := range map[string]func() (node.Result, error){
 						"decode":  func() (node.Result, error) { return old.Wait(w.Ctx(time.Second)) },
 						"prefill": func() (node.Result, error) { return oldSend.Wait(w.Ctx(time.Second)) },
 					} {
 						if got, err := wait(); err != nil || got.Complete != (sent == length) {
-							t.Errorf("the first attempt, %s: %+v, %v", leg, got, err)
+							t.Errorf("the first attempt, %s: %+v, %v", side, got, err)
 						}
 					}
 					old.Free()

@@ -103,7 +103,7 @@ func TestALongQueueDoesNotFloodTheLink(t *testing.T) {
 }
 
 // One caller opens the four sides of a large room, one after the other.
-func TestNoOrderOfTheRanksIsADeadEnd(t *testing.T) {
+func TestRanksMayOpenARoomInAnyOrder(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		o, ctx := deploy(w, 2, "d")[0], w.Ctx(time.Hour)
 		for room := range uint64(256) {

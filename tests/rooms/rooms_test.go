@@ -32,7 +32,7 @@ func TestRoomsArriveInEitherOrder(t *testing.T) {
 
 func TestSendsBeforePairingAreQueued(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
-		p := harness.NewPair(w) // and no wait: nobody has said hello yet
+		p := harness.NewPair(w) // no Wait, so the handshakes are still to come
 		p.Complete(p.Carry(harness.Ask{Room: 1, Length: 50}, true))
 		p.AtRest()
 	})
@@ -123,7 +123,7 @@ func TestDeadPrefillRankFailsItsRoomsAndTheOthersGoOn(t *testing.T) {
 		p.Prefill = p.Prefill[:1]
 		p.AtRest()
 
-		// Another life of the rank, at the same address: everything works again.
+		// After the rank restarts at the same address, rooms work again.
 		m := w.Start("prefill-1", "10.0.0.2")
 		p.Nodes[1] = m
 		p.Prefill = append(p.Prefill, w.Attach(m, "p", harness.Layout(t, harness.SmallModel(), 2, 1, 16, kv.NHD, 64), kv.Rank{TP: 1}, true))
@@ -183,12 +183,12 @@ func TestAbortOnEitherSideReachesTheOther(t *testing.T) {
 			got, err := r.Wait(w.Ctx(10 * time.Second))
 			r.Free()
 			if err != nil || got.Complete || !strings.Contains(got.Cause, "the client went away") {
-				t.Errorf("%s aborts: decode hears %+v, %v", side, got, err)
+				t.Errorf("%s aborts: decode ended with %+v, %v", side, got, err)
 			}
 			for _, s := range sends {
 				s.Free()
 				if got, err := s.Wait(w.Ctx(10 * time.Second)); err != nil || got.Complete || !strings.Contains(got.Cause, "the client went away") {
-					t.Errorf("%s aborts: prefill hears %+v, %v", side, got, err)
+					t.Errorf("%s aborts: prefill ended with %+v, %v", side, got, err)
 				}
 			}
 		}
@@ -229,9 +229,9 @@ func TestMismatchedDeploymentsAreRefusedBeforeTheFirstRequest(t *testing.T) {
 	})
 }
 
-// An engine may compute into its pages after the room has failed elsewhere: they
-// are nobody else's before it says that it stopped.
-func TestPagesStayTheCallersUntilTheyAreFreed(t *testing.T) {
+// An engine may still compute into its pages after the room has failed elsewhere, so they must not be
+// reused before Free.
+func TestPagesBelongToTheCallerUntilFreed(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		p := harness.NewPair(w)
 		p.Wait()

@@ -11,7 +11,6 @@ import (
 	"kvferry/tests/harness"
 )
 
-// Two ranks of one decode instance on one node.
 func TestRanksOfOneInstanceMayShareANode(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		a, b := w.Start("a", "10.0.0.1"), w.Start("b", "10.0.0.2")
@@ -52,7 +51,6 @@ func TestRanksOfOneInstanceMayShareANode(t *testing.T) {
 	})
 }
 
-// Two prefill instances on one node.
 func TestTwoInstancesMayShareNodes(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		a, b := w.Start("a", "10.0.0.1"), w.Start("b", "10.0.0.2")
@@ -88,7 +86,7 @@ func TestTwoInstancesMayShareNodes(t *testing.T) {
 	})
 }
 
-// A failed room's source pages go to the next room while its caller computes.
+// A failed room's source pages must not go to the next room while its caller still computes.
 func TestSourcePagesOfAFailedRoomAreNotReusedUnderItsCaller(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		o := harness.NewOne(w)
@@ -97,7 +95,7 @@ func TestSourcePagesOfAFailedRoomAreNotReusedUnderItsCaller(t *testing.T) {
 		o.P.Fill(1, s1.Place(), 0, 100)
 		s1.Chunk(100)
 		time.Sleep(time.Second)
-		r1.Abort("client went away") // prefill's caller does not know yet: it computes
+		r1.Abort("client went away") // prefill's caller does not know yet and keeps computing
 		time.Sleep(time.Second)
 		r2 := o.Recv(2, 512)
 		s2 := o.Open(2, 512)
@@ -113,11 +111,11 @@ func TestSourcePagesOfAFailedRoomAreNotReusedUnderItsCaller(t *testing.T) {
 	})
 }
 
-// A later attempt whose earlier one lingers blocks the whole engine.
-func TestAnEndedAttemptKeepsNobodyWaiting(t *testing.T) {
+// An attempt whose predecessor still lingers must not block the engine's queue.
+func TestAnEndedAttemptDoesNotBlockOtherRooms(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		o := harness.NewOne(w)
-		// prefill instance "x" is not there (yet): the room waits for it.
+		// Prefill instance "x" does not exist, so the room waits for it.
 		r, err := o.D.Decode.Receive(w.Ctx(time.Minute), node.ReceiveRequest{Room: 4, Prefill: "x", Length: 64, Wait: 10 * time.Minute})
 		if err != nil {
 			t.Fatal(err)
@@ -138,7 +136,7 @@ func TestAnEndedAttemptKeepsNobodyWaiting(t *testing.T) {
 	})
 }
 
-// Two attempts in the queue: the later one never supersedes the earlier.
+// Both attempts are queued for pages.
 func TestALaterAttemptSupersedesOneThatWaits(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		o := harness.NewOne(w)
@@ -162,7 +160,7 @@ func TestALaterAttemptSupersedesOneThatWaits(t *testing.T) {
 			case m := <-opened:
 				t.Log(m, time.Since(since))
 			case <-time.After(10 * time.Second):
-				t.Error("the later attempt waits for the earlier one, which nobody ends")
+				t.Error("the later attempt waits for the earlier one instead of superseding it")
 				time.Sleep(10 * time.Minute)
 				return
 			}
@@ -170,8 +168,8 @@ func TestALaterAttemptSupersedesOneThatWaits(t *testing.T) {
 	})
 }
 
-// An Open that waits for pages while its room, known by a grant, fails: the
-// caller is never told the end.
+// Prefill knows a room from its grant, and the room fails while Open waits for pages. Open must fail, or
+// its caller would never get a result.
 func TestRoomThatFailedWhileItsCallerWaitedForPagesIsNotOpened(t *testing.T) {
 	for _, cut := range []bool{false, true} {
 		t.Run(fmt.Sprint("acknowledgements lost ", cut), func(t *testing.T) {
@@ -204,14 +202,14 @@ func TestRoomThatFailedWhileItsCallerWaitedForPagesIsNotOpened(t *testing.T) {
 				w.Net.HealAll()
 				since := time.Now()
 				got, err := s.Wait(w.Ctx(5 * time.Minute))
-				t.Errorf("a room that decode aborted was opened; its caller was told %+v, %v after %v", got, err, time.Since(since))
+				t.Errorf("a room that decode aborted was opened; its caller got %+v, %v after %v", got, err, time.Since(since))
 			})
 		})
 	}
 }
 
-// Abort of a room that waits for pages and is known by a grant.
-func TestAbortOfAWaitingRoomThatAGrantOpened(t *testing.T) {
+// Prefill knows a room from its grant, and the caller gives up while it waits for pages.
+func TestAbortingAQueuedGrantedRoomLeaksNothing(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		o := harness.NewOne(w)
 		big := o.Open(1, 1024)
@@ -230,19 +228,18 @@ func TestAbortOfAWaitingRoomThatAGrantOpened(t *testing.T) {
 		h, _ := o.P.Prefill.Holding(w.Ctx(time.Second))
 		t.Logf("%+v", h)
 		if h.Rooms != 0 || h.PagesFree != h.PagesTotal || h.Waiting != 0 {
-			t.Errorf("everybody gave up, and prefill holds %+v", h)
+			t.Errorf("all callers gave up, but prefill holds %+v", h)
 		}
 	})
 }
 
-// Abort, then Free, of a room that completes all the same.
-func TestFreeBeforeTheOutcome(t *testing.T) {
+func TestFreeBeforeTheOutcomeLeaksNoPages(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		o := harness.NewOne(w)
 		r := o.Recv(1, 64)
 		s := o.Open(1, 64)
 		o.P.Fill(1, s.Place(), 0, 64)
-		r.Free() // the caller has gone: whatever comes, it wants none of it
+		r.Free() // the caller leaves without waiting for the result
 		s.Chunk(64)
 		got, _ := s.Wait(w.Ctx(time.Minute))
 		time.Sleep(time.Minute)
@@ -253,7 +250,6 @@ func TestFreeBeforeTheOutcome(t *testing.T) {
 	})
 }
 
-// The same room and attempt again, while its pages are held.
 func TestSameRoomIsRefusedWhileItsPagesAreHeld(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		o := harness.NewOne(w)
@@ -262,7 +258,7 @@ func TestSameRoomIsRefusedWhileItsPagesAreHeld(t *testing.T) {
 			r, err := o.D.Decode.Receive(w.Ctx(time.Minute), node.ReceiveRequest{Room: 1, Prefill: "p", Length: 64})
 			if err != nil && i == 1 {
 				rs[0].Free()
-				return // refused: right
+				return // refused, as expected
 			}
 			s := o.Open(1, 64)
 			o.P.Fill(1, s.Place(), 0, 64)
@@ -283,7 +279,6 @@ func TestSameRoomIsRefusedWhileItsPagesAreHeld(t *testing.T) {
 	})
 }
 
-// Bad requests.
 func TestBadRequestsAreRefused(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		o := harness.NewOne(w)
@@ -302,7 +297,7 @@ func TestBadRequestsAreRefused(t *testing.T) {
 	})
 }
 
-// Two large rooms, each alone in a pool.
+// Two rooms each need a whole pool and reach the two sides in opposite orders.
 func TestTwoFullPoolsDoNotWaitForEachOther(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		o := harness.NewOne(w)
@@ -343,7 +338,7 @@ func TestTwoFullPoolsDoNotWaitForEachOther(t *testing.T) {
 	})
 }
 
-// 64 rooms of a dead prefill in front of the queue.
+// 70 requests for an absent prefill instance come before a room that prefill has announced.
 func TestInquiriesReachTheWholeQueue(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		o := harness.NewOne(w)
@@ -374,7 +369,7 @@ func TestInquiriesReachTheWholeQueue(t *testing.T) {
 	})
 }
 
-// Decode aborts a room that waits in its queue; prefill is not told.
+// Decode drops a queued request, and prefill must fail without waiting for its timeout.
 func TestDroppedWaitingDecodeRoomIsDeclined(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		o := harness.NewOne(w)
@@ -389,7 +384,7 @@ func TestDroppedWaitingDecodeRoomIsDeclined(t *testing.T) {
 		got, err := s.Wait(w.Ctx(10 * time.Minute))
 		t.Log(got, err)
 		if time.Since(since) > 5*time.Second {
-			t.Errorf("prefill heard after %v: %s", time.Since(since), got.Cause)
+			t.Errorf("prefill ended after %v: %s", time.Since(since), got.Cause)
 		}
 		r.Abort("x")
 	})

@@ -9,8 +9,7 @@ import (
 	"kvferry/tests/harness"
 )
 
-// A node does not talk to itself: a pair with engines of both sides on one node is
-// refused before the first request, and says why.
+// A node has no link to itself, so such a pair is refused before the first request.
 func TestBothSidesOnOneNodeAreRefusedWithTheReason(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		m := w.Start("a", "10.0.0.1")
@@ -18,7 +17,7 @@ func TestBothSidesOnOneNodeAreRefusedWithTheReason(t *testing.T) {
 		w.Attach(m, "d", harness.Layout(t, harness.SmallModel(), 1, 1, 16, kv.NHD, 8), kv.Rank{}, false)
 		err := m.WaitPaired(w.Ctx(10*time.Second), "p", "d")
 		if err == nil || !strings.Contains(err.Error(), "same node") || !strings.Contains(err.Error(), "a#") {
-			t.Errorf("got %v, want that they are on the same node, and which", err)
+			t.Errorf("got %v, want an error that names the shared node", err)
 		}
 	})
 }

@@ -12,8 +12,8 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// seat is the place of an engine, with one attachment after another.
-type seat struct {
+// slot is the position of a rank, which successive attachments fill.
+type slot struct {
 	*host
 	instance string
 	role     messages.Role
@@ -25,24 +25,24 @@ type seat struct {
 // attachment is one attachment of an engine.
 type attachment struct {
 	harness.Engine
-	seat    *seat
+	slot    *slot
 	process *process
 	id      messages.Engine
 	pid     *actor.PID
 	serving bool
 	gone    bool
-	legs    []*seededLeg
+	callers []*caller
 	owners  owners
 }
 
-// attach attaches an engine to the present process, and again whenever its actor fails.
-func (s *seat) attach() {
-	d, p := s.day, s.process
+// attach attaches an engine to the current process, and again whenever its actor fails.
+func (s *slot) attach() {
+	d, p := s.run, s.process
 	if p == nil {
 		return // its next start attaches it
 	}
 	d.attachments++
-	a := &attachment{seat: s, process: p, id: messages.Engine{Instance: s.instance, Rank: s.rank, Incarnation: d.attachments}}
+	a := &attachment{slot: s, process: p, id: messages.Engine{Instance: s.instance, Rank: s.rank, Incarnation: d.attachments}}
 	a.Engine = harness.Engine{T: d.t, Layout: s.layout, Rank: s.rank}
 	for i := range s.layout.Engines {
 		if s.layout.Engines[i].Rank == s.rank {
@@ -60,7 +60,7 @@ func (s *seat) attach() {
 	again := func() {
 		a.end()
 		if !p.dead {
-			d.tell("%s is gone", a.id)
+			d.trace("%s is gone", a.id)
 			d.loop.AfterFunc(d.upTo(time.Second), func() {
 				if !p.dead { // else the next process has attached it
 					s.attach()
@@ -77,23 +77,23 @@ func (s *seat) attach() {
 		},
 		func(err error) {
 			a.serving = err == nil
-			d.tell("%s attached: %v", a.id, err)
+			d.trace("%s attached: %v", a.id, err)
 		}, again)
 	if err != nil {
 		d.fail("%s: %v", a.id, err)
 	}
 }
 
-// end ends what callers have open on an engine whose actor, or process, is gone.
+// end marks an engine as gone and ends its callers.
 func (a *attachment) end() {
 	a.gone, a.serving = true, false
-	for _, l := range a.legs {
+	for _, l := range a.callers {
 		l.over = true
 	}
 }
 
 func (a *attachment) send(m any) {
-	if a.pid != nil { // else it waits for its place yet
+	if a.pid != nil { // nil while the engine waits to be spawned
 		a.process.env.System.Root.Send(a.pid, m)
 	}
 }

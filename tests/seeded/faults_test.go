@@ -8,8 +8,8 @@ import (
 	"kvferry/transport/rdma/mem"
 )
 
-// badHours is the requests, and what goes wrong meanwhile.
-func (d *day) badHours() {
+// injectFaults runs random requests under random faults, and waits until the faults have healed.
+func (d *run) injectFaults() {
 	d.faults = true
 	d.deaths = map[string]int{}
 	for _, c := range []struct {
@@ -49,21 +49,21 @@ func (d *day) badHours() {
 	d.loop.Run(15*time.Second, nil)
 	d.faults = false
 	d.net.SetFaults(fabric.DefaultFaults)
-	d.loop.Run(time.Minute, func() bool { return d.troubles == 0 })
-	d.loop.Run(time.Second, nil) // who heard of it tells the others
-	d.tell("the faults are over")
+	d.loop.Run(time.Minute, func() bool { return d.pending == 0 })
+	d.loop.Run(time.Second, nil) // let the nodes propagate the last changes
+	d.trace("the faults are over")
 }
 
 // cut cuts a pair of hosts for a while: their messages, their data, or both.
-func (d *day) cut() {
+func (d *run) cut() {
 	i := d.rng.IntN(4)
 	a, b := d.hosts[i], d.hosts[(i+1+d.rng.IntN(3))%4]
 	what := d.rng.IntN(4)
-	d.tell("cut between %s and %s: %s", a.name, b.name, []string{"all", "data", "messages", "messages one way"}[what])
+	d.trace("cut between %s and %s: %s", a.name, b.name, []string{"all", "data", "messages", "messages one way"}[what])
 	switch what {
 	case 0:
 		d.net.Cut(a.ip, b.ip)
-		d.apart[[2]*host{a, b}], d.apart[[2]*host{b, a}] = true, true
+		d.partitioned[[2]*host{a, b}], d.partitioned[[2]*host{b, a}] = true, true
 	case 2:
 		d.net.CutMessages(a.ip, b.ip)
 	case 3:
@@ -72,21 +72,21 @@ func (d *day) cut() {
 	if what < 2 {
 		d.wire.Cut(a.name, b.name)
 	}
-	d.troubles++
+	d.pending++
 	d.loop.AfterFunc(d.upTo(5*time.Second), func() {
-		d.troubles--
-		d.tell("heal between %s and %s", a.name, b.name)
+		d.pending--
+		d.trace("heal between %s and %s", a.name, b.name)
 		d.net.Heal(a.ip, b.ip)
-		delete(d.apart, [2]*host{a, b})
-		delete(d.apart, [2]*host{b, a})
+		delete(d.partitioned, [2]*host{a, b})
+		delete(d.partitioned, [2]*host{b, a})
 		if a.process != nil && b.process != nil {
 			d.wire.Heal(a.name, b.name)
 		}
 	})
 }
 
-// fate draws what happens to writes on this day.
-func (d *day) fate() func(from, to string, w *rdma.Write) mem.Fate {
+// writeFaults draws this run's fault rates and returns a function that applies them to writes.
+func (d *run) writeFaults() func(from, to string, w *rdma.Write) mem.Fate {
 	most := 10 * time.Millisecond << d.rng.IntN(6)
 	lost, vanish, tear, slow, late := d.some(0.05), d.some(0.05), d.some(0.02), d.some(0.5), d.some(0.05)
 	return func(string, string, *rdma.Write) (f mem.Fate) {
@@ -104,8 +104,8 @@ func (d *day) fate() func(from, to string, w *rdma.Write) mem.Fate {
 	}
 }
 
-// dies draws whether an actor fails now. Each class has its next victim.
-func (d *day) dies(id string) bool {
+// dies reports whether an actor must fail at this message. Each class counts down to its next failure.
+func (d *run) dies(id string) bool {
 	k := class(id)
 	if !d.faults || d.deaths[k] == 0 {
 		return false
@@ -113,7 +113,7 @@ func (d *day) dies(id string) bool {
 	if d.deaths[k]--; d.deaths[k] > 0 {
 		return false
 	}
-	if k == "room" { // these are many
+	if k == "room" { // only room actors fail more than once per run
 		d.deaths[k] = 1 + d.rng.IntN(300)
 	}
 	return true

@@ -1,5 +1,5 @@
-// Package seeded runs actors on one goroutine, in an order that a seed draws, in virtual
-// time. The same seed gives the same history, whatever the machine does meanwhile.
+// Package seeded runs actors on one goroutine in virtual time, in an order determined by a seed. The
+// same seed gives the same history, regardless of the machine's load.
 //
 // Loop is the clock and the dispatcher, and every actor gets a Mailbox. A mem.Network on the
 // same clock moves the bytes. A run cannot be replayed if an actor starts a goroutine,
@@ -18,25 +18,25 @@ import (
 	"kvferry/actors"
 )
 
-// lagMost is how much time passes at most while a mailbox waits that has something to
-// do: a processor that is busy elsewhere. It is far below every timeout.
-const lagMost = 5 * time.Millisecond
+// maxLag is the furthest that time advances in one step while a mailbox is ready. It models a busy
+// processor and is far below every timeout.
+const maxLag = 5 * time.Millisecond
 
 // Loop runs mailboxes and timers, one at a time. Only one goroutine may touch it and what
 // it runs.
 type Loop struct {
-	// Lag is how often time goes on although a mailbox has something to do, 0 to 1.
+	// Lag is the probability that a timer fires before the ready mailboxes run.
 	Lag float64
 
 	rng    *rand.Rand
 	now    time.Time
-	ready  []run // by name, so that who came first decides nothing
+	ready  []task // sorted by name, so that arrival order does not matter
 	timers timers
-	last   uint64 // number of a timer
+	last   uint64 // number of the latest timer
 }
 
-// run is a mailbox that has something to do.
-type run struct {
+// task is a mailbox that is ready to run.
+type task struct {
 	name string
 	f    func()
 }
@@ -46,15 +46,15 @@ var (
 	_ actor.Dispatcher = (*Loop)(nil)
 )
 
-// NewLoop is a loop with nothing to do.
+// NewLoop returns an empty loop.
 func NewLoop(seed uint64) *Loop {
 	return &Loop{rng: rand.New(rand.NewPCG(seed, 1)), now: time.Unix(1e9, 0)}
 }
 
-// Now is the virtual time.
+// Now returns the virtual time.
 func (l *Loop) Now() time.Time { return l.now }
 
-// AfterFunc calls f in the loop.
+// AfterFunc calls f in the loop after d.
 func (l *Loop) AfterFunc(d time.Duration, f func()) (cancel func()) {
 	l.last++
 	t := &timer{at: l.now.Add(max(0, d)), number: l.last, f: f}
@@ -62,19 +62,19 @@ func (l *Loop) AfterFunc(d time.Duration, f func()) (cancel func()) {
 	return func() { t.f = nil }
 }
 
-// Throughput is asked by the runtime's mailbox.
+// Throughput implements actor.Dispatcher.
 func (*Loop) Throughput() int { return 1 << 30 }
 
-// Schedule is for a mailbox without a name.
+// Schedule queues f for an unnamed mailbox.
 func (l *Loop) Schedule(f func()) { l.schedule("", f) }
 
 func (l *Loop) schedule(name string, f func()) {
-	i, _ := slices.BinarySearchFunc(l.ready, name, func(r run, name string) int { return strings.Compare(r.name, name) })
-	l.ready = slices.Insert(l.ready, i, run{name, f})
+	i, _ := slices.BinarySearchFunc(l.ready, name, func(r task, name string) int { return strings.Compare(r.name, name) })
+	l.ready = slices.Insert(l.ready, i, task{name, f})
 }
 
-// Run runs until a duration has passed, or done says so, which is asked every time that
-// nothing is left to do at an instant. It reports whether done did. done may be nil.
+// Run runs the loop until d has passed or done returns true, and reports whether done did. It calls
+// done, which may be nil, whenever no mailbox is ready.
 func (l *Loop) Run(d time.Duration, done func() bool) bool {
 	end := l.now.Add(d)
 	for {
@@ -99,9 +99,9 @@ func (l *Loop) Run(d time.Duration, done func() bool) bool {
 	}
 }
 
-// lags draws whether the next timer comes before the mailboxes that wait.
+// lags decides randomly whether the next timer fires before the ready mailboxes run.
 func (l *Loop) lags() bool {
-	return l.Lag > 0 && len(l.timers) > 0 && l.timers[0].at.Sub(l.now) <= lagMost && l.rng.Float64() < l.Lag
+	return l.Lag > 0 && len(l.timers) > 0 && l.timers[0].at.Sub(l.now) <= maxLag && l.rng.Float64() < l.Lag
 }
 
 type timer struct {
@@ -110,7 +110,7 @@ type timer struct {
 	f      func() // nil: cancelled
 }
 
-// timers is a heap by time, and by number at the same time.
+// timers is a heap ordered by time, then by number.
 type timers []*timer
 
 func (t timers) Len() int { return len(t) }
@@ -119,10 +119,10 @@ func (t timers) Less(i, j int) bool {
 }
 func (t timers) Swap(i, j int) { t[i], t[j] = t[j], t[i] }
 
-// Push is for container/heap.
+// Push implements heap.Interface.
 func (t *timers) Push(x any) { *t = append(*t, x.(*timer)) }
 
-// Pop is for container/heap.
+// Pop implements heap.Interface.
 func (t *timers) Pop() any {
 	last := len(*t) - 1
 	x := (*t)[last]

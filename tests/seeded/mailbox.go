@@ -2,16 +2,16 @@ package seeded
 
 import "github.com/asynkron/protoactor-go/actor"
 
-// inline has a mailbox run at once, in the goroutine of who posts.
+// inline runs a mailbox immediately, on the sender's goroutine.
 var inline = actor.NewSynchronizedDispatcher(1 << 30)
 
-// Mailbox is the runtime's mailbox, given one message at a time: the loop may run others
-// between any two. An actor whose dispatcher is not a Loop has the runtime's mailbox as it
-// is; so rooms run within their engine, as they do in a node.
+// Mailbox feeds the runtime's mailbox one message at a time, so that the loop can run other actors in
+// between. If the dispatcher is not a Loop, messages pass straight through; rooms therefore run inside
+// their engine, as in a real node.
 type Mailbox struct {
 	actor.Mailbox
 
-	loop         *Loop // nil: posts go through
+	loop         *Loop // nil if messages pass straight through
 	name         string
 	system, user []any
 	scheduled    bool
@@ -29,7 +29,7 @@ func (m *Mailbox) RegisterHandlers(to actor.MessageInvoker, d actor.Dispatcher) 
 	m.Mailbox.RegisterHandlers(to, d)
 }
 
-// PostUserMessage is called by who sends.
+// PostUserMessage queues a user message.
 func (m *Mailbox) PostUserMessage(message any) {
 	if m.loop == nil {
 		m.Mailbox.PostUserMessage(message)
@@ -39,7 +39,7 @@ func (m *Mailbox) PostUserMessage(message any) {
 	m.schedule()
 }
 
-// PostSystemMessage is PostUserMessage for what comes before all of those.
+// PostSystemMessage queues a system message, which takes priority over user messages.
 func (m *Mailbox) PostSystemMessage(message any) {
 	if m.loop == nil {
 		m.Mailbox.PostSystemMessage(message)

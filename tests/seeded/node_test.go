@@ -18,17 +18,17 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// host is a place for one node of a seeded day: one process after another.
+// host runs the successive processes of one node.
 type host struct {
-	day     *day
+	run     *run
 	name    string
 	ip      string
-	lives   uint64
+	starts  uint64
 	process *process // nil: none
-	seats   []*seat  // the engines that belong here
+	slots   []*slot  // the engines that belong here
 }
 
-// process is one life of a node: its actors, its card, and its view of the others.
+// process is one incarnation of a node: its actors, its NIC and its view of the cluster.
 type process struct {
 	*host
 	member  cluster.Member
@@ -36,14 +36,14 @@ type process struct {
 	tree    *node.Tree
 	env     *actors.Env
 	system  *actor.ActorSystem
-	joined  bool // gossip
+	joined  bool // whether it has joined gossip
 	dead    bool
-	alive   map[string]int         // actors, by id
-	ending  map[string]bool        // of these, by id: an actor that stops must not fail
-	regions map[rdma.RegionID]spot // of its card
+	alive   map[string]int                 // actors, by id
+	ending  map[string]bool                // stopping actors, by id; no fault is injected into them
+	regions map[rdma.RegionID]engineRegion // registered with its NIC
 }
 
-// idle is actor systems that days before have left: to make one takes milliseconds.
+// idle holds actor systems of earlier runs for reuse, because creating one takes milliseconds.
 var idle []*actor.ActorSystem
 
 func takeSystem() *actor.ActorSystem {
@@ -58,14 +58,14 @@ func takeSystem() *actor.ActorSystem {
 
 // start begins a process on the host.
 func (h *host) start() {
-	d := h.day
-	h.lives++
-	p := &process{host: h, system: takeSystem(), alive: map[string]int{}, ending: map[string]bool{}, regions: map[rdma.RegionID]spot{}}
+	d := h.run
+	h.starts++
+	p := &process{host: h, system: takeSystem(), alive: map[string]int{}, ending: map[string]bool{}, regions: map[rdma.RegionID]engineRegion{}}
 	h.process = p
 	d.processes = append(d.processes, p)
 	address := h.ip + ":7947"
 	p.member = cluster.Member{
-		Name: h.name, Incarnation: uint64(d.loop.Now().Unix())<<20 + h.lives, Address: address, Gossip: h.ip + ":7946",
+		Name: h.name, Incarnation: uint64(d.loop.Now().Unix())<<20 + h.starts, Address: address, Gossip: h.ip + ":7946",
 		VersionMin: messages.ProtocolVersionMin, VersionMax: messages.ProtocolVersion,
 	}
 	p.view = cluster.NewView(p.member)
@@ -86,18 +86,18 @@ func (h *host) start() {
 	tree, err := node.NewTree(node.TreeConfig{
 		Env: p.env, Self: messages.Node{Name: p.member.Name, Incarnation: p.member.Incarnation}, Started: d.loop.Now(),
 		Rooms:     transfer.Limits{WriteBytes: 4096, Linger: 10 * time.Second},
-		Providers: []rdma.Provider{d.wire.Provider(h.name)}, PeerDown: attached.PeerDown, Doubt: p.doubt, Nonce: d.rng.Uint64,
+		Providers: []rdma.Provider{d.wire.Provider(h.name)}, PeerDown: attached.PeerDown, Doubt: p.probe, Nonce: d.rng.Uint64,
 		OnDemand: d.idleAfter > 0, Links: pairing.Limits{IdleAfter: d.idleAfter},
 	}, func(err error) {
 		if err != nil {
 			d.fail("%s does not start: %v", h.name, err)
 		}
 		p.join()
-		for _, s := range h.seats {
+		for _, s := range h.slots {
 			s.attach()
 		}
 	}, func(err error) {
-		d.tell("%s: %v", h.name, err)
+		d.trace("%s: %v", h.name, err)
 		p.crash()
 	})
 	if err != nil {
@@ -105,25 +105,25 @@ func (h *host) start() {
 		return
 	}
 	p.tree = tree
-	d.tell("%s starts as %x", h.name, p.member.Incarnation)
+	d.trace("%s starts as %x", h.name, p.member.Incarnation)
 }
 
-// join begins gossip: those who are there hear of each other, sooner or later.
+// join simulates joining gossip: the running nodes discover each other after random delays.
 func (p *process) join() {
 	p.joined = true
-	for _, h := range p.day.hosts {
+	for _, h := range p.run.hosts {
 		if o := h.process; o != nil && o != p && o.joined {
-			p.hear(cluster.Alive{Member: o.member}, p.day.upTo(300*time.Millisecond))
-			o.hear(cluster.Alive{Member: p.member}, p.day.upTo(300*time.Millisecond))
+			p.gossip(cluster.Alive{Member: o.member}, p.run.upTo(300*time.Millisecond))
+			o.gossip(cluster.Alive{Member: p.member}, p.run.upTo(300*time.Millisecond))
 		}
 	}
 }
 
-// hear has gossip tell the process something after a while.
-func (p *process) hear(c cluster.Change, after time.Duration) {
-	p.day.troubles++
-	p.day.loop.AfterFunc(after, func() {
-		p.day.troubles--
+// gossip delivers a membership change to the process after a delay.
+func (p *process) gossip(c cluster.Change, after time.Duration) {
+	p.run.pending++
+	p.run.loop.AfterFunc(after, func() {
+		p.run.pending--
 		if p.dead {
 			return
 		}
@@ -132,7 +132,7 @@ func (p *process) hear(c cluster.Change, after time.Duration) {
 		for _, e := range events {
 			p.tree.Heard(e)
 			if up, ok := e.(cluster.Up); ok {
-				p.hearEngines(up.Member)
+				p.gossipEngines(up.Member)
 			}
 		}
 		for _, m := range p.view.Claimants() {
@@ -141,9 +141,9 @@ func (p *process) hear(c cluster.Change, after time.Duration) {
 	})
 }
 
-// hearEngines passes on the role and the instance of a member's engines, if its host has any.
-func (p *process) hearEngines(m cluster.Member) {
-	for _, s := range p.day.seats {
+// gossipEngines announces the role and instance of a member's engines, if its host has any.
+func (p *process) gossipEngines(m cluster.Member) {
+	for _, s := range p.run.slots {
 		if s.name == m.Name {
 			prefill := s.role == messages.Role_ROLE_PREFILL
 			p.tree.Heard(cluster.Announced{Member: m, Engines: cluster.Engines{Prefill: prefill, Decode: !prefill, Instances: []string{s.instance}}})
@@ -152,33 +152,33 @@ func (p *process) hearEngines(m cluster.Member) {
 	}
 }
 
-// identify is gossip asking a node whether it is at the address that it claims.
+// identify simulates gossip's check that a node is at the address it claims.
 func (p *process) identify(m cluster.Member) {
-	for _, o := range p.day.processes {
-		if o.member == m && !o.dead && !p.day.apart[[2]*host{p.host, o.host}] {
-			p.hear(cluster.Answered{Name: m.Name, Incarnation: m.Incarnation}, time.Millisecond)
+	for _, o := range p.run.processes {
+		if o.member == m && !o.dead && !p.run.partitioned[[2]*host{p.host, o.host}] {
+			p.gossip(cluster.Answered{Name: m.Name, Incarnation: m.Incarnation}, time.Millisecond)
 		}
 	}
 }
 
-// doubt is gossip asking one node, now.
-func (p *process) doubt(n messages.Node) {
-	p.day.loop.AfterFunc(300*time.Millisecond, func() {
-		for _, o := range p.day.processes {
-			if o.member.Name == n.Name && o.member.Incarnation == n.Incarnation && !p.dead && (o.dead || p.day.apart[[2]*host{p.host, o.host}]) {
+// probe simulates gossip's direct probe of a suspect node.
+func (p *process) probe(n messages.Node) {
+	p.run.loop.AfterFunc(300*time.Millisecond, func() {
+		for _, o := range p.run.processes {
+			if o.member.Name == n.Name && o.member.Incarnation == n.Incarnation && !p.dead && (o.dead || p.run.partitioned[[2]*host{p.host, o.host}]) {
 				p.tree.Silent(o.member)
 			}
 		}
 	})
 }
 
-// crash ends the process as a power cut does, and begins another one later.
+// crash simulates a power failure and schedules a restart.
 func (p *process) crash() {
-	d := p.day
+	d := p.run
 	if p.dead {
 		return
 	}
-	d.tell("%s crashes", p.name)
+	d.trace("%s crashes", p.name)
 	d.count("crashes")
 	p.dead, p.host.process = true, nil
 	d.net.Crash(p.ip)
@@ -187,18 +187,18 @@ func (p *process) crash() {
 			d.wire.Cut(p.name, o.name)
 		}
 		if o.process != nil {
-			o.process.hear(cluster.Gone{Name: p.member.Name, Incarnation: p.member.Incarnation, Reason: cluster.Dead}, 1500*time.Millisecond+d.upTo(3*time.Second))
+			o.process.gossip(cluster.Gone{Name: p.member.Name, Incarnation: p.member.Incarnation, Reason: cluster.Dead}, 1500*time.Millisecond+d.upTo(3*time.Second))
 		}
 	}
-	p.tree.Stop() // nobody hears what its actors say
-	for _, s := range p.seats {
+	p.tree.Stop() // the network is cut, so peers cannot notice
+	for _, s := range p.slots {
 		if s.engine != nil && s.engine.process == p {
 			s.engine.end()
 		}
 	}
 	d.loop.AfterFunc(d.upTo(10*time.Second), func() {
 		for _, o := range d.hosts {
-			if o != p.host && !d.apart[[2]*host{p.host, o}] {
+			if o != p.host && !d.partitioned[[2]*host{p.host, o}] {
 				d.wire.Heal(p.name, o.name)
 			}
 		}
@@ -206,11 +206,10 @@ func (p *process) crash() {
 	})
 }
 
-// watch sees every message of every actor: it writes the history, counts the actors, and
-// lets one fail where the day says so.
+// watch intercepts every actor message to record the history, count actors and inject faults.
 func (p *process) watch(next actor.ReceiverFunc) actor.ReceiverFunc {
 	return func(c actor.ReceiverContext, e *actor.MessageEnvelope) {
-		d, id := p.day, c.Self().Id
+		d, id := p.run, c.Self().Id
 		d.record(p, id, e.Message)
 		p.note(id, e.Message)
 		switch e.Message.(type) {
@@ -225,12 +224,12 @@ func (p *process) watch(next actor.ReceiverFunc) actor.ReceiverFunc {
 			delete(p.ending, id)
 		default:
 			if !p.dead && !p.ending[id] && d.dies(id) {
-				d.tell("%s: %s fails at %T", p.name, id, e.Message)
+				d.trace("%s: %s fails at %T", p.name, id, e.Message)
 				d.count("deaths of " + class(id))
 				if d.rng.IntN(2) == 0 {
 					next(c, e)
 				}
-				panic("planted")
+				panic("injected fault")
 			}
 		}
 		if d.lose == nil || !d.lose(e.Message) {
@@ -239,7 +238,7 @@ func (p *process) watch(next actor.ReceiverFunc) actor.ReceiverFunc {
 	}
 }
 
-// class is what kind of actor an id is of: those of a class fail alike.
+// class returns the kind of actor that an ID names. Failures are injected per class.
 func class(id string) string {
 	parts := strings.Split(id, "/")
 	switch {

@@ -2,6 +2,6 @@
 
 package virtual
 
-// RaceDetector says that the race detector watches: code that we wrote runs many times
-// slower then, and copies do not.
+// RaceDetector reports whether the race detector is enabled. It slows down Go code many times over, but
+// not memory copies.
 const RaceDetector = true

@@ -8,17 +8,16 @@ import (
 	"testing/synctest"
 )
 
-// one is how many bubbles want a single processor, and how many there were before.
+// one counts the running synctest bubbles and holds the GOMAXPROCS to restore after the last.
 var one struct {
 	sync.Mutex
 	bubbles, before int
 }
 
-// Test is synctest.Test. Under the race detector it leaves the process one processor
-// meanwhile: Go 1.26 keeps one detector context for the timers of a bubble (timers.raceCtx,
-// in runtime/time.go), and two threads that run such timers at once spoil its stack, which
-// ends the process with a SIGSEGV. Races are found all the same, by what happened before
-// what, and not by what happened at once.
+// Test wraps synctest.Test. Under the race detector it sets GOMAXPROCS to 1 while f runs. Go 1.26 keeps
+// one detector context for all timers of a bubble (timers.raceCtx in runtime/time.go); two threads that
+// run timers at once corrupt its stack and cause a SIGSEGV. Races are still detected, because detection
+// relies on happens-before order and not on parallelism.
 func Test(t *testing.T, f func(*testing.T)) {
 	t.Helper()
 	if RaceDetector {

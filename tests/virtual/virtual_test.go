@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// With synctest.Test alone this ends the process under the race detector of Go 1.26.
-func TestManyTimersThatAreDueAtOnce(t *testing.T) {
+// With plain synctest.Test, this crashes under the race detector of Go 1.26.
+func TestSimultaneousTimersDoNotCrash(t *testing.T) {
 	Test(t, func(*testing.T) {
 		var all sync.WaitGroup
 		for range 8 {

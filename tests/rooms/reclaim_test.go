@@ -15,12 +15,11 @@ import (
 	"kvferry/transport/rdma/mem"
 )
 
-// fenceClock remembers when a provider had fenced, and leaves each grant open that is
-// revoked while its writer has a session, as real RDMA does: its pages wait for the
-// writer's word, or for a fence.
+// fenceClock records the time of a provider's last fence. Like real RDMA, it leaves a revoked grant open
+// while the writer has a session, so the pages wait for a Quiet message or a fence.
 type fenceClock struct {
 	rdma.Provider
-	up     bool // of Poll alone: no fence has come since the session was connected
+	up     bool // connected and not fenced since; only Poll uses it
 	mu     sync.Mutex
 	fenced time.Time
 }
@@ -43,16 +42,15 @@ func (f *fenceClock) Poll(ctx context.Context, evs []rdma.Event) (int, error) {
 	return n, err
 }
 
-// A receive is aborted whose writer may still write, and the writer's word that it is
-// quiet never comes: it died, its word is lost, or it does not know the room any more.
-// The pages come back each time, and never before what could write them is closed.
-func TestFieldB70PagesOfAnAbortedReceiveComeBackWithoutTheSendersWord(t *testing.T) {
+// A receive is aborted while its sender may still write, and the sender's Quiet message never arrives.
+// The pages must be freed in each case, but only after a fence.
+func TestAnAbortedReceiveFreesItsPagesWithoutAQuietMessage(t *testing.T) {
 	for name, c := range map[string]struct {
 		lose   func(w *harness.Cluster, o *harness.One)
 		within time.Duration
 	}{
-		"the sender is killed": {func(w *harness.Cluster, o *harness.One) { w.Crash(o.A) }, harness.NoticedWithin + time.Second},
-		"its word is lost":     {func(w *harness.Cluster, o *harness.One) { w.Net.CutOneWay(o.A.Host, o.B.Host) }, 5 * time.Second},
+		"the sender is killed":  {func(w *harness.Cluster, o *harness.One) { w.Crash(o.A) }, harness.NoticedWithin + time.Second},
+		"its messages are lost": {func(w *harness.Cluster, o *harness.One) { w.Net.CutOneWay(o.A.Host, o.B.Host) }, 5 * time.Second},
 		"it does not know the room": {func(w *harness.Cluster, o *harness.One) {
 			if err := o.P.Prefill.Detach(w.Ctx(time.Minute)); err != nil {
 				w.T.Error(err)
@@ -95,7 +93,7 @@ func TestFieldB70PagesOfAnAbortedReceiveComeBackWithoutTheSendersWord(t *testing
 				defer clock.mu.Unlock()
 				t.Logf("pages were free after %v", time.Since(since))
 				if clock.fenced.Before(since) {
-					t.Error("pages were free, and nothing had been fenced")
+					t.Error("the pages were freed without a fence")
 				}
 				w.Net.HealAll()
 				s.Free()
@@ -104,10 +102,9 @@ func TestFieldB70PagesOfAnAbortedReceiveComeBackWithoutTheSendersWord(t *testing
 	}
 }
 
-// Prefill gave a room up after a second. Decode asks for it later, and hears that it has
-// ended, at once: its pages are free, and prefill has nothing of the room, as often as it
-// is asked. What is remembered for that is bounded.
-func TestFieldB71ALateRequestFindsThatItsRoomHasEnded(t *testing.T) {
+// A room expires at prefill, and decode requests it later. Each such request fails at once and leaves
+// nothing held on either side. The records of ended rooms that make this possible are bounded.
+func TestALateRequestForAnEndedRoomFailsAtOnce(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		const records = 50
 		w.Limits.Records = records
@@ -124,7 +121,7 @@ func TestFieldB71ALateRequestFindsThatItsRoomHasEnded(t *testing.T) {
 			s.Free()
 			time.Sleep(late)
 			since := time.Now()
-			for attempt := range 2 { // the second caller is refused, or hears the same
+			for attempt := range 2 { // the second caller is refused or gets the same result
 				r, err := o.D.Decode.Receive(w.Ctx(time.Minute), node.ReceiveRequest{Room: room, Prefill: "p", Length: 64})
 				if err != nil {
 					if attempt == 0 || !strings.Contains(err.Error(), "ended") && !strings.Contains(err.Error(), "open already") {
@@ -133,12 +130,12 @@ func TestFieldB71ALateRequestFindsThatItsRoomHasEnded(t *testing.T) {
 					continue
 				}
 				if got, err := r.Wait(w.Ctx(time.Minute)); err != nil || got.Complete || got.Kind != messages.CauseKind_CAUSE_EXPIRED {
-					t.Errorf("after %v: decode ended with %+v, %v, want that the room has expired", late, got, err)
+					t.Errorf("after %v: decode ended with %+v, %v, want expired", late, got, err)
 				}
 				r.Free()
 			}
 			if took := time.Since(since); took > 100*time.Millisecond {
-				t.Errorf("after %v: decode heard it after %v", late, took)
+				t.Errorf("after %v: decode ended after %v", late, took)
 			}
 			time.Sleep(10 * time.Millisecond)
 			d, _ := o.D.Decode.Holding(w.Ctx(time.Second))
@@ -148,7 +145,7 @@ func TestFieldB71ALateRequestFindsThatItsRoomHasEnded(t *testing.T) {
 			}
 		}
 		var all sync.WaitGroup
-		for n := range 4 * records { // as many as show that it does not grow
+		for n := range 4 * records { // enough to exceed the limit
 			all.Go(func() {
 				s, err := o.P.Prefill.Open(w.Ctx(time.Minute), node.SendRequest{Room: uint64(100 + n), Tokens: 16, Wait: time.Second})
 				if err == nil {
@@ -160,7 +157,7 @@ func TestFieldB71ALateRequestFindsThatItsRoomHasEnded(t *testing.T) {
 		all.Wait()
 		time.Sleep(time.Second)
 		if h, _ := o.P.Prefill.Holding(w.Ctx(time.Second)); h.Records > records || h.Rooms != 0 {
-			t.Errorf("%d records of %d at most, and %d rooms", h.Records, records, h.Rooms)
+			t.Errorf("got %d records (limit %d) and %d rooms (want 0)", h.Records, records, h.Rooms)
 		}
 	})
 }

@@ -16,7 +16,7 @@ import (
 
 // deaths lists the ways in which a node dies.
 var deaths = map[string]func(f *five, name string){
-	// kill -9: its host tells who had connections.
+	// kill -9: the kernel resets its connections.
 	"killed": func(f *five, name string) {
 		m := f.nodes[name]
 		m.Down = true
@@ -31,21 +31,20 @@ var deaths = map[string]func(f *five, name string){
 	"vanished": func(f *five, name string) {
 		m := f.nodes[name]
 		m.Down = true
-		f.silent.Store(m.Host, time.Now().Add(time.Hour))
+		f.stalled.Store(m.Host, time.Now().Add(time.Hour))
 		f.w.Net.Crash(m.Host)
 	},
 	// SIGSTOP: connections stay, nothing is answered.
-	"stopped": func(f *five, name string) { f.rest(name, time.Hour); f.nodes[name].Down = true },
+	"stopped": func(f *five, name string) { f.pause(name, time.Hour); f.nodes[name].Down = true },
 }
 
-// A node dies, in the three ways in which nodes do. At every node that is left the rooms
-// that it had a part in end within noticedWithin, with its name in the cause; and the
-// rooms that it had no part in go on. All settings are the defaults, and time is virtual,
-// so the bound is exact.
+// A node dies in each of three ways. On every surviving node, its rooms fail within
+// harness.NoticedWithin with its name in the cause, and other rooms continue. Settings are the defaults
+// and time is virtual, so the bound is exact.
 func TestADeadNodeIsNoticedAndOthersAreNotDisturbed(t *testing.T) {
-	phases := 9 // of the beat of gossip
+	phases := 9 // offsets within gossip's probe interval
 	if virtual.RaceDetector {
-		phases = 1 // it sees the same code in each
+		phases = 1 // every phase runs the same code
 	} else if testing.Short() {
 		t.Log("-short: one phase of nine")
 		phases = 1
@@ -60,12 +59,12 @@ func TestADeadNodeIsNoticedAndOthersAreNotDisturbed(t *testing.T) {
 						w := harness.NewCluster(t)
 						f := newFive(w)
 						at := &atomic.Int64{}
-						ended := f.half(7, []string{"p0", "p1"}, "d", at)
-						stops := []func() int{f.others([]string{"q"}, "e", 1<<20)}
+						ended := f.openHalfSent(7, []string{"p0", "p1"}, "d", at)
+						stops := []func() int{f.keepBusy([]string{"q"}, "e", 1<<20)}
 						if victim == "d" {
-							stops = append(stops, f.others([]string{"p0", "p1"}, "e", 2<<20))
+							stops = append(stops, f.keepBusy([]string{"p0", "p1"}, "e", 2<<20))
 						} else {
-							stops = append(stops, f.others([]string{"q"}, "d", 2<<20))
+							stops = append(stops, f.keepBusy([]string{"q"}, "d", 2<<20))
 						}
 						time.Sleep(2*time.Second + time.Duration(phase)*63*time.Millisecond)
 						at.Store(time.Now().UnixNano())
@@ -80,18 +79,18 @@ func TestADeadNodeIsNoticedAndOthersAreNotDisturbed(t *testing.T) {
 								t.Errorf("phase %d: %s: the room ended after %v, want less than %v", phase, l.name, l.after, harness.NoticedWithin)
 							}
 							if l.Complete || l.Kind != messages.CauseKind_CAUSE_PEER_LOST || !strings.Contains(l.Cause, victim) {
-								t.Errorf("phase %d: %s ended with %+v, want that %s is lost", phase, l.name, l.Result, victim)
+								t.Errorf("phase %d: %s ended with %+v, want the loss of %s", phase, l.name, l.Result, victim)
 							}
 						}
 						time.Sleep(4 * time.Second)
 						for _, stop := range stops {
 							if n := stop(); n < 40 {
-								t.Errorf("phase %d: only %d rooms of others", phase, n)
+								t.Errorf("phase %d: only %d unrelated rooms completed", phase, n)
 							}
 						}
-						go f.nodes[victim].Close(w.Ctx(time.Millisecond)) // its goroutines, not its peers
+						go f.nodes[victim].Close(w.Ctx(time.Millisecond)) // only ends its goroutines; peers cannot notice
 						w.Close()
-						time.Sleep(10 * time.Minute) // the legs of the dead
+						time.Sleep(10 * time.Minute) // until the dead node's callers have returned
 					})
 				}
 				t.Logf("ended at the latest after %v", slowest)
@@ -108,9 +107,9 @@ func TestAShortStopFailsNoRoom(t *testing.T) {
 				virtual.Test(t, func(t *testing.T) {
 					w := harness.NewCluster(t)
 					f := newFive(w)
-					o := &harness.Pair{Cluster: w, Decode: f.legs["d"], Prefill: []*harness.Engine{f.legs["p0"], f.legs["p1"]}}
+					o := &harness.Pair{Cluster: w, Decode: f.engines["d"], Prefill: []*harness.Engine{f.engines["p0"], f.engines["p1"]}}
 					time.Sleep(2*time.Second + time.Duration(phase)*63*time.Millisecond)
-					f.rest(victim, 1400*time.Millisecond)
+					f.pause(victim, 1400*time.Millisecond)
 					o.Complete(o.Carry(harness.Ask{Room: 1, Length: 100}, phase%2 == 0))
 					w.Close()
 				})
@@ -119,9 +118,8 @@ func TestAShortStopFailsNoRoom(t *testing.T) {
 	}
 }
 
-// A process that is stopped for longer than it takes to be given up, and then goes on, is
-// the same incarnation still. Its rooms have failed on both sides, once; the pair comes up
-// again by itself, and the next room completes.
+// A process is stopped until its peers consider it lost, and resumes as the same incarnation. Its rooms
+// fail on both sides, the pair recovers by itself, and the next room completes.
 func TestALongStopFailsItsRoomsAndHeals(t *testing.T) {
 	for _, victim := range []string{"d", "p1"} {
 		for _, stop := range []time.Duration{2700 * time.Millisecond, 20 * time.Second} {
@@ -129,10 +127,10 @@ func TestALongStopFailsItsRoomsAndHeals(t *testing.T) {
 				harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 					f := newFive(w)
 					at := &atomic.Int64{}
-					ended := f.half(7, []string{"p0", "p1"}, "d", at)
+					ended := f.openHalfSent(7, []string{"p0", "p1"}, "d", at)
 					time.Sleep(2 * time.Second)
 					at.Store(time.Now().UnixNano())
-					f.rest(victim, stop)
+					f.pause(victim, stop)
 					for range 3 {
 						l := <-ended
 						t.Logf("%s: %v: %s", l.name, l.after, l.Cause)
@@ -142,13 +140,13 @@ func TestALongStopFailsItsRoomsAndHeals(t *testing.T) {
 						if l.name != victim && stop > harness.NoticedWithin && l.after >= harness.NoticedWithin {
 							t.Errorf("%s: the room ended after %v", l.name, l.after)
 						}
-						if l.after > stop+31*time.Second { // Stall, where it did not give up the others too
+						if l.after > stop+31*time.Second { // the Stall limit applies if the stopped node kept its peers
 							t.Errorf("%s: the room ended %v after the stop had begun, which took %v", l.name, l.after, stop)
 						}
 					}
 					time.Sleep(max(0, stop-time.Duration(time.Now().UnixNano()-at.Load())) + 15*time.Second)
 					f.paired()
-					o := &harness.Pair{Cluster: w, Decode: f.legs["d"], Prefill: []*harness.Engine{f.legs["p0"], f.legs["p1"]}}
+					o := &harness.Pair{Cluster: w, Decode: f.engines["d"], Prefill: []*harness.Engine{f.engines["p0"], f.engines["p1"]}}
 					o.Complete(o.Carry(harness.Ask{Room: 8, Length: 100}, true))
 					o.AtRest()
 				})
@@ -157,16 +155,15 @@ func TestALongStopFailsItsRoomsAndHeals(t *testing.T) {
 	}
 }
 
-// One link of several is cut, for messages, data and gossip alike, while all else is well:
-// gossip hears of both nodes from the others and calls nobody dead. The rooms of that link
-// fail as soon as those of a dead node; the other rooms of the same two nodes go on, and
-// the link comes up again when it is healed.
-func TestOneCutLinkFailsItsRoomsAlone(t *testing.T) {
+// All traffic between two nodes is cut. Gossip reaches both through others and declares neither dead.
+// The rooms on that link fail as fast as those of a dead node, other rooms of the two nodes continue,
+// and the link recovers once healed.
+func TestACutLinkFailsOnlyItsOwnRooms(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		f := newFive(w)
 		at := &atomic.Int64{}
-		ended := f.half(7, []string{"p0", "p1"}, "d", at)
-		stops := []func() int{f.others([]string{"p0", "p1"}, "e", 1<<20), f.others([]string{"q"}, "d", 2<<20)}
+		ended := f.openHalfSent(7, []string{"p0", "p1"}, "d", at)
+		stops := []func() int{f.keepBusy([]string{"p0", "p1"}, "e", 1<<20), f.keepBusy([]string{"q"}, "d", 2<<20)}
 		time.Sleep(2 * time.Second)
 		at.Store(time.Now().UnixNano())
 		a, b := f.nodes["p0"].Host, f.nodes["d"].Host
@@ -181,25 +178,24 @@ func TestOneCutLinkFailsItsRoomsAlone(t *testing.T) {
 		time.Sleep(20 * time.Second)
 		for _, stop := range stops {
 			if n := stop(); n < 40 {
-				t.Errorf("only %d rooms of others", n)
+				t.Errorf("only %d unrelated rooms completed", n)
 			}
 		}
 		w.Net.Heal(a, b)
 		w.Data.Heal(a, b)
 		f.paired()
-		o := &harness.Pair{Cluster: w, Decode: f.legs["d"], Prefill: []*harness.Engine{f.legs["p0"], f.legs["p1"]}}
+		o := &harness.Pair{Cluster: w, Decode: f.engines["d"], Prefill: []*harness.Engine{f.engines["p0"], f.engines["p1"]}}
 		o.Complete(o.Carry(harness.Ask{Room: 8, Length: 100}, true))
 		o.AtRest()
 	})
 }
 
-// Gossip alone is cut: the link is well, so nothing of a room depends on it until gossip
-// itself calls the other dead.
-func TestGossipAloneThatIsCutIsGossipsToTell(t *testing.T) {
+// Only gossip is cut. The link works, so rooms are unaffected until gossip declares the node dead.
+func TestCutGossipFailsRoomsOnceTheNodeIsDeclaredDead(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		f := newFive(w)
 		at := &atomic.Int64{}
-		ended := f.half(7, []string{"p0", "p1"}, "d", at)
+		ended := f.openHalfSent(7, []string{"p0", "p1"}, "d", at)
 		time.Sleep(2 * time.Second)
 		at.Store(time.Now().UnixNano())
 		a := f.nodes["d"].Host
@@ -218,17 +214,17 @@ func TestGossipAloneThatIsCutIsGossipsToTell(t *testing.T) {
 		w.Net.HealAll()
 		time.Sleep(20 * time.Second)
 		f.paired()
-		o := &harness.Pair{Cluster: w, Decode: f.legs["d"], Prefill: []*harness.Engine{f.legs["p0"], f.legs["p1"]}}
+		o := &harness.Pair{Cluster: w, Decode: f.engines["d"], Prefill: []*harness.Engine{f.engines["p0"], f.engines["p1"]}}
 		o.Complete(o.Carry(harness.Ask{Room: 8, Length: 100}, true))
 		o.AtRest()
 	})
 }
 
-// ends requires that every leg of a room ends before a time, failed, and that the next
-// room completes when all is well again.
-func (f *five) ends(ended chan legEnd, within time.Duration, heal func()) []legEnd {
+// expectFailures requires a room to fail on every rank within a limit, and the next room to complete
+// after heal.
+func (f *five) expectFailures(ended chan rankResult, within time.Duration, heal func()) []rankResult {
 	f.w.T.Helper()
-	var all []legEnd
+	var all []rankResult
 	for range 3 {
 		l := <-ended
 		f.w.T.Logf("%s: %v: %s: %s", l.name, l.after, l.Kind, l.Cause)
@@ -240,27 +236,27 @@ func (f *five) ends(ended chan legEnd, within time.Duration, heal func()) []legE
 	heal()
 	time.Sleep(20 * time.Second)
 	f.paired()
-	o := &harness.Pair{Cluster: f.w, Decode: f.legs["d"], Prefill: []*harness.Engine{f.legs["p0"], f.legs["p1"]}}
+	o := &harness.Pair{Cluster: f.w, Decode: f.engines["d"], Prefill: []*harness.Engine{f.engines["p0"], f.engines["p1"]}}
 	o.Complete(o.Carry(harness.Ask{Room: 8, Length: 100}, true))
 	o.AtRest()
 	return all
 }
 
-// The messages of one link are cut for good, and gossip is well: it says that the peer
-// lives, so the link stays suspect, new rooms wait, and the open ones end by their limits.
-func TestMessagesAloneThatAreCutEndRoomsByTheirLimits(t *testing.T) {
+// Only the messages of one link are cut. Gossip reports the peer alive, so the link stays suspect, new
+// rooms wait, and open rooms time out.
+func TestCutMessagesMakeRoomsTimeOut(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		f := newFive(w)
-		w.Net.SetFaults(fabric.DefaultFaults) // what is cut is lost
+		w.Net.SetFaults(fabric.DefaultFaults) // a cut drops messages instead of holding them
 		at := &atomic.Int64{}
-		ended := f.half(7, []string{"p0", "p1"}, "d", at)
+		ended := f.openHalfSent(7, []string{"p0", "p1"}, "d", at)
 		time.Sleep(time.Second)
 		at.Store(time.Now().UnixNano())
 		w.Net.CutMessages(f.nodes["p0"].Host, f.nodes["d"].Host)
-		for _, l := range f.ends(ended, 65*time.Second, func() { w.Net.HealAll() }) {
-			want := messages.CauseKind_CAUSE_NO_PROGRESS // decode's Stall, which prefill hears from it
+		for _, l := range f.expectFailures(ended, 65*time.Second, func() { w.Net.HealAll() }) {
+			want := messages.CauseKind_CAUSE_NO_PROGRESS // decode's Stall limit, which decode reports to p1
 			if l.name == "p0" {
-				want = messages.CauseKind_CAUSE_EXPIRED // Grace
+				want = messages.CauseKind_CAUSE_EXPIRED // the Grace limit
 			}
 			if l.Kind != want {
 				t.Errorf("%s: %s, want %s", l.name, l.Kind, want)
@@ -269,44 +265,43 @@ func TestMessagesAloneThatAreCutEndRoomsByTheirLimits(t *testing.T) {
 	})
 }
 
-// The data of one node stands still, and nothing else: its rooms end for want of progress.
-func TestDataAloneThatStandsStillEndsRoomsByProgress(t *testing.T) {
+// Only the writes of one node stall; its messages and gossip still work.
+func TestStalledDataFailsRoomsAtTheProgressLimit(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		f := newFive(w)
 		at := &atomic.Int64{}
 		at.Store(time.Now().UnixNano())
-		f.silent.Store(f.nodes["p1"].Host, time.Now().Add(time.Minute))
-		ended := f.half(7, []string{"p0", "p1"}, "d", at)
-		stop := f.others([]string{"q"}, "d", 1<<20)
-		for _, l := range f.ends(ended, 6*time.Second, func() { f.silent.Clear() }) {
+		f.stalled.Store(f.nodes["p1"].Host, time.Now().Add(time.Minute))
+		ended := f.openHalfSent(7, []string{"p0", "p1"}, "d", at)
+		stop := f.keepBusy([]string{"q"}, "d", 1<<20)
+		for _, l := range f.expectFailures(ended, 6*time.Second, func() { f.stalled.Clear() }) {
 			if l.Kind != messages.CauseKind_CAUSE_NO_PROGRESS || !strings.Contains(l.Cause, "p(dp 0 pp 0 cp 0 tp 1)") {
 				t.Errorf("%s ended with %+v, want no progress at p's second rank", l.name, l.Result)
 			}
 		}
 		if n := stop(); n < 40 {
-			t.Errorf("only %d rooms of others", n)
+			t.Errorf("only %d unrelated rooms completed", n)
 		}
 	})
 }
 
-// The actor that talks to one node dies: the rooms with that node fail at once here, the
-// link begins anew, and the next room completes. The other side is not told, for whom this
-// side takes for lost: it ends by its own limit.
-func TestDeadPeerActorBeginsAnew(t *testing.T) {
+// When a peer actor dies, its rooms fail locally at once, the link restarts, and the next room
+// completes. The remote node counts as lost and is not notified, so its side times out.
+func TestADeadPeerActorIsRestarted(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		arm := &atomic.Bool{}
-		plant, killed := harness.PanicOnce(func(id string) bool { return strings.HasPrefix(id, "kvferry/peers/d-") }, func(any) bool { return arm.Load() })
+		inject, killed := harness.PanicOnce(func(id string) bool { return strings.HasPrefix(id, "kvferry/peers/d-") }, func(any) bool { return arm.Load() })
 		f := newFiveWith(w, func(host string, c *node.Config) {
 			if host == "10.0.0.1" {
-				plant(c)
+				inject(c)
 			}
 		})
 		at := &atomic.Int64{}
-		ended := f.half(7, []string{"p0", "p1"}, "d", at)
+		ended := f.openHalfSent(7, []string{"p0", "p1"}, "d", at)
 		time.Sleep(time.Second)
 		at.Store(time.Now().UnixNano())
 		arm.Store(true)
-		for _, l := range f.ends(ended, 31*time.Second, func() {}) {
+		for _, l := range f.expectFailures(ended, 31*time.Second, func() {}) {
 			if l.name == "p0" && l.after > harness.NoticedWithin {
 				t.Errorf("%s ended after %v", l.name, l.after)
 			}

@@ -11,10 +11,9 @@ import (
 	"kvferry/transport/rdma/mem"
 )
 
-// Many rooms share a slow line. Their writes take turns, and a turn comes later than
-// Progress: but bytes land all the while, so none of them stands still. Seen with real
-// nodes whose line was limited to a tenth.
-func TestRoomsThatWaitForTheirTurnOnASlowLineComplete(t *testing.T) {
+// Many rooms share a slow link, so a room can wait longer than the Progress limit for its turn. It must
+// not count as stalled while the link keeps delivering bytes.
+func TestRoomsQueuedOnASlowLinkComplete(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		w.Fate = func(string, string, *rdma.Write) mem.Fate { return mem.Fate{Delay: 400 * time.Millisecond} }
 		w.Config = func(_ string, c *node.Config) { c.Rooms.Progress = 3 * time.Second }

@@ -16,7 +16,7 @@ import (
 	"kvferry/transport/rdma/mem"
 )
 
-// tap shows what a node takes from others.
+// tap calls see for each envelope that a node's actors receive.
 func tap(c *node.Config, see func(e *messages.Envelope)) {
 	c.Embed.Base = append(c.Embed.Base, actor.WithReceiverMiddleware(func(next actor.ReceiverFunc) actor.ReceiverFunc {
 		return func(ctx actor.ReceiverContext, e *actor.MessageEnvelope) {
@@ -55,17 +55,16 @@ func (c *tally) all() string {
 	return fmt.Sprint(c.n)
 }
 
-// The caller of decode gives a room up at every point of it, and twice. Prefill answers
-// each time, once, and says quiet once where it may have written; messages without a
-// known kind change nothing; and the rooms beside it (24, as many as an engine has rows
-// for) have the right bytes, though they share its pages afterwards.
-func TestFieldB32EveryAbortIsAnsweredOnceAndQuiet(t *testing.T) {
+// Decode's caller aborts a room twice, at each stage. Prefill acknowledges at most once, and sends one
+// Quiet if it may have written. Messages of an unknown kind change nothing. 24 concurrent rooms, which
+// fit the engine's metadata rows, get the right bytes although they reuse the aborted room's pages.
+func TestEveryAbortIsAcknowledgedOnce(t *testing.T) {
 	for _, c := range []struct {
 		when   string
-		after  time.Duration // the abort, of the request
-		opens  time.Duration // prefill
-		write  time.Duration // each
-		revoke bool          // takes a second
+		after  time.Duration // from the request to the abort
+		opens  time.Duration // from the request until prefill opens the room
+		write  time.Duration // duration of each write
+		revoke bool          // whether a revoke takes a second
 		quiets int
 	}{
 		{when: "before prefill came", after: 10 * time.Millisecond, opens: 100 * time.Millisecond, quiets: 1},
@@ -75,13 +74,13 @@ func TestFieldB32EveryAbortIsAnsweredOnceAndQuiet(t *testing.T) {
 	} {
 		t.Run(c.when, func(t *testing.T) {
 			harness.Test(t, func(t *testing.T, w *harness.Cluster) {
-				said := &tally{}
+				sent := &tally{}
 				w.Fate = func(string, string, *rdma.Write) mem.Fate { return mem.Fate{Delay: c.write} }
 				w.Config = func(host string, n *node.Config) {
 					n.Rooms.WriteBytes = 1024
 					tap(n, func(e *messages.Envelope) {
 						if r := e.GetRoom(); r.GetRoom() == 1 {
-							said.add(strings.TrimPrefix(fmt.Sprintf("%T", r.Unwrap()), "*messages."))
+							sent.add(strings.TrimPrefix(fmt.Sprintf("%T", r.Unwrap()), "*messages."))
 						}
 					})
 					if c.revoke && host == "10.0.0.2" {
@@ -113,7 +112,7 @@ func TestFieldB32EveryAbortIsAnsweredOnceAndQuiet(t *testing.T) {
 					t.Errorf("decode ended with %+v, %v", got, err)
 				}
 				r.Free()
-				for _, to := range []*harness.Member{o.A, o.B} { // what no version knows
+				for _, to := range []*harness.Member{o.A, o.B} { // messages of an unknown kind
 					from, of := o.B, o.P
 					if to == o.B {
 						from, of = o.A, o.D
@@ -124,13 +123,13 @@ func TestFieldB32EveryAbortIsAnsweredOnceAndQuiet(t *testing.T) {
 				time.Sleep(10 * time.Second)
 				abort()
 				others.AtRest()
-				t.Log(said.all())
-				if n := said.of("Quiet"); n != c.quiets {
-					t.Errorf("quiet was said %d times, want %d", n, c.quiets)
+				t.Log(sent.all())
+				if n := sent.of("Quiet"); n != c.quiets {
+					t.Errorf("Quiet was sent %d times, want %d", n, c.quiets)
 				}
 				for _, ack := range []string{"OutcomeAck", "DeclinedAck", "QuietAck"} {
-					if n := said.of(ack); n > 1 {
-						t.Errorf("%s was said %d times", ack, n)
+					if n := sent.of(ack); n > 1 {
+						t.Errorf("%s was sent %d times, want at most once", ack, n)
 					}
 				}
 				others.Complete(others.Carry(harness.Ask{Room: 2, Length: 256}, true))

@@ -15,10 +15,9 @@ import (
 	"kvferry/tests/harness"
 )
 
-// Ranks have no port: they are reached by their node, whatever port that has. Eight ranks
-// on two nodes, and 16 DP ranks on one, are all there; of an instance that is not whole
-// the ranks that are missing are counted, and the first request works.
-func TestFieldB34EveryRankIsReachedByItsNode(t *testing.T) {
+// Ranks have no ports of their own. Eight ranks on two nodes and 16 DP ranks on one node both pair and
+// serve their first request. While a rank is missing, the error counts the ranks present.
+func TestEveryRankIsReachedThroughItsNode(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		decode := harness.Layout(t, harness.SmallModel(), 1, 1, 16, kv.NHD, 64)
 		d := w.AttachInstance("d", decode, false, w.Start("d", "10.0.0.1"))
@@ -53,7 +52,7 @@ func TestFieldB34EveryRankIsReachedByItsNode(t *testing.T) {
 			if err := on[0].WaitPaired(w.Ctx(2*time.Second), name, "d"); err != nil {
 				t.Error(err)
 			}
-			dp := l.DP - 1 // the last of them
+			dp := l.DP - 1 // the last DP rank
 			part := p[dp*l.TP:]
 			room := uint64(1 + n)
 			r, err := d[0].Decode.Receive(w.Ctx(time.Minute), node.ReceiveRequest{Room: room, Prefill: name, PrefillDP: dp, Length: 64})
@@ -74,11 +73,10 @@ func TestFieldB34EveryRankIsReachedByItsNode(t *testing.T) {
 	})
 }
 
-// Nodes and ranks start in any order, a second apart, while decode asks from the first
-// moment on. Until prefill is whole the answer is how many of its ranks are there; the
-// pair is ready within two seconds of the last, and the room that was asked for first
-// completes.
-func TestFieldB53AnyOrderOfStartsEndsReady(t *testing.T) {
+// Ranks start a second apart, and decode opens a room as soon as it is up. While prefill is incomplete,
+// WaitPaired reports how many ranks are present. The pair is ready within two seconds of the last start,
+// and the early room completes.
+func TestAnyStartOrderEndsReady(t *testing.T) {
 	for _, order := range []string{"decode first", "prefill first", "decode in between"} {
 		t.Run(order, func(t *testing.T) {
 			harness.Test(t, func(t *testing.T, w *harness.Cluster) {
@@ -123,18 +121,17 @@ func TestFieldB53AnyOrderOfStartsEndsReady(t *testing.T) {
 					}
 				}
 				if got := <-asked; !got.Complete {
-					t.Errorf("the room that was asked for first: %s", got.Cause)
+					t.Errorf("the early room: %s", got.Cause)
 				}
 			})
 		})
 	}
 }
 
-// A pool has room for 8 pages. Who asks for 9 is refused at once, with both numbers; 20
-// who ask for 4 are served in turn; and many rooms later nothing is missing. (300 and not
-// 1000: a page that is lost in one room in a hundred shows.) In virtual time nothing that
-// spins would come to an end.
-func TestFieldB52APoolThatIsFullServesInTurn(t *testing.T) {
+// A pool has 8 pages. A request for 9 is refused at once with both numbers, and 20 requests for 4 are
+// served in turn. 300 more rooms would reveal a leak in one room out of a hundred. A busy loop would
+// hang the test, because it stops virtual time.
+func TestAFullPoolServesRequestsInTurn(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		a, b := w.Start("a", "10.0.0.1"), w.Start("b", "10.0.0.2")
 		p := w.AttachInstance("p", harness.Layout(t, harness.SmallModel(), 1, 1, 16, kv.NHD, 64), true, a)

@@ -26,35 +26,35 @@ import (
 	"kvferry/transport/rdma/mem"
 )
 
-// TestSeededActors plays days of two prefill and two decode nodes: the real actors, with
-// their mailboxes and supervision, on one goroutine, in an order that the seed draws.
-// KVFERRY_SEEDS=first-last picks seeds; with -v a single one tells its story.
+// TestSeededActors injects faults into two prefill and two decode nodes. The real actors, with their
+// mailboxes and supervision, run on one goroutine in an order determined by the seed.
+// KVFERRY_SEEDS=first-last selects seeds; with -v, a single seed prints a trace.
 func TestSeededActors(t *testing.T) {
 	first, last := harness.Seeds(1, harness.Fewer(30))
 	began, failed, seen := time.Now(), 0, map[string]int{}
 	for seed := first; seed <= last; seed++ {
-		d := &day{t: t, story: testing.Verbose() && first == last, seen: seen}
-		if d.play(seed); len(d.failures) == 0 {
+		d := &run{t: t, tracing: testing.Verbose() && first == last, seen: seen}
+		if d.simulate(seed); len(d.failures) == 0 {
 			continue
 		}
-		t.Errorf("seed %d:\n  %s\nagain, told: KVFERRY_SEEDS=%d go test ./tests/seeded -run TestSeededActors -v", seed, strings.Join(d.failures, "\n  "), seed)
+		t.Errorf("seed %d:\n  %s\nreplay with a trace: KVFERRY_SEEDS=%d go test ./tests/seeded -run TestSeededActors -v", seed, strings.Join(d.failures, "\n  "), seed)
 		if failed++; failed == 10 {
-			t.Fatal("and so on")
+			t.Fatal("stopping after 10 failed seeds")
 		}
 	}
 	t.Logf("%.1f seeds a second: %v", float64(last-first+1)/time.Since(began).Seconds(), seen)
 }
 
-// The same seed is the same day, message by message, on any number of processors.
-func TestSeededDaysAreReplayed(t *testing.T) {
+// A seed gives the same sequence of messages on any number of processors.
+func TestSeededRunsAreDeterministic(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(0))
 	seen := map[uint64]uint64{}
 	for seed := range uint64(3) {
 		want := uint64(0)
 		for i, procs := range []int{1, 2, 4} {
 			runtime.GOMAXPROCS(procs)
-			d := &day{t: t}
-			d.play(seed)
+			d := &run{t: t}
+			d.simulate(seed)
 			if got := d.history.Sum64(); i == 0 {
 				want = got
 			} else if got != want {
@@ -62,74 +62,74 @@ func TestSeededDaysAreReplayed(t *testing.T) {
 			}
 		}
 		if other, ok := seen[want]; ok {
-			t.Errorf("seeds %d and %d are the same day", seed, other)
+			t.Errorf("seeds %d and %d give the same history", seed, other)
 		}
 		seen[want] = seed
 	}
 }
 
-// day is one seed.
-type day struct {
-	t     *testing.T
-	story bool
-	base  []actor.PropsOption    // after all others
-	lose  func(message any) bool // plants the loss of a message
+// run is the state of the simulation for one seed.
+type run struct {
+	t       *testing.T
+	tracing bool
+	base    []actor.PropsOption    // applied after all other options
+	lose    func(message any) bool // selects messages to drop
 
-	loop  *seeded.Loop
-	rng   *rand.Rand // of all but the order of mailboxes
-	net   *fabric.Net
-	wire  *mem.Network
-	log   *zap.Logger
-	hosts []*host
-	seats []*seat
-	apart map[[2]*host]bool // what is cut, both ways
+	loop        *seeded.Loop
+	rng         *rand.Rand // decides everything but the order of mailboxes
+	net         *fabric.Net
+	wire        *mem.Network
+	log         *zap.Logger
+	hosts       []*host
+	slots       []*slot
+	partitioned map[[2]*host]bool // fully cut pairs, stored in both orders
 
 	idleAfter time.Duration // of on-demand links; 0 if links are always open
 
 	faults      bool
-	troubles    int            // cuts that have yet to heal, what somebody has yet to hear by gossip
+	pending     int            // unhealed cuts and undelivered gossip events
 	deaths      map[string]int // by class: messages until one of its actors fails
-	processes   []*process     // ever
+	processes   []*process     // including dead ones
 	attachments uint64
 	memory      []*rdma.Memory
 	attempts    []*attempt
-	grants      map[rdma.GrantID]messages.RoomID // ever
+	grants      map[rdma.GrantID]messages.RoomID // including closed ones
 
-	seen     map[string]int // what happened, over all days; nil: nobody asks
+	seen     map[string]int // event counts over all runs; may be nil
 	history  hash.Hash64
-	line     []byte // of it, the last
+	line     []byte // reused buffer for a history entry
 	messages int
 	failures []string
 }
 
-func (d *day) upTo(most time.Duration) time.Duration {
+func (d *run) upTo(most time.Duration) time.Duration {
 	return time.Duration(d.rng.Int64N(int64(most))) + 1
 }
 
-func (d *day) chance(p float64) bool { return d.rng.Float64() < p }
+func (d *run) chance(p float64) bool { return d.rng.Float64() < p }
 
-// Fewer is a share, which is 0 on half of the days.
-func (d *day) some(most float64) float64 { return max(0, d.rng.Float64()*2-1) * most }
+// some returns a random probability below most. It is 0 in half of the runs.
+func (d *run) some(most float64) float64 { return max(0, d.rng.Float64()*2-1) * most }
 
-func (d *day) fail(format string, args ...any) {
-	d.tell("FAULT: "+format, args...)
+func (d *run) fail(format string, args ...any) {
+	d.trace("FAULT: "+format, args...)
 	d.failures = append(d.failures, fmt.Sprintf(format, args...))
 }
 
-func (d *day) tell(format string, args ...any) {
-	if d.story {
+func (d *run) trace(format string, args ...any) {
+	if d.tracing {
 		d.t.Logf("%9.3f %s", d.loop.Now().Sub(time.Unix(1e9, 0)).Seconds(), fmt.Sprintf(format, args...))
 	}
 }
 
-func (d *day) count(what string) {
+func (d *run) count(what string) {
 	if d.seen != nil {
 		d.seen[what]++
 	}
 }
 
 // record adds a message to the history.
-func (d *day) record(p *process, id string, message any) {
+func (d *run) record(p *process, id string, message any) {
 	d.messages++
 	line := strconv.AppendInt(d.line[:0], d.loop.Now().UnixNano(), 10)
 	line = append(append(append(line, p.name...), id...), reflect.TypeOf(message).String()...)
@@ -137,15 +137,15 @@ func (d *day) record(p *process, id string, message any) {
 	d.line = line
 }
 
-// longest is how long a room takes at most, whatever happens to its callers: two minutes.
+// longest bounds the wait for a room, which takes at most two minutes whatever happens to its callers.
 const longest = 5 * time.Minute
 
-func (d *day) play(seed uint64) {
+func (d *run) simulate(seed uint64) {
 	d.rng = rand.New(rand.NewPCG(seed, 2))
 	d.loop = seeded.NewLoop(seed)
 	d.loop.Lag = d.some(0.3)
 	d.net = fabric.NewAt(d.loop, seed)
-	data := mem.Config{Clock: d.loop, Fate: d.fate(), Unordered: true, Observe: d.moves}
+	data := mem.Config{Clock: d.loop, Fate: d.writeFaults(), Unordered: true, Observe: d.checkWrite}
 	if d.chance(0.5) {
 		data.RevokeDelay = time.Millisecond << d.rng.IntN(8)
 	}
@@ -153,10 +153,10 @@ func (d *day) play(seed uint64) {
 	if d.wire, err = mem.NewNetwork(data); err != nil {
 		d.t.Fatal(err)
 	}
-	d.history, d.apart, d.log = fnv.New64a(), map[[2]*host]bool{}, zap.NewNop()
+	d.history, d.partitioned, d.log = fnv.New64a(), map[[2]*host]bool{}, zap.NewNop()
 	d.grants = map[rdma.GrantID]messages.RoomID{}
-	if d.story {
-		d.log = zaptest.NewLogger(d.t, zaptest.Level(zap.InfoLevel), zaptest.WrapOptions(zap.WithClock(storyClock{d.loop})))
+	if d.tracing {
+		d.log = zaptest.NewLogger(d.t, zaptest.Level(zap.InfoLevel), zaptest.WrapOptions(zap.WithClock(traceClock{d.loop})))
 	}
 	// Short limits make links go idle and wake in the middle of the faults.
 	d.idleAfter = []time.Duration{0, 100 * time.Millisecond, time.Second, 30 * time.Second}[seed%4]
@@ -164,11 +164,11 @@ func (d *day) play(seed uint64) {
 	if !d.loop.Run(time.Minute, d.paired()) {
 		d.fail("the instances are not paired within a minute")
 	}
-	d.loop.Run(time.Second, func() bool { return d.troubles == 0 }) // until all nodes have heard of each other
+	d.loop.Run(time.Second, func() bool { return d.pending == 0 }) // until all nodes know each other
 	d.rest(nil)
 	start := d.alive()
-	d.badHours()
-	early := d.open(lastRooms, 0, 100, 0, false) // while who crashed may be down still
+	d.injectFaults()
+	early := d.open(lastRooms, 0, 100, 0, false) // a crashed node may still be down
 	if !d.loop.Run(2*time.Minute, d.paired()) {
 		d.fail("the instances are not paired two minutes after the faults: %s", d.pairs())
 	}
@@ -177,13 +177,13 @@ func (d *day) play(seed uint64) {
 	d.loop.Run(longest, d.allOver)
 	for _, a := range d.attempts {
 		a.agree(d)
-		for _, l := range a.legs {
-			d.count("legs " + l.how())
+		for _, l := range a.callers {
+			d.count("callers " + l.how())
 		}
 	}
-	for _, l := range slices.Concat(early.legs, last.legs) {
+	for _, l := range slices.Concat(early.callers, last.callers) {
 		done, _ := l.known()
-		if full := l.attempt == early && early.full(); !done && !full { // of rooms that lost a caller
+		if full := l.attempt == early && early.full(); !done && !full { // rooms that lost a caller may still fill the pools
 			d.fail("the room after the faults: %s", l.end())
 		}
 	}
@@ -194,7 +194,7 @@ func (d *day) play(seed uint64) {
 }
 
 // build starts the nodes and the engines of a deployment.
-func (d *day) build() {
+func (d *run) build() {
 	model := harness.SmallModel()
 	if d.chance(0.3) {
 		model = harness.HybridModel()
@@ -205,18 +205,18 @@ func (d *day) build() {
 	p, q := shape(), shape()
 	p.PageTokens, p.Layout = 16, kv.NHD
 	q.PageTokens, q.Layout, q.PageAlign = 8, kv.HND, 16
-	d.tell("prefill tp %d pp %d, decode tp %d pp %d, model %s", p.TP, p.PP, q.TP, q.PP, model.ID)
+	d.trace("prefill tp %d pp %d, decode tp %d pp %d, model %s", p.TP, p.PP, q.TP, q.PP, model.ID)
 	for i := range 4 {
-		d.hosts = append(d.hosts, &host{day: d, name: fmt.Sprintf("n%d", i), ip: fmt.Sprintf("10.0.0.%d", i+1)})
+		d.hosts = append(d.hosts, &host{run: d, name: fmt.Sprintf("n%d", i), ip: fmt.Sprintf("10.0.0.%d", i+1)})
 	}
 	for side, l := range []*kv.Instance{harness.LayoutOf(d.t, p, 48), harness.LayoutOf(d.t, q, 96)} {
 		for i := range l.Engines {
 			h := d.hosts[side*2+i%2]
-			s := &seat{host: h, instance: []string{"p", "d"}[side], role: messages.Role_ROLE_PREFILL, layout: l, rank: l.Engines[i].Rank}
+			s := &slot{host: h, instance: []string{"p", "d"}[side], role: messages.Role_ROLE_PREFILL, layout: l, rank: l.Engines[i].Rank}
 			if side == 1 {
 				s.role = messages.Role_ROLE_DECODE
 			}
-			h.seats, d.seats = append(h.seats, s), append(d.seats, s)
+			h.slots, d.slots = append(h.slots, s), append(d.slots, s)
 		}
 	}
 	for _, h := range d.hosts {
@@ -225,8 +225,8 @@ func (d *day) build() {
 	d.loop.Run(time.Second, nil)
 }
 
-// paired asks the registries, until each that has an engine has the pair.
-func (d *day) paired() func() bool {
+// paired returns a condition that holds once every node with engines reports the pair as ready.
+func (d *run) paired() func() bool {
 	asked, ready := map[*process]bool{}, map[*process]bool{}
 	return func() bool {
 		all := true
@@ -235,24 +235,24 @@ func (d *day) paired() func() bool {
 			if p == nil {
 				return false
 			}
-			for _, s := range h.seats {
+			for _, s := range h.slots {
 				if s.engine == nil || !s.engine.serving {
 					return false
 				}
 			}
-			if len(h.seats) > 0 && !asked[p] {
+			if len(h.slots) > 0 && !asked[p] {
 				asked[p] = true
 				p.awaitPair(func() { ready[p] = true })
 			}
-			all = all && (len(h.seats) == 0 || ready[p])
+			all = all && (len(h.slots) == 0 || ready[p])
 		}
 		return all
 	}
 }
 
-func (d *day) allOver() bool {
+func (d *run) allOver() bool {
 	for _, a := range d.attempts {
-		for _, l := range a.legs {
+		for _, l := range a.callers {
 			if !l.over {
 				return false
 			}
@@ -261,7 +261,7 @@ func (d *day) allOver() bool {
 	return true
 }
 
-// storyClock has log lines say the virtual time.
-type storyClock struct{ *seeded.Loop }
+// traceClock stamps log lines with the virtual time.
+type traceClock struct{ *seeded.Loop }
 
-func (storyClock) NewTicker(d time.Duration) *time.Ticker { return time.NewTicker(d) }
+func (traceClock) NewTicker(d time.Duration) *time.Ticker { return time.NewTicker(d) }

@@ -1,6 +1,5 @@
-// Package field has the tests of docs/field-faults.md that share a fixture: each shows that a kind
-// of fault that hurt people elsewhere cannot happen here. Those of other packages begin with
-// TestField, too.
+// Package field tests that faults reported from other systems in production cannot happen in KVFerry. It
+// holds those of these tests that share one fixture.
 package field
 
 import (
@@ -20,67 +19,64 @@ import (
 	"kvferry/tests/harness"
 )
 
-// field is where the checks of docs/field-faults.md are played: whole nodes in virtual
-// time. Beside what a check is about, each of them is held against the same:
+// fixture runs whole nodes in virtual time. In addition to its own assertions, every test checks that:
 //
-//   - a complete room has exactly the bytes that prefill computed, and not one byte
-//     beside those that were asked for has changed;
-//   - every leg of a room ends once, within its limit, and all say the same;
-//   - at the end nothing is held, and no actor is left;
-//   - a control pair, which has no part in any of it, goes on as if nothing had happened.
-type field struct {
+//   - a complete room has exactly the bytes that prefill computed, and no other byte has changed;
+//   - a room ends once on every rank, within its limit and with the same outcome;
+//   - at the end nothing is held, and no room actor is left;
+//   - a control pair that is not involved in the fault keeps working without delay.
+type fixture struct {
 	*harness.Cluster
 	sides   []*side
-	control func() int // ends the control pair
+	control func() int // stops the control pair
 
 	mu      sync.Mutex
 	allowed map[*harness.Engine][]allowed // what rooms may write in a decode engine
 }
 
-const canary = 0xc5 // what no room may write
+const canary = 0xc5 // fills decode's memory to reveal stray writes
 
-// poisoned is a row that comes into source pages as soon as their room is complete.
+// poisoned overwrites source rows as soon as their room is complete.
 var poisoned = bytes.Repeat([]byte{0xdd}, 512)
 
-// allowed is bytes of a region.
+// allowed is a byte range that a room may write.
 type allowed struct {
 	region      uint32
 	from, bytes uint64
 }
 
-// inField plays a check.
-func inField(t *testing.T, play func(f *field)) {
+// withFixture runs a test and then checks that nothing has leaked.
+func withFixture(t *testing.T, test func(f *fixture)) {
 	t.Helper()
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
-		f := &field{Cluster: w, allowed: map[*harness.Engine][]allowed{}}
+		f := &fixture{Cluster: w, allowed: map[*harness.Engine][]allowed{}}
 		f.configure(func(string, *node.Config) {})
-		play(f)
+		test(f)
 		f.atRest()
 	})
 }
 
-// configure changes the config of each node that is started. Rooms linger for ten seconds:
-// a check waits for that at its end.
-func (f *field) configure(change func(host string, c *node.Config)) {
+// configure changes the config of each node that is started. It shortens Linger to ten seconds, because
+// every test waits that long at its end.
+func (f *fixture) configure(change func(host string, c *node.Config)) {
 	f.Config = func(host string, c *node.Config) {
 		c.Rooms.Linger = 10 * time.Second
 		change(host, c)
 	}
 }
 
-// side is an instance of a field.
+// side is a prefill or decode instance.
 type side struct {
-	f       *field
+	f       *fixture
 	name    string
 	layout  *kv.Instance
 	engines []*harness.Engine
 	on      []*harness.Member // by engine
 }
 
-// side attaches an instance with so many pages. Its ranks take turns on the nodes that
-// are given; none: a new node of the instance's name. What the deployment does not say is
-// one rank, pages of 16 tokens, and 32 metadata rows.
-func (f *field) side(name string, d kv.Deployment, pages uint32, prefill bool, on ...*harness.Member) *side {
+// side attaches an instance's ranks round-robin to the given nodes, or to a new node named after the
+// instance. The deployment defaults to one rank, 16-token pages and 32 metadata rows.
+func (f *fixture) side(name string, d kv.Deployment, pages uint32, prefill bool, on ...*harness.Member) *side {
 	f.T.Helper()
 	if len(on) == 0 {
 		on = []*harness.Member{f.node(name)}
@@ -106,19 +102,19 @@ func (f *field) side(name string, d kv.Deployment, pages uint32, prefill bool, o
 }
 
 // node starts a node at the next free address.
-func (f *field) node(name string) *harness.Member {
+func (f *fixture) node(name string) *harness.Member {
 	return f.Start(name, fmt.Sprintf("10.0.0.%d", len(f.Nodes)+1))
 }
 
 // watch fills the memory of a decode engine with canaries.
-func (f *field) watch(e *harness.Engine) {
+func (f *fixture) watch(e *harness.Engine) {
 	for _, m := range e.Memory {
 		copy(m.Bytes(), bytes.Repeat([]byte{canary}, len(m.Bytes())))
 	}
 }
 
-// begin waits until the instances work together, and starts the control pair.
-func (f *field) begin(from, to []*side) {
+// begin waits until the instances are paired, and starts the control pair.
+func (f *fixture) begin(from, to []*side) {
 	f.T.Helper()
 	p := f.side("control-p", kv.Deployment{Model: harness.SmallModel()}, 64, true)
 	d := f.side("control-d", kv.Deployment{Model: harness.SmallModel()}, 64, false)
@@ -142,12 +138,12 @@ func (f *field) begin(from, to []*side) {
 	f.control = f.keepBusy(p, d)
 }
 
-// keepBusy carries rooms between two instances until it is stopped, and requires that
-// each takes no longer than it does on a good day.
-func (f *field) keepBusy(from, to *side) (stop func() int) { return f.keepBusyFrom(1<<30, from, to) }
+// keepBusy runs rooms between two instances and requires each to complete without delay. stop returns
+// their number.
+func (f *fixture) keepBusy(from, to *side) (stop func() int) { return f.keepBusyFrom(1<<30, from, to) }
 
-// keepBusyFrom is keepBusy with other rooms.
-func (f *field) keepBusyFrom(first int, from, to *side) (stop func() int) {
+// keepBusyFrom is like keepBusy, with room numbers starting at first.
+func (f *fixture) keepBusyFrom(first int, from, to *side) (stop func() int) {
 	over, done := make(chan bool), make(chan int)
 	go func() {
 		for n := 0; ; n++ {
@@ -168,7 +164,7 @@ func (f *field) keepBusyFrom(first int, from, to *side) (stop func() int) {
 }
 
 // atRest requires that nothing is left of any room.
-func (f *field) atRest() {
+func (f *fixture) atRest() {
 	f.T.Helper()
 	if f.control != nil {
 		f.control()
@@ -195,12 +191,12 @@ func (f *field) atRest() {
 			f.T.Errorf("%s: in flight is %+v, want nothing", m.Self(), n)
 		}
 		if n := m.Rooms(); n > 0 {
-			f.T.Errorf("%s: %d actors of rooms are left", m.Self(), n)
+			f.T.Errorf("%s: %d room actors are left", m.Self(), n)
 		}
 	}
 }
 
-func (f *field) idle(name string, e *harness.Engine) {
+func (f *fixture) idle(name string, e *harness.Engine) {
 	f.T.Helper()
 	ask := f.holding(e)
 	if ask.PagesFree != ask.PagesTotal || ask.RowsFree != ask.RowsTotal || ask.Rooms+ask.Waiting+ask.Held+ask.Quarantined+ask.Unannounced > 0 {
@@ -208,7 +204,7 @@ func (f *field) idle(name string, e *harness.Engine) {
 	}
 }
 
-func (f *field) holding(e *harness.Engine) actors.Holding {
+func (f *fixture) holding(e *harness.Engine) actors.Holding {
 	f.T.Helper()
 	holding := func() (actors.Holding, error) { return e.Decode.Holding(f.Ctx(time.Second)) }
 	if e.Prefill != nil {
@@ -221,8 +217,8 @@ func (f *field) holding(e *harness.Engine) actors.Holding {
 	return h
 }
 
-// untouched requires that the bytes are there which no room may have written.
-func (f *field) untouched(name string, e *harness.Engine) {
+// untouched requires the canaries outside the allowed ranges to be intact.
+func (f *fixture) untouched(name string, e *harness.Engine) {
 	f.T.Helper()
 	wrong := 0
 	for region, m := range e.Memory {
@@ -238,6 +234,6 @@ func (f *field) untouched(name string, e *harness.Engine) {
 		}
 	}
 	if wrong > 0 {
-		f.T.Errorf("%s %s: %d bytes were written that nobody had asked for", name, e.Rank, wrong)
+		f.T.Errorf("%s %s: %d bytes were written outside the requested ranges", name, e.Rank, wrong)
 	}
 }

@@ -15,9 +15,9 @@ import (
 	"kvferry/transport/rdma/mem"
 )
 
-// crowd carries rooms of 20 tokens, so many at once, each with pauses between its steps.
-// The oracle compares the side record of each.
-func (f *field) crowd(from, to *side, rooms, atOnce int) {
+// runMany runs rooms of 20 tokens, atOnce at a time, with random pauses between their steps. Each room's
+// metadata record is checked.
+func (f *fixture) runMany(from, to *side, rooms, atOnce int) {
 	rng, next := rand.New(rand.NewPCG(1, 2)), atomic.Int64{}
 	var mu sync.Mutex
 	pause := func() {
@@ -46,39 +46,36 @@ func (f *field) crowd(from, to *side, rooms, atOnce int) {
 	all.Wait()
 }
 
-// B18: every pipeline stage believes that it finishes the request. The record that decode
-// finds is that of the last stage, whatever the order, and a row that was another
-// request's before has nothing of it.
-func TestFieldB18TheLastStageAloneWritesTheRecord(t *testing.T) {
-	inField(t, func(f *field) {
+// Every pipeline stage fills a metadata record. Decode must get that of the last stage, in whatever
+// order the stages finish, with nothing left from the row's previous request.
+func TestOnlyTheLastStageWritesTheMetadata(t *testing.T) {
+	withFixture(t, func(f *fixture) {
 		m := harness.ModelOf(4, 2, 16)
 		p := f.side("p", kv.Deployment{Model: m, PP: 4}, 64, true)
 		d := f.side("d", kv.Deployment{Model: m, MetaRows: 8}, 64, false)
 		f.begin([]*side{p}, []*side{d})
-		f.crowd(p, d, 200, 12)
+		f.runMany(p, d, 200, 12)
 	})
 }
 
-// B19: four rows for records, and 64 requests that want one: each finds its own. 500 stand
-// here for the 10,000 of the report; the simulator plays the others.
-func TestFieldB19ARecordIsThatOfItsRequest(t *testing.T) {
-	inField(t, func(f *field) {
+// 64 concurrent requests share four metadata rows.
+func TestEachRequestGetsItsOwnMetadata(t *testing.T) {
+	withFixture(t, func(f *fixture) {
 		m := harness.ModelOf(1, 1, 16)
 		p := f.side("p", kv.Deployment{Model: m}, 128, true)
 		d := f.side("d", kv.Deployment{Model: m, MetaRows: 4}, 64, false)
 		f.begin([]*side{p}, []*side{d})
-		f.crowd(p, d, 500, 64)
+		f.runMany(p, d, 500, 64)
 	})
 }
 
-// B19 as well: a record of another request that comes all the same is noticed, and ends
-// the one room whose row it is in.
-func TestFieldB19AStrayRecordEndsOnlyItsRoom(t *testing.T) {
-	inField(t, func(f *field) {
+// A metadata row that arrives with another room's number is detected.
+func TestStrayMetadataFailsOnlyItsRoom(t *testing.T) {
+	withFixture(t, func(f *fixture) {
 		var stray atomic.Pointer[[]byte]
 		f.Fate = func(from, _ string, _ *rdma.Write) mem.Fate {
 			if row := stray.Load(); from == "10.0.0.1" && row != nil {
-				binary.LittleEndian.PutUint64(*row, 77) // whose it is
+				binary.LittleEndian.PutUint64(*row, 77) // the room number in the row's header
 			}
 			return mem.Fate{}
 		}
@@ -92,7 +89,7 @@ func TestFieldB19AStrayRecordEndsOnlyItsRoom(t *testing.T) {
 		stray.Store(&row)
 		r.compute(20)
 		if got := r.end(time.Second); got.Complete || got.Kind != messages.CauseKind_CAUSE_META_MISMATCH {
-			t.Errorf("the room ended with %+v, want that the record is another's", got)
+			t.Errorf("the room ended with %+v, want a metadata mismatch", got)
 		}
 		stray.Store(nil)
 		other.compute(40)

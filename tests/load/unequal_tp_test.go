@@ -15,18 +15,18 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// transferOf is what all writers of a request do, as copies between the memory of ranks.
-type transferOf struct {
+// plannedTransfer holds the memory copies of all writers of a request.
+type plannedTransfer struct {
 	copies  []rdma.Copy
-	memory  [][2][]byte // of each copy: source and target
+	memory  [][2][]byte // source and target of each copy
 	bytes   uint64
 	records int
 	best    time.Duration
 }
 
-// unequal plans a request of 1024 tokens in scattered pages between two TP sizes: 8 heads
-// of 128 elements, as in the report, and 8 of its 64 layers.
-func unequal(t *testing.T, prefill, decode int) *transferOf {
+// planTransfer plans a request of 1024 tokens in scattered pages between two TP sizes. The model has 8
+// of the 64 layers of Qwen3-32B, with 8 heads of 128 elements.
+func planTransfer(t *testing.T, prefill, decode int) *plannedTransfer {
 	t.Helper()
 	var layers []int
 	for l := range 8 {
@@ -60,7 +60,7 @@ func unequal(t *testing.T, prefill, decode int) *transferOf {
 		}
 		return kv.Placement{Tables: []kv.PoolTable{{PageTable: kv.PageTable{Pages: pages}}}}
 	}
-	x := &transferOf{best: time.Hour}
+	x := &plannedTransfer{best: time.Hour}
 	for _, receiver := range fit.Receivers(kv.Route{}) {
 		at := place()
 		pairs, err := fit.Pairs(kv.Route{}, receiver, 0, tokens)
@@ -92,8 +92,9 @@ func unequal(t *testing.T, prefill, decode int) *transferOf {
 	return x
 }
 
-// run copies, and measures the processor time of that: others may use the machine meanwhile.
-func (x *transferOf) run() {
+// run performs the copies and keeps the best time. It measures CPU time, because the machine may be
+// busy.
+func (x *plannedTransfer) run() {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	since := threadTime()
@@ -115,26 +116,25 @@ func threadTime() time.Duration {
 	return time.Duration(t.Nano())
 }
 
-// Where the TP sizes of both sides differ, a token's heads are no longer all of a page. What
-// is planned stays one strided record for each tensor and writer, and not one for each
-// token; and the bytes move at a quarter of the speed of equal sizes at least:
-// the rows are shorter.
-func TestFieldB73UnequalTPCostsNoRecordsPerToken(t *testing.T) {
+// With different TP sizes, a writer sends only some heads of each token. The plan must still have one
+// strided record per tensor and writer. Rows are shorter, but copying must reach a quarter of the speed
+// with equal sizes.
+func TestUnequalTPNeedsNoRecordPerToken(t *testing.T) {
 	harness.Long(t, "measures how fast bytes are copied")
-	equal := unequal(t, 2, 2)
-	others := map[string]*transferOf{"2 to 1": unequal(t, 2, 1), "4 to 2": unequal(t, 4, 2), "2 to 4": unequal(t, 2, 4)}
-	slow := func(x *transferOf) bool { return !virtual.RaceDetector && x.best > 4*equal.best }
-	for round := 0; round < 8 || round < 100 && slices.ContainsFunc([]*transferOf{others["2 to 1"], others["4 to 2"], others["2 to 4"]}, slow); round++ {
-		equal.run() // in turn, and the best of each: other processes run here too
+	equal := planTransfer(t, 2, 2)
+	others := map[string]*plannedTransfer{"2 to 1": planTransfer(t, 2, 1), "4 to 2": planTransfer(t, 4, 2), "2 to 4": planTransfer(t, 2, 4)}
+	slow := func(x *plannedTransfer) bool { return !virtual.RaceDetector && x.best > 4*equal.best }
+	for round := 0; round < 8 || round < 100 && slices.ContainsFunc([]*plannedTransfer{others["2 to 1"], others["4 to 2"], others["2 to 4"]}, slow); round++ {
+		equal.run() // alternate and keep the best times, to reduce noise from other processes
 		for _, x := range others {
 			x.run()
 		}
 	}
-	rate := func(x *transferOf) float64 { return float64(x.bytes) / float64(x.best.Nanoseconds()) }
+	rate := func(x *plannedTransfer) float64 { return float64(x.bytes) / float64(x.best.Nanoseconds()) }
 	t.Logf("2 to 2: %d records for %d MiB, %.1f GB/s", equal.records, equal.bytes>>20, rate(equal))
 	for name, x := range others {
 		t.Logf("%s: %d records for %d MiB, %.1f GB/s", name, x.records, x.bytes>>20, rate(x))
-		if x.bytes>>10 != equal.bytes>>10 || x.records > 2*equal.records { // metadata rows apart
+		if x.bytes>>10 != equal.bytes>>10 || x.records > 2*equal.records { // the shift ignores the metadata rows
 			t.Errorf("%s: %d records for %d bytes, equal sizes have %d for %d", name, x.records, x.bytes, equal.records, equal.bytes)
 		}
 		if slow(x) {

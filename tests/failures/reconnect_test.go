@@ -15,10 +15,9 @@ import (
 	"kvferry/transport/rdma/mem"
 )
 
-// The connection of a pair is cut and comes back again and again, each time under 16 rooms.
-// There is never more than one session with a peer, each peer is known once, and rooms end
-// complete within a second. (20 cuts and not 100: a second session shows at the first.)
-func TestFieldB58APairHasOneConnectionHoweverOftenItBreaks(t *testing.T) {
+// A pair's data connection is cut and healed 20 times, each time with 16 rooms open. There is never more
+// than one session per peer, no peer is listed twice, and the rooms complete within a second.
+func TestAPairHasOneConnectionHoweverOftenItBreaks(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		var all []*harness.Sessions
 		w.Fate = func(string, string, *rdma.Write) mem.Fate { return mem.Fate{Delay: 5 * time.Millisecond} }
@@ -26,22 +25,22 @@ func TestFieldB58APairHasOneConnectionHoweverOftenItBreaks(t *testing.T) {
 			s := &harness.Sessions{Provider: c.Embed.Providers[0], Open: map[string]int{}}
 			all = append(all, s)
 			c.Embed.Providers[0] = s
-			c.Links.RedialMax = 500 * time.Millisecond // how long a pair may rest that breaks all the time
+			c.Links.RedialMax = 500 * time.Millisecond // caps the backoff after repeated failures
 		}
 		o := harness.NewOne(w)
 		p := &harness.Pair{Cluster: w, Prefill: []*harness.Engine{o.P}, Decode: o.D}
 		const cuts = 20
 		for cut := range cuts {
-			var legs sync.WaitGroup
+			var rooms sync.WaitGroup
 			for n := range 16 {
-				legs.Go(func() { p.Complete(p.Carry(harness.Ask{Room: uint64(100*cut + n), Length: 32}, true)) })
+				rooms.Go(func() { p.Complete(p.Carry(harness.Ask{Room: uint64(100*cut + n), Length: 32}, true)) })
 			}
-			time.Sleep(120 * time.Millisecond) // both legs are open, and write
+			time.Sleep(120 * time.Millisecond) // both sides are open and writes are in flight
 			w.Data.Cut(o.A.Host, o.B.Host)
 			time.Sleep(20 * time.Millisecond)
 			w.Data.Heal(o.A.Host, o.B.Host)
 			since := time.Now()
-			legs.Wait()
+			rooms.Wait()
 			if took := time.Since(since); took > time.Second {
 				t.Errorf("cut %d: rooms went on after %v", cut, took)
 			}
@@ -60,41 +59,41 @@ func TestFieldB58APairHasOneConnectionHoweverOftenItBreaks(t *testing.T) {
 	})
 }
 
-// No node keeps a directory for the others: each says itself what it has, to each. So what
-// a directory is elsewhere can die with any node. One does, its registry first; the pairs
-// of the others do not notice, and when it is back all know all, once.
-func TestFieldB60EveryNodeTellsItselfToWhoeverHasForgotten(t *testing.T) {
+// There is no central directory: each node sends its own catalog to its peers. When one node's registry
+// dies, the other pairs keep working. After the restart, every node lists each engine that it needs
+// once.
+func TestARestartedNodeRelearnsEveryCatalog(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		arm := &atomic.Bool{}
-		plant, killed := harness.PanicOnce(func(id string) bool { return id == "kvferry/"+actors.RegistryName }, func(any) bool { return arm.Load() })
+		inject, killed := harness.PanicOnce(func(id string) bool { return id == "kvferry/"+actors.RegistryName }, func(any) bool { return arm.Load() })
 		w.Config = func(host string, c *node.Config) {
 			if host == "10.0.0.1" {
-				plant(c)
+				inject(c)
 			}
 		}
 		one, other := harness.Layout(t, harness.SmallModel(), 1, 1, 16, kv.NHD, 64), harness.Layout(t, harness.SmallModel(), 1, 1, 8, kv.HND, 128)
 		var on []*harness.Member
-		legs := map[string]*harness.Engine{}
+		engines := map[string]*harness.Engine{}
 		begin := func(name, host string) {
 			m := w.Start(name, host)
 			l := one
 			if name[0] == 'd' {
 				l = other
 			}
-			on, legs[name] = append(on, m), w.Attach(m, name, l, kv.Rank{}, name[0] == 'p')
+			on, engines[name] = append(on, m), w.Attach(m, name, l, kv.Rank{}, name[0] == 'p')
 		}
 		for n, name := range []string{"p1", "p2", "d1", "d2"} {
 			begin(name, fmt.Sprintf("10.0.0.%d", 1+n))
 		}
 		carry := func(room uint64, p, d string) {
 			t.Helper()
-			r, err := legs[d].Decode.Receive(w.Ctx(time.Minute), node.ReceiveRequest{Room: room, Prefill: p, Length: 64, Wait: 5 * time.Second})
+			r, err := engines[d].Decode.Receive(w.Ctx(time.Minute), node.ReceiveRequest{Room: room, Prefill: p, Length: 64, Wait: 5 * time.Second})
 			if err != nil {
 				t.Errorf("%s to %s: %v", p, d, err)
 				return
 			}
 			since := time.Now()
-			sent := (&harness.Pair{Cluster: w, Prefill: []*harness.Engine{legs[p]}}).Send(harness.Ask{Room: room, Length: 64})
+			sent := (&harness.Pair{Cluster: w, Prefill: []*harness.Engine{engines[p]}}).Send(harness.Ask{Room: room, Length: 64})
 			if got, err := r.Wait(w.Ctx(time.Minute)); err != nil || !got.Complete || !sent[0].Complete {
 				t.Errorf("%s to %s: %+v, %v", p, d, got, err)
 			}
@@ -103,11 +102,11 @@ func TestFieldB60EveryNodeTellsItselfToWhoeverHasForgotten(t *testing.T) {
 		}
 		carry(1, "p1", "d1")
 		arm.Store(true)
-		begin("d3", "10.0.0.5") // something that the registry hears of
+		begin("d3", "10.0.0.5") // causes a message to the registry
 		select {
 		case <-on[0].Done():
 		case <-time.After(20 * time.Second):
-			t.Fatal("the node runs on without its registry")
+			t.Fatal("the node is still running without its registry")
 		}
 		on[0].Close(w.Ctx(5 * time.Second))
 		on[0].Down = true

@@ -21,8 +21,8 @@ func (p *process) awaitPair(ready func()) {
 	p.ask(p.env.Names.Registry(), &registry.AwaitPair{Prefill: "p", Decode: "d", Ready: ready, Over: func() bool { return p.dead }})
 }
 
-// pairs is what the registries say.
-func (d *day) pairs() string {
+// pairs formats the pair status of every registry.
+func (d *run) pairs() string {
 	var all []string
 	for _, h := range d.hosts {
 		if h.process == nil {
@@ -39,8 +39,8 @@ func (d *day) pairs() string {
 	return strings.Join(all, "; ")
 }
 
-// alive counts the actors that run, incarnations aside.
-func (d *day) alive() map[string]int {
+// alive counts the running actors by name, ignoring incarnations.
+func (d *run) alive() map[string]int {
 	all := map[string]int{}
 	for _, p := range d.processes {
 		for id, n := range p.alive {
@@ -54,8 +54,8 @@ func (d *day) alive() map[string]int {
 	return all
 }
 
-// others is which actors run that did not before, and the other way about.
-func (d *day) others(before map[string]int) (all []string) {
+// changedActors lists the actors whose count differs from before.
+func (d *run) changedActors(before map[string]int) (all []string) {
 	now := d.alive()
 	for id, n := range now {
 		if n != before[id] {
@@ -71,12 +71,12 @@ func (d *day) others(before map[string]int) (all []string) {
 	return all
 }
 
-// rest waits until every count is back, and the actors are those of before.
-func (d *day) rest(before map[string]int) {
+// rest waits until all resources are released and, unless before is nil, the same actors run as before.
+func (d *run) rest(before map[string]int) {
 	var open []string
 	for range 600 { // seconds
-		if open = d.notBack(); before != nil {
-			open = append(open, d.others(before)...)
+		if open = d.leaks(); before != nil {
+			open = append(open, d.changedActors(before)...)
 		}
 		if len(open) == 0 {
 			return
@@ -86,13 +86,13 @@ func (d *day) rest(before map[string]int) {
 	d.fail("not at rest after ten minutes: %s", strings.Join(open, "; "))
 }
 
-// notBack is what is not back at rest.
-func (d *day) notBack() (open []string) {
+// leaks lists the resources that are still held.
+func (d *run) leaks() (open []string) {
 	answers, sessions := 0, 0
 	if d.idleAfter == 0 {
 		sessions = len(d.hosts) - 1
 	}
-	for _, s := range d.seats {
+	for _, s := range d.slots {
 		s.engine.send(&actors.Inspect{Reply: func(h actors.Holding) {
 			answers++
 			if h.PagesFree != h.PagesTotal || h.SlotsFree != h.SlotsTotal || h.RowsFree != h.RowsTotal ||
@@ -104,27 +104,27 @@ func (d *day) notBack() (open []string) {
 	for _, h := range d.hosts {
 		h.process.ask(h.process.env.Names.Transport(), &actors.InspectTransport{Reply: func(n actors.InFlight) {
 			answers++
-			if want := (actors.InFlight{Sessions: sessions, Engines: len(h.seats)}); n != want {
+			if want := (actors.InFlight{Sessions: sessions, Engines: len(h.slots)}); n != want {
 				open = append(open, fmt.Sprintf("%s: in flight %+v, want %+v", h.name, n, want))
 			}
 		}})
 	}
 	d.loop.Run(10*time.Millisecond, nil)
-	if want := len(d.seats) + len(d.hosts); answers != want {
+	if want := len(d.slots) + len(d.hosts); answers != want {
 		open = append(open, fmt.Sprintf("%d of %d actors answer", answers, want))
 	}
 	return open
 }
 
-// end stops all, and wants that nobody stays.
-func (d *day) end() {
+// end stops every node and requires all actors to exit.
+func (d *run) end() {
 	for _, h := range d.hosts {
 		if h.process != nil {
 			h.process.tree.Stop()
 		}
 	}
 	d.loop.Run(time.Second, nil)
-	if left := d.others(nil); len(left) > 0 {
+	if left := d.changedActors(nil); len(left) > 0 {
 		d.fail("actors that do not end: %s", strings.Join(left, "; "))
 	}
 	for _, p := range d.processes {

@@ -18,12 +18,11 @@ import (
 	"kvferry/transport/rdma/mem"
 )
 
-// A node is asked to stop, whatever it is doing, and has five seconds for it. It stops,
-// twice asked or not; its peers hear that it left, and the rooms that it had a part in end
-// with that; under the same name it is a member again within two seconds.
-func TestFieldB42AStopEndsInTimeWhateverIsGoingOn(t *testing.T) {
+// A node is closed twice, with five seconds of grace, in various states. It stops in time, and its
+// peers' rooms fail because it left. Restarted under the same name, it pairs within two seconds.
+func TestCloseEndsInTimeInAnyState(t *testing.T) {
 	const grace = 5 * time.Second
-	for name, busy := range map[string]func(w *harness.Cluster, o *harness.One) (legs int, end chan node.Result){
+	for name, busy := range map[string]func(w *harness.Cluster, o *harness.One) (rooms int, end chan node.Result){
 		"at rest": func(*harness.Cluster, *harness.One) (int, chan node.Result) { return 0, nil },
 		"in the middle of a transfer": func(w *harness.Cluster, o *harness.One) (int, chan node.Result) {
 			end := make(chan node.Result, 1)
@@ -60,7 +59,7 @@ func TestFieldB42AStopEndsInTimeWhateverIsGoingOn(t *testing.T) {
 			harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 				w.Net.SetFaults(fabric.Faults{Latency: 200 * time.Microsecond, Hold: true})
 				o := harness.NewOne(w)
-				legs, end := busy(w, o)
+				rooms, end := busy(w, o)
 				since := time.Now()
 				for range 2 {
 					if err := o.A.Close(w.Ctx(grace)); err != nil {
@@ -68,19 +67,19 @@ func TestFieldB42AStopEndsInTimeWhateverIsGoingOn(t *testing.T) {
 					}
 				}
 				o.A.Down = true
-				if took := time.Since(since); took > grace+time.Second { // gossip's probes end
+				if took := time.Since(since); took > grace+time.Second { // plus the time for gossip's probes to end
 					t.Errorf("it stopped after %v", took)
 				}
-				for range legs {
+				for range rooms {
 					if got := <-end; got.Complete || !strings.Contains(got.Cause, "detached") && !strings.Contains(got.Cause, "left") {
-						t.Errorf("decode's room ended with %+v, want that the other left", got)
+						t.Errorf("decode's room ended with %+v, want the cause that prefill left", got)
 					}
 				}
 				w.Net.HealAll()
 				m := w.Start("a", "10.0.0.1")
 				w.Attach(m, "p", o.PrefillLayout, kv.Rank{}, true)
 				if name == "with a frozen peer" {
-					return // gossip has to find out first that it lives
+					return // gossip first has to learn that the node is alive
 				}
 				if err := o.B.WaitPaired(w.Ctx(2*time.Second), "p", "d"); err != nil {
 					t.Error(err)
@@ -100,10 +99,10 @@ func TestFieldB42AStopEndsInTimeWhateverIsGoingOn(t *testing.T) {
 	})
 }
 
-// A node comes back under its name at another address, at once or later. It is taken as
-// soon as the old one is known to be dead (at once, if it is), and the data goes to where
-// it is now. While the old one lives the newcomer is held back, and its log says by whom.
-func TestFieldB44ANameMayMoveOnceItsHolderIsDead(t *testing.T) {
+// A node restarts under its name at another address. It is accepted once the old node is known to be
+// dead, and data goes to the new address. While the old node lives, the contender is held back and logs
+// the old node's address.
+func TestANameMayMoveOnceItsHolderIsDead(t *testing.T) {
 	for _, gap := range []time.Duration{0, 5 * time.Second, time.Minute} {
 		t.Run(gap.String(), func(t *testing.T) {
 			harness.Test(t, func(t *testing.T, w *harness.Cluster) {
@@ -115,7 +114,7 @@ func TestFieldB44ANameMayMoveOnceItsHolderIsDead(t *testing.T) {
 				m := w.Start("b", "10.0.0.3")
 				d := w.Attach(m, "d", o.DecodeLayout, kv.Rank{}, false)
 				within := 2 * time.Second
-				if gap < 7*time.Second { // the most that gossip needs to call it dead
+				if gap < 7*time.Second { // the longest that gossip takes to declare a node dead
 					within = 7*time.Second - gap
 				}
 				if err := o.A.WaitPaired(w.Ctx(within), "p", "d"); err != nil {
@@ -136,11 +135,11 @@ func TestFieldB44ANameMayMoveOnceItsHolderIsDead(t *testing.T) {
 			w.Config = func(_ string, c *node.Config) { c.Log = zap.New(core) }
 			w.Start("b", "10.0.0.3")
 			time.Sleep(10 * time.Second)
-			if told := logs.FilterMessageSnippet("held back").All(); len(told) == 0 || !strings.Contains(fmt.Sprint(told[0].ContextMap()), "10.0.0.2") {
-				t.Errorf("the newcomer was told %v, want who is there", logs.All())
+			if logged := logs.FilterMessageSnippet("held back").All(); len(logged) == 0 || !strings.Contains(fmt.Sprint(logged[0].ContextMap()), "10.0.0.2") {
+				t.Errorf("the contender logged %v, want the address of the name's holder", logs.All())
 			}
 			if got := fmt.Sprint(o.A.Members()); strings.Contains(got, "10.0.0.3") {
-				t.Errorf("members are %s, want the newcomer held back", got)
+				t.Errorf("members are %s, want the contender held back", got)
 			}
 			p := &harness.Pair{Cluster: w, Prefill: []*harness.Engine{o.P}, Decode: o.D}
 			p.Complete(p.Carry(harness.Ask{Room: 1, Length: 64}, true))

@@ -11,11 +11,10 @@ import (
 	"kvferry/tests/harness"
 )
 
-// Hellos and their answers are up to two seconds late, and connections are given up after
-// one. An answer to a former hello changes nothing; when nothing is late any more, all
-// pairs are up within five seconds, on both sides. (Five and three nodes, and not 20 and
-// 40: the pairs have nothing in common.)
-func TestFieldB61LateHandshakesLeaveNoPairHalfConnected(t *testing.T) {
+// Handshake messages are up to two seconds late, and connections time out after one second. Answers to
+// earlier hellos must be ignored. Once the delays end, all pairs are ready on both sides within five
+// seconds. Eight nodes suffice, because pairs are independent.
+func TestLateHandshakesLeaveNoPairHalfConnected(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		w.Config = func(_ string, c *node.Config) {
 			c.Links.ConnectTimeout, c.Links.RedialMax = time.Second, time.Second
@@ -34,7 +33,7 @@ func TestFieldB61LateHandshakesLeaveNoPairHalfConnected(t *testing.T) {
 		}
 		time.Sleep(30 * time.Second)
 		w.Net.SetFaults(fabric.DefaultFaults)
-		time.Sleep(2 * time.Second) // what is under way
+		time.Sleep(2 * time.Second) // until the delayed messages have arrived
 		limit := w.Ctx(5 * time.Second)
 		for i := range p {
 			for k := range d {
@@ -62,10 +61,9 @@ func TestFieldB61LateHandshakesLeaveNoPairHalfConnected(t *testing.T) {
 	})
 }
 
-// Every pair of four and four nodes meets at once: each asks the other for what it has,
-// and none waits for an answer in a handler. The answers of one node are held back: only
-// its pairs are late.
-func TestFieldB67NodesThatAskEachOtherWaitForNobody(t *testing.T) {
+// Four prefill and four decode nodes exchange catalogs at the same time, so no handler may block on an
+// answer. The messages of one pair are held back, and only that pair is late.
+func TestConcurrentHandshakesDoNotBlockEachOther(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		one, other := harness.Layout(t, harness.SmallModel(), 1, 1, 16, kv.NHD, 16), harness.Layout(t, harness.SmallModel(), 1, 1, 8, kv.HND, 64)
 		w.Net.SetFaults(fabric.Faults{Latency: time.Millisecond, Hold: true})

@@ -11,11 +11,9 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// Whatever a caller says when it gives a room up, the other side hears of it at once:
-// five megabytes of text are cut, and bytes that are no text are replaced, before they are
-// in a message that could not be sent. Other messages of the pair do not notice, nor does
-// anybody take the peer for lost.
-func TestFieldB65NoWordOfACallerKeepsAMessageFromBeingSent(t *testing.T) {
+// An abort reason is truncated and made valid UTF-8, so that its message can always be sent. The other
+// side sees the abort at once, and later rooms of the pair are unaffected.
+func TestAnyAbortReasonReachesTheOtherSide(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		o := harness.NewOne(w)
 		p := &harness.Pair{Cluster: w, Prefill: []*harness.Engine{o.P}, Decode: o.D}
@@ -41,7 +39,7 @@ func TestFieldB65NoWordOfACallerKeepsAMessageFromBeingSent(t *testing.T) {
 					}
 				}
 				if took := time.Since(since); took > 50*time.Millisecond {
-					t.Errorf("reason %d of %s: it was heard after %v", n, side, took)
+					t.Errorf("reason %d of %s: the room ended after %v", n, side, took)
 				}
 				r.Free()
 				s.Free()
@@ -52,9 +50,8 @@ func TestFieldB65NoWordOfACallerKeepsAMessageFromBeingSent(t *testing.T) {
 	})
 }
 
-// The same of a model whose name is no text: its engine is not attached, for nobody could
-// be told of it.
-func TestFieldB65AModelThatCannotBeToldOfIsRefused(t *testing.T) {
+// An engine with such a model could not be announced to other nodes.
+func TestAModelIDWithInvalidUTF8IsRefused(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		a := w.Start("a", "10.0.0.1")
 		l := harness.Layout(t, harness.SmallModel(), 1, 1, 16, kv.NHD, 8)

@@ -14,13 +14,12 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// 600 engines come to a node, one batch after another, are paired with the engine of another
-// node, and go. Both nodes have as many descriptors and goroutines as before: an engine
-// costs none of its own, but for its memory while it is there.
-func TestSixHundredEnginesComeAndGo(t *testing.T) {
+// 600 engines attach in batches, pair with an engine on another node, and detach. The numbers of file
+// descriptors and goroutines must return to their earlier values.
+func TestSixHundredEnginesLeakNothing(t *testing.T) {
 	harness.Long(t, "600 engines")
 	if virtual.RaceDetector {
-		t.Skip("two nodes in one process: the library of remoting sets a logger for the process with each, which the race detector sees; .ci/run plays this without it")
+		t.Skip("the remoting library sets a global logger for each node, which is a race with two nodes in one process; .ci/run runs this test without the race detector")
 	}
 	const batch, batches = 20, 30
 	ctx := t.Context()
@@ -79,7 +78,7 @@ func TestSixHundredEnginesComeAndGo(t *testing.T) {
 		}
 		return len(all), runtime.NumGoroutine()
 	}
-	round(0) // whatever is made once, is
+	round(0) // warm-up for one-time allocations
 	time.Sleep(time.Second)
 	files, goroutines := count()
 	for n := range batches - 1 {
@@ -90,7 +89,7 @@ func TestSixHundredEnginesComeAndGo(t *testing.T) {
 		time.Sleep(100 * time.Millisecond)
 	}
 	t.Logf("%d descriptors and %d goroutines, before %d and %d", nowFiles, nowGoroutines, files, goroutines)
-	if nowFiles > files || nowGoroutines > goroutines+2 { // lanes come and go
+	if nowFiles > files || nowGoroutines > goroutines+2 { // the number of workers varies
 		t.Errorf("%d descriptors and %d goroutines after %d engines, want %d and %d as before", nowFiles, nowGoroutines, batch*batches, files, goroutines)
 	}
 }

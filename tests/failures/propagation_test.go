@@ -17,14 +17,12 @@ import (
 	"kvferry/transport/rdma/mem"
 )
 
-// Eight transfers to one decode instance stand still. They end at the limit, and hold up
-// nobody else: rooms to another instance keep their rate, and nothing is left of them.
-// (Rooms are 200 and not 1000: they show the same. There are no workers to wedge: what a
-// room waits for is a state with a deadline.)
-func TestFieldB35TransfersThatStandStillEndAndHoldUpNobody(t *testing.T) {
+// Eight transfers to one decode instance stall. They fail at the Progress limit and leak nothing, while
+// rooms to another instance keep their rate.
+func TestStalledTransfersFailWithoutDelayingOthers(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		f := newFiveWith(w, func(_ string, c *node.Config) { c.Rooms.Progress = time.Second })
-		q, d, e := f.legs["q"], f.legs["d"], f.legs["e"]
+		q, d, e := f.engines["q"], f.engines["d"], f.engines["e"]
 		free := &harness.Pair{Cluster: w, Prefill: []*harness.Engine{q}, Decode: e}
 		rate := func(first, rooms int) time.Duration {
 			since := time.Now()
@@ -34,7 +32,7 @@ func TestFieldB35TransfersThatStandStillEndAndHoldUpNobody(t *testing.T) {
 			return time.Since(since) / time.Duration(rooms)
 		}
 		base := rate(1000, 10)
-		f.silent.Store(f.nodes["d"].Host, time.Now().Add(time.Hour))
+		f.stalled.Store(f.nodes["d"].Host, time.Now().Add(time.Hour))
 		stuck := &harness.Pair{Cluster: w, Prefill: []*harness.Engine{q}, Decode: d}
 		since := time.Now()
 		var ends sync.WaitGroup
@@ -43,26 +41,26 @@ func TestFieldB35TransfersThatStandStillEndAndHoldUpNobody(t *testing.T) {
 				sent, received := stuck.Carry(harness.Ask{Room: uint64(1 + n), Length: 32, From: "q"}, true)
 				for _, r := range append(sent, received) {
 					if r.Complete || r.Kind != messages.CauseKind_CAUSE_NO_PROGRESS {
-						t.Errorf("a room that stands still ended with %+v", r)
+						t.Errorf("a stalled room ended with %+v", r)
 					}
 				}
 				if took := time.Since(since); took > 1500*time.Millisecond {
-					t.Errorf("a room that stands still took %v, want a second and what its legs take", took)
+					t.Errorf("a stalled room ended after %v, want at most 1.5s", took)
 				}
 			})
 		}
 		if now := rate(2000, 200); now > base*10/9 {
-			t.Errorf("a room of others takes %v, before it took %v", now, base)
+			t.Errorf("an unrelated room takes %v, want about %v as before", now, base)
 		}
 		ends.Wait()
-		f.silent.Clear()
+		f.stalled.Clear()
 		free.AtRest()
 	})
 }
 
-// The path from prefill to one of four decode ranks breaks in the middle of a room. All
-// four and prefill hear of it within a second of each other, with one reason.
-func TestFieldB72EveryReceiverHearsOfTheFailureOfOne(t *testing.T) {
+// The path from prefill to one of four decode ranks breaks during a room. All five engines fail within a
+// second of each other, with the same cause.
+func TestAFailureOfOneReceiverReachesAll(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		w.Fate = func(string, string, *rdma.Write) mem.Fate { return mem.Fate{Delay: 5 * time.Millisecond} }
 		w.Config = func(_ string, c *node.Config) { c.Rooms.WriteBytes = 512 }
@@ -100,7 +98,7 @@ func TestFieldB72EveryReceiverHearsOfTheFailureOfOne(t *testing.T) {
 				first = e
 			}
 			if e.Complete || e.Cause != first.Cause || e.at.Sub(first.at) > time.Second {
-				t.Errorf("a leg ended %v after the first with %+v, want %q", e.at.Sub(first.at), e.Result, first.Cause)
+				t.Errorf("a caller ended %v after the first with %+v, want %q", e.at.Sub(first.at), e.Result, first.Cause)
 			}
 		}
 		t.Log(first.Cause)
@@ -110,9 +108,9 @@ func TestFieldB72EveryReceiverHearsOfTheFailureOfOne(t *testing.T) {
 	})
 }
 
-// A node with 16 engines is killed. Whoever has rooms with them hears of the loss of each,
-// once; when the node comes back, nothing that was said of its former life ends anything.
-func TestFieldB68TheLossOfEachEngineOfANodeIsToldOnce(t *testing.T) {
+// A node with 16 engines crashes, and the paired engine gets one EngineLost for each. After the node
+// restarts, no report about its previous incarnation fails a room.
+func TestEachEngineOfADeadNodeIsReportedLostOnce(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		lost := &tally{}
 		w.Config = func(host string, c *node.Config) {

@@ -17,13 +17,9 @@ import (
 	"kvferry/tests/harness"
 )
 
-// Other faults that were seen, each of which is a sentence in docs/field-faults.md.
-
-// Two minutes pass in which nobody asks for anything, then one of five nodes dies. Nothing
-// is said in that time, which is longer than all that happens by itself takes; afterwards
-// those who are left tell each other nothing anew of the engines that they have; and the
-// next room is as the first would have been.
-func TestFieldSeenNobodyIsAskedAgainBecauseOneDied(t *testing.T) {
+// Five nodes are idle for two minutes, longer than any periodic timer, and neither log nor send
+// catalogs. Then one dies. The others still send no catalog, and the next room completes.
+func TestNoCatalogIsResentWhenANodeDies(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		var catalogs atomic.Int64
 		core, logs := observer.New(zap.InfoLevel)
@@ -39,22 +35,21 @@ func TestFieldSeenNobodyIsAskedAgainBecauseOneDied(t *testing.T) {
 		logs.TakeAll()
 		before := catalogs.Load()
 		time.Sleep(2 * time.Minute)
-		if said := logs.TakeAll(); len(said) > 0 || catalogs.Load() != before {
-			t.Errorf("in two idle minutes %d catalogs were said, and %v", catalogs.Load()-before, said)
+		if logged := logs.TakeAll(); len(logged) > 0 || catalogs.Load() != before {
+			t.Errorf("in two idle minutes: got %d catalogs and the log lines %v, want none", catalogs.Load()-before, logged)
 		}
 		w.Crash(f.nodes["e"])
 		time.Sleep(20 * time.Second)
 		if n := catalogs.Load() - before; n != 0 {
-			t.Errorf("%d catalogs were said because a node died", n)
+			t.Errorf("%d catalogs were sent because a node died", n)
 		}
-		o := &harness.Pair{Cluster: w, Prefill: []*harness.Engine{f.legs["q"]}, Decode: f.legs["d"]}
+		o := &harness.Pair{Cluster: w, Prefill: []*harness.Engine{f.engines["q"]}, Decode: f.engines["d"]}
 		o.Complete(o.Carry(harness.Ask{Room: 1, Length: 64, From: "q"}, true))
 	})
 }
 
-// Nodes come while the engines of another one change: 16 handshakes see memory that is
-// registered and let go all the time. All of them end, and who is left is paired.
-func TestFieldSeenNodesComeWhileEnginesChange(t *testing.T) {
+// 16 handshakes run while a node keeps attaching and detaching engines. The surviving nodes must pair.
+func TestNodesMayJoinWhileEnginesChange(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		one := harness.Layout(t, harness.SmallModel(), 1, 1, 16, kv.NHD, 8)
 		a := w.Start("a", "10.0.0.1")
@@ -97,10 +92,9 @@ func TestFieldSeenNodesComeWhileEnginesChange(t *testing.T) {
 	})
 }
 
-// Both legs of a request begin together, and prefill computes for a minute before there is
-// anything to send. Decode waits as long as its caller said, and no limit of the writing
-// has begun; if that is too short, the reason is that prefill wrote nothing.
-func TestFieldSeenComputingIsNotChargedToTheWriting(t *testing.T) {
+// Both sides open a room together, and prefill computes for a minute before it sends. Only the caller's
+// Wait applies during that time. If Wait is too short, the cause is that prefill wrote nothing.
+func TestComputeTimeDoesNotCountAgainstWriteLimits(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		o := harness.NewOne(w)
 		for n, wait := range []time.Duration{2 * time.Minute, 50 * time.Second} {

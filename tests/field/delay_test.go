@@ -9,13 +9,13 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// pumped is a provider whose events go through other hands.
+// pumped is a provider whose events pass through a filter.
 type pumped struct {
 	rdma.Provider
 	events *rdma.Events
 }
 
-// pump has each event passed on by take, until the provider is closed.
+// pump calls take for each event of p until p is closed. Poll returns only what take pushes to events.
 func pump(p rdma.Provider, take func(rdma.Event)) pumped {
 	out := pumped{p, rdma.NewEvents()}
 	go func() {
@@ -38,11 +38,11 @@ func (p pumped) Poll(ctx context.Context, evs []rdma.Event) (int, error) {
 	return p.events.Poll(ctx, evs)
 }
 
-// overtaking is a provider whose writes take four ways of unlike lengths, and which says of
-// each at once that it has landed: the word on a write overtakes its bytes.
+// overtaking is a provider whose writes take four paths with different delays. It reports each write as
+// landed at once, so completions overtake the data.
 type overtaking struct {
 	pumped
-	late atomic.Int64 // writes that landed after that
+	late atomic.Int64 // writes that landed after their completion
 	turn atomic.Int64
 }
 
@@ -51,7 +51,7 @@ func overtake(p rdma.Provider) *overtaking {
 	ready := make(chan bool)
 	o.pumped = pump(p, func(ev rdma.Event) {
 		<-ready
-		if _, told := ev.(rdma.Completed); !told {
+		if _, completed := ev.(rdma.Completed); !completed {
 			o.events.Push(ev)
 		}
 	})
@@ -61,9 +61,9 @@ func overtake(p rdma.Provider) *overtaking {
 
 func (o *overtaking) Post(s rdma.SessionID, ws []*rdma.Write) error {
 	for _, w := range ws {
-		way := []time.Duration{500 * time.Millisecond, 0, 170 * time.Millisecond, 40 * time.Millisecond}[o.turn.Add(1)%4]
-		time.AfterFunc(way, func() {
-			if o.Provider.Post(s, []*rdma.Write{w}) == nil && way > 0 {
+		latency := []time.Duration{500 * time.Millisecond, 0, 170 * time.Millisecond, 40 * time.Millisecond}[o.turn.Add(1)%4]
+		time.AfterFunc(latency, func() {
+			if o.Provider.Post(s, []*rdma.Write{w}) == nil && latency > 0 {
 				o.late.Add(1)
 			}
 		})
@@ -76,19 +76,19 @@ func landed(s rdma.SessionID, id rdma.WriteID, tag rdma.Tag, bytes uint64) rdma.
 	return rdma.Completed{Session: s, ID: id, Tag: tag, Outcome: rdma.Landed, Bytes: bytes, Arrivals: []rdma.Arrival{{Count: 1}}}
 }
 
-// longWire is a provider whose writes that mem calls late are on their way for that long: it
-// says that they landed when they have. Who gives them up before hears that nobody knows,
-// and they land all the same, unless the receiver fences them.
+// longWire is a provider that keeps mem's late writes in flight and reports them as landed after its
+// latency. If the session ends or is quiesced first, their outcome is unknown, and they still land
+// unless the receiver fences them.
 type longWire struct {
 	pumped
-	way time.Duration
+	latency time.Duration
 
 	mu     sync.Mutex
-	flying map[rdma.WriteID]rdma.Completed // ids are those of one room: tests have one on this wire
+	flying map[rdma.WriteID]rdma.Completed // IDs are per room; tests use only one room here
 }
 
-func lengthen(p rdma.Provider, way time.Duration) *longWire {
-	l := &longWire{way: way, flying: map[rdma.WriteID]rdma.Completed{}}
+func lengthen(p rdma.Provider, latency time.Duration) *longWire {
+	l := &longWire{latency: latency, flying: map[rdma.WriteID]rdma.Completed{}}
 	ready := make(chan bool)
 	l.pumped = pump(p, func(ev rdma.Event) {
 		<-ready
@@ -111,7 +111,7 @@ func (l *longWire) fly(c rdma.Completed) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.flying[c.ID] = c
-	time.AfterFunc(l.way, func() {
+	time.AfterFunc(l.latency, func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		if _, ok := l.flying[c.ID]; ok {
@@ -121,7 +121,7 @@ func (l *longWire) fly(c rdma.Completed) {
 	})
 }
 
-// lose says of all that are on their way that their end is not known.
+// lose reports an unknown outcome for every write in flight.
 func (l *longWire) lose() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

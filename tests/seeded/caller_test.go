@@ -10,20 +10,20 @@ import (
 	"kvferry/messages"
 )
 
-// lastRooms is the first of the rooms that begin when the faults are over. They complete.
+// lastRooms is the first number of the rooms that begin after the faults and must complete.
 const lastRooms = 999
 
 // attempt is one attempt of one room: a caller on each engine.
 type attempt struct {
 	id             messages.RoomID
 	length, prefix uint64
-	legs           []*seededLeg
+	callers        []*caller
 }
 
-// seededLeg is a caller, who lives in the loop: all that it does is a message or a timer.
-type seededLeg struct {
+// caller uses one engine for one attempt. It runs in the loop, driven only by messages and timers.
+type caller struct {
 	*attempt
-	day    *day
+	run    *run
 	name   string
 	at     *attachment // nil: not opened yet, or never
 	handle actors.Handle
@@ -35,43 +35,43 @@ type seededLeg struct {
 	over          bool // ended, refused, or its engine is gone
 }
 
-// seed of the bytes: what one attempt left is no other's.
+// pattern returns the seed of the bytes, which differs between attempts.
 func (a *attempt) pattern() uint64 { return a.id.Room*16 + uint64(a.id.Attempt) }
 
 // open begins an attempt. One of its callers may give up.
-func (d *day) open(room uint64, number uint32, length, prefix uint64, abort bool) *attempt {
+func (d *run) open(room uint64, number uint32, length, prefix uint64, abort bool) *attempt {
 	a := &attempt{id: messages.RoomID{Room: room, Attempt: number}, length: length, prefix: prefix}
 	d.attempts = append(d.attempts, a)
-	d.tell("room %s begins: [%d,%d)", a.id, prefix, length)
-	for _, s := range d.seats {
-		l := &seededLeg{attempt: a, day: d, name: fmt.Sprintf("room %s of %s %s", a.id, s.instance, s.rank)}
-		a.legs = append(a.legs, l)
+	d.trace("room %s begins: [%d,%d)", a.id, prefix, length)
+	for _, s := range d.slots {
+		l := &caller{attempt: a, run: d, name: fmt.Sprintf("room %s of %s %s", a.id, s.instance, s.rank)}
+		a.callers = append(a.callers, l)
 		d.loop.AfterFunc(d.upTo(300*time.Millisecond), func() { l.open(s) })
 	}
 	if abort {
-		d.loop.AfterFunc(d.upTo(2*time.Second), a.legs[d.rng.IntN(len(a.legs))].abort)
+		d.loop.AfterFunc(d.upTo(2*time.Second), a.callers[d.rng.IntN(len(a.callers))].abort)
 	}
 	return a
 }
 
-func (l *seededLeg) abort() {
+func (l *caller) abort() {
 	if l.at != nil && !l.over {
-		l.day.tell("%s gives up", l.name)
+		l.run.trace("%s gives up", l.name)
 		l.at.send(&actors.AbortRoom{Room: l.id, Handle: l.handle, Reason: "seeded"})
 	}
 }
 
-func (l *seededLeg) open(s *seat) {
+func (l *caller) open(s *slot) {
 	l.at = s.engine
 	if l.at == nil || !l.at.serving {
-		if l.id.Room >= lastRooms { // it asks again
-			l.day.loop.AfterFunc(100*time.Millisecond, func() { l.open(s) })
+		if l.id.Room >= lastRooms { // retry
+			l.run.loop.AfterFunc(100*time.Millisecond, func() { l.open(s) })
 			return
 		}
-		l.refuse(fmt.Errorf("no engine is there"))
+		l.refuse(fmt.Errorf("no engine is attached"))
 		return
 	}
-	l.at.legs = append(l.at.legs, l)
+	l.at.callers = append(l.at.callers, l)
 	l.handle = actors.Handle(l.at.process.env.NextID())
 	const wait = 20 * time.Second
 	if s.role == messages.Role_ROLE_PREFILL {
@@ -81,23 +81,23 @@ func (l *seededLeg) open(s *seat) {
 	l.at.send(&actors.OpenReceive{Room: l.id, Handle: l.handle, Prefill: "p", Prefix: l.prefix, Length: l.length, Wait: wait, Opened: l.onOpened, Ended: l.onEnded})
 }
 
-// refuse ends a leg that was not opened. Mostly somebody then gives up the others, which
-// would wait for it.
-func (l *seededLeg) refuse(err error) {
+// refuse ends a caller whose room was not opened. It usually aborts the other callers, which would
+// otherwise wait for this one.
+func (l *caller) refuse(err error) {
 	l.refused, l.over = err, true
-	if l.day.chance(0.8) {
-		for _, o := range l.legs {
-			l.day.loop.AfterFunc(l.day.upTo(400*time.Millisecond), o.abort)
+	if l.run.chance(0.8) {
+		for _, o := range l.callers {
+			l.run.loop.AfterFunc(l.run.upTo(400*time.Millisecond), o.abort)
 		}
 	}
 }
 
-func (l *seededLeg) onOpened(o *actors.Opened, err error) {
+func (l *caller) onOpened(o *actors.Opened, err error) {
 	if l.answers++; l.answers > 1 {
-		l.day.fail("%s: opened %d times", l.name, l.answers)
+		l.run.fail("%s: opened %d times", l.name, l.answers)
 	}
 	if l.at.process.dead {
-		return // so is who asked
+		return // the caller died with its process
 	}
 	if err != nil {
 		l.refuse(err)
@@ -105,14 +105,14 @@ func (l *seededLeg) onOpened(o *actors.Opened, err error) {
 	}
 	l.place = o.At
 	l.at.give(l, o.At)
-	if l.at.seat.role == messages.Role_ROLE_PREFILL {
+	if l.at.slot.role == messages.Role_ROLE_PREFILL {
 		l.compute(0)
 	}
 }
 
 // compute fills the pages, chunk by chunk.
-func (l *seededLeg) compute(from uint64) {
-	d := l.day
+func (l *caller) compute(from uint64) {
+	d := l.run
 	d.loop.AfterFunc(d.upTo(50*time.Millisecond), func() {
 		if l.over || from == l.length {
 			return
@@ -127,8 +127,8 @@ func (l *seededLeg) compute(from uint64) {
 	})
 }
 
-func (l *seededLeg) onEnded(e *actors.Ended) {
-	d := l.day
+func (l *caller) onEnded(e *actors.Ended) {
+	d := l.run
 	if l.ends++; l.ends > 1 || l.answers != 1 {
 		d.fail("%s: ended %d times, opened %d times", l.name, l.ends, l.answers)
 	}
@@ -136,10 +136,10 @@ func (l *seededLeg) onEnded(e *actors.Ended) {
 		return
 	}
 	l.ended, l.over = e, true
-	if l.at.seat.role == messages.Role_ROLE_PREFILL {
-		l.at.Fill(0, l.place, 0, l.length) // the pages are the caller's, and it does as it likes
+	if l.at.slot.role == messages.Role_ROLE_PREFILL {
+		l.at.Fill(0, l.place, 0, l.length) // the caller owns the pages and may overwrite them
 	}
-	l.check("when it was told")
+	l.check("at completion")
 	free := func() {
 		if !l.at.gone {
 			l.check("when it was freed")
@@ -153,19 +153,19 @@ func (l *seededLeg) onEnded(e *actors.Ended) {
 	d.loop.AfterFunc(d.upTo(2*time.Second), free)
 }
 
-// check looks at the bytes of a decode leg that is complete.
-func (l *seededLeg) check(when string) {
-	if !l.ended.Outcome.GetComplete() || l.at.seat.role == messages.Role_ROLE_PREFILL {
+// check verifies the bytes of a decode caller whose room is complete.
+func (l *caller) check(when string) {
+	if !l.ended.Outcome.GetComplete() || l.at.slot.role == messages.Role_ROLE_PREFILL {
 		return
 	}
 	if wrong := l.at.Wrong(l.pattern(), l.place, l.prefix, l.length); wrong > 0 {
-		l.day.fail("%s: %d bytes are wrong %s", l.name, wrong, when)
+		l.run.fail("%s: %d bytes are wrong %s", l.name, wrong, when)
 	}
 }
 
-// known is how a leg ended, where its caller can know: not where its engine is gone, and
-// not where it was told that nobody knows.
-func (l *seededLeg) known() (complete, known bool) {
+// known returns the outcome and whether the caller knows it. It does not if its engine is gone, it was
+// excused, or the outcome was reported as unknown.
+func (l *caller) known() (complete, known bool) {
 	switch {
 	case l.at == nil || l.refused != nil:
 		return false, true
@@ -176,13 +176,13 @@ func (l *seededLeg) known() (complete, known bool) {
 	return false, kind != messages.CauseKind_CAUSE_UNKNOWN_OUTCOME && !(l.at.gone && kind == messages.CauseKind_CAUSE_DETACHED)
 }
 
-// agree wants one outcome for all who know it. Of a room that is all cached, prefill may
-// be no participant.
-func (a *attempt) agree(d *day) {
-	var complete, failed *seededLeg
-	for _, l := range a.legs {
+// agree requires the same outcome from all callers that know it. Prefill need not take part in a fully
+// cached room.
+func (a *attempt) agree(d *run) {
+	var complete, failed *caller
+	for _, l := range a.callers {
 		if !l.over {
-			d.fail("%s: nobody told how it ended", l.name)
+			d.fail("%s: no result", l.name)
 		}
 		if l.at != nil && !l.at.gone && l.refused == nil && l.ends != 1 {
 			d.fail("%s: ended %d times", l.name, l.ends)
@@ -200,19 +200,19 @@ func (a *attempt) agree(d *day) {
 	}
 }
 
-// full says whether an attempt failed for want of pages.
+// full reports whether an attempt failed for lack of pages.
 func (a *attempt) full() bool {
-	return slices.ContainsFunc(a.legs, func(l *seededLeg) bool {
+	return slices.ContainsFunc(a.callers, func(l *caller) bool {
 		return l.ended != nil && l.ended.Outcome.GetCause().GetKind() == messages.CauseKind_CAUSE_NO_CAPACITY
 	})
 }
 
-func (l *seededLeg) prefill() bool {
-	return l.at == nil || l.at.seat.role == messages.Role_ROLE_PREFILL
+func (l *caller) prefill() bool {
+	return l.at == nil || l.at.slot.role == messages.Role_ROLE_PREFILL
 }
 
-// how is the kind of end, for statistics.
-func (l *seededLeg) how() string {
+// how classifies the result for statistics.
+func (l *caller) how() string {
 	switch {
 	case l.refused != nil:
 		return "refused"
@@ -224,7 +224,7 @@ func (l *seededLeg) how() string {
 	return l.ended.Outcome.GetCause().GetKind().String()
 }
 
-func (l *seededLeg) end() string {
+func (l *caller) end() string {
 	switch {
 	case l.refused != nil:
 		return fmt.Sprintf("%s: refused: %v", l.name, l.refused)

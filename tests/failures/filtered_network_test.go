@@ -15,25 +15,25 @@ import (
 	"kvferry/tests/harness"
 )
 
-// A filter lets only packets through to a node, or only streams. Without streams neither
-// messages nor data reach it, and gossip says that it lives: a busy pair is not used after
-// three seconds all the same, and who asks for it hears why. Without packets gossip falls
-// back on streams: the node stays, and is warned of once.
-func TestFieldB47HalfANetworkNeitherHidesNorFlaps(t *testing.T) {
+// A firewall blocks either streams or packets to a node. Without streams, gossip still sees the node
+// alive, but a pair in use stops being ready within three seconds, and requests fail with the reason.
+// Without packets, gossip falls back to streams: the node stays a member, and each node warns at most
+// once.
+func TestBlockedStreamsOrPacketsAreReportedWithoutFlapping(t *testing.T) {
 	t.Run("no streams", func(t *testing.T) {
 		harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 			f := newFive(w)
 			d := f.nodes["d"]
-			used := &harness.Pair{Cluster: w, Decode: f.legs["d"], Prefill: []*harness.Engine{f.legs["q"]}}
+			used := &harness.Pair{Cluster: w, Decode: f.engines["d"], Prefill: []*harness.Engine{f.engines["q"]}}
 			used.Complete(used.Carry(harness.Ask{Room: 9, Length: 32, From: "q"}, true))
-			stop := f.others([]string{"q"}, "e", 1<<20)
+			stop := f.keepBusy([]string{"q"}, "e", 1<<20)
 			for _, m := range f.nodes {
 				if m != d {
 					w.Net.CutStreams(m.Host, d.Host)
 					w.Net.CutMessages(m.Host, d.Host)
 				}
 			}
-			f.silent.Store(d.Host, time.Now().Add(time.Hour))
+			f.stalled.Store(d.Host, time.Now().Add(time.Hour))
 			time.Sleep(3 * time.Second)
 			s, err := f.nodes["q"].Status(w.Ctx(time.Second))
 			if err != nil {
@@ -44,9 +44,9 @@ func TestFieldB47HalfANetworkNeitherHidesNorFlaps(t *testing.T) {
 					t.Errorf("%s and %s are %v: %v", p.Prefill, p.Decode, p.State, p.Reasons)
 				}
 			}
-			got := (&harness.Pair{Cluster: w, Decode: f.legs["d"]}).Receive(harness.Ask{Room: 1, Length: 32, From: "q", Wait: 5 * time.Second})
+			got := (&harness.Pair{Cluster: w, Decode: f.engines["d"]}).Receive(harness.Ask{Room: 1, Length: 32, From: "q", Wait: 5 * time.Second})
 			if got.Complete || !strings.Contains(got.Cause, "no answer from node q#") {
-				t.Errorf("decode ended with %+v, want whom it does not reach", got)
+				t.Errorf("decode ended with %+v, want a cause that names the unreachable node", got)
 			}
 			// The links to p are idle. The first room finds the fault, and the next one names it.
 			for i, want := range []string{"prefill p", "no answer from node p"} {
@@ -56,12 +56,12 @@ func TestFieldB47HalfANetworkNeitherHidesNorFlaps(t *testing.T) {
 				}
 			}
 			if n := stop(); n < 40 {
-				t.Errorf("only %d rooms of others", n)
+				t.Errorf("only %d unrelated rooms completed", n)
 			}
 			if n := len(f.nodes["q"].Members()); n != 5 {
 				t.Errorf("%d members, want 5", n)
 			}
-			f.silent.Clear()
+			f.stalled.Clear()
 			w.Net.HealAll()
 		})
 	})
@@ -76,31 +76,31 @@ func TestFieldB47HalfANetworkNeitherHidesNorFlaps(t *testing.T) {
 				}
 			}
 			time.Sleep(time.Minute)
-			said := map[string]int{}
+			logged := map[string]int{}
 			for _, e := range logs.All() {
 				if e.Level >= zap.WarnLevel || strings.HasPrefix(e.Message, "member") {
-					said[e.Message]++
+					logged[e.Message]++
 				}
 			}
-			t.Log(said)
-			for text, n := range said {
+			t.Log(logged)
+			for text, n := range logged {
 				if n > len(f.nodes) || strings.HasPrefix(text, "member") {
 					t.Errorf("%d times: %s", n, text)
 				}
 			}
-			if len(said) == 0 {
-				t.Error("nobody warns")
+			if len(logged) == 0 {
+				t.Error("no node logged a warning")
 			}
-			o := &harness.Pair{Cluster: w, Prefill: []*harness.Engine{f.legs["q"]}, Decode: f.legs["d"]}
+			o := &harness.Pair{Cluster: w, Prefill: []*harness.Engine{f.engines["q"]}, Decode: f.engines["d"]}
 			o.Complete(o.Carry(harness.Ask{Room: 1, Length: 64, From: "q"}, true))
 		})
 	})
 }
 
-// Each side numbers its callers for itself; on the wire there is the room, which both were
-// told. Of four prefill ranks that hold the same, those that nobody chose are released as
-// soon as the others. What names a room that nobody knows is answered, and changes nothing.
-func TestFieldB50OneIDOfARoomOnEveryMessage(t *testing.T) {
+// Caller handles are local to a node; messages carry only the room ID that both sides were given. Of
+// four prefill ranks with identical data, those not chosen to write free their pages as soon as the
+// others. A message for an unknown room is answered and changes nothing.
+func TestEveryMessageCarriesTheSharedRoomID(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		answers, others := &tally{}, &tally{}
 		w.Config = func(_ string, c *node.Config) {
@@ -121,7 +121,7 @@ func TestFieldB50OneIDOfARoomOnEveryMessage(t *testing.T) {
 			Prefill: w.AttachInstance("p", harness.Layout(t, mla, 4, 1, 16, kv.NHD, 64), true, a, b),
 			Decode:  w.AttachInstance("d", harness.Layout(t, mla, 2, 1, 16, kv.NHD, 64), false, c),
 		}
-		for n, e := range o.Prefill { // so that no two count alike
+		for n, e := range o.Prefill { // make the ranks' handle counters differ
 			for range n {
 				_, _ = e.Prefill.Holding(w.Ctx(time.Second))
 				if s, err := e.Prefill.Open(w.Ctx(time.Second), node.SendRequest{Room: 1 << 40, Attempt: 1, Tokens: 1, Wait: time.Second}); err == nil {
@@ -138,7 +138,7 @@ func TestFieldB50OneIDOfARoomOnEveryMessage(t *testing.T) {
 		excused := 0
 		for n, r := range append(sent, received...) {
 			if !r.Complete {
-				t.Errorf("leg %d: %s", n, r.Cause)
+				t.Errorf("caller %d: %s", n, r.Cause)
 			}
 			if r.Excused {
 				excused++
