@@ -1,0 +1,46 @@
+package scalesim
+
+import "time"
+
+const (
+	// latency is the one-way delay of the network. It is high for one site, because handling a message takes
+	// no virtual time.
+	latency = time.Millisecond
+
+	// startSpread is the time within which processes that are started together come up.
+	startSpread = time.Second
+
+	// partitionLength is more than twice the suspicion period of gossip at 1,000 nodes.
+	partitionLength = 15 * time.Second
+
+	// rollingBatches makes a rolling restart take down a fifth of the instances at a time, or at least one.
+	rollingBatches = 5
+
+	// progressEvery is how often a long wait is reported.
+	progressEvery = 20 * time.Second
+
+	// window is how long traffic is counted. It spans two rounds of gossip's slowest timer, Timing.Rejoin.
+	window = 10 * time.Second
+
+	// pollEvery is the resolution of the reported times.
+	pollEvery = 100 * time.Millisecond
+
+	// patience limits each wait, so that a cluster that never recovers fails the run.
+	patience = 10 * time.Minute
+
+	// quietPackets is the rate per node and second below which gossip has no news left to repeat. Probes and
+	// their answers take 4 packets, and news takes up to 30.
+	quietPackets = 4.5
+
+	// timersExpire is longer than the timers that outlive a closed memberlist.
+	timersExpire = time.Minute
+)
+
+// The model sets the size of a description. The pools are large enough that no room waits for pages.
+const (
+	model      = "llama-3.1-8b"
+	pageTokens = 64
+	poolPages  = 1024
+	poolRooms  = 64
+	roomTokens = 1024
+)
