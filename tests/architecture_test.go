@@ -72,6 +72,7 @@ var mayImport = map[string]string{
 	"internal/demo":          "*",
 	"internal/clusterbench":  "*",
 	"internal/roombench":     "*",
+	"internal/scalesim":      "*",
 	"internal/settings":      "*",
 	"internal/cli":           "*",
 	"cmd/kvferry":            "*",

@@ -109,7 +109,7 @@ func TestPurityTestSeesWhatItIsFor(t *testing.T) {
 var mayReadClock = []string{
 	"cmd/", "examples/", "cluster/", "transport/", "node/", "tests/", "actors/env.go",
 	"internal/agent/", "internal/certs/", "internal/filewatch/", "internal/cli/", "internal/ctl/", "internal/demo/", "internal/provider/", "internal/preflight/", "internal/relay/",
-	"internal/observe/", "internal/survey/", "internal/web/", "internal/roombench/", "internal/clusterbench/", "internal/socket/", "internal/tracing/",
+	"internal/observe/", "internal/survey/", "internal/web/", "internal/roombench/", "internal/clusterbench/", "internal/scalesim/", "internal/socket/", "internal/tracing/",
 }
 
 func TestOnlyTheEdgesReadTheClock(t *testing.T) {

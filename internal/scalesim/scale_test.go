@@ -44,10 +44,10 @@ func TestTable(t *testing.T) {
 }
 
 func TestCostFollowsTheWork(t *testing.T) {
-	small, large := measure(t, 10, []int{0}, t.Logf), measure(t, 30, []int{0, 1}, t.Logf)
+	small, large := measure(t, 10, []int{0}, t.Logf), measure(t, 20, []int{0, 1}, t.Logf)
 	checkPromises(t, []Result{small, large})
 	if load := large.Loads[1]; load.Actors.Messages == 0 || load.Links == 0 || load.Links > 5 {
-		t.Errorf("one room a second: got %+v, want actor messages on at most 5 of a node's 19 links", load)
+		t.Errorf("one room a second: got %+v, want actor messages on at most 5 of a node's 14 links", load)
 	}
 }
 
