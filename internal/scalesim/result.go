@@ -44,16 +44,23 @@ func Tables(results []Result) string {
 	header("nodes", "instances × DP × TP", "rooms/s", "gossip messages/s", "gossip bytes/s", "actor messages/s", "actor bytes/s", "links up")
 	for _, r := range results {
 		for _, l := range r.Loads {
-			fmt.Fprintf(&b, "| %d | %d × %d × %d | %d | %.1f | %.0f | %.1f | %.0f | %.1f |\n", r.Shape.nodes(), r.Shape.Instances, r.Shape.DP, r.Shape.TP,
-				l.Rooms, l.Gossip.Messages, l.Gossip.Bytes, l.Actors.Messages, l.Actors.Bytes, l.Links)
+			fmt.Fprintf(&b, "| %d | %d × %d × %d | %s |\n", r.Shape.nodes(), r.Shape.Instances, r.Shape.DP, r.Shape.TP, l.cells())
 		}
 	}
 	header("nodes", "event", "whole after", "quiet after", "gossip kB", "actor messages", "actor kB", "peak handshakes", "fetches: mean, most")
 	for _, r := range results {
 		for _, w := range r.Waves {
-			fmt.Fprintf(&b, "| %d | %s | %.1f s | %.0f s | %.0f | %.0f | %.0f | %d | %.2f, %d |\n", r.Shape.nodes(), w.Name, w.Whole.Seconds(), w.Quiet.Seconds(),
-				w.Gossip.Bytes/1e3, w.Actors.Messages, w.Actors.Bytes/1e3, w.Handshakes, w.Fetches, w.FetchesMost)
+			fmt.Fprintf(&b, "| %d | %s |\n", r.Shape.nodes(), w.cells())
 		}
 	}
 	return b.String()
+}
+
+func (l Load) cells() string {
+	return fmt.Sprintf("%d | %.1f | %.0f | %.1f | %.0f | %.1f", l.Rooms, l.Gossip.Messages, l.Gossip.Bytes, l.Actors.Messages, l.Actors.Bytes, l.Links)
+}
+
+func (w Wave) cells() string {
+	return fmt.Sprintf("%s | %.1f s | %.0f s | %.0f | %.0f | %.0f | %d | %.2f, %d", w.Name, w.Whole.Seconds(), w.Quiet.Seconds(),
+		w.Gossip.Bytes/1e3, w.Actors.Messages, w.Actors.Bytes/1e3, w.Handshakes, w.Fetches, w.FetchesMost)
 }

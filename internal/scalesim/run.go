@@ -48,7 +48,7 @@ func Run(shape Shape, roomRates []int, progress func(format string, args ...any)
 	wave := func(name string, disturb func() time.Time) {
 		if s.err == nil {
 			w := s.measureWave(name, disturb)
-			progress("%+v", w)
+			progress("%s", w.cells())
 			r.Waves = append(r.Waves, w)
 		}
 	}
@@ -56,7 +56,7 @@ func Run(shape Shape, roomRates []int, progress func(format string, args ...any)
 	for _, rate := range roomRates {
 		if s.err == nil {
 			load := s.measureLoad(rate)
-			progress("%+v", load)
+			progress("rooms/s: %s", load.cells())
 			r.Loads = append(r.Loads, load)
 		}
 	}

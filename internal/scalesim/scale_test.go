@@ -31,6 +31,7 @@ func TestTable(t *testing.T) {
 		t.Skip("needs -table")
 	}
 	var results []Result
+	defer func() { fmt.Print(Tables(results)) }() // also if a later size fails
 	for _, size := range strings.Fields(*table) {
 		nodes, err := strconv.Atoi(size)
 		if err != nil {
@@ -40,7 +41,6 @@ func TestTable(t *testing.T) {
 			fmt.Fprintf(os.Stderr, "%d nodes: %s\n", nodes, fmt.Sprintf(format, args...))
 		}))
 	}
-	fmt.Print(Tables(results))
 }
 
 func TestCostFollowsTheWork(t *testing.T) {
