@@ -27,8 +27,9 @@ func (g *Gossip) apply(n note) []Event {
 			delete(g.mu.suspected, n.name)
 			return g.removeLocked(*d, Left)
 		}
-		if _, known := g.mu.live.nodes[n.name]; known {
+		if live, known := g.mu.live.nodes[n.name]; known {
 			g.mu.left[n.name] = struct{}{}
+			return g.removeLocked(note{name: n.name, gossip: live.address, meta: live.meta}, Left)
 		}
 		return nil
 	case noteAnnounced:
@@ -55,7 +56,10 @@ func (g *Gossip) apply(n note) []Event {
 func (g *Gossip) applyAliveLocked(n note) []Event {
 	g.mu.live.put(n.name, n.gossip, n.meta)
 	delete(g.mu.lost, n.gossip)
-	delete(g.mu.suspected, n.name) // keep g.mu.left: a metadata update may arrive after the goodbye
+	delete(g.mu.suspected, n.name)
+	if _, left := g.mu.left[n.name]; left { // a metadata update may arrive after the goodbye
+		return nil
+	}
 	m, err := g.admit(n)
 	if err != nil {
 		g.log.Warn("not a member of this cluster", zap.String("gossip_name", n.name),

@@ -19,6 +19,7 @@ type liveSet struct {
 
 type liveNode struct {
 	address string
+	meta    []byte
 	hash    uint64 // of the metadata, which includes name, incarnation and engines
 }
 
@@ -30,7 +31,7 @@ func newLiveSet(self string) *liveSet {
 func (s *liveSet) put(name, address string, meta []byte) {
 	s.remove(name)
 	sum := sha256.Sum256(meta)
-	n := liveNode{address, binary.BigEndian.Uint64(sum[:])}
+	n := liveNode{address, meta, binary.BigEndian.Uint64(sum[:])}
 	s.nodes[name] = n
 	s.digest.Add(n.hash)
 	if name != s.self {

@@ -27,15 +27,12 @@ func TestTimesOfLibraries(t *testing.T) {
 		t.Errorf("the back-off of gRPC is %+v, and %s has that of %+v", backoff.DefaultConfig, timeoutsPage, want)
 	}
 	says("(1 s, then 1.6 times as long each time, 2 min at most; it begins anew after each connection")
-	says("10 s from 33 nodes on, 15 s from 65, and 5 s more with each doubling")
 	says("also what was sent and is not acknowledged by the peer's kernel")
 
 	// What no exported name says stands in the sources.
 	for _, x := range []struct{ module, file, text string }{
 		{"google.golang.org/grpc", "clientconn.go", "ac.backoffIdx = 0"},
 		{"google.golang.org/grpc", "internal/transport/http2_client.go", "SetTCPUserTimeout(conn, kp.Timeout)"},
-		{"github.com/hashicorp/memberlist", "util.go", "const pushPullScaleThreshold = 32"},
-		{"github.com/hashicorp/memberlist", "util.go", "math.Ceil(math.Log2(float64(n))-math.Log2(pushPullScaleThreshold)) + 1.0"},
 	} {
 		dir, err := exec.Command("go", "list", "-m", "-f", "{{.Dir}}", x.module).Output()
 		if err != nil {

@@ -189,7 +189,7 @@ func (r *Receiver) expire() {
 		}
 	case ReceiverGranting:
 		if r.waitBy.passed(r.now) {
-			r.fail(r.causeOf(expired, "prefill %s wrote nothing within %v", r.config.Prefill, r.limits.wait(r.config.Wait)))
+			r.fail(r.causeOf(expired, "prefill %s wrote nothing within %v%s", r.config.Prefill, r.limits.wait(r.config.Wait), r.suspectWriter()))
 		}
 	case ReceiverWriting:
 		r.expireWriting()
@@ -205,6 +205,16 @@ func (r *Receiver) expire() {
 	if r.ended() {
 		r.expireEnded()
 	}
+}
+
+// suspectWriter returns a clause that names a writer's node whose link is suspect, or "".
+func (r *Receiver) suspectWriter() string {
+	for _, w := range r.writers {
+		if m, ok := r.pairing.Member(true, w.engine.Rank); ok && r.box.suspect[w.engine] {
+			return ": this node gets no answer from node " + m.Node.String()
+		}
+	}
+	return ""
 }
 
 func (r *Receiver) expireWriting() {

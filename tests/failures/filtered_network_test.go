@@ -48,8 +48,9 @@ func TestBlockedStreamsOrPacketsAreReportedWithoutFlapping(t *testing.T) {
 			if got.Complete || !strings.Contains(got.Cause, "no answer from node q#") {
 				t.Errorf("decode ended with %+v, want a cause that names the unreachable node", got)
 			}
-			// The links to p are idle. The first room finds the fault, and the next one names it.
-			for i, want := range []string{"prefill p", "no answer from node p"} {
+			// The links to p are idle. The first room finds the fault, and the second waits for the pair.
+			const want = "no answer from node p"
+			for i := range 2 {
 				got := used.Receive(harness.Ask{Room: uint64(2 + i), Length: 32, Wait: 3 * time.Second})
 				if got.Complete || !strings.Contains(got.Cause, want) {
 					t.Errorf("room %d from p ended with %+v, want a cause with %q", i, got, want)

@@ -179,9 +179,6 @@ func TestAnIdlePeerNoticesAPlannedEndAtOnce(t *testing.T) {
 					}
 					go end(w, o)
 					time.Sleep(10 * time.Millisecond)
-					if name != "detach" && !dropped {
-						time.Sleep(100 * time.Millisecond) // the goodbye takes one round of gossip
-					}
 					if s, err := o.A.Status(w.Ctx(time.Second)); len(s.Engines) != 1 {
 						t.Errorf("engines: got %+v (%v), want only prefill", s.Engines, err)
 					}
