@@ -148,7 +148,11 @@ func (p *process) inject(n int, k faultKind, d time.Duration) {
 	case k == pause:
 		p.stopped = true
 		sim.updateGossip()
-		sim.after(d, p.resume)
+		sim.after(d, func() {
+			if !sim.healed { // heal has resumed it, and a scenario may have stopped it again
+				p.resume()
+			}
+		})
 	case k == dropSession && session != nil && session.up:
 		session.disconnect(errors.New("injected fault"))
 	case k == strayFence && session != nil:
