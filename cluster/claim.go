@@ -62,8 +62,8 @@ func (g *Gossip) contest(m Member, c *claimant) {
 		}
 		if slices.Contains(rivals, g.self) {
 			g.contestOwn(m, c)
-		} else {
-			g.contestOthers(m, c, rivals)
+		} else if g.contestOthers(m, c, rivals) {
+			wait = formerLife // after a mass restart, every node has hundreds of these
 		}
 		select {
 		case <-time.After(wait):
@@ -84,8 +84,9 @@ func (g *Gossip) rivals(m Member, c *claimant) []Member {
 	return nil
 }
 
-// contestOthers finds out which process is at each address that a node shares with other members.
-func (g *Gossip) contestOthers(m Member, c *claimant, rivals []Member) {
+// contestOthers finds out which process is at each address that a node shares with other members. It
+// reports whether the node is merely the previous incarnation of a member that answers there.
+func (g *Gossip) contestOthers(m Member, c *claimant, rivals []Member) (restarted bool) {
 	here := g.answers(m)
 	var actors []Member // rivals that share only the actor address
 	for _, r := range rivals {
@@ -97,16 +98,17 @@ func (g *Gossip) contestOthers(m Member, c *claimant, rivals []Member) {
 		case g.answers(r):
 			former := m.Name == r.Name || m.Incarnation < r.Incarnation
 			if former && c.isNew() || g.again.said(gossipName(m)) {
-				return
+				return m.Name == r.Name && m.Incarnation < r.Incarnation
 			}
 			g.log.Warn("a node claims the address of another one, which answers there, and is no member before it has one of its own: correct its --advertise",
 				zap.Stringer("member", m), zap.String("actors", m.Address), zap.String("gossip", m.Gossip), zap.Stringer("answers", r))
-			return
+			return false
 		}
 	}
 	if here && len(actors) > 0 {
 		g.contestActors(m, actors)
 	}
+	return false
 }
 
 // contestActors asks the process at an actor address for its identity. If it reports none, likelier

@@ -78,7 +78,7 @@ func TestKeyIsReadOrSaidWhyNot(t *testing.T) {
 
 func TestGossipsLogKeepsItsLevels(t *testing.T) {
 	core, logs := observer.New(zap.DebugLevel)
-	log := bridge(zap.New(core), nil)
+	log := bridge(zap.New(core), nil, &loadMeter{})
 	for _, line := range []string{"[DEBUG] memberlist: a", "[INFO] memberlist: b", "[WARN] memberlist: c", "[ERR] memberlist: d", "[ERR] e", "plain"} {
 		log.Print(line)
 	}
@@ -94,7 +94,7 @@ func TestGossipsLogKeepsItsLevels(t *testing.T) {
 func TestGossipsLogNamesTheSettingThatMayBeWrong(t *testing.T) {
 	core, logs := observer.New(zap.DebugLevel)
 	leaving := make(chan struct{})
-	log := bridge(zap.New(core), leaving)
+	log := bridge(zap.New(core), leaving, &loadMeter{})
 	log.Print("[WARN] memberlist: Refuting a suspect message (from: a-1)")
 	log.Print("[WARN] memberlist: Was able to connect to a-1 over TCP but UDP probes failed, network may be misconfigured")
 	if n := logs.FilterMessageSnippet("--advertise").Len(); n != 2 {

@@ -147,7 +147,7 @@ func (g *Gossip) listConfig(ctx context.Context) (*memberlist.Config, error) {
 	if conf.Keyring, err = c.keyring(ctx); err != nil {
 		return nil, fmt.Errorf("cluster: %w", err)
 	}
-	conf.Logger = bridge(c.Log.Named("gossip"), g.stopped)
+	conf.Logger = bridge(c.Log.Named("gossip"), g.stopped, g.load)
 	g.identity = meta
 	g.meta.Store(&meta)
 	d := delegate{&g.meta, &g.mu.live.digest, g.inbox, g.load}
@@ -182,7 +182,7 @@ func (g *Gossip) listConfig(ctx context.Context) (*memberlist.Config, error) {
 		return nil, err
 	}
 	conf.Transport = l
-	conf.BindAddr, conf.BindPort = e.bind.String(), l.GetAutoBindPort()
+	conf.BindAddr, conf.BindPort = e.bind.String(), l.port()
 	conf.AdvertiseAddr, conf.AdvertisePort = e.tell.String(), cmp.Or(e.tellPort, conf.BindPort)
 	return conf, nil
 }

@@ -61,10 +61,32 @@ func (in *intake) WriteToAddress(b []byte, to memberlist.Address) (time.Time, er
 	return in.WriteTo(b, to.Addr)
 }
 
-// DialAddressTimeout connects, and passes on the node's name if the transport takes it.
-func (in *intake) DialAddressTimeout(to memberlist.Address, timeout time.Duration) (net.Conn, error) {
+// DialAddressTimeout connects, and passes on the node's name if the transport takes it. Under overload, it
+// extends the stream's deadlines. memberlist waits for a ping over such a stream before it suspects a node or
+// probes the next, so a slow node causes fewer probes instead of a wave of suspicions and refutations.
+func (in *intake) DialAddressTimeout(to memberlist.Address, timeout time.Duration) (conn net.Conn, err error) {
+	extra := in.load.patience(time.Now())
 	if t, ok := in.Transport.(memberlist.NodeAwareTransport); ok {
-		return t.DialAddressTimeout(to, timeout)
+		conn, err = t.DialAddressTimeout(to, timeout+extra)
+	} else {
+		conn, err = in.DialTimeout(to.Addr, timeout+extra)
 	}
-	return in.DialTimeout(to.Addr, timeout)
+	if err != nil || extra == 0 {
+		return conn, err
+	}
+	return patientConn{conn, extra}, nil
+}
+
+// patientConn postpones the deadlines of a stream.
+type patientConn struct {
+	net.Conn
+	extra time.Duration
+}
+
+// SetDeadline sets a later deadline.
+func (c patientConn) SetDeadline(t time.Time) error {
+	if !t.IsZero() {
+		t = t.Add(c.extra)
+	}
+	return c.Conn.SetDeadline(t)
 }

@@ -14,8 +14,8 @@ import (
 // bridge returns a logger that forwards memberlist's lines, "[LEVEL] memberlist: text", to zap. Once
 // leaving is closed they get level debug, because memberlist mistakes the closing ports for a network
 // fault.
-func bridge(to *zap.Logger, leaving <-chan struct{}) *log.Logger {
-	return log.New(&bridgeWriter{to: to.WithOptions(zap.WithCaller(false)), leaving: leaving}, "", 0)
+func bridge(to *zap.Logger, leaving <-chan struct{}, load *loadMeter) *log.Logger {
+	return log.New(&bridgeWriter{to: to.WithOptions(zap.WithCaller(false)), leaving: leaving, load: load}, "", 0)
 }
 
 // sayAgain is how long repeats of a warning are suppressed. A partly broken network causes the same warning
@@ -28,6 +28,7 @@ const warningsMost = 1024
 type bridgeWriter struct {
 	to      *zap.Logger
 	leaving <-chan struct{} // closed when this node begins to leave
+	load    *loadMeter
 	again   lately
 }
 
@@ -99,6 +100,9 @@ func (w *bridgeWriter) Write(line []byte) (int, error) {
 	}
 	if bytes.HasPrefix(text, []byte("Failed fallback TCP ping")) {
 		level = zapcore.InfoLevel // repeated for a silent node, about which its link warns once
+	}
+	if bytes.HasPrefix(text, []byte("Was able to connect to")) && w.load.patience(time.Now()) > 0 {
+		level = zapcore.DebugLevel // the answer by UDP is only late
 	}
 	// Ignore a trailing port number when detecting repeats, because it changes with each connection.
 	if level >= zapcore.WarnLevel && w.again.said(strings.TrimRight(string(text), "0123456789")) {

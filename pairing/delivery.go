@@ -37,7 +37,7 @@ func (d *Directory) markSent(n *remoteNode, b *delivery, current uint64) {
 		b.again.reset()
 	}
 	pace := d.pace
-	if n.permit != nil {
+	if n.unsettled {
 		pace = max(pace, d.now.Sub(n.permitAt))
 	}
 	least, jitter := d.c.Limits.ResendMin, uint64(0)

@@ -120,3 +120,20 @@ func TestSlowPeersCauseNoRepeatedCatalogs(t *testing.T) {
 		t.Errorf("got %d catalogs, want %d", got, 2*peers)
 	}
 }
+
+func TestAWakeUpSurvivesTheLossOfAnyOneEnvelope(t *testing.T) {
+	for _, way := range []string{"p d", "d p"} {
+		for _, cut := range []string{"p d", "d p"} {
+			for at := time.Duration(0); at < 4*time.Millisecond; at += time.Millisecond {
+				w := newHarness()
+				script(t, w, idlePair+"; say %s; run %v; cut %s; run 1ms; heal %[3]s", way, at, cut)
+				for range 8 { // traffic of rooms makes the regular pings unnecessary
+					script(t, w, "say p d; say d p; run 100ms")
+				}
+				if got := script(t, w, "show"); strings.Count(got, "#1: up\n") != 2 {
+					t.Errorf("woken by %q, %q cut after %v: want both ends up, got\n%s", way, cut, at, got)
+				}
+			}
+		}
+	}
+}

@@ -130,7 +130,7 @@ func (l Limits) Resolve() Limits {
 	l.IdleAfter = cmp.Or(l.IdleAfter, 30*time.Second)
 	// A handshake takes milliseconds, so 500 nodes are met within seconds. More at a time
 	// would only lengthen each one on a busy host.
-	l.Handshakes = cmp.Or(l.Handshakes, 4)
+	l.Handshakes = cmp.Or(l.Handshakes, 2)
 	// About the processor time of one handshake.
 	l.HandshakeSpacing = cmp.Or(l.HandshakeSpacing, 2*time.Millisecond)
 	// While an instance starts, its roster changes with every rank. Each node sees that for

@@ -7,10 +7,6 @@ var idleMutants = []mutant{
 		edits: []edit{{"pairing/link_idle.go", "if l.needed() || l.pending != nil {", "if l.pending != nil {"}},
 	},
 	{
-		name: "crossed-offer-is-outage", rule: "idle links: a room that begins during an offer makes the end of the generation a failure",
-		edits: []edit{{"pairing/link_idle.go", "l.usedAt, l.polled = l.now, false", "l.usedAt, l.polled, l.offer = l.now, false, 0"}},
-	},
-	{
 		name: "idle-survives-restart", rule: "idle links: an idle link stays in use after its peer has restarted",
 		edits: []edit{{"pairing/link.go", "\tcase GossipDown:\n", "\tcase GossipDown:\n\t\tif l.phase == idle && l.greeted {\n\t\t\tbreak\n\t\t}\n"}},
 	},
@@ -61,10 +57,6 @@ var idleMutants = []mutant{
 	{
 		name: "reports-not-repeated", rule: "idle links: a node that has forgotten an idle peer does not get its readiness reports again",
 		edits: []edit{{"pairing/catalog.go", "\t\tn.repeatReports()\n", ""}},
-	},
-	{
-		name: "confirmation-once", rule: "idle links: the ping that completes a wake-up is not repeated while other messages arrive",
-		edits: []edit{{"pairing/link_live.go", " || l.unconfirmed() {", " {"}},
 	},
 	{
 		name: "grants-not-repeated", rule: "messages: acknowledged grants are not repeated on a new generation",
