@@ -52,8 +52,8 @@ func TestProvidersOfAHost(t *testing.T) {
 		"a device that cannot be used":       {true, nil, nil, []string{"shm", "tcp"}, "verbs: ", ""},
 		"no device, verbs among others":      {false, []string{"verbs", "tcp"}, nil, []string{"tcp"}, "no RDMA device", ""},
 		"no device, verbs alone":             {false, []string{"verbs"}, nil, nil, "no RDMA device", "provider verbs: verbs: there is no RDMA device on this host"},
-		"a device by name that is not there": {true, nil, absent, nil, "", "device mlx5_9: there is none of this name; there are mlx5_0"},
-		"a device by name, of none":          {false, nil, absent, nil, "", "device mlx5_9: there is none of this name; there is no RDMA device on this host"},
+		"a device by name that is not there": {true, nil, absent, nil, "", "device mlx5_9: unknown name; there are mlx5_0"},
+		"a device by name, of none":          {false, nil, absent, nil, "", "device mlx5_9: unknown name; there is no RDMA device on this host"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			core, logs := observer.New(zap.InfoLevel)

@@ -120,7 +120,7 @@ func TestDoctorRefuses(t *testing.T) {
 	for _, tc := range []struct{ args, want string }{
 		{"doctor -o xml", `--output is "xml", want text or json`},
 		{"doctor --device mlx5_0:9", "--device mlx5_0: it has no port 9 (port count: 1)"},
-		{"doctor --device mlx5_7", "--device mlx5_7: there is none of this name; there are mlx5_0, mlx5_1, mlx5_2"},
+		{"doctor --device mlx5_7", "--device mlx5_7: unknown name; there are mlx5_0, mlx5_1, mlx5_2"},
 		{"doctor --device mlx5_2", "--device mlx5_2: none of its ports can be used: its state is DOWN, want ACTIVE"},
 		{"doctor --device mlx5_0:1/7", "--device mlx5_0:1: its GID table has no entry 7; it has 0, 3"},
 		{"doctor --device :1", `--device is ":1"`},

@@ -1,11 +1,11 @@
-// Package fabric is a network in memory for tests of whole nodes in one process
-// and in virtual time (testing/synctest): gossip packets and streams (Transport)
-// and actor messages (Attach), with latency, loss, duplicates, cuts, heals and
-// crashes. Hosts are named by their IP; one host may have both.
+// Package fabric provides an in-memory network for testing whole nodes in one process and in
+// virtual time (testing/synctest). It carries gossip packets and streams (Transport) and actor
+// messages (Attach), and injects latency, loss, duplicates, partitions and crashes. A host is
+// identified by its IP address, and may have both a transport and an actor system.
 //
-// It plays the contracts of the real ones: packets may be lost and reordered,
-// actor messages are ordered per pair of nodes, copied when sent, at most once
-// unless duplicates are asked for, and late where a cut held them back.
+// The guarantees match those of the real transports. Packets may be lost or reordered. Actor
+// messages are copied when sent and stay in order between each pair of nodes. They arrive at most
+// once unless Faults asks for duplicates, and late if a cut has held them back.
 package fabric
 
 import (
@@ -18,19 +18,19 @@ import (
 	"kvferry/actors"
 )
 
-// Faults is what the network does to everything, from the moment it is set. The
-// zero value is a perfect network without latency.
+// Faults configures the faults that apply to all traffic. The zero value is a perfect network
+// without latency.
 type Faults struct {
-	// Latency is one way, plus up to Jitter.
+	// Latency is the one-way delay. A random delay of up to Jitter is added to it.
 	Latency, Jitter time.Duration
-	// PacketLoss is the share of gossip packets that vanish, 0 to 1.
+	// PacketLoss is the fraction of gossip packets that are lost, 0 to 1.
 	PacketLoss float64
-	// MessageLoss is the share of actor messages that vanish, 0 to 1.
+	// MessageLoss is the fraction of actor messages that are lost, 0 to 1.
 	MessageLoss float64
-	// MessageDuplicate is the share of actor messages that arrive twice, 0 to 1.
+	// MessageDuplicate is the fraction of actor messages that arrive twice, 0 to 1.
 	MessageDuplicate float64
-	// Hold keeps actor messages that a cut stops and delivers them after the heal,
-	// late, as a connection does that survived. Without it they are lost.
+	// Hold queues actor messages during a cut and delivers them when it heals, like a TCP
+	// connection that survives an outage. Without Hold, those messages are lost.
 	Hold bool
 }
 
@@ -39,7 +39,7 @@ var DefaultFaults = Faults{Latency: 200 * time.Microsecond}
 
 // Net is one network. All methods may be called from any goroutine.
 type Net struct {
-	clock      actors.Clock // of actor messages; gossip has the machine's
+	clock      actors.Clock // for actor messages; gossip uses package time
 	mu         sync.Mutex
 	rng        *rand.Rand
 	faults     Faults
@@ -54,12 +54,12 @@ type Net struct {
 // route is one direction, between hosts or between addresses.
 type route struct{ from, to string }
 
-// New makes a network with DefaultFaults. The seed decides what is lost, doubled
-// and delayed; the order of goroutines it does not decide.
+// New returns a network with DefaultFaults. The seed drives loss, duplication and jitter, but not
+// goroutine scheduling.
 func New(seed uint64) *Net { return NewAt(actors.RealClock{}, seed) }
 
-// NewAt is New with a clock for actor messages. Where one goroutine runs that clock and
-// all actors, the seed decides everything.
+// NewAt is like New, but schedules actor messages on clock. If one goroutine runs the clock and
+// all actors, the seed determines the whole run.
 func NewAt(clock actors.Clock, seed uint64) *Net {
 	return &Net{
 		clock:      clock,
@@ -80,48 +80,47 @@ func (n *Net) SetFaults(f Faults) {
 	n.faults = f
 }
 
-// Firewall lets nodes take only what the real firewall lets in: KVFerry's message
-// types, for actors whose ids begin with prefix ("kvferry/peers/"). Without it
-// everything that is a protobuf arrives. Node.Dropped counts the rest.
+// Firewall makes nodes filter messages like the real firewall: they accept only KVFerry's message
+// types, and only for actors whose IDs begin with prefix ("kvferry/peers/"). Node.Dropped counts
+// the rejected messages. By default, nodes accept any protobuf message.
 func (n *Net) Firewall(prefix string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.prefix = prefix
 }
 
-// Cut stops everything between two hosts, both ways, and breaks their streams.
+// Cut blocks all traffic between two hosts in both directions, and breaks their streams.
 func (n *Net) Cut(a, b string) {
 	n.setCut(true, route{a, b}, route{b, a})
 }
 
-// CutOneWay stops what goes from one host to the other; the way back stays.
+// CutOneWay blocks packets and actor messages in one direction only. Streams need both directions,
+// so they break.
 func (n *Net) CutOneWay(from, to string) {
 	n.setCut(true, route{from, to})
 }
 
-// CutGossip stops gossip between two hosts, both ways, and not actor messages; CutMessages
-// the other way about.
+// CutGossip blocks gossip between two hosts in both directions. Actor messages still pass.
 func (n *Net) CutGossip(a, b string) {
 	n.setCut(true, route{gossipOnly + a, b}, route{gossipOnly + b, a})
 }
 
-// CutPackets stops gossip's packets from one host to the other, as a filter of UDP does;
-// CutStreams its streams between two hosts, as one of TCP does.
+// CutPackets blocks gossip packets in one direction, like a UDP filter.
 func (n *Net) CutPackets(from, to string) {
 	n.setCut(true, route{packetsOnly + from, to})
 }
 
-// CutStreams stops gossip's streams between two hosts, both ways.
+// CutStreams blocks gossip streams between two hosts in both directions, like a TCP filter.
 func (n *Net) CutStreams(a, b string) {
 	n.setCut(true, route{streamsOnly + a, b}, route{streamsOnly + b, a})
 }
 
-// CutMessages stops actor messages between two hosts, both ways.
+// CutMessages blocks actor messages between two hosts in both directions.
 func (n *Net) CutMessages(a, b string) {
 	n.setCut(true, route{messagesOnly + a, b}, route{messagesOnly + b, a})
 }
 
-// Split cuts every host of the one side from every host of the other.
+// Split cuts every host in left off from every host in right.
 func (n *Net) Split(left, right []string) {
 	for _, a := range left {
 		for _, b := range right {
@@ -164,16 +163,16 @@ func (n *Net) setCut(cut bool, routes ...route) {
 	n.pumpAll()
 }
 
-// Crash takes a host away as a power cut does: nothing leaves it or reaches it any
-// more, and nobody is told. Its address may be taken again at once by Transport
-// and Attach. Actors on it run on, unheard; the test stops them.
-func (n *Net) Crash(host string) { n.take(host, false) }
+// Crash simulates a power failure: the host stops sending and receiving, and its peers are not
+// notified. Transport and Attach may reuse its addresses at once. Its actors keep running in
+// isolation, so the test must stop them.
+func (n *Net) Crash(host string) { n.removeHost(host, false) }
 
-// Kill takes a host's processes away but leaves the host: who had a connection to
-// its actors is told within the latency.
-func (n *Net) Kill(host string) { n.take(host, true) }
+// Kill simulates the death of a host's processes. Unlike Crash, it notifies the nodes that were
+// connected to the host's actors, after the network latency.
+func (n *Net) Kill(host string) { n.removeHost(host, true) }
 
-func (n *Net) take(host string, tell bool) {
+func (n *Net) removeHost(host string, notify bool) {
 	n.mu.Lock()
 	var transports []*Transport
 	for _, t := range n.transports {
@@ -197,11 +196,11 @@ func (n *Net) take(host string, tell bool) {
 		_ = t.Shutdown()
 	}
 	for _, d := range nodes {
-		d.detach(tell)
+		d.detach(notify)
 	}
 }
 
-// What is cut alone, as it stands before the host that it goes from.
+// Prefixes for route.from that restrict a cut to one kind of traffic.
 const (
 	gossipOnly   = "gossip of "
 	packetsOnly  = "packets of "
@@ -209,12 +208,12 @@ const (
 	messagesOnly = "messages of "
 )
 
-// passesLocked says whether what goes from one host to the other arrives.
+// passesLocked reports whether one kind of traffic can pass from one host to another.
 func (n *Net) passesLocked(what, from, to string) bool {
 	return !n.cut[route{from, to}] && !n.cut[route{what + from, to}]
 }
 
-// delayLocked is the latency of the next thing sent.
+// delayLocked returns the latency plus random jitter.
 func (n *Net) delayLocked() time.Duration {
 	d := n.faults.Latency
 	if n.faults.Jitter > 0 {

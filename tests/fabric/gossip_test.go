@@ -17,15 +17,15 @@ import (
 	"kvferry/tests/virtual"
 )
 
-// gossiper is one node's gossip on a fabric, and what it told.
+// gossiper runs one node's gossip on a fabric and records its events.
 type gossiper struct {
 	*cluster.Gossip
 	host string
 	logs *observer.ObservedLogs // warnings and errors
 
-	mu   sync.Mutex
-	told []string
-	up   map[string]bool
+	mu       sync.Mutex
+	recorded []string
+	up       map[string]bool
 }
 
 func host(i int) string { return fmt.Sprintf("10.0.0.%d", i+1) }
@@ -43,14 +43,14 @@ func startGossip(t *testing.T, net *fabric.Net, i int, incarnation uint64, seeds
 		config.Seeds = append(config.Seeds, host(s)+":7946")
 	}
 	var err error
-	if g.Gossip, err = cluster.Start(context.Background(), config, g.tell); err != nil {
+	if g.Gossip, err = cluster.Start(context.Background(), config, g.record); err != nil {
 		t.Fatal(err)
 	}
 	return g
 }
 
-// tell checks that Up and Down alternate, and records.
-func (g *gossiper) tell(event cluster.Event) {
+// record stores an event, and checks that each member's Up and Down events alternate.
+func (g *gossiper) record(event cluster.Event) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	switch e := event.(type) {
@@ -59,23 +59,23 @@ func (g *gossiper) tell(event cluster.Event) {
 			panic("up twice: " + e.Member.String())
 		}
 		g.up[e.Member.String()] = true
-		g.told = append(g.told, "up "+e.Member.String())
+		g.recorded = append(g.recorded, "up "+e.Member.String())
 	case cluster.Down:
 		if !g.up[e.Member.String()] {
-			panic("down, and was not up: " + e.Member.String())
+			panic("down without a preceding up: " + e.Member.String())
 		}
 		delete(g.up, e.Member.String())
-		g.told = append(g.told, fmt.Sprintf("down %s %s", e.Member, e.Reason))
+		g.recorded = append(g.recorded, fmt.Sprintf("down %s %s", e.Member, e.Reason))
 	}
 }
 
-// events is what was told since the last call.
+// events returns the events recorded since the last call.
 func (g *gossiper) events() []string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	told := g.told
-	g.told = nil
-	return told
+	recorded := g.recorded
+	g.recorded = nil
+	return recorded
 }
 
 func (g *gossiper) show() string {
@@ -86,7 +86,7 @@ func (g *gossiper) show() string {
 	return strings.Join(names, " ")
 }
 
-// within waits, in virtual time, until all see want.
+// within waits up to d of virtual time until every node's member list equals want.
 func within(t *testing.T, d time.Duration, want string, all ...*gossiper) {
 	t.Helper()
 	start := time.Now()
@@ -114,10 +114,10 @@ func closeAll(t *testing.T, all ...*gossiper) {
 		})
 	}
 	wg.Wait()
-	time.Sleep(30 * time.Second) // suspicion timers that nobody hears any more
+	time.Sleep(30 * time.Second) // let the remaining suspicion timers expire
 }
 
-func five(t *testing.T, net *fabric.Net) []*gossiper {
+func startFive(t *testing.T, net *fabric.Net) []*gossiper {
 	t.Helper()
 	var all []*gossiper
 	for i := range 5 {
@@ -133,12 +133,12 @@ func TestFiveNodesFindEachOther(t *testing.T) {
 		faults := fabric.DefaultFaults
 		faults.PacketLoss, faults.Jitter = 0.05, 5*time.Millisecond
 		net.SetFaults(faults)
-		all := five(t, net)
+		all := startFive(t, net)
 		closeAll(t, all...)
 	})
 }
 
-func TestTheSeedMayComeLast(t *testing.T) {
+func TestNodesJoinASeedThatStartsLast(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		net := fabric.New(2)
 		a, b := startGossip(t, net, 1, 1, 0), startGossip(t, net, 2, 1, 0)
@@ -149,10 +149,10 @@ func TestTheSeedMayComeLast(t *testing.T) {
 	})
 }
 
-func TestCrashIsDeadAndLeaveIsLeft(t *testing.T) {
+func TestDownEventDistinguishesCrashFromLeave(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		net := fabric.New(3)
-		all := five(t, net)
+		all := startFive(t, net)
 		all[0].events()
 		net.Crash(all[4].host)
 		within(t, time.Minute, "n0#1 n1#1 n2#1 n3#1", all[:4]...)
@@ -169,12 +169,12 @@ func TestCrashIsDeadAndLeaveIsLeft(t *testing.T) {
 	})
 }
 
-// The engines of a node are detached just before it leaves. News of that may come behind its
-// goodbye, and the node has left all the same.
-func TestNewsOfEnginesDoesNotOvertakeAGoodbye(t *testing.T) {
+// A node detaches its engines just before it leaves. Even if that update arrives after the leave
+// message, the other nodes must report that the node has left.
+func TestEngineUpdateDoesNotUndoALeave(t *testing.T) {
 	for _, wait := range []time.Duration{0, 20 * time.Millisecond, 110 * time.Millisecond, 210 * time.Millisecond, 310 * time.Millisecond} {
 		virtual.Test(t, func(t *testing.T) {
-			all := five(t, fabric.New(11))
+			all := startFive(t, fabric.New(11))
 			all[4].Serve([]string{"p"})
 			time.Sleep(3 * time.Second)
 			for _, g := range all {
@@ -190,12 +190,12 @@ func TestNewsOfEnginesDoesNotOvertakeAGoodbye(t *testing.T) {
 				t.Fatal(err)
 			}
 			if took := time.Since(since); took > time.Second {
-				t.Errorf("engines gone %v before: leaving took %v, want below 1s", wait, took)
+				t.Errorf("engines detached %v earlier: leaving took %v, want below 1s", wait, took)
 			}
 			time.Sleep(10 * time.Second)
 			for _, g := range all[:4] {
 				if got := g.events(); !slices.Equal(got, []string{"down n4#1 left"}) {
-					t.Errorf("engines gone %v before: %s was told %q, want that n4 left", wait, g.host, got)
+					t.Errorf("engines detached %v earlier: %s got events %q, want n4 reported as left", wait, g.host, got)
 				}
 			}
 			closeAll(t, all[:4]...)
@@ -203,10 +203,10 @@ func TestNewsOfEnginesDoesNotOvertakeAGoodbye(t *testing.T) {
 	}
 }
 
-func TestPartitionLongerThanTheDeadMemoryHeals(t *testing.T) {
+func TestPartitionHealsAfterDeadNodesAreForgotten(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		net := fabric.New(4)
-		all := five(t, net)
+		all := startFive(t, net)
 		left, right := []string{host(0), host(1)}, []string{host(2), host(3), host(4)}
 		net.Split(left, right)
 		within(t, time.Minute, "n0#1 n1#1", all[:2]...)
@@ -218,50 +218,50 @@ func TestPartitionLongerThanTheDeadMemoryHeals(t *testing.T) {
 	})
 }
 
-// Who does not answer is told of within two probe timeouts, long before gossip has made
-// up its mind; who answers, or has gone, is not.
-func TestAskIsSoonerThanGossip(t *testing.T) {
+// Ask reports an unreachable node within two probe timeouts, long before gossip declares it dead.
+// It does not report a node that answers or has already been removed.
+func TestAskDetectsACrashBeforeGossip(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		net := fabric.New(4)
-		all := five(t, net)
-		silent := make(chan time.Duration, 8)
+		all := startFive(t, net)
+		unreachable := make(chan time.Duration, 8)
 		ask := func(i int, incarnation uint64) {
 			since := time.Now()
 			all[0].Ask(fmt.Sprint("n", i), incarnation, func(m cluster.Member) {
 				if m.Name != fmt.Sprint("n", i) || m.Address != host(i)+":8090" {
-					t.Errorf("asked of n%d, told of %+v", i, m)
+					t.Errorf("asked about n%d, got a report for %+v", i, m)
 				}
-				silent <- time.Since(since)
+				unreachable <- time.Since(since)
 			})
 		}
 		ask(1, 1)
-		ask(1, 7) // nobody knows that life of it
+		ask(1, 7) // an unknown incarnation
 		time.Sleep(time.Second)
-		if n := len(silent); n != 0 {
-			t.Errorf("%d who answer or are unknown were called silent", n)
+		if n := len(unreachable); n != 0 {
+			t.Errorf("%d live or unknown nodes were reported unreachable", n)
 		}
 		net.Crash(host(2))
 		ask(2, 1)
-		if took := <-silent; took != 400*time.Millisecond {
-			t.Errorf("silence was told after %v, want two probe timeouts of 200ms", took)
+		if took := <-unreachable; took != 400*time.Millisecond {
+			t.Errorf("the node was reported unreachable after %v, want two probe timeouts of 200ms", took)
 		}
 		if got := all[0].show(); !strings.Contains(got, "n2#1") {
-			t.Errorf("members are %s: gossip has made up its mind already", got)
+			t.Errorf("members are %s: gossip has already removed n2", got)
 		}
 		within(t, 10*time.Second, "n0#1 n1#1 n3#1 n4#1", all[0], all[1], all[3], all[4])
 		ask(2, 1)
 		closeAll(t, all...)
 		ask(3, 1)
-		if n := len(silent); n != 0 {
-			t.Errorf("%d were called silent that are down, or by who has closed", n)
+		if n := len(unreachable); n != 0 {
+			t.Errorf("got %d reports for a removed node or after Close, want none", n)
 		}
 	})
 }
 
-func TestOneCutLinkKillsNobody(t *testing.T) {
+func TestOneCutLinkRemovesNoMember(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		net := fabric.New(5)
-		all := five(t, net)
+		all := startFive(t, net)
 		for _, g := range all {
 			g.events()
 		}
@@ -277,13 +277,14 @@ func TestOneCutLinkKillsNobody(t *testing.T) {
 	})
 }
 
-// A node that is cut off takes all others for dead, one after another, and says so when it is
-// back, whenever that is. Nobody believes it: they answer those who ask them.
-func TestWhoWasCutOffBuriesNobody(t *testing.T) {
+// An isolated node declares the others dead one by one, and gossips that when the partition heals.
+// However long the partition lasted, the others must stay members, because they still answer
+// probes.
+func TestRejoiningNodeCannotDeclareLiveNodesDead(t *testing.T) {
 	for cut := 4 * time.Second; cut < 16*time.Second; cut += 301 * time.Millisecond {
 		virtual.Test(t, func(t *testing.T) {
 			net := fabric.New(uint64(cut))
-			all := five(t, net)
+			all := startFive(t, net)
 			lone := all[4]
 			for _, g := range all[:4] {
 				net.Cut(lone.host, g.host)
@@ -296,7 +297,7 @@ func TestWhoWasCutOffBuriesNobody(t *testing.T) {
 			for _, g := range all[:4] {
 				for _, e := range g.events() {
 					if !strings.Contains(e, "n4#1") {
-						t.Errorf("cut off for %v: %s was told %q", cut, g.host, e)
+						t.Errorf("cut off for %v: %s got events %q", cut, g.host, e)
 					}
 				}
 			}

@@ -14,21 +14,21 @@ import (
 	"kvferry/tests/virtual"
 )
 
-func TestRestartInPlaceReplacesAtOnceAndItsLateDeathCutsNobody(t *testing.T) {
+func TestRestartInPlaceReplacesTheOldIncarnationOnce(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		net := fabric.New(6)
-		all := five(t, net)
+		all := startFive(t, net)
 		all[0].events()
 		net.Crash(host(2))
 		again := startGossip(t, net, 2, 2, 0)
 		now := append(slices.Clone(all[:2]), all[3], all[4], again)
 		within(t, time.Minute, "n0#1 n1#1 n2#2 n3#1 n4#1", now...)
-		time.Sleep(time.Minute) // the old name dies
+		time.Sleep(time.Minute) // gossip declares the old incarnation dead
 		want := []string{"down n2#1 replaced", "up n2#2"}
 		if got := all[0].events(); !slices.Equal(got, want) {
 			t.Errorf("got %q, want %q", got, want)
 		}
-		for _, g := range now { // no setting is wrong
+		for _, g := range now { // no node may warn about its settings
 			if wrong := g.logs.FilterMessageSnippet("correct").All(); len(wrong) > 0 {
 				t.Errorf("%s: a restart is logged as a wrong setting: %v", g.host, wrong)
 			}
@@ -37,7 +37,7 @@ func TestRestartInPlaceReplacesAtOnceAndItsLateDeathCutsNobody(t *testing.T) {
 	})
 }
 
-func TestALowerIncarnationReplacesTheOneWhoseAddressItHas(t *testing.T) {
+func TestLowerIncarnationReplacesACrashedNodeAtItsAddress(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		net := fabric.New(7)
 		all := []*gossiper{startGossip(t, net, 0, 1), startGossip(t, net, 1, 9, 0)}
@@ -54,8 +54,8 @@ func TestALowerIncarnationReplacesTheOneWhoseAddressItHas(t *testing.T) {
 	})
 }
 
-// A node is started again under another name: to the others no setting is wrong.
-func TestANewNameAtAnOldAddressIsNoWrongSetting(t *testing.T) {
+// A restart under a new name must not make other nodes warn about a wrong setting.
+func TestNewNameAtAnOldAddressCausesNoSettingWarning(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		net := fabric.New(12)
 		a, old := startGossip(t, net, 0, 1), startGossip(t, net, 1, 2, 0)
@@ -65,7 +65,7 @@ func TestANewNameAtAnOldAddressIsNoWrongSetting(t *testing.T) {
 		var err error
 		if renamed.Gossip, err = cluster.Start(context.Background(), cluster.Config{
 			Name: "renamed", Incarnation: 3, Address: host(1) + ":8090", Label: "test", Transport: net.Transport(host(1), 7946), Seeds: []string{host(0)},
-		}, renamed.tell); err != nil {
+		}, renamed.record); err != nil {
 			t.Fatal(err)
 		}
 		within(t, time.Second, "n0#1 renamed#3", a)
@@ -77,9 +77,9 @@ func TestANewNameAtAnOldAddressIsNoWrongSetting(t *testing.T) {
 	})
 }
 
-// A third node says that it is where another one is. Between the two others nothing happens,
-// and all three logs name the setting.
-func TestANodeThatClaimsTheAddressOfAnotherReplacesNobody(t *testing.T) {
+// A third node advertises another node's address. The other two nodes see no membership change,
+// and all three log the setting to correct.
+func TestAdvertisingALiveNodesAddressDoesNotReplaceIt(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		net := fabric.New(9)
 		a, b := startGossip(t, net, 0, 1), startGossip(t, net, 1, 1, 0)
@@ -95,12 +95,12 @@ func TestANodeThatClaimsTheAddressOfAnotherReplacesNobody(t *testing.T) {
 		config.Log = zap.New(core)
 		c := &gossiper{host: host(2), up: map[string]bool{}}
 		var err error
-		if c.Gossip, err = cluster.Start(context.Background(), config, c.tell); err != nil {
+		if c.Gossip, err = cluster.Start(context.Background(), config, c.record); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(5 * time.Minute)
-		if told := append(a.events(), b.events()...); len(told) != 0 {
-			t.Errorf("the two others were told %q, want nothing", told)
+		if recorded := append(a.events(), b.events()...); len(recorded) != 0 {
+			t.Errorf("the other two nodes got events %q, want none", recorded)
 		}
 		for name, logs := range map[string]*observer.ObservedLogs{"a": a.logs, "b": b.logs, "c": logs} {
 			if n := logs.FilterMessageSnippet("--advertise").Len(); n == 0 || n > 30 {
@@ -111,15 +111,15 @@ func TestANodeThatClaimsTheAddressOfAnotherReplacesNobody(t *testing.T) {
 	})
 }
 
-// Two nodes say that their actors are at one address, and both answer gossip. Who heard of the
-// wrong one first decides as the others do: for the one that was started first.
-func TestOfTwoNodesWithOneActorAddressAllTakeTheSame(t *testing.T) {
+// Two live nodes advertise the same actor address. The node that started first wins, even at a
+// node that learned of the other one first.
+func TestOlderNodeWinsAnActorAddressConflict(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		net := fabric.New(10)
 		config := cluster.Config{Name: "n2", Incarnation: 7, Address: host(0) + ":8090", Label: "test", Transport: net.Transport(host(2), 7946)}
 		wrong := &gossiper{host: host(2), up: map[string]bool{}}
 		var err error
-		if wrong.Gossip, err = cluster.Start(context.Background(), config, wrong.tell); err != nil {
+		if wrong.Gossip, err = cluster.Start(context.Background(), config, wrong.record); err != nil {
 			t.Fatal(err)
 		}
 		late := startGossip(t, net, 3, 8, 2)
@@ -128,17 +128,17 @@ func TestOfTwoNodesWithOneActorAddressAllTakeTheSame(t *testing.T) {
 		within(t, time.Minute, "n0#1 n3#8", late, right)
 		late.events()
 		time.Sleep(5 * time.Minute)
-		if told := late.events(); len(told) != 0 {
-			t.Errorf("they take turns: %q", told)
+		if recorded := late.events(); len(recorded) != 0 {
+			t.Errorf("the two nodes keep replacing each other: %q", recorded)
 		}
 		if named := late.logs.FilterMessageSnippet("--advertise-actors").All(); len(named) == 0 || named[0].ContextMap()["member"] != "n2#7" {
-			t.Errorf("got %v, want the setting of n2", late.logs.All())
+			t.Errorf("got %v, want a warning about n2's --advertise-actors", late.logs.All())
 		}
 		closeAll(t, late, right, wrong)
 	})
 }
 
-func TestANameThatIsTakenElsewhereIsHeld(t *testing.T) {
+func TestDuplicateNameWaitsUntilItsOwnerIsDead(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		net := fabric.New(8)
 		a, b := startGossip(t, net, 0, 1), startGossip(t, net, 1, 1, 0)
@@ -149,7 +149,7 @@ func TestANameThatIsTakenElsewhereIsHeld(t *testing.T) {
 		}
 		other := &gossiper{host: "10.0.0.9", up: map[string]bool{}}
 		var err error
-		if other.Gossip, err = cluster.Start(context.Background(), config, other.tell); err != nil {
+		if other.Gossip, err = cluster.Start(context.Background(), config, other.record); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(time.Minute)

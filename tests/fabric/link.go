@@ -6,19 +6,18 @@ import (
 	"time"
 )
 
-// refusedAfter is how long remoting tries an address where nobody listens, before
-// it says so.
+// refusedAfter is how long remoting retries an address without a listener before it reports a
+// failure.
 const refusedAfter = 2 * time.Second
 
-// link is the connection from one node to an address. It keeps the order of what
-// is sent on it.
+// link is an ordered connection from one node to an address.
 type link struct {
 	queue   []parcel
-	pumping bool // one goroutine delivers
-	refused bool // nobody is there; the sender will be told
+	pumping bool // a goroutine is delivering messages
+	refused bool // the address has no listener, and the sender's PeerDown is scheduled
 }
 
-// parcel is one actor message under way.
+// parcel is an actor message in flight.
 type parcel struct {
 	due     time.Time
 	deliver func(*Node)
@@ -30,7 +29,7 @@ func (n *Net) send(from *Node, to string, deliver func(*Node)) {
 	n.mu.Lock()
 	if n.nodes[from.address] != from {
 		n.mu.Unlock()
-		return // crashed
+		return // the sender is detached
 	}
 	l := n.links[r]
 	if l == nil {
@@ -56,7 +55,7 @@ func (n *Net) send(from *Node, to string, deliver func(*Node)) {
 	n.mu.Unlock()
 }
 
-// pump delivers what is due on a link, in order.
+// pump delivers a link's due messages in order.
 func (n *Net) pump(r route) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -69,7 +68,7 @@ func (n *Net) pump(r route) {
 	for len(l.queue) > 0 && !l.queue[0].due.After(n.clock.Now()) {
 		passes := n.passesLocked(messagesOnly, hostOf(r.from), hostOf(r.to))
 		if !passes && n.faults.Hold {
-			return // until the heal
+			return // hold the messages until the cut heals
 		}
 		p := l.queue[0]
 		l.queue = l.queue[1:]
@@ -84,8 +83,8 @@ func (n *Net) pump(r route) {
 	}
 }
 
-// lostLocked is a message that did not arrive. Where the host answers but nobody
-// listens, its sender is told after a while; a cut tells nobody.
+// lostLocked handles an undeliverable message. If the host is reachable but has no listener, the
+// sender is notified after refusedAfter. A cut causes no notification.
 func (n *Net) lostLocked(r route, l *link, passes bool) {
 	from := n.nodes[r.from]
 	if !passes || l.refused || from == nil {
@@ -95,7 +94,7 @@ func (n *Net) lostLocked(r route, l *link, passes bool) {
 	n.clock.AfterFunc(refusedAfter, func() { from.PeerDown(r.to) })
 }
 
-// pumpAll delivers what a cut held back.
+// pumpAll delivers the due messages of all links, including those held during a cut.
 func (n *Net) pumpAll() {
 	n.mu.Lock()
 	routes := make([]route, 0, len(n.links))
@@ -113,7 +112,7 @@ func compareRoutes(x, y route) int {
 	return cmp.Or(cmp.Compare(x.from, y.from), cmp.Compare(x.to, y.to))
 }
 
-// drop forgets a link, and what is on it.
+// drop removes a link and its queued messages.
 func (n *Net) drop(r route) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -12,8 +12,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// MessageMax is the largest message that a Node takes, in bytes, as the real
-// remoting does; a larger one becomes a dead letter.
+// MessageMax is the size limit of a message in bytes, the same as in real remoting. A larger
+// message becomes a dead letter.
 const MessageMax = 256 << 10
 
 // Node is an actor system attached to a Net in place of remoting.
@@ -29,9 +29,9 @@ type Node struct {
 	watched map[string]map[string]*actor.PID // by watchee address/id, watchers by id
 }
 
-// Attach gives system the address (host:port) and routes all foreign PIDs over
-// the network. Attach before anything is spawned. Whoever was attached there is
-// gone, and who had a connection to it is told.
+// Attach gives system the address (host:port) and routes messages for remote PIDs over the
+// network. Call it before spawning any actor. If another node has the address, that node is
+// detached and its peers are notified.
 func (n *Net) Attach(system *actor.ActorSystem, address string) *Node {
 	d := &Node{system: system, address: address, net: n, watched: map[string]map[string]*actor.PID{}}
 	n.mu.Lock()
@@ -48,17 +48,17 @@ func (n *Net) Attach(system *actor.ActorSystem, address string) *Node {
 	return d
 }
 
-// Address is host:port, what PIDs carry.
+// Address returns the host:port that the node's PIDs carry.
 func (d *Node) Address() string { return d.address }
 
-// System is the actor system that is attached.
+// System returns the attached actor system.
 func (d *Node) System() *actor.ActorSystem { return d.system }
 
-// Dropped is how many messages the firewall of the network did not let in here.
+// Dropped returns the number of incoming messages that the firewall has rejected.
 func (d *Node) Dropped() int64 { return d.dropped.Load() }
 
-// admits says whether the firewall lets a message in; nil is one of those that
-// watching consists of.
+// admits reports whether the firewall accepts a message. m is nil for the system messages Watch,
+// Unwatch and Terminated.
 func (n *Net) admits(m proto.Message, target string) bool {
 	n.mu.Lock()
 	prefix := n.prefix
@@ -67,8 +67,8 @@ func (n *Net) admits(m proto.Message, target string) bool {
 	return prefix == "" || ours && strings.HasPrefix(target, prefix)
 }
 
-// PeerDown says that the node at this address is gone, or is another one now: who
-// watches an actor there sees it terminated, and the next message connects anew.
+// PeerDown notifies d that the node at address has stopped or been replaced. Local actors that
+// watch an actor there receive Terminated, and the next message opens a new link.
 func (d *Node) PeerDown(address string) {
 	d.mu.Lock()
 	if d.down {
@@ -95,15 +95,15 @@ func (d *Node) PeerDown(address string) {
 	}
 }
 
-// Close detaches the node; who had a connection to it is told. Later messages to
-// other nodes become dead letters.
+// Close detaches the node and notifies its peers. Later messages to other nodes become dead
+// letters.
 func (d *Node) Close() error {
 	d.detach(true)
 	return nil
 }
 
 // detach takes the node off the network.
-func (d *Node) detach(tell bool) {
+func (d *Node) detach(notify bool) {
 	d.mu.Lock()
 	d.down = true
 	d.mu.Unlock()
@@ -125,7 +125,7 @@ func (d *Node) detach(tell bool) {
 	}
 	delay := n.delayLocked()
 	n.mu.Unlock()
-	if !tell {
+	if !notify {
 		return
 	}
 	for _, peer := range lost {
@@ -133,7 +133,7 @@ func (d *Node) detach(tell bool) {
 	}
 }
 
-// up says whether the node is on the network.
+// up reports whether the node is attached.
 func (d *Node) up() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -146,15 +146,16 @@ func (d *Node) local(to *actor.PID, message any) {
 	}
 }
 
-// process is what every foreign PID resolves to.
+// process implements actor.Process for all remote PIDs.
 type process struct{ node *Node }
 
-// SendUserMessage sends a copy. What cannot cross becomes a dead letter.
+// SendUserMessage sends a copy of the message. A message that cannot be sent becomes a dead
+// letter.
 func (p process) SendUserMessage(to *actor.PID, message any) {
 	header, content, sender := actor.UnwrapEnvelope(message)
 	m, ok := content.(proto.Message)
 	if ok {
-		_, err := proto.Marshal(m) // a text that is no UTF-8 cannot be sent
+		_, err := proto.Marshal(m) // fails if a string is not valid UTF-8
 		ok = err == nil
 	}
 	if !ok || proto.Size(m) > MessageMax || !p.node.up() {
@@ -184,7 +185,7 @@ func (p process) SendUserMessage(to *actor.PID, message any) {
 	})
 }
 
-// SendSystemMessage sends a watch, and what answers it.
+// SendSystemMessage forwards Watch, Unwatch and Terminated.
 func (p process) SendSystemMessage(to *actor.PID, message any) {
 	d := p.node
 	key := to.Address + "/" + to.Id
@@ -205,7 +206,7 @@ func (p process) SendSystemMessage(to *actor.PID, message any) {
 	case *actor.Terminated:
 		message = &actor.Terminated{Who: actor.NewPID(d.address, m.Who.Id), Why: m.Why}
 	default:
-		// Stop and its like: the firewall of the other side drops them.
+		// The real firewall drops all other system messages, such as Stop.
 		d.system.EventStream.Publish(&actor.DeadLetterEvent{PID: to, Message: message})
 		return
 	}
@@ -230,10 +231,10 @@ func (d *Node) deliverSystem(id string, message any) {
 		}
 		d.mu.Unlock()
 	}
-	// Nobody there is the dead letter process, which answers a Watch.
+	// An unknown ID resolves to the dead letter process, which answers Watch with Terminated.
 	process, _ := d.system.ProcessRegistry.GetLocal(id)
 	process.SendSystemMessage(actor.NewPID(d.address, id), message)
 }
 
-// Stop cannot cross nodes.
+// Stop produces a dead letter, because a node cannot stop remote actors.
 func (p process) Stop(to *actor.PID) { p.SendSystemMessage(to, &actor.Stop{}) }

@@ -17,7 +17,7 @@ import (
 	"kvferry/tests/virtual"
 )
 
-// host of actors, and what the actor "sink" on it received.
+// system is an actor system that records the messages received by its actor "sink".
 type system struct {
 	*actor.ActorSystem
 	node *fabric.Node
@@ -72,7 +72,7 @@ func (s *system) want(t *testing.T, want ...string) {
 	}
 }
 
-func (s *system) say(to *system, text string) {
+func (s *system) send(to *system, text string) {
 	s.Root.Send(actor.NewPID(to.node.Address(), "sink"), wrapperspb.String(text))
 }
 
@@ -112,7 +112,7 @@ func TestAMessageIsCopiedWhenItIsSent(t *testing.T) {
 	})
 }
 
-func TestAnswersFindTheirWay(t *testing.T) {
+func TestRepliesReachTheRequester(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		net := fabric.New(1)
 		a, b := startSystem(net, 0), startSystem(net, 1)
@@ -124,15 +124,15 @@ func TestAnswersFindTheirWay(t *testing.T) {
 	})
 }
 
-func TestDuplicateLossAndWhatCannotCross(t *testing.T) {
+func TestMessagesAreDuplicatedLostOrDeadLettered(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		net := fabric.New(1)
 		a, b := startSystem(net, 0), startSystem(net, 1)
 		net.SetFaults(fabric.Faults{MessageDuplicate: 1})
-		a.say(b, "twice")
+		a.send(b, "twice")
 		time.Sleep(time.Second)
 		net.SetFaults(fabric.Faults{MessageLoss: 1})
-		a.say(b, "never")
+		a.send(b, "never")
 		time.Sleep(time.Second)
 		net.SetFaults(fabric.Faults{})
 		var mu sync.Mutex
@@ -149,7 +149,7 @@ func TestDuplicateLossAndWhatCannotCross(t *testing.T) {
 		a.Root.Send(to, wrapperspb.Bytes(make([]byte, fabric.MessageMax+1)))
 		a.Root.Stop(to)
 		time.Sleep(time.Second)
-		a.say(b, "still there")
+		a.send(b, "still there")
 		time.Sleep(time.Second)
 		b.want(t, "twice", "twice", "still there")
 		mu.Lock()
@@ -171,7 +171,7 @@ func TestTheFirewallLetsInOnlyOurTypesForPeers(t *testing.T) {
 			}
 		}), "kvferry/peers/a")
 		net.Firewall("kvferry/peers/")
-		a.say(b, "foreign type, foreign target")
+		a.send(b, "foreign type, foreign target")
 		to := actor.NewPID(b.node.Address(), "kvferry/peers/a")
 		a.Root.Send(to, wrapperspb.String("foreign type"))
 		a.Root.Send(to, &messages.Envelope{})
@@ -186,22 +186,22 @@ func TestTheFirewallLetsInOnlyOurTypesForPeers(t *testing.T) {
 	})
 }
 
-func TestACutLosesOrHoldsUntilTheHeal(t *testing.T) {
+func TestCutDropsOrHoldsMessagesUntilHealed(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		net := fabric.New(1)
 		a, b := startSystem(net, 0), startSystem(net, 1)
 		net.CutOneWay(host(0), host(1))
-		a.say(b, "lost")
-		b.say(a, "the other way")
+		a.send(b, "lost")
+		b.send(a, "the other way")
 		time.Sleep(time.Second)
 		net.SetFaults(fabric.Faults{Hold: true})
-		a.say(b, "late 1")
-		a.say(b, "late 2")
+		a.send(b, "late 1")
+		a.send(b, "late 2")
 		time.Sleep(time.Hour)
 		b.want(t)
 		a.want(t, "the other way")
 		net.Heal(host(0), host(1))
-		a.say(b, "new")
+		a.send(b, "new")
 		time.Sleep(time.Second)
 		b.want(t, "late 1", "late 2", "new")
 		stopAll(a, b)
@@ -212,12 +212,12 @@ func TestWatchesEndWithTheActorAndWithTheNode(t *testing.T) {
 	for name, end := range map[string]func(*fabric.Net, *system, *system){
 		"actor stopped": func(_ *fabric.Net, _, b *system) { b.Root.Stop(b.sink) },
 		"killed":        func(n *fabric.Net, _, b *system) { n.Kill(host(1)) },
-		"crashed, and gossip says so": func(n *fabric.Net, a, b *system) {
+		"crashed and reported by gossip": func(n *fabric.Net, a, b *system) {
 			n.Crash(host(1))
 			a.node.PeerDown(b.node.Address())
 		},
-		"another one attached": func(n *fabric.Net, _, _ *system) { startSystem(n, 1) },
-		"left":                 func(_ *fabric.Net, _, b *system) { _ = b.node.Close() },
+		"replaced by another node": func(n *fabric.Net, _, _ *system) { startSystem(n, 1) },
+		"left":                     func(_ *fabric.Net, _, b *system) { _ = b.node.Close() },
 	} {
 		t.Run(name, func(t *testing.T) {
 			virtual.Test(t, func(t *testing.T) {
@@ -241,17 +241,17 @@ func TestARestartInPlaceIsReachedAtOnce(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		net := fabric.New(1)
 		a, b := startSystem(net, 0), startSystem(net, 1)
-		a.say(b, "one")
+		a.send(b, "one")
 		time.Sleep(time.Second)
 		net.Crash(host(1))
-		a.say(b, "nobody")
+		a.send(b, "nobody")
 		time.Sleep(time.Second)
 		again := startSystem(net, 1)
-		a.say(again, "two")
+		a.send(again, "two")
 		time.Sleep(5 * time.Second)
 		b.want(t, "one")
 		again.want(t, "two")
-		b.say(a, "from the dead")
+		b.send(a, "from the dead")
 		time.Sleep(time.Second)
 		a.want(t)
 		stopAll(a, b, again)

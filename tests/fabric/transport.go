@@ -11,10 +11,10 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// Transport carries one node's gossip over a Net. It never blocks who sends.
+// Transport carries one node's gossip over a Net. Sending a packet never blocks.
 type Transport struct {
-	// Advertise is the host that others are told, where that is not the node's own. Set it
-	// before the transport is used.
+	// Advertise, if set, overrides the host that is advertised to other nodes. Set it before the
+	// transport is used.
 	Advertise string
 
 	net     *Net
@@ -29,8 +29,8 @@ type Transport struct {
 
 var _ memberlist.Transport = (*Transport)(nil)
 
-// Transport makes the gossip transport of the node at ip:port, in place of one
-// that crashed or was shut down there.
+// Transport creates a gossip transport at ip:port. It panics if the address is in use. Crash, Kill
+// and Shutdown free an address.
 func (n *Net) Transport(ip string, port int) *Transport {
 	t := &Transport{
 		net: n, host: ip, port: port,
@@ -40,21 +40,21 @@ func (n *Net) Transport(ip string, port int) *Transport {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.transports[t.Address()] != nil {
-		panic("fabric: a transport is at " + t.Address() + " already")
+		panic("fabric: address " + t.Address() + " is already in use")
 	}
 	n.transports[t.Address()] = t
 	return t
 }
 
-// Address is ip:port.
+// Address returns ip:port.
 func (t *Transport) Address() string { return net.JoinHostPort(t.host, strconv.Itoa(t.port)) }
 
-// FinalAdvertiseAddr returns the address that the transport was made with, or Advertise.
+// FinalAdvertiseAddr returns the transport's address, with Advertise as the host if it is set.
 func (t *Transport) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
 	host := cmp.Or(t.Advertise, t.host)
 	ip := net.ParseIP(host)
 	if ip == nil {
-		return nil, 0, fmt.Errorf("fabric: host %q is no IP address", host)
+		return nil, 0, fmt.Errorf("fabric: host %q is not an IP address", host)
 	}
 	if four := ip.To4(); four != nil {
 		ip = four
@@ -92,17 +92,17 @@ func (t *Transport) receive(p *memberlist.Packet) {
 	p.Timestamp = time.Now()
 	select {
 	case t.packets <- p:
-	default: // a full socket buffer
+	default: // drop the packet, as a full socket buffer would
 	}
 }
 
-// PacketCh is what arrives.
+// PacketCh returns the channel of incoming packets.
 func (t *Transport) PacketCh() <-chan *memberlist.Packet { return t.packets }
 
-// StreamCh is who connects.
+// StreamCh returns the channel of incoming connections.
 func (t *Transport) StreamCh() <-chan net.Conn { return t.streams }
 
-// DialTimeout connects. A host that is cut off does not answer until the timeout.
+// DialTimeout opens a stream. If the route is cut, it fails after the timeout.
 func (t *Transport) DialTimeout(to string, timeout time.Duration) (net.Conn, error) {
 	n := t.net
 	n.mu.Lock()
@@ -136,7 +136,7 @@ func (t *Transport) DialTimeout(to string, timeout time.Duration) (net.Conn, err
 	return s, nil
 }
 
-// Shutdown frees the address. Packets under way to it are lost.
+// Shutdown frees the address and stops receiving.
 func (t *Transport) Shutdown() error {
 	t.net.mu.Lock()
 	if t.net.transports[t.Address()] == t {
@@ -156,7 +156,7 @@ func (t *Transport) Shutdown() error {
 	}
 }
 
-// stream is the dialling end of a connection.
+// stream is the dialer's end of a connection.
 type stream struct {
 	net.Conn
 	other   net.Conn
@@ -180,8 +180,8 @@ func (n *Net) breakLocked(s *stream) {
 
 type address string
 
-// Network names the fabric.
+// Network returns "fabric".
 func (address) Network() string { return "fabric" }
 
-// String is ip:port.
+// String returns ip:port.
 func (a address) String() string { return string(a) }

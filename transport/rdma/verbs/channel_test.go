@@ -55,7 +55,7 @@ func credits(n uint64) *control.Frame {
 func TestChannelCarriesMessagesInOrder(t *testing.T) {
 	const messages = 2000
 	a, b := sockets(t)
-	ends := []*channel{newChannel(a, helloOf, true), newChannel(b, helloOf, false)}
+	ends := []*channel{newChannel(a, sampleGeneration, true), newChannel(b, sampleGeneration, false)}
 	failed := make(chan error, 6)
 	for i, c := range ends {
 		ctx, cancel := context.WithCancel(t.Context())
@@ -83,7 +83,7 @@ func TestChannelCarriesMessagesInOrder(t *testing.T) {
 				case err != nil:
 				case n%97 == 0:
 					if !strings.HasSuffix(f.GetBye().GetReason(), "x"+fmt.Sprint(n)) {
-						err = fmt.Errorf("message %d is another", n)
+						err = fmt.Errorf("message %d has the wrong content", n)
 					}
 				case f.GetCredits().GetPosted() != n+uint64(i)<<32:
 					err = fmt.Errorf("message %d is %v", n, f)
@@ -110,7 +110,7 @@ func TestChannelCarriesMessagesInOrder(t *testing.T) {
 // written returns each message as one side of a generation encodes it.
 func written(t *testing.T, dial bool, fs ...*control.Frame) [][]byte {
 	t.Helper()
-	c := newChannel(nil, helloOf, dial)
+	c := newChannel(nil, sampleGeneration, dial)
 	for _, f := range fs {
 		if err := c.send(f); err != nil {
 			t.Fatal(err)
@@ -120,14 +120,14 @@ func written(t *testing.T, dial bool, fs ...*control.Frame) [][]byte {
 }
 
 // Tampering with the channel can only end the session.
-func TestChannelRefusesWhatIsNotThePeers(t *testing.T) {
+func TestChannelRejectsTamperedMessages(t *testing.T) {
 	changed := func(b []byte, at int) []byte {
 		b = bytes.Clone(b)
 		b[at] ^= 1
 		return b
 	}
 	dialer, listener := written(t, true, credits(1), credits(2), credits(3)), written(t, false, credits(1))
-	other := newChannel(nil, rdma.Generation{Number: 7, Low: helloOf.Low, High: helloOf.High + 1}, true)
+	other := newChannel(nil, rdma.Generation{Number: 7, Low: sampleGeneration.Low, High: sampleGeneration.High + 1}, true)
 	if err := other.send(credits(1)); err != nil {
 		t.Fatal(err)
 	}
@@ -149,10 +149,10 @@ func TestChannelRefusesWhatIsNotThePeers(t *testing.T) {
 		{"the last byte of the sum", [][]byte{changed(dialer[0], headBytes-1)}, 0, sum},
 		{"a byte of the message", [][]byte{changed(dialer[0], headBytes)}, 0, sum},
 		{"the last byte of the message", [][]byte{changed(dialer[0], len(dialer[0])-1)}, 0, sum},
-		{"a length that is less", [][]byte{changed(dialer[1], 0), dialer[2]}, 0, sum},
-		{"half a head", [][]byte{dialer[0], dialer[1][:headBytes-1]}, 1, "unexpected EOF"},
+		{"a changed length", [][]byte{changed(dialer[1], 0), dialer[2]}, 0, sum},
+		{"half a header", [][]byte{dialer[0], dialer[1][:headBytes-1]}, 1, "unexpected EOF"},
 		{"half a message", [][]byte{dialer[0], dialer[1][:headBytes+1]}, 1, "unexpected EOF"},
-		{"a length that is over", [][]byte{binary.LittleEndian.AppendUint32(nil, frameMost+1), make([]byte, proofBytes)}, 0, "a message of 16777217 bytes, want at most 16777216"},
+		{"a length above the limit", [][]byte{binary.LittleEndian.AppendUint32(nil, frameMost+1), make([]byte, proofBytes)}, 0, "a message of 16777217 bytes, want at most 16777216"},
 		{"the largest length", [][]byte{{0xff, 0xff, 0xff, 0xff}, make([]byte, proofBytes)}, 0, "a message of 4294967295 bytes, want at most 16777216"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -163,7 +163,7 @@ func TestChannelRefusesWhatIsNotThePeers(t *testing.T) {
 			if err := a.CloseWrite(); err != nil {
 				t.Fatal(err)
 			}
-			read := newChannel(b, helloOf, false)
+			read := newChannel(b, sampleGeneration, false)
 			for i := range c.good {
 				if f, err := read.next(); err != nil || f.GetCredits().GetPosted() != uint64(i+1) {
 					t.Fatalf("message %d: got %v, error %v", i, f, err)
@@ -177,23 +177,23 @@ func TestChannelRefusesWhatIsNotThePeers(t *testing.T) {
 }
 
 // An undecodable message is rejected even if its HMAC is valid.
-func TestChannelRefusesWhatIsNoMessage(t *testing.T) {
+func TestChannelRejectsUndecodableMessages(t *testing.T) {
 	a, b := sockets(t)
-	seal, _ := sealers(helloOf, true)
+	seal, _ := sealers(sampleGeneration, true)
 	m := []byte{0xff}
 	sum := seal.next(m)
 	raw := append(binary.LittleEndian.AppendUint32(nil, 1), sum[:]...)
 	if _, err := a.Write(append(raw, m...)); err != nil {
 		t.Fatal(err)
 	}
-	if f, err := newChannel(b, helloOf, false).next(); err == nil || !errors.Is(err, proto.Error) {
+	if f, err := newChannel(b, sampleGeneration, false).next(); err == nil || !errors.Is(err, proto.Error) {
 		t.Errorf("got %v, error %v", f, err)
 	}
 }
 
 // send never blocks. It fails permanently if the peer does not read.
-func TestChannelOfASlowPeer(t *testing.T) {
-	c := newChannel(nil, helloOf, true)
+func TestChannelFailsIfThePeerDoesNotRead(t *testing.T) {
+	c := newChannel(nil, sampleGeneration, true)
 	large := &control.Frame{Body: &control.Frame_Bye{Bye: &control.Bye{Reason: strings.Repeat("x", 1<<20-16)}}}
 	n := 0
 	var err error
@@ -209,8 +209,8 @@ func TestChannelOfASlowPeer(t *testing.T) {
 	}
 }
 
-func TestChannelRefusesToTellTooMuch(t *testing.T) {
-	c := newChannel(nil, helloOf, true)
+func TestChannelDoesNotSendOversizedOrInvalidMessages(t *testing.T) {
+	c := newChannel(nil, sampleGeneration, true)
 	huge := &control.Frame{Body: &control.Frame_Bye{Bye: &control.Bye{Reason: strings.Repeat("x", frameMost)}}}
 	if err := c.send(huge); err == nil || err.Error() != fmt.Sprintf("a message has %d bytes, want at most %d", proto.Size(huge), frameMost) {
 		t.Errorf("got error %v", err)
@@ -221,9 +221,9 @@ func TestChannelRefusesToTellTooMuch(t *testing.T) {
 }
 
 // run flushes the queue before it returns.
-func TestChannelWritesItsLastWords(t *testing.T) {
+func TestChannelFlushesItsQueueBeforeStopping(t *testing.T) {
 	a, b := sockets(t)
-	c := newChannel(a, helloOf, true)
+	c := newChannel(a, sampleGeneration, true)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	const messages = 100
@@ -236,53 +236,53 @@ func TestChannelWritesItsLastWords(t *testing.T) {
 		t.Fatal(err)
 	}
 	if c.queued != 0 {
-		t.Errorf("%d bytes wait, after all was written", c.queued)
+		t.Errorf("%d bytes are still queued after run returned", c.queued)
 	}
 	if err := a.CloseWrite(); err != nil {
 		t.Fatal(err)
 	}
-	read := newChannel(b, helloOf, false)
+	read := newChannel(b, sampleGeneration, false)
 	for n := range uint64(messages) {
 		if f, err := read.next(); err != nil || f.GetCredits().GetPosted() != n {
 			t.Fatalf("message %d: got %v, error %v", n, f, err)
 		}
 	}
-	if err := newChannel(a, helloOf, true).run(ctx); err != nil { // the queue is empty
+	if err := newChannel(a, sampleGeneration, true).run(ctx); err != nil { // the queue is empty
 		t.Error(err)
 	}
-	c = newChannel(a, helloOf, true)
+	c = newChannel(a, sampleGeneration, true)
 	if err := c.send(credits(1)); err != nil {
 		t.Fatal(err)
 	}
 	if err := c.run(ctx); err == nil {
-		t.Error("it wrote to a socket that was closed")
+		t.Error("run returned no error on a closed socket")
 	}
 }
 
 // A message queued just as the context ends is written too.
-func TestChannelLosesNoLastWord(t *testing.T) {
+func TestChannelWritesAMessageQueuedWhileStopping(t *testing.T) {
 	a, b := sockets(t)
-	read := newChannel(b, helloOf, false)
-	c := newChannel(a, helloOf, true)
+	read := newChannel(b, sampleGeneration, false)
+	c := newChannel(a, sampleGeneration, true)
 	expect := func(n uint64) {
 		t.Helper()
 		if f, err := read.next(); err != nil || f.GetCredits().GetPosted() != n {
 			t.Fatalf("message %d: got %v, error %v", n, f, err)
 		}
 	}
-	words := newChannel(nil, helloOf, true) // a second channel produces the same sequence of HMACs
+	twin := newChannel(nil, sampleGeneration, true) // a second channel produces the same sequence of HMACs
 	for n := uint64(0); n < 200; n += 2 {
 		ctx, cancel := context.WithCancel(t.Context())
 		ended := make(chan error)
 		go func() { ended <- c.run(ctx) }()
-		words.write = c.write
-		if err := errors.Join(c.send(credits(n)), words.send(credits(n)), words.send(credits(n+1))); err != nil {
+		twin.write = c.write
+		if err := errors.Join(c.send(credits(n)), twin.send(credits(n)), twin.send(credits(n+1))); err != nil {
 			t.Fatal(err)
 		}
 		expect(n)
 		c.mu.Lock() // blocks run's check of the queue
 		cancel()
-		c.queue, c.write = append(c.queue, words.queue[n+1]), words.write
+		c.queue, c.write = append(c.queue, twin.queue[n+1]), twin.write
 		c.mu.Unlock()
 		if err := <-ended; err != nil || len(c.queue) != 0 {
 			t.Fatalf("%d messages are left, error %v", len(c.queue), err)

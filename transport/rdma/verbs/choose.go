@@ -111,7 +111,7 @@ func choosePicks(devices []Device, picks []Pick) (chosen []Choice, passed []Pass
 	for _, p := range picks {
 		i := slices.IndexFunc(devices, func(d Device) bool { return d.Name == p.Device })
 		if i < 0 {
-			return nil, nil, fmt.Errorf("device %s: there is none of this name; there %s", p.Device, listed(devices))
+			return nil, nil, fmt.Errorf("device %s: unknown name; there %s", p.Device, listed(devices))
 		}
 		d, found, why := &devices[i], false, "it has none"
 		for j := range d.Ports {

@@ -27,7 +27,7 @@ func TestChooseGIDOfEachDriver(t *testing.T) {
 		{name: "ionic: v2 alone, holes between", gids: []string{v2 + "|fe80::b|benic1p1", "", "", v2 + "|10.4.0.1|benic1p1"}, want: 3},
 		{name: "irdma: v2 alone, IPv4 first", gids: []string{v2 + "|10.4.0.1|enp1", v2 + "|fe80::b|enp1"}, want: 0},
 		{name: "an old card: v1 alone", gids: []string{v1 + "|fe80::b|eth0", v1 + "|10.1.2.3|eth0"}, want: 1},
-		{name: "v2 of a link-local address is before v1 of IPv4", gids: []string{v1 + "|10.1.2.3|eth0", v2 + "|fe80::b|eth0"}, want: 1},
+		{name: "link-local v2 is preferred to IPv4 v1", gids: []string{v1 + "|10.1.2.3|eth0", v2 + "|fe80::b|eth0"}, want: 1},
 		{name: "rxe over veth, as in the tests", gids: []string{v2 + "|fe80::b|va", v2 + "|10.7.0.1|va"}, want: 1},
 		{name: "a bridge of containers on the same port", gids: []string{v2 + "|172.17.0.1|docker0", v2 + "|2001:db8::7|eth0"}, want: 1},
 		{name: "nothing but a bridge", gids: []string{v2 + "|172.17.0.1|docker0"}, want: 0},
@@ -98,7 +98,7 @@ func TestChooseTheFastPortsThatAreActive(t *testing.T) {
 
 // Picks override the automatic choice and keep their order. An unusable pick gives an error
 // that lists the alternatives.
-func TestPicksWin(t *testing.T) {
+func TestPicksOverrideTheAutomaticChoice(t *testing.T) {
 	x := twoSockets(t)
 	devices := x.devices()
 	picks := func(texts ...string) (ps []Pick) {
@@ -122,7 +122,7 @@ func TestPicksWin(t *testing.T) {
 		t.Errorf("passed over %v", passed)
 	}
 	for pick, want := range map[string]string{
-		"mlx5_7":     "device mlx5_7: there is none of this name; there are mlx5_0, mlx5_1, mlx5_2, mlx5_3, mlx5_9",
+		"mlx5_7":     "device mlx5_7: unknown name; there are mlx5_0, mlx5_1, mlx5_2, mlx5_3, mlx5_9",
 		"mlx5_0:2":   "device mlx5_0: it has no port 2 (port count: 1)",
 		"mlx5_0:1/9": "device mlx5_0:1: its GID table has no entry 9; it has 0, 1, 2, 3",
 	} {
@@ -131,7 +131,7 @@ func TestPicksWin(t *testing.T) {
 		}
 	}
 	if _, _, err := Choose(devices, picks("mlx5_0", "mlx5_0:1")); err == nil || !strings.Contains(err.Error(), "named twice") {
-		t.Errorf("got error %v, want one of a port that is named twice", err)
+		t.Errorf("got error %v, want an error about a duplicate port", err)
 	}
 	if _, _, err := Choose(nil, picks("mlx5_0")); err == nil || !strings.Contains(err.Error(), "there is no RDMA device on this host") {
 		t.Errorf("got error %v", err)
@@ -179,7 +179,7 @@ func TestNear(t *testing.T) {
 }
 
 // A device without ports gets its own error, not the reason from another pick.
-func TestPickOfADeviceWithoutPorts(t *testing.T) {
+func TestPickingADeviceWithoutPortsFails(t *testing.T) {
 	x := newTree(t)
 	x.device("a", "mlx5_core", "pci0000:00/0000:00:02.0", 0)
 	x.file("", x.home("a"), "ports/.keep")
@@ -205,7 +205,7 @@ func TestIWARPIsPassedOver(t *testing.T) {
 }
 
 // Virtual functions are used only if their physical function is not, as in a virtual machine.
-func TestVirtualFunctionsBesideTheirCard(t *testing.T) {
+func TestPhysicalFunctionIsPreferredToItsVirtualFunctions(t *testing.T) {
 	x := newTree(t)
 	x.net("eth0", "up")
 	for name, path := range map[string]string{"mlx5_0": "pci0000:00/0000:17:00.0", "mlx5_1": "pci0000:00/0000:17:00.2"} {

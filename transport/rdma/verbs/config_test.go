@@ -6,12 +6,12 @@ import (
 	"time"
 )
 
-func TestConfigOfABindAlone(t *testing.T) {
+func TestConfigNeedsOnlyBind(t *testing.T) {
 	c := Config{Bind: "10.0.0.1:0"}
 	if err := c.resolve(); err != nil {
 		t.Fatal(err)
 	}
-	c.Log(Info, "nobody is told")
+	c.Log(Info, "discarded")
 	c.Log = nil
 	want := Config{
 		Bind: "10.0.0.1:0", AdvertiseHost: "10.0.0.1", QueuePairs: 2, ChunkBytes: 4 << 20, RegionBytes: 2 << 30, Timeout: 14, Retries: 6,
@@ -44,7 +44,7 @@ func TestStallTimeoutOutlastsRetries(t *testing.T) {
 }
 
 // Boundary values are accepted unchanged.
-func TestConfigAtItsLimits(t *testing.T) {
+func TestConfigAcceptsBoundaryValues(t *testing.T) {
 	for _, want := range []Config{
 		{
 			QueuePairs: 1, ChunkBytes: 4 << 10, RegionBytes: 4 << 10, Timeout: 1, Retries: 1, WindowWrites: 1, StallTimeout: time.Millisecond,
@@ -71,7 +71,7 @@ func TestConfigAtItsLimits(t *testing.T) {
 	}
 }
 
-func TestConfigThatIsRefused(t *testing.T) {
+func TestConfigRejectsValuesOutOfRange(t *testing.T) {
 	day := 24*time.Hour + 1
 	for _, c := range []struct {
 		config Config

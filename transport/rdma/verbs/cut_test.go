@@ -120,8 +120,8 @@ func drawCutFixture(t *rapid.T) *cutFixture {
 	return w
 }
 
-// obvious is the row-by-row reference for the copies.
-func (w *cutFixture) obvious() (target []byte) {
+// reference performs the copies row by row and returns the expected target memory.
+func (w *cutFixture) reference() (target []byte) {
 	target = make([]byte, len(w.to.bytes))
 	for k := range w.copies {
 		c := &w.copies[k]
@@ -166,7 +166,7 @@ func (w *cutFixture) perform(rows []row, b bounds, total uint64) error {
 		}
 		if i > 0 && before.rkey == r.rkey && before.remote+rowBytes(before) == r.remote &&
 			len(before.pieces) < b.pieces && rowBytes(before)+uint64(r.pieces[0].length) <= b.request {
-			return fmt.Errorf("rows %d and %d follow each other, and are two: %+v, %+v", i-1, i, before, r)
+			return fmt.Errorf("rows %d and %d are adjacent but were not merged: %+v, %+v", i-1, i, before, r)
 		}
 		before = r
 		to, err := w.to.of(b.rail, r.rkey, r.remote, n)
@@ -180,7 +180,7 @@ func (w *cutFixture) perform(rows []row, b bounds, total uint64) error {
 			}
 			if k > 0 {
 				if q := r.pieces[k-1]; q.lkey == p.lkey && q.addr+uint64(q.length) == p.addr {
-					return fmt.Errorf("row %d: pieces %d and %d follow each other, and are two", i, k-1, k)
+					return fmt.Errorf("row %d: pieces %d and %d are adjacent but were not merged", i, k-1, k)
 				}
 			}
 			to = to[copy(to, from):]
@@ -188,7 +188,7 @@ func (w *cutFixture) perform(rows []row, b bounds, total uint64) error {
 		sum += n
 	}
 	if sum != total || total > b.bytes {
-		return fmt.Errorf("%d bytes, said %d, want at most %d", sum, total, b.bytes)
+		return fmt.Errorf("%d bytes, cut reported %d, want at most %d", sum, total, b.bytes)
 	}
 	return nil
 }
@@ -202,10 +202,10 @@ func rowBytes(r row) (n uint64) {
 
 // For any bounds, the chains equal a row-by-row copy, no request crosses a registration, and a
 // saved cursor resumes at the same place.
-func TestCutIsTheObviousCopy(t *testing.T) {
+func TestCutMatchesARowByRowCopy(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := drawCutFixture(t)
-		want := w.obvious()
+		want := w.reference()
 		bound := func(most uint64) bounds {
 			return bounds{
 				card: rapid.IntRange(0, w.from.cards-1).Draw(t, "card"), rail: rapid.IntRange(0, w.to.cards-1).Draw(t, "rail"),
@@ -228,7 +228,7 @@ func TestCutIsTheObviousCopy(t *testing.T) {
 			return n
 		}
 		var c, other chain
-		if rapid.Bool().Draw(t, "with room") { // as newStripe gives it
+		if rapid.Bool().Draw(t, "with room") { // preallocated, as in newStripe
 			c.rows, c.pieces = make([]row, 0, 10), make([]piece, 0, 50)
 		} else {
 			c.rows, c.pieces = make([]row, 0, 2), make([]piece, 0, rapid.IntRange(0, 3).Draw(t, "room"))
@@ -248,7 +248,7 @@ func TestCutIsTheObviousCopy(t *testing.T) {
 				again -= chunk(&other, &kept, bound(again), again)
 			}
 			if !bytes.Equal(w.to.bytes, after) {
-				t.Fatalf("the second time it is not the same: %+v", w.copies)
+				t.Fatalf("cutting again from the saved cursor gives different bytes: %+v", w.copies)
 			}
 		}
 		if n := c.cut(w.copies, w.sources, w.targets, &at, bounds{rows: 1, pieces: 1, request: 1, bytes: 1}); n != 0 {
@@ -261,7 +261,7 @@ func TestCutIsTheObviousCopy(t *testing.T) {
 }
 
 // A row that is larger than a request is cut into requests of the largest size.
-func TestCutOfOneLargeRow(t *testing.T) {
+func TestCutSplitsALargeRow(t *testing.T) {
 	big := &region{addr: 0, bytes: 8 << 30, piece: 8 << 30, keys: [][]registration{{fixedKey(1)}}}
 	to := &remoteRegion{addr: 1 << 40, bytes: 8 << 30, piece: 8 << 30, keys: [][]uint32{{7}}}
 	one := rdma.Copy{Bytes: 8 << 30, Count: [2]uint32{1, 1}, Runs: []rdma.PairRun{{Count: 1}}}

@@ -11,7 +11,7 @@ import (
 
 // For each real driver's sysfs and limits, check the chosen port and GID, the queue pair size,
 // and the registrations.
-func TestEachDriver(t *testing.T) {
+func TestSetupRespectsEachDriversLimits(t *testing.T) {
 	const gib = 1 << 30
 	for _, c := range []struct {
 		name     string
@@ -85,9 +85,9 @@ func TestEachDriver(t *testing.T) {
 				}
 			}
 			x.port(c.device, 1, "4: ACTIVE", link, c.rate, c.gids...)
-			n := newPartsNic(c.limits)
+			n := newFakeNic(c.limits)
 			var lines []string
-			p, err := Listen(Config{Bind: "127.0.0.1:0", Sysfs: x.root, fabric: partsFabric{c.device: n}, Log: func(_ Level, text string) { lines = append(lines, text) }})
+			p, err := Listen(Config{Bind: "127.0.0.1:0", Sysfs: x.root, fabric: fakeFabric{c.device: n}, Log: func(_ Level, text string) { lines = append(lines, text) }})
 			if c.refused != "" {
 				if err == nil || !strings.HasPrefix(err.Error(), c.refused) {
 					t.Errorf("got error %v, want %q", err, c.refused)
@@ -106,7 +106,7 @@ func TestEachDriver(t *testing.T) {
 				t.Errorf("got %d cards, %+v", len(p.cards), k)
 			}
 			if !slices.ContainsFunc(lines, func(l string) bool { return strings.HasPrefix(l, c.device+":1 is used, MTU ") }) {
-				t.Errorf("the log does not say what is used: %q", lines)
+				t.Errorf("the log does not name the port in use: %q", lines)
 			}
 			e, err := readEndpoint(p.Endpoint())
 			if err != nil || len(e.Rails) != 1 || e.Rails[0].Name != c.device+":1" || GIDType(e.Rails[0].Type) != TypeRoCEv2 {

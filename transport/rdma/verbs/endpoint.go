@@ -77,7 +77,7 @@ func pairRails(from, to []*control.Rail, queuePairs int) ([]pair, error) {
 		}
 	}
 	if len(once) == 0 {
-		return nil, fmt.Errorf("verbs: no rail of this node fits one of the peer: %w", why)
+		return nil, fmt.Errorf("verbs: no local RDMA port is compatible with any of the peer's: %w", why)
 	}
 	var pairs []pair
 	for range queuePairs { // round by round, so that the limit trims all pairs evenly

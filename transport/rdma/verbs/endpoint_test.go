@@ -62,7 +62,7 @@ func TestReadEndpoint(t *testing.T) {
 	}
 }
 
-func TestRailsThatFit(t *testing.T) {
+func TestOnlyRailsOfTheSameClassAreCompatible(t *testing.T) {
 	errors := map[[2]string]string{
 		{"ib", "v2-ipv4"}:      "ib and v2-ipv4: one is InfiniBand, the other Ethernet",
 		{"v1-ipv4", "v2-ipv4"}: "v1-ipv4 and v2-ipv4: GIDs are RoCE v1 and RoCE v2: name an index on one side (DEVICE:PORT/GID)",
@@ -79,7 +79,7 @@ func TestRailsThatFit(t *testing.T) {
 			if want != "" && (err == nil || err.Error() != want) {
 				t.Errorf("got error %v, want %s", err, want)
 			}
-			if pairs, e := pairRails([]*control.Rail{a}, []*control.Rail{b}, 1); err != nil && (e == nil || e.Error() != "verbs: no rail of this node fits one of the peer: "+err.Error()) {
+			if pairs, e := pairRails([]*control.Rail{a}, []*control.Rail{b}, 1); err != nil && (e == nil || e.Error() != "verbs: no local RDMA port is compatible with any of the peer's: "+err.Error()) {
 				t.Errorf("got %v, error %v", pairs, e)
 			}
 		}
@@ -95,7 +95,7 @@ func TestRailsThatFit(t *testing.T) {
 	}
 }
 
-// Each letter in a case is one rail, and names its class.
+// railsOf returns one rail per letter. The letters a to e index kindsOfRails.
 func railsOf(kinds string) (rails []*control.Rail) {
 	for _, k := range kinds {
 		rails = append(rails, kindsOfRails[k-'a'])

@@ -38,8 +38,8 @@ func changed(name string, change func(c *Config), devices ...string) Config {
 	return c
 }
 
-// again fences generation 1 on both sides, and transfers all memory in generation 2.
-func again(a, b *guest, from, to rdmatest.Region, id rdma.GrantID) {
+// reconnectAndCopy fences generation 1 on both sides, and transfers all memory in generation 2.
+func reconnectAndCopy(a, b *guest, from, to rdmatest.Region, id rdma.GrantID) {
 	a.t.Helper()
 	a.usable()
 	b.usable()
@@ -68,7 +68,7 @@ func TestFaultAStaleKeyEndsOnlyItsSession(t *testing.T) {
 	b.p.mu.Lock()
 	r := b.p.memory[to.Region]
 	keys := r.keys
-	r.keys = nil // Close leaves them alone
+	r.keys = nil // keeps Close from deregistering them again
 	b.p.mu.Unlock()
 	if err := (&region{keys: keys}).deregister(); err != nil {
 		t.Fatal(err)
@@ -80,7 +80,7 @@ func TestFaultAStaleKeyEndsOnlyItsSession(t *testing.T) {
 	}
 	why := a.disconnected("b", 1)
 	if q := (*QueueError)(nil); !errors.As(why, &q) || q.Status.Blame() != Peer || q.Status.String() != "remote access error" {
-		t.Errorf("a is told %v, want a remote access error", why)
+		t.Errorf("a's disconnect reason is %v, want a remote access error", why)
 	}
 	b.disconnected("a", 1)
 	if slices.ContainsFunc(to.Memory.Bytes(), func(x byte) bool { return x != 0 }) {
@@ -132,10 +132,10 @@ func TestFaultAPeerThatIsKilledEndsItsWritesAtOnce(t *testing.T) {
 		t.Errorf("%d of %d writes have landed: the peer was not killed in the middle of them", landed, len(ws))
 	}
 	if !strings.Contains(why.Error(), "channel") || took > 7*time.Second {
-		t.Errorf("a is told after %s: %v; want the end of the channel, within 7 s", took, why)
+		t.Errorf("a disconnected after %s: %v; want a channel error within 7 s", took, why)
 	}
 	if err := b.wait(); err == nil {
-		t.Error("the peer ended well, want it killed")
+		t.Error("the peer exited normally, want it killed")
 	}
 	a.fence("b", 1)
 	a.close()
@@ -143,7 +143,7 @@ func TestFaultAPeerThatIsKilledEndsItsWritesAtOnce(t *testing.T) {
 
 // A stopped peer accepts writes until its receives run out. Quiesce does not wait for it, and
 // the other writes continue when it resumes.
-func TestFaultAPeerThatIsStoppedGoesOnLater(t *testing.T) {
+func TestFaultWritesResumeWhenAStoppedPeerContinues(t *testing.T) {
 	inGuest(t)
 	a := listenGuest(t, "a", changed("a", func(c *Config) {
 		c.ChunkBytes = stoppedChunk
@@ -164,7 +164,7 @@ func TestFaultAPeerThatIsStoppedGoesOnLater(t *testing.T) {
 	find(a, "quiesced", func(e rdma.Quiesced) bool { return e.Tag == 2 })
 	for _, c := range a.some(stopped, len(stopped)) {
 		if c.Outcome == rdma.Unknown {
-			t.Errorf("write %d is unknown, though its stripe is well: %v", c.ID, c.Err)
+			t.Errorf("write %d is unknown, although its stripe is healthy: %v", c.ID, c.Err)
 		}
 	}
 	b.signal(syscall.SIGCONT)
@@ -180,33 +180,33 @@ func TestFaultAPeerThatIsStoppedGoesOnLater(t *testing.T) {
 
 // A link that goes down ends its writes with a reason. The next generation works once the link
 // is back.
-func TestFaultTheOwnLinkThatGoes(t *testing.T)   { linkThatGoes(t, "va") }
-func TestFaultThePeersLinkThatGoes(t *testing.T) { linkThatGoes(t, "vb") }
+func TestFaultLocalLinkLossEndsTheSession(t *testing.T)  { testLinkLoss(t, "va") }
+func TestFaultRemoteLinkLossEndsTheSession(t *testing.T) { testLinkLoss(t, "vb") }
 
-func linkThatGoes(t *testing.T, name string) {
+func testLinkLoss(t *testing.T, name string) {
 	a, b, from, to, id := twoGuests(t, nil)
 	flow := a.stream("b", 1, id, from, to)
-	comes := cutLink(t, name)
+	restore := cutLink(t, name)
 	why := a.disconnected("b", 1)
 	ws := flow.end(false)
 	t.Logf("%d of %d writes had landed: %v", a.cutShort(ws), len(ws), why)
 	b.disconnected("a", 1)
 	flow.same()
-	comes()
-	again(a, b, from, to, id)
+	restore()
+	reconnectAndCopy(a, b, from, to, id)
 }
 
 // On an idle session, both sides learn of a lost link from the device's event.
-func TestFaultALinkThatGoesWhileNothingMoves(t *testing.T) {
+func TestFaultLinkLossEndsAnIdleSession(t *testing.T) {
 	a, b, from, to, id := twoGuests(t, nil)
-	comes := cutLink(t, "vb")
+	restore := cutLink(t, "vb")
 	for _, why := range []error{a.disconnected("b", 1), b.disconnected("a", 1)} {
 		if !strings.Contains(why.Error(), "port error") {
-			t.Errorf("a side is told %v, want what the port says", why)
+			t.Errorf("disconnect reason is %v, want a port error", why)
 		}
 	}
-	comes()
-	again(a, b, from, to, id)
+	restore()
+	reconnectAndCopy(a, b, from, to, id)
 }
 
 // The device reports a path that drops everything. The writes end with that reason, and the
@@ -220,20 +220,20 @@ func TestFaultABlackHoleEndsTheWrites(t *testing.T) {
 	landed := a.cutShort(ws)
 	t.Logf("%d of %d writes had landed: %v", landed, len(ws), why)
 	if landed == len(ws) {
-		t.Error("all writes have landed through a hole")
+		t.Error("all writes have landed although the path drops all packets")
 	}
 	if !strings.Contains(why.Error(), "by the path") {
-		t.Errorf("a is told %v, want that it is the path", why)
+		t.Errorf("a's disconnect reason is %v, want a path error", why)
 	}
 	b.disconnected("a", 1)
 	flow.same()
 	over()
-	again(a, b, from, to, id)
+	reconnectAndCopy(a, b, from, to, id)
 }
 
 // The channel drops packets too, and the device retries for 8 s. The provider's own deadlines
 // end the writes, and the receiver's fence does not need the peer.
-func TestFaultAFenceInABlackHole(t *testing.T) {
+func TestFaultFenceCompletesDespiteTotalPacketLoss(t *testing.T) {
 	a, b, from, to, id := twoGuests(t, func(c *Config) {
 		c.Timeout, c.Retries, c.StallTimeout, c.GoneTimeout = 18, 6, 3*time.Second, 2*time.Second
 	})
@@ -246,10 +246,10 @@ func TestFaultAFenceInABlackHole(t *testing.T) {
 	landed := a.cutShort(ws)
 	t.Logf("%d of %d writes had landed: %v", landed, len(ws), why)
 	if landed == len(ws) {
-		t.Error("all writes have landed through a hole")
+		t.Error("all writes have landed although the path drops all packets")
 	}
 	if !strings.Contains(why.Error(), "nothing completed within 3s") {
-		t.Errorf("a is told %v, want the provider's own deadline", why)
+		t.Errorf("a's disconnect reason is %v, want the provider's own deadline", why)
 	}
 	flow.same()
 	over()
@@ -257,11 +257,11 @@ func TestFaultAFenceInABlackHole(t *testing.T) {
 	if !slices.Equal(fenced, to.Memory.Bytes()) {
 		t.Error("bytes have landed after the fence")
 	}
-	again(a, b, from, to, id)
+	reconnectAndCopy(a, b, from, to, id)
 }
 
 // The session survives an outage of a third of a second.
-func TestFaultAShortHoleIsRiddenOut(t *testing.T) {
+func TestFaultSessionSurvivesAShortOutage(t *testing.T) {
 	a, b, from, to, id := twoGuests(t, func(c *Config) { c.Timeout = 16 }) // 268 ms, 7 times
 	flow := a.stream("b", 1, id, from, to)
 	over := lose(t, "100%", "va", "vb")

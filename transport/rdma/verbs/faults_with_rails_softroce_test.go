@@ -15,31 +15,31 @@ import (
 
 // If one of two rails fails during writes, the other takes over. The rail is used again when it
 // returns.
-func TestFaultARailWhoseOwnLinkGoes(t *testing.T) {
-	railThatGoes(t, func() (comes func()) { return cutLink(t, "vc") })
+func TestFaultRailFailsOverOnLocalLinkLoss(t *testing.T) {
+	testRailFailover(t, func() (restore func()) { return cutLink(t, "vc") })
 }
 
-func TestFaultARailWhosePeersLinkGoes(t *testing.T) {
-	railThatGoes(t, func() (comes func()) { return cutLink(t, "vd") })
+func TestFaultRailFailsOverOnRemoteLinkLoss(t *testing.T) {
+	testRailFailover(t, func() (restore func()) { return cutLink(t, "vd") })
 }
 
-func TestFaultARailThatIsABlackHole(t *testing.T) {
-	railThatGoes(t, func() (over func()) { return lose(t, "100%", "vc", "vd") })
+func TestFaultRailFailsOverOnTotalPacketLoss(t *testing.T) {
+	testRailFailover(t, func() (over func()) { return lose(t, "100%", "vc", "vd") })
 }
 
-func railThatGoes(t *testing.T, goes func() (comes func())) {
+func testRailFailover(t *testing.T, fail func() (restore func())) {
 	a, b, from, to, id := twoRails(t)
 	flow := a.stream("b", 1, id, from, to)
-	comes := goes()
+	restore := fail()
 	stripes(a, b, 2)
 	a.land(flow.end(true)) // stop now, before later writes hide a lost one
 	flow.same()
 	flow = a.stream("b", 1, id, from, to)
-	comes()
+	restore()
 	stripes(a, b, 4)
 	a.land(flow.end(true))
 	flow.same()
-	a.await("two new stripes of the rail carry something", func() bool {
+	a.await("two new stripes of the rail carry writes", func() bool {
 		ws := a.all(3, id, from, to, 32) // enough to use every stripe
 		a.post("b", 1, ws)
 		a.land(ws)
@@ -57,7 +57,7 @@ func railThatGoes(t *testing.T, goes func() (comes func())) {
 
 // If one rail's devices are removed, all writes land over the other rail. The kernel completes
 // the removal when the providers close.
-func TestFaultADeviceThatIsRemoved(t *testing.T) {
+func TestFaultRailFailsOverOnDeviceRemoval(t *testing.T) {
 	a, b, from, to, id := twoRails(t)
 	flow := a.stream("b", 1, id, from, to)
 	removal := exec.Command("/bin/ip", "link", "del", "vc")
@@ -76,7 +76,7 @@ func TestFaultADeviceThatIsRemoved(t *testing.T) {
 			}
 			wire(t, "vc")
 		case <-time.After(guestBound):
-			t.Errorf("the devices are not removed within %s of the end of their providers", guestBound)
+			t.Errorf("the devices are not removed within %s after their providers closed", guestBound)
 		}
 	})
 	stripes(a, b, 2)
@@ -93,7 +93,7 @@ func twoRails(t *testing.T) (a, b *guest, from, to rdmatest.Region, id rdma.Gran
 	rdmatest.Randomize(from, 11)
 	id = b.grant("a", to)
 	a.join(b, 1)
-	a.await("all stripes carry something", func() bool {
+	a.await("all stripes carry writes", func() bool {
 		ws := a.all(3, id, from, to, 32)
 		a.post("b", 1, ws)
 		a.land(ws)

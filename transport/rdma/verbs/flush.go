@@ -159,7 +159,7 @@ func (l *loop) await(c *card, id uint64) error {
 		}
 		switch waited, most := time.Since(start), c.provider.config.drain; {
 		case waited > most:
-			return fmt.Errorf("nothing came back within %v", most)
+			return fmt.Errorf("the read did not complete within %v", most)
 		case waited > spinDefault:
 			time.Sleep(drainPause)
 		}

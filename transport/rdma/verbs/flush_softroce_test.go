@@ -12,9 +12,9 @@ import (
 
 // A loopback read works with the real library and kernel. It uses host memory, because
 // soft-RoCE supports no other.
-func TestSoftRoCELoop(t *testing.T) {
+func TestSoftRoCELoopbackReadsMemory(t *testing.T) {
 	if os.Getenv("KVFERRY_SOFTROCE") == "" {
-		t.Skip("this is not the guest of tests/softroce/run")
+		t.Skip("runs only in the guest of tests/softroce/run")
 	}
 	if err := loadFrom(libraryName); err != nil {
 		t.Fatal(err)

@@ -15,7 +15,7 @@ import (
 )
 
 // A grant survives encoding, and shared runs are encoded once.
-func TestGrantIsReadAsItWasTold(t *testing.T) {
+func TestGrantSurvivesEncoding(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		g := rdma.Grant{ID: rdma.GrantID(rapid.SliceOfN(rapid.Byte(), 16, 16).Draw(t, "id"))}
 		number := rapid.OneOf(rapid.Uint32(), rapid.Uint32Range(0, 3))
@@ -45,7 +45,7 @@ func TestGrantIsReadAsItWasTold(t *testing.T) {
 			t.Fatal(err)
 		}
 		if len(w.Runs) != len(used) || w.Immediate != 77 {
-			t.Fatalf("%d runs were told with immediate %d, want %d runs", len(w.Runs), w.Immediate, len(used))
+			t.Fatalf("%d runs were encoded with immediate %d, want %d runs", len(w.Runs), w.Immediate, len(used))
 		}
 		got, err := readGrant(w)
 		if err != nil || !reflect.DeepEqual(got, g) {
@@ -55,14 +55,14 @@ func TestGrantIsReadAsItWasTold(t *testing.T) {
 			for k := range got.Ranges {
 				same := &g.Ranges[i].Runs[0] == &g.Ranges[k].Runs[0] && len(g.Ranges[i].Runs) == len(g.Ranges[k].Runs)
 				if same != (&got.Ranges[i].Runs[0] == &got.Ranges[k].Runs[0]) {
-					t.Fatalf("ranges %d and %d: that they share runs was %v", i, k, same)
+					t.Fatalf("ranges %d and %d: sharing of runs changed in decoding, want %v", i, k, same)
 				}
 			}
 		}
 	})
 }
 
-func TestGrantsThatAreNone(t *testing.T) {
+func TestMalformedGrantsAreRejected(t *testing.T) {
 	id := make([]byte, 16)
 	three := &control.Runs{Numbers: []uint32{0, 1, 1}}
 	name := strings.Repeat("0", 32)
@@ -83,11 +83,11 @@ func TestGrantsThatAreNone(t *testing.T) {
 }
 
 // Grant rejects a description too large for one message, so a local grant never ends a session.
-func TestGrantThatFitsAMessage(t *testing.T) {
-	p, _ := partsProvider(t, 1)
-	s := partsSession(t, p, "b", false)
-	defer partsEnd(s)
-	partsUp(t, s)
+func TestGrantMustFitInOneMessage(t *testing.T) {
+	p, _ := fakeProvider(t, 1)
+	s := fakeSession(t, p, "b", false)
+	defer fakeEnd(s)
+	fakeUp(t, s)
 	m, err := rdma.NewDeviceMemory("grant-test", rdma.DMABuf{File: devNull(t), Bytes: 1 << 36})
 	if err != nil {
 		t.Fatal(err)

@@ -54,7 +54,7 @@ func guestConfig(name string, devices ...string) Config {
 func inGuest(t *testing.T) {
 	t.Helper()
 	if os.Getenv("KVFERRY_SOFTROCE") == "" {
-		t.Skip("this is not the guest of tests/softroce/run")
+		t.Skip("runs only in the guest of tests/softroce/run")
 	}
 	if err := loadFrom(libraryName); err != nil { // another test may have loaded a fake
 		t.Fatal(err)
@@ -149,7 +149,7 @@ func guestSession(peer string, number uint64) rdma.SessionID {
 	return rdma.SessionID{Peer: peer, Generation: rdma.Generation{Number: number, Low: number * 3, High: number * 5}}
 }
 
-// connect dials if there is an endpoint.
+// connect starts a session, as the dialer if endpoint is set.
 func (g *guest) connect(peer string, number uint64, endpoint []byte) {
 	g.t.Helper()
 	c := rdma.Connection{Session: guestSession(peer, number), Self: g.name, Dial: endpoint != nil, Endpoint: endpoint}
@@ -211,11 +211,11 @@ func (g *guest) disconnected(peer string, number uint64) error {
 	return find(g, "disconnected from "+peer, func(e rdma.Disconnected) bool { return e.Session == guestSession(peer, number) }).Err
 }
 
-// fence fences, and checks that nothing is left open.
+// fence fences a session and checks that no grant stays open.
 func (g *guest) fence(peer string, number uint64) {
 	g.t.Helper()
 	g.p.Fence(guestSession(peer, number))
-	f := find(g, "fenced of "+peer, func(e rdma.Fenced) bool { return e.Session == guestSession(peer, number) })
+	f := find(g, "fence of "+peer, func(e rdma.Fenced) bool { return e.Session == guestSession(peer, number) })
 	if len(f.Open) > 0 {
 		g.t.Errorf("%s: the fence of %s leaves open %v", g.name, peer, f.Open)
 	}
@@ -295,9 +295,9 @@ func (g *guest) cutShort(ws []*rdma.Write) (landed int) {
 		case c.Outcome == rdma.Landed:
 			landed++
 		case c.Err == nil:
-			g.t.Errorf("%s: write %d is %s, and does not say why", g.name, c.ID, c.Outcome)
+			g.t.Errorf("%s: write %d is %s without an error", g.name, c.ID, c.Outcome)
 		case c.Outcome == rdma.Refused:
-			g.t.Errorf("%s: write %d is refused by nobody: %v", g.name, c.ID, c.Err)
+			g.t.Errorf("%s: write %d was unexpectedly refused: %v", g.name, c.ID, c.Err)
 		}
 	}
 	return landed
@@ -314,7 +314,7 @@ func (g *guest) same(ws []*rdma.Write, from, to rdmatest.Region) {
 		c := &w.Copies[0]
 		source, target := from.Memory.Bytes()[c.Source.Offset:][:c.Bytes], to.Memory.Bytes()[c.Target.Offset:][:c.Bytes]
 		if ended[w.ID] == rdma.Landed && !bytes.Equal(source, target) {
-			g.t.Errorf("%s: write %d has landed, and its bytes differ", g.name, w.ID)
+			g.t.Errorf("%s: write %d has landed, but its bytes differ", g.name, w.ID)
 		}
 	}
 }
@@ -329,7 +329,7 @@ func command(t *testing.T, args ...string) {
 	}
 }
 
-// lose makes interfaces lose all or a share of what they send, until end is called or the
+// lose makes the interfaces drop a share of their outgoing packets, until end is called or the
 // test ends.
 func lose(t *testing.T, share string, interfaces ...string) (end func()) {
 	t.Helper()

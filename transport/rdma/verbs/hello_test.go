@@ -14,8 +14,8 @@ import (
 )
 
 var (
-	helloOf = rdma.Generation{Number: 7, Low: 0x1122334455667788, High: 0x99aabbccddeeff00}
-	someone = hello{from: "prefill-1", to: "decode-22", number: helloOf.Number, proof: proof(helloOf, "prefill-1", "decode-22")}
+	sampleGeneration = rdma.Generation{Number: 7, Low: 0x1122334455667788, High: 0x99aabbccddeeff00}
+	sampleHello      = hello{from: "prefill-1", to: "decode-22", number: sampleGeneration.Number, proof: proof(sampleGeneration, "prefill-1", "decode-22")}
 )
 
 func TestHelloIsReadAsItWasWritten(t *testing.T) {
@@ -32,17 +32,17 @@ func TestHelloIsReadAsItWasWritten(t *testing.T) {
 }
 
 // A hello with a changed byte is rejected, or its proof fails.
-func TestHelloThatWasChanged(t *testing.T) {
-	good := someone.encode()
+func TestModifiedHelloIsRejected(t *testing.T) {
+	good := sampleHello.encode()
 	for i := range good {
 		for _, x := range []byte{1, 0x80, 0xff} {
 			b := bytes.Clone(good)
 			b[i] ^= x
 			h, err := readHello(bytes.NewReader(b))
-			of := helloOf
+			of := sampleGeneration
 			of.Number = h.number
 			if err == nil && proof(of, h.from, h.to) == h.proof {
-				t.Errorf("byte %d ^ %#x: it is read as %+v, and proves it", i, x, h)
+				t.Errorf("byte %d ^ %#x: the hello decodes as %+v with a valid proof", i, x, h)
 			}
 		}
 	}
@@ -54,7 +54,7 @@ func TestHelloThatWasChanged(t *testing.T) {
 	}
 }
 
-func TestHelloThatIsRefused(t *testing.T) {
+func TestMalformedHelloIsRejectedWithAReason(t *testing.T) {
 	for _, c := range []struct {
 		at   int
 		to   byte
@@ -66,7 +66,7 @@ func TestHelloThatIsRefused(t *testing.T) {
 		{9, 2, "names of 9 and 521 bytes, want at most 512"},
 		{10, 3, "hello has 3 in its reserved field, want 0"},
 	} {
-		b := someone.encode()
+		b := sampleHello.encode()
 		b[c.at] = c.to
 		if _, err := readHello(bytes.NewReader(b)); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("byte %d as %#x: got error %v, want %q", c.at, c.to, err, c.want)
@@ -81,12 +81,12 @@ func TestProofsDiffer(t *testing.T) {
 		from, to string
 	}
 	all := []of{
-		{helloOf, "a", "b"}, {helloOf, "b", "a"}, {helloOf, "", "ab"}, {helloOf, "ab", ""}, {helloOf, "a", "bb"}, {helloOf, "aa", "b"},
-		{helloOf, "a b", "c"}, {helloOf, "a", "b c"}, {helloOf, "1 a", "b"}, {helloOf, "", "1 a b"}, {helloOf, "a", " b"}, {helloOf, "a ", "b"},
+		{sampleGeneration, "a", "b"}, {sampleGeneration, "b", "a"}, {sampleGeneration, "", "ab"}, {sampleGeneration, "ab", ""}, {sampleGeneration, "a", "bb"}, {sampleGeneration, "aa", "b"},
+		{sampleGeneration, "a b", "c"}, {sampleGeneration, "a", "b c"}, {sampleGeneration, "1 a", "b"}, {sampleGeneration, "", "1 a b"}, {sampleGeneration, "a", " b"}, {sampleGeneration, "a ", "b"},
 	}
 	for _, g := range []rdma.Generation{
-		{Number: 8, Low: helloOf.Low, High: helloOf.High}, {Number: 7, Low: helloOf.Low + 1, High: helloOf.High},
-		{Number: 7, Low: helloOf.Low, High: helloOf.High + 1}, {Number: 7, Low: helloOf.High, High: helloOf.Low}, {},
+		{Number: 8, Low: sampleGeneration.Low, High: sampleGeneration.High}, {Number: 7, Low: sampleGeneration.Low + 1, High: sampleGeneration.High},
+		{Number: 7, Low: sampleGeneration.Low, High: sampleGeneration.High + 1}, {Number: 7, Low: sampleGeneration.High, High: sampleGeneration.Low}, {},
 	} {
 		all = append(all, of{g, "a", "b"})
 	}
@@ -101,7 +101,7 @@ func TestProofsDiffer(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		text := rapid.StringOfN(rapid.SampledFrom([]rune("a1 ")), 0, 6, -1).Draw(t, "names")
 		i, k := rapid.IntRange(0, len(text)).Draw(t, "cut"), rapid.IntRange(0, len(text)).Draw(t, "other cut")
-		if i != k && proof(helloOf, text[:i], text[i:]) == proof(helloOf, text[:k], text[k:]) {
+		if i != k && proof(sampleGeneration, text[:i], text[i:]) == proof(sampleGeneration, text[:k], text[k:]) {
 			t.Fatalf("%q has the same proof cut at %d and at %d", text, i, k)
 		}
 	})
@@ -109,7 +109,7 @@ func TestProofsDiffer(t *testing.T) {
 
 // readHello never panics or reads too far, and what it accepts survives a round trip.
 func FuzzHello(f *testing.F) {
-	f.Add(someone.encode())
+	f.Add(sampleHello.encode())
 	f.Add((&hello{number: 1}).encode())
 	f.Add((&hello{from: strings.Repeat("x", provider.NameMax+1)}).encode())
 	f.Fuzz(func(t *testing.T, raw []byte) {
@@ -117,10 +117,10 @@ func FuzzHello(f *testing.F) {
 		h, err := readHello(r)
 		used := raw[:len(raw)-r.Len()]
 		if len(used) > helloBytes+2*provider.NameMax {
-			t.Fatalf("it took %d bytes", len(used))
+			t.Fatalf("readHello consumed %d bytes", len(used))
 		}
 		if err == nil && !bytes.Equal(h.encode(), used) {
-			t.Fatalf("%x comes back as %x", used, h.encode())
+			t.Fatalf("%x is re-encoded as %x", used, h.encode())
 		}
 	})
 }

@@ -17,7 +17,7 @@ func compile(t *testing.T, flags ...string) string {
 	t.Helper()
 	gcc, err := exec.LookPath("gcc")
 	if err != nil {
-		t.Skip("there is no gcc: ", err)
+		t.Skip("gcc is not installed: ", err)
 	}
 	path := filepath.Join(t.TempDir(), "libfake.so")
 	args := append([]string{"-Wall", "-Werror", "-shared", "-fPIC", "-o", path, "testdata/fake.c"}, flags...)
@@ -31,7 +31,7 @@ func compile(t *testing.T, flags ...string) string {
 func TestABI(t *testing.T) {
 	gcc, err := exec.LookPath("gcc")
 	if err != nil {
-		t.Skip("there is no gcc: ", err)
+		t.Skip("gcc is not installed: ", err)
 	}
 	if _, err := os.Stat("/usr/include/infiniband/verbs.h"); err != nil {
 		t.Skip("the headers of libibverbs are not installed: ", err)
@@ -41,7 +41,7 @@ func TestABI(t *testing.T) {
 	}
 }
 
-func TestLimitsOfALibrary(t *testing.T) {
+func TestLibraryReportsDeviceLimits(t *testing.T) {
 	if err := loadFrom(compile(t)); err != nil {
 		t.Fatal(err)
 	}
@@ -79,7 +79,7 @@ func TestLimitsOfALibrary(t *testing.T) {
 
 // A missing, invalid or incomplete library gives an error, and does not affect one that is
 // already loaded.
-func TestLibrariesThatCannotBeLoaded(t *testing.T) {
+func TestUnusableLibraryGivesALoadError(t *testing.T) {
 	if err := loadFrom(compile(t)); err != nil {
 		t.Fatal(err)
 	}

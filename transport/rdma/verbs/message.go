@@ -15,7 +15,7 @@ import (
 var (
 	errHail      = errors.New("the peer's first message is not its rail count")
 	errWrongSide = errors.New("the peer sent a message that its role does not allow")
-	errAllFailed = errors.New("verbs: no stripe could be made")
+	errAllFailed = errors.New("verbs: no stripe could be connected")
 )
 
 // on handles a message from the peer. An error ends the session.
@@ -103,7 +103,7 @@ func (s *session) onHailLocked(h *control.Hail) error {
 	case n < 1 || n > cardsMax:
 		return fmt.Errorf("the peer has %d rails, want 1 to %d", n, cardsMax)
 	case s.rails != 0 && s.rails != n:
-		return fmt.Errorf("the peer has %d rails, its endpoint says %d", n, s.rails)
+		return fmt.Errorf("the peer has %d rails, but previously announced %d", n, s.rails)
 	}
 	s.rails = n
 	return nil

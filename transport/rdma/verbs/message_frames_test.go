@@ -60,11 +60,11 @@ func frameKinds() []*control.Frame {
 		grantFrame(theirs, 1, 8192),
 		grantFrame(asked, 1, 8192),
 		{Body: &control.Frame_Revoke{Revoke: &control.Revoke{Id: idOf(theirs)}}},
-		{Body: &control.Frame_Closed{Closed: &control.Closed{Id: idOf(tellable), Arrivals: []*control.Arrivals{{Stripe: 1, Count: 1}}}}},
+		{Body: &control.Frame_Closed{Closed: &control.Closed{Id: idOf(forPeer), Arrivals: []*control.Arrivals{{Stripe: 1, Count: 1}}}}},
 		{Body: &control.Frame_Closed{Closed: &control.Closed{Id: idOf(forHonest)}}},
-		{Body: &control.Frame_Closed{Closed: &control.Closed{Id: idOf(ended)}}},
-		{Body: &control.Frame_Closed{Closed: &control.Closed{Id: idOf(endedHis)}}},
-		{Body: &control.Frame_Ask{Ask: &control.Ask{Id: idOf(tellable)}}},
+		{Body: &control.Frame_Closed{Closed: &control.Closed{Id: idOf(revokedForHonest)}}},
+		{Body: &control.Frame_Closed{Closed: &control.Closed{Id: idOf(revokedForPeer)}}},
+		{Body: &control.Frame_Ask{Ask: &control.Ask{Id: idOf(forPeer)}}},
 		{Body: &control.Frame_Ask{Ask: &control.Ask{Id: idOf(forHonest)}}},
 		{Body: &control.Frame_None{None: &control.None{Id: idOf(asked)}}},
 		{Body: &control.Frame_Refused{Refused: &control.Refused{Reason: refusedRevoked}}},
@@ -76,7 +76,7 @@ func frameKinds() []*control.Frame {
 
 // Whatever a peer sends, other sessions are unaffected, every write completes once, and nothing
 // leaks.
-func TestPeersSayAnything(t *testing.T) {
+func TestRandomPeerMessagesAffectOnlyTheirSession(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var frames []*control.Frame
 		for range rapid.IntRange(1, 12).Draw(t, "messages") {
@@ -106,7 +106,7 @@ func TestPeersSayAnything(t *testing.T) {
 }
 
 // A protocol violation ends the session with an explanation.
-func TestMessagesThatEndASession(t *testing.T) {
+func TestProtocolViolationsEndTheSession(t *testing.T) {
 	hail := func(n uint32) *control.Frame {
 		return &control.Frame{Body: &control.Frame_Hail{Hail: &control.Hail{Rails: n}}}
 	}
@@ -125,8 +125,8 @@ func TestMessagesThatEndASession(t *testing.T) {
 		{false, false, []*control.Frame{upFrame}, errHail.Error()},
 		{false, false, []*control.Frame{hail(0)}, "the peer has 0 rails, want 1 to 63"},
 		{false, false, []*control.Frame{hail(64)}, "the peer has 64 rails, want 1 to 63"},
-		{false, false, []*control.Frame{hail(2), hail(2), hail(3)}, "the peer has 3 rails, its endpoint says 2"},
-		{true, false, []*control.Frame{hail(1)}, "the peer has 1 rails, its endpoint says 2"},
+		{false, false, []*control.Frame{hail(2), hail(2), hail(3)}, "the peer has 3 rails, but previously announced 2"},
+		{true, false, []*control.Frame{hail(1)}, "the peer has 1 rails, but previously announced 2"},
 		{false, true, []*control.Frame{offer(2, 0, 0)}, "the peer offers stripe 2 from rail 0 to 0 after stripe 2; it has 2 rails, this side 2"},
 		{false, true, []*control.Frame{offer(3, 2, 0)}, "the peer offers stripe 3 from rail 2 to 0 after stripe 2; it has 2 rails, this side 2"},
 		{false, true, []*control.Frame{offer(3, 0, 2)}, "the peer offers stripe 3 from rail 0 to 2 after stripe 2; it has 2 rails, this side 2"},
@@ -166,7 +166,7 @@ func TestMessagesThatEndASession(t *testing.T) {
 }
 
 // A session that ends while it creates a stripe leaks no queue pair.
-func TestSessionThatEndsWhileAStripeIsMade(t *testing.T) {
+func TestSessionEndingDuringStripeSetupLeaksNothing(t *testing.T) {
 	for _, dial := range []bool{false, true} {
 		w := newPeerFixture(t, dial, false)
 		w.nic.accept = func(*link) error {
@@ -198,7 +198,7 @@ func TestSessionThatEndsWhileAStripeIsMade(t *testing.T) {
 }
 
 // One message can make another invalid, so try all pairs.
-func TestPeersSayAnyTwoThings(t *testing.T) {
+func TestAnyTwoPeerMessagesAffectOnlyTheirSession(t *testing.T) {
 	kinds := slices.DeleteFunc(frameKinds(), func(f *control.Frame) bool { return proto.Size(f) > textMost })
 	for _, dial := range []bool{false, true} {
 		for i, a := range kinds {
@@ -213,7 +213,7 @@ func TestPeersSayAnyTwoThings(t *testing.T) {
 	}
 }
 
-// FuzzFrame feeds messages of any bytes.
+// FuzzFrame feeds arbitrary messages to a session.
 func FuzzFrame(f *testing.F) {
 	for _, dial := range []bool{false, true} {
 		for _, isUp := range []bool{false, true} {

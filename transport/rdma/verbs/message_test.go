@@ -18,8 +18,8 @@ import (
 	"kvferry/transport/rdma/verbs/control"
 )
 
-// A peer's texts are bounded, and fit for logs.
-func TestTextsOfPeersAreClean(t *testing.T) {
+// Text from a peer is quoted and truncated before it is logged.
+func TestPeerTextIsQuotedAndTruncated(t *testing.T) {
 	for text, want := range map[string]string{
 		"": `""`, "it \"said\"\nso": `"it \"said\"\nso"`, "\x1b[2J\xff": `"\x1b[2J\xff"`,
 		strings.Repeat("x", reasonMost):     `"` + strings.Repeat("x", reasonMost) + `"`,
@@ -43,7 +43,7 @@ func TestTextsOfPeersAreClean(t *testing.T) {
 type peerFixture struct {
 	t      failer
 	p      *Provider
-	nic    *partsNic
+	nic    *fakeNic
 	s      *session // with the misbehaving peer
 	honest *session
 	memory *rdma.Memory
@@ -52,12 +52,12 @@ type peerFixture struct {
 }
 
 const (
-	tellable  = 1 // local grants, one for each peer; the value is the ID's first byte
-	forHonest = 2
-	theirs    = 3 // the peer's grants: one announced, one only requested
-	asked     = 4
-	ended     = 5 // revoked local grants, one for each peer
-	endedHis  = 6
+	forPeer          = 1 // local grants, one for each peer; the value is the ID's first byte
+	forHonest        = 2
+	theirs           = 3 // the peer's grants: one announced, one only requested
+	asked            = 4
+	revokedForHonest = 5 // revoked local grants, one for each peer
+	revokedForPeer   = 6
 )
 
 // textMost bounds a log line that quotes a peer's text.
@@ -82,20 +82,20 @@ func grantFrame(id byte, region, bytes uint64) *control.Frame {
 
 func newPeerFixture(t failer, dial, isUp bool) *peerFixture {
 	w := &peerFixture{t: t}
-	w.p, w.nic = partsProvider(t, 2)
+	w.p, w.nic = fakeProvider(t, 2)
 	w.p.config.Log = func(_ Level, text string) {
 		if len(text) > textMost {
 			t.Errorf("a line of the log has %d bytes: %.100s", len(text), text)
 		}
 	}
-	w.nic.accept = func(l *link) error { // some peers are not reached
+	w.nic.accept = func(l *link) error { // some peers are unreachable
 		if l.RemoteNumber%5 == 4 && l.RemoteNumber != 9 {
 			return &CallError{Call: "ibv_modify_qp", Device: "fake", Err: 110}
 		}
 		return nil
 	}
 	var err error
-	if w.memory, err = rdma.NewMemory("peer-world", 1<<16); err != nil {
+	if w.memory, err = rdma.NewMemory("peer-fixture", 1<<16); err != nil {
 		t.Fatal(err)
 	}
 	d, err := w.p.Register(w.memory)
@@ -103,18 +103,18 @@ func newPeerFixture(t failer, dial, isUp bool) *peerFixture {
 		t.Fatal(err)
 	}
 	w.source = d.Region
-	for id, peer := range map[byte]string{tellable: "peer", forHonest: "honest", endedHis: "peer", ended: "honest"} {
+	for id, peer := range map[byte]string{forPeer: "peer", forHonest: "honest", revokedForPeer: "peer", revokedForHonest: "honest"} {
 		g := rdma.Grant{ID: rdma.GrantID(idOf(id)), Peer: peer, Ranges: []rdma.Range{{Region: d.Region, Bytes: 4096, Count: [2]uint32{1, 1}, Runs: []rdma.Run{{Count: 1, Step: 1}}}}}
 		if err := w.p.Grant(g); err != nil {
 			t.Fatal(err)
 		}
 	}
-	w.s, w.honest = partsSession(t, w.p, "peer", dial), partsSession(t, w.p, "honest", !dial)
+	w.s, w.honest = fakeSession(t, w.p, "peer", dial), fakeSession(t, w.p, "honest", !dial)
 	for _, s := range []*session{w.honest, w.s} {
 		if s == w.s && !isUp {
 			break
 		}
-		partsUp(t, s)
+		fakeUp(t, s)
 		for _, f := range []*control.Frame{regionFrame(1, 8192, 1024, 2), grantFrame(theirs, 1, 8192)} {
 			if err := s.on(f); err != nil {
 				t.Fatal(err)
@@ -122,8 +122,8 @@ func newPeerFixture(t failer, dial, isUp bool) *peerFixture {
 		}
 		w.post(s, asked)
 	}
-	w.p.Revoke(rdma.GrantID(idOf(ended)))
-	w.p.Revoke(rdma.GrantID(idOf(endedHis)))
+	w.p.Revoke(rdma.GrantID(idOf(revokedForHonest)))
+	w.p.Revoke(rdma.GrantID(idOf(revokedForPeer)))
 	if dial && !isUp {
 		for i := range w.p.cards {
 			w.s.offer(i)
@@ -132,8 +132,8 @@ func newPeerFixture(t failer, dial, isUp bool) *peerFixture {
 	return w
 }
 
-// post posts two writes to a session, one under a grant that it knows and one under
-// another.
+// post posts two writes to a session: one under the announced grant, and one under the grant
+// other.
 func (w *peerFixture) post(s *session, other byte) {
 	var ws []*rdma.Write
 	for i, id := range []byte{theirs, other} {
@@ -153,25 +153,25 @@ func (w *peerFixture) others() string {
 	w.p.mu.Lock()
 	defer w.p.mu.Unlock()
 	s := w.honest
-	text := fmt.Sprintf("state %d why %v rails %d last %d offers %d waiting %d regions %v grants %d told %v limbo %d;", s.State, s.Why, s.rails, s.last,
+	text := fmt.Sprintf("state %d why %v rails %d last %d offers %d waiting %d regions %v grants %d announced %v unconfirmed %d;", s.State, s.Why, s.rails, s.last,
 		len(s.offers), len(s.asked), slices.Sorted(maps.Keys(s.memory)), len(s.grants), s.announced, len(s.unconfirmed))
 	for _, st := range s.stripes {
 		text += fmt.Sprintf(" stripe %d live %v ending %v credit %d", st.number, st.live, st.ending, st.credit)
 	}
-	for _, id := range []byte{forHonest, ended} {
+	for _, id := range []byte{forHonest, revokedForHonest} {
 		if e := w.p.grants[rdma.GrantID(idOf(id))]; e != nil {
-			text += fmt.Sprintf("; grant %d of %s told to it %v revoked %v owed %v %v arrived %v", id, e.Peer, e.announced == s, e.revoked, e.expected == nil, e.expected, e.arrived)
+			text += fmt.Sprintf("; grant %d of %s announced %v revoked %v unconfirmed %v %v arrived %v", id, e.Peer, e.announced == s, e.revoked, e.expected == nil, e.expected, e.arrived)
 		}
 	}
 	return text + fmt.Sprintf("; %d sessions %d regions hung %v", len(w.p.core.Sessions), len(w.p.memory), w.p.hung)
 }
 
-func TestAPeerIsToldNoMoreThanItLogs(t *testing.T) {
+func TestReasonSentToThePeerIsTruncated(t *testing.T) {
 	if got := reason(errors.New(strings.Repeat("ü", reasonMost))); got != strings.Repeat("ü", reasonMost/2) {
 		t.Errorf("got %d bytes", len(got))
 	}
 	if got := reason(errors.New("x" + strings.Repeat("ü", reasonMost))); got != "x"+strings.Repeat("ü", reasonMost/2-1) {
-		t.Errorf("a letter was cut: got %q", got[len(got)-4:])
+		t.Errorf("a UTF-8 sequence was split: got %q", got[len(got)-4:])
 	}
 }
 
@@ -188,9 +188,9 @@ func (w *peerFixture) feed(frames []*control.Frame) {
 		}
 		w.post(w.s, asked)
 		w.settle()
-		for _, x := range partsSent(w.t, w.s) {
+		for _, x := range fakeSent(w.t, w.s) {
 			if n := proto.Size(x); n > textMost {
-				w.t.Fatalf("it is told a %T of %d bytes", x.GetBody(), n)
+				w.t.Fatalf("the peer was sent a %T of %d bytes", x.GetBody(), n)
 			}
 		}
 		if after := w.others(); after != before {
@@ -217,10 +217,10 @@ func (w *peerFixture) settle() {
 // end ends both sessions, and checks that nothing is left of them and that each write
 // completed once.
 func (w *peerFixture) end() {
-	partsEnd(w.s)
-	partsEnd(w.honest)
+	fakeEnd(w.s)
+	fakeEnd(w.honest)
 	done, closed := map[rdma.WriteID]int{}, map[byte]int{}
-	for _, ev := range partsEvents(w.p) {
+	for _, ev := range fakeEvents(w.p) {
 		switch ev := ev.(type) {
 		case rdma.Completed:
 			if done[ev.ID]++; done[ev.ID] > 1 {
@@ -243,18 +243,18 @@ func (w *peerFixture) end() {
 			w.t.Errorf("got %T %+v", ev, ev)
 		}
 	}
-	if !maps.Equal(closed, map[byte]int{ended: 1, endedHis: 1}) {
-		w.t.Errorf("grants were closed so often: %v", closed)
+	if !maps.Equal(closed, map[byte]int{revokedForHonest: 1, revokedForPeer: 1}) {
+		w.t.Errorf("close counts by grant are %v, want one for each revoked grant", closed)
 	}
 	if len(done) != w.posted {
 		w.t.Errorf("%d of %d writes completed", len(done), w.posted)
 	}
 	if err := w.p.Deregister(w.source); err == nil {
-		w.t.Error("the memory is granted, and was deregistered")
+		w.t.Error("Deregister succeeded on granted memory")
 	}
 	for id, e := range w.p.grants {
 		if e.announced != nil {
-			w.t.Errorf("grant %s is told to a session that is over", id)
+			w.t.Errorf("grant %s is still announced to an ended session", id)
 		}
 		w.p.Revoke(id)
 	}
@@ -270,6 +270,6 @@ func (w *peerFixture) end() {
 		w.t.Errorf("%d queue pairs and %d registrations are left", w.nic.live, w.nic.known)
 	}
 	if w.p.core.Tags.InFlight(7) != 0 || len(w.p.hung) != 0 {
-		w.t.Errorf("%d writes are in flight, hung are %v", w.p.core.Tags.InFlight(7), w.p.hung)
+		w.t.Errorf("%d writes are in flight, hung sessions: %v", w.p.core.Tags.InFlight(7), w.p.hung)
 	}
 }

@@ -123,7 +123,7 @@ func (x *process) line() string {
 	case l := <-x.lines:
 		return l
 	case <-time.After(guestBound):
-		x.t.Fatalf("the peer has said nothing within %s", guestBound)
+		x.t.Fatalf("the peer printed nothing within %s", guestBound)
 		return ""
 	}
 }
@@ -168,7 +168,7 @@ func (x *process) same(ws []*rdma.Write, from rdmatest.Region) {
 		fmt.Fprintf(x.in, "sum %d %d\n", c.Target.Offset, c.Bytes)
 		want := sha256.Sum256(from.Memory.Bytes()[c.Source.Offset:][:c.Bytes])
 		if got := x.line(); got != hex.EncodeToString(want[:]) {
-			x.t.Errorf("write %d has landed, and its bytes differ", w.ID)
+			x.t.Errorf("write %d has landed, but its bytes differ", w.ID)
 		}
 	}
 }
@@ -190,6 +190,6 @@ func (x *process) wait() error {
 	case err := <-ended:
 		return err
 	case <-time.After(guestBound):
-		return errors.New("it has not ended within " + guestBound.String())
+		return errors.New("the process did not exit within " + guestBound.String())
 	}
 }

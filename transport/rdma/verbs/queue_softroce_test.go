@@ -33,11 +33,11 @@ const (
 	softReceives = 8
 )
 
-// ends makes two devices with a queue pair and memory each, connected to one another.
+// ends opens two devices, registers memory with each, and connects them by a queue pair.
 func ends(t *testing.T) (a, b *end) {
 	t.Helper()
 	if os.Getenv("KVFERRY_SOFTROCE") == "" {
-		t.Skip("this is not the guest of tests/softroce/run")
+		t.Skip("runs only in the guest of tests/softroce/run")
 	}
 	devices, err := Devices("/sys")
 	if err != nil {
@@ -151,13 +151,13 @@ func TestSoftRoCEMovesBytes(t *testing.T) {
 	}
 	sent := a.wait(1)
 	if c := sent[0]; len(sent) != 1 || c.Status != statusSuccess || c.ID != 43 || c.HasImm {
-		t.Errorf("completed is %+v, want one of id 43", sent)
+		t.Errorf("completed is %+v, want one completion with ID 43", sent)
 	}
 }
 
 // An invalid key breaks the connection: the request blames the peer, later ones are flushed,
 // and nothing lands.
-func TestSoftRoCEWrongKey(t *testing.T) {
+func TestSoftRoCEWrongKeyWritesNothing(t *testing.T) {
 	a, b := ends(t)
 	bad := []row{{remote: b.start, rkey: b.rkey() + 1, pieces: []piece{{a.start, 64, a.lkey()}}}}
 	a.memory[0] = 1
@@ -186,8 +186,8 @@ func TestSoftRoCEWrongKey(t *testing.T) {
 	}
 }
 
-// Nothing lands once the receiver has destroyed its queue pair.
-func TestSoftRoCEDestroyedReceiver(t *testing.T) {
+// Nothing lands once the receiver's queue pair is in the error state.
+func TestSoftRoCEFailedQueuePairReceivesNothing(t *testing.T) {
 	a, b := ends(t)
 	if err := b.qp.fail(); err != nil {
 		t.Fatal(err)
@@ -202,7 +202,7 @@ func TestSoftRoCEDestroyedReceiver(t *testing.T) {
 		t.Fatal(err)
 	}
 	if c := a.wait(1)[0]; c.ID != 10 || c.Status.Blame() != Path && c.Status.Blame() != Peer {
-		t.Errorf("got %+v (%s), want one of the path", c, c.Status)
+		t.Errorf("got %+v (%s), want a path or peer error", c, c.Status)
 	}
 	if b.memory[0] != 0 {
 		t.Error("a byte landed in a queue pair that had ended")
@@ -213,7 +213,7 @@ func TestSoftRoCEDestroyedReceiver(t *testing.T) {
 // guest runs this test as an unprivileged user.
 func TestSoftRoCEMemoryLimit(t *testing.T) {
 	if os.Getenv("KVFERRY_SOFTROCE") != "nobody" {
-		t.Skip("this is not the user nobody in the guest of tests/softroce/run")
+		t.Skip("runs only as the user nobody in the guest of tests/softroce/run")
 	}
 	if err := loadFrom(libraryName); err != nil {
 		t.Fatal(err)
@@ -246,10 +246,10 @@ func TestSoftRoCEMemoryLimit(t *testing.T) {
 	}
 }
 
-func TestMemoryErrorSaysWhatHelps(t *testing.T) {
+func TestMemoryErrorNamesTheRemedy(t *testing.T) {
 	if text := (&MemoryError{Device: "d", Bytes: 1 << 30, Limit: 65536, Err: syscall.ENOMEM}).Error(); text !=
 		"verbs: register 1073741824 bytes with d: cannot allocate memory: registered memory is locked, and this process may lock 65536 bytes in all: "+
-			"raise it (ulimit -l unlimited; LimitMEMLOCK=infinity of the systemd unit; CAP_IPC_LOCK of a container)" {
+			"raise it (ulimit -l unlimited; LimitMEMLOCK=infinity in the systemd unit; CAP_IPC_LOCK for a container)" {
 		t.Errorf("got %s", text)
 	}
 }
@@ -277,7 +277,7 @@ func TestSoftRoCEChainsAreBounded(t *testing.T) {
 		}
 	}
 	if err := a.qp.send(&link{Retries: 7}); err == nil {
-		t.Error("7 retries, which some drivers take for ever: got no error")
+		t.Error("7 retries, which some drivers treat as infinite: got no error")
 	}
 	if err := a.qp.accept(&link{Port: 1, MTU: 1500}); err == nil {
 		t.Error("an MTU of 1500: got no error")

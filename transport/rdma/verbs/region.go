@@ -56,7 +56,7 @@ func (p *Provider) registerAll(m *rdma.Memory) (*region, error) {
 	var all sync.WaitGroup
 	for i, c := range p.cards {
 		if c.limits.MaxMRs > 0 && n > c.limits.MaxMRs {
-			errs[i] = fmt.Errorf("verbs: register %d bytes with %s: it takes %d registrations of %d bytes, and the device has %d", r.bytes, c.device, n, r.piece, c.limits.MaxMRs)
+			errs[i] = fmt.Errorf("verbs: register %d bytes with %s: it takes %d registrations of %d bytes, but the device allows only %d", r.bytes, c.device, n, r.piece, c.limits.MaxMRs)
 			continue
 		}
 		all.Go(func() {

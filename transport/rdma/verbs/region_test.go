@@ -12,7 +12,7 @@ import (
 )
 
 // A region survives encoding: every offset keeps its key on each rail and its remaining length.
-func TestRegionIsReadAsItWasTold(t *testing.T) {
+func TestRegionSurvivesEncoding(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		rails := rapid.IntRange(1, 4).Draw(t, "rails")
 		r := &region{id: 5, addr: rapid.Uint64Range(0, 1<<50).Draw(t, "address"), bytes: rapid.Uint64Range(1, 100).Draw(t, "bytes"), piece: rapid.Uint64Range(1, 120).Draw(t, "piece")}
@@ -62,7 +62,7 @@ func TestRegionIsReadAsItWasTold(t *testing.T) {
 	})
 }
 
-func TestRegionsThatAreNone(t *testing.T) {
+func TestMalformedRegionsAreRejected(t *testing.T) {
 	keys := func(n ...int) (rails []*control.Keys) {
 		for _, n := range n {
 			rails = append(rails, &control.Keys{Keys: make([]uint32, n)})
@@ -104,7 +104,7 @@ func TestRegionsThatAreNone(t *testing.T) {
 }
 
 // Registrations respect the device's limits on size and number.
-func TestRegisterInPieces(t *testing.T) {
+func TestRegisterRespectsDeviceLimits(t *testing.T) {
 	for _, c := range []struct {
 		bytes  uint64
 		limits []Limits
@@ -117,13 +117,13 @@ func TestRegisterInPieces(t *testing.T) {
 		{bytes: 3 << 30, limits: []Limits{{}, {MaxMR: 1 << 30}}, want: []uint64{1 << 30, 1 << 30, 1 << 30}},
 		{bytes: 1 << 31, limits: []Limits{{MaxMR: 1<<31 - 1}}, want: []uint64{1<<31 - 4096, 4096}}, // whole pages
 		{bytes: 10000, limits: []Limits{{MaxMR: 4096, MaxMRs: 3}}, want: []uint64{4096, 4096, 10000 - 8192}},
-		{bytes: 10000, limits: []Limits{{MaxMR: 4096, MaxMRs: 2}}, err: "register 10000 bytes with fake_0: it takes 3 registrations of 4096 bytes, and the device has 2"},
+		{bytes: 10000, limits: []Limits{{MaxMR: 4096, MaxMRs: 2}}, err: "register 10000 bytes with fake_0: it takes 3 registrations of 4096 bytes, but the device allows only 2"},
 		{bytes: 10000, limits: []Limits{{MaxMR: 100}}, want: []uint64{10000}}, // treated as unlimited
 	} {
-		p, _ := partsProvider(t, len(c.limits))
-		var nics []*partsNic
+		p, _ := fakeProvider(t, len(c.limits))
+		var nics []*fakeNic
 		for i, x := range p.cards {
-			n := newPartsNic(c.limits[i])
+			n := newFakeNic(c.limits[i])
 			x.nic, x.limits = n, c.limits[i]
 			nics = append(nics, n)
 		}
@@ -168,9 +168,9 @@ func TestRegisterInPieces(t *testing.T) {
 }
 
 // A failed registration undoes the earlier ones on every card.
-func TestRegisterThatFails(t *testing.T) {
-	p, _ := partsProvider(t, 2)
-	good, bad := newPartsNic(Limits{}), newPartsNic(Limits{})
+func TestFailedRegisterIsRolledBack(t *testing.T) {
+	p, _ := fakeProvider(t, 2)
+	good, bad := newFakeNic(Limits{}), newFakeNic(Limits{})
 	p.cards[0].nic, p.cards[1].nic = good, failingNic{bad}
 	m, err := rdma.NewDeviceMemory("fails", rdma.DMABuf{File: devNull(t), Bytes: 7 << 30})
 	if err != nil {

@@ -59,8 +59,8 @@ func TestContract(t *testing.T) {
 		with func(f *soft)
 	}{
 		{"two rails and one", 2, 1, false, func(*soft) {}},
-		{"memory of devices", 1, 1, true, func(f *soft) {
-			f.shy = 50 * time.Millisecond
+		{"device memory", 1, 1, true, func(f *soft) {
+			f.visibleAfter = 50 * time.Millisecond
 			f.lag = func() time.Duration { return time.Millisecond } // keeps writes in flight long enough to interrupt
 		}},
 		{"small devices", 1, 2, false, func(f *soft) {

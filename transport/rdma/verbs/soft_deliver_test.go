@@ -10,10 +10,10 @@ func (q *softQueue) run() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for {
-		for q.state == sends && len(q.requests) == 0 {
+		for q.state == readyToSend && len(q.requests) == 0 {
 			q.ready.Wait()
 		}
-		if q.state != sends {
+		if q.state != readyToSend {
 			return
 		}
 		if f.lag != nil {
@@ -23,7 +23,7 @@ func (q *softQueue) run() {
 				f.mu.Lock()
 			}
 		}
-		if q.state != sends || len(q.requests) == 0 {
+		if q.state != readyToSend || len(q.requests) == 0 {
 			continue
 		}
 		r := q.requests[0]
@@ -61,7 +61,7 @@ func (q *softQueue) run() {
 				return s
 			})
 		}
-		if q.state != sends { // meanwhile
+		if q.state != readyToSend { // the state changed during the retries
 			return
 		}
 		q.requests = q.requests[1:]
@@ -82,7 +82,7 @@ func (q *softQueue) tryLocked(send func() Status) Status {
 	f := q.nic.fabric
 	for until := time.Now().Add(f.retry); ; {
 		s := send()
-		if s != 12 && s != 13 || !time.Now().Before(until) || q.state != sends {
+		if s != 12 && s != 13 || !time.Now().Before(until) || q.state != readyToSend {
 			return s
 		}
 		f.mu.Unlock()
@@ -108,7 +108,7 @@ func (q *softQueue) readLocked(r *softRequest) []byte {
 func (f *soft) placeLocked(from *softNIC, l *link, psn uint32, r *softRequest, bytes []byte) Status {
 	to := f.queues[l.RemoteNumber]
 	switch {
-	case to == nil || to.link.Local.Addr != l.Remote || to.state != takes && to.state != sends, f.cut[[2]string{from.name, to.nic.name}]:
+	case to == nil || to.link.Local.Addr != l.Remote || to.state != readyToReceive && to.state != readyToSend, f.cut[[2]string{from.name, to.nic.name}]:
 		return 12 // no answer
 	case psn == (to.expected-1)&0xffffff:
 		return statusSuccess // a duplicate, whose first ack was lost
@@ -126,7 +126,7 @@ func (f *soft) placeLocked(from *softNIC, l *link, psn uint32, r *softRequest, b
 	case r.read:
 		to.nic.showLocked()
 		copy(from.at(r.pieces[0].lkey, r.pieces[0].addr, uint64(len(bytes)), false), place)
-	case r.imm == nil || !to.hollow:
+	case r.imm == nil || !to.dropRecords:
 		to.nic.placeLocked(r.rkey, place, bytes)
 	}
 	to.expected = (to.expected + 1) & 0xffffff

@@ -19,7 +19,7 @@ import (
 
 // If a destroy hangs, Fenced still comes and lists the open grant. The memory stays registered,
 // and the grant closes when the destroy ends.
-func TestADestroyThatHangs(t *testing.T) {
+func TestHungDestroyKeepsGrantsOpen(t *testing.T) {
 	f := newSoft()
 	w := newSoftPair(t, f, 1, 1, func(c *Config) { c.DestroyTimeout = 50 * time.Millisecond })
 	w.A.MustLand(w.number, w.all(8)...)
@@ -39,7 +39,7 @@ func TestADestroyThatHangs(t *testing.T) {
 		return false
 	})
 	if err := w.b.Deregister(w.to.Region); !errors.Is(err, rdma.ErrBusy) {
-		t.Errorf("deregister answers %v, want ErrBusy", err)
+		t.Errorf("deregister returned %v, want ErrBusy", err)
 	}
 	w.b.Revoke(w.grant)
 	w.B.Await("revoked, open", func(evs []rdma.Event) bool { return revoked(evs, w.grant, false) == 1 })
@@ -65,7 +65,7 @@ func revoked(evs []rdma.Event, g rdma.GrantID, closed bool) (n int) {
 
 // If a destroy hangs at the sender, only the sources that the device may still read stay in
 // use.
-func TestADestroyThatHangsKeepsSources(t *testing.T) {
+func TestHungDestroyKeepsSourcesInUse(t *testing.T) {
 	f := newSoft()
 	w := newSoftPair(t, f, 1, 1, func(c *Config) { c.DestroyTimeout = 50 * time.Millisecond; c.QueuePairs = 1 })
 	held := make(chan struct{})
@@ -81,7 +81,7 @@ func TestADestroyThatHangsKeepsSources(t *testing.T) {
 	eventually(t, "something is posted", func() bool { f.mu.Lock(); defer f.mu.Unlock(); return f.queues[17].posted+f.queues[18].posted > 0 })
 	w.A.Fence(w.number)
 	if err := w.a.Deregister(w.from.Region); !errors.Is(err, rdma.ErrBusy) {
-		t.Errorf("deregister answers %v, want ErrBusy", err)
+		t.Errorf("deregister returned %v, want ErrBusy", err)
 	}
 	close(held)
 	for id, c := range w.A.AwaitWrites(ws) {
@@ -97,7 +97,7 @@ func TestADestroyThatHangsKeepsSources(t *testing.T) {
 
 // A hang in creating a queue pair ends that session, but blocks neither the fence nor other
 // sessions.
-func TestAQueuePairThatIsNeverMade(t *testing.T) {
+func TestHungQueuePairCreationDoesNotBlockTheFence(t *testing.T) {
 	f := newSoft()
 	held := make(chan struct{})
 	var hang atomic.Bool
@@ -144,11 +144,11 @@ func TestAQueuePairThatIsNeverMade(t *testing.T) {
 
 // Records that are still registered stay mapped, so a late write cannot corrupt other memory.
 // Close reports them.
-func TestRecordsOfAQueuePairThatStays(t *testing.T) {
-	for name, c := range map[string]struct{ stays, goes func(q *softQueue) }{
-		"its destroy hangs":     {func(q *softQueue) { q.hold = make(chan struct{}) }, func(q *softQueue) { close(q.hold) }},
-		"its destroy fails":     {func(q *softQueue) { q.unwilling = 1 << 30 }, func(q *softQueue) { q.unwilling = 0 }},
-		"the completions' does": {func(q *softQueue) { q.halfway = 1 << 30 }, func(q *softQueue) { q.halfway = 0 }},
+func TestRecordsStayMappedUntilTheQueuePairIsDestroyed(t *testing.T) {
+	for name, c := range map[string]struct{ block, release func(q *softQueue) }{
+		"destroy hangs":                         {func(q *softQueue) { q.hold = make(chan struct{}) }, func(q *softQueue) { close(q.hold) }},
+		"destroy fails":                         {func(q *softQueue) { q.destroyFailures = 1 << 30 }, func(q *softQueue) { q.destroyFailures = 0 }},
+		"destroying the completion queue fails": {func(q *softQueue) { q.halfway = 1 << 30 }, func(q *softQueue) { q.halfway = 0 }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newSoft()
@@ -156,20 +156,20 @@ func TestRecordsOfAQueuePairThatStays(t *testing.T) {
 			w.A.MustLand(w.number, w.all(8)...)
 			q := f.queuesOf("b0")[0]
 			f.mu.Lock()
-			c.stays(q)
+			c.block(q)
 			f.mu.Unlock()
 			w.b.mu.Lock()
 			st := w.b.core.Sessions["a"].stripes[0]
 			w.b.mu.Unlock()
 			if err := w.b.Close(); err == nil || !strings.Contains(err.Error(), "have not destroyed the queue pairs of 1 peers") {
-				t.Errorf("close answers %v", err)
+				t.Errorf("close returned %v", err)
 			}
 			st.records.Bytes()[0]++ // would crash if unmapped
 			f.mu.Lock()
 			if st.card.nic.(*softNIC).memory[st.registered.(*softMemory).key] == nil {
 				t.Error("the records are not registered any more")
 			}
-			c.goes(q)
+			c.release(q)
 			f.mu.Unlock()
 			<-st.ended
 			if err := w.a.Close(); err != nil {
@@ -214,7 +214,7 @@ func TestAFenceDoesNotWaitForTheDial(t *testing.T) {
 	if err := a.Connect(rdma.Connection{Session: s, Self: "a", Dial: true, Endpoint: endpoint}); err != nil {
 		t.Fatal(err)
 	}
-	c := <-taken // and never answers
+	c := <-taken // the hello is never answered
 	w.A.Fence(1)
 	_ = c.Close()
 	_ = l.Close()
@@ -223,7 +223,7 @@ func TestAFenceDoesNotWaitForTheDial(t *testing.T) {
 }
 
 // Device memory is registered through its file and addressed by its device addresses.
-func TestMemoryOfADevice(t *testing.T) {
+func TestWritesLandInDeviceMemory(t *testing.T) {
 	f := newSoft()
 	w := newSoftPair(t, f, 1, 1)
 	backing, err := rdma.NewMemory("gpu", softSize)
@@ -254,7 +254,7 @@ func TestMemoryOfADevice(t *testing.T) {
 }
 
 // A registration that one device refuses leaves nothing behind with the others.
-func TestMemoryThatOneDeviceRefuses(t *testing.T) {
+func TestRegistrationRefusedByOneDeviceLeaksNothing(t *testing.T) {
 	f := newSoft()
 	var left atomic.Int32
 	f.deny = func(w window, x access) error {
@@ -295,7 +295,7 @@ func TestMemoryThatOneDeviceRefuses(t *testing.T) {
 }
 
 // Incompatible ports give an error that explains why.
-func TestRailsThatDoNotFit(t *testing.T) {
+func TestConnectExplainsIncompatibleRails(t *testing.T) {
 	f := newSoft()
 	a := softNode(t, f, "a", 1)
 	x := newTree(t)
@@ -308,7 +308,7 @@ func TestRailsThatDoNotFit(t *testing.T) {
 	w := rdmatest.NewWorld(t, a, b)
 	err = w.A.Connect(1, w.B)
 	if err == nil || !strings.Contains(err.Error(), "a0:1 and b0:1: one is InfiniBand, the other Ethernet") {
-		t.Errorf("connect answers %v", err)
+		t.Errorf("connect returned %v", err)
 	}
 	w.Close()
 }

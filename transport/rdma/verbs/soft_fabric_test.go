@@ -20,18 +20,18 @@ type soft struct {
 	cut    map[[2]string]bool // packets from the first to the second device are lost
 
 	// Set by tests before they start.
-	retry    time.Duration // how long a sender tries
-	onOpen   func(n *softNIC)
-	onNew    func(q *softQueue)               // called for each new queue pair
-	lag      func() time.Duration             // delay of each request
-	late     func() time.Duration             // delay of a late request; nil means twice retry
-	slow     func(q *softQueue) time.Duration // delay of each destroy
-	onPlace  func(Status)                     // receives the result of each late request
-	injected func(from *softQueue) injected   // chooses each request's outcome
-	refuse   func(want queueSize) error       // may reject a new queue pair
-	limit    func(device string) Limits       // nil: softLimits
-	deny     func(w window, x access) error   // may reject a registration
-	shy      time.Duration                    // delay until writes to device memory are visible without a read-back
+	retry        time.Duration // how long a sender tries
+	onOpen       func(n *softNIC)
+	onNew        func(q *softQueue)               // called for each new queue pair
+	lag          func() time.Duration             // delay of each request
+	late         func() time.Duration             // delay of a late request; nil means twice retry
+	slow         func(q *softQueue) time.Duration // delay of each destroy
+	onPlace      func(Status)                     // receives the result of each late request
+	injected     func(from *softQueue) injected   // chooses each request's outcome
+	refuse       func(want queueSize) error       // may reject a new queue pair
+	limit        func(device string) Limits       // nil: softLimits
+	deny         func(w window, x access) error   // may reject a registration
+	visibleAfter time.Duration                    // delay until writes to device memory are visible without a read-back
 }
 
 // injected is the injected outcome of a request.
@@ -180,12 +180,12 @@ func (n *softNIC) at(key uint32, addr uint64, bytes uint64, remote bool) []byte 
 // placeLocked writes to registered memory. In device memory the bytes appear later, or when the
 // same card reads back.
 func (n *softNIC) placeLocked(key uint32, place, bytes []byte) {
-	if n.fabric.shy == 0 || !n.memory[key].mapped {
+	if n.fabric.visibleAfter == 0 || !n.memory[key].mapped {
 		copy(place, bytes)
 		return
 	}
 	if len(n.unseen) == 0 {
-		time.AfterFunc(n.fabric.shy, func() {
+		time.AfterFunc(n.fabric.visibleAfter, func() {
 			n.fabric.mu.Lock()
 			defer n.fabric.mu.Unlock()
 			n.showLocked()

@@ -16,7 +16,7 @@ import (
 // A fault of one queue pair costs only its stripe: every write lands correctly, and the stripe
 // is replaced.
 func TestAStripeThatFailsIsReplaced(t *testing.T) {
-	tellsNothing := map[string]bool{"nothing completes": true, "nothing completes, and it says so": true, "polls fail": true}
+	hidesArrivals := map[string]bool{"nothing completes": true, "nothing completes, with an error event": true, "polls fail": true}
 	for name, fail := range map[string]func(f *soft, q *softQueue){
 		"a part of a chain is posted": func(f *soft, q *softQueue) { q.partial = 2 },
 		"polls fail": func(f *soft, q *softQueue) {
@@ -25,23 +25,23 @@ func TestAStripeThatFailsIsReplaced(t *testing.T) {
 			q.signal.Broadcast()
 		},
 		"nothing completes": func(f *soft, q *softQueue) { q.mute = true },
-		"nothing completes, and it says so": func(f *soft, q *softQueue) {
+		"nothing completes, with an error event": func(f *soft, q *softQueue) {
 			q.mute = true
 			q.nic.events <- deviceEvent{kind: eventQueue, queue: q.qpn, text: "completion queue error"}
 		},
-		"all is flushed, and nothing failed": func(f *soft, q *softQueue) { q.breakLocked() },
-		"it will not go into error": func(f *soft, q *softQueue) {
+		"only flush errors are reported": func(f *soft, q *softQueue) { q.breakLocked() },
+		"the move to the error state fails": func(f *soft, q *softQueue) {
 			q.failErr = &CallError{Call: "ibv_modify_qp to ERR", Err: syscall.EINVAL}
 			q.breakLocked()
 		},
-		"its destroy fails at first": func(f *soft, q *softQueue) { q.unwilling = 3; q.breakLocked() },
-		"its destroy fails half-way": func(f *soft, q *softQueue) { q.halfway = 2; q.breakLocked() },
+		"destroy fails at first": func(f *soft, q *softQueue) { q.destroyFailures = 3; q.breakLocked() },
+		"destroy fails half-way": func(f *soft, q *softQueue) { q.halfway = 2; q.breakLocked() },
 	} {
 		for _, side := range []string{"a", "b"} {
-			if side == "b" && tellsNothing[name] {
-				continue // see TestArrivalsThatTheDeviceDoesNotTellOf, and the test below it
+			if side == "b" && hidesArrivals[name] {
+				continue // see TestUnreportedArrivalsEndTheSession and TestArrivalsLostWithAStripeEndTheSession
 			}
-			t.Run(name+", of "+side, func(t *testing.T) {
+			t.Run(name+", at "+side, func(t *testing.T) {
 				t.Parallel() // mostly sleeps
 				f := newSoft()
 				w := newSoftPair(t, f, 1, 1, func(c *Config) {
@@ -84,7 +84,7 @@ func TestAStripeThatFailsIsReplaced(t *testing.T) {
 
 // If a device places bytes without reporting them, a revoked grant waits for arrivals that
 // never come. The session then ends, which closes the grant.
-func TestArrivalsThatTheDeviceDoesNotTellOf(t *testing.T) {
+func TestUnreportedArrivalsEndTheSession(t *testing.T) {
 	f := newSoft()
 	w := newSoftPair(t, f, 1, 1, func(c *Config) { c.GoneTimeout = 200 * time.Millisecond })
 	for _, q := range f.queuesOf("b0") {
@@ -96,7 +96,7 @@ func TestArrivalsThatTheDeviceDoesNotTellOf(t *testing.T) {
 	w.same()
 	w.b.Revoke(w.grant)
 	if why := w.disconnected(w.B); !strings.Contains(why.Error(), "did not report all arrivals") {
-		t.Errorf("b is told %v", why)
+		t.Errorf("b's disconnect reason is %v", why)
 	}
 	w.B.Await("closed", func(evs []rdma.Event) bool { return revoked(evs, w.grant, true) == 1 })
 	w.B.Fence(w.number)
@@ -105,7 +105,7 @@ func TestArrivalsThatTheDeviceDoesNotTellOf(t *testing.T) {
 
 // Soft-RoCE in Linux 6.1 can report an arrival before its record. Such an arrival is not
 // counted, even if it is the stripe's first. The stripe drains and the session ends.
-func TestAnArrivalWithoutItsRecord(t *testing.T) {
+func TestArrivalWithoutItsRecordIsNotCounted(t *testing.T) {
 	f := newSoft()
 	w := newSoftPair(t, f, 1, 1)
 	w.b.mu.Lock()
@@ -113,7 +113,7 @@ func TestAnArrivalWithoutItsRecord(t *testing.T) {
 	w.b.mu.Unlock()
 	for _, q := range f.queuesOf("b0") {
 		f.mu.Lock()
-		q.hollow = q.number() == st.queue.number()
+		q.dropRecords = q.number() == st.queue.number()
 		f.mu.Unlock()
 	}
 	eventually(t, "the stripe is destroyed", func() bool {
@@ -136,7 +136,7 @@ func TestAnArrivalWithoutItsRecord(t *testing.T) {
 
 // If a stripe is lost with unreported arrivals, the session ends, so that the writes are
 // repeated after the fence.
-func TestArrivalsThatAreLostWithTheirStripe(t *testing.T) {
+func TestArrivalsLostWithAStripeEndTheSession(t *testing.T) {
 	f := newSoft()
 	w := newSoftPair(t, f, 1, 1)
 	victim := f.queuesOf("b0")[0]
@@ -144,7 +144,7 @@ func TestArrivalsThatAreLostWithTheirStripe(t *testing.T) {
 	victim.mute = true
 	receives := victim.receives
 	f.mu.Unlock()
-	eventually(t, "something lands there", func() bool {
+	eventually(t, "a write lands on the muted queue pair", func() bool {
 		w.A.MustLand(w.number, w.all(16)...)
 		f.mu.Lock()
 		defer f.mu.Unlock()
@@ -152,7 +152,7 @@ func TestArrivalsThatAreLostWithTheirStripe(t *testing.T) {
 	})
 	f.send("b0", deviceEvent{kind: eventQueue, queue: victim.qpn, text: "completion queue error"})
 	if why := w.disconnected(w.A); !strings.Contains(why.Error(), "the peer counted 0 of the") {
-		t.Errorf("a is told %v", why)
+		t.Errorf("a's disconnect reason is %v", why)
 	}
 	w.disconnected(w.B)
 	w.A.Fence(w.number)
@@ -165,7 +165,7 @@ func TestArrivalsThatAreLostWithTheirStripe(t *testing.T) {
 }
 
 // A port is checked again if sysfs lags behind its "active" event.
-func TestAPortThatIsActiveLate(t *testing.T) {
+func TestPortIsRecheckedIfSysfsLags(t *testing.T) {
 	f := newSoft()
 	w := newSoftPair(t, f, 2, 1, func(c *Config) { c.QueuePairs = 1 })
 	state := filepath.Join(w.a.config.Sysfs, "class/infiniband/a1/ports/1/state")
@@ -185,7 +185,7 @@ func TestAPortThatIsActiveLate(t *testing.T) {
 }
 
 // A chunk is retried if the device unexpectedly reports a full queue.
-func TestAFullQueueIsNotLost(t *testing.T) {
+func TestChunkIsRetriedAfterAFullQueue(t *testing.T) {
 	f := newSoft()
 	w := newSoftPair(t, f, 1, 1)
 	stripes := f.queuesOf("a0")
@@ -199,8 +199,8 @@ func TestAFullQueueIsNotLost(t *testing.T) {
 	w.same()
 	for _, q := range stripes {
 		f.mu.Lock()
-		if q.full == 5 || q.state != sends {
-			t.Errorf("queue pair %d found it full %d times, and is in state %d", q.qpn, 5-q.full, q.state)
+		if q.full == 5 || q.state != readyToSend {
+			t.Errorf("queue pair %d reported a full queue %d times, and is in state %d", q.qpn, 5-q.full, q.state)
 		}
 		f.mu.Unlock()
 	}
@@ -209,9 +209,9 @@ func TestAFullQueueIsNotLost(t *testing.T) {
 }
 
 // If one of two rails fails, all writes land over the other. A port that returns is used again.
-func TestARailThatGoes(t *testing.T) {
+func TestWritesFailOverToAnotherRail(t *testing.T) {
 	for name, c := range map[string]struct {
-		goes, comes func(f *soft)
+		fail, restore func(f *soft)
 	}{
 		"black hole": {
 			func(f *soft) { f.sever("a1", "b1", true) }, func(f *soft) { f.sever("a1", "b1", false) },
@@ -237,7 +237,7 @@ func TestARailThatGoes(t *testing.T) {
 			ws := w.all(64)
 			for i, x := range ws {
 				if i == 16 {
-					c.goes(f)
+					c.fail(f)
 				}
 				w.A.Post(w.number, x)
 			}
@@ -251,8 +251,8 @@ func TestARailThatGoes(t *testing.T) {
 				w.A.MustLand(w.number, w.all(4)...) // until the faulty stripe has taken a write
 				return live(w.a, "b") == 1 && live(w.b, "a") == 1
 			})
-			if c.comes != nil {
-				c.comes(f)
+			if c.restore != nil {
+				c.restore(f)
 				eventually(t, "two stripes", func() bool { return live(w.a, "b") == 2 && live(w.b, "a") == 2 })
 			}
 			w.A.MustLand(w.number, w.all(8)...)
@@ -263,7 +263,7 @@ func TestARailThatGoes(t *testing.T) {
 }
 
 // When a port's address changes, its stripes are replaced by ones with the new address.
-func TestAnAddressThatChanges(t *testing.T) {
+func TestNewStripesUseAChangedAddress(t *testing.T) {
 	f := newSoft()
 	w := newSoftPair(t, f, 1, 1)
 	w.A.MustLand(w.number, w.all(8)...)
@@ -274,7 +274,7 @@ func TestAnAddressThatChanges(t *testing.T) {
 	old := f.queuesOf("a0")
 	f.send("a0", deviceEvent{kind: eventPort, port: 1, text: "GID change"})
 	for _, q := range old {
-		eventually(t, "the queue pair goes", func() bool { f.mu.Lock(); defer f.mu.Unlock(); return q.state == destroyed })
+		eventually(t, "the queue pair is destroyed", func() bool { f.mu.Lock(); defer f.mu.Unlock(); return q.state == destroyed })
 	}
 	// The session ended with its two stripes, so connect the next one.
 	w.disconnected(w.A)
@@ -294,7 +294,7 @@ func TestAnAddressThatChanges(t *testing.T) {
 }
 
 // Losing the last stripe ends the session on both sides. The next generation works.
-func TestTheLastStripeEndsTheSession(t *testing.T) {
+func TestLosingTheLastStripeEndsTheSession(t *testing.T) {
 	f := newSoft()
 	w := newSoftPair(t, f, 1, 1)
 	f.sever("a0", "b0", true)
@@ -306,12 +306,12 @@ func TestTheLastStripeEndsTheSession(t *testing.T) {
 	}
 	why := w.disconnected(w.A)
 	if !strings.Contains(why.Error(), "transport retries exceeded") || !strings.Contains(why.Error(), "by the path") {
-		t.Errorf("a is told %v", why)
+		t.Errorf("a's disconnect reason is %v", why)
 	}
 	w.disconnected(w.B)
 	for id, c := range w.A.AwaitWrites(ws) {
 		if c.Outcome == rdma.Landed {
-			t.Errorf("write %d has landed through a hole", id)
+			t.Errorf("write %d has landed although the path drops all packets", id)
 		}
 	}
 	f.sever("a0", "b0", false)
@@ -368,7 +368,7 @@ func TestAStaleKeyEndsOnlyItsSession(t *testing.T) {
 	why := w.disconnected(w.A)
 	var q *QueueError
 	if !errors.As(why, &q) || q.Status.Blame() != Peer || !strings.Contains(why.Error(), "remote access error") {
-		t.Errorf("a is told %v", why)
+		t.Errorf("a's disconnect reason is %v", why)
 	}
 	w.a.mu.Lock()
 	if s := w.a.core.Sessions["c"]; s.State != provider.Up || len(s.stripes) != 2 {

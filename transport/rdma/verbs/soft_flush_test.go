@@ -58,7 +58,7 @@ func TestMemoryThatCannotBeReadBackIsRefused(t *testing.T) {
 
 // gpuPair returns a pair in which b has granted device memory.
 func gpuPair(t *testing.T, f *soft) *softPair {
-	f.shy = 100 * time.Millisecond
+	f.visibleAfter = 100 * time.Millisecond
 	w := newSoftPair(t, f, 2, 2)
 	w.toDevice()
 	return w
@@ -77,7 +77,7 @@ func (w *softPair) toDevice() {
 }
 
 // A failed loop is replaced transparently.
-func TestALoopIsMadeAgain(t *testing.T) {
+func TestFailedLoopbackIsReplaced(t *testing.T) {
 	f := newSoft()
 	var reads atomic.Int64
 	unreadable(f, &reads)
@@ -94,7 +94,7 @@ func TestALoopIsMadeAgain(t *testing.T) {
 
 // An arrival that cannot be flushed is never reported. The session ends, and the next one
 // repeats the write.
-func TestArrivalsThatCannotBeReadBackAreNotTold(t *testing.T) {
+func TestArrivalsThatCannotBeReadBackAreNotReported(t *testing.T) {
 	f := newSoft()
 	var reads atomic.Int64
 	unreadable(f, &reads)
@@ -104,7 +104,7 @@ func TestArrivalsThatCannotBeReadBackAreNotTold(t *testing.T) {
 	t.Log(w.disconnected(w.A), w.disconnected(w.B))
 	for _, ev := range w.B.Seen() {
 		if a, ok := ev.(rdma.Arrived); ok {
-			t.Errorf("got %+v, and nothing can be seen", a)
+			t.Errorf("got %+v although the read-back failed", a)
 		}
 	}
 	w.A.Fence(w.number)
@@ -121,9 +121,9 @@ func TestArrivalsThatCannotBeReadBackAreNotTold(t *testing.T) {
 
 // A flush on a port that is down must not delay the peer. The session continues on the other
 // port.
-func TestAPortOfMemoryOfADeviceGoesDown(t *testing.T) {
+func TestFlushOnAFailedPortDoesNotEndTheSession(t *testing.T) {
 	f := newSoft()
-	f.shy = 20 * time.Millisecond
+	f.visibleAfter = 20 * time.Millisecond
 	w := newSoftPair(t, f, 2, 2, func(c *Config) { c.ChunkBytes, c.QueuePairs, c.GoneTimeout = 64<<10, 8, 700*time.Millisecond })
 	w.toDevice()
 	w.A.MustArrive(w.number, w.all(4)...)
@@ -149,7 +149,7 @@ func TestAPortOfMemoryOfADeviceGoesDown(t *testing.T) {
 }
 
 // A lost stripe may try to flush a region that has just been deregistered.
-func TestMemoryThatIsGoneIsNotReadBack(t *testing.T) {
+func TestDeregisteredMemoryIsNotReadBack(t *testing.T) {
 	f := newSoft()
 	p := softNode(t, f, "a", 1)
 	m, err := rdma.NewMemory("gpu", softSize)
@@ -192,7 +192,7 @@ func TestALostStripeSettlesForEveryGrantOfItsPeer(t *testing.T) {
 	f.mu.Unlock()
 	st.settle()
 	if place[0] != want {
-		t.Error("what the stripe wrote is still on its way")
+		t.Error("the stripe's write is not visible after settle")
 	}
 	w.b.mu.Lock()
 	e.announced = announced
@@ -202,7 +202,7 @@ func TestALostStripeSettlesForEveryGrantOfItsPeer(t *testing.T) {
 }
 
 // Destroying a loop is retried while the device is busy.
-func TestALoopThatIsBusyWhenItsCardIsClosed(t *testing.T) {
+func TestCloseRetriesDestroyingABusyLoopback(t *testing.T) {
 	f := newSoft()
 	p := softNode(t, f, "a", 1)
 	m, err := rdma.NewMemory("gpu", softSize)
@@ -215,7 +215,7 @@ func TestALoopThatIsBusyWhenItsCardIsClosed(t *testing.T) {
 	}
 	for _, q := range f.queuesOf("a0") {
 		f.mu.Lock()
-		q.unwilling, q.halfway = 2, 1
+		q.destroyFailures, q.halfway = 2, 1
 		f.mu.Unlock()
 	}
 	if err := p.Close(); err != nil {

@@ -55,7 +55,7 @@ func (w *softPair) stripeLost() {
 
 // Until the peer has destroyed its end, lost chunks are not resent and the grant stays open. A
 // late request thus hits only granted pages.
-func TestWhatIsLateFindsItsPagesGranted(t *testing.T) {
+func TestLateRequestLandsOnlyInGrantedPages(t *testing.T) {
 	t.Parallel()
 	w, late, held := latePair(t)
 	x := w.Write(1, w.grant, rdmatest.Contiguous(w.from, 0, w.to, 0, softSize))
@@ -68,7 +68,7 @@ func TestWhatIsLateFindsItsPagesGranted(t *testing.T) {
 	}
 	w.a.mu.Lock()
 	if got := w.from.Memory.Bytes(); w.a.core.Sessions["b"].live[1] == nil || !bytes.Equal(got, w.to.Memory.Bytes()) {
-		t.Errorf("the write has ended (%v), or the late request did not land: this test tests nothing", w.a.core.Sessions["b"].live)
+		t.Errorf("the write has ended (%v), or the late request did not land: the test's precondition does not hold", w.a.core.Sessions["b"].live)
 	}
 	w.a.mu.Unlock()
 	close(held)
@@ -78,7 +78,7 @@ func TestWhatIsLateFindsItsPagesGranted(t *testing.T) {
 }
 
 // A quiesced write that may still land completes as Unknown, and keeps its grant open.
-func TestWhatMayBeLateIsUnknown(t *testing.T) {
+func TestWriteThatMayStillLandCompletesAsUnknown(t *testing.T) {
 	t.Parallel()
 	w, late, held := latePair(t)
 	x := w.Write(1, w.grant, rdmatest.Contiguous(w.from, 0, w.to, 0, softSize))
@@ -86,7 +86,7 @@ func TestWhatMayBeLateIsUnknown(t *testing.T) {
 	w.stripeLost()
 	w.a.Quiesce(1)
 	if c := w.A.AwaitWrites([]*rdma.Write{x})[x.ID]; c.Outcome != rdma.Unknown {
-		t.Errorf("it is %s: %v", c.Outcome, c.Err)
+		t.Errorf("the write is %s, want unknown: %v", c.Outcome, c.Err)
 	}
 	w.b.Revoke(w.grant) // stays open although all its writes have completed
 	eventually(t, "the late request has come", func() bool { return late.Load() > 0 })
@@ -99,7 +99,7 @@ func TestWhatMayBeLateIsUnknown(t *testing.T) {
 }
 
 // A queue pair that reuses a number rejects packets of the earlier connection.
-func TestNumbersThatAreUsedAgain(t *testing.T) {
+func TestReusedQueuePairNumberGetsANewPSN(t *testing.T) {
 	f := newSoft()
 	w := newSoftPair(t, f, 1, 1)
 	seen := map[uint32]map[uint32]bool{} // PSNs, by number of the queue pair
@@ -109,7 +109,7 @@ func TestNumbersThatAreUsedAgain(t *testing.T) {
 				seen[q.qpn] = map[uint32]bool{}
 			}
 			if seen[q.qpn][q.expected] {
-				t.Errorf("queue pair %d begins at %d again", q.qpn, q.expected)
+				t.Errorf("queue pair %d reuses the initial PSN %d", q.qpn, q.expected)
 			}
 			seen[q.qpn][q.expected] = true
 		}
@@ -124,7 +124,7 @@ func TestNumbersThatAreUsedAgain(t *testing.T) {
 
 // Credits keep a sender from overrunning a slow receiver. No stripe is lost, and the writes
 // resume.
-func TestAReceiverThatIsSlow(t *testing.T) {
+func TestCreditsProtectASlowReceiver(t *testing.T) {
 	f := newSoft()
 	f.limit = func(string) Limits {
 		l := softLimits
@@ -135,7 +135,7 @@ func TestAReceiverThatIsSlow(t *testing.T) {
 	stripes := f.queuesOf("b0")
 	f.mu.Lock()
 	for _, q := range stripes {
-		q.deaf = true
+		q.starved = true
 	}
 	f.mu.Unlock()
 	var ws []*rdma.Write
@@ -160,7 +160,7 @@ func TestAReceiverThatIsSlow(t *testing.T) {
 	}
 	f.mu.Lock()
 	for _, q := range stripes {
-		q.deaf = false
+		q.starved = false
 		q.signals++
 		q.signal.Broadcast()
 	}

@@ -43,7 +43,7 @@ func (w *softPair) all(n uint64) (ws []*rdma.Write) {
 	return ws
 }
 
-// same checks that all has arrived.
+// same checks that the target memory equals the source.
 func (w *softPair) same() {
 	w.t.Helper()
 	if !bytes.Equal(w.from.Memory.Bytes(), w.to.Memory.Bytes()) {

@@ -10,9 +10,9 @@ import (
 type softState uint8
 
 const (
-	made softState = iota
-	takes
-	sends
+	created softState = iota
+	readyToReceive
+	readyToSend
 	broken
 	destroyed
 )
@@ -38,16 +38,16 @@ type softQueue struct {
 	woken    bool
 
 	// Faults, which tests set.
-	partial   int           // if positive, only partial-1 requests of the next chain are posted
-	full      int           // number of posts to a non-empty queue that fail as full
-	mute      bool          // nothing completes any more
-	deaf      bool          // polls return nothing, as if the process were starved
-	hollow    bool          // requests with an immediate lose their payload
-	pollErr   error         // returned by every poll
-	hold      chan struct{} // destroy blocks until it is closed
-	unwilling int           // number of destroys that fail
-	halfway   int           // number of further destroys that fail after removing the queue pair
-	failErr   error
+	partial         int           // if positive, only partial-1 requests of the next chain are posted
+	full            int           // number of posts to a non-empty queue that fail as full
+	mute            bool          // nothing completes any more
+	starved         bool          // polls return nothing, as if the process were starved
+	dropRecords     bool          // requests with an immediate lose their payload
+	pollErr         error         // returned by every poll
+	hold            chan struct{} // destroy blocks until it is closed
+	destroyFailures int           // number of destroys that fail
+	halfway         int           // number of further destroys that fail after removing the queue pair
+	failErr         error
 }
 
 // softCompletion is a completion with the number of its send, or 0 for a receive.
@@ -99,19 +99,19 @@ func (q *softQueue) call(what string, err syscall.Errno) error {
 
 func (q *softQueue) accept(l *link) error {
 	defer q.lock()()
-	if q.state != made {
+	if q.state != created {
 		return q.call("ibv_modify_qp to RTR", syscall.EINVAL)
 	}
-	q.state, q.link, q.psn, q.expected = takes, *l, l.LocalPSN, l.RemotePSN
+	q.state, q.link, q.psn, q.expected = readyToReceive, *l, l.LocalPSN, l.RemotePSN
 	return nil
 }
 
 func (q *softQueue) send(*link) error {
 	defer q.lock()()
-	if q.state != takes {
+	if q.state != readyToReceive {
 		return q.call("ibv_modify_qp to RTS", syscall.EINVAL)
 	}
-	q.state = sends
+	q.state = readyToSend
 	go q.run()
 	return nil
 }
@@ -121,7 +121,7 @@ func (q *softQueue) fail() error {
 	if q.failErr != nil {
 		return q.failErr
 	}
-	if q.state == made || q.state == destroyed {
+	if q.state == created || q.state == destroyed {
 		return q.call("ibv_modify_qp to ERR", syscall.EINVAL)
 	}
 	q.breakLocked()
@@ -169,8 +169,8 @@ func (q *softQueue) destroy() error {
 		<-hold
 	}
 	defer q.lock()()
-	if q.unwilling > 0 {
-		q.unwilling--
+	if q.destroyFailures > 0 {
+		q.destroyFailures--
 		return q.call("ibv_destroy_qp", syscall.EBUSY)
 	}
 	if q.state != destroyed {
@@ -193,7 +193,7 @@ func (q *softQueue) read(rows []row, id uint64) (int, error) { return q.post(row
 
 func (q *softQueue) post(rows []row, id uint64, imm *uint32, read bool) (int, error) {
 	defer q.lock()()
-	if q.state != sends && q.state != broken {
+	if q.state != readyToSend && q.state != broken {
 		return 0, q.call("ibv_post_send", syscall.EINVAL)
 	}
 	if len(rows) > q.has.Chain {
@@ -255,7 +255,7 @@ func (q *softQueue) poll(to []completion) ([]completion, error) {
 	if q.pollErr != nil {
 		return to, q.pollErr
 	}
-	if q.deaf {
+	if q.starved {
 		return to, nil
 	}
 	n := min(len(q.done), 16)

@@ -14,7 +14,7 @@ import (
 	"kvferry/transport/rdma/verbs/control"
 )
 
-// ends waits briefly for a node's session to disconnect.
+// ends waits for a node's session to disconnect, and returns the reason.
 func (w *softPair) ends(n *rdmatest.Node) (why error) {
 	w.t.Helper()
 	eventually(w.t, "the session ends", func() bool {
@@ -90,13 +90,13 @@ func TestALostStripeWakesTheOthers(t *testing.T) {
 }
 
 // Writes do not wait forever for a peer that gives no credits.
-func TestAPeerThatGivesNoCredit(t *testing.T) {
+func TestWaitForCreditsTimesOut(t *testing.T) {
 	f := newSoft()
 	f.limit = fewReceives
 	w := newSoftPair(t, f, 1, 1, func(c *Config) { c.QueuePairs, c.StallTimeout = 1, 300*time.Millisecond })
 	ws := w.starve("b0", w.from)
 	if why := w.ends(w.A); !strings.Contains(why.Error(), "posted no receive within 300ms") {
-		t.Errorf("a is told %v", why)
+		t.Errorf("a's disconnect reason is %v", why)
 	}
 	w.A.AwaitWrites(ws)
 	w.B.Fence(w.number)
@@ -106,14 +106,14 @@ func TestAPeerThatGivesNoCredit(t *testing.T) {
 
 // If the local end of a lost stripe cannot be destroyed, the session ends so that it can be
 // fenced.
-func TestAnOwnEndThatIsNotDestroyed(t *testing.T) {
+func TestHungDestroyOfALostStripeEndsTheSession(t *testing.T) {
 	f := newSoft()
 	f.lag = func() time.Duration { return 5 * time.Millisecond }
 	w := newSoftPair(t, f, 1, 1, func(c *Config) { c.DestroyTimeout = 50 * time.Millisecond })
 	ws := w.all(32)
 	w.A.Post(w.number, ws...)
 	held := make(chan struct{})
-	eventually(t, "a stripe has something on the way", func() bool {
+	eventually(t, "a stripe has requests in flight", func() bool {
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		for _, q := range f.queues {
@@ -126,7 +126,7 @@ func TestAnOwnEndThatIsNotDestroyed(t *testing.T) {
 		return false
 	})
 	if why := w.ends(w.A); !strings.Contains(why.Error(), "was not destroyed within") {
-		t.Errorf("a is told %v", why)
+		t.Errorf("a's disconnect reason is %v", why)
 	}
 	close(held)
 	w.A.AwaitWrites(ws)
@@ -137,7 +137,7 @@ func TestAnOwnEndThatIsNotDestroyed(t *testing.T) {
 }
 
 // Other stripes' deadlines still apply while creating a queue pair hangs.
-func TestDeadlinesWhileAnOfferHangs(t *testing.T) {
+func TestDeadlinesApplyWhileAnOfferHangs(t *testing.T) {
 	f := newSoft()
 	held := make(chan struct{})
 	var hang, hung atomic.Bool
@@ -167,7 +167,7 @@ func TestDeadlinesWhileAnOfferHangs(t *testing.T) {
 	ws := w.all(8)
 	w.A.Post(w.number, ws...)
 	if why := w.ends(w.A); !strings.Contains(why.Error(), "nothing completed within 300ms") {
-		t.Errorf("a is told %v", why)
+		t.Errorf("a's disconnect reason is %v", why)
 	}
 	close(held)
 	w.A.AwaitWrites(ws)
@@ -178,7 +178,7 @@ func TestDeadlinesWhileAnOfferHangs(t *testing.T) {
 }
 
 // An unanswered offer ends the session, because the peer has stopped reading.
-func TestAnOfferThatIsNotAnswered(t *testing.T) {
+func TestUnansweredOfferEndsTheSession(t *testing.T) {
 	f := newSoft()
 	held := make(chan struct{})
 	var hang atomic.Bool
@@ -195,7 +195,7 @@ func TestAnOfferThatIsNotAnswered(t *testing.T) {
 	hang.Store(true)
 	f.send("a1", deviceEvent{kind: eventQueue, queue: f.queuesOf("a1")[0].qpn, text: "queue pair fatal error"})
 	if why := w.ends(w.A); !strings.Contains(why.Error(), "did not answer within 1s") {
-		t.Errorf("a is told %v", why)
+		t.Errorf("a's disconnect reason is %v", why)
 	}
 	close(held)
 	eventually(t, "nothing hangs", func() bool { w.b.mu.Lock(); defer w.b.mu.Unlock(); return len(w.b.hung) == 0 })
@@ -205,7 +205,7 @@ func TestAnOfferThatIsNotAnswered(t *testing.T) {
 }
 
 // A port that goes down during an offer gets no writes.
-func TestAPortThatGoesDuringAnOffer(t *testing.T) {
+func TestPortThatFailsDuringAnOfferIsNotUsed(t *testing.T) {
 	f := newSoft()
 	held := make(chan struct{})
 	var calls atomic.Int32
@@ -235,7 +235,7 @@ func TestAPortThatGoesDuringAnOffer(t *testing.T) {
 
 // Announcing a region twice ends the session, because grants were validated against the first
 // announcement.
-func TestARegionThatIsToldTwice(t *testing.T) {
+func TestRegionAnnouncedTwiceEndsTheSession(t *testing.T) {
 	f := newSoft()
 	w := newSoftPair(t, f, 1, 1)
 	w.A.MustLand(w.number, w.all(1)...)
@@ -244,7 +244,7 @@ func TestARegionThatIsToldTwice(t *testing.T) {
 	less.Bytes, less.Piece = 4096, 4096
 	w.b.core.Sessions["a"].sendLocked(&control.Frame{Body: &control.Frame_Region{Region: less}})
 	w.b.mu.Unlock()
-	eventually(t, "a has heard of it", func() bool {
+	eventually(t, "a has handled the second announcement", func() bool {
 		w.a.mu.Lock()
 		defer w.a.mu.Unlock()
 		return w.a.core.Sessions["b"].EndedLocked() || w.a.core.Sessions["b"].memory[w.to.Region].bytes == 4096
@@ -253,7 +253,7 @@ func TestARegionThatIsToldTwice(t *testing.T) {
 		t.Error(err)
 	}
 	if why := w.ends(w.A); !strings.Contains(why.Error(), " twice") {
-		t.Errorf("a is told %v", why)
+		t.Errorf("a's disconnect reason is %v", why)
 	}
 	w.B.Fence(w.number)
 	w.B.Revoke(w.grant)
@@ -269,7 +269,7 @@ func (q needsLink) send(l *link) error {
 }
 
 // Ready is harmless for a stripe whose local end was discarded.
-func TestReadyForAStripeThatWasGivenUp(t *testing.T) {
+func TestReadyForADiscardedStripeIsIgnored(t *testing.T) {
 	f := newSoft()
 	w := newSoftPair(t, f, 1, 1)
 	w.b.mu.Lock()
@@ -315,21 +315,21 @@ func TestCloseWaitsForARegistration(t *testing.T) {
 	go func() { closed <- p.Close() }()
 	select {
 	case err := <-closed:
-		t.Errorf("close answers %v while memory is being registered", err)
+		t.Errorf("close returned %v while memory is being registered", err)
 		closed <- err
 	case <-time.After(50 * time.Millisecond):
 	}
 	close(held)
 	if err := <-registered; !errors.Is(err, rdma.ErrClosed) {
-		t.Errorf("register answers %v, want ErrClosed", err)
+		t.Errorf("register returned %v, want ErrClosed", err)
 	}
 	if err := <-closed; err != nil {
-		t.Errorf("close answers %v", err)
+		t.Errorf("close returned %v", err)
 	}
 }
 
 // An error's hint matches the call that failed.
-func TestHintsOfCalls(t *testing.T) {
+func TestErrorHintMatchesTheFailedCall(t *testing.T) {
 	for _, c := range []struct {
 		call string
 		err  syscall.Errno
@@ -337,7 +337,7 @@ func TestHintsOfCalls(t *testing.T) {
 	}{{"ibv_open_device", syscall.ENODEV, true}, {"ibv_get_device_list", syscall.ENODEV, true}, {"ibv_modify_qp to RTR", syscall.ENODEV, false}} {
 		text := (&CallError{Call: c.call, Device: "mlx5_0", Err: c.err}).Error()
 		if got := strings.Contains(text, "ibverbs-providers"); got != c.want {
-			t.Errorf("%q: a hint is there: %v, want %v", text, got, c.want)
+			t.Errorf("%q: has a hint: %v, want %v", text, got, c.want)
 		}
 	}
 }

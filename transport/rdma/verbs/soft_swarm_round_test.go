@@ -77,7 +77,7 @@ func (s *swarm) round() {
 		s.b.Fence(s.B.Session(s.number))
 		s.up = false
 	}
-	// The receiver takes its pages back before the sender has ended, or after.
+	// The receiver reclaims its pages either before or after the writes have completed.
 	visible := make([][]byte, swarmPages) // what a page held when its grant was closed
 	takeBack := func() {
 		for r := range rooms {
@@ -86,7 +86,7 @@ func (s *swarm) round() {
 				b := s.to.Memory.Bytes()[page*swarmPage:][:swarmPage]
 				visible[page] = bytes.Clone(b)
 				if bytes.IndexByte(b, swarmPoison) >= 0 {
-					s.t.Errorf("page %d has what its source held after the write had ended", page)
+					s.t.Errorf("page %d holds bytes read from the source after the write completed", page)
 				}
 				for i := range b {
 					b[i] = swarmCanary
@@ -180,7 +180,7 @@ func (s *swarm) close(g rdma.GrantID) {
 	for _, ev := range s.B.Seen() {
 		closed = closed || ev == (rdma.Revoked{Grant: g, Closed: true})
 		if a, ok := ev.(rdma.Arrived); ok && a.Grant == g && closed {
-			s.t.Errorf("an arrival was told after grant %s was closed", g)
+			s.t.Errorf("an arrival was reported after grant %s was closed", g)
 		}
 	}
 }

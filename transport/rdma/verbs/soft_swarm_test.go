@@ -73,7 +73,7 @@ func newSwarm(t *testing.T, seed uint64) *swarm {
 	s.a, s.b = softNode(t, s.f, "a", s.devices[0], config), softNode(t, s.f, "b", s.devices[1], config)
 	var b rdma.Provider = s.b
 	if seed%4 == 1 { // b uses device memory, where writes become visible late
-		s.f.shy = 30 * time.Millisecond
+		s.f.visibleAfter = 30 * time.Millisecond
 		b = gpus{s.b}
 	}
 	s.World = rdmatest.NewWorld(t, s.a, b)
@@ -88,34 +88,34 @@ func (s *swarm) play() {
 	pick := func(rates ...int) int { return rates[s.rng.IntN(len(rates))] }
 	s.rates.trouble, s.rates.quiesce, s.rates.revoke, s.rates.fence = pick(0, 0, 80), pick(0, 50), pick(0, 50), pick(0, 200)
 	rates := [...]int{noAnswer: pick(0, 10, 30), isLate: pick(0, 20, 60), flushOnly: pick(0, 5)}
-	fates := rand.New(rand.NewPCG(s.rng.Uint64(), 1))
+	deviceRNG := rand.New(rand.NewPCG(s.rng.Uint64(), 1))
 	s.f.injected = func(*softQueue) injected {
 		for what, rate := range rates {
-			if fates.IntN(1000) < rate {
+			if deviceRNG.IntN(1000) < rate {
 				return injected(what)
 			}
 		}
 		return arrives
 	}
-	s.f.lag = func() time.Duration { return time.Duration(fates.IntN(3)) * 50 * time.Microsecond }
-	s.f.late = func() time.Duration { return s.f.retry * time.Duration(1+fates.IntN(6)) }
+	s.f.lag = func() time.Duration { return time.Duration(deviceRNG.IntN(3)) * 50 * time.Microsecond }
+	s.f.late = func() time.Duration { return s.f.retry * time.Duration(1+deviceRNG.IntN(6)) }
 	slow := []byte{0, 'a', 'b'}[s.rng.IntN(3)]
 	s.f.slow = func(q *softQueue) time.Duration {
 		if q.nic.name[0] != slow {
 			return 0
 		}
-		return time.Duration(fates.IntN(40)) * time.Millisecond
+		return time.Duration(deviceRNG.IntN(40)) * time.Millisecond
 	}
 	s.f.onNew = func(q *softQueue) {
-		switch fates.IntN(30) {
+		switch deviceRNG.IntN(30) {
 		case 0:
-			q.partial = 1 + fates.IntN(3)
+			q.partial = 1 + deviceRNG.IntN(3)
 		case 1:
-			q.unwilling = fates.IntN(4)
+			q.destroyFailures = deviceRNG.IntN(4)
 		case 2:
-			q.halfway = fates.IntN(3)
+			q.halfway = deviceRNG.IntN(3)
 		case 3:
-			q.full = fates.IntN(10)
+			q.full = deviceRNG.IntN(10)
 		}
 		if q.nic.name[0] == slow { // it keeps receiving until it is destroyed
 			q.failErr = &CallError{Call: "ibv_modify_qp to ERR", Device: q.nic.name, Err: syscall.EIO}
@@ -138,7 +138,7 @@ func (s *swarm) play() {
 func (s *swarm) connect() {
 	for tries := 0; !s.up; tries++ {
 		if tries == 20 {
-			s.t.Fatal("no generation in 20 came up")
+			s.t.Fatal("no session came up in 20 attempts")
 		}
 		s.number++
 		for _, x := range [][2]*rdmatest.Node{{s.A, s.B}, {s.B, s.A}} {
@@ -156,7 +156,7 @@ func (s *swarm) connect() {
 	}
 }
 
-// isUp waits until the session of a node is up, or down.
+// isUp waits until a node's session connects or fails, and reports whether it is up.
 func (s *swarm) isUp(n *rdmatest.Node) (is bool) {
 	n.Await("connected or disconnected", func(evs []rdma.Event) bool {
 		for i := len(evs) - 1; i >= 0; i-- {

@@ -11,7 +11,7 @@ import (
 // real library and the real kernel.
 func TestSoftRoCE(t *testing.T) {
 	if os.Getenv("KVFERRY_SOFTROCE") == "" {
-		t.Skip("this is not the guest of tests/softroce/run")
+		t.Skip("runs only in the guest of tests/softroce/run")
 	}
 	devices, err := Devices("/sys")
 	if err != nil {

@@ -50,7 +50,7 @@ func TestEveryStatusHasANameAndABlame(t *testing.T) {
 		}
 		seen[s.String()] = true
 		if (s.Blame() == NoBlame) != (s == statusSuccess) || (s.Blame() == Flushed) != (s == statusFlushed) {
-			t.Errorf("status %d is of %s", i, s.Blame())
+			t.Errorf("status %d is blamed on %s", i, s.Blame())
 		}
 	}
 	for b := NoBlame; b <= Path; b++ {
@@ -62,7 +62,7 @@ func TestEveryStatusHasANameAndABlame(t *testing.T) {
 }
 
 // A QueueError states the cause and a remedy.
-func TestTextsOfFailures(t *testing.T) {
+func TestQueueErrorStatesCauseAndRemedy(t *testing.T) {
 	for status, want := range map[Status]string{
 		4:  "verbs: mlx5_0:1: local protection error (vendor error 0x51): caused by this side: this is a bug in this program, or the memory was unmapped",
 		5:  "verbs: mlx5_0:1: flushed (vendor error 0x51): caused by a request before it, whose error was never reported: the link was lost",

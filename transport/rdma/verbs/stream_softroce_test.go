@@ -21,7 +21,7 @@ type stream struct {
 
 	// Owned by the posting goroutine until stopped is closed.
 	posted []*rdma.Write
-	last   []*rdma.Write // by place
+	last   []*rdma.Write // the latest write to each target
 }
 
 const (

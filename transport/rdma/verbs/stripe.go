@@ -223,7 +223,7 @@ func (st *stripe) startLocked() error {
 	case st.card.down != "":
 		return fmt.Errorf("%s went down meanwhile: %s", st.card.name(), st.card.down)
 	case st.gid.Index != now.Index || st.gid.Addr != now.Addr:
-		return fmt.Errorf("the address of %s is %s, and was %s", st.card.name(), now, st.gid)
+		return fmt.Errorf("the address of %s changed to %s from %s", st.card.name(), now, st.gid)
 	}
 	st.started = true
 	s.stripes = append(s.stripes, st)

@@ -22,7 +22,7 @@ func (st *stripe) goneLocked() {
 		st.want.backOffLocked(now)
 	}
 	if st.started {
-		s.provider.config.Log(Warn, fmt.Sprintf("session with %s: stripe %d by %s is lost: %v", s.ID.Peer, st.number, st.card.name(), st.why))
+		s.provider.config.Log(Warn, fmt.Sprintf("session with %s: stripe %d on %s is lost: %v", s.ID.Peer, st.number, st.card.name(), st.why))
 	}
 	s.sendLocked(&control.Frame{Body: &control.Frame_Gone{Gone: &control.Gone{Stripe: st.number, Reason: st.why.Error(), Arrived: st.arrived}}})
 	x := &unconfirmed{since: now, why: st.why, landed: st.landed}

@@ -53,7 +53,7 @@ func (s *session) refusedLocked(x *want, err error) {
 	if s.refusal == nil {
 		s.refusal = err
 	}
-	s.provider.config.Log(Warn, fmt.Sprintf("session with %s: no stripe from %s to its rail %d: %v", s.ID.Peer, s.provider.cards[x.from].name(), x.to, err))
+	s.provider.config.Log(Warn, fmt.Sprintf("session with %s: cannot connect a stripe from %s to the peer's rail %d: %v", s.ID.Peer, s.provider.cards[x.from].name(), x.to, err))
 	x.backOffLocked(time.Now())
 	s.offeredLocked()
 	s.failIfNoStripeLocked(err)

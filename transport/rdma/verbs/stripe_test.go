@@ -13,22 +13,22 @@ import (
 	"kvferry/transport/rdma/verbs/control"
 )
 
-func TestSizesOfQueuePairs(t *testing.T) {
+func TestQueuePairSizeRespectsDeviceLimits(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		limits Limits
 		want   queueSize
 	}{
-		{"nothing is said", Limits{}, queueSize{2048, 256, 8, 682}},
+		{"no limits reported", Limits{}, queueSize{2048, 256, 8, 682}},
 		{"more than is wanted", Limits{MaxQPWR: 1 << 20, MaxSGE: 100, MaxCQE: 1 << 22}, queueSize{2048, 256, 8, 682}},
 		{"just what is wanted", Limits{MaxQPWR: 2048, MaxSGE: 8, MaxCQE: 2304}, queueSize{2048, 256, 8, 682}},
 		{"two pieces", Limits{MaxQPWR: 32767, MaxSGE: 2, MaxCQE: 65535}, queueSize{2048, 256, 2, 682}},
 		{"few requests", Limits{MaxQPWR: 200, MaxSGE: 30}, queueSize{200, 200, 8, 66}},
-		{"a completion queue of one less", Limits{MaxCQE: 2303}, queueSize{2047, 256, 8, 682}},
+		{"a completion queue one entry too small", Limits{MaxCQE: 2303}, queueSize{2047, 256, 8, 682}},
 		{"a small completion queue", Limits{MaxCQE: 512}, queueSize{384, 128, 8, 128}},
-		{"a completion queue that is less than the receives", Limits{MaxCQE: 100}, queueSize{75, 25, 8, 25}},
+		{"a completion queue smaller than the receive queue", Limits{MaxCQE: 100}, queueSize{75, 25, 8, 25}},
 		{"a completion queue for all sends, not for the receives", Limits{MaxQPWR: 300, MaxCQE: 500}, queueSize{300, 125, 8, 100}},
-		{"next to nothing", Limits{MaxQPWR: 4, MaxSGE: 1, MaxCQE: 4}, queueSize{3, 1, 1, 2}},
+		{"minimal limits", Limits{MaxQPWR: 4, MaxSGE: 1, MaxCQE: 4}, queueSize{3, 1, 1, 2}},
 	} {
 		if got := sizeOf(c.limits); got != c.want {
 			t.Errorf("%s: got %+v, want %+v", c.name, got, c.want)
@@ -50,7 +50,7 @@ func TestSizesOfQueuePairs(t *testing.T) {
 }
 
 // A refused queue size is reduced until the device accepts it or the minimum is reached.
-func TestQueuePairsThatAreRefused(t *testing.T) {
+func TestRefusedQueuePairIsRetriedWithASmallerSize(t *testing.T) {
 	call := func(err syscall.Errno) error { return &CallError{Call: "ibv_create_qp", Device: "fake_0", Err: err} }
 	halves := []queueSize{{2048, 256, 8, 682}, {1024, 256, 4, 341}, {512, 256, 2, 170}, {256, 256, 1, 85}, {128, 256, 1, 42}, {64, 256, 1, 21}}
 	for _, c := range []struct {
@@ -60,24 +60,24 @@ func TestQueuePairsThatAreRefused(t *testing.T) {
 		asked  []queueSize
 		err    error
 	}{
-		{"it takes all", Limits{}, nil, halves[:1], nil},
-		{"no memory for so many", Limits{}, refusesAbove(500, 8, call(syscall.ENOMEM)), halves[:4], nil},
+		{"accepted at once", Limits{}, nil, halves[:1], nil},
+		{"out of memory", Limits{}, refusesAbove(500, 8, call(syscall.ENOMEM)), halves[:4], nil},
 		{"too many pieces", Limits{}, refusesAbove(4096, 2, call(syscall.EINVAL)), halves[:3], nil},
-		{"just the least", Limits{}, refusesAbove(64, 1, call(syscall.ENOMEM)), halves, nil},
-		{"not even the least", Limits{}, refusesAbove(63, 8, call(syscall.ENOMEM)), halves, syscall.ENOMEM},
+		{"only the minimum fits", Limits{}, refusesAbove(64, 1, call(syscall.ENOMEM)), halves, nil},
+		{"not even the minimum fits", Limits{}, refusesAbove(63, 8, call(syscall.ENOMEM)), halves, syscall.ENOMEM},
 		{"never", Limits{}, refusesAbove(0, 0, call(syscall.EINVAL)), halves, syscall.EINVAL},
-		{"between the least and its double", Limits{MaxQPWR: 100}, refusesAbove(99, 8, call(syscall.ENOMEM)), []queueSize{{100, 100, 8, 33}, {64, 100, 4, 21}}, nil},
+		{"less than twice the minimum", Limits{MaxQPWR: 100}, refusesAbove(99, 8, call(syscall.ENOMEM)), []queueSize{{100, 100, 8, 33}, {64, 100, 4, 21}}, nil},
 		{"for another reason", Limits{}, refusesAbove(0, 0, call(syscall.EACCES)), halves[:1], syscall.EACCES},
-		{"for a reason of no call", Limits{}, refusesAbove(0, 0, errNoQueue), halves[:1], errNoQueue},
+		{"not a CallError", Limits{}, refusesAbove(0, 0, errNoQueue), halves[:1], errNoQueue},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			p, _ := partsProvider(t, 1)
-			n := newPartsNic(c.limits)
+			p, _ := fakeProvider(t, 1)
+			n := newFakeNic(c.limits)
 			n.refuse = c.refuse
 			p.cards[0].nic, p.cards[0].limits = n, c.limits
 			st, err := (&session{provider: p, Session: provider.Session{State: provider.Down}}).newStripe(1, p.cards[0], 0)
 			if !slices.Equal(n.asked, c.asked) {
-				t.Errorf("it was asked for %v, want %v", n.asked, c.asked)
+				t.Errorf("requested sizes are %v, want %v", n.asked, c.asked)
 			}
 			if !errors.Is(err, c.err) || (err == nil) != (c.err == nil) {
 				t.Fatalf("got error %v, want %v", err, c.err)
@@ -99,14 +99,14 @@ func TestQueuePairsThatAreRefused(t *testing.T) {
 	}
 }
 
-func TestStripesThatCannotBeMade(t *testing.T) {
-	p, n := partsProvider(t, 1)
+func TestFailedStripeCreationLeaksNothing(t *testing.T) {
+	p, n := fakeProvider(t, 1)
 	p.cards[0].down = "port error"
 	if _, err := (&session{provider: p, Session: provider.Session{State: provider.Down}}).newStripe(1, p.cards[0], 0); err == nil || err.Error() != "fake_0:1 is down: port error" || len(n.asked) != 0 {
 		t.Errorf("got error %v after %v", err, n.asked)
 	}
 	p.cards[0].down = ""
-	n.wins = make([]window, 2) // it has no memory for more
+	n.wins = make([]window, 2) // makes failingNic refuse the next registration
 	p.cards[0].nic = failingNic{n}
 	var failed *MemoryError
 	if _, err := (&session{provider: p, Session: provider.Session{State: provider.Down}}).newStripe(1, p.cards[0], 0); !errors.As(err, &failed) {
@@ -116,8 +116,8 @@ func TestStripesThatCannotBeMade(t *testing.T) {
 }
 
 // The two ends use the smaller MTU, and reject invalid queue pair parameters.
-func TestMeet(t *testing.T) {
-	p, n := partsProvider(t, 1)
+func TestLinkToValidatesThePeersQueuePair(t *testing.T) {
+	p, n := fakeProvider(t, 1)
 	p.config.TrafficClass, p.config.ServiceLevel = 104, 3
 	st, err := (&session{provider: p, Session: provider.Session{State: provider.Down}}).newStripe(7, p.cards[0], 0)
 	if err != nil {
@@ -161,7 +161,7 @@ func TestMeet(t *testing.T) {
 		}
 	}
 	if _, err := st.linkTo(nil); err == nil || !strings.Contains(err.Error(), "is malformed") {
-		t.Errorf("of none: got error %v", err)
+		t.Errorf("nil queue pair: got error %v", err)
 	}
 	if n.live != 1 {
 		t.Errorf("%d queue pairs, want 1", n.live)
@@ -178,21 +178,21 @@ func endOf(st *stripe) {
 // one.
 func TestGlobalHeaders(t *testing.T) {
 	for _, c := range []struct{ ethernet, peer, want bool }{{false, false, false}, {false, true, true}, {true, false, true}, {true, true, true}} {
-		p, _ := partsProvider(t, 1)
+		p, _ := fakeProvider(t, 1)
 		p.cards[0].ethernet = c.ethernet
-		s := partsSession(t, p, "b", false)
+		s := fakeSession(t, p, "b", false)
 		st, err := s.newStripe(1, p.cards[0], 0)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if !st.describe().GetGlobalHeader() {
-			t.Error("the peer is not told that this end takes global headers")
+			t.Error("this end does not announce support for global headers")
 		}
 		l, err := st.linkTo(&control.QueuePair{Number: 9, Gid: make([]byte, 16), Mtu: 4096, Receives: 16, GlobalHeader: c.peer})
 		if err != nil || l.Global != c.want {
 			t.Errorf("%+v: got %+v, error %v", c, l, err)
 		}
 		st.discard(provider.ErrFenced)
-		partsEnd(s)
+		fakeEnd(s)
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-func TestDevicesOfSysfs(t *testing.T) {
+func TestDevicesAreReadFromSysfs(t *testing.T) {
 	x := twoSockets(t)
 	x.net("va", "up")
 	x.device("rxe0", "", "", -1)
@@ -35,14 +35,14 @@ func TestDevicesOfSysfs(t *testing.T) {
 	}
 }
 
-func TestDevicesOfAHostWithoutRDMA(t *testing.T) {
+func TestHostWithoutRDMAHasNoDevices(t *testing.T) {
 	if d, err := Devices(t.TempDir()); err != nil || len(d) != 0 {
 		t.Errorf("got %v, error %v", d, err)
 	}
 }
 
 // Errors name the broken file. A device that disappears during the scan is no error.
-func TestDevicesThatCannotBeRead(t *testing.T) {
+func TestSysfsErrorNamesTheFile(t *testing.T) {
 	x := newTree(t)
 	x.device("a", "mlx5_core", "pci0000:00/0000:00:02.0", 0)
 	x.port("a", 1, "4: ACTIVE", "Ethernet", "100 Gb/sec", v2+"|10.0.0.1|eth0")
@@ -118,7 +118,7 @@ func TestPCIPaths(t *testing.T) {
 }
 
 // An invalid rate counts as unknown, and does not make other ports look slow.
-func TestRatesThatAreNone(t *testing.T) {
+func TestInvalidRateCountsAsUnknown(t *testing.T) {
 	x := newTree(t)
 	x.device("a", "mlx5_core", "pci0000:00/0000:00:02.0", 0)
 	for _, rate := range []string{"", "Inf Gb/sec", "NaN Gb/sec", "1e999 Gb/sec", "-1 Gb/sec", "fast"} {

@@ -73,8 +73,7 @@ func (x *tree) home(name string) string {
 	return rel
 }
 
-// port makes a port of a device; gids are "TYPE ADDRESS NETDEV" each, "" for an entry
-// that is empty.
+// port adds a port to a device. Each GID is "TYPE|ADDRESS|NETDEV", or "" for an empty entry.
 func (x *tree) port(device string, number int, state, link, rate string, gids ...string) {
 	dir := filepath.Join(x.home(device), "ports", fmt.Sprint(number))
 	x.file(state, dir, "state")

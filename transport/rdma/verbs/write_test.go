@@ -4,7 +4,7 @@ import "testing"
 
 // A write uses the nearest live stripe. Nearness to the source matters more than nearness to
 // the target.
-func TestStripesThatMayCarryAWrite(t *testing.T) {
+func TestWriteUsesTheNearestLiveStripes(t *testing.T) {
 	type end struct {
 		card, rail int
 		live       bool
@@ -18,8 +18,8 @@ func TestStripesThatMayCarryAWrite(t *testing.T) {
 	}{
 		{"all are near", square, 0b11, 0b11, []bool{true, true, true, true}},
 		{"one is near to both", square, 0b01, 0b10, []bool{false, true, false, false}},
-		{"of this side one", square, 0b10, 0b11, []bool{false, false, true, true}},
-		{"of the peer one", square, 0b11, 0b01, []bool{true, false, true, false}},
+		{"one local card is near", square, 0b10, 0b11, []bool{false, false, true, true}},
+		{"one remote rail is near", square, 0b11, 0b01, []bool{true, false, true, false}},
 		{"rails by number: near to one side only", []end{{0, 0, true}, {1, 1, true}}, 0b01, 0b10, []bool{true, false}},
 		{"none is near to this side", []end{{1, 0, true}, {1, 1, true}}, 0b01, 0b10, []bool{false, true}},
 		{"none is near to either", []end{{1, 0, true}, {2, 0, true}}, 0b001, 0b10, []bool{true, true}},

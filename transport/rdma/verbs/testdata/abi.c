@@ -1,5 +1,5 @@
-// Compiled by TestABI, where the headers of libibverbs are installed: each layout that
-// abi.h declares is the library's.
+// Asserts that the layouts in abi.h match those of libibverbs. TestABI compiles this file if the
+// library's headers are installed.
 #include <infiniband/verbs.h>
 #include <stddef.h>
 #include "../abi.h"

@@ -1,5 +1,5 @@
-// A library with the functions of libibverbs that are used, for tests: two devices, of
-// which the second may not be opened, and the first has limits like those of a card.
+// A fake libibverbs for tests, with two devices. The first reports realistic limits. Opening the
+// second fails with EACCES.
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -37,7 +37,7 @@ int ibv_close_device(struct kv_context *c)
 int ibv_query_device(struct kv_context *c, struct kv_device_attr *a)
 {
 	memset(a, 0, sizeof *a);
-	memset(a->fw_ver, 'x', sizeof a->fw_ver); // without a zero at its end
+	memset(a->fw_ver, 'x', sizeof a->fw_ver); // no terminating NUL
 	a->max_mr_size = 1ull << 40;
 	a->max_qp = 1000, a->max_qp_wr = 32767, a->max_sge = 2, a->max_cqe = 65535, a->max_mr = 4096;
 	a->device_cap_flags = 1u << 31;
@@ -47,12 +47,12 @@ int ibv_query_port(struct kv_context *c, uint8_t port, struct kv_port_attr *a)
 {
 	if (port != 1)
 		return EINVAL;
-	// As the real one does, it knows nothing of the fields behind phys_state.
+	// Like the real function, leave the fields after phys_state untouched.
 	a->state = 4, a->max_mtu = 5, a->active_mtu = 3, a->gid_tbl_len = 24, a->max_msg_sz = 1u << 30;
 	return 0;
 }
 
-// The rest is there, and makes nothing.
+// The remaining functions are stubs that only let the library load.
 struct kv_pd *ibv_alloc_pd(struct kv_context *c)
 {
 	errno = ENOMEM;

@@ -17,8 +17,8 @@ import (
 	"kvferry/transport/rdma/verbs/control"
 )
 
-// partsNic is a minimal fake device, which completes requests without moving bytes.
-type partsNic struct {
+// fakeNic is a minimal fake device, which completes requests without moving bytes.
+type fakeNic struct {
 	limit  Limits
 	refuse func(want queueSize) error // nil accepts every size
 	accept func(l *link) error        // nil accepts every peer
@@ -32,21 +32,21 @@ type partsNic struct {
 	wins  []window
 }
 
-func newPartsNic(l Limits) *partsNic { return &partsNic{limit: l, closed: make(chan struct{})} }
+func newFakeNic(l Limits) *fakeNic { return &fakeNic{limit: l, closed: make(chan struct{})} }
 
-func (n *partsNic) limits() Limits { return n.limit }
+func (n *fakeNic) limits() Limits { return n.limit }
 
-func (n *partsNic) next() (deviceEvent, error) {
+func (n *fakeNic) next() (deviceEvent, error) {
 	<-n.closed
 	return deviceEvent{}, net.ErrClosed
 }
 
-func (n *partsNic) close() error {
+func (n *fakeNic) close() error {
 	close(n.closed)
 	return nil
 }
 
-func (n *partsNic) register(w window, a access) (registration, error) {
+func (n *fakeNic) register(w window, a access) (registration, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.last++
@@ -54,24 +54,24 @@ func (n *partsNic) register(w window, a access) (registration, error) {
 	if !a.read && a.remote { // ignore the loopback registrations
 		n.wins = append(n.wins, w)
 	}
-	return &partsKey{n, n.last, n.last | 1<<31}, nil
+	return &fakeKey{n, n.last, n.last | 1<<31}, nil
 }
 
-type partsKey struct {
-	nic           *partsNic
+type fakeKey struct {
+	nic           *fakeNic
 	local, remote uint32
 }
 
-func (k *partsKey) keys() (local, remote uint32) { return k.local, k.remote }
+func (k *fakeKey) keys() (local, remote uint32) { return k.local, k.remote }
 
-func (k *partsKey) deregister() error {
+func (k *fakeKey) deregister() error {
 	k.nic.mu.Lock()
 	defer k.nic.mu.Unlock()
 	k.nic.known--
 	return nil
 }
 
-func (n *partsNic) queue(want queueSize) (queue, error) {
+func (n *fakeNic) queue(want queueSize) (queue, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.asked = append(n.asked, want)
@@ -82,12 +82,12 @@ func (n *partsNic) queue(want queueSize) (queue, error) {
 	}
 	n.last++
 	n.live++
-	return &partsQueue{nic: n, qpn: n.last & 0xffffff, has: want, wakes: make(chan struct{}, 1)}, nil
+	return &fakeQueue{nic: n, qpn: n.last & 0xffffff, has: want, wakes: make(chan struct{}, 1)}, nil
 }
 
-// partsQueue completes what is posted at once.
-type partsQueue struct {
-	nic   *partsNic
+// fakeQueue completes each request as soon as it is posted.
+type fakeQueue struct {
+	nic   *fakeNic
 	qpn   uint32
 	has   queueSize
 	wakes chan struct{}
@@ -98,26 +98,26 @@ type partsQueue struct {
 	failed   bool
 }
 
-func (q *partsQueue) number() uint32   { return q.qpn }
-func (q *partsQueue) size() queueSize  { return q.has }
-func (q *partsQueue) send(*link) error { return nil }
-func (q *partsQueue) arm() error       { return nil }
+func (q *fakeQueue) number() uint32   { return q.qpn }
+func (q *fakeQueue) size() queueSize  { return q.has }
+func (q *fakeQueue) send(*link) error { return nil }
+func (q *fakeQueue) arm() error       { return nil }
 
-func (q *partsQueue) accept(l *link) error {
+func (q *fakeQueue) accept(l *link) error {
 	if q.nic.accept != nil {
 		return q.nic.accept(l)
 	}
 	return nil
 }
 
-func (q *partsQueue) destroy() error {
+func (q *fakeQueue) destroy() error {
 	q.nic.mu.Lock()
 	defer q.nic.mu.Unlock()
 	q.nic.live--
 	return nil
 }
 
-func (q *partsQueue) fail() error {
+func (q *fakeQueue) fail() error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.failed = true
@@ -125,14 +125,14 @@ func (q *partsQueue) fail() error {
 	return nil
 }
 
-func (q *partsQueue) flushLocked() {
+func (q *fakeQueue) flushLocked() {
 	for ; q.receives > 0; q.receives-- {
 		q.done = append(q.done, completion{ID: receiveID, Status: statusFlushed})
 	}
 	q.wake()
 }
 
-func (q *partsQueue) write(rows []row, id uint64, _ *uint32) (int, error) {
+func (q *fakeQueue) write(rows []row, id uint64, _ *uint32) (int, error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if len(rows) == 0 || len(rows) > q.has.Chain {
@@ -147,9 +147,9 @@ func (q *partsQueue) write(rows []row, id uint64, _ *uint32) (int, error) {
 	return len(rows), nil
 }
 
-func (q *partsQueue) read(rows []row, id uint64) (int, error) { return q.write(rows, id, nil) }
+func (q *fakeQueue) read(rows []row, id uint64) (int, error) { return q.write(rows, id, nil) }
 
-func (q *partsQueue) receive(n int) (int, error) {
+func (q *fakeQueue) receive(n int) (int, error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.receives += n
@@ -159,7 +159,7 @@ func (q *partsQueue) receive(n int) (int, error) {
 	return n, nil
 }
 
-func (q *partsQueue) poll(to []completion) ([]completion, error) {
+func (q *fakeQueue) poll(to []completion) ([]completion, error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	to = append(to, q.done...)
@@ -167,12 +167,12 @@ func (q *partsQueue) poll(to []completion) ([]completion, error) {
 	return to, nil
 }
 
-func (q *partsQueue) wait() error {
+func (q *fakeQueue) wait() error {
 	<-q.wakes
 	return nil
 }
 
-func (q *partsQueue) wake() {
+func (q *fakeQueue) wake() {
 	select {
 	case q.wakes <- struct{}{}:
 	default:
@@ -188,27 +188,27 @@ type failer interface {
 	Fatalf(format string, args ...any)
 }
 
-// partsFabric opens devices by name.
-type partsFabric map[string]*partsNic
+// fakeFabric opens devices by name.
+type fakeFabric map[string]*fakeNic
 
-func (f partsFabric) open(device string, port int) (nic, error) {
+func (f fakeFabric) open(device string, port int) (nic, error) {
 	if n := f[device]; n != nil {
 		return n, nil
 	}
 	return nil, fmt.Errorf("there is no device %s:%d", device, port)
 }
 
-// partsLimits is a device that gets by with little memory.
-var partsLimits = Limits{MaxQPWR: 64, MaxSGE: 2, MTU: 4096, MaxMTU: 4096, MaxMsg: 1 << 30}
+// fakeLimits keeps the queues small to save memory.
+var fakeLimits = Limits{MaxQPWR: 64, MaxSGE: 2, MTU: 4096, MaxMTU: 4096, MaxMsg: 1 << 30}
 
-// partsProvider returns a provider with fake cards and no sockets.
-func partsProvider(t failer, cards int) (*Provider, *partsNic) {
+// fakeProvider returns a provider with fake cards and no sockets.
+func fakeProvider(t failer, cards int) (*Provider, *fakeNic) {
 	c := Config{Bind: "127.0.0.1:0"}
 	if err := c.resolve(); err != nil {
 		t.Fatal(err)
 	}
 	p := newProvider(c)
-	n := newPartsNic(partsLimits)
+	n := newFakeNic(fakeLimits)
 	for i := range cards {
 		g := GID{Index: 3, Addr: [16]byte{10: 0xff, 11: 0xff, 12: 10, 15: byte(i + 1)}, Type: TypeRoCEv2}
 		d := &Device{Name: fmt.Sprintf("fake_%d", i)}
@@ -220,8 +220,8 @@ func partsProvider(t failer, cards int) (*Provider, *partsNic) {
 	return p, n
 }
 
-// partsSession adds a session whose channel only queues messages.
-func partsSession(t failer, p *Provider, peer string, dial bool) *session {
+// fakeSession adds a session whose channel only queues messages.
+func fakeSession(t failer, p *Provider, peer string, dial bool) *session {
 	c := rdma.Connection{Self: "self", Dial: dial, Session: rdma.SessionID{Peer: peer, Generation: rdma.Generation{Number: 1, Low: 2, High: 3}}}
 	s := newSession(p)
 	if dial {
@@ -242,8 +242,8 @@ func partsSession(t failer, p *Provider, peer string, dial bool) *session {
 	return s
 }
 
-// partsUp brings a session up with one stripe per card.
-func partsUp(t failer, s *session) {
+// fakeUp brings a session up with one stripe per card.
+func fakeUp(t failer, s *session) {
 	t.Helper()
 	queuePair := &control.QueuePair{Number: 9, Gid: make([]byte, 16), Mtu: 4096, Receives: 16}
 	var frames []*control.Frame
@@ -273,16 +273,16 @@ func partsUp(t failer, s *session) {
 	}
 }
 
-// partsEnd ends a session and waits until nothing of it is left.
-func partsEnd(s *session) {
+// fakeEnd fences a session and waits until its cleanup is done.
+func fakeEnd(s *session) {
 	s.provider.mu.Lock()
 	s.provider.core.BeginFenceLocked(s.ID)
 	s.provider.mu.Unlock()
 	<-s.Done
 }
 
-// partsEvents takes all events.
-func partsEvents(p *Provider) (all []rdma.Event) {
+// fakeEvents removes and returns all pending events.
+func fakeEvents(p *Provider) (all []rdma.Event) {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	evs := make([]rdma.Event, 256)
@@ -294,8 +294,8 @@ func partsEvents(p *Provider) (all []rdma.Event) {
 	}
 }
 
-// partsSent removes and returns the messages queued for the peer.
-func partsSent(t failer, s *session) (frames []*control.Frame) {
+// fakeSent removes and returns the messages queued for the peer.
+func fakeSent(t failer, s *session) (frames []*control.Frame) {
 	t.Helper()
 	s.channel.mu.Lock()
 	defer s.channel.mu.Unlock()
@@ -323,16 +323,16 @@ func refusesAbove(sends, pieces int, err error) func(queueSize) error {
 var errNoQueue = errors.New("no queue pair is left")
 
 // failingNic has memory for two registrations.
-type failingNic struct{ *partsNic }
+type failingNic struct{ *fakeNic }
 
 func (n failingNic) register(w window, a access) (registration, error) {
 	if len(n.wins) == 2 {
 		return nil, &MemoryError{Device: "fake_1", Bytes: w.bytes, Limit: 1 << 20, Err: syscall.ENOMEM}
 	}
-	return n.partsNic.register(w, a)
+	return n.fakeNic.register(w, a)
 }
 
-// devNull is a file that stands for a dma-buf.
+// devNull returns a file that stands in for a dma-buf.
 func devNull(t testing.TB) *os.File {
 	f, err := os.Open(os.DevNull)
 	if err != nil {
