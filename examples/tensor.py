@@ -14,7 +14,7 @@ MODEL = Model("example", [Component("k", layers=[0], heads=2, head_bytes=256, dt
 
 def attach(role, port):
     cache = Region(4 * np.prod(SHAPE)).array(SHAPE, np.float32)
-    node = for_server("127.0.0.1", port)  # starts one for this process
+    node = for_server("127.0.0.1", port)  # starts a node for this process
     tensors = [Tensor.of("k", {0: cache})]
     return Engine.attach(node, role=role, instance=role, model=MODEL, tensors=tensors, software="example"), cache
 

@@ -1,4 +1,4 @@
-"""KVFerry for engines: hands a request's KV cache from the server that computed it to the one that goes on from it."""
+"""KVFerry for inference engines: transfers a request's KV cache from the prefill server to the decode server."""
 
 from .client import AttachError, Engine
 from .description import Component, Layer, Model, Rank, Size, Tensor

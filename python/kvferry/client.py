@@ -3,11 +3,11 @@
     engine = Engine.attach(socket, role="decode", instance="d", model=model, tensors=tensors, software="mine 1.0")
     room = engine.receive(number, Prefill(address="10.0.0.1:8998"), length=700, pages=[Pages([5, 6, 9])])
     ...
-    if room.state is State.COMPLETE: ...   # in the scheduler's loop: the read of a field
+    if room.state is State.COMPLETE: ...   # in the scheduler's loop: only reads a field
 
-Only `Engine.attach` waits, and only it raises. The other calls return at once; what is wrong
-with them is the cause of a failed room. A thread of the client reads what the node says and
-sets the fields of rooms, so a scheduler never takes a lock or makes a system call to look at one.
+Only `Engine.attach` waits, and only it raises. The other calls return at once; an invalid call
+fails its room. A client thread reads the node's messages and updates the rooms, so a scheduler
+can poll a room without a lock or a system call.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ log = logging.getLogger("kvferry")
 
 
 class AttachError(RuntimeError):
-    """The node refused the engine, or cannot be reached. The text has every reason, with what was got and what is wanted."""
+    """The node refused the engine or is unreachable. The message lists every reason."""
 
 
 class Engine:
@@ -46,19 +46,19 @@ class Engine:
     _room: type[Room] = Room
 
     def __init__(self, link: Link) -> None:
-        """For `attach`."""
+        """Wraps a link. Use `attach` to create an engine."""
         self._link = link
-        # From a random number on, so that a handle does not come again after a restart either.
+        # Start at a random number, so that handles do not repeat after a restart.
         self._handles = itertools.count(secrets.randbits(63) + 1)
 
     @property
     def name(self) -> str:
-        """The engine, as logs and causes have it."""
+        """The engine's name in logs and failure causes."""
         return self._link.name
 
     @property
     def node(self) -> str:
-        """The node that the engine is attached to, or was last: name#incarnation."""
+        """The node that the engine is or was last attached to, as name#incarnation."""
         return self._link.node
 
     @property
@@ -68,12 +68,12 @@ class Engine:
 
     @property
     def pairs(self) -> Mapping[str, Pair]:
-        """What the node has said of each instance on the other side, by its name."""
+        """The pairing status of each instance on the other side, by instance name."""
         return self._link.pairs
 
     @property
     def held(self) -> Sequence[Held]:
-        """Rooms of an earlier Engine with the same memory, as they were when this one was attached."""
+        """The rooms that an earlier Engine left in the same memory, as of the time this one attached."""
         return self._link.held
 
     @classmethod
@@ -98,13 +98,13 @@ class Engine:
         """Attaches a rank to the node at an engine socket, and waits until the node has its memory.
 
         instance: one name for all ranks of the server, unique in the cluster.
-        software: what the engine is, for people: "sglang 0.5.23".
+        software: the engine's name and version, for display: "sglang 0.5.23".
         cp_split: how ranks of context parallelism share the tokens.
         addresses: host:port by which requests name this server, at prefill.
         value_bytes: length of the value that travels with each room, up to 65,536; equal on both sides.
         hashes: `open` and `receive` give the prompt's hash; equal on both sides.
-        offers: at prefill, routers ask decode only when a prompt is computed, so requests are offered to it before;
-            at decode, `on_offer` says what is done with them.
+        offers: prefill announces requests to decode, for routers that contact decode only after the prompt is computed.
+            Decode handles the offers with `on_offer`.
         timeout: seconds to wait for the node and its answer.
 
         Raises AttachError.
@@ -123,12 +123,12 @@ class Engine:
         return cls(link)
 
     def open(self, number: int, *, length: int, hash: bytes = b"", limit: float = 300.0, label: Label = NO_LABEL) -> Room:
-        """Says that this prefill rank has a request. (prefill)
+        """Opens a room for a request on this rank. (prefill)
 
-        number: the room's, which both sides were given for the request; not 0.
-        length: tokens of the prompt, exactly.
-        hash: of all that its cache depends on (tokens, adapter, images, salt, weights), up to 64 bytes.
-        limit: seconds that the room may take; they begin again at the last chunk.
+        number: the room number, which is the same on both sides; not 0.
+        length: the exact number of prompt tokens.
+        hash: a hash of everything that the cache depends on (tokens, adapter, images, salt, weights), up to 64 bytes.
+        limit: seconds that the room may take; the timer restarts at the last chunk.
         label: the request's ID and trace context, for the node's log, commands and traces.
         """
 
@@ -151,27 +151,27 @@ class Engine:
         value: bytes = b"",
         after: Any = None,
     ) -> None:
-        """Says what is computed. (prefill)
+        """Reports a computed chunk of the prompt. (prefill)
 
-        tokens: all before this one are computed.
-        pages: pages that go on where those of earlier chunks ended. They stay as they are until the room is quiet.
-        slot: of the state, with the last chunk, where there is state.
-        layers: the tokens are computed in the layers below this one only; 0: in all. A chunk may come in several calls, with the
-            same tokens and `last`, and `layers` that go up and end with 0.
-        last: no room completes without it; it may have no new token.
-        value: what travels by value, with the last chunk.
-        after: a CUDA event that passes when it is computed. Only a cache on a GPU has one: see `StagedEngine` and `DirectEngine`.
+        tokens: all tokens before this index are computed.
+        pages: the pages that follow those of earlier chunks. They must not change until the room is quiet.
+        slot: the state slot, given with the last chunk if the model has state.
+        layers: the tokens are computed only in the layers below this one; 0: in all. A chunk may be split over several calls
+            with the same `tokens` and `last`, and with increasing `layers`, ending with 0.
+        last: marks the final chunk, which every room needs to complete. It may add no tokens.
+        value: the bytes to send by value, given with the last chunk.
+        after: a CUDA event that completes when the chunk is computed. For GPU caches only: see `StagedEngine` and `DirectEngine`.
         """
         if room.state >= State.COMPLETE:
             return
         if last:
             room.deadline = time.monotonic() + room.limit
         try:
-            self._say_computed(encoding.chunk(room.handle, tokens, pages, slot, layers, last, value), after)
+            self._send_chunk(encoding.chunk(room.handle, tokens, pages, slot, layers, last, value), after)
         except Exception as e:
             cause = Cause("bad-call", f"chunk: {e}")
             room.fail(cause)
-            self._link.say(encoding.abort(room.handle, cause.text))
+            self._link.send(encoding.abort(room.handle, cause.text))
 
     def receive(
         self,
@@ -186,10 +186,10 @@ class Engine:
         limit: float = 300.0,
         label: Label = NO_LABEL,
     ) -> Room:
-        """Asks for the cache of a request, into pages that are the room's until it is quiet. (decode)
+        """Requests the cache of a prompt. The room owns the given pages until it is quiet. (decode)
 
-        prefix: tokens that are here already; the pages are for those after it.
-        The others are as in `open` and `chunk`.
+        prefix: the number of tokens already cached here; the pages hold the tokens after them.
+        The other arguments are as in `open` and `chunk`.
         """
         return self._begin(
             number,
@@ -200,19 +200,19 @@ class Engine:
         )
 
     def abort(self, room: Room, reason: str) -> None:
-        """Gives a room up. It becomes FAILED and then quiet, or COMPLETE if it was that far."""
+        """Aborts a room. It becomes FAILED and then quiet, or COMPLETE if the abort comes too late."""
         if room.state < State.COMPLETE:
-            self._link.say(encoding.abort(room.handle, reason))
+            self._link.send(encoding.abort(room.handle, reason))
 
     def decline(self, number: int, prefill: Prefill, reason: str) -> None:
-        """Says that this decode rank will never ask for a request, so that prefill does not wait for it. (decode)"""
+        """Notifies prefill that this rank will never receive a request, so that prefill does not wait. (decode)"""
         try:
-            self._link.say(encoding.decline(next(self._handles), number, prefill, reason), also_later=True)
+            self._link.send(encoding.decline(next(self._handles), number, prefill, reason), also_later=True)
         except Exception as e:
-            log.warning("room %s is not declined: %s", number, e)
+            log.warning("cannot decline room %s: %s", number, e)
 
     def on_offer(self, take: Callable[[Offer], None]) -> None:
-        """Has `take` called with each request that prefill offers, on the client's thread: it must neither wait nor raise. (decode)"""
+        """Registers a callback for prefill's offers. It runs on the client's thread and must not block or raise. (decode)"""
         self._link.offered = take
 
     def close(self) -> None:
@@ -225,12 +225,12 @@ class Engine:
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         self.close()
 
-    def _say_computed(self, message: Any, after: Any) -> None:
-        """Tells the node of pages that it may read."""
-        self._link.say(message)
+    def _send_chunk(self, message: Any, after: Any) -> None:
+        """Sends a chunk message, which allows the node to read the pages."""
+        self._link.send(message)
 
     def _ask(self, room: Room, message: Any) -> None:
-        """Tells the node of pages that it may write."""
+        """Sends a receive message, which allows the node to write the pages."""
         self._link.begin(room, message)
 
     def _begin(
@@ -239,16 +239,16 @@ class Engine:
         limit: float,
         message: Callable[[int], Any],
         missed: Callable[[str], Sequence[Any]],
-        tell: Callable[[Room, Any], None] | None = None,
+        send: Callable[[Room, Any], None] | None = None,
     ) -> Room:
         room = self._room(number, next(self._handles), limit)
         room.missed = missed
         try:
-            (tell or self._link.begin)(room, message(room.handle))
+            (send or self._link.begin)(room, message(room.handle))
         except Exception as e:
-            room.quiet = True  # the node knows nothing of it
+            room.quiet = True  # the node never saw the room
             room.fail(Cause("bad-call", str(e)))
-            with contextlib.suppress(Exception):  # what is wrong may be the number
-                for told in missed(str(e)):
-                    self._link.say(told)
+            with contextlib.suppress(Exception):  # the room number itself may be invalid
+                for notice in missed(str(e)):
+                    self._link.send(notice)
         return room

@@ -26,7 +26,7 @@ _SO_PEERPIDFD = 77  # Linux 6.5
 class Connection:
     """A connection to the engine socket of a node."""
 
-    reason = ""  # why it ended, where this side knows better than "the node closed it"
+    reason = ""  # why the connection ended, if this side ended it
 
     def __init__(self, sock: socket.socket) -> None:
         self._sock = sock
@@ -45,7 +45,7 @@ class Connection:
         """Connects to a socket without waiting. Raises OSError, and RuntimeError where no thread can be started."""
         sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         try:
-            sock.setblocking(False)  # a node that is stopped and has a full backlog must not hold us
+            sock.setblocking(False)  # do not block on a stopped node with a full backlog
             sock.connect(path)
             sock.setblocking(True)
             return cls(sock)
@@ -70,9 +70,9 @@ class Connection:
             return None
 
     def attach(self, message: Any, descriptors: Sequence[int]) -> None:
-        """Sends the first message, with descriptors beside it. The empty socket has room for them."""
+        """Sends the first message with file descriptors attached. The socket buffer is empty, so they fit."""
         frame = _frame(message)
-        while len(descriptors) > limits.DESCRIPTORS:  # a byte carries as many as the kernel takes
+        while len(descriptors) > limits.DESCRIPTORS:  # send each full batch of descriptors with one byte
             frame = frame[self._try(frame[:1], descriptors[: limits.DESCRIPTORS]) :]
             descriptors = descriptors[limits.DESCRIPTORS :]
         self._put(frame[self._try(frame, descriptors) :])
@@ -86,8 +86,7 @@ class Connection:
             if self._ended:
                 return
             if not self._waiting and not self._writing:
-                # Mostly the socket has room. Then no other thread has to run, which could take
-                # as long as the interpreter lets this one go on.
+                # The socket buffer usually has space. Sending directly avoids waiting for the writer thread to get the GIL.
                 frame = frame[self._try(frame) :]
             if not frame:
                 return
@@ -99,16 +98,16 @@ class Connection:
             self.end(f"the node does not read: more than {limits.QUEUE_BYTES} bytes wait for it")
 
     def _try(self, frame: memoryview, descriptors: Sequence[int] = ()) -> int:
-        """Sends what the socket takes at once, and returns how much that was."""
+        """Sends without blocking and returns the number of bytes sent."""
         rights = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", descriptors))] if descriptors else []
         for _ in range(limits.REFS_TRIES):
             try:
                 return self._sock.sendmsg([frame], rights, socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
-            except OSError as e:  # no room, or no connection: the writer finds out which
+            except OSError as e:  # buffer full or connection closed: the writer thread handles both
                 if e.errno != errno.ETOOMANYREFS:
                     return 0
-            time.sleep(limits.REFS_SECONDS)  # others take the descriptors of this user that are on their way
-        self.end("the node cannot be given descriptors: too many of this user are on their way in sockets")
+            time.sleep(limits.REFS_SECONDS)  # wait for other processes to receive this user's in-flight descriptors
+        self.end("cannot pass file descriptors to the node: this user has too many in flight; raise ulimit -n")
         return 0
 
     def _write(self) -> None:
@@ -132,7 +131,7 @@ class Connection:
     def read(self) -> Iterator[tuple[Any, int | None]]:
         """Reads once, and yields each message that is complete, with the descriptor that came with it.
 
-        Raises ConnectionError at the end of the connection, and after what cannot be read.
+        Raises ConnectionError at the end of the connection, and on an invalid frame.
         """
         try:
             data, extra, flags, _ = self._sock.recvmsg(1 << 18, socket.CMSG_SPACE(4 * 16), socket.MSG_CMSG_CLOEXEC)
@@ -149,14 +148,14 @@ class Connection:
         at = 0
         while len(self._arrived) - at >= 4:
             (length,) = struct.unpack_from("<I", self._arrived, at)
-            if length > limits.WORD_BYTES:
-                raise ConnectionError(f"the node sent a message of {length} bytes, more than {limits.WORD_BYTES}")
+            if length > limits.MESSAGE_BYTES:
+                raise ConnectionError(f"the node sent a message of {length} bytes, more than {limits.MESSAGE_BYTES}")
             if len(self._arrived) - at - 4 < length:
                 break
             try:
                 message = ToEngine.FromString(bytes(self._arrived[at + 4 : at + 4 + length]))
-            except Exception as e:  # DecodeError has another home in each version of protobuf
-                raise ConnectionError(f"the node sent what is no message: {e}") from e
+            except Exception as e:  # the location of DecodeError depends on the protobuf version
+                raise ConnectionError(f"the node sent an invalid message: {e}") from e
             at += 4 + length
             descriptor = self._descriptors.popleft() if message.HasField("shared") and self._descriptors else None
             yield message, descriptor
@@ -169,13 +168,13 @@ class Connection:
                 return
             self._ended, self.reason = True, reason
             self._changed.notify()
-        with contextlib.suppress(OSError):  # the node was faster
+        with contextlib.suppress(OSError):  # the node may have closed it already
             self._sock.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
-        """Ends the connection and frees what it has."""
+        """Ends the connection and releases its resources."""
         self.end("closed")
-        self._writer.join()  # it must not write to whatever gets the number of this descriptor next
+        self._writer.join()  # the writer must not use the descriptor number after it is reused
         self._sock.close()
         while self._descriptors:
             os.close(self._descriptors.popleft())

@@ -1,4 +1,4 @@
-"""Exports memory of a GPU as dma-buf, so that RDMA cards reach it."""
+"""Exports GPU memory as dma-buf, so that RDMA NICs can access it."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ DMA_BUF = 1  # CU_MEM_RANGE_HANDLE_TYPE_DMA_BUF_FD
 
 
 class Driver(Protocol):
-    """What exports memory of a device."""
+    """A driver that exports device memory."""
 
     pci: str  # address of the device, such as 0000:17:00.0
 
     def export(self, address: int, length: int) -> int:
-        """Returns a new dma-buf of this memory, which begins and ends where a page does. Raises OSError."""
+        """Returns a new dma-buf for a page-aligned memory range. Raises OSError."""
 
 
 class Cuda:
@@ -32,7 +32,7 @@ class Cuda:
         self._device = device
         self._library = ctypes.CDLL("libcuda.so.1")
         if not hasattr(self._library, "cuMemGetHandleForAddressRange"):
-            raise OSError("the CUDA driver exports no memory: want one for CUDA 11.7 or newer")
+            raise OSError("the CUDA driver cannot export memory: want one for CUDA 11.7 or newer")
         found = torch.cuda.get_device_properties(device)
         self.pci = f"{found.pci_domain_id:04x}:{found.pci_bus_id:02x}:{found.pci_device_id:02x}.0"
 
@@ -47,12 +47,12 @@ class Cuda:
         if error:
             text = ctypes.c_char_p()
             self._library.cuGetErrorString(error, ctypes.byref(text))
-            raise OSError(f"the CUDA driver does not export {length} bytes at {address:#x}: {(text.value or b'').decode()} ({error})")
+            raise OSError(f"the CUDA driver failed to export {length} bytes at {address:#x}: {(text.value or b'').decode()} ({error})")
         return fd.value
 
 
 def export(ranges: Iterable[tuple[int, int]], driver: Driver) -> list[Exported]:
-    """Exports pieces of memory, each an address and a length. Tensors in them can be described as long as the result lives.
+    """Exports (address, length) ranges. Keep the result alive while describing tensors in them.
 
     Raises OSError.
     """

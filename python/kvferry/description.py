@@ -1,4 +1,4 @@
-"""The description of an engine's cache: what a rank tells its node when it attaches."""
+"""The cache description that a rank sends to its node when it attaches."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from .memory import Exported, Region, find
 
 @dataclass(frozen=True)
 class Rank:
-    """A place in an instance, numbered from 0."""
+    """A rank's coordinates in its instance, numbered from 0."""
 
     dp: int = 0
     pp: int = 0
@@ -21,7 +21,7 @@ class Rank:
 
 @dataclass(frozen=True)
 class Size:
-    """The number of ranks of an instance in each direction."""
+    """The number of ranks of an instance in each parallel dimension."""
 
     dp: int = 1
     pp: int = 1
@@ -33,25 +33,25 @@ class Size:
 class Component:
     """One kind of cached tensor of the whole model.
 
-    A row is what is cached of one head for `row_tokens` tokens, or, of state, one of the
-    `slot_rows` rows of a request's slot.
+    A row is one head's cache for `row_tokens` tokens. For state, it is one of the `slot_rows`
+    rows of a request's slot.
     """
 
     name: str  # "k", "v", "latent", ...
-    layers: Sequence[int]  # of the model that have it, ascending, numbered from 0
+    layers: Sequence[int]  # the model layers that have this component, ascending, numbered from 0
     heads: int  # of the whole model; 1 for a latent
     head_bytes: int  # of one row of one head
     dtype: str  # bf16, f16, f32, fp8_e4m3, fp8_e5m2, int8 or uint8
-    slot: bool = False  # state, in slots; else rows for tokens, in pages
+    slot: bool = False  # True: per-request state in slots; False: per-token rows in pages
     optional: bool = False  # sent if both sides have it
     row_tokens: int = 1
     window: int = 0  # tokens that are kept; 0: all
-    slot_rows: int = 0  # of state; 0 is 1
+    slot_rows: int = 0  # rows per state slot; 0 means 1
 
 
 @dataclass(frozen=True)
 class Model:
-    """What is cached. Two instances work together only if theirs are equal."""
+    """The cached components of a model. Two instances pair only if their models are equal."""
 
     id: str
     components: Sequence[Component]
@@ -61,7 +61,7 @@ class Model:
 
 @dataclass(frozen=True)
 class Layer:
-    """The place of one layer's cache in shared memory, or in that of a device."""
+    """The location of one layer's cache in shared memory or device memory."""
 
     layer: int  # numbered as in the model
     region: Region | Exported
@@ -77,7 +77,7 @@ class Layer:
 
 @dataclass(frozen=True)
 class Tensor:
-    """What this rank holds of a component.
+    """This rank's share of a component.
 
     The row of (page p, row r, head h) of a layer begins at
     `offset + p*page_stride + r*row_stride + (h-head_low)*head_stride` of its region.
@@ -86,19 +86,19 @@ class Tensor:
     component: str
     head_low: int  # heads [head_low, head_high) of the model
     head_high: int
-    page_tokens: int  # 0 of state
+    page_tokens: int  # 0 for state
     page_stride: int  # bytes
     row_stride: int
     head_stride: int
     layers: Sequence[Layer]  # ascending
-    row_bytes: int = 0  # of one row of one head, to be compared with the component's; 0: not known
+    row_bytes: int = 0  # bytes per row and head, checked against the component; 0: unknown
 
     @classmethod
     def of(cls, component: str, arrays: Mapping[int, Any], *, head_low: int = 0, slot: bool = False) -> Tensor:
-        """Returns what arrays in shared memory hold, each the cache of a layer that is given by its number.
+        """Describes arrays in shared memory, one per layer, keyed by layer number.
 
         They are torch tensors or numpy arrays that are indexed by page, row, head and element.
-        They may be views: their strides count, and the last must be that of one element.
+        They may be views: any strides are allowed, but the last axis must be contiguous.
 
         slot: the component is state, and the arrays are indexed by slot instead of page.
         """

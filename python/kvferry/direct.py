@@ -1,4 +1,4 @@
-"""An engine whose cache the node reaches in the memory of a GPU, without a copy in the engine."""
+"""An engine whose GPU cache the node accesses directly, without a staging copy."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from .staging.copier import Copier, Copy
 
 
 class DirectEngine(Engine):
-    """An engine that names its own pages, which the GPU may still read or write when it does.
+    """An engine that passes its own pages to the node.
 
-    The node is told of them when the GPU has done all that it had been given before.
+    The GPU may still be using the pages, so each message is delayed until all previously queued GPU work is done.
     """
 
     def __init__(self, engine: Engine, device: Any, streams: Sequence[Any] = ()) -> None:
@@ -26,7 +26,7 @@ class DirectEngine(Engine):
         super().__init__(engine._link)
         self._gpu = Copier(device, streams, lambda copy, error: copy.end(error))
         self._lock = threading.Lock()
-        self._waiting: set[int] = set()  # handles of rooms of which the node has not been told
+        self._waiting: set[int] = set()  # handles of rooms not yet sent to the node
 
     def abort(self, room: Room, reason: str) -> None:
         with self._lock:
@@ -38,17 +38,17 @@ class DirectEngine(Engine):
         room.quiet = True
         room.fail(Cause("aborted", reason))
         for message in room.missed(reason):
-            self._link.say(message, also_later=True)
+            self._link.send(message, also_later=True)
 
     def close(self) -> None:
         super().close()
         self._gpu.close()
 
-    def _say_computed(self, message: Any, after: Any) -> None:
-        def say(error: Exception | None) -> None:
-            self._link.say(message if error is None else encoding.abort(message.chunk.handle, _failed(error)))
+    def _send_chunk(self, message: Any, after: Any) -> None:
+        def send(error: Exception | None) -> None:
+            self._link.send(message if error is None else encoding.abort(message.chunk.handle, _failed(error)))
 
-        self._gpu.put(Copy(_nothing, say, [after] if after else self._gpu.now()))
+        self._gpu.put(Copy(_nothing, send, [after] if after else self._gpu.now()))
 
     def _ask(self, room: Room, message: Any) -> None:
         def ask(error: Exception | None) -> None:
@@ -59,7 +59,7 @@ class DirectEngine(Engine):
                     self._waiting.remove(room.handle)
                     self._link.begin(room, message)
 
-        if self._link.closed:  # nothing waits for the GPU any more
+        if self._link.closed:  # the thread that waits for the GPU has stopped
             self._link.begin(room, message)
             return
         with self._lock:
@@ -72,4 +72,4 @@ def _failed(error: Exception) -> str:
 
 
 def _nothing() -> None:
-    """Is what the GPU does for a call: only what came before it counts."""
+    """Does nothing. An empty copy only waits for earlier GPU work."""

@@ -1,4 +1,4 @@
-"""Makes the messages of an engine out of what it says, and names what it says wrong."""
+"""Validates the arguments of an engine's calls and encodes them as messages."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def attach(
         if not isinstance(component.layers, Iterable):
             raise TypeError(f"layers of component {component.name}: got {component.layers!r}, want their numbers, such as range(4)")
     for tensor in tensors:
-        known = components.get(tensor.component)  # else the node names it
+        known = components.get(tensor.component)  # the node reports unknown components
         if known and tensor.row_bytes not in (0, known.head_bytes):
             raise ValueError(
                 f"head_bytes of component {known.name}: got {known.head_bytes}, want the {tensor.row_bytes} of its arrays' rows"
@@ -157,7 +157,7 @@ def decline(handle: int, room: int, prefill: Prefill, reason: str) -> Any:
 
 
 def _text(reason: object) -> str:
-    """Returns a reason as a message can have it: engines hand on what they got, such as an error."""
+    """Converts a reason to valid UTF-8 text. Engines may pass any object, such as an exception."""
     return str(reason).encode(errors="replace").decode()
 
 
@@ -190,10 +190,10 @@ def _milliseconds(limit: float) -> int:
 
 
 def _prefill(prefill: Prefill) -> dict[str, Any]:
-    said: dict[str, Any] = {"instance": prefill.instance, "address": prefill.address}
+    fields: dict[str, Any] = {"instance": prefill.instance, "address": prefill.address}
     if prefill.dp is not None:
-        said["dp"] = prefill.dp
-    return said
+        fields["dp"] = prefill.dp
+    return fields
 
 
 def _tables(pages: Sequence[Pages]) -> list[dict[str, Any]]:
@@ -208,7 +208,7 @@ def pack(numbers: Iterable[int]) -> bytes:
     many: Any = numbers
     if hasattr(many, "numpy"):  # a torch tensor
         many = many.numpy()
-    if hasattr(many, "astype"):  # a numpy array: much faster than its numbers one by one
+    if hasattr(many, "astype"):  # a numpy array: converting it in bulk is much faster
         packed = many.astype("<u4")
         if (packed != many).any():
             raise ValueError(f"pages: got {many.min()} to {many.max()}, want 0 to 2^32-1")
@@ -221,5 +221,5 @@ def pack(numbers: Iterable[int]) -> bytes:
 
 
 def unpack(numbers: bytes) -> tuple[int, ...]:
-    """Returns what `pack` got."""
+    """Decodes the result of `pack`."""
     return struct.unpack(f"<{len(numbers) // 4}I", numbers)

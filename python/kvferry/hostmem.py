@@ -1,4 +1,4 @@
-"""How much memory this process can still take before the kernel ends it, as internal/hostmem tells it of a node."""
+"""Estimates how much memory this process can allocate before it is OOM-killed. Mirrors internal/hostmem."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import math
 import os.path
 from pathlib import Path
 
-# Names of a cgroup's files, and what of its use the kernel gives back, by the type of their file system.
+# By file system type: a cgroup's limit file, its usage file, and its reclaimable entries in memory.stat.
 FILES = {
     "cgroup": ("memory.limit_in_bytes", "memory.usage_in_bytes", ("total_active_file", "total_inactive_file")),
     "cgroup2": ("memory.max", "memory.current", ("active_file", "inactive_file", "slab_reclaimable")),
@@ -14,12 +14,12 @@ FILES = {
 
 
 def free(host: str = "/") -> float:
-    """Returns how many bytes are free: of the host, or of the cgroup with the least. Infinity where nothing says it."""
+    """Returns the free bytes of the host or the tightest cgroup, whichever is less. Returns infinity if unknown."""
     return min(_machine(host, "MemAvailable:"), _cgroups(host))
 
 
 def most(host: str = "/") -> float:
-    """Returns how many bytes there can be when the host has given back all that file systems keep."""
+    """Returns an upper bound on the free bytes after the host has reclaimed all file system caches."""
     return min(_machine(host, "MemTotal:"), _cgroups(host))
 
 
@@ -28,7 +28,7 @@ def _machine(host: str, name: str) -> float:
 
 
 def _cgroups(host: str) -> float:
-    """Returns what is free of the cgroup of this process, or of one above it."""
+    """Returns the smallest free memory among this process's cgroup and its ancestors."""
     groups = {}
     for line in _lines(host, "proc/self/cgroup"):
         number, controllers, path = line.split(":", 2)
@@ -44,7 +44,7 @@ def _cgroups(host: str) -> float:
         kind, *_, options = right.split()
         if kind not in groups or (kind == "cgroup" and "memory" not in options.split(",")):
             continue
-        # A container may see its own cgroup alone: as the root of the mount, and under a path of the machine.
+        # A container may see only its own cgroup, mounted as the root but listed under its path on the host.
         below = os.path.relpath(groups[kind], root)
         place = top if below.startswith("..") else os.path.normpath(os.path.join(top, below))
         while True:

@@ -1,4 +1,4 @@
-"""What two servers must have alike for the cache of one to be of use to the other, whichever engine runs them."""
+"""Engine-independent model properties that must match for two servers to share a cache."""
 
 from __future__ import annotations
 
@@ -8,8 +8,9 @@ from typing import Any
 
 
 def model_name(served: str | None, path_or_name: str) -> str:
-    """Returns a name of the model that is the same wherever its files lie: the one under which it is served, if the user
-    gave one, or llama-3 for /models/llama-3 and for org/llama-3.
+    """Returns a model name that does not depend on the location of the model's files.
+
+    This is the served name if the user set one. Otherwise both /models/llama-3 and org/llama-3 give llama-3.
     """
     if served and served != path_or_name:
         return served
@@ -21,7 +22,7 @@ def model_name(served: str | None, path_or_name: str) -> str:
 
 
 def facts(config: Any) -> dict[str, str]:
-    """Returns what rows of equal size depend on. config: the model's text configuration of transformers."""
+    """Returns the settings that affect the content of rows but not their size. config: the transformers text configuration."""
     rope = getattr(config, "rope_parameters", None) or {
         "rope_theta": getattr(config, "rope_theta", None),
         "rope_scaling": getattr(config, "rope_scaling", None),

@@ -1,8 +1,8 @@
 """Runs the node of a server, for all ranks of the server on this host.
 
-Each server has a file in a folder of its user. The rank that has the lock of the file runs the
-node, and the file says which process that is, and at which address others join it. When the rank
-ends, so does the node, and another rank gets the lock.
+Each server has a lock file in a per-user directory. The rank that holds the lock runs the node
+and writes the node's PID and join address to the file. When that rank exits, so does the node,
+and another rank acquires the lock.
 """
 
 from __future__ import annotations
@@ -33,20 +33,20 @@ class NodeError(RuntimeError):
 
 
 class Keeper:
-    """Runs a node as soon as no other rank does, and again whenever it has ended."""
+    """Runs a node when no other rank does, and restarts it whenever it exits."""
 
     def __init__(self, folder: Path, name: str, host: str, port: int, settings: Mapping[str, Any]) -> None:
-        """Begins. The node listens on host, an IP address, at the port and those above it; 0: at free ones."""
+        """Starts the keeper thread. The node listens on host, an IP address, on consecutive ports from port; 0 picks free ports."""
         self.socket = str(folder / f"{name}.sock")
         self._folder, self._name, self._host, self._port, self._settings = folder, name, host, port, settings
         self._error = ""
-        # The kernel ends the node when the thread that started it ends, so that has to be one that never does.
+        # The kernel signals the node when the thread that started it exits, so use a thread that never exits.
         threading.Thread(target=self._run, name="kvferry-node", daemon=True).start()
 
     def wait(self) -> None:
         """Waits until the node can be attached to. Raises NodeError."""
         end = time.monotonic() + limits.START_SECONDS
-        while not self._is_there():
+        while not self._is_listening():
             if self._error:
                 raise NodeError(self._error)
             if time.monotonic() > end:
@@ -59,16 +59,18 @@ class Keeper:
 
     def _run(self) -> None:
         try:
-            with _locked(self._file) as file:  # waits as long as another rank has it
+            with _locked(self._file) as file:  # blocks while another rank holds the lock
                 os.ftruncate(file, 0)
-                while self._listener() is not None:  # the node of an earlier server with this name, which is leaving
+                while self._listener() is not None:  # the node of an earlier server with this name is shutting down
                     time.sleep(0.1)
                 process = self._start(file)
                 if (process.poll() or 0) > 0:  # else it runs, or was killed
-                    raise NodeError(f"it ended with exit code {process.returncode}, and says above why")
+                    raise NodeError(f"it ended with exit code {process.returncode}; see its log above")
                 log.info("the KVFerry node %s of this server runs at %s", self._name, _address(self._host, self._port))
                 if not ipaddress.ip_address(self._host).is_loopback and not self._settings.get("gossip-key-file"):
-                    log.warning("whoever reaches %s can join the KVFerry node of this server: set KVFERRY_GOSSIP_KEY_FILE", self._host)
+                    log.warning(
+                        "any host that reaches %s can join the KVFerry node of this server: set KVFERRY_GOSSIP_KEY_FILE", self._host
+                    )
                 while True:
                     self._wait_for_end(process, file)
                     log.warning("the KVFerry node %s has ended with exit code %s; starting it again", self._name, process.returncode)
@@ -78,7 +80,7 @@ class Keeper:
             log.error("%s", self._error)
 
     def _wait_for_end(self, process: subprocess.Popen[bytes], file: int) -> None:
-        """Waits until the node has ended, and keeps the file, by which others find it, from looking forgotten."""
+        """Waits for the node to exit. Touches the lock file periodically, so that /tmp cleanup does not remove it."""
         while True:
             try:
                 process.wait(limits.TOUCH_SECONDS)
@@ -87,29 +89,29 @@ class Keeper:
                 os.utime(file)
 
     def _restart(self, file: int) -> subprocess.Popen[bytes]:
-        """Starts the node again, however often that takes."""
+        """Restarts the node, retrying indefinitely."""
         while True:
             time.sleep(limits.RESTART_SECONDS)
             try:
                 return self._start(file)
-            except OSError as e:  # the machine has no memory for another process, say
+            except OSError as e:  # for example, no memory for another process
                 log.error("the KVFerry node %s cannot be started: %s; trying again", self._name, e)
 
     def _start(self, file: int) -> subprocess.Popen[bytes]:
         """Starts the node, and waits until it listens or has ended."""
-        # One after the other: then each finds those before it, and no two take the same ports.
+        # Start nodes one at a time, so that each finds the earlier ones and no two pick the same ports.
         with _locked(self._folder / "start.lock"):
-            self._port = self._port or _free_ports(self._host)  # it keeps them, since others know it by them
+            self._port = self._port or _free_ports(self._host)  # keep the ports across restarts: other nodes use them
             process = subprocess.Popen(
                 [sys.executable, "-I", "-S", str(Path(__file__).with_name("leash.py")), str(os.getpid()), *self._command()],
                 env={k: v for k, v in os.environ.items() if k != "NOTIFY_SOCKET"},  # only the server reports to systemd
                 stdin=subprocess.DEVNULL,
-                start_new_session=True,  # Ctrl-C is for the server, and its end is the node's
+                start_new_session=True,  # Ctrl-C goes to the server only; the node exits with the server
             )
             # On this host a node that listens on all addresses is reached at loopback.
             join = _address({"0.0.0.0": "127.0.0.1", "::": "::1"}.get(self._host, self._host), self._port)
-            os.pwrite(file, f"{process.pid:<10} {join:<60}\n".encode(), 0)  # of one length: nobody reads half of an old one
-            while process.poll() is None and not self._is_there():
+            os.pwrite(file, f"{process.pid:<10} {join:<60}\n".encode(), 0)  # fixed width: fully overwrites the old entry
+            while process.poll() is None and not self._is_listening():
                 time.sleep(0.02)
         return process
 
@@ -123,23 +125,23 @@ class Keeper:
         return [program.path(), "run", *(f"--{key}={value}" for key, value in flags.items())]
 
     def _others(self) -> Iterator[str]:
-        """Yields where the nodes of this user's other servers on this host are joined."""
+        """Yields the join addresses of this user's other nodes on this host."""
         for path in self._folder.glob("*.node"):
             if path == self._file:
                 continue
             with path.open() as file:
                 try:
                     fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-                except BlockingIOError:  # its server lives
+                except BlockingIOError:  # its server is running
                     yield from file.read().split()[1:]
 
-    def _is_there(self) -> bool:
-        """Reports whether the process that the file names listens."""
+    def _is_listening(self) -> bool:
+        """Reports whether the process recorded in the lock file listens on the engine socket."""
         try:
-            said = self._file.read_text().split()
+            fields = self._file.read_text().split()
         except OSError:
             return False
-        return bool(said) and self._listener() == int(said[0])
+        return bool(fields) and self._listener() == int(fields[0])
 
     def _listener(self) -> int | None:
         """Returns the process that listens on the engine socket, if there is one."""
@@ -153,7 +155,7 @@ class Keeper:
 
 @contextlib.contextmanager
 def _locked(path: Path) -> Iterator[int]:
-    """Waits until no other process has locked a file; gives its descriptor."""
+    """Acquires an exclusive lock on a file and yields its descriptor."""
     file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         fcntl.flock(file, fcntl.LOCK_EX)
@@ -167,10 +169,9 @@ def _address(host: str, port: int) -> str:
 
 
 def _free_ports(host: str) -> int:
-    """Returns the first of as many free ports in a row as a node takes.
+    """Returns the first of NODE_PORTS consecutive free ports.
 
-    They are below those that the kernel gives to outgoing connections and that servers choose
-    for themselves, so that they are free again when the node has to be started again.
+    They are below the ephemeral range and the ports that servers choose, so they are still free when the node restarts.
     """
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     for _ in range(limits.PORT_TRIES):

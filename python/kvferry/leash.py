@@ -1,9 +1,9 @@
-"""Becomes a program that is told to end when its parent does, however that ends.
+"""Executes a program that receives SIGTERM when its parent exits for any reason.
 
 python leash.py PARENT PROGRAM ARGUMENT...
 
-It is a process of its own, because code that runs between fork and exec in an engine could
-wait for ever for a lock that another thread had.
+This is a separate script because code that runs between fork and exec in an engine could
+deadlock on a lock that another thread held.
 """
 
 import ctypes
@@ -15,6 +15,6 @@ PR_SET_PDEATHSIG = 1
 
 if __name__ == "__main__":
     ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
-    if os.getppid() != int(sys.argv[1]):  # it was faster
+    if os.getppid() != int(sys.argv[1]):  # the parent has already exited
         sys.exit()
     os.execv(sys.argv[2], sys.argv[2:])

@@ -1,10 +1,10 @@
 """Every limit of the client, with its reason."""
 
-# The longest message of a node: it has the pages of all rooms that an earlier attachment left.
-WORD_BYTES = 64 << 20
+# The largest message from a node. It lists the pages of all rooms that an earlier attachment left.
+MESSAGE_BYTES = 64 << 20
 
-# What may wait for a node that does not read. A live node reads within microseconds, and this is
-# what a hundred requests of 131,072 pages say. At the bound the connection ends.
+# Bytes that may queue for a node that does not read; beyond this the connection ends. A healthy node reads within
+# microseconds, and this holds a hundred requests of 131,072 pages.
 QUEUE_BYTES = 64 << 20
 
 # The node keeps this much of a request ID or a traceparent. Clients choose them, and a frame that is too long would end the attachment.
@@ -13,21 +13,20 @@ LABEL_BYTES = 128
 # Descriptors that the kernel takes with one message (SCM_MAX_FD).
 DESCRIPTORS = 253
 
-# Pause between two tries to reach a node: short enough that a restarted node has its engines
-# back before its peers have noticed it, long enough to cost nothing.
+# Pause between attempts to connect to a node. Engines reattach to a restarted node before its peers notice the restart,
+# and polling at this rate is cheap.
 RETRY_SECONDS = 0.2
 
-# The node ends rooms by their limit: at the latest when it has passed three times, for the other
-# side, for the bytes and for the other ranks. A node that is stopped does not: then the client
-# fails them itself, this much later, so that no scheduler waits for ever.
+# The node ends a room within three times its limit: once each for the other side, the data and the other ranks. A
+# stopped node cannot, so the client fails the room this much later and no scheduler waits forever.
 LIMITS_OF_A_ROOM = 3
-SILENT_SECONDS = 5.0
+GRACE_SECONDS = 5.0
 
-# The client looks for such rooms this often.
+# Interval at which the client checks for overdue rooms.
 LOOK_SECONDS = 1.0
 
-# Rooms that fail while there is no node, of which the next one tells the other side: what a busy rank gets in
-# the second that a restart takes. Beyond it the other side waits for its own limit.
+# Rooms that fail while no node is connected are reported through the next node. This covers a busy rank for the second
+# that a restart takes. For any further room, the other side waits for its own limit.
 MISSED_ROOMS = 4096
 
 # Names of nodes and instances: the node's own bound.
@@ -36,49 +35,47 @@ NAME_BYTES = 64
 # A node takes a port for gossip, and the four above it: for its actors, data, RDMA and HTTP.
 NODE_PORTS = 5
 
-# Ranges of ports that are tried for a node. Where a hundred are taken, something else is wrong.
+# Port ranges to try for a node. If a hundred are in use, something else is wrong.
 PORT_TRIES = 100
 
-# A node starts in a tenth of a second, and on a machine that loads a model in some seconds. An
-# earlier one of the same server may need 20 s to leave.
+# A node starts in a tenth of a second, or in a few seconds while the machine loads a model. The server's previous node
+# may need 20 s to shut down.
 START_SECONDS = 60.0
 
-# Pause before a node that has ended is started again.
+# Pause before restarting a node that has exited.
 RESTART_SECONDS = 0.5
 
-# Systemd removes files from /tmp that nobody has touched for ten days.
+# Interval at which the lock file is touched. Systemd removes files from /tmp after ten days without use.
 TOUCH_SECONDS = 3600.0
 
-# Staging takes as much of the GPU's memory, which engines leave free. It is a millisecond of the bus,
-# beside which the start of a copy costs little.
+# GPU memory used for staging; engines leave this much free. It takes about a millisecond on the bus, which amortizes
+# the cost of starting a copy.
 STAGING_BUFFER_BYTES = 64 << 20
 
-# Pages of a layer that follow one another are copied together if they have so many bytes on average. Many
-# smaller copies take longer than one by page numbers, which moves each element by itself. To start a copy
-# takes some microseconds; a CPU copies these bytes in that time, and a GPU these.
+# Consecutive pages of a layer are copied as runs if the average run has at least this many bytes. For shorter runs, one
+# indexed copy is faster. Each value is what a CPU or a GPU copies in the few microseconds that starting a copy takes.
 STAGING_RUN_BYTES = 16 << 10
 STAGING_GPU_RUN_BYTES = 1 << 20
 
-# A request with state needs a slot while it moves. State of 75 MB, as large models have, gets 28 slots, and
-# small ones no more than help.
+# A request with state needs a slot during its transfer. Large models with 75 MB of state get 28 slots. Small models are
+# capped, because more slots do not help.
 STAGING_STATE_BYTES = 2 << 30
 STAGING_SLOTS = 2, 64
 
-# As many descriptors as a user may have open can be on their way in sockets. Whoever gets them
-# takes them within moments: one second is long.
+# The kernel limits a user's in-flight descriptors to the open-file limit. Receivers take them quickly, so one second of retries is ample.
 REFS_TRIES = 100
 REFS_SECONDS = 0.01
 
-# Memory that is asked of the kernel at once, some milliseconds. In older kernels a signal undoes what one
-# call has done, and a profiler sends one every 10 ms: a longer call would never end.
+# Bytes allocated per system call, which takes a few milliseconds. In older kernels a signal rolls the call back, and
+# profilers send one every 10 ms, so a longer call would never finish.
 RESERVE_BYTES = 4 << 20
 
-# After so much the client looks at what the host has free. It goes on while that is the second: what file
-# systems keep comes free bit by bit.
+# The client checks free memory every RESERVE_LOOK bytes and continues while RESERVE_SPARE bytes are free. File system
+# caches are reclaimed gradually.
 RESERVE_LOOK = 64 << 20
 RESERVE_SPARE = 512 << 20
 
-# What travels by value with a room: the node's own bound.
+# The largest value that a room carries: the node's own bound.
 VALUE_BYTES = 64 << 10
 
 # Bytes that a vLLM worker loads inline in one step, while all requests of that step wait. The copy takes about 1.5 ms

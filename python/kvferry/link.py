@@ -1,4 +1,4 @@
-"""Keeps an engine attached to its node, and its rooms up to date, on a thread of its own."""
+"""A background thread that keeps an engine attached to its node and updates its rooms."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ log = logging.getLogger("kvferry")
 
 
 class Link:
-    """The attachment of an engine, made again whenever it ends."""
+    """An engine's attachment, which reconnects whenever the connection ends."""
 
     def __init__(self, path: str, attach: Any, regions: Sequence[Region | Exported]) -> None:
         self.name = ""
@@ -32,36 +32,36 @@ class Link:
         self.connected = False
         self.pairs: Mapping[str, Pair] = {}
         self.held: tuple[Held, ...] = ()
-        self.refused = ""  # what the node said last, if it did not take the engine or has let it go
-        self.answered = threading.Event()  # the node has taken the engine, or has refused it
+        self.refused = ""  # the node's latest reason for refusing or detaching the engine
+        self.answered = threading.Event()  # the node has accepted or refused the engine
         self.why_not = Cause("no-node", f"there is no KVFerry node at {path}")  # while not connected
         self.closed = False
         # Called by the thread after rooms may have changed, and at least every LOOK_SECONDS. It must neither wait nor raise.
         self.changed: Callable[[], None] = lambda: None
-        # Called by the thread with what prefill offers. It must neither wait nor raise.
+        # Called by the thread with each offer from prefill. It must neither wait nor raise.
         self.offered: Callable[[Offer], None] = lambda offer: None
 
         self._path, self._attach, self._regions = path, attach, regions
         self._wake = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
-        # Held to begin a room, and to end the connection: a room is told to a live node and
-        # known here, or fails at once.
+        # Held while beginning a room or ending the connection, so that a room is either sent to a live node and
+        # recorded here, or fails at once.
         self._lock = threading.Lock()
         self._connection: Connection | None = None
-        self._tenure = Tenure("", None)  # of the node that the engine is attached to, or was last
-        self._past: list[Tenure] = []  # of the nodes before it, while they have rooms
-        # What the next node has to be told: of rooms that the other side would wait for.
+        self._tenure = Tenure("", None)  # the current or most recent node
+        self._past: list[Tenure] = []  # earlier nodes that still have rooms
+        # Failure notices to send through the next node, so that the other side does not wait for those rooms.
         self._missed: deque[Callable[[], Sequence[Any]]] = deque(maxlen=limits.MISSED_ROOMS)
-        self._looked = time.monotonic()  # for rooms that are overdue
+        self._looked = time.monotonic()  # time of the last check for overdue rooms
         _links.add(self)
         threading.Thread(target=self._run, name="kvferry-reader", daemon=True).start()
 
-    # For the engine's threads. None of these waits.
+    # Called from the engine's threads. None of these blocks.
 
     def begin(self, room: Room, message: Any) -> None:
-        """Tells the node of a new room, or fails the room."""
+        """Sends a new room to the node, or fails the room if no node is connected."""
         with self._lock:
             if self._connection is not None and self.connected:
-                self._tenure.rooms[room.handle] = room  # first: the answer may be here before send returns
+                self._tenure.rooms[room.handle] = room  # record it first: the reply may arrive before send returns
                 try:
                     self._connection.send(message)
                 except BaseException:
@@ -71,14 +71,14 @@ class Link:
         self.miss(room)
 
     def miss(self, room: Room) -> None:
-        """Fails a room of which no node is told. The next node tells the other side."""
+        """Fails a room that was never sent to a node. The next node notifies the other side."""
         with self._lock:
             self._miss(room, self.why_not)
         room.quiet = True
         room.fail(self.why_not)
 
-    def say(self, message: Any, also_later: bool = False) -> None:
-        """Tells the node something, if there is one. also_later: else the next one."""
+    def send(self, message: Any, also_later: bool = False) -> None:
+        """Sends a message if a node is connected. Otherwise drops it or, with also_later, queues it for the next node."""
         with self._lock:
             connection = self._connection if self.connected else None
             if connection is None and also_later:
@@ -87,13 +87,13 @@ class Link:
             connection.send(message)
 
     def close(self) -> None:
-        """Ends the attachment for good."""
+        """Ends the attachment permanently."""
         with self._lock:
             if not self.closed:
                 self.closed = True
                 os.eventfd_write(self._wake, 1)
 
-    # For the thread.
+    # Called from the link's thread.
 
     def _run(self) -> None:
         logged = ""
@@ -103,7 +103,7 @@ class Link:
                 log.warning("%s: %s; trying again", self.name or "attaching", reason)
                 logged = reason
             self._wait(None, limits.RETRY_SECONDS)
-        self.changed()  # for the last time: whoever follows sees `closed`
+        self.changed()  # a final call, in which the callback sees `closed`
         for tenure in (self._tenure, *self._past):
             tenure.close()
         with self._lock:
@@ -126,12 +126,12 @@ class Link:
             while not self.closed:
                 if self._wait(connection, limits.LOOK_SECONDS):
                     for message, descriptor in connection.read():
-                        self._hear(connection, message, descriptor)
+                        self._handle(connection, message, descriptor)
             reason = "the engine has ended its attachment"
         except ConnectionError as e:
             reason = str(e)
-        except Exception as e:  # whatever it is, no room may wait for ever
-            log.exception("%s: reading what the node said", self.name)
+        except Exception as e:  # any error must fail the rooms, or they would wait forever
+            log.exception("%s: failed to handle a message from the node", self.name)
             reason = repr(e)
         with self._lock:
             self._connection, self.connected = None, False
@@ -145,13 +145,13 @@ class Link:
         return reason
 
     def _miss(self, room: Room, cause: Cause) -> None:
-        """Has the next node tell the other side that a room has failed."""
+        """Queues a room's failure notice for the next node."""
         self._missed.append(lambda: room.missed(cause.text))
 
     def _wait(self, connection: Connection | None, seconds: float) -> bool:
-        """Waits until the connection can be read, at most for a time. Returns whether it can.
+        """Waits up to `seconds` for the connection to become readable, and reports whether it is.
 
-        Meanwhile it sees after the rooms of nodes that are gone, and after those that are overdue.
+        Also releases the rooms of exited nodes and fails overdue rooms.
         """
         self.changed()
         gone = self._past if self.connected else [*self._past, self._tenure]
@@ -174,41 +174,41 @@ class Link:
     def _fail_overdue(self) -> None:
         self._looked = time.monotonic()
         for room in list(self._tenure.rooms.values()):
-            latest = room.deadline + (limits.LIMITS_OF_A_ROOM - 1) * room.limit + limits.SILENT_SECONDS
+            latest = room.deadline + (limits.LIMITS_OF_A_ROOM - 1) * room.limit + limits.GRACE_SECONDS
             if room.state < State.COMPLETE and self._looked >= latest:
-                room.fail(Cause("node-silent", "the room's limit has passed, and the KVFerry node does not say so", self.node))
-                self.say(encoding.abort(room.handle, "its limit has passed"))
+                room.fail(Cause("node-silent", "the room's limit has passed, and the KVFerry node is not responding", self.node))
+                self.send(encoding.abort(room.handle, "its limit has passed"))
 
-    def _hear(self, connection: Connection, message: Any, descriptor: int | None) -> None:
+    def _handle(self, connection: Connection, message: Any, descriptor: int | None) -> None:
         kind = message.WhichOneof("body")
-        if kind is None:  # of a newer node
+        if kind is None:  # an unknown message from a newer node
             return
-        said = getattr(message, kind)
+        body = getattr(message, kind)
         if kind == "attached":
-            self._hear_attached(connection, said)
+            self._handle_attached(connection, body)
         elif kind == "refused":
-            self.refused = "; ".join(r.text or f"{r.field}: got {r.got}, want {r.want}" for r in said.reasons) or "refused without a reason"
+            self.refused = "; ".join(r.text or f"{r.field}: got {r.got}, want {r.want}" for r in body.reasons) or "refused without a reason"
             connection.reason = self.refused
             self.answered.set()
         elif kind == "pair":
             prefill = self._attach.attach.role == encoding.ROLES["prefill"]
-            reasons = tuple(Reason(r.field, r.component, r.prefill, r.decode, r.text) for r in said.reasons)
-            pair = Pair(said.prefill, said.decode, said.ready, reasons)
-            other = said.decode if prefill else said.prefill
+            reasons = tuple(Reason(r.field, r.component, r.prefill, r.decode, r.text) for r in body.reasons)
+            pair = Pair(body.prefill, body.decode, body.ready, reasons)
+            other = body.decode if prefill else body.prefill
             if pair != self.pairs.get(other):
                 log.log(*pair.line())
             self.pairs = {**self.pairs, other: pair}
         elif kind == "offered":
-            self.offered(Offer(said.room, Prefill(said.prefill.instance, dp=said.prefill.dp), said.length, said.hash, said.request_id))
+            self.offered(Offer(body.room, Prefill(body.prefill.instance, dp=body.prefill.dp), body.length, body.hash, body.request_id))
         elif kind == "shared":
-            self._tenure.share(said.node, descriptor)
+            self._tenure.share(body.node, descriptor)
             for tenure in self._past:
-                tenure.renew(said.node)
+                tenure.renew(body.node)
         else:
-            self._hear_room(kind, said)
+            self._handle_room(kind, body)
 
-    def _hear_attached(self, connection: Connection, said: Any) -> None:
-        if said.node != self.node:
+    def _handle_attached(self, connection: Connection, body: Any) -> None:
+        if body.node != self.node:
             self._past.append(self._tenure)
             for tenure in self._past:
                 if not tenure.rooms:
@@ -216,52 +216,52 @@ class Link:
             self._past = [tenure for tenure in self._past if tenure.rooms]
             process = connection.process()
             if process is None:
-                log.warning("the kernel will not say when node %s ends; if it does, the pages of its open rooms stay blocked", said.node)
-            self._tenure = Tenure(said.node, process)
+                log.warning("cannot watch node %s (no pidfd); if it exits, the pages of its open rooms stay blocked", body.node)
+            self._tenure = Tenure(body.node, process)
         rooms = self._tenure.rooms
-        held = {h.handle: h for h in said.held}
+        held = {h.handle: h for h in body.held}
         for handle in list(rooms):
             if handle not in held:
                 rooms.pop(handle).quiet = True
-        strange = []  # of an Engine before this one, with the same memory
+        inherited = []  # rooms of an earlier Engine with the same memory
         for handle, h in held.items():
             if handle not in rooms:
                 rooms[handle] = room = Room(0, handle, 0.0)
-                room.fail(Cause("node-lost", "its attachment has ended", said.node))
-                strange.append(Held(room, tuple(Pages(encoding.unpack(p.pages), p.first_token, p.window) for p in h.pages)))
-        self.held = tuple(strange)
-        self.name, self.node, self.refused = said.engine, said.node, ""
-        with self._lock:  # from now on calls go to this node, and none is missed
+                room.fail(Cause("node-lost", "its attachment has ended", body.node))
+                inherited.append(Held(room, tuple(Pages(encoding.unpack(p.pages), p.first_token, p.window) for p in h.pages)))
+        self.held = tuple(inherited)
+        self.name, self.node, self.refused = body.engine, body.node, ""
+        with self._lock:  # switch atomically, so that no notice is lost
             self.connected = True
             missed, self._missed = self._missed, deque(maxlen=limits.MISSED_ROOMS)
         for messages in missed:
-            with contextlib.suppress(Exception):  # the call that was missed may have been a wrong one
+            with contextlib.suppress(Exception):  # the missed call may have had invalid arguments
                 for message in messages():
                     connection.send(message)
         self.answered.set()
 
-    def _hear_room(self, kind: str, said: Any) -> None:
-        room = self._tenure.rooms.get(said.handle)
+    def _handle_room(self, kind: str, body: Any) -> None:
+        room = self._tenure.rooms.get(body.handle)
         if room is None:
             return
         if kind == "granted":
             if room.state is State.OPEN:
                 room.state = State.GRANTED
         elif kind == "sources":
-            room.sources = said.tokens
+            room.sources = body.tokens
         elif kind == "failed":
-            room.fail(Cause(said.kind, said.text, said.origin))
+            room.fail(Cause(body.kind, body.text, body.origin))
         elif kind in ("complete", "quiet"):
-            del self._tenure.rooms[said.handle]
+            del self._tenure.rooms[body.handle]
             room.quiet = True
             if kind == "complete" and room.state < State.COMPLETE:
-                room.moved, room.value = said.bytes, said.value
+                room.moved, room.value = body.bytes, body.value
                 room.state = State.COMPLETE
 
     def forked(self) -> None:
-        """Lets go in a forked child: else the node would not see the end of the parent."""
+        """Closes the connection in a forked child. Otherwise the node would not notice when the parent exits."""
         connection, self._connection, self.connected, self.closed = self._connection, None, False, True
-        self._lock = threading.Lock()  # a thread that is not in this process may have held it
+        self._lock = threading.Lock()  # another thread may have held it during the fork
         self.why_not = Cause("forked", "this process was forked from the one that is attached")
         if connection is not None:
             connection.forked()

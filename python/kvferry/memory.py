@@ -17,15 +17,14 @@ if TYPE_CHECKING:
     import numpy
     import torch
 
-# Tensors begin at multiples of this: of a page of the host, so that each can be registered
-# and pinned without its neighbor.
+# Tensors start on host page boundaries, so that each can be registered and pinned separately.
 ALIGNMENT = mmap.PAGESIZE
 
 
 class Region(mmap.mmap):
     """A piece of shared memory: a memfd that is sealed against shrinking, mapped here.
 
-    It lives as long as something refers to it; tensors in it do.
+    Tensors in the region keep it alive.
     """
 
     fd: int
@@ -34,9 +33,9 @@ class Region(mmap.mmap):
     used: int  # bytes that tensors have taken, from the beginning
 
     def __new__(cls, length: int, name: str = "kvferry") -> Region:
-        """Returns a new region of zeros, of at least `length` bytes, that the kernel has given.
+        """Returns a zeroed, fully allocated region of at least `length` bytes.
 
-        Raises MemoryError where the host, or the container, does not have as much.
+        Raises MemoryError if the host or container has too little memory.
         """
         if length <= 0:
             raise ValueError(f"length of a region: got {length}, want at least 1")
@@ -87,13 +86,13 @@ class Region(mmap.mmap):
 
 
 class Exported:
-    """Memory of a device that the node reaches by itself: a dma-buf that the device's driver has made.
+    """Device memory that the node accesses directly, through a dma-buf from the device's driver.
 
-    It lives as long as something refers to it; descriptions of tensors in it do.
+    Tensor descriptions that refer to it keep it alive.
     """
 
     def __init__(self, fd: int, address: int, length: int, pci: str = "") -> None:
-        """fd: the dma-buf, which begins with this address and ends with this object. pci: address of the device, such as 0000:17:00.0."""
+        """Takes ownership of fd, a dma-buf that starts at address. pci: the device's address, such as 0000:17:00.0."""
         self.fd, self.address, self.length, self.pci = fd, address, length, pci
         _regions.add(self)
 
@@ -101,7 +100,7 @@ class Exported:
         os.close(self.fd)
 
 
-# Weak, so that a region ends with its tensors.
+# Weak, so that a region is freed with its tensors.
 _regions: weakref.WeakSet[Region | Exported] = weakref.WeakSet()
 
 
@@ -111,9 +110,9 @@ def size(*lengths: int) -> int:
 
 
 def find(address: int) -> tuple[Region | Exported, int]:
-    """Returns the region that has an address of this process, and the offset in it.
+    """Returns the region that contains an address of this process, and the offset within it.
 
-    Raises LookupError where no region has it.
+    Raises LookupError if no region contains it.
     """
     for region in _regions:
         if region.address <= address < region.address + region.length:
@@ -122,8 +121,8 @@ def find(address: int) -> tuple[Region | Exported, int]:
 
 
 def _reserve(fd: int, length: int) -> None:
-    """Has the kernel give all bytes of a memfd: where none are left at their first use, SIGBUS ends the process."""
-    # The kernel promises more than it has, and then ends processes, not this call.
+    """Allocates all pages of a memfd. Running out of memory on first use would kill the process with SIGBUS."""
+    # The kernel overcommits: it would kill processes rather than fail the allocation.
     if length > (most := hostmem.most()):
         raise MemoryError(f"region: got {length} bytes, want at most the {most} that the host, or the container, has free")
     for at in range(0, length, limits.RESERVE_BYTES):

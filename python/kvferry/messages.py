@@ -1,8 +1,8 @@
 """The messages of proto/kvferry/engine/v1/engine.proto.
 
-Their classes are made from the compiled description beside this file when it is imported. So
-they work with every version of protobuf from 3.20 on, and an installation never has to change
-the one that an engine brings; generated modules work only with those near their generator's.
+The classes are built at import time from the descriptor set next to this file. Unlike generated
+modules, they work with every protobuf version from 3.20 on, so installing KVFerry never changes
+an engine's protobuf.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
 def _load() -> tuple[Any, Any]:
     files = descriptor_pb2.FileDescriptorSet.FromString(Path(__file__).with_name("engine.desc").read_bytes())
-    pool = descriptor_pool.DescriptorPool()  # of our own: it meets no other package's messages
+    pool = descriptor_pool.DescriptorPool()  # a private pool avoids conflicts with other packages
     for file in files.file:
         pool.AddSerializedFile(file.SerializeToString())
     found = [pool.FindMessageTypeByName("kvferry.engine.v1." + name) for name in ("ToNode", "ToEngine")]

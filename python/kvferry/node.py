@@ -1,4 +1,4 @@
-"""The node of a server: one that is there already, or one that the server starts for itself."""
+"""Finds a server's node, or starts one."""
 
 from __future__ import annotations
 
@@ -25,17 +25,17 @@ _keepers: dict[str, Keeper] = {}  # of this process, by the name of the server
 
 
 def for_server(host: str, port: int | str) -> str:
-    """Returns the engine socket of the node of the server at host:port, when it can be attached to.
+    """Waits until the node of the server at host:port accepts engines, and returns its engine socket.
 
-    Where its ranks do not know the port, any other name that they share stands for it.
+    If the ranks do not know the port, they may pass any name that they share instead.
 
-    If KVFERRY_ENGINE_SOCKET names a socket, that is it. Otherwise the first rank that calls
+    If KVFERRY_ENGINE_SOCKET is set, that socket is used. Otherwise the first rank that calls
     this starts a node for the server; its other ranks on this host share that node, and the
     node ends with them. The node listens on the server's address, on free ports, and joins
     those of this user's other servers on this host. KVFERRY_JOIN, KVFERRY_BIND and so on, or the
     file that KVFERRY_CONFIG names, configure it as they do `kvferry run`.
 
-    Raises NodeError where no node can be had.
+    Raises NodeError if no node can be started.
     """
     given = os.environ.get("KVFERRY_ENGINE_SOCKET")
     if given:
@@ -49,7 +49,7 @@ def for_server(host: str, port: int | str) -> str:
 
 
 def name_of(host: str, port: int | str) -> str:
-    """Returns a name for the server at host:port that no other server of a cluster has."""
+    """Returns a cluster-wide unique name for the server at host:port."""
     name = re.sub("[^A-Za-z0-9._-]", "-", f"{socket.gethostname()}_{host}_{port}")
     if len(name) > limits.NAME_BYTES:
         name = name[: limits.NAME_BYTES - 9] + "-" + hashlib.sha256(name.encode()).hexdigest()[:8]
@@ -91,7 +91,7 @@ def _resolve(host: str) -> str:
 
 
 def _folder() -> Path:
-    """Returns the folder of this user's servers, which nobody else can use."""
+    """Returns the private directory for this user's servers."""
     folder = Path(tempfile.gettempdir(), f"kvferry-{os.getuid()}")
     folder.mkdir(mode=0o700, exist_ok=True)
     found = folder.lstat()

@@ -8,29 +8,29 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True)
 class Reason:
-    """One reason why two instances do not work together, with what each has."""
+    """One reason why two instances cannot pair, with each side's value."""
 
     field: str
     component: str
     prefill: str
     decode: str
-    text: str  # a sentence with both
+    text: str  # a sentence that includes both values
 
 
 @dataclass(frozen=True)
 class Pair:
-    """How this instance and one on the other side work together."""
+    """The pairing status of this instance and one on the other side."""
 
     prefill: str
     decode: str
     ready: bool
-    reasons: tuple[Reason, ...] = ()  # why not
+    reasons: tuple[Reason, ...] = ()  # why the pair is not ready
 
     def line(self) -> tuple[int, str]:
-        """Returns the level and the text with which a log says it."""
+        """Returns the log level and message for this status."""
         if self.ready:
             return logging.INFO, f"prefill {self.prefill} and decode {self.decode} work together"
         why = "; ".join(reason.text for reason in self.reasons)
-        if all(reason.field in ("roster", "link") for reason in self.reasons):  # one of them has ended, or is not reached
-            return logging.INFO, f"prefill {self.prefill} and decode {self.decode} are apart: {why}"
+        if all(reason.field in ("roster", "link") for reason in self.reasons):  # an instance has exited or is unreachable
+            return logging.INFO, f"prefill {self.prefill} and decode {self.decode} are disconnected: {why}"
         return logging.WARNING, f"prefill {self.prefill} and decode {self.decode} do not work together: {why}"

@@ -1,4 +1,4 @@
-"""Finds the program `kvferry`, which the wheel has inside."""
+"""Locates the `kvferry` executable bundled in the wheel."""
 
 from __future__ import annotations
 

@@ -1,9 +1,8 @@
-"""Decides when the pages of rooms are free whose node has ended.
+"""Decides when the pages of a room are free after its node has exited.
 
-With shared memory the processes of other nodes copy into this engine's memory by themselves, and
-go on when its own node is gone. So such a page is free only when that node has ended, and each
-process that it had let into the memory has ended too, or begins anew with the node that comes
-after. Time frees nothing.
+With shared memory, other nodes write directly into this engine's memory and may continue after its
+own node exits. A page is therefore free only when that node has exited, and every process that it
+shared the memory with has exited or reconnected to a later node. A timeout never frees a page.
 """
 
 from __future__ import annotations
@@ -15,13 +14,13 @@ from .room import Room
 
 
 class Tenure:
-    """The time of one node: its rooms, and the processes that may touch their pages."""
+    """The rooms of one node incarnation, and the processes that may access their pages."""
 
     def __init__(self, node: str, process: int | None) -> None:
         """process is a pidfd of the node, or None if there is none."""
         self.node = node
-        self.rooms: dict[int, Room] = {}  # that are not quiet, by handle
-        self._processes = {node: process}  # pidfds; nobody can tell when one without has ended
+        self.rooms: dict[int, Room] = {}  # rooms that are not quiet, by handle
+        self._processes = {node: process}  # pidfds; with None, the exit cannot be detected
 
     def share(self, node: str, process: int | None) -> None:
         """Adds the process of another node, which may copy into the memory from now on."""
@@ -30,12 +29,12 @@ class Tenure:
         self._processes[node] = process
 
     def renew(self, node: str) -> None:
-        """Says that another node has begun anew with the node that came after this one."""
+        """Records that a remote node has reconnected to a later incarnation of this node."""
         if node != self.node:
             self._drop(node)
 
     def processes(self) -> list[int]:
-        """Returns the pidfds to watch: one can be read when its process has ended."""
+        """Returns the pidfds to watch. Each becomes readable when its process exits."""
         return [p for p in self._processes.values() if p is not None]
 
     def end_rooms(self) -> None:
@@ -47,7 +46,7 @@ class Tenure:
             self.rooms.clear()
 
     def close(self) -> None:
-        """Frees what it has. Its rooms do not become quiet by that."""
+        """Closes the pidfds. This does not make the rooms quiet."""
         for node in list(self._processes):
             self._drop(node)
 

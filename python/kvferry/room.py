@@ -10,12 +10,12 @@ from typing import Any
 
 
 class State(enum.IntEnum):
-    """How far a room is. It only goes up, and COMPLETE and FAILED are final."""
+    """A room's progress. The value only increases, and COMPLETE and FAILED are final."""
 
-    OPEN = 0  # the node has been asked
-    GRANTED = 1  # prefill: decode has given its pages, or needs nothing of this rank
-    COMPLETE = 2  # every byte is where it belongs
-    FAILED = 3  # `cause` says why; the pages are still the room's until `quiet`
+    OPEN = 0  # submitted to the node
+    GRANTED = 1  # prefill: decode has granted its pages, or needs nothing from this rank
+    COMPLETE = 2  # all bytes have arrived
+    FAILED = 3  # see `cause`; the room owns the pages until `quiet`
 
 
 @dataclass(frozen=True)
@@ -35,13 +35,13 @@ class Pages:
     """Pages of a request in the order of its tokens."""
 
     numbers: Iterable[int]  # a list, a numpy array, or a torch tensor on the CPU
-    first_token: int = 0  # with which the first of them begins
+    first_token: int = 0  # the token at the start of the first page
     window: int = 0  # of the components that keep these pages; 0: all tokens
 
 
 @dataclass(frozen=True)
 class Prefill:
-    """Who computes a request, as far as the request says it. Empty: every prefill instance that is paired is asked."""
+    """Identifies the prefill instance of a request. If empty, every paired prefill instance is asked."""
 
     instance: str = ""
     address: str = ""  # host:port, one of those that prefill attached with
@@ -61,13 +61,13 @@ NO_LABEL = Label()
 
 @dataclass(frozen=True)
 class Offer:
-    """A request that prefill has begun, and that decode may ask for before its own request comes."""
+    """A request that prefill has started. Decode may fetch its cache before its own request arrives."""
 
     number: int  # of the room
     prefill: Prefill
     length: int  # tokens of the prompt
-    hash: bytes  # as prefill has it
-    request_id: str = ""  # prefill's
+    hash: bytes  # prefill's hash of the prompt
+    request_id: str = ""  # prefill's ID for the request
 
 
 @dataclass(frozen=True)
@@ -79,18 +79,17 @@ class Held:
 
 
 class Room:
-    """One transfer. Its fields are set by the client's thread; read them at any rate.
+    """One transfer. The client's thread sets its fields, which may be polled at any rate.
 
-    `quiet` says whose the pages are: False, the room's; True, the engine's again. A room that
-    is COMPLETE is quiet. One that FAILED becomes quiet later, when nothing can touch its
-    pages any more, and never because time passed.
+    The room owns its pages until `quiet` is True. A COMPLETE room is quiet. A FAILED room becomes
+    quiet when nothing can access its pages any more, and never because of a timeout.
     """
 
     __slots__ = ("__weakref__", "cause", "deadline", "handle", "limit", "missed", "moved", "number", "quiet", "sources", "state", "value")
 
     def __init__(self, number: int, handle: int, limit: float) -> None:
-        self.number = number  # by which both sides know the request
-        self.handle = handle  # of this use of the number; it never comes again
+        self.number = number  # identifies the request on both sides
+        self.handle = handle  # identifies this use of the number; never reused
         self.state = State.OPEN
         self.quiet = False
         self.cause: Cause | None = None  # set before state is FAILED
@@ -99,11 +98,11 @@ class Room:
         self.sources = 0  # prefill: source pages before this token are free already
         self.limit = limit  # seconds
         self.deadline = time.monotonic() + limit
-        # Gives what tells the other side that the room has failed, for the next node if this one is lost.
+        # Builds the messages that notify the other side of a failure. The next node sends them if this node is lost.
         self.missed: Callable[[str], Sequence[Any]] = lambda reason: ()
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Waits until the room has ended and its pages are the engine's again; returns whether that is so.
+        """Waits until the room has ended and is quiet. Returns False on timeout.
 
         For scripts. A scheduler reads the fields.
         """

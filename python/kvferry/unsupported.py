@@ -1,7 +1,7 @@
-"""What is raised where a cache cannot move, whichever engine has it."""
+"""The error for unsupported caches, shared by all engines."""
 
 from __future__ import annotations
 
 
 class UnsupportedError(RuntimeError):
-    """KVFerry cannot move a cache of this kind. The text says which, and ends the start of the server."""
+    """KVFerry cannot transfer this kind of cache. The message names the kind, and the server fails to start."""

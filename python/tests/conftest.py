@@ -1,4 +1,4 @@
-"""Real nodes, and engines at them, for tests that play both sides."""
+"""Real nodes with attached engines, for tests that drive both sides."""
 
 from __future__ import annotations
 
@@ -79,13 +79,13 @@ def until(condition: Any, seconds: float = 30.0) -> None:
     """Waits until a condition holds, and fails after a time that is long even on a busy machine."""
     end = time.monotonic() + seconds
     while not condition():
-        assert time.monotonic() < end, "it does not happen"
+        assert time.monotonic() < end, "timed out waiting for the condition"
         time.sleep(0.002)
 
 
 @pytest.fixture(scope="session")
 def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
-    """A pair that all tests share, which leave it whole."""
+    """A pair shared by all tests, which must leave it working."""
     made = Pair(tmp_path_factory.mktemp("pair"), value_bytes=3, hashes=True)
     yield made
     made.close()

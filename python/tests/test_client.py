@@ -38,7 +38,7 @@ def test_a_room_moves_its_pages_and_no_others(pair: Pair) -> None:
         assert np.array_equal(pair.decode.cache[layer], want)
 
 
-def test_abort_is_told_to_the_other_side(pair: Pair) -> None:
+def test_an_abort_reaches_the_other_side(pair: Pair) -> None:
     number = next(pair.numbers)
     decode = pair.decode.engine.receive(number, Prefill(), length=4, pages=[Pages([3])], hash=b"h")
     prefill = pair.prefill.engine.open(number, length=4, hash=b"h")
@@ -50,7 +50,7 @@ def test_abort_is_told_to_the_other_side(pair: Pair) -> None:
 
 
 @pytest.mark.parametrize("wrong", [{"hash": "abc"}, {"length": -1}, {"limit": 0}])
-def test_decode_hears_of_a_request_that_prefill_asked_for_wrongly(pair: Pair, wrong: dict[str, Any]) -> None:
+def test_an_invalid_open_at_prefill_fails_the_room_at_decode(pair: Pair, wrong: dict[str, Any]) -> None:
     number = next(pair.numbers)
     decode = pair.decode.engine.receive(number, Prefill(), length=4, pages=[Pages([3])], hash=b"h")
     fields: dict[str, Any] = {"length": 4, "hash": b"h"} | wrong
@@ -73,7 +73,7 @@ def test_a_chunk_may_come_layer_by_layer(pair: Pair) -> None:
 @pytest.mark.parametrize(
     ("then", "why"), [({"layers": LAYERS, "last": True}, "want 0 for all layers"), ({"value": b"abc"}, "last false, want true")]
 )
-def test_parts_of_a_chunk_that_do_not_fit_are_named(pair: Pair, then: dict[str, Any], why: str) -> None:
+def test_inconsistent_parts_of_a_chunk_fail_with_a_reason(pair: Pair, then: dict[str, Any], why: str) -> None:
     number = next(pair.numbers)
     decode = pair.decode.engine.receive(number, Prefill(), length=4, pages=[Pages([3])], hash=b"h")
     prefill = pair.prefill.engine.open(number, length=4, hash=b"h")
@@ -98,7 +98,7 @@ def test_decode_may_take_what_prefill_offers(tmp_path: Path) -> None:
     pair.close()
 
 
-def test_what_decode_declines_does_not_wait(pair: Pair) -> None:
+def test_a_decline_fails_the_room_at_prefill(pair: Pair) -> None:
     number = next(pair.numbers)
     prefill = pair.prefill.engine.open(number, length=4, hash=b"h")
     pair.decode.engine.decline(number, Prefill(instance="prefill"), "the queue is full")
@@ -106,7 +106,7 @@ def test_what_decode_declines_does_not_wait(pair: Pair) -> None:
     assert "the queue is full" in str(prefill.cause)
 
 
-def test_prompts_that_differ_never_meet(pair: Pair) -> None:
+def test_different_prompts_fail_the_room(pair: Pair) -> None:
     number = next(pair.numbers)
     prefill = pair.prefill.engine.open(number, length=4, hash=b"one")
     decode = pair.decode.engine.receive(number, Prefill(), length=4, pages=[Pages([3])], hash=b"other")
@@ -174,8 +174,8 @@ def test_a_node_that_is_killed_fails_rooms_and_is_attached_to_again(own_pair: Pa
 
 
 @pytest.mark.parametrize("lost", [0, 1])
-def test_the_other_side_hears_of_rooms_that_fail_without_a_node(own_pair: Pair, lost: int) -> None:
-    """Else it waits until their limit."""
+def test_rooms_that_fail_without_a_node_are_reported_to_the_other_side(own_pair: Pair, lost: int) -> None:
+    """Otherwise the other side would wait until their limit."""
     prefill, decode = own_pair.prefill.engine, own_pair.decode.engine
     starts = [
         lambda number: prefill.open(number, length=4),
@@ -197,7 +197,7 @@ def test_the_other_side_hears_of_rooms_that_fail_without_a_node(own_pair: Pair, 
 
 
 def test_pages_stay_blocked_while_another_process_may_write(own_pair: Pair) -> None:
-    """With shared memory prefill's node copies into decode's memory: while it is stopped, nobody knows what it will write."""
+    """With shared memory, prefill's node writes into decode's memory, and a stopped node may resume writing."""
     prefill, decode = own_pair.prefill.engine, own_pair.decode.engine
     rooms = [prefill.open(7, length=4), decode.receive(7, Prefill(), length=4, pages=[Pages([3])])]
     until(lambda: rooms[0].state is State.GRANTED)
@@ -210,7 +210,7 @@ def test_pages_stay_blocked_while_another_process_may_write(own_pair: Pair) -> N
     assert rooms[1].wait(5)
 
 
-def test_a_stopped_node_does_not_hold_a_scheduler(own_pair: Pair) -> None:
+def test_a_stopped_node_does_not_block_a_scheduler(own_pair: Pair) -> None:
     engine = own_pair.prefill.engine
     own_pair.nodes[0].process.send_signal(signal.SIGSTOP)
     room = engine.open(7, length=1, limit=0.1)
@@ -239,7 +239,7 @@ def test_attach_names_every_reason(pair: Pair) -> None:
     del region
 
 
-def test_a_refusal_stands_while_the_client_tries_again(own_pair: Pair) -> None:
+def test_a_refusal_is_kept_while_the_client_retries(own_pair: Pair) -> None:
     node = own_pair.nodes[0]
     link = Link(node.socket, *encoding.attach("decode", "a b", MODEL, [], "test", Rank(), Size(), "copies", (), 0, False, False))
     until(lambda: "is lost" in link.why_not.text)
@@ -249,7 +249,7 @@ def test_a_refusal_stands_while_the_client_tries_again(own_pair: Pair) -> None:
     link.close()
 
 
-def test_attach_says_where_it_looked_for_a_node(tmp_path: Path) -> None:
+def test_the_attach_error_names_the_socket_path(tmp_path: Path) -> None:
     with pytest.raises(AttachError, match=f"no KVFerry node at {tmp_path}/none"):
         Engine.attach(f"{tmp_path}/none", role="decode", instance="a", model=MODEL, tensors=[], software="test", timeout=0.1)
 
@@ -264,7 +264,7 @@ def test_an_engine_may_attach_its_memory_again(tmp_path: Path) -> None:
     node.kill()
 
 
-def test_a_forked_child_lets_go(pair: Pair) -> None:
+def test_a_forked_child_detaches_without_affecting_its_parent(pair: Pair) -> None:
     engine = pair.prefill.engine
     child = os.fork()
     if child == 0:
@@ -276,11 +276,11 @@ def test_a_forked_child_lets_go(pair: Pair) -> None:
     assert engine.connected
 
 
-def test_what_nobody_expected_ends_rooms(own_pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unexpected_exception_fails_open_rooms(own_pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     engine = own_pair.prefill.engine
     room = engine.open(7, length=1)
-    monkeypatch.setattr(engine._link, "_hear_room", lambda kind, said: 1 / 0)
-    engine.abort(room, "so that the node says something")
+    monkeypatch.setattr(engine._link, "_handle_room", lambda kind, body: 1 / 0)
+    engine.abort(room, "trigger a message from the node")
     until(lambda: room.state is State.FAILED)
     assert "division by zero" in str(room.cause)
     monkeypatch.undo()
@@ -288,7 +288,7 @@ def test_what_nobody_expected_ends_rooms(own_pair: Pair, monkeypatch: pytest.Mon
     own_pair.wait()
 
 
-def test_rows_of_another_length_than_the_component_says_are_named(pair: Pair) -> None:
+def test_attach_rejects_rows_that_differ_from_head_bytes(pair: Pair) -> None:
     region = Region(1 << 16)
     tensors = [Tensor.of("k", {0: region.array((8, 16, 2, 64), np.float32)})]
     model = Model("m", [Component("k", [0], 2, 128, "f32")])
@@ -306,7 +306,7 @@ NUMBER: Any = 3
         ({"model": Model("m", [Component("k", NUMBER, 2, 64, "f32")])}, "layers of component k"),
     ],
 )
-def test_what_is_wrong_in_an_attachment_is_named(change: dict[str, Any], why: str) -> None:
+def test_attach_names_the_invalid_argument(change: dict[str, Any], why: str) -> None:
     fields: dict[str, Any] = {"role": "decode", "instance": "d", "model": MODEL, "tensors": [], "software": "test"}
     with pytest.raises(AttachError, match=why):
         Engine.attach("/nowhere", **fields | change)

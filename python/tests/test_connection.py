@@ -28,7 +28,7 @@ def frame(**body: object) -> bytes:
     return struct.pack("<I", len(message)) + bytes(message)
 
 
-def test_messages_come_whole_however_their_bytes_do(ends: tuple[Connection, socket.socket]) -> None:
+def test_fragmented_messages_are_reassembled(ends: tuple[Connection, socket.socket]) -> None:
     connection, node = ends
     got = []
     for byte in frame(granted={"handle": 7}) + frame(quiet={"handle": 8}):
@@ -51,7 +51,7 @@ def test_a_descriptor_belongs_to_the_message_that_names_it(ends: tuple[Connectio
     assert os.read(reader, 1) == b"x"
 
 
-def test_regions_beyond_what_the_kernel_takes_at_once(ends: tuple[Connection, socket.socket]) -> None:
+def test_descriptors_beyond_the_kernel_limit_are_sent_in_batches(ends: tuple[Connection, socket.socket]) -> None:
     connection, node = ends
     null = os.open("/dev/null", os.O_RDONLY)
     connection.attach(ToNode(attach={"instance": "many"}), [null] * (limits.DESCRIPTORS + 10))
@@ -65,7 +65,7 @@ def test_regions_beyond_what_the_kernel_takes_at_once(ends: tuple[Connection, so
         os.close(descriptor)
 
 
-def test_what_the_socket_does_not_take_is_written_later_and_in_order(ends: tuple[Connection, socket.socket]) -> None:
+def test_queued_messages_are_written_in_order(ends: tuple[Connection, socket.socket]) -> None:
     connection, node = ends
     reason = "x" * 10000
     for handle in range(1, 201):  # ten times what the socket holds
@@ -89,7 +89,7 @@ def test_a_node_that_does_not_read_loses_its_engine(ends: tuple[Connection, sock
     connection.close()
 
 
-def test_what_came_before_the_end_is_read(ends: tuple[Connection, socket.socket]) -> None:
+def test_messages_sent_before_a_close_are_read(ends: tuple[Connection, socket.socket]) -> None:
     connection, node = ends
     node.send(frame(quiet={"handle": 1}))
     node.close()
@@ -100,7 +100,7 @@ def test_what_came_before_the_end_is_read(ends: tuple[Connection, socket.socket]
         list(connection.read())
 
 
-@pytest.mark.parametrize(("data", "text"), [(b"\xff\xff\xff\xff", "4294967295 bytes"), (b"\x01\0\0\0\xff", "no message")])
+@pytest.mark.parametrize(("data", "text"), [(b"\xff\xff\xff\xff", "4294967295 bytes"), (b"\x01\0\0\0\xff", "invalid message")])
 def test_garbage_ends_the_connection(ends: tuple[Connection, socket.socket], data: bytes, text: str) -> None:
     connection, node = ends
     node.send(data)
@@ -108,7 +108,7 @@ def test_garbage_ends_the_connection(ends: tuple[Connection, socket.socket], dat
         list(connection.read())
 
 
-def test_no_descriptor_is_left(ends: tuple[Connection, socket.socket]) -> None:
+def test_running_out_of_descriptors_ends_the_connection(ends: tuple[Connection, socket.socket]) -> None:
     connection, node = ends
     socket.send_fds(node, [frame(shared={"node": "a"})], [node.fileno()])
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -120,7 +120,9 @@ def test_no_descriptor_is_left(ends: tuple[Connection, socket.socket]) -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
-def test_descriptors_that_the_kernel_takes_later(ends: tuple[Connection, socket.socket], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sending_descriptors_is_retried_when_too_many_are_in_flight(
+    ends: tuple[Connection, socket.socket], monkeypatch: pytest.MonkeyPatch
+) -> None:
     connection, node = ends
     real, tries = connection._sock, []
 

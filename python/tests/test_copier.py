@@ -1,4 +1,4 @@
-"""The order of copies and of what an engine gives to its GPU, with a GPU that only notes what it is given."""
+"""The order of copies relative to an engine's GPU work, with a fake GPU that records its calls."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from kvferry.staging.copier import Copier, Copy
 
 
 class Stream:
-    """A CUDA stream that notes what it does."""
+    """A fake CUDA stream that records its calls."""
 
     def __init__(self, name: str, notes: list[str]) -> None:
         self.name, self.notes = name, notes
@@ -28,7 +28,7 @@ class Stream:
 
 @pytest.fixture
 def notes(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """Puts a GPU in the place of torch's, and returns what its copying stream does."""
+    """Replaces torch with a fake, and returns the calls recorded on the copy stream."""
     found: list[str] = []
     event = SimpleNamespace(record=lambda stream: None, synchronize=lambda: found.append("done"))
     cuda = SimpleNamespace(
@@ -52,7 +52,7 @@ def test_a_copy_waits_for_all_streams_of_the_engine(notes: list[str]) -> None:
 
 
 def test_a_copy_that_fails_has_ended_when_the_gpu_is_done(notes: list[str]) -> None:
-    """Pages are the engine's again when a copy has ended, and the GPU may have begun it."""
+    """The engine may reuse the pages when a copy ends, and the GPU may still be running part of a failed copy."""
     ended: queue.Queue[Any] = queue.Queue()
 
     def run() -> None:

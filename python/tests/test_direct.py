@@ -51,23 +51,23 @@ def test_whole_pages_are_exported_and_named_with_their_addresses(cache: list[Any
     driver = Driver()
     tensors = described(cache, driver)
     message, regions = encoding.attach("decode", "d", MODEL, tensors, "test", Rank(), Size(), "copies", (), 0, False, False)
-    said = message.attach
-    assert [(d.region, d.address, d.pci, d.offset) for d in said.devices] == [
+    attach = message.attach
+    assert [(d.region, d.address, d.pci, d.offset) for d in attach.devices] == [
         (number, region.address, driver.pci, 0) for number, region in enumerate(regions)
     ]
-    for layer, array in zip(said.tensors[0].layers, cache, strict=True):
-        assert said.devices[layer.region].address + layer.offset == array.ctypes.data
-        assert layer.offset + array.nbytes <= said.regions[layer.region]
+    for layer, array in zip(attach.tensors[0].layers, cache, strict=True):
+        assert attach.devices[layer.region].address + layer.offset == array.ctypes.data
+        assert layer.offset + array.nbytes <= attach.regions[layer.region]
     assert all(address % mmap.PAGESIZE == length % mmap.PAGESIZE == 0 for address, length in driver.asked)
 
 
-def test_memory_that_shares_no_page_is_exported_apart() -> None:
+def test_ranges_that_share_no_page_are_exported_separately() -> None:
     driver, page = Driver(), mmap.PAGESIZE
     export([(10 * page, 5), (20 * page + 3, page), (21 * page + 8, 4), (22 * page, page)], driver)
     assert driver.asked == [(10 * page, page), (20 * page, 2 * page), (22 * page, page)]
 
 
-def test_descriptors_end_with_the_descriptions(cache: list[Any]) -> None:
+def test_descriptors_are_closed_with_their_tensor_descriptions(cache: list[Any]) -> None:
     before = len(os.listdir("/proc/self/fd"))
     tensors = described(cache, Driver())
     assert len(os.listdir("/proc/self/fd")) == before + 1
@@ -75,26 +75,26 @@ def test_descriptors_end_with_the_descriptions(cache: list[Any]) -> None:
     assert len(os.listdir("/proc/self/fd")) == before
 
 
-def test_a_node_that_cannot_reach_it_says_what_helps(cache: list[Any], pair: Pair) -> None:
+def test_a_node_without_gpu_access_names_the_required_provider(cache: list[Any], pair: Pair) -> None:
     with pytest.raises(AttachError, match="verbs alone"):
         Engine.attach(pair.nodes[1].socket, role="decode", instance="gpu", model=MODEL, tensors=described(cache, Driver()), software="test")
 
 
 class Step(threading.Event):
-    """What the GPU has been given, as a CUDA event says it."""
+    """A fake CUDA event for queued GPU work."""
 
     def synchronize(self) -> None:
         assert self.wait(30)
 
 
 def direct(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> tuple[DirectEngine, Step]:
-    """Returns an engine that works in a step of the GPU, and the end of the step."""
+    """Returns an engine with pending GPU work, and the event that completes the work."""
     made, step = DirectEngine(engine, None), Step()
     monkeypatch.setattr(made._gpu, "now", lambda: [step])
     return made, step
 
 
-def test_pages_are_named_when_the_gpu_is_done_with_them(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pages_are_submitted_when_the_gpu_is_done_with_them(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     prefill, computed = direct(pair.prefill.engine, monkeypatch)
     decode, unused = direct(pair.decode.engine, monkeypatch)
     number = next(pair.numbers) + 10_000
@@ -105,7 +105,7 @@ def test_pages_are_named_when_the_gpu_is_done_with_them(pair: Pair, monkeypatch:
     unused.set()
     until(lambda: sending.state is State.GRANTED)
     prefill.chunk(sending, LENGTH, PROMPT, last=True, value=b"end")
-    assert not receiving.wait(0.3), "the cache left before it was computed"
+    assert not receiving.wait(0.3), "the cache was sent before it was computed"
     for layer, array in enumerate(pair.prefill.cache):
         array[1:4] = 7 + layer
     computed.set()
@@ -115,7 +115,7 @@ def test_pages_are_named_when_the_gpu_is_done_with_them(pair: Pair, monkeypatch:
     assert all((array[1:4] == 7 + layer).all() for layer, array in enumerate(pair.decode.cache))
 
 
-def test_a_request_that_ends_before_its_pages_are_named_is_declined(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_request_aborted_before_submission_is_declined(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     decode, unused = direct(pair.decode.engine, monkeypatch)
     number = next(pair.numbers) + 20_000
     receiving = decode.receive(number, Prefill(), length=LENGTH, pages=PROMPT, hash=b"h")
@@ -126,7 +126,7 @@ def test_a_request_that_ends_before_its_pages_are_named_is_declined(pair: Pair, 
     assert "the client left" in str(sending.cause)
     unused.set()
     following = decode.receive(next(pair.numbers) + 30_000, Prefill(), length=LENGTH, pages=PROMPT, hash=b"h")
-    assert not following.wait(0.1), "the node has the pages from before"
+    assert not following.wait(0.1), "the aborted request still holds the pages"
     decode.abort(following, "the test is over")
     assert following.wait(30)
 

@@ -1,4 +1,4 @@
-"""What an installation does to an environment, and what it works with."""
+"""The effect of installing the wheel, and its compatibility with protobuf versions."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 
 wheel = os.environ.get("KVFERRY_TEST_WHEEL", "")
 protobufs = Path(os.environ.get("KVFERRY_TEST_PROTOBUFS", "none"))
-pytestmark = pytest.mark.skipif(not wheel, reason="scripts/python-checks gives what this needs")
+pytestmark = pytest.mark.skipif(not wheel, reason="needs the wheel that scripts/python-checks builds")
 
 
 def run(*command: str | Path, **environment: str) -> str:
@@ -39,15 +39,15 @@ def test_installing_changes_no_package(tmp_path: Path) -> None:
     assert "Every byte is where it belongs." in report
 
 
-def test_staging_checks_itself(tmp_path: Path) -> None:
+def test_the_selftest_passes_with_staging(tmp_path: Path) -> None:
     report = run(sys.executable, "-m", "kvferry.selftest", "--device", "cpu", TMPDIR=str(tmp_path))
     assert "Every byte is where it belongs." in report
 
 
 def test_the_example_runs(tmp_path: Path) -> None:
     example = Path(__file__).parents[2] / "examples" / "tensor.py"
-    said = run(sys.executable, example, TMPDIR=str(tmp_path))
-    assert "mean of its pages: 1.5 2.5" in said
+    output = run(sys.executable, example, TMPDIR=str(tmp_path))
+    assert "mean of its pages: 1.5 2.5" in output
 
 
 MESSAGES = """
@@ -56,8 +56,8 @@ from kvferry import encoding
 from kvferry.description import Component, Model, Rank, Size
 from kvferry.messages import ToEngine, ToNode
 model = Model("m", [Component("k", range(3), 2, 64, "bf16")], facts={"rope": "1"})
-said = encoding.attach("prefill", "p", model, [], "test", Rank(tp=1), Size(tp=2), "copies", ["a:1"], 3, True, False)[0]
-assert ToNode.FromString(said.SerializeToString()).attach.model.components[0].layers[2] == 2
+message = encoding.attach("prefill", "p", model, [], "test", Rank(tp=1), Size(tp=2), "copies", ["a:1"], 3, True, False)[0]
+assert ToNode.FromString(message.SerializeToString()).attach.model.components[0].layers[2] == 2
 assert ToNode.FromString(encoding.abort(1 << 63, "x").SerializeToString()).abort.handle == 1 << 63
 assert ToEngine.FromString(ToEngine(attached={"held": [{"handle": 5}]}).SerializeToString()).attached.held[0].handle == 5
 print(google.protobuf.__version__)
@@ -65,5 +65,5 @@ print(google.protobuf.__version__)
 
 
 @pytest.mark.parametrize("version", sorted(path.name for path in protobufs.glob("*")))
-def test_messages_work_with_the_protobuf_that_is_there(version: str) -> None:
+def test_messages_work_with_each_protobuf_version(version: str) -> None:
     assert run(sys.executable, "-c", MESSAGES, PYTHONPATH=str(protobufs / version)).strip() == version

@@ -1,4 +1,4 @@
-"""Shared memory and what is in it."""
+"""Shared memory regions and their tensors."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def test_a_region_lives_as_long_as_its_tensors() -> None:
         os.fstat(descriptor)
 
 
-def test_a_torch_tensor() -> None:
+def test_a_torch_tensor_uses_the_memory_of_its_region() -> None:
     torch = pytest.importorskip("torch")
     region = Region(memory.size(96, 96))
     tensors = [region.tensor((2, 3, 4, 2), torch.bfloat16) for _ in range(2)]
@@ -54,7 +54,7 @@ def test_a_torch_tensor() -> None:
     assert (found.page_stride, found.row_stride, found.head_stride) == (48, 16, 4)
 
 
-def test_arrays_describe_themselves() -> None:
+def test_a_tensor_description_follows_the_array_strides() -> None:
     whole = Region(1 << 16).array((2, 10, 3, 4, 5), np.float32)  # keys and values, page, head, token, element
     keys = whole[0].transpose(0, 2, 1, 3)
     found = Tensor.of("k", {4: keys, 2: whole[1].transpose(0, 2, 1, 3)}, head_low=6)
@@ -67,12 +67,12 @@ def test_arrays_describe_themselves() -> None:
         Tensor.of("k", {0: keys, 1: whole[0]})
 
 
-def test_a_region_is_there_before_it_is_used() -> None:
+def test_a_region_is_allocated_before_first_use() -> None:
     region = Region(3 << 20)
     assert os.fstat(region.fd).st_blocks * 512 >= 3 << 20
 
 
-def test_memory_that_cannot_be_had(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_insufficient_memory_raises_a_memory_error(monkeypatch: pytest.MonkeyPatch) -> None:
     def full(fd: int, offset: int, length: int) -> None:
         if offset >= 256 << 20:
             raise OSError(errno.ENOSPC, "No space left on device")
@@ -82,7 +82,7 @@ def test_memory_that_cannot_be_had(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(hostmem, "free", lambda: 1 << 30)
     with pytest.raises(MemoryError, match="got 4294967296 bytes, want at most the 2147483648 that"):
         Region(4 << 30)
-    # File systems keep some of it, and give it back when it is wanted.
+    # More than the free memory is attempted, because file system caches can be reclaimed.
     with pytest.raises(MemoryError, match="got 1610612736 bytes, of which the kernel gives 268435456, want"):
         Region(3 << 29)
     monkeypatch.setattr(hostmem, "free", lambda: 1 << 20)
@@ -109,7 +109,7 @@ def test_memory_that_cannot_be_had(monkeypatch: pytest.MonkeyPatch) -> None:
         ),
     ],
 )
-def test_a_container_has_less_than_its_host(tmp_path: Path, group: str, mount: str, folder: str, names: tuple[str, str, str]) -> None:
+def test_cgroup_limits_cap_the_free_memory(tmp_path: Path, group: str, mount: str, folder: str, names: tuple[str, str, str]) -> None:
     (tmp_path / "proc/self").mkdir(parents=True)
     assert (hostmem.free(str(tmp_path)), hostmem.most(str(tmp_path))) == (math.inf, math.inf)
     (tmp_path / "proc/meminfo").write_text("MemTotal: 64 kB\nMemAvailable: 48 kB\n")

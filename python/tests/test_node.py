@@ -42,7 +42,7 @@ class Rank:
         assert self.process.stdout is not None
         return self.process.stdout.readline().strip()
 
-    def said(self) -> str:
+    def output(self) -> str:
         return self.log.read_text()
 
     def kill(self) -> None:
@@ -65,22 +65,22 @@ def start(tmp_path: Path) -> Iterator[Start]:
 
 
 def pid(folder: Path, name: str) -> int | None:
-    """Returns the process of a node, if it lives."""
-    said = next(folder.glob(f"*/{name}.node")).read_text().split()
-    if not said or not os.path.exists(f"/proc/{said[0]}"):
+    """Returns a node's PID, or None if it is not running."""
+    output = next(folder.glob(f"*/{name}.node")).read_text().split()
+    if not output or not os.path.exists(f"/proc/{output[0]}"):
         return None
-    return int(said[0])
+    return int(output[0])
 
 
 def test_ranks_share_a_node_that_ends_with_them(start: Start, tmp_path: Path) -> None:
     ranks = [start("127.0.0.1", 30000) for _ in range(3)]
     sockets = {rank.socket() for rank in ranks}
     assert len(sockets) == 1
-    assert sum("node started" in rank.said() for rank in ranks) == 1
+    assert sum("node started" in rank.output() for rank in ranks) == 1
     assert stat.S_IMODE(os.stat(os.path.dirname(sockets.pop())).st_mode) == 0o700
     name = node.name_of("127.0.0.1", 30000)
     first = pid(tmp_path, name)
-    keeper = next(rank for rank in ranks if "node started" in rank.said())
+    keeper = next(rank for rank in ranks if "node started" in rank.output())
     keeper.kill()
     until(lambda: pid(tmp_path, name) not in (first, None))  # another rank has started one
     for rank in ranks:
@@ -94,14 +94,14 @@ def test_a_node_that_dies_comes_back_on_its_ports(start: Start, tmp_path: Path) 
     first = pid(tmp_path, node.name_of("127.0.0.1", 30000))
     assert first is not None
     os.kill(first, signal.SIGKILL)
-    until(lambda: rank.said().count("node started") == 2)
-    gossip = re.findall('gossip started.*"gossip": "([^"]+)"', rank.said())
+    until(lambda: rank.output().count("node started") == 2)
+    gossip = re.findall('gossip started.*"gossip": "([^"]+)"', rank.output())
     assert len(gossip) == 2
     assert len(set(gossip)) == 1
-    assert "ended with exit code -9; starting it again" in rank.said()
+    assert "ended with exit code -9; starting it again" in rank.output()
 
 
-def test_a_node_that_cannot_be_started_again_is_tried_again(start: Start, tmp_path: Path) -> None:
+def test_a_failed_node_restart_is_retried(start: Start, tmp_path: Path) -> None:
     rank = start("127.0.0.1", 30000)
     rank.socket()
     first = pid(tmp_path, node.name_of("127.0.0.1", 30000))
@@ -110,12 +110,12 @@ def test_a_node_that_cannot_be_started_again_is_tried_again(start: Start, tmp_pa
     lock.unlink()
     lock.mkdir()  # stands for a machine without memory for another process
     os.kill(first, signal.SIGKILL)
-    until(lambda: "cannot be started" in rank.said())
+    until(lambda: "cannot be started" in rank.output())
     lock.rmdir()
-    until(lambda: rank.said().count("node started") == 2)
+    until(lambda: rank.output().count("node started") == 2)
 
 
-def test_what_names_a_node_stays_young(start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_lock_file_is_touched_periodically(start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys.modules[__name__], "RANK", "from kvferry import limits\nlimits.TOUCH_SECONDS = 0.1\n" + RANK)
     start("127.0.0.1", 30000).socket()
     file = next(tmp_path.glob("*/*.node"))
@@ -127,7 +127,7 @@ def test_servers_of_one_host_find_each_other(start: Start) -> None:
     ranks = [start("127.0.0.1", 30000), start("localhost", 30001)]
     for rank in ranks:
         rank.socket()
-    until(lambda: all("member up" in rank.said() for rank in ranks), 10)
+    until(lambda: all("member up" in rank.output() for rank in ranks), 10)
 
 
 def test_a_server_that_starts_again_at_once_has_a_node_of_its_own(start: Start) -> None:
@@ -136,14 +136,14 @@ def test_a_server_that_starts_again_at_once_has_a_node_of_its_own(start: Start) 
     first.kill()
     second = start("127.0.0.1", 30000)
     second.socket()
-    assert "node started" in second.said()
+    assert "node started" in second.output()
 
 
 def test_settings_have_the_names_of_flags(start: Start) -> None:
     rank = start("127.0.0.1", 30000, KVFERRY_NAME="mine", KVFERRY_LOG_JSON="true", KVFERRY_BIND="127.0.0.2:0")
     rank.socket()
-    assert '"member":"mine#' in rank.said()
-    assert '"gossip":"127.0.0.2:' in rank.said()
+    assert '"member":"mine#' in rank.output()
+    assert '"gossip":"127.0.0.2:' in rank.output()
 
 
 def test_a_file_configures_the_node(start: Start, tmp_path: Path) -> None:
@@ -151,18 +151,18 @@ def test_a_file_configures_the_node(start: Start, tmp_path: Path) -> None:
     file.write_text("name: mine\nbind: 127.0.0.2:0\njoin: [127.0.0.2:1]\nlog-json: true\nlog-rooms: true\n")
     rank = start("127.0.0.1", 30000, KVFERRY_CONFIG=str(file), NOTIFY_SOCKET=str(tmp_path / "notify"))
     rank.socket()
-    until(lambda: '"member":"mine#' in rank.said() and '"gossip":"127.0.0.2:' in rank.said())
+    until(lambda: '"member":"mine#' in rank.output() and '"gossip":"127.0.0.2:' in rank.output())
     process = Path(f"/proc/{pid(tmp_path, node.name_of('127.0.0.1', 30000))}")
     assert b"--join=127.0.0.2:1" in (process / "cmdline").read_bytes()
     assert b"--log-rooms" not in (process / "cmdline").read_bytes()
-    assert "systemd" not in rank.said()  # a notification would fail, and be logged
+    assert "systemd" not in rank.output()  # a notification would fail, and be logged
 
 
 def test_the_log_has_a_command_that_reaches_the_node(start: Start) -> None:
     rank = start("127.0.0.1", 30000)
     rank.socket()
-    until(lambda: "kvferry members" in rank.said())
-    arguments = re.findall('"kvferry (members [^"]*)"', rank.said())[0].split()
+    until(lambda: "kvferry members" in rank.output())
+    arguments = re.findall('"kvferry (members [^"]*)"', rank.output())[0].split()
     assert node.name_of("127.0.0.1", 30000) in subprocess.check_output([program.path(), *arguments], text=True)
 
 
@@ -177,26 +177,26 @@ def test_a_setting_that_is_wrong_is_named(monkeypatch: pytest.MonkeyPatch, tmp_p
         node.for_server("127.0.0.1", 1)
     monkeypatch.delenv("KVFERRY_LOG_LEVEL")
     monkeypatch.setenv("KVFERRY_CHECKSUM", "some")
-    with pytest.raises(NodeError, match="it ended with exit code 1, and says above why"):
+    with pytest.raises(NodeError, match="it ended with exit code 1; see its log above"):
         node.for_server("127.0.0.1", 1)
     assert 'KVFERRY_CHECKSUM: checksum: got "some"' in capfd.readouterr().err
     with pytest.raises(NodeError, match="host: got 'no such host'"):
         node.for_server("no such host", 1)
 
 
-def test_a_node_that_is_there_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_existing_node_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("KVFERRY_ENGINE_SOCKET", "/run/kvferry.sock")
     assert node.for_server("127.0.0.1", 1) == "/run/kvferry.sock"
 
 
-def test_who_listens_beyond_loopback_without_a_key_is_warned_once(start: Start) -> None:
+def test_listening_beyond_loopback_without_a_key_warns_once(start: Start) -> None:
     ranks = [start("0.0.0.0", 30000, KVFERRY_ADVERTISE="127.0.0.1") for _ in range(2)]
     for rank in ranks:
         rank.socket()
-    until(lambda: sum(rank.said().count("set KVFERRY_GOSSIP_KEY_FILE") for rank in ranks) == 1)
+    until(lambda: sum(rank.output().count("set KVFERRY_GOSSIP_KEY_FILE") for rank in ranks) == 1)
 
 
-def test_names_fit() -> None:
+def test_node_names_are_valid_and_distinct() -> None:
     long = [node.name_of("a" * 200 + str(i), 1) for i in range(2)]
     assert long[0] != long[1]
     assert all(re.fullmatch("[A-Za-z0-9._-]{1,64}", name) for name in [*long, node.name_of("::1", 30000)])

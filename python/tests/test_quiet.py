@@ -1,4 +1,4 @@
-"""When pages are free whose node has ended."""
+"""When pages become free after their node has exited."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def end(child: subprocess.Popen[bytes]) -> None:
     child.wait()
 
 
-def test_pages_are_free_when_each_process_has_ended_or_begun_anew() -> None:
+def test_pages_are_free_when_each_process_has_exited_or_reconnected() -> None:
     own, own_end = process()
     peers = [process() for _ in range(2)]
     tenure = Tenure("own#1", own_end)
@@ -41,7 +41,7 @@ def test_pages_are_free_when_each_process_has_ended_or_begun_anew() -> None:
     end(peers[0][0])
 
 
-def test_a_node_does_not_end_by_beginning_anew() -> None:
+def test_a_reconnect_does_not_count_as_the_exit_of_the_local_node() -> None:
     own, descriptor = process()
     tenure = Tenure("own#1", descriptor)
     room = tenure.rooms[1] = Room(1, 1, 1.0)
@@ -53,7 +53,7 @@ def test_a_node_does_not_end_by_beginning_anew() -> None:
     assert room.quiet
 
 
-def test_pages_stay_blocked_where_nobody_can_tell() -> None:
+def test_pages_stay_blocked_without_a_pidfd() -> None:
     tenure = Tenure("own#1", None)
     room = tenure.rooms[1] = Room(1, 1, 1.0)
     tenure.end_rooms()

@@ -1,4 +1,4 @@
-"""Who gets pages of the staging pool, and which pages and rows a copy takes."""
+"""The assignment of staging pages to requests, and the selection of pages and rows for a copy."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def test_a_request_gets_all_its_pages_or_none() -> None:
         pool.allow(request)
         pool.start(request)
     assert pool.given() == [(1, [0, 1, 2])]
-    assert pool.given() == [], "3 would fit, and could keep 2 out for ever"
+    assert pool.given() == [], "3 would fit, and could starve 2"
     pool.leave(1)
     assert pool.given() == [(2, [0, 1, 2]), (3, [3])]
     with pytest.raises(TooLongError, match="needs 5 staging pages, and the pool has 4"):
@@ -44,23 +44,23 @@ def test_a_request_is_not_kept_waiting_by_one_that_is_not_allowed() -> None:
 
 @pytest.mark.parametrize("seed", range(200))
 def test_ranks_never_wait_for_each_other(seed: int) -> None:
-    """Ranks learn in different orders what decode has pages for. A request starts when it fits on all ranks."""
-    chance = random.Random(seed)
+    """Grants reach the ranks in different orders. A request starts when it fits on all ranks."""
+    rng = random.Random(seed)
     ranks = [Reservations(10) for _ in range(3)]
     requests = list(range(30))
-    steps: list[list[tuple[str, int]]] = []  # of each rank: what it still hears, and has to end
+    steps: list[list[tuple[str, int]]] = []  # pending calls, by rank
     fits: list[set[int]] = [set() for _ in ranks]
     for rank in ranks:
         for request in requests:
             rank.enter(request, 1 + request * 7 % 10)
-        steps.append([("allow", request) for request in chance.sample(requests, len(requests))])
+        steps.append([("allow", request) for request in rng.sample(requests, len(requests))])
     waiting, ended = set(requests), 0
     while any(steps) or waiting:
         before = (len(waiting), ended, sum(map(len, steps)))
         for rank, todo, fit in zip(ranks, steps, fits, strict=True):
-            for _ in range(chance.randrange(3)):
+            for _ in range(rng.randrange(3)):
                 if todo:
-                    kind, request = todo.pop(chance.randrange(len(todo)) if todo[-1][0] == "leave" else 0)
+                    kind, request = todo.pop(rng.randrange(len(todo)) if todo[-1][0] == "leave" else 0)
                     getattr(rank, kind)(request)
                     ended += kind == "leave"
             fit.update(rank.fitting())
@@ -74,7 +74,7 @@ def test_ranks_never_wait_for_each_other(seed: int) -> None:
     assert ended == len(ranks) * len(requests)
 
 
-def test_runs() -> None:
+def test_consecutive_pages_form_runs() -> None:
     assert runs([1, 2, 3, 7, 8], [4, 5, 9, 10, 11]) == [
         (slice(1, 3), slice(4, 6)),
         (slice(3, 4), slice(9, 10)),

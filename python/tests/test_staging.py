@@ -18,23 +18,23 @@ from kvferry.staging import Cache, Pool, StagedEngine
 
 LAYERS, HEADS, ELEMENTS, TOKENS = 3, 2, 8, 256
 MODEL = Model("staging", [Component(name, range(LAYERS), HEADS, 4 * ELEMENTS, "f32") for name in ("k", "v")])
-names = itertools.count()  # a node meets an instance that it knows later than a new one
+names = itertools.count()  # unique instance names: a reused name takes longer to pair
 Arrays = dict[str, dict[int, Any]]
 
 
 def separate(pages: int, rows: int) -> Arrays:
-    """Returns a cache as SGLang has it."""
+    """Returns a cache in SGLang's layout."""
     return {name: {layer: np.zeros((pages, rows, HEADS, ELEMENTS), np.float32) for layer in range(LAYERS)} for name in ("k", "v")}
 
 
 def interleaved(pages: int, rows: int) -> Arrays:
-    """Returns a cache as vLLM has it on GPUs: heads before rows, and a key with its value."""
+    """Returns a cache in vLLM's GPU layout: heads before rows, and each key next to its value."""
     whole = np.zeros((LAYERS, pages, HEADS, rows, 2 * ELEMENTS), np.float32).swapaxes(2, 3)
     return {"k": dict(enumerate(whole[..., :ELEMENTS])), "v": dict(enumerate(whole[..., ELEMENTS:]))}
 
 
 def transposed(pages: int, rows: int) -> Arrays:
-    """Returns a cache as vLLM has it on CPUs: the keys of a page are columns."""
+    """Returns a cache in vLLM's CPU layout: the keys of a page are columns."""
     keys = np.zeros((LAYERS, pages, HEADS, ELEMENTS, rows), np.float32).transpose(0, 1, 4, 2, 3)
     return {"k": dict(enumerate(keys)), "v": separate(pages, rows)["v"]}
 
@@ -57,7 +57,7 @@ class Side:
         ranks: int = 1,
         **more: Any,
     ) -> None:
-        """ranks: share the heads."""
+        """ranks: the number of ranks that share the heads."""
         self.arrays = arrays
         low, high = HEADS * rank // ranks, HEADS * (rank + 1) // ranks
         caches = [
@@ -86,7 +86,7 @@ class Side:
         return itertools.chain.from_iterable(layers.values() for layers in self.arrays.values())
 
     def tokens(self, pages: list[int], low: int, high: int) -> list[Any]:
-        """Returns what the cache has of some tokens, the first of which is the first of the pages."""
+        """Returns the rows of tokens [low, high), counted from the start of the first page."""
         at = np.arange(low, high)
         return [array[np.array(pages)[at // self.rows], at % self.rows] for array in self.all()]
 
@@ -129,7 +129,7 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
 
 @pytest.fixture
 def pair(nodes: Pair) -> Iterator[Pair]:
-    """The nodes, for tests that attach engines of their own and leave the nodes whole."""
+    """The shared nodes, for tests that attach their own engines and leave the nodes working."""
     yield nodes
     nodes.leave()
 
@@ -164,7 +164,7 @@ def torch_tensor(array: Any) -> Any:
     ("prefill", "prefill_rows", "decode", "decode_rows"),
     [(separate, 4, interleaved, 16), (interleaved, 16, transposed, 4), (transposed, 8, separate, 8)],
 )
-def test_every_byte(
+def test_every_byte_arrives_between_different_layouts(
     pair: Pair, monkeypatch: pytest.MonkeyPatch, wrap: Any, buffered: bool, prefill: Any, prefill_rows: int, decode: Any, decode_rows: int
 ) -> None:
     monkeypatch.setattr("kvferry.limits.STAGING_BUFFER_BYTES", 1 << 13)  # several batches
@@ -173,11 +173,11 @@ def test_every_byte(
     )
     a.fill(1)
     b.fill(2)
-    chance = np.random.default_rng(3)
+    rng = np.random.default_rng(3)
     for length, prefix in [(1, 0), (16, 0), (61, 0), (64, 5), (64, 32), (50, 49), (40, 40)]:
-        source = chance.permutation(TOKENS // a.rows)[: -(-length // a.rows)].tolist()
+        source = rng.permutation(TOKENS // a.rows)[: -(-length // a.rows)].tolist()
         skipped = prefix // b.rows
-        target = chance.permutation(TOKENS // b.rows)[: -(-length // b.rows) - skipped].tolist() if prefix < length else []
+        target = rng.permutation(TOKENS // b.rows)[: -(-length // b.rows) - skipped].tolist() if prefix < length else []
         want = [array.copy() for array in b.all()]
         number = next(pair.numbers)
         got = b.engine.receive(number, Prefill(), length=length, prefix=prefix, pages=[Pages(target, skipped * b.rows)] if target else [])
@@ -195,7 +195,7 @@ def test_every_byte(
             assert np.array_equal(array, expected), (length, prefix)
 
 
-def test_windows(pair: Pair) -> None:
+def test_sliding_windows_use_their_own_pages(pair: Pair) -> None:
     """Layers that keep a window have pages with numbers of their own."""
     window = Component("window.k", [1], HEADS, 4 * ELEMENTS, "f32", window=20)
     model = Model("windows", [Component("k", [0, 2], HEADS, 4 * ELEMENTS, "f32"), window])
@@ -221,7 +221,7 @@ def test_windows(pair: Pair) -> None:
     assert np.array_equal(b.arrays["window.k"][1][[3, 9, 1, 4, 2, 11]].reshape(24, HEADS, ELEMENTS)[:22], sent)
 
 
-def test_a_staged_cache_and_a_shared_one(pair: Pair) -> None:
+def test_a_staged_cache_transfers_to_a_shared_one(pair: Pair) -> None:
     a = Side(pair.nodes[0], "prefill", interleaved(TOKENS // 16, 16))
     region = Region(2 * LAYERS * (TOKENS * HEADS * ELEMENTS * 4 + 4096))
     arrays = {name: {layer: region.array((TOKENS // 4, 4, HEADS, ELEMENTS), np.float32) for layer in range(LAYERS)} for name in ("k", "v")}
@@ -243,9 +243,9 @@ def test_requests_wait_for_a_full_pool_and_go_on(pair: Pair, after_grant: bool) 
     """Both pools have room for one or two requests, and the two sides get 40 in different orders."""
     a, b = pair.sides(separate(64, 4), separate(64, 4), tokens=64, after_grant=after_grant)
     a.fill(1)
-    chance = np.random.default_rng(4)
-    lengths = {next(pair.numbers): int(chance.integers(20, 65)) for _ in range(40)}
-    orders = [list(map(int, chance.permutation(list(lengths)))) for _ in range(2)]
+    rng = np.random.default_rng(4)
+    lengths = {next(pair.numbers): int(rng.integers(20, 65)) for _ in range(40)}
+    orders = [list(map(int, rng.permutation(list(lengths)))) for _ in range(2)]
     if not after_grant:  # decode asks for what is computed
         orders[1] = orders[0]
     computed: list[int] = []
@@ -274,7 +274,7 @@ def test_requests_wait_for_a_full_pool_and_go_on(pair: Pair, after_grant: bool) 
     thread.join()
 
 
-def test_prefill_may_begin_where_decode_ended(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_prefill_may_skip_the_prefix_that_decode_has(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kvferry.limits.STAGING_BUFFER_BYTES", 1)  # a page at a time
     a, b = pair.sides(separate(64, 4), separate(64, 8))
     a.fill(1)
@@ -286,7 +286,7 @@ def test_prefill_may_begin_where_decode_ended(pair: Pair, monkeypatch: pytest.Mo
     assert not any(array[5, 0].any() for array in b.all()), "decode has that token"
 
 
-def test_ranks_with_full_pools(pair: Pair) -> None:
+def test_ranks_with_full_pools_do_not_deadlock(pair: Pair) -> None:
     """Two ranks of prefill start a request when both have room for it, as SGLang does, and decode asks in another order."""
     arrays = separate(64, 4)
     ranks = [Side(pair.nodes[0], "prefill", arrays, tokens=64, instance=f"ranks-{next(names)}", rank=0, ranks=2)]
@@ -295,12 +295,12 @@ def test_ranks_with_full_pools(pair: Pair) -> None:
     pair.engines = [side.engine for side in (*ranks, b)]
     pair.wait()
     ranks[0].fill(1)
-    chance = np.random.default_rng(5)
-    lengths = {next(pair.numbers): int(chance.integers(20, 65)) for _ in range(30)}
+    rng = np.random.default_rng(5)
+    lengths = {next(pair.numbers): int(rng.integers(20, 65)) for _ in range(30)}
     sent = {number: [rank.engine.open(number, length=length) for rank in ranks] for number, length in lengths.items()}
     got = [
         b.engine.receive(number, Prefill(), length=lengths[number], pages=[Pages(range(-(-lengths[number] // 4)))])
-        for number in map(int, chance.permutation(list(lengths)))
+        for number in map(int, rng.permutation(list(lengths)))
     ]
     waiting = dict(sent)
     while waiting:
@@ -316,7 +316,7 @@ def test_ranks_with_full_pools(pair: Pair) -> None:
 
 
 class Gate:
-    """Stands for a CUDA event that has not passed yet."""
+    """A fake CUDA event that completes when the test opens it."""
 
     def __init__(self) -> None:
         self.reached, self.open = threading.Event(), threading.Event()
@@ -337,6 +337,6 @@ def test_pages_are_copied_when_their_event_has_passed(pair: Pair) -> None:
     gate.open.set()
     until(lambda: rooms[0].sources == 8)
     want = a.tokens([5, 6], 0, 8)
-    a.fill(2)  # the pages are the engine's again
+    a.fill(2)  # the engine may reuse the pages
     complete(*rooms)
     assert np.array_equal(b.tokens([1, 2], 0, 8), want)

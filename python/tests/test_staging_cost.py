@@ -1,4 +1,4 @@
-"""What staging costs: scripts/python-checks -s -k cost prints it."""
+"""The overhead of staging. `scripts/python-checks -s -k cost` prints it."""
 
 from __future__ import annotations
 
@@ -24,15 +24,15 @@ def attach(node: Node, role: Any, model: Model, staged: bool) -> Engine:
     region = Region(BYTES)
     cache = {name: {layer: region.array(SHAPE, np.float32) for layer in range(LAYERS)} for name in ("k", "v")}
     for array in itertools.chain.from_iterable(layers.values() for layers in cache.values()):
-        array[:] = 1  # the first touch of memory is no copy
+        array[:] = 1  # keep page faults out of the measurement
     pool = Pool([Cache.of(name, layers) for name, layers in cache.items()], model, longest=LENGTH) if staged else None
     tensors = pool.tensors if pool else [Tensor.of(name, layers) for name, layers in cache.items()]
     engine = Engine.attach(node.socket, role=role, instance=f"{role}-{model.id}", model=model, tensors=tensors, software="test")
     return StagedEngine(engine, pool) if pool else engine
 
 
-def test_the_cost_of_staging(tmp_path: Path) -> None:
-    """Compares the time from prefill's only chunk to decode's pages, of shared and staged caches by turns."""
+def test_the_cost_of_staging_is_bounded(tmp_path: Path) -> None:
+    """Measures the time from prefill's only chunk to completion at decode, alternating shared and staged caches."""
     nodes = [Node(tmp_path, "p", [])]
     nodes.append(Node(tmp_path, "d", [nodes[0].address]))
     kinds = {}

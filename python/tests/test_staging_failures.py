@@ -27,8 +27,8 @@ from test_staging import (
 nodes, pair, own_pair = test_staging.nodes, test_staging.pair, test_staging.own_pair  # fixtures
 
 
-def test_aborts_at_prefill(pair: Pair) -> None:
-    """Before, in and after a copy. In a copy the source pages are the room's until it ends."""
+def test_an_abort_at_prefill_frees_the_pages_at_every_stage(pair: Pair) -> None:
+    """Aborts before, during and after a copy. The room owns the source pages until a running copy ends."""
     a, b = pair.sides(separate(64, 4), separate(64, 4), tokens=64)
     for stage in ("before", "in", "after"):
         number, gate = next(pair.numbers), Gate()
@@ -46,11 +46,11 @@ def test_aborts_at_prefill(pair: Pair) -> None:
         gate.open.set()
         ended(*rooms)
         assert f"given up {stage} a copy" in str(rooms[1].cause)
-    go_on(pair, a, b)
+    check_no_leak(pair, a, b)
 
 
-def test_aborts_at_decode(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    """While the pool is full, while the node writes, and in a copy, which ends before the pages are the engine's."""
+def test_an_abort_at_decode_frees_the_pages_at_every_stage(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Aborts while the pool is full, while the node writes, and during a copy, which must end before the pages are free."""
     a, b = pair.sides(separate(64, 4), separate(64, 4), tokens=64)
     numbers = [next(pair.numbers) for _ in range(2)]
     sent = [a.engine.open(number, length=64) for number in numbers]
@@ -82,11 +82,11 @@ def test_aborts_at_decode(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     ended(rooms[1])
     assert "given up in a copy" in str(rooms[1].cause)
     complete(rooms[0])
-    go_on(pair, a, b)
+    check_no_leak(pair, a, b)
 
 
-def go_on(pair: Pair, a: Side, b: Side) -> None:
-    """Checks that a request which takes all of both pools works: nothing was kept."""
+def check_no_leak(pair: Pair, a: Side, b: Side) -> None:
+    """Checks that no pages have leaked, by transferring a request that fills both pools."""
     a.fill(next(pair.numbers))
     number = next(pair.numbers)
     rooms = [a.engine.open(number, length=64), b.engine.receive(number, Prefill(), length=64, pages=[Pages(range(16))])]
@@ -96,7 +96,7 @@ def go_on(pair: Pair, a: Side, b: Side) -> None:
 
 
 @pytest.mark.parametrize("killed", [0, 1])
-def test_a_node_that_is_killed(own_pair: Pair, killed: int) -> None:
+def test_staging_recovers_from_a_killed_node(own_pair: Pair, killed: int) -> None:
     a, b = own_pair.sides(separate(64, 4), separate(64, 4), tokens=64)
     numbers = [next(own_pair.numbers) for _ in range(2)]
     sent = [a.engine.open(number, length=64) for number in numbers]
@@ -116,7 +116,7 @@ def test_a_node_that_is_killed(own_pair: Pair, killed: int) -> None:
         a.engine.chunk(sent[1], 64, [Pages(range(16))], last=True)
         complete(sent[1], got[1])
     ended(*sent, *got)
-    go_on(own_pair, a, b)
+    check_no_leak(own_pair, a, b)
 
 
 def test_a_wrong_call_is_a_failed_room(pair: Pair) -> None:
@@ -142,9 +142,9 @@ def test_a_wrong_call_is_a_failed_room(pair: Pair) -> None:
         assert text in str(room.cause)
     room = a.engine.open(next(pair.numbers), length=64)
     a.engine.chunk(room, 8, [Pages([1])])
-    assert "tokens: got 8, want at most the 4 that the pages are for" in str(room.cause)
+    assert "tokens: got 8, want at most the 4 that the pages hold" in str(room.cause)
     ended(room)
-    go_on(pair, a, b)
+    check_no_leak(pair, a, b)
 
 
 def test_the_limit_holds_while_a_request_waits(pair: Pair) -> None:
@@ -159,10 +159,10 @@ def test_the_limit_holds_while_a_request_waits(pair: Pair) -> None:
     assert rooms[0].state is State.OPEN
 
 
-def test_a_forked_child_lets_go(pair: Pair) -> None:
+def test_a_forked_child_detaches_without_affecting_its_parent(pair: Pair) -> None:
     a, b = pair.sides(separate(64, 4), separate(64, 4), tokens=64)
     room = a.engine.open(next(pair.numbers), length=4)
-    with a.engine._lock:  # as another thread may have it
+    with a.engine._lock:  # simulates another thread holding the lock
         child = os.fork()
     if child == 0:
         a.engine.chunk(room, 4, [Pages([1])], last=True)
@@ -170,20 +170,20 @@ def test_a_forked_child_lets_go(pair: Pair) -> None:
         os._exit(0 if other.cause is not None and other.cause.kind == "forked" else 1)
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
     a.engine.abort(room, "the end")
-    go_on(pair, a, b)
+    check_no_leak(pair, a, b)
 
 
-def test_a_pool_that_is_too_small() -> None:
+def test_an_invalid_pool_is_rejected() -> None:
     caches = [Cache.of(name, layers) for name, layers in separate(64, 4).items()]
     with pytest.raises(PoolError, match="got room for 99 tokens, want at least the 100 of the longest request"):
         Pool(caches, MODEL, longest=100, tokens=99)
     with pytest.raises(PoolError, match="got other, want one of the model's: k, v"):
         Pool([Cache.of("other", separate(64, 4)["k"])], MODEL, longest=100)
-    with pytest.raises(PoolError, match="as many tokens in a page"):
+    with pytest.raises(PoolError, match="the same page size"):
         Pool([caches[0], Cache.of("v", separate(64, 8)["v"])], MODEL, longest=100)
 
 
-def test_a_stopped_node_does_not_hold_a_scheduler(own_pair: Pair) -> None:
+def test_a_stopped_node_does_not_block_a_scheduler(own_pair: Pair) -> None:
     a, _ = own_pair.sides(separate(64, 4), separate(64, 4), tokens=64)
     own_pair.nodes[0].process.send_signal(signal.SIGSTOP)
     rooms = [a.engine.open(number, length=64) for number in range(1, 200)]
@@ -217,5 +217,5 @@ def test_decode_goes_on_while_its_node_is_stopped(own_pair: Pair, way: str) -> N
     assert got.handle in b.engine._transfers, "a node may still write the staging pages"
     process.send_signal(signal.SIGCONT)
     ended(sent)
-    go_on(own_pair, a, b)
+    check_no_leak(own_pair, a, b)
     assert got.state is State.FAILED

@@ -36,7 +36,7 @@ def pair(nodes: Pair) -> Iterator[Pair]:
 
 
 def state(order: str) -> Arrays:
-    """Returns an engine's state. order: whether a slot has the inputs of a head together, or the heads of an input."""
+    """Returns an engine's state. order: the outer axis of a slot in memory, "heads" or "inputs"."""
     convolution = np.zeros((2, SLOTS, 2, 3, 3), np.int16).swapaxes(2, 3) if order == "heads" else np.zeros((2, SLOTS, 3, 2, 3), np.int16)
     matrices = np.zeros((2, SLOTS, 1, 2, 16), np.float32)
     return {"conv": dict(zip((0, 2), convolution, strict=True)), "ssm": dict(zip((0, 2), matrices, strict=True))}
@@ -51,11 +51,11 @@ def slot(side: Side, number: int) -> list[Any]:
 
 
 @pytest.mark.parametrize("buffered", [False, True])
-def test_every_byte_of_a_slot(pair: Pair, buffered: bool) -> None:
+def test_every_byte_of_a_slot_arrives(pair: Pair, buffered: bool) -> None:
     a, b = pair.sides(both("heads"), both("inputs"), model=MODEL, buffered=buffered)
     for array in a.all():
         array[:] = np.random.default_rng(1).integers(1, 30000, array.shape)
-    # Decode needs the state also where it has all tokens.
+    # Decode needs the state even if it has all tokens.
     for source, target, prefix in ((3, 6, 0), (7, 0, 8), (0, 7, 20)):
         number, first = next(pair.numbers), prefix // 4
         pages = [Pages(range(5)[first:], 4 * first)] if prefix < 20 else []
@@ -64,10 +64,10 @@ def test_every_byte_of_a_slot(pair: Pair, buffered: bool) -> None:
         a.engine.chunk(rooms[0], 20, [Pages([1, 3], 12)], slot=source, last=True)
         complete(*rooms)
         assert all(np.array_equal(sent, got) for sent, got in zip(slot(a, source), slot(b, target), strict=True)), (source, target)
-    assert not any(array.any() for number in (1, 2, 3, 4, 5) for array in slot(b, number)), "the slot of no request was written"
+    assert not any(array.any() for number in (1, 2, 3, 4, 5) for array in slot(b, number)), "an unused slot was written"
 
 
-def test_a_rank_that_has_only_state(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_rank_with_only_state_transfers_its_slots(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     """Requests wait for the two slots of the pool, and go on."""
     monkeypatch.setattr("kvferry.limits.STAGING_SLOTS", (2, 2))
     a, b = pair.sides(state("heads"), state("heads"), model=Model("state alone", STATE))
@@ -85,7 +85,7 @@ def test_a_rank_that_has_only_state(pair: Pair, monkeypatch: pytest.MonkeyPatch)
 
 
 def test_decode_writes_when_the_gpu_is_done_with_the_pages(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The engine may have given work on them to the GPU, for the request that had them before."""
+    """The GPU may still have queued work for the request that used the pages before."""
     a, b = pair.sides(both("heads"), both("heads"), model=MODEL)
     done = threading.Event()
     monkeypatch.setattr(b.engine._copier, "now", lambda: [SimpleNamespace(synchronize=done.wait)])
@@ -100,7 +100,7 @@ def test_decode_writes_when_the_gpu_is_done_with_the_pages(pair: Pair, monkeypat
     assert all(np.array_equal(sent, got) for sent, got in zip(slot(a, 1), slot(b, 1), strict=True))
 
 
-def test_a_slot_that_is_not_there(pair: Pair) -> None:
+def test_a_slot_out_of_range_fails_the_room(pair: Pair) -> None:
     a, b = pair.sides(both("heads"), both("heads"), model=MODEL)
     got = b.engine.receive(next(pair.numbers), Prefill(), length=4, pages=[Pages([1])], slot=SLOTS)
     sent = a.engine.open(next(pair.numbers), length=4)
@@ -128,7 +128,7 @@ def test_slots_are_reserved_as_pages_are() -> None:
 
 
 def test_slots_follow_from_the_model() -> None:
-    """All ranks have as many, also where one has less of the state."""
+    """All ranks have the same number of slots, even if one holds less of the state."""
     large = Component("ssm", range(36), 32, 1 << 16, "f32", slot=True)
     cache = Cache.of("ssm", {0: np.zeros((2, 1, 1, 1 << 14), np.float32)})
     assert Pool([cache], Model("large", [large]), longest=10).slots == 28

@@ -1,4 +1,4 @@
-"""Pages whose rows are not evenly spaced: every few of them are."""
+"""Pages whose rows are evenly spaced only within strips."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ PAGE = STRIPS * ROWS
 
 
 def interleaved(pages: int) -> Any:
-    """Returns rows that lie by head, place in the strip, and strip; indexed by page, strip, row, head and element."""
+    """Returns an array stored by head, row and strip, and indexed by page, strip, row, head and element."""
     return np.zeros((pages, HEADS, ROWS, STRIPS, 4), np.uint8).transpose(0, 3, 2, 1, 4)
 
 
@@ -25,7 +25,7 @@ def test_any_rows_are_copied(buffered: bool) -> None:
     source, plain = interleaved(5), np.zeros((5, PAGE, HEADS, 4), np.uint8)
     source[:] = np.random.default_rng(1).integers(1, 255, source.shape)
     target = interleaved(5)
-    # The order of staging pages is one, so an engine that has even rows gets the same.
+    # Staging pages have one layout, so an engine with evenly spaced rows gets the same data.
     ours, theirs, even = (Section([Cache.of("k", {0: array})], 4, buffered) for array in (source, target, plain))
     ours.copy_out([4, 1, 2], [0, 1, 3])
     for section in (theirs, even):

@@ -15,7 +15,7 @@ from test_vllm_scheduler import FROM, TO_PREFILL, Server
 
 
 class Slow:
-    """Looks through all requests each time."""
+    """A reference implementation that scans all requests on each call."""
 
     def __init__(self, blocks: int, workers: int) -> None:
         self.blocks, self.workers, self.requests = blocks, workers, math.inf
@@ -48,15 +48,15 @@ class Slow:
 
 @pytest.mark.parametrize("seed", range(200))
 def test_requests_are_served_in_order(seed: int) -> None:
-    chance = random.Random(seed)
-    blocks, workers = chance.randrange(10, 60), chance.randrange(1, 3)
+    rng = random.Random(seed)
+    blocks, workers = rng.randrange(10, 60), rng.randrange(1, 3)
     budget, slow = Budget(blocks, workers), Slow(blocks, workers)
-    budget.requests = slow.requests = chance.choice([math.inf, 2, 5])
-    names = [str(number) for number in range(chance.randrange(2, 20))]
+    budget.requests = slow.requests = rng.choice([math.inf, 2, 5])
+    names = [str(number) for number in range(rng.randrange(2, 20))]
     answers = set()
     for _ in range(300):
-        name, wanted = chance.choice(names), chance.randrange(blocks // 2)
-        match chance.randrange(10):
+        name, wanted = rng.choice(names), rng.randrange(blocks // 2)
+        match rng.randrange(10):
             case 0:
                 budget.leave(name)
                 slow.leave(name)
@@ -64,11 +64,11 @@ def test_requests_are_served_in_order(seed: int) -> None:
                 budget.end(name, 1)
                 slow.end(name, 1)
             case _:
-                spare = chance.choice([0, 0, 5, blocks // 2])
+                spare = rng.choice([0, 0, 5, blocks // 2])
                 answer = budget.has_room(name, wanted, spare)
                 assert answer == slow.has_room(name, wanted, spare)
                 answers.add(answer)
-                if answer and chance.random() < 0.7:  # else vLLM has no blocks for it
+                if answer and rng.random() < 0.7:  # else vLLM has no blocks for it
                     budget.take(name, wanted)
                     slow.take(name, wanted)
     assert answers == {True, False}
@@ -93,9 +93,9 @@ def at_decode(server: Server, name: str) -> Any:
 
 
 @pytest.mark.parametrize("kinds", [[at_prefill], [at_both], [granted], [at_decode], [at_prefill, at_both, granted, at_decode]])
-def test_a_step_takes_as_long_for_each_request_however_many_wait(kinds: list[Callable[[Server, str], Any]]) -> None:
+def test_step_time_is_linear_in_the_number_of_waiting_requests(kinds: list[Callable[[Server, str], Any]]) -> None:
     def seconds(count: int) -> float:
-        """Returns how long a step asks for requests of which none has room."""
+        """Returns the CPU time of a step in which `count` requests wait for space."""
         server = Server()
         for fill in (at_prefill, at_decode):
             assert server.schedule(fill(server, fill.__name__)) is not None

@@ -20,7 +20,7 @@ from kvferry.vllm.worker import Worker
 from test_vllm_scheduler import FROM, SETUP, SIZE, Server, request
 
 PROMPT = Prompt(8, b"h")
-STEP_BLOCKS = 4  # that one step loads inline
+STEP_BLOCKS = 4  # blocks that one step loads inline
 
 
 class Decode(Server):
@@ -33,7 +33,7 @@ class Decode(Server):
             self.scheduler.inline.connect(Support(table.address, INLINE_BYTES // STEP_BLOCKS))
 
     def staged(self, name: str, length: int, workers: int = 2) -> Any:
-        """Returns a new request whose cache has arrived on so many workers."""
+        """Returns a new request whose cache has arrived on the given number of workers."""
         made = self.new(name, length, FROM | {"remote_request_id": name})
         for table in self.tables[:workers]:
             table.add(room_of(name), describe(made))

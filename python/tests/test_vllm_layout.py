@@ -36,7 +36,7 @@ class Transposed:
 
 
 class Packed:
-    """Keeps rows in an order that nobody knows."""
+    """Stores rows in a layout unknown to KVFerry."""
 
     def do_kv_cache_update(self, layer: Any, key: Any, value: Any, cache: Any, slots: Any) -> None:
         cache[slots // ROWS, :, slots % ROWS] = torch.cat([key, value], dim=-1).flip(-1)
@@ -83,8 +83,8 @@ def test_windows_are_components_of_their_own() -> None:
     assert found.windows == [8, 0]
 
 
-def test_where_there_are_windows_a_page_is_a_whole_block() -> None:
-    """Else decode has the rest of the block in which a window begins, and its prefix cache does not know which."""
+def test_with_windows_a_page_is_a_whole_block() -> None:
+    """Otherwise the window's first block would be partly filled, but decode's prefix cache would treat it as full."""
     names = ["layers.0.attn", "layers.1.attn"]
     tensors = {name: torch.zeros(2 * BLOCKS, HEADS, ROWS, 2 * ELEMENTS) for name in names}
     layers = {names[0]: layer(), names[1]: layer(sliding_window=8)}
@@ -124,7 +124,7 @@ def test_blocks_of_several_groups_are_one_page() -> None:
         tables.slot([4, 4, 1, 0])
 
 
-def test_what_is_not_known_is_refused_by_name() -> None:
+def test_unsupported_caches_are_refused_by_name() -> None:
     first, second = "layers.0.attn", "layers.0.indexer"
     with pytest.raises(OrderError, match="Packed"):
         layout({first: tensor()}, {first: layer(Packed())})
@@ -139,5 +139,5 @@ def test_what_is_not_known_is_refused_by_name() -> None:
         layout({first: tensor(dtype=torch.uint8)}, {first: layer(kv_cache_dtype="fp8")})
     with pytest.raises(UnsupportedError, match="disable-hybrid"):
         layout({first: tensor()}, {first: layer(attention_chunk_size=8)})
-    with pytest.raises(UnsupportedError, match="wants caches with as many pages"):
+    with pytest.raises(UnsupportedError, match="needs the same number of pages"):
         layout({first: tensor()[:5]}, {first: layer()})

@@ -27,7 +27,7 @@ def both(name: str) -> dict[str, Any]:
 
 
 def answer(server: Server, clock: list[float], name: str, length: int, params: Any) -> None:
-    """Has a request computed and answered for which decode has no pages."""
+    """Computes and answers a request that has no grant from decode."""
     made = server.new(name, length, params)
     clock[0] += PATIENCE
     assert server.schedule(made) == 0
@@ -37,7 +37,7 @@ def answer(server: Server, clock: list[float], name: str, length: int, params: A
 
 @pytest.mark.parametrize("waits", ["for a sequential router", "for decode", "for prefill alone"])
 @pytest.mark.parametrize("kept", [TO_PREFILL, both("a")])
-def test_only_what_decode_was_asked_for_at_once_is_given_up_early(clock: list[float], kept: Any, waits: str) -> None:
+def test_only_requests_sent_to_both_sides_at_once_are_released_early(clock: list[float], kept: Any, waits: str) -> None:
     server = Server()
     answer(server, clock, "a", 24, kept)
     other = server.new("b", 24, TO_PREFILL if waits == "for a sequential router" else both("b"))
@@ -66,7 +66,7 @@ def test_a_long_lease_does_not_prolong_a_short_one(clock: list[float]) -> None:
     assert server.step() == [Release("b")]
 
 
-def test_a_name_that_comes_again_does_not_prolong_the_lease_of_others(clock: list[float]) -> None:
+def test_a_reused_name_does_not_prolong_other_leases(clock: list[float]) -> None:
     server = Server()
     for name in "aba":
         answer(server, clock, name, 12, TO_PREFILL)
@@ -76,7 +76,7 @@ def test_a_name_that_comes_again_does_not_prolong_the_lease_of_others(clock: lis
 
 
 def test_requests_of_both_kinds_of_routers_keep_their_order(clock: list[float]) -> None:
-    """Small requests cannot keep out a large one, though requests for which both sides are asked at once come and go."""
+    """Small requests cannot starve a large one, even while requests sent to both sides at once come and go."""
     server = Server(early_blocks=5)
     answer(server, clock, "a", 20, TO_PREFILL)
     large, small = server.new("large", 24, TO_PREFILL), server.new("small", 4, TO_PREFILL)
@@ -95,9 +95,9 @@ def test_requests_of_both_kinds_of_routers_keep_their_order(clock: list[float]) 
 
 
 class Servers:
-    """A prefill and a decode server, whose routers ask them one after the other, or both at once and in unlike orders."""
+    """A prefill and a decode server. Routers contact them sequentially, or concurrently and in different orders."""
 
-    def __init__(self, clock: list[float], chance: random.Random) -> None:
+    def __init__(self, clock: list[float], rng: random.Random) -> None:
         self.clock = clock
         self.prefill, self.decode = Server(early_blocks=5), Server(early_blocks=5)  # the longest request has 5
         self.waiting: tuple[dict[str, Any], dict[str, Any]] = ({}, {})  # at prefill and at decode
@@ -110,16 +110,16 @@ class Servers:
         names = [str(number) for number in range(30)]
         for name in names:
             self.names[room_of(name)] = name
-            if chance.random() < 0.5:
+            if rng.random() < 0.5:
                 self.at_once.add(name)
-        lengths = {name: chance.randrange(4, 21) for name in names}
-        for name in chance.sample(names, len(names)):
+        lengths = {name: rng.randrange(4, 21) for name in names}
+        for name in rng.sample(names, len(names)):
             self.waiting[0][name] = self.prefill.new(name, lengths[name], both(name) if name in self.at_once else TO_PREFILL)
-        for name in chance.sample(sorted(self.at_once), len(self.at_once)):
+        for name in rng.sample(sorted(self.at_once), len(self.at_once)):
             self.waiting[1][name] = self.decode.new(name, lengths[name], {"do_remote_prefill": True, "transfer_id": name})
 
     def step(self) -> None:
-        """Has both servers take a step, and moves what both have."""
+        """Runs one step on both servers and completes the transfers that both are ready for."""
         computed = {}
         for name, made in list(self.waiting[0].items()):
             if self.prefill.schedule(made) is not None:
@@ -140,7 +140,7 @@ class Servers:
                 self.end(name)
         for name in sorted(self.asked - self.open):
             if name in self.answered:
-                self.end(name)  # prefill has given it up
+                self.end(name)  # prefill has released it
 
     def act(self, calls: list[Any]) -> None:
         for call in calls:

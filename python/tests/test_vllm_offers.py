@@ -21,7 +21,7 @@ pair, offering = test_vllm_rooms.pair, test_vllm_rooms.offering  # fixtures
 
 
 @pytest.mark.parametrize("prefix", [0, 8])
-def test_a_cache_is_there_before_its_request(offering: Pair, prefix: int) -> None:
+def test_a_cache_arrives_before_its_request(offering: Pair, prefix: int) -> None:
     room, prompt = next(offering.rooms), Prompt(18, b"h")
     source, target = [3, 9, 4, 5, 1], [7, 6, 20, 21, 22]
     offering.prefill.write(source, room)
@@ -34,8 +34,8 @@ def test_a_cache_is_there_before_its_request(offering: Pair, prefix: int) -> Non
     assert offering.ended(offering.decode) == ["d"]
 
 
-def test_what_came_early_is_copied_when_the_gpu_has_let_go_of_the_blocks(offering: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It may still compute another request in them when they are given out."""
+def test_an_early_cache_is_copied_when_the_gpu_is_done_with_the_blocks(offering: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The GPU may still compute another request in the blocks when vLLM allocates them."""
     room, prompt, passed = next(offering.rooms), Prompt(8, b"h"), threading.Event()
     offering.prefill.write([1, 2], room)
     want = offering.prefill.read([1, 2], 8)
@@ -69,17 +69,17 @@ def test_an_inline_load_has_ended_when_it_returns(offering: Pair, dropped: bool)
     assert [offering.ended(side) for side in (offering.prefill, decode)] == [["p"], ["d"]]
 
 
-def test_what_came_early_is_not_taken_for_another_prompt(offering: Pair) -> None:
+def test_an_early_cache_is_not_used_for_another_prompt(offering: Pair) -> None:
     room = next(offering.rooms)
     send(offering, room, Prompt(8, b"one"), [1, 2], [8])
     assert offering.ended(offering.prefill) == ["p"]
     receive(offering, room, Prompt(8, b"two"), [1, 2])
     assert offering.finished() == ({"d"}, {"d"})
     assert offering.ended(offering.decode) == ["d"]
-    test_a_cache_is_there_before_its_request(offering, 0)  # in the same pages
+    test_a_cache_arrives_before_its_request(offering, 0)  # in the same pages
 
 
-def test_what_came_early_and_is_not_wanted_is_forgotten(offering: Pair) -> None:
+def test_a_declined_early_cache_is_dropped(offering: Pair) -> None:
     for _ in range(3):  # there is room for one
         room = next(offering.rooms)
         send(offering, room, Prompt(18, b"h"), [1, 2, 3, 4, 5], [18])
@@ -87,7 +87,7 @@ def test_what_came_early_and_is_not_wanted_is_forgotten(offering: Pair) -> None:
         offering.decode.made.decline(Decline(room, "prefill", "its client has left"))
 
 
-def test_what_came_early_makes_place_after_a_while(offering: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_early_cache_is_evicted_after_its_lease(offering: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(stage, "LEASE", 0.0)
     for _ in range(3):  # there is room for one
         send(offering, next(offering.rooms), Prompt(18, b"h"), [1, 2, 3, 4, 5], [18])
@@ -115,7 +115,7 @@ def test_prefill_releases_only_what_decode_has_not_asked_for(pair: Pair) -> None
 
 
 def test_prefill_keeps_what_decode_has_asked_for_though_others_came_first(pair: Pair) -> None:
-    """A request may have its turn before others whose rooms are open already, and that need the whole pool."""
+    """A request may be scheduled before others that are already open and need the whole pool."""
     prompt, room, sender = Prompt(8, b"h"), next(pair.rooms), pair.prefill.made
     sender.open(Open("large", next(pair.rooms), Prompt(80, b"h"), 20.0))
     receive(pair, room, prompt, [1, 2])
@@ -132,7 +132,7 @@ def test_prefill_keeps_what_decode_has_asked_for_though_others_came_first(pair: 
 
 
 def test_an_offer_that_comes_with_its_request_is_not_taken(offering: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The link's thread hears of it between two calls of the worker's."""
+    """The link's thread receives the offer between two calls of the worker."""
     room, prompt, worker = next(offering.rooms), Prompt(18, b"h"), offering.decode.made
     why_not = worker._why_not
 

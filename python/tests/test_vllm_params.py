@@ -11,9 +11,9 @@ from kvferry.vllm import params
 from kvferry.vllm.params import ParamsError, Receive, Send, instance_of, read, room_of
 
 
-@pytest.mark.parametrize("said", [None, {}, {"do_remote_decode": False, "do_remote_prefill": None}, {"unknown": 1}])
-def test_a_request_may_ask_for_nothing(said: Any) -> None:
-    assert read(said) is None
+@pytest.mark.parametrize("given", [None, {}, {"do_remote_decode": False, "do_remote_prefill": None}, {"unknown": 1}])
+def test_a_request_may_ask_for_nothing(given: Any) -> None:
+    assert read(given) is None
 
 
 def test_both_sides_find_the_same_room_whatever_the_order() -> None:
@@ -24,7 +24,7 @@ def test_both_sides_find_the_same_room_whatever_the_order() -> None:
     both = {"transfer_id": "x"}
     assert read({"do_remote_decode": True, **both}) == Send("x")
     assert read({"do_remote_prefill": True, "remote_engine_id": "p", **both}) == Receive(room_of("x"), "p", computed=False)
-    # A router that hands on prefill's answer alone comes to the same room.
+    # A router that forwards only prefill's answer leads to the same room.
     assert read(params.answer("p", "x", [], 1, {})) == Receive(room_of("x"), "p", computed=True)
 
 
@@ -33,7 +33,7 @@ WRONG = [0, 1, 1 << 70, 1.5, "", "x" * 5000, [], ["x"], {}, {"a": "b"}, b"x", fl
 
 @pytest.mark.parametrize("value", WRONG, ids=lambda value: repr(value)[:20])
 @pytest.mark.parametrize(
-    ("said", "field"),
+    ("given", "field"),
     [
         ({"do_remote_decode": True}, "transfer_id"),
         ({"do_remote_prefill": True, "remote_request_id": "r"}, "transfer_id"),
@@ -43,16 +43,16 @@ WRONG = [0, 1, 1 << 70, 1.5, "", "x" * 5000, [], ["x"], {}, {"a": "b"}, b"x", fl
         ({}, "do_remote_prefill"),
     ],
 )
-def test_a_wrong_value_is_named(said: dict[str, Any], field: str, value: Any) -> None:
+def test_a_wrong_value_is_named(given: dict[str, Any], field: str, value: Any) -> None:
     with pytest.raises(ParamsError, match=f"^{field}: got .*, want ") as found:
-        read({**said, field: value})
+        read({**given, field: value})
     assert len(str(found.value)) < 300
 
 
-@pytest.mark.parametrize("said", [1, "x", [1], True, b"x" * 1000])
-def test_the_whole_may_be_wrong(said: Any) -> None:
+@pytest.mark.parametrize("given", [1, "x", [1], True, b"x" * 1000])
+def test_parameters_that_are_not_an_object_are_rejected(given: Any) -> None:
     with pytest.raises(ParamsError, match="kv_transfer_params: got"):
-        read(said)
+        read(given)
 
 
 def test_a_missing_identifier_is_named() -> None:

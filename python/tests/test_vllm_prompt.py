@@ -1,4 +1,4 @@
-"""Which requests are the same prompt to both sides."""
+"""Which requests have the same prompt hash."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from kvferry.vllm.prompt import describe
 
 
 def hashed(name: str, path: str) -> bytes:
-    """Returns the hash of a request that an adapter answers."""
+    """Returns the hash of a request that uses an adapter."""
     sampling = SimpleNamespace(skip_reading_prefix_cache=False)
     adapter = SimpleNamespace(lora_name=name, lora_path=path)
     request = SimpleNamespace(
@@ -21,7 +21,7 @@ def hashed(name: str, path: str) -> bytes:
 
 
 @pytest.mark.parametrize("path", ["/elsewhere/sql-2", "sql-2", "org/sql-2", "/adapters/sql-2/"])
-def test_an_adapter_may_lie_in_another_folder(path: str) -> None:
+def test_the_parent_directory_of_an_adapter_does_not_affect_the_hash(path: str) -> None:
     assert hashed("sql", path) == hashed("sql", "/adapters/sql-2")
 
 

@@ -41,8 +41,8 @@ class Side:
     """A worker and its cache."""
 
     def __init__(self, node: Node, role: Any, early: int, model: Model) -> None:
-        """early: staging pages for what is only offered."""
-        # As vLLM has it on CPUs: of each head the keys, transposed, and then the values.
+        """early: staging pages for offered requests."""
+        # vLLM's CPU layout: each head has its keys, transposed, and then its values.
         self.cache = np.zeros((2, LAYERS, BLOCKS, HEADS, TOKENS * ELEMENTS), np.float32)
         keys = self.cache[0].reshape(LAYERS, BLOCKS, HEADS, ELEMENTS, TOKENS).transpose(0, 1, 4, 2, 3)
         values = self.cache[1].reshape(LAYERS, BLOCKS, HEADS, TOKENS, ELEMENTS).transpose(0, 1, 3, 2, 4)
@@ -65,9 +65,9 @@ class Side:
         return np.stack([view[:, blocks].reshape(LAYERS, -1, HEADS, ELEMENTS)[:, :tokens] for view in self.views])
 
     def write(self, blocks: list[int], seed: int) -> None:
-        chance = np.random.default_rng(seed)
+        rng = np.random.default_rng(seed)
         for view in self.views:
-            view[:, blocks] = chance.random((LAYERS, len(blocks), TOKENS, HEADS, ELEMENTS))
+            view[:, blocks] = rng.random((LAYERS, len(blocks), TOKENS, HEADS, ELEMENTS))
 
 
 class Pair:
@@ -120,14 +120,14 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
 
 @pytest.fixture(scope="module")
 def offering(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
-    """A pair of which decode has five pages for what prefill offers."""
+    """A pair in which decode has five staging pages for offers."""
     made = Pair(tmp_path_factory.mktemp("offering"), early=5)
     yield made
     made.close()
 
 
 def send(pair: Pair, room: int, prompt: Prompt, blocks: list[int], ends: list[int]) -> None:
-    """Plays prefill's steps, each up to a token, and spoils the blocks after each: vLLM may use them for another request."""
+    """Runs one prefill step per entry of `ends`. Overwrites the blocks after each step, as vLLM may reuse them."""
     sender = pair.prefill.made
     sender.open(Open("p", room, prompt, 20.0))
     first = 0
@@ -165,7 +165,7 @@ def test_a_cache_arrives_though_its_blocks_are_used_again(pair: Pair, first: str
 
 
 @pytest.mark.parametrize(("pp", "dp", "in_step"), [(1, 1, False), (2, 1, True), (1, 2, True)])
-def test_others_wait_for_each_step(pp: int, dp: int, in_step: bool) -> None:
+def test_pipeline_and_data_parallel_workers_run_in_step(pp: int, dp: int, in_step: bool) -> None:
     transfer = SimpleNamespace(
         engine_id="d", is_kv_producer=False, is_kv_consumer=True, get_from_extra_config=lambda name, default: default
     )
@@ -189,10 +189,10 @@ def test_an_idle_worker_waits_if_no_other_server_waits_for_it(in_step: bool) -> 
 
 
 def test_an_idle_worker_waits_for_a_copy(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Else vLLM's busy loop takes the time of the thread that copies."""
+    """Otherwise vLLM's busy loop would starve the copier thread."""
     monkeypatch.setattr(receiver, "COPY_PATIENCE", 30.0)
     room, prompt, passed = next(pair.rooms), Prompt(18, b"h"), threading.Event()
-    section = pair.decode.engine._means.pool.sections[0]
+    section = pair.decode.engine._resources.pool.sections[0]
     copy_in = section.copy_in
     monkeypatch.setattr(section, "copy_in", lambda *arguments: (passed.wait(), copy_in(*arguments)))
     receive(pair, room, prompt, [7, 6, 20, 21, 22])
@@ -234,7 +234,7 @@ def test_a_missing_block_is_noticed(pair: Pair) -> None:
 
 
 @pytest.mark.parametrize("staged", [False, True])
-def test_what_decode_drops_prefill_does_not_keep(pair: Pair, staged: bool) -> None:
+def test_a_drop_at_decode_frees_the_pages_at_prefill(pair: Pair, staged: bool) -> None:
     room, prompt = next(pair.rooms), Prompt(8, b"h")
     if staged:
         send(pair, room, prompt, [1, 2], [8])
@@ -250,7 +250,7 @@ def test_what_decode_drops_prefill_does_not_keep(pair: Pair, staged: bool) -> No
     assert pair.ended(pair.prefill) == ["p"]
 
 
-def test_what_prefill_drops_decode_does_not_wait_for(pair: Pair) -> None:
+def test_a_drop_at_prefill_fails_the_load_at_decode(pair: Pair) -> None:
     prompt = Prompt(8, b"h")
     room = next(pair.rooms)
     receive(pair, room, prompt, [1, 2])
@@ -283,8 +283,8 @@ def test_decode_has_the_cache_before_prefill_ends_its_step(pair: Pair) -> None:
 
 
 @pytest.mark.parametrize("device", [None, "cuda"])
-def test_the_pages_of_a_chunk_are_looked_at_once_for_all_layers(pair: Pair, monkeypatch: pytest.MonkeyPatch, device: str | None) -> None:
-    """Else long prompts of deep models keep the thread of the model busy."""
+def test_a_chunk_is_planned_once_for_all_layers(pair: Pair, monkeypatch: pytest.MonkeyPatch, device: str | None) -> None:
+    """Otherwise long prompts on deep models would keep the model's thread busy."""
     prompt, room, sender = Prompt(18, b"h"), next(pair.rooms), pair.prefill.made
     source, target = [3, 9, 4, 5, 1], [7, 6, 20, 21, 22]
     pair.prefill.write(source, room)
@@ -294,8 +294,8 @@ def test_the_pages_of_a_chunk_are_looked_at_once_for_all_layers(pair: Pair, monk
         plain = getattr(owner, name)
         monkeypatch.setattr(owner, name, lambda *arguments: (calls.update([name]), plain(*arguments))[1])
 
-    monkeypatch.setattr(pair.prefill.engine._means.pool, "device", device)
-    for owner, name in ((Sending, "_extend"), (Sending, "_parts"), (pair.prefill.engine._means.pool.sections[0], "selections")):
+    monkeypatch.setattr(pair.prefill.engine._resources.pool, "device", device)
+    for owner, name in ((Sending, "_extend"), (Sending, "_parts"), (pair.prefill.engine._resources.pool.sections[0], "selections")):
         count(owner, name)
     receive(pair, room, prompt, target)
     sender.open(Open("p", room, prompt, 20.0))
@@ -327,15 +327,15 @@ def test_layers_that_use_the_cache_of_others_change_nothing(pair: Pair) -> None:
     assert pair.ended(pair.decode) == ["d"]
 
 
-def test_prefill_hears_that_decode_has_pages(pair: Pair) -> None:
-    """Also where its own pool is full: then it is this that decides whose turn it is."""
+def test_prefill_reports_a_grant_from_decode(pair: Pair) -> None:
+    """This holds even if prefill's pool is full, because grants then decide which request goes next."""
     prompt, room = Prompt(8, b"h"), next(pair.rooms)
     pair.prefill.made.open(Open("large", next(pair.rooms), Prompt(80, b"h"), 20.0))
     pair.prefill.made.open(Open("p", room, prompt, 20.0))
     assert pair.prefill.made.granted() == []
     receive(pair, room, prompt, [1, 2])
     until(lambda: pair.prefill.made.granted() == ["p"])
-    assert pair.prefill.made.granted() == [], "it is said once"
+    assert pair.prefill.made.granted() == [], "it is reported once"
     for name in ("large", "p"):
         pair.prefill.made.drop(Drop(name, "the test is over"))
         assert pair.ended(pair.prefill) == [name]

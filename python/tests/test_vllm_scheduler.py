@@ -23,14 +23,14 @@ FROM = {"do_remote_prefill": True, "remote_request_id": "r", "remote_engine_id":
 
 
 class Status(enum.Enum):
-    """As vLLM names them."""
+    """Request statuses, with vLLM's names."""
 
     FINISHED_LENGTH_CAPPED = 1
     FINISHED_ABORTED = 2
 
 
 def request(name: str, length: int, params: Any, **more: Any) -> Any:
-    """Returns what the connector reads of a request."""
+    """Returns a fake request with the fields that the connector reads."""
     fields = {
         "request_id": name,
         "kv_transfer_params": params,
@@ -48,7 +48,7 @@ def request(name: str, length: int, params: Any, **more: Any) -> Any:
 
 
 class Server:
-    """A server whose cache has as many blocks as it wants. Each request gets blocks of its own."""
+    """A server with unlimited cache blocks. Each request gets its own."""
 
     def __init__(self, **more: Any) -> None:
         self.scheduler = Scheduler(dataclasses.replace(SETUP, **more))
@@ -61,7 +61,7 @@ class Server:
         return made
 
     def schedule(self, made: Any, computed: int = 0) -> int | None:
-        """Has a request scheduled; returns how many tokens are loaded, or None if it has to wait."""
+        """Schedules a request. Returns the number of tokens to load, or None if it must wait."""
         loaded = self.scheduler.match(made.request_id, computed)
         if loaded is not None:
             blocks = -(-made.num_prompt_tokens // SIZE)
@@ -77,7 +77,7 @@ class Server:
         return self.scheduler.finish(made, [self.blocks.get(made.request_id, [])])
 
 
-def test_a_prompt_leaves_chunk_by_chunk() -> None:
+def test_a_prompt_is_sent_chunk_by_chunk() -> None:
     server = Server()
     made = server.new("a", 11, TO_PREFILL)
     assert server.schedule(made) == 0
@@ -88,13 +88,13 @@ def test_a_prompt_leaves_chunk_by_chunk() -> None:
     assert server.step(a=7) == []
     (last,) = server.step(a=11)
     assert (last.first, last.tokens, last.blocks, last.last) == (0, 11, [blocks], True)
-    assert server.step(a=12) == [], "answered tokens stay here"
+    assert server.step(a=12) == [], "generated tokens are not sent"
     answer = server.finish(made)
     assert answer["remote_request_id"] == "a"
     assert first[0].room == room_of("a")
 
 
-def test_after_a_preemption_nothing_leaves_twice() -> None:
+def test_nothing_is_sent_twice_after_a_preemption() -> None:
     server = Server()
     made = server.new("a", 11, TO_PREFILL)
     server.schedule(made)
@@ -105,7 +105,7 @@ def test_after_a_preemption_nothing_leaves_twice() -> None:
     assert (last.first, last.tokens, last.last) == (0, 11, True)
 
 
-def test_a_request_that_ends_before_its_prompt_is_given_up() -> None:
+def test_a_request_that_ends_during_prefill_is_dropped() -> None:
     server = Server()
     made = server.new("a", 11, TO_PREFILL)
     server.schedule(made)
@@ -116,7 +116,7 @@ def test_a_request_that_ends_before_its_prompt_is_given_up() -> None:
     assert "aborted" in call.reason
 
 
-def test_decode_hears_of_a_request_that_prefill_never_began() -> None:
+def test_decode_is_notified_of_a_request_that_prefill_never_began() -> None:
     server = Server()
     server.finish(server.new("a", 11, {**TO_PREFILL, "transfer_id": "x"}), Status.FINISHED_ABORTED)
     server.finish(server.new("b", 11, TO_PREFILL), Status.FINISHED_ABORTED)  # decode does not know of it
@@ -128,11 +128,11 @@ def test_decode_hears_of_a_request_that_prefill_never_began() -> None:
 
 
 def test_two_full_pools_do_not_wait_for_each_other() -> None:
-    """Both sides are asked at once, and decode lets in others first."""
+    """The router contacts both sides at once, and decode admits the requests in a different order."""
     server = Server(staging_blocks=10, early_blocks=4, workers=2)  # the longest request has 6
     a, b, c = (server.new(name, 16, {**TO_PREFILL, "transfer_id": name}) for name in "abc")
     assert server.schedule(a) == 0
-    assert server.schedule(b) is None, "decode may be full of what has no room here then"
+    assert server.schedule(b) is None, "space must remain for a request that decode has granted"
     server.scheduler.grant({"c": 1})
     assert server.schedule(c) is None, "one rank of decode has pages for it"
     server.scheduler.grant({"c": 1})
@@ -142,7 +142,7 @@ def test_two_full_pools_do_not_wait_for_each_other() -> None:
     assert server.schedule(b) == 0
 
 
-def test_a_room_that_fails_before_its_turn_keeps_no_place() -> None:
+def test_a_room_that_fails_while_queued_leaks_no_reservation() -> None:
     """Workers open the rooms that decode may ask for at once. One may fail while the request is still in vLLM's queue."""
     server = Server(workers=2)
     made = server.new("a", 24, {**TO_PREFILL, "transfer_id": "x"})
@@ -158,7 +158,7 @@ def test_a_room_that_fails_before_its_turn_keeps_no_place() -> None:
     assert server.schedule(other) == 0
 
 
-def test_what_decode_has_given_up_needs_no_place() -> None:
+def test_a_request_that_decode_aborted_needs_no_reservation() -> None:
     server = Server(workers=2)
     assert server.schedule(server.new("a", 40, TO_PREFILL)) == 0
     other = server.new("b", 40, {**TO_PREFILL, "transfer_id": "x"})
@@ -170,7 +170,7 @@ def test_what_decode_has_given_up_needs_no_place() -> None:
     assert server.schedule(server.new("c", 40, TO_PREFILL)) == 0
 
 
-def test_what_decode_has_no_room_for_makes_place_for_what_it_has(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_ungranted_request_is_released_for_a_granted_one(monkeypatch: pytest.MonkeyPatch) -> None:
     clock = [1000.0]
     monkeypatch.setattr(time, "monotonic", lambda: clock[0])
     server = Server(staging_blocks=6, early_blocks=0)  # one of the longest requests
@@ -189,13 +189,13 @@ def test_what_decode_has_no_room_for_makes_place_for_what_it_has(monkeypatch: py
     assert server.schedule(b) == 0
 
 
-def test_a_full_pool_has_requests_wait_in_order() -> None:
+def test_requests_wait_for_a_full_pool_in_order() -> None:
     server = Server(workers=2)
     large = [server.new(name, 24, TO_PREFILL) for name in "ab"]
     small = server.new("c", 4, TO_PREFILL)
     assert server.schedule(large[0]) == 0
     assert server.schedule(large[1]) is None
-    assert server.schedule(small) is None, "it would keep out the large one"
+    assert server.schedule(small) is None, "it would starve the large one"
     server.step(a=24)
     server.finish(large[0])
     assert server.schedule(large[1]) is None, "the workers still have its cache"
@@ -206,7 +206,7 @@ def test_a_full_pool_has_requests_wait_in_order() -> None:
     assert server.schedule(small) == 0
 
 
-def test_what_nobody_asks_for_keeps_others_out_for_a_while_only(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unfetched_cache_blocks_others_only_for_its_lease(monkeypatch: pytest.MonkeyPatch) -> None:
     server = Server()
     clock = [1000.0]
     monkeypatch.setattr(time, "monotonic", lambda: clock[0])
@@ -221,12 +221,12 @@ def test_what_nobody_asks_for_keeps_others_out_for_a_while_only(monkeypatch: pyt
     assert server.schedule(second) is None
     assert server.step() == [Release("a")]
     assert server.schedule(second) is None
-    assert server.step() == [], "it is said once"
+    assert server.step() == [], "it is released once"
     server.scheduler.end({"a": 1}, {})
     assert server.schedule(second) == 0
 
 
-def test_a_name_that_comes_again_is_counted_once() -> None:
+def test_a_reused_name_is_counted_once() -> None:
     server = Server()
     for _ in range(3):
         made = server.new("a", 16, TO_PREFILL)
@@ -237,7 +237,7 @@ def test_a_name_that_comes_again_is_counted_once() -> None:
     assert server.schedule(server.new("b", 40, TO_PREFILL)) == 0
 
 
-def test_a_request_that_waited_and_left_keeps_nobody_out() -> None:
+def test_an_aborted_waiting_request_blocks_no_others() -> None:
     server = Server()
     first, second, third = (server.new(name, length, TO_PREFILL) for name, length in (("a", 24), ("b", 24), ("c", 4)))
     server.schedule(first)
@@ -292,7 +292,7 @@ def test_the_second_request_of_a_room_waits_for_the_first() -> None:
 
 
 def test_one_request_of_a_room_is_chosen_before_it_has_blocks() -> None:
-    """vLLM may say some steps later which blocks a request has that is to be loaded."""
+    """vLLM may allocate the blocks for a load several steps after the match."""
     server = Server()
     first, second = server.new("a", 11, FROM), server.new("b", 11, FROM)
     for _ in range(2):
@@ -312,7 +312,7 @@ def test_the_second_request_goes_on_if_the_first_is_aborted() -> None:
     assert server.schedule(second) == 0
 
 
-def test_prefill_hears_once_that_nobody_will_ask() -> None:
+def test_a_room_is_declined_once_when_its_last_request_ends() -> None:
     server = Server()
     first, second = server.new("a", 11, FROM), server.new("b", 11, FROM)
     server.finish(first, Status.FINISHED_ABORTED)
@@ -336,7 +336,7 @@ def test_wrong_parameters_are_logged_once_and_the_request_is_computed(params: An
     assert "want" in line
 
 
-def test_a_server_does_only_what_its_role_says() -> None:
+def test_a_server_ignores_parameters_for_the_other_role() -> None:
     server = Server(sends=False)
     assert server.schedule(server.new("a", 11, TO_PREFILL)) == 0
     server = Server(receives=False)

@@ -11,7 +11,7 @@ from test_vllm_scheduler import FROM, SIZE, TO_PREFILL, Server, request
 
 
 class Shortened(SimpleNamespace):
-    """A request of which vLLM keeps more than the connector reads."""
+    """A fake request with the additional fields that `prompt.shorten` changes."""
 
     def update_block_hashes(self) -> None:
         self.block_hashes += range(len(self.block_hashes), len(self._all_token_ids) // SIZE)
@@ -25,7 +25,7 @@ def with_state(server: Server, name: str, length: int, params: Any, **more: Any)
 
 
 @pytest.mark.parametrize("length", [8, 10, 13])
-def test_with_state_the_last_token_of_a_prompt_is_decodes(length: int) -> None:
+def test_with_state_decode_computes_the_last_prompt_token(length: int) -> None:
     server = Server(has_state=True)
     made = with_state(server, "a", length, TO_PREFILL)
     assert (made.num_prompt_tokens, made.prompt_token_ids, made.max_tokens) == (length - 1, list(range(length - 1)), 1)
@@ -41,7 +41,7 @@ def test_with_state_the_last_token_of_a_prompt_is_decodes(length: int) -> None:
     assert (call.room, call.prompt, call.prefix) == (opened.room, opened.prompt, 4)
 
 
-def test_with_state_nothing_of_one_token_moves() -> None:
+def test_with_state_a_one_token_prompt_is_not_transferred() -> None:
     server = Server(has_state=True)
     made = with_state(server, "a", 1, {**TO_PREFILL, "transfer_id": "x"})
     assert made.num_prompt_tokens == 1
@@ -51,8 +51,8 @@ def test_with_state_nothing_of_one_token_moves() -> None:
     assert server.schedule(with_state(server, "b", 1, FROM)) == 0
 
 
-def test_with_state_prefill_answers_for_each_token_of_a_prompt() -> None:
-    """vLLM asks for the probability of all, and computes them at decode again."""
+def test_with_state_a_request_for_prompt_logprobs_is_not_transferred() -> None:
+    """vLLM needs the probability of every prompt token, so decode recomputes the prompt."""
     server = Server(has_state=True)
     asked = SimpleNamespace(skip_reading_prefix_cache=True, seed=None)
     made = with_state(server, "a", 10, TO_PREFILL, sampling_params=asked)
@@ -63,7 +63,7 @@ def test_with_state_prefill_answers_for_each_token_of_a_prompt() -> None:
     assert server.schedule(with_state(server, "b", 10, FROM, sampling_params=asked)) == 0
 
 
-def test_a_pool_has_state_of_so_many_requests() -> None:
+def test_state_slots_limit_concurrent_requests() -> None:
     server = Server(has_state=True)
     made = [with_state(server, name, 5, TO_PREFILL) for name in "abc"]
     assert [server.schedule(one) for one in made] == [0, 0, None]

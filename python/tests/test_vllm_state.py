@@ -19,16 +19,16 @@ KEYS = 16  # channels of queries, and of keys; with one group of Mamba 2, on eac
 
 
 def whole(kind: str) -> list[Any]:
-    """Returns the parts of a convolution's state, and the matrices, of a model on one rank, indexed by block and channel or head."""
-    chance = torch.Generator().manual_seed(1)
+    """Returns the unsharded convolution state parts and matrices, indexed by block and by channel or head."""
+    rng = torch.Generator().manual_seed(1)
     sizes = {"GDN_ATTN": [KEYS, KEYS, VALUES], "MAMBA2": [VALUES, KEYS, KEYS], "MAMBA1": [VALUES], "SHORT_CONV": [VALUES], "LINEAR": []}
-    parts = [torch.randint(1, 9999, (BLOCKS, size, INPUTS), generator=chance).float() for size in sizes[kind]]
+    parts = [torch.randint(1, 9999, (BLOCKS, size, INPUTS), generator=rng).float() for size in sizes[kind]]
     shape = (VALUES, DEPTH) if kind == "MAMBA1" else (HEADS, WIDTH, DEPTH)
-    return [parts, None if kind == "SHORT_CONV" else torch.randint(1, 9999, (BLOCKS, *shape), generator=chance).float()]
+    return [parts, None if kind == "SHORT_CONV" else torch.randint(1, 9999, (BLOCKS, *shape), generator=rng).float()]
 
 
 def layer(kind: str, ranks: int, rank: int, groups: int, inputs_first: bool) -> Any:
-    """Returns a layer as a rank of vLLM has it."""
+    """Returns one vLLM rank's shard of a layer."""
     parts, matrices = whole(kind)
     shared = groups == 1 and kind == "MAMBA2"
     held = [part if shared and at else part.chunk(ranks, 1)[rank] for at, part in enumerate(parts)]
@@ -54,7 +54,7 @@ def layout(made: Any, ranks: int = 1, rank: int = 0, groups: int = 0, inputs_fir
 @pytest.mark.parametrize(
     ("kind", "groups"), [("GDN_ATTN", 0), ("MAMBA2", 2), ("MAMBA2", 1), ("MAMBA1", 0), ("SHORT_CONV", 0), ("LINEAR", 0)]
 )
-def test_ranks_have_the_heads_of_one_alone(kind: str, groups: int, inputs_first: bool) -> None:
+def test_each_rank_holds_its_slice_of_the_unsharded_state(kind: str, groups: int, inputs_first: bool) -> None:
     alone = layout(layer(kind, 1, 0, groups, False), groups=groups)
     assert alone.windows == [None]
     assert all(component.slot and tuple(component.layers) == (4,) for component in alone.components)
@@ -68,7 +68,7 @@ def test_ranks_have_the_heads_of_one_alone(kind: str, groups: int, inputs_first:
             assert torch.equal(array, want[:, :, :, part.head_low : part.head_low + heads])
 
 
-def test_state_that_is_not_known_is_refused_by_name() -> None:
+def test_unsupported_state_is_refused_by_name() -> None:
     made = layer("GDN_ATTN", 1, 0, 0, False)
     for wrong in (
         {"mamba_type": SimpleNamespace(name="NEW")},

@@ -21,7 +21,7 @@ class BuildProgram(BuildHookInterface):  # type: ignore[type-arg]
         if go is None:
             wanted = next(line for line in Path(self.root, "go.mod").read_text().splitlines() if line.startswith("go "))
             sys.exit(f"kvferry: its program is written in Go, and there is no go on PATH: install Go {wanted[3:]} or newer, and try again")
-        if version == "editable":  # where the package is used from
+        if version == "editable":  # the package is imported from the source tree
             folder = Path(self.root, "python", "kvferry", "bin")
         else:
             folder = self.folder = Path(tempfile.mkdtemp())

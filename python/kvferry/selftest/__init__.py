@@ -1,5 +1,5 @@
 """Checks an installation, and prints a report that can be sent to others: python -m kvferry.selftest
 
-Two processes attach an engine each, every one to a node of its own, and hand rooms over. Both know
-from a seed what prefill's memory holds, so decode compares every byte of its own.
+Two processes each attach an engine to a separate node and transfer rooms. Prefill's memory is
+generated from a seed, so decode can verify every byte.
 """

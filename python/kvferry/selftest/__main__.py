@@ -18,16 +18,16 @@ from pathlib import Path
 from .. import program
 from . import speed
 from .load import LOADS
-from .side import play
+from .side import run_side
 
-SECONDS = 60.0  # for one run of both sides; on an idle machine it takes one or two
+SECONDS = 60.0  # limit for one run, which takes 1 to 2 s on an idle machine
 
-# Of the user's settings only those that say how data travels: the test is a cluster of its own.
+# The test forms its own cluster, so it inherits only the user's data transport settings.
 SETTINGS = ("KVFERRY_PROVIDERS", "KVFERRY_CHECKSUM", "KVFERRY_RDMA_DEVICE")
 
 
 def versions() -> Iterator[str]:
-    """Yields what a reader of the report needs to know of the machine."""
+    """Yields the software versions and machine details for the report."""
     for name in ("kvferry", "protobuf", "numpy", "torch", "sglang", "vllm"):
         try:
             yield f"{name} {importlib.metadata.version(name)}"
@@ -39,9 +39,9 @@ def versions() -> Iterator[str]:
 
 
 def run(device: str, load: str = "check", providers: str = "") -> float:
-    """Plays both sides and prints how it went; returns the GB/s that decode received, or 0 if anything is wrong.
+    """Runs both sides and prints the result. Returns the GB/s that decode received, or 0 on failure.
 
-    providers: what carries the data, if not what the user has set.
+    providers: overrides the user's provider setting.
     """
     with tempfile.TemporaryDirectory(prefix="kvferry-") as folder:
         environment = {name: value for name, value in os.environ.items() if not name.startswith("KVFERRY_") or name in SETTINGS}
@@ -57,17 +57,17 @@ def run(device: str, load: str = "check", providers: str = "") -> float:
         good, received = True, 0.0
         for side, process in sides.items():
             try:
-                said = process.communicate(timeout=max(1.0, end - time.monotonic()))[0]
+                output = process.communicate(timeout=max(1.0, end - time.monotonic()))[0]
             except subprocess.TimeoutExpired:
                 process.kill()
-                said = process.communicate()[0]
-                print(f"{side}: no end within {SECONDS:g} s")
+                output = process.communicate()[0]
+                print(f"{side}: timed out after {SECONDS:g} s")
             log_text = Path(folder, side).read_text()
-            if process.returncode != 0 or not said:
+            if process.returncode != 0 or not output:
                 good = False
                 print(f"{side}: FAILED; the end of its log:\n{log_text[-4000:]}")
                 continue
-            r = json.loads(said)
+            r = json.loads(output)
             good = good and r["complete"] == LOADS[load].rooms and r["wrong"] == 0
             by = "/".join(sorted(set(re.findall('"provider": "([a-z]+)"', log_text)))) or "nothing"
             rooms = f"{r['complete']} of {LOADS[load].rooms} rooms complete in {r['rooms_seconds']:.3f} s"
@@ -79,7 +79,7 @@ def run(device: str, load: str = "check", providers: str = "") -> float:
 
 
 def measure(device: str) -> bool:
-    """Prints how fast staged requests travel, beside what each part of the way does alone; returns whether all is well."""
+    """Prints the throughput of staged requests and of each stage alone. Returns True on success."""
     out, back = speed.copies(device)
     for provider in ("shm", "tcp"):
         staged = run(device, "speed", provider)
@@ -93,7 +93,7 @@ def measure(device: str) -> bool:
 
 
 def check(device: str) -> bool:
-    """Prints the whole report; returns whether all is well."""
+    """Prints the whole report. Returns True on success."""
     print("KVFerry selftest:", ", ".join(versions()))
     if device not in ("shared", "cpu"):
         try:
@@ -105,7 +105,7 @@ def check(device: str) -> bool:
             return False
     print("program: ", subprocess.run([program.path(), "version"], capture_output=True, text=True, check=True).stdout.strip())
     good = run(device) > 0 and (device == "shared" or measure(device))
-    print("Every byte is where it belongs." if good else "FAILED: this installation does not work; the lines above say where.")
+    print("Every byte is where it belongs." if good else "FAILED: this installation does not work; see the errors above.")
     return good
 
 
@@ -120,7 +120,7 @@ def main() -> None:
     )
     arguments = parser.parse_args()
     if arguments.side:
-        print(json.dumps(play(arguments.side, arguments.device, LOADS[arguments.load], SECONDS)))
+        print(json.dumps(run_side(arguments.side, arguments.device, LOADS[arguments.load], SECONDS)))
     elif not check(arguments.device):
         sys.exit(1)
 

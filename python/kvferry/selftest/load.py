@@ -1,4 +1,4 @@
-"""What the two engines of the selftest have in their caches, and hand over."""
+"""The cache contents and requests of the selftest."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Request:
 
 @dataclass(frozen=True)
 class Load:
-    """The caches, which are alike on both sides, and the requests."""
+    """The cache shape, which is the same on both sides, and the requests."""
 
     rooms: int
     shortest: int  # tokens of a request
@@ -56,23 +56,23 @@ class Load:
         return Model("selftest", [Component(name, range(self.layers), self.heads, self.head_bytes, "uint8") for name in COMPONENTS])
 
     def source(self) -> bytes:
-        """Returns what prefill's cache holds. It repeats, but not after a multiple of a row."""
+        """Returns the content of prefill's cache. Its period is not a multiple of the row size."""
         block = random.Random(2).randbytes(1_000_003)
         return (block * (self.memory // len(block) + 1))[: self.memory]
 
     def requests(self) -> Iterator[Request]:
-        """Yields what both sides play."""
-        chance = random.Random(1)
+        """Yields the requests, which are the same on both sides."""
+        rng = random.Random(1)
         free = list(range(1, self.pages))
-        chance.shuffle(free)
+        rng.shuffle(free)
         for number in range(1, self.rooms + 1):
-            length = chance.randint(self.shortest, self.longest)
+            length = rng.randint(self.shortest, self.longest)
             pages = -(-length // self.tokens)
             taken, free = free[:pages], free[pages:]
-            yield Request(number, length, chance.sample(range(self.pages), pages), taken)
+            yield Request(number, length, rng.sample(range(self.pages), pages), taken)
 
     def wrong_rows(self, got: bytes) -> int:
-        """Returns how many rows of decode's cache are not as they must be, those that no room may write among them."""
+        """Counts the wrong rows in decode's cache, including rows that must remain untouched."""
         source, want, row = self.source(), bytearray(self.memory), self.row
         for r in self.requests():
             for tensor in range(0, self.memory, self.tensor):

@@ -13,7 +13,7 @@ from .load import COMPONENTS, Load
 
 
 def shared(load: Load, content: bytes) -> tuple[Sequence[Tensor], Callable[[], bytes]]:
-    """Makes a cache that the node maps; returns what describes it, and what reads it."""
+    """Creates a cache that the node maps. Returns its tensors and a function that reads it."""
     region = Region(load.memory)
     region[: load.memory] = content
     tensors = []
@@ -24,7 +24,7 @@ def shared(load: Load, content: bytes) -> tuple[Sequence[Tensor], Callable[[], b
 
 
 def staged(load: Load, content: bytes, device: str) -> tuple[Pool, Callable[[], bytes]]:
-    """Makes a cache that the node cannot map; returns its staging pool, and what reads it."""
+    """Creates a cache that the node cannot map. Returns its staging pool and a function that reads it."""
     cache: Any
     if device == "cpu":
         import numpy
@@ -40,8 +40,8 @@ def staged(load: Load, content: bytes, device: str) -> tuple[Pool, Callable[[], 
     return pool, lambda: bytes((cache if device == "cpu" else cache.cpu().numpy()).tobytes())
 
 
-def play(side: str, device: str, load: Load, seconds: float) -> dict[str, Any]:
-    """Is one of the two engines; returns what the report says of it.
+def run_side(side: str, device: str, load: Load, seconds: float) -> dict[str, Any]:
+    """Runs one of the two engines and returns its results.
 
     device: where the cache is. shared: in memory that the node maps.
     seconds: the limit of each room.

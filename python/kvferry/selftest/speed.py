@@ -1,4 +1,4 @@
-"""Measures the parts of a staged transfer alone: plain copies from and to the cache's device, and what the nodes move."""
+"""Measures each stage of a staged transfer alone: the copies from and to the device, and the provider."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from .. import program
 from .load import SPEED
 
 BYTES = 256 << 20  # of one copy
-ROUNDS = 3  # of which the fastest counts
+ROUNDS = 3  # the fastest round counts
 
 
 def copies(device: str) -> tuple[float, float]:
@@ -36,8 +36,8 @@ def provider(name: str) -> float:
     """Returns the GB/s that a provider moves from one process to another."""
     command = [program.path(), "bench", "transport", "--provider", name, "--block", str(SPEED.page), "--pool", "256MiB"]
     command += ["--seconds", "0.3", "--rounds", str(ROUNDS), "-o", "json"]
-    said = subprocess.run(command, capture_output=True, text=True, check=True, timeout=60)
-    return float(json.loads(said.stdout)["gb_per_s"])
+    result = subprocess.run(command, capture_output=True, text=True, check=True, timeout=60)
+    return float(json.loads(result.stdout)["gb_per_s"])
 
 
 def _fastest(copy: Callable[[], None]) -> float:

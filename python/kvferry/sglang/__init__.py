@@ -13,15 +13,15 @@ import logging
 
 log = logging.getLogger("kvferry")
 
-# The names that this package hooks are SGLang's own, and no promise of it.
+# This package hooks SGLang internals, which may change in any version.
 TESTED = ("0.5.23",)
 
 
 def activate() -> None:
     """Adds the transfer backend to SGLang.
 
-    SGLang logs an exception of a plug-in and goes on without it; its command line then calls
-    `kvferry` an invalid choice. So the choice comes first, and the rest is only imported after it.
+    If a plug-in raises, SGLang logs the exception, continues, and rejects `kvferry` as an invalid
+    choice. The choice is therefore registered before anything else is imported.
     """
     from sglang.srt.arg_groups import choices
 

@@ -1,4 +1,4 @@
-"""Describes what SGLang's pools have of each token: keys and values or latents, their scales, and the keys of an indexer."""
+"""Describes the per-token data in SGLang's pools: keys and values or latents, their scales, and indexer keys."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from .part import DTYPES, Layers, Part, dtype_name
 
 @dataclass(frozen=True)
 class Rows:
-    """What a pool has of each token and head in some layers."""
+    """One kind of per-token, per-head data in a set of layers."""
 
     layers: Sequence[int]  # of the whole model
     bytes: int
@@ -26,9 +26,9 @@ class Rows:
 def describe(
     pool: Any, prefix: str, layers: Layers, heads: int, window: int, rank: Rank, size: Size, indexed: Collection[int] = ()
 ) -> list[Part]:
-    """Describes a pool of layers that are alike.
+    """Describes a pool whose layers have the same layout.
 
-    prefix: of the names of its components.
+    prefix: prepended to the component names.
     heads: of the whole model.
     window: tokens that the pool keeps; 0: all.
     indexed: layers of the model that have keys of an indexer.
@@ -39,7 +39,7 @@ def describe(
         return []
     _check(pool)
     if isinstance(pool, MHATokenToKVPool):
-        low = rank.tp * heads // size.tp  # with fewer heads than ranks, some ranks have the same one
+        low = rank.tp * heads // size.tp  # with fewer heads than ranks, some ranks share a head
         kinds = {
             "k": _rows(pool, pool.k_buffer, pool.k_scale_buffer, pool.head_dim, layers),
             "v": _rows(pool, pool.v_buffer, pool.v_scale_buffer, pool.v_head_dim, layers),
@@ -59,18 +59,18 @@ def describe(
 
 
 def facts(pool: Any) -> dict[str, str]:
-    """Returns what rows of equal size depend on."""
+    """Returns the settings that affect the content of rows but not their size."""
     from sglang.srt.runtime_context import get_platform
 
     if getattr(getattr(pool, "quant_method", None), "name", "") != "nvfp4":
         return {}
-    # The two have scales that differ by a factor.
+    # The scales on SM100 differ from those on other GPUs by a factor.
     return {"GPU of the nvfp4 cache": "SM100" if get_platform().is_sm100 else "another than SM100"}
 
 
 def _rows(pool: Any, buffers: Sequence[torch.Tensor], scales: Sequence[torch.Tensor] | None, width: int, layers: Layers) -> dict[str, Rows]:
     """Returns keys, values or latents, and their scales where they are quantized in blocks."""
-    # SGLang's tensors have a row for each token. Here the rows of a page are together.
+    # SGLang's tensors have one row per token. Group the rows by page.
     arrays = {layer: buffer.unflatten(0, (-1, pool.page_size)) for layer, buffer in zip(layers.rank, buffers, strict=True)}
     row_bytes = buffers[0][0, 0].nbytes if buffers else width * pool.store_dtype.itemsize  # two elements of 4 bits are a byte
     if scales is None:
@@ -106,7 +106,7 @@ def _index(pool: Any, layers: Layers, indexed: Collection[int]) -> dict[str, Row
 
 
 def _check(pool: Any) -> None:
-    """Raises UnsupportedError where rows are not where the number of their page says, or no row of bytes."""
+    """Raises UnsupportedError if rows cannot be addressed by page number or are not contiguous bytes."""
     from sglang.srt.layers.attention.dsa.utils import aiter_can_use_preshuffle_paged_mqa
     from sglang.srt.mem_cache.hisparse_memory_pool import HiSparseDSATokenToKVPool
     from sglang.srt.mem_cache.page_interleave_pool import PageInterleaveKVPoolMixin

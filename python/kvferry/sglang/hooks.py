@@ -1,6 +1,6 @@
-"""Where this package reaches into SGLang: functions that SGLang runs around its own.
+"""Hooks that wrap SGLang's functions.
 
-Each takes the original, leaves other backends as they are, and is named with its place in `register`.
+Each hook takes the original function and leaves other backends unchanged. `register` lists their targets.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ def register() -> None:
 
 
 def _add_member(enum: Any, name: str, value: str) -> None:
-    """Adds a member to an enum in place: SGLang makes members of its command line's words, and has no way to register one."""
+    """Adds a member to an enum in place. SGLang parses its command line into the enum and has no way to extend it."""
     if value in enum._value2member_map_:
         return
     member = object.__new__(enum)
@@ -59,19 +59,19 @@ def get_kv_class(original: Callable[..., Any], transfer_backend: Any, class_type
 
 
 def _moves() -> bool:
-    """Reports whether KVFerry is to move the cache of this server."""
+    """Reports whether this server uses KVFerry."""
     from sglang.srt.runtime_context import get_disagg
 
     return bool(get_disagg().disaggregation_transfer_backend == BACKEND and get_disagg().disaggregation_mode != "null")
 
 
 def get_kv_pool_cls(original: Callable[..., Any], platform: Any, *, kind: str) -> type | None:
-    """Returns a class of pools in shared memory, where the cache is to move and lies on the CPU."""
+    """Returns a shared-memory pool class if this server uses KVFerry with a CPU cache."""
     from sglang.srt.mem_cache import memory_pool
     from sglang.srt.runtime_context import get_device, get_memory
 
     found: type | None = original(platform, kind=kind)
-    if not _moves() or get_device().device != "cpu":  # SGLang keeps some functions for exactly its own classes
+    if not _moves() or get_device().device != "cpu":  # some SGLang features require its exact classes
         return found
     if found is None and not get_memory().enable_page_major_kv_layout:
         found = {"mha": memory_pool.MHATokenToKVPool, "mla": memory_pool.MLATokenToKVPool, "dsa": memory_pool.DSATokenToKVPool}.get(kind)
@@ -83,7 +83,7 @@ def get_kv_pool_cls(original: Callable[..., Any], platform: Any, *, kind: str) -
 
 
 def make_mamba_pool(original: Callable[..., None], pool: Any, *args: Any, **options: Any) -> None:
-    """Makes a pool of state in shared memory, where the cache is to move and lies on the CPU."""
+    """Creates the state pool in shared memory if this server uses KVFerry with a CPU cache."""
     import torch
 
     if _moves() and torch.device(options.get("device")).type == "cpu":
@@ -96,32 +96,32 @@ def make_mamba_pool(original: Callable[..., None], pool: Any, *args: Any, **opti
 
 
 def init_kv_manager(original: Callable[..., Any], queue: Any) -> Any:
-    """Attaches the manager of a queue, which has all that describes the cache."""
+    """Creates and attaches a queue's manager. The queue provides the cache description."""
     manager = original(queue)
     if queue.transfer_backend.value == BACKEND:
         manager.attach(queue)
         if not manager.prefill:
-            # SGLang takes pages back after a time, whoever may write them. With us it waits for `is_abort_release_safe`.
+            # SGLang reclaims pages after a timeout even if they may still be written. Make it wait for `is_abort_release_safe`.
             queue.transfer_queue.deferred_kv_release_timeout = math.inf
     return manager
 
 
 def add_to_prefill(original: Callable[..., None], queue: Any, req: Any, *args: Any, **more: Any) -> None:
-    """Says which request a new sender is for."""
+    """Binds a new sender to its request."""
     original(queue, req, *args, **more)
-    _introduce(queue, req, req.disagg_kv_sender)
+    _bind(queue, req, req.disagg_kv_sender)
 
 
 def add_to_decode(original: Callable[..., None], queue: Any, req: Any, is_retracted: bool = False, **more: Any) -> None:
-    """Says which request a new receiver is for."""
+    """Binds a new receiver to its request."""
     before = len(queue.queue)
     original(queue, req, is_retracted=is_retracted, **more)
     if not is_retracted:
-        _introduce(queue, req, queue.queue[-1].kv_receiver if len(queue.queue) > before else None)
+        _bind(queue, req, queue.queue[-1].kv_receiver if len(queue.queue) > before else None)
 
 
-def _introduce(queue: Any, request: Any, side: Any) -> None:
-    """Tells a sender or receiver which request it has. Without one this server refuses the request: the other side is told."""
+def _bind(queue: Any, request: Any, side: Any) -> None:
+    """Binds a sender or receiver to its request. If side is None, notifies the other side that this server refused the request."""
     from sglang.srt.disaggregation.utils import FAKE_BOOTSTRAP_HOST
 
     from .prompt import describe
@@ -135,17 +135,17 @@ def _introduce(queue: Any, request: Any, side: Any) -> None:
             queue.kv_manager.refuse(request, prompt)
         else:
             side.begin(prompt, request)
-    except Exception as error:  # it would end the server
-        log.exception("room %s", request.bootstrap_room)
+    except Exception as error:  # an exception would stop the server
+        log.exception("failed to set up room %s", request.bootstrap_room)
         if side is not None:
             side.give_up(f"KVFerry's plug-in for SGLang failed: {error!r}")
 
 
 def poll_and_all_reduce(original: Callable[..., list[int]], pollers: Sequence[Any], *groups: Any) -> list[int]:
-    """Has failed requests go on until no rank's pages can be read for a room that may still complete.
+    """Delays a request's failure while any rank's pages may be read for a room that can still complete.
 
-    One rank's failure makes all ranks take back their pages. Which requests failed is the same on all ranks,
-    so they all ask each other again, or none does.
+    A failure on one rank makes all ranks reclaim their pages. All ranks see the same failed requests,
+    so either all of them join the second all-reduce or none does.
     """
     from sglang.srt.disaggregation.base.conn import KVPoll
     from sglang.srt.disaggregation.utils import all_reduce_flags

@@ -1,4 +1,4 @@
-"""Describes SGLang's cache to a node: the model's, and what this rank holds of it."""
+"""Describes SGLang's cache to a node: the model's components and this rank's share."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from .part import Layers, Part
 
 
 def ranks(parallel: Any) -> tuple[Rank, Size]:
-    """Returns the place of this process among the ranks that share the cache, and their numbers.
+    """Returns this process's rank and the parallel sizes for the cache.
 
     Attention may have fewer tensor-parallel ranks than the rest of the model.
     """
@@ -26,23 +26,23 @@ def ranks(parallel: Any) -> tuple[Rank, Size]:
     return rank, Size(parallel.num_dp_ranks, parallel.pp_size, parallel.attn_cp_size, parallel.attn_tp_size)
 
 
-# Kinds of state that KVFerry moves. Those of pages that the tokens have too need nothing of their own.
+# The supported kinds of state. Those in SAME_PAGES use the tokens' page numbers and need no separate table.
 STATES = {"swa", "mamba", *SAME_PAGES}
 
 
 @dataclass(frozen=True)
 class Pools:
-    """What a server keeps its cache in, in SGLang's classes."""
+    """The SGLang pools that hold a server's cache."""
 
     tokens: Any  # for the tokens of all requests
-    states: Sequence[str]  # kinds of state beside it, in the order in which SGLang lists their places
+    states: Sequence[str]  # kinds of additional state, in the order of SGLang's index lists
     mamba: Any = None  # the state of linear attention and convolutions, or None
     draft: Any = None  # for the tokens of a draft model, or None
     draft_config: Any = None  # its ModelConfig
 
 
 def describe(pools: Pools, config: Any, window: int, rank: Rank, size: Size) -> tuple[list[Part], dict[str, str]]:
-    """Returns the components of the model with what this rank has of them, and facts that both sides must have alike.
+    """Returns the model's components with this rank's share, and the facts that must match on both sides.
 
     config: SGLang's ModelConfig.
     window: tokens that layers with a sliding window keep.
@@ -54,7 +54,7 @@ def describe(pools: Pools, config: Any, window: int, rank: Rank, size: Size) -> 
     if unknown := set(pools.states) - STATES:
         raise UnsupportedError(f"KVFerry does not move this state of SGLang's yet: {', '.join(sorted(unknown))}")
     pool, heads = pools.tokens, config.get_total_num_kv_heads()
-    linear: Any = mambaish_config(config) if pools.mamba is not None else None  # also on a pipeline stage that has no layer of it
+    linear: Any = mambaish_config(config) if pools.mamba is not None else None  # also on a pipeline stage without such layers
     if isinstance(pool, SWAKVPool):
         here: tuple[list[int], list[int]] = ([], [])
         for layer, (_, keeps_window) in pool.layers_mapping.items():
@@ -92,14 +92,14 @@ def check_prefix_cache(windows: Collection[int], kept: bool) -> None:
 
 
 def _indexed(pool: Any, config: Any, layers: Layers) -> list[int]:
-    """Returns the layers of the model that have keys of an indexer. Others use what an earlier one has found."""
+    """Returns the model layers that have indexer keys. The other layers reuse an earlier layer's result."""
     from sglang.srt.configs.model_config import dsa_layer_skips_topk
 
     return [layer for layer in layers.model if not dsa_layer_skips_topk(config.hf_config, layer)] if getattr(pool, "use_dsa", False) else []
 
 
 def _draft(pools: Pools, first: int, rank: Rank, size: Size) -> list[Part]:
-    """Describes the cache of a draft model, whose layers are numbered behind those of the model. It has the same pages."""
+    """Describes a draft model's cache. It uses the main model's page numbers, and its layers are numbered after the main model's."""
     from sglang.srt.mem_cache.memory_pool import HybridLinearKVPool
     from sglang.srt.mem_cache.swa_memory_pool import SWAKVPool
 
@@ -111,5 +111,5 @@ def _draft(pools: Pools, first: int, rank: Rank, size: Size) -> list[Part]:
         )
     layers = range(first, first + pool.layer_num)
     parts = attention.describe(pool, "draft.", Layers(layers, layers), pools.draft_config.get_total_num_kv_heads(), 0, rank, size, layers)
-    # Without it a draft model guesses worse, and the answers are the same.
+    # Optional: without this cache the draft model predicts worse, but the output is the same.
     return [replace(part, component=replace(part.component, optional=True)) for part in parts]

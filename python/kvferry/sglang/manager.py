@@ -1,4 +1,4 @@
-"""What one rank of an SGLang server has of KVFerry: its attachment, and what SGLang asks of a backend as a whole."""
+"""The KV manager of an SGLang rank: its attachment and the backend-wide calls."""
 
 from __future__ import annotations
 
@@ -45,15 +45,15 @@ class Manager(BaseKVManager):  # type: ignore[misc]
         self.enable_deferred_decode_kv_release = envs.SGLANG_DISAGGREGATION_DEFERRED_DECODE_KV_RELEASE.get()
         waits = envs.SGLANG_DISAGGREGATION_BOOTSTRAP_TIMEOUT if self.prefill else envs.SGLANG_DISAGGREGATION_WAITING_TIMEOUT
         self.limit = float(waits.get())  # seconds that a request may take
-        # Receivers whose pages the node may write, by room. A client may give two requests the same room: one of
-        # them is refused, but its pages too are the room's until the node says so.
+        # Receivers whose pages the node may write, by room. If a client gives two requests the same room, one is
+        # refused, but its pages also stay reserved until the node reports it quiet.
         self.receivers: dict[int, set[Receiver]] = {}
 
     def attach(self, queue: Any) -> None:
-        """Attaches this rank. queue is SGLang's queue that made the manager, and has all that describes the cache."""
+        """Attaches this rank. queue: the SGLang queue that created the manager; it provides the cache description."""
         arguments, scheduler, parallel = self.server_args, queue.scheduler, get_parallel()
         rank, size = layout.ranks(parallel)
-        if (device := queue.metadata_buffers.output_ids.device).type != "cpu":  # `Rows` would end the process
+        if (device := queue.metadata_buffers.output_ids.device).type != "cpu":  # `Rows` would crash the process
             raise UnsupportedError(f"metadata of requests: got it on {device}, want cpu: unset SGLANG_MOONCAKE_CUSTOM_MEM_POOL")
         states = [str(state.value) for state in self.kv_args.state_types]
         config, cache = scheduler.model_config, queue.token_to_kv_pool
@@ -62,7 +62,7 @@ class Manager(BaseKVManager):  # type: ignore[misc]
         draft_config = None if draft is None else scheduler.draft_worker._draft_model_runners()[0].model_config
         pools = layout.Pools(cache, states, mamba, draft, draft_config)
         parts, facts = layout.describe(pools, config, scheduler.sliding_window_size or 0, rank, size)
-        # A draft model of this kind starts from what prefill's has computed, which makes the metadata longer.
+        # Such a draft model starts from prefill's hidden states, which makes the metadata longer.
         facts["draft model that needs hidden states"] = "yes" if scheduler.spec_algorithm.carries_draft_hidden_states() else "no"
         held = [part for part in parts if part.arrays]
         name = identity.model_name(arguments.served_model_name, arguments.model_path)
@@ -88,7 +88,7 @@ class Manager(BaseKVManager):  # type: ignore[misc]
         self.engine = finish(engine)
 
     def refuse(self, request: Any, prompt: Prompt) -> None:
-        """Tells the other side of a request that this server does not take."""
+        """Notifies the other side that this server refused a request."""
         reason = request.to_finish or request.finished_reason
         text = f"refused by {'prefill' if self.prefill else 'decode'}: {getattr(reason, 'message', None) or 'no reason'}"
         if self.prefill:
@@ -98,17 +98,17 @@ class Manager(BaseKVManager):  # type: ignore[misc]
             address = NetworkAddress(request.bootstrap_host, request.bootstrap_port).to_host_port_str()
             self.engine.decline(request.bootstrap_room, Prefill(address=address), text)
 
-    # What SGLang's queues ask.
+    # Called by SGLang's queues.
 
     def register_to_bootstrap(self) -> None:
         """Does nothing: nodes find each other."""
 
     def try_ensure_parallel_info(self, bootstrap_addr: str) -> bool:
-        """Says that prefill's sizes are known. They are the node's business."""
+        """Returns True: the node handles prefill's parallel sizes."""
         return True
 
     def is_abort_release_safe(self, bootstrap_room: int, required_acks: int) -> bool:
-        """Reports whether the pages of a failed request are this server's again."""
+        """Reports whether the pages of a failed request may be reused."""
         return all(receiver.quiet for receiver in self.receivers.get(bootstrap_room, ()))
 
     def clear_deferred_abort_state(self, bootstrap_room: int) -> None:
@@ -120,37 +120,37 @@ class Manager(BaseKVManager):  # type: ignore[misc]
 
 
 class PrefillInfo:
-    """What SGLang reads of a prefill server. With one DP rank it asks nobody which rank has a request: the node finds it."""
+    """SGLang's view of a prefill server. With dp_size 1, SGLang skips the DP rank lookup, which the node does instead."""
 
     dp_size = 1
     follow_bootstrap_room = True
 
 
 class AnyAddress(dict[str, PrefillInfo]):
-    """SGLang's table of prefill servers, in which each address is known."""
+    """A table of prefill servers that has an entry for every address."""
 
     def get(self, key: str, default: Any = None) -> PrefillInfo:
         return PrefillInfo()
 
 
 class BootstrapServer(BaseKVBootstrapServer):  # type: ignore[misc]
-    """SGLang starts one beside a prefill server. Nodes find each other without it."""
+    """A no-op replacement for prefill's bootstrap server. Nodes find each other without it."""
 
     def __init__(self, host: str, port: int, *args: Any, **more: Any) -> None:
         pass
 
 
 def _streams(scheduler: Any, prefill: bool) -> list[Any]:
-    """Returns the CUDA streams that may still use pages when SGLang names them, beside the scheduler's own.
+    """Returns the CUDA streams, other than the scheduler's, that may still use pages when SGLang passes them.
 
-    At decode a forward pass still writes for requests that have ended. With pipeline stages prefill names the pages of
-    a pass that runs. Prefill with overlap names those of a pass that is done, and need not wait for the next one.
+    At decode, a forward pass may still write for finished requests. With pipeline parallelism, prefill passes the pages of
+    a running pass. With overlap, prefill passes those of a finished pass and need not wait for the next one.
     """
     return [] if prefill and scheduler.enable_overlap else [scheduler.forward_stream]
 
 
 def _instance(arguments: Any) -> str:
-    """Returns a name for the server that all its ranks know, on whichever host they are."""
+    """Returns an instance name that is the same for all ranks on all hosts."""
     if arguments.nnodes > 1:
         host, _, port = arguments.dist_init_addr.rpartition(":")
         return f"{host}_{port}"
@@ -158,6 +158,6 @@ def _instance(arguments: Any) -> str:
 
 
 def _addresses(host: str, port: int) -> list[str]:
-    """Returns how requests may name this server. A router says what its own command line says."""
+    """Returns the addresses by which requests may name this server. A router uses the one from its own command line."""
     hosts = [socket.gethostname(), get_local_ip_auto()] if host in ("0.0.0.0", "::", "") else [host]
     return [NetworkAddress(name, port).to_host_port_str() for name in dict.fromkeys(hosts)]

@@ -1,4 +1,4 @@
-"""Where a request's cache is, from the numbers that SGLang's queues give."""
+"""Converts the indices from SGLang's queues into pages and slots."""
 
 from __future__ import annotations
 
@@ -10,26 +10,26 @@ import numpy
 
 from ..room import Pages
 
-# Kinds of state that lie in the pages of all tokens, or in those of a window.
+# Kinds of state that use the page numbers of the full-attention or sliding-window cache.
 SAME_PAGES = ("dsa", "block_scale", "block_scale_swa")
 
 
 @dataclass(frozen=True)
 class Places:
-    """Which numbers SGLang gives, and for what."""
+    """The meaning of the indices that SGLang passes."""
 
     page_tokens: int
     windows: frozenset[int]  # of this rank's components that have pages; 0: all tokens
-    states: Sequence[str]  # the kinds of state for which it gives numbers, in order
+    states: Sequence[str]  # the kinds of state that have index lists, in order
 
     def pages(self, first_token: int, numbers: Any) -> list[Pages]:
-        """Returns the pages for all tokens. first_token is where the first of them begins."""
+        """Returns the full-attention pages. first_token is the token at the start of the first page."""
         return [Pages(numbers, first_token)] if len(numbers) and 0 in self.windows else []
 
     def state(self, numbers: Sequence[Any], pages: Any, length: int) -> tuple[list[Pages], int]:
-        """Returns the pages of windows, which are the last ones of the prompt, and the slot of the state.
+        """Returns the sliding-window pages, which cover the end of the prompt, and the state slot.
 
-        pages: the last ones for all tokens.
+        pages: the final full-attention pages.
         """
         if len(numbers) != len(self.states):
             raise ValueError(f"places of the state: got {len(numbers)}, want one for each of {', '.join(self.states) or 'none'}")

@@ -1,4 +1,4 @@
-"""What layouts of SGLang's pools are made of."""
+"""Building blocks for describing SGLang's pools."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ DTYPES = {
 
 
 def dtype_name(dtype: torch.dtype) -> str:
-    """Returns a node's name of an element type."""
+    """Returns KVFerry's name for an element type."""
     if dtype not in DTYPES:
         raise UnsupportedError(f"KVFerry does not move a cache of {dtype} yet, only of {', '.join(map(str, DTYPES))}")
     return DTYPES[dtype]
@@ -31,7 +31,7 @@ def dtype_name(dtype: torch.dtype) -> str:
 
 @dataclass(frozen=True)
 class Part:
-    """A component of the model, and what this rank has of it.
+    """A component of the model and this rank's share of it.
 
     Its arrays are as staging.Cache.of takes them; those of state are indexed by slot instead of page.
     """
@@ -53,7 +53,7 @@ class Part:
 
 @dataclass(frozen=True)
 class Layers:
-    """Layers that are cached alike."""
+    """Layers with the same cache layout."""
 
     model: Sequence[int]  # the whole model's, ascending
     rank: Sequence[int]  # those of this rank, in the order of its tensors

@@ -1,4 +1,4 @@
-"""Pools on the CPU whose memory a node can map: SGLang asks its platform for the class of a KV pool."""
+"""CPU pools in memory that a node can map."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from ..memory import Region
 
 @functools.cache
 def shared(pool: type) -> type:
-    """Returns the class of a pool on the CPU with its tensors in regions of shared memory."""
+    """Returns a subclass of a CPU pool that allocates its tensors in shared memory."""
 
     class Shared(pool):  # type: ignore[misc]
         def _create_buffers(self) -> None:
             with InRegions():
                 super()._create_buffers()
 
-        def _create_index_key_cache(self) -> Any:  # of DSA alone
+        def _create_index_key_cache(self) -> Any:  # DSA pools only
             with InRegions():
                 return super()._create_index_key_cache()
 
@@ -31,7 +31,7 @@ def shared(pool: type) -> type:
 
 
 class InRegions(TorchFunctionMode):  # type: ignore[misc]
-    """Gives `torch.zeros` memory of a region, so that SGLang goes on choosing shapes and order itself."""
+    """Makes `torch.zeros` allocate from regions, so that SGLang still chooses shapes and layout."""
 
     def __torch_function__(
         self, function: Callable[..., Any], types: Sequence[type], args: tuple[Any, ...] = (), kwargs: dict[str, Any] | None = None

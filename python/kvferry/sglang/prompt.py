@@ -1,4 +1,4 @@
-"""What both sides say of a request, so that neither ever gets the cache of another one."""
+"""Identifies a prompt on both sides, so that a request never gets another prompt's cache."""
 
 from __future__ import annotations
 
@@ -32,18 +32,17 @@ def describe(request: Any, adapters: Any) -> Prompt:
 
     tokens = request.origin_input_ids
     if envs.SGLANG_MM_SKIP_COMPUTE_HASH.get() or request.to_finish is not None:
-        # The tokens of images are random numbers then; else they are a hash of the image. And of a request that
-        # it refuses SGLang has replaced the tokens.
+        # Without hashing, image tokens are random numbers. SGLang also replaces the tokens of a refused request.
         tokens = request.origin_input_ids_unpadded
-    # SGLang appends the number of experts' ranks that are there at the moment, which is each server's own.
+    # SGLang appends the current number of expert ranks, which differs between servers.
     adapter, key = "", re.sub(r"\|?elastic_ep_size=\d+$", "", request.extra_key or "")
     if request.lora_id is not None:
         # An adapter that is loaded at run time has a random id on each server, which SGLang appends to the key.
         known = adapters.get(request.lora_id)
         adapter = (known and known.lora_name) or request.lora_id
         key = key.removesuffix(request.lora_id)
-    said = json.dumps([adapter, key, request.cache_salt, get_serving().weight_version, request.input_embeds], default=str)
-    digest = hashlib.blake2b(said.encode(), digest_size=32)
+    identity = json.dumps([adapter, key, request.cache_salt, get_serving().weight_version, request.input_embeds], default=str)
+    digest = hashlib.blake2b(identity.encode(), digest_size=32)
     digest.update(numpy.asarray(tokens, "<i8").tobytes())
     return Prompt(len(tokens), digest.digest(), Label(request.rid, _traceparent(request)))
 

@@ -17,19 +17,19 @@ from .part import Part
 
 log = logging.getLogger("kvferry")
 
-# Makes of an engine that is attached the one that SGLang's requests go to.
+# Wraps an attached engine in the engine that serves SGLang's requests.
 Finish = Callable[[Engine], Engine]
 
 
 def reach(parts: Sequence[Part], model: Model, device: Any, longest: int, streams: Sequence[Any]) -> tuple[Sequence[Tensor], Finish]:
-    """Returns the tensors that the node is told of, and what is to be done when the engine is attached.
+    """Returns the tensors to attach with, and the function that wraps the attached engine.
 
     device: of the cache. longest: tokens of a request. streams: CUDA streams that use the cache, as `StagedEngine` takes them.
     """
     forced = os.environ.get("KVFERRY_STAGING") == "1"
     if not parts or (device.type == "cpu" and not forced):
         return [part.tensor() for part in parts], lambda engine: engine
-    # A node that has other ways beside RDMA cannot use them for this memory, and refuses it.
+    # Only RDMA can access GPU memory, so a node with any other provider refuses it.
     if not forced and os.environ.get("KVFERRY_PROVIDERS") == "verbs":
         try:
             return direct(parts, cuda.Cuda(device)), lambda engine: DirectEngine(engine, device, streams)

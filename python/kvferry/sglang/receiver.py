@@ -16,8 +16,8 @@ from .side import Side, guarded
 class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
     """Receives the cache of one request on this rank.
 
-    A failed request's pages stay the room's until it is quiet. SGLang keeps them meanwhile and asks the
-    manager. Where its user has switched that off, `poll` says Failed only when the room is quiet.
+    A failed room owns its pages until it is quiet. SGLang defers their release and polls the manager.
+    If the user has disabled deferred release, `poll` returns Failed only when the room is quiet.
     """
 
     require_staging = False
@@ -25,7 +25,7 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
 
     def __init__(self, mgr: Manager, bootstrap_addr: str, bootstrap_room: int | None = None) -> None:
         super().__init__(mgr, bootstrap_addr, bootstrap_room or 0)
-        self.abort_notified = False  # SGLang keeps the pages of those that say so
+        self.abort_notified = False  # SGLang defers releasing the pages if this is set
         self._prompt: Prompt | None = None
         self._prefill = Prefill(address=bootstrap_addr)
         self._row = -1
@@ -33,19 +33,19 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
         self._arrived = False
 
     def begin(self, prompt: Prompt, request: Any) -> None:
-        """Says which request this is. SGLang's queue does not; our hook does."""
+        """Binds the receiver to its request. Called by our hook, because SGLang's queue does not pass the request."""
         self._prompt = prompt
         self._prefill = Prefill(address=self.address, dp=request.disagg_prefill_dp_rank)
 
     def init(self, prefill_dp_rank: int) -> None:
-        """Has nothing to find out: the node asks the prefill ranks."""
+        """Does nothing: the node finds the prefill rank."""
 
     def poll(self) -> int:
         room = self.room
         if room is None:
             return int(KVPoll.Failed if self.given_up else KVPoll.WaitingForInput)
         if room.state is State.COMPLETE and not self.given_up:
-            self._arrive()  # it may give the request up
+            self._arrive()  # may abort the request
         if self.given_up or room.state is State.FAILED:
             late = not self.kv_mgr.enable_deferred_decode_kv_release and not room.quiet
             return int(KVPoll.Transferring if late else KVPoll.Failed)
@@ -67,7 +67,7 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
     ) -> None:
         """Asks for the cache."""
         if self._prompt is None:
-            raise RuntimeError("SGLang has not said what this request is")
+            raise RuntimeError("the receiver is not bound to a request: the hook on SGLang's decode queue did not run")
         manager, prompt, prefix = self.kv_mgr, self._prompt, decode_prefix_len or 0
         self._row = aux_index or 0
         windows, slot = manager.places.state(state_indices or [], kv_indices, prompt.length)
@@ -95,12 +95,12 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
         self.abort_notified = True
 
     def ensure_abort_notified(self, *, force_arm: bool = False) -> None:
-        """Has the node end the room, if it has not, so that the pages become quiet."""
+        """Aborts the room if it is still open, so that it becomes quiet."""
         self.give_up("another rank failed")
         self.abort_notified = True
 
     def clear(self) -> None:
-        """Forgets the request. SGLang calls this also twice, and for requests that it never asked for."""
+        """Forgets the request. SGLang may call this twice, or without having called `send_metadata`."""
         self._decline("decode dropped the request")
         receivers = self.kv_mgr.receivers.get(self.number, set())
         receivers.discard(self)
@@ -108,7 +108,7 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
             self.kv_mgr.receivers.pop(self.number, None)
 
     def _decline(self, reason: str) -> None:
-        """Tells prefill, if this request was never asked for, so that it does not wait."""
+        """Declines the request if no room was opened, so that prefill does not wait."""
         if self.room is None and not self._declined:
             self._declined = True
             self.kv_mgr.engine.decline(self.number, self._prefill, reason)

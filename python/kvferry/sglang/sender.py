@@ -16,8 +16,8 @@ from .side import Side, guarded
 class Sender(Side, BaseKVSender):  # type: ignore[misc]
     """Sends the cache of one request from this rank.
 
-    SGLang takes the pages back when `poll` says Success or Failed. No room completes without the last
-    chunk, so until it is said a failure is told at once. After it, only when the room is quiet.
+    SGLang reclaims the pages when `poll` returns Success or Failed. A room cannot complete before its last
+    chunk, so until then a failure is reported at once. Afterwards it is reported only when the room is quiet.
     """
 
     # SGLang sets it before a `send` whose pages are still being computed.
@@ -26,14 +26,14 @@ class Sender(Side, BaseKVSender):  # type: ignore[misc]
     def __init__(self, mgr: Manager, bootstrap_addr: str, bootstrap_room: int, req_has_disagg_prefill_dp_rank: bool = False) -> None:
         super().__init__(mgr, bootstrap_addr, bootstrap_room)
         self._length = 0  # tokens of the prompt
-        self._row = -1  # of the metadata; known when SGLang may send
-        self._pages = 0  # that are sent
-        self._is_last = False  # the next chunk
-        self._last_said = False
+        self._row = -1  # the metadata row; set by `init`
+        self._pages = 0  # pages sent so far
+        self._is_last = False  # whether the next chunk is the last
+        self._last_sent = False
 
     @guarded
     def begin(self, prompt: Prompt, request: Any) -> None:
-        """Opens the room. SGLang's queue does not say which request a sender is for; our hook does."""
+        """Opens the room. Called by our hook, because SGLang's queue does not pass the request."""
         self._length = prompt.length
         self.room = self.kv_mgr.engine.open(
             self.number, length=prompt.length, hash=prompt.hash, limit=self.kv_mgr.limit, label=prompt.label
@@ -41,14 +41,14 @@ class Sender(Side, BaseKVSender):  # type: ignore[misc]
 
     def poll(self) -> int:
         room = self.room
-        if room is None or (self.given_up and not self._last_said):
+        if room is None or (self.given_up and not self._last_sent):
             return int(KVPoll.Failed)
         state = room.state
         if state is State.COMPLETE:
             return int(KVPoll.Success)
         if state is State.FAILED and not self.holds_pages:
             return int(KVPoll.Failed)
-        if self._row >= 0:  # From now on SGLang takes Bootstrapping for a fault.
+        if self._row >= 0:  # after `init`, SGLang treats Bootstrapping as an error
             return int(KVPoll.Transferring)
         return int(KVPoll.WaitingForInput if state is State.GRANTED else KVPoll.Bootstrapping)
 
@@ -59,10 +59,10 @@ class Sender(Side, BaseKVSender):  # type: ignore[misc]
     @property
     def holds_pages(self) -> bool:
         """Whether the node may still read pages for a room that can complete."""
-        return self._last_said and self.room is not None and not self.room.quiet
+        return self._last_sent and self.room is not None and not self.room.quiet
 
     def pop_decode_prefix_len(self) -> int:
-        """Has SGLang send from token 0 on. The node knows what decode has already, also inside of a page."""
+        """Returns 0, so that SGLang sends all tokens. The node skips decode's prefix, even within a page."""
         return 0
 
     def init(self, num_kv_indices: int, aux_index: int | None = None) -> None:
@@ -81,12 +81,12 @@ class Sender(Side, BaseKVSender):  # type: ignore[misc]
         pages = places.pages(self._pages * places.page_tokens, kv_indices)
         self._pages += len(kv_indices)
         if not self._is_last:
-            # It ends at the end of a page.
+            # Every chunk but the last ends on a page boundary.
             manager.engine.chunk(self.room, self._pages * places.page_tokens, pages, after=after)
             return
         windows, slot = places.state(state_indices or [], kv_indices, self._length)
         value = manager.rows.read(self._row)
-        self._last_said = True
+        self._last_sent = True
         manager.engine.chunk(self.room, self._length, pages + windows, slot=slot, last=True, value=value, after=after)
 
     def abort(self) -> None:

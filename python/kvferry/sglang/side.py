@@ -1,7 +1,7 @@
-"""What prefill's and decode's side of a request share.
+"""Code shared by the sender and the receiver.
 
-SGLang's scheduler calls them in its own thread, and an exception there ends the server. So each call is
-guarded: whatever it raises is logged, and fails its request alone. Only `failure_exception` raises.
+An exception in SGLang's scheduler thread stops the server, so calls are guarded: an exception is
+logged and fails only its request. Only `failure_exception` raises.
 """
 
 from __future__ import annotations
@@ -37,8 +37,8 @@ class Side:
         self.kv_mgr = mgr
         self.number = bootstrap_room
         self.address = bootstrap_addr
-        self.room: Room | None = None  # from the time on when the node knows the request
-        self.given_up = ""  # why this side gave the request up, if it did
+        self.room: Room | None = None  # set when the request is submitted to the node
+        self.given_up = ""  # the abort reason, if this side aborted
 
     @property
     def conclude_state(self) -> int | None:
@@ -50,30 +50,30 @@ class Side:
         raise NotImplementedError
 
     def give_up(self, reason: str) -> None:
-        """Fails the request for this side, and tells the node. It does not raise."""
+        """Fails the request on this side and notifies the node. It does not raise."""
         if not self.given_up:
             self.given_up = reason
             if self.room is not None:
                 self.kv_mgr.engine.abort(self.room, reason)
 
     def failure_exception(self) -> None:
-        """Raises why the request failed."""
+        """Raises a TransferError with the cause of the failure."""
         room = self.room
         text = str(room.cause) if room is not None and room.state is State.FAILED else self.given_up
-        # Another rank failed, and SGLang takes the request back from all of them.
+        # If another rank failed, SGLang removes the request from all ranks.
         self.give_up("another rank failed")
         raise TransferError(text or "it failed on another rank", is_from_another_rank=not text)
 
 
 def guarded(call: Call) -> Call:
-    """Has a call fail its request instead of raising."""
+    """Decorates a call so that an exception fails its request instead of propagating."""
 
     @functools.wraps(call)
     def guard(self: Side, *args: Any, **options: Any) -> None:
         try:
             call(self, *args, **options)
         except Exception as error:
-            log.exception("%s of room %s", call.__name__, self.number)
+            log.exception("%s failed for room %s", call.__name__, self.number)
             self.give_up(f"KVFerry's plug-in for SGLang failed: {error!r}")
 
     return cast(Call, guard)

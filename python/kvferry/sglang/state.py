@@ -16,10 +16,10 @@ from .part import Layers, Part, dtype_name
 
 @dataclass(frozen=True)
 class Section:
-    """Channels of a convolution that tensor parallelism divides by themselves: those of queries, keys or values."""
+    """A group of convolution channels that tensor parallelism shards separately: queries, keys or values."""
 
     channels: int  # of the whole model
-    blocks: int  # into which any number of ranks divides them
+    blocks: int  # units of sharding, the same for every valid number of ranks
     low: int  # the first block of this rank
     high: int
 
@@ -30,7 +30,7 @@ class Section:
 
 
 def describe(pool: Any, config: Any, rank: Rank, size: Size) -> tuple[list[Part], dict[str, str]]:
-    """Returns what this rank has of the state, and facts that both sides must have alike.
+    """Returns this rank's share of the state, and the facts that must match on both sides.
 
     pool: SGLang's MambaPool.
     config: the model's, with its `mamba2_cache_params`.
@@ -46,7 +46,7 @@ def describe(pool: Any, config: Any, rank: Rank, size: Size) -> tuple[list[Part]
     convolutions = [tensor for tensor in pool.mamba_cache.conv if _bytes(tensor)]
     sections = _sections(config, parameters.shape, rank, size) if convolutions else []
     if not sections:
-        # Nobody says how ranks divide the channels. What a rank has is one block, which fits only a rank of as many.
+        # The sharding is unknown. Treat each rank's channels as one block, which requires equal TP sizes on both sides.
         facts = {"tensor-parallel size of the state": str(size.tp)} if convolutions else {}
         for number, tensor in enumerate(convolutions):
             channels = tensor.shape[2 + pool.conv_slice_axis]
@@ -75,7 +75,7 @@ def _recurrent(tensor: torch.Tensor, heads: int, layers: Layers, rank: Rank, siz
 
 
 def _sections(config: Any, shape: Any, rank: Rank, size: Size) -> list[Section]:
-    """Returns how the channels of a model's convolution are divided. There are none where that is not known."""
+    """Returns the sections of a model's convolution channels, or an empty list if the sharding is unknown."""
     from sglang.srt import configs
 
     if shape.conv_shard_groups:
@@ -83,7 +83,7 @@ def _sections(config: Any, shape: Any, rank: Rank, size: Size) -> list[Section]:
     if isinstance(config, (configs.FalconH1Config, configs.GraniteMoeHybridConfig, configs.Mamba2Config, configs.NemotronHConfig)):
         groups = getattr(config, "mamba_n_groups", None) or config.n_groups
         values, group = _share(shape.intermediate_size, shape.num_heads, rank, size), groups * shape.ssm_state_size
-        # Each rank has the group of its heads. One that is the only one is on all ranks.
+        # Each rank holds the groups of its heads. A single group is replicated on all ranks.
         return [values, *2 * [Section(group, 1, 0, 1) if groups == 1 else _share(group, shape.num_heads, rank, size)]]
     if isinstance(
         config, (configs.FalconMambaConfig, configs.Lfm2Config, configs.Lfm2MoeConfig, configs.Lfm2VlConfig, configs.MambaConfig)
@@ -94,7 +94,7 @@ def _sections(config: Any, shape: Any, rank: Rank, size: Size) -> list[Section]:
 
 def _share(channels: int, heads: int, rank: Rank, size: Size) -> Section:
     """Returns a section of which each rank has an equal share."""
-    blocks = math.gcd(channels, heads)  # a number of ranks that divides both divides it too
+    blocks = math.gcd(channels, heads)  # any TP size that divides both also divides their GCD
     if blocks % size.tp:
         raise UnsupportedError(
             f"state of a convolution: got {size.tp} ranks, want a number that divides {channels} channels and {heads} heads"
@@ -103,7 +103,7 @@ def _share(channels: int, heads: int, rank: Rank, size: Size) -> Section:
 
 
 def _convolution(tensor: torch.Tensor, axis: int, sections: Sequence[Section], name: str, layers: Layers) -> list[Part]:
-    """Describes the last inputs of a convolution. Of the two axes of a slot one has the channels, the other the inputs."""
+    """Describes a convolution's most recent inputs. A slot has two axes: channels and inputs."""
     if tensor.shape[2 + axis] != sum(section.held for section in sections):
         raise UnsupportedError(
             f"state of a convolution: got {tensor.shape[2 + axis]} channels on a rank, want {[section.held for section in sections]}"
@@ -115,9 +115,9 @@ def _convolution(tensor: torch.Tensor, axis: int, sections: Sequence[Section], n
         arrays = {}
         for layer, state in zip(layers.rank, tensor, strict=True):
             held = state.narrow(1 + axis, begin, section.held).movedim(1 + axis, 1)  # by slot, channel and input
-            if apart:  # the channels of an input lie together
+            if apart:  # the channels of an input are contiguous
                 arrays[layer] = held.transpose(1, 2).unflatten(2, (section.high - section.low, -1))
-            else:  # the inputs of a channel do
+            else:  # the inputs of a channel are contiguous
                 arrays[layer] = held.view(len(held), 1, section.high - section.low, -1)
         component = Component(
             name if len(sections) == 1 else f"{name}.{number}",

@@ -1,7 +1,7 @@
 """Moves caches that no other process can map: GPU memory without RDMA, and whatever else cannot be shared.
 
-The client has a pool in shared memory beside the engine's cache, copies pages between the two, and names
-the pool's pages to the node. An engine does what it does without:
+The client copies pages between the engine's cache and a pool in shared memory, and passes the pool's
+pages to the node. The engine makes the same calls as without staging:
 
     pool = Pool([Cache.of("k", keys), Cache.of("v", values)], model, longest=8192)
     engine = StagedEngine(Engine.attach(socket, model=model, tensors=pool.tensors, ...), pool)

@@ -11,7 +11,7 @@ from typing import Any
 
 @dataclass(frozen=True)
 class Cache:
-    """What this rank holds of a component: an array for each layer, indexed by page, strip, row, head and element.
+    """This rank's share of a component: one array per layer, indexed by page, strip, row, head and element.
 
     The rows of a page are those of its first strip, then those of the next.
     """
@@ -19,11 +19,11 @@ class Cache:
     component: str
     head_low: int  # the first of its heads, as the model numbers them
     layers: Mapping[int, Any]  # by the number of the layer, ascending
-    tables: Mapping[int, int] = field(default_factory=dict)  # by layer, which of the engine's tables names its pages; none: the first
+    tables: Mapping[int, int] = field(default_factory=dict)  # index of each layer's page table; default 0
 
     @property
     def sample(self) -> Any:
-        """The array of a layer. All are alike."""
+        """The array of one layer. All layers have the same page shape and type."""
         return next(iter(self.layers.values()))
 
     @property
@@ -32,11 +32,11 @@ class Cache:
 
     @classmethod
     def of(cls, component: str, arrays: Mapping[int, Any], *, head_low: int = 0) -> Cache:
-        """Returns what arrays hold: torch tensors on any device, or numpy arrays.
+        """Describes torch tensors on any device, or numpy arrays.
 
         They may be views with any strides: keys and values in one tensor, heads before rows, elements before rows.
         They are indexed by page, row, head and element. Where the rows of a page are not evenly spaced, they are indexed by
-        page, strip, row, head and element: the rows of a strip are.
+        page, strip, row, head and element, where a strip is a run of evenly spaced rows.
         """
         given = [arrays[number] for number in sorted(arrays)]
         layers = dict(zip(sorted(arrays), _integers([array[:, None] if len(array.shape) == 4 else array for array in given]), strict=True))
@@ -48,12 +48,12 @@ class Cache:
 
 
 def library(array: Any) -> Any:
-    """Returns the module that an array is of: torch or numpy."""
+    """Returns an array's library: torch or numpy."""
     return sys.modules[type(array).__module__.partition(".")[0]]
 
 
 def device(array: Any) -> Any:
-    """Returns the torch device that has an array, or None where that is the CPU."""
+    """Returns an array's torch device, or None for the CPU."""
     found = getattr(array, "device", "cpu")
     return None if getattr(found, "type", "cpu") == "cpu" else found
 
@@ -65,7 +65,7 @@ def _integers(arrays: Sequence[Any]) -> Sequence[Any]:
     """
     widest = 8
     while widest > max((array.dtype.itemsize for array in arrays), default=8):
-        with contextlib.suppress(ValueError, RuntimeError):  # of numpy, and of torch
+        with contextlib.suppress(ValueError, RuntimeError):  # raised by numpy and torch respectively
             return [array.view(getattr(library(array), f"int{8 * widest}")) for array in arrays]
         widest //= 2
     return [array.view(getattr(library(array), f"int{8 * array.dtype.itemsize}")) for array in arrays]

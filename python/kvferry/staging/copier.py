@@ -1,4 +1,4 @@
-"""Carries out copies, one after the other, on a thread and a CUDA stream of their own."""
+"""Runs copies in order on a dedicated thread and CUDA stream."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ log = logging.getLogger("kvferry")
 
 @dataclass(frozen=True)
 class Copy:
-    """A copy that is to be made."""
+    """A pending copy."""
 
     run: Callable[[], None]
-    end: Callable[[Exception | None], None]  # gets why it failed, if it did
-    after: Sequence[Any] = ()  # CUDA events that have to pass before, or whatever else has a `synchronize`
+    end: Callable[[Exception | None], None]  # called with the error, or None on success
+    after: Sequence[Any] = ()  # CUDA events to wait for, or any objects with `synchronize`
 
 
 class Copier:
@@ -31,19 +31,18 @@ class Copier:
 
         streams: CUDA streams on which the engine works, beside the current one of the thread that calls `now`.
 
-        ended: is called on the thread, when all bytes of a copy are where they belong, or with the error that it had.
-        After either, the GPU does no more for the copy.
+        ended: called on the copier's thread when a copy has finished or failed. In both cases the GPU is done with it.
         """
         self._device, self._streams, self._ended = device, streams, ended
         self._copies: queue.SimpleQueue[Copy | None] = queue.SimpleQueue()
         threading.Thread(target=self._run, name="kvferry-copier", daemon=True).start()
 
     def put(self, copy: Copy) -> None:
-        """Has a copy made after all earlier ones. It does not wait."""
+        """Queues a copy without blocking."""
         self._copies.put(copy)
 
     def now(self) -> Sequence[Any]:
-        """Returns events that pass when the GPU has done what it has been given until now. Without a GPU there are none."""
+        """Returns events that complete when all currently queued GPU work is done. Returns none without a GPU."""
         if self._device is None:
             return ()
         import torch
@@ -51,14 +50,14 @@ class Copier:
         return [stream.record_event() for stream in (torch.cuda.current_stream(self._device), *self._streams)]
 
     def close(self) -> None:
-        """Ends the thread after the copies that were put."""
+        """Stops the thread after the queued copies."""
         self._copies.put(None)
 
     def _run(self) -> None:
         with contextlib.ExitStack() as stack:
             stream: Any = None
             if torch := sys.modules.get("torch"):
-                stack.enter_context(torch.inference_mode())  # else torch refuses to write to what an engine made in this mode
+                stack.enter_context(torch.inference_mode())  # required to write tensors created in inference mode
                 if self._device is not None:
                     stream = torch.cuda.Stream(self._device)
                     stack.enter_context(torch.cuda.stream(stream))
@@ -67,7 +66,7 @@ class Copier:
                 try:
                     _carry_out(copy, stream)
                 except Exception as e:
-                    log.exception("copying between the cache and the staging pool")
+                    log.exception("failed to copy between the cache and the staging pool")
                     error = e
                 self._ended(copy, error)
 
@@ -82,6 +81,6 @@ def _carry_out(copy: Copy, stream: Any) -> None:
         if stream is not None:
             import torch
 
-            end = torch.cuda.Event(blocking=True)  # else waiting takes a whole core
+            end = torch.cuda.Event(blocking=True)  # a non-blocking event would busy-wait
             end.record(stream)
             end.synchronize()

@@ -1,4 +1,4 @@
-"""An engine whose cache is staged, with the calls of any other."""
+"""An engine that stages its cache behind the usual Engine interface."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ from .receiving import Receiving
 from .reservations import Reservations, TooLongError
 from .room import StagedRoom
 from .sending import Sending
-from .transfer import Means, Transfer, own_slot
+from .transfer import Resources, Transfer, own_slot
 
 log = logging.getLogger("kvferry")
 
 
 class StagedEngine(Engine):
-    """An engine that names its own pages, and has them copied from and to a pool that the node maps.
+    """An engine whose pages are copied to and from a pool that the node maps.
 
-    A request that finds the pool full waits, and no call does: at prefill its room becomes GRANTED only when
-    the pool has room for it, and at decode it stays OPEN. Rooms are of the class StagedRoom.
+    If the pool is full, requests wait but calls do not block: at prefill a room becomes GRANTED only when
+    the pool has space for it, and at decode it stays OPEN. Rooms are instances of StagedRoom.
     """
 
     _room = StagedRoom
@@ -42,25 +42,25 @@ class StagedEngine(Engine):
         """
         super().__init__(engine._link)
         self._copier = Copier(pool.device, streams, self._end_copy)
-        self._means = Means(engine, pool, Reservations(pool.pages, pool.slots), self._copier)
+        self._resources = Resources(engine, pool, Reservations(pool.pages, pool.slots), self._copier)
         self._after_grant = after_grant
-        self._lock = threading.Lock()  # for the transfers and what they work with. It is never held for long
+        self._lock = threading.Lock()  # guards the transfers and their shared resources; held only briefly
         self._transfers: dict[int, Transfer] = {}  # by the handles of their rooms
         self._link.changed = self._follow_node
         _engines.add(self)
 
     def open(self, number: int, *, length: int, hash: bytes = b"", limit: float = 300.0, label: Label = NO_LABEL) -> Room:
-        told = super().open(number, length=length, hash=hash, limit=limit, label=label)
-        if told.state is State.FAILED:
-            return told
+        node_room = super().open(number, length=length, hash=hash, limit=limit, label=label)
+        if node_room.state is State.FAILED:
+            return node_room
         with self._lock:
             try:
-                sending = Sending(self._means, told, length, self._after_grant)
+                sending = Sending(self._resources, node_room, length, self._after_grant)
             except TooLongError as e:
-                super().abort(told, str(e))
-                return told
-            self._transfers[told.handle] = sending
-            self._look([told.handle])
+                super().abort(node_room, str(e))
+                return node_room
+            self._transfers[node_room.handle] = sending
+            self._look([node_room.handle])
         return sending.room
 
     def chunk(
@@ -75,9 +75,9 @@ class StagedEngine(Engine):
         value: bytes = b"",
         after: Any = None,
     ) -> None:
-        """Says what is computed, as `Engine.chunk`. (prefill)
+        """Reports a computed chunk, like `Engine.chunk`. (prefill)
 
-        Without an event, the copy waits for all that the GPU has been given on this thread's current stream and on `streams`.
+        Without an event, the copy waits for all work queued on this thread's current stream and on `streams`.
         """
         with self._lock:
             sending = self._transfers.get(room.handle)
@@ -85,7 +85,7 @@ class StagedEngine(Engine):
                 return  # it has ended, or is about to
             try:
                 if last:
-                    sending.slot = own_slot(self._means.pool, slot)
+                    sending.slot = own_slot(self._resources.pool, slot)
                 sending.chunk(tokens, pages, layers, last, value, [after] if after else self._copier.now())
             except Exception as e:
                 sending.fail(Cause("bad-call", f"chunk: {e}"))
@@ -104,10 +104,10 @@ class StagedEngine(Engine):
         limit: float = 300.0,
         label: Label = NO_LABEL,
     ) -> Room:
-        """Asks for the cache of a request, as `Engine.receive`.
+        """Requests the cache of a prompt, like `Engine.receive`.
 
-        The pages are written when the GPU has done what it has been given on this thread's current stream and on `streams`:
-        it may still use them for another request.
+        The pages are written after the work queued on this thread's current stream and on `streams`, which may
+        still use them for another request.
         """
         room = StagedRoom(number, next(self._handles), limit)
         if not self.connected:
@@ -117,7 +117,7 @@ class StagedEngine(Engine):
         with self._lock:
             try:
                 self._transfers[room.handle] = Receiving(
-                    self._means, room, prefill, length, prefix, pages, slot, hash, label, self._copier.now()
+                    self._resources, room, prefill, length, prefix, pages, slot, hash, label, self._copier.now()
                 )
                 self._look([room.handle])
             except Exception as e:
@@ -127,7 +127,7 @@ class StagedEngine(Engine):
         return room
 
     def abort(self, room: Room, reason: str) -> None:
-        """Gives a room up. It is FAILED at once, and quiet as soon as no copy from or to its pages runs."""
+        """Aborts a room. It is FAILED at once, and quiet as soon as no copy uses its pages."""
         with self._lock:
             transfer = self._transfers.get(room.handle)
             if transfer is not None and room.state < State.COMPLETE:
@@ -135,7 +135,7 @@ class StagedEngine(Engine):
                 self._look([room.handle])
 
     def _follow_node(self) -> None:
-        """Is called by the link's thread."""
+        """Updates all transfers from the node's rooms. Runs on the link's thread."""
         ended = self._link.closed and not self.connected
         with self._lock:
             if ended:
@@ -147,14 +147,14 @@ class StagedEngine(Engine):
             self._copier.close()
 
     def _end_copy(self, copy: Copy, error: Exception | None) -> None:
-        """Is called by the copier's thread."""
+        """Handles a finished copy. Runs on the copier's thread."""
         with self._lock:
             copy.end(error)
             self._look(list(self._transfers))
 
     def _look(self, handles: Sequence[int]) -> None:
-        """Brings rooms up to date, and gives pages to those that wait. It does not raise."""
-        reservations = self._means.reservations
+        """Updates rooms and assigns pages to waiting requests. It does not raise."""
+        reservations = self._resources.reservations
         try:
             while handles:
                 for handle in handles:
@@ -167,8 +167,8 @@ class StagedEngine(Engine):
                 for handle, staged in given:
                     self._transfers[handle].take(staged)
                 handles = [handle for handle, _ in given]  # they may have failed at once
-        except Exception:  # the threads of the link and the copier must live, and no scheduler expects one
-            log.exception("%s: staging", self.name)
+        except Exception:  # must not kill the link or copier thread, or reach the scheduler
+            log.exception("%s: failed to update staged rooms", self.name)
 
 
 _engines: weakref.WeakSet[StagedEngine] = weakref.WeakSet()
@@ -176,7 +176,7 @@ _engines: weakref.WeakSet[StagedEngine] = weakref.WeakSet()
 
 def _forked() -> None:
     for engine in list(_engines):
-        engine._lock = threading.Lock()  # a thread that is not in this process may have held it
+        engine._lock = threading.Lock()  # another thread may have held it during the fork
 
 
 os.register_at_fork(after_in_child=_forked)

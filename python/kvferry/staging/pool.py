@@ -1,4 +1,4 @@
-"""The staging pool of a rank: memory that the node maps, beside a cache that it cannot."""
+"""A rank's staging pool: shared memory for a cache that the node cannot map."""
 
 from __future__ import annotations
 
@@ -17,27 +17,27 @@ log = logging.getLogger("kvferry")
 
 
 MADV_POPULATE_WRITE = 23  # Linux 5.14
-PORTABLE = 1  # cudaHostRegisterPortable: for all devices, whichever is the thread's
+PORTABLE = 1  # cudaHostRegisterPortable: pins for all devices, not only the current one
 
 
 class PoolError(ValueError):
-    """The pool cannot be made. The text has what was got and what is wanted."""
+    """The pool cannot be created. The message gives the actual and expected values."""
 
 
 class Pool:
     """Staging pages for the cache of a rank.
 
-    `tensors` describes them, for `Engine.attach`. A page has as many tokens as one of the engine's, and a
-    request has a page for each of its own, and a slot where there is state.
+    `tensors` describes them, for `Engine.attach`. Staging pages hold as many tokens as the engine's pages.
+    A request takes one staging page per engine page, and one slot if the model has state.
     """
 
     def __init__(self, caches: Sequence[Cache], model: Model, *, longest: int, tokens: int = 0, buffered: bool = False) -> None:
-        """Makes the pool, and takes its memory at once.
+        """Creates the pool and allocates its memory.
 
         caches: what this rank holds of the model; at least one.
         longest: tokens of the longest request.
-        tokens: that the pool has room for; equal on all ranks of an instance. 0: as many as two of the longest requests.
-        buffered: copies go as on a GPU also where the cache is on a CPU. For tests.
+        tokens: the pool's capacity; equal on all ranks of an instance. 0: twice the longest request.
+        buffered: use the GPU copy path even for a CPU cache. For tests.
 
         Raises PoolError.
         """
@@ -51,7 +51,7 @@ class Pool:
         paged = [cache for cache in caches if not components[cache.component].slot]
         sizes = {cache.component: cache.page_rows for cache in paged}
         if not caches or len(set(sizes.values())) > 1:
-            raise PoolError(f"pages to stage: got {sizes or 'none'}, want components with as many tokens in a page")
+            raise PoolError(f"pages to stage: got {sizes or 'none'}, want components with the same page size")
         self.page_tokens = next(iter(sizes.values()), 1)
         tokens = tokens or 2 * longest
         if tokens < longest:
@@ -60,13 +60,13 @@ class Pool:
         groups: dict[int, list[Cache]] = {}
         for cache in paged:
             groups.setdefault(components[cache.component].window, []).append(cache)
-        # By the window of their components, as the pages of a request are. They have the same page numbers.
+        # Keyed by window, like a request's pages. All sections use the same page numbers.
         self.sections = {window: Section(group, self.pages, buffered) for window, group in groups.items()}
         self.slots = _slots(model) if state else 0
         self.state = Section(state, self.slots, buffered, slots=True) if state else None
         sections = [*self.sections.values(), *([self.state] if self.state else [])]
         self.tensors: list[Tensor] = [tensor for section in sections for tensor in section.tensors]
-        # As many tokens are copied at a time.
+        # step_tokens is the number of tokens per copy.
         page_bytes = sum(section.page_bytes for section in self.sections.values())
         self.step_tokens = self.page_tokens * max(1, limits.STAGING_BUFFER_BYTES // max(1, page_bytes))
         self.device = device(caches[0].sample)
@@ -75,23 +75,23 @@ class Pool:
         log.info("staging pool: %d tokens, %d slots, %d bytes", tokens, self.slots, sum(section.region.length for section in sections))
 
     def _take_memory(self, region: Any) -> None:
-        """Has the kernel give the memory now: the first write to each page is ten times slower than a copy."""
+        """Pre-faults or pins the memory: the first write to a page is ten times slower than a copy."""
         if self.device is None:
             with contextlib.suppress(OSError):  # an older kernel
                 region.madvise(MADV_POPULATE_WRITE)
             return
         import torch
 
-        # A GPU copies from and to pinned memory by itself.
+        # Pinned memory lets the GPU copy by DMA.
         runtime = torch.cuda.cudart()
         if error := int(runtime.cudaHostRegister(region.address, region.length, PORTABLE)):
-            raise PoolError(f"staging pool: CUDA does not pin {region.length} bytes of memory: error {error}")
+            raise PoolError(f"staging pool: CUDA failed to pin {region.length} bytes of memory: error {error}")
         weakref.finalize(region, runtime.cudaHostUnregister, region.address)
         torch.cuda.synchronize(self.device)  # This stream fills the buffers with zeros, and the copier uses them on another.
 
 
 def _slots(model: Model) -> int:
-    """Returns how many slots a pool has. It depends on the whole model alone, so that all ranks have as many."""
+    """Returns the number of slots in a pool. It depends only on the model, so it is equal on all ranks."""
     rows = [(component, max(1, component.slot_rows) * len(component.layers)) for component in model.components if component.slot]
     request = sum(component.heads * component.head_bytes * count for component, count in rows)
     least, most = limits.STAGING_SLOTS

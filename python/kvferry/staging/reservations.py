@@ -19,20 +19,20 @@ class _Request:
 class Reservations:
     """Gives each request all its pages at once, so that none holds some while it waits for others.
 
-    A request enters, is allowed to have pages when the other side cannot keep them for ever, and starts
-    with its first page. The ranks of an engine see requests enter and start in the same order, but may see
-    them allowed in different orders. So if ranks reserved pages as requests are allowed, one could hold its
-    pool for a request that the others have no room for. Instead pages are given in the order of starting.
-    Before that a request only learns that it fits, beside those that have started and those before it.
+    A request enters, is allowed once the other side cannot block it forever, and starts with its first page.
+    All ranks of an engine see requests enter and start in the same order, but may see them allowed in different
+    orders. Reserving in that order could fill one rank's pool with a request that the others have no space for.
+    Pages are therefore assigned in start order. Until it starts, a request only learns whether it fits
+    together with the started requests and the allowed requests ahead of it.
     """
 
     def __init__(self, pages: int, slots: int = 0) -> None:
-        """slots: of state, of which each request needs one; 0: there is no state."""
+        """slots: the number of state slots, one per request; 0 if there is no state."""
         self.pages, self.slots = pages, slots
         self._free_slots = list(range(slots - 1, -1, -1))
         self._taken: dict[int, int] = {}  # slots, by request
-        self._free = list(range(pages - 1, -1, -1))  # descending: the lowest are given first, mostly in a row
-        self._entered: dict[int, _Request] = {}  # and not started, in order
+        self._free = list(range(pages - 1, -1, -1))  # descending: the lowest go first, and are usually consecutive
+        self._entered: dict[int, _Request] = {}  # entered but not started, in order
         self._started: dict[int, _Request] = {}  # in order
         self._given: dict[int, list[int]] = {}
 
@@ -43,18 +43,18 @@ class Reservations:
         self._entered[request] = _Request(pages)
 
     def allow(self, request: int) -> None:
-        """Says that a request may have pages."""
+        """Allows a request to get pages."""
         for requests in (self._entered, self._started):
             if request in requests:
                 requests[request].allowed = True
 
     def start(self, request: int) -> None:
-        """Says that a request wants its pages."""
+        """Queues a request for its pages."""
         if request in self._entered:
             self._started[request] = self._entered.pop(request)
 
     def leave(self, request: int) -> None:
-        """Removes a request, whose pages are free again."""
+        """Removes a request and frees its pages."""
         self._entered.pop(request, None)
         self._started.pop(request, None)
         if request in self._taken:
@@ -65,7 +65,7 @@ class Reservations:
             self._free.sort(reverse=True)
 
     def fitting(self) -> list[int]:
-        """Returns the requests that fit since the last call."""
+        """Returns the requests that have come to fit since the last call."""
         found = []
         pages, slots = sum(request.pages for request in self._started.values()), len(self._started)
         for name, request in self._entered.items():
@@ -77,13 +77,13 @@ class Reservations:
         return found
 
     def given(self) -> list[tuple[int, list[int]]]:
-        """Returns the requests that got their pages since the last call, with them."""
+        """Assigns pages to waiting requests, and returns those requests with their pages."""
         found = []
         for name, request in self._started.items():
             if name in self._given or not request.allowed:
                 continue
             if request.pages > len(self._free) or (self.slots and not self._free_slots):
-                break  # those behind it wait, too: else small requests could keep out a large one for ever
+                break  # later requests wait too, or small ones could starve a large one
             at = len(self._free) - request.pages
             self._given[name] = self._free[at:][::-1]
             del self._free[at:]

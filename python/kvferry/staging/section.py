@@ -23,23 +23,22 @@ class Strip:
     """Evenly spaced rows of a layer. Both arrays are indexed by page, row, head and element."""
 
     layer: int
-    begins: int  # the row of a page with which it begins
+    begins: int  # the strip's first row within a page
     array: Any  # of the engine
     part: Any  # of the staging pages
 
 
 class Section:
-    """Staging pages, in shared memory. Of state a page is a slot.
+    """Staging pages in shared memory. For state, a page is a slot.
 
-    A page has all layers one after the other, of a layer the components, of a component the heads, and of a
-    head the rows. The order is the same for all engines, however they keep their own pages.
+    A page is ordered by layer, component, head and row, regardless of the engine's own layout.
     """
 
     def __init__(self, caches: Sequence[Cache], pages: int, buffered: bool, *, slots: bool = False) -> None:
-        """caches: of one window, with as many rows in a page; or all state, whose components may differ in rows.
+        """caches: components with the same window and page size, or all state components, whose row counts may differ.
 
-        buffered: copies go by a buffer beside the engine's cache. On a GPU they always do: it gathers rows
-        in its own memory, and the bus moves whole pages.
+        buffered: copy through a buffer on the cache's device. This is always on for a GPU, which gathers rows
+        in its own memory so that the bus moves whole pages.
         """
         places, self.page_bytes = _places(caches)
         sample = caches[0].sample
@@ -62,7 +61,7 @@ class Section:
         run_bytes = limits.STAGING_RUN_BYTES if self._device is None else limits.STAGING_GPU_RUN_BYTES
         self._run_pages = -(-run_bytes * len(places) // self.page_bytes)
         near = self._pages if self._buffer is None else self._buffer
-        self._strips: list[list[Strip]] = [[] for _ in range(tables)]  # by the engine's table that names their pages
+        self._strips: list[list[Strip]] = [[] for _ in range(tables)]  # indexed by the engine's page table
         for cache in caches:
             for layer, array in cache.layers.items():
                 part = _part(near, places[cache.component, layer], array)
@@ -95,13 +94,13 @@ class Section:
                         strip.array[target, held] = strip.part[source, held]
 
     def selections(self, engine: Numbers, staged: Numbers) -> Iterator[tuple[Any, Any, Sequence[Strip]]]:
-        """Yields what selects pages of the engine and their staging pages, and the strips in which to copy these."""
+        """Yields an index into the engine's pages, an index into the staging pages, and the strips to copy."""
         for numbers, strips in zip(split(engine, self.table_pages, len(self._strips)), self._strips, strict=True):
             for pages, places in selections(numbers, staged, self._run_pages):
                 yield self._index(pages), self._index(places), strips
 
     def _batches(self, engine: Numbers, staged: Numbers) -> Iterator[tuple[int, Numbers, Numbers, Numbers]]:
-        """Yields where a batch of pages begins, and its pages at the engine, beside it, and in the pool."""
+        """Yields each batch's offset and its page numbers in the engine, the buffer and the pool."""
         if self._buffer is None:
             yield 0, engine, staged, staged
             return
@@ -110,7 +109,7 @@ class Section:
             yield begin, own, range(len(own)), far
 
     def _index(self, pages: slice | Numbers) -> Any:
-        """Returns what selects pages of an array beside the engine's cache."""
+        """Converts page numbers to an index on the cache's device."""
         if isinstance(pages, slice):
             return pages
         numbers = library(self._pages).asarray(list(pages))
@@ -131,7 +130,7 @@ def _places(caches: Sequence[Cache]) -> tuple[dict[tuple[str, int], int], int]:
 
 
 def _part(pages: Any, begin: int, array: Any) -> Any:
-    """Returns what staging pages have of an array of the engine, indexed as that one is."""
+    """Returns a view of the staging pages that corresponds to an engine array and has the same axes."""
     _, strips, rows, heads, elements = array.shape
     part = pages[:, begin : begin + strips * rows * heads * elements * array.dtype.itemsize]
     return part.view(array.dtype).reshape(len(pages), heads, strips, rows, elements).swapaxes(1, 2).swapaxes(2, 3)

@@ -1,4 +1,4 @@
-"""Which pages and rows one copy takes: as few steps as possible, and each as fast as it can be."""
+"""Splits a copy into as few and as efficient array operations as possible."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ Numbers = Sequence[int]
 
 
 def runs(source: Numbers, target: Numbers) -> list[tuple[slice, slice]]:
-    """Returns pairs of slices that take pages in order, where both follow one another."""
+    """Returns slice pairs for the runs of pages that are consecutive in both source and target."""
     found, begin = [], 0
     for at in range(1, len(source) + 1):
         if at == len(source) or source[at] != source[at - 1] + 1 or target[at] != target[at - 1] + 1:
@@ -18,13 +18,13 @@ def runs(source: Numbers, target: Numbers) -> list[tuple[slice, slice]]:
 
 
 def selections(source: Numbers, target: Numbers, least: int) -> list[tuple[slice, slice]] | list[tuple[Numbers, Numbers]]:
-    """Returns runs, or all pages by their numbers where a run has less than so many on average."""
+    """Returns the runs, or one pair of page lists if several runs average fewer than `least` pages."""
     found = runs(source, target)
     return found if len(found) * least <= len(source) or len(found) == 1 else [(source, target)]
 
 
 def boxes(low: int, high: int, page_rows: int) -> Iterator[tuple[slice, slice]]:
-    """Yields pages, and the rows of each, that together are the rows from low to high, counted through all pages."""
+    """Yields (pages, rows) slices that cover rows [low, high), numbered across all pages."""
     if low >= high:
         return
     first, last = low // page_rows, high // page_rows

@@ -1,4 +1,4 @@
-"""Prefill's side of a staged room: copies what is computed, and only then tells the node of it."""
+"""Prefill's side of a staged room: copies computed chunks to the pool, then reports them to the node."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Any
 from ..room import Cause, Pages, Room, State
 from .copier import Copy
 from .room import StagedRoom
-from .transfer import Means, own_pages
+from .transfer import Resources, own_pages
 
 
 @dataclass(frozen=True)
@@ -19,13 +19,13 @@ class Part:
     """Pages of a chunk, in the order of their tokens."""
 
     window: int
-    first: int  # of the request's pages
-    pages: list[int]  # the engine's
+    first: int  # index within the request's pages
+    pages: list[int]  # the engine's page numbers
 
 
 @dataclass(frozen=True)
 class Chunk:
-    """What the engine has said is computed."""
+    """A chunk that the engine has reported as computed."""
 
     tokens: int
     parts: list[Part]
@@ -37,36 +37,36 @@ class Chunk:
 class Sending:
     """Prefill's side of a room."""
 
-    def __init__(self, means: Means, told: Room, length: int, after_grant: bool) -> None:
-        """told: the node's room."""
-        self.room = StagedRoom(told.number, told.handle, told.limit)
-        self._means, self._told = means, told
-        self._tables: dict[int, tuple[int, list[int]]] = {}  # by window: the first of the request's pages, and the engine's numbers
-        self._tokens = 0  # that the chunks until here have
-        self._chunks: deque[Chunk] = deque()  # that are not given to the copier
-        self._copies = 0  # that the copier has
+    def __init__(self, resources: Resources, node_room: Room, length: int, after_grant: bool) -> None:
+        """Wraps the node's room and enters the request in the reservations."""
+        self.room = StagedRoom(node_room.number, node_room.handle, node_room.limit)
+        self._resources, self._node_room = resources, node_room
+        self._tables: dict[int, tuple[int, list[int]]] = {}  # by window: the index of the first page, and the engine's page numbers
+        self._tokens = 0  # tokens covered by the chunks so far
+        self._chunks: deque[Chunk] = deque()  # not yet passed to the copier
+        self._copies = 0  # pending in the copier
         self._staged: list[int] | None = None
         self._staged_slot = 0
-        self.slot = 0  # the engine's, of the state that goes with the last chunk
-        means.reservations.enter(told.handle, -(-length // means.pool.page_tokens))
+        self.slot = 0  # the engine's state slot, copied with the last chunk
+        resources.reservations.enter(node_room.handle, -(-length // resources.pool.page_tokens))
         if not after_grant:
-            means.reservations.allow(told.handle)
+            resources.reservations.allow(node_room.handle)
 
     def chunk(self, tokens: int, pages: Sequence[Pages], layers: int, last: bool, value: bytes, after: Sequence[Any]) -> None:
-        """Takes what `Engine.chunk` gets. Raises ValueError if it does not fit to earlier chunks."""
+        """Queues a chunk from `Engine.chunk`. Raises ValueError if it is inconsistent with earlier chunks."""
         for table in pages:
             self._extend(table)
         if layers:
             return  # copied when they are computed in all layers
-        size, step = self._means.pool.page_tokens, self._means.pool.step_tokens
+        size, step = self._resources.pool.page_tokens, self._resources.pool.step_tokens
         for first, numbers in self._tables.values():
             if tokens > (first + len(numbers)) * size:
-                raise ValueError(f"tokens: got {tokens}, want at most the {(first + len(numbers)) * size} that the pages are for")
+                raise ValueError(f"tokens: got {tokens}, want at most the {(first + len(numbers)) * size} that the pages hold")
         # In steps, so that the node moves one while the next is copied.
         for end in range(self._tokens // size * size + step, tokens, step):
             self._add(Chunk(end, self._parts(end, False), False, b"", after))
         self._add(Chunk(tokens, self._parts(tokens, last), last, value, after))
-        self._means.reservations.start(self.room.handle)
+        self._resources.reservations.start(self.room.handle)
         self._copy()
 
     def _add(self, chunk: Chunk) -> None:
@@ -74,23 +74,23 @@ class Sending:
         self._tokens = chunk.tokens
 
     def _parts(self, tokens: int, last: bool) -> list[Part]:
-        """Returns the pages that have the tokens up to here which earlier chunks do not have."""
-        size, parts = self._means.pool.page_tokens, []
+        """Returns the pages for the tokens from the end of the previous chunk up to `tokens`."""
+        size, parts = self._resources.pool.page_tokens, []
         for window, (first, numbers) in self._tables.items():
             begin, end = max(first, self._tokens // size), -(-tokens // size)
             if window:
-                begin, end = first, end if last else first  # the node wants them with the last chunk alone
+                begin, end = first, end if last else first  # window pages go with the last chunk only
             if begin < end:
                 parts.append(Part(window, begin, numbers[begin - first : end - first]))
         return parts
 
     def _extend(self, pages: Pages) -> None:
-        numbers, at = own_pages(self._means.pool, pages), pages.first_token // self._means.pool.page_tokens
+        numbers, at = own_pages(self._resources.pool, pages), pages.first_token // self._resources.pool.page_tokens
         if pages.window == 0 and 0 not in self._tables:
-            self._tokens = pages.first_token  # decode has what is before
+            self._tokens = pages.first_token  # decode already has the earlier tokens
         first, known = self._tables.setdefault(pages.window, (at, []))
         if not first <= at <= first + len(known):
-            size = self._means.pool.page_tokens
+            size = self._resources.pool.page_tokens
             raise ValueError(f"first_token: got {pages.first_token}, want {(first + len(known)) * size}, where the pages before ended")
         known[at - first : at - first + len(numbers)] = numbers
 
@@ -99,7 +99,7 @@ class Sending:
         self.look()
 
     def take(self, staged: list[int]) -> None:
-        self._staged, self._staged_slot = staged, self._means.reservations.slot(self.room.handle)
+        self._staged, self._staged_slot = staged, self._resources.reservations.slot(self.room.handle)
         self._copy()
 
     def _copy(self) -> None:
@@ -107,52 +107,52 @@ class Sending:
         while self._staged is not None and self._chunks:
             chunk = self._chunks.popleft()
             self._copies += 1
-            self._means.copier.put(Copy(partial(self._run, chunk), partial(self._end, chunk), chunk.after))
+            self._resources.copier.put(Copy(partial(self._run, chunk), partial(self._end, chunk), chunk.after))
 
     def _run(self, chunk: Chunk) -> None:
         """Copies a chunk, on the copier's thread."""
         if self.room.state < State.COMPLETE:
             for part in chunk.parts:
-                if section := self._means.pool.sections.get(part.window):
+                if section := self._resources.pool.sections.get(part.window):
                     section.copy_out(part.pages, self._pages(part))
-            if chunk.last and self._means.pool.state is not None:
-                self._means.pool.state.copy_out([self.slot], [self._staged_slot])
+            if chunk.last and self._resources.pool.state is not None:
+                self._resources.pool.state.copy_out([self.slot], [self._staged_slot])
 
     def _end(self, chunk: Chunk, error: Exception | None) -> None:
-        """Tells the node of a chunk that is copied."""
+        """Reports a copied chunk to the node."""
         self._copies -= 1
         if error is not None:
             self.fail(Cause("copy-failed", f"copying the cache into the staging pool failed: {error!r}"))
         if self.room.state >= State.COMPLETE:
             return
         self.room.sources = chunk.tokens
-        pages = [Pages(self._pages(part), part.first * self._means.pool.page_tokens, part.window) for part in chunk.parts]
-        self._means.node.chunk(self._told, chunk.tokens, pages, slot=self._staged_slot, last=chunk.last, value=chunk.value)
+        pages = [Pages(self._pages(part), part.first * self._resources.pool.page_tokens, part.window) for part in chunk.parts]
+        self._resources.node.chunk(self._node_room, chunk.tokens, pages, slot=self._staged_slot, last=chunk.last, value=chunk.value)
 
     def _pages(self, part: Part) -> list[int]:
         assert self._staged is not None
         return self._staged[part.first : part.first + len(part.pages)]
 
     def look(self) -> bool:
-        room, told = self.room, self._told
-        state = told.state  # read once: the link's thread sets `quiet` before COMPLETE
-        if state is State.FAILED and told.cause is not None:
-            room.fail(told.cause)
+        room, node_room = self.room, self._node_room
+        state = node_room.state  # read once: the link's thread sets `quiet` before COMPLETE
+        if state is State.FAILED and node_room.cause is not None:
+            room.fail(node_room.cause)
         elif state is State.COMPLETE and room.state < State.COMPLETE:
-            room.moved, room.quiet = told.moved, True
+            room.moved, room.quiet = node_room.moved, True
             room.state = State.COMPLETE
         elif state is State.GRANTED:
-            self._means.reservations.allow(room.handle)
+            self._resources.reservations.allow(room.handle)
             if room.reserved and room.state is State.OPEN:
                 room.state = State.GRANTED
         if room.state is State.FAILED and not self._copies:
             room.quiet = True
-        return state >= State.COMPLETE and told.quiet and not self._copies
+        return state >= State.COMPLETE and node_room.quiet and not self._copies
 
     def abort(self, reason: str) -> None:
         self.fail(Cause("aborted", reason))
 
     def fail(self, cause: Cause) -> None:
-        """Fails the engine's room for a reason of this side, whatever the node says, and tells the node."""
+        """Fails the engine's room without waiting for the node, and aborts the node's room."""
         self.room.fail(cause)
-        self._means.node.abort(self._told, cause.text)
+        self._resources.node.abort(self._node_room, cause.text)

@@ -1,7 +1,7 @@
-"""Numbers of pages that an engine lists in several tables.
+"""Combined page numbers for engines with several page tables.
 
-An engine may keep the layers of one window in groups that have pages of their own. To the pool a page is then one page of each
-group, and its number is made of theirs. State in groups has such slots.
+An engine may split the layers of one window into groups with separate pages. The pool treats one page from each group as a
+single page, whose number encodes all their numbers. State slots are combined in the same way.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 
 def join(numbers: Sequence[int], pages: int) -> int:
-    """Returns the number that stands for a page of each table. pages: how many each table can name."""
+    """Combines one page number per table into a single number. pages: the number of pages per table."""
     joined = 0
     for number in reversed(numbers):
         if not 0 <= number < pages:
@@ -20,7 +20,7 @@ def join(numbers: Sequence[int], pages: int) -> int:
 
 
 def split(joined: Sequence[int], pages: int, tables: int) -> list[Sequence[int]]:
-    """Returns, for each table, the pages that these numbers stand for."""
+    """Splits combined numbers into one page list per table."""
     if tables == 1:
         return [joined]
     return [[number // pages**table % pages for number in joined] for table in range(tables)]

@@ -1,4 +1,4 @@
-"""What prefill's and decode's side of a staged room share."""
+"""Code shared by the sending and receiving sides of a staged room."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from .room import StagedRoom
 
 
 @dataclass(frozen=True)
-class Means:
-    """What transfers work with, one at a time."""
+class Resources:
+    """The resources that transfers share. Only one transfer uses them at a time."""
 
-    node: Engine  # which is told of the pool's pages
+    node: Engine  # the engine attached with the pool's pages
     pool: Pool
     reservations: Reservations
     copier: Copier
@@ -29,27 +29,27 @@ class Transfer(Protocol):
     room: StagedRoom  # as the engine sees it
 
     def fit(self) -> None:
-        """Is called when the pool has room for the request."""
+        """Records that the pool has space for the request."""
 
     def take(self, staged: list[int]) -> None:
-        """Is called with the request's staging pages."""
+        """Accepts the request's staging pages."""
 
     def look(self) -> bool:
-        """Brings the room up to date with the node's; returns whether the staging pages are free again."""
+        """Updates the room from the node's room, and reports whether the staging pages are free."""
 
     def abort(self, reason: str) -> None:
-        """Fails the engine's room at once, and tells the node."""
+        """Fails the engine's room at once and notifies the node."""
 
 
 def own_slot(pool: Pool, slot: int) -> int:
-    """Returns the number of the engine's own slot. Raises ValueError if the state does not have it."""
+    """Returns the engine's slot number. Raises ValueError if it is out of range."""
     if pool.state is not None and not 0 <= slot < pool.state.engine_pages:
         raise ValueError(f"slot: got {slot}, want 0 to {pool.state.engine_pages - 1}")
     return slot
 
 
 def own_pages(pool: Pool, pages: Pages) -> list[int]:
-    """Returns the numbers of the engine's own pages. Raises ValueError if the cache does not have them."""
+    """Returns the engine's page numbers. Raises ValueError if they are out of range or first_token is unaligned."""
     numbers: Any = pages.numbers
     found = numbers.tolist() if hasattr(numbers, "tolist") else list(numbers)
     section = pool.sections.get(pages.window)

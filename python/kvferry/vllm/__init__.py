@@ -12,9 +12,9 @@ from typing import Any
 
 
 def __getattr__(name: str) -> Any:
-    """Returns the connector. It is imported only when it is asked for, since it needs vLLM.
+    """Imports the connector lazily, because it needs vLLM.
 
-    Dynamo takes only names of connectors that it knows, so the class has such a one, too.
+    Dynamo accepts only connector names that it knows, so the class is also available as NixlConnector.
     """
     if name in ("KVFerryConnector", "NixlConnector"):
         from .connector import KVFerryConnector

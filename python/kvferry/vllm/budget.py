@@ -1,4 +1,4 @@
-"""Counts what requests have reserved of the workers' staging pools."""
+"""Tracks the blocks that requests have reserved in the workers' staging pools."""
 
 from __future__ import annotations
 
@@ -10,25 +10,25 @@ from collections import OrderedDict
 class Budget:
     """The blocks of a staging pool, which is equal on all workers.
 
-    Requests are served in the order in which they ask: else small ones could keep out a large one for ever. Those that
-    have to leave some blocks free come after those that need not.
+    Requests are served in arrival order, so that small ones cannot starve a large one. Requests that must
+    leave spare blocks are served after the others.
     """
 
     def __init__(self, blocks: int, workers: int) -> None:
         self.blocks = self.free = blocks
-        self.requests = math.inf  # that may have blocks at a time
+        self.requests = math.inf  # the most requests that may hold blocks at once
         self._workers = workers
         self._taken: dict[str, int] = {}  # blocks, by request
         self._ended: dict[str, int] = {}  # workers that are done with a request
-        # Blocks of waiting requests, in the order in which they asked: of those that need leave none free, and of the others.
-        # A dict would look for its first item behind all that have left.
+        # Block counts of waiting requests in arrival order; those in _last must leave spare blocks. A plain dict would
+        # scan past all deleted entries to find its first item.
         self._first: OrderedDict[str, int] = OrderedDict()
         self._last: OrderedDict[str, int] = OrderedDict()
 
     def has_room(self, request: str, blocks: int, spare: int = 0) -> bool:
-        """Reports whether a request can have its blocks. If not, it has a place in the queue.
+        """Reports whether a request's blocks are available. The request stays queued until `take` or `leave`.
 
-        spare: blocks that stay free beside them, for one more request.
+        spare: blocks that must remain free for one more request.
         """
         queue, other = (self._last, self._first) if spare else (self._first, self._last)
         other.pop(request, None)
@@ -42,14 +42,14 @@ class Budget:
         return free >= 0 and requests <= self.requests
 
     def take(self, request: str, blocks: int) -> None:
-        """Reserves blocks for a request, in the place of those of an earlier request with its name: clients may choose names."""
+        """Reserves blocks for a request. Replaces any reservation with the same name, because clients may reuse names."""
         self.leave(request)
         self._ended.pop(request, None)
         self.free += self._taken.get(request, 0) - blocks
         self._taken[request] = blocks
 
     def leave(self, request: str) -> None:
-        """Takes a request out of the queue. What it has reserved stays so until the workers are done with it."""
+        """Removes a request from the queue. Its reservation remains until the workers are done with it."""
         self._first.pop(request, None)
         self._last.pop(request, None)
 

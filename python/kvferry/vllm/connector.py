@@ -1,6 +1,6 @@
-"""The class that vLLM loads: hands its hooks on to the scheduler's part or to the worker's.
+"""The class that vLLM loads. It delegates each hook to the scheduler part or the worker part.
 
-vLLM makes one in the process of its scheduler and one in each worker. An exception in a hook ends the server, so each is guarded.
+vLLM creates one in the scheduler process and one in each worker. An exception in a hook stops the server, so hooks are guarded.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ Hook = TypeVar("Hook", bound=Callable[..., Any])
 
 @dataclass
 class Step(KVConnectorMetadata):  # type: ignore[misc]
-    """What the workers have to do in a step."""
+    """The workers' calls for one step."""
 
     calls: list[Call] = field(default_factory=list)
     idle: bool = False  # no token is computed
@@ -43,16 +43,16 @@ class Step(KVConnectorMetadata):  # type: ignore[misc]
 
 @dataclass
 class Progress(KVConnectorWorkerMetadata):  # type: ignore[misc]
-    """How far requests are: the number of workers of which it is true, by request."""
+    """The number of workers that have reached each stage, by request."""
 
     granted: dict[str, int]  # at prefill: decode has given pages
     sent: dict[str, int]  # prefill's staging pages are free
-    received: dict[str, int]  # decode's are
-    slots: int = 0  # of the staging pool, for state; 0: not said
+    received: dict[str, int]  # decode's staging pages are free
+    slots: int = 0  # state slots in the staging pool; 0: not reported
     support: tuple[Support, ...] = ()  # for inline loads; each worker reports it once
 
     def aggregate(self, other: Progress) -> Progress:
-        """Adds what another worker says, or the same one later."""
+        """Merges another report, from any worker."""
         return Progress(
             _sum(self.granted, other.granted),
             _sum(self.sent, other.sent),
@@ -63,7 +63,7 @@ class Progress(KVConnectorWorkerMetadata):  # type: ignore[misc]
 
 
 class Stats(KVConnectorStats):  # type: ignore[misc]
-    """The numbers of ended rooms, as vLLM collects them."""
+    """Statistics of ended rooms, in the form that vLLM collects."""
 
     def reset(self) -> None:
         self.data = stats.empty()
@@ -80,7 +80,7 @@ class Stats(KVConnectorStats):  # type: ignore[misc]
 
 
 def guarded(answer: Callable[[], Any]) -> Callable[[Hook], Hook]:
-    """Has a hook log what it raises, and answer so that vLLM computes by itself.
+    """Decorates a hook to log exceptions and return a fallback answer that makes vLLM compute locally.
 
     While a step with inline loads is being planned, no answer is safe: the model could read blocks that no worker loads.
     Then the exception reaches vLLM.
@@ -119,7 +119,7 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     @property
     def requires_kv_delivery(self) -> bool:
-        """Says that a preempted request need not be computed again: what was computed has left the blocks."""
+        """False: a preempted request need not be recomputed, because its computed blocks are already staged."""
         return False
 
     @guarded(lambda: None)
@@ -135,8 +135,8 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
     def get_loaded_kv_cache_group_ids(self, request: Any) -> tuple[int, ...]:
         """Returns the cache groups whose new blocks vLLM does not fill with zeros.
 
-        A load leaves the rows behind the prompt as they are. Where vLLM fills blocks, because these rows may be no numbers, it has to
-        do so for a load, too, which begins to write when that is done.
+        A load leaves the rows after the prompt untouched. If vLLM zeroes blocks because those rows may hold NaNs, it must also
+        zero loaded blocks. The load starts writing after that.
         """
         config = self._kv_cache_config
         return () if config.needs_kv_cache_zeroing else cast("tuple[int, ...]", config.transfer_group_ids)
@@ -190,11 +190,11 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     @property
     def supports_transfer_polling(self) -> bool:
-        """Says that `get_transfer_results` may be called between steps."""
+        """True: `get_transfer_results` may be called between steps."""
         return True
 
     def register_kv_caches(self, kv_caches: dict[str, Any]) -> None:
-        """Attaches the worker. What is wrong is raised, and ends the start of the server."""
+        """Attaches the worker. An error propagates, and the server fails to start."""
         from vllm.distributed.kv_transfer import get_kv_transfer_group
         from vllm.distributed.parallel_state import get_pp_group, get_tensor_model_parallel_rank
 
@@ -237,13 +237,13 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
     @guarded(lambda: None)
     def build_connector_worker_meta(self) -> KVConnectorWorkerMetadata | None:
         granted, (sent, received) = self._worker.granted(), self._worker.ended()
-        slots, self._worker.slots = self._worker.slots, 0  # said once
+        slots, self._worker.slots = self._worker.slots, 0  # reported once
         support, self._worker.support = self._worker.support, None
         if not (granted or sent or received or slots or support):
             return None
         return Progress(dict.fromkeys(granted, 1), dict.fromkeys(sent, 1), dict.fromkeys(received, 1), slots, (support,) if support else ())
 
-    # Numbers, and the end, on both sides.
+    # Statistics and shutdown, in both the scheduler and the workers.
 
     def get_kv_connector_stats(self) -> KVConnectorStats | None:
         data = self._worker.numbers.take() if self._worker else None
@@ -269,7 +269,7 @@ def _sum(one: dict[str, int], other: dict[str, int]) -> dict[str, int]:
 
 
 def _log_with_vllm() -> None:
-    """Has this package's log lines appear among those of vLLM, which sets up only its own."""
+    """Routes this package's log to vLLM's handlers, because vLLM configures only its own logger."""
     theirs = logging.getLogger("vllm")
     if not log.handlers and theirs.handlers:
         log.handlers, log.propagate = theirs.handlers, False

@@ -1,4 +1,4 @@
-"""Element types of vLLM's tensors, and what is raised where one cannot move."""
+"""The supported element types of vLLM's tensors."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ DTYPES = {"torch.bfloat16": "bf16", "torch.float16": "f16", "torch.float32": "f3
 
 
 def dtype_name(tensor: Any, kind: str) -> str:
-    """Returns a node's name of a tensor's type. kind: vLLM's name of it, for people."""
+    """Returns KVFerry's name for a tensor's element type. kind: the start of the error message if it is unsupported."""
     name = DTYPES.get(str(tensor.dtype))
     if name is None:
         raise UnsupportedError(f"{kind} ({tensor.dtype}), want auto: KVFerry does not move quantized caches of vLLM yet")

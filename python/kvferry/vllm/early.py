@@ -1,7 +1,7 @@
-"""Decode's side of a room that is asked for before decode's own request comes.
+"""Decode's side of a room that is fetched before decode's own request arrives.
 
-Routers ask decode only when prefill has answered. Until then prefill's offer is enough to have the cache brought into
-staging pages, so that only the copy into vLLM's blocks is left for later.
+Sequential routers contact decode only after prefill has answered. Prefill's offer lets decode fetch the cache into
+staging pages earlier, which leaves only the copy into vLLM's blocks.
 """
 
 from __future__ import annotations
@@ -21,18 +21,18 @@ from .tables import NULL_BLOCK
 
 
 class Early:
-    """A transfer that keeps what has arrived in the staging pages until it is claimed."""
+    """A transfer that holds the received cache in staging pages until a request claims it."""
 
     def __init__(self, receiving: Receiving, offer: Offer, pages: int, arrivals: Writer) -> None:
-        """receiving: asks for the offered request, with the pages of `stand_ins`. pages: how many staging pages it has."""
+        """receiving: the transfer for the offer, created with the pages of `stand_ins`. pages: its number of staging pages."""
         self.room, self.pages, self.prompt = receiving.room, pages, Prompt(offer.length, offer.hash)
         self.claimed = False
         self._receiving, self._arrivals = receiving, arrivals
         self._dropped = False
-        self._arrived = math.inf  # when the cache was here
+        self._arrived = math.inf  # when the cache arrived
 
     def claim(self, pool: Pool, pages: Sequence[Pages], prefix: int, after: Sequence[Any]) -> None:
-        """Has the cache copied into these pages, which are for the tokens from prefix on. The room's limit begins again.
+        """Sets the destination pages, which hold the tokens from prefix on, and restarts the room's limit.
 
         If the room has failed, the pages are never written.
 
@@ -48,11 +48,11 @@ class Early:
         return self._receiving.copying
 
     def is_here_for(self, seconds: float) -> bool:
-        """Reports whether the cache has waited so long for its request."""
+        """Reports whether the cache has been unclaimed for at least `seconds` since it arrived."""
         return not self.claimed and time.monotonic() - self._arrived >= seconds
 
     def drop(self, reason: str) -> None:
-        """Gives the room up. If the cache is here, it is forgotten."""
+        """Aborts the room and discards any received cache."""
         self._dropped = True
         self.abort(reason)
 
@@ -67,21 +67,21 @@ class Early:
         self._receiving.abort(reason)
 
     def look(self) -> bool:
-        told = self._receiving._told
-        if self.claimed or told is None or told.state is State.FAILED:
+        node_room = self._receiving._node_room
+        if self.claimed or node_room is None or node_room.state is State.FAILED:
             return self._receiving.look()
-        if told.state is State.COMPLETE and self._arrived == math.inf:
+        if node_room.state is State.COMPLETE and self._arrived == math.inf:
             self._arrived = time.monotonic()
             self.room.deadline = self._arrived + self.room.limit  # for decode's request
             if self.room.state is State.OPEN:
                 self._arrivals.add(self.room.number, self.prompt)
         if time.monotonic() >= self.room.deadline and not self._dropped:
-            self.drop("decode has not got the request within the room's limit")
-        return self._dropped and told.quiet
+            self.drop("decode did not receive the request within the room's limit")
+        return self._dropped and node_room.quiet
 
 
 def stand_ins(pool: Pool, length: int) -> list[Pages]:
-    """Returns pages for a prompt that has none yet. Only their number counts."""
+    """Returns placeholder pages for a prompt that has no blocks yet. Only their count matters."""
     end, found = -(-length // pool.page_tokens), []
     for window in pool.sections:
         first = max(0, length - window) // pool.page_tokens if window else 0

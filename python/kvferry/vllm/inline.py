@@ -69,7 +69,7 @@ class Inline:
     """The inline loads of the step that is being planned."""
 
     def __init__(self, workers: int) -> None:
-        self.blocks = 0  # that the step loads
+        self.blocks = 0  # blocks that the step loads
         self._prefixes: list[int] = []  # the token at which each load begins
         self._workers = workers
         self._arrivals: list[arrivals.Reader] = []
@@ -89,17 +89,17 @@ class Inline:
             log.info("all caches are loaded in the background: the scheduler cannot share memory with a worker: %s", error)
 
     def accepts(self, room: int, prompt: Prompt, blocks: int) -> bool:
-        """Reports whether every worker has a cache, and the step has time to load so many blocks of it."""
+        """Reports whether every worker has the cache and the step has time to load `blocks` more blocks."""
         fits = (self.blocks + blocks) * self._block_bytes <= INLINE_BYTES
         return self.enabled and fits and all(table.has(room, prompt) for table in self._arrivals)
 
     def add(self, prefix: int, blocks: int) -> None:
-        """Records a load of so many blocks after a prefix of so many tokens."""
+        """Records a load of `blocks` blocks after `prefix` tokens."""
         self._prefixes.append(prefix)
         self.blocks += blocks
 
     def may_share(self, hit: int) -> bool:
-        """Reports whether a prefix cache hit of so many tokens may include blocks that the step has yet to load."""
+        """Reports whether a prefix cache hit of `hit` tokens may include blocks that the step has yet to load."""
         return any(hit > prefix for prefix in self._prefixes)
 
     def reset(self) -> None:

@@ -15,7 +15,7 @@ from ..staging.sending import Chunk, Part, Sending
 
 @dataclass(frozen=True)
 class Copies:
-    """Strips of all layers, and what selects their pages at the engine and in the pool."""
+    """The strips of all layers, with their page indices in the engine and in the pool."""
 
     strips: Sequence[Strip]
     selections: list[tuple[Any, Any]] = field(default_factory=list)
@@ -23,16 +23,16 @@ class Copies:
 
 @dataclass
 class Table:
-    """The pages of a chunk. What follows from them is worked out once for all its layers: large tables take milliseconds."""
+    """A chunk's pages and copy plan. The plan is computed once for all layers, because large tables take milliseconds."""
 
     parts: list[Part]
     copies: list[Copies] | None = None  # None: no layer is copied yet
-    told: bool = False  # the node knows the pages
+    reported: bool = False  # the pages have been reported to the node
 
 
 @dataclass(frozen=True)
 class Layers(Chunk):
-    """Some layers of a chunk: those from low on, and below high."""
+    """The layers [low, high) of a chunk."""
 
     table: Table
     low: int
@@ -42,12 +42,12 @@ class Layers(Chunk):
 class LayeredSending(Sending):
     """Prefill's side of a room."""
 
-    _low = 0  # the layers below it have the tokens of the chunk that is being computed
+    _low = 0  # the first layer of the current chunk that is not yet computed
     _table: Table  # of that chunk
 
     def chunk(self, tokens: int, pages: Sequence[Pages], layers: int, last: bool, value: bytes, after: Any) -> None:
-        """Takes what `Engine.chunk` gets. All calls for one chunk have the same tokens and pages, and the last one has layers=0."""
-        is_gpu = self._means.pool.device is not None
+        """Queues layers of a chunk. All calls for one chunk have the same tokens and pages, and the last has layers=0."""
+        is_gpu = self._resources.pool.device is not None
         if is_gpu and layers:
             return  # a GPU copies whole pages
         if is_gpu or not (layers or self._low):
@@ -63,7 +63,7 @@ class LayeredSending(Sending):
             self._chunks.append(part)
         else:
             self._add(part)
-        self._means.reservations.start(self.room.handle)
+        self._resources.reservations.start(self.room.handle)
         self._copy()
 
     def _run(self, chunk: Chunk) -> None:
@@ -72,7 +72,9 @@ class LayeredSending(Sending):
         elif self.room.state < State.COMPLETE:
             if chunk.table.copies is None:
                 chunk.table.copies = [
-                    copies for part in chunk.parts for copies in plan(self._means.pool.sections[part.window], part.pages, self._pages(part))
+                    copies
+                    for part in chunk.parts
+                    for copies in plan(self._resources.pool.sections[part.window], part.pages, self._pages(part))
                 ]
             copy_out(chunk.table.copies, chunk.low, chunk.high)
 
@@ -83,14 +85,14 @@ class LayeredSending(Sending):
         self._copies -= 1
         if error is not None:
             self.fail(Cause("copy-failed", f"copying the cache into the staging pool failed: {error!r}"))
-        elif self.room.state < State.COMPLETE and self._told.state is State.GRANTED:  # else it can wait for the other layers
-            parts, chunk.table.told = [] if chunk.table.told else chunk.parts, True
-            pages = [Pages(self._pages(part), part.first * self._means.pool.page_tokens, part.window) for part in parts]
-            self._means.node.chunk(self._told, chunk.tokens, pages, layers=int(chunk.high), last=chunk.last)
+        elif self.room.state < State.COMPLETE and self._node_room.state is State.GRANTED:  # without a grant, report it later
+            parts, chunk.table.reported = [] if chunk.table.reported else chunk.parts, True
+            pages = [Pages(self._pages(part), part.first * self._resources.pool.page_tokens, part.window) for part in parts]
+            self._resources.node.chunk(self._node_room, chunk.tokens, pages, layers=int(chunk.high), last=chunk.last)
 
 
 def plan(section: Section, engine: Numbers, staged: Numbers) -> Iterable[Copies]:
-    """Returns what copies whole pages of the engine into staging pages."""
+    """Plans the copies of whole engine pages into staging pages."""
     found: dict[int, Copies] = {}  # pages of one table have the same strips
     for source, target, strips in section.selections(engine, staged):
         found.setdefault(id(strips), Copies(strips)).selections.append((source, target))
@@ -98,7 +100,7 @@ def plan(section: Section, engine: Numbers, staged: Numbers) -> Iterable[Copies]
 
 
 def copy_out(copies: Iterable[Copies], low: int, high: float) -> None:
-    """Copies some layers."""
+    """Copies the layers [low, high)."""
     for some in copies:
         for strip in some.strips:
             if low <= strip.layer < high:

@@ -1,4 +1,4 @@
-"""Describes vLLM's cache: the model's, and what this worker holds of it.
+"""Describes vLLM's cache: the model's components and this worker's share.
 
 Only tensors and layers are read: the classes with which vLLM plans its caches change with each version.
 """
@@ -22,7 +22,7 @@ __all__ = ["Kept", "Layout", "Whole", "describe", "number"]
 
 @dataclass(frozen=True)
 class Whole:
-    """What the whole model has."""
+    """The dimensions of the whole model."""
 
     layers: int
     heads: int  # of keys and values
@@ -31,13 +31,13 @@ class Whole:
 
 @dataclass(frozen=True)
 class Layout:
-    """What a worker holds."""
+    """The layout of a worker's cache."""
 
     components: Sequence[Component]  # of the whole model
     caches: Sequence[Cache]
     windows: Sequence[int | None]  # of the cache groups; 0: all tokens; None: state
-    pages: int  # in a block: kernels may want smaller ones than the scheduler
-    facts: Mapping[str, str]  # that have to be equal on both sides, as in `Model`
+    pages: int  # pages per block: kernels may use smaller pages than the scheduler
+    facts: Mapping[str, str]  # must match on both sides, as in `Model`
 
 
 @dataclass
@@ -45,7 +45,7 @@ class _Alike:
     """The layers that keep the same tokens. vLLM may have them in several cache groups, each with blocks of its own."""
 
     names: dict[int, str] = field(default_factory=dict)  # by their numbers in the model
-    tables: dict[int, int] = field(default_factory=dict)  # and in which of these groups each one is
+    tables: dict[int, int] = field(default_factory=dict)  # each layer's group index
 
 
 def describe(
@@ -74,7 +74,7 @@ def describe(
         own = _own(names, tensors, layers, whole)
         window = _window([layers[name] for name in own.values()])
         if window and kept:
-            window -= 1  # where there is state, decode computes the token behind those that move
+            window -= 1  # with state, decode computes the token after the transferred ones
         known = alike.setdefault(window, _Alike())
         for layer, name in own.items():
             if other := known.names.get(layer):
@@ -94,7 +94,7 @@ def describe(
             caches.append(cache)
     pages, facts = _pages(components, caches, blocks), {}
     if any(windows):
-        # Rows move from the beginning of the page in which a window begins. vLLM's prefix cache takes the whole block for filled.
+        # Transfers start at the page in which the window starts, but vLLM's prefix cache assumes that the whole block is filled.
         caches = [cache if component.slot else _by_block(cache, blocks) for component, cache in zip(components, caches, strict=True)]
         rows_of_block = {cache.page_rows for component, cache in zip(components, caches, strict=True) if not component.slot}
         pages, facts = 1, {"block_size": " and ".join(map(str, sorted(rows_of_block)))}
@@ -123,7 +123,7 @@ def _own(names: Sequence[str], tensors: Mapping[str, Any], layers: Mapping[str, 
 def _rows(
     tensors: Mapping[str, Any], layers: Mapping[str, Any], alike: _Alike, window: int, whole: Whole, tp: int
 ) -> Iterator[tuple[Component, Cache]]:
-    """Yields the components of layers that keep the same tokens, with what this worker has of them."""
+    """Yields the components of layers with the same window, each with this worker's share."""
     first = next(iter(alike.names.values()))
     kind = getattr(layers[first], "kv_cache_dtype", "auto")
     dtype = dtype_name(tensors[first], f"kv_cache_dtype: got {kind}")
@@ -136,7 +136,7 @@ def _rows(
         _, _, here, elements = next(iter(arrays.values())).shape
         if component == "latent":
             heads, low = 1, 0
-        elif whole.heads < whole.size.tp:  # some ranks have the same one
+        elif whole.heads < whole.size.tp:  # some ranks share a head
             heads, low = whole.heads, tp * whole.heads // whole.size.tp
         else:
             heads, low = here * whole.size.tp, here * tp
@@ -151,12 +151,12 @@ def _pages(components: Sequence[Component], caches: Sequence[Cache], blocks: int
     found = {(component.slot, len(array)) for component, cache in zip(components, caches, strict=True) for array in cache.layers.values()}
     pages = {length for slot, length in found if not slot} or {blocks}
     if len(pages) != 1 or min(pages) % blocks or not found <= {(True, blocks), (False, *pages)}:
-        raise UnsupportedError(f"KVFerry wants caches with as many pages in each layer, and got {sorted(pages)} for {blocks} blocks")
+        raise UnsupportedError(f"KVFerry needs the same number of pages in each layer, and got {sorted(pages)} for {blocks} blocks")
     return pages.pop() // blocks
 
 
 def _by_block(cache: Cache, blocks: int) -> Cache:
-    """Returns a cache of which each page is a whole block."""
+    """Returns a view of the cache with one page per block."""
     return replace(cache, layers={layer: array.unflatten(0, (blocks, -1))[:, :, 0] for layer, array in cache.layers.items()})
 
 
@@ -169,16 +169,16 @@ def number(name: str) -> int:
 
 
 def _window(layers: Sequence[Any]) -> int | None:
-    """Returns the tokens that layers with the same blocks keep; 0: all; None: state instead."""
+    """Returns the window of a cache group in tokens: 0 for full attention, None for state."""
     if any(state.is_state(layer) for layer in layers):
         if not all(state.is_state(layer) for layer in layers):
-            raise UnsupportedError("KVFerry does not move groups of caches yet that have both state and rows for tokens")
+            raise UnsupportedError("KVFerry does not yet support cache groups that mix state and attention layers")
         return None
     if all(getattr(layer, "attention_chunk_size", None) for layer in layers):  # vLLM frees the blocks of earlier chunks
         raise UnsupportedError(
             "KVFerry does not move the cache of chunked local attention yet: start with --disable-hybrid-kv-cache-manager on both sides"
         )
     found = {getattr(layer, "sliding_window", None) or 0 for layer in layers}
-    if len(found) != 1:  # they keep all tokens then, since they share their blocks
+    if len(found) != 1:  # layers with different windows that share blocks keep all tokens
         return 0
     return int(found.pop())

@@ -1,4 +1,4 @@
-"""The numbers of rooms as Prometheus gets them from vLLM."""
+"""Exports room statistics through vLLM's Prometheus metrics."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ SECONDS = (0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 
 
 
 class Metrics(KVConnectorPromMetrics):  # type: ignore[misc]
-    """What `Numbers` has counted, by engine."""
+    """The statistics from `Numbers`, labeled by engine."""
 
     def __init__(self, vllm_config: Any, metric_types: Any, labelnames: list[str], per_engine_labelvalues: dict[int, list[object]]) -> None:
         super().__init__(vllm_config, metric_types, labelnames, per_engine_labelvalues)
@@ -28,7 +28,7 @@ class Metrics(KVConnectorPromMetrics):  # type: ignore[misc]
         )
 
     def observe(self, transfer_stats_data: dict[str, Any], engine_idx: int = 0) -> None:
-        """Adds the numbers of an interval."""
+        """Records the statistics of one interval."""
         labels = self.per_engine_labelvalues[engine_idx]
         self._bytes.labels(*labels).inc(sum(transfer_stats_data["bytes"]))
         for seconds in transfer_stats_data["seconds"]:

@@ -1,4 +1,4 @@
-"""What a request says of its transfer: `kv_transfer_params`, which are a client's input.
+"""Parses a request's `kv_transfer_params`, which are untrusted client input.
 
 Only fields that common routers pass on are read and written:
 
@@ -21,12 +21,12 @@ ID_CHARACTERS = 1024
 
 
 class ParamsError(ValueError):
-    """The parameters cannot be used. The text names the field, what was got and what is wanted."""
+    """The parameters are invalid. The message names the field and its actual and expected values."""
 
 
 @dataclass(frozen=True)
 class Send:
-    """Prefill: another server goes on with the request."""
+    """Prefill: another server decodes the request."""
 
     transfer_id: str | None  # None: decode learns the request's own id from the answer
 
@@ -36,8 +36,8 @@ class Receive:
     """Decode: another server computes, or has computed, the prompt."""
 
     room: int
-    instance: str  # that computes it; "": whichever has it
-    computed: bool  # before this request came
+    instance: str  # the prefill instance; "": any
+    computed: bool  # prefill finished before this request arrived
 
 
 def read(params: Any) -> Send | Receive | None:
@@ -61,9 +61,9 @@ def read(params: Any) -> Send | Receive | None:
 
 
 def answer(instance: str, transfer: str, blocks: Sequence[Sequence[int]], tokens: int, sizes: Mapping[str, int]) -> dict[str, Any]:
-    """Returns the parameters with which routers ask decode.
+    """Returns the parameters that routers forward to decode.
 
-    Blocks, host and port are for routers that look whether they are there, so one block is enough. Decode reads none of them.
+    Some routers check that blocks, host and port are present. Decode ignores them, so one block is enough.
     """
     return {
         "do_remote_prefill": True,
@@ -79,12 +79,12 @@ def answer(instance: str, transfer: str, blocks: Sequence[Sequence[int]], tokens
 
 
 def room_of(transfer: str) -> int:
-    """Returns the number of the room, from what both sides know of the request."""
+    """Derives the room number from the transfer ID that both sides share."""
     return int.from_bytes(hashlib.sha256(transfer.encode(errors="surrogatepass")).digest()[:8], "big") >> 1 or 1
 
 
 def instance_of(engine_id: str) -> str:
-    """Returns the name by which the cluster knows the engine with this engine_id. The rank that vLLM appends to it stays at the end."""
+    """Returns the instance name for an engine_id, preserving the DP rank suffix that vLLM appends."""
     server, rank = re.fullmatch("(.*?)((?:_dp[0-9]{1,5})?)", engine_id, re.DOTALL).groups()  # type: ignore[union-attr]
     room = limits.NAME_BYTES - (len("_dp99999") if rank else 0)  # alike for all ranks
     name = re.sub("[^A-Za-z0-9._-]", "-", server)
@@ -111,7 +111,7 @@ def _identifier(params: Mapping[Any, Any], name: str) -> str | None:
 
 
 def _shown(value: Any) -> str:
-    """Returns a value of any size in a few characters."""
+    """Formats a value of any size briefly, for an error message."""
     if isinstance(value, str):
         return f"{value[:40]!r}" + f" and {len(value) - 40} more characters" * (len(value) > 40)
     if value is None or isinstance(value, bool | float) or (isinstance(value, int) and value.bit_length() < 64):

@@ -1,4 +1,4 @@
-"""What both sides say of a request, so that neither ever gets the cache of another one."""
+"""Identifies a prompt on both sides, so that a request never gets another prompt's cache."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ class Prompt:
 def describe(request: Any, has_state: bool = False) -> Prompt:
     """Describes a request of vLLM, alike on prefill and decode.
 
-    has_state: the model has state. Decode computes the last token of a prompt in any case, so the state that moves is the one
-    before it: nothing of that token moves.
+    has_state: the model has state. Decode always computes the last prompt token, so the transfer covers only the
+    tokens and the state before it.
     """
     adapter = None
     if (lora := request.lora_request) is not None:
-        # Each side may keep the files in a folder of its own, but a newer version of an adapter has another name there.
+        # The parent directory may differ between the sides, but the last path element distinguishes adapter versions.
         adapter = [lora.lora_name, PurePath(lora.lora_path or "").name]
     # The identifier of an image is a hash of its content.
     media = [[f.modality, f.identifier, f.mm_position.offset, f.mm_position.length] for f in request.mm_features]
@@ -38,16 +38,16 @@ def describe(request: Any, has_state: bool = False) -> Prompt:
     if request.prompt_embeds is not None:
         digest.update(request.prompt_embeds.float().contiguous().cpu().numpy().tobytes())
     is_mixed = request.prompt_token_ids is not None and request.prompt_embeds is not None  # vLLM cannot shorten these
-    # Prefill's answer has something for each token, such as its probability, and vLLM loads nothing at decode.
+    # The request needs output for every prompt token, such as log-probabilities, so vLLM loads nothing at decode.
     is_whole = (request.sampling_params or request.pooling_params).skip_reading_prefix_cache
     length = 0 if has_state and (is_mixed or is_whole) else request.num_prompt_tokens - has_state
     return Prompt(length, digest.digest(), Label(request.request_id, (request.trace_headers or {}).get("traceparent", "")))
 
 
 def shorten(request: Any) -> None:
-    """Takes the last token from a request at prefill, so that the state is the one before it. vLLM's own connectors do the same.
+    """Removes the last prompt token at prefill, to get the state before that token. vLLM's own connectors do the same.
 
-    The token that prefill answers with is then none of the model's answer. Routers drop it.
+    The token that prefill then generates is not part of the real output. Routers drop it.
     """
     if request.prompt_token_ids is not None:
         request.prompt_token_ids = request.prompt_token_ids[:-1]
@@ -56,6 +56,6 @@ def shorten(request: Any) -> None:
     del request._all_token_ids[-1:]
     request.num_prompt_tokens -= 1
     request.max_tokens = 1
-    # The hash of the last block may be one of the token, too. vLLM makes it again where the block is still full.
+    # The last block's hash may cover the removed token. vLLM recomputes it if the block is still full.
     del request.block_hashes[-1:]
     request.update_block_hashes()

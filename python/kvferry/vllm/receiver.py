@@ -1,4 +1,4 @@
-"""Decode on one worker: asks for the cache of requests, and reports which have it."""
+"""Decode on one worker: loads the caches of requests and reports the results."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from .tables import Tables
 
 log = logging.getLogger("kvferry")
 
-# Seconds that a step without tokens waits for a cache. vLLM looks once in a step, and its busy loop would take the time of
-# the threads that copy. A new request waits as long at most: less than for a step with tokens.
+# Seconds that an idle step waits for a cache. vLLM polls once per step, and its busy loop would starve the copying
+# threads. A new request is delayed by at most this time, which is shorter than a step with tokens.
 PATIENCE = 0.002  # while the cache is on its way to this host
 COPY_PATIENCE = 0.02  # while it is copied into vLLM's blocks
 
@@ -36,7 +36,7 @@ class Receiver:
         self._loads: dict[str, _Load] = {}  # by request
 
     def receive(self, call: Receive) -> None:
-        """Asks for the cache of a request. If nobody can have it, the request fails at once."""
+        """Starts loading a request's cache. Fails at once if no paired prefill instance can have it."""
         self._loads[call.request] = _Load(self._ask(call))
 
     def load(self, call: Receive) -> bool:
@@ -68,8 +68,8 @@ class Receiver:
                 )
         except ValueError as error:
             reason = str(error)
-        except Exception as error:  # it would end the server
-            log.exception("request %s", call.request)
+        except Exception as error:  # an exception would stop the server
+            log.exception("failed to start the load of request %s", call.request)
             reason = f"KVFerry's connector for vLLM failed: {error!r}"
         self.decline(Decline(call.room, call.instance, reason))
         room = Room(call.room, 0, call.limit)
@@ -78,20 +78,20 @@ class Receiver:
         return room
 
     def decline(self, call: Decline) -> None:
-        """Tells prefill that nobody will ask for a request."""
+        """Notifies prefill that decode will not fetch a request's cache."""
         self._engine.forget(call.room, call.reason)
         self._engine.decline(call.room, Prefill(instance=call.instance), call.reason)
 
     def drop(self, call: Drop) -> None:
-        """Gives a request up, if it is here. It is reported when its blocks are vLLM's again."""
+        """Aborts a request's load, if any. `finished` reports it when vLLM may reuse its blocks."""
         if load := self._loads.get(call.request):
             load.dropped = True
             self._engine.abort(load.room, call.reason)
 
     def finished(self, idle: bool = False) -> tuple[set[str], set[str]]:
-        """Returns the requests whose blocks are vLLM's again since the last call, and those of them that have no cache.
+        """Returns the requests whose loads have ended and become quiet since the last call, and the subset that failed.
 
-        idle: nothing else is computed, so it may wait a little for the first one.
+        idle: the step computes nothing, so this call may wait briefly for the first result.
         """
         began = time.monotonic()
         found = self._look()
@@ -130,7 +130,7 @@ class Receiver:
         return found
 
     def _why_not(self, instance: str) -> str:
-        """Returns why nobody can have the cache, or "" if somebody can."""
+        """Returns why no prefill instance can supply the cache, or "" if one can."""
         pairs = self._engine.pairs
         if instance and instance in pairs and not pairs[instance].ready:
             return pairs[instance].line()[1]

@@ -27,25 +27,25 @@ class _Request:
     may_inline: bool
     inline: bool = False  # the last match promised an inline load
     state: _State = _State.WAITS
-    prefix: int = 0  # tokens that were here when it was chosen to load, in whole blocks
+    prefix: int = 0  # locally cached tokens at the time of the match, in whole blocks
 
 
 @dataclass
 class _Room:
-    """A room moves one cache once. Several requests may have its number: the answers to one prompt, or prompts of one HTTP request."""
+    """A room transfers one cache once. Requests may share its number: samples of one prompt, or prompts of one HTTP request."""
 
-    requests: set[str] = field(default_factory=set)  # that have its number and are not finished
-    loading: str = ""  # the one that loads, or will when it has blocks
+    requests: set[str] = field(default_factory=set)  # unfinished requests with this room number
+    loading: str = ""  # the request that is loading, or will load when it has blocks
     used: bool = False
 
 
 class Receives:
-    """The requests that other servers have begun."""
+    """The requests that other servers prefill."""
 
     def __init__(
         self, budget: Budget, inline: Inline, block_tokens: int, limit: float, limit_if_computed: float, has_state: bool = False
     ) -> None:
-        """has_state: prompts have one token more than moves. Decode computes it, from the state before it."""
+        """has_state: the last prompt token is not transferred. Decode computes it from the preceding state."""
         self.calls: list[Call] = []  # for the workers
         self._budget, self._inline, self._block_tokens = budget, inline, block_tokens
         self._limit, self._limit_if_computed, self._has_state = limit, limit_if_computed, has_state
@@ -53,18 +53,18 @@ class Receives:
         self._rooms: dict[int, _Room] = {}
 
     def begin(self, name: str, wish: Wish, prompt: Prompt, may_inline: bool) -> None:
-        """Takes a new request."""
+        """Registers a new request."""
         self._requests[name] = _Request(wish, prompt, may_inline)
         self._rooms.setdefault(wish.room, _Room()).requests.add(name)
 
     def match(self, name: str, computed: int) -> int | None:
-        """Returns how many tokens after those that are computed here can be loaded; None: ask again later."""
+        """Returns how many tokens can be loaded after the `computed` ones, or None to ask again later."""
         request = self._requests.get(name)
         if request is None or request.state is not _State.WAITS:
             return 0
         room = self._rooms[request.wish.room]
         if room.loading not in ("", name):
-            return None  # then its tokens are in the prefix cache, if this request has the same ones
+            return None  # after the other load, shared tokens will be in the prefix cache
         if room.used or computed >= request.prompt.length:
             return 0
         if not self._budget.has_room(name, self._blocks(request.prompt.length, computed)):
@@ -91,7 +91,7 @@ class Receives:
         return not background and self._inline.accepts(request.wish.room, request.prompt, blocks)
 
     def allocate(self, name: str, loaded: int, blocks: Callable[[], Sequence[Sequence[int]]]) -> None:
-        """Has a request loaded into its blocks, or computed here if no token is to be loaded."""
+        """Schedules the load into a request's blocks. If `loaded` is 0, the request continues without the room."""
         request = self._requests.get(name)
         if request is None or request.state is _State.OVER:
             return
@@ -116,7 +116,7 @@ class Receives:
         )
 
     def finish(self, name: str, reason: str) -> None:
-        """Forgets a request, which ended for a reason."""
+        """Forgets a finished request and aborts its load, if any."""
         request = self._requests.pop(name, None)
         self._budget.leave(name)
         if request is None:
@@ -130,7 +130,7 @@ class Receives:
             del self._rooms[request.wish.room]
 
     def _end(self, name: str, request: _Request, reason: str) -> None:
-        """Ends the part of a request that has to do with its room. Prefill does not wait for a room that nobody will ask for."""
+        """Detaches a request from its room. Declines an unused room that no other request waits for, so that prefill does not wait."""
         room = self._rooms[request.wish.room]
         waits, request.state = request.state is _State.WAITS, _State.OVER
         self._budget.leave(name)

@@ -1,7 +1,7 @@
 """Finds the rows of keys and values in vLLM's cache tensors.
 
-Each attention backend keeps them in an order of its own, which the tensor's shape does not say. So the backend itself
-writes rows into a spare tensor of the same shape and strides, and the order in which they are found again is the right one.
+Each attention backend has its own layout, which the tensor's shape does not reveal. To detect it, the backend writes
+known rows into a scratch tensor with the same page shape and strides, and each known layout is checked against them.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import Any
 
 
 class OrderError(RuntimeError):
-    """The rows of a backend are in no order that KVFerry knows."""
+    """The backend's row layout is unknown to KVFerry."""
 
 
 def of(name: str, tensor: Any, layer: Any) -> dict[str, Any]:
@@ -41,15 +41,15 @@ def of(name: str, tensor: Any, layer: Any) -> dict[str, Any]:
 
 
 def _write(tensor: Any, layer: Any, sizes: tuple[int, int]) -> tuple[Any, Any, Any]:
-    """Has the backend write a page; returns a spare tensor with that page as its second, and the keys and values."""
+    """Writes page 1 of a scratch tensor through the backend. Returns the tensor and the keys and values written."""
     import torch
 
     _, heads, rows, _ = tensor.shape
     shape = (2, *tensor.shape[1:])
     spare = torch.empty_strided(shape, tensor.stride(), dtype=tensor.dtype, device=tensor.device).zero_()
-    chance = torch.Generator().manual_seed(1)
+    rng = torch.Generator().manual_seed(1)
     dtype = getattr(layer, "dtype", None) or tensor.dtype
-    key, value = (torch.randint(-8, 9, (rows, heads, size), generator=chance).to(tensor.device, dtype) for size in sizes)
+    key, value = (torch.randint(-8, 9, (rows, heads, size), generator=rng).to(tensor.device, dtype) for size in sizes)
     slots = torch.arange(rows, 2 * rows, dtype=torch.int64, device=tensor.device)
     with torch.inference_mode():
         layer.impl.do_kv_cache_update(layer, key, value, spare, slots)
@@ -57,7 +57,7 @@ def _write(tensor: Any, layer: Any, sizes: tuple[int, int]) -> tuple[Any, Any, A
 
 
 def _orders(tensor: Any, keys: int, values: int) -> Iterator[tuple[Any, Any]]:
-    """Yields keys and values as each known order has them."""
+    """Yields key and value views for each known layout."""
     pages, heads, rows, elements = tensor.shape
     if elements != keys + values:
         return
@@ -65,7 +65,7 @@ def _orders(tensor: Any, keys: int, values: int) -> Iterator[tuple[Any, Any]]:
     yield tensor[..., :keys].transpose(1, 2), tensor[..., keys:].transpose(1, 2)
     page, head, row, element = tensor.stride()
     if (row, element) == (elements, 1):
-        # CPUs: of a head first all keys, transposed, and then all values.
+        # CPUs: each head has all its keys, transposed, followed by all its values.
         begin = tensor.storage_offset()
         yield (
             tensor.as_strided((pages, rows, heads, keys), (page, 1, head, rows), begin),

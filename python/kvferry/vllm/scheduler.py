@@ -1,6 +1,6 @@
-"""The part of the connector in the scheduler's process: decides, and writes down what the workers have to do.
+"""The scheduler part of the connector: makes the decisions and records calls for the workers.
 
-Requests are vLLM's own, of which only fields are read.
+Requests are vLLM's own objects.
 """
 
 from __future__ import annotations
@@ -20,23 +20,23 @@ from .steps import Call
 
 log = logging.getLogger("kvferry")
 
-# Of a request that was not cut off.
+# The statuses of a request that finished normally.
 ENDED_WELL = ("FINISHED_STOPPED", "FINISHED_LENGTH_CAPPED", "FINISHED_REPETITION")
 
 
 @dataclass(frozen=True)
 class Setup:
-    """What both parts of the connector know of the server."""
+    """The server settings shared by both parts of the connector."""
 
-    instance: str  # the name by which the cluster knows it
+    instance: str  # the server's name in the cluster
     sends: bool  # it prefills for others
-    receives: bool  # it goes on with what others have prefilled
+    receives: bool  # it decodes what others have prefilled
     block_tokens: int
     staging_blocks: int  # of each pool
-    early_blocks: int  # of them, at decode, for caches that come before their requests. The others hold the longest request
+    early_blocks: int  # decode's share of them for caches fetched early; the rest fits the longest request
     workers: int
-    limit: float  # seconds that a room may take. At prefill they begin again when the prompt is computed
-    limit_if_computed: float  # the same, at decode, for what prefill has computed already
+    limit: float  # seconds that a room may take; at prefill the timer restarts when the prompt is computed
+    limit_if_computed: float  # decode's limit for a prompt that prefill has already computed
     sizes: Mapping[str, int]  # of the server, as routers pass them on
     has_state: bool = False  # the model has state, such as that of Mamba
     in_step: bool = False  # others wait for each step of a worker: stages of a pipeline, or servers that share experts
@@ -48,22 +48,22 @@ class Scheduler:
     def __init__(self, setup: Setup) -> None:
         self._setup = setup
         longest = setup.staging_blocks - setup.early_blocks
-        # State never comes early.
+        # State is never fetched early.
         receiving = setup.staging_blocks if setup.has_state else longest
         self._sending, self._receiving = Budget(setup.staging_blocks, setup.workers), Budget(receiving, setup.workers)
         if setup.has_state:
-            self.limit(STAGING_SLOTS[0])  # until the workers say how many there are
+            self.limit(STAGING_SLOTS[0])  # until the workers report their slot count
         self._sends = Sends(self._sending, setup.block_tokens, longest, setup.workers, setup.limit)
         self.inline = Inline(setup.workers)
         self._receives = Receives(self._receiving, self.inline, setup.block_tokens, setup.limit, setup.limit_if_computed, setup.has_state)
 
     @property
     def has_calls(self) -> bool:
-        """Whether the workers have something to do that no request stands for."""
+        """Whether calls are pending for the workers."""
         return bool(self._sends.calls or self._receives.calls)
 
     def begin(self, request: Any) -> None:
-        """Takes a new request."""
+        """Registers a new request."""
         try:
             wish = params.read(request.kv_transfer_params)
             if isinstance(wish, params.Send) and not self._setup.sends:
@@ -86,11 +86,11 @@ class Scheduler:
         self._sends.begin(request.request_id, wish, found)
 
     def limit(self, slots: int) -> None:
-        """Is called with the number of requests whose state a staging pool has room for."""
+        """Limits concurrent transfers to the number of state slots in a staging pool."""
         self._sending.requests = self._receiving.requests = slots
 
     def match(self, name: str, computed: int) -> int | None:
-        """Returns how many tokens after those that are computed can be loaded; None: ask again later."""
+        """Returns how many tokens can be loaded after the `computed` ones, or None to ask again later."""
         if self.inline.may_share(computed) or not self._sends.may_begin(name):
             return None
         return self._receives.match(name, computed)
@@ -100,7 +100,7 @@ class Scheduler:
         return self._receives.is_inline(name)
 
     def allocate(self, name: str, loaded: int, blocks: Callable[[], Sequence[Sequence[int]]]) -> None:
-        """Is called when a request has blocks."""
+        """Records that vLLM has allocated a request's blocks."""
         self._sends.allocate(name)
         self._receives.allocate(name, loaded, blocks)
 
@@ -117,19 +117,19 @@ class Scheduler:
         return calls
 
     def grant(self, granted: Mapping[str, int]) -> None:
-        """Is called with the number of workers to which decode has given pages for a request."""
+        """Records, by request, how many more workers have a grant from decode."""
         for name, workers in granted.items():
             self._sends.grant(name, workers)
 
     def end(self, sent: Mapping[str, int], received: Mapping[str, int]) -> None:
-        """Is called with the number of workers that are done with a request."""
+        """Records, by request, how many more workers are done."""
         for name, workers in sent.items():
             self._sends.end(name, workers)
         for name, workers in received.items():
             self._receiving.end(name, workers)
 
     def finish(self, request: Any, blocks: Sequence[Sequence[int]]) -> dict[str, Any] | None:
-        """Forgets a request; returns what its answer says, for decode."""
+        """Forgets a request. Returns the kv_transfer_params for decode, if any."""
         status = request.status.name
         reason = "" if status in ENDED_WELL else f"the request ended: {status.lower().replace('_', ' ')}"
         self._receives.finish(request.request_id, reason or "the request ended")

@@ -1,4 +1,4 @@
-"""Prefill on one worker: has the cache of requests copied when it is computed, and leave."""
+"""Prefill on one worker: stages and sends the caches of requests as they are computed."""
 
 from __future__ import annotations
 
@@ -20,29 +20,29 @@ class Sender:
     def __init__(self, engine: Stage, tables: Tables, numbers: Numbers) -> None:
         self._engine, self._tables, self._numbers = engine, tables, numbers
         self._rooms: dict[str, Room] = {}  # by request
-        self._granted: set[str] = set()  # of them, those that `granted` has returned
+        self._granted: set[str] = set()  # requests that `granted` has already returned
         self._chunks: list[tuple[Room, Chunk, list[Pages], int]] = []  # of this step, each with its pages and the slot of its state
-        self._left = False  # all layers of them
+        self._left = False  # all layers of this step's chunks are queued for copying
 
     def open(self, call: Open) -> None:
-        """Tells the node of a request."""
+        """Opens a room for a request."""
         self._rooms[call.request] = self._engine.open(
             call.room, length=call.prompt.length, hash=call.prompt.hash, limit=call.limit, label=call.prompt.label
         )
 
     def drop(self, call: Drop) -> None:
-        """Gives a request up, if it is here."""
+        """Aborts a request's room, if any."""
         if room := self._rooms.get(call.request):
             self._engine.abort(room, call.reason)
 
     def release(self, call: Release) -> None:
-        """Gives a request up if decode has not asked for it."""
+        """Aborts a request's room unless decode has granted it."""
         room = self._rooms.get(call.request)
         if room is not None and not self._engine.is_granted(room):
-            self._engine.abort(room, "decode has not asked for it for long, and others need its place in the staging pool")
+            self._engine.abort(room, "decode did not fetch the cache in time, and other requests need its staging pages")
 
     def begin(self, chunks: Sequence[Chunk]) -> None:
-        """Takes what is computed in the step that begins."""
+        """Records the chunks that the new step computes."""
         self._chunks, self._left = [], False
         for chunk in chunks:
             room = self._rooms.get(chunk.request)
@@ -55,10 +55,10 @@ class Sender:
                 self._engine.fail(room, Cause("bad-call", str(error)))
 
     def save(self, layer: int) -> None:
-        """Has a layer copied that is computed, while the next one is. With the last one decode can go on before prefill answers.
+        """Queues a computed layer, which is copied while the next one runs. Decode can thus have the cache before prefill answers.
 
-        Layers behind the last one have no cache of their own: they read that of earlier ones. State leaves when the step ends:
-        vLLM does not say when it is computed.
+        Layers after `last_layer` share the cache of earlier layers. State is copied at the end of the step, because
+        vLLM does not report when it is computed.
         """
         if self._left or self._tables.has_state:
             return
@@ -67,7 +67,7 @@ class Sender:
             self._engine.chunk(room, chunk.tokens, pages, layers=0 if self._left else layer + 1, last=chunk.last)
 
     def end(self) -> None:
-        """Has the rest copied, and waits for that: after the step vLLM may use the blocks for other requests."""
+        """Copies the remaining layers and waits for all copies, because vLLM may reuse the blocks after the step."""
         chunks, self._chunks = self._chunks, []
         try:
             for room, chunk, pages, slot in () if self._left else chunks:

@@ -1,4 +1,4 @@
-"""The scheduler's decisions at prefill: when a request may be computed, and what of it leaves with a step."""
+"""The scheduler's decisions at prefill: when a request may be computed, and which tokens each step sends."""
 
 from __future__ import annotations
 
@@ -14,44 +14,45 @@ from .prompt import Prompt
 from .steps import Call, Chunk, Drop, Open, Release
 from .tables import NULL_BLOCK
 
-# Seconds for which prefill keeps a computed prompt though others wait for its place: as long as decode may have the request in
-# its queue. Of several prompts in one HTTP request, routers ask decode only for the first.
+# Seconds that prefill keeps a computed prompt while others wait for its space, to cover the time in decode's queue.
+# Some prompts are never fetched: of several in one HTTP request, routers ask decode only for the first.
 LEASE = 30.0
-# Routers may ask both sides at once. Then each pool could be full of requests for which the other has no room. So prefill waits so
-# many seconds for decode to have pages for a request, or for the next one, before it computes one for which decode has none. It
-# keeps that one for as long if another request waits for which decode has pages. The two sides hear of each other's requests sooner.
+# If routers contact both sides at once, each pool could fill with requests that the other has no space for. Prefill
+# therefore waits this many seconds after a request's arrival or the latest grant before it computes a request without a
+# grant, and keeps the result equally long if a granted request is waiting. Messages between the two sides take less
+# time.
 PATIENCE = 1.0
 
 
 @dataclass
 class _Request:
-    transfer: str  # from which both sides know the room
+    transfer: str  # the ID from which both sides derive the room number
     is_known: bool  # decode may ask before prefill has answered
     prompt: Prompt
-    since: float  # when it came
-    workers: int = 0  # to which decode has given pages
+    since: float  # arrival time
+    workers: int = 0  # workers that have a grant from decode
     begun: bool = False  # it has room in the staging pool
     ended: int = 0  # workers whose rooms failed before that
-    tokens: int = 0  # that have left
-    complete: bool = False  # all have
+    tokens: int = 0  # tokens sent so far
+    complete: bool = False  # all tokens are sent
 
 
 class Sends:
-    """The requests that other servers go on with."""
+    """The requests that other servers decode."""
 
     def __init__(self, budget: Budget, block_tokens: int, longest: int, workers: int, limit: float) -> None:
         """longest: blocks of the longest request."""
         self.calls: list[Call] = []  # for the workers
         self._budget, self._block_tokens, self._longest, self._workers, self._limit = budget, block_tokens, longest, workers, limit
         self._requests: dict[str, _Request] = {}
-        # Of them, those that routers ask both sides for at once. It changes between steps only, so that all others change queues together.
+        # Requests that routers send to both sides at once. The set changes only between steps, so the others switch queues together.
         self._known: set[str] = set()
-        self._granted_at = -math.inf  # when decode had pages for a request last
-        # Answered requests, and since when, the oldest first: by whether the router asked both sides at once.
+        self._granted_at = -math.inf  # time of decode's latest grant
+        # The answer times of requests, oldest first, keyed by whether the router contacted both sides at once.
         self._kept: dict[bool, OrderedDict[str, float]] = {True: OrderedDict(), False: OrderedDict()}
 
     def begin(self, name: str, send: Send, prompt: Prompt) -> None:
-        """Takes a new request. If decode may have it already, it is told at once, so that it is known whether decode has room."""
+        """Registers a new request. If decode may already have it, opens the room at once to learn whether decode has space."""
         request = self._requests[name] = _Request(send.transfer_id or name, send.transfer_id is not None, prompt, time.monotonic())
         self._known.discard(name)  # an earlier request may have had its name
         if request.is_known:
@@ -67,8 +68,8 @@ class Sends:
     def may_begin(self, name: str) -> bool:
         """Reports whether a request may be computed: the workers have room for its cache.
 
-        Where routers ask both sides at once, these may let in requests in unlike orders. Two full pools do not wait for each other:
-        while there are such requests, one without pages at decode leaves room for the longest one that has them, if the pool can.
+        If routers contact both sides at once, the sides may admit requests in different orders, and two full pools could deadlock.
+        While such requests exist, a request without a grant leaves space for the longest granted one, if the pool is large enough.
         """
         request = self._requests.get(name)
         if request is None or request.begun or request.ended >= self._workers:
@@ -86,9 +87,9 @@ class Sends:
         self.calls.append(Open(name, room_of(request.transfer), request.prompt, self._limit))
 
     def _release(self, seconds: float, seconds_if_known: float) -> None:
-        """Gives up requests that were answered so long ago and that decode has not asked for.
+        """Releases requests that were answered at least `seconds` ago, unless decode has asked for them.
 
-        seconds_if_known: the same where the router asked both sides at once.
+        seconds_if_known: the age limit if the router contacted both sides at once.
         """
         now = time.monotonic()
         for is_known, lease in ((False, seconds), (True, seconds_if_known)):
@@ -116,9 +117,9 @@ class Sends:
             self._budget.end(name, workers)
 
     def compute(self, name: str, computed: int, blocks: Callable[[], Sequence[Sequence[int]]]) -> None:
-        """Has tokens leave that are computed after this step.
+        """Schedules sending the tokens that are computed by the end of this step.
 
-        Whole blocks only, but at the end. So after a preemption nothing leaves twice, though it is computed again.
+        Every chunk but the last consists of whole blocks. Tokens recomputed after a preemption are not sent again.
         """
         request = self._requests.get(name)
         if request is None or not request.begun or request.complete:
@@ -128,7 +129,7 @@ class Sends:
         tokens = length if last else computed // size * size
         if tokens <= request.tokens:
             return
-        # All blocks with the last tokens: of windows it is they that leave.
+        # The last chunk lists all blocks, because sliding windows are sent with it.
         first = 0 if last else request.tokens // size
         groups = blocks()
         parts, ends = [group[first : -(-tokens // size)] for group in groups], [group[-1] if group else NULL_BLOCK for group in groups]
@@ -136,11 +137,9 @@ class Sends:
         request.tokens, request.complete = tokens, last
 
     def finish(self, name: str, reason: str) -> str | None:
-        """Forgets a request.
+        """Forgets a request. Returns its transfer ID if decode can fetch the cache.
 
-        reason: why it ended before its time; "" if it did not.
-
-        Returns how decode names it, if it can go on with it.
+        reason: why the request ended early, or "" if it finished normally.
         """
         request = self._requests.pop(name, None)
         self._known.discard(name)
@@ -148,7 +147,7 @@ class Sends:
         if request is None:
             return None
         if request.complete and not reason:
-            self._release(self._limit, self._limit)  # they have ended by themselves, and are forgotten here
+            self._release(self._limit, self._limit)  # forget requests whose rooms have already expired
             kept = self._kept[request.is_known]
             kept[name] = time.monotonic()
             kept.move_to_end(name)  # an earlier request may have had its name

@@ -1,4 +1,4 @@
-"""Reads from vLLM's configuration what both parts of the connector have to see alike."""
+"""Reads the settings that both parts of the connector share from vLLM's configuration."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from ..unsupported import UnsupportedError
 from .params import instance_of
 from .scheduler import Setup
 
-# Seconds that a room may take. At prefill they begin again when the prompt is computed: then decode may have the request
-# in its queue for as long.
+# Seconds that a room may take. At prefill the timer restarts when the prompt is computed, so the request may then wait
+# this long in decode's queue.
 LIMIT = 120.0
-# Of what is in prefill's staging pool already, decode only has to wait for the transfer.
+# If the cache is already in prefill's staging pool, decode waits only for the transfer.
 LIMIT_IF_COMPUTED = 30.0
 
 
@@ -31,7 +31,7 @@ def read(config: Any, has_state: bool = False) -> Setup:
     if getattr(parallel, "nnodes", 1) > 1 and re.fullmatch("[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}(_dp[0-9]+)?", transfer.engine_id):
         raise UnsupportedError("engine_id: got none, want the same one in kv_transfer_config on all hosts of a server")
     if has_state and getattr(config, "speculative_config", None) is not None:
-        raise UnsupportedError("speculative_config: got one, want none: KVFerry does not move state yet that drafts have changed")
+        raise UnsupportedError("speculative_config: got one, want none: KVFerry does not yet support speculative decoding with state")
     longest, size = config.model_config.max_model_len, cache.block_size
     least = -(-longest // size)
     tokens = int(os.environ.get("KVFERRY_STAGING_TOKENS", "0")) or 2 * longest

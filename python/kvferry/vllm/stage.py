@@ -1,4 +1,4 @@
-"""Staging as vLLM wants it: layer by layer, and with blocks that are the scheduler's again at the end of each step."""
+"""Staging for vLLM: copies layer by layer and returns the blocks to the scheduler at the end of each step."""
 
 from __future__ import annotations
 
@@ -24,33 +24,33 @@ class Stage(StagedEngine):
     """An engine whose scheduler reserves the staging pages, so that no request waits for them here."""
 
     def __init__(self, engine: Engine, pool: Pool, early_pages: int = 0, limit: float = 0) -> None:
-        """early_pages: how many staging pages are for requests that are only offered. They are taken from no other request.
+        """early_pages: staging pages set aside for offered requests.
 
-        limit: seconds for which these are kept.
+        limit: seconds for which an offered cache is kept.
         """
         self.arrivals = Writer()
         self.page_bytes = sum(section.page_bytes for section in pool.sections.values())
         self._changed = threading.Event()
         self._early_pages, self._limit = early_pages, limit
-        self.last_layer = max(layer.layer for tensor in pool.tensors for layer in tensor.layers)  # that this worker has
+        self.last_layer = max(layer.layer for tensor in pool.tensors for layer in tensor.layers)  # on this worker
         self._asked: set[int] = set()  # rooms that decode's own requests are about to ask for
         super().__init__(engine, pool, after_grant=False)
         if early_pages:
             engine.on_offer(self._take)
 
     def open(self, number: int, *, length: int, hash: bytes = b"", limit: float = 300.0, label: Label = NO_LABEL) -> Room:
-        told = Engine.open(self, number, length=length, hash=hash, limit=limit, label=label)
-        if told.state is State.FAILED:
-            return told
+        node_room = Engine.open(self, number, length=length, hash=hash, limit=limit, label=label)
+        if node_room.state is State.FAILED:
+            return node_room
         with self._lock:
-            sending = self._transfers[told.handle] = LayeredSending(self._means, told, length, after_grant=False)
-            self._look([told.handle])
+            sending = self._transfers[node_room.handle] = LayeredSending(self._resources, node_room, length, after_grant=False)
+            self._look([node_room.handle])
         return sending.room
 
     def claim(self, number: int, prompt: Prompt, pages: Sequence[Pages], prefix: int) -> Room | None:
-        """Returns the room of a request that was asked for before it came, if there is one and it has this prompt.
+        """Returns the room of a cache that was fetched early, if there is one and its prompt matches.
 
-        Else `receive` or `forget` follows, and an offer that comes meanwhile is not taken.
+        Otherwise the caller must call `receive` or `forget`. An offer that arrives in between is ignored.
         """
         with self._lock:
             early = self._early(number)
@@ -58,7 +58,7 @@ class Stage(StagedEngine):
                 self._asked.add(number)
                 return None
             if early.prompt == prompt:
-                early.claim(self._means.pool, pages, prefix, self._copier.now())
+                early.claim(self._resources.pool, pages, prefix, self._copier.now())
             else:
                 early.drop("decode has another prompt under this number")
             self._look([early.room.handle])
@@ -71,8 +71,8 @@ class Stage(StagedEngine):
         return room
 
     def _take(self, offer: Offer) -> None:
-        """Asks for a request that prefill offers, if there is room. Is called by the link's thread, and does not raise."""
-        pages = -(-offer.length // self._means.pool.page_tokens)
+        """Fetches an offered cache if the pool has space. Runs on the link's thread and does not raise."""
+        pages = -(-offer.length // self._resources.pool.page_tokens)
         with self._lock:
             if offer.number in self._asked or any(transfer.room.number == offer.number for transfer in self._transfers.values()):
                 return
@@ -80,20 +80,20 @@ class Stage(StagedEngine):
             used = sum(transfer.pages for transfer in early)
             for transfer in early:  # the oldest first
                 if used + pages > self._early_pages and transfer.is_here_for(LEASE):
-                    transfer.drop("decode has not got the request for long, and others need its place in the staging pool")
+                    transfer.drop("decode did not receive the request in time, and other requests need its staging pages")
                     self._look([transfer.room.handle])
                     used -= transfer.pages
             if used + pages > self._early_pages:
                 return
-            # All under one lock: else the request itself could come meanwhile, and be the second to ask for the room.
+            # Keep the lock, or decode's own request could arrive in between and receive the same room a second time.
             room = StagedRoom(offer.number, next(self._handles), self._limit)
-            tables = stand_ins(self._means.pool, offer.length)
-            receiving = Receiving(self._means, room, offer.prefill, offer.length, 0, tables, 0, offer.hash, Label(offer.request_id), ())
+            tables = stand_ins(self._resources.pool, offer.length)
+            receiving = Receiving(self._resources, room, offer.prefill, offer.length, 0, tables, 0, offer.hash, Label(offer.request_id), ())
             self._transfers[room.handle] = Early(receiving, offer, pages, self.arrivals)
             self._look([room.handle])
 
     def forget(self, number: int, reason: str) -> None:
-        """Gives up what was asked for before its request came, if there is any."""
+        """Drops the early transfer of a room, if any."""
         with self._lock:
             self._asked.discard(number)
             if early := self._early(number):
@@ -101,21 +101,21 @@ class Stage(StagedEngine):
                 self._look([early.room.handle])
 
     def _early(self, number: int) -> Early | None:
-        """Returns what was asked for before its request came."""
+        """Returns the unclaimed early transfer of a room, if any."""
         for transfer in self._transfers.values():
             if isinstance(transfer, Early) and transfer.room.number == number and not transfer.claimed:
                 return transfer
         return None
 
     def wait_for_copies(self) -> None:
-        """Waits until all copies are made that have been asked for, or the engine is closed."""
+        """Waits until all queued copies are done or the engine is closed."""
         made = threading.Event()
         self._copier.put(Copy(lambda: None, lambda error: made.set()))
         while not made.wait(LOOK_SECONDS) and not self._link.closed:
             pass
 
     def wait_for_rooms(self, seconds: float) -> None:
-        """Waits for a time, or until something has changed since the last call."""
+        """Waits up to `seconds` for a room update since the last call."""
         self._changed.wait(seconds)
         self._changed.clear()
 
@@ -124,17 +124,17 @@ class Stage(StagedEngine):
         return room.handle in self._transfers
 
     def copies(self, room: Room) -> bool:
-        """Reports whether the cache of a room of decode is being copied into the engine's pages."""
+        """Reports whether a decode room's cache is being copied into the engine's pages."""
         transfer = self._transfers.get(room.handle)
         return isinstance(transfer, Early | Receiving) and transfer.copying
 
     def is_granted(self, room: Room) -> bool:
-        """Reports whether decode has given pages for a room of prefill, which may have none in this pool yet."""
+        """Reports whether decode has granted a prefill room, even one without staging pages."""
         sending = self._transfers.get(room.handle)
-        return isinstance(sending, LayeredSending) and sending._told.state is State.GRANTED
+        return isinstance(sending, LayeredSending) and sending._node_room.state is State.GRANTED
 
     def fail(self, room: Room, cause: Cause) -> None:
-        """Fails a room of prefill at once, so that nothing is copied for it any more."""
+        """Fails a prefill room at once, so that no further copy runs for it."""
         with self._lock:
             sending = self._transfers.get(room.handle)
             if isinstance(sending, LayeredSending):

@@ -1,4 +1,4 @@
-"""Describes the state of Mamba, linear attention and short convolutions, which a request has once, in a block of its own.
+"""Describes the state of Mamba, linear attention and short convolutions. Each request has one block of state.
 
 vLLM gives such a layer a tensor for each part of its state, indexed by block.
 """
@@ -15,7 +15,7 @@ from ..staging import Cache
 from ..unsupported import UnsupportedError
 from .dtypes import dtype_name
 
-# By vLLM's kinds of state, how many tensors there are: for a convolution, and for matrices of each head.
+# The number of convolution tensors and per-head matrix tensors for each kind of vLLM state.
 TENSORS = {"MAMBA1": (1, 1), "MAMBA2": (1, 1), "GDN_ATTN": (1, 1), "SHORT_CONV": (1, 0), "LINEAR": (0, 1)}
 
 
@@ -25,16 +25,16 @@ class Kept:
 
     size: Size
     tp: int  # the rank of this worker
-    groups: int = 0  # of the model's heads that share inputs (Mamba 2); 0: not known
+    groups: int = 0  # groups of heads that share inputs (Mamba 2); 0: unknown
     inputs_first: bool = False  # a convolution's tensor is indexed by input and channel, not by channel and input
 
 
 @dataclass(frozen=True)
 class Channels:
-    """Channels of a convolution that tensor parallelism divides by themselves: those of queries, keys or values."""
+    """A group of convolution channels that tensor parallelism shards separately: queries, keys or values."""
 
     here: int  # on this worker
-    blocks: int  # of the model, into which any number of ranks divides them. 1: all ranks have the same ones
+    blocks: int  # units of sharding in the whole model; 1: replicated on all ranks
 
 
 def is_state(layer: Any) -> bool:
@@ -43,7 +43,7 @@ def is_state(layer: Any) -> bool:
 
 
 def describe(layers: Mapping[int, Any], tables: Mapping[int, int], kept: Kept) -> Iterator[tuple[Component, Cache]]:
-    """Yields the components of the state, with what this worker has of them. Raises UnsupportedError.
+    """Yields the state components, each with this worker's share. Raises UnsupportedError.
 
     layers: vLLM's, by their numbers in the model.
     tables: by layer, which of the cache groups with state it is in.
@@ -54,7 +54,7 @@ def describe(layers: Mapping[int, Any], tables: Mapping[int, int], kept: Kept) -
     if len(kinds) != 1 or not 0 < len(sample.kv_cache) == convolutions + matrices:
         raise UnsupportedError(f"KVFerry does not move this state of {type(sample).__name__} yet: {sorted(kinds)}")
     if getattr(sample, "is_kv_cache_tp_replicated", False):
-        raise UnsupportedError(f"KVFerry does not move state yet that all ranks have whole: that of {type(sample).__name__}")
+        raise UnsupportedError(f"KVFerry does not yet support state that is replicated on all ranks: {type(sample).__name__}")
 
     def part(name: str, arrays: Mapping[int, Any], heads: int) -> tuple[Component, Cache]:
         """Describes arrays that are indexed by slot, row, head and element. heads: of the model."""
@@ -80,7 +80,7 @@ def describe(layers: Mapping[int, Any], tables: Mapping[int, int], kept: Kept) -
 
 
 def _channels(layer: Any, here: int, kept: Kept) -> list[Channels]:
-    """Returns how the channels of a convolution are divided, of which so many are here. vLLM lays them out in this order."""
+    """Splits this worker's `here` convolution channels into groups, in vLLM's order."""
     kind, ranks = layer.mamba_type.name, kept.size.tp
     if kind in ("MAMBA1", "SHORT_CONV"):
         return [Channels(here, here * ranks)]
@@ -88,15 +88,15 @@ def _channels(layer: Any, here: int, kept: Kept) -> list[Channels]:
     values, others = heads * width, (here - heads * width) // 2
     if others <= 0 or values + 2 * others != here:
         raise UnsupportedError(
-            f"state of a convolution: got {here} channels on a rank, want {values} for values and as many for each of two"
+            f"state of a convolution: got {here} channels on a rank, want {values} for values and the rest in two equal groups"
         )
 
     def divided(channels: int) -> Channels:
-        blocks = math.gcd(channels * ranks, heads * ranks)  # a number of ranks that divides both divides it too
+        blocks = math.gcd(channels * ranks, heads * ranks)  # any TP size that divides both also divides their GCD
         return Channels(channels, blocks)
 
     if kind == "GDN_ATTN":
         return [divided(others), divided(others), divided(values)]
-    # Each rank has the group of its heads. One that is the only one is on all ranks.
+    # Each rank holds the groups of its heads. A single group is replicated on all ranks.
     shared = Channels(others, 1) if kept.groups == 1 else divided(others)
     return [divided(values), shared, shared]

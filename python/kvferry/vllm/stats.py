@@ -9,13 +9,13 @@ from ..room import Room, State
 
 
 class Numbers:
-    """What has ended since the last report."""
+    """Statistics of the rooms that have ended since the last report."""
 
     def __init__(self) -> None:
         self.data: dict[str, Any] = empty()
 
     def count(self, room: Room, began: float | None = None) -> None:
-        """Counts a room that has ended. began: when it was asked for, if it has ended just now."""
+        """Counts an ended room. began: its start time, given only if the room has just ended."""
         if room.state is State.COMPLETE:
             self.data["bytes"].append(room.moved)
             if began is not None:
@@ -33,7 +33,7 @@ class Numbers:
 
 
 def empty() -> dict[str, Any]:
-    """Returns the numbers of no room. They cross processes, so they are plain lists and dicts."""
+    """Returns empty statistics. They cross process boundaries, so they are plain lists and dicts."""
     return {"bytes": [], "seconds": [], "failures": {}}
 
 
@@ -43,7 +43,7 @@ def is_empty(data: dict[str, Any]) -> bool:
 
 
 def add(data: dict[str, Any], more: dict[str, Any]) -> None:
-    """Adds the numbers of another worker or time."""
+    """Merges the statistics of another worker or interval."""
     data["bytes"] += more["bytes"]
     data["seconds"] += more["seconds"]
     for kind, count in more["failures"].items():
@@ -51,7 +51,7 @@ def add(data: dict[str, Any], more: dict[str, Any]) -> None:
 
 
 def summary(data: dict[str, Any]) -> dict[str, int | float]:
-    """Returns what vLLM logs of an interval."""
+    """Summarizes an interval for vLLM's log."""
     seconds = sorted(data["seconds"])
     megabytes = sum(data["bytes"]) / 1e6
     found: dict[str, int | float] = {"rooms": len(data["bytes"]), "MB": round(megabytes, 3)}

@@ -1,4 +1,4 @@
-"""What the scheduler tells the workers with each step."""
+"""The calls that the scheduler sends to the workers with each step."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Chunk:
     tokens: int  # all before this one are computed after the step
     blocks: Sequence[Sequence[int]]  # by cache group
     last: bool
-    ends: Sequence[int] = ()  # the last block of each cache group. That of state has it after the last token
+    ends: Sequence[int] = ()  # the last block of each cache group; in a state group it holds the final state
 
 
 @dataclass(frozen=True)
@@ -36,7 +36,7 @@ class Receive:
 
     request: str
     room: int
-    instance: str  # that computes it; "": whichever has it
+    instance: str  # the prefill instance; "": any
     prompt: Prompt
     prefix: int  # tokens that are here already
     first: int  # as in Chunk
@@ -56,7 +56,7 @@ class Drop:
 
 @dataclass(frozen=True)
 class Release:
-    """Others need the room in the pool that a request has at prefill, and decode has not asked for it for long."""
+    """A request's lease has expired at prefill. Its staging pages are freed unless decode has asked for it."""
 
     request: str
 

@@ -23,7 +23,7 @@ class Tables:
         """Returns the pages for tokens of a prompt, up to its length.
 
         first: token with which the blocks begin.
-        windows: those of windows are asked for, too.
+        windows: also return the sliding-window pages.
 
         Raises ValueError where vLLM has no block for a token that will be read.
         """

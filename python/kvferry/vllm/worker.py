@@ -1,4 +1,4 @@
-"""The part of the connector in each worker: attaches its cache, and does what the scheduler has decided."""
+"""The worker part of the connector: attaches the cache and executes the scheduler's calls."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class Worker:
 
     sender: Sender | None = None
     receiver: Receiver | None = None
-    slots = 0  # for state, of each staging pool
+    slots = 0  # state slots per staging pool
     support: inline.Support | None = None
 
     def __init__(self, config: Any, setup: Setup) -> None:
@@ -41,7 +41,7 @@ class Worker:
         self._unloaded: dict[str, Receive] = {}  # inline loads of this step that have not succeeded, by request
 
     def attach(self, tensors: Mapping[str, Any], groups: Sequence[Sequence[str]], blocks: int, rank: Rank, exclusive: bool) -> None:
-        """Attaches the cache of this worker to the server's node. An error ends the start of the server.
+        """Attaches this worker's cache to the server's node. On an error, the server fails to start.
 
         tensors: by the names of layers.
         groups: the names of the layers that have the same blocks.
@@ -55,14 +55,14 @@ class Worker:
         kept = self._kept(size, rank.tp) if self._setup.has_state else None
         found = layout.describe(tensors, layers, groups, blocks, whole, rank.tp, kept)
         if not any(window is not None for window in found.windows):
-            raise UnsupportedError("KVFerry does not move the cache of models yet whose layers all have state")
+            raise UnsupportedError("KVFerry does not yet support models whose layers all have state")
         name = identity.model_name(config.served_model_name, config.model)
         model = Model(name, found.components, config.revision or "", {**identity.facts(config.hf_text_config), **found.facts})
         socket, version = setup.node_socket(self._config), versions.log_version()
 
         def attached(role: Literal["prefill", "decode"]) -> tuple[Stage, Tables, Numbers]:
-            """Attaches with a pool of its own: memory has one owner."""
-            # A server that does both is two engines. Requests name only the one that prefills.
+            """Attaches one role with its own pool, because a memory region belongs to one engine."""
+            # A server with both roles attaches as two engines. Requests name only the prefill engine.
             both = self._setup.sends and role == "decode"
             instance = instance_of(f"{self._setup.instance}.decode") if both else self._setup.instance
             tokens = self._setup.staging_blocks * self._setup.block_tokens
@@ -79,7 +79,7 @@ class Worker:
                 hashes=True,
                 offers=True,
             )
-            # State has few slots, which all are for requests that decode has.
+            # State slots are scarce, so none are used for offers.
             early = found.pages * self._setup.early_blocks if role == "decode" and not pool.slots else 0
             stage = Stage(engine, pool, early, self._setup.limit)
             self._engines.append(stage)
@@ -134,12 +134,12 @@ class Worker:
             self.sender.end()
 
     def save(self, layer: str) -> None:
-        """Is called in a step when a layer is computed."""
+        """Starts copying a layer that has just been computed."""
         if self.sender:
             self.sender.save(number(layer))
 
     def finished(self) -> tuple[set[str], set[str]]:
-        """Returns the requests that are loaded since the last call, or have failed, and those that have failed."""
+        """Returns the requests whose loads have ended since the last call, and the subset that failed."""
         idle, self._idle = self._idle, False
         return self.receiver.finished(idle) if self.receiver else (set(), set())
 
@@ -152,13 +152,13 @@ class Worker:
         return self.sender.ended() if self.sender else [], self.receiver.ended() if self.receiver else []
 
     def _act(self, calls: Sequence[Call], acts: Mapping[type, Callable[[Any], None]]) -> None:
-        """Carries out calls. One that fails keeps none of the others from their requests."""
+        """Executes calls. A failed call is logged and does not affect the others."""
         for call in calls:
             if act := acts.get(type(call)):
                 try:
                     act(call)
                 except Exception:
-                    log.exception("%s", call)
+                    log.exception("failed to execute %s", call)
 
     def close(self) -> None:
         """Ends the attachments."""

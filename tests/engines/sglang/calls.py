@@ -95,7 +95,7 @@ class Server:
     def side(self, make: Any, request: Any) -> Any:
         """Makes a sender or receiver for a request."""
         made = make(self.manager, f"127.0.0.1:{self.bootstrap_port}", request.bootstrap_room)
-        hooks._introduce(self.queue, request, made)
+        hooks._bind(self.queue, request, made)
         return made
 
 
@@ -206,7 +206,7 @@ class Calls:
         sender = self.prefill.side(Sender, self.prefill.request(room))
         request = self.decode.request(room)
         request.to_finish = FINISH_ABORT("the prompt is too long")
-        hooks._introduce(self.decode.queue, request, None)
+        hooks._bind(self.decode.queue, request, None)
         until(sender, KVPoll.Failed)
         assert "the prompt is too long" in why(sender)
 
@@ -214,7 +214,7 @@ class Calls:
         """Decode learns why prefill does not take a request."""
         request = self.prefill.request(room)
         request.to_finish = FINISH_ABORT("the prompt is too long")
-        hooks._introduce(self.prefill.queue, request, None)
+        hooks._bind(self.prefill.queue, request, None)
         receiver = self.decode.side(Receiver, self.decode.request(room))
         receiver.send_metadata(self.pages(), 1, [])
         until(receiver, KVPoll.Failed)

@@ -88,7 +88,7 @@ class InlineCases(Both):
         assert isinstance(params, dict)
         stage, error = self.decode.stage, RuntimeError("injected fault")
         with {
-            "copy": mock.patch.object(stage._means.pool.sections[0], "copy_in", side_effect=error),
+            "copy": mock.patch.object(stage._resources.pool.sections[0], "copy_in", side_effect=error),
             "raises": mock.patch.object(stage, "claim", side_effect=error),
             "gone": mock.patch.object(stage.arrivals, "remove"),
         }[fault]:

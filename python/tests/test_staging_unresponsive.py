@@ -1,4 +1,4 @@
-"""Staged rooms at a node that does not answer: the engine's own pages do not wait for it, and staging pages do."""
+"""Staged rooms with an unresponsive node: the engine's pages are freed without it, but staging pages are not."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ PAGES = [Pages(range(16))]  # as many as the pool has
 LENGTH = 64
 
 
-class SilentNode:
-    """Stands for a node: it takes one engine, and then says only what a test has it say."""
+class FakeNode:
+    """A fake node that accepts one engine and then sends only the test's messages."""
 
     def __init__(self, path: str) -> None:
-        self.heard: list[Any] = []
+        self.messages: list[Any] = []
         self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         self._listener.bind(path)
         self._listener.listen()
@@ -42,28 +42,28 @@ class SilentNode:
             while head := stream.read(4):
                 message = ToNode.FromString(stream.read(*struct.unpack("<I", head)))
                 if message.WhichOneof("body") == "attach":
-                    self.say(attached={"engine": "engine", "node": "silent#1"})
-                self.heard.append(message)
+                    self.send(attached={"engine": "engine", "node": "fake#1"})
+                self.messages.append(message)
 
-    def say(self, **body: Any) -> None:
+    def send(self, **body: Any) -> None:
         message = ToEngine(**body).SerializeToString()
         self._connection.sendall(struct.pack("<I", len(message)) + message)
 
-    def said(self, kind: str) -> list[Any]:
-        """Returns what the engine has said of a kind."""
-        return [getattr(message, kind) for message in list(self.heard) if message.WhichOneof("body") == kind]
+    def received(self, kind: str) -> list[Any]:
+        """Returns the messages of one kind received from the engine."""
+        return [getattr(message, kind) for message in list(self.messages) if message.WhichOneof("body") == kind]
 
     def asked(self, count: int = 1) -> int:
-        """Waits until the engine has asked so many times for a cache, and returns the last handle."""
-        until(lambda: len(self.said("receive")) == count)
-        return int(self.said("receive")[-1].handle)
+        """Waits until the engine has sent `count` receive messages, and returns the last handle."""
+        until(lambda: len(self.received("receive")) == count)
+        return int(self.received("receive")[-1].handle)
 
 
 class Side:
-    """A staged engine at such a node. Its pool has room for one request, and every byte there is 1."""
+    """A staged engine for a fake node. Its pool holds one request and is filled with ones."""
 
     def __init__(self, folder: Path) -> None:
-        self.node = SilentNode(f"{folder}/node.sock")
+        self.node = FakeNode(f"{folder}/node.sock")
         cache = separate(64, 4)
         self.arrays = [array for layers in cache.values() for array in layers.values()]
         self.pool = Pool([Cache.of(name, layers) for name, layers in cache.items()], MODEL, longest=LENGTH, tokens=LENGTH)
@@ -78,7 +78,7 @@ class Side:
 
     @property
     def written(self) -> bool:
-        """Whether the engine's own pages have what is in the staging pages."""
+        """Whether the staging pages have been copied into the engine's pages."""
         return any(array.any() for array in self.arrays)
 
 
@@ -99,7 +99,7 @@ def decode(side: Side) -> StagedEngine:
 def early(side: Side) -> Stage:
     """Returns an engine that has asked for the cache of room 1 before its request comes."""
     engine = Stage(side.attach("decode", hashes=True), side.pool, early_pages=16, limit=60.0)
-    side.node.say(offered={"room": 1, "prefill": {"instance": "p"}, "length": LENGTH, "hash": b"h"})
+    side.node.send(offered={"room": 1, "prefill": {"instance": "p"}, "length": LENGTH, "hash": b"h"})
     side.node.asked()
     return engine
 
@@ -109,7 +109,7 @@ def ask(engine: Engine, number: int, limit: float = 60.0) -> Room:
 
 
 def is_failed(room: Room, kind: str, text: str) -> bool:
-    """Reports whether a room has failed for a reason, and its pages are the engine's."""
+    """Reports whether a room has failed with the given cause and is quiet."""
     assert room.cause is not None
     return (room.state, room.quiet, room.cause.kind) == (State.FAILED, True, kind) and text in room.cause.text
 
@@ -127,30 +127,30 @@ def test_decode_does_not_wait_for_the_node(side: Side, decode: StagedEngine, way
         until(lambda: room.state is State.FAILED, 5)
         assert is_failed(room, "expired", "the room's limit has passed while it waited for the cache")
     cause = room.cause
-    until(lambda: side.node.said("abort"))
-    assert [(told.handle, told.reason) for told in side.node.said("abort")] == [(handle, cause.text if cause else "")]
+    until(lambda: side.node.received("abort"))
+    assert [(abort.handle, abort.reason) for abort in side.node.received("abort")] == [(handle, cause.text if cause else "")]
 
     following = ask(decode, 2)
     assert not following.wait(0.1)
-    assert len(side.node.said("receive")) == 1, "the node may still write the staging pages"
+    assert len(side.node.received("receive")) == 1, "the node may still write the staging pages"
     if late == "quiet":
-        side.node.say(failed={"handle": handle, "kind": "peer-lost", "text": "late"})
-    side.node.say(**{late: {"handle": handle}})
+        side.node.send(failed={"handle": handle, "kind": "peer-lost", "text": "late"})
+    side.node.send(**{late: {"handle": handle}})
     second = side.node.asked(2)
     assert room.cause is cause
     assert is_failed(room, cause.kind if cause else "", "")
     assert not side.written
-    side.node.say(complete={"handle": second})
+    side.node.send(complete={"handle": second})
     assert following.wait(30)
     assert following.state is State.COMPLETE
     assert side.written
 
 
-def test_a_copy_that_has_not_begun_never_does(side: Side, decode: StagedEngine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_abort_cancels_a_copy_that_has_not_begun(side: Side, decode: StagedEngine, monkeypatch: pytest.MonkeyPatch) -> None:
     gate = Gate()
     monkeypatch.setattr(decode._copier, "now", lambda: [gate])
     room = ask(decode, 1)
-    side.node.say(complete={"handle": side.node.asked()})
+    side.node.send(complete={"handle": side.node.asked()})
     assert gate.reached.wait(30)
     decode.abort(room, "given up")
     assert is_failed(room, "aborted", "given up")
@@ -173,7 +173,7 @@ def test_a_copy_that_has_begun_is_finished(side: Side, decode: StagedEngine, mon
 
     monkeypatch.setattr(section, "copy_in", slow)
     room = ask(decode, 1)
-    side.node.say(complete={"handle": side.node.asked()})
+    side.node.send(complete={"handle": side.node.asked()})
     assert gate.reached.wait(30)
     if way == "abort":
         decode.abort(room, "given up")
@@ -191,16 +191,16 @@ def test_a_copy_that_has_begun_is_finished(side: Side, decode: StagedEngine, mon
 def test_prefill_does_not_wait_for_the_node(side: Side) -> None:
     engine = StagedEngine(side.attach("prefill"), side.pool)
     room = engine.open(1, length=LENGTH)
-    until(lambda: side.node.said("open"))
-    handle = side.node.said("open")[0].handle
-    side.node.say(granted={"handle": handle})
+    until(lambda: side.node.received("open"))
+    handle = side.node.received("open")[0].handle
+    side.node.send(granted={"handle": handle})
     until(lambda: room.state is State.GRANTED)
     engine.chunk(room, LENGTH, PAGES, last=True)
-    until(lambda: side.node.said("chunk"))
+    until(lambda: side.node.received("chunk"))
     engine.abort(room, "given up")
     assert is_failed(room, "aborted", "given up")
     assert engine._transfers, "other nodes may still read the staging pages"
-    side.node.say(complete={"handle": handle})
+    side.node.send(complete={"handle": handle})
     until(lambda: not engine._transfers)
     assert is_failed(room, "aborted", "given up")
 
@@ -210,24 +210,24 @@ def test_a_room_is_kept_until_its_outcome_is_known(side: Side, decode: StagedEng
     room = ask(decode, 1)
     handle = side.node.asked()
     receiving: Any = decode._transfers[room.handle]
-    receiving._told.quiet = True
+    receiving._node_room.quiet = True
     decode._follow_node()
-    side.node.say(complete={"handle": handle})
+    side.node.send(complete={"handle": handle})
     assert room.wait(5)
     assert room.state is State.COMPLETE
 
 
-def test_bytes_that_move_when_the_limit_passes_are_waited_for(side: Side, decode: StagedEngine) -> None:
+def test_data_in_flight_may_arrive_after_the_limit(side: Side, decode: StagedEngine) -> None:
     room = ask(decode, 1, 60)
     room.deadline -= 61
     assert not room.wait(0.2)
-    side.node.say(complete={"handle": side.node.asked()})
+    side.node.send(complete={"handle": side.node.asked()})
     assert room.wait(30)
     assert room.state is State.COMPLETE
 
 
 @pytest.mark.parametrize("way", ["abort", "limit", "dropped before"])
-def test_what_is_asked_for_early_does_not_wait_for_the_node(side: Side, early: Stage, way: str) -> None:
+def test_an_early_transfer_fails_without_waiting_for_the_node(side: Side, early: Stage, way: str) -> None:
     if way == "dropped before":
         early.forget(1, "given up")
     room = early.claim(1, Prompt(LENGTH, b"h"), PAGES, 0)
@@ -240,19 +240,19 @@ def test_what_is_asked_for_early_does_not_wait_for_the_node(side: Side, early: S
         early.abort(room, "given up")
         assert is_failed(room, "aborted", "given up")
     assert early.holds(room)
-    side.node.say(complete={"handle": side.node.asked()})
+    side.node.send(complete={"handle": side.node.asked()})
     until(lambda: not early.holds(room))
     early.wait_for_copies()
     assert room.state is State.FAILED
     assert not side.written
 
 
-def test_the_limit_begins_again_with_the_request(side: Side, early: Stage) -> None:
+def test_a_claim_restarts_the_limit(side: Side, early: Stage) -> None:
     next(iter(early._transfers.values())).room.deadline -= 59.0
     room = early.claim(1, Prompt(LENGTH, b"h"), PAGES, 0)
     assert room is not None
     assert not room.wait(1.2)
-    side.node.say(complete={"handle": side.node.asked()})
+    side.node.send(complete={"handle": side.node.asked()})
     assert room.wait(30)
     assert room.state is State.COMPLETE
     assert side.written

@@ -1,4 +1,4 @@
-"""Staged engines whose connection ends, begins again, or is given up."""
+"""Staged engines that disconnect, reconnect or close."""
 
 from __future__ import annotations
 
@@ -26,23 +26,23 @@ def cut(side: Side) -> None:
     """Ends the connection of an engine, which attaches again."""
     connection = side.engine._link._connection
     assert connection is not None
-    connection.end("the node let it go")
+    connection.end("closed by the test")
 
 
 def copiers() -> int:
     return sum(thread.name == "kvferry-copier" for thread in threading.enumerate())
 
 
-def test_the_node_is_never_told_of_the_engines_own_pages(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The connection is there again while a request is refused because it was not."""
+def test_the_engines_own_pages_are_never_sent_to_the_node(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The engine reconnects while a request is being refused for lack of a connection."""
     prefill, decode = pair.sides(separate(40, 4), separate(40, 4))
     prefill.fill(1)
     source, target, number = [30, 31, 32], [5, 6, 7], next(pair.numbers)
     receive = encoding.receive
 
-    def late(*said: Any) -> Any:
+    def late(*arguments: Any) -> Any:
         until(lambda: decode.engine.connected)
-        return receive(*said)
+        return receive(*arguments)
 
     cut(decode)
     until(lambda: not decode.engine.connected)
@@ -74,7 +74,7 @@ def test_the_engine_attaches_again_after_it_could_not_start_a_thread(tmp_path: P
     node.kill()
 
 
-def test_wrong_calls_without_a_node_hide_no_others_from_the_next_one(pair: Pair) -> None:
+def test_an_invalid_call_without_a_node_does_not_suppress_other_failure_notices(pair: Pair) -> None:
     prefill, decode = pair.sides(separate(40, 4), separate(40, 4))
     number = next(pair.numbers)
     cut(decode)
@@ -85,12 +85,12 @@ def test_wrong_calls_without_a_node_hide_no_others_from_the_next_one(pair: Pair)
     until(lambda: decode.engine.connected)
     assert prefill.engine.open(number, length=4).wait(10), "prefill waits for what decode has given up"
     room = decode.engine.receive(next(pair.numbers), Prefill(), length=4, pages=[Pages([1])])
-    reason: Any = RuntimeError("\ud800")  # engines hand on what they caught
+    reason: Any = RuntimeError("\ud800")  # engines may pass an exception as the reason
     decode.engine.abort(room, reason)
     assert room.wait(30)
 
 
-def test_nothing_is_left_of_an_engine_that_is_closed_without_a_node(tmp_path: Path) -> None:
+def test_closing_an_engine_without_a_node_stops_its_copier(tmp_path: Path) -> None:
     before = copiers()
     node = Node(tmp_path, "x", [])
     side = Side(node, "decode", separate(40, 4))
