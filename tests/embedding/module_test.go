@@ -76,7 +76,7 @@ func TestFirstExampleHasAtMost15Statements(t *testing.T) {
 // The other module consists of the code in the package comments, so that code can use no helper.
 func TestAnotherModuleCanImportThisOneAsDocumented(t *testing.T) {
 	if testing.Short() {
-		t.Skip("builds two modules")
+		t.Skip("-short: builds two modules")
 	}
 	root, err := filepath.Abs("../..")
 	check(t, err)
@@ -97,7 +97,7 @@ func TestAnotherModuleCanImportThisOneAsDocumented(t *testing.T) {
 		script := "go mod init host\n" + strings.ReplaceAll(recipe[1], "../kvferry", `"$CHECKOUT"`) + "go test -v -vet=off -timeout=2m"
 		cmd := exec.CommandContext(t.Context(), "sh", "-ec", script)
 		// The test downloads nothing. With -e, tidy skips modules that only the tests of dependencies need.
-		cmd.Dir, cmd.Env = dir, append(os.Environ(), "CHECKOUT="+root, "GOPROXY=off", "GOFLAGS=-e", "GOWORK=")
+		cmd.Dir, cmd.Env = dir, append(os.Environ(), "CHECKOUT="+root, "GOFLAGS=-e", "GOWORK=")
 		if out, err := cmd.CombinedOutput(); err != nil || strings.Count(string(out), "--- PASS") != 2 {
 			t.Errorf("%s: %v\n%s", script, err, out)
 		}

@@ -33,6 +33,9 @@ func TestARepeatedlyLostLinkEndsWithItsNode(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		for _, b := range all[6:] {
+			system := a.Fabric.System() // nodes without engines open a link only on request
+			system.Root.Send(system.NewLocalPID(actors.Names{}.Peer(peers.Name(b.Self()))), &actors.UseLink{Node: b.Self()})
+			time.Sleep(time.Second)
 			w.Net.Cut(a.Host, b.Host)
 			w.Data.Cut(a.Host, b.Host)
 			time.Sleep(10 * time.Second) // unreachable after 3 s; the other nodes still reach both
@@ -40,7 +43,7 @@ func TestARepeatedlyLostLinkEndsWithItsNode(t *testing.T) {
 			w.Data.Heal(a.Host, b.Host)
 			time.Sleep(10 * time.Second)
 		}
-		if errs := logs.FilterMessage("spawn peer").All(); len(errs) > 0 {
+		if errs := logs.FilterFieldKey("peer").All(); len(errs) > 0 {
 			t.Errorf("%d times: %s %v", len(errs), errs[0].Message, errs[0].ContextMap())
 		}
 		b := all[8]

@@ -103,10 +103,10 @@ func TestSourcePagesOfAFailedRoomAreNotReusedUnderItsCaller(t *testing.T) {
 		o.P.Fill(1, s1.Place(), 100, 200) // the step that was under way for room 1
 		s1.Chunk(200)
 		s2.Chunk(512)
-		got, _ := r2.Wait(w.Ctx(time.Minute))
-		if got.Complete {
-			o.D.Check(2, r2.Place(), 0, 512)
+		if got, err := r2.Wait(w.Ctx(time.Minute)); !got.Complete {
+			t.Error(got, err)
 		}
+		o.D.Check(2, r2.Place(), 0, 512)
 		r2.Free()
 	})
 }
@@ -253,24 +253,18 @@ func TestFreeBeforeTheOutcomeLeaksNoPages(t *testing.T) {
 func TestSameRoomIsRefusedWhileItsPagesAreHeld(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		o := harness.NewOne(w)
-		var rs []*node.Receive
-		for i := range 2 {
-			r, err := o.D.Decode.Receive(w.Ctx(time.Minute), node.ReceiveRequest{Room: 1, Prefill: "p", Length: 64})
-			if err != nil && i == 1 {
-				rs[0].Free()
-				return // refused, as expected
-			}
-			s := o.Open(1, 64)
-			o.P.Fill(1, s.Place(), 0, 64)
-			s.Chunk(64)
-			if got, err := r.Wait(w.Ctx(time.Minute)); !got.Complete {
-				t.Error(i, got, err)
-			}
-			rs = append(rs, r)
-			time.Sleep(3 * time.Minute) // the record is forgotten; decode computes
+		r, s := o.Recv(1, 64), o.Open(1, 64)
+		o.P.Fill(1, s.Place(), 0, 64)
+		s.Chunk(64)
+		if got, err := r.Wait(w.Ctx(time.Minute)); !got.Complete {
+			t.Error(got, err)
 		}
-		rs[0].Free()
-		rs[1].Free()
+		time.Sleep(3 * time.Minute) // the record expires while decode computes
+		if again, err := o.D.Decode.Receive(w.Ctx(time.Minute), node.ReceiveRequest{Room: 1, Prefill: "p", Length: 64}); err == nil {
+			t.Error("the room opened a second time")
+			again.Free()
+		}
+		r.Free()
 		time.Sleep(time.Second)
 		h, _ := o.D.Decode.Holding(w.Ctx(time.Second))
 		if h.PagesFree != h.PagesTotal {
@@ -360,7 +354,9 @@ func TestInquiriesReachTheWholeQueue(t *testing.T) {
 		}()
 		select {
 		case err := <-out:
-			t.Log(err)
+			if err != nil {
+				t.Error(err)
+			}
 		case <-time.After(20 * time.Second):
 			h, _ := o.D.Decode.Holding(w.Ctx(time.Second))
 			t.Errorf("a room that prefill has announced gets no pages: %+v", h)
