@@ -3,12 +3,15 @@ package node
 import (
 	"context"
 	"os"
+	"slices"
+	"time"
 
 	"kvferry/actors"
 	decide "kvferry/internal/engine"
 	"kvferry/internal/socket"
 	"kvferry/kv"
 	"kvferry/messages"
+	"kvferry/pairing"
 )
 
 // listenEngines opens the engine socket if Config.EngineSocket is set.
@@ -64,7 +67,31 @@ func (h host) Attach(ctx context.Context, a *socket.Attachment, tell func(decide
 		return nil, err
 	}
 	go h.watch(e, limits, tell)
+	go h.contact(e, slices.Clone(a.Awaited))
 	return &attached{e}, nil
+}
+
+// contact opens the links to the nodes that an engine awaits, until each has had a shared memory session.
+// Such a node may have no engines left, and then nothing else would open its link.
+func (h host) contact(e *engine, awaited []string) {
+	n := h.n
+	for pause := n.config.Links.ResendMin; len(awaited) > 0; pause = min(2*pause, n.config.Links.ReprobeEvery) {
+		if s, g := n.sockets.Load(), n.gossip.Load(); s != nil && g != nil {
+			awaited = slices.DeleteFunc(awaited, s.HasShared)
+			for _, m := range g.Members() {
+				if peer := nodeOf(m); peer != n.self && slices.Contains(awaited, peer.String()) {
+					n.env.System.Root.Send(n.peer(peer), &pairing.OpenLink{Node: peer})
+				}
+			}
+		}
+		select {
+		case <-time.After(pause):
+		case <-e.gone:
+			return
+		case <-n.done:
+			return
+		}
+	}
 }
 
 // watch passes reloaded limits to an engine's actor, and notifies the engine when the actor is gone.

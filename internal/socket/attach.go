@@ -31,6 +31,7 @@ func readAttach(a *api.Attach, files []*os.File) (*Attachment, error) {
 		ValueBytes: int(a.GetValueBytes()),
 		Hashes:     a.GetHashes(),
 		Offers:     a.GetOffers(),
+		Awaited:    a.GetAwaited(),
 	}
 	switch a.GetRole() {
 	case api.Role_ROLE_PREFILL:

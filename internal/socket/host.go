@@ -51,6 +51,9 @@ type Attachment struct {
 	Hashes     bool // rooms carry a hash of their prompt
 	Offers     bool // decode is notified when prefill begins a request
 
+	// Awaited lists the nodes for whose Share the engine waits, because it has outlived an earlier node.
+	Awaited []string
+
 	// Held lists the rooms of earlier attachments of this memory that may still access pages. The server calls
 	// Say with engine.Freed when one no longer can.
 	Held []engine.Held

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"os"
 	"strings"
 	"sync"
 	"time"
@@ -29,8 +28,8 @@ type Server struct {
 	// Lock mu before any connection's mu.
 	mu          sync.Mutex
 	connections map[*connection]bool
-	owners      []*connection       // connections that own memory, including closed ones that are not quiet yet
-	shared      map[string]*os.File // pidfds of the processes that may copy into engines' memory, by node
+	owners      []*connection          // connections that own memory, including closed ones that are not quiet yet
+	shared      map[string]peerProcess // the processes that may copy into engines' memory, by node
 }
 
 var errStopped = errors.New("the node closes its engine socket")
@@ -42,7 +41,7 @@ func Listen(path string, group int, host Host, log *zap.Logger) (*Server, error)
 	if err != nil {
 		return nil, err
 	}
-	s := &Server{host: host, group: group, log: log, listener: l, connections: map[*connection]bool{}, shared: map[string]*os.File{}}
+	s := &Server{host: host, group: group, log: log, listener: l, connections: map[*connection]bool{}, shared: map[string]peerProcess{}}
 	s.stop, s.stopping = context.WithCancelCause(context.Background())
 	s.accepting.Go(s.accept)
 	return s, nil
@@ -119,8 +118,8 @@ func (s *Server) Close(ctx context.Context) error {
 	s.accepting.Wait()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for node, f := range s.shared {
-		_ = f.Close()
+	for node, p := range s.shared {
+		p.close()
 		delete(s.shared, node)
 	}
 	if errors.Is(err, net.ErrClosed) { // by an earlier Close

@@ -7,8 +7,6 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"kvferry/messages"
 )
 
@@ -20,20 +18,21 @@ import (
 // Call Share only after that process has finished its copies for nodes that have exited. An engine that
 // outlived such a node takes the notification as proof that those copies are over.
 func (s *Server) Share(node string, process *os.File) error {
-	own, err := duplicate(process)
+	own, err := rememberProcess(process)
 	if err != nil {
 		return fmt.Errorf("share with %s: %w", node, err)
 	}
 	s.mu.Lock()
-	if old := s.shared[node]; old != nil {
-		_ = old.Close()
+	if old, known := s.shared[node]; known {
+		old.close()
+	} else {
+		s.dropEndedLocked()
 	}
 	s.shared[node] = own
-	s.dropEndedLocked()
 	var waits []func() error
 	for _, c := range s.owners {
 		if c.Role == messages.Role_ROLE_DECODE && c.welcomed {
-			waits = append(waits, c.shareLocked(node, own))
+			waits = append(waits, c.shareLocked(node, process))
 		}
 	}
 	s.mu.Unlock()
@@ -49,18 +48,19 @@ func (s *Server) Share(node string, process *os.File) error {
 	return nil
 }
 
+// HasShared reports whether decode engines are notified of a node's process.
+func (s *Server) HasShared(node string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	_, known := s.shared[node]
+	return known
+}
+
 // dropEndedLocked forgets processes that have ended.
 func (s *Server) dropEndedLocked() {
-	for node, f := range s.shared {
-		ended := control(f, func(fd int) error {
-			n, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 0)
-			if err == nil && n == 1 {
-				err = os.ErrProcessDone
-			}
-			return err
-		})
-		if errors.Is(ended, os.ErrProcessDone) {
-			_ = f.Close()
+	for node, p := range s.shared {
+		if p.ended() {
+			p.close()
 			delete(s.shared, node)
 		}
 	}

@@ -1,6 +1,7 @@
 package socket
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"time"
@@ -47,8 +48,11 @@ func (s *Server) greeting(c *connection) (a *api.Attached, processes map[string]
 	}
 	s.dropEndedLocked()
 	processes = map[string]*os.File{}
-	for node, f := range s.shared {
-		own, err := duplicate(f)
+	for node, p := range s.shared {
+		own, err := p.open()
+		if errors.Is(err, os.ErrProcessDone) {
+			continue
+		}
 		if err != nil {
 			return a, processes, err
 		}

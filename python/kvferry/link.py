@@ -120,6 +120,7 @@ class Link:
             self.why_not = Cause("no-node", f"the KVFerry node at {self._path} cannot be reached: {e}")
             return self.why_not.text
         self.why_not = Cause("no-node", f"the KVFerry node at {self._path} has not answered yet")
+        self._attach.attach.awaited[:] = sorted({node for tenure in (*self._past, self._tenure) for node in tenure.awaited()})
         connection.attach(self._attach, [region.fd for region in self._regions])
         self._connection = connection
         try:

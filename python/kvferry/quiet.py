@@ -33,6 +33,10 @@ class Tenure:
         if node != self.node:
             self._drop(node)
 
+    def awaited(self) -> list[str]:
+        """Returns the other nodes that keep rooms from becoming quiet."""
+        return [node for node in self._processes if node != self.node] if self.rooms else []
+
     def processes(self) -> list[int]:
         """Returns the pidfds to watch. Each becomes readable when its process exits."""
         return [p for p in self._processes.values() if p is not None]

@@ -31,6 +31,7 @@ type description struct {
 	Role     messages.Role
 	Instance string
 	Layout   *kv.Instance
+	Awaited  []string
 }
 
 // event is what an engine's process says: that an order to attach or to end is carried out, or
@@ -99,7 +100,7 @@ func attach(d *description, memory *rdma.Memory, tell func(event)) (*client.Clie
 		c, err := client.Dial(ctx, d.Socket, client.Attach{
 			Attachment: socket.Attachment{
 				Software: "test", Role: d.Role, Instance: d.Instance, Layout: d.Layout, Memory: []*rdma.Memory{memory},
-				Addresses: []string{d.Instance + ":8000"}, ValueBytes: 8, Hashes: true,
+				Addresses: []string{d.Instance + ":8000"}, ValueBytes: 8, Hashes: true, Awaited: d.Awaited,
 			},
 			Tell: func(w engine.Word) { tell(event{Word: w}) },
 			Shared: func(node string, process *os.File) {

@@ -513,7 +513,10 @@ type Attach struct {
 	Offers bool `protobuf:"varint,14,opt,name=offers,proto3" json:"offers,omitempty"`
 	// Regions that are memory of a device. The node must have the provider verbs alone: others
 	// cannot reach it.
-	Devices       []*Device `protobuf:"bytes,15,rep,name=devices,proto3" json:"devices,omitempty"`
+	Devices []*Device `protobuf:"bytes,15,rep,name=devices,proto3" json:"devices,omitempty"`
+	// Nodes (name#incarnation) that an earlier node named in Shared, and that still keep rooms from
+	// becoming quiet. The node contacts them even if they have no engines, so that it can name them again.
+	Awaited       []string `protobuf:"bytes,16,rep,name=awaited,proto3" json:"awaited,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -649,6 +652,13 @@ func (x *Attach) GetOffers() bool {
 func (x *Attach) GetDevices() []*Device {
 	if x != nil {
 		return x.Devices
+	}
+	return nil
+}
+
+func (x *Attach) GetAwaited() []string {
+	if x != nil {
+		return x.Awaited
 	}
 	return nil
 }
@@ -2459,7 +2469,7 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x02dp\x18\x01 \x01(\rR\x02dp\x12\x0e\n" +
 	"\x02pp\x18\x02 \x01(\rR\x02pp\x12\x0e\n" +
 	"\x02cp\x18\x03 \x01(\rR\x02cp\x12\x0e\n" +
-	"\x02tp\x18\x04 \x01(\rR\x02tp\"\x9f\x04\n" +
+	"\x02tp\x18\x04 \x01(\rR\x02tp\"\xb9\x04\n" +
 	"\x06Attach\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x1a\n" +
 	"\bsoftware\x18\x02 \x01(\tR\bsoftware\x12+\n" +
@@ -2477,7 +2487,8 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"valueBytes\x12\x16\n" +
 	"\x06hashes\x18\r \x01(\bR\x06hashes\x12\x16\n" +
 	"\x06offers\x18\x0e \x01(\bR\x06offers\x123\n" +
-	"\adevices\x18\x0f \x03(\v2\x19.kvferry.engine.v1.DeviceR\adevices\"d\n" +
+	"\adevices\x18\x0f \x03(\v2\x19.kvferry.engine.v1.DeviceR\adevices\x12\x18\n" +
+	"\aawaited\x18\x10 \x03(\tR\aawaited\"d\n" +
 	"\x06Device\x12\x16\n" +
 	"\x06region\x18\x01 \x01(\rR\x06region\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x04R\x06offset\x12\x18\n" +

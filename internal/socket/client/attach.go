@@ -15,7 +15,7 @@ func attach(a *socket.Attachment) *api.ToNode {
 		Version: socket.Version, Software: a.Software, Role: api.Role(a.Role), Instance: a.Instance, Rank: rank(a.Rank),
 		Size:    rank(kv.Rank{DP: a.Layout.DP, PP: a.Layout.PP, CP: a.Layout.CP, TP: a.Layout.TP}),
 		CpSplit: a.Layout.Split.String(), Model: model(a),
-		Addresses: a.Addresses, ValueBytes: uint32(a.ValueBytes), Hashes: a.Hashes, Offers: a.Offers,
+		Addresses: a.Addresses, ValueBytes: uint32(a.ValueBytes), Hashes: a.Hashes, Offers: a.Offers, Awaited: a.Awaited,
 	}
 	for i := range a.Layout.Engines {
 		if e := &a.Layout.Engines[i]; e.Rank == a.Rank {

@@ -1,0 +1,26 @@
+package engines
+
+import "testing"
+
+// A decode engine that has outlived its node needs proof from every process that could copy into its memory.
+func TestAnAwaitedNodeWithoutEnginesIsNamedAgain(t *testing.T) {
+	p := startNode(t, "p")
+	d := startNode(t, "d", p)
+	a, b := startEngine(t, p, prefill, "p0"), startEngine(t, d, decode, "d0")
+	b.paired(a.Instance)
+	b.await("process that may copy", func(k *known) bool {
+		for node := range k.shared {
+			b.Awaited = []string{node}
+		}
+		return len(k.shared) == 1
+	})
+	a.cut()
+	b.await("end of the pair", func(k *known) bool { return !k.pairs[a.Instance] })
+	d.kill()
+	d = d.again(p)
+	b.forget()
+	b.attach()
+	b.await("process that copied", func(k *known) bool { return len(k.shared) == 1 })
+	p.close()
+	d.close()
+}
