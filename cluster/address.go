@@ -38,8 +38,8 @@ func lookupHost(name string) ([]netip.Addr, error) {
 	return net.DefaultResolver.LookupNetIP(ctx, "ip", name)
 }
 
-// somewhere lists documentation addresses. No host has them, so they select the default route.
-var somewhere = []string{"192.0.2.1:9", "[2001:db8::1]:9"}
+// defaultRouteTargets lists documentation addresses. No host has them, so they select the default route.
+var defaultRouteTargets = []string{"192.0.2.1:9", "[2001:db8::1]:9"}
 
 // ReachedAt returns the address to advertise for a node that listens on a wildcard. It prefers the source
 // address of the route to a seed, then the only local address, then that of the default route. Otherwise it
@@ -72,16 +72,16 @@ func (m machine) reachedAt(bind netip.Addr, seeds []string) (netip.Addr, error) 
 	}
 	switch len(all) {
 	case 0:
-		return netip.Addr{}, fmt.Errorf("advertise: bind %s is every address of this machine, and none of them is one that others can reach: name one", bind)
+		return netip.Addr{}, fmt.Errorf("advertise: bind %s is a wildcard, and this machine has no address that other hosts can reach: set advertise", bind)
 	case 1:
 		return last, nil
 	}
-	for _, to := range somewhere {
+	for _, to := range defaultRouteTargets {
 		if ip, err := m.route(to); err == nil && fits(ip) {
 			return ip, nil
 		}
 	}
-	return netip.Addr{}, fmt.Errorf("advertise: bind %s is every address of this machine, and no route says which of %s others reach: name one", bind, strings.Join(all, ", "))
+	return netip.Addr{}, fmt.Errorf("advertise: bind %s is a wildcard, and no route selects one of %s: set advertise", bind, strings.Join(all, ", "))
 }
 
 // resolve returns an address of a host name that a listener on bind can serve. Gossip carries only
@@ -96,23 +96,23 @@ func (m machine) resolve(name string, bind netip.Addr) (netip.Addr, error) {
 			return ip, nil
 		}
 	}
-	return netip.Addr{}, fmt.Errorf("cluster: advertise: %s is %v, and bind %s takes IPv4 alone: want a bind of [::]", name, all, bind)
+	return netip.Addr{}, fmt.Errorf("cluster: advertise: %s is %v, and bind %s accepts only IPv4: want a bind of [::]", name, all, bind)
 }
 
 // checkReach returns an error if other hosts cannot reach the advertised address.
-func (m machine) checkReach(told netip.Addr, seeds []string) error {
+func (m machine) checkReach(advertised netip.Addr, seeds []string) error {
 	switch {
-	case told.IsUnspecified(), told.IsMulticast(), told == netip.AddrFrom4([4]byte{255, 255, 255, 255}):
-		return fmt.Errorf("advertise: got %s, want an address that others can reach", told)
-	case told.Is6() && told.IsLinkLocalUnicast():
-		return fmt.Errorf("advertise: got %s, which others can reach only with a zone of their own: want another address", told)
-	case !told.IsLoopback():
+	case advertised.IsUnspecified(), advertised.IsMulticast(), advertised == netip.AddrFrom4([4]byte{255, 255, 255, 255}):
+		return fmt.Errorf("advertise: got %s, want an address that others can reach", advertised)
+	case advertised.Is6() && advertised.IsLinkLocalUnicast():
+		return fmt.Errorf("advertise: got %s, which is link-local and needs a zone: want another address", advertised)
+	case !advertised.IsLoopback():
 		return nil
 	}
 	for _, seed := range seeds {
 		if m.isElsewhere(seed) {
-			return fmt.Errorf("advertise: others are told %s, which only this machine reaches, and join has %s on another one: "+
-				"set advertise, or bind, to an address that it reaches", told, seed)
+			return fmt.Errorf("advertise: got %s, which only this machine reaches, but the join address %s is on another host: "+
+				"set advertise, or bind, to an address that the other host can reach", advertised, seed)
 		}
 	}
 	return nil

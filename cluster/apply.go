@@ -16,7 +16,7 @@ func (g *Gossip) apply(n note) []Event {
 		return g.applyAliveLocked(n)
 	case noteGone:
 		return g.applyGoneLocked(n)
-	case noteSilent:
+	case noteUnresponsive:
 		if g.mu.suspected[n.name] != n.death {
 			return nil // gossip has newer information
 		}
@@ -47,7 +47,7 @@ func (g *Gossip) apply(n note) []Event {
 	case noteActorsHere:
 		return g.stepLocked(n.member, AnsweredActors{n.member.Name, n.member.Incarnation})
 	case noteNotReached:
-		g.hearNotReachedLocked(n.meta)
+		g.applyComplaintLocked(n.meta)
 		return nil
 	}
 	panic(fmt.Sprintf("cluster: unknown note %d", n.kind))
@@ -76,7 +76,7 @@ func (g *Gossip) applyAliveLocked(n note) []Event {
 		return events
 	}
 	if v := g.mu.view.around(m); len(v.Rivals(m)) == 0 {
-		g.log.Warn("held back: a node has the name of another one, and is no member until gossip calls that dead: give each node a --name of its own",
+		g.log.Warn("held back: a node has the same name as a member, and cannot join while that member is alive: give each node a unique --name",
 			zap.Stringer("member", m), zap.String("actors", m.Address), zap.String("gossip", m.Gossip),
 			zap.Stringers("with", v.Against(m)))
 	}
@@ -87,7 +87,7 @@ func (g *Gossip) applyAliveLocked(n note) []Event {
 // was itself cut off, so the node is probed first.
 func (g *Gossip) applyGoneLocked(n note) []Event {
 	g.mu.live.remove(n.name)
-	if _, said := g.mu.left[n.name]; said {
+	if _, leaving := g.mu.left[n.name]; leaving {
 		delete(g.mu.left, n.name)
 		return g.removeLocked(n, Left)
 	}

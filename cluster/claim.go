@@ -26,8 +26,8 @@ type claimant struct {
 	asked bool // a goroutine is probing it
 }
 
-// isNew reports whether a claimant may be a former process at that address, which gossip has
-// yet to call dead.
+// isNew reports whether the claimant may be a former process at that address that gossip has not yet
+// declared dead.
 func (c *claimant) isNew() bool { return time.Since(c.since) < formerLife }
 
 // contestLocked starts probing each claimant that is not being probed yet.
@@ -97,10 +97,10 @@ func (g *Gossip) contestOthers(m Member, c *claimant, rivals []Member) (restarte
 			g.inbox.put(note{kind: noteHere, member: m})
 		case g.answers(r):
 			former := m.Name == r.Name || m.Incarnation < r.Incarnation
-			if former && c.isNew() || g.again.said(gossipName(m)) {
+			if former && c.isNew() || g.again.checkAndRecord(gossipName(m)) {
 				return m.Name == r.Name && m.Incarnation < r.Incarnation
 			}
-			g.log.Warn("a node claims the address of another one, which answers there, and is no member before it has one of its own: correct its --advertise",
+			g.log.Warn("a node cannot join because it claims the address of a live member: correct its --advertise",
 				zap.Stringer("member", m), zap.String("actors", m.Address), zap.String("gossip", m.Gossip), zap.Stringer("answers", r))
 			return false
 		}
@@ -118,12 +118,12 @@ func (g *Gossip) contestActors(m Member, rivals []Member) {
 	if err != nil {
 		return
 	}
-	why := "node " + there + " is there"
+	why := "node " + there + " answers at that address"
 	if there == "" {
 		there = m.String()
 		for _, r := range rivals {
 			if likelier(r, m) && g.answers(r) {
-				there, why = r.String(), "node "+r.String()+" tells that address too"
+				there, why = r.String(), "node "+r.String()+" also advertises that address"
 			}
 		}
 	}
@@ -131,7 +131,7 @@ func (g *Gossip) contestActors(m Member, rivals []Member) {
 		g.inbox.put(note{kind: noteActorsHere, member: m})
 		return
 	}
-	g.sayNotReached(m, settingActors, m.Address, why)
+	g.reportUnreachable(m, settingActors, m.Address, why)
 }
 
 // askActors returns the identity of the process at an actor address, or "" if it reports none.
@@ -176,12 +176,12 @@ func (g *Gossip) contestOwn(m Member, c *claimant) {
 			return
 		}
 	}
-	if g.again.said(gossipName(m)) {
+	if g.again.checkAndRecord(gossipName(m)) {
 		return
 	}
 	at, _ := netip.ParseAddrPort(m.Gossip) // an invalid address counts as not local
-	g.log.Error("another node has the address that this one advertises, and only one of them can be reached there: correct "+setting+
-		" of the one that is elsewhere", zap.Stringer("this", g.self), zap.Stringer("other", m), zap.String("actors", m.Address),
+	g.log.Error("another node advertises the same address as this node: correct "+setting+
+		" on the node that does not own the address", zap.Stringer("this", g.self), zap.Stringer("other", m), zap.String("actors", m.Address),
 		zap.String("gossip", m.Gossip), zap.Bool("local_address", thisMachine.has(at.Addr())))
 }
 
@@ -193,9 +193,9 @@ func (g *Gossip) contestOwnActors(m Member) bool {
 	case err != nil || there == "":
 		return false
 	case there == g.self.String():
-		g.sayNotReached(m, settingActors, m.Address, "node "+there+" is there")
+		g.reportUnreachable(m, settingActors, m.Address, "node "+there+" answers at that address")
 	default:
-		g.sayOwnSetting(settingActors, g.self.Address, "node "+there+" is there", g.self.String())
+		g.logOwnUnreachable(settingActors, g.self.Address, "node "+there+" answers at that address", g.self.String())
 	}
 	return true
 }
@@ -206,8 +206,8 @@ func (g *Gossip) checkOwnReach(m Member) {
 	if err != nil || !own.Addr().IsLoopback() || !thisMachine.isElsewhere(m.Gossip) {
 		return
 	}
-	if !g.again.said("own address") {
-		g.log.Error("this node tells others an address that only its own machine reaches, and a member is on another one: set --advertise, or --bind",
+	if !g.again.checkAndRecord("own address") {
+		g.log.Error("this node advertises a loopback address, but a member is on another host: set --advertise, or --bind",
 			zap.Stringer("address", own), zap.Stringer("member", m), zap.String("gossip", m.Gossip))
 	}
 }

@@ -203,35 +203,35 @@ func seedAddress(seed string) (string, error) {
 // endpoint holds the listening and the advertised address. An advertised port of 0 means the listening
 // port.
 type endpoint struct {
-	bind     netip.Addr
-	bindPort int
-	tell     netip.Addr
-	tellPort int
-	chosen   bool // the advertised address was selected automatically
+	bind           netip.Addr
+	bindPort       int
+	advertised     netip.Addr
+	advertisedPort int
+	chosen         bool // the advertised address was selected automatically
 }
 
-// endpoint works out Bind and Advertise on a machine.
+// endpoint resolves Bind and Advertise on machine m.
 func (c Config) endpoint(m machine) (endpoint, error) {
 	bind, err := netip.ParseAddrPort(c.Bind)
 	if err != nil {
 		return endpoint{}, fmt.Errorf("cluster: bind: got %q, want ip:port", c.Bind)
 	}
-	e := endpoint{bind: bind.Addr(), bindPort: int(bind.Port()), tell: bind.Addr(), tellPort: int(bind.Port())}
+	e := endpoint{bind: bind.Addr(), bindPort: int(bind.Port()), advertised: bind.Addr(), advertisedPort: int(bind.Port())}
 	if c.Advertise != "" {
-		if e.tell, e.tellPort, err = m.advertise(c.Advertise, e.bind); err != nil {
+		if e.advertised, e.advertisedPort, err = m.advertise(c.Advertise, e.bind); err != nil {
 			return endpoint{}, err
 		}
-		if e.tellPort == 0 {
-			e.tellPort = e.bindPort
+		if e.advertisedPort == 0 {
+			e.advertisedPort = e.bindPort
 		}
 	}
-	if c.Advertise == "" && e.tell.IsUnspecified() {
-		if e.tell, err = m.reachedAt(e.bind, c.Seeds); err != nil {
+	if c.Advertise == "" && e.advertised.IsUnspecified() {
+		if e.advertised, err = m.reachedAt(e.bind, c.Seeds); err != nil {
 			return endpoint{}, fmt.Errorf("cluster: %w", err)
 		}
 		e.chosen = true
 	}
-	if err := m.checkReach(e.tell, c.Seeds); err != nil {
+	if err := m.checkReach(e.advertised, c.Seeds); err != nil {
 		return endpoint{}, fmt.Errorf("cluster: %w", err)
 	}
 	return e, nil

@@ -14,7 +14,7 @@ import (
 	"kvferry/tests/virtual"
 )
 
-func TestConfigNamesTheFieldThatCannotBe(t *testing.T) {
+func TestConfigErrorsNameTheInvalidField(t *testing.T) {
 	for _, c := range []struct {
 		want   string
 		change func(*Config)
@@ -49,7 +49,7 @@ func TestSeedsGetTheDefaultPort(t *testing.T) {
 	}
 }
 
-func TestKeyIsReadOrSaidWhyNot(t *testing.T) {
+func TestReadKeyReturnsAKeyOrTheCause(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "key")
 	for _, n := range []int{16, 24, 32} {
 		text := "\n " + base64.StdEncoding.EncodeToString(make([]byte, n)) + " \n"
@@ -76,7 +76,7 @@ func TestKeyIsReadOrSaidWhyNot(t *testing.T) {
 	}
 }
 
-func TestGossipsLogKeepsItsLevels(t *testing.T) {
+func TestMemberlistLogKeepsItsLevels(t *testing.T) {
 	core, logs := observer.New(zap.DebugLevel)
 	log := bridge(zap.New(core), nil, &loadMeter{})
 	for _, line := range []string{"[DEBUG] memberlist: a", "[INFO] memberlist: b", "[WARN] memberlist: c", "[ERR] memberlist: d", "[ERR] e", "plain"} {
@@ -91,7 +91,7 @@ func TestGossipsLogKeepsItsLevels(t *testing.T) {
 	}
 }
 
-func TestGossipsLogNamesTheSettingThatMayBeWrong(t *testing.T) {
+func TestMemberlistWarningsNameTheLikelySetting(t *testing.T) {
 	core, logs := observer.New(zap.DebugLevel)
 	leaving := make(chan struct{})
 	log := bridge(zap.New(core), leaving, &loadMeter{})

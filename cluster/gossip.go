@@ -27,15 +27,15 @@ type Gossip struct {
 	self     Member
 	identity []byte // the metadata without engines
 	list     *memberlist.Memberlist
-	tell     func(Event)
+	onEvent  func(Event)
 	log      *zap.Logger
 	inbox    *inbox
 	load     *loadMeter
 	intake   *intake
 	checking chan struct{}          // one element for each running address check
-	checked  lately                 // gossip names whose actor address was checked recently
+	checked  recentKeys             // gossip names whose actor address was checked recently
 	meta     atomic.Pointer[[]byte] // of this node, for gossip
-	again    lately                 // warnings about addresses that were logged recently
+	again    recentKeys             // warnings about addresses that were logged recently
 	cancel   context.CancelFunc     // ends the rejoin loop and the probes
 	stopped  <-chan struct{}        // closed by cancel
 	detach   func() bool            // from the context of Start
@@ -75,9 +75,9 @@ type Gossip struct {
 
 		closing bool // no further probe starts
 	}
-	rejoining sync.WaitGroup
-	asking    sync.WaitGroup // begun under mu while not closing
-	telling   sync.WaitGroup
+	rejoining  sync.WaitGroup
+	asking     sync.WaitGroup // begun under mu while not closing
+	delivering sync.WaitGroup
 
 	lostMember atomic.Bool // a member has left or died
 }
@@ -92,7 +92,7 @@ func Start(ctx context.Context, config Config, tell func(Event)) (*Gossip, error
 		return nil, err
 	}
 	inner, cancel := context.WithCancel(context.Background())
-	g := &Gossip{config: c, tell: tell, log: c.Log, inbox: newInbox(), updating: make(chan struct{}, 1), cancel: cancel, stopped: inner.Done()}
+	g := &Gossip{config: c, onEvent: tell, log: c.Log, inbox: newInbox(), updating: make(chan struct{}, 1), cancel: cancel, stopped: inner.Done()}
 	g.load = &loadMeter{start: time.Now(), fastest: c.Timing.ProbeTimeout}
 	g.checking = make(chan struct{}, checksMax)
 	g.mu.live = newLiveSet(gossipName(c.self("")))
@@ -103,7 +103,7 @@ func Start(ctx context.Context, config Config, tell func(Event)) (*Gossip, error
 	}
 	g.intake = newIntake(conf.Transport, g.load)
 	conf.Transport = g.intake
-	g.telling.Go(g.intake.forward)
+	g.delivering.Go(g.intake.forward)
 	if g.list, err = memberlist.Create(conf); err != nil {
 		cancel()
 		if c.Transport == nil {
@@ -127,7 +127,7 @@ func Start(ctx context.Context, config Config, tell func(Event)) (*Gossip, error
 		zap.Stringer("member", g.self), zap.String("gossip", g.self.Gossip),
 		zap.String("actors", g.self.Address), zap.Bool("encrypted", conf.EncryptionEnabled()))
 
-	g.telling.Go(g.run)
+	g.delivering.Go(g.run)
 	g.rejoining.Go(func() { g.rejoin(inner) })
 	g.rejoining.Go(g.watch)
 	g.detach = context.AfterFunc(ctx, func() { _ = g.Close() })
@@ -175,7 +175,7 @@ func (g *Gossip) listConfig(ctx context.Context) (*memberlist.Config, error) {
 	}
 	if e.chosen {
 		c.Log.Info("gossip advertises one address of this machine, because it listens on all",
-			zap.String("bind", c.Bind), zap.Stringer("advertise", e.tell))
+			zap.String("bind", c.Bind), zap.Stringer("advertise", e.advertised))
 	}
 	l, err := e.listen(conf.Logger)
 	if err != nil {
@@ -183,7 +183,7 @@ func (g *Gossip) listConfig(ctx context.Context) (*memberlist.Config, error) {
 	}
 	conf.Transport = l
 	conf.BindAddr, conf.BindPort = e.bind.String(), l.port()
-	conf.AdvertiseAddr, conf.AdvertisePort = e.tell.String(), cmp.Or(e.tellPort, conf.BindPort)
+	conf.AdvertiseAddr, conf.AdvertisePort = e.advertised.String(), cmp.Or(e.advertisedPort, conf.BindPort)
 	return conf, nil
 }
 
@@ -250,7 +250,7 @@ func (g *Gossip) Leave(ctx context.Context) error {
 			continue
 		}
 		if err := g.list.SendBestEffort(node, []byte(goodbye+gossipName(g.self))); err != nil {
-			g.log.Debug("goodbye did not leave", zap.String("to", node.Name), zap.Error(err))
+			g.log.Debug("cannot send the leave message", zap.String("to", node.Name), zap.Error(err))
 		}
 	}
 	done := make(chan error, 1)
@@ -258,7 +258,7 @@ func (g *Gossip) Leave(ctx context.Context) error {
 	select {
 	case err := <-done:
 		if err != nil { // it was not passed on in time
-			g.log.Debug("goodbye was not passed on", zap.Error(err))
+			g.log.Debug("the leave message did not spread in time", zap.Error(err))
 		}
 		return nil
 	case <-ctx.Done():
@@ -288,7 +288,7 @@ func (g *Gossip) Close() error {
 	close(g.intake.stop)
 	time.Sleep(probe)
 	g.inbox.close()
-	g.telling.Wait()
+	g.delivering.Wait()
 	if err != nil {
 		return fmt.Errorf("cluster: close: %w", err)
 	}
@@ -304,7 +304,7 @@ func (g *Gossip) run() {
 		}
 		for _, n := range notes {
 			for _, event := range g.apply(n) {
-				g.tell(event)
+				g.onEvent(event)
 			}
 		}
 	}

@@ -18,8 +18,8 @@ import (
 	"kvferry/cluster"
 )
 
-// Real packets on loopback. Timing, partitions and restarts are tested in virtual
-// time, in tests/fabric.
+// These tests send real packets over loopback. Timing, partitions and restarts are tested in virtual time,
+// in tests/fabric.
 
 type node struct {
 	*cluster.Gossip
@@ -66,7 +66,7 @@ func (n *node) next(t *testing.T) cluster.Event {
 	case e := <-n.events:
 		return e
 	case <-time.After(20 * time.Second):
-		t.Fatalf("%s: nothing told in 20 s", n.Self())
+		t.Fatalf("%s: no event within 20 s", n.Self())
 		return nil
 	}
 }
@@ -76,7 +76,7 @@ func (n *node) warnings() []observer.LoggedEntry {
 	return n.logs.Filter(func(e observer.LoggedEntry) bool { return e.Level >= zap.WarnLevel }).All()
 }
 
-func TestNodesMeetAndPartOverLoopback(t *testing.T) {
+func TestNodesJoinAndLeaveOverLoopback(t *testing.T) {
 	for _, ip := range []string{"127.0.0.1", "[::1]"} {
 		t.Run(ip, func(t *testing.T) {
 			defer goleak.VerifyNone(t, goleak.IgnoreCurrent())
@@ -107,7 +107,7 @@ func TestNodesMeetAndPartOverLoopback(t *testing.T) {
 	}
 }
 
-func TestCloseWhileNobodyAnswersLeaksNothing(t *testing.T) {
+func TestCloseWithUnreachableSeedsLeaksNothing(t *testing.T) {
 	defer goleak.VerifyNone(t, goleak.IgnoreCurrent())
 	a := startNode(t, "a", "127.0.0.1:0", func(c *cluster.Config) { c.Seeds = []string{"127.0.0.1:9", "no-such-host.invalid"} })
 	if err := a.Close(); err != nil {
@@ -123,21 +123,21 @@ func TestTheEndOfTheContextCloses(t *testing.T) {
 		t.Fatal(err)
 	}
 	cancel()
-	if err := g.Close(); err != nil { // waits for the other, or is it
+	if err := g.Close(); err != nil { // races with the Close that the cancellation starts
 		t.Error(err)
 	}
 }
 
-// Behind address translation others are told an outer port, whichever is listened on.
-func TestTheAdvertisedPortIsToldAlsoWhereAFreeOneIsBound(t *testing.T) {
+// Behind NAT, the advertised port is independent of the listening port.
+func TestBindingPortZeroKeepsTheAdvertisedPort(t *testing.T) {
 	a := startNode(t, "a", "127.0.0.1:0", func(c *cluster.Config) { c.Advertise = "127.0.0.1:17946" })
 	if got := a.Self().Gossip; got != "127.0.0.1:17946" {
-		t.Errorf("others are told %s, want 127.0.0.1:17946", got)
+		t.Errorf("advertised %s, want 127.0.0.1:17946", got)
 	}
 }
 
 // A node advertises the address of the only node that it joins. Both logs name the setting.
-func TestAnAdvertisedAddressOfTheSeedIsNamed(t *testing.T) {
+func TestAdvertisingTheSeedsAddressIsLogged(t *testing.T) {
 	a := startNode(t, "a", "127.0.0.1:0")
 	b := startNode(t, "b", "127.0.0.1:0", seeds(a), func(c *cluster.Config) { c.Advertise = a.Self().Gossip })
 	for _, n := range []*node{b, a} {
@@ -145,8 +145,8 @@ func TestAnAdvertisedAddressOfTheSeedIsNamed(t *testing.T) {
 	}
 }
 
-// All nodes of a cluster may have the same seeds, so a node may join itself, also where address
-// translation does not lead back to it.
+// All nodes may share one seed list, so a node may try to join itself, even if NAT does not route its
+// address back to it.
 func TestASeedMayBeTheNodeItself(t *testing.T) {
 	for name, advertise := range map[string]string{"found": "", "not found": "127.0.31.9:17946"} {
 		t.Run(name, func(t *testing.T) {
@@ -154,15 +154,15 @@ func TestASeedMayBeTheNodeItself(t *testing.T) {
 				c.Advertise = advertise
 				c.Seeds = []string{cmp.Or(advertise, c.Bind)}
 			})
-			time.Sleep(time.Second) // it tries every 200 ms
+			time.Sleep(time.Second) // the node retries every 200 ms
 			if lines := n.warnings(); len(lines) > 0 {
-				t.Errorf("it warns: %v", lines)
+				t.Errorf("got warnings: %v", lines)
 			}
 		})
 	}
 }
 
-// Nodes that leave find that their ports are closed. That is no fault of the network.
+// A leaving node must not report its own closed ports as a network fault.
 func TestANodeThatLeavesDoesNotBlameTheNetwork(t *testing.T) {
 	a := startNode(t, "a", "127.0.0.1:0")
 	var all sync.WaitGroup
@@ -184,8 +184,8 @@ func TestANodeThatLeavesDoesNotBlameTheNetwork(t *testing.T) {
 	all.Wait()
 }
 
-// TestStrangersAreNoMembers: whoever has another key, label or protocol is not told.
-func TestStrangersAreNoMembers(t *testing.T) {
+// A node with another key, label or protocol version causes no Up event.
+func TestIncompatibleNodesDoNotBecomeMembers(t *testing.T) {
 	a := startNode(t, "a", "127.0.0.1:0", func(c *cluster.Config) { c.Key = []byte("0123456789abcdef") })
 	startNode(t, "b", "127.0.0.1:0", seeds(a), func(c *cluster.Config) { c.Key = []byte("another key, 16.") })
 	startNode(t, "c", "127.0.0.1:0", seeds(a))
@@ -200,7 +200,7 @@ func TestStrangersAreNoMembers(t *testing.T) {
 		t.Errorf("got %+v, want f alone", up)
 	}
 	for _, m := range f.Members() {
-		if m.Name != "a" && m.Name != "f" && m.Name != "e" { // f speaks with both
+		if m.Name != "a" && m.Name != "f" && m.Name != "e" { // f shares a protocol version with both a and e
 			t.Errorf("got member %v", m)
 		}
 	}
@@ -209,7 +209,7 @@ func TestStrangersAreNoMembers(t *testing.T) {
 	}
 }
 
-func TestStartSaysWhatIsWrong(t *testing.T) {
+func TestGossipStartErrorsNameTheSetting(t *testing.T) {
 	for want, config := range map[string]cluster.Config{
 		"name":      {Address: "h:1"},
 		"bind":      {Name: "n", Address: "h:1", Bind: "localhost:1"},

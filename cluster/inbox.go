@@ -17,8 +17,8 @@ type note struct {
 	name   string // gossip name
 	gossip string // address
 	meta   []byte // or the payload of a packet
-	death  *note  // for noteSilent: gossip's report of the death
-	member Member // of noteHere and noteActorsHere
+	death  *note  // for noteUnresponsive: gossip's report of the death
+	member Member // for noteHere and noteActorsHere
 }
 
 type noteKind uint8
@@ -26,10 +26,10 @@ type noteKind uint8
 const (
 	noteAlive noteKind = iota
 	noteGone
-	noteSilent // declared dead, and did not answer a direct probe either
+	noteUnresponsive // declared dead, and did not answer a direct probe either
 	noteGoodbye
 	noteLook       // check again for a route to the node
-	noteHere       // it claims the gossip address of a member, and answered there
+	noteHere       // the node claims the gossip address of a member, and answered there
 	noteActorsHere // likewise, for the actor address
 	noteNotReached // another node does not reach this one
 	noteAnnounced  // a node sent its metadata directly
@@ -150,7 +150,7 @@ func (d delegate) GetBroadcasts(int, int) [][]byte { return nil }
 // LocalState is empty: everything is in the metadata.
 func (d delegate) LocalState(bool) []byte { return nil }
 
-// MergeRemoteState ignores what others add.
+// MergeRemoteState ignores the state that other nodes send.
 func (d delegate) MergeRemoteState([]byte, bool) {}
 
 // NotifyJoin reports a live node.

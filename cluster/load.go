@@ -17,7 +17,7 @@ const (
 	// signPeriods is for how many periods a sign counts.
 	signPeriods = 20
 
-	// patienceStep is the extra time that a silent node gets for each sign after the first. A single delay is
+	// patienceStep is the extra time that an unresponsive node gets for each sign after the first. A single delay is
 	// no overload.
 	patienceStep = 2 * time.Second
 
@@ -83,7 +83,7 @@ func (l *loadMeter) answeredSince(t time.Time) bool {
 	return l.answered.After(t)
 }
 
-// patience returns the extra time that a silent node gets. It is 0 without overload.
+// patience returns the extra time that an unresponsive node gets. It is 0 without overload.
 func (l *loadMeter) patience(now time.Time) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -10,12 +10,12 @@ import (
 	"kvferry/tests/fabric"
 )
 
-// ask returns how long Ask takes to report a node as silent, or 0 if it does not.
+// ask returns how long Ask takes to report a node as unresponsive, or 0 if it does not.
 func (n *testNode) ask(name string) time.Duration {
-	start, silent := time.Now(), make(chan struct{})
-	n.Ask(name, 1, func(Member) { close(silent) })
+	start, failed := time.Now(), make(chan struct{})
+	n.Ask(name, 1, func(Member) { close(failed) })
 	select {
-	case <-silent:
+	case <-failed:
 		return time.Since(start)
 	case <-time.After(2 * patienceMax):
 		return 0
@@ -51,7 +51,7 @@ func TestAProbeWithUnreadPacketsDoesNotCount(t *testing.T) {
 	})
 }
 
-func TestSlowAnswersGiveASilentNodeMoreTime(t *testing.T) {
+func TestSlowAnswersGiveAnUnresponsiveNodeMoreTime(t *testing.T) {
 	for _, latency := range []time.Duration{60 * time.Millisecond, 130 * time.Millisecond} { // acks within and after ProbeTimeout
 		withCluster(t, 8, func(h *harness) {
 			time.Sleep(5 * time.Second)
@@ -125,7 +125,7 @@ func TestAddressChecksAreBounded(t *testing.T) {
 	})
 }
 
-func TestANodeWhoseAnswersAreAllLateIsNotSilent(t *testing.T) {
+func TestANodeWhoseAnswersAreAllLateStaysAMember(t *testing.T) {
 	withCluster(t, 4, func(h *harness) {
 		h.net.SetFaults(fabric.Faults{Latency: 500 * time.Millisecond})
 		time.Sleep(15 * time.Second)

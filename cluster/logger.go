@@ -29,26 +29,25 @@ type bridgeWriter struct {
 	to      *zap.Logger
 	leaving <-chan struct{} // closed when this node begins to leave
 	load    *loadMeter
-	again   lately
+	again   recentKeys
 }
 
-// lately remembers which warnings were logged. The zero value is ready to use.
-type lately struct {
+// recentKeys remembers keys, such as logged warnings, for sayAgain. The zero value is ready to use.
+type recentKeys struct {
 	mu sync.Mutex
 	at map[string]time.Time
 }
 
-// has reports whether said has recorded a key within sayAgain.
-func (l *lately) has(key string) bool {
+// has reports whether a key was recorded within sayAgain.
+func (l *recentKeys) has(key string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	at, ok := l.at[key]
 	return ok && time.Since(at) < sayAgain
 }
 
-// said reports whether a warning was logged within sayAgain, and else notes that it is
-// logged now.
-func (l *lately) said(warning string) bool {
+// checkAndRecord reports whether a warning was recorded within sayAgain. If not, it records the warning.
+func (l *recentKeys) checkAndRecord(warning string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if at, ok := l.at[warning]; ok && time.Since(at) < sayAgain {
@@ -99,13 +98,13 @@ func (w *bridgeWriter) Write(line []byte) (int, error) {
 	default:
 	}
 	if bytes.HasPrefix(text, []byte("Failed fallback TCP ping")) {
-		level = zapcore.InfoLevel // repeated for a silent node, about which its link warns once
+		level = zapcore.InfoLevel // repeats for an unresponsive node, whose link has already warned
 	}
 	if bytes.HasPrefix(text, []byte("Was able to connect to")) && w.load.patience(time.Now()) > 0 {
 		level = zapcore.DebugLevel // the answer by UDP is only late
 	}
 	// Ignore a trailing port number when detecting repeats, because it changes with each connection.
-	if level >= zapcore.WarnLevel && w.again.said(strings.TrimRight(string(text), "0123456789")) {
+	if level >= zapcore.WarnLevel && w.again.checkAndRecord(strings.TrimRight(string(text), "0123456789")) {
 		return len(line), nil
 	}
 	for sign, hint := range hints {

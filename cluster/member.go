@@ -58,11 +58,11 @@ func (Down) event() {}
 type Reason uint8
 
 const (
-	// Dead: it answers neither this node nor the nodes that this one reaches.
+	// Dead means that the member answers neither this node nor the nodes that this node reaches.
 	Dead Reason = iota + 1
-	// Left: it said goodbye. A goodbye that got lost reads as Dead.
+	// Left means that the member announced its departure. If that message is lost, the reason is Dead.
 	Left
-	// Replaced: another incarnation is at its address, or the same one moved.
+	// Replaced means that another incarnation has the member's address, or that the member moved.
 	Replaced
 )
 

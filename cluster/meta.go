@@ -61,7 +61,7 @@ func parseMeta(b []byte) (Member, error) {
 	rest := b[metaFixed:]
 	for _, field := range []*string{&m.Name, &m.Address, &m.Label} {
 		if len(rest) == 0 || len(rest) < 1+int(rest[0]) {
-			return Member{}, errors.New("metadata: got a text that is cut off")
+			return Member{}, errors.New("metadata: got a truncated string")
 		}
 		*field, rest = string(rest[1:1+int(rest[0])]), rest[1+int(rest[0]):]
 	}

@@ -14,7 +14,7 @@ func metaMember() Member {
 	}
 }
 
-// golden is metaMember on the wire: other versions of this program read it.
+// golden is the wire form of metaMember. Other versions of this program depend on it.
 const golden = "\x01\x11\x22\x33\x44\x55\x66\x77\x88\x00\x00\x00\x01\x00\x00\x00\x02\x09prefill-0\x0e[fd00::1]:8090\x04blue"
 
 func TestMetadataGoldenBytes(t *testing.T) {
@@ -81,21 +81,21 @@ func FuzzParseMeta(f *testing.F) {
 	})
 }
 
-func TestMetadataNamesInstancesAsFarAsThereIsRoom(t *testing.T) {
+func TestMetadataListsTheInstancesThatFit(t *testing.T) {
 	long := strings.Repeat("i", NameMax)
-	for _, c := range []struct{ tell, want []string }{
+	for _, c := range []struct{ names, want []string }{
 		{nil, nil},
 		{[]string{"p"}, []string{"p"}},
 		{[]string{"p", "d-1", long}, []string{"p", "d-1", long}},
 		{[]string{long, long, long, long, long, long, long, "d"}, []string{long, long, long, long, long, long, long, "d"}},
 		{[]string{long, long, long, long, long, long, long, long, "d"}, []string{long, long, long, long, long, long, long, "d"}},
 	} {
-		b := appendInstances([]byte(golden), c.tell)
+		b := appendInstances([]byte(golden), c.names)
 		if m, err := parseMeta(b); err != nil || m != metaMember() {
 			t.Errorf("got %+v, %v", m, err)
 		}
 		if got := instancesOf(b); !slices.Equal(got, c.want) {
-			t.Errorf("%q: got %q, want %q", c.tell, got, c.want)
+			t.Errorf("%q: got %q, want %q", c.names, got, c.want)
 		}
 	}
 	for _, garbage := range []string{"", "\x07 more of a later version", "\x02\x01p", "\x01\x03a/b"} {

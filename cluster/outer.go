@@ -12,8 +12,8 @@ import (
 // settingActors is the flag for a node's advertised actor address.
 const settingActors = "--advertise-actors"
 
-// outerSettings lists the flags that a complaint may name.
-var outerSettings = []string{settingActors, "--advertise-data", "--advertise-verbs"}
+// advertiseFlags lists the flags that a complaint may name.
+var advertiseFlags = []string{settingActors, "--advertise-data", "--advertise-verbs"}
 
 // notReached starts a message with a complaint. Gossip carries it, because gossip still works when the
 // node's other advertised addresses are wrong.
@@ -60,9 +60,9 @@ func (g *Gossip) Unanswered(name string, incarnation uint64) {
 			if !g.answers(m) { // it has failed meanwhile
 				return
 			}
-			g.sayNotReached(m, settingActors, m.Address, why)
+			g.reportUnreachable(m, settingActors, m.Address, why)
 		}
-		g.checked.said(gossipName(m))
+		g.checked.checkAndRecord(gossipName(m))
 	})
 }
 
@@ -75,7 +75,7 @@ func (g *Gossip) actorAddressFault(m Member) string {
 		case err == nil && (there == "" || there == m.String()):
 			return ""
 		case err == nil:
-			return "node " + there + " is there"
+			return "node " + there + " answers at that address"
 		case try == overloadedTries || time.Since(start) < askWait || g.load.patience(time.Now()) == 0 || !g.sleep(jitter(askWait)):
 			return err.Error()
 		}
@@ -87,7 +87,7 @@ func (g *Gossip) actorAddressFault(m Member) string {
 func (g *Gossip) NotReached(name string, incarnation uint64, setting, address, why string) {
 	g.queueCheck(name, incarnation, setting, func(m Member) {
 		if g.answers(m) {
-			g.sayNotReached(m, setting, address, why)
+			g.reportUnreachable(m, setting, address, why)
 		}
 	})
 }
@@ -117,16 +117,16 @@ func (g *Gossip) queueCheck(name string, incarnation uint64, setting string, che
 	})
 }
 
-// sayNotReached logs that a node is unreachable at an advertised address, and sends it a complaint.
-func (g *Gossip) sayNotReached(m Member, setting, address, why string) {
+// reportUnreachable logs that a node is unreachable at an advertised address, and sends it a complaint.
+func (g *Gossip) reportUnreachable(m Member, setting, address, why string) {
 	if g.isStopped() { // the probe may have been canceled
 		return
 	}
-	if g.again.said(setting + gossipName(m)) {
+	if g.again.checkAndRecord(setting + gossipName(m)) {
 		return
 	}
 	why = strings.ToValidUTF8(why[:min(len(why), whyMost)], "")
-	g.log.Warn("a node is not reached at an address that it tells others: correct its "+setting+", or open the way to that port",
+	g.log.Warn("a node is unreachable at an address that it advertises: correct its "+setting+", or open that port in the firewall",
 		zap.Stringer("member", m), zap.String("address", address), zap.String("reason", why))
 	text, err := json.Marshal(complaint{setting, address, why, g.self.String()})
 	if err != nil {
@@ -137,26 +137,26 @@ func (g *Gossip) sayNotReached(m Member, setting, address, why string) {
 			continue
 		}
 		if err := g.list.SendReliable(node, append([]byte(notReached), text...)); err != nil {
-			g.log.Debug("a node does not hear that it is not reached", zap.Stringer("member", m), zap.Error(err))
+			g.log.Debug("cannot notify a node that its address is unreachable", zap.Stringer("member", m), zap.Error(err))
 		}
 	}
 }
 
-// hearNotReachedLocked handles a complaint.
-func (g *Gossip) hearNotReachedLocked(text []byte) {
+// applyComplaintLocked handles a complaint.
+func (g *Gossip) applyComplaintLocked(text []byte) {
 	var c complaint
-	if err := json.Unmarshal(text, &c); err != nil || !slices.Contains(outerSettings, c.Setting) ||
+	if err := json.Unmarshal(text, &c); err != nil || !slices.Contains(advertiseFlags, c.Setting) ||
 		c.Setting == settingActors && c.Address != g.self.Address {
 		return
 	}
-	g.sayOwnSetting(c.Setting, c.Address, c.Why, c.By)
+	g.logOwnUnreachable(c.Setting, c.Address, c.Why, c.By)
 }
 
-// sayOwnSetting logs that one of this node's advertised addresses is unreachable.
-func (g *Gossip) sayOwnSetting(setting, address, why, by string) {
-	if g.again.said(setting) {
+// logOwnUnreachable logs that one of this node's advertised addresses is unreachable.
+func (g *Gossip) logOwnUnreachable(setting, address, why, by string) {
+	if g.again.checkAndRecord(setting) {
 		return
 	}
-	g.log.Error("others do not reach this node at an address that it tells them: correct "+setting+", or open the way to that port",
+	g.log.Error("this node is unreachable at an address that it advertises: correct "+setting+", or open that port in the firewall",
 		zap.String("address", address), zap.String("reason", why), zap.String("by", by))
 }

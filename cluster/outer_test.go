@@ -10,7 +10,7 @@ import (
 	"kvferry/cluster"
 )
 
-// ports is which process is at each address of actors.
+// ports maps each actor address to the process that listens there.
 type ports struct {
 	mu sync.Mutex
 	at map[string]string
@@ -59,8 +59,8 @@ func (n *node) awaitLine(t *testing.T, text, field, value string) {
 	}
 }
 
-// The process at an address of actors is the member there, whether the node with the wrong setting or
-// the other one is heard of first, and also after that one is restarted.
+// If two nodes advertise one actor address, the node that listens there becomes the member. This holds in
+// either join order, and after that node restarts.
 func TestTheProcessAtAnActorAddressIsTheMember(t *testing.T) {
 	const shared = "127.0.0.1:9100"
 	for _, first := range []string{"m", "w"} {
@@ -99,8 +99,8 @@ func TestTheProcessAtAnActorAddressIsTheMember(t *testing.T) {
 	}
 }
 
-// A node whose port is not reached hears that from the one that tried, with the setting.
-func TestANodeHearsWhichOfItsPortsIsNotReached(t *testing.T) {
+// A node that cannot reach a member's port sends the member a complaint that names the setting.
+func TestANodeLearnsWhichOfItsPortsIsUnreachable(t *testing.T) {
 	ports := &ports{at: map[string]string{}}
 	ask := func(c *cluster.Config) { c.AskActors = ports.ask }
 	a := startNode(t, "a", "127.0.0.1:0", ask)
@@ -108,12 +108,12 @@ func TestANodeHearsWhichOfItsPortsIsNotReached(t *testing.T) {
 	a.awaitMember(t, b.Self())
 	self := b.Self()
 	ports.set(self.Address, self.String())
-	a.Unanswered(self.Name, self.Incarnation) // it is there
+	a.Unanswered(self.Name, self.Incarnation) // b listens at its actor address
 	a.NotReached(self.Name, self.Incarnation, "--advertise-data", "127.0.0.1:5", "refused")
 	a.awaitLine(t, "--advertise-data", "member", self.String())
 	b.awaitLine(t, "--advertise-data", "address", "127.0.0.1:5")
 	if n := a.logs.FilterMessageSnippet("--advertise-actors").Len(); n != 0 {
-		t.Errorf("a port that is reached is called wrong: %v", a.logs.All())
+		t.Errorf("a reachable port is reported as unreachable: %v", a.logs.All())
 	}
 	c := startNode(t, "c", "127.0.0.1:0", seeds(a), ask) // nothing listens at its actor address
 	a.awaitMember(t, c.Self())

@@ -33,7 +33,7 @@ type probeResult uint8
 const (
 	probeAnswered probeResult = iota
 	probeFailed
-	probeCanceled // this node stopped before it knew
+	probeCanceled // this node stopped before the probe ended
 )
 
 // Ask probes a member in the background, and calls silent if it does not answer within two ProbeTimeouts,
@@ -105,7 +105,7 @@ func (g *Gossip) starvedDuringPing(sent time.Time) bool {
 func (g *Gossip) confirmDeath(n *note, m Member) {
 	for intervals := 1; g.outlastsOverload(n); intervals = min(2*intervals, recheckIntervalsMax) {
 		if g.probe(m, deathPatience) == probeFailed {
-			g.inbox.put(note{kind: noteSilent, name: n.name, death: n})
+			g.inbox.put(note{kind: noteUnresponsive, name: n.name, death: n})
 			return
 		}
 		g.mu.Lock()

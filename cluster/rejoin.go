@@ -125,7 +125,7 @@ func (g *Gossip) join(ctx context.Context, targets []string) (joined int, reason
 			mu.Lock()
 			joined += n
 			if err != nil {
-				reasons = append(reasons, address+": "+whyNot(err))
+				reasons = append(reasons, address+": "+joinFailureCause(err))
 			}
 			mu.Unlock()
 		})
@@ -135,9 +135,9 @@ func (g *Gossip) join(ctx context.Context, targets []string) (joined int, reason
 	return joined, reasons
 }
 
-// whyNot extracts the cause of a failed join from memberlist's error text. A closed connection or an
+// joinFailureCause extracts the cause of a failed join from memberlist's error text. A closed connection or an
 // unreadable answer points to a different key or cluster name, so it adds that hint.
-func whyNot(err error) string {
+func joinFailureCause(err error) string {
 	text := strings.TrimSpace(err.Error())
 	text = text[strings.LastIndex(text, "\n")+1:]
 	if _, cause, ok := strings.Cut(text, "failed to join "); ok {
@@ -145,7 +145,7 @@ func whyNot(err error) string {
 	}
 	for _, sign := range []string{io.EOF.Error(), syscall.ECONNRESET.Error(), "decrypt", "encrypt"} {
 		if strings.Contains(text, sign) {
-			return text + ": its gossip key or its cluster is another one"
+			return text + ": the seed probably has a different gossip key or cluster name"
 		}
 	}
 	return text

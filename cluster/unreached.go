@@ -28,13 +28,13 @@ func (Unreached) event() {}
 
 // unreached is a node to which this host has no route.
 type unreached struct {
-	note  note // gossip's latest report
-	heard time.Time
-	told  Unreached
+	note     note // gossip's latest report
+	heard    time.Time
+	reported Unreached
 }
 
-// noWay returns an error if this host has no route to an address.
-func (m machine) noWay(address string) error {
+// checkRoute returns an error if this host has no route to an address.
+func (m machine) checkRoute(address string) error {
 	if _, err := netip.ParseAddrPort(address); err != nil {
 		return nil
 	}
@@ -47,44 +47,44 @@ func (m machine) noWay(address string) error {
 	return nil
 }
 
-// noWay returns an error if this host has no route to a node that is not yet a member. Gossip itself
+// checkRoute returns an error if this host has no route to a node that is not yet a member. Gossip itself
 // detects members that become unreachable.
-func (g *Gossip) noWay(m Member) error {
+func (g *Gossip) checkRoute(m Member) error {
 	if g.config.Transport != nil || g.mu.view.isUp(m) {
 		return nil
 	}
-	return thisMachine.noWay(m.Gossip)
+	return thisMachine.checkRoute(m.Gossip)
 }
 
 // holdUnreachedLocked keeps a node without a route out of the view, and reports whether it did.
-func (g *Gossip) holdUnreachedLocked(n note, m Member) (told []Event, held bool) {
-	why := g.noWay(m)
+func (g *Gossip) holdUnreachedLocked(n note, m Member) (reported []Event, held bool) {
+	why := g.checkRoute(m)
 	old := g.mu.unreached[n.name]
 	if why == nil {
 		if old == nil {
 			return nil, false
 		}
 		delete(g.mu.unreached, n.name)
-		old.told.Over = true
-		return []Event{old.told}, false
+		old.reported.Over = true
+		return []Event{old.reported}, false
 	}
 	if len(g.mu.unreached) >= lostMax && old == nil {
 		return nil, true
 	}
-	u := &unreached{note: n, heard: time.Now(), told: Unreached{
+	u := &unreached{note: n, heard: time.Now(), reported: Unreached{
 		Member: m, Instances: instancesOf(n.meta),
 		Why: "node " + g.self.String() + " at " + g.self.Gossip + " cannot reach node " + m.String() + " at " + m.Gossip + ": " + why.Error(),
 	}}
 	g.mu.unreached[n.name] = u
 	if old == nil {
-		g.log.Error("this machine has no way to the address of a node, which is no member here: both need an IP version and a network in common; "+
-			"with several addresses, set --advertise to one that all reach", zap.Stringer("member", m), zap.String("at", m.Gossip),
+		g.log.Error("this machine has no route to the address of a node, so that node is not a member here: both need an IP version and a network in common; "+
+			"with several addresses, set --advertise to one that all nodes can reach", zap.Stringer("member", m), zap.String("at", m.Gossip),
 			zap.String("from", g.self.Gossip), zap.Error(why))
 	}
-	if old != nil && slices.Equal(old.told.Instances, u.told.Instances) {
+	if old != nil && slices.Equal(old.reported.Instances, u.reported.Instances) {
 		return nil, true
 	}
-	return []Event{u.told}, true
+	return []Event{u.reported}, true
 }
 
 // lookAgain schedules a new route check for each node that had no route.
@@ -103,14 +103,14 @@ func (g *Gossip) lookLocked(name string) []Event {
 	switch {
 	case u == nil:
 		return nil
-	case alive && g.noWay(u.told.Member) == nil:
+	case alive && g.checkRoute(u.reported.Member) == nil:
 		return g.applyAliveLocked(u.note)
 	case alive:
 		u.heard = time.Now()
 	case time.Since(u.heard) > unreachedKeep:
 		delete(g.mu.unreached, name)
-		u.told.Over = true
-		return []Event{u.told}
+		u.reported.Over = true
+		return []Event{u.reported}
 	}
 	return nil
 }

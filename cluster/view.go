@@ -5,13 +5,13 @@ import (
 	"slices"
 )
 
-// View is the members as one node sees them. It is a pure value: Step returns the
-// next one and what changed, and leaves the old one as it was.
+// View holds the members as one node sees them. It is immutable: Step returns a new View and the resulting
+// events.
 //
 // Gossip tracks each incarnation under a separate name, so for a while it may
 // report clashing incarnations as alive. Two incarnations clash when they
 // have the same node name, the same actor address or the same gossip address.
-// What is Up never clashes:
+// Members that are Up never clash:
 //
 //  1. A contender that clashes with no member is Up.
 //  2. A contender that claims the address of a member (of actors or of gossip) is
@@ -25,14 +25,14 @@ import (
 //     of an old incarnation's death does not remove its replacement.
 //  5. No node replaces this node itself.
 //
-// The number of an incarnation comes from a clock, and decides nothing but the order
-// in which held ones are considered.
+// Incarnation numbers come from a clock. They determine only the order in which held contenders are
+// considered.
 type View struct {
 	self   Member
 	claims []claim // sorted by name and incarnation; never changed in place
 }
 
-// claim is one incarnation that gossip holds alive.
+// claim is one incarnation that gossip considers alive.
 type claim struct {
 	Member
 	up     bool
@@ -40,7 +40,7 @@ type claim struct {
 	actors bool // not up, and has answered at its actor address
 }
 
-// Change is what Step takes: Alive, Gone, Answered or AnsweredActors.
+// Change is an input to Step: Alive, Gone, Answered or AnsweredActors.
 type Change interface{ change() }
 
 // Alive reports that gossip considers an incarnation alive.
@@ -223,8 +223,8 @@ func (v View) Held() []Member {
 	return members
 }
 
-// Claimants returns the held members that claim the address of a member, by name and
-// incarnation. Each is to be asked at that address: see Answered.
+// Claimants returns the held incarnations that claim the address of a member, sorted by name and
+// incarnation. The caller should probe each at that address: see Answered.
 func (v View) Claimants() []Member {
 	return slices.DeleteFunc(v.Held(), func(m Member) bool { return len(v.Rivals(m)) == 0 })
 }

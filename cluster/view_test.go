@@ -14,7 +14,7 @@ import (
 
 var self = Member{Name: "self", Incarnation: 5, Address: "10.0.0.1:1", Gossip: "10.0.0.1:2", VersionMin: 1, VersionMax: 1}
 
-// place is a member at a host that is named by one letter.
+// place returns a member on the given host.
 func place(name string, incarnation uint64, host string) Member {
 	return Member{
 		Name: name, Incarnation: incarnation, VersionMin: 1, VersionMax: 1,
@@ -22,27 +22,27 @@ func place(name string, incarnation uint64, host string) Member {
 	}
 }
 
-// play runs a scenario: each line is a command, and what is told stands under it,
-// indented. Commands:
+// play runs a scenario and returns its transcript: each command, followed by its indented output. The
+// commands are:
 //
-//	alive NAME INCARNATION HOST   gossip holds it alive
-//	dead NAME INCARNATION         gossip holds it dead
+//	alive NAME INCARNATION HOST   gossip reports the node alive
+//	dead NAME INCARNATION         gossip reports the node dead
 //	left NAME INCARNATION         gossip saw it leave
-//	answers NAME INCARNATION      it was asked at its gossip address, and answered
+//	answers NAME INCARNATION      the node answers a probe at its gossip address
 //	actors NAME INCARNATION       the same at the address of its actors
 //	shares NAME INCARNATION HOST ACTORS   as alive, with its actors at another host
-//	members                       who is there
-//	held                          who is held back
-//	ask                           who is to be asked at its address
+//	members                       print the members
+//	held                          print the held contenders
+//	ask                           print the claimants to probe
 //
-// Lines that begin with # tell the story.
+// Lines that begin with # are comments.
 func play(t *testing.T, text string) string {
 	t.Helper()
 	v := NewView(self)
 	var b strings.Builder
 	for _, line := range strings.Split(strings.TrimSpace(text), "\n") {
 		if strings.HasPrefix(line, "\t") {
-			continue // an answer
+			continue // expected output
 		}
 		fmt.Fprintln(&b, line)
 		w := strings.Fields(line)
@@ -127,8 +127,8 @@ func drawMember(t *rapid.T) Member {
 func TestViewKeepsItsRules(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		v := NewView(self)
-		alive := map[memberKey]Member{} // the obvious model: what gossip holds alive
-		up := map[memberKey]Member{}    // as told
+		alive := map[memberKey]Member{} // reference model: the incarnations that gossip considers alive
+		up := map[memberKey]Member{}    // according to the events
 		answered := map[memberKey]bool{}
 		for range rapid.IntRange(1, 40).Draw(t, "steps") {
 			m := drawMember(t)
@@ -152,10 +152,10 @@ func TestViewKeepsItsRules(t *testing.T) {
 				t.Fatal("the old view changed")
 			}
 			v = next
-			checkTold(t, up, answered, c, events)
+			checkEvents(t, up, answered, c, events)
 			checkView(t, v, alive, up)
 		}
-		// Gossip settles: of all that clash one is alive. Then all of them are up.
+		// Remove incarnations until none clash. All remaining ones must then be Up.
 		for k := range alive {
 			for _, other := range []memberKey{k} {
 				if m, ok := alive[other]; ok && clash(m, self) {
@@ -178,9 +178,9 @@ func TestViewKeepsItsRules(t *testing.T) {
 	})
 }
 
-// Some nodes tell actor addresses of others. Whatever order this node hears of them in, and whenever
-// it asks them, each node that is where it says becomes a member.
-func TestWhoIsWhereItSaysIsAMemberInEveryOrder(t *testing.T) {
+// Some nodes advertise the actor addresses of others. Every node with a correct address becomes a member, in
+// any order of reports and probes.
+func TestNodesWithCorrectAddressesJoinInAnyOrder(t *testing.T) {
 	hosts := []string{"h1", "h2", "h3", "h4"}
 	rapid.Check(t, func(t *rapid.T) {
 		var all []Member
@@ -210,14 +210,14 @@ func TestWhoIsWhereItSaysIsAMemberInEveryOrder(t *testing.T) {
 		}
 		for _, m := range all {
 			if honest(m) && !slices.Contains(v.Members(), m) {
-				t.Fatalf("%v is where it says, and no member of %v", m, v.Members())
+				t.Fatalf("%v has a correct address, but is not among the members %v", m, v.Members())
 			}
 		}
 	})
 }
 
-// checkTold plays the events over what was told before.
-func checkTold(t *rapid.T, up map[memberKey]Member, answered map[memberKey]bool, c Change, events []Event) {
+// checkEvents validates the events of one change, and applies them to up.
+func checkEvents(t *rapid.T, up map[memberKey]Member, answered map[memberKey]bool, c Change, events []Event) {
 	switch c.(type) {
 	case Answered, AnsweredActors:
 		answered[keyOf(c)] = true
@@ -230,7 +230,7 @@ func checkTold(t *rapid.T, up map[memberKey]Member, answered map[memberKey]bool,
 			}
 			for _, other := range up {
 				if clash(other, e.Member) {
-					t.Fatalf("up %s while %s is", e.Member, other)
+					t.Fatalf("%s came up while the clashing member %s is up", e.Member, other)
 				}
 			}
 			up[key(e.Member)] = e.Member
@@ -268,15 +268,15 @@ func keyOf(c Change) memberKey {
 	return memberKey{}
 }
 
-// checkView compares the view with what was told and what gossip holds alive.
+// checkView compares the view with the events so far and with the live incarnations.
 func checkView(t *rapid.T, v View, alive, up map[memberKey]Member) {
 	members := slices.DeleteFunc(v.Members(), func(m Member) bool { return m == self })
 	if len(members) != len(up) {
-		t.Fatalf("members %v, told %v", members, up)
+		t.Fatalf("members are %v, but the events give %v", members, up)
 	}
 	for _, m := range members {
 		if up[key(m)] != m || alive[key(m)] != m {
-			t.Fatalf("member %v is not what was told or is not alive", m)
+			t.Fatalf("member %v differs from its Up event or is not alive", m)
 		}
 	}
 	if len(members)+len(v.Held()) != len(alive) {
@@ -284,12 +284,12 @@ func checkView(t *rapid.T, v View, alive, up map[memberKey]Member) {
 	}
 	for _, held := range v.Held() {
 		if len(v.Against(held)) == 0 {
-			t.Fatalf("%v is held and clashes with nobody", held)
+			t.Fatalf("%v is held and clashes with no member", held)
 		}
 	}
 	for _, m := range v.Claimants() {
 		if !slices.Contains(v.Held(), m) || len(v.Rivals(m)) == 0 {
-			t.Fatalf("%v is to be asked, and claims the address of %v", m, v.Rivals(m))
+			t.Fatalf("%v is a claimant, but is not held or has no rivals: %v", m, v.Rivals(m))
 		}
 	}
 }

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// benchPair returns the pair from one rank of TP 2 to one of TP 4 of an 80-layer model: half of
-// the heads that the writer has, in rows of 512 bytes.
+// benchPair returns a pair from TP 2 to TP 4 of an 80-layer model. The writer sends half of its heads, in
+// rows of 512 bytes.
 func benchPair(b testing.TB, tokens uint64) *Pair {
 	b.Helper()
 	model, _ := LookupModel("llama-3.1-70b")
@@ -36,8 +36,7 @@ func benchPages(n int, scattered bool) []uint32 {
 
 const benchTokens = 131072
 
-// BenchmarkPlan plans 131,072 tokens of 80 layers: all of it is for the tokens
-// that one writer sends to one receiver.
+// BenchmarkPlan plans 131,072 tokens of 80 layers, from one writer to one receiver.
 func BenchmarkPlan(b *testing.B) {
 	p := benchPair(b, benchTokens)
 	for _, bc := range []struct {
@@ -60,14 +59,13 @@ func BenchmarkPlan(b *testing.B) {
 	}
 }
 
-// tokenRecord is what an obvious planner makes of every token.
+// tokenRecord is the record that a naive planner creates for each token.
 type tokenRecord struct {
 	source, target uint64
 	bytes          uint32
 }
 
-// tokenLoop runs the obvious loop for the same plan: a record for every token of every layer,
-// into a slice that is used again.
+// tokenLoop builds the same plan naively, with one record per token and layer. It reuses out.
 func tokenLoop(p *Pair, source, target []uint32, layers int, out []tokenRecord) []tokenRecord {
 	out = out[:0]
 	for i := range p.moves {
@@ -99,10 +97,8 @@ func BenchmarkTokenLoop(b *testing.B) {
 	b.ReportMetric(float64(len(out)), "records")
 }
 
-// TestPlanIsFarFasterThanATokenLoop: at least a hundred times, for 131,072 tokens
-// in scattered pages. Of the loop only 8 of the 80 layers are run, so that what is
-// compared is a tenth of it; and the best of several runs of either, because a
-// machine is busy with other things now and then.
+// Planning 131,072 tokens in scattered pages is at least 100 times faster than tokenLoop. The loop runs 8 of
+// the 80 layers, and its time is scaled up. The best of several runs counts, to exclude background load.
 func TestPlanIsFarFasterThanATokenLoop(t *testing.T) {
 	p := benchPair(t, benchTokens)
 	source, target := benchPages(benchTokens/64, true), benchPages(benchTokens/64, false)
@@ -158,8 +154,7 @@ func BenchmarkTargetsAndDigest(b *testing.B) {
 	}
 }
 
-// TestPlanAllocatesPerTensorNotPerPage: sixteen times the pages, the same number
-// of allocations and of records.
+// Sixteen times as many pages need the same number of allocations and records.
 func TestPlanAllocatesPerTensorNotPerPage(t *testing.T) {
 	f := mustMatch(t, attentionOf(8, 4, 2), attentionOf(8, 4, 4))
 	count := func(pages int) (records int, allocs float64) {

@@ -7,16 +7,15 @@ import (
 	"testing"
 )
 
-// geometry is one way in which models or deployments differ, with a real one that
-// differs so. The numbers of heads, the ratios of layers and the windows are the
-// real ones; layers are fewer, and rows smaller by a constant.
+// geometry is a test case based on a real model or deployment. Head counts, layer ratios and windows are
+// real; layer counts and row sizes are scaled down.
 type geometry struct {
 	name            string
 	prefill, decode *Deployment
 	prefix, length  uint64
 	want            []string // what writers send to the first and to the last receiver
 	bytes           uint64   // to all receivers of a DP rank together
-	refused         string   // instead: why they do not work together
+	refused         string   // if set, the expected reason for incompatibility
 }
 
 // served returns a deployment of the components. Unset fields default to 1, pages of 16 tokens
@@ -49,7 +48,8 @@ func gqaOn(layers []int, heads int) []Component {
 	return cs
 }
 
-// mla returns latents of 512 + 64 of the first layers, and an index of some of them.
+// mla returns latents for the first layers, and an index for the listed layers. 18 bytes stand for 512 + 64
+// elements.
 func mla(layers int, index ...int) []Component {
 	cs := []Component{{Name: "latent", Layers: seq(0, layers), Heads: 1, HeadBytes: 18}}
 	if len(index) > 0 {
@@ -58,13 +58,13 @@ func mla(layers int, index ...int) []Component {
 	return cs
 }
 
-// draft returns a draft model's layer behind the model's.
+// draft appends an optional draft layer to the components.
 func draft(cs []Component) []Component {
 	return append(slices.Clone(cs), Component{Name: "draft", Layers: []int{100}, Heads: 1, HeadBytes: 18, Optional: true})
 }
 
-// recurrent returns the state of the layers of a hybrid model: ssm of some heads, and a
-// convolution with sections of so many heads, of three rows.
+// recurrent returns the state of a hybrid model: an ssm component and a three-row convolution. ssm and
+// sections are head counts.
 func recurrent(layers []int, ssm int, sections ...int) []Component {
 	cs := []Component{{Name: "ssm", Kind: Slot, Layers: layers, Heads: ssm, HeadBytes: 16}}
 	for n, heads := range sections {
@@ -73,8 +73,7 @@ func recurrent(layers []int, ssm int, sections ...int) []Component {
 	return cs
 }
 
-// kimiK3 returns latents of every fourth layer, and the state of the others, in sixteen stages of
-// two layers.
+// kimiK3 returns 32 layers. Every fourth has a latent, and the others have state.
 func kimiK3() []Component {
 	var full, linear []int
 	for l := range 32 {
@@ -108,17 +107,17 @@ func deepseekV4() []Component {
 	}
 }
 
-// gptOss returns as many layers that keep all tokens as of a window.
+// gptOss returns two full-attention layers and two windowed layers.
 func gptOss() []Component { return append(gqa(2, 8), swa(128, []int{2, 3}, 8, 4, 4)...) }
 
-// mimoV2 returns keys and values of two sizes, and more heads of a window.
+// mimoV2 returns keys and values of different sizes. The windowed layers have more heads.
 func mimoV2() []Component {
 	return append([]Component{
 		{Name: "k", Layers: []int{0}, Heads: 4, HeadBytes: 12}, {Name: "v", Layers: []int{0}, Heads: 4, HeadBytes: 8},
 	}, swa(128, seq(1, 5), 8, 12, 8)...)
 }
 
-// gemma4 returns heads of two sizes: few large ones, and many of a window.
+// gemma4 returns a few large heads for full attention, and many small heads for a window.
 func gemma4() []Component {
 	return append([]Component{
 		{Name: "k", Layers: []int{5}, Heads: 4, HeadBytes: 32}, {Name: "v", Layers: []int{5}, Heads: 4, HeadBytes: 32},
@@ -135,10 +134,10 @@ func nemotron3() []Component {
 
 func falconH1() []Component { return append(gqa(2, 2), recurrent(seq(0, 2), 24)...) }
 
-// minimaxM3 returns keys and values, and an index of one head of most layers.
+// minimaxM3 returns keys and values, and a single-head index on most layers.
 func minimaxM3() []Component { return append(gqa(4, 4), mla(4, 1, 2, 3)[1]) }
 
-// rankName returns a rank without the directions in which its instance has one.
+// rankName formats a rank, omitting the dimensions of size 1.
 func rankName(i *Instance, r Rank) string {
 	var out []string
 	for _, d := range []struct {
@@ -155,8 +154,7 @@ func rankName(i *Instance, r Rank) string {
 	return strings.Join(out, " ")
 }
 
-// sends says in lines what a pair sends: one line for the components that are sent
-// alike.
+// sends describes the pair's boxes. Components with the same layers, heads and rows share a line.
 func (p *Pair) sends() []string {
 	var names [][]string
 	var parts []string
@@ -179,9 +177,8 @@ func (p *Pair) sends() []string {
 	return parts
 }
 
-// sent returns what the geometry expects, of a fit: lines as "writer > receiver: what" of the
-// first two writers and the last of the first and the last receiver, and the bytes to all
-// receivers of a DP rank.
+// sent computes the values to compare with geometry.want and geometry.bytes. The lines read "writer >
+// receiver: boxes". They cover the first and last receiver, and for each the first two writers and the last.
 func sent(t *testing.T, f *Fit, prefix, length uint64) (lines []string, bytes uint64) {
 	t.Helper()
 	receivers := f.Receivers(Route{})
@@ -205,10 +202,8 @@ func sent(t *testing.T, f *Fit, prefix, length uint64) (lines []string, bytes ui
 	return lines, bytes
 }
 
-// TestEveryGeometryHasARealOneBehindIt: what a model or a deployment does that
-// others do not is a case here, by name: what is sent of a request, to the byte, or
-// why it is refused.
-func TestEveryGeometryHasARealOneBehindIt(t *testing.T) {
+// Each geometry transfers exactly the expected bytes, or is rejected with the expected reason.
+func TestRealGeometriesTransferTheExpectedBytes(t *testing.T) {
 	for _, g := range geometries() {
 		t.Run(g.name, func(t *testing.T) {
 			f := MatchDeployments(g.prefill, g.decode, 64, 64)
@@ -230,9 +225,8 @@ func TestEveryGeometryHasARealOneBehindIt(t *testing.T) {
 	}
 }
 
-// TestDCPRanksMayShareHeadsOfState: the ranks of a TP group that interleave the rows
-// of a latent cut the state by heads, as kimi-k3 does at tp 4 dcp 4. An instance says
-// so by its boxes; a deployment has no words for it.
+// Ranks that interleave the rows of a latent may divide the state by heads, as kimi-k3 does at tp 4 dcp 4.
+// The test sets the shards' head ranges directly.
 func TestDCPRanksMayShareHeadsOfState(t *testing.T) {
 	d := laidOut(t, served(Deployment{CP: 4, Split: Interleaved}, kimiK3()...), 50)
 	for n := range d.Engines {
@@ -249,6 +243,6 @@ func TestDCPRanksMayShareHeadsOfState(t *testing.T) {
 		t.Errorf("%d bytes are sent, want each once: %d", bytes, want)
 	}
 	arrivesBetween(t, trip{length: 50, ends: []uint64{16}}, p, d)
-	// And back, from the ranks that share.
+	// The reverse direction works too.
 	arrivesBetween(t, trip{length: 50, ends: []uint64{16}}, d, p)
 }

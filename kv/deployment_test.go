@@ -10,7 +10,7 @@ import (
 func TestHeadsOf(t *testing.T) {
 	for _, tc := range []struct {
 		heads, tp int
-		want      []HeadRange // by rank; none: no such deployment
+		want      []HeadRange // by rank; nil if the heads cannot be divided
 	}{
 		{8, 2, []HeadRange{{0, 4}, {4, 8}}},
 		{6, 3, []HeadRange{{0, 2}, {2, 4}, {4, 6}}},
@@ -40,9 +40,8 @@ func TestSplitLayers(t *testing.T) {
 	}
 }
 
-// TestInstanceLiesAsPromised: one region, tensor after tensor, page after page,
-// the metadata rows behind.
-func TestInstanceLiesAsPromised(t *testing.T) {
+// A rank has one region, which holds its tensors in order and then the metadata rows.
+func TestInstanceHasTheDocumentedLayout(t *testing.T) {
 	d := attentionOf(5, 4, 2, 2, 3)
 	d.Layout, d.MetaRows = HND, 3
 	i := mustInstance(t, d)
@@ -69,7 +68,7 @@ func TestInstanceLiesAsPromised(t *testing.T) {
 func TestComponentsOnSomeLayersFollowTheStages(t *testing.T) {
 	d := attentionOf(6, 4, 1)
 	d.edit("v", func(c *Component) { c.Layers = []int{0, 1, 9} })
-	d.PP = 3 // of the layers 0-5 and 9: 3, 2, 2
+	d.PP = 3 // divides layers 0-5 and 9 into stages of 3, 2 and 2
 	i := mustInstance(t, d)
 	var got []string
 	for n := range i.Engines {
@@ -86,7 +85,7 @@ func TestComponentsOnSomeLayersFollowTheStages(t *testing.T) {
 	}
 }
 
-func TestDeploymentsThatAreNone(t *testing.T) {
+func TestInvalidDeploymentsAreRejected(t *testing.T) {
 	for _, tc := range []struct {
 		name      string
 		spoil     func(d *Deployment)
@@ -103,7 +102,7 @@ func TestDeploymentsThatAreNone(t *testing.T) {
 		{"pp_layers of another sum", func(d *Deployment) { d.PPLayers = []int{2, 3} }, true, "pp_layers", "sum to 5 layers, want the 4"},
 		{"a stage of no layer", func(d *Deployment) { d.PPLayers = []int{4, 0} }, true, "pp_layers", "stage 1 has 0 layers"},
 		{"a component twice", func(d *Deployment) { d.Model.Components[1].Name = "k" }, true, "components", "twice"},
-		{"heads that do not go over tp", func(d *Deployment) { d.TP = 3 }, false, "heads", "k has 8 heads, which cannot be divided by tp 3"},
+		{"heads that do not divide over tp", func(d *Deployment) { d.TP = 3 }, false, "heads", "k has 8 heads, which cannot be divided by tp 3"},
 		{"too many ranks", func(d *Deployment) { d.DP, d.TP = 1<<40, 8 }, false, "parallel", "more than 16384 engines"},
 		{"too many tensors", func(d *Deployment) {
 			d.DP, d.TP, d.PP, d.PPLayers, d.Model.Components[0].Layers = 1024, 8, 1, nil, seq(0, 16384)

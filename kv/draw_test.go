@@ -8,8 +8,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// drawModel draws a model: a cache of heads or of latents, and some of what models
-// have beside it.
+// drawModel generates a model with keys and values or with latents, plus random other components.
 func drawModel(t *rapid.T) Model {
 	all := seq(0, rapid.IntRange(1, 6).Draw(t, "layers"))
 	m := Model{ID: "m", Revision: "1"}
@@ -72,9 +71,9 @@ func drawModel(t *rapid.T) Model {
 }
 
 // withDraft returns the model with or without a draft model.
-func withDraft(t *rapid.T, m Model, who string) Model {
+func withDraft(t *rapid.T, m Model, side string) Model {
 	m.Components = slices.Clone(m.Components)
-	if rapid.IntRange(0, 2).Draw(t, who+" has a draft model") > 0 {
+	if rapid.IntRange(0, 2).Draw(t, side+" has a draft model") > 0 {
 		return m
 	}
 	for _, name := range []string{"draft.k", "draft.v"} {
@@ -84,37 +83,36 @@ func withDraft(t *rapid.T, m Model, who string) Model {
 	return m
 }
 
-// drawInstance draws a way to serve the model: one that a Deployment describes, or
-// one with all freedom of strides.
-func drawInstance(t *rapid.T, m Model, who string, page uint32, tokens uint64) *Instance {
-	m = withDraft(t, m, who)
+// drawInstance generates an instance of the model, laid out by a Deployment or with arbitrary strides.
+func drawInstance(t *rapid.T, m Model, side string, page uint32, tokens uint64) *Instance {
+	m = withDraft(t, m, side)
 	var tps []int
 	for tp := 1; tp <= 8; tp++ {
 		if !slices.ContainsFunc(m.Components, func(c Component) bool { return !dividesOver(c.Heads, tp) }) {
 			tps = append(tps, tp)
 		}
 	}
-	layout := drawLayout(t, who)
+	layout := drawLayout(t, side)
 	for n := range m.Components {
 		if c := &m.Components[n]; c.Tensor == "conv" && layout.partsInHeads() {
-			c.Layout = NHD // its sections have unlike heads
+			c.Layout = NHD // the sections have different head counts
 		}
 	}
 	d := Deployment{
-		Model: m, PageTokens: page, Layout: layout, MetaRows: 4, MetaRowBytes: rapid.SampledFrom([]uint64{24, 24, 16, 40}).Draw(t, who+" metadata bytes"), Slots: 5,
-		TP: rapid.SampledFrom(tps).Draw(t, who+" tp"), DP: rapid.IntRange(1, 2).Draw(t, who+" dp"),
-		CP:        rapid.SampledFrom([]int{1, 1, 1, 2, 3, 5}).Draw(t, who+" cp"),
-		Split:     drawSplit(t, m, who, page),
-		PageAlign: rapid.SampledFrom([]uint64{0, 0, 1, 16, 7}).Draw(t, who+" align"),
+		Model: m, PageTokens: page, Layout: layout, MetaRows: 4, MetaRowBytes: rapid.SampledFrom([]uint64{24, 24, 16, 40}).Draw(t, side+" metadata bytes"), Slots: 5,
+		TP: rapid.SampledFrom(tps).Draw(t, side+" tp"), DP: rapid.IntRange(1, 2).Draw(t, side+" dp"),
+		CP:        rapid.SampledFrom([]int{1, 1, 1, 2, 3, 5}).Draw(t, side+" cp"),
+		Split:     drawSplit(t, m, side, page),
+		PageAlign: rapid.SampledFrom([]uint64{0, 0, 1, 16, 7}).Draw(t, side+" align"),
 	}
-	if rapid.Bool().Draw(t, who+" dp attention") {
+	if rapid.Bool().Draw(t, side+" dp attention") {
 		d.DPAttention, d.TP = true, d.TP*d.DP
 	}
-	d.StateOverCP = rapid.Bool().Draw(t, who+" state over cp") &&
+	d.StateOverCP = rapid.Bool().Draw(t, side+" state over cp") &&
 		!slices.ContainsFunc(m.Components, func(c Component) bool { return c.Kind == Slot && !dividesOver(c.Heads, d.attentionTP()*d.CP) })
 	all := d.layers()
-	d.PP = rapid.IntRange(1, min(3, len(all))).Draw(t, who+" pp")
-	cuts := rapid.Permutation(interior(len(all))).Draw(t, who+" cuts")[:d.PP-1]
+	d.PP = rapid.IntRange(1, min(3, len(all))).Draw(t, side+" pp")
+	cuts := rapid.Permutation(interior(len(all))).Draw(t, side+" cuts")[:d.PP-1]
 	slices.Sort(cuts)
 	last := 0
 	for _, c := range append(cuts, len(all)) {
@@ -123,24 +121,24 @@ func drawInstance(t *rapid.T, m Model, who string, page uint32, tokens uint64) *
 	pages := uint32(tokens/uint64(page)) + 4
 	i, reasons := d.Instance(pages)
 	if len(reasons) > 0 {
-		t.Fatalf("%s: %v", who, reasons)
+		t.Fatalf("%s: %v", side, reasons)
 	}
-	if rapid.Bool().Draw(t, who+" lies as a deployment") {
+	if rapid.Bool().Draw(t, side+" lies as a deployment") {
 		return i
 	}
-	style := drawStyle(t, who)
+	style := drawStyle(t, side)
 	for n := range i.Engines {
 		style.lay(i, &i.Engines[n])
 	}
 	if reasons := i.Validate(); len(reasons) > 0 {
-		t.Fatalf("%s: %v", who, reasons)
+		t.Fatalf("%s: %v", side, reasons)
 	}
 	return i
 }
 
-// drawSplit draws how CP ranks share the tokens: with turns that pages hold whole.
-func drawSplit(t *rapid.T, m Model, who string, page uint32) Split {
-	s := Split(rapid.IntRange(0, 2).Draw(t, who+" split"))
+// drawSplit generates a CP split. Each page holds a whole number of turns.
+func drawSplit(t *rapid.T, m Model, side string, page uint32) Split {
+	s := Split(rapid.IntRange(0, 2).Draw(t, side+" split"))
 	if s != Interleaved {
 		return s
 	}
@@ -148,23 +146,22 @@ func drawSplit(t *rapid.T, m Model, who string, page uint32) Split {
 	for turn := uint32(2); !slices.ContainsFunc(m.Components, func(c Component) bool { return c.Kind == Paged && page/c.rowTokens()%turn != 0 }); turn *= 2 {
 		turns = append(turns, turn)
 	}
-	s, _ = InTurns(rapid.SampledFrom(turns).Draw(t, who+" turn"))
+	s, _ = InTurns(rapid.SampledFrom(turns).Draw(t, side+" turn"))
 	return s
 }
 
-// drawLayout draws an order.
-func drawLayout(t *rapid.T, who string) Layout {
-	l := Layout(strings.Join(rapid.Permutation([]string{"layer", "page", "part", "row", "head"}).Draw(t, who+" order"), ","))
+// drawLayout generates a valid layout.
+func drawLayout(t *rapid.T, side string) Layout {
+	l := Layout(strings.Join(rapid.Permutation([]string{"layer", "page", "part", "row", "head"}).Draw(t, side+" order"), ","))
 	if _, err := l.axes(); err != nil {
-		return rapid.SampledFrom([]Layout{NHD, HND}).Draw(t, who+" layout")
+		return rapid.SampledFrom([]Layout{NHD, HND}).Draw(t, side+" layout")
 	}
 	return l
 }
 
-// drawPage draws a page size that holds whole rows of the model: mostly one that
-// people use, sometimes any.
-func drawPage(t *rapid.T, m Model, who string) uint32 {
-	page := rapid.SampledFrom([]uint32{1, 2, 3, 4, 5, 7, 8, 16, 64, rapid.Uint32Range(1, 64).Draw(t, who+" any page")}).Draw(t, who+" page")
+// drawPage generates a page size that holds whole rows of the model. It favours common sizes.
+func drawPage(t *rapid.T, m Model, side string) uint32 {
+	page := rapid.SampledFrom([]uint32{1, 2, 3, 4, 5, 7, 8, 16, 64, rapid.Uint32Range(1, 64).Draw(t, side+" any page")}).Draw(t, side+" page")
 	for _, c := range m.Components {
 		if c.rowTokens() > 1 {
 			page = max(8, page-page%8)
@@ -191,20 +188,20 @@ type style struct {
 	metaBytes, metaRows, metaPad uint64
 }
 
-func drawStyle(t *rapid.T, who string) style {
+func drawStyle(t *rapid.T, side string) style {
 	pad := func(name string) uint64 {
-		return rapid.SampledFrom([]uint64{0, 0, 0, 1, 3}).Draw(t, who+" "+name)
+		return rapid.SampledFrom([]uint64{0, 0, 0, 1, 3}).Draw(t, side+" "+name)
 	}
 	return style{
-		headMajor: rapid.Bool().Draw(t, who+" head major"),
+		headMajor: rapid.Bool().Draw(t, side+" head major"),
 		headPad:   pad("head pad"), tokenPad: pad("token pad"), pagePad: pad("page pad"), gap: pad("gap"),
-		interleaved: rapid.Bool().Draw(t, who+" interleaved"),
-		regions:     rapid.IntRange(1, 2).Draw(t, who+" regions"),
-		metaBytes:   rapid.SampledFrom([]uint64{24, 24, 16, 40}).Draw(t, who+" metadata bytes"), metaRows: 4, metaPad: pad("meta pad"),
+		interleaved: rapid.Bool().Draw(t, side+" interleaved"),
+		regions:     rapid.IntRange(1, 2).Draw(t, side+" regions"),
+		metaBytes:   rapid.SampledFrom([]uint64{24, 24, 16, 40}).Draw(t, side+" metadata bytes"), metaRows: 4, metaPad: pad("meta pad"),
 	}
 }
 
-// lay lays out anew what a rank holds.
+// lay recomputes the strides and offsets of an engine in this style.
 func (y style) lay(i *Instance, e *Engine) {
 	e.RegionBytes = make([]uint64, y.regions)
 	var strideOfAll uint64

@@ -9,10 +9,9 @@ import (
 	"testing"
 )
 
-// TestExamplesFit states of each example whether its two sides work together, and
-// how many receivers one data-parallel rank of decode has.
+// Each example has compatible sides, and the expected number of receivers per decode DP rank.
 func TestExamplesFit(t *testing.T) {
-	want := map[string]int{ // 0: they do not
+	want := map[string]int{ // 0 means incompatible
 		"sglang-doc-llama": 1, "sglang-doc-dsv3": 2, "sglang-96h100": 1, "deepseek-official": 1, "sglang-ascend-r1-1p1d": 1, "sglang-k3-pp16": 16,
 		"dynamo-r1-trtllm-gb200": 1, "dynamo-r1-sglang": 1, "dynamo-r1-vllm-hopper": 1, "dynamo-llama70b-mn": 8, "dynamo-llama70b-sn": 4,
 		"dynamo-qwen3-32b-a100": 4, "dynamo-gptoss-trtllm": 4, "dynamo-gptoss-vllm-b200": 1, "dynamo-glm5": 1, "dynamo-kimi-k2.5": 4,
@@ -24,7 +23,7 @@ func TestExamplesFit(t *testing.T) {
 	for _, e := range Examples() {
 		receivers, stated := want[e.ID]
 		if !stated {
-			t.Errorf("%s: nothing is stated of it", e.ID)
+			t.Errorf("%s: no expectation in this test", e.ID)
 		}
 		delete(want, e.ID)
 		f := MatchDeployments(&e.Prefill, &e.Decode, 1, 1)
@@ -39,7 +38,7 @@ func TestExamplesFit(t *testing.T) {
 		}
 	}
 	for id := range want {
-		t.Errorf("%s is no example", id)
+		t.Errorf("%s is not an example", id)
 	}
 }
 
@@ -47,7 +46,7 @@ func TestExamplesByName(t *testing.T) {
 	seen := make(map[string]bool)
 	for _, e := range Examples() {
 		if seen[e.ID] {
-			t.Errorf("%s is there twice", e.ID)
+			t.Errorf("%s is listed twice", e.ID)
 		}
 		seen[e.ID] = true
 		if _, ok := LookupModel(e.Prefill.Model.ID); !ok || e.Decode.Model.ID != e.Prefill.Model.ID {
@@ -56,18 +55,17 @@ func TestExamplesByName(t *testing.T) {
 		if got, ok := LookupExample(strings.ToUpper(e.ID)); !ok || got.ID != e.ID {
 			t.Errorf("%s is %q (%v)", e.ID, got.ID, ok)
 		}
-		e.Prefill.Model.Components[0].Layers[0] = 1000 // the caller's, and nobody else's
+		e.Prefill.Model.Components[0].Layers[0] = 1000 // must not affect the decode side
 		if e.Decode.Model.Components[0].Layers[0] == 1000 {
 			t.Errorf("%s: both sides share a list of layers", e.ID)
 		}
 	}
 	if _, ok := LookupExample("none"); ok {
-		t.Error("none is an example")
+		t.Error("an unknown ID was found")
 	}
 }
 
-// TestExamplesAreTheCollectedOnes: each collected deployment is an example, or is
-// one of those that cannot be, as Examples says.
+// Each deployment in deployments.csv is an example, unless the comment on Examples lists it as omitted.
 func TestExamplesAreTheCollectedOnes(t *testing.T) {
 	f, err := os.Open("../../shared/data/deployments.csv")
 	if err != nil {
@@ -91,7 +89,7 @@ func TestExamplesAreTheCollectedOnes(t *testing.T) {
 			"p_instances": e.PrefillInstances, "p_tp": e.Prefill.TP, "p_dp": e.Prefill.DP, "p_pp": e.Prefill.PP,
 			"d_instances": e.DecodeInstances, "d_tp": e.Decode.TP, "d_dp": e.Decode.DP, "d_pp": e.Decode.PP, "page_or_block": int(e.Prefill.PageTokens),
 		} {
-			// What is no number is blank, a choice, or in words.
+			// Skip cells that are blank, list alternatives or hold text.
 			if want, err := strconv.Atoi(row[slices.Index(rows[0], field)]); ok && err == nil && got != want {
 				t.Errorf("%s: %s is %d, want %d", row[0], field, got, want)
 			}

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// reader reads numbers from what a fuzzer makes up; zeros at the end.
+// reader reads numbers from fuzz input. After the end it returns zeros.
 type reader struct{ b []byte }
 
 func (r *reader) u8() byte {
@@ -26,7 +26,7 @@ func (r *reader) u32() uint32 {
 	return binary.LittleEndian.Uint32(v[:])
 }
 
-// number returns a value that is mostly small, and sometimes as hostile as a number can be.
+// number returns a value that is usually small and sometimes extreme.
 func (r *reader) number(small byte) uint64 {
 	v := r.u8()
 	switch v {
@@ -40,7 +40,7 @@ func (r *reader) number(small byte) uint64 {
 	return uint64(v % small)
 }
 
-// instance reads an instance: a sound one, in which some numbers are replaced.
+// instance builds a valid instance, and then overwrites some fields with fuzz input.
 func (r *reader) instance(d *Deployment) *Instance {
 	i, reasons := d.Instance(8)
 	if len(reasons) > 0 {
@@ -122,8 +122,8 @@ func (r *reader) instance(d *Deployment) *Instance {
 	return i
 }
 
-// fuzzed returns the deployments that a fuzzer begins with: keys and values alone, or everything
-// that models have beside them, its tokens split over CP ranks or not.
+// fuzzed returns the deployments that the fuzzer mutates. base selects plain keys and values, or all kinds
+// of components with or without CP.
 func fuzzed(base uint8, prefillTP, decodeTP int) (prefill, decode *Deployment) {
 	if base%4 == 0 {
 		return attentionOf(3, 4, prefillTP, 1, 2), attentionOf(3, 4, decodeTP)
@@ -151,17 +151,17 @@ func fuzzed(base uint8, prefillTP, decodeTP int) (prefill, decode *Deployment) {
 	return prefill, decode
 }
 
-// FuzzMatch: whatever comes off the wire is refused by name or can be planned
-// with, and then every row lies within its region and no two rows share a byte.
+// FuzzMatch checks that Match either rejects an instance with a reason that names a field, or allows only
+// safe plans: every row lies within its region, and no two rows overlap.
 func FuzzMatch(f *testing.F) {
 	f.Add([]byte{0}, uint16(0), uint16(9), uint8(0))
 	f.Add([]byte{1, 0, 0, 0xff, 1, 2, 3, 4, 5, 6, 7, 8, 2}, uint16(3), uint16(9), uint8(0))
 	f.Add([]byte{3, 0, 1, 0xfe, 1, 8, 2, 1, 0xfd, 20, 1, 9, 0, 3, 5, 12}, uint16(1), uint16(12), uint8(0))
-	// A shard of a component that is unsound itself, in a region that is none.
+	// A shard of an invalid component, in a region that does not exist.
 	f.Add([]byte("000200020000b"), uint16(245), uint16(56), uint8(0))
 	for base := range uint8(4) {
 		f.Add([]byte{0}, uint16(5), uint16(30), base)
-		for field := byte(200); field <= 206; field++ { // one new number on prefill, and the same on decode
+		for field := byte(200); field <= 206; field++ { // change the same field on both sides
 			one := []byte{1, 0, 0, 1, field, 5}
 			f.Add(slices.Concat([]byte{1}, one, []byte{1}, one), uint16(0), uint16(30), base)
 			f.Add(slices.Concat([]byte{0}, []byte{1, 0, 0, 3, field, 0xff, 1, 2, 3, 4, 5, 6, 7, 8}), uint16(9), uint16(31), base)
@@ -183,11 +183,11 @@ func FuzzMatch(f *testing.F) {
 		if !fit.Compatible() {
 			for _, reason := range fit.Reasons() {
 				if reason.Field == "" || reason.Text == "" {
-					t.Fatalf("a reason that says nothing: %+v", reason)
+					t.Fatalf("a reason lacks its field or text: %+v", reason)
 				}
 			}
 			if fit.Candidates(Route{}, Rank{}) != nil {
-				t.Fatal("writers of instances that do not fit")
+				t.Fatal("incompatible instances have writers")
 			}
 			return
 		}
@@ -196,7 +196,7 @@ func FuzzMatch(f *testing.F) {
 	})
 }
 
-// checkRows plans every pair of the first DP ranks and looks at every row.
+// checkRows plans every pair of the first DP ranks and checks every row.
 func checkRows(t *testing.T, fit *Fit, prefix, length uint64) {
 	for _, receiver := range fit.Receivers(Route{}) {
 		written := make(map[where]bool)
@@ -225,7 +225,7 @@ func checkRows(t *testing.T, fit *Fit, prefix, length uint64) {
 			for _, c := range copies {
 				c.expand(func(s, d uint64) {
 					if bytes += int(min(c.Bytes, 4096)); bytes > 1<<20 {
-						return // more than can be looked at one by one
+						return // too many bytes to check individually
 					}
 					if s+c.Bytes > fit.prefill.Engines[w].RegionBytes[c.Source.Region] || d+c.Bytes > fit.decode.Engines[n].RegionBytes[c.Target.Region] {
 						t.Fatalf("row from %d to %d is outside: %+v", s, d, c)

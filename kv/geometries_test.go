@@ -3,7 +3,7 @@ package kv
 func geometries() []geometry {
 	return []geometry{
 		{
-			name:    "phi-4 tp 2 to tp 4: 10 heads do not go over 4",
+			name:    "phi-4 tp 2 to tp 4: 10 heads do not divide over 4",
 			prefill: served(Deployment{TP: 2}, gqa(2, 10)...),
 			decode:  served(Deployment{TP: 4}, gqa(2, 10)...),
 			refused: "decode: k has 10 heads, which cannot be divided by tp 4: use a tp that divides 10 or a multiple of 10",
@@ -24,7 +24,7 @@ func geometries() []geometry {
 			bytes: 6400,
 		},
 		{
-			name:    "falcon-h1 tp 2 to tp 16: 24 ssm heads do not go over 16",
+			name:    "falcon-h1 tp 2 to tp 16: 24 ssm heads do not divide over 16",
 			prefill: served(Deployment{TP: 2}, falconH1()...),
 			decode:  served(Deployment{TP: 16}, falconH1()...),
 			refused: "decode: ssm has 24 heads, which cannot be divided by tp 16: use a tp that divides 24 or a multiple of 24",
@@ -300,7 +300,7 @@ func geometries() []geometry {
 			bytes: 101376,
 		},
 		{
-			name:    "deepseek-v3 tp 8 to DCP 8: row r is rank r mod 8's",
+			name:    "deepseek-v3 tp 8 to DCP 8: row r goes to rank r mod 8",
 			prefill: served(Deployment{TP: 8}, mla(2)...),
 			decode:  served(Deployment{CP: 8, Split: Interleaved}, mla(2)...),
 			prefix:  3,

@@ -40,8 +40,7 @@ func pairOf(t *testing.T, prefill, decode *Deployment, writer, receiver Rank, le
 	return p
 }
 
-// TestGoldenInterleavedTokens: the rows are of one byte, so that an offset is the
-// number of a row: page 4, two ranks that take turns.
+// Two ranks interleave tokens in pages of 4. Rows are one byte long, so an offset equals a row number.
 func TestGoldenInterleavedTokens(t *testing.T) {
 	row := Component{Name: "latent", Layers: []int{0}, Heads: 1, HeadBytes: 1}
 	whole, turns := declared(1, 4, row), declared(1, 4, row).withSplit(2, Interleaved)
@@ -69,8 +68,7 @@ func TestGoldenInterleavedTokens(t *testing.T) {
 	}
 }
 
-// TestGoldenConvolutionSections: the numbers are channels of a byte: where a section
-// begins at the source, where at the target, how many.
+// Each expected triple is the source offset, target offset and length of a section, in bytes.
 func TestGoldenConvolutionSections(t *testing.T) {
 	conv := func(tp int) *Deployment {
 		var cs []Component
@@ -111,9 +109,8 @@ func TestGoldenConvolutionSections(t *testing.T) {
 	}
 }
 
-// TestGoldenOpenGroupState: the state of 128 tokens is part of a request unless its
-// length is a multiple of 128; it is in the slot that the engine names, be it that of
-// the request or a place in a ring.
+// The state of a 128-token group is sent unless the length is a multiple of 128. It is read from the slot
+// that the engine names, which may be the request's own slot or a position in a ring.
 func TestGoldenOpenGroupState(t *testing.T) {
 	d := declared(1, 128, Component{Name: "c128.open", Kind: Slot, Layers: []int{0}, Heads: 1, HeadBytes: 1, RowTokens: 128})
 	i, reasons := d.with(func(d *Deployment) { d.Slots = 32 }).Instance(4)
@@ -146,8 +143,7 @@ func TestGoldenOpenGroupState(t *testing.T) {
 	}
 }
 
-// TestGoldenLayersArePairedByNumber: of a stage that has layer 7, keys and values go
-// to the second and the fifth tensor of a decode engine of the layers 3, 7 and 11.
+// Decode holds layers 3, 7 and 11, so the keys and values of layer 7 go to its second and fifth tensor.
 func TestGoldenLayersArePairedByNumber(t *testing.T) {
 	cs := gqaOn([]int{3, 7, 11}, 1)
 	p := pairOf(t, declared(1, 4, cs...).with(func(d *Deployment) { d.PP = 3 }), declared(1, 4, cs...), Rank{PP: 1}, Rank{}, 4)
@@ -156,7 +152,7 @@ func TestGoldenLayersArePairedByNumber(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	const tensor = 16 * 4 * 8 // bytes: pages, tokens of a page, of a row
+	const tensor = 16 * 4 * 8 // pages x tokens per page x bytes per row
 	var got [][2]uint64
 	for _, c := range copies {
 		got = append(got, [2]uint64{c.Source.Offset / tensor, c.Target.Offset / tensor})

@@ -6,9 +6,8 @@ import (
 	"testing"
 )
 
-// The vectors of these tables are published behaviour of another system, for the
-// same questions. Where that system is right, the one rule must give the same;
-// where it is known to be wrong, the table has the right answer and says so.
+// These test vectors come from the published behaviour of another KV transfer system. Where that system has
+// a known bug, the table holds the correct result and the case is marked "wrong there".
 
 // attentionOf returns a deployment of k and v.
 func attentionOf(layers, heads, tp int, ppLayers ...int) *Deployment {
@@ -41,12 +40,11 @@ func mustMatch(t testing.TB, p, d *Deployment) *Fit {
 	return f
 }
 
-// slice is what one writer sends of heads: from its head Source on, N heads, to
-// the receiver's head Target on.
+// slice describes N heads that one writer sends. Source and Target index the first head within each rank.
 type slice struct{ Source, N, Target int }
 
-// slicesOf returns the head slices of k that a receiver takes from each writer that holds it,
-// whoever is elected: the union over rooms.
+// slicesOf returns, by writer, the head slices of k that a receiver gets. It takes the union over several
+// rooms, so that it covers every writer that can be elected.
 func slicesOf(f *Fit, receiver int) map[int][]slice {
 	out := make(map[int][]slice)
 	r := f.Receivers(Route{})[receiver]
@@ -101,7 +99,7 @@ func TestGoldenHeadSlices(t *testing.T) {
 			{0, 0}: {0, 1, 0}, {0, 1}: {1, 1, 0}, {0, 2}: {2, 1, 0}, {0, 3}: {3, 1, 0},
 			{0, 4}: {4, 1, 0}, {0, 5}: {5, 1, 0}, {0, 6}: {6, 1, 0}, {0, 7}: {7, 1, 0}}},
 		{"4 to 4, 8 heads", 4, 4, 8, sent{{0, 0}: {0, 2, 0}, {1, 1}: {0, 2, 0}, {2, 2}: {0, 2, 0}, {3, 3}: {0, 2, 0}}},
-		// That system loses a rank where sizes do not divide.
+		// The other system skips a rank if neither TP size divides the other.
 		{"3 to 2, 6 heads (wrong there: the third rank is never asked)", 3, 2, 6, sent{
 			{0, 0}: {0, 2, 0}, {1, 0}: {0, 1, 2}, {1, 1}: {1, 1, 0}, {2, 1}: {0, 2, 1}}},
 	} {
@@ -123,7 +121,7 @@ func TestGoldenHeadSlices(t *testing.T) {
 	}
 }
 
-// TestGoldenReplicatedWriters: of those who hold the same heads, one writes.
+// If several ranks hold the same heads, only one writes.
 func TestGoldenReplicatedWriters(t *testing.T) {
 	f := mustMatch(t, attentionOf(2, 4, 8), attentionOf(2, 4, 2))
 	for room := range uint64(4) {
@@ -227,7 +225,7 @@ func TestGoldenGrouping(t *testing.T) {
 		{"constant steps", []uint32{2, 4, 6}, []uint32{1, 4, 7}, []PairRun{{2, 1, 3, 2, 3}}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			l := lane{Pool{PageTokens: 4}, 4}
+			l := rowStore{Pool{PageTokens: 4}, 4}
 			r := sequence(0, uint64(len(tc.source))*4, 0, 1, 1)
 			groups := cut(r, l.walk(r, PageTable{Pages: tc.source}), l.walk(r, PageTable{Pages: tc.target}))
 			if len(groups) != 1 || !slices.Equal(groups[0].runs, tc.want) {

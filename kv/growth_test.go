@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// TestTenTimesTheRanksTakeTenTimesTheTime: what a rank sends is found without a look at every other rank.
+// Finding the boxes of one rank must not scan all other ranks.
 func TestTenTimesTheRanksTakeTenTimesTheTime(t *testing.T) {
 	for _, tc := range []struct {
 		name string
@@ -41,13 +41,13 @@ func TestTenTimesTheRanksTakeTenTimesTheTime(t *testing.T) {
 	}
 }
 
-// TestTooManyComponentsAreRefusedByTheirNumber: nothing is compared or laid out for a model that has more than kv takes.
+// A model with too many components is rejected before any component is checked or laid out.
 func TestTooManyComponentsAreRefusedByTheirNumber(t *testing.T) {
 	d := attentionOf(1, 1, 1)
 	c := d.Model.Components[0]
 	d.Model.Components = nil
 	for range maxComponents + 1 {
-		d.Model.Components = append(d.Model.Components, c) // of one name, which would be said of each
+		d.Model.Components = append(d.Model.Components, c) // checking these would report duplicate names
 	}
 	const want = "model: components is 257, want 1 to 256"
 	if rs := d.Malformed(); len(rs) != 1 || rs[0].Text != want {

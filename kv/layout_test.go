@@ -2,9 +2,9 @@ package kv
 
 import "testing"
 
-// TestLayoutsThatStridesCanSay states the strides of orders that engines use, for 2 heads of 8 bytes in a rank, 4 tokens
-// in a page and 10 pages, and that each works with keys and values apart.
-func TestLayoutsThatStridesCanSay(t *testing.T) {
+// Each layout that engines use has the expected strides, and is compatible with separate key and value
+// tensors. A rank has 2 heads of 8 bytes, and 10 pages of 4 tokens.
+func TestLayoutsHaveTheExpectedStrides(t *testing.T) {
 	const b = 8
 	for _, tc := range []struct {
 		name              string
@@ -50,7 +50,7 @@ func TestLayoutsThatStridesCanSay(t *testing.T) {
 	}
 }
 
-// TestPartsInHeadsHaveTheSameHeads: sections of unlike heads cannot alternate head by head.
+// Components with different head counts cannot be interleaved by head.
 func TestPartsInHeadsHaveTheSameHeads(t *testing.T) {
 	d := attentionOf(2, 4, 2)
 	d.Layout = "layer,page,row,head,part"

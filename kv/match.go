@@ -138,7 +138,7 @@ func (f *Fit) compareFacts(p, d []Fact) {
 func (f *Fit) missing(name string, has, hasNot Side) {
 	values := map[Side]string{has: "declared", hasNot: "missing"}
 	f.refuse("components", name, values[Prefill], values[Decode],
-		"%s has component %s, %s has not: serve the same model with the same cache on both sides, or mark %s optional on %s",
+		"%s has component %s, %s does not: serve the same model with the same cache on both sides, or mark %s optional on %s",
 		has, name, hasNot, name, has)
 }
 
@@ -213,16 +213,16 @@ func (f *Fit) compareLayers(p, d *Component) {
 }
 
 // lacking records that the given side lacks part of a component. The argument `has` describes what
-// that side holds, and `more` describes the missing part. The argument `who` names the ranks of the
+// that side holds, and `more` describes the missing part. The argument `ranks` names the ranks of the
 // other side that hold the missing part.
-func (f *Fit) lacking(side Side, field, component, prefill, decode, has, more, who, fix string) {
+func (f *Fit) lacking(side Side, field, component, prefill, decode, has, more, ranks, fix string) {
 	other, verb := Prefill, "sends"
 	if side == Prefill {
 		other, verb = Decode, "needs"
 	}
 	by := other.String()
-	if who != "" {
-		by += " " + who
+	if ranks != "" {
+		by += " " + ranks
 	}
 	f.refuse(field, component, prefill, decode, "%s holds %s of `%s`, %s %s %s: %s, or check that both load the same model",
 		side, has, component, by, verb, more, fix)

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// component edits a component of a deployment.
+// edit changes one component of the deployment in place.
 func (d *Deployment) edit(name string, change func(c *Component)) *Deployment {
 	change(d.Model.component(name))
 	return d
@@ -42,10 +42,10 @@ func TestMatchRefusesEveryDifferenceByName(t *testing.T) {
 				t.Errorf("got %+v, want field %q of %q, %q and %q, and %q", r, tc.field, tc.comp, tc.prefill, tc.values, tc.text)
 			}
 			if _, err := f.Pair(Route{}, Rank{}, Rank{}, 0, 1); err == nil || !strings.Contains(err.Error(), r.Text) {
-				t.Errorf("a plan of what does not fit: %v, want the reason", err)
+				t.Errorf("planning for incompatible instances: %v, want the reason", err)
 			}
 			if f.Candidates(Route{}, Rank{}) != nil || f.MetaWriter(Route{}, Rank{}) != (Rank{}) {
-				t.Error("writers of what does not fit")
+				t.Error("incompatible instances have writers")
 			}
 		})
 	}
@@ -91,11 +91,11 @@ func TestOptionalComponentIsSentWhereBothHaveIt(t *testing.T) {
 		t.Errorf("both sides have it: %s is sent, want k v draft.k", got)
 	}
 	if f := Match(mustInstance(t, attentionOf(2, 2, 1)), mustInstance(t, with(false))); f.Compatible() {
-		t.Error("a component that is not optional is missing on one side, and that is no reason")
+		t.Error("Match accepted a required component that one side lacks")
 	}
 }
 
-func TestMatchRefusesWhatNobodyHolds(t *testing.T) {
+func TestMatchRejectsUncoveredLayersAndHeads(t *testing.T) {
 	whole := func() *Instance { return mustInstance(t, attentionOf(6, 4, 2, 3, 3)) }
 	for _, tc := range []struct {
 		name  string
@@ -132,8 +132,7 @@ func TestMatchRefusesWhatNobodyHolds(t *testing.T) {
 	}
 }
 
-// TestElectionSpreads: replicated data comes from another rank for another
-// receiver and for another room, and from one of those who hold it.
+// The writer of replicated data varies with the receiver and the room, evenly over all holders.
 func TestElectionSpreads(t *testing.T) {
 	latent := func(tp int) *Deployment {
 		d := attentionOf(4, 1, tp)
@@ -151,7 +150,7 @@ func TestElectionSpreads(t *testing.T) {
 				t.Fatalf("room %d: %v has writers %v, want one", room, r, w)
 			}
 			if m := f.MetaWriter(Route{Room: room}, r); m != w[0] {
-				t.Errorf("room %d: %v writes the metadata row of %v, want %v who writes anyway", room, m, r, w[0])
+				t.Errorf("room %d: %v writes the metadata row of %v, want %v, which already writes data", room, m, r, w[0])
 			}
 			writers = append(writers, w[0])
 			seen[w[0]]++
@@ -234,7 +233,7 @@ func TestPlanNeverTruncates(t *testing.T) {
 		})
 	}
 	twice, at := AllTokens(PageTable{4, []uint32{1, 2, 1, 4}}, 0), AllTokens(good, 0)
-	if _, err := p.Targets(&twice); err == nil || !strings.Contains(err.Error(), "page 1 is there twice") {
+	if _, err := p.Targets(&twice); err == nil || !strings.Contains(err.Error(), "page 1 is listed twice") {
 		t.Errorf("a page twice: %v", err)
 	}
 	for _, c := range []Chunk{{}, {To: 4}, {From: 20, To: 20}} {

@@ -10,32 +10,30 @@ import (
 	"testing"
 )
 
-// rowModels is the models of rows of the collected figures, where the first word
-// of the row's name is not the name of the model.
+// rowModels maps row names in models.csv to model IDs, where the name's first word is not the ID.
 var rowModels = map[string]string{
 	"DeepSeek-V3.2 (fp8_ds_mla KV)": "deepseek-v3.2-fp8",
 }
 
-// configured is what the published configurations say otherwise than the collected figures.
+// configured corrects models.csv where a model's published configuration differs.
 var configured = map[string]func(f *modelFigures){
 	"qwen3.5-35b-a3b":   func(f *modelFigures) { f.draftLayers = 1 }, // mtp_num_hidden_layers
 	"qwen3.5-397b-a17b": func(f *modelFigures) { f.draftLayers = 1 },
 	"minimax-m2":        func(f *modelFigures) { f.draftLayers = 3 }, // num_mtp_modules
-	// attention_chunk_size on all layers but for every fourth (no_rope_layers).
+	// attention_chunk_size applies to all layers except every fourth (no_rope_layers).
 	"llama-4-maverick-17b-128e": func(f *modelFigures) {
 		f.layers, f.windowLayers = 12, 36
 		f.tokenBytes, f.windowBytes = 12*f.layerBytes, 36*f.layerBytes*8192
 	},
 }
 
-// unexpressed is the rows that no model stands for, and why.
+// unexpressed lists the rows of models.csv that have no built-in model, with the reason.
 var unexpressed = map[string]string{}
 
-// unpublished is the models that are no row: their configurations alone are
-// published.
+// unpublished lists the models that are not in models.csv, because only their configurations are published.
 var unpublished = []string{"qwen3.5-122b-a10b", "gemma-4-26b-a4b"}
 
-// modelFigures is what the collected figures say of a model.
+// modelFigures holds the figures of one row of models.csv.
 type modelFigures struct {
 	tokenBytes, layerBytes, layers             uint64
 	windowBytes, windowLayers                  uint64
@@ -43,8 +41,7 @@ type modelFigures struct {
 	kHeadBytes, vHeadBytes, heads, draftLayers uint64
 }
 
-// figuresOf returns the figures of m. The state of open groups is not in them: the collected
-// figures do not count it.
+// figuresOf returns the figures of m. Like models.csv, it excludes the state of incomplete groups.
 func figuresOf(m *Model) modelFigures {
 	var f modelFigures
 	layers := func(of func(c *Component) bool) uint64 {
@@ -84,8 +81,7 @@ func figuresOf(m *Model) modelFigures {
 	return f
 }
 
-// TestModelsAgreeWithThePublishedFigures compares the models with the collected
-// figures, where they are at hand: row by row, all that a row says.
+// The built-in models match every row of models.csv. The test is skipped if that file is absent.
 func TestModelsAgreeWithThePublishedFigures(t *testing.T) {
 	f, err := os.Open("../../shared/data/models.csv")
 	if err != nil {
@@ -154,8 +150,7 @@ func TestModelsAgreeWithThePublishedFigures(t *testing.T) {
 	}
 }
 
-// TestEveryModelLaysOut: at any TP that its heads allow, and those are all but for
-// phi-4, in any number of stages.
+// Every model can be laid out at common TP and PP sizes. Only phi-4, with 10 heads, fails at TP 4 and 8.
 func TestEveryModelLaysOut(t *testing.T) {
 	for _, m := range Models() {
 		for _, tp := range []int{1, 2, 4, 8} {
@@ -170,9 +165,9 @@ func TestEveryModelLaysOut(t *testing.T) {
 	}
 }
 
-// TestRequestBytesAreThoseOfItsEngines: what a model counts is what one engine
-// that holds all of it is sent, but for the rest of the first page of a window.
-func TestRequestBytesAreThoseOfItsEngines(t *testing.T) {
+// Model.RequestBytes equals Instance.RequestBytes for a single engine, except that the instance also counts
+// the unused start of a window's first page.
+func TestModelAndInstanceAgreeOnRequestBytes(t *testing.T) {
 	for _, m := range Models() {
 		main := m
 		main.Components = slices.DeleteFunc(slices.Clone(m.Components), func(c Component) bool { return c.Optional })
@@ -199,7 +194,7 @@ func TestModelsByName(t *testing.T) {
 	seen := make(map[string]bool)
 	for _, m := range Models() {
 		if m.ID != strings.ToLower(m.ID) || seen[m.ID] {
-			t.Errorf("%s is there twice, or not in lower case", m.ID)
+			t.Errorf("%s is listed twice, or not in lower case", m.ID)
 		}
 		seen[m.ID] = true
 		for _, name := range []string{m.ID, strings.ToUpper(m.ID)} {
@@ -210,7 +205,7 @@ func TestModelsByName(t *testing.T) {
 	}
 	for id := range sameCache {
 		if !seen[id] {
-			t.Errorf("others have the cache of %s, which is no model", id)
+			t.Errorf("sameCache lists the unknown model %s", id)
 		}
 	}
 	if _, ok := LookupModel("llama"); ok {
@@ -218,7 +213,7 @@ func TestModelsByName(t *testing.T) {
 	}
 }
 
-// TestComponentsOfModels: the parts that the totals do not show.
+// The totals in models.csv do not cover individual components, so this test does.
 func TestComponentsOfModels(t *testing.T) {
 	for _, tc := range []struct {
 		model string

@@ -11,11 +11,11 @@ var (
 	// tuned matches the words that model hubs add to the names of fine-tuned or dated weights.
 	tuned = regexp.MustCompile(`^(instruct|chat|it|pt|base|hf|thinking|exp|original|terminus|speciale|preview|[0-9]{4}|[0-9]{6}|[0-9]{8}|[0-9]+k)$`)
 
-	// rounded matches the words that describe how the weights are quantized. These words do not
+	// quantized matches the words that describe how the weights are quantized. These words do not
 	// determine the cache type, which is an engine setting.
-	rounded = regexp.MustCompile(`^(quantized|(bf|fp|mxfp|nvfp|int|nf)[0-9]+|w[0-9]+a(fp)?[0-9]+|awq|gptq|gguf|bnb|qat|autoround|[0-9]+bit)$`)
+	quantized = regexp.MustCompile(`^(quantized|(bf|fp|mxfp|nvfp|int|nf)[0-9]+|w[0-9]+a(fp)?[0-9]+|awq|gptq|gguf|bnb|qat|autoround|[0-9]+bit)$`)
 
-	// manner matches the words that may follow a quantization word (see rounded). The matched words
+	// manner matches the words that may follow a quantization word (see quantized). The matched words
 	// name the scaling method (such as block or channel), the presence of cache scales (kv), or a
 	// release (v2).
 	manner = regexp.MustCompile(`^(dynamic|static|block|channel|kv|v[0-9]+)$`)
@@ -70,7 +70,7 @@ func modelWords(name string) []string {
 	}
 	goesOn := false // whether the previous word describes quantization
 	return slices.DeleteFunc(words, func(word string) bool {
-		goesOn = rounded.MatchString(word) || goesOn && manner.MatchString(word)
+		goesOn = quantized.MatchString(word) || goesOn && manner.MatchString(word)
 		return goesOn || tuned.MatchString(word)
 	})
 }

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// TestModelsByTheirNamesOnHubs: people paste the name that they give to their engine.
+// Users paste the model name that they pass to their engine.
 func TestModelsByTheirNamesOnHubs(t *testing.T) {
 	for name, want := range map[string]string{
 		"llama-3.1-8b":                                      "llama-3.1-8b",
@@ -29,7 +29,7 @@ func TestModelsByTheirNamesOnHubs(t *testing.T) {
 		"meta-llama/Llama-4-Maverick-17B-128E-Instruct-FP8": "llama-4-maverick-17b-128e",
 		"openai/gpt-oss-120b":                               "gpt-oss-120b",
 
-		"DeepSeek-V3.2-FP8":             "deepseek-v3.2-fp8", // an ID says its cache, and no other name does
+		"DeepSeek-V3.2-FP8":             "deepseek-v3.2-fp8", // only an exact ID selects a cache type
 		"x/DeepSeek-V3.2-FP8":           "deepseek-v3.2",
 		"x/DeepSeek-V3.2-Exp-FP8":       "deepseek-v3.2",
 		"/models/deepseek-v3.2-fp8/":    "deepseek-v3.2",
@@ -56,14 +56,14 @@ func TestModelsByTheirNamesOnHubs(t *testing.T) {
 		"nvidia/Llama-4-Maverick-17B-128E-Instruct-NVFP4":     "llama-4-maverick-17b-128e",
 		"RedHatAI/DeepSeek-V2-Lite-Chat-quantized.w4a16":      "deepseek-v2-lite",
 
-		"":         "", // no model, and none that is another's
+		"":         "", // unknown names must not resolve to a similar model
 		"org/":     "",
 		"instruct": "",
 		"deepseek-ai/DeepSeek-R1-Distill-Llama-8B": "",
 		"mistralai/Mistral-7B-Instruct-v0.3":       "",
 		"meta-llama/Llama-3.2-8B":                  "",
 
-		// Another cache: no window, other layers, a draft model, a cache of 4 bits, other sizes.
+		// These caches differ: no window, other layers, a draft model, 4-bit elements or other sizes.
 		"RedHatAI/Mistral-7B-Instruct-v0.3-quantized.w8a8":  "",
 		"Mistral-7B-Instruct-v0.2-FP8-v1":                   "",
 		"Mistral-7B-FP8-v2":                                 "",
@@ -101,9 +101,8 @@ func TestModelsByTheirNamesOnHubs(t *testing.T) {
 // usual returns the ID of the same model with its usual cache.
 func usual(id string) string { return strings.TrimSuffix(id, "-fp8") }
 
-// TestRoundedModelsKeepTheirCache: what follows the name of a model and says how its weights were rounded, dated or
-// tuned leads to that model, and an unknown word to none.
-func TestRoundedModelsKeepTheirCache(t *testing.T) {
+// LookupModel ignores suffixes for quantization, dates and fine-tuning. It rejects unknown suffixes.
+func TestQuantizedModelsKeepTheirCache(t *testing.T) {
 	for _, m := range Models() {
 		for _, more := range []string{"Instruct", "0528", "NVFP4-v2", "FP8-KV", "quantized.w8a8", "Instruct-2507-AWQ-4bit", "FP8-dynamic", "GPTQ-Int4"} {
 			if got, _ := LookupModel("org/" + m.ID + "-" + more); got.ID != usual(m.ID) {
@@ -118,7 +117,7 @@ func TestRoundedModelsKeepTheirCache(t *testing.T) {
 	}
 }
 
-// TestKnownModelsInAnotherCacheType: half the bytes of what is cached in bf16, and nothing else.
+// fp8 halves the paged bf16 components, and leaves the state unchanged.
 func TestKnownModelsInAnotherCacheType(t *testing.T) {
 	m, _ := LookupModel("qwen3.5-35b-a3b")
 	in8, err := m.CachedIn(FP8E4M3)
@@ -132,7 +131,7 @@ func TestKnownModelsInAnotherCacheType(t *testing.T) {
 	}
 	mixed, _ := LookupModel("deepseek-v4-flash")
 	if _, err := mixed.CachedIn(BF16); err == nil {
-		t.Error("rows that mix types have another type")
+		t.Error("CachedIn converted rows that mix types")
 	}
 	for name, want := range map[string]DType{"fp8": FP8E4M3, "FP8_E5M2": FP8E5M2, "bfloat16": BF16, "torch.float16": F16, "auto": 0, "": 0} {
 		if got, err := ParseDType(name); got != want || (err == nil) != (want != 0) {
@@ -141,8 +140,8 @@ func TestKnownModelsInAnotherCacheType(t *testing.T) {
 	}
 }
 
-// TestSparseModelsInAnotherCacheType: latents of sparse attention are packed in fp8, and a type whose layout is not
-// known is refused by the names of the component and the model.
+// In fp8, sparse attention packs its latents. A type with an unknown layout gives an error that names the
+// component and the model.
 func TestSparseModelsInAnotherCacheType(t *testing.T) {
 	for id, bytes := range map[string]float64{
 		"deepseek-v3.2": 61 * (656 + 132), "glm-5": 78 * (656 + 132), "glm-5.1": 78 * (656 + 132), "glm-5.2": 78*656 + 21*132,
@@ -166,7 +165,7 @@ func TestSparseModelsInAnotherCacheType(t *testing.T) {
 	for _, tc := range []struct {
 		id    string
 		dtype DType
-		want  string // "" if it is known
+		want  string // "" if no error is expected
 	}{
 		{"deepseek-v3.2", F16, ""},
 		{"deepseek-v3.2", FP8E5M2, "`latent` of deepseek-v3.2 in fp8_e5m2 is not known"},
@@ -183,7 +182,7 @@ func TestSparseModelsInAnotherCacheType(t *testing.T) {
 	}
 }
 
-// TestEveryKnownModelHasAPageThatWorks: what is not given is no reason to refuse a model that is known.
+// Every built-in model is valid with its default page size.
 func TestEveryKnownModelHasAPageThatWorks(t *testing.T) {
 	for _, m := range Models() {
 		d := &Deployment{Model: m, TP: 1, PP: 1, DP: 1, PageTokens: m.DefaultPage(), Layout: NHD}

@@ -25,7 +25,7 @@ func TestPagesFor(t *testing.T) {
 	}
 }
 
-func TestPackedPagesComeBack(t *testing.T) {
+func TestPackedPagesRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		pages := rapid.SliceOf(rapid.OneOf(rapid.Uint32Range(0, 30), rapid.Uint32())).Draw(t, "pages")
 		back, err := UnpackPages(PackPages(pages), len(pages))
@@ -107,9 +107,8 @@ func FuzzUnpackPages(f *testing.F) {
 	})
 }
 
-// TestEachRowIsTheSlowLoop: what others use to fill and to compare memory visits
-// what the slow loop of these tests does.
-func TestEachRowIsTheSlowLoop(t *testing.T) {
+// EachRow, EachOpenRow and EachState together visit the same rows as the reference loop.
+func TestEachRowMatchesTheReferenceLoop(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := drawModel(t)
 		i := drawInstance(t, m, "side", drawPage(t, m, "side"), 60)

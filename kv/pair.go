@@ -46,7 +46,7 @@ type track struct {
 	rowTokens      uint32
 	openRow        bool
 	rows           rows
-	source, target lane
+	source, target rowStore
 }
 
 // move describes a box and its memory layout on both sides.
@@ -170,12 +170,12 @@ func (f *Fit) parties(r Route, writer, receiver Rank) (w, n int, err error) {
 	}
 	w, ok := f.prefill.index(writer)
 	if !ok || writer.DP != r.PrefillDP {
-		return 0, 0, fmt.Errorf("writer is %v, which is no rank of prefill dp %d (pp %d cp %d tp %d)",
+		return 0, 0, fmt.Errorf("writer is %v, which is not a rank of prefill dp %d (pp %d cp %d tp %d)",
 			writer, r.PrefillDP, f.prefill.PP, f.prefill.CP, f.prefill.TP)
 	}
 	n, ok = f.decode.index(receiver)
 	if !ok || receiver.DP != r.DecodeDP {
-		return 0, 0, fmt.Errorf("receiver is %v, which is no rank of decode dp %d (pp %d cp %d tp %d)",
+		return 0, 0, fmt.Errorf("receiver is %v, which is not a rank of decode dp %d (pp %d cp %d tp %d)",
 			receiver, r.DecodeDP, f.decode.PP, f.decode.CP, f.decode.TP)
 	}
 	return w, n, nil
@@ -253,7 +253,7 @@ func (p *Pair) tracksOf(c *Component, source, target *Shard) (first, n int) {
 	}
 	t := track{
 		window: c.Window, rowTokens: q, openRow: c.OpenRow,
-		source: laneOf(p.sourcePools, c, source), target: laneOf(p.targetPools, c, target),
+		source: rowStoreOf(p.sourcePools, c, source), target: rowStoreOf(p.targetPools, c, target),
 	}
 	first = len(p.tracks)
 	for _, t.rows = range common(c, t.source, t.target, p.Prefix, p.Length) {

@@ -7,10 +7,10 @@ import (
 	"pgregory.net/rapid"
 )
 
-// Pairs must return the pairs of every candidate, as Pair makes them one by one.
+// Pairs returns the same results as calling Pair for each candidate.
 func TestPairsAreThoseOfTheCandidates(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		s := drawScene(t)
+		s := drawFixture(t)
 		for _, r := range s.fit.Receivers(s.route) {
 			got, err := s.fit.Pairs(s.route, r, s.prefix, s.length)
 			if err != nil {
@@ -31,10 +31,10 @@ func TestPairsAreThoseOfTheCandidates(t *testing.T) {
 			}
 		}
 		if _, err := s.fit.Pairs(Route{PrefillDP: 1 << 20}, Rank{}, s.prefix, s.length); err == nil {
-			t.Fatal("a DP rank beyond the size is taken")
+			t.Fatal("a DP rank beyond the size was accepted")
 		}
 		if _, err := s.fit.Pairs(s.route, s.fit.Receivers(s.route)[0], 2, 1); err == nil {
-			t.Fatal("a prefix beyond the length is taken")
+			t.Fatal("a prefix beyond the length was accepted")
 		}
 	})
 }

@@ -57,7 +57,7 @@ func (p *Pair) Targets(at *Placement) ([]Range, error) {
 	}
 	for _, t := range at.Tables {
 		if page, twice := repeatedPage(t.Pages); twice {
-			return nil, fmt.Errorf("decode pages: page %d is there twice", page)
+			return nil, fmt.Errorf("decode pages: page %d is listed twice", page)
 		}
 	}
 	groups := make([][]targetGroup, len(p.tracks))

@@ -13,17 +13,17 @@ import (
 
 const canary = 0xC5
 
-// scene is one room between two instances.
-type scene struct {
+// fixture describes one room between two instances.
+type fixture struct {
 	fit            *Fit
 	route          Route
 	prefix, length uint64
-	chunks         []Chunk // without where the writer keeps the request
+	chunks         []Chunk // Source is not set
 	source, target map[Rank]*Placement
 }
 
-func drawScene(t *rapid.T) *scene {
-	s := &scene{length: uint64(rapid.IntRange(1, 150).Draw(t, "length"))}
+func drawFixture(t *rapid.T) *fixture {
+	s := &fixture{length: uint64(rapid.IntRange(1, 150).Draw(t, "length"))}
 	s.prefix = uint64(rapid.IntRange(0, int(s.length)).Draw(t, "prefix"))
 	m := drawModel(t)
 	page := drawPage(t, m, "prefill")
@@ -76,7 +76,7 @@ func drawChunks(t *rapid.T, length uint64) []Chunk {
 }
 
 // sources fills the prefill engines of the route with what they computed.
-func (s *scene) sources() map[Rank]memory {
+func (s *fixture) sources() map[Rank]memory {
 	out := make(map[Rank]memory)
 	for _, r := range s.fit.Senders(s.route) {
 		n, _ := s.fit.prefill.index(r)
@@ -95,16 +95,15 @@ func (s *scene) sources() map[Rank]memory {
 	return out
 }
 
-// wanted returns the memory of a receiver when all is done, by the slow loop, and which of its
-// bytes have to be written.
-func (s *scene) wanted(e *Engine) (mem, needed memory) {
+// wanted uses the reference loop to compute a receiver's final memory, and the bytes that must be written.
+func (s *fixture) wanted(e *Engine) (mem, needed memory) {
 	mem, needed = newMemory(e, canary), newMemory(e, 0)
 	s.fit.decode.rows(e, s.target[e.Rank], s.prefix, s.length, func(c *Component, layer, head int, row uint64, region uint32, at uint64) {
 		o := s.fit.prefill.Model.component(c.Name)
-		if o == nil { // a draft model that prefill has not
+		if o == nil { // a draft component that prefill lacks
 			return
 		}
-		// Of a window, prefill keeps what begins at a page of its own.
+		// Prefill keeps a window only from one of its own page boundaries.
 		if c.Window > 0 && s.length > c.Window {
 			page := uint32(0)
 			for n := range s.fit.prefill.Engines {
@@ -129,13 +128,13 @@ func (s *scene) wanted(e *Engine) (mem, needed memory) {
 	return mem, needed
 }
 
-// TestPlanMovesExactlyTheNeededBytes checks the property of the whole package: what a receiver
-// holds afterwards is what the slow loop says, each byte once, nothing outside, everything within
-// what was granted, in whatever chunks it came. -rapid.checks=100000 runs so many cases.
+// This is the package's central property. For any chunking, each receiver ends up with the bytes that the
+// reference loop computes. Each byte is granted and written once, and no other byte changes. -rapid.checks
+// sets the number of cases.
 func TestPlanMovesExactlyTheNeededBytes(t *testing.T) {
 	seeded(t)
 	rapid.Check(t, func(t *rapid.T) {
-		s := drawScene(t)
+		s := drawFixture(t)
 		sources := s.sources()
 		for _, receiver := range s.fit.Receivers(s.route) {
 			s.checkReceiver(t, sources, receiver)
@@ -143,13 +142,12 @@ func TestPlanMovesExactlyTheNeededBytes(t *testing.T) {
 	})
 }
 
-// seeded has rapid begin with the seed that KVFERRY_SEED names, or one that is drawn
-// here, unless -rapid.seed names one, and says which: a run that found nothing can be
-// told too, and repeated.
+// seeded takes rapid's seed from -rapid.seed, else from KVFERRY_SEED, else at random. It logs the seed, so
+// that a passing run can be repeated too.
 func seeded(t *testing.T) {
 	t.Helper()
 	f, env := flag.Lookup("rapid.seed"), os.Getenv("KVFERRY_SEED")
-	if old := f.Value.String(); old == "0" { // none is named
+	if old := f.Value.String(); old == "0" { // the flag is not set
 		if env == "" {
 			env = strconv.FormatUint(rand.Uint64()|1, 10)
 		}
@@ -164,7 +162,7 @@ func seeded(t *testing.T) {
 	t.Logf("-rapid.seed=%s -rapid.checks=%s", f.Value, flag.Lookup("rapid.checks").Value)
 }
 
-func (s *scene) checkReceiver(t *rapid.T, sources map[Rank]memory, receiver Rank) {
+func (s *fixture) checkReceiver(t *rapid.T, sources map[Rank]memory, receiver Rank) {
 	n, _ := s.fit.decode.index(receiver)
 	e := &s.fit.decode.Engines[n]
 	mem, granted := newMemory(e, canary), newMemory(e, 0)
@@ -207,8 +205,8 @@ func (s *scene) checkReceiver(t *rapid.T, sources map[Rank]memory, receiver Rank
 	}
 }
 
-// grant counts the bytes that the pair grants, in mine and over all writers.
-func (s *scene) grant(t *rapid.T, p *Pair, mine, all memory) {
+// grant counts each granted byte, for this writer in mine and for all writers in all.
+func (s *fixture) grant(t *rapid.T, p *Pair, mine, all memory) {
 	ranges, err := p.Targets(s.target[p.Receiver])
 	if err != nil {
 		t.Fatal(err)
@@ -232,8 +230,8 @@ type where struct {
 	at     uint64
 }
 
-// move carries out the copies of all chunks and says where each byte came from.
-func (s *scene) move(t *rapid.T, p *Pair, from, to, granted memory, chunks []Chunk) map[where]where {
+// move performs the copies of all chunks, and returns the source of each written byte.
+func (s *fixture) move(t *rapid.T, p *Pair, from, to, granted memory, chunks []Chunk) map[where]where {
 	moved := make(map[where]where)
 	for _, c := range chunks {
 		c.Source = *s.source[p.Writer]
@@ -284,12 +282,11 @@ func firstDifference(a, b []byte) int {
 	return -1
 }
 
-// TestBothSidesAgree: the digest and the writers are functions of what both sides
-// know. It is the same from instances that were matched apart, and it changes
-// with every part of the logical plan.
+// Both sides compute the same digest from separate calls of Match. The digest depends on the rosters and the
+// ranges.
 func TestBothSidesAgree(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		s := drawScene(t)
+		s := drawFixture(t)
 		other := Match(s.fit.prefill, s.fit.decode)
 		for _, r := range s.fit.Receivers(s.route) {
 			for _, w := range s.fit.Candidates(s.route, r) {
@@ -301,7 +298,7 @@ func TestBothSidesAgree(t *testing.T) {
 				}
 				y, _ := b.Targets(s.target[r])
 				for i := range y {
-					y[i].Runs = slices.Clone(y[i].Runs) // as off the wire
+					y[i].Runs = slices.Clone(y[i].Runs) // decoded runs do not share memory
 				}
 				one, two := [32]byte{1}, [32]byte{2}
 				if a.Digest(one, two, x) != b.Digest(one, two, y) {

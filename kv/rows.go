@@ -62,20 +62,20 @@ func (p *pieces) take(n uint64) bool {
 	return true
 }
 
-// lane describes how one side stores the rows of a component.
-type lane struct {
+// rowStore describes how one side stores the rows of a component.
+type rowStore struct {
 	Pool
 	pageRows uint32 // rows per page
 }
 
-// laneOf returns the lane of component c in one engine, given that engine's pools and its shard s.
-func laneOf(pools []Pool, c *Component, s *Shard) lane {
-	return lane{poolOf(pools, c.Window), s.pageRows(c)}
+// rowStoreOf returns the rowStore of component c in one engine, given that engine's pools and its shard s.
+func rowStoreOf(pools []Pool, c *Component, s *Shard) rowStore {
+	return rowStore{poolOf(pools, c.Window), s.pageRows(c)}
 }
 
 // turns returns the number of ranks that take turns, this rank's index among those ranks, and the
 // rows per turn.
-func (l lane) turns() (n, i, turn uint64) {
+func (l rowStore) turns() (n, i, turn uint64) {
 	if turn := l.split.Turn(); turn > 0 && l.n > 1 {
 		return uint64(l.n), uint64(l.cp), uint64(turn)
 	}
@@ -83,8 +83,8 @@ func (l lane) turns() (n, i, turn uint64) {
 }
 
 // keeps returns the range [lo, hi) that contains this rank's rows of a request. If ranks take turns,
-// the range includes other ranks' rows too; lane.mine filters those rows out.
-func (l lane) keeps(c *Component, prefix, length uint64) (lo, hi uint64) {
+// the range includes other ranks' rows too; rowStore.mine filters those rows out.
+func (l rowStore) keeps(c *Component, prefix, length uint64) (lo, hi uint64) {
 	q := uint64(c.rowTokens())
 	lo, hi = l.From(prefix, length)/q, c.rowsOf(length)
 	if l.split == PageRanges {
@@ -95,21 +95,21 @@ func (l lane) keeps(c *Component, prefix, length uint64) (lo, hi uint64) {
 }
 
 // mine returns the rows of [lo, hi) that fall in this rank's turns.
-func (l lane) mine(lo, hi uint64) rows {
+func (l rowStore) mine(lo, hi uint64) rows {
 	n, i, turn := l.turns()
 	return sequence(lo, hi, i*turn, n*turn, turn)
 }
 
 // local converts a row of the request to an index among the rank's own rows. This rank must keep the
 // given row.
-func (l lane) local(row uint64) uint64 {
+func (l rowStore) local(row uint64) uint64 {
 	n, _, turn := l.turns()
 	return row/(n*turn)*turn + row%turn
 }
 
 // common returns the rows that a writer keeps and a receiver needs for the tokens [prefix, length).
 // There are several sequences only if the two sides take turns of different lengths.
-func common(c *Component, source, target lane, prefix, length uint64) []rows {
+func common(c *Component, source, target rowStore, prefix, length uint64) []rows {
 	if prefix >= length {
 		return nil
 	}

@@ -25,8 +25,8 @@ type walk struct {
 	gap   uint32 // rows between two pieces
 }
 
-// walk returns a cursor at the first row of r in the lane's pages. The table must cover r.
-func (l lane) walk(r rows, t PageTable) walk {
+// walk returns a cursor at the first row of r in the rowStore's pages. The table must cover r.
+func (l rowStore) walk(r rows, t PageTable) walk {
 	at := l.local(r.lo)
 	w := walk{
 		pages: t.Pages, size: l.pageRows, step: uint32(l.steps(r)),
@@ -40,7 +40,7 @@ func (l lane) walk(r rows, t PageTable) walk {
 }
 
 // steps returns the distance between successive rows of a piece, counted in the rank's own rows.
-func (l lane) steps(r rows) uint64 {
+func (l rowStore) steps(r rows) uint64 {
 	if r.width > 1 {
 		return 1
 	}

@@ -8,8 +8,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestTurnsOfSeveralRows: ranks that take turns of 4 rows keep these side by side, and they go as one piece. Rows are of one
-// byte, so that an offset is the number of a row.
+// A turn of 4 rows is stored contiguously and copied in one piece. Rows are one byte long, so an offset
+// equals a row number.
 func TestTurnsOfSeveralRows(t *testing.T) {
 	row := Component{Name: "latent", Layers: []int{0}, Heads: 1, HeadBytes: 1}
 	split, _ := InTurns(4)
@@ -74,7 +74,7 @@ func TestSplitNames(t *testing.T) {
 	}
 }
 
-func TestTurnsThatCannotBe(t *testing.T) {
+func TestInvalidTurnsAreRejected(t *testing.T) {
 	row := Component{Name: "latent", Layers: []int{0}, Heads: 1, HeadBytes: 1}
 	in := func(page, turn uint32) *Deployment {
 		s, _ := InTurns(turn)
@@ -86,7 +86,7 @@ func TestTurnsThatCannotBe(t *testing.T) {
 		want            string
 	}{
 		{"pages of half a turn", in(16, 16), in(16, 32), "decode: rank dp 0 pp 0 cp 0 tp 0: component \"latent\": pages hold 16 rows, and cp ranks take turns of 32"},
-		{"turns of very unlike length", in(512, 1), in(512, 512), "turns of 1 rows on prefill and 512 on decode"},
+		{"turns of very different lengths", in(512, 1), in(512, 512), "turns of 1 rows on prefill and 512 on decode"},
 	} {
 		f := MatchDeployments(tc.prefill, tc.decode, 2, 2)
 		if f.Compatible() || !strings.Contains(f.Reasons()[0].Text, tc.want) {
@@ -95,8 +95,8 @@ func TestTurnsThatCannotBe(t *testing.T) {
 	}
 }
 
-// TestSequenceIsTheSlowLoop compares a sequence of rows with a loop over all of them.
-func TestSequenceIsTheSlowLoop(t *testing.T) {
+// sequence agrees with a loop that tests each row.
+func TestSequenceMatchesASimpleLoop(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		number := func(name string, lo, hi uint64) uint64 { return rapid.Uint64Range(lo, hi).Draw(t, name) }
 		step := number("step", 1, 12)

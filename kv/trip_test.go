@@ -12,14 +12,14 @@ type trip struct {
 	prefill, decode *Deployment
 	prefix, length  uint64
 	ends            []uint64 // where chunks end, ascending; one more ends at length
-	cut             int      // above 0: of each chunk the layers below it go first
+	cut             int      // if above 0, each chunk sends the layers below cut first
 }
 
 func (r trip) String() string {
 	return fmt.Sprintf("tokens [%d,%d) in chunks to %v, layers cut at %d, from %+v to %+v", r.prefix, r.length, r.ends, r.cut, *r.prefill, *r.decode)
 }
 
-// chunks returns the chunks of the request, without where the writer keeps it.
+// chunks returns the chunks of the request. Their Source is not set.
 func (r trip) chunks() []Chunk {
 	var out []Chunk
 	from := uint64(0)
@@ -42,7 +42,7 @@ func (r trip) chunks() []Chunk {
 	return out
 }
 
-// laidOut returns a deployment with room for a request, three slots and four metadata rows.
+// laidOut returns an instance with enough pages for a request, three slots and four metadata rows.
 func laidOut(t *testing.T, d *Deployment, length uint64) *Instance {
 	t.Helper()
 	of := *d
@@ -54,9 +54,9 @@ func laidOut(t *testing.T, d *Deployment, length uint64) *Instance {
 	return i
 }
 
-// lies returns where a rank keeps a request, found token by token. Pages are in order, backwards
-// or shuffled, as the number says.
-func (i *Instance) lies(e *Engine, prefix, length, order uint64) Placement {
+// placementOf computes a rank's placement token by token, without Pool.Need. order selects ascending,
+// descending or shuffled pages.
+func (i *Instance) placementOf(e *Engine, prefix, length, order uint64) Placement {
 	p := Placement{Slot: uint32(order+uint64(e.Rank.TP)) % 3, MetaRow: uint32(order+uint64(e.Rank.TP)) % 4}
 	for n := range e.Shards {
 		s := &e.Shards[n]
@@ -99,7 +99,7 @@ func (i *Instance) lies(e *Engine, prefix, length, order uint64) Placement {
 	return p
 }
 
-// origin is what a row is of the model. The metadata row is the component "".
+// origin is the logical position of a row. The metadata row has the component "".
 type origin struct {
 	component   string
 	layer, head int
@@ -110,7 +110,7 @@ type origin struct {
 // rowMost, plus the byte's offset in the row. Bytes outside any row are 0.
 type labels [][]uint32
 
-// rowMost is more bytes than a row has here.
+// rowMost is an upper bound on the bytes per row in these tests.
 const rowMost = 64
 
 func newLabels(e *Engine) labels {
@@ -121,7 +121,7 @@ func newLabels(e *Engine) labels {
 	return out
 }
 
-// ledger numbers origins.
+// ledger assigns a unique number to each origin.
 type ledger map[origin]uint32
 
 func (l ledger) number(o origin) uint32 {
@@ -131,8 +131,8 @@ func (l ledger) number(o origin) uint32 {
 	return l[o]
 }
 
-// full returns the memory of an engine that has the rows of a request from a token on, by the
-// slow loop, as far as has says.
+// full uses the reference loop to label an engine's rows for the tokens [from, length). It skips rows for
+// which has returns false.
 func (l ledger) full(i *Instance, e *Engine, at *Placement, from, length uint64, has func(c *Component, row uint64) bool) labels {
 	mem := newLabels(e)
 	fill := func(region uint32, offset, bytes uint64, o origin) {
@@ -150,8 +150,8 @@ func (l ledger) full(i *Instance, e *Engine, at *Placement, from, length uint64,
 	return mem
 }
 
-// arrives moves the request in three rooms, and requires that every receiver has
-// what the slow loop says, each byte written once.
+// arrives transfers the request in three rooms. It checks each receiver against the reference loop, and that
+// each byte is written once.
 func (r trip) arrives(t *testing.T) {
 	t.Helper()
 	arrivesBetween(t, r, laidOut(t, r.prefill, r.length), laidOut(t, r.decode, r.length))
@@ -166,7 +166,7 @@ func arrivesBetween(t *testing.T, r trip, p, d *Instance) {
 	}
 	l := make(ledger)
 	for room := range uint64(3) {
-		s := &scene{
+		s := &fixture{
 			fit: fit, route: Route{PrefillDP: int(room) % p.DP, DecodeDP: int(room+1) % d.DP, Room: room},
 			prefix: r.prefix, length: r.length, chunks: r.chunks(),
 			source: map[Rank]*Placement{}, target: map[Rank]*Placement{},
@@ -174,7 +174,7 @@ func arrivesBetween(t *testing.T, r trip, p, d *Instance) {
 		sources := make(map[Rank]labels)
 		for n := range p.Engines {
 			e := &p.Engines[n]
-			at := p.lies(e, 0, r.length, room+1)
+			at := p.placementOf(e, 0, r.length, room+1)
 			s.source[e.Rank] = &at
 			sources[e.Rank] = l.full(p, e, &at, 0, r.length, func(*Component, uint64) bool { return true })
 		}
@@ -183,7 +183,7 @@ func arrivesBetween(t *testing.T, r trip, p, d *Instance) {
 			if e.Rank.DP != s.route.DecodeDP {
 				continue
 			}
-			at := d.lies(e, r.prefix, r.length, room)
+			at := d.placementOf(e, r.prefix, r.length, room)
 			s.target[e.Rank] = &at
 			due := l.full(d, e, &at, r.prefix, r.length, s.sent)
 			if err := s.arrivesAt(e, sources, due); err != nil {
@@ -193,9 +193,8 @@ func arrivesBetween(t *testing.T, r trip, p, d *Instance) {
 	}
 }
 
-// sent answers whether prefill has a row of a component: of a window it keeps what
-// begins at a page of its own.
-func (s *scene) sent(c *Component, row uint64) bool {
+// sent reports whether prefill holds a row. Prefill keeps a window only from one of its own page boundaries.
+func (s *fixture) sent(c *Component, row uint64) bool {
 	if s.fit.prefill.Model.component(c.Name) == nil {
 		return false
 	}
@@ -207,8 +206,8 @@ func (s *scene) sent(c *Component, row uint64) bool {
 	return true
 }
 
-// arrivesAt moves the request to one receiver and compares.
-func (s *scene) arrivesAt(e *Engine, sources map[Rank]labels, due labels) error {
+// arrivesAt transfers the request to one receiver, and compares its memory with due.
+func (s *fixture) arrivesAt(e *Engine, sources map[Rank]labels, due labels) error {
 	mem := newLabels(e)
 	for n := range s.fit.prefill.Engines {
 		w := s.fit.prefill.Engines[n].Rank
@@ -262,7 +261,7 @@ func (s *scene) arrivesAt(e *Engine, sources map[Rank]labels, due labels) error 
 	return nil
 }
 
-// carry moves the bytes of a copy, and says how many.
+// carry performs a copy, and returns the number of bytes moved.
 func (c *Copy) carry(from, to, granted labels) (moved int, err error) {
 	c.expand(func(source, target uint64) {
 		s, d := from[c.Source.Region], to[c.Target.Region]

@@ -24,7 +24,7 @@ func (f *Fit) Unsent(length uint64) []Reason {
 		}
 		got := strconv.Itoa(int(c.rowTokens()))
 		out = append(out, Reason{Field: "row_tokens", Component: c.Name, Prefill: got, Decode: got, Text: fmt.Sprintf(
-			"`%s` has one row for %s tokens, and nothing carries the tokens at the end of a request that do not fill a row (layers %s): say open_row: true if decode reads that row, or declare a slot component with row_tokens: %s for them",
+			"`%s` has one row for %s tokens, and nothing carries the tokens at the end of a request that do not fill a row (layers %s): set open_row: true if decode reads that row, or declare a slot component with row_tokens: %s for them",
 			c.Name, got, FormatLayers(layers), got)})
 	}
 	return sortReasons(out)
@@ -53,7 +53,7 @@ func (f *Fit) oneSided(side Side, length uint64) []Reason {
 	}
 	values := map[Side]string{side: "declared", other: "missing"}
 	return []Reason{{Field: "components", Component: strings.Join(names, ", "), Prefill: values[Prefill], Decode: values[Decode], Text: fmt.Sprintf(
-		"nothing carries `%s`: %s declares %s and %s does not: declare %s on both sides, unless decode does without %s or makes %s anew",
+		"nothing carries `%s`: %s declares %s and %s does not: declare %s on both sides, unless decode does not need %s or recomputes %s",
 		strings.Join(names, "`, `"), side, it, other, it, it, it)}}
 }
 

@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// TestOpenRow: values that kernels store in groups of 8 tokens are sent with a last group that is not full,
-// and where nothing carries what a last row lacks, that is said.
+// With OpenRow, an incomplete last row is sent. Otherwise Unsent reports it, unless a Slot component carries
+// its tokens.
 func TestOpenRow(t *testing.T) {
 	deployment := func(open bool, more ...Component) *Deployment {
 		d := attentionOf(4, 8, 2)
@@ -23,9 +23,9 @@ func TestOpenRow(t *testing.T) {
 		rows   uint64 // of v
 		unsent []string
 	}{
-		{"it counts", deployment(true), 1001, 126, nil},
-		{"it does not", deployment(false), 1001, 125, []string{"0-3"}},
-		{"it does not, and every row is full", deployment(false), 1000, 125, nil},
+		{"with open_row", deployment(true), 1001, 126, nil},
+		{"without open_row", deployment(false), 1001, 125, []string{"0-3"}},
+		{"without open_row, and every row is full", deployment(false), 1000, 125, nil},
 		{"a slot component carries some layers", deployment(false, state), 1001, 125, []string{"2-3"}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -38,15 +38,15 @@ func TestOpenRow(t *testing.T) {
 			if got := p.Boxes[n].Rows; got != tc.rows {
 				t.Errorf("%d rows of v are sent, want %d", got, tc.rows)
 			}
-			if said := len(f.Unsent(0)) > 0; said != (tc.rows == 125) {
-				t.Errorf("of some request something is not sent: %v", said)
+			if reported := len(f.Unsent(0)) > 0; reported != (tc.rows == 125) {
+				t.Errorf("Unsent(0) reports unsent data: %v, want the opposite", reported)
 			}
 			var layers []string
 			for range f.Unsent(tc.length) {
 				layers = append(layers, FormatLayers(f.openLayers(tc.d.Model.component("v"))))
 			}
 			if !slices.Equal(layers, tc.unsent) {
-				t.Errorf("what nothing carries is on layers %q, want %q", layers, tc.unsent)
+				t.Errorf("unsent rows are on layers %q, want %q", layers, tc.unsent)
 			}
 		})
 	}
@@ -55,7 +55,7 @@ func TestOpenRow(t *testing.T) {
 	}
 }
 
-// TestOneSidedComponentsAreNamed: an optional component that only one side has is not sent, and that is said.
+// Unsent reports an optional component that only one side has.
 func TestOneSidedComponentsAreNamed(t *testing.T) {
 	with := func(more ...Component) *Deployment {
 		d := attentionOf(4, 8, 2)

@@ -81,7 +81,7 @@ func (i *Instance) ValidateRank(r Rank) []Reason {
 	}
 	e := i.engine(r)
 	if _, ok := i.index(r); !ok || e == nil {
-		v.refuse("rank", "", r.String(), "rank %v is not there, or beyond dp %d pp %d cp %d tp %d", r, i.DP, i.PP, i.CP, i.TP)
+		v.refuse("rank", "", r.String(), "rank %v is missing, or outside dp %d pp %d cp %d tp %d", r, i.DP, i.PP, i.CP, i.TP)
 		return v.reasons
 	}
 	v.engine(e)
@@ -173,7 +173,7 @@ func (v *validator) rowsOf(where spot, c *Component) {
 		refuse("row_tokens", uint64(c.RowTokens), "row_tokens is %d, want at most %d", c.RowTokens, maxPageTokens)
 	}
 	if c.OpenRow && (c.Kind != Paged || c.rowTokens() == 1) {
-		v.refuse("open_row", c.Name, "true", "%s: open_row is true, want it only of a paged component with row_tokens above 1", where)
+		v.refuse("open_row", c.Name, "true", "%s: open_row is true, want it only on a paged component with row_tokens above 1", where)
 	}
 	switch c.Kind {
 	case Paged:
@@ -205,7 +205,7 @@ func (v *validator) ascending(component string, where spot, n int, layer func(in
 			return false
 		}
 		if k > 0 && layer(k-1) == l {
-			v.refuse("layers", component, strconv.Itoa(l), "%s: layer %d is there twice", where, l)
+			v.refuse("layers", component, strconv.Itoa(l), "%s: layer %d is listed twice", where, l)
 			return false
 		}
 		if k > 0 && layer(k-1) > l {
@@ -262,11 +262,11 @@ func (v *validator) sizes() bool {
 			continue
 		}
 		if n > 0 && got == i.Engines[n-1].Rank {
-			v.refuse("rank", "", got.String(), "rank %v is there twice", got)
+			v.refuse("rank", "", got.String(), "rank %v is listed twice", got)
 		} else if got.Compare(at) > 0 {
 			v.refuse("rank", "", got.String(), "rank %v is missing, or out of roster order: %v stands in its place", at, got)
 		} else {
-			v.refuse("rank", "", got.String(), "rank %v stands where %v belongs: it is there twice or out of roster order", got, at)
+			v.refuse("rank", "", got.String(), "rank %v stands where %v belongs: it is listed twice or out of roster order", got, at)
 		}
 		return false
 	}

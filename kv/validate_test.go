@@ -16,7 +16,7 @@ func TestValidateRefusesByName(t *testing.T) {
 		{"no size", func(i *Instance) { i.TP = 0 }, "tp", "tp is 0, want 1"},
 		{"sizes that overflow", func(i *Instance) { i.TP, i.DP, i.PP = math.MaxInt, math.MaxInt, math.MaxInt }, "tp", "want 1 to"},
 		{"more ranks than engines", func(i *Instance) { i.DP = 3 }, "engines", "4 engines, want dp 3"},
-		{"a rank twice", func(i *Instance) { i.Engines[1].Rank = i.Engines[0].Rank }, "rank", "rank dp 0 pp 0 cp 0 tp 0 is there twice"},
+		{"a rank twice", func(i *Instance) { i.Engines[1].Rank = i.Engines[0].Rank }, "rank", "rank dp 0 pp 0 cp 0 tp 0 is listed twice"},
 		{"a rank missing", func(i *Instance) { i.Engines[1].Rank.TP = 5 }, "rank", "rank dp 0 pp 0 cp 0 tp 1 is missing"},
 		{"ranks out of order", func(i *Instance) { i.Engines[0], i.Engines[1] = i.Engines[1], i.Engines[0] }, "rank", "out of roster order"},
 		{"no component", func(i *Instance) { i.Model.Components = nil }, "components", "components is 0"},
@@ -25,20 +25,20 @@ func TestValidateRefusesByName(t *testing.T) {
 		{"a name of two lines", func(i *Instance) { i.Model.Components[1].Name = "k\n  - all is well" }, "name", `component 1 is called "k\n`},
 		{"a name with an escape", func(i *Instance) { i.Model.Components[1].Name = "\x1b[31mk" }, "name", "printable"},
 		{"a name that is too long", func(i *Instance) { i.Model.Components[1].Name = strings.Repeat("k", 257) }, "name", "1 to 256"},
-		{"a kind that is none", func(i *Instance) { i.Model.Components[0].Kind = 9 }, "kind", "kind 9"},
-		{"a dtype that is none", func(i *Instance) { i.Model.Components[0].DType = 0 }, "dtype", "want one of bf16"},
+		{"an unknown kind", func(i *Instance) { i.Model.Components[0].Kind = 9 }, "kind", "kind 9"},
+		{"an unknown dtype", func(i *Instance) { i.Model.Components[0].DType = 0 }, "dtype", "want one of bf16"},
 		{"no heads", func(i *Instance) { i.Model.Components[0].Heads = 0 }, "heads", "heads is 0"},
 		{"no head bytes", func(i *Instance) { i.Model.Components[0].HeadBytes = 0 }, "head_bytes", "head_bytes is 0"},
-		{"a layer twice in a component", func(i *Instance) { i.Model.Components[0].Layers = []int{0, 1, 1} }, "layers", "layer 1 is there twice"},
+		{"a layer twice in a component", func(i *Instance) { i.Model.Components[0].Layers = []int{0, 1, 1} }, "layers", "layer 1 is listed twice"},
 		{"a negative layer", func(i *Instance) { i.Model.Components[0].Layers = []int{-1, 1} }, "layers", "is -1"},
-		{"a shard of nothing declared", func(i *Instance) { i.Engines[0].Shards[0].Component = "x" }, "components", "does not declare"},
+		{"a shard of an undeclared component", func(i *Instance) { i.Engines[0].Shards[0].Component = "x" }, "components", "does not declare"},
 		{"a shard twice", func(i *Instance) { i.Engines[0].Shards[1] = i.Engines[0].Shards[0] }, "components", `component "k" twice`},
 		{"heads outside of the component", func(i *Instance) { i.Engines[0].Shards[0].Heads = HeadRange{0, 9} }, "heads", "heads are [0,9), want a range within the 4"},
 		{"heads that end before they begin", func(i *Instance) { i.Engines[0].Shards[0].Heads = HeadRange{2, 2} }, "heads", "heads are [2,2)"},
 		{"negative heads", func(i *Instance) { i.Engines[0].Shards[0].Heads = HeadRange{math.MinInt, 2} }, "heads", "want a range"},
 		{"no page", func(i *Instance) { i.Engines[0].Shards[0].PageTokens = 0 }, "page_tokens", "page_tokens is 0"},
 		{"two page sizes", func(i *Instance) { i.Engines[3].Shards[0].PageTokens = 2 }, "page_tokens", "pages hold 2 tokens, but those of rank dp 0 pp 0 cp 0 tp 0 hold 4"},
-		{"a layer of the shard twice", func(i *Instance) { s := &i.Engines[0].Shards[0]; s.Layers[1].Layer = s.Layers[0].Layer }, "layers", "layer 0 is there twice"},
+		{"a layer of the shard twice", func(i *Instance) { s := &i.Engines[0].Shards[0]; s.Layers[1].Layer = s.Layers[0].Layer }, "layers", "layer 0 is listed twice"},
 		{"a layer that the component lacks", func(i *Instance) { i.Engines[0].Shards[0].Layers[1].Layer = 77 }, "layers", "holds layer 77, which the component does not have (0-3)"},
 		{"layers out of order", func(i *Instance) { l := i.Engines[0].Shards[0].Layers; l[0], l[1] = l[1], l[0] }, "layers", "layer 0 is listed after layer 1"},
 		{"no pages", func(i *Instance) { i.Engines[0].Shards[0].Layers[0].Pages = 0 }, "pages", "0 pages"},
@@ -57,7 +57,7 @@ func TestValidateRefusesByName(t *testing.T) {
 		}, "offset", "beyond 2^64"},
 		{"an offset that overflows", func(i *Instance) { i.Engines[0].Shards[0].Layers[0].Offset = math.MaxUint64 - 4 }, "offset", "beyond 2^64"},
 		{"no such region", func(i *Instance) { i.Engines[0].Shards[0].Layers[0].Region = 1 }, "region", "region 1, want below the 1 regions"},
-		{"a region that is no region", func(i *Instance) { i.Engines[0].RegionBytes[0] = math.MaxUint64 }, "region_bytes", "at most"},
+		{"an oversized region", func(i *Instance) { i.Engines[0].RegionBytes[0] = math.MaxUint64 }, "region_bytes", "at most"},
 		{"tensors that overlap", func(i *Instance) { i.Engines[0].Shards[0].Layers[1].Offset = 100 }, "offset", "k layer 0 and k layer 1 overlap"},
 		{"tensors at one place", func(i *Instance) { s := i.Engines[0].Shards; s[1].Layers[0].Offset = s[0].Layers[0].Offset }, "offset", "overlap in region 0"},
 		{"metadata over a tensor", func(i *Instance) { i.Engines[0].Meta.Offset = 8 }, "offset", "metadata rows"},
@@ -78,16 +78,16 @@ func TestValidateRefusesByName(t *testing.T) {
 				t.Errorf("reasons are %v, want one about %s with %q", i.Validate(), tc.field, tc.text)
 			}
 			if Match(i, good).Compatible() || Match(good, i).Compatible() {
-				t.Error("it fits")
+				t.Error("Match accepted the invalid instance")
 			}
 			if bytes.Equal(i.AppendCanonical(nil), good.AppendCanonical(nil)) {
-				t.Error("its canonical bytes are those of a sound instance")
+				t.Error("the invalid and the valid instance have the same canonical bytes")
 			}
 		})
 	}
 }
 
-func TestValidateSaysWhichSideAndStops(t *testing.T) {
+func TestReasonsNameTheSideAndAreLimited(t *testing.T) {
 	i := mustInstance(t, attentionOf(4, 4, 2))
 	for n := range i.Engines {
 		i.Engines[n].Shards[0].HeadStride = 1
@@ -100,7 +100,7 @@ func TestValidateSaysWhichSideAndStops(t *testing.T) {
 	if len(d) != 2 || d[0].Decode != "1" || d[0].Prefill != "" || !strings.HasPrefix(d[0].Text, "decode: ") {
 		t.Errorf("decode is at fault, reasons are %+v", d)
 	}
-	// What a fuzzer found: many faults, and then a region that is none.
+	// An invalid region must not cause a panic after maxReasons has been reached.
 	hostile := mustInstance(t, attentionOf(4, 128, 128))
 	for n := range hostile.Engines {
 		hostile.Engines[n].Shards[0].Layers[0].Region = 9
@@ -117,9 +117,8 @@ func TestValidateSaysWhichSideAndStops(t *testing.T) {
 	}
 }
 
-// TestInterleavedTensorsAreNoOverlap: K beside V in every page, or in every token,
-// is a layout like any other; one byte less between them is not.
-func TestInterleavedTensorsAreNoOverlap(t *testing.T) {
+// K and V may be interleaved by page or by token, but an overlap of one byte is rejected.
+func TestInterleavedTensorsDoNotOverlap(t *testing.T) {
 	interleave := func(page bool, less uint64) *Instance {
 		i := mustInstance(t, attentionOf(4, 4, 2))
 		for n := range i.Engines {
@@ -150,8 +149,7 @@ func TestInterleavedTensorsAreNoOverlap(t *testing.T) {
 	}
 }
 
-// TestTensorsThatMeetInTheNextPageOverlap: the end of one tensor's page may lie
-// on the beginning of the other's next page.
+// Validation detects a page that extends into the next page of another tensor.
 func TestTensorsThatMeetInTheNextPageOverlap(t *testing.T) {
 	for _, tc := range []struct {
 		offset uint64 // of the second of two tensors with pages of 32 bytes, 128 apart

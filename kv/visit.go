@@ -43,7 +43,7 @@ func (i *Instance) eachRow(r Rank, at *Placement, visit func(Row), of func(c *Co
 		if c.Kind != Paged || len(table.Pages) == 0 {
 			continue
 		}
-		l := laneOf(pools, c, s)
+		l := rowStoreOf(pools, c, s)
 		q := uint64(c.rowTokens())
 		lo, hi := of(c)
 		lo, hi = max(lo, table.First/q), min(hi, (table.First+uint64(len(table.Pages))*l.Stripe())/q)
@@ -103,7 +103,7 @@ func (i *Instance) RequestBytes(prefix, length uint64) uint64 {
 			case c.Kind == Slot && c.needed(length):
 				count = uint64(c.slotRows())
 			case c.Kind == Paged && prefix < length:
-				l := laneOf(pools, c, s)
+				l := rowStoreOf(pools, c, s)
 				lo, hi := l.keeps(c, prefix, length)
 				count = l.mine(lo, hi).count()
 			}

@@ -5,9 +5,8 @@ import (
 	"testing"
 )
 
-// TestWarningsNameWhatCosts: what works and costs is said with both values, what
-// costs nothing is not.
-func TestWarningsNameWhatCosts(t *testing.T) {
+// Each avoidable cost gets one warning with its values. Efficient pairs get none.
+func TestWarningsNameAvoidableCosts(t *testing.T) {
 	wide := func(d *Deployment) *Deployment { // rows that are large enough
 		d.edit("k", func(c *Component) { c.HeadBytes = 512 })
 		d.edit("v", func(c *Component) { c.HeadBytes = 512 })
@@ -47,7 +46,7 @@ func TestWarningsNameWhatCosts(t *testing.T) {
 			var text strings.Builder
 			for _, r := range got {
 				if strings.Contains(text.String(), r.Text) {
-					t.Errorf("said twice: %s", r.Text)
+					t.Errorf("duplicate warning: %s", r.Text)
 				}
 				text.WriteString(r.Text + "\n")
 				if r.Field == "" || r.Prefill == "" {
@@ -63,7 +62,7 @@ func TestWarningsNameWhatCosts(t *testing.T) {
 				}
 			}
 			if !f.Compatible() {
-				t.Errorf("warnings are no reasons: %v", f.Reasons())
+				t.Errorf("got incompatible deployments, want only warnings: %v", f.Reasons())
 			}
 		})
 	}

@@ -1,6 +1,6 @@
-// Package hostmem tells how much memory a process can still take, before the
-// kernel kills it: of the machine, and of every cgroup that it is in. Containers,
-// systemd and Slurm set their limits on cgroups, often on one further up.
+// Package hostmem reports how much more memory a process can allocate before the kernel kills it. It
+// considers the machine and every enclosing cgroup, because containers, systemd and Slurm often set their
+// limit on an ancestor.
 package hostmem
 
 import (
@@ -13,21 +13,20 @@ import (
 	"strings"
 )
 
-// Host is the file system that has /proc and /sys. Tests give another one.
+// Host is the file system that contains /proc and /sys. Tests use a fake.
 var Host = os.DirFS("/")
 
 // Limit is the memory limit of a cgroup.
 type Limit struct {
-	File  string // that has it, such as /sys/fs/cgroup/memory.max
+	File  string // the file that sets the limit, such as /sys/fs/cgroup/memory.max
 	Bytes uint64
-	Used  uint64 // without the file cache, which the kernel gives back
+	Used  uint64 // excludes the file cache, which the kernel can reclaim
 }
 
-// Free returns how much more the cgroup may take.
+// Free returns how many more bytes the cgroup may allocate.
 func (l Limit) Free() uint64 { return l.Bytes - min(l.Used, l.Bytes) }
 
-// Free returns what a process can take now: of the machine, or of the cgroup with
-// the least.
+// Free returns the bytes available to this process: the minimum over the machine and all cgroups.
 func Free(host fs.FS) (uint64, error) {
 	free, err := machine(host, "MemAvailable")
 	if err != nil {
@@ -39,9 +38,8 @@ func Free(host fs.FS) (uint64, error) {
 	return free, nil
 }
 
-// Fits returns an error if a process that takes so many bytes more is killed for
-// it. Of the machine it compares the total: what is available there is an
-// estimate, which some file systems make too small.
+// Fits returns an error if allocating the given bytes would get the process killed. For the machine it
+// checks MemTotal, because MemAvailable is an estimate that is too low with some file systems.
 func Fits(host fs.FS, bytes uint64) error {
 	for _, l := range Limits(host) {
 		if bytes > l.Free() {
@@ -57,7 +55,7 @@ func Fits(host fs.FS, bytes uint64) error {
 
 func gib(bytes uint64) string { return fmt.Sprintf("%.2f GiB", float64(bytes)/(1<<30)) }
 
-// machine reads one number of /proc/meminfo.
+// machine returns one field of /proc/meminfo, in bytes.
 func machine(host fs.FS, name string) (uint64, error) {
 	text, err := fs.ReadFile(host, "proc/meminfo")
 	if err != nil {
@@ -75,10 +73,10 @@ func machine(host fs.FS, name string) (uint64, error) {
 	return 0, errors.New("/proc/meminfo: " + name + " is missing")
 }
 
-// version is how one version of cgroups names its files.
+// version holds the file names of one cgroup version.
 type version struct {
 	limit, used string
-	cache       []string // fields of memory.stat that the kernel gives back
+	cache       []string // fields of memory.stat that count reclaimable memory
 }
 
 var (
@@ -86,10 +84,9 @@ var (
 	v2 = version{"memory.max", "memory.current", []string{"active_file", "inactive_file", "slab_reclaimable"}}
 )
 
-// Limits returns the limits of the cgroup that this process is in, and of those
-// above it. A cgroup without a limit is left out.
+// Limits returns the limits of this process's cgroup and its ancestors. It omits cgroups without a limit.
 func Limits(host fs.FS) []Limit {
-	cgroups, _ := fs.ReadFile(host, "proc/self/cgroup") // without it there are none
+	cgroups, _ := fs.ReadFile(host, "proc/self/cgroup") // a missing file means no cgroups
 	mounts, _ := fs.ReadFile(host, "proc/self/mountinfo")
 	var all []Limit
 	for _, p := range places(string(cgroups), string(mounts)) {
@@ -105,17 +102,16 @@ func Limits(host fs.FS) []Limit {
 	return all
 }
 
-// place is the directory of a cgroup, and the highest one above it that can be seen.
+// place holds the directories of a cgroup and of its highest visible ancestor.
 type place struct {
 	version  version
 	dir, top string
 }
 
-// places returns where the memory limits of a process are, by its lines of
-// /proc/self/cgroup and of /proc/self/mountinfo. Machines that have both versions of
-// cgroups have memory in one of them.
+// places finds a process's cgroup directories, given the contents of /proc/self/cgroup and
+// /proc/self/mountinfo. If both cgroup versions are mounted, only one controls memory.
 func places(cgroups, mounts string) []place {
-	in := map[bool]string{} // v2 or not -> the process's cgroup
+	in := map[bool]string{} // the process's cgroup; the key is true for version 2
 	for line := range strings.Lines(cgroups) {
 		f := strings.SplitN(strings.TrimSpace(line), ":", 3)
 		if len(f) != 3 {
@@ -148,8 +144,8 @@ func places(cgroups, mounts string) []place {
 			continue
 		}
 		p.dir = top
-		// A container may see its own cgroup alone: as the root of the mount, and under
-		// a path of the machine.
+		// A container may mount only its own cgroup, while /proc/self/cgroup shows the host's path. Strip
+		// the mount's root from that path.
 		if below, ok := strings.CutPrefix(group, strings.TrimSuffix(root, "/")); ok && !strings.Contains(group, "..") {
 			p.dir = path.Join(top, below)
 		}
@@ -161,14 +157,14 @@ func places(cgroups, mounts string) []place {
 func readLimit(host fs.FS, v version, dir string) (Limit, bool) {
 	file := path.Join(dir, v.limit)
 	limit, err := readNumber(host, file)
-	if err != nil || limit >= 1<<62 { // "max", or what version 1 has for it
+	if err != nil || limit >= 1<<62 { // unlimited: "max" in version 2, a huge number in version 1
 		return Limit{}, false
 	}
 	used, err := readNumber(host, path.Join(dir, v.used))
 	if err != nil {
 		return Limit{}, false
 	}
-	stat, _ := fs.ReadFile(host, strings.TrimPrefix(path.Join(dir, "memory.stat"), "/")) // else nothing is given back
+	stat, _ := fs.ReadFile(host, strings.TrimPrefix(path.Join(dir, "memory.stat"), "/")) // if missing, nothing counts as reclaimable
 	for line := range strings.Lines(string(stat)) {
 		name, text, _ := strings.Cut(strings.TrimSpace(line), " ")
 		for _, c := range v.cache {

@@ -9,7 +9,7 @@ import (
 
 const g = 1 << 30
 
-// host makes a machine of 64 GiB, 48 of them available. files are pairs of a name and a text.
+// host returns a fake machine with 64 GiB, of which 48 are available. files alternates names and contents.
 func host(cgroup, mount string, files ...string) fstest.MapFS {
 	f := fstest.MapFS{
 		"proc/meminfo":        {Data: []byte("MemTotal:       67108864 kB\nMemFree:  1 kB\nMemAvailable:   50331648 kB\n")},
@@ -22,7 +22,7 @@ func host(cgroup, mount string, files ...string) fstest.MapFS {
 	return f
 }
 
-func TestTheLeastLimitIsFoundWhereverItIsSet(t *testing.T) {
+func TestTheTightestCgroupLimitIsFound(t *testing.T) {
 	size := func(n uint64) string { return fmt.Sprint(n * g) }
 	const v2mount = "30 23 0:26 / /sys/fs/cgroup rw,nosuid - cgroup2 cgroup2 rw,nsdelegate\n"
 	const v1mount = "36 32 0:33 / /sys/fs/cgroup/memory rw,relatime - cgroup cgroup rw,memory\n" +
@@ -30,7 +30,7 @@ func TestTheLeastLimitIsFoundWhereverItIsSet(t *testing.T) {
 	for name, c := range map[string]struct {
 		host fstest.MapFS
 		free uint64
-		file string // that has the least; "": nothing is limited
+		file string // the file with the tightest limit; "" if there is no limit
 	}{
 		"no cgroups": {host("", ""), 48 * g, ""},
 		"a container, version 2": {
@@ -71,7 +71,7 @@ func TestTheLeastLimitIsFoundWhereverItIsSet(t *testing.T) {
 			continue
 		}
 		if err := Fits(c.host, c.free); err != nil {
-			t.Errorf("%s: what is free does not fit: %v", name, err)
+			t.Errorf("%s: Fits rejects the free amount: %v", name, err)
 		}
 		if err := Fits(c.host, c.free+1); err == nil || !strings.Contains(err.Error(), c.file) {
 			t.Errorf("%s: a byte more than is free: got %v, want an error with %s", name, err, c.file)
@@ -94,7 +94,7 @@ func TestTheErrorHasBothNumbers(t *testing.T) {
 	}
 }
 
-func TestAMachineWithoutNumbersIsAnError(t *testing.T) {
+func TestMalformedMeminfoIsAnError(t *testing.T) {
 	for text, want := range map[string]string{"MemFree: 1 kB\n": "MemAvailable is missing", "MemAvailable: x kB\n": `MemAvailable is "x kB"`} {
 		h := fstest.MapFS{"proc/meminfo": {Data: []byte(text)}}
 		if _, err := Free(h); err == nil || !strings.Contains(err.Error(), want) {

@@ -1,5 +1,5 @@
-// Package textfile reads text files as people, Windows and spreadsheets save
-// them. Callers get UTF-8 without a byte-order mark, and lines that end in \n.
+// Package textfile reads text in any Unicode encoding and with any line endings. Callers get UTF-8 without a
+// byte-order mark, and lines that end in \n.
 package textfile
 
 import (
@@ -21,8 +21,8 @@ func Decode(file []byte) ([]byte, error) {
 	return io.ReadAll(NewReader(bytes.NewReader(file)))
 }
 
-// NewReader returns the text of the file r. It reads r in pieces, and at most
-// some kilobytes ahead. An error of the text names the line.
+// NewReader returns a reader of the decoded text of r. It reads at most a few kilobytes ahead. Encoding
+// errors include the line number.
 func NewReader(r io.Reader) io.Reader {
 	return &reader{file: bufio.NewReader(r), line: 1}
 }
@@ -31,7 +31,7 @@ type reader struct {
 	file *bufio.Reader
 	text io.Reader // the decoded file; nil before the first Read
 	line int       // of the next byte
-	cr   bool      // the last byte was a CR, so that an LF belongs to it
+	cr   bool      // the last byte was a CR, so a following LF is dropped
 }
 
 func (r *reader) Read(p []byte) (int, error) {
@@ -62,8 +62,7 @@ func (r *reader) Read(p []byte) (int, error) {
 	}
 }
 
-// endLines makes every CR LF and every other CR an LF, in place. It returns how
-// many bytes are left.
+// endLines converts CR LF and lone CR to LF, in place. It returns the new length.
 func (r *reader) endLines(p []byte) int {
 	n := 0
 	for _, b := range p {
@@ -83,8 +82,7 @@ func (r *reader) endLines(p []byte) int {
 	return n
 }
 
-// headBytes is what detect looks at: the longest byte-order mark, and the longest
-// sign of a file that is no text.
+// headBytes is how many bytes detect needs. It covers every byte-order mark and every signature in notText.
 const headBytes = 8
 
 var (
@@ -94,7 +92,7 @@ var (
 	utf32BE = utf32.UTF32(utf32.BigEndian, utf32.IgnoreBOM)
 )
 
-// notText lists how files begin that people take for text, and what to do.
+// notText lists the signatures of binary formats that users mistake for text, with advice.
 var notText = []struct{ head, advice string }{
 	{"PK\x03\x04", "the file is a ZIP archive or a spreadsheet (.xlsx, .ods), want text: unpack it, or save the sheet as CSV"},
 	{"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1", "the file is a spreadsheet or document of old Office versions (.xls, .doc), want text: save it as CSV or as plain text"},
@@ -104,8 +102,8 @@ var notText = []struct{ head, advice string }{
 }
 
 // detect returns the length of the byte-order mark, and the decoder of the rest.
-// Without a mark, zero bytes beside the first character tell the encoding, by the
-// rule that YAML has (section 5.2): text contains no character 0.
+// Without a mark, the zero bytes in the first character reveal the encoding, as in section 5.2 of the YAML
+// specification.
 func detect(head []byte) (mark int, decoder transform.Transformer, err error) {
 	h := string(head)
 	for _, n := range notText {
@@ -118,7 +116,7 @@ func detect(head []byte) (mark int, decoder transform.Transformer, err error) {
 		zeros += map[bool]string{true: "0", false: "x"}[b == 0]
 	}
 	switch {
-	case strings.HasPrefix(h, "\xff\xfe\x00\x00"): // before UTF-16, whose mark is a part of it
+	case strings.HasPrefix(h, "\xff\xfe\x00\x00"): // check before UTF-16, whose mark is a prefix of this one
 		return 4, utf32LE.NewDecoder(), nil
 	case strings.HasPrefix(h, "\x00\x00\xfe\xff"):
 		return 4, utf32BE.NewDecoder(), nil
@@ -140,7 +138,7 @@ func detect(head []byte) (mark int, decoder transform.Transformer, err error) {
 	return 0, utf8{}, nil
 }
 
-// notUTF8 is the first byte that is no part of a character.
+// notUTF8 is an error that holds the first invalid byte.
 type notUTF8 byte
 
 func (b notUTF8) Error() string {
@@ -148,7 +146,7 @@ func (b notUTF8) Error() string {
 		"save it as UTF-8, or convert it with iconv -f WINDOWS-1252 -t UTF-8", byte(b))
 }
 
-// utf8 copies UTF-8, and stops at a byte that is none.
+// utf8 copies valid UTF-8, and stops at the first invalid byte.
 type utf8 struct{ transform.NopResetter }
 
 func (utf8) Transform(dst, src []byte, atEOF bool) (int, int, error) {

@@ -118,7 +118,7 @@ func TestEveryFormOfAMooncakeTraceReadsTheSame(t *testing.T) {
 	}
 }
 
-func TestWhatATraceLeavesOpenIsRefusedWithTheWayOut(t *testing.T) {
+func TestAmbiguousTracesAreRejectedWithAdvice(t *testing.T) {
 	azure := func(oldnew ...string) string { return rewrite(t, azureSample, oldnew...) }
 	mooncake := func(oldnew ...string) string { return rewrite(t, mooncakeSample, oldnew...) }
 	for text, want := range map[string]string{

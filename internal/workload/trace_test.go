@@ -176,7 +176,7 @@ func TestTheFiguresInTheCodeAreThoseOfThePublishedTrace(t *testing.T) {
 	}
 }
 
-func TestTheMadeWorkloadHasTheFiguresOfThePublishedTrace(t *testing.T) {
+func TestTheGeneratedWorkloadMatchesThePublishedTrace(t *testing.T) {
 	f := figuresOf(take(t, newGenerator(3), 50_000))
 	near(t, "mean", f.mean, 12035, 0.04)
 	near(t, "median", float64(f.lengths[len(f.lengths)/2]), 6909, 0.04)
@@ -194,7 +194,7 @@ func TestTheSameSeedMakesTheSameWorkload(t *testing.T) {
 	}
 }
 
-func TestScalingKeepsARequestARequest(t *testing.T) {
+func TestAScaledRequestStaysValid(t *testing.T) {
 	for _, c := range []struct {
 		in    Request
 		scale float64

@@ -27,8 +27,8 @@ slots: 3
 layout: page,layer,row,head
 `
 
-// ofReadme is the file that the README shows.
-const ofReadme = `model:
+// minimal is a typical file with only keys and values.
+const minimal = `model:
   id: my-model
   components:
     - {name: k, kind: paged, layers: 32, heads: 8, head_bytes: 256, dtype: bf16}
@@ -41,7 +41,7 @@ layout: nhd
 
 // deploymentSeeds returns valid and invalid files for the seed corpus.
 func deploymentSeeds() []string {
-	seeds := []string{sound1, asJSON, ofReadme, everything}
+	seeds := []string{validFile, asJSON, minimal, everything}
 	for _, change := range [][2]string{
 		{"cp_split: pages", "cp_split: tokens"}, {"cp_split: pages", "cp_split: copies"}, {"cp_split: pages", "cp_split: none"},
 		{"dp_attention: true", "dp_attention: 1"}, {"dp: 2, cp", "dp: 3, cp"},
@@ -82,12 +82,12 @@ func FuzzDeployment(f *testing.F) {
 	for _, s := range []string{"\x94", "PK\x03\x04", "%PDF-1.7", "model:\n\tid: m\n  revision: r\n"} { // not deployments at all
 		f.Add([]byte(s))
 	}
-	for _, text := range []string{ofReadme, everything} {
+	for _, text := range []string{minimal, everything} {
 		if _, err := Parse("what the fuzzer begins with", []byte(text)); err != nil {
 			f.Fatal(err)
 		}
 	}
-	plain, err := Parse("plain", []byte(sound1))
+	plain, err := Parse("plain", []byte(validFile))
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -114,7 +114,7 @@ func FuzzDeployment(f *testing.F) {
 		}
 		for _, r := range append(append(reasons, self.Reasons()...), other.Reasons()...) {
 			if r.Field == "" || r.Text == "" {
-				t.Fatalf("a reason that says nothing: %+v", r)
+				t.Fatalf("a reason lacks its field or text: %+v", r)
 			}
 		}
 		kv.MatchDeployments(plain, d, 4, 4).Warnings()
@@ -152,7 +152,7 @@ func tooMany(d *kv.Deployment) bool {
 	return false
 }
 
-const sound1 = `model:
+const validFile = `model:
   id: m
   revision: "1"
   components:
@@ -164,14 +164,14 @@ page_tokens: 4
 layout: nhd
 `
 
-func replace(old, with string) string { return strings.Replace(sound1, old, with, 1) }
+func replace(old, with string) string { return strings.Replace(validFile, old, with, 1) }
 
 const asJSON = "{\"model\":{\"id\":\"m\",\"revision\":\"1\",\"components\":[\n\t{\"name\":\"k\",\"kind\":\"paged\",\"layers\":4,\"heads\":4,\"head_bytes\":8,\"dtype\":\"bf16\"},\n" +
 	"\t{\"name\":\"v\",\"kind\":\"paged\",\"layers\":\"0-3\",\"heads\":4,\"head_bytes\":4,\"dtype\":\"bf16\"}]},\n" +
 	"\t\"parallel\":{\"tp\":1,\"pp\":1,\"dp\":2},\n\t\"page_tokens\":8,\"layout\":\"hnd\"}\n"
 
 func FuzzDeploymentFile(f *testing.F) {
-	f.Add([]byte(sound1))
+	f.Add([]byte(validFile))
 	f.Add([]byte(asJSON))
 	f.Add([]byte(replace("[1, 3]", "&a [*a, 1]")))
 	f.Fuzz(func(t *testing.T, text []byte) {

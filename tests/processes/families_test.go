@@ -26,8 +26,8 @@ func TestNodesWithoutACommonIPVersionAreNamed(t *testing.T) {
 		t.Error(err)
 	}
 	// Each log names both addresses.
-	awaitLog(t, a.log, "no way to the address", s.addresses[0]+":7946", "[fd00:232::3]:7946")
-	awaitLog(t, c.log, "no way to the address", s.addresses[0]+":7946", "[fd00:232::3]:7946")
+	awaitLog(t, a.log, "no route to the address", s.addresses[0]+":7946", "[fd00:232::3]:7946")
+	awaitLog(t, c.log, "no route to the address", s.addresses[0]+":7946", "[fd00:232::3]:7946")
 	if up := append(a.log.lines("member up", `"c#`), c.log.lines("member up", `"a#`)...); len(up) != 0 {
 		t.Errorf("a node that cannot be reached is a member: %s", up)
 	}

@@ -20,22 +20,22 @@ func TestMedian(t *testing.T) {
 
 // Each subject is warmed up once. The order then reverses after each round.
 func TestSubjectsTakeTurns(t *testing.T) {
-	said := ""
+	order := ""
 	var all []*subject
 	for _, name := range []string{"a", "b", "c"} {
 		all = append(all, &subject{name: name, pass: 7, run: func(_ context.Context, d time.Duration, least int) (Rate, error) {
 			if warm := d == 0; warm != (least == 7) {
 				t.Errorf("%s: %v, at least %d", name, d, least)
 			}
-			said += name
+			order += name
 			return Rate{Bytes: 1, Elapsed: 1}, nil
 		}})
 	}
 	if err := takeTurns(t.Context(), all, 2, time.Second); err != nil {
 		t.Fatal(err)
 	}
-	if said != "abcabccba" || len(all[0].rates) != 2 {
-		t.Errorf("order is %s, %d rates; want abcabccba and 2", said, len(all[0].rates))
+	if order != "abcabccba" || len(all[0].rates) != 2 {
+		t.Errorf("order is %s, %d rates; want abcabccba and 2", order, len(all[0].rates))
 	}
 	all[1].run = func(context.Context, time.Duration, int) (Rate, error) { return Rate{}, errors.ErrUnsupported }
 	if err := takeTurns(t.Context(), all, 2, time.Second); !errors.Is(err, errors.ErrUnsupported) {

@@ -20,7 +20,7 @@ func TestLayoutsWriteEachRowOnce(t *testing.T) {
 		take := func(memory []bool, at uint64) {
 			for i := range spec.Block {
 				if memory[at+i] {
-					t.Fatalf("%s: byte %d is of two rows", rows, at+i)
+					t.Fatalf("%s: byte %d belongs to two rows", rows, at+i)
 				}
 				memory[at+i] = true
 			}
@@ -58,7 +58,7 @@ func TestLayoutsWriteEachRowOnce(t *testing.T) {
 	}
 }
 
-func TestSpecsThatCannotBe(t *testing.T) {
+func TestInvalidSpecsAreRejected(t *testing.T) {
 	good := Spec{Rows: Strided, Block: 2 << 10, Batch: 64, Pool: 1 << 20}
 	if err := good.check(); err != nil {
 		t.Fatal(err)

@@ -50,7 +50,7 @@ func TestPagesTogetherAreOneRun(t *testing.T) {
 	}
 }
 
-func TestWriteOutIsThePlan(t *testing.T) {
+func TestWriteOutExpandsEveryRow(t *testing.T) {
 	c := kv.Copy{
 		Source: kv.Place{Offset: 1000, UnitStride: 100, Stride: [2]uint64{50, 7}}, Target: kv.Place{Offset: 5, UnitStride: 200, Stride: [2]uint64{20, 9}},
 		Bytes: 3, Count: [2]uint32{2, 2}, Runs: []kv.PairRun{{Source: 4, Target: 9, Count: 2, SourceStep: 2, TargetStep: 1}},

@@ -7,11 +7,10 @@ import (
 	"pgregory.net/rapid"
 )
 
-// A world is two instances with real bytes, and the slow model of what a row of
-// their cache holds. The tests move bytes by the plan and compare with a loop over
-// (component, layer, head, row).
+// This file holds the reference loop: a slow, simple loop over (component, layer, head, row). Tests move
+// real bytes with a plan, and compare the result with this loop.
 
-// cell returns what one byte of a row holds: a function of where it is logically.
+// cell returns the expected value of byte n of a row, a hash of its logical position.
 func cell(component string, layer, head int, token uint64, n int) byte {
 	h := uint64(14695981039346656037)
 	mix := func(v uint64) { h = (h ^ v) * 1099511628211 }
@@ -22,12 +21,12 @@ func cell(component string, layer, head int, token uint64, n int) byte {
 	mix(uint64(head) + 1)
 	mix(token + 1)
 	mix(uint64(n) + 1)
-	// A small difference is within a few low bits yet: spread it over the byte.
+	// Similar inputs differ only in a few bits so far. Mix those into the top byte.
 	h = (h ^ h>>32) * 0x9e3779b97f4a7c15
 	return byte(h >> 56)
 }
 
-// memory is the regions of one engine.
+// memory holds the regions of one engine.
 type memory [][]byte
 
 func newMemory(e *Engine, fill byte) memory {
@@ -38,14 +37,13 @@ func newMemory(e *Engine, fill byte) memory {
 	return m
 }
 
-// owner returns the CP rank that keeps a row of a request of so many tokens, the slow way; -1:
-// all do.
+// owner returns the CP rank that keeps a row, or -1 if all ranks do. tokens is the request's length.
 func (i *Instance) owner(row uint64, rowTokens, page uint32, tokens uint64) int {
 	switch {
 	case i.Split.Turn() > 0:
 		return int(row / uint64(i.Split.Turn()) % uint64(i.CP))
 	case i.Split == PageRanges:
-		// Pages are dealt out one by one, in order, until each rank has its number.
+		// Each rank takes its share of consecutive pages.
 		all := int((tokens + uint64(page) - 1) / uint64(page))
 		at := int(row * uint64(rowTokens) / uint64(page))
 		for c := range i.CP {
@@ -72,8 +70,7 @@ func (i *Instance) floor(token uint64, page uint32) uint64 {
 	return token / stripe * stripe
 }
 
-// rows visits every row of a request that an engine keeps from token `from` on (a
-// window starts later), the slow way.
+// rows is the reference loop. It visits every row that an engine keeps for the tokens [from, to).
 func (i *Instance) rows(e *Engine, at *Placement, from, to uint64, visit func(c *Component, layer, head int, row uint64, region uint32, at uint64)) {
 	for n := range e.Shards {
 		s := &e.Shards[n]
@@ -125,25 +122,25 @@ func (i *Instance) rows(e *Engine, at *Placement, from, to uint64, visit func(c 
 	}
 }
 
-// place draws where a rank keeps a request: pages shuffled, or in some order.
-func (i *Instance) place(t *rapid.T, who string, r Rank, prefix, length uint64) Placement {
+// place generates a rank's placement, with ascending, descending or shuffled pages.
+func (i *Instance) place(t *rapid.T, side string, r Rank, prefix, length uint64) Placement {
 	var p Placement
 	for _, pool := range i.Pools(r) {
 		first, n := pool.Need(prefix, length)
 		all := countTo(int(pool.Pages))
-		switch rapid.IntRange(0, 3).Draw(t, who+" order of pages") {
+		switch rapid.IntRange(0, 3).Draw(t, side+" order of pages") {
 		case 0:
 			slices.Reverse(all)
 		case 1:
 		default:
-			all = rapid.Permutation(all).Draw(t, who+" pages")
+			all = rapid.Permutation(all).Draw(t, side+" pages")
 		}
 		p.Tables = append(p.Tables, PoolTable{pool.Window, PageTable{first, all[:n]}})
 	}
 	if slots, has := i.Slots(r); has {
-		p.Slot = rapid.Uint32Range(0, slots-1).Draw(t, who+" slot")
+		p.Slot = rapid.Uint32Range(0, slots-1).Draw(t, side+" slot")
 	}
-	p.MetaRow = rapid.Uint32Range(0, 3).Draw(t, who+" metadata row")
+	p.MetaRow = rapid.Uint32Range(0, 3).Draw(t, side+" metadata row")
 	return p
 }
 
@@ -176,7 +173,7 @@ func (r *Range) expand(visit func(at uint64)) {
 	}
 }
 
-// nests checks the promise of a range that a provider builds on.
+// nests checks that each stride covers the inner dimensions. Providers rely on this.
 func (r *Range) nests() error {
 	in := r.Bytes
 	for n := 1; n >= 0; n-- {

@@ -6,16 +6,12 @@ import (
 	"testing"
 )
 
-// There is a test here for each direction in which a byte can go to the wrong
-// place by one: heads, layers, pages, padding, sections, windows, row groups, page
-// ranges, turns, prefixes, slots. Each is small, without chance, and named for its
-// direction. It moves memory by Pair.Copies, where each byte has a number of its own,
-// and compares with the slow loop of the property test. Where a rank keeps a request,
-// and what it has of the model, is written down or found the slow way too, so that
-// nothing is right only by its own measure. An error of one that is put into the
-// product in a direction has to fail its test: that is how they were tried.
+// This file has a small, deterministic test for each dimension in which an off-by-one error can misplace a
+// byte: heads, layers, pages, padding, sections, windows, row groups, page ranges, turns, prefixes and
+// slots. The tests label every byte, apply Pair.Copies and compare the result with the reference loop.
+// Expected placements and shards are literals or are computed independently of the code under test.
 
-// gaps lays an instance out anew, with everything so many times as far apart.
+// gaps multiplies all strides and offsets of an instance by times.
 func gaps(i *Instance, times uint64) *Instance {
 	for n := range i.Engines {
 		e := &i.Engines[n]
@@ -32,7 +28,7 @@ func gaps(i *Instance, times uint64) *Instance {
 	return i
 }
 
-// with returns a copy of the deployment that is changed.
+// with returns a modified copy of the deployment.
 func (d *Deployment) with(change func(d *Deployment)) *Deployment {
 	of := *d
 	of.Model.Components = slices.Clone(d.Model.Components)
@@ -52,8 +48,8 @@ func (d *Deployment) withSplit(cp int, s Split) *Deployment {
 	return d.with(func(d *Deployment) { d.CP, d.Split = cp, s })
 }
 
-// declared returns a deployment of components that are declared as they come: in bytes, on layers
-// 0 and 1 if they name none.
+// declared returns a deployment of the given components, with dtype uint8. By default a component is paged
+// and is on layers 0 and 1.
 func declared(tp int, page uint32, cs ...Component) *Deployment {
 	d := &Deployment{Model: Model{ID: "m"}, TP: tp, PP: 1, DP: 1, PageTokens: page, Layout: NHD}
 	for _, c := range cs {
@@ -97,7 +93,7 @@ func TestHeadsGoToTheirPlace(t *testing.T) {
 			for _, orders := range [][2]Layout{{NHD, NHD}, {NHD, HND}, {HND, NHD}, {HND, HND}} {
 				r := trip{prefill: p.withOrder(orders[0]), decode: d.withOrder(orders[1]), prefix: 3, length: 18, ends: []uint64{7}}
 				r.arrives(t)
-				// And with a gap behind each head, so that nothing makes rows longer.
+				// Repeat with a gap after each head, so that no rows can be merged.
 				arrivesBetween(t, r, gaps(laidOut(t, r.prefill, r.length), 3), gaps(laidOut(t, r.decode, r.length), 2))
 			}
 		})
@@ -152,8 +148,7 @@ func TestPagesGoToTheirPlace(t *testing.T) {
 	}
 }
 
-// TestPrefixStaysAsItIs: of the tokens that decode holds nothing is written, also
-// within a page, whatever the chunks are.
+// Tokens that decode already holds are never written, even if the prefix ends inside a page.
 func TestPrefixStaysAsItIs(t *testing.T) {
 	for prefix := range uint64(18) {
 		for _, pages := range [][2]uint32{{4, 4}, {4, 6}, {8, 2}} {
@@ -164,7 +159,7 @@ func TestPrefixStaysAsItIs(t *testing.T) {
 	}
 }
 
-// TestPaddedPagesGoToTheirPlace: a page may be longer than its rows.
+// A page may be longer than its rows.
 func TestPaddedPagesGoToTheirPlace(t *testing.T) {
 	for _, align := range [][2]uint64{{0, 7}, {16, 0}, {16, 24}, {1, 64}} {
 		padded := func(align uint64) *Deployment {
@@ -180,8 +175,7 @@ func TestPaddedPagesGoToTheirPlace(t *testing.T) {
 	}
 }
 
-// TestSectionsGoToTheirPlace: components that lie side by side in one tensor are
-// cut by heads each by itself, wherever the sections stand.
+// Components that share a tensor are each divided by their own heads, in any layout.
 func TestSectionsGoToTheirPlace(t *testing.T) {
 	sections := func(tp int, order Layout, tensors ...string) *Deployment {
 		return declared(tp, 4,
@@ -204,8 +198,7 @@ func TestSectionsGoToTheirPlace(t *testing.T) {
 	}
 }
 
-// TestSectionsLieInOrder: the first component of a tensor stands first, the next
-// where it ends.
+// The components of a tensor are adjacent, in the order of their declaration.
 func TestSectionsLieInOrder(t *testing.T) {
 	d := declared(2, 4,
 		Component{Name: "x", Kind: Slot, Heads: 8, HeadBytes: 1, SlotRows: 3, Tensor: "conv", Layers: []int{0}},
@@ -234,13 +227,12 @@ func TestStateGoesToItsSlot(t *testing.T) {
 	}
 }
 
-// windowOf returns k of all tokens and swa of a window.
+// windowOf returns a deployment in which k keeps all tokens and swa keeps a window.
 func windowOf(tp int, page uint32, window uint64) *Deployment {
 	return declared(tp, page, Component{Name: "k", Heads: 2, HeadBytes: 2}, Component{Name: "swa", Heads: 2, HeadBytes: 3, Window: window})
 }
 
-// TestWindowsBeginAtAPage: the pool of a window has the pages from that in which
-// its first token is, or the first that is wanted.
+// A windowed pool starts at the page that contains token max(prefix, length - window).
 func TestWindowsBeginAtAPage(t *testing.T) {
 	for _, tc := range []struct {
 		page           uint32
@@ -275,9 +267,8 @@ func TestWindowsBeginAtAPage(t *testing.T) {
 	}
 }
 
-// TestRowGroupsAreSentWhenComplete: a row of several tokens goes with the chunk
-// that has its last, and the state of the group that is open goes at the end if
-// there is one.
+// A multi-token row is sent with the chunk that has its last token. The state of an incomplete group is sent
+// with the last chunk.
 func TestRowGroupsAreSentWhenComplete(t *testing.T) {
 	grouped := func(q, page uint32) *Deployment {
 		return declared(1, page, Component{Name: "latent", Heads: 1, HeadBytes: 2},
@@ -299,7 +290,7 @@ func TestRowGroupsAreSentWhenComplete(t *testing.T) {
 				open                        bool
 			}{
 				{0, uint64(q) - 1, 0, 0, true}, {0, uint64(q), 0, 1, false}, {0, uint64(q) + 1, 0, 1, true}, {0, 3 * uint64(q), 0, 3, false},
-				{1, 2 * uint64(q), 0, 2, false}, // a row is wanted whole if one of its tokens is
+				{1, 2 * uint64(q), 0, 2, false}, // the whole row is sent if any of its tokens is needed
 				{uint64(q), 2*uint64(q) + 1, 1, 1, true}, {uint64(q) + 1, 2 * uint64(q), 1, 1, false},
 			} {
 				p, err := fit.Pair(Route{}, Rank{}, Rank{}, tc.prefix, tc.length)
@@ -322,8 +313,7 @@ func TestRowGroupsAreSentWhenComplete(t *testing.T) {
 	}
 }
 
-// TestPageRangesMeet: the pages of a request are cut over the CP ranks, the earlier
-// ranks take the rest, and what they send meets without a gap.
+// The CP ranks' page ranges cover a request without gaps. The earlier ranks take the remainder.
 func TestPageRangesMeet(t *testing.T) {
 	for _, tc := range []struct {
 		cp, length int
@@ -359,7 +349,7 @@ func TestPageRangesMeet(t *testing.T) {
 	}
 }
 
-// TestInterleavedRowsGoToTheirRank: row r is rank r mod n's, as its row r div n.
+// With n ranks, rank r mod n stores row r at index r / n.
 func TestInterleavedRowsGoToTheirRank(t *testing.T) {
 	for _, sizes := range [][2]int{{1, 2}, {1, 3}, {2, 2}, {2, 3}, {4, 2}, {3, 1}} {
 		for _, pages := range [][2]uint32{{4, 4}, {2, 8}, {16, 3}} {

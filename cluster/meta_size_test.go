@@ -6,10 +6,9 @@ import (
 	"testing"
 )
 
-// Gossip has where a node's actors are, and no word on its engines: however many a node
-// has, its metadata has one size. With the longest of everything it fits, and what does not
-// is refused by Start, with both numbers.
-func TestFieldB45MetadataIsAPointerAndFits(t *testing.T) {
+// The metadata of a node without engines fits even if every field has its maximum length. Start rejects a
+// longer field, and reports both its length and the limit.
+func TestStartAcceptsOnlyMetadataThatFits(t *testing.T) {
 	config := Config{
 		Name: strings.Repeat("n", NameMax), Label: strings.Repeat("l", NameMax),
 		Address: strings.Repeat("h", addressMax-5) + ":8090", Bind: "127.0.0.1:0",
