@@ -188,7 +188,7 @@ func (entry *engineEntry) dropNext(stopped messages.Engine) {
 		if m.Engine != stopped {
 			return false
 		}
-		m.Reply(nil, fmt.Errorf("engine %s was stopped while it waited for the end of %s", stopped, entry.engine))
+		m.Reply(nil, fmt.Errorf("engine %s was stopped while it waited for %s to stop", stopped, entry.engine))
 		return true
 	})
 }

@@ -11,7 +11,7 @@ import (
 
 // An engine that is stopped while it waits for its rank is never spawned. Its memory may already be
 // unmapped, and no further StopEngine would arrive.
-func TestAnEngineThatIsStoppedBeforeItBeginsNeverDoes(t *testing.T) {
+func TestAnEngineStoppedWhileWaitingIsNeverSpawned(t *testing.T) {
 	env, _ := newEnv()
 	defer env.System.Shutdown()
 	ends := make(chan *actors.EndOwner, 1)
@@ -54,10 +54,10 @@ func TestAnEngineThatIsStoppedBeforeItBeginsNeverDoes(t *testing.T) {
 	end.Done(0)
 	<-stopped
 	if err := <-second; err == nil {
-		t.Error("the engine that was stopped got its place")
+		t.Error("the stopped engine was spawned")
 	}
 	if err := <-third; err != nil {
-		t.Errorf("the engine after it: %v", err)
+		t.Errorf("the next engine: %v", err)
 	}
 	if first, next := <-begun, <-begun; first != 1 || next != 3 {
 		t.Errorf("engines %d and %d began, want 1 and 3", first, next)
@@ -65,7 +65,7 @@ func TestAnEngineThatIsStoppedBeforeItBeginsNeverDoes(t *testing.T) {
 }
 
 // An engine that attaches again waits until the actor of its previous attachment has stopped.
-func TestAnEngineWaitsForTheEndOfTheOneBefore(t *testing.T) {
+func TestAnEngineWaitsForItsPredecessorToStop(t *testing.T) {
 	env, _ := newEnv()
 	defer env.System.Shutdown()
 	transport := env.System.Root.Spawn(actor.PropsFromFunc(func(c actor.Context) {

@@ -53,22 +53,22 @@ func (t *trail) want(tb testing.TB, want ...string) {
 // settle advances virtual time until the dead-letter throttle expires.
 func settle() { time.Sleep(2 * time.Second) }
 
-// child records the type of each message. It panics on a message of the same type as its field at.
+// child records the type of each message. It panics on a message of the same type as panicOn.
 type child struct {
-	trail *trail
-	at    any
+	trail   *trail
+	panicOn any
 }
 
 func (k *child) Receive(c actor.Context) {
 	k.trail.add(fmt.Sprintf("%T", c.Message()))
-	if k.at != nil && fmt.Sprintf("%T", k.at) == fmt.Sprintf("%T", c.Message()) {
-		panic("planted")
+	if k.panicOn != nil && fmt.Sprintf("%T", k.panicOn) == fmt.Sprintf("%T", c.Message()) {
+		panic("injected fault")
 	}
 }
 
 func TestPanicStopsAndParentSeesTerminated(t *testing.T) {
-	for _, at := range []any{"a message", &actor.Started{}, &actor.Stopping{}, &actor.Stopped{}} {
-		t.Run(fmt.Sprintf("%T", at), func(t *testing.T) {
+	for _, panicOn := range []any{"a message", &actor.Started{}, &actor.Stopping{}, &actor.Stopped{}} {
+		t.Run(fmt.Sprintf("%T", panicOn), func(t *testing.T) {
 			virtual.Test(t, func(t *testing.T) {
 				env, logs := newEnv()
 				var inside, above trail
@@ -78,7 +78,7 @@ func TestPanicStopsAndParentSeesTerminated(t *testing.T) {
 					return actor.ReceiveFunc(func(c actor.Context) {
 						switch m := c.Message().(type) {
 						case *actor.Started:
-							props := env.Props(func() actor.Actor { made++; return &child{&inside, at} })
+							props := env.Props(func() actor.Actor { made++; return &child{&inside, panicOn} })
 							kid, _ = c.SpawnNamed(props, "kid")
 						case *actor.Terminated:
 							above.add(m.Who.Id)
@@ -96,7 +96,7 @@ func TestPanicStopsAndParentSeesTerminated(t *testing.T) {
 				synctest.Wait()
 				above.want(t, "top/kid")
 				if made != 1 {
-					t.Errorf("got %d instances, want 1: it came back empty", made)
+					t.Errorf("got %d instances, want 1: the actor was restarted", made)
 				}
 				if logs.FilterMessage("actor panicked").Len() != 1 {
 					t.Errorf("got log %v, want one crash", logs.All())
@@ -123,7 +123,7 @@ func TestStoppingParentWithPanicInTerminatedStillStops(t *testing.T) {
 							case *actor.Started:
 								c.Spawn(env.Props(func() actor.Actor { return actor.ReceiveFunc(func(actor.Context) {}) }))
 							case *actor.Terminated:
-								panic("planted")
+								panic("injected fault")
 							}
 						})
 					}), "middle")
@@ -141,7 +141,7 @@ func TestStoppingParentWithPanicInTerminatedStillStops(t *testing.T) {
 	})
 }
 
-func TestPanicAtTheTopStops(t *testing.T) {
+func TestAPanicStopsATopLevelActor(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		env, _ := newEnv()
 		var seen trail
@@ -204,7 +204,7 @@ func TestNextIDIsNeverZeroAndNeverTheSame(t *testing.T) {
 	}
 }
 
-func TestNamesAreTheTree(t *testing.T) {
+func TestNamesFollowTheActorTree(t *testing.T) {
 	other, err := actors.NewNames("blue")
 	if err != nil {
 		t.Fatal(err)

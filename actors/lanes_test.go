@@ -17,7 +17,7 @@ import (
 )
 
 // Each scheduled mailbox runs exactly once, even if many goroutines schedule concurrently.
-func TestLanesRunAllThatIsScheduledOnce(t *testing.T) {
+func TestLanesRunEachMailboxOnce(t *testing.T) {
 	lanes := actors.NewLanes(actors.RealClock{})
 	defer lanes.Close()
 	const senders, each = 8, 2000
@@ -45,7 +45,7 @@ func TestLanesRunAllThatIsScheduledOnce(t *testing.T) {
 }
 
 // The mailboxes that an actor schedules run after it returns, in the order of scheduling.
-func TestLanesKeepTheOrderOfWhatOneSends(t *testing.T) {
+func TestLanesKeepOneSendersOrder(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		lanes := actors.NewLanes(actors.RealClock{})
 		defer lanes.Close()
@@ -63,7 +63,7 @@ func TestLanesKeepTheOrderOfWhatOneSends(t *testing.T) {
 
 // Any number of blocked actors delay the other actors only briefly, even if no further message
 // arrives to wake a worker.
-func TestLanesGoOnWhereActorsBlock(t *testing.T) {
+func TestLanesKeepRunningWhileActorsBlock(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		lanes := actors.NewLanes(actors.RealClock{})
 		defer lanes.Close()
@@ -77,14 +77,14 @@ func TestLanesGoOnWhereActorsBlock(t *testing.T) {
 		began := time.Now()
 		<-ran
 		if took, most := time.Since(began), time.Duration(2*count+2)*time.Millisecond; took > most {
-			t.Errorf("the mailbox behind %d that block ran after %v, want within %v", count, took, most)
+			t.Errorf("the mailbox behind %d blocked ones ran after %v, want within %v", count, took, most)
 		}
 		close(blocked)
 	})
 }
 
 // A blocked actor delays the other actors once, not once per message.
-func TestLanesThatAreStuckDoNotCount(t *testing.T) {
+func TestABlockedWorkerDelaysOthersOnlyOnce(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		lanes := actors.NewLanes(actors.RealClock{})
 		defer lanes.Close()
@@ -99,11 +99,11 @@ func TestLanesThatAreStuckDoNotCount(t *testing.T) {
 			lanes.Schedule(func() { <-blocked })
 			synctest.Wait()
 			if took := once(); took > 2*time.Millisecond {
-				t.Errorf("with %d that block, a mailbox ran after %v, want within 2ms", n+1, took)
+				t.Errorf("with %d blocked workers, a mailbox ran after %v, want within 2ms", n+1, took)
 			}
 			for range 5 {
 				if took := once(); took > 0 {
-					t.Errorf("with %d that block, another ran after %v, want at once", n+1, took)
+					t.Errorf("with %d blocked workers, a later mailbox ran after %v, want at once", n+1, took)
 				}
 			}
 		}
@@ -111,13 +111,13 @@ func TestLanesThatAreStuckDoNotCount(t *testing.T) {
 		synctest.Wait()
 		lanes.Schedule(func() { time.Sleep(time.Microsecond) }) // the unblocked workers count as active again
 		if took := once(); took != time.Microsecond {
-			t.Errorf("when nothing blocks any more, a mailbox ran after %v, want behind the one before", took)
+			t.Errorf("with no blocked worker, a mailbox ran after %v, want right after the previous one", took)
 		}
 	})
 }
 
 // A function that exits its goroutine, as t.FailNow does, does not affect other scheduled functions.
-func TestLanesOutliveTheEndOfAGoroutine(t *testing.T) {
+func TestLanesSurviveGoexit(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		lanes := actors.NewLanes(actors.RealClock{})
 		defer lanes.Close()
@@ -166,7 +166,7 @@ func TestLanesUnderLoadDoNotGrow(t *testing.T) {
 
 // After Close, all workers exit and scheduled functions still run. A leaked goroutine would fail the
 // synctest bubble.
-func TestLanesThatAreClosed(t *testing.T) {
+func TestClosedLanesStillRunMailboxes(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		lanes := actors.NewLanes(actors.RealClock{})
 		var ran atomic.Int32
@@ -186,7 +186,7 @@ func TestLanesThatAreClosed(t *testing.T) {
 }
 
 // Idle workers are reused, which saves starting a goroutine for each mailbox.
-func TestLanesAreUsedAgain(t *testing.T) {
+func TestIdleWorkersAreReused(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		lanes := actors.NewLanes(actors.RealClock{})
 		defer lanes.Close()
@@ -228,15 +228,15 @@ func TestRoomActorsRunInline(t *testing.T) {
 								room.add(m)
 								c.Send(c.Parent(), "answer to "+m)
 								if m == "die" {
-									panic("planted")
+									panic("injected fault")
 								}
 							}
 						})
 					}), "room")
 				case int:
-					for _, say := range []string{"one", "die", "late"} {
-						c.Send(kid, say)
-						engine.add("sent " + say + " " + strings.Join(room.all(), " "))
+					for _, text := range []string{"one", "die", "late"} {
+						c.Send(kid, text)
+						engine.add("sent " + text + " " + strings.Join(room.all(), " "))
 					}
 				case string:
 					engine.add(m)
@@ -260,7 +260,7 @@ func TestRoomActorsRunInline(t *testing.T) {
 
 // Postponing a deadline is common, so it does not rearm the timer. The timer fires at the original
 // time and is then rearmed for the current deadline.
-func TestTimerMovesOnWithoutBeingArmedAgain(t *testing.T) {
+func TestPostponingADeadlineDoesNotRearmTheTimer(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		env, _ := newEnv()
 		clock := &countingClock{Clock: env.Clock}
@@ -302,7 +302,7 @@ func TestTimerMovesOnWithoutBeingArmedAgain(t *testing.T) {
 			t.Errorf("got ticks after %v, want %v", ticks, want)
 		}
 		if n := clock.armed.Load(); n != 3 {
-			t.Errorf("the clock was asked %d times, want once for each tick", n)
+			t.Errorf("the timer was armed %d times, want once for each tick", n)
 		}
 		env.System.Root.Stop(top)
 		settle()

@@ -15,7 +15,7 @@ func (r *recorder) EscalateFailure(reason, message any) {}
 
 // Messages that arrive while an actor is being spawned are held until it starts. protoactor's
 // default mailbox would panic in the sender and never run again.
-func TestMessagesBeforeTheStartWaitForIt(t *testing.T) {
+func TestMailboxHoldsMessagesUntilItStarts(t *testing.T) {
 	m, r := newMailbox(), &recorder{}
 	m.PostUserMessage(1)
 	m.PostUserMessage(2)
@@ -43,7 +43,7 @@ func (r *runner) InvokeUserMessage(m any) {
 
 // An actor that runs in its sender's goroutine can send to itself while it handles the messages that
 // were held before it started.
-func TestMessagesOfAnActorToItselfBeforeTheStart(t *testing.T) {
+func TestAnActorCanSendToItselfWhileItsMailboxStarts(t *testing.T) {
 	m := newMailbox()
 	r := &runner{m: m}
 	m.PostUserMessage(2)

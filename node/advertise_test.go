@@ -10,7 +10,7 @@ import (
 )
 
 // A failed connection to an endpoint is attributed to the flag that sets the endpoint's address.
-func TestAnEndpointHasASetting(t *testing.T) {
+func TestAFailedEndpointIsAttributedToItsFlag(t *testing.T) {
 	channel, err := proto.Marshal(&control.Endpoint{Address: "h:3"})
 	if err != nil {
 		t.Fatal(err)

@@ -8,7 +8,7 @@ import (
 	"kvferry/transport/rdma/verbs"
 )
 
-func TestConfigSaysWhatIsWrong(t *testing.T) {
+func TestConfigErrorsNameTheInvalidSetting(t *testing.T) {
 	for name, c := range map[string]struct {
 		config Config
 		want   []string
@@ -34,12 +34,12 @@ func TestConfigSaysWhatIsWrong(t *testing.T) {
 		"data at 0":      {Config{Name: "a", Bind: "127.0.0.1:0", AdvertiseData: ":00"}, []string{"advertise data", ":00", "1 to 65535"}},
 		"verbs at 0":     {Config{Name: "a", Bind: "[::1]:0", AdvertiseVerbs: "[::1]:0"}, []string{"advertise verbs", "[::1]:0", "1 to 65535"}},
 		"data address":   {Config{Name: "a", Bind: "127.0.0.1:0", DataAddress: "ib0"}, []string{"data address", "ib0", "IP address"}},
-		"data for none":  {Config{Name: "a", Bind: "10.0.0.1:0", DataAddress: "127.0.0.1"}, []string{"advertise data", "127.0.0.1", "10.0.0.1"}},
+		"loopback data":  {Config{Name: "a", Bind: "10.0.0.1:0", DataAddress: "127.0.0.1"}, []string{"advertise data", "127.0.0.1", "10.0.0.1"}},
 		"cluster":        {Config{Name: "a", Cluster: "ä"}, []string{"cluster", "ä"}},
 		"provider":       {Config{Name: "a", Bind: "127.0.0.1:0", Providers: []string{"tcp", "ucx"}}, []string{"providers", "ucx", "shm, verbs, tcp"}},
 		"provider twice": {Config{Name: "a", Bind: "127.0.0.1:0", Providers: []string{"tcp", "tcp"}}, []string{"providers", "tcp twice"}},
 		"checksum":       {Config{Name: "a", Bind: "127.0.0.1:0", Checksum: "md5"}, []string{"checksum", "md5", "sampled"}},
-		"nothing to say": {Config{Name: "a", Bind: "127.0.0.1:0"}, nil},
+		"valid":          {Config{Name: "a", Bind: "127.0.0.1:0"}, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, err := c.config.resolve()

@@ -42,7 +42,7 @@ func gpu(t *testing.T) func(*rdma.Memory) *rdma.Memory {
 }
 
 // If the provider can access GPU memory, the cache moves without a staging copy in the engine.
-func TestEnginesHandOverWhatIsInMemoryOfADevice(t *testing.T) {
+func TestEnginesTransferDeviceMemory(t *testing.T) {
 	t.Setenv(reachDevices, "1")
 	p := startOwnIn(t, gpu(t), "prefill", messages.Role_ROLE_PREFILL, ownDeployment(3))
 	d := startOwnIn(t, gpu(t), "decode", messages.Role_ROLE_DECODE, ownDeployment(3), p.gossip)
@@ -50,7 +50,7 @@ func TestEnginesHandOverWhatIsInMemoryOfADevice(t *testing.T) {
 }
 
 // A node refuses device memory if any of its providers cannot access it. The error gives the remedy.
-func TestMemoryOfADeviceIsRefusedWhereNotEveryProviderReachesIt(t *testing.T) {
+func TestDeviceMemoryIsRefusedUnlessEveryProviderSupportsIt(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "engines")
 	startProcess(t, "n", path)
 	deployment := ownDeployment(1)

@@ -51,9 +51,9 @@ func newDeparture() *departure {
 	return d
 }
 
-// Drain takes the node out of service for good. It reports the node as not ready, accepts rooms for
-// another Config.DrainDelay, and then refuses new rooms and waits for the open ones. Rooms that are
-// still open after Config.DrainTimeout are aborted, which is logged and is not an error.
+// Drain takes the node out of service permanently. It reports the node as not ready, accepts rooms for
+// another Config.DrainDelay, and then refuses new rooms and waits for the open ones. Rooms that are still
+// open after Config.DrainTimeout are aborted, which is logged and is not an error.
 //
 // If ctx ends first, Drain returns its error and the drain goes on. The node remains a member of the
 // cluster until Close.

@@ -205,7 +205,7 @@ func (n *Node) attach(ctx context.Context, c EngineConfig, role messages.Role) (
 	if err != nil {
 		return nil, err
 	}
-	s.pin() // against a concurrent Close
+	s.pin() // keeps a concurrent Close from unmapping the memory
 	defer s.unpin()
 	n.storages.Store(s, nil)
 	c.Memory, how.unmaps = s.regions, c.Memory == nil

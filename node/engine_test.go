@@ -10,8 +10,8 @@ import (
 
 // An engine's memory layout is validated before pairing, even if it describes only the engine's own
 // rank.
-func TestEngineConfigSaysWhatIsWrong(t *testing.T) {
-	sound := func(t *testing.T) EngineConfig {
+func TestEngineConfigErrorsNameTheInvalidSetting(t *testing.T) {
+	valid := func(t *testing.T) EngineConfig {
 		d := kv.Deployment{
 			Model: kv.Model{ID: "m", Components: []kv.Component{
 				{Name: "k", Kind: kv.Paged, Layers: []int{0, 1}, Heads: 2, HeadBytes: 16, DType: kv.BF16},
@@ -38,7 +38,7 @@ func TestEngineConfigSaysWhatIsWrong(t *testing.T) {
 	}{
 		{"nothing", func(*EngineConfig, *kv.Engine) {}, ""},
 		{"another rank", func(c *EngineConfig, _ *kv.Engine) { c.Rank.TP = 0 }, "the layout has no dp 0 pp 0 cp 0 tp 0"},
-		{"no rank of the sizes", func(c *EngineConfig, e *kv.Engine) { c.Rank.TP, e.Rank.TP = 2, 2 }, "beyond dp 1 pp 1 cp 1 tp 2"},
+		{"a rank out of range", func(c *EngineConfig, e *kv.Engine) { c.Rank.TP, e.Rank.TP = 2, 2 }, "beyond dp 1 pp 1 cp 1 tp 2"},
 		{"no layout", func(c *EngineConfig, _ *kv.Engine) { c.Layout = nil }, "layout is missing"},
 		{"no memory", func(c *EngineConfig, _ *kv.Engine) { c.Memory = []*Memory{} }, "got 0 regions, the layout has 1"},
 		{"metadata rows too small", func(_ *EngineConfig, e *kv.Engine) { e.Meta.RowBytes = 8 }, "at least 16 bytes"},
@@ -46,12 +46,12 @@ func TestEngineConfigSaysWhatIsWrong(t *testing.T) {
 		{"a tensor beyond the region", func(_ *EngineConfig, e *kv.Engine) { e.Shards[0].Layers[1].Pages++ }, "overlap"},
 		{"a tensor far beyond the region", func(_ *EngineConfig, e *kv.Engine) { e.Shards[0].Layers[1].Offset = 1 << 40 }, "within the"},
 		{"a tensor in another region", func(_ *EngineConfig, e *kv.Engine) { e.Shards[1].Layers[0].Region = 3 }, "region 3"},
-		{"rows over one another", func(_ *EngineConfig, e *kv.Engine) { e.Shards[0].RowStride = 8 }, "row_stride is 8 bytes"},
-		{"a component that is none", func(_ *EngineConfig, e *kv.Engine) { e.Shards[0].Component = "kk" }, "does not declare"},
-		{"a split that is none", func(c *EngineConfig, _ *kv.Engine) { c.Layout.Split = 9 }, "cp_split"},
+		{"overlapping rows", func(_ *EngineConfig, e *kv.Engine) { e.Shards[0].RowStride = 8 }, "row_stride is 8 bytes"},
+		{"an unknown component", func(_ *EngineConfig, e *kv.Engine) { e.Shards[0].Component = "kk" }, "does not declare"},
+		{"an unknown split", func(c *EngineConfig, _ *kv.Engine) { c.Layout.Split = 9 }, "cp_split"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			c := sound(t)
+			c := valid(t)
 			tc.spoil(&c, &c.Layout.Engines[0])
 			err := c.check()
 			if tc.want == "" && err != nil || tc.want != "" && (err == nil || !strings.Contains(err.Error(), tc.want)) {

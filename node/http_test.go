@@ -18,7 +18,7 @@ import (
 
 // Routers written for Mooncake read the "engine_id" of each data-parallel rank and send it to decode
 // as "remote_engine_id".
-func TestRoutersLearnTheNameOfPrefill(t *testing.T) {
+func TestQueryReturnsThePrefillInstance(t *testing.T) {
 	n, err := Start(t.Context(), Config{Name: "n", Bind: "127.0.0.1:0", HTTP: "127.0.0.1:0"})
 	if err != nil {
 		t.Fatal(err)
@@ -48,7 +48,7 @@ func TestRoutersLearnTheNameOfPrefill(t *testing.T) {
 	defer memory.Close()
 	e, err := host{n}.Attach(t.Context(), &socket.Attachment{
 		Role: messages.Role_ROLE_PREFILL, Instance: "prefill-0", Layout: layout, Memory: []*rdma.Memory{memory},
-	}, inbox{make(chan decide.Word, 16)}.tell)
+	}, inbox{make(chan decide.Word, 16)}.notify)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -56,7 +56,7 @@ func (c *EngineConfig) nameOwnPages() (*namedRooms, *actors.Own) {
 	}
 }
 
-// notify runs in the engine's actor.
+// notify passes a notice to its room. It runs in the engine's actor.
 func (n *namedRooms) notify(notice decide.Word) {
 	switch w := notice.(type) {
 	case decide.Complete:

@@ -50,8 +50,8 @@ type Node struct {
 
 	serving struct {
 		sync.Mutex
-		engines map[messages.Engine]*engine       // whose actors run
-		roles   map[messages.Engine]messages.Role // of the engines in the registry, including custom engine actors
+		engines map[messages.Engine]*engine       // the engines with a running actor
+		roles   map[messages.Engine]messages.Role // the role of each engine in the registry, including custom engine actors
 	}
 
 	unfenced error    // matches ErrUnfenced, or is nil; read it only after stopped is closed

@@ -44,7 +44,7 @@ func (n *Node) startObserving(ctx context.Context) error {
 // Metrics returns the handler behind /metrics, for a host program that has its own HTTP server.
 func (n *Node) Metrics() http.Handler { return n.metrics }
 
-// metricsState returns what a scrape reports. If the actors do not answer, it returns what is known without them.
+// metricsState returns the state for a scrape. If the actors do not answer, it omits their part.
 func (n *Node) metricsState(ctx context.Context) metrics.State {
 	local, err := n.localStatus(ctx)
 	if err != nil {
@@ -120,7 +120,7 @@ func (n *Node) localRooms(ctx context.Context, q status.RoomQuery) (_ status.Roo
 	return observe.Rooms(n.self.Name, n.env.Clock.Now(), engines, n.env.Recorder.Ended(q), q.Limit), nil
 }
 
-// localPages returns who holds the pages of each local engine, with at most limit holders each.
+// localPages returns the page holders of each local engine, at most limit per engine.
 func (n *Node) localPages(ctx context.Context, limit int) (status.Pages, error) {
 	engines, err := n.inspect(ctx, observe.SelectHolders(limit))
 	pages := status.Pages{Pools: []status.Pool{}}

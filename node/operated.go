@@ -38,7 +38,8 @@ func (o operated) Ask(ctx context.Context, m cluster.Member, q survey.Query) (su
 	return askNode[survey.Answer](ctx, o.n, m, query{Survey: &q})
 }
 
-// Status also waits for the transport actor, because a node whose transport hangs serves no room.
+// Status returns the node's status. It also waits for the transport actor, because a node whose transport
+// hangs cannot serve rooms.
 func (o operated) Status(ctx context.Context) (status.Node, error) {
 	if _, err := ask(ctx, o.n, o.n.transport, func(reply func(actors.InFlight)) any { return &actors.InspectTransport{Reply: reply} }); err != nil {
 		return status.Node{}, err

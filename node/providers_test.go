@@ -38,7 +38,7 @@ func sysfsOf(t *testing.T, device bool) string {
 
 // By default, a host without RDMA devices skips verbs without a warning. A host with unusable
 // devices skips verbs and logs the reason. A missing device that the config names is an error.
-func TestProvidersOfAHost(t *testing.T) {
+func TestProvidersDependOnTheHostsDevices(t *testing.T) {
 	absent := []verbs.Pick{{Device: "mlx5_9", GID: -1}}
 	for name, c := range map[string]struct {
 		device  bool
@@ -48,12 +48,12 @@ func TestProvidersOfAHost(t *testing.T) {
 		warning string
 		err     string
 	}{
-		"no device":                          {false, nil, nil, []string{"shm", "tcp"}, "", ""},
-		"a device that cannot be used":       {true, nil, nil, []string{"shm", "tcp"}, "verbs: ", ""},
-		"no device, verbs among others":      {false, []string{"verbs", "tcp"}, nil, []string{"tcp"}, "no RDMA device", ""},
-		"no device, verbs alone":             {false, []string{"verbs"}, nil, nil, "no RDMA device", "provider verbs: verbs: there is no RDMA device on this host"},
-		"a device by name that is not there": {true, nil, absent, nil, "", "device mlx5_9: unknown name; there are mlx5_0"},
-		"a device by name, of none":          {false, nil, absent, nil, "", "device mlx5_9: unknown name; there is no RDMA device on this host"},
+		"no device":                     {false, nil, nil, []string{"shm", "tcp"}, "", ""},
+		"a device that cannot be used":  {true, nil, nil, []string{"shm", "tcp"}, "verbs: ", ""},
+		"no device, verbs among others": {false, []string{"verbs", "tcp"}, nil, []string{"tcp"}, "no RDMA device", ""},
+		"no device, verbs alone":        {false, []string{"verbs"}, nil, nil, "no RDMA device", "provider verbs: verbs: there is no RDMA device on this host"},
+		"a named device is missing":     {true, nil, absent, nil, "", "device mlx5_9: unknown name; there are mlx5_0"},
+		"a named device, no devices":    {false, nil, absent, nil, "", "device mlx5_9: unknown name; there is no RDMA device on this host"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			core, logs := observer.New(zap.InfoLevel)

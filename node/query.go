@@ -15,14 +15,15 @@ import (
 	"kvferry/node/remoting"
 )
 
-// query is what one node asks another over the actor port. No query drains, stops or configures a node.
+// query is a request from one node to another over the actor port. No query drains, stops or configures a
+// node.
 type query struct {
 	To     messages.Node      `json:"to"`
 	Survey *survey.Query      `json:"survey,omitempty"`
 	Check  *preflight.Request `json:"check,omitempty"`
 }
 
-// startQueries creates what asks and answers queries. The actors must be running.
+// startQueries creates the components that send and answer queries. The actors must be running.
 func (n *Node) startQueries() (err error) {
 	n.survey = survey.New(operated{n})
 	n.checker = preflight.New(preflight.Config{Env: n.env, Self: n.self, Transport: n.transport, Peer: n.peer, Stopped: n.stopped, Ask: n.askForCheck})
@@ -101,7 +102,7 @@ func (n *Node) answer(ctx context.Context, q query) (any, error) {
 	case n.gossip.Load() == nil: // gossip starts last
 		return nil, errors.New("the node is starting")
 	case q.To != n.self:
-		return nil, fmt.Errorf("node %s answers at its address", n.self)
+		return nil, fmt.Errorf("the query reached a different node, %s", n.self)
 	case q.Survey != nil:
 		if q.Survey.Router {
 			n.departure.routed.Store(new(time.Now()))

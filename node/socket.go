@@ -47,7 +47,7 @@ var _ socket.Host = host{}
 func (h host) Node() messages.Node { return h.n.self }
 
 // Attach attaches an external engine. Such an engine allocates its own pages.
-func (h host) Attach(ctx context.Context, a *socket.Attachment, tell func(decide.Word)) (socket.Engine, error) {
+func (h host) Attach(ctx context.Context, a *socket.Attachment, notify func(decide.Word)) (socket.Engine, error) {
 	layout := *a.Layout
 	facts := make([]kv.Fact, len(a.Facts))
 	for i, f := range a.Facts {
@@ -59,14 +59,14 @@ func (h host) Attach(ctx context.Context, a *socket.Attachment, tell func(decide
 	e, err := h.n.spawnAndAttach(ctx, config, a.Role, attachment{
 		own: &actors.Own{
 			Naming:    decide.Naming{ValueBytes: a.ValueBytes, Hashes: a.Hashes, Offers: a.Offers, Layers: layers(&layout, a.Rank), Held: a.Held},
-			Addresses: a.Addresses, Tell: tell,
+			Addresses: a.Addresses, Tell: notify,
 		},
 		external: true, unmaps: true,
 	})
 	if err != nil {
 		return nil, err
 	}
-	go h.watch(e, limits, tell)
+	go h.watch(e, limits, notify)
 	go h.contact(e, slices.Clone(a.Awaited))
 	return &attached{e}, nil
 }
@@ -95,14 +95,14 @@ func (h host) contact(e *engine, awaited []string) {
 }
 
 // watch passes reloaded limits to an engine's actor, and notifies the engine when the actor is gone.
-func (h host) watch(e *engine, limits *liveLimits, tell func(decide.Word)) {
+func (h host) watch(e *engine, limits *liveLimits, notify func(decide.Word)) {
 	for {
 		select {
 		case <-limits.replaced:
 			limits = h.n.limits.Load()
 			e.send(&decide.StallLimits{After: limits.socket.StallAfter, Share: limits.socket.StalledShare})
 		case <-e.gone: // the actor failed, or Detach ran and the connection is already closed
-			tell(decide.Broken{Why: "the node has detached the engine: see the node's log for the reason"})
+			notify(decide.Broken{Why: "the node has detached the engine: see the node's log for the reason"})
 			return
 		case <-h.n.done:
 			return

@@ -27,7 +27,7 @@ import (
 // inbox collects the notifications that a node sends to an engine.
 type inbox struct{ c chan decide.Word }
 
-func (w inbox) tell(m decide.Word) { w.c <- m }
+func (w inbox) notify(m decide.Word) { w.c <- m }
 
 // next returns the next notification, skipping Pair and Offered.
 func (w inbox) next(t *testing.T) decide.Word {
@@ -61,8 +61,7 @@ func (w inbox) pair(t *testing.T) decide.Pair {
 	}
 }
 
-// TestMain runs a node instead of the tests if startProcess started this binary. Each node needs its
-// own process, because protoactor's remoting supports only one node per process.
+// TestMain runs a node instead of the tests if startProcess started this binary.
 func TestMain(m *testing.M) {
 	if name := os.Getenv("KVFERRY_TEST_NODE"); name != "" {
 		if err := serveNode(name); err != nil {
@@ -168,7 +167,7 @@ func startOwnIn(t *testing.T, export func(*rdma.Memory) *rdma.Memory, name strin
 			Software: "test", Role: role, Instance: name, Layout: layout, Memory: []*rdma.Memory{export(memory)},
 			Addresses: []string{name + ":8998"}, ValueBytes: 8, Hashes: true, Offers: true,
 		},
-		Tell: e.tell,
+		Tell: e.notify,
 	})
 	if err != nil {
 		t.Fatal(err)

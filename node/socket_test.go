@@ -19,7 +19,7 @@ import (
 
 // Two external engines transfer a request. Prefill names its source pages chunk by chunk, and the
 // data arrives in the pages that decode named. The inline value arrives too.
-func TestEnginesAtSocketsHandARequestOver(t *testing.T) {
+func TestSocketEnginesTransferARequest(t *testing.T) {
 	p := startOwn(t, "prefill", messages.Role_ROLE_PREFILL, ownDeployment(3))
 	d := startOwn(t, "decode", messages.Role_ROLE_DECODE, ownDeployment(3), p.gossip)
 	handOver(t, p, d)
@@ -67,7 +67,7 @@ func handOver(t *testing.T, p, d *ownEngine) {
 
 // Some routers contact decode only after prefill has responded. Decode gets an offer earlier, and
 // can request the room immediately.
-func TestDecodeIsOfferedWhatPrefillBegins(t *testing.T) {
+func TestDecodeIsOfferedARoomThatPrefillOpens(t *testing.T) {
 	p := startOwn(t, "prefill", messages.Role_ROLE_PREFILL, ownDeployment(1))
 	d := startOwn(t, "decode", messages.Role_ROLE_DECODE, ownDeployment(1), p.gossip)
 	p.pair(t)
@@ -123,7 +123,7 @@ func TestAnotherPromptIsRefusedBeforeAByteMoves(t *testing.T) {
 
 // Incompatible engines get the reason when they try to pair. Each request fails with the same
 // reason.
-func TestEnginesThatDoNotFitSayWhy(t *testing.T) {
+func TestIncompatibleEnginesGetTheReason(t *testing.T) {
 	p := startOwn(t, "prefill", messages.Role_ROLE_PREFILL, ownDeployment(3))
 	d := startOwn(t, "decode", messages.Role_ROLE_DECODE, ownDeployment(2), p.gossip)
 	for _, e := range []*ownEngine{p, d} {
@@ -146,7 +146,7 @@ func TestEnginesThatDoNotFitSayWhy(t *testing.T) {
 
 // If the prefill side of a request is refused, the decode side fails without waiting for its limit.
 // This holds whichever side opens first, and whether or not decode knows the prefill address.
-func TestDecodeHearsWhatPrefillWasRefused(t *testing.T) {
+func TestDecodeFailsPromptlyIfPrefillIsRefused(t *testing.T) {
 	p := startOwn(t, "prefill", messages.Role_ROLE_PREFILL, ownDeployment(1))
 	d := startOwn(t, "decode", messages.Role_ROLE_DECODE, ownDeployment(1), p.gossip)
 	p.pair(t)
@@ -158,16 +158,16 @@ func TestDecodeHearsWhatPrefillWasRefused(t *testing.T) {
 		limit   time.Duration // the prefill side's limit
 	}{{"prefill:8998", p, limit}, {"prefill:8998", d, limit}, {"", p, limit}, {"", d, limit}, {"", d, 0}} {
 		h, room := decide.Handle(10+i), uint64(100+i)
-		say := func(e *ownEngine) {
+		open := func(e *ownEngine) {
 			if e == p { // invalid: the hash is missing, and in one case the limit too
 				_ = p.Say(decide.Open{Handle: h, Room: room, Length: 4, Limit: tc.limit})
 				return
 			}
 			_ = d.Say(decide.Receive{Handle: h, Room: room, Prefill: decide.Prefill{Address: tc.address, DP: -1}, Length: 4, Pages: table(0, 1), Hash: "h", Limit: limit})
 		}
-		say(tc.first)
+		open(tc.first)
 		time.Sleep(100 * time.Millisecond) // let the first call arrive first
-		say(map[bool]*ownEngine{true: d, false: p}[tc.first == p])
+		open(map[bool]*ownEngine{true: d, false: p}[tc.first == p])
 		want := "hash is missing"
 		if tc.limit == 0 {
 			want = "limit is 0s"
@@ -200,7 +200,7 @@ func TestAnEngineWhoseActorFailsIsDetached(t *testing.T) {
 	received := inbox{make(chan decide.Word, 16)}
 	e, err := host{n}.Attach(t.Context(), &socket.Attachment{
 		Role: messages.Role_ROLE_DECODE, Instance: "d", Layout: layout, Memory: []*rdma.Memory{memory},
-	}, received.tell)
+	}, received.notify)
 	if err != nil {
 		t.Fatal(err)
 	}

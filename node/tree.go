@@ -211,7 +211,7 @@ func (t *tree) onUnreachable(m cluster.Member) {
 	}
 	node := nodeOf(m)
 	t.env.System.Root.Send(t.peers, &actors.NodeSilent{Node: node, Cause: &messages.Cause{
-		Kind: messages.CauseKind_CAUSE_PEER_LOST, Text: fmt.Sprintf("node %s: silent: it answers neither actor messages nor gossip", node), Origin: t.self.String(),
+		Kind: messages.CauseKind_CAUSE_PEER_LOST, Text: fmt.Sprintf("node %s is unreachable: it answers neither actor messages nor gossip", node), Origin: t.self.String(),
 	}})
 }
 

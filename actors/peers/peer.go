@@ -35,7 +35,7 @@ type peer struct {
 	landed     time.Time          // when WritesLand was last sent
 	unanswered int                // handshake messages sent since the remote node last answered
 	dials      *messages.Endpoint // the endpoint that this side dials; nil if the other side dials
-	came       bool               // a generation has been up, so the endpoint is reachable
+	wasUp      bool               // a generation has been up, so the endpoint is reachable
 	parting    bool               // one of the two nodes leaves on purpose
 	warned     bool               // the current outage has been logged as a warning
 	idle       bool               // the last generation went idle, and nothing has failed since
@@ -171,7 +171,7 @@ func (p *peer) carry(c actor.Context, effects []pairing.LinkEffect) {
 		switch e := effect.(type) {
 		case pairing.Transmit:
 			c.Send(p.target, e.Envelope)
-			p.greet(e.Envelope)
+			p.countHandshake(e.Envelope)
 		case pairing.Deliver:
 			p.deliver(c, e.Body)
 		case pairing.Connect:
@@ -197,14 +197,14 @@ func (p *peer) carry(c actor.Context, effects []pairing.LinkEffect) {
 			c.Send(p.config.Registry, &pairing.LinkIdle{Node: p.node})
 		case pairing.NotSent: // the sender repeats the message
 		case pairing.Left:
-			p.config.Env.Log.Debug("said goodbye", zap.Stringer("peer", p.node), zap.Bool("acknowledged", e.Acknowledged))
+			p.config.Env.Log.Debug("announced the shutdown to a peer", zap.Stringer("peer", p.node), zap.Bool("acknowledged", e.Acknowledged))
 		case pairing.Misfit:
 			p.config.Env.Log.Error("the two nodes are incompatible", zap.Stringer("peer", p.node), zap.Bool("ours", e.Ours),
 				zap.String("field", e.Field), zap.String("got", e.Got), zap.String("want", e.Want))
 		case pairing.ProviderFailed:
 			p.config.Env.Log.Info("a provider does not reach the peer; trying the next common one", zap.Stringer("peer", p.node),
 				zap.String("provider", e.Provider), zap.String("reason", e.Reason))
-			if p.config.Unreached != nil && p.dials != nil && !p.came {
+			if p.config.Unreached != nil && p.dials != nil && !p.wasUp {
 				p.config.Unreached(p.node, p.dials, e.Reason)
 			}
 		case pairing.Closed:
@@ -216,8 +216,8 @@ func (p *peer) carry(c actor.Context, effects []pairing.LinkEffect) {
 	p.timer.At(p.link.Deadline())
 }
 
-// greet counts handshake messages, and reports the remote node if too many stay unanswered.
-func (p *peer) greet(e *messages.Envelope) {
+// countHandshake counts handshake messages, and reports the remote node if too many stay unanswered.
+func (p *peer) countHandshake(e *messages.Envelope) {
 	if e.GetHello() == nil && e.GetHelloAck() == nil {
 		return
 	}
@@ -252,7 +252,7 @@ func (p *peer) deliver(c actor.Context, body any) {
 // level returns the log level for a change of the link. Only the first sign of each outage is a warning,
 // and a node that leaves is no outage.
 func (p *peer) level(failing bool) zapcore.Level {
-	first := failing && p.came && !p.warned && !p.parting // greet and try report a link that never comes up
+	first := failing && p.wasUp && !p.warned && !p.parting // countHandshake and try report a link that never comes up
 	if p.warned = failing; first {
 		return zap.WarnLevel
 	}
@@ -269,7 +269,7 @@ func (p *peer) announce(c actor.Context, effect pairing.LinkEffect) {
 		if p.idle { // waking is routine
 			level = zap.DebugLevel
 		}
-		p.tried, p.came, p.warned, p.idle = nil, true, false, false
+		p.tried, p.wasUp, p.warned, p.idle = nil, true, false, false
 		log.Log(level, "link up", peer, zap.String("provider", e.Provider), zap.Stringer("generation", e.Generation))
 		m = &actors.LinkUp{Node: p.node, Address: p.address, Provider: e.Provider, Generation: e.Generation}
 	case pairing.Down:

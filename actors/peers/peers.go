@@ -48,8 +48,7 @@ type Config struct {
 // Name returns the name of the actor for one incarnation of a node.
 func Name(n messages.Node) string { return n.Name + "-" + strconv.FormatUint(n.Incarnation, 16) }
 
-// Supervisor spawns a peer for each node that gossip shows, and stops it when
-// gossip says that the node is gone.
+// Supervisor spawns a peer actor for each member, and stops it when gossip reports the node down.
 type Supervisor struct {
 	config Config
 
@@ -83,7 +82,7 @@ type (
 
 // peerGone reports that a peer actor has exited. The supervisor sends it to itself, because Terminated can
 // overtake the actor's last messages and peerGone cannot.
-type peerGone struct{ who *actor.PID }
+type peerGone struct{ pid *actor.PID }
 
 // New returns the Props of the supervisor.
 func New(c Config) (*actor.Props, error) {
@@ -121,7 +120,7 @@ func (s *Supervisor) Receive(c actor.Context) {
 	case *peerGone:
 		s.onPeerGone(c, m)
 	case *actor.Terminated:
-		c.Send(c.Self(), &peerGone{who: m.Who})
+		c.Send(c.Self(), &peerGone{pid: m.Who})
 	case *actor.Stopping:
 		s.leaving = true // no peer actor is restarted from here on
 	case *actor.Started, *actor.Stopped, *actor.Restarting:
@@ -181,9 +180,9 @@ func (s *Supervisor) onNodeDown(c actor.Context, m *actors.NodeDown) {
 }
 
 // onPeerGone reports the lost link. If gossip still lists the node, it starts a new peer actor: no node is
-// banned for good.
+// banned permanently.
 func (s *Supervisor) onPeerGone(c actor.Context, m *peerGone) {
-	node, e := s.peerOf(m.who)
+	node, e := s.peerOf(m.pid)
 	if e == nil {
 		return
 	}
@@ -206,14 +205,14 @@ func (s *Supervisor) onPeerGone(c actor.Context, m *peerGone) {
 	if e.listed != nil {
 		s.onNodeListed(c, e.listed)
 	}
-	s.leftIfAlone()
+	s.finishLeaving()
 }
 
 // peerOf returns the node and the entry of a peer actor. A restarted actor has the same PID, so do not
 // restart one while iterating over the entries.
-func (s *Supervisor) peerOf(who *actor.PID) (messages.Node, *entry) {
+func (s *Supervisor) peerOf(pid *actor.PID) (messages.Node, *entry) {
 	for node, e := range s.peers {
-		if e.pid.Equal(who) {
+		if e.pid.Equal(pid) {
 			return node, e
 		}
 	}
@@ -226,10 +225,10 @@ func (s *Supervisor) onLeavePeers(c actor.Context, m *actors.LeavePeers) {
 	for _, e := range s.peers { // iteration order does not matter
 		c.Send(e.pid, m)
 	}
-	s.leftIfAlone()
+	s.finishLeaving()
 }
 
-func (s *Supervisor) leftIfAlone() {
+func (s *Supervisor) finishLeaving() {
 	if !s.leaving || len(s.peers) > 0 {
 		return
 	}

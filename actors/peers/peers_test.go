@@ -17,14 +17,14 @@ import (
 
 // A peer actor that stops is replaced by a new one with the same name. The supervisor must not
 // attribute the old actor's termination to the new one, or the new one would run untracked.
-func TestAPeerThatBeginsAnewIsKnown(t *testing.T) {
+func TestTheSupervisorTracksARestartedPeerActor(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		system := actor.NewActorSystem(actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger { return slog.New(slog.DiscardHandler) }))
 		env := &actors.Env{System: system, Clock: actors.RealClock{}, Log: zap.NewNop()}
-		nobody := actor.NewPID(system.Address(), "nobody")
+		missing := actor.NewPID(system.Address(), "missing")
 		props, err := peers.New(peers.Config{
 			Env: env, Self: messages.Node{Name: "a", Incarnation: 1}, Started: time.Now(), Endpoints: []*messages.Endpoint{{Provider: "mem"}},
-			Registry: nobody, Engines: nobody, Transport: nobody,
+			Registry: missing, Engines: missing, Transport: missing,
 		})
 		if err != nil {
 			t.Fatal(err)
@@ -43,12 +43,12 @@ func TestAPeerThatBeginsAnewIsKnown(t *testing.T) {
 			system.Root.Stop(peer)
 			synctest.Wait()
 			if _, ok := system.ProcessRegistry.GetLocal(peer.Id); !ok {
-				t.Fatalf("round %d: no peer began in place of the one that ended", round)
+				t.Fatalf("round %d: the peer actor was not restarted", round)
 			}
 			system.Root.Send(top, &actors.NodeDown{Node: b})
 			synctest.Wait()
 			if _, ok := system.ProcessRegistry.GetLocal(peer.Id); ok {
-				t.Fatalf("round %d: the peer runs on after its node is gone", round)
+				t.Fatalf("round %d: the peer actor still runs after its node went down", round)
 			}
 		}
 		system.Root.Stop(top)

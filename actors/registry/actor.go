@@ -60,15 +60,15 @@ type AwaitHeard struct {
 type Actor struct {
 	config Config
 
-	directory *pairing.Directory
-	timer     *actors.Timer
-	attaching map[messages.Engine]*actor.PID // where to send EngineAttached
-	awaiting  []*AwaitPair
-	unheard   []*AwaitHeard
-	attached  map[messages.Engine]string // local engines; the value is why the engine was lost, or ""
-	ignored   map[string]uint64          // ignored messages from peers, counted by field
-	unreached map[messages.Node]*Unreached
-	apart     map[apart]string // pairs reported as unfit because of an unreachable node, with the reason
+	directory  *pairing.Directory
+	timer      *actors.Timer
+	attaching  map[messages.Engine]*actor.PID // where to send EngineAttached
+	awaiting   []*AwaitPair
+	announcing []*AwaitHeard
+	attached   map[messages.Engine]string // local engines; the value is why the engine was lost, or ""
+	ignored    map[string]uint64          // ignored messages from peers, counted by field
+	unreached  map[messages.Node]*Unreached
+	reported   map[pairKey]string // pairs reported as unfit because of an unreachable node, with the reason
 }
 
 // New returns the Props of the registry.
@@ -80,7 +80,7 @@ func New(c Config) *actor.Props {
 	return c.Env.Props(func() actor.Actor {
 		return &Actor{
 			config: c, attaching: map[messages.Engine]*actor.PID{}, attached: map[messages.Engine]string{}, ignored: map[string]uint64{},
-			unreached: map[messages.Node]*Unreached{}, apart: map[apart]string{},
+			unreached: map[messages.Node]*Unreached{}, reported: map[pairKey]string{},
 		}
 	})
 }
@@ -121,7 +121,7 @@ func (a *Actor) Receive(c actor.Context) {
 		a.step(c, *m)
 	case *AwaitPair:
 		a.awaiting = append(a.awaiting, m)
-		a.tellReady()
+		a.answerPaired()
 	case *Unreached:
 		a.onUnreached(c, m)
 	case *AwaitHeard:
@@ -171,7 +171,7 @@ func (a *Actor) step(c actor.Context, ev pairing.DirectoryEvent) {
 
 // carry carries out the directory's effects in order and sets the timer.
 func (a *Actor) carry(c actor.Context, effects []pairing.DirectoryEffect) {
-	a.endApart(c)
+	a.withdrawUnreachable(c)
 	for _, effect := range effects {
 		switch e := effect.(type) {
 		case pairing.SendTo:
@@ -179,7 +179,7 @@ func (a *Actor) carry(c actor.Context, effects []pairing.DirectoryEffect) {
 		case pairing.Attached:
 			a.attached[e.Engine] = ""
 			a.answer(c, e.Engine, nil)
-			a.tellApartAgain(c, e.Engine.Instance)
+			a.repeatUnreachable(c, e.Engine.Instance)
 		case pairing.Refused:
 			a.answer(c, e.Engine, e.Err)
 		case pairing.PairUp:
@@ -192,14 +192,14 @@ func (a *Actor) carry(c actor.Context, effects []pairing.DirectoryEffect) {
 			a.config.Env.Log.Info("pair not ready; its new rooms wait", zap.String("prefill", e.Prefill), zap.String("decode", e.Decode), zap.Strings("reasons", texts(e.Reasons)))
 			c.Send(a.config.Engines, &actors.PairWaiting{Prefill: e.Prefill, Decode: e.Decode, Why: strings.Join(texts(e.Reasons), "; ")})
 		case pairing.PairUnfit:
-			a.tellUnfit(c, e)
+			a.reportUnfit(c, e)
 		case pairing.PairDown:
 			a.config.Env.Log.Info("pair down", zap.String("prefill", e.Prefill), zap.String("decode", e.Decode), zap.String("cause", e.Cause.GetText()))
 			c.Send(a.config.Engines, &e)
 		case pairing.Seen:
 			c.Send(a.config.Engines, &e)
 		case pairing.EngineLost:
-			a.tellLost(e)
+			a.answerLost(e)
 			c.Send(a.config.Engines, &e)
 		case pairing.ProbeNode:
 			c.Send(a.config.Peer(e.Node), &e)
@@ -213,9 +213,9 @@ func (a *Actor) carry(c actor.Context, effects []pairing.DirectoryEffect) {
 			panic(fmt.Sprintf("registry: the directory asked for %T", effect))
 		}
 	}
-	a.tellReady()
-	a.tellHeard()
-	a.tellApart(c)
+	a.answerPaired()
+	a.answerKnown()
+	a.reportUnreachable(c)
 	a.config.Env.Recorder.Touch()
 }
 
@@ -229,14 +229,14 @@ func (a *Actor) onAwaitHeard(m *AwaitHeard) {
 		return
 	}
 	m.version = a.directory.Version()
-	a.unheard = append(a.unheard, m)
-	a.tellHeard()
+	a.announcing = append(a.announcing, m)
+	a.answerKnown()
 }
 
-// tellHeard answers each AwaitHeard whose engine the other nodes know, and sets the timer.
-func (a *Actor) tellHeard() {
+// answerKnown answers each AwaitHeard whose engine the other nodes know, and sets the timer.
+func (a *Actor) answerKnown() {
 	next := a.directory.Deadline()
-	a.unheard = slices.DeleteFunc(a.unheard, func(m *AwaitHeard) bool {
+	a.announcing = slices.DeleteFunc(a.announcing, func(m *AwaitHeard) bool {
 		if a.config.Env.Clock.Now().Before(m.NotBefore) {
 			if next.IsZero() || m.NotBefore.Before(next) {
 				next = m.NotBefore
@@ -252,12 +252,12 @@ func (a *Actor) tellHeard() {
 	a.timer.At(next)
 }
 
-// tellLost fails each AwaitHeard for a lost engine.
-func (a *Actor) tellLost(e pairing.EngineLost) {
+// answerLost fails each AwaitHeard for a lost engine.
+func (a *Actor) answerLost(e pairing.EngineLost) {
 	if _, attached := a.attached[e.Engine]; attached {
 		a.attached[e.Engine] = e.Cause.GetText()
 	}
-	a.unheard = slices.DeleteFunc(a.unheard, func(m *AwaitHeard) bool {
+	a.announcing = slices.DeleteFunc(a.announcing, func(m *AwaitHeard) bool {
 		if m.Engine != e.Engine {
 			return false
 		}
@@ -266,8 +266,8 @@ func (a *Actor) tellLost(e pairing.EngineLost) {
 	})
 }
 
-// tellUnfit logs why two instances are incompatible, and reports it to the engines.
-func (a *Actor) tellUnfit(c actor.Context, e pairing.PairUnfit) {
+// reportUnfit logs why two instances are incompatible, and reports it to the engines.
+func (a *Actor) reportUnfit(c actor.Context, e pairing.PairUnfit) {
 	m := &actors.PairUnfit{Prefill: e.Prefill, Decode: e.Decode, Found: &e}
 	if all := texts(e.Reasons); len(all) > 0 {
 		a.config.Env.Log.Error("instances do not work together", zap.String("prefill", e.Prefill), zap.String("decode", e.Decode), zap.Strings("reasons", all))
@@ -277,8 +277,8 @@ func (a *Actor) tellUnfit(c actor.Context, e pairing.PairUnfit) {
 	c.Send(a.config.Engines, m)
 }
 
-// tellReady answers each AwaitPair whose pair is ready.
-func (a *Actor) tellReady() {
+// answerPaired answers each AwaitPair whose pair is ready.
+func (a *Actor) answerPaired() {
 	a.awaiting = slices.DeleteFunc(a.awaiting, func(m *AwaitPair) bool {
 		if m.Over() {
 			return true

@@ -20,17 +20,17 @@ type Unreached struct {
 	Over      bool
 }
 
-// apart names a prefill and a decode instance.
-type apart struct{ prefill, decode string }
+// pairKey names a prefill and a decode instance.
+type pairKey struct{ prefill, decode string }
 
-// partners returns every pair in which one instance is local and the other is only on unreachable nodes.
-// Each value says why the node is unreachable.
-func partners(engines []pairing.EngineStatus, nodes map[messages.Node]*Unreached) map[apart]string {
+// unreachablePairs returns every pair in which one instance is local and the other is only on unreachable
+// nodes. Each value is the reason why the node is unreachable.
+func unreachablePairs(engines []pairing.EngineStatus, nodes map[messages.Node]*Unreached) map[pairKey]string {
 	known := map[string]bool{}
 	for _, e := range engines {
 		known[e.Engine.Instance] = true
 	}
-	pairs := map[apart]string{}
+	pairs := map[pairKey]string{}
 	for _, node := range slices.SortedFunc(maps.Keys(nodes), messages.Node.Compare) {
 		for _, instance := range nodes[node].Instances {
 			if known[instance] {
@@ -40,9 +40,9 @@ func partners(engines []pairing.EngineStatus, nodes map[messages.Node]*Unreached
 				switch {
 				case !e.Local:
 				case e.Role == messages.Role_ROLE_DECODE:
-					pairs[apart{instance, e.Engine.Instance}] = nodes[node].Why
+					pairs[pairKey{instance, e.Engine.Instance}] = nodes[node].Why
 				default:
-					pairs[apart{e.Engine.Instance, instance}] = nodes[node].Why
+					pairs[pairKey{e.Engine.Instance, instance}] = nodes[node].Why
 				}
 			}
 		}
@@ -54,48 +54,48 @@ func (a *Actor) onUnreached(c actor.Context, m *Unreached) {
 	if a.unreached[m.Node] = m; m.Over {
 		delete(a.unreached, m.Node)
 	}
-	a.endApart(c)
-	a.tellApart(c)
+	a.withdrawUnreachable(c)
+	a.reportUnreachable(c)
 }
 
-// endApart withdraws the reports for pairs that are reachable again. It must run before the directory's
+// withdrawUnreachable withdraws the reports for pairs that are reachable again. It must run before the directory's
 // effects, which may report the same pair as unfit for another reason.
-func (a *Actor) endApart(c actor.Context) {
-	if len(a.apart) == 0 {
+func (a *Actor) withdrawUnreachable(c actor.Context) {
+	if len(a.reported) == 0 {
 		return
 	}
-	now := partners(a.directory.Engines(), a.unreached)
-	for pair := range a.apart { // iteration order does not matter
+	now := unreachablePairs(a.directory.Engines(), a.unreached)
+	for pair := range a.reported { // iteration order does not matter
 		if now[pair] == "" {
-			delete(a.apart, pair)
+			delete(a.reported, pair)
 			c.Send(a.config.Engines, &actors.PairUnfit{Prefill: pair.prefill, Decode: pair.decode})
 		}
 	}
 }
 
-// tellApart reports newly unreachable pairs to the engines.
-func (a *Actor) tellApart(c actor.Context) {
+// reportUnreachable reports newly unreachable pairs to the engines.
+func (a *Actor) reportUnreachable(c actor.Context) {
 	if len(a.unreached) == 0 {
 		return
 	}
-	for pair, why := range partners(a.directory.Engines(), a.unreached) {
-		if a.apart[pair] == "" {
-			a.apart[pair] = why
-			a.sayApart(c, pair, why)
+	for pair, why := range unreachablePairs(a.directory.Engines(), a.unreached) {
+		if a.reported[pair] == "" {
+			a.reported[pair] = why
+			a.sendUnreachable(c, pair, why)
 		}
 	}
 }
 
-// tellApartAgain repeats the reports about an instance, for an engine that has just joined it.
-func (a *Actor) tellApartAgain(c actor.Context, instance string) {
-	for pair, why := range a.apart { // iteration order does not matter
+// repeatUnreachable repeats the reports about an instance, for an engine that has just joined it.
+func (a *Actor) repeatUnreachable(c actor.Context, instance string) {
+	for pair, why := range a.reported { // iteration order does not matter
 		if pair.prefill == instance || pair.decode == instance {
-			a.sayApart(c, pair, why)
+			a.sendUnreachable(c, pair, why)
 		}
 	}
 }
 
-func (a *Actor) sayApart(c actor.Context, pair apart, why string) {
+func (a *Actor) sendUnreachable(c actor.Context, pair pairKey, why string) {
 	c.Send(a.config.Engines, &actors.PairUnfit{Prefill: pair.prefill, Decode: pair.decode, Cause: messages.NewCause(
 		messages.CauseKind_CAUSE_NOT_PAIRED, fmt.Sprintf("%s and %s do not work together: %s", pair.prefill, pair.decode, why), a.config.Self.String())})
 }

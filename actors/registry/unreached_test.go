@@ -18,7 +18,7 @@ import (
 
 // If an instance exists only on an unreachable node, rooms with it fail at once. An instance that is
 // also known from another node is not affected.
-func TestInstancesOfNodesThatAreNotReachedAreNoPartners(t *testing.T) {
+func TestInstancesOnUnreachableNodesCannotPair(t *testing.T) {
 	engine := func(instance string, role messages.Role, local bool) pairing.EngineStatus {
 		return pairing.EngineStatus{Engine: messages.Engine{Instance: instance}, Role: role, Local: local}
 	}
@@ -26,38 +26,38 @@ func TestInstancesOfNodesThatAreNotReachedAreNoPartners(t *testing.T) {
 		engine("d", messages.Role_ROLE_DECODE, true), engine("p", messages.Role_ROLE_PREFILL, true), engine("moved", messages.Role_ROLE_PREFILL, false),
 	}
 	far := messages.Node{Name: "far", Incarnation: 1}
-	got := partners(engines, map[messages.Node]*Unreached{far: {Node: far, Instances: []string{"q", "moved"}, Why: "no way"}})
-	if want := map[apart]string{{"q", "d"}: "no way", {"p", "q"}: "no way"}; !maps.Equal(got, want) {
+	got := unreachablePairs(engines, map[messages.Node]*Unreached{far: {Node: far, Instances: []string{"q", "moved"}, Why: "no route"}})
+	if want := map[pairKey]string{{"q", "d"}: "no route", {"p", "q"}: "no route"}; !maps.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }
 
-// ears runs a registry and records the messages that it sends to local engines.
-type ears struct {
+// fixture runs a registry and records the messages that it sends to local engines.
+type fixture struct {
 	system   *actor.ActorSystem
 	registry *actor.PID
-	ear      *actor.PID
-	heard    chan any // EngineAttached and PairUnfit
+	recorder *actor.PID
+	received chan any // EngineAttached and PairUnfit
 }
 
-func newEars(t *testing.T) *ears {
-	e := &ears{heard: make(chan any, 32)}
+func newFixture(t *testing.T) *fixture {
+	e := &fixture{received: make(chan any, 32)}
 	e.system = actor.NewActorSystem(actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger { return slog.New(slog.DiscardHandler) }))
-	e.ear = e.system.Root.Spawn(actor.PropsFromFunc(func(c actor.Context) {
+	e.recorder = e.system.Root.Spawn(actor.PropsFromFunc(func(c actor.Context) {
 		switch m := c.Message().(type) {
 		case *actors.EngineAttached, *actors.PairUnfit:
-			e.heard <- m
+			e.received <- m
 		}
 	}))
 	env := &actors.Env{System: e.system, Clock: actors.RealClock{}, Log: zap.NewNop()}
 	e.registry = e.system.Root.Spawn(New(Config{
-		Env: env, Self: messages.Node{Name: "near", Incarnation: 1}, Engines: e.ear, Peer: func(messages.Node) *actor.PID { return e.ear },
+		Env: env, Self: messages.Node{Name: "near", Incarnation: 1}, Engines: e.recorder, Peer: func(messages.Node) *actor.PID { return e.recorder },
 	}))
 	t.Cleanup(func() { _ = e.system.Root.StopFuture(e.registry).Wait() })
 	return e
 }
 
-func (e *ears) tell(m any) { e.system.Root.Send(e.registry, m) }
+func (e *fixture) send(m any) { e.system.Root.Send(e.registry, m) }
 
 // described returns the engine descriptions of an instance whose only component has the given number
 // of heads.
@@ -86,24 +86,24 @@ func described(t *testing.T, instance string, role messages.Role, tp, heads int)
 
 // The ranks of a server attach one after another. Every rank is notified of the instances on
 // unreachable nodes, not just the first rank.
-func TestEachRankIsToldOfInstancesThatAreNotReached(t *testing.T) {
-	e := newEars(t)
-	e.tell(&Unreached{Node: messages.Node{Name: "far", Incarnation: 1}, Instances: []string{"p"}, Why: "no way"})
+func TestEachRankIsNotifiedOfUnreachableInstances(t *testing.T) {
+	e := newFixture(t)
+	e.send(&Unreached{Node: messages.Node{Name: "far", Incarnation: 1}, Instances: []string{"p"}, Why: "no route"})
 	for _, rank := range described(t, "d", messages.Role_ROLE_DECODE, 2, 2) {
-		e.tell(&actors.AttachEngine{Reply: e.ear, Description: rank})
-		for attached, told := false, false; !attached || !told; {
+		e.send(&actors.AttachEngine{Reply: e.recorder, Description: rank})
+		for attached, notified := false, false; !attached || !notified; {
 			select {
-			case m := <-e.heard:
+			case m := <-e.received:
 				switch m := m.(type) {
 				case *actors.EngineAttached:
 					if attached = true; m.Err != nil {
 						t.Fatal(m.Err)
 					}
 				case *actors.PairUnfit:
-					told = m.Prefill == "p" && m.Decode == "d" && m.Cause != nil
+					notified = m.Prefill == "p" && m.Decode == "d" && m.Cause != nil
 				}
 			case <-time.After(5 * time.Second):
-				t.Fatalf("%s: attached %v, told that p is not reached %v", rank.GetEngine().Engine(), attached, told)
+				t.Fatalf("%s: attached %v, notified that p is unreachable %v", rank.GetEngine().Engine(), attached, notified)
 			}
 		}
 	}
@@ -111,25 +111,25 @@ func TestEachRankIsToldOfInstancesThatAreNotReached(t *testing.T) {
 
 // An unreachable node returns at another address with an incompatible instance. The last
 // notification to the engines must give the reason for the incompatibility.
-func TestThatANodeIsReachedDoesNotHideWhyItsInstanceDoesNotFit(t *testing.T) {
-	e := newEars(t)
-	e.tell(&Unreached{Node: messages.Node{Name: "far", Incarnation: 1}, Instances: []string{"p"}, Why: "no way"})
-	e.tell(&actors.AttachEngine{Reply: e.ear, Description: described(t, "d", messages.Role_ROLE_DECODE, 1, 2)[0]})
+func TestIncompatibilityIsReportedWhenANodeBecomesReachable(t *testing.T) {
+	e := newFixture(t)
+	e.send(&Unreached{Node: messages.Node{Name: "far", Incarnation: 1}, Instances: []string{"p"}, Why: "no route"})
+	e.send(&actors.AttachEngine{Reply: e.recorder, Description: described(t, "d", messages.Role_ROLE_DECODE, 1, 2)[0]})
 	back := messages.Node{Name: "far", Incarnation: 2}
-	e.tell(&actors.LinkUp{Node: back, Address: "far:1", Generation: rdma.Generation{Number: 1}})
-	e.tell(&actors.FromPeer{Node: back, Body: &messages.Catalog{Version: 1, Parts: 1, Engines: described(t, "p", messages.Role_ROLE_PREFILL, 1, 4)}})
+	e.send(&actors.LinkUp{Node: back, Address: "far:1", Generation: rdma.Generation{Number: 1}})
+	e.send(&actors.FromPeer{Node: back, Body: &messages.Catalog{Version: 1, Parts: 1, Engines: described(t, "p", messages.Role_ROLE_PREFILL, 1, 4)}})
 	done := make(chan struct{})
-	e.tell(&Status{Reply: func([]pairing.PairStatus, []pairing.EngineStatus) { close(done) }})
+	e.send(&Status{Reply: func([]pairing.PairStatus, []pairing.EngineStatus) { close(done) }})
 	<-done
-	_ = e.system.Root.PoisonFuture(e.ear).Wait() // wait until all messages are recorded
-	close(e.heard)
+	_ = e.system.Root.PoisonFuture(e.recorder).Wait() // wait until all messages are recorded
+	close(e.received)
 	var last *actors.PairUnfit
-	for m := range e.heard {
+	for m := range e.received {
 		if m, ok := m.(*actors.PairUnfit); ok {
 			last = m
 		}
 	}
 	if last == nil || last.Found == nil || last.Cause == nil {
-		t.Errorf("the engines were told %+v at last, want why p does not fit", last)
+		t.Errorf("the last notification is %+v, want the reason why p is incompatible", last)
 	}
 }

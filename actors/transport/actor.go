@@ -55,7 +55,7 @@ type Actor struct {
 	timer    *actors.Timer            // for endings
 
 	// The actor's background goroutines only poll providers and register memory.
-	tellSelf  func(m any)
+	sendSelf  func(m any)
 	stopPumps context.CancelFunc
 	pumps     sync.WaitGroup
 }
@@ -145,9 +145,9 @@ func (a *Actor) onStarted(c actor.Context) {
 	ctx, cancel := context.WithCancel(context.Background())
 	a.stopPumps = cancel
 	self, root := c.Self(), a.env.System.Root
-	a.tellSelf = func(m any) { root.Send(self, m) }
+	a.sendSelf = func(m any) { root.Send(self, m) }
 	for _, p := range a.providers {
-		take := pump(ctx, p, a.tellSelf)
+		take := pump(ctx, p, a.sendSelf)
 		if a.env.Pump != nil {
 			a.env.Pump(p.Provider, take)
 			continue
@@ -161,16 +161,16 @@ func (a *Actor) onStarted(c actor.Context) {
 
 // pump returns a function that waits for one batch of events. It returns false once the provider is
 // closed.
-func pump(ctx context.Context, p *provider, tell func(any)) (take func() bool) {
+func pump(ctx context.Context, p *provider, send func(any)) (take func() bool) {
 	events := make([]rdma.Event, pumpEvents)
 	return func() bool {
 		n, err := p.Poll(ctx, events)
 		if n > 0 {
-			tell(&pumped{provider: p, events: slices.Clone(events[:n])})
+			send(&pumped{provider: p, events: slices.Clone(events[:n])})
 			clear(events[:n])
 		}
 		if err != nil {
-			tell(&pumpEnded{provider: p, err: err})
+			send(&pumpEnded{provider: p, err: err})
 		}
 		return err == nil
 	}
@@ -219,7 +219,7 @@ func (a *Actor) moved(c actor.Context, peer string, landed bool) {
 
 func (a *Actor) onPumpEnded(m *pumpEnded) {
 	if !errors.Is(m.err, rdma.ErrClosed) && !errors.Is(m.err, context.Canceled) {
-		panic(fmt.Sprintf("transport: provider %s stopped giving events: %v", m.provider.Name(), m.err))
+		panic(fmt.Sprintf("transport: provider %s stopped delivering events: %v", m.provider.Name(), m.err))
 	}
 }
 
@@ -249,7 +249,7 @@ func (a *Actor) onStopping() {
 	a.timer.Stop()
 	for _, p := range a.providers {
 		if err := p.Close(); err != nil {
-			a.env.Log.Error("close provider", zap.String("provider", p.Name()), zap.Error(err))
+			a.env.Log.Error("closing a provider failed", zap.String("provider", p.Name()), zap.Error(err))
 		}
 	}
 	a.stopPumps()

@@ -26,12 +26,12 @@ type scripted struct {
 	closed chan struct{}
 	gone   chan rdma.RegionID
 
-	regions rdma.RegionID // the most recently assigned region ID
-	own     bool          // Register refuses device memory
-	hold    chan struct{} // if set, Register blocks until the channel is closed
-	posted  chan *rdma.Write
-	full    bool          // Post returns ErrFull; set before the first Post
-	quiesce chan rdma.Tag // receives the tag of each Quiesce call
+	regions  rdma.RegionID // the most recently assigned region ID
+	hostOnly bool          // Register refuses device memory
+	hold     chan struct{} // if set, Register blocks until the channel is closed
+	posted   chan *rdma.Write
+	full     bool          // Post returns ErrFull; set before the first Post
+	quiesce  chan rdma.Tag // receives the tag of each Quiesce call
 }
 
 func newScripted(name string) *scripted {
@@ -57,7 +57,7 @@ func (s *scripted) Post(_ rdma.SessionID, ws []*rdma.Write) error {
 }
 
 func (s *scripted) Register(m *rdma.Memory) (rdma.Descriptor, error) {
-	if s.own && m.Device() != nil {
+	if s.hostOnly && m.Device() != nil {
 		return rdma.Descriptor{}, rdma.ErrDeviceMemory
 	}
 	if s.hold != nil {
@@ -89,7 +89,7 @@ type grants struct {
 	system   *actor.ActorSystem
 	pid      *actor.PID
 	shm, tcp *scripted
-	heard    chan any
+	replies  chan any
 	owner    *actor.PID
 	writer   messages.Node
 	id       rdma.GrantID
@@ -97,7 +97,7 @@ type grants struct {
 
 func newGrants(t *testing.T) *grants {
 	g := &grants{
-		t: t, shm: newScripted("shm"), tcp: newScripted("tcp"), heard: make(chan any, 32),
+		t: t, shm: newScripted("shm"), tcp: newScripted("tcp"), replies: make(chan any, 32),
 		writer: messages.Node{Name: "b", Incarnation: 2}, id: rdma.GrantID{7},
 	}
 	g.system = actor.NewActorSystem(actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger { return slog.New(slog.DiscardHandler) }))
@@ -107,23 +107,23 @@ func newGrants(t *testing.T) *grants {
 		t.Fatal(err)
 	}
 	g.pid = g.system.Root.Spawn(props)
-	g.owner = g.system.Root.Spawn(g.ear())
+	g.owner = g.system.Root.Spawn(g.recorderProps())
 	t.Cleanup(func() { _ = g.system.Root.StopFuture(g.pid).Wait() })
 	g.register()
-	g.tell(&actors.InstallGrant{Owner: g.owner, Grant: g.id, Writer: g.writer})
-	if m := hear[*actors.GrantInstalled](g); m.Err != nil {
+	g.send(&actors.InstallGrant{Owner: g.owner, Grant: g.id, Writer: g.writer})
+	if m := expect[*actors.GrantInstalled](g); m.Err != nil {
 		t.Fatal(m.Err)
 	}
 	return g
 }
 
-// ear returns the Props of an actor that records the transport's replies in g.heard.
-func (g *grants) ear() *actor.Props {
+// recorderProps returns the Props of an actor that records the transport's replies in g.replies.
+func (g *grants) recorderProps() *actor.Props {
 	return actor.PropsFromFunc(func(c actor.Context) {
 		switch m := c.Message().(type) {
 		case *actors.GrantInstalled, *actors.GrantRevoked, *actors.SessionFenced, *actors.MemoryRegistered, *actors.SessionUp,
 			*actors.WriteDone, *actors.WriteNotTaken, *actors.RoomQuiesced, *actors.FenceLink:
-			g.heard <- m
+			g.replies <- m
 		}
 	})
 }
@@ -136,22 +136,22 @@ func (g *grants) register() rdma.RegionID {
 		g.t.Fatal(err)
 	}
 	g.t.Cleanup(func() { m.Close() })
-	g.tell(&actors.RegisterMemory{Owner: g.owner, Memory: []*rdma.Memory{m}})
-	return rdma.RegionID(hear[*actors.MemoryRegistered](g).Regions[0].Keys[0].Region)
+	g.send(&actors.RegisterMemory{Owner: g.owner, Memory: []*rdma.Memory{m}})
+	return rdma.RegionID(expect[*actors.MemoryRegistered](g).Regions[0].Keys[0].Region)
 }
 
-func (g *grants) tell(m any) { g.system.Root.Send(g.pid, m) }
+func (g *grants) send(m any) { g.system.Root.Send(g.pid, m) }
 
-func hear[M any](g *grants) M {
+func expect[M any](g *grants) M {
 	g.t.Helper()
 	select {
-	case m := <-g.heard:
+	case m := <-g.replies:
 		if m, ok := m.(M); ok {
 			return m
 		}
-		g.t.Fatalf("heard %T %+v", m, m)
+		g.t.Fatalf("got unexpected %T %+v", m, m)
 	case <-time.After(10 * time.Second):
-		g.t.Fatal("heard nothing")
+		g.t.Fatal("no reply within 10 s")
 	}
 	panic("not reached")
 }
@@ -159,22 +159,22 @@ func hear[M any](g *grants) M {
 // inFlight returns the transport's counters, after the transport has handled all earlier messages.
 func (g *grants) inFlight() actors.InFlight {
 	done := make(chan actors.InFlight, 1)
-	g.tell(&actors.InspectTransport{Reply: func(n actors.InFlight) { done <- n }})
+	g.send(&actors.InspectTransport{Reply: func(n actors.InFlight) { done <- n }})
 	return <-done
 }
 
 // connect opens a session on provider p.
 func (g *grants) connect(p *scripted, number uint64) {
-	g.tell(&actors.ConnectSession{Node: g.writer, Provider: p.name, Generation: rdma.Generation{Number: number}, Reply: g.owner})
+	g.send(&actors.ConnectSession{Node: g.writer, Provider: p.name, Generation: rdma.Generation{Number: number}, Reply: g.owner})
 }
 
 func (g *grants) fence(p *scripted, number uint64, open ...rdma.OpenGrant) []rdma.OpenGrant {
 	g.t.Helper()
 	gen := rdma.Generation{Number: number}
-	g.tell(&actors.FenceSession{Node: g.writer, Generation: gen, Reply: g.owner})
+	g.send(&actors.FenceSession{Node: g.writer, Generation: gen, Reply: g.owner})
 	g.inFlight()
 	p.events <- rdma.Fenced{Session: rdma.SessionID{Peer: g.writer.String(), Generation: gen}, Open: open}
-	return hear[*actors.SessionFenced](g).Open
+	return expect[*actors.SessionFenced](g).Open
 }
 
 // A grant that one provider's fence leaves open stays open. Fencing the session on another provider
@@ -185,25 +185,25 @@ func TestAGrantIsOpenUntilEveryProviderHasClosedIt(t *testing.T) {
 	open := func(what string, got []rdma.OpenGrant) {
 		t.Helper()
 		if fmt.Sprint(got) != fmt.Sprint([]rdma.OpenGrant{held}) {
-			t.Errorf("%s: open are %v, want %v", what, got, held)
+			t.Errorf("%s: open grants are %v, want %v", what, got, held)
 		}
 	}
 	g.connect(g.shm, 1)
 	open("its own fence", g.fence(g.shm, 1, held))
 	g.connect(g.tcp, 2)
 	open("the fence of another provider", g.fence(g.tcp, 2))
-	g.tell(&actors.FenceSession{Node: g.writer, Generation: rdma.Generation{Number: 1}, Reply: g.owner})
-	open("a fence of what was fenced", hear[*actors.SessionFenced](g).Open)
+	g.send(&actors.FenceSession{Node: g.writer, Generation: rdma.Generation{Number: 1}, Reply: g.owner})
+	open("a repeated fence", expect[*actors.SessionFenced](g).Open)
 
-	g.tell(&actors.RevokeGrant{Owner: g.owner, Grant: g.id})
+	g.send(&actors.RevokeGrant{Owner: g.owner, Grant: g.id})
 	g.tcp.events <- rdma.Revoked{Grant: g.id, Closed: true}
 	g.inFlight()
 	g.shm.events <- rdma.Revoked{Grant: g.id}
-	if hear[*actors.GrantRevoked](g).Closed {
+	if expect[*actors.GrantRevoked](g).Closed {
 		t.Error("the grant is closed while one provider has it open")
 	}
 	g.shm.events <- rdma.Revoked{Grant: g.id, Closed: true} // unsolicited: the writer's process resumed or died
-	if !hear[*actors.GrantRevoked](g).Closed {
+	if !expect[*actors.GrantRevoked](g).Closed {
 		t.Error("the grant is open")
 	}
 	if n := g.inFlight(); n.Grants != 0 {
@@ -212,10 +212,10 @@ func TestAGrantIsOpenUntilEveryProviderHasClosedIt(t *testing.T) {
 }
 
 // The memory of a stopped engine stays registered until its last grant closes.
-func TestTheMemoryOfADeadEngineGoesWithItsLastGrant(t *testing.T) {
+func TestAStoppedEnginesMemoryStaysRegisteredUntilItsLastGrantCloses(t *testing.T) {
 	g := newGrants(t)
 	ended := make(chan int, 1)
-	g.tell(&actors.EndOwner{Owner: g.owner, Done: func(open int) { ended <- open }})
+	g.send(&actors.EndOwner{Owner: g.owner, Done: func(open int) { ended <- open }})
 	g.inFlight()
 	g.tcp.events <- rdma.Revoked{Grant: g.id, Closed: true}
 	g.shm.events <- rdma.Revoked{Grant: g.id}
@@ -238,7 +238,7 @@ func TestTheMemoryOfADeadEngineGoesWithItsLastGrant(t *testing.T) {
 		time.Sleep(time.Millisecond)
 	}
 	if n.Grants != 0 || n.Engines != 1 {
-		t.Errorf("left are %+v, want the next engine alone", n)
+		t.Errorf("got %+v, want only the next engine", n)
 	}
 	if len(g.shm.gone)+len(g.tcp.gone) != 0 {
 		t.Error("more memory was deregistered than that of the engine")
@@ -247,7 +247,7 @@ func TestTheMemoryOfADeadEngineGoesWithItsLastGrant(t *testing.T) {
 
 // A room cannot choose its provider, so registration fails if any provider cannot access the memory.
 // The error gives the remedy, and no provider keeps the memory registered.
-func TestMemoryOfADeviceNeedsProvidersThatReachIt(t *testing.T) {
+func TestRegistrationFailsIfAProviderCannotAccessDeviceMemory(t *testing.T) {
 	g := newGrants(t)
 	backing, err := rdma.NewMemory("gpu", 4096)
 	if err != nil {
@@ -258,40 +258,40 @@ func TestMemoryOfADeviceNeedsProvidersThatReachIt(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	g.tcp.own = true // tcp registers second, after shm has succeeded
-	g.tell(&actors.RegisterMemory{Owner: g.owner, Memory: []*rdma.Memory{gpu}})
-	err = hear[*actors.MemoryRegistered](g).Err
+	g.tcp.hostOnly = true // tcp registers second, after shm has succeeded
+	g.send(&actors.RegisterMemory{Owner: g.owner, Memory: []*rdma.Memory{gpu}})
+	err = expect[*actors.MemoryRegistered](g).Err
 	if !errors.Is(err, rdma.ErrDeviceMemory) || !strings.Contains(err.Error(), `"gpu", 4096 bytes) with tcp`) || !strings.Contains(err.Error(), "verbs alone") {
 		t.Errorf("got %v", err)
 	}
 	select {
 	case <-g.shm.gone:
 	case <-time.After(10 * time.Second):
-		t.Error("it is still registered with the first provider")
+		t.Error("the memory is still registered with the first provider")
 	}
 }
 
 // If a fence closes a grant that a revoke left open, the grant's owner is notified. The room cannot
 // rely on asking later, because the remote node may be gone by then.
-func TestWhatAFenceClosesIsTold(t *testing.T) {
+func TestAGrantClosedByAFenceIsReportedToItsOwner(t *testing.T) {
 	g := newGrants(t)
 	g.connect(g.shm, 1)
-	g.tell(&actors.RevokeGrant{Owner: g.owner, Grant: g.id})
+	g.send(&actors.RevokeGrant{Owner: g.owner, Grant: g.id})
 	g.inFlight()
 	g.shm.events <- rdma.Revoked{Grant: g.id}
 	g.tcp.events <- rdma.Revoked{Grant: g.id, Closed: true}
-	if hear[*actors.GrantRevoked](g).Closed {
+	if expect[*actors.GrantRevoked](g).Closed {
 		t.Fatal("the grant is closed while a provider has it open")
 	}
 	gen := rdma.Generation{Number: 1}
-	g.tell(&actors.FenceSession{Node: g.writer, Generation: gen, Reply: g.owner})
+	g.send(&actors.FenceSession{Node: g.writer, Generation: gen, Reply: g.owner})
 	g.inFlight()
 	g.shm.events <- rdma.Fenced{Session: rdma.SessionID{Peer: g.writer.String(), Generation: gen}}
-	if m := hear[*actors.GrantRevoked](g); !m.Closed || m.Grant != g.id {
-		t.Errorf("heard %+v, want that the grant is closed", m)
+	if m := expect[*actors.GrantRevoked](g); !m.Closed || m.Grant != g.id {
+		t.Errorf("got %+v, want a closed grant", m)
 	}
-	if open := hear[*actors.SessionFenced](g).Open; len(open) != 0 {
-		t.Errorf("open are %v", open)
+	if open := expect[*actors.SessionFenced](g).Open; len(open) != 0 {
+		t.Errorf("open grants are %v", open)
 	}
 	if n := g.inFlight(); n.Grants != 0 {
 		t.Errorf("%d grants are left", n.Grants)
@@ -304,12 +304,12 @@ func TestOpenGrantsOfAnEngineThatIsGoneAreFenced(t *testing.T) {
 	g := newGrants(t)
 	g.connect(g.tcp, 1)
 	quiet := make(chan bool, 1)
-	g.tell(&actors.EndOwner{Owner: g.owner, Done: func(int) {}, Quiet: func() { quiet <- true }})
+	g.send(&actors.EndOwner{Owner: g.owner, Done: func(int) {}, Quiet: func() { quiet <- true }})
 	g.inFlight()
 	g.shm.events <- rdma.Revoked{Grant: g.id, Closed: true}
 	g.tcp.events <- rdma.Revoked{Grant: g.id}
-	if m := hear[*actors.FenceLink](g); m.Node != g.writer {
-		t.Errorf("a fence of %v is asked for, want of %v", m.Node, g.writer)
+	if m := expect[*actors.FenceLink](g); m.Node != g.writer {
+		t.Errorf("got a fence request for %v, want %v", m.Node, g.writer)
 	}
 	select {
 	case <-quiet:

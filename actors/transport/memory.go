@@ -32,21 +32,21 @@ type (
 	deregistered struct{ ending *ending }
 )
 
-// beside runs work in a goroutine and sends the result to the actor. Devices take seconds to pin or unpin
+// inBackground runs work in a goroutine and sends the result to the actor. Devices take seconds to pin or unpin
 // 10 GiB, and other rooms must go on meanwhile.
-func (a *Actor) beside(work func() any) {
+func (a *Actor) inBackground(work func() any) {
 	if a.env.Pump != nil { // a simulation, which has one goroutine
-		a.tellSelf(work())
+		a.sendSelf(work())
 		return
 	}
-	a.pumps.Go(func() { a.tellSelf(work()) })
+	a.pumps.Go(func() { a.sendSelf(work()) })
 }
 
 // onRegisterMemory registers with every provider, or with none.
 func (a *Actor) onRegisterMemory(m *actors.RegisterMemory) {
 	r := &registration{owner: m.Owner, busy: true}
 	a.memory[m.Owner.Id] = r
-	a.beside(func() any {
+	a.inBackground(func() any {
 		regions, err := a.register(m.Memory)
 		return &registered{registration: r, regions: regions, err: err}
 	})
@@ -65,7 +65,7 @@ func (a *Actor) onRegistered(c actor.Context, m *registered) {
 	c.Send(r.owner, &actors.MemoryRegistered{Regions: m.regions, Err: m.err})
 }
 
-// register runs in a background goroutine.
+// register registers all memory with every provider. It runs in a background goroutine.
 func (a *Actor) register(all []*rdma.Memory) ([]*messages.Region, error) {
 	regions := make([]*messages.Region, 0, len(all))
 	for i, memory := range all {
@@ -86,7 +86,7 @@ func (a *Actor) register(all []*rdma.Memory) ([]*messages.Region, error) {
 	return regions, nil
 }
 
-// deregister runs in a background goroutine.
+// deregister removes regions from their providers. It runs in a background goroutine.
 func (a *Actor) deregister(regions []*messages.Region) {
 	for _, region := range regions {
 		for _, key := range region.Keys {

@@ -10,7 +10,7 @@ import (
 
 // Registering a large pool is slow, so the actor keeps serving rooms in the meantime. If the engine
 // stops during registration, it is notified only after its memory has been released.
-func TestRegisteringHoldsUpNobody(t *testing.T) {
+func TestRegistrationDoesNotBlockTheActor(t *testing.T) {
 	g := newGrants(t)
 	hold := make(chan struct{})
 	g.tcp.hold = hold
@@ -19,9 +19,9 @@ func TestRegisteringHoldsUpNobody(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer m.Close()
-	g.tell(&actors.RegisterMemory{Owner: g.system.NewLocalPID("large"), Memory: []*rdma.Memory{m}})
+	g.send(&actors.RegisterMemory{Owner: g.system.NewLocalPID("large"), Memory: []*rdma.Memory{m}})
 	free := make(chan bool, 1)
-	g.tell(&actors.EndOwner{Owner: g.system.NewLocalPID("large"), Done: func(int) { free <- true }})
+	g.send(&actors.EndOwner{Owner: g.system.NewLocalPID("large"), Done: func(int) { free <- true }})
 	answered := make(chan bool)
 	go func() {
 		g.inFlight()
@@ -31,11 +31,11 @@ func TestRegisteringHoldsUpNobody(t *testing.T) {
 	case <-answered:
 	case <-time.After(10 * time.Second):
 		close(hold)
-		t.Fatal("the actor waits for a provider that registers")
+		t.Fatal("the actor blocks during a registration")
 	}
 	select {
 	case <-free:
-		t.Error("the memory is told to be free while a provider registers it")
+		t.Error("the memory is reported free while a provider registers it")
 	default:
 	}
 	close(hold)
@@ -45,6 +45,6 @@ func TestRegisteringHoldsUpNobody(t *testing.T) {
 		t.Fatal("the memory is never free")
 	}
 	if len(g.shm.gone) != 1 || len(g.tcp.gone) != 1 {
-		t.Errorf("deregistered were %d and %d regions, want 1 with each provider", len(g.shm.gone), len(g.tcp.gone))
+		t.Errorf("%d and %d regions were deregistered, want 1 with each provider", len(g.shm.gone), len(g.tcp.gone))
 	}
 }

@@ -74,7 +74,7 @@ func (a *Actor) endIfDone(e *ending) {
 			a.onDeregistered(&deregistered{e})
 			return
 		}
-		a.beside(func() any {
+		a.inBackground(func() any {
 			a.deregister(e.memory.regions)
 			return &deregistered{e}
 		})
@@ -84,20 +84,20 @@ func (a *Actor) endIfDone(e *ending) {
 		e.fenceAt = a.env.Clock.Now().Add(endingDrain)
 		a.timer.At(e.fenceAt)
 	}
-	e.tell()
+	e.reportDone()
 }
 
 // onDeregistered reports that nothing can touch the engine's memory any more.
 func (a *Actor) onDeregistered(m *deregistered) {
 	delete(a.endings, m.ending)
-	m.ending.tell()
+	m.ending.reportDone()
 	if m.ending.quiet != nil {
 		m.ending.quiet()
 	}
 }
 
-// tell calls done with the number of open grants, once.
-func (e *ending) tell() {
+// reportDone calls done with the number of open grants, once.
+func (e *ending) reportDone() {
 	if done := e.done; done != nil {
 		e.done = nil
 		done(e.open)

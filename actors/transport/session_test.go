@@ -74,7 +74,7 @@ func TestConnectOverASessionThatIsNotFencedIsRefused(t *testing.T) {
 			t.Errorf("got generation %s down with %v, want 2 with ErrFenceFirst", m.Generation, m.Err)
 		}
 	case <-time.After(10 * time.Second):
-		t.Fatal("nobody said that generation 1 is there")
+		t.Fatal("generation 2 was not refused within 10 s")
 	}
 	if err := system.Root.StopFuture(pid).Wait(); err != nil {
 		t.Fatal(err)

@@ -15,18 +15,18 @@ func up(t *testing.T, full bool) (*grants, rdma.SessionID) {
 	g.connect(g.tcp, 1)
 	session := rdma.SessionID{Peer: g.writer.String(), Generation: rdma.Generation{Number: 1}}
 	g.tcp.events <- rdma.Connected{Session: session}
-	hear[*actors.SessionUp](g)
+	expect[*actors.SessionUp](g)
 	return g, session
 }
 
 func (g *grants) post(tag rdma.Tag, write rdma.WriteID) {
-	g.tell(&actors.PostWrite{Owner: g.owner, Tag: tag, Node: g.writer, Write: write, Grant: g.id})
+	g.send(&actors.PostWrite{Owner: g.owner, Tag: tag, Node: g.writer, Write: write, Grant: g.id})
 }
 
 func (g *grants) complete(session rdma.SessionID, o rdma.Outcome) {
 	w := <-g.tcp.posted
 	g.tcp.events <- rdma.Completed{Session: session, ID: w.ID, Tag: w.Tag, Outcome: o}
-	hear[*actors.WriteDone](g)
+	expect[*actors.WriteDone](g)
 }
 
 func (g *grants) asked() int {
@@ -44,16 +44,16 @@ func TestARoomWithoutWritesInFlightIsQuiesced(t *testing.T) {
 		if n := g.inFlight(); n.Rooms != 0 || n.Writes != 0 {
 			t.Fatalf("after a write that ended as %v: %+v are left", o, n)
 		}
-		g.tell(&actors.QuiesceRoom{Owner: g.owner, Tag: 5})
-		if m := hear[*actors.RoomQuiesced](g); m.Tag != 5 || len(m.Unknown) != 0 || g.asked() != 0 {
-			t.Errorf("after a write that ended as %v: got %+v and %d questions to providers, want none", o, m, g.asked())
+		g.send(&actors.QuiesceRoom{Owner: g.owner, Tag: 5})
+		if m := expect[*actors.RoomQuiesced](g); m.Tag != 5 || len(m.Unknown) != 0 || g.asked() != 0 {
+			t.Errorf("after a write that ended as %v: got %+v and %d Quiesce calls, want none", o, m, g.asked())
 		}
 	}
 }
 
 // If a write is in flight or its outcome is unknown, quiescing waits for the provider. Only the
 // provider knows which generations are affected.
-func TestARoomInDoubtIsQuiescedByItsProvider(t *testing.T) {
+func TestQuiesceAsksTheProviderAboutPendingAndUnknownWrites(t *testing.T) {
 	g, session := up(t, false)
 	quiesced := func(tag rdma.Tag, want ...rdma.Generation) {
 		t.Helper()
@@ -62,7 +62,7 @@ func TestARoomInDoubtIsQuiescedByItsProvider(t *testing.T) {
 			unknown = append(unknown, rdma.SessionID{Peer: session.Peer, Generation: generation})
 		}
 		g.tcp.events <- rdma.Quiesced{Tag: tag, Unknown: unknown}
-		if m := hear[*actors.RoomQuiesced](g); m.Tag != tag || !slices.Equal(m.Unknown, want) {
+		if m := expect[*actors.RoomQuiesced](g); m.Tag != tag || !slices.Equal(m.Unknown, want) {
 			t.Errorf("got %+v, want tag %d and unknown %v", m, tag, want)
 		}
 		if n := g.inFlight(); n.Rooms != 0 {
@@ -72,12 +72,12 @@ func TestARoomInDoubtIsQuiescedByItsProvider(t *testing.T) {
 	g.post(5, 1)
 	g.post(5, 2)
 	g.complete(session, rdma.Landed)
-	g.tell(&actors.QuiesceRoom{Owner: g.owner, Tag: 5})
+	g.send(&actors.QuiesceRoom{Owner: g.owner, Tag: 5})
 	if n := g.asked(); n != 1 {
-		t.Fatalf("a write is in flight: %d questions to providers, want 1", n)
+		t.Fatalf("a write is in flight: %d Quiesce calls, want 1", n)
 	}
 	g.post(5, 9) // must be rejected, or it could still be in flight after RoomQuiesced
-	if m := hear[*actors.WriteNotTaken](g); m.Write != 9 {
+	if m := expect[*actors.WriteNotTaken](g); m.Write != 9 {
 		t.Errorf("got %+v, want write 9 handed back", m)
 	}
 	g.complete(session, rdma.Landed)
@@ -90,9 +90,9 @@ func TestARoomInDoubtIsQuiescedByItsProvider(t *testing.T) {
 	g.post(6, 4)
 	g.complete(session, rdma.Unknown)
 	g.complete(session, rdma.Landed)
-	g.tell(&actors.QuiesceRoom{Owner: g.owner, Tag: 6})
+	g.send(&actors.QuiesceRoom{Owner: g.owner, Tag: 6})
 	if n := g.asked(); n != 1 {
-		t.Fatalf("a write is unknown: %d questions to providers, want 1", n)
+		t.Fatalf("a write is unknown: %d Quiesce calls, want 1", n)
 	}
 	quiesced(<-g.tcp.quiesce, session.Generation)
 }
@@ -103,12 +103,12 @@ func TestARoomWhoseWritesWaitIsQuiescedAtOnce(t *testing.T) {
 	g.post(5, 1)
 	g.post(5, 2)
 	if n := g.inFlight(); n.Rooms != 1 || n.Queued != 2 {
-		t.Fatalf("got %+v, want two writes of a room that wait", n)
+		t.Fatalf("got %+v, want one room with two queued writes", n)
 	}
-	g.tell(&actors.QuiesceRoom{Owner: g.owner, Tag: 5})
-	hear[*actors.WriteNotTaken](g)
-	hear[*actors.WriteNotTaken](g)
-	if m := hear[*actors.RoomQuiesced](g); m.Tag != 5 || len(m.Unknown) != 0 {
+	g.send(&actors.QuiesceRoom{Owner: g.owner, Tag: 5})
+	expect[*actors.WriteNotTaken](g)
+	expect[*actors.WriteNotTaken](g)
+	if m := expect[*actors.RoomQuiesced](g); m.Tag != 5 || len(m.Unknown) != 0 {
 		t.Errorf("got %+v", m)
 	}
 	if n := g.inFlight(); n.Rooms != 0 || n.Queued != 0 {
@@ -118,15 +118,15 @@ func TestARoomWhoseWritesWaitIsQuiescedAtOnce(t *testing.T) {
 
 // EndOwner completes once all rooms of the engine are quiesced, whether their writes are queued or
 // in flight.
-func TestTheEndOfAnEngineWhoseWritesWait(t *testing.T) {
+func TestEndOwnerQuiescesQueuedAndPostedWrites(t *testing.T) {
 	for _, full := range []bool{true, false} {
 		g, session := up(t, full)
 		g.post(5, 1)
 		g.inFlight()
 		ended := make(chan int, 1)
-		g.tell(&actors.EndOwner{Owner: g.owner, Done: func(open int) { ended <- open }})
+		g.send(&actors.EndOwner{Owner: g.owner, Done: func(open int) { ended <- open }})
 		if full {
-			hear[*actors.WriteNotTaken](g)
+			expect[*actors.WriteNotTaken](g)
 		} else {
 			g.inFlight()
 			g.complete(session, rdma.Unknown)

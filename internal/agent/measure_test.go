@@ -18,7 +18,7 @@ import (
 	"kvferry/node"
 )
 
-func TestRatesLeaveTheBeginningOut(t *testing.T) {
+func TestRatesExcludeTheRampUp(t *testing.T) {
 	began := time.Unix(1000, 0)
 	const d = 10 * time.Second
 	var all []sample

@@ -48,9 +48,9 @@ type server struct {
 	out   *json.Encoder
 }
 
-// Serve reads commands from in and writes events to out. It returns nil after Stop, at the end
-// of in, or when ctx is canceled. It returns an error if a command or the node fails. probe may
-// be nil; RunLoop and Echo then fail.
+// Serve reads commands from in and writes events to out. It returns nil after Stop, at the end of in, or
+// when ctx is canceled. It returns an error if a command or the node fails. probe may be nil; Echo and loops
+// that count messages then fail.
 func Serve(ctx context.Context, host Host, probe *Probe, in io.Reader, out io.Writer, log *zap.Logger) error {
 	s := &server{
 		host: host, probe: probe, log: log, commands: make(chan *Command), out: json.NewEncoder(out),

@@ -22,7 +22,7 @@ const (
 	// poolRooms is the size of a pool in rooms. A room keeps its pages briefly after it ends.
 	poolRooms = 2
 
-	// nodeBytes is the memory to allow for each node, beside its pool.
+	// nodeBytes is the memory to allow for each node, in addition to its pool.
 	nodeBytes = 60e6
 
 	// pairsTimed is how many pairs transfer rooms, enough for a median.

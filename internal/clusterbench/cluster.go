@@ -31,8 +31,8 @@ type member struct {
 	name        string
 	engine      agent.EngineSpec
 
-	met, paired time.Time // when it knew all members, and all its pairs
-	peak        int       // descriptors
+	met, paired time.Time // when the node knew all members, and when all its pairs were ready
+	peak        int       // the highest number of open file descriptors
 }
 
 func newCluster(config Config) (*cluster, error) {
@@ -63,7 +63,8 @@ func (c *cluster) launch(name string, args []string) (agent.Process, error) {
 	}
 	cmd := exec.Command(c.Program, args...)
 	cmd.Stderr = log
-	// Linux may divide the processors by session. In one session, all nodes would get the share of one program.
+	// Linux may share CPU time equally between sessions. In one session, all nodes together would get the share
+	// of one program.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	p, err := agent.Exec(cmd)
 	wait := p.Wait
@@ -114,8 +115,8 @@ func (c *cluster) await(ctx context.Context, m *member) error {
 	return err
 }
 
-// each runs f for all given members at once, and returns the first error. Its own time-out is for nodes
-// that hang. It is longer than that of a command, whose error says what is missing.
+// each runs f for all given members concurrently, and returns the first error. Its timeout catches nodes
+// that hang. It is longer than a command's timeout, so that the command's more specific error comes first.
 func (c *cluster) each(ctx context.Context, members []*member, f func(context.Context, *member) error) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*c.Timeout)
 	defer cancel()

@@ -31,7 +31,7 @@ type logReader struct {
 	counts  *logCounts
 	path    string // if set, the file to append to
 	partial []byte // the start of the next line
-	plain   string // the first line that is no log entry, such as an error at the start or a panic
+	plain   string // the first line that is not a log entry, such as a startup error or a panic
 }
 
 func (r *logReader) Write(b []byte) (int, error) {

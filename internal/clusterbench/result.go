@@ -22,12 +22,12 @@ type Row struct {
 	RestartS        float64 `json:"restart_s"` // until both hold again, after half of the nodes begin to leave
 	StartCPUS       PerNode `json:"start_cpu_s"`
 	PeakDescriptors int     `json:"peak_descriptors"` // of any node, until the end of the idle period
-	LinksLost       int     `json:"links_lost"`       // each side counts
+	LinksLost       int     `json:"links_lost"`       // counted at both ends of a link
 	Warnings        int     `json:"warnings"`         // in all logs, errors included
 
 	CPUPercent  PerNode `json:"cpu_percent"` // of one core, during the idle period
-	MemoryMB    PerNode `json:"memory_mb"`   // at its end, beside the pools
-	Descriptors PerNode `json:"descriptors"` // at its end
+	MemoryMB    PerNode `json:"memory_mb"`   // at the end of the idle period, excluding the pools
+	Descriptors PerNode `json:"descriptors"` // at the end of the idle period
 
 	FirstRoomMS  float64 `json:"first_room_ms"` // median of the timed pairs
 	NextRoomMS   float64 `json:"next_room_ms"`

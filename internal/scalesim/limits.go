@@ -25,11 +25,11 @@ const (
 	// pollEvery is the resolution of the reported times.
 	pollEvery = 100 * time.Millisecond
 
-	// patience limits each wait, so that a cluster that never recovers fails the run.
-	patience = 10 * time.Minute
+	// waitLimit limits each wait, so that a cluster that never recovers fails the run.
+	waitLimit = 10 * time.Minute
 
-	// quietPackets is the rate per node and second below which gossip has no news left to repeat. Probes and
-	// their answers take 4 packets, and news takes up to 30.
+	// quietPackets is the rate per node and second below which gossip has no updates left to repeat. Probes and
+	// their answers take 4 packets, and updates take up to 30.
 	quietPackets = 4.5
 
 	// timersExpire is longer than the timers that outlive a closed memberlist.

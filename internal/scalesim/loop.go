@@ -33,7 +33,7 @@ func (l *loop) post(f func()) {
 	l.posted = append(l.posted, f)
 }
 
-// run lets d pass.
+// run advances virtual time by d and runs the events that become due.
 func (l *loop) run(d time.Duration) {
 	l.drain()
 	for range d / latency {

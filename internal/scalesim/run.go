@@ -30,14 +30,15 @@ type simulation struct {
 	numbers  uint64
 
 	gossip, actors meter
-	callers        int // that wait for the result of a room
+	callers        int // callers that wait for the result of a room
 	unrelated      int // see Result
 	peakHandshakes int
 	fetches        map[fetch]int
 }
 
-// Run measures a cluster in each wave, and with each of the given numbers of rooms per second. It must be called in
-// a bubble of testing/synctest. It fails if a room fails, or if the cluster does not become whole and quiet.
+// Run measures a cluster during each disturbance, and at each of the given rates of rooms per second. It
+// must be called in a testing/synctest bubble. It fails if a room fails, or if the cluster does not recover;
+// see Wave.Whole and Wave.Quiet.
 func Run(shape Shape, roomRates []int, progress func(format string, args ...any)) (Result, error) {
 	r := Result{Shape: shape}
 	s, err := newSimulation(shape, progress)
@@ -125,8 +126,8 @@ func (s *simulation) takeTraffic(per float64) (gossip, actors Traffic) {
 // await runs until a condition holds or the run has failed.
 func (s *simulation) await(what string, holds func() bool) {
 	for began, reported := s.now, s.now; s.err == nil && !holds(); s.run(pollEvery) {
-		if waited := s.now.Sub(began); waited > patience {
-			s.fail(fmt.Errorf("time until %s: got more than %v, want less", what, patience))
+		if waited := s.now.Sub(began); waited > waitLimit {
+			s.fail(fmt.Errorf("time until %s: got more than %v, want less", what, waitLimit))
 		} else if s.now.Sub(reported) >= progressEvery {
 			s.progress("waiting until %s: %v", what, waited)
 			reported = s.now

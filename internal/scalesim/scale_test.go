@@ -43,7 +43,7 @@ func TestTable(t *testing.T) {
 	}
 }
 
-func TestCostFollowsTheWork(t *testing.T) {
+func TestControlTrafficGrowsWithLoadNotClusterSize(t *testing.T) {
 	small, large := measure(t, 10, []int{0}, t.Logf), measure(t, 20, []int{0, 1}, t.Logf)
 	checkPromises(t, []Result{small, large})
 	if load := large.Loads[1]; load.Actors.Messages == 0 || load.Links == 0 || load.Links > 5 {

@@ -87,7 +87,7 @@ func (s *simulation) startAll(hosts []*host) {
 	}
 }
 
-// awaitWhole waits until all nodes are whole at the same moment.
+// awaitWhole waits until process.whole holds for all nodes at the same moment.
 func (s *simulation) awaitWhole() {
 	next := 0 // the node that failed the last check probably fails the next one too
 	s.await("the cluster is whole", func() bool {

@@ -23,8 +23,8 @@ import (
 	"kvferry/node/remoting"
 )
 
-// Nodes under test are processes of their own: this binary again, which reads
-// commands and prints what happens. Tests can freeze and kill them.
+// childVariable makes the test binary run as a node that reads commands and prints events. Each node is a
+// separate process, so that tests can freeze and kill it.
 const childVariable = "KVFERRY_REMOTING_TEST_CHILD"
 
 func TestMain(m *testing.M) {
@@ -37,7 +37,7 @@ func TestMain(m *testing.M) {
 	}
 }
 
-// out prints one line.
+// outMu keeps the lines that out prints from interleaving.
 var outMu sync.Mutex
 
 func out(a ...any) {
@@ -47,7 +47,7 @@ func out(a ...any) {
 }
 
 func child(bind, tlsDir string) error {
-	ignore := []goleak.Option{goleak.IgnoreCurrent(), // and the system's, for its log, which ends by itself after a second
+	ignore := []goleak.Option{goleak.IgnoreCurrent(), // also ignore the dead-letter log throttle, which exits after a second
 		goleak.IgnoreAnyFunction("github.com/asynkron/protoactor-go/actor.NewDeadLetter.NewThrottle.func4.1")}
 	log := zap.NewNop()
 	system := remoting.NewSystem(log)
@@ -100,7 +100,7 @@ func child(bind, tlsDir string) error {
 	return nil
 }
 
-// receive is the echo actor: an envelope comes back, 1000 higher.
+// receive implements the echo actor. It answers an envelope with one whose number is 1000 higher.
 func receive(c actor.Context) {
 	switch m := c.Message().(type) {
 	case *messages.Envelope:
@@ -152,9 +152,9 @@ func command(system *actor.ActorSystem, r endpoint, echo *actor.PID, w []string)
 		system.Root.Send(echo, to)
 	case "peerdown":
 		r.PeerDown(w[1])
-	case "weigh":
+	case "usage":
 		files, _ := os.ReadDir("/proc/self/fd")
-		out("weight", runtime.NumGoroutine(), len(files))
+		out("usage", runtime.NumGoroutine(), len(files))
 	case "dropped":
 		out("dropped", r.Dropped())
 	case "start-again":
@@ -165,7 +165,7 @@ func command(system *actor.ActorSystem, r endpoint, echo *actor.PID, w []string)
 	}
 }
 
-// process is a child as the test sees it.
+// process is the test's handle on a child.
 type process struct {
 	t       *testing.T
 	cmd     *exec.Cmd
@@ -213,7 +213,7 @@ func (p *process) do(format string, a ...any) {
 	}
 }
 
-// expect waits for a line that starts so, and fails on any other of the words in
+// expect waits for a line with the given prefix. It fails the test if an earlier line contains any string in
 // never.
 func (p *process) expect(prefix string, never ...string) string {
 	p.t.Helper()
@@ -238,8 +238,8 @@ func (p *process) expect(prefix string, never ...string) string {
 	}
 }
 
-// until does the command with growing numbers until one of them is answered: what
-// is sent while a connection ends may get lost.
+// until repeats a command with increasing numbers until one is answered, because messages may be lost while
+// a connection closes.
 func (p *process) until(format string, from int) {
 	p.t.Helper()
 	for i := from; i < from+50; i++ {
@@ -259,7 +259,8 @@ func (p *process) until(format string, from int) {
 	p.t.Fatalf("%s: got no answer to %q", p.address, format)
 }
 
-// quit closes the remoting and waits for the process, which finds races and leaks.
+// quit closes the child's remoting and waits for its exit. It fails the test if the child reports a race or
+// a leak.
 func (p *process) quit() {
 	p.t.Helper()
 	p.do("close")
@@ -280,7 +281,7 @@ func (p *process) signal(s syscall.Signal) {
 	}
 }
 
-// freeAddress is a port that nobody listens on now.
+// freeAddress returns a loopback address with a port that is currently unused.
 func freeAddress(t *testing.T) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")

@@ -60,7 +60,7 @@ type Config struct {
 	SequenceBase uint64
 }
 
-// Times that are not settings.
+// Default and fixed timeouts.
 const (
 	keepaliveTimeDefault    = 10 * time.Second // gRPC allows no less
 	keepaliveTimeoutDefault = 3 * time.Second
@@ -141,10 +141,10 @@ func (c Config) resolve() (Config, error) {
 
 // place holds the listening and the advertised address.
 type place struct {
-	host string
-	port int // 0: to be chosen
-	tell string
-	at   int // 0: the port that is listened on
+	host           string
+	port           int // 0 selects a free port
+	advertisedHost string
+	advertisedPort int // 0 means the listening port
 }
 
 func (c Config) place() (place, error) {
@@ -152,17 +152,17 @@ func (c Config) place() (place, error) {
 	if err != nil {
 		return place{}, err
 	}
-	p := place{host: host, port: port, tell: host, at: port}
+	p := place{host: host, port: port, advertisedHost: host, advertisedPort: port}
 	if c.Advertise != "" {
-		if p.tell, p.at, err = splitAdvertise(c.Advertise); err != nil {
+		if p.advertisedHost, p.advertisedPort, err = splitAdvertise(c.Advertise); err != nil {
 			return place{}, err
 		}
-		if p.at == 0 {
-			p.at = port
+		if p.advertisedPort == 0 {
+			p.advertisedPort = port
 		}
 	}
-	ip, err := netip.ParseAddr(p.tell)
-	if p.tell == "" || err == nil && ip.IsUnspecified() {
+	ip, err := netip.ParseAddr(p.advertisedHost)
+	if p.advertisedHost == "" || err == nil && ip.IsUnspecified() {
 		return place{}, fmt.Errorf("remoting: advertise: got %q with bind %q, want the host that peers dial", c.Advertise, c.Bind)
 	}
 	return p, nil
@@ -170,10 +170,10 @@ func (c Config) place() (place, error) {
 
 // address returns the advertised address, given the listening port.
 func (p place) address(port int) string {
-	if p.at != 0 {
-		port = p.at
+	if p.advertisedPort != 0 {
+		port = p.advertisedPort
 	}
-	return net.JoinHostPort(p.tell, strconv.Itoa(port))
+	return net.JoinHostPort(p.advertisedHost, strconv.Itoa(port))
 }
 
 func splitPort(what, s string) (string, int, error) {

@@ -12,7 +12,7 @@ import (
 	"go.uber.org/zap/zapcore"
 )
 
-func TestConfigNamesTheFieldThatCannotBe(t *testing.T) {
+func TestConfigErrorsNameTheInvalidField(t *testing.T) {
 	system := NewSystem(zap.NewNop())
 	for _, c := range []struct {
 		config Config
@@ -38,7 +38,7 @@ func TestConfigNamesTheFieldThatCannotBe(t *testing.T) {
 	}
 }
 
-func TestPlaceIsWhatPIDsCarry(t *testing.T) {
+func TestTheAddressFollowsBindAndAdvertise(t *testing.T) {
 	for _, c := range []struct{ bind, advertise, host, address string }{
 		{"127.0.0.1:8090", "", "127.0.0.1", "127.0.0.1:8090"},
 		{"127.0.0.1:0", "", "127.0.0.1", "127.0.0.1:5"},

@@ -17,13 +17,13 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 )
 
-// messagePackage is the protobuf package whose messages may cross.
+// messagePackage is the protobuf package of the messages that peers may send.
 const messagePackage = "kvferry.v1."
 
 // firewall filters incoming messages before the inbox delivers them.
 type firewall struct {
-	prefix  string // of the ids that may be addressed
-	max     int    // bytes of one message
+	prefix  string // the ID prefix of the actors that peers may address
+	max     int    // the largest message, in bytes
 	log     *zap.Logger
 	dropped atomic.Int64
 	closed  atomic.Bool
@@ -71,7 +71,7 @@ func (g *guarded) RecvMsg(m any) error {
 	case *remote.RemoteMessage_MessageBatch:
 		if g.filter(t.MessageBatch); g.refused > refusedMost {
 			g.firewall.log.Warn("closed the connection of a peer that sends invalid messages", zap.String("peer", g.peer), zap.Int("refused", g.refused))
-			return status.Errorf(codes.InvalidArgument, "%d messages that are none of KVFerry's", g.refused)
+			return status.Errorf(codes.InvalidArgument, "got %d invalid messages", g.refused)
 		}
 	}
 	return nil
@@ -81,7 +81,7 @@ func (g *guarded) filter(b *remote.MessageBatch) {
 	keep := b.GetEnvelopes()[:0]
 	for _, e := range b.GetEnvelopes() {
 		if why := g.refuse(b, e); why != "" {
-			if why != unknownType { // a later version may have it
+			if why != unknownType { // an unknown type may come from a later version
 				g.refused++
 			}
 			g.drop(b, e, why)
@@ -98,7 +98,7 @@ func (g *guarded) drop(b *remote.MessageBatch, e *remote.MessageEnvelope, why st
 	if bits.OnesCount64(uint64(n)) != 1 {
 		return
 	}
-	g.firewall.log.Warn("message of a peer dropped", zap.String("peer", g.peer), zap.String("why", why),
+	g.firewall.log.Warn("dropped a message from a peer", zap.String("peer", g.peer), zap.String("why", why),
 		zap.String("type", at(b.GetTypeNames(), e.GetTypeId())), zap.String("target", at(b.GetTargets(), e.GetTarget()).GetId()),
 		zap.Int64("dropped", n))
 }
@@ -130,13 +130,13 @@ func (g *guarded) refuse(b *remote.MessageBatch, e *remote.MessageEnvelope) stri
 	case e.GetSender() < 0 || int(e.GetSender()) > len(b.GetSenders()):
 		return "sender"
 	case e.GetSender() > 0 && b.GetSenders()[e.GetSender()-1].GetAddress() != g.peer:
-		return "sender elsewhere"
+		return "sender has another address"
 	case len(e.GetMessageData()) > g.firewall.max:
 		return "size"
 	}
-	if system, who := watching(name, e.GetMessageData()); system {
-		if who.GetAddress() != g.peer || who.GetId() == "" {
-			return "watch elsewhere"
+	if system, pid := watching(name, e.GetMessageData()); system {
+		if pid.GetAddress() != g.peer || pid.GetId() == "" {
+			return "watch names another address"
 		}
 		return ""
 	}

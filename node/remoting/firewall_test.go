@@ -17,7 +17,7 @@ import (
 	"kvferry/messages"
 )
 
-// frames is a stream of what a peer has sent, as bytes.
+// frames is a fake stream of encoded frames from a peer.
 type frames struct {
 	grpc.ServerStream
 	left [][]byte
@@ -51,7 +51,7 @@ func connect(address string) *remote.RemoteMessage {
 	}}}
 }
 
-// batchOf is a full batch of envelopes: each with a target, a sender and a type of its own.
+// batchOf returns a batch of n envelopes, each with its own target, sender and type entry.
 func batchOf(n int, typeName string) *remote.RemoteMessage {
 	data, _ := proto.Marshal(&messages.Envelope{Number: 1})
 	b := &remote.MessageBatch{}
@@ -66,8 +66,9 @@ func batchOf(n int, typeName string) *remote.RemoteMessage {
 	return &remote.RemoteMessage{MessageType: &remote.RemoteMessage_MessageBatch{MessageBatch: b}}
 }
 
-// The fullest honest frame passes; one of empty parts is refused before they are made.
-func TestAFrameHasNoMoreFieldsThanAnHonestOne(t *testing.T) {
+// The largest legitimate frame is accepted. A frame with too many empty fields is refused before they are
+// allocated.
+func TestAFrameWithTooManyFieldsIsRefused(t *testing.T) {
 	const ours = "kvferry.v1.Envelope"
 	var m remote.RemoteMessage
 	g := guard(frame(t, connect("there:1")), frame(t, batchOf(batch, ours)))
@@ -92,12 +93,12 @@ func TestAFrameHasNoMoreFieldsThanAnHonestOne(t *testing.T) {
 		}
 		bomb := frame(t, &remote.RemoteMessage{MessageType: &remote.RemoteMessage_MessageBatch{MessageBatch: b}})
 		if err := guard(bomb).RecvMsg(&m); err == nil || !strings.Contains(err.Error(), "fields") {
-			t.Errorf("%s: got %v, want that there are too many fields", name, err)
+			t.Errorf("%s: got %v, want an error about too many fields", name, err)
 		}
 	}
 }
 
-// Garbage ends its stream; messages of a later version do not.
+// Invalid messages end their stream, but messages from a later version do not.
 func TestAPeerThatSendsGarbageIsCutOff(t *testing.T) {
 	for typeName, cut := range map[string]bool{"kvferry.v1.OfALaterVersion": false, "actor.Stop": true, "": true} {
 		sent := [][]byte{frame(t, connect("there:1"))}
@@ -117,8 +118,8 @@ func TestAPeerThatSendsGarbageIsCutOff(t *testing.T) {
 	}
 }
 
-// FuzzFrames gives a stream whatever bytes: what passes is for a peer's actor, of a type of
-// ours or a watch of the sender's own, and no larger than a message may be.
+// FuzzFrames feeds arbitrary bytes to a stream. Each accepted message must address a peer actor, have a
+// KVFerry or actor type, and be within the size limit.
 func FuzzFrames(f *testing.F) {
 	f.Add(frame(f, batchOf(2, "kvferry.v1.Envelope")))
 	f.Add(frame(f, batchOf(1, "actor.Watch")))

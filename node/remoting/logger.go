@@ -54,8 +54,8 @@ func (h capped) Handle(ctx context.Context, r slog.Record) error {
 	return h.Handler.Handle(ctx, r)
 }
 
-// WithAttrs keeps the limit.
+// WithAttrs returns a handler with the same cap on the level.
 func (h capped) WithAttrs(attrs []slog.Attr) slog.Handler { return capped{h.Handler.WithAttrs(attrs)} }
 
-// WithGroup keeps the limit.
+// WithGroup returns a handler with the same cap on the level.
 func (h capped) WithGroup(name string) slog.Handler { return capped{h.Handler.WithGroup(name)} }

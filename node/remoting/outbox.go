@@ -71,11 +71,11 @@ func (o *outbox) SendSystemMessage(to *actor.PID, message any) {
 	case *actor.Watch, *actor.Unwatch, *actor.Terminated:
 		o.SendUserMessage(to, message)
 	default:
-		o.refuse(letter{to: to, message: message}, errors.New("only the node of an actor stops it"))
+		o.refuse(letter{to: to, message: message}, errors.New("an actor can be stopped only by its own node"))
 	}
 }
 
-// Stop is refused.
+// Stop refuses to stop a remote actor.
 func (o *outbox) Stop(to *actor.PID) { o.SendSystemMessage(to, &actor.Stop{}) }
 
 // push queues a letter, and returns the size of its queue in bytes. It returns false after close.

@@ -33,7 +33,7 @@ func started(t *testing.T) (*Remote, *atomic.Int64) {
 	return r, &dead
 }
 
-// stuck is a peer that answers pings, and the handshake if it greets, but reads nothing.
+// stuck is a peer that answers pings but reads no messages. It answers the handshake only if greets is set.
 type stuck struct {
 	remote.UnimplementedRemotingServer
 	greets bool

@@ -87,8 +87,8 @@ func (r *Remote) options(c Config) ([]grpc.ServerOption, error) {
 		grpc.StaticConnWindowSize(windowBytes),
 		grpc.ConnectionTimeout(handshakeTimeout),
 		grpc.WaitForHandlers(true), // Close leaves nothing running
-		// Peers ping every KeepaliveTime, on idle connections too. Without this they
-		// would be cut off for it.
+		// Peers ping every KeepaliveTime, even on idle connections. gRPC's default policy would disconnect them for
+		// that.
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: pingsLeast, PermitWithoutStream: true}),
 		grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionIdle: silentMost}),
 		grpc.ForceServerCodecV2(counting{encoding.GetCodecV2("proto")}),

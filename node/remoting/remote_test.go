@@ -46,7 +46,7 @@ func TestAPeerReachesOnlyPeerActorsWithOurTypes(t *testing.T) {
 	a.quit()
 }
 
-// attacker speaks the framework's protocol without our side of it.
+// attacker sends raw frames of the framework's protocol, without the outbox's checks.
 type attacker struct {
 	t       *testing.T
 	conn    *grpc.ClientConn
@@ -63,7 +63,7 @@ func newAttacker(t *testing.T, address string) *attacker {
 	return &attacker{t, conn, address}
 }
 
-// send opens a stream, says who it is if connect, and sends a batch.
+// send opens a stream and sends a batch. If connect is set, it sends the handshake first.
 func (a *attacker) send(connect bool, batch *remote.MessageBatch) {
 	a.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
@@ -80,7 +80,7 @@ func (a *attacker) send(connect bool, batch *remote.MessageBatch) {
 	_ = stream.Send(&remote.RemoteMessage{MessageType: &remote.RemoteMessage_MessageBatch{MessageBatch: batch}})
 	_ = stream.CloseSend()
 	for err == nil {
-		_, err = stream.Recv() // the other side has read it all
+		_, err = stream.Recv() // wait until the server has read everything
 	}
 }
 
@@ -119,13 +119,13 @@ func TestAnAttackerNeitherStopsActorsNorTheProcess(t *testing.T) {
 		{"negative type index", a.batch(ours, bad, func(e e, _ m) { e.TypeId = -1 })},
 		{"target index", a.batch(ours, bad, func(e e, _ m) { e.Target = 9 })},
 		{"sender index", a.batch(ours, bad, func(e e, _ m) { e.Sender = 9 })},
-		{"sender elsewhere", a.batch(ours, bad, func(e e, b m) { e.Sender = 1; b.Senders = []*actor.PID{elsewhere} })},
+		{"sender has another address", a.batch(ours, bad, func(e e, b m) { e.Sender = 1; b.Senders = []*actor.PID{elsewhere} })},
 		{"serializer", a.batch(ours, bad, func(e e, _ m) { e.SerializerId = 1 })},
 		{"private target", a.batch(ours, bad, func(_ e, b m) { b.Targets[0].Id = "kvferry/private" })},
 		{"stop", a.batch("actor.Stop", &actor.Stop{})},
 		{"poison", a.batch("actor.PoisonPill", &actor.PoisonPill{})},
-		{"terminated of nobody", a.batch("actor.Terminated", &actor.Terminated{})},
-		{"terminated of elsewhere", a.batch("actor.Terminated", &actor.Terminated{Who: elsewhere})},
+		{"terminated without a PID", a.batch("actor.Terminated", &actor.Terminated{})},
+		{"terminated for another address", a.batch("actor.Terminated", &actor.Terminated{Who: elsewhere})},
 		{"watch from elsewhere", a.batch("actor.Watch", &actor.Watch{Watcher: elsewhere})},
 		{"watch that is garbage", a.batch("actor.Watch", bad)},
 		{"too large", a.batch(ours, &messages.Envelope{Number: 666, Body: &messages.Envelope_NotFit{
@@ -135,7 +135,7 @@ func TestAnAttackerNeitherStopsActorsNorTheProcess(t *testing.T) {
 		a.send(true, c.batch)
 	}
 	a.send(false, a.batch(ours, bad))
-	// What is of the right type and broken inside ends its stream, no more.
+	// A corrupt message of a valid type ends only its stream.
 	broken := a.batch(ours, bad, func(e e, _ m) { e.MessageData = []byte{0xff} })
 	a.send(true, broken)
 	if _, err := remote.NewRemotingClient(a.conn).ListProcesses(context.Background(), &remote.ListProcessesRequest{}); status.Code(err) != codes.Unimplemented {
@@ -148,7 +148,7 @@ func TestAnAttackerNeitherStopsActorsNorTheProcess(t *testing.T) {
 	b.quit()
 }
 
-func TestOversizeAndWhatIsNoProtobufAreDeadLettersAndMaximalBurstsArrive(t *testing.T) {
+func TestUnsendableMessagesAreDeadLettersAndMaximalBurstsArrive(t *testing.T) {
 	a, b := start(t, "127.0.0.1:0", ""), start(t, "127.0.0.1:0", "")
 	a.do("burst %s %s 1 %d", b.address, echo, 256<<10)
 	a.expect("dead *messages.Envelope")
@@ -162,7 +162,7 @@ func TestOversizeAndWhatIsNoProtobufAreDeadLettersAndMaximalBurstsArrive(t *test
 	a.quit()
 }
 
-func TestAKilledPeerIsNoticedAndOneInItsPlaceIsReached(t *testing.T) {
+func TestAKilledPeerIsDetectedAndItsReplacementIsReached(t *testing.T) {
 	address := freeAddress(t)
 	a, b := start(t, "127.0.0.1:0", ""), start(t, address, "")
 	a.do("watch %s %s", address, echo)
@@ -198,7 +198,7 @@ func TestPeerDownEndsWatchesOfAPeerThatHangs(t *testing.T) {
 	a.quit()
 }
 
-func TestCloseWhileAPeerHangsOrIsDialledEnds(t *testing.T) {
+func TestCloseReturnsWhileAPeerHangsOrIsDialed(t *testing.T) {
 	a, b, c := start(t, "127.0.0.1:0", ""), start(t, "127.0.0.1:0", ""), start(t, "127.0.0.1:0", "")
 	a.do("send %s %s 1", b.address, echo)
 	a.expect("got 1001")
@@ -212,7 +212,7 @@ func TestCloseWhileAPeerHangsOrIsDialledEnds(t *testing.T) {
 	t.Logf("closed after %v", time.Since(began))
 }
 
-func TestStartRefusesWhatCannotWork(t *testing.T) {
+func TestStartRefusesASystemOrAddressInUse(t *testing.T) {
 	a := start(t, "127.0.0.1:0", "")
 	a.do("start-again")
 	if got := a.expect("start again"); !strings.Contains(got, "has remoting already") {
@@ -231,14 +231,14 @@ func TestIPv6(t *testing.T) {
 	a.quit()
 }
 
-func TestCloseWhileConnectionsAreOpeningEnds(t *testing.T) {
+func TestCloseReturnsWhileConnectionsAreOpening(t *testing.T) {
 	for range 3 {
 		a, b := start(t, "127.0.0.1:0", ""), start(t, "127.0.0.1:0", "")
 		a.do("watch %s %s", b.address, echo)
 		for i := range 20 {
 			a.do("send %s %s %d", b.address, echo, i+1)
 		}
-		b.expect("got") // b opens its connection to a now
+		b.expect("got") // b is about to connect to a
 		b.quit()
 		a.do("peerdown %s", b.address)
 		a.quit()

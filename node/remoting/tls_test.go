@@ -21,8 +21,7 @@ import (
 	"google.golang.org/grpc/credentials"
 )
 
-// authority is a certificate authority in a folder, with one certificate for
-// 127.0.0.1 signed by it.
+// authority returns a directory with a new CA, and a certificate for 127.0.0.1 signed by that CA.
 func authority(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -69,19 +68,19 @@ func certificate(t *testing.T, dir, name string, parent *x509.Certificate, paren
 	return key, c
 }
 
-func TestWithTLSOnlyNodesOfTheAuthorityTalk(t *testing.T) {
+func TestTLSAdmitsOnlyNodesOfTheSameCA(t *testing.T) {
 	ours, theirs := authority(t), authority(t)
 	a, b := start(t, "127.0.0.1:0", ours), start(t, "127.0.0.1:0", ours)
-	stranger, plain := start(t, "127.0.0.1:0", theirs), start(t, "127.0.0.1:0", "")
+	untrusted, plain := start(t, "127.0.0.1:0", theirs), start(t, "127.0.0.1:0", "")
 	a.do("send %s %s 1", b.address, echo)
 	a.expect("got 1001")
-	for _, p := range []*process{stranger, plain} {
+	for _, p := range []*process{untrusted, plain} {
 		p.do("send %s %s 2", b.address, echo)
 		p.expect("dead *messages.Envelope")
 	}
 	a.do("send %s %s 3", b.address, echo)
 	b.expect("got 3", "got 2")
-	// No certificate at all, but the right authority.
+	// A client that trusts the right CA but has no certificate is refused.
 	pool := x509.NewCertPool()
 	text, err := os.ReadFile(filepath.Join(ours, "ca.pem"))
 	if err != nil || !pool.AppendCertsFromPEM(text) {

@@ -12,8 +12,8 @@ import (
 	"kvferry/node/remoting"
 )
 
-// A process says who it is to those that ask at its address, over the connection of the question.
-func TestAProcessSaysWhoItIs(t *testing.T) {
+// Who returns the identity of the process at an address, with or without TLS.
+func TestWhoReturnsTheIdentityOfAProcess(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 	defer cancel()
 	dir := authority(t)
@@ -21,8 +21,8 @@ func TestAProcessSaysWhoItIs(t *testing.T) {
 	for _, c := range []struct {
 		name, self string
 		tls        *remoting.TLS
-	}{{"plain", "a#1", nil}, {"tls", "a#1", secured}, {"it does not say", "", nil}} {
-		t.Run(c.name, func(t *testing.T) { // one after the other: the framework is made for one in a process
+	}{{"plain", "a#1", nil}, {"tls", "a#1", secured}, {"no identity", "", nil}} {
+		t.Run(c.name, func(t *testing.T) {
 			r, err := remoting.Start(remoting.NewSystem(zap.NewNop()), remoting.Config{Bind: "127.0.0.1:0", Self: c.self, TLS: c.tls}, zap.NewNop())
 			if err != nil {
 				t.Fatal(err)
@@ -32,16 +32,17 @@ func TestAProcessSaysWhoItIs(t *testing.T) {
 				t.Errorf("got %q, %v, want %q", self, err, c.self)
 			}
 			if _, err := r.Who(ctx, "127.0.0.1:5"); err == nil || !strings.HasPrefix(err.Error(), "dial tcp 127.0.0.1:5") {
-				t.Errorf("got %v, want why nobody answers", err)
+				t.Errorf("got %v, want a dial error", err)
 			}
 		})
 	}
 }
 
-// oracle answers a query with 1 MiB for each of its bytes. It holds an empty query until the caller gives up.
-type oracle struct{}
+// bulkAnswerer answers a query with 1 MiB for each of its bytes. It blocks on an empty query until the
+// caller gives up.
+type bulkAnswerer struct{}
 
-func (oracle) Answer(ctx context.Context, query []byte) ([]byte, error) {
+func (bulkAnswerer) Answer(ctx context.Context, query []byte) ([]byte, error) {
 	if len(query) == 0 {
 		<-ctx.Done()
 		time.Sleep(100 * time.Millisecond)
@@ -77,7 +78,7 @@ func TestQueriesAreBoundedAndUseTLS(t *testing.T) {
 		t.Cleanup(func() { r.Close() })
 		return r
 	}
-	r := listen(remoting.Config{Bind: "127.0.0.1:0", Answer: oracle{}, TLS: &remoting.TLS{CAFile: dir + "/ca.pem", CertFile: dir + "/cert.pem", KeyFile: dir + "/key.pem"}})
+	r := listen(remoting.Config{Bind: "127.0.0.1:0", Answer: bulkAnswerer{}, TLS: &remoting.TLS{CAFile: dir + "/ca.pem", CertFile: dir + "/cert.pem", KeyFile: dir + "/key.pem"}})
 	plain := start(t, "127.0.0.1:0", "")
 	if _, err := r.Query(t.Context(), plain.address, []byte{1}); err == nil || !strings.Contains(err.Error(), "handshake") {
 		t.Errorf("a node without TLS: got %v", err)

@@ -59,9 +59,9 @@ func (o *outbox) connect(ctx context.Context, q *queue) (again bool) {
 	return false
 }
 
-// peerIsGone reports whether an error only says that a connection ended or could not be made. Such an error
-// is not logged here: the link to the peer warns once, and knows whether the peer left on purpose. A
-// failure of TLS says more, because it points to a wrong setting.
+// peerIsGone reports whether an error only means that a connection ended or could not be made. Such an error
+// is not logged here: the link to the peer warns once, and knows whether the peer left on purpose. TLS
+// errors are excluded, because they indicate a wrong setting.
 func peerIsGone(err error) bool {
 	if text := err.Error(); strings.Contains(text, "tls: ") || strings.Contains(text, "x509: ") || strings.Contains(text, "certificate") {
 		return false

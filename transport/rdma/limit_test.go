@@ -81,7 +81,7 @@ func (s shrinking) Open(name string) (fs.File, error) {
 }
 
 // An allocation that just fits succeeds, however much of it is already allocated.
-func TestMemoryThatJustFits(t *testing.T) {
+func TestAnAllocationThatJustFitsSucceeds(t *testing.T) {
 	const n = reserveCheck + 8<<20
 	fd, err := unix.MemfdCreate("pool", unix.MFD_CLOEXEC)
 	if err != nil {
@@ -98,7 +98,7 @@ func TestMemoryThatJustFits(t *testing.T) {
 
 // Reserved huge pages do not count as free memory, so the free-memory check must not apply to
 // them.
-func TestHugePagesAreNotOfTheFreeMemory(t *testing.T) {
+func TestHugePagesAreExemptFromTheFreeMemoryCheck(t *testing.T) {
 	fd, err := unix.MemfdCreate("huge", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING|unix.MFD_HUGETLB|unix.MFD_HUGE_2MB)
 	if err != nil {
 		t.Skip("this kernel has no huge pages of 2 MiB: ", err)

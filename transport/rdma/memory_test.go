@@ -17,7 +17,7 @@ import (
 
 // Memory of any length is aligned to a huge page and backed by its file. Close unmaps all of
 // it.
-func TestMemoryBeginsWhereAHugePageCan(t *testing.T) {
+func TestMemoryIsAlignedToAHugePage(t *testing.T) {
 	page := uint64(os.Getpagesize())
 	for _, n := range []uint64{1, page - 1, page, page + 1, memfd.HugeBytes - 1, memfd.HugeBytes, memfd.HugeBytes + 1, 3*memfd.HugeBytes + 5} {
 		m, err := NewMemory("aligned", n)
@@ -29,7 +29,7 @@ func TestMemoryBeginsWhereAHugePageCan(t *testing.T) {
 			t.Errorf("%d bytes begin at %#x, want a multiple of %#x", n, at, memfd.HugeBytes)
 		}
 		if uint64(len(b)) != n || uint64(cap(b)) != n || m.Len() != n {
-			t.Errorf("%d bytes: the mapping has %d of %d, Len says %d", n, len(b), cap(b), m.Len())
+			t.Errorf("%d bytes: the mapping has %d of %d, Len returns %d", n, len(b), cap(b), m.Len())
 		}
 		if i := bytes.IndexFunc(b, func(r rune) bool { return r != 0 }); i >= 0 {
 			t.Errorf("%d bytes: byte %d is %d, want 0", n, i, b[i])
@@ -37,7 +37,7 @@ func TestMemoryBeginsWhereAHugePageCan(t *testing.T) {
 		b[0], b[n-1] = 7, 9
 		got := make([]byte, n)
 		if _, err := m.File().ReadAt(got, 0); err != nil || !bytes.Equal(got, b) {
-			t.Errorf("%d bytes: the file has others than the mapping, %v", n, err)
+			t.Errorf("%d bytes: the file differs from the mapping, %v", n, err)
 		}
 		if err := m.Close(); err != nil {
 			t.Errorf("%d bytes: close: %v", n, err)
@@ -94,7 +94,7 @@ func TestMapMemorySharesTheMemfdOfAnotherOwner(t *testing.T) {
 	}
 }
 
-func TestMapMemoryRefusesWhatItsOwnerCanTakeAway(t *testing.T) {
+func TestMapMemoryRefusesUnsealedAndEmptyFiles(t *testing.T) {
 	plain, err := os.Create(filepath.Join(t.TempDir(), "plain"))
 	if err != nil {
 		t.Fatal(err)
@@ -120,7 +120,7 @@ func TestMapMemoryRefusesWhatItsOwnerCanTakeAway(t *testing.T) {
 
 // A device maps whole pages, so the address and the dma-buf offset must be equal modulo the
 // page size.
-func TestADMABufIsNamedWithinItsPage(t *testing.T) {
+func TestDMABufOffsetAndAddressMustAgreeWithinAPage(t *testing.T) {
 	m, err := NewMemory("gpu", 1<<20)
 	if err != nil {
 		t.Fatal(err)
@@ -142,7 +142,7 @@ func TestADMABufIsNamedWithinItsPage(t *testing.T) {
 }
 
 // All pages are allocated up front, so their first use cannot fail.
-func TestMemoryIsThereBeforeItIsUsed(t *testing.T) {
+func TestMemoryIsAllocatedUpFront(t *testing.T) {
 	const n = 3<<20 + 5
 	given := func(what string, f *os.File) {
 		t.Helper()
@@ -151,7 +151,7 @@ func TestMemoryIsThereBeforeItIsUsed(t *testing.T) {
 			t.Fatal(err)
 		}
 		if st.Blocks*512 < n {
-			t.Errorf("%s: the kernel has given %d bytes, want %d", what, st.Blocks*512, n)
+			t.Errorf("%s: the kernel has allocated %d bytes, want %d", what, st.Blocks*512, n)
 		}
 	}
 	m, err := NewMemory("made", n)
@@ -181,7 +181,7 @@ func TestMemoryIsThereBeforeItIsUsed(t *testing.T) {
 }
 
 // A failed allocation returns an error that states the requested size.
-func TestMemoryThatCannotBeHad(t *testing.T) {
+func TestAFailedAllocationReportsItsSize(t *testing.T) {
 	fd, err := unix.MemfdCreate("sealed", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
 	if err != nil {
 		t.Fatal(err)

@@ -70,7 +70,7 @@ func TestRangeCheckAgreesWithExpansion(t *testing.T) {
 		})
 		err := r.Check("r", length)
 		if err == nil && !inside {
-			t.Fatalf("%+v leaves %d bytes and was taken", r, length)
+			t.Fatalf("%+v exceeds %d bytes but was accepted", r, length)
 		}
 		var re *RangeError
 		if err != nil && !errors.As(err, &re) {
@@ -79,7 +79,7 @@ func TestRangeCheckAgreesWithExpansion(t *testing.T) {
 		if err == nil && len(r.Runs) == 1 {
 			for b, n := range touched {
 				if n > 1 {
-					t.Fatalf("%+v was taken although byte %d is in %d rows", r, b, n)
+					t.Fatalf("%+v was accepted although byte %d is in %d rows", r, b, n)
 				}
 			}
 		}
@@ -219,7 +219,7 @@ func TestPermitAgreesWithByteSets(t *testing.T) {
 		}
 	})
 	if yes == 0 || no == 0 {
-		t.Errorf("%d were inside and %d outside: the test draws too little", yes, no)
+		t.Errorf("%d were inside and %d outside: want some of each", yes, no)
 	}
 }
 
@@ -253,7 +253,7 @@ func sameAnswer(t *rapid.T, g *Grant, p *Permit, c *Copy) bool {
 		t.Fatalf("as a copy %v, as a range %v", err, err2)
 	}
 	if err == nil && !inBytes {
-		t.Fatalf("%+v is outside of %+v and was taken", *c, g.Ranges)
+		t.Fatalf("%+v is outside of %+v and was accepted", *c, g.Ranges)
 	}
 	if err != nil && inRows {
 		t.Fatalf("%+v is inside of %+v: %v", *c, g.Ranges, err)
@@ -380,7 +380,7 @@ func TestPermitFindsInterleavedUnitsAcrossTheStride(t *testing.T) {
 			t.Error(err)
 		}
 		if r.Runs = []Run{{10, 1, 1}}; p.CoversRange("r", &r) == nil {
-			t.Errorf("the unit after the last of %+v was taken", r)
+			t.Errorf("the unit after the last of %+v was accepted", r)
 		}
 	}
 }

@@ -82,27 +82,27 @@ func TestRoundRobinGivesTagsTurns(t *testing.T) {
 	}
 }
 
-func TestTagsRememberUnknownUntilToldAndFenced(t *testing.T) {
+func TestTagsKeepUnknownSessionsUntilReportedAndFenced(t *testing.T) {
 	fences := NewFences()
 	tags := NewTags(fences)
 	s := SessionID{Peer: "p", Generation: Generation{Number: 1}}
 	if ev, now := tags.Quiesce(7); !now || len(ev.Unknown) != 0 {
-		t.Fatal("a tag that was never posted is quiet")
+		t.Fatal("a tag without writes was not quiesced at once")
 	}
 	tags.Posted(7)
 	tags.Posted(7)
 	if _, now := tags.Quiesce(7); now {
-		t.Fatal("two are in flight")
+		t.Fatal("quiesced with two writes in flight")
 	}
 	if due, _ := tags.Completed(7, s, Unknown); due != 0 {
-		t.Fatal("one is in flight")
+		t.Fatal("quiesced with one write in flight")
 	}
 	due, ev := tags.Completed(7, s, Landed)
 	if due != 1 || !slices.Equal(ev.Unknown, []SessionID{s}) {
 		t.Fatalf("got %d %v", due, ev)
 	}
 	if ev, now := tags.Quiesce(7); !now || len(ev.Unknown) != 1 {
-		t.Fatal("it is told again until the fence")
+		t.Fatal("the unknown session was not reported again before the fence")
 	}
 	fences.End(s)
 	tags.Fenced()
@@ -111,7 +111,7 @@ func TestTagsRememberUnknownUntilToldAndFenced(t *testing.T) {
 	}
 }
 
-func TestFencesAdmitOnlyWhatIsNewer(t *testing.T) {
+func TestFencesAdmitOnlyNewerGenerations(t *testing.T) {
 	f := NewFences()
 	s := func(number, low uint64) SessionID {
 		return SessionID{"p", Generation{Number: number, Low: low}}
@@ -136,7 +136,7 @@ func TestFencesAdmitOnlyWhatIsNewer(t *testing.T) {
 	}
 }
 
-func TestRegionsInUseStay(t *testing.T) {
+func TestARegionInUseCannotBeRemoved(t *testing.T) {
 	m, err := NewMemory("regions", 64)
 	if err != nil {
 		t.Fatal(err)

@@ -9,7 +9,7 @@ import (
 
 // With a stride of 0, any count stays inside the region. Copies and ranges whose size overflows
 // are rejected.
-func TestPatternsThatCannotBeCountedAreRefused(t *testing.T) {
+func TestPatternsWhoseSizeOverflowsAreRefused(t *testing.T) {
 	for name, p := range map[string]struct {
 		bytes uint64
 		count [2]uint32

@@ -229,12 +229,12 @@ func TestACutLinkDisconnectsUntilHealed(t *testing.T) {
 		}
 		begin := time.Now()
 		if d := next[rdma.Disconnected](p, p.a); d.Session != third || time.Since(begin) != provider.HandshakeTimeoutDefault {
-			t.Errorf("nobody answers: got %+v after %s", d, time.Since(begin))
+			t.Errorf("no listener: got %+v after %s", d, time.Since(begin))
 		}
 	})
 }
 
-func TestFaultsAroundAProvider(t *testing.T) {
+func TestFaultsAreInjectedIntoAWrappedProvider(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		full := true
 		var f *Faults

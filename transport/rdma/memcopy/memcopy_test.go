@@ -26,10 +26,10 @@ func TestRowsAreCopiedExactly(t *testing.T) {
 				from := (shift * 5) % 70
 				Rows([]Row{{unsafe.Pointer(&target[shift]), unsafe.Pointer(&source[from]), uint64(n)}}, nil, stream)
 				if !bytes.Equal(target[shift:shift+n], source[from:from+n]) {
-					t.Errorf("%d bytes to %d: they differ, stream %v", n, shift, stream)
+					t.Errorf("%d bytes at offset %d: the copy differs, stream %v", n, shift, stream)
 				}
 				if bytes.Count(target, []byte{canary})-bytes.Count(source[from:from+n], []byte{canary}) != len(target)-n {
-					t.Errorf("%d bytes to %d: something beside changed, stream %v", n, shift, stream)
+					t.Errorf("%d bytes at offset %d: adjacent bytes changed, stream %v", n, shift, stream)
 				}
 			}
 		}

@@ -154,7 +154,7 @@ func bothDirections(t *testing.T, w *World) {
 		s.n.AwaitArrivals(number, s.ws[0].Grant)
 		n := size / writes * writes
 		if !bytes.Equal(s.from.Memory.Bytes()[:n], s.to.Memory.Bytes()[:n]) {
-			t.Errorf("what %s wrote differs", s.n.name)
+			t.Errorf("the bytes that %s wrote differ from their source", s.n.name)
 		}
 	}
 }

@@ -145,6 +145,6 @@ func postedAgain(t *testing.T, w *World) {
 	to.Fill(canary)
 	w.A.MustArrive(w.Connect(), w.Write(1, g, Contiguous(from, 0, to, 0, size)))
 	if !bytes.Equal(to.Memory.Bytes(), from.Memory.Bytes()) {
-		t.Error("what was posted again differs from its source")
+		t.Error("the repeated write differs from its source")
 	}
 }

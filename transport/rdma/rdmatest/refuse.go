@@ -145,7 +145,7 @@ func postTakesAllOrNothing(t *testing.T, w *World) {
 	}
 }
 
-func fullEnds(t *testing.T, w *World) {
+func fullWindowRecovers(t *testing.T, w *World) {
 	const size, most = 8 << 20, 1 << 14
 	number := w.Connect()
 	from, to := w.Register(w.A, size), w.Register(w.B, size)

@@ -137,7 +137,7 @@ func nothingIsReadAfterQuiesced(t *testing.T, w *World) {
 			t.Errorf("round %d: %d of %d writes had completed before Quiesced", round, done, len(ws))
 		}
 		if unknown != (len(q.Unknown) == 1) || unknown && q.Unknown[0] != w.A.Session(number) {
-			t.Errorf("round %d: Quiesced says unknown on %v, the completions say %v: %v", round, q.Unknown, unknown, outcomes)
+			t.Errorf("round %d: Quiesced lists the unknown sessions %v, which contradicts the completions (any unknown: %v): %v", round, q.Unknown, unknown, outcomes)
 		}
 		for id, c := range w.A.AwaitWrites(rest) {
 			if c.Outcome != rdma.Landed {

@@ -20,12 +20,12 @@ func Run(t *testing.T, pair Pair) {
 		{"BytesAreExactAndNothingElseChanges", bytesAreExact},
 		{"BothDirectionsAtOnce", bothDirections},
 		{"ArrivalsAddUp", arrivalsAddUp},
-		{"ATagWithLittleIsNotKeptWaiting", tagsTakeTurns},
+		{"ASmallWriteDoesNotWaitForAnotherTag", tagsTakeTurns},
 
 		{"OutsideTheGrantIsRefused", outsideIsRefused},
 		{"GrantsAreChecked", grantsAreChecked},
 		{"PostTakesAllOrNothing", postTakesAllOrNothing},
-		{"FullEnds", fullEnds},
+		{"AFullWindowRecovers", fullWindowRecovers},
 		{"RegionsInUseStay", regionsInUseStay},
 
 		{"NothingLandsAfterRevoked", nothingLandsAfterRevoked},
@@ -37,14 +37,14 @@ func Run(t *testing.T, pair Pair) {
 		{"NothingIsReadAfterFencedAtTheSender", nothingIsReadAfterFenced},
 		{"FenceIsAlwaysAnswered", fenceIsAlwaysAnswered},
 		{"AFencedSessionLeavesNothingBehind", fenceLeavesNothing},
-		{"WhatWasUnknownIsPostedAgainUnderTheSameGrant", postedAgain},
+		{"AnUnknownWriteIsPostedAgainUnderTheSameGrant", postedAgain},
 		{"EveryWriteCompletesOnceWhenThePeerCloses", peerCloses},
 		{"EveryWriteCompletesOnceWhenTheProviderCloses", providerCloses},
 		{"CloseDuringAFence", closeDuringFence},
 
-		{"GenerationsAreToldApart", generationsAreToldApart},
-		{"TheOrderOfConnectIsFree", orderOfConnectIsFree},
-		{"ADialToNobodyIsDisconnected", dialClosedPeer},
+		{"GenerationsAreDistinct", generationsAreDistinct},
+		{"EitherSideMayConnectFirst", connectInEitherOrder},
+		{"ADialToAClosedPeerIsDisconnected", dialClosedPeer},
 		{"AfterCloseOnlyErrClosed", afterClose},
 	} {
 		t.Run(c.name, func(t *testing.T) {

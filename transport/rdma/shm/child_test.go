@@ -35,8 +35,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// order is a command to a child.
-type order struct {
+// command is a request to a child.
+type command struct {
 	Op       string
 	Self     string // the child's name, "c" if it is empty
 	Bytes    uint64
@@ -60,7 +60,7 @@ type answer struct {
 	Took        time.Duration
 }
 
-// child is named "c", its parent "p".
+// child executes commands until its input ends. Its provider is named "c", and the parent's is named "p".
 func child(in io.Reader, out io.Writer) error {
 	p, err := Listen(Config{})
 	if err != nil {
@@ -68,15 +68,15 @@ func child(in io.Reader, out io.Writer) error {
 	}
 	defer p.Close()
 	n := &node{p: p, answered: make(chan struct{}, 1024)}
-	orders, answers := gob.NewDecoder(in), gob.NewEncoder(out)
+	commands, answers := gob.NewDecoder(in), gob.NewEncoder(out)
 	memory := map[rdma.RegionID]*rdma.Memory{}
 	for {
-		var o order
-		if err := orders.Decode(&o); err != nil {
+		var o command
+		if err := commands.Decode(&o); err != nil {
 			return err
 		}
 		a := answer{Endpoint: p.Endpoint()}
-		if err := obey(n, memory, &o, &a); err != nil {
+		if err := execute(n, memory, &o, &a); err != nil {
 			a.Err = err.Error()
 			var unreachable *UnreachableError
 			if errors.As(err, &unreachable) {
@@ -92,8 +92,8 @@ func child(in io.Reader, out io.Writer) error {
 	}
 }
 
-func obey(n *node, memory map[rdma.RegionID]*rdma.Memory, o *order, a *answer) error {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+func execute(n *node, memory map[rdma.RegionID]*rdma.Memory, o *command, a *answer) error {
+	ctx, cancel := context.WithTimeout(context.Background(), waitLimit)
 	defer cancel()
 	s := rdma.SessionID{Peer: "p", Generation: generation(o.Number)}
 	switch o.Op {
@@ -121,7 +121,7 @@ func obey(n *node, memory map[rdma.RegionID]*rdma.Memory, o *order, a *answer) e
 				_ = unix.Tgkill(unix.Getpid(), unix.Gettid(), unix.SIGSTOP)
 			}
 		}
-	case "become nobody":
+	case "switch user":
 		return syscall.Setuid(65534)
 	case "connect":
 		start := time.Now()
@@ -155,12 +155,12 @@ func obey(n *node, memory map[rdma.RegionID]*rdma.Memory, o *order, a *answer) e
 		}
 		return err
 	default:
-		return fmt.Errorf("no such order: %q", o.Op)
+		return fmt.Errorf("unknown command: %q", o.Op)
 	}
 	return nil
 }
 
-const patience = 20 * time.Second
+const waitLimit = 20 * time.Second
 
 // node is a provider with its recorded events.
 type node struct {
@@ -189,7 +189,7 @@ func (n *node) poll(ctx context.Context, is func(rdma.Event) bool) (rdma.Event, 
 // await is poll for an event of one type.
 func await[E rdma.Event](t testing.TB, n *node, is func(E) bool) E {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitLimit)
 	defer cancel()
 	ev, err := n.poll(ctx, func(ev rdma.Event) bool { e, ok := ev.(E); return ok && is(e) })
 	if err != nil {
@@ -210,22 +210,22 @@ func randomize(b []byte, seed uint64) {
 	}
 }
 
-// family is the parent's handle to a child.
-type family struct {
-	t       *testing.T
-	cmd     *exec.Cmd
-	orders  *gob.Encoder
-	answers *gob.Decoder
+// childProcess is the parent's handle to a child.
+type childProcess struct {
+	t        *testing.T
+	cmd      *exec.Cmd
+	commands *gob.Encoder
+	answers  *gob.Decoder
 }
 
-// startChild starts a child.
-func startChild(t *testing.T, with func(*exec.Cmd)) *family {
+// startChild starts a child process. If with is not nil, it adjusts the command first.
+func startChild(t *testing.T, with func(*exec.Cmd)) *childProcess {
 	t.Helper()
 	exe, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
 	}
-	f := &family{t: t, cmd: exec.Command(exe)}
+	f := &childProcess{t: t, cmd: exec.Command(exe)}
 	f.cmd.Env = append(os.Environ(), childEnv+"=1")
 	f.cmd.Stderr = os.Stderr
 	in, err := f.cmd.StdinPipe()
@@ -251,14 +251,14 @@ func startChild(t *testing.T, with func(*exec.Cmd)) *family {
 		_ = f.cmd.Process.Kill()
 		_ = f.cmd.Wait()
 	})
-	f.orders, f.answers = gob.NewEncoder(in), gob.NewDecoder(out)
+	f.commands, f.answers = gob.NewEncoder(in), gob.NewDecoder(out)
 	return f
 }
 
 // try sends a command and returns the reply.
-func (f *family) try(o order) answer {
+func (f *childProcess) try(o command) answer {
 	f.t.Helper()
-	if err := f.orders.Encode(&o); err != nil {
+	if err := f.commands.Encode(&o); err != nil {
 		f.t.Fatalf("%s: %v", o.Op, err)
 	}
 	var a answer
@@ -269,7 +269,7 @@ func (f *family) try(o order) answer {
 }
 
 // do is like try, but fails the test on an error.
-func (f *family) do(o order) answer {
+func (f *childProcess) do(o command) answer {
 	f.t.Helper()
 	a := f.try(o)
 	if a.Err != "" {
@@ -278,7 +278,7 @@ func (f *family) do(o order) answer {
 	return a
 }
 
-func (f *family) signal(s syscall.Signal) {
+func (f *childProcess) signal(s syscall.Signal) {
 	f.t.Helper()
 	if err := f.cmd.Process.Signal(s); err != nil {
 		f.t.Fatal(err)
@@ -286,12 +286,12 @@ func (f *family) signal(s syscall.Signal) {
 }
 
 // stopped waits until all threads of the child have stopped.
-func (f *family) stopped() {
+func (f *childProcess) stopped() {
 	f.t.Helper()
-	for end := time.Now().Add(patience); ; time.Sleep(time.Millisecond) {
+	for end := time.Now().Add(waitLimit); ; time.Sleep(time.Millisecond) {
 		threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", f.cmd.Process.Pid))
 		if err != nil || len(threads) == 0 {
-			f.t.Fatal("the child is not there")
+			f.t.Fatal("the child process does not exist")
 		}
 		running := 0
 		for _, path := range threads {

@@ -10,8 +10,8 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// scribbled connects p to a fake peer whose table and board the test can corrupt.
-func scribbled(t *testing.T, p *Provider) (table, board *mapping, id rdma.SessionID) {
+// corruptiblePeer connects p to a fake peer whose table and board the test can corrupt.
+func corruptiblePeer(t *testing.T, p *Provider) (table, board *mapping, id rdma.SessionID) {
 	t.Helper()
 	n := &node{p: p}
 	id = rdma.SessionID{Peer: "x", Generation: generation(1)}
@@ -51,7 +51,7 @@ func scribbled(t *testing.T, p *Provider) (table, board *mapping, id rdma.Sessio
 }
 
 // A corrupt table causes a refused write and nothing worse.
-func TestATableThatLiesIsRefused(t *testing.T) {
+func TestACorruptTableCausesRefusedWrites(t *testing.T) {
 	p := listen(t, Config{})
 	m, err := rdma.NewMemory("source", 4096)
 	if err != nil {
@@ -65,7 +65,7 @@ func TestATableThatLiesIsRefused(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	table, board, id := scribbled(t, p)
+	table, board, id := corruptiblePeer(t, p)
 	grant := rdma.GrantID{1, 2, 3}
 	low, high, home := halves(grant)
 	at := entryAt(home)
@@ -80,7 +80,7 @@ func TestATableThatLiesIsRefused(t *testing.T) {
 	g := rdma.Grant{ID: grant, Ranges: []rdma.Range{wholeOf(77, 1<<30)}}
 	l := listsOf(&g)
 	l.describe(table.bytes[tableArena:], &g)
-	for what, lie := range map[string]func(){
+	for what, corrupt := range map[string]func(){
 		"no such region":           func() { set(tableArena, l.bytes) },
 		"before the arena":         func() { set(0, l.bytes) },
 		"behind the arena":         func() { set(tableBytes-1, l.bytes) },
@@ -89,9 +89,9 @@ func TestATableThatLiesIsRefused(t *testing.T) {
 		"nothing":                  func() { set(tableArena, 0) },
 		"cut":                      func() { set(tableArena, l.bytes-1) },
 		"a reach beyond the table": func() { set(0, 0); table.at(tableReach).Store(^uint64(0)) },
-		"another entry's word":     func() { set(tableArena, l.bytes); table.at(at + entryToken).Store(uint64(newToken(home+1, 1))) },
+		"another entry's token":    func() { set(tableArena, l.bytes); table.at(at + entryToken).Store(uint64(newToken(home+1, 1))) },
 	} {
-		lie()
+		corrupt()
 		w := &rdma.Write{ID: 1, Tag: 1, Grant: grant, Copies: []rdma.Copy{{
 			Source: rdma.Place{Region: d.Region}, Target: rdma.Place{Region: 77}, Bytes: 64, Count: [2]uint32{1, 1}, Runs: []rdma.PairRun{{Count: 1}},
 		}}}
@@ -119,7 +119,7 @@ func TestATableThatLiesIsRefused(t *testing.T) {
 }
 
 // A board full of random bytes causes only a bounded number of events.
-func TestABoardThatLiesIsSurvived(t *testing.T) {
+func TestACorruptBoardCausesBoundedEvents(t *testing.T) {
 	p := listen(t, Config{CopyTimeout: 5 * time.Millisecond})
 	n := &node{p: p}
 	m, err := rdma.NewMemory("target", 4096)
@@ -156,13 +156,13 @@ func TestABoardThatLiesIsSurvived(t *testing.T) {
 	}
 	// The peer must not be able to write to the table.
 	if _, err := mapShared(fds[0], tableBytes, unix.PROT_READ|unix.PROT_WRITE); err == nil {
-		t.Error("the table of grants is mapped writable by a peer")
+		t.Error("a peer can map the table of grants writable")
 	}
 	if _, err := unix.Pwrite(fds[0], []byte{1}, 0); err == nil {
-		t.Error("the table of grants is written by a peer")
+		t.Error("a peer can write the table of grants")
 	}
 	if err := unix.Ftruncate(fds[0], 0); err == nil {
-		t.Error("the table of grants is cut by a peer")
+		t.Error("a peer can truncate the table of grants")
 	}
 	peerBoard, err := openBoard(fds[1])
 	if err != nil {

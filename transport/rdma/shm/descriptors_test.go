@@ -12,7 +12,7 @@ import (
 )
 
 // Temporary errors are retried, and never reported as unreachable.
-func TestDescriptorsThatAreNotLeft(t *testing.T) {
+func TestALackOfDescriptorsIsATemporaryError(t *testing.T) {
 	calls := 0
 	if err := sendWithRetries(func() error {
 		if calls++; calls < 4 {
@@ -35,7 +35,7 @@ func TestDescriptorsThatAreNotLeft(t *testing.T) {
 }
 
 // Receiving descriptors beyond the process's limit gives a clear error.
-func TestAMessageWithoutItsDescriptorsSaysWhy(t *testing.T) {
+func TestDroppedDescriptorsAreReportedAsTooManyOpenFiles(t *testing.T) {
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		t.Fatal(err)

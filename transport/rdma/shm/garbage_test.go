@@ -25,9 +25,9 @@ func openFiles(t testing.TB) int {
 // settlesAt waits until the number of open files is back at files.
 func settlesAt(t *testing.T, files int) {
 	t.Helper()
-	for end := time.Now().Add(patience); openFiles(t) > files; time.Sleep(time.Millisecond) {
+	for end := time.Now().Add(waitLimit); openFiles(t) > files; time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("%d files are open, %d were before", openFiles(t), files)
+			t.Fatalf("%d files are open, want at most the initial %d", openFiles(t), files)
 		}
 	}
 }
@@ -43,7 +43,7 @@ func dialled(t *testing.T, p *Provider) socket {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := c.SetDeadline(time.Now().Add(patience)); err != nil {
+	if err := c.SetDeadline(time.Now().Add(waitLimit)); err != nil {
 		t.Fatal(err)
 	}
 	return s
@@ -81,7 +81,7 @@ func sealedFile(t *testing.T, bytes int64, seals int) int {
 	return fd
 }
 
-func TestAHelloThatIsNoneIsClosed(t *testing.T) {
+func TestAnInvalidHelloClosesTheConnection(t *testing.T) {
 	p := listen(t, Config{HandshakeTimeout: 10 * time.Second})
 	before := openFiles(t)
 	rng := rand.New(rand.NewPCG(3, 4))
@@ -120,7 +120,7 @@ func TestAHelloThatIsNoneIsClosed(t *testing.T) {
 	settlesAt(t, before)
 }
 
-func TestWhatIsHandedOverIsCheckedAndNeverLeaks(t *testing.T) {
+func TestReceivedDescriptorsAreCheckedAndNeverLeak(t *testing.T) {
 	const sealed = unix.F_SEAL_SHRINK | unix.F_SEAL_GROW
 	table, board := sealedFile(t, tableBytes, sealed), sealedFile(t, boardBytes, sealed)
 	pool := sealedFile(t, 4096, sealed)
@@ -210,7 +210,7 @@ func TestWhatIsHandedOverIsCheckedAndNeverLeaks(t *testing.T) {
 }
 
 // An invalid welcome disconnects the dialer with an explanation.
-func TestAWelcomeThatIsNoneIsDisconnected(t *testing.T) {
+func TestAnInvalidWelcomeDisconnectsTheDialer(t *testing.T) {
 	p := listen(t, Config{})
 	n := &node{p: p}
 	l, err := net.ListenUnix("unixpacket", &net.UnixAddr{Name: p.endpoint.socket + "x", Net: "unixpacket"})

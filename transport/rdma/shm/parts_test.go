@@ -16,7 +16,7 @@ import (
 	"kvferry/transport/rdma/memcopy"
 )
 
-// However a write is cut into chunks, its rows are those of rdma.Rows.
+// The chunks of a write contain exactly the rows that rdma.Rows yields.
 func TestChunksAreTheRowsOfTheWrite(t *testing.T) {
 	const regionBytes = 64 << 20
 	from, to := make([]byte, regionBytes), make([]byte, regionBytes)
@@ -68,7 +68,7 @@ func TestChunksAreTheRowsOfTheWrite(t *testing.T) {
 	})
 }
 
-func TestAnArenaNeverGivesAByteTwice(t *testing.T) {
+func TestArenaAllocationsNeverOverlap(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		const size = 64 * arenaAlign
 		a := newArena(128, size)
@@ -78,7 +78,7 @@ func TestAnArenaNeverGivesAByteTwice(t *testing.T) {
 				if s, ok := a.take(rapid.Uint64Range(1, 20*arenaAlign).Draw(t, "bytes")); ok {
 					for _, o := range taken {
 						if s.offset < o.offset+o.bytes && o.offset < s.offset+s.bytes {
-							t.Fatalf("%v is given while %v is taken", s, o)
+							t.Fatalf("allocation %v overlaps %v", s, o)
 						}
 					}
 					taken[s.offset] = s
@@ -95,12 +95,12 @@ func TestAnArenaNeverGivesAByteTwice(t *testing.T) {
 			a.give(s)
 		}
 		if len(a.free) != 1 || a.free[0] != (span{128, size}) {
-			t.Fatalf("free are %v, want all of it in one", a.free)
+			t.Fatalf("got free spans %v, want one that covers the arena", a.free)
 		}
 	})
 }
 
-func TestATableFindsWhatIsInForceAndNothingElse(t *testing.T) {
+func TestATableFindsExactlyTheInstalledGrants(t *testing.T) {
 	tab, err := newTable()
 	if err != nil {
 		t.Fatal(err)
@@ -152,13 +152,13 @@ func TestATableFindsWhatIsInForceAndNothingElse(t *testing.T) {
 	}
 	for _, w := range old {
 		if m.holds(w) {
-			t.Fatalf("word %x is back", w)
+			t.Fatalf("the cleared token %x is in the table", w)
 		}
 	}
 	if got := m.find(rdma.GrantID{15: 1}); got != 0 {
-		t.Errorf("found %x for a grant that was never there", got)
+		t.Errorf("found %x for a grant that was never installed", got)
 	}
-	t.Logf("%d grants, the farthest %d from its place", len(in), tab.reach)
+	t.Logf("%d grants, longest probe distance %d", len(in), tab.reach)
 	for len(in) < grantsMax {
 		g.ID = rdma.GrantID{1: byte(len(in)), 2: byte(len(in) >> 8), 15: 2}
 		w, err := tab.install(&grant{Grant: g, lists: shared})
@@ -168,7 +168,7 @@ func TestATableFindsWhatIsInForceAndNothingElse(t *testing.T) {
 		in[g.ID] = w
 	}
 	if _, err := tab.install(&grant{Grant: g, lists: shared}); err == nil {
-		t.Error("a grant too many was taken")
+		t.Error("a grant beyond the limit was accepted")
 	}
 }
 
@@ -191,7 +191,7 @@ func drawGrant(t *rapid.T) rdma.Grant {
 	return g
 }
 
-func TestADescriptionSaysWhatTheGrantSays(t *testing.T) {
+func TestAGrantDescriptionSurvivesARoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		g := drawGrant(t)
 		l := listsOf(&g)
@@ -206,7 +206,7 @@ func TestADescriptionSaysWhatTheGrantSays(t *testing.T) {
 		}
 		if len(b) > 0 {
 			if _, err := parseRanges(b[:len(b)-1]); err == nil {
-				t.Fatal("a description that was cut is read")
+				t.Fatal("a truncated description was accepted")
 			}
 		}
 	})
@@ -245,7 +245,7 @@ func TestConfigIsChecked(t *testing.T) {
 	for _, c := range []Config{{WindowWrites: -1}, {WindowWrites: 1 << 21}, {HandshakeTimeout: -1}, {CopyTimeout: 1}} {
 		if p, err := Listen(c); err == nil {
 			p.Close()
-			t.Errorf("%+v is taken", c)
+			t.Errorf("%+v was accepted", c)
 		}
 	}
 	if got := fmt.Sprint(refusal(200)); got == "" {

@@ -44,12 +44,12 @@ func processOf(sock *net.UnixConn) (*process, error) {
 }
 
 func pidfdOf(sock int) (int, error) {
-	who, err := unix.GetsockoptUcred(sock, unix.SOL_SOCKET, unix.SO_PEERCRED)
+	cred, err := unix.GetsockoptUcred(sock, unix.SOL_SOCKET, unix.SO_PEERCRED)
 	if err != nil {
 		return -1, unreachable(NoProcess, fmt.Errorf("SO_PEERCRED: %w", err))
 	}
-	if own := os.Geteuid(); int(who.Uid) != own {
-		return -1, &UnreachableError{OtherUser, fmt.Errorf("the peer's user is %d, the local one is %d", who.Uid, own)}
+	if own := os.Geteuid(); int(cred.Uid) != own {
+		return -1, &UnreachableError{OtherUser, fmt.Errorf("the peer's user is %d, the local one is %d", cred.Uid, own)}
 	}
 	if fd, err := unix.GetsockoptInt(sock, unix.SOL_SOCKET, unix.SO_PEERPIDFD); err == nil {
 		unix.CloseOnExec(fd)
@@ -57,12 +57,12 @@ func pidfdOf(sock int) (int, error) {
 	}
 	// Before Linux 6.5, look the process up by PID. If the socket is still connected
 	// afterwards, the process was alive, so its PID had not been reused.
-	if who.Pid == 0 {
+	if cred.Pid == 0 {
 		return -1, unreachable(NoProcess, fmt.Errorf("it is in another process namespace"))
 	}
-	fd, err := unix.PidfdOpen(int(who.Pid), 0)
+	fd, err := unix.PidfdOpen(int(cred.Pid), 0)
 	if err != nil {
-		return -1, unreachable(NoProcess, fmt.Errorf("pidfd_open of %d: %w", who.Pid, err))
+		return -1, unreachable(NoProcess, fmt.Errorf("pidfd_open of %d: %w", cred.Pid, err))
 	}
 	poll := []unix.PollFd{{Fd: int32(sock), Events: unix.POLLRDHUP}}
 	if n, err := unix.Poll(poll, 0); n != 0 || err != nil {

@@ -41,16 +41,16 @@ func TestScatteredRowsBetweenProcessesAreExact(t *testing.T) {
 			}
 			id := rdma.GrantID{3}
 			r.grant(id, granted)
-			r.do(order{Op: "post", Number: 1, Write: rdma.Write{ID: 1, Tag: 1, Grant: id, Copies: []rdma.Copy{c}}})
+			r.do(command{Op: "post", Number: 1, Write: rdma.Write{ID: 1, Tag: 1, Grant: id, Copies: []rdma.Copy{c}}})
 			a := await(t, r.node, func(ev rdma.Arrived) bool { return ev.Grant == id })
 			if got := a.Bytes; got != c.Rows()*rowBytes || a.Count != 1 || a.Generation != generation(1) {
 				t.Errorf("got %+v, want 1 arrival of %d bytes", a, c.Rows()*rowBytes)
 			}
 			if !bytes.Equal(r.pool.Bytes(), want) {
-				t.Error("the pool differs from what the plan says")
+				t.Error("the pool differs from the expected bytes")
 			}
 			if got := r.outcome(1); got != rdma.Landed.String() {
-				t.Errorf("the child says %s", got)
+				t.Errorf("the child reports %s", got)
 			}
 		})
 	}
@@ -84,7 +84,7 @@ func TestAProcessStoppedOutsideACopyHoldsNothing(t *testing.T) {
 // chunks.
 func stoppedInside(t *testing.T) (r *receiver, held, free rdma.GrantID) {
 	const poolBytes = 8 * chunkBytes
-	r = newReceiver(t, Config{CopyTimeout: 50 * time.Millisecond}, poolBytes, order{Op: "stop inside", Chunks: 2})
+	r = newReceiver(t, Config{CopyTimeout: 50 * time.Millisecond}, poolBytes, command{Op: "stop inside", Chunks: 2})
 	held, free = rdma.GrantID{1}, rdma.GrantID{2}
 	r.grant(held, wholeOf(r.region, poolBytes))
 	r.grant(free, wholeOf(r.region, poolBytes))
@@ -93,7 +93,7 @@ func stoppedInside(t *testing.T) (r *receiver, held, free rdma.GrantID) {
 	return r, held, free
 }
 
-func TestAProcessStoppedInsideACopyKeepsThatGrantOpenUntil(t *testing.T) {
+func TestAGrantStaysOpenWhileItsWriterIsStoppedInACopy(t *testing.T) {
 	for what, end := range map[string]syscall.Signal{"it continues": syscall.SIGCONT, "it dies": syscall.SIGKILL} {
 		t.Run(what, func(t *testing.T) {
 			r, held, free := stoppedInside(t)
@@ -106,7 +106,7 @@ func TestAProcessStoppedInsideACopyKeepsThatGrantOpenUntil(t *testing.T) {
 			for _, number := range []uint64{1, 1, 2} { // the same generation, then a later one
 				open := r.fence(number)
 				if len(open) != 1 || open[0].Grant != held || open[0].Reason == "" {
-					t.Fatalf("fence of %d: open are %v, want the grant that is held", number, open)
+					t.Fatalf("fence of %d: open grants are %v, want the grant that is held", number, open)
 				}
 			}
 			if r.revoke(held) {
@@ -116,23 +116,23 @@ func TestAProcessStoppedInsideACopyKeepsThatGrantOpenUntil(t *testing.T) {
 				t.Errorf("the region of an open grant: got %v, want ErrBusy", err)
 			}
 			r.signal(end)
-			told := await(t, &node{p: r.p}, func(ev rdma.Revoked) bool { return ev.Grant == held })
-			if !told.Closed {
-				t.Error("told unasked, the grant is open")
+			unsolicited := await(t, &node{p: r.p}, func(ev rdma.Revoked) bool { return ev.Grant == held })
+			if !unsolicited.Closed {
+				t.Error("the unsolicited Revoked reports an open grant")
 			}
 			if err := r.p.Deregister(r.region); err != nil {
 				t.Errorf("the region of a closed grant: %v", err)
 			}
 			r.fill()
 			if open := r.fence(3); len(open) != 0 {
-				t.Errorf("open are %v", open)
+				t.Errorf("open grants are %v", open)
 			}
 			if !r.revoke(held) {
 				t.Error("the grant is open")
 			}
 			if end == syscall.SIGCONT {
 				if got := r.outcome(1); got != rdma.Unknown.String() {
-					t.Errorf("the child says %s, want unknown: a part of it landed", got)
+					t.Errorf("the child reports %s, want unknown: a part of it landed", got)
 				}
 			}
 			if n := bytes.Count(r.pool.Bytes(), []byte{canary}); n != len(r.pool.Bytes()) {
@@ -144,16 +144,16 @@ func TestAProcessStoppedInsideACopyKeepsThatGrantOpenUntil(t *testing.T) {
 
 // A fence prevents new copies, and reports the current copy's grant as open even if it was not
 // revoked. The next generation can still use the grant.
-func TestAFenceEndsTheCopyThatGoesOnAndNoOtherBegins(t *testing.T) {
+func TestAFenceReportsTheCurrentCopyAndPreventsNewOnes(t *testing.T) {
 	r, held, _ := stoppedInside(t)
 	if open := r.fence(1); len(open) != 1 || open[0].Grant != held {
-		t.Fatalf("open are %v, want the grant that is held", open)
+		t.Fatalf("open grants are %v, want the grant that is held", open)
 	}
 	r.signal(syscall.SIGCONT)
 	if got := r.outcome(1); got != rdma.Unknown.String() {
-		t.Errorf("the child says %s, want unknown: a part of it landed", got)
+		t.Errorf("the child reports %s, want unknown: a part of it landed", got)
 	}
-	for stop := time.Now().Add(patience); len(r.fence(2)) > 0; time.Sleep(time.Millisecond) {
+	for stop := time.Now().Add(waitLimit); len(r.fence(2)) > 0; time.Sleep(time.Millisecond) {
 		if time.Now().After(stop) {
 			t.Fatal("the grant was never closed")
 		}
@@ -164,33 +164,33 @@ func TestAFenceEndsTheCopyThatGoesOnAndNoOtherBegins(t *testing.T) {
 	}
 	for _, ev := range r.seen {
 		if a, ok := ev.(rdma.Arrived); ok {
-			t.Errorf("%+v of a write that did not land", a)
+			t.Errorf("got %+v for a write that did not land", a)
 		}
 	}
-	r.do(order{Op: "fence", Number: 2})
+	r.do(command{Op: "fence", Number: 2})
 	r.connect(3)
 	r.number = 3
 	if got := r.outcome(r.post(held, 8*chunkBytes)); got != rdma.Landed.String() {
-		t.Errorf("posted again: the child says %s", got)
+		t.Errorf("posted again: the child reports %s", got)
 	}
 }
 
 // A revoke that waits for a copy reports closed when the copy ends.
-func TestARevokeWaitsForACopyThatGoesOn(t *testing.T) {
+func TestARevokeWaitsForTheCurrentCopy(t *testing.T) {
 	r, held, _ := stoppedInside(t)
-	r.p.config.CopyTimeout = patience // read by Revoke's goroutine alone
+	r.p.config.CopyTimeout = waitLimit // read by Revoke's goroutine alone
 	r.p.Revoke(held)
 	r.signal(syscall.SIGCONT)
 	if ev := await(t, r.node, func(ev rdma.Revoked) bool { return ev.Grant == held }); !ev.Closed {
 		t.Error("the grant is open")
 	}
 	if got := r.outcome(1); got != rdma.Refused.String() {
-		t.Errorf("the child says %s, want refused", got)
+		t.Errorf("the child reports %s, want refused", got)
 	}
 	await(t, r.node, func(ev rdma.Stale) bool { return ev.Peer == "c" && ev.Reason == refusedRevoked.Error() })
 }
 
-func TestCloseNamesWhatIsOpen(t *testing.T) {
+func TestCloseReportsOpenGrants(t *testing.T) {
 	r, held, _ := stoppedInside(t)
 	err := r.p.Close()
 	if err == nil || !bytes.Contains([]byte(err.Error()), []byte(held.String())) {
@@ -208,7 +208,7 @@ func TestTheDeathOfTheSenderEndsTheSession(t *testing.T) {
 		t.Error("the grant is open")
 	}
 	if open := r.fence(1); len(open) != 0 {
-		t.Errorf("open are %v", open)
+		t.Errorf("open grants are %v", open)
 	}
 }
 
@@ -230,14 +230,14 @@ func TestTheDeathOfTheReceiverEndsEveryWrite(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	region := f.do(order{Op: "memory", Bytes: poolBytes}).Region
+	region := f.do(command{Op: "memory", Bytes: poolBytes}).Region
 	id := rdma.GrantID{9}
-	f.do(order{Op: "grant", Grant: id, Region: region})
+	f.do(command{Op: "grant", Grant: id, Region: region})
 	s := rdma.SessionID{Peer: "c", Generation: generation(1)}
-	if err := n.p.Connect(rdma.Connection{Session: s, Self: "p", Dial: true, Endpoint: f.do(order{Op: "endpoint"}).Endpoint}); err != nil {
+	if err := n.p.Connect(rdma.Connection{Session: s, Self: "p", Dial: true, Endpoint: f.do(command{Op: "endpoint"}).Endpoint}); err != nil {
 		t.Fatal(err)
 	}
-	f.do(order{Op: "connect", Number: 1})
+	f.do(command{Op: "connect", Number: 1})
 	await(t, n, func(ev rdma.Connected) bool { return ev.Session == s })
 	const writes = 200
 	for i := range rdma.WriteID(writes) {
@@ -266,10 +266,10 @@ func TestTheDeathOfTheReceiverEndsEveryWrite(t *testing.T) {
 	await(t, n, func(ev rdma.Fenced) bool { return ev.Session == s })
 }
 
-func TestAnotherGenerationIsClosed(t *testing.T) {
+func TestFencedAndOlderGenerationsCannotConnect(t *testing.T) {
 	r := newReceiver(t, Config{}, 1<<20)
 	r.fence(1)
-	a := r.try(order{Op: "connect", Number: 1, Dial: true, Endpoint: r.p.Endpoint()})
+	a := r.try(command{Op: "connect", Number: 1, Dial: true, Endpoint: r.p.Endpoint()})
 	if a.Err == "" {
 		t.Error("a generation that was fenced here is connected")
 	}
@@ -277,19 +277,19 @@ func TestAnotherGenerationIsClosed(t *testing.T) {
 	if err := r.p.Connect(rdma.Connection{Session: r.session(3), Self: "p"}); err != nil {
 		t.Fatal(err)
 	}
-	if a := f.try(order{Op: "connect", Number: 2, Dial: true, Endpoint: r.p.Endpoint()}); a.Err == "" {
+	if a := f.try(command{Op: "connect", Number: 2, Dial: true, Endpoint: r.p.Endpoint()}); a.Err == "" {
 		t.Error("an older generation is connected")
 	}
 	await(t, r.node, func(ev rdma.Stale) bool { return ev.Reason == "shm: "+provider.ErrOldGeneration.Error() })
 }
 
-func TestWhyMemoryCannotBeSharedIsToldAtOnce(t *testing.T) {
+func TestAnUnreachablePeerIsReportedPromptlyWithTheReason(t *testing.T) {
 	for want, c := range map[string]struct {
 		with   func(*exec.Cmd)
-		before []order
+		before []command
 	}{
 		OtherNamespace: {with: func(c *exec.Cmd) { c.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET} }},
-		OtherUser:      {before: []order{{Op: "become nobody"}}},
+		OtherUser:      {before: []command{{Op: "switch user"}}},
 	} {
 		t.Run(want, func(t *testing.T) {
 			p := listen(t, Config{})
@@ -303,7 +303,7 @@ func TestWhyMemoryCannotBeSharedIsToldAtOnce(t *testing.T) {
 			if err := p.Connect(rdma.Connection{Session: s, Self: "p"}); err != nil {
 				t.Fatal(err)
 			}
-			a := f.try(order{Op: "connect", Number: 1, Dial: true, Endpoint: p.Endpoint()})
+			a := f.try(command{Op: "connect", Number: 1, Dial: true, Endpoint: p.Endpoint()})
 			if a.Unreachable != want || a.Took > 2*time.Second {
 				t.Errorf("got %q (%s) after %s, want %q", a.Unreachable, a.Err, a.Took, want)
 			}

@@ -10,7 +10,7 @@ import (
 // receiver is a provider named "p" with a pool, and a child that is connected to it.
 type receiver struct {
 	*node
-	*family
+	*childProcess
 	pool   *rdma.Memory
 	region rdma.RegionID
 	source rdma.RegionID // the child's region
@@ -19,9 +19,9 @@ type receiver struct {
 	number uint64 // the current generation
 }
 
-func newReceiver(t *testing.T, c Config, poolBytes uint64, before ...order) *receiver {
+func newReceiver(t *testing.T, c Config, poolBytes uint64, before ...command) *receiver {
 	t.Helper()
-	r := &receiver{node: &node{p: listen(t, c)}, family: startChild(t, nil), seed: 5, number: 1}
+	r := &receiver{node: &node{p: listen(t, c)}, childProcess: startChild(t, nil), seed: 5, number: 1}
 	m, err := rdma.NewMemory("receiver", poolBytes)
 	if err != nil {
 		t.Fatal(err)
@@ -40,7 +40,7 @@ func newReceiver(t *testing.T, c Config, poolBytes uint64, before ...order) *rec
 	for _, o := range before {
 		r.do(o)
 	}
-	r.source = r.do(order{Op: "memory", Bytes: poolBytes, Seed: r.seed}).Region
+	r.source = r.do(command{Op: "memory", Bytes: poolBytes, Seed: r.seed}).Region
 	r.connect(1)
 	return r
 }
@@ -54,7 +54,7 @@ func (r *receiver) connect(number uint64) {
 	if err := r.p.Connect(rdma.Connection{Session: r.session(number), Self: "p"}); err != nil {
 		r.t.Fatal(err)
 	}
-	r.do(order{Op: "connect", Number: number, Dial: true, Endpoint: r.p.Endpoint()})
+	r.do(command{Op: "connect", Number: number, Dial: true, Endpoint: r.p.Endpoint()})
 	await(r.t, r.node, func(ev rdma.Connected) bool { return ev.Session == r.session(number) })
 }
 
@@ -73,11 +73,11 @@ func (r *receiver) grant(id rdma.GrantID, ranges ...rdma.Range) {
 	}
 }
 
-// post lets the child write bytes from the start of its pool to the start of ours.
+// post makes the child write from the start of its pool to the start of the receiver's pool.
 func (r *receiver) post(g rdma.GrantID, bytes uint64) rdma.WriteID {
 	r.t.Helper()
 	r.writes++
-	r.do(order{Op: "post", Number: r.number, Write: rdma.Write{ID: r.writes, Tag: 1, Grant: g, Copies: []rdma.Copy{{
+	r.do(command{Op: "post", Number: r.number, Write: rdma.Write{ID: r.writes, Tag: 1, Grant: g, Copies: []rdma.Copy{{
 		Source: rdma.Place{Region: r.source}, Target: rdma.Place{Region: r.region},
 		Bytes: bytes, Count: [2]uint32{1, 1}, Runs: []rdma.PairRun{{Count: 1}},
 	}}}})
@@ -86,7 +86,7 @@ func (r *receiver) post(g rdma.GrantID, bytes uint64) rdma.WriteID {
 
 func (r *receiver) outcome(id rdma.WriteID) string {
 	r.t.Helper()
-	return r.do(order{Op: "await", Write: rdma.Write{ID: id}}).Outcome
+	return r.do(command{Op: "await", Write: rdma.Write{ID: id}}).Outcome
 }
 
 func (r *receiver) revoke(id rdma.GrantID) (closed bool) {

@@ -11,7 +11,7 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// all copies the whole of one pool to the other.
+// all returns a write that copies the first bytes of one pool to the other.
 func (l *linked) all(id rdma.WriteID, g rdma.GrantID, bytes uint64) *rdma.Write {
 	return &rdma.Write{ID: id, Tag: 1, Grant: g, Copies: []rdma.Copy{{
 		Source: rdma.Place{Region: l.source}, Target: rdma.Place{Region: l.target},
@@ -105,7 +105,7 @@ func TestARegionThatIsGoneIsUnmappedByThePeer(t *testing.T) {
 		if err := l.b.Deregister(l.target); err != nil {
 			t.Fatal(err)
 		}
-		for end := time.Now().Add(patience); mapped() > 0; {
+		for end := time.Now().Add(waitLimit); mapped() > 0; {
 			if time.Now().After(end) {
 				t.Fatal("the region is still mapped")
 			}
@@ -145,7 +145,7 @@ func TestGrantsAreForgottenOnBothSides(t *testing.T) {
 	defer l.b.mu.Unlock()
 	in := l.b.inbound["a"][0]
 	if len(l.b.grants) != 1 || len(in.tokens) != 1 || len(in.table.spans) != 1 || len(in.table.arena.free) > 2 {
-		t.Errorf("left are %d grants, %d words, %d entries, and the arena is in %d parts",
+		t.Errorf("%d grants, %d tokens and %d entries remain, and the arena is in %d parts",
 			len(l.b.grants), len(in.tokens), len(in.table.spans), len(in.table.arena.free))
 	}
 }
@@ -171,7 +171,7 @@ func TestGrantsToOnePeerAreBounded(t *testing.T) {
 		long.Runs[i] = rdma.Run{First: uint32(i) % 4096, Count: 1, Step: 1}
 	}
 	if err := p.Grant(rdma.Grant{ID: rdma.GrantID{15: 2}, Peer: "x", Ranges: []rdma.Range{long}}); err == nil {
-		t.Error("a grant of too many runs is taken")
+		t.Error("a grant with too many runs was accepted")
 	}
 	for i := range grantsMax + 1 {
 		err := p.Grant(rdma.Grant{ID: rdma.GrantID{byte(i), byte(i >> 8), byte(i >> 16)}, Peer: "x", Ranges: []rdma.Range{small}})
@@ -256,7 +256,7 @@ func TestConnectTimesOutWithoutThePeer(t *testing.T) {
 }
 
 // The copier sees a fence in the table before the socket closes.
-func TestAFenceIsInTheTableBeforeItIsTold(t *testing.T) {
+func TestAFenceIsInTheTableBeforeItIsReported(t *testing.T) {
 	l := link(t, Config{}, 4096)
 	l.b.mu.Lock()
 	in := l.b.inbound["a"][0]
@@ -271,7 +271,7 @@ func TestAFenceIsInTheTableBeforeItIsTold(t *testing.T) {
 	}
 	defer v.release()
 	if len(tokens) != 1 || !v.holds(tokens[0]) || v.over() {
-		t.Fatalf("words are %x, the session is over: %v", tokens, v.over())
+		t.Fatalf("tokens are %x, the session is over: %v", tokens, v.over())
 	}
 	l.b.Fence(rdma.SessionID{Peer: "a", Generation: l.session.Generation})
 	awaitEvent[rdma.Fenced](t, l.b)

@@ -31,13 +31,13 @@ func TestShareComesBeforeThePeerHasMemory(t *testing.T) {
 			return nil
 		})})}
 		c := startChild(t, nil)
-		endpoint := c.do(order{Op: "endpoint"}).Endpoint
+		endpoint := c.do(command{Op: "endpoint"}).Endpoint
 		for number := uint64(1); number <= 2; number++ {
 			s := rdma.SessionID{Peer: "c", Generation: generation(number)}
 			if err := p.p.Connect(rdma.Connection{Session: s, Self: "p", Dial: dial, Endpoint: endpoint}); err != nil {
 				t.Fatal(err)
 			}
-			a := c.try(order{Op: "connect", Number: number, Dial: !dial, Endpoint: p.p.Endpoint()})
+			a := c.try(command{Op: "connect", Number: number, Dial: !dial, Endpoint: p.p.Endpoint()})
 			if number == 2 {
 				await(t, p, func(ev rdma.Connected) bool { return ev.Session == s })
 				if a.Err != "" {
@@ -53,7 +53,7 @@ func TestShareComesBeforeThePeerHasMemory(t *testing.T) {
 			}
 			p.p.Fence(s)
 			await(t, p, func(ev rdma.Fenced) bool { return ev.Session == s })
-			c.do(order{Op: "fence", Number: number})
+			c.do(command{Op: "fence", Number: number})
 		}
 		p.p.Close()
 	}
@@ -61,7 +61,7 @@ func TestShareComesBeforeThePeerHasMemory(t *testing.T) {
 
 // Memory may outlive its process. The peer's next handshake proves that its copies into that
 // memory have ended.
-func TestNoHandshakeWhileCopiesForAnEndedProcessGoOn(t *testing.T) {
+func TestAHandshakeWaitsForCopiesToAnExitedProcess(t *testing.T) {
 	for _, dial := range []bool{true, false} {
 		p := &node{p: listen(t, Config{})}
 		inside, goOn := make(chan struct{}, 1), make(chan struct{})
@@ -73,20 +73,20 @@ func TestNoHandshakeWhileCopiesForAnEndedProcessGoOn(t *testing.T) {
 			<-goOn
 		}
 		first, second := startChild(t, nil), startChild(t, nil)
-		connect := func(c *family, name string) rdma.SessionID {
+		connect := func(c *childProcess, name string) rdma.SessionID {
 			s := rdma.SessionID{Peer: name, Generation: generation(1)}
-			endpoint := c.do(order{Op: "endpoint"}).Endpoint
+			endpoint := c.do(command{Op: "endpoint"}).Endpoint
 			if err := p.p.Connect(rdma.Connection{Session: s, Self: "p", Dial: dial, Endpoint: endpoint}); err != nil {
 				t.Fatal(err)
 			}
 			return s
 		}
 		s := connect(first, "c")
-		first.do(order{Op: "connect", Number: 1, Dial: !dial, Endpoint: p.p.Endpoint()})
+		first.do(command{Op: "connect", Number: 1, Dial: !dial, Endpoint: p.p.Endpoint()})
 		await(t, p, func(ev rdma.Connected) bool { return ev.Session == s })
-		region := first.do(order{Op: "memory", Bytes: 4096, Seed: 1}).Region
+		region := first.do(command{Op: "memory", Bytes: 4096, Seed: 1}).Region
 		g := rdma.GrantID{1}
-		first.do(order{Op: "grant", Region: region, Grant: g})
+		first.do(command{Op: "grant", Region: region, Grant: g})
 		m, err := rdma.NewMemory("source", 4096)
 		if err != nil {
 			t.Fatal(err)
@@ -108,7 +108,7 @@ func TestNoHandshakeWhileCopiesForAnEndedProcessGoOn(t *testing.T) {
 		next := connect(second, "d")
 		connected := make(chan answer, 1)
 		go func() {
-			connected <- second.try(order{Op: "connect", Self: "d", Number: 1, Dial: !dial, Endpoint: p.p.Endpoint()})
+			connected <- second.try(command{Op: "connect", Self: "d", Number: 1, Dial: !dial, Endpoint: p.p.Endpoint()})
 		}()
 		select {
 		case a := <-connected:

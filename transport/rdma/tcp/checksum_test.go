@@ -45,7 +45,7 @@ func TestAFrameWithAWrongSumDoesNotArrive(t *testing.T) {
 		}
 		switch ev := evs[0].(type) {
 		case rdma.Arrived:
-			t.Errorf("%+v of a frame that is not what was sent", ev)
+			t.Errorf("got %+v for a corrupted frame", ev)
 		case rdma.Stale:
 			stale = ev.Reason == errChecksum.Error()
 		case rdma.Disconnected:
@@ -61,7 +61,7 @@ func TestAFrameWithAWrongSumDoesNotArrive(t *testing.T) {
 }
 
 // Frames carry correct checksums according to the configured policy.
-func TestSumsAreThoseOfThePayload(t *testing.T) {
+func TestChecksumsMatchThePayloadAndThePolicy(t *testing.T) {
 	for policy, want := range map[Checksum]func(number uint64) bool{
 		ChecksumOff:     func(uint64) bool { return false },
 		ChecksumFull:    func(uint64) bool { return true },
@@ -70,7 +70,7 @@ func TestSumsAreThoseOfThePayload(t *testing.T) {
 	} {
 		t.Run(string(policy), func(t *testing.T) {
 			p := listen(t, Config{Connections: 1, FrameBytes: frameBytesMin, Checksum: policy})
-			x := newSilent(t, p, "b")
+			x := newFakePeer(t, p, "b")
 			rng := rand.New(rand.NewPCG(1, 1))
 			for i := range x.from.Bytes() {
 				x.from.Bytes()[i] = byte(rng.Uint32())
@@ -101,7 +101,7 @@ func answer(t *testing.T, c net.Conn, number uint64) {
 }
 
 // The checksum covers exactly the payload, however the kernel splits reads and writes.
-func TestSumsInPieces(t *testing.T) {
+func TestChecksumsSurvivePartialReadsAndWrites(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		head := rapid.SliceOfN(rapid.Byte(), 1, 40).Draw(t, "head")
 		var payload []byte

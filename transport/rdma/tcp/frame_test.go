@@ -49,9 +49,9 @@ func drawWrite(t *rapid.T, source []byte) *rdma.Write {
 	return w
 }
 
-// TestFramesAreTheWrite cuts writes and puts the frames together again: the same
-// source byte goes to the same target address in the same order.
-func TestFramesAreTheWrite(t *testing.T) {
+// The frames of a write deliver the same source bytes to the same target addresses as the write, in the same
+// order.
+func TestFramesReproduceTheWrite(t *testing.T) {
 	source := make([]byte, 1<<20)
 	for i := range source {
 		source[i] = byte(i*7 ^ i>>8)
@@ -100,7 +100,7 @@ func TestFramesAreTheWrite(t *testing.T) {
 			}
 		}
 		if !slices.Equal(got, want) {
-			t.Fatalf("frames place %d bytes, want %d, or elsewhere", len(got), len(want))
+			t.Fatalf("the frames (%d bytes) differ from the write (%d bytes)", len(got), len(want))
 		}
 	})
 }
@@ -160,7 +160,7 @@ func TestHelloRoundTrip(t *testing.T) {
 		b := h.encode()
 		b[at] = v
 		if _, err := readHello(bytes.NewReader(b)); err == nil {
-			t.Errorf("byte %d as %d was taken", at, v)
+			t.Errorf("byte %d as %d was accepted", at, v)
 		}
 	}
 }
@@ -208,7 +208,7 @@ func FuzzFrame(f *testing.F) {
 			})
 		}
 		if rows != d.rows || sum != h.payload {
-			t.Fatalf("%d rows of %d bytes, said %d of %d", rows, sum, d.rows, h.payload)
+			t.Fatalf("got %d rows of %d bytes, want %d of %d", rows, sum, d.rows, h.payload)
 		}
 		if !bytes.Equal(d.encode(nil), raw[headBytes:]) {
 			t.Fatal("the body comes back changed")

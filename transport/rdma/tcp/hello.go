@@ -72,9 +72,9 @@ func readHello(r io.Reader) (h hello, err error) {
 	h.generation = rdma.Generation{Number: le.Uint64(b[16:]), Low: le.Uint64(b[24:]), High: le.Uint64(b[32:])}
 	switch {
 	case h.stripes == 0 || h.stripes > connectionsMax:
-		return h, fmt.Errorf("hello says %d stripes, want 1 to %d", h.stripes, connectionsMax)
+		return h, fmt.Errorf("hello has %d stripes, want 1 to %d", h.stripes, connectionsMax)
 	case h.stripe >= h.stripes:
-		return h, fmt.Errorf("hello says stripe %d, want below %d", h.stripe, h.stripes)
+		return h, fmt.Errorf("hello has stripe %d, want below %d", h.stripe, h.stripes)
 	case le.Uint16(b[14:]) != 0:
 		return h, fmt.Errorf("hello has %d in its reserved field, want 0", le.Uint16(b[14:]))
 	}

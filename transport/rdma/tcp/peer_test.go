@@ -10,8 +10,8 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// silent is a fake peer that welcomes connections and leaves the rest to the test.
-type silent struct {
+// fakePeer welcomes connections and leaves the rest to the test.
+type fakePeer struct {
 	t     *testing.T
 	p     *Provider // the provider under test
 	from  *rdma.Memory
@@ -20,13 +20,13 @@ type silent struct {
 	s     rdma.SessionID
 }
 
-const silentBytes = 64 << 20
+const fakePeerBytes = 64 << 20
 
-// newSilent connects a provider, which dials, to a peer that does not read.
-func newSilent(t *testing.T, p *Provider, name string) *silent {
+// newFakePeer connects a provider, which dials, to a peer that does not read.
+func newFakePeer(t *testing.T, p *Provider, name string) *fakePeer {
 	t.Helper()
-	x := &silent{t: t, p: p, s: rdma.SessionID{Peer: name, Generation: rdma.Generation{Number: 1}}}
-	m, err := rdma.NewMemory("silent", silentBytes)
+	x := &fakePeer{t: t, p: p, s: rdma.SessionID{Peer: name, Generation: rdma.Generation{Number: 1}}}
+	m, err := rdma.NewMemory("source", fakePeerBytes)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -70,8 +70,8 @@ func newSilent(t *testing.T, p *Provider, name string) *silent {
 	return x
 }
 
-// post posts a write of n bytes, more than the sockets hold.
-func (x *silent) post(id rdma.WriteID, tag rdma.Tag, n uint64) {
+// post posts a contiguous write of n bytes.
+func (x *fakePeer) post(id rdma.WriteID, tag rdma.Tag, n uint64) {
 	x.t.Helper()
 	w := &rdma.Write{ID: id, Tag: tag, Copies: []rdma.Copy{{
 		Source: rdma.Place{Region: x.id}, Bytes: n, Count: [2]uint32{1, 1}, Runs: []rdma.PairRun{{Count: 1}},
@@ -121,13 +121,13 @@ func TestQuiesceDoesNotWaitForAPeerThatDoesNotReadAndPadsTheRest(t *testing.T) {
 
 func testPadding(t *testing.T, policy Checksum) {
 	p := listen(t, Config{Connections: 1, FrameBytes: frameBytesMax, WindowBytes: frameBytesMax, Checksum: policy})
-	x := newSilent(t, p, "b")
+	x := newFakePeer(t, p, "b")
 	for i := range x.from.Bytes() {
 		x.from.Bytes()[i] = 7
 	}
-	x.post(1, 5, silentBytes) // one frame, larger than the sockets' buffers
+	x.post(1, 5, fakePeerBytes) // one frame, larger than the sockets' buffers
 	var first [headBytes]byte
-	if _, err := io.ReadFull(x.conns[0], first[:]); err != nil { // it has begun
+	if _, err := io.ReadFull(x.conns[0], first[:]); err != nil { // wait until the frame has begun
 		t.Fatal(err)
 	}
 	p.Quiesce(5)
@@ -138,10 +138,10 @@ func testPadding(t *testing.T, policy Checksum) {
 		t.Errorf("got %+v", q)
 	}
 	for i := range x.from.Bytes() {
-		x.from.Bytes()[i] = 9 // the source is ours again
+		x.from.Bytes()[i] = 9 // the caller owns the source again
 	}
 	x.post(2, 6, 1000)
-	h, payload, whole := readFrame(t, io2conn(first[:], x.conns[0]))
+	h, payload, whole := readFrame(t, rejoin(first[:], x.conns[0]))
 	if h.number != 1 || whole {
 		t.Errorf("frame %d is whole: the receiver would count it", h.number)
 	}
@@ -170,13 +170,13 @@ type rejoined struct {
 
 func (r rejoined) Read(b []byte) (int, error) { return r.Reader.Read(b) }
 
-func io2conn(first []byte, c net.Conn) net.Conn {
+func rejoin(first []byte, c net.Conn) net.Conn {
 	return rejoined{io.MultiReader(bytes.NewReader(first), c), c}
 }
 
 func TestTagsTakeTurnsByFrames(t *testing.T) {
 	p := listen(t, Config{Connections: 1, FrameBytes: frameBytesMin})
-	x := newSilent(t, p, "b")
+	x := newFakePeer(t, p, "b")
 	copyOf := func(n uint64) []rdma.Copy {
 		return []rdma.Copy{{Source: rdma.Place{Region: x.id}, Bytes: n, Count: [2]uint32{1, 1}, Runs: []rdma.PairRun{{Count: 1}}}}
 	}
@@ -215,7 +215,7 @@ func TestFencedWaitsForAReadThatIsExecuting(t *testing.T) {
 	}
 	select {
 	case <-s.Done:
-		t.Error("Fenced would be told while a read is executing")
+		t.Error("the fence completed while a read is executing")
 	default:
 	}
 	g.landing.Unlock()
@@ -224,9 +224,9 @@ func TestFencedWaitsForAReadThatIsExecuting(t *testing.T) {
 
 func TestFenceDoesNotWaitForAPeerThatDoesNotRead(t *testing.T) {
 	p := listen(t, Config{})
-	x := newSilent(t, p, "b")
-	x.post(1, 1, silentBytes)
-	x.post(2, 2, silentBytes)
+	x := newFakePeer(t, p, "b")
+	x.post(1, 1, fakePeerBytes)
+	x.post(2, 2, fakePeerBytes)
 	p.Fence(x.s)
 	for range 2 {
 		awaitEvent[rdma.Completed](t, p)
@@ -236,10 +236,10 @@ func TestFenceDoesNotWaitForAPeerThatDoesNotRead(t *testing.T) {
 	}
 }
 
-func TestAPeerThatDoesNotReadHoldsUpNoOther(t *testing.T) {
+func TestAPeerThatDoesNotReadDoesNotBlockOthers(t *testing.T) {
 	p := listen(t, Config{})
-	x := newSilent(t, p, "slow")
-	x.post(1, 1, silentBytes)
+	x := newFakePeer(t, p, "slow")
+	x.post(1, 1, fakePeerBytes)
 	l := link(t, Config{}, 1<<20)
 	d, err := p.Register(l.from)
 	if err != nil {
@@ -274,8 +274,8 @@ func TestAPeerThatDoesNotReadHoldsUpNoOther(t *testing.T) {
 // An ack for a frame that is still being sent must not release the source.
 func TestAnAckBeforeTheEndOfItsFrameFreesNothing(t *testing.T) {
 	p := listen(t, Config{Connections: 1, FrameBytes: frameBytesMax, WindowBytes: frameBytesMax})
-	x := newSilent(t, p, "b")
-	x.post(1, 1, silentBytes)
+	x := newFakePeer(t, p, "b")
+	x.post(1, 1, fakePeerBytes)
 	var first [headBytes]byte
 	if _, err := io.ReadFull(x.conns[0], first[:]); err != nil {
 		t.Fatal(err)
@@ -305,7 +305,7 @@ func TestConfigIsChecked(t *testing.T) {
 		"timeout":       {Bind: "127.0.0.1:0", DialTimeout: -1},
 	} {
 		if err := c.resolve(); err == nil {
-			t.Errorf("%s: %+v was taken", what, c)
+			t.Errorf("%s: %+v was accepted", what, c)
 		}
 	}
 	c := Config{Bind: "0.0.0.0:0", AdvertiseHost: "fd00::1"}

@@ -66,7 +66,7 @@ func newRelayed(t *testing.T, c Config, size uint64, forward func(to io.Writer, 
 			}
 		}
 	})
-	w := newWorld(t, listen(t, c), r)
+	w := newFixture(t, listen(t, c), r)
 	w.Connect()
 	connected.Store(true)
 	x := &relayed{World: w, relay: r, from: w.Register(w.A, size), to: w.Register(w.B, size)}
@@ -137,7 +137,7 @@ func awaitBadRecord(t *testing.T, n *rdmatest.Node) {
 }
 
 // Checksums are off, so only TLS can notice the change.
-func TestNothingLandsFromAChangedRecordOn(t *testing.T) {
+func TestATamperedRecordAndLaterOnesDoNotLand(t *testing.T) {
 	for name, c := range map[string]struct {
 		at, landed int
 		change     func(record []byte) []byte

@@ -25,7 +25,7 @@ func dialled(t *testing.T, p *Provider, h hello) net.Conn {
 	return c
 }
 
-func TestMalformedMessagesCostTheSession(t *testing.T) {
+func TestMalformedMessagesEndTheSession(t *testing.T) {
 	for what, spoil := range map[string]func([]byte){
 		"kind":           func(b []byte) { b[0] = 7 },
 		"number":         func(b []byte) { b[8] = 2 },
@@ -112,7 +112,7 @@ func refusedHello(t *testing.T, p *Provider, what string, h hello, before ...net
 	}
 	c := dialled(t, p, h)
 	if n, err := c.Read(make([]byte, 1)); n != 0 || err == nil {
-		t.Errorf("%s: got %d bytes, %v, want the end", what, n, err)
+		t.Errorf("%s: got %d bytes, %v, want a closed connection", what, n, err)
 	}
 	awaitEvent[rdma.Stale](t, p)
 }
@@ -129,7 +129,7 @@ func TestConnectTimesOutWithoutThePeer(t *testing.T) {
 	// A hello times out if this side never calls Connect.
 	c := dialled(t, p, hello{from: "z", to: "b", generation: s.Generation, stripes: 1})
 	if n, err := c.Read(make([]byte, 1)); n != 0 || err == nil {
-		t.Errorf("got %d bytes, %v, want the end", n, err)
+		t.Errorf("got %d bytes, %v, want a closed connection", n, err)
 	}
 }
 

@@ -37,7 +37,7 @@ func TestALostPacketIsSentAgainEverySecond(t *testing.T) {
 		t.Fatal(e)
 	}
 	if errors.Is(err, unix.ENOPROTOOPT) {
-		t.Skip("the kernel is older than Linux 6.15: it decides by itself when it sends again")
+		t.Skip("the kernel is older than Linux 6.15: it has no TCP_RTO_MAX_MS")
 	}
 	if err != nil || most != 1000 {
 		t.Errorf("got %d ms, %v, want 1000", most, err)
@@ -65,7 +65,7 @@ func TestProbesFitInTheUserTimeout(t *testing.T) {
 
 // The kernel accepts every valid setting, and values that it would not accept are rejected at
 // the start.
-func TestTheLongestKeepAlive(t *testing.T) {
+func TestKeepAliveIsLimitedToTheKernelsMaximum(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

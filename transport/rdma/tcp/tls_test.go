@@ -46,7 +46,7 @@ func fixed(c *tls.Config) *TLS {
 	return &TLS{Server: get, Client: get}
 }
 
-func newWorld(t *testing.T, a, b rdma.Provider) *rdmatest.World {
+func newFixture(t *testing.T, a, b rdma.Provider) *rdmatest.World {
 	w := rdmatest.NewWorld(t, a, b)
 	t.Cleanup(w.Close)
 	return w
@@ -83,7 +83,7 @@ func TestAFailedHandshakeNamesTheSettingOnBothSides(t *testing.T) {
 		"listener of another name": {good, fixed(identity(clusterCA, "other.test", time.Hour)), errPeerName, errOwnCert},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := newWorld(t, listen(t, Config{TLS: c.dialer, HandshakeTimeout: time.Hour}), listen(t, Config{TLS: c.listener, HandshakeTimeout: time.Hour}))
+			w := newFixture(t, listen(t, Config{TLS: c.dialer, HandshakeTimeout: time.Hour}), listen(t, Config{TLS: c.listener, HandshakeTimeout: time.Hour}))
 			if err := errors.Join(w.B.Connect(1, w.A), w.A.Connect(1, w.B)); err != nil {
 				t.Fatal(err)
 			}
@@ -136,7 +136,7 @@ func TestTheNextSessionUsesARenewedCertificate(t *testing.T) {
 	var current atomic.Pointer[tls.Config]
 	current.Store(identity(clusterCA, "127.0.0.1", -time.Minute))
 	c := Config{TLS: &TLS{Server: current.Load, Client: current.Load}}
-	w := newWorld(t, listen(t, c), listen(t, c))
+	w := newFixture(t, listen(t, c), listen(t, c))
 	current.Store(member())
 	w.Connect()
 	if name := current.Load().ServerName; name != "" {
@@ -168,7 +168,7 @@ func TestStalledHandshakesAreBoundedAndBlockNoPeer(t *testing.T) {
 		stalledHandshake(t, p)
 	}
 	awaitClosed(t, oldest)
-	newWorld(t, listen(t, c), p).Connect()
+	newFixture(t, listen(t, c), p).Connect()
 }
 
 func TestAStalledHandshakeEnds(t *testing.T) {

@@ -25,7 +25,7 @@ func Create(name string, n uint64) (*os.File, error) {
 	return os.NewFile(uintptr(fd), "memfd:kvferry-"+name), nil
 }
 
-// Seal fixes a file's length for good, and adds the extra seals.
+// Seal fixes a file's length permanently, and adds the extra seals.
 func Seal(f *os.File, extra int) error {
 	_, err := unix.FcntlInt(f.Fd(), unix.F_ADD_SEALS, unix.F_SEAL_SHRINK|unix.F_SEAL_GROW|unix.F_SEAL_SEAL|extra)
 	return os.NewSyscallError("seal", err)

@@ -19,31 +19,31 @@ import (
 // The decider can drop a room before it grants: the caller aborts, the pages are invalid, or no
 // prefill instance has the room. A sibling rank that has received all its data then gets the outcome
 // without waiting for its time limit.
-func TestSiblingsHearWhatTheDeciderDropped(t *testing.T) {
+func TestSiblingsGetTheOutcomeOfARoomThatTheDeciderDropped(t *testing.T) {
 	limit := 100 * time.Millisecond
 	for name, calls := range map[string][]engine.Call{
-		"never asked for": {engine.Abort{Handle: 1, Reason: "its caller gave up", Room: 7}},
-		"given up":        {engine.Receive{Handle: 1, Room: 7, Prefill: engine.Prefill{DP: -1}, Length: 2, Pages: pages(0), Limit: time.Minute}, engine.Abort{Handle: 1, Reason: "its caller gave up"}},
-		"wrong pages":     {engine.Receive{Handle: 1, Room: 7, Length: 2, Pages: pages(99), Limit: time.Minute}},
-		"nobody had it":   {engine.Receive{Handle: 1, Room: 7, Prefill: engine.Prefill{DP: -1}, Length: 2, Pages: pages(0), Limit: limit}},
+		"never requested":         {engine.Abort{Handle: 1, Reason: "its caller gave up", Room: 7}},
+		"aborted":                 {engine.Receive{Handle: 1, Room: 7, Prefill: engine.Prefill{DP: -1}, Length: 2, Pages: pages(0), Limit: time.Minute}, engine.Abort{Handle: 1, Reason: "its caller gave up"}},
+		"wrong pages":             {engine.Receive{Handle: 1, Room: 7, Length: 2, Pages: pages(99), Limit: time.Minute}},
+		"no prefill has the room": {engine.Receive{Handle: 1, Room: 7, Prefill: engine.Prefill{DP: -1}, Length: 2, Pages: pages(0), Limit: limit}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			system := actor.NewActorSystem(actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger { return slog.New(slog.DiscardHandler) }))
 			defer system.Shutdown()
-			said := make(chan *messages.Room, 16)
+			sent := make(chan *messages.Room, 16)
 			peer := system.Root.Spawn(actor.PropsFromFunc(func(c actor.Context) {
 				if m, ok := c.Message().(*actors.ToPeer); ok {
-					said <- m.Body.(*messages.Room)
+					sent <- m.Body.(*messages.Room)
 				}
 			}))
-			told := make(chan engine.Word, 16)
+			notices := make(chan engine.Word, 16)
 			self, sibling := messages.Engine{Instance: "d"}, messages.Engine{Instance: "d", Rank: kv.Rank{TP: 1}}
-			nobody := actor.NewPID(system.Address(), "nobody")
+			missing := actor.NewPID(system.Address(), "missing")
 			props, err := decode.New(actors.EngineConfig{
 				Env:  &actors.Env{System: system, Clock: actors.RealClock{}, Log: zap.NewNop()},
 				Self: self, Node: messages.Node{Name: "n"}, Layout: layout(t),
-				Registry: nobody, Transport: nobody, Peer: func(messages.Node) *actor.PID { return peer }, Attached: func(error) {},
-				Own: &actors.Own{Tell: func(w engine.Word) { told <- w }},
+				Registry: missing, Transport: missing, Peer: func(messages.Node) *actor.PID { return peer }, Attached: func(error) {},
+				Own: &actors.Own{Tell: func(w engine.Word) { notices <- w }},
 			})
 			if err != nil {
 				t.Fatal(err)
@@ -60,7 +60,7 @@ func TestSiblingsHearWhatTheDeciderDropped(t *testing.T) {
 			}
 			if _, asked := calls[0].(engine.Receive); asked {
 				for {
-					if _, ok := (<-told).(engine.Quiet); ok {
+					if _, ok := (<-notices).(engine.Quiet); ok {
 						break
 					}
 				}
@@ -69,13 +69,13 @@ func TestSiblingsHearWhatTheDeciderDropped(t *testing.T) {
 				Node: messages.Node{Name: "other"}, Body: messages.NewRoom(messages.RoomID{Room: 7}, sibling, self, &messages.Landed{}),
 			})
 			select {
-			case m := <-said:
+			case m := <-sent:
 				o, ok := m.Unwrap().(*messages.Outcome)
 				if !ok || o.GetComplete() || o.GetCause().GetText() == "" || strings.Contains(o.GetCause().GetText(), "completed") {
-					t.Errorf("the sibling was told %v, want why the room failed", m)
+					t.Errorf("the sibling got %v, want the cause of the failure", m)
 				}
 			case <-time.After(10 * time.Second):
-				t.Error("the sibling was told nothing")
+				t.Error("the sibling got no outcome")
 			}
 		})
 	}

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// free returns the first of four consecutive free ports. It does not reserve them.
-func free(t *testing.T) int {
+// freePorts returns the first of four consecutive free ports. It does not reserve them.
+func freePorts(t *testing.T) int {
 	t.Helper()
 	for range 100 {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -39,8 +39,8 @@ func free(t *testing.T) int {
 // If a configured port is in use, Start fails at once and names the port and its setting. It never
 // falls back to another port. With port 0, the node advertises the ports that it actually listens
 // on.
-func TestFieldB64ATakenPortEndsTheStartByName(t *testing.T) {
-	port := free(t)
+func TestStartFailsAndNamesAPortThatIsInUse(t *testing.T) {
+	port := freePorts(t)
 	for above, setting := range []string{"bind", "actor port", "data port"} {
 		t.Run(setting, func(t *testing.T) {
 			taken := fmt.Sprintf("127.0.0.1:%d", port+above)

@@ -10,14 +10,14 @@ import (
 	"google.golang.org/grpc"
 )
 
-// shortLife is a peer that takes one connection and a message, as remoting does.
-type shortLife struct {
+// shortLivedPeer is a fake remoting server that signals when it receives a message.
+type shortLivedPeer struct {
 	remote.UnimplementedRemotingServer
 	got chan struct{}
 }
 
-// Receive answers the hello of a connection, and reads on until the peer is killed.
-func (s *shortLife) Receive(stream remote.Remoting_ReceiveServer) error {
+// Receive answers the handshake, and then reads until the server stops.
+func (s *shortLivedPeer) Receive(stream remote.Remoting_ReceiveServer) error {
 	for first := true; ; first = false {
 		m, err := stream.Recv()
 		if err != nil {
@@ -37,23 +37,21 @@ func (s *shortLife) Receive(stream remote.Remoting_ReceiveServer) error {
 	}
 }
 
-// weigh is how many goroutines and descriptors the process has.
-func (p *process) weigh() (goroutines, files int) {
+// usage returns the number of goroutines and file descriptors of the process.
+func (p *process) usage() (goroutines, files int) {
 	p.t.Helper()
-	p.do("weigh")
-	if _, err := fmt.Sscanf(p.expect("weight"), "weight %d %d", &goroutines, &files); err != nil {
+	p.do("usage")
+	if _, err := fmt.Sscanf(p.expect("usage"), "usage %d %d", &goroutines, &files); err != nil {
 		p.t.Fatal(err)
 	}
 	return goroutines, files
 }
 
-// Peers come one after another, each at a port of its own, take one message and are
-// killed; others were never there. When membership has called them gone, nothing is left
-// of them: no connection, and no goroutine that tries again. (40 peers and not 200: what
-// is left of one shows.)
-func TestFieldB49NothingIsLeftOfPeersThatAreGone(t *testing.T) {
+// Each peer listens on its own port, receives one message and stops. Every fourth peer refuses the
+// connection. After PeerDown, no connection and no retrying goroutine may remain.
+func TestDeadPeersLeakNoConnectionsOrGoroutines(t *testing.T) {
 	a := start(t, "127.0.0.1:0", "")
-	goroutines, files := a.weigh()
+	goroutines, files := a.usage()
 	for n := range 40 {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
@@ -61,10 +59,10 @@ func TestFieldB49NothingIsLeftOfPeersThatAreGone(t *testing.T) {
 		}
 		address := l.Addr().String()
 		if n%4 == 3 {
-			_ = l.Close() // nobody is there
+			_ = l.Close() // the connection is refused
 			a.do("send %s %s 1", address, echo)
 		} else {
-			peer, server := &shortLife{got: make(chan struct{}, 1)}, grpc.NewServer()
+			peer, server := &shortLivedPeer{got: make(chan struct{}, 1)}, grpc.NewServer()
 			remote.RegisterRemotingServer(server, peer)
 			go server.Serve(l)
 			a.do("send %s %s 1", address, echo)
@@ -76,18 +74,18 @@ func TestFieldB49NothingIsLeftOfPeersThatAreGone(t *testing.T) {
 			server.Stop()
 		}
 		a.do("peerdown %s", address)
-		a.do("send %s %s 2", address, echo) // what was said before the news came
+		a.do("send %s %s 2", address, echo) // a message from an actor that has not seen the peer go down yet
 		a.do("peerdown %s", address)
 	}
 	since := time.Now()
 	for {
-		g, f := a.weigh()
+		g, f := a.usage()
 		if g <= goroutines+2 && f <= files+2 {
-			t.Logf("all is gone after %v: %d goroutines, %d descriptors", time.Since(since), g, f)
+			t.Logf("resources released after %v: %d goroutines, %d descriptors", time.Since(since), g, f)
 			break
 		}
 		if time.Since(since) > 30*time.Second {
-			t.Fatalf("%d goroutines and %d descriptors are left, of %d and %d before the first", g, f, goroutines, files)
+			t.Fatalf("%d goroutines and %d descriptors remain, want about the initial %d and %d", g, f, goroutines, files)
 		}
 		time.Sleep(200 * time.Millisecond)
 	}

@@ -10,7 +10,7 @@ import (
 )
 
 // Fencing a dead peer's session unmaps its pool, so that its replacement has enough memory.
-func TestFieldSeenTheMemoryOfADeadPeerIsLetGo(t *testing.T) {
+func TestFenceUnmapsTheMemoryOfADeadPeer(t *testing.T) {
 	const poolBytes = 64 << 20
 	mapped := func() int {
 		maps, err := os.ReadFile("/proc/self/maps")
@@ -31,13 +31,13 @@ func TestFieldSeenTheMemoryOfADeadPeerIsLetGo(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	region, id := f.do(order{Op: "memory", Bytes: poolBytes}).Region, rdma.GrantID{9}
-	f.do(order{Op: "grant", Grant: id, Region: region})
+	region, id := f.do(command{Op: "memory", Bytes: poolBytes}).Region, rdma.GrantID{9}
+	f.do(command{Op: "grant", Grant: id, Region: region})
 	s := rdma.SessionID{Peer: "c", Generation: generation(1)}
-	if err := n.p.Connect(rdma.Connection{Session: s, Self: "p", Dial: true, Endpoint: f.do(order{Op: "endpoint"}).Endpoint}); err != nil {
+	if err := n.p.Connect(rdma.Connection{Session: s, Self: "p", Dial: true, Endpoint: f.do(command{Op: "endpoint"}).Endpoint}); err != nil {
 		t.Fatal(err)
 	}
-	f.do(order{Op: "connect", Number: 1})
+	f.do(command{Op: "connect", Number: 1})
 	await(t, n, func(ev rdma.Connected) bool { return ev.Session == s })
 	w := &rdma.Write{ID: 1, Tag: 1, Grant: id, Copies: []rdma.Copy{{
 		Source: rdma.Place{Region: d.Region}, Target: rdma.Place{Region: region}, Bytes: poolBytes, Count: [2]uint32{1, 1}, Runs: []rdma.PairRun{{Count: 1}},

@@ -61,7 +61,7 @@ func closeDuringFence(t *testing.T, w *World) {
 	}
 }
 
-func generationsAreToldApart(t *testing.T, w *World) {
+func generationsAreDistinct(t *testing.T, w *World) {
 	w.session = 4
 	number := w.Connect()
 	for _, c := range []struct {
@@ -96,7 +96,7 @@ func generationsAreToldApart(t *testing.T, w *World) {
 	w.A.MustLand(w.Connect(), w.Write(1, w.Grant(w.B, Whole(to)), Contiguous(from, 0, to, 0, 4096)))
 }
 
-func orderOfConnectIsFree(t *testing.T, w *World) {
+func connectInEitherOrder(t *testing.T, w *World) {
 	for number, order := range [][2]*Node{{w.B, w.A}, {w.A, w.B}} {
 		n := uint64(number + 1)
 		for _, side := range order {

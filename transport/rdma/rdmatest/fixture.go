@@ -59,7 +59,7 @@ func watchLeaks(t *testing.T) (check func()) {
 		t.Helper()
 		goleak.VerifyNone(t, ignore)
 		if after := openFiles(t); after > fds {
-			t.Errorf("%d file descriptors are open, %d were before", after, fds)
+			t.Errorf("%d file descriptors are open, want at most the initial %d", after, fds)
 		}
 	}
 }
@@ -128,7 +128,7 @@ func (w *World) Register(n *Node, size uint64) Region {
 		w.t.Fatal(err)
 	}
 	if d.Bytes != size {
-		w.t.Fatalf("descriptor says %d bytes, want %d", d.Bytes, size)
+		w.t.Fatalf("the descriptor has %d bytes, want %d", d.Bytes, size)
 	}
 	return Region{m, d}
 }
