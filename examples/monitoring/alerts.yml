@@ -1,4 +1,4 @@
-# docs/monitoring.md says what to do about each alert.
+# docs/operating.md says what to do about each alert.
 groups:
   - name: kvferry
     rules:
@@ -8,7 +8,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Prometheus cannot scrape {{ $labels.instance }}."
-          runbook: docs/monitoring.md#kvferrynodedown
+          runbook: docs/operating.md#kvferrynodedown
 
       - alert: KVFerryNodeStuck
         expr: kvferry_node_responsive == 0
@@ -16,7 +16,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The actors of {{ $labels.instance }} do not answer."
-          runbook: docs/monitoring.md#kvferrynodestuck
+          runbook: docs/operating.md#kvferrynodestuck
 
       - alert: KVFerryTransfersFailing
         expr: |
@@ -26,7 +26,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Over 1 % of rooms fail at {{ $labels.role }} because of the network or a peer."
-          runbook: docs/monitoring.md#kvferrytransfersfailing
+          runbook: docs/operating.md#kvferrytransfersfailing
 
       - alert: KVFerryRequestsLate
         expr: |
@@ -36,7 +36,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Over 5 % of rooms expire at {{ $labels.role }} before data moves."
-          runbook: docs/monitoring.md#kvferryrequestslate
+          runbook: docs/operating.md#kvferryrequestslate
 
       - alert: KVFerryOutOfCapacity
         expr: rate(kvferry_rank_failures_total{class="capacity"}[5m]) > 0
@@ -44,7 +44,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Rooms fail on {{ $labels.instance }} because a pool or queue is full."
-          runbook: docs/monitoring.md#kvferryoutofcapacity
+          runbook: docs/operating.md#kvferryoutofcapacity
 
       - alert: KVFerryRequestsMismatched
         expr: rate(kvferry_rank_failures_total{class="mismatch"}[5m]) > 0
@@ -52,7 +52,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The two sides of rooms on {{ $labels.instance }} do not match."
-          runbook: docs/monitoring.md#kvferryrequestsmismatched
+          runbook: docs/operating.md#kvferryrequestsmismatched
 
       - alert: KVFerryPairNotReady
         expr: kvferry_pair_ready == 0 unless kvferry_pair_mismatched == 1
@@ -60,7 +60,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.prefill }} and {{ $labels.decode }} are not paired."
-          runbook: docs/monitoring.md#kvferrypairnotready
+          runbook: docs/operating.md#kvferrypairnotready
 
       - alert: KVFerryPagesQuarantined
         expr: kvferry_engine_quarantined_pages > 0
@@ -68,7 +68,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.engine }} cannot reuse the pages of failed rooms."
-          runbook: docs/monitoring.md#kvferrypagesquarantined
+          runbook: docs/operating.md#kvferrypagesquarantined
 
       - alert: KVFerryLinksFlapping
         expr: increase(kvferry_fences_total[5m]) > 3
@@ -76,7 +76,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Data connections of {{ $labels.instance }} keep being replaced."
-          runbook: docs/monitoring.md#kvferrylinksflapping
+          runbook: docs/operating.md#kvferrylinksflapping
 
       - alert: KVFerryGossipUnhealthy
         expr: kvferry_gossip_health_score > 0
@@ -84,7 +84,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Gossip probes of {{ $labels.instance }} go unanswered."
-          runbook: docs/monitoring.md#kvferrygossipunhealthy
+          runbook: docs/operating.md#kvferrygossipunhealthy
 
       - alert: KVFerryUnexpectedTraffic
         expr: rate(kvferry_forged_messages_total[5m]) + rate(kvferry_refused_data_total[5m]) > 0
@@ -92,7 +92,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} keeps refusing messages or data."
-          runbook: docs/monitoring.md#kvferryunexpectedtraffic
+          runbook: docs/operating.md#kvferryunexpectedtraffic
 
       - alert: KVFerryBug
         expr: |
@@ -101,11 +101,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "An actor crashed or the protocol was broken on {{ $labels.instance }}."
-          runbook: docs/monitoring.md#kvferrybug
+          runbook: docs/operating.md#kvferrybug
 
       - alert: KVFerryReportsLost
         expr: increase(kvferry_lost_reports_total[15m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "Logs, metrics and traces of {{ $labels.instance }} miss rooms."
-          runbook: docs/monitoring.md#kvferryreportslost
+          runbook: docs/operating.md#kvferryreportslost

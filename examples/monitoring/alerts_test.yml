@@ -1,5 +1,5 @@
 # promtool test rules alerts_test.yml
-# In each test the job "kvferry" has the fault. The job "healthy" has not, and must raise no alert.
+# In each test the job "kvferry" has the fault. The job "healthy" does not have it, and must raise no alert.
 rule_files: [alerts.yml]
 tests:
   - name: KVFerryNodeDown

@@ -185,8 +185,8 @@ func (r *router) endAttempt(c actor.Context, q *request, err error) {
 	q.State = "done"
 	if err != nil {
 		q.State, q.Answer, q.last().Error = "failed", "", err.Error()
-		hopeless := errors.Is(err, node.ErrInvalid) || q.ctx.Err() != nil
-		if !hopeless && len(q.Attempts) < attemptsMost {
+		permanent := errors.Is(err, node.ErrInvalid) || q.ctx.Err() != nil
+		if !permanent && len(q.Attempts) < attemptsMost {
 			q.State = "queued"
 			return
 		}
@@ -195,7 +195,7 @@ func (r *router) endAttempt(c actor.Context, q *request, err error) {
 	c.Send(q.client, q)
 }
 
-// replace schedules the successor of a stopped worker, and fails the attempts that it was to decode. A
+// replace schedules the replacement of a stopped worker, and fails the attempts that it was to decode. A
 // lost prefill worker needs no such care, because KVFerry reports it to decode.
 func (r *router) replace(c actor.Context, stopped *actor.PID) {
 	for name, w := range r.Workers {

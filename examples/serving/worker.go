@@ -98,7 +98,7 @@ func (w *worker) Receive(c actor.Context) {
 	}
 }
 
-// report sends a message to the router, from any goroutine. A stopped worker is silent, like a dead machine.
+// report sends a message to the router, from any goroutine. A stopped worker sends nothing, like a dead machine.
 func (w *worker) report(message any) {
 	if !w.stopped.Load() {
 		w.root.Send(w.router, message)

@@ -10,7 +10,7 @@ import (
 	"kvferry/internal/roombench"
 )
 
-func TestRoomsAtTheSocketAreMeasuredBesideThoseInside(t *testing.T) {
+func TestBenchEngineComparesSocketAndInProcessEngines(t *testing.T) {
 	var out bytes.Buffer
 	c := newRootCommand("")
 	c.SetOut(&out)

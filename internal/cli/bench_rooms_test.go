@@ -31,7 +31,7 @@ func benchRooms(t *testing.T, args ...string) *roombench.Result {
 	return r
 }
 
-func TestRoomsAreMeasuredBesideRemoting(t *testing.T) {
+func TestBenchRoomsComparesSmallRoomsWithRemoting(t *testing.T) {
 	profiles := t.TempDir()
 	r := benchRooms(t, "--in-flight", "1,16", "--messages", "--profile", profiles)
 	if r.Provider != "tcp" || r.Model != "bench" || r.Tokens != roombench.DefaultPage || r.RoomBytes != 16<<10 || r.RemotingRTTUS <= 0 || len(r.InFlight) != 2 {
@@ -53,7 +53,7 @@ func TestRoomsAreMeasuredBesideRemoting(t *testing.T) {
 	}
 }
 
-func TestLargeRoomsAreMeasuredBesideTheTransport(t *testing.T) {
+func TestBenchRoomsComparesLargeRoomsWithTheTransport(t *testing.T) {
 	r := benchRooms(t, "--bytes", "10MiB", "--pool", "64MiB")
 	if r.Model != roombench.LargeModel || r.RoomBytes != 12<<20 || len(r.InFlight) != 1 { // whole pages of 4 MiB
 		t.Fatalf("%+v", r)

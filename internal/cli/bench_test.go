@@ -138,7 +138,7 @@ func TestBenchPlan(t *testing.T) {
 	}
 }
 
-func TestBenchRefuses(t *testing.T) {
+func TestBenchRejectsInvalidFlags(t *testing.T) {
 	for _, tc := range []struct {
 		args string
 		want string

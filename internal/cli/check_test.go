@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-const sound1 = `model:
+const validFile = `model:
   id: m
   revision: "1"
   components:
@@ -33,7 +33,7 @@ func files(t *testing.T, texts ...string) []string {
 	return out
 }
 
-func replace(old, with string) string { return strings.Replace(sound1, old, with, 1) }
+func replace(old, with string) string { return strings.Replace(validFile, old, with, 1) }
 
 const asJSON = "{\"model\":{\"id\":\"m\",\"revision\":\"1\",\"components\":[\n\t{\"name\":\"k\",\"kind\":\"paged\",\"layers\":4,\"heads\":4,\"head_bytes\":8,\"dtype\":\"bf16\"},\n" +
 	"\t{\"name\":\"v\",\"kind\":\"paged\",\"layers\":\"0-3\",\"heads\":4,\"head_bytes\":4,\"dtype\":\"bf16\"}]},\n" +
@@ -46,7 +46,7 @@ func TestCheckJSON(t *testing.T) {
 		code            int
 		want            string
 	}{
-		{"they fit", sound1, asJSON, 0, `{
+		{"compatible", validFile, asJSON, 0, `{
   "compatible": true,
   "reasons": [],
   "warnings": [
@@ -93,7 +93,7 @@ func TestCheckJSON(t *testing.T) {
   ]
 }
 `},
-		{"they do not", sound1, replace("dtype: bf16", "dtype: f16"), 2, `{
+		{"incompatible", validFile, replace("dtype: bf16", "dtype: f16"), 2, `{
   "compatible": false,
   "reasons": [
     {
@@ -127,44 +127,44 @@ func TestCheckRefuses(t *testing.T) {
 		code            int
 		want            []string // on stdout or stderr
 	}{
-		{"empty", sound1, "", 1, []string{"decode.yaml: the file is empty"}},
-		{"no YAML", sound1, "model: [", 1, []string{"decode.yaml: yaml:"}},
-		{"no mapping", sound1, "- 1\n", 1, []string{"decode.yaml:1: want fields (model, parallel"}},
-		{"two documents", sound1, sound1 + "---\n" + sound1, 1, []string{"want one document"}},
-		{"unknown field", replace("layout: nhd", "layout: nhd\nlayuot: nhd"), sound1, 1, []string{"prefill.yaml:11: layuot: no such field"}},
-		{"unknown field inside", replace("dtype: bf16}", "dtype: bf16, size: 3}"), sound1, 1, []string{"prefill.yaml:5: model.components[0].size: no such field"}},
-		{"field twice", replace("layout: nhd", "layout: nhd\nlayout: nhd"), sound1, 1, []string{"layout: is given twice"}},
-		{"missing field", replace("page_tokens: 4\n", ""), sound1, 1, []string{"page_tokens: is missing"}},
-		{"missing field of a component", replace(", head_bytes: 8", ""), sound1, 1, []string{"model.components[0].head_bytes: is missing"}},
-		{"unknown layout", replace("layout: nhd", "layout: hdn"), sound1, 1, []string{`layout: layout is "hdn", want nhd or hnd`}},
-		{"unknown dtype", replace("dtype: bf16", "dtype: bf17"), sound1, 1, []string{`dtype is "bf17", want one of bf16 f16 f32`}},
-		{"unknown kind", replace("kind: paged", "kind: pagged"), sound1, 1, []string{`kind is "pagged"`}},
-		{"a number below 1", replace("tp: 2", "tp: 0"), sound1, 1, []string{"parallel.tp: is 0, want 1"}},
-		{"a negative number", replace("heads: 4", "heads: -4"), sound1, 1, []string{"model.components[0].heads: is -4"}},
-		{"a number that is none", replace("page_tokens: 4", "page_tokens: many"), sound1, 1, []string{`page_tokens: is "many", want a whole number`}},
-		{"a number that is huge", replace("page_tokens: 4", "page_tokens: 99999999999999999999"), sound1, 1, []string{"page_tokens: is"}},
-		{"pp_layers of another count", replace("[1, 3]", "[4]"), sound1, 1, []string{"pp_layers has 1 entries, want 2"}},
-		{"pp_layers of another sum", replace("[1, 3]", "[1, 4]"), sound1, 1, []string{"pp_layers sum to 5 layers, want the 4"}},
-		{"pp_layers below 1", replace("[1, 3]", "[0, 4]"), sound1, 1, []string{"pp_layers[0]: is 0"}},
-		{"no pp_layers", replace("[1, 3]", "[]"), sound1, 1, []string{"pp_layers: has 0 entries"}},
-		{"more stages than layers", replace("pp: 2, dp: 1}\npp_layers: [1, 3]", "pp: 5, dp: 1}"), sound1, 1, []string{"parallel.pp: pp is 5 stages, want at most the 4"}},
-		{"a component twice", replace("name: v", "name: k"), sound1, 1, []string{`model.components[1].name: component "k" is given twice`}},
-		{"a layer twice", replace("layers: 0-3", "layers: 0-3,2"), sound1, 1, []string{"has layer 2 twice"}},
-		{"a layer twice, in quotes", replace("layers: 0-3", "layers: \"0-3,2\""), sound1, 1, []string{"has layer 2 twice"}},
-		{"a list of layers without quotes", replace("layers: 0-3", "layers: 0,1-2,3"), sound1, 0, []string{"work together"}},
-		{"layers of another YAML type", replace("layers: 4", "layers: !x 4"), sound1, 1, []string{"want a count or a list"}},
-		{"layers backwards", replace("layers: 0-3", "layers: 3-0"), sound1, 1, []string{"begins at 3 and ends at 0"}},
-		{"very many layers", replace("layers: 4", "layers: 2000000000"), sound1, 1, []string{"model.components[0].layers: is 2000000000"}},
+		{"empty", validFile, "", 1, []string{"decode.yaml: the file is empty"}},
+		{"no YAML", validFile, "model: [", 1, []string{"decode.yaml: yaml:"}},
+		{"no mapping", validFile, "- 1\n", 1, []string{"decode.yaml:1: want fields (model, parallel"}},
+		{"two documents", validFile, validFile + "---\n" + validFile, 1, []string{"want one document"}},
+		{"unknown field", replace("layout: nhd", "layout: nhd\nlayuot: nhd"), validFile, 1, []string{"prefill.yaml:11: layuot: no such field"}},
+		{"unknown field inside", replace("dtype: bf16}", "dtype: bf16, size: 3}"), validFile, 1, []string{"prefill.yaml:5: model.components[0].size: no such field"}},
+		{"field twice", replace("layout: nhd", "layout: nhd\nlayout: nhd"), validFile, 1, []string{"layout: is given twice"}},
+		{"missing field", replace("page_tokens: 4\n", ""), validFile, 1, []string{"page_tokens: is missing"}},
+		{"missing field of a component", replace(", head_bytes: 8", ""), validFile, 1, []string{"model.components[0].head_bytes: is missing"}},
+		{"unknown layout", replace("layout: nhd", "layout: hdn"), validFile, 1, []string{`layout: layout is "hdn", want nhd or hnd`}},
+		{"unknown dtype", replace("dtype: bf16", "dtype: bf17"), validFile, 1, []string{`dtype is "bf17", want one of bf16 f16 f32`}},
+		{"unknown kind", replace("kind: paged", "kind: pagged"), validFile, 1, []string{`kind is "pagged"`}},
+		{"a number below 1", replace("tp: 2", "tp: 0"), validFile, 1, []string{"parallel.tp: is 0, want 1"}},
+		{"a negative number", replace("heads: 4", "heads: -4"), validFile, 1, []string{"model.components[0].heads: is -4"}},
+		{"not a number", replace("page_tokens: 4", "page_tokens: many"), validFile, 1, []string{`page_tokens: is "many", want a whole number`}},
+		{"a huge number", replace("page_tokens: 4", "page_tokens: 99999999999999999999"), validFile, 1, []string{"page_tokens: is"}},
+		{"pp_layers of the wrong length", replace("[1, 3]", "[4]"), validFile, 1, []string{"pp_layers has 1 entries, want 2"}},
+		{"pp_layers with the wrong sum", replace("[1, 3]", "[1, 4]"), validFile, 1, []string{"pp_layers sum to 5 layers, want the 4"}},
+		{"pp_layers below 1", replace("[1, 3]", "[0, 4]"), validFile, 1, []string{"pp_layers[0]: is 0"}},
+		{"no pp_layers", replace("[1, 3]", "[]"), validFile, 1, []string{"pp_layers: has 0 entries"}},
+		{"more stages than layers", replace("pp: 2, dp: 1}\npp_layers: [1, 3]", "pp: 5, dp: 1}"), validFile, 1, []string{"parallel.pp: pp is 5 stages, want at most the 4"}},
+		{"a component twice", replace("name: v", "name: k"), validFile, 1, []string{`model.components[1].name: component "k" is given twice`}},
+		{"a layer twice", replace("layers: 0-3", "layers: 0-3,2"), validFile, 1, []string{"has layer 2 twice"}},
+		{"a layer twice, in quotes", replace("layers: 0-3", "layers: \"0-3,2\""), validFile, 1, []string{"has layer 2 twice"}},
+		{"a list of layers without quotes", replace("layers: 0-3", "layers: 0,1-2,3"), validFile, 0, []string{"work together"}},
+		{"layers of another YAML type", replace("layers: 4", "layers: !x 4"), validFile, 1, []string{"want a count or a list"}},
+		{"layers backwards", replace("layers: 0-3", "layers: 3-0"), validFile, 1, []string{"begins at 3 and ends at 0"}},
+		{"very many layers", replace("layers: 4", "layers: 2000000000"), validFile, 1, []string{"model.components[0].layers: is 2000000000"}},
 		{"all at once", replace("tp: 2", "tp: 0"), replace("dtype: bf16", "dtype: x"), 1, []string{"parallel.tp: is 0", `dtype is "x"`}},
-		{"1 wins over 2", replace("tp: 2", "tp: 3"), replace("page_tokens: 4", "page_tokens: 0"), 1, []string{"page_tokens: is 0"}},
-		{"heads that do not go over tp", replace("tp: 2", "tp: 3"), sound1, 2, []string{"prefill: k has 4 heads, which cannot be divided by tp 3", "prefill: v has 4 heads"}},
+		{"exit code 1 takes precedence over 2", replace("tp: 2", "tp: 3"), replace("page_tokens: 4", "page_tokens: 0"), 1, []string{"page_tokens: is 0"}},
+		{"heads not divisible by tp", replace("tp: 2", "tp: 3"), validFile, 2, []string{"prefill: k has 4 heads, which cannot be divided by tp 3", "prefill: v has 4 heads"}},
 		{"every reason, alone and together", replace("tp: 2", "tp: 3"), replace("id: m", "id: other"), 2, []string{"k has 4 heads", `prefill serves "m", decode "other"`}},
-		{"a revision on one side", sound1, replace("  revision: \"1\"\n", ""), 2, []string{`model revision differs: prefill has "1", decode ""`}},
-		{"a component on one side", sound1, replace("    - {name: v, kind: paged, layers: 0-3, heads: 4, head_bytes: 4, dtype: bf16}\n", ""), 2, []string{"prefill has component v, decode has not"}},
-		{"other layers", sound1, replace("layers: 4", "layers: 5") + "# 5 layers\n", 1, []string{"pp_layers sum to 4 layers, want the 5"}},
+		{"a revision on one side", validFile, replace("  revision: \"1\"\n", ""), 2, []string{`model revision differs: prefill has "1", decode ""`}},
+		{"a component on one side", validFile, replace("    - {name: v, kind: paged, layers: 0-3, heads: 4, head_bytes: 4, dtype: bf16}\n", ""), 2, []string{"prefill has component v, decode has not"}},
+		{"other layers", validFile, replace("layers: 4", "layers: 5") + "# 5 layers\n", 1, []string{"pp_layers sum to 4 layers, want the 5"}},
 		{"an optional component on one side", replace("head_bytes: 4, dtype: bf16}", "head_bytes: 4, dtype: bf16, optional: true}"),
 			replace("    - {name: v, kind: paged, layers: 0-3, heads: 4, head_bytes: 4, dtype: bf16}\n", ""), 0, []string{"work together"}},
-		{"JSON with tabs", sound1, asJSON, 0, []string{"work together", "metadata row", "k, v"}},
+		{"JSON with tabs", validFile, asJSON, 0, []string{"work together", "metadata row", "k, v"}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			f := files(t, tc.prefill, tc.decode)
@@ -189,9 +189,9 @@ func TestCheckCountsTheBytesOfATokenOnce(t *testing.T) {
 		return strings.Replace(strings.Replace(text, "tp: 2, pp: 2, dp: 1", cp, 1), "pp_layers: [1, 3]\n", "", 1)
 	}
 	for _, tc := range []struct{ name, prefill, decode, want string }{
-		{"a window in turns", shared(window, "cp: 2, cp_split: tokens/2"), shared(window, "cp: 2, cp_split: tokens"), "[0,4)  32 (last 100)\n"}, // a quarter of 128 bytes
-		{"ranges of pages", shared(sound1, "cp: 2, cp_split: pages"), shared(sound1, "cp: 1"), "[0,4)  192 (of its pages)\n"},
-		{"ranges of pages at decode", shared(sound1, "cp: 1"), shared(sound1, "cp: 2, cp_split: pages"), "[0,4)  192 (of its pages)\n"},
+		{"an interleaved window", shared(window, "cp: 2, cp_split: tokens/2"), shared(window, "cp: 2, cp_split: tokens"), "[0,4)  32 (last 100)\n"}, // a quarter of 128 bytes
+		{"ranges of pages", shared(validFile, "cp: 2, cp_split: pages"), shared(validFile, "cp: 1"), "[0,4)  192 (of its pages)\n"},
+		{"ranges of pages at decode", shared(validFile, "cp: 1"), shared(validFile, "cp: 2, cp_split: pages"), "[0,4)  192 (of its pages)\n"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			f := files(t, tc.prefill, tc.decode)
@@ -212,7 +212,7 @@ func TestShortForm(t *testing.T) {
 		{"defaults", "Llama-3.1-8B", "tp=1", "dp=1", 0, "tp 1, pp 1, dp 1, pages of 16 tokens, nhd"},
 		{"everything", "qwen3-8b", "tp=2,pp=2,dp=2,page=64,layout=hnd,pp_layers=15,21", "tp=4", 0, "tp 2, pp 2, dp 2, pages of 64 tokens, hnd"},
 		{"pp_layers in the middle", "qwen3-8b", "pp=2,pp_layers=15,21,tp=4", "tp=4", 0, "0-14"},
-		{"heads that do not go over tp", "phi-4", "tp=4", "tp=2", 2, "k has 10 heads, which cannot be divided by tp 4"},
+		{"heads not divisible by tp", "phi-4", "tp=4", "tp=2", 2, "k has 10 heads, which cannot be divided by tp 4"},
 		{"no model", "", "tp=2", "tp=2", 1, `the short form "tp=2" needs --model`},
 		{"unknown model", "gpt", "tp=2", "tp=2", 1, `there is no model "gpt", want one of llama-3.1-8b`},
 		{"unknown field", "qwen3-8b", "tp=2,ep=2", "tp=2", 1, "--prefill: ep: no such field"},
@@ -220,11 +220,11 @@ func TestShortForm(t *testing.T) {
 		{"dcp and cp", "qwen3-8b", "tp=1", "cp=4,dcp=2", 1, "dcp and cp are both set, want one"},
 		{"cp and dcp", "qwen3-8b", "tp=1", "dcp=4,cp=2", 1, "dcp and cp are both set, want one"},
 		{"dcp and a split", "qwen3-8b", "tp=1", "dcp=4,cp_split=pages", 1, "dcp and cp_split are both set, want one"},
-		{"no truth", "qwen3-8b", "dp_attention=maybe", "tp=1", 1, `dp_attention: is "maybe", want true or false`},
+		{"not a boolean", "qwen3-8b", "dp_attention=maybe", "tp=1", 1, `dp_attention: is "maybe", want true or false`},
 		{"no value", "qwen3-8b", "tp=2,hnd", "tp=2", 1, `got "hnd", want a field with a value`},
 		{"below 1", "qwen3-8b", "tp=0", "tp=2", 1, "--prefill: tp: is 0"},
 		{"layout", "qwen3-8b", "layout=x", "tp=2", 1, `layout is "x"`},
-		{"pp_layers of another sum", "qwen3-8b", "pp=2,pp_layers=15,20", "tp=2", 1, "sum to 35 layers, want the 36"},
+		{"pp_layers with the wrong sum", "qwen3-8b", "pp=2,pp_layers=15,20", "tp=2", 1, "sum to 35 layers, want the 36"},
 		{"more stages than layers", "qwen3-8b", "pp=37", "tp=2", 1, "at most the 36 layers"},
 		{"no such file", "qwen3-8b", "nowhere.yaml", "tp=2", 1, "--prefill: open nowhere.yaml"},
 		{"an endless file", "qwen3-8b", "/dev/zero", "tp=2", 1, "/dev/zero has more than 16777216 bytes"},
@@ -283,13 +283,13 @@ func TestPlanArguments(t *testing.T) {
 		}
 	}
 	if code, stdout, stderr := kvferry("plan", "--model", "phi-4", "--prefill", "tp=4", "--decode", "tp=1", "--tokens", "4"); code != 2 || stdout != "" || !strings.Contains(stderr, "10 heads") {
-		t.Errorf("a plan of what cannot work: exit code %d, %q, %q", code, stdout, stderr)
+		t.Errorf("incompatible deployments: exit code %d, %q, %q", code, stdout, stderr)
 	}
 }
 
 // If pages are grouped by head, the offset of each head depends on the pool size.
 func TestPlanNamesThePoolThatOffsetsDependOn(t *testing.T) {
-	f := files(t, replace("layout: nhd", "layout: layer,head,page,row"), sound1)
+	f := files(t, replace("layout: nhd", "layout: layer,head,page,row"), validFile)
 	_, _, stderr := kvferry("plan", "--prefill", f[0], "--decode", f[1], "--tokens", "10")
 	if want := "prefill stores all pages of a head together, so offsets depend on the pool size; this plan assumes 3 pages\n"; stderr != want {
 		t.Errorf("got %q, want %q", stderr, want)

@@ -12,7 +12,7 @@ import (
 )
 
 // With engine=NAME, each size means what it means as a flag of that engine.
-func TestSizesAsEnginesCountThem(t *testing.T) {
+func TestSizesFollowTheNamedEnginesConventions(t *testing.T) {
 	for _, tc := range []struct {
 		name, model, side string
 		code              int
@@ -20,26 +20,26 @@ func TestSizesAsEnginesCountThem(t *testing.T) {
 	}{
 		{"vLLM's dcp uses the ranks of tp", "deepseek-r1", "engine=vllm,tp=8,dcp=8", 0, "tp 1, pp 1, dp 1, cp 8 (tokens), pages of 16 tokens, nhd: 8 ranks"},
 		{"dcp adds ranks without an engine", "deepseek-r1", "tp=8,dcp=8", 0, "tp 8, pp 1, dp 1, cp 8 (tokens), pages of 16 tokens, nhd: 64 ranks"},
-		{"in turns of a block", "deepseek-r1", "engine=vLLM,tp=16,dcp=4,cp_split=tokens/16", 0, "tp 4, pp 1, dp 1, cp 4 (tokens/16), pages of 16 tokens, nhd: 16 ranks"},
-		{"vLLM's ranks of prefill context parallelism are further ones, and take turns", "deepseek-r1", "engine=vllm,tp=8,cp=2", 0, "tp 8, pp 1, dp 1, cp 2 (tokens), pages of 16 tokens, nhd: 16 ranks"},
+		{"interleaved by blocks", "deepseek-r1", "engine=vLLM,tp=16,dcp=4,cp_split=tokens/16", 0, "tp 4, pp 1, dp 1, cp 4 (tokens/16), pages of 16 tokens, nhd: 16 ranks"},
+		{"vLLM's prefill context parallelism adds ranks and interleaves tokens", "deepseek-r1", "engine=vllm,tp=8,cp=2", 0, "tp 8, pp 1, dp 1, cp 2 (tokens), pages of 16 tokens, nhd: 16 ranks"},
 		{"SGLang's cp uses the ranks of tp", "deepseek-r1", "engine=sglang,tp=8,cp=8", 0, "tp 1, pp 1, dp 1, cp 8 (copies), pages of 16 tokens, nhd: 8 ranks"},
-		{"and shares them with dp attention", "deepseek-r1", "engine=sglang,tp=16,dp=2,dp_attention=true,cp=4", 0, "tp 4, pp 1, dp 2 (dp attention: tp 2 in each), cp 4 (copies), pages of 16 tokens, nhd: 16 ranks"},
+		{"SGLang's cp shares its ranks with dp attention", "deepseek-r1", "engine=sglang,tp=16,dp=2,dp_attention=true,cp=4", 0, "tp 4, pp 1, dp 2 (dp attention: tp 2 in each), cp 4 (copies), pages of 16 tokens, nhd: 16 ranks"},
 		{"vLLM's dp is whole instances", "deepseek-r1", "engine=vllm,tp=2,dp=8", 0, "tp 2, pp 1, dp 8, pages of 16 tokens, nhd: 16 ranks"},
 		{"vLLM's dp attention has tp ranks for each dp", "qwen3-8b", "engine=vllm,tp=4,dp=4,dp_attention=true", 0, "tp 4, pp 1, dp 4, pages of 16 tokens, nhd: 16 ranks"},
-		{"also where dp does not divide tp", "deepseek-r1", "engine=vllm,tp=1,dp=8,dp_attention=true", 0, "tp 1, pp 1, dp 8, pages of 16 tokens, nhd: 8 ranks"},
-		{"dcp 1 is none", "deepseek-r1", "engine=sglang,tp=8,cp=2,dcp=1", 0, "tp 4, pp 1, dp 1, cp 2 (copies), pages of 16 tokens, nhd: 8 ranks"},
-		{"dcp 1 is none beside copies", "deepseek-r1", "engine=vllm,tp=8,cp=2,dcp=1,cp_split=copies", 0, "cp 2 (copies), pages of 16 tokens, nhd: 16 ranks"},
-		{"cp 1 is none", "deepseek-r1", "engine=vllm,tp=8,cp=1,dcp=8", 0, "tp 1, pp 1, dp 1, cp 8 (tokens), pages of 16 tokens, nhd: 8 ranks"},
+		{"vLLM's dp need not divide tp", "deepseek-r1", "engine=vllm,tp=1,dp=8,dp_attention=true", 0, "tp 1, pp 1, dp 8, pages of 16 tokens, nhd: 8 ranks"},
+		{"dcp 1 is ignored", "deepseek-r1", "engine=sglang,tp=8,cp=2,dcp=1", 0, "tp 4, pp 1, dp 1, cp 2 (copies), pages of 16 tokens, nhd: 8 ranks"},
+		{"dcp 1 is ignored with copies", "deepseek-r1", "engine=vllm,tp=8,cp=2,dcp=1,cp_split=copies", 0, "cp 2 (copies), pages of 16 tokens, nhd: 16 ranks"},
+		{"cp 1 is ignored", "deepseek-r1", "engine=vllm,tp=8,cp=1,dcp=8", 0, "tp 1, pp 1, dp 1, cp 8 (tokens), pages of 16 tokens, nhd: 8 ranks"},
 		{"cp beside dcp", "deepseek-r1", "engine=sglang,tp=8,cp=2,dcp=2", 1, "dcp and cp are both set, want one"},
-		{"heads that are shared out are not shared by tokens", "qwen3-32b", "engine=vllm,tp=8,dcp=2", 1, "tp 8 has 1 for each of the 8 heads of `k`"},
+		{"dcp needs replicated heads", "qwen3-32b", "engine=vllm,tp=8,dcp=2", 1, "tp 8 has 1 for each of the 8 heads of `k`"},
 		{"state is divided over all ranks", "kimi-k3", "engine=sglang,tp=16,dcp=16", 0, "tp 1, pp 1, dp 1, cp 16 (tokens, state by heads), pages of 16 tokens, nhd: 16 ranks"},
 		{"state is divided over all ranks of a dp rank", "kimi-k3", "engine=sglang,tp=16,dp=4,dp_attention=true,dcp=2", 0, "tp 8, pp 1, dp 4 (dp attention: tp 2 in each), cp 2 (tokens, state by heads)"},
-		{"state that does not divide over them", "kimi-k3", "engine=sglang,tp=64,dcp=64", 2, "ssm has 96 heads, which cannot be divided by tp 64"},
+		{"state heads not divisible by the ranks", "kimi-k3", "engine=sglang,tp=64,dcp=64", 2, "ssm has 96 heads, which cannot be divided by tp 64"},
 		{"rows of several tokens", "deepseek-v4-flash", "engine=sglang,tp=8,dcp=8", 1, "how sglang splits `c4`, which has 4 tokens per row"},
-		{"ranks that do not divide", "deepseek-r1", "engine=sglang,tp=6,cp=4", 1, "tp 6 is not a multiple of the 4 ranks"},
-		{"copies that were asked for", "deepseek-r1", "engine=vllm,tp=8,cp=2,cp_split=copies", 0, "cp 2 (copies)"},
+		{"tp not divisible by cp", "deepseek-r1", "engine=sglang,tp=6,cp=4", 1, "tp 6 is not a multiple of the 4 ranks"},
+		{"explicit copies", "deepseek-r1", "engine=vllm,tp=8,cp=2,cp_split=copies", 0, "cp 2 (copies)"},
 		{"copies beside dcp", "deepseek-r1", "dcp=2,cp_split=copies", 1, "dcp and cp_split are both set, want one"},
-		{"an engine that is none", "deepseek-r1", "engine=tgi", 1, `engine is "tgi", want one of sglang, vllm`},
+		{"an unknown engine", "deepseek-r1", "engine=tgi", 1, `engine is "tgi", want one of sglang, vllm`},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			code, stdout, stderr := kvferry("check", "--model", tc.model, "--prefill", tc.side, "--decode", "tp=1")

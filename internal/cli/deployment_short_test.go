@@ -12,7 +12,7 @@ import (
 
 // The short form accepts hub model names, the engines' dtype names and an omitted page size. An error
 // that both sides share is reported once.
-func TestTheShortFormTakesWhatPeopleType(t *testing.T) {
+func TestTheShortFormAcceptsCommonSpellings(t *testing.T) {
 	for _, tc := range []struct {
 		name, model, prefill, decode string
 		code                         int
@@ -20,18 +20,18 @@ func TestTheShortFormTakesWhatPeopleType(t *testing.T) {
 	}{
 		{"a name from a hub", "meta-llama/Llama-3.1-8B-Instruct", "tp=1", "tp=1", 0, "decode   llama-3.1-8b: tp 1"},
 		{"a page that suits the model", "deepseek-v4-flash", "tp=1", "tp=1", 0, "pages of 256 tokens, nhd: 1 rank (page and layout were not given)\n"},
-		{"the page alone", "deepseek-v4-flash", "tp=1,layout=HND", "tp=1", 0, "pages of 256 tokens, hnd: 1 rank (page was not given)\n"},
-		{"neither is left out", "qwen3-8b", "tp=1,page=16,layout=nhd", "tp=1", 0, "pages of 16 tokens, nhd: 1 rank\n"},
+		{"only the page is omitted", "deepseek-v4-flash", "tp=1,layout=HND", "tp=1", 0, "pages of 256 tokens, hnd: 1 rank (page was not given)\n"},
+		{"page and layout are given", "qwen3-8b", "tp=1,page=16,layout=nhd", "tp=1", 0, "pages of 16 tokens, nhd: 1 rank\n"},
 		{"a cache type", "qwen3-8b", "dtype=fp8", "dtype=fp8_e4m3", 0, "[0,8)  73728\n"}, // half of 147,456 bytes
 		{"the model's own cache type", "qwen3-8b", "dtype=auto", "tp=1", 0, "[0,8)  147456\n"},
-		{"one cache type on each side", "qwen3-8b", "dtype=fp8", "tp=1", 2, "prefill caches fp8_e4m3, decode bf16"},
-		{"no cache type", "qwen3-8b", "dtype=int3", "tp=1", 1, `dtype is "int3", want one of bf16`},
+		{"different cache types", "qwen3-8b", "dtype=fp8", "tp=1", 2, "prefill caches fp8_e4m3, decode bf16"},
+		{"an unknown cache type", "qwen3-8b", "dtype=int3", "tp=1", 1, `dtype is "int3", want one of bf16`},
 		{"rows of mixed types", "deepseek-v4-flash", "dtype=bf16", "tp=1", 1, "caches rows of fp8 mixed with other types"},
 		{"rows of mixed types that are fp8", "deepseek-v4-flash", "dtype=fp8", "tp=1", 0, "work together"},
 		{"rows of mixed types in another type of one byte", "deepseek-v4-flash", "dtype=int8", "tp=1", 1, "and not in int8: leave dtype out"},
 		{"latents of sparse attention", "deepseek-v3.2", "dtype=fp8", "dtype=fp8", 0, "  48068\n"},
 		{"a cache type whose layout is not known", "minimax-m3", "dtype=fp8", "tp=1", 1, "dtype: the layout of `index` of minimax-m3 in fp8_e4m3 is not known"},
-		{"weights in fp8 say nothing of the cache", "x/DeepSeek-V3.2-FP8", "tp=1", "tp=1", 0, "  78324\n"},
+		{"fp8 weights do not imply an fp8 cache", "x/DeepSeek-V3.2-FP8", "tp=1", "tp=1", 0, "  78324\n"},
 		{"an unknown model", "qwen9", "tp=1", "tp=1", 1, `--model: there is no model "qwen9"`},
 		{"no model", "", "tp=1", "tp=1", 1, "needs --model: kvferry models lists"},
 	} {
@@ -41,14 +41,14 @@ func TestTheShortFormTakesWhatPeopleType(t *testing.T) {
 				t.Errorf("exit code is %d, want %d, and %q in\n%s%s", code, tc.code, tc.want, stdout, stderr)
 			}
 			if n := strings.Count(stderr, "there is no model"); n > 1 {
-				t.Errorf("one fault is said %d times:\n%s", n, stderr)
+				t.Errorf("the error is reported %d times:\n%s", n, stderr)
 			}
 		})
 	}
 }
 
 // For a built-in model, a file and the equivalent short form give the same deployment.
-func TestFilesTakeWhatTheShortFormTakes(t *testing.T) {
+func TestAFileAndItsShortFormGiveTheSameDeployment(t *testing.T) {
 	for _, tc := range []struct{ model, short, file string }{
 		{"qwen3-32b", "tp=8", "parallel: {tp: 8}"},
 		{"qwen3-32b", "tp=8,dtype=fp8", "parallel: {tp: 8}\ndtype: fp8"},
@@ -78,7 +78,7 @@ func TestFilesTakeWhatTheShortFormTakes(t *testing.T) {
 			t.Errorf("exit code %d, want %q in\n%s%s", code, want, stdout, stderr)
 		}
 	}
-	f = files(t, sound1, replace("layout: nhd", "layout: nhd\ndtype: fp8"))
+	f = files(t, validFile, replace("layout: nhd", "layout: nhd\ndtype: fp8"))
 	if code, _, stderr := kvferry("check", "--prefill", f[0], "--decode", f[1]); code != 1 || !strings.Contains(stderr, "dtype: is only for a built-in model") {
 		t.Errorf("a cache type beside components: exit code %d, %s", code, stderr)
 	}

@@ -7,7 +7,7 @@ import (
 )
 
 // Common variations in spelling and encoding do not change the result.
-func TestFilesAsPeopleSaveThem(t *testing.T) {
+func TestDeploymentFilesAcceptCommonSpellingsAndEncodings(t *testing.T) {
 	in16 := func(text string) string {
 		b := []byte{0xff, 0xfe}
 		for _, u := range utf16.Encode([]rune(text)) {
@@ -17,26 +17,26 @@ func TestFilesAsPeopleSaveThem(t *testing.T) {
 	}
 	const plain = "prefill.yaml"
 	for _, tc := range []struct{ name, text string }{
-		{"capitals", strings.NewReplacer("nhd", "NHD", "paged", "PAGED", "bf16", "BF16", "layout", "Layout").Replace(sound1)},
-		{"numbers in quotes", strings.NewReplacer("page_tokens: 4", `page_tokens: "4"`, "heads: 4", `heads: "4"`).Replace(sound1)},
-		{"numbers with a point", strings.NewReplacer("page_tokens: 4", "page_tokens: 4.0", "layers: 4", "layers: 4.0").Replace(sound1)},
+		{"capitals", strings.NewReplacer("nhd", "NHD", "paged", "PAGED", "bf16", "BF16", "layout", "Layout").Replace(validFile)},
+		{"numbers in quotes", strings.NewReplacer("page_tokens: 4", `page_tokens: "4"`, "heads: 4", `heads: "4"`).Replace(validFile)},
+		{"numbers with a point", strings.NewReplacer("page_tokens: 4", "page_tokens: 4.0", "layers: 4", "layers: 4.0").Replace(validFile)},
 		{"an empty layout", replace("layout: nhd", "layout:")},
 		{"no layout", replace("layout: nhd\n", "")},
-		{"no sizes that are 1", replace(", dp: 1", "")},
+		{"sizes of 1 omitted", replace(", dp: 1", "")},
 		{"empty fields", replace("layout: nhd", "layout: nhd\nslots:\npage_align: \"\"")},
-		{"a byte-order mark", "\ufeff" + sound1},
-		{"UTF-16", in16(sound1)},
-		{"lines of Windows", strings.ReplaceAll(sound1, "\n", "\r\n")},
-		{"tabs", strings.ReplaceAll(sound1, "  ", "\t")},
+		{"a byte-order mark", "\ufeff" + validFile},
+		{"UTF-16", in16(validFile)},
+		{"Windows line endings", strings.ReplaceAll(validFile, "\n", "\r\n")},
+		{"tabs", strings.ReplaceAll(validFile, "  ", "\t")},
 		{"a tab within braces", replace(", heads: 4", ",\n\theads: 4")},
 		{"tabs in an empty line and before a comment", replace("layout: nhd", "\t\n \t# the default\nlayout: nhd")},
-		{"spaces of a web page", strings.ReplaceAll(sound1, ": ", ":\u00a0")},
-		{"a Markdown fence", "```yaml\n" + sound1 + "```\n"},
-		{"a fence and an empty line", "\n```\n" + sound1 + "\n```"},
-		{"element types as torch has them", strings.ReplaceAll(sound1, "bf16", "torch.bfloat16")},
+		{"no-break spaces", strings.ReplaceAll(validFile, ": ", ":\u00a0")},
+		{"a Markdown fence", "```yaml\n" + validFile + "```\n"},
+		{"a fence and an empty line", "\n```\n" + validFile + "\n```"},
+		{"torch dtype names", strings.ReplaceAll(validFile, "bf16", "torch.bfloat16")},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			f := files(t, tc.text, sound1)
+			f := files(t, tc.text, validFile)
 			code, got, stderr := kvferry("check", "--prefill", f[0], "--decode", f[1])
 			if _, want, _ := kvferry("check", "--prefill", f[1], "--decode", f[1]); code != 0 || got != want {
 				t.Errorf("exit code %d %s\n got %s\nwant %s", code, stderr, got, want)
@@ -47,11 +47,11 @@ func TestFilesAsPeopleSaveThem(t *testing.T) {
 		{"a legacy code page", replace("id: m", "id: mod\xe8le"), "line 2"},
 		{"tabs among spaces", replace("    - {name: v", "\t- {name: v"), "line 6 is indented by a tab"},
 		{"a number with a fraction", replace("page_tokens: 4", "page_tokens: 4.5"), `page_tokens: is "4.5", want a whole number`},
-		{"all numbers in quotes", strings.NewReplacer("layers: 4", `layers: "4"`, "heads: 4", `heads: "4"`).Replace(sound1), plain + `:5: model.components[0].layers: is "4" in quotes, which is ambiguous because heads is quoted too: write 0-3 for 4 layers, or 4-4 for layer 4 alone`},
-		{"a line number behind a fence", "```yaml\n" + replace("nhd", "x") + "```", plain + ":11: layout"},
+		{"all numbers in quotes", strings.NewReplacer("layers: 4", `layers: "4"`, "heads: 4", `heads: "4"`).Replace(validFile), plain + `:5: model.components[0].layers: is "4" in quotes, which is ambiguous because heads is quoted too: write 0-3 for 4 layers, or 4-4 for layer 4 alone`},
+		{"a line number after a Markdown fence", "```yaml\n" + replace("nhd", "x") + "```", plain + ":11: layout"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			f := files(t, tc.text, sound1)
+			f := files(t, tc.text, validFile)
 			if code, _, stderr := kvferry("check", "--prefill", f[0], "--decode", f[1]); code != 1 || !strings.Contains(stderr, tc.want) {
 				t.Errorf("exit code %d, want %q in %s", code, tc.want, stderr)
 			}

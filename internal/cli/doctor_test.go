@@ -115,7 +115,7 @@ func TestDoctorWithoutTheLibrary(t *testing.T) {
 	}
 }
 
-func TestDoctorRefuses(t *testing.T) {
+func TestDoctorRejectsInvalidFlags(t *testing.T) {
 	root := hostWithNICs(t)
 	for _, tc := range []struct{ args, want string }{
 		{"doctor -o xml", `--output is "xml", want text or json`},

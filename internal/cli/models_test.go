@@ -152,7 +152,7 @@ func TestExampleThatDoesNotFit(t *testing.T) {
 	}
 }
 
-func TestModelsRefuses(t *testing.T) {
+func TestModelsAndExamplesRejectInvalidArguments(t *testing.T) {
 	for _, tc := range []struct{ args, want string }{
 		{"models nothing", `there is no model and no example "nothing"`},
 		{"models --tokens 0", "--tokens is 0, want 1 to"},
@@ -189,12 +189,12 @@ func TestCheckAndPlanTakeExamples(t *testing.T) {
 	for _, command := range [][]string{{"check"}, {"check", "-o", "json"}, {"plan", "--tokens", "300"}, {"plan", "--tokens", "300", "-o", "json"}} {
 		_, want, _ := kvferry(append(command, byHand...)...)
 		if code, got, stderr := kvferry(append(command, "--example", "llmd-pd")...); code != 0 || got != want || want == "" {
-			t.Errorf("%s: exit code %d, %s: not as by the other flags:\n%s", fmt.Sprint(command), code, stderr, got)
+			t.Errorf("%s: exit code %d, %s: the output differs from that of the equivalent flags:\n%s", fmt.Sprint(command), code, stderr, got)
 		}
 	}
 	_, stdout, _ = kvferry("check", "--example", "dynamo-glm5")
-	said, sent, _ := strings.Cut(stdout, "RECEIVER")
-	if !strings.Contains(sent, "latent, index") || strings.Contains(sent, "draft") || !strings.Contains(said, "nothing carries `draft.latent`") {
+	preamble, sent, _ := strings.Cut(stdout, "RECEIVER")
+	if !strings.Contains(sent, "latent, index") || strings.Contains(sent, "draft") || !strings.Contains(preamble, "nothing carries `draft.latent`") {
 		t.Errorf("a draft model that prefill lacks is sent, or is not named:\n%s", stdout)
 	}
 }

@@ -14,21 +14,21 @@ import (
 // The reference model in this file follows only the command's help text. It shares no code with the
 // planner.
 
-type slowComponent struct {
+type referenceComponent struct {
 	name             string
 	layers           []int
 	heads, headBytes int
 }
 
-type slowDeployment struct {
-	components []slowComponent
+type referenceDeployment struct {
+	components []referenceComponent
 	tp, pp, dp int
 	cuts       []int // layers of each stage
 	page       int
 	hnd        bool
 }
 
-func (d *slowDeployment) yaml() string {
+func (d *referenceDeployment) yaml() string {
 	var b strings.Builder
 	b.WriteString("model:\n  id: slow\n  components:\n")
 	for _, c := range d.components {
@@ -48,7 +48,7 @@ func (d *slowDeployment) yaml() string {
 }
 
 // stage returns the pipeline stage that holds a layer.
-func (d *slowDeployment) stage(layer int) int {
+func (d *referenceDeployment) stage(layer int) int {
 	for s, n := range d.cuts {
 		if layer -= n; layer < 0 {
 			return s
@@ -58,7 +58,7 @@ func (d *slowDeployment) stage(layer int) int {
 }
 
 // heads returns a rank's first head and its number of heads.
-func (d *slowDeployment) heads(c *slowComponent, tp int) (first, n int) {
+func (d *referenceDeployment) heads(c *referenceComponent, tp int) (first, n int) {
 	if c.heads >= d.tp {
 		return tp * c.heads / d.tp, c.heads / d.tp
 	}
@@ -66,7 +66,7 @@ func (d *slowDeployment) heads(c *slowComponent, tp int) (first, n int) {
 }
 
 // offset returns the position of one token's row for one head.
-func (d *slowDeployment) offset(c *slowComponent, tp, head, page, token int) int {
+func (d *referenceDeployment) offset(c *referenceComponent, tp, head, page, token int) int {
 	first, n := d.heads(c, tp)
 	row := token*n + head - first
 	if d.hnd {
@@ -75,43 +75,43 @@ func (d *slowDeployment) offset(c *slowComponent, tp, head, page, token int) int
 	return (page*n*d.page + row) * c.headBytes
 }
 
-type slowCase struct {
-	prefill, decode slowDeployment
+type referenceCase struct {
+	prefill, decode referenceDeployment
 	tokens, prefix  int
 	source, target  []int
 }
 
-func drawSide(t *rapid.T, who string, components []slowComponent, layers int, tps []int) slowDeployment {
-	d := slowDeployment{components: components, dp: rapid.IntRange(1, 2).Draw(t, who+" dp")}
-	d.tp = rapid.SampledFrom(tps).Draw(t, who+" tp")
-	d.pp = rapid.IntRange(1, min(3, layers)).Draw(t, who+" pp")
+func drawSide(t *rapid.T, label string, components []referenceComponent, layers int, tps []int) referenceDeployment {
+	d := referenceDeployment{components: components, dp: rapid.IntRange(1, 2).Draw(t, label+" dp")}
+	d.tp = rapid.SampledFrom(tps).Draw(t, label+" tp")
+	d.pp = rapid.IntRange(1, min(3, layers)).Draw(t, label+" pp")
 	left := layers
 	for s := range d.pp {
 		n := left
 		if s < d.pp-1 {
-			n = rapid.IntRange(1, left-(d.pp-1-s)).Draw(t, who+" stage")
+			n = rapid.IntRange(1, left-(d.pp-1-s)).Draw(t, label+" stage")
 		}
 		d.cuts = append(d.cuts, n)
 		left -= n
 	}
-	d.page = rapid.SampledFrom([]int{1, 2, 3, 4, 8, 16}).Draw(t, who+" page")
-	d.hnd = rapid.Bool().Draw(t, who+" hnd")
+	d.page = rapid.SampledFrom([]int{1, 2, 3, 4, 8, 16}).Draw(t, label+" page")
+	d.hnd = rapid.Bool().Draw(t, label+" hnd")
 	return d
 }
 
-func drawCase(t *rapid.T) *slowCase {
+func drawCase(t *rapid.T) *referenceCase {
 	layers := rapid.IntRange(1, 4).Draw(t, "layers")
 	heads := rapid.SampledFrom([]int{1, 2, 4, 6}).Draw(t, "heads")
 	all := make([]int, layers)
 	for i := range all {
 		all[i] = i
 	}
-	components := []slowComponent{
+	components := []referenceComponent{
 		{"k", all, heads, rapid.IntRange(1, 4).Draw(t, "k bytes")},
 		{"v", all[rapid.IntRange(0, layers-1).Draw(t, "v from"):], heads, rapid.IntRange(1, 4).Draw(t, "v bytes")},
 	}
 	tps := map[int][]int{1: {1, 2, 3}, 2: {1, 2, 4, 6}, 4: {1, 2, 4, 8}, 6: {1, 2, 3, 6}}[heads]
-	c := &slowCase{
+	c := &referenceCase{
 		prefill: drawSide(t, "prefill", components, layers, tps),
 		decode:  drawSide(t, "decode", components, layers, tps),
 		tokens:  rapid.IntRange(1, 50).Draw(t, "tokens"),
@@ -126,13 +126,13 @@ func drawCase(t *rapid.T) *slowCase {
 	return c
 }
 
-func drawList(t *rapid.T, who string, n int) []int {
+func drawList(t *rapid.T, label string, n int) []int {
 	all := make([]int, n+4)
 	for i := range all {
 		all[i] = i
 	}
-	if rapid.Bool().Draw(t, who+" shuffled") {
-		all = rapid.Permutation(all).Draw(t, who+" pages")
+	if rapid.Bool().Draw(t, label+" shuffled") {
+		all = rapid.Permutation(all).Draw(t, label+" pages")
 	}
 	return all[:n]
 }
@@ -149,7 +149,7 @@ type byteOf struct {
 }
 
 // needed maps every byte that must arrive to its valid sources.
-func (c *slowCase) needed() map[byteOf]map[byteOf]bool {
+func (c *referenceCase) needed() map[byteOf]map[byteOf]bool {
 	out := make(map[byteOf]map[byteOf]bool)
 	for i := range c.decode.components {
 		k := &c.decode.components[i]
@@ -198,7 +198,7 @@ func TestPlanCoversEveryNeededByteOnce(t *testing.T) {
 	p, d := filepath.Join(dir, "p.yaml"), filepath.Join(dir, "d.yaml")
 	rapid.Check(t, func(t *rapid.T) {
 		c := drawCase(t)
-		for path, side := range map[string]*slowDeployment{p: &c.prefill, d: &c.decode} {
+		for path, side := range map[string]*referenceDeployment{p: &c.prefill, d: &c.decode} {
 			if err := os.WriteFile(path, []byte(side.yaml()), 0o600); err != nil {
 				t.Fatal(err)
 			}
@@ -220,7 +220,7 @@ func TestPlanCoversEveryNeededByteOnce(t *testing.T) {
 	})
 }
 
-func (c *slowCase) compare(t *rapid.T, needed map[byteOf]map[byteOf]bool, answer *planAnswer, expand bool) {
+func (c *referenceCase) compare(t *rapid.T, needed map[byteOf]map[byteOf]bool, answer *planAnswer, expand bool) {
 	written := make(map[byteOf]bool)
 	for _, r := range answer.Copies {
 		if expand && r.N != 1 || r.N < 1 || r.N == 1 && (r.SrcStep != 0 || r.DstStep != 0) {
@@ -248,7 +248,7 @@ func (c *slowCase) compare(t *rapid.T, needed map[byteOf]map[byteOf]bool, answer
 
 // compareCount checks that records are merged. With equal page sizes and layout nhd, each tensor must
 // have one record per run of pages.
-func (c *slowCase) compareCount(t *rapid.T, answer *planAnswer, expand bool) {
+func (c *referenceCase) compareCount(t *rapid.T, answer *planAnswer, expand bool) {
 	if expand || c.prefill.hnd || c.decode.hnd || c.prefill.page != c.decode.page {
 		return
 	}

@@ -63,17 +63,16 @@ func TestReleasedKeysStay(t *testing.T) {
 	released.Check(t, "keys.txt", now, nil)
 }
 
-// Every command with -o json is in outputs.
-func TestOutputsAreAll(t *testing.T) {
+func TestEveryJSONOutputHasAListedType(t *testing.T) {
 	for _, n := range released.Flags(newRootCommand("")) {
 		if _, ok := outputs[n.In+" -o json"]; n.Name == "--output" && !ok {
-			t.Errorf("%s has --output: say in outputs of which type its JSON is", n.In)
+			t.Errorf("%s has --output: add the type of its JSON to outputs", n.In)
 		}
 	}
 }
 
 // This test covers the fast commands. The tests of the slow ones call checkOutput themselves.
-func TestOutputsAreOfTheirTypes(t *testing.T) {
+func TestJSONOutputsMatchTheirListedTypes(t *testing.T) {
 	for _, command := range []string{
 		"kvferry bench plan --tokens 100 -o json",
 		"kvferry check --model llama-3.1-8b --prefill tp=2 --decode tp=4 -o json",
@@ -103,7 +102,7 @@ func checkOutput(t *testing.T, output, text string) {
 		strict := json.NewDecoder(bytes.NewReader(object))
 		strict.DisallowUnknownFields()
 		if err := strict.Decode(typed); err != nil {
-			t.Errorf("%s is no %v, as outputs has it: %v", output, outputs[output], err)
+			t.Errorf("%s does not match its type %v in outputs: %v", output, outputs[output], err)
 			return
 		}
 		again, err := json.Marshal(typed)
@@ -115,7 +114,7 @@ func checkOutput(t *testing.T, output, text string) {
 			t.Fatal(err)
 		}
 		if !reflect.DeepEqual(got, want) {
-			t.Errorf("%s is no %v, as outputs has it: it has written\n%s\nand the type has\n%s", output, outputs[output], object, again)
+			t.Errorf("%s does not match its type %v in outputs: got\n%s\nwant\n%s", output, outputs[output], object, again)
 			return
 		}
 	}

@@ -134,7 +134,7 @@ func (m manifest) items() (all []manifest) {
 func (m manifest) String() string  { return fmt.Sprint(m.value) }
 func (m manifest) words() []string { return strings.Fields(strings.Trim(m.String(), "[]")) }
 
-// sidecarPod plays the kubelet for one deployment, with free ports on loopback.
+// sidecarPod acts as the kubelet for one deployment, with free ports on loopback.
 type sidecarPod struct {
 	*supervised
 	spec manifest
@@ -201,8 +201,8 @@ func TestTheSidecarsStartPairAndDrain(t *testing.T) {
 	for name, role := range map[string]messages.Role{"prefill": messages.Role_ROLE_PREFILL, "decode": messages.Role_ROLE_DECODE} {
 		p := startSidecar(t, name, join)
 		p.awaitProbe(t, "startupProbe", true) // before the engine starts
-		if _, words := attachAt(t, p.spec.at("containers/0/env/0/value").String(), name, role); join != "" {
-			words.await(t, "Ready:true")
+		if _, notifications := attachAt(t, p.spec.at("containers/0/env/0/value").String(), name, role); join != "" {
+			notifications.await(t, "Ready:true")
 		}
 		pods, join = append(pods, p), p.log.await(t, `node started.*"`+name+`-0.*"gossip":"(.*?)"`)
 	}

@@ -87,7 +87,7 @@ func TestTheLogBuffersOnlyFrequentLines(t *testing.T) {
 	})
 }
 
-func TestTheLogRecoversFromAFailedWriteAndRestsWhenIdle(t *testing.T) {
+func TestTheLogRecoversFromAFailedWriteAndStopsItsTimerWhenIdle(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		out := &transcript{failNext: true}
 		buffer := newLogBuffer(out)

@@ -42,8 +42,8 @@ func link(t *testing.T, a, b *supervised) {
 	b.log.await(t, "link up")
 }
 
-// The libraries log too, so this takes whole processes.
-func TestAPeerThatFailsIsOneWarningAndOneThatLeavesIsNone(t *testing.T) {
+// The libraries log too, so this test needs separate processes.
+func TestAFailedPeerCausesOneWarningAndALeavingPeerNone(t *testing.T) {
 	for _, tc := range []struct {
 		signal           os.Signal
 		keepOpen         bool

@@ -90,14 +90,14 @@ func attachAt(t *testing.T, path, name string, role messages.Role) (*client.Clie
 	layout, _ := (&kv.Deployment{Model: model, TP: 1, PP: 1, DP: 1, PageTokens: 4, Layout: kv.NHD}).Instance(8)
 	memory, err := rdma.NewMemory(name, layout.Engines[0].RegionBytes[0])
 	noError(t, err)
-	words := &transcript{}
+	notifications := &transcript{}
 	c, err := client.Dial(t.Context(), path, client.Attach{
 		Attachment: socket.Attachment{Software: "test", Role: role, Instance: name, Layout: layout, Memory: []*rdma.Memory{memory}},
-		Tell:       func(w decide.Word) { fmt.Fprintf(words, "%T%+v\n", w, w) },
+		Tell:       func(w decide.Word) { fmt.Fprintf(notifications, "%T%+v\n", w, w) },
 	})
 	noError(t, err)
 	t.Cleanup(func() { c.Close() })
-	return c, words
+	return c, notifications
 }
 
 func TestAHangupReloadsAllOrNothing(t *testing.T) {
@@ -116,10 +116,10 @@ func TestAHangupReloadsAllOrNothing(t *testing.T) {
 	p.notified.await(t, `RELOADING=1\nMONOTONIC_USEC=\d+\nREADY=1\nSTATUS=.*reload failed`)
 
 	// Prefill computes two requests that neither decode instance asks for.
-	prefill, words := attachAt(t, dir+"/engines", "p", messages.Role_ROLE_PREFILL)
+	prefill, notifications := attachAt(t, dir+"/engines", "p", messages.Role_ROLE_PREFILL)
 	attachAt(t, dir+"/peer", "d", messages.Role_ROLE_DECODE)
 	attachAt(t, dir+"/peer", "e", messages.Role_ROLE_DECODE)
-	words.await(t, `(?s)Ready:true.*Ready:true`)
+	notifications.await(t, `(?s)Ready:true.*Ready:true`)
 	for i := range uint32(2) {
 		handle, pages := decide.Handle(i+1), []kv.PoolTable{{PageTable: kv.PageTable{Pages: []uint32{i}}}}
 		noError(t, prefill.Say(decide.Open{Handle: handle, Room: uint64(handle), Length: 4, Limit: 5 * time.Minute}))
@@ -134,12 +134,12 @@ func TestAHangupReloadsAllOrNothing(t *testing.T) {
 	noError(t, p.Process.Signal(syscall.SIGHUP))
 	p.log.await(t, `settings reloaded.*stall-after=7ms.*log-level=info`)
 	p.log.await(t, `need a restart.*\["cluster"\]`)
-	words.await(t, `Handle:2.*for at least 7ms`)
+	notifications.await(t, `Handle:2.*for at least 7ms`)
 
 	noError(t, p.Process.Signal(syscall.SIGTERM))
 	p.notified.await(t, "restart to apply clusterSTOPPING=1")
 	p.log.await(t, `node draining.*0\.01\b.*0\.2\b`)
-	words.await(t, `Handle:1.*drain`)
+	notifications.await(t, `Handle:1.*drain`)
 	p.awaitSuccess(t)
 }
 

@@ -153,11 +153,11 @@ func (f *simFlags) one(c *cobra.Command) (err error) {
 }
 
 func printLine(out io.Writer, l sim.Line) {
-	who := l.Who
+	source := l.Who
 	if l.Peer != "" {
-		who += " > " + l.Peer
+		source += " > " + l.Peer
 	}
-	fmt.Fprintf(out, "%11.3f  %-28s %-7s %s\n", l.Ms, who, l.Room, l.What)
+	fmt.Fprintf(out, "%11.3f  %-28s %-7s %s\n", l.Ms, source, l.Room, l.What)
 }
 
 func (r *simResult) add(d *sim.Result) {
@@ -219,6 +219,6 @@ func (r *simResult) print(out io.Writer, finished bool) {
 		fmt.Fprintf(out, "seed %d failed: %s: %s (at %.3f ms)\n", v.Seed, v.Rule, v.Text, v.Ms)
 	}
 	if len(r.Failed) == 0 && finished {
-		fmt.Fprintln(out, "Nothing was lost, nothing wrong, nothing stuck.")
+		fmt.Fprintln(out, "All runs passed: no invariant was violated.")
 	}
 }

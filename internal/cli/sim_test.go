@@ -101,8 +101,7 @@ func TestSimDoesNotShrinkAPassingRun(t *testing.T) {
 	}
 }
 
-// Write errors are reported.
-func TestSimOnAFullDisk(t *testing.T) {
+func TestSimReportsWriteErrors(t *testing.T) {
 	full, err := os.OpenFile("/dev/full", os.O_WRONLY, 0)
 	if err != nil {
 		t.Skip(err)
@@ -122,7 +121,7 @@ func TestSimOnAFullDisk(t *testing.T) {
 	}
 }
 
-func TestSimRefuses(t *testing.T) {
+func TestSimRejectsInvalidFlags(t *testing.T) {
 	for _, c := range []struct{ args, want string }{
 		{"-o xml", `--output is "xml", want text or json`},
 		{"--seeds 5 --shrink", "--trace and --shrink are for a single run"},

@@ -23,11 +23,11 @@ func TestUnsentTokensAreReported(t *testing.T) {
 			f := files(t, inGroups(tc.more), inGroups(tc.more))
 			code, stdout, stderr := kvferry("plan", "--prefill", f[0], "--decode", f[1], "--tokens", tc.tokens, "-o", "json")
 			if code != 0 || strings.Contains(stdout, "nothing carries") || strings.Contains(stderr, lost) != tc.want {
-				t.Errorf("plan: exit code %d, want it to say %q: %v\n%s", code, lost, tc.want, stderr)
+				t.Errorf("plan: exit code %d, want the warning %q: %v\n%s", code, lost, tc.want, stderr)
 			}
 			code, stdout, _ = kvferry("check", "--prefill", f[0], "--decode", f[1])
-			if said := strings.Contains(stdout, "Not all of a request is sent:\n  - "+lost); code != 0 || said != (tc.more == "") {
-				t.Errorf("check: exit code %d, says so: %v\n%s", code, said, stdout)
+			if warned := strings.Contains(stdout, "Not all of a request is sent:\n  - "+lost); code != 0 || warned != (tc.more == "") {
+				t.Errorf("check: exit code %d, warning printed: %v\n%s", code, warned, stdout)
 			}
 		})
 	}
@@ -37,8 +37,8 @@ func TestUnsentTokensAreReported(t *testing.T) {
 func TestOneSidedComponentsAreReported(t *testing.T) {
 	draft := replace("parallel:", "    - {name: draft, kind: paged, layers: 4-4, heads: 4, head_bytes: 8, dtype: bf16, optional: true}\nparallel:")
 	for _, tc := range []struct{ name, prefill, decode, want string }{
-		{"on decode", sound1, draft, "nothing carries `draft`: decode declares it and prefill does not"},
-		{"on prefill", draft, sound1, "nothing carries `draft`: prefill declares it and decode does not"},
+		{"on decode", validFile, draft, "nothing carries `draft`: decode declares it and prefill does not"},
+		{"on prefill", draft, validFile, "nothing carries `draft`: prefill declares it and decode does not"},
 		{"on both", draft, draft, ""},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

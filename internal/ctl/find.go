@@ -106,7 +106,7 @@ func (o *options) anyNode() (*client, error) {
 	return nil, o.host.errNoNode()
 }
 
-// oneNode returns a client for a change. It fails unless exactly one node can be meant.
+// oneNode returns a client for a change. It fails if the choice of node is ambiguous.
 func (o *options) oneNode(ctx context.Context) (*client, error) {
 	target := localNode{address: o.givenAddress()}
 	var err error

@@ -69,7 +69,7 @@ func closedAddress(t *testing.T) string {
 	return fmt.Sprintf("127.0.0.1:%d", address.(*syscall.SockaddrInet4).Port)
 }
 
-// keep lists a node as python/kvferry/keeper.py does. Closing the file stands for the end of the server.
+// keep lists a node as python/kvferry/keeper.py does. Closing the file simulates the server's exit.
 func (s shell) keep(name, address string) *os.File {
 	file, err := os.Create(filepath.Join(s.folder, name+".node"))
 	if err := errors.Join(err, syscall.Flock(int(file.Fd()), syscall.LOCK_EX), os.Chmod(s.folder, 0o700)); err != nil {
@@ -91,7 +91,7 @@ func TestChangesNeverGuessTheNode(t *testing.T) {
 	stale.Close()
 
 	s.keep("b", b)
-	silent := s.keep("0", closedAddress(t))
+	unreachable := s.keep("0", closedAddress(t))
 	for _, command := range []string{"drain", "leave"} {
 		s.want(command, 1, "2 nodes run on this host; choose one with --node 0 or --node b")
 		s.want(command+" --node a", 1, "choose one")
@@ -100,7 +100,7 @@ func TestChangesNeverGuessTheNode(t *testing.T) {
 	}
 	s.soon("members", 0, "a alive .* b alive .*this node")
 	s.want("drain --node b", 0, "b is drained")
-	silent.Close()
+	unreachable.Close()
 	s.want("drain", 0, "b is drained")
 
 	if err := os.Chmod(s.folder, 0o777); err != nil {
@@ -123,7 +123,7 @@ func TestChangesFromElsewhereNeedTheToken(t *testing.T) {
 	s.want("drain --address "+proxy.URL+"/kv --token-file "+file, 0, "a is drained")
 }
 
-func TestBrokenAnswersAreNoSuccess(t *testing.T) {
+func TestMalformedAnswersFailTheCommand(t *testing.T) {
 	for body, commands := range map[string][]string{
 		"<html>":                          {"members", "rooms", "room 1", "pages", "events", "events -f", "drain", "preflight"},
 		`{"ok":true,"total":2,"rooms":1}`: {"drain", "leave", "preflight"},
@@ -137,7 +137,7 @@ func TestBrokenAnswersAreNoSuccess(t *testing.T) {
 	}
 }
 
-func TestStreamsEndWhenTheNodeFallsSilent(t *testing.T) {
+func TestStreamsTimeOutWhenTheNodeStopsSending(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.(http.Flusher).Flush()
 		<-t.Context().Done()

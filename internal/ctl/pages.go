@@ -16,7 +16,7 @@ import (
 func pagesCommand(o *options) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "pages",
-		Short: "Show who holds each engine's pages, since when and why",
+		Short: "Show what holds each engine's pages, for how long and why",
 		Long: `Show the holders of each engine's pages, oldest first. A holder is one of:
 
   room        a transfer that may still read or write the pages

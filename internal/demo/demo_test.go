@@ -84,9 +84,9 @@ func TestOneFlippedByteIsOneWrongByte(t *testing.T) {
 	}
 }
 
-func TestCopiesThatMissTheirPlaceAreSeen(t *testing.T) {
-	for name, bend := range map[string]func(*kv.Copy){
-		"a row of the source beside": func(c *kv.Copy) {
+func TestMisplacedCopiesAreDetected(t *testing.T) {
+	for name, corrupt := range map[string]func(*kv.Copy){
+		"an adjacent source row": func(c *kv.Copy) {
 			if c.Component == "k" && c.Layer == 1 && c.Source.Offset > 0 {
 				c.Source.Offset -= 256
 			}
@@ -101,12 +101,12 @@ func TestCopiesThatMissTheirPlaceAreSeen(t *testing.T) {
 				c.Layer, c.Source.Offset = 1, c.Source.Offset+4096
 			}
 		},
-		"not at all": func(c *kv.Copy) {
+		"a missing copy": func(c *kv.Copy) {
 			if c.Layer == 2 {
 				c.Runs = nil
 			}
 		},
-		"another metadata row": func(c *kv.Copy) {
+		"a short metadata row": func(c *kv.Copy) {
 			if c.Component == "" {
 				c.Bytes--
 			}
@@ -114,7 +114,7 @@ func TestCopiesThatMissTheirPlaceAreSeen(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFakeCluster()
-			f.bend = bend
+			f.corrupt = corrupt
 			r, err := runFake(t, testDemo(t, testModel, "tp=1", "tp=1", func(f *Config) { f.Rooms = 6 }), f)
 			if err != nil || r.WrongBytes == 0 || r.Failed == 0 {
 				t.Fatalf("%+v, %v", r, err)

@@ -24,7 +24,7 @@ type fakeCluster struct {
 	mu      sync.Mutex
 	engines map[string][]*fakeEngine // by instance
 	rooms   map[uint64]*fakeRoom
-	bend    func(c *kv.Copy) // corrupts copies
+	corrupt func(c *kv.Copy) // corrupts copies
 	failing string           // a node that fails as soon as it starts
 	stall   map[uint64]bool  // rooms that never end by themselves
 }
@@ -268,8 +268,8 @@ func (f *fakeCluster) pair(fit *kv.Fit, route kv.Route, r *fakeRoom, from, to kv
 		return err
 	}
 	for _, c := range copies {
-		if f.bend != nil {
-			f.bend(&c)
+		if f.corrupt != nil {
+			f.corrupt(&c)
 		}
 		n := execute(&c, s.engine.config.Memory[c.Source.Region].Bytes(), d.engine.config.Memory[c.Target.Region].Bytes())
 		s.result.Bytes, d.result.Bytes = s.result.Bytes+n, d.result.Bytes+n

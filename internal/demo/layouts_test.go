@@ -21,9 +21,9 @@ func TestLayoutsWithoutAShortFormArrive(t *testing.T) {
 	}
 	beside := `, tensor: kv, layout: "layer,head,page,row,part"`
 	for _, tc := range []struct{ name, prefill, decode string }{
-		{"turns of 2 and of 4", deployment(beside, "parallel: {tp: 2, cp: 2, cp_split: tokens/2}\npage_tokens: 32"),
+		{"interleaved by 2 and by 4", deployment(beside, "parallel: {tp: 2, cp: 2, cp_split: tokens/2}\npage_tokens: 32"),
 			deployment("", "parallel: {cp: 3, cp_split: tokens/4}\npage_tokens: 64\nlayout: hnd")},
-		{"ranges to turns of a page", deployment("", "parallel: {cp: 2, cp_split: pages}\npage_tokens: 16"),
+		{"page ranges to interleaved rows", deployment("", "parallel: {cp: 2, cp_split: pages}\npage_tokens: 16"),
 			deployment(beside, "parallel: {tp: 4, cp: 2, cp_split: tokens/2}\npage_tokens: 16")},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

@@ -70,7 +70,7 @@ func TestDroppedLayersAreReportedWithTheReason(t *testing.T) {
 	}
 }
 
-func TestWhatDoesNotFitIsRefusedWithNumbers(t *testing.T) {
+func TestImpossibleDemoSizesAreExplained(t *testing.T) {
 	for _, c := range []struct {
 		memory uint64
 		change func(*Config)

@@ -16,7 +16,7 @@ import (
 
 const (
 	examples = "../../examples/monitoring/"
-	manual   = "../../docs/monitoring.md"
+	manual   = "../../docs/operating.md"
 )
 
 var (
@@ -113,6 +113,7 @@ func queries(t *testing.T, name string) []query {
 
 func TestExamplesAndManualMatchWhatNodesExport(t *testing.T) {
 	e, page := decodeScrape(t), read(t, manual)
+	_, page, _ = strings.Cut(page, "\n## Metrics\n") // earlier sections have JSON fields that look like metrics
 	v, texts := vocabularyOf(e), strings.Split(page+read(t, examples+"alerts_test.yml"), "\n")
 	for _, q := range append(queries(t, "alerts.yml"), queries(t, "dashboard.json")...) {
 		texts = append(texts, strings.Join([]string{q.Query, q.Expr, q.Legend, q.Annotations.Summary}, " "))

@@ -25,7 +25,7 @@ const (
 	rateSlots  = 10
 
 	// pairsKept is how many pairs a node keeps totals for. Instances get new names in each rollout, so the
-	// pair that has been idle longest makes way.
+	// pair that has been idle longest is evicted.
 	pairsKept = 1 << 12
 
 	// runsShown is how many runs of page numbers are listed for one holder.

@@ -17,7 +17,7 @@ func SelectHolders(limit int) engine.Selection {
 	return engine.Selection{Limit: limit, Match: func(_ messages.RoomID, _ engine.Label, h engine.Holder) bool { return h != "" }}
 }
 
-// Pool lists who holds the pages of an engine.
+// Pool lists the holders of an engine's pages.
 func Pool(node string, now time.Time, in *engine.Inspection) status.Pool {
 	pool := status.Pool{
 		Node: node, Role: Role(in.Prefill), Instance: in.Engine.Instance, Rank: in.Engine.ShortRank(),

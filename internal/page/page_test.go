@@ -25,6 +25,7 @@ var (
 	review = flag.String("screenshots", "", "write a screenshot of every audited state to this `folder`")
 )
 
+// The tests drive Chromium, from PATH or $CHROMIUM, against real nodes.
 func TestMain(m *testing.M) { incident.Main(m) }
 
 // tab is the page of a node.
@@ -245,7 +246,7 @@ func TestUpdatesDoNotDisturbTheReader(t *testing.T) {
 	p.check(`$("#ended").scrollTop == 100 && scrollY == 300`)
 	p.Eval("getSelection().removeAllRanges()")
 
-	staysSilent := func(when string) {
+	sendsNoRequests := func(when string) {
 		time.Sleep(500 * time.Millisecond) // for requests that have just begun
 		before := len(p.Requests())
 		if time.Sleep(2500 * time.Millisecond); len(p.Requests()) > before {
@@ -256,14 +257,14 @@ func TestUpdatesDoNotDisturbTheReader(t *testing.T) {
 	p.Press("Enter")
 	p.WaitText(".state", "Paused")
 	complete(7051, 7051)
-	staysSilent("paused")
+	sendsNoRequests("paused")
 	p.Press("Enter")
 	p.WaitText("#ended", "7051")
 	p.check(`!$(".outdated, .held")`)
 
 	p.Call("Target.createTarget", browser.Args{"url": "about:blank"}, nil)
 	p.Wait("document.hidden")
-	staysSilent("hidden")
+	sendsNoRequests("hidden")
 	complete(7052, 7052)
 	p.Call("Page.bringToFront", nil, nil)
 	p.WaitText("#ended", "7052")

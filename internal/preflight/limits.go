@@ -24,7 +24,7 @@ const (
 	// packets are dropped, which takes pairing.Limits.ConnectTimeout to give up.
 	linkWait = 8 * time.Second
 
-	// linkPoll is how often it asks meanwhile: about the time of one handshake.
+	// linkPoll is how often a data check polls the link's state: about the time of one handshake.
 	linkPoll = 5 * time.Millisecond
 
 	// writeWait limits the writes of a data check, moveWait each side once its link is up, and checkWait the

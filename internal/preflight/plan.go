@@ -49,7 +49,7 @@ func nodeChecks(nodes []string, missing []status.Missing, engines []status.Engin
 // path is a direction in which data moves between two nodes.
 type path struct{ from, to string }
 
-// fitChecks judges the pairs, and returns the paths of those that may carry data. Two instances of different
+// fitChecks checks the pairs, and returns the paths of those that may carry data. Two instances of different
 // models or revisions need not fit, provided that each has a counterpart of its own.
 func fitChecks(routes status.Routes) (checks []status.Check, paths map[path]bool) {
 	instances, paired, matched := map[string]status.Instance{}, map[string]bool{}, map[string]bool{}

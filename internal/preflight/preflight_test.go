@@ -12,7 +12,7 @@ func TestPlan(t *testing.T) {
 	// An instance is written NAME/MODEL/REVISION/NODES. A failed check starts with "!".
 	for name, tc := range map[string]struct{ instances, missing, want string }{
 		"no engines":            {"", "c", "a b !c a>b b>a"},
-		"an instance on two":    {"p/m/1/a d/m/1/bc", "", "a b c p+d a>c a>b"},
+		"a two-node instance":   {"p/m/1/a d/m/1/bc", "", "a b c p+d a>c a>b"},
 		"two models on purpose": {"p/m/1/a d/m/1/b p2/n/1/b d2/n/1/c", "", "a b c p+d p2+d2 a>b b>c"},
 		"a rollout":             {"p/m/1/a d/m/1/b p2/m/2/b d2/m/2/c", "", "a b c p+d p2+d2 a>b b>c"},
 		"a stray model":         {"p/m/1/a d/m/1/b d2/n/1/b", "", "a b c p+d !p+d2 a>b"},

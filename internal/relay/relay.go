@@ -28,7 +28,7 @@ const (
 	answerBytesMost = 16 << 20
 	queriesMost     = 4096
 
-	// waitMost limits one query on both nodes. The longest, a data check, takes 12 s.
+	// waitMost limits one query on both nodes. It exceeds the limit of the longest, a data check.
 	waitMost = 30 * time.Second
 )
 

@@ -58,7 +58,7 @@ func TestQueryReturnsTheWholeAnswerOrAnError(t *testing.T) {
 			}
 		}
 		if _, err := ask(outsider, "1"); err != context.DeadlineExceeded {
-			t.Errorf("a node that is no member got %v, want no answer", err)
+			t.Errorf("a non-member got %v, want no answer", err)
 		}
 		network.SetFaults(fabric.Faults{MessageLoss: 0.1, MessageDuplicate: 0.2})
 		for range 100 {

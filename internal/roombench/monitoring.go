@@ -39,7 +39,7 @@ type monitoringCase struct {
 // so that a pair that falls behind does not look cheaper.
 type nodeCost struct {
 	Percent       float64 `json:"cpu_percent"`
-	MorePercent   float64 `json:"more_percent"`   // than the case "off" in the same round
+	MorePercent   float64 `json:"more_percent"`   // increase over the case "off" in the same round
 	MarginPercent float64 `json:"margin_percent"` // two standard errors of MorePercent
 
 	rounds []float64 // the first one warms up

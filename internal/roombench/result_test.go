@@ -23,7 +23,7 @@ func TestRoomsTextHasARowForEachCase(t *testing.T) {
 	}
 }
 
-func TestRoomsPictureHasRatesAndTimes(t *testing.T) {
+func TestRoomsChartHasRatesAndLatencies(t *testing.T) {
 	r := &Result{Provider: "tcp", Model: "bench", Tokens: 16, RoomBytes: 16 << 10, Rounds: 2, RemotingRTTUS: 70, InFlight: []*caseResult{
 		{InFlight: 64, Rounds: []round{{timing: timing{8000, 8000, 9000}, RemotingPerS: 60000}, {timing: timing{10000, 6000, 9000}, RemotingPerS: 60000}}},
 		{InFlight: 1, Rounds: []round{{timing: timing{2000, 450, 900}, RemotingPerS: 14000}}},

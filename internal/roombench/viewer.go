@@ -15,7 +15,7 @@ type viewer struct {
 	due   time.Duration // until the next request; time between rounds does not count
 }
 
-// scrapers returns a Prometheus for both nodes.
+// scrapers returns viewers that scrape both nodes as Prometheus does.
 func (b *Bench) scrapers() []*viewer {
 	return []*viewer{
 		{url: "http://" + b.prefill.Ready.HTTP + "/metrics", every: scrapeEvery},

@@ -64,7 +64,7 @@ func (s *Settings) keys() []key {
 		{name: "http", field: &c.HTTP, unit: "host:port, auto or off", initial: httpAuto, zero: httpOff,
 			help: "Address for the page, metrics, health checks, commands and routers. auto is 127.0.0.1 at the bind port + 4."},
 
-		{name: "http-token-file", field: &s.tokenFile, unit: "path", zero: "only root and the node's user on this host may do so",
+		{name: "http-token-file", field: &s.tokenFile, unit: "path", zero: "no token: only root and the node's user on this host",
 			help: "File with the token that lets other hosts and users call drain, leave, join and preflight."},
 		{name: "gossip-key-file", field: &s.keyFile, unit: "path", zero: "no encryption",
 			help: "File with base64 keys of 16, 24 or 32 bytes, one per line. The first encrypts gossip, and all are accepted."},
@@ -101,7 +101,7 @@ func (s *Settings) keys() []key {
 		{name: "stall-after", field: &c.SocketLimits.StallAfter, unit: duration, zero: "1s", reloads: true,
 			help: "How long a computed request may wait for decode before it counts as stalled."},
 		{name: "stalled-share", field: &c.SocketLimits.StalledShare, unit: "percent", zero: "75", reloads: true, subject: "StalledShare",
-			help: "Share of a prefill pool that stalled requests may hold while another decode replica takes requests. 100 is no bound."},
+			help: "Share of a prefill pool that stalled requests may hold while another decode replica takes requests. 100 means no limit."},
 		{name: "drain-delay", field: &c.DrainDelay, unit: duration, zero: "2s if a router reads the routes, otherwise none", reloads: true,
 			help: "How long a draining node still accepts rooms, so that routers can react."},
 		{name: "drain-timeout", field: &c.DrainTimeout, unit: duration, zero: "20s", reloads: true,

@@ -113,7 +113,7 @@ func TestAMalformedFileIsExplained(t *testing.T) {
 	}
 }
 
-func TestFilesAreReadAsPeopleSaveThem(t *testing.T) {
+func TestSettingsFilesAcceptCommonStylesAndEncodings(t *testing.T) {
 	const plain = "name: a\njoin:\n  - a\n  - b:1\n"
 	wide, _ := unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewEncoder().String(plain)
 	for _, file := range []string{
@@ -183,7 +183,7 @@ func TestUpdateNamesARestartUntilTheChangeIsUndone(t *testing.T) {
 	}
 }
 
-func TestZeroMeansWhatTheNodeUses(t *testing.T) {
+func TestDocumentedDefaultsMatchTheNode(t *testing.T) {
 	s := defaults()
 	s.node.SocketLimits, _ = s.node.SocketLimits.Resolve()
 	s.node.Timing, _ = s.node.Timing.Resolve()
@@ -199,10 +199,10 @@ func TestZeroMeansWhatTheNodeUses(t *testing.T) {
 	}
 }
 
-var update = flag.Bool("update", false, "rewrite the table of keys in docs/settings.md")
+var update = flag.Bool("update", false, "rewrite the table of keys in docs/operating.md")
 
 func TestTheDocsListEveryKey(t *testing.T) {
-	const path = "../../docs/settings.md"
+	const path = "../../docs/operating.md"
 	table := "| key | unit | default | 0 or empty means | reloads | purpose |\n|---|---|---|---|---|---|\n"
 	for _, k := range defaults().keys() {
 		initial := "`" + inline(k.value()) + "`"

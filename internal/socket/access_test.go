@@ -61,7 +61,7 @@ func TestTheSocketIsOpenToItsUserAndItsGroup(t *testing.T) {
 				a := prefillEngine(t)
 				a.Tell = func(engine.Word) {}
 				asOtherUser(t, tc.primary, tc.supplementary, func() {
-					c, failed := dialTell(t, path, a)
+					c, failed := dialWithHandler(t, path, a)
 					if err = failed; err == nil {
 						c.Close()
 					}

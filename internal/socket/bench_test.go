@@ -13,8 +13,8 @@ import (
 	"kvferry/kv"
 )
 
-// BenchmarkCallAndWord measures one round trip, which is the latency that the socket adds to a room.
-func BenchmarkCallAndWord(b *testing.B) {
+// BenchmarkCallAndNotification measures one round trip, which is the latency that the socket adds to a room.
+func BenchmarkCallAndNotification(b *testing.B) {
 	h := newHost()
 	path := filepath.Join(b.TempDir(), "engines")
 	s, err := socket.Listen(path, socket.NoGroup, h, zap.NewNop())
@@ -22,8 +22,8 @@ func BenchmarkCallAndWord(b *testing.B) {
 		b.Fatal(err)
 	}
 	a := decodeEngine(b)
-	words := make(chan engine.Word, 1)
-	a.Tell = func(w engine.Word) { words <- w }
+	notifications := make(chan engine.Word, 1)
+	a.Tell = func(w engine.Word) { notifications <- w }
 	c, err := client.Dial(b.Context(), path, a)
 	if err != nil {
 		b.Fatal(err)
@@ -31,7 +31,7 @@ func BenchmarkCallAndWord(b *testing.B) {
 	e := <-h.engines
 	go func() {
 		for call := range e.calls {
-			e.tell(engine.Complete{Handle: call.(engine.Receive).Handle})
+			e.notify(engine.Complete{Handle: call.(engine.Receive).Handle})
 		}
 	}()
 	r := engine.Receive{
@@ -43,7 +43,7 @@ func BenchmarkCallAndWord(b *testing.B) {
 		if err := c.Say(r); err != nil {
 			b.Fatal(err)
 		}
-		<-words
+		<-notifications
 	}
 	c.Close()
 	<-e.detached

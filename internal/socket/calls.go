@@ -165,7 +165,7 @@ func (r *callReader) table(l *api.Pages) (t kv.PoolTable, err error) {
 		highest = max(highest, page)
 	}
 	if most := r.pools[pool].Pages; len(t.Pages) > 0 && highest >= most {
-		return t, fmt.Errorf("page %d is named, and there are %d pages", highest, most)
+		return t, fmt.Errorf("page %d is out of range: the pool has %d pages", highest, most)
 	}
 	return t, nil
 }

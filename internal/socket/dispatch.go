@@ -65,8 +65,8 @@ func (c *connection) begin(call engine.Call, h engine.Handle, pages []kv.PoolTab
 	if room != 0 {
 		c.engine.Say(engine.Abort{Handle: h, Reason: why, Room: room, Prefill: from})
 	}
-	c.tell(engine.Failed{Handle: h, Cause: messages.NewCause(messages.CauseKind_CAUSE_PROTOCOL, why, c.engine.ID().String())})
-	c.tell(engine.Quiet{Handle: h})
+	c.notify(engine.Failed{Handle: h, Cause: messages.NewCause(messages.CauseKind_CAUSE_PROTOCOL, why, c.engine.ID().String())})
+	c.notify(engine.Quiet{Handle: h})
 	return nil
 }
 
@@ -81,8 +81,8 @@ func (c *connection) extend(h engine.Handle, pages []kv.PoolTable) bool {
 	return r != nil
 }
 
-// tell queues a notification for the engine. It does not block.
-func (c *connection) tell(w engine.Word) {
+// notify queues a notification for the engine. It does not block.
+func (c *connection) notify(w engine.Word) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch w := w.(type) {

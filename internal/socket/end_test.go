@@ -21,7 +21,7 @@ import (
 func TestAMalformedCallFailsItsRoomAlone(t *testing.T) {
 	h := newHost()
 	path, s := listen(t, h)
-	c, words := dial(t, path, decodeEngine(t))
+	c, notifications := dial(t, path, decodeEngine(t))
 	e := take(t, h.engines, "engine")
 	good := engine.Receive{
 		Handle: 1, Room: 5, Prefill: engine.Prefill{DP: -1}, Length: 40, Hash: "h", Limit: time.Minute,
@@ -36,7 +36,7 @@ func TestAMalformedCallFailsItsRoomAlone(t *testing.T) {
 		{"hash is 65 bytes", true, func(r *engine.Receive) { r.Hash = strings.Repeat("x", 65) }},
 		{"limit is 0s", true, func(r *engine.Receive) { r.Limit = 0 }},
 		{"limit is 24h0m0.001s", true, func(r *engine.Receive) { r.Limit = 24*time.Hour + time.Millisecond }},
-		{"page 32 is named", true, func(r *engine.Receive) { r.Pages = []kv.PoolTable{pages(0, 0, 32)} }},
+		{"page 32 is out of range", true, func(r *engine.Receive) { r.Pages = []kv.PoolTable{pages(0, 0, 32)} }},
 		{"no component with that window", true, func(r *engine.Receive) { r.Pages = []kv.PoolTable{pages(7, 0, 1)} }},
 		{"window 0 are listed twice", true, func(r *engine.Receive) { r.Pages = []kv.PoolTable{pages(0, 0, 1), pages(0, 16, 2)} }},
 	} {
@@ -46,18 +46,18 @@ func TestAMalformedCallFailsItsRoomAlone(t *testing.T) {
 		if err := c.Say(bad); err != nil {
 			t.Fatal(err)
 		}
-		f, ok := take(t, words, "failure").(engine.Failed)
+		f, ok := take(t, notifications, "failure").(engine.Failed)
 		if !ok || f.Handle != 2 || !strings.Contains(f.Cause.GetText(), x.want) {
 			t.Errorf("got %+v, want a failure with %q", f, x.want)
 		}
-		if got := take(t, words, "quiet"); got != (engine.Quiet{Handle: 2}) {
+		if got := take(t, notifications, "quiet"); got != (engine.Quiet{Handle: 2}) {
 			t.Errorf("got %+v", got)
 		}
 		if !x.drops {
 			continue
 		}
 		if a, ok := take(t, e.calls, "abort").(engine.Abort); !ok || a.Handle != 2 || a.Room != 5 || !strings.Contains(a.Reason, x.want) {
-			t.Errorf("the node got %+v, want that prefill is told", a)
+			t.Errorf("the node got %+v, want an abort that notifies prefill", a)
 		}
 	}
 	if err := c.Say(good); err != nil {
@@ -89,7 +89,7 @@ func TestAMalformedChunkAbortsItsRoom(t *testing.T) {
 		}
 	}
 	take(t, e.calls, "open")
-	if a, ok := take(t, e.calls, "abort").(engine.Abort); !ok || a.Handle != 1 || !strings.Contains(a.Reason, "page 99 is named") {
+	if a, ok := take(t, e.calls, "abort").(engine.Abort); !ok || a.Handle != 1 || !strings.Contains(a.Reason, "page 99 is out of range") {
 		t.Errorf("got %+v", a)
 	}
 	c.Close()
@@ -121,7 +121,7 @@ func TestACallWithoutARoomEndsTheConnection(t *testing.T) {
 		}
 		take(t, c.Done(), "end of the connection")
 		if err := c.Err(); err == nil || !strings.Contains(err.Error(), x.want) {
-			t.Errorf("the engine is told %v, want %q", err, x.want)
+			t.Errorf("the engine got %v, want %q", err, x.want)
 		}
 		e.quiet()
 		closeServer(t, s)
@@ -136,16 +136,16 @@ func TestAnEngineThatDoesNotReadLosesItsConnection(t *testing.T) {
 	block := make(chan struct{})
 	blocked := make(chan struct{}, 1)
 	a.Tell = func(engine.Word) { blocked <- struct{}{}; <-block }
-	c, err := dialTell(t, path, a)
+	c, err := dialWithHandler(t, path, a)
 	if err != nil {
 		t.Fatal(err)
 	}
 	e := take(t, h.engines, "engine")
 	value := strings.Repeat("v", 64<<10)
-	e.tell(engine.Granted{Handle: 1})
-	take(t, blocked, "word")
+	e.notify(engine.Granted{Handle: 1})
+	take(t, blocked, "notification")
 	for range 1100 { // the engine does not read during this loop
-		e.tell(engine.Complete{Handle: 1, Value: value})
+		e.notify(engine.Complete{Handle: 1, Value: value})
 	}
 	if reason := take(t, e.detached, "end of the engine"); !strings.Contains(reason, "does not read: 64 MiB are queued") {
 		t.Errorf("detached because %q", reason)
@@ -164,7 +164,7 @@ func TestAnEngineThatDoesNotReadLosesItsConnection(t *testing.T) {
 	closeServer(t, s)
 }
 
-func TestCloseWaitsForQuietAndNamesWhoIsNot(t *testing.T) {
+func TestCloseWaitsAndNamesEnginesThatAreNotQuiet(t *testing.T) {
 	h := newHost()
 	path, s := listen(t, h)
 	c, _ := dial(t, path, prefillEngine(t))
@@ -174,7 +174,7 @@ func TestCloseWaitsForQuietAndNamesWhoIsNot(t *testing.T) {
 	if err := s.Close(ctx); err == nil || !strings.Contains(err.Error(), "prefill engine p0") {
 		t.Errorf("close: %v, want an error that names the engine", err)
 	}
-	if reason := take(t, e.detached, "end of the engine"); !strings.Contains(reason, "the node closes its engine socket") {
+	if reason := take(t, e.detached, "end of the engine"); !strings.Contains(reason, "the node is closing its engine socket") {
 		t.Errorf("detached because %q", reason)
 	}
 	take(t, c.Done(), "end of the connection")
@@ -184,11 +184,11 @@ func TestCloseWaitsForQuietAndNamesWhoIsNot(t *testing.T) {
 	e.quiet()
 	closeServer(t, s)
 	if _, err := os.Stat(path); !os.IsNotExist(err) {
-		t.Errorf("the socket file is there after Close: %v", err)
+		t.Errorf("the socket file still exists after Close: %v", err)
 	}
 }
 
-func TestASocketOfALivingNodeIsNotTaken(t *testing.T) {
+func TestTheSocketOfARunningNodeIsNotReplaced(t *testing.T) {
 	h := newHost()
 	path, s := listen(t, h)
 	if info, err := os.Stat(path); err != nil || info.Mode().Perm() != 0o600 {
@@ -197,7 +197,7 @@ func TestASocketOfALivingNodeIsNotTaken(t *testing.T) {
 	if _, err := socket.Listen(path, socket.NoGroup, h, zaptest.NewLogger(t)); err == nil || !strings.Contains(err.Error(), "running node") {
 		t.Errorf("a second node: %v", err)
 	}
-	c, _ := dial(t, path, prefillEngine(t)) // the first engine is still attached
+	c, _ := dial(t, path, prefillEngine(t)) // the first node still accepts engines
 	e := take(t, h.engines, "engine")
 	c.Close()
 	take(t, e.detached, "end of the engine")

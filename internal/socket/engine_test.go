@@ -11,7 +11,7 @@ import (
 	"kvferry/transport/rdma"
 )
 
-func TestWhatAnEngineSaysOfItselfReachesTheNode(t *testing.T) {
+func TestAnEnginesDescriptionReachesTheNode(t *testing.T) {
 	h := newHost()
 	path, s := listen(t, h)
 	want := prefillEngine(t)
@@ -64,10 +64,10 @@ func TestMemoryOfADeviceReachesTheNode(t *testing.T) {
 	}
 }
 
-func TestCallsAndWordsArriveAsTheyWereSaid(t *testing.T) {
+func TestCallsAndNotificationsArriveUnchanged(t *testing.T) {
 	h := newHost()
 	path, s := listen(t, h)
-	p, told := dial(t, path, prefillEngine(t))
+	p, notifications := dial(t, path, prefillEngine(t))
 	prefill := take(t, h.engines, "engine")
 	d, _ := dial(t, path, decodeEngine(t))
 	decode := take(t, h.engines, "engine")
@@ -105,8 +105,8 @@ func TestCallsAndWordsArriveAsTheyWereSaid(t *testing.T) {
 		engine.Quiet{Handle: 1},
 		engine.Complete{Handle: 4, Bytes: 99, Value: "\x00\xff"},
 	} {
-		prefill.tell(w)
-		if got := take(t, told, "word"); !reflect.DeepEqual(got, w) {
+		prefill.notify(w)
+		if got := take(t, notifications, "notification"); !reflect.DeepEqual(got, w) {
 			t.Errorf("got  %+v\nwant %+v", got, w)
 		}
 	}

@@ -122,8 +122,8 @@ func frameOf(t testing.TB, m proto.Message) []byte {
 	return frame[:n]
 }
 
-// said returns the first message that a client sends.
-func said(f *testing.F, a client.Attach) *api.ToNode {
+// firstMessage returns the first message that a client sends.
+func firstMessage(f *testing.F, a client.Attach) *api.ToNode {
 	f.Helper()
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: filepath.Join(f.TempDir(), "s"), Net: "unix"})
 	if err != nil {
@@ -156,7 +156,7 @@ func said(f *testing.F, a client.Attach) *api.ToNode {
 func FuzzAttach(f *testing.F) {
 	small := prefillEngine(f)
 	for _, a := range []client.Attach{small, decodeEngine(f)} {
-		b, err := proto.Marshal(said(f, a).GetAttach())
+		b, err := proto.Marshal(firstMessage(f, a).GetAttach())
 		if err != nil {
 			f.Fatal(err)
 		}
@@ -177,10 +177,10 @@ func FuzzAttach(f *testing.F) {
 		}
 		defer a.Unmap()
 		if rs := a.Layout.ValidateRank(a.Rank); len(rs) > 0 {
-			t.Fatalf("taken, and %v", rs)
+			t.Fatalf("accepted an invalid layout: %v", rs)
 		}
 		if len(a.Memory) != 1 || a.Memory[0].Len() != a.Layout.Engines[0].RegionBytes[0] || a.ValueBytes > 64<<10 {
-			t.Fatalf("taken: %+v", a)
+			t.Fatalf("accepted: %+v", a)
 		}
 		if !slices.IsSortedFunc(a.Facts, func(a, b socket.Fact) int { return strings.Compare(a.Name, b.Name) }) {
 			t.Fatalf("facts are out of order: %v", a.Facts)
@@ -233,18 +233,18 @@ func FuzzCall(f *testing.F) {
 
 func checkRoom(t *testing.T, room uint64, hash string, limit time.Duration) {
 	if room == 0 || len(hash) > 64 || limit < time.Millisecond || limit > 24*time.Hour {
-		t.Fatalf("taken: room %d with hash %q for %s", room, hash, limit)
+		t.Fatalf("accepted: room %d with hash %q for %s", room, hash, limit)
 	}
 }
 
 func checkPages(t *testing.T, tables []kv.PoolTable) {
 	for i, table := range tables {
 		if i > 0 && table.Window <= tables[i-1].Window || table.Window != 0 && table.Window != 128 {
-			t.Fatalf("taken: windows of %v", tables)
+			t.Fatalf("accepted: windows of %v", tables)
 		}
 		for _, page := range table.Pages {
 			if page >= 32 {
-				t.Fatalf("taken: page %d of 32", page)
+				t.Fatalf("accepted: page %d of 32", page)
 			}
 		}
 	}

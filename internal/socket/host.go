@@ -14,9 +14,9 @@ import (
 // Host is the node that owns the socket.
 type Host interface {
 	// Attach returns once the engine's memory is registered and the engine is announced to the cluster. An
-	// actor calls tell with each notification, in order; tell must not block. An error may be a *RefusedError.
+	// actor calls notify with each notification, in order; notify must not block. An error may be a *RefusedError.
 	// After an error, nothing accesses the memory.
-	Attach(ctx context.Context, a *Attachment, tell func(engine.Word)) (Engine, error)
+	Attach(ctx context.Context, a *Attachment, notify func(engine.Word)) (Engine, error)
 
 	// Node returns the node's name and incarnation.
 	Node() messages.Node

@@ -32,7 +32,7 @@ type host struct {
 // attached is an engine of host.
 type attached struct {
 	*socket.Attachment
-	tell     func(engine.Word)
+	notify   func(engine.Word)
 	calls    chan engine.Call
 	detached chan string // the reason
 	quiet    func()      // set before the send on detached
@@ -42,11 +42,11 @@ func newHost() *host { return &host{engines: make(chan *attached, 64)} }
 
 func (h *host) Node() messages.Node { return messages.Node{Name: "n1", Incarnation: 7} }
 
-func (h *host) Attach(_ context.Context, a *socket.Attachment, tell func(engine.Word)) (socket.Engine, error) {
+func (h *host) Attach(_ context.Context, a *socket.Attachment, notify func(engine.Word)) (socket.Engine, error) {
 	if h.fail != nil {
 		return nil, h.fail
 	}
-	e := &attached{Attachment: a, tell: tell, calls: make(chan engine.Call, 1024), detached: make(chan string, 1)}
+	e := &attached{Attachment: a, notify: notify, calls: make(chan engine.Call, 1024), detached: make(chan string, 1)}
 	h.engines <- e
 	return e, nil
 }
@@ -72,7 +72,7 @@ func take[T any](t *testing.T, from <-chan T, what string) T {
 	}
 }
 
-// listen starts the socket of a host. At the end of the test all its engines become quiet.
+// listen starts the socket of a host.
 func listen(t *testing.T, h socket.Host) (path string, s *socket.Server) {
 	t.Helper()
 	path = filepath.Join(t.TempDir(), "engines")
@@ -138,8 +138,8 @@ func newMemory(t testing.TB, n uint64) *rdma.Memory {
 // dial attaches an engine and returns its notifications.
 func dial(t *testing.T, path string, a client.Attach) (*client.Client, <-chan engine.Word) {
 	t.Helper()
-	words := make(chan engine.Word, 1024)
-	a.Tell = func(w engine.Word) { words <- w }
+	notifications := make(chan engine.Word, 1024)
+	a.Tell = func(w engine.Word) { notifications <- w }
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
 	c, err := client.Dial(ctx, path, a)
@@ -147,11 +147,11 @@ func dial(t *testing.T, path string, a client.Attach) (*client.Client, <-chan en
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { c.Close() })
-	return c, words
+	return c, notifications
 }
 
-// dialTell attaches an engine that has its own Tell function.
-func dialTell(t *testing.T, path string, a client.Attach) (*client.Client, error) {
+// dialWithHandler attaches an engine that has its own Tell function.
+func dialWithHandler(t *testing.T, path string, a client.Attach) (*client.Client, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
 	c, err := client.Dial(ctx, path, a)
@@ -211,7 +211,7 @@ func eventually(t *testing.T, what string, holds func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(patience); !holds(); time.Sleep(time.Millisecond) {
 		if time.Now().After(deadline) {
-			t.Fatalf("after %s it does not hold that %s", patience, what)
+			t.Fatalf("timed out after %s waiting until %s", patience, what)
 		}
 	}
 }

@@ -42,9 +42,9 @@ const (
 	// million pages. A larger backlog means that the peer has stopped reading.
 	queueBytesMax = 64 << 20
 
-	// WordBytesMax limits a message to an engine. The longest is Attached, which lists all pages that earlier
+	// NotificationBytesMax limits a message to an engine. The longest is Attached, which lists all pages that earlier
 	// attachments still hold.
-	WordBytesMax = queueBytesMax
+	NotificationBytesMax = queueBytesMax
 
 	// connectionsMax bounds the connections of a node. Each engine needs one, and two if it
 	// has both roles; a host has a few dozen.

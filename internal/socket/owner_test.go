@@ -45,7 +45,7 @@ func TestMemoryHasOneOwner(t *testing.T) {
 	other.quiet()
 	closeServer(t, s)
 	if mapped(t) != 1 {
-		t.Error("the node has the memory mapped after all is quiet")
+		t.Error("the node has the memory mapped after all engines are quiet")
 	}
 }
 
@@ -110,10 +110,10 @@ func TestPagesOfEarlierRoomsAreHeldUntilTheyAreQuiet(t *testing.T) {
 	if err := first.Say(engine.Chunk{Handle: 9, Tokens: 40, Pages: []kv.PoolTable{pages(0, 32, 9, 3)}}); err != nil {
 		t.Fatal(err)
 	}
-	before.tell(engine.Complete{Handle: 10})
-	before.tell(engine.Failed{Handle: 8})
-	before.tell(engine.Failed{Handle: 7})
-	before.tell(engine.Quiet{Handle: 7})
+	before.notify(engine.Complete{Handle: 10})
+	before.notify(engine.Failed{Handle: 8})
+	before.notify(engine.Failed{Handle: 7})
+	before.notify(engine.Quiet{Handle: 7})
 	first.Close()
 	take(t, before.detached, "end of the engine")
 
@@ -123,13 +123,13 @@ func TestPagesOfEarlierRoomsAreHeldUntilTheyAreQuiet(t *testing.T) {
 		return []kv.PoolTable{pages(0, 16, 2*i, 2*i+1), pages(128, 16, 2*i, 2*i+1)}
 	}
 	if want := []client.Held{{Handle: 9, Pages: held(1)}, {Handle: 8, Pages: held(2)}}; !reflect.DeepEqual(second.Held, want) {
-		t.Errorf("the engine is told that %+v are held, want %+v", second.Held, want)
+		t.Errorf("the engine got the held rooms %+v, want %+v", second.Held, want)
 	}
 	if want := []engine.Held{
 		{Handle: 9, Pages: append(held(1), pages(engine.SlotsWindow, 0, 1))},
 		{Handle: 8, Pages: append(held(2), pages(engine.SlotsWindow, 0, 2))},
 	}; !reflect.DeepEqual(after.Held, want) {
-		t.Errorf("the node is told that %+v are held, want %+v", after.Held, want)
+		t.Errorf("the node got the held rooms %+v, want %+v", after.Held, want)
 	}
 	second.Close()
 	take(t, after.detached, "end of the engine")
@@ -142,7 +142,7 @@ func TestPagesOfEarlierRoomsAreHeldUntilTheyAreQuiet(t *testing.T) {
 	before.quiet()
 	for _, want := range []engine.Handle{9, 8} {
 		if got := take(t, last.calls, "end of a room"); got != (engine.Freed{Handle: want}) {
-			t.Errorf("got %+v, want that %d is free", got, want)
+			t.Errorf("got %+v, want Freed for handle %d", got, want)
 		}
 	}
 	third.Close()

@@ -80,10 +80,10 @@ func (s *Server) tryClaim(c *connection) (over <-chan struct{}, err error) {
 		want := "memory that no other engine has attached"
 		switch {
 		case !isClosed(o.ended):
-			r.add(fmt.Sprintf("regions[%d]", i), "memory of "+o.name, want, "%s cannot have it", c.name)
+			r.add(fmt.Sprintf("regions[%d]", i), "memory of "+o.name, want, "%s cannot attach it", c.name)
 			return o.ended, r.err()
 		case !c.continues(o):
-			r.add(fmt.Sprintf("regions[%d]", i), "memory that rooms of "+o.name+" may still touch", want, "%s cannot have it yet", c.name)
+			r.add(fmt.Sprintf("regions[%d]", i), "memory that rooms of "+o.name+" may still touch", want, "%s cannot attach it yet", c.name)
 			return o.quiet, r.err()
 		}
 		o.mu.Lock()

@@ -46,7 +46,7 @@ func TestARefusalOfTheNodeReachesTheEngine(t *testing.T) {
 		h.fail = c.err
 		path, s := listen(t, h)
 		if got := refusal(t, path, prefillEngine(t)); !strings.Contains(got, c.want) {
-			t.Errorf("the engine is told %q, want %q", got, c.want)
+			t.Errorf("the engine got %q, want %q", got, c.want)
 		}
 		closeServer(t, s)
 	}
@@ -80,7 +80,7 @@ func TestRefusedEnginesLeaveNothingBehind(t *testing.T) {
 		{"memory that can shrink", "F_SEAL_SHRINK", attach(func(*api.Attach) {}), []*os.File{file}},
 		{"a device for no region", "devices[0].region is 1, want an index into the 1 regions", attach(devices(&api.Device{Region: 1})), []*os.File{good}},
 		{"two devices for one region", "devices[1].region is 0", attach(devices(&api.Device{}, &api.Device{})), []*os.File{good}},
-		{"no address of a device", `devices[0].pci is "gpu0"`, attach(devices(&api.Device{Pci: "gpu0"})), []*os.File{good}},
+		{"an invalid PCI address", `devices[0].pci is "gpu0"`, attach(devices(&api.Device{Pci: "gpu0"})), []*os.File{good}},
 		{"a device's memory in another page", "want the same", attach(devices(&api.Device{Offset: 1})), []*os.File{good}},
 		{"memory of another length", "a memfd of 4096 bytes, want the 8192", attach(func(a *api.Attach) { a.Regions[0] = 8192 }), []*os.File{good}},
 		{"more descriptors than any engine has", "at most 1024", attach(func(*api.Attach) {}), repeated(good, 1500)},
@@ -94,7 +94,7 @@ func TestRefusedEnginesLeaveNothingBehind(t *testing.T) {
 		}
 		_ = socket.WriteFrame(conn, m, c.files...)
 		answer := &api.ToEngine{}
-		if _, err := socket.NewFrameReader(conn, socket.WordBytesMax).Read(answer, 0); err != nil {
+		if _, err := socket.NewFrameReader(conn, socket.NotificationBytesMax).Read(answer, 0); err != nil {
 			t.Errorf("%s: no answer: %v", c.name, err)
 		}
 		text := ""

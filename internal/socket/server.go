@@ -32,7 +32,7 @@ type Server struct {
 	shared      map[string]peerProcess // the processes that may copy into engines' memory, by node
 }
 
-var errStopped = errors.New("the node closes its engine socket")
+var errStopped = errors.New("the node is closing its engine socket")
 
 // Listen creates the socket at path, for the node's user and for group, which may be NoGroup. Engines that
 // connect are attached to host.
@@ -136,5 +136,5 @@ func (s *Server) late(ctx context.Context) error {
 	for i, o := range s.owners {
 		names[i] = o.name
 	}
-	return fmt.Errorf("engine socket: closed before these were quiet: [%s]: %w", strings.Join(names, ", "), context.Cause(ctx))
+	return fmt.Errorf("engine socket: closed while transfers could still access the memory of these engines: [%s]: %w", strings.Join(names, ", "), context.Cause(ctx))
 }

@@ -54,7 +54,7 @@ func attachShared(t *testing.T, path string, a client.Attach) (*client.Client, <
 	t.Helper()
 	all := make(chan sharing, 16)
 	a.Shared = func(node string, process *os.File) { all <- sharing{node, process} }
-	c, err := dialTell(t, path, a)
+	c, err := dialWithHandler(t, path, a)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -69,7 +69,7 @@ func share(t *testing.T, s *socket.Server, node string, process *os.File) {
 }
 
 // Both current and future decode engines learn of each process that may copy into their memory.
-func TestDecodeEnginesLearnWhoMayCopy(t *testing.T) {
+func TestDecodeEnginesLearnWhichProcessesMayCopy(t *testing.T) {
 	alive, _ := process(t)
 	dying, kill := process(t)
 	h := newHost()
@@ -89,14 +89,14 @@ func TestDecodeEnginesLearnWhoMayCopy(t *testing.T) {
 		if want == "n3#1" {
 			kill()
 			if !ended(t, got.process) {
-				t.Error("the file is not that of the process")
+				t.Error("the pidfd does not refer to the killed process")
 			}
 		}
 		got.process.Close()
 	}
 	second, toSecond := attachShared(t, path, b)
 	if got := take(t, toSecond, "process"); got.node != "n2#1" {
-		t.Errorf("an engine that attaches later is told of %s, want n2#1", got.node)
+		t.Errorf("an engine that attaches later is notified of %s, want n2#1", got.node)
 	} else {
 		got.process.Close()
 	}
@@ -104,7 +104,7 @@ func TestDecodeEnginesLearnWhoMayCopy(t *testing.T) {
 	take(t, toFirst, "process").process.Close()
 	take(t, toSecond, "process").process.Close()
 	if len(toPrefill)+len(toFirst)+len(toSecond) > 0 {
-		t.Error("an engine is told of more processes")
+		t.Error("an engine is notified of more processes")
 	}
 	for _, c := range []*client.Client{prefill, first, second} {
 		c.Close()
@@ -121,19 +121,19 @@ func TestDecodeEnginesLearnWhoMayCopy(t *testing.T) {
 }
 
 // Share disconnects a stopped engine instead of waiting for it.
-func TestShareOutlivesAnEngineThatDoesNotRead(t *testing.T) {
+func TestShareDisconnectsAnEngineThatDoesNotRead(t *testing.T) {
 	h := newHost()
 	path, s := listen(t, h)
 	a := decodeEngine(t)
 	block := make(chan struct{})
 	a.Tell = func(engine.Word) { <-block }
-	c, err := dialTell(t, path, a)
+	c, err := dialWithHandler(t, path, a)
 	if err != nil {
 		t.Fatal(err)
 	}
 	e := take(t, h.engines, "engine")
 	for range 100 {
-		e.tell(engine.Complete{Handle: 1, Value: strings.Repeat("v", 64<<10)})
+		e.notify(engine.Complete{Handle: 1, Value: strings.Repeat("v", 64<<10)})
 	}
 	alive, _ := process(t)
 	if err := s.Share("n2#1", alive); err == nil || !strings.Contains(err.Error(), "decode engine d0") {
@@ -150,7 +150,7 @@ func TestShareOutlivesAnEngineThatDoesNotRead(t *testing.T) {
 }
 
 // The engines share one time limit, and its end must not affect an engine that does read.
-func TestShareOutlivesSeveralEnginesThatDoNotRead(t *testing.T) {
+func TestShareReportsOnlyTheEnginesThatDoNotRead(t *testing.T) {
 	h := newHost()
 	path, s := listen(t, h)
 	defer closeServer(t, s)
@@ -158,7 +158,7 @@ func TestShareOutlivesSeveralEnginesThatDoNotRead(t *testing.T) {
 		a, block := decodeEngine(t), make(chan struct{})
 		a.Instance, a.Tell = fmt.Sprint("reads-", reads, "-", i), func(engine.Word) { <-block }
 		a.Shared = func(_ string, process *os.File) { process.Close() }
-		c, err := dialTell(t, path, a)
+		c, err := dialWithHandler(t, path, a)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -170,7 +170,7 @@ func TestShareOutlivesSeveralEnginesThatDoNotRead(t *testing.T) {
 			e.quiet()
 		}()
 		for n := 0; n < 100 && !reads; n++ {
-			e.tell(engine.Complete{Handle: 1, Value: strings.Repeat("v", 64<<10)})
+			e.notify(engine.Complete{Handle: 1, Value: strings.Repeat("v", 64<<10)})
 		}
 	}
 	alive, _ := process(t)

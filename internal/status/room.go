@@ -80,13 +80,13 @@ type Rooms struct {
 	Missing []Missing `json:"missing,omitempty"`
 }
 
-// Missing names a node that did not answer, so that a partial answer does not pass for a whole one.
+// Missing names a node that did not answer, so that a partial answer is not mistaken for a complete one.
 type Missing struct {
 	Node string `json:"node"`
 	Why  string `json:"why"`
 }
 
-// Pages lists who holds the pages of each engine.
+// Pages lists the holders of each engine's pages.
 type Pages struct {
 	Pools   []Pool    `json:"pools"`
 	Missing []Missing `json:"missing,omitempty"`

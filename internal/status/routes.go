@@ -1,6 +1,6 @@
 package status
 
-// Routes tells routers which pairs of instances can serve a request.
+// Routes lists, for routers, the pairs of instances that can serve a request.
 type Routes struct {
 	// Revision is a hash of the instances and pairs, without their load. It does not depend on the node
 	// that answers, so it stays valid when a router reconnects to another node or to a restarted one.

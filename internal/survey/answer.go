@@ -32,7 +32,8 @@ type Query struct {
 	Rooms  status.RoomQuery `json:"rooms,omitzero"`
 	Router bool             `json:"router,omitempty"` // a router acts on the answer
 
-	// Hold delays the answer by up to holdMost, until the node has news beyond Digest or After.
+	// Hold delays the answer by up to holdMost, until the node's digest differs from Digest or it has
+	// events newer than After.
 	Hold   bool   `json:"hold,omitempty"`
 	Digest string `json:"digest,omitempty"` // of the previous answer
 	After  uint64 `json:"after,omitempty"`  // the sequence number of the last known event
@@ -63,12 +64,12 @@ type Local interface {
 // Answer answers a query about the local node.
 func (s *Survey) Answer(ctx context.Context, q Query) (Answer, error) {
 	for held := time.After(holdMost); ; time.Sleep(pace) {
-		a, news, err := s.answerNow(ctx, q)
+		a, changed, err := s.answerNow(ctx, q)
 		if err != nil || !q.Hold || a.Digest != q.Digest || len(a.Events) > 0 {
 			return a, err
 		}
 		select {
-		case <-news:
+		case <-changed:
 		case <-held:
 			q.Hold = false
 		case <-ctx.Done():
@@ -78,7 +79,7 @@ func (s *Survey) Answer(ctx context.Context, q Query) (Answer, error) {
 }
 
 // answerNow also returns a channel that is closed when the answer may be out of date.
-func (s *Survey) answerNow(ctx context.Context, q Query) (a Answer, news <-chan struct{}, err error) {
+func (s *Survey) answerNow(ctx context.Context, q Query) (a Answer, changed <-chan struct{}, err error) {
 	if err := s.answers.Acquire(ctx, 1); err != nil {
 		return a, nil, err
 	}
@@ -91,7 +92,7 @@ func (s *Survey) answerNow(ctx context.Context, q Query) (a Answer, news <-chan 
 		a.Node, err = s.node.Status(ctx)
 		a = withinLimit(a.Node, q.Limit)
 	case KindRoutes:
-		news = s.node.Changed()
+		changed = s.node.Changed()
 		a.Node, err = s.node.Status(ctx)
 		a = readiness(a.Node, q.Digest)
 	case KindRooms:
@@ -100,12 +101,12 @@ func (s *Survey) answerNow(ctx context.Context, q Query) (a Answer, news <-chan 
 	case KindPages:
 		a.Pages, err = s.node.Pages(ctx, limit)
 	case KindEvents:
-		a.Events, news = s.node.Events(q.After)
+		a.Events, changed = s.node.Events(q.After)
 		a.Events = lastOf(a.Events, limit)
 	default:
 		err = fmt.Errorf("kind: got %q, which this version does not know", q.Kind)
 	}
-	return a, news, err
+	return a, changed, err
 }
 
 // withinLimit leaves out a node's pairs if they and their links are more than limit.

@@ -39,7 +39,7 @@ func countElements(text []byte) (n int) {
 	return n
 }
 
-// check refuses an answer that speaks for another node, or that would take too long to merge.
+// check refuses an answer that has entries of another node, or that would take too long to merge.
 func (a *Answer) check(node string) error {
 	if n := len(a.Node.Engines); n > enginesMost {
 		return fmt.Errorf("answer: got %d engines, want at most %d", n, enginesMost)

@@ -44,16 +44,16 @@ func TestReadiness(t *testing.T) {
 		change func([]result)
 		want   string
 	}{
-		"only load changes":  {func(r []result) { r[0].Node.Engines[0].Rooms = 9 }, "ready []"},
-		"one node waits":     {func(r []result) { r[2].report("waiting", "no link") }, "waiting [no link]"},
-		"an unknown state":   {func(r []result) { r[2].report("novel") }, "novel []"},
-		"one node drains":    {func(r []result) { r[2].Node.Draining = true }, "draining [node c is draining]"},
-		"one node is silent": {func(r []result) { r[2].lose() }, "unreachable [1 of 2 engines of d"},
-		"one side is silent": {func(r []result) { r[0].lose() }, "unreachable [0 of 1 engines of p"},
-		"an engine refused":  {func(r []result) { r[2].Node.Engines[0].State = "refused" }, "unreachable [1 of 2"},
-		"a stale view":       {func(r []result) { r[1].pair().Rosters = "2" }, "waiting [the nodes do not agree"},
-		"a restarted node":   {func(r []result) { r[1].Node.Pairs = nil }, "gathering [node b has not heard"},
-		"no node knows it":   {func(r []result) { r[0].Node.Pairs, r[1].Node.Pairs, r[2].Node.Pairs = nil, nil, nil }, "gathering [node a"},
+		"only load changes":       {func(r []result) { r[0].Node.Engines[0].Rooms = 9 }, "ready []"},
+		"one node waits":          {func(r []result) { r[2].report("waiting", "no link") }, "waiting [no link]"},
+		"an unknown state":        {func(r []result) { r[2].report("novel") }, "novel []"},
+		"one node drains":         {func(r []result) { r[2].Node.Draining = true }, "draining [node c is draining]"},
+		"one node is unreachable": {func(r []result) { r[2].lose() }, "unreachable [1 of 2 engines of d"},
+		"one side is unreachable": {func(r []result) { r[0].lose() }, "unreachable [0 of 1 engines of p"},
+		"an engine refused":       {func(r []result) { r[2].Node.Engines[0].State = "refused" }, "unreachable [1 of 2"},
+		"a stale view":            {func(r []result) { r[1].pair().Rosters = "2" }, "waiting [the nodes do not agree"},
+		"a restarted node":        {func(r []result) { r[1].Node.Pairs = nil }, "gathering [node b does not know"},
+		"no node knows it":        {func(r []result) { r[0].Node.Pairs, r[1].Node.Pairs, r[2].Node.Pairs = nil, nil, nil }, "gathering [node a"},
 		"each reason once": {func(r []result) {
 			r[0].report("mismatched", "heads", "node b#1: heads")
 			r[1].report("waiting", "heads", "dtype")
@@ -95,7 +95,7 @@ func TestRoomsAndBytesCountOnce(t *testing.T) {
 	}
 }
 
-func TestLinkComesFromTheSideThatKnowsWhy(t *testing.T) {
+func TestAMergedLinkKeepsTheMoreInformativeReason(t *testing.T) {
 	for _, why := range []string{"", "first choice of this node", "shm: the peer prefers tcp"} {
 		dialer := status.Link{Node: "a", Peer: "b", State: "up", Why: "shm: another host"}
 		other := status.Link{Node: "b", Peer: "a", State: "down", Why: why, LastError: "reset"}

@@ -129,29 +129,29 @@ func (a pairName) compare(b pairName) int {
 	return cmp.Or(strings.Compare(a.prefill, b.prefill), strings.Compare(a.decode, b.decode))
 }
 
-// judge calls a pair ready only if all its engines are on nodes that answer, each of those nodes reports the
+// judge marks a pair as ready only if all its engines are on nodes that answer, each of those nodes reports the
 // pair ready with the same rosters, and none of them drains.
 func judge(name pairName, prefill, decode status.Instance, views []view, draining map[string]bool) status.Route {
 	r := status.Route{Prefill: name.prefill, Decode: name.decode, Ready: true, State: "ready"}
 	for _, node := range slices.Concat(prefill.Nodes, decode.Nodes) {
 		if draining[node] {
-			object(&r, "draining", "node "+node+" is draining")
+			markNotReady(&r, "draining", "node "+node+" is draining")
 		}
 		if !slices.ContainsFunc(views, func(v view) bool { return v.node == node }) {
-			object(&r, "gathering", "node "+node+" has not heard of the other instance")
+			markNotReady(&r, "gathering", "node "+node+" does not know the other instance yet")
 		}
 	}
 	for _, v := range views {
 		r.PrefillEngines, r.DecodeEngines = higher(r.PrefillEngines, v.PrefillEngines), higher(r.DecodeEngines, v.DecodeEngines)
 		if !v.Ready {
-			object(&r, v.State, v.Why...)
+			markNotReady(&r, v.State, v.Why...)
 		} else if r.Rosters = cmp.Or(r.Rosters, v.Rosters); r.Rosters != v.Rosters {
-			object(&r, "waiting", "the nodes do not agree on the engines of the two instances yet")
+			markNotReady(&r, "waiting", "the nodes do not agree on the engines of the two instances yet")
 		}
 	}
 	count := func(c *status.Count, instance string, answering int) {
 		if answering < c.Have {
-			object(&r, "unreachable", fmt.Sprintf("%d of %d engines of %s are on nodes that answer", answering, c.Want, instance))
+			markNotReady(&r, "unreachable", fmt.Sprintf("%d of %d engines of %s are on nodes that answer", answering, c.Want, instance))
 		}
 		c.Have = answering
 	}
@@ -164,8 +164,8 @@ func higher(a, b status.Count) status.Count {
 	return status.Count{Have: max(a.Have, b.Have), Want: max(a.Want, b.Want)}
 }
 
-// object marks a pair as not ready. Nodes repeat each other's reasons with a prefix, and those repeats are dropped.
-func object(r *status.Route, state string, reasons ...string) {
+// markNotReady marks a pair as not ready. Nodes repeat each other's reasons with a prefix, and those repeats are dropped.
+func markNotReady(r *status.Route, state string, reasons ...string) {
 	if r.Ready || slices.Index(states, state) > slices.Index(states, r.State) {
 		r.Ready, r.State = false, state
 	}

@@ -44,7 +44,7 @@ func newPipeline(ctx context.Context, c Config, node string, log *zap.Logger) (*
 		}
 	}
 	p.open, p.cancel = context.WithCancel(context.Background())
-	p.provider = sdk.NewTracerProvider(sdk.WithBatcher(p), sdk.WithResource(service), sdk.WithSampler(sdk.AlwaysSample())) // Record samples
+	p.provider = sdk.NewTracerProvider(sdk.WithBatcher(p), sdk.WithResource(service), sdk.WithSampler(sdk.AlwaysSample())) // Tracer.Record does the sampling
 	return p, nil
 }
 
@@ -99,5 +99,5 @@ func (p *pipeline) close() {
 	defer time.AfterFunc(closeWait, p.cancel).Stop()
 	ctx, cancel := context.WithTimeout(context.Background(), 2*closeWait) // for an exporter that ignores its context
 	defer cancel()
-	_ = p.provider.Shutdown(ctx) // lost spans are no failure of the node
+	_ = p.provider.Shutdown(ctx) // lost spans are not a failure of the node
 }

@@ -102,7 +102,7 @@ func TestSpansReachAnOTLPReceiver(t *testing.T) {
 	}
 }
 
-func TestASilentCollectorCostsOneLogLine(t *testing.T) {
+func TestAnUnresponsiveCollectorIsLoggedOnce(t *testing.T) {
 	defer goleak.VerifyNone(t, goleak.IgnoreCurrent())
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

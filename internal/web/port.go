@@ -18,7 +18,7 @@ import (
 //
 // An optional listener holds the claim for as long as it holds the port. A starting node holds the claims
 // on its ports until it has bound them. If a claim is taken, the starting node sends the host that it wants
-// to bind, and the holder closes the connection once it is out of the way.
+// to bind, and the holder closes the connection once it no longer blocks that address.
 
 func claimName(port string) string { return "@kvferry/port/" + port }
 

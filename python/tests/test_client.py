@@ -127,7 +127,7 @@ def test_different_prompts_fail_the_room(pair: Pair) -> None:
         ({"hash": "text"}, "hash: got a str, want bytes"),
         ({"pages": [Pages([-1])]}, "pages: got -1"),
         ({"pages": [Pages(np.array([1 << 32]))]}, "pages: got 4294967296"),
-        ({"pages": [Pages([PAGES])]}, f"page {PAGES} is named"),
+        ({"pages": [Pages([PAGES])]}, f"page {PAGES} is out of range"),
         ({"pages": None}, ""),
     ],
 )

@@ -40,7 +40,7 @@ func TestDrainOutlivesItsClientAndWaitsForRooms(t *testing.T) {
 	}
 }
 
-func TestLeaveAbortsAtItsLimitAndSaysGoodbye(t *testing.T) {
+func TestLeaveAbortsAtItsLimitAndNotifiesPeers(t *testing.T) {
 	for side, name := range []string{"prefill", "decode"} {
 		t.Run(name, func(t *testing.T) {
 			c := newCluster(t)
@@ -49,7 +49,7 @@ func TestLeaveAbortsAtItsLimitAndSaysGoodbye(t *testing.T) {
 			r, err := open(c.ctx, p, d, 1)
 			c.check(err)
 			closed, queued := make(chan error, 1), make(chan error, 1)
-			go func() { // the whole pool is not free, so the request waits
+			go func() { // the request needs the whole pool, so it waits
 				var err error
 				if side == 0 {
 					_, err = p.Open(c.ctx, node.SendRequest{Room: 2, Tokens: 1024})
@@ -79,7 +79,7 @@ func TestLeaveAbortsAtItsLimitAndSaysGoodbye(t *testing.T) {
 			c.check(<-closed)
 			events := get[[]status.Event](c, other, "/v1/events")
 			if !slices.ContainsFunc(events, func(e status.Event) bool { return strings.Contains(e.Fields["cause"], "the node is leaving") }) {
-				t.Errorf("the peer got no goodbye: %+v", events)
+				t.Errorf("the peer was not notified of the leave: %+v", events)
 			}
 		})
 	}

@@ -12,7 +12,7 @@ import (
 	"kvferry/node"
 )
 
-// awaitLinks waits until a node has so many links, all in one state.
+// awaitLinks waits until a node has count links, all in one state.
 func (c *cluster) awaitLinks(n *node.Node, count int, state string) {
 	c.Helper()
 	c.eventually(fmt.Sprintf("%d links that are %s", count, state), func() bool {

@@ -177,7 +177,7 @@ func TestPreflightFindsFaults(t *testing.T) {
 	}
 }
 
-func TestPreflightBlamesSlowWritesAndNotASilentNode(t *testing.T) {
+func TestPreflightReportsSlowWritesAsTheCause(t *testing.T) {
 	c := newCluster(t)
 	c.faultyPair("slow", 0)
 	if data := c.preflight(`{"bytes":1}`)["data"]; len(data) != 1 || !strings.Contains(data[0].Why, "the writes to land") {

@@ -129,7 +129,7 @@ func TestNodeWithoutQueriesIsMissing(t *testing.T) {
 		}
 	}
 	if !slices.ContainsFunc(get[[]status.Event](c, a, "/v1/events"), func(e status.Event) bool { return e.Node == "b" && e.Level == "warn" }) {
-		t.Error("the events do not say that b is missing")
+		t.Error("the events do not report that b is missing")
 	}
 }
 

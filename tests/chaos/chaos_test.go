@@ -36,7 +36,7 @@ const (
 )
 
 func TestMain(m *testing.M) {
-	beRelay()
+	runRelayIfRequested()
 	os.Exit(m.Run())
 }
 
@@ -60,13 +60,13 @@ func TestChaos(t *testing.T) {
 	chosen := slices.DeleteFunc(slices.Clone(faults), func(f fault) bool { return !strings.Contains(f.name, *only) })
 	if *soak > 0 {
 		for time.Since(r.began) < *soak && !t.Failed() {
-			r.add(c.play(&chosen[c.rng.IntN(len(chosen))]))
+			r.add(c.inject(&chosen[c.rng.IntN(len(chosen))]))
 			r.minute(t)
 		}
 		return
 	}
 	for i := range chosen {
-		r.add(c.play(&chosen[i]))
+		r.add(c.inject(&chosen[i]))
 	}
 }
 
@@ -80,14 +80,14 @@ func (c *cluster) warm() {
 	time.Sleep(warmUp)
 	count := c.end("no fault")
 	for i, p := range c.nodes {
-		c.base[i], _ = p.look(c.t)
+		c.base[i], _ = p.usage(c.t)
 		c.t.Logf("%s holds %v", p.name, c.base[i])
 	}
 	c.t.Logf("%d rooms with %.0f MB in %v", count.complete, float64(count.bytes)/1e6, warmUp)
 }
 
-// play injects one fault under load and runs all checks.
-func (c *cluster) play(f *fault) row {
+// inject injects one fault under load and runs all checks.
+func (c *cluster) inject(f *fault) row {
 	c.t.Helper()
 	victim := c.pick(f)
 	began := time.Now()
@@ -133,7 +133,7 @@ func (c *cluster) heal() time.Duration {
 	}
 	for _, p := range c.nodes {
 		for {
-			if _, e := p.look(c.t); e.Members == hosts {
+			if _, e := p.usage(c.t); e.Members == hosts {
 				break
 			} else if time.Since(since) > endMost {
 				c.t.Fatalf("%s sees %d nodes, want %d", p.name, e.Members, hosts)

@@ -213,7 +213,7 @@ func (l *load) judgeLocked(name string, a *attempt) {
 		return
 	}
 	delete(l.attempts, name)
-	for _, bad := range faultsOf(a) {
+	for _, bad := range violationsOf(a) {
 		l.badLocked("room %s: %s", name, bad)
 	}
 	if !a.retried {

@@ -146,7 +146,7 @@ func (n *network) delay(host int, by time.Duration) {
 	}
 	n.t.Cleanup(n.endRelay)
 	if _, err := ready.Read(make([]byte, 1)); err != nil {
-		n.t.Fatalf("the relay does not begin: %v", err)
+		n.t.Fatalf("the relay did not start: %v", err)
 	}
 	n.moveLink(port(host), "relay1")
 }

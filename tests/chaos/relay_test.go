@@ -107,8 +107,8 @@ func pass(to int, queue <-chan frame) error {
 	return nil
 }
 
-// beRelay runs the relay and exits if relayEnv is set.
-func beRelay() {
+// runRelayIfRequested runs the relay and exits if relayEnv is set.
+func runRelayIfRequested() {
 	if setting := os.Getenv(relayEnv); setting != "" {
 		fmt.Fprintln(os.Stderr, relay(setting))
 		os.Exit(1)

@@ -19,9 +19,9 @@ type row struct {
 }
 
 type report struct {
-	rows  []row
-	began time.Time
-	said  time.Time
+	rows    []row
+	began   time.Time
+	printed time.Time
 }
 
 func (r *report) add(x row) { r.rows = append(r.rows, x) }
@@ -60,16 +60,16 @@ func (r *report) sum() row {
 
 // minute prints a soak's progress once a minute.
 func (r *report) minute(t *testing.T) {
-	if time.Since(r.said) < time.Minute {
+	if time.Since(r.printed) < time.Minute {
 		return
 	}
-	r.said = time.Now()
+	r.printed = time.Now()
 	all, last := r.sum(), r.rows[len(r.rows)-1]
 	fmt.Printf("%v: %d faults, %d rooms complete, attempts failed: %s; %v\n",
 		all.took.Round(time.Second), len(r.rows), all.complete, causes(all.failed), last.held)
 }
 
-// print prints the table of faults in the format of docs/chaos.md.
+// print prints the results as a Markdown table.
 func (r *report) print(t *testing.T) {
 	rows := r.rows
 	if *soak > 0 {

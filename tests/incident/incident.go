@@ -1,4 +1,4 @@
-// Package incident runs real nodes on the loopback interface and gives them the faults that the commands
+// Package incident runs real nodes on the loopback interface and injects the faults that the commands
 // and the page must explain.
 package incident
 
@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	patience = 5 * time.Minute // longer than any test, so that a room waits for as long as it is looked at
+	patience = 5 * time.Minute // longer than any test, so that no room expires while a test inspects it
 	tokens   = 1024            // of each request: 64 pages and 4 MiB
 	pages    = 512             // of each engine
 )

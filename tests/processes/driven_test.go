@@ -101,7 +101,7 @@ func drivenRoom(p, d *driven, room, tokens uint64, wait time.Duration) error {
 		case <-n.ended:
 			failed = fmt.Errorf("%s has ended", n.name)
 		case <-over:
-			return fmt.Errorf("room %d from %s to %s: %s says nothing of its end", room, p.name, d.name, n.name)
+			return fmt.Errorf("room %d from %s to %s: %s reported no outcome", room, p.name, d.name, n.name)
 		}
 	}
 	return failed

@@ -8,7 +8,7 @@ import (
 )
 
 // The limits are five times those of docs/performance.md.
-func TestEightNodesComeToRestAndWakeForARoom(t *testing.T) {
+func TestEightNodesGoIdleAndWakeForARoom(t *testing.T) {
 	path, err := program()
 	if err != nil {
 		t.Fatal(err)

@@ -115,15 +115,15 @@ func TestNodesThatCannotShareMemoryUseTCP(t *testing.T) {
 	awaitLog(t, b, "link up", `"tcp"`)
 	why := append(a.lines("does not reach"), b.lines("does not reach")...)
 	if len(why) == 0 {
-		t.Errorf("nobody says why not shm:\n%s\n%s", a.all(), b.all())
+		t.Errorf("no node logs why shm is not used:\n%s\n%s", a.all(), b.all())
 	}
 	for _, l := range []*logged{a, b} {
 		if n := len(l.lines("does not reach", `"shm"`)); n > 1 {
-			t.Errorf("it is said %d times", n)
+			t.Errorf("the reason is logged %d times", n)
 		}
 	}
 	if !strings.Contains(strings.Join(why, ""), "another network namespace") {
-		t.Errorf("the reason is not said: %s", why)
+		t.Errorf("the log lacks the reason: %s", why)
 	}
 	beside := serve(t, inside(names[0]), agent.Decode, "c", "--bind", addresses[0]+":7956", "--join", addresses[0]+":7946").logged
 	awaitLog(t, beside, "link up", `"peer": "a#`, `"shm"`)
@@ -131,8 +131,8 @@ func TestNodesThatCannotShareMemoryUseTCP(t *testing.T) {
 
 // When a host's packets stop without notice, its link times out. When the host is reachable again, the
 // same incarnation reconnects.
-func TestAHostThatVanishesIsGivenUpAndComesBack(t *testing.T) {
-	harness.Long(t, "waits for a host to be given up")
+func TestAnUnreachableHostLosesItsLinkAndReconnects(t *testing.T) {
+	harness.Long(t, "waits for a link to time out")
 	names, addresses := namespaces(t)
 	a := serve(t, inside(names[0]), agent.Prefill, "a", "--bind", addresses[0]+":7946", "--providers", "tcp").logged
 	serve(t, inside(names[1]), agent.Decode, "b", "--bind", addresses[1]+":7946", "--providers", "tcp", "--join", addresses[0]+":7946")

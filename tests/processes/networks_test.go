@@ -56,7 +56,7 @@ func (s *segment) behind(i int) (namespace string) {
 }
 
 // A node behind NAT is reached at its external ports, whichever side dials.
-func TestEachPortIsReachedAtItsOuterForm(t *testing.T) {
+func TestANodeBehindNATIsReachedAtItsExternalPorts(t *testing.T) {
 	t.Parallel()
 	s := newSegment(t, 2)
 	inner := s.driveAt(s.behind(0), "m", true, "--advertise", s.addresses[0]+":17946", "--advertise-actors", ":17947", "--advertise-data", ":17948")
@@ -102,8 +102,8 @@ func TestDataHasANetworkOfItsOwn(t *testing.T) {
 		t.Fatal(err)
 	}
 	data, control := received("data0"), received("eth0")
-	t.Logf("%d bytes over the network of data, %d over the other", data, control)
+	t.Logf("%d bytes over the data network, %d over the other", data, control)
 	if data < tokens*64 || control > data {
-		t.Errorf("%d bytes came over the network of data and %d over the other, want at least %d over the first", data, control, tokens*64)
+		t.Errorf("%d bytes came over the data network and %d over the other, want at least %d over the first", data, control, tokens*64)
 	}
 }

@@ -71,8 +71,8 @@ type demoResult struct {
 	} `json:"failures"`
 }
 
-// demo runs a demo to its end. It calls said, if not nil, with each line of standard error.
-func demo(t *testing.T, said func(line string), args ...string) (demoResult, int) {
+// demo runs a demo to its end. It calls onLine, if not nil, with each line of standard error.
+func demo(t *testing.T, onLine func(line string), args ...string) (demoResult, int) {
 	t.Helper()
 	path, err := program()
 	if err != nil {
@@ -94,8 +94,8 @@ func demo(t *testing.T, said func(line string), args ...string) (demoResult, int
 	}
 	for lines := bufio.NewScanner(stderr); lines.Scan(); {
 		t.Log(lines.Text())
-		if said != nil {
-			said(lines.Text())
+		if onLine != nil {
+			onLine(lines.Text())
 		}
 	}
 	code := 0
@@ -156,8 +156,8 @@ layout: nhd
 	}
 }
 
-func TestDemoSeesASpoiledByte(t *testing.T) {
-	harness.Long(t, "a demo, which .ci/run has as a step of its own, too")
+func TestDemoDetectsACorruptedByte(t *testing.T) {
+	harness.Long(t, "runs a demo, which .ci/run also does")
 	r, code := demo(t, nil, "--rooms", "8", "--layers", "4", "--flip-byte")
 	if code != 1 || r.WrongBytes == 0 {
 		t.Errorf("exit code %d and %d wrong bytes, want 1 and more than 0", code, r.WrongBytes)
@@ -215,7 +215,7 @@ func TestRunFindsOthersAndLeaves(t *testing.T) {
 
 // timeout(1) signals a process and then its group. The node treats both signals as one stop request,
 // and notifies its peers.
-func TestSignalsOfOneMomentAreOneRequest(t *testing.T) {
+func TestSignalsInQuickSuccessionCountAsOne(t *testing.T) {
 	a := run(t, nil, "--name", "a", "--bind", "127.0.0.1:0", "--link-keep-open")
 	b := run(t, nil, "--name", "b", "--bind", "127.0.0.1:0", "--join", a.address)
 	link(t, nil, b.logged, 1)
@@ -226,7 +226,7 @@ func TestSignalsOfOneMomentAreOneRequest(t *testing.T) {
 		time.Sleep(20 * time.Millisecond)
 	}
 	if err := b.cmd.Wait(); err != nil {
-		t.Errorf("it ended with %v:\n%s", err, b.all())
+		t.Errorf("the node exited with %v:\n%s", err, b.all())
 	}
 	awaitLog(t, a.logged, "member down", `"b#`, "left")
 }
@@ -248,7 +248,7 @@ func TestALaterSignalEndsANodeAtOnce(t *testing.T) {
 			var exit *exec.ExitError
 			took := time.Since(since)
 			if !errors.As(err, &exit) || exit.Sys().(syscall.WaitStatus).Signal() != syscall.SIGTERM || took < 2*time.Second {
-				t.Errorf("it ended after %v with %v, want the signal after 2s:\n%s", took, err, b.all())
+				t.Errorf("the node exited after %v with %v, want the signal after 2s:\n%s", took, err, b.all())
 			}
 			return
 		case <-time.After(50 * time.Millisecond):
@@ -258,7 +258,7 @@ func TestALaterSignalEndsANodeAtOnce(t *testing.T) {
 
 // The peer of a frozen process loses the link; tests/failures checks how soon. When the process
 // continues, the link comes back up with the same incarnation.
-func TestAStoppedProcessIsGivenUpAndComesBack(t *testing.T) {
+func TestAFrozenProcessLosesItsLinkAndReconnects(t *testing.T) {
 	for _, flag := range []string{"--link-keep-open=true", "--link-keep-open=false"} {
 		t.Run(flag, func(t *testing.T) {
 			t.Parallel()

@@ -72,7 +72,7 @@ func serve(t *testing.T, before []string, role, name string, args ...string) *ru
 	return r
 }
 
-// preflight runs the command against the node with a log, and returns its output.
+// preflight runs the command against the node whose log is l, and returns its output.
 func preflight(t *testing.T, before []string, l *logged) ([]byte, error) {
 	t.Helper()
 	path, err := program()
@@ -85,7 +85,7 @@ func preflight(t *testing.T, before []string, l *logged) ([]byte, error) {
 	return exec.CommandContext(t.Context(), command[0], command[1:]...).CombinedOutput()
 }
 
-// link opens the links from a node without engines to so many others. It repeats a preflight, because the
+// link opens the links from a node without engines to that many other nodes. It repeats a preflight, because the
 // nodes may not know each other yet.
 func link(t *testing.T, before []string, l *logged, others int) {
 	t.Helper()

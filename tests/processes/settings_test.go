@@ -25,7 +25,7 @@ func TestAWrongAdvertiseDisturbsNoOtherNode(t *testing.T) {
 	}
 	for _, n := range []*driven{p, d} {
 		if lost := n.log.lines("link lost"); len(lost) != 0 {
-			t.Errorf("%s lost the other one: %s", n.name, lost)
+			t.Errorf("%s lost its link: %s", n.name, lost)
 		}
 	}
 	awaitLog(t, wrong, "--advertise", s.addresses[0])

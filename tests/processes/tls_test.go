@@ -50,7 +50,7 @@ func oneCertificate(t *testing.T) (certificate, key string) {
 }
 
 // Nodes with certificates from the same CA connect. A node without one joins gossip but gets no link.
-func TestNodesWithCertificatesTalkToNobodyElse(t *testing.T) {
+func TestNodesWithCertificatesRejectNodesWithout(t *testing.T) {
 	path, err := program()
 	if err != nil {
 		t.Fatal(err)
@@ -68,6 +68,6 @@ func TestNodesWithCertificatesTalkToNobodyElse(t *testing.T) {
 	}
 	out, err := exec.Command(path, "run", "--actors-ca", certificate).CombinedOutput()
 	if want := "actors-cert: got none"; err == nil || !regexp.MustCompile(want).Match(out) {
-		t.Errorf("run with an authority alone: %v, %s, want %q", err, out, want)
+		t.Errorf("run with only a CA: %v, %s, want %q", err, out, want)
 	}
 }

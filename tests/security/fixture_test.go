@@ -75,7 +75,7 @@ func newFixture(t *testing.T) *fixture {
 	return f
 }
 
-// secured starts and pairs both nodes. The directory other has the keys of another cluster.
+// secured starts and pairs both nodes. The directory "other" has the keys of another cluster.
 func secured(t *testing.T, options ...func(*node.Config)) *fixture {
 	t.Parallel()
 	f := newFixture(t)

@@ -19,7 +19,7 @@ func TestTheCommandsOfThePageMakeASecuredCluster(t *testing.T) {
 	f.check(err)
 	t.Chdir(f.dir)
 	var configs []node.Config
-	for _, line := range regexp.MustCompile(`(?m)^    kvferry (.*)`).FindAllStringSubmatch(strings.ReplaceAll(string(page), "\\\n", ""), -1) {
+	for _, line := range regexp.MustCompile(`(?m)^kvferry (.*)`).FindAllStringSubmatch(strings.ReplaceAll(string(page), "\\\n", ""), -1) {
 		switch command, args, _ := strings.Cut(line[1], " "); command {
 		case "keygen":
 			f.check(f.kvferry(line[1]))

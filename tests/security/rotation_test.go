@@ -54,7 +54,7 @@ func TestANewCAShutsOutTheOldCertificates(t *testing.T) {
 		f.write(dir+"/tls.crt", f.read("other/a/tls.crt"))
 		f.write(dir+"/tls.key", f.read("other/a/tls.key"))
 	})
-	f.expectPorts(data, "the old certificate, while both CAs count", f.client("other", f.pairOf("keys/c")), "actors data http")
+	f.expectPorts(data, "the old certificate, while both CAs are trusted", f.client("other", f.pairOf("keys/c")), "actors data http")
 	f.rotate("certificates reloaded", func(dir string) { f.write(dir+"/ca.crt", next) })
 	f.expectPorts(data, "the old certificate", f.client("other", f.pairOf("keys/c")), "")
 	f.write("other/c/gossip.key", f.read("keys/gossip.key"))

@@ -6,7 +6,7 @@ import {bar, explain, groupRooms, roles, stages, stateBadge} from './rooms.js';
 const advice = {
   caller: 'An engine or its client gave up the request. Look in the engine’s log.',
   late: 'One side did not open or compute the request in time. Look at the router and the engines’ queues.',
-  capacity: 'A pool or a queue was full. Look at who holds the pages.',
+  capacity: 'A pool or a queue was full. Look at the held pages.',
   stalled: 'Both sides had the request, but its data or votes stopped coming. Look at the rank that is behind.',
   network: 'A write failed. Look at the pair’s last link error, and run kvferry preflight.',
   peer: 'A node or an engine died or left. Look at the nodes and their events.',

@@ -50,7 +50,7 @@ func Dial(ctx context.Context, path string, a Attach) (*Client, error) {
 	}
 	c := &Client{conn: conn.(*net.UnixConn), done: make(chan struct{})}
 	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
-	reader := socket.NewFrameReader(c.conn, socket.WordBytesMax)
+	reader := socket.NewFrameReader(c.conn, socket.NotificationBytesMax)
 	err = c.attach(reader, &a)
 	if !stop() {
 		err = errors.Join(context.Cause(ctx), err)

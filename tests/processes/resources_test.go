@@ -16,7 +16,7 @@ import (
 )
 
 // A prefill engine paired with 128 decode ranks on four nodes has four sessions, one per node.
-func TestFieldB37ANodeHasOneSessionForAllItsRanks(t *testing.T) {
+func TestANodeHasOneSessionForAllItsRanks(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		s := &harness.Sessions{Open: map[string]int{}}
 		w.Config = func(host string, c *node.Config) {
@@ -49,7 +49,7 @@ func TestFieldB37ANodeHasOneSessionForAllItsRanks(t *testing.T) {
 // A node leaks no descriptors while other nodes join and are killed. When it runs out of descriptors,
 // it logs why it cannot reach new nodes and keeps its existing peer. It reaches the new nodes once
 // descriptors are available again.
-func TestFieldB37DescriptorsLevelOffAndTheirLimitIsSurvived(t *testing.T) {
+func TestANodeLeaksNoDescriptorsAndSurvivesRunningOut(t *testing.T) {
 	harness.Long(t, "waits for descriptors")
 	a := serve(t, nil, agent.Prefill, "a", "--bind", "127.0.0.1:0", "--providers", "tcp", "--link-keep-open")
 	peer := func(name string) *running {
@@ -74,7 +74,7 @@ func TestFieldB37DescriptorsLevelOffAndTheirLimitIsSurvived(t *testing.T) {
 		return n
 	}
 	if n := level(); n > base+2 {
-		t.Errorf("%d descriptors after 8 peers that are gone, %d before them", n, base)
+		t.Errorf("%d descriptors after 8 peers were killed, %d before they joined", n, base)
 	}
 	limit := func(most uint64) {
 		t.Helper()
@@ -90,7 +90,7 @@ func TestFieldB37DescriptorsLevelOffAndTheirLimitIsSurvived(t *testing.T) {
 		t.Error("a peer was reached without a descriptor")
 	}
 	if lost := a.lines("link lost", `"stays#`); len(lost) > 0 {
-		t.Errorf("the peer that was there was lost: %s", lost)
+		t.Errorf("the link to the existing peer was lost: %s", lost)
 	}
 	limit(1024)
 	awaitLog(t, a.logged, "link up", `"late#`)
@@ -99,7 +99,7 @@ func TestFieldB37DescriptorsLevelOffAndTheirLimitIsSurvived(t *testing.T) {
 
 // A node exits within five seconds of a signal: when alone, when its peer is frozen, and when signaled
 // twice. Restarted with the same name and port, it rejoins within two seconds.
-func TestFieldB42ASignalEndsAProcessInTime(t *testing.T) {
+func TestASignalEndsAProcessInTime(t *testing.T) {
 	harness.Long(t, "waits for six processes")
 	a := run(t, nil, "--name", "a", "--bind", "127.0.0.1:0", "--link-keep-open")
 	b := run(t, nil, "--name", "b", "--bind", "127.0.0.1:0", "--join", a.address)
@@ -114,10 +114,10 @@ func TestFieldB42ASignalEndsAProcessInTime(t *testing.T) {
 			time.Sleep(20 * time.Millisecond)
 		}
 		if err := r.cmd.Wait(); err != nil {
-			t.Errorf("it ended with %v: %s", err, r.all())
+			t.Errorf("the node exited with %v: %s", err, r.all())
 		}
 		if took := time.Since(since); took > 5*time.Second {
-			t.Errorf("it ended after %v", took)
+			t.Errorf("the node exited after %v", took)
 		}
 	}
 	again := func() {
@@ -127,18 +127,18 @@ func TestFieldB42ASignalEndsAProcessInTime(t *testing.T) {
 		b = run(t, nil, "--name", "b", "--bind", b.address, "--join", a.address)
 		for len(a.lines("member up")) == before {
 			if time.Since(since) > 20*time.Second {
-				t.Fatalf("it is no member again:\n%s", a.all())
+				t.Fatalf("the node did not rejoin:\n%s", a.all())
 			}
 			time.Sleep(5 * time.Millisecond)
 		}
 		if took := time.Since(since); took > 2*time.Second {
-			t.Errorf("it was a member again after %v", took)
+			t.Errorf("the node rejoined only after %v", took)
 		}
 		link(t, nil, b.logged, 1)
 	}
 	stop(b, 1)
 	if left := a.lines("left"); len(left) == 0 {
-		t.Errorf("its peer does not know that it left:\n%s", a.all())
+		t.Errorf("the peer did not log that the node left:\n%s", a.all())
 	}
 	again()
 	stop(b, 2)
@@ -148,6 +148,6 @@ func TestFieldB42ASignalEndsAProcessInTime(t *testing.T) {
 	_ = a.cmd.Process.Signal(syscall.SIGCONT)
 	stop(a, 1)
 	if !strings.Contains(a.all(), "node stopped") {
-		t.Error("it does not say that it stopped")
+		t.Error("the node did not log its stop")
 	}
 }

@@ -13,10 +13,10 @@ import (
 	"kvferry/tests/harness"
 )
 
-// B12: a process is killed under load and restarted with the same name and address, first at decode
+// A process is killed under load and restarted with the same name and address, first at decode
 // and then at prefill. The other nodes keep working, and all pairs recover. Two nodes per role cover
 // every kind of pair.
-func TestFieldB12WhoIsReplacedInPlaceIsPairedAgain(t *testing.T) {
+func TestAProcessRestartedInPlacePairsAgain(t *testing.T) {
 	harness.Long(t, "waits for processes to be replaced")
 	for _, provider := range []string{"tcp", "shm"} {
 		t.Run(provider, func(t *testing.T) {
@@ -60,7 +60,7 @@ func TestFieldB12WhoIsReplacedInPlaceIsPairedAgain(t *testing.T) {
 					load.Go(func() {
 						for !over.Load() {
 							err := carry(pair[0], pair[1], 400, 2*time.Second)
-							if err != nil && (pair[0] == nodes[0] && pair[1] == nodes[2] || strings.Contains(err.Error(), "says nothing")) {
+							if err != nil && (pair[0] == nodes[0] && pair[1] == nodes[2] || strings.Contains(err.Error(), "reported no outcome")) {
 								t.Errorf("under load: %v", err)
 							}
 							time.Sleep(20 * time.Millisecond)

@@ -11,7 +11,7 @@ import (
 
 // One node advertises the actor address of another. The real owner of the address stays the member, in
 // either start order and after a restart. The logs name the wrong setting.
-func TestTheActorAddressOfAnotherNodeLocksNobodyOut(t *testing.T) {
+func TestAdvertisingAnotherNodesActorAddressDoesNotLockItOut(t *testing.T) {
 	t.Parallel()
 	for _, first := range []string{"m", "wrong"} {
 		t.Run(first+" first", func(t *testing.T) {
@@ -55,7 +55,7 @@ func TestTheActorAddressOfAnotherNodeLocksNobodyOut(t *testing.T) {
 			awaitLog(t, wrong, "--advertise-actors", at(7011), "node m#")
 			awaitLog(t, n.log, "--advertise-actors", at(7011), `"member": "wrong#`)
 			if lines := n.log.lines("--advertise-actors", `"member": "m#`); len(lines) > 0 {
-				t.Errorf("the log blames the node that is there: %s", lines)
+				t.Errorf("the log blames the owner of the address: %s", lines)
 			}
 		})
 	}
@@ -63,16 +63,16 @@ func TestTheActorAddressOfAnotherNodeLocksNobodyOut(t *testing.T) {
 
 // An advertised port leads nowhere, or to another node. The misconfigured node logs the value and the
 // reason, and so does the peer that tried the port.
-func TestAWrongOuterPortIsNamed(t *testing.T) {
+func TestAWrongAdvertisedPortIsLogged(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		setting string
 		port    int
 		why     string
 	}{
-		"actors, nobody there":     {"--advertise-actors", 5, "refused"},
-		"data, nobody there":       {"--advertise-data", 5, "refused"},
-		"data, another node there": {"--advertise-data", 7002, "connect"},
+		"actors, closed port":       {"--advertise-actors", 5, "refused"},
+		"data, closed port":         {"--advertise-data", 5, "refused"},
+		"data, another node's port": {"--advertise-data", 7002, "connect"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -88,11 +88,11 @@ func TestAWrongOuterPortIsNamed(t *testing.T) {
 			awaitLog(t, wrong, "\terror\t", c.setting, at(c.port), c.why)
 			awaitLog(t, peer, "\twarn\t", c.setting, at(c.port), `"z#`, c.why)
 			if took := time.Since(since); took > 20*time.Second {
-				t.Errorf("it took %v", took)
+				t.Errorf("the logs named the setting only after %v", took)
 			}
 			for _, l := range []*logged{peer, third} {
 				if lines := l.lines("\terror\t", "--advertise"); len(lines) > 0 {
-					t.Errorf("a node whose settings are right is told to correct them: %s", lines)
+					t.Errorf("a correctly configured node logs an error about its settings: %s", lines)
 				}
 			}
 		})

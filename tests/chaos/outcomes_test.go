@@ -11,8 +11,8 @@ import (
 // unknown is the only outcome that is consistent with both success and failure at the other side.
 const unknown = "CAUSE_UNKNOWN_OUTCOME"
 
-// faultsOf returns the violations in the two outcomes of an attempt.
-func faultsOf(a *attempt) (faults []string) {
+// violationsOf returns the violations in the two outcomes of an attempt.
+func violationsOf(a *attempt) (faults []string) {
 	for _, g := range a.sides {
 		if g.end == nil {
 			continue
@@ -31,7 +31,7 @@ func faultsOf(a *attempt) (faults []string) {
 	return faults
 }
 
-func TestTheJudgeSeesWhatItIsFor(t *testing.T) {
+func TestTheOutcomeCheckDetectsEachViolation(t *testing.T) {
 	ok := &agent.Event{OK: true}
 	lost := &agent.Event{Kind: "CAUSE_PEER_LOST", Reason: "peer lost"}
 	for _, c := range []struct {
@@ -41,14 +41,14 @@ func TestTheJudgeSeesWhatItIsFor(t *testing.T) {
 	}{
 		{"both complete", ok, ok, 0},
 		{"both failed", lost, lost, 0},
-		{"one does not know", ok, &agent.Event{Kind: unknown, Reason: "the decider was lost"}, 0},
+		{"one outcome is unknown", ok, &agent.Event{Kind: unknown, Reason: "the decider was lost"}, 0},
 		{"one was killed", nil, ok, 0},
 		{"they disagree", lost, ok, 1},
 		{"no reason", lost, &agent.Event{Kind: "CAUSE_PEER_LOST"}, 1},
 		{"wrong bytes", ok, &agent.Event{OK: true, Wrong: pattern.Damage{Bytes: 1}}, 1},
 	} {
 		a := &attempt{sides: [2]side{{process: &process{}, end: c.prefill}, {process: &process{}, end: c.decode}}}
-		if got := faultsOf(a); len(got) != c.want {
+		if got := violationsOf(a); len(got) != c.want {
 			t.Errorf("%s: got %q, want %d", c.name, got, c.want)
 		}
 	}

@@ -21,16 +21,16 @@ func (h held) String() string {
 	return fmt.Sprintf("%d goroutines, %d descriptors, %.1f MB", h.goroutines, h.files, float64(h.memory)/1e6)
 }
 
-// more is the allowed growth over the baseline. A pair may still be closing one old connection, and
+// allowedGrowth is the allowed growth over the baseline. A pair may still be closing one old connection, and
 // the Go runtime keeps partly used memory. A leak per fault adds up, so later faults expose it.
-var more = held{goroutines: 12, files: 6, memory: 24 << 20}
+var allowedGrowth = held{goroutines: 12, files: 6, memory: 24 << 20}
 
 func (h held) above(base held) bool {
-	return h.goroutines > base.goroutines+more.goroutines || h.files > base.files+more.files || h.memory > base.memory+more.memory
+	return h.goroutines > base.goroutines+allowedGrowth.goroutines || h.files > base.files+allowedGrowth.files || h.memory > base.memory+allowedGrowth.memory
 }
 
-// look returns the resource usage of a process, and checks for writes outside of rooms.
-func (p *process) look(t *testing.T) (held, *agent.Event) {
+// usage returns the resource usage of a process, and checks for writes outside of rooms.
+func (p *process) usage(t *testing.T) (held, *agent.Event) {
 	t.Helper()
 	e := p.ask(t, agent.Command{Op: agent.Stat})
 	if e.Wrong.Bytes > 0 {
@@ -63,10 +63,10 @@ func (c *cluster) settle() (most held) {
 		most = held{}
 		var above []string
 		for i, p := range c.nodes {
-			h, _ := p.look(c.t)
+			h, _ := p.usage(c.t)
 			most = held{max(most.goroutines, h.goroutines), max(most.files, h.files), max(most.memory, h.memory)}
 			if h.above(c.base[i]) {
-				above = append(above, fmt.Sprintf("%s holds %v, and at first %v", p.name, h, c.base[i]))
+				above = append(above, fmt.Sprintf("%s holds %v; its baseline is %v", p.name, h, c.base[i]))
 			}
 		}
 		if len(above) == 0 {

@@ -105,10 +105,10 @@ func (s *segment) drive(i int, name string, prefill bool) *driven {
 		"--bind", s.addresses[i]+":7946", "--join", s.addresses[0]+":7946", "--providers", "tcp")
 }
 
-// B14: packets between one prefill host and one decode host are lost for three seconds. Only that
+// Packets between one prefill host and one decode host are lost for three seconds. Only that
 // pair's rooms fail, and the pair recovers by itself.
-func TestFieldB14OneFaultDoesNotBlacklistAPair(t *testing.T) {
-	harness.Long(t, "waits for links to be given up")
+func TestOneFaultDoesNotBlacklistAPair(t *testing.T) {
+	harness.Long(t, "waits for links to time out")
 	t.Parallel()
 	s := newSegment(t, 4)
 	p1, p2, d1, d2 := s.drive(0, "p1", true), s.drive(1, "p2", true), s.drive(2, "d1", false), s.drive(3, "d2", false)
@@ -141,13 +141,13 @@ func TestFieldB14OneFaultDoesNotBlacklistAPair(t *testing.T) {
 	since := time.Now()
 	for carry(p1, d1, time.Second) != nil {
 		if time.Since(since) > 30*time.Second {
-			t.Fatalf("the pair is not well:\n%s", p1.log.all())
+			t.Fatalf("the pair did not recover:\n%s", p1.log.all())
 		}
 	}
 	took := time.Since(since)
-	t.Logf("well after %v", took)
+	t.Logf("recovered after %v", took)
 	if took > 10*time.Second { // allows for RedialMax (5 s), one dial and a busy machine
-		t.Errorf("the pair was well only after %v", took)
+		t.Errorf("the pair recovered only after %v", took)
 	}
 	if up, down := len(p1.log.lines("\tpaired\t", `"d1"`)), len(p1.log.lines("pair down", `"d1"`)); up != down+1 {
 		t.Errorf("the log has the pair %d times up and %d times down:\n%s", up, down, p1.log.all())
@@ -156,9 +156,9 @@ func TestFieldB14OneFaultDoesNotBlacklistAPair(t *testing.T) {
 	load.Wait()
 }
 
-// B28: a partition lasts longer than gossip remembers dead nodes (30 s). It splits the cluster in
+// A partition lasts longer than gossip remembers dead nodes (30 s). It splits the cluster in
 // half, or isolates one host. Afterwards the cluster merges, and rooms cross the former cut.
-func TestFieldB28PartsThatForgotEachOtherMerge(t *testing.T) {
+func TestTheClusterMergesAfterALongPartition(t *testing.T) {
 	harness.Long(t, "waits for 50 s")
 	for name, apart := range map[string][]int{"halves": {1, 3}, "one alone": {3}} {
 		t.Run(name, func(t *testing.T) {
@@ -188,7 +188,7 @@ func TestFieldB28PartsThatForgotEachOtherMerge(t *testing.T) {
 			s.to("whole", apart...)
 			since := time.Now()
 			all(15 * time.Second) // Rejoin is 5 s
-			t.Logf("whole after %v", time.Since(since))
+			t.Logf("merged after %v", time.Since(since))
 		})
 	}
 }

@@ -18,13 +18,13 @@ func inside(namespace string, more ...string) []string {
 
 // Nodes reach each other by IPv6 literals, IPv6-only names and dual-stack names. A node joined through
 // four spellings of its address is still one member.
-func TestFieldB63NodesReachEachOtherByIPv6AndByName(t *testing.T) {
+func TestNodesReachEachOtherByIPv6AndByName(t *testing.T) {
 	t.Run("loopback", func(t *testing.T) {
 		a := serve(t, nil, agent.Prefill, "a", "--bind", "[::1]:0")
 		b := serve(t, nil, agent.Decode, "b", "--bind", "[::1]:0", "--providers", "tcp", "--join", a.address)
 		awaitLog(t, b.logged, "link up", `"a#`, `"tcp"`)
 		if !strings.HasPrefix(b.address, "[::1]:") {
-			t.Errorf("its address is %s, want brackets", b.address)
+			t.Errorf("the node's address is %s, want brackets", b.address)
 		}
 	})
 	names, addresses := namespaces(t)
@@ -50,7 +50,7 @@ func TestFieldB63NodesReachEachOtherByIPv6AndByName(t *testing.T) {
 	}
 	awaitLog(t, c.logged, "link up", `"a#`)
 	if a.address != "[fd07::1]:7946" || b.address != "[fd07::2]:7946" {
-		t.Errorf("their addresses are %s and %s", a.address, b.address)
+		t.Errorf("the nodes' addresses are %s and %s", a.address, b.address)
 	}
 	time.Sleep(time.Second)
 	for _, l := range []*running{a, b} {
@@ -72,7 +72,7 @@ func output(t *testing.T, command ...string) string {
 // The host's first address belongs to a container bridge that other hosts cannot reach. A node bound
 // to all addresses advertises the one that reaches its seed. Without a seed it refuses to start, and
 // names the setting.
-func TestFieldB48ANodeBehindABridgeTellsTheAddressThatOthersReach(t *testing.T) {
+func TestANodeBehindABridgeAdvertisesAReachableAddress(t *testing.T) {
 	names, addresses := namespaces(t)
 	for _, ns := range names {
 		output(t, "ip", "-n", ns, "addr", "add", "172.17.0.1/16", "dev", "lo") // lo is listed first
@@ -81,7 +81,7 @@ func TestFieldB48ANodeBehindABridgeTellsTheAddressThatOthersReach(t *testing.T) 
 	b := serve(t, inside(names[1]), agent.Decode, "b", "--bind", "0.0.0.0:7946", "--join", addresses[0])
 	awaitLog(t, a.logged, "link up", `"b#`)
 	if b.address != addresses[1]+":7946" {
-		t.Errorf("it tells %s, want %s", b.address, addresses[1])
+		t.Errorf("the node advertises %s, want %s", b.address, addresses[1])
 	}
 	path, err := program()
 	if err != nil {
@@ -90,14 +90,14 @@ func TestFieldB48ANodeBehindABridgeTellsTheAddressThatOthersReach(t *testing.T) 
 	command := append(inside(names[1]), path, "run", "--name", "c", "--bind", "0.0.0.0:7956")
 	out, err := exec.Command(command[0], command[1:]...).CombinedOutput()
 	if err == nil || !strings.Contains(string(out), "advertise") || !strings.Contains(string(out), addresses[1]) {
-		t.Errorf("it ended with %v and %s, want the setting and the addresses", err, out)
+		t.Errorf("the node exited with %v and %s, want the setting and the addresses", err, out)
 	}
 }
 
 // Two nodes share a host and a network but are otherwise isolated, like containers. They try shared
 // memory. If that fails, they log the reason once and use the next provider. A node without another
 // provider is rejected with a reason.
-func TestFieldB75NodesOfOneHostThatAreApartFindAProvider(t *testing.T) {
+func TestIsolatedNodesOfOneHostFindAProvider(t *testing.T) {
 	a := serve(t, nil, agent.Prefill, "a", "--bind", "127.0.0.1:0")
 	for name, before := range map[string][]string{
 		"ipc":  {"unshare", "--ipc"},
@@ -112,7 +112,7 @@ func TestFieldB75NodesOfOneHostThatAreApartFindAProvider(t *testing.T) {
 			up := b.lines("link up")[0]
 			why := append(b.lines("does not reach"), a.lines("does not reach", `"`+name+"#")...)
 			if !strings.Contains(up, `"shm"`) && len(why) == 0 {
-				t.Errorf("nobody says why not shm: %s", up)
+				t.Errorf("no node logs why shm is not used: %s", up)
 			}
 			t.Log(up, why)
 		})
@@ -123,7 +123,7 @@ func TestFieldB75NodesOfOneHostThatAreApartFindAProvider(t *testing.T) {
 		b := serve(t, inside(names[1]), agent.Decode, "b", "--bind", addresses[1]+":7946", "--providers", "shm", "--join", addresses[0])
 		awaitLog(t, b.logged, "no common provider connects the two nodes", `"a#`, `"shm"`)
 		if len(a.lines("link up")) > 0 || len(a.lines("does not reach", "another network namespace")) != 1 {
-			t.Errorf("they are linked, or nobody says why not:\n%s", a.all())
+			t.Errorf("want no link, and one log line with the reason:\n%s", a.all())
 		}
 	})
 }

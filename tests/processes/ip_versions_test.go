@@ -37,7 +37,7 @@ func TestNodesWithoutACommonIPVersionAreNamed(t *testing.T) {
 		select {
 		case end := <-c.open(uint64(2+i), "a", 100, 30*time.Second):
 			if took := time.Since(since); end.OK || took > most || !strings.Contains(end.Reason, "cannot reach node a#") {
-				t.Errorf("a room ended after %v: %+v, want within %v, and which node is not reached", took, end, most)
+				t.Errorf("a room ended after %v: %+v, want within %v, with the unreachable node in the reason", took, end, most)
 			}
 		case <-time.After(40 * time.Second):
 			t.Fatal("a room does not end")
