@@ -80,7 +80,9 @@ func TestAnotherModuleCanImportThisOneAsDocumented(t *testing.T) {
 	}
 	root, err := filepath.Abs("../..")
 	check(t, err)
-	recipes := regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(read(t, "docs/embedding.md"), -1)
+	_, section, _ := strings.Cut(read(t, "docs/engines.md"), "\n## Go programs\n")
+	section, _, _ = strings.Cut(section, "\n## ")
+	recipes := regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(section, -1)
 	if len(recipes) != 2 {
 		t.Fatalf("got %d recipes, want replace and workspace", len(recipes))
 	}

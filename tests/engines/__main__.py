@@ -1,4 +1,4 @@
-"""The command scripts/engines: makes an engine's environment and runs its tests there."""
+"""Implements scripts/engines: creates an engine's environment and runs its tests there."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from typing import NoReturn
 from . import environment
 from .report import Report
 
-# Each is a package here: its NEEDS say what is installed, and its module `checks` has CHECKS and the Lab in which they run.
+# Each is a subpackage. Its NEEDS lists what to install, and its module `checks` defines CHECKS and Lab.
 ENGINES = ("sglang", "vllm")
 ROOT = Path(__file__).parent.parent.parent
-# Set for the second start of this program, in the engine's environment.
+# Set when this program restarts itself in the engine's environment.
 INSIDE = "KVFERRY_ENGINE_ENVIRONMENT"
 
 
@@ -47,10 +47,10 @@ def start_inside(folder: Path) -> NoReturn:
 
 
 def run(engine: str, names: list[str], quick: bool) -> int:
-    """Runs tests of an engine, in the environment that has it."""
+    """Runs an engine's tests. The process must be in that engine's environment."""
     checks = importlib.import_module(f".{engine}.checks", __package__)
     if unknown := set(names) - {check.name for check in checks.CHECKS}:
-        print(f"no such test: {', '.join(sorted(unknown))}. There are {', '.join(check.name for check in checks.CHECKS)}")
+        print(f"no such test: {', '.join(sorted(unknown))}. The tests are {', '.join(check.name for check in checks.CHECKS)}")
         return 2
     report = Report()
     with tempfile.TemporaryDirectory(prefix="kvferry-engines-") as folder:

@@ -17,15 +17,14 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// order is what an engine's process is told: to attach, to say something, or to end its
-// attachment.
-type order struct {
+// command asks an engine process to attach, to make a call on its node, or to detach.
+type command struct {
 	Attach *description
-	Say    engine.Call
+	Call   engine.Call
 	Close  bool
 }
 
-// description is an engine; its memory is the first of the process's further files.
+// description describes an engine. Its process inherits the memory as file descriptor 3.
 type description struct {
 	Socket   string
 	Role     messages.Role
@@ -34,18 +33,17 @@ type description struct {
 	Awaited  []string
 }
 
-// event is what an engine's process says: that an order to attach or to end is carried out, or
-// what its node told it.
+// event is a message from an engine process: a command's result, or a notification from its node.
 type event struct {
 	Done   bool
-	Said   bool // what an order says is on its way
+	Called bool // a command's call has been sent
 	Err    string
 	Held   []client.Held
 	Node   string
-	Word   engine.Word
-	Shared string // the name of a node whose process may copy
-	Ended  bool   // that process has ended
-	Over   bool   // the engine's process has
+	Notice engine.Word
+	Shared string // the name of a node whose process may copy into the engine's memory
+	Ended  bool   // that node's process has exited
+	Exited bool   // the engine's process has exited
 }
 
 func init() {
@@ -57,11 +55,11 @@ func init() {
 	}
 }
 
-// runEngine is an engine's process. It does what it is told.
+// runEngine is the main function of an engine process. It executes commands until its input ends.
 func runEngine(in io.Reader, out io.Writer) error {
 	var mu sync.Mutex
 	events := gob.NewEncoder(out)
-	tell := func(e event) {
+	emit := func(e event) {
 		mu.Lock()
 		defer mu.Unlock()
 		_ = events.Encode(e) // the test may be gone
@@ -71,29 +69,29 @@ func runEngine(in io.Reader, out io.Writer) error {
 		return err
 	}
 	var c *client.Client
-	for orders := gob.NewDecoder(in); ; {
-		var o order
-		if err := orders.Decode(&o); err != nil {
+	for commands := gob.NewDecoder(in); ; {
+		var o command
+		if err := commands.Decode(&o); err != nil {
 			return err
 		}
 		switch {
 		case o.Attach != nil:
 			var e event
-			if c, e = attach(o.Attach, memory, tell); e.Err == "" {
+			if c, e = attach(o.Attach, memory, emit); e.Err == "" {
 				e.Held, e.Node = c.Held, c.Node
 			}
 			e.Done = true
-			tell(e)
+			emit(e)
 		case o.Close:
-			tell(event{Done: true, Err: text(c.Close())})
+			emit(event{Done: true, Err: text(c.Close())})
 		default:
-			_ = c.Say(o.Say) // an ended connection is noticed by its end
-			tell(event{Said: true})
+			_ = c.Say(o.Call) // a test notices a closed connection by the missing notifications
+			emit(event{Called: true})
 		}
 	}
 }
 
-func attach(d *description, memory *rdma.Memory, tell func(event)) (*client.Client, event) {
+func attach(d *description, memory *rdma.Memory, emit func(event)) (*client.Client, event) {
 	ctx, cancel := context.WithTimeout(context.Background(), patience/2)
 	defer cancel()
 	for {
@@ -102,12 +100,12 @@ func attach(d *description, memory *rdma.Memory, tell func(event)) (*client.Clie
 				Software: "test", Role: d.Role, Instance: d.Instance, Layout: d.Layout, Memory: []*rdma.Memory{memory},
 				Addresses: []string{d.Instance + ":8000"}, ValueBytes: 8, Hashes: true, Awaited: d.Awaited,
 			},
-			Tell: func(w engine.Word) { tell(event{Word: w}) },
+			Tell: func(w engine.Word) { emit(event{Notice: w}) },
 			Shared: func(node string, process *os.File) {
-				tell(event{Shared: node})
+				emit(event{Shared: node})
 				go func() {
 					awaitEnd(process)
-					tell(event{Shared: node, Ended: true})
+					emit(event{Shared: node, Ended: true})
 				}()
 			},
 		})
@@ -115,7 +113,7 @@ func attach(d *description, memory *rdma.Memory, tell func(event)) (*client.Clie
 		if err == nil || errors.As(err, &refused) || ctx.Err() != nil {
 			return c, event{Err: text(err)}
 		}
-		time.Sleep(20 * time.Millisecond) // its node starts
+		time.Sleep(20 * time.Millisecond) // the node is still starting
 	}
 }
 

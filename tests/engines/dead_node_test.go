@@ -10,8 +10,8 @@ import (
 	"kvferry/tests/harness"
 )
 
-// again starts a node anew, with its name and its socket, as its supervisor does.
-func (n *nodeProcess) again(join *nodeProcess) *nodeProcess {
+// restart starts a new node with the same name and socket, as a supervisor would.
+func (n *nodeProcess) restart(join *nodeProcess) *nodeProcess {
 	n.t.Helper()
 	c := n.nodeConfig
 	c.Join = []string{join.gossip}
@@ -38,22 +38,22 @@ func TestDecodeHasItsPagesBackWhenPrefillsNodeDies(t *testing.T) {
 		if end.complete {
 			r.arrived()
 		}
-		p = p.again(d)
+		p = p.restart(d)
 		b.forget()
 		a.forget()
 		a.attach()
 	}
 	a.paired(b.Instance)
 	b.paired(a.Instance)
-	newRoom(a, b, all(a, true), all(b, false)).carry()
+	newRoom(a, b, all(a, true), all(b, false)).transfer()
 	p.close()
 	d.close()
 }
 
-// The node of a decode engine dies while the node of prefill copies into the engine's memory by
-// itself, and may be stopped there. The engine's next node names that process again only when
-// its copies are over: from then on nothing touches the pages.
-func TestPagesAreQuietWhenTheProcessThatCopiedIsNamedAgain(t *testing.T) {
+// Decode's node dies while prefill's node copies directly into the decode engine's memory, and
+// prefill's node may be suspended mid-copy. The restarted node announces that process to the
+// engine only after its copies have ended. From then on nothing writes to the pages.
+func TestPagesAreQuietWhenTheCopyingProcessIsAnnouncedAgain(t *testing.T) {
 	harness.Long(t, "5 nodes die, each at another moment of a copy")
 	p := startNode(t, "p")
 	d := startNode(t, "d", p)
@@ -62,7 +62,7 @@ func TestPagesAreQuietWhenTheProcessThatCopiedIsNamedAgain(t *testing.T) {
 	for i := range 5 {
 		a.paired(b.Instance)
 		b.paired(a.Instance)
-		b.await("process that may copy", func(k *known) bool { return len(k.shared) == 1 })
+		b.await("process that may copy", func(k *observed) bool { return len(k.shared) == 1 })
 		r := newRoom(a, b, all(a, i%2 == 0), all(b, i%2 == 1))
 		r.open()
 		r.receive()
@@ -74,7 +74,7 @@ func TestPagesAreQuietWhenTheProcessThatCopiedIsNamedAgain(t *testing.T) {
 			p.signal(syscall.SIGSTOP)
 		}
 		d.kill()
-		d = d.again(p)
+		d = d.restart(p)
 		b.forget()
 		a.forget()
 		b.attach()
@@ -82,12 +82,12 @@ func TestPagesAreQuietWhenTheProcessThatCopiedIsNamedAgain(t *testing.T) {
 			time.Sleep(200 * time.Millisecond)
 			b.mu.Lock()
 			if n := len(b.shared); n > 0 {
-				t.Errorf("round %d: a process is named that is stopped, maybe inside a copy", i)
+				t.Errorf("round %d: the node announced a suspended process, which may be mid-copy", i)
 			}
 			b.mu.Unlock()
 			p.signal(syscall.SIGCONT)
 		}
-		b.await("process that copied", func(k *known) bool { return len(k.shared) == 1 })
+		b.await("process that copied", func(k *observed) bool { return len(k.shared) == 1 })
 		for n := range b.memory.Bytes() {
 			b.memory.Bytes()[n] = 0xA5
 		}
@@ -98,7 +98,7 @@ func TestPagesAreQuietWhenTheProcessThatCopiedIsNamedAgain(t *testing.T) {
 	}
 	a.paired(b.Instance)
 	b.paired(a.Instance)
-	newRoom(a, b, all(a, true), all(b, false)).carry()
+	newRoom(a, b, all(a, true), all(b, false)).transfer()
 	p.close()
 	d.close()
 }

@@ -25,13 +25,13 @@ func awaitEnd(pidfd *os.File) {
 	}
 }
 
-// engineProcess is an engine, and its memory as the test sees it.
+// engineProcess is a running engine, with the test's own mapping of its memory.
 type engineProcess struct {
 	*process
 	description
-	memory *rdma.Memory
-	orders *gob.Encoder
-	*known
+	memory   *rdma.Memory
+	commands *gob.Encoder
+	*observed
 	next *engine.Handle
 }
 
@@ -45,23 +45,23 @@ func startEngine(t *testing.T, n *nodeProcess, role messages.Role, instance stri
 	}
 	t.Cleanup(func() { memory.Close() })
 	e := &engineProcess{description: description{Socket: n.Socket, Role: role, Instance: instance, Layout: layout}, memory: memory, next: new(engine.Handle)}
-	return e.again(t)
+	return e.restart(t)
 }
 
-// again starts another process for an engine, with the same memory.
-func (e *engineProcess) again(t *testing.T) *engineProcess {
+// restart starts a new process for the engine, with the same memory.
+func (e *engineProcess) restart(t *testing.T) *engineProcess {
 	t.Helper()
 	n := *e
 	n.process = start(t, "engine", e.Instance, e.memory.File())
-	n.orders, n.known = gob.NewEncoder(n.in), newKnown()
+	n.commands, n.observed = gob.NewEncoder(n.in), newObserved()
 	go func() {
 		for d := gob.NewDecoder(n.out); ; {
 			var ev event
 			if d.Decode(&ev) != nil {
-				ev = event{Over: true}
+				ev = event{Exited: true}
 			}
-			n.learn(ev)
-			if ev.Over {
+			n.record(ev)
+			if ev.Exited {
 				return
 			}
 		}
@@ -70,22 +70,22 @@ func (e *engineProcess) again(t *testing.T) *engineProcess {
 	return &n
 }
 
-func (e *engineProcess) do(o order) {
+func (e *engineProcess) do(o command) {
 	e.t.Helper()
-	if err := e.orders.Encode(o); err != nil {
+	if err := e.commands.Encode(o); err != nil {
 		e.t.Fatalf("%s: %v", e.name, err)
 	}
 }
 
-// answer gives an order that has an answer, and returns it.
-func (e *engineProcess) answer(o order, what string) event {
+// execute sends an attach or close command and waits for its result.
+func (e *engineProcess) execute(o command, what string) event {
 	e.t.Helper()
 	e.mu.Lock()
 	n := len(e.done)
 	e.mu.Unlock()
 	e.do(o)
 	var ev event
-	e.await(what, func(k *known) bool {
+	e.await(what, func(k *observed) bool {
 		if len(k.done) == n {
 			return false
 		}
@@ -98,27 +98,27 @@ func (e *engineProcess) answer(o order, what string) event {
 	return ev
 }
 
-// attach attaches the engine, and returns what is held of its memory.
+// attach attaches the engine. The result lists the memory that the node still holds.
 func (e *engineProcess) attach() event {
 	e.t.Helper()
-	return e.answer(order{Attach: &e.description}, "attachment")
+	return e.execute(command{Attach: &e.description}, "attachment")
 }
 
-// cut ends the engine's connection, but not the engine.
+// cut closes the engine's connection and leaves its process running.
 func (e *engineProcess) cut() {
 	e.t.Helper()
-	e.answer(order{Close: true}, "end of the attachment")
+	e.execute(command{Close: true}, "end of the attachment")
 	e.forget()
 }
 
-// say lets the engine say something to its node.
-func (e *engineProcess) say(c engine.Call) {
+// call makes the engine send a call to its node.
+func (e *engineProcess) call(c engine.Call) {
 	e.t.Helper()
 	e.mu.Lock()
-	n := e.said
+	n := e.calls
 	e.mu.Unlock()
-	e.do(order{Say: c})
-	e.await("answer", func(k *known) bool { return k.said > n })
+	e.do(command{Call: c})
+	e.await("answer", func(k *observed) bool { return k.calls > n })
 }
 
 // handle returns a handle that the engine has not used, in any of its processes.
@@ -127,28 +127,28 @@ func (e *engineProcess) handle() engine.Handle {
 	return *e.next
 }
 
-// paired waits until the engine works with an instance.
+// paired waits until the engine is paired with the other instance.
 func (e *engineProcess) paired(other string) {
 	e.t.Helper()
-	e.await("pair with "+other, func(k *known) bool { return k.pairs[other] })
+	e.await("pair with "+other, func(k *observed) bool { return k.pairs[other] })
 }
 
 // ended waits for the end of a room: complete, or failed and then quiet.
-func (e *engineProcess) ended(h engine.Handle) ending {
+func (e *engineProcess) ended(h engine.Handle) roomState {
 	e.t.Helper()
-	var r ending
-	e.await("end of a room", func(k *known) bool {
+	var r roomState
+	e.await("end of a room", func(k *observed) bool {
 		r = *k.room(h)
 		return r.complete || r.quiet
 	})
 	if r.complete && r.failed || r.quiet && !r.failed {
-		e.t.Errorf("%s: a room ended so: %+v", e.name, r)
+		e.t.Errorf("%s: a room ended in an inconsistent state: %+v", e.name, r)
 	}
 	return r
 }
 
 func (e *engineProcess) stop()         { e.t.Helper(); e.signal(syscall.SIGSTOP) }
-func (e *engineProcess) goOn()         { e.t.Helper(); e.signal(syscall.SIGCONT) }
+func (e *engineProcess) resume()       { e.t.Helper(); e.signal(syscall.SIGCONT) }
 func (e *engineProcess) pages() uint32 { return e.Layout.Engines[0].Shards[0].Layers[0].Pages }
 
 const (

@@ -1,6 +1,6 @@
-"""Makes the Python environment of an engine, outside of the clone, from a file with exact versions.
+"""Creates an engine's Python environment outside the clone, from a lock file.
 
-This module runs under the system's Python, before the environment exists: the standard library only.
+This module runs under the system's Python, before the environment exists, so it uses only the standard library.
 """
 
 from __future__ import annotations
@@ -26,16 +26,16 @@ REGISTRY_ANSWERS_S = 60
 
 @dataclass(frozen=True)
 class Needs:
-    """What the environment of one engine consists of, and what it costs to make."""
+    """The contents of one engine's environment, and the cost of installing it."""
 
     engine: str
     # Names every package with its version. pip installs them without their own requirements.
     lock: Path
     # Downloads, their copies in pip's cache, and the installed files together.
     disk_gb: int
-    # Time and downloads, for whoever waits.
+    # Time and download size, printed before the installation.
     cost: str
-    # Packages of which only the Python files are kept, each in a folder of its own: `sources` returns it.
+    # Packages whose Python files are unpacked but not installed. The function `sources` returns the folder of each.
     sources: tuple[str, ...] = ()
 
 
@@ -50,17 +50,16 @@ def cache_folder() -> Path:
 
 
 def make(needs: Needs) -> Path:
-    """Returns the folder of the engine's environment, and installs it where it is missing.
+    """Returns the folder of the engine's environment, and installs it if it is missing.
 
-    Raises Unavailable where no registry answers or the disk is too full. Every other error of the
-    installation is raised as it is.
+    Raises Unavailable if no registry answers or the disk is too full. Other installation errors propagate.
     """
     python = f"{sys.version_info.major}.{sys.version_info.minor}"
     parts = python.encode() + needs.lock.read_bytes() + "".join(needs.sources).encode()
     folder = cache_folder() / f"{needs.engine}-{hashlib.sha256(parts).hexdigest()[:12]}"
     if not (folder / "ready").exists():
         folder.parent.mkdir(parents=True, exist_ok=True)
-        with _alone(folder.parent / f"{needs.engine}.lock"):
+        with _locked(folder.parent / f"{needs.engine}.lock"):
             if not (folder / "ready").exists():
                 _install(folder, needs)
                 _remove_others(needs.engine, folder)
@@ -80,7 +79,7 @@ def install(project: Path, site: Path) -> None:
 
 
 def sources(requirement: str) -> Path:
-    """Returns the folder with the Python files of one of `Needs.sources`. For programs in the environment."""
+    """Returns the folder with the Python files of one of `Needs.sources`. Works only inside the environment."""
     return _sources(Path(sys.prefix).parent, requirement)
 
 
@@ -90,15 +89,15 @@ def python_of(folder: Path) -> Path:
 
 
 @contextlib.contextmanager
-def _alone(path: Path) -> Iterator[None]:
-    """Keeps other runs out: two that start together install once."""
+def _locked(path: Path) -> Iterator[None]:
+    """Holds an exclusive file lock, so that concurrent runs install only once."""
     with path.open("w") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
         yield
 
 
 def _install(folder: Path, needs: Needs) -> None:
-    # What is left of an installation that was interrupted.
+    # Remove the remains of an interrupted installation.
     shutil.rmtree(folder, ignore_errors=True)
     free = shutil.disk_usage(folder.parent).free / 1e9
     if free < needs.disk_gb:
@@ -108,8 +107,8 @@ def _install(folder: Path, needs: Needs) -> None:
     subprocess.run([sys.executable, "-m", "venv", str(folder / "venv")], check=True)
     python = str(python_of(folder))
     _ask_registry(python, needs.lock)
-    # The lock file is complete: pip has nothing to resolve. The engines' own requirements also name what
-    # nothing here loads, and builds that common registries lack.
+    # The lock file is complete, so pip has nothing to resolve. The engines' own requirements include
+    # unused packages, and builds that common registries lack.
     subprocess.run([python, "-m", "pip", "install", "--quiet", "--no-deps", "--requirement", str(needs.lock)], check=True)
     for requirement in needs.sources:
         _unpack(python, requirement, _sources(folder, requirement))
@@ -122,7 +121,7 @@ def _sources(folder: Path, requirement: str) -> Path:
 
 
 def _unpack(python: str, requirement: str, target: Path) -> None:
-    """Keeps the Python files of a package: its libraries may be large, and made for other machines."""
+    """Extracts only a package's Python files. Its libraries may be large, and built for other machines."""
     with tempfile.TemporaryDirectory() as downloads:
         subprocess.run([python, "-m", "pip", "download", "--quiet", "--no-deps", "--dest", downloads, requirement], check=True)
         (wheel,) = Path(downloads).glob("*.whl")
@@ -131,7 +130,7 @@ def _unpack(python: str, requirement: str, target: Path) -> None:
 
 
 def _ask_registry(python: str, lock: Path) -> None:
-    """Fetches one small package of the lock file, past pip's cache, to learn whether a registry answers."""
+    """Fetches one small package of the lock file, bypassing pip's cache, to learn whether a registry answers."""
     small = re.search(r"^packaging==.*$", lock.read_text(), re.MULTILINE)
     assert small is not None, f"{lock} does not name packaging"
     with tempfile.TemporaryDirectory() as target:
@@ -144,7 +143,7 @@ def _ask_registry(python: str, lock: Path) -> None:
         except subprocess.TimeoutExpired:
             raise Unavailable(f"no package registry answered in {REGISTRY_ANSWERS_S} s") from None
     if done.returncode != 0:
-        last = (done.stderr.strip().splitlines() or ["pip said nothing"])[-1]
+        last = (done.stderr.strip().splitlines() or ["pip printed nothing"])[-1]
         raise Unavailable(f"no package registry can be reached: {last}")
 
 

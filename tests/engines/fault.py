@@ -1,4 +1,4 @@
-"""Builds the program kvferry with a fault in it, from the clone and without a change to it."""
+"""Builds kvferry with an injected fault, without modifying the clone."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ FUNCTION = "func Rows(rows []Row, ahead unsafe.Pointer, stream bool) {\n"
 
 
 def build_without_copying(project: Path, folder: Path) -> Path:
-    """Builds a program whose node says that a room is complete, and has copied nothing. Returns its path."""
+    """Builds a program whose node completes rooms without copying any data. Returns its path."""
     source = (project / COPIES).read_text()
     assert FUNCTION in source, f"{COPIES} does not have the function that copies"
     faulty, overlay, program = folder / "memcopy.go", folder / "overlay.json", folder / "kvferry-without-copying"
@@ -29,7 +29,7 @@ def build_without_copying(project: Path, folder: Path) -> Path:
 
 @contextlib.contextmanager
 def in_place_of(program: Path, other: Path) -> Iterator[None]:
-    """Has servers start another program as their node, for a while. Nodes that run already go on."""
+    """Temporarily replaces the program that servers start as their node. Running nodes are not affected."""
     own = program.with_name("kvferry-own")
     program.rename(own)
     try:

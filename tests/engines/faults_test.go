@@ -16,12 +16,12 @@ const (
 
 var sides = map[messages.Role]string{prefill: "prefill", decode: "decode"}
 
-// stages are how far a room is when one of its engines fails. Each has what was said before.
+// stages lists the points in a room's life at which an engine fails, with the calls that lead there.
 var stages = []struct {
 	name string
 	to   func(r *room, victim *engineProcess)
 }{
-	{"before it", func(*room, *engineProcess) {}},
+	{"not opened", func(*room, *engineProcess) {}},
 	{"asked", func(r *room, victim *engineProcess) {
 		if victim == r.prefill {
 			r.open()
@@ -31,10 +31,10 @@ var stages = []struct {
 	}},
 	{"granted", func(r *room, _ *engineProcess) { r.open(); r.receive(); r.granted() }},
 	{"half sent", func(r *room, _ *engineProcess) { r.open(); r.receive(); r.granted(); r.half() }},
-	{"all said", func(r *room, _ *engineProcess) { r.open(); r.receive(); r.half(); r.last() }},
+	{"all sent", func(r *room, _ *engineProcess) { r.open(); r.receive(); r.half(); r.last() }},
 }
 
-// fault is what happens to an engine, and how it comes back.
+// fault is a way to make an engine fail, and to recover it.
 type fault struct {
 	name string
 	fail func(e *engineProcess)
@@ -42,19 +42,18 @@ type fault struct {
 }
 
 var faults = []fault{
-	{"killed", func(e *engineProcess) { e.kill() }, func(t *testing.T, e *engineProcess) *engineProcess { return e.again(t) }},
+	{"killed", func(e *engineProcess) { e.kill() }, func(t *testing.T, e *engineProcess) *engineProcess { return e.restart(t) }},
 	{"cut off", func(e *engineProcess) { e.cut() }, func(_ *testing.T, e *engineProcess) *engineProcess { e.attach(); return e }},
-	{"stopped", func(e *engineProcess) { e.stop() }, func(_ *testing.T, e *engineProcess) *engineProcess { e.goOn(); return e }},
+	{"stopped", func(e *engineProcess) { e.stop() }, func(_ *testing.T, e *engineProcess) *engineProcess { e.resume(); return e }},
 }
 
-// An engine may fail at any moment. The other side hears how its room ends, and has its pages
-// back; so has the engine when it is there again. Other engines of the same nodes notice
-// nothing.
+// Whenever an engine fails, the other side's room ends and its pages are released. The failed
+// engine can use all its pages after it recovers. Other engines on the same nodes keep working.
 func TestAnEngineMayFailAtAnyMoment(t *testing.T) {
 	harness.Long(t, "30 engines fail, and some rooms wait for their limit")
 	p := startNode(t, "p")
 	d := startNode(t, "d", p)
-	undisturbed := bystand(t, p, d)
+	undisturbed := runBystanders(t, p, d)
 	pd, pm := p.memory()
 	dd, dm := d.memory()
 	for _, fault := range faults {
@@ -72,29 +71,29 @@ func TestAnEngineMayFailAtAnyMoment(t *testing.T) {
 		}
 	}
 	undisturbed()
-	for _, lost := range []string{p.lost(pd, pm), d.lost(dd, dm)} {
-		if lost != "" {
-			t.Error(lost)
+	for _, leaked := range []string{p.leaked(pd, pm), d.leaked(dd, dm)} {
+		if leaked != "" {
+			t.Error(leaked)
 		}
 	}
 	d.close()
 	p.close()
 }
 
-// fail lets the engine of one side fail at a stage of a room, and come back.
+// fail injects a fault into one side's engine at a stage of a room, and checks that both recover.
 func fail(t *testing.T, a, b *engineProcess, side messages.Role, stage int, f fault) {
 	a.paired(b.Instance)
 	b.paired(a.Instance)
 	r := newRoom(a, b, all(a, false), all(b, true))
-	r.limit = 3 * time.Second // for what nobody can end before
+	r.limit = 3 * time.Second // ends the rooms whose failure neither node can detect
 	victim, other, h := a, b, r.received
 	if side == decode {
 		victim, other, h = b, a, r.sent
 	}
 	stages[stage].to(r, victim)
-	time.Sleep(time.Duration(stage) * 2 * time.Millisecond) // some of it is under way, or all is over
+	time.Sleep(time.Duration(stage) * 2 * time.Millisecond) // the transfer may be in progress or finished
 	f.fail(victim)
-	if stage < 2 { // the other side has said nothing yet
+	if stage < 2 { // the other side has made no call yet
 		if side == decode {
 			r.open()
 		} else {
@@ -113,20 +112,20 @@ func fail(t *testing.T, a, b *engineProcess, side messages.Role, stage int, f fa
 	}
 	a.paired(b.Instance)
 	b.paired(a.Instance)
-	newRoom(a, b, all(a, true), all(b, false)).carry()
+	newRoom(a, b, all(a, true), all(b, false)).transfer()
 }
 
-// bystand carries rooms between two further engines until the func that it returns is called:
-// all of them complete, and none waits for an engine that is stopped. An engine that attaches
-// again costs the two nodes a new generation of their connection, for which all rooms wait.
-func bystand(t *testing.T, p, d *nodeProcess) (end func()) {
+// runBystanders transfers rooms between two extra engines until end is called. All rooms must
+// complete, and none may wait for a suspended engine. Short delays are expected: an engine that
+// reattaches makes the nodes start a new connection generation, for which all rooms wait.
+func runBystanders(t *testing.T, p, d *nodeProcess) (end func()) {
 	t.Helper()
 	a, b := startEngine(t, p, prefill, "bystander-p"), startEngine(t, d, decode, "bystander-d")
 	a.paired(b.Instance)
 	b.paired(a.Instance)
 	stop, done := make(chan struct{}), make(chan struct{})
 	rooms, longest := 0, time.Duration(0)
-	newRoom(a, b, []uint32{1}, []uint32{1}).carry() // the nodes have what they need of each other
+	newRoom(a, b, []uint32{1}, []uint32{1}).transfer() // sets up the connection between the nodes
 	go func() {
 		defer close(done)
 		for !t.Failed() {
@@ -136,7 +135,7 @@ func bystand(t *testing.T, p, d *nodeProcess) (end func()) {
 			case <-time.After(20 * time.Millisecond):
 			}
 			began := time.Now()
-			newRoom(a, b, []uint32{1, 5}, []uint32{uint32(rooms) % 64, uint32(rooms+1) % 64}).carry()
+			newRoom(a, b, []uint32{1, 5}, []uint32{uint32(rooms) % 64, uint32(rooms+1) % 64}).transfer()
 			longest = max(longest, time.Since(began))
 			rooms++
 		}

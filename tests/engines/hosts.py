@@ -1,4 +1,4 @@
-"""Two hosts on one machine: network namespaces that a virtual cable joins."""
+"""Simulates two hosts with network namespaces joined by a veth pair."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the tests of every engine share: folders, models with their answers, and programs."""
+"""Fixtures shared by the tests of all engines: folders, models, oracles and subprocesses."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ ROOT = TESTS.parent
 
 
 class Workplace:
-    """The folder of one run, and what is made in it once."""
+    """The folder of one run, and the models cached in it."""
 
     def __init__(self, folder: Path, site: Path) -> None:
         """folder is for models and logs; site has the installed package kvferry."""
@@ -36,7 +36,7 @@ class Workplace:
         """Returns a new folder, which lives as long as the run."""
         return Path(tempfile.mkdtemp(dir=self.folder))
 
-    @functools.cache  # noqa: B019 - there is one, and it lives as long as the program
+    @functools.cache  # noqa: B019 - the only instance lives as long as the program
     def model(self, shape: Shape) -> Path:
         """Returns the folder of a model."""
         folder = self.folder / f"model-{shape.layers}-{shape.head_size}"
@@ -45,17 +45,17 @@ class Workplace:
 
     @functools.cache  # noqa: B019
     def oracle(self, model: Path) -> Oracle:
-        """Returns what answers as the servers should."""
+        """Returns the oracle that gives a model's expected answers."""
         return Oracle(model)
 
     def environment(self) -> dict[str, str]:
-        """Returns the variables for programs of this run."""
+        """Returns the environment variables for subprocesses."""
         raise NotImplementedError
 
     def program(self, module: str, *arguments: str, path: Sequence[Path] = (), **settings: str) -> str:
-        """Runs a module of these tests as a program of its own, and returns what it printed.
+        """Runs a module in a subprocess and returns its standard output.
 
-        path: folders with Python modules, before all others. settings: variables.
+        path: folders to put first in PYTHONPATH. settings: extra environment variables.
         """
         environment = self.environment() | settings
         environment["PYTHONPATH"] = ":".join([*map(str, path), environment["PYTHONPATH"], str(TESTS)])

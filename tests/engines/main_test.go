@@ -1,6 +1,5 @@
-// Package engines tests engines and nodes as they are run: each is a process, and some of them
-// are killed, stopped or cut off. The test has the memory of all engines mapped, and compares
-// every byte of it.
+// Package engines runs engines and nodes as separate processes, and kills, suspends or disconnects
+// them. The test maps the memory of all engines and compares every transferred byte.
 package engines
 
 import (
@@ -15,7 +14,7 @@ import (
 // childEnv makes the test binary a node or an engine.
 const childEnv = "KVFERRY_ENGINES_CHILD"
 
-// patience is how long a test waits for what must come.
+// patience is how long a test waits for an expected event.
 const patience = 60 * time.Second
 
 func TestMain(m *testing.M) {

@@ -1,7 +1,7 @@
-"""Small random models, and what transformers answers with them: the oracle of every comparison.
+"""Small random models, and the oracle that computes their expected answers with transformers.
 
-All weights are float32. In a shorter type two ranks round otherwise than one, and the answers of
-random weights drift apart although the cache is right.
+All weights are float32. With less precision, two ranks round differently from one, and the answers
+diverge even though the cache is correct.
 """
 
 from __future__ import annotations
@@ -19,28 +19,28 @@ from transformers.utils import logging
 logging.disable_progress_bar()
 TOKENIZER = "openai-community/gpt2"
 ANSWER_TOKENS = 8
-# Around the borders of pages of 16 and 64 tokens, and over several chunks of 128.
+# Lengths near the boundaries of 16- and 64-token pages, and lengths that span several 128-token chunks.
 PROMPT_LENGTHS = (1, 5, 15, 16, 17, 33, 64, 200, 700)
 
 
 @dataclass(frozen=True)
 class Shape:
-    """What differs between the models."""
+    """The parameters that differ between the test models."""
 
     layers: int
     heads: int
     key_value_heads: int
-    # Weights so large that the answer depends on every token of the prompt.
+    # Standard deviation of the weights: large enough that the answer depends on every token of the prompt.
     spread: float
     head_size: int = 16
 
 
 FOUR_LAYERS = Shape(layers=4, heads=8, key_value_heads=4, spread=0.5)
-# vLLM's attention on a CPU takes no smaller heads.
+# vLLM's CPU attention needs a head size of at least 32.
 WIDE_HEADS = Shape(layers=4, heads=4, key_value_heads=2, spread=0.5, head_size=32)
 # For a deployment that does not fit.
 THREE_LAYERS = Shape(layers=3, heads=8, key_value_heads=4, spread=0.5)
-# In two stages: 7 and 8.
+# Splits unevenly into two pipeline stages, of 7 and 8 layers.
 FIFTEEN_LAYERS = Shape(layers=15, heads=4, key_value_heads=2, spread=0.2)
 
 
@@ -74,7 +74,7 @@ def prompts(seed: int, lengths: Sequence[int] = PROMPT_LENGTHS) -> list[list[int
 
 
 class Oracle:
-    """Answers as transformers does, one prompt at a time and without any cache of earlier ones."""
+    """Computes expected answers with transformers, one prompt at a time and without a prefix cache."""
 
     def __init__(self, folder: Path) -> None:
         model: Any = LlamaForCausalLM

@@ -18,13 +18,13 @@ import (
 	"kvferry/node"
 )
 
-// nodeConfig is what a node's process is told.
+// nodeConfig configures a node process.
 type nodeConfig struct {
 	Name, Socket string
 	Join         []string
 }
 
-// runNode is a node's process. It ends in order when its input does.
+// runNode is the main function of a node process. It shuts down cleanly when its input ends.
 func runNode(in io.Reader, out io.Writer) error {
 	var c nodeConfig
 	input := json.NewDecoder(in)
@@ -45,7 +45,7 @@ func runNode(in io.Reader, out io.Writer) error {
 	return n.Close(ctx)
 }
 
-// nodeProcess is a node that runs.
+// nodeProcess is a running node.
 type nodeProcess struct {
 	*process
 	nodeConfig
@@ -76,12 +76,12 @@ func runNodeProcess(t *testing.T, c nodeConfig) *nodeProcess {
 	return n
 }
 
-// close ends the node in order.
+// close shuts the node down cleanly.
 func (n *nodeProcess) close() {
 	n.t.Helper()
 	_ = n.in.Close()
 	if err := n.wait(); err != nil {
-		n.t.Errorf("node %s did not end in order: %v", n.Name, err)
+		n.t.Errorf("node %s did not shut down cleanly: %v", n.Name, err)
 	}
 }
 
@@ -105,8 +105,9 @@ func (n *nodeProcess) memory() (descriptors, mappings int) {
 	return descriptors, strings.Count(string(maps), "/memfd:")
 }
 
-// lost waits until the node has no more shared memory than it had, and returns what is too much.
-func (n *nodeProcess) lost(descriptors, mappings int) string {
+// leaked waits until the node's shared memory is back to the given counts. It returns "", or a
+// description of the leak.
+func (n *nodeProcess) leaked(descriptors, mappings int) string {
 	n.t.Helper()
 	for deadline := time.Now().Add(patience / 2); ; time.Sleep(10 * time.Millisecond) {
 		d, m := n.memory()

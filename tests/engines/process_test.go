@@ -22,7 +22,7 @@ type process struct {
 	exit   error
 }
 
-// log keeps what a process says of itself, for when a test fails.
+// log collects a process's standard error, which is printed if the test fails.
 type log struct {
 	mu sync.Mutex
 	b  bytes.Buffer
@@ -62,7 +62,7 @@ func start(t *testing.T, kind, name string, files ...*os.File) *process {
 	t.Cleanup(func() {
 		p.kill()
 		if t.Failed() {
-			t.Logf("%s said:\n%s", name, p.errors.String())
+			t.Logf("%s logged:\n%s", name, p.errors.String())
 		}
 	})
 	return p
@@ -75,7 +75,7 @@ func (p *process) signal(s syscall.Signal) {
 	}
 }
 
-// kill ends the process as the kernel does, and waits for its end.
+// kill sends SIGKILL and waits for the process to exit.
 func (p *process) kill() {
 	_ = p.cmd.Process.Kill() // it may have ended
 	_ = p.wait()

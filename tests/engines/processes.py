@@ -1,4 +1,4 @@
-"""Starts the programs of a test and ends them, with everything that they started themselves."""
+"""Starts a test's programs, and stops them together with their descendants."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-# A server that is asked to end finishes its requests first. Tests leave none that matter.
+# How long to wait for exit after each signal. A server drains its requests on SIGTERM, but no test needs their answers.
 END_S = 10
 _PR_SET_PDEATHSIG = 1
 _libc = ctypes.CDLL(None)
@@ -25,7 +25,7 @@ class Process:
         """Starts the program. Call it from the main thread: the program dies with the thread that started it."""
         self.name = name
         self.log = log
-        self._segments: set[int] = set()  # By inode: a semaphore has another name when it is mapped.
+        self._segments: set[int] = set()  # By inode, because a semaphore is mapped under a different name.
         with log.open("ab") as output:
             self._child = subprocess.Popen(
                 list(command), env=dict(environment), stdin=subprocess.DEVNULL,
@@ -54,7 +54,7 @@ class Process:
         return found
 
     def note_segments(self) -> None:
-        """Remembers which segments of shared memory the program has: SGLang leaves them behind."""
+        """Records the program's shared memory segments, which SGLang leaves behind on exit."""
         for pid in self.members():
             with contextlib.suppress(OSError):
                 for line in Path(f"/proc/{pid}/maps").read_text().splitlines():
@@ -90,7 +90,7 @@ class Process:
 
 
 def free_ports(count: int) -> list[int]:
-    """Returns ports of loopback that are free at the moment, all different."""
+    """Returns distinct loopback ports that are currently free."""
     with contextlib.ExitStack() as stack:
         ports = []
         for _ in range(count):
@@ -101,5 +101,5 @@ def free_ports(count: int) -> list[int]:
 
 
 def _die_with_parent() -> None:
-    """Has the kernel end the program if the tests are killed."""
+    """Makes the kernel kill the program if the test process dies."""
     _libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)

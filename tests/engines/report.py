@@ -1,4 +1,4 @@
-"""Runs tests one after another and says how each one ended."""
+"""Runs tests one after another and prints the outcome of each."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ class Skip(Exception):
 
 
 class Report:
-    """Prints a line for each test, and at the end the line that counts them."""
+    """Prints a line for each test, and a final line with the totals."""
 
     def __init__(self) -> None:
         self._passed = 0
@@ -22,14 +22,14 @@ class Report:
         self._began = time.monotonic()
 
     def run(self, name: str, test: Callable[[], str], on_failure: Callable[[], str]) -> None:
-        """Runs one test. Its result is a few words for the reader; an exception is its failure.
+        """Runs one test, which returns a short summary or fails by raising.
 
-        on_failure returns what helps to understand a failure, such as the logs of the servers.
+        on_failure returns diagnostics, such as the servers' logs.
         """
         began = time.monotonic()
         print(f"{self._time()} {name} ...", flush=True)
         try:
-            words = test()
+            summary = test()
         except Skip as reason:
             self.skip(name, str(reason))
         except Exception as error:  # A test may fail in any way, and the next one still runs.
@@ -40,7 +40,7 @@ class Report:
             print(f"{self._time()} {name} FAILED after {time.monotonic() - began:.1f} s: {error}", flush=True)
         else:
             self._passed += 1
-            print(f"{self._time()} {name} passed in {time.monotonic() - began:.1f} s: {words}", flush=True)
+            print(f"{self._time()} {name} passed in {time.monotonic() - began:.1f} s: {summary}", flush=True)
 
     def skip(self, name: str, reason: str) -> None:
         """Counts a test that does not run."""

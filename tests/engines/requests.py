@@ -11,8 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-# Longer than any answer here takes, and shorter than the limits of the engines: a request that hangs
-# is a failure of its own.
+# Longer than any answer takes, and shorter than the engines' time-outs, so that a hang shows as a hang.
 ANSWER_S = 60
 # Status of a request that got no HTTP answer.
 NO_ANSWER = 0
@@ -20,7 +19,7 @@ NO_ANSWER = 0
 
 @dataclass(frozen=True)
 class Answer:
-    """What a server said, or why it said nothing."""
+    """A server's response, or the error that prevented one."""
 
     status: int
     content: Any
@@ -28,10 +27,10 @@ class Answer:
 
     @property
     def tokens(self) -> list[int] | None:
-        """The generated tokens, or None if the request failed. Of several answers these are the first one's."""
+        """The generated tokens of the first choice, or None if the request failed."""
         if self.status != http.HTTPStatus.OK:
             return None
-        if choices := self.content.get("choices"):  # as OpenAI's servers answer
+        if choices := self.content.get("choices"):  # OpenAI's format
             return choices[0].get("token_ids")
         return self.content.get("output_ids")
 
@@ -46,7 +45,7 @@ def post(url: str, body: Mapping[str, object], timeout: float = ANSWER_S, header
 
 
 def get(url: str, timeout: float = ANSWER_S) -> Answer:
-    """Asks for what is at an address."""
+    """Sends a GET request and waits for its answer."""
     return _ask(urllib.request.Request(url), timeout)
 
 

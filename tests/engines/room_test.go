@@ -22,7 +22,7 @@ type room struct {
 	limit           time.Duration
 }
 
-// newRoom makes a room of some pages on each side, and writes its cache.
+// newRoom creates a room with the given pages, and fills the source pages with its pattern.
 func newRoom(p, d *engineProcess, source, target []uint32) *room {
 	r := &room{number: numbers.Add(1), prefill: p, decode: d, source: source, target: target, limit: 30 * time.Second}
 	r.sent, r.received = p.handle(), d.handle()
@@ -30,11 +30,11 @@ func newRoom(p, d *engineProcess, source, target []uint32) *room {
 	return r
 }
 
-// all returns all pages of an engine, the last first if it is turned.
-func all(e *engineProcess, turned bool) []uint32 {
+// all returns all page numbers of an engine, in ascending or reversed order.
+func all(e *engineProcess, reversed bool) []uint32 {
 	out := make([]uint32, e.pages())
 	for i := range out {
-		if out[i] = uint32(i); turned {
+		if out[i] = uint32(i); reversed {
 			out[i] = e.pages() - 1 - uint32(i)
 		}
 	}
@@ -43,15 +43,14 @@ func all(e *engineProcess, turned bool) []uint32 {
 
 func (r *room) length() uint64 { return uint64(len(r.source)) * pageTokens }
 
-// row returns what a row of the room's cache is: the place names the row among those that rows
-// visits.
+// row returns the expected content of a row. at is the row's index in the order that rows visits.
 func (r *room) row(at int) []byte {
 	var word [8]byte
 	binary.LittleEndian.PutUint64(word[:], r.number<<32|uint64(at)+1)
 	return bytes.Repeat(word[:], rowBytes/8)
 }
 
-// rows visits the rows of some pages: each tensor by itself, in the order of the tokens.
+// rows visits the rows of the pages, tensor by tensor and in token order.
 func (e *engineProcess) rows(pages []uint32, visit func(at int, row []byte)) {
 	at := 0
 	for i := range e.Layout.Engines[0].Shards {
@@ -73,37 +72,37 @@ func table(first uint64, pages []uint32) []kv.PoolTable {
 }
 
 func (r *room) open() {
-	r.prefill.say(engine.Open{Handle: r.sent, Room: r.number, Length: r.length(), Hash: "h", Limit: r.limit})
+	r.prefill.call(engine.Open{Handle: r.sent, Room: r.number, Length: r.length(), Hash: "h", Limit: r.limit})
 }
 
 func (r *room) receive() {
-	r.decode.say(engine.Receive{
+	r.decode.call(engine.Receive{
 		Handle: r.received, Room: r.number, Prefill: engine.Prefill{Instance: r.prefill.Instance, DP: -1},
 		Length: r.length(), Pages: table(0, r.target), Hash: "h", Limit: r.limit,
 	})
 }
 
-// granted waits until decode has given its pages, or until the room has ended without: engines
-// that attach again meanwhile hold up all rooms of the two nodes.
+// granted waits until decode has granted its pages or the room has failed. The room can expire
+// first, because engines that reattach delay all rooms between the two nodes.
 func (r *room) granted() {
 	r.prefill.t.Helper()
-	r.prefill.await("grant", func(k *known) bool { return k.room(r.sent).granted || k.room(r.sent).failed })
+	r.prefill.await("grant", func(k *observed) bool { return k.room(r.sent).granted || k.room(r.sent).failed })
 }
 
-// half says that the first half of the pages is computed, and last the rest.
+// half sends the first half of the pages as a chunk. last sends the rest.
 func (r *room) half() {
 	n := len(r.source) / 2
-	r.prefill.say(engine.Chunk{Handle: r.sent, Tokens: uint64(n) * pageTokens, Pages: table(0, r.source[:n])})
+	r.prefill.call(engine.Chunk{Handle: r.sent, Tokens: uint64(n) * pageTokens, Pages: table(0, r.source[:n])})
 }
 
 func (r *room) last() {
 	n := len(r.source) / 2
-	r.prefill.say(engine.Chunk{
+	r.prefill.call(engine.Chunk{
 		Handle: r.sent, Tokens: r.length(), Pages: table(uint64(n)*pageTokens, r.source[n:]), Last: true, Value: "by value",
 	})
 }
 
-// arrived compares every byte that decode has got.
+// arrived checks every byte that decode has received.
 func (r *room) arrived() {
 	r.decode.t.Helper()
 	wrong := 0
@@ -117,8 +116,8 @@ func (r *room) arrived() {
 	}
 }
 
-// carry plays the room from its beginning to its end, which must be complete.
-func (r *room) carry() {
+// transfer runs the room from start to finish, and checks that it completes with the right bytes.
+func (r *room) transfer() {
 	t := r.decode.t
 	t.Helper()
 	r.open()

@@ -1,4 +1,4 @@
-"""Starts the servers of a test together, and gives those that are too slow a second chance."""
+"""Starts a test's servers in parallel, and retries if they are too slow."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Protocol, TypeVar
 
 from .processes import Process
 
-# A pair starts in 40 to 170 s on 2 cores, by what else runs there.
+# A pair starts in 40 to 170 s on 2 cores, depending on load.
 START_S = 300
 STARTS = 2
 
@@ -25,10 +25,10 @@ AnyServer = TypeVar("AnyServer", bound=Server)
 
 
 def start(launch: Mapping[str, Callable[[], AnyServer]], running: dict[str, AnyServer]) -> None:
-    """Starts the servers that do not run yet, at once, and waits until all are ready.
+    """Starts the missing servers in parallel, and waits until all are ready.
 
-    running has the servers that go on, by name; those that start are added. Servers that are not ready in time are started
-    once more; a server that ends is not.
+    running holds the running servers by name, and new ones are added to it. If a server is not ready in time, all are
+    restarted once. A server that exits fails the test.
     """
     for attempt in range(STARTS):
         for name, one in launch.items():
@@ -37,7 +37,7 @@ def start(launch: Mapping[str, Callable[[], AnyServer]], running: dict[str, AnyS
         until = time.monotonic() + START_S
         while time.monotonic() < until:
             for server in running.values():
-                assert server.process.alive(), f"the {server.process.name} server ended while it started"
+                assert server.process.alive(), f"the {server.process.name} server exited during startup"
                 server.process.note_segments()
             if all(server.ready() for server in running.values()):
                 return
@@ -48,6 +48,6 @@ def start(launch: Mapping[str, Callable[[], AnyServer]], running: dict[str, AnyS
 
 
 def stop(running: dict[str, AnyServer]) -> None:
-    """Ends servers, whatever state they are in."""
+    """Stops servers, whatever state they are in."""
     while running:
         running.popitem()[1].process.stop()

@@ -4,4 +4,4 @@ from pathlib import Path
 
 from ..environment import Needs
 
-NEEDS = Needs("sglang", Path(__file__).parent / "lock.txt", disk_gb=15, cost="some 7 minutes, 3.4 GB of downloads")
+NEEDS = Needs("sglang", Path(__file__).parent / "lock.txt", disk_gb=15, cost="about 7 minutes, 3.4 GB of downloads")

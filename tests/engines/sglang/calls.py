@@ -1,6 +1,6 @@
 """Calls the backend as SGLang's queues do, over two real nodes and without a server.
 
-Everything that the calls meet is SGLang's own: pools, metadata, arguments and the order of the calls.
+The pools, metadata, arguments and call order are SGLang's own.
 """
 
 from __future__ import annotations
@@ -41,14 +41,14 @@ from ..processes import free_ports
 
 PAGE = 16
 LENGTH = 40
-# A node tells the other side within milliseconds. A busy machine needs more, and no limit of SGLang's is as short.
-TOLD_S = 10
+# A notification takes milliseconds. This allows for a busy machine, and is shorter than any of SGLang's time-outs.
+NOTIFIED_S = 10
 
 
 class Server:
-    """What a scheduler has of one server: pool, metadata and manager."""
+    """The parts of a server that its scheduler uses: pool, metadata and manager."""
 
-    requests: Any = None  # SGLang's pool of requests, where it has state
+    requests: Any = None  # SGLang's request pool, for models with state
     draft: Any = None  # the pool of a draft model
 
     def __init__(self, mode: Any, model: Any, path: str, port: int, bootstrap_port: int) -> None:
@@ -100,7 +100,7 @@ class Server:
 
 
 class Calls:
-    """The cases. Each takes a room of its own."""
+    """The test cases. Each uses its own room."""
 
     def __init__(self, prefill: Server, decode: Server) -> None:
         self.prefill = prefill
@@ -108,7 +108,7 @@ class Calls:
         self._page = 0
 
     def pages(self) -> Any:
-        """Returns pages of decode that no other case has."""
+        """Returns decode pages that no other case uses."""
         self._page += 3
         return numpy.array([self._page, self._page - 2, self._page - 1])
 
@@ -119,13 +119,13 @@ class Calls:
         return sender, receiver
 
     def compute(self, sender: Sender, *, last: bool = True) -> None:
-        """Sends what prefill has after its first or its last chunk."""
+        """Sends prefill's first chunk, and also its last one if last is set."""
         for pages, is_last in ((numpy.array([3, 4]), False), (numpy.array([9]), True))[: 2 if last else 1]:
             assert sender.should_send_kv_chunk(len(pages), is_last)
             sender.send(pages, [] if is_last else None, num_kv_tokens=LENGTH % PAGE if is_last else len(pages) * PAGE)
 
     def moves(self, room: int) -> None:
-        """Cache and metadata arrive, and both sides say so."""
+        """Cache and metadata arrive, and both sides report success."""
         sender, receiver = self.both(room)
         self.prefill.pool.k_buffer[1][3 * PAGE : 5 * PAGE] = 5.5
         self.prefill.metadata.output_ids[2, 0] = 4711
@@ -170,7 +170,7 @@ class Calls:
         self.release(receiver)
 
     def decode_gives_up(self, room: int) -> None:
-        """An abort while prefill computes fails both sides. Decode's pages are its own when the node says so."""
+        """An abort while prefill computes fails both sides. Decode gets its pages back when the room is quiet."""
         sender, receiver = self.both(room)
         receiver.send_metadata(self.pages(), 1, [])
         until(sender, KVPoll.WaitingForInput)
@@ -181,7 +181,7 @@ class Calls:
         self.release(receiver)
 
     def given_up_late(self, room: int) -> None:
-        """After the last chunk prefill's pages are the room's until the node is done with them, whoever gives up."""
+        """After the last chunk, the room holds prefill's pages until the node releases them, even if both sides abort."""
         sender, receiver = self.both(room)
         receiver.send_metadata(self.pages(), 1, [])
         until(sender, KVPoll.WaitingForInput)
@@ -191,7 +191,7 @@ class Calls:
         receiver.abort()
         wait(lambda: sender.poll() in (KVPoll.Success, KVPoll.Failed), "prefill's side does not end")
         assert not sender.holds_pages
-        assert receiver.poll() == KVPoll.Failed, "the client has left: nobody wants the answer"
+        assert receiver.poll() == KVPoll.Failed, "an aborted request must fail at decode"
         self.release(receiver)
 
     def decode_never_asks(self, room: int) -> None:
@@ -232,14 +232,14 @@ class Calls:
         self.release(receiver)
 
     def used_room(self, room: int) -> None:
-        """A second request with the same room is refused by name."""
+        """A second request with the same room number fails."""
         self.moves(room)
         again = self.prefill.side(Sender, self.prefill.request(room))
         until(again, KVPoll.Failed)
         print(why(again), file=sys.stderr)
 
     def bad_room(self, room: int) -> None:
-        """A room that a client made up fails its request, and nothing else."""
+        """An invalid room number fails only its own request."""
         for number in (0, -1, 2**70):
             sender = self.prefill.side(Sender, self.prefill.request(number))
             assert sender.poll() == KVPoll.Failed, number
@@ -256,7 +256,7 @@ class Calls:
             raise AssertionError("attached")
 
     def node_dies(self, room: int) -> None:
-        """Requests fail with that cause, pages become free, and the next request works: the server starts its node again."""
+        """Open requests fail and their pages are released. The server restarts its node, and the next request succeeds."""
         sender, receiver = self.both(room)
         receiver.send_metadata(self.pages(), 1, [])
         until(sender, KVPoll.WaitingForInput)
@@ -274,7 +274,7 @@ class Calls:
         self.moves(secrets.randbits(63) | 1)
 
     def release(self, receiver: Receiver) -> None:
-        """Does what SGLang does with a failed request's pages."""
+        """Releases a failed request's pages as SGLang does."""
         wait(lambda: self.decode.manager.is_abort_release_safe(receiver.number, 0), "the pages are not free")
         self.decode.manager.clear_deferred_abort_state(receiver.number)
         receiver.clear()
@@ -285,7 +285,7 @@ def until(side: Any, state: int) -> None:
 
 
 def wait(condition: Callable[[], bool], otherwise: str) -> None:
-    end = time.monotonic() + TOLD_S
+    end = time.monotonic() + NOTIFIED_S
     while not condition():
         assert time.monotonic() < end, otherwise
         time.sleep(0.001)
@@ -301,7 +301,7 @@ def why(side: Any) -> str:
 
 
 def both_servers(path: str) -> tuple[Server, Server]:
-    """Starts what a prefill and a decode server have, each with a node of its own. path is the model's."""
+    """Creates a prefill and a decode Server, each with its own node. path is the model's folder."""
     activate()
     arguments = prepare_server_args(["--model-path", path, "--device", "cpu", "--attention-backend", "torch_native"])
     publish(arguments, role="scheduler", ranks=SpawnRanks(world_rank=0))
@@ -327,12 +327,12 @@ def main(path: str, names: Sequence[str]) -> None:
         print(case.__name__, file=sys.stderr, flush=True)
         try:
             case(secrets.randbits(63) | 1)
-        except Exception as error:  # The others run as well.
+        except Exception as error:  # Keep running the other cases.
             traceback.print_exc()
             failed.append(f"{case.__name__}: {error}")
     if failed:
         sys.exit("\n".join(failed))
-    print(f"{len(cases)} ways in which a request goes")
+    print(f"{len(cases)} request scenarios")
 
 
 if __name__ == "__main__":

@@ -14,7 +14,7 @@ from .servers import STAGED, Deployment
 
 @dataclass(frozen=True)
 class Check:
-    """A test: it returns a few words about what it saw, or raises."""
+    """A test, which returns a short summary or raises."""
 
     name: str
     run: Callable[[Lab], str]
@@ -22,24 +22,24 @@ class Check:
 
 
 def pools(lab: Lab) -> str:
-    """Each of SGLang's pools arrives byte by byte, without a server."""
+    """Every byte of each SGLang pool class arrives. No server runs."""
     return lab.program("engines.sglang.pools")
 
 
 def calls(lab: Lab, staged: bool = False) -> str:
-    """Requests that go well, that either side refuses or gives up, and that lose a node, without a server."""
+    """Runs requests that succeed, are refused, are aborted or lose a node. No server runs."""
     settings = {"KVFERRY_STAGING": str(int(staged))}
-    words = lab.program("engines.sglang.calls", str(lab.model(FOUR_LAYERS)), **settings)
-    return f"{words}; {lab.program('engines.sglang.statecalls', **settings)}"
+    summary = lab.program("engines.sglang.calls", str(lab.model(FOUR_LAYERS)), **settings)
+    return f"{summary}; {lab.program('engines.sglang.statecalls', **settings)}"
 
 
 def latency(lab: Lab) -> str:
-    """Says how long decode waits after prefill's last chunk, without a server."""
+    """Measures how long decode waits after prefill's last chunk. No server runs."""
     return lab.program("engines.sglang.latency", str(lab.model(FOUR_LAYERS)))
 
 
 def pair(lab: Lab, staged: bool = False) -> str:
-    """Prompts around page borders, prefilled in chunks, get the tokens of transformers."""
+    """Prompts that end near page boundaries and are prefilled in chunks get the oracle's tokens."""
     model = lab.model(FOUR_LAYERS)
     servers = lab.pair(Deployment(model, environment=STAGED if staged else {}))
     asked = prompts(seed=1)
@@ -48,17 +48,17 @@ def pair(lab: Lab, staged: bool = False) -> str:
     assert not errors, "\n".join(errors)
     for role, server, first in zip(("prefill", "decode"), (servers.prefill, servers.decode), answers[0], strict=True):
         log = server.process.log.read_text()
-        assert staged == ("staging pool" in log), "the path is another one"
+        assert staged == ("staging pool" in log), "the server's use of staging does not match KVFERRY_STAGING"
         assert first.content["meta_info"]["id"] in request_ids(log, role), f"the {role} node did not log the ID of {first}"
     return f"{len(asked)} of {len(asked)} answers are right"
 
 
 def staging(lab: Lab) -> str:
-    """The same calls, prompts and requests that are left, with the cache copied as from and to a GPU."""
+    """Repeats the tests calls, pair and leaving with a staged cache, as on a GPU."""
     return f"{calls(lab, staged=True)}; {pair(lab, staged=True)}; {traffic.leaving(lab, staged=True)}"
 
 
-# Next to each other are those that share a server, which then goes on.
+# Tests that share a server are adjacent, so that it keeps running.
 CHECKS = (
     Check("pools", pools),
     Check("calls", calls, quick=True),

@@ -1,4 +1,4 @@
-"""Deployments whose two sides differ: in ranks, stages, page sizes and prefix caches, or so that they cannot work together."""
+"""Tests deployments whose sides differ in ranks, stages, page sizes or prefix caches, and deployments that do not fit."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from ..models import FIFTEEN_LAYERS, FOUR_LAYERS, THREE_LAYERS, prompts
 from .lab import Lab
 from .servers import Deployment, Pair, Role
 
-# Decode has no prefix cache unless its user wants one.
+# Decode's prefix cache is off by default.
 CACHING = "--disaggregation-decode-enable-radix-cache"
-# Nodes exchange what they are within a second of their start.
-TOLD_S = 30
-# What is said of a decode server with 3 of 4 layers and another type.
+# Nodes exchange their engines' descriptions within a second of starting.
+NOTIFIED_S = 30
+# The reasons expected for a decode server with 3 of 4 layers and a different dtype.
 DIFFERENCES = ("prefill caches f32, decode bf16", "decode holds layers 0-2", "all 4 layers")
 
 
@@ -44,25 +44,25 @@ def one_to_two(lab: Lab) -> str:
 
 
 def with_ranks(lab: Lab, prefill: int, decode: int) -> str:
-    """Asks servers with so many tensor-parallel ranks."""
+    """Checks the answers of servers with the given tensor-parallel sizes."""
     model = lab.model(FOUR_LAYERS)
     servers = lab.pair(Deployment(model, Role(prefill), Role(decode, options=(CACHING,))))
     return ask_all(lab, servers, model) + ", " + ask_again(lab, servers, model)
 
 
 def ask_all(lab: Lab, servers: Pair, model: Path) -> str:
-    """Asks prompts around page borders."""
+    """Checks prompts that end near page boundaries."""
     return right(lab, servers, model, prompts(seed=1))
 
 
 def ask_again(lab: Lab, servers: Pair, model: Path) -> str:
-    """Asks prompts whose beginnings, or all of which, decode has in its cache."""
+    """Checks prompts that decode has partly or fully cached."""
     first, other = prompts(seed=4, lengths=(256, 150))
     right(lab, servers, model, [first])
-    # In tokens: one page of decode's, within a page and within a chunk of prefill's, and all.
+    # The cached prefix is one decode page, ends inside a prefill page and chunk, or is the whole prompt.
     found = []
     for prefix, prompt in ((16, first[:16] + other), (200, first[:200] + other), (256, first), (64, first[:64])):
-        # Without prefill's own cache the answer says how much of the prompt decode had.
+        # With prefill's cache empty, cached_tokens counts only what decode had.
         servers.prefill.forget()
         answer = servers.ask(prompt)[1]
         errors = wrong(lab.oracle(model), [prompt], [answer])
@@ -72,21 +72,21 @@ def ask_again(lab: Lab, servers: Pair, model: Path) -> str:
 
 
 def right(lab: Lab, servers: Pair, model: Path, asked: Sequence[list[int]]) -> str:
-    """Asks prompts, and raises if an answer is not the oracle's."""
+    """Sends prompts, and raises if an answer differs from the oracle's."""
     errors = wrong(lab.oracle(model), asked, [servers.ask(prompt)[1] for prompt in asked])
     assert not errors, "\n".join(errors)
     return f"{len(asked)} of {len(asked)} answers are right"
 
 
 def mismatch(lab: Lab) -> str:
-    """Servers whose caches differ say so before the first request, and in each answer."""
+    """Servers whose caches differ log the reasons before the first request, and repeat them in each answer."""
     model = lab.model(FOUR_LAYERS)
     decode = Role(options=("--served-model-name", model.name, "--dtype", "bfloat16"))
     servers = lab.pair(Deployment(model, decode=decode, decode_model=lab.model(THREE_LAYERS)))
-    until = time.monotonic() + TOLD_S
+    until = time.monotonic() + NOTIFIED_S
     for server in (servers.prefill, servers.decode):
         while not any(all(part in line for part in DIFFERENCES) for line in server.process.log.read_text().splitlines()):
-            assert time.monotonic() < until, f"the {server.process.name} server does not say that the other one does not fit"
+            assert time.monotonic() < until, f"the {server.process.name} server did not log the mismatch"
             time.sleep(0.1)
     answers = [answer for prompt in prompts(seed=1, lengths=(5, 200)) for answer in servers.ask(prompt)]
     for answer in answers:

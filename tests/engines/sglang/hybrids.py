@@ -1,4 +1,4 @@
-"""Small models with state: configurations of SGLang's own classes, and how their layers divide a convolution."""
+"""Small models with state: their SGLang configurations, and how ranks split their convolutions."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ class Hybrid:
     """A model with state."""
 
     config: Any
-    channels: Sequence[int]  # of the parts of its convolution
-    copied: Sequence[int] = ()  # parts that each rank has whole
+    channels: Sequence[int]  # channel count of each part of the convolution
+    copied: Sequence[int] = ()  # parts that are replicated on every rank
     inputs_first: bool = False  # a slot is indexed by input and channel, not by channel and input
 
 
@@ -71,5 +71,5 @@ MODELS = {
     "kimi": Hybrid(kimi(), [64, 64, 64], inputs_first=True),
     "lfm": Hybrid(lfm(), [64]),
 }
-# Models of which SGLang does not say how ranks divide the convolution.
+# Models for which SGLang does not declare how ranks split the convolution.
 UNKNOWN = {"jet": Hybrid(jet(), []), "zaya": Hybrid(ZayaConfig(num_hidden_layers=2, hidden_size=64, head_dim=16), [])}

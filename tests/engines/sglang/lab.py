@@ -1,4 +1,4 @@
-"""What the tests share: the servers of the current deployment."""
+"""Manages the SGLang servers that the tests share."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Lab(Workplace):
         self._deployments = 0
 
     def environment(self) -> dict[str, str]:
-        """Returns the variables for programs of this lab."""
+        """Returns the environment variables for subprocesses."""
         return cpu_environment(self.site, self.folder)
 
     def pair(self, deployment: Deployment) -> Pair:
@@ -40,18 +40,18 @@ class Lab(Workplace):
 
     def run(self, test: Callable[[Lab], str]) -> str:
         """Runs a test, which fails too if it leaves a dead server behind."""
-        words = test(self)
+        summary = test(self)
         if self._pair is not None:
             self._pair.check_alive()
-        return words
+        return summary
 
     def stop(self) -> None:
-        """Ends the servers."""
+        """Stops the servers."""
         self._pair = self._deployment = None
         stop(self._running)
 
     def abandon(self) -> str:
-        """Ends the servers of a failed test, whatever state they are in, and returns the end of their logs."""
+        """Stops the servers of a failed test, whatever state they are in, and returns the end of their logs."""
         processes = [server.process for server in self._running.values()]
         logs = "\n".join(f"--- {process.log}\n{process.tail()}" for process in processes)
         self.stop()

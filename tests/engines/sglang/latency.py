@@ -16,9 +16,9 @@ from sglang.srt.disaggregation.base.conn import KVPoll
 from .calls import LENGTH, PAGE, Calls, both_servers, until
 
 ROOMS = 300
-# The first ones make connections, and import what is needed once.
+# The first rooms pay for connection setup and imports.
 WARM_UP = 20
-# Both sides are in this process. One that polled without a pause would keep the thread that hears the node from running.
+# Both sides run in this process. Polling without a pause would starve the thread that reads from the node.
 PAUSE_S = 50e-6
 
 
@@ -29,7 +29,7 @@ def measure(calls: Calls) -> float:
     until(sender, KVPoll.WaitingForInput)
     sender.init(3, 2)
     calls.compute(sender, last=False)
-    time.sleep(0.005)  # the chunk before it has arrived
+    time.sleep(0.005)  # let the first chunk arrive
     sender.should_send_kv_chunk(1, True)
     began = time.perf_counter()
     sender.send(numpy.array([9]), [], num_kv_tokens=LENGTH % PAGE)

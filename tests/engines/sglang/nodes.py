@@ -1,4 +1,4 @@
-"""Nodes that die, and nodes that do not copy, under servers that go on."""
+"""Tests running servers whose nodes die or copy nothing."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from ..requests import Answer
 from .lab import Lab
 from .servers import Deployment, Pair, Server
 
-# A node is back within a second. Its peers first have to notice that the one before it has died.
+# A node restarts within a second, but its peers must first detect that the previous process died.
 BACK_S = 60
-# As many requests at once as the servers run.
+# Number of concurrent requests.
 CLIENTS = 4
-# Every cause ends with its kind, and often with who saw it.
+# Every cause ends with its kind, and often with the place where it was detected.
 CAUSE = re.compile(r"\[[a-z-]+(, seen by [^]]+)?\]")
 
 
 def control(lab: Lab) -> str:
-    """No answer is right when the nodes copy nothing: so the right ones of other tests come from the cache that moved."""
+    """Every answer is wrong if the nodes copy nothing. This proves that the other tests depend on the transferred cache."""
     model = lab.model(FOUR_LAYERS)
     servers = lab.pair(Deployment(model))
     faulty = build_without_copying(ROOT, lab.scratch())
@@ -34,9 +34,9 @@ def control(lab: Lab) -> str:
         answers = [servers.ask(prompt)[1] for prompt in asked]
     restart_nodes(servers)
     for answer in answers:
-        assert answer.status == HTTPStatus.OK, f"the node did not say that the room is complete: {answer}"
+        assert answer.status == HTTPStatus.OK, f"the node did not complete the room: {answer}"
     right = len(asked) - len(wrong(lab.oracle(model), asked, answers))
-    assert right == 0, f"{right} of {len(asked)} answers are right, and nothing was copied"
+    assert right == 0, f"{right} of {len(asked)} answers are right although nothing was copied"
     errors = wrong(lab.oracle(model), asked, [servers.ask(prompt)[1] for prompt in asked])
     assert not errors, "\n".join(errors)
     return f"0 of {len(asked)} answers are right without copies, {len(asked)} with them"
@@ -69,7 +69,7 @@ def killed(lab: Lab) -> str:
 
 
 class Load:
-    """Clients that ask one prompt after another."""
+    """Clients that each send one prompt after another."""
 
     def __init__(self, servers: Pair, asked: Sequence[list[int]]) -> None:
         self._servers = servers
@@ -86,11 +86,11 @@ class Load:
             at += 1
             prefill, decode = self._servers.ask(prompt)
             self._answers.append((prompt, decode))
-            if prefill.status != HTTPStatus.OK:  # What it generates is one token, which decode has too.
+            if prefill.status != HTTPStatus.OK:  # Only prefill's failures matter: its single token is also in decode's answer.
                 self._answers.append((prompt, prefill))
 
     def wait_for_answers(self) -> None:
-        """Waits until the clients have got as many answers again as there are clients."""
+        """Waits for CLIENTS more successful answers."""
         seen = self.succeeded()
         until = time.monotonic() + BACK_S
         while self.succeeded() < seen + CLIENTS:
@@ -101,7 +101,7 @@ class Load:
         return sum(answer.status == HTTPStatus.OK for _, answer in list(self._answers))
 
     def stop(self) -> list[tuple[list[int], Answer]]:
-        """Returns every prompt with its answer, when all are there."""
+        """Stops the clients, waits for open requests, and returns every prompt with its answer."""
         self._over.set()
         for client in self._clients:
             client.join()

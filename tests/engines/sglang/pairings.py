@@ -1,6 +1,6 @@
-"""Shows which tensors SGLang's own backends pair where prefill has two stages: a program that needs no server.
+"""Prints which tensors SGLang's own backends pair when prefill has two pipeline stages. No server runs.
 
-The functions are SGLang's. What they get in place of tensors are names.
+It calls SGLang's functions with names in place of tensors.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ class Anything(ModuleType):
 
 
 def without_library() -> None:
-    """Has SGLang import its Mori backend where the library is not installed."""
+    """Stubs the Mori library, so that SGLang can import its Mori backend."""
     root, cpp, io = (Anything(name) for name in ("mori", "mori.cpp", "mori.io"))
     io.__dict__["StatusCode"] = SimpleNamespace(SUCCESS=0, IN_PROGRESS=1)
     root.__dict__.update(cpp=cpp, io=io)
@@ -60,7 +60,7 @@ def without_library() -> None:
 
 
 def describe(pair: Callable[[list[str], list[str], int], tuple[Any, ...]]) -> str:
-    """Returns what a backend sends to another tensor than the one it belongs to."""
+    """Describes the tensors that a backend sends to the wrong destination."""
     strays = []
     for stage in STAGES:
         try:

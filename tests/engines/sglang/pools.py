@@ -1,6 +1,6 @@
 """Moves the cache of SGLang's own pool classes, filled with patterns, and compares every byte.
 
-A program of its own: the nodes that it starts write their logs where it does.
+It runs as a separate program, so that the logs of its nodes are captured with its output.
 """
 
 from __future__ import annotations
@@ -36,10 +36,10 @@ from . import states
 
 LENGTH = 150
 WINDOW = 40
-# Page 0 is SGLang's own. The order is not that of the tokens, and differs between the sides.
+# SGLang reserves page 0. The pages are shuffled, differently on each side.
 SOURCE = [9, 3, 4, 5, 1, 2, 12, 11, 10, 7]
 TARGET = [2, 1, 8, 9, 10, 3, 13, 6, 5, 4]
-# Pages of windows are numbered by themselves: the last four of the prompt.
+# Window pages have their own numbering. These are the last four pages of the prompt.
 WINDOW_SOURCE = [1, 3, 2, 7]
 WINDOW_TARGET = [4, 1, 3, 6]
 WINDOW_FIRST = 96
@@ -59,7 +59,7 @@ FP8 = {"dtype": torch.float8_e4m3fn}
 
 
 def indexed(layers: int = 4, **more: Any) -> Any:
-    """Returns a pool with an indexer. Its pages have 64 tokens, and the third layer uses what the second has found."""
+    """Returns a pool with an indexer. Its pages have 64 tokens, and the third layer reuses the second's top-k selection."""
     skips = [layer == 2 for layer in range(layers)]
     with get_parallel().override(attn_dcp_size=1):
         return Indexed(
@@ -75,7 +75,7 @@ def with_draft(pool: Any, draft: Any) -> layout.Pools:
     return layout.Pools(pool, [], draft=draft, draft_config=SimpleNamespace(get_total_num_kv_heads=lambda: 4))
 
 
-# Their rows are not evenly spaced.
+# Pools that must be staged, because their rows are not evenly spaced.
 STAGED_ONLY = {"interleaved-scales"}
 LATENT_WINDOWS = {"enable_memory_saver": False, "page_size": 16, "device": "cpu", **RANKS}
 POOLS = {
@@ -105,7 +105,7 @@ POOLS = {
 
 
 def described(pools: layout.Pools) -> Any:
-    """Describes a server's pools as our backend does it."""
+    """Describes a server's pools as KVFerry's backend does."""
     heads = {"get_total_num_kv_heads": lambda: 4, "get_swa_num_kv_heads": lambda tensor_parallel: 4}
     model_type = SimpleNamespace(architectures=["DeepseekV32ForCausalLM"], index_topk=2048, index_topk_pattern="FFSF")
     config = SimpleNamespace(num_hidden_layers=4, hf_config=model_type, **LAYERS, **heads)
@@ -187,13 +187,13 @@ def compare(name: str, source: torch.Tensor, target: torch.Tensor, window: bool,
     assert torch.equal(source[there], target[here]), f"{name}: a row differs"
     rest = torch.ones(len(target), dtype=torch.bool)
     rest[here] = False
-    if window:  # It begins inside of a page, and may be sent from the beginning of the page on.
+    if window:  # The window starts inside a page, and that whole page may be sent.
         rest[WINDOW_TARGET[0] * page : (WINDOW_TARGET[0] + 1) * page] = False
-    assert not target[rest].any(), f"{name}: a row of no token was written"
+    assert not target[rest].any(), f"{name}: a row outside the prompt was written"
     return len(tokens) * source[0].nbytes
 
 
-# What a node cannot be told of, and what the server's start says.
+# Unsupported caches, keyed by the expected startup error.
 REFUSED = {
     "KVFerry has to stage k.scale of this cache": POOLS["interleaved-scales"],
     "its indexer has one key for 2 tokens": lambda: layout.Pools(indexed(kv_cache_dim=576, page_size=128, index_kpool=2), ["dsa"]),
@@ -219,11 +219,11 @@ def check_refused(socket: str) -> None:
     except UnsupportedError as error:
         assert "--disaggregation-decode-enable-radix-cache" in str(error), error
     else:
-        raise AssertionError("decode keeps prefixes that have gaps")
+        raise AssertionError("a decode prefix cache was accepted with sliding windows")
 
 
 class Driver:
-    """Stands for the driver of a GPU."""
+    """A fake GPU driver."""
 
     pci = ""
 
@@ -237,7 +237,7 @@ def check_exported() -> None:
         tensors = direct([part for part in described(layout.Pools(pool, []))[0] if part.arrays], Driver())
         found = {layer.region.address + layer.offset for tensor in tensors for layer in tensor.layers}
         assert all(isinstance(layer.region, Exported) for tensor in tensors for layer in tensor.layers)
-        assert found == {buffer.data_ptr() for buffer in buffers(pool)}, f"{type(pool).__name__}: other addresses"
+        assert found == {buffer.data_ptr() for buffer in buffers(pool)}, f"{type(pool).__name__}: wrong addresses"
 
 
 if __name__ == "__main__":
@@ -245,6 +245,6 @@ if __name__ == "__main__":
     check_refused(sockets[0])
     check_exported()
     moved = [move(name, *sockets, staged) for staged in (False, True) for name in POOLS if staged or name not in STAGED_ONLY]
-    print(f"{len(POOLS)} kinds of pools, shared and staged, {sum(moved)} bytes compared; {len(REFUSED)} are refused by name")
+    print(f"{len(POOLS)} kinds of pools, shared and staged, {sum(moved)} bytes compared; {len(REFUSED)} are refused with a reason")
     compared = sum(states.check(sockets, staged) for staged in (False, True))
     print(f"state of {len(states.MODELS)} models between {len(states.SIZES)} pairs of sizes, shared and staged, {compared} bytes compared")

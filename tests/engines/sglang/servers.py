@@ -21,16 +21,16 @@ from ..models import ANSWER_TOKENS
 from ..processes import Process, free_ports
 from ..requests import Answer, get, get_status, post
 
-# SGLang looks every 4 s whether a client has left. Requests that have failed are over when the node has done with their pages.
+# SGLang checks for disconnected clients every 4 s. A failed request ends when the node has released its pages.
 IDLE_S = 30
-# As the oracle answers.
+# The oracle's sampling parameters.
 GREEDY: dict[str, object] = {"temperature": 0, "max_new_tokens": ANSWER_TOKENS, "ignore_eos": True}
 STAND_IN = Path(__file__).parent / "standin"
 
 
 @dataclass(frozen=True)
 class Role:
-    """One server: what is different from the common settings."""
+    """The settings that are specific to one server."""
 
     tensor_parallel: int = 1
     stages: int = 1
@@ -40,7 +40,7 @@ class Role:
 
 @dataclass(frozen=True)
 class Deployment:
-    """A prefill server and a decode server. The models may differ, to see them refused."""
+    """A prefill server and a decode server. The models may differ, to test a mismatch."""
 
     model: Path
     prefill: Role = Role()
@@ -49,14 +49,14 @@ class Deployment:
     environment: Mapping[str, str] = field(default_factory=dict, hash=False)
 
     def servers(self) -> dict[str, tuple[Role, Path, Mapping[str, str]]]:
-        """Returns what each server is started with. One that the next deployment has too goes on."""
+        """Returns each server's settings. A server keeps running if the next deployment has the same settings for it."""
         return {
             "prefill": (self.prefill, self.model, self.environment),
             "decode": (self.decode, self.decode_model or self.model, self.environment),
         }
 
 
-# A cache in ordinary memory goes the way of one on a GPU.
+# Stages a cache in host memory as if it were on a GPU.
 STAGED = {"KVFERRY_STAGING": "1"}
 
 
@@ -80,11 +80,11 @@ class Server:
         raise AssertionError(f"the {self.process.name} server has no node")
 
     def used_tokens(self) -> int:
-        """Returns for how many tokens the server has pages in use, those of its prefix cache not counted."""
+        """Returns the number of tokens whose pages are in use, excluding the prefix cache."""
         return sum(rank["num_used_tokens"] for rank in get(f"{self.url}/v1/loads").content["loads"])
 
     def forget(self) -> None:
-        """Has the server empty its prefix cache, as soon as no request is open."""
+        """Flushes the server's prefix cache as soon as no request is open."""
         until = time.monotonic() + IDLE_S
         while get_status(f"{self.url}/flush_cache") != HTTPStatus.OK:
             assert time.monotonic() < until, f"the {self.process.name} server still has requests after {IDLE_S} s"
@@ -104,7 +104,7 @@ class Pair:
         self.decode = decode
 
     def body(self, prompt: Sequence[int]) -> dict[str, object]:
-        """Returns the request that a router sends to both servers: they meet in its room."""
+        """Returns the request that a router sends to both servers, with a new room number."""
         return {
             "input_ids": list(prompt),
             "sampling_params": GREEDY,
@@ -128,9 +128,9 @@ class Pair:
 
 
 def start(deployment: Deployment, environment: Mapping[str, str], logs: Path, running: dict[str, Server]) -> Pair:
-    """Starts the servers that do not run yet, at once, and waits for them.
+    """Starts the missing servers in parallel, and waits until they are ready.
 
-    environment is from `cpu_environment`, and running as in `servers.start`.
+    environment comes from `cpu_environment`. For running, see `servers.start`.
     """
     servers.start({name: functools.partial(_launch, deployment, name, environment, logs) for name in deployment.servers()}, running)
     return Pair(running["prefill"], running["decode"])
@@ -160,8 +160,8 @@ def _launch(deployment: Deployment, name: str, common: Mapping[str, str], logs: 
 def cpu_environment(site: Path, temporary: Path) -> dict[str, str]:
     """Returns the variables with which SGLang loads on a CPU.
 
-    site has the installed package kvferry. Nodes of servers with the same folder for temporary files find
-    each other: with one of their own, tests that run side by side do not meet.
+    site contains the installed kvferry package. Nodes that share a temporary folder find each other,
+    so concurrent test runs each need their own.
     """
     return os.environ | {
         "PYTHONPATH": f"{site}:{STAND_IN}",
@@ -175,15 +175,15 @@ def cpu_environment(site: Path, temporary: Path) -> dict[str, str]:
 def _environment(role: Role) -> dict[str, str]:
     ranks = role.tensor_parallel * role.stages
     environment = {
-        # The model is in a folder: nothing has to be asked.
+        # The model is local.
         "HF_HUB_OFFLINE": "1",
-        # The first cached prefix of a request makes a CUDA event otherwise, and the server dies of it.
+        # Otherwise the first cached prefix creates a CUDA event, which crashes the server.
         "SGLANG_DISAGG_PREFILL_EARLY_SEND_CACHED_PREFIX": "0",
     }
     if ranks > 1:
         # Without a list SGLang wants a NUMA node for each rank.
         cores = os.cpu_count() or 1
         environment["SGLANG_CPU_OMP_THREADS_BIND"] = "|".join(str(rank % cores) for rank in range(ranks))
-        # NCCL is there, and would look for a GPU.
+        # NCCL is installed, and would look for a GPU.
         environment["SGLANG_NCCL_SO_PATH"] = "/nonexistent/libnccl.so"
     return environment

@@ -1,6 +1,6 @@
 """Calls the backend as SGLang's queues do for a model with state, over two real nodes and without a server.
 
-The pools are made as a server makes them, so that our hooks have to put them into shared memory.
+The pools are created as in a server, so KVFerry's hooks must place them in shared memory.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class StateServer(Server):
 
 
 def moves(prefill: StateServer, decode: StateServer, prefix: int) -> None:
-    """Moves a request. Decode has the tokens before the prefix, and always needs the state."""
+    """Moves a request. Decode already has the first `prefix` tokens, but always needs the state."""
     room = secrets.randbits(63) | 1
     for server in (prefill, decode):
         for tensor in (*server.requests.mamba_pool.mamba_cache.conv, server.requests.mamba_pool.mamba_cache.temporal):

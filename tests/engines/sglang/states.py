@@ -1,6 +1,6 @@
-"""Moves the state of linear attention and convolutions between SGLang's own pools, also between unlike numbers of ranks.
+"""Moves the state of linear attention and convolutions between SGLang's own pools, also between different numbers of ranks.
 
-What each rank must have is cut here from tensors of the whole model, as SGLang's layers divide their weights.
+Each rank's expected data is sliced from whole-model tensors, the way SGLang's layers split their weights.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ Rows = dict[str, torch.Tensor]
 
 
 class Whole:
-    """What the whole model has of one request."""
+    """One request's cache for the whole, unsharded model."""
 
     def __init__(self, model: Hybrid) -> None:
         with get_parallel().override(**widths(1)):
@@ -51,7 +51,7 @@ class Whole:
         self.matrices = {layer: torch.randn(parameters.shape.temporal, dtype=parameters.dtype.temporal) for layer in self.state_layers}
 
     def of(self, layer: int, rank: int, ranks: int) -> tuple[torch.Tensor, torch.Tensor]:
-        """Returns what a rank has of the state of a layer: inputs of the convolution, and matrices."""
+        """Returns a rank's share of a layer's state: the convolution inputs and the matrices."""
         parts = [part if number in self.model.copied else part.chunk(ranks)[rank] for number, part in enumerate(self.inputs[layer])]
         inputs, matrices = torch.cat(parts), self.matrices[layer]
         return inputs.T if self.model.inputs_first else inputs, matrices.chunk(ranks)[rank] if matrices.numel() else matrices
@@ -97,17 +97,17 @@ class Server:
             self.engine = StagedEngine(self.engine, staging)
 
     def pages_from(self, token: int) -> list[Pages]:
-        """Returns the pages of the request that begin with a token or after it, if the rank has any."""
+        """Returns the request's pages that start at or after a token, if the rank has any."""
         pages = PAGES[self.role][-(-token // PAGE) :]
         return [Pages(pages, token)] if pages and self.pool.full_kv_pool.layer_num else []
 
     def tensors(self) -> list[torch.Tensor]:
-        """Returns all tensors that the rank caches in."""
+        """Returns all cache tensors of the rank."""
         pool, cache = self.pool.full_kv_pool, self.mamba.mamba_cache
         return [*pool.k_buffer, *pool.v_buffer, *cache.conv, cache.temporal]
 
     def rows(self, whole: Whole, first: int = 0) -> list[tuple[torch.Tensor, torch.Tensor]]:
-        """Returns the places of the request in the tensors from a token on, each with what belongs there."""
+        """Returns views of the request's state and of its rows from token `first` on, each with its expected content."""
         tokens = torch.arange(first, LENGTH)
         places = torch.tensor(PAGES[self.role])[tokens // PAGE] * PAGE + tokens % PAGE
         tp, ranks, slot = self.rank.tp, self.size.tp, SLOTS[self.role]
@@ -122,7 +122,7 @@ class Server:
 
 
 def widths(ranks: int) -> dict[str, int]:
-    """Returns what SGLang's configurations read of the parallel sizes."""
+    """Returns the parallel sizes that SGLang's configurations read."""
     return {"tp_size": ranks, "attn_tp_size": ranks, "attn_dp_size": 1, "attn_cp_size": 1, "enable_cp_tp_group_sharing": False}
 
 
@@ -134,7 +134,7 @@ def servers(name: str, model: Hybrid, role: Literal["prefill", "decode"], socket
 def move(name: str, model: Hybrid, sockets: list[str], sizes: tuple[Size, Size], staged: bool, prefix: int = 0) -> int:
     """Moves a request between two servers, and checks every byte. Returns how many bytes belong to it.
 
-    prefix: tokens that decode has already, without the state behind them.
+    prefix: the number of tokens that decode already has. It does not have their state.
     """
     name = f"{name}-{'-'.join(f'{size.pp}x{size.tp}' for size in sizes)}-{staged}-{prefix}"
     whole = Whole(model)
@@ -153,7 +153,7 @@ def move(name: str, model: Hybrid, sockets: list[str], sizes: tuple[Size, Size],
             assert torch.equal(place, rows), f"{name}, rank {server.rank}: bytes differ"
             compared += rows.nbytes
             place.zero_()
-        assert not any(tensor.any() for tensor in server.tensors()), f"{name}, rank {server.rank}: bytes of no request were written"
+        assert not any(tensor.any() for tensor in server.tensors()), f"{name}, rank {server.rank}: bytes outside the request were written"
     for server in prefill + decode:
         server.engine.close()
     return compared
@@ -174,7 +174,7 @@ def transfer(name: str, prefill: list[Server], decode: list[Server], prefix: int
 
 
 def move_alike(name: str, model: Hybrid, sockets: list[str], staged: bool) -> int:
-    """Moves a request between as many ranks, each of which gets the state of its like. Returns how many bytes are compared."""
+    """Moves a request between servers of equal size, rank to corresponding rank. Returns how many bytes are compared."""
     prefill, decode = (
         servers(f"{name}-{staged}", model, role, socket, Size(tp=2), staged)
         for role, socket in zip(("prefill", "decode"), sockets, strict=True)
@@ -202,12 +202,12 @@ def refused(name: str, model: Hybrid, sockets: list[str]) -> str:
     )
     until = time.monotonic() + WAIT_S
     while not decode[0].engine.pairs:
-        assert time.monotonic() < until, "the servers do not meet"
+        assert time.monotonic() < until, "the servers did not find each other"
         time.sleep(0.01)
     (pair,) = decode[0].engine.pairs.values()
     for server in prefill + decode:
         server.engine.close()
-    assert not pair.ready, "servers work together that divide a state in unknown ways"
+    assert not pair.ready, "the servers paired although the split of their state is unknown"
     return "; ".join(reason.text for reason in pair.reasons)
 
 
@@ -215,7 +215,7 @@ def check(sockets: list[str], staged: bool) -> int:
     """Moves the state of all models, in all directions. Returns how many bytes are compared."""
     compared = sum(move(name, model, sockets, sizes, staged) for name, model in MODELS.items() for sizes in SIZES)
     compared += sum(move("qwen", MODELS["qwen"], sockets, SIZES[0], staged, prefix) for prefix in (2 * PAGE, LENGTH))
-    # The second stage has keys and values alone, and the others have state alone.
+    # The second stage has only keys and values, and the others have only state.
     compared += move("lfm", MODELS["lfm"], sockets, (Size(pp=3), Size()), staged)
     for name, model in UNKNOWN.items():
         compared += move_alike(name, model, sockets, staged)

@@ -1,4 +1,4 @@
-"""Many requests at once, requests that somebody leaves, and requests through a router."""
+"""Tests concurrent requests, aborted requests, and requests through a router."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ REQUESTS = 60
 AT_ONCE = 12
 # The router first asks both servers whether they are healthy.
 ROUTER_S = 60
-# The chunks of 1900 tokens take longer, unless the machine is fast.
+# The initial delay before an abort. Computing 1900 tokens takes longer, unless the machine is fast.
 WITHIN_S = 0.4
-# A request is in a queue of the scheduler.
+# Time for a request to reach a scheduler queue.
 QUEUED_S = 1
 
 
 def crowd(lab: Lab) -> str:
-    """Requests that run at once get the answers that they get one at a time, and leave no page behind."""
+    """Concurrent requests get the same answers as sequential ones, and leak no pages."""
     servers = lab.pair(Deployment(lab.model(FOUR_LAYERS)))
     asked = prompts(seed=5, lengths=[1 + 37 * at % 701 for at in range(REQUESTS)])
     alone = [servers.ask(prompt)[1].tokens for prompt in asked]
@@ -41,7 +41,7 @@ def crowd(lab: Lab) -> str:
 
 
 def router(lab: Lab) -> str:
-    """SGLang's router sends requests to both servers, as users have it do."""
+    """Requests through SGLang's router get the right answers."""
     model = lab.model(FOUR_LAYERS)
     servers = lab.pair(Deployment(model))
     port, metrics = free_ports(2)
@@ -67,7 +67,7 @@ def router(lab: Lab) -> str:
 
 
 def leaving(lab: Lab, staged: bool = False) -> str:
-    """Whoever leaves a request, and whenever: the other side's answer says so, and all pages become free."""
+    """If either side aborts at any stage, the other side's answer reports it, and all pages are released."""
     model = lab.model(FOUR_LAYERS)
     servers = lab.pair(Deployment(model, environment=STAGED if staged else {}))
     leave = Leave(servers)
@@ -80,11 +80,11 @@ def leaving(lab: Lab, staged: bool = False) -> str:
     asked = prompts(seed=6)
     errors = wrong(lab.oracle(model), asked, [servers.ask(prompt)[1] for prompt in asked])
     assert not errors, "\n".join(errors)
-    return f"{leave.requests} requests were left, and the other side said so"
+    return f"{leave.requests} requests were aborted, and the other side reported it"
 
 
 class Leave:
-    """The ways to leave a request."""
+    """The ways to abort a request."""
 
     def __init__(self, servers: Pair) -> None:
         self.requests = 0
@@ -92,7 +92,7 @@ class Leave:
         self._threads = ThreadPoolExecutor(2)
 
     def before(self, leaver: Server, other: Server) -> None:
-        """One side gives the request up before the other one has it."""
+        """One side aborts before the request reaches the other."""
         body = self._body(200)
         left = self._send(leaver, body)
         time.sleep(QUEUED_S)
@@ -104,11 +104,11 @@ class Leave:
         """The client of one side closes its connection."""
         body = self._body(200)
         assert leaver.generate(body, timeout=QUEUED_S).status == NO_ANSWER
-        leaver.forget()  # waits until it has noticed
+        leaver.forget()  # waits until the server has noticed the disconnect
         self._expect_cause(other.generate(body), leaver)
 
     def within(self, leaver: Server, other: Server) -> None:
-        """One side gives the request up while its chunks are computed and sent."""
+        """One side aborts while chunks are being computed and sent."""
         delay = WITHIN_S
         while True:
             body = self._body(1900)
@@ -118,11 +118,11 @@ class Leave:
             answers[1].result()
             if answers[0].result().status != HTTPStatus.OK:
                 return self._expect_cause(answers[0].result(), leaver)
-            delay /= 2  # The request was over. Machines differ.
-            assert delay > WITHIN_S / 100, f"{other.process.name} answers, whenever {leaver.process.name} leaves"
+            delay /= 2  # The request had already finished: this machine is fast.
+            assert delay > WITHIN_S / 100, f"{other.process.name} succeeds however early {leaver.process.name} aborts"
 
     def after(self) -> None:
-        """Decode gives the request up when it has the cache, and generates."""
+        """Decode aborts after it has received the cache, while it generates."""
         body = self._body(200) | {"sampling_params": GREEDY | {"max_new_tokens": 1500}}
         decode = self._send(self._servers.decode, body)
         assert self._servers.prefill.generate(body).status == HTTPStatus.OK
@@ -136,16 +136,16 @@ class Leave:
         return self._threads.submit(server.generate, body)
 
     def _expect_cause(self, answer: Answer, leaver: Server) -> None:
-        """Checks that the other side's answer says who left."""
+        """Checks that the answer names the side that aborted."""
         self.requests += 1
         name = leaver.process.name
         assert answer.status == HTTPStatus.INTERNAL_SERVER_ERROR and f"{name} gave the request up" in str(answer.content), (
-            f"{name} left, and the other side says {answer}"
+            f"{name} aborted, but the other side answered {answer}"
         )
 
 
 def abort(server: Server, request: object) -> None:
-    """Has a server give a request up, as its users can."""
+    """Aborts a request through the server's HTTP API."""
     assert post(f"{server.url}/abort_request", {"rid": request}).status == HTTPStatus.OK
 
 

@@ -1,6 +1,6 @@
-"""A vLLM engine without a model: its real scheduler, the connector's two halves, and a cache that is filled by a rule.
+"""A vLLM engine without a model: the real scheduler, both halves of the connector, and a cache filled with a pattern.
 
-The steps call the hooks by vLLM's own code, so this runs with every version whose Python files are there.
+vLLM's own code calls the hooks, and only its Python files are needed.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from vllm.platforms.cpu import CpuPlatform
 
 
 class _Platform(CpuPlatform):
-    """A CPU with the build of Triton that 0.35 wants for one. Nothing here runs a kernel."""
+    """A CPU platform that pretends to have Triton, which 0.35 requires. Nothing here runs a kernel."""
 
     @classmethod
     def check_and_update_config(cls, vllm_config: Any) -> None:
@@ -29,10 +29,10 @@ class _Platform(CpuPlatform):
             super().check_and_update_config(vllm_config)
 
 
-# vLLM would look which package is installed.
+# Otherwise vLLM derives the platform from the installed package.
 vllm.platforms.current_platform = _Platform()
 
-from vllm import SamplingParams  # noqa: E402 - these ask for the platform
+from vllm import SamplingParams  # noqa: E402 - these imports read the platform
 from vllm.config import KVTransferConfig, VllmConfig, set_current_vllm_config  # noqa: E402
 from vllm.distributed import parallel_state  # noqa: E402
 from vllm.distributed.kv_transfer import kv_transfer_state  # noqa: E402
@@ -54,9 +54,9 @@ from .caches import BLOCK, BLOCKS, FULL, LAYERS, Places  # noqa: E402
 
 CHUNK = 64
 LONGEST = 512
-# What a request generates, if the model is asked.
+# The token that the fake model always generates.
 TOKEN = 5
-# This vLLM has model runner V1, which can recompute a running request.
+# Whether this vLLM has model runner V1, which can recompute a running request.
 REWINDS = hasattr(VllmConfig, "use_v2_model_runner")
 
 Role = Literal["kv_producer", "kv_consumer"]
@@ -66,15 +66,15 @@ class Engine:
     """One engine, which runs in the thread that calls `step`."""
 
     def __init__(self, role: Role, model: Path, name: str, places: Places = FULL, ahead: int = 0, policy: str = "recompute") -> None:
-        """model is the folder of one whose configuration is read.
+        """model: a model's folder. Only its configuration is read.
 
-        places: of its layers.
-        ahead: steps that are planned before the scheduler hears how an earlier one has ended.
+        places: each layer's cache group and window.
+        ahead: how many steps are scheduled before the scheduler gets an earlier step's result.
         policy: vLLM's kv_load_failure_policy.
         """
         self.name = name
         self._ahead = ahead
-        # Steps that have run, with their results, of which the scheduler has not heard.
+        # Finished steps whose results the scheduler has not received yet.
         self._run: deque[tuple[Any, ModelRunnerOutput]] = deque()
         self._layers = caches.make(places)
         self._groups = {layer: group for layer, (group, _) in zip(LAYERS, places, strict=True)}
@@ -100,20 +100,20 @@ class Engine:
         )  # fmt: skip
         config.compilation_config.static_forward_context.update({name: layer.layer for name, layer in self._layers.items()})
         self.worker = KVConnectorFactory.create_connector(config, KVConnectorRole.WORKER, groups)
-        # The driver takes the connector of this process, of which vLLM has one.
+        # The driver uses vLLM's process-wide connector.
         kv_transfer_state._KV_CONNECTOR_AGENT = self.worker
         others = staged.pools(os.getpid())
         self._driver: Any = ActiveKVConnector(config, {name: layer.tensor for name, layer in self._layers.items()})
         self.pools = staged.pools(os.getpid()) - others
-        # Is called before a layer is computed.
+        # Called before each layer is computed.
         self.on_layer: Callable[[int], None] = lambda layer: None
-        # By hook, the most processor time that one call took.
+        # By hook, the CPU time of its slowest call.
         self.took: dict[str, float] = {}
         for half in (self.scheduler.connector, self.worker):
             self._measure(half)
         # By request, the parameters in its answer.
         self.answers: dict[str, Any] = {}
-        # By request, the tokens that the model was run for.
+        # By request, the number of tokens computed.
         self.computed: dict[str, int] = {}
         # By request, the number of tokens that its client has received.
         self.generated: Counter[str] = Counter()
@@ -124,21 +124,21 @@ class Engine:
         return self.worker._worker.receiver._engine
 
     def ask(self, name: str, prompt: Sequence[int], params: object = None, tokens: int = 1) -> None:
-        """Adds a request, as a client's `kv_transfer_params` make it."""
+        """Adds a request with params as its `kv_transfer_params`."""
         sampling = SamplingParams(max_tokens=tokens, temperature=0, ignore_eos=True, extra_args={"kv_transfer_params": params})
         request = Request(name, list(prompt), sampling, None, block_hasher=self._hasher)
         self.scheduler.add_request(request)
 
     def leave(self, name: str) -> None:
-        """Has the client of a request leave."""
+        """Aborts a request, as when its client disconnects."""
         self.scheduler.finish_requests([name], RequestStatus.FINISHED_ABORTED)
 
     def preempt(self) -> None:
-        """Takes the blocks of all running requests, which begin again later."""
+        """Preempts all running requests and resets the prefix cache."""
         self.scheduler.reset_prefix_cache(reset_running_requests=True)
 
     def step(self, failing: str = "") -> None:
-        """Runs one step. failing: a request whose inline load fails. It alone may read wrong rows, and they stay wrong."""
+        """Runs one step. failing: a request whose inline load fails. Its rows are neither checked nor rewritten."""
         planned = self.scheduler.schedule()
         scheduled = dict(planned.num_scheduled_tokens)
         for layer in self._layers.values():
@@ -167,7 +167,7 @@ class Engine:
                         self.answers[output.request_id] = output.kv_transfer_params
 
     def free_blocks(self) -> int:
-        """Returns how many blocks no request holds. One is vLLM's own."""
+        """Returns the number of free blocks. vLLM always reserves one block."""
         return int(self.scheduler.kv_cache_manager.block_pool.get_num_free_blocks())
 
     def staged_blocks(self) -> int:
@@ -176,7 +176,7 @@ class Engine:
         return sum(budget.blocks - budget.free for budget in (part._sends._budget, part._receives._budget))
 
     def _compute(self, layer: str, scheduled: Mapping[str, int]) -> None:
-        """Has a layer look at what it has cached, and add a step's tokens."""
+        """Checks a layer's cached data, and appends the step's tokens."""
         self.worker.wait_for_layer_load(layer)
         for name, count in scheduled.items():
             request = self.scheduler.requests[name]
@@ -184,14 +184,14 @@ class Engine:
             tokens = list(request.all_token_ids)[: request.num_computed_tokens]
             wrong = self._layers[layer].compute(torch.tensor(blocks), tokens, count)
             assert not wrong, f"{name}, {layer}: {wrong}"
-        if hasattr(self._layers[layer].layer, "impl"):  # vLLM says it of attention only
+        if hasattr(self._layers[layer].layer, "impl"):  # vLLM calls this hook only for attention layers
             self.worker.save_kv_layer(layer, self._layers[layer].tensor, None)
 
     def _result(self, scheduled: Mapping[str, int]) -> ModelRunnerOutput:
         """Returns a token for each request whose prompt is computed."""
         requests = [self.scheduler.requests[name] for name in scheduled]
         tokens = [[TOKEN] if request.num_computed_tokens >= request.num_tokens else [] for request in requests]
-        # 0.35 finds the place of a request by itself.
+        # 0.35 derives the index of each request itself.
         places = {"req_id_to_index": {name: at for at, name in enumerate(scheduled)}}
         known = ModelRunnerOutput.__dataclass_fields__
         return ModelRunnerOutput(
@@ -217,7 +217,7 @@ class Engine:
 
 
 def start_alone() -> None:
-    """Makes this process the only rank of its engine, which vLLM wants to know."""
+    """Initializes vLLM's distributed state with this process as the only rank."""
     file = Path(tempfile.mkdtemp()) / "ranks"
     with set_current_vllm_config(VllmConfig()):
         parallel_state.init_distributed_environment(1, 0, f"file://{file}", 0, "gloo")

@@ -14,38 +14,38 @@ import psutil
 from .bare import Engine
 from .caches import BLOCKS, FULL, Places
 
-# Nodes tell each other within milliseconds, and have to meet first. A busy machine needs more.
+# A notification takes milliseconds once the nodes have found each other. This allows for a busy machine.
 ANSWERED_S = 20
 TO_PREFILL = {"do_remote_decode": True}
 FROM_PREFILL = {"do_remote_prefill": True}
 
 
 class Both:
-    """Both engines, and what requests to them have in common."""
+    """Both engines, with helpers that run requests on them."""
 
     def __init__(self, model: Path, places: Places = FULL, ahead: int = 0, policy: str = "recompute") -> None:
         """Starts both. places, ahead, policy: as for `Engine`."""
-        # Nodes find each other by this folder. Prefill would offer its prompts to another pair's decode.
+        # Nodes find each other through this folder. In a shared one, prefill would offer its prompts to another pair's decode.
         with mock.patch.object(tempfile, "tempdir", tempfile.mkdtemp()):
             self.prefill = Engine("kv_producer", model, f"prefill-{secrets.token_hex(4)}", places, ahead)
             self.decode = Engine("kv_consumer", model, f"decode-{secrets.token_hex(4)}", places, ahead, policy)
         self._model, self._requests = model, 0
 
     def go(self, prompt: Sequence[int]) -> None:
-        """Computes a prompt at prefill and goes on with it at decode."""
+        """Computes a prompt at prefill and continues it at decode."""
         params = self.until(self.prefill, self.ask(self.prefill, prompt, TO_PREFILL))
-        if len(prompt) > 1 or params is not None:  # where there is state, nothing of one token moves
+        if len(prompt) > 1 or params is not None:  # a model with state transfers nothing for a one-token prompt
             self.take(prompt, params)
 
     def take(self, prompt: Sequence[int], params: object) -> None:
-        """Goes on at decode with what prefill has computed."""
+        """Continues a prefilled prompt at decode, and checks that its cache was transferred."""
         assert params is not None, "prefill's answer has no parameters for decode"
         name = self.ask(self.decode, prompt, params)
         self.until(self.decode, name)
         assert self.decode.computed[name] == 1, f"decode computed {self.decode.computed[name]} of {len(prompt)} tokens by itself"
 
     def until_moving(self) -> None:
-        """Waits until a prompt moves again."""
+        """Sends prompts until a transfer succeeds."""
         end = time.monotonic() + ANSWERED_S
         while True:
             prompt = self.prompt(5)

@@ -1,6 +1,6 @@
-"""Layers without a model: what vLLM and the connector are told of them, and caches that are filled by a rule.
+"""Fake layers: their descriptions for vLLM and the connector, and caches filled with a pattern.
 
-A layer looks at all that it reads before it writes, so a cache that did not arrive is noticed.
+A layer checks everything that it reads before it writes, so it detects a cache that did not arrive.
 """
 
 from __future__ import annotations
@@ -16,18 +16,18 @@ from vllm.v1.core import single_type_kv_cache_manager as managers
 
 BLOCK = 32
 BLOCKS = 64
-# Rows of a page of attention: kernels may want smaller ones than the scheduler.
+# Rows per attention page. Kernels may use pages smaller than the scheduler's blocks.
 PAGE = BLOCK // 2
-# Of models.WIDE_HEADS.
+# The shape of models.WIDE_HEADS.
 LAYERS = tuple(f"model.layers.{number}.self_attn.attn" for number in range(4))
 HEADS = 2
 HEAD_SIZE = 32
-# Of a layer with state: the last inputs of a convolution, each with all channels, and a matrix for each head.
+# A layer's state consists of the last inputs of a convolution, each with all channels, and a matrix for each head.
 INPUTS = 3
 CHANNELS = 3 * HEADS * HEAD_SIZE
 WINDOW = 2 * BLOCK
 
-# By layer, which cache group it is in, and the tokens that it keeps. 0: all; None: state.
+# Each layer's cache group and window in tokens. A window of 0 means full attention, and None a layer with state.
 Places = Sequence[tuple[int, int | None]]
 FULL: Places = ((0, 0), (0, 0), (0, 0), (0, 0))
 HALF: Places = ((0, 0), (1, WINDOW), (0, 0), (1, WINDOW))
@@ -40,20 +40,20 @@ class Rows:
     """Attention: a row for each token, which depends on all tokens up to its own."""
 
     def __init__(self, number: int, window: int, stale: float) -> None:
-        """stale: what blocks have before vLLM or the connector writes them."""
+        """stale: the value in blocks that neither vLLM nor the connector has written."""
         self.tensor = torch.full((BLOCKS * BLOCK // PAGE, HEADS, PAGE, 2 * HEAD_SIZE), stale)
         self._blocks = self.tensor.unflatten(0, (BLOCKS, -1))
         self._number, self._window = number, window
-        # What is read of one of vLLM's attention layers. The real ones need compiled kernels.
+        # The attributes that are read from a vLLM attention layer. Real layers need compiled kernels.
         self.layer: Any = SimpleNamespace(
             impl=_Kernel(), head_size=HEAD_SIZE, head_size_v=HEAD_SIZE, dtype=torch.float32, kv_cache_dtype="auto",
             sliding_window=window or None,
         )  # fmt: skip
 
     def compute(self, blocks: torch.Tensor, tokens: Sequence[int], count: int) -> str:
-        """Writes the rows of the last tokens, of which there are so many. Returns what is wrong with those before them."""
+        """Writes the rows of the last `count` tokens. Returns an error text if the earlier rows are wrong."""
         end = len(tokens)
-        first = max(0, end - count + 1 - self._window) if self._window else 0  # that the step's first token looks at
+        first = max(0, end - count + 1 - self._window) if self._window else 0  # the earliest token that this step attends to
         at = torch.arange(first, end)
         where = (blocks[at // BLOCK] * (BLOCK // PAGE) + at % BLOCK // PAGE, slice(None), at % PAGE)
         right = _rows(tokens, self._number)[first:]
@@ -61,11 +61,11 @@ class Rows:
         self.tensor[where] = right
         if wrong:
             return f"{len(wrong)} cached rows are wrong, from token {first + wrong[0]} on"
-        # Kernels multiply the rows behind the last token by zero.
-        return "the last block has rows that are no numbers" if self._blocks[blocks[(end - 1) // BLOCK]].isnan().any() else ""
+        # Kernels multiply the rows after the last token by zero, so those must not be NaN.
+        return "the last block contains NaN" if self._blocks[blocks[(end - 1) // BLOCK]].isnan().any() else ""
 
     def clear(self, blocks: Sequence[int]) -> None:
-        """Fills blocks with zeros, as vLLM does with new ones where the same memory may have had state."""
+        """Zeroes blocks, as vLLM does with new blocks whose memory may have held state."""
         self._blocks[list(blocks)] = 0
 
 
@@ -73,7 +73,7 @@ class State:
     """Linear attention with a convolution: state that depends on all tokens, in the block of the last one."""
 
     def __init__(self, number: int) -> None:
-        # As vLLM has it: a page of bytes for each block, in which the parts of the state follow one another.
+        # vLLM's layout: one page of bytes per block, with the parts of the state in sequence.
         self.tensor = torch.zeros(BLOCKS, 1, 1, 2 * 4 * HEADS * BLOCK * HEAD_SIZE, dtype=torch.int8)
         pages, begin, parts = self.tensor.view(BLOCKS, -1), 0, []
         self._shapes = ((INPUTS, CHANNELS), (HEADS, HEAD_SIZE, 4))
@@ -87,7 +87,7 @@ class State:
         )
 
     def compute(self, blocks: torch.Tensor, tokens: Sequence[int], count: int) -> str:
-        """Goes on from the state before the last tokens. Returns what is wrong with it."""
+        """Advances the state by the last `count` tokens. Returns an error text if the previous state is wrong."""
         end = len(tokens)
         error = ""
         if begin := end - count:
@@ -126,14 +126,14 @@ def _rows(tokens: Sequence[int], layer: int) -> torch.Tensor:
 
 
 class _Kernel:
-    """Keeps rows as attention on GPUs does: a key, and then its value."""
+    """Stores rows as GPU attention does: each key followed by its value."""
 
     def do_kv_cache_update(self, layer: Any, key: torch.Tensor, value: torch.Tensor, cache: torch.Tensor, slots: torch.Tensor) -> None:
         cache[slots // PAGE, :, slots % PAGE] = torch.cat([key, value], dim=-1)
 
 
 def _group(layers: Sequence[str], window: int | None) -> Any:
-    """Returns a cache group. 0.35 has other names."""
+    """Returns a cache group. The classes have different names in 0.35."""
     rows: dict[str, Any] = {"block_size": BLOCK, "num_kv_heads": HEADS, "head_size": HEAD_SIZE, "dtype": torch.float32}
     state: dict[str, Any] = {"block_size": BLOCK, "shapes": ((1,),), "dtypes": (torch.float32,)}
     if hasattr(interface, "KVCacheGroupSpec"):

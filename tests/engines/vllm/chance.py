@@ -1,4 +1,4 @@
-"""Requests of every kind, which come, leave and lose their blocks in an order that a seed gives."""
+"""Random traffic from a seed: requests of every kind arrive, abort and are preempted."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ LENGTHS = (1, 2, BLOCK - 1, BLOCK, BLOCK + 1, 3 * BLOCK - 1, 5 * BLOCK, 200, LON
 
 
 class Chance:
-    """Plays clients and routers at two engines."""
+    """Simulates the clients and routers of two engines."""
 
     def __init__(self, both: Both, seed: int) -> None:
         self._both, self._random = both, random.Random(seed)
         self._prompts: list[list[int]] = []
         self._open: list[tuple[Engine, str]] = []
-        # Requests that decode is asked for when prefill has answered, with their prompts.
+        # The prompts to send to decode once prefill has answered, by request.
         self._next: dict[str, list[int]] = {}
 
     def play(self, turns: int) -> None:
-        """Lets so many things happen, and has all requests answered then."""
+        """Performs `turns` random actions, then waits until all requests are answered."""
         acts = {self._in_turn: 4, self._at_once: 4, self._leave: 1, self._preempt: 1, self._step: 10}
         for act in self._random.choices(list(acts), list(acts.values()), k=turns):
             act()
@@ -40,8 +40,8 @@ class Chance:
 
     def _at_once(self) -> None:
         prompt, transfer = self._prompt(), {"transfer_id": str(self._random.random())}
-        legs = [(self._both.prefill, TO_PREFILL), (self._both.decode, FROM_PREFILL)]
-        for engine, params in self._random.sample(legs, 2):
+        sides = [(self._both.prefill, TO_PREFILL), (self._both.decode, FROM_PREFILL)]
+        for engine, params in self._random.sample(sides, 2):
             self._ask(engine, prompt, params | transfer)
             self._step()
 
@@ -51,7 +51,7 @@ class Chance:
             engine.leave(name)
 
     def _preempt(self) -> None:
-        with contextlib.suppress(RuntimeError):  # of vLLM, which cannot empty the prefix cache while requests are loaded
+        with contextlib.suppress(RuntimeError):  # vLLM cannot reset the prefix cache while requests are loading
             self._random.choice((self._both.prefill, self._both.decode)).preempt()
 
     def _step(self) -> None:
@@ -59,7 +59,7 @@ class Chance:
             self._random.choice((self._both.prefill, self._both.decode)).step()
 
     def _go_on(self) -> None:
-        """Asks decode for what prefill has answered, sometimes for two answers, and sometimes with another prompt."""
+        """Forwards prefill's finished requests to decode, sometimes twice and sometimes with a different prompt."""
         for name in [name for name in self._next if name in self._both.prefill.answers]:
             prompt, params = self._next.pop(name), self._both.prefill.answers[name]
             for _ in range(self._random.choice((1, 1, 1, 2))):
@@ -71,7 +71,7 @@ class Chance:
         return name
 
     def _prompt(self) -> list[int]:
-        """Returns a prompt that may begin as an earlier one."""
+        """Returns a prompt that may share a prefix with an earlier one."""
         length = self._random.choice(LENGTHS)
         before = self._random.choice(self._prompts)[: self._random.randrange(length)] if self._prompts else []
         prompt = [*before, *(self._random.randrange(40000) for _ in range(length - len(before)))]

@@ -18,45 +18,45 @@ from .lab import Lab
 
 @dataclass(frozen=True)
 class Check:
-    """A test: it returns a few words about what it saw, or raises."""
+    """A test, which returns a short summary or raises."""
 
     name: str
     run: Callable[[Lab], str]
     quick: bool = False
 
 
-# Tests of the package that skip where there is no torch.
+# The package's tests that are skipped without torch.
 WITH_TORCH = ("test_memory.py", "test_staging.py", "test_vllm_layout.py", "test_vllm_state.py")
 
 
 def tensors(lab: Lab) -> str:
-    """What the package's own tests check with torch: how vLLM's tensors are described, and which are refused."""
+    """Runs the package's tests that need torch: how vLLM's tensors are described, and which are refused."""
     files = [str(ROOT / "python" / "tests" / name) for name in WITH_TORCH]
     return lab.program("pytest", "-q", "-p", "no:cacheprovider", *files).splitlines()[-1]
 
 
 def scheduler(lab: Lab) -> str:
-    """The connector in vLLM's scheduler, with a made-up model."""
+    """Runs the connector in vLLM's scheduler, with a fake model."""
     return lab.program("engines.vllm.scheduling", str(lab.model(WIDE_HEADS)))
 
 
 def newest(lab: Lab) -> str:
-    """The same in the newest vLLM, of which only Python files are here."""
+    """Runs the scheduler test against the Python files of the newest vLLM."""
     return lab.program("engines.vllm.scheduling", str(lab.model(WIDE_HEADS)), path=[environment.sources(NEWEST)])
 
 
 def offline(lab: Lab) -> str:
-    """Two engines without servers. When their nodes copy nothing, no answer is right."""
+    """Runs two engines without HTTP servers. If their nodes copy nothing, every answer must be wrong."""
     faulty = build_without_copying(ROOT, lab.scratch())
-    words = lab.program("engines.vllm.offline", str(lab.model(WIDE_HEADS)), str(lab.program_path), str(faulty))
+    summary = lab.program("engines.vllm.offline", str(lab.model(WIDE_HEADS)), str(lab.program_path), str(faulty))
     for role in ("prefill", "decode"):
         ids = request_ids(lab.program_log, role)  # offline, vLLM numbers its requests and adds a random suffix
         assert ids and all(re.fullmatch(r"\d+-[0-9a-f]{8}", one) for one in ids), f"the {role} node logged the request IDs {ids}"
-    return words
+    return summary
 
 
 def hybrids(lab: Lab) -> str:
-    """Models whose layers keep different things: each has state, or several groups of blocks."""
+    """Runs models that have state or several cache groups."""
     return lab.program("engines.vllm.hybrids", str(lab.scratch()))
 
 

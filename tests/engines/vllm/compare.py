@@ -1,4 +1,4 @@
-"""Measures what KVFerry and vLLM's own NixlConnector add to a request, by turns on equal servers."""
+"""Measures the latency that KVFerry and vLLM's NixlConnector add to a request, alternating between identical servers."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ from .servers import GREEDY, KVFERRY, Pair, Role, Server
 
 ROUNDS = 12
 LENGTHS = (97, 513, 961)
-# Both have made their connections, and imported what they need once.
+# Length of the warm-up prompt, which pays for connection setup and imports.
 WARM_UP = 65
-# Servers that were stopped have caught up.
+# Time for resumed servers to catch up.
 SETTLED_S = 0.2
 MODEL = "distilbert/distilgpt2"
 NIXL = {"kv_connector": "NixlConnector", "kv_connector_module_path": "engines.vllm.nixl", "kv_buffer_device": "cpu"}
@@ -33,11 +33,11 @@ NIXL = {"kv_connector": "NixlConnector", "kv_connector_module_path": "engines.vl
 
 @dataclass(frozen=True)
 class Timing:
-    """One request. Milliseconds, and the tokens of the answer."""
+    """One request's times in milliseconds, and the tokens of its answer."""
 
     # From prefill's answer to decode's first token.
     added: float
-    # The same request again, when decode has all of the cache: what is added without any transfer.
+    # The same request repeated when decode has it fully cached: the latency without any transfer.
     cached: float
     tokens: list[int]
 
@@ -52,7 +52,7 @@ def compare(lab: Lab) -> str:
     _signal(nixl, signal.SIGSTOP)
 
     def by_nixl(prompt: list[int]) -> Timing:
-        """Has NIXL's servers run only while they are asked: their threads are busy all the time."""
+        """Resumes NIXL's servers only for the request, because their threads use the CPU even when idle."""
         _signal(nixl, signal.SIGCONT)
         time.sleep(SETTLED_S)
         try:
@@ -64,7 +64,7 @@ def compare(lab: Lab) -> str:
         ways = {
             "NIXL": by_nixl,
             "KVFerry": lambda prompt: in_turn(kvferry, prompt),
-            # These servers have the prompt itself in their caches, or will be asked for it.
+            # Reversed, to miss the prefix cache: the same servers also get the original prompt.
             "at once": lambda prompt: at_once(kvferry, prompt[::-1]),
         }
         found = measure(ways)
@@ -76,7 +76,7 @@ def compare(lab: Lab) -> str:
 
 
 def _pair(lab: Lab, name: str, connector: Mapping[str, str]) -> Pair:
-    # The whole prompt in one step, as servers have it that nobody configures.
+    # Compute the whole prompt in one step, as servers do by default.
     options = ("--max-num-batched-tokens", "1024")
     path = {"PYTHONPATH": f"{lab.site}:{TESTS}"}
     prefill, decode = (Role(MODEL, options=options, environment=path, connector=connector, core=core) for core in (0, 1))
@@ -84,7 +84,7 @@ def _pair(lab: Lab, name: str, connector: Mapping[str, str]) -> Pair:
 
 
 def measure(ways: Mapping[str, Callable[[list[int]], Timing]]) -> dict[tuple[str, int], list[Timing]]:
-    """Sends each prompt in all ways, which take turns to be the first. Raises if NIXL and KVFerry give other answers."""
+    """Sends each prompt in every way, in rotating order. Raises if the answers of NIXL and KVFerry differ."""
     found: dict[tuple[str, int], list[Timing]] = {(name, length): [] for name in ways for length in LENGTHS}
     for turn in range(ROUNDS):
         first = turn % len(ways)
@@ -100,7 +100,7 @@ def measure(ways: Mapping[str, Callable[[list[int]], Timing]]) -> dict[tuple[str
 
 
 def table(found: Mapping[tuple[str, int], Sequence[Timing]]) -> str:
-    """Returns the medians in milliseconds, as a table for a page."""
+    """Returns the medians in milliseconds, as a Markdown table."""
     lines = [
         "| tokens | added by NIXL | by KVFerry | of that the transfer: NIXL | KVFerry | ratio | by KVFerry, both sides asked at once |",
         "|---|---|---|---|---|---|---|",
@@ -116,8 +116,8 @@ def table(found: Mapping[tuple[str, int], Sequence[Timing]]) -> str:
 
 
 def in_turn(pair: Pair, prompt: list[int]) -> Timing:
-    """Asks decode when prefill has answered."""
-    request, line = str(uuid.uuid4()), _Line(pair.decode)
+    """Sends the request to decode after prefill has answered."""
+    request, line = str(uuid.uuid4()), _Connection(pair.decode)
     answer = pair.prefill.complete(prompt, request=request, max_tokens=1, kv_transfer_params=TO_PREFILL)
     began = time.perf_counter()
     first, tokens = line.stream(prompt, request, kv_transfer_params=answer.content["kv_transfer_params"])
@@ -126,7 +126,7 @@ def in_turn(pair: Pair, prompt: list[int]) -> Timing:
 
 def at_once(pair: Pair, prompt: list[int]) -> Timing:
     """Asks both sides at the same time."""
-    request, transfer, line = str(uuid.uuid4()), {"transfer_id": str(uuid.uuid4())}, _Line(pair.decode)
+    request, transfer, line = str(uuid.uuid4()), {"transfer_id": str(uuid.uuid4())}, _Connection(pair.decode)
     with ThreadPoolExecutor(1) as thread:
         decode = thread.submit(line.stream, prompt, request, kv_transfer_params={"do_remote_prefill": True, **transfer})
         pair.prefill.complete(prompt, request=request, max_tokens=1, kv_transfer_params=TO_PREFILL | transfer)
@@ -136,13 +136,13 @@ def at_once(pair: Pair, prompt: list[int]) -> Timing:
 
 
 def _cached(server: Server, prompt: list[int]) -> float:
-    """Returns the milliseconds to the first token of a prompt that the server has just had."""
-    line = _Line(server)
+    """Returns the milliseconds to the first token of a prompt that the server has cached."""
+    line = _Connection(server)
     began = time.perf_counter()
     return 1000 * (line.stream(prompt, "", max_tokens=1)[0] - began)
 
 
-class _Line:
+class _Connection:
     """A connection that is open before the clock starts."""
 
     def __init__(self, server: Server) -> None:
@@ -150,7 +150,7 @@ class _Line:
         self._connection.connect()
 
     def stream(self, prompt: list[int], request: str, **fields: object) -> tuple[float, list[int]]:
-        """Returns when the first token came, and all of them."""
+        """Returns the arrival time of the first token, and all tokens."""
         body = GREEDY | {"prompt": prompt, "stream": True} | fields
         self._connection.request("POST", "/v1/completions", json.dumps(body), {"Content-Type": "application/json", "X-Request-Id": request})
         answer = self._connection.getresponse()

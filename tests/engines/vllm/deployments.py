@@ -1,4 +1,4 @@
-"""Servers with unlike ranks, and requests that want several answers or have several prompts."""
+"""Tests servers with different numbers of ranks, and requests with several answers or prompts."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from .lab import Lab
 from .servers import KVFERRY, Pair, Role
 from .traffic import COUNTED_S, LENGTHS, all_moved, base, check, check_free, together, wait_until_moving
 
-# Servers refuse several answers to one prompt where nothing is drawn. This draws the most probable token.
-DRAWN: dict[str, object] = {"temperature": 1, "top_k": 1}
-# Dynamo takes only names of connectors that it knows.
+# vLLM refuses n > 1 with greedy sampling. These parameters avoid that check and still select the most probable token.
+SAMPLED: dict[str, object] = {"temperature": 1, "top_k": 1}
+# Dynamo accepts only connector names that it knows.
 FOR_DYNAMO = KVFERRY | {"kv_connector": "NixlConnector"}
 FAILING = KVFERRY | {"kv_connector_module_path": "engines.vllm.failing"}
 # A cache reaches decode's staging pool within milliseconds of prefill's answer.
@@ -23,7 +23,7 @@ STAGED_S = 1
 
 
 def one_to_two(lab: Lab) -> str:
-    """One rank sends to two, which have the connector by the name that Dynamo knows."""
+    """One rank sends to two, which load the connector under the name that Dynamo accepts."""
     model = lab.model(WIDE_HEADS)
     return with_ranks(lab, lab.pair(Role(model), Role(model, tensor_parallel=2, connector=FOR_DYNAMO)))
 
@@ -46,7 +46,7 @@ def inline(lab: Lab) -> str:
         for prompt in prompts(time.time_ns(), lengths):
             params = routers.prefill(servers, prompt)
             time.sleep(STAGED_S)
-            check(lab, [prompt] * answers, choices(routers.decode(servers, prompt, params, n=answers, **DRAWN)))
+            check(lab, [prompt] * answers, choices(routers.decode(servers, prompt, params, n=answers, **SAMPLED)))
             check(lab, [prompt], [servers.decode.complete(prompt)])
     want, until = 2 * sum(length % 2 for length in lengths), time.monotonic() + COUNTED_S
     while (failed := servers.decode.failed() - before) != want:
@@ -59,7 +59,7 @@ def inline(lab: Lab) -> str:
 
 
 def with_ranks(lab: Lab, servers: Pair) -> str:
-    """Asks prompts of many lengths."""
+    """Checks prompts of many lengths."""
     asked = prompts(time.time_ns(), LENGTHS[:12])
     with all_moved(servers, asked):
         check(lab, asked, together(lambda prompt: routers.nixl(servers, prompt), asked))
@@ -67,16 +67,16 @@ def with_ranks(lab: Lab, servers: Pair) -> str:
 
 
 def several(lab: Lab) -> str:
-    """Two unlike prompts in one request get an answer each, and two answers to one prompt are both right."""
+    """Two different prompts in one request get an answer each, and two answers to one prompt are both right."""
     servers = base(lab)
     for length in (20, 100, 500):
         asked = prompts(time.time_ns(), [length, length])
         for way in (routers.nixl, routers.both):
             check(lab, asked, choices(way(servers, asked)))
-    words = two_answers(lab, servers)
-    # Prefill has computed each prompt and each answer, and routers know of the first alone.
+    summary = two_answers(lab, servers)
+    # Prefill has computed a cache for each prompt and each answer, but routers forward the parameters of only the first.
     check_free(servers)
-    return f"two prompts of one length get their own answers; {words}"
+    return f"two prompts of one length get their own answers; {summary}"
 
 
 def two_answers(lab: Lab, servers: Pair) -> str:
@@ -84,14 +84,14 @@ def two_answers(lab: Lab, servers: Pair) -> str:
     took = []
     for length in (20, 100, 500):
         (prompt,) = prompts(time.time_ns(), [length])
-        answer = routers.nixl(servers, prompt, n=2, **DRAWN)
+        answer = routers.nixl(servers, prompt, n=2, **SAMPLED)
         check(lab, [prompt, prompt], choices(answer))
         took.append(answer.seconds)
     return f"two answers come within {max(took):.1f} s"
 
 
 def choices(answer: Answer) -> Sequence[Answer]:
-    """Returns the answers to each prompt of a request, or the one error."""
+    """Splits a response into one Answer per choice. An error is returned twice."""
     if answer.tokens is None:
         return [answer, answer]
     return [Answer(answer.status, {"choices": [choice]}, answer.seconds) for choice in answer.content["choices"]]

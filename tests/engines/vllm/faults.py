@@ -1,4 +1,4 @@
-"""Requests that go wrong: engines and nodes that die, clients that leave, and parameters that say nonsense."""
+"""Tests engines and nodes that die, clients that disconnect, and invalid parameters."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ from .servers import Pair
 from .staged import Arrival, pools
 from .traffic import base, check, check_free, wait_until_moving
 
-# A request is in a queue of the scheduler.
+# Time for a request to reach a scheduler queue.
 QUEUED_S = 0.5
-# As many as a server runs at once.
+# The servers' --max-num-seqs.
 RUNNING = 8
 
 
@@ -38,7 +38,7 @@ def killed(lab: Lab) -> str:
         with ThreadPoolExecutor(2) as threads:
             _, answer = routers.begin_both(threads, servers, prompt)
             while not arrival.seen():
-                assert not answer.done(), f"decode answers before it has anything: {answer.result()}"
+                assert not answer.done(), f"decode answered before any data arrived: {answer.result()}"
                 time.sleep(0.002)
             kill()
             check(lab, [prompt], [answer.result()])
@@ -46,15 +46,15 @@ def killed(lab: Lab) -> str:
         servers.decode.check_alive()
         if kill != servers.prefill.process.kill:
             servers.prefill.check_alive()
-        assert servers.decode.failed() > failed, "decode has not counted the cache that did not come"
-        servers = base(lab)  # with a new prefill server, if it was that
+        assert servers.decode.failed() > failed, "decode did not count the failed transfer"
+        servers = base(lab)  # restarts the prefill server if it was killed
         wait_until_moving(servers)
         check_free(servers)
-    return f"the tokens of one engine alone; answered after the death of {', '.join(took)}"
+    return f"all tokens are right; answered after the death of {', '.join(took)}"
 
 
 def leaving(lab: Lab) -> str:
-    """Whenever a client leaves, all pages are free afterwards, and the prefix cache holds nothing wrong."""
+    """A client that disconnects at any stage leaks no pages and does not corrupt the prefix cache."""
     servers = base(lab)
     for leave in (_leave_queue, _leave_transfer, _leave_answer):
         asked = leave(servers)
@@ -64,7 +64,7 @@ def leaving(lab: Lab) -> str:
 
 
 def _leave_queue(servers: Pair) -> list[list[int]]:
-    """The client leaves while other requests keep decode from looking at this one."""
+    """The client disconnects while its request is queued behind others at decode."""
     prompt, *others = prompts(time.time_ns(), [300] + [10] * RUNNING)
     params = routers.prefill(servers, prompt)
     with ThreadPoolExecutor(RUNNING) as threads:
@@ -76,7 +76,7 @@ def _leave_queue(servers: Pair) -> list[list[int]]:
 
 
 def _leave_transfer(servers: Pair) -> list[list[int]]:
-    """The client leaves while decode waits for prefill, before prefill begins and in the middle of it."""
+    """The client disconnects while decode waits for the cache: once before prefill starts, and once while it computes."""
     asked = prompts(time.time_ns(), [1000, 1000])
     for prompt, together in zip(asked, (False, True), strict=True):
         transfer = {"transfer_id": str(uuid.uuid4())}
@@ -92,7 +92,7 @@ def _leave_transfer(servers: Pair) -> list[list[int]]:
 
 
 def _leave_answer(servers: Pair) -> list[list[int]]:
-    """The client leaves while decode generates."""
+    """The client disconnects while decode generates."""
     (prompt,) = prompts(time.time_ns(), [200])
     params = routers.prefill(servers, prompt)
     assert servers.decode.complete(prompt, timeout=1, max_tokens=800, kv_transfer_params=params).status == NO_ANSWER
@@ -100,7 +100,7 @@ def _leave_answer(servers: Pair) -> list[list[int]]:
 
 
 def params(lab: Lab) -> str:
-    """Whatever a client writes into kv_transfer_params, it gets the right tokens or an error, and the servers live."""
+    """Any kv_transfer_params yields the right tokens or an error, and the servers survive."""
     servers = base(lab)
     statuses: list[int] = []
     for value in (*WRONG, "text", 7, [1]):

@@ -1,6 +1,6 @@
-"""Models whose layers do not all keep the same: state, windows and all tokens, in several cache groups.
+"""Tests models that mix state, sliding windows and full attention in several cache groups.
 
-Each runs in two engines without servers. Then decode's copies leave something out, and no answer may be right.
+Each model runs in two engines without servers. A fault is then injected into decode's copies, and every answer must be wrong.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ COMMON: Mapping[str, Any] = {
 
 
 def lose_state() -> None:
-    """Has copies into the engine's cache leave out the state."""
+    """Makes copies into the engine's cache skip the state."""
     from kvferry.staging.section import Section
 
     copy_in = Section.copy_in
@@ -38,7 +38,7 @@ def lose_state() -> None:
 
 
 def mix_groups() -> None:
-    """Has copies take the blocks of the first cache group for those of the others."""
+    """Makes copies use the first cache group's blocks for all groups."""
     from kvferry.staging import section
 
     split = section.split
@@ -47,13 +47,13 @@ def mix_groups() -> None:
 
 @dataclass(frozen=True)
 class Hybrid:
-    """A model."""
+    """A test model, and the fault to inject into it."""
 
     config: Callable[..., Any]
     shape: Mapping[str, Any]
     fault: Callable[[], None] = lose_state
-    options: Mapping[str, Any] = field(default_factory=dict)  # of vLLM
-    least: float = 1  # of the answers that are those of one engine
+    options: Mapping[str, Any] = field(default_factory=dict)  # for vLLM
+    least: float = 1  # minimum fraction of answers that must match a single engine's
 
 
 HYBRIDS = {
@@ -70,7 +70,7 @@ HYBRIDS = {
             "num_hidden_layers": 2, "head_dim": 32, "mamba_d_ssm": 128, "mamba_n_heads": 4, "mamba_d_head": 32, "mamba_n_groups": 1,
             "mamba_d_state": 16, "mamba_d_conv": 4, "initializer_range": 0.3,
         },
-        # With a prefix cache vLLM's kernel for CPUs does not run.
+        # vLLM's CPU kernel does not run with a prefix cache.
         options={"enable_prefix_caching": False},
     ),
     "linear attention": Hybrid(
@@ -80,8 +80,8 @@ HYBRIDS = {
             "linear_key_head_dim": 128, "linear_value_head_dim": 128, "num_experts": 4, "num_experts_per_tok": 2,
             "moe_intermediate_size": 64, "shared_expert_intermediate_size": 64, "initializer_range": 0.3,
         },
-        # vLLM's kernel for CPUs takes no other. One engine alone gives one answer of twelve otherwise when its batches change, and
-        # one of five when the last token is computed apart from the others.
+        # vLLM's CPU kernel needs bfloat16. At that precision even a single engine changes 1 answer in 12 when its batches change,
+        # and 1 in 5 when the last token is computed separately.
         options={"dtype": "bfloat16"},
         least=0.5,
     ),
@@ -107,14 +107,14 @@ def make(hybrid: Hybrid, folder: Path) -> None:
 
 
 def check(hybrid: Hybrid, folder: Path) -> None:
-    """Raises if an answer is wrong, or one is right without what the fault leaves out."""
+    """Raises if too many answers are wrong, or if any is right despite the injected fault."""
     make(hybrid, folder)
     pair = Pair(str(folder), **hybrid.options)
     try:
         asked = prompts(seed=1)
         loaded, right = pair.ask(asked)
         assert loaded == len(asked), f"of {len(asked)} prompts {loaded} were loaded"
-        assert right >= hybrid.least * len(asked), f"of {len(asked)} answers {right} have the tokens of one engine"
+        assert right >= hybrid.least * len(asked), f"of {len(asked)} answers {right} match a single engine's"
         pair.decode.call(hybrid.fault)
         others = prompts(seed=2, lengths=(33, 64, 200))
         loaded, control = pair.ask(others)
@@ -125,7 +125,7 @@ def check(hybrid: Hybrid, folder: Path) -> None:
 
 
 def main(folder: str, names: list[str]) -> None:
-    # Blocks are as large as the state, which is longer than most of these prompts.
+    # vLLM enlarges blocks to the size of the state, so a block is longer than most of these prompts.
     os.environ["KVFERRY_STAGING_TOKENS"] = "16384"
     for name in names or HYBRIDS:
         print(name, file=sys.stderr, flush=True)
@@ -133,7 +133,7 @@ def main(folder: str, names: list[str]) -> None:
             check(HYBRIDS[name], Path(folder) / name.replace(" ", "-"))
         except Exception as error:
             raise AssertionError(f"{name}: {error}") from error
-    print(f"the answers are those of one engine: {', '.join(names or HYBRIDS)}")
+    print(f"the answers match a single engine's: {', '.join(names or HYBRIDS)}")
 
 
 if __name__ == "__main__":

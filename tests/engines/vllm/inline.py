@@ -1,4 +1,4 @@
-"""Inline loads in vLLM's scheduler: when they are used, and that no request reads the blocks of a failed one."""
+"""Tests when vLLM's scheduler uses inline loads, and that no request reads the blocks of a failed one."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class InlineCases(Both):
     """The cases. The engines compare every cached row that a request reads."""
 
     def staged(self, prompt: Sequence[int]) -> object:
-        """Has prefill compute a prompt, waits until decode's staging pool has it, and returns the parameters for decode."""
+        """Computes a prompt at prefill, waits until decode's staging pool has it, and returns the parameters for decode."""
         table = self.decode.stage.arrivals
         with mock.patch.object(table, "add", wraps=table.add) as added:
             params = self.until(self.prefill, self.ask(self.prefill, prompt, TO_PREFILL))
@@ -30,7 +30,7 @@ class InlineCases(Both):
                 assert time.monotonic() < end, f"the cache has not arrived after {ANSWERED_S} s"
                 self.step()
         self.check_free()
-        with self.decode.stage._lock:  # the call holds it until the entry is written
+        with self.decode.stage._lock:  # the caller of add holds this lock until the entry is written
             return params
 
     def loads_inline(self, *prompts: Sequence[int]) -> bool:

@@ -1,4 +1,4 @@
-"""What the tests of vLLM share: the servers of the current deployment."""
+"""Manages the vLLM servers that the tests share."""
 
 from __future__ import annotations
 
@@ -20,15 +20,15 @@ class Lab(Workplace):
         self._roles: dict[str, Role] = {}
 
     def environment(self) -> dict[str, str]:
-        """Returns the variables for programs of this lab."""
+        """Returns the environment variables for subprocesses."""
         return cpu_environment([self.site], self.folder)
 
     def program(self, module: str, *arguments: str, path: Sequence[Path] = (), **settings: str) -> str:
-        """Runs a module as `Workplace.program` does. vLLM's log would be part of what it prints."""
+        """Runs a module as `Workplace.program` does, but keeps vLLM's log out of its output."""
         return super().program(module, *arguments, path=path, **settings | {"VLLM_LOGGING_LEVEL": "ERROR"})
 
     def pair(self, prefill: Role, decode: Role, name: str = "") -> Pair:
-        """Returns running servers. One that runs already, with the same role, goes on; a pair with another name goes on, too."""
+        """Returns running servers, and reuses those whose Role is unchanged. Pairs with other names keep running."""
         wanted = {f"{name} {side}".strip(): (side, role) for side, role in (("prefill", prefill), ("decode", decode))}
         for server, (_, role) in wanted.items():
             if server in self._running and (self._roles[server] != role or not self._running[server].process.alive()):
@@ -42,17 +42,17 @@ class Lab(Workplace):
 
     def run(self, test: Callable[[Lab], str]) -> str:
         """Runs a test, which fails too if it leaves a dead server behind."""
-        words = test(self)
+        summary = test(self)
         for server in self._running.values():
             server.check_alive()
-        return words
+        return summary
 
     def stop(self) -> None:
-        """Ends the servers."""
+        """Stops the servers."""
         servers.stop(self._running)
 
     def abandon(self) -> str:
-        """Ends the servers of a failed test, whatever state they are in, and returns the end of their logs."""
+        """Stops the servers of a failed test, whatever state they are in, and returns the end of their logs."""
         processes = [server.process for server in self._running.values()]
         logs = "\n".join(f"--- {process.log}\n{process.tail()}" for process in processes)
         self.stop()

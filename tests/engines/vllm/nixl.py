@@ -1,7 +1,7 @@
-"""vLLM's own NixlConnector, repaired for machines with few cores. vLLM loads it in the processes of its servers.
+"""vLLM's own NixlConnector, tuned for machines with few cores. vLLM loads it in the processes of its servers.
 
-As it comes it adds twice the time here, for reasons that a machine with a GPU and free cores does not have: its progress thread
-never sleeps, and it moves the thread that runs the model to the last core, in every engine.
+Unmodified, it adds twice the latency on such a machine: its progress thread never sleeps, and every engine pins its model
+thread to the last core. Neither matters on a machine with a GPU and free cores.
 """
 
 from __future__ import annotations
@@ -12,23 +12,23 @@ from typing import Any
 from nixl import _api
 from vllm.distributed.kv_transfer.kv_connector.v1.nixl import connector
 
-# Between two looks of the progress thread.
+# The progress thread's pause between polls.
 PAUSE_US = 100
 
 _make_agent = _api.nixlBind.nixlAgent
 
 
-def _patient_agent(name: str, config: Any) -> Any:
+def _sleeping_agent(name: str, config: Any) -> Any:
     """Makes an agent whose progress thread sleeps. NIXL's Python interface has no setting for it."""
     config.pthrDelay = PAUSE_US
     return _make_agent(name, config)
 
 
-_api.nixlBind.nixlAgent = _patient_agent
+_api.nixlBind.nixlAgent = _sleeping_agent
 
 
 class NixlConnector(connector.NixlConnector):  # type: ignore[misc]
-    """Leaves the thread that makes it on its core."""
+    """Preserves the CPU affinity of the thread that creates the connector."""
 
     def __init__(self, *arguments: Any, **named: Any) -> None:
         cores = os.sched_getaffinity(0)

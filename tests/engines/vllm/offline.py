@@ -1,7 +1,7 @@
-"""Two vLLM engines without servers: one computes prompts, the other one goes on with them.
+"""Runs two vLLM engines without servers: one computes prompts, and the other continues them.
 
-A program of its own, and each engine another one. At the end the nodes copy nothing, and no answer may be right: so the right ones
-came from the cache that moved.
+Each engine runs in its own process. The last phase uses nodes that copy nothing, and every answer must then be wrong.
+This proves that the right answers depend on the transferred cache.
 """
 
 from __future__ import annotations
@@ -24,17 +24,17 @@ from ..models import ANSWER_TOKENS, prompts
 from .servers import BLOCK, CHUNK, KVFERRY, ROLES
 
 START_S = 240
-# A node is back within a second. Then both have to meet again.
+# A node restarts within a second. The nodes must then find each other again.
 BACK_S = 60
 
 
 @dataclass(frozen=True)
 class Answer:
-    """What an engine says to one prompt."""
+    """An engine's answer to one prompt."""
 
     tokens: list[int]
-    params: dict[str, object] | None  # with which another engine goes on
-    loaded: int  # tokens of the prompt that it did not compute
+    params: dict[str, object] | None  # kv_transfer_params for the decode engine
+    loaded: int  # prompt tokens that the engine did not compute
 
 
 class Engine:
@@ -53,13 +53,13 @@ class Engine:
         self._pipe.recv()
 
     def ask(self, asked: Sequence[list[int]], params: Sequence[object]) -> list[Answer]:
-        """Has the engine answer prompts, all at once."""
+        """Sends prompts to the engine as one batch, and returns the answers."""
         self._pipe.send((asked, params))
         answers: list[Answer] = self._pipe.recv()
         return answers
 
     def call(self, function: Callable[[], None]) -> None:
-        """Has the engine's process call a function of a module."""
+        """Calls a module-level function in the engine's process."""
         self._pipe.send((None, function))
 
     def kill_node(self) -> None:
@@ -99,23 +99,23 @@ class Pair:
     """Both engines."""
 
     def __init__(self, model: str, **options: Any) -> None:
-        """options: more of vLLM's settings, for both."""
+        """options: extra vLLM settings for both engines."""
         self.prefill, self.decode = Engine("prefill", model, 0, options), Engine("decode", model, 1, options)
         self.prefill.wait()
         self.decode.wait()
 
     def ask(self, asked: Sequence[list[int]]) -> tuple[int, int]:
-        """Returns how many prompts were loaded by decode, and to how many it gives the tokens of one engine alone."""
+        """Returns how many caches decode loaded, and how many of its answers match a single engine's."""
         params = [answer.params or {} for answer in self.prefill.ask(asked, [{"do_remote_decode": True}] * len(asked))]
         for one in params:
-            one.pop("remote_prefill_cached_tokens", None)  # Decode would say this instead of what it has loaded.
+            one.pop("remote_prefill_cached_tokens", None)  # Decode would report this instead of the tokens that it loaded.
         together = self.decode.ask(asked, params)
         alone = self.prefill.ask(asked, [None] * len(asked))
         loaded = sum(answer.loaded >= len(prompt) - 1 for prompt, answer in zip(asked, together, strict=True))
         return loaded, sum(one.tokens == other.tokens for one, other in zip(together, alone, strict=True))
 
     def stop(self) -> None:
-        """Ends both engines."""
+        """Stops both engines."""
         for engine in (self.prefill, self.decode):
             engine.process.terminate()
             engine.process.join()
@@ -137,14 +137,14 @@ def main(model: str, program: str, faulty: str) -> None:
     started = time.monotonic() - began
     asked = prompts(seed=1)
     loaded, right = pair.ask(asked)
-    assert loaded == right == len(asked), f"of {len(asked)} prompts {loaded} were loaded, and {right} got the tokens of one engine"
+    assert loaded == right == len(asked), f"of {len(asked)} prompts {loaded} were loaded, and {right} answers match a single engine's"
     with in_place_of(Path(program), Path(faulty)):
         pair.restart_nodes()
         others = prompts(seed=2, lengths=(33, 64, 200))
         loaded, control = pair.ask(others)
-        assert loaded == len(others), f"the nodes that copy nothing say so: {loaded} of {len(others)} prompts were loaded"
-        assert control == 0, f"{control} of {len(others)} answers are right, and nothing was copied"
-    print(f"{right} of {len(asked)} answers are those of one engine, {control} of {len(others)} without copies; started in {started:.0f} s")
+        assert loaded == len(others), f"with nodes that copy nothing, only {loaded} of {len(others)} prompts were loaded"
+        assert control == 0, f"{control} of {len(others)} answers are right although nothing was copied"
+    print(f"{right} of {len(asked)} answers match a single engine's, {control} of {len(others)} without copies; started in {started:.0f} s")
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Values of `kv_transfer_params` that clients may send, and no router does."""
+"""Invalid values of `kv_transfer_params` that a client could send."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ DEEP: list[object] = []
 for _ in range(50):
     DEEP = [DEEP]
 
-# All are objects: vLLM itself refuses, or does not survive, what is not.
+# All are JSON objects: vLLM itself rejects or crashes on other types.
 WRONG: tuple[dict[str, object], ...] = (
     {},
     {"do_remote_prefill": True},

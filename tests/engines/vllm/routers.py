@@ -1,4 +1,4 @@
-"""Sends requests to a pair of servers as the routers that people have send them, and through vllm-router itself."""
+"""Sends requests to a pair of servers in the formats of common routers, and through vllm-router itself."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from .servers import GREEDY, Pair
 
 # The router first asks both servers whether they are healthy.
 ROUTER_S = 60
-# Of the NIXL kind to prefill. Some routers leave the empty fields out.
+# The empty fields that NIXL-style routers send to prefill. Some routers omit them.
 EMPTY: dict[str, object] = dict.fromkeys(("remote_engine_id", "remote_block_ids", "remote_host", "remote_port"))
 TO_PREFILL = {"do_remote_decode": True, "do_remote_prefill": False, **EMPTY}
 
@@ -31,7 +31,7 @@ def nixl(pair: Pair, prompt: object, **fields: object) -> Answer:
 
 
 def prefill(pair: Pair, prompt: object, request: str = "", **fields: object) -> dict[str, object]:
-    """Has prefill compute a prompt. Returns the parameters with which decode is asked."""
+    """Computes a prompt at prefill. Returns the parameters for decode's request."""
     answer = pair.prefill.complete(prompt, request=request, kv_transfer_params=TO_PREFILL, **fields | {"max_tokens": 1})
     assert answer.status == HTTPStatus.OK, f"prefill: {answer}"
     params = answer.content["kv_transfer_params"]
@@ -40,12 +40,12 @@ def prefill(pair: Pair, prompt: object, request: str = "", **fields: object) -> 
 
 
 def decode(pair: Pair, prompt: object, params: Mapping[str, object], request: str = "", **fields: object) -> Answer:
-    """Has decode go on with what prefill has computed."""
+    """Continues a prefilled prompt at decode."""
     return pair.decode.complete(prompt, request=request, kv_transfer_params=params, **fields)
 
 
 def dynamo(pair: Pair, prompt: object) -> Answer:
-    """As Dynamo's workers: each side has an id of its own, and no field is there that says nothing."""
+    """Imitates Dynamo's workers: each side gets its own request ID, and empty fields are omitted."""
     answer = pair.prefill.complete(
         prompt, request=uuid.uuid4().hex, max_tokens=1, min_tokens=1, kv_transfer_params={"do_remote_decode": True}
     )
@@ -54,7 +54,7 @@ def dynamo(pair: Pair, prompt: object) -> Answer:
 
 
 def mooncake(pair: Pair, prompt: object) -> Answer:
-    """Asks both at once, after a look at which engine prefill is: vLLM's proxy for Mooncake, llm-d's mooncake."""
+    """Queries prefill's engine ID, then asks both sides at once, like vLLM's Mooncake proxy and llm-d's mooncake."""
     address = f"http://127.0.0.1:{pair.prefill.node_port}"
     engines = get(f"{address}/query")
     assert engines.status == HTTPStatus.OK, f"GET /query: {engines}"
@@ -63,7 +63,7 @@ def mooncake(pair: Pair, prompt: object) -> Answer:
 
 
 def push(pair: Pair, prompt: object) -> Answer:
-    """Asks both at once, and knows nothing of prefill: vLLM's demo of pushes."""
+    """Asks both sides at once without identifying prefill, like vLLM's push demo."""
     return both(pair, prompt, remote_request_id=str(uuid.uuid4()), remote_host="127.0.0.1", remote_port=0, tp_size=1)
 
 
@@ -76,7 +76,7 @@ def both(pair: Pair, prompt: object, **to_decode: object) -> Answer:
 
 
 def begin_both(threads: ThreadPoolExecutor, pair: Pair, prompt: object, **to_decode: object) -> tuple[Future[Answer], Future[Answer]]:
-    """Asks both sides at once. Returns what prefill and decode are about to answer."""
+    """Asks both sides at once. Returns the futures of prefill's and decode's answers."""
     request, transfer = str(uuid.uuid4()), {"transfer_id": f"xfer-{uuid.uuid4()}"}
     receives = {"do_remote_prefill": True, "do_remote_decode": False, **transfer, **to_decode}
     sends = {"do_remote_decode": True, "do_remote_prefill": False, **transfer}
@@ -87,7 +87,7 @@ def begin_both(threads: ThreadPoolExecutor, pair: Pair, prompt: object, **to_dec
 
 @contextlib.contextmanager
 def vllm_router(pair: Pair, environment: Mapping[str, str], folder: Path, kind: str = "nixl") -> Iterator[Callable[[object], Answer]]:
-    """Runs vllm-router, and returns what asks it."""
+    """Runs vllm-router, and yields a function that sends it a prompt."""
     port, metrics = free_ports(2)
     command = [
         sys.executable, "-m", "vllm_router.launch_router", "--host", "127.0.0.1", "--port", str(port),

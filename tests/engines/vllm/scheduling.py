@@ -1,6 +1,6 @@
-"""Has vLLM's scheduler call the connector in every order that requests bring about: two engines without a model, over two real nodes.
+"""Drives the connector from vLLM's scheduler in many request scenarios, with two engines without a model and two real nodes.
 
-A program of its own, for each version of vLLM. The engines compare every row of a prompt before they go on with it.
+It runs as a separate program for each vLLM version. The engines check every cached row of a prompt before they continue it.
 """
 
 from __future__ import annotations
@@ -25,15 +25,15 @@ from .chance import Chance
 from .params import WRONG
 from .staged import Arrival
 
-# A hook has one millisecond of the processor. A busy machine gets five.
+# A hook may use 1 ms of CPU time. The factor 5 allows for a busy machine.
 HOOK_S = 5 * 1e-3
-# At their start these do more.
+# Hooks that run only once, and are exempt from that limit.
 ONCE = ("register_kv_caches", "shutdown")
-# A layer is there in milliseconds.
+# A layer normally arrives within milliseconds.
 LAYER_S = 5
-# So long a node does not hear its engine.
-SILENT_S = 2
-# Requests of which decode never hears make place soon, or random ones would take minutes.
+# How long a node stays suspended.
+SUSPENDED_S = 2
+# A short lease evicts requests that never reach decode. Otherwise the random test would take minutes.
 LEASE_S = 0.4
 
 
@@ -45,7 +45,7 @@ class Cases(Both):
         self.go(self.prompt(150))
 
     def short(self) -> None:
-        """Prompts around the border of a block move as well."""
+        """Prompts that end near a block boundary are transferred."""
         for length in (1, 2, BLOCK - 1, BLOCK, BLOCK + 1, 2 * BLOCK):
             self.go(self.prompt(length))
 
@@ -106,15 +106,15 @@ class Cases(Both):
         self.go(beginning)
 
     def windows(self) -> None:
-        """Half of the layers keep the last tokens only, wherever in a block these begin."""
+        """Half of the layers have a sliding window, which may start anywhere in a block."""
         self._kept(HALF)
 
     def several_groups(self) -> None:
-        """Layers that keep the same tokens have blocks of their own."""
+        """Layers with the same window are in different cache groups."""
         self._kept(SEVERAL)
 
     def state(self) -> None:
-        """Layers have state instead of rows for tokens: decode needs the one before the last token."""
+        """Some layers have state instead of per-token rows. Decode needs the state from before the last token."""
         self._kept(STATE)
         self._kept(STATE_AND_WINDOWS)
         state = Cases(self._model, STATE)
@@ -127,24 +127,24 @@ class Cases(Both):
             state.check_free()
 
     def _kept(self, places: Places) -> None:
-        """Moves prompts that end and begin everywhere in a block."""
+        """Transfers prompts whose ends and windows fall at various offsets in a block."""
         both = Both(self._model, places)
         for length in (1, WINDOW - 1, WINDOW, WINDOW + 1, *range(5 * BLOCK - 2, 5 * BLOCK + 3)):
             both.go(both.prompt(length))
         beginning = both.prompt(7 * BLOCK)
         both.go(beginning)
         both.go([*beginning, *both.prompt(BLOCK - 1)])
-        # Decode goes on by itself from the middle of what it has loaded, where a window begins earlier.
+        # Decode reuses a prefix of what it has loaded. The window of that prefix starts earlier.
         loaded = both.prompt(7 * BLOCK + PAGE + 1)
         both.go(loaded)
         both.until(both.decode, both.ask(both.decode, [*loaded[: 7 * BLOCK], *both.prompt(2)], None))
         both.check_free()
 
     def planned_ahead(self) -> None:
-        """vLLM plans a step before it hears of the last one, as it does on GPUs."""
+        """vLLM schedules a step before it has the previous step's result, as it does on GPUs."""
         for places in (FULL, STATE):
             ahead = Cases(self._model, places, ahead=1)
-            # State is nowhere but at the end of what a request has loaded.
+            # State exists only for the end of a loaded prompt, so a second request cannot reuse it.
             more = (ahead.two_answers,) if places is FULL else ()
             for case in (
                 ahead.moves, ahead.short, ahead.both_at_once, ahead.prefill_preempted, ahead.prefix, ahead.two_prompts,
@@ -159,7 +159,7 @@ class Cases(Both):
         inline.check(self._model)
 
     def at_random(self) -> None:
-        """Requests of every kind come, leave and lose their blocks in any order."""
+        """Requests of every kind arrive, abort and are preempted in random order."""
         with mock.patch.object(sends, "LEASE", LEASE_S):
             for places in (FULL, HALF, HALF, HALF, SEVERAL, STATE, STATE_AND_WINDOWS):
                 ahead = 0 if places is FULL else 1  # inline loads need steps that do not overlap
@@ -182,24 +182,24 @@ class Cases(Both):
             assert computed == [1, length % BLOCK or BLOCK], f"decode computed {computed} of {length} tokens"
 
     def two_prompts(self) -> None:
-        """A router gives two prompts of one request the same parameters: the one that they are not for is computed here."""
+        """A router gives two prompts of one request the same parameters. Decode itself computes the prompt that does not match."""
         prompts = [self.prompt(100) for _ in range(2)]
         for first in prompts:
             params = self.until(self.prefill, self.ask(self.prefill, prompts[0], TO_PREFILL))
             others = [prompt for prompt in prompts if prompt is not first]
             for name in [self.ask(self.decode, prompt, params) for prompt in (first, *others)]:
                 self.until(self.decode, name)
-            self.decode.preempt()  # and forget
+            self.decode.preempt()  # resets the prefix cache
 
-    def node_silent(self) -> None:
-        """No hook waits for a node that has stopped."""
+    def node_suspended(self) -> None:
+        """No hook waits for a suspended node."""
         for engine in (self.prefill, self.decode):
             prompt, transfer = self.prompt(300), {"transfer_id": secrets.token_hex()}
             node = self.node(engine)
             node.suspend()
             try:
                 names = self.ask(self.prefill, prompt, TO_PREFILL | transfer), self.ask(self.decode, prompt, FROM_PREFILL | transfer)
-                until = time.monotonic() + SILENT_S
+                until = time.monotonic() + SUSPENDED_S
                 while time.monotonic() < until:
                     self.step()
             finally:
@@ -208,7 +208,7 @@ class Cases(Both):
             self.until(self.decode, names[1])
 
     def node_killed(self) -> None:
-        """A request whose node dies in the middle of it is computed by decode itself, and later ones move again."""
+        """If a node dies mid-transfer, decode computes the prompt itself, and later transfers succeed."""
         for engine in (self.prefill, self.decode):
             prompt, transfer = self.prompt(300), {"transfer_id": secrets.token_hex()}
             names = self.ask(self.prefill, prompt, TO_PREFILL | transfer), self.ask(self.decode, prompt, FROM_PREFILL | transfer)
@@ -220,7 +220,7 @@ class Cases(Both):
             self.until_moving()
 
     def leaves_in_queue(self) -> None:
-        """A client leaves before decode has looked at the request."""
+        """A client disconnects before decode has scheduled the request."""
         prompt = self.prompt(100)
         params = self.until(self.prefill, self.ask(self.prefill, prompt, TO_PREFILL))
         name = self.ask(self.decode, prompt, params)
@@ -228,7 +228,7 @@ class Cases(Both):
         self.until(self.decode, self.ask(self.decode, self.prompt(10), None))
 
     def leaves_while_loading(self) -> None:
-        """A client leaves while decode waits for the cache. Its blocks are free when nothing writes them any more."""
+        """A client disconnects while decode waits for the cache. The blocks are released once nothing can write to them."""
         prompt, transfer = self.prompt(200), {"transfer_id": secrets.token_hex()}
         name = self.ask(self.decode, prompt, FROM_PREFILL | transfer)
         self.decode.step()
@@ -237,7 +237,7 @@ class Cases(Both):
         self.until(self.prefill, there)
 
     def wrong_params(self) -> None:
-        """Whatever a client writes into its parameters, the request is computed here."""
+        """A request with invalid parameters is computed locally."""
         for engine in (self.prefill, self.decode):
             names = [self.ask(engine, self.prompt(40), params) for params in WRONG]
             for name, params in zip(names, WRONG, strict=True):
@@ -258,7 +258,7 @@ class Cases(Both):
             self.take(prompt, self.until(self.prefill, name))
 
     def full_pools(self) -> None:
-        """Both sides are asked at once, in unlike orders, for more than their staging pools hold: neither waits for the other."""
+        """Both sides get more requests than their staging pools hold, in opposite orders, and do not deadlock."""
         asked = [(self.prompt(LONGEST - 20), {"transfer_id": secrets.token_hex()}) for _ in range(4)]
         there = [self.ask(self.prefill, prompt, TO_PREFILL | transfer) for prompt, transfer in asked]
         here = [self.ask(self.decode, prompt, FROM_PREFILL | transfer) for prompt, transfer in reversed(asked)]
@@ -273,7 +273,7 @@ def main(model: str, names: Sequence[str]) -> None:
     every: list[Callable[[], None]] = [
         cases.moves, cases.short, cases.both_at_once, cases.layers_leave, cases.prefill_preempted, cases.decode_preempted, cases.prefix,
         cases.windows, cases.several_groups, cases.state, cases.planned_ahead, cases.at_random, cases.two_answers, cases.two_prompts,
-        cases.leaves_in_queue, cases.leaves_while_loading, cases.wrong_params, cases.full_pool, cases.full_pools, cases.node_silent,
+        cases.leaves_in_queue, cases.leaves_while_loading, cases.wrong_params, cases.full_pool, cases.full_pools, cases.node_suspended,
         cases.node_killed, cases.moves, cases.inline_loads,
     ]  # fmt: skip
     asked = [getattr(cases, name) for name in names] or every
@@ -283,17 +283,17 @@ def main(model: str, names: Sequence[str]) -> None:
         try:
             case()
             cases.check_free()
-        except Exception as error:  # The others run as well.
+        except Exception as error:  # Keep running the other cases.
             traceback.print_exc()
             failed.append(f"{case.__name__}: {error}")
     took = {name: most for engine in (cases.prefill, cases.decode) for name, most in engine.took.items() if name not in ONCE}
     took = took or {"no hook": 0.0}
     slowest = max(took, key=lambda name: took[name])
     if took[slowest] > HOOK_S:
-        failed.append(f"{slowest} took {1000 * took[slowest]:.1f} ms of the processor")
+        failed.append(f"{slowest} took {1000 * took[slowest]:.1f} ms of CPU time")
     if failed:
         sys.exit("\n".join(failed))
-    print(f"{vllm.__version__}: {len(asked)} ways of requests; {slowest} took most, {1000 * took[slowest]:.2f} ms")
+    print(f"{vllm.__version__}: {len(asked)} request scenarios; the slowest hook is {slowest}, {1000 * took[slowest]:.2f} ms")
 
 
 if __name__ == "__main__":

@@ -24,12 +24,12 @@ KVFERRY = {"kv_connector": "KVFerryConnector", "kv_connector_module_path": "kvfe
 ROLES = {"prefill": "kv_producer", "decode": "kv_consumer"}
 LONGEST = 1024
 CHUNK = 64
-# The smallest that attention on a CPU takes.
+# The smallest block size that CPU attention supports.
 BLOCK = 32
 CACHE_BYTES = 256 << 20
-# A request that nobody waits for is noticed within a step.
+# vLLM notices an abandoned request within a step.
 IDLE_S = 30
-# As the oracle answers.
+# The oracle's sampling parameters.
 GREEDY: dict[str, object] = {
     "model": "m", "temperature": 0, "max_tokens": ANSWER_TOKENS, "ignore_eos": True, "return_token_ids": True,
 }  # fmt: skip
@@ -37,15 +37,15 @@ GREEDY: dict[str, object] = {
 
 @dataclass(frozen=True)
 class Role:
-    """One server: what is different from the common settings."""
+    """The settings that are specific to one server."""
 
     model: Path | str
     tensor_parallel: int = 1
     options: tuple[str, ...] = ()
     environment: Mapping[str, str] = field(default_factory=dict)
-    # None: the server works alone.
+    # None: the server runs without a connector.
     connector: Mapping[str, str] | None = field(default_factory=lambda: KVFERRY)
-    # On machines with more cores the second server and the further ranks have cores of their own.
+    # The core of the first rank. Further ranks take the following cores, modulo the core count.
     core: int = 0
 
 
@@ -56,7 +56,7 @@ class Server:
         self.process = process
         self.port = port
         self.url = f"http://127.0.0.1:{port}"
-        # Where the node of a prefill server answers routers that were made for Mooncake.
+        # The HTTP port on which a prefill server's node answers Mooncake routers.
         self.node_port = node_port
         self._workers = workers
 
@@ -77,32 +77,32 @@ class Server:
         raise AssertionError(f"the {self.process.name} server has no node")
 
     def worker(self) -> int:
-        """Returns the process that has the cache."""
+        """Returns the PID of the process that holds the cache."""
         return next(pid for pid in self.process.members() if staged.pools(pid))
 
     def loaded(self) -> int:
-        """Returns how many caches have come to this server. Each worker counts its part of one."""
+        """Returns how many caches this server has loaded. The metric counts each cache once per worker."""
         return int(self.metrics().get("vllm:kvferry_load_seconds_count", 0)) // self._workers
 
     def failed(self) -> int:
-        """Returns how many caches did not come, by the server's own numbers."""
+        """Returns the number of failed transfers, from the server's metrics."""
         return int(self.metrics().get("vllm:kvferry_failures_total", 0))
 
     def complete(self, prompt: object, timeout: float | None = None, request: str = "", **fields: object) -> Answer:
-        """Asks this server alone. prompt is a list of tokens, or several; request is an id as routers give it."""
+        """Sends a request to this server only. prompt is one token list or several; request is the X-Request-Id header."""
         body = GREEDY | {"prompt": prompt} | fields
         headers = {"X-Request-Id": request} if request else {}
         return post(f"{self.url}/v1/completions", body, **({} if timeout is None else {"timeout": timeout}), headers=headers)
 
     def metrics(self) -> dict[str, float]:
-        """Returns the server's numbers: the sum of each over its labels."""
+        """Returns the server's metrics, each summed over its labels."""
         found: dict[str, float] = {}
         for name, value in re.findall(r"^([\w:]+)(?:\{.*\})? (\S+)$", str(get(f"{self.url}/metrics").content), re.MULTILINE):
             found[name] = found.get(name, 0) + float(value)
         return found
 
     def wait_until_idle(self) -> None:
-        """Raises if requests go on or blocks stay in use, though nobody asks."""
+        """Waits until the server has no requests and no blocks in use. Raises after IDLE_S."""
         until = time.monotonic() + IDLE_S
         names = ("vllm:num_requests_running", "vllm:num_requests_waiting", "vllm:kv_cache_usage_perc")
         while any(used := {name: found[name] for found in [self.metrics()] for name in names}.values()):
@@ -119,7 +119,7 @@ class Pair:
 
 
 def launch(name: str, side: str, role: Role, common: Mapping[str, str], logs: Path) -> Server:
-    """Starts a server, whose log is a file in a folder. side is "prefill" or "decode"; common is from `cpu_environment`."""
+    """Starts a server that logs into the folder logs. side is "prefill" or "decode"; common is from `cpu_environment`."""
     port, side_channel, node_port = free_ports(3)
     command = [
         sys.executable, "-m", "vllm.entrypoints.openai.api_server", "--host", "127.0.0.1", "--port", str(port),
@@ -145,8 +145,8 @@ def launch(name: str, side: str, role: Role, common: Mapping[str, str], logs: Pa
 def cpu_environment(path: Sequence[Path], temporary: Path) -> dict[str, str]:
     """Returns the variables with which vLLM serves on a CPU.
 
-    path has the installed package kvferry. Nodes of servers with the same folder for temporary files find
-    each other: with one of their own, tests that run side by side do not meet.
+    path includes the installed kvferry package. Nodes that share a temporary folder find each other,
+    so concurrent test runs each need their own.
     """
     return os.environ | {
         "PYTHONPATH": ":".join(map(str, path)),
@@ -156,7 +156,7 @@ def cpu_environment(path: Sequence[Path], temporary: Path) -> dict[str, str]:
         "DO_NOT_TRACK": "1",
         "VLLM_HOST_IP": "127.0.0.1",
         "GLOO_SOCKET_IFNAME": "lo",
-        # Of NIXL.
+        # For NIXL.
         "UCX_TLS": "tcp,self,posix,sysv,cma",
         "UCX_NET_DEVICES": "lo",
     }

@@ -1,4 +1,4 @@
-"""Looks into the staging pools of a process, to see when a cache arrives there."""
+"""Watches the staging pools of a process, to detect when a cache arrives."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 
 def pools(pid: int) -> set[Path]:
-    """Returns the staging pools that a process has. They lie in shared memory."""
+    """Returns the /proc paths of a process's staging pools, which are memfds."""
     found = set()
     for descriptor in Path(f"/proc/{pid}/fd").iterdir():
         with contextlib.suppress(OSError):
@@ -18,12 +18,12 @@ def pools(pid: int) -> set[Path]:
 
 
 class Arrival:
-    """What was in some pools at one moment."""
+    """A snapshot of staging pools."""
 
     def __init__(self, watched: set[Path]) -> None:
         assert watched, "the process has no staging pool"
         self._before = {pool: pool.read_bytes() for pool in watched}
 
     def seen(self) -> bool:
-        """Reports whether anything has been written since."""
+        """Reports whether anything has been written since the snapshot."""
         return any(pool.read_bytes() != content for pool, content in self._before.items())

@@ -1,4 +1,4 @@
-"""Requests that go well: many at once, late ones, and those of each router."""
+"""Tests successful requests: concurrent ones, late ones, and those of each router."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ from .servers import LONGEST, Pair, Role
 from .staged import Arrival, pools
 
 AT_ONCE = 8
-# Of 5 to 500 tokens.
+# From 5 to 500 tokens.
 LENGTHS = tuple(5 + 43 * number % 496 for number in range(24))
-# Decode's queue may be as long.
+# A plausible wait in decode's queue.
 LATE_S = 25
-# Nodes that were killed are back within a second, and have to meet again.
+# Killed nodes restart within a second, and must then find each other again.
 BACK_S = 60
-# A server counts with its next step.
+# A server updates its metrics in its next step.
 COUNTED_S = 10
 
 
@@ -35,7 +35,7 @@ def base(lab: Lab) -> Pair:
 
 
 def router(lab: Lab) -> str:
-    """vllm-router sends requests to both servers, as users have it do. All of their caches move."""
+    """Requests through vllm-router get the right answers, and all their caches are transferred."""
     servers = base(lab)
     asked = prompts(seed=11, lengths=LENGTHS)
     with routers.vllm_router(servers, lab.environment(), lab.scratch()) as ask, all_moved(servers, asked):
@@ -44,7 +44,7 @@ def router(lab: Lab) -> str:
 
 
 def control(lab: Lab) -> str:
-    """No answer is right when the nodes copy nothing: so the right ones of other tests come from the cache that moved."""
+    """Every answer is wrong if the nodes copy nothing. This proves that the other tests depend on the transferred cache."""
     servers = base(lab)
     faulty = build_without_copying(ROOT, lab.scratch())
     asked = prompts(seed=12, lengths=LENGTHS[:8])
@@ -54,12 +54,12 @@ def control(lab: Lab) -> str:
             answers = together(lambda prompt: routers.nixl(servers, prompt), asked)
     restart_nodes(servers)
     right = len(asked) - len(wrong(lab.oracle(lab.model(WIDE_HEADS)), asked, answers))
-    assert right == 0, f"{right} of {len(asked)} answers are right, and nothing was copied"
+    assert right == 0, f"{right} of {len(asked)} answers are right although nothing was copied"
     return f"0 of {len(asked)} answers are right without copies"
 
 
 def overlap(lab: Lab) -> str:
-    """Where both sides are asked at once, decode has the first of a prompt before prefill has computed the last."""
+    """If both sides get a request at once, decode receives the first chunk before prefill has computed the last."""
     servers = base(lab)
     asked = prompts(seed=13, lengths=(900, 500, 700))
     worker = servers.decode.worker()
@@ -74,7 +74,7 @@ def overlap(lab: Lab) -> str:
             arrived = time.monotonic() - began
             check(lab, [prompt], [answer.result()])
         found.append((arrived, answer.result().seconds))
-    assert all(arrived < answered / 2 for arrived, answered in found), f"arrived after, and answered after: {found}"
+    assert all(arrived < answered / 2 for arrived, answered in found), f"late first bytes; (arrival, answer) in seconds: {found}"
     return (
         "; ".join(f"{1000 * arrived:.0f} of {1000 * answered:.0f} ms" for arrived, answered in found) + " until the first bytes are there"
     )
@@ -92,7 +92,7 @@ def late(lab: Lab) -> str:
 
 
 def replayed(lab: Lab) -> str:
-    """Requests as each router sends them."""
+    """Requests in each router's format get the right answers."""
     servers = base(lab)
     ways: tuple[Callable[[Pair, list[int]], Answer], ...] = (routers.nixl, routers.dynamo, routers.mooncake, routers.push)
     for number, way in enumerate(ways):
@@ -102,11 +102,11 @@ def replayed(lab: Lab) -> str:
     asked = prompts(seed=30, lengths=(5, 64, 200, 333))
     with routers.vllm_router(servers, lab.environment(), lab.scratch(), "mooncake") as ask, all_moved(servers, asked):
         check(lab, asked, together(ask, asked))
-    return f"{', '.join(way.__name__ for way in ways)}, and vllm-router in its mode mooncake"
+    return f"{', '.join(way.__name__ for way in ways)}, and vllm-router in mooncake mode"
 
 
 def small_pool(lab: Lab) -> str:
-    """Where the staging pools have room for one long request, others wait, and none fails."""
+    """If the staging pools hold only one long request, the others wait, and none fails."""
     model = lab.model(WIDE_HEADS)
     small = {"KVFERRY_STAGING_TOKENS": str(LONGEST)}
     servers = lab.pair(Role(model, environment=small), Role(model, environment=small, core=1))
@@ -119,20 +119,20 @@ def small_pool(lab: Lab) -> str:
 
 
 def together(ask: Callable[[list[int]], Answer], asked: Sequence[list[int]]) -> list[Answer]:
-    """Asks prompts, several at once."""
+    """Sends prompts, AT_ONCE at a time."""
     with ThreadPoolExecutor(AT_ONCE) as threads:
         return list(threads.map(ask, asked))
 
 
 def check(lab: Lab, asked: Sequence[Sequence[int]], answers: Sequence[Answer]) -> None:
-    """Raises if an answer is not that of one engine alone."""
+    """Raises if an answer differs from the oracle's."""
     errors = wrong(lab.oracle(lab.model(WIDE_HEADS)), asked, answers)
     assert not errors, "\n".join(errors)
 
 
 @contextlib.contextmanager
 def all_moved(servers: Pair, asked: Sequence[object]) -> Iterator[None]:
-    """Raises if not as many caches reach decode as there are new prompts."""
+    """Raises unless decode loads exactly one cache per prompt."""
     before = servers.decode.loaded()
     yield
     until = time.monotonic() + COUNTED_S
@@ -145,7 +145,7 @@ def check_free(servers: Pair) -> None:
     """Raises if blocks or staging pages stay in use though no request is open."""
     servers.prefill.wait_until_idle()
     servers.decode.wait_until_idle()
-    # The staging pools have room for two requests as long as these, if nobody else is there.
+    # Two requests of this length fit only if the staging pools are otherwise empty.
     asked = prompts(time.time_ns(), [LONGEST - 10] * 2)
     params = together(lambda prompt: routers.prefill(servers, prompt), asked)  # type: ignore[arg-type, return-value]
     with all_moved(servers, asked), ThreadPoolExecutor(2) as threads:

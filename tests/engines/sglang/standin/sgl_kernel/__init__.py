@@ -1,6 +1,6 @@
 """Stands in for the CPU build of sglang-kernel, which the registry does not have.
 
-SGLang calls one function of it on the way to an answer, once, to warm up. Every other one raises.
+SGLang calls only one of its functions, once, during warm-up. All others raise.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ __version__ = "0.4.10"
 
 
 def copy_all_layer_kv_cache_cpu(*args: object) -> None:
-    """Moves rows of the cache between slots. The warm-up's source and target are the same slots."""
+    """Does nothing. The real kernel copies rows between slots, but the warm-up copies each slot onto itself."""
 
 
 def __getattr__(name: str) -> object:

@@ -7,65 +7,65 @@ import (
 	"kvferry/internal/engine"
 )
 
-// known is what an engine's process has said so far.
-type known struct {
+// observed accumulates the events of an engine process.
+type observed struct {
 	mu      sync.Mutex
 	changed chan struct{} // closed at the next change
 
 	done   []event // answers to attach and cut, in order
-	said   int     // answers to say
+	calls  int     // number of calls sent
 	pairs  map[string]bool
-	rooms  map[engine.Handle]*ending
-	shared map[string]int // how often each node was named
+	rooms  map[engine.Handle]*roomState
+	shared map[string]int // how often each node's process was announced
 	gone   map[string]bool
-	over   bool // the process has ended
+	exited bool // the process has ended
 }
 
-// ending is how far a room is.
-type ending struct {
+// roomState is a room's progress as its engine sees it.
+type roomState struct {
 	granted, complete, failed, quiet bool
 	cause                            string
 }
 
-func newKnown() *known {
-	return &known{
-		changed: make(chan struct{}), pairs: map[string]bool{}, rooms: map[engine.Handle]*ending{},
+func newObserved() *observed {
+	return &observed{
+		changed: make(chan struct{}), pairs: map[string]bool{}, rooms: map[engine.Handle]*roomState{},
 		shared: map[string]int{}, gone: map[string]bool{},
 	}
 }
 
-// room returns what is known of a room.
-func (k *known) room(h engine.Handle) *ending {
+// room returns the state of a room, and creates it if necessary.
+func (k *observed) room(h engine.Handle) *roomState {
 	if k.rooms[h] == nil {
-		k.rooms[h] = &ending{}
+		k.rooms[h] = &roomState{}
 	}
 	return k.rooms[h]
 }
 
-// forget drops what a node said that is gone.
-func (k *known) forget() {
+// forget drops the pairs and announcements of an earlier attachment.
+func (k *observed) forget() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	clear(k.pairs)
 	clear(k.shared)
 }
 
-func (k *known) learn(ev event) {
+func (k *observed) record(ev event) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	switch {
-	case ev.Over:
-		k.over = true
+	case ev.Exited:
+		k.exited = true
 	case ev.Done:
 		k.done = append(k.done, ev)
-	case ev.Said:
-		k.said++
+	case ev.Called:
+		k.calls++
 	case ev.Ended:
 		k.gone[ev.Shared] = true
 	case ev.Shared != "":
 		k.shared[ev.Shared]++
 	}
-	switch w := ev.Word.(type) {
+	switch w := ev.Notice.(type) {
 	case engine.Pair:
 		k.pairs[w.Prefill], k.pairs[w.Decode] = w.Ready, w.Ready
 	case engine.Granted:
@@ -81,19 +81,19 @@ func (k *known) learn(ev event) {
 	k.changed = make(chan struct{})
 }
 
-// await waits until something is known of the engine.
-func (e *engineProcess) await(what string, holds func(k *known) bool) {
+// await waits until holds is true of the engine's events.
+func (e *engineProcess) await(what string, holds func(k *observed) bool) {
 	e.t.Helper()
 	deadline := time.After(patience)
 	for {
 		e.mu.Lock()
-		ok, over, changed := holds(e.known), e.over, e.changed
+		ok, exited, changed := holds(e.observed), e.exited, e.changed
 		e.mu.Unlock()
 		if ok {
 			return
 		}
-		if over {
-			e.t.Fatalf("%s has ended without: %s", e.name, what)
+		if exited {
+			e.t.Fatalf("%s exited while the test waited for: %s", e.name, what)
 		}
 		select {
 		case <-changed:
