@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Prints the tables of docs/performance.md, measured on this machine: all of them in
-# some ten minutes, or the sections that are named.
+# Measures the transport, plan and room figures of docs/performance.md on this machine.
+# Arguments select sections. All sections together take about ten minutes.
 #
 #   scripts/perf-tables.sh [limits tcp strided shm connections plan rooms large engines peers]
 #
-# RUN is put before each measurement, such as RUN="flock /tmp/lock". KVFERRY is the
-# binary; without it one is built.
+# RUN is a command prefix for each measurement, such as RUN="flock /tmp/lock". KVFERRY is the
+# binary to measure; by default the script builds one.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 if [ -z "${KVFERRY:-}" ]; then
@@ -15,14 +15,15 @@ if [ -z "${KVFERRY:-}" ]; then
 	go build -o "$KVFERRY" ./cmd/kvferry
 fi
 
-# run measures, and prints the command and its table as a block of code.
+# run runs kvferry, and prints the command and its output as Markdown code blocks.
 run() {
-	printf '\n    $ kvferry %s\n' "$*"
-	# shellcheck disable=SC2086 # RUN is words
-	${RUN:-} "$KVFERRY" "$@" 2>/dev/null | sed 's/^\(.\)/    \1/'
+	printf '\n```sh\nkvferry %s\n```\n\n```text\n' "$*"
+	# shellcheck disable=SC2086 # RUN may have arguments
+	${RUN:-} "$KVFERRY" "$@" 2>/dev/null
+	echo '```'
 }
 
-# plan prints a row of a table: what is varied, then what bench plan says.
+# plan prints a table row: the varied value, then the results of bench plan.
 plan() {
 	local name=$1 json v
 	shift
@@ -82,7 +83,7 @@ for section in ${*:-limits tcp strided shm connections plan rooms large engines 
 	limits | tcp | strided | shm | connections | rooms | large | engines | peers) "$section" ;;
 	plan) plan_tables ;;
 	*)
-		echo "there is no section $section" >&2
+		echo "unknown section $section" >&2
 		exit 1
 		;;
 	esac

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Regenerates the *.pb.go files, and what the Python package has of them. Needs protoc and
+# Regenerates the *.pb.go files and the descriptor set of the Python package. Needs protoc and
 # protoc-gen-go v1.36.12 (go install google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.12).
 set -eu
 cd "$(dirname "$0")/.."

@@ -10,7 +10,7 @@ import (
 	"kvferry/transfer"
 )
 
-// bugs lists the values of Options.Bug. docs/planted.md describes them.
+// bugs lists the values of Options.Bug. testdata/mutations.md describes them.
 var bugs = []string{
 	"arrival-before-bytes",
 	"attempt-ignored",

@@ -6,7 +6,7 @@
 //
 // A run has two phases. In the first, random requests meet injected faults. In the heal phase
 // everything must end, all resources must be free again, and new requests must complete. An oracle
-// checks the rules of docs/sim.md throughout.
+// checks the rules of docs/testing.md throughout.
 //
 // The engines of a run are of one of two kinds. For a pooled engine, the node allocates the pages.
 // A naming engine allocates its own pages and names them in its calls to the node.

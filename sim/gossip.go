@@ -64,14 +64,14 @@ func (p *process) consider(b *process) {
 	}
 }
 
-// askTakes is the round trip of a direct probe.
-const askTakes = time.Millisecond
+// probeRoundTrip is the round trip of a direct probe.
+const probeRoundTrip = time.Millisecond
 
 // askClaimants probes the nodes that claim another node's address. A claimant that does not answer has
 // to wait until the other node is declared dead.
 func (p *process) askClaimants() {
 	for _, m := range p.view.Claimants() {
-		p.after(askTakes, func() {
+		p.after(probeRoundTrip, func() {
 			if b := p.sim.processOf(nodeOf(m)); !b.dead && !b.stopped && p.sim.connects(gossip, p.host, b.host) {
 				p.gossiped(cluster.Answered{Name: m.Name, Incarnation: m.Incarnation})
 			}

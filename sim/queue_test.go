@@ -30,7 +30,7 @@ func TestQueueIsInOrder(t *testing.T) {
 			want := waiting[0]
 			waiting = waiting[1:]
 			if q.due(want.at-1) || !q.due(want.at) {
-				t.Fatalf("seed %d: the first is not due at %v", seed, want.at)
+				t.Fatalf("seed %d: the first task is not due at %v", seed, want.at)
 			}
 			at, next := q.next()
 			if next.do(); at != want.at || last != want {

@@ -11,7 +11,7 @@ var (
 	base  = flag.Uint64("base", 1, "the first seed")
 )
 
-func TestSeeds(t *testing.T) {
+func TestSeedsBreakNoRule(t *testing.T) {
 	var events, rooms, complete int
 	failed := 0
 	Many(t.Context(), *base, *seeds, Options{}, func(r Result) bool {
@@ -60,7 +60,7 @@ func TestSameSeedSameRun(t *testing.T) {
 }
 
 // After an interruption the digest covers exactly the runs that were reported.
-func TestManyThatAreInterrupted(t *testing.T) {
+func TestDigestOfInterruptedManyCoversReportedRuns(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	reported := uint64(0)
 	got := Many(ctx, 1, 1000, Options{}, func(Result) bool {
@@ -70,7 +70,7 @@ func TestManyThatAreInterrupted(t *testing.T) {
 		return true
 	})
 	if want := Many(t.Context(), 1, reported, Options{}, func(Result) bool { return true }); reported != 20 || got != want {
-		t.Errorf("%d runs were reported, and the digest is %x, want that of as many runs, %x", reported, got, want)
+		t.Errorf("got %d runs with digest %x, want 20 runs with digest %x", reported, got, want)
 	}
 }
 

@@ -93,6 +93,7 @@ var mayImport = map[string]string{
 
 	"tests/api":           "*",
 	"tests":               "*",
+	"tests/docs":          "",
 	"tests/fabric":        "*",
 	"tests/engines":       "*",
 	"tests/failures":      "*",

@@ -34,7 +34,7 @@ type counts struct {
 }
 
 func main() {
-	leftOut := flag.Bool("left-out", false, "print the arguments with which go test runs what -short has skipped")
+	leftOut := flag.Bool("left-out", false, "print the go test arguments that run the tests skipped by -short")
 	flag.Parse()
 	do := summarize
 	if *leftOut {
@@ -111,7 +111,7 @@ func summarize(in io.Reader, out io.Writer) error {
 // shortSkip matches the log line of a test that -short skips or shortens.
 var shortSkip = regexp.MustCompile(`: -short: `)
 
-// printLeftOut prints the names of the tests that -short has skipped or cut, and their packages.
+// printLeftOut prints the names of the tests that -short has skipped or shortened, and their packages.
 func printLeftOut(in io.Reader, out io.Writer) error {
 	var tests, packages []string
 	lines := bufio.NewScanner(in)

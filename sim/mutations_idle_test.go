@@ -1,7 +1,7 @@
 package sim
 
-// idleMutants are faults in opening links on demand, and in letting them go idle.
-var idleMutants = []mutant{
+// idleMutations are mutations of the code that opens links on demand and lets them go idle.
+var idleMutations = []mutation{
 	{
 		name: "idle-as-room-begins", rule: "idle links: a link goes idle although a room has begun since its offer",
 		edits: []edit{{"pairing/link_idle.go", "if l.needed() || l.pending != nil {", "if l.pending != nil {"}},

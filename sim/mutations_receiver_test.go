@@ -1,7 +1,7 @@
 package sim
 
-// receiverMutants are faults of transfer.Receiver.
-var receiverMutants = []mutant{
+// receiverMutations are mutations of transfer.Receiver.
+var receiverMutations = []mutation{
 	{
 		name: "complete-before-arrival", rule: "outcome: a receiver trusts Done without counting arrivals",
 		edits: []edit{{"transfer/receiver_land.go", "if countOf(w.counts, need.stripe) < need.arrivals {\n\t\t\treturn false", "if need.arrivals == 0 {\n\t\t\treturn false"}},

@@ -1,7 +1,7 @@
 package sim
 
-// planMutants are mutations of the planner, and of an engine's pools, queue and records.
-var planMutants = []mutant{
+// planMutations are mutations of the planner, and of an engine's pools, queue and records.
+var planMutations = []mutation{
 	{
 		name: "page-before-finished", rule: "writing: a partly computed page is copied whole, and never again",
 		edits: []edit{{"kv/plan.go", "r := t.rows.within(from/q, rowsTo(to, q, t.openRow && c.Last))", "up := func(n uint64) uint64 { return min(p.Length, (n+3)/4*4) }\n\t\tr := t.rows.within(up(from)/q, up(to)/q)"}},

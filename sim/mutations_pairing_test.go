@@ -1,7 +1,7 @@
 package sim
 
-// linkMutants are faults of pairing.Link.
-var linkMutants = []mutant{
+// linkMutations are mutations of pairing.Link.
+var linkMutations = []mutation{
 	{
 		name: "lower-numbers-taken", rule: "messages: an envelope with an old sequence number is accepted",
 		with: "old-word-counts", why: "repeats are harmless, and readiness reports have their own sequence",
@@ -154,8 +154,8 @@ var linkMutants = []mutant{
 	},
 }
 
-// directoryMutants are faults of pairing.Directory, and of cluster.View below it.
-var directoryMutants = []mutant{
+// directoryMutations are mutations of pairing.Directory, and of cluster.View below it.
+var directoryMutations = []mutation{
 	{
 		name: "former-holder-not-fenced", rule: "pairing: a new incarnation is paired before the old one is fenced",
 		why:   "a Link first fences what an earlier incarnation left",

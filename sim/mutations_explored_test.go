@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// exploredMutants lists the room and the fault with which transfer.TestAllInterleavings finds each mutant.
-var exploredMutants = []struct{ mutant, room, fault string }{
+// exploredMutations lists the room and the fault with which transfer.TestAllInterleavings finds each mutation.
+var exploredMutations = []struct{ mutation, room, fault string }{
 	{"done-before-landed", "one pair, checked", "no fault"},
 	{"unpin-at-done", "one pair, checked", "no fault"},
 	{"first-done-is-all", "two writers, checked", "no fault"},
@@ -41,35 +41,35 @@ var exploredMutants = []struct{ mutant, room, fault string }{
 // exploredFailure matches a failure of TestAllInterleavings.
 var exploredFailure = regexp.MustCompile(`explore_test\.go:\d+: broken in (.*?): (.*)`)
 
-// The exhaustive test of package transfer finds mutants too. KVFERRY_PLANTED=all tries every mutant
+// The exhaustive test of package transfer finds mutations too. KVFERRY_MUTATIONS=all tries every mutation
 // of that package in all rooms.
-func TestPlantedAreExplored(t *testing.T) {
-	mode := os.Getenv("KVFERRY_PLANTED")
+func TestExhaustiveSearchFindsMutations(t *testing.T) {
+	mode := os.Getenv("KVFERRY_MUTATIONS")
 	if mode == "" {
-		t.Skip("builds package transfer once more: KVFERRY_PLANTED=1")
+		t.Skip("builds package transfer once more: KVFERRY_MUTATIONS=1")
 	}
 	outside := func(e edit) bool { return !strings.HasPrefix(e.file, "transfer/") }
-	all := slices.DeleteFunc(mutants(), func(m mutant) bool { return m.bug != "" || slices.ContainsFunc(m.edits, outside) })
-	binary := buildMutants(t, all, "test -c", "./transfer")
+	all := slices.DeleteFunc(mutations(), func(m mutation) bool { return m.bug != "" || slices.ContainsFunc(m.edits, outside) })
+	binary := buildMutations(t, all, "test -c", "./transfer")
 	if mode == "all" {
 		for _, m := range all {
-			where, what, took := exploreMutant(t, binary, m.name, "")
+			where, what, took := exploreMutation(t, binary, m.name, "")
 			t.Logf("%s | %s | %s | %s | %v", m.name, m.rule, where, what, took)
 		}
 		return
 	}
-	for _, m := range exploredMutants {
-		where, what, took := exploreMutant(t, binary, m.mutant, m.room)
+	for _, m := range exploredMutations {
+		where, what, took := exploreMutation(t, binary, m.mutation, m.room)
 		if want := m.room + ", " + m.fault; where != want {
-			t.Errorf("%s: found in %q (%s), want %q", m.mutant, where, what, want)
+			t.Errorf("%s: found in %q (%s), want %q", m.mutation, where, what, want)
 			continue
 		}
-		t.Logf("%s | %s | %s | %v", m.mutant, where, what, took)
+		t.Logf("%s | %s | %s | %v", m.mutation, where, what, took)
 	}
 }
 
-// exploreMutant returns the case that finds a mutant and the broken rule, or empty strings.
-func exploreMutant(t *testing.T, binary mutantBinary, name, room string) (where, what string, took time.Duration) {
+// exploreMutation returns the case that finds a mutation and the broken rule, or empty strings.
+func exploreMutation(t *testing.T, binary mutationBinary, name, room string) (where, what string, took time.Duration) {
 	t.Helper()
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -77,7 +77,7 @@ func exploreMutant(t *testing.T, binary mutantBinary, name, room string) (where,
 	test := "TestAllInterleavings/" + strings.ReplaceAll(room, " ", "_")
 	run := exec.CommandContext(ctx, string(binary), "-test.run="+test, "-test.failfast", "-scenes=20000")
 	run.Dir = "../transfer"
-	run.Env = append(os.Environ(), mutantEnv+"="+name)
+	run.Env = append(os.Environ(), mutationEnv+"="+name)
 	out, err := run.CombinedOutput()
 	took = time.Since(began).Round(10 * time.Millisecond)
 	if err == nil {
@@ -85,7 +85,7 @@ func exploreMutant(t *testing.T, binary mutantBinary, name, room string) (where,
 	}
 	found := exploredFailure.FindStringSubmatch(string(out))
 	if found == nil {
-		t.Fatalf("mutant %s: %v\n%.3000s", name, err, out)
+		t.Fatalf("mutation %s: %v\n%.3000s", name, err, out)
 	}
 	return found[1], found[2], took
 }

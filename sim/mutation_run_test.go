@@ -14,27 +14,27 @@ import (
 	"time"
 )
 
-// mutantLimit stops a mutant that loops forever.
-const mutantLimit = 5 * time.Minute
+// mutationLimit stops a mutation that loops forever.
+const mutationLimit = 5 * time.Minute
 
-// mutantBinary is a program that contains all mutants. An environment variable activates one.
-type mutantBinary string
+// mutationBinary is a program that contains all mutations. An environment variable activates one.
+type mutationBinary string
 
-// finding is the seed and the violation that expose a mutant. The rule is empty if none did.
+// finding is the seed and the violation that expose a mutation. The rule is empty if none did.
 type finding struct {
 	seed       uint64
 	rule, text string
 }
 
-// buildMutants builds a program, or the tests of a package, with all of these mutants in it.
-func buildMutants(t *testing.T, all []mutant, how, what string) mutantBinary {
+// buildMutations builds a program, or the tests of a package, with all of these mutations in it.
+func buildMutations(t *testing.T, all []mutation, how, what string) mutationBinary {
 	t.Helper()
 	root, err := filepath.Abs("..")
 	if err != nil {
 		t.Fatal(err)
 	}
 	dir := t.TempDir()
-	s := newSchemata(root)
+	s := newMutatedSources(root)
 	for _, m := range all {
 		if err := s.add(m); err != nil {
 			t.Fatal(err)
@@ -61,23 +61,23 @@ func buildMutants(t *testing.T, all []mutant, how, what string) mutantBinary {
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
-	return mutantBinary(binary)
+	return mutationBinary(binary)
 }
 
-// run returns the first failing run of a mutant in a range of seeds.
-func (b mutantBinary) run(t *testing.T, m mutant, first, seeds uint64) (f finding) {
+// run returns the first failing run of a mutation in a range of seeds.
+func (b mutationBinary) run(t *testing.T, m mutation, first, seeds uint64) (f finding) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), mutantLimit)
+	ctx, cancel := context.WithTimeout(t.Context(), mutationLimit)
 	defer cancel()
 	run := exec.CommandContext(ctx, string(b), fmt.Sprintf("-first=%d", first), fmt.Sprintf("-seeds=%d", seeds), "-bug="+m.bug)
-	run.Env = append(os.Environ(), mutantEnv+"="+m.name, "GOGC=1000", fmt.Sprintf("GOMAXPROCS=%d", runtime.GOMAXPROCS(0)))
+	run.Env = append(os.Environ(), mutationEnv+"="+m.name, "GOGC=1000", fmt.Sprintf("GOMAXPROCS=%d", runtime.GOMAXPROCS(0)))
 	out, err := run.Output()
 	var exit *exec.ExitError
 	switch {
 	case ctx.Err() != nil:
 		t.Errorf("%s: a run does not end", m.name)
 	case errors.As(err, &exit):
-		t.Errorf("%s: the program dies: %s", m.name, exit.Stderr)
+		t.Errorf("%s: the program crashed: %s", m.name, exit.Stderr)
 	case err != nil:
 		t.Error(err)
 	case len(out) > 0:
@@ -90,11 +90,11 @@ func (b mutantBinary) run(t *testing.T, m mutant, first, seeds uint64) (f findin
 	return f
 }
 
-// search returns the first seed on which a mutant breaks a rule, or 0.
-func (b mutantBinary) search(t *testing.T, m mutant, rule string) uint64 {
+// search returns the first seed on which a mutation breaks a rule, or 0.
+func (b mutationBinary) search(t *testing.T, m mutation, rule string) uint64 {
 	t.Helper()
-	for seed := uint64(0); seed < mutantSeeds; {
-		f := b.run(t, m, seed+1, mutantSeeds-seed)
+	for seed := uint64(0); seed < mutationSeeds; {
+		f := b.run(t, m, seed+1, mutationSeeds-seed)
 		if f.rule == rule || f.rule == "" {
 			return f.seed
 		}

@@ -1,7 +1,7 @@
 package sim
 
-// namingMutants are mutations of the code that only naming engines use.
-var namingMutants = []mutant{
+// namingMutations are mutations of the code that only naming engines use.
+var namingMutations = []mutation{
 	{
 		name: "page-of-two", rule: "pages: a page is given to a room although another one may write it",
 		edits: []edit{{"internal/engine/pages.go", "if by := owner[page]; by != 0 {", "if by := owner[page]; by != 0 && by == h {"}},

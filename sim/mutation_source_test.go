@@ -13,30 +13,30 @@ import (
 	"strings"
 )
 
-// mutantEnv is the environment variable that names the active mutant.
-const mutantEnv = "KVFERRY_MUTANT"
+// mutationEnv is the environment variable that names the active mutation.
+const mutationEnv = "KVFERRY_ACTIVE_MUTATION"
 
-// schemata holds sources that contain all mutants. Each changed function gets a mutated copy, and
-// calls that copy if its mutant is active.
-type schemata struct {
+// mutatedSources holds sources that contain all mutations. Each changed function gets a mutated copy, and
+// calls that copy if its mutation is active.
+type mutatedSources struct {
 	root    string
 	sources map[string]*mutated // by path below root
 }
 
 type mutated struct {
 	text    string
-	packag  string
+	pkg     string
 	at      map[string][]string // by function: the calls of its copies
-	more    []string            // the mutants' functions
+	more    []string            // the mutations' functions
 	entries map[string]int      // by function: where its body begins
 }
 
-func newSchemata(root string) *schemata {
-	return &schemata{root: root, sources: map[string]*mutated{}}
+func newMutatedSources(root string) *mutatedSources {
+	return &mutatedSources{root: root, sources: map[string]*mutated{}}
 }
 
-// add adds a mutant. It returns an error if the edits do not fit the sources.
-func (s *schemata) add(m mutant) error {
+// add adds a mutation. It returns an error if the edits do not fit the sources.
+func (s *mutatedSources) add(m mutation) error {
 	changed := map[string]string{}
 	for _, e := range m.edits {
 		f, err := s.source(e.file)
@@ -48,19 +48,19 @@ func (s *schemata) add(m mutant) error {
 			text = f.text
 		}
 		if n := strings.Count(text, e.old); n != 1 {
-			return fmt.Errorf("mutant %s: %s has this %d times, want once: update the mutant:\n%s", m.name, e.file, n, e.old)
+			return fmt.Errorf("mutation %s: %s has this %d times, want once: update the mutation:\n%s", m.name, e.file, n, e.old)
 		}
 		changed[e.file] = strings.Replace(text, e.old, e.new, 1)
 	}
 	for _, file := range slices.Sorted(maps.Keys(changed)) {
 		if err := s.sources[file].mutate(m.name, file, changed[file]); err != nil {
-			return fmt.Errorf("mutant %s: %w", m.name, err)
+			return fmt.Errorf("mutation %s: %w", m.name, err)
 		}
 	}
 	return nil
 }
 
-func (s *schemata) source(file string) (*mutated, error) {
+func (s *mutatedSources) source(file string) (*mutated, error) {
 	if f := s.sources[file]; f != nil {
 		return f, nil
 	}
@@ -81,7 +81,7 @@ type function struct {
 }
 
 // functions returns the functions of a file by receiver and name, and the text between them.
-func functions(file, text string) (fs map[string]function, around, packag string, err error) {
+func functions(file, text string) (fs map[string]function, around, pkg string, err error) {
 	set := token.NewFileSet()
 	f, err := parser.ParseFile(set, file, text, parser.SkipObjectResolution)
 	if err != nil {
@@ -108,8 +108,8 @@ func functions(file, text string) (fs map[string]function, around, packag string
 }
 
 // mutate adds a copy of each function that differs in text.
-func (f *mutated) mutate(mutant, file, text string) error {
-	was, around, packag, err := functions(file, f.text)
+func (f *mutated) mutate(mutation, file, text string) error {
+	was, around, pkg, err := functions(file, f.text)
 	if err != nil {
 		return err
 	}
@@ -120,19 +120,19 @@ func (f *mutated) mutate(mutant, file, text string) error {
 	if around != now {
 		return fmt.Errorf("%s is changed outside of functions", file)
 	}
-	f.packag = packag
+	f.pkg = pkg
 	for _, key := range slices.Sorted(maps.Keys(is)) {
 		old, new := was[key], is[key]
 		if old.tail == new.tail {
 			continue
 		}
-		name := new.name + "Mutated_" + strings.NewReplacer("-", "_", "+", "__").Replace(mutant)
+		name := new.name + "Mutated_" + strings.NewReplacer("-", "_", "+", "__").Replace(mutation)
 		call, err := callOf(new.decl, name)
 		if err != nil {
 			return err
 		}
 		f.entries[key] = old.body
-		f.at[key] = append(f.at[key], fmt.Sprintf("if activeMutant == %q { %s }\n", mutant, call))
+		f.at[key] = append(f.at[key], fmt.Sprintf("if activeMutation == %q { %s }\n", mutation, call))
 		f.more = append(f.more, new.head+name+new.tail)
 	}
 	return nil
@@ -164,7 +164,7 @@ func callOf(d *ast.FuncDecl, name string) (string, error) {
 }
 
 // files returns the mutated sources by their path below root.
-func (s *schemata) files() map[string][]byte {
+func (s *mutatedSources) files() map[string][]byte {
 	out := map[string][]byte{}
 	for file, f := range s.sources {
 		text := f.text
@@ -174,7 +174,7 @@ func (s *schemata) files() map[string][]byte {
 			text = text[:at] + "\n" + strings.Join(f.at[key], "") + text[at:]
 		}
 		out[file] = []byte(text + "\n" + strings.Join(f.more, "\n\n") + "\n")
-		out[path.Join(path.Dir(file), "mutated.go")] = fmt.Appendf(nil, "package %s\n\nimport \"os\"\n\nvar activeMutant = os.Getenv(%q)\n", f.packag, mutantEnv)
+		out[path.Join(path.Dir(file), "mutated.go")] = fmt.Appendf(nil, "package %s\n\nimport \"os\"\n\nvar activeMutation = os.Getenv(%q)\n", f.pkg, mutationEnv)
 	}
 	return out
 }

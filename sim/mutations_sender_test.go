@@ -1,7 +1,7 @@
 package sim
 
-// senderMutants are mutations of transfer.Sender and of the code that it shares with Receiver.
-var senderMutants = []mutant{
+// senderMutations are mutations of transfer.Sender and of the code that it shares with Receiver.
+var senderMutations = []mutation{
 	{
 		name: "repost-without-fence", rule: "writing: a write with an unknown outcome is posted again without a fence",
 		edits: []edit{{"transfer/sender_write.go", "if s.fencedBelow[w.target.receiver] > w.generation.Number {", "if s.fencedBelow[w.target.receiver] >= 0 {"}},
@@ -220,7 +220,7 @@ var senderMutants = []mutant{
 		edits: []edit{{"transfer/outbox.go", "\t\tdelete(o.suspect, peer)\n", ""}},
 	},
 
-	// Deadlines that never come.
+	// These mutations remove a deadline.
 	{
 		name: "no-answer-limit", rule: "deadlines: a writer waits for grants without a limit",
 		edits: []edit{

@@ -1,7 +1,7 @@
 package sim
 
-// bugMutants lists the bugs that Options.Bug injects into the simulated actors, transport and callers.
-var bugMutants = []mutant{
+// bugMutations lists the bugs that Options.Bug injects into the simulated actors, transport and callers.
+var bugMutations = []mutation{
 	{name: "arrival-before-bytes", bug: "arrival-before-bytes", rule: "transport: an arrival is reported before its bytes are in place"},
 	{name: "attempt-ignored", bug: "attempt-ignored", rule: "messages: a message of another attempt is accepted"},
 	{name: "before-computed", bug: "before-computed", rule: "writing: a chunk is sent before it is computed"},

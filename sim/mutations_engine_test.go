@@ -1,8 +1,8 @@
 package sim
 
-// engineMutants are mutations of package engine. One named engine-X makes the mistake that the bug X
+// engineMutations are mutations of package engine. One named engine-X makes the mistake that the bug X
 // of Options.Bug imitates.
-var engineMutants = []mutant{
+var engineMutations = []mutation{
 	{
 		name: "engine-attempt-ignored", rule: "messages: a message of another attempt is accepted",
 		edits: []edit{{"internal/engine/router_message.go", "\tvar s State\n", "if newest, ok := t.newest(a.ID.Room); ok {\na.ID.Attempt = newest\n}\nvar s State\n"}},

@@ -8,22 +8,22 @@ import (
 )
 
 const (
-	mutantDoc   = "../docs/planted.md"
-	seedsFile   = "testdata/mutant_seeds.txt"
-	rewriteHint = "`KVFERRY_PLANTED=1 go test ./sim -run TestPlantedFaultsAreFound -timeout 2h -rewrite` regenerates the tables and seeds"
+	resultsFile = "testdata/mutations.md"
+	seedsFile   = "testdata/mutation_seeds.txt"
+	rewriteHint = "`KVFERRY_MUTATIONS=1 go test ./sim -run TestSimulationFindsMutations -timeout 2h -rewrite` regenerates the tables and seeds"
 )
 
-// findings holds the text of docs/planted.md, and a seed that finds each mutant. The seeds have their
+// findings holds the text of testdata/mutations.md, and a seed that finds each mutation. The seeds have their
 // own file because they change with every change of the simulator.
 type findings struct {
 	text  string
 	found map[string]finding
 }
 
-// readFindings reads the document's text and the list of seeds.
+// readFindings reads resultsFile and seedsFile.
 func readFindings(t *testing.T) findings {
 	t.Helper()
-	text, err := os.ReadFile(mutantDoc)
+	text, err := os.ReadFile(resultsFile)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -43,7 +43,7 @@ func readFindings(t *testing.T) findings {
 	return p
 }
 
-// check compares the tables in the document with the mutants. With -rewrite it writes tables and seeds.
+// check compares the tables in resultsFile with the mutations. With -rewrite it writes tables and seeds.
 func (p findings) check(t *testing.T) {
 	t.Helper()
 	if *rewrite {
@@ -54,7 +54,7 @@ func (p findings) check(t *testing.T) {
 		before, rest, ok := strings.Cut(text, "<!-- "+s.name+" -->\n")
 		_, after, ok2 := strings.Cut(rest, "<!-- end -->")
 		if !ok || !ok2 {
-			t.Fatalf("%s has no section %s", mutantDoc, s.name)
+			t.Fatalf("%s has no section %s", resultsFile, s.name)
 		}
 		text = before + "<!-- " + s.name + " -->\n\n" + s.table + "\n<!-- end -->" + after
 	}
@@ -62,10 +62,10 @@ func (p findings) check(t *testing.T) {
 		return
 	}
 	if !*rewrite {
-		t.Errorf("%s differs from the mutants in the tests: %s", mutantDoc, rewriteHint)
+		t.Errorf("%s differs from the mutations in the tests: %s", resultsFile, rewriteHint)
 		return
 	}
-	if err := os.WriteFile(mutantDoc, []byte(text), 0o644); err != nil {
+	if err := os.WriteFile(resultsFile, []byte(text), 0o644); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -73,7 +73,7 @@ func (p findings) check(t *testing.T) {
 func (p findings) writeSeeds(t *testing.T) {
 	t.Helper()
 	var b strings.Builder
-	for _, m := range mutants() {
+	for _, m := range mutations() {
 		if f := p.found[m.name]; f.rule != "" {
 			fmt.Fprintln(&b, m.name, f.rule, f.seed)
 		}
@@ -85,8 +85,8 @@ func (p findings) writeSeeds(t *testing.T) {
 
 func (p findings) alone() string {
 	var b strings.Builder
-	b.WriteString("| fault | mistake | breaks |\n|---|---|---|\n")
-	for _, m := range mutants() {
+	b.WriteString("| mutation | mistake | breaks |\n|---|---|---|\n")
+	for _, m := range mutations() {
 		if f := p.found[m.name]; m.why == "" {
 			fmt.Fprintf(&b, "| %s | %s | %s |\n", m.name, m.rule, f.rule)
 		}
@@ -96,8 +96,8 @@ func (p findings) alone() string {
 
 func (p findings) together() string {
 	var b strings.Builder
-	b.WriteString("| fault | mistake | other safeguard | with | breaks |\n|---|---|---|---|---|\n")
-	for _, m := range mutants() {
+	b.WriteString("| mutation | mistake | other safeguard | with | breaks |\n|---|---|---|---|---|\n")
+	for _, m := range mutations() {
 		if f := p.found[m.name]; m.with != "" {
 			fmt.Fprintf(&b, "| %s | %s | %s | %s | %s |\n", m.name, m.rule, m.why, m.with, f.rule)
 		}
@@ -107,8 +107,8 @@ func (p findings) together() string {
 
 func notFound() string {
 	var b strings.Builder
-	b.WriteString("| fault | mistake | why no seed shows it |\n|---|---|---|\n")
-	for _, m := range mutants() {
+	b.WriteString("| mutation | mistake | why no seed shows it |\n|---|---|---|\n")
+	for _, m := range mutations() {
 		if m.why != "" && m.with == "" {
 			fmt.Fprintf(&b, "| %s | %s | %s |\n", m.name, m.rule, m.why)
 		}

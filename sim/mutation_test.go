@@ -1,0 +1,160 @@
+package sim
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+)
+
+var rewrite = flag.Bool("rewrite", false, "write the results and seeds of the mutation tests to testdata")
+
+// mutation is a deliberate mistake in the program, which the simulator should find.
+type mutation struct {
+	name  string
+	rule  string // "area: mistake"
+	edits []edit
+	bug   string // see Bugs
+
+	// why explains why the mutation alone breaks no rule. If a second safeguard hides it, with names
+	// the mutation that removes that safeguard.
+	with, why string
+}
+
+// edit replaces a text that occurs exactly once in a file, inside a function.
+type edit struct{ file, old, new string }
+
+// A mutation must be found within mutationSeeds seeds.
+const mutationSeeds = 20_000
+
+var passingSeeds = flag.Uint64("few", 1000, "how many seeds a mutation must pass if it is not expected to be found")
+
+func mutations() []mutation {
+	return slices.Concat(bugMutations, senderMutations, receiverMutations, linkMutations, directoryMutations, planMutations, namingMutations, engineMutations, idleMutations)
+}
+
+// together returns the mutation combined with the one that its with field names.
+func (m mutation) together() mutation {
+	if m.with == "" {
+		return m
+	}
+	all := mutations()
+	o := all[slices.IndexFunc(all, func(o mutation) bool { return o.name == m.with })]
+	m.name += "+" + o.name
+	m.edits = slices.Concat(m.edits, o.edits)
+	m.bug += o.bug
+	return m
+}
+
+// variants returns all mutations and all their combinations.
+func variants() []mutation {
+	var all []mutation
+	for _, m := range mutations() {
+		all = append(all, m)
+		if m.with != "" {
+			all = append(all, m.together())
+		}
+	}
+	return all
+}
+
+// The simulator finds every mutation, unless its why field explains why not. -rewrite updates the
+// results for the subtests that ran.
+func TestSimulationFindsMutations(t *testing.T) {
+	if os.Getenv("KVFERRY_MUTATIONS") == "" {
+		t.Skip("takes minutes: KVFERRY_MUTATIONS=1")
+	}
+	binary := buildMutations(t, variants(), "build", "./sim/testdata/mutated")
+	results := readFindings(t)
+	for _, m := range mutations() {
+		t.Run(m.name, func(t *testing.T) {
+			if m.why != "" {
+				if got := binary.run(t, m, 1, *passingSeeds); got.rule != "" {
+					t.Errorf("found alone, on seed %d (%s: %s), although its why field says that it cannot be", got.seed, got.rule, got.text)
+				}
+			}
+			if m.why != "" && m.with == "" {
+				results.found[m.name] = finding{}
+				return
+			}
+			began := time.Now()
+			got := binary.run(t, m.together(), 1, mutationSeeds)
+			t.Logf("%s | %s | %d | %s | %v", m.together().name, got.rule, got.seed, got.text, time.Since(began).Round(100*time.Millisecond))
+			if got.rule == "" {
+				t.Errorf("not found in %d seeds", mutationSeeds)
+			}
+			results.found[m.name] = got
+		})
+	}
+	results.check(t)
+}
+
+// Each mutation breaks the rule that resultsFile names. The test tries the recorded seed first.
+func TestMutationsBreakTheirRules(t *testing.T) {
+	if testing.Short() {
+		t.Skip("-short: builds the simulator once more")
+	}
+	binary := buildMutations(t, variants(), "build", "./sim/testdata/mutated")
+	results := readFindings(t)
+	results.check(t)
+	var left = make(chan mutation)
+	var workers sync.WaitGroup
+	for range runtime.GOMAXPROCS(0) {
+		workers.Go(func() {
+			for m := range left {
+				want, ok := results.found[m.name]
+				if !ok || want.rule == "" {
+					continue
+				}
+				if got := binary.run(t, m.together(), want.seed, 1); got.rule == want.rule {
+					continue
+				}
+				if seed := binary.search(t, m.together(), want.rule); seed == 0 {
+					t.Errorf("%s breaks %s in none of %d seeds, although %s lists that rule: %s", m.together().name, want.rule, mutationSeeds, resultsFile, rewriteHint)
+				} else {
+					t.Logf("%s breaks %s on seed %d, but %s lists seed %d: %s", m.together().name, want.rule, seed, seedsFile, want.seed, rewriteHint)
+				}
+			}
+		})
+	}
+	for _, m := range mutations() {
+		left <- m
+	}
+	close(left)
+	workers.Wait()
+}
+
+// Every edit matches the sources exactly once, and the result parses.
+func TestMutationsFitTheSources(t *testing.T) {
+	names := map[string]bool{}
+	var bugs []string
+	for _, m := range mutations() {
+		if names[m.name] {
+			t.Errorf("%s is listed twice", m.name)
+		}
+		names[m.name] = true
+		if len(m.edits) == 0 {
+			bugs = append(bugs, m.bug)
+		}
+		if _, _, ok := strings.Cut(m.rule, ": "); !ok {
+			t.Errorf("%s has no area in its rule", m.name)
+		}
+		if i := slices.IndexFunc(mutations(), func(o mutation) bool { return o.name == m.with }); m.with != "" && (m.why == "" || i < 0 || mutations()[i].why == "") {
+			t.Errorf("%s is found with %s: both must exist and have a why field", m.name, m.with)
+		}
+	}
+	if got, want := fmt.Sprint(bugs), fmt.Sprint(Bugs()); got != want {
+		t.Errorf("the bugs in the table are %s, want %s", got, want)
+	}
+	s := newMutatedSources("..")
+	for _, m := range variants() {
+		if err := s.add(m); err != nil {
+			t.Error(err)
+		}
+	}
+}

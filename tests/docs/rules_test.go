@@ -1,0 +1,51 @@
+package docs
+
+// pageNames lists the pages under docs. A new topic belongs in one of them.
+var pageNames = []string{"engines", "failures", "getting-started", "kv", "operating", "performance", "protocol", "rdma", "security", "testing"}
+
+// rule states how the matching commands are tested. It sets exactly one of run, test, ci and cannot.
+type rule struct {
+	page  string // path from the repository's root; empty matches every page
+	match string // regular expression for the start of the command; empty matches every command
+
+	run  bool   // TestCommandsSucceed runs the command
+	with string // arguments that shorten the run; they replace flags of the same name
+
+	test   string // the Go test that runs the command
+	ci     string // the command in .ci/run that runs it, or itself
+	cannot string // why no test can run it
+}
+
+// itself means that .ci/run has the documented command, possibly with more arguments.
+const itself = "itself"
+
+const oneRound = "--seconds 0.02 --rounds 1"
+
+// commandRules covers the sh blocks. The first matching rule applies.
+var commandRules = []rule{
+	{page: "docs/getting-started.md", ci: "scripts/engines vllm getting-started"},
+
+	{match: `(kvferry|go run ./cmd/kvferry) demo`, run: true, with: "--rooms 2 --layers 2"},
+	{match: `kvferry sim --seeds`, run: true, with: "--seeds 20"},
+	{match: `kvferry (sim|check|plan|models|bench plan)`, run: true},
+	{match: `kvferry bench limits`, run: true, with: oneRound + " --pool 64MiB --blocks 64KiB"},
+	{match: `kvferry bench transport`, run: true, with: oneRound + " --pool 64MiB"},
+	{match: `kvferry bench rooms --bytes`, run: true, with: oneRound + " --pool 64MiB --bytes 16MiB"},
+	{match: `kvferry bench rooms`, run: true, with: oneRound + " --in-flight 1,4"},
+	{match: `kvferry bench engine`, run: true, with: oneRound + " --bytes 16MiB"},
+	{match: `kvferry bench monitoring`, run: true, with: "--seconds 0.1 --rounds 1"},
+	{match: `kvferry bench cluster`, run: true, with: "--nodes 2 --tokens 16 --settle 0s --seconds 0.1"},
+
+	{match: `scripts/perf-tables.sh`, run: true, with: "plan"},
+	{match: `scripts/scale-table.sh`, run: true, with: "10"},
+	{match: `scripts/compare-builds.py`, run: true, with: "--runs 1 --only plan --tolerance inf"},
+	{match: `KVFERRY_SEEDS=\d+ go test`, run: true},
+	{match: `go test ./sim -run TestMutationsBreakTheirRules$`, test: "TestMutationsBreakTheirRules"},
+	{match: `(\w+=\S+ )?go test|scripts/|tests/softroce/run`, ci: itself},
+
+	{match: `pip install \.$`, ci: "scripts/python-checks"},
+	{match: `python -m sglang|(\w+=\S+ )?vllm`, cannot: "needs GPUs as written; scripts/engines runs the servers on CPUs"},
+}
+
+// yamlTests names, for each page with YAML blocks, the test that parses them. The test's file must name the page.
+var yamlTests = map[string]string{}
