@@ -24,6 +24,7 @@ const oneRound = "--seconds 0.02 --rounds 1"
 // commandRules covers the sh blocks. The first matching rule applies.
 var commandRules = []rule{
 	{page: "docs/getting-started.md", ci: "scripts/engines vllm getting-started"},
+	{page: "docs/kv.md", test: "TestTheCommandsOfTheCacheLayoutPageSucceed"},
 
 	{match: `(kvferry|go run ./cmd/kvferry) demo`, run: true, with: "--rooms 2 --layers 2"},
 	{match: `kvferry sim --seeds`, run: true, with: "--seeds 20"},
@@ -48,4 +49,6 @@ var commandRules = []rule{
 }
 
 // yamlTests names, for each page with YAML blocks, the test that parses them. The test's file must name the page.
-var yamlTests = map[string]string{}
+var yamlTests = map[string]string{
+	"docs/kv.md": "TestTheCommandsOfTheCacheLayoutPageSucceed",
+}
