@@ -12,6 +12,7 @@ import (
 const announcePrefix = "\x01engines "
 
 // publishWait limits the wait for a metadata update to spread.
+// That takes a few gossip intervals. Members also get each update directly.
 const publishWait = time.Second
 
 // Engines summarizes the engines of a node, so that other nodes can tell whether they need a link to it.

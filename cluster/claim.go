@@ -15,6 +15,7 @@ import (
 const formerLife = 30 * time.Second
 
 // askWait is how long the process at an actor address has to identify itself.
+// That takes a connection and a round trip.
 const askWait = 2 * time.Second
 
 // claimsMax limits how many claimants are remembered.

@@ -13,7 +13,7 @@ import (
 
 // A large catalog is split into parts within the size limit. It is applied when all parts
 // have arrived, in any order.
-func TestCatalogInParts(t *testing.T) {
+func TestALargeCatalogIsSentInParts(t *testing.T) {
 	limits := Limits{PartBytes: 1024}
 	a, b := messages.Node{Name: "a", Incarnation: 1}, messages.Node{Name: "b", Incarnation: 1}
 	from := NewDirectory(DirectoryConfig{Self: a, Limits: limits})
@@ -50,7 +50,7 @@ func TestCatalogInParts(t *testing.T) {
 }
 
 // Attach refuses an engine that does not fit into a part or into the catalog.
-func TestAttachBeyondLimits(t *testing.T) {
+func TestAttachRefusesEnginesBeyondTheLimits(t *testing.T) {
 	d := NewDirectory(DirectoryConfig{Self: messages.Node{Name: "a", Incarnation: 1}, Limits: Limits{PartBytes: 512, Engines: 1}})
 	attach := func(instance string, layers int) error {
 		e := Described{
@@ -84,7 +84,7 @@ func TestAttachBeyondLimits(t *testing.T) {
 func TestAnOldAcknowledgementDoesNotHideThatACatalogIsMissing(t *testing.T) {
 	a, b := messages.Node{Name: "a", Incarnation: 1}, messages.Node{Name: "b", Incarnation: 1}
 	d, now := NewDirectory(DirectoryConfig{Self: a}), epoch
-	said := func(effects []DirectoryEffect) (have []uint64) {
+	sent := func(effects []DirectoryEffect) (have []uint64) {
 		for _, e := range effects {
 			if c, ok := e.(SendTo).Body.(*messages.Catalog); ok {
 				have = append(have, c.GetHave())
@@ -99,12 +99,12 @@ func TestAnOldAcknowledgementDoesNotHideThatACatalogIsMissing(t *testing.T) {
 		if now = d.Deadline(); now.IsZero() {
 			t.Fatal("resends stopped, but the catalog of b never came")
 		}
-		if got := said(d.Step(now, Tick{})); len(got) != 1 || got[0] != 0 {
+		if got := sent(d.Step(now, Tick{})); len(got) != 1 || got[0] != 0 {
 			t.Fatalf("sent %v, want one catalog that has 0", got)
 		}
 	}
 	d.Step(now, CatalogReceived{From: b, Catalog: &messages.Catalog{Version: 7, Parts: 1, Have: version}})
 	if at := d.Deadline(); !at.IsZero() {
-		t.Errorf("something is due at %v, when all is known", at)
+		t.Errorf("something is due at %v, although both catalogs are delivered", at)
 	}
 }

@@ -82,7 +82,7 @@ func FuzzDescribedPair(f *testing.F) {
 		d := descriptions(f, sides[1], messages.Role_ROLE_DECODE)
 		p, d = append(p, nil), append(d, nil) // pad instances that have only one rank
 		if fit := kv.Match(assembled(p...), assembled(d...)); !fit.Compatible() {
-			f.Fatalf("what the fuzzer begins with does not fit: %v", fit.Reasons())
+			f.Fatalf("the seed deployments are incompatible: %v", fit.Reasons())
 		}
 		f.Add(p[0], p[1], d[0], d[1], uint8(3), uint8(30))
 	}
@@ -95,7 +95,7 @@ func FuzzDescribedPair(f *testing.F) {
 		if !fit.Compatible() {
 			for _, r := range fit.Reasons() {
 				if r.Field == "" || r.Text == "" {
-					t.Fatalf("a reason that says nothing: %+v", r)
+					t.Fatalf("a reason without a field or a text: %+v", r)
 				}
 			}
 			return

@@ -17,5 +17,5 @@
 //
 // Each machine takes the time and one event and returns effects. It has no clock,
 // goroutine or logger, so the same events always give the same effects.
-// docs/protocol-pairing.md lists the states and transitions.
+// docs/protocol.md lists the rules and states.
 package pairing

@@ -98,8 +98,8 @@ func FuzzEnvelopes(f *testing.F) {
 			t.Fatalf("%v\n%s", e, w.bad)
 		case !p.ready["p+d"] || !d.ready["p+d"]:
 			t.Fatalf("p and d are not paired any more, seconds after %v", e)
-		case p.heard[d.id] != 1 || d.heard[p.id] != 1:
-			t.Fatalf("p and d do not hear each other after %v", e)
+		case p.received[d.id] != 1 || d.received[p.id] != 1:
+			t.Fatalf("p and d do not receive each other's messages after %v", e)
 		}
 	})
 }

@@ -12,7 +12,7 @@ import (
 // A room treats every grant that a fence does not list as closed. A Link must therefore
 // ask the provider even if the generation is already fenced or unknown, because an
 // earlier generation may have left a grant open.
-func TestAFenceOfNothingIsTheProvidersToAnswer(t *testing.T) {
+func TestAFenceWithoutASessionStillAsksTheProvider(t *testing.T) {
 	now := time.Unix(100, 0)
 	l := NewLink(now, LinkConfig{
 		Self: messages.Node{Name: "a", Incarnation: 1}, Peer: messages.Node{Name: "b", Incarnation: 1}, Cluster: "test", Nonce: func() uint64 { return 7 },
@@ -23,7 +23,7 @@ func TestAFenceOfNothingIsTheProvidersToAnswer(t *testing.T) {
 		for _, e := range l.Step(now, FenceWanted{Generation: g}) {
 			switch e := e.(type) {
 			case FencedHere:
-				t.Errorf("generation %s: it answers %+v by itself", g, e)
+				t.Errorf("generation %s: the Link answers %+v without asking the provider", g, e)
 			case FenceSession:
 				asked = e.Generation == g
 			}
@@ -36,7 +36,7 @@ func TestAFenceOfNothingIsTheProvidersToAnswer(t *testing.T) {
 			reported = reported || reflect.DeepEqual(e, FencedHere{Generation: g, Open: open})
 		}
 		if !reported {
-			t.Errorf("generation %s: what the provider says is not reported", g)
+			t.Errorf("generation %s: the provider's answer is not reported", g)
 		}
 	}
 }

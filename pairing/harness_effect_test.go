@@ -10,7 +10,7 @@ import (
 // carryOut carries out a Link effect.
 func (n *node) carryOut(peer messages.Node, e LinkEffect) {
 	w := n.w
-	w.say(kindOf(e), n, "%s", printLink(peer, e))
+	w.logf(kindOf(e), n, "%s", printLink(peer, e))
 	switch e := e.(type) {
 	case Transmit:
 		n.transmit(peer, e.Envelope)
@@ -61,7 +61,7 @@ func (f FencedHere) at(peer messages.Node) LinkFenced {
 
 // order carries out a Directory effect.
 func (n *node) order(e DirectoryEffect) {
-	n.w.say("directory", n, "%s", printDirectory(e))
+	n.w.logf("directory", n, "%s", printDirectory(e))
 	switch e := e.(type) {
 	case SendTo:
 		n.w.after(0, func() { n.step(e.Node, Submit{Body: e.Body}) })

@@ -148,10 +148,10 @@ func (n *node) deliver(peer messages.Node, body any) {
 		if b.GetFrom().GetInstance() != peer.String() || b.GetTo().GetInstance() != n.id.String() {
 			n.w.violate("%s: got a body of %s for %s from %s", n.id, b.GetFrom().GetInstance(), b.GetTo().GetInstance(), peer)
 		}
-		if b.GetRoom() <= n.heard[peer] {
-			n.w.violate("%s: got body %d of %s after body %d", n.id, b.GetRoom(), peer, n.heard[peer])
+		if b.GetRoom() <= n.received[peer] {
+			n.w.violate("%s: got body %d of %s after body %d", n.id, b.GetRoom(), peer, n.received[peer])
 		}
-		n.heard[peer] = b.GetRoom()
+		n.received[peer] = b.GetRoom()
 	case *messages.Catalog:
 		n.post(CatalogReceived{From: peer, Catalog: b})
 	case *messages.CatalogAck:
@@ -165,9 +165,9 @@ func (n *node) deliver(peer messages.Node, body any) {
 
 // submit sends the next numbered message to a peer.
 func (n *node) submit(peer messages.Node) {
-	n.said[peer]++
+	n.sent[peer]++
 	n.step(peer, Submit{Body: &messages.Room{
-		Room: n.said[peer], From: &messages.EngineRef{Instance: n.id.String()}, To: &messages.EngineRef{Instance: peer.String()},
+		Room: n.sent[peer], From: &messages.EngineRef{Instance: n.id.String()}, To: &messages.EngineRef{Instance: peer.String()},
 	}})
 }
 
@@ -184,7 +184,7 @@ func (n *node) checkPair(p *messages.Pairing) {
 		for _, former := range n.used[peer] {
 			for _, m := range members {
 				if m.Engine.Instance == former.Instance && m.Engine.Rank == former.Rank && m.Engine != former {
-					n.w.violate("%s: pairs %s while generation %s with %s may carry what is of %s", n.id, m.Engine, n.sessions[peer].gen, peer, former)
+					n.w.violate("%s: pairs %s while generation %s with %s may carry writes of %s", n.id, m.Engine, n.sessions[peer].gen, peer, former)
 				}
 			}
 		}

@@ -91,13 +91,13 @@ type node struct {
 	heldFences bool
 	waiting    []func()
 
-	said, heard map[messages.Node]uint64
-	used        map[messages.Node][]messages.Engine
-	up          map[messages.Node]rdma.Generation
-	pairs       map[string]*messages.Pairing
-	ready       map[string]bool
-	attached    map[place]messages.Engine
-	wanted      map[place]*messages.EngineDescription // attached again when refused; nil in scenarios
+	sent, received map[messages.Node]uint64
+	used           map[messages.Node][]messages.Engine
+	up             map[messages.Node]rdma.Generation
+	pairs          map[string]*messages.Pairing
+	ready          map[string]bool
+	attached       map[place]messages.Engine
+	wanted         map[place]*messages.EngineDescription // attached again when refused; nil in scenarios
 }
 
 // session is a provider's state for one peer.
@@ -126,7 +126,7 @@ func (w *harness) violate(format string, a ...any) {
 	}
 }
 
-func (w *harness) say(kind string, n *node, format string, a ...any) {
+func (w *harness) logf(kind string, n *node, format string, a ...any) {
 	if w.trace[kind] {
 		fmt.Fprintf(&w.log, "%6dms %s: %s\n", w.now.Sub(epoch).Milliseconds(), n.id, fmt.Sprintf(format, a...))
 	}
@@ -158,7 +158,7 @@ func (w *harness) start(name string, incarnation uint64, address string) *node {
 		w: w, id: messages.Node{Name: name, Incarnation: incarnation}, address: address, onDemand: w.onDemand,
 		links: map[messages.Node]*Link{}, peerAddress: map[messages.Node]string{}, numbers: map[messages.Node]uint64{},
 		nonces: incarnation << 16, armed: map[any]time.Time{}, sessions: map[messages.Node]*session{}, opened: map[messages.Node][]rdma.Generation{}, slowFence: time.Millisecond,
-		used: map[messages.Node][]messages.Engine{}, said: map[messages.Node]uint64{}, heard: map[messages.Node]uint64{}, up: map[messages.Node]rdma.Generation{},
+		used: map[messages.Node][]messages.Engine{}, sent: map[messages.Node]uint64{}, received: map[messages.Node]uint64{}, up: map[messages.Node]rdma.Generation{},
 		pairs: map[string]*messages.Pairing{}, ready: map[string]bool{}, attached: map[place]messages.Engine{},
 	}
 	n.dir = NewDirectory(DirectoryConfig{Self: n.id, Limits: w.limits})
@@ -294,7 +294,7 @@ func (w *harness) checkReviewed(n *node, ev DirectoryEvent) {
 		}
 		return k
 	}
-	said, sequence, before := d.out, d.sequence, deliveries()
+	sent, sequence, before := d.out, d.sequence, deliveries()
 	d.out = nil
 	for _, s := range slices.Clone(d.ordered) {
 		if !s.settled() && !slices.Contains(d.unsettled, s) {
@@ -312,7 +312,7 @@ func (w *harness) checkReviewed(n *node, ev DirectoryEvent) {
 	if len(d.out) > 0 || d.sequence != sequence || deliveries() != before {
 		w.violate("%s: after %T a pair still needed a review: %v", n.id, ev, d.out)
 	}
-	d.out = said
+	d.out = sent
 }
 
 // post queues an event for the Directory, like a message between actors.

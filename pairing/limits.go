@@ -9,6 +9,7 @@ import (
 // field its default.
 type Limits struct {
 	// PingEvery is how long a Link waits without traffic from its peer before it pings.
+	// A shorter interval detects a dead peer sooner, and a longer one tolerates a starved process.
 	PingEvery time.Duration
 	// SuspectAfter is how many consecutive unanswered pings or Hellos make a link
 	// suspect. TrustAfter is how many consecutive answers clear the suspicion.
@@ -98,18 +99,18 @@ func (l Limits) Resolve() Limits {
 	l.RedialMin = cmp.Or(l.RedialMin, 50*ms)
 	l.RedialMax = cmp.Or(l.RedialMax, 5*time.Second)
 	l.RedialReset = cmp.Or(l.RedialReset, 10*time.Second)
-	// Long enough to dial another host and set up queue pairs on a busy machine.
+	// The default is long enough to dial another host and set up queue pairs on a busy machine.
 	l.ConnectTimeout = cmp.Or(l.ConnectTimeout, 5*time.Second)
-	// Long enough that a host without shared memory does not retry the shm provider after
+	// The default is long enough that a host without shared memory does not retry the shm provider after
 	// every fence; short enough that a repaired device is used again automatically.
 	l.ProviderRetry = cmp.Or(l.ProviderRetry, time.Minute)
 	l.LeaveTimeout = cmp.Or(l.LeaveTimeout, 2*time.Second)
-	// Longer than the peer keeps resending Bye.
+	// Linger lasts longer than the peer keeps resending Bye.
 	l.Linger = cmp.Or(l.Linger, 3*time.Second)
 	// Unknown senders are earlier incarnations of the two nodes, so there are few.
 	l.Strangers = cmp.Or(l.Strangers, 16)
 
-	// About the time that gossip needs to declare the holder's node dead.
+	// The default is about the time that gossip needs to declare the holder's node dead.
 	l.ReprobeEvery = cmp.Or(l.ReprobeEvery, 15*time.Second)
 	// Nodes that start together meet within seconds and then discover duplicate ranks. An
 	// engine that has served for longer is never stopped in favor of a remote one.
@@ -131,7 +132,7 @@ func (l Limits) Resolve() Limits {
 	// A handshake takes milliseconds, so 500 nodes are met within seconds. More at a time
 	// would only lengthen each one on a busy host.
 	l.Handshakes = cmp.Or(l.Handshakes, 2)
-	// About the processor time of one handshake.
+	// The default is about the processor time of one handshake.
 	l.HandshakeSpacing = cmp.Or(l.HandshakeSpacing, 2*time.Millisecond)
 	// While an instance starts, its roster changes with every rank. Each node sees that for
 	// itself, so only a state that lasts is worth a connection.

@@ -177,7 +177,7 @@ func FuzzParse(f *testing.F) {
 		}
 		again, err := Parse(Describe(got))
 		if err != nil {
-			t.Fatalf("what was parsed is refused: %v", err)
+			t.Fatalf("a parsed description is refused after a round trip: %v", err)
 		}
 		got.Regions, again.Regions = nil, nil
 		if !reflect.DeepEqual(got, again) {

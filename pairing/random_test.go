@@ -24,8 +24,8 @@ func chance(seed uint64) func(int) int {
 	}
 }
 
-// trouble is a harness that injects random faults.
-type trouble struct {
+// faultRun is a harness that injects random faults.
+type faultRun struct {
 	*harness
 	incarnation uint64
 }
@@ -33,7 +33,7 @@ type trouble struct {
 var fixture = []string{"d1", "d2", "p1", "p2"}
 
 // attach attaches the engine of a node, in a new incarnation.
-func (w *trouble) attach(name string) {
+func (w *faultRun) attach(name string) {
 	n := w.nodes[name]
 	w.incarnation++
 	d := Described{DP: 1, PP: 1, CP: 1, TP: 2, Role: messages.Role_ROLE_DECODE}
@@ -48,7 +48,7 @@ func (w *trouble) attach(name string) {
 
 // restart replaces a node's process, at the same or a new address. The other nodes learn
 // of the crash later, possibly only after the faults have stopped.
-func (w *trouble) restart(t *rapid.T, name string) {
+func (w *faultRun) restart(t *rapid.T, name string) {
 	old := w.nodes[name]
 	w.crash(old)
 	w.run(time.Duration(rapid.IntRange(0, 300).Draw(t, "gone for")) * time.Millisecond)
@@ -72,7 +72,7 @@ func (w *trouble) restart(t *rapid.T, name string) {
 }
 
 // declareDead reports every dead incarnation to n, as gossip would.
-func (w *trouble) declareDead(n *node) {
+func (w *faultRun) declareDead(n *node) {
 	for _, peer := range sorted(n.links, messages.Node.Compare) {
 		if w.nodes[peer.Name].id != peer {
 			n.step(peer, GossipDown{Cause: &messages.Cause{Kind: messages.CauseKind_CAUSE_PEER_LOST, Text: "gossip"}})
@@ -81,7 +81,7 @@ func (w *trouble) declareDead(n *node) {
 }
 
 // act injects one random fault.
-func (w *trouble) act(t *rapid.T) {
+func (w *faultRun) act(t *rapid.T) {
 	a := w.nodes[rapid.SampledFrom(fixture).Draw(t, "at")]
 	b := w.nodes[rapid.SampledFrom(fixture).Draw(t, "peer")]
 	kind := rapid.IntRange(0, 14).Draw(t, "what")
@@ -139,7 +139,7 @@ func (w *trouble) act(t *rapid.T) {
 }
 
 // chatter sends a message from every node to every peer.
-func (w *trouble) chatter() {
+func (w *faultRun) chatter() {
 	for _, a := range fixture {
 		for _, b := range fixture {
 			if a != b && w.nodes[a].links[w.nodes[b].id] != nil {
@@ -150,7 +150,7 @@ func (w *trouble) chatter() {
 }
 
 // quiet stops the faults and delivers all pending gossip.
-func (w *trouble) quiet() {
+func (w *faultRun) quiet() {
 	clear(w.cut)
 	w.loss, w.twice, w.jitter, w.mute = 0, 0, 0, false
 	for _, name := range fixture {
@@ -181,13 +181,13 @@ func (w *trouble) quiet() {
 // must arrive, and all instances must pair.
 func TestRandomFaults(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		w := &trouble{harness: newHarness()}
+		w := &faultRun{harness: newHarness()}
 		w.play(t)
 		w.check(t)
 	})
 }
 
-func (w *trouble) check(t *rapid.T) {
+func (w *faultRun) check(t *rapid.T) {
 	if w.onDemand && len(w.queue) > 0 {
 		w.violate("%d timers are still running without rooms", len(w.queue))
 	}
@@ -202,8 +202,8 @@ func (w *trouble) check(t *rapid.T) {
 			}
 			if g, ok := n.up[m.id]; !ok || g != m.up[n.id] {
 				w.violate("%s and %s: one has generation %s up, the other %s (%v)", n.id, m.id, g, m.up[n.id], ok)
-			} else if n.heard[m.id] != m.said[n.id] {
-				w.violate("%s got body %d of %s, of %d", n.id, n.heard[m.id], m.id, m.said[n.id])
+			} else if n.received[m.id] != m.sent[n.id] {
+				w.violate("%s got body %d of %s, of %d", n.id, n.received[m.id], m.id, m.sent[n.id])
 			}
 		}
 		if !n.ready["p+d"] {

@@ -229,7 +229,7 @@ func (w *harness) directoryCommand(f []string) (bool, error) {
 	case "detach": // node instance tp incarnation
 		name(1).stepDirectory(Detach{Engine: messages.Engine{Instance: arg(2), Rank: kv.Rank{TP: int(number(arg(3)))}, Incarnation: number(arg(4))},
 			Cause: &messages.Cause{Kind: messages.CauseKind_CAUSE_DETACHED, Text: "detached"}})
-	case "catalog": // at, from, version, part, parts, engines in parentheses: inject a part
+	case "catalog": // at, from, version, part, parts, engines each followed by ";": inject a part
 		return true, w.catalog(name(1), name(2), f[3:])
 	case "report": // at, from, prefill, decode, sequence, ready or reason: inject a readiness report
 		r := &messages.Readiness{Prefill: arg(3), Decode: arg(4), Sequence: number(arg(5)), Ready: arg(6) == "ready"}

@@ -15,7 +15,10 @@ import (
 	"kvferry/messages"
 )
 
-const protocolPage = "../docs/protocol-pairing.md"
+const (
+	protocolPage    = "../docs/protocol.md"
+	transitionsFile = "testdata/transitions.golden" // "| state | event | next |", of a Link unless marked pair or engine
+)
 
 // observed records a transition.
 func (w *harness) observed(before, ev, after string) {
@@ -92,9 +95,9 @@ func (w *harness) compareStates(before, after map[string]string, ev DirectoryEve
 	}
 }
 
-// The tables in docs/protocol-pairing.md list exactly the transitions made by the
+// transitionsFile and the link diagram in docs/protocol.md show exactly the transitions made by the
 // scenarios and by 150 random fault-injection runs.
-func TestTransitionsAreThoseOfThePage(t *testing.T) {
+func TestTransitionsMatchTheListAndTheDiagram(t *testing.T) {
 	seen := map[string]bool{}
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil {
@@ -109,8 +112,8 @@ func TestTransitionsAreThoseOfThePage(t *testing.T) {
 		w.seen = seen
 		playIn(t, w, string(text))
 	}
-	faults := rapid.Custom(func(t *rapid.T) *trouble {
-		w := &trouble{harness: newHarness()}
+	faults := rapid.Custom(func(t *rapid.T) *faultRun {
+		w := &faultRun{harness: newHarness()}
 		w.seen = seen
 		w.play(t)
 		return w
@@ -120,27 +123,14 @@ func TestTransitionsAreThoseOfThePage(t *testing.T) {
 			t.Errorf("seed %d: %s", seed, w.bad)
 		}
 	}
-	var links, pairs, engines []string
-	for line := range seen {
-		switch {
-		case strings.HasPrefix(line, "| pair "):
-			pairs = append(pairs, strings.Replace(line, "| pair ", "| ", 1))
-		case strings.HasPrefix(line, "| engine "):
-			engines = append(engines, strings.Replace(line, "| engine ", "| ", 1))
-		default:
-			links = append(links, line)
-		}
-	}
+	rows := slices.Sorted(maps.Keys(seen))
+	compareTransitions(t, rows)
+	links := slices.DeleteFunc(rows, func(r string) bool { return strings.HasPrefix(r, "| pair ") || strings.HasPrefix(r, "| engine ") })
 	page, err := os.ReadFile(protocolPage)
 	if err != nil {
 		t.Fatal(err)
 	}
-	text := string(page)
-	for name, rows := range map[string][]string{"link": links, "pair": pairs, "engine": engines} {
-		slices.Sort(rows)
-		text = compareTable(t, text, name, rows)
-	}
-	text = comparePicture(t, text, "link", links)
+	text := comparePicture(t, string(page), "link", links)
 	if *rewrite {
 		if err := os.WriteFile(protocolPage, []byte(text), 0o644); err != nil {
 			t.Fatal(err)
@@ -148,29 +138,28 @@ func TestTransitionsAreThoseOfThePage(t *testing.T) {
 	}
 }
 
-// compareTable checks or rewrites one table of the page.
-func compareTable(t *testing.T, page, name string, rows []string) string {
-	begin, end := "<!-- table "+name+" -->\n", "<!-- end "+name+" -->\n"
-	i, j := strings.Index(page, begin), strings.Index(page, end)
-	if i < 0 || j < i {
-		t.Fatalf("%s has no table %q", protocolPage, name)
-	}
-	i += len(begin)
-	head := "| state | event | next |\n|---|---|---|\n"
-	want := strings.Split(strings.TrimSpace(strings.TrimPrefix(page[i:j], head)), "\n")
-	if !*rewrite {
-		for _, r := range rows {
-			if !slices.Contains(want, r) {
-				t.Errorf("table %s lacks what happens: %s", name, r)
-			}
-		}
-		for _, r := range want {
-			if !slices.Contains(rows, r) {
-				t.Errorf("table %s has what does not happen: %s", name, r)
-			}
+// compareTransitions checks or rewrites transitionsFile.
+func compareTransitions(t *testing.T, rows []string) {
+	if *rewrite {
+		if err := os.WriteFile(transitionsFile, []byte(strings.Join(rows, "\n")+"\n"), 0o644); err != nil {
+			t.Fatal(err)
 		}
 	}
-	return page[:i] + head + strings.Join(rows, "\n") + "\n" + page[j:]
+	text, err := os.ReadFile(transitionsFile)
+	if err != nil {
+		t.Fatal(err)
+	}
+	want := strings.Split(strings.TrimSpace(string(text)), "\n")
+	for _, r := range rows {
+		if !slices.Contains(want, r) {
+			t.Errorf("%s lacks the transition %s", transitionsFile, r)
+		}
+	}
+	for _, r := range want {
+		if !slices.Contains(rows, r) {
+			t.Errorf("%s lists a transition that no run makes: %s", transitionsFile, r)
+		}
+	}
 }
 
 // comparePicture checks or rewrites one diagram of the page. The diagram has one arrow
@@ -201,7 +190,7 @@ func comparePicture(t *testing.T, page, name string, rows []string) string {
 }
 
 // play injects random faults and then lets the nodes recover.
-func (w *trouble) play(t *rapid.T) {
+func (w *faultRun) play(t *rapid.T) {
 	if w.onDemand = rapid.Bool().Draw(t, "on demand"); w.onDemand {
 		w.limits = Limits{IdleAfter: 100 * time.Millisecond, Handshakes: rapid.IntRange(1, 3).Draw(t, "handshakes")}
 	}

@@ -18,10 +18,9 @@ import (
 	"testing"
 )
 
-// mayImport is the architecture: a package, and those of ours that it may use,
-// directly or through others. "framework" stands for the actor framework and
-// "gossip" for memberlist. A package that is not listed is an error: whoever adds
-// one says here where it stands.
+// mayImport lists, for each package, the packages of this module that it may import, directly or
+// indirectly. "framework" stands for the actor framework and "gossip" for memberlist. Every
+// package must be listed.
 var mayImport = map[string]string{
 	"kv":                      "",
 	"transport/rdma":          "internal/hostmem transport/rdma/internal/memfd",
@@ -112,7 +111,7 @@ var mayImport = map[string]string{
 	"scripts/testsummary": "",
 }
 
-// standsFor names what is not ours but decides where a package stands.
+// standsFor maps the restricted external modules to their names in mayImport.
 var standsFor = map[string]string{
 	"github.com/asynkron/protoactor-go": "framework",
 	"github.com/hashicorp/memberlist":   "gossip",
@@ -125,7 +124,7 @@ type goPackage struct {
 	Deps       []string
 }
 
-// packages lists ours, as the compiler sees them.
+// packages returns this module's packages, as reported by go list.
 func packages(t *testing.T) []goPackage {
 	t.Helper()
 	cmd := exec.Command("go", "list", "-json=ImportPath,Dir,GoFiles,Deps", "kvferry/...")
@@ -153,14 +152,14 @@ func packages(t *testing.T) []goPackage {
 	return all
 }
 
-func TestPackagesImportOnlyWhatStandsBelowThem(t *testing.T) {
+func TestPackagesImportOnlyLowerLayers(t *testing.T) {
 	seen := map[string]bool{}
 	for _, p := range packages(t) {
 		name := strings.TrimPrefix(p.ImportPath, "kvferry/")
 		seen[name] = true
 		allowed, ok := mayImport[name]
 		if !ok {
-			t.Errorf("package %s is not in the architecture: say in mayImport what it may use", name)
+			t.Errorf("package %s is not in the architecture: add it to mayImport", name)
 			continue
 		}
 		for _, err := range violations(name, allowed, p.Deps) {
@@ -174,17 +173,17 @@ func TestPackagesImportOnlyWhatStandsBelowThem(t *testing.T) {
 	}
 }
 
-// violations is what a package depends on and may not.
+// violations returns an error for each forbidden dependency of a package.
 func violations(name, allowed string, deps []string) []error {
 	if allowed == "*" {
 		return nil
 	}
 	var errs []error
 	may := strings.Fields(allowed)
-	for _, name := range may { // and what these may use
+	for _, name := range may { // their dependencies are allowed too
 		may = append(may, strings.Fields(mayImport[name])...)
 	}
-	told := map[string]bool{}
+	reported := map[string]bool{}
 	for _, dep := range deps {
 		what, ours := strings.CutPrefix(dep, "kvferry/")
 		if !ours {
@@ -195,11 +194,11 @@ func violations(name, allowed string, deps []string) []error {
 				}
 			}
 		}
-		if what == "" || slices.Contains(may, what) || told[what] {
+		if what == "" || slices.Contains(may, what) || reported[what] {
 			continue
 		}
-		told[what] = true
-		errs = append(errs, fmt.Errorf("%s depends on %s (%s), and may only on: %s", name, what, dep, allowed))
+		reported[what] = true
+		errs = append(errs, fmt.Errorf("%s depends on %s (%s), but may only depend on: %s", name, what, dep, allowed))
 	}
 	return errs
 }
@@ -212,13 +211,13 @@ func TestArchitectureTestSeesABadImport(t *testing.T) {
 	}
 }
 
-// ownPrograms are packages whose tests start nodes as processes: those are built without the
-// race detector, which would see only the tests themselves.
+// ownPrograms lists the packages whose tests start nodes as processes. Those nodes are built
+// without the race detector, so it would check only the test code.
 var ownPrograms = []string{"tests/chaos", "tests/processes"}
 
 func TestPackagesWithGoroutinesAreRaced(t *testing.T) {
-	starts := map[string]bool{} // goroutines, in its own code
-	tested := map[string]bool{} // has tests, and whether one of them starts goroutines
+	starts := map[string]bool{} // whether a package's own code starts goroutines
+	tested := map[string]bool{} // for each package with tests: whether a test starts goroutines
 	eachFile(t, func(file string, parsed *ast.File, _ *token.FileSet) {
 		in := path.Dir(file)
 		if strings.HasSuffix(file, "_test.go") {
@@ -242,11 +241,11 @@ func TestPackagesWithGoroutinesAreRaced(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := strings.Fields(string(text)); !slices.Equal(got, want) {
-		t.Errorf("%s is to have these lines:\n%s", racedList, strings.Join(want, "\n"))
+		t.Errorf("%s must have these lines:\n%s", racedList, strings.Join(want, "\n"))
 	}
 }
 
-// startsGoroutine reports whether a file has a go statement, or calls what starts one.
+// startsGoroutine reports whether a file has a go statement, or calls Go or AfterFunc.
 func startsGoroutine(file *ast.File) (found bool) {
 	ast.Inspect(file, func(n ast.Node) bool {
 		switch n := n.(type) {
@@ -261,7 +260,7 @@ func startsGoroutine(file *ast.File) (found bool) {
 	return found
 }
 
-// eachSelector visits every a.b of every file, which is named from the root.
+// eachSelector visits every selector expression (a.b) in the repository.
 func eachSelector(t *testing.T, visit func(file string, s *ast.SelectorExpr, at token.Position)) {
 	t.Helper()
 	eachFile(t, func(file string, parsed *ast.File, set *token.FileSet) {
@@ -274,7 +273,7 @@ func eachSelector(t *testing.T, visit func(file string, s *ast.SelectorExpr, at 
 	})
 }
 
-// eachFile visits every file of Go, which is named from the root.
+// eachFile parses and visits every Go file. File names are relative to the repository's root.
 func eachFile(t *testing.T, visit func(file string, parsed *ast.File, set *token.FileSet)) {
 	t.Helper()
 	err := filepath.WalkDir("..", func(path string, d fs.DirEntry, err error) error {
@@ -282,7 +281,7 @@ func eachFile(t *testing.T, visit func(file string, parsed *ast.File, set *token
 			return err
 		}
 		set := token.NewFileSet()
-		parsed, err := parser.ParseFile(set, path, nil, 0)
+		parsed, err := parser.ParseFile(set, path, nil, parser.ParseComments)
 		if err != nil {
 			return err
 		}
@@ -294,18 +293,18 @@ func eachFile(t *testing.T, visit func(file string, parsed *ast.File, set *token
 	}
 }
 
-// topLevel lists every file and folder that the root of the repository may hold: no common,
-// utils, types or pkg.
+// topLevel lists the files and folders allowed in the repository's root. It keeps out catch-all
+// packages such as common, utils, types or pkg.
 var topLevel = []string{
 	"ARCHITECTURE.md", "LICENSE", "NOTICE", "README.md", "go.mod", "go.sum", "pyproject.toml",
 	"actors", "cluster", "cmd", "docs", "examples", "internal", "kv", "messages", "node", "pairing", "proto", "python", "scripts",
 	"sim", "tests", "transfer", "transport",
 }
 
-// built matches what people build in the root, and .gitignore names.
+// built matches the build outputs in the root that .gitignore lists.
 var built = regexp.MustCompile(`^(kvferry|.*\.(test|prof))$`)
 
-func TestTopLevelHoldsOnlyItsRooms(t *testing.T) {
+func TestTopLevelHoldsOnlyListedEntries(t *testing.T) {
 	entries, err := os.ReadDir("..")
 	if err != nil {
 		t.Fatal(err)

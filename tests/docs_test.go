@@ -36,7 +36,7 @@ func TestReadmeNamesTheTestCommand(t *testing.T) {
 	}
 }
 
-// Every test and scenario that a page of docs names is there.
+// Every test and scenario that the documentation names exists.
 func TestDocsNameTestsThatExist(t *testing.T) {
 	tests, scenarios := map[string]bool{}, map[string]bool{}
 	function := regexp.MustCompile(`(?m)^func (Test\w+)\(`)
@@ -74,12 +74,12 @@ func TestDocsNameTestsThatExist(t *testing.T) {
 		}
 		for _, m := range regexp.MustCompile(`\bTest[A-Z]\w+`).FindAllString(string(text), -1) {
 			if named++; !tests[m] {
-				t.Errorf("%s names %s, which is no test", page, m)
+				t.Errorf("%s names %s, but no such test exists", page, m)
 			}
 		}
 		for _, m := range regexp.MustCompile("`([\\w-]+\\.txt)`").FindAllStringSubmatch(string(text), -1) {
 			if named++; !scenarios[m[1]] {
-				t.Errorf("%s names %s, which is no scenario", page, m[1])
+				t.Errorf("%s names %s, but no such scenario exists", page, m[1])
 			}
 		}
 	}
@@ -88,7 +88,7 @@ func TestDocsNameTestsThatExist(t *testing.T) {
 	}
 }
 
-// Where a page says "`Wait` (30 s)", that is the default of a limit of this name.
+// A figure such as "`Wait` (30 s)" on a page equals the default of a limit with that name.
 func TestDocsHaveTheDefaultsOfLimits(t *testing.T) {
 	defaults := map[string][]time.Duration{}
 	resolved := settings(t)
@@ -101,9 +101,9 @@ func TestDocsHaveTheDefaultsOfLimits(t *testing.T) {
 			}
 		})
 	}
-	for name, v := range onPage(t) { // those whose default is a constant
+	for name, o := range timeouts(t) { // settings whose default is a constant
 		if _, field, ok := strings.Cut(name, ".Config."); ok {
-			defaults[field] = append(defaults[field], v)
+			defaults[field] = append(defaults[field], o.value)
 		}
 	}
 	pages, _ := filepath.Glob("../docs/*.md")

@@ -11,8 +11,8 @@ import (
 	"google.golang.org/grpc/backoff"
 )
 
-// The times of libraries that docs/timeouts.md names are those of the versions that are used.
-func TestTimesOfLibraries(t *testing.T) {
+// The library time-outs in docs/failures.md match the library versions in use.
+func TestLibraryTimeoutsMatchThePage(t *testing.T) {
 	page, err := os.ReadFile(timeoutsPage)
 	if err != nil {
 		t.Fatal(err)
@@ -24,12 +24,12 @@ func TestTimesOfLibraries(t *testing.T) {
 		}
 	}
 	if want := (backoff.Config{BaseDelay: time.Second, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 2 * time.Minute}); backoff.DefaultConfig != want {
-		t.Errorf("the back-off of gRPC is %+v, and %s has that of %+v", backoff.DefaultConfig, timeoutsPage, want)
+		t.Errorf("gRPC's backoff is %+v, but %s describes %+v", backoff.DefaultConfig, timeoutsPage, want)
 	}
-	says("(1 s, then 1.6 times as long each time, 2 min at most; it begins anew after each connection")
-	says("also what was sent and is not acknowledged by the peer's kernel")
+	says("starts at 1 s and grows by a factor of 1.6, up to 2 min. It is reset after each connection")
+	says("to sent data that the peer's kernel has not acknowledged")
 
-	// What no exported name says stands in the sources.
+	// gRPC does not export these two behaviours, so check its source.
 	for _, x := range []struct{ module, file, text string }{
 		{"google.golang.org/grpc", "clientconn.go", "ac.backoffIdx = 0"},
 		{"google.golang.org/grpc", "internal/transport/http2_client.go", "SetTCPUserTimeout(conn, kp.Timeout)"},
@@ -43,7 +43,7 @@ func TestTimesOfLibraries(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !strings.Contains(string(source), x.text) {
-			t.Errorf("%s: %s has no %q any more: is what %s says of it still so?", x.module, x.file, x.text, timeoutsPage)
+			t.Errorf("%s: %s no longer contains %q: check that %s is still correct", x.module, x.file, x.text, timeoutsPage)
 		}
 	}
 }

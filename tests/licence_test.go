@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// phrases tell licences by what only their texts say.
+// phrases identifies each licence by wording that only its text has.
 var phrases = []struct{ licence, has, lacks string }{
 	{"Apache-2.0", `Apache License,? +Version 2\.0`, ""},
 	{"BSD-2-Clause", `Redistribution and use in source and binary forms`, `(Neither the name|names of its contributors)`},
@@ -75,9 +75,9 @@ func TestNoticeNamesWhatTheProgramLinks(t *testing.T) {
 			t.Fatal(err)
 		}
 		if licence := licencesOf(string(text)); licence == "" {
-			t.Errorf("%s: the licence in %s is none that this test knows: read it, and add it to phrases", module, files[0])
+			t.Errorf("%s: the licence in %s is unknown to this test: read it, and add it to phrases", module, files[0])
 		} else if listed[module] != licence {
-			t.Errorf("NOTICE says %q of a module that the program links; its line is to be\n    %-50s %s", listed[module], module, licence)
+			t.Errorf("NOTICE gives the licence %q for a linked module, want the line\n    %-50s %s", listed[module], module, licence)
 		}
 		own, err := filepath.Glob(filepath.Join(dir, "NOTICE*"))
 		if err != nil {
@@ -102,7 +102,7 @@ func TestNoticeNamesWhatTheProgramLinks(t *testing.T) {
 	}
 }
 
-func TestLicencesAreToldApart(t *testing.T) {
+func TestLicencesAreRecognized(t *testing.T) {
 	const bsd = "Redistribution and use in source\nand binary forms, with or without modification"
 	for text, want := range map[string]string{
 		"Apache License\n   Version 2.0, January 2004": "Apache-2.0",
@@ -116,6 +116,6 @@ func TestLicencesAreToldApart(t *testing.T) {
 		}
 	}
 	if !slices.IsSortedFunc(phrases, func(a, b struct{ licence, has, lacks string }) int { return strings.Compare(a.licence, b.licence) }) {
-		t.Error("phrases are not in the order of their names, in which NOTICE has them")
+		t.Error("phrases must be sorted by licence name, as in NOTICE")
 	}
 }

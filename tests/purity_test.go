@@ -12,24 +12,24 @@ import (
 	"testing"
 )
 
-// pure packages decide: they get time and chance as arguments, and touch nothing.
+// pure lists the packages that have no side effects, and get time and randomness as arguments.
 var pure = []string{"internal/engine", "internal/status", "kv", "messages", "pairing", "transfer"}
 
-// impure is what a pure package may not import, and why.
+// impure maps each import that is forbidden in a pure package to the reason.
 var impure = map[string]string{
 	"sync":                   "a pure package has one caller",
 	"sync/atomic":            "a pure package has one caller",
 	"os":                     "it would depend on more than its arguments",
-	"net":                    "it would act",
-	"net/http":               "it would act",
-	"math/rand":              "chance is an argument",
-	"math/rand/v2":           "chance is an argument",
-	"crypto/rand":            "chance is an argument",
-	"log":                    "it would act",
-	"log/slog":               "it would act",
-	"context":                "it would wait",
-	"go.uber.org/zap":        "it would act",
-	"github.com/google/uuid": "chance is an argument",
+	"net":                    "it has side effects",
+	"net/http":               "it has side effects",
+	"math/rand":              "randomness must be an argument",
+	"math/rand/v2":           "randomness must be an argument",
+	"crypto/rand":            "randomness must be an argument",
+	"log":                    "it has side effects",
+	"log/slog":               "it has side effects",
+	"context":                "a pure package never waits",
+	"go.uber.org/zap":        "it has side effects",
+	"github.com/google/uuid": "randomness must be an argument",
 }
 
 func TestPurePackagesArePure(t *testing.T) {
@@ -53,8 +53,7 @@ func TestPurePackagesArePure(t *testing.T) {
 	}
 }
 
-// impurities is where a file reads a clock, starts a goroutine or imports what
-// acts.
+// impurities returns an error for each clock read, go statement and forbidden import in a file.
 func impurities(file, src string) []error {
 	set := token.NewFileSet()
 	parsed, err := parser.ParseFile(set, file, src, 0)
@@ -73,7 +72,7 @@ func impurities(file, src string) []error {
 			errs = append(errs, fmt.Errorf("%s starts a goroutine in a pure package", set.Position(n.Pos())))
 		case *ast.SelectorExpr:
 			if isClock(n) {
-				errs = append(errs, fmt.Errorf("%s reads time.%s: time is an argument", set.Position(n.Pos()), n.Sel.Name))
+				errs = append(errs, fmt.Errorf("%s reads time.%s: the time must be an argument", set.Position(n.Pos()), n.Sel.Name))
 			}
 		}
 		return true
@@ -87,7 +86,7 @@ func isClock(n *ast.SelectorExpr) bool {
 		slices.Contains([]string{"Now", "Since", "Until", "After", "AfterFunc", "Sleep", "Tick", "NewTimer", "NewTicker"}, n.Sel.Name)
 }
 
-func TestPurityTestSeesWhatItIsFor(t *testing.T) {
+func TestPurityCheckDetectsViolations(t *testing.T) {
 	for _, src := range []string{
 		"package p\nimport \"time\"\nvar _ = time.Now()",
 		"package p\nimport \"time\"\nfunc f() { time.Sleep(1) }",
@@ -95,7 +94,7 @@ func TestPurityTestSeesWhatItIsFor(t *testing.T) {
 		"package p\nfunc f() { go f() }",
 		"package p\nimport \"math/rand/v2\"\nvar _ = rand.Int()",
 	} {
-		if errs := impurities("planted.go", src); len(errs) != 1 {
+		if errs := impurities("impure.go", src); len(errs) != 1 {
 			t.Errorf("%q: %d errors, want 1: %v", src, len(errs), errs)
 		}
 	}
@@ -104,8 +103,8 @@ func TestPurityTestSeesWhatItIsFor(t *testing.T) {
 	}
 }
 
-// mayReadClock is where time comes from. Everybody else gets it as an argument or
-// from a Clock.
+// mayReadClock lists the paths that may read the system clock. All other code gets the time as an
+// argument or from a Clock.
 var mayReadClock = []string{
 	"cmd/", "examples/", "cluster/", "transport/", "node/", "tests/", "actors/env.go",
 	"internal/agent/", "internal/certs/", "internal/filewatch/", "internal/cli/", "internal/ctl/", "internal/demo/", "internal/provider/", "internal/preflight/", "internal/relay/",
@@ -121,7 +120,7 @@ func TestOnlyTheEdgesReadTheClock(t *testing.T) {
 	})
 }
 
-// Virtual time is that of package tests/virtual, which says why.
+// Tests must use package tests/virtual for virtual time. Its documentation gives the reason.
 func TestVirtualClocksAreSafeUnderTheRaceDetector(t *testing.T) {
 	eachSelector(t, func(file string, s *ast.SelectorExpr, at token.Position) {
 		if pkg, ok := s.X.(*ast.Ident); ok && pkg.Name == "synctest" && s.Sel.Name == "Test" && !strings.HasPrefix(file, "tests/virtual/") {
@@ -130,6 +129,6 @@ func TestVirtualClocksAreSafeUnderTheRaceDetector(t *testing.T) {
 	})
 }
 
-// racedList names the packages whose tests .ci/run plays with the race detector, a line each.
-// Where no goroutine is started it finds nothing, and costs five times the processor.
+// racedList is the file that lists the packages that .ci/run tests with the race detector. The
+// detector takes five times the CPU time, and finds nothing in a package without goroutines.
 const racedList = "../.ci/raced"

@@ -11,7 +11,7 @@ import (
 	"kvferry/internal/socket/api"
 )
 
-// The Python package speaks the messages of the engine socket as this build does.
+// The Python package has the same engine socket schema as the Go code.
 func TestPythonHasTheMessagesOfTheEngineSocket(t *testing.T) {
 	b, err := os.ReadFile("../python/kvferry/engine.desc")
 	if err != nil {
@@ -23,6 +23,6 @@ func TestPythonHasTheMessagesOfTheEngineSocket(t *testing.T) {
 	}
 	want := protodesc.ToFileDescriptorProto(api.File_kvferry_engine_v1_engine_proto)
 	if len(got.File) != 1 || !proto.Equal(got.File[0], want) {
-		t.Error("python/kvferry/engine.desc is not of proto/kvferry/engine/v1/engine.proto: run scripts/protoc.sh")
+		t.Error("python/kvferry/engine.desc does not match proto/kvferry/engine/v1/engine.proto: run scripts/protoc.sh")
 	}
 }

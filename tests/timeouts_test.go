@@ -26,31 +26,32 @@ import (
 	"kvferry/transport/rdma/verbs"
 )
 
-const timeoutsPage = "../docs/timeouts.md"
-
-// timed are the packages whose times are those of a node.
+// timed lists the packages whose durations apply to a node.
 var timed = []string{
 	"actors", "actors/decode", "actors/peers", "actors/prefill", "actors/registry", "actors/transport", "cluster", "internal/engine", "internal/provider", "internal/socket", "kv", "messages", "node",
 	"internal/preflight", "internal/relay", "internal/survey", "internal/web", "internal/filewatch",
 	"node/remoting", "pairing", "transfer", "transport/rdma", "transport/rdma/memcopy", "transport/rdma/shm", "transport/rdma/tcp", "transport/rdma/verbs",
 }
 
-// nameless are the files that may have a unit of time outside of a constant, and why.
+// timedFiles are further files whose duration constants apply to a node.
+var timedFiles = []string{"internal/cli/run.go", "internal/agent/serve.go"}
+
+// nameless maps each file that may use a time unit outside a constant to the reason.
 var nameless = map[string]string{
-	"internal/engine/limits.go":     "Resolve: the defaults, which this test takes from it",
-	"cluster/config.go":             "Resolve: the same",
-	"pairing/limits.go":             "Resolve: the same",
-	"transfer/limits.go":            "Resolve: the same, and what bounds them",
+	"internal/engine/limits.go":     "defaults in Resolve",
+	"cluster/config.go":             "defaults in Resolve",
+	"pairing/limits.go":             "defaults in Resolve",
+	"transfer/limits.go":            "defaults and bounds in Resolve",
 	"transfer/wire.go":              "milliseconds on the wire",
 	"transfer/receiver_open.go":     "milliseconds on the wire",
-	"internal/provider/settings.go": "what bounds a setting",
+	"internal/provider/settings.go": "bounds of settings",
 	"internal/web/post.go":          "seconds on the wire",
 	"internal/socket/calls.go":      "milliseconds on the wire",
 	"internal/relay/relay.go":       "milliseconds on the wire",
 }
 
-// settings are the structs that have times, with the defaults where a function of the
-// package says them; else each has a constant, of the name of the field and Default.
+// settings returns the configuration structs that have durations, with their defaults if the
+// struct has a Resolve method. Otherwise the default of a field X is the constant xDefault.
 func settings(t *testing.T) map[string]any {
 	rooms, err := transfer.Limits{}.Resolve()
 	if err != nil {
@@ -71,12 +72,12 @@ func settings(t *testing.T) map[string]any {
 	}
 }
 
-// bespoke are times that a caller gives with one call, or that a struct of another name
-// takes on, and that have no default of their own.
-var bespoke = []string{"node.SendRequest.Wait", "node.ReceiveRequest.Wait"}
+// perCall lists the durations that a caller passes with one call. They have no default of their
+// own.
+var perCall = []string{"node.SendRequest.Wait", "node.ReceiveRequest.Wait"}
 
-// fieldsOf are the fields of a struct that are times, those of structs of ours in it
-// included, by package, type and name.
+// fieldsOf calls found for each exported duration field of a struct, and of this module's structs
+// nested in it.
 func fieldsOf(of reflect.Type, seen map[reflect.Type]bool, found func(of reflect.Type, f reflect.StructField)) {
 	if of.Kind() == reflect.Pointer || of.Kind() == reflect.Slice {
 		of = of.Elem()
@@ -94,8 +95,8 @@ func fieldsOf(of reflect.Type, seen map[reflect.Type]bool, found func(of reflect
 	}
 }
 
-// constantsOf are the package's constants of time, and where a file has a unit of time
-// outside of one.
+// constantsOf returns a package's duration constants, and the files that use a time unit outside a
+// constant.
 func constantsOf(t *testing.T, dir string) (constants map[string]time.Duration, outside []string) {
 	t.Helper()
 	files, err := filepath.Glob(filepath.Join("..", dir, "*.go"))
@@ -138,7 +139,7 @@ var units = map[string]time.Duration{
 	"Second": time.Second, "Minute": time.Minute, "Hour": time.Hour,
 }
 
-// unitOf is the unit of time that an expression is, 0 if it is none.
+// unitOf returns the time unit that n names, or 0.
 func unitOf(n ast.Node) time.Duration {
 	s, ok := n.(*ast.SelectorExpr)
 	if !ok {
@@ -160,7 +161,7 @@ func unitsIn(n ast.Node) (found []ast.Node) {
 	return found
 }
 
-// valueOf is what a constant is: a unit, or a number of them.
+// valueOf evaluates a constant of the form "time.Unit" or "N * time.Unit".
 func valueOf(t *testing.T, name string, e ast.Expr) time.Duration {
 	t.Helper()
 	if u := unitOf(e); u != 0 {
@@ -173,28 +174,35 @@ func valueOf(t *testing.T, name string, e ast.Expr) time.Duration {
 			}
 		}
 	}
-	t.Fatalf("constant %s: this test reads a unit, or a number of them", name)
+	t.Fatalf("constant %s: want the form time.Unit or N * time.Unit", name)
 	return 0
 }
 
-// inCode are all times of a node, by the name that the page gives them.
-func inCode(t *testing.T) map[string]time.Duration {
-	all := map[string]time.Duration{}
-	constants := map[string]map[string]time.Duration{} // by name of the package
+// timeout is one duration of a node.
+type timeout struct {
+	value    time.Duration
+	setting  bool   // a field of a configuration, not a constant
+	constant string // the constant that holds a setting's default, if there is one
+}
+
+// timeouts returns all durations of a node, by qualified name.
+func timeouts(t *testing.T) map[string]timeout {
+	all := map[string]timeout{}
+	constants := map[string]map[string]time.Duration{} // by package name
 	for _, dir := range timed {
 		short := filepath.Base(dir)
 		found, outside := constantsOf(t, dir)
 		constants[short] = found
 		for name, v := range found {
-			all[short+"."+name] = v
+			all[short+"."+name] = timeout{value: v}
 		}
 		for _, file := range outside {
 			if nameless[file] == "" {
-				t.Errorf("%s has a time without a name: make it a constant, and say in %s what it is", file, timeoutsPage)
+				t.Errorf("%s has an unnamed duration: make it a constant with a comment, so that %s lists it", file, timeoutsPage)
 			}
 		}
 	}
-	for _, file := range []string{"internal/cli/run.go", "internal/agent/serve.go"} {
+	for _, file := range timedFiles {
 		found, _ := constantsOf(t, filepath.Dir(file))
 		src, err := os.ReadFile("../" + file)
 		if err != nil {
@@ -202,7 +210,7 @@ func inCode(t *testing.T) map[string]time.Duration {
 		}
 		for name, v := range found {
 			if regexp.MustCompile(`(?m)^\s*(const )?` + name + ` = `).Match(src) {
-				all["kvferry run: "+name] = v
+				all[filepath.Base(filepath.Dir(file))+"."+name] = timeout{value: v}
 			}
 		}
 	}
@@ -211,93 +219,33 @@ func inCode(t *testing.T) map[string]time.Duration {
 	for _, root := range []any{node.Config{}, node.EngineConfig{}, node.SendRequest{}, node.ReceiveRequest{}, tcp.Config{}, shm.Config{}, remoting.Config{}} {
 		fieldsOf(reflect.TypeOf(root), seen, func(of reflect.Type, f reflect.StructField) {
 			name := of.String() + "." + f.Name
-			if slices.Contains(bespoke, name) {
+			if slices.Contains(perCall, name) {
 				return
 			}
 			s, ok := resolved[of.String()]
 			if !ok {
-				t.Errorf("%s is a time, and this test does not know its default", name)
+				t.Errorf("%s has no known default: add its struct to settings", name)
 				return
 			}
-			v := reflect.ValueOf(s).FieldByIndex(f.Index).Interface().(time.Duration)
-			if v == 0 {
+			o := timeout{value: reflect.ValueOf(s).FieldByIndex(f.Index).Interface().(time.Duration), setting: true}
+			if o.value == 0 {
 				short, _, _ := strings.Cut(of.String(), ".")
 				constant := strings.ToLower(f.Name[:1]) + f.Name[1:] + "Default"
 				if _, own := constants[short][constant]; !own && strings.Contains(of.PkgPath(), "transport/rdma/") {
 					short, constant = "provider", f.Name+"Default" // shared by the providers
 				}
-				if v, ok = constants[short][constant]; !ok {
+				if o.value, ok = constants[short][constant]; !ok {
 					t.Errorf("%s has no default: want a constant %s", name, constant)
 				}
-				delete(all, short+"."+constant) // the setting has the row
+				o.constant = short + "." + constant
+				delete(all, o.constant) // the setting has the row
 			}
-			all[name] = v
+			all[name] = o
 		})
 	}
 	return all
 }
 
-// onPage is the table of the page.
-func onPage(t *testing.T) map[string]time.Duration {
-	t.Helper()
-	page, err := os.ReadFile(timeoutsPage)
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, table, ok := strings.Cut(string(page), "<!-- times -->")
-	table, _, ok2 := strings.Cut(table, "<!-- end -->")
-	if !ok || !ok2 {
-		t.Fatalf("%s has no table between its marks", timeoutsPage)
-	}
-	all := map[string]time.Duration{}
-	for _, row := range regexp.MustCompile("(?m)^\\| `([^`]+)` \\| ([^|]+) \\| ([^|]+) \\| ([^|]+) \\| ([^|]+) \\|$").FindAllStringSubmatch(table, -1) {
-		d, err := time.ParseDuration(strings.ReplaceAll(row[2], " ", ""))
-		if err != nil {
-			t.Errorf("%s: %s: %v", timeoutsPage, row[1], err)
-		}
-		if _, twice := all[row[1]]; twice {
-			t.Errorf("%s has %s twice", timeoutsPage, row[1])
-		}
-		for i, what := range []string{"what it bounds", "what happens", "how it is set"} {
-			if len(strings.TrimSpace(row[3+i])) < 2 {
-				t.Errorf("%s does not say of %s %s", timeoutsPage, row[1], what)
-			}
-		}
-		all[row[1]] = d
-	}
-	if rows := strings.Count(table, "\n| `"); rows != len(all) {
-		t.Errorf("%s has %d rows, of which %d can be read", timeoutsPage, rows, len(all))
-	}
-	return all
-}
-
-// Every time of a node is finite, is on the page, and is there as it is in the code. None
-// is 300 s: what waits that long and says nothing is what people found in others.
-func TestEveryTimeoutIsFiniteAndOnThePage(t *testing.T) {
-	code, page := inCode(t), onPage(t)
-	if len(code) < 60 {
-		t.Errorf("only %d times were found in the code", len(code))
-	}
-	for name, v := range code {
-		switch got, ok := page[name]; {
-		case v <= 0 || v > 24*time.Hour:
-			t.Errorf("%s is %v, want more than 0 and at most a day", name, v)
-		case v == 300*time.Second:
-			t.Errorf("%s is %v", name, v)
-		case !ok:
-			t.Errorf("%s is %v, and %s does not have it", name, v, timeoutsPage)
-		case got != v:
-			t.Errorf("%s is %v, and %s says %v", name, v, timeoutsPage, got)
-		}
-	}
-	for name := range page {
-		if _, ok := code[name]; !ok {
-			t.Errorf("%s has %s, which is not in the code", timeoutsPage, name)
-		}
-	}
-}
-
-// The test above sees what it is to see.
 func TestTimesAreFound(t *testing.T) {
 	dir := filepath.Join("..", "tests", "testdata", "times")
 	constants, outside := constantsOf(t, strings.TrimPrefix(filepath.ToSlash(dir), "../"))
@@ -305,6 +253,6 @@ func TestTimesAreFound(t *testing.T) {
 		t.Errorf("constants are %v, want %v", constants, want)
 	}
 	if len(outside) != 1 {
-		t.Errorf("files with a time without a name: %v, want one", outside)
+		t.Errorf("files with an unnamed duration: %v, want one", outside)
 	}
 }

@@ -24,23 +24,6 @@ func section(t *testing.T, doc, name string) (before, text, after string) {
 	return before + "<!-- " + name + " -->\n", text, "<!-- end -->" + after
 }
 
-func transitionTable[S interface {
-	~uint8
-	fmt.Stringer
-}](moves map[[2]S]string) string {
-	var keys [][2]S
-	for k := range moves {
-		keys = append(keys, k)
-	}
-	slices.SortFunc(keys, func(a, b [2]S) int { return int(a[0])*100 + int(a[1]) - int(b[0])*100 - int(b[1]) })
-	var b strings.Builder
-	b.WriteString("\n| from | to | when |\n|---|---|---|\n")
-	for _, k := range keys {
-		fmt.Fprintf(&b, "| %s | %s | %s |\n", k[0], k[1], moves[k])
-	}
-	return b.String() + "\n"
-}
-
 // diagram renders a transition table as a Mermaid diagram that runs from the first of
 // states to the last.
 func diagram[S interface {
@@ -92,9 +75,6 @@ func limitsTable() string {
 	l, _ := Limits{}.Resolve()
 	var b strings.Builder
 	b.WriteString("\n| limit | default |\n|---|---|\n")
-	for _, d := range l.durations() {
-		fmt.Fprintf(&b, "| %s | %v |\n", d.name, *d.value)
-	}
 	for _, c := range l.counts() {
 		fmt.Fprintf(&b, "| %s | %d |\n", c.name, *c.value)
 	}
@@ -102,7 +82,7 @@ func limitsTable() string {
 	return b.String() + "\n"
 }
 
-// The tables, invariants and limits in docs/protocol.md match the code. -rewrite updates
+// The diagrams, invariants and limits in docs/protocol.md match the code. -rewrite updates
 // them.
 func TestTheDocumentEqualsTheCode(t *testing.T) {
 	b, err := os.ReadFile(protocolDoc)
@@ -113,8 +93,6 @@ func TestTheDocumentEqualsTheCode(t *testing.T) {
 	for _, s := range []struct{ name, want string }{
 		{"sender diagram", diagram(senderMoves, senderStates[:])},
 		{"receiver diagram", diagram(receiverMoves, receiverStates[:])},
-		{"sender transitions", transitionTable(senderMoves)},
-		{"receiver transitions", transitionTable(receiverMoves)},
 		{"sender invariants", invariantsOf(t, "sender.go", "Sender")},
 		{"receiver invariants", invariantsOf(t, "receiver.go", "Receiver")},
 		{"limits", limitsTable()},
@@ -132,7 +110,7 @@ func TestTheDocumentEqualsTheCode(t *testing.T) {
 	}
 	for _, state := range append(senderStates[:], receiverStates[:]...) {
 		if !strings.Contains(doc, "\n| "+state+" | ") {
-			t.Errorf("%s does not say what state %s is", protocolDoc, state)
+			t.Errorf("%s does not describe state %s", protocolDoc, state)
 		}
 	}
 }
@@ -160,7 +138,7 @@ func TestTheDocumentHasEveryMessage(t *testing.T) {
 	}
 }
 
-// Some scenario or random room makes each declared transition. The machines themselves
+// Some scenario makes each declared transition. The machines themselves
 // reject undeclared ones.
 func TestEveryTransitionIsSeen(t *testing.T) {
 	seen := map[string]bool{}

@@ -32,26 +32,26 @@ const (
 )
 
 // act converts an effect to its compact form.
-func (c *fixture) act(who int, effect Effect) act {
+func (c *fixture) act(member int, effect Effect) act {
 	switch f := effect.(type) {
 	case Send:
-		return act{kind: actSend, to: uint8(c.modelOf(f.To)), event: c.event(Received{From: c.engines[who].id, Body: f.Body})}
+		return act{kind: actSend, to: uint8(c.modelOf(f.To)), event: c.event(Received{From: c.engines[member].id, Body: f.Body})}
 	case Post:
-		wire := c.wireOf(who, c.modelOf(f.To))
+		wire := c.wireOf(member, c.modelOf(f.To))
 		if at, ok := c.grantee[f.Grant]; !ok || at != wire {
-			panic(brokenRule{c.engines[who].name + " posted under a grant that is not its own"})
+			panic(brokenRule{c.engines[member].name + " posted under a grant that is not its own"})
 		}
 		return act{kind: actPost, to: uint8(wire), flown: flown{uint8(f.Write), c.piece(wire, f.Copies)}}
 	case Quiesce:
 		return act{kind: actQuiesce}
 	case InstallGrant:
-		wire := c.wireOf(who, c.modelOf(f.Writer))
+		wire := c.wireOf(member, c.modelOf(f.Writer))
 		c.grantee[f.Grant], c.covers[wire] = wire, rangeBytes(f.Ranges)
 		return act{kind: actInstall, to: uint8(wire)}
 	case Revoke:
 		return act{kind: actRevoke, to: uint8(c.grantee[f.Grant])}
 	case Fence:
-		return act{kind: actFence, to: uint8(c.wireOf(who, c.modelOf(f.Peer))), generation: uint8(f.Generation.Number)}
+		return act{kind: actFence, to: uint8(c.wireOf(member, c.modelOf(f.Peer))), generation: uint8(f.Generation.Number)}
 	case ReadMeta:
 		return act{kind: actReadMeta}
 	case Finish:

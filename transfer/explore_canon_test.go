@@ -156,7 +156,7 @@ func makeCanon(t reflect.Type) canonWriter {
 			c.write(v.Type(), p.UnsafePointer())
 		}
 	}
-	panic(fmt.Sprintf("canon: what does %s decide? Say it in canonSkips or canonTypes", t))
+	panic(fmt.Sprintf("canon: cannot encode %s: add it to canonSkips or canonTypes", t))
 }
 
 func canonStruct(t reflect.Type) canonWriter {

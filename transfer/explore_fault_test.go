@@ -30,7 +30,7 @@ var faultNames = [faultKinds]string{
 type faults [faultKinds + 1]uint8 // the extra byte avoids padding in snapshot
 
 // faultMoves appends the faults that can occur next.
-func (x *stage) faultMoves(s *snapshot, out []move) []move {
+func (x *explorer) faultMoves(s *snapshot, out []move) []move {
 	for k := range faultKinds {
 		if s.left[k] == 0 {
 			continue
@@ -44,15 +44,15 @@ func (x *stage) faultMoves(s *snapshot, out []move) []move {
 				}
 			}
 		case abortRoom, passTime, sleepLong:
-			for who := range x.engines {
-				if x.sum(s, who).open {
-					may(who)
+			for member := range x.engines {
+				if x.sum(s, member).open {
+					may(member)
 				}
 			}
 		case crash:
-			for who := range x.engines {
-				if !x.sum(s, who).dead {
-					may(who)
+			for member := range x.engines {
+				if !x.sum(s, member).dead {
+					may(member)
 				}
 			}
 		case breakSession, loseAnswer, loseArrival:
@@ -75,8 +75,8 @@ func (x *stage) faultMoves(s *snapshot, out []move) []move {
 	return out
 }
 
-// trouble injects a fault.
-func (x *stage) trouble(s *snapshot, k fault, at int) {
+// injectFault injects a fault.
+func (x *explorer) injectFault(s *snapshot, k fault, at int) {
 	switch k {
 	case loseMessage:
 		x.next(s, at)
@@ -103,7 +103,7 @@ func (x *stage) trouble(s *snapshot, k fault, at int) {
 }
 
 // sever breaks a wire's session. Its writes in flight get an unknown result.
-func (x *stage) sever(s *snapshot, wire int) {
+func (x *explorer) sever(s *snapshot, wire int) {
 	w := x.wires.list[s.wires[wire]]
 	x.lose(s, wire, &w)
 	w.breaks()
@@ -111,26 +111,26 @@ func (x *stage) sever(s *snapshot, wire int) {
 }
 
 // die kills an engine. Its posted writes may land until the receiver has fenced.
-func (x *stage) die(s *snapshot, who int) {
-	x.give(s, who, x.event(callDie{}))
+func (x *explorer) die(s *snapshot, member int) {
+	x.give(s, member, x.event(callDie{}))
 	for i := range 3 {
-		s.queues[i*3+who] = 0
+		s.queues[i*3+member] = 0
 	}
 	for i, p := range x.pairs {
-		if p[0] != who && p[1] != who {
+		if p[0] != member && p[1] != member {
 			continue
 		}
 		w := x.wires.list[s.wires[i]]
 		x.lose(s, i, &w)
-		if p[1] == who {
+		if p[1] == member {
 			w.clearGhosts()
 		}
 		w.breaks()
 		s.wires[i] = x.wires.id(w)
 	}
 	for other := range x.engines {
-		if other != who && !x.sum(s, other).dead {
-			x.notify(s, other, notice{kind: noticeLost, write: uint8(who)})
+		if other != member && !x.sum(s, other).dead {
+			x.notify(s, other, notice{kind: noticeLost, write: uint8(member)})
 		}
 	}
 }

@@ -44,11 +44,11 @@ type (
 
 // modelState is a state of an engineModel, with the step that first reached it.
 type modelState struct {
-	from stateID
-	by   eventID
-	who  int8
-	same stateID // in fixture.others: the equal known state
-	sum  modelSummary
+	from   stateID
+	by     eventID
+	member int8
+	same   stateID // in fixture.others: the equal known state
+	sum    modelSummary
 }
 
 // stepped is the result of one event in one state.
@@ -117,14 +117,14 @@ func newFixture(t testing.TB, tr setup) *fixture {
 	c.pieces, c.covers = make([][]piece, len(c.pairs)), make([]uint64, len(c.pairs))
 	c.event(nil) // ID 0 means no event
 	c.queues.id(queue{})
-	for who := range c.engines { // states 0 to 2 are the initial states
-		c.state(c.fresh(who), modelState{who: int8(who)})
+	for member := range c.engines { // states 0 to 2 are the initial states
+		c.state(c.fresh(member), modelState{member: int8(member)})
 	}
 	return c
 }
 
-func (c *fixture) fresh(who int) *engineModel {
-	return &engineModel{fixture: c, engine: c.engines[who], now: time.Unix(1000, 0), early: NewEarlyVotes(c.limits)}
+func (c *fixture) fresh(member int) *engineModel {
+	return &engineModel{fixture: c, engine: c.engines[member], now: time.Unix(1000, 0), early: NewEarlyVotes(c.limits)}
 }
 
 // event returns the ID of an event. Equivalent events share an ID.
@@ -201,9 +201,9 @@ func (c *fixture) try(s *engineModel, from stateID, ev eventID, r *stepped) {
 		}
 	}()
 	effects := s.take(c.events[ev])
-	r.to = c.state(s, modelState{from: from, by: ev, who: c.states[from].who})
+	r.to = c.state(s, modelState{from: from, by: ev, member: c.states[from].member})
 	for _, effect := range effects {
-		r.acts = append(r.acts, c.act(int(c.states[from].who), effect))
+		r.acts = append(r.acts, c.act(int(c.states[from].member), effect))
 	}
 }
 
@@ -222,5 +222,5 @@ func (c *fixture) wireOf(a, b int) int {
 			return i
 		}
 	}
-	panic("no wire between two of one side")
+	panic("no wire between two engines of the same side")
 }

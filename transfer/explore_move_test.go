@@ -27,7 +27,7 @@ const (
 
 // moves lists the possible next moves. The first one continues the run without faults.
 // The list is empty when the room has ended.
-func (x *stage) moves(s *snapshot, out []move) []move {
+func (x *explorer) moves(s *snapshot, out []move) []move {
 	for i, q := range s.queues {
 		if q == 0 {
 			continue
@@ -51,8 +51,8 @@ func (x *stage) moves(s *snapshot, out []move) []move {
 		}
 	}
 	if len(out) == 0 {
-		for who := range x.engines {
-			if x.sum(s, who).open {
+		for member := range x.engines {
+			if x.sum(s, member).open {
 				out = append(out, move{kind: movePass})
 				break
 			}
@@ -70,12 +70,12 @@ func (x *stage) moves(s *snapshot, out []move) []move {
 }
 
 // play makes a move.
-func (x *stage) play(s *snapshot, m move) {
+func (x *explorer) play(s *snapshot, m move) {
 	x.playOne(s, m)
-	for who := 0; x.prompt && who < 3 && x.broken == ""; who++ {
-		if q := s.queues[who*4]; q != 0 && !isCall(x.events[x.queues.list[q][0]]) {
-			x.give(s, who, x.next(s, who*4))
-			who = -1
+	for member := 0; x.prompt && member < 3 && x.broken == ""; member++ {
+		if q := s.queues[member*4]; q != 0 && !isCall(x.events[x.queues.list[q][0]]) {
+			x.give(s, member, x.next(s, member*4))
+			member = -1
 		}
 	}
 }
@@ -88,7 +88,7 @@ func isCall(ev any) bool {
 	return false
 }
 
-func (x *stage) playOne(s *snapshot, m move) {
+func (x *explorer) playOne(s *snapshot, m move) {
 	switch at := int(m.a); m.kind {
 	case moveTake:
 		x.give(s, at%3, x.next(s, at))
@@ -108,29 +108,29 @@ func (x *stage) playOne(s *snapshot, m move) {
 		x.notify(s, at, notice{kind: noticeLost, write: m.b})
 	case moveFault:
 		s.left[m.b]--
-		x.trouble(s, fault(m.b), at)
+		x.injectFault(s, fault(m.b), at)
 	}
 }
 
 // pass advances the time for all engines.
-func (x *stage) pass(s *snapshot) {
+func (x *explorer) pass(s *snapshot) {
 	next := time.Duration(math.MaxInt64)
-	for who := range x.engines {
-		if sum := x.sum(s, who); sum.open {
+	for member := range x.engines {
+		if sum := x.sum(s, member); sum.open {
 			next = min(next, sum.due)
 		}
 	}
 	by := x.event(tickBy{next})
-	for who := range x.engines {
-		if x.sum(s, who).open {
-			x.give(s, who, by)
+	for member := range x.engines {
+		if x.sum(s, member).open {
+			x.give(s, member, by)
 		}
 	}
 }
 
 // land completes the first write on a wire. If the receiver accepts the write, the sender
 // gets the result o. If reported is false, the bytes and the arrival are lost.
-func (x *stage) land(s *snapshot, wire int, o rdma.Outcome, reported bool) {
+func (x *explorer) land(s *snapshot, wire int, o rdma.Outcome, reported bool) {
 	w := x.wires.list[s.wires[wire]]
 	f := pull(&w.flying)
 	switch {
@@ -146,7 +146,7 @@ func (x *stage) land(s *snapshot, wire int, o rdma.Outcome, reported bool) {
 }
 
 // place records that a write's bytes have landed.
-func (x *stage) place(s *snapshot, wire int, w *wire, f flown) {
+func (x *explorer) place(s *snapshot, wire int, w *wire, f flown) {
 	to := x.pairs[wire][1]
 	if x.sum(s, to).released {
 		x.fail("a byte landed in pages that %s has released", x.engines[to].name)

@@ -21,7 +21,7 @@ func TestEqualStatesHaveEqualFutures(t *testing.T) {
 				var v search
 				var left faults
 				left[k] = 1
-				v.begin(&stage{fixture: c, prompt: true})
+				v.begin(&explorer{fixture: c, prompt: true})
 				v.run(v.first(left), 20_000)
 			}
 			others := c.others
@@ -50,12 +50,12 @@ func TestEqualStatesHaveEqualFutures(t *testing.T) {
 }
 
 // Every entry of canonSkips names an existing field, so a renamed field gets reviewed.
-func TestCanonLeavesOutFieldsThatAreThere(t *testing.T) {
+func TestCanonSkipsNamesExistingFields(t *testing.T) {
 	for _, v := range []any{party{}, outbox{}, Receiver{}, target{}, write{}, writer{}, Chunk{}, EarlyVotes{}, grantPart{}} {
 		for name := range canonSkips {
 			typ, field, _ := strings.Cut(name, ".")
 			if _, ok := reflect.TypeOf(v).FieldByName(field); typ == reflect.TypeOf(v).Name() && !ok {
-				t.Errorf("%s is no field", name)
+				t.Errorf("the field %s does not exist", name)
 			}
 		}
 	}

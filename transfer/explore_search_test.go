@@ -9,7 +9,7 @@ import (
 // search visits every reachable snapshot once, breadth first, so that it finds a shortest
 // path to any violation.
 type search struct {
-	*stage
+	*explorer
 	snapshots []snapshot
 	from      []uint32 // each snapshot's predecessor
 	by        []move
@@ -22,8 +22,8 @@ type search struct {
 const noSnapshot = ^uint32(0)
 
 // begin resets the search and reuses its memory.
-func (v *search) begin(x *stage) {
-	v.stage, v.seed = x, maphash.MakeSeed()
+func (v *search) begin(x *explorer) {
+	v.explorer, v.seed = x, maphash.MakeSeed()
 	v.snapshots, v.from, v.by, v.next = v.snapshots[:0], v.from[:0], v.by[:0], v.next[:0]
 	if v.index == nil {
 		v.index = make([]uint64, 1<<16)
@@ -142,8 +142,8 @@ func (v *search) traceMove(b *strings.Builder, s *snapshot, m move) {
 	before := *s
 	fmt.Fprintf(b, "  %s", v.describeMove(s, m))
 	v.play(s, m)
-	for who, e := range v.engines {
-		if was, is := v.sum(&before, who).state, v.sum(s, who).state; was != is {
+	for member, e := range v.engines {
+		if was, is := v.sum(&before, member).state, v.sum(s, member).state; was != is {
 			fmt.Fprintf(b, "; %s: %s -> %s", e.name, was, is)
 		}
 	}

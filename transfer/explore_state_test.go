@@ -18,8 +18,8 @@ type snapshot struct {
 
 type queue [12]eventID
 
-// stage applies moves to the snapshots of a fixture, for one kind of provider.
-type stage struct {
+// explorer applies moves to the snapshots of a fixture, for one kind of provider.
+type explorer struct {
 	*fixture
 	closes      bool // a revoke closes its grant, as with tcp; otherwise only a fence or Quiet does
 	prompt      bool // local events are handled before all others
@@ -27,17 +27,17 @@ type stage struct {
 	broken      string
 }
 
-func (x *stage) fail(format string, args ...any) {
+func (x *explorer) fail(format string, args ...any) {
 	if x.broken == "" {
 		x.broken = fmt.Sprintf(format, args...)
 	}
 }
 
-func (x *stage) sum(s *snapshot, who int) *modelSummary { return &x.states[s.models[who]].sum }
+func (x *explorer) sum(s *snapshot, member int) *modelSummary { return &x.states[s.models[member]].sum }
 
-// say appends an event to a queue. It drops events for dead engines, and local events for
+// enqueue appends an event to a queue. It drops events for dead engines, and local events for
 // a room that has ended.
-func (x *stage) say(s *snapshot, from, to int, ev eventID) {
+func (x *explorer) enqueue(s *snapshot, from, to int, ev eventID) {
 	if sum := x.sum(s, to); sum.dead || sum.done && from == to {
 		return
 	}
@@ -52,7 +52,7 @@ func (x *stage) say(s *snapshot, from, to int, ev eventID) {
 }
 
 // next takes the first event of a queue.
-func (x *stage) next(s *snapshot, at int) eventID {
+func (x *explorer) next(s *snapshot, at int) eventID {
 	q := x.queues.list[s.queues[at]]
 	ev := q[0]
 	copy(q[:], q[1:])
@@ -61,43 +61,45 @@ func (x *stage) next(s *snapshot, at int) eventID {
 	return ev
 }
 
-func (x *stage) notify(s *snapshot, who int, n notice) { x.say(s, who, who, x.noticeEvent(n)) }
+func (x *explorer) notify(s *snapshot, member int, n notice) {
+	x.enqueue(s, member, member, x.noticeEvent(n))
+}
 
 // give steps an engine with an event and carries out the effects.
-func (x *stage) give(s *snapshot, who int, ev eventID) {
-	before := x.sum(s, who)
-	r := x.step(s.models[who], ev)
+func (x *explorer) give(s *snapshot, member int, ev eventID) {
+	before := x.sum(s, member)
+	r := x.step(s.models[member], ev)
 	if r.broken != "" {
 		x.fail("%s", r.broken)
 		return
 	}
-	s.models[who] = r.to
+	s.models[member] = r.to
 	for _, a := range r.acts {
-		x.do(s, who, a, before)
+		x.do(s, member, a, before)
 	}
-	if x.sum(s, who).done {
-		s.queues[who*3+who] = 0
+	if x.sum(s, member).done {
+		s.queues[member*3+member] = 0
 	}
 }
 
 // do carries out an act, as the engine's node does.
-func (x *stage) do(s *snapshot, who int, a act, before *modelSummary) {
+func (x *explorer) do(s *snapshot, member int, a act, before *modelSummary) {
 	switch a.kind {
 	case actSend:
-		x.say(s, who, int(a.to), a.event)
+		x.enqueue(s, member, int(a.to), a.event)
 	case actPost:
-		x.post(s, who, a, before)
+		x.post(s, member, a, before)
 	case actQuiesce:
-		x.quiesce(s, who)
+		x.quiesce(s, member)
 	case actInstall:
 		w := x.wires.list[s.wires[a.to]]
 		w.grant = grantInForce
 		s.wires[a.to] = x.wires.id(w)
-		x.notify(s, who, notice{kind: noticeInstalled, wire: a.to})
+		x.notify(s, member, notice{kind: noticeInstalled, wire: a.to})
 	case actRevoke:
 		w := x.wires.list[s.wires[a.to]]
 		if w.grant != grantInForce {
-			x.fail("%s revoked a grant that is not in force", x.engines[who].name)
+			x.fail("%s revoked a grant that is not in force", x.engines[member].name)
 		}
 		w.grant = grantLeftOpen
 		if x.closes {
@@ -105,34 +107,34 @@ func (x *stage) do(s *snapshot, who int, a act, before *modelSummary) {
 			w.clearGhosts()
 		}
 		s.wires[a.to] = x.wires.id(w)
-		x.notify(s, who, notice{kind: noticeRevoked, wire: a.to, flag: x.closes})
+		x.notify(s, member, notice{kind: noticeRevoked, wire: a.to, flag: x.closes})
 	case actFence:
 		if w := &x.wires.list[s.wires[a.to]]; a.generation == 0 || a.generation >= w.generation {
-			x.fence(s, int(a.to), who)
+			x.fence(s, int(a.to), member)
 		} // otherwise the fence has already been reported
 	case actReadMeta:
-		x.notify(s, who, notice{kind: noticeMeta, flag: x.whole(s, who)})
+		x.notify(s, member, notice{kind: noticeMeta, flag: x.whole(s, member)})
 	case actFinish:
-		x.checkFinish(s, who)
+		x.checkFinish(s, member)
 	case actUnpin:
-		x.checkUnpin(s, who)
+		x.checkUnpin(s, member)
 	case actRelease:
-		x.checkRelease(s, who)
+		x.checkRelease(s, member)
 	}
 }
 
-func (x *stage) post(s *snapshot, who int, a act, before *modelSummary) {
+func (x *explorer) post(s *snapshot, member int, a act, before *modelSummary) {
 	w := x.wires.list[s.wires[a.to]]
 	switch {
 	case before.unpinned:
-		x.fail("%s posted after it had unpinned its sources", x.engines[who].name)
+		x.fail("%s posted after it had unpinned its sources", x.engines[member].name)
 	case w.grant == grantNone:
-		x.fail("%s posted before its grant was in force", x.engines[who].name)
+		x.fail("%s posted before its grant was in force", x.engines[member].name)
 	case slices.ContainsFunc(w.ghosts[:], func(f flown) bool { return f.write != 0 && f.piece == a.flown.piece }):
-		x.fail("%s posted again what may land yet", x.engines[who].name)
+		x.fail("%s reposted a write that may still land", x.engines[member].name)
 	}
 	if w.state != wireUp {
-		x.notify(s, who, notice{kind: noticeNotTaken, wire: a.to, write: a.flown.write})
+		x.notify(s, member, notice{kind: noticeNotTaken, wire: a.to, write: a.flown.write})
 		return
 	}
 	push(&w.flying, a.flown)
@@ -141,10 +143,10 @@ func (x *stage) post(s *snapshot, who int, a act, before *modelSummary) {
 
 // quiesce stops an engine's writes. If the provider closes grants on revoke, they count
 // as not sent. Otherwise they may still land.
-func (x *stage) quiesce(s *snapshot, who int) {
+func (x *explorer) quiesce(s *snapshot, member int) {
 	var unknown []rdma.Generation
 	for i, p := range x.pairs {
-		if p[0] != who {
+		if p[0] != member {
 			continue
 		}
 		w := x.wires.list[s.wires[i]]
@@ -158,11 +160,11 @@ func (x *stage) quiesce(s *snapshot, who int) {
 			unknown = append(unknown, x.generation(uint8(i), w.generation))
 		}
 	}
-	x.say(s, who, who, x.event(Quiesced{Unknown: unknown}))
+	x.enqueue(s, member, member, x.event(Quiesced{Unknown: unknown}))
 }
 
 // complete reports the result o to the sender for the writes in flight on a wire.
-func (x *stage) complete(s *snapshot, wire int, w *wire, o rdma.Outcome) {
+func (x *explorer) complete(s *snapshot, wire int, w *wire, o rdma.Outcome) {
 	for w.flying[0].write != 0 {
 		f := pull(&w.flying)
 		w.unsure = w.unsure || o == rdma.Unknown
@@ -171,7 +173,7 @@ func (x *stage) complete(s *snapshot, wire int, w *wire, o rdma.Outcome) {
 }
 
 // lose gives the writes in flight an unknown result. They may still land.
-func (x *stage) lose(s *snapshot, wire int, w *wire) {
+func (x *explorer) lose(s *snapshot, wire int, w *wire) {
 	if w.letsIn() {
 		for _, f := range w.flying {
 			if f.write != 0 {
@@ -183,7 +185,7 @@ func (x *stage) lose(s *snapshot, wire int, w *wire) {
 }
 
 // fence ends a generation on both sides, and starts the next if both are alive.
-func (x *stage) fence(s *snapshot, wire, asks int) {
+func (x *explorer) fence(s *snapshot, wire, asks int) {
 	w := x.wires.list[s.wires[wire]]
 	from, to := x.pairs[wire][0], x.pairs[wire][1]
 	if w.state == wireOver {
@@ -208,20 +210,20 @@ func (x *stage) fence(s *snapshot, wire, asks int) {
 }
 
 // first returns the initial snapshot. The callers' actions are queued as local events.
-func (x *stage) first(left faults) snapshot {
+func (x *explorer) first(left faults) snapshot {
 	s := snapshot{left: left}
 	for i := range x.pairs {
 		s.wires[i] = x.wires.id(wire{generation: 1})
 	}
-	for who, e := range x.engines {
-		s.models[who] = stateID(who)
+	for member, e := range x.engines {
+		s.models[member] = stateID(member)
 		if !e.prefill {
-			x.say(&s, who, who, x.event(callReceive{}))
+			x.enqueue(&s, member, member, x.event(callReceive{}))
 			continue
 		}
-		x.say(&s, who, who, x.event(callOpen{}))
+		x.enqueue(&s, member, member, x.event(callOpen{}))
 		for i, to := range x.chunks {
-			x.say(&s, who, who, x.event(callChunk{append([]uint64{0}, x.chunks...)[i], to}))
+			x.enqueue(&s, member, member, x.event(callChunk{append([]uint64{0}, x.chunks...)[i], to}))
 		}
 	}
 	return s

@@ -87,7 +87,7 @@ func (b bound) String() string {
 }
 
 // TestAllInterleavings visits every state that three engines can reach, in any order of
-// events, with one or two faults. docs/sim.md describes what it covers.
+// events, with one or two faults. docs/testing.md describes what it covers.
 func TestAllInterleavings(t *testing.T) {
 	for _, tr := range setups {
 		for _, closes := range []bool{true, false} {
@@ -111,7 +111,7 @@ func explore(t *testing.T, name string, c *fixture, closes bool) {
 		for _, f := range b.faults {
 			left[f]++
 		}
-		v.begin(&stage{fixture: c, closes: closes, prompt: b.prompt, recoverable: b.recoverable()})
+		v.begin(&explorer{fixture: c, closes: closes, prompt: b.prompt, recoverable: b.recoverable()})
 		if bad := v.run(v.first(left), b.most); bad != "" {
 			t.Fatalf("broken in %s, %s: %s", name, b, bad)
 		}

@@ -6,7 +6,7 @@ import (
 )
 
 // describeMove formats a move as one line.
-func (x *stage) describeMove(s *snapshot, m move) string {
+func (x *explorer) describeMove(s *snapshot, m move) string {
 	wire := func() string {
 		p := x.pairs[m.a]
 		return x.engines[p[0]].name + " to " + x.engines[p[1]].name
@@ -35,7 +35,7 @@ func (x *stage) describeMove(s *snapshot, m move) string {
 	}
 }
 
-func (x *stage) describeFirst(s *snapshot, at int) string {
+func (x *explorer) describeFirst(s *snapshot, at int) string {
 	from, to := x.engines[at/3].name, x.engines[at%3].name
 	switch ev := x.events[x.queues.list[s.queues[at]][0]].(type) {
 	case Received:

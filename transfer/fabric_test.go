@@ -115,7 +115,7 @@ func (w *harness) post(e *engine, f Post) {
 	}
 	for _, ghost := range w.ghosts {
 		if ghost.link == l && ghost.generation >= l.generation && overlap(ghost.post.Copies, f.Copies) && ghost.post.Grant == f.Grant {
-			w.fail("%s posted again what generation %d may still carry", e.name, ghost.generation)
+			w.fail("%s reposted a write that generation %d may still carry", e.name, ghost.generation)
 		}
 	}
 	if !l.up {

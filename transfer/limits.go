@@ -17,6 +17,7 @@ type Limits struct {
 	// ResendFirst is the delay before an unacknowledged message is resent. It is far
 	// above a round trip, so that nothing is sent twice without loss. The delay doubles
 	// up to ResendMost, which limits the traffic to a slow peer.
+	// The same delays apply before a write that found no connection is posted again.
 	ResendFirst, ResendMost time.Duration
 
 	// Progress is how long a sender with pending writes waits for any write, of any room,
@@ -49,6 +50,7 @@ type Limits struct {
 
 	// Drain is how long the grants of a failed room may stay open before the receiver
 	// fences. Refence is the interval between further fences while a grant stays open.
+	// The delay lets a writer's Quiet close the grant, which avoids the fence.
 	Drain, Refence time.Duration
 
 	// Local is how long the room's own node may take to read a metadata row, revoke a

@@ -12,8 +12,8 @@ import (
 )
 
 var (
-	seeds = flag.Int("seeds", 400, "how many random rooms each mode plays")
-	seed  = flag.Uint64("seed", 0, "play this room only, and print it")
+	seeds = flag.Int("seeds", 400, "how many random rooms each mode runs")
+	seed  = flag.Uint64("seed", 0, "run only the room with this seed, and print its trace")
 )
 
 // mode selects the faults of a random room.
@@ -95,7 +95,7 @@ func playRandom(t *testing.T, m mode, s uint64) (complete bool) {
 		}
 	}
 	if m.recoverable && !complete {
-		w.fail("nothing but loss and delay, and the room did not complete")
+		w.fail("the room did not complete, although messages were only lost or delayed")
 	}
 	return complete
 }
@@ -173,7 +173,7 @@ func (r *randomRoom) act() {
 	case n < 96:
 		r.link()
 	default:
-		r.trouble()
+		r.injectFault()
 	}
 }
 
@@ -244,7 +244,7 @@ func (r *randomRoom) link() {
 	}
 }
 
-func (r *randomRoom) trouble() {
+func (r *randomRoom) injectFault() {
 	e, _ := pickOf(r.rng, r.w.engines)
 	switch n := r.rng.IntN(8); {
 	case e.dead:

@@ -250,7 +250,7 @@ func (p *player) engine(args []string) {
 			e.held = nil
 		case "die":
 			p.w.die(e)
-		case "misjudge": // only this engine takes another one for dead
+		case "misjudge": // only this engine declares another one dead
 			cause := &messages.Cause{Kind: messages.CauseKind_CAUSE_PEER_LOST, Text: args[2] + " is declared dead", Origin: "gossip"}
 			e.step(PeerLost{Engine: p.engines(args[2])[0].id, Cause: cause})
 		case "evict": // the engine forgets its closed room

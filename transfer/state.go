@@ -43,7 +43,7 @@ func (s SenderState) String() string   { return senderStates[s] }
 func (s ReceiverState) String() string { return receiverStates[s] }
 
 // senderMoves and receiverMoves map each legal transition to its trigger. Every state
-// change is checked against them. The tables in docs/protocol.md are generated from them.
+// change is checked against them. The diagrams in docs/protocol.md are generated from them.
 var senderMoves = map[[2]SenderState]string{
 	{SenderWaiting, SenderWriting}:  "a grant and a chunk have arrived",
 	{SenderWaiting, SenderQuiet}:    "the room fails, and nothing was posted",

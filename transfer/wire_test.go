@@ -107,11 +107,11 @@ func TestAVoteFromAnotherIncarnationFailsTheRoom(t *testing.T) {
 	for _, body := range []any{&messages.Landed{}, &messages.Done{}, &messages.Failed{}, &messages.Outcome{}} {
 		effects := d.machine.Step(w.now, Received{From: unknownSender, Body: body})
 		if s, ok := effects[0].(Send); !ok || len(effects) != 1 || s.To != unknownSender || !strings.HasPrefix(describeBody(s.Body), "Answer from") {
-			t.Fatalf("a stranger's %T led to %v", body, effects)
+			t.Fatalf("an unknown sender's %T led to %v", body, effects)
 		}
 	}
 	if got := d.machine.State(); got != "granting" {
-		t.Fatalf("a stranger's vote led to %s", got)
+		t.Fatalf("an unknown sender's vote led to %s", got)
 	}
 	other := w.named("d1").id
 	other.Incarnation++
@@ -197,13 +197,13 @@ func TestTheRecordAnswersEverything(t *testing.T) {
 		t.Errorf("an excuse for a failed room is acknowledged as %v", a)
 	}
 	if a := AnswerFor(complete, &messages.Excused{}).(*messages.ExcusedAck); a.GetRefused() != nil {
-		t.Errorf("an excuse that was taken is refused when it comes again: %v", a)
+		t.Errorf("the resend of an accepted excuse is refused: %v", a)
 	}
 }
 
 // A body that is added to the schema must be covered here too. Inquire, Dropped, their
 // answers and Offered are handled by engines and never reach a room.
-func TestEveryBodyIsThoughtOf(t *testing.T) {
+func TestEveryMessageTypeIsCovered(t *testing.T) {
 	fields := (&messages.Room{}).ProtoReflect().Descriptor().Oneofs().ByName("body").Fields()
 	if got, want := fields.Len(), 20+5; got != want {
 		t.Errorf("the schema has %d bodies, the tables of this package have %d", got, want)
@@ -260,7 +260,7 @@ func TestEarlyVotesAreBounded(t *testing.T) {
 	}
 	room := func(n int) messages.RoomID { return messages.RoomID{Room: uint64(n)} }
 	if v.Keep(now, room(1), from("a", 1), &messages.Done{}) || v.Keep(now, room(1), from("a", 1), (*messages.Landed)(nil)) {
-		t.Error("what is no vote is kept")
+		t.Error("a message that is not a vote is kept")
 	}
 	for n := range 5 {
 		if kept := v.Keep(now, room(n), from("a", 1), &messages.Landed{}); kept != (n < 2) {
@@ -268,7 +268,7 @@ func TestEarlyVotesAreBounded(t *testing.T) {
 		}
 	}
 	if !v.Keep(now, room(0), from("a", 1), &messages.Landed{}) || !v.Keep(now, room(0), from("a", 1), &messages.Failed{}) {
-		t.Error("a vote that came again, or a failure after it, is not kept")
+		t.Error("a repeated vote, or a failure after it, is not kept")
 	}
 	for n := range 3 {
 		v.Keep(now, room(0), from("b", n), &messages.Failed{})
@@ -288,14 +288,14 @@ func TestEarlyVotesAreBounded(t *testing.T) {
 	}
 	for n := range 2 * l.EarlyShare { // taken and expired votes no longer count against the share
 		if now = now.Add(l.EarlyKeep); !v.Keep(now, room(n), from("a", 1), &messages.Landed{}) {
-			t.Errorf("vote %d of an instance of which none is kept: refused", n)
+			t.Errorf("vote %d is refused, although its instance has no stored votes", n)
 		}
 	}
 }
 
 // The receiver counts the arrivals of a partly landed write, so Done must include them.
 // Otherwise they could hide a lost arrival on the same stripe.
-func TestDoneCountsWhatLostWritesHaveLeft(t *testing.T) {
+func TestDoneCountsArrivalsOfPartlyLandedWrites(t *testing.T) {
 	old, next := rdma.Generation{Number: 1}, rdma.Generation{Number: 2}
 	one := []rdma.Arrival{{Stripe: 0, Count: 1}}
 	x := target{
@@ -304,7 +304,7 @@ func TestDoneCountsWhatLostWritesHaveLeft(t *testing.T) {
 	}
 	counts, bytes := x.arrivals()
 	if len(counts) != 2 || countOf(counts, stripe{old, 0}) != 2 || countOf(counts, stripe{next, 0}) != 1 || bytes != 8 {
-		t.Errorf("done counts on %v and %d bytes", counts, bytes)
+		t.Errorf("Done lists the arrivals %v and %d bytes", counts, bytes)
 	}
 }
 

@@ -26,8 +26,8 @@ func (p *player) play(args []string) {
 		name, value, _ := strings.Cut(a, "=")
 		f[name] = value
 	}
-	if before := p.said; f.has("silently") {
-		defer func() { p.said = before }()
+	if before := p.output; f.has("silently") {
+		defer func() { p.output = before }()
 	}
 	switch name := args[0]; name {
 	case "engine":
@@ -46,7 +46,7 @@ func (p *player) play(args []string) {
 		p.now = end
 	case "count":
 		h := p.m.Holding()
-		p.say("%d rooms, %d pages, next tick %s", max(len(p.m.handles), len(p.m.requests)), h.PagesTotal-h.PagesFree+h.SlotsTotal-h.SlotsFree, p.until(p.m.Deadline()))
+		p.logf("%d rooms, %d pages, next tick %s", max(len(p.m.handles), len(p.m.requests)), h.PagesTotal-h.PagesFree+h.SlotsTotal-h.SlotsFree, p.until(p.m.Deadline()))
 	default:
 		for _, source := range []func(string, fields) Event{p.pooledCall, p.namingCall, p.ofRoom, p.ofPeer, p.ofNode} {
 			if ev := source(name, f); ev != nil {
@@ -80,12 +80,12 @@ func (p *player) pooledCall(name string, f fields) Event {
 	id, prompt, handle := f.room(), f.prompt(), Handle(f.number("handle", 1))
 	opened := func(o *Opened, err error) {
 		if err != nil {
-			p.say("refused (%s): %v", err.(*RefusedError).Kind, err)
+			p.logf("refused (%s): %v", err.(*RefusedError).Kind, err)
 		} else {
-			p.say("opened room %s: pages%s", id, describePages(o.At.Tables))
+			p.logf("opened room %s: pages%s", id, describePages(o.At.Tables))
 		}
 	}
-	ended := func(e *Ended) { p.say("ended room %s: %s", id, cmp.Or(e.Outcome.GetCause().GetText(), "complete")) }
+	ended := func(e *Ended) { p.logf("ended room %s: %s", id, cmp.Or(e.Outcome.GetCause().GetText(), "complete")) }
 	switch name {
 	case "open":
 		return &OpenSend{Room: id, Handle: handle, Tokens: prompt.Length, Wait: prompt.Limit, Opened: opened, Ended: ended}
@@ -141,7 +141,7 @@ func (p *player) ofRoom(name string, f fields) Event {
 		return end(&messages.Outcome{Cause: aReason})
 	case "aborted":
 		return end(&messages.Outcome{Cause: p.m.cause(messages.CauseKind_CAUSE_ABORTED, "the caller gave up")})
-	case "quiet": // and, if it has an outcome, gone
+	case "quiet": // a room that has an outcome also exits
 		if r := p.m.Rooms[id]; r == nil || r.Outcome == nil {
 			return report(transfer.ReleasePages{})
 		}

@@ -35,7 +35,7 @@ func describeEvent(ev transfer.Event) string {
 func (p *player) describe(e Effect) {
 	switch e := e.(type) {
 	case Tell:
-		p.say("tell %s", describeWord(e.Word))
+		p.logf("tell %s", describeWord(e.Word))
 	case Callback:
 		e()
 	case StartRoom:
@@ -44,24 +44,24 @@ func (p *player) describe(e Effect) {
 	case *Deliver:
 		for _, ev := range e.Events {
 			if _, paired := ev.(transfer.Paired); !paired {
-				p.say("give room %d %s", e.Room.Room, describeEvent(ev))
+				p.logf("give room %d %s", e.Room.Room, describeEvent(ev))
 			}
 		}
 	case *ToPeer:
-		p.say("%s", describeMessage(e.Body.(*messages.Room)))
+		p.logf("%s", describeMessage(e.Body.(*messages.Room)))
 	case *Drop:
 		p.describeDrop(e.Room, e.Cause, p.drops.Step(p.now, e))
 	case Quiesce:
-		p.say("quiesce room %d", e.Room.Room)
+		p.logf("quiesce room %d", e.Room.Room)
 	case Revoke:
-		p.say("revoke a grant of room %d", e.Room.Room)
+		p.logf("revoke a grant of room %d", e.Room.Room)
 	case *UseLink:
-		p.say("use the link to %s", e.Node.Name)
+		p.logf("use the link to %s", e.Node.Name)
 	case *FenceLink:
-		p.say("fence: %s", e.Reason)
+		p.logf("fence: %s", e.Reason)
 	case StampMeta, ClearMeta, StopRoom:
 	default:
-		p.say("%T %v", e, e)
+		p.logf("%T %v", e, e)
 	}
 }
 
@@ -70,7 +70,7 @@ func (p *player) describeDrop(id messages.RoomID, cause *messages.Cause, sent []
 	for _, m := range sent {
 		names = append(names, m.Body.(*messages.Room).GetTo().Engine().String())
 	}
-	p.say("drop room %d at [%s]: %s", id.Room, strings.Join(names, ", "), cause.GetText())
+	p.logf("drop room %d at [%s]: %s", id.Room, strings.Join(names, ", "), cause.GetText())
 }
 
 func (p *player) describeStart(room *Room) {
@@ -78,18 +78,18 @@ func (p *player) describeStart(room *Room) {
 	q := r.request
 	switch {
 	case r.cleanup:
-		p.say("begin to clean up room %d", n)
+		p.logf("begin to clean up room %d", n)
 		return
 	case q == nil:
-		p.say("begin room %d without a caller", n)
+		p.logf("begin room %d without a caller", n)
 		return
 	case p.m.prefill:
-		p.say("begin to send room %d: %d tokens, hash %q, limit %v", n, q.prompt.Length, q.prompt.Hash, q.prompt.Limit)
+		p.logf("begin to send room %d: %d tokens, hash %q, limit %v", n, q.prompt.Length, q.prompt.Hash, q.prompt.Limit)
 	default:
-		p.say("begin to receive room %d from %s dp %d: tokens %d to %d, slot %d, pages%s", n, q.from.Instance, q.from.DP, q.prefix, q.prompt.Length, q.at.Slot, describePages(q.at.Tables))
+		p.logf("begin to receive room %d from %s dp %d: tokens %d to %d, slot %d, pages%s", n, q.from.Instance, q.from.DP, q.prefix, q.prompt.Length, q.at.Slot, describePages(q.at.Tables))
 	}
 	if machine, _, _ := room.begin(); p.now.After(q.since) {
-		p.say("room %d expires %s", n, p.until(machine.Deadline()))
+		p.logf("room %d expires %s", n, p.until(machine.Deadline()))
 	}
 }
 

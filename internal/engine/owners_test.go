@@ -44,7 +44,7 @@ func TestEveryByteHasOneOwner(t *testing.T) {
 		second := &layout.Engines[0].Shards[0].Layers[1]
 		second.Region, second.Offset = 1, layout.Engines[0].Shards[0].Layers[0].Offset
 		if _, err := new(Owners).Claim(memory("a", 1, false, Region{}, Region{})); err == nil {
-			t.Error("two regions of one engine may be the same bytes")
+			t.Error("overlapping regions of one engine were accepted")
 		}
 	}
 }

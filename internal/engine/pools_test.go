@@ -54,7 +54,7 @@ func TestPoolsGiveWhatARoomNeedsOrNothing(t *testing.T) {
 			at, ok := p.Take(prefix, length)
 			if !ok {
 				if now, _ := p.Pages(); now != free {
-					t.Fatalf("nothing was given, and %d of %d pages are free", now, free)
+					t.Fatalf("Take failed, but only %d of %d pages are free", now, free)
 				}
 				continue
 			}
@@ -87,7 +87,7 @@ func TestPoolsGiveWhatARoomNeedsOrNothing(t *testing.T) {
 	})
 }
 
-func TestPoolsSayWhatNeverFits(t *testing.T) {
+func TestPoolsExplainWhyARequestIsTooLarge(t *testing.T) {
 	i, rank := mixed(t)
 	p := engine.NewPools(i, rank, 4)
 	for _, tc := range []struct {
@@ -108,7 +108,7 @@ func TestPoolsSayWhatNeverFits(t *testing.T) {
 
 // Unannounced rooms may hold only a share of each resource: every page pool, the slots and the
 // metadata rows.
-func TestPoolsKeepTheShareOfEach(t *testing.T) {
+func TestTheShareAppliesToEveryResource(t *testing.T) {
 	i, rank := mixed(t)
 	p := engine.NewPools(i, rank, 4)
 	half := p.Claim(0, 64) // 8 of 16 pages of k, 4 of 16 of the window, one slot, one row

@@ -56,7 +56,7 @@ func TestRecordsAreBounded(t *testing.T) {
 		t.Errorf("%d records, %d newest, %d shelves; want 3, 3, 1", r.Len(), len(r.last), len(r.shelves))
 	}
 	if r.Get(now, messages.RoomID{Room: 99}) == nil || r.Get(now, messages.RoomID{Room: 96}) != nil {
-		t.Error("not the newest are kept")
+		t.Error("the kept records are not the newest")
 	}
 }
 

@@ -39,7 +39,7 @@ func TestStagesAddUpToTheWhole(t *testing.T) {
 	}
 }
 
-// A new kind of cause must get a class, or operators would be told that it is a bug.
+// A new kind of cause must get a class, or it would be reported to operators as a bug.
 func TestOnlyProtocolViolationsAreClassedAsBugs(t *testing.T) {
 	bugs := map[string]bool{"unspecified": true, "bad-chunk": true, "actor-died": true, "meta-mismatch": true, "protocol": true}
 	for number := range messages.CauseKind_name {

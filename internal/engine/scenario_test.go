@@ -41,14 +41,14 @@ func playFile(t *testing.T, file string) {
 			continue
 		}
 		commands, want, _ := strings.Cut(block+"\n", "----\n")
-		p.said = ""
+		p.output = ""
 		for line := range strings.Lines(commands) {
 			p.play(strings.Fields(line))
 		}
-		if !*rewrite && p.said != want {
-			t.Fatalf("%s\ngot:\n%s\nwant:\n%s", commands, p.said, want)
+		if !*rewrite && p.output != want {
+			t.Fatalf("%s\ngot:\n%s\nwant:\n%s", commands, p.output, want)
 		}
-		out.WriteString(commands + "----\n" + p.said + "\n")
+		out.WriteString(commands + "----\n" + p.output + "\n")
 	}
 	if *rewrite {
 		if err := os.WriteFile(file, []byte(strings.TrimSpace(out.String())+"\n"), 0o644); err != nil {
@@ -59,14 +59,14 @@ func playFile(t *testing.T, file string) {
 
 // player carries out the commands of a scenario.
 type player struct {
-	t     *testing.T
-	m     *Machine
-	drops *Drops
-	now   time.Time
-	said  string
+	t      *testing.T
+	m      *Machine
+	drops  *Drops
+	now    time.Time
+	output string
 }
 
-func (p *player) say(format string, args ...any) { p.said += fmt.Sprintf(format, args...) + "\n" }
+func (p *player) logf(format string, args ...any) { p.output += fmt.Sprintf(format, args...) + "\n" }
 
 // fields are the arguments of a command: name=value, or a name alone.
 type fields map[string]string

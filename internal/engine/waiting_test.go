@@ -10,7 +10,7 @@ func TestWaitingKeepsOrderAndExpires(t *testing.T) {
 	start := time.Unix(0, 0)
 	var w Waiting[string]
 	if !w.Due().IsZero() {
-		t.Error("due without anybody waiting")
+		t.Error("an empty queue has a deadline")
 	}
 	w.Add("a", start.Add(3*time.Second))
 	w.Add("b", start.Add(time.Second))
@@ -27,7 +27,7 @@ func TestWaitingKeepsOrderAndExpires(t *testing.T) {
 		t.Errorf("first %q, want a", head)
 	}
 	if head, ok := w.First(func(s string) bool { return s != "a" }); !ok || head != "d" {
-		t.Errorf("first but a: %q, want d", head)
+		t.Errorf("first other than a: %q, want d", head)
 	}
 	if got := w.Remove(func(s string) bool { return s == "a" }); !slices.Equal(got, []string{"a"}) {
 		t.Errorf("removed %v", got)

@@ -187,7 +187,7 @@ func TestDocumentedDefaultsMatchTheNode(t *testing.T) {
 	s := defaults()
 	s.node.SocketLimits, _ = s.node.SocketLimits.Resolve()
 	s.node.Timing, _ = s.node.Timing.Resolve()
-	page, _ := os.ReadFile("../../docs/timeouts.md") // which another test compares with the node's constants
+	page, _ := os.ReadFile("../../docs/failures.md") // which another test compares with the node's constants
 	if row := regexp.MustCompile("DrainTimeout` \\| (\\w+)").FindSubmatch(page); row != nil {
 		s.node.DrainTimeout, _ = time.ParseDuration(string(row[1]))
 	}

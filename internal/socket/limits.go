@@ -77,8 +77,8 @@ const (
 	// shared memory or RDMA.
 	valueBytesMax = 64 << 10
 
-	// A room's time limit is at least one timer tick. It is at most a day, because the room's number cannot be
-	// reused for that long.
+	// limitMin and limitMax bound a room's time limit. It is at least one timer tick. It is at most a
+	// day, because the room's number cannot be reused for that long.
 	limitMin = time.Millisecond
 	limitMax = 24 * time.Hour
 

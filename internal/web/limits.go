@@ -3,8 +3,8 @@ package web
 import "time"
 
 const (
-	readWait = 5 * time.Second // to read a whole request
-	idleMost = time.Minute     // between two requests on one connection
+	readWait = 5 * time.Second // readWait is how long a client may take to send a request.
+	idleMost = time.Minute     // idleMost is how long a connection may be idle between requests.
 
 	// writeWait is how long a client may take to read a response, or one message of a stream. A slower
 	// client is disconnected.

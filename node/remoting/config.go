@@ -62,7 +62,7 @@ type Config struct {
 
 // Default and fixed timeouts.
 const (
-	keepaliveTimeDefault    = 10 * time.Second // gRPC allows no less
+	keepaliveTimeDefault    = 10 * time.Second // gRPC allows no shorter KeepaliveTime
 	keepaliveTimeoutDefault = 3 * time.Second
 
 	// handshakeTimeout is how long a connection may take to open, TLS included.
@@ -76,6 +76,7 @@ const (
 	pingsLeast = 5 * time.Second
 
 	// dialLeast is the shortest timeout for one attempt to connect.
+	// Except for queries, only the peer's kernel has to answer.
 	dialLeast = time.Second
 
 	// redialPause is how long an address is not dialled after a failed attempt. Otherwise each message for a

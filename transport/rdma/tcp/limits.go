@@ -72,6 +72,6 @@ const (
 
 	// retryMost caps the retransmission timeout at the lowest value that the kernel allows. By
 	// default the timeout doubles up to two minutes, so recovery could take as long as the
-	// outage.
+	// outage. Linux before 6.15 has no such cap.
 	retryMost = time.Second
 )

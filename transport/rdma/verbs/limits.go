@@ -54,6 +54,7 @@ const (
 	// By default the device tries a packet seven times, 67 ms apart. That takes half a second
 	// nominally and up to 4 s on real NICs, which outlasts the reset of a switch port. Some
 	// devices treat 7 retries as infinite.
+	// The retransmission timeout is retryUnit shifted left by Config.Timeout.
 	retryUnit      = 4096 * time.Nanosecond
 	timeoutDefault = 14
 	timeoutMax     = 20
@@ -91,20 +92,21 @@ const (
 	// as open.
 	destroyTimeoutDefault = 5 * time.Second
 
-	// Backoff for dialing a peer that has not called Connect yet.
+	// redialFirst and redialMost bound the backoff for dialing a peer that has not called Connect yet.
 	redialFirst = 5 * time.Millisecond
 	redialMost  = 500 * time.Millisecond
 
-	// Backoff for restoring a lost stripe. A flapping link must not cost a handshake per
-	// second.
+	// restoreFirst and restoreMost bound the backoff for restoring a lost stripe. A flapping link must
+	// not cost a handshake per second.
 	restoreFirst = 1 * time.Second
 	restoreMost  = 30 * time.Second
 
 	// userTimeoutDefault is how long data on the channel may stay unacknowledged.
 	userTimeoutDefault = 10 * time.Second
 
-	// Keep-alive of the channel. Once the user timeout has passed, one unanswered probe closes
-	// the connection, so several probes must fit within it.
+	// The channel is probed after keepAlive without traffic, and then every keepAliveInterval. Once
+	// the user timeout has passed, one unanswered probe closes the connection, so several probes must
+	// fit within it.
 	keepAlive         = 5 * time.Second
 	keepAliveInterval = 1 * time.Second
 
@@ -150,7 +152,8 @@ const (
 	regionsMost = 1 << 16
 	grantsMost  = 1 << slotBits
 
-	// Backoff for destroying a queue pair after the device has refused.
+	// destroyPause and destroyPauseMost bound the backoff for destroying a queue pair after the device
+	// has refused.
 	destroyPause     = 10 * time.Millisecond
 	destroyPauseMost = time.Second
 )

@@ -11,7 +11,7 @@ import (
 
 // A grant of 200,000 scattered pages is split into parts that fit a 256 KiB message,
 // envelope included, with any valid limits. It lists each page once, not once per tensor.
-func TestFieldB65AGrantOfScatteredPagesCanBeSent(t *testing.T) {
+func TestAGrantOfScatteredPagesFitsTheMessageLimit(t *testing.T) {
 	const pages, most = 200000, 252 << 10
 	for _, perPart := range []int{0, 1 << 13} {
 		limits, err := Limits{GrantRuns: perPart}.Resolve()
@@ -34,6 +34,6 @@ func TestFieldB65AGrantOfScatteredPagesCanBeSent(t *testing.T) {
 		}
 	}
 	if _, err := (Limits{GrantRuns: 1<<13 + 1}).Resolve(); err == nil {
-		t.Error("a part may be larger than what can be sent")
+		t.Error("Resolve accepts a GrantRuns whose parts exceed the message limit")
 	}
 }

@@ -47,7 +47,7 @@ func catalogOf(t *testing.T, engines ...*messages.EngineDescription) []*messages
 }
 
 // Even a full catalog part fits a 256 KiB remoting message, envelope included.
-func TestFieldB65EveryPartOfACatalogCanBeSent(t *testing.T) {
+func TestEveryCatalogPartFitsTheMessageLimit(t *testing.T) {
 	const most = 256 << 10
 	var engines []*messages.EngineDescription
 	room := Limits{}.Resolve().PartBytes - partHeader
@@ -76,7 +76,7 @@ func TestFieldB65EveryPartOfACatalogCanBeSent(t *testing.T) {
 // While a catalog of 40 engines arrives in parts, the receiver sees either none or all of
 // them. A truncated part makes it refuse that version with a reason, and it accepts the
 // next version.
-func TestFieldB74ACatalogIsSeenWholeOrNotAtAll(t *testing.T) {
+func TestACatalogIsAppliedWholeOrNotAtAll(t *testing.T) {
 	a, b := messages.Node{Name: "a", Incarnation: 1}, messages.Node{Name: "b", Incarnation: 1}
 	to := NewDirectory(DirectoryConfig{Self: b})
 	var engines []*messages.EngineDescription
@@ -108,7 +108,7 @@ func TestFieldB74ACatalogIsSeenWholeOrNotAtAll(t *testing.T) {
 			t.Errorf("after part %d it was refused with %q, want a reason after the last", i, why)
 		}
 		if n := len(to.Engines()); n != 0 {
-			t.Errorf("%d engines are known of a catalog that is cut short", n)
+			t.Errorf("%d engines of a truncated catalog are known, want 0", n)
 		}
 	}
 	for i, part := range parts {
@@ -125,7 +125,7 @@ func TestFieldB74ACatalogIsSeenWholeOrNotAtAll(t *testing.T) {
 
 // A readiness report fits one message even if the deployments differ in thousands of
 // layers.
-func TestFieldB65TheReasonsOfAMismatchCanBeSent(t *testing.T) {
+func TestAReadinessReportFitsTheMessageLimit(t *testing.T) {
 	const layers, most = 4000, 252 << 10
 	side := func(instance string, role messages.Role, first int) *messages.EngineDescription {
 		d := Described{DP: 1, PP: 1, CP: 1, TP: 1, Role: role, Engine: messages.Engine{Instance: instance, Incarnation: 1}}
@@ -153,7 +153,7 @@ func TestFieldB65TheReasonsOfAMismatchCanBeSent(t *testing.T) {
 	effects = append(effects, d.Step(epoch, CatalogReceived{From: b, Catalog: &messages.Catalog{
 		Version: 1, Parts: 1, Engines: []*messages.EngineDescription{side("p", messages.Role_ROLE_PREFILL, 1)},
 	}})...)
-	said := 0
+	sent := 0
 	for _, e := range effects {
 		switch e := e.(type) {
 		case Refused:
@@ -162,7 +162,7 @@ func TestFieldB65TheReasonsOfAMismatchCanBeSent(t *testing.T) {
 			t.Fatalf("%+v", e)
 		case SendTo:
 			if w, ok := e.Body.(*messages.Readiness); ok {
-				said++
+				sent++
 				size := proto.Size(w)
 				if t.Logf("%d reasons, %d bytes", len(w.Reasons), size); size > most || len(w.Reasons) == 0 {
 					t.Errorf("a report of %d reasons has %d bytes, want at most %d", len(w.Reasons), size, most)
@@ -170,7 +170,7 @@ func TestFieldB65TheReasonsOfAMismatchCanBeSent(t *testing.T) {
 			}
 		}
 	}
-	if said == 0 {
+	if sent == 0 {
 		t.Error("nothing was sent")
 	}
 }

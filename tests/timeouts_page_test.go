@@ -1,0 +1,175 @@
+package tests
+
+import (
+	"flag"
+	"fmt"
+	"go/ast"
+	"go/token"
+	"maps"
+	"os"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+const timeoutsPage = "../docs/failures.md"
+
+var rewrite = flag.Bool("rewrite", false, "regenerate the time-out tables in docs/failures.md")
+
+// comments holds the source comments of constants ("pkg.name") and struct fields
+// ("pkg.Type.Field").
+type comments map[string][]string
+
+// add appends the texts of groups to the comments of name, as sentences.
+func (c comments) add(name string, groups ...*ast.CommentGroup) {
+	for _, g := range groups {
+		if text := strings.Join(strings.Fields(g.Text()), " "); text != "" {
+			c[name] = append(c[name], strings.TrimSuffix(text, ".")+".")
+		}
+	}
+}
+
+// addDeclared adds the comments of one entry in a list of constants or fields, and returns the
+// list's latest doc comment. An entry without a doc comment shares the previous one, if that
+// mentions the entry.
+func (c comments) addDeclared(prefix string, names []*ast.Ident, previous, doc, trailing *ast.CommentGroup) *ast.CommentGroup {
+	for _, n := range names {
+		if doc == nil && strings.Contains(previous.Text(), n.Name) {
+			c.add(prefix+n.Name, previous)
+		}
+		c.add(prefix+n.Name, doc, trailing)
+	}
+	if doc == nil {
+		return previous
+	}
+	return doc
+}
+
+// addResolved adds the comments with which a Resolve method explains the defaults that it assigns.
+func (c comments) addResolved(prefix string, body *ast.BlockStmt, above ast.CommentMap) {
+	for _, s := range body.List {
+		if assign, ok := s.(*ast.AssignStmt); ok {
+			if field, ok := assign.Lhs[0].(*ast.SelectorExpr); ok {
+				c.add(prefix+field.Sel.Name, above[s]...)
+			}
+		}
+	}
+}
+
+// sourceComments returns the comments of the packages that have time-outs.
+func sourceComments(t *testing.T) comments {
+	c := comments{}
+	eachFile(t, func(file string, parsed *ast.File, set *token.FileSet) {
+		if strings.HasSuffix(file, "_test.go") || !slices.Contains(timed, path.Dir(file)) && !slices.Contains(timedFiles, file) {
+			return
+		}
+		pkg := parsed.Name.Name + "."
+		ast.Inspect(parsed, func(n ast.Node) bool {
+			switch n := n.(type) {
+			case *ast.GenDecl:
+				previous := n.Doc
+				for _, spec := range n.Specs {
+					if v, ok := spec.(*ast.ValueSpec); ok {
+						previous = c.addDeclared(pkg, v.Names, previous, v.Doc, v.Comment)
+					}
+				}
+			case *ast.TypeSpec:
+				if s, ok := n.Type.(*ast.StructType); ok {
+					var previous *ast.CommentGroup
+					for _, f := range s.Fields.List {
+						previous = c.addDeclared(pkg+n.Name.Name+".", f.Names, previous, f.Doc, f.Comment)
+					}
+				}
+			case *ast.FuncDecl:
+				if n.Name.Name == "Resolve" && n.Recv != nil {
+					c.addResolved(fmt.Sprintf("%s%v.", pkg, n.Recv.List[0].Type), n.Body, ast.NewCommentMap(set, parsed, parsed.Comments))
+				}
+				return false
+			}
+			return true
+		})
+	})
+	return c
+}
+
+// timeoutRow is a table row: the time-outs that share a comment.
+type timeoutRow struct{ names, values, texts []string }
+
+// restatedDefault matches a sentence that only repeats the default column.
+var restatedDefault = regexp.MustCompile(` 0 means \d+[a-z]+( and \d+[a-z]+)?\.`)
+
+var zeroUnits = regexp.MustCompile(`(h)0m0s$|(m)0s$`)
+
+// shortDuration formats d without trailing zero units: "2m", not "2m0s".
+func shortDuration(d time.Duration) string { return zeroUnits.ReplaceAllString(d.String(), "$1$2") }
+
+// timeoutTable returns the Markdown table of either the settings or the constants.
+func timeoutTable(t *testing.T, all map[string]timeout, c comments, settings bool) string {
+	var rows []*timeoutRow
+	byComment := map[string]*timeoutRow{}
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		if all[name].setting != settings {
+			continue
+		}
+		texts := slices.Concat(c[name], c[all[name].constant])
+		if len(texts) == 0 {
+			t.Errorf("%s has no comment: say what it limits, and why it has that value", name)
+			continue
+		}
+		key := strings.TrimSuffix(name, path.Ext(name)) + texts[0]
+		row := byComment[key]
+		if row == nil {
+			row = &timeoutRow{}
+			rows, byComment[key] = append(rows, row), row
+		}
+		row.names, row.values = append(row.names, "`"+name+"`"), append(row.values, shortDuration(all[name].value))
+		for _, text := range texts {
+			if !slices.Contains(row.texts, text) {
+				row.texts = append(row.texts, text)
+			}
+		}
+	}
+	table := "\n| name | default | meaning and reason |\n|---|---|---|\n"
+	escape := strings.NewReplacer("|", `\|`, "<", `\<`, "*", `\*`)
+	for _, r := range rows {
+		table += fmt.Sprintf("| %s | %s | %s |\n", strings.Join(r.names, "<br>"), strings.Join(r.values, "<br>"), escape.Replace(restatedDefault.ReplaceAllString(strings.Join(r.texts, " "), "")))
+	}
+	return table + "\n"
+}
+
+// Every time-out is finite, has a comment, and is on the page. None is 300 s, the silent wait
+// that users of other transfer engines know as a hang.
+func TestEveryTimeoutIsFiniteAndOnThePage(t *testing.T) {
+	all, c := timeouts(t), sourceComments(t)
+	if len(all) < 60 {
+		t.Errorf("found %d time-outs in the code, want at least 60", len(all))
+	}
+	for name, o := range all {
+		if o.value <= 0 || o.value > 24*time.Hour || o.value == 300*time.Second {
+			t.Errorf("%s is %v, want more than 0, at most 24h, and not 300s", name, o.value)
+		}
+	}
+	b, err := os.ReadFile(timeoutsPage)
+	if err != nil {
+		t.Fatal(err)
+	}
+	page := string(b)
+	for mark, settings := range map[string]bool{"<!-- settings -->\n": true, "<!-- constants -->\n": false} {
+		before, rest, _ := strings.Cut(page, mark)
+		_, after, ok := strings.Cut(rest, "<!-- end -->")
+		if !ok {
+			t.Fatalf("%s has no section %s", timeoutsPage, mark)
+		}
+		page = before + mark + timeoutTable(t, all, c, settings) + "<!-- end -->" + after
+	}
+	if *rewrite {
+		if err := os.WriteFile(timeoutsPage, []byte(page), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	} else if page != string(b) {
+		t.Errorf("the time-outs in %s differ from the code: run go test ./tests -run %s -rewrite", timeoutsPage, t.Name())
+	}
+}
