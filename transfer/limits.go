@@ -50,7 +50,7 @@ type Limits struct {
 
 	// Drain is how long the grants of a failed room may stay open before the receiver
 	// fences. Refence is the interval between further fences while a grant stays open.
-	// The delay lets a writer's Quiet close the grant, which avoids the fence.
+	// Drain gives a writer's Quiet time to close the grant, which avoids the fence.
 	Drain, Refence time.Duration
 
 	// Local is how long the room's own node may take to read a metadata row, revoke a
