@@ -61,6 +61,9 @@ const (
 	// hundreds, so a full one means that the engine has stopped reading.
 	shareWait = time.Second
 
+	// shareWaitSteps divides shareWait, so that a pause of the node itself uses up only one step.
+	shareWaitSteps = 10
+
 	// acceptPause is the delay before the next accept when the process has run out of descriptors.
 	acceptPause = 50 * time.Millisecond
 

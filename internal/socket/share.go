@@ -77,15 +77,17 @@ func (c *connection) shareLocked(node string, process *os.File) func() error {
 		c.end(fmt.Errorf("cannot notify the engine: %w", err))
 	}
 	return func() error {
-		select {
-		case <-written: // nil after an error, which leaves the other two cases
-			return nil
-		case <-c.quiet: // the engine has no room left that could grant access
-			return nil
-		case <-time.After(shareWait):
-			err := fmt.Errorf("%s does not read: a message has waited for %s", c.name, shareWait)
-			c.end(err)
-			return err
+		for range shareWaitSteps {
+			select {
+			case <-written: // nil after an error, which leaves the other two cases
+				return nil
+			case <-c.quiet: // the engine has no room left that could grant access
+				return nil
+			case <-time.After(shareWait / shareWaitSteps):
+			}
 		}
+		err := fmt.Errorf("%s does not read: a message has waited for %s", c.name, shareWait)
+		c.end(err)
+		return err
 	}
 }
