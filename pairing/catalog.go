@@ -92,6 +92,7 @@ func (d *Directory) onCatalogAck(from messages.Node, a *messages.CatalogAck) {
 	} else {
 		n.catalog.acked = max(n.catalog.acked, a.GetVersion())
 	}
+	d.noteAck(n)
 	n.keeps = a.GetKeeps()
 	d.attend(n)
 	if a.GetVersion() == d.version && n.refusedBy != a.GetRefused() {

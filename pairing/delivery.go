@@ -36,16 +36,31 @@ func (d *Directory) markSent(n *remoteNode, b *delivery, current uint64) {
 		b.sent = current
 		b.again.reset()
 	}
-	pace := d.pace
-	if n.unsettled {
-		pace = max(pace, d.now.Sub(n.permitAt))
-	}
 	least, jitter := d.c.Limits.ResendMin, uint64(0)
-	if paceFactor*pace > least {
-		least, jitter = paceFactor*pace, n.jitter()
+	if !n.permitAt.IsZero() {
+		n.sentAt = d.now
+		least = max(least, d.slack())
+		if n.catalog.acked == 0 { // the handshake is the only sign yet of how slow this node is
+			least = max(least, min(2*d.now.Sub(n.permitAt), firstResendMost))
+		}
+	}
+	if least > d.c.Limits.ResendMin {
+		jitter = n.jitter()
 	}
 	b.again.next(d.now, least, d.c.Limits.ResendMax, jitter)
 }
+
+// noteAck updates the pace. It counts from the last copy of a message, so that a lost copy is not mistaken
+// for a slow node.
+func (d *Directory) noteAck(n *remoteNode) {
+	if !n.sentAt.IsZero() {
+		d.pace += (min(d.now.Sub(n.sentAt), d.c.Limits.ResendMax) - d.pace) / paceWeight
+		n.sentAt = time.Time{}
+	}
+}
+
+// slack returns how long an answer may take at the current pace.
+func (d *Directory) slack() time.Duration { return min(paceFactor*d.pace, d.c.Limits.ResendMax) }
 
 // holdsBack reports whether a pair's readiness report must wait before it goes to n; see Limits.ReportDelay.
 func (d *Directory) holdsBack(p *pair, n *remoteNode) bool {

@@ -137,3 +137,13 @@ func TestAWakeUpSurvivesTheLossOfAnyOneEnvelope(t *testing.T) {
 		}
 	}
 }
+
+func TestWaitingForGossipDoesNotSlowLaterResends(t *testing.T) {
+	w := newHarness()
+	script(t, w, "on-demand on; start p 1; start d 1; attach p prefill P 0 of 1 #11; attach d decode D 0 of 1 #21")
+	w.meet(w.nodes["p"], w.nodes["d"])
+	script(t, w, "run 1500ms; meet p d; run 5s; cut p d; attach p prefill Q 0 of 1 #12; run 1ms; heal p d; run 300ms")
+	if !w.nodes["d"].ready["Q+D"] {
+		t.Error("a lost catalog was not resent within ResendMin")
+	}
+}

@@ -71,9 +71,13 @@ type Limits struct {
 // message. A larger part could never be sent and would be retried forever.
 const partBytesMost = 252 << 10
 
-// A Directory's pace is the moving average of the time that an exchange with a remote node
-// takes. paceWeight is about the number of exchanges in that average. The resend delay is at
-// least paceFactor times the pace, because times on an overloaded host vary that much.
+// firstResendMost limits how much a slow handshake delays the first resend of a catalog. The handshake
+// may only have waited for gossip or for a permit.
+const firstResendMost = time.Second
+
+// A Directory's pace is the moving average of the time until a message is acknowledged.
+// paceWeight is about the number of messages in that average. The resend delay is at least
+// paceFactor times the pace, because times on an overloaded host vary that much.
 const (
 	paceWeight = 4
 	paceFactor = 8

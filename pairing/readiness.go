@@ -41,7 +41,7 @@ func (d *Directory) updateReport(p *pair, prefill, decode *roster) {
 		w.Sequence = d.sequence
 		p.report, p.rejected, p.heldUntil = w, rejected, time.Time{}
 		if !prefill.whole() || !decode.whole() {
-			p.heldUntil = d.now.Add(d.c.Limits.ReportDelay + paceFactor*d.pace)
+			p.heldUntil = d.now.Add(d.c.Limits.ReportDelay + d.slack())
 		}
 	}
 	var to []*remoteNode
@@ -284,6 +284,7 @@ func (d *Directory) onReadinessAck(from messages.Node, a *messages.ReadinessAck)
 		p.report, p.touched = nil, true // forces a new report
 		return
 	}
+	d.noteAck(n)
 	b := n.deliveries[p]
 	b.acked = max(b.acked, a.GetSequence())
 	d.attend(n)

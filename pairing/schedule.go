@@ -19,13 +19,13 @@ type permits struct {
 
 // scheduling is a remote node's place in the Directory's queues.
 type scheduling struct {
-	attended  bool      // in Directory.attending
-	queued    bool      // in the queue for outbound permits
-	permit    *permits  // the source of the permit that the node holds, or nil
-	permitAt  time.Time // when it got its last permit
-	unsettled bool      // the work of the last permit has not finished
-	deadline  time.Time // zero if the node is not in Directory.deadlines
-	index     int       // in Directory.deadlines
+	attended bool      // in Directory.attending
+	queued   bool      // in the queue for outbound permits
+	permit   *permits  // the source of the permit that the node holds, or nil
+	permitAt time.Time // when it got its last permit
+	sentAt   time.Time // when it was last sent a message; zero once it has acknowledged one
+	deadline time.Time // zero if the node is not in Directory.deadlines
+	index    int       // in Directory.deadlines
 }
 
 // attend makes the current step visit a node.
@@ -72,10 +72,8 @@ func (d *Directory) visit(n *remoteNode) {
 	if n.reachable() && !(n.idle && n.queued) {
 		next = earlier(next, d.sendDue(n))
 	}
-	if n.unsettled && n.up && n.version > 0 && !d.awaitsAck(n) {
-		n.unsettled = false
+	if n.permit != nil && n.up && n.version > 0 && !d.awaitsAck(n) {
 		n.returnPermit()
-		d.pace += (min(d.now.Sub(n.permitAt), d.c.Limits.ResendMax) - d.pace) / paceWeight
 	}
 	if n.permit != nil {
 		next = earlier(next, d.permitEnd(n))
@@ -94,7 +92,7 @@ func (d *Directory) needsPermit(n *remoteNode) bool {
 // permitEnd returns when a permit expires. The work then goes on with its own backoff, so that a node that
 // does not answer cannot hold up the others.
 func (d *Directory) permitEnd(n *remoteNode) time.Time {
-	return n.permitAt.Add(d.c.Limits.ProbeTimeout + d.pace)
+	return n.permitAt.Add(d.c.Limits.ProbeTimeout + d.slack())
 }
 
 // issue gives free permits to the nodes that have waited longest.
@@ -114,7 +112,7 @@ func (d *Directory) issue(p *permits) {
 		}
 		if needed {
 			p.held++
-			n.permit, n.permitAt, n.unsettled = p, d.now, true
+			n.permit, n.permitAt = p, d.now
 			d.open(n)
 		}
 		d.visit(n)
