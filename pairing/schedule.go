@@ -19,13 +19,14 @@ type permits struct {
 
 // scheduling is a remote node's place in the Directory's queues.
 type scheduling struct {
-	attended bool      // in Directory.attending
-	queued   bool      // in the queue for outbound permits
-	permit   *permits  // the source of the permit that the node holds, or nil
-	permitAt time.Time // when it got its last permit
-	sentAt   time.Time // when it was last sent a message; zero once it has acknowledged one
-	deadline time.Time // zero if the node is not in Directory.deadlines
-	index    int       // in Directory.deadlines
+	attended  bool      // in Directory.attending
+	queued    bool      // in the queue for outbound permits
+	permit    *permits  // the source of the permit that the node holds, or nil
+	permitAt  time.Time // when it got its last permit
+	permitEnd time.Time // when that permit expires
+	sentAt    time.Time // when it was last sent a message; zero once it has acknowledged one
+	deadline  time.Time // zero if the node is not in Directory.deadlines
+	index     int       // in Directory.deadlines
 }
 
 // attend makes the current step visit a node.
@@ -61,7 +62,7 @@ func (d *Directory) visit(n *remoteNode) {
 	if reached(d.now, n.checkAt) {
 		d.checkCatalog(n)
 	}
-	if n.permit != nil && reached(d.now, d.permitEnd(n)) {
+	if n.permit != nil && reached(d.now, n.permitEnd) {
 		n.returnPermit()
 	}
 	if !n.queued && d.needsPermit(n) {
@@ -76,7 +77,7 @@ func (d *Directory) visit(n *remoteNode) {
 		n.returnPermit()
 	}
 	if n.permit != nil {
-		next = earlier(next, d.permitEnd(n))
+		next = earlier(next, n.permitEnd)
 	}
 	if !n.queued {
 		next = earlier(next, n.openAt)
@@ -87,12 +88,6 @@ func (d *Directory) visit(n *remoteNode) {
 // needsPermit reports whether a node has work that is due and may not start without a permit.
 func (d *Directory) needsPermit(n *remoteNode) bool {
 	return n.permit == nil && (reached(d.now, n.openAt) || n.idle && n.reachable() && d.hasNews(n))
-}
-
-// permitEnd returns when a permit expires. The work then goes on with its own backoff, so that a node that
-// does not answer cannot hold up the others.
-func (d *Directory) permitEnd(n *remoteNode) time.Time {
-	return n.permitAt.Add(d.c.Limits.ProbeTimeout + d.slack())
 }
 
 // issue gives free permits to the nodes that have waited longest.
@@ -113,6 +108,8 @@ func (d *Directory) issue(p *permits) {
 		if needed {
 			p.held++
 			n.permit, n.permitAt = p, d.now
+			// After this time the work goes on without a permit, so that an unresponsive node cannot block others.
+			n.permitEnd = d.now.Add(d.c.Limits.ProbeTimeout + d.slack())
 			d.open(n)
 		}
 		d.visit(n)

@@ -42,6 +42,7 @@ var commandRules = []rule{
 	{match: `scripts/compare-builds.py`, run: true, with: "--runs 1 --only plan --tolerance inf"},
 	{match: `KVFERRY_SEEDS=\d+ go test`, run: true},
 	{match: `go test ./sim -run TestMutationsBreakTheirRules$`, test: "TestMutationsBreakTheirRules"},
+	{match: `scripts/engines (sglang latency|vllm compare)`, cannot: "is a test itself; the full scripts/engines runs it, and CI has time only for --quick"},
 	{match: `(\w+=\S+ )?go test|scripts/|tests/softroce/run`, ci: itself},
 
 	{match: `pip install \.$`, ci: "scripts/python-checks"},
