@@ -47,8 +47,8 @@ func (e Engines) equal(o Engines) bool {
 	return e.Prefill == o.Prefill && e.Decode == o.Decode && e.More == o.More && slices.Equal(e.Instances, o.Instances)
 }
 
-// Announce publishes this node's engines. It includes Serve, and does not block. A node starts without
-// engines, so announcing none at first sends nothing.
+// Announce publishes this node's engines. It also publishes their instances, so Serve need not be
+// called. It does not block. A node starts without engines, so announcing none at first sends nothing.
 func (g *Gossip) Announce(e Engines) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

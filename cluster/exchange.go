@@ -22,9 +22,9 @@ const (
 	// exchangeGapMin is the first pause between exchanges. It doubles while digests differ.
 	exchangeGapMin = 2 * time.Second
 
-	// exchangeEvery is the longest pause for up to 32 nodes, and is added for each doubling of the cluster. A
-	// node that receives no digest for this long assumes a mismatch: its peers are of an older version, or
-	// their acks do not arrive in time.
+	// exchangeEvery is the longest pause in a cluster of up to 32 nodes. That limit grows by another
+	// exchangeEvery each time the cluster doubles. A node that receives no digest for exchangeEvery
+	// assumes a mismatch: its peers are of an older version, or their acks do not arrive in time.
 	exchangeEvery = 5 * time.Second
 )
 

@@ -76,7 +76,7 @@ type Gossip struct {
 		closing bool // no further probe starts
 	}
 	rejoining  sync.WaitGroup
-	asking     sync.WaitGroup // begun under mu while not closing
+	asking     sync.WaitGroup // add to it only with mu held and mu.closing false
 	delivering sync.WaitGroup
 
 	lostMember atomic.Bool // a member has left or died

@@ -31,11 +31,11 @@ type loadMeter struct {
 	start time.Time
 
 	mu       sync.Mutex
-	signs    uint64        // bit i is set if there was a sign i periods before period
+	signs    uint64        // bit i is set if there was a sign in period number `period`-i
 	period   int64         // counted from start
 	starved  time.Time     // when this process itself was last late
 	answered time.Time     // when the last round trip ended
-	fastest  time.Duration // the shortest round trip, which is taken as the network's share
+	fastest  time.Duration // the shortest round trip, taken as the delay of the network alone
 }
 
 // advanceLocked drops the signs that have expired.
@@ -91,7 +91,9 @@ func (l *loadMeter) patience(now time.Time) time.Duration {
 	return min(time.Duration(max(bits.OnesCount64(l.signs)-1, 0))*patienceStep, patienceMax)
 }
 
-// watch checks this process's timers, and stands in for acks while none arrive.
+// watch checks whether this process's timers are late. Acks of probes normally trigger state exchanges
+// and measure round trips. While no acks arrive, watch starts the exchanges itself, and measures round
+// trips with echoes.
 func (g *Gossip) watch() {
 	for due := time.Now().Add(watchEvery); g.sleep(watchEvery); due = time.Now().Add(watchEvery) {
 		now := time.Now()

@@ -24,7 +24,8 @@ const (
 	// rechecksPerInterval limits the rate of all such probes. A healed partition causes hundreds at once.
 	rechecksPerInterval = 32
 
-	// refutationWaitsMax limits the wait for a refutation, which is one patience for each open report.
+	// Before probing, a node waits for gossip to refute the death. The wait is loadMeter.patience times
+	// the number of unconfirmed deaths. refutationWaitsMax limits that factor.
 	refutationWaitsMax = 4
 )
 

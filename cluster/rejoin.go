@@ -28,8 +28,8 @@ const (
 	// is below 1 in 2,000.
 	triesPerLost = 8
 
-	// lostTriesPerRound is shared among the live nodes, each of which gets 1 to joinsMax. One successful try
-	// heals a partition.
+	// lostTriesPerRound is the whole cluster's budget for trying lost addresses in a round. Each live node
+	// gets an equal share, but at least 1 try and at most joinsMax. One successful try heals a partition.
 	lostTriesPerRound = 64
 
 	// seedsPerRound limits the seeds that a node with peers tries in a round. A DNS name may list every node.

@@ -33,7 +33,7 @@ func served(d Deployment, cs ...Component) *Deployment {
 	return &of
 }
 
-// gqa returns keys and values of the first layers; 8 bytes stand for a head of 128.
+// gqa returns keys and values of the first layers; a head of 128 elements is scaled down to 8 bytes.
 func gqa(layers, heads int) []Component {
 	return []Component{
 		{Name: "k", Layers: seq(0, layers), Heads: heads, HeadBytes: 8},

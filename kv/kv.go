@@ -112,7 +112,9 @@ type Fact struct{ Name, Value string }
 // compatible only with each other.
 const FactPages = "pages"
 
-// Rank is the position of an engine in its instance. Roster order is (DP, PP, CP, TP).
+// Rank is the position of an engine in its instance. Its fields are the engine's indices in data,
+// pipeline, context and tensor parallelism. A roster is the list of an instance's engines. Roster order
+// sorts them by DP, then PP, CP and TP.
 type Rank struct {
 	DP, PP, CP, TP int
 }
@@ -242,7 +244,7 @@ func AllTokens(t PageTable, metaRow uint32) Placement {
 	return Placement{Tables: []PoolTable{{PageTable: t}}, MetaRow: metaRow}
 }
 
-// Run is a sequence of Count units. The i-th unit is First + i*Step.
+// Run is a sequence of Count units: pages, slots or metadata rows. The i-th unit is First + i*Step.
 type Run struct {
 	First, Count, Step uint32
 }

@@ -118,7 +118,7 @@ func TestModelsAgreeWithThePublishedFigures(t *testing.T) {
 			draftLayers: number("mtp_layers"),
 		}
 		got := figuresOf(&m)
-		if want.layers == 0 { // the row's heads are those of other components
+		if want.layers == 0 { // no layer keeps a row for every token, so figuresOf counts no heads
 			want.layerBytes = 0
 		} else {
 			want.heads = number("kv_heads")

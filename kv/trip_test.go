@@ -106,8 +106,8 @@ type origin struct {
 	row         uint64
 }
 
-// labels mirrors an engine's regions with one unique number per byte: the row's origin times
-// rowMost, plus the byte's offset in the row. Bytes outside any row are 0.
+// labels mirrors an engine's regions with one unique number per byte: the row's number in the ledger
+// times rowMost, plus the byte's offset in the row. Bytes outside any row are 0.
 type labels [][]uint32
 
 // rowMost is an upper bound on the bytes per row in these tests.
@@ -131,8 +131,8 @@ func (l ledger) number(o origin) uint32 {
 	return l[o]
 }
 
-// full uses the reference loop to label an engine's rows for the tokens [from, length). It skips rows for
-// which has returns false.
+// full uses the reference loop to label an engine's rows for the tokens [from, length). It skips rows
+// for which the function `has` returns false.
 func (l ledger) full(i *Instance, e *Engine, at *Placement, from, length uint64, has func(c *Component, row uint64) bool) labels {
 	mem := newLabels(e)
 	fill := func(region uint32, offset, bytes uint64, o origin) {

@@ -107,7 +107,8 @@ func (s *Store) Server() *tls.Config {
 	if id.anyClient {
 		return c
 	}
-	// The CA may also sign for HTTP clients and other services. A node is a client that could be the server.
+	// The CA may also sign for HTTP clients and other services. So a client counts as a node only if its
+	// certificate would also pass as a node's server certificate.
 	c.VerifyConnection = func(state tls.ConnectionState) error {
 		_, err := verify(state.PeerCertificates, id.roots, id.peerName, x509.ExtKeyUsageServerAuth)
 		return err

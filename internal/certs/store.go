@@ -32,8 +32,8 @@ const (
 	Strict Policy = iota
 
 	// Lenient keeps existing settings for the actor port working. It starts with any files that crypto/tls
-	// can load, and reads pipes once. Unless the certificate is from Issue, it gives NodeName no meaning, and
-	// admits every client of the CAs.
+	// can load, and reads pipes once. Unless a CA from NewCA signed the node's certificate, ServerName
+	// does not default to NodeName, and every client with a certificate from the CAs counts as a node.
 	Lenient
 )
 
@@ -110,7 +110,8 @@ func (s *Store) apply(contents [][]byte) error {
 	return nil
 }
 
-// firstToExpire returns the certificate that ends the longest-lived path.
+// firstToExpire picks the path that stays valid longest, and returns the certificate in it that expires
+// first.
 func firstToExpire(paths [][]*x509.Certificate) *x509.Certificate {
 	byEnd := func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }
 	var ends []*x509.Certificate

@@ -123,8 +123,8 @@ type (
 	// RoomExited hands a Room back after its actor has stopped or crashed. RoomExited must follow all
 	// RoomEffects of that room.
 	RoomExited struct{ Room *Room }
-	// Attached reports that the engine is in its roster. A pooled engine refuses requests until it receives
-	// this event.
+	// Attached reports that the engine is in the roster, the list of its instance's engines. A pooled
+	// engine refuses requests until it receives this event.
 	Attached struct{}
 	// Draining makes the engine refuse new requests.
 	Draining struct{}

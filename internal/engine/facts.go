@@ -11,9 +11,9 @@ import (
 	"kvferry/messages"
 )
 
-// Facts returns the sorted facts of a model, plus the facts of a naming engine. Both instances of a pair
-// must have equal facts. A naming engine therefore pairs only with another naming engine that has the
-// same settings. A long value is replaced by its start, its length and its hash.
+// Facts returns the sorted facts of a model, plus the facts of a naming engine. A fact is a named setting
+// that must be equal in both instances of a pair. A naming engine therefore pairs only with another naming
+// engine that has the same settings. A long value is replaced by its start, its length and its hash.
 func Facts(model []kv.Fact, valueBytes int, hashes bool) []kv.Fact {
 	hash := "none"
 	if hashes {

@@ -14,7 +14,7 @@ type Limits struct {
 	Rooms int
 
 	// Waiting is how many requests may wait for pages. Further requests are refused with "no capacity", so
-	// that the router learns of the overload at once.
+	// that the request router in front of the engines learns of the overload at once.
 	Waiting int
 
 	// UnopenedRooms is how many rooms of a prefill engine may have a grant before their caller opens them.

@@ -18,7 +18,8 @@ type pages struct {
 	owner [][]Handle // indexed by pool and page, with the slots last; 0 means free; allocated on first use
 }
 
-// SlotsWindow is the window of a table that lists state slots instead of pages.
+// SlotsWindow is a special value of kv.PoolTable.Window. It marks a table that lists state slots instead
+// of pages.
 const SlotsWindow = math.MaxUint64
 
 // Holds returns the pages and the slot that the room of a call may write, in the form of Held.Pages.

@@ -92,8 +92,9 @@ func (m *Machine) next() *request {
 }
 
 // inTurn makes a follower serve requests in the decider's order. It returns the queued request that got
-// its pages first at the decider. If choice is nil, inTurn returns nil. If choice has no turn yet, inTurn
-// returns choice. Followers that served requests in different orders could wait for each other.
+// its pages first at the decider. If choice is nil, inTurn returns nil. If the decider has not yet reported
+// choice's place in that order, inTurn returns choice. Followers that served requests in different orders
+// could wait for each other.
 func (m *Machine) inTurn(choice *request) *request {
 	if choice == nil || choice.turn == 0 {
 		return choice

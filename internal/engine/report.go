@@ -8,7 +8,8 @@ import (
 	"kvferry/transfer"
 )
 
-// Report describes one engine's side of a room. As an effect, a *Report follows each result.
+// Report describes one engine's side of a room. If Config.Reports is set, the Machine emits a *Report
+// effect after each result.
 type Report struct {
 	Label
 	Times

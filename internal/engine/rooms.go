@@ -142,7 +142,7 @@ func (m *Machine) onRoomEffects(ev *RoomEffects) {
 		case transfer.Send:
 			m.Send(r.ID, r.Pairing, e.To, e.Body)
 		case transfer.Announced:
-			if r.met = true; isFirst(m.self.Rank) { // other ranks cannot tell whether the decider has pages
+			if r.met = true; isFirst(m.self.Rank) { // other ranks keep counting the request as unannounced: they cannot tell whether the decider has pages for it
 				m.leaveShare(r.request)
 			}
 		case transfer.Granted:
@@ -155,7 +155,7 @@ func (m *Machine) onRoomEffects(ev *RoomEffects) {
 			}
 			r.Outcome = e.Outcome
 			m.record(r.ID, r.Peer, e.Outcome)
-		case transfer.Tombstone: // the record serves as the tombstone
+		case transfer.Tombstone: // nothing to do: late callers get the outcome from m.Records
 		case transfer.Finish:
 			if cause := e.Outcome.GetCause(); cause != nil && !r.cleanup {
 				m.drop(r.ID, r.from, cause, m.reachedBy(r, ev.elected, cause))

@@ -32,7 +32,7 @@ type Watch struct {
 	Polled func()
 
 	applied, previous [][]byte
-	logged            bool // that previous is unusable
+	logged            bool // the error for the contents in `previous` has been logged
 }
 
 // Start applies the files, and then follows them in the background until ctx ends.

@@ -52,7 +52,7 @@ class DirectEngine(Engine):
 
     def _ask(self, room: Room, message: Any) -> None:
         def ask(error: Exception | None) -> None:
-            if error is not None:  # the GPU may still write the pages: the engine is about to end
+            if error is not None:  # abort frees the pages although the GPU may still write them; the engine is about to end anyway
                 self.abort(room, _failed(error))
             with self._lock:
                 if room.handle in self._waiting:

@@ -7,7 +7,8 @@ MESSAGE_BYTES = 64 << 20
 # microseconds, and this holds a hundred requests of 131,072 pages.
 QUEUE_BYTES = 64 << 20
 
-# The node keeps this much of a request ID or a traceparent. Clients choose them, and a frame that is too long would end the attachment.
+# The node keeps this much of a request ID or a traceparent. They come from the server's HTTP requests, so they are cut
+# to this length: a frame that is too long would end the attachment.
 LABEL_BYTES = 128
 
 # Descriptors that the kernel takes with one message (SCM_MAX_FD).
@@ -18,7 +19,7 @@ DESCRIPTORS = 253
 RETRY_SECONDS = 0.2
 
 # The node ends a room within three times its limit: once each for the other side, the data and the other ranks. A
-# stopped node cannot, so the client fails the room this much later and no scheduler waits forever.
+# stopped node cannot, so the client fails the room GRACE_SECONDS after that time, and no scheduler waits forever.
 LIMITS_OF_A_ROOM = 3
 GRACE_SECONDS = 5.0
 
@@ -70,8 +71,8 @@ REFS_SECONDS = 0.01
 # profilers send one every 10 ms, so a longer call would never finish.
 RESERVE_BYTES = 4 << 20
 
-# The client checks free memory every RESERVE_LOOK bytes and continues while RESERVE_SPARE bytes are free. File system
-# caches are reclaimed gradually.
+# While it allocates a region, the client checks free memory every RESERVE_LOOK bytes, and continues while RESERVE_SPARE
+# bytes are free. The whole region need not be free at the start, because file system caches are reclaimed gradually.
 RESERVE_LOOK = 64 << 20
 RESERVE_SPARE = 512 << 20
 

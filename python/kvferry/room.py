@@ -36,7 +36,7 @@ class Pages:
 
     numbers: Iterable[int]  # a list, a numpy array, or a torch tensor on the CPU
     first_token: int = 0  # the token at the start of the first page
-    window: int = 0  # of the components that keep these pages; 0: all tokens
+    window: int = 0  # the pages belong to the components with this `Component.window`; 0: those that keep all tokens
 
 
 @dataclass(frozen=True)

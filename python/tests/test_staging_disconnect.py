@@ -102,7 +102,7 @@ def test_closing_an_engine_without_a_node_stops_its_copier(tmp_path: Path) -> No
 
 
 def test_requests_end_with_the_attachment(pair: Pair) -> None:
-    """One has staging pages, and the other waits for some."""
+    """One request has staging pages, and the other two wait for some."""
     _, decode = pair.sides(separate(40, 4), separate(40, 4))
     rooms = [decode.engine.receive(next(pair.numbers), Prefill(), length=100, pages=[Pages(range(25))]) for _ in range(3)]
     decode.engine.close()

@@ -143,7 +143,7 @@ def test_two_full_pools_do_not_wait_for_each_other() -> None:
 
 
 def test_a_room_that_fails_while_queued_leaks_no_reservation() -> None:
-    """Workers open the rooms that decode may ask for at once. One may fail while the request is still in vLLM's queue."""
+    """If decode may already ask for a room, workers open it at once. It may fail while the request is still in vLLM's queue."""
     server = Server(workers=2)
     made = server.new("a", 24, {**TO_PREFILL, "transfer_id": "x"})
     server.step()

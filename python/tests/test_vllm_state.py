@@ -15,7 +15,7 @@ from kvferry.vllm.layout import Kept, Whole, describe  # noqa: E402
 
 BLOCKS, INPUTS, HEADS, WIDTH, DEPTH = 5, 3, 4, 8, 2
 VALUES = HEADS * WIDTH
-KEYS = 16  # channels of queries, and of keys; with one group of Mamba 2, on each rank
+KEYS = 16  # channels of queries, and also of keys; if Mamba 2 has one group, each rank holds all of them
 
 
 def whole(kind: str) -> list[Any]:

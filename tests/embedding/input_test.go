@@ -13,7 +13,8 @@ import (
 	"kvferry/node/nodetest"
 )
 
-// Protobuf cannot encode a string that is not UTF-8, and a host's strings pass through no decoder.
+// Protobuf cannot encode a string that is not UTF-8. A host program passes its strings straight to the
+// node, so no decoder has checked them.
 func TestHostStringsMayHoldAnyBytes(t *testing.T) {
 	const raw = "\xff\x00\xfe\x80"
 	bothKinds(t, "reason", func(t *testing.T, x *pair) {

@@ -73,7 +73,8 @@ func TestFirstExampleHasAtMost15Statements(t *testing.T) {
 	}
 }
 
-// The other module consists of the code in the package comments, so that code can use no helper.
+// The test builds another module from only the code in the package comments. It therefore fails if that
+// code needs a helper that the comments do not show.
 func TestAnotherModuleCanImportThisOneAsDocumented(t *testing.T) {
 	if testing.Short() {
 		t.Skip("-short: builds two modules")

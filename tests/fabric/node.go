@@ -26,7 +26,7 @@ type Node struct {
 
 	mu      sync.Mutex
 	down    bool
-	watched map[string]map[string]*actor.PID // by watchee address/id, watchers by id
+	watched map[string]map[string]*actor.PID // local watchers, keyed by the watched actor's "address/id", then by their own ID
 }
 
 // Attach gives system the address (host:port) and routes messages for remote PIDs over the

@@ -140,7 +140,7 @@ func TestALongStopFailsItsRoomsAndHeals(t *testing.T) {
 						if l.name != victim && stop > harness.NoticedWithin && l.after >= harness.NoticedWithin {
 							t.Errorf("%s: the room ended after %v", l.name, l.after)
 						}
-						if l.after > stop+31*time.Second { // the Stall limit applies if the stopped node kept its peers
+						if l.after > stop+31*time.Second { // if the stopped node never counted its peers as lost, its room ends only at the Stall limit
 							t.Errorf("%s: the room ended %v after the stop had begun, which took %v", l.name, l.after, stop)
 						}
 					}

@@ -99,8 +99,8 @@ func TestBlockedStreamsOrPacketsAreReportedWithoutFlapping(t *testing.T) {
 }
 
 // Caller handles are local to a node; messages carry only the room ID that both sides were given. Of
-// four prefill ranks with identical data, those not chosen to write free their pages as soon as the
-// others. A message for an unknown room is answered and changes nothing.
+// four prefill ranks with identical data, those not chosen to write free their pages as promptly as the
+// writers do. A message for an unknown room is answered and changes nothing.
 func TestEveryMessageCarriesTheSharedRoomID(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		answers, others := &tally{}, &tally{}

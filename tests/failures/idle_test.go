@@ -206,7 +206,7 @@ func TestALastEngineThatDetachesInAPartitionIsForgotten(t *testing.T) {
 		name  string
 		from  []string
 		lasts time.Duration
-		room  bool // a room makes d1 give up p1, whose link stays idle
+		room  bool // d1 opens a room during the cut and so counts p1 as lost; p1's end of the link stays idle
 	}{
 		{"short", []string{"p0", "p1", "d0"}, time.Second, false},
 		{"long", []string{"p0", "p1", "d0"}, 20 * time.Second, false},

@@ -26,8 +26,9 @@ func TestARepeatedlyLostLinkEndsWithItsNode(t *testing.T) {
 			all = append(all, w.Start(fmt.Sprint("n", i), fmt.Sprintf("10.0.0.%d", i+2)))
 			time.Sleep(5 * time.Second)
 		}
-		// Dead nodes leave free slots in the supervisor's map. A restarted link may get a slot that a running
-		// iteration has yet to visit.
+		// The supervisor must not restart a link while it loops over its Go map of peers. To expose that bug,
+		// crash some nodes, which frees slots in the map. A restarted link may then get a slot that the loop
+		// has yet to visit.
 		for _, m := range all[1:6] {
 			w.Crash(m)
 		}
@@ -59,9 +60,9 @@ func TestARepeatedlyLostLinkEndsWithItsNode(t *testing.T) {
 	})
 }
 
-// Providers reject generations older than a fenced one. A restarted link that counted from one would
-// need as many attempts as there were generations, with growing backoff. A pair with many generations
-// must heal as fast as any other.
+// Providers reject generations older than a fenced one. If a restarted link began again at generation 1,
+// it would need one attempt for each earlier generation, with growing backoff. A pair with many
+// generations must heal as fast as any other.
 func TestAPartitionHealsSoonWhateverWasFencedBefore(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		p := harness.NewPair(w)

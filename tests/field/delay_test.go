@@ -76,7 +76,8 @@ func landed(s rdma.SessionID, id rdma.WriteID, tag rdma.Tag, bytes uint64) rdma.
 	return rdma.Completed{Session: s, ID: id, Tag: tag, Outcome: rdma.Landed, Bytes: bytes, Arrivals: []rdma.Arrival{{Count: 1}}}
 }
 
-// longWire is a provider that keeps mem's late writes in flight and reports them as landed after its
+// longWire is a provider that makes writes take a long time. Package mem completes writes with Fate.Late
+// as Unknown at once. longWire holds those completions back, and reports the writes as landed after
 // latency. If the session ends or is quiesced first, their outcome is unknown, and they still land
 // unless the receiver fences them.
 type longWire struct {

@@ -1,5 +1,5 @@
-// Package field tests that faults reported from other systems in production cannot happen in KVFerry. It
-// holds those of these tests that share one fixture.
+// Package field tests that faults reported from other systems in production cannot happen in KVFerry.
+// The tests here share one fixture. Other tests of such faults are in other packages.
 package field
 
 import (

@@ -14,9 +14,9 @@ import (
 	"kvferry/tests/harness"
 )
 
-// For ten seconds, requests arrive at twice the rate that a decode pool for 32 can serve, with jitter
-// between the two sides. Rooms keep completing, the only cause of failure is lack of capacity, and every
-// request ends.
+// The decode pool holds 32 rooms. For ten seconds, requests arrive twice as fast as it can serve them,
+// with jitter between the two sides. Rooms keep completing, the only cause of failure is lack of
+// capacity, and every request ends.
 func TestABurstIsServedOrRefusedAndDrains(t *testing.T) {
 	harness.Long(t, "640 rooms")
 	burst(t, 640, time.Second/64, time.Second)
@@ -112,8 +112,8 @@ func burst(t *testing.T, requests int, pause, maxGap time.Duration) {
 		}
 		all.Wait()
 		t.Logf("%d callers are complete, %d were refused", complete.Load(), refused.Load())
-		// Decode serves 32 rooms a second while requests arrive or wait. Half of that is accepted: a burst
-		// reaches the sides in different orders, and they take a while to hold pages for the same rooms.
+		// Decode serves 32 rooms a second while requests arrive or wait. The test passes at half that rate: a
+		// burst reaches the sides in different orders, and they take a while to hold pages for the same rooms.
 		served := 2 * 32 * int64((time.Duration(requests)*pause+wait)/time.Second)
 		if n := complete.Load(); n < served/2 || n == int64(requests)*2 {
 			t.Errorf("%d of %d callers are complete, want about %d", n, requests*2, served)

@@ -123,7 +123,7 @@ func newTCPPair(t *testing.T, tokens uint32) *tcpPair {
 	}
 	p := &tcpPair{}
 	from := harness.Layout(t, harness.SmallModel(), 2, 1, 16, kv.NHD, tokens/16)
-	to := harness.Layout(t, harness.SmallModel(), 1, 1, 64, kv.HND, tokens/64*4/3+4) // a quarter is for rooms that prefill has announced
+	to := harness.Layout(t, harness.SmallModel(), 1, 1, 64, kv.HND, tokens/64*4/3+4) // the room must fit in 3/4 of the pool: decode reserves the rest for rooms that already have pages at prefill
 	var err error
 	for tp := range p.prefill {
 		if p.prefill[tp], err = a.AttachPrefill(t.Context(), config("p", from, tp)); err != nil {

@@ -84,7 +84,7 @@ func stress(t *testing.T, seed uint64) {
 	w.Fate = c.injectWrite
 	w.Config = func(host string, n *node.Config) {
 		n.Embed.Base = append(n.Embed.Base, actor.WithReceiverMiddleware(c.kill))
-		if seed%2 == 0 { // virtual time has only one worker; this makes a node's actors and rooms run concurrently
+		if seed%2 == 0 { // run a node's actors and rooms concurrently; in virtual time, actors.Lanes would use only one goroutine
 			n.Embed.Base = append(n.Embed.Base, actor.WithDispatcher(actor.NewDefaultDispatcher(1)))
 		}
 		n.Rooms.WriteBytes = 4096

@@ -32,8 +32,8 @@ type Name struct {
 	// comparable.
 	Also []string
 
-	// Known marks a name that satisfies the list but is never added to it, such as a field reached
-	// through an alias.
+	// Known marks a name that -record never adds to the list, such as a field reached through an alias. If
+	// the list already has the name, it is checked like any other.
 	Known bool
 }
 

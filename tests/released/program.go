@@ -13,7 +13,7 @@ import (
 // Flags returns the visible commands under root, and their flags with type and default. Hidden flags
 // are marked Known, because a released flag may later be hidden.
 func Flags(root *cobra.Command) []Name {
-	host, _ := os.Hostname() // on an error, no default is taken for the host name
+	host, _ := os.Hostname() // on an error, host is empty and no flag's default is recognized as the host name
 	var all []Name
 	var walk func(c *cobra.Command)
 	walk = func(c *cobra.Command) {

@@ -129,8 +129,8 @@ func TestAnyStartOrderEndsReady(t *testing.T) {
 }
 
 // A pool has 8 pages. A request for 9 is refused at once with both numbers, and 20 requests for 4 are
-// served in turn. 300 more rooms would reveal a leak in one room out of a hundred. A busy loop would
-// hang the test, because it stops virtual time.
+// served in turn. Then 300 more rooms run, enough to reveal a leak that affects only one room in a
+// hundred. A busy loop would hang the test, because it stops virtual time.
 func TestAFullPoolServesRequestsInTurn(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		a, b := w.Start("a", "10.0.0.1"), w.Start("b", "10.0.0.2")

@@ -38,7 +38,7 @@ func TestPrefillLearnsWhatDecodeGaveUpBeforeTheyMet(t *testing.T) {
 	}
 	for _, c := range []struct {
 		name         string
-		queued, late bool // late: only for a prefill caller that comes afterwards
+		queued, late bool // late: run this case only with prefill opening the room after the call of end
 		end          func(*harness.Cluster, *harness.One)
 	}{
 		{"incompatible", false, false, func(w *harness.Cluster, o *harness.One) {

@@ -265,7 +265,8 @@ func TestWaitIncludesTheTimeInTheQueue(t *testing.T) {
 	}
 }
 
-// A rank that fails by its own limit does not go on waiting for a decider whose caller never came.
+// Only the second decode rank opens the room. When its Wait limit expires, it fails at once and does not
+// wait for the decider's outcome.
 func TestWaitHoldsWithoutTheDecider(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		p := &harness.Pair{Cluster: w, Decode: deploy(w, 2, "d")[0].Decode[1]}

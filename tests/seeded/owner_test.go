@@ -9,7 +9,7 @@ import (
 // owners tracks which caller last got each row of an engine. If pages are reused too early, a room reads
 // or writes the rows of another caller.
 type owners struct {
-	regions [][]uint16 // per region and 8 bytes, 1 + the index in callers; rows begin at least 8 bytes apart
+	regions [][]uint16 // [region][offset/8] is 1 + the owner's index in callers, or 0; rows begin at least 8 bytes apart
 	callers []*caller
 }
 

@@ -88,7 +88,7 @@ def _scales(pool: Any, buffer: torch.Tensor, heads: int) -> torch.Tensor:
     """Returns the scales of a layer, indexed by page, row, head and byte."""
     scales = buffer.view(torch.uint8)
     if getattr(pool, "mxfp8_sf_interleaved", False):
-        # Indexed by page, head, row modulo 32, row divided by 32, and byte. So every 32 rows are evenly spaced.
+        # Indexed by page, head, row modulo 32, row divided by 32, and byte. Rows are evenly spaced only within each run of 32.
         return scales.permute(0, 3, 2, 1, 4)
     return scales.view(-1, pool.page_size, heads, scales[0].numel() // heads)
 

@@ -62,7 +62,7 @@ class Manager(BaseKVManager):  # type: ignore[misc]
         draft_config = None if draft is None else scheduler.draft_worker._draft_model_runners()[0].model_config
         pools = layout.Pools(cache, states, mamba, draft, draft_config)
         parts, facts = layout.describe(pools, config, scheduler.sliding_window_size or 0, rank, size)
-        # Such a draft model starts from prefill's hidden states, which makes the metadata longer.
+        # Some draft models start from prefill's hidden states, which makes the metadata longer.
         facts["draft model that needs hidden states"] = "yes" if scheduler.spec_algorithm.carries_draft_hidden_states() else "no"
         held = [part for part in parts if part.arrays]
         name = identity.model_name(arguments.served_model_name, arguments.model_path)
@@ -143,8 +143,9 @@ class BootstrapServer(BaseKVBootstrapServer):  # type: ignore[misc]
 def _streams(scheduler: Any, prefill: bool) -> list[Any]:
     """Returns the CUDA streams, other than the scheduler's, that may still use pages when SGLang passes them.
 
-    At decode, a forward pass may still write for finished requests. With pipeline parallelism, prefill passes the pages of
-    a running pass. With overlap, prefill passes those of a finished pass and need not wait for the next one.
+    At decode, a forward pass may still write for finished requests. With pipeline parallelism, prefill hands over pages
+    while their forward pass is still running. With overlap scheduling, it hands them over after that pass has finished,
+    and need not wait for the next one.
     """
     return [] if prefill and scheduler.enable_overlap else [scheduler.forward_stream]
 

@@ -87,7 +87,7 @@ class Pool:
         if error := int(runtime.cudaHostRegister(region.address, region.length, PORTABLE)):
             raise PoolError(f"staging pool: CUDA failed to pin {region.length} bytes of memory: error {error}")
         weakref.finalize(region, runtime.cudaHostUnregister, region.address)
-        torch.cuda.synchronize(self.device)  # This stream fills the buffers with zeros, and the copier uses them on another.
+        torch.cuda.synchronize(self.device)  # wait until the sections' GPU buffers are zeroed: the copier uses them on another stream
 
 
 def _slots(model: Model) -> int:

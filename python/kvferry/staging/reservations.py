@@ -19,7 +19,9 @@ class _Request:
 class Reservations:
     """Gives each request all its pages at once, so that none holds some while it waits for others.
 
-    A request enters, is allowed once the other side cannot block it forever, and starts with its first page.
+    A request goes through three calls: `enter` when it arrives, `allow` once the other side cannot block it forever,
+    and `start` when it first needs staging pages.
+
     All ranks of an engine see requests enter and start in the same order, but may see them allowed in different
     orders. Reserving in that order could fill one rank's pool with a request that the others have no space for.
     Pages are therefore assigned in start order. Until it starts, a request only learns whether it fits

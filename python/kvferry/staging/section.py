@@ -1,4 +1,4 @@
-"""Staging pages of the components that keep the same tokens, and the copies between them and the engine's pages."""
+"""Staging pages of the components that have the same window, and the copies between them and the engine's pages."""
 
 from __future__ import annotations
 

@@ -36,13 +36,14 @@ def obstacle(config: Any, version: str, windows: Sequence[int | None], exclusive
     obstacles = {
         # Another connector could store the blocks of a failed load.
         "KVFerry is not the only connector, or does not move all cache groups": not exclusive,
-        # vLLM accepts invalid blocks only with one group, and a window lacks the blocks to recompute its prompt in place.
+        # vLLM accepts invalid blocks only with one group, and a request with a sliding window lacks the blocks
+        # to recompute its prompt in place.
         "the model has windows, state or several cache groups": list(windows) != [0],
         # The step after a failed load would be running already, and vLLM would deliver its token.
         "steps overlap (async scheduling or pipeline parallelism)": config.max_concurrent_batches > 1,
         "other data parallel ranks wait for each step": config.parallel_config.data_parallel_size > 1,
         "speculative decoding keeps state of its own": config.speculative_config is not None,
-        # It keeps a request's position on the device and does not rewind it. vLLM 0.35 has no other runner.
+        # Model runner V2 keeps a request's position on the device and does not rewind it. vLLM 0.35 has no other runner.
         "model runner V2 cannot recompute a running request": recomputes and getattr(config, "use_v2_model_runner", True),
     }
     return next((reason for reason, applies in obstacles.items() if applies), "")

@@ -62,9 +62,9 @@ def describe(
     tensors: by the names of layers, indexed by page, head, row and element.
     layers: vLLM's, by name.
     groups: the names of the layers that have the same blocks.
-    blocks: that the scheduler gives out.
+    blocks: the number of blocks that the scheduler can give out.
     tp: this worker's tensor-parallel rank.
-    kept: of the state, if there is any.
+    kept: how the server stores the model's state, if there is any.
     """
     if len(groups) > 1 and whole.size.pp > 1:
         raise UnsupportedError(f"KVFerry does not move {len(groups)} groups of caches yet where pipeline_parallel_size is above 1")
@@ -74,7 +74,7 @@ def describe(
         own = _own(names, tensors, layers, whole)
         window = _window([layers[name] for name in own.values()])
         if window and kept:
-            window -= 1  # with state, decode computes the token after the transferred ones
+            window -= 1  # with state, decode computes the last prompt token itself, so one token less of the window is sent
         known = alike.setdefault(window, _Alike())
         for layer, name in own.items():
             if other := known.names.get(layer):

@@ -18,9 +18,9 @@ from .tables import NULL_BLOCK
 # Some prompts are never fetched: of several in one HTTP request, routers ask decode only for the first.
 LEASE = 30.0
 # If routers contact both sides at once, each pool could fill with requests that the other has no space for. Prefill
-# therefore waits this many seconds after a request's arrival or the latest grant before it computes a request without a
-# grant, and keeps the result equally long if a granted request is waiting. Messages between the two sides take less
-# time.
+# therefore keeps space free for granted requests. If the pool is too small for both that space and a request without a
+# grant, that request waits this many seconds after its arrival or the latest grant, whichever is later. Once computed,
+# its cache is kept only this long if a granted request is waiting. Messages between the two sides take less time.
 PATIENCE = 1.0
 
 
@@ -45,7 +45,8 @@ class Sends:
         self.calls: list[Call] = []  # for the workers
         self._budget, self._block_tokens, self._longest, self._workers, self._limit = budget, block_tokens, longest, workers, limit
         self._requests: dict[str, _Request] = {}
-        # Requests that routers send to both sides at once. The set changes only between steps, so the others switch queues together.
+        # Requests that routers send to both sides at once. While there are any, requests without a grant wait in the
+        # budget's second queue. The set changes only between steps, so those requests all switch queues in the same step.
         self._known: set[str] = set()
         self._granted_at = -math.inf  # time of decode's latest grant
         # The answer times of requests, oldest first, keyed by whether the router contacted both sides at once.
@@ -69,7 +70,8 @@ class Sends:
         """Reports whether a request may be computed: the workers have room for its cache.
 
         If routers contact both sides at once, the sides may admit requests in different orders, and two full pools could deadlock.
-        While such requests exist, a request without a grant leaves space for the longest granted one, if the pool is large enough.
+        While such requests exist, a request without a grant leaves space for one granted request of the maximum length,
+        if the pool is large enough.
         """
         request = self._requests.get(name)
         if request is None or request.begun or request.ended >= self._workers:
@@ -99,7 +101,7 @@ class Sends:
                 self.calls.append(Release(oldest[0]))
 
     def allocate(self, name: str) -> None:
-        """Reserves room for a request, which is computed from this step on."""
+        """Reserves staging blocks for a request, which is computed from this step on."""
         request = self._requests.get(name)
         if request is not None and not request.begun:
             request.begun = True

@@ -65,7 +65,7 @@ def describe(layers: Mapping[int, Any], tables: Mapping[int, int], kept: Kept) -
         return component, replace(Cache.of(name, arrays, head_low=0 if here == heads else kept.tp * here), tables=tables)
 
     if convolutions:
-        # The same order for all servers.
+        # Index by block, input and channel on all servers, whichever order vLLM stores.
         inputs = {number: layer.kv_cache[0] if kept.inputs_first else layer.kv_cache[0].transpose(1, 2) for number, layer in layers.items()}
         begin = 0
         for at, channels in enumerate(_channels(sample, next(iter(inputs.values())).shape[2], kept)):

@@ -15,7 +15,10 @@ class Tables:
     """The pages of a worker's cache."""
 
     def __init__(self, page_tokens: int, pages_of_block: int, windows: Sequence[int | None], blocks: int) -> None:
-        """windows: tokens that the cache groups keep; 0: all; None: state instead. blocks: that the scheduler gives out."""
+        """windows: tokens that the cache groups keep; 0: all; None: state instead.
+
+        blocks: the number of blocks that the scheduler can give out.
+        """
         self._page_tokens, self._pages_of_block, self._windows, self._blocks = page_tokens, pages_of_block, windows, blocks
         self.has_state = None in windows
 

@@ -45,7 +45,7 @@ class Worker:
 
         tensors: by the names of layers.
         groups: the names of the layers that have the same blocks.
-        blocks: that the scheduler gives out.
+        blocks: the number of blocks that the scheduler can give out.
         exclusive: KVFerry is the only connector, and moves all cache groups.
         """
         config, parallel = self._config.model_config, self._config.parallel_config

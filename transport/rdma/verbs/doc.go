@@ -13,9 +13,9 @@
 //   - A record ends each chunk, and holds its size and sequence number. It is sent by
 //     WRITE_WITH_IMM, and the immediate identifies the grant.
 //
-// Writes are queued by tag, and an idle stripe takes one chunk from each tag in turn. Each
-// record consumes a receive at the peer, which announces its posted receives as credits on the
-// channel.
+// The writes of one room share a tag (rdma.Tag). Writes are queued by tag, and an idle stripe
+// takes one chunk from each tag in turn. Each record consumes a receive at the peer, which
+// announces its posted receives as credits on the channel.
 //
 // When a stripe fails, both sides destroy their ends and confirm it. Only then are its
 // unfinished chunks sent on another stripe. The session ends with its last stripe.

@@ -133,8 +133,8 @@ func TestPairRails(t *testing.T) {
 	}
 }
 
-// Every compatible rail is used. Stripe counts within a class differ by at most one, even
-// beyond stripesMax.
+// Every compatible rail is used. The stripe counts of any two connected pairs of rails differ by
+// at most one, even if stripesMax limits the total.
 func TestRailsAreUsedEvenly(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		kinds := rapid.StringOfN(rapid.SampledFrom([]rune("aabcde")), 1, cardsMax, -1)

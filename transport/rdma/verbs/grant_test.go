@@ -98,7 +98,7 @@ func TestGrantMustFitInOneMessage(t *testing.T) {
 	}
 	runs := []rdma.Run{{Count: 1, Step: 1}}
 	g := rdma.Grant{Peer: "b", Ranges: []rdma.Range{{Region: d.Region, UnitStride: 8, Bytes: 8, Count: [2]uint32{1, 1}, Runs: runs}}}
-	if err := p.Grant(g); err != nil { // so that the next has an immediate of one byte
+	if err := p.Grant(g); err != nil { // uses up immediate 0, which protobuf omits, so each later immediate encodes as one byte
 		t.Fatal(err)
 	}
 	runs = make([]rdma.Run, (frameMost-100)/10) // 10 bytes each, padded by a large unused step

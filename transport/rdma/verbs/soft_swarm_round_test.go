@@ -125,7 +125,7 @@ func (s *swarm) round() {
 		}
 	}
 	if !early {
-		for r := range rooms { // visibility is known only for writes that landed completely
+		for r := range rooms { // a room's bytes are known to be visible only if all its writes have landed and arrived
 			if len(landed[r]) == len(pages[r]) && s.arrived(grants[r], expected[r]) {
 				for _, x := range landed[r] {
 					right(x, s.to.Memory.Bytes()[x.page*swarmPage:][:swarmPage])
@@ -160,8 +160,8 @@ func (s *swarm) round() {
 // happens reports true with a probability of rate per thousand.
 func (s *swarm) happens(rate int) bool { return s.rng.IntN(1000) < rate }
 
-// close revokes a grant and waits until it is closed. It fences the session if that fails
-// meanwhile.
+// close revokes a grant and waits until it is closed. If the session disconnects first, close
+// fences it.
 func (s *swarm) close(g rdma.GrantID) {
 	s.b.Revoke(g)
 	s.B.Await("closed, or disconnected", func(evs []rdma.Event) bool {

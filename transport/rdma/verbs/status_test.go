@@ -24,7 +24,7 @@ func TestBlame(t *testing.T) {
 }
 
 // An error that other stripes would share ends the session. A lost port may look like a local
-// error, and must not.
+// error, but must not end the session.
 func TestStatusesThatEndTheSession(t *testing.T) {
 	for status, want := range map[Status]bool{0: false, 1: true, 2: false, 4: true, 5: false, 9: true, 10: true, 12: false, 24: false} {
 		if got := status.fatal(); got != want {
