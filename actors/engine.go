@@ -42,7 +42,7 @@ type EngineConfig struct {
 type Own struct {
 	engine.Naming
 	Addresses []string // addresses by which requests name the instance
-	Tell      func(engine.Word)
+	Tell      func(engine.Notice)
 }
 
 // Engine is the state of an engine's actor. The actors of packages prefill and decode pass every

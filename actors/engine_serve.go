@@ -109,7 +109,7 @@ func (e *Engine) carry(c actor.Context, effect engine.Effect) {
 	case engine.Callback:
 		f()
 	case engine.Tell:
-		e.Own.Tell(f.Word)
+		e.Own.Tell(f.Notice)
 	case *engine.Drop:
 		c.Send(e.supervisor, f)
 	case *engine.Report:

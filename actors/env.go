@@ -107,8 +107,8 @@ func (e *Env) Props(producer actor.Producer, options ...actor.PropsOption) *acto
 func (e *Env) RoomProps(producer actor.Producer) *actor.Props { return e.props(producer, inline, nil) }
 
 var (
-	goroutines = actor.NewDefaultDispatcher(lanesThroughput)
-	inline     = actor.NewSynchronizedDispatcher(lanesThroughput)
+	goroutines = actor.NewDefaultDispatcher(workerThroughput)
+	inline     = actor.NewSynchronizedDispatcher(workerThroughput)
 )
 
 func (e *Env) props(producer actor.Producer, dispatcher actor.Dispatcher, options []actor.PropsOption) *actor.Props {

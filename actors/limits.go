@@ -3,15 +3,15 @@ package actors
 import "time"
 
 const (
-	// lanesBehind is how long a mailbox waits for a busy worker before another one starts. Waking
+	// workerDelay is how long a mailbox waits for a busy worker before another one starts. Waking
 	// another processor takes about as long.
-	lanesBehind = 20 * time.Microsecond
+	workerDelay = 20 * time.Microsecond
 
-	// lanesGuard is how long the queue may stand still before the running workers count as stuck.
+	// workerGuard is how long the queue may stand still before the running workers count as stuck.
 	// Only an actor that blocks takes that long.
-	lanesGuard = time.Millisecond
+	workerGuard = time.Millisecond
 
-	// lanesThroughput is how many messages a mailbox handles before it yields to other goroutines.
+	// workerThroughput is how many messages a mailbox handles before it yields to other goroutines.
 	// It is the runtime's default.
-	lanesThroughput = 300
+	workerThroughput = 300
 )

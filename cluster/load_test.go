@@ -120,7 +120,7 @@ func TestAddressChecksAreBounded(t *testing.T) {
 			if got := total.Load(); got != want {
 				h.Errorf("got %d checks, want %d", got, want)
 			}
-			time.Sleep(sayAgain)
+			time.Sleep(warnAgain)
 		}
 	})
 }

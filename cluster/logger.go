@@ -18,9 +18,9 @@ func bridge(to *zap.Logger, leaving <-chan struct{}, load *loadMeter) *log.Logge
 	return log.New(&bridgeWriter{to: to.WithOptions(zap.WithCaller(false)), leaving: leaving, load: load}, "", 0)
 }
 
-// sayAgain is how long repeats of a warning are suppressed. A partly broken network causes the same warning
+// warnAgain is how long repeats of a warning are suppressed. A partly broken network causes the same warning
 // for every probe.
-const sayAgain = time.Minute
+const warnAgain = time.Minute
 
 // warningsMost limits how many logged warnings are remembered.
 const warningsMost = 1024
@@ -32,25 +32,25 @@ type bridgeWriter struct {
 	again   recentKeys
 }
 
-// recentKeys remembers keys, such as logged warnings, for sayAgain. The zero value is ready to use.
+// recentKeys remembers keys, such as logged warnings, for warnAgain. The zero value is ready to use.
 type recentKeys struct {
 	mu sync.Mutex
 	at map[string]time.Time
 }
 
-// has reports whether a key was recorded within sayAgain.
+// has reports whether a key was recorded within warnAgain.
 func (l *recentKeys) has(key string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	at, ok := l.at[key]
-	return ok && time.Since(at) < sayAgain
+	return ok && time.Since(at) < warnAgain
 }
 
-// checkAndRecord reports whether a warning was recorded within sayAgain. If not, it records the warning.
+// checkAndRecord reports whether a warning was recorded within warnAgain. If not, it records the warning.
 func (l *recentKeys) checkAndRecord(warning string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if at, ok := l.at[warning]; ok && time.Since(at) < sayAgain {
+	if at, ok := l.at[warning]; ok && time.Since(at) < warnAgain {
 		return true
 	}
 	if l.at == nil || len(l.at) >= warningsMost {

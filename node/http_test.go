@@ -48,7 +48,7 @@ func TestQueryReturnsThePrefillInstance(t *testing.T) {
 	defer memory.Close()
 	e, err := host{n}.Attach(t.Context(), &socket.Attachment{
 		Role: messages.Role_ROLE_PREFILL, Instance: "prefill-0", Layout: layout, Memory: []*rdma.Memory{memory},
-	}, inbox{make(chan decide.Word, 16)}.notify)
+	}, inbox{make(chan decide.Notice, 16)}.notify)
 	if err != nil {
 		t.Fatal(err)
 	}

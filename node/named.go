@@ -57,7 +57,7 @@ func (c *EngineConfig) nameOwnPages() (*namedRooms, *actors.Own) {
 }
 
 // notify passes a notice to its room. It runs in the engine's actor.
-func (n *namedRooms) notify(notice decide.Word) {
+func (n *namedRooms) notify(notice decide.Notice) {
 	switch w := notice.(type) {
 	case decide.Complete:
 		n.end(w.Handle, &actors.Ended{Outcome: &messages.Outcome{Complete: true}, Bytes: w.Bytes, Value: w.Value})

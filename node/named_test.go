@@ -29,9 +29,9 @@ func TestOwnPagesPairWithEnginesAtSockets(t *testing.T) {
 
 	// One token travels from a socket engine through this process to another socket engine.
 	copy(from.memory.Bytes(), "token")
-	check(from.Say(decide.Open{Handle: 1, Room: 1, Length: 1, Hash: "h", Limit: time.Minute}))
-	check(from.Say(decide.Chunk{Handle: 1, Tokens: 1, Pages: table(0, 0), Last: true, Value: "by value"}))
-	check(to.Say(decide.Receive{Handle: 1, Room: 2, Prefill: decide.Prefill{Address: "host:80"}, Length: 1, Pages: table(0, 0), Hash: "h", Limit: time.Minute}))
+	check(from.Send(decide.Open{Handle: 1, Room: 1, Length: 1, Hash: "h", Limit: time.Minute}))
+	check(from.Send(decide.Chunk{Handle: 1, Tokens: 1, Pages: table(0, 0), Last: true, Value: "by value"}))
+	check(to.Send(decide.Receive{Handle: 1, Room: 2, Prefill: decide.Prefill{Address: "host:80"}, Length: 1, Pages: table(0, 0), Hash: "h", Limit: time.Minute}))
 	_, err = d.Transfer(ctx, ReceiveRequest{Room: 1, Length: 1, Hash: "h", Place: Place(9)}, func(ctx context.Context, c *Cache) error {
 		_, err := p.Transfer(ctx, SendRequest{Room: 2, Tokens: 1, Hash: "h", Place: Place(5)}, func(_ context.Context, s *Source) error {
 			token := make([]byte, 5)

@@ -47,12 +47,12 @@ func TestAnAddressInARequestIsNeverDialed(t *testing.T) {
 	p.pair(t)
 	d.pair(t)
 	limit, elsewhere := 20*time.Second, decide.Prefill{Address: l.Addr().String(), DP: -1}
-	_ = d.Say(decide.Receive{Handle: 1, Room: 1, Prefill: elsewhere, Length: 4, Pages: table(0, 1), Hash: "h", Limit: limit})
-	_ = p.Say(decide.Open{Handle: 1, Room: 1, Length: 4, Hash: "h", Limit: limit})
+	_ = d.Send(decide.Receive{Handle: 1, Room: 1, Prefill: elsewhere, Length: 4, Pages: table(0, 1), Hash: "h", Limit: limit})
+	_ = p.Send(decide.Open{Handle: 1, Room: 1, Length: 4, Hash: "h", Limit: limit})
 	if w := p.next(t); w != (decide.Granted{Handle: 1}) {
 		t.Fatalf("prefill got %#v, want granted", w)
 	}
-	_ = p.Say(decide.Chunk{Handle: 1, Tokens: 4, Pages: table(0, 1), Last: true, Value: "by value"})
+	_ = p.Send(decide.Chunk{Handle: 1, Tokens: 4, Pages: table(0, 1), Last: true, Value: "by value"})
 	for complete := false; !complete; { // an offer may come first
 		_, complete = d.next(t).(decide.Complete)
 	}

@@ -47,7 +47,7 @@ var _ socket.Host = host{}
 func (h host) Node() messages.Node { return h.n.self }
 
 // Attach attaches an external engine. Such an engine allocates its own pages.
-func (h host) Attach(ctx context.Context, a *socket.Attachment, notify func(decide.Word)) (socket.Engine, error) {
+func (h host) Attach(ctx context.Context, a *socket.Attachment, notify func(decide.Notice)) (socket.Engine, error) {
 	layout := *a.Layout
 	facts := make([]kv.Fact, len(a.Facts))
 	for i, f := range a.Facts {
@@ -95,7 +95,7 @@ func (h host) contact(e *engine, awaited []string) {
 }
 
 // watch passes reloaded limits to an engine's actor, and notifies the engine when the actor is gone.
-func (h host) watch(e *engine, limits *liveLimits, notify func(decide.Word)) {
+func (h host) watch(e *engine, limits *liveLimits, notify func(decide.Notice)) {
 	for {
 		select {
 		case <-limits.replaced:
@@ -127,8 +127,8 @@ func layers(layout *kv.Instance, rank kv.Rank) (n int) {
 // attached implements socket.Engine.
 type attached struct{ *engine }
 
-// Say forwards a call to the engine's actor.
-func (a *attached) Say(call decide.Call) {
+// Send forwards a call to the engine's actor.
+func (a *attached) Send(call decide.Call) {
 	a.send(call)
 }
 

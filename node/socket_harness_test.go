@@ -25,12 +25,12 @@ import (
 )
 
 // inbox collects the notifications that a node sends to an engine.
-type inbox struct{ c chan decide.Word }
+type inbox struct{ c chan decide.Notice }
 
-func (w inbox) notify(m decide.Word) { w.c <- m }
+func (w inbox) notify(m decide.Notice) { w.c <- m }
 
 // next returns the next notification, skipping Pair and Offered.
-func (w inbox) next(t *testing.T) decide.Word {
+func (w inbox) next(t *testing.T) decide.Notice {
 	t.Helper()
 	for {
 		select {
@@ -161,7 +161,7 @@ func startOwnIn(t *testing.T, export func(*rdma.Memory) *rdma.Memory, name strin
 	if err != nil {
 		t.Fatal(err)
 	}
-	e := &ownEngine{inbox: inbox{make(chan decide.Word, 1024)}, gossip: gossip, memory: memory, layout: layout}
+	e := &ownEngine{inbox: inbox{make(chan decide.Notice, 1024)}, gossip: gossip, memory: memory, layout: layout}
 	e.Client, err = client.Dial(t.Context(), path, client.Attach{
 		Attachment: socket.Attachment{
 			Software: "test", Role: role, Instance: name, Layout: layout, Memory: []*rdma.Memory{export(memory)},

@@ -41,13 +41,13 @@ func handOver(t *testing.T, p, d *ownEngine) {
 		}
 	})
 	limit := 20 * time.Second
-	_ = p.Say(decide.Open{Handle: 1, Room: 77, Length: 10, Hash: "same", Limit: limit})
-	_ = d.Say(decide.Receive{Handle: 2, Room: 77, Prefill: decide.Prefill{Address: "prefill:8998", DP: -1}, Length: 10, Pages: table(0, target...), Hash: "same", Limit: limit})
+	_ = p.Send(decide.Open{Handle: 1, Room: 77, Length: 10, Hash: "same", Limit: limit})
+	_ = d.Send(decide.Receive{Handle: 2, Room: 77, Prefill: decide.Prefill{Address: "prefill:8998", DP: -1}, Length: 10, Pages: table(0, target...), Hash: "same", Limit: limit})
 	if w := p.next(t); w != (decide.Granted{Handle: 1}) {
 		t.Fatalf("prefill got %#v, want granted", w)
 	}
-	_ = p.Say(decide.Chunk{Handle: 1, Tokens: 4, Pages: table(0, source[0])})
-	_ = p.Say(decide.Chunk{Handle: 1, Tokens: 10, Pages: table(4, source[1:]...), Last: true, Value: "by value"})
+	_ = p.Send(decide.Chunk{Handle: 1, Tokens: 4, Pages: table(0, source[0])})
+	_ = p.Send(decide.Chunk{Handle: 1, Tokens: 10, Pages: table(4, source[1:]...), Last: true, Value: "by value"})
 	if w, ok := d.next(t).(decide.Complete); !ok || w.Handle != 2 || w.Value != "by value" || w.Bytes != 10*2*3*32 {
 		t.Fatalf("decode got %#v, want complete with the value", w)
 	}
@@ -73,8 +73,8 @@ func TestDecodeIsOfferedARoomThatPrefillOpens(t *testing.T) {
 	p.pair(t)
 	d.pair(t)
 	limit := 20 * time.Second
-	_ = p.Say(decide.Open{Handle: 1, Room: 9, Length: 4, Hash: "h", Limit: limit})
-	_ = p.Say(decide.Chunk{Handle: 1, Tokens: 4, Pages: table(0, 3), Last: true, Value: "by value"})
+	_ = p.Send(decide.Open{Handle: 1, Room: 9, Length: 4, Hash: "h", Limit: limit})
+	_ = p.Send(decide.Chunk{Handle: 1, Tokens: 4, Pages: table(0, 3), Last: true, Value: "by value"})
 	var o decide.Offered
 	select {
 	case w := <-d.c:
@@ -84,7 +84,7 @@ func TestDecodeIsOfferedARoomThatPrefillOpens(t *testing.T) {
 	if o.Room != 9 || o.By.Instance != "prefill" || o.Length != 4 || o.Hash != "h" {
 		t.Fatalf("decode got %+v, want room 9 of prefill, 4 tokens and the hash", o)
 	}
-	_ = d.Say(decide.Receive{Handle: 1, Room: o.Room, Prefill: decide.Prefill{Instance: o.By.Instance, DP: o.By.Rank.DP}, Length: o.Length, Pages: table(0, 1), Hash: o.Hash, Limit: limit})
+	_ = d.Send(decide.Receive{Handle: 1, Room: o.Room, Prefill: decide.Prefill{Instance: o.By.Instance, DP: o.By.Rank.DP}, Length: o.Length, Pages: table(0, 1), Hash: o.Hash, Limit: limit})
 	if w, ok := d.next(t).(decide.Complete); !ok || w.Value != "by value" {
 		t.Errorf("decode got %#v, want complete", w)
 	}
@@ -103,8 +103,8 @@ func TestAnotherPromptIsRefusedBeforeAByteMoves(t *testing.T) {
 		want   string
 	}{{10, "other", "hash"}, {9, "same", "9 tokens at prefill, 10 at decode"}} {
 		h, room := decide.Handle(10+i), uint64(100+i)
-		_ = d.Say(decide.Receive{Handle: h, Room: room, Prefill: decide.Prefill{DP: -1}, Length: 10, Pages: table(0, 1, 2, 3), Hash: "same", Limit: limit})
-		_ = p.Say(decide.Open{Handle: h, Room: room, Length: tc.length, Hash: tc.hash, Limit: limit})
+		_ = d.Send(decide.Receive{Handle: h, Room: room, Prefill: decide.Prefill{DP: -1}, Length: 10, Pages: table(0, 1, 2, 3), Hash: "same", Limit: limit})
+		_ = p.Send(decide.Open{Handle: h, Room: room, Length: tc.length, Hash: tc.hash, Limit: limit})
 		for _, e := range []*ownEngine{d, p} {
 			if w, ok := e.next(t).(decide.Failed); !ok || !strings.Contains(w.Cause.GetText(), tc.want) || w.Cause.GetKind() != messages.CauseKind_CAUSE_PROMPT_DIFFERS {
 				t.Errorf("%s got %#v, want a failure with %q", e.Engine, w, tc.want)
@@ -132,8 +132,8 @@ func TestIncompatibleEnginesGetTheReason(t *testing.T) {
 		}
 	}
 	limit := 60 * time.Second
-	_ = p.Say(decide.Open{Handle: 1, Room: 5, Length: 4, Hash: "h", Limit: limit})
-	_ = d.Say(decide.Receive{Handle: 1, Room: 5, Prefill: decide.Prefill{Address: "prefill:8998", DP: -1}, Length: 4, Pages: table(0, 1), Hash: "h", Limit: limit})
+	_ = p.Send(decide.Open{Handle: 1, Room: 5, Length: 4, Hash: "h", Limit: limit})
+	_ = d.Send(decide.Receive{Handle: 1, Room: 5, Prefill: decide.Prefill{Address: "prefill:8998", DP: -1}, Length: 4, Pages: table(0, 1), Hash: "h", Limit: limit})
 	for _, e := range []*ownEngine{d, p} {
 		if w, ok := e.next(t).(decide.Failed); !ok || !strings.Contains(w.Cause.GetText(), "layers") {
 			t.Errorf("%s got %#v, want a layer mismatch", e.Engine, w)
@@ -160,10 +160,10 @@ func TestDecodeFailsPromptlyIfPrefillIsRefused(t *testing.T) {
 		h, room := decide.Handle(10+i), uint64(100+i)
 		open := func(e *ownEngine) {
 			if e == p { // invalid: the hash is missing, and in one case the limit too
-				_ = p.Say(decide.Open{Handle: h, Room: room, Length: 4, Limit: tc.limit})
+				_ = p.Send(decide.Open{Handle: h, Room: room, Length: 4, Limit: tc.limit})
 				return
 			}
-			_ = d.Say(decide.Receive{Handle: h, Room: room, Prefill: decide.Prefill{Address: tc.address, DP: -1}, Length: 4, Pages: table(0, 1), Hash: "h", Limit: limit})
+			_ = d.Send(decide.Receive{Handle: h, Room: room, Prefill: decide.Prefill{Address: tc.address, DP: -1}, Length: 4, Pages: table(0, 1), Hash: "h", Limit: limit})
 		}
 		open(tc.first)
 		time.Sleep(100 * time.Millisecond) // let the first call arrive first
@@ -197,7 +197,7 @@ func TestAnEngineWhoseActorFailsIsDetached(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	received := inbox{make(chan decide.Word, 16)}
+	received := inbox{make(chan decide.Notice, 16)}
 	e, err := host{n}.Attach(t.Context(), &socket.Attachment{
 		Role: messages.Role_ROLE_DECODE, Instance: "d", Layout: layout, Memory: []*rdma.Memory{memory},
 	}, received.notify)

@@ -66,7 +66,7 @@ func (e *attachment) carry(effect engine.Effect) {
 	case engine.Callback:
 		f()
 	case engine.Tell:
-		e.notify(f.Word)
+		e.notify(f.Notice)
 	case *engine.Drop:
 		p.supervisor.put(func() { p.stepDrops(f) })
 	case *engine.ToPeer:

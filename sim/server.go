@@ -124,7 +124,7 @@ func (e *attachment) track(j *job, call engine.Event) {
 }
 
 // notify passes a notice to a naming engine.
-func (e *attachment) notify(notice engine.Word) {
+func (e *attachment) notify(notice engine.Notice) {
 	switch n := notice.(type) {
 	case engine.Granted:
 		e.toJob(n.Handle, false, (*job).onGranted)

@@ -36,14 +36,14 @@ func TestSiblingsGetTheOutcomeOfARoomThatTheDeciderDropped(t *testing.T) {
 					sent <- m.Body.(*messages.Room)
 				}
 			}))
-			notices := make(chan engine.Word, 16)
+			notices := make(chan engine.Notice, 16)
 			self, sibling := messages.Engine{Instance: "d"}, messages.Engine{Instance: "d", Rank: kv.Rank{TP: 1}}
 			missing := actor.NewPID(system.Address(), "missing")
 			props, err := decode.New(actors.EngineConfig{
 				Env:  &actors.Env{System: system, Clock: actors.RealClock{}, Log: zap.NewNop()},
 				Self: self, Node: messages.Node{Name: "n"}, Layout: layout(t),
 				Registry: missing, Transport: missing, Peer: func(messages.Node) *actor.PID { return peer }, Attached: func(error) {},
-				Own: &actors.Own{Tell: func(w engine.Word) { notices <- w }},
+				Own: &actors.Own{Tell: func(w engine.Notice) { notices <- w }},
 			})
 			if err != nil {
 				t.Fatal(err)

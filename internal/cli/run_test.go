@@ -93,7 +93,7 @@ func attachAt(t *testing.T, path, name string, role messages.Role) (*client.Clie
 	notifications := &transcript{}
 	c, err := client.Dial(t.Context(), path, client.Attach{
 		Attachment: socket.Attachment{Software: "test", Role: role, Instance: name, Layout: layout, Memory: []*rdma.Memory{memory}},
-		Tell:       func(w decide.Word) { fmt.Fprintf(notifications, "%T%+v\n", w, w) },
+		Tell:       func(w decide.Notice) { fmt.Fprintf(notifications, "%T%+v\n", w, w) },
 	})
 	noError(t, err)
 	t.Cleanup(func() { c.Close() })
@@ -122,8 +122,8 @@ func TestAHangupReloadsAllOrNothing(t *testing.T) {
 	notifications.await(t, `(?s)Ready:true.*Ready:true`)
 	for i := range uint32(2) {
 		handle, pages := decide.Handle(i+1), []kv.PoolTable{{PageTable: kv.PageTable{Pages: []uint32{i}}}}
-		noError(t, prefill.Say(decide.Open{Handle: handle, Room: uint64(handle), Length: 4, Limit: 5 * time.Minute}))
-		noError(t, prefill.Say(decide.Chunk{Handle: handle, Tokens: 4, Pages: pages, Last: true}))
+		noError(t, prefill.Send(decide.Open{Handle: handle, Room: uint64(handle), Length: 4, Limit: 5 * time.Minute}))
+		noError(t, prefill.Send(decide.Chunk{Handle: handle, Tokens: 4, Pages: pages, Last: true}))
 	}
 	time.Sleep(300 * time.Millisecond) // so that only the reload can wake the engine
 	if strings.Contains(p.log.String(), "engine attached") {

@@ -73,8 +73,8 @@ func (Receive) call() {}
 func (Abort) call()   {}
 func (Freed) call()   {}
 
-// Word is a notice to a naming engine.
-type Word interface{ word() }
+// Notice is a notice to a naming engine.
+type Notice interface{ word() }
 
 type (
 	// Granted reports to prefill that decode has pages for the room, or that decode needs nothing from this

@@ -35,7 +35,7 @@ func describeEvent(ev transfer.Event) string {
 func (p *player) describe(e Effect) {
 	switch e := e.(type) {
 	case Tell:
-		p.logf("tell %s", describeWord(e.Word))
+		p.logf("tell %s", describeWord(e.Notice))
 	case Callback:
 		e()
 	case StartRoom:
@@ -109,7 +109,7 @@ func describeMessage(m *messages.Room) string {
 	return fmt.Sprintf("send %T of room %d to %s", m.Unwrap(), n, to)
 }
 
-func describeWord(w Word) string {
+func describeWord(w Notice) string {
 	switch w := w.(type) {
 	case Granted:
 		return fmt.Sprintf("%d: granted", w.Handle)

@@ -73,7 +73,7 @@ type (
 	// Callback runs a callback that the caller of a pooled engine supplied.
 	Callback func()
 	// Tell sends a notice to a naming engine.
-	Tell struct{ Word Word }
+	Tell struct{ Notice Notice }
 	// Drop is an event for the node's Drops: decode has given up a request.
 	Drop struct {
 		Room    messages.RoomID

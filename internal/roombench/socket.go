@@ -69,7 +69,7 @@ func (b *Bench) dial(ctx context.Context, sockets, role string) (*socketEngine, 
 	return e, err
 }
 
-func (e *socketEngine) onMessage(m engine.Word) {
+func (e *socketEngine) onMessage(m engine.Notice) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	end := func(h engine.Handle, complete bool) {
@@ -111,9 +111,9 @@ func (e *socketEngine) open(_ context.Context, q node.ReceiveRequest) (agent.Roo
 	r.handle, e.rooms[e.handle] = e.handle, r
 	e.mu.Unlock()
 	if e.role == agent.Prefill {
-		return r, e.Say(engine.Open{Handle: r.handle, Room: q.Room, Length: q.Length, Limit: roundWait})
+		return r, e.Send(engine.Open{Handle: r.handle, Room: q.Room, Length: q.Length, Limit: roundWait})
 	}
-	return r, e.Say(engine.Receive{
+	return r, e.Send(engine.Receive{
 		Handle: r.handle, Room: q.Room, Prefill: engine.Prefill{Instance: q.Prefill, DP: -1}, Length: q.Length, Pages: r.at.Tables, Limit: roundWait,
 	})
 }
@@ -132,11 +132,11 @@ func (r *socketRoom) Place() kv.Placement { return r.at }
 func (r *socketRoom) Free()               { r.engine.free <- r.at }
 
 func (r *socketRoom) Abort(reason string) {
-	_ = r.engine.Say(engine.Abort{Handle: r.handle, Reason: reason})
+	_ = r.engine.Send(engine.Abort{Handle: r.handle, Reason: reason})
 }
 
 func (r *socketRoom) Chunk(to uint64) {
-	_ = r.engine.Say(engine.Chunk{Handle: r.handle, Tokens: to, Pages: r.at.Tables, Last: true})
+	_ = r.engine.Send(engine.Chunk{Handle: r.handle, Tokens: to, Pages: r.at.Tables, Last: true})
 }
 
 func (r *socketRoom) Wait(ctx context.Context) (node.Result, error) {

@@ -59,7 +59,7 @@ func TestTheSocketIsOpenToItsUserAndItsGroup(t *testing.T) {
 			defer closeServer(t, s)
 			attach := func() (err error) {
 				a := prefillEngine(t)
-				a.Tell = func(engine.Word) {}
+				a.Tell = func(engine.Notice) {}
 				asOtherUser(t, tc.primary, tc.supplementary, func() {
 					c, failed := dialWithHandler(t, path, a)
 					if err = failed; err == nil {

@@ -22,8 +22,8 @@ func BenchmarkCallAndNotification(b *testing.B) {
 		b.Fatal(err)
 	}
 	a := decodeEngine(b)
-	notifications := make(chan engine.Word, 1)
-	a.Tell = func(w engine.Word) { notifications <- w }
+	notifications := make(chan engine.Notice, 1)
+	a.Tell = func(w engine.Notice) { notifications <- w }
 	c, err := client.Dial(b.Context(), path, a)
 	if err != nil {
 		b.Fatal(err)
@@ -40,7 +40,7 @@ func BenchmarkCallAndNotification(b *testing.B) {
 	}
 	for b.Loop() {
 		r.Handle++
-		if err := c.Say(r); err != nil {
+		if err := c.Send(r); err != nil {
 			b.Fatal(err)
 		}
 		<-notifications

@@ -32,11 +32,11 @@ func (c *connection) take(m *api.ToNode) error {
 			return nil // decode has no chunks, or the room has already ended
 		}
 		if err != nil {
-			c.engine.Say(engine.Abort{Handle: h, Reason: malformed(err)})
+			c.engine.Send(engine.Abort{Handle: h, Reason: malformed(err)})
 			return nil
 		}
 	}
-	c.engine.Say(call)
+	c.engine.Send(call)
 	return nil
 }
 
@@ -57,13 +57,13 @@ func (c *connection) begin(call engine.Call, h engine.Handle, pages []kv.PoolTab
 	case twice:
 		return fmt.Errorf("malformed call: handle %d names an open room already: handles must not be reused", h)
 	case err == nil:
-		c.engine.Say(call)
+		c.engine.Send(call)
 		return nil
 	}
 	why := malformed(err)
 	c.server.log.Warn("room refused", zap.Stringer("engine", c.engine.ID()), zap.Uint64("handle", uint64(h)), zap.Error(err))
 	if room != 0 {
-		c.engine.Say(engine.Abort{Handle: h, Reason: why, Room: room, Prefill: from})
+		c.engine.Send(engine.Abort{Handle: h, Reason: why, Room: room, Prefill: from})
 	}
 	c.notify(engine.Failed{Handle: h, Cause: messages.NewCause(messages.CauseKind_CAUSE_PROTOCOL, why, c.engine.ID().String())})
 	c.notify(engine.Quiet{Handle: h})
@@ -82,7 +82,7 @@ func (c *connection) extend(h engine.Handle, pages []kv.PoolTable) bool {
 }
 
 // notify queues a notification for the engine. It does not block.
-func (c *connection) notify(w engine.Word) {
+func (c *connection) notify(w engine.Notice) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch w := w.(type) {

@@ -43,7 +43,7 @@ func TestAMalformedCallFailsItsRoomAlone(t *testing.T) {
 		bad := good
 		x.change(&bad)
 		bad.Handle = 2
-		if err := c.Say(bad); err != nil {
+		if err := c.Send(bad); err != nil {
 			t.Fatal(err)
 		}
 		f, ok := take(t, notifications, "failure").(engine.Failed)
@@ -60,7 +60,7 @@ func TestAMalformedCallFailsItsRoomAlone(t *testing.T) {
 			t.Errorf("the node got %+v, want an abort that notifies prefill", a)
 		}
 	}
-	if err := c.Say(good); err != nil {
+	if err := c.Send(good); err != nil {
 		t.Fatal(err)
 	}
 	take(t, e.calls, "call")
@@ -84,7 +84,7 @@ func TestAMalformedChunkAbortsItsRoom(t *testing.T) {
 		engine.Open{Handle: 1, Room: 5, Length: 40, Hash: "h", Limit: time.Minute},
 		engine.Chunk{Handle: 1, Tokens: 40, Pages: []kv.PoolTable{pages(0, 0, 99)}},
 	} {
-		if err := c.Say(call); err != nil {
+		if err := c.Send(call); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -112,7 +112,7 @@ func TestACallWithoutARoomEndsTheConnection(t *testing.T) {
 		c, _ := dial(t, path, prefillEngine(t))
 		e := take(t, h.engines, "engine")
 		for _, call := range x.calls {
-			if err := c.Say(call); err != nil {
+			if err := c.Send(call); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -135,7 +135,7 @@ func TestAnEngineThatDoesNotReadLosesItsConnection(t *testing.T) {
 	a := prefillEngine(t)
 	block := make(chan struct{})
 	blocked := make(chan struct{}, 1)
-	a.Tell = func(engine.Word) { blocked <- struct{}{}; <-block }
+	a.Tell = func(engine.Notice) { blocked <- struct{}{}; <-block }
 	c, err := dialWithHandler(t, path, a)
 	if err != nil {
 		t.Fatal(err)

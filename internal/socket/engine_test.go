@@ -77,7 +77,7 @@ func TestCallsAndNotificationsArriveUnchanged(t *testing.T) {
 		engine.Chunk{Handle: 1, Tokens: 40, Pages: []kv.PoolTable{pages(0, 16, 3, 2), pages(128, 0, 5, 6, 7)}, Slot: 3, Last: true, Value: "12345"},
 		engine.Abort{Handle: 1, Reason: "the client left", Prefill: engine.Prefill{DP: -1}},
 	} {
-		if err := p.Say(c); err != nil {
+		if err := p.Send(c); err != nil {
 			t.Fatal(err)
 		}
 		if got := take(t, prefill.calls, "call"); !reflect.DeepEqual(got, c) {
@@ -91,14 +91,14 @@ func TestCallsAndNotificationsArriveUnchanged(t *testing.T) {
 		},
 		engine.Abort{Handle: 3, Room: 79, Reason: "no room", Prefill: engine.Prefill{Address: "host:1", DP: 0}},
 	} {
-		if err := d.Say(c); err != nil {
+		if err := d.Send(c); err != nil {
 			t.Fatal(err)
 		}
 		if got := take(t, decode.calls, "call"); !reflect.DeepEqual(got, c) {
 			t.Errorf("got  %+v\nwant %+v", got, c)
 		}
 	}
-	for _, w := range []engine.Word{
+	for _, w := range []engine.Notice{
 		engine.Pair{Prefill: "p0", Decode: "d0", Reasons: []*messages.Reason{{Field: "layers", Component: "k", Prefill: "15", Decode: "16", Text: "15 and 16"}}},
 		engine.Granted{Handle: 1},
 		engine.Failed{Handle: 1, Cause: messages.NewCause(messages.CauseKind_CAUSE_PEER_LOST, "it died", "n2")},

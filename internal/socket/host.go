@@ -16,7 +16,7 @@ type Host interface {
 	// Attach returns once the engine's memory is registered and the engine is announced to the cluster. An
 	// actor calls notify with each notification, in order; notify must not block. An error may be a *RefusedError.
 	// After an error, nothing accesses the memory.
-	Attach(ctx context.Context, a *Attachment, notify func(engine.Word)) (Engine, error)
+	Attach(ctx context.Context, a *Attachment, notify func(engine.Notice)) (Engine, error)
 
 	// Node returns the node's name and incarnation.
 	Node() messages.Node
@@ -27,8 +27,8 @@ type Engine interface {
 	// ID returns the engine's identity in the cluster.
 	ID() messages.Engine
 
-	// Say forwards a call whose page numbers are in range. It does not block.
-	Say(engine.Call)
+	// Send forwards a call whose page numbers are in range. It does not block.
+	Send(engine.Call)
 
 	// Detach ends the engine's rooms, and calls quiet once when no transfer can access its memory. That takes
 	// milliseconds, unless a process that may write to it is stopped. The memory must stay mapped until then.
@@ -55,7 +55,7 @@ type Attachment struct {
 	Awaited []string
 
 	// Held lists the rooms of earlier attachments of this memory that may still access pages. The server calls
-	// Say with engine.Freed when one no longer can.
+	// Send with engine.Freed when one no longer can.
 	Held []engine.Held
 }
 

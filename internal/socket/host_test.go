@@ -32,7 +32,7 @@ type host struct {
 // attached is an engine of host.
 type attached struct {
 	*socket.Attachment
-	notify   func(engine.Word)
+	notify   func(engine.Notice)
 	calls    chan engine.Call
 	detached chan string // the reason
 	quiet    func()      // set before the send on detached
@@ -42,7 +42,7 @@ func newHost() *host { return &host{engines: make(chan *attached, 64)} }
 
 func (h *host) Node() messages.Node { return messages.Node{Name: "n1", Incarnation: 7} }
 
-func (h *host) Attach(_ context.Context, a *socket.Attachment, notify func(engine.Word)) (socket.Engine, error) {
+func (h *host) Attach(_ context.Context, a *socket.Attachment, notify func(engine.Notice)) (socket.Engine, error) {
 	if h.fail != nil {
 		return nil, h.fail
 	}
@@ -54,7 +54,7 @@ func (h *host) Attach(_ context.Context, a *socket.Attachment, notify func(engin
 func (e *attached) ID() messages.Engine {
 	return messages.Engine{Instance: e.Instance, Rank: e.Rank, Incarnation: 9}
 }
-func (e *attached) Say(c engine.Call) { e.calls <- c }
+func (e *attached) Send(c engine.Call) { e.calls <- c }
 func (e *attached) Detach(reason string, quiet func()) {
 	e.quiet = quiet
 	e.detached <- reason
@@ -115,7 +115,7 @@ func prefillEngine(t testing.TB) client.Attach {
 			Facts:     []socket.Fact{{Name: "adapter", Value: "none"}, {Name: "rope", Value: "theta 10000"}},
 			Addresses: []string{"10.0.0.1:30000", "[::1]:30000"}, ValueBytes: 5, Hashes: true,
 		},
-		Tell: func(engine.Word) {},
+		Tell: func(engine.Notice) {},
 	}
 }
 
@@ -136,10 +136,10 @@ func newMemory(t testing.TB, n uint64) *rdma.Memory {
 }
 
 // dial attaches an engine and returns its notifications.
-func dial(t *testing.T, path string, a client.Attach) (*client.Client, <-chan engine.Word) {
+func dial(t *testing.T, path string, a client.Attach) (*client.Client, <-chan engine.Notice) {
 	t.Helper()
-	notifications := make(chan engine.Word, 1024)
-	a.Tell = func(w engine.Word) { notifications <- w }
+	notifications := make(chan engine.Notice, 1024)
+	a.Tell = func(w engine.Notice) { notifications <- w }
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
 	c, err := client.Dial(ctx, path, a)

@@ -8,7 +8,7 @@ import (
 )
 
 // write converts a notification to its protobuf form.
-func write(w engine.Word) *api.ToEngine {
+func write(w engine.Notice) *api.ToEngine {
 	switch w := w.(type) {
 	case engine.Granted:
 		return &api.ToEngine{Body: &api.ToEngine_Granted{Granted: &api.Granted{Handle: uint64(w.Handle)}}}

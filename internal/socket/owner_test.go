@@ -98,7 +98,7 @@ func TestPagesOfEarlierRoomsAreHeldUntilTheyAreQuiet(t *testing.T) {
 	first, _ := dial(t, path, a)
 	before := take(t, h.engines, "engine")
 	for i := range uint32(4) {
-		if err := first.Say(engine.Receive{
+		if err := first.Send(engine.Receive{
 			Handle: engine.Handle(10 - i), Room: 100 + uint64(i), Prefill: engine.Prefill{DP: -1}, Length: 40, Prefix: 16, Slot: i,
 			Pages: []kv.PoolTable{pages(0, 0, 31, 2*i, 2*i+1), pages(128, 16, 2*i, 2*i+1)}, Hash: "h", Limit: time.Minute,
 		}); err != nil {
@@ -107,7 +107,7 @@ func TestPagesOfEarlierRoomsAreHeldUntilTheyAreQuiet(t *testing.T) {
 		take(t, before.calls, "call")
 	}
 	// A chunk from a decode engine adds no pages to a room.
-	if err := first.Say(engine.Chunk{Handle: 9, Tokens: 40, Pages: []kv.PoolTable{pages(0, 32, 9, 3)}}); err != nil {
+	if err := first.Send(engine.Chunk{Handle: 9, Tokens: 40, Pages: []kv.PoolTable{pages(0, 32, 9, 3)}}); err != nil {
 		t.Fatal(err)
 	}
 	before.notify(engine.Complete{Handle: 10})

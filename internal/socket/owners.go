@@ -133,7 +133,7 @@ func (c *connection) freeLocked() {
 			return false
 		}
 		for _, r := range b.rooms {
-			c.engine.Say(engine.Freed{Handle: r.Handle})
+			c.engine.Send(engine.Freed{Handle: r.Handle})
 		}
 		return true
 	})

@@ -126,7 +126,7 @@ func TestShareDisconnectsAnEngineThatDoesNotRead(t *testing.T) {
 	path, s := listen(t, h)
 	a := decodeEngine(t)
 	block := make(chan struct{})
-	a.Tell = func(engine.Word) { <-block }
+	a.Tell = func(engine.Notice) { <-block }
 	c, err := dialWithHandler(t, path, a)
 	if err != nil {
 		t.Fatal(err)
@@ -156,7 +156,7 @@ func TestShareReportsOnlyTheEnginesThatDoNotRead(t *testing.T) {
 	defer closeServer(t, s)
 	for i, reads := range []bool{false, true, false, true, true, false} {
 		a, block := decodeEngine(t), make(chan struct{})
-		a.Instance, a.Tell = fmt.Sprint("reads-", reads, "-", i), func(engine.Word) { <-block }
+		a.Instance, a.Tell = fmt.Sprint("reads-", reads, "-", i), func(engine.Notice) { <-block }
 		a.Shared = func(_ string, process *os.File) { process.Close() }
 		c, err := dialWithHandler(t, path, a)
 		if err != nil {

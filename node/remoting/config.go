@@ -68,9 +68,9 @@ const (
 	// handshakeTimeout is how long a connection may take to open, TLS included.
 	handshakeTimeout = 10 * time.Second
 
-	// silentMost is how long a connection may be open without a stream. Peers open one at
+	// unansweredMost is how long a connection may be open without a stream. Peers open one at
 	// once.
-	silentMost = 10 * time.Second
+	unansweredMost = 10 * time.Second
 
 	// pingsLeast is the shortest interval allowed between a peer's pings: half of the interval that peers use.
 	pingsLeast = 5 * time.Second

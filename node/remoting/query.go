@@ -19,7 +19,7 @@ const queryMethod = "/kvferry.v1.Query/Ask"
 
 const (
 	// queryIdle is how long an unused connection for queries stays open. It spans the refreshes of a
-	// viewer, and is below silentMost, after which the server would close it.
+	// viewer, and is below unansweredMost, after which the server would close it.
 	queryIdle = 3 * time.Second
 
 	queryBytesMost  = 128 << 10

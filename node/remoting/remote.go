@@ -90,7 +90,7 @@ func (r *Remote) options(c Config) ([]grpc.ServerOption, error) {
 		// Peers ping every KeepaliveTime, even on idle connections. gRPC's default policy would disconnect them for
 		// that.
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: pingsLeast, PermitWithoutStream: true}),
-		grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionIdle: silentMost}),
+		grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionIdle: unansweredMost}),
 		grpc.ForceServerCodecV2(counting{encoding.GetCodecV2("proto")}),
 		grpc.ChainStreamInterceptor(r.firewall.stream),
 		grpc.UnknownServiceHandler(r.serveOwn),

@@ -40,7 +40,7 @@ type event struct {
 	Err    string
 	Held   []client.Held
 	Node   string
-	Notice engine.Word
+	Notice engine.Notice
 	Shared string // the name of a node whose process may copy into the engine's memory
 	Ended  bool   // that node's process has exited
 	Exited bool   // the engine's process has exited
@@ -85,7 +85,7 @@ func runEngine(in io.Reader, out io.Writer) error {
 		case o.Close:
 			emit(event{Done: true, Err: text(c.Close())})
 		default:
-			_ = c.Say(o.Call) // a test notices a closed connection by the missing notifications
+			_ = c.Send(o.Call) // a test notices a closed connection by the missing notifications
 			emit(event{Called: true})
 		}
 	}
@@ -100,7 +100,7 @@ func attach(d *description, memory *rdma.Memory, emit func(event)) (*client.Clie
 				Software: "test", Role: d.Role, Instance: d.Instance, Layout: d.Layout, Memory: []*rdma.Memory{memory},
 				Addresses: []string{d.Instance + ":8000"}, ValueBytes: 8, Hashes: true, Awaited: d.Awaited,
 			},
-			Tell: func(w engine.Word) { emit(event{Notice: w}) },
+			Tell: func(w engine.Notice) { emit(event{Notice: w}) },
 			Shared: func(node string, process *os.File) {
 				emit(event{Shared: node})
 				go func() {

@@ -20,7 +20,7 @@ type Attach struct {
 	socket.Attachment
 
 	// Tell receives the node's notifications in order, on one goroutine. Reading pauses while it runs.
-	Tell func(engine.Word)
+	Tell func(engine.Notice)
 
 	// Shared, if set, is called like Tell with the pidfd of another node that may start copying into the
 	// memory. It must close the file.
@@ -113,8 +113,8 @@ func (c *Client) read(r *socket.FrameReader, a *Attach) error {
 	}
 }
 
-// Say queues a call. It does not block.
-func (c *Client) Say(call engine.Call) error { return c.outbox.Put(message(call)) }
+// Send queues a call. It does not block.
+func (c *Client) Send(call engine.Call) error { return c.outbox.Put(message(call)) }
 
 // Done returns a channel that is closed when the connection has ended.
 func (c *Client) Done() <-chan struct{} { return c.done }

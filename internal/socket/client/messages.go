@@ -65,7 +65,7 @@ func pages(tables []kv.PoolTable) []*api.Pages {
 }
 
 // notification decodes a message from the node. It returns nil for an unknown kind.
-func notification(m *api.ToEngine) engine.Word {
+func notification(m *api.ToEngine) engine.Notice {
 	switch b := m.GetBody().(type) {
 	case *api.ToEngine_Pair:
 		w := engine.Pair{Prefill: b.Pair.GetPrefill(), Decode: b.Pair.GetDecode(), Ready: b.Pair.GetReady()}

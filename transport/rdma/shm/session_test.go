@@ -72,8 +72,8 @@ func TestNothingLandsAfterRevokedAtAnyMoment(t *testing.T) {
 	if refused == 0 || refused == rounds {
 		t.Logf("%d of %d writes were refused", refused, rounds)
 	}
-	l.a.mu.Lock()
-	defer l.a.mu.Unlock()
+	l.b.mu.Lock()
+	defer l.b.mu.Unlock()
 	if n := len(l.b.grants); n != 1 {
 		t.Errorf("%d grants are left, want 1", n)
 	}

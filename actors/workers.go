@@ -13,9 +13,9 @@ import (
 // of a small room.
 //
 // A scheduled mailbox normally waits for a running worker. Schedule starts another worker, up to one per
-// processor, if the oldest mailbox has waited for lanesBehind. If the queue stands still for lanesGuard,
+// processor, if the oldest mailbox has waited for workerDelay. If the queue stands still for workerGuard,
 // the running workers count as stuck and another one starts regardless of that limit. So an actor or
-// callback that blocks delays the others once, for at most twice lanesGuard.
+// callback that blocks delays the others once, for at most twice workerGuard.
 //
 // Lanes is safe for concurrent use.
 type Lanes struct {
@@ -51,7 +51,7 @@ func NewLanes(clock Clock) *Lanes {
 }
 
 // Throughput implements actor.Dispatcher.
-func (*Lanes) Throughput() int { return lanesThroughput }
+func (*Lanes) Throughput() int { return workerThroughput }
 
 // Schedule implements actor.Dispatcher. It runs in the goroutine of the sender.
 func (l *Lanes) Schedule(run func()) {
@@ -66,7 +66,7 @@ func (l *Lanes) Schedule(run func()) {
 	switch moving := l.active - l.stuck; {
 	case moving == 0:
 		l.begin()
-	case moving < l.most && now.Sub(l.queue[l.head].queued) >= lanesBehind:
+	case moving < l.most && now.Sub(l.queue[l.head].queued) >= workerDelay:
 		l.begin()
 	}
 	l.guard()
@@ -100,7 +100,7 @@ func (l *Lanes) guard() {
 	}
 	l.guarded = true
 	taken := l.taken
-	l.clock.AfterFunc(lanesGuard, func() {
+	l.clock.AfterFunc(workerGuard, func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		l.guarded = false

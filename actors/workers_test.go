@@ -325,7 +325,7 @@ func BenchmarkDispatch(b *testing.B) {
 	defer lanes.Close()
 	for _, by := range []struct {
 		name string
-		with *actors.Lanes
+		with actor.Dispatcher
 	}{{"goroutines", nil}, {"lanes", lanes}} {
 		b.Run(by.name, func(b *testing.B) {
 			env, _ := newEnv()
