@@ -28,11 +28,15 @@ func (m *meter) take(per float64) Traffic {
 // meteredTransport counts gossip. A stream counts as one message, with the bytes of both directions.
 type meteredTransport struct {
 	memberlist.Transport
-	meter *meter
+	meter   *meter
+	repeats map[string]*repeats // by gossip address
 }
 
 func (t meteredTransport) WriteTo(b []byte, to string) (time.Time, error) {
 	t.meter.add(1, len(b))
+	if b = t.repeats[to].remove(b); b == nil {
+		return time.Now(), nil
+	}
 	return t.Transport.WriteTo(b, to)
 }
 

@@ -16,6 +16,7 @@ var peerLost = messages.NewCause(messages.CauseKind_CAUSE_PEER_LOST, "the node i
 
 // host runs the processes of one node name, one after another.
 type host struct {
+	repeats           repeats
 	name, ip, address string
 	endpoints         []*messages.Endpoint
 	instance          string
@@ -56,9 +57,10 @@ func (s *simulation) start(h *host) {
 	}
 	p.directoryAlarm.tick = func() { p.toDirectory(pairing.Tick{}) }
 	var err error
+	h.repeats.forget()
 	p.gossip, err = cluster.Start(context.Background(), cluster.Config{
 		Name: id.Name, Incarnation: id.Incarnation, Address: h.address, Seeds: s.seeds(),
-		Transport: meteredTransport{s.net.Transport(h.ip, cluster.DefaultPort), &s.gossip},
+		Transport: meteredTransport{s.net.Transport(h.ip, cluster.DefaultPort), &s.gossip, s.repeats},
 	}, func(e cluster.Event) { s.post(func() { p.onGossip(e) }) })
 	if err != nil {
 		s.fail(err)

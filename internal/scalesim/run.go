@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"kvferry/cluster"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/tests/fabric"
@@ -23,7 +24,8 @@ type simulation struct {
 	layout   *kv.Instance
 	hosts    []*host // by instance and rank
 	byName   map[string]*host
-	net      *fabric.Net // carries gossip
+	net      *fabric.Net         // carries gossip
+	repeats  map[string]*repeats // by gossip address
 	closing  sync.WaitGroup
 	progress func(format string, args ...any)
 	err      error // the first failure
@@ -62,9 +64,9 @@ func Run(shape Shape, roomRates []int, progress func(format string, args ...any)
 		}
 	}
 	s.awaitQuiet()
-	wave("restart of half", s.restartHalf)
 	wave("partition", s.partition)
 	wave("rolling restart", s.rollingRestart)
+	wave("restart of half", s.restartHalf)
 	r.Unrelated = s.unrelated
 	return r, s.err
 }
@@ -76,7 +78,7 @@ func newSimulation(shape Shape, progress func(string, ...any)) (*simulation, err
 	}
 	s := &simulation{
 		loop: loop{now: time.Now(), timers: map[int64][]func(){}}, shape: shape, layout: layout, byName: map[string]*host{},
-		net: fabric.New(1), progress: progress,
+		net: fabric.New(1), progress: progress, repeats: map[string]*repeats{},
 	}
 	s.net.SetFaults(fabric.Faults{Latency: latency})
 	for i := range shape.nodes() {
@@ -89,6 +91,8 @@ func newSimulation(shape Shape, progress func(string, ...any)) (*simulation, err
 		if instance%2 == 1 {
 			h.instance, h.role = fmt.Sprintf("decode-%02d", instance/2), messages.Role_ROLE_DECODE
 		}
+		h.repeats.forget()
+		s.repeats[fmt.Sprint(ip, ":", cluster.DefaultPort)] = &h.repeats
 		s.hosts, s.byName[h.name] = append(s.hosts, h), h
 	}
 	return s, nil

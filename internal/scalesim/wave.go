@@ -61,6 +61,7 @@ func (s *simulation) partition() time.Time {
 	s.net.HealAll()
 	for _, h := range s.hosts {
 		h.cutOff = false
+		h.repeats.forget()
 	}
 	return s.now
 }
