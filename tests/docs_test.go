@@ -30,7 +30,7 @@ func TestReadmeNamesTheTestCommand(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	named := regexp.MustCompile(`(?m)^    (go test .*?) +# test it`).FindSubmatch(readme)
+	named := regexp.MustCompile(`(?m)^(go test .*?) +# test it`).FindSubmatch(readme)
 	if named == nil || !strings.Contains(string(run), string(named[1])) {
 		t.Errorf("the README names %q, which .ci/run does not call", named)
 	}

@@ -74,7 +74,7 @@ func (Abort) call()   {}
 func (Freed) call()   {}
 
 // Notice is a notice to a naming engine.
-type Notice interface{ word() }
+type Notice interface{ notice() }
 
 type (
 	// Granted reports to prefill that decode has pages for the room, or that decode needs nothing from this
@@ -118,10 +118,10 @@ type (
 	}
 )
 
-func (Broken) word()   {}
-func (Granted) word()  {}
-func (Complete) word() {}
-func (Failed) word()   {}
-func (Quiet) word()    {}
-func (Pair) word()     {}
-func (Offered) word()  {}
+func (Broken) notice()   {}
+func (Granted) notice()  {}
+func (Complete) notice() {}
+func (Failed) notice()   {}
+func (Quiet) notice()    {}
+func (Pair) notice()     {}
+func (Offered) notice()  {}

@@ -213,7 +213,7 @@ func TestTheDocsListEveryKey(t *testing.T) {
 	}
 	page, err := os.ReadFile(path)
 	if err == nil && *update {
-		page = regexp.MustCompile(`\| key \|.*\n(\|.*\n)*`).ReplaceAllLiteral(page, []byte(table))
+		page = regexp.MustCompile(`\| key \| unit \|.*\n(\|.*\n)*`).ReplaceAllLiteral(page, []byte(table))
 		err = os.WriteFile(path, page, 0o644)
 	}
 	if err != nil || !strings.Contains(string(page), table+"\n") {

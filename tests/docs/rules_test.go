@@ -8,8 +8,9 @@ type rule struct {
 	page  string // path from the repository's root; empty matches every page
 	match string // regular expression for the start of the command; empty matches every command
 
-	run  bool   // TestCommandsSucceed runs the command
-	with string // arguments that shorten the run; they replace flags of the same name
+	run    bool   // TestCommandsSucceed runs the command
+	with   string // arguments that shorten the run; they replace flags of the same name
+	serves bool   // the command runs until it gets a signal
 
 	test   string // the Go test that runs the command
 	ci     string // the command in .ci/run that runs it, or itself
@@ -25,7 +26,13 @@ const oneRound = "--seconds 0.02 --rounds 1"
 var commandRules = []rule{
 	{page: "docs/getting-started.md", ci: "scripts/engines vllm getting-started"},
 	{page: "docs/kv.md", test: "TestTheCommandsOfTheCacheLayoutPageSucceed"},
+	{page: "docs/security.md", test: "TestTheCommandsOfThePageMakeASecuredCluster"},
+	{page: "docs/engines.md", match: `go (mod|work)`, test: "TestAnotherModuleCanImportThisOneAsDocumented"},
+	{match: `go test ./tests -run TestEveryTimeout`, test: "TestEveryTimeoutIsFiniteAndOnThePage"},
+	{match: `useradd|install |systemctl`, cannot: "installs a service on a host with systemd"},
 
+	{match: `kvferry run`, run: true, serves: true},
+	{match: `kvferry (config|doctor)`, run: true},
 	{match: `(kvferry|go run ./cmd/kvferry) demo`, run: true, with: "--rooms 2 --layers 2"},
 	{match: `kvferry sim --seeds`, run: true, with: "--seeds 20"},
 	{match: `kvferry (sim|check|plan|models|bench plan)`, run: true},

@@ -31,9 +31,24 @@ func TestCommandsSucceed(t *testing.T) {
 			if strings.HasPrefix(command, "kvferry ") {
 				dir = scratch
 			}
-			t.Run(filepath.Base(p.path)+" "+command, func(t *testing.T) { shell(t, dir, program, withArguments(command, r.with)) })
+			t.Run(filepath.Base(p.path)+" "+command, func(t *testing.T) {
+				if r.serves {
+					command = isolated(t, command)
+				}
+				shell(t, dir, program, withArguments(command, r.with))
+			})
 		}
 	}
+}
+
+// isolated wraps a command so that it runs for five seconds in a network of its own, which has the
+// addresses of the examples.
+func isolated(t *testing.T, command string) string {
+	const network = "ip link set lo up; ip address add 10.0.0.1 dev lo; ip address add 10.0.0.2 dev lo"
+	if out, err := exec.Command("unshare", "-n", "sh", "-ec", network).CombinedOutput(); err != nil {
+		t.Skipf("needs a network namespace: %v: %s", err, out)
+	}
+	return "unshare -n sh -ec '" + network + "; timeout --foreground --preserve-status 5 " + command + "'"
 }
 
 // withArguments adds arguments to a command, before any "--". It first removes the flags that they

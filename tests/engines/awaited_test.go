@@ -8,19 +8,19 @@ func TestAnAwaitedNodeWithoutEnginesIsNamedAgain(t *testing.T) {
 	d := startNode(t, "d", p)
 	a, b := startEngine(t, p, prefill, "p0"), startEngine(t, d, decode, "d0")
 	b.paired(a.Instance)
-	b.await("process that may copy", func(k *known) bool {
+	b.await("process that may copy", func(k *observed) bool {
 		for node := range k.shared {
 			b.Awaited = []string{node}
 		}
 		return len(k.shared) == 1
 	})
 	a.cut()
-	b.await("end of the pair", func(k *known) bool { return !k.pairs[a.Instance] })
+	b.await("end of the pair", func(k *observed) bool { return !k.pairs[a.Instance] })
 	d.kill()
-	d = d.again(p)
+	d = d.restart(p)
 	b.forget()
 	b.attach()
-	b.await("process that copied", func(k *known) bool { return len(k.shared) == 1 })
+	b.await("process that copied", func(k *observed) bool { return len(k.shared) == 1 })
 	p.close()
 	d.close()
 }
