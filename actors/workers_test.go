@@ -207,8 +207,8 @@ func goroutine() string {
 	return strings.Fields(string(stack[:runtime.Stack(stack, false)]))[1]
 }
 
-// A room's actor runs in its engine's goroutine. A panic stops only the room's actor, and the engine
-// continues with its current message.
+// A room's actor made with RoomProps runs in its engine's goroutine. A panic stops only the room's actor,
+// and the engine continues with its current message.
 func TestRoomActorsRunInline(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		env, logs := newEnv()

@@ -64,7 +64,7 @@ func (g *Gossip) contest(m Member, c *claimant) {
 		if slices.Contains(rivals, g.self) {
 			g.contestOwn(m, c)
 		} else if g.contestOthers(m, c, rivals) {
-			wait = formerLife // after a mass restart, every node has hundreds of these
+			wait = formerLife // probe rarely: after a mass restart, hundreds of old incarnations are claimants
 		}
 		select {
 		case <-time.After(wait):

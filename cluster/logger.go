@@ -98,7 +98,7 @@ func (w *bridgeWriter) Write(line []byte) (int, error) {
 	default:
 	}
 	if bytes.HasPrefix(text, []byte("Failed fallback TCP ping")) {
-		level = zapcore.InfoLevel // repeats for an unresponsive node, whose link has already warned
+		level = zapcore.InfoLevel // this line repeats while a node is unresponsive; the link to that node has already logged a warning
 	}
 	if bytes.HasPrefix(text, []byte("Was able to connect to")) && w.load.patience(time.Now()) > 0 {
 		level = zapcore.DebugLevel // the answer by UDP is only late

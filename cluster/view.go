@@ -11,7 +11,8 @@ import (
 // Gossip tracks each incarnation under a separate name, so for a while it may
 // report clashing incarnations as alive. Two incarnations clash when they
 // have the same node name, the same actor address or the same gossip address.
-// Members that are Up never clash:
+// A contender is a live incarnation that is not Up. It is "held" while it must wait.
+// These rules ensure that members that are Up never clash:
 //
 //  1. A contender that clashes with no member is Up.
 //  2. A contender that claims the address of a member (of actors or of gossip) is

@@ -71,7 +71,7 @@ type exampleSide struct {
 	tp, pp, dp int  // 0 means 1
 	attention  bool // the DP ranks share the TP ranks
 	page       uint32
-	noDraft    bool // runs without the draft model that the other side has
+	noDraft    bool // this side runs without the draft model
 }
 
 func (p *exampleRow) example() Example {

@@ -347,7 +347,7 @@ func geometries() []geometry {
 			bytes: 94720,
 		},
 		{
-			name:    "gpt-oss windows of 128 in pages of 64 to pages of 16: from the later page",
+			name:    "gpt-oss windows of 128 in pages of 64 to pages of 16: sent from the first row that both sides keep",
 			prefill: served(Deployment{PageTokens: 64}, gptOss()...),
 			decode:  served(Deployment{}, gptOss()...),
 			length:  300,
@@ -358,7 +358,7 @@ func geometries() []geometry {
 			bytes: 94720,
 		},
 		{
-			name:    "gpt-oss windows of 128 in pages of 16 to pages of 64: from the later page",
+			name:    "gpt-oss windows of 128 in pages of 16 to pages of 64: sent from the first row that both sides keep",
 			prefill: served(Deployment{}, gptOss()...),
 			decode:  served(Deployment{PageTokens: 64}, gptOss()...),
 			length:  300,

@@ -103,7 +103,7 @@ func (s *fixture) wanted(e *Engine) (mem, needed memory) {
 		if o == nil { // a draft component that prefill lacks
 			return
 		}
-		// Prefill keeps a window only from one of its own page boundaries.
+		// Prefill lacks the rows before the prefill page in which the window starts.
 		if c.Window > 0 && s.length > c.Window {
 			page := uint32(0)
 			for n := range s.fit.prefill.Engines {

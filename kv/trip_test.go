@@ -193,7 +193,8 @@ func arrivesBetween(t *testing.T, r trip, p, d *Instance) {
 	}
 }
 
-// sent reports whether prefill holds a row. Prefill keeps a window only from one of its own page boundaries.
+// sent reports whether prefill holds a row. In a windowed component, prefill lacks the rows before the
+// prefill page in which the window starts.
 func (s *fixture) sent(c *Component, row uint64) bool {
 	if s.fit.prefill.Model.component(c.Name) == nil {
 		return false

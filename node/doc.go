@@ -58,11 +58,11 @@
 //
 // # Contexts
 //
-// A context limits the call that it is passed to, and never what an earlier call returned. When it ends,
-// the call gives up what it was creating and returns an error that matches [context.Cause]. So Start
-// leaves no node, Attach no engine, and Open, Receive and Transfer no room, while Wait only stops waiting.
-// Drain, Detach and Close are not undone. Calls that hand memory back (Close, and Transfer with OwnPages)
-// first wait until nothing accesses it.
+// A context limits only the call that it is passed to. A node, engine or room that the call has returned
+// outlives the context. If the context ends during the call, the call gives up what it was creating and
+// returns an error that matches [context.Cause]. So Start leaves no node, Attach no engine, and Open,
+// Receive and Transfer no room, while Wait only stops waiting. Drain, Detach and Close are not undone.
+// Calls that hand memory back (Close, and Transfer with OwnPages) first wait until nothing accesses it.
 //
 // # Actor systems and tests
 //

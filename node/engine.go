@@ -141,7 +141,7 @@ type Prefill struct{ engine }
 type Decode struct{ engine }
 
 // AttachPrefill attaches a prefill engine. It returns once the memory is registered, the engine is
-// in its instance's roster, and all reachable nodes know the engine.
+// in its instance's roster, and it is known to all reachable nodes that may pair with it or share its instance.
 //
 // AttachPrefill fails if another engine on this node has the same instance and rank, or owns any of
 // the same bytes (see EngineConfig.Memory). If that engine is being detached, AttachPrefill waits
@@ -300,8 +300,8 @@ func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, role messages
 // same moment. The two nodes may have no link yet. A packet crosses a data center in far less.
 const announceWait = 10 * time.Millisecond
 
-// awaitKnown waits until all reachable nodes know the engine. If another node has attached the same
-// rank first, awaitKnown returns an error that names the conflicting engine.
+// awaitKnown waits until the engine is known to all reachable nodes that work with it. If another node has
+// attached the same rank first, awaitKnown returns an error that names the conflicting engine.
 func (n *Node) awaitKnown(ctx context.Context, id messages.Engine, gone <-chan struct{}) error {
 	lost, err := await(ctx, n, n.registry, gone, func(reply func(error)) any {
 		return &registry.AwaitHeard{Engine: id, Reply: reply, NotBefore: n.env.Clock.Now().Add(announceWait)}

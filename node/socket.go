@@ -71,8 +71,9 @@ func (h host) Attach(ctx context.Context, a *socket.Attachment, notify func(deci
 	return &attached{e}, nil
 }
 
-// contact opens the links to the nodes that an engine awaits, until each has had a shared memory session.
-// Such a node may have no engines left, and then nothing else would open its link.
+// contact helps an engine that has outlived its previous node. awaited lists the peers that may still write
+// the engine's memory. contact keeps opening the link to each, until this node has had a shared memory
+// session with it. Such a peer may have no engines left, and then nothing else would open its link.
 func (h host) contact(e *engine, awaited []string) {
 	n := h.n
 	for pause := n.config.Links.ResendMin; len(awaited) > 0; pause = min(2*pause, n.config.Links.ReprobeEvery) {

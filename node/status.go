@@ -18,8 +18,9 @@ type Status struct {
 	Engines []EngineStatus
 }
 
-// Status returns the node's current view of instance pairs and engines. Of the remote engines, a node is only
-// certain to know those that may pair with a local engine or share its instance, unless Config.Links.AllEngines is set.
+// Status returns the node's current view of instance pairs and engines. It includes the remote engines that
+// may pair with a local engine or share its instance. Other remote engines may be missing, unless
+// Config.Links.AllEngines is set.
 func (n *Node) Status(ctx context.Context) (Status, error) {
 	return ask(ctx, n, n.registry, func(reply func(Status)) any {
 		return &registry.Status{Reply: func(pairs []PairStatus, engines []EngineStatus) {

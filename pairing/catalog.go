@@ -54,8 +54,9 @@ func (d *Directory) changed() {
 }
 
 // sendCatalog sends every part, because a catalog is acknowledged only as a whole.
-// The first copy only names the engines that the node has acknowledged before. A resent copy
-// describes them all, in case the node has lost them.
+// When a version is first sent, engines that the node has acknowledged before are listed without their
+// descriptions (Catalog.kept). A resend describes all engines, in case the node has lost the
+// descriptions.
 func (d *Directory) sendCatalog(n *remoteNode) {
 	brief := n.keeps && n.refusedBy == "" && n.catalog.sent != d.version
 	for i, claims := range d.parts {
@@ -137,9 +138,10 @@ func (d *Directory) onCatalog(from messages.Node, c *messages.Catalog) {
 	}
 }
 
-// repeatReports makes the acknowledged readiness reports due again. A node that has forgotten this one sends
-// a full catalog. That may be the only sign: an idle link reports no LinkDown, and Catalog.have shows no loss
-// if the local catalog is still being delivered.
+// repeatReports makes the acknowledged readiness reports due again. It is called when a peer whose link
+// has been idle sends a catalog without kept engines. Such a catalog may be the only sign that the peer
+// has forgotten this node and its reports. An idle link reports no LinkDown, and Catalog.have shows no
+// loss if the local catalog is still being delivered.
 func (n *remoteNode) repeatReports() {
 	for _, b := range n.deliveries {
 		if b.acked >= b.sent {

@@ -29,8 +29,8 @@ func (b *delivery) at(current uint64) time.Time {
 	return b.again.at
 }
 
-// markSent schedules the resend of a message. Once exchanges are slow, resends wait in proportion and with
-// jitter, so that they do not add to an overload.
+// markSent schedules the resend of a message. If acknowledgements are slow, the resend delay grows in
+// proportion to their delay and gets jitter, so that resends do not add to an overload.
 func (d *Directory) markSent(n *remoteNode, b *delivery, current uint64) {
 	if b.sent != current {
 		b.sent = current
@@ -50,8 +50,8 @@ func (d *Directory) markSent(n *remoteNode, b *delivery, current uint64) {
 	b.again.next(d.now, least, d.c.Limits.ResendMax, jitter)
 }
 
-// noteAck updates the pace. It counts from the last copy of a message, so that a lost copy is not mistaken
-// for a slow node.
+// noteAck updates d.pace, the average time until a message is acknowledged. It measures from when the
+// last copy of the message was sent, so that a lost copy is not mistaken for a slow node.
 func (d *Directory) noteAck(n *remoteNode) {
 	if !n.sentAt.IsZero() {
 		d.pace += (min(d.now.Sub(n.sentAt), d.c.Limits.ResendMax) - d.pace) / paceWeight

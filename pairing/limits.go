@@ -59,8 +59,9 @@ type Limits struct {
 	// Handshakes limits the nodes that this node is contacting at a time. The same limit
 	// applies to the nodes whose first handshake it is answering.
 	Handshakes int
-	// HandshakeSpacing spreads the handshakes with a node that has announced engines: each
-	// other node waits a random time of up to this much per node with engines.
+	// HandshakeSpacing spreads the handshakes with a node that has announced engines: every other node
+	// first waits a random time. The longest wait is about HandshakeSpacing times the number of nodes with
+	// engines.
 	HandshakeSpacing time.Duration
 	// ReportDelay is how long a report about an incomplete roster must stay unchanged before
 	// it is sent over an idle link.
@@ -71,8 +72,9 @@ type Limits struct {
 // message. A larger part could never be sent and would be retried forever.
 const partBytesMost = 252 << 10
 
-// firstResendMost limits how much a slow handshake delays the first resend of a catalog. The handshake
-// may only have waited for gossip or for a permit.
+// firstResendMost limits how much a slow handshake delays the first resend of a catalog. A slow
+// handshake need not mean a slow peer: the time may have been spent waiting for gossip or for a permit
+// (see schedule.go).
 const firstResendMost = time.Second
 
 // A Directory's pace is the moving average of the time until a message is acknowledged.

@@ -208,7 +208,8 @@ func (l *Link) finishHandshake() {
 }
 
 // endpoints returns the local endpoints by preference, with recently failed providers
-// last. A waking Link prefers its last provider, because a room is waiting.
+// last. A Link that wakes from idle puts the provider that it used before first, because a room is
+// waiting.
 func (l *Link) endpoints() []*messages.Endpoint {
 	var good, bad []*messages.Endpoint
 	for _, e := range l.c.Endpoints {

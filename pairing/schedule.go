@@ -52,7 +52,8 @@ func (d *Directory) visitRemotes() {
 	}
 	clear(d.attending)
 	d.attending = d.attending[:0]
-	// In the order of names, all nodes of a cluster would contact the same node first.
+	// Shuffle the newly queued nodes. If they stayed sorted by name, all nodes of a cluster would contact
+	// the same node first.
 	slices.SortStableFunc(d.outbound.queue[queued:], func(a, b *remoteNode) int { return cmp.Compare(a.random, b.random) })
 	d.issue(&d.inbound)
 	d.issue(&d.outbound)

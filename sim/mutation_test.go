@@ -51,7 +51,7 @@ func (m mutation) together() mutation {
 	return m
 }
 
-// variants returns all mutations and all their combinations.
+// variants returns each mutation alone, and also combined with the one that its with field names, if any.
 func variants() []mutation {
 	var all []mutation
 	for _, m := range mutations() {

@@ -54,8 +54,9 @@ func (sim *simulation) latency() time.Duration {
 	return d
 }
 
-// spares reports whether an envelope that would be lost arrives after all. While requests must complete, only
-// handshakeLossMost messages of handshakes are lost: a longer series delays a wake-up beyond a room's limits.
+// spares reports whether to deliver an envelope that was drawn to be lost. While requests must complete, at
+// most handshakeLossMost handshake messages or pings are lost. With more, an idle link could take so long to
+// wake that a room times out.
 func (sim *simulation) spares(e *messages.Envelope) bool {
 	const handshakeLossMost = 1
 	if !sim.healed && !sim.plan.mild() || e.GetHello() == nil && e.GetHelloAck() == nil && e.GetPing() == nil {

@@ -160,7 +160,7 @@ func (c *nic) fence(peer messages.Node, g rdma.Generation) {
 	if !c.sim.healed && c.sim.chance(20) == 0 {
 		c.sim.covered.add(coverSlowFence)
 		d = c.sim.between(100*time.Millisecond, 1500*time.Millisecond)
-		c.sim.later(d, func() {}) // the fault lasts until then, even if the link is idle
+		c.sim.later(d, func() {}) // makes sim.settle wait for this fence, even if the link is idle
 	}
 	c.sim.after(d, func() {
 		if c.p.dead || s.over {

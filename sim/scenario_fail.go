@@ -78,8 +78,8 @@ func lateFenceReport(sim *simulation) {
 	sim.after(1400*time.Millisecond, j.abort)
 }
 
-// stuckWriter fails a room while a copy is stopped. Neither the fence, the next generation nor a late Quiet
-// may free the pages.
+// stuckWriter fails a room while its sender is stopped in the middle of a copy. Neither the fence, the next
+// generation nor a late Quiet may free the pages.
 func stuckWriter(sim *simulation) {
 	r := sim.script(1, false)
 	r.connected, sim.writeDelay, sim.stickGrants = false, 1500*time.Millisecond, true

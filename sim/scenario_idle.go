@@ -78,8 +78,8 @@ func lostIdlePeer(sim *simulation) {
 	sim.script(1, true).callBoth()
 }
 
-// unheardDetach detaches all engines of a node that has just forgotten its idle peers. That node has no
-// reason to contact them, but they must still remove its engines.
+// unheardDetach detaches all engines of a node while its messages are lost. The node then forgets its idle
+// peers. It has no reason to contact them, but they must still remove its engines.
 func unheardDetach(sim *simulation) {
 	sim.loss = 0
 	sim.rest()
@@ -95,8 +95,9 @@ func unheardDetach(sim *simulation) {
 	}
 }
 
-// frozenDecode stops the decider's node during a silent room. The nodes that depend on it must suspect it
-// without help from gossip. They then fail the room, and the node must learn that when it resumes.
+// frozenDecode stops the decider's node while a room is open but sends no messages. The nodes that depend
+// on it must suspect it without help from gossip. They then fail the room, and the stopped node
+// must learn that when it resumes.
 func frozenDecode(sim *simulation) {
 	const suspectMost = 3 * time.Second
 	sim.loss = 0

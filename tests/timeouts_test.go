@@ -238,7 +238,7 @@ func timeouts(t *testing.T) map[string]timeout {
 					t.Errorf("%s has no default: want a constant %s", name, constant)
 				}
 				o.constant = short + "." + constant
-				delete(all, o.constant) // the setting has the row
+				delete(all, o.constant) // the page lists this value under the setting's name, not the constant's
 			}
 			all[name] = o
 		})

@@ -12,7 +12,7 @@ type Progress struct {
 	Met    bool // sender: every receiver has answered; receiver: prefill's caller has opened the room
 	Moving bool // a write has been posted, or has arrived
 	Landed bool // all data of this engine has landed, and the room has not ended yet
-	Main   bool // sender: it writes the decider's metadata, as exactly one sender of a complete room does
+	Main   bool // sender: it writes the decider's metadata; a complete room has exactly one such sender
 }
 
 // Progress returns the sender's progress.

@@ -198,9 +198,10 @@ func (r *Receiver) onGrantInstalled(ev GrantInstalled) {
 	r.sendGrant(w)
 }
 
-// repeatGrants sends the unfinished grants of some writers again, even if they are acknowledged. A writer
-// that has declared this node dead has failed the room without a message, and refuses the grant. A writer
-// that has sent Quiet gets no grant, because it must never write again.
+// repeatGrants sends the unfinished grants of some writers again, even if they are acknowledged. A
+// writer may have declared this node dead and failed the room without telling this receiver. That
+// writer refuses the repeated grant, so the receiver learns of the failure. A writer that has sent
+// Quiet gets no grant, because it must never write again.
 func (r *Receiver) repeatGrants(to []messages.Engine) {
 	for _, w := range r.writers {
 		if r.open() && w.sent && !w.isDone && !w.quiet && slices.Contains(to, w.engine) && !r.box.waits(outKey{w.engine, topicGrant, w.grant}) {

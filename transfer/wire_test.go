@@ -127,8 +127,7 @@ func TestAVoteFromAnotherIncarnationFailsTheRoom(t *testing.T) {
 	t.Fatalf("the room is %s, want failed by roster changed", d.machine.State())
 }
 
-// A sender rejects a grant from a receiver that did not elect it, and a second grant,
-// excuse or decline from the same receiver.
+// A sender rejects an excuse or a decline from a receiver that has already sent a grant.
 func TestOnlyOneAnswerPerReceiver(t *testing.T) {
 	w := newHarness(t, setting{prefillTP: 1, prefillPP: 1, decodeTP: 1, decodePP: 1, length: 8})
 	p, d := w.named("p0"), w.named("d0")

@@ -30,7 +30,7 @@ func (v *view) noteOffer(e *messages.Envelope) {
 // opened reports whether this node has begun a handshake. Until then it has no link to show.
 func (v *view) opened() bool { return v.State != "" }
 
-// note applies an effect, and reports whether it concerns the description.
+// note updates the view for an effect, and reports whether v.Link may have changed.
 func (v *view) note(effect pairing.LinkEffect, own []*messages.Endpoint) bool {
 	switch e := effect.(type) {
 	case pairing.Transmit:

@@ -45,8 +45,8 @@ type AwaitPair struct {
 	Over            func() bool // polled; returning true cancels the wait
 }
 
-// AwaitHeard waits until all reachable nodes know a local engine. Reply is called at most once, with an
-// error if the engine is lost first.
+// AwaitHeard waits until a local engine is known to all reachable nodes that work with it. Reply is called
+// at most once, with an error if the engine is lost first.
 type AwaitHeard struct {
 	Engine messages.Engine
 	Reply  func(error)

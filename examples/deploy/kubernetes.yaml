@@ -57,7 +57,7 @@ spec:
       labels: {app.kubernetes.io/name: prefill, app.kubernetes.io/part-of: kvferry}
       annotations: {prometheus.io/scrape: "true", prometheus.io/port: "7950"}
     spec:
-      # The engine socket admits only the node's own user.
+      # The engine socket admits only the node's own user and root.
       securityContext: {runAsUser: 1000, runAsGroup: 1000, fsGroup: 1000, runAsNonRoot: true}
       # After a crash of the node, the engine reuses pages only when it has seen that process exit.
       shareProcessNamespace: true

@@ -97,7 +97,7 @@ func (a *asker) Receive(c actor.Context) {
 	}
 }
 
-// ask sends a ping like those that idle nodes exchange.
+// ask sends a ping like those that nodes exchange on an open link.
 func (a *asker) ask(c actor.Context, number uint64, now time.Time) {
 	a.sent[number] = now
 	c.Request(a.target, &messages.Envelope{

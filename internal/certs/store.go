@@ -31,8 +31,9 @@ const (
 	// Strict requires complete, regular files, and a certificate that a peer with the same CAs would accept.
 	Strict Policy = iota
 
-	// Lenient keeps existing settings for the actor port working. It starts with any files that crypto/tls
-	// can load, and reads pipes once. Unless a CA from NewCA signed the node's certificate, ServerName
+	// Lenient is for backward compatibility with existing TLS settings of the actor port. At the start, it
+	// accepts any files that crypto/tls can load. A file may be a pipe, which is read only once.
+	// Unless a CA from NewCA signed the node's certificate, ServerName
 	// does not default to NodeName, and every client with a certificate from the CAs counts as a node.
 	Lenient
 )

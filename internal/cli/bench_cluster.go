@@ -18,7 +18,8 @@ const (
 	clusterNodesMax  = 1000    // the largest cluster that KVFerry is designed for
 	clusterTokensMax = 1 << 17 // the context length of the model
 
-	// clusterSettle outlasts the connections of the start, which close when they are unused.
+	// clusterSettle is the default of --settle. It is long enough for the connections that nodes open at startup
+	// to go unused and close.
 	clusterSettle = 5 * time.Second
 )
 

@@ -124,8 +124,8 @@ func (k keygen) check() error {
 	return err
 }
 
-// secrets returns the directory's CA and gossip key. If it has neither, secrets makes them and also returns
-// their files.
+// secrets returns the directory's CA and gossip key. If the directory has no CA, secrets makes one, and also
+// a gossip key if that is missing. files lists what it has made, for the caller to write.
 func (k keygen) secrets() (ca certs.Pair, gossip []byte, files []newFile, err error) {
 	cert, certErr := os.ReadFile(k.path(caCertFile))
 	key, keyErr := os.ReadFile(k.path(caKeyFile))

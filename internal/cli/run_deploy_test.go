@@ -41,7 +41,8 @@ func lineAfter(t *testing.T, text, prefix string) string {
 	return found[1]
 }
 
-// checkOutlastsDrain checks that a number of seconds covers the drain timeout of a file and the exit.
+// checkOutlastsDrain checks that seconds is at least drain-timeout plus leaveWait. file is the text of a
+// settings file.
 func checkOutlastsDrain(t *testing.T, seconds, file string) {
 	t.Helper()
 	limit, _ := time.ParseDuration(seconds + "s")
@@ -177,7 +178,7 @@ func startSidecar(t *testing.T, name, join string) sidecarPod {
 	for _, v := range sidecar.at("env").items() {
 		environ = append(environ, v.at("name").String()+"="+cmp.Or(fields[v.at("valueFrom/fieldRef/fieldPath").String()], v.at("value").String()))
 	}
-	if code, _, stderr := kvferry("config", "check", dir+"/kvferry.yaml", "--advertise=127.0.0.1"); code != 0 { // with the keys that environ overrides
+	if code, _, stderr := kvferry("config", "check", dir+"/kvferry.yaml", "--advertise=127.0.0.1"); code != 0 { // also checks the file's values that environ overrides
 		t.Error(stderr)
 	}
 	return sidecarPod{supervise(t, "/", environ, sidecar.at("args").words()...), pod}

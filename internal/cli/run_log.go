@@ -133,7 +133,8 @@ type logOutput struct {
 	dropped atomic.Int64 // lines
 }
 
-// Write waits at most logWait. Behind an unfinished write it queues or drops the lines, and returns at once.
+// Write waits at most logWait. If an earlier write has not finished, Write queues the lines and returns at
+// once. It drops them if the queue is full.
 func (o *logOutput) Write(lines []byte) (int, error) {
 	if o.pending.Load() == logWritesMost {
 		o.dropped.Add(int64(bytes.Count(lines, []byte("\n"))))

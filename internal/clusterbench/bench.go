@@ -31,7 +31,8 @@ const (
 	// sampleEvery is the interval at which descriptors are counted. A connection lasts at least 2s.
 	sampleEvery = 250 * time.Millisecond
 
-	// leaveWait is how long a node may take to leave for a restart, as under a supervisor.
+	// leaveWait is how long a node may take to leave for a restart. Then it is killed, as a service
+	// manager would do.
 	leaveWait = 30 * time.Second
 )
 

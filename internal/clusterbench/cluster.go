@@ -63,8 +63,8 @@ func (c *cluster) launch(name string, args []string) (agent.Process, error) {
 	}
 	cmd := exec.Command(c.Program, args...)
 	cmd.Stderr = log
-	// Linux may share CPU time equally between sessions. In one session, all nodes together would get the share
-	// of one program.
+	// Give each node its own Unix session (setsid). Linux may divide CPU time equally between sessions, so
+	// nodes in one session would together get only as much as one program.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	p, err := agent.Exec(cmd)
 	wait := p.Wait

@@ -21,7 +21,7 @@ func (c *cluster) measureRooms(ctx context.Context, row *Row) error {
 				return err
 			}
 			took[i] = append(took[i], d)
-			number += 2 // the agent cuts all odd rooms into the same chunks
+			number += 2 // use only odd numbers, because the agent chunks odd and even rooms differently
 		}
 		last := len(took[0]) - 1
 		row.WorstExtraMS = max(row.WorstExtraMS, report.Millis(took[0][last]-took[1][last]))

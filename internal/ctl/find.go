@@ -127,7 +127,8 @@ func (o *options) oneNode(ctx context.Context) (*client, error) {
 	return c, err
 }
 
-// choose returns the node that may have the given name, or the only node if the name is empty.
+// choose returns the node with the given name, or else the host's only node. If a name is given but not
+// found, it tries the node at the standard address, whose name is unknown. The caller checks the name.
 func (h host) choose(name string) (localNode, error) {
 	nodes := h.nodes()
 	if len(nodes) == 0 {

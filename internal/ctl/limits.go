@@ -16,7 +16,8 @@ const (
 	// intervalLeast keeps --watch from loading the cluster, since each query reaches every node.
 	intervalLeast = 100 * time.Millisecond
 
-	// entriesDefault is how many entries of rooms are listed. That is a dozen rooms at TP 8.
+	// entriesDefault is how many entries are listed. A room has one entry per engine, so this is a dozen rooms
+	// at TP 8.
 	entriesDefault = 200
 
 	// detailRooms is how many rooms "room ID" shows if the ID matches several. detailEntries limits the

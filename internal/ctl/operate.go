@@ -29,7 +29,7 @@ func leaveCommand(o *options) *cobra.Command {
 	})
 }
 
-// drains makes c call the endpoint of its own name and print the progress.
+// drains makes c post to /v1/drain or /v1/leave, depending on c's name, and print the progress.
 func (o *options) drains(result string, c *cobra.Command) *cobra.Command {
 	timeout := c.Flags().Duration("timeout", 0, "abort the rooms that are still open after this time\n(default: the node's drain time-out)")
 	c.RunE = func(c *cobra.Command, _ []string) error {
@@ -52,7 +52,7 @@ func (o *options) drains(result string, c *cobra.Command) *cobra.Command {
 				}
 			})
 		})
-		if !last.Done { // after that, a leaving node may cut the connection
+		if !last.Done { // once the drain is done, err is ignored: a leaving node may cut the connection
 			return cmp.Or(err, errors.New("the node stopped answering before the drain had ended"))
 		}
 		return negativeIf(last.Aborted > 0)

@@ -65,7 +65,8 @@ func drawPages(s *screen, pools []status.Pool) {
 	}
 }
 
-// poolState is equal for the ranks that can share a table: all but their times are the same.
+// poolState returns a key for grouping pools. Ranks whose pools differ only in their times get the same key,
+// and are printed as one table.
 func poolState(p status.Pool) string {
 	state := []any{p.Instance, p.Node, p.PagesTotal, p.PagesHeld, p.PagesQuarantined, p.Omitted}
 	for _, h := range p.Holders {

@@ -76,7 +76,8 @@ func (c *client) roomDetail(ctx context.Context, id string) (RoomDetail, error) 
 	return d, nil
 }
 
-// poolsOf returns the pools in which the entries may hold pages, without other holders.
+// poolsOf returns the pools in which the given rooms may hold pages. It removes all other holders from the
+// returned pools.
 func poolsOf(all []status.Pool, entries []status.Room) []status.Pool {
 	pools := []status.Pool{}
 	for _, p := range all {

@@ -18,7 +18,7 @@ type Inspection struct {
 	Addresses       []string // the addresses by which requests name the instance; the actor sets this field
 
 	Rooms, Queued int            // the number of requests that have no result yet, with a room (Rooms) and without a room (Queued)
-	Oldest        time.Time      // the earliest call of a request without a result; zero if there is no such request
+	Oldest        time.Time      // when the oldest request that has no result yet was made; zero if there is none
 	InFlight      map[string]int // the number of requests without a result, by the instance on the other side
 
 	PagesTotal, PagesHeld, PagesQuarantined int

@@ -92,7 +92,7 @@ func roomOf(node string, now time.Time, r *engine.Report) status.Room {
 
 func stepsOf(r *engine.Report, outcome string) (steps []status.Step) {
 	add := func(at time.Time, text string) {
-		if !at.IsZero() { // a grant can come before the call, and then counts from the call
+		if !at.IsZero() { // a grant can arrive before the engine opens the room; it is then shown at 0 s
 			steps = append(steps, status.Step{Seconds: max(0, at.Sub(r.Called).Seconds()), Text: text})
 		}
 	}

@@ -143,11 +143,11 @@ func TestTheCheckSeesRowsThatBelongElsewhere(t *testing.T) {
 			p.Component = map[string]string{"k": "v", "v": "k"}[p.Component]
 			return 1, p
 		},
-		"a layer on":   func(p Place) (uint64, Place) { p.Layer++; return 1, p },
-		"a head on":    func(p Place) (uint64, Place) { p.Head++; return 1, p },
-		"a token on":   func(p Place) (uint64, Place) { p.Row++; return 1, p },
-		"a page on":    func(p Place) (uint64, Place) { p.Row += 16; return 1, p },
-		"a room on":    func(p Place) (uint64, Place) { return 2, p },
+		"next layer":   func(p Place) (uint64, Place) { p.Layer++; return 1, p },
+		"next head":    func(p Place) (uint64, Place) { p.Head++; return 1, p },
+		"next token":   func(p Place) (uint64, Place) { p.Row++; return 1, p },
+		"next page":    func(p Place) (uint64, Place) { p.Row += 16; return 1, p },
+		"next room":    func(p Place) (uint64, Place) { return 2, p },
 		"the next row": func(p Place) (uint64, Place) { p.Row, p.Head = p.Row+1, p.Head-1; return 1, p },
 	}
 	d := &kv.Deployment{

@@ -90,7 +90,8 @@ func fitChecks(routes status.Routes) (checks []status.Check, paths map[path]bool
 	return checks, paths
 }
 
-// barePaths connects each node with as many of the following nodes as bareChecksMost allows.
+// barePaths returns the paths for a cluster without pairs. Each node sends to the nodes after it in the list,
+// wrapping around, and to as many as bareChecksMost allows.
 func barePaths(nodes []string) map[path]bool {
 	paths := map[path]bool{}
 	for i, from := range nodes {

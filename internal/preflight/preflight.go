@@ -32,7 +32,8 @@ type Config struct {
 // Checker runs preflights, and takes part in those of other nodes.
 type Checker struct {
 	Config
-	// A receiver holds its slot while it waits for a sender, so shared slots could deadlock.
+	// These limit the scratch regions in use. They are separate because a receiver holds its region while it
+	// waits for a sender, so one common limit could deadlock.
 	sending, receiving *semaphore.Weighted
 	running            sync.Mutex
 }

@@ -1,8 +1,9 @@
 // Package relay carries queries between nodes as actor messages. A node in a host program's actor
 // system needs it, because it cannot add a method to the host's gRPC server.
 //
-// The parts travel in a messages.Envelope without a sender. An older node knows that type and drops the
-// message; an unknown type would crash a host with the framework's default remoting.
+// Queries and answers are sent as parts, each in a messages.Envelope. The actor message has no sender PID.
+// An older node knows the Envelope type and drops the message; an unknown type would crash a host with the
+// framework's default remoting.
 package relay
 
 import (

@@ -3,8 +3,8 @@ package scalesim
 import "time"
 
 const (
-	// latency is the one-way delay of the network. It is high for one site, because handling a message takes
-	// no virtual time.
+	// latency is the one-way delay of the network. It is higher than in a real data center, to make up for
+	// message handling, which takes no virtual time.
 	latency = time.Millisecond
 
 	// startSpread is the time within which processes that are started together come up.
@@ -36,7 +36,8 @@ const (
 	timersExpire = time.Minute
 )
 
-// The model sets the size of a description. The pools are large enough that no room waits for pages.
+// The model determines the size of the engine descriptions that nodes exchange. The pools are large enough
+// that no room waits for pages.
 const (
 	model      = "llama-3.1-8b"
 	pageTokens = 64

@@ -124,7 +124,7 @@ func (p *process) whole() bool {
 	return len(p.engine.Pairs) == s.shape.Instances/2
 }
 
-// awaitQuiet waits for a second without actor messages in which gossip does little but probe.
+// awaitQuiet waits until a whole second passes with no actor messages and almost no gossip except probes.
 func (s *simulation) awaitQuiet() {
 	s.await("the cluster is quiet", func() bool {
 		gossip, actors := s.gossip.messages.Load(), s.actors.messages.Load()

@@ -53,7 +53,7 @@ func (s *Settings) checkNode() {
 	for err := trial.derived().node.Check(); err != nil; err = trial.derived().node.Check() {
 		p := s.attribute(err)
 		if p.from == (origin{}) || replaced[p.key] {
-			if len(s.problems) == 0 { // otherwise it may only follow from a replacement
+			if len(s.problems) == 0 { // after other problems, this one may just be a side effect of resetting a value
 				s.problems = append(s.problems, p)
 			}
 			return
@@ -154,8 +154,8 @@ func (s *Settings) readSecrets() {
 	}
 }
 
-// checkTLS checks that the files of the keys with a prefix are complete and usable. It returns nil if none of
-// those keys is set.
+// checkTLS checks that the settings PREFIX-ca, PREFIX-cert and PREFIX-key all name usable files. It returns
+// nil if neither they nor PREFIX-name are set.
 func (s *Settings) checkTLS(prefix string, t node.TLS, policy certs.Policy) *node.TLS {
 	if t == (node.TLS{}) {
 		return nil

@@ -18,7 +18,7 @@ type key struct {
 	initial string // the default, if it is not the zero value
 	zero    string // what 0 or an empty value means; "" if it has no special meaning
 	reloads bool   // SIGHUP applies a change
-	subject string // how the node's errors name the setting, if not by name with spaces for dashes
+	subject string // what the node's errors call the setting; "" means name, with dashes replaced by spaces
 	help    string
 }
 

@@ -2,7 +2,8 @@ package socket
 
 import "time"
 
-// CheckNaming applies the socket's limits to an engine in the node's own process that names its pages.
+// CheckNaming applies the socket's limits to an engine that runs in the node's own process and allocates its
+// pages itself.
 func CheckNaming(valueBytes uint32, addresses []string) error {
 	var r refusal
 	r.most("meta bytes", int(valueBytes), valueBytesMax)

@@ -51,7 +51,8 @@ type Attachment struct {
 	Hashes     bool // rooms carry a hash of their prompt
 	Offers     bool // decode is notified when prefill begins a request
 
-	// Awaited lists the nodes for whose Share the engine waits, because it has outlived an earlier node.
+	// Awaited is set if the engine has outlived its previous node. It lists the other nodes that may still be
+	// copying into the engine's memory. The engine waits until Server.Share names each of them again.
 	Awaited []string
 
 	// Held lists the rooms of earlier attachments of this memory that may still access pages. The server calls

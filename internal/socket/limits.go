@@ -11,8 +11,8 @@ const Version = 1
 
 // The limits of the engine socket.
 const (
-	// pagesMax bounds the page numbers of one call, over all windows. A request of
-	// 1,048,576 tokens in pages of one token has that many, and its windows have fewer.
+	// pagesMax bounds the page numbers of one call, over all windows. A request of 1,048,576 tokens in pages of
+	// one token needs half of it, which leaves the other half for its sliding windows.
 	pagesMax = 2 << 20
 
 	// callBytesMax fits the longest call: its 4-byte page numbers, an inline value and names.
@@ -61,7 +61,8 @@ const (
 	// hundreds, so a full one means that the engine has stopped reading.
 	shareWait = time.Second
 
-	// shareWaitSteps divides shareWait, so that a pause of the node itself uses up only one step.
+	// shareWaitSteps is the number of short waits that make up shareWait. If the node's own process is paused,
+	// only one of them expires, so the engine is not blamed for the pause.
 	shareWaitSteps = 10
 
 	// acceptPause is the delay before the next accept when the process has run out of descriptors.

@@ -15,8 +15,9 @@ import (
 // node dies. Engines that attach later get it before any other notification. After an error, the process
 // must not be given access to their memory.
 //
-// Call Share only after that process has finished its copies for nodes that have exited. An engine that
-// outlived such a node takes the notification as proof that those copies are over.
+// An engine can outlive its node and attach to a new one, while that process still copies data for the old
+// node's rooms. Call Share only after the process has finished all copies for nodes that have exited. The
+// engine takes the notification as proof that they are over.
 func (s *Server) Share(node string, process *os.File) error {
 	own, err := rememberProcess(process)
 	if err != nil {

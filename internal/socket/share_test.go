@@ -149,7 +149,7 @@ func TestShareDisconnectsAnEngineThatDoesNotRead(t *testing.T) {
 	closeServer(t, s)
 }
 
-// The engines share one time limit, and its end must not affect an engine that does read.
+// Share waits for all engines at once. A time-out for one of them must not affect an engine that does read.
 func TestShareReportsOnlyTheEnginesThatDoNotRead(t *testing.T) {
 	h := newHost()
 	path, s := listen(t, h)

@@ -29,7 +29,7 @@ type Engine struct {
 	Load
 }
 
-// Load is the work and the pages of an engine. For an engine that names its own pages, only pages that
+// Load is the work and the pages of an engine. If an engine allocates its pages itself, only pages that
 // rooms may read or write count as held.
 type Load struct {
 	Rooms            int     `json:"rooms"`  // open, without an outcome

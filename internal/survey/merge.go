@@ -101,8 +101,9 @@ func addFigures(sum *status.Pair, p status.Pair) {
 	sum.LastFailure = later(sum.LastFailure, p.LastFailure)
 }
 
-// figures counts each room once. Decode decides outcomes, so its figures count. A room can be open or fail
-// on one side alone, so for those the higher count applies.
+// figures counts each room once. It uses decode's figures, because decode decides outcomes, or prefill's if
+// no decode node answered. For InFlight and Failed it takes the higher of the two sides, because a room can
+// be open or fail on one side alone.
 func (s sides) figures() status.Pair {
 	p := s.decode
 	if !s.decodeAnswered {

@@ -112,7 +112,8 @@ func (s *Survey) Routes(name string) (status.Routes, error) {
 	return routesVia(mergeRoutes(all), name), err
 }
 
-// Deployment returns the routes and all engines. Unlike Routes, it does not count as a router.
+// Deployment returns the routes and all engines. Unlike Routes, it does not tell the nodes that a router is
+// reading them (see Query.Router).
 func (s *Survey) Deployment() (status.Routes, []status.Engine, error) {
 	all, err := s.fanOut("", Query{Kind: KindRoutes}, 0)
 	return mergeRoutes(all), enginesOf(all), err

@@ -13,7 +13,8 @@ import (
 	"kvferry/tests/virtual"
 )
 
-// network is a cluster in virtual time. Its first three nodes have the engines of healthy.
+// network is a cluster in virtual time. Its first three nodes have the engines that the function healthy
+// returns.
 type network struct {
 	members []cluster.Member
 	nodes   []*fakeNode

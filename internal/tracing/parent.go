@@ -37,7 +37,8 @@ type sampler struct {
 }
 
 // parentOf returns the parent of a side's span; the room is traced if the parent is sampled. If the two
-// engines are in different traces, a sampled one wins, and then prefill's. The other side links to its own.
+// engines are in different traces, both sides use the sampled trace, or prefill's if both are sampled. The
+// side that changes traces gets a link to its own engine's span.
 func (s sampler) parentOf(r *engine.Report) (parent trace.SpanContext, links []trace.Link) {
 	own, peer := parse(r.Traceparent), parse(r.PeerTraceparent)
 	switch {

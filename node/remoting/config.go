@@ -76,7 +76,7 @@ const (
 	pingsLeast = 5 * time.Second
 
 	// dialLeast is the shortest timeout for one attempt to connect.
-	// Except for queries, only the peer's kernel has to answer.
+	// For queries it covers the whole handshake. Otherwise it covers only the TCP connect; see patientDial.
 	dialLeast = time.Second
 
 	// redialPause is how long an address is not dialled after a failed attempt. Otherwise each message for a

@@ -101,7 +101,8 @@ class Engine:
         software: the engine's name and version, for display: "sglang 0.5.23".
         cp_split: how ranks of context parallelism share the tokens.
         addresses: host:port by which requests name this server, at prefill.
-        value_bytes: length of the value that travels with each room, up to 65,536; equal on both sides.
+        value_bytes: length of each room's value: extra bytes, such as metadata, that prefill sends along with the cache.
+            Up to 65,536; equal on both sides.
         hashes: `open` and `receive` give the prompt's hash; equal on both sides.
         offers: prefill announces requests to decode, for routers that contact decode only after the prompt is computed.
             Decode handles the offers with `on_offer`.
@@ -159,7 +160,7 @@ class Engine:
         layers: the tokens are computed only in the layers below this one; 0: in all. A chunk may be split over several calls
             with the same `tokens` and `last`, and with increasing `layers`, ending with 0.
         last: marks the final chunk, which every room needs to complete. It may add no tokens.
-        value: the bytes to send by value, given with the last chunk.
+        value: the room's extra bytes (see `value_bytes` in `attach`), given with the last chunk.
         after: a CUDA event that completes when the chunk is computed. For GPU caches only: see `StagedEngine` and `DirectEngine`.
         """
         if room.state >= State.COMPLETE:

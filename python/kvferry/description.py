@@ -33,8 +33,8 @@ class Size:
 class Component:
     """One kind of cached tensor of the whole model.
 
-    A row is one head's cache for `row_tokens` tokens. For state, it is one of the `slot_rows`
-    rows of a request's slot.
+    A row is one head's cache for `row_tokens` tokens. Some layers, such as Mamba's, keep state instead:
+    data of a fixed size, in one slot per request. There a row is one of the slot's `slot_rows` rows.
     """
 
     name: str  # "k", "v", "latent", ...

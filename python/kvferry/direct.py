@@ -21,7 +21,7 @@ class DirectEngine(Engine):
     def __init__(self, engine: Engine, device: Any, streams: Sequence[Any] = ()) -> None:
         """Takes over an engine that is attached with tensors on a device, and has no rooms yet.
 
-        streams: CUDA streams on which the engine uses its cache, beside the current one of the thread that calls.
+        streams: CUDA streams on which the engine uses its cache, in addition to the calling thread's current stream.
         """
         super().__init__(engine._link)
         self._gpu = Copier(device, streams, lambda copy, error: copy.end(error))

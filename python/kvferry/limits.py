@@ -49,8 +49,8 @@ RESTART_SECONDS = 0.5
 # Interval at which the lock file is touched. Systemd removes files from /tmp after ten days without use.
 TOUCH_SECONDS = 3600.0
 
-# GPU memory used for staging; engines leave this much free. It takes about a millisecond on the bus, which amortizes
-# the cost of starting a copy.
+# The size of the GPU buffer for staging; engines leave this much free. Copying a full buffer over the bus takes about a
+# millisecond, which amortizes the cost of starting a copy.
 STAGING_BUFFER_BYTES = 64 << 20
 
 # Consecutive pages of a layer are copied as runs if the average run has at least this many bytes. For shorter runs, one

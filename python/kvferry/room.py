@@ -50,7 +50,7 @@ class Prefill:
 
 @dataclass(frozen=True)
 class Label:
-    """Connects a room with the engine's logs and traces. No value of it fails a room."""
+    """Connects a room with the engine's logs and traces. An invalid or overlong label never fails a room."""
 
     request_id: str = ""  # the engine's own ID for the request
     traceparent: str = ""  # the W3C trace context of the request
@@ -93,7 +93,7 @@ class Room:
         self.state = State.OPEN
         self.quiet = False
         self.cause: Cause | None = None  # set before state is FAILED
-        self.value = b""  # what travelled by value; at decode, set before state is COMPLETE
+        self.value = b""  # the extra bytes sent with the last chunk; at decode, set before state is COMPLETE
         self.moved = 0  # bytes, by this rank; set before state is COMPLETE
         self.sources = 0  # prefill: source pages before this token are free already
         self.limit = limit  # seconds

@@ -147,7 +147,7 @@ def test_a_wrong_chunk_ends_its_room(pair: Pair) -> None:
 
 def test_handles_do_not_repeat(pair: Pair) -> None:
     rooms = [pair.prefill.engine.open(0, length=1) for _ in range(100)]
-    other = Engine(pair.prefill.engine._link).open(0, length=1)  # begins elsewhere, as after a restart
+    other = Engine(pair.prefill.engine._link).open(0, length=1)  # its handles start at another random number, as after a restart
     assert len({room.handle for room in [*rooms, other]}) == 101
 
 

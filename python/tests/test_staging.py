@@ -283,7 +283,7 @@ def test_prefill_may_skip_the_prefix_that_decode_has(pair: Pair, monkeypatch: py
     a.engine.chunk(rooms[0], 60, [Pages(range(7), 32)], last=True)
     complete(*rooms)
     assert np.array_equal(b.tokens([5, 2, 9, 1], 1, 28), a.tokens(list(range(7)), 1, 28))
-    assert not any(array[5, 0].any() for array in b.all()), "decode has that token"
+    assert not any(array[5, 0].any() for array in b.all()), "a token of the prefix that decode already had was overwritten"
 
 
 def test_ranks_with_full_pools_do_not_deadlock(pair: Pair) -> None:

@@ -199,7 +199,7 @@ def test_an_idle_worker_waits_for_a_copy(pair: Pair, monkeypatch: pytest.MonkeyP
     assert pair.decode.made.finished(idle=True) == (set(), set()), "a cache that is on its way may take long"
     send(pair, room, prompt, [3, 9, 4, 5, 1], [18])
     until(lambda: pair.decode.engine.copies(pair.decode.made._loads["d"].room))
-    assert pair.decode.made.finished() == (set(), set()), "others would wait for the copy"
+    assert pair.decode.made.finished() == (set(), set()), "a step with tokens must not wait for the copy"
     threading.Timer(0.1, passed.set).start()
     assert pair.decode.made.finished(idle=True) == ({"d"}, set())
     assert pair.ended(pair.decode) == ["d"]

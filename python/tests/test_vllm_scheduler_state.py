@@ -47,7 +47,7 @@ def test_with_state_a_one_token_prompt_is_not_transferred() -> None:
     assert made.num_prompt_tokens == 1
     assert server.schedule(made) == 0
     assert server.step(a=1) == []
-    assert server.finish(made) is None, "another prompt with these parameters would wait for it"
+    assert server.finish(made) is None, "no parameters may be returned: decode could wait for a cache that is never sent"
     assert server.schedule(with_state(server, "b", 1, FROM)) == 0
 
 

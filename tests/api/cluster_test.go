@@ -184,7 +184,7 @@ func post[T any](c *cluster, n *node.Node, path, body string) []T {
 	return values[T](c, c.request(n, "POST", path, body, ""))
 }
 
-// stream yields the server-sent events with a name.
+// stream yields the server-sent events that have the given name. An empty name selects the unnamed events.
 func stream[T any](c *cluster, n *node.Node, path, name string) func(func(T) bool) {
 	lines := bufio.NewScanner(c.request(n, "GET", path, "", "text/event-stream").Body)
 	return func(yield func(T) bool) {

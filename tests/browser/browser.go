@@ -83,7 +83,7 @@ func (p *Page) start(command []string) {
 	p.must(err)
 	defer answers.Close()
 	p.devtools = devtools{in: in, out: out, reader: bufio.NewReader(in)}
-	var log bytes.Buffer // Wait also waits for the helper processes, because they share this pipe
+	var log bytes.Buffer // filled from a pipe that Chromium's helper processes inherit, so cmd.Wait waits for them too
 	cmd := exec.Command(command[0], command[1:]...)
 	cmd.ExtraFiles, cmd.SysProcAttr = []*os.File{commands, answers}, &syscall.SysProcAttr{Setpgid: true}
 	cmd.Stderr, cmd.WaitDelay = &log, patience

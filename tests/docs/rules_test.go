@@ -13,7 +13,7 @@ type rule struct {
 	serves bool   // the command runs until it gets a signal
 
 	test   string // the Go test that runs the command
-	ci     string // the command in .ci/run that runs it, or itself
+	ci     string // the command in .ci/run that runs it, or the constant `itself`
 	cannot string // why no test can run it
 }
 

@@ -53,7 +53,8 @@ func TestImpossibleRequestsFailAndHarmNoEngine(t *testing.T) {
 	})
 }
 
-// Prefill holds the window's rows of every token, and decode only those of the last tokens.
+// For the component with a sliding window, prefill holds the rows of all tokens, but decode holds only those
+// of the last tokens.
 func TestReadTokenMatchesWriteTokenOutsideAWindow(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T, c *nodetest.Cluster) {
 		config, at := small(true), place(true, 0, 1, 2)

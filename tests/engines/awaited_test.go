@@ -2,7 +2,8 @@ package engines
 
 import "testing"
 
-// A decode engine that has outlived its node needs proof from every process that could copy into its memory.
+// A decode engine that has outlived its node must learn that other nodes have stopped copying into its memory.
+// The restarted node confirms this by announcing each of them again, even one that has no engines left.
 func TestAnAwaitedNodeWithoutEnginesIsNamedAgain(t *testing.T) {
 	p := startNode(t, "p")
 	d := startNode(t, "d", p)

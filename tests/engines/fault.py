@@ -21,7 +21,7 @@ def build_without_copying(project: Path, folder: Path) -> Path:
     faulty, overlay, program = folder / "memcopy.go", folder / "overlay.json", folder / "kvferry-without-copying"
     faulty.write_text(source.replace(FUNCTION, FUNCTION + "\treturn\n"))
     overlay.write_text(json.dumps({"Replace": {str(project / COPIES): str(faulty)}}))
-    # The flags of the wheel: Go has all other packages built with them.
+    # Use the wheel's build flags, so that Go can take the unchanged packages from its build cache.
     command = ["go", "build", "-trimpath", "-ldflags", "-s -w", "-overlay", str(overlay), "-o", str(program), "./cmd/node"]
     subprocess.run(command, cwd=project, check=True)
     return program

@@ -76,7 +76,8 @@ func (f *five) openWithout(victim string) (expectLost func()) {
 // slowGossip keeps gossip from finding a dead node by itself, as in a large cluster.
 func slowGossip(_ *five, c *node.Config) { c.Timing.ProbeInterval = time.Minute }
 
-// The dead node's caller never opens the room, so a dead decode rank has sent no message about it.
+// A node dies before, while or after a new room wakes the idle links. The room is never opened on that node.
+// If it has a decode rank, the others must therefore notice the death without any room message from that rank.
 func TestADeathAroundAWakeEndsTheRoomInTime(t *testing.T) {
 	const µs = time.Microsecond // a message takes 200 µs
 	delays := []time.Duration{-time.Second, 300 * µs, time.Second, 100 * µs, 500 * µs, 700 * µs}

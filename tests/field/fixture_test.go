@@ -57,7 +57,7 @@ func withFixture(t *testing.T, test func(f *fixture)) {
 }
 
 // configure changes the config of each node that is started. It shortens Linger to ten seconds, because
-// every test waits that long at its end.
+// every test waits at its end until Linger has passed.
 func (f *fixture) configure(change func(host string, c *node.Config)) {
 	f.Config = func(host string, c *node.Config) {
 		c.Rooms.Linger = 10 * time.Second

@@ -16,7 +16,7 @@ import (
 // Hold blocks an engine's actor twice in a row, for d each time. It returns when the first block begins.
 func (m *Member) Hold(engine messages.Engine, d time.Duration) {
 	in := make(chan bool, 2)
-	for range 2 { // a backlog
+	for range 2 { // the second message waits in the mailbox, ahead of any that are sent later
 		m.Fabric.System().Root.Send(actor.NewPID(m.Fabric.Address(), "kvferry/engines/"+actors.EngineActorName(engine)), &actors.Inspect{Reply: func(actors.Holding) {
 			in <- true
 			time.Sleep(d)

@@ -118,7 +118,7 @@ func threadTime() time.Duration {
 
 // With different TP sizes, a writer sends only some heads of each token. The plan must still have one
 // strided record per tensor and writer. Rows are shorter, but copying must reach a quarter of the speed
-// with equal sizes.
+// that it has when the TP sizes are equal.
 func TestUnequalTPNeedsNoRecordPerToken(t *testing.T) {
 	harness.Long(t, "measures how fast bytes are copied")
 	equal := planTransfer(t, 2, 2)

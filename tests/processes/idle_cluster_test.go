@@ -35,7 +35,8 @@ func TestEightNodesGoIdleAndWakeForARoom(t *testing.T) {
 				"descriptors":                {eight.Descriptors.Worst, 320},
 				"links lost":                 {float64(eight.LinksLost), 0},
 				"extra ms of the first room": {eight.FirstRoomMS - eight.NextRoomMS, 250},
-				// Each node has at least three more peers. Gossip may have a connection open.
+				// Among eight, each node has at least three more peers, so keeping a descriptor for each peer
+				// would exceed the limit. The limit is not 0, because gossip may have a connection open.
 				"descriptors more than in a cluster of two": {eight.Descriptors.Mean - two.Descriptors.Mean, 2},
 			} {
 				if c.got > c.most {

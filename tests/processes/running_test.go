@@ -85,8 +85,8 @@ func preflight(t *testing.T, before []string, l *logged) ([]byte, error) {
 	return exec.CommandContext(t.Context(), command[0], command[1:]...).CombinedOutput()
 }
 
-// link opens the links from a node without engines to that many other nodes. It repeats a preflight, because the
-// nodes may not know each other yet.
+// link makes a node without engines open its links. l is its log, and others is the number of links to wait for.
+// It repeats a preflight, because the nodes may not know each other yet.
 func link(t *testing.T, before []string, l *logged, others int) {
 	t.Helper()
 	for stop := time.Now().Add(time.Minute); ; time.Sleep(50 * time.Millisecond) {

@@ -24,16 +24,16 @@ func TestAForgedNumberDoesNotExhaustALink(t *testing.T) {
 		return &messages.Envelope_Ping{Ping: &messages.Ping{NumberSeen: n}}
 	}
 	for name, e := range map[string]*messages.Envelope{
-		"the highest number":      {Number: math.MaxUint64, Body: &messages.Envelope_NotFit{NotFit: &messages.NotFit{}}},
-		"half of all numbers":     {Number: math.MaxInt64, Body: &messages.Envelope_NotFit{NotFit: &messages.NotFit{}}},
-		"the highest one seen":    {Number: 1, Body: seen(math.MaxUint64)},
-		"half of all seen":        {Number: 1, Body: seen(math.MaxInt64)},
-		"the highest generation":  {Number: 1 << 60, Body: hello(math.MaxUint64)},
-		"a generation far ahead":  {Number: 1 << 60, Body: hello(1 << 40)},
-		"a generation that fits":  {Number: 1 << 60, Body: hello(1 << 20)},
-		"one that just fits":      {Number: 1 << 60, Body: hello(1<<32 + 1)},
-		"and the one before it":   {Number: 1 << 60, Body: hello(1 << 32)},
-		"a number and its answer": {Number: 1<<63 + 1, Body: seen(1<<63 + 1)},
+		"the highest number":       {Number: math.MaxUint64, Body: &messages.Envelope_NotFit{NotFit: &messages.NotFit{}}},
+		"half of all numbers":      {Number: math.MaxInt64, Body: &messages.Envelope_NotFit{NotFit: &messages.NotFit{}}},
+		"the highest one seen":     {Number: 1, Body: seen(math.MaxUint64)},
+		"half of all seen":         {Number: 1, Body: seen(math.MaxInt64)},
+		"the highest generation":   {Number: 1 << 60, Body: hello(math.MaxUint64)},
+		"a generation far ahead":   {Number: 1 << 60, Body: hello(1 << 40)},
+		"a generation that fits":   {Number: 1 << 60, Body: hello(1 << 20)},
+		"generation maxAhead + 1":  {Number: 1 << 60, Body: hello(1<<32 + 1)},
+		"generation maxAhead":      {Number: 1 << 60, Body: hello(1 << 32)},
+		"huge, both sent and seen": {Number: 1<<63 + 1, Body: seen(1<<63 + 1)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			harness.Test(t, func(t *testing.T, w *harness.Cluster) {

@@ -103,7 +103,7 @@ func TestBothSidesKnowAMismatchBeforeAnyRequest(t *testing.T) {
 	})
 }
 
-// preferred is a provider of another name that can be made to refuse connections.
+// preferred wraps a provider and gives it the name "preferred". It refuses connections while broken is set.
 type preferred struct {
 	rdma.Provider
 	broken *atomic.Bool

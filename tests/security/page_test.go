@@ -12,7 +12,8 @@ import (
 	"kvferry/node"
 )
 
-// Only the addresses are replaced. The nodes run in this process, so that engines can attach to them.
+// The test runs the commands of docs/security.md, with local addresses in place of the page's.
+// The nodes run in this process, so that engines can attach to them.
 func TestTheCommandsOfThePageMakeASecuredCluster(t *testing.T) {
 	f := newFixture(t)
 	page, err := os.ReadFile("../../docs/security.md")

@@ -115,7 +115,7 @@ func (f *fixture) expectPorts(data *dataPort, name string, c *tls.Config, want s
 	if _, err := f.remoting(c).Who(f.ctx, f.a.Members()[0].Address); err == nil {
 		got = append(got, "actors")
 	}
-	if c != nil && data.admits(c) { // plain text needs a session: see TestANodeWithPlainDataGetsNoSession
+	if c != nil && data.admits(c) { // only a whole node can try this port in plain text: see TestANodeWithPlainDataGetsNoSession
 		got = append(got, "data")
 	}
 	if f.request(c, "GET /v1/rooms", remote) == http.StatusOK {

@@ -5,8 +5,8 @@ import (
 	"sort"
 )
 
-// box tracks how far a pattern reaches into one unit of a part: the largest row index in each
-// dimension, and the largest offset within a row.
+// box tracks how far the rows being checked reach into one unit of a granted range (a part). It
+// holds the largest row index in each dimension, and the largest offset within a row.
 type box struct {
 	unit uint64
 	at   [2]uint64

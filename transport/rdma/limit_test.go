@@ -29,7 +29,7 @@ func TestPoolsThatDoNotFitAreRefused(t *testing.T) {
 	}
 	refused := func(what string, m *Memory, err error) {
 		if err == nil || !strings.Contains(err.Error(), "0.01 GiB that /sys/fs/cgroup/memory.max allows") {
-			t.Errorf("%s: got %v, want both sizes", what, err)
+			t.Errorf("%s: got %v, want an error that names the cgroup's limit", what, err)
 		}
 		if err == nil {
 			m.Close()

@@ -195,7 +195,7 @@ type (
 	Connected struct{ Session SessionID }
 
 	// Disconnected reports that the session failed or could not be established. Its writes have
-	// completed. The caller must still fence it.
+	// completed, except any that a hung device may still read. The caller must still fence the session.
 	Disconnected struct {
 		Session SessionID
 		Err     error
@@ -210,6 +210,7 @@ type (
 	//     total even though another arrival was lost.
 	//   - Other outcomes have no arrivals.
 	//
+	// A stripe is one of a session's parallel paths, such as a TCP connection or an RDMA queue pair.
 	// Each stripe delivers arrivals in order, and delivers none after it has lost one. A stripe may
 	// also deliver arrivals that are not listed in any Completed event, but only after the listed ones.
 	Completed struct {

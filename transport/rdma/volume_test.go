@@ -62,7 +62,7 @@ func TestRunsThatAreSharedAreCheckedOnce(t *testing.T) {
 		}
 		return best
 	}
-	// The extra runs must cost one set, not one for each range.
+	// Compile must process the 8,000 runs once, not once for each range.
 	few, many := cost(grant(4000, 16)), cost(grant(4000, 8000))
 	if many > 50*few {
 		t.Errorf("4,000 ranges take %v with 16 runs, %v with 8,000", few, many)

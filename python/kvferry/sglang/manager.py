@@ -112,7 +112,7 @@ class Manager(BaseKVManager):  # type: ignore[misc]
         return all(receiver.quiet for receiver in self.receivers.get(bootstrap_room, ()))
 
     def clear_deferred_abort_state(self, bootstrap_room: int) -> None:
-        """Does nothing: `Receiver.clear` follows, and knows which request it is."""
+        """Does nothing: several requests may share a room number, so `Receiver.clear`, which SGLang calls next, cleans up."""
 
     def submit_prefill_recompute(self, receiver: Receiver, payload: Any) -> None:
         """Fails a request whose cache is to be computed again after an update of the weights."""

@@ -1,6 +1,6 @@
 """SGLang's metadata of a request: one row, spread over tensors in ordinary memory.
 
-Prefill's row has the first token, its log-probabilities and so on. It travels by value.
+Prefill's row has the first token, its log-probabilities and so on. It is sent as the room's `value`, with the last chunk.
 """
 
 from __future__ import annotations

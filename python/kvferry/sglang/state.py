@@ -19,7 +19,7 @@ class Section:
     """A group of convolution channels that tensor parallelism shards separately: queries, keys or values."""
 
     channels: int  # of the whole model
-    blocks: int  # units of sharding, the same for every valid number of ranks
+    blocks: int  # the number of equal pieces that ranks divide among them; the same for every valid number of ranks
     low: int  # the first block of this rank
     high: int
 

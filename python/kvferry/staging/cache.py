@@ -59,9 +59,9 @@ def device(array: Any) -> Any:
 
 
 def _integers(arrays: Sequence[Any]) -> Sequence[Any]:
-    """Returns arrays as integers, as wide as their strides allow.
+    """Returns views of the arrays with the widest integer type that their strides allow.
 
-    Fewer elements are copied faster, and a library may not copy the engine's own type at all.
+    The same bytes are copied faster as fewer, wider elements. Also, torch or numpy may be unable to copy the engine's own type.
     """
     widest = 8
     while widest > max((array.dtype.itemsize for array in arrays), default=8):

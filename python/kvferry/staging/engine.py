@@ -35,10 +35,10 @@ class StagedEngine(Engine):
     def __init__(self, engine: Engine, pool: Pool, *, after_grant: bool = True, streams: Sequence[Any] = ()) -> None:
         """Takes over an engine that is attached with the pool's tensors and has no rooms yet.
 
-        after_grant: at prefill a request gets staging pages only when decode has given its own, so that two full pools
-        never wait for each other. False where decode asks only for what is computed already.
+        after_grant: at prefill, a request gets staging pages only after decode's grant, so that two full pools never wait
+        for each other. Pass False if decode asks for a cache only after prefill has computed it.
 
-        streams: CUDA streams on which the engine uses its cache, beside the current one of the thread that calls.
+        streams: CUDA streams on which the engine uses its cache, in addition to the calling thread's current stream.
         """
         super().__init__(engine._link)
         self._copier = Copier(pool.device, streams, self._end_copy)

@@ -23,7 +23,7 @@ class Reservations:
     and `start` when it first needs staging pages.
 
     All ranks of an engine see requests enter and start in the same order, but may see them allowed in different
-    orders. Reserving in that order could fill one rank's pool with a request that the others have no space for.
+    orders. Reserving at `allow` could fill one rank's pool with a request that the other ranks have no space for.
     Pages are therefore assigned in start order. Until it starts, a request only learns whether it fits
     together with the started requests and the allowed requests ahead of it.
     """

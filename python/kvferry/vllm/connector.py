@@ -43,7 +43,7 @@ class Step(KVConnectorMetadata):  # type: ignore[misc]
 
 @dataclass
 class Progress(KVConnectorWorkerMetadata):  # type: ignore[misc]
-    """The number of workers that have reached each stage, by request."""
+    """For each request, the number of workers that report it as granted, sent or received."""
 
     granted: dict[str, int]  # at prefill: decode has given pages
     sent: dict[str, int]  # prefill's staging pages are free

@@ -75,7 +75,8 @@ class Receives:
         # vLLM computes the last token in any case. If all were loaded, it would free the block in which that token's window begins.
         last = request.prompt.length - 1
         request.inline = request.may_inline and computed < last and self._fits_inline(request)
-        # vLLM asks again if it cannot run the request at once. Then a background load makes use of the wait.
+        # Only the first match may choose an inline load. If vLLM asks again, it could not run the request at once,
+        # and a background load can run while the request waits.
         request.may_inline = False
         return last - computed if request.inline or last % self._block_tokens else last + 1 - computed
 

@@ -31,8 +31,8 @@ class _Request:
     prompt: Prompt
     since: float  # arrival time
     workers: int = 0  # workers that have a grant from decode
-    begun: bool = False  # it has room in the staging pool
-    ended: int = 0  # workers whose rooms failed before that
+    begun: bool = False  # it has space reserved in the staging pool
+    ended: int = 0  # workers whose rooms failed before `begun` was set
     tokens: int = 0  # tokens sent so far
     complete: bool = False  # all tokens are sent
 

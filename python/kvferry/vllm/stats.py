@@ -15,7 +15,7 @@ class Numbers:
         self.data: dict[str, Any] = empty()
 
     def count(self, room: Room, began: float | None = None) -> None:
-        """Counts an ended room. began: its start time, given only if the room has just ended."""
+        """Counts an ended room. began: its start time. The duration is measured up to now, so omit it if the room ended earlier."""
         if room.state is State.COMPLETE:
             self.data["bytes"].append(room.moved)
             if began is not None:

@@ -29,7 +29,7 @@ PROMPT = "The capital of France is"
 ON_A_CPU = f" --dtype float32 --enforce-eager --max-model-len {LONGEST} --block-size {BLOCK} --kv-cache-memory-bytes {CACHE_BYTES}"
 # A user repeats a command until the servers have started. They take a minute on two cores.
 PATIENCE_S = 300
-# For each block that ends: a part of its command, and the patterns that its output must match.
+# For each shell block not marked "keeps running": a part of its command, and the patterns that its output must match.
 EXPECTED = {
     "config check": [r"kvferry\.yaml"],
     "kvferry members": [r"(?m)^a\b.*alive", r"(?m)^b\b.*alive"],

@@ -155,7 +155,7 @@ class Cases(Both):
                 ahead.check_free()
 
     def inline_loads(self) -> None:
-        """A cache that has arrived is loaded within the request's first step, where a failure of that load is harmless."""
+        """A cache that has arrived is loaded within the request's first step, but only if a failure of that load is harmless."""
         inline.check(self._model)
 
     def at_random(self) -> None:

@@ -17,6 +17,7 @@
 //
 // # Stopping writes
 //
+// The copier divides each write into chunks of at most 256 KiB.
 // Each table entry holds a token that is never reused. The two sides follow this protocol:
 //
 //	copier, for each chunk:  store the token in the slot, then load the entry

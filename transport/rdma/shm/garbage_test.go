@@ -159,7 +159,7 @@ func TestReceivedDescriptorsAreCheckedAndNeverLeak(t *testing.T) {
 		"a short board":               {{newMessage(kindAttach), []int{table, short}}},
 		"a table that can shrink":     {{newMessage(kindAttach), []int{loose, board}}},
 		"a pipe":                      {{newMessage(kindAttach), []int{table, pipe[0]}}},
-		"a socket":                    {{newMessage(kindAttach), []int{int(os.Stdin.Fd()), board}}},
+		"stdin":                       {{newMessage(kindAttach), []int{int(os.Stdin.Fd()), board}}},
 		"regions without descriptors": {{regions(handed{1, 4096}), nil}, attach},
 		"no regions":                  {{newMessage(kindRegions), nil}, attach},
 		"half a region":               {{append(newMessage(kindRegions), 1, 2, 3), []int{pool}}, attach},

@@ -122,7 +122,7 @@ func TestARegionThatIsGoneIsUnmappedByThePeer(t *testing.T) {
 	}
 }
 
-// The memory per grant and the copier's grant cache are both bounded.
+// The receiver frees the token, table entry and arena space of each revoked grant.
 func TestGrantsAreForgottenOnBothSides(t *testing.T) {
 	const poolBytes, rounds = 4096, 20 * knownMin
 	l := link(t, Config{}, poolBytes)

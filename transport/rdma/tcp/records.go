@@ -29,8 +29,8 @@ func (s *stream) encrypt(side func(net.Conn, *tls.Config) *tls.Conn, config *tls
 	return s.records.tls.Handshake()
 }
 
-// records is the TLS state of a connection. crypto/tls waits for the peer, so it never sees
-// registered memory: the plaintext of each record passes through in or out.
+// records is the TLS state of a connection. Calls of crypto/tls can wait for the peer, so they must
+// not touch registered memory. The plaintext of each record passes through the buffer in or out.
 type records struct {
 	tls  *tls.Conn
 	wire batchConn

@@ -8,7 +8,7 @@
 //     The choice of ports is a pure function of sysfs, so it can be tested without the hardware.
 //   - The channel is a session's TCP control connection, authenticated by the generation's
 //     nonces.
-//   - A stripe is a queue pair between a card and a rail.
+//   - A stripe is a queue pair between a local card and one of the peer's rails.
 //   - A chunk is a part of a write that is posted as one chain of work requests.
 //   - A record ends each chunk, and holds its size and sequence number. It is sent by
 //     WRITE_WITH_IMM, and the immediate identifies the grant.

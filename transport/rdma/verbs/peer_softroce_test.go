@@ -135,7 +135,8 @@ func (x *process) signal(s syscall.Signal) {
 	}
 }
 
-// stoppedChunk lets 2 stripes of 256 receives take 4 MiB, a quarter of the peer's memory.
+// stoppedChunk is the chunk size for tests that stop the peer. Each chunk uses one receive, so the
+// peer's 2 stripes of 256 receives run out after 4 MiB, a quarter of its memory.
 const stoppedChunk = 8 << 10
 
 // stopInTheMiddle stops the peer and posts 64 writes over all its memory, the second half with

@@ -150,7 +150,7 @@ func TestAGIDOfAnotherNamespaceIsNotChosen(t *testing.T) {
 		1: here("127.0.0.1/8", "10.0.0.1/24", "10.0.0.2/24"),
 		2: here("127.0.0.1/8", "10.0.0.2/24"),
 		3: here("fd00::2/64"),
-		0: here("10.0.0.3/24"), // derived from the port, not from an interface
+		0: here("10.0.0.3/24"), // no GID has this address, so the link-local GID wins: it always counts as local
 	} {
 		markAway(devices, addrs)
 		if g, why, err := ChooseGID(&devices[0].Ports[0], -1); err != nil || g.Index != want {

@@ -20,7 +20,7 @@ func TestWriteUsesTheNearestLiveStripes(t *testing.T) {
 		{"one is near to both", square, 0b01, 0b10, []bool{false, true, false, false}},
 		{"one local card is near", square, 0b10, 0b11, []bool{false, false, true, true}},
 		{"one remote rail is near", square, 0b11, 0b01, []bool{true, false, true, false}},
-		{"rails by number: near to one side only", []end{{0, 0, true}, {1, 1, true}}, 0b01, 0b10, []bool{true, false}},
+		{"each stripe is near to one side only", []end{{0, 0, true}, {1, 1, true}}, 0b01, 0b10, []bool{true, false}},
 		{"none is near to this side", []end{{1, 0, true}, {1, 1, true}}, 0b01, 0b10, []bool{false, true}},
 		{"none is near to either", []end{{1, 0, true}, {2, 0, true}}, 0b001, 0b10, []bool{true, true}},
 		{"the nearest is lost", []end{{0, 0, false}, {0, 1, true}, {1, 0, true}}, 0b01, 0b01, []bool{true, true, false}},
