@@ -18,8 +18,8 @@ import (
 
 // Each scheduled mailbox runs exactly once, even if many goroutines schedule concurrently.
 func TestLanesRunEachMailboxOnce(t *testing.T) {
-	lanes := actors.NewLanes(actors.RealClock{})
-	defer lanes.Close()
+	workers := actors.NewLanes(actors.RealClock{})
+	defer workers.Close()
 	const senders, each = 8, 2000
 	var runs [senders * each]atomic.Int32
 	var all sync.WaitGroup
@@ -28,7 +28,7 @@ func TestLanesRunEachMailboxOnce(t *testing.T) {
 		go func() {
 			for i := range each {
 				n := s*each + i
-				lanes.Schedule(func() {
+				workers.Schedule(func() {
 					if runs[n].Add(1) == 1 {
 						all.Done()
 					}
@@ -47,12 +47,12 @@ func TestLanesRunEachMailboxOnce(t *testing.T) {
 // The mailboxes that an actor schedules run after it returns, in the order of scheduling.
 func TestLanesKeepOneSendersOrder(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
-		lanes := actors.NewLanes(actors.RealClock{})
-		defer lanes.Close()
+		workers := actors.NewLanes(actors.RealClock{})
+		defer workers.Close()
 		var trail trail
-		lanes.Schedule(func() {
+		workers.Schedule(func() {
 			for _, name := range []string{"b", "c", "d"} {
-				lanes.Schedule(func() { trail.add(name) })
+				workers.Schedule(func() { trail.add(name) })
 			}
 			trail.add("a")
 		})
@@ -65,15 +65,15 @@ func TestLanesKeepOneSendersOrder(t *testing.T) {
 // arrives to wake a worker.
 func TestLanesKeepRunningWhileActorsBlock(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
-		lanes := actors.NewLanes(actors.RealClock{})
-		defer lanes.Close()
+		workers := actors.NewLanes(actors.RealClock{})
+		defer workers.Close()
 		blocked := make(chan bool)
 		count := 4 * runtime.GOMAXPROCS(0)
 		for range count {
-			lanes.Schedule(func() { <-blocked })
+			workers.Schedule(func() { <-blocked })
 		}
 		ran := make(chan bool)
-		lanes.Schedule(func() { close(ran) })
+		workers.Schedule(func() { close(ran) })
 		began := time.Now()
 		<-ran
 		if took, most := time.Since(began), time.Duration(2*count+2)*time.Millisecond; took > most {
@@ -86,17 +86,17 @@ func TestLanesKeepRunningWhileActorsBlock(t *testing.T) {
 // A blocked actor delays the other actors once, not once per message.
 func TestABlockedWorkerDelaysOthersOnlyOnce(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
-		lanes := actors.NewLanes(actors.RealClock{})
-		defer lanes.Close()
+		workers := actors.NewLanes(actors.RealClock{})
+		defer workers.Close()
 		once := func() time.Duration {
 			began, ran := time.Now(), make(chan bool)
-			lanes.Schedule(func() { close(ran) })
+			workers.Schedule(func() { close(ran) })
 			<-ran
 			return time.Since(began)
 		}
 		blocked := make(chan bool)
 		for n := range 3 { // block one more worker in each round
-			lanes.Schedule(func() { <-blocked })
+			workers.Schedule(func() { <-blocked })
 			synctest.Wait()
 			if took := once(); took > 2*time.Millisecond {
 				t.Errorf("with %d blocked workers, a mailbox ran after %v, want within 2ms", n+1, took)
@@ -109,7 +109,7 @@ func TestABlockedWorkerDelaysOthersOnlyOnce(t *testing.T) {
 		}
 		close(blocked)
 		synctest.Wait()
-		lanes.Schedule(func() { time.Sleep(time.Microsecond) }) // the unblocked workers count as active again
+		workers.Schedule(func() { time.Sleep(time.Microsecond) }) // the unblocked workers count as active again
 		if took := once(); took != time.Microsecond {
 			t.Errorf("with no blocked worker, a mailbox ran after %v, want right after the previous one", took)
 		}
@@ -119,16 +119,16 @@ func TestABlockedWorkerDelaysOthersOnlyOnce(t *testing.T) {
 // A function that exits its goroutine, as t.FailNow does, does not affect other scheduled functions.
 func TestLanesSurviveGoexit(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
-		lanes := actors.NewLanes(actors.RealClock{})
-		defer lanes.Close()
+		workers := actors.NewLanes(actors.RealClock{})
+		defer workers.Close()
 		var ran atomic.Int32
 		began := time.Now()
-		lanes.Schedule(func() {
-			lanes.Schedule(func() { ran.Add(1) })
+		workers.Schedule(func() {
+			workers.Schedule(func() { ran.Add(1) })
 			runtime.Goexit()
 		})
 		synctest.Wait()
-		lanes.Schedule(func() { ran.Add(1) })
+		workers.Schedule(func() { ran.Add(1) })
 		synctest.Wait()
 		if ran.Load() != 2 || time.Since(began) != 0 {
 			t.Errorf("%d of 2 mailboxes ran, after %v, want at once", ran.Load(), time.Since(began))
@@ -138,8 +138,8 @@ func TestLanesSurviveGoexit(t *testing.T) {
 
 // The queue reuses its storage even if it never becomes empty.
 func TestLanesUnderLoadDoNotGrow(t *testing.T) {
-	lanes := actors.NewLanes(actors.RealClock{})
-	defer lanes.Close()
+	workers := actors.NewLanes(actors.RealClock{})
+	defer workers.Close()
 	const chains, each = 8, 50_000
 	var all sync.WaitGroup
 	var before, after runtime.MemStats
@@ -153,9 +153,9 @@ func TestLanesUnderLoadDoNotGrow(t *testing.T) {
 				all.Done()
 				return
 			}
-			lanes.Schedule(run)
+			workers.Schedule(run)
 		}
-		lanes.Schedule(run)
+		workers.Schedule(run)
 	}
 	all.Wait()
 	runtime.ReadMemStats(&after)
@@ -168,15 +168,15 @@ func TestLanesUnderLoadDoNotGrow(t *testing.T) {
 // synctest bubble.
 func TestClosedLanesStillRunMailboxes(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
-		lanes := actors.NewLanes(actors.RealClock{})
+		workers := actors.NewLanes(actors.RealClock{})
 		var ran atomic.Int32
 		run := func() { ran.Add(1) }
 		running, blocked := make(chan bool), make(chan bool)
-		lanes.Schedule(func() { running <- true; <-blocked })
+		workers.Schedule(func() { running <- true; <-blocked })
 		<-running
-		lanes.Schedule(run) // queued behind the blocked function
-		lanes.Close()
-		lanes.Schedule(run)
+		workers.Schedule(run) // queued behind the blocked function
+		workers.Close()
+		workers.Schedule(run)
 		synctest.Wait()
 		if ran.Load() != 2 {
 			t.Errorf("%d of 2 mailboxes ran: one that waited, one after Close", ran.Load())
@@ -188,11 +188,11 @@ func TestClosedLanesStillRunMailboxes(t *testing.T) {
 // Idle workers are reused, which saves starting a goroutine for each mailbox.
 func TestIdleWorkersAreReused(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
-		lanes := actors.NewLanes(actors.RealClock{})
-		defer lanes.Close()
+		workers := actors.NewLanes(actors.RealClock{})
+		defer workers.Close()
 		seen := map[string]bool{}
 		for range 10 {
-			lanes.Schedule(func() { seen[goroutine()] = true })
+			workers.Schedule(func() { seen[goroutine()] = true })
 			synctest.Wait()
 		}
 		if len(seen) != 1 {
@@ -212,9 +212,9 @@ func goroutine() string {
 func TestRoomActorsRunInline(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		env, logs := newEnv()
-		lanes := actors.NewLanes(env.Clock)
-		defer lanes.Close()
-		env.Lanes = lanes
+		workers := actors.NewLanes(env.Clock)
+		defer workers.Close()
+		env.Lanes = workers
 		var engine, room trail
 		top := env.System.Root.Spawn(env.TopProps(func() actor.Actor {
 			var kid *actor.PID
@@ -321,12 +321,12 @@ func (c *countingClock) AfterFunc(d time.Duration, f func()) func() {
 
 // BenchmarkDispatch measures a round trip between two otherwise idle actors, for each dispatcher.
 func BenchmarkDispatch(b *testing.B) {
-	lanes := actors.NewLanes(actors.RealClock{})
-	defer lanes.Close()
+	workers := actors.NewLanes(actors.RealClock{})
+	defer workers.Close()
 	for _, by := range []struct {
 		name string
 		with actor.Dispatcher
-	}{{"goroutines", nil}, {"lanes", lanes}} {
+	}{{"goroutines", nil}, {"workers", workers}} {
 		b.Run(by.name, func(b *testing.B) {
 			env, _ := newEnv()
 			env.Lanes = by.with

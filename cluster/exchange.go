@@ -19,12 +19,14 @@ const (
 	// makes the outdated node start the exchange, instead of every node that probes it.
 	mismatchesNeeded = 3
 
-	// exchangeGapMin is the first pause between exchanges. It doubles while digests differ.
+	// exchangeGapMin is the initial pause between a node's full exchanges of membership state. The pause
+	// doubles while the node's membership digest differs from those of its peers.
 	exchangeGapMin = 2 * time.Second
 
-	// exchangeEvery is the longest pause in a cluster of up to 32 nodes. That limit grows by another
-	// exchangeEvery each time the cluster doubles. A node that receives no digest for exchangeEvery
-	// assumes a mismatch: its peers are of an older version, or their acks do not arrive in time.
+	// exchangeEvery is the longest pause between full exchanges of membership state while membership digests
+	// differ, for up to 32 nodes. It grows by the same amount each time the cluster doubles. A node that
+	// receives no digest for exchangeEvery assumes a mismatch: its peers run an older version, or their acks
+	// are late.
 	exchangeEvery = 5 * time.Second
 )
 

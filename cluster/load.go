@@ -11,17 +11,20 @@ const (
 	// slices of the scheduler.
 	lateAfter = 50 * time.Millisecond
 
-	// watchEvery is how often a node checks its own timers. Signs within one such period count once.
+	// watchEvery is how often a node checks whether its own timers fire late, which is a sign of overload. All
+	// signs of overload within one such period count as one.
 	watchEvery = time.Second
 
 	// signPeriods is for how many periods a sign counts.
 	signPeriods = 20
 
-	// patienceStep is the extra time that an unresponsive node gets for each sign after the first. A single delay is
-	// no overload.
+	// patienceStep is how much longer an overloaded node waits before it declares an unresponsive node dead,
+	// per recent sign of overload (a late timer, packet or answer). The first sign adds nothing, because a
+	// single delay is not overload.
 	patienceStep = 2 * time.Second
 
-	// patienceMax limits the extra time, so that even a node under permanent overload detects failures.
+	// patienceMax limits how much longer an overloaded node waits before it declares an unresponsive node
+	// dead, so that it detects failures even under permanent overload.
 	patienceMax = 10 * time.Second
 )
 

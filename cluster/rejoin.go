@@ -24,8 +24,9 @@ const (
 	// joinsMax is how many addresses are tried at once.
 	joinsMax = 8
 
-	// triesPerLost is how many nodes try one lost address in a round, on average. The chance that none does
-	// is below 1 in 2,000.
+	// triesPerLost is how many nodes try one lost address in a round, on average. While few addresses are
+	// lost, the chance that no node tries a given one is below 1 in 2,000. With many, the chance is higher,
+	// because each node limits its attempts.
 	triesPerLost = 8
 
 	// lostTriesPerRound is the whole cluster's budget for trying lost addresses in a round. Each live node

@@ -57,7 +57,7 @@ func (d *Deployment) partOf(c *Component, r Rank) (parts, part int) {
 	return d.attentionTP(), r.TP
 }
 
-// Malformed returns every structural error of the deployment, such as a number below 1, PPLayers
+// Malformed returns up to 64 structural errors of the deployment, such as a number below 1, PPLayers
 // that disagree with the number of stages or layers, or a duplicate component. Each Reason.Field
 // names the field in the deployment file.
 func (d *Deployment) Malformed() []Reason {

@@ -18,8 +18,10 @@ type Fit struct {
 	prefillPools, decodePools [][]Pool // indexed by engine; set only if the instances are compatible
 }
 
-// Match checks whether a prefill and a decode instance are compatible, and records every
-// incompatibility in a deterministic order. Both sides of a pair get the same result. The instances
+// Match checks whether a prefill and a decode instance are compatible, and records the
+// incompatibilities in a deterministic order. The list may be incomplete once it has 64 reasons.
+//
+// Both sides of a pair get the same result. The instances
 // may be unvalidated input from the network. Match does not modify the instances, and the caller
 // must not modify them afterwards.
 func Match(prefill, decode *Instance) *Fit {

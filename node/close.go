@@ -95,8 +95,8 @@ func (n *Node) release(ctx context.Context) error {
 	if n.security.stop != nil {
 		n.security.stop()
 	}
-	if n.lanes != nil {
-		n.lanes.Close()
+	if n.workers != nil {
+		n.workers.Close()
 	}
 	if n.remote != nil {
 		errs = append(errs, n.remote.Close())

@@ -18,8 +18,7 @@ const (
 	// drainTimeoutDefault leaves time to abort and say goodbye within the 30 s that Kubernetes grants.
 	drainTimeoutDefault = 20 * time.Second
 
-	// drainDelayDefault lets requests that a router has already sent reach their engines. It applies
-	// only if a router has read this node's routes within routerMemory.
+	// The default drain delay lets requests that a router has already sent reach their engines.
 	drainDelayDefault = 2 * time.Second
 	routerMemory      = 10 * time.Second
 

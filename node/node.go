@@ -35,7 +35,7 @@ type Node struct {
 	tree
 	config  Config
 	limits  atomic.Pointer[liveLimits] // overrides config; see Reload
-	lanes   *actors.Lanes
+	workers *actors.Lanes
 	gossip  atomic.Pointer[cluster.Gossip] // nil until join; actors read it concurrently
 	remote  *remoting.Remote               // nil if Embed.System is set
 	sockets atomic.Pointer[socket.Server]  // nil without Config.EngineSocket
@@ -111,9 +111,9 @@ func (n *Node) start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	n.lanes = actors.NewLanes(n.config.Embed.Clock)
+	n.workers = actors.NewLanes(n.config.Embed.Clock)
 	n.env = &actors.Env{
-		System: system, Clock: n.config.Embed.Clock, Names: names, Base: n.config.Embed.Base, Lanes: n.lanes,
+		System: system, Clock: n.config.Embed.Clock, Names: names, Base: n.config.Embed.Base, Lanes: n.workers,
 		Log: n.config.Log,
 	}
 	if err := n.startObserving(ctx); err != nil {

@@ -38,7 +38,8 @@ type Limits struct {
 	// the same envelope twice.
 	Strangers int
 
-	// ReprobeEvery is how often a rejected contender for a slot is reconsidered.
+	// ReprobeEvery is how often an engine that was rejected because another engine holds its rank is
+	// reconsidered.
 	ReprobeEvery time.Duration
 	// Settle is how long a newly attached engine may still lose its slot to an engine
 	// that attached earlier on another node.
@@ -116,7 +117,7 @@ func (l Limits) Resolve() Limits {
 	// Unknown senders are earlier incarnations of the two nodes, so there are few.
 	l.Strangers = cmp.Or(l.Strangers, 16)
 
-	// The default is about the time that gossip needs to declare the holder's node dead.
+	// The default exceeds the 3 to 7 s that gossip needs to declare the holder's node dead.
 	l.ReprobeEvery = cmp.Or(l.ReprobeEvery, 15*time.Second)
 	// Nodes that start together meet within seconds and then discover duplicate ranks. An
 	// engine that has served for longer is never stopped in favor of a remote one.

@@ -36,7 +36,7 @@ plan() {
 	echo
 }
 plans() {
-	printf '\n| %s | records | runs | build, us | wire, bytes | rows | rows written out, us |\n|---|---|---|---|---|---|---|\n' "$1"
+	printf '\n| %s | records | runs | build time, us | encoded size, bytes | rows | time to list every row, us |\n|---|---|---|---|---|---|---|\n' "$1"
 }
 
 limits() { run bench limits --seconds 0.15; }
@@ -51,13 +51,13 @@ connections() {
 plan_tables() {
 	plans "tokens"
 	for n in 1024 4096 16384 65536 262144 1048576; do plan "$n" --tokens "$n"; done
-	plans "pages together"
+	plans "consecutive pages per run"
 	for n in 1 2 4 16 64 4096; do plan "$n" --together "$n"; done
-	plans "tokens of a page, TP 2 to 4, 131,072 tokens"
+	plans "tokens per page, TP 2 to 4, 131,072 tokens"
 	for n in 1 16 64 256; do plan "$n" --prefill "tp=2,page=$n" --decode "tp=4,page=$n"; done
 	plans "TP, prefill to decode"
 	for n in "1 1" "2 4" "4 2" "8 1" "1 8" "8 8"; do plan "${n/ / to }" --prefill "tp=${n% *},page=64" --decode "tp=${n#* },page=64"; done
-	plan "2 to 4, HND, pages of 16 and 64" --prefill tp=2,page=16 --decode tp=4,page=64,layout=hnd
+	plan "2 to 4, HND, page sizes 16 and 64" --prefill tp=2,page=16 --decode tp=4,page=64,layout=hnd
 }
 rooms() {
 	run bench rooms --in-flight 1,4,16,64,256,1024 --seconds 0.7

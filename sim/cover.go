@@ -39,7 +39,7 @@ func (t counter) String() string {
 	return [...]string{
 		"messages lost to a network cut", "messages lost", "messages duplicated", "messages redelivered seconds later", "sessions broken", "writes lost", "writes landed and not answered",
 		"writes landed late", "arrivals reported late", "arrivals lost by a fence", "unknown writes on a live session", "mistakes of callers", "slow fences", "grants left open", "pages quarantined", "receivers checked byte by byte",
-		"room numbers used twice", "servers attached again", "requests taken as offered", "room actors crashed", "scenarios", "requests shed in a crossed burst",
+		"room numbers used twice", "servers attached again", "requests taken as offered", "room actors crashed", "scenarios", "requests shed to break a pool deadlock",
 		"announcements late", "links gone idle", "links woken", "rooms begun as a link goes idle", "rooms after an idle peer restarted", "rooms after an idle peer forgot the link",
 	}[t]
 }

@@ -114,7 +114,7 @@ var engineMutations = []mutation{
 		edits: []edit{{"internal/engine/inquiry.go", "m.abort(q, failure(answer.GetFailed()))", ""}},
 	},
 	{
-		name: "share-never-exceeded", rule: "order: a request beyond the share always waits for prefill",
+		name: "share-never-exceeded", rule: "order: a request that exceeds StalledShare always waits for prefill",
 		edits: []edit{{"internal/engine/queue.go", "return m.pools.fits(all) || m.large(head)", "return false"}},
 	},
 	{

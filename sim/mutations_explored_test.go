@@ -75,7 +75,7 @@ func exploreMutation(t *testing.T, binary mutationBinary, name, room string) (wh
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	test := "TestAllInterleavings/" + strings.ReplaceAll(room, " ", "_")
-	run := exec.CommandContext(ctx, string(binary), "-test.run="+test, "-test.failfast", "-scenes=20000")
+	run := exec.CommandContext(ctx, string(binary), "-test.run="+test, "-test.failfast", "-snapshots=20000")
 	run.Dir = "../transfer"
 	run.Env = append(os.Environ(), mutationEnv+"="+name)
 	out, err := run.CombinedOutput()

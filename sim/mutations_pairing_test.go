@@ -9,16 +9,16 @@ var linkMutations = []mutation{
 	},
 	{
 		name: "numbers-begin-anew", rule: "messages: a new Link restarts its sequence numbers",
-		with: "forgotten-not-told", why: "the peer reports the highest number seen, and the Link continues from there",
+		with: "highest-seen-ignored", why: "the peer reports the highest number seen, and the Link continues from there",
 		edits: []edit{{"pairing/link.go", "numbers: numbers{sent: c.FirstNumber}", "numbers: numbers{}"}},
 	},
 	{
 		name: "numbers-reset-on-reconnect", rule: "messages: sequence numbers restart with each generation",
-		with: "forgotten-not-told", why: "the peer reports the highest number seen, and the Link continues from there",
+		with: "highest-seen-ignored", why: "the peer reports the highest number seen, and the Link continues from there",
 		edits: []edit{{"pairing/link_hello.go", "\tl.resend.reset()\n\tl.sendHello()", "\tl.resend.reset()\n\tl.sent = 0\n\tl.sendHello()"}},
 	},
 	{
-		name: "forgotten-not-told", rule: "messages: a Link ignores the highest sequence number that its peer has seen",
+		name: "highest-seen-ignored", rule: "messages: a Link ignores the highest sequence number that its peer has seen",
 		with: "numbers-begin-anew", why: "a new Link starts above all earlier numbers",
 		edits: []edit{{"pairing/link_envelope.go", "\tl.sent = latest(l.sent, e.GetPing().GetNumberSeen(), e.GetHello().GetNumberSeen(), e.GetHelloAck().GetNumberSeen())\n", ""}},
 	},
@@ -167,7 +167,7 @@ var directoryMutations = []mutation{
 		edits: []edit{{"pairing/slot.go", "case ev.Alive:\n\t\t\td.rejectContenders(s)", "case ev.Alive && len(s.contenders) == 0:\n\t\t\td.rejectContenders(s)"}},
 	},
 	{
-		name: "newcomer-refused-for-good", rule: "pairing: a rejected contender is never reconsidered",
+		name: "contender-never-reconsidered", rule: "pairing: a rejected contender is never reconsidered",
 		why:   "no two live nodes claim one rank in the simulator",
 		edits: []edit{{"pairing/slot.go", "\t\t\ts.asked, s.retryAt = false, time.Time{}\n\t\t\td.settle(s)\n", "\t\t\ts.retryAt = time.Time{}\n"}},
 	},
@@ -185,7 +185,7 @@ var directoryMutations = []mutation{
 		edits: []edit{{"pairing/slot.go", "if c.node == s.holder.node || d.supersedes(c.node, s.holder.node) {", "if c.node == s.holder.node {"}},
 	},
 	{
-		name: "loss-not-told", rule: "draining: engines do not learn that another engine is lost",
+		name: "loss-not-reported", rule: "draining: engines do not learn that another engine is lost",
 		edits: []edit{{"pairing/slot.go", "\td.emit(EngineLost{Engine: old.Engine, Cause: cause})\n", ""}},
 	},
 	{

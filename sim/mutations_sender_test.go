@@ -85,7 +85,7 @@ var senderMutations = []mutation{
 		edits: []edit{{"transfer/sender_end.go", "s.repeat(t.receiver, topicQuiet, rdma.GrantID{}, &messages.Quiet{Unknown: wireGenerations(t.unknown)})", "s.send(t.receiver, &messages.Quiet{Unknown: wireGenerations(t.unknown)})"}},
 	},
 	{
-		name: "quiet-not-told", rule: "draining: Quiet is never sent",
+		name: "quiet-not-sent", rule: "draining: Quiet is never sent",
 		with: "no-drain-limit", why: "open grants are fenced when the drain limit expires",
 		edits: []edit{{"transfer/sender_end.go", "\t\tif t.grantSeen {", "\t\tif t.grantSeen && t.receiver == (messages.Engine{}) {"}},
 	},

@@ -12,7 +12,7 @@ var idleScenarios = []scenario{
 	{"a room begins as a link goes idle", crossedOffer},
 	{"a wake-up loses a message", lossyWake},
 	{"an idle peer loses its state", lostIdlePeer},
-	{"engines leave unheard", unheardDetach},
+	{"engines detach while messages are lost", unheardDetach},
 	{"decode freezes", frozenDecode},
 }
 

@@ -10,7 +10,7 @@ import (
 
 var (
 	allBounds     = flag.Bool("all", false, "TestAllInterleavings explores its larger bounds too, which takes two minutes on two idle cores")
-	mostSnapshots = flag.Int("scenes", 0, "maximum number of snapshots for the larger bounds; 0 keeps each bound's default")
+	mostSnapshots = flag.Int("snapshots", 0, "maximum number of snapshots for the larger bounds; 0 keeps each bound's default")
 )
 
 // setup describes a room to explore.

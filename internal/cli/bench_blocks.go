@@ -182,7 +182,7 @@ func (f *blockFlags) runTransport(ctx context.Context, c *cobra.Command) error {
 	}
 	out := blockReport{
 		title: fmt.Sprintf("%s, %s rows, %s", f.provider, f.rows, setup), note: ", bars from minimum to maximum",
-		table:  report.Table{{"BLOCK", "BATCH", "GB/S", "LIMIT", "FRACTION", "CPU S/GB", "LIMIT'S", "LIMIT IS"}},
+		table:  report.Table{{"BLOCK", "BATCH", "GB/S", "LIMIT", "FRACTION", "CPU S/GB", "LIMIT CPU S/GB", "LIMIT IS"}},
 		series: []plot.Series{{Name: f.provider}, {Name: "limit: " + limit, Dashed: true}},
 	}
 	if config.Rows == bench.Strided {

@@ -225,7 +225,7 @@ func linesOf(p *kv.Pair, m *kv.Model, ranges bool) []string {
 			if c.Window > 0 {
 				part = fmt.Sprintf("last %d", c.Window)
 			} else if ranges {
-				part = "of its pages"
+				part = "only pages that both ranks hold"
 			}
 		}
 		k := slices.IndexFunc(lines, func(l *line) bool { return l.layers == layers && l.heads == heads && l.part == part })

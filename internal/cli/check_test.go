@@ -190,8 +190,8 @@ func TestCheckCountsTheBytesOfATokenOnce(t *testing.T) {
 	}
 	for _, tc := range []struct{ name, prefill, decode, want string }{
 		{"an interleaved window", shared(window, "cp: 2, cp_split: tokens/2"), shared(window, "cp: 2, cp_split: tokens"), "[0,4)  32 (last 100)\n"}, // a quarter of 128 bytes
-		{"ranges of pages", shared(validFile, "cp: 2, cp_split: pages"), shared(validFile, "cp: 1"), "[0,4)  192 (of its pages)\n"},
-		{"ranges of pages at decode", shared(validFile, "cp: 1"), shared(validFile, "cp: 2, cp_split: pages"), "[0,4)  192 (of its pages)\n"},
+		{"ranges of pages", shared(validFile, "cp: 2, cp_split: pages"), shared(validFile, "cp: 1"), "[0,4)  192 (only pages that both ranks hold)\n"},
+		{"ranges of pages at decode", shared(validFile, "cp: 1"), shared(validFile, "cp: 2, cp_split: pages"), "[0,4)  192 (only pages that both ranks hold)\n"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			f := files(t, tc.prefill, tc.decode)

@@ -195,21 +195,21 @@ func cached(m *kv.Model) string {
 
 // keeps describes which part of a request a component stores.
 func keeps(c *kv.Component) string {
-	rows := "a row"
+	rows := "1 row"
 	if c.SlotRows > 1 {
 		rows = fmt.Sprintf("%d rows", c.SlotRows)
 	}
 	switch {
 	case c.Kind == kv.Slot && c.RowTokens > 1:
-		return fmt.Sprintf("%s of an open group of %d tokens", rows, c.RowTokens)
+		return fmt.Sprintf("%s for an incomplete group of %d tokens", rows, c.RowTokens)
 	case c.Kind == kv.Slot:
-		return rows + " of a request"
+		return rows + " per request"
 	case c.Window > 0:
 		return fmt.Sprintf("the last %d tokens", c.Window)
 	case c.OpenRow:
-		return fmt.Sprintf("a row of up to %d tokens", c.RowTokens)
+		return fmt.Sprintf("1 row per %d tokens, rounded up", c.RowTokens)
 	case c.RowTokens > 1:
-		return fmt.Sprintf("a row of %d tokens", c.RowTokens)
+		return fmt.Sprintf("1 row per %d tokens", c.RowTokens)
 	}
 	return "all tokens"
 }

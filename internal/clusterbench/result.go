@@ -56,7 +56,7 @@ func (r *Result) WriteText(w io.Writer) {
 		}
 		return fmt.Sprintf("%.1f", v)
 	}
-	start := report.Table{{"NODES", "ENGINES", "MEMBERS S", "PAIRS S", "CPU S", "PEAK DESCRIPTORS", "RESTART S", "LINKS LOST", "WARNINGS"}}
+	start := report.Table{{"NODES", "ENGINES", "ALL JOINED S", "ALL PAIRED S", "CPU S", "PEAK DESCRIPTORS", "RESTART S", "LINKS LOST", "WARNINGS"}}
 	idle := report.Table{{"NODES", "ENGINES", "CPU %", "MEMORY MB", "DESCRIPTORS", "FIRST ROOM MS", "NEXT MS", "WORST EXTRA MS"}}
 	for _, c := range r.Clusters {
 		start.Add(c.Nodes, c.Engines, measured(c.MembersS), measured(c.PairsS), c.StartCPUS.text(2), c.PeakDescriptors,
@@ -64,5 +64,5 @@ func (r *Result) WriteText(w io.Writer) {
 		idle.Add(c.Nodes, c.Engines, c.CPUPercent.text(2), c.MemoryMB.text(0), c.Descriptors.text(0),
 			measured(c.FirstRoomMS), measured(c.NextRoomMS), measured(c.WorstExtraMS))
 	}
-	fmt.Fprintf(w, "start; mean of the nodes (worst node)\n%s\nidle\n%s", start.Text(""), idle.Text(""))
+	fmt.Fprintf(w, "cluster startup; S is seconds; per-node figures are the mean, with the worst node in brackets\n%s\nidle cluster\n%s", start.Text(""), idle.Text(""))
 }

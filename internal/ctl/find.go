@@ -152,5 +152,5 @@ func (h host) choose(name string) (localNode, error) {
 }
 
 func (h host) errNoNode() error {
-	return fmt.Errorf(`no node answers at %s, or for a serving engine of this user; start one with "kvferry run", or set --address or %s`, h.standard, addressVariable)
+	return fmt.Errorf(`no node answers at %s, and none was found for this user's serving engines; start one with "kvferry run", or set --address or %s`, h.standard, addressVariable)
 }

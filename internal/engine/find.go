@@ -136,7 +136,7 @@ func (m *Machine) describe(from Prefill) string {
 		all = append(all, fmt.Sprintf("dp %d", from.DP))
 	}
 	if len(all) == 0 {
-		return "none"
+		return "no prefill instance"
 	}
 	return strings.Join(all, ", ")
 }

@@ -24,8 +24,8 @@ const (
 	// DialTimeoutDefault outlasts a lost SYN and its retransmissions (after 1 s, then 2 s).
 	DialTimeoutDefault = 5 * time.Second
 
-	// HandshakeTimeoutDefault is how long one side waits for the other's Connect. The same
-	// message triggers both calls, so a gap of seconds means that the peer is in trouble.
+	// HandshakeTimeoutDefault is generous: the same message triggers Connect on both sides, so a gap of
+	// seconds means that the peer is in trouble.
 	HandshakeTimeoutDefault = 10 * time.Second
 
 	// acceptPause is the wait after Accept fails, usually for lack of file descriptors.

@@ -112,11 +112,11 @@ func formatRate(v float64) string {
 // WriteText prints the result as tables.
 func (r *Result) WriteText(w io.Writer) {
 	fmt.Fprintf(w, "%s; medians of %s\nremoting: round trip %.0f us\n\n", r.head(), report.Count(r.Rounds, "round"), r.RemotingRTTUS)
-	limitHeader := []string{"REMOTING/S", "CPU US", "FRACTION"}
+	limitHeader := []string{"REMOTING/S", "CPU US/ECHO", "FRACTION"}
 	if r.LimitGBPerS > 0 {
 		limitHeader = []string{"LIMIT", "FRACTION"}
 	}
-	t := report.Table{append([]string{"IN FLIGHT", "ROOMS/S", "P50 US", "P99 US", "ROUND TRIPS", "CPU US", "GB/S"}, limitHeader...)}
+	t := report.Table{append([]string{"IN FLIGHT", "ROOMS/S", "P50 US", "P99 US", "P50/RTT", "CPU US/ROOM", "GB/S"}, limitHeader...)}
 	for _, c := range r.InFlight {
 		limit := []any{report.Grouped(uint64(c.RemotingPerS)), report.Digits(c.CPUUSPerReq), fmt.Sprintf("%.3f", c.RateFraction)}
 		if r.LimitGBPerS > 0 {

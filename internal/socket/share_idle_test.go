@@ -17,9 +17,9 @@ func TestSharedProcessesCostNoDescriptors(t *testing.T) {
 	if got := descriptors(t); got > before {
 		t.Errorf("%d descriptors are open, want at most %d", got, before)
 	}
-	c, told := attachShared(t, path, decodeEngine(t))
+	c, notices := attachShared(t, path, decodeEngine(t))
 	for i := range peers {
-		got := take(t, told, "process")
+		got := take(t, notices, "process")
 		if want := i > 0; ended(t, got.process) != want {
 			t.Errorf("the process of %s: ended is %t, want %t", got.node, !want, want)
 		}

@@ -127,7 +127,7 @@ def _reserve(fd: int, length: int) -> None:
         raise MemoryError(f"region: got {length} bytes, want at most the {most} that the host, or the container, has free")
     for at in range(0, length, limits.RESERVE_BYTES):
         if at % limits.RESERVE_LOOK == 0 and (free := hostmem.free()) < min(length - at, limits.RESERVE_SPARE):
-            raise MemoryError(f"region: got {length} bytes, of which {at} are taken and {free} are free, want as much free memory")
+            raise MemoryError(f"region: got {length} bytes, but after reserving {at} the host or container has only {free} free")
         try:
             os.posix_fallocate(fd, at, min(length - at, limits.RESERVE_BYTES))
         except OSError as e:

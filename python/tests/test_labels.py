@@ -23,7 +23,7 @@ def wait_for_id(node: Node, request_id: str) -> None:
     [("chat-1", "chat-1"), ("x" * (10 << 20), "x" * 128), ("a\n\x1b\ud800", "a???"), ("y" * 127 + "é", "y" * 127 + "?"), (4711, "4711")],
     ids=["plain", "longer than a frame", "unprintable", "cut inside a character", "a number"],
 )
-def test_no_label_fails_a_room(pair: Pair, given: Any, logged: str) -> None:
+def test_a_room_completes_with_any_label(pair: Pair, given: Any, logged: str) -> None:
     number, label = next(pair.numbers), Label(given, given)
     decode = pair.decode.engine.receive(number, Prefill(), length=4, pages=[Pages([3])], hash=b"h", label=label)
     prefill = pair.prefill.engine.open(number, length=4, hash=b"h", label=label)

@@ -86,7 +86,7 @@ def test_insufficient_memory_raises_a_memory_error(monkeypatch: pytest.MonkeyPat
     with pytest.raises(MemoryError, match="got 1610612736 bytes, of which the kernel gives 268435456, want"):
         Region(3 << 29)
     monkeypatch.setattr(hostmem, "free", lambda: 1 << 20)
-    with pytest.raises(MemoryError, match="got 2097152 bytes, of which 0 are taken and 1048576 are free"):
+    with pytest.raises(MemoryError, match="got 2097152 bytes, but after reserving 0 the host or container has only 1048576 free"):
         Region(2 << 20)
 
 

@@ -155,7 +155,7 @@ def test_the_limit_holds_while_a_request_waits(pair: Pair) -> None:
         for i, n in enumerate(numbers)
     ]
     until(lambda: rooms[1].state is State.FAILED, 5)
-    assert "waited for room in the staging pool" in str(rooms[1].cause)
+    assert "waited for free space in the staging pool" in str(rooms[1].cause)
     assert rooms[0].state is State.OPEN
 
 

@@ -115,10 +115,10 @@ def test_groups_that_keep_the_same_tokens_are_one_component() -> None:
 
 def test_blocks_of_several_groups_are_one_page() -> None:
     tables = Tables(4, 1, [8, 0, 8, None], BLOCKS)
-    full, window = tables.of(0, 16, [[0, 0, 3, 4], [1, 2, 3, 4], [0, 0, 5, 1], []])
-    assert (window.numbers, window.first_token, window.window) == ([1, 2, 3, 4], 0, 0)
-    assert [split([page], BLOCKS, 2) for page in full.numbers] == [[[3], [5]], [[4], [1]]]
-    assert (full.first_token, full.window) == (8, 8)
+    window, full = tables.of(0, 16, [[0, 0, 3, 4], [1, 2, 3, 4], [0, 0, 5, 1], []])
+    assert (full.numbers, full.first_token, full.window) == ([1, 2, 3, 4], 0, 0)
+    assert [split([page], BLOCKS, 2) for page in window.numbers] == [[[3], [5]], [[4], [1]]]
+    assert (window.first_token, window.window) == (8, 8)
     assert tables.slot([4, 4, 1, 5]) == 5
     with pytest.raises(ValueError, match="state"):
         tables.slot([4, 4, 1, 0])

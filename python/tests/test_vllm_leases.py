@@ -35,16 +35,16 @@ def answer(server: Server, clock: list[float], name: str, length: int, params: A
     server.finish(made)
 
 
-@pytest.mark.parametrize("waits", ["for a sequential router", "for decode", "for prefill alone"])
+@pytest.mark.parametrize("waits", ["for a sequential router", "for decode", "with a grant"])
 @pytest.mark.parametrize("kept", [TO_PREFILL, both("a")])
 def test_only_requests_sent_to_both_sides_at_once_are_released_early(clock: list[float], kept: Any, waits: str) -> None:
     server = Server()
     answer(server, clock, "a", 24, kept)
     other = server.new("b", 24, TO_PREFILL if waits == "for a sequential router" else both("b"))
-    if waits == "for prefill alone":
+    if waits == "with a grant":
         server.scheduler.grant({"b": 1})
     server.step()
-    lease = PATIENCE if waits == "for prefill alone" and "transfer_id" in kept else LEASE
+    lease = PATIENCE if waits == "with a grant" and "transfer_id" in kept else LEASE
     clock[0] += lease - 0.5
     assert server.schedule(other) is None
     assert server.step() == []

@@ -62,13 +62,13 @@ func Check(t testing.TB, list string, now []Name, today func(is string) string) 
 }
 
 const advice = `Users depend on these names. Restore each one next to its replacement:
-  - a type that has moved stays as an alias:     type Pool = engine.Pool
-  - a function or method stays, and calls the new one; "Deprecated:" in its comment names that
-  - a new parameter comes in a new function, or as a field of a Config
-  - a new method comes on an interface of its own, not on one that users implement
-  - a flag stays, with its type and default; MarkDeprecated hides it and names the new one
-  - a JSON key stays, beside the new one
-tests/released has the lists.`
+  - moved type: keep an alias, such as type Pool = engine.Pool
+  - replaced function or method: keep it as a wrapper, and name the new one in a "Deprecated:" comment
+  - new parameter: add a new function, or a field to a Config
+  - new interface method: put it in a new interface, not in one that users implement
+  - replaced flag: keep its type and default, and use MarkDeprecated to hide it and name the new flag
+  - replaced JSON key: write both the old and the new key
+The released names are listed in tests/released.`
 
 // Broken returns one line for each released name that is missing or changed. A missing package or
 // command gets a single line.

@@ -159,8 +159,11 @@ func (p *Permit) CoversRange(field string, t *Range) error {
 	return nil
 }
 
+// outsideGrant ends the Text of a RangeError whose Got and Want are the address and length of a row.
+const outsideGrant = "is outside of the grant"
+
 func outside(field string, region RegionID, address, bytes uint64) error {
-	return &RangeError{Field: field, Region: region, Got: address, Want: bytes, Text: fmt.Sprintf("a row of %d bytes is outside of the grant", bytes)}
+	return &RangeError{Field: field, Region: region, Got: address, Want: bytes, Text: fmt.Sprintf("a row of %d bytes at address %d %s", bytes, address, outsideGrant)}
 }
 
 // covers checks n units, in batches of as many as one part holds.

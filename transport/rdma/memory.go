@@ -166,7 +166,7 @@ func reserve(fd int, n uint64) error {
 			}
 			// The kernel overcommits: it would kill processes rather than fail this call.
 			if free, err := hostmem.Free(hostmem.Host); err == nil && free < reserveSpare && ofHost > free {
-				return fmt.Errorf("reserve %d bytes: %d are taken, and %d are free: the host or container needs more free memory", n, at, free)
+				return fmt.Errorf("reserve %d bytes: after reserving %d, only %d are free: the host or container needs more free memory", n, at, free)
 			}
 		}
 		some := min(n-at, reserveBytes)

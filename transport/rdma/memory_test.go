@@ -190,7 +190,7 @@ func TestAFailedAllocationReportsItsSize(t *testing.T) {
 	real := hostmem.Host
 	defer func() { hostmem.Host = real }()
 	hostmem.Host = fstest.MapFS{"proc/meminfo": {Data: []byte("MemTotal: 9216 kB\nMemAvailable: 6144 kB\n")}}
-	if err := reserve(fd, 7<<20); err == nil || !strings.Contains(err.Error(), "reserve 7340032 bytes: 0 are taken, and 6291456 are free") {
+	if err := reserve(fd, 7<<20); err == nil || !strings.Contains(err.Error(), "reserve 7340032 bytes: after reserving 0, only 6291456 are free") {
 		t.Errorf("more than the host has free: got error %v", err)
 	}
 	hostmem.Host = real

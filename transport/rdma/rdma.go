@@ -25,6 +25,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 )
 
 type (
@@ -371,7 +372,7 @@ type RangeError struct {
 }
 
 func (e *RangeError) Error() string {
-	if e.Got <= e.Want { // no upper limit was exceeded
+	if e.Got <= e.Want || strings.HasSuffix(e.Text, outsideGrant) { // no upper limit was exceeded
 		return fmt.Sprintf("rdma: %s of region %d: %s", e.Field, e.Region, e.Text)
 	}
 	return fmt.Sprintf("rdma: %s of region %d: %s: got %d, want at most %d", e.Field, e.Region, e.Text, e.Got, e.Want)

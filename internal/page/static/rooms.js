@@ -58,11 +58,11 @@ export function explain(r) {
 
 function waterfall(rooms) {
   const seconds = most(rooms, room => room.seconds);
-  const lane = ({lead, bytes: moved}) => h('div.lane',
+  const sideRow = ({lead, bytes: moved}) => h('div.side-row',
     h('span', h('span.role', lead.role), ' ', engineOf(lead)), bar(lead, seconds),
     h('span.figure', duration(lead.seconds)), h('span.figure.muted', bytes(moved)), h('span', stateBadge(lead), ' ', explain(lead)));
   return h('ul.rows.waterfall', rooms.map(room =>
-    h('li', {key: room.id}, h('div', roomLink(room.lead), h('small', room.requests)), h('div', room.sides.map(lane)))));
+    h('li', {key: room.id}, h('div', roomLink(room.lead), h('small', room.requests)), h('div', room.sides.map(sideRow)))));
 }
 
 export const liveRooms = ({live}) => [

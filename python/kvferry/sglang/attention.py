@@ -123,6 +123,6 @@ def _check(pool: Any) -> None:
     elif getattr(pool, "index_page_size", pool.page_size) != pool.page_size:
         why = f"pages of its indexer have {pool.index_page_size} tokens, and others {pool.page_size}"
     elif getattr(pool, "use_dsa", False) and aiter_can_use_preshuffle_paged_mqa():
-        why = "its indexer keeps the keys of 16 tokens mixed"
+        why = "its indexer interleaves the keys of each 16 tokens (AITER preshuffle)"
     if why:
         raise UnsupportedError(f"KVFerry does not move the cache of SGLang's {name} yet: {why}")

@@ -86,8 +86,8 @@ def check_prefix_cache(windows: Collection[int], kept: bool) -> None:
     """
     if kept and any(windows):
         raise UnsupportedError(
-            "--disaggregation-decode-enable-radix-cache: got it with a model that has sliding windows, want one of the two: "
-            "SGLang counts a page before the window as cached, which is never sent"
+            "--disaggregation-decode-enable-radix-cache: got it with a model that has sliding windows, want it off: "
+            "SGLang would treat pages before the window as cached, but prefill never sends them"
         )
 
 
@@ -107,7 +107,7 @@ def _draft(pools: Pools, first: int, rank: Rank, size: Size) -> list[Part]:
     if isinstance(pool, SWAKVPool) or size.pp > 1 or size.cp > 1:
         raise UnsupportedError(
             f"KVFerry does not move this cache of a draft model yet: got a {type(pool).__name__}, {size.pp} pipeline stages and "
-            f"{size.cp} context-parallel ranks, want no sliding window, 1 and 1"
+            f"{size.cp} context-parallel ranks, want no sliding window, 1 stage and 1 context-parallel rank"
         )
     layers = range(first, first + pool.layer_num)
     parts = attention.describe(pool, "draft.", Layers(layers, layers), pools.draft_config.get_total_num_kv_heads(), 0, rank, size, layers)

@@ -32,7 +32,7 @@ class Places:
         pages: the final full-attention pages.
         """
         if len(numbers) != len(self.states):
-            raise ValueError(f"places of the state: got {len(numbers)}, want one for each of {', '.join(self.states) or 'none'}")
+            raise ValueError(f"state index lists: got {len(numbers)}, want one for each of {', '.join(self.states) or 'none'}")
         found, slot = [], 0
         for kind, given in zip(self.states, numbers, strict=True):
             if kind == "swa":

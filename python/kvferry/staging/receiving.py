@@ -90,7 +90,7 @@ class Receiving:
         room, node_room = self.room, self._node_room
         if node_room is None:
             if room.state is State.OPEN and time.monotonic() >= room.deadline:
-                self._expire("room in the staging pool" if self._staged is None else "a node")
+                self._expire("free space in the staging pool" if self._staged is None else "a node")
             if room.state is State.OPEN and self._staged is not None:
                 self._ask()
             return room.state is State.FAILED

@@ -119,7 +119,7 @@ class Receiver:
         load.reported = True
         self._numbers.count(load.room, load.began)
         if load.room.state is State.FAILED and not load.dropped:
-            log.warning("request %s is computed without prefill's cache: %s", name, load.room.cause)
+            log.warning("request %s did not receive prefill's cache: %s", name, load.room.cause)
         return load.room.state is State.COMPLETE
 
     def ended(self) -> list[str]:

@@ -60,7 +60,10 @@ def describe(layers: Mapping[int, Any], tables: Mapping[int, int], kept: Kept) -
         """Describes arrays that are indexed by slot, row, head and element. heads: of the model."""
         array = next(iter(arrays.values()))
         _, rows, here, elements = array.shape
-        row_bytes, dtype = elements * array.element_size(), dtype_name(array, "state: got another type")
+        row_bytes, dtype = (
+            elements * array.element_size(),
+            dtype_name(array, "mamba_cache_dtype or mamba_ssm_cache_dtype: got an unsupported type"),
+        )
         component = Component(name, sorted(arrays), heads, row_bytes, dtype, slot=True, slot_rows=rows)
         return component, replace(Cache.of(name, arrays, head_low=0 if here == heads else kept.tp * here), tables=tables)
 

@@ -59,7 +59,8 @@ const (
 	// only if the peer is stopped.
 	copyTimeoutDefault = time.Second
 
-	// The interval for polling the slot doubles from copyPauseMin to copyPauseMax.
+	// A receiver that waits for the sender to finish a copy in progress polls shared memory. The polling
+	// interval doubles from copyPauseMin to copyPauseMax.
 	copyPauseMin = 20 * time.Microsecond
 	copyPauseMax = time.Millisecond
 
@@ -67,8 +68,8 @@ const (
 	// delays the release of one grant's pages.
 	stoppedPause = 20 * time.Millisecond
 
-	// bellPause bounds the receiver's sleep, in case the peer corrupts the bell as the session
-	// ends.
+	// bellPause bounds how long a receiver sleeps on the bell, the futex in shared memory that wakes it. The
+	// receiver thus notices the end of a session even if the peer corrupts the bell.
 	bellPause = time.Second
 
 	// refusedMax bounds the Stale events per reading of a counter, which the peer can set to

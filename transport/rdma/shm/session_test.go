@@ -123,7 +123,7 @@ func TestARegionThatIsGoneIsUnmappedByThePeer(t *testing.T) {
 }
 
 // The receiver frees the token, table entry and arena space of each revoked grant.
-func TestGrantsAreForgottenOnBothSides(t *testing.T) {
+func TestReceiverForgetsRevokedGrants(t *testing.T) {
 	const poolBytes, rounds = 4096, 20 * knownMin
 	l := link(t, Config{}, poolBytes)
 	n := &node{p: l.a}

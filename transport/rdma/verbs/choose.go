@@ -27,7 +27,7 @@ func ParsePick(s string) (Pick, error) {
 	}
 	name, port, hasPort := strings.Cut(s, ":")
 	if p.Device = name; name == "" || strings.ContainsAny(name, "/ ") {
-		return wrong("the device name is missing")
+		return wrong("the device name is empty, or contains a slash or a space")
 	}
 	if !hasPort {
 		return p, nil

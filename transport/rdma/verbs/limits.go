@@ -84,8 +84,8 @@ const (
 	flushRegions = 16
 	flushBytes   = 4 << 10
 
-	// settleTime is the wait that replaces a failed read-back. PCIe transactions time out after
-	// 50 ms.
+	// settleTime is how long a receiver waits for the NIC's pending writes to reach memory if the RDMA read
+	// that flushes them fails. PCIe transactions time out after 50 ms.
 	settleTime = 100 * time.Millisecond
 
 	// destroyTimeoutDefault is how long a fence waits for the device before it reports grants
@@ -123,7 +123,7 @@ const (
 	// wakeEvery bounds a stripe's sleep, so that a lost interrupt causes only a delay.
 	wakeEvery = 1 * time.Second
 
-	// watchEvery is the interval between deadline checks.
+	// watchEvery is how often the provider checks its sessions and their stripes for expired timeouts.
 	watchEvery = 250 * time.Millisecond
 
 	// spinDefault is how long a stripe polls before it sleeps, about the cost of an interrupt.

@@ -22,7 +22,7 @@ const (
 	// was lost: some kernels flush everything when a port goes down.
 	Flushed
 	// Mine means that the local request or memory is invalid. That is a bug, and is not
-	// retried.
+	// retried. The exception is statusQueuePair, which a lost link can also cause: see fatal.
 	Mine
 	// Peer means that the other side refused the request, for example because of a stale key.
 	Peer

@@ -114,7 +114,7 @@ func (s *session) newStripe(number uint32, c *card, rail int) (*stripe, error) {
 		st.registered, err = c.nic.register(window{addr: addressOf(st.records), bytes: uint64(records), dmabuf: -1}, access{remote: true})
 	}
 	if err == nil && st.size.Sends < st.size.Chain {
-		err = fmt.Errorf("verbs: a queue pair of %s holds %d requests, want at least %d: one for data and one for the arrival record", c.name(), st.size.Sends, st.size.Chain)
+		err = fmt.Errorf("verbs: a queue pair of %s holds %d work requests, want at least %d to post data together with its arrival record", c.name(), st.size.Sends, st.size.Chain)
 	}
 	if err != nil {
 		st.discard(err)
