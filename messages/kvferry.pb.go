@@ -1825,7 +1825,7 @@ type Component struct {
 	Optional      bool                   `protobuf:"varint,7,opt,name=optional,proto3" json:"optional,omitempty"`
 	RowTokens     uint32                 `protobuf:"varint,8,opt,name=row_tokens,json=rowTokens,proto3" json:"row_tokens,omitempty"` // 0 means 1
 	Window        uint64                 `protobuf:"varint,9,opt,name=window,proto3" json:"window,omitempty"`                        // sliding window in tokens; 0 means all tokens
-	SlotRows      uint32                 `protobuf:"varint,10,opt,name=slot_rows,json=slotRows,proto3" json:"slot_rows,omitempty"`   // 0 means 1; for a paged component, 1 means that its open row is sent
+	SlotRows      uint32                 `protobuf:"varint,10,opt,name=slot_rows,json=slotRows,proto3" json:"slot_rows,omitempty"`   // 0 means 1; for a paged component, 1 means that a request's last row is sent even if incomplete
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4266,7 +4266,8 @@ func (x *Inquired) GetTurn() uint64 {
 }
 
 // Dropped reports that decode will never grant this room (decode engine -> every engine
-// of the prefill instance, paired or not). An engine that already has a grant ignores it.
+// of the prefill instance, paired or not). The engine fails the room, unless another decode instance or
+// DP group has the request.
 type Dropped struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Cause         *Cause                 `protobuf:"bytes,1,opt,name=cause,proto3" json:"cause,omitempty"`

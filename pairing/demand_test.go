@@ -147,3 +147,17 @@ func TestWaitingForGossipDoesNotSlowLaterResends(t *testing.T) {
 		t.Error("a lost catalog was not resent within ResendMin")
 	}
 }
+
+func TestASlowPeerCausesNoOutageWhileNoRoomNeedsTheLink(t *testing.T) {
+	for _, way := range []string{"p d", "d p"} {
+		for at := time.Duration(0); at < 6*time.Millisecond; at += time.Millisecond {
+			for _, delay := range []string{"1s", "3s", "7s"} {
+				w := newHarness()
+				trace := script(t, w, strings.TrimSuffix(idlePair, "5s")+"%v; trace link; hold %s; run %s; release %[2]s; run 20s; show", at, way, delay)
+				if strings.Contains(trace, ": down ") || strings.Count(trace, "#1: idle\n") != 2 || strings.Count(trace, ": ready\n") != 2 {
+					t.Fatalf("%q delayed by %s after %v: want an idle, ready pair and no outage, got\n%s", way, delay, at, trace)
+				}
+			}
+		}
+	}
+}

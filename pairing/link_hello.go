@@ -149,7 +149,7 @@ func (l *Link) onHelloAck(number uint64, a *messages.HelloAck) {
 		// A duplicate answer to a resent Hello.
 	case l.agreed() && l.proposer && l.oursIn(g) == l.nonce:
 		// The peer lost its state and answered the same Hello differently.
-		l.drop(l.cause(messages.CauseKind_CAUSE_TRANSPORT, "it answered one hello with two generations"))
+		l.drop(l.cause(messages.CauseKind_CAUSE_TRANSPORT, "the peer answered one hello with two generations"))
 	default:
 		l.notFit(number, "generation", g.String(), l.gen.String())
 	}

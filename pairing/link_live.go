@@ -154,8 +154,8 @@ func (l *Link) end(cause *messages.Cause, closeAt time.Time) {
 	if !l.probeAt.IsZero() {
 		l.probed(false)
 	}
-	l.pending, l.offer = nil, 0
-	l.drop(cause)
+	l.pending = nil
+	l.fail(cause)
 	l.phase = ended
 	l.closeAt = closeAt
 }

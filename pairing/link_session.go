@@ -83,6 +83,16 @@ func (l *Link) drop(cause *messages.Cause) {
 		l.goIdle()
 		return
 	}
+	if l.phase == up && !l.needed() { // if the peer needs a generation, it redials
+		l.setSuspect(false)
+		l.goIdle()
+		return
+	}
+	l.fail(cause)
+}
+
+// fail is like drop, but always counts the end as a failure.
+func (l *Link) fail(cause *messages.Cause) {
 	l.offer = 0
 	if l.waking() && l.pending == nil { // yielding to the peer's Hello is no failure
 		l.failWake(cause)

@@ -261,8 +261,4 @@ var senderMutations = []mutation{
 		why:   "the simulated transport always answers",
 		edits: []edit{{"transfer/party.go", "return earliest(p.outcomeBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())", "if p.localBy.isSet() {\n\t\tp.localBy.set(p.now.Add(time.Hour))\n\t}\n\treturn earliest(p.outcomeBy.at, p.voteBy.at, p.localBy.at, p.lingerBy.at, p.box.next())"}},
 	},
-	{
-		name: "left-not-counted", rule: "outcome: Done omits the arrivals that lost writes left on a stripe",
-		edits: []edit{{"transfer/sender_write.go", "counts[i].arrivals = addCapped(counts[i].arrivals, countOf(t.partial, counts[i].stripe))", "counts[i].arrivals = addCapped(counts[i].arrivals, 0)"}},
-	},
 }

@@ -513,8 +513,10 @@ type Attach struct {
 	// The regions in device memory. The node's only provider must be verbs, because the others cannot
 	// access such memory.
 	Devices []*Device `protobuf:"bytes,15,rep,name=devices,proto3" json:"devices,omitempty"`
-	// Nodes (name#incarnation) that an earlier node named in Shared, and that still keep rooms from
-	// becoming quiet. The node contacts them even if they have no engines, so that it can name them again.
+	// Set if the engine has outlived its previous node. It lists the peer nodes (name#incarnation) that
+	// the previous node announced in Shared and that may still write to the pages of old rooms. Those
+	// rooms are not quiet yet. The new node contacts these peers even if they have no engines, so that it
+	// can announce them in Shared again.
 	Awaited       []string `protobuf:"bytes,16,rep,name=awaited,proto3" json:"awaited,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -1369,8 +1369,8 @@ func (x *Arrivals) GetCount() uint64 {
 	return 0
 }
 
-// Ask requests a grant whose ID reached the sender before its Grant frame. Grant or None answers
-// it.
+// Ask requests a missing Grant frame. The writing side sends it if it has learned a grant's ID but has
+// not received that frame yet. Grant or None answers it.
 type Ask struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            []byte                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
