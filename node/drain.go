@@ -20,7 +20,9 @@ const (
 
 	// The default drain delay lets requests that a router has already sent reach their engines.
 	drainDelayDefault = 2 * time.Second
-	routerMemory      = 10 * time.Second
+
+	// routerMemory is how long after the last read of its routes a node assumes that a router uses them.
+	routerMemory = 10 * time.Second
 
 	// abortWait limits the wait for aborted rooms. They end within a round trip unless a peer hangs.
 	abortWait = 2 * time.Second

@@ -38,7 +38,7 @@ func TestEngineConfigErrorsNameTheInvalidSetting(t *testing.T) {
 	}{
 		{"nothing", func(*EngineConfig, *kv.Engine) {}, ""},
 		{"another rank", func(c *EngineConfig, _ *kv.Engine) { c.Rank.TP = 0 }, "the layout has no dp 0 pp 0 cp 0 tp 0"},
-		{"a rank out of range", func(c *EngineConfig, e *kv.Engine) { c.Rank.TP, e.Rank.TP = 2, 2 }, "beyond dp 1 pp 1 cp 1 tp 2"},
+		{"a rank out of range", func(c *EngineConfig, e *kv.Engine) { c.Rank.TP, e.Rank.TP = 2, 2 }, "outside dp 1 pp 1 cp 1 tp 2"},
 		{"no layout", func(c *EngineConfig, _ *kv.Engine) { c.Layout = nil }, "layout is missing"},
 		{"no memory", func(c *EngineConfig, _ *kv.Engine) { c.Memory = []*Memory{} }, "got 0 regions, the layout has 1"},
 		{"metadata rows too small", func(_ *EngineConfig, e *kv.Engine) { e.Meta.RowBytes = 8 }, "at least 16 bytes"},

@@ -79,7 +79,7 @@ var linkMutations = []mutation{
 	{
 		name: "loss-is-fence", rule: "pairing: a Link does not fence a peer that is declared dead",
 		why:   "the supervisor of the links fences the remaining generations",
-		edits: []edit{{"pairing/link_live.go", "\tl.drop(cause)\n\tl.phase = ended", "\tl.opened = false\n\tl.drop(cause)\n\tl.phase = ended"}},
+		edits: []edit{{"pairing/link_live.go", "\tl.fail(cause)\n\tl.phase = ended", "\tl.opened = false\n\tl.fail(cause)\n\tl.phase = ended"}},
 	},
 	{
 		name: "closed-before-fence", rule: "pairing: a Link closes before its fences have returned",

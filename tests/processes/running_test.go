@@ -80,7 +80,8 @@ func preflight(t *testing.T, before []string, l *logged) ([]byte, error) {
 		t.Fatal(err)
 	}
 	awaitLog(t, l, "members --address")
-	address := regexp.MustCompile(`members --address ([\d.:]+)`).FindStringSubmatch(l.all())[1]
+	served := regexp.MustCompile(`serving HTTP.*"address": ?"([\d.:]+)"`).FindAllStringSubmatch(l.all(), -1)
+	address := served[len(served)-1][1] // a node moves its HTTP port if another node needs it
 	command := append(before[:len(before):len(before)], path, "preflight", "--address", address)
 	return exec.CommandContext(t.Context(), command[0], command[1:]...).CombinedOutput()
 }

@@ -240,6 +240,7 @@ func TestKeepOpenAtEitherNodeKeepsALinkWatched(t *testing.T) {
 					t.Errorf("sessions: got %d and %d, want 1 each", a, b)
 				}
 				w.Net.Cut(o.A.Host, o.B.Host)
+				w.Data.Cut(o.A.Host, o.B.Host)
 				time.Sleep(harness.NoticedWithin)
 				for _, m := range []*harness.Member{o.A, o.B} {
 					if s, err := m.Status(w.Ctx(time.Second)); len(s.Engines) != 1 {

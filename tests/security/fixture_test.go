@@ -143,6 +143,7 @@ func (f *fixture) start(c node.Config) member {
 	c.Bind, c.HTTP, c.Providers, c.Join, c.Log = "127.0.0.1:0", "127.0.0.1:0", []string{"tcp"}, nil, zap.New(core)
 	if len(f.nodes) > 0 {
 		c.Join = []string{f.nodes[0].GossipAddress()}
+		c.Links.AllEngines = true // a node without engines would otherwise open no connection
 	}
 	n, err := node.Start(f.ctx, c)
 	f.check(err)
