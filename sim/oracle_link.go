@@ -49,6 +49,9 @@ func (l *link) checkTransmit(e *messages.Envelope) {
 
 // checkOutage checks that a fault can explain the loss of a link or a pairing.
 func (p *process) checkOutage(event any) {
+	if p.sim.now <= p.sim.healedAt+2*p.sim.plan.links.PingEvery {
+		p.sim.resting = false // a link that stays up may have lost a ping just before the faults ended
+	}
 	if p.sim.faultless {
 		p.sim.fail("false-outage", "%s reports %T without a fault: %+v", p.id, event, event)
 	}
@@ -62,6 +65,9 @@ func (sim *simulation) rest() {
 	}
 	sim.resting = true
 	sim.runFor(2 * sim.plan.links.PingEvery)
+	if !sim.resting { // see checkOutage
+		sim.rest()
+	}
 	sim.resting = false
 	if why := sim.staleEngine(); why != "" {
 		sim.fail("stale-engine", "at rest, %s", why)

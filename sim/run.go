@@ -53,7 +53,8 @@ type simulation struct {
 	idleFaults    int                           // see idleFaultsMost
 	raceOffer     bool                          // a request begins with the next offer to go idle
 	faultless     bool                          // see restWithoutFaults
-	resting       bool                          // see rest
+	healedAt      time.Duration
+	resting       bool // see rest
 
 	scenario string // the name of the running scenario, or ""
 	requests []*request
