@@ -111,7 +111,7 @@ class Tensor:
                 address, width, strides = array.ctypes.data, array.itemsize, list(array.strides)
             if len(strides) != 4 or strides[3] != width:
                 raise ValueError(
-                    f"{component}, layer {number}: got strides {strides}, want those of page, row, head and element of {width}"
+                    f"{component}, layer {number}: got strides {strides}, want four (page, row, head, element), the last {width}"
                 )
             layers.append(Layer.at(number, address, array.shape[0]))
             found.add((array.shape[1], array.shape[2], *strides[:3], width * array.shape[3]))

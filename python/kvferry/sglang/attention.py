@@ -76,7 +76,7 @@ def _rows(pool: Any, buffers: Sequence[torch.Tensor], scales: Sequence[torch.Ten
     if scales is None:
         return {"": Rows(layers.model, row_bytes, dtype_name(pool.dtype), arrays)}
     if not arrays:
-        raise UnsupportedError("KVFerry does not move a cache with scales yet where a pipeline stage has no layer of it")
+        raise UnsupportedError("KVFerry cannot move a cache with scales if a pipeline stage has none of its layers")
     blocks = {layer: _scales(pool, buffer, buffers[0].shape[1]) for layer, buffer in zip(layers.rank, scales, strict=True)}
     return {
         "": Rows(layers.model, row_bytes, DTYPES.get(pool.dtype, "uint8"), arrays),
