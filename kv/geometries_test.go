@@ -65,7 +65,7 @@ func geometries() []geometry {
 			bytes: 2560,
 		},
 		{
-			name:    "sglang-pp-qwen235 PP8 TP4 to tp 8: 94 layers as 12 and 11",
+			name:    "sglang-pp-qwen235 PP8 TP4 to tp 8: uneven stages, like 94 layers in stages of 12 and 11",
 			prefill: served(Deployment{TP: 4, PP: 8}, gqa(14, 4)...),
 			decode:  served(Deployment{TP: 8}, gqa(14, 4)...),
 			length:  20,
@@ -80,7 +80,7 @@ func geometries() []geometry {
 			bytes: 35840,
 		},
 		{
-			name:    "llama-3.1-405b PP4 to PP2: 126 layers as 32 and 31",
+			name:    "llama-3.1-405b PP4 to PP2: uneven stages, like 126 layers in stages of 32 and 31",
 			prefill: served(Deployment{TP: 2, PP: 4}, gqa(6, 8)...),
 			decode:  served(Deployment{TP: 2, PP: 2}, gqa(6, 8)...),
 			length:  20,
@@ -191,7 +191,7 @@ func geometries() []geometry {
 			refused: "head_bytes of latent differ: prefill has 18 bytes for one row of one head, decode 10: check the head size and the cache dtype of both",
 		},
 		{
-			name:    "glm-5.1 PP4 TP8 to DP8: 78 layers as 20 and 19, each with an index",
+			name:    "glm-5.1 PP4 TP8 to DP8: uneven stages, like 78 layers in stages of 20 and 19; each layer has an index",
 			prefill: served(Deployment{TP: 8, PP: 4}, mla(10, seq(0, 10)...)...),
 			decode:  served(Deployment{TP: 8, DP: 8, DPAttention: true}, mla(10, seq(0, 10)...)...),
 			length:  20,
@@ -381,7 +381,7 @@ func geometries() []geometry {
 			bytes: 20480,
 		},
 		{
-			name:    "mimo-v2-flash: K 192 and V 128, 4 heads and 8 of a window",
+			name:    "mimo-v2-flash: head sizes K 192 and V 128; 4 heads in full layers, 8 in windowed layers",
 			prefill: served(Deployment{TP: 4}, mimoV2()...),
 			decode:  served(Deployment{TP: 8}, mimoV2()...),
 			length:  200,

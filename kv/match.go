@@ -63,7 +63,7 @@ func (f *Fit) compareTurns() {
 // Compatible reports whether the two instances are compatible.
 func (f *Fit) Compatible() bool { return len(f.reasons) == 0 }
 
-// Reasons returns all reasons why the instances are incompatible.
+// Reasons returns the reasons why the instances are incompatible. A long list may be incomplete; see Match.
 func (f *Fit) Reasons() []Reason { return f.reasons }
 
 // Prefill returns the prefill instance that was matched.

@@ -267,7 +267,7 @@ func (c *Copy) carry(from, to, granted labels) (moved int, err error) {
 	c.expand(func(source, target uint64) {
 		s, d := from[c.Source.Region], to[c.Target.Region]
 		if err == nil && (source+c.Bytes > uint64(len(s)) || target+c.Bytes > uint64(len(d))) {
-			err = fmt.Errorf("a row from byte %d to %d is outside of its region", source, target)
+			err = fmt.Errorf("a row copied from source byte %d to target byte %d exceeds the source or target region", source, target)
 		}
 		for b := uint64(0); err == nil && b < c.Bytes; b++ {
 			if n := granted[c.Target.Region][target+b]; n != 1 {

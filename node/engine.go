@@ -123,7 +123,8 @@ func (e *engine) Detach(ctx context.Context) error {
 	if open > 0 {
 		return fmt.Errorf("node: engine %s: %d grants could not be closed: peers may still write its memory until the node stops", e.id, open)
 	}
-	select { // the supervisor does not count the grants of an engine that stopped earlier
+	// If the engine stopped before this call, open is 0 even if grants are still open. So wait for quiet too.
+	select {
 	case <-e.quiet:
 		e.node.closeStorage(e.storage)
 		return nil
@@ -296,8 +297,9 @@ func (n *Node) spawnAndAttach(ctx context.Context, c EngineConfig, role messages
 	return &engine{node: n, id: id, pid: s.pid, gone: gone, quiet: quiet}, nil
 }
 
-// announceWait is how long an attach waits for the announcement of a node that attaches the same rank at the
-// same moment. The two nodes may have no link yet. A packet crosses a data center in far less.
+// announceWait is how long an attach waits in case another node attaches the same rank at the same moment.
+// The two nodes may have no link yet, so the other node's gossip announcement needs time to arrive. A packet
+// crosses a data center in far less time than this.
 const announceWait = 10 * time.Millisecond
 
 // awaitKnown waits until the engine is known to all reachable nodes that work with it. If another node has

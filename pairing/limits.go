@@ -141,8 +141,8 @@ func (l Limits) Resolve() Limits {
 	l.Handshakes = cmp.Or(l.Handshakes, 2)
 	// The default is about the processor time of one handshake.
 	l.HandshakeSpacing = cmp.Or(l.HandshakeSpacing, 2*time.Millisecond)
-	// While an instance starts, its roster changes with every rank. Each node sees that for
-	// itself, so only a state that lasts is worth a connection.
+	// While an instance starts, its roster changes with every rank. Each node sees these changes
+	// in the catalogs, so a report is worth waking an idle link only if the roster stays unchanged.
 	l.ReportDelay = cmp.Or(l.ReportDelay, 2*time.Second)
 	return l
 }

@@ -37,7 +37,7 @@ func (l *Link) ping() {
 }
 
 // onPingDue ends an interval. It pings the peer if no traffic has arrived, if the link is
-// suspect, or if its use has just ended.
+// suspect, if rooms have just stopped using it (see expireUse), or if the handshake is unconfirmed.
 func (l *Link) onPingDue() {
 	switch {
 	case l.heard:
@@ -63,7 +63,7 @@ func (l *Link) onPingDue() {
 func (l *Link) unconfirmed() bool { return l.proposer && l.agreed() && !l.confirmed }
 
 // unanswered counts one unanswered ping or Hello, unless the Tick for its deadline is late.
-// This process is then too busy to tell: the answer may be waiting to be read.
+// A late Tick means that this process is overloaded, so the answer may have arrived but not been read yet.
 func (l *Link) unanswered(deadline time.Time) {
 	if l.now.Sub(deadline) > l.c.Limits.PingEvery/2 {
 		return
@@ -177,7 +177,8 @@ func (l *Link) onBye(b *messages.Bye) {
 }
 
 // onLeave sends Bye, unless the peer is lost or has never completed a handshake. An idle
-// Link leaves the goodbye to gossip, unless its last message may still be on the way.
+// Link sends Bye only if its last message may still be on the way. Otherwise the peer learns
+// from gossip that this node has left.
 func (l *Link) onLeave(reason string) {
 	if !l.leaveAt.IsZero() {
 		return

@@ -79,7 +79,7 @@ func (l *Link) blame(reason string) {
 // drop ends the current generation or proposal, if any, and fences an opened session. No
 // new handshake starts until that fence has finished.
 func (l *Link) drop(cause *messages.Cause) {
-	if l.offer != 0 && !l.suspect { // the peer accepts an offer by ending the generation
+	if l.offer != 0 && !l.suspect { // this node has offered to go idle, and the peer accepts by ending the generation
 		l.goIdle()
 		return
 	}

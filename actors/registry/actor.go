@@ -291,7 +291,8 @@ func (a *Actor) answerPaired() {
 	})
 }
 
-// ignore counts an ignored message. It logs the first one for each field.
+// ignore counts a message that was rejected because of one of its fields. It logs only the first
+// rejection for each field name.
 func (a *Actor) ignore(e pairing.Ignored) {
 	a.config.Env.Recorder.Count(observe.IgnoredMessages)
 	if a.ignored[e.Field]++; a.ignored[e.Field] == 1 {

@@ -65,7 +65,7 @@ do not, it lists every reason.
 Check also warns about:
   - a component that only one side has
   - an incomplete last row that is not sent
-  - rows smaller than 512 bytes
+  - copies smaller than 512 bytes
   - writers that send much more than the others
   - page sizes that split every page
 

@@ -261,7 +261,7 @@ func TestPlanArguments(t *testing.T) {
 		{"no number", "--tokens 40 --src-pages 3,x,4", 1, `has "x", want numbers`},
 		{"a range backwards", "--tokens 40 --src-pages 7-5", 1, "begins at 7 and ends at 5"},
 		{"a page beyond 32 bits", "--tokens 4 --src-pages 4294967295", 1, "want at most 4294967294"},
-		{"a pool beyond 64 bits", "--tokens 4 --src-pages 4294967294", 0, ""},
+		{"the highest page number", "--tokens 4 --src-pages 4294967294", 0, ""},
 		{"nothing to send", "--tokens 40 --prefix 40", 0, "{\"copies\":[]}\n"},
 		{"pages for nothing to send", "--tokens 40 --prefix 40 --dst-pages 1", 1, "--dst-pages has 1 page, want 0"},
 		{"unknown flag", "--tokens 40 --nonsense", 1, "nonsense"},
@@ -274,7 +274,7 @@ func TestPlanArguments(t *testing.T) {
 			}
 		})
 	}
-	// A rank whose part lies before the prefix has none of the listed pages.
+	// A CP rank whose tokens all lie within the prefix gets none of the pages in --dst-pages.
 	for _, tc := range []struct{ page, list string }{{"1", "0-15"}, {"16", "7"}} {
 		code, stdout, stderr := kvferry("plan", "--model", "llama-3.1-8b", "--prefill", "tp=1", "--decode", "cp=2,cp_split=pages,page="+tc.page,
 			"--tokens", "64", "--prefix", "48", "--dst-pages", tc.list)

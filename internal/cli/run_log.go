@@ -98,7 +98,7 @@ func (b *logBuffer) Write(line []byte) (int, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if len(line) > b.lines.Available() { // keep lines whole: an engine may write to the same file
-		_ = b.flush() // the log is the only place to report it
+		_ = b.flush() // an error could only be reported to the log that has just failed
 	}
 	if !b.scheduled {
 		b.scheduled = true

@@ -177,7 +177,7 @@ func (c *cluster) kill() {
 	for _, m := range c.members {
 		if m.Node != nil {
 			m.Kill()
-			all.Go(func() { _ = m.Close(0) }) // reports the kill
+			all.Go(func() { _ = m.Close(0) }) // the error only says that the process was killed
 		}
 	}
 	all.Wait()

@@ -31,7 +31,8 @@ type Engine interface {
 	Send(engine.Call)
 
 	// Detach ends the engine's rooms, and calls quiet once when no transfer can access its memory. That takes
-	// milliseconds, unless a process that may write to it is stopped. The memory must stay mapped until then.
+	// milliseconds, unless a process that may write to the memory is suspended. The memory must stay mapped
+	// until quiet is called.
 	Detach(reason string, quiet func())
 }
 

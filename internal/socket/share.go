@@ -80,7 +80,7 @@ func (c *connection) shareLocked(node string, process *os.File) func() error {
 	return func() error {
 		for range shareWaitSteps {
 			select {
-			case <-written: // nil after an error, which leaves the other two cases
+			case <-written: // if PutFile failed, written is nil and only the other two cases can fire
 				return nil
 			case <-c.quiet: // the engine has no room left that could grant access
 				return nil

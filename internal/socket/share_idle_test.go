@@ -11,7 +11,7 @@ func TestSharedProcessesCostNoDescriptors(t *testing.T) {
 	h := newHost()
 	path, s := listen(t, h)
 	before := descriptors(t)
-	for i := range 3 * peers { // each link wakes twice
+	for i := range 3 * peers { // share each peer three times, as if its link connected and then woke from idle twice
 		share(t, s, fmt.Sprintf("n%d#1", i%peers), peer)
 	}
 	if got := descriptors(t); got > before {

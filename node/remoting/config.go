@@ -95,8 +95,9 @@ const windowBytes = 1 << 20
 // replyBufferBytes is the read buffer of an outgoing actor connection, which receives only control frames.
 const replyBufferBytes = 1 << 10
 
-// queuedMost limits the unsent bytes for one peer, unless one frame may be larger. It holds 1,000 messages of
-// the default maximum size, or 250,000 small ones, so only a peer that has stopped reading reaches it.
+// queuedMost limits the unsent bytes for one peer. If frameMax is larger, that is the limit instead.
+// queuedMost holds 1,000 messages of the default maximum size, or 250,000 small ones, so only a peer that
+// has stopped reading reaches it.
 const queuedMost = 256 << 20
 
 // batch is how many messages one frame may hold.

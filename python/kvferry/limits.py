@@ -18,8 +18,9 @@ DESCRIPTORS = 253
 # and polling at this rate is cheap.
 RETRY_SECONDS = 0.2
 
-# The node ends a room within three times its limit: once each for the other side, the data and the other ranks. A
-# stopped node cannot, so the client fails the room GRACE_SECONDS after that time, and no scheduler waits forever.
+# The node ends a room within three times its limit: the room may wait up to one limit each for the other side, the data
+# and the other ranks. A frozen node ends no room, so the client fails the room GRACE_SECONDS after that time, and no
+# scheduler waits forever.
 LIMITS_OF_A_ROOM = 3
 GRACE_SECONDS = 5.0
 

@@ -114,7 +114,7 @@ class Room:
         return True
 
     def fail(self, cause: Cause) -> None:
-        """Sets FAILED, if the room has not ended. For the client."""
+        """Sets FAILED, if the room has not ended. For use inside this package."""
         if self.state < State.COMPLETE:
             self.cause = cause
             self.state = State.FAILED

@@ -246,7 +246,7 @@ def test_requests_wait_for_a_full_pool_and_go_on(pair: Pair, after_grant: bool) 
     rng = np.random.default_rng(4)
     lengths = {next(pair.numbers): int(rng.integers(20, 65)) for _ in range(40)}
     orders = [list(map(int, rng.permutation(list(lengths)))) for _ in range(2)]
-    if not after_grant:  # decode asks for what is computed
+    if not after_grant:  # decode asks in the order in which prefill computes
         orders[1] = orders[0]
     computed: list[int] = []
 

@@ -196,7 +196,7 @@ def test_an_idle_worker_waits_for_a_copy(pair: Pair, monkeypatch: pytest.MonkeyP
     copy_in = section.copy_in
     monkeypatch.setattr(section, "copy_in", lambda *arguments: (passed.wait(), copy_in(*arguments)))
     receive(pair, room, prompt, [7, 6, 20, 21, 22])
-    assert pair.decode.made.finished(idle=True) == (set(), set()), "a cache that is on its way may take long"
+    assert pair.decode.made.finished(idle=True) == (set(), set()), "an idle step must not keep waiting for a cache that has not arrived"
     send(pair, room, prompt, [3, 9, 4, 5, 1], [18])
     until(lambda: pair.decode.engine.copies(pair.decode.made._loads["d"].room))
     assert pair.decode.made.finished() == (set(), set()), "a step with tokens must not wait for the copy"

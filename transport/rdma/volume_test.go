@@ -38,7 +38,8 @@ func TestPatternsWhoseSizeOverflowsAreRefused(t *testing.T) {
 	}
 }
 
-// Shared runs are checked once, so a peer's grant cannot cost ranges times runs.
+// Shared runs are checked once, so the time to check a peer's grant does not grow with the
+// number of ranges multiplied by the number of runs.
 func TestRunsThatAreSharedAreCheckedOnce(t *testing.T) {
 	grant := func(ranges, runs int) *Grant {
 		g := &Grant{}

@@ -83,7 +83,8 @@ def _sections(config: Any, shape: Any, rank: Rank, size: Size) -> list[Section]:
     if isinstance(config, (configs.FalconH1Config, configs.GraniteMoeHybridConfig, configs.Mamba2Config, configs.NemotronHConfig)):
         groups = getattr(config, "mamba_n_groups", None) or config.n_groups
         values, group = _share(shape.intermediate_size, shape.num_heads, rank, size), groups * shape.ssm_state_size
-        # Each rank holds the groups of its heads. A single group is replicated on all ranks.
+        # In Mamba 2, the heads of a group share inputs. Each rank holds the groups that its heads belong to.
+        # If the model has only one group, all ranks hold a copy.
         return [values, *2 * [Section(group, 1, 0, 1) if groups == 1 else _share(group, shape.num_heads, rank, size)]]
     if isinstance(
         config, (configs.FalconMambaConfig, configs.Lfm2Config, configs.Lfm2MoeConfig, configs.Lfm2VlConfig, configs.MambaConfig)

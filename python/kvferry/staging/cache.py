@@ -13,7 +13,7 @@ from typing import Any
 class Cache:
     """This rank's share of a component: one array per layer, indexed by page, strip, row, head and element.
 
-    The rows of a page are those of its first strip, then those of the next.
+    A strip is a run of evenly spaced rows. The rows of a page are those of its first strip, then those of the next.
     """
 
     component: str

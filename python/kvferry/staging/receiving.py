@@ -53,7 +53,7 @@ class Receiving:
         resources.reservations.start(room.handle)
 
     def fit(self) -> None:
-        """Does nothing: `take` follows."""
+        """Does nothing: decode acts only when it gets its staging pages, in `take`."""
 
     def take(self, staged: list[int]) -> None:
         self.room.reserved, self._staged, self._staged_slot = True, staged, self._resources.reservations.slot(self.room.handle)

@@ -19,8 +19,8 @@ class _Request:
 class Reservations:
     """Gives each request all its pages at once, so that none holds some while it waits for others.
 
-    A request goes through three calls: `enter` when it arrives, `allow` once the other side cannot block it forever,
-    and `start` when it first needs staging pages.
+    A request goes through three calls: `enter` when it arrives, `allow` once it can hold pages without risking a
+    deadlock with the other side's pool (such as after decode's grant), and `start` when it first needs staging pages.
 
     All ranks of an engine see requests enter and start in the same order, but may see them allowed in different
     orders. Reserving at `allow` could fill one rank's pool with a request that the other ranks have no space for.

@@ -72,7 +72,8 @@ class Receives:
         room.loading, request.prefix = name, computed
         if self._has_state:
             return request.prompt.length - computed
-        # vLLM computes the last token in any case. If all were loaded, it would free the block in which that token's window begins.
+        # vLLM computes the last token in any case. If all tokens were reported as loaded, vLLM could free a block that it
+        # still needs: the one in which the last token's sliding window begins.
         last = request.prompt.length - 1
         request.inline = request.may_inline and computed < last and self._fits_inline(request)
         # Only the first match may choose an inline load. If vLLM asks again, it could not run the request at once,

@@ -18,9 +18,11 @@ from .tables import NULL_BLOCK
 # Some prompts are never fetched: of several in one HTTP request, routers ask decode only for the first.
 LEASE = 30.0
 # If routers contact both sides at once, each pool could fill with requests that the other has no space for. Prefill
-# therefore keeps space free for granted requests. If the pool is too small for both that space and a request without a
-# grant, that request waits this many seconds after its arrival or the latest grant, whichever is later. Once computed,
-# its cache is kept only this long if a granted request is waiting. Messages between the two sides take less time.
+# therefore keeps space free for granted requests. PATIENCE, in seconds, is longer than a message between the two
+# sides takes. It limits two waits of a request without a grant:
+# - If the pool is too small for both the request and that free space, the request may use the space after PATIENCE.
+#   The time counts from its arrival or from the latest grant for any request, whichever is later.
+# - Once computed, its cache is kept only for PATIENCE if a granted request is waiting.
 PATIENCE = 1.0
 
 
@@ -49,7 +51,7 @@ class Sends:
         # budget's second queue. The set changes only between steps, so those requests all switch queues in the same step.
         self._known: set[str] = set()
         self._granted_at = -math.inf  # time of decode's latest grant
-        # The answer times of requests, oldest first, keyed by whether the router contacted both sides at once.
+        # When prefill answered each request, oldest first. The outer key is whether the router contacted both sides at once.
         self._kept: dict[bool, OrderedDict[str, float]] = {True: OrderedDict(), False: OrderedDict()}
 
     def begin(self, name: str, send: Send, prompt: Prompt) -> None:

@@ -100,6 +100,7 @@ def _channels(layer: Any, here: int, kept: Kept) -> list[Channels]:
 
     if kind == "GDN_ATTN":
         return [divided(others), divided(others), divided(values)]
-    # Each rank holds the groups of its heads. A single group is replicated on all ranks.
+    # Each rank holds the shared inputs of its own groups of heads (see `Kept.groups`).
+    # If the model has only one such group, all ranks hold a copy.
     shared = Channels(others, 1) if kept.groups == 1 else divided(others)
     return [divided(values), shared, shared]

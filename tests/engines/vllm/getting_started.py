@@ -74,7 +74,7 @@ class Host:
 
 
 def walk(lab: Lab) -> str:
-    """Goes from a clone to a request that the commands, the page and Prometheus all show."""
+    """Follows the guide from a clone to a first request. The commands, the node's web page and Prometheus must all show that request."""
     if missing := [program for program in ("curl", "chromium", "prometheus") if not shutil.which(program)]:
         raise Skip(f"not installed: {', '.join(missing)}")
     lab.stop()
@@ -109,7 +109,7 @@ def _named_vllm(folder: Path) -> Path:
 
 
 def _check_request(lab: Lab, host: Host, url: str) -> None:
-    """Checks that the answer is the model's, and that the page shows its room."""
+    """Checks that the answer is the model's, and that the node's web page shows its room."""
     model, answer = lab.model(WIDE_HEADS), json.loads((host.home / "answer.json").read_text())
     tokenizer = AutoTokenizer.from_pretrained(model)
     want = tokenizer.decode(lab.oracle(model).answer(tokenizer.encode(PROMPT)))

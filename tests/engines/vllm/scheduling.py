@@ -134,7 +134,7 @@ class Cases(Both):
         beginning = both.prompt(7 * BLOCK)
         both.go(beginning)
         both.go([*beginning, *both.prompt(BLOCK - 1)])
-        # Decode reuses a prefix of what it has loaded. The window of that prefix starts earlier.
+        # Decode reuses a prefix of what it has loaded. The prefix's window starts before the window of the whole prompt.
         loaded = both.prompt(7 * BLOCK + PAGE + 1)
         both.go(loaded)
         both.until(both.decode, both.ask(both.decode, [*loaded[: 7 * BLOCK], *both.prompt(2)], None))

@@ -72,8 +72,8 @@ const (
 	// receiver thus notices the end of a session even if the peer corrupts the bell.
 	bellPause = time.Second
 
-	// refusedMax bounds the Stale events per reading of a counter, which the peer can set to
-	// anything.
+	// refusedMax bounds the Stale events that the receiver emits each time it reads a counter of
+	// refused writes. The peer can set that counter to any value.
 	refusedMax = 1024
 
 	// collapseRest is the ratio of pause to work while collapsing huge pages. Collapsing copies

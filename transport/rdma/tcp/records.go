@@ -30,7 +30,8 @@ func (s *stream) encrypt(side func(net.Conn, *tls.Config) *tls.Conn, config *tls
 }
 
 // records is the TLS state of a connection. Calls of crypto/tls can wait for the peer, so they must
-// not touch registered memory. The plaintext of each record passes through the buffer in or out.
+// not touch registered memory. The plaintext of each record passes through a private buffer:
+// records.in or records.out.
 type records struct {
 	tls  *tls.Conn
 	wire batchConn

@@ -79,7 +79,8 @@ const (
 	// microseconds unless the device is dead.
 	drainTimeout = 2 * time.Second
 
-	// flushRegions is how many device regions one chain reads back; an engine has one per pool.
+	// A receiver flushes the NIC's pending writes to device memory by reading a byte of each region.
+	// flushRegions is how many regions one chain of requests reads. An engine has one region per pool.
 	// flushBytes is the size of the read buffer, one page.
 	flushRegions = 16
 	flushBytes   = 4 << 10
@@ -135,7 +136,8 @@ const (
 	// reasonMost bounds the error texts that peers exchange, so that they cannot flood the log.
 	reasonMost = 500
 
-	// frameSpare leaves room for a region's ID and the enclosing frame.
+	// frameSpare is the part of frameMost that a region's description may not use. It leaves room
+	// for the region's ID and the enclosing frame.
 	frameSpare = 64
 
 	// byeTimeout bounds the write of the final message, which blocks only if the peer is stuck.
