@@ -143,7 +143,7 @@ func get[T any](ctx context.Context, c *client, path string, query url.Values) (
 	return answer, nil
 }
 
-// post requests a change, and calls each for every value of the response as it arrives.
+// post requests a change, and calls the function `each` for every value of the response as it arrives.
 func post[T any](ctx context.Context, c *client, path string, arguments map[string]any, each func(T) error) error {
 	if c.token == "" { // queries ignore tokenVariable, because it may name the node's own file, which not every user can read
 		if err := c.readToken(tokenVariable, os.Getenv(tokenVariable)); err != nil {

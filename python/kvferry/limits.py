@@ -59,8 +59,9 @@ STAGING_BUFFER_BYTES = 64 << 20
 STAGING_RUN_BYTES = 16 << 10
 STAGING_GPU_RUN_BYTES = 1 << 20
 
-# A request with state needs a slot during its transfer. Large models with 75 MB of state get 28 slots. Small models are
-# capped, because more slots do not help.
+# A request with state (such as Mamba's) needs a slot in the staging pool during its transfer. The pool has as many slots
+# as fit in STAGING_STATE_BYTES: 28 for a large model with 75 MB of state. STAGING_SLOTS gives the minimum and the maximum
+# number. Small models reach the maximum, beyond which more slots do not help.
 STAGING_STATE_BYTES = 2 << 30
 STAGING_SLOTS = 2, 64
 

@@ -47,8 +47,9 @@ class Sends:
         self.calls: list[Call] = []  # for the workers
         self._budget, self._block_tokens, self._longest, self._workers, self._limit = budget, block_tokens, longest, workers, limit
         self._requests: dict[str, _Request] = {}
-        # Requests that routers send to both sides at once. While there are any, requests without a grant wait in the
-        # budget's second queue. The set changes only between steps, so those requests all switch queues in the same step.
+        # Requests that routers send to both sides at once. While there are any, requests without a grant must leave
+        # spare blocks (see `may_begin`), so the budget puts them in a second queue, which it serves last.
+        # The set changes only between steps, so the requests without a grant all switch queues in the same step.
         self._known: set[str] = set()
         self._granted_at = -math.inf  # time of decode's latest grant
         # When prefill answered each request, oldest first. The outer key is whether the router contacted both sides at once.
