@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
 # Prints progress, and then the tables of simulated clusters in docs/performance.md.
 # Usage: scripts/scale-table.sh [NODES...]   (multiples of 10; the default is 10 100 1000)
+# EVENT=partition measures only the cold start and that event.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # Collect garbage rarely, until the heap of a large cluster nears the limit.
 export GOGC=${GOGC:-400} GOMEMLIMIT=${GOMEMLIMIT:-10GiB}
-exec go test -C ./internal/scalesim -timeout 0 -run '^TestTable$' -table "${*:-10 100 1000}"
+exec go test -C ./internal/scalesim -timeout 0 -run '^TestTable$' -event "${EVENT:-}" -table "${*:-10 100 1000}"

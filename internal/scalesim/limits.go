@@ -17,7 +17,7 @@ const (
 	rollingBatches = 5
 
 	// progressEvery is how often a long wait is reported.
-	progressEvery = 20 * time.Second
+	progressEvery = 5 * time.Second
 
 	// window is how long traffic is counted. It spans two rounds of gossip's slowest timer, Timing.Rejoin.
 	window = 10 * time.Second

@@ -8,6 +8,7 @@ package scalesim
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -41,15 +42,19 @@ type simulation struct {
 // Run measures a cluster during each disturbance, and at each of the given rates of rooms per second. It
 // must be called in a testing/synctest bubble. It fails if a room fails, or if the cluster does not recover;
 // see Wave.Whole and Wave.Quiet.
-func Run(shape Shape, roomRates []int, progress func(format string, args ...any)) (Result, error) {
+// If only is not empty, the cold start is followed by only the wave of that name.
+func Run(shape Shape, roomRates []int, only string, progress func(format string, args ...any)) (Result, error) {
 	r := Result{Shape: shape}
+	if names := []string{"partition", "rolling restart", "restart of half"}; only != "" && !slices.Contains(names, only) {
+		return r, fmt.Errorf("event: got %q, want one of %q", only, names)
+	}
 	s, err := newSimulation(shape, progress)
 	if err != nil {
 		return r, err
 	}
 	defer s.close()
 	wave := func(name string, disturb func() time.Time) {
-		if s.err == nil {
+		if s.err == nil && (only == "" || only == name || len(r.Waves) == 0) {
 			w := s.measureWave(name, disturb)
 			progress("%s", w.cells())
 			r.Waves = append(r.Waves, w)
@@ -57,7 +62,7 @@ func Run(shape Shape, roomRates []int, progress func(format string, args ...any)
 	}
 	wave("cold start", s.coldStart)
 	for _, rate := range roomRates {
-		if s.err == nil {
+		if s.err == nil && only == "" {
 			load := s.measureLoad(rate)
 			progress("rooms/s: %s", load.cells())
 			r.Loads = append(r.Loads, load)

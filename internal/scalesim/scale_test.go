@@ -13,11 +13,12 @@ import (
 )
 
 var table = flag.String("table", "", "print the tables for these cluster sizes, separated by spaces")
+var event = flag.String("event", "", "with -table: measure only the cold start and this event")
 
 func measure(t *testing.T, nodes int, rates []int, progress func(string, ...any)) (r Result) {
 	shape, err := ShapeOf(nodes)
 	if err == nil {
-		virtual.Test(t, func(*testing.T) { r, err = Run(shape, rates, progress) })
+		virtual.Test(t, func(*testing.T) { r, err = Run(shape, rates, *event, progress) })
 	}
 	if err != nil {
 		t.Fatal(err)
