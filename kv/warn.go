@@ -87,12 +87,12 @@ func (f *warner) rows() {
 				small[o] = 0
 			}
 		}
-		advice := "start both sides with the same tp, cp and layout, or with heads outside of rows (layout hnd)"
+		advice := "start both sides with the same tp, cp and layout, or with layout hnd"
 		if whole[c.Name] == bytes {
 			advice = "larger pages make longer rows"
 		}
 		f.warn("row_bytes", strings.Join(names, ", "), rowOrder(f.prefill, c), rowOrder(f.decode, c),
-			"rows of `%s` are %d bytes, and rows below %d cost more than they carry: %s", strings.Join(names, "`, `"), bytes, smallRow, advice)
+			"rows of `%s` are %d bytes, and rows below %d are slow to copy: %s", strings.Join(names, "`, `"), bytes, smallRow, advice)
 	}
 }
 

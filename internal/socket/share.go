@@ -87,7 +87,7 @@ func (c *connection) shareLocked(node string, process *os.File) func() error {
 			case <-time.After(shareWait / shareWaitSteps):
 			}
 		}
-		err := fmt.Errorf("%s does not read: a message has waited for %s", c.name, shareWait)
+		err := fmt.Errorf("%s does not read its socket: a message has waited for %s", c.name, shareWait)
 		c.end(err)
 		return err
 	}

@@ -102,7 +102,8 @@ func TestANodeLeaksNoDescriptorsAndSurvivesRunningOut(t *testing.T) {
 func TestASignalEndsAProcessInTime(t *testing.T) {
 	harness.Long(t, "waits for six processes")
 	a := run(t, nil, "--name", "a", "--bind", "127.0.0.1:0", "--link-keep-open")
-	b := run(t, nil, "--name", "b", "--bind", "127.0.0.1:0", "--join", a.address)
+	// A restart also needs the ports above this one. On 127.0.0.1, outgoing connections may hold them.
+	b := run(t, nil, "--name", "b", "--bind", "127.0.0.9:0", "--join", a.address)
 	link(t, nil, b.logged, 1)
 	stop := func(r *running, signals int) {
 		t.Helper()
