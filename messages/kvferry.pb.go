@@ -856,7 +856,7 @@ type Hello struct {
 	Generation    uint64                 `protobuf:"varint,5,opt,name=generation,proto3" json:"generation,omitempty"`                      // the proposed generation number
 	Nonce         uint64                 `protobuf:"varint,6,opt,name=nonce,proto3" json:"nonce,omitempty"`                                // the sender's nonce for the generation
 	Endpoints     []*Endpoint            `protobuf:"bytes,7,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
-	NumberSeen    uint64                 `protobuf:"varint,8,opt,name=number_seen,json=numberSeen,proto3" json:"number_seen,omitempty"` // the latest envelope number accepted from the receiver, which continues above it
+	NumberSeen    uint64                 `protobuf:"varint,8,opt,name=number_seen,json=numberSeen,proto3" json:"number_seen,omitempty"` // the latest envelope number accepted from the receiver; the receiver must number its next envelopes higher
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1825,7 +1825,7 @@ type Component struct {
 	Optional      bool                   `protobuf:"varint,7,opt,name=optional,proto3" json:"optional,omitempty"`
 	RowTokens     uint32                 `protobuf:"varint,8,opt,name=row_tokens,json=rowTokens,proto3" json:"row_tokens,omitempty"` // 0 means 1
 	Window        uint64                 `protobuf:"varint,9,opt,name=window,proto3" json:"window,omitempty"`                        // sliding window in tokens; 0 means all tokens
-	SlotRows      uint32                 `protobuf:"varint,10,opt,name=slot_rows,json=slotRows,proto3" json:"slot_rows,omitempty"`   // 0 means 1; for a paged component, 1 means that a request's last row is sent even if incomplete
+	SlotRows      uint32                 `protobuf:"varint,10,opt,name=slot_rows,json=slotRows,proto3" json:"slot_rows,omitempty"`   // slot component: rows per slot, and 0 means 1. Paged component: a flag; 1 sends a request's last row even if incomplete
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

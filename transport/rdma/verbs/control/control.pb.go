@@ -1460,7 +1460,8 @@ func (x *None) GetId() []byte {
 	return nil
 }
 
-// Refused reports a write that the writing side refused on the receiver's behalf.
+// Refused tells the receiver that the writing side has refused one of its own writes before starting it.
+// The writing side checks writes against their grants on the receiver's behalf.
 type Refused struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Reason        uint32                 `protobuf:"varint,1,opt,name=reason,proto3" json:"reason,omitempty"`
