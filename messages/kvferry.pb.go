@@ -1309,8 +1309,9 @@ type Catalog struct {
 	Part          uint32                 `protobuf:"varint,2,opt,name=part,proto3" json:"part,omitempty"`       // 0-based
 	Parts         uint32                 `protobuf:"varint,3,opt,name=parts,proto3" json:"parts,omitempty"`
 	Engines       []*EngineDescription   `protobuf:"bytes,4,rep,name=engines,proto3" json:"engines,omitempty"`
-	Have          uint64                 `protobuf:"varint,5,opt,name=have,proto3" json:"have,omitempty"` // version of the receiver's catalog that the sender holds; 0 requests a resend
-	Kept          []*EngineRef           `protobuf:"bytes,6,rep,name=kept,proto3" json:"kept,omitempty"`  // further engines, whose descriptions the receiver has acknowledged before
+	Have          uint64                 `protobuf:"varint,5,opt,name=have,proto3" json:"have,omitempty"`   // version of the receiver's catalog that the sender holds; 0 requests a resend
+	Kept          []*EngineRef           `protobuf:"bytes,6,rep,name=kept,proto3" json:"kept,omitempty"`    // further engines, whose descriptions the receiver has acknowledged before
+	Epoch         uint64                 `protobuf:"varint,7,opt,name=epoch,proto3" json:"epoch,omitempty"` // changes whenever the sender has forgotten the receiver; 0 from older nodes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1387,11 +1388,19 @@ func (x *Catalog) GetKept() []*EngineRef {
 	return nil
 }
 
+func (x *Catalog) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
 type CatalogAck struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Version       uint64                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
 	Refused       string                 `protobuf:"bytes,2,opt,name=refused,proto3" json:"refused,omitempty"` // why the catalog was refused; empty if it was accepted
 	Keeps         bool                   `protobuf:"varint,3,opt,name=keeps,proto3" json:"keeps,omitempty"`    // the sender understands Catalog.kept
+	Epoch         uint64                 `protobuf:"varint,4,opt,name=epoch,proto3" json:"epoch,omitempty"`    // echoes Catalog.epoch
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1445,6 +1454,13 @@ func (x *CatalogAck) GetKeeps() bool {
 		return x.Keeps
 	}
 	return false
+}
+
+func (x *CatalogAck) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
 }
 
 // EngineDescription gives an engine's identity, its cache layout and the keys to its
@@ -4638,19 +4654,21 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x14\n" +
 	"\x05field\x18\x02 \x01(\tR\x05field\x12\x10\n" +
 	"\x03got\x18\x03 \x01(\tR\x03got\x12\x12\n" +
-	"\x04want\x18\x04 \x01(\tR\x04want\"\xc5\x01\n" +
+	"\x04want\x18\x04 \x01(\tR\x04want\"\xdb\x01\n" +
 	"\aCatalog\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x12\n" +
 	"\x04part\x18\x02 \x01(\rR\x04part\x12\x14\n" +
 	"\x05parts\x18\x03 \x01(\rR\x05parts\x127\n" +
 	"\aengines\x18\x04 \x03(\v2\x1d.kvferry.v1.EngineDescriptionR\aengines\x12\x12\n" +
 	"\x04have\x18\x05 \x01(\x04R\x04have\x12)\n" +
-	"\x04kept\x18\x06 \x03(\v2\x15.kvferry.v1.EngineRefR\x04kept\"V\n" +
+	"\x04kept\x18\x06 \x03(\v2\x15.kvferry.v1.EngineRefR\x04kept\x12\x14\n" +
+	"\x05epoch\x18\a \x01(\x04R\x05epoch\"l\n" +
 	"\n" +
 	"CatalogAck\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x18\n" +
 	"\arefused\x18\x02 \x01(\tR\arefused\x12\x14\n" +
-	"\x05keeps\x18\x03 \x01(\bR\x05keeps\"\xb1\x03\n" +
+	"\x05keeps\x18\x03 \x01(\bR\x05keeps\x12\x14\n" +
+	"\x05epoch\x18\x04 \x01(\x04R\x05epoch\"\xb1\x03\n" +
 	"\x11EngineDescription\x12-\n" +
 	"\x06engine\x18\x01 \x01(\v2\x15.kvferry.v1.EngineRefR\x06engine\x12$\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x10.kvferry.v1.RoleR\x04role\x12'\n" +

@@ -60,7 +60,7 @@ func (d *Directory) changed() {
 func (d *Directory) sendCatalog(n *remoteNode) {
 	brief := n.keeps && n.refusedBy == "" && n.catalog.sent != d.version
 	for i, claims := range d.parts {
-		part := &messages.Catalog{Version: d.version, Part: uint32(i), Parts: uint32(len(d.parts)), Have: n.version}
+		part := &messages.Catalog{Version: d.version, Part: uint32(i), Parts: uint32(len(d.parts)), Have: n.version, Epoch: n.epoch}
 		for _, c := range claims {
 			if brief && c.version <= n.catalog.acked {
 				part.Kept = append(part.Kept, c.wire.GetEngine())
@@ -76,6 +76,9 @@ func (d *Directory) onCatalogAck(from messages.Node, a *messages.CatalogAck) {
 	n := d.remotes[from]
 	if n == nil {
 		return
+	}
+	if a.GetEpoch() != 0 && a.GetEpoch() != n.epoch {
+		return // the peer does not know yet that this node has forgotten it
 	}
 	if a.GetVersion() > d.version {
 		// An earlier Directory of this node reached a higher version. Continue above it.
@@ -120,7 +123,8 @@ func (d *Directory) onCatalog(from messages.Node, c *messages.Catalog) {
 			*b = delivery{}
 		}
 	}
-	if n.idled && len(c.GetKept()) == 0 {
+	if c.GetEpoch() != n.peerEpoch {
+		n.peerEpoch = c.GetEpoch()
 		n.repeatReports()
 	}
 	switch v := c.GetVersion(); {
@@ -138,15 +142,10 @@ func (d *Directory) onCatalog(from messages.Node, c *messages.Catalog) {
 	}
 }
 
-// repeatReports makes the acknowledged readiness reports due again. It is called when a peer whose link
-// has been idle sends a catalog without kept engines. Such a catalog may be the only sign that the peer
-// has forgotten this node and its reports. An idle link reports no LinkDown, and Catalog.have shows no
-// loss if the local catalog is still being delivered.
+// repeatReports makes all readiness reports due again, for a node that has lost them.
 func (n *remoteNode) repeatReports() {
 	for _, b := range n.deliveries {
-		if b.acked >= b.sent {
-			*b = delivery{}
-		}
+		*b = delivery{}
 	}
 }
 
@@ -276,5 +275,5 @@ func (d *Directory) ackCatalog(n *remoteNode) {
 	if n.version > 0 {
 		n.catalog.acked, n.acked = max(n.catalog.acked, n.acked), 0
 	}
-	d.emit(SendTo{Node: n.node, Body: &messages.CatalogAck{Version: n.version, Refused: n.refused, Keeps: true}})
+	d.emit(SendTo{Node: n.node, Body: &messages.CatalogAck{Version: n.version, Refused: n.refused, Keeps: true, Epoch: n.peerEpoch}})
 }

@@ -161,3 +161,21 @@ func TestASlowPeerCausesNoOutageWhileNoRoomNeedsTheLink(t *testing.T) {
 		}
 	}
 }
+
+func TestAnAcknowledgementFromBeforeALossDoesNotCount(t *testing.T) {
+	w := newHarness()
+	script(t, w, idlePair)
+	p, d := w.nodes["p"], w.nodes["d"]
+	record := p.dir.remotes[d.id]
+	d.stepDirectory(LinkLost{Node: p.id})
+	// Both messages answer a catalog that d sent before it forgot p.
+	p.dir.out = nil
+	p.dir.sendCatalog(record)
+	p.dir.ackCatalog(record)
+	for _, e := range p.dir.out {
+		d.deliver(p.id, e.(SendTo).Body)
+	}
+	if script(t, w, "run 1ms; say d p; run 10s"); !d.ready["P+D"] {
+		t.Errorf("want the pair ready, got\n%s", script(t, w, "show d"))
+	}
+}

@@ -34,6 +34,7 @@ type Directory struct {
 	version  uint64   // version of the local catalog
 	parts    [][]*claim
 	heardBy  time.Time // Heard waits for nodes without an open link until then; zero afterwards
+	epochs   uint64    // how many remoteNode records have been created
 	sequence uint64    // sequence of the latest local readiness report
 
 	attending         []*remoteNode // the nodes that the current step must visit

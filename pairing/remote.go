@@ -16,11 +16,13 @@ type remoteNode struct {
 	address string // empty until the link first comes up
 	up      bool
 	idle    bool // the link is idle; up stays true
-	idled   bool // the link has been idle at some time
 	suspect bool
 	random  uint64 // the state of jitter
 	contact
 	scheduling
+
+	// epoch identifies this record. peerEpoch identifies the remote node's record of this node.
+	epoch, peerEpoch uint64
 
 	// superseded is true if another node has since connected from the same address.
 	superseded bool
@@ -52,7 +54,8 @@ func (n *remoteNode) reachable() bool { return n.up && !n.suspect }
 func (d *Directory) remoteNode(node messages.Node) *remoteNode {
 	n := d.remotes[node]
 	if n == nil {
-		n = &remoteNode{node: node, random: pairSeed(d.c.Self, node)}
+		d.epochs++
+		n = &remoteNode{node: node, epoch: d.c.FirstVersion + d.epochs, random: pairSeed(d.c.Self, node)}
 		d.remotes[node] = n
 	}
 	return n
@@ -81,7 +84,7 @@ func (d *Directory) onLinkUp(ev LinkUp) {
 
 func (d *Directory) onLinkIdle(ev LinkIdle) {
 	if n := d.remotes[ev.Node]; n != nil {
-		n.idle, n.idled = true, true
+		n.idle = true
 		d.attend(n)
 	}
 }
