@@ -178,7 +178,9 @@ func (m *Machine) onInquired(a Arrival, answer *messages.Inquired) {
 // the room's state can be reported to the decode engine.
 func (m *Machine) onInquire(a Arrival, body *messages.Inquire) {
 	answer := m.answer(a.ID)
-	if m.prefill && !m.naming() && !answer.Known && !m.backlogBeside(a.From) { // not Crowded if another decode replica has stopped taking requests: prefill can fail those requests to free pages (see stall.go)
+	// Crowded stays false while another decode replica is backlogged. Prefill can then free pages by failing
+	// the requests that wait for that replica; see stall.go.
+	if m.prefill && !m.naming() && !answer.Known && !m.backlogBeside(a.From) {
 		answer.Crowded = !m.pools.Within(m.pools.Claim(0, min(body.GetLength(), transfer.LengthMost)), m.unannounced, 100)
 	}
 	m.reply(a, answer)

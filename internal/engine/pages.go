@@ -9,7 +9,8 @@ import (
 )
 
 // pages tracks which request may write each page of a naming decode engine. Each pool numbers its own
-// pages. A pool is identified by its window.
+// pages. A pool is identified by its window: the size of its sliding attention window in tokens, or 0 if
+// the pool keeps all tokens.
 //
 // Invariant: a page has at most one owner.
 type pages struct {

@@ -197,8 +197,8 @@ func (m *Machine) finish(q *request, result *Ended) {
 }
 
 // blameQueue turns an expiry into "no capacity" for a caller that spent most of its time in the queue.
-// Under overload, requests get pages just before their time limit and then expire. A router must be able
-// to distinguish such an expiry from an expiry caused by a peer that never opened the room. Any other
+// Under overload, requests get pages just before their time limit and then expire. The request router in
+// front of the engines must be able to tell this overload from a peer that never opened the room. Any other
 // cause, or nil, is returned unchanged.
 func (m *Machine) blameQueue(q *request, queued time.Duration, cause *messages.Cause) *messages.Cause {
 	if cause.GetKind() != messages.CauseKind_CAUSE_EXPIRED || queued <= m.now.Sub(q.since)/2 {
