@@ -48,7 +48,7 @@ type (
 	}
 
 	// Abort gives up a request. If the engine never called Open or Receive for the request, Room identifies
-	// the request instead of Handle. At decode, such an Abort also uses Prefill.
+	// the request instead of Handle. At decode, the field Prefill then says which prefill instance to notify.
 	Abort struct {
 		Handle  Handle
 		Reason  string

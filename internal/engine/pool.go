@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// Pool allocates pages, slots or metadata rows. It prefers low numbers and long runs, because long
-// runs make small plans.
+// Pool allocates pages, slots or metadata rows. It prefers low numbers and long runs of consecutive
+// pages, because such runs can be transferred in fewer copies.
 //
 // Invariants: free is ascending, its extents neither overlap nor touch, and the extents' lengths sum to
 // Free().

@@ -12,8 +12,9 @@ import (
 // A request is stalled at prefill if decode does not take it; see Limits.StallAfter. Stalled requests are
 // ordinary backpressure and keep waiting. Prefill sheds stalled requests, newest first, in only two
 // cases. In the first case, they block requests for another decode replica. In the second case, they are
-// part of a deadlock. The Machine cannot see a naming engine's queue, so a naming engine's stalled
-// requests count as blocking whenever they exceed StalledShare.
+// part of a deadlock. In a naming engine, requests wait for pages in the engine's own scheduler, where the
+// Machine cannot see them. So a naming engine's stalled requests count as blocking whenever they exceed
+// StalledShare.
 
 // replica is one DP group of a decode instance. Each replica has its own pools.
 type replica struct {
