@@ -86,6 +86,7 @@ func (g *Gossip) applyAliveLocked(n note) []Event {
 // applyGoneLocked handles gossip's report that a node is gone. A report of death may come from a node that
 // was itself cut off, so the node is probed first.
 func (g *Gossip) applyGoneLocked(n note) []Event {
+	g.lostMember.Store(true) // before the probe ends, so that rejoin does not warn about the same loss
 	g.mu.live.remove(n.name)
 	if _, leaving := g.mu.left[n.name]; leaving {
 		delete(g.mu.left, n.name)

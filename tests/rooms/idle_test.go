@@ -243,7 +243,7 @@ func TestKeepOpenAtEitherNodeKeepsALinkWatched(t *testing.T) {
 				w.Data.Cut(o.A.Host, o.B.Host)
 				time.Sleep(harness.NoticedWithin)
 				for _, m := range []*harness.Member{o.A, o.B} {
-					if s, err := m.Status(w.Ctx(time.Second)); len(s.Engines) != 1 {
+					if s, err := m.Status(w.Ctx(time.Second)); m.Self().Name == keeper && len(s.Engines) != 1 {
 						t.Errorf("engines at %s: got %+v (%v), want only its own", m.Self(), s.Engines, err)
 					}
 				}

@@ -55,15 +55,16 @@ func fenceLeavesNothing(t *testing.T, w *World) {
 		number, g := w.Connect(), w.Grant(w.B, Whole(to))
 		w.A.MustArrive(number, w.Write(1, g, Contiguous(from, 0, to, 0, size)))
 		w.B.Revoke(g)
+		a, b := len(w.A.Seen()), len(w.B.Seen()) // a question about the grant may have crossed the revoke
 		order[0].Fence(number)
 		order[1].Fence(number)
-	}
-	leaks()
-	for _, ev := range slices.Concat(w.A.Seen(), w.B.Seen()) {
-		if _, ok := ev.(rdma.Stale); ok {
-			t.Errorf("got %+v", ev)
+		for _, ev := range slices.Concat(w.A.Seen()[a:], w.B.Seen()[b:]) {
+			if _, ok := ev.(rdma.Stale); ok {
+				t.Errorf("got %+v", ev)
+			}
 		}
 	}
+	leaks()
 }
 
 func lastIndex(evs []rdma.Event, is func(rdma.Event) bool) int {
