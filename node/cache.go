@@ -11,8 +11,8 @@ import (
 )
 
 // Cache gives access to one request's part of an engine's memory. The Cache and its slices are valid
-// until the callback of Transfer returns. Those of a [Send] or [Receive] are valid until the room is
-// freed, the engine is detached or the node is closed.
+// until the callback of Transfer returns. If the Cache comes from a [Send] or [Receive], they are valid
+// until the room is freed, the engine is detached or the node is closed.
 //
 // Device memory has no slices. Use Place, or the Region and Offset of each [Row].
 type Cache struct {
@@ -74,9 +74,9 @@ func (c *Cache) each(walk func(visit func(Row))) iter.Seq2[Row, []byte] {
 	}
 }
 
-// WriteToken copies b to the start of a token's bytes, in the order of Rows but with sliding windows last.
-// It fails if this rank holds fewer bytes of the token. If the two sides divide heads or layers
-// differently, use Rows.
+// WriteToken copies b to the start of a token's bytes. It fills the token's rows in the order of Rows,
+// except that components with a sliding window come last. It fails if this rank holds fewer than len(b)
+// bytes of the token. If the two sides divide heads or layers differently, use Rows.
 func (c *Cache) WriteToken(token uint64, b []byte) error {
 	return c.copyToken(token, len(b), func(row []byte) { b = b[copy(row, b):] })
 }

@@ -24,8 +24,8 @@ import (
 // Config configures a node. Every field has a default.
 type Config struct {
 	// Name identifies the node. It must be unique in the cluster and stay the same across restarts. It
-	// has 1 to 64 characters from [A-Za-z0-9._-]. The default is the host's name, followed by Bind's
-	// port unless that is 7946, or by a random number for port 0.
+	// has 1 to 64 characters from [A-Za-z0-9._-]. The default is <hostname>-<port>, with Bind's port.
+	// For port 7946, it is the hostname alone. For port 0, a random number replaces the port.
 	Name string
 
 	// Bind is the host:port on which gossip listens, for both UDP and TCP. Write an IPv6 address in
@@ -70,8 +70,9 @@ type Config struct {
 	// Embed.System or Embed.Providers; see docs/security.md.
 	Certificates *TLS
 
-	// TLS is like Certificates, but applies only to actor messages, for which it takes precedence. The node
-	// starts even if its own CAFile does not vouch for its certificate. TLS is ignored if Embed.System is set.
+	// TLS is like Certificates, but applies only to actor messages. If both fields are set, actor messages
+	// use this one. With this field, the node starts even if CAFile cannot verify the node's own certificate.
+	// The field is ignored if Embed.System is set.
 	TLS *TLS
 
 	// Cluster names the cluster. It keeps two clusters apart even if they reuse addresses.
@@ -104,7 +105,7 @@ type Config struct {
 	// SocketLimits are the limits of the engines that attach through EngineSocket.
 	SocketLimits EngineLimits
 
-	// HTTP is the host:port on which the node serves its probes, metrics, API and page (see
+	// HTTP is the host:port on which the node serves its probes, metrics, API and web page (see
 	// docs/operating.md). If it is empty, the node serves no HTTP.
 	HTTP string
 
@@ -120,8 +121,8 @@ type Config struct {
 	// ready. Zero means 2 s if a router reads /v1/routes on any node, and otherwise no delay.
 	DrainDelay time.Duration
 
-	// DrainTimeout is the time from the start of a drain until the open rooms are aborted. Zero means 20 s
-	// for Drain, while Close is then limited only by its context.
+	// DrainTimeout is the time from the start of a drain until the open rooms are aborted. If it is zero,
+	// Drain uses 20 s, and a drain that Close starts is limited only by Close's context.
 	DrainTimeout time.Duration
 
 	// Rooms and Links set the limits and timeouts for rooms and for links between nodes.

@@ -60,8 +60,9 @@
 //
 // A context limits only the call that it is passed to. A node, engine or room that the call has returned
 // outlives the context. If the context ends during the call, the call gives up what it was creating and
-// returns an error that matches [context.Cause]. So Start leaves no node, Attach no engine, and Open,
-// Receive and Transfer no room, while Wait only stops waiting. Drain, Detach and Close are not undone.
+// returns an error that matches [context.Cause]. In that case, Start stops its node, and Attach stops its
+// engine. Open, Receive and Transfer abort their room. Wait only stops waiting. Drain, Detach and Close
+// are not undone.
 // Calls that hand memory back (Close, and Transfer with OwnPages) first wait until nothing accesses it.
 //
 // # Actor systems and tests

@@ -21,7 +21,7 @@ const (
 	// The default drain delay lets requests that a router has already sent reach their engines.
 	drainDelayDefault = 2 * time.Second
 
-	// routerMemory is how long after the last read of its routes a node assumes that a router uses them.
+	// After a router reads a node's routes, the node assumes for this long that the router still uses them.
 	routerMemory = 10 * time.Second
 
 	// abortWait limits the wait for aborted rooms. They end within a round trip unless a peer hangs.

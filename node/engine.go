@@ -59,8 +59,8 @@ type ReceiveRequest struct {
 	Room    uint64
 	Attempt uint32
 	// Prefill names the instance that computes the request. PrefillDP is the data-parallel rank within
-	// that instance. In Transfer, Prefill defaults to "prefill". With OwnPages, an empty name searches all
-	// paired instances, and a PrefillDP of -1 all ranks.
+	// that instance. In Transfer, Prefill defaults to "prefill". With OwnPages, an empty Prefill instead
+	// searches all paired instances, and a PrefillDP of -1 searches all ranks.
 	Prefill   string
 	PrefillDP int
 	// The room transfers tokens [Prefix, Length). The decode engine already has the earlier tokens.
@@ -221,7 +221,7 @@ func (n *Node) attach(ctx context.Context, c EngineConfig, role messages.Role) (
 
 // attachment holds what distinguishes the kinds of engines.
 type attachment struct {
-	own      *actors.Own // set if the engine names its pages
+	own      *actors.Own // set if the engine allocates its own pages
 	external bool        // the engine runs in another process
 	unmaps   bool        // the node unmaps the memory if attaching fails
 }

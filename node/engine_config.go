@@ -21,13 +21,14 @@ type EngineConfig struct {
 	// Rank is the engine's position in its instance. The default is the first rank.
 	Rank Rank
 
-	// Layout gives the exact position of the tensors and metadata rows of at least this rank. Unless
-	// OwnPages is set, each room needs one metadata row of at least MetaHeader bytes.
+	// Layout gives the exact position of the tensors and metadata rows. It may omit the other ranks.
+	// Unless OwnPages is set, each room needs one metadata row of at least MetaHeader bytes.
 	Layout *Layout
 
 	// Memory lists the engine's regions. The shards in Layout refer to them by index. Keep the regions
-	// mapped until Detach returns nil or Node.Close returns, and until every Transfer has returned: neither
-	// call waits for callbacks. If Memory is nil, the node allocates host memory and releases it at that point.
+	// mapped until Detach returns nil or Node.Close returns. Also keep them mapped until every Transfer has
+	// returned, because Detach and Close do not wait for callbacks. If Memory is nil, the node allocates
+	// host memory and keeps it mapped by the same rules.
 	//
 	// Each byte belongs to at most one engine. An engine owns its metadata rows, and each of its
 	// tensors from the first byte to the last. The node refuses a second engine that uses any of these
@@ -42,7 +43,7 @@ type EngineConfig struct {
 	// Limits bounds the engine's resources. The zero value selects the defaults.
 	Limits EngineLimits
 
-	// Model names a built-in model, such as "llama-3.1-8b", that this engine serves alone.
+	// Model names a built-in model, such as "llama-3.1-8b". The engine is then its instance's only rank.
 	Model string
 
 	// Deployment describes any model and its parallelism. NewLayout lists the defaults.

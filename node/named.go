@@ -16,9 +16,9 @@ import (
 
 // OwnPages configures an engine whose pages the host program allocates. Each request names its pages in
 // its field Place, and lends them to Transfer. Transfer returns only when nothing can read or write them
-// for that room any more, even if its context has ended or its callback panics. While a peer is
-// unreachable, that lasts until the peer is fenced. The one exception is an error that matches
-// [ErrUnfenced]. Decode refuses pages that another room may still write.
+// for that room any more, even if its context has ended or its callback panics. If a peer is unreachable,
+// Transfer waits until the peer is fenced. So the pages are safe to reuse after Transfer, unless its error
+// matches [ErrUnfenced]. Decode refuses pages that another room may still write.
 //
 // Such an engine has no Open or Receive. Each room needs a new number other than 0, and Attempt must be 0.
 // The engine pairs with engines that also name their pages, including those on an engine socket.
@@ -162,7 +162,7 @@ func (c *Cache) setPlace(at *Placement) error {
 	return nil
 }
 
-// namedChunk reports a chunk with all pages that are known. A layers of 0 means all layers.
+// namedChunk reports a chunk with all pages that are known. If layers is 0, the chunk covers all layers.
 func (s *Send) namedChunk(to uint64, layers int) {
 	c := s.cache
 	chunk := decide.Chunk{Handle: s.handle, Tokens: to, Layers: layers, Pages: c.at.Tables, Slot: c.at.Slot, Last: to == c.to}

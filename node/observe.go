@@ -112,7 +112,7 @@ func (n *Node) localStatus(ctx context.Context) (status.Node, error) {
 // localRooms returns this node's sides of the rooms that a query selects. q.Limit must be positive.
 func (n *Node) localRooms(ctx context.Context, q status.RoomQuery) (_ status.Rooms, err error) {
 	var engines []*decide.Inspection
-	if q.Live { // before the ended rooms, so that a room that ends meanwhile is in one of the lists
+	if q.Live { // read the live rooms before the ended ones, so that a room that ends in between is not missed
 		if engines, err = n.inspect(ctx, observe.SelectRooms(q)); err != nil {
 			return status.Rooms{}, err
 		}

@@ -47,7 +47,8 @@ func (n *Node) addressOf(node messages.Node) string {
 	return ""
 }
 
-// sendQuery uses a connection of its own if both nodes own their remoting, and otherwise actor messages.
+// sendQuery sends a query over a separate connection. If either node uses a host program's remoting,
+// sendQuery uses actor messages instead.
 func (n *Node) sendQuery(ctx context.Context, m cluster.Member, q []byte) ([]byte, error) {
 	if n.remote != nil {
 		answer, err := n.remote.Query(ctx, m.Address, q)

@@ -62,8 +62,8 @@ func (p *Prefill) Transfer(ctx context.Context, q SendRequest, compute func(cont
 	if compute != nil && ctx.Err() == nil {
 		err = compute(computing, &Source{s.cache, s})
 	}
-	// After a cancellation the cache may be incomplete even if compute returns nil. computing can end
-	// later than ctx, so check both.
+	// After a cancellation the cache may be incomplete even if compute returns nil. Check both contexts,
+	// because a cancellation of ctx can take a moment to reach the derived context.
 	switch stopped := cmp.Or(ctx.Err(), computing.Err()); {
 	case stopped != nil && (err == nil || errors.Is(err, stopped) || errors.Is(err, context.Cause(computing))):
 	case err != nil:
@@ -78,8 +78,8 @@ func (p *Prefill) Transfer(ctx context.Context, q SendRequest, compute func(cont
 }
 
 // Transfer runs the decode side of a room. It opens the room and waits for the cache. If the room is
-// complete, it calls use and returns that function's error. Otherwise it returns the room's error, or
-// aborts the room when ctx ends.
+// complete, it calls use and returns that function's error. If the room fails, Transfer returns the room's
+// error. If ctx ends first, Transfer aborts the room.
 //
 // The pages are freed when Transfer returns or use panics, so generate the request's tokens inside use.
 // With [OwnPages], the pages remain the caller's. use may be nil.

@@ -57,7 +57,7 @@ type TreeConfig struct {
 	Nonce func() uint64
 
 	// OnDemand opens links only where engines need them, as a Node does. The caller's gossip must then
-	// pass cluster.Announced to Tree.Heard. Otherwise the tree keeps a link to every member.
+	// pass cluster.Announced to Tree.Heard. If OnDemand is false, the tree keeps a link to every member.
 	OnDemand bool
 }
 

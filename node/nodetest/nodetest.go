@@ -56,7 +56,7 @@ func Run(t *testing.T, test func(*testing.T, *Cluster)) {
 	})
 }
 
-// settle is longer than the probes and log throttles that outlive a node.
+// Probes and log throttles keep running after their node closes. settle is long enough for them to end.
 const settle = time.Minute
 
 func (c *Cluster) close() {
