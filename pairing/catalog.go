@@ -78,7 +78,7 @@ func (d *Directory) onCatalogAck(from messages.Node, a *messages.CatalogAck) {
 		return
 	}
 	if a.GetEpoch() != 0 && a.GetEpoch() != n.epoch {
-		return // the peer does not know yet that this node has forgotten it
+		return // it acknowledges a catalog that this node sent before it forgot the peer
 	}
 	if a.GetVersion() > d.version {
 		// An earlier Directory of this node reached a higher version. Continue above it.

@@ -54,7 +54,7 @@ type DirectoryConfig struct {
 	FirstVersion uint64
 
 	// SeeAll makes the Directory emit Seen for every prefill instance, not only for those whose
-	// engines name their own pages.
+	// engines choose their own pages (see kv.FactPages).
 	SeeAll bool
 
 	Limits Limits

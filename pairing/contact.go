@@ -89,8 +89,8 @@ func (n *remoteNode) outdated() bool {
 	return n.listed != nil && slices.ContainsFunc(n.claims, func(c *claim) bool { return !mayHave(n.listed, c.Engine.Instance) })
 }
 
-// checkCatalog wakes the link to a node whose catalog is still outdated. The node may have forgotten this
-// one, and without engines it has no reason to make contact again.
+// checkCatalog wakes the link to a peer whose catalog is still outdated. The peer may have forgotten this
+// node. If the peer has no engines left, it has no reason to make contact again.
 func (d *Directory) checkCatalog(n *remoteNode) {
 	if n.checkAt = (time.Time{}); n.outdated() {
 		n.checkAt = d.now.Add(d.c.Limits.ReprobeEvery)

@@ -40,7 +40,7 @@ func (d *Directory) markSent(n *remoteNode, b *delivery, current uint64) {
 	if !n.permitAt.IsZero() {
 		n.sentAt = d.now
 		least = max(least, d.slack())
-		if n.catalog.acked == 0 { // the handshake is the only sign yet of how slow this node is
+		if n.catalog.acked == 0 { // so far, only the handshake shows how slow the peer is
 			least = max(least, min(2*d.now.Sub(n.permitAt), firstResendMost))
 		}
 	}

@@ -63,7 +63,7 @@ type (
 
 	// Seen reports each change of a prefill instance, paired or not. Members is empty if
 	// the instance is gone. Without DirectoryConfig.SeeAll, it covers only instances
-	// whose engines name their own pages.
+	// whose engines choose their own pages (see kv.FactPages).
 	Seen struct {
 		Instance  string
 		Addresses []string // the names that requests use for the instance
@@ -71,7 +71,8 @@ type (
 		Members   []messages.Member // only Engine and Node are set
 	}
 
-	// OpenLink passes Open to a node's Link. It follows only NodeListed or LinkRequested.
+	// OpenLink passes Open to a node's Link. The Directory emits it only after a
+	// NodeListed or LinkRequested for that node.
 	OpenLink struct{ Node messages.Node }
 
 	// ProbeNode checks whether a node responds. NodeProbed answers it.

@@ -195,8 +195,8 @@ func (n *node) checkPair(p *messages.Pairing) {
 }
 
 // use records that the current session with a member's node may carry the member's bytes
-// until it is fenced. The session may be down, because two prefill nodes need none to
-// pair.
+// until it is fenced. There may be no such session, because a pair needs no link between
+// its prefill nodes.
 func (n *node) use(m messages.Member) {
 	if _, up := n.up[m.Node]; up && !slices.Contains(n.used[m.Node], m.Engine) {
 		n.used[m.Node] = append(n.used[m.Node], m.Engine)

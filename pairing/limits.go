@@ -133,8 +133,8 @@ func (l Limits) Resolve() Limits {
 	// instance of the other role.
 	l.Words = cmp.Or(l.Words, 4096)
 
-	// Pinging for this long costs about as much processor time as a few handshakes, and a pair
-	// with steady traffic never pays for one.
+	// Pinging for this long costs about as much processor time as a few handshakes. A link with
+	// steady traffic stays up, so it needs no further handshake.
 	l.IdleAfter = cmp.Or(l.IdleAfter, 30*time.Second)
 	// A handshake takes milliseconds, so 500 nodes are met within seconds. More at a time
 	// would only lengthen each one on a busy host.

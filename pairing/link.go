@@ -187,7 +187,7 @@ func (l *Link) onTick() {
 	switch l.phase {
 	case proposing:
 		if due(l.resend.at) {
-			if !l.waking() { // while waking, the pings are counted
+			if !l.waking() { // a waking Link counts unanswered pings instead of Hellos
 				l.unanswered(l.resend.at)
 			}
 			l.sendHello()

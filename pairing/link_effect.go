@@ -51,7 +51,7 @@ type (
 	Requested struct{}
 
 	// Unused reports that no room has used the Link for Limits.IdleAfter. If a room still
-	// depends on the peer, Use must answer.
+	// depends on the peer, the actor must answer with a Use event.
 	Unused struct{}
 
 	// Idle reports that the generation has ended because neither node needs it. FencedHere

@@ -49,8 +49,8 @@ func (l *Link) onHold(held bool) {
 	}
 }
 
-// useFor calls use if a message shows that a request involves both nodes. Dropped does not: it may go to
-// every prefill node of the cluster.
+// useFor calls use if a message shows that a request involves both nodes. A Dropped message does not show
+// that, because it may go to every prefill node of the cluster.
 func (l *Link) useFor(body any) {
 	if m, ok := body.(*messages.Room); ok && m.GetDropped() == nil && m.GetDroppedAck() == nil && m.GetAnswer() == nil {
 		l.use()

@@ -9,7 +9,8 @@ import (
 )
 
 // Seen reports a prefill instance when it appears and when it is gone. Without SeeAll it
-// does so only if the engines name their own pages. It never reports a decode instance.
+// does so only if the engines choose their own pages (see kv.FactPages). It never reports
+// a decode instance.
 func TestSeeAllReportsEveryPrefillInstance(t *testing.T) {
 	const prefill, decode = messages.Role_ROLE_PREFILL, messages.Role_ROLE_DECODE
 	self, peer := messages.Node{Name: "a", Incarnation: 1}, messages.Node{Name: "b", Incarnation: 1}
