@@ -23,7 +23,7 @@ type (
 	EngineLimits = engine.Limits
 )
 
-// Events and effects of the state machines that travel between actors unchanged.
+// The state machines' events and effects. Actors send them to each other unchanged.
 type (
 	// To a peer actor.
 	ToPeer    = engine.ToPeer

@@ -72,7 +72,7 @@ func (e *Engine) Room(id messages.RoomID) *RoomBase { return (*RoomBase)(e.route
 // Open returns the number of open rooms.
 func (e *Engine) Open() int { return len(e.router.Rooms) }
 
-// Earlier returns an earlier attempt of a room that has no outcome yet, or nil.
+// Earlier returns an earlier attempt of a room if that attempt has no outcome yet. Otherwise it returns nil.
 func (e *Engine) Earlier(id messages.RoomID) *RoomBase { return (*RoomBase)(e.router.Earlier(id)) }
 
 // EachRoom calls f for every open room, in the order of their IDs.
@@ -148,9 +148,9 @@ type Arrival struct {
 }
 
 // Arrive checks a message from a node and reports whether the engine must act on it. If not, Arrive
-// has answered or discarded the message. The callback opens reports whether a message may open a room.
-// If the message belongs to a later attempt of an open room, Arrive calls supersede, which must abort the
-// earlier attempt.
+// has answered or discarded the message. Arrive calls opens(body) to ask whether the message may open a
+// room. If the message belongs to a later attempt of an open room, Arrive calls supersede, which must abort
+// the earlier attempt.
 func (e *Engine) Arrive(c actor.Context, m *FromPeer, opens func(body any) bool, supersede func(*RoomBase)) (Arrival, bool) {
 	a, ok := e.router.Arrive(e.Env.Clock.Now(), m, opens, func(r *customRoom) { supersede((*RoomBase)(r)) })
 	e.flush(c)
@@ -181,7 +181,8 @@ func (e *Engine) Cause(kind messages.CauseKind, text string) *messages.Cause {
 	return messages.NewCause(kind, text, e.Self.String())
 }
 
-// Hold returns the counts of the engine and the pools. waiting is the number of queued callers.
+// Hold returns a snapshot of what the engine holds: its rooms, records and pairs, and the usage of its
+// pools. waiting is the number of queued callers.
 func (e *Engine) Hold(p *Pools, waiting int) Holding { return e.router.Hold(p, waiting) }
 
 // OnDrain starts draining. waiting is the number of queued callers.

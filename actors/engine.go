@@ -30,7 +30,7 @@ type EngineConfig struct {
 	Transport *actor.PID
 	Peer      func(messages.Node) *actor.PID // returns a node's peer actor; called concurrently
 
-	// Attached is called once, from the actor: with nil when the engine is in its roster, or with
+	// Attached is called once, from the actor: with nil when the registry has accepted the engine, or with
 	// an error, after which the actor stops.
 	Attached func(error)
 

@@ -37,7 +37,7 @@ func (e *Engine) Serve(c actor.Context) {
 		}
 	case *actor.Terminated:
 		if room := e.children[m.Who.Id]; room != nil && e.running[room.ID] == nil {
-			e.onRoomGone(c, m.Who) // it has closed, so its effects are all here
+			e.onRoomGone(c, m.Who) // the room has closed, so the engine has already received all its effects
 		} else {
 			e.OnTerminated(c, m)
 		}

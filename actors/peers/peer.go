@@ -77,7 +77,7 @@ func (p *peer) Receive(c actor.Context) {
 	case *actor.Started:
 		p.onStarted(c)
 	case *messages.Envelope:
-		if m.GetFrom().Node() == p.node && m.GetHello() == nil { // any message but Hello shows that this node's messages arrive
+		if m.GetFrom().Node() == p.node && m.GetHello() == nil { // anything but a Hello proves that the remote node hears the local node
 			p.unanswered = 0
 		}
 		p.parting = p.parting || m.GetBye() != nil && m.GetFrom().Node() == p.node

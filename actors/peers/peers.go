@@ -105,7 +105,7 @@ func (s *Supervisor) Receive(c actor.Context) {
 	case *pairing.NodeListed:
 		s.onNodeListed(c, m)
 	case *actors.NodeSilent:
-		if e := s.peers[m.Node]; e != nil { // the actor restarts, and reconnects if the node is alive
+		if e := s.peers[m.Node]; e != nil { // if the link is still suspect, the peer actor restarts and tries to reconnect
 			c.Send(e.pid, m)
 		}
 	case *connected:

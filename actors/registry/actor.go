@@ -50,7 +50,8 @@ type AwaitPair struct {
 type AwaitHeard struct {
 	Engine messages.Engine
 	Reply  func(error)
-	// NotBefore delays a successful reply, so that nodes without a link can report a conflict.
+	// NotBefore is the earliest time for a successful reply. Some nodes have no link to this node yet. The
+	// delay gives them time to report that another engine holds the same rank.
 	NotBefore time.Time
 
 	version uint64

@@ -35,8 +35,8 @@ const (
 	// pumpEvents is the most events that one Poll takes. Each batch costs one message.
 	pumpEvents = 256
 
-	// movedEvery is the shortest interval between two DataMoved messages. They replace pings, so ten per ping
-	// interval are sufficient.
+	// movedEvery is the shortest interval between two DataMoved messages. Like a ping, DataMoved only has to
+	// show that the link works, so ten messages per ping interval are enough.
 	movedEvery = 50 * time.Millisecond
 )
 
@@ -54,7 +54,7 @@ type Actor struct {
 	stale    map[string]uint64        // refused data from peers, counted by reason
 	timer    *actors.Timer            // for endings
 
-	// The actor's background goroutines only poll providers and register memory.
+	// The actor's background goroutines only poll providers, and register and deregister memory.
 	sendSelf  func(m any)
 	stopPumps context.CancelFunc
 	pumps     sync.WaitGroup

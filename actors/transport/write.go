@@ -200,8 +200,8 @@ func wirePlace(p kv.Place, regions []*messages.Region, provider string) (rdma.Pl
 	return rdma.Place{Region: id, Offset: p.Offset, UnitStride: p.UnitStride, Stride: p.Stride}, err
 }
 
-// wirePairs converts runs. Neighbouring copies of a plan share their runs, so it reuses a recent
-// conversion if it can.
+// wirePairs converts runs from kv.PairRun to rdma.PairRun. Neighbouring kv.Copy values often share one Runs
+// slice, so wirePairs reuses a recent conversion if it can.
 func wirePairs(done []rdma.Copy, from []kv.Copy, runs []kv.PairRun) []rdma.PairRun {
 	if len(runs) == 0 {
 		return nil
@@ -218,6 +218,7 @@ func wirePairs(done []rdma.Copy, from []kv.Copy, runs []kv.PairRun) []rdma.PairR
 	return pairs
 }
 
-// sharedRunsReach is how many copies back wirePairs looks. A plan cuts each tensor at the page borders of
-// both sides, and the same runs recur once per tensor. Usual page sizes make only a few cuts.
+// sharedRunsReach is the number of earlier kv.Copy values that wirePairs searches for the same Runs slice.
+// A plan splits each tensor into pieces at the page borders of both sides. The next tensor repeats the same
+// runs, so the search must cover the pieces of one tensor. With usual page sizes, there are only a few.
 const sharedRunsReach = 16
