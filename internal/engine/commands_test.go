@@ -159,7 +159,8 @@ func (p *player) ofRoom(name string, f fields) Event {
 	return nil
 }
 
-// peer returns the engine that the fields p or d, dp and pp name.
+// peer returns the peer engine of a command. The field "p" or "d" names its instance. The fields "dp"
+// and "pp" give its rank.
 func (f fields) peer() messages.Engine {
 	return messages.Engine{Instance: cmp.Or(f["p"], f["d"]), Rank: kv.Rank{DP: f.number("dp", 0), PP: f.number("pp", 0)}}
 }

@@ -111,7 +111,7 @@ func TestPoolsExplainWhyARequestIsTooLarge(t *testing.T) {
 func TestTheShareAppliesToEveryResource(t *testing.T) {
 	i, rank := mixed(t)
 	p := engine.NewPools(i, rank, 4)
-	half := p.Claim(0, 64) // 8 of 16 pages of k, 4 of 16 of the window, one slot, one row
+	half := p.Claim(0, 64) // 8 of 16 pages of k, 3 of 16 pages of swa, one slot, one row
 	if !p.Within(half, nil, 50) || p.Within(p.Claim(0, 65), nil, 50) {
 		t.Error("8 of 16 pages are half of the pool, 9 are not")
 	}

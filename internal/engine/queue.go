@@ -91,10 +91,10 @@ func (m *Machine) next() *request {
 	return m.first(func(q *request) bool { return q.announced || skip && q.absent && !q.follows && m.withinShare(q) })
 }
 
-// inTurn makes a follower serve requests in the decider's order. It returns the queued request that got
-// its pages first at the decider. If choice is nil, inTurn returns nil. If the decider has not yet reported
-// choice's place in that order, inTurn returns choice. Followers that served requests in different orders
-// could wait for each other.
+// inTurn makes a follower serve requests in the decider's order. With different orders, followers could
+// wait for each other. The argument choice is the result of m.next, and may be nil. If the decider has
+// reported a turn for that request, inTurn returns the queued request with the earliest turn. Otherwise
+// inTurn returns its argument.
 func (m *Machine) inTurn(choice *request) *request {
 	if choice == nil || choice.turn == 0 {
 		return choice

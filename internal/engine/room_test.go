@@ -17,7 +17,7 @@ type senderIn struct {
 
 func (s senderIn) State() string { return s.state.String() }
 
-// A sender votes when its last receiver is done or has excused it, whichever comes last.
+// A sender votes once it has sent Done or ExcusedAck to every receiver. Either message may be the last.
 func TestRoomNotesTheVoteOfASender(t *testing.T) {
 	for _, last := range []any{&messages.Done{}, &messages.ExcusedAck{}} {
 		for _, state := range []transfer.SenderState{transfer.SenderWriting, transfer.SenderVoted} {

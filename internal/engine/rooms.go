@@ -45,8 +45,9 @@ func (m *Machine) addRoom(id messages.RoomID, q *request) *entry {
 	return r
 }
 
-// spent reports whether an open room with this ID already has a caller or an outcome. It returns false
-// if the outcome is still in m.Records, or if a later attempt has begun.
+// spent reports whether an open room cannot take a new caller, because the room already has a caller or an
+// outcome. spent leaves two cases to refuseEnded and returns false for them: the room's outcome is still in
+// m.Records, or a later attempt has begun.
 func (m *Machine) spent(id messages.RoomID) bool {
 	r := m.Rooms[id]
 	return r != nil && (r.request != nil || r.Outcome != nil) && m.Ended(m.now, id) == nil // refuseEnded handles rooms that have ended

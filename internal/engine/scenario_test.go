@@ -96,8 +96,11 @@ func (f fields) duration(name string, none time.Duration) time.Duration {
 	return d
 }
 
-// pages reads 0:1,2+8/5:3+slots/0:1: pages 1 and 2 from token 0, page 3 of window 8 from token 5,
-// and slot 1.
+// pages parses a field that lists page tables, separated by "+". A table has one of three forms:
+//
+//	0:1,2      pages 1 and 2, from token 0
+//	8/5:3      page 3 of window 8, from token 5
+//	slots/0:1  slot 1
 func (f fields) pages(name string) (out []kv.PoolTable) {
 	for text := range strings.SplitSeq(f[name], "+") {
 		first, list, ok := strings.Cut(text, ":")
