@@ -49,7 +49,8 @@ func (p *process) receiveAnnouncement(b *process) {
 	}
 }
 
-// list passes b's engines to the registry if b has a peer actor, as the supervisor of those actors does.
+// list passes b's announcement to p's directory if p has a link to b. In a real node, the supervisor of
+// the peer actors does this.
 func (p *process) list(b *process) {
 	if l, listed := p.link(b.id), p.listed[b]; l != nil && !l.gone && listed != nil && p.host.policy != alwaysOn {
 		p.sim.trace(p.id.Name, b.id.Name, "", "gossip: its instances are %v", listed.Instances)

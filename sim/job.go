@@ -176,7 +176,8 @@ func (j *job) computeFrom(from uint64) {
 	})
 }
 
-// sendChunk computes and sends the first layers of the tokens [from, to). If layers is 0, it sends all layers.
+// sendChunk computes and sends the tokens [from, to). The layers argument limits the chunk to that many
+// layers, counted from the first. 0 means all layers.
 func (j *job) sendChunk(from, to uint64, layers int) {
 	if j.ended || j.aborted {
 		return

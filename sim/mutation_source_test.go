@@ -107,7 +107,7 @@ func functions(file, text string) (fs map[string]function, around, pkg string, e
 	return fs, around + text[last:], f.Name.Name, nil
 }
 
-// mutate adds a copy of each function that differs in text.
+// mutate adds a copy of each function that the mutation changes. text is the file's source after the edits.
 func (f *mutated) mutate(mutation, file, text string) error {
 	was, around, pkg, err := functions(file, f.text)
 	if err != nil {

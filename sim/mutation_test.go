@@ -21,8 +21,8 @@ type mutation struct {
 	edits []edit
 	bug   string // see Bugs
 
-	// why explains why the mutation alone breaks no rule. If a second safeguard hides it, with names
-	// the mutation that removes that safeguard.
+	// The "why" field explains why this mutation alone breaks no rule. If a second safeguard hides the
+	// mistake, the "with" field names the mutation that removes that safeguard.
 	with, why string
 }
 
@@ -38,7 +38,7 @@ func mutations() []mutation {
 	return slices.Concat(bugMutations, senderMutations, receiverMutations, linkMutations, directoryMutations, planMutations, namingMutations, engineMutations, idleMutations)
 }
 
-// together returns the mutation combined with the one that its with field names.
+// together returns the combination of m and the mutation named in m.with.
 func (m mutation) together() mutation {
 	if m.with == "" {
 		return m
@@ -51,7 +51,7 @@ func (m mutation) together() mutation {
 	return m
 }
 
-// variants returns each mutation alone, and also combined with the one that its with field names, if any.
+// variants returns each mutation m alone. If m.with is set, the result also includes m.together().
 func variants() []mutation {
 	var all []mutation
 	for _, m := range mutations() {

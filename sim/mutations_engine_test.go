@@ -1,7 +1,7 @@
 package sim
 
-// engineMutations are mutations of package engine. One named engine-X makes the mistake that the bug X
-// of Options.Bug imitates.
+// engineMutations are mutations of package engine. A mutation named engine-X puts the bug X into the
+// real code. Options.Bug only imitates that bug.
 var engineMutations = []mutation{
 	{
 		name: "engine-attempt-ignored", rule: "messages: a message of another attempt is accepted",

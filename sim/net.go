@@ -54,9 +54,9 @@ func (sim *simulation) latency() time.Duration {
 	return d
 }
 
-// spares reports whether to deliver an envelope that was drawn to be lost. While requests must complete, at
-// most handshakeLossMost handshake messages or pings are lost. With more, an idle link could take so long to
-// wake that a room times out.
+// spares reports whether to exempt an envelope from random loss. During a phase in which requests must
+// complete, random loss hits at most handshakeLossMost handshake messages or pings. With more losses, an
+// idle link could take so long to wake that a room times out.
 func (sim *simulation) spares(e *messages.Envelope) bool {
 	const handshakeLossMost = 1
 	if !sim.healed && !sim.plan.mild() || e.GetHello() == nil && e.GetHelloAck() == nil && e.GetPing() == nil {

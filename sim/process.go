@@ -61,7 +61,7 @@ type process struct {
 
 	// For the oracle.
 	resumedAt time.Duration
-	lostAt    map[messages.Node]time.Duration // when the engines learn of the last loss of a peer
+	lostAt    map[messages.Node]time.Duration // by peer: when the engines learn that it is lost; only the latest loss counts
 }
 
 // start starts a process on a host, unless one runs there.

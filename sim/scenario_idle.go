@@ -79,11 +79,11 @@ func lostIdlePeer(sim *simulation) {
 }
 
 // unheardDetach detaches all engines of a node while its messages are lost. The node then forgets its idle
-// peers. It has no reason to contact them, but they must still remove its engines.
+// peers and has no reason to contact them. The peers must still remove the engines from their directories.
 func unheardDetach(sim *simulation) {
 	sim.loss = 0
 	sim.rest()
-	const away = 5 * time.Second // above pairing.Limits.ProbeTimeout and a handshake
+	const away = 5 * time.Second // longer than pairing.Limits.ProbeTimeout plus one handshake
 	p := pick(sim.rng, sim.hosts...).process
 	each(p.servers, func(s *server) { p.detach(s, away+time.Second) })
 	sim.loss = 1000

@@ -81,7 +81,8 @@ func (p *process) busy() string {
 	return ""
 }
 
-// settled reports whether the link is up or idle, and has met its peer if the two nodes are related.
+// settled reports whether the link is up or idle, and its peer is alive. A wanted link must also have
+// connected. Any other link must be unconnected.
 func (l *link) settled() bool {
 	return l.up == l.wanted() && (l.idle() || l.machine.State() == "up") && !l.p.sim.processOf(l.peer).dead
 }
