@@ -33,8 +33,8 @@ func (e *engine) beginSender(announced bool, wait time.Duration) {
 	e.autoPair()
 }
 
-// prompt returns the caller's prompt. Without own it is zero, unless the test sets
-// prompts.
+// prompt returns the caller's prompt. The prompt is zero unless the test sets
+// setting.own or setting.prompts.
 func (e *engine) prompt(limit time.Duration) Prompt {
 	if !e.w.setting.own && e.w.setting.prompts == nil {
 		return Prompt{}

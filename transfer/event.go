@@ -32,9 +32,9 @@ type (
 		Value       string // bytes to send inside the Done message; set on the last chunk
 	}
 
-	// Paired reports that the two instances are paired. A Sender gets it for the decode
-	// instance that sends it a message. The event may recur with newer rosters, but a
-	// room keeps the first pairing that it has used.
+	// Paired reports that the two instances are paired. When a decode instance sends a
+	// message to a Sender, the Sender gets the pairing with that instance. The event may
+	// recur with newer rosters, but a room keeps the first pairing that it has used.
 	Paired struct{ Pairing *messages.Pairing }
 
 	// NotPaired reports why the prefill instance is not paired yet. (Receiver)

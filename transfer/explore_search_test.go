@@ -15,7 +15,7 @@ type search struct {
 	by        []move
 	next      []uint32 // the snapshot that follows without a fault
 	cut       bool     // the search stopped at its limit
-	index     []uint64 // hash table of snapshots: half of the hash, and the index plus one
+	index     []uint64 // hash table; an entry holds the top 32 bits of the hash, then the snapshot's index plus 1
 	seed      maphash.Seed
 }
 
@@ -63,8 +63,8 @@ func (v *search) grow() {
 	}
 }
 
-// run visits snapshots up to the limit most. It returns the first violation with its
-// trace, or "" if there is none.
+// run visits the reachable snapshots. The argument "most" limits their number. run returns
+// the first violation with its trace, or "" if there is none.
 func (v *search) run(first snapshot, most int) string {
 	v.visit(&first, noSnapshot, move{})
 	var moves []move

@@ -141,8 +141,8 @@ func (x *explorer) post(s *snapshot, member int, a act, before *modelSummary) {
 	s.wires[a.to] = x.wires.id(w)
 }
 
-// quiesce stops an engine's writes. If the provider closes grants on revoke, they count
-// as not sent. Otherwise they may still land.
+// quiesce stops an engine's writes. If the provider closes grants on revoke, the writes
+// count as not sent. Otherwise they may still land.
 func (x *explorer) quiesce(s *snapshot, member int) {
 	var unknown []rdma.Generation
 	for i, p := range x.pairs {

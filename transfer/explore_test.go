@@ -86,8 +86,9 @@ func (b bound) String() string {
 	return s
 }
 
-// TestAllInterleavings visits every state that three engines can reach, in any order of
-// events, with one or two faults. docs/testing.md describes what it covers.
+// TestAllInterleavings visits the states that two or three engines can reach, in any order
+// of events, with up to two faults. Each search stops at its bound's snapshot limit.
+// docs/testing.md describes what the test covers.
 func TestAllInterleavings(t *testing.T) {
 	for _, tr := range setups {
 		for _, closes := range []bool{true, false} {

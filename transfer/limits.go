@@ -43,14 +43,15 @@ type Limits struct {
 
 	// Decide is how long the decider waits for missing votes. Vote is how long a
 	// participant that has voted waits for the outcome. Both start when the total writing
-	// time (see Grace) runs out. Vote exceeds Decide by more than Wait, because the
-	// decider's first byte may arrive up to Wait later. The decider therefore times out
-	// first, and the others get its outcome.
+	// time (see Grace) runs out. The decider's writing time starts when its first byte
+	// arrives, which may be up to Wait after another participant's time has started. Vote
+	// exceeds Decide by more than Wait, so the decider still times out first, and the
+	// others get its outcome.
 	Decide, Vote time.Duration
 
 	// Drain is how long the grants of a failed room may stay open before the receiver
 	// fences. Refence is the interval between further fences while a grant stays open.
-	// Drain gives a writer's Quiet time to close the grant, which avoids the fence.
+	// During Drain, a Quiet message from the writer can close the grant without a fence.
 	Drain, Refence time.Duration
 
 	// Local is how long the room's own node may take to read a metadata row, revoke a

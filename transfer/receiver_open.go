@@ -262,7 +262,8 @@ func (r *Receiver) known() {
 	}
 }
 
-// declineLate notifies the other engines of a room that failed before it was paired.
+// declineLate handles a pairing that arrives after the room has failed. It reports the
+// failure to the other engines.
 func (r *Receiver) declineLate() {
 	r.waitBy.clear()
 	r.lingerBy.set(r.now.Add(r.limits.Linger))

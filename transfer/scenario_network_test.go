@@ -11,7 +11,8 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// packets selects pending messages by all, mN, a type such as Grant, or from>to.
+// packets returns the pending messages that match every word. A word is "all", a message
+// number such as "m3", a type such as "Grant", or a direction such as "p0>d0".
 func (p *player) packets(words []string) []*packet {
 	var out []*packet
 	for _, m := range p.w.net {
@@ -104,8 +105,9 @@ func (p *player) forge(what string) {
 	}
 }
 
-// transport carries out land, lose, refuse, unpost WRITER [RECEIVER] [withhold],
-// haunt and arrive.
+// transport runs a command that acts on writes. The commands "land", "lose", "refuse",
+// "unpost" and "haunt" take WRITER [RECEIVER]. With the flag "withhold", "land" holds back
+// the arrivals. The command "arrive RECEIVER" delivers those arrivals.
 func (p *player) transport(command string, args []string) {
 	pick := func(list []*flight) []*flight {
 		return slices.DeleteFunc(slices.Clone(list), func(f *flight) bool {

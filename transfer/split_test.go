@@ -20,8 +20,8 @@ func pairsOf(runs []kv.PairRun) [][2]uint32 {
 	return out
 }
 
-// Split copies move the same units in the same order, and no write is larger
-// than the limit unless it is a single unit.
+// The writes that split returns hold the same units as its input, in the same order. No
+// write is larger than the limit unless it is a single unit.
 func TestSplitKeepsEveryUnit(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var copies []kv.Copy
