@@ -178,7 +178,8 @@ func (p *Pair) sends() []string {
 }
 
 // sent computes the values to compare with geometry.want and geometry.bytes. The lines read "writer >
-// receiver: boxes". They cover the first and last receiver, and for each the first two writers and the last.
+// receiver: boxes". Only the first and the last receiver get lines. Each receiver's lines cover its first two
+// writers and its last writer.
 func sent(t *testing.T, f *Fit, prefix, length uint64) (lines []string, bytes uint64) {
 	t.Helper()
 	receivers := f.Receivers(Route{})

@@ -339,8 +339,8 @@ func (d *Deployment) engine(r Rank, main, stage []int, pages uint32) Engine {
 }
 
 // layersOf returns the component's layers that belong to a stage. The last stage also gets the
-// layers that are not in the list `main`. For the other stages, layersOf iterates over the list
-// `stage`, not over all layers, because there may be as many stages as layers.
+// layers that are not in the list `main`. For the other stages, layersOf scans only the list
+// `stage`. Scanning all layers could take quadratic time: there may be as many stages as layers.
 func (c *Component) layersOf(main, stage []int, last bool) (layers []int) {
 	if !last {
 		for _, l := range stage {

@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// moved returns the rows that a pair moves, as offsets at the source and the target, in the order
-// of the target.
+// moved returns the source and target offset of each byte that a pair moves, sorted by target
+// offset. It skips the metadata row.
 func moved(t *testing.T, p *Pair, c Chunk, at *Placement) (from, to []uint64) {
 	t.Helper()
 	copies, err := p.Copies(c, at)

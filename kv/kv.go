@@ -108,8 +108,8 @@ type Model struct {
 // Fact is a human-readable name and value.
 type Fact struct{ Name, Value string }
 
-// FactPages is the name of a fact stated by engines that choose their own pages. Such engines are
-// compatible only with each other.
+// FactPages is the name of a Fact. An engine states this fact if it allocates its own pages instead
+// of getting them from the node. Such engines are compatible only with each other.
 const FactPages = "pages"
 
 // Rank is the position of an engine in its instance. Its fields are the engine's indices in data,

@@ -110,7 +110,7 @@ func TestQuantizedModelsKeepTheirCache(t *testing.T) {
 			}
 		}
 		for _, more := range []string{"Distill-Qwen-7B", "speculator.eagle3", "Eagle3-v2", "W4A8KV4", "mini", "VL", "FP8-Eagle3", "v2", "KV"} {
-			if got, ok := LookupModel("org/" + m.ID + "-" + more); ok && m.ID == usual(m.ID) { // v2 may follow fp8
+			if got, ok := LookupModel("org/" + m.ID + "-" + more); ok && m.ID == usual(m.ID) { // skip IDs that end in -fp8: they accept the suffixes v2 and KV
 				t.Errorf("%s-%s is %q", m.ID, more, got.ID)
 			}
 		}

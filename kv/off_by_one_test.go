@@ -11,7 +11,7 @@ import (
 // slots. The tests label every byte, apply Pair.Copies and compare the result with the reference loop.
 // Expected placements and shards are literals or are computed independently of the code under test.
 
-// gaps multiplies all strides and offsets of an instance by times.
+// gaps multiplies all strides and offsets of an instance by the factor `times`.
 func gaps(i *Instance, times uint64) *Instance {
 	for n := range i.Engines {
 		e := &i.Engines[n]
@@ -349,7 +349,7 @@ func TestPageRangesMeet(t *testing.T) {
 	}
 }
 
-// With n ranks, rank r mod n stores row r at index r / n.
+// With n ranks, row r goes to rank (r mod n). That rank stores the row at index r / n.
 func TestInterleavedRowsGoToTheirRank(t *testing.T) {
 	for _, sizes := range [][2]int{{1, 2}, {1, 3}, {2, 2}, {2, 3}, {4, 2}, {3, 1}} {
 		for _, pages := range [][2]uint32{{4, 4}, {2, 8}, {16, 3}} {

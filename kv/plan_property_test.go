@@ -205,7 +205,8 @@ func (s *fixture) checkReceiver(t *rapid.T, sources map[Rank]memory, receiver Ra
 	}
 }
 
-// grant counts each granted byte, for this writer in mine and for all writers in all.
+// grant counts how often each byte is granted. The argument `mine` holds the counts for this writer, and
+// `all` holds the counts for all writers.
 func (s *fixture) grant(t *rapid.T, p *Pair, mine, all memory) {
 	ranges, err := p.Targets(s.target[p.Receiver])
 	if err != nil {

@@ -8,8 +8,8 @@ import (
 )
 
 // Split specifies how the CP ranks of an instance share the tokens of a request. The split does not
-// apply to metadata rows, nor to Slot components, whose heads may be divided: see
-// Deployment.StateOverCP.
+// apply to metadata rows or Slot components. The CP ranks may divide a Slot component by heads
+// instead: see Deployment.StateOverCP.
 //
 // The two low bits are Copies, PageRanges or Interleaved. For Interleaved, the remaining bits hold
 // the base-2 logarithm of the rows per turn: see InTurns.

@@ -207,7 +207,7 @@ func (s *fixture) sent(c *Component, row uint64) bool {
 	return true
 }
 
-// arrivesAt transfers the request to one receiver, and compares its memory with due.
+// arrivesAt transfers the request to one receiver, and compares its memory with the expected labels, `due`.
 func (s *fixture) arrivesAt(e *Engine, sources map[Rank]labels, due labels) error {
 	mem := newLabels(e)
 	for n := range s.fit.prefill.Engines {

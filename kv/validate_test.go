@@ -152,7 +152,7 @@ func TestInterleavedTensorsDoNotOverlap(t *testing.T) {
 // Validation detects a page that extends into the next page of another tensor.
 func TestTensorsThatMeetInTheNextPageOverlap(t *testing.T) {
 	for _, tc := range []struct {
-		offset uint64 // of the second of two tensors with pages of 32 bytes, 128 apart
+		offset uint64 // where the second tensor starts; both tensors have 32-byte pages and a page stride of 128
 		valid  bool
 	}{{32, true}, {96, true}, {97, false}, {112, false}, {31, false}, {128, false}, {127, false}, {160, true}} {
 		i := mustInstance(t, attentionOf(2, 4, 2))

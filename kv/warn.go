@@ -17,8 +17,9 @@ const (
 	// issued. This threshold tolerates stages that differ by a layer.
 	unevenLoad = 150
 
-	// loadTokens and loadRooms define the sample requests for estimating the load: a long
-	// prompt, and enough rooms to spread the elections over any number of replicas in use.
+	// loadTokens and loadRooms define the sample requests for estimating the load. loadTokens is the
+	// length of a long prompt. If several ranks hold the same data, the room number selects the
+	// writer. In practice, loadRooms rooms are enough to select each of those ranks.
 	loadTokens = 8192
 	loadRooms  = 64
 

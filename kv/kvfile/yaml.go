@@ -89,7 +89,7 @@ func (r *fileReader) deployment(n *yaml.Node, d *draft) {
 		model.read = func(n *yaml.Node, path string) { r.model(n, path, &d.Model) }
 		dtype.set = func(string) error { return errors.New("is only for a built-in model: set it on each component") }
 		required = append(required, "page_tokens")
-		d.Layout = kv.NHD // the documented default if the file defines its model, so not listed in Assumed
+		d.Layout = kv.NHD // Assumed omits the layout: nhd is the documented default for a file that defines its model
 	}
 	r.mapping(n, "", append([]field{
 		model,
