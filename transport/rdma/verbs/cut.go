@@ -20,9 +20,10 @@ type bounds struct {
 	bytes      uint64
 }
 
-// cut fills the chain with the rows of copies, starting at the cursor and staying within the
-// limits in b. It returns the payload size. Rows that are adjacent in the target share a request
-// while it has room for pieces. A row is split where it crosses from one registration to the next.
+// cut fills the chain with work requests for copies, starting at the cursor and staying within the
+// limits in b. It returns the payload size. Byte ranges that are adjacent in the target share one
+// request, until that request is full. A range is split where it crosses from one registration to
+// the next.
 func (c *chain) cut(copies []rdma.Copy, sources []*region, targets []*remoteRegion, at *provider.Cursor, b bounds) (total uint64) {
 	c.rows, c.pieces = c.rows[:0], c.pieces[:0]
 	last := uint64(0) // bytes of the last request

@@ -12,6 +12,7 @@
 //   - A chunk is a part of a write that is posted as one chain of work requests.
 //   - A record ends each chunk, and holds its size and sequence number. It is sent by
 //     WRITE_WITH_IMM, and the immediate identifies the grant.
+//   - An arrival is the completion that a record causes at the receiver.
 //
 // The writes of one room share a tag (rdma.Tag). Writes are queued by tag, and an idle stripe
 // takes one chunk from each tag in turn. Each record consumes a receive at the peer, which

@@ -231,8 +231,8 @@ func TestFaultABlackHoleEndsTheWrites(t *testing.T) {
 	reconnectAndCopy(a, b, from, to, id)
 }
 
-// The channel drops packets too, and the device retries for 8 s. The provider's own deadlines
-// end the writes, and the receiver's fence does not need the peer.
+// The RDMA path and the channel both lose all packets. The device would retry for 8 s, but the
+// provider's own deadlines end the writes first. The receiver's fence does not need the peer.
 func TestFaultFenceCompletesDespiteTotalPacketLoss(t *testing.T) {
 	a, b, from, to, id := twoGuests(t, func(c *Config) {
 		c.Timeout, c.Retries, c.StallTimeout, c.GoneTimeout = 18, 6, 3*time.Second, 2*time.Second

@@ -25,7 +25,7 @@ type grant struct {
 	expected map[uint32]uint64 // the peer's final counts; nil until it confirms the revoke
 }
 
-// settled reports whether all of the peer's final arrivals have been counted.
+// settled reports whether the arrivals on each stripe have reached the peer's final count.
 func (g *grant) settled() bool {
 	if g.expected == nil {
 		return false
@@ -150,9 +150,9 @@ func (p *Provider) Revoke(id rdma.GrantID) {
 	p.releaseLocked(e)
 }
 
-// reachableLocked reports whether bytes may still land under a grant: either it was announced to
-// a session that still has queue pairs, or a local device has not yet destroyed the queue pairs
-// of a hung session with the peer.
+// reachableLocked reports whether bytes may still land under a grant. They may land while the
+// grant is announced to a session that still has queue pairs. They may also land while any session
+// with the same peer is hung, because the local device has not yet destroyed its queue pairs.
 func (p *Provider) reachableLocked(e *grant) bool {
 	return e.announced != nil || p.hung[e.Peer] > 0
 }

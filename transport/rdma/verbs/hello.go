@@ -17,8 +17,8 @@ import (
 //	magic u32, version u16, from u16, to u16, reserved u16, number u64, proof 16 bytes,
 //	then two names, whose lengths are "from" and "to"
 //
-// The proof is an HMAC keyed by the generation's nonces. The two nodes agree on those over the
-// actors' connection, and never send them here. Every later message is
+// The proof is an HMAC keyed by the generation's nonces. The two nodes agree on the nonces over a
+// separate connection, and never send them on the channel. Every message after the answer is
 //
 //	bytes u32, sum 16 bytes, message
 //

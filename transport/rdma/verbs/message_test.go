@@ -132,8 +132,8 @@ func newPeerFixture(t failer, dial, isUp bool) *peerFixture {
 	return w
 }
 
-// post posts two writes to a session: one under the announced grant, and one under the grant
-// other.
+// post posts two writes to a session: one under the announced grant, and one under the grant with
+// the ID idOf(other).
 func (w *peerFixture) post(s *session, other byte) {
 	var ws []*rdma.Write
 	for i, id := range []byte{theirs, other} {

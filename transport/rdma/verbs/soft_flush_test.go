@@ -175,7 +175,8 @@ func TestDeregisteredMemoryIsNotReadBack(t *testing.T) {
 	}
 }
 
-// A hung queue pair may outlive its session, so its grant may belong to a later session.
+// settle flushes the device memory of every grant to the peer. A hung queue pair may outlive its
+// session, and still write under a grant that now belongs to a later session.
 func TestALostStripeSettlesForEveryGrantOfItsPeer(t *testing.T) {
 	f := newSoft()
 	w := gpuPair(t, f)

@@ -12,7 +12,7 @@ import (
 )
 
 // latePair returns a pair with two stripes. a's first request fails, but lands later if b's
-// queue pair still exists. b's device stops no queue pair until held is closed.
+// queue pair still exists. b's queue pairs keep receiving until the test closes held.
 func latePair(t *testing.T) (w *softPair, placed *atomic.Int32, held chan struct{}) {
 	f := newSoft()
 	f.retry = 5 * time.Millisecond

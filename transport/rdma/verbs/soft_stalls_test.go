@@ -62,8 +62,8 @@ func (w *softPair) starve(device string, from rdmatest.Region) (ws []*rdma.Write
 	return ws
 }
 
-// Writes that wait for the nearest stripe move to another when it is lost, even if it had
-// nothing in flight.
+// When the nearest stripe is lost, the waiting writes move to another stripe. They move even if the
+// lost stripe had nothing in flight.
 func TestALostStripeWakesTheOthers(t *testing.T) {
 	f := newSoft()
 	f.limit = fewReceives

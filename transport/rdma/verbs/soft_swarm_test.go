@@ -83,7 +83,7 @@ func newSwarm(t *testing.T, seed uint64) *swarm {
 }
 
 func (s *swarm) play() {
-	// Devices draw in a nondeterministic order, so they get a separate generator.
+	// Devices draw random numbers in a nondeterministic order, so they get a separate generator.
 	s.f.mu.Lock()
 	pick := func(rates ...int) int { return rates[s.rng.IntN(len(rates))] }
 	s.rates.trouble, s.rates.quiesce, s.rates.revoke, s.rates.fence = pick(0, 0, 80), pick(0, 50), pick(0, 50), pick(0, 200)

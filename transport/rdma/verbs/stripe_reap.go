@@ -157,7 +157,7 @@ func (st *stripe) take(done []completion) error {
 	for i := range done {
 		c := &done[i]
 		switch {
-		case c.arrival() && unseen != nil: // the flush failed, so neither this arrival nor later ones count
+		case c.arrival() && unseen != nil: // the flush failed, so no arrival in this batch counts
 			st.flushed++
 			failed = unseen
 		case c.arrival():

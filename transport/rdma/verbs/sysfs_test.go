@@ -129,7 +129,8 @@ func TestInvalidRateCountsAsUnknown(t *testing.T) {
 	}
 }
 
-// In a container, the host's GIDs come first and may name an identically named interface.
+// A container also sees its host's GIDs, which come first in the table. The host's interface may
+// have the same name as the container's.
 func TestAGIDOfAnotherNamespaceIsNotChosen(t *testing.T) {
 	x := newTree(t)
 	x.net("eth0", "up")
