@@ -56,7 +56,7 @@ func (f *Fit) compareTurns() {
 	p, d := f.prefill.Split.Turn(), f.decode.Split.Turn()
 	if f.prefill.CP > 1 && f.decode.CP > 1 && min(p, d) > 0 && max(p, d)/min(p, d) > maxTurnRatio {
 		f.refuse("cp_split", "", f.prefill.Split.String(), f.decode.Split.String(),
-			"cp ranks take turns of %d rows on prefill and %d on decode: want at most %d times as many on one side", p, d, maxTurnRatio)
+			"cp ranks take turns of %d rows on prefill and %d on decode: want the longer turn to be at most %d times the shorter one", p, d, maxTurnRatio)
 	}
 }
 

@@ -121,7 +121,7 @@ func (v *validator) strides(where spot, s *Shard, c *Component) (span uint64, ok
 	}
 	pages, fits := extent(0, s.most(), s.PageStride, span)
 	if !fits || heads.stride < pages || heads.stride > maxRegion {
-		v.refuse(heads.field, s.Component, strconv.FormatUint(heads.stride, 10), "%s: head_stride is %d bytes, want at least the %d of all pages that lie within it, and at most %d",
+		v.refuse(heads.field, s.Component, strconv.FormatUint(heads.stride, 10), "%s: head_stride is %d bytes, want at least %d (the extent of one head's pages) and at most %d",
 			where, heads.stride, pages, uint64(maxRegion))
 		return 0, false
 	}

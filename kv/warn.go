@@ -177,7 +177,7 @@ func (f *warner) load() {
 	}
 	if mean := total / uint64(len(senders)); sent[busiest]*100 > mean*unevenLoad {
 		f.warn("parallel", "", senders[busiest].String(), "",
-			"prefill rank (%v) sends %d %% of the bytes of a request of %d tokens, the average of its %d ranks is %d %%, so this rank delays the request: even out pp_layers, or the layers of the components",
+			"prefill rank (%v) sends %d %% of the bytes of a request of %d tokens, but the average of the %d prefill ranks is %d %%, so this rank delays the request: even out pp_layers, or the layers of the components",
 			senders[busiest], sent[busiest]*100/total, loadTokens, len(senders), 100/len(senders))
 	}
 }

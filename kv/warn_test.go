@@ -37,7 +37,7 @@ func TestWarningsNameAvoidableCosts(t *testing.T) {
 		{"pages of 16 and 24", paged(wide(attentionOf(4, 8, 2)), 16), paged(wide(attentionOf(4, 8, 2)), 24), []string{"pages of 16 tokens on prefill and 24 on decode", "as little as 8 tokens"}},
 		{"pages of 16 and 24 in two pools", paged(windowed(wide(attentionOf(4, 8, 2))), 16), paged(windowed(wide(attentionOf(4, 8, 2))), 24), []string{"pages of 16 tokens on prefill and 24 on decode"}},
 		{"stages of 7 and 8", wide(attentionOf(15, 8, 2, 7, 8)), wide(attentionOf(15, 8, 2)), nil},
-		{"stages of 14 and 2", wide(attentionOf(16, 8, 1, 14, 2)), wide(attentionOf(16, 8, 1)), []string{"prefill rank (dp 0 pp 0 cp 0 tp 0) sends 87 %", "of its 2 ranks is 50 %"}},
+		{"stages of 14 and 2", wide(attentionOf(16, 8, 1, 14, 2)), wide(attentionOf(16, 8, 1)), []string{"prefill rank (dp 0 pp 0 cp 0 tp 0) sends 87 %", "of the 2 prefill ranks is 50 %"}},
 		{"all at once", attentionOf(16, 8, 2, 14, 2), paged(attentionOf(16, 8, 4), 6), []string{"pages of 4 tokens", "prefill rank", "rows of `k`, `v`"}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

@@ -132,7 +132,7 @@ func (s *Source) SetPlace(at *Placement) error {
 }
 
 var (
-	errNotNamed = invalid("place or hash: got one, want none unless the engine has OwnPages")
+	errNotNamed = invalid("got Place or Hash on an engine without OwnPages, want neither")
 	errNamed    = invalid("got Open or Receive on an engine with OwnPages, want Transfer")
 )
 

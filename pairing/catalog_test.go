@@ -100,7 +100,7 @@ func TestAnOldAcknowledgementDoesNotHideThatACatalogIsMissing(t *testing.T) {
 			t.Fatal("resends stopped, but the catalog of b never came")
 		}
 		if got := sent(d.Step(now, Tick{})); len(got) != 1 || got[0] != 0 {
-			t.Fatalf("sent %v, want one catalog that has 0", got)
+			t.Fatalf("sent %v, want one catalog with Have = 0", got)
 		}
 	}
 	d.Step(now, CatalogReceived{From: b, Catalog: &messages.Catalog{Version: 7, Parts: 1, Have: version}})

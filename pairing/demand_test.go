@@ -40,7 +40,7 @@ func TestARoomMayBeginAtAnyMomentWhileALinkGoesIdle(t *testing.T) {
 			woke[strings.Contains(trace, "idle")]++
 		}
 		if len(woke) != 2 {
-			t.Errorf("the moments are all on one side of going idle: %v", woke)
+			t.Errorf("want messages both before and after the link goes idle: %v", woke)
 		}
 	}
 }
@@ -95,7 +95,7 @@ func TestHandshakesAreBoundedAndEachCatalogIsSentOnce(t *testing.T) {
 	}
 }
 
-func TestNodesThatDoNotAnswerDelayOthersByOnePermit(t *testing.T) {
+func TestUnresponsiveNodesDelayOthersOnlyUntilTheirPermitsExpire(t *testing.T) {
 	w := newHarness()
 	w.limits.Handshakes = 1
 	startMany(t, w, "prefill", 1)

@@ -30,7 +30,7 @@ var bugMutations = []mutation{
 	{name: "target-incarnation", bug: "target-incarnation", rule: "messages: an engine accepts messages for another of its incarnations", why: "links check the node's incarnation, and grants name the rosters"},
 	{name: "unknown-failure-forgotten", bug: "unknown-failure-forgotten", rule: "draining: an engine that does not know a room acknowledges its failure, and leaves no tombstone"},
 	{name: "unpin-early", bug: "unpin-early", rule: "draining: sources are free as soon as the room has failed"},
-	{name: "votes-dropped", bug: "votes-dropped", rule: "outcome: a vote that arrives before its room is acknowledged and forgotten"},
+	{name: "votes-dropped", bug: "votes-dropped", rule: "outcome: the engine acknowledges a vote for an unopened room, and forgets the vote"},
 	{name: "waiters-forgotten", bug: "waiters-forgotten", rule: "opening: queued callers are not served when pages become free"},
 	{name: "window-leak", bug: "window-leak", rule: "writing: a failed write keeps its place in the window"},
 }

@@ -54,7 +54,7 @@ var engineMutations = []mutation{
 		edits: []edit{{"internal/engine/message.go", "m.record(a.ID, a.From.Instance, &messages.Outcome{Cause: failure(body.GetCause())})", ""}},
 	},
 	{
-		name: "engine-votes-dropped", rule: "outcome: a vote that arrives before its room is acknowledged and forgotten",
+		name: "engine-votes-dropped", rule: "outcome: the engine acknowledges a vote for an unopened room, and forgets the vote",
 		edits: []edit{{"internal/engine/message.go", "m.votes.Keep(m.now, a.ID, a.From, body)", "m.reply(a, &messages.LandedAck{})"}},
 	},
 	{
@@ -114,7 +114,7 @@ var engineMutations = []mutation{
 		edits: []edit{{"internal/engine/inquiry.go", "m.abort(q, failure(answer.GetFailed()))", ""}},
 	},
 	{
-		name: "share-never-exceeded", rule: "order: a request that exceeds StalledShare always waits for prefill",
+		name: "share-never-exceeded", rule: "order: a request that exceeds UnannouncedShare always waits for prefill",
 		edits: []edit{{"internal/engine/queue.go", "return m.pools.fits(all) || m.large(head)", "return false"}},
 	},
 	{
@@ -122,7 +122,7 @@ var engineMutations = []mutation{
 		edits: []edit{{"internal/engine/stall.go", "deadlocked := !busy &&", "deadlocked := false &&"}},
 	},
 	{
-		name: "prefill-ranks-overtake", rule: "order: each prefill rank lets granted requests overtake by itself",
+		name: "prefill-ranks-overtake", rule: "order: each prefill rank independently moves granted requests ahead in its queue",
 		edits: []edit{{"internal/engine/queue.go", " || !m.soleRank()", ""}},
 	},
 	{
@@ -174,7 +174,7 @@ var engineMutations = []mutation{
 		edits: []edit{{"internal/engine/rooms.go", "if r.exited.unsettled > 0 {", "if false {"}},
 	},
 	{
-		name: "crash-after-excuse-fails", rule: "crashes: a sender whose vote ends with an excuse does not count as having voted",
+		name: "crash-after-excuse-fails", rule: "crashes: a sender's final ExcusedAck does not count as its vote",
 		why:   "the excuse must come after the last Done, just before a crash; TestRoomNotesTheVoteOfASender covers it",
 		edits: []edit{{"internal/engine/room.go", ", *messages.ExcusedAck:", ":"}},
 	},

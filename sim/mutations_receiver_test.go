@@ -126,7 +126,7 @@ var receiverMutations = []mutation{
 		edits: []edit{{"transfer/receiver_open.go", "for _, rank := range unelected {", "for _, rank := range unelected[:0] {"}},
 	},
 	{
-		name: "early-vote-forgotten", rule: "outcome: a vote that comes before the pairing is forgotten",
+		name: "early-vote-forgotten", rule: "outcome: a receiver forgets a vote that arrives before the pairing",
 		why:   "a vote is repeated until its room acknowledges it",
 		edits: []edit{{"transfer/receiver_land.go", "\t\tr.early = append(r.early, ev)\n", ""}},
 	},

@@ -118,7 +118,7 @@ func explore(t *testing.T, name string, c *fixture, closes bool) {
 		}
 		size := fmt.Sprint(len(v.snapshots))
 		if v.cut {
-			size = "the nearest " + size
+			size = "stopped at the limit after " + size
 		}
 		total += len(v.snapshots)
 		t.Logf("%s, %s: %s snapshots", name, b, size)

@@ -17,7 +17,7 @@ func (x *explorer) describeMove(s *snapshot, m move) string {
 	case moveLand:
 		return "a write of " + wire() + " lands"
 	case moveGhost:
-		return "a write of " + wire() + " lands that had ended as unknown"
+		return "a write of " + wire() + " lands after its result was reported as unknown"
 	case moveFence:
 		return "the session of " + wire() + " is fenced"
 	case movePass:

@@ -83,7 +83,7 @@ func (r *Receiver) valid() error {
 		closed = closed && (!w.named || w.state == grantClosed)
 		switch {
 		case w.named && w.sent && w.state == grantInstalling:
-			return broken(1, "the grant for %s left before it was installed", w.engine)
+			return broken(1, "the grant for %s was sent before it was installed", w.engine)
 		case landed && w.named && !(w.isDone && w.arrived()):
 			return broken(2, "writer %s has not landed", w.engine)
 		case landed && w.gates && !w.acked:

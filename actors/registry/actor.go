@@ -297,7 +297,7 @@ func (a *Actor) answerPaired() {
 func (a *Actor) ignore(e pairing.Ignored) {
 	a.config.Env.Recorder.Count(observe.IgnoredMessages)
 	if a.ignored[e.Field]++; a.ignored[e.Field] == 1 {
-		a.config.Env.Log.Warn("ignored a message from a peer; this field is logged only once", zap.Stringer("peer", e.From),
+		a.config.Env.Log.Warn("ignored a peer's message with an invalid field; this warning appears once per field", zap.Stringer("peer", e.From),
 			zap.String("field", e.Field), zap.String("got", e.Got), zap.String("want", e.Want))
 	}
 }

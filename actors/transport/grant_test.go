@@ -241,7 +241,7 @@ func TestAStoppedEnginesMemoryStaysRegisteredUntilItsLastGrantCloses(t *testing.
 		t.Errorf("got %+v, want only the next engine", n)
 	}
 	if len(g.shm.gone)+len(g.tcp.gone) != 0 {
-		t.Error("more memory was deregistered than that of the engine")
+		t.Error("a region that the stopped engine does not own was deregistered")
 	}
 }
 

@@ -116,11 +116,11 @@ func TestTheShareAppliesToEveryResource(t *testing.T) {
 		t.Error("8 of 16 pages are half of the pool, 9 are not")
 	}
 	if small := p.Claim(0, 8); p.Within(small, half, 50) {
-		t.Error("9 of 16 pages are within the half of the pool")
+		t.Error("Within accepted 9 of 16 pages, want at most half")
 	} else if one := p.Claim(8, 8); p.Within(one, small, 50) {
-		t.Error("2 of 3 slots are within the half of them")
+		t.Error("Within accepted 2 of 3 slots, want at most half")
 	} else if p.Within(one, nil, 30) {
-		t.Error("one of 3 slots is within 30 % of them")
+		t.Error("Within accepted 1 of 3 slots, want at most 30 percent")
 	}
 	if back := half.Add(half).Sub(half); !slices.Equal(back, half) {
 		t.Errorf("a claim added and taken off: %v, want %v", back, half)

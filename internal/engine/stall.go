@@ -176,7 +176,7 @@ func (m *Machine) keepOldest(stalled []*request, percent int, waiter *request) {
 		}
 		why := "no decode engine has asked for the request"
 		if at := m.stalledAt(q); at != nil {
-			why = "decode engine " + at.from.String() + " has had no pages for its queue"
+			why = "decode engine " + at.from.String() + " has had no pages for its queued requests"
 		}
 		m.abort(q, m.cause(messages.CauseKind_CAUSE_NO_CAPACITY,
 			"no capacity: %s for at least %v, and prefill needs this request's pages for others", why, m.config.Limits.StallAfter))
