@@ -34,7 +34,8 @@ class Budget:
         other.pop(request, None)
         free = self.free - spare - queue.setdefault(request, blocks)
         requests = len(self._taken) + (2 if spare else 1)
-        # vLLM asks for every waiting request in each step, so stop at the first one ahead that leaves too little.
+        # Subtract what the requests ahead of this one need. Stop as soon as the answer is no, because vLLM asks about
+        # every waiting request in each step.
         for name, wanted in itertools.chain(self._first.items(), self._last.items()):
             if name == request or free < 0 or requests > self.requests:
                 break

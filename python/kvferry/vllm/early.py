@@ -72,7 +72,7 @@ class Early:
             return self._receiving.look()
         if node_room.state is State.COMPLETE and self._arrived == math.inf:
             self._arrived = time.monotonic()
-            self.room.deadline = self._arrived + self.room.limit  # for decode's request
+            self.room.deadline = self._arrived + self.room.limit  # decode's request must claim the cache by then
             if self.room.state is State.OPEN:
                 self._arrivals.add(self.room.number, self.prompt)
         if time.monotonic() >= self.room.deadline and not self._dropped:

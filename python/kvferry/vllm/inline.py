@@ -52,7 +52,8 @@ def obstacle(config: Any, version: str, windows: Sequence[int | None], exclusive
 def can_repeat(request: Any) -> bool:
     """Reports whether a request gives the same answer after vLLM has discarded its first step.
 
-    The discarded step advances a seeded generator, and workers may lack the media and embeddings of tokens that count as loaded.
+    A request with a seed does not, because the discarded step advances its random generator. A request with media or prompt
+    embeddings is also excluded: recomputing needs those inputs, and workers may lack them for tokens that vLLM treats as loaded.
     """
     sampling = request.sampling_params
     return sampling is not None and sampling.seed is None and not request.mm_features and request.prompt_embeds is None

@@ -42,7 +42,7 @@ class Layout:
 
 @dataclass
 class _Alike:
-    """The layers that keep the same tokens. vLLM may have them in several cache groups, each with blocks of its own."""
+    """The layers that have the same window. vLLM may have them in several cache groups, each with blocks of its own."""
 
     names: dict[int, str] = field(default_factory=dict)  # by their numbers in the model
     tables: dict[int, int] = field(default_factory=dict)  # each layer's group index

@@ -33,7 +33,7 @@ class Setup:
     receives: bool  # it decodes what others have prefilled
     block_tokens: int
     staging_blocks: int  # of each pool
-    early_blocks: int  # decode's share of them for caches fetched early; the rest fits the longest request
+    early_blocks: int  # staging blocks that decode sets aside for caches fetched early; the longest request fits in the rest
     workers: int
     limit: float  # seconds that a room may take; at prefill the timer restarts when the prompt is computed
     limit_if_computed: float  # decode's limit for a prompt that prefill has already computed
@@ -107,7 +107,7 @@ class Scheduler:
     def step(self, computed: Mapping[str, int], blocks: Callable[[str], Sequence[Sequence[int]]]) -> list[Call]:
         """Returns what the workers have to do in the next step.
 
-        computed: how many tokens of each request are computed after it.
+        computed: for each request, the total number of tokens computed by the end of that step.
         """
         for name, tokens in computed.items():
             self._sends.compute(name, tokens, lambda name=name: blocks(name))  # type: ignore[misc]

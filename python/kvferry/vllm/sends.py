@@ -114,7 +114,7 @@ class Sends:
                 self._open(name, request)
 
     def end(self, name: str, workers: int) -> None:
-        """Counts workers that are done with a request. A room that is open early may fail while its request waits for its turn."""
+        """Counts workers that are done with a request. A room that `begin` opened may fail before `allocate` reserves its blocks."""
         request = self._requests.get(name)
         if request is not None and not request.begun:
             request.ended += workers

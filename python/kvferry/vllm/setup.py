@@ -60,8 +60,8 @@ def read(config: Any, has_state: bool = False) -> Setup:
 def node_socket(config: Any) -> str:
     """Returns the engine socket of this server's node, which all its workers on this host share.
 
-    A worker does not know the address of the HTTP server. The node listens on the one that the user gave vLLM
-    for its own processes, or on loopback, and has its name from the engine_id, without the DP rank.
+    A worker does not know the address of the HTTP server. The node therefore listens on VLLM_HOST_IP, the address of vLLM's
+    own processes, or on loopback if that is unset. The node's name comes from the engine_id, without the DP rank.
     """
     server = re.sub("_dp[0-9]+$", "", config.kv_transfer_config.engine_id)
     return node.for_server(os.environ.get("VLLM_HOST_IP") or "127.0.0.1", instance_of(server))

@@ -26,7 +26,7 @@ class Kept:
     size: Size
     tp: int  # the rank of this worker
     groups: int = 0  # groups of heads that share inputs (Mamba 2); 0: unknown
-    inputs_first: bool = False  # a convolution's tensor is indexed by input and channel, not by channel and input
+    inputs_first: bool = False  # a convolution's state has the axes (block, past input, channel); False: the last two are swapped
 
 
 @dataclass(frozen=True)

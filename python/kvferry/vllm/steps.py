@@ -24,7 +24,7 @@ class Chunk:
 
     request: str
     first: int  # token with which the first block of each group begins
-    tokens: int  # all before this one are computed after the step
+    tokens: int  # total number of prompt tokens that are ready to send by the end of the step
     blocks: Sequence[Sequence[int]]  # by cache group
     last: bool
     ends: Sequence[int] = ()  # the last block of each cache group; in a state group it holds the final state

@@ -65,5 +65,5 @@ class Tables:
         return join(blocks, self._blocks)
 
     def _skipped(self, first: int, length: int, window: int) -> int:
-        """Returns how many pages, from the first token on, a window does not keep."""
+        """Returns the number of whole pages between token `first` and the start of the sliding window."""
         return max(0, length - window - first) // self._page_tokens if window else 0
