@@ -100,10 +100,10 @@ class Engine:
         instance: one name for all ranks of the server, unique in the cluster.
         software: the engine's name and version, for display: "sglang 0.5.23".
         cp_split: how ranks of context parallelism share the tokens.
-        addresses: host:port by which requests name this server, at prefill.
+        addresses: the host:port names that requests use for this server. Only prefill needs them.
         value_bytes: length of each room's value: extra bytes, such as metadata, that prefill sends along with the cache.
             Up to 65,536; equal on both sides.
-        hashes: `open` and `receive` give the prompt's hash; equal on both sides.
+        hashes: whether the engine passes the prompt's hash to `open` and `receive`; equal on both sides.
         offers: prefill announces requests to decode, for routers that contact decode only after the prompt is computed.
             Decode handles the offers with `on_offer`.
         timeout: seconds to wait for the node and its answer.
@@ -157,9 +157,9 @@ class Engine:
         tokens: all tokens before this index are computed.
         pages: the pages that follow those of earlier chunks. They must not change until the room is quiet.
         slot: the state slot, given with the last chunk if the model has state.
-        layers: the tokens are computed only in the layers below this one; 0: in all. A chunk may be split over several calls
+        layers: only the layers below this number are computed; 0 means all layers. A chunk may be split over several calls
             with the same `tokens` and `last`, and with increasing `layers`, ending with 0.
-        last: marks the final chunk, which every room needs to complete. It may add no tokens.
+        last: marks the final chunk, without which no room completes. The final chunk need not add tokens.
         value: the room's extra bytes (see `value_bytes` in `attach`), given with the last chunk.
         after: a CUDA event that completes when the chunk is computed. For GPU caches only: see `StagedEngine` and `DirectEngine`.
         """

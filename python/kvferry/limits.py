@@ -27,8 +27,9 @@ GRACE_SECONDS = 5.0
 # Interval at which the client checks for overdue rooms.
 LOOK_SECONDS = 1.0
 
-# Rooms that fail while no node is connected are reported through the next node. This covers a busy rank for the second
-# that a restart takes. For any further room, the other side waits for its own limit.
+# Rooms that fail while no node is connected are reported through the next node. The client queues this many reports:
+# enough for a busy rank during a restart, which takes about one second. If the queue overflows, the oldest report is
+# dropped, and the other side waits until that room times out.
 MISSED_ROOMS = 4096
 
 # Names of nodes and instances: the node's own bound.
@@ -85,6 +86,6 @@ VALUE_BYTES = 64 << 10
 # over PCIe 4 and 7 ms on one CPU core: a fraction of a decode step on either. Larger caches load in the background.
 INLINE_BYTES = 32 << 20
 
-# Slots in which a vLLM worker lists the caches that wait for their requests. A few dozen wait at a time, so collisions
-# are rare, and a collision only makes one cache load in the background.
+# Slots in a vLLM worker's hash table of caches that arrived before their requests. The table holds a few dozen entries
+# at a time, so collisions are rare. A collision only causes one cache to load in the background.
 ARRIVAL_SLOTS = 4096

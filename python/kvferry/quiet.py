@@ -1,8 +1,8 @@
 """Decides when the pages of a room are free after its node has exited.
 
-With shared memory, other nodes write directly into this engine's memory and may continue after its
-own node exits. A page is therefore free only when that node has exited, and every process that it
-shared the memory with has exited or reconnected to a later node. A timeout never frees a page.
+The engine's node shares the engine's memory with peer nodes. These peers write into it directly, and
+may continue after the node exits. A page is therefore free only when the node has exited and each
+peer has either exited or reconnected to the restarted node. A timeout never frees a page.
 """
 
 from __future__ import annotations

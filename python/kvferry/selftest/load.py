@@ -56,7 +56,7 @@ class Load:
         return Model("selftest", [Component(name, range(self.layers), self.heads, self.head_bytes, "uint8") for name in COMPONENTS])
 
     def source(self) -> bytes:
-        """Returns the content of prefill's cache. Its period is not a multiple of the row size."""
+        """Returns the content of prefill's cache: one random block, repeated. The block size is not a multiple of the row size."""
         block = random.Random(2).randbytes(1_000_003)
         return (block * (self.memory // len(block) + 1))[: self.memory]
 
@@ -85,8 +85,8 @@ class Load:
         return sum(got[at : at + row] != want[at : at + row] for at in range(0, self.memory, row))
 
 
-# Small and uneven: 24 requests of up to two pages, and a pool that most of them wait for.
+# Small and uneven: 24 requests of up to two pages. The staging pool is so small that most requests wait for space.
 CHECK = Load(rooms=24, shortest=1, longest=32, pages=64, tokens=16, layers=4, heads=2, head_bytes=128, pool=32)
-# Large and even: 16 requests of 16 MiB, of which a pool takes four.
+# Large and even: 16 requests of 16 MiB each. The staging pool holds four requests at a time.
 SPEED = Load(rooms=16, shortest=512, longest=512, pages=520, tokens=16, layers=8, heads=8, head_bytes=256, pool=2048)
 LOADS = {"check": CHECK, "speed": SPEED}

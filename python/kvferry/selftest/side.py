@@ -43,7 +43,7 @@ def staged(load: Load, content: bytes, device: str) -> tuple[Pool, Callable[[], 
 def run_side(side: str, device: str, load: Load, seconds: float) -> dict[str, Any]:
     """Runs one of the two engines and returns its results.
 
-    device: where the cache is. shared: in memory that the node maps.
+    device: where the cache is: "shared" (memory that the node maps), "cpu" or a CUDA device.
     seconds: the limit of each room.
     """
     content = load.source() if side == "prefill" else bytes(load.memory)
