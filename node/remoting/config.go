@@ -1,15 +1,18 @@
 // Package remoting carries actor messages and queries between nodes. It speaks the gRPC protocol of the
-// actor framework's remoting, so a peer may run either. It does not run the framework's implementation,
-// which replaces the process's gRPC logger and lets any peer stop any actor or the process. Here:
+// actor framework's remoting, so a peer may run this package or the framework's implementation. This
+// package does not use that implementation, which replaces the process's gRPC logger and lets any peer stop
+// any actor or the process. In this package:
 //
-//   - A firewall admits only known KVFerry messages for peer actors, from the connection's own address.
+//   - A firewall admits only known KVFerry messages for peer actors. If a message names a sender, the
+//     sender must have the address that the peer declared when it connected.
 //   - Messages that cannot be sent become dead letters, and do not affect the connection.
 //   - Sending never blocks. A connection that has 256 MiB of unsent messages is closed.
 //   - A panic in a handler ends one stream, not the process.
 //   - A hung peer is detected within KeepaliveTime plus KeepaliveTimeout.
 //   - A connection without messages or watches closes after 2s, and the next message opens another.
 //
-// Delivery is at most once and is not flushed. A message may arrive late, or at another incarnation.
+// Delivery is at most once, and Close does not wait for unsent messages. A message may arrive late. It may
+// also reach a new process at the same address.
 // Messages from one sender to one target stay in order unless a connection fails.
 package remoting
 
@@ -44,7 +47,7 @@ type Config struct {
 	// TLS authenticates both sides. Without it, any client that reaches the port can talk to the peer actors.
 	TLS *TLS
 
-	// TLSSource overrides TLS, whose files are read only once.
+	// TLSSource overrides TLS. Use it if certificates can change: the files in TLS are read only once.
 	TLSSource TLSSource
 
 	// MessageMax is the largest message, in bytes; equal on all nodes. Up to 64 of

@@ -147,8 +147,8 @@ func (o *outbox) removeIfUnused(q *queue) bool {
 	return true
 }
 
-// onConnected ends the pause of an address from which a peer has connected, so that a restarted peer gets
-// its answers at once.
+// onConnected runs when a peer connects to this node. It ends any redialPause for the peer's address, so
+// that a restarted peer gets its answers at once.
 func (o *outbox) onConnected(address string) {
 	o.mu.Lock()
 	q := o.queues[address]

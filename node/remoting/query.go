@@ -18,8 +18,8 @@ import (
 const queryMethod = "/kvferry.v1.Query/Ask"
 
 const (
-	// queryIdle is how long an unused connection for queries stays open. It spans the refreshes of a
-	// viewer, and is below unansweredMost, after which the server would close it.
+	// queryIdle is how long an unused connection for queries stays open. It is long enough that a client
+	// that polls can reuse the connection. It is shorter than unansweredMost, the server's own idle limit.
 	queryIdle = 3 * time.Second
 
 	queryBytesMost  = 128 << 10
@@ -127,7 +127,7 @@ func (p *pool) give(address string, c *pooled) {
 	}
 }
 
-// retire gives a connection no further users, and closes it if it has none.
+// retire removes a connection from the pool. It also closes the connection if no query is using it.
 func (p *pool) retire(address string, c *pooled) {
 	p.mu.Lock()
 	if p.conns[address] == c {

@@ -20,9 +20,10 @@ type TLS struct {
 	// CertFile and KeyFile are this node's certificate, for both directions (server
 	// and client authentication), and its key, PEM.
 	CertFile, KeyFile string
-	// ServerName is the name that peers' certificates must have, where all share one. The default
-	// is "kvferry" if CertFile is from "kvferry keygen". In a node's Config.Certificates, that default
-	// also applies to any CertFile issued for "kvferry". Otherwise the default is the host that is dialed.
+	// ServerName is a name that every peer's certificate must have. If it is empty, a certificate must name
+	// the host that is dialed. In two cases, an empty ServerName means "kvferry" instead:
+	//   - CertFile is from "kvferry keygen".
+	//   - This struct is a node's Config.Certificates, and CertFile is issued for "kvferry".
 	ServerName string
 }
 

@@ -53,8 +53,9 @@ func (r *Remote) dial(address string, options ...grpc.DialOption) (*grpc.ClientC
 	return grpc.NewClient("passthrough:///"+address, append(defaults, options...)...)
 }
 
-// patientDial returns options with which only the peer's kernel must answer within dialLeast. A busy process
-// gets more time, because another attempt would add to its load.
+// patientDial returns options that limit the TCP connect to dialLeast, and the whole attempt to
+// handshakeTimeout. The peer's kernel answers the TCP connect even if the peer's process is busy. That process
+// gets more time for the handshake, because another attempt would add to its load.
 func patientDial() []grpc.DialOption {
 	dial := func(ctx context.Context, address string) (net.Conn, error) {
 		return (&net.Dialer{Timeout: dialLeast, KeepAlive: -1}).DialContext(ctx, "tcp", address)
