@@ -53,7 +53,7 @@ func TestAFrameWithAWrongSumDoesNotArrive(t *testing.T) {
 				t.Errorf("the session ended with %v, want a checksum mismatch of frame 2", ev.Err)
 			}
 			if !stale {
-				t.Error("the reason was not counted")
+				t.Error("no Stale event reported the checksum mismatch")
 			}
 			return
 		}

@@ -38,7 +38,7 @@ type Config struct {
 	// Unknown. "" means ChecksumSampled.
 	Checksum Checksum
 
-	// WindowWrites is how many incomplete writes a session accepts. 0 means 256.
+	// WindowWrites is how many posted writes of a session may await completion. 0 means 256.
 	WindowWrites int
 
 	// DialTimeout bounds the time to open a TCP connection. 0 means 5s.
@@ -52,8 +52,9 @@ type Config struct {
 	// long, which also happens if the peer stops reading. 0 means 20s.
 	UserTimeout time.Duration
 
-	// KeepAlive is how long a connection may be idle before it is probed, at most 32767s. Three
-	// unanswered probes end the session. 0 means 5s.
+	// KeepAlive is how long a connection may be idle before it is probed, at most 32767s. The
+	// session ends once the peer has been silent for UserTimeout and has missed at least three
+	// probes. 0 means 5s.
 	KeepAlive time.Duration
 
 	// TLS encrypts every connection and authenticates both of its ends. nil means plaintext. A

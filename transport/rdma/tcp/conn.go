@@ -40,11 +40,11 @@ type conn struct {
 
 	// reading is held during each writev or gather, because they read a write's source memory.
 	reading   sync.Mutex
-	frame     uint64 // number of the frame in out; guarded by reading
+	frame     uint64 // number of the frame being sent; guarded by reading
 	abandoned bool   // that frame's source must no longer be read; guarded by reading
 
 	// The unacknowledged frames, in a ring buffer. Guarded by session.mu.
-	sending  *write // the write of the frame in out; nil once the frame is fully written
+	sending  *write // the write whose frame is being sent; nil once that frame is fully sent
 	early    uint8  // status of an ack that arrived while sending was set
 	number   uint64 // number of the newest frame
 	window   [windowFrames]sent

@@ -20,8 +20,8 @@ type cutter struct {
 	open    int    // index of the copy that can extend the last piece, or -1
 }
 
-// cut fills an empty frame with up to bytes of a write, and advances the cursor. It reports
-// whether it reached the end of the write.
+// cut fills an empty frame with the next part of a write, and advances the cursor. The bytes
+// argument limits the payload. cut reports whether it reached the end of the write.
 func cut(w *rdma.Write, sources [][]byte, at *cursor, frame *body, payload *iovecs, bytes uint64) (done bool) {
 	frame.grant = w.Grant
 	c := cutter{write: w, sources: sources, at: at, frame: frame, payload: payload, left: bytes, open: -1}

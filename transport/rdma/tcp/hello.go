@@ -18,7 +18,7 @@ import (
 //	number u64, low u64, high u64, then two names, whose lengths are "from" and "to"
 //
 // If only one side uses TLS, the listener sends a plaintext welcome with mismatchMagic and closes
-// the connection. That reply only selects the dialer's error message.
+// the connection. The dialer uses that reply only to choose its error message.
 const (
 	helloMagic    = 0x4859524b // "KRYH"
 	welcomeMagic  = 0x5759524b // "KRYW"

@@ -53,8 +53,9 @@ const (
 	// small, and few enough to stay in the CPU cache.
 	batchRecords = 16
 
-	// pendingBytesMax bounds the unsent TLS records of a connection. Only the replies to a flood
-	// of key updates can exceed one batch by this much.
+	// pendingBytesMax bounds the unsent TLS records of a connection. The writer queues only one
+	// batch at a time. The bound is reached only if the peer requests a flood of key updates,
+	// because each request queues a reply.
 	pendingBytesMax = 2 * batchRecords * recordBytes
 
 	// acksMax bounds the queued acks for a peer that sends frames but does not read.

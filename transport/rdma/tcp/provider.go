@@ -20,10 +20,11 @@
 // # TLS
 //
 // With Config.TLS, every connection begins with a mutual TLS 1.3 handshake, and the same messages
-// follow inside of it. A copy of one record to or from a private buffer takes the place of each
-// writev and readv, under the same locks, so stopping a write works as above. A record is copied to
-// granted memory only after it has been authenticated. One that fails ends the session, and its
-// frame does not arrive.
+// follow inside of it. Instead of calling writev and readv, the provider copies one record at a
+// time between registered memory and a private buffer. It holds the same locks while it copies, so
+// stopping a write works as above. A record is copied to granted memory only after it has been
+// authenticated. If a record fails authentication, the session ends and the record's frame does
+// not arrive.
 //
 // A failed handshake ends the dialer's session with the reason. The listener emits Stale with the
 // reason and keeps waiting, so that an unauthenticated connection cannot end a session.

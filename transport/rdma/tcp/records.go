@@ -104,8 +104,9 @@ func (in *incoming) scatter(b []byte) {
 }
 
 // batchConn is the socket as crypto/tls sees it. Once batching is set, Write only collects
-// records, and the connection's writer sends them with one system call. This also keeps the
-// reader from waiting for a full socket when crypto/tls answers a record, as with an alert.
+// records, and the connection's writer sends them with one system call. crypto/tls can also
+// write during a Read, for example to send an alert. Batching keeps that write from blocking the
+// reader when the socket is full.
 type batchConn struct {
 	net.Conn
 	batching bool // constant once the reader and the writer run

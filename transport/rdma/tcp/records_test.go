@@ -37,8 +37,9 @@ type relayed struct {
 
 const sourceByte = 7
 
-// newRelayed connects two providers. Once they are connected, the relay passes what A sends to
-// forward, numbered from 0: whole records with TLS, and arbitrary parts without.
+// newRelayed connects two providers. Once they are connected, the relay calls forward for each
+// chunk that A sends, and i counts the chunks from 0. With TLS, a chunk is one whole record.
+// Without TLS, its size is arbitrary.
 func newRelayed(t *testing.T, c Config, size uint64, forward func(to io.Writer, i int, record []byte)) *relayed {
 	c.Connections, c.FrameBytes, c.UserTimeout = 1, frameBytesMax, time.Hour
 	r := &relay{Provider: listen(t, c), listener: must(net.Listen("tcp", "127.0.0.1:0"))}
@@ -105,7 +106,7 @@ func (x *relayed) wantLanded(t *testing.T, n int) {
 // firstPayload is the payload in the first record of a contiguous write.
 const firstPayload = recordBytes - headBytes - bodyBytes - pieceBytes - runBytes
 
-// The plain case shows that the relay would see the payload and the grant.
+// The case without TLS is the control: it proves that the test can detect the payload and the grant.
 func TestARelayReadsThePayloadOnlyWithoutTLS(t *testing.T) {
 	for _, setting := range []*TLS{nil, fixed(member())} {
 		var mu sync.Mutex

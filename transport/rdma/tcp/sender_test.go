@@ -101,8 +101,8 @@ func TestAnyOtherGenerationIsClosedUnread(t *testing.T) {
 	refusedHello(t, p, "a stripe too many", hello{from: "x", to: "b", generation: g, stripe: 1, stripes: 2})
 }
 
-// refusedHello checks that a connection is closed without a welcome, and counted. It first
-// waits until the provider has attached the earlier connections.
+// refusedHello checks that the provider closes a connection without a welcome and emits Stale.
+// It first waits until the provider has attached the earlier connections.
 func refusedHello(t *testing.T, p *Provider, what string, h hello, before ...net.Conn) {
 	t.Helper()
 	for known := 0; known < len(before); {

@@ -223,7 +223,8 @@ type abandon struct {
 	frame uint64
 }
 
-// now waits for the current system call, and keeps later ones from reading the frame's source.
+// The now method abandons the frame. It waits for the current system call, and keeps later ones
+// from reading the frame's source.
 func (a abandon) now() {
 	a.conn.reading.Lock()
 	defer a.conn.reading.Unlock()

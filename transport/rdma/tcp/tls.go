@@ -64,7 +64,7 @@ func clientConfig(c *tls.Config, host string) (*tls.Config, error) {
 	return c, nil
 }
 
-// restrict returns a copy of c with the settings that the provider fixes.
+// restrict returns a copy of c with the settings that the provider enforces.
 func restrict(c *tls.Config) *tls.Config {
 	c = c.Clone()
 	c.MinVersion = tls.VersionTLS13
@@ -132,7 +132,7 @@ func reasonOf(err error) provider.Rejection {
 	case errors.As(err, new(x509.HostnameError)):
 		return errPeerName
 	case errors.As(err, new(x509.UnknownAuthorityError)), strings.Contains(err.Error(), "didn't provide a certificate"):
-		return errPeerCA // a client withholds a certificate from a CA that the server does not list
+		return errPeerCA // a client sends no certificate if the server does not list the client's CA
 	case isAlert(err, alertReceived) && strings.Contains(err.Error(), "certificate"):
 		return errOwnCert
 	}
@@ -150,8 +150,8 @@ func isAlert(err error, op string) bool {
 	return ok && e.Op == op
 }
 
-// isBadRecord reports whether a read failed because of a record that the peer did not send at
-// this position of the stream.
+// isBadRecord reports whether a read failed because a TLS record was corrupt, forged, replayed
+// or out of order.
 func isBadRecord(err error) bool {
 	return isAlert(err, alertSent) || errors.As(err, new(tls.RecordHeaderError))
 }
