@@ -43,9 +43,9 @@ func openTo(path string, group int) error {
 	return os.Chmod(path, 0o660)
 }
 
-// checkUser admits the node's user, root and the members of group, whatever the file's mode is, because
-// calls give access to memory and notifications reveal requests. It returns the process ID, or 0 for a
-// process in another PID namespace.
+// checkUser admits the node's user, root and the members of group. It does not rely on the socket
+// file's mode, because a connected process can access memory and learn about requests. It returns the
+// process ID, or 0 for a process in another PID namespace.
 func checkUser(conn *net.UnixConn, group int) (process int32, err error) {
 	peer, err := peerOf(conn)
 	if err != nil {

@@ -28,7 +28,7 @@ func asOtherUser(t *testing.T, primary, supplementary int, f func()) {
 		}
 		if err == nil {
 			f()
-			_, _, _ = unix.RawSyscall(unix.SYS_SETRESUID, keep, 0, keep) // the main thread would be parked, not ended
+			_, _, _ = unix.RawSyscall(unix.SYS_SETRESUID, keep, 0, keep) // restore root: if this is the main thread, Go keeps it alive
 		}
 		done <- err
 	}()

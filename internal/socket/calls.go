@@ -127,7 +127,7 @@ func checkRoom(room uint64, hash string, limit time.Duration) error {
 // tables decodes page lists and returns them sorted by window.
 func (r *callReader) tables(lists []*api.Pages) ([]kv.PoolTable, error) {
 	if len(lists) > len(r.pools) {
-		return nil, fmt.Errorf("%d lists of pages, want one for each of the %d windows at most", len(lists), len(r.pools))
+		return nil, fmt.Errorf("%d lists of pages, want at most %d, one per window", len(lists), len(r.pools))
 	}
 	out := make([]kv.PoolTable, 0, len(lists))
 	for _, l := range lists {

@@ -16,7 +16,8 @@ import (
 	"kvferry/messages"
 )
 
-// connection serves one engine. It outlives the socket until no transfer can access the engine's memory.
+// connection serves one engine. After its socket closes, it remains until no transfer can access the
+// engine's memory.
 type connection struct {
 	// Set when the connection is accepted.
 	server *Server

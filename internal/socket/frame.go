@@ -136,8 +136,8 @@ func WriteFrame(conn *net.UnixConn, m proto.Message, files ...*os.File) error {
 	return writeAll(conn, b, files...)
 }
 
-// writeAll writes b and attaches the files to its first bytes, up to filesPerMessage for each byte. The
-// rest of b goes with the last group of files.
+// writeAll writes b and sends the files in groups of up to filesPerMessage. Each group but the last goes
+// with one byte of b. The last group goes with the rest of b.
 func writeAll(conn *net.UnixConn, b []byte, files ...*os.File) error {
 	for len(files) > 0 {
 		some := files[:min(len(files), filesPerMessage)]

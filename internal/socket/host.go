@@ -53,11 +53,12 @@ type Attachment struct {
 	Offers     bool // decode is notified when prefill begins a request
 
 	// Awaited is set if the engine has outlived its previous node. It lists the other nodes that may still be
-	// copying into the engine's memory. The engine waits until Server.Share names each of them again.
+	// copying into the engine's memory. The engine does not reuse the pages of its old rooms until each of
+	// these nodes has exited or Server.Share has announced it again.
 	Awaited []string
 
-	// Held lists the rooms of earlier attachments of this memory that may still access pages. The server calls
-	// Send with engine.Freed when one no longer can.
+	// Held lists the rooms that remain from earlier attachments of this memory. They may still access their
+	// pages. When such a room is quiet, the server passes engine.Freed to Engine.Send.
 	Held []engine.Held
 }
 

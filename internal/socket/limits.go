@@ -93,9 +93,9 @@ const (
 	componentsMax = 1 << 8
 	layersMax     = 1 << 14
 
-	// factsMax limits a model's facts, since every peer receives all of them. Attention needs a few dozen.
-	// Package kv allows 64, including those that the node adds. An engine with a fact per tensor should send
-	// one hash of them.
+	// factsMax limits a model's facts, since every peer receives all of them. A model's attention
+	// settings take a few dozen facts. Package kv allows 64, including those that the node adds. An engine
+	// with a fact per tensor should send one hash of them.
 	factsMax = 56
 
 	// textBytesMax limits names and values that the node displays or compares.
@@ -104,8 +104,8 @@ const (
 	// reasonBytesMax limits the reason for an abort, which is sent to every node of the room.
 	reasonBytesMax = 1 << 10
 
-	// addressesMax bounds the addresses of one server: a name and an address for each of its
-	// interfaces.
+	// addressesMax bounds the addresses of one instance. An instance may list a host name and an IP
+	// address for each network interface.
 	addressesMax = 64
 
 	// addressBytesMax fits the longest DNS name, brackets and a port.

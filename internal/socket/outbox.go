@@ -29,9 +29,9 @@ type Outbox struct {
 	closed  bool
 }
 
-// queuedFile is sent with the frame that starts at offset at in the queue.
+// queuedFile is a file that waits to be sent with a frame.
 type queuedFile struct {
-	at      int
+	at      int // the frame's offset in the queue
 	file    *os.File
 	written chan struct{} // closed when the kernel has the frame
 }

@@ -81,7 +81,7 @@ func TestRefusedEnginesLeaveNothingBehind(t *testing.T) {
 		{"a device for no region", "devices[0].region is 1, want an index into the 1 regions", attach(devices(&api.Device{Region: 1})), []*os.File{good}},
 		{"two devices for one region", "devices[1].region is 0", attach(devices(&api.Device{}, &api.Device{})), []*os.File{good}},
 		{"an invalid PCI address", `devices[0].pci is "gpu0"`, attach(devices(&api.Device{Pci: "gpu0"})), []*os.File{good}},
-		{"a device's memory in another page", "want the same", attach(devices(&api.Device{Offset: 1})), []*os.File{good}},
+		{"a device's offset and address with different page alignment", "want the same", attach(devices(&api.Device{Offset: 1})), []*os.File{good}},
 		{"memory of another length", "a memfd of 4096 bytes, want the 8192", attach(func(a *api.Attach) { a.Regions[0] = 8192 }), []*os.File{good}},
 		{"more descriptors than any engine has", "at most 1024", attach(func(*api.Attach) {}), repeated(good, 1500)},
 		{"a call before attach", "want attach", &api.ToNode{Body: &api.ToNode_Open{Open: &api.Open{Handle: 1}}}, []*os.File{good}},

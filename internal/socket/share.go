@@ -49,7 +49,8 @@ func (s *Server) Share(node string, process *os.File) error {
 	return nil
 }
 
-// HasShared reports whether decode engines are notified of a node's process.
+// HasShared reports whether Share has recorded a node's process. The server announces each recorded
+// process to its decode engines.
 func (s *Server) HasShared(node string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -104,7 +104,7 @@ func TestDecodeEnginesLearnWhichProcessesMayCopy(t *testing.T) {
 	take(t, toFirst, "process").process.Close()
 	take(t, toSecond, "process").process.Close()
 	if len(toPrefill)+len(toFirst)+len(toSecond) > 0 {
-		t.Error("an engine is notified of more processes")
+		t.Error("an engine got an unexpected Shared notification")
 	}
 	for _, c := range []*client.Client{prefill, first, second} {
 		c.Close()
