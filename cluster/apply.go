@@ -23,7 +23,7 @@ func (g *Gossip) apply(n note) []Event {
 		delete(g.mu.suspected, n.name)
 		return g.removeLocked(*n.death, Dead)
 	case noteGoodbye:
-		if d := g.mu.suspected[n.name]; d != nil { // a leaving node answers probes until it stops
+		if d := g.mu.suspected[n.name]; d != nil { // do not wait for the probe to fail: a leaving node still answers
 			delete(g.mu.suspected, n.name)
 			return g.removeLocked(*d, Left)
 		}
@@ -86,7 +86,7 @@ func (g *Gossip) applyAliveLocked(n note) []Event {
 // applyGoneLocked handles gossip's report that a node is gone. A report of death may come from a node that
 // was itself cut off, so the node is probed first.
 func (g *Gossip) applyGoneLocked(n note) []Event {
-	g.lostMember.Store(true) // before the probe ends, so that rejoin does not warn about the same loss
+	g.lostMember.Store(true) // set now, or rejoin may warn that this node is alone while the probe runs
 	g.mu.live.remove(n.name)
 	if _, leaving := g.mu.left[n.name]; leaving {
 		delete(g.mu.left, n.name)
@@ -118,7 +118,8 @@ func (g *Gossip) removeLocked(n note, reason Reason) []Event {
 	return g.stepLocked(m, Gone{m.Name, m.Incarnation, reason})
 }
 
-// stepLocked applies a change to m, and adds a member's engines after its Up.
+// stepLocked updates the view with a change that concerns m, and returns the events. If a member has
+// announced its engines, an Announced event follows its Up event.
 func (g *Gossip) stepLocked(m Member, c Change) []Event {
 	affected, changes := g.mu.view.step(m, c)
 	g.contestLocked(affected.Claimants())

@@ -112,9 +112,9 @@ func (g *Gossip) contestOthers(m Member, c *claimant, rivals []Member) (restarte
 	return false
 }
 
-// contestActors asks the process at an actor address for its identity. If the process reports none, the
-// function likelier picks the owner of the address. If the process does not answer, no member is
-// replaced.
+// contestActors asks the process at an actor address for its identity. If the process answers without an
+// identity, contestActors guesses the owner of the address (see likelier). If the process does not answer,
+// no member is replaced.
 func (g *Gossip) contestActors(m Member, rivals []Member) {
 	there, err := g.askActors(m.Address)
 	if err != nil {

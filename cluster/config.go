@@ -52,7 +52,8 @@ type Config struct {
 	Label string
 
 	// VersionMin and VersionMax are the protocol versions that this node speaks. A
-	// node with none in common is not a member. 0 means 1.
+	// node with none in common is not a member. VersionMin defaults to 1, and
+	// VersionMax defaults to VersionMin.
 	VersionMin, VersionMax uint32
 
 	// Key encrypts gossip. It has 16, 24 or 32 bytes; see ReadKey. Without it, any client that reaches the

@@ -5,8 +5,9 @@ import (
 	"time"
 )
 
-// An echo measures a round trip of any length, whereas memberlist reports only acks within ProbeTimeout. Both
-// messages have the requester's time stamp and their sender's gossip name after the prefix.
+// An echo is a request and a reply that measure a round trip, however slow. memberlist reports only acks
+// that arrive within ProbeTimeout. Each echo packet holds a prefix, the time stamp of the request, and the
+// gossip name of the packet's sender.
 const (
 	echoRequestPrefix = "\x01echo? "
 	echoReplyPrefix   = "\x01echo! "

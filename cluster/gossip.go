@@ -134,7 +134,8 @@ func Start(ctx context.Context, config Config, tell func(Event)) (*Gossip, error
 	return g, nil
 }
 
-// listConfig returns the configuration of memberlist. Its keys follow their file until ctx ends.
+// listConfig returns the configuration of memberlist. Until ctx ends, the gossip keys are reloaded when
+// KeyFile changes.
 func (g *Gossip) listConfig(ctx context.Context) (*memberlist.Config, error) {
 	c := g.config
 	meta, err := encodeMeta(c.self(""))

@@ -115,7 +115,7 @@ func TestCloseWithUnreachableSeedsLeaksNothing(t *testing.T) {
 	}
 }
 
-func TestTheEndOfTheContextCloses(t *testing.T) {
+func TestCancelingTheContextClosesGossip(t *testing.T) {
 	defer goleak.VerifyNone(t, goleak.IgnoreCurrent())
 	ctx, cancel := context.WithCancel(context.Background())
 	g, err := cluster.Start(ctx, cluster.Config{Name: "a", Address: "127.0.0.1:1", Bind: "127.0.0.1:0"}, func(cluster.Event) {})

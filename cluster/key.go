@@ -56,7 +56,8 @@ func checkKey(key []byte) error {
 	return fmt.Errorf("got %d bytes, want 16, 24 or 32", len(key))
 }
 
-// keyring returns the keys, which may be none. They follow KeyFile until ctx ends.
+// keyring returns the gossip keyring, which may be empty. Until ctx ends, the keys are reloaded when KeyFile
+// changes.
 func (c Config) keyring(ctx context.Context) (*memberlist.Keyring, error) {
 	if c.KeyFile == "" {
 		return memberlist.NewKeyring(nil, c.Key)
@@ -71,8 +72,8 @@ func (c Config) keyring(ctx context.Context) (*memberlist.Keyring, error) {
 	}}.Start(ctx)
 }
 
-// setKeys makes ring encrypt with keys[0] and accept exactly keys. The ring is never empty meanwhile, which
-// would turn encryption off.
+// setKeys makes ring encrypt with keys[0] and accept exactly keys. It never empties the ring, even briefly,
+// because an empty ring turns encryption off.
 func setKeys(ring *memberlist.Keyring, keys [][]byte) error {
 	err := errors.Join(ring.AddKey(keys[0]), ring.UseKey(keys[0]))
 	retired := func(key []byte) bool {

@@ -10,7 +10,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-func TestTheKeyringFollowsAnyListWithoutDisturbingReaders(t *testing.T) {
+func TestSetKeysReplacesTheKeysWithoutDisturbingReaders(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		ring := &memberlist.Keyring{}
 		for range 5 {

@@ -138,7 +138,7 @@ func TestANodeWhoseAnswersAreAllLateStaysAMember(t *testing.T) {
 	})
 }
 
-func TestFalseReportsOfDeathAddNoProbesToOverload(t *testing.T) {
+func TestFalseDeathReportsCauseNoExtraProbesUnderOverload(t *testing.T) {
 	withCluster(t, 8, func(h *harness) {
 		time.Sleep(5 * time.Second)
 		h.net.SetFaults(fabric.Faults{Latency: 60 * time.Millisecond})

@@ -11,9 +11,9 @@ import (
 	"go.uber.org/zap/zapcore"
 )
 
-// bridge returns a logger that forwards memberlist's lines, "[LEVEL] memberlist: text", to zap. Once
-// leaving is closed they get level debug, because memberlist mistakes the closing ports for a network
-// fault.
+// bridge returns a logger that forwards memberlist's lines, "[LEVEL] memberlist: text", to zap. The leaving
+// channel closes when this node begins to stop. From then on, all lines are logged at debug level, because
+// memberlist mistakes the closing ports for a network fault.
 func bridge(to *zap.Logger, leaving <-chan struct{}, load *loadMeter) *log.Logger {
 	return log.New(&bridgeWriter{to: to.WithOptions(zap.WithCaller(false)), leaving: leaving, load: load}, "", 0)
 }

@@ -15,7 +15,7 @@ const settingActors = "--advertise-actors"
 // advertiseFlags lists the flags that a complaint may name.
 var advertiseFlags = []string{settingActors, "--advertise-data", "--advertise-verbs"}
 
-// notReached starts a message with a complaint. Gossip carries it, because gossip still works when the
+// notReached is the prefix of a complaint message. Gossip carries it, because gossip still works when the
 // node's other advertised addresses are wrong.
 const notReached = "\x01not reached "
 
@@ -82,8 +82,9 @@ func (g *Gossip) actorAddressFault(m Member) string {
 	}
 }
 
-// NotReached reports that an address that a member advertises through a setting is unreachable. If the
-// member answers gossip, both nodes log the setting to correct. It does not block.
+// NotReached tells g that the caller cannot reach a member at an advertised address. The setting argument
+// names the flag that sets this address. If the member answers gossip, both nodes log that the flag needs
+// correcting. NotReached does not block.
 func (g *Gossip) NotReached(name string, incarnation uint64, setting, address, why string) {
 	g.queueCheck(name, incarnation, setting, func(m Member) {
 		if g.answers(m) {

@@ -57,8 +57,9 @@ func (g *Gossip) Ask(name string, incarnation uint64, silent func(Member)) {
 // answers reports whether a node answers a direct probe.
 func (g *Gossip) answers(m Member) bool { return g.probe(m, noPatience) == probeAnswered }
 
-// probe pings a node until it answers, or until enough pings have failed and the given share of the patience
-// has passed. For up to patienceMax, a ping does not count if this process was starved meanwhile.
+// probe pings a node until it answers or the probe fails. Failing takes at least pingsPerProbe failed pings,
+// and at least share * loadMeter.patience of time. A failed ping does not count if this process was starved
+// during that ping. Once the probe has run for patienceMax, every failed ping counts.
 func (g *Gossip) probe(m Member, share float64) probeResult {
 	at, err := net.ResolveUDPAddr("udp", m.Gossip) // it is ip:port, so there is no lookup
 	if err != nil {

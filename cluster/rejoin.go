@@ -152,9 +152,9 @@ func joinFailureCause(err error) string {
 	return text
 }
 
-// targets returns the addresses to join in one round: a sample of the lost members and of the seeds at which
-// gossip knows no live node. own reports whether a seed has the address that this node advertises, and gossip
-// knows no other node there.
+// targets returns the addresses to join in one round: a sample of the lost members and of the seeds. It skips
+// addresses at which gossip knows a live node. The result own is true if this node's advertised address is
+// among the seeds, unless gossip knows another node at that address.
 func (g *Gossip) targets(ctx context.Context) (all []string, own bool) {
 	found := map[string]struct{}{}
 	for _, seed := range g.seeds() {
@@ -203,8 +203,8 @@ func (g *Gossip) lookup(ctx context.Context, seed string) []string {
 	return all
 }
 
-// sampleLost returns the lost addresses that one of the given number of live nodes tries in a round. An
-// address is chosen less often the longer it has been lost, compared with the others.
+// sampleLost picks the lost addresses that this node tries in a round. The choice is random, and favors
+// recently lost addresses. The nodes argument is the number of live nodes, which share the work.
 func sampleLost(lost map[string]time.Time, nodes int, now time.Time) []string {
 	rank := map[string]float64{}
 	for address, since := range lost {

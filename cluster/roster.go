@@ -70,7 +70,7 @@ func (r roster) member(name string, incarnation uint64) (Member, bool) {
 	return Member{}, false
 }
 
-// isUp reports whether members includes m.
+// isUp reports whether m is in the result of r.members().
 func (r roster) isUp(m Member) bool {
 	known, up := r.member(m.Name, m.Incarnation)
 	return up && known == m
