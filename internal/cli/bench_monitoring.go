@@ -11,7 +11,8 @@ import (
 )
 
 const (
-	// monitoringRounds is the default number of rounds. The difference is small beside the noise of one round.
+	// monitoringRounds is the default number of rounds. It is high because the cost of monitoring is small
+	// compared with the noise of one round.
 	monitoringRounds = 20
 
 	// monitoringInFlight is how many rooms start together, as after one step of an engine. Single rooms
@@ -30,10 +31,11 @@ func newBenchMonitoringCommand() *cobra.Command {
 	var rate int
 	c := &cobra.Command{
 		Use:   "monitoring",
-		Short: "Measure the cost of the log, metrics, traces and page",
+		Short: "Measure the cost of the log, metrics, traces and web page",
 		Long: `Monitoring starts three pairs of nodes on this machine, which transfer small rooms at the same
 fixed rate. The first pair records nothing. The second logs each room, is scraped, and exports
-traces at the default ratio. The third also serves a router's stream and an open page.
+traces at the default ratio. The third also streams routes to a router, and serves a viewer
+of the web page.
 
 The result is the processor time of each node, and its difference from the first pair's.
 

@@ -36,8 +36,9 @@ A room is timed at decode, from the call of Receive until Wait returns. Prefill 
 more rooms open than decode, so its data is normally ready. The rate covers the last four
 fifths of each round. If fewer than 100 rooms complete in that time, it covers the whole round.
 
-The baseline is the remoting that the nodes' actors use, with the same number of small echo
-requests in flight. "round trip" is the median time of a single request on an idle link.
+The baseline sends small echo requests through remoting, the layer that carries actor messages
+between nodes. It keeps --in-flight requests in flight. "round trip" is the median time of a
+single request on an idle link.
 
 The default model has 2 layers with one head; a page is 16 KiB in 4 tensors. --bytes selects
 large rooms with non-adjacent pages. Their baseline is "bench transport" with the same block
@@ -53,8 +54,8 @@ Exit codes: 0 on success; 1 on an error, a failed room or wrong bytes.`,
 	}
 	flags := c.Flags()
 	flags.IntSliceVar(&f.rooms.InFlight, "in-flight", []int{1, 64, 1024}, "numbers of rooms in flight; each is measured separately (default with --bytes: 1)")
-	flags.StringVar(&f.rooms.Model, "model", "", "model of both sides, such as llama-3.1-8b (default: a small one, or with --bytes "+roombench.LargeModel+")")
-	flags.IntVar(&f.rooms.Page, "page", 0, fmt.Sprintf("tokens per page (default: %d, or with --bytes %d)", roombench.DefaultPage, roombench.LargePage))
+	flags.StringVar(&f.rooms.Model, "model", "", "model of both sides, such as llama-3.1-8b (default: a small one, or "+roombench.LargeModel+" with --bytes)")
+	flags.IntVar(&f.rooms.Page, "page", 0, fmt.Sprintf("tokens per page (default: %d, or %d with --bytes)", roombench.DefaultPage, roombench.LargePage))
 	flags.Uint64Var(&f.rooms.Tokens, "tokens", 0, "tokens per room (default: one page)")
 	flags.StringVar(&f.bytes, "bytes", "", "room size, rounded up to whole pages; replaces --tokens (SIZE)")
 	flags.StringVar(&f.rooms.Provider, "provider", "tcp", "data transport: "+strings.Join(node.Providers(), ", "))

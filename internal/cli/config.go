@@ -90,7 +90,7 @@ func withSettings(c *cobra.Command) *cobra.Command {
 	return c
 }
 
-// loadSettings loads the settings with an optional argument as the file, and prints the warnings.
+// loadSettings loads the settings and prints the warnings. args[0], if present, names the settings file.
 func loadSettings(c *cobra.Command, args []string) (*settings.Settings, error) {
 	if len(args) > 0 {
 		if args[0] == "" || c.Flags().Changed(settings.FileFlag) {

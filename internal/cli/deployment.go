@@ -42,8 +42,8 @@ A file looks like this:
   row_tokens: 4              # tokens per row; must divide page_tokens
   open_row: true             # send the last row even if it is not full
   window: 1024               # keep only the last 1024 tokens
-  kind: slot                 # state per request, with slot_rows rows; with row_tokens,
-                             # the state of the last, incomplete group of tokens
+  kind: slot                 # each request has slot_rows rows of state; if row_tokens is
+                             # set, they hold the state of the last, incomplete token group
   tensor: conv               # components with the same name here share one tensor
   layout: hnd                # layout and page_align can be set per tensor
 

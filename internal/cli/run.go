@@ -97,7 +97,7 @@ func run(c *cobra.Command, f driveFlags) error {
 	s := load()
 	core := newLogCore(c.ErrOrStderr(), s.Log)
 	log := zap.New(core)
-	defer func() { _ = log.Sync() }() // the log is the only place to report it
+	defer func() { _ = log.Sync() }() // a Sync error could only be reported to this same log
 	for _, warning := range s.Warnings {
 		log.Warn("variable ignored", zap.String("why", warning))
 	}

@@ -21,8 +21,8 @@ import (
 	"kvferry/messages"
 )
 
-// deployFile returns a file of examples/deploy with its directories replaced by dir, where it also puts a
-// gossip key.
+// deployFile returns the text of a file in examples/deploy. It replaces directories in that text, such as
+// /etc/kvferry, with dir. It also writes a gossip key to dir.
 func deployFile(t *testing.T, name, dir string) string {
 	t.Helper()
 	text, err := os.ReadFile("../../examples/deploy/" + name)
@@ -196,7 +196,7 @@ func (p sidecarPod) awaitProbe(t *testing.T, probe string, passes bool) {
 	t.Fatalf("%s: want passing to be %v:\n%s", probe, passes, &p.log)
 }
 
-func TestTheSidecarsStartPairAndDrain(t *testing.T) {
+func TestTheSidecarsStartThenPairThenDrain(t *testing.T) {
 	var pods []sidecarPod
 	join := ""
 	for name, role := range map[string]messages.Role{"prefill": messages.Role_ROLE_PREFILL, "decode": messages.Role_ROLE_DECODE} {

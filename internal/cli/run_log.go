@@ -23,8 +23,8 @@ const (
 	// logBufferBytes holds the lines of one logDelay at 1,000 rooms per second.
 	logBufferBytes = 64 << 10
 
-	// logWait is how long a caller waits for a log that blocks, such as a full pipe. Actors log too, so it is
-	// shorter than the silence that makes a link suspect.
+	// logWait is how long a caller waits for a log that blocks, such as a full pipe. A waiting actor sends
+	// nothing, so logWait is shorter than the time after which a peer marks a silent link as suspect.
 	logWait = 500 * time.Millisecond
 
 	// logWritesMost is how many writes of up to logBufferBytes may wait for a blocked log.

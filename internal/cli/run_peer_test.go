@@ -42,7 +42,7 @@ func link(t *testing.T, a, b *supervised) {
 	b.log.await(t, "link up")
 }
 
-// The libraries log too, so this test needs separate processes.
+// Each node runs in its own process, so that the test also sees what libraries write to standard error.
 func TestAFailedPeerCausesOneWarningAndALeavingPeerNone(t *testing.T) {
 	for _, tc := range []struct {
 		signal           os.Signal
