@@ -2,6 +2,7 @@ package shm
 
 import (
 	"errors"
+	"sync/atomic"
 
 	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
@@ -15,6 +16,8 @@ type copier struct {
 	known   map[rdma.GrantID]*known
 	sweepAt int // size of known at which revoked grants are evicted
 	rows    [chunkRows]memcopy.Row
+
+	prefaulting atomic.Bool // the goroutine of prefaultAhead is running
 }
 
 func newCopier(s *session) *copier {
@@ -87,6 +90,7 @@ func (c *copier) turn(w *write) outcome {
 	stream := w.bytes >= streamBytesMin
 	for budget := uint64(turnBytes); budget >= chunkBytes; {
 		n, bytes := w.gather(&c.rows)
+		c.prefaultAhead(w.grant)
 		if c.leaving.Load() {
 			return c.cut(w, errCut)
 		}

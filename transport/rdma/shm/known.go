@@ -12,6 +12,10 @@ type known struct {
 	permit  *rdma.Permit
 	ids     []rdma.RegionID
 	regions []*mapping
+	ranges  []rdma.Range
+
+	faults     int  // page faults that the copier has taken under this grant
+	prefaulted bool // see prefaultAhead
 }
 
 // dead reports whether one of the grant's regions was unmapped. Evicting such a grant from the
@@ -76,6 +80,7 @@ func (c *copier) learn(id rdma.GrantID) (*known, error) {
 	case err != nil:
 		return nil, refusedBroken
 	}
+	k.ranges = g.Ranges
 	c.remember(id, k)
 	return k, nil
 }

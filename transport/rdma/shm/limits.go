@@ -24,6 +24,10 @@ const (
 	// faultAroundBytes is the aligned block that Linux maps on a read fault by default.
 	faultAroundBytes = 64 << 10
 
+	// faultsAlone is how many page faults the copier takes under one grant before a second goroutine
+	// helps. They take about 0.25 ms, several times as long as waking another thread.
+	faultsAlone = 64
+
 	// entries is the size of the hash table of grants. Keeping it half empty keeps searches
 	// short.
 	entries   = 1 << 16

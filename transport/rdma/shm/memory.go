@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"sync"
 	"sync/atomic"
 	"time"
 	"unsafe"
@@ -18,9 +19,12 @@ type mapping struct {
 	bytes []byte
 	unmap func() error
 
-	// Owned by the copier; see prefault.
-	touched []uint64 // one bit for each faultAroundBytes
-	sink    byte     // keeps the compiler from removing the reads
+	touched   []atomic.Uint64 // one bit for each faultAroundBytes; see prefault
+	releasing sync.Mutex      // keeps release from unmapping memory during prefaultIfMapped
+}
+
+func newMapping(bytes []byte, unmap func() error) *mapping {
+	return &mapping{bytes: bytes, unmap: unmap, touched: make([]atomic.Uint64, len(bytes)/faultAroundBytes/64+1)}
 }
 
 func mapShared(fd int, n uint64, protection int) (*mapping, error) {
@@ -28,29 +32,16 @@ func mapShared(fd int, n uint64, protection int) (*mapping, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &mapping{bytes: bytes, unmap: unmap}, nil
+	return newMapping(bytes, unmap), nil
 }
 
 // release unmaps the memory, which cannot fail for a valid mapping.
 func (m *mapping) release() {
+	m.releasing.Lock()
+	defer m.releasing.Unlock()
 	m.bytes = nil
 	if err := m.unmap(); err != nil {
 		panic(fmt.Sprintf("shm: unmap: %v", err))
-	}
-}
-
-// prefault prepares a write of n bytes at offset. It reads one of them in each block that the
-// session has not used yet. A read fault maps a whole block, while a write fault maps one page,
-// so this makes the first writes of a session several times faster.
-func (m *mapping) prefault(offset, n uint64) {
-	if m.touched == nil {
-		m.touched = make([]uint64, len(m.bytes)/faultAroundBytes/64+1)
-	}
-	for block := offset / faultAroundBytes; block*faultAroundBytes < offset+n; block++ {
-		if word, bit := &m.touched[block/64], uint64(1)<<(block%64); *word&bit == 0 {
-			*word |= bit
-			m.sink += m.bytes[max(offset, block*faultAroundBytes)]
-		}
 	}
 }
 

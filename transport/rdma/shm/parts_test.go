@@ -20,7 +20,7 @@ import (
 func TestChunksAreTheRowsOfTheWrite(t *testing.T) {
 	const regionBytes = 64 << 20
 	from, to := make([]byte, regionBytes), make([]byte, regionBytes)
-	grant := &known{ids: []rdma.RegionID{5}, regions: []*mapping{{bytes: to}}}
+	grant := &known{ids: []rdma.RegionID{5}, regions: []*mapping{newMapping(to, nil)}}
 	rapid.Check(t, func(t *rapid.T) {
 		w := &write{Write: &rdma.Write{}, grant: grant}
 		type span struct{ source, target, bytes uint64 }

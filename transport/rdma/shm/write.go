@@ -63,7 +63,7 @@ func (w *write) gather(rows *[chunkRows]memcopy.Row) (n int, bytes uint64) {
 			Source: unsafe.Pointer(unsafe.SliceData(w.from[w.source:][:take])),
 			Bytes:  take,
 		}
-		w.to.prefault(w.target, take)
+		w.grant.faults += w.to.prefault(w.target, take)
 		n++
 		bytes += take
 		w.source += take
