@@ -69,10 +69,11 @@ def facts(pool: Any) -> dict[str, str]:
 
 
 def _rows(pool: Any, buffers: Sequence[torch.Tensor], scales: Sequence[torch.Tensor] | None, width: int, layers: Layers) -> dict[str, Rows]:
-    """Returns keys, values or latents, and their scales where they are quantized in blocks."""
+    """Returns the rows of keys, values or latents. If they are quantized in blocks, also returns their scales."""
     # SGLang's tensors have one row per token. Group the rows by page.
     arrays = {layer: buffer.unflatten(0, (-1, pool.page_size)) for layer, buffer in zip(layers.rank, buffers, strict=True)}
-    row_bytes = buffers[0][0, 0].nbytes if buffers else width * pool.store_dtype.itemsize  # two elements of 4 bits are a byte
+    # Prefer the size of a real row to `width`: a 4-bit cache packs two elements into one byte.
+    row_bytes = buffers[0][0, 0].nbytes if buffers else width * pool.store_dtype.itemsize
     if scales is None:
         return {"": Rows(layers.model, row_bytes, dtype_name(pool.dtype), arrays)}
     if not arrays:

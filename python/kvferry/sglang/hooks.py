@@ -71,7 +71,8 @@ def get_kv_pool_cls(original: Callable[..., Any], platform: Any, *, kind: str) -
     from sglang.srt.runtime_context import get_device, get_memory
 
     found: type | None = original(platform, kind=kind)
-    if not _moves() or get_device().device != "cpu":  # some SGLang features require its exact classes
+    # Subclass the pool only if necessary: some SGLang features do not accept a subclass.
+    if not _moves() or get_device().device != "cpu":
         return found
     if found is None and not get_memory().enable_page_major_kv_layout:
         found = {"mha": memory_pool.MHATokenToKVPool, "mla": memory_pool.MLATokenToKVPool, "dsa": memory_pool.DSATokenToKVPool}.get(kind)
@@ -142,10 +143,12 @@ def _bind(queue: Any, request: Any, side: Any) -> None:
 
 
 def poll_and_all_reduce(original: Callable[..., list[int]], pollers: Sequence[Any], *groups: Any) -> list[int]:
-    """Delays a request's failure while any rank's pages may be read for a room that can still complete.
+    """Delays a request's failure until every rank can safely reclaim the request's pages.
 
-    A failure on one rank makes all ranks reclaim their pages. All ranks see the same failed requests,
-    so either all of them join the second all-reduce or none does.
+    A failure on one rank makes all ranks reclaim their pages. But another rank's room may still complete,
+    and the node may still read that room's pages.
+
+    All ranks see the same failed requests, so either all of them join the second all-reduce or none does.
     """
     from sglang.srt.disaggregation.base.conn import KVPoll
     from sglang.srt.disaggregation.utils import all_reduce_flags

@@ -45,8 +45,8 @@ class Manager(BaseKVManager):  # type: ignore[misc]
         self.enable_deferred_decode_kv_release = envs.SGLANG_DISAGGREGATION_DEFERRED_DECODE_KV_RELEASE.get()
         waits = envs.SGLANG_DISAGGREGATION_BOOTSTRAP_TIMEOUT if self.prefill else envs.SGLANG_DISAGGREGATION_WAITING_TIMEOUT
         self.limit = float(waits.get())  # seconds that a request may take
-        # Receivers whose pages the node may write, by room. If a client gives two requests the same room, one is
-        # refused, but its pages also stay reserved until the node reports it quiet.
+        # Receivers whose pages the node may write, by room. If a client gives two requests the same room, the node
+        # refuses one of them. Even the refused request keeps its pages until the node reports that its room is quiet.
         self.receivers: dict[int, set[Receiver]] = {}
 
     def attach(self, queue: Any) -> None:
@@ -141,7 +141,7 @@ class BootstrapServer(BaseKVBootstrapServer):  # type: ignore[misc]
 
 
 def _streams(scheduler: Any, prefill: bool) -> list[Any]:
-    """Returns the CUDA streams, other than the scheduler's, that may still use pages when SGLang passes them.
+    """Returns the CUDA streams, other than the scheduler's, that may still use pages when SGLang hands those pages to KVFerry.
 
     At decode, a forward pass may still write for finished requests. With pipeline parallelism, prefill hands over pages
     while their forward pass is still running. With overlap scheduling, it hands them over after that pass has finished,

@@ -29,7 +29,7 @@ class Places:
     def state(self, numbers: Sequence[Any], pages: Any, length: int) -> tuple[list[Pages], int]:
         """Returns the sliding-window pages, which cover the end of the prompt, and the state slot.
 
-        pages: the final full-attention pages.
+        pages: the full-attention pages at the end of the prompt.
         """
         if len(numbers) != len(self.states):
             raise ValueError(f"state index lists: got {len(numbers)}, want one for each of {', '.join(self.states) or 'none'}")

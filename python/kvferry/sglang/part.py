@@ -33,7 +33,7 @@ def dtype_name(dtype: torch.dtype) -> str:
 class Part:
     """A component of the model and this rank's share of it.
 
-    Its arrays are as staging.Cache.of takes them; those of state are indexed by slot instead of page.
+    The arrays have the axes that staging.Cache.of expects. The arrays of a state component are indexed by slot instead of page.
     """
 
     component: Component
@@ -47,7 +47,7 @@ class Part:
         return Tensor.of(self.component.name, self.arrays, head_low=self.head_low, slot=self.component.slot)
 
     def cache(self) -> Cache:
-        """Describes arrays that only this process can read, to the staging pool."""
+        """Describes the arrays to the staging pool. Use it if only this process can read them."""
         return Cache.of(self.component.name, self.arrays, head_low=self.head_low)
 
 

@@ -29,7 +29,7 @@ class Copier:
     def __init__(self, device: Any, streams: Sequence[Any], ended: Callable[[Copy, Exception | None], None]) -> None:
         """device: the torch device of the engine's cache, or None where that is the CPU.
 
-        streams: CUDA streams on which the engine works, beside the current one of the thread that calls `now`.
+        streams: CUDA streams on which the engine works. `now` records an event on each, and on its caller's current stream.
 
         ended: called on the copier's thread when a copy has finished or failed. In both cases the GPU is done with it.
         """
@@ -42,7 +42,7 @@ class Copier:
         self._copies.put(copy)
 
     def now(self) -> Sequence[Any]:
-        """Returns events that complete when all currently queued GPU work is done. Returns none without a GPU."""
+        """Returns events that complete when all currently queued GPU work is done. Without a GPU, the result is empty."""
         if self._device is None:
             return ()
         import torch

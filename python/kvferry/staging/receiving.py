@@ -94,7 +94,9 @@ class Receiving:
             if room.state is State.OPEN and self._staged is not None:
                 self._ask()
             return room.state is State.FAILED
-        state = node_room.state  # read once: the link's thread sets `quiet` before COMPLETE
+        # Read the state once: the link's thread may change it meanwhile.
+        # `quiet` alone does not show that the room has ended, because that thread sets it before COMPLETE.
+        state = node_room.state
         if room.state is State.OPEN and not self._copying:
             if state is State.COMPLETE:
                 # The limit no longer applies: the copy depends on no node and ends soon.

@@ -9,8 +9,8 @@ class StagedRoom(Room):
     """A room as the engine sees it.
 
     Only this process accesses the engine's pages, so `quiet` means that no copy uses them and does not depend
-    on the node. At prefill, the pages before token `sources` are copied and free. Sliding-window pages are
-    free only after the last chunk.
+    on the node. At prefill, `sources` is a token position: the engine's pages before it are already copied and free.
+    Sliding-window pages are free only after the last chunk.
     """
 
     __slots__ = ("reserved",)

@@ -144,7 +144,7 @@ def _describe(cache: Cache, region: Region, places: dict[tuple[str, int], int], 
 
 
 def _move(source: Any, target: Any) -> None:
-    """Copies between the buffer and the pool, on a GPU without waiting for the copy."""
+    """Copies between the buffer and the pool. On a GPU, the copy is asynchronous."""
     if hasattr(target, "copy_"):
         target.copy_(source, non_blocking=True)
     else:

@@ -57,7 +57,7 @@ class Sending:
         for table in pages:
             self._extend(table)
         if layers:
-            return  # copied when they are computed in all layers
+            return  # only some layers are computed; a later call copies the pages with all layers
         size, step = self._resources.pool.page_tokens, self._resources.pool.step_tokens
         for first, numbers in self._tables.values():
             if tokens > (first + len(numbers)) * size:
@@ -135,7 +135,9 @@ class Sending:
 
     def look(self) -> bool:
         room, node_room = self.room, self._node_room
-        state = node_room.state  # read once: the link's thread sets `quiet` before COMPLETE
+        # Read the state once: the link's thread may change it meanwhile.
+        # `quiet` alone does not show that the room has ended, because that thread sets it before COMPLETE.
+        state = node_room.state
         if state is State.FAILED and node_room.cause is not None:
             room.fail(node_room.cause)
         elif state is State.COMPLETE and room.state < State.COMPLETE:
