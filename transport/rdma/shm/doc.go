@@ -34,12 +34,13 @@
 // that sees an empty slot therefore sees the arrival, and the bytes too.
 //
 // A chunk takes microseconds, unless the sender is stopped in the middle of it by SIGSTOP, a
-// debugger or a frozen cgroup. After CopyTimeout, Revoke and Fence then report that one grant
-// as open. It stays open until the slot is cleared or a pidfd shows that the process has
-// exited. If the session has been fenced, a second Revoked reports that moment.
+// debugger or a frozen cgroup. Revoke and Fence then give up after CopyTimeout, and report only
+// the chunk's grant as open. The grant stays open until the slot is cleared or a pidfd shows
+// that the sender has exited. A second Revoked event reports when a revoked grant finally
+// closes. That event comes only after the session has been fenced.
 //
 // At the sender, Fence waits for one chunk at most, and a partly copied write completes as
-// Unknown. Quiesce lets writes that have begun finish, which does not depend on the peer.
+// Unknown. If a write has begun, Quiesce lets it finish. The write needs no help from the peer.
 //
 // # Trust
 //
@@ -71,5 +72,6 @@
 // # Locks
 //
 // Provider.mu guards the provider and its sessions. It is never held during a copy, but may be
-// held during a non-blocking send. outbound.mu guards incoming messages and is taken alone.
+// held during a non-blocking send. outbound.mu guards incoming messages. Code that needs both
+// locks takes Provider.mu first.
 package shm

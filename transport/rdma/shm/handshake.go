@@ -158,8 +158,8 @@ func identify(conn *net.UnixConn, deadline time.Time) (socket, *process, error) 
 	return sock, process, err
 }
 
-// offer sends the files that the peer needs to write here. It takes ownership of sock and
-// process, even on an error. If out is not nil, the session comes up.
+// offer sends this side's granted regions, table and board to the peer. It takes ownership of
+// sock and process, even on an error. If out is not nil, the session comes up.
 func (s *session) offer(sock socket, process *process, k kind, out *outbound) error {
 	p := s.provider
 	var in *inbound

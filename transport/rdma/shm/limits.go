@@ -63,7 +63,7 @@ const (
 	// only if the peer is stopped.
 	copyTimeoutDefault = time.Second
 
-	// A receiver that waits for the sender to finish a copy in progress polls shared memory. The polling
+	// The receiver polls shared memory while it waits for the sender's current copy. The polling
 	// interval doubles from copyPauseMin to copyPauseMax.
 	copyPauseMin = 20 * time.Microsecond
 	copyPauseMax = time.Millisecond

@@ -23,7 +23,7 @@ const (
 	version      = 1
 
 	headBytes   = 8
-	helloBytes  = headBytes + 28 // number, low, high u64, from, to u16: the lengths of the names that follow
+	helloBytes  = headBytes + 28 // generation 3 x u64, name lengths 2 x u16; the two names follow
 	regionBytes = 16             // id, bytes u64
 	goneBytes   = headBytes + 8  // id u64
 )

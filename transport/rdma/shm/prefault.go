@@ -51,7 +51,7 @@ func (c *copier) prefaultAhead(k *known) {
 func (k *known) prefault(wanted func() bool) {
 	var runs []rdma.PairRun
 	for _, r := range k.ranges {
-		// RowsOf needs a copy, so describe a copy of the range onto itself.
+		// RowsOf takes an rdma.Copy, so build one with the range as both source and target.
 		runs = runs[:0]
 		for _, run := range r.Runs {
 			runs = append(runs, rdma.PairRun{Source: run.First, Target: run.First, Count: run.Count, SourceStep: run.Step, TargetStep: run.Step})

@@ -200,7 +200,7 @@ func TestACopyAllocatesNothing(t *testing.T) {
 }
 
 // Refusals are not cached: a grant with the same ID may be installed later.
-func TestAWriteBeforeItsGrantIsRefusedAndAfterItLands(t *testing.T) {
+func TestWritesAreRefusedUntilTheirGrantExists(t *testing.T) {
 	const poolBytes = 1 << 20
 	l := link(t, Config{}, poolBytes)
 	n := &node{p: l.a}

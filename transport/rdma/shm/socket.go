@@ -65,7 +65,7 @@ func sendWithRetries(send func() error) (err error) {
 // take receives one message into b without blocking. The caller must close the descriptors. It
 // returns EAGAIN if there is no message, and io.EOF if the peer has closed the socket.
 func (s socket) take(b []byte) (n int, fds []int, err error) {
-	var rights [2048]byte // more than the kernel's limit of 253 descriptors needs
+	var rights [2048]byte // large enough for 253 descriptors, the kernel's limit
 	var failed error
 	var rightsBytes, flags int
 	err = s.raw.Control(func(fd uintptr) {

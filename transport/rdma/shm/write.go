@@ -13,7 +13,7 @@ type write struct {
 	sources [][]byte // the memory of each copy's source
 
 	// Guarded by provider.mu.
-	begun bool // the value of copied after the write's last turn
+	begun bool // some bytes are copied; updated from the copied field after each turn
 	ended bool // it has completed
 
 	// The position of the next byte, owned by the copier.
