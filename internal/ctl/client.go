@@ -161,7 +161,7 @@ func post[T any](ctx context.Context, c *client, path string, arguments map[stri
 	return eachLine(c, body, "", each)
 }
 
-// follow calls each for every server-sent event, until the node ends the stream.
+// follow calls the function `each` for every server-sent event, until the node ends the stream.
 func follow[T any](ctx context.Context, c *client, path string, query url.Values, each func(T) error) error {
 	body, err := c.do(ctx, http.MethodGet, c.url(path, query), http.Header{"Accept": {"text/event-stream"}}, nil)
 	if err != nil {

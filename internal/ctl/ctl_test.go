@@ -68,7 +68,8 @@ func (s shell) run(line string) (int, string) {
 	return int(code), out.String()
 }
 
-// mismatch describes how a result differs from a code and from patterns, which ignore the layout.
+// mismatch describes how a result differs from the wanted exit code and output patterns. It collapses the
+// output's white space before matching.
 func mismatch(code int, out string, wantCode int, patterns []string) (problem string) {
 	for _, p := range patterns {
 		if !regexp.MustCompile(p).MatchString(strings.Join(strings.Fields(out), " ")) {

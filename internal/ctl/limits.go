@@ -20,8 +20,8 @@ const (
 	// at TP 8.
 	entriesDefault = 200
 
-	// detailRooms is how many rooms "room ID" shows if the ID matches several. detailEntries limits the
-	// engines of one room, and the holders of one pool, that it asks for.
+	// detailRooms is how many rooms "room ID" shows if the ID matches several. The command asks for at most
+	// detailEntries engines per room, and at most detailEntries holders per pool.
 	detailRooms   = 8
 	detailEntries = 1000
 

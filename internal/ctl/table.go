@@ -27,7 +27,7 @@ func (t *table) add(cells ...any) {
 	*t = append(*t, row)
 }
 
-// layout assigns the columns of a table, except for the last one.
+// layout holds the width and position of a table's columns. The last column gets the remaining width.
 type layout struct {
 	widths       []int
 	shown, below []int // indexes of the columns in the row, and of those on a line below it

@@ -18,9 +18,9 @@ func (o *options) addTLSFlags(f *pflag.FlagSet) {
 	f.StringVar(&o.tls.ServerName, "tls-name", "", "`name` to verify in the node's certificate (default $KVFERRY_TLS_NAME,\nor else "+certs.NodeName+" or the host of --address)")
 }
 
-// secure sets up TLS for a client. If the address has no scheme, any TLS setting selects HTTPS. For a
-// loopback address only a flag does, because the environment variables may name the node's own key, which the
-// user cannot read.
+// secure sets up TLS for a client. If the address has no scheme, any TLS flag or environment variable
+// selects HTTPS. The variables do not select HTTPS for a loopback address, because they may name the node's
+// own key, which the user cannot read.
 func (o *options) secure(c *client, hasScheme bool) (err error) {
 	files, none := certs.Files{
 		CAFile:     cmp.Or(o.tls.CAFile, os.Getenv("KVFERRY_TLS_CA")),

@@ -20,15 +20,16 @@ const (
 	// pair of nodes in both directions.
 	bareChecksMost = 4096
 
-	// linkWait is how long a data check waits for its link. The first handshake may include a provider whose
-	// packets are dropped, which takes pairing.Limits.ConnectTimeout to give up.
+	// linkWait is how long a data check waits for its link. The first handshake may try a provider whose
+	// packets are dropped. The link gives up on that provider only after pairing.Limits.ConnectTimeout.
 	linkWait = 8 * time.Second
 
 	// linkPoll is how often a data check polls the link's state: about the time of one handshake.
 	linkPoll = 5 * time.Millisecond
 
-	// writeWait limits the writes of a data check, moveWait each side once its link is up, and checkWait the
-	// whole check. The differences let the sender and the receiver report what they waited for.
+	// writeWait limits the writes of a data check. moveWait limits each side's work after its link is up.
+	// checkWait limits the whole check. The inner limits are shorter, so that the sender and the receiver have
+	// time to report what they waited for.
 	writeWait = 9 * time.Second
 	moveWait  = 10 * time.Second
 	checkWait = 20 * time.Second

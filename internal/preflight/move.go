@@ -15,8 +15,9 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// Request asks a node for its part in a data check with Peer. Without Target the node is the receiver: it
-// grants scratch memory, and sends Peer a Request with Target to have it written.
+// Request asks a node to do its part of a data check with Peer. If Target is set, the node is the sender and
+// writes the pattern to Target. Otherwise the node is the receiver: it grants scratch memory, and sends Peer a
+// second Request with that memory as Target.
 type Request struct {
 	Peer   messages.Node    `json:"peer"`
 	Bytes  uint64           `json:"bytes"`

@@ -105,7 +105,7 @@ type Pool struct {
 
 // Holder is one request that keeps pages from being reused.
 type Holder struct {
-	Room      uint64    `json:"room,string"` // 0 for a room of an earlier attachment
+	Room      uint64    `json:"room,string"` // 0 for a room from before the engine last attached
 	Attempt   uint32    `json:"attempt"`
 	RequestID string    `json:"request_id,omitempty"`
 	Peer      string    `json:"peer,omitempty"`

@@ -51,7 +51,8 @@ func routesVia(r status.Routes, node string) status.Routes {
 	return r
 }
 
-// instancesOf groups the engines that hold their rank by instance, sorted by name.
+// instancesOf groups the engines by instance, and sorts the instances by name. It counts only the engines
+// that are on their instance's roster.
 func instancesOf(all []result) []status.Instance {
 	byName := map[string]status.Instance{}
 	for _, r := range all {
@@ -94,8 +95,8 @@ type view struct {
 	*status.Route
 }
 
-// judgePairs returns every prefill instance with every decode instance, sorted by name. It leaves out the
-// pairs of nodes that have omitted theirs.
+// judgePairs returns a route for each pair of a prefill and a decode instance, sorted by name. If a node's
+// answer omits its pairs (see withinLimit), judgePairs skips every pair that has an engine on that node.
 func judgePairs(all []result, instances []status.Instance) []status.Route {
 	views, omitted, draining := map[pairName][]view{}, map[string]bool{}, map[string]bool{}
 	byName := map[string]status.Instance{}
