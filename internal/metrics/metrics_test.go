@@ -138,7 +138,7 @@ func TestAnIdleLinkIsNoFault(t *testing.T) {
 	})
 }
 
-func TestAFailureOfAnotherRankAloneIsVisible(t *testing.T) {
+func TestAFailureIsVisibleEvenIfTheFirstRankDoesNotSeeIt(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		s, err := instances(w, 4, 2, 1).Prefill[1].Prefill.Open(t.Context(), node.SendRequest{Room: 1, Tokens: 16, Wait: time.Second})
 		if err != nil {

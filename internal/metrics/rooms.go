@@ -72,7 +72,8 @@ func NewRooms() *Rooms {
 	return &Rooms{registry, newSide(true, sent), newSide(false, received)}
 }
 
-// everyFailure returns each kind of failure in the first and in the last stage, since its class depends on both.
+// everyFailure returns each kind of failure in the first and in the last stage. A failure's class depends
+// on its kind and its stage.
 func everyFailure() (all []*engine.Report) {
 	for kind := range messages.CauseKind_name {
 		early := engine.Report{Outcome: &messages.Outcome{Cause: &messages.Cause{Kind: messages.CauseKind(kind)}}}

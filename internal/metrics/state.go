@@ -82,7 +82,7 @@ func (s series) counters(c status.Counters) {
 	s.send("kvferry_lost_reports_total", float64(c.LostReports), "Ended rooms that logs, metrics and traces missed.")
 }
 
-// links counts links instead of naming their peers, which would take a series for every two nodes.
+// links counts the links by state and by provider. A label for the peer would need one series per pair of nodes.
 func (s series) links(links []status.Link) {
 	states := map[string]float64{"connecting": 0, "up": 0, "idle": 0, "suspect": 0, "down": 0}
 	providers := map[string]float64{}

@@ -22,8 +22,8 @@ var stageKeys = func() (keys [engine.Stages]string) {
 }()
 
 // LogRooms returns a Sink that logs each room once per side at level info. One rank writes that
-// line. Other ranks log at level debug, unless the failure began with them. A failed room is no warning,
-// because its cause, such as a lost link, is logged once where it is noticed.
+// line. Other ranks log at level debug, unless the failure began with them. A failed room is not logged
+// as a warning, because the code that notices the cause, such as a lost link, already logs that cause once.
 func LogRooms(log *zap.Logger) Sink {
 	var fields []zap.Field
 	return func(batch []*engine.Report) {

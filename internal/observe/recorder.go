@@ -108,7 +108,8 @@ func (r *Recorder) RoomEnded(report *engine.Report) {
 	}
 }
 
-// Flush gives the pending reports to the sinks and waits for them. Call it after the actors have stopped.
+// Flush gives the pending reports to the sinks and waits until the sinks return. A timer calls Flush for each
+// batch. Call it once more after the actors have stopped.
 func (r *Recorder) Flush() {
 	r.flushing.Lock()
 	defer r.flushing.Unlock()

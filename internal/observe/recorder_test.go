@@ -87,7 +87,7 @@ func TestPairsAreBounded(t *testing.T) {
 	invented := ended(1, false)
 	invented.Paired = false
 	if r.RoomEnded(invented); len(r.pairs) != pairsKept || r.pairs[pairName{"0", "d"}] != nil || r.pairs[pairName{"p", "d"}] != nil {
-		t.Errorf("got %d pairs, want %d, without the oldest and without one that only a request names", len(r.pairs), pairsKept)
+		t.Errorf("got %d pairs, want %d, without the oldest pair and without the invented pair", len(r.pairs), pairsKept)
 	}
 }
 

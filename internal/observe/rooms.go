@@ -25,7 +25,8 @@ func matcher(id string) func(messages.RoomID, engine.Label) bool {
 	}
 }
 
-// SelectRooms chooses the live rooms of a query. A room whose pages only the caller holds is not live.
+// SelectRooms chooses the live rooms of a query. It skips an ended room that only waits for its caller to
+// free the pages.
 func SelectRooms(q status.RoomQuery) engine.Selection {
 	matches := matcher(q.ID)
 	return engine.Selection{Limit: q.Limit, Match: func(id messages.RoomID, l engine.Label, h engine.Holder) bool {

@@ -18,7 +18,7 @@ const (
 	// export failed. A collector in the same data centre needs a few milliseconds.
 	closeWait = 250 * time.Millisecond
 
-	// outageGap is the time without a failed export after which the next failure is logged again.
+	// outageGap separates two outages. A failed export is logged only if no export has failed for this long.
 	outageGap = time.Minute
 )
 
@@ -36,8 +36,8 @@ type Config struct {
 	// Exporter receives the spans in batches. The caller shuts it down after closing the node.
 	Exporter sdk.SpanExporter
 
-	// Provider creates the spans. Its sampler sees only rooms that the engine's flag or Ratio has
-	// selected. The caller shuts it down after closing the node.
+	// Provider creates the spans. Its sampler sees only rooms that are already selected, by Ratio or by
+	// the sampled flag of an engine's traceparent. The caller shuts the provider down after closing the node.
 	Provider trace.TracerProvider
 }
 

@@ -52,8 +52,9 @@ func (s sampler) parentOf(r *engine.Report) (parent trace.SpanContext, links []t
 	return peer, []trace.Link{{SpanContext: own}}
 }
 
-// derive returns a trace ID without a span ID, which makes each side a root of that trace. It depends only
-// on what both sides know even if they never meet. All attempts of a room share it.
+// derive returns a trace ID without a span ID, which makes each side a root of that trace. The ID depends
+// only on the cluster's name and the room's number, so both sides get the same ID even if they never meet.
+// All attempts of a room share the ID.
 func (s sampler) derive(room uint64) trace.SpanContext {
 	key := append(make([]byte, 0, 128), s.cluster...) // stays on the stack
 	sum := sha256.Sum256(binary.BigEndian.AppendUint64(key, room))

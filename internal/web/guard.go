@@ -15,11 +15,11 @@ import (
 var public = []string{"/healthz", "/readyz", "/query"}
 
 // guard decides which requests a server accepts. Commands need the token, or must come from the node's user or
-// root on this host. Any client may read from a server without TLS. With TLS, other hosts must use it, and
-// need a certificate or the token to read.
+// root on this host. If the server has no TLS, any client may read. If it has TLS, other hosts must use
+// HTTPS, and need a certificate or the token to read.
 //
-// A browser on this host also runs the scripts of other sites. Those are recognized by their origin or, if
-// the site has pointed its own DNS name at this host, by that name.
+// A browser on this host also runs the scripts of other sites. The guard recognizes their requests by the
+// origin. If a site points its own DNS name at this host (DNS rebinding), the Host header reveals the site.
 type guard struct {
 	token    string
 	tls      bool
@@ -59,7 +59,7 @@ func (g *guard) check(r *http.Request) error {
 	encrypted, certified := tlsOf(r)
 	switch {
 	case restricted && !encrypted:
-		return refuse(http.StatusForbidden, "got plain HTTP from another host, want HTTPS; commands use it with --tls-ca")
+		return refuse(http.StatusForbidden, "got plain HTTP from another host, want HTTPS; pass --tls-ca to the kvferry command")
 	case g.hasToken(r):
 	case restricted && !command && !certified:
 		return refuse(http.StatusUnauthorized, "authorization: got none that is valid, want a client certificate (--tls-cert) or the node's HTTP token")

@@ -13,7 +13,7 @@ const (
 	// localWait is how long the local actors have to answer a probe.
 	localWait = 2 * time.Second
 
-	// closeWait lets the last line of a stream leave before the server closes.
+	// closeWait is how long a closing server waits for streams to send their last line.
 	closeWait = 250 * time.Millisecond
 
 	// progressEvery is the interval between the lines that report a drain.
@@ -36,8 +36,8 @@ const (
 	// exempt, so that viewers cannot keep an operator out.
 	readersMost = 1024
 
-	// limitDefault and limitMost apply to the parameter limit. With limitMost, the rooms of one node still
-	// fit into one answer between nodes.
+	// limitDefault and limitMost apply to the query parameter "limit". A node can still send limitMost
+	// rooms to another node in one answer.
 	limitDefault = 200
 	limitMost    = 5000
 )

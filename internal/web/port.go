@@ -16,9 +16,10 @@ import (
 // settle that through a claim: an abstract Unix socket that is named after the port. Like the port, it
 // belongs to the network namespace and ends with its process.
 //
-// An optional listener holds the claim for as long as it holds the port. A starting node holds the claims
-// on its ports until it has bound them. If a claim is taken, the starting node sends the host that it wants
-// to bind, and the holder closes the connection once it no longer blocks that address.
+// An optional listener (Config.Optional) can move to another port. It holds the claim for as long as it holds
+// the port. A starting node holds the claims on its ports until it has bound them. If a claim is taken, the
+// starting node connects to the claim's socket and sends the host part of the address that it wants to bind.
+// The holder closes the connection once its listener no longer blocks that address.
 
 func claimName(port string) string { return "@kvferry/port/" + port }
 

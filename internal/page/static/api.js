@@ -7,7 +7,7 @@ export const limits = {
   entries: 200, // a room has one entry per engine, so this is a dozen rooms at TP 8
   holders: 5, // per engine; the oldest ones are those that matter
   detailRooms: 8, // shown for an ID that matches several
-  detailEntries: 1000, // engines of one room, and holders of one pool
+  detailEntries: 1000, // the room dialog loads at most this many entries per room, and holders per pool
   recentRooms: 20, // in the lists of ended and failed rooms
   rows: 100, // of a table; more would only slow the page down
   drawnPairs: 12, // more lines cannot be told apart, so the map becomes a matrix
