@@ -7,8 +7,8 @@ import (
 	"kvferry/kv/kvfile"
 )
 
-// These layouts have no short form: keys and values in one tensor, pages grouped by head, interleaving
-// in groups of rows, and a partly filled last row.
+// kvfile.ParseShort cannot express these deployments. They have keys and values in one tensor, pages
+// grouped by head, interleaving in groups of rows, and a partly filled last row.
 func TestLayoutsWithoutAShortFormArrive(t *testing.T) {
 	deployment := func(kv, rest string) string {
 		return `model:

@@ -100,7 +100,7 @@ func NewPlan(c Config, prefill, decode *kv.Deployment, memory uint64) (*Plan, er
 		}
 	}
 	if c.Scale != 1 {
-		s.notes = append(s.notes, fmt.Sprintf("token counts and chunks x %v: chunks of %d tokens", c.Scale, s.chunk))
+		s.notes = append(s.notes, fmt.Sprintf("token counts and chunk size multiplied by %v: chunks of %d tokens", c.Scale, s.chunk))
 	}
 	workload.Pace(s.rooms, c.Rate)
 	return s, nil

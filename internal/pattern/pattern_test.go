@@ -20,7 +20,7 @@ func slowRow(n int, seed uint64) []byte {
 	return out[:n]
 }
 
-func TestRowsAreAsTheSlowVersionWritesThemAndWrongBytesAreCountedExactly(t *testing.T) {
+func TestRowsMatchTheReferenceAndWrongBytesAreCountedExactly(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.OneOf(rapid.IntRange(0, 300), rapid.Map(rapid.IntRange(0, 9), func(n int) int { return 32 * n })).Draw(t, "bytes")
 		seed := rapid.Uint64().Draw(t, "seed")
@@ -113,7 +113,7 @@ func TestPagesAreFilledAndCheckedAsTheSlowVersionDoes(t *testing.T) {
 		c.checkUnwritten(&d, &held, table.First, from)
 		c.checkUnwritten(&d, &held, to, end)
 		if d.Bytes != 0 {
-			t.Fatalf("%d bytes wrong in memory that is right, the first: %s", d.Bytes, d.First)
+			t.Fatalf("the checks report %d wrong bytes in intact memory, the first: %s", d.Bytes, d.First)
 		}
 		// One of three checks must find any corrupted byte: the room's rows, the rest of its pages, or
 		// the unused pages.

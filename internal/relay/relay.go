@@ -2,8 +2,8 @@
 // system needs it, because it cannot add a method to the host's gRPC server.
 //
 // Queries and answers are sent as parts, each in a messages.Envelope. The actor message has no sender PID.
-// An older node knows the Envelope type and drops the message; an unknown type would crash a host with the
-// framework's default remoting.
+// The relay uses Envelope because older nodes know that type, and simply drop the message. A message of an
+// unknown type would crash a host program that uses the framework's default remoting.
 package relay
 
 import (
@@ -29,7 +29,8 @@ const (
 	answerBytesMost = 16 << 20
 	queriesMost     = 4096
 
-	// waitMost limits one query on both nodes. It exceeds the limit of the longest, a data check.
+	// waitMost is the longest time that either node spends on one query. It exceeds the time-out of a
+	// data check, which is the slowest kind of query.
 	waitMost = 30 * time.Second
 )
 
@@ -136,7 +137,7 @@ func (r *Relay) Query(ctx context.Context, to messages.Node, address string, que
 		case part.GetError() != "":
 			return nil, errors.New(messages.CutText(part.GetError(), messages.CauseTextMost))
 		case len(answer) > answerBytesMost:
-			return nil, fmt.Errorf("answer: got more than %d bytes, want at most that; ask for less", answerBytesMost)
+			return nil, fmt.Errorf("answer: exceeds the limit of %d bytes; ask for less", answerBytesMost)
 		case !part.GetMore():
 			return answer, nil
 		}

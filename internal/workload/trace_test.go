@@ -119,7 +119,7 @@ func TestThePublishedTracesReadToTheirEnd(t *testing.T) {
 type figures struct {
 	lengths  []uint64 // ascending
 	mean     float64
-	reuse    []float64   // shared fraction of the prompts that share more than one block, ascending
+	reuse    []float64   // Prefix/Tokens of each request whose prefix exceeds one block, ascending
 	shared   [10]float64 // per decile of prompt length
 	prefixes float64     // shared fraction of all tokens
 }
@@ -181,7 +181,7 @@ func TestTheGeneratedWorkloadMatchesThePublishedTrace(t *testing.T) {
 	near(t, "mean", f.mean, 12035, 0.04)
 	near(t, "median", float64(f.lengths[len(f.lengths)/2]), 6909, 0.04)
 	near(t, "p99", float64(f.lengths[len(f.lengths)*99/100]), 85401, 0.05)
-	near(t, "part of the tokens that is known", f.prefixes, 0.374, 0.08)
+	near(t, "fraction of tokens in shared prefixes", f.prefixes, 0.374, 0.08)
 }
 
 func TestTheSameSeedMakesTheSameWorkload(t *testing.T) {
