@@ -5,8 +5,9 @@ import (
 	"sort"
 )
 
-// box tracks how far the rows being checked reach into one unit of a granted range (a part). It
-// holds the largest row index in each dimension, and the largest offset within a row.
+// box is the bounding box of the rows that are being checked. It lies in one unit of a part (a
+// granted range). The field at holds the largest row index in each dimension. The field end holds
+// the largest end offset within a row.
 type box struct {
 	unit uint64
 	at   [2]uint64
@@ -159,14 +160,15 @@ func (p *Permit) CoversRange(field string, t *Range) error {
 	return nil
 }
 
-// outsideGrant ends the Text of a RangeError whose Got and Want are the address and length of a row.
+// outsideGrant is the suffix of RangeError.Text for a row outside the grant. In such an error, Got
+// is the row's address and Want is the row's length.
 const outsideGrant = "is outside of the grant"
 
 func outside(field string, region RegionID, address, bytes uint64) error {
 	return &RangeError{Field: field, Region: region, Got: address, Want: bytes, Text: fmt.Sprintf("a row of %d bytes at address %d %s", bytes, address, outsideGrant)}
 }
 
-// covers checks n units, in batches of as many as one part holds.
+// covers checks n units. It checks consecutive units together if they lie in the same part.
 func (p *Permit) covers(region RegionID, a uint64, r *rows, n, step uint64, hint **part) (bad uint64, ok bool) {
 	for n > 0 {
 		m, part := p.blocks(region, a, r, n, step, *hint)
@@ -185,7 +187,7 @@ func (p *Permit) covers(region RegionID, a uint64, r *rows, n, step uint64, hint
 }
 
 // eachRow is the slow path for a unit whose pattern matches no range. It checks the unit's
-// rows, in batches of those that are evenly spaced within one part.
+// rows. It checks evenly spaced rows together if they lie in the same part.
 func (p *Permit) eachRow(region RegionID, a uint64, r *rows) (bad uint64, ok bool) {
 	one := rows{r.bytes, [2]uint64{1, 1}, [2]uint64{}}
 	var hint *part

@@ -206,9 +206,9 @@ type (
 	// write has landed. The field Arrivals depends on the outcome:
 	//
 	//   - Landed: the receiver will count at least these arrivals.
-	//   - Unknown: these parts are known to have landed. The sender must add them to the total that
-	//     the receiver waits for. Otherwise the receiver, which counts them too, could reach that
-	//     total even though another arrival was lost.
+	//   - Unknown: the field lists the parts that are known to have landed. The receiver counts their
+	//     arrivals, so the sender must add them to the total that the receiver waits for. Otherwise
+	//     the total is too low, and the receiver could reach it even if another arrival is lost.
 	//   - Other outcomes have no arrivals.
 	//
 	// A stripe is one of a session's parallel paths, such as a TCP connection or an RDMA queue pair.

@@ -55,7 +55,9 @@ func fenceLeavesNothing(t *testing.T, w *World) {
 		number, g := w.Connect(), w.Grant(w.B, Whole(to))
 		w.A.MustArrive(number, w.Write(1, g, Contiguous(from, 0, to, 0, size)))
 		w.B.Revoke(g)
-		a, b := len(w.A.Seen()), len(w.B.Seen()) // a question about the grant may have crossed the revoke
+		// Skip the events so far. B may have emitted Stale if A's request for the grant arrived
+		// after the revoke.
+		a, b := len(w.A.Seen()), len(w.B.Seen())
 		order[0].Fence(number)
 		order[1].Fence(number)
 		for _, ev := range slices.Concat(w.A.Seen()[a:], w.B.Seen()[b:]) {

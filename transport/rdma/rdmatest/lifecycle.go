@@ -70,8 +70,8 @@ func generationsAreDistinct(t *testing.T, w *World) {
 		want   error
 	}{
 		{"the same again", number, rdma.ErrExists},
-		{"a newer one over one that is not fenced", number + 1, rdma.ErrFenceFirst},
-		{"an older one over one that is not fenced", number - 1, rdma.ErrFenceFirst},
+		{"a newer generation while the current one is not fenced", number + 1, rdma.ErrFenceFirst},
+		{"an older generation while the current one is not fenced", number - 1, rdma.ErrFenceFirst},
 	} {
 		if err := w.A.Connect(c.number, w.B); !errors.Is(err, c.want) {
 			t.Errorf("%s: got %v, want %v", c.what, err, c.want)

@@ -54,7 +54,7 @@ func outsideIsRefused(t *testing.T, w *World) {
 	}
 	for what, c := range map[string]rdma.Copy{
 		"a byte before":         copyTo(2999, 10),
-		"a byte behind":         copyTo(3091, 10),
+		"a byte past the end":   copyTo(3091, 10),
 		"between rows":          copyTo(3150, 10),
 		"a unit between":        copyTo(4000, 100),
 		"the unit after":        copyTo(9000, 100),

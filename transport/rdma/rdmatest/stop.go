@@ -158,7 +158,7 @@ func (w *World) neverPoisoned(number uint64, to Region, g rdma.GrantID, from, fl
 
 func quiesceIsAlwaysAnswered(t *testing.T, w *World) {
 	if q, _ := w.A.quiesce(77); len(q.Unknown) != 0 {
-		t.Errorf("a tag that was never posted is unknown on %v", q.Unknown)
+		t.Errorf("a tag that was never posted: Quiesced.Unknown is %v, want no sessions", q.Unknown)
 	}
 	const size = 8 << 20
 	number := w.Connect()
@@ -166,7 +166,7 @@ func quiesceIsAlwaysAnswered(t *testing.T, w *World) {
 	g := w.Grant(w.B, Whole(to))
 	w.A.MustLand(number, w.Write(3, g, Contiguous(from, 0, to, 0, size)))
 	if q, _ := w.A.quiesce(3); len(q.Unknown) != 0 {
-		t.Errorf("a tag whose writes all landed is unknown on %v", q.Unknown)
+		t.Errorf("a tag whose writes all landed: Quiesced.Unknown is %v, want no sessions", q.Unknown)
 	}
 	ws := w.stream(number, 4, g, from, to, 8)
 	w.A.P.Quiesce(4)
