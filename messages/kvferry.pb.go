@@ -2243,8 +2243,8 @@ func (x *MetaRows) GetRows() uint32 {
 	return 0
 }
 
-// Readiness reports whether the sender is ready for a pair of instances that has an
-// engine on its node. It replaces the sender's earlier report for that pair.
+// Readiness reports whether the sending node is ready for a pair of instances. The pair has an
+// engine on that node. The message replaces the node's earlier report for that pair.
 type Readiness struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Prefill       string                 `protobuf:"bytes,1,opt,name=prefill,proto3" json:"prefill,omitempty"` // instance name
@@ -4210,7 +4210,7 @@ type Inquired struct {
 	Known         bool                   `protobuf:"varint,1,opt,name=known,proto3" json:"known,omitempty"`     // the room is open here
 	Waiting       bool                   `protobuf:"varint,2,opt,name=waiting,proto3" json:"waiting,omitempty"` // the request waits for pages here
 	Failed        *Cause                 `protobuf:"bytes,3,opt,name=failed,proto3" json:"failed,omitempty"`    // the room has failed here
-	Crowded       bool                   `protobuf:"varint,4,opt,name=crowded,proto3" json:"crowded,omitempty"` // the request would not fit beside prefill's rooms that have no grant yet
+	Crowded       bool                   `protobuf:"varint,4,opt,name=crowded,proto3" json:"crowded,omitempty"` // prefill's pool cannot hold both this request and the rooms that still wait for a grant
 	Turn          uint64                 `protobuf:"varint,5,opt,name=turn,proto3" json:"turn,omitempty"`       // the order in which requests got their pages here; 0 if the engine does not say
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

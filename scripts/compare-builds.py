@@ -3,7 +3,7 @@
 
 Each benchmark runs with both binaries back to back, and their order alternates between runs.
 The table shows the medians. SLOWDOWN is above 1 if NEW is slower. LOST counts the runs in which
-NEW was slower: about half of them means noise. Use an idle machine.
+NEW was slower. If NEW loses about half of the runs, the difference is noise. Use an idle machine.
 
 Exit codes: 0 on success; 1 if a row exceeds the tolerance; 2 on an error.
 """

@@ -10,7 +10,7 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 )
 
-// requestTimeout covers all attempts at the longest prompt.
+// requestTimeout is long enough for all attempts of a request, even with the longest prompt.
 const requestTimeout = 2 * time.Minute
 
 //go:embed page.html

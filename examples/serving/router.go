@@ -195,8 +195,8 @@ func (r *router) endAttempt(c actor.Context, q *request, err error) {
 	c.Send(q.client, q)
 }
 
-// replace schedules the replacement of a stopped worker, and fails the attempts that it was to decode. A
-// lost prefill worker needs no such care, because KVFerry reports it to decode.
+// replace schedules the replacement of a stopped worker, and fails the running attempts if it was their
+// decode worker. If a prefill worker stops, KVFerry itself reports the failure to the decode worker.
 func (r *router) replace(c actor.Context, stopped *actor.PID) {
 	for name, w := range r.Workers {
 		if !stopped.Equal(w.pid) {

@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	// poolPages holds all active requests twice, because the pages of a failed attempt are not free at once.
+	// poolPages is twice what all active requests need, because a failed attempt keeps its pages for a while.
 	poolPages = 2 * activeMost * promptMost / pageTokens
 
 	// peerWait limits the wait for the other worker, which may have crashed before it got its job.

@@ -16,8 +16,9 @@ import (
 )
 
 const (
-	// expiryNotice is how long before a certificate expires the log warns. A short-lived one is reported in
-	// the last quarter of its life, because automatic renewal commonly happens with a third left.
+	// expiryNotice is the time from the first warning to a certificate's expiry. For a short-lived
+	// certificate, warnings start when a quarter of its lifetime is left. Automatic renewal commonly
+	// happens before that, when a third is left.
 	expiryNotice = 30 * 24 * time.Hour
 
 	// remindEvery is the interval between those warnings.
@@ -33,8 +34,9 @@ const (
 
 	// Lenient is for backward compatibility with existing TLS settings of the actor port. At the start, it
 	// accepts any files that crypto/tls can load. A file may be a pipe, which is read only once.
-	// Unless a CA from NewCA signed the node's certificate, ServerName
-	// does not default to NodeName, and every client with a certificate from the CAs counts as a node.
+	// If a CA from NewCA signed the node's certificate, peers are checked as under Strict. Otherwise
+	// ServerName does not default to NodeName, and every client with a certificate from the CAs counts
+	// as a node.
 	Lenient
 )
 
@@ -78,7 +80,7 @@ func Watch(ctx context.Context, f Files, policy Policy, log *zap.Logger) (*Store
 
 func (f Files) paths() []string { return []string{f.CAFile, f.CertFile, f.KeyFile} }
 
-// verifyOwn returns the paths from the node's certificate to its own CAs.
+// verifyOwn verifies the node's certificate against the CAs in CAFile. It returns the verified chains.
 func (f Files) verifyOwn(id *identity) (paths [][]*x509.Certificate, err error) {
 	for _, use := range []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth} {
 		if paths, err = verify(id.chain, id.roots, id.peerName, use); err != nil {

@@ -1,4 +1,4 @@
-// Package filewatch applies small files again when their contents change. It polls the contents, which
+// Package filewatch reloads small files when their contents change. It polls the contents, which
 // works on every file system and however a file is replaced: in place, by a rename, or by the swap of a
 // symbolic link above it, as in a Kubernetes volume.
 package filewatch

@@ -97,8 +97,8 @@ func defaultName(host, bind string, random uint32) string {
 	return host[:min(len(host), cluster.NameMax-len(suffix))] + suffix
 }
 
-// defaultHTTP returns the loopback address above the node's other ports. It selects a free port if bind
-// does, or if no port is left above.
+// defaultHTTP returns 127.0.0.1 with the bind port + httpOffset. If the bind port is 0 or the sum exceeds
+// 65535, it uses port 0, which selects a free port.
 func defaultHTTP(bind string) string {
 	if port, ok := portOf(bind); ok && port != 0 && port+httpOffset <= math.MaxUint16 {
 		return fmt.Sprintf("127.0.0.1:%d", port+httpOffset)
@@ -114,7 +114,7 @@ func portOf(address string) (int, bool) {
 
 func notVisibleASCII(r rune) bool { return r <= ' ' || r > '~' }
 
-// checkAddresses checks the addresses that the node only looks at while it opens its ports.
+// checkAddresses checks join and engine-socket. The node does not check them until it opens its ports.
 func (s *Settings) checkAddresses() {
 	for _, seed := range s.node.Join {
 		host, _, err := net.SplitHostPort(seed)

@@ -87,7 +87,8 @@ func (s *Settings) Explain(err error) error {
 	return err
 }
 
-// ExplainFlag rewords an error from parsing the flags of AddFlags like the other problems.
+// ExplainFlag rewords a flag parsing error in the style of this package's other errors. It knows the flags
+// that AddFlags registers.
 func ExplainFlag(err error) error {
 	s := defaults()
 	if e, ok := errors.AsType[*pflag.InvalidValueError](err); ok {

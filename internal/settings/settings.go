@@ -21,7 +21,8 @@ import (
 	"kvferry/node"
 )
 
-// FileFlag is the flag that names the file. It has a variable, but is not a key of the file.
+// FileFlag is the flag that names the settings file. KVFERRY_CONFIG can name the file too. The file itself
+// has no such key.
 const FileFlag = "config"
 
 const envPrefix = "KVFERRY_"

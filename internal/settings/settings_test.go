@@ -174,7 +174,7 @@ func TestPrintShowsNoSecrets(t *testing.T) {
 	}
 }
 
-func TestUpdateNamesARestartUntilTheChangeIsUndone(t *testing.T) {
+func TestUpdateAsksForARestartUntilTheChangeIsUndone(t *testing.T) {
 	s := load(t, "stall-after: 2s", "--bind=:0")
 	for _, step := range [][2]string{{"stall-after: 3s\ncluster: b", "[stall-after=3s] [cluster]"}, {"cluster: b", "[stall-after=0s] [cluster]"}, {"", "[] []"}} {
 		if got := fmt.Sprint(s.Update(load(t, step[0], "--bind=:0"))); got != step[1] {

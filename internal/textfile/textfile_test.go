@@ -59,7 +59,7 @@ func TestShortFilesAreRead(t *testing.T) {
 	}
 }
 
-func TestOtherFilesAreRefusedByName(t *testing.T) {
+func TestUnsupportedFilesAreRefusedWithAReason(t *testing.T) {
 	long := strings.Repeat("0123456789\r\n", 10_000)
 	for file, want := range map[string]string{
 		"a\r\nb\r\nGr\xfc\xdfe\r\n": "line 3: the byte 0xFC is not UTF-8",
