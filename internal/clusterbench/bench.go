@@ -28,7 +28,8 @@ const (
 	// pairsTimed is how many pairs transfer rooms, enough for a median.
 	pairsTimed = 8
 
-	// sampleEvery is the interval at which descriptors are counted. A connection lasts at least 2s.
+	// sampleEvery is the interval at which file descriptors are counted. A connection stays open for at
+	// least 2s, so the samples do not miss it.
 	sampleEvery = 250 * time.Millisecond
 
 	// leaveWait is how long a node may take to leave for a restart. Then it is killed, as a service

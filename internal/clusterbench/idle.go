@@ -53,7 +53,7 @@ func descriptorsOf(pid int) (int, error) {
 func samplePeaks(ctx context.Context, members ...*member) {
 	for ok := true; ok; ok = sleep(ctx, sampleEvery) == nil {
 		for _, m := range members {
-			n, _ := descriptorsOf(m.PID) // usages reports a node that has died
+			n, _ := descriptorsOf(m.PID) // if the node has died, cluster.usages returns the error
 			m.peak = max(m.peak, n)
 		}
 	}

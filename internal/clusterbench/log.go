@@ -11,7 +11,9 @@ import (
 // logCounts counts entries in the logs of all nodes.
 type logCounts struct {
 	linksLost, warnings atomic.Int64
-	restarting          atomic.Bool // links end on purpose, so only those that cause a warning count
+
+	// A restart ends links on purpose. While restarting is set, a lost link counts only if it causes a warning.
+	restarting atomic.Bool
 }
 
 // add counts one line. It does not decode the JSON, which would take processor time from the nodes.

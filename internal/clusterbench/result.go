@@ -19,7 +19,7 @@ type Row struct {
 
 	MembersS        float64 `json:"members_s"` // from the first process until all nodes know all members
 	PairsS          float64 `json:"pairs_s"`   // until all pairs are ready too, at both sides
-	RestartS        float64 `json:"restart_s"` // until both hold again, after half of the nodes begin to leave
+	RestartS        float64 `json:"restart_s"` // from the start of the restart until all nodes are joined and paired again
 	StartCPUS       PerNode `json:"start_cpu_s"`
 	PeakDescriptors int     `json:"peak_descriptors"` // of any node, until the end of the idle period
 	LinksLost       int     `json:"links_lost"`       // counted at both ends of a link
@@ -31,7 +31,7 @@ type Row struct {
 
 	FirstRoomMS  float64 `json:"first_room_ms"` // median of the timed pairs
 	NextRoomMS   float64 `json:"next_room_ms"`
-	WorstExtraMS float64 `json:"worst_extra_ms"` // the most by which a pair's first room exceeded its next
+	WorstExtraMS float64 `json:"worst_extra_ms"` // first room's time minus second room's time, for the worst pair
 }
 
 // PerNode summarizes a figure that each node has.

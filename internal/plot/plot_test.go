@@ -36,7 +36,7 @@ func TestPlot(t *testing.T) {
 	}
 }
 
-func TestScalesHoldWhatIsDrawn(t *testing.T) {
+func TestScalesCoverTheDataRange(t *testing.T) {
 	for _, tc := range []struct {
 		Log       bool
 		Low, High float64

@@ -55,8 +55,8 @@ func (c *nodeCost) summarize(off nodeCost) {
 }
 
 // Monitoring measures the processor time of rooms at a fixed rate, on three pairs of nodes. The first
-// records nothing. The others have the default log, metrics and traces, and the third also has viewers.
-// progress is called after each round.
+// pair records nothing. The other two have the default log, metrics and traces. The third pair also serves
+// a router and the web page. progress is called after each round.
 func (b *Bench) Monitoring(ctx context.Context, rate int, progress func(round int)) (*MonitoringResult, error) {
 	var exports atomic.Int64
 	collector := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
@@ -88,7 +88,8 @@ func (b *Bench) Monitoring(ctx context.Context, rate int, progress func(round in
 }
 
 // measure runs the cases at the same time, so that a change in the machine's speed affects all alike.
-// Their batches take turns, so that they do not compete for the processor.
+// Each case opens its rooms in periodic batches. The cases start at staggered times, so that their batches
+// do not compete for the processor.
 func (r *MonitoringResult) measure(ctx context.Context, rate int, progress func(int)) error {
 	turn := time.Duration(r.Cases[0].nodes.config.InFlight[0]) * time.Second / time.Duration(rate*len(r.Cases))
 	for round := range 1 + r.Rounds { // round 0 warms up

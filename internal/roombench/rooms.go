@@ -33,15 +33,15 @@ const (
 	// batchesWait lets the nodes log and count the last rooms of a round, so that the round includes that work.
 	batchesWait = 250 * time.Millisecond
 
-	// scrapeEvery is a common interval for Prometheus. pageEvery is how often the page refreshes.
+	// scrapeEvery is a common interval for Prometheus. pageEvery is how often a node's web page refreshes.
 	scrapeEvery = 15 * time.Second
 	pageEvery   = time.Second
 
-	// tracedAmong is a number of rooms among which the default ratio is all but certain to trace one.
+	// After tracedAmong rooms, a node with the default trace ratio has almost certainly traced at least one.
 	tracedAmong = 20_000
 )
 
-// pageRequests are the requests of one refresh of the page, for a pair of two engines.
+// pageRequests lists the API requests that the web page makes per refresh, in a cluster of two engines.
 var pageRequests = []string{"cluster", "pages?limit=5", "rooms?state=live&limit=200", "rooms?state=ended&limit=42", "rooms?state=failed&limit=42"}
 
 // Bench measures rooms of one size. Use it for a single call of Rooms, Engine or Monitoring.

@@ -11,7 +11,7 @@ import (
 // viewer repeats the requests of one client of a node's HTTP API.
 type viewer struct {
 	url   string
-	every time.Duration // 0 follows a stream
+	every time.Duration // interval between requests; 0 means one streaming request
 	due   time.Duration // until the next request; time between rounds does not count
 }
 
@@ -23,7 +23,8 @@ func (b *Bench) scrapers() []*viewer {
 	}
 }
 
-// routerAndPage returns a router that follows the routes, and an open page.
+// routerAndPage returns viewers that imitate two clients: a router that streams /v1/routes, and a browser
+// that shows the node's web page.
 func (b *Bench) routerAndPage() []*viewer {
 	api := "http://" + b.decode.Ready.HTTP + "/v1/"
 	all := []*viewer{{url: api + "routes"}}

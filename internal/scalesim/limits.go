@@ -28,8 +28,8 @@ const (
 	// waitLimit limits each wait, so that a cluster that never recovers fails the run.
 	waitLimit = 10 * time.Minute
 
-	// quietPackets is the rate per node and second below which gossip has no updates left to repeat. Probes and
-	// their answers take 4 packets, and updates take up to 30.
+	// quietPackets is a threshold in packets per node per second. A lower rate means that gossip has no updates
+	// left to repeat. Probes and their answers take 4 packets per second, and updates take up to 30.
 	quietPackets = 4.5
 
 	// timersExpire is longer than the timers that outlive a closed memberlist.

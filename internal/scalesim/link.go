@@ -22,7 +22,7 @@ type link struct {
 	dataPath
 
 	member      bool // gossip lists the peer
-	ending      bool // gossip has reported the peer down, even if it is a member again
+	ending      bool // gossip has reported the peer down; stays set if the peer rejoins
 	handshaking bool // Hello or HelloAck is sent, and the generation is not up
 }
 

@@ -10,8 +10,8 @@ import (
 	"kvferry/pairing"
 )
 
-// measureLoad measures the steady state with a number of rooms per second. That state begins after
-// Limits.IdleAfter, when links go idle as fast as they wake.
+// measureLoad measures the steady state at the given rate of rooms per second. It first runs the load for
+// Limits.IdleAfter. After that time, the number of links that are up is stable.
 func (s *simulation) measureLoad(rate int) Load {
 	if rate > 0 {
 		s.offer(rate, pairing.Limits{}.Resolve().IdleAfter)
@@ -40,8 +40,8 @@ func (s *simulation) offer(rate int, d time.Duration) {
 	s.run(d)
 }
 
-// openRoom opens a room between a random prefill replica and a random decode replica. A router without
-// affinity keeps the most links up.
+// openRoom opens a room between a random prefill replica and a random decode replica. This imitates a router
+// without affinity. That is the worst case, because it keeps the most links up.
 func (s *simulation) openRoom() {
 	replica := func(side int) []*host {
 		return s.instance(2*rand.N(s.shape.Instances/2) + side)[rand.N(s.shape.DP)*s.shape.TP:][:s.shape.TP]

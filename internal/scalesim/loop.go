@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// loop runs the machines of all nodes on one goroutine, in steps of one latency. Only post may be called
-// from other goroutines.
+// loop runs the state machines of all nodes on one goroutine. Each step advances virtual time by the network
+// latency. Only post may be called from other goroutines.
 type loop struct {
 	now    time.Time
 	step   int64
@@ -59,7 +59,7 @@ func (l *loop) drain() {
 	l.ready = l.ready[:0]
 }
 
-// alarm is the timer of one machine. Like actors.Timer, it may tick early.
+// alarm is the timer of one state machine. Like actors.Timer, it may tick early.
 type alarm struct {
 	tick func()
 	due  time.Time

@@ -14,7 +14,7 @@ import (
 
 var peerLost = messages.NewCause(messages.CauseKind_CAUSE_PEER_LOST, "the node is down", "gossip")
 
-// host runs the processes of one node name, one after another.
+// host is the simulated computer of one node. Each restart of the node creates a new process on the same host.
 type host struct {
 	repeats           repeats
 	name, ip, address string

@@ -1,8 +1,8 @@
 // Package scalesim measures the control traffic and the recovery times of a large cluster in virtual time.
 //
-// Each node runs real gossip and the real machines of packages pairing, engine and transfer. One loop stands
-// in for the actors, remoting and the data provider. Runs are not repeatable, because gossip draws its own
-// random numbers. scripts/scale-table.sh prints the tables.
+// Each node runs real gossip and the real state machines of packages pairing, engine and transfer. One loop
+// stands in for the actors, remoting and the data provider. Runs are not repeatable, because gossip draws its
+// own random numbers. scripts/scale-table.sh prints the tables.
 package scalesim
 
 import (
@@ -42,7 +42,7 @@ type simulation struct {
 // Run measures a cluster during each disturbance, and at each of the given rates of rooms per second. It
 // must be called in a testing/synctest bubble. It fails if a room fails, or if the cluster does not recover;
 // see Wave.Whole and Wave.Quiet.
-// If only is not empty, the cold start is followed by only the wave of that name.
+// If `only` names a disturbance, Run measures just the cold start and that disturbance.
 func Run(shape Shape, roomRates []int, only string, progress func(format string, args ...any)) (Result, error) {
 	r := Result{Shape: shape}
 	if names := []string{"partition", "rolling restart", "restart of half"}; only != "" && !slices.Contains(names, only) {
@@ -136,7 +136,7 @@ func (s *simulation) takeTraffic(per float64) (gossip, actors Traffic) {
 func (s *simulation) await(what string, holds func() bool) {
 	for began, reported := s.now, s.now; s.err == nil && !holds(); s.run(pollEvery) {
 		if waited := s.now.Sub(began); waited > waitLimit {
-			s.fail(fmt.Errorf("time until %s: got more than %v, want less", what, waitLimit))
+			s.fail(fmt.Errorf("waiting until %s: timed out after %v", what, waitLimit))
 		} else if s.now.Sub(reported) >= progressEvery {
 			s.progress("waiting until %s: %v", what, waited)
 			reported = s.now

@@ -36,7 +36,7 @@ func TestPlan(t *testing.T) {
 	}
 }
 
-func TestPagesTogetherAreOneRun(t *testing.T) {
+func TestConsecutivePagesFormOneRun(t *testing.T) {
 	for together, most := range map[int]int{1: 64, 8: 8, 64: 1, 1000: 1} {
 		c := planConfig(t, 1024) // 64 pages
 		c.Together = together

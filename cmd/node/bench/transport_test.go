@@ -57,7 +57,7 @@ func TestInterruptedAtOnce(t *testing.T) {
 	}
 }
 
-// The input also ends when the parent dies.
+// The receiver process exits when its standard input closes. It therefore also exits if its parent dies.
 func TestPeerEndsWithItsInput(t *testing.T) {
 	p, err := startProcess(t.Context(), peerCommand(t))
 	if err != nil {
