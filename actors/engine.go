@@ -34,7 +34,7 @@ type EngineConfig struct {
 	// an error, after which the actor stops.
 	Attached func(error)
 
-	// Own is set for an engine that names its own pages.
+	// Own is set for an engine that names its own pages: the caller, not KVFerry, allocates them.
 	Own *Own
 }
 

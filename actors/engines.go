@@ -45,7 +45,7 @@ type engineQuiet struct{ engine messages.Engine }
 
 // Engines supervises the engine actors of a node and broadcasts link and pairing events to them. When an
 // engine exits, Engines asks the transport to end the engine's writes and grants. Until the transport
-// answers, the engine stays on its roster, and no other engine can take its rank or its memory.
+// answers, the registry still lists the engine, and no other engine can take its rank or its memory.
 type Engines struct {
 	env       *Env
 	self      messages.Node
@@ -270,7 +270,7 @@ func (e *Engines) onTerminated(c actor.Context, m *actor.Terminated) {
 	}
 }
 
-// onEngineEnded removes an engine from its roster and starts the engines that waited for it.
+// onEngineEnded removes an engine from the registry and starts the engines that waited for it.
 func (e *Engines) onEngineEnded(c actor.Context, m *engineEnded) {
 	entry := m.entry
 	if m.open > 0 {

@@ -252,7 +252,7 @@ func (p *peer) deliver(c actor.Context, body any) {
 // level returns the log level for a change of the link. Only the first sign of each outage is a warning,
 // and a node that leaves is no outage.
 func (p *peer) level(failing bool) zapcore.Level {
-	first := failing && p.wasUp && !p.warned && !p.parting // countHandshake and try report a link that never comes up
+	first := failing && p.wasUp && !p.warned && !p.parting // if the link never comes up, p.countHandshake and p.try report it
 	if p.warned = failing; first {
 		return zap.WarnLevel
 	}

@@ -208,8 +208,8 @@ func (s *Supervisor) onPeerGone(c actor.Context, m *peerGone) {
 	s.finishLeaving()
 }
 
-// peerOf returns the node and the entry of a peer actor. A restarted actor has the same PID, so do not
-// restart one while iterating over the entries.
+// peerOf returns the node and the entry of a peer actor. Do not restart an actor inside this loop: the new
+// actor has the same PID, so the loop could mistake it for the old one.
 func (s *Supervisor) peerOf(pid *actor.PID) (messages.Node, *entry) {
 	for node, e := range s.peers {
 		if e.pid.Equal(pid) {

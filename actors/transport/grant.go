@@ -128,9 +128,9 @@ func (a *Actor) forgetIfClosed(id rdma.GrantID) {
 // fencedGrants applies one provider's fence to the grants for a node, and returns the grants that any
 // provider still has open. A fence closes nothing in the other providers.
 //
-// It also sends GrantRevoked for each revoked grant that the fence has closed. The room cannot rely on the
-// report of the fence alone, which may arrive too early to prove that the grant is closed. If the node is
-// gone, the room cannot ask for another fence.
+// It also sends GrantRevoked for each revoked grant that the fence has closed. LinkFenced alone is not enough:
+// it may reach the room before the answer to the revoke, and the room then still counts the grant as open.
+// If the writer's node is gone, the room cannot ask for another fence.
 func (a *Actor) fencedGrants(c actor.Context, p *provider, writer messages.Node, left []rdma.OpenGrant) (open []rdma.OpenGrant) {
 	for _, id := range slices.SortedFunc(maps.Keys(a.grants), rdma.GrantID.Compare) {
 		g := a.grants[id]

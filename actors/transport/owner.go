@@ -36,7 +36,8 @@ type ending struct {
 // onEndOwner quiesces and revokes what a dead or stopped engine had in flight,
 // then deregisters its memory.
 func (a *Actor) onEndOwner(c actor.Context, m *actors.EndOwner) {
-	// Another engine may reuse the actor's ID before the last grant is closed.
+	// Remove the registration from a.memory now: another engine may reuse the actor's ID before the last
+	// grant is closed.
 	e := &ending{owner: m.Owner.Id, done: m.Done, quiet: m.Quiet, memory: a.memory[m.Owner.Id]}
 	delete(a.memory, e.owner)
 	if e.memory != nil {

@@ -74,7 +74,7 @@ func (a *Actor) onFenceSession(c actor.Context, m *actors.FenceSession) {
 	}
 	s.up, s.reply = false, m.Reply
 	a.dropQueue(c, s, errFenced)
-	if s.connected && !m.Leaving { // Fences can raise an alert, so skip planned fences and sessions that never came up
+	if s.connected && !m.Leaving { // this counter can raise an alert, so it omits planned fences and sessions that never came up
 		a.env.Recorder.Count(observe.Fences)
 	}
 	s.provider.Fence(id)
