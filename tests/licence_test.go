@@ -67,7 +67,7 @@ func TestNoticeNamesWhatTheProgramLinks(t *testing.T) {
 	for module, dir := range linked {
 		files, err := filepath.Glob(filepath.Join(dir, "LICEN[SC]E*"))
 		if err != nil || len(files) == 0 {
-			t.Errorf("%s has no licence file: it may not be linked", module)
+			t.Errorf("%s has no licence file: the program must not link it", module)
 			continue
 		}
 		text, err := os.ReadFile(files[0])

@@ -138,7 +138,7 @@ func rollingRestart(t *testing.T, follow bool, restart ...string) (lost []error)
 		clients.Go(func() {
 			for load.Err() == nil {
 				pairs := *table.Load()
-				if time.Sleep(20 * time.Millisecond); len(pairs) == 0 { // the request is on its way to the engines
+				if time.Sleep(20 * time.Millisecond); len(pairs) == 0 { // the sleep simulates the trip to the engines
 					continue
 				}
 				id := requests.Add(1)

@@ -57,7 +57,7 @@ func TestAllEnginesShowsEnginesToANodeWithoutAny(t *testing.T) {
 	c.eventually("the third engine", func() bool { return knows(3) })
 }
 
-// Back-to-back preflights meet links that are just going idle.
+// The preflights run back to back, so one may start while the links of the previous one are going idle.
 func TestPreflightHoldsLinksOnlyWhileItChecksThem(t *testing.T) {
 	c := newCluster(t)
 	for _, name := range []string{"a", "b", "c", "d"} {

@@ -57,7 +57,7 @@ func TestNodesFourPortsApartStart(t *testing.T) {
 	}
 }
 
-func TestOnlyAnOptionalListenerInTheWayMoves(t *testing.T) {
+func TestListenerMovesOnlyIfItIsOptionalAndItsPortIsNeeded(t *testing.T) {
 	c, port := newCluster(t), freePorts(t, 4)
 	a := c.start("a", func(c *node.Config) { c.HTTP, c.HTTPOptional = address(port), true })
 	if c.start("elsewhere", func(c *node.Config) { c.Bind = fmt.Sprint("127.0.0.2:", port) }); a.HTTPAddress() != address(port) {
@@ -68,6 +68,6 @@ func TestOnlyAnOptionalListenerInTheWayMoves(t *testing.T) {
 		t.Error("a configured listener gave up its port")
 	}
 	if n := c.start("last", func(c *node.Config) { c.HTTP, c.HTTPOptional = address(65536), true }); c.code(n, "/healthz") != 200 {
-		t.Error("a default beyond the last port is not replaced")
+		t.Error("the node did not replace the default port 65536 with a free port")
 	}
 }

@@ -100,7 +100,7 @@ func inHost(t *testing.T, prefix string) func(*node.Config) {
 	return func(c *node.Config) { c.Embed.System = system }
 }
 
-func TestNodesInActorSystemsOfHostsAskAndAnswer(t *testing.T) {
+func TestEmbeddedNodesSendAndAnswerQueries(t *testing.T) {
 	first, second := inHost(t, ""), inHost(t, "")
 	c := newCluster(t)
 	p, d := c.prefill(c.start("a", first), "p"), c.decode(c.start("b", second), "d")

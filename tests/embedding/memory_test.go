@@ -35,7 +35,7 @@ func pairOn(t *testing.T, c *nodetest.Cluster, faults mem.Config, wrap func(rdma
 	return x
 }
 
-// A write lands 500 ms late, and the receiver cannot close its grant alone.
+// A write lands 500 ms late, and the receiver cannot close its grant without the sender's help.
 func TestNothingLandsAfterMemoryIsHandedBack(t *testing.T) {
 	for _, call := range []string{"transfer", "transfer while detaching", "transfer while closing", "second detach", "close"} {
 		t.Run(call, func(t *testing.T) {
@@ -222,7 +222,7 @@ func TestEngineConfigsAreReadAndChecked(t *testing.T) {
 	})
 }
 
-// The callback of the first room keeps the memory mapped.
+// Room 2 starts inside the callback of room 1, so the memory is still mapped. Room 2 must fail anyway.
 func TestNoTransferBeginsAfterMemoryIsHandedBack(t *testing.T) {
 	for _, reason := range []error{node.ErrDetached, node.ErrStopped} {
 		bothKinds(t, reason.Error(), func(t *testing.T, x *pair) {

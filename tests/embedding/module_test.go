@@ -99,7 +99,7 @@ func TestAnotherModuleCanImportThisOneAsDocumented(t *testing.T) {
 		}
 		script := "go mod init host\n" + strings.ReplaceAll(recipe[1], "../kvferry", `"$CHECKOUT"`) + "go test -v -vet=off -timeout=2m"
 		cmd := exec.CommandContext(t.Context(), "sh", "-ec", script)
-		// With -e, tidy goes on if a module is unavailable that only the tests of dependencies need.
+		// The tests of dependencies may need modules that are unavailable. With -e, go mod tidy continues anyway.
 		cmd.Dir, cmd.Env = dir, append(os.Environ(), "CHECKOUT="+root, "GOFLAGS=-e", "GOWORK=")
 		if out, err := cmd.CombinedOutput(); err != nil || strings.Count(string(out), "--- PASS") != 2 {
 			t.Errorf("%s: %v\n%s", script, err, out)

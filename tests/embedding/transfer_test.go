@@ -76,7 +76,7 @@ func verify(_ context.Context, c *node.Cache) error {
 	return nil
 }
 
-// start runs a transfer in the background. A panic or Goexit is reported as errHost.
+// start runs a transfer in the background. It reports panic(errHost) and Goexit as errHost.
 func start(transfer func() (node.Result, error)) <-chan error {
 	done := make(chan error, 1)
 	go func() {
@@ -244,7 +244,7 @@ func TestEveryCauseMatchesOneError(t *testing.T) {
 	check(t, node.Result{Complete: true}.Err())
 }
 
-func TestContextDoesNotLimitWhatACallReturned(t *testing.T) {
+func TestEngineAndRoomOutliveTheirStartContext(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T, c *nodetest.Cluster) {
 		ctx := within(t, time.Second)
 		d, err := node.StartDecode(ctx, c.Config(), small(false))

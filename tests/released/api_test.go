@@ -79,7 +79,7 @@ func compiled(t *testing.T) (*api, []string) {
 	return &api{importer.ForCompiler(token.NewFileSet(), "gc", open), ours}, importable
 }
 
-// typeName matches a qualified type name in the output of the function text.
+// typeName matches a qualified type name in a string that text() returns.
 var typeName = regexp.MustCompile(`[\w][\w./~-]*\.[A-Za-z_]\w*`)
 
 // today rewrites a recorded signature: each type that has become an alias is replaced by its target.
