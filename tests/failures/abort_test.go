@@ -56,8 +56,9 @@ func (c *tally) all() string {
 }
 
 // Decode's caller aborts a room twice, at each stage. Prefill acknowledges at most once, and sends one
-// Quiet if it may have written. Messages of an unknown kind change nothing. 24 concurrent rooms, which
-// fit the engine's metadata rows, get the right bytes although they reuse the aborted room's pages.
+// Quiet if it may have written. Messages of an unknown kind change nothing. Meanwhile, 24 other rooms
+// run. They get the right bytes although they reuse the aborted room's pages. Each engine has enough
+// metadata rows for all these rooms.
 func TestEveryAbortIsAcknowledgedOnce(t *testing.T) {
 	for _, c := range []struct {
 		when   string

@@ -92,8 +92,9 @@ func TestNodesMayJoinWhileEnginesChange(t *testing.T) {
 	})
 }
 
-// Both sides open a room together, and prefill computes for a minute before it sends. Only the caller's
-// Wait applies during that time. If Wait is too short, the cause is that prefill wrote nothing.
+// Both sides open a room together, and prefill computes for a minute before it sends. During that time,
+// the only limit is the request's Wait. If Wait is too short, the room fails with a cause that says
+// "wrote nothing".
 func TestComputeTimeDoesNotCountAgainstWriteLimits(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		o := harness.NewOne(w)

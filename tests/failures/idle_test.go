@@ -77,7 +77,7 @@ func (f *five) openWithout(victim string) (expectLost func()) {
 func slowGossip(_ *five, c *node.Config) { c.Timing.ProbeInterval = time.Minute }
 
 // A node dies before, while or after a new room wakes the idle links. The room is never opened on that node.
-// If it has a decode rank, the others must therefore notice the death without any room message from that rank.
+// A decode node that dies has therefore sent no room message. The other nodes must still notice its death.
 func TestADeathAroundAWakeEndsTheRoomInTime(t *testing.T) {
 	const µs = time.Microsecond // a message takes 200 µs
 	delays := []time.Duration{-time.Second, 300 * µs, time.Second, 100 * µs, 500 * µs, 700 * µs}

@@ -26,6 +26,8 @@ func queueAtDecode(w *harness.Cluster, o *harness.One) <-chan error {
 	return ended
 }
 
+// A request ends at decode before the two sides of its room are in contact. Prefill's side must fail too,
+// without waiting for its timeout.
 func TestPrefillLearnsWhatDecodeGaveUpBeforeTheyMet(t *testing.T) {
 	receive := func(w *harness.Cluster, e *harness.Engine, dp int) {
 		if _, err := e.Decode.Receive(w.Ctx(time.Second), node.ReceiveRequest{Room: 7, Prefill: "p", PrefillDP: dp, Length: 64}); err == nil {
@@ -38,7 +40,7 @@ func TestPrefillLearnsWhatDecodeGaveUpBeforeTheyMet(t *testing.T) {
 	}
 	for _, c := range []struct {
 		name         string
-		queued, late bool // late: run this case only with prefill opening the room after the call of end
+		queued, late bool // late skips the variant in which prefill opens the room before end runs
 		end          func(*harness.Cluster, *harness.One)
 	}{
 		{"incompatible", false, false, func(w *harness.Cluster, o *harness.One) {

@@ -276,7 +276,7 @@ func TestAnInconsistentEngineFailsOnlyItsOwnRooms(t *testing.T) {
 			err = errors.Join(late, errors.New(end.Cause))
 		}
 		if !strings.Contains(err.Error(), "the roster of d does not have d(dp 0 pp 1 cp 0 tp 0)") {
-			t.Errorf("the room of the engine that differs: got %v, want why it has no pair", err)
+			t.Errorf("the inconsistent engine's room: got %v, want an error that says why the engine is not paired", err)
 		}
 		q := &harness.Pair{Cluster: w, Prefill: senders, Decode: member, Nodes: append(on, m)}
 		q.Complete(q.Carry(harness.Ask{Room: 2, Length: 40}, false))

@@ -267,7 +267,7 @@ func TestWaitIncludesTheTimeInTheQueue(t *testing.T) {
 
 // Only the second decode rank opens the room. When its Wait limit expires, it fails at once and does not
 // wait for the decider's outcome.
-func TestWaitHoldsWithoutTheDecider(t *testing.T) {
+func TestTheWaitLimitAppliesWithoutTheDecider(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		p := &harness.Pair{Cluster: w, Decode: deploy(w, 2, "d")[0].Decode[1]}
 		since := time.Now()

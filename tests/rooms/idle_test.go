@@ -196,6 +196,8 @@ func TestAnIdlePeerNoticesAPlannedEndAtOnce(t *testing.T) {
 	}
 }
 
+// One node already has an engine for a rank. A second node must refuse another engine for that rank,
+// although the link between the two nodes is not open.
 func TestARankThatIsHeldIsRefusedWithoutAnOpenLink(t *testing.T) {
 	for _, link := range []string{"idle", "never opened"} {
 		t.Run(link, func(t *testing.T) {

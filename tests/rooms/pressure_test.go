@@ -58,7 +58,9 @@ func TestASlowDecodeInstanceDoesNotStopPrefillForOthers(t *testing.T) {
 	}
 }
 
-func TestSkewBetweenTheSidesDoesNotSpendTheReserve(t *testing.T) {
+// Decode opens rooms that need most or all of its pool, and prefill opens them 100 ms later. In between,
+// 30 more rooms arrive on both sides. The two pools must not deadlock.
+func TestAShortDelayAtPrefillFailsNoRoom(t *testing.T) {
 	for _, length := range []uint64{64, 900} {
 		harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 			var all sync.WaitGroup

@@ -22,7 +22,7 @@ func TestRoomsArriveInEitherOrder(t *testing.T) {
 				sent, received := p.Carry(harness.Ask{Room: 9, Prefix: 64, Length: 64}, prefillFirst) // all cached: only the metadata row
 				p.Complete(sent, received)
 				if sent[0].Excused == sent[1].Excused {
-					t.Errorf("excused are %v and %v, want all but the one that wrote the metadata row", sent[0].Excused, sent[1].Excused)
+					t.Errorf("the two ranks have Excused %v and %v, want false only for the rank that wrote the metadata row", sent[0].Excused, sent[1].Excused)
 				}
 				p.AtRest()
 			})
