@@ -92,7 +92,7 @@ func (m *Machine) next() *request {
 }
 
 // inTurn makes a follower serve requests in the decider's order. With different orders, followers could
-// wait for each other. The argument choice is the result of m.next, and may be nil. If the decider has
+// wait for each other. inTurn takes the request that m.next returned, or nil. If the decider has
 // reported a turn for that request, inTurn returns the queued request with the earliest turn. Otherwise
 // inTurn returns its argument.
 func (m *Machine) inTurn(choice *request) *request {

@@ -170,9 +170,9 @@ func (r *Room) payload() uint64 {
 	return min(r.bytes, r.machine.Payload())
 }
 
-// outdated reports whether the fence f is too old to close a grant: a newer generation was already
-// current when a revoke left the grant open. The transport's answer to a revoke can overtake the report
-// of an earlier fence, and the earlier fence does not close the grant.
+// outdated reports whether the fence f is too old to close one of the room's grants. If a revoke leaves a
+// grant open during generation N, a fence of a generation before N does not close the grant. The room may
+// still receive such a fence, because the transport's answer to the revoke can overtake the fence's report.
 func (r *Room) outdated(f transfer.Fenced) bool {
 	return slices.ContainsFunc(r.grants, func(g grant) bool {
 		return g.session > f.Generation.Number && slices.Contains(f.Engines, g.writer.Engine)

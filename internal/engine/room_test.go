@@ -29,7 +29,7 @@ func TestRoomNotesTheVoteOfASender(t *testing.T) {
 	}
 }
 
-// A cleanup sender withholds Quiet, whatever prompts it, if writes of the crashed sender may still land.
+// If writes of a crashed sender may still land, the cleanup sender that replaces it never sends Quiet.
 func TestCleanupWithholdsQuiet(t *testing.T) {
 	for writes, want := range []int{1, 0} {
 		p := &player{t: t}
