@@ -4,7 +4,7 @@ import "testing"
 
 // A decode engine that has outlived its node must learn that other nodes have stopped copying into its memory.
 // The restarted node confirms this by announcing each of them again, even one that has no engines left.
-func TestAnAwaitedNodeWithoutEnginesIsNamedAgain(t *testing.T) {
+func TestAnAwaitedNodeWithoutEnginesIsAnnouncedAgain(t *testing.T) {
 	p := startNode(t, "p")
 	d := startNode(t, "d", p)
 	a, b := startEngine(t, p, prefill, "p0"), startEngine(t, d, decode, "d0")

@@ -50,9 +50,9 @@ func TestDecodeHasItsPagesBackWhenPrefillsNodeDies(t *testing.T) {
 	d.close()
 }
 
-// Decode's node dies while prefill's node copies directly into the decode engine's memory, and
-// prefill's node may be suspended mid-copy. The restarted node announces that process to the
-// engine only after its copies have ended. From then on nothing writes to the pages.
+// Decode's node dies while prefill's node copies directly into the decode engine's memory. Some
+// rounds also suspend prefill's node. Decode's new node announces prefill's node to the engine
+// only after the copies have ended. From then on nothing writes to the pages.
 func TestPagesAreQuietWhenTheCopyingProcessIsAnnouncedAgain(t *testing.T) {
 	harness.Long(t, "5 nodes die, each at another moment of a copy")
 	p := startNode(t, "p")

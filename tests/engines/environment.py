@@ -20,7 +20,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-# One request for an index page. A registry that takes longer would need hours for the packages.
+# Time limit for downloading one small package. With a slower registry, the whole installation would take hours.
 REGISTRY_ANSWERS_S = 60
 
 

@@ -9,7 +9,7 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
-# Every provider that copies between processes of one host does it here.
+# The file and function through which providers copy data between processes on one host.
 COPIES = Path("transport/rdma/memcopy/memcopy.go")
 FUNCTION = "func Rows(rows []Row, ahead unsafe.Pointer, stream bool) {\n"
 

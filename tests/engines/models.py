@@ -38,7 +38,7 @@ class Shape:
 FOUR_LAYERS = Shape(layers=4, heads=8, key_value_heads=4, spread=0.5)
 # vLLM's CPU attention needs a head size of at least 32.
 WIDE_HEADS = Shape(layers=4, heads=4, key_value_heads=2, spread=0.5, head_size=32)
-# For a deployment that does not fit.
+# Has one layer less than FOUR_LAYERS, to test a mismatch between prefill and decode.
 THREE_LAYERS = Shape(layers=3, heads=8, key_value_heads=4, spread=0.5)
 # Splits unevenly into two pipeline stages, of 7 and 8 layers.
 FIFTEEN_LAYERS = Shape(layers=15, heads=4, key_value_heads=2, spread=0.2)

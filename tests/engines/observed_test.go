@@ -81,7 +81,7 @@ func (k *observed) record(ev event) {
 	k.changed = make(chan struct{})
 }
 
-// await waits until holds is true of the engine's events.
+// await waits until the engine's events satisfy the given condition.
 func (e *engineProcess) await(what string, holds func(k *observed) bool) {
 	e.t.Helper()
 	deadline := time.After(patience)

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-# Longer than any answer takes, and shorter than the engines' time-outs, so that a hang shows as a hang.
+# Longer than any answer takes. Shorter than the engines' time-outs, which would turn a hang into an ordinary error response.
 ANSWER_S = 60
 # Status of a request that got no HTTP answer.
 NO_ANSWER = 0

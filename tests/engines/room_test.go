@@ -43,7 +43,7 @@ func all(e *engineProcess, reversed bool) []uint32 {
 
 func (r *room) length() uint64 { return uint64(len(r.source)) * pageTokens }
 
-// row returns the expected content of a row. at is the row's index in the order that rows visits.
+// row returns the expected content of a row, given the row's index from engineProcess.rows.
 func (r *room) row(at int) []byte {
 	var word [8]byte
 	binary.LittleEndian.PutUint64(word[:], r.number<<32|uint64(at)+1)

@@ -146,7 +146,7 @@ class Calls:
         assert room not in self.decode.manager.receivers
 
     def traced(self, room: int) -> None:
-        """A request's label has its root span only if SGLang traces it."""
+        """If SGLang traces a request, the request's label includes the root span. Otherwise the label has only the request ID."""
         request, traceparent = self.prefill.request(room), "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
         request.time_stats = SchedulerReqTimeStats()
         assert prompt.describe(request, {}).label == Label(request.rid)
@@ -163,7 +163,7 @@ class Calls:
         sender.init(3, 2)
         self.compute(sender, last=False)
         sender.abort()
-        assert sender.poll() == KVPoll.Failed, "prefill's pages are free at once: no room completes without the last chunk"
+        assert sender.poll() == KVPoll.Failed, "an abort before the last chunk must fail the sender at once: the room cannot complete"
         self.compute(sender)
         until(receiver, KVPoll.Failed)
         assert "prefill gave the request up" in why(receiver)
@@ -195,7 +195,7 @@ class Calls:
         self.release(receiver)
 
     def decode_never_asks(self, room: int) -> None:
-        """Prefill does not wait for a request that decode drops before it has pages."""
+        """If decode drops a request before allocating its pages, prefill fails the request instead of waiting."""
         sender, receiver = self.both(room)
         receiver.clear()
         until(sender, KVPoll.Failed)

@@ -54,7 +54,7 @@ def pair(lab: Lab, staged: bool = False) -> str:
 
 
 def staging(lab: Lab) -> str:
-    """Repeats the tests calls, pair and leaving with a staged cache, as on a GPU."""
+    """Repeats the tests `calls`, `pair` and `leaving` with a staged cache, as on a GPU."""
     return f"{calls(lab, staged=True)}; {pair(lab, staged=True)}; {traffic.leaving(lab, staged=True)}"
 
 

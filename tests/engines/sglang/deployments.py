@@ -1,4 +1,4 @@
-"""Tests deployments whose sides differ in ranks, stages, page sizes or prefix caches, and deployments that do not fit."""
+"""Tests deployments whose sides differ in ranks, stages, page sizes or prefix caches, and deployments with incompatible sides."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def prefixes(lab: Lab) -> str:
 
 
 def stages(lab: Lab) -> str:
-    """A model of 15 layers goes from stages of 7 and 8 to one stage."""
+    """Prefill splits 15 layers into two pipeline stages of 7 and 8 layers. Decode has one stage."""
     model = lab.model(FIFTEEN_LAYERS)
     servers = lab.pair(Deployment(model, prefill=Role(stages=2)))
     return ask_all(lab, servers, model) + "\n" + lab.program("engines.sglang.pairings")

@@ -1,4 +1,4 @@
-"""Measures the time from prefill's last chunk to decode's complete, over two real nodes and without a server.
+"""Measures the time from prefill's last chunk until decode reports success, over two real nodes and without a server.
 
 A server adds the time until its scheduler polls again.
 """

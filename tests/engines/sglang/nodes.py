@@ -86,7 +86,7 @@ class Load:
             at += 1
             prefill, decode = self._servers.ask(prompt)
             self._answers.append((prompt, decode))
-            if prefill.status != HTTPStatus.OK:  # Only prefill's failures matter: its single token is also in decode's answer.
+            if prefill.status != HTTPStatus.OK:  # A successful prefill answer needs no check: decode's answer repeats its one token.
                 self._answers.append((prompt, prefill))
 
     def wait_for_answers(self) -> None:

@@ -169,7 +169,7 @@ def buffers(pool: Any) -> list[torch.Tensor]:
 def rows(pool: Any) -> Iterator[torch.Tensor]:
     """Yields the tensors of a pool, indexed by token."""
     for tensor in buffers(pool):
-        if tensor.dim() == 2 and tensor.shape[1] == pool.page_size * 132:  # a page has 128 bytes for each token, then 4 for each
+        if tensor.dim() == 2 and tensor.shape[1] == pool.page_size * 132:  # an indexer page: all 128-byte keys, then all 4-byte scales
             yield tensor[:, : pool.page_size * 128].reshape(-1, 128)
             yield tensor[:, pool.page_size * 128 :].reshape(-1, 4)
         elif tensor.dim() == 5:
@@ -232,7 +232,7 @@ class Driver:
 
 
 def check_exported() -> None:
-    """Checks that pools whose memory a driver exports are described by their addresses in it."""
+    """Exports pools through a fake GPU driver, and checks that the layer descriptions point to the pools' buffers."""
     for pool in (MHATokenToKVPool(layer_num=4, **HEADS, **COMMON), MLATokenToKVPool(layer_num=4, **RANKS, **COMMON)):
         tensors = direct([part for part in described(layout.Pools(pool, []))[0] if part.arrays], Driver())
         found = {layer.region.address + layer.offset for tensor in tensors for layer in tensor.layers}

@@ -130,7 +130,7 @@ class Pair:
 def start(deployment: Deployment, environment: Mapping[str, str], logs: Path, running: dict[str, Server]) -> Pair:
     """Starts the missing servers in parallel, and waits until they are ready.
 
-    environment comes from `cpu_environment`. For running, see `servers.start`.
+    environment comes from `cpu_environment`. `servers.start` describes the argument `running`.
     """
     servers.start({name: functools.partial(_launch, deployment, name, environment, logs) for name in deployment.servers()}, running)
     return Pair(running["prefill"], running["decode"])

@@ -100,7 +100,7 @@ def main() -> None:
         decode = StateServer(DisaggregationMode.DECODE, model, path, ports[1], ports[2])
     for prefix in (0, 2 * PAGE, LENGTH):
         moves(prefill, decode, prefix)
-    print("state and a draft model move with each request, whatever decode has already")
+    print("the state and a draft model's cache transfer correctly with no, a partial and a full prefix at decode")
 
 
 if __name__ == "__main__":

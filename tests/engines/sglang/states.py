@@ -80,7 +80,7 @@ class Server:
                 full_attention_layer_ids=[layer for layer in config.full_attention_layer_ids if layer in here],
                 mamba_pool=self.mamba, full_kv_pool_class=shared(MHATokenToKVPool),
             )  # fmt: skip
-            # For some models SGLang names no state on a pipeline stage that has none.
+            # For some models, SGLang omits the state type "mamba" if the pipeline stage has no layer with state.
             states = ["mamba"] if self.mamba.mamba_layer_ids else []
             described = SimpleNamespace(
                 hf_config=config, is_draft_model=False, linear_attn_registry_result=None, get_total_num_kv_heads=lambda: HEADS

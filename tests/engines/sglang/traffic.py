@@ -37,7 +37,7 @@ def crowd(lab: Lab) -> str:
     ]
     assert not errors, "\n".join(errors)
     check_free(servers)
-    return f"{REQUESTS} requests, {AT_ONCE} at once, are answered as one at a time, and all pages are free"
+    return f"{REQUESTS} requests, {AT_ONCE} at once, get the same answers as sequential requests, and all pages are free"
 
 
 def router(lab: Lab) -> str:

@@ -74,7 +74,7 @@ class Both:
         self.decode.step()
 
     def until(self, engine: Engine, name: str) -> object:
-        """Runs both engines until one has answered a request. Returns the parameters in its answer."""
+        """Runs both engines until `engine` has answered the named request. Returns the parameters in its answer."""
         end = time.monotonic() + ANSWERED_S
         while name not in engine.answers:
             assert time.monotonic() < end, f"{name} has no answer after {ANSWERED_S} s"

@@ -70,7 +70,7 @@ class Rows:
 
 
 class State:
-    """Linear attention with a convolution: state that depends on all tokens, in the block of the last one."""
+    """Linear attention with a convolution. The state depends on all tokens, and is stored in the last token's block."""
 
     def __init__(self, number: int) -> None:
         # vLLM's layout: one page of bytes per block, with the parts of the state in sequence.

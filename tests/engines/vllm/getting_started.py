@@ -81,7 +81,7 @@ def walk(lab: Lab) -> str:
     page = (ROOT / "docs" / "getting-started.md").read_text()
     (_, _, install), *blocks = re.findall(r"```sh\n# on (A|B|each host)(, keeps running)?\n(.*?)\n```", page, re.DOTALL)
     assert 1 + len(blocks) == page.count("```sh"), "a block does not say where it runs"
-    assert install == "pip install .", "scripts/engines has installed the clone with that command, and the page names another"
+    assert install == "pip install .", "the page's first block must be `pip install .`, because scripts/engines tests that installation"
     model, site = lab.model(WIDE_HEADS), lab.site
     environment = cpu_environment([site, _named_vllm(lab.scratch())], lab.folder)
     environment |= {"MODEL": str(model), "no_proxy": "*", "VLLM_CPU_OMP_THREADS_BIND": "nobind"}

@@ -45,7 +45,7 @@ class InlineCases(Both):
         return inline
 
     def succeeds(self) -> None:
-        """A staged cache needs no step of its own, wherever it begins and ends in a block."""
+        """Decode loads a staged cache within the request's first step. The cache may begin and end anywhere in a block."""
         for length in (2, BLOCK - 1, BLOCK, BLOCK + 1, 3 * BLOCK + 1):
             prompt = self.prompt(length)
             assert self.loads_inline(prompt), f"{length} tokens"
@@ -53,7 +53,7 @@ class InlineCases(Both):
         assert self.loads_inline(self.prompt(50), self.prompt(100), self.prompt(5)), "three requests in one step"
 
     def fails(self, recomputes: bool) -> None:
-        """Tries each fault with each prefix, each other reader of the same blocks, and each event that can follow the step."""
+        """Fails an inline load in every combination of: fault, cached prefix, second reader of the blocks, and event after the step."""
         for case in itertools.product(("copy", "gone", "raises"), (0, BLOCK), ("none", "sibling", "local"), ("stay", "leave", "preempt")):
             try:
                 self._fail(recomputes, *case)

@@ -25,7 +25,7 @@ Send = Callable[[Pair, object], Answer]
 
 
 def nixl(pair: Pair, prompt: object, **fields: object) -> Answer:
-    """Asks decode after prefill has answered, with the parameters of that answer: vLLM's own proxies, vllm-router, llm-d's nixlv2."""
+    """Asks prefill, then passes the returned parameters to decode, like vLLM's own proxies, vllm-router and llm-d's nixlv2."""
     request = str(uuid.uuid4())
     return decode(pair, prompt, prefill(pair, prompt, request, **fields), request, **fields)
 

@@ -60,7 +60,7 @@ class Cases(Both):
         assert self.decode.computed[name] == 1
 
     def layers_leave(self) -> None:
-        """The first layers of a chunk are at decode before its last one is computed."""
+        """A chunk's first layers arrive at decode before prefill computes the last layer."""
         prompt, transfer = self.prompt(CHUNK), {"transfer_id": secrets.token_hex()}
         names = self.ask(self.decode, prompt, FROM_PREFILL | transfer), self.ask(self.prefill, prompt, TO_PREFILL | transfer)
         self.decode.step()
