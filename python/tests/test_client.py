@@ -151,7 +151,7 @@ def test_handles_do_not_repeat(pair: Pair) -> None:
     assert len({room.handle for room in [*rooms, other]}) == 101
 
 
-def test_a_node_that_is_killed_fails_rooms_and_is_attached_to_again(own_pair: Pair) -> None:
+def test_rooms_fail_when_the_node_is_killed_and_the_engine_reattaches(own_pair: Pair) -> None:
     prefill, decode = own_pair.prefill.engine, own_pair.decode.engine
     rooms = [prefill.open(7, length=4), decode.receive(7, Prefill(), length=4, pages=[Pages([3])])]
     until(lambda: rooms[0].state is State.GRANTED)
@@ -175,7 +175,7 @@ def test_a_node_that_is_killed_fails_rooms_and_is_attached_to_again(own_pair: Pa
 
 @pytest.mark.parametrize("lost", [0, 1])
 def test_rooms_that_fail_without_a_node_are_reported_to_the_other_side(own_pair: Pair, lost: int) -> None:
-    """Otherwise the other side would wait until their limit."""
+    """Otherwise the other side would wait until each room's time limit passes."""
     prefill, decode = own_pair.prefill.engine, own_pair.decode.engine
     starts = [
         lambda number: prefill.open(number, length=4),

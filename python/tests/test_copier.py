@@ -51,7 +51,7 @@ def test_a_copy_waits_for_all_streams_of_the_engine(notes: list[str]) -> None:
     assert notes == ["wait for what the scheduler was given", "wait for what the forward pass was given", "copy", "done"]
 
 
-def test_a_copy_that_fails_has_ended_when_the_gpu_is_done(notes: list[str]) -> None:
+def test_a_failed_copy_ends_only_after_the_gpu_is_done(notes: list[str]) -> None:
     """The engine may reuse the pages when a copy ends, and the GPU may still be running part of a failed copy."""
     ended: queue.Queue[Any] = queue.Queue()
 

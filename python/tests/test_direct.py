@@ -1,4 +1,4 @@
-"""Caches that the node reaches in the memory of a device. A memfd stands for the dma-buf of the driver."""
+"""Caches in GPU memory that the node accesses directly. A memfd simulates the driver's dma-buf."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class Driver:
 
 @pytest.fixture
 def cache() -> list[Any]:
-    """The arrays of the layers, in memory that is in no region. Two of them share a page of the host."""
+    """One array per layer, allocated outside any Region. The arrays are adjacent, so they share an OS memory page."""
     whole = np.zeros((LAYERS, PAGES, TOKENS, 2, 8), np.float32)
     return [whole[layer] for layer in range(LAYERS)]
 

@@ -23,7 +23,7 @@ def run(*command: str | Path, **environment: str) -> str:
 def test_installing_changes_no_package(tmp_path: Path) -> None:
     run(sys.executable, "-m", "venv", "--without-pip", tmp_path)
     pip = (sys.executable, "-m", "pip", "--disable-pip-version-check", "--python", tmp_path / "bin" / "python")
-    run(*pip, "install", "protobuf==4.25.9")  # older than the newest, as an engine may want it
+    run(*pip, "install", "protobuf==4.25.9")  # an engine may pin an old version
     before = set(run(*pip, "freeze").splitlines())
     run(*pip, "install", wheel)
     after = set(run(*pip, "freeze").splitlines())

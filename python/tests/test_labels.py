@@ -35,7 +35,7 @@ def test_a_room_completes_with_any_label(pair: Pair, given: Any, logged: str) ->
 
 
 @pytest.mark.parametrize("early", [0, 5])
-def test_a_cache_has_decodes_id_unless_it_is_fetched_early(tmp_path: Path, early: int) -> None:
+def test_decode_logs_its_own_request_id_unless_the_cache_is_fetched_early(tmp_path: Path, early: int) -> None:
     pair = test_vllm_rooms.Pair(tmp_path, early)
     try:
         test_vllm_rooms.send(pair, 1, Prompt(8, b"h", Label("at-prefill")), [1, 2], [8])

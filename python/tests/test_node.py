@@ -1,4 +1,4 @@
-"""Servers that start a node of their own. A rank here is a process that does nothing else."""
+"""Servers that start a node of their own. Each rank here is a process that only asks for its node and then sleeps."""
 
 from __future__ import annotations
 

@@ -152,8 +152,8 @@ def complete(*rooms: Room) -> None:
 
 
 def torch_tensor(array: Any) -> Any:
-    """Returns a torch tensor with the memory of an array, as an engine may make it."""
-    torch = pytest.importorskip("torch", reason="scripts/engines moves torch tensors")
+    """Returns a torch tensor that shares the array's memory. Creates it in inference mode, because engines may do so."""
+    torch = pytest.importorskip("torch", reason="needs torch; scripts/engines vllm runs this test")
     with torch.inference_mode():
         return torch.from_numpy(array)
 
@@ -196,7 +196,7 @@ def test_every_byte_arrives_between_different_layouts(
 
 
 def test_sliding_windows_use_their_own_pages(pair: Pair) -> None:
-    """Layers that keep a window have pages with numbers of their own."""
+    """Sliding-window layers number their pages separately from the other layers."""
     window = Component("window.k", [1], HEADS, 4 * ELEMENTS, "f32", window=20)
     model = Model("windows", [Component("k", [0, 2], HEADS, 4 * ELEMENTS, "f32"), window])
 
@@ -240,7 +240,7 @@ def test_a_staged_cache_transfers_to_a_shared_one(pair: Pair) -> None:
 
 @pytest.mark.parametrize("after_grant", [True, False])
 def test_requests_wait_for_a_full_pool_and_go_on(pair: Pair, after_grant: bool) -> None:
-    """Both pools have room for one or two requests, and the two sides get 40 in different orders."""
+    """Each pool holds at most three of the 40 requests. With after_grant, the two sides get the requests in different orders."""
     a, b = pair.sides(separate(64, 4), separate(64, 4), tokens=64, after_grant=after_grant)
     a.fill(1)
     rng = np.random.default_rng(4)

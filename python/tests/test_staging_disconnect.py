@@ -83,7 +83,7 @@ def test_an_invalid_call_without_a_node_does_not_suppress_other_failure_notices(
     rooms.append(decode.engine.receive(number, Prefill(), length=4, pages=[Pages([1])]))
     assert [(room.state, getattr(room, "reserved", None)) for room in rooms] == [(State.FAILED, False)] * 3
     until(lambda: decode.engine.connected)
-    assert prefill.engine.open(number, length=4).wait(10), "prefill waits for what decode has given up"
+    assert prefill.engine.open(number, length=4).wait(10), "prefill still waits for a room that has failed at decode"
     room = decode.engine.receive(next(pair.numbers), Prefill(), length=4, pages=[Pages([1])])
     reason: Any = RuntimeError("\ud800")  # engines may pass an exception as the reason
     decode.engine.abort(room, reason)

@@ -112,7 +112,7 @@ def test_staging_recovers_from_a_killed_node(own_pair: Pair, killed: int) -> Non
     if killed == 0:
         b.engine.abort(got[1], "prefill has failed")  # as a router does: prefill's node never knew that decode waits
     else:
-        until(lambda: sent[1].state is State.GRANTED)  # at decode it still waited for staging pages, so the killed node never had it
+        until(lambda: sent[1].state is State.GRANTED)  # the killed node never saw got[1], which was still waiting for staging pages
         a.engine.chunk(sent[1], 64, [Pages(range(16))], last=True)
         complete(sent[1], got[1])
     ended(*sent, *got)

@@ -1,4 +1,4 @@
-"""State that no other process can map: a slot for each request, beside its pages."""
+"""Staging of recurrent state that no other process can map. Each request has one state slot in addition to its pages."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from test_staging import Arrays, Pair, Side, complete, ended
 
 SLOTS, PAGES = 8, 16
 KEYS = Component("k", [1], 2, 32, "f32")
-# Three inputs of a convolution, and a matrix, for each head.
+# The state of each head has two parts: three convolution inputs (conv) and one matrix (ssm).
 STATE = [Component("conv", [0, 2], 2, 6, "bf16", slot=True, slot_rows=3), Component("ssm", [0, 2], 2, 64, "f32", slot=True)]
 MODEL = Model("state", [KEYS, *STATE])
 

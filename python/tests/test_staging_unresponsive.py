@@ -206,7 +206,7 @@ def test_prefill_does_not_wait_for_the_node(side: Side) -> None:
 
 
 def test_a_room_is_kept_until_its_outcome_is_known(side: Side, decode: StagedEngine) -> None:
-    """The link's thread makes the node's room quiet just before it is COMPLETE, and other threads may look in between."""
+    """The link's thread first marks `_node_room` quiet and then COMPLETE. Another thread may read the room between the two writes."""
     room = ask(decode, 1)
     handle = side.node.asked()
     receiving: Any = decode._transfers[room.handle]

@@ -1,4 +1,4 @@
-"""The order in which requests get room in vLLM's staging pools, and what it costs to ask."""
+"""The order in which requests get space in vLLM's staging pools, and the CPU cost of checking for space."""
 
 from __future__ import annotations
 

@@ -99,7 +99,7 @@ class Servers:
 
     def __init__(self, clock: list[float], rng: random.Random) -> None:
         self.clock = clock
-        self.prefill, self.decode = Server(early_blocks=5), Server(early_blocks=5)  # the longest request has 5
+        self.prefill, self.decode = Server(early_blocks=5), Server(early_blocks=5)  # the longest request needs 5 blocks
         self.waiting: tuple[dict[str, Any], dict[str, Any]] = ({}, {})  # at prefill and at decode
         self.names: dict[int, str] = {}  # by room
         self.answered: dict[str, float] = {}
@@ -171,7 +171,7 @@ class Servers:
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_full_pools_of_both_kinds_of_routers_do_not_wait_for_each_other(clock: list[float], seed: int) -> None:
+def test_full_pools_do_not_deadlock_with_both_kinds_of_routers(clock: list[float], seed: int) -> None:
     servers = Servers(clock, random.Random(seed))
     ended, since = 0, clock[0]
     while len(servers.over) < len(servers.names):

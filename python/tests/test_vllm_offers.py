@@ -147,7 +147,7 @@ def test_an_offer_that_comes_with_its_request_is_not_taken(offering: Pair, monke
     assert [offering.ended(side) for side in (offering.prefill, offering.decode)] == [["p"], ["d"]]
 
 
-def test_without_room_for_offers_decode_asks_later(offering: Pair) -> None:
+def test_decode_fetches_a_cache_later_if_it_has_no_space_for_the_offer(offering: Pair) -> None:
     prompt, sent = Prompt(18, b"h"), []
     for _ in range(2):
         sent.append(next(offering.rooms))

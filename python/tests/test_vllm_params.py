@@ -17,10 +17,10 @@ def test_a_request_may_ask_for_nothing(given: Any) -> None:
 
 
 def test_both_sides_find_the_same_room_whatever_the_order() -> None:
-    # Decode after prefill: it gets prefill's answer.
+    # The router contacts prefill first, and passes prefill's answer to decode.
     answer = params.answer("p", "cmpl-1", [[3, 4]], 40, {"tp_size": 1})
     assert read(answer) == Receive(room_of("cmpl-1"), "p", computed=True)
-    # Both at once: they have a transfer_id.
+    # The router contacts both sides at once, and gives them the same transfer_id.
     both = {"transfer_id": "x"}
     assert read({"do_remote_decode": True, **both}) == Send("x")
     assert read({"do_remote_prefill": True, "remote_engine_id": "p", **both}) == Receive(room_of("x"), "p", computed=False)

@@ -180,7 +180,7 @@ def test_pipeline_and_data_parallel_workers_run_in_step(pp: int, dp: int, in_ste
 
 
 @pytest.mark.parametrize("in_step", [False, True])
-def test_an_idle_worker_waits_if_no_other_server_waits_for_it(in_step: bool) -> None:
+def test_an_idle_worker_may_block_unless_it_runs_in_lockstep(in_step: bool) -> None:
     worker = Worker(None, Setup("d", False, True, TOKENS, 10, 0, 1, 60.0, 30.0, {}, in_step=in_step))
     worker.receiver = receiver = mock.Mock()
     worker.begin([], idle=True)
@@ -312,7 +312,7 @@ def test_a_chunk_is_planned_once_for_all_layers(pair: Pair, monkeypatch: pytest.
     assert pair.ended(pair.decode) == ["d"]
 
 
-def test_layers_that_use_the_cache_of_others_change_nothing(pair: Pair) -> None:
+def test_save_ignores_layers_that_share_an_earlier_cache(pair: Pair) -> None:
     prompt, room = Prompt(8, b"h"), next(pair.rooms)
     pair.prefill.write([1, 2], room)
     pair.prefill.made.open(Open("p", room, prompt, 20.0))

@@ -129,12 +129,12 @@ def test_decode_is_notified_of_a_request_that_prefill_never_began() -> None:
 
 def test_two_full_pools_do_not_wait_for_each_other() -> None:
     """The router contacts both sides at once, and decode admits the requests in a different order."""
-    server = Server(staging_blocks=10, early_blocks=4, workers=2)  # the longest request has 6
+    server = Server(staging_blocks=10, early_blocks=4, workers=2)  # the longest allowed request needs 6 blocks
     a, b, c = (server.new(name, 16, {**TO_PREFILL, "transfer_id": name}) for name in "abc")
     assert server.schedule(a) == 0
     assert server.schedule(b) is None, "space must remain for a request that decode has granted"
     server.scheduler.grant({"c": 1})
-    assert server.schedule(c) is None, "one rank of decode has pages for it"
+    assert server.schedule(c) is None, "only one of the two workers has a grant"
     server.scheduler.grant({"c": 1})
     assert server.schedule(c) == 0
     server.scheduler.end({"c": 2}, {})
@@ -143,7 +143,7 @@ def test_two_full_pools_do_not_wait_for_each_other() -> None:
 
 
 def test_a_room_that_fails_while_queued_leaks_no_reservation() -> None:
-    """If decode may already ask for a room, workers open it at once. It may fail while the request is still in vLLM's queue."""
+    """If a request has a transfer_id, workers open its room at once. The room may fail while the request is still in vLLM's queue."""
     server = Server(workers=2)
     made = server.new("a", 24, {**TO_PREFILL, "transfer_id": "x"})
     server.step()
@@ -173,9 +173,9 @@ def test_a_request_that_decode_aborted_needs_no_reservation() -> None:
 def test_an_ungranted_request_is_released_for_a_granted_one(monkeypatch: pytest.MonkeyPatch) -> None:
     clock = [1000.0]
     monkeypatch.setattr(time, "monotonic", lambda: clock[0])
-    server = Server(staging_blocks=6, early_blocks=0)  # one of the longest requests
+    server = Server(staging_blocks=6, early_blocks=0)  # the pool holds exactly one request of the maximum length
     a, b = (server.new(name, 24, {**TO_PREFILL, "transfer_id": name}) for name in "ab")
-    assert server.schedule(a) is None, "decode may have pages in a moment"
+    assert server.schedule(a) is None, "the request must first wait for a grant from decode"
     clock[0] += PATIENCE
     assert server.schedule(a) == 0
     server.step(a=24)

@@ -19,7 +19,7 @@ KEYS = 16  # channels of queries, and also of keys; if Mamba 2 has one group, ea
 
 
 def whole(kind: str) -> list[Any]:
-    """Returns the unsharded convolution state parts and matrices, indexed by block and by channel or head."""
+    """Returns a layer's unsharded state: [convolution parts, matrices]. Each tensor is indexed by block, then by channel or head."""
     rng = torch.Generator().manual_seed(1)
     sizes = {"GDN_ATTN": [KEYS, KEYS, VALUES], "MAMBA2": [VALUES, KEYS, KEYS], "MAMBA1": [VALUES], "SHORT_CONV": [VALUES], "LINEAR": []}
     parts = [torch.randint(1, 9999, (BLOCKS, size, INPUTS), generator=rng).float() for size in sizes[kind]]
@@ -45,7 +45,7 @@ def layer(kind: str, ranks: int, rank: int, groups: int, inputs_first: bool) -> 
 
 
 def layout(made: Any, ranks: int = 1, rank: int = 0, groups: int = 0, inputs_first: bool = False) -> Any:
-    size, name = Size(tp=ranks), "model.4.mixer"  # some models number the layers of their state after all others
+    size, name = Size(tp=ranks), "model.4.mixer"  # some models give their state layers the highest layer numbers
     kept = Kept(size, rank, groups, inputs_first)
     return describe({name: None}, {name: made}, [[name]], BLOCKS, Whole(3, HEADS, size), rank, kept)
 
