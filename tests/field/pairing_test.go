@@ -26,8 +26,8 @@ func (f *fixture) expectMismatch(from, to *side, want ...string) {
 	}
 }
 
-// One side has bf16 in 32768-byte pages, the other fp8 in pages of half that size. The pair is refused
-// with both values, nothing is written, and prefill still serves a matching instance.
+// One side has bf16 in 32768-byte pages, the other fp8 in pages of half that size. The pair is refused,
+// and the error names both types. Nothing is written, and prefill still serves a matching instance.
 func TestDifferentElementTypesAreRefused(t *testing.T) {
 	withFixture(t, func(f *fixture) {
 		wide, narrow := harness.ModelOf(1, 8, 256), harness.ModelOf(1, 8, 128) // in pages of 16 tokens
@@ -47,8 +47,8 @@ func TestDifferentElementTypesAreRefused(t *testing.T) {
 	})
 }
 
-// During a rolling model upgrade, instances of the same revision pair, the others are refused with both
-// revisions, and no request is lost.
+// During a rolling model upgrade, instances pair only if they have the same revision. A refusal names
+// both revisions. No request is lost.
 func TestARollingUpgradePairsOnlyEqualRevisions(t *testing.T) {
 	withFixture(t, func(f *fixture) {
 		of := func(change func(*kv.Model)) kv.Deployment {

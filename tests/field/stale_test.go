@@ -64,7 +64,7 @@ func TestAWriteWithoutAValidGrantChangesNothing(t *testing.T) {
 		refused("a page past the pool", past)
 		next.compute(128)
 		if got := next.end(time.Second); !got.Complete {
-			t.Errorf("the room beside it ended with %+v", got)
+			t.Errorf("the room that was open during the refused writes ended with %+v", got)
 		}
 
 		over := f.begun(p, d, askOf(5, 128), 64)

@@ -1,5 +1,5 @@
-// Package incident runs real nodes on the loopback interface and injects the faults that the commands
-// and the page must explain.
+// Package incident runs real nodes on the loopback interface and injects faults. Tests use it to check
+// that the kvferry commands and the web page explain each fault.
 package incident
 
 import (

@@ -16,8 +16,8 @@ func inside(namespace string, more ...string) []string {
 	return append([]string{"ip", "netns", "exec", namespace}, more...)
 }
 
-// Nodes reach each other by IPv6 literals, IPv6-only names and dual-stack names. A node joined through
-// four spellings of its address is still one member.
+// Nodes reach each other by IPv6 literals, by IPv6-only names, and by IPv4 on a dual-stack port. A node
+// joined through four spellings of its address is still one member.
 func TestNodesReachEachOtherByIPv6AndByName(t *testing.T) {
 	t.Run("loopback", func(t *testing.T) {
 		a := serve(t, nil, agent.Prefill, "a", "--bind", "[::1]:0")

@@ -100,7 +100,7 @@ func TestANodeLeaksNoDescriptorsAndSurvivesRunningOut(t *testing.T) {
 // A node exits within five seconds of a signal: when alone, when its peer is frozen, and when signaled
 // twice. Restarted with the same name and port, it rejoins within two seconds.
 func TestASignalEndsAProcessInTime(t *testing.T) {
-	harness.Long(t, "waits for six processes")
+	harness.Long(t, "waits for four processes")
 	a := run(t, nil, "--name", "a", "--bind", "127.0.0.1:0", "--link-keep-open")
 	// A restart also needs the ports above this one. On 127.0.0.1, outgoing connections may hold them.
 	b := run(t, nil, "--name", "b", "--bind", "127.0.0.9:0", "--join", a.address)

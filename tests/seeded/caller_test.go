@@ -163,8 +163,8 @@ func (l *caller) check(when string) {
 	}
 }
 
-// known returns the outcome and whether the caller knows it. It does not if its engine is gone, it was
-// excused, or the outcome was reported as unknown.
+// known returns the outcome and whether the caller knows it. known is false if the caller's engine is
+// gone, the caller was excused, or the outcome was reported as unknown.
 func (l *caller) known() (complete, known bool) {
 	switch {
 	case l.at == nil || l.refused != nil:
