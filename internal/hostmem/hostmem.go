@@ -43,7 +43,7 @@ func Free(host fs.FS) (uint64, error) {
 func Fits(host fs.FS, bytes uint64) error {
 	for _, l := range Limits(host) {
 		if bytes > l.Free() {
-			return fmt.Errorf("%s more are needed, and %s are free of the %s that %s allows: raise that limit, or use less memory",
+			return fmt.Errorf("%s more are needed, but only %s of the %s that %s allows are free: raise that limit, or use less memory",
 				gib(bytes), gib(l.Free()), gib(l.Bytes), l.File)
 		}
 	}

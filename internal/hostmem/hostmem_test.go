@@ -82,7 +82,7 @@ func TestTheTightestCgroupLimitIsFound(t *testing.T) {
 func TestTheErrorHasBothNumbers(t *testing.T) {
 	h := host("0::/\n", "30 23 0:26 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n",
 		"sys/fs/cgroup/memory.max", fmt.Sprint(8*g), "sys/fs/cgroup/memory.current", fmt.Sprint(2*g))
-	const want = "40.00 GiB more are needed, and 6.00 GiB are free of the 8.00 GiB that /sys/fs/cgroup/memory.max allows"
+	const want = "40.00 GiB more are needed, but only 6.00 GiB of the 8.00 GiB that /sys/fs/cgroup/memory.max allows are free"
 	if err := Fits(h, 40*g); err == nil || !strings.Contains(err.Error(), want) {
 		t.Errorf("got  %v\nwant %s", err, want)
 	}

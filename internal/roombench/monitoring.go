@@ -75,7 +75,7 @@ func (b *Bench) Monitoring(ctx context.Context, rate int, progress func(round in
 				r.Cases = []*monitoringCase{
 					{Name: "off", nodes: &off},
 					{Name: "log, metrics, traces", nodes: &on, viewers: on.scrapers()},
-					{Name: "and a router and a page", nodes: &viewed, viewers: slices.Concat(viewed.scrapers(), viewed.routerAndPage())},
+					{Name: "plus router and browser", nodes: &viewed, viewers: slices.Concat(viewed.scrapers(), viewed.routerAndPage())},
 				}
 				return r.measure(ctx, rate, progress)
 			})

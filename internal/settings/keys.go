@@ -122,7 +122,7 @@ func (s *Settings) keys() []key {
 		{name: "trace-endpoint", field: &c.Tracing.Endpoint, unit: "URL", zero: "no traces", subject: "tracing: endpoint",
 			help: "OTLP collector that receives the spans of rooms, such as http://localhost:4318."},
 		{name: "trace-ratio", field: &s.traceRatio, unit: "0 to 1", initial: fmt.Sprint(tracing.DefaultRatio), zero: "none", subject: "tracing: ratio",
-			help: "Share of rooms to trace among those without a traceparent from an engine. Use the same on all nodes."},
+			help: "Share of rooms to trace. It applies only to rooms without a traceparent from an engine. Use the same value on all nodes."},
 	}
 }
 

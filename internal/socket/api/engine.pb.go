@@ -1397,7 +1397,7 @@ func (x *Chunk) GetValue() []byte {
 	return nil
 }
 
-// Prefill identifies the instance that computes a request, as far as the request specifies it. An
+// Prefill identifies the instance that computes a request. Each field is optional. An
 // unknown address is ignored. If no instance is identified, the node asks all paired prefill
 // instances.
 type Prefill struct {

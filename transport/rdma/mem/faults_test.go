@@ -160,7 +160,7 @@ func TestLostAndVanishedWritesAreUnknown(t *testing.T) {
 	}
 }
 
-func TestALateWriteLandsWhatTheSourceHeldUnlessClosed(t *testing.T) {
+func TestALateWriteDeliversItsOriginalBytesUnlessTheReceiverStopsIt(t *testing.T) {
 	for what, stop := range map[string]func(p *pair){
 		"nothing": nil,
 		"revoke":  func(p *pair) { p.b.Revoke(p.grant); next[rdma.Revoked](p, p.b) },

@@ -1415,7 +1415,7 @@ func (x *Ask) GetId() []byte {
 	return nil
 }
 
-// None reports that the peer has no such grant.
+// None answers Ask: no grant with this ID is installed for the asking side.
 type None struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            []byte                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
