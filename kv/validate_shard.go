@@ -125,7 +125,10 @@ func (v *validator) strides(where spot, s *Shard, c *Component) (span uint64, ok
 			where, heads.stride, pages, uint64(maxRegion))
 		return 0, false
 	}
-	span, ok = extent(0, heads.count, heads.stride, span)
+	if span, ok = extent(0, heads.count, heads.stride, span); !ok {
+		v.refuse(heads.field, s.Component, strconv.FormatUint(heads.stride, 10), "%s: head_stride is %d bytes, want the %d heads to span at most %d bytes",
+			where, heads.stride, heads.count, uint64(maxRegion))
+	}
 	return span, ok
 }
 

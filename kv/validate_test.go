@@ -170,3 +170,22 @@ func TestTensorsThatMeetInTheNextPageOverlap(t *testing.T) {
 		}
 	}
 }
+
+// No stride may make a shard's size overflow unnoticed, which would skip the checks of its region.
+func TestEveryOversizedStrideIsRefused(t *testing.T) {
+	for _, heads := range []int{2, 257, maxHeads} {
+		for bits := 40; bits < 64; bits++ {
+			for n, field := range []string{"head_stride", "row_stride", "page_stride"} {
+				i := mustInstance(t, attentionOf(1, heads, 1, 1))
+				i.Model.Components, i.Engines[0].Shards = i.Model.Components[:1], i.Engines[0].Shards[:1]
+				s := &i.Engines[0].Shards[0]
+				*[]*uint64{&s.HeadStride, &s.RowStride, &s.PageStride}[n] = 1 << bits
+				for s.Layers[0].Region = range 2 { // region 1 does not exist
+					if len(i.Validate()) == 0 {
+						t.Errorf("%d heads, %s 2^%d: the instance is accepted", heads, field, bits)
+					}
+				}
+			}
+		}
+	}
+}
