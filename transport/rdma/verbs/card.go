@@ -68,7 +68,7 @@ func (p *Provider) openCards() error {
 		p.cards = append(p.cards, c)
 		p.config.Log(Info, fmt.Sprintf("%s is used, MTU %d: %s", c.name(), c.limits.MTU, x.Why))
 		if c.limits.MTU < 1024 {
-			p.config.Log(Warn, fmt.Sprintf("%s has an MTU of %d: the MTU of its network interface is too small for 1024 or more", c.name(), c.limits.MTU))
+			p.config.Log(Warn, fmt.Sprintf("%s has an MTU of %d for RDMA, want at least 1024: raise the MTU of its network interface", c.name(), c.limits.MTU))
 		}
 		go c.listen()
 	}

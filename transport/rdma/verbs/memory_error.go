@@ -20,7 +20,7 @@ func (e *MemoryError) Error() string {
 	text := fmt.Sprintf("verbs: register %d bytes with %s: %v", e.Bytes, e.Device, e.Err)
 	switch {
 	case e.DMABuf && (e.Err == syscall.EOPNOTSUPP || e.Err == syscall.ENOSYS):
-		text += ": it is a dma-buf, which this library, kernel or driver cannot register (rdma-core 34, Linux 5.12, and a driver with dma-buf support)"
+		text += ": it is a dma-buf, which this library, kernel or driver cannot register (it needs at least rdma-core 34 and Linux 5.12, and a driver with dma-buf support)"
 	case e.Err == syscall.ENOMEM && e.Limit != math.MaxUint64:
 		text += ": registered memory is locked"
 		if e.Ports > 1 {

@@ -2,6 +2,7 @@ package verbs
 
 import (
 	"bytes"
+	"encoding/binary"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -222,4 +223,31 @@ func TestCloseRetriesDestroyingABusyLoopback(t *testing.T) {
 	if err := p.Close(); err != nil {
 		t.Error(err)
 	}
+}
+
+// Records are read in order, so a later arrival would be reported with the record of the skipped one.
+func TestNoArrivalCountsAfterAFailedFlushOnItsStripe(t *testing.T) {
+	f := newSoft()
+	var reads atomic.Int64
+	unreadable(f, &reads)
+	w := gpuPair(t, f)
+	records, err := rdma.NewMemory("records", recordBytes)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer records.Close()
+	binary.LittleEndian.PutUint64(records.Bytes()[8:], 1)
+	w.b.mu.Lock()
+	st := &stripe{session: w.b.core.Sessions["a"], card: w.b.cards[0], records: records, size: queueSize{Receives: 1}, ending: true}
+	batch := []completion{{ID: receiveID, Status: statusSuccess, HasImm: true, Imm: w.b.grants[w.grant].immediate}}
+	w.b.mu.Unlock()
+	for _, failures := range []int64{1 << 40, 0} {
+		reads.Store(failures)
+		_ = st.take(batch) // an ending stripe returns no error
+	}
+	if st.arrived != 0 || st.flushed != 2 {
+		t.Errorf("got %d counted and %d skipped arrivals, want 0 and 2", st.arrived, st.flushed)
+	}
+	w.B.Revoke(w.grant)
+	w.Close()
 }

@@ -50,6 +50,7 @@ type stripe struct {
 	arrived  uint64 // receives consumed by arrivals
 	refilled uint64 // receives that were posted
 	flushed  uint64 // receives that completed without an arrival
+	flushErr error  // the first failure of flushArrivals; no arrival counts after it, because records are read in order
 
 	// Guarded by provider.mu.
 	link          *link

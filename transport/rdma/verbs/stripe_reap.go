@@ -149,7 +149,9 @@ func (st *stripe) reads(w *write) bool {
 // stripe.
 func (st *stripe) take(done []completion) error {
 	p := st.provider
-	unseen := st.flushArrivals(done)
+	if st.flushErr == nil {
+		st.flushErr = st.flushArrivals(done)
+	}
 	var failed error
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -157,9 +159,9 @@ func (st *stripe) take(done []completion) error {
 	for i := range done {
 		c := &done[i]
 		switch {
-		case c.arrival() && unseen != nil: // the flush failed, so no arrival in this batch counts
+		case c.arrival() && st.flushErr != nil:
 			st.flushed++
-			failed = unseen
+			failed = st.flushErr
 		case c.arrival():
 			failed = cmp.Or(failed, st.arrivalLocked(c.Imm))
 		case c.ID == receiveID:
