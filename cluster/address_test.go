@@ -104,3 +104,18 @@ func TestTheAdvertisedAddressIsReachableFromOtherHosts(t *testing.T) {
 		}
 	}
 }
+
+func TestGossipListensOnlyOnItsBindAddress(t *testing.T) {
+	for _, bind := range []string{"127.0.0.1", "::1", "::1%lo"} {
+		s, err := endpoint{bind: netip.MustParseAddr(bind)}.listen(nil)
+		if err != nil && bind != "127.0.0.1" {
+			t.Skipf("no IPv6 on loopback: %v", err)
+		} else if err != nil {
+			t.Fatal(err)
+		}
+		if tcp, udp := s.tcp.Addr().(*net.TCPAddr), s.udp.LocalAddr().(*net.UDPAddr); !tcp.IP.IsLoopback() || !udp.IP.IsLoopback() {
+			t.Errorf("bind %s: got TCP on %s and UDP on %s, want loopback", bind, tcp, udp)
+		}
+		_ = s.Shutdown()
+	}
+}

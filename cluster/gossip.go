@@ -130,6 +130,8 @@ func Start(ctx context.Context, config Config, tell func(Event)) (*Gossip, error
 	g.delivering.Go(g.run)
 	g.rejoining.Go(func() { g.rejoin(inner) })
 	g.rejoining.Go(g.watch)
+	g.ending.Lock() // if ctx has already ended, Close starts at once and reads detach
+	defer g.ending.Unlock()
 	g.detach = context.AfterFunc(ctx, func() { _ = g.Close() })
 	return g, nil
 }

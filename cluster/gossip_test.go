@@ -128,6 +128,20 @@ func TestCancelingTheContextClosesGossip(t *testing.T) {
 	}
 }
 
+func TestGossipThatStartsWithACanceledContextCloses(t *testing.T) {
+	defer goleak.VerifyNone(t, goleak.IgnoreCurrent())
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel()
+	g, err := cluster.Start(ctx, cluster.Config{Name: "a", Address: "127.0.0.1:1", Bind: "127.0.0.1:0"}, func(cluster.Event) {})
+	if err != nil {
+		t.Fatal(err)
+	}
+	time.Sleep(50 * time.Millisecond) // let the context's Close come first
+	if err := g.Close(); err != nil {
+		t.Error(err)
+	}
+}
+
 // Behind NAT, the advertised port is independent of the listening port.
 func TestBindingPortZeroKeepsTheAdvertisedPort(t *testing.T) {
 	a := startNode(t, "a", "127.0.0.1:0", func(c *cluster.Config) { c.Advertise = "127.0.0.1:17946" })

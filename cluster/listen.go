@@ -41,12 +41,12 @@ func (e endpoint) listen(log *log.Logger) (_ *sockets, err error) {
 	if e.bindPort == 0 {
 		tries = portTries
 	}
-	s, ip := &sockets{log: log, packets: make(chan *memberlist.Packet), streams: make(chan net.Conn)}, net.ParseIP(e.bind.String())
+	s, ip := &sockets{log: log, packets: make(chan *memberlist.Packet), streams: make(chan net.Conn)}, e.bind.AsSlice()
 	for range tries {
-		if s.tcp, err = net.ListenTCP("tcp", &net.TCPAddr{IP: ip, Port: e.bindPort}); err != nil {
+		if s.tcp, err = net.ListenTCP("tcp", &net.TCPAddr{IP: ip, Port: e.bindPort, Zone: e.bind.Zone()}); err != nil {
 			break
 		}
-		if s.udp, err = net.ListenUDP("udp", &net.UDPAddr{IP: ip, Port: s.port()}); err != nil {
+		if s.udp, err = net.ListenUDP("udp", &net.UDPAddr{IP: ip, Port: s.port(), Zone: e.bind.Zone()}); err != nil {
 			_ = s.tcp.Close()
 			continue
 		}
