@@ -22,6 +22,8 @@ func newBenchCommand() *cobra.Command {
 		Long: `Each benchmark that moves bytes alternates with a baseline: a bare loop that does the same
 work without KVFerry. Results are also printed as a fraction of the baseline, which stays
 meaningful on a busy machine. 1 GB is 1e9 bytes.`,
+		Args: cobra.NoArgs, // with RunE, this makes a misspelled subcommand fail
+		RunE: func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
 	peer := &cobra.Command{
 		Use: "peer", Short: "Run the receiving process of bench transport and bench limits", Hidden: true, Args: cobra.NoArgs,

@@ -27,3 +27,14 @@ func kvferry(args ...string) (code int, stdout, stderr string) {
 	code, text := exitOf(root.Execute())
 	return code, out.String(), err.String() + text
 }
+
+func TestAMisspelledSubcommandFails(t *testing.T) {
+	for _, c := range newRootCommand("").Commands() {
+		if !c.HasSubCommands() {
+			continue
+		}
+		if code, _, stderr := kvferry(c.Name(), "bogus"); code != 1 || !strings.Contains(stderr, `unknown command "bogus"`) {
+			t.Errorf("%s bogus: got exit code %d and %q, want 1 and an unknown command", c.Name(), code, stderr)
+		}
+	}
+}
