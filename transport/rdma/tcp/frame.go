@@ -151,7 +151,10 @@ func (d *body) parse(b []byte, payload uint64) error {
 	for i := range int(pieces) {
 		p := b[i*pieceBytes:]
 		n := le.Uint32(p[56:])
-		if uint64(n) > uint64(len(left)) || le.Uint32(p[60:]) != 0 {
+		if reserved := le.Uint32(p[60:]); reserved != 0 {
+			return fmt.Errorf("piece %d has %d in its reserved field, want 0", i, reserved)
+		}
+		if uint64(n) > uint64(len(left)) {
 			return fmt.Errorf("piece %d has %d runs, want at most the %d that are left", i, n, len(left))
 		}
 		d.pieces = append(d.pieces, rdma.Range{
