@@ -50,6 +50,7 @@ func summarize(in io.Reader, out io.Writer) error {
 	packages := map[string]*counts{}
 	output := map[string][]string{} // by package and test
 	var failed, skipped []string
+	passed := map[string]bool{}
 	running := map[string]bool{} // by package and test; these count as failed if the test binary crashes
 	lines := bufio.NewScanner(in)
 	lines.Buffer(nil, 16<<20)
@@ -72,6 +73,10 @@ func summarize(in io.Reader, out io.Writer) error {
 			delete(running, key)
 		}
 		switch {
+		case e.Action == "build-output":
+			fmt.Fprint(out, e.Output)
+		case e.Action == "pass" && passed[key], e.Action == "skip" && (passed[key] || slices.Contains(skipped, key)):
+			// An earlier run has counted this test.
 		case e.Action == "output":
 			output[key] = append(output[key], e.Output)
 		case e.Action == "pass" && e.Test != "":
@@ -80,6 +85,7 @@ func summarize(in io.Reader, out io.Writer) error {
 				p.skipped--
 			}
 			p.passed++
+			passed[key] = true
 			delete(output, key)
 		case e.Action == "fail":
 			failed = append(failed, key)
