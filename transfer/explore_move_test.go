@@ -16,11 +16,11 @@ type move struct {
 type moveKind uint8
 
 const (
-	moveTake  moveKind = iota // an engine takes the first event of a queue
-	moveLand                  // the first write on a wire lands, or is refused
-	moveFence                 // a broken session is fenced and reconnected
-	movePass                  // nothing is pending, so time advances to the next deadline
-	moveGhost                 // a write that ended as unknown lands
+	moveTake  moveKind = iota + 1 // an engine takes the first event of a queue
+	moveLand                      // the first write on a wire lands, or is refused
+	moveFence                     // a broken session is fenced and reconnected
+	movePass                      // nothing is pending, so time advances to the next deadline
+	moveGhost                     // a write that ended as unknown lands
 	moveFault
 	moveCut // engine a declares engine b dead
 )

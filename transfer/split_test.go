@@ -45,6 +45,9 @@ func TestSplitKeepsEveryUnit(t *testing.T) {
 			copies = append(copies, c)
 		}
 		before := slices.Clone(copies)
+		for i := range before {
+			before[i].Runs = slices.Clone(before[i].Runs)
+		}
 		most := rapid.Uint64Range(1, 200).Draw(t, "most")
 		var got []unit
 		for _, write := range split(copies, most) {

@@ -118,8 +118,8 @@ func TestATableFindsExactlyTheInstalledGrants(t *testing.T) {
 	var old []token
 	for i := range 3 * grantsMax {
 		var id rdma.GrantID
-		for k := range 4 { // similar IDs, to provoke hash collisions
-			id[k*4] = byte(rng.Uint32())
+		for k := range 4 { // similar IDs, which collide in the table and often repeat
+			id[k*4] = byte(rng.UintN(16))
 		}
 		switch w, ok := in[id]; {
 		case ok:

@@ -98,5 +98,7 @@ func (r *receiver) revoke(id rdma.GrantID) (closed bool) {
 func (r *receiver) fence(number uint64) []rdma.OpenGrant {
 	r.t.Helper()
 	r.p.Fence(r.session(number))
-	return await(r.t, &node{p: r.p}, func(ev rdma.Fenced) bool { return ev.Session == r.session(number) }).Open
+	fresh := &node{p: r.p} // an earlier Fenced must not match
+	defer func() { r.seen = append(r.seen, fresh.seen...) }()
+	return await(r.t, fresh, func(ev rdma.Fenced) bool { return ev.Session == r.session(number) }).Open
 }
