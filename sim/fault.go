@@ -149,7 +149,7 @@ func (p *process) inject(n int, k faultKind, d time.Duration) {
 		p.stopped = true
 		sim.updateGossip()
 		sim.after(d, func() {
-			if !sim.healed { // heal has resumed it, and a scenario may have stopped it again
+			if !sim.healed { // in the heal phase, this timer must not resume a process that a scenario has stopped
 				p.resume()
 			}
 		})

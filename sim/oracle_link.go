@@ -57,7 +57,8 @@ func (p *process) checkOutage(event any) {
 	}
 }
 
-// rest waits until all links are idle. It then checks that they stay silent, and that the directories are current.
+// rest waits until the pinned links are up and all other links are idle. It then checks that the idle links
+// stay silent, and that the directories are current.
 func (sim *simulation) rest() {
 	limit := sim.plan.links.IdleAfter + sim.settleLimit()
 	if !sim.await(limit, func() bool { return sim.now > sim.lastOld && sim.active() == "" }) {

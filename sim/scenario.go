@@ -207,7 +207,7 @@ func slowCallers(sim *simulation) {
 	r.prefix = pick(sim.rng, r.prefix, r.length) // with everything cached, some ranks have nothing to send
 	switch {
 	case r.order == prefillFirst:
-		r.lastChunkDelay, r.decode.delay = long, long // the limit restarts in between
+		r.lastChunkDelay, r.decode.delay = long, long // each delay fits, because prefill's limit restarts at the last chunk
 	case sim.chance(3) == 0:
 		r.lastChunkDelay = long
 	default:
