@@ -82,9 +82,10 @@ func (n *Node) release(ctx context.Context) error {
 	}
 	if n.root != nil {
 		n.stopActors()
+		// Release the memory only if all providers closed cleanly. Otherwise it may still be registered.
 		if errs = append(errs, n.unfenced); n.unfenced == nil {
 			n.releaseClaims()
-			for s := range n.storages.Range { // unfenced memory may still be registered, so it stays mapped
+			for s := range n.storages.Range {
 				n.closeStorage(s.(*storage))
 			}
 		}

@@ -30,8 +30,8 @@ func (n *Node) listenHTTP() (err error) {
 	return nil
 }
 
-// requiredPorts returns each host:port that the node must get, even if the optional HTTP listener of another
-// node has it.
+// requiredPorts returns each host:port that the node needs for its listeners. If another node's optional
+// HTTP listener uses one of them, that listener must move to a free port.
 func (c *Config) requiredPorts() (all []string) {
 	if c.Embed.Gossip == nil {
 		all = append(all, c.Bind)

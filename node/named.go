@@ -39,8 +39,8 @@ type namedRooms struct {
 	rooms     sync.Map      // *room by actors.Handle
 }
 
-// nameOwnPages gives a resolved config the layout of a socket engine, which has additional facts and no
-// metadata rows.
+// nameOwnPages prepares a resolved config for OwnPages. It changes the layout to match that of a socket
+// engine: it adds the settings that both sides must share (see decide.Facts) and removes the metadata rows.
 func (c *EngineConfig) nameOwnPages() (*namedRooms, *actors.Own) {
 	o := c.OwnPages
 	c.Layout = new(*c.Layout)
@@ -173,7 +173,8 @@ func (s *Send) namedChunk(to uint64, layers int) {
 }
 
 // awaitQuiet waits until no transfer can access the room's pages. It has no time limit, because the host
-// reuses the pages as soon as Transfer returns. An engine that stops sends no notice for single rooms.
+// reuses the pages as soon as Transfer returns. A stopping engine does not send Quiet for each room, so
+// awaitQuiet also returns when the whole engine is quiet or the node has stopped.
 func (r *room) awaitQuiet() error {
 	defer r.engine.named.rooms.Delete(r.handle)
 	r.cache.freed.Store(true)

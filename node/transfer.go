@@ -74,7 +74,8 @@ func (p *Prefill) Transfer(ctx context.Context, q SendRequest, compute func(cont
 	}
 	reason = contextEnded
 	result, roomErr := s.outcome(ctx)
-	return result, cmp.Or(roomErr, err) // an excused room completes without compute
+	// If no receiver needs this engine's data, the room can complete even though compute returned an error.
+	return result, cmp.Or(roomErr, err)
 }
 
 // Transfer runs the decode side of a room. It opens the room and waits for the cache. If the room is
