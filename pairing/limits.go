@@ -38,8 +38,8 @@ type Limits struct {
 	// the same envelope twice.
 	Strangers int
 
-	// ReprobeEvery is how often an engine that was rejected because another engine holds its rank is
-	// reconsidered.
+	// ReprobeEvery is how often the Directory reconsiders a rejected engine whose rank is held by
+	// another engine.
 	ReprobeEvery time.Duration
 	// Settle is how long a newly attached engine may still lose its slot to an engine
 	// that attached earlier on another node.

@@ -62,8 +62,8 @@ type (
 	// has emitted Unused. A room's message has the same effect.
 	Use struct{}
 
-	// Hold keeps the Link up for a user other than rooms, until a Hold with Held false. Unlike
-	// Use, it does not delay going idle afterwards.
+	// Hold reports whether something other than a room needs the Link. The Link stays up while
+	// Held is true. When the hold ends, the Link may go idle without waiting for Limits.IdleAfter.
 	Hold struct{ Held bool }
 
 	// Probe checks whether the peer responds. Probed answers it within

@@ -77,9 +77,9 @@ func (l *Link) failWake(cause *messages.Cause) {
 	l.emit(Down{Generation: l.gen, Cause: cause})
 }
 
-// expireUse ends the use of a Link that has carried no room's message for Limits.IdleAfter. It first gives
-// the engines one ping interval to object, because a room may be silent for longer. It reports whether the
-// use has ended.
+// expireUse ends the use of a Link that has carried no room's message for Limits.IdleAfter. An open room
+// may be silent for that long, so expireUse first emits Unused and allows one ping interval for a Use event.
+// It reports whether the use has ended.
 func (l *Link) expireUse() bool {
 	switch {
 	case l.usedAt.IsZero() || l.c.Limits.KeepOpen || l.now.Sub(l.usedAt) < l.c.Limits.IdleAfter:

@@ -11,7 +11,7 @@ import (
 // not grow with the cluster. Work that opens connections needs a permit: the first handshake with a node, and
 // new messages to a node whose link is idle.
 
-// permits limits the remote nodes that are being contacted to Limits.Handshakes.
+// permits is a pool of permits. At most Limits.Handshakes remote nodes hold one of them at a time.
 type permits struct {
 	held  int
 	queue []*remoteNode // oldest first; may contain nodes that no longer need a permit
