@@ -213,8 +213,8 @@ func (p *process) do(format string, a ...any) {
 	}
 }
 
-// expect waits for a line with the given prefix. It fails the test if an earlier line contains any string in
-// never.
+// expect waits for a line with the given prefix. The remaining arguments are forbidden strings: the test
+// fails if an earlier line contains one.
 func (p *process) expect(prefix string, never ...string) string {
 	p.t.Helper()
 	timeout := time.After(20 * time.Second)

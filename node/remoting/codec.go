@@ -5,7 +5,7 @@ import (
 
 	"github.com/asynkron/protoactor-go/remote"
 	"google.golang.org/grpc/encoding"
-	_ "google.golang.org/grpc/encoding/proto" // registers it
+	_ "google.golang.org/grpc/encoding/proto" // registers the "proto" codec
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -33,8 +33,9 @@ func (c counting) Unmarshal(data mem.BufferSlice, v any) error {
 	return c.CodecV2.Unmarshal(mem.BufferSlice{whole}, v)
 }
 
-// fields subtracts the fields of an encoded message, including nested ones, from most. A negative result
-// means that there are too many. Malformed input ends the count, and the decoder reports it.
+// fields counts the fields of an encoded message, including nested ones. It returns the given limit minus
+// that count, so a negative result means too many fields. Counting stops at malformed input, which the
+// decoder reports later.
 func fields(b []byte, m protoreflect.MessageDescriptor, most int) int {
 	for len(b) > 0 && most >= 0 {
 		number, kind, tag := protowire.ConsumeTag(b)

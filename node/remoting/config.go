@@ -50,8 +50,8 @@ type Config struct {
 	// TLSSource overrides TLS. Use it if certificates can change: the files in TLS are read only once.
 	TLSSource TLSSource
 
-	// MessageMax is the largest message, in bytes; equal on all nodes. Up to 64 of
-	// them travel in one frame. 0 means 256 KiB.
+	// MessageMax is the size limit of a message, in bytes. It must be the same on all nodes.
+	// One frame holds up to 64 messages. 0 means 256 KiB.
 	MessageMax int
 
 	// KeepaliveTime is how long a connection may be idle before a ping, at least 10s. KeepaliveTimeout is how
@@ -78,8 +78,8 @@ const (
 	// pingsLeast is the shortest interval allowed between a peer's pings: half of the interval that peers use.
 	pingsLeast = 5 * time.Second
 
-	// dialLeast is the shortest timeout for one attempt to connect.
-	// For queries it covers the whole handshake. Otherwise it covers only the TCP connect; see patientDial.
+	// dialLeast is the timeout for connecting to a peer. For actor messages and Who, it covers only the TCP
+	// connect; see patientDial. For queries, it also covers the handshake, and gRPC may extend it on a retry.
 	dialLeast = time.Second
 
 	// redialPause is how long an address is not dialled after a failed attempt. Otherwise each message for a

@@ -20,7 +20,7 @@ type letter struct {
 	data     []byte
 }
 
-// encode sets typeName and data. It fails for a message above most bytes.
+// encode sets typeName and data. It fails if the encoded message exceeds the given limit, in bytes.
 func (l *letter) encode(most int) error {
 	m, ok := l.message.(proto.Message)
 	if !ok {

@@ -11,8 +11,8 @@ import (
 	"go.uber.org/zap/zapcore"
 )
 
-// NewSystem returns an actor system that writes its warnings to log. A host program's own system keeps its
-// logger.
+// NewSystem returns an actor system that writes its warnings to log. Other actor systems in the process
+// keep their own loggers.
 func NewSystem(log *zap.Logger, options ...actor.ConfigOption) *actor.ActorSystem {
 	factory := actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger { return slog.New(Handler(log)) })
 	system := actor.NewActorSystem(append([]actor.ConfigOption{factory}, options...)...)
@@ -43,7 +43,7 @@ func Handler(log *zap.Logger) slog.Handler {
 	return capped{zapslog.NewHandler(core,
 		zapslog.WithName("protoactor"),
 		zapslog.WithCaller(false),
-		zapslog.AddStacktraceAt(slog.LevelError+4))} // never: the handler's stack is of no use
+		zapslog.AddStacktraceAt(slog.LevelError+4))} // disables stack traces: the handler's stack is of no use
 }
 
 type capped struct{ slog.Handler }

@@ -113,7 +113,7 @@ func (o *outbox) open(address string) *queue {
 	return q
 }
 
-// pop moves the oldest letters of a queue to into, and returns their number.
+// pop moves the oldest letters of a queue to the given buffer, and returns their number.
 func (o *outbox) pop(q *queue, into []letter) int {
 	o.mu.Lock()
 	defer o.mu.Unlock()

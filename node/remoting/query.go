@@ -25,12 +25,13 @@ const (
 	queryBytesMost  = 128 << 10
 	answerBytesMost = 16 << 20
 
-	// queriesMost limits the queries that a node handles at a time. It allows each of 1,000 nodes a few.
+	// queriesMost limits the queries that a node handles at a time. It is enough for 1,000 peers to send
+	// a few queries each.
 	queriesMost = 4096
 )
 
 // ErrNoQueries is returned by Query if the process at the address has no Config.Answer.
-var ErrNoQueries = errors.New("the node answers no queries: it runs an older version, or in another program's actor system")
+var ErrNoQueries = errors.New("the node answers no queries: it runs an older version, or it is embedded in another program's actor system")
 
 // Answerer answers queries. Answer is called concurrently, and must return when ctx ends.
 type Answerer interface {

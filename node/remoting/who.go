@@ -19,7 +19,7 @@ import (
 // arrives even if the asking node advertises a wrong address.
 const whoMethod = "/kvferry.v1.Who/Ask"
 
-// serveOwn serves KVFerry's own methods. The server calls it for each method that it does not have.
+// serveOwn serves KVFerry's own methods. The gRPC server calls it for every unregistered method.
 func (r *Remote) serveOwn(_ any, s grpc.ServerStream) error {
 	switch method, _ := grpc.MethodFromServerStream(s); {
 	case method == queryMethod && r.answer != nil:

@@ -134,7 +134,8 @@ func (o *outbox) flush(s remote.Remoting_ReceiveClient, q *queue, letters []lett
 	return nil
 }
 
-// awaitEnd returns why a stream has ended. After the handshake, a peer only writes to disconnect.
+// awaitEnd waits for a stream to end and returns the cause. After the handshake, any frame from the peer
+// means that the peer is disconnecting.
 func awaitEnd(s remote.Remoting_ReceiveClient) error {
 	if _, err := s.Recv(); err != nil && err != io.EOF {
 		return err
