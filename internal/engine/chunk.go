@@ -46,7 +46,9 @@ func (m *Machine) onNamedChunk(q *request, c Chunk) error {
 	}
 	from := q.tokens
 	if first := q.at.Table(0).First; !q.chunked && first > 0 {
-		from = min(first, c.Tokens) // the room fails unless decode has the earlier tokens
+		// The engine names no pages for the start of the prompt, so the first chunk skips those tokens.
+		// Decode must already have the skipped tokens, or the room fails.
+		from = min(first, c.Tokens)
 	}
 	if c.Tokens > from || c.Last { // otherwise the chunk only names pages
 		m.sendChunk(q, transfer.Chunk{

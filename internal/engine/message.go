@@ -129,8 +129,8 @@ func (m *Machine) onEarlyFailure(a Arrival, f *messages.Failed) {
 	}
 }
 
-// failure adapts a peer's cause for a room that cannot complete in this engine. The peer's cause may be
-// nil, and its text may be too long.
+// failure converts a peer's cause into the cause of a local failure. The room cannot complete in this
+// engine, so "unknown outcome" becomes "declined". A nil cause also becomes "declined". Long texts are cut.
 func failure(c *messages.Cause) *messages.Cause {
 	kind := c.GetKind()
 	if c == nil || kind == messages.CauseKind_CAUSE_UNKNOWN_OUTCOME {

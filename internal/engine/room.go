@@ -248,7 +248,7 @@ func (r *Room) send(e transfer.Send) {
 	r.out = append(r.out, withTraceparent(address(r.ID, r.pairing, r.self, e.To, e.Body), r.traceparent))
 }
 
-// FenceFor addresses a room's request for a fence to the node of the peer engine f.Peer.
+// FenceFor converts a room's Fence effect into a FenceLink. The FenceLink names the node of the engine f.Peer.
 func FenceFor(id messages.RoomID, p *messages.Pairing, f transfer.Fence) *FenceLink {
 	return &FenceLink{Node: mustMember(id, p, f.Peer).Node, Generation: f.Generation, Reason: fmt.Sprintf("room %s cannot end without a fence", id)}
 }

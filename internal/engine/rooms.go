@@ -26,7 +26,7 @@ type entry struct {
 
 	from       Prefill  // decode
 	met        bool     // decode: prefill's caller has opened the room
-	replica    replica  // prefill: the receivers, once Peer is set
+	replica    replica  // prefill: the decode replica that receives the cache; set together with Peer
 	tag        rdma.Tag // prefill
 	neverQuiet bool     // prefill: see retire
 }
@@ -46,8 +46,8 @@ func (m *Machine) addRoom(id messages.RoomID, q *request) *entry {
 }
 
 // spent reports whether an open room cannot take a new caller, because the room already has a caller or an
-// outcome. spent leaves two cases to refuseEnded and returns false for them: the room's outcome is still in
-// m.Records, or a later attempt has begun.
+// outcome. There are two exceptions, which refuseEnded handles. spent returns false if m.Records still has
+// the room's outcome. It also returns false if a later attempt has begun.
 func (m *Machine) spent(id messages.RoomID) bool {
 	r := m.Rooms[id]
 	return r != nil && (r.request != nil || r.Outcome != nil) && m.Ended(m.now, id) == nil // refuseEnded handles rooms that have ended
