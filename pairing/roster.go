@@ -179,7 +179,7 @@ func (r *roster) agree(first, c *claim) {
 	}(len(r.gaps))
 	differ := func(field string, got, want any) {
 		r.gaps = append(r.gaps, gap{field, fmt.Sprint(got), fmt.Sprintf(
-			"instance %s: engine (%s) says that %s is %v, engine (%s) %v: start all ranks with the same settings", r.instance, c.Engine.Rank, field, got, first.Engine.Rank, want)})
+			"instance %s: engine (%s) has %s %v, but engine (%s) has %v: start all ranks with the same settings", r.instance, c.Engine.Rank, field, got, first.Engine.Rank, want)})
 	}
 	if c.Role != first.Role {
 		differ("role", roleName(c.Role), roleName(first.Role))
