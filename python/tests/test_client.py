@@ -19,8 +19,9 @@ from kvferry.link import Link
 def test_a_room_moves_its_pages_and_no_others(pair: Pair) -> None:
     number = next(pair.numbers)
     length = 3 * TOKENS - 1
+    rng = np.random.default_rng(number)
     for cache in pair.prefill.cache:
-        cache[:] = np.random.default_rng(number).random(cache.shape)
+        cache[:] = rng.random(cache.shape)
     before = [cache.copy() for cache in pair.decode.cache]
     decode = pair.decode.engine.receive(number, Prefill(address="127.0.0.1:8998"), length=length, pages=[Pages([7, 30, 2])], hash=b"h")
     prefill = pair.prefill.engine.open(number, length=length, hash=b"h")

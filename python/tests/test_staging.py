@@ -79,8 +79,9 @@ class Side:
         self.rows = self.pool.page_tokens
 
     def fill(self, seed: int) -> None:
+        rng = np.random.default_rng(seed)
         for array in self.all():
-            array[:] = np.random.default_rng(seed).random(array.shape)
+            array[:] = rng.random(array.shape)
 
     def all(self) -> Iterator[Any]:
         return itertools.chain.from_iterable(layers.values() for layers in self.arrays.values())

@@ -53,8 +53,9 @@ def slot(side: Side, number: int) -> list[Any]:
 @pytest.mark.parametrize("buffered", [False, True])
 def test_every_byte_of_a_slot_arrives(pair: Pair, buffered: bool) -> None:
     a, b = pair.sides(both("heads"), both("inputs"), model=MODEL, buffered=buffered)
+    rng = np.random.default_rng(1)
     for array in a.all():
-        array[:] = np.random.default_rng(1).integers(1, 30000, array.shape)
+        array[:] = rng.integers(1, 30000, array.shape)
     # Decode needs the state even if it has all tokens.
     for source, target, prefix in ((3, 6, 0), (7, 0, 8), (0, 7, 20)):
         number, first = next(pair.numbers), prefix // 4
@@ -72,8 +73,9 @@ def test_a_rank_with_only_state_transfers_its_slots(pair: Pair, monkeypatch: pyt
     monkeypatch.setattr("kvferry.limits.STAGING_SLOTS", (2, 2))
     a, b = pair.sides(state("heads"), state("heads"), model=Model("state alone", STATE))
     assert a.pool.slots == b.pool.slots == 2
+    rng = np.random.default_rng(2)
     for array in a.all():
-        array[:] = np.random.default_rng(2).integers(1, 30000, array.shape)
+        array[:] = rng.integers(1, 30000, array.shape)
     numbers = [next(pair.numbers) for _ in range(SLOTS)]
     sent = [a.engine.open(number, length=20) for number in numbers]
     got = [b.engine.receive(number, Prefill(), length=20, pages=[], slot=SLOTS - 1 - at) for at, number in enumerate(numbers)]

@@ -355,7 +355,6 @@ def media(identifier: str) -> Any:
         {"lora_request": SimpleNamespace(lora_name="l", lora_path="/adapters/l")},
         {"cache_salt": "s"},
         {"mm_features": media("x")},
-        {"mm_features": media("y")},
     ],
 )
 def test_prompts_that_differ_have_hashes_that_differ(other: dict[str, Any]) -> None:
@@ -363,5 +362,13 @@ def test_prompts_that_differ_have_hashes_that_differ(other: dict[str, Any]) -> N
     same, too, differs = server.new("a", 5, TO_PREFILL), server.new("b", 5, TO_PREFILL), server.new("c", 5, TO_PREFILL, **other)
     for made in (same, too, differs):
         server.schedule(made)
+    hashes = [call.prompt.hash for call in server.step()]
+    assert hashes[0] == hashes[1] != hashes[2]
+
+
+def test_prompts_with_different_images_have_different_hashes() -> None:
+    server = Server()
+    for name, image in ("a", "x"), ("b", "x"), ("c", "y"):
+        server.schedule(server.new(name, 5, TO_PREFILL, mm_features=media(image)))
     hashes = [call.prompt.hash for call in server.step()]
     assert hashes[0] == hashes[1] != hashes[2]

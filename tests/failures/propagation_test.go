@@ -55,6 +55,7 @@ func TestStalledTransfersFailWithoutDelayingOthers(t *testing.T) {
 		ends.Wait()
 		f.stalled.Clear()
 		free.AtRest()
+		stuck.AtRest()
 	})
 }
 

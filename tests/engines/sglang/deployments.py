@@ -68,6 +68,7 @@ def ask_again(lab: Lab, servers: Pair, model: Path) -> str:
         errors = wrong(lab.oracle(model), [prompt], [answer])
         assert not errors, f"with a prefix of {prefix} tokens at decode: {errors[0]}"
         found.append(answer.content["meta_info"]["cached_tokens"])
+    assert any(found), "decode reused no prefix"
     return f"also with prefixes of {', '.join(map(str, found))} tokens at decode"
 
 

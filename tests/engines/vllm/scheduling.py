@@ -286,14 +286,13 @@ def main(model: str, names: Sequence[str]) -> None:
         except Exception as error:  # Keep running the other cases.
             traceback.print_exc()
             failed.append(f"{case.__name__}: {error}")
-    took = {name: most for engine in (cases.prefill, cases.decode) for name, most in engine.took.items() if name not in ONCE}
-    took = took or {"no hook": 0.0}
-    slowest = max(took, key=lambda name: took[name])
-    if took[slowest] > HOOK_S:
-        failed.append(f"{slowest} took {1000 * took[slowest]:.1f} ms of CPU time")
+    hooks = [(most, name) for engine in (cases.prefill, cases.decode) for name, most in engine.took.items() if name not in ONCE]
+    took, slowest = max(hooks, default=(0.0, "no hook"))
+    if took > HOOK_S:
+        failed.append(f"{slowest} took {1000 * took:.1f} ms of CPU time")
     if failed:
         sys.exit("\n".join(failed))
-    print(f"{vllm.__version__}: {len(asked)} request scenarios; the slowest hook is {slowest}, {1000 * took[slowest]:.2f} ms")
+    print(f"{vllm.__version__}: {len(asked)} request scenarios; the slowest hook is {slowest}, {1000 * took:.2f} ms")
 
 
 if __name__ == "__main__":
