@@ -3,7 +3,7 @@ package docs
 // pageNames lists the pages under docs. A new topic belongs in one of them.
 var pageNames = []string{"engines", "failures", "getting-started", "kv", "operating", "performance", "protocol", "rdma", "security", "testing"}
 
-// rule states how the matching commands are tested. It sets exactly one of run, test, ci and cannot.
+// rule states how the matching commands are tested. It sets exactly one of run, test and ci.
 type rule struct {
 	page  string // path from the repository's root; empty matches every page
 	match string // regular expression for the start of the command; empty matches every command
@@ -12,9 +12,8 @@ type rule struct {
 	with   string // arguments that shorten the run; they replace flags of the same name
 	serves bool   // the command runs until it gets a signal
 
-	test   string // the Go test that runs the command
-	ci     string // the command in .ci/run that runs it, or the constant `itself`
-	cannot string // why no test can run it
+	test string // the Go test that runs the command
+	ci   string // the command in .ci/run that runs it, or the constant `itself`
 }
 
 // itself means that .ci/run has the documented command, possibly with more arguments.
@@ -29,7 +28,7 @@ var commandRules = []rule{
 	{page: "docs/security.md", test: "TestTheCommandsOfThePageMakeASecuredCluster"},
 	{page: "docs/engines.md", match: `go (mod|work)`, test: "TestAnotherModuleCanImportThisOneAsDocumented"},
 	{match: `go test ./tests -run TestEveryTimeout`, test: "TestEveryTimeoutIsFiniteAndOnThePage"},
-	{match: `useradd|install |systemctl`, cannot: "installs a service on a host with systemd"},
+	{match: `useradd|install |systemctl`, test: "TestTheServiceInstallsAndStartsAsDocumented"},
 
 	{match: `kvferry run`, run: true, serves: true},
 	{match: `kvferry (config|doctor)`, run: true},
@@ -49,11 +48,11 @@ var commandRules = []rule{
 	{match: `scripts/compare-builds.py`, run: true, with: "--runs 1 --only plan --tolerance inf"},
 	{match: `KVFERRY_SEEDS=\d+ go test`, run: true},
 	{match: `go test ./sim -run TestMutationsBreakTheirRules$`, test: "TestMutationsBreakTheirRules"},
-	{match: `scripts/engines (sglang latency|vllm compare)`, cannot: "is a test itself; the full scripts/engines runs it, and CI has time only for --quick"},
 	{match: `(\w+=\S+ )?go test|scripts/|tests/softroce/run`, ci: itself},
 
 	{match: `pip install \.$`, ci: "scripts/python-checks"},
-	{match: `python -m sglang|(\w+=\S+ )?vllm`, cannot: "needs GPUs as written; scripts/engines runs the servers on CPUs"},
+	{page: "README.md", match: `python -m sglang`, ci: "scripts/engines sglang quick-start"},
+	{page: "docs/engines.md", match: `(\w+=\S+ )?vllm`, ci: "scripts/engines vllm quick-start"},
 }
 
 // yamlTests names, for each page with YAML blocks, the test that parses them. The test's file must name the page.

@@ -4,11 +4,47 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import shutil
 import subprocess
-from collections.abc import Iterator, Mapping
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
 
+from .processes import Process
 from .report import Skip
+
+ADDRESSES = {"A": "10.0.0.1", "B": "10.0.0.2"}
+# A user repeats a command until the servers have started. They take a minute on two cores.
+PATIENCE_S = 300
+
+
+class Host:
+    """A shell on one host, in an empty home directory."""
+
+    def __init__(self, prefix: Sequence[str], home: Path, environment: Mapping[str, str], running: list[Process]) -> None:
+        self.home = home
+        self._shell = [*prefix, "env", "-C", str(home), "bash", "-eo", "pipefail", "-c"]
+        self._environment = {**environment, "HOME": str(home), "TMPDIR": str(home)}
+        self._running = running
+
+    def start(self, script: str) -> Process:
+        """Starts a script that keeps running."""
+        self._running.append(Process(script, [*self._shell, script], self._environment, self.home / f"{len(self._running)}.log"))
+        return self._running[-1]
+
+    def run(self, script: str, patterns: Sequence[str]) -> str:
+        """Repeats a script until it succeeds and its output matches all patterns. Returns the output."""
+        until = time.monotonic() + PATIENCE_S
+        while True:
+            command = [*self._shell, script]
+            done = subprocess.run(command, env=self._environment, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
+            if done.returncode == 0 and all(re.search(pattern, done.stdout) for pattern in patterns):
+                return done.stdout
+            for process in self._running:
+                assert process.alive(), f"{process.name}\nhas exited:\n{process.tail()}"
+            assert time.monotonic() < until, f"{script}\nexits with {done.returncode}, want 0 and {patterns}:\n{done.stdout}{done.stderr}"
+            time.sleep(2)
 
 
 @contextlib.contextmanager

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from .. import quick_start
 from ..lab import request_ids, wrong
 from ..models import FOUR_LAYERS, prompts
 from . import deployments, nodes, traffic
 from .lab import Lab
-from .servers import STAGED, Deployment
+from .servers import DECODE_ON_A_CPU, ON_A_CPU, STAGED, Deployment, Role, role_environment
 
 
 @dataclass(frozen=True)
@@ -58,11 +59,19 @@ def staging(lab: Lab) -> str:
     return f"{calls(lab, staged=True)}; {pair(lab, staged=True)}; {traffic.leaving(lab, staged=True)}"
 
 
+def readme(lab: Lab) -> str:
+    """Runs the SGLang commands of the README."""
+    lab.stop()
+    flags = {"launch_server": ON_A_CPU, "--disaggregation-mode decode": DECODE_ON_A_CPU}
+    return quick_start.run(lab, "README.md", lab.model(FOUR_LAYERS), lab.environment() | role_environment(Role()), flags)
+
+
 # Tests that share a server are adjacent, so that it keeps running.
 CHECKS = (
     Check("pools", pools),
     Check("calls", calls, quick=True),
     Check("latency", latency),
+    Check("quick-start", readme),
     Check("pair", pair, quick=True),
     Check("control", nodes.control, quick=True),
     Check("node", nodes.killed, quick=True),

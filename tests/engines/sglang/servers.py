@@ -26,6 +26,12 @@ IDLE_S = 30
 # The oracle's sampling parameters.
 GREEDY: dict[str, object] = {"temperature": 0, "max_new_tokens": ANSWER_TOKENS, "ignore_eos": True}
 STAND_IN = Path(__file__).parent / "standin"
+# The flags that SGLang needs on a small machine without a GPU.
+ON_A_CPU = (
+    " --device cpu --dtype float32 --attention-backend torch_native"
+    " --max-total-tokens 8192 --max-running-requests 8 --context-length 2048 --mem-fraction-static 0.1"
+)
+DECODE_ON_A_CPU = " --disaggregation-decode-retraction-backup cpu_tensor"
 
 
 @dataclass(frozen=True)
@@ -142,18 +148,16 @@ def _launch(deployment: Deployment, name: str, common: Mapping[str, str], logs: 
     command = [
         sys.executable, "-m", "sglang.launch_server",
         "--model-path", str(model), "--host", "127.0.0.1", "--port", str(port), "--nccl-port", str(nccl_port),
-        "--device", "cpu", "--dtype", "float32", "--attention-backend", "torch_native",
-        "--tp-size", str(role.tensor_parallel), "--pp-size", str(role.stages),
-        "--page-size", str(role.page_tokens), "--max-total-tokens", "8192", "--max-running-requests", "8",
-        "--context-length", "2048", "--mem-fraction-static", "0.1",
+        *ON_A_CPU.split(),
+        "--tp-size", str(role.tensor_parallel), "--pp-size", str(role.stages), "--page-size", str(role.page_tokens),
         "--disaggregation-mode", name, "--disaggregation-transfer-backend", "kvferry",
         "--disaggregation-bootstrap-port", str(bootstrap_port),
     ]  # fmt: skip
     if name == "prefill":
         command += ["--chunked-prefill-size", "128"]
     else:
-        command += ["--disaggregation-decode-retraction-backup", "cpu_tensor"]
-    environment = dict(common) | _environment(role) | dict(special)
+        command += DECODE_ON_A_CPU.split()
+    environment = dict(common) | role_environment(role) | dict(special)
     return Server(Process(name, [*command, *role.options], environment, logs / f"{name}.log"), port, bootstrap_port)
 
 
@@ -172,7 +176,8 @@ def cpu_environment(site: Path, temporary: Path) -> dict[str, str]:
     }
 
 
-def _environment(role: Role) -> dict[str, str]:
+def role_environment(role: Role) -> dict[str, str]:
+    """Returns the variables that a server needs in addition to `cpu_environment`."""
     ranks = role.tensor_parallel * role.stages
     environment = {
         # The model is local.

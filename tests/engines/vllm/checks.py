@@ -12,7 +12,7 @@ from ..lab import ROOT, request_ids
 from ..models import WIDE_HEADS
 from . import NEWEST, deployments, faults, traffic
 from .compare import compare
-from .getting_started import walk
+from .getting_started import one_host, walk
 from .lab import Lab
 
 
@@ -66,6 +66,7 @@ CHECKS = (
     Check("newest", newest, quick=True),
     Check("offline", offline, quick=True),
     Check("getting-started", walk),
+    Check("quick-start", one_host),
     Check("hybrids", hybrids),
     Check("router", traffic.router),
     Check("control", traffic.control),

@@ -102,7 +102,7 @@ def measure(ways: Mapping[str, Callable[[list[int]], Timing]]) -> dict[tuple[str
 def table(found: Mapping[tuple[str, int], Sequence[Timing]]) -> str:
     """Returns the medians in milliseconds, as a Markdown table."""
     lines = [
-        "| tokens | added by NIXL | by KVFerry | of that the transfer: NIXL | KVFerry | ratio | by KVFerry, both sides asked at once |",
+        "| tokens | delay, NIXL | delay, KVFerry | transfer, NIXL | transfer, KVFerry | ratio | delay, KVFerry, both asked at once |",
         "|---|---|---|---|---|---|---|",
     ]
     for length in LENGTHS:

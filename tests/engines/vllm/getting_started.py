@@ -1,4 +1,4 @@
-"""Runs the blocks of docs/getting-started.md as a new user would, and checks what they print."""
+"""Runs the blocks of docs/getting-started.md and docs/engines.md as a new user would, and checks what they print."""
 
 from __future__ import annotations
 
@@ -7,15 +7,11 @@ import importlib.metadata
 import json
 import re
 import shutil
-import subprocess
 import sys
-import time
-from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from transformers import AutoTokenizer
-
-from ..hosts import hosts
+from .. import quick_start
+from ..hosts import ADDRESSES, Host, hosts
 from ..lab import ROOT
 from ..models import WIDE_HEADS
 from ..processes import Process
@@ -23,12 +19,8 @@ from ..report import Skip
 from .lab import Lab
 from .servers import BLOCK, CACHE_BYTES, LONGEST, cpu_environment
 
-ADDRESSES = {"A": "10.0.0.1", "B": "10.0.0.2"}
-PROMPT = "The capital of France is"
 # The only change to the page's commands: what vLLM needs on a small machine without a GPU.
 ON_A_CPU = f" --dtype float32 --enforce-eager --max-model-len {LONGEST} --block-size {BLOCK} --kv-cache-memory-bytes {CACHE_BYTES}"
-# A user repeats a command until the servers have started. They take a minute on two cores.
-PATIENCE_S = 300
 # For each shell block not marked "keeps running": a part of its command, and the patterns that its output must match.
 EXPECTED = {
     "config check": [r"kvferry\.yaml"],
@@ -45,34 +37,6 @@ BROWSER = (
 )
 
 
-class Host:
-    """A shell on one host, in an empty home directory."""
-
-    def __init__(self, prefix: Sequence[str], home: Path, environment: Mapping[str, str], running: list[Process]) -> None:
-        self.home = home
-        self._shell = [*prefix, "env", "-C", str(home), "bash", "-eo", "pipefail", "-c"]
-        self._environment = {**environment, "HOME": str(home), "TMPDIR": str(home)}
-        self._running = running
-
-    def start(self, script: str) -> Process:
-        """Starts a script that keeps running."""
-        self._running.append(Process(script, [*self._shell, script], self._environment, self.home / f"{len(self._running)}.log"))
-        return self._running[-1]
-
-    def run(self, script: str, patterns: Sequence[str]) -> str:
-        """Repeats a script until it succeeds and its output matches all patterns. Returns the output."""
-        until = time.monotonic() + PATIENCE_S
-        while True:
-            command = [*self._shell, script]
-            done = subprocess.run(command, env=self._environment, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
-            if done.returncode == 0 and all(re.search(pattern, done.stdout) for pattern in patterns):
-                return done.stdout
-            for process in self._running:
-                assert process.alive(), f"{process.name}\nhas exited:\n{process.tail()}"
-            assert time.monotonic() < until, f"{script}\nexits with {done.returncode}, want 0 and {patterns}:\n{done.stdout}{done.stderr}"
-            time.sleep(2)
-
-
 def walk(lab: Lab) -> str:
     """Follows the guide from a clone to a first request. The commands, the node's web page and Prometheus must all show that request."""
     if missing := [program for program in ("curl", "chromium", "prometheus") if not shutil.which(program)]:
@@ -82,10 +46,7 @@ def walk(lab: Lab) -> str:
     (_, _, install), *blocks = re.findall(r"```sh\n# on (A|B|each host)(, keeps running)?\n(.*?)\n```", page, re.DOTALL)
     assert 1 + len(blocks) == page.count("```sh"), "a block does not say where it runs"
     assert install == "pip install .", "the page's first block must be `pip install .`, because scripts/engines tests that installation"
-    model, site = lab.model(WIDE_HEADS), lab.site
-    environment = cpu_environment([site, _named_vllm(lab.scratch())], lab.folder)
-    environment |= {"MODEL": str(model), "no_proxy": "*", "VLLM_CPU_OMP_THREADS_BIND": "nobind"}
-    environment |= {"PATH": f"{site}/bin:{Path(sys.executable).parent}:{environment['PATH']}", "OMP_NUM_THREADS": "1"}
+    environment = _environment(lab)
     running: list[Process] = []
     with hosts(ADDRESSES) as prefixes, contextlib.ExitStack() as stack:
         shells = {name: Host(prefix, lab.scratch(), environment, running) for name, prefix in prefixes.items()}
@@ -100,6 +61,20 @@ def walk(lab: Lab) -> str:
     return f"{1 + len(blocks)} blocks; the commands, the page and Prometheus show the request"
 
 
+def one_host(lab: Lab) -> str:
+    """Runs the vLLM commands of docs/engines.md."""
+    lab.stop()
+    return quick_start.run(lab, "docs/engines.md", lab.model(WIDE_HEADS), _environment(lab), {"vllm serve": ON_A_CPU})
+
+
+def _environment(lab: Lab) -> dict[str, str]:
+    model, site = lab.model(WIDE_HEADS), lab.site
+    environment = cpu_environment([site, _named_vllm(lab.scratch())], lab.folder)
+    environment |= {"MODEL": str(model), "no_proxy": "*", "VLLM_CPU_OMP_THREADS_BIND": "nobind"}
+    environment |= {"PATH": f"{site}/bin:{Path(sys.executable).parent}:{environment['PATH']}", "OMP_NUM_THREADS": "1"}
+    return environment
+
+
 def _named_vllm(folder: Path) -> Path:
     """Registers the package vllm-cpu under the name vllm, which `vllm serve` looks up. Returns the folder, for PYTHONPATH."""
     version = importlib.metadata.version("vllm-cpu") + "+cpu"
@@ -110,9 +85,7 @@ def _named_vllm(folder: Path) -> Path:
 
 def _check_request(lab: Lab, host: Host, url: str) -> None:
     """Checks that the answer is the model's, and that the node's web page shows its room."""
-    model, answer = lab.model(WIDE_HEADS), json.loads((host.home / "answer.json").read_text())
-    tokenizer = AutoTokenizer.from_pretrained(model)
-    want = tokenizer.decode(lab.oracle(model).answer(tokenizer.encode(PROMPT)))
-    assert answer["choices"][0]["text"] == want, f"got {answer}, want the text {want!r}"
+    answer = json.loads((host.home / "answer.json").read_text())
+    quick_start.check_answer(lab, lab.model(WIDE_HEADS), answer)
     room = json.loads(host.run("kvferry rooms --ended -o json", []))["rooms"][0]["room"]
     host.run(f"{BROWSER} {url}", [room, re.escape(answer["id"])])
