@@ -15,7 +15,7 @@ var bugMutations = []mutation{
 	{name: "free-ignored", bug: "free-ignored", rule: "draining: pages go to the next room before their caller has freed them"},
 	{name: "free-on-abort", bug: "free-on-abort", rule: "draining: pages of a receiver are free as soon as the room has failed"},
 	{name: "gossip-is-fence", bug: "gossip-is-fence", rule: "pairing: a peer that gossip declares dead is not fenced"},
-	{name: "gone-not-fenced", bug: "gone-not-fenced", rule: "draining: open grants of a detached engine are not fenced", why: "a write must be lost just at the detach, on a session that stays up; TestOpenGrantsOfAnEngineThatIsGoneAreFenced covers it"},
+	{name: "gone-not-fenced", bug: "gone-not-fenced", rule: "draining: open grants of a detached engine are not fenced", why: "it shows only if a write is lost just at the detach, on a session that stays up; TestOpenGrantsOfAnEngineThatIsGoneAreFenced covers it"},
 	{name: "grant-ids-reused", bug: "grant-ids-reused", rule: "opening: grant IDs repeat"},
 	{name: "no-tombstone", bug: "no-tombstone", rule: "draining: a room that failed leaves no tombstone"},
 	{name: "open-grants-dropped", bug: "open-grants-dropped", rule: "draining: rooms do not learn which grants a fence left open"},

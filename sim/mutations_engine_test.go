@@ -175,7 +175,7 @@ var engineMutations = []mutation{
 	},
 	{
 		name: "crash-after-excuse-fails", rule: "crashes: a sender's final ExcusedAck does not count as its vote",
-		why:   "the excuse must come after the last Done, just before a crash; TestRoomNotesTheVoteOfASender covers it",
+		why:   "it shows only if the excuse comes after the last Done, just before a crash; TestRoomNotesTheVoteOfASender covers it",
 		edits: []edit{{"internal/engine/room.go", ", *messages.ExcusedAck:", ":"}},
 	},
 	{
