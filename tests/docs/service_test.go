@@ -33,7 +33,6 @@ kill $!
 wait $!
 `
 
-// systemd does not run in this test, so systemctl only enables the unit.
 func TestTheServiceInstallsAndStartsAsDocumented(t *testing.T) {
 	if testing.Short() {
 		t.Skip("-short: builds the program")
@@ -45,6 +44,7 @@ func TestTheServiceInstallsAndStartsAsDocumented(t *testing.T) {
 	program := filepath.Join(dir, "kvferry")
 	shell(t, root, program, `go build -o "$KVFERRY" ./cmd/kvferry; ln -s "$PWD/examples" `+dir)
 	install, _, _ := strings.Cut(regexp.MustCompile(`(?s)\nuseradd .*`).FindString(read(t, "docs/operating.md")), "```")
+	install = strings.Replace(install, " --now", "", 1) // systemd is not running, so startService starts the node
 	if err := os.WriteFile(filepath.Join(dir, "script"), []byte(disposableHost+install+startService), 0o600); err != nil {
 		t.Fatal(err)
 	}
