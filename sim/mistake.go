@@ -43,6 +43,9 @@ func (j *job) takePage(t *kv.PoolTable, match func(*job) bool) {
 
 // mistakenChunk puts an error into a chunk of a naming engine. It makes only errors that the node can detect.
 func (j *job) mistakenChunk(c *engine.Chunk, from uint64) {
+	if j.shiftedPages {
+		return // a second error could omit the true pages, and only those reveal the shift
+	}
 	sim := j.sim
 	sim.covered.add(coverMistake)
 	switch kind := sim.chance(9); {
@@ -57,6 +60,7 @@ func (j *job) mistakenChunk(c *engine.Chunk, from uint64) {
 	case len(c.Pages) == 0:
 	case kind > 4 && from > j.prefix:
 		c.Pages[0].First += 2 * prefillPageTokens
+		j.shiftedPages = true
 	default:
 		c.Pages = c.Pages[1:]
 	}

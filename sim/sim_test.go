@@ -27,6 +27,13 @@ func TestSeedsBreakNoRule(t *testing.T) {
 	t.Logf("%d events, %d attempts, %d complete, %d failed", events, rooms, complete, failed)
 }
 
+// A caller that shifts its pages and then omits the true ones gives a consistent table. No node can detect that.
+func TestACallersSecondMistakeDoesNotHideShiftedPages(t *testing.T) {
+	if r := Run(407272, Options{}); r.Failed != nil {
+		t.Error(r.Failed)
+	}
+}
+
 var replay = flag.Uint64("replay", 0, "print the trace of this seed")
 
 func TestReplay(t *testing.T) {
