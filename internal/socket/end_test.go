@@ -73,7 +73,7 @@ func TestAMalformedCallFailsItsRoomAlone(t *testing.T) {
 	closeServer(t, s)
 }
 
-// A malformed chunk of an open room aborts the room: only the node can end it.
+// A malformed chunk of an open room becomes an abort, because only the engine's actor can end an open room.
 func TestAMalformedChunkAbortsItsRoom(t *testing.T) {
 	h := newHost()
 	path, s := listen(t, h)

@@ -147,7 +147,7 @@ func writeAll(conn *net.UnixConn, b []byte, files ...*os.File) error {
 			n = len(b)
 		}
 		if n > len(b) || len(b) == 0 {
-			return fmt.Errorf("%d files too many for a message of this length", len(files)+len(some))
+			return fmt.Errorf("the message is too short to carry its last %d files", len(files)+len(some))
 		}
 		fds := make([]int, len(some))
 		for i, f := range some {

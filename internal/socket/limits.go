@@ -81,8 +81,8 @@ const (
 	// shared memory or RDMA.
 	valueBytesMax = 64 << 10
 
-	// limitMin and limitMax bound a room's time limit. It is at least one timer tick. It is at most a
-	// day, because the room's number cannot be reused for that long.
+	// limitMin and limitMax bound a room's time limit. The minimum is one timer tick. The maximum is a day,
+	// because a room's number stays reserved for the length of its time limit.
 	limitMin = time.Millisecond
 	limitMax = 24 * time.Hour
 

@@ -23,7 +23,7 @@ func rememberProcess(pidfd *os.File) (peerProcess, error) {
 	p.started = startTime(p.pid)
 	if again, err := p.open(); err == nil {
 		defer again.Close()
-		// The pids differ if /proc belongs to another pid namespace.
+		// If /proc belongs to another pid namespace, p.open may open the wrong process. pidOf detects that.
 		if p.started != "" && pidOf(again) == p.pid && !hasExited(pidfd) {
 			return p, nil
 		}

@@ -34,7 +34,7 @@ func TestARefusalHasEveryReasonAtOnce(t *testing.T) {
 	closeServer(t, s)
 }
 
-func TestARefusalOfTheNodeReachesTheEngine(t *testing.T) {
+func TestTheEngineLearnsWhyTheNodeRefusedIt(t *testing.T) {
 	for _, c := range []struct {
 		err  error
 		want string

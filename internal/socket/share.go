@@ -17,7 +17,7 @@ import (
 //
 // An engine can outlive its node and attach to a new one, while that process still copies data for the old
 // node's rooms. Call Share only after the process has finished all copies for nodes that have exited. The
-// engine takes the notification as proof that they are over.
+// engine takes the notification as proof that those copies have finished.
 func (s *Server) Share(node string, process *os.File) error {
 	own, err := rememberProcess(process)
 	if err != nil {
@@ -83,7 +83,7 @@ func (c *connection) shareLocked(node string, process *os.File) func() error {
 			select {
 			case <-written: // if PutFile failed, written is nil and only the other two cases can fire
 				return nil
-			case <-c.quiet: // the engine has no room left that could grant access
+			case <-c.quiet: // all of the engine's rooms have ended, so none can grant access
 				return nil
 			case <-time.After(shareWait / shareWaitSteps):
 			}
