@@ -82,7 +82,7 @@ const (
 	valueBytesMax = 64 << 10
 
 	// limitMin and limitMax bound a room's time limit. The minimum is one timer tick. The maximum is a day,
-	// because a room's number stays reserved for the length of its time limit.
+	// because an ended room's number stays blocked for at least the room's time limit.
 	limitMin = time.Millisecond
 	limitMax = 24 * time.Hour
 
