@@ -134,7 +134,7 @@ func (e *Engine) OnAttached(c actor.Context, m *EngineAttached) bool {
 	return true
 }
 
-// refused stops the engine if attaching has failed, and reports whether it has.
+// refused reports whether err is set. If so, it passes err to Attached and stops the engine.
 func (e *Engine) refused(c actor.Context, err error) bool {
 	if err != nil {
 		e.attached(err)

@@ -105,7 +105,8 @@ func (s *Supervisor) Receive(c actor.Context) {
 	case *pairing.NodeListed:
 		s.onNodeListed(c, m)
 	case *actors.NodeSilent:
-		if e := s.peers[m.Node]; e != nil { // if the link is still suspect, the peer actor restarts and tries to reconnect
+		// The peer actor exits if its link is still suspect. onPeerGone then starts a new actor.
+		if e := s.peers[m.Node]; e != nil {
 			c.Send(e.pid, m)
 		}
 	case *connected:
@@ -190,7 +191,7 @@ func (s *Supervisor) onPeerGone(c actor.Context, m *peerGone) {
 	lost := &actors.LinkLost{Node: node, Cause: &messages.Cause{
 		Kind: messages.CauseKind_CAUSE_PEER_LOST, Text: fmt.Sprintf("the link with node %s ended", node), Origin: s.config.Self.String(),
 	}}
-	c.Send(s.config.Registry, lost) // a repeat, unless the actor crashed
+	c.Send(s.config.Registry, lost) // the peer actor sends LinkLost too, but not if it crashes
 	c.Send(s.config.Engines, lost)
 	switch again := e.again; {
 	case again != nil:

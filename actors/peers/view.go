@@ -70,7 +70,8 @@ func (v *view) note(effect pairing.LinkEffect, own []*messages.Endpoint) bool {
 	return true
 }
 
-// whyChosen explains why the providers that this node prefers to the chosen one are not in use.
+// whyChosen explains why the link uses the chosen provider. It gives a reason for each provider that was
+// skipped. own lists this node's providers in order of preference.
 func (v *view) whyChosen(chosen string, own []*messages.Endpoint) string {
 	var reasons []string
 	for _, e := range own {
