@@ -223,6 +223,12 @@ func TestASocketOfADeadNodeIsReplaced(t *testing.T) {
 }
 
 func TestASecondAttachEndsTheConnection(t *testing.T) {
+	attachTwice(t, 1, "descriptors")
+	attachTwice(t, 0, "a second attach")
+}
+
+// attachTwice sends a second attach with a number of descriptors, and checks why the engine is detached.
+func attachTwice(t *testing.T, descriptors int, want string) {
 	h := newHost()
 	path, s := listen(t, h)
 	conn := rawDial(t, path)
@@ -232,14 +238,14 @@ func TestASecondAttachEndsTheConnection(t *testing.T) {
 		Model:   &api.Model{Components: []*api.Component{{Name: "k", Layers: []uint32{0}, Heads: 1, HeadBytes: 16, Dtype: "bf16"}}},
 		Tensors: []*api.Tensor{{Component: "k", HeadHigh: 1, PageTokens: 1, PageStride: 16, RowStride: 16, HeadStride: 16, Layers: []*api.Layer{{Pages: 8}}}},
 	}}}
-	for range 2 {
-		if err := socket.WriteFrame(conn, attach, memory.File()); err != nil {
+	for _, n := range []int{1, descriptors} {
+		if err := socket.WriteFrame(conn, attach, []*os.File{memory.File()}[:n]...); err != nil {
 			t.Fatal(err)
 		}
 	}
 	e := take(t, h.engines, "engine")
-	if reason := take(t, e.detached, "end of the engine"); !strings.Contains(reason, "descriptors") {
-		t.Errorf("detached because %q", reason)
+	if reason := take(t, e.detached, "end of the engine"); !strings.Contains(reason, want) {
+		t.Errorf("detached because %q, want %q", reason, want)
 	}
 	e.quiet()
 	closeServer(t, s)
