@@ -43,7 +43,7 @@ type peer struct {
 	view       view
 }
 
-// landEvery is how often engines get WritesLand. It is a tenth of the time after which a room without
+// landEvery is how often engines are told that writes to a peer make progress (WritesLand). It is a tenth of the time after which a room without
 // progress fails.
 const landEvery = 500 * time.Millisecond
 

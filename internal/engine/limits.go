@@ -112,12 +112,12 @@ const (
 	// again.
 	askedMost = 4096
 
-	// dropFirst is the delay before an unacknowledged drop is sent again. The delay doubles up to dropMost,
+	// dropFirst is the delay before decode resends an unacknowledged Dropped message. The delay doubles up to dropMost,
 	// like the delay for repeating the messages of rooms.
 	dropFirst = 200 * time.Millisecond
 	dropMost  = time.Second
 
-	// dropKeep is how long a drop is repeated. A prefill engine that does not answer within dropKeep has
+	// dropKeep is how long decode resends a Dropped message. A prefill engine that does not answer within dropKeep has
 	// been declared dead.
 	dropKeep = time.Minute
 
