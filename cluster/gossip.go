@@ -38,7 +38,7 @@ type Gossip struct {
 	again    recentKeys             // warnings about addresses that were logged recently
 	cancel   context.CancelFunc     // ends the rejoin loop and the probes
 	stopped  <-chan struct{}        // closed by cancel
-	detach   func() bool            // from the context of Start
+	detach   func() bool            // stops watching the context that was passed to Start
 
 	// ending serializes Leave and Close.
 	ending sync.Mutex

@@ -7,8 +7,8 @@ import (
 )
 
 const (
-	// lateAfter is the delay of a timer, a packet or an answer that is a sign of overload. It is several time
-	// slices of the scheduler.
+	// lateAfter is the longest normal delay of a timer, a packet or an answer. A longer delay is a sign of
+	// overload. The value spans several time slices of the scheduler.
 	lateAfter = 50 * time.Millisecond
 
 	// watchEvery is how often a node checks whether its own timers fire late, which is a sign of overload. All

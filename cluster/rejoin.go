@@ -85,8 +85,8 @@ func (g *Gossip) joinAny(ctx context.Context, targets []string) (joined int, rea
 	return 0, reasons
 }
 
-// aloneLevel returns the log level for a node without peers. If it had peers, they have either left on
-// purpose, or their loss has been logged.
+// aloneLevel returns the log level for a node without peers. A node that has lost its peers needs no
+// warning: either the peers left on purpose, or their loss is already in the log.
 func (g *Gossip) aloneLevel() zapcore.Level {
 	if g.lostMember.Load() {
 		return zap.InfoLevel

@@ -14,7 +14,8 @@ func newRoster(self Member) roster { return roster{self, map[string][]*claim{}} 
 // indexKeys returns the values by which a member can clash with another.
 func indexKeys(m Member) [3]string { return [3]string{m.Name, m.Address, m.Gossip} }
 
-// step applies a change to m. It returns the affected part of the view and the events.
+// step updates the roster with a change that concerns m. It returns the affected part of the view and the
+// events.
 func (r roster) step(m Member, change Change) (View, []Event) {
 	before := r.around(m)
 	after, events := before.Step(change)

@@ -15,8 +15,8 @@ import (
 const unreachedKeep = time.Minute
 
 // Unreached reports a node that other nodes know, but to which this host has no route, for example because
-// their IP versions differ. It is not a member until a route exists. The event repeats when the node's
-// instances change, and with Over when it becomes reachable or is gone.
+// their IP versions differ. The node is not a member until a route exists. The event repeats when the node's
+// instances change. When the node becomes reachable or is gone, a last event follows with Over set to true.
 type Unreached struct {
 	Member    Member
 	Instances []string // with engines on the node
