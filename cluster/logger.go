@@ -69,7 +69,7 @@ var hints = map[string]string{
 
 const (
 	noAnswer       = ": unless this node was stopped for a while, its answers do not reach other nodes: " + checkAdvertise
-	checkAdvertise = "check that --advertise is an address of this node, and that no firewall is between them"
+	checkAdvertise = "check that --advertise is an address of this node, and that no firewall is between the nodes"
 )
 
 var bridgeLevels = map[string]zapcore.Level{
