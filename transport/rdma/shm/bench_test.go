@@ -123,7 +123,8 @@ func (l *linked) land(b testing.TB, ws []*rdma.Write, evs []rdma.Event) {
 	}
 }
 
-// rowsOf expands a write once, for the loops that the provider is compared with.
+// rowsOf lists the rows of a write. BenchmarkWrite uses the list for its memmove and memcopy
+// baselines.
 func rowsOf(l *linked, target []byte, w *rdma.Write) (rows []memcopy.Row) {
 	for r := rdma.RowsOf(&w.Copies[0]); r.Next(); {
 		rows = append(rows, memcopy.Row{Target: unsafe.Pointer(&target[r.Target]), Source: unsafe.Pointer(&l.from.Bytes()[r.Source]), Bytes: r.Bytes})

@@ -106,9 +106,11 @@ func (b board) ring() {
 	}
 }
 
-// sleep waits until the bell has rung since the last call, or returns false once ended reports
-// true. Everything that the sender counted before it rang is visible when sleep returns true. A
-// peer that corrupts the bell can only cause spurious or late wake-ups.
+// sleep waits for the bell to ring, and returns true. A ring since the previous call also counts.
+// If ended() becomes true first, sleep returns false.
+//
+// Everything that the sender counted before it rang is visible when sleep returns true. A peer
+// that corrupts the bell can only cause spurious or late wake-ups.
 func (b board) sleep(ended func() bool) bool {
 	bell := b.at32(boardBell)
 	for !ended() {

@@ -110,7 +110,7 @@ func execute(n *node, memory map[rdma.RegionID]*rdma.Memory, o *command, a *answ
 		return err
 	case "grant":
 		return n.p.Grant(rdma.Grant{ID: o.Grant, Peer: "p", Ranges: []rdma.Range{wholeOf(o.Region, memory[o.Region].Len())}})
-	case "stop inside": // during a later chunk
+	case "stop inside": // the child will stop itself in chunk number o.Chunks, counting from 1
 		left := o.Chunks
 		n.p.pause = func() {
 			if left--; left == 0 {

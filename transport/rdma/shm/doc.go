@@ -25,10 +25,13 @@
 //
 // The copier copies only if the entry still holds the token, and clears the slot afterwards.
 // Revoke and Fence wait only if the slot holds the token. The four operations use sync/atomic,
-// which is sequentially consistent even between processes: a store is XCHG on amd64, and on
-// arm64 an STLR that no later LDAR can pass. So either the copier sees the cleared entry, or
-// the receiver sees the slot. The copy cannot move before the load (an acquire) or after the
-// clearing of the slot (a release). Non-temporal stores need a store fence in addition.
+// which is sequentially consistent even between processes. On amd64, a store uses XCHG. On
+// arm64, a store uses STLR, and the CPU cannot reorder it with a later load (LDAR). So either the
+// copier sees the cleared entry, or the receiver sees the token in the slot.
+//
+// Loading the entry is an acquire operation, and clearing the slot is a release operation. The
+// CPU therefore keeps the copy between those two steps. Non-temporal stores need a store fence
+// in addition.
 //
 // The copier counts an arrival after the last byte and before it clears the slot. A receiver
 // that sees an empty slot therefore sees the arrival, and the bytes too.

@@ -22,7 +22,7 @@ func openFiles(t testing.TB) int {
 	return len(dir)
 }
 
-// settlesAt waits until the number of open files is back at files.
+// settlesAt waits until this process has at most the given number of open files.
 func settlesAt(t *testing.T, files int) {
 	t.Helper()
 	for end := time.Now().Add(waitLimit); openFiles(t) > files; time.Sleep(time.Millisecond) {

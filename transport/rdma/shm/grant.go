@@ -14,7 +14,7 @@ type grant struct {
 	rdma.Grant
 	lists   lists
 	revoked bool // no new copy can begin
-	left    bool // Revoked reported it open, so a second Revoked is due
+	left    bool // a Revoked event reported the grant as open, so a second event must follow
 }
 
 // granted is the table space that the grants to one peer use.

@@ -25,7 +25,7 @@ const (
 	faultAroundBytes = 64 << 10
 
 	// faultsAlone is how many page faults the copier takes under one grant before a second goroutine
-	// helps. They take about 0.25 ms, several times as long as waking another thread.
+	// helps. 64 faults cost about 0.25 ms in total, several times the cost of waking another thread.
 	faultsAlone = 64
 
 	// entries is the size of the hash table of grants. Keeping it half empty keeps searches
@@ -80,8 +80,9 @@ const (
 	// refused writes. The peer can set that counter to any value.
 	refusedMax = 1024
 
-	// collapseRest is the ratio of pause to work while collapsing huge pages. Collapsing copies
-	// the whole pool and gains at most 10 %, so it gets only a tenth of a core.
+	// collapseRest is the ratio of pause to work while a region is converted to huge pages. The
+	// conversion has to copy the whole pool, and speeds up writes by at most 10 %. It therefore
+	// gets only a tenth of a core.
 	collapseRest = 9
 
 	// refsTries and refsPause govern retries after ETOOMANYREFS, which means that this user has

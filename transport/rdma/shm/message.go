@@ -109,7 +109,7 @@ func encodeRegions(rs []handed) []byte {
 
 func parseRegions(b []byte) ([]handed, error) {
 	if len(b) == 0 || len(b)%regionBytes != 0 {
-		return nil, fmt.Errorf("message of %d bytes of regions, want a multiple of %d", len(b), regionBytes)
+		return nil, fmt.Errorf("the list of regions has %d bytes, want a multiple of %d", len(b), regionBytes)
 	}
 	le := binary.LittleEndian
 	rs := make([]handed, 0, len(b)/regionBytes)

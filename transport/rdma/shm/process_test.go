@@ -160,7 +160,7 @@ func TestAFenceReportsTheCurrentCopyAndPreventsNewOnes(t *testing.T) {
 	}
 	const begun = 2 * chunkBytes
 	if n := bytes.Count(r.pool.Bytes()[begun:], []byte{canary}); n != len(r.pool.Bytes())-begun {
-		t.Errorf("%d bytes landed of chunks that began after the fence", len(r.pool.Bytes())-begun-n)
+		t.Errorf("chunks that began after the fence wrote %d bytes", len(r.pool.Bytes())-begun-n)
 	}
 	for _, ev := range r.seen {
 		if a, ok := ev.(rdma.Arrived); ok {

@@ -276,6 +276,6 @@ func TestAFenceIsInTheTableBeforeItIsReported(t *testing.T) {
 	l.b.Fence(rdma.SessionID{Peer: "a", Generation: l.session.Generation})
 	awaitEvent[rdma.Fenced](t, l.b)
 	if v.holds(tokens[0]) || !v.over() {
-		t.Errorf("after the fence the entry holds: %v, the session is over: %v", v.holds(tokens[0]), v.over())
+		t.Errorf("after the fence: token in the table = %v, table marked as fenced = %v; want false and true", v.holds(tokens[0]), v.over())
 	}
 }
