@@ -116,7 +116,7 @@ func TestInvalidDeploymentsAreRejected(t *testing.T) {
 		{"pages of half a row", func(d *Deployment) { d.edit("v", func(c *Component) { c.RowTokens = 128 }) }, false, "page_tokens", "want a multiple of the 128 tokens of a row"},
 		{"rows of half an element", func(d *Deployment) { d.edit("v", func(c *Component) { c.HeadBytes = 3 }) }, true, "head_bytes", "multiple of the 2 bytes of a bf16"},
 		{"a window of a slot", func(d *Deployment) { d.edit("v", func(c *Component) { c.Kind, c.Window = Slot, 8 }) }, true, "window", "a slot component has no tokens"},
-		{"slots of pages", func(d *Deployment) { d.edit("v", func(c *Component) { c.SlotRows = 8 }) }, true, "slot_rows", "has no slots"},
+		{"slot_rows on a paged component", func(d *Deployment) { d.edit("v", func(c *Component) { c.SlotRows = 8 }) }, true, "slot_rows", "has no slots"},
 		{"a pool beyond 64 bits", func(d *Deployment) {
 			d.edit("k", func(c *Component) { c.HeadBytes = maxHeadBytes })
 			d.PageTokens = 60000

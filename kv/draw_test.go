@@ -123,7 +123,7 @@ func drawInstance(t *rapid.T, m Model, side string, page uint32, tokens uint64) 
 	if len(reasons) > 0 {
 		t.Fatalf("%s: %v", side, reasons)
 	}
-	if rapid.Bool().Draw(t, side+" lies as a deployment") {
+	if rapid.Bool().Draw(t, side+" keeps the deployment's layout") {
 		return i
 	}
 	style := drawStyle(t, side)

@@ -83,7 +83,7 @@ func TestExamplesAreTheCollectedOnes(t *testing.T) {
 		ids[row[0]] = true
 		e, ok := LookupExample(row[0])
 		if ok == slices.Contains(left, row[0]) {
-			t.Errorf("%s: example %v, and left out %v", row[0], ok, slices.Contains(left, row[0]))
+			t.Errorf("%s: is an example: %v; is listed as omitted: %v; want exactly one to be true", row[0], ok, slices.Contains(left, row[0]))
 		}
 		for field, got := range map[string]int{
 			"p_instances": e.PrefillInstances, "p_tp": e.Prefill.TP, "p_dp": e.Prefill.DP, "p_pp": e.Prefill.PP,

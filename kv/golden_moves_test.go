@@ -53,9 +53,9 @@ func TestGoldenInterleavedTokens(t *testing.T) {
 		wantFrom       []uint64
 		wantTo         []uint64
 	}{
-		{"rank 0 of 7 tokens", 0, 7, 0, 7, PageTable{Pages: []uint32{7, 9}}, PageTable{Pages: []uint32{3}}, []uint64{28, 30, 36, 38}, []uint64{12, 13, 14, 15}},
-		{"rank 1 of 7 tokens", 1, 7, 0, 7, PageTable{Pages: []uint32{7, 9}}, PageTable{Pages: []uint32{3}}, []uint64{29, 31, 37}, []uint64{12, 13, 14}},
-		{"rank 1 of a chunk from the third page on", 1, 12, 8, 12, PageTable{First: 8, Pages: []uint32{4}}, PageTable{Pages: []uint32{3, 5}}, []uint64{17, 19}, []uint64{20, 21}},
+		{"7 tokens, to rank 0", 0, 7, 0, 7, PageTable{Pages: []uint32{7, 9}}, PageTable{Pages: []uint32{3}}, []uint64{28, 30, 36, 38}, []uint64{12, 13, 14, 15}},
+		{"7 tokens, to rank 1", 1, 7, 0, 7, PageTable{Pages: []uint32{7, 9}}, PageTable{Pages: []uint32{3}}, []uint64{29, 31, 37}, []uint64{12, 13, 14}},
+		{"a chunk that starts at the third page, to rank 1", 1, 12, 8, 12, PageTable{First: 8, Pages: []uint32{4}}, PageTable{Pages: []uint32{3, 5}}, []uint64{17, 19}, []uint64{20, 21}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			p := pairOf(t, whole, turns, Rank{}, Rank{CP: tc.rank}, tc.length)
@@ -110,7 +110,8 @@ func TestGoldenConvolutionSections(t *testing.T) {
 }
 
 // The state of a 128-token group is sent unless the length is a multiple of 128. It is read from the slot
-// that the engine names, which may be the request's own slot or a position in a ring.
+// that the engine names. An engine may give each request one slot, or a ring of slots that the request's
+// groups use in turn.
 func TestGoldenOpenGroupState(t *testing.T) {
 	d := declared(1, 128, Component{Name: "c128.open", Kind: Slot, Layers: []int{0}, Heads: 1, HeadBytes: 1, RowTokens: 128})
 	i, reasons := d.with(func(d *Deployment) { d.Slots = 32 }).Instance(4)

@@ -58,6 +58,6 @@ func TestTooManyComponentsAreRefusedByTheirNumber(t *testing.T) {
 		t.Errorf("%v, want %s", rs, want)
 	}
 	if rs := Match(i, i).Reasons(); len(rs) != 2 || rs[0].Text != "decode: "+want {
-		t.Errorf("%v, want it of both sides", rs)
+		t.Errorf("reasons are %v, want one per side about the component count", rs)
 	}
 }

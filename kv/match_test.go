@@ -166,7 +166,7 @@ func TestElectionSpreads(t *testing.T) {
 	}
 }
 
-func TestRoutesBeyondTheSizeAreRefusedByValue(t *testing.T) {
+func TestPairErrorsNameTheInvalidValue(t *testing.T) {
 	d := attentionOf(2, 2, 2)
 	d.DP = 2
 	f := mustMatch(t, d, d)
@@ -191,7 +191,7 @@ func TestRoutesBeyondTheSizeAreRefusedByValue(t *testing.T) {
 		})
 	}
 	if f.Receivers(Route{DecodeDP: 2}) != nil || f.Senders(Route{PrefillDP: -1}) != nil || f.Candidates(Route{PrefillDP: 7}, Rank{}) != nil {
-		t.Error("ranks of a dp rank beyond the size, want none")
+		t.Error("an out-of-range dp rank has receivers, senders or candidates, want none")
 	}
 }
 
@@ -216,7 +216,7 @@ func TestPlanNeverTruncates(t *testing.T) {
 		{"target not at a page", PageTable{5, []uint32{1, 2, 3, 4}}, Chunk{To: 20, Source: AllTokens(source, 0)}, 0, "multiple of the 4 tokens"},
 		{"target beyond the pool", PageTable{4, []uint32{1, 2, 3, 16}}, Chunk{To: 20, Source: AllTokens(source, 0)}, 0, "decode page is 16, want below the 16 pages"},
 		{"source too short", good, Chunk{To: 20, Source: AllTokens(PageTable{Pages: []uint32{0, 1, 2, 3}}, 0)}, 0, "prefill pages: got 4 pages from token 0, want 5"},
-		{"source begins behind", good, Chunk{To: 20, Source: AllTokens(PageTable{First: 8, Pages: []uint32{2, 3, 4}}, 0)}, 0, "first token is 8, want at most 4"},
+		{"source starts after the first needed token", good, Chunk{To: 20, Source: AllTokens(PageTable{First: 8, Pages: []uint32{2, 3, 4}}, 0)}, 0, "first token is 8, want at most 4"},
 		{"source beyond the pool", good, Chunk{To: 20, Source: AllTokens(PageTable{Pages: []uint32{0, 1, 2, 3, 99}}, 0)}, 0, "prefill page is 99"},
 		{"chunk backwards", good, Chunk{From: 9, To: 8}, 0, "chunk begins at token 9 and ends at 8"},
 		{"chunk beyond the length", good, Chunk{From: 16, To: 21, Source: AllTokens(source, 0)}, 0, "chunk ends at token 21, want at most 20"},

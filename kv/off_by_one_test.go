@@ -114,7 +114,7 @@ func TestLayersGoToTheirPlace(t *testing.T) {
 		{"as even as possible", attentionOf(7, 2, 1).with(func(d *Deployment) { d.PP = 3 }), attentionOf(7, 2, 1, 6, 1), []string{"0-2", "3-4", "5-6"}},
 		{"one stage to three", attentionOf(6, 2, 1), attentionOf(6, 2, 1, 1, 2, 3), []string{"0-5"}},
 		{"some layers", some(attentionOf(6, 2, 1, 2, 4)), some(attentionOf(6, 2, 1, 5, 1)), []string{"0-1", "2-5"}},
-		{"a layer number that is far", attentionOf(3, 2, 1, 2, 1).edit("v", func(c *Component) { c.Layers = []int{0, 1, 61} }).with(func(d *Deployment) { d.PPLayers = []int{2, 2} }),
+		{"a large gap in the layer numbers", attentionOf(3, 2, 1, 2, 1).edit("v", func(c *Component) { c.Layers = []int{0, 1, 61} }).with(func(d *Deployment) { d.PPLayers = []int{2, 2} }),
 			attentionOf(3, 2, 1).edit("v", func(c *Component) { c.Layers = []int{0, 1, 61} }), []string{"0-1", "2"}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

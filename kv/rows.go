@@ -39,9 +39,9 @@ func (r rows) within(lo, hi uint64) rows {
 	return sequence(lo, max(lo, hi), r.phase, r.step, r.width)
 }
 
-// pieces iterates over the evenly spaced parts of a sequence, ignoring page boundaries. A sequence
-// of width 1 is a single piece. Otherwise each group of `width` consecutive rows is a piece. The
-// first and the last piece may be shorter.
+// pieces iterates over a sequence, one piece at a time, ignoring page boundaries. The rows within a
+// piece are evenly spaced. A sequence of width 1 is a single piece. Otherwise each group of `width`
+// consecutive rows is a piece. The first and the last piece may be shorter.
 type pieces struct{ left, now, next uint64 }
 
 func (r rows) pieces() pieces {

@@ -2,9 +2,9 @@ package kv
 
 import "math"
 
-// segment is a piece of a sequence of rows that lies within one page of each side. The fields
-// `source` and `target` give the segment's first row within each side's page. The field `rows` is
-// the segment's row count.
+// segment is a part of a row sequence. A segment lies within one source page and one target page.
+// The fields `source` and `target` give the segment's first row within each side's page. The field
+// `rows` is the segment's row count.
 type segment struct {
 	source, target, rows uint32
 }

@@ -24,7 +24,7 @@ func TestTurnsOfSeveralRows(t *testing.T) {
 		copies           int
 	}{
 		{"rank 0 has the first turn", turns, 0, 0, whole, 14, []uint64{0, 1, 2, 3, 8, 9, 10, 11}, []uint64{0, 1, 2, 3, 4, 5, 6, 7}, 2},
-		{"rank 1 the second, and one that is not full", turns, 0, 1, whole, 14, []uint64{4, 5, 6, 7, 12, 13}, []uint64{0, 1, 2, 3, 4, 5}, 2},
+		{"rank 1 has the second turn and the incomplete last turn", turns, 0, 1, whole, 14, []uint64{4, 5, 6, 7, 12, 13}, []uint64{0, 1, 2, 3, 4, 5}, 2},
 		{"turns of 4 to turns of 1", single, 0, 1, turns, 14, []uint64{1, 3, 5, 7}, []uint64{0, 1, 4, 5}, 2},
 		{"turns of 1 to turns of 4", turns, 1, 1, single, 14, []uint64{2, 3, 6}, []uint64{1, 3, 5}, 2},
 	} {

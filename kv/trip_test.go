@@ -254,7 +254,7 @@ func (s *fixture) arrivesAt(e *Engine, sources map[Rank]labels, due labels) erro
 	for region := range due {
 		for at, want := range due[region] {
 			if got := mem[region][at]; got != want {
-				return fmt.Errorf("region %d byte %d is byte %d of row %d of the request, want byte %d of row %d (row 0 is none)",
+				return fmt.Errorf("region %d byte %d holds byte %d of ledger row %d, want byte %d of ledger row %d (row 0 means unwritten)",
 					region, at, got%rowMost, got/rowMost, want%rowMost, want/rowMost)
 			}
 		}

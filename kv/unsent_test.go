@@ -76,7 +76,7 @@ func TestOneSidedComponentsAreNamed(t *testing.T) {
 		{"on both", with(k, v), with(v, k), 0, nil},
 		{"on decode", with(), with(k, v), 0, []string{"draft.k, draft.v"}},
 		{"on prefill", with(k, v), with(), 100, []string{"draft.k, draft.v"}},
-		{"another one on each", with(k), with(v), 1, []string{"draft.k", "draft.v"}},
+		{"a different component on each side", with(k), with(v), 1, []string{"draft.k", "draft.v"}},
 		{"rows that the request does not fill", with(draft("c", Paged, 4)), with(), 3, nil},
 		{"rows that it fills", with(draft("c", Paged, 4)), with(), 4, []string{"c"}},
 		{"state of an open group, and none is open", with(), with(draft("c.open", Slot, 8)), 8, nil},

@@ -34,7 +34,7 @@ func TestValidateRefusesByName(t *testing.T) {
 		{"a shard of an undeclared component", func(i *Instance) { i.Engines[0].Shards[0].Component = "x" }, "components", "does not declare"},
 		{"a shard twice", func(i *Instance) { i.Engines[0].Shards[1] = i.Engines[0].Shards[0] }, "components", `component "k" twice`},
 		{"heads outside of the component", func(i *Instance) { i.Engines[0].Shards[0].Heads = HeadRange{0, 9} }, "heads", "heads are [0,9), want a range within the 4"},
-		{"heads that end before they begin", func(i *Instance) { i.Engines[0].Shards[0].Heads = HeadRange{2, 2} }, "heads", "heads are [2,2)"},
+		{"an empty head range", func(i *Instance) { i.Engines[0].Shards[0].Heads = HeadRange{2, 2} }, "heads", "heads are [2,2)"},
 		{"negative heads", func(i *Instance) { i.Engines[0].Shards[0].Heads = HeadRange{math.MinInt, 2} }, "heads", "want a range"},
 		{"no page", func(i *Instance) { i.Engines[0].Shards[0].PageTokens = 0 }, "page_tokens", "page_tokens is 0"},
 		{"two page sizes", func(i *Instance) { i.Engines[3].Shards[0].PageTokens = 2 }, "page_tokens", "pages hold 2 tokens, but those of rank dp 0 pp 0 cp 0 tp 0 hold 4"},

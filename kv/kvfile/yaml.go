@@ -89,7 +89,9 @@ func (r *fileReader) deployment(n *yaml.Node, d *draft) {
 		model.read = func(n *yaml.Node, path string) { r.model(n, path, &d.Model) }
 		dtype.set = func(string) error { return errors.New("is only for a built-in model: set it on each component") }
 		required = append(required, "page_tokens")
-		d.Layout = kv.NHD // Assumed omits the layout: nhd is the documented default for a file that defines its model
+		// If a file defines its own model, the documented default layout is nhd. Set that default here,
+		// so that draft.finish does not add "layout" to d.Assumed.
+		d.Layout = kv.NHD
 	}
 	r.mapping(n, "", append([]field{
 		model,
