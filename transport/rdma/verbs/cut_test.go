@@ -90,7 +90,7 @@ func drawCutFixture(t *rapid.T) *cutFixture {
 			})
 		}
 		w.copies = append(w.copies, c)
-		size := func(p *rdma.Place) uint64 { // units are below 8
+		size := func(p *rdma.Place) uint64 { // the highest unit index is 7
 			return p.Offset + 7*p.UnitStride + 2*p.Stride[0] + 2*p.Stride[1] + c.Bytes + rapid.Uint64Range(0, 9).Draw(t, "rest")
 		}
 		piece := func() uint64 {
@@ -214,7 +214,7 @@ func TestCutMatchesARowByRowCopy(t *testing.T) {
 				bytes:   min(most, rapid.SampledFrom([]uint64{1, 17, 128, 1000, 1 << 20}).Draw(t, "chunk")),
 			}
 		}
-		// Cut a chunk, append a record, and execute both.
+		// Cut a chunk and append a dummy record. Then execute all requests except the record.
 		chunk := func(c *chain, at *provider.Cursor, b bounds, left uint64) uint64 {
 			n := c.cut(w.copies, w.sources, w.targets, at, b)
 			if n == 0 || n < min(b.bytes, left) && len(c.rows) < b.rows {

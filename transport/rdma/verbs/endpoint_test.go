@@ -86,7 +86,7 @@ func TestOnlyRailsOfTheSameClassAreCompatible(t *testing.T) {
 	}
 	for name, pair := range map[string][2]*control.Rail{
 		"link-local with global":             {rail("", Ethernet, TypeRoCEv2, "fe80::1"), rail("", Ethernet, TypeRoCEv2, "2001:db8::1")},
-		"InfiniBand of two subnets' GIDs":    {rail("", InfiniBand, TypeIB, "fe80::1"), rail("", InfiniBand, TypeIB, "fec0::1")},
+		"InfiniBand in different subnets":    {rail("", InfiniBand, TypeIB, "fe80::1"), rail("", InfiniBand, TypeIB, "fec0::1")},
 		"InfiniBand whose GID reads as IPv4": {rail("", InfiniBand, TypeIB, "::ffff:1.2.3.4"), rail("", InfiniBand, TypeIB, "fe80::1")},
 	} {
 		if err := fit(pair[0], pair[1]); err != nil {

@@ -244,7 +244,8 @@ func (st *stripe) settle() {
 	var regions []*region
 	p.mu.Lock()
 	for _, e := range p.grants {
-		if e.Peer == st.ID.Peer { // in any session: a hung queue pair outlives its session
+		// Include the grants of later sessions, because a hung queue pair outlives its session.
+		if e.Peer == st.ID.Peer {
 			regions = addDevices(regions, e)
 		}
 	}

@@ -68,7 +68,7 @@ func readGrant(w *control.Grant) (g rdma.Grant, err error) {
 	for i, r := range w.GetRuns() {
 		n := r.GetNumbers()
 		if len(n) == 0 || len(n)%3 != 0 {
-			return g, fmt.Errorf("runs %d of grant %s have %d numbers, want a positive multiple of 3", i, g.ID, len(n))
+			return g, fmt.Errorf("run list %d of grant %s has %d numbers, want a positive multiple of 3", i, g.ID, len(n))
 		}
 		for k := 0; k < len(n); k += 3 {
 			runs[i] = append(runs[i], rdma.Run{First: n[k], Count: n[k+1], Step: n[k+2]})

@@ -70,8 +70,8 @@ func TestMalformedGrantsAreRejected(t *testing.T) {
 		"the id of a grant has 0 bytes, want 16":                                            {},
 		"the id of a grant has 15 bytes, want 16":                                           {Id: id[1:]},
 		"the id of a grant has 17 bytes, want 16":                                           {Id: append(id, 0)},
-		"runs 0 of grant " + name + " have 0 numbers, want a positive multiple of 3":        {Id: id, Runs: []*control.Runs{{}}},
-		"runs 1 of grant " + name + " have 4 numbers, want a positive multiple of 3":        {Id: id, Runs: []*control.Runs{three, {Numbers: []uint32{0, 1, 1, 0}}}},
+		"run list 0 of grant " + name + " has 0 numbers, want a positive multiple of 3":     {Id: id, Runs: []*control.Runs{{}}},
+		"run list 1 of grant " + name + " has 4 numbers, want a positive multiple of 3":     {Id: id, Runs: []*control.Runs{three, {Numbers: []uint32{0, 1, 1, 0}}}},
 		"range 0 of grant " + name + " refers to run list 0, but there are only 0":          {Id: id, Ranges: []*control.Range{{}}},
 		"range 1 of grant " + name + " refers to run list 1, but there are only 1":          {Id: id, Runs: []*control.Runs{three}, Ranges: []*control.Range{{}, {Runs: 1}}},
 		"range 0 of grant " + name + " refers to run list 4294967295, but there are only 1": {Id: id, Runs: []*control.Runs{three}, Ranges: []*control.Range{{Runs: 1<<32 - 1}}},
@@ -98,7 +98,9 @@ func TestGrantMustFitInOneMessage(t *testing.T) {
 	}
 	runs := []rdma.Run{{Count: 1, Step: 1}}
 	g := rdma.Grant{Peer: "b", Ranges: []rdma.Range{{Region: d.Region, UnitStride: 8, Bytes: 8, Count: [2]uint32{1, 1}, Runs: runs}}}
-	if err := p.Grant(g); err != nil { // uses up immediate 0, which protobuf omits, so each later immediate encodes as one byte
+	// The sizes below assume that the immediate takes one byte. Protobuf omits an immediate of 0,
+	// so this first grant uses up that value.
+	if err := p.Grant(g); err != nil {
 		t.Fatal(err)
 	}
 	runs = make([]rdma.Run, (frameMost-100)/10) // 10 bytes each, padded by a large unused step

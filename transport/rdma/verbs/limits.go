@@ -32,8 +32,8 @@ const (
 	piecesWanted = 8
 
 	// receivesWanted is how many arrivals may be pending at the receiver. With chunks of the
-	// default size, that is enough for 1 GiB. A small room needs only one receive. Receives are
-	// reposted when 1/topUpPart of them are used.
+	// default size, that is enough for 1 GiB. Each chunk uses one receive, and a small transfer
+	// fits in one chunk. Receives are reposted when 1/topUpPart of them are used.
 	receivesWanted = 256
 	topUpPart      = 4
 

@@ -225,7 +225,8 @@ func TestCloseRetriesDestroyingABusyLoopback(t *testing.T) {
 	}
 }
 
-// Records are read in order, so a later arrival would be reported with the record of the skipped one.
+// If a flush fails, the stripe skips that arrival and all later arrivals. The stripe reads records
+// in order, so a later arrival would get the skipped arrival's record.
 func TestNoArrivalCountsAfterAFailedFlushOnItsStripe(t *testing.T) {
 	f := newSoft()
 	var reads atomic.Int64

@@ -210,7 +210,7 @@ func TestPortThatFailsDuringAnOfferIsNotUsed(t *testing.T) {
 	held := make(chan struct{})
 	var calls atomic.Int32
 	f.refuse = func(queueSize) error {
-		if calls.Add(1) == 4 { // in any order of the four calls, the last is b's
+		if calls.Add(1) == 4 { // each node creates two queue pairs, and b always creates the last
 			<-held
 		}
 		return nil

@@ -50,7 +50,9 @@ type stripe struct {
 	arrived  uint64 // receives consumed by arrivals
 	refilled uint64 // receives that were posted
 	flushed  uint64 // receives that completed without an arrival
-	flushErr error  // the first failure of flushArrivals; no arrival counts after it, because records are read in order
+	// flushErr is the first error from flushArrivals. Once it is set, the reaper skips every arrival.
+	// The reaper reads records in order, so a later arrival would get a skipped arrival's record.
+	flushErr error
 
 	// Guarded by provider.mu.
 	link          *link
