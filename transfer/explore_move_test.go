@@ -33,9 +33,9 @@ func (x *explorer) moves(s *snapshot, out []move) []move {
 			continue
 		}
 		out = append(out, move{kind: moveTake, a: uint8(i)})
-		// An engine that answers from its record never changes state. If no crash or
-		// message loss is left, the timing of its answer does not matter, so try only one
-		// order.
+		// An engine that answers from its record never changes state. The timing of its
+		// answer matters only while the fault budget allows a crash or a lost message.
+		// Otherwise, try only one order.
 		if x.sum(s, i%3).done && s.left[loseMessage]+s.left[crash] == 0 {
 			return append(out[:0], out[len(out)-1])
 		}

@@ -10,7 +10,7 @@ import (
 
 var (
 	allBounds     = flag.Bool("all", false, "TestAllInterleavings explores its larger bounds too, which takes two minutes on two idle cores")
-	mostSnapshots = flag.Int("snapshots", 0, "maximum number of snapshots for the larger bounds; 0 keeps each bound's default")
+	mostSnapshots = flag.Int("snapshots", 0, "maximum number of snapshots in each search; 0 keeps each bound's default")
 )
 
 // setup describes a room to explore.
@@ -34,9 +34,10 @@ type bound struct {
 	most   int  // maximum number of snapshots
 }
 
-// boundsOf returns the bounds to search. By default each has one fault and handles local
-// events first. -all adds one fault with local events in any order, and two faults with
-// local events first.
+// boundsOf returns the bounds to search. The first bound has no fault and handles local
+// events in any order. Each other default bound has one fault and handles local events
+// first. The flag -all adds two kinds of bounds: one fault with local events in any order,
+// and two faults with local events first.
 func boundsOf() (all []bound) {
 	one, two := 6_000_000, 150_000
 	if !*allBounds {

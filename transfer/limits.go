@@ -15,7 +15,7 @@ type Limits struct {
 	Wait, WaitMax time.Duration
 
 	// ResendFirst is the delay before an unacknowledged message is resent. It is far
-	// above a round trip, so that nothing is sent twice without loss. The delay doubles
+	// above a round trip, so that a message is resent only after a loss. The delay doubles
 	// up to ResendMost, which limits the traffic to a slow peer.
 	// The same delays apply before a write that found no connection is posted again.
 	ResendFirst, ResendMost time.Duration
@@ -43,10 +43,11 @@ type Limits struct {
 
 	// Decide is how long the decider waits for missing votes. Vote is how long a
 	// participant that has voted waits for the outcome. Both start when the total writing
-	// time (see Grace) runs out. The decider's writing time starts when its first byte
-	// arrives, which may be up to Wait after another participant's time has started. Vote
-	// exceeds Decide by more than Wait, so the decider still times out first, and the
-	// others get its outcome.
+	// time (see Grace) runs out.
+	//
+	// The decider must time out first, so that the others get its outcome. But its writing
+	// time starts only when it receives its first byte. It can therefore lag behind another
+	// participant by as much as Wait. To cover this lag, Vote exceeds Decide + Wait.
 	Decide, Vote time.Duration
 
 	// Drain is how long the grants of a failed room may stay open before the receiver

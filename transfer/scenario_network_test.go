@@ -164,9 +164,9 @@ func pick2(pick func([]*flight) []*flight, list []*flight) []*flight {
 	return pick(list)
 }
 
-// link runs a command of the form COMMAND WRITER RECEIVER. After stick, a fence cannot
-// close the link's grants, and unstick undoes that. close is like unstick, but the
-// provider also reports the grants as closed.
+// link runs a command of the form COMMAND WRITER RECEIVER. The command "stick" prevents
+// fences from closing the link's grants, and "unstick" undoes that. The command "close" is
+// like "unstick", but the provider also reports the grants as closed.
 func (p *player) link(command string, args []string) {
 	a, b := p.w.named(args[0]), p.w.named(args[1])
 	if a.prefill == b.prefill { // engines of one instance have no data connection, but can be suspect
