@@ -103,7 +103,7 @@ func (m Model) CachedIn(t DType) (Model, error) {
 		}
 	}
 	if !changed && t != FP8E4M3 { // rows that mix types are mostly FP8E4M3 already
-		return Model{}, fmt.Errorf("%s caches rows of fp8 mixed with other types, and not in %v: leave dtype out", m.ID, t)
+		return Model{}, fmt.Errorf("%s caches rows of fp8 mixed with other types, so its cache type cannot be %v: leave dtype out", m.ID, t)
 	}
 	return m, nil
 }

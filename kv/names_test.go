@@ -171,7 +171,7 @@ func TestSparseModelsInAnotherCacheType(t *testing.T) {
 		{"deepseek-v3.2", FP8E5M2, "`latent` of deepseek-v3.2 in fp8_e5m2 is not known"},
 		{"glm-5.2", INT8, "`latent` of glm-5.2 in int8 is not known"},
 		{"deepseek-v3.2-fp8", FP8E4M3, ""},
-		{"deepseek-v3.2-fp8", BF16, "deepseek-v3.2-fp8 caches rows of fp8 mixed with other types, and not in bf16"},
+		{"deepseek-v3.2-fp8", BF16, "deepseek-v3.2-fp8 caches rows of fp8 mixed with other types, so its cache type cannot be bf16"},
 		{"minimax-m3", F16, ""},
 		{"minimax-m3", FP8E4M3, "`index` of minimax-m3 in fp8_e4m3 is not known"},
 	} {

@@ -223,7 +223,7 @@ func (s *Sender) checkChunk(c Chunk) *messages.Cause {
 		case before.Layers > 0 && c.From == before.From && c.To == before.To && c.Last != before.Last:
 			return bad("has last %t, want %t as in its earlier part with %d layers: all parts of a chunk must agree", c.Last, before.Last, before.Layers)
 		case before.Layers > 0 && (c.From != before.From || c.To != before.To):
-			return bad("comes after the layers below %d of chunk [%d,%d): finish that chunk first", before.Layers, before.From, before.To)
+			return bad("comes too early: only the first %d layers of chunk [%d,%d) are done: finish that chunk first", before.Layers, before.From, before.To)
 		case before.Layers > 0 && c.Layers > 0 && c.Layers <= before.Layers:
 			return bad("has %d layers, want more than the previous %d", c.Layers, before.Layers)
 		case before.Layers > 0:
