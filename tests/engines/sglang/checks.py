@@ -62,7 +62,8 @@ def staging(lab: Lab) -> str:
 def readme(lab: Lab) -> str:
     """Runs the SGLang commands of the README."""
     lab.stop()
-    flags = {"launch_server": ON_A_CPU, "--disaggregation-mode decode": DECODE_ON_A_CPU}
+    # On a CPU, SGLang takes the GPU's number for a NUMA node.
+    flags = {"launch_server": ON_A_CPU, "--disaggregation-mode decode": DECODE_ON_A_CPU + " --base-gpu-id 0"}
     return quick_start.run(lab, "README.md", lab.model(FOUR_LAYERS), lab.environment() | role_environment(Role()), flags)
 
 
