@@ -22,7 +22,7 @@ type Op string
 // The operations.
 const (
 	Attach Op = "attach" // allocate the engine's memory and attach the engine
-	Meet   Op = "meet"   // wait until the node knows Members members; needs no engine
+	Meet   Op = "meet"   // wait until the node's member count equals Command.Members; needs no engine
 	Pair   Op = "pair"   // wait until the engine's instance is paired with all Peers
 	Open   Op = "open"   // run this engine's side of a room; answered when the room ends
 	Abort  Op = "abort"  // abort a room; not answered, but the room's Open command is still answered

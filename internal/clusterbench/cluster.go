@@ -85,7 +85,8 @@ func (c *cluster) start(ctx context.Context, m *member) (gossip string, err erro
 	return ready.Gossip, err
 }
 
-// join attaches the engine of a started node, and waits until the node knows all members and pairs.
+// join attaches the engine of a started node. It then waits until the node knows all members and the
+// node's pairs are ready.
 func (c *cluster) join(ctx context.Context, m *member) error {
 	sampling, stop := context.WithCancel(ctx)
 	var sampler sync.WaitGroup
@@ -100,7 +101,7 @@ func (c *cluster) join(ctx context.Context, m *member) error {
 	return c.await(ctx, m)
 }
 
-// await waits until a node knows all members and pairs.
+// await waits until a node knows all members and the node's pairs are ready.
 func (c *cluster) await(ctx context.Context, m *member) error {
 	_, err := m.Ask(ctx, agent.Command{Op: agent.Meet, Members: c.Nodes, Wait: c.Timeout})
 	if m.met = time.Now(); err != nil || !c.Engines {

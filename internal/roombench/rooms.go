@@ -26,8 +26,8 @@ const (
 	// killWait is how long a node may take to exit before it is killed.
 	killWait = 10 * time.Second
 
-	// The warm-up and the round that counts messages each last Config.Duration / shortRound. That is
-	// long enough to grow the pools, open the connections and run a few thousand rooms.
+	// A short round lasts Config.Duration / shortRound. That is long enough to grow the pools, open the
+	// connections and run a few thousand rooms. Short rounds are used to warm up and to count messages.
 	shortRound = 4
 
 	// batchesWait lets the nodes log and count the last rooms of a round, so that the round includes that work.

@@ -61,7 +61,8 @@ func (s *simulation) openRoom() {
 	}
 }
 
-// expect counts one caller of a room, and returns the callback for its result.
+// expect records that one more caller waits for a room's result. It returns the callback that receives
+// the result.
 func (p *process) expect(id messages.RoomID) func(*engine.Ended) {
 	p.sim.callers++
 	return func(e *engine.Ended) {

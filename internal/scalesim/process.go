@@ -24,7 +24,7 @@ type host struct {
 	kv                *kv.Engine
 
 	process *process // nil while the node is down
-	cutOff  bool     // the host's side of a partition
+	cutOff  bool     // during a partition, true for the hosts on one side and false for the others
 }
 
 // process is one incarnation of a node, with its engine.

@@ -9,7 +9,7 @@ import (
 // Parts of memberlist's packet format. A packet starts with its type. A compound packet goes on with the
 // number of its messages, their 16-bit lengths, and the messages.
 const (
-	suspectType, deadType = 3, 5 // the type of alive lies between them
+	suspectType, deadType = 3, 5 // an "alive" message has type 4, so types 3 to 5 are membership news
 	compoundType          = 7
 	checksumType          = 12
 	checksumBytes         = 5
