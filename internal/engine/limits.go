@@ -30,7 +30,7 @@ type Limits struct {
 	// StalledShare is the percentage of each prefill pool that stalled requests may claim, counting both the
 	// pages they hold and the pages they wait for. The share applies while requests for another decode
 	// replica could use the pool. Stalled requests beyond the share fail with "no capacity". A value of 100
-	// lifts the bound; deadlocks are still broken.
+	// turns this limit off. Even then, prefill fails stalled requests to resolve a deadlock.
 	StalledShare int
 
 	// StallAfter is how long a decode queue must stand still before its requests count as stalled. The

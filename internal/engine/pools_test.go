@@ -113,7 +113,7 @@ func TestTheShareAppliesToEveryResource(t *testing.T) {
 	p := engine.NewPools(i, rank, 4)
 	half := p.Claim(0, 64) // 8 of 16 pages of k, 3 of 16 pages of swa, one slot, one row
 	if !p.Within(half, nil, 50) || p.Within(p.Claim(0, 65), nil, 50) {
-		t.Error("8 of 16 pages are half of the pool, 9 are not")
+		t.Error("want Within to accept 8 of 16 pages and to reject 9, at a share of 50 percent")
 	}
 	if small := p.Claim(0, 8); p.Within(small, half, 50) {
 		t.Error("Within accepted 9 of 16 pages, want at most half")

@@ -152,7 +152,9 @@ func (m *Machine) mayExceedShare(head *request) bool {
 	if m.now.Sub(head.since) < routerSkew || !head.absent && m.Pairs[head.from.Instance] != nil {
 		return false
 	}
-	if head.crowded && m.now.Sub(head.since) < head.prompt.Limit/2 { // the requests that fill prefill's pool may need pages at this engine before prefill can serve the head
+	// A crowded prefill cannot serve the head until other requests leave its pool. Those requests may need
+	// this engine's free pages to finish, so the head does not take the pages yet.
+	if head.crowded && m.now.Sub(head.since) < head.prompt.Limit/2 {
 		return false
 	}
 	var all Claim

@@ -113,7 +113,8 @@ func (t *Router[R]) Pair(r R) {
 }
 
 // watchReceivers keeps the links to a room's receivers up. The room must notice the death of any receiver,
-// even one with which it has exchanged no message. Links to senders are woken by the room's grants.
+// even one with which it has exchanged no message. Links to senders need no UseLink, because sending a
+// grant brings an idle link up.
 func (t *Router[R]) watchReceivers(s State, p *messages.Pairing) {
 	dp := s.decodeDP
 	if !t.prefill {

@@ -161,8 +161,8 @@ func (m *Machine) makeRoom(waiter *request, stalled []*request, bounded, busy bo
 }
 
 // keepOldest fails stalled requests until the remaining stalled requests fit in a percentage of the
-// pools. If waiter is not nil, the remaining requests must also leave space for waiter. The oldest
-// request alone may exceed the percentage.
+// pools. If waiter is not nil, the remaining requests must also leave space for waiter. The first
+// request that keepOldest keeps may be larger than the percentage.
 func (m *Machine) keepOldest(stalled []*request, percent int, waiter *request) {
 	var kept Claim
 	counted := map[[2]uint64]bool{} // the window and number of each page that is kept
