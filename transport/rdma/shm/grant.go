@@ -70,8 +70,8 @@ func (p *Provider) Revoke(id rdma.GrantID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	g := p.grants[id]
-	if g == nil || p.core.Closed { // Close fences everything
-		p.core.Emit(rdma.Revoked{Grant: id, Closed: true})
+	if g == nil || p.core.Closed { // bytes may land until Close returns
+		p.core.Emit(rdma.Revoked{Grant: id, Closed: g == nil})
 		return
 	}
 	g.revoked = true

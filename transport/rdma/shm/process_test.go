@@ -269,7 +269,7 @@ func TestTheDeathOfTheReceiverEndsEveryWrite(t *testing.T) {
 func TestFencedAndOlderGenerationsCannotConnect(t *testing.T) {
 	r := newReceiver(t, Config{}, 1<<20)
 	r.fence(1)
-	a := r.try(command{Op: "connect", Number: 1, Dial: true, Endpoint: r.p.Endpoint()})
+	a := startChild(t, nil).try(command{Op: "connect", Number: 1, Dial: true, Endpoint: r.p.Endpoint()})
 	if a.Err == "" {
 		t.Error("a generation that was fenced here is connected")
 	}

@@ -279,3 +279,14 @@ func TestAFenceIsInTheTableBeforeItIsReported(t *testing.T) {
 		t.Errorf("after the fence: token in the table = %v, table marked as fenced = %v; want false and true", v.holds(tokens[0]), v.over())
 	}
 }
+
+func TestARevokeDuringCloseReportsTheGrantAsOpen(t *testing.T) {
+	l := link(t, Config{}, 4096)
+	l.b.mu.Lock()
+	l.b.core.Closed = true // the first step of Close
+	l.b.mu.Unlock()
+	l.b.Revoke(l.grant)
+	if awaitEvent[rdma.Revoked](t, l.b).Closed {
+		t.Error("the grant is reported as closed while its session can still write")
+	}
+}

@@ -348,3 +348,14 @@ func TestRowsCostNoAllocation(t *testing.T) {
 		t.Errorf("a write of 8 rows makes %v allocations, one of 8000 rows in 2 frames %v", few, many)
 	}
 }
+
+func TestARevokeDuringCloseReportsTheGrantAsOpen(t *testing.T) {
+	l := link(t, Config{}, 4096)
+	l.b.mu.Lock()
+	l.b.core.Closed = true // the first step of Close
+	l.b.mu.Unlock()
+	l.b.Revoke(l.grant)
+	if awaitEvent[rdma.Revoked](t, l.b).Closed {
+		t.Error("the grant is reported as closed while its session can still write")
+	}
+}

@@ -107,8 +107,8 @@ func (p *Provider) Revoke(id rdma.GrantID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	e := p.grants[id]
-	if e == nil || p.core.Closed { // Close fences everything
-		p.core.Emit(rdma.Revoked{Grant: id, Closed: true})
+	if e == nil || p.core.Closed { // bytes may land until Close returns
+		p.core.Emit(rdma.Revoked{Grant: id, Closed: e == nil})
 		return
 	}
 	p.core.Running.Go(func() {

@@ -135,8 +135,8 @@ func (p *Provider) Revoke(id rdma.GrantID) {
 	defer p.mu.Unlock()
 	e := p.grants[id]
 	switch {
-	case e == nil || p.core.Closed: // Close fences everything
-		p.core.Emit(rdma.Revoked{Grant: id, Closed: true})
+	case e == nil || p.core.Closed: // bytes may land until Close returns
+		p.core.Emit(rdma.Revoked{Grant: id, Closed: e == nil})
 		return
 	case p.reachableLocked(e):
 		p.core.Emit(rdma.Revoked{Grant: id})

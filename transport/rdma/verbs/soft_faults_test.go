@@ -383,3 +383,16 @@ func TestAStaleKeyEndsOnlyItsSession(t *testing.T) {
 	w.B.Revoke(w.grant)
 	w.Close()
 }
+
+func TestARevokeDuringCloseReportsTheGrantAsOpen(t *testing.T) {
+	w := newSoftPair(t, newSoft(), 1, 1)
+	defer w.Close()
+	w.b.mu.Lock()
+	w.b.core.Closed = true // the first step of Close
+	w.b.mu.Unlock()
+	w.b.Revoke(w.grant)
+	w.B.Await("revoked", func(evs []rdma.Event) bool { return revoked(evs, w.grant, false)+revoked(evs, w.grant, true) > 0 })
+	if revoked(w.B.Seen(), w.grant, true) > 0 {
+		t.Error("the grant is reported as closed while its session can still write")
+	}
+}
