@@ -245,7 +245,8 @@ func (g *Gossip) Leave(ctx context.Context) error {
 		wait = min(wait, time.Until(deadline))
 	}
 	if wait <= 0 || ctx.Err() != nil {
-		return fmt.Errorf("cluster: leave: %w", context.Cause(ctx))
+		// A context has no cause until its timer fires, which can be later than its deadline.
+		return fmt.Errorf("cluster: leave: %w", cmp.Or(context.Cause(ctx), context.DeadlineExceeded))
 	}
 	g.cancel()
 	for _, node := range g.list.Members() {

@@ -239,3 +239,14 @@ func TestGossipStartErrorsNameTheSetting(t *testing.T) {
 		}
 	}
 }
+
+// overdue is a context whose deadline has passed, but whose timer has not fired.
+type overdue struct{ context.Context }
+
+func (overdue) Deadline() (time.Time, bool) { return time.Unix(1, 0), true }
+
+func TestLeaveAfterItsDeadlineReportsTheDeadline(t *testing.T) {
+	if err := startNode(t, "a", "127.0.0.1:0", func(*cluster.Config) {}).Leave(overdue{t.Context()}); !errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("got %v, want %v", err, context.DeadlineExceeded)
+	}
+}
