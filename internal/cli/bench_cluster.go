@@ -38,8 +38,8 @@ func newBenchClusterCommand() *cobra.Command {
 		Use:   "cluster [flags] [-- flags of run]",
 		Short: "Measure how fast many nodes start, and what they cost when idle",
 		Long: `Cluster starts nodes as processes on this machine, all at once and with the defaults of
-"kvferry run". It measures each size twice: without engines, and with a prefill engine on half
-of the nodes and a decode engine on the others.
+"kvferry run". It measures each cluster size twice: without engines, and with a prefill engine
+on half of the nodes and a decode engine on the others.
 
 It reports the time until every node knows all members and all its pairs, and then what an
 idle node costs. Memory is resident memory, including the program's code and excluding pools.

@@ -191,7 +191,7 @@ func TestParseSize(t *testing.T) {
 	}
 }
 
-// isXML checks that text is a well-formed SVG with at least one line.
+// isXML checks that text is a well-formed SVG with at least one polyline element.
 func isXML(t *testing.T, text string) {
 	t.Helper()
 	names := map[string]int{}

@@ -44,7 +44,7 @@ A file looks like this:
   window: 1024               # keep only the last 1024 tokens
   kind: slot                 # each request has slot_rows rows of state; if row_tokens is
                              # set, they hold the state of the last, incomplete token group
-  tensor: conv               # components with the same name here share one tensor
+  tensor: conv               # components that name the same tensor share it
   layout: hnd                # layout and page_align can be set per tensor
 
 A deployment may also have:

@@ -20,7 +20,7 @@ import (
 // timeout, the node exits within the 30 s that supervisors commonly allow.
 const leaveWait = 5 * time.Second
 
-// driveFlags are the hidden flags of package agent.
+// driveFlags are the hidden flags that package agent passes when it starts a node as a child process.
 type driveFlags struct{ drive, probe, count, unrecorded bool }
 
 func newRunCommand() *cobra.Command {
@@ -39,7 +39,7 @@ A node uses five consecutive ports, and every node must be able to reach the fir
   +1  actor messages (--actor-port)
   +2  data of the tcp provider (--data-port)
   +3  RDMA connection setup, if the host has RDMA devices (--verbs-port)
-  +4  HTTP on loopback, for the page, metrics and commands such as "kvferry rooms" (--http)
+  +4  HTTP on loopback: the web page, metrics and commands such as "kvferry rooms" (--http)
 
 Give nodes on the same host --bind ports at least five apart. Behind NAT, give the external
 addresses with --advertise, --advertise-actors, --advertise-data and --advertise-verbs.
@@ -47,9 +47,10 @@ addresses with --advertise, --advertise-actors, --advertise-data and --advertise
 
 By default, anyone who can reach these ports can join the cluster and impersonate any node.
 --tls-ca, --tls-cert and --tls-key protect actor messages, tcp data and HTTP, and
---gossip-key-file protects gossip. Use both on all nodes, or keep the ports on a private network.
-"kvferry keygen" makes the files, and the node reads them again when they change. Data sent by
-verbs is never encrypted. The engine socket is open to this user and to --engine-socket-group.
+--gossip-key-file protects gossip. Set these four flags on all nodes, or keep the ports on a
+private network. "kvferry keygen" makes the files, and the node reads them again when they
+change. Data sent by verbs is never encrypted. The engine socket is open to this user and to
+--engine-socket-group.
 
 Two nodes use the first of --providers that can connect them:
   shm    shared memory, for processes of the same user on the same host

@@ -69,7 +69,7 @@ func (s *service) reload() string {
 		return "running; the last reload failed"
 	}
 	changed, restart := s.settings.Update(next)
-	s.core.level.SetLevel(min(s.core.level.Level(), zap.InfoLevel)) // confirm the reload at any level
+	s.core.level.SetLevel(min(s.core.level.Level(), zap.InfoLevel)) // log the reload even if log-level is above info
 	log.Info("settings reloaded", zap.String("file", next.File), zap.Strings("changed", changed))
 	defer s.core.reload(next.Log)
 	if len(restart) == 0 {
@@ -79,7 +79,7 @@ func (s *service) reload() string {
 	return "running; restart to apply " + strings.Join(restart, ", ")
 }
 
-// reloadNode passes the current settings to the node, and returns them.
+// reloadNode reads the settings again, passes them to the node, and returns them.
 func (s *service) reloadNode() (*settings.Settings, error) {
 	// Reading a pipe again would block, or find it empty and reset every key.
 	if info, err := os.Stat(s.settings.File); err == nil && !info.Mode().IsRegular() {

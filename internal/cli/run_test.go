@@ -125,7 +125,7 @@ func TestAHangupReloadsAllOrNothing(t *testing.T) {
 		noError(t, prefill.Send(decide.Open{Handle: handle, Room: uint64(handle), Length: 4, Limit: 5 * time.Minute}))
 		noError(t, prefill.Send(decide.Chunk{Handle: handle, Tokens: 4, Pages: pages, Last: true}))
 	}
-	time.Sleep(300 * time.Millisecond) // so that only the reload can wake the engine
+	time.Sleep(300 * time.Millisecond) // let the engine go idle, so that only the reload can wake it
 	if strings.Contains(p.log.String(), "engine attached") {
 		t.Errorf("the invalid file changed the log level:\n%s", &p.log)
 	}
@@ -143,7 +143,7 @@ func TestAHangupReloadsAllOrNothing(t *testing.T) {
 	p.awaitSuccess(t)
 }
 
-func TestAPipeIsReadOnlyOnce(t *testing.T) {
+func TestAHangupDoesNotRereadSettingsFromAPipe(t *testing.T) {
 	pipe := t.TempDir() + "/pipe"
 	noError(t, syscall.Mkfifo(pipe, 0o600))
 	p := supervise(t, "", nil, "run", "--bind=127.0.0.1:0", "--config", pipe)
