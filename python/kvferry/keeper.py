@@ -117,7 +117,8 @@ class Keeper:
 
     def _command(self) -> list[str]:
         """Returns the node's command line. Flags override the user's settings, so it has only the necessary ones."""
-        defaults = {"name": self._name, "log-rooms": "false"}  # the node writes to the server's log, which has a line per request
+        # By default, do not log rooms: the node shares the server's log, and the server already logs each request.
+        defaults = {"name": self._name, "log-rooms": "false"}
         flags = {key: value for key, value in defaults.items() if key not in self._settings}
         flags["bind"] = _address(self._host, self._port)
         flags["engine-socket"] = self.socket

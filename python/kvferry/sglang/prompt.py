@@ -32,7 +32,8 @@ def describe(request: Any, adapters: Any) -> Prompt:
 
     tokens = request.origin_input_ids
     if envs.SGLANG_MM_SKIP_COMPUTE_HASH.get() or request.to_finish is not None:
-        # Without hashing, image tokens are random numbers. SGLang also replaces the tokens of a refused request.
+        # Use the original tokens, which are equal on both sides. If SGLang does not hash images, it pads the prompt with
+        # random image tokens. If it refuses a request, it replaces the request's tokens.
         tokens = request.origin_input_ids_unpadded
     # SGLang appends the current number of expert ranks, which differs between servers.
     adapter, key = "", re.sub(r"\|?elastic_ep_size=\d+$", "", request.extra_key or "")

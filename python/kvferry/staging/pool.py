@@ -75,7 +75,7 @@ class Pool:
         log.info("staging pool: %d tokens, %d slots, %d bytes", tokens, self.slots, sum(section.region.length for section in sections))
 
     def _take_memory(self, region: Any) -> None:
-        """Pre-faults or pins the memory: the first write to a page is ten times slower than a copy."""
+        """Pre-faults or pins the memory. Otherwise page faults make the first copy into each page ten times slower."""
         if self.device is None:
             with contextlib.suppress(OSError):  # an older kernel
                 region.madvise(MADV_POPULATE_WRITE)

@@ -135,8 +135,8 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
     def get_loaded_kv_cache_group_ids(self, request: Any) -> tuple[int, ...]:
         """Returns the cache groups whose new blocks vLLM does not fill with zeros.
 
-        A load leaves the rows after the prompt untouched. If vLLM zeroes blocks because those rows may hold NaNs, it must also
-        zero loaded blocks. The load starts writing after that.
+        In some configurations, vLLM zeroes new blocks because their unused rows may hold NaNs. Then no group is exempt,
+        because a load does not write the rows after the prompt. vLLM zeroes the blocks before the load writes them.
         """
         config = self._kv_cache_config
         return () if config.needs_kv_cache_zeroing else cast("tuple[int, ...]", config.transfer_group_ids)

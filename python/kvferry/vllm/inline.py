@@ -36,8 +36,8 @@ def obstacle(config: Any, version: str, windows: Sequence[int | None], exclusive
     obstacles = {
         # Another connector could store the blocks of a failed load.
         "KVFerry is not the only connector, or does not move all cache groups": not exclusive,
-        # vLLM accepts invalid blocks only with one group, and a request with a sliding window lacks the blocks
-        # to recompute its prompt in place.
+        # A failed load reports its blocks as invalid. vLLM handles that report only if the model has one cache group.
+        # Also, a request with a sliding window has too few blocks to recompute its prompt in place.
         "the model has windows, state or several cache groups": list(windows) != [0],
         # The step after a failed load would be running already, and vLLM would deliver its token.
         "steps overlap (async scheduling or pipeline parallelism)": config.max_concurrent_batches > 1,

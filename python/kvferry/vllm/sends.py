@@ -18,11 +18,11 @@ from .tables import NULL_BLOCK
 # Some prompts are never fetched: of several in one HTTP request, routers ask decode only for the first.
 LEASE = 30.0
 # If routers contact both sides at once, each pool could fill with requests that the other has no space for. Prefill
-# therefore keeps space free for granted requests. PATIENCE, in seconds, is longer than a message between the two
-# sides takes. It limits two waits of a request without a grant:
-# - If the pool is too small for both the request and that free space, the request may use the space after PATIENCE.
-#   The time counts from its arrival or from the latest grant for any request, whichever is later.
-# - Once computed, its cache is kept only for PATIENCE if a granted request is waiting.
+# therefore keeps spare blocks for granted requests. PATIENCE is the number of seconds that prefill waits for a grant
+# in the two cases below. A message between the two sides takes less time than that.
+# - A request is so long that it fits in the pool only if it uses spare blocks. After PATIENCE, it may use them without
+#   a grant. The timer starts when the request arrives, and restarts whenever any request gets a grant.
+# - A computed request has no grant, and a granted request needs space. After PATIENCE, prefill drops the computed cache.
 PATIENCE = 1.0
 
 
