@@ -33,7 +33,7 @@ is furthest behind and the bytes of all ranks.`,
 			state = "ended"
 		}
 		var list, failures status.Rooms
-		var g errgroup.Group // in parallel, because each query waits for a node that hangs
+		var g errgroup.Group // the queries run in parallel, so that a hung node delays the output only once
 		g.Go(func() (err error) { list, err = c.rooms(ctx, state, "", *limit); return })
 		if !o.json() {
 			g.Go(func() (err error) { failures, err = c.rooms(ctx, "failed", "", 1); return })

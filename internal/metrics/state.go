@@ -67,7 +67,7 @@ func oneIf(condition bool) float64 {
 func (s series) node(state State) {
 	s.with("name", state.Name).send("kvferry_node_info", 1, "The node's name in the cluster.")
 	s.send("kvferry_node_responsive", oneIf(state.Responsive), "1 if the node's actors answered this scrape in time.")
-	s.send("kvferry_node_draining", oneIf(state.Draining), "1 if the node refuses new rooms.")
+	s.send("kvferry_node_draining", oneIf(state.Draining), "1 once the node has begun to drain.")
 	s.send("kvferry_gossip_members", float64(state.Members), "Nodes that gossip knows, including this one.")
 	s.send("kvferry_gossip_health_score", float64(state.GossipHealth), "0 if healthy. It rises while this node's probes go unanswered.")
 }

@@ -91,7 +91,7 @@ func fitChecks(routes status.Routes) (checks []status.Check, paths map[path]bool
 }
 
 // barePaths returns the paths for a cluster without pairs. Each node sends to the nodes after it in the list,
-// wrapping around, and to as many as bareChecksMost allows.
+// wrapping around. bareChecksMost limits how many nodes it sends to.
 func barePaths(nodes []string) map[path]bool {
 	paths := map[path]bool{}
 	for i, from := range nodes {

@@ -1,6 +1,6 @@
 // Package preflight checks that a cluster can serve requests: that its nodes answer, that its instances fit,
-// and that a pattern arrives intact between its nodes. The pattern moves over the sessions that rooms use,
-// but between scratch memory, so engines are not involved.
+// and that a pattern arrives intact between its nodes. The pattern uses the same sessions as rooms do. Its
+// source and target are scratch memory, so engines are not involved.
 package preflight
 
 import (

@@ -18,7 +18,7 @@ type Kind string
 // The kinds of queries.
 const (
 	KindNode   Kind = "node"
-	KindPairs  Kind = "pairs"  // like KindNode, with only the links of pairs, and within Query.Limit
+	KindPairs  Kind = "pairs"  // like KindNode, but without Node.Links; Query.Limit limits the pairs
 	KindRoutes Kind = "routes" // like KindNode, with only what decides readiness, and the engines' load
 	KindRooms  Kind = "rooms"
 	KindPages  Kind = "pages"

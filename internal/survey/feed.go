@@ -24,7 +24,7 @@ type feed[T any] struct {
 	stop     context.CancelFunc
 }
 
-// version is one value of a feed. The first version of a run is not valid.
+// version is one value of a feed. A feed starts with an empty placeholder, for which valid is false.
 type version[T any] struct {
 	value    T
 	valid    bool

@@ -121,7 +121,7 @@ func later(a, b *status.Failure) *status.Failure {
 	return a
 }
 
-// mergeLinks lists each link once, in the worse of its two states.
+// mergeLinks lists each link once. If either side reports an unhealthy state, the merged link is unhealthy.
 func mergeLinks(views []status.Link) []status.Link {
 	links, index := []status.Link{}, map[[2]string]int{}
 	for _, l := range views {
@@ -143,8 +143,8 @@ func mergeLinks(views []status.Link) []status.Link {
 	return links
 }
 
-// insight ranks a link's Why, in which package peers explains the choice of provider, by how informative it
-// is. Only the side that dials learns why a provider failed; the other side sees a preference.
+// insight scores how well a link's Why explains the choice of provider. Package peers writes that text. Only
+// the side that dials learns why a provider failed. The other side sees only that its peer prefers another one.
 func insight(why string) int {
 	switch {
 	case !strings.Contains(why, ": "): // no provider was passed over

@@ -57,7 +57,8 @@ func (s *Survey) WatchEvents(ctx context.Context, name string, limit int, send f
 
 func (s *Survey) pollEvents(ctx context.Context, last result, members int) (result, bool) {
 	after, limit := lastSequence(last.Events), share(entriesMost, members)
-	// Every node logs its start, so only the first query is not held.
+	// The query waits for new events once an event is known. Every node logs its start, so the first answer
+	// always has an event.
 	next := s.ask(ctx, last.member, Query{Kind: KindEvents, Limit: limit, Hold: after > 0, After: after}, waitFor(members))
 	fresh := len(next.Events) > 0
 	next.Events = lastOf(append(last.Events, next.Events...), limit) // append is safe: watchers do not read past len(last.Events)

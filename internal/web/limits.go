@@ -36,8 +36,8 @@ const (
 	// exempt, so that viewers cannot keep an operator out.
 	readersMost = 1024
 
-	// limitDefault and limitMost apply to the query parameter "limit". A node can still send limitMost
-	// rooms to another node in one answer.
+	// limitDefault and limitMost apply to the query parameter "limit". limitMost is small enough that
+	// this many rooms fit in one answer between nodes.
 	limitDefault = 200
 	limitMost    = 5000
 )

@@ -48,7 +48,8 @@ func (h handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	_ = out.result(status.Error{Error: err.Error()}, nil) // the client may have disconnected
 }
 
-// only refuses other methods. Unlike a pattern of http.ServeMux, it does so in JSON.
+// only returns a handler that refuses requests with another method. Unlike http.ServeMux, the handler sends
+// the refusal as JSON.
 func only(method string, next http.Handler) handler {
 	return func(w *response, r *http.Request) error {
 		if r.Method != method && (r.Method != http.MethodHead || method != http.MethodGet) {
