@@ -10,7 +10,7 @@ import (
 
 const testRegion = 4096 // small, so that rows often meet the end
 
-// drawRange draws a range that usually nests, and may exceed testRegion.
+// drawRange draws a range whose rows nest. The range may exceed testRegion.
 func drawRange(t *rapid.T, name string) Range {
 	r := Range{Region: RegionID(rapid.IntRange(1, 2).Draw(t, name+" region"))}
 	r.Bytes = rapid.Uint64Range(1, 12).Draw(t, name+" bytes")

@@ -233,10 +233,10 @@ type (
 		Bytes uint64
 	}
 
-	// Revoked answers Revoke, after all arrivals that were visible by then. If Closed is set,
-	// no more bytes land under the grant. Otherwise the grant stays open until the peer's
-	// session is fenced or the peer's writes end. A provider that sees them end emits a second
-	// Revoked, with Closed set.
+	// Revoked answers Revoke. The provider first emits Arrived for all arrivals that are already
+	// visible. If Closed is set, no more bytes land under the grant. Otherwise the grant stays
+	// open until the peer's session is fenced or the peer's writes end. A provider that sees the
+	// writes end emits a second Revoked, with Closed set.
 	Revoked struct {
 		Grant  GrantID
 		Closed bool

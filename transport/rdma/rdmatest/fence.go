@@ -45,8 +45,8 @@ func nothingLandsAfterFenced(t *testing.T, w *World) {
 	}
 }
 
-// fenceLeavesNothing checks that an idle peer costs no goroutine and no file descriptor, and
-// that the end of a session is not reported as refused data.
+// fenceLeavesNothing checks that a fenced session leaks no goroutine and no file descriptor,
+// and that the end of a session is not reported as refused data.
 func fenceLeavesNothing(t *testing.T, w *World) {
 	const size = 4 << 10
 	from, to := w.Register(w.A, size), w.Register(w.B, size)
@@ -142,7 +142,7 @@ func postedAgain(t *testing.T, w *World) {
 	w.A.Fence(number)
 	for id, c := range w.A.AwaitWrites(ws) {
 		if c.Outcome == rdma.Refused {
-			t.Errorf("write %d is refused: it could not be posted again", id)
+			t.Errorf("write %d is refused after a fence, so the caller would not be allowed to retry it", id)
 		}
 	}
 	to.Fill(canary)

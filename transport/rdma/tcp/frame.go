@@ -74,7 +74,7 @@ func parseHead(b []byte) (h head, err error) {
 	case h.kind != kindFrame:
 		err = fmt.Errorf("message of kind %d, want %d or %d", h.kind, kindFrame, kindAck)
 	case h.status > statusSummed || h.body < bodyBytes || h.body > bodyMax:
-		err = fmt.Errorf("frame has status %d and %d bytes of body, want 0 or %d and %d to %d", h.status, h.body, statusSummed, bodyBytes, bodyMax)
+		err = fmt.Errorf("frame has status %d and %d bytes of body, want status 0 or %d and a body of %d to %d bytes", h.status, h.body, statusSummed, bodyBytes, bodyMax)
 	case h.payload == 0 || h.payload > frameBytesMax:
 		err = fmt.Errorf("frame has %d bytes of payload, want 1 to %d", h.payload, frameBytesMax)
 	}

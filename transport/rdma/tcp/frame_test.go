@@ -117,7 +117,7 @@ func eachRow(r *rdma.Range, f func(offset uint64)) {
 	}
 }
 
-func TestAManyUnitsWriteHasOneRunPerFrame(t *testing.T) {
+func TestConsecutiveUnitsNeedOnlyOneRunInAFrame(t *testing.T) {
 	w := &rdma.Write{Copies: []rdma.Copy{{
 		Source: rdma.Place{UnitStride: 512}, Target: rdma.Place{UnitStride: 1024}, Bytes: 512,
 		Count: [2]uint32{1, 1}, Runs: []rdma.PairRun{{Count: 8000, SourceStep: 1, TargetStep: 1}},

@@ -63,8 +63,7 @@ func TestProbesFitInTheUserTimeout(t *testing.T) {
 	}
 }
 
-// The kernel accepts every valid setting, and values that it would not accept are rejected at
-// the start.
+// The kernel accepts the largest valid KeepAlive. Config.resolve rejects any larger value.
 func TestKeepAliveIsLimitedToTheKernelsMaximum(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
