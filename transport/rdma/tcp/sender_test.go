@@ -75,7 +75,7 @@ func TestMalformedMessagesEndTheSession(t *testing.T) {
 	}
 }
 
-func TestAnyOtherGenerationIsClosedUnread(t *testing.T) {
+func TestAHelloThatDoesNotMatchTheSessionIsRefused(t *testing.T) {
 	p := listen(t, Config{HandshakeTimeout: 5 * time.Second})
 	g := rdma.Generation{Number: 5, Low: 1, High: 2}
 	if err := p.Connect(rdma.Connection{Session: rdma.SessionID{Peer: "x", Generation: g}, Self: "b"}); err != nil {
