@@ -33,8 +33,9 @@ type connection struct {
 	calls *callReader
 
 	// Guarded by server.mu.
-	before   []inherited // earlier attachments that are not quiet yet
-	welcomed bool        // the engine receives updates
+	before   []inherited             // earlier attachments that are not quiet yet
+	welcomed bool                    // the engine receives updates
+	notified map[string]func() error // the results of shareLocked, by node
 
 	// Set before ready is closed.
 	ready  chan struct{}

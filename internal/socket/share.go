@@ -64,12 +64,18 @@ func (s *Server) dropEndedLocked() {
 		if p.ended() {
 			p.close()
 			delete(s.shared, node)
+			for _, c := range s.owners {
+				delete(c.notified, node)
+			}
 		}
 	}
 }
 
 // shareLocked queues the notification for one engine. The returned function waits until the kernel has it.
 func (c *connection) shareLocked(node string, process *os.File) func() error {
+	if wait := c.notified[node]; wait != nil {
+		return wait // each wake-up of a link calls Share, and repeats would fill a paused engine's socket
+	}
 	own, err := duplicate(process)
 	if err != nil {
 		return func() error { return err }
@@ -78,7 +84,7 @@ func (c *connection) shareLocked(node string, process *os.File) func() error {
 	if err != nil {
 		c.end(fmt.Errorf("cannot notify the engine: %w", err))
 	}
-	return func() error {
+	c.notified[node] = func() error {
 		for range shareWaitSteps {
 			select {
 			case <-written: // if PutFile failed, written is nil and only the other two cases can fire
@@ -92,4 +98,5 @@ func (c *connection) shareLocked(node string, process *os.File) func() error {
 		c.end(err)
 		return err
 	}
+	return c.notified[node]
 }

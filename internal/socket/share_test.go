@@ -100,8 +100,7 @@ func TestDecodeEnginesLearnWhichProcessesMayCopy(t *testing.T) {
 	} else {
 		got.process.Close()
 	}
-	share(t, s, "n2#1", alive) // in a new session
-	take(t, toFirst, "process").process.Close()
+	share(t, s, "n2#1", alive) // a new session; Share has already notified the first engine
 	take(t, toSecond, "process").process.Close()
 	if len(toPrefill)+len(toFirst)+len(toSecond) > 0 {
 		t.Error("an engine got an unexpected Shared notification")

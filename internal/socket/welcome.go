@@ -42,7 +42,7 @@ func (s *Server) greeting(c *connection) (a *api.Attached, processes map[string]
 	defer s.mu.Unlock()
 	a = &api.Attached{Version: Version, Engine: c.engine.ID().String(), Node: s.host.Node().String()}
 	a.Held = held(c.Held)
-	c.welcomed = true
+	c.welcomed, c.notified = true, map[string]func() error{}
 	c.freeLocked()
 	if c.Role != messages.Role_ROLE_DECODE { // only decode's memory is written
 		return a, nil, nil
