@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"strings"
 	"time"
 
 	sdk "go.opentelemetry.io/otel/sdk/trace"
@@ -59,7 +60,7 @@ func (c Config) Check() error {
 func parseEndpoint(text string) (*url.URL, error) {
 	u, err := url.Parse(text)
 	switch {
-	case err == nil && u.User != nil:
+	case strings.Contains(text, "@") && (err != nil || u.User != nil || u.Host == ""): // never quote a password
 		return nil, errors.New("tracing: endpoint: got a URL with credentials, want them in OTEL_EXPORTER_OTLP_HEADERS")
 	case err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "":
 		return nil, fmt.Errorf("tracing: endpoint: got %q, want a URL such as http://localhost:4318", text)

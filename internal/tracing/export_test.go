@@ -157,6 +157,7 @@ func TestTracingIsOffByDefault(t *testing.T) {
 func TestBadSettingsAreNamed(t *testing.T) {
 	for want, c := range map[string]Config{
 		"ratio: got 2": {Ratio: 2}, "ratio: got NaN": {Ratio: math.NaN()}, "credentials": {Endpoint: "http://a:b@localhost"},
+		"with credentials": {Endpoint: "http://a:%b@localhost"}, "URL with credentials": {Endpoint: "a:b@localhost:4318"},
 		`endpoint: got "localhost:4318"`: {Endpoint: "localhost:4318"}, "at most one": {Endpoint: "http://localhost", Exporter: hanging{}},
 	} {
 		if err := c.Check(); err == nil || !strings.Contains(err.Error(), want) {
