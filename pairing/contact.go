@@ -13,6 +13,7 @@ import (
 type contact struct {
 	listed    *NodeListed // the node's engines according to gossip; nil if it has announced none
 	requested bool        // the node has asked for a link
+	returned  bool        // the node is back after a lost link, and may have an outdated catalog of this node
 	openAt    time.Time   // when to queue for the first handshake; zero if that is not planned
 	opened    bool        // OpenLink has been emitted, or the link has been up
 	checkAt   time.Time   // when to compare the node's catalog with listed; zero if that is not planned
@@ -35,12 +36,12 @@ func mayHave(listed *NodeListed, instance string) bool {
 	return listed != nil && (listed.More || slices.Contains(listed.Instances, instance))
 }
 
-// wants reports whether this node needs a node's catalog.
+// wants reports whether this node must exchange catalogs with a remote node.
 func (d *Directory) wants(n *remoteNode) bool {
 	if d.c.Limits.AllEngines && n.listed != nil && (n.listed.Prefill || n.listed.Decode) {
 		return true
 	}
-	return d.awaits(n) || slices.ContainsFunc(d.local, func(c *claim) bool { return related(n.listed, c) })
+	return n.returned || d.awaits(n) || slices.ContainsFunc(d.local, func(c *claim) bool { return related(n.listed, c) })
 }
 
 // awaits reports whether an arriving engine waits for a node's catalog.
@@ -54,10 +55,36 @@ func (d *Directory) onNodeListed(ev NodeListed) {
 	}
 	n := d.remoteNode(ev.Node)
 	n.listed = &ev
-	// All nodes hear of a new engine at the same moment. Spread their handshakes.
+	d.planContact(n)
+	d.planCheck(n)
+}
+
+func (d *Directory) onNodeFound(ev NodeFound) {
+	if d.hasForgotten(ev.Node) {
+		d.planContact(d.remoteNode(ev.Node))
+	}
+}
+
+// planContact calls planOpen with a random delay. The delay spreads the handshakes, because all nodes hear
+// the same gossip at the same moment.
+func (d *Directory) planContact(n *remoteNode) {
+	n.returned = d.hasForgotten(n.node)
 	window := time.Duration(max(0, len(d.remotes)-d.c.Limits.Handshakes)) * d.c.Limits.HandshakeSpacing
 	d.planOpen(n, time.Duration(n.jitter()%uint64(window+1)))
-	d.planCheck(n)
+}
+
+// markForgotten records a lost node. That node may not have noticed the loss. It then still expects to get
+// every change of the local catalog.
+func (d *Directory) markForgotten(node messages.Node) {
+	if d.forgotten == nil || len(d.forgotten) >= forgottenMost {
+		d.forgotten = map[string]uint64{}
+	}
+	d.forgotten[node.Name] = node.Incarnation
+}
+
+func (d *Directory) hasForgotten(node messages.Node) bool {
+	incarnation, ok := d.forgotten[node.Name]
+	return ok && incarnation == node.Incarnation
 }
 
 func (d *Directory) onLinkRequested(ev LinkRequested) {
@@ -67,7 +94,7 @@ func (d *Directory) onLinkRequested(ev LinkRequested) {
 	}
 }
 
-// planOpen schedules the first handshake with a node, if this node needs its catalog.
+// planOpen schedules the first handshake with a remote node, if the two must exchange catalogs.
 func (d *Directory) planOpen(n *remoteNode, delay time.Duration) {
 	if !n.opened && d.wants(n) {
 		n.openAt = earlier(n.openAt, d.now.Add(delay))

@@ -37,6 +37,9 @@ type Directory struct {
 	epochs   uint64    // how many remoteNode records have been created
 	sequence uint64    // sequence of the latest local readiness report
 
+	// forgotten holds, by name, the incarnation of each lost node that may still have the local catalog.
+	forgotten map[string]uint64
+
 	attending         []*remoteNode // the nodes that the current step must visit
 	deadlines         deadlines
 	inbound, outbound permits       // separate, so that nodes cannot wait for each other's permits
@@ -122,6 +125,8 @@ func (d *Directory) Step(now time.Time, ev DirectoryEvent) []DirectoryEffect {
 		d.onLinkUp(ev)
 	case NodeListed:
 		d.onNodeListed(ev)
+	case NodeFound:
+		d.onNodeFound(ev)
 	case LinkRequested:
 		d.onLinkRequested(ev)
 	case LinkIdle:

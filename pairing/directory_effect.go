@@ -72,7 +72,7 @@ type (
 	}
 
 	// OpenLink passes Open to a node's Link. The Directory emits it only after a
-	// NodeListed or LinkRequested for that node.
+	// NodeListed, NodeFound or LinkRequested for that node.
 	OpenLink struct{ Node messages.Node }
 
 	// ProbeNode checks whether a node responds. NodeProbed answers it.

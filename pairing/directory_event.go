@@ -37,6 +37,10 @@ type (
 		More            bool // Instances is incomplete
 	}
 
+	// NodeFound reports that a new on-demand Link to a node exists. If the Directory has lost an earlier
+	// link to that node, it makes contact again. NodeListed implies NodeFound.
+	NodeFound struct{ Node messages.Node }
+
 	// LinkRequested forwards a Link's Requested. OpenLink answers it.
 	LinkRequested struct{ Node messages.Node }
 
@@ -106,4 +110,5 @@ func (ReadinessAcked) directoryEvent()    {}
 func (Tick) directoryEvent()              {}
 func (NodeListed) directoryEvent()        {}
 func (LinkRequested) directoryEvent()     {}
+func (NodeFound) directoryEvent()         {}
 func (LinkIdle) directoryEvent()          {}

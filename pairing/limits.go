@@ -86,6 +86,10 @@ const (
 	paceFactor = 8
 )
 
+// forgottenMost limits how many names of lost nodes a Directory remembers. It is far above the size of a
+// cluster, so only nodes that keep changing their names can reach it.
+const forgottenMost = 1 << 14
+
 // Resolve returns l with defaults in its zero fields.
 func (l Limits) Resolve() Limits {
 	const ms = time.Millisecond

@@ -130,6 +130,9 @@ func (d *Directory) onLinkLost(ev LinkLost) {
 		return
 	}
 	d.withdraw(n, n.claims, ev.Cause)
+	if n.address != "" {
+		d.markForgotten(n.node)
+	}
 	n.returnPermit()
 	d.deadlines.set(n, time.Time{})
 	if d.owners[n.address] == n {

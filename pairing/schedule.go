@@ -110,11 +110,20 @@ func (d *Directory) issue(p *permits) {
 			p.held++
 			n.permit, n.permitAt = p, d.now
 			// After this time the work goes on without a permit, so that an unresponsive node cannot block others.
-			n.permitEnd = d.now.Add(d.c.Limits.ProbeTimeout + d.slack())
+			n.permitEnd = d.now.Add(d.permitTime(n))
 			d.open(n)
 		}
 		d.visit(n)
 	}
+}
+
+// permitTime returns how long a node may hold a permit. A message over an idle link needs only one round
+// trip, so its permit ends at about the time of the first resend.
+func (d *Directory) permitTime(n *remoteNode) time.Duration {
+	if n.idle {
+		return d.c.Limits.ResendMin/2 + d.slack()
+	}
+	return d.c.Limits.ProbeTimeout + d.slack()
 }
 
 // open starts the first handshake with a node, unless it has started.

@@ -52,7 +52,10 @@ var idleMutations = []mutation{
 	},
 	{
 		name: "outdated-catalog-kept", rule: "idle links: a catalog that disagrees with gossip is not fetched again",
-		edits: []edit{{"pairing/contact.go", "if n.checkAt.IsZero() && n.outdated() {", "if false {"}},
+		edits: []edit{
+			{"pairing/contact.go", "if n.checkAt.IsZero() && n.outdated() {", "if false {"},
+			{"pairing/contact.go", "return n.returned || d.awaits(n) ||", "return d.awaits(n) ||"},
+		},
 	},
 	{
 		name: "reports-not-repeated", rule: "idle links: a node that has forgotten an idle peer does not get its readiness reports again",

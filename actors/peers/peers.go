@@ -147,6 +147,9 @@ func (s *Supervisor) onNodeUp(c actor.Context, m *actors.NodeUp) {
 		return
 	}
 	s.peers[m.Node] = &entry{pid: pid, address: m.Address}
+	if s.config.OnDemand {
+		c.Send(s.config.Registry, &pairing.NodeFound{Node: m.Node})
+	}
 }
 
 // onNodeListed passes a node's engines to the registry, once the node has an actor that can open a link.

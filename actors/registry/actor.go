@@ -116,6 +116,8 @@ func (a *Actor) Receive(c actor.Context) {
 		a.step(c, *m)
 	case *pairing.NodeListed:
 		a.step(c, *m)
+	case *pairing.NodeFound:
+		a.step(c, *m)
 	case *pairing.LinkRequested:
 		a.step(c, *m)
 	case *pairing.LinkIdle:
