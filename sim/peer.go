@@ -74,6 +74,9 @@ func (p *process) openLink(peer messages.Node) {
 	l.alarm = alarm{p: p, due: l.machine.Deadline, tick: func() { l.step(pairing.Tick{}) }}
 	p.links = append(p.links, l)
 	l.step(pairing.Tick{})
+	if p.host.policy != alwaysOn {
+		p.toDirectory(pairing.NodeFound{Node: peer})
+	}
 	p.list(p.sim.processOf(peer))
 }
 

@@ -126,6 +126,7 @@ func (p *process) onGossip(event cluster.Event) {
 func (p *process) onUp(peer messages.Node) {
 	if p.links[peer] == nil {
 		p.links[peer] = &link{p: p, peer: peer, host: p.sim.byName[peer.Name]}
+		p.toDirectory(pairing.NodeFound{Node: peer})
 	}
 	p.links[peer].member = true
 }
