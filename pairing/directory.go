@@ -42,7 +42,7 @@ type Directory struct {
 
 	attending         []*remoteNode // the nodes that the current step must visit
 	deadlines         deadlines
-	inbound, outbound permits       // separate, so that nodes cannot wait for each other's permits
+	inbound, outbound permits       // separate, or two nodes could deadlock, each with no permit left to answer
 	pace              time.Duration // see paceWeight
 
 	unsettled []*slot // sorted by place; includes every slot that is not settled

@@ -54,8 +54,9 @@ type (
 	// depends on the peer, the actor must answer with a Use event.
 	Unused struct{}
 
-	// Idle reports that the generation has ended because neither node needs it. FencedHere
-	// follows. The Link still carries messages, but no longer watches the peer.
+	// Idle reports that a generation that this node did not need has ended. If the peer still
+	// needs one, the peer redials. FencedHere follows. The Link still carries messages, but no
+	// longer watches the peer.
 	Idle struct{ Generation rdma.Generation }
 
 	// SuspectChanged reports that the peer has stopped answering or has recovered.
@@ -64,8 +65,8 @@ type (
 
 	// FencedHere reports that the generation moves no more bytes on this node, except
 	// under the grants in Open. It is repeated if FenceWanted asks again. Others is true
-	// if another generation is open or still being fenced. That generation may write
-	// under any grant that a revoke left open, even one not listed in Open.
+	// if another generation is open or still being fenced. The other generation may write
+	// under any grant that the provider's Revoke could not close, even one not listed in Open.
 	FencedHere struct {
 		Generation rdma.Generation
 		Open       []rdma.OpenGrant

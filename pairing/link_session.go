@@ -91,7 +91,7 @@ func (l *Link) drop(cause *messages.Cause) {
 	l.fail(cause)
 }
 
-// fail is like drop, but always counts the end as a failure.
+// fail is like drop, but never makes the Link idle. Unless the Link has ended, it then waits to redial.
 func (l *Link) fail(cause *messages.Cause) {
 	l.offer = 0
 	if l.waking() && l.pending == nil { // yielding to the peer's Hello is no failure
