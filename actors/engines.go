@@ -25,7 +25,8 @@ type SpawnEngine struct {
 }
 
 // StopEngine detaches an engine. Done is called when the actor has exited and its writes and grants have
-// ended. open is the number of grants that could not be closed; peers may still write their memory.
+// ended. open is the number of grants that could not be closed. Peers may still write to the engine's
+// memory under those grants.
 type StopEngine struct {
 	Engine messages.Engine
 	Done   func(open int)

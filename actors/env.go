@@ -1,5 +1,6 @@
 // Package actors runs the engines and rooms of a node, and holds what all its actors share: their
-// environment, names, messages and supervision. ARCHITECTURE.md shows the tree and defines the terms.
+// environment, names, messages and supervision. ARCHITECTURE.md defines the terms and follows a room
+// through the actors.
 package actors
 
 import (

@@ -87,7 +87,7 @@ func RoomName(room uint64, attempt uint32) string {
 	return "room-" + strconv.FormatUint(room, 10) + "." + strconv.FormatUint(uint64(attempt), 10)
 }
 
-// EngineName returns the name of an engine's rank within its instance, without the incarnation.
+// EngineName returns a name made of an engine's instance and rank, without the incarnation.
 func EngineName(e messages.Engine) string {
 	r := e.Rank
 	return fmt.Sprintf("%s-dp%d-pp%d-cp%d-tp%d", e.Instance, r.DP, r.PP, r.CP, r.TP)

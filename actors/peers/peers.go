@@ -25,7 +25,7 @@ type Config struct {
 	Cluster   string
 	Endpoints []*messages.Endpoint // of this node's providers, in order of preference
 	Limits    pairing.Limits
-	Started   time.Time     // when this node started; message numbers count from it
+	Started   time.Time     // when this node started; a new link numbers its messages from the nanoseconds since then
 	Nonce     func() uint64 // if nil, nonces come from crypto/rand
 
 	// Doubt is called when a link becomes suspect. It should make gossip probe the node, and send
@@ -33,7 +33,7 @@ type Config struct {
 	Doubt func(messages.Node)
 
 	// Unreached is called when a node does not answer handshakes (endpoint is nil), or when dialing one of
-	// its endpoints fails. It must not block, and may be nil.
+	// its endpoints fails on a link that has never been up. It must not block, and may be nil.
 	Unreached func(node messages.Node, endpoint *messages.Endpoint, why string)
 
 	Registry  *actor.PID

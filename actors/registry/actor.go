@@ -23,7 +23,7 @@ type Config struct {
 	Env     *actors.Env
 	Self    messages.Node
 	Limits  pairing.Limits
-	Started time.Time // when this node started; catalog versions count from it
+	Started time.Time // when this node started; catalog versions begin at the nanoseconds since then
 
 	Engines *actor.PID
 	Peer    func(messages.Node) *actor.PID

@@ -98,7 +98,7 @@ func (a *Actor) revoked(c actor.Context, p *provider, ev rdma.Revoked) {
 		return
 	case answers && g.ending != nil:
 		g.ending.grants--
-		g.ending.open++ // forgetIfClosed undoes this
+		g.ending.open++ // forgetIfClosed subtracts the grant again once it is closed
 	}
 	g.revoked = g.revoked || answers
 	a.forgetIfClosed(ev.Grant)

@@ -9,7 +9,7 @@ import (
 )
 
 // Registering a large pool is slow, so the actor keeps serving rooms in the meantime. If the engine
-// stops during registration, it is notified only after its memory has been released.
+// stops during registration, EndOwner.Done is called only after the memory has been deregistered.
 func TestRegistrationDoesNotBlockTheActor(t *testing.T) {
 	g := newGrants(t)
 	hold := make(chan struct{})
