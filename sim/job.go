@@ -33,7 +33,7 @@ type job struct {
 	calledAt, endedAt  time.Duration
 	mustFail           bool // it asks for something that prefill does not have
 	namesAnothersPages bool
-	shiftedPages       bool // a chunk has named its pages for later tokens
+	shiftedPages       bool // a mistaken chunk has named its pages as if they held later tokens
 }
 
 func (j *job) hasEnded() bool { return j.ended }

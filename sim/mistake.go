@@ -44,7 +44,9 @@ func (j *job) takePage(t *kv.PoolTable, match func(*job) bool) {
 // mistakenChunk puts an error into a chunk of a naming engine. It makes only errors that the node can detect.
 func (j *job) mistakenChunk(c *engine.Chunk, from uint64) {
 	if j.shiftedPages {
-		return // a second error could omit the true pages, and only those reveal the shift
+		// The node detects shifted pages when a later chunk names the correct pages for the same tokens.
+		// A second error could omit those correct pages.
+		return
 	}
 	sim := j.sim
 	sim.covered.add(coverMistake)

@@ -50,7 +50,9 @@ func (l *link) checkTransmit(e *messages.Envelope) {
 // checkOutage checks that a fault can explain the loss of a link or a pairing.
 func (p *process) checkOutage(event any) {
 	if p.sim.now <= p.sim.healedAt+2*p.sim.plan.links.PingEvery {
-		p.sim.resting = false // a link that stays up may have lost a ping just before the faults ended
+		// A link that stays up may have lost a ping just before the faults ended. That explains this outage,
+		// so make sim.rest start over.
+		p.sim.resting = false
 	}
 	if p.sim.faultless {
 		p.sim.fail("false-outage", "%s reports %T without a fault: %+v", p.id, event, event)

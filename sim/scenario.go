@@ -63,7 +63,9 @@ func (sim *simulation) script(length uint64, mustComplete bool) *request {
 	r := sim.newRequest()
 	r.order, r.length, r.prefix, r.mustComplete = scripted, length, 0, mustComplete
 	r.prefill.dp, r.decode.replica = 0, sim.plan.replicas[0]
-	r.id.Attempt += uint32(r.id.Room % 2) // varies a naming engine's room number, which selects the writers
+	// If several prefill ranks hold the same bytes, the room number selects the rank that writes them. A naming
+	// engine's room number includes the attempt, so varying the attempt varies that choice.
+	r.id.Attempt += uint32(r.id.Room % 2)
 	r.begin()
 	return r
 }
@@ -116,7 +118,9 @@ func stalledReplica(sim *simulation) {
 		r.begin()
 		sim.expectEnd("starved", r.jobs())
 	}
-	healthy(1) // prefill may still count this replica as backlogged from before the heal phase
+	// Prefill may still mark the healthy replica as backlogged from before the heal phase. This first
+	// request clears the mark.
+	healthy(1)
 	length, asks := uint64(prefillPageTokens), !sim.plan.naming && sim.chance(3) > 0
 	if asks { // the requests wait in decode's queue; otherwise decode never gets them
 		length = tokensMost

@@ -118,7 +118,8 @@ func (e *attachment) track(j *job, call engine.Event) {
 			e.open[i].Pages = append(e.open[i].Pages, c.Pages...)
 		}
 	}
-	if e.callers[j.request.room] == nil { // later requests with this room number must be refused
+	// Record only the first caller of a room number, because the node must refuse later requests with that number.
+	if e.callers[j.request.room] == nil {
 		e.callers[j.request.room] = j
 	}
 }

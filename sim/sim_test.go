@@ -27,7 +27,8 @@ func TestSeedsBreakNoRule(t *testing.T) {
 	t.Logf("%d events, %d attempts, %d complete, %d failed", events, rooms, complete, failed)
 }
 
-// A caller that shifts its pages and then omits the true ones gives a consistent table. No node can detect that.
+// A mistaken chunk may name its pages as if they held later tokens. If a second mistake omitted the correct
+// pages for those tokens, the page table would look consistent, and no node could detect either mistake.
 func TestACallersSecondMistakeDoesNotHideShiftedPages(t *testing.T) {
 	if r := Run(407272, Options{}); r.Failed != nil {
 		t.Error(r.Failed)
