@@ -22,7 +22,7 @@ type Holding struct {
 	Waiting     int
 	Held        int // requests whose pages only the caller still holds
 	Quarantined int // pages that no fence could free yet
-	Unannounced int // decode: pages of rooms that prefill has not announced
+	Unannounced int // decode: pages of rooms that prefill has not announced; ranks other than the decider count all rooms
 	Records     int
 	Pairs       []string // peer instances
 }

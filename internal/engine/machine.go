@@ -56,7 +56,8 @@ type Held struct {
 //  4. An outcome is recorded before any message carries it.
 //  5. When a request fails, the other side is notified, even if the two sides have exchanged no
 //     message about the request.
-//  6. A request's time limit counts from its call, wherever the request waits.
+//  6. A request's time limit counts from its call, wherever the request waits. In a naming prefill
+//     engine, the limit restarts at the last chunk.
 type Machine struct {
 	*Router[*entry]
 	config Config

@@ -44,7 +44,7 @@ type Times struct {
 // roomTimes holds when each step of transfer.Progress was first reached.
 type roomTimes struct {
 	Met, Moving, Landed time.Time
-	main                bool // see Representative
+	main                bool // prefill: this rank writes the decider's metadata, which makes it the Representative
 }
 
 func (t *roomTimes) note(now time.Time, p transfer.Progress) {

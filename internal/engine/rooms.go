@@ -144,7 +144,10 @@ func (m *Machine) onRoomEffects(ev *RoomEffects) {
 		case transfer.Send:
 			m.Send(r.ID, r.Pairing, e.To, e.Body)
 		case transfer.Announced:
-			if r.met = true; isFirst(m.self.Rank) { // other ranks keep counting the request as unannounced: they cannot tell whether the decider has pages for it
+			// Announced means only that the request has pages at prefill. The room also needs pages at the
+			// decider. The other decode ranks cannot tell from Announced whether the decider has those pages,
+			// so they keep counting the request as unannounced.
+			if r.met = true; isFirst(m.self.Rank) {
 				m.leaveShare(r.request)
 			}
 		case transfer.Granted:
@@ -179,9 +182,12 @@ func (m *Machine) onRoomEffects(ev *RoomEffects) {
 }
 
 // reachedBy returns the prefill engines that learn of a receiver's failure without a Drop.
+//
+// A rank other than the decider relies on the decider to pass the rank's own failure on to all prefill
+// engines. The decider may not have opened the room, so reachedBy returns nil for such a failure.
 func (m *Machine) reachedBy(r *entry, elected bool, cause *messages.Cause) []messages.Member {
 	lost := r.Pairing != m.Pairs[r.Peer] || cause.Kind == messages.CauseKind_CAUSE_PEER_LOST // a replacement engine would not hear from this room
-	alone := !isFirst(m.self.Rank) && cause.Origin == m.self.String()                        // the decider may not have the room
+	alone := !isFirst(m.self.Rank) && cause.Origin == m.self.String()
 	if !elected || lost || alone {
 		return nil
 	}
