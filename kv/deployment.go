@@ -14,8 +14,8 @@ type Deployment struct {
 	Model      Model
 	TP, PP, DP int // at least 1
 	CP         int // 0 means 1
-	// Split specifies how tokens are divided among the CP ranks. Prefill uses Copies or PageRanges.
-	// Decode context parallelism uses Interleaved.
+	// Split specifies how tokens are divided among the CP ranks. Prefill uses Copies or PageRanges,
+	// except in vLLM, which uses Interleaved. Decode context parallelism uses Interleaved.
 	Split Split
 	// DPAttention means that the DP ranks share the TP ranks, as in DP attention. The field TP is
 	// then the total, and each DP rank gets TP/DP TP ranks. Otherwise TP counts the TP ranks of one
@@ -23,7 +23,7 @@ type Deployment struct {
 	DPAttention bool
 	// StateOverCP means that the heads of Slot components are also divided among the CP ranks,
 	// instead of being replicated on each CP rank. Rank (tp, cp) holds part tp*CP + cp. Engines use
-	// this layout if their TP size is a total that includes the CP ranks.
+	// this layout with decode context parallelism, where their TP size includes the CP ranks.
 	StateOverCP  bool
 	PPLayers     []int  // layer count of each stage; if empty, the split is as even as possible and earlier stages take the remainder
 	PageTokens   uint32 // at least 1
@@ -226,8 +226,9 @@ func dividesOver(heads, tp int) bool {
 }
 
 // Instance returns the deployed instance, with the given number of pages in each paged tensor, or
-// every reason why the deployment cannot work. Each rank has one region, which holds the rank's
-// tensors one after another, in the order of the model's components, then the metadata rows.
+// reasons why the deployment cannot work. Some faults prevent further checks, so the reasons may be
+// incomplete. Each rank has one region, which holds the rank's tensors one after another, in the
+// order of the model's components, then the metadata rows.
 func (d *Deployment) Instance(pages uint32) (*Instance, []Reason) {
 	if rs := d.Malformed(); len(rs) > 0 {
 		return nil, rs
@@ -282,8 +283,8 @@ func (d *Deployment) Instance(pages uint32) (*Instance, []Reason) {
 }
 
 // MatchDeployments builds both instances, with the given number of pages per tensor, and matches the
-// instances. The Fit lists every reason why either deployment is invalid or the two deployments are
-// incompatible.
+// instances. The Fit lists reasons why either deployment is invalid or the two deployments are
+// incompatible. The list may be incomplete: see Deployment.Instance and Match.
 func MatchDeployments(prefill, decode *Deployment, prefillPages, decodePages uint32) *Fit {
 	p, whyP := prefill.Instance(prefillPages)
 	d, whyD := decode.Instance(decodePages)

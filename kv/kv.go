@@ -37,7 +37,7 @@ const (
 )
 
 // Component is one kind of cached tensor of a model: "k", "v", "latent", ... Both sides of a pair
-// must declare the component identically.
+// must declare the component identically, except for Optional, Tensor, Layout and PageAlign.
 type Component struct {
 	Name      string
 	Kind      Kind

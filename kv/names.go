@@ -75,9 +75,11 @@ func modelWords(name string) []string {
 	})
 }
 
-// CachedIn returns a copy of the model whose keys, values and latents have element type t. A model
-// whose rows mix types accepts only FP8E4M3; any other t is an error. CachedIn also returns an error
-// if the engines' layout of a component in type t is unknown.
+// CachedIn returns a copy of the model whose keys, values and latents have element type t. CachedIn
+// converts only the Paged components of type BF16 or F16. Some models, such as deepseek-v3.2-fp8,
+// have no such component, because they already pack fp8 and other types into one row. For those
+// models, any t other than FP8E4M3 is an error. CachedIn also returns an error if the engines' layout
+// of a component in type t is unknown.
 func (m Model) CachedIn(t DType) (Model, error) {
 	m.Components = cloneComponents(m.Components)
 	sparse := slices.ContainsFunc(m.Components, func(c Component) bool { return c.Name == "index.k" })

@@ -18,7 +18,8 @@ type Pool struct {
 }
 
 // Stripe returns the distance, in tokens of the request, between the starts of this engine's
-// successive pages. The distance is PageTokens, multiplied by the CP size if the ranks take turns.
+// successive pages. The distance is PageTokens. If the CP ranks interleave their rows (see InTurns),
+// the distance is PageTokens times the CP size.
 func (p Pool) Stripe() uint64 {
 	if p.split.Turn() > 0 {
 		return uint64(p.PageTokens) * uint64(p.n)

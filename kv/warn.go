@@ -10,7 +10,8 @@ import (
 const (
 	// smallRow is the row size, in bytes, below which the overhead per row costs more than the
 	// payload: a NIC sends at most a few hundred million messages per second, and a CPU core sends
-	// far fewer messages.
+	// far fewer messages. A row here is one contiguous copy (Copy.Bytes), which may cover several
+	// heads and tokens.
 	smallRow = 512
 
 	// unevenLoad is the busiest writer's load, in percent of the average, above which a warning is
