@@ -61,7 +61,8 @@ func init() {
 				c.number(uint64(t.Sub(c.now)))
 			}
 		},
-		// The rest of a cause is only diagnostic.
+		// Only two kinds of cause change what a machine does. The other kinds, the text
+		// and the origin are only diagnostic.
 		reflect.TypeFor[messages.Cause](): func(c *canon, at unsafe.Pointer) {
 			switch (*messages.Cause)(at).GetKind() {
 			case messages.CauseKind_CAUSE_UNKNOWN_OUTCOME:
@@ -76,8 +77,8 @@ func init() {
 		// There is one pairing.
 		reflect.TypeFor[messages.Pairing](): func(*canon, unsafe.Pointer) {},
 		reflect.TypeFor[kv.Pair]():          func(*canon, unsafe.Pointer) {},
-		// Encode the message that a resend would send. Only a grant varies, and it
-		// depends only on fields of its machine.
+		// For pending.bodies, encode the messages that a resend would send. Only a grant
+		// changes from one resend to the next, and it depends only on fields of its machine.
 		reflect.TypeFor[func(time.Time) []any](): func(c *canon, at unsafe.Pointer) {
 			bodies := (*(*func(time.Time) []any)(at))(c.now)
 			c.write(reflect.TypeFor[[]any](), unsafe.Pointer(&bodies))

@@ -11,8 +11,8 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// fixture holds the three engines of an explored room, and numbers their states and
-// events. A step depends only on the state and the event, so it is computed once and
+// fixture holds the two or three engines of an explored room, and numbers their states
+// and events. A step depends only on the state and the event, so it is computed once and
 // reused for all snapshots.
 type fixture struct {
 	pairing *messages.Pairing
@@ -117,7 +117,7 @@ func newFixture(t testing.TB, tr setup) *fixture {
 	c.pieces, c.covers = make([][]piece, len(c.pairs)), make([]uint64, len(c.pairs))
 	c.event(nil) // ID 0 means no event
 	c.queues.id(queue{})
-	for member := range c.engines { // states 0 to 2 are the initial states
+	for member := range c.engines { // state n is the initial state of engine n
 		c.state(c.fresh(member), modelState{member: int8(member)})
 	}
 	return c

@@ -73,7 +73,8 @@ type Limits struct {
 	// queue.
 	Window int
 
-	// Posts is how many times a write may be posted before the room fails.
+	// Posts is how many times a write may be posted before the room fails. A post that
+	// sent no bytes does not count.
 	Posts int
 
 	// Chunks is the maximum number of Chunk events in a room. A prompt of a million

@@ -255,7 +255,7 @@ func (p *player) engine(args []string) {
 			e.step(PeerLost{Engine: p.engines(args[2])[0].id, Cause: cause})
 		case "evict": // the engine forgets its closed room
 			e.record, e.finishes, e.unpinned, e.closed = nil, nil, 0, false
-		case "roster": // the engine's instance pairs with another roster
+		case "roster": // engines that pair from here on get a different decode roster hash
 			other := *p.w.pairing
 			p.w.pairing = &other
 			other.DecodeRoster = messages.RosterHash{9}

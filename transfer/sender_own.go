@@ -73,8 +73,8 @@ func (s *Sender) waitFor(remaining time.Duration) {
 	}
 }
 
-// beginAgain restarts the room's time limit, because a router may contact decode only
-// after prefill has finished.
+// beginAgain restarts the room's time limit, because some request routers do not contact
+// decode until prefill has finished.
 func (s *Sender) beginAgain() {
 	if s.answerBy.isSet() {
 		s.awaitAnswers(0)
