@@ -260,7 +260,8 @@ func TestCutMatchesARowByRowCopy(t *testing.T) {
 	})
 }
 
-// A row that is larger than a request is cut into requests of the largest size.
+// If a contiguous byte range of a copy exceeds the size limit of a work request, cut splits it
+// into requests of that size.
 func TestCutSplitsALargeRow(t *testing.T) {
 	big := &region{addr: 0, bytes: 8 << 30, piece: 8 << 30, keys: [][]registration{{fixedKey(1)}}}
 	to := &remoteRegion{addr: 1 << 40, bytes: 8 << 30, piece: 8 << 30, keys: [][]uint32{{7}}}

@@ -31,9 +31,9 @@ const (
 	// 2, and each entry enlarges every request in the queue.
 	piecesWanted = 8
 
-	// receivesWanted is how many arrivals may be pending at the receiver. With chunks of the
-	// default size, that is enough for 1 GiB. Each chunk uses one receive, and a small transfer
-	// fits in one chunk. Receives are reposted when 1/topUpPart of them are used.
+	// receivesWanted is how many arrivals may be pending at the receiver. Each chunk uses one
+	// receive, so that is enough for 1 GiB in chunks of the default size, or for 256 small
+	// transfers of one chunk each. Receives are reposted when 1/topUpPart of them are used.
 	receivesWanted = 256
 	topUpPart      = 4
 
@@ -80,7 +80,8 @@ const (
 	drainTimeout = 2 * time.Second
 
 	// A receiver flushes the NIC's pending writes to device memory by reading a byte of each region.
-	// flushRegions is how many regions one chain of requests reads. An engine has one region per pool.
+	// flushRegions is how many regions one chain of requests reads. Regions are few, because an engine
+	// registers each pool of pages as one region.
 	// flushBytes is the size of the read buffer, one page.
 	flushRegions = 16
 	flushBytes   = 4 << 10
@@ -133,7 +134,8 @@ const (
 	// cardsMax lets a set of cards fit in a uint64, with one bit to spare.
 	cardsMax = 63
 
-	// reasonMost bounds the error texts that peers exchange, so that they cannot flood the log.
+	// reasonMost bounds the error texts that are logged from a peer, so that they cannot flood
+	// the log. The text sent in Bye is cut to this length too.
 	reasonMost = 500
 
 	// frameSpare is the part of frameMost that a region's description may not use. It leaves room

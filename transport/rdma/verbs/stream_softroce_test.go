@@ -90,7 +90,7 @@ func (s *stream) end(now bool) []*rdma.Write {
 	return s.posted
 }
 
-// same compares the target of each landed write with its source.
+// same compares each target with the source of its latest write, if that write has landed.
 func (s *stream) same() {
 	s.g.t.Helper()
 	<-s.stopped

@@ -11,8 +11,9 @@ import (
 // takeLocked appends the record to the chain, and returns the chain as a chunk in flight.
 func (st *stripe) takeLocked(w *write, part span) *chunk {
 	local, _ := st.registered.keys()
-	// Neither ring can overrun. The local one has an entry for each request of the send queue,
-	// and credits protect the peer's.
+	// The record is built in the local ring of outgoing records, and written to the peer's ring of
+	// incoming records. Neither ring can overrun: the local ring has an entry for each request of
+	// the send queue, and credits protect the peer's ring.
 	own := uint64(st.size.Receives)*recordBytes + st.sent%uint64(st.size.Sends)*recordBytes
 	record := st.records.Bytes()[own:][:recordBytes]
 	binary.LittleEndian.PutUint64(record[0:], part.bytes)
