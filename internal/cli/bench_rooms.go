@@ -93,8 +93,8 @@ Exit codes: 0 on success; 1 on an error, a failed room or wrong bytes.`,
 	return c
 }
 
-// newBench validates the flags and sizes a benchmark. bytes is the room size as --bytes gives it. If
-// it is empty, --tokens and --page set the size.
+// newBench validates the flags, and returns a benchmark with its room and pool sizes computed. bytes is
+// the room size as --bytes gives it. If it is empty, --tokens and --page set the size.
 func (f *benchRoomsFlags) newBench(bytes string) (_ *roombench.Bench, err error) {
 	c := f.rooms
 	c.Config, err = f.config()

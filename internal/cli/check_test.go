@@ -181,8 +181,9 @@ func TestCheckRefuses(t *testing.T) {
 	}
 }
 
-// If CP ranks split the tokens, each sends only its share of the bytes per token. This also holds for
-// sliding windows and interleaved rows.
+// If CP ranks interleave the tokens, check shows each pair of ranks with only its share of the bytes per
+// token, even for a sliding window. If they hold ranges of pages, check shows the full bytes per token, and
+// notes that only the pages that both ranks hold are sent.
 func TestCheckCountsTheBytesOfATokenOnce(t *testing.T) {
 	window := replace("dtype: bf16}\n    - {name: v", "dtype: bf16, window: 100}\n    - {name: v")
 	shared := func(text, cp string) string {

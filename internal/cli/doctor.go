@@ -104,7 +104,7 @@ type doctorResult struct {
 	LoadError string       `json:"libibverbs_error,omitempty"`
 	Memlock   *uint64      `json:"memlock_bytes"` // nil if unlimited
 	Ports     []doctorPort `json:"ports"`
-	Used      []string     `json:"used"` // in stripe order
+	Used      []string     `json:"used"` // port names, in the order of verbs.Choose
 	Near      []string     `json:"near,omitempty"`
 	NearWhy   string       `json:"near_why,omitempty"`
 }

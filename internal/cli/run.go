@@ -108,7 +108,8 @@ func run(c *cobra.Command, f driveFlags) error {
 	}
 	config.Log, config.Unrecorded = log, f.drive && f.unrecorded
 	// One stop request can arrive as several signals: timeout(1) signals the process and then its
-	// group. So further signals are ignored until the node has had time to notify its peers.
+	// group. So further signals are ignored for LeaveTimeout after the first. That is long enough
+	// for a node with nothing to drain to notify its peers.
 	again := config.Links.Resolve().LeaveTimeout
 	context.AfterFunc(ctx, func() { time.AfterFunc(again, stop) })
 	var probe *agent.Probe

@@ -178,7 +178,8 @@ func startSidecar(t *testing.T, name, join string) sidecarPod {
 	for _, v := range sidecar.at("env").items() {
 		environ = append(environ, v.at("name").String()+"="+cmp.Or(fields[v.at("valueFrom/fieldRef/fieldPath").String()], v.at("value").String()))
 	}
-	if code, _, stderr := kvferry("config", "check", dir+"/kvferry.yaml", "--advertise=127.0.0.1"); code != 0 { // also checks the file's values that environ overrides
+	// The node never uses the file's values that environ overrides, so check the file without environ.
+	if code, _, stderr := kvferry("config", "check", dir+"/kvferry.yaml", "--advertise=127.0.0.1"); code != 0 {
 		t.Error(stderr)
 	}
 	return sidecarPod{supervise(t, "/", environ, sidecar.at("args").words()...), pod}
