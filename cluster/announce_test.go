@@ -15,7 +15,7 @@ func TestAnnouncementsTakeOneHopAndFollowEachUp(t *testing.T) {
 			h.nodes[0].Announce(e)
 			h.awaitEngines(time.Millisecond, h.nodes[1:], "n0", e)
 		}
-		for range 10 { // gossip delivers the first announcement meanwhile
+		for range 10 { // the first announcement arrives late by gossip, and must not replace the last
 			time.Sleep(100 * time.Millisecond)
 			h.awaitEngines(0, h.nodes[1:], "n0", last)
 		}

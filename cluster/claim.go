@@ -54,7 +54,7 @@ func (g *Gossip) contestLocked(claimants []Member) {
 }
 
 // contest probes a claimant until it answers at the contested address or no longer claims it. The conflict
-// also ends if gossip declares the member dead.
+// also ends if gossip reports the death of the member that holds the address.
 func (g *Gossip) contest(m Member, c *claimant) {
 	for wait := g.config.Timing.ProbeInterval; ; wait = min(2*wait, g.config.Timing.Rejoin) {
 		rivals := g.rivals(m, c)

@@ -24,9 +24,9 @@ const (
 	exchangeGapMin = 2 * time.Second
 
 	// exchangeEvery is the longest pause between full exchanges of membership state while membership digests
-	// differ, for up to 32 nodes. It grows by the same amount each time the cluster doubles. A node that
-	// receives no digest for exchangeEvery assumes a mismatch: its peers run an older version, or their acks
-	// are late.
+	// differ, for up to 32 nodes. Each doubling of the cluster adds another exchangeEvery to that pause. A node
+	// that receives no digest for exchangeEvery assumes a mismatch: its peers run an older version, or their
+	// acks are late.
 	exchangeEvery = 5 * time.Second
 )
 

@@ -34,7 +34,7 @@ func parseKeys(path string, text []byte) (keys [][]byte, err error) {
 	for word := range strings.FieldsSeq(string(text)) {
 		key, err := base64.StdEncoding.DecodeString(word)
 		if err != nil {
-			// The cause would show part of the key.
+			// Do not quote the text, because it may be part of a key.
 			return nil, fmt.Errorf("gossip key %s: got text that is not base64", path)
 		}
 		if err := checkKey(key); err != nil {

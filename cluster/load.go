@@ -15,7 +15,7 @@ const (
 	// signs of overload within one such period count as one.
 	watchEvery = time.Second
 
-	// signPeriods is for how many periods a sign counts.
+	// signPeriods is how long a sign of overload counts as recent, in periods of watchEvery.
 	signPeriods = 20
 
 	// patienceStep is how much longer an overloaded node waits before it declares an unresponsive node dead,

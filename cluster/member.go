@@ -98,7 +98,8 @@ func CheckName(what, name string) error {
 	return nil
 }
 
-// addressMax is the longest address whose length fits into one byte. The longest DNS names exceed it.
+// addressMax limits host:port, in bytes, because metadata stores the length in one byte. With a port, the
+// longest DNS names exceed it.
 const addressMax = 255
 
 // hostName excludes the characters that have a meaning in a URL, because gRPC parses addresses as URLs.

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// Engines that attach at the same time call Serve concurrently. This test relies on the race detector.
+// This test relies on the race detector.
 func TestServeIsSafeForConcurrentUse(t *testing.T) {
 	g, err := Start(context.Background(), Config{Name: "a", Bind: "127.0.0.1:0", Address: "127.0.0.1:1"}, func(Event) {})
 	if err != nil {

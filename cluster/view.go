@@ -230,7 +230,7 @@ func (v View) Claimants() []Member {
 	return slices.DeleteFunc(v.Held(), func(m Member) bool { return len(v.Rivals(m)) == 0 })
 }
 
-// Rivals returns the members whose address m claims, this node included, by name.
+// Rivals returns the members whose address m claims, including this node, sorted by name.
 func (v View) Rivals(m Member) []Member {
 	return slices.DeleteFunc(v.Against(m), func(other Member) bool { return !samePlace(m, other) })
 }
