@@ -51,7 +51,7 @@ type Node struct {
 	serving struct {
 		sync.Mutex
 		engines map[messages.Engine]*engine       // the engines with a running actor
-		roles   map[messages.Engine]messages.Role // the role of each engine in the registry, including custom engine actors
+		roles   map[messages.Engine]messages.Role // all local engines in the registry, even custom ones (actors/custom_engine.go)
 	}
 
 	unfenced error    // matches ErrUnfenced, or is nil; read it only after stopped is closed

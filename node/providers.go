@@ -143,8 +143,8 @@ func (n *Node) settingAtFault(provider string, err error) string {
 }
 
 // advertiseFlag returns the flag that sets an endpoint's advertised address, and the address itself.
-// why is the connection error. Both results are empty if the provider has no such flag or the error
-// is unrelated to the address.
+// why is the connection error. Both results are empty if the provider has no such flag. For verbs,
+// they are also empty if the error is unrelated to the address. For tcp, any error counts.
 func advertiseFlag(e *messages.Endpoint, why string) (setting, address string) {
 	switch e.GetProvider() {
 	case "tcp":

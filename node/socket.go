@@ -71,9 +71,11 @@ func (h host) Attach(ctx context.Context, a *socket.Attachment, notify func(deci
 	return &attached{e}, nil
 }
 
-// contact helps an engine that has outlived its previous node. awaited lists the peers that may still write
-// the engine's memory. contact keeps opening the link to each, until this node has had a shared memory
-// session with it. Such a peer may have no engines left, and then nothing else would open its link.
+// contact opens links for an engine that has outlived its previous node. awaited lists the peers that may
+// still write the engine's memory for that node. A new shared memory session with a peer proves that those
+// writes have ended, so that the engine can reuse the pages; see socket.Server.Share. contact keeps opening
+// the link to each peer until this node has had such a session with it. The peer may have no engines left,
+// and then nothing else would open its link.
 func (h host) contact(e *engine, awaited []string) {
 	n := h.n
 	for pause := n.config.Links.ResendMin; len(awaited) > 0; pause = min(2*pause, n.config.Links.ReprobeEvery) {
