@@ -18,7 +18,7 @@ import (
 // meaning.
 type callReader struct {
 	pools []kv.Pool
-	slots uint32 // 0 if the model has no state
+	slots uint32 // 0 if the rank holds no slot component
 }
 
 func newCallReader(a *Attachment) *callReader {
@@ -95,8 +95,8 @@ func abort(m *api.Abort) engine.Call {
 	}
 }
 
-// prefill decodes a reference to a prefill engine. It comes from a client's request, so an invalid name or
-// address is treated as absent.
+// prefill decodes a reference to a prefill engine. The engine copies the reference from a user's request, so
+// an invalid name or address is treated as absent.
 func prefill(m *api.Prefill) engine.Prefill {
 	p := engine.Prefill{Instance: m.GetInstance(), Address: m.GetAddress(), DP: -1}
 	if messages.CheckName("instance", p.Instance) != nil {

@@ -34,7 +34,7 @@ type connection struct {
 
 	// Guarded by server.mu.
 	before   []inherited             // earlier attachments that are not quiet yet
-	welcomed bool                    // the engine receives updates
+	welcomed bool                    // greeting has run, so Share and release must notify the engine
 	notified map[string]func() error // the results of shareLocked, by node
 
 	// Set before ready is closed.

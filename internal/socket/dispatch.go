@@ -14,7 +14,7 @@ import (
 )
 
 // take forwards a call to the engine's actor. It returns an error, which ends the connection, if the call
-// does not identify a room.
+// does not identify a room, or if it reuses the handle of an open room to begin another.
 func (c *connection) take(m *api.ToNode) error {
 	call, h, err := c.calls.read(m)
 	if h == 0 {

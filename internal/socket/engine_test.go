@@ -35,7 +35,7 @@ func TestAnEnginesDescriptionReachesTheNode(t *testing.T) {
 	closeServer(t, s)
 }
 
-// The node does not map device memory. It keeps a descriptor until the engine detaches.
+// The node does not map device memory. It keeps a descriptor until the detached engine is quiet.
 func TestMemoryOfADeviceReachesTheNode(t *testing.T) {
 	h := newHost()
 	path, s := listen(t, h)

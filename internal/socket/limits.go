@@ -11,8 +11,8 @@ const Version = 1
 
 // The limits of the engine socket.
 const (
-	// pagesMax bounds the page numbers of one call, over all windows. A request of 1,048,576 tokens in pages of
-	// one token needs half of it, which leaves the other half for its sliding windows.
+	// pagesMax is how many page numbers must fit in one call, over all windows. A request of 1,048,576 tokens in
+	// pages of one token needs half of it, which leaves the other half for its sliding windows.
 	pagesMax = 2 << 20
 
 	// callBytesMax fits the longest call: its 4-byte page numbers, an inline value and names.

@@ -74,7 +74,9 @@ func (s *Server) dropEndedLocked() {
 // shareLocked queues the notification for one engine. The returned function waits until the kernel has it.
 func (c *connection) shareLocked(node string, process *os.File) func() error {
 	if wait := c.notified[node]; wait != nil {
-		return wait // each wake-up of a link calls Share, and repeats would fill a paused engine's socket
+		// Share is called again whenever the idle link to that node reconnects. Repeated notifications would
+		// fill a paused engine's socket.
+		return wait
 	}
 	own, err := duplicate(process)
 	if err != nil {

@@ -100,7 +100,7 @@ func TestDecodeEnginesLearnWhichProcessesMayCopy(t *testing.T) {
 	} else {
 		got.process.Close()
 	}
-	share(t, s, "n2#1", alive) // a new session; Share has already notified the first engine
+	share(t, s, "n2#1", alive) // as if n2 reconnected; Share skips the first engine, which it has already notified
 	take(t, toSecond, "process").process.Close()
 	if len(toPrefill)+len(toFirst)+len(toSecond) > 0 {
 		t.Error("an engine got an unexpected Shared notification")
@@ -114,7 +114,7 @@ func TestDecodeEnginesLearnWhichProcessesMayCopy(t *testing.T) {
 		e.quiet()
 	}
 	closeServer(t, s)
-	if got := descriptors(t); got > before-1 { // minus the test's own descriptor for the killed process
+	if got := descriptors(t); got > before-1 { // kill closed the pidfd that os/exec held for the process
 		t.Errorf("%d descriptors are open, want %d", got, before-1)
 	}
 }

@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// Each wake of a link calls Share. An engine without rooms that is paused must survive the wakes that
-// other engines of its node cause.
+// An idle link wakes (reconnects) when a room needs it, and each wake calls Share. The rooms of other engines
+// on the node can cause many wakes. A paused engine that has no rooms must stay attached through them.
 func TestWakesOfOneLinkDoNotDetachAPausedEngine(t *testing.T) {
 	h := newHost()
 	path, s := listen(t, h)

@@ -35,7 +35,7 @@ func (s *Server) welcome(c *connection) error {
 	return c.conn.SetWriteDeadline(time.Time{})
 }
 
-// greeting returns the data that welcome sends. Later updates wait in the outbox until welcome has
+// greeting returns the data that welcome sends. Later notifications wait in the outbox until welcome has
 // sent this data.
 func (s *Server) greeting(c *connection) (a *api.Attached, processes map[string]*os.File, err error) {
 	s.mu.Lock()
