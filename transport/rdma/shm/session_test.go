@@ -255,7 +255,8 @@ func TestConnectTimesOutWithoutThePeer(t *testing.T) {
 	}
 }
 
-// The copier sees a fence in the table before the socket closes.
+// A fence marks the table and clears its entries before the socket closes, so that the peer's
+// copier can see the fence. This test checks the table after the Fenced event.
 func TestAFenceIsInTheTableBeforeItIsReported(t *testing.T) {
 	l := link(t, Config{}, 4096)
 	l.b.mu.Lock()
