@@ -30,8 +30,9 @@ const (
 	rowsMax   = 8192
 	bodyMax   = bodyBytes + piecesMax*pieceBytes + runsMax*runBytes
 
-	// sliverBytes is the free space below which a frame is sent as it is. Filling it with part
-	// of a unit would cost an extra piece.
+	// sliverBytes decides whether to split a unit (see rdma.Copy) that does not fit in the rest
+	// of a frame. A frame that has some payload and less free space than this is sent without
+	// that unit, because a part of a unit costs an extra piece in the frame's body.
 	sliverBytes = 64 << 10
 
 	// iovecsMax is the kernel's limit for one readv or writev (UIO_MAXIOV).

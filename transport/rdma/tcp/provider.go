@@ -5,9 +5,10 @@
 // # Connections
 //
 // A session has several connections, called stripes, each with a reader and a writer goroutine.
-// Writes are cut into frames, and an idle stripe takes the next frame of the next tag. A window
-// bounds each stripe's unacknowledged frames. If one connection fails, the session ends and the
-// writes that have begun complete as Unknown.
+// Writes are cut into frames, and any idle stripe sends the next frame. Writes with different
+// rdma.Tag values take turns, one frame at a time. A window bounds each stripe's unacknowledged
+// frames. If one connection fails, the session ends and the writes that have begun complete as
+// Unknown.
 //
 // # Stopping writes
 //
@@ -23,8 +24,8 @@
 // follow inside of it. Instead of calling writev and readv, the provider copies one record at a
 // time between registered memory and a private buffer. It holds the same locks while it copies, so
 // stopping a write works as above. A record is copied to granted memory only after it has been
-// authenticated. If a record fails authentication, the session ends and the record's frame does
-// not arrive.
+// authenticated. If a record fails authentication, the session ends and the receiver emits no
+// Arrived for that record's frame. Earlier records of the frame may already be in granted memory.
 //
 // A failed handshake ends the dialer's session with the reason. The listener emits Stale with the
 // reason and keeps waiting, so that an unauthenticated connection cannot end a session.
