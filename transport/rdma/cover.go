@@ -130,8 +130,9 @@ func (f *family) blocks(key, a uint64, r *rows, n, step uint64) (uint64, *part) 
 	return 0, nil
 }
 
-// Covers checks that each target row of c lies inside one row of one range. Adjacent rows of a
-// range count as one. If a row lies outside, Covers returns a *RangeError with field and that
+// Covers checks that each target row of c lies inside one row of one range. If a dimension of a
+// range has no gaps, its rows count as one row. Rows of different units stay separate, even if
+// they are adjacent. If a row lies outside, Covers returns a *RangeError with field and that
 // row's address. The copy must have passed Check.
 func (p *Permit) Covers(field string, c *Copy) error {
 	r := rows{c.Bytes, [2]uint64{uint64(c.Count[0]), uint64(c.Count[1])}, c.Target.Stride}

@@ -117,7 +117,7 @@ func TestHugePagesAreExemptFromTheFreeMemoryCheck(t *testing.T) {
 	m, err := MapMemory("huge", engine)
 	if err == nil {
 		m.Close()
-	} else if !errors.Is(err, unix.ENOSPC) && !errors.Is(err, unix.ENOMEM) { // no huge pages are reserved
+	} else if !errors.Is(err, unix.ENOSPC) && !errors.Is(err, unix.ENOMEM) { // these two mean that the host lacks huge pages
 		t.Error(err)
 	}
 }

@@ -223,7 +223,8 @@ func TestPermitAgreesWithByteSets(t *testing.T) {
 	}
 }
 
-// sameAnswer compares the permit's answer for a copy with that of the byte set.
+// sameAnswer reports whether the permit accepts a copy. It fails the test if that answer
+// contradicts an expansion of the grant into single rows and bytes.
 func sameAnswer(t *rapid.T, g *Grant, p *Permit, c *Copy) bool {
 	bytes := map[RegionID]map[uint64]bool{1: {}, 2: {}}
 	rowsOf := map[RegionID]map[uint64]uint64{1: {}, 2: {}} // longest row of a range, by start
@@ -334,7 +335,7 @@ func TestRowsAndCoversDoNotAllocate(t *testing.T) {
 	}
 }
 
-// BenchmarkCovers checks random pages against a grant of 80 layers.
+// BenchmarkCovers checks random pages against a grant of 160 ranges: K and V of 80 layers.
 func BenchmarkCovers(b *testing.B) {
 	const pages, page = 4096, 65536
 	runs := make([]Run, pages)

@@ -10,9 +10,10 @@
 //  3. After Revoked{Closed: true}, no more bytes land under that grant.
 //  4. After Quiesced, every write of that tag has completed and no longer reads its source.
 //     Quiesce never waits for the peer.
-//  5. After Fenced, that generation neither reads nor writes memory, except under the grants
-//     that the event lists as open. All earlier arrivals have been reported. Fenced comes within a
-//     bounded time, even if the peer never answers.
+//  5. After Fenced, that generation neither reads nor writes memory, with two exceptions. Bytes
+//     may still land under the grants that the event lists as open. A hung device may still read
+//     the source of a write that has not completed. All earlier arrivals have been reported.
+//     Fenced comes within a bounded time, even if the peer never answers.
 //  6. Arrived counts only bytes that are visible in the receiver's memory.
 //
 // Only Register, Deregister, Poll and Close block. The first two wait while a device pins or
@@ -298,7 +299,7 @@ type Connection struct {
 
 // Provider moves bytes. It owns a write's source from Post until the completion. The peer owns
 // granted ranges from Grant until Revoked{Closed: true}. If Revoked left the grant open, the
-// peer owns them until its session is Fenced.
+// peer owns them until its session is Fenced and that event does not list the grant as open.
 //
 // A fence alone does not end a grant: writes that completed as Unknown can be posted again under
 // it in the next generation.
@@ -331,7 +332,8 @@ type Provider interface {
 
 	// Post queues all of the writes or none, and keeps them until they complete. It returns
 	// ErrNotConnected unless the session is up, and a *RangeError for an invalid write or a
-	// batch larger than the window. After ErrFull, retry when a write of the session completes.
+	// batch larger than the window. The window is the number of incomplete writes that a
+	// session accepts. After ErrFull, retry when a write of the session completes.
 	Post(s SessionID, ws []*Write) error
 
 	// Quiesce ends every write of the tag, then emits Quiesced. Writes that have not begun
