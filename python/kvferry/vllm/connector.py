@@ -119,7 +119,7 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     @property
     def requires_kv_delivery(self) -> bool:
-        """False: a preempted request need not be recomputed, because its computed blocks are already staged."""
+        """False: vLLM may finish a preempted request although its blocks are freed, because its cache is already staged."""
         return False
 
     @guarded(lambda: None)

@@ -72,12 +72,14 @@ class Receives:
         room.loading, request.prefix = name, computed
         if self._has_state:
             return request.prompt.length - computed
-        # vLLM computes the last token in any case. If all tokens were reported as loaded, vLLM could free a block that it
-        # still needs: the one in which the last token's sliding window begins.
+        # Do not report the last token as loaded: vLLM computes it in any case. If all tokens were reported, vLLM could free
+        # a block that it still needs: the one in which the last token's sliding window begins.
+        # The exception is a background load whose last token begins a block. The load writes that block, and vLLM
+        # allocates it in time only if the token is reported.
         last = request.prompt.length - 1
         request.inline = request.may_inline and computed < last and self._fits_inline(request)
-        # Only the first match may choose an inline load. If vLLM asks again, it could not run the request at once,
-        # and a background load can run while the request waits.
+        # Only the first match may choose an inline load. A second match means that vLLM was unable to run the request
+        # at once. A background load is then better, because it can run while the request waits.
         request.may_inline = False
         return last - computed if request.inline or last % self._block_tokens else last + 1 - computed
 

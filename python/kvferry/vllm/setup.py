@@ -44,7 +44,8 @@ def read(config: Any, has_state: bool = False) -> Setup:
         sends=transfer.is_kv_producer,
         receives=transfer.is_kv_consumer,
         has_state=has_state,
-        # In a pipeline, even an idle step can delay requests: vLLM plans idle steps while requests run in other stages.
+        # If in_step is set, a worker does not wait for a cache in an idle step, because the wait would delay other requests.
+        # In a pipeline, vLLM plans idle steps while requests run in other stages.
         # data_parallel_size is above 1 only for servers that share experts, and these wait for each other's steps.
         in_step=parallel.pipeline_parallel_size > 1 or parallel.data_parallel_size > 1,
         block_tokens=size,

@@ -1,4 +1,4 @@
-"""Staging for vLLM: copies layer by layer and returns the blocks to the scheduler at the end of each step."""
+"""Staging for vLLM: prefill copies layer by layer into the staging pool, so that vLLM may reuse the blocks when the step ends."""
 
 from __future__ import annotations
 
@@ -129,7 +129,7 @@ class Stage(StagedEngine):
         return isinstance(transfer, Early | Receiving) and transfer.copying
 
     def is_granted(self, room: Room) -> bool:
-        """Reports whether decode has granted a prefill room, even one without staging pages."""
+        """Reports whether decode has granted a prefill room, even if the room still waits for its staging pages."""
         sending = self._transfers.get(room.handle)
         return isinstance(sending, LayeredSending) and sending._node_room.state is State.GRANTED
 
