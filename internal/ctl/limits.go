@@ -34,7 +34,7 @@ const (
 	// barColumnsMost keeps bars close to their labels in a wide terminal.
 	barColumnsMost = 72
 
-	// tailLines is how many last lines --watch keeps of an output that is taller than the terminal. They
-	// hold the last failure.
+	// tailLines is how many last lines --watch keeps of an output that is taller than the terminal. It
+	// leaves space for the "Last failure" note at the end of "kvferry rooms".
 	tailLines = 7
 )

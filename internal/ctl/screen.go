@@ -22,8 +22,8 @@ type screen struct {
 	lines  []string
 }
 
-// newScreen returns a screen that is as wide as $COLUMNS or the terminal. Output to a pipe is not
-// wrapped, so that grep finds whole rows.
+// newScreen returns a screen that is as wide as $COLUMNS or the terminal. Unless $COLUMNS is set,
+// output to a pipe is not wrapped, so that grep finds whole rows.
 func newScreen(w io.Writer) *screen {
 	s := &screen{width: math.MaxInt32}
 	if file, ok := w.(*os.File); ok {
