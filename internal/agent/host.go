@@ -24,7 +24,7 @@ type Host interface {
 // meetEvery is how often Meet counts the members. It is long, so that a hundred waiting nodes cost little.
 const meetEvery = 100 * time.Millisecond
 
-// awaitMembers waits until a node knows a number of members, including itself.
+// awaitMembers waits until the node knows exactly `want` members, including itself.
 func awaitMembers(ctx context.Context, host Host, want int) error {
 	for got := len(host.Members()); got != want; got = len(host.Members()) {
 		select {

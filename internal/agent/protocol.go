@@ -27,7 +27,7 @@ const (
 	Open   Op = "open"   // run this engine's side of a room; answered when the room ends
 	Abort  Op = "abort"  // abort a room; not answered, but the room's Open command is still answered
 	Stat   Op = "stat"   // report the resources in use, and check the memory outside of rooms
-	Stop   Op = "stop"   // abort all rooms, detach, check all memory and exit
+	Stop   Op = "stop"   // abort all rooms, detach, check the memory as Stat does, and exit
 
 	RunLoop Op = "loop"     // run a Loop; a prefill engine answers only after EndLoop
 	EndLoop Op = "end-loop" // end a prefill engine's loop; Command.Room is the first room number that decode did not use

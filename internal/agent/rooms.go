@@ -101,8 +101,8 @@ func (s *server) openRooms(ctx context.Context) {
 			continue
 		}
 		hold := s.guard.Take(at)
-		// Write the prefix that decode already has. This must happen before the next room
-		// opens, because that room may get the same pages if this one fails.
+		// Write the prefix that decode already has. This must happen before receive starts, because
+		// receive checks the prefix and frees the pages. Another room may then get the same pages.
 		s.cache.Fill(r.Room, &at, 0, r.Prefix)
 		s.running.Go(func() { s.finish(r, s.receive(ctx, r, hold)) })
 	}
@@ -169,8 +169,8 @@ func (s *server) send(ctx context.Context, r *room, at *kv.Placement) Event {
 }
 
 // fillChunk writes the pattern for tokens [from, to). It leaves the prefix unfilled, so that
-// decode detects any prefix byte that is sent by mistake. Sliding windows are filled
-// completely, because they are sent in whole pages.
+// decode detects any prefix byte that is sent by mistake. In a pool with a sliding window, it fills
+// the prefix too: such a pool is sent in whole pages, and the first page may hold prefix tokens.
 func (s *server) fillChunk(r *room, at *kv.Placement, from, to uint64, ended func() bool) {
 	for _, table := range at.Tables {
 		pool, first := kv.Placement{Tables: []kv.PoolTable{table}}, from

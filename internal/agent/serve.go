@@ -195,7 +195,8 @@ func (s *server) attach(ctx context.Context, spec EngineSpec) (err error) {
 	}
 	s.engine, err = s.host.Attach(ctx, spec.Role, node.EngineConfig{
 		Instance: spec.Instance, Rank: spec.Rank, Layout: layout, Memory: s.cache.Memory,
-		// On a busy machine a decode engine may stall. Its requests must wait then, not fail.
+		// On a busy machine a decode engine may stall. A StalledShare of 100 lets the requests for that
+		// engine wait at prefill; a lower share could fail them.
 		Limits: actors.EngineLimits{Rooms: spec.LoopRooms, Waiting: spec.LoopRooms, UnopenedRooms: spec.LoopRooms, StalledShare: 100},
 	})
 	if err == nil && spec.Scatter {
