@@ -2,8 +2,10 @@
 // with the machine's limits: a plain memory copy, and a minimal TCP sender called the raw loop. Each
 // round measures both the provider and its limit, so background load affects both alike.
 //
-// As in real engines, the pools are much larger than the CPU caches, and the rows of a request are
-// scattered. 1 GB is 1e9 bytes. The package prints nothing.
+// A measurement copies rows from a source pool to a target pool. A pool stands for an engine's cache
+// memory, and a row is a contiguous block of bytes in it. As in real engines, the pools are much larger
+// than the CPU caches, and the rows of a request are scattered. 1 GB is 1e9 bytes. The package prints
+// nothing.
 package bench
 
 import (

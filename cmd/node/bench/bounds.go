@@ -36,8 +36,8 @@ const (
 	// of each page is written.
 	pageBytes = 64 << 10
 
-	// sampleBytes is roughly how much is verified after each measurement of a provider, which takes a
-	// few milliseconds. The sample consists of whole rows, and has at least one.
+	// sampleBytes is roughly how much is verified after each measurement of a provider. Verifying that
+	// much takes a few milliseconds. The sample consists of whole rows, and has at least one.
 	sampleBytes = 8 << 20
 
 	// chunkRows is how many rows a copier lists at a time. The list fits into the L1 cache.

@@ -14,8 +14,9 @@ type Rows string
 const (
 	// Scattered rows are in random order on both sides.
 	Scattered Rows = "scattered"
-	// Strided rows imitate different TP sizes. They are adjacent in the sender's page, and fill every
-	// second row of the receiver's page. The pages are in random order.
+	// Strided rows imitate a transfer between instances with different tensor parallel (TP) sizes. The
+	// rows are adjacent in the sender's page, and fill every second row of the receiver's page. The
+	// pages are in random order.
 	Strided Rows = "strided"
 	// Contiguous rows are consecutive on both sides. Gathered rows are consecutive only at the
 	// receiver, and Spread rows only at the sender.

@@ -19,7 +19,8 @@ const (
 	buildTime = 200 * time.Millisecond
 
 	// rowsMax bounds the expanded rows, which take 24 bytes each. If a plan has more rows, only its
-	// first strided copies are expanded, and the measured time is scaled up to the whole plan.
+	// first strided copies are expanded, and the measured time is scaled up to the whole plan. The
+	// first copy is always expanded, even if it alone exceeds the bound.
 	rowsMax = 1 << 25
 
 	// writeOuts is how many times the expansion into rows is timed. An untimed expansion runs first,
