@@ -25,7 +25,9 @@ type Config struct {
 	Unordered bool
 
 	// RevokeDelay imitates hardware that needs the sender's help to close a grant: a revoked
-	// grant stays open for this long, or until its session is fenced. 0 closes it at once.
+	// grant stays open for this long. A fence of its session closes it earlier. If the session
+	// is disconnected, the grant stays open until the fence. If the session does not exist or
+	// is still connecting, the grant closes at once. 0 closes every grant at once.
 	RevokeDelay time.Duration
 
 	// Observe, if set, is called when the named provider reads a write's source (source is

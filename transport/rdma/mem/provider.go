@@ -25,7 +25,7 @@ var _ rdma.Provider = (*Provider)(nil)
 type grant struct {
 	*provider.Target
 	revoked bool // Revoke left it open because of Config.RevokeDelay
-	closed  bool // no further chunk may land
+	closed  bool // no further copy may start under it
 	landing int  // writes that are being copied under it
 }
 
@@ -52,7 +52,9 @@ func (p *Provider) Grant(g rdma.Grant) error {
 	return err
 }
 
-// Revoke closes a grant. Revoked follows when the chunk in progress has been copied.
+// Revoke closes a grant. A write that is landing under it stops within chunkBytes, and then
+// Revoked follows. If Config.RevokeDelay leaves the grant open, Revoke emits Revoked at once,
+// with Closed false. A second Revoked follows when the grant closes.
 func (p *Provider) Revoke(id rdma.GrantID) {
 	p.net.mu.Lock()
 	defer p.net.mu.Unlock()
@@ -88,7 +90,8 @@ func (p *Provider) closeGrantLocked(g *grant) {
 	})
 }
 
-// Fence ends a session. Fenced follows when the chunks in progress have been copied.
+// Fence ends a session. Each write that is being copied stops within chunkBytes, and then
+// Fenced follows.
 func (p *Provider) Fence(id rdma.SessionID) {
 	p.net.mu.Lock()
 	defer p.net.mu.Unlock()

@@ -136,7 +136,8 @@ func (p *Provider) Quiesce(tag rdma.Tag) {
 	p.core.QuiesceLocked(tag)
 }
 
-// cancelLocked cancels the dequeued writes and the active writes that match. They complete as
+// cancelLocked cancels every write in dequeued, which the caller has taken out of s.queue. It
+// also cancels each write in s.active for which match reports true. The writes complete as
 // NotPosted, except for those that are already being copied.
 func (s *session) cancelLocked(dequeued []*write, match func(*write) bool, why error) {
 	for _, w := range slices.Clone(s.active) {
