@@ -110,7 +110,7 @@ func (t *Table[S]) Fence(id rdma.SessionID) {
 // BeginFenceLocked marks a generation and all older ones as fenced. If the peer's session is
 // among them, it ends the session and returns it. The provider must then call RemoveLocked and
 // FencedLocked when no more bytes move. If there is no such session, or the provider is closed,
-// it emits Fenced itself and returns false.
+// BeginFenceLocked emits Fenced itself and returns false.
 func (t *Table[S]) BeginFenceLocked(id rdma.SessionID) (S, bool) {
 	t.Fences.End(id)
 	t.Tags.Fenced()
