@@ -86,7 +86,10 @@ def _rows(pool: Any, buffers: Sequence[torch.Tensor], scales: Sequence[torch.Ten
 
 
 def _scales(pool: Any, buffer: torch.Tensor, heads: int) -> torch.Tensor:
-    """Returns the scales of a layer, indexed by page, row, head and byte."""
+    """Returns the scales of a layer, indexed by page, row, head and byte.
+
+    Interleaved scales have two axes for the row: the run of 32 rows, and the row within that run.
+    """
     scales = buffer.view(torch.uint8)
     if getattr(pool, "mxfp8_sf_interleaved", False):
         # Indexed by page, head, row modulo 32, row divided by 32, and byte. Rows are evenly spaced only within each run of 32.

@@ -54,7 +54,8 @@ def describe(pools: Pools, config: Any, window: int, rank: Rank, size: Size) -> 
     if unknown := set(pools.states) - STATES:
         raise UnsupportedError(f"KVFerry does not move this state of SGLang's yet: {', '.join(sorted(unknown))}")
     pool, heads = pools.tokens, config.get_total_num_kv_heads()
-    linear: Any = mambaish_config(config) if pools.mamba is not None else None  # also on a pipeline stage without such layers
+    # If the model has linear-attention or convolution layers, `linear` is set even on a pipeline stage that has none of them.
+    linear: Any = mambaish_config(config) if pools.mamba is not None else None
     if isinstance(pool, SWAKVPool):
         here: tuple[list[int], list[int]] = ([], [])
         for layer, (_, keeps_window) in pool.layers_mapping.items():
@@ -80,7 +81,9 @@ def describe(pools: Pools, config: Any, window: int, rank: Rank, size: Size) -> 
 
 
 def check_prefix_cache(windows: Collection[int], kept: bool) -> None:
-    """Raises UnsupportedError where decode would keep prefixes that have gaps.
+    """Raises UnsupportedError if decode combines a prefix cache with sliding windows.
+
+    Prefill never sends the pages before a window, so the cached prefixes would have gaps.
 
     windows: of the components; 0: all tokens. kept: decode has a prefix cache.
     """

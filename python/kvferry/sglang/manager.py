@@ -1,4 +1,4 @@
-"""The KV manager of an SGLang rank: its attachment and the backend-wide calls."""
+"""The KV manager of an SGLang rank: attaches the rank to a node, and handles the calls that SGLang makes to the backend as a whole."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 class Manager(BaseKVManager):  # type: ignore[misc]
-    """The attachment of a rank. SGLang calls it the KV manager."""
+    """Attaches a rank to its node and holds the resulting `Engine`. SGLang calls it the KV manager."""
 
     # SGLang may keep the pages of a failed request until `is_abort_release_safe` frees them.
     supports_deferred_decode_kv_release = True
@@ -159,6 +159,9 @@ def _instance(arguments: Any) -> str:
 
 
 def _addresses(host: str, port: int) -> list[str]:
-    """Returns the addresses by which requests may name this server. A router uses the one from its own command line."""
+    """Returns the addresses by which requests may name this server.
+
+    A router names the server by the address that was given on the router's command line.
+    """
     hosts = [socket.gethostname(), get_local_ip_auto()] if host in ("0.0.0.0", "::", "") else [host]
     return [NetworkAddress(name, port).to_host_port_str() for name in dict.fromkeys(hosts)]

@@ -21,7 +21,7 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
     """
 
     require_staging = False
-    bootstrap_infos: Sequence[Any] = ()  # SGLang counts them; our manager needs no count
+    bootstrap_infos: Sequence[Any] = ()  # SGLang passes its length to `is_abort_release_safe`, which ignores it
 
     def __init__(self, mgr: Manager, bootstrap_addr: str, bootstrap_room: int | None = None) -> None:
         super().__init__(mgr, bootstrap_addr, bootstrap_room or 0)

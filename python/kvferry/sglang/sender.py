@@ -58,7 +58,7 @@ class Sender(Side, BaseKVSender):  # type: ignore[misc]
 
     @property
     def holds_pages(self) -> bool:
-        """Whether the node may still read pages for a room that can complete."""
+        """Whether the last chunk has been sent and the node may still read the pages. Before that chunk, the room cannot complete."""
         return self._last_sent and self.room is not None and not self.room.quiet
 
     def pop_decode_prefix_len(self) -> int:
