@@ -26,7 +26,7 @@ _SO_PEERPIDFD = 77  # Linux 6.5
 class Connection:
     """A connection to the engine socket of a node."""
 
-    reason = ""  # why the connection ended, if this side ended it
+    reason = ""  # why the connection ended, if this side ended it or the node refused the engine
 
     def __init__(self, sock: socket.socket) -> None:
         self._sock = sock

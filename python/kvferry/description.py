@@ -51,12 +51,13 @@ class Component:
 
 @dataclass(frozen=True)
 class Model:
-    """The cached components of a model. Two instances pair only if their models are equal."""
+    """The cached components of a model. Two instances pair only if their models are equal, but either may omit optional components."""
 
     id: str
     components: Sequence[Component]
     revision: str = ""
-    facts: Mapping[str, str] = field(default_factory=dict)  # RoPE as resolved, scales, an adapter, ...
+    # Other settings that change the content of the cache, by name: the RoPE parameters in effect, scales, an adapter, ...
+    facts: Mapping[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)

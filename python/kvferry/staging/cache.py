@@ -19,7 +19,8 @@ class Cache:
     component: str
     head_low: int  # the first of its heads, as the model numbers them
     layers: Mapping[int, Any]  # by the number of the layer, ascending
-    tables: Mapping[int, int] = field(default_factory=dict)  # index of each layer's page table; default 0
+    # For an engine with several page tables (see tables.py): the table that each layer uses, by layer number. Unlisted layers use table 0.
+    tables: Mapping[int, int] = field(default_factory=dict)
 
     @property
     def sample(self) -> Any:

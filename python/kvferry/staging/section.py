@@ -49,7 +49,7 @@ class Section:
             self._pages = self.region.array((pages, self.page_bytes), "uint8")
         tables = 1 + max(cache.tables.get(layer, 0) for cache in caches for layer in cache.layers)
         self.table_pages = min(len(array) for cache in caches for array in cache.layers.values())
-        self.engine_pages = self.table_pages**tables  # as `tables.join` numbers them
+        self.engine_pages = self.table_pages**tables  # the count of combined page numbers: see `join` in tables.py
         self.page_rows = caches[0].page_rows
         self.tensors = [_describe(cache, self.region, places, self.page_bytes, pages, slots) for cache in caches]
         self._device = device(sample)
