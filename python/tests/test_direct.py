@@ -20,7 +20,7 @@ LENGTH = 3 * TOKENS
 
 
 class Driver:
-    """Exports anything."""
+    """A fake GPU driver that exports any address range as a memfd, and records the ranges."""
 
     pci = "0000:17:00.0"
 

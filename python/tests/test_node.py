@@ -108,7 +108,7 @@ def test_a_failed_node_restart_is_retried(start: Start, tmp_path: Path) -> None:
     assert first is not None
     lock = next(tmp_path.glob("*/start.lock"))
     lock.unlink()
-    lock.mkdir()  # stands for a machine without memory for another process
+    lock.mkdir()  # the restart cannot open the lock file, so it raises OSError, as it would without memory for a new process
     os.kill(first, signal.SIGKILL)
     until(lambda: "cannot be started" in rank.output())
     lock.rmdir()

@@ -288,7 +288,7 @@ def test_prefill_may_skip_the_prefix_that_decode_has(pair: Pair, monkeypatch: py
 
 
 def test_ranks_with_full_pools_do_not_deadlock(pair: Pair) -> None:
-    """Two ranks of prefill start a request when both have room for it, as SGLang does, and decode asks in another order."""
+    """As in SGLang, two prefill ranks start a request when both have staging pages for it. Decode asks in another order."""
     arrays = separate(64, 4)
     ranks = [Side(pair.nodes[0], "prefill", arrays, tokens=64, instance=f"ranks-{next(names)}", rank=0, ranks=2)]
     ranks.append(Side(pair.nodes[0], "prefill", arrays, tokens=64, instance=ranks[0].engine.name.split("(")[0], rank=1, ranks=2))

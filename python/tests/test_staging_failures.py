@@ -50,7 +50,7 @@ def test_an_abort_at_prefill_frees_the_pages_at_every_stage(pair: Pair) -> None:
 
 
 def test_an_abort_at_decode_frees_the_pages_at_every_stage(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Aborts while the pool is full, while the node writes, and during a copy, which must end before the pages are free."""
+    """Aborts while the pool is full, before the data arrives, and during a copy, which must end before the pages are free."""
     a, b = pair.sides(separate(64, 4), separate(64, 4), tokens=64)
     numbers = [next(pair.numbers) for _ in range(2)]
     sent = [a.engine.open(number, length=64) for number in numbers]
@@ -110,7 +110,8 @@ def test_staging_recovers_from_a_killed_node(own_pair: Pair, killed: int) -> Non
     own_pair.nodes[killed].start()
     own_pair.wait()
     if killed == 0:
-        b.engine.abort(got[1], "prefill has failed")  # as a router does: prefill's node never knew that decode waits
+        # got[1] was still waiting for staging pages, so the killed node never had a grant for it. Abort it, as a router would.
+        b.engine.abort(got[1], "prefill has failed")
     else:
         until(lambda: sent[1].state is State.GRANTED)  # the killed node never saw got[1], which was still waiting for staging pages
         a.engine.chunk(sent[1], 64, [Pages(range(16))], last=True)

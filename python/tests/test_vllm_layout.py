@@ -20,14 +20,14 @@ BLOCKS, HEADS, ROWS, ELEMENTS = 6, 2, 8, 4
 
 
 class Interleaved:
-    """Keeps rows as attention on GPUs does: a key, and then its value."""
+    """Stores rows in the layout of vLLM's GPU attention: a key, and then its value."""
 
     def do_kv_cache_update(self, layer: Any, key: Any, value: Any, cache: Any, slots: Any) -> None:
         cache[slots // ROWS, :, slots % ROWS] = torch.cat([key, value], dim=-1)
 
 
 class Transposed:
-    """Keeps rows as attention on CPUs does."""
+    """Stores rows in the layout of vLLM's CPU attention: each head has its keys, transposed, and then its values."""
 
     def do_kv_cache_update(self, layer: Any, key: Any, value: Any, cache: Any, slots: Any) -> None:
         parts = cache.view(len(cache), HEADS, 2, ROWS * ELEMENTS)

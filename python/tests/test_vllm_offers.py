@@ -80,7 +80,7 @@ def test_an_early_cache_is_not_used_for_another_prompt(offering: Pair) -> None:
 
 
 def test_a_declined_early_cache_is_dropped(offering: Pair) -> None:
-    for _ in range(3):  # there is room for one
+    for _ in range(3):  # the staging pages for offers hold only one of these caches
         room = next(offering.rooms)
         send(offering, room, Prompt(18, b"h"), [1, 2, 3, 4, 5], [18])
         assert offering.ended(offering.prefill) == ["p"]
@@ -89,7 +89,7 @@ def test_a_declined_early_cache_is_dropped(offering: Pair) -> None:
 
 def test_an_early_cache_is_evicted_after_its_lease(offering: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(stage, "LEASE", 0.0)
-    for _ in range(3):  # there is room for one
+    for _ in range(3):  # the staging pages for offers hold only one of these caches
         send(offering, next(offering.rooms), Prompt(18, b"h"), [1, 2, 3, 4, 5], [18])
         assert offering.ended(offering.prefill) == ["p"]
     monkeypatch.undo()
