@@ -3,7 +3,8 @@ package engines
 import "testing"
 
 // A decode engine that has outlived its node must learn that other nodes have stopped copying into its memory.
-// The restarted node confirms this by announcing each of them again, even one that has no engines left.
+// The engine lists those nodes in Awaited. When one has stopped, the restarted node announces it to the engine again,
+// which calls the client's Shared callback. This must also happen for a node that has no engines left.
 func TestAnAwaitedNodeWithoutEnginesIsAnnouncedAgain(t *testing.T) {
 	p := startNode(t, "p")
 	d := startNode(t, "d", p)

@@ -98,7 +98,7 @@ func (e *engineProcess) execute(o command, what string) event {
 	return ev
 }
 
-// attach attaches the engine. The result lists the memory that the node still holds.
+// attach attaches the engine. The result lists the rooms of earlier attachments that are not yet quiet.
 func (e *engineProcess) attach() event {
 	e.t.Helper()
 	return e.execute(command{Attach: &e.description}, "attachment")

@@ -15,7 +15,7 @@ from .processes import Process
 from .report import Skip
 
 ADDRESSES = {"A": "10.0.0.1", "B": "10.0.0.2"}
-# A user repeats a command until the servers have started. They take a minute on two cores.
+# How long `Host.run` repeats a command, as a user would while the servers start. They take a minute on two cores.
 PATIENCE_S = 300
 
 

@@ -25,7 +25,7 @@ class Process:
         """Starts the program. Call it from the main thread: the program dies with the thread that started it."""
         self.name = name
         self.log = log
-        self._segments: set[int] = set()  # By inode, because a semaphore is mapped under a different name.
+        self._segments: set[int] = set()  # Inodes, because a semaphore's name in /proc/PID/maps is not its name in /dev/shm.
         with log.open("ab") as output:
             self._child = subprocess.Popen(
                 list(command), env=dict(environment), stdin=subprocess.DEVNULL,

@@ -153,7 +153,7 @@ class Calls:
         context = request.time_stats.trace_ctx = TraceReqContext(request.rid)
         context.tracing_enable, context.root_span_context = True, propagate.extract({"traceparent": traceparent})
         assert prompt.describe(request, {}).label == Label(request.rid, traceparent)
-        context.tracing_enable = False  # it has no spans for SGLang to end
+        context.tracing_enable = False  # otherwise the context's destructor would try to end spans that were never started
 
     def prefill_gives_up(self, room: int) -> None:
         """An abort between two chunks fails both sides, and decode learns why."""

@@ -62,7 +62,7 @@ def staging(lab: Lab) -> str:
 def readme(lab: Lab) -> str:
     """Runs the SGLang commands of the README."""
     lab.stop()
-    # On a CPU, SGLang takes the GPU's number for a NUMA node.
+    # On a CPU, SGLang uses --base-gpu-id as the index of a NUMA node. The README gives decode 1, which this machine may not have.
     flags = {"launch_server": ON_A_CPU, "--disaggregation-mode decode": DECODE_ON_A_CPU + " --base-gpu-id 0"}
     return quick_start.run(lab, "README.md", lab.model(FOUR_LAYERS), lab.environment() | role_environment(Role()), flags)
 

@@ -62,7 +62,7 @@ class Deployment:
         }
 
 
-# Stages a cache in host memory as if it were on a GPU.
+# Makes a server copy its cache through a staging pool, as it does for a cache on a GPU.
 STAGED = {"KVFERRY_STAGING": "1"}
 
 
@@ -127,7 +127,7 @@ class Pair:
         return answers[0].result(), answers[1].result()
 
     def check_alive(self) -> None:
-        """Raises if a server, or any process of it, has ended."""
+        """Raises if a server's main process has ended, or its health check fails."""
         for server in (self.prefill, self.decode):
             assert server.process.alive(), f"the {server.process.name} server died"
             assert server.ready(), f"the {server.process.name} server is not healthy"

@@ -100,7 +100,7 @@ class Engine:
         )  # fmt: skip
         config.compilation_config.static_forward_context.update({name: layer.layer for name, layer in self._layers.items()})
         self.worker = KVConnectorFactory.create_connector(config, KVConnectorRole.WORKER, groups)
-        # The driver uses vLLM's process-wide connector.
+        # ActiveKVConnector, which calls the worker's hooks, takes its connector from this global variable of vLLM.
         kv_transfer_state._KV_CONNECTOR_AGENT = self.worker
         others = staged.pools(os.getpid())
         self._driver: Any = ActiveKVConnector(config, {name: layer.tensor for name, layer in self._layers.items()})

@@ -125,7 +125,8 @@ def check(hybrid: Hybrid, folder: Path) -> None:
 
 
 def main(folder: str, names: list[str]) -> None:
-    # vLLM enlarges blocks to the size of the state, so a block is longer than most of these prompts.
+    # Enlarge the staging pool, because each prompt takes at least one whole block of it. vLLM enlarges blocks to the size
+    # of the state, so a block is longer than most of these prompts.
     os.environ["KVFERRY_STAGING_TOKENS"] = "16384"
     for name in names or HYBRIDS:
         print(name, file=sys.stderr, flush=True)

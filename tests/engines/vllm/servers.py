@@ -64,7 +64,7 @@ class Server:
         return get_status(f"{self.url}/health") == HTTPStatus.OK
 
     def check_alive(self) -> None:
-        """Raises if the server has ended, or has lost a process."""
+        """Raises if the server's main process has ended, or its health check fails."""
         assert self.process.alive(), f"the {self.process.name} server died"
         assert self.ready(), f"the {self.process.name} server is not healthy"
 

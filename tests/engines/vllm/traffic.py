@@ -81,7 +81,7 @@ def overlap(lab: Lab) -> str:
 
 
 def late(lab: Lab) -> str:
-    """Prefill keeps a cache while decode has the request in its queue."""
+    """A cache is still available if decode gets the request LATE_S after prefill's answer, as after a wait in a queue."""
     servers = base(lab)
     asked = prompts(seed=14, lengths=(300, 40))
     params = [routers.prefill(servers, prompt) for prompt in asked]
