@@ -89,8 +89,8 @@ func (e *Engine) Check(room uint64, at kv.Placement, from, to uint64) {
 	}
 }
 
-// Wrong counts the bytes that differ from a room's pattern, in tokens [from, to) and in its state. to
-// must be the room's length.
+// Wrong counts the bytes that differ from a room's pattern, in tokens [from, to) and in its state. If
+// the model has state or a sliding window, to must be the room's length.
 func (e *Engine) Wrong(room uint64, at kv.Placement, from, to uint64) (wrong int) {
 	compare := func(r kv.Row) {
 		if w := r.Component.Window; w > 0 && r.Row+w < to {

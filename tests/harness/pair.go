@@ -25,8 +25,7 @@ func (p *Pair) SendHalf(q Ask) node.Result {
 	return got
 }
 
-// Pair is two instances of small engines: prefill TP 2 on two nodes, token-major
-// pages of 16; decode TP 1, head-major pages of 8.
+// Pair holds the engines of a prefill instance and one decode engine.
 type Pair struct {
 	Cluster *Cluster
 	Prefill []*Engine
@@ -34,7 +33,8 @@ type Pair struct {
 	Nodes   []*Member
 }
 
-// NewPair starts the nodes of a pair and attaches its engines.
+// NewPair starts the nodes of a pair and attaches its engines. Prefill has TP 2 on two nodes, and
+// token-major pages of 16 tokens. Decode has TP 1, and head-major pages of 8 tokens.
 func NewPair(w *Cluster) *Pair {
 	p := &Pair{Cluster: w}
 	from := Layout(w.T, SmallModel(), 2, 1, 16, kv.NHD, 64)

@@ -67,7 +67,7 @@ func (s *SlowRevoker) Revoke(id rdma.GrantID) {
 	})
 }
 
-// WatchClose is a provider that closes the channel Closed when it is closed.
+// WatchClose wraps a provider. Its Close method closes the provider and then the channel Closed.
 type WatchClose struct {
 	rdma.Provider
 	Closed chan struct{}

@@ -144,7 +144,7 @@ func TestTheFirstRoomOfAnIdlePairIsAtMost50msSlower(t *testing.T) {
 					w.WaitIdle()
 					broken.Store(provider != "works")
 					allowed := 50 * time.Millisecond
-					if provider == "breaks while idle" && i == 0 { // a failure costs a redial, as on a link that is up
+					if provider == "breaks while idle" && i == 0 { // a provider failure costs one redial, whether or not the link is idle
 						allowed += linkLimits.RedialMin
 					}
 					first, next := timed(uint64(2*i+1)), timed(uint64(2*i+2))

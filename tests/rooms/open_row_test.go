@@ -13,8 +13,8 @@ import (
 	"kvferry/tests/harness"
 )
 
-// Values are stored in rows of 8 tokens, and the last row is not full. Either it arrives, or both nodes
-// warn that it is not transferred.
+// The component "v" is stored in rows of 8 tokens, and the last row is not full. Either that row
+// arrives, or both nodes warn that it is not transferred.
 func TestAPartialLastRowIsSentOrWarnedAbout(t *testing.T) {
 	const tokens = 21
 	for _, open := range []bool{true, false} {

@@ -104,7 +104,7 @@ func TestALongQueueDoesNotFloodTheLink(t *testing.T) {
 	})
 }
 
-// One caller opens the four sides of a large room, one after the other.
+// One caller opens a large room on two prefill ranks and two decode ranks, one rank after the other.
 func TestRanksMayOpenARoomInAnyOrder(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		o, ctx := deploy(w, 2, "d")[0], w.Ctx(time.Hour)

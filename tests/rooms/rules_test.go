@@ -111,7 +111,8 @@ func TestSourcePagesOfAFailedRoomAreNotReusedUnderItsCaller(t *testing.T) {
 	})
 }
 
-// An attempt whose predecessor still lingers must not block the engine's queue.
+// Attempt 0 of a room is aborted while it waits for its prefill instance. Attempt 1 of that room must not
+// block the engine's queue, even if attempt 0 has not closed yet.
 func TestAnEndedAttemptDoesNotBlockOtherRooms(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		o := harness.NewOne(w)
@@ -291,7 +292,8 @@ func TestBadRequestsAreRefused(t *testing.T) {
 	})
 }
 
-// Two rooms each need a whole pool and reach the two sides in opposite orders.
+// Two rooms each need a whole pool and reach the two sides in opposite orders. Both must complete: decode
+// learns that room 2 fills prefill's pool, so it gives room 1 no pages yet.
 func TestTwoFullPoolsDoNotWaitForEachOther(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		o := harness.NewOne(w)
@@ -332,7 +334,8 @@ func TestTwoFullPoolsDoNotWaitForEachOther(t *testing.T) {
 	})
 }
 
-// 70 requests for an absent prefill instance come before a room that prefill has announced.
+// Decode sends inquiries to learn which queued requests have pages at prefill. Its queue holds 70 requests
+// for an absent prefill instance. A request behind them has pages at prefill, and must get pages at decode.
 func TestInquiriesReachTheWholeQueue(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		o := harness.NewOne(w)
