@@ -11,8 +11,9 @@ import (
 	"kvferry/tests/harness"
 )
 
-// Idle peers that do not answer must not delay the news for a healthy one. The order in which peers are
-// served is random, so each takes a turn as the healthy one.
+// A decode node replaces its engine and must announce the change to seven idle peers. Six peers that do not
+// answer must not delay the announcement to the healthy one. The node contacts its peers in random order, so
+// each peer takes a turn as the healthy one.
 func TestSilentIdlePeersDoNotDelayAHealthyPair(t *testing.T) {
 	for _, fault := range []string{"none", "crashed", "cut"} {
 		for healthy := range 7 {
@@ -58,9 +59,9 @@ func TestSilentIdlePeersDoNotDelayAHealthyPair(t *testing.T) {
 	}
 }
 
-// In a short partition, b's gossip may remove a while a's gossip keeps b. b has then forgotten a and has no
-// reason to contact it. a must still learn that b's engine has changed. Gossip is random, so several
-// durations are tried.
+// In a short partition, gossip on node b may remove node a, although gossip on node a keeps node b. Node b has
+// then forgotten node a and has no reason to contact it. Node a must still learn that node b's engine has
+// changed. Gossip is random, so several durations are tried.
 func TestAForgottenNodeLearnsOfChangedEngines(t *testing.T) {
 	for _, a := range []string{"observer", "former prefill"} {
 		for lasts := time.Duration(0); lasts <= 12*time.Second; lasts += 2 * time.Second {

@@ -27,8 +27,8 @@ func (p *pinning) Register(m *rdma.Memory) (rdma.Descriptor, error) {
 	return p.Provider.Register(m)
 }
 
-// While both nodes register another engine's memory, 64 rooms a second use the message and data paths.
-// No room may take more than a second, and no session may be replaced.
+// While one prefill node and the decode node each register another engine's memory, 64 rooms a second use
+// the message and data paths. No room may take more than a second, and no session may be replaced.
 func TestRoomsGoOnWhileALargePoolIsRegistered(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		var on atomic.Bool

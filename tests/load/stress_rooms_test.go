@@ -66,7 +66,8 @@ func (c *chaos) attempt(room uint64, attempt uint32, length, prefix uint64, abor
 			} else {
 				c.refused.Add(1)
 			}
-			cached := prefix == length && strings.Contains(l.name, "prefill") // the rank may not take part
+			// If decode has cached the whole prompt, the room can complete without this prefill rank.
+			cached := prefix == length && strings.Contains(l.name, "prefill")
 			if complete && !cached {
 				c.w.T.Errorf("room %d.%d [%d,%d): two outcomes: %+v", room, attempt, prefix, length, results)
 				return
