@@ -82,8 +82,10 @@ func (d *Directory) onCatalogAck(from messages.Node, a *messages.CatalogAck) {
 	}
 	if a.GetVersion() > d.version {
 		// An earlier Directory of this node reached a higher version. Continue above it.
-		d.version = a.GetVersion()
-		d.changed()
+		if d.canContinueAbove(a.GetVersion(), from, "catalog-ack version") {
+			d.version = a.GetVersion()
+			d.changed()
+		}
 		return
 	}
 	if n.version == 0 {
@@ -103,6 +105,14 @@ func (d *Directory) onCatalogAck(from messages.Node, a *messages.CatalogAck) {
 		n.refusedBy = a.GetRefused()
 		d.touchNode(n)
 	}
+}
+
+// canContinueAbove reports whether an acknowledged number is at most versionMost. If it is not, it emits Ignored.
+func (d *Directory) canContinueAbove(number uint64, from messages.Node, field string) bool {
+	if number > versionMost {
+		d.emit(Ignored{From: from, Field: field, Got: fmt.Sprint(number), Want: fmt.Sprintf("at most %d", uint64(versionMost))})
+	}
+	return number <= versionMost
 }
 
 // onCatalog handles one part of a remote node's catalog.

@@ -108,3 +108,25 @@ func TestAnOldAcknowledgementDoesNotHideThatACatalogIsMissing(t *testing.T) {
 		t.Errorf("something is due at %v, although both catalogs are delivered", at)
 	}
 }
+
+// The version and the sequence are shared by all peers, so one faulty peer could disturb the others.
+func TestNoAcknowledgementStopsNewsForOtherPeers(t *testing.T) {
+	for _, number := range []uint64{1 << 40, versionMost, versionMost + 1, 1<<64 - 3, 1<<64 - 2, 1<<64 - 1} {
+		for _, ack := range []any{&messages.CatalogAck{Version: number}, &messages.ReadinessAck{Prefill: "P", Decode: "X", Sequence: number}} {
+			w := newHarness()
+			script(t, w, "start p 1; start d 1; start x 1; meet p d x; run 20ms")
+			script(t, w, "attach p prefill P 0 of 1 #11; attach d decode D 0 of 1 #21; attach x decode X 0 of 1 #31; run 1s")
+			p, d := w.nodes["p"], w.nodes["d"]
+			p.deliver(w.nodes["x"].id, ack)
+			for incarnation := 12; incarnation < 15; incarnation++ {
+				script(t, w, "run 1s; detach p P 0 %d; run 1s", incarnation-1)
+				if d.ready["P+D"] {
+					t.Fatalf("after %T %v: d does not learn that p's engine was detached", ack, ack)
+				}
+				if script(t, w, "attach p prefill P 0 of 1 #%d; run 1s", incarnation); !d.ready["P+D"] || !p.ready["P+D"] {
+					t.Fatalf("after %T %v: p's new engine does not pair with d", ack, ack)
+				}
+			}
+		}
+	}
+}

@@ -57,7 +57,7 @@ func TestAPeerThatDiesDuringAWakeUpBecomesSuspectInTime(t *testing.T) {
 	}
 }
 
-func TestAnObserverWhoseTicksAreLateSuspectsNoPeer(t *testing.T) {
+func TestALinkWhoseTicksAreLateDoesNotSuspectItsPeer(t *testing.T) {
 	for late, want := range map[time.Duration]bool{0: true, 200 * time.Millisecond: true, 300 * time.Millisecond: false} {
 		w := newHarness()
 		script(t, w, "start a 1; start b 1; meet a b; run 20ms")

@@ -86,6 +86,11 @@ const (
 	paceFactor = 8
 )
 
+// versionMost limits the catalog version or readiness sequence that a peer may acknowledge. A Directory
+// continues above that number, and its counters must not wrap around. Real numbers start from the node's
+// uptime in nanoseconds, which takes 292 years to reach the limit.
+const versionMost = 1 << 63
+
 // forgottenMost limits how many names of lost nodes a Directory remembers. It is far above the size of a
 // cluster, so only nodes that keep changing their names can reach it.
 const forgottenMost = 1 << 14

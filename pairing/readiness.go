@@ -280,8 +280,10 @@ func (d *Directory) onReadinessAck(from messages.Node, a *messages.ReadinessAck)
 	}
 	if a.GetSequence() > d.sequence {
 		// An earlier Directory of this node reached a higher sequence. Continue above it.
-		d.sequence = a.GetSequence()
-		p.report, p.touched = nil, true // forces a new report
+		if d.canContinueAbove(a.GetSequence(), from, "readiness-ack sequence") {
+			d.sequence = a.GetSequence()
+			p.report, p.touched = nil, true // forces a new report
+		}
 		return
 	}
 	d.noteAck(n)
