@@ -116,6 +116,8 @@ func (s *Supervisor) Receive(c actor.Context) {
 		s.onFenced(m)
 	case *actors.SessionFenced:
 		s.onSessionFenced(c, m)
+	case *actors.SessionUp, *actors.SessionDown, *actors.DataMoved, *actors.FenceLink:
+		// These concern a session that the supervisor is already fencing for an exited peer actor.
 	case *actors.LeavePeers:
 		s.onLeavePeers(c, m)
 	case *peerGone:
