@@ -230,7 +230,7 @@ func joinLayers(n *yaml.Node) {
 	for i := 0; i+1 < len(n.Content); i += 2 {
 		key, value := n.Content[i], n.Content[i+1]
 		last := len(kept) - 2
-		if last >= 0 && kept[last].Value == "layers" && kept[last+1].Kind == yaml.ScalarNode && value.Tag == "!!null" && value.Value == "" {
+		if last >= 0 && strings.EqualFold(kept[last].Value, "layers") && kept[last+1].Kind == yaml.ScalarNode && value.Tag == "!!null" && value.Value == "" {
 			if layerRange.MatchString(key.Value) {
 				more = append(more, key.Value)
 				continue
