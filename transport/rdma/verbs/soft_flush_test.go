@@ -225,30 +225,38 @@ func TestCloseRetriesDestroyingABusyLoopback(t *testing.T) {
 	}
 }
 
-// If a flush fails, the stripe skips that arrival and all later arrivals. The stripe reads records
-// in order, so a later arrival would get the skipped arrival's record.
-func TestNoArrivalCountsAfterAFailedFlushOnItsStripe(t *testing.T) {
-	f := newSoft()
-	var reads atomic.Int64
-	unreadable(f, &reads)
-	w := gpuPair(t, f)
-	records, err := rdma.NewMemory("records", recordBytes)
-	if err != nil {
-		t.Fatal(err)
+// A stripe reads records in order. If it counted an arrival after a skipped one, that arrival would get the
+// skipped arrival's record.
+func TestNoArrivalCountsAfterASkippedOneOnItsStripe(t *testing.T) {
+	type arrival struct {
+		failingReads int64
+		record       uint64 // the number in the first record
 	}
-	defer records.Close()
-	binary.LittleEndian.PutUint64(records.Bytes()[8:], 1)
-	w.b.mu.Lock()
-	st := &stripe{session: w.b.core.Sessions["a"], card: w.b.cards[0], records: records, size: queueSize{Receives: 1}, ending: true}
-	batch := []completion{{ID: receiveID, Status: statusSuccess, HasImm: true, Imm: w.b.grants[w.grant].immediate}}
-	w.b.mu.Unlock()
-	for _, failures := range []int64{1 << 40, 0} {
-		reads.Store(failures)
-		_ = st.take(batch) // an ending stripe returns no error
+	for name, first := range map[string]arrival{"the flush fails": {1 << 40, 1}, "the record is late": {0, 0}} {
+		t.Run(name, func(t *testing.T) {
+			f := newSoft()
+			var reads atomic.Int64
+			unreadable(f, &reads)
+			w := gpuPair(t, f)
+			records, err := rdma.NewMemory("records", recordBytes)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer records.Close()
+			w.b.mu.Lock()
+			st := &stripe{session: w.b.core.Sessions["a"], card: w.b.cards[0], records: records, size: queueSize{Receives: 1}, ending: true}
+			batch := []completion{{ID: receiveID, Status: statusSuccess, HasImm: true, Imm: w.b.grants[w.grant].immediate}}
+			w.b.mu.Unlock()
+			for _, a := range []arrival{first, {0, 1}} {
+				reads.Store(a.failingReads)
+				binary.LittleEndian.PutUint64(records.Bytes()[8:], a.record)
+				_ = st.take(batch) // an ending stripe returns no error
+			}
+			if st.arrived != 0 || st.flushed != 2 {
+				t.Errorf("got %d counted and %d skipped arrivals, want 0 and 2", st.arrived, st.flushed)
+			}
+			w.B.Revoke(w.grant)
+			w.Close()
+		})
 	}
-	if st.arrived != 0 || st.flushed != 2 {
-		t.Errorf("got %d counted and %d skipped arrivals, want 0 and 2", st.arrived, st.flushed)
-	}
-	w.B.Revoke(w.grant)
-	w.Close()
 }

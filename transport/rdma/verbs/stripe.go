@@ -50,9 +50,9 @@ type stripe struct {
 	arrived  uint64 // receives consumed by arrivals
 	refilled uint64 // receives that were posted
 	flushed  uint64 // receives that completed without an arrival
-	// flushErr is the first error from flushArrivals. Once it is set, the reaper skips every arrival.
+	// skipErr is why the reaper first skipped an arrival. Once it is set, the reaper skips every arrival.
 	// The reaper reads records in order, so a later arrival would get a skipped arrival's record.
-	flushErr error
+	skipErr error
 
 	// Guarded by provider.mu.
 	link          *link

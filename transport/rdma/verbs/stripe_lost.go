@@ -24,7 +24,7 @@ func (st *stripe) goneLocked() {
 	if st.started {
 		s.provider.config.Log(Warn, fmt.Sprintf("session with %s: stripe %d on %s is lost: %v", s.ID.Peer, st.number, st.card.name(), st.why))
 	}
-	s.sendLocked(&control.Frame{Body: &control.Frame_Gone{Gone: &control.Gone{Stripe: st.number, Reason: st.why.Error(), Arrived: st.arrived}}})
+	s.sendLocked(&control.Frame{Body: &control.Frame_Gone{Gone: &control.Gone{Stripe: st.number, Reason: reason(st.why), Arrived: st.arrived}}})
 	x := &unconfirmed{since: now, why: st.why, landed: st.landed}
 	for _, c := range st.chunks {
 		c.write.inFlight--

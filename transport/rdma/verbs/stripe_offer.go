@@ -115,7 +115,7 @@ func (s *session) onOffer(o *control.Offer) error {
 	}
 	a := &control.Answer{Stripe: o.GetStripe()}
 	if err != nil {
-		a.Refused = err.Error()
+		a.Refused = reason(err)
 	} else {
 		a.QueuePair = st.describe()
 	}

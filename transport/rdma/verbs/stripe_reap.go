@@ -149,8 +149,8 @@ func (st *stripe) reads(w *write) bool {
 // stripe.
 func (st *stripe) take(done []completion) error {
 	p := st.provider
-	if st.flushErr == nil {
-		st.flushErr = st.flushArrivals(done)
+	if st.skipErr == nil {
+		st.skipErr = st.flushArrivals(done)
 	}
 	var failed error
 	p.mu.Lock()
@@ -159,9 +159,9 @@ func (st *stripe) take(done []completion) error {
 	for i := range done {
 		c := &done[i]
 		switch {
-		case c.arrival() && st.flushErr != nil:
+		case c.arrival() && st.skipErr != nil:
 			st.flushed++
-			failed = st.flushErr
+			failed = st.skipErr
 		case c.arrival():
 			failed = cmp.Or(failed, st.arrivalLocked(c.Imm))
 		case c.ID == receiveID:
@@ -229,7 +229,8 @@ func (st *stripe) arrivalLocked(immediate uint32) error {
 	bytes, number := binary.LittleEndian.Uint64(record[0:]), binary.LittleEndian.Uint64(record[8:])
 	if number != st.arrived+1 {
 		st.flushed++ // drain must account for every receive
-		return fmt.Errorf("verbs: %s: the record of arrival %d has number %d", st.card.name(), st.arrived+1, number)
+		st.skipErr = fmt.Errorf("verbs: %s: the record of arrival %d has number %d", st.card.name(), st.arrived+1, number)
+		return st.skipErr
 	}
 	st.arrived++
 	st.provider.arrivedLocked(st.session, st.number, immediate, bytes)
