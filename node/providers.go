@@ -129,15 +129,14 @@ func closeUnused(providers []rdma.Provider) {
 func (n *Node) settingAtFault(provider string, err error) string {
 	switch {
 	case err == nil:
-	case provider == "verbs" && len(n.config.Verbs.Devices) > 0:
-		return "verbs devices"
+	case provider == "tcp" && errors.Is(err, syscall.EADDRINUSE):
+		return "data port"
 	case provider == "tcp" && n.config.DataAddress != "" && errors.Is(err, syscall.EADDRNOTAVAIL):
 		return "data address"
-	case !errors.Is(err, syscall.EADDRINUSE):
-	case provider == "tcp":
-		return "data port"
-	case provider == "verbs":
+	case provider == "verbs" && errors.Is(err, syscall.EADDRINUSE):
 		return "verbs port"
+	case provider == "verbs" && len(n.config.Verbs.Devices) > 0:
+		return "verbs devices"
 	}
 	return ""
 }

@@ -1,10 +1,12 @@
 package node
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 
 	"go.uber.org/zap"
@@ -82,5 +84,28 @@ func TestProvidersDependOnTheHostsDevices(t *testing.T) {
 				t.Errorf("warned %q, want %q", warned, c.warning)
 			}
 		})
+	}
+}
+
+func TestAProvidersStartErrorNamesTheSettingAtFault(t *testing.T) {
+	plain, specific := &Node{}, &Node{config: Config{DataAddress: "192.0.2.1"}}
+	specific.config.Verbs.Devices = []verbs.Pick{{}}
+	for _, c := range []struct {
+		provider        string
+		err             error
+		plain, specific string
+	}{
+		{"tcp", syscall.EADDRINUSE, "data port", "data port"},
+		{"tcp", syscall.EADDRNOTAVAIL, "", "data address"},
+		{"tcp", syscall.EMFILE, "", ""},
+		{"verbs", syscall.EADDRINUSE, "verbs port", "verbs port"},
+		{"verbs", syscall.ENODEV, "", "verbs devices"},
+		{"shm", syscall.EADDRINUSE, "", ""},
+	} {
+		for n, want := range map[*Node]string{plain: c.plain, specific: c.specific} {
+			if got := n.settingAtFault(c.provider, fmt.Errorf("start: %w", c.err)); got != want {
+				t.Errorf("%s, %v, devices %v: got %q, want %q", c.provider, c.err, n.config.Verbs.Devices, got, want)
+			}
+		}
 	}
 }
