@@ -86,14 +86,26 @@ func (f *benchFlags) config() (bench.Config, error) {
 // checks that the chart can be written, so that no measurement is wasted.
 func (f *benchFlags) begin(c *cobra.Command, measurements int) error {
 	if f.plot != "" {
-		file, err := os.OpenFile(f.plot, os.O_WRONLY|os.O_CREATE, 0o666)
-		if err != nil {
+		if err := checkWritable(f.plot); err != nil {
 			return fmt.Errorf("--plot: %w", err)
 		}
-		file.Close()
 	}
 	d := time.Duration(float64(measurements*f.rounds) * f.seconds * float64(time.Second))
 	fmt.Fprintf(c.ErrOrStderr(), "measuring for about %s\n", max(time.Second, d.Round(time.Second)))
+	return nil
+}
+
+// checkWritable returns an error if a file cannot be written. It changes no file and leaves none behind.
+func checkWritable(name string) error {
+	_, before := os.Lstat(name)
+	file, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE, 0o666)
+	if err != nil {
+		return err
+	}
+	file.Close()
+	if os.IsNotExist(before) {
+		return os.Remove(name)
+	}
 	return nil
 }
 

@@ -212,3 +212,24 @@ func isXML(t *testing.T, text string) {
 		t.Errorf("elements are %v", names)
 	}
 }
+
+func TestABenchmarkThatEndsEarlyLeavesItsChartFileAsItWas(t *testing.T) {
+	folder := t.TempDir()
+	old, absent := filepath.Join(folder, "old.svg"), filepath.Join(folder, "absent.svg")
+	if err := os.WriteFile(old, []byte("chart"), 0o666); err != nil {
+		t.Fatal(err)
+	}
+	root := newRootCommand("")
+	root.SetErr(io.Discard)
+	for _, name := range []string{old, absent} {
+		if err := (&benchFlags{plot: name}).begin(root, 1); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if got, err := os.ReadFile(old); string(got) != "chart" {
+		t.Errorf("an existing file: got %q and error %v, want it unchanged", got, err)
+	}
+	if _, err := os.Stat(absent); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("a new file: got error %v, want it not to exist", err)
+	}
+}
