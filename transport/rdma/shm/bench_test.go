@@ -162,7 +162,7 @@ func BenchmarkWrite(b *testing.B) {
 			}
 			b.SetBytes(batchBytes)
 			b.ReportAllocs()
-			var provider, memmove, kernel time.Duration
+			var provider, memmove, bare time.Duration
 			took := func(sum *time.Duration, f func()) {
 				start := time.Now()
 				f()
@@ -179,12 +179,12 @@ func BenchmarkWrite(b *testing.B) {
 					}
 				})
 				rows = expanded[(i+5)%8]
-				took(&kernel, func() { memcopy.Rows(rows, nil, true) })
+				took(&bare, func() { memcopy.Rows(rows, nil, true) })
 				b.StartTimer()
 			}
 			b.ReportMetric(float64(b.N)*batchBytes/provider.Seconds()/1e9, "GB/s")
 			b.ReportMetric(memmove.Seconds()/provider.Seconds(), "of-memmove")
-			b.ReportMetric(kernel.Seconds()/provider.Seconds(), "of-kernel")
+			b.ReportMetric(bare.Seconds()/provider.Seconds(), "of-memcopy")
 		})
 	}
 }

@@ -167,8 +167,9 @@ func TestATableFindsExactlyTheInstalledGrants(t *testing.T) {
 		}
 		in[g.ID] = w
 	}
-	if _, err := tab.install(&grant{Grant: g, lists: shared}); err == nil {
-		t.Error("a grant beyond the limit was accepted")
+	free := slices.Clone(tab.arena.free)
+	if _, err := tab.install(&grant{Grant: g, lists: shared}); err == nil || !slices.Equal(tab.arena.free, free) {
+		t.Errorf("a grant beyond the limit: got error %v, want it refused without taking space", err)
 	}
 }
 

@@ -185,7 +185,7 @@ func TestGrantsToOnePeerAreBounded(t *testing.T) {
 }
 
 // Allocations per write do not depend on the number of rows.
-func TestACopyAllocatesNothing(t *testing.T) {
+func TestAllocationsDoNotGrowWithTheRowsOfAWrite(t *testing.T) {
 	const poolBytes, rowBytes = 16 << 20, 1024
 	l := link(t, Config{}, poolBytes)
 	rng := rand.New(rand.NewPCG(1, 2))

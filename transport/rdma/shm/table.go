@@ -72,8 +72,11 @@ func newTable() (*table, error) {
 
 // install writes a grant into a free entry. Storing the token last publishes it.
 func (t *table) install(g *grant) (token, error) {
-	s, ok := t.arena.take(g.lists.bytes)
-	if !ok || len(t.spans) >= grantsMax {
+	s, ok := span{}, len(t.spans) < grantsMax
+	if ok {
+		s, ok = t.arena.take(g.lists.bytes)
+	}
+	if !ok {
 		return 0, fmt.Errorf("shm: no room for the %d bytes that describe grant %s, with %d grants in force", g.lists.bytes, g.ID, len(t.spans))
 	}
 	g.lists.describe(t.memory.bytes[s.offset:][:g.lists.bytes], &g.Grant)
