@@ -134,6 +134,7 @@ func (f *Faults) inject(ev rdma.Event) rdma.Event {
 			delete(f.breaking, ev.Session)
 			return rdma.Disconnected{Session: ev.Session, Err: ErrInjected}
 		}
+		f.forgetUnknown(ev.Session)
 	case rdma.Completed:
 		f.inFlight[ev.Session]--
 		if ev.Outcome == rdma.Landed && f.config.Lose != nil && f.config.Lose(ev) {
@@ -159,4 +160,13 @@ func (f *Faults) forget(s rdma.SessionID) {
 		delete(f.up, s.Peer)
 	}
 	delete(f.inFlight, s)
+}
+
+// forgetUnknown keeps Quiesced from listing a session that the caller has fenced.
+func (f *Faults) forgetUnknown(s rdma.SessionID) {
+	for tag, sessions := range f.unknown {
+		if f.unknown[tag] = slices.DeleteFunc(sessions, func(o rdma.SessionID) bool { return o == s }); len(f.unknown[tag]) == 0 {
+			delete(f.unknown, tag)
+		}
+	}
 }

@@ -273,5 +273,9 @@ func TestFaultsAreInjectedIntoAWrappedProvider(t *testing.T) {
 		f.Heal("b")
 		f.Fence(toB)
 		next[rdma.Fenced](p, p.a)
+		f.Quiesce(1)
+		if q := next[rdma.Quiesced](p, p.a); len(q.Unknown) != 0 {
+			t.Errorf("after the fence: got %+v, want no session with unknown writes", q)
+		}
 	})
 }
