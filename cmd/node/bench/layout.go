@@ -39,7 +39,7 @@ func batchOf(block uint64, asked int) int {
 	if asked > 0 {
 		return asked
 	}
-	return int(max(1, BatchBytes/block))
+	return int(max(1, BatchBytes/max(1, block))) // Spec.check rejects a block of 0
 }
 
 // layout lists the units of a Spec in write order. A unit is a page for strided rows, and a single row

@@ -80,3 +80,16 @@ func TestInvalidSpecsAreRejected(t *testing.T) {
 		}
 	}
 }
+
+func TestAnEmptyBlockIsAnErrorInEveryConfig(t *testing.T) {
+	base, blocks := Config{Pool: 1 << 30}, []uint64{0}
+	for name, check := range map[string]func() error{
+		"limits":    (&LimitsConfig{Config: base, Blocks: blocks}).Check,
+		"scattered": (&TransportConfig{Config: base, Blocks: blocks, Rows: Scattered}).Check,
+		"strided":   (&TransportConfig{Config: base, Blocks: blocks, Rows: Strided}).Check,
+	} {
+		if err := check(); err == nil || !strings.HasPrefix(err.Error(), "block is 0,") {
+			t.Errorf("%s: got %v, want an error about the block", name, err)
+		}
+	}
+}
