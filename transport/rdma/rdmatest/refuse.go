@@ -211,6 +211,7 @@ func regionsInUseStay(t *testing.T, w *World) {
 			t.Errorf("write %d from a source that was to be deregistered: got %s (%v), want landed", id, c.Outcome, c.Err)
 		}
 	}
+	w.A.AwaitArrivals(number, g)
 	if !bytes.Equal(busyTo.Memory.Bytes(), sent) {
 		t.Error("a source was read after it was deregistered")
 	}
