@@ -69,7 +69,8 @@ func Load(f Files, policy Policy) (*Store, error) {
 	return s, s.apply(contents)
 }
 
-// Watch is like Load, but also follows changes to regular files and logs their expiry until ctx ends.
+// Watch is like Load, but also reloads changed files and logs the expiry of certificates until ctx ends.
+// If any of the files is not a regular file, Watch only calls Load.
 func Watch(ctx context.Context, f Files, policy Policy, log *zap.Logger) (*Store, error) {
 	if filewatch.CheckRegular(f.paths()...) != nil {
 		return Load(f, policy)

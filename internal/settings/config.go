@@ -88,7 +88,7 @@ func (s *Settings) derived() *Settings {
 func defaultName(host, bind string, random uint32) string {
 	port, ok := portOf(bind)
 	if !ok || host == "" || port == cluster.DefaultPort {
-		return host // the node reports an invalid address or name
+		return host // the node reports an invalid address, and chooses a name if host is empty
 	}
 	suffix := fmt.Sprintf("-%d", port)
 	if port == 0 {

@@ -16,7 +16,8 @@ import (
 	"kvferry/internal/textfile"
 )
 
-// fileBytesMost bounds what is read from a wrong path, such as that of a log. The example has 6 KB.
+// fileBytesMost bounds what is read from a wrong path, such as that of a log. The file that
+// Example writes is about 6 KB.
 const fileBytesMost = 1 << 20
 
 // readText returns the text of a file, in any encoding that package textfile reads.

@@ -58,7 +58,7 @@ type entry struct {
 }
 
 func defaults() *Settings {
-	host, _ := os.Hostname() // the node rejects an empty name
+	host, _ := os.Hostname() // if this fails, the name is empty and the node chooses one
 	s := &Settings{host: host, random: rand.Uint32(), origins: map[string]origin{}}
 	for _, k := range s.keys() {
 		k.reset()
