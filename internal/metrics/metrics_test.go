@@ -92,7 +92,9 @@ func TestStagesComeFromARankThatSends(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		w.Fate = func(string, string, *rdma.Write) mem.Fate { return mem.Fate{Delay: 100 * time.Millisecond} }
 		o := instances(w, 1, 4, 1)
-		for room := range uint64(8) { // the ranks take turns; in the last rooms decode has every token
+		// All four prefill ranks hold the same head, so the room number determines which rank writes.
+		// In the last four rooms, decode's prefix covers the whole prompt.
+		for room := range uint64(8) {
 			o.Completes(harness.Ask{Room: 1 + room, Length: 16, Prefix: room / 4 * 16})
 		}
 		e := scrapeAll(w)

@@ -27,6 +27,7 @@ func NewEvents(node string) *Events {
 }
 
 // Tee returns a logger that writes to log, and also keeps entries from level info up, whatever log's level is.
+// It does not keep RoomComplete entries.
 func (e *Events) Tee(log *zap.Logger) *zap.Logger {
 	return log.WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core {
 		return zapcore.NewTee(c, &eventCore{LevelEnabler: zapcore.InfoLevel, events: e})

@@ -28,7 +28,7 @@ const (
 	// pair that has been idle longest is evicted.
 	pairsKept = 1 << 12
 
-	// runsShown is how many runs of page numbers are listed for one holder.
+	// runsShown is how many runs of page numbers are listed for one holder in each pool.
 	runsShown = 16
 
 	// partialIDLeast is the shortest text that matches inside a request ID. Engines add prefixes and

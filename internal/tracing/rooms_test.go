@@ -115,7 +115,8 @@ func joinOneTrace(t *testing.T, tp [2]int) {
 	} {
 		for _, delays := range [][2]time.Duration{{0, time.Second}, {time.Second, 0}} {
 			t.Run(fmt.Sprint(name, tp, delays), func(t *testing.T) {
-				ratio := 1.0 // the opposite of the engine's flag, which must win
+				// The sampled flag of an engine's span must override the ratio, so choose a ratio that contradicts the flag.
+				ratio := 1.0
 				if c.spans > 0 {
 					ratio = -1
 				}
