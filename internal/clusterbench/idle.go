@@ -42,7 +42,8 @@ func residentBytes(status string) (bytes uint64) {
 
 func descriptorsOf(pid int) (int, error) {
 	dir := fmt.Sprintf("/proc/%d/fd", pid)
-	if info, err := os.Stat(dir); err == nil && info.Size() > 0 { // since Linux 6.2, and far cheaper
+	// Since Linux 6.2, the directory's size is the number of descriptors. Stat is far cheaper than ReadDir.
+	if info, err := os.Stat(dir); err == nil && info.Size() > 0 {
 		return int(info.Size()), nil
 	}
 	all, err := os.ReadDir(dir)

@@ -49,7 +49,8 @@ func (r *logReader) Write(b []byte) (int, error) {
 	}
 	f, err := os.OpenFile(r.path, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o666)
 	if err != nil {
-		r.plain = err.Error() // the node dies of the broken pipe
+		// A failed Write closes the pipe, so the node dies at its next log line. Keep the cause for explain.
+		r.plain = err.Error()
 		return 0, err
 	}
 	n, err := f.Write(b)

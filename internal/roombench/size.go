@@ -69,8 +69,8 @@ func New(c Config) (_ *Bench, err error) {
 	}
 	b := &Bench{config: c, large: c.Bytes > 0, tokens: cmp.Or(c.Tokens, page), next: 1}
 	b.flags = []string{"--log-level", "warn", "--drive-probe", fmt.Sprint("--drive-count=", c.Messages)}
-	// Size the pools for twice the open rooms, for two reasons. Rooms that prefill has not announced
-	// yet may use only part of decode's pool. A room also keeps its pages briefly after it ends.
+	// Size the pools for twice the open rooms, for two reasons. Decode gives only part of its pool to
+	// rooms that have no pages at prefill yet. A room also keeps its pages briefly after it ends.
 	most := slices.Max(c.InFlight)
 	b.rooms = 2 * (most + agent.Ahead(most))
 	b.deployment = &kv.Deployment{

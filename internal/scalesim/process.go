@@ -78,7 +78,7 @@ func (p *process) running() bool { return p.host.process == p }
 func (p *process) crash() {
 	p.host.process = nil
 	p.sim.net.Crash(p.host.ip)
-	p.sim.closing.Go(func() { _ = p.gossip.Close() }) // its transport is gone
+	p.sim.closing.Go(func() { _ = p.gossip.Close() }) // ignore the error: Crash has removed the transport
 }
 
 // leave ends the process in the order of Node.Close: first the links, then gossip.
