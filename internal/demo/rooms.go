@@ -121,8 +121,9 @@ func (p *runner) choose(r workload.Request) (to *target, prefillDP int, ok bool)
 		fits(to.tokens, r.Tokens, p.decodePages, p.decode) && fits(p.used[prefillDP], r.Tokens, p.prefillPages, p.prefill)
 }
 
-// fits reports whether a pool that holds `used` tokens has space for `more`. It reserves one page per
-// room, because a room's last page may be partly empty. Any request fits an empty pool.
+// fits reports whether a pool that holds `used` tokens has space for `more`. It keeps
+// instanceRooms+1 pages spare, because each room's last page may be partly empty. Any request fits an
+// empty pool.
 func fits(used, more uint64, pages uint32, d *kv.Deployment) bool {
 	return used == 0 || used+more+(instanceRooms+1)*uint64(d.PageTokens) <= uint64(pages)*uint64(d.PageTokens)
 }

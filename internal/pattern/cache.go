@@ -146,7 +146,8 @@ func (c *Cache) page(pool kv.Pool, page uint32, visit visitRow) {
 
 // slot visits all rows of one slot.
 func (c *Cache) slot(slot uint32, visit visitRow) {
-	// 1<<40-1 is a request length, in tokens, at which every kind of state has rows.
+	// EachState skips a component if its RowTokens is above 1 and divides the request length. The length
+	// 1<<40-1 is odd, so no component with an even RowTokens is skipped.
 	c.instance.EachState(c.engine.Rank, slot, 1<<40-1, c.visitor(0, visit))
 }
 
