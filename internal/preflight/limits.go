@@ -13,7 +13,7 @@ const (
 	// scratchesMost is how many scratch regions a node holds for sending, and how many for receiving.
 	scratchesMost = 2
 
-	// checksMost is how many data checks run at a time in the cluster, and thus how many links they hold.
+	// checksMost is how many data checks one preflight runs at a time, and thus how many links they hold.
 	checksMost = 8
 
 	// bareChecksMost limits the data checks of a cluster without pairs. Up to 64 nodes, it covers every

@@ -56,8 +56,8 @@ func (c *Checker) Answer(ctx context.Context, r Request) (Moved, error) {
 	return moved, nil
 }
 
-// holdLink holds the link to a node, waits until it is up, and returns its provider. The state comes from the
-// peer actor itself, because a link that was up before the hold may have gone idle since.
+// holdLink holds the link to a node, waits until it is up, and returns its provider. It trusts only the state
+// in the peer actor's reply to the hold. An earlier state may be stale, because a link without a hold can go idle.
 func (c *Checker) holdLink(ctx context.Context, peer messages.Node, id uint64) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, linkWait)
 	defer cancel()

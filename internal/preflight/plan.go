@@ -49,8 +49,8 @@ func nodeChecks(nodes []string, missing []status.Missing, engines []status.Engin
 // path is a direction in which data moves between two nodes.
 type path struct{ from, to string }
 
-// fitChecks checks the pairs, and returns the paths of those that may carry data. Two instances of different
-// models or revisions need not fit, provided that each has a counterpart of its own.
+// fitChecks checks the pairs, and returns the paths of every checked pair, ready or not. Two instances of different
+// models or revisions need not fit, provided that each has a counterpart of its own. Such a pair is not checked.
 func fitChecks(routes status.Routes) (checks []status.Check, paths map[path]bool) {
 	instances, paired, matched := map[string]status.Instance{}, map[string]bool{}, map[string]bool{}
 	for _, in := range routes.Instances {
@@ -102,8 +102,8 @@ func barePaths(nodes []string) map[path]bool {
 	return paths
 }
 
-// dataChecks orders the paths by the distance of their nodes in the list, so that checks that run at the
-// same time use different nodes.
+// dataChecks returns a check for each path, ordered by the receiver's index in nodes minus the sender's. Paths
+// with the same difference have different senders and different receivers, so concurrent checks spread over the nodes.
 func dataChecks(nodes []string, paths map[path]bool) (checks []status.Check) {
 	index := map[string]int{}
 	for i, node := range nodes {

@@ -27,10 +27,13 @@ const (
 
 // Query asks one node about itself.
 type Query struct {
-	Kind   Kind             `json:"kind"`
-	Limit  int              `json:"limit,omitempty"`
-	Rooms  status.RoomQuery `json:"rooms,omitzero"`
-	Router bool             `json:"router,omitempty"` // a router acts on the answer
+	Kind  Kind             `json:"kind"`
+	Limit int              `json:"limit,omitempty"`
+	Rooms status.RoomQuery `json:"rooms,omitzero"`
+
+	// Router marks a query that is made for a router. If a node with engines starts to drain soon after such
+	// a query, it by default accepts rooms for a while longer, so that the router has time to notice.
+	Router bool `json:"router,omitempty"`
 
 	// Hold delays the answer by up to holdMost, until the node's digest differs from Digest or it has
 	// events newer than After.
