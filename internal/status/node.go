@@ -61,8 +61,8 @@ type Count struct {
 	Want int `json:"want"`
 }
 
-// Traffic sums the ended rooms of a pair. Rooms are counted by the first rank of each DP group. Bytes
-// are counted by all ranks, for complete rooms only.
+// Traffic sums the ended rooms of a pair. Only the first rank of each data-parallel group adds to the room
+// counts, so that a room counts once. All ranks add their bytes, but only for complete rooms.
 type Traffic struct {
 	Complete       uint64   `json:"complete"`
 	Failed         uint64   `json:"failed"`
@@ -78,7 +78,7 @@ type Failure struct {
 	Cause
 }
 
-// Link is the data connection between two nodes, as Node sees it.
+// Link is the data connection between two nodes, as reported by the one that Link.Node names.
 type Link struct {
 	Node      string `json:"node"`
 	Peer      string `json:"peer"`
@@ -102,7 +102,7 @@ type Counters struct {
 	LostReports     uint64 `json:"lost_reports"`     // ended rooms that logs, metrics and traces missed
 }
 
-// Event is one entry of a node's log at level info or above. Complete rooms are left out.
+// Event is one entry of a node's log at level info or above. Entries about rooms that completed are left out.
 type Event struct {
 	Sequence uint64            `json:"sequence"` // counts from 1 at each start of the node
 	Time     time.Time         `json:"time"`

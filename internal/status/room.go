@@ -58,7 +58,7 @@ type Step struct {
 
 // Cause explains why a room failed.
 type Cause struct {
-	Kind   string `json:"kind"`  // as at the engine socket, for example "peer-lost"
+	Kind   string `json:"kind"`  // the name of a messages.CauseKind, for example "peer-lost"
 	Class  string `json:"class"` // where to look; engine.Report.Class lists the values
 	Text   string `json:"text"`
 	Origin string `json:"origin,omitempty"` // the engine or node that noticed the failure
@@ -66,7 +66,7 @@ type Cause struct {
 
 // RoomQuery selects rooms.
 type RoomQuery struct {
-	Live   bool   `json:"live"`         // rooms that are open or still hold pages, oldest first
+	Live   bool   `json:"live"`         // rooms that are open, or hold pages that the caller cannot free yet; oldest first
 	Ended  bool   `json:"ended"`        // recently ended rooms, newest first
 	Failed bool   `json:"failed"`       // like Ended, but only failures
 	ID     string `json:"id,omitempty"` // ROOM, ROOM.ATTEMPT, or a request ID; empty matches all

@@ -28,8 +28,9 @@ func (s *Server) status(r *http.Request) (status.Node, error) {
 	return s.config.Node.Status(ctx)
 }
 
-// probe serves /healthz or /readyz. Readiness depends on neither engines nor peers: an engine starts after
-// its sidecar is ready, and DNS may list only ready nodes as seeds.
+// probe serves /healthz or /readyz. Readiness does not depend on engines, because an engine starts only after
+// its sidecar, this node, is ready. It does not depend on peers either: if DNS lists only ready nodes as
+// seeds, nodes that waited for a peer would never find one.
 func (s *Server) probe(readiness bool) handler {
 	return func(w *response, r *http.Request) error {
 		node, err := s.status(r)

@@ -67,7 +67,7 @@ func Listen(c Config) (*Server, error) {
 		ReadTimeout: readWait, WriteTimeout: writeWait, IdleTimeout: idleMost, MaxHeaderBytes: requestBytesMost,
 		BaseContext: func(net.Listener) context.Context { return ctx },
 		ConnContext: withConn,
-		ErrorLog:    log.New(io.Discard, "", 0), // would only report clients that use another protocol
+		ErrorLog:    log.New(io.Discard, "", 0), // drops net/http's log, including a handler's panic
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -71,7 +71,8 @@ export const liveRooms = ({live}) => [
   omitted(live.omitted, 'Newer entries', 'kvferry rooms --limit'),
 ];
 
-// recent returns the newest rooms. In a full list, the oldest room may lack some of its engines.
+// recent returns the newest rooms. If the answer reached its limit, recent drops the oldest of several rooms,
+// because the limit may have cut off some of that room's entries.
 function recent({rooms: entries, limit}) {
   const rooms = groupRooms(entries);
   if (entries.length >= limit && rooms.length > 1) rooms.pop();
