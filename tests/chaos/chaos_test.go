@@ -70,7 +70,8 @@ func TestChaos(t *testing.T) {
 	}
 }
 
-// warm runs without faults until all pools and buffers are in use, and records the baseline usage.
+// warm runs the load without faults for warmUp, so that all pools and buffers are in use. It then
+// records the baseline usage.
 func (c *cluster) warm() {
 	c.t.Helper()
 	c.load.reset(nil)

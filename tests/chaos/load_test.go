@@ -95,7 +95,8 @@ func (l *load) run(stop <-chan struct{}) {
 	}
 }
 
-// newLocked sends a request, unless all decode instances are full.
+// newLocked sends a request, unless all decode instances are full. A health probe, which is a request
+// with a complete function, is sent even then.
 func (l *load) newLocked(prefill, decode int, complete func()) {
 	// Most requests are short, some long.
 	tokens := 16 + uint64(tokensMost*l.rng.Float64()*l.rng.Float64()*l.rng.Float64())

@@ -231,7 +231,8 @@ func TestSignalsInQuickSuccessionCountAsOne(t *testing.T) {
 	awaitLog(t, a.logged, "member down", `"b#`, "left")
 }
 
-// The peer is frozen, so a graceful leave would run into its time-out.
+// A node ignores further signals for two seconds after the first. A signal after that ends it at once.
+// The peer is frozen, so the graceful leave waits for its time-out and does not end the node earlier.
 func TestALaterSignalEndsANodeAtOnce(t *testing.T) {
 	a := run(t, nil, "--name", "a", "--bind", "127.0.0.1:0", "--link-keep-open")
 	b := run(t, nil, "--name", "b", "--bind", "127.0.0.1:0", "--join", a.address)

@@ -102,7 +102,8 @@ func TestANodeLeaksNoDescriptorsAndSurvivesRunningOut(t *testing.T) {
 func TestASignalEndsAProcessInTime(t *testing.T) {
 	harness.Long(t, "waits for four processes")
 	a := run(t, nil, "--name", "a", "--bind", "127.0.0.1:0", "--link-keep-open")
-	// A restart also needs the ports above this one. On 127.0.0.1, outgoing connections may hold them.
+	// Node b restarts on its gossip port, and then also needs the three ports above it. On 127.0.0.1,
+	// outgoing connections may hold those ports, so b binds to another loopback address.
 	b := run(t, nil, "--name", "b", "--bind", "127.0.0.9:0", "--join", a.address)
 	link(t, nil, b.logged, 1)
 	stop := func(r *running, signals int) {

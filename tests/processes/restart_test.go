@@ -14,8 +14,8 @@ import (
 )
 
 // A process is killed under load and restarted with the same name and address, first at decode
-// and then at prefill. The other nodes keep working, and all pairs recover. Two nodes per role cover
-// every kind of pair.
+// and then at prefill. The other nodes keep working, and all pairs recover. With two nodes per role,
+// there are pairs that include the restarted node and pairs that do not.
 func TestAProcessRestartedInPlacePairsAgain(t *testing.T) {
 	harness.Long(t, "waits for processes to be replaced")
 	for _, provider := range []string{"tcp", "shm"} {

@@ -33,8 +33,8 @@ func TestAWrongAdvertiseDisturbsNoOtherNode(t *testing.T) {
 	awaitLog(t, d.log, "--advertise", `"wrong#`)
 }
 
-// A node with an address that other hosts cannot reach refuses to join another host. If another host
-// joins it, the address is logged.
+// A node with a loopback address refuses to join another host. If another host joins it, the address
+// is logged. A node with any other unreachable address starts, and logs the setting later.
 func TestAnAddressThatOthersCannotReachIsNamed(t *testing.T) {
 	t.Parallel()
 	s := newSegment(t, 2)
