@@ -28,7 +28,8 @@ BENCHMARKS = {
     "rooms --provider tcp": 0.3,
     "rooms --provider shm": 0.3,
     "rooms --provider tcp --bytes 64MiB --pool 64MiB": 0.15,
-    "engine --bytes 64MiB": 0.2,  # its "inside" rows cover large rooms over shm
+    # This also covers "rooms --provider shm --bytes 64MiB": the result rows named "inside" measure such rooms.
+    "engine --bytes 64MiB": 0.2,
 }
 
 # A benchmark takes a few seconds, so one that reaches this limit hangs.

@@ -11,7 +11,7 @@ time=${1:-10s} pattern=${2:-.}
 out=$(mktemp -d)
 trap 'rm -rf "$out"' EXIT
 
-# fuzz FILE:TARGET runs one target and prints its result.
+# fuzz "FILE:func TARGET" runs one target and prints its result.
 fuzz() {
 	local package target=${1#*:func }
 	package=$(dirname "${1%%:*}")
