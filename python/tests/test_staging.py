@@ -250,19 +250,19 @@ def test_requests_wait_for_a_full_pool_and_go_on(pair: Pair, after_grant: bool) 
     if not after_grant:  # decode asks in the order in which prefill computes
         orders[1] = orders[0]
     computed: list[int] = []
+    sent = {}
 
     def prefill() -> None:
-        rooms = {number: a.engine.open(number, length=lengths[number]) for number in orders[0]}
+        sent.update({number: a.engine.open(number, length=lengths[number]) for number in orders[0]})
         waiting = list(orders[0])
         while waiting:
             for number in waiting:
-                room = rooms[number]
+                room = sent[number]
                 if room.state is State.GRANTED if after_grant else room.reserved:  # type: ignore[attr-defined]
                     a.engine.chunk(room, lengths[number], [Pages(range(-(-lengths[number] // 4)))], last=True)
                     waiting.remove(number)
                     computed.append(number)
                     break
-        complete(*rooms.values())
 
     thread = threading.Thread(target=prefill)
     thread.start()
@@ -273,6 +273,7 @@ def test_requests_wait_for_a_full_pool_and_go_on(pair: Pair, after_grant: bool) 
         rooms.append(b.engine.receive(number, Prefill(), length=lengths[number], pages=[Pages(range(-(-lengths[number] // 4)))]))
     complete(*rooms)
     thread.join()
+    complete(*sent.values())
 
 
 def test_prefill_may_skip_the_prefix_that_decode_has(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:

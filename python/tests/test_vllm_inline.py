@@ -84,7 +84,7 @@ def test_a_request_that_has_to_wait_loads_in_the_background() -> None:
     assert server.inline() == [False]
 
 
-def test_a_request_that_may_share_the_blocks_waits_one_step() -> None:
+def test_a_request_waits_one_step_if_it_may_share_blocks_with_an_inline_load() -> None:
     server = Decode()
     server.schedule(server.staged("a", 3 * SIZE), SIZE)
     assert server.schedule(server.new("same prefix", 3 * SIZE, None), SIZE) == 0

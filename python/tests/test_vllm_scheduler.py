@@ -99,7 +99,7 @@ def test_nothing_is_sent_twice_after_a_preemption() -> None:
     made = server.new("a", 11, TO_PREFILL)
     server.schedule(made)
     server.step(a=9)
-    assert server.schedule(made) == 0, "it has its room already"
+    assert server.schedule(made) == 0, "it already has its staging blocks"
     assert server.step(a=5) == []
     (last,) = server.step(a=11)
     assert (last.first, last.tokens, last.last) == (0, 11, True)
@@ -260,7 +260,7 @@ def test_decode_loads_what_it_does_not_have() -> None:
 
 
 @pytest.mark.parametrize(("length", "computed", "loaded"), [(1, 0, 1), (2, 0, 1), (8, 4, 3), (9, 0, 9), (9, 8, 1)])
-def test_a_prompt_that_is_loaded_has_a_block_for_each_token(length: int, computed: int, loaded: int) -> None:
+def test_a_load_has_blocks_for_all_its_tokens(length: int, computed: int, loaded: int) -> None:
     server = Server()
     made = server.new("a", length, FROM)
     assert server.schedule(made, computed) == loaded

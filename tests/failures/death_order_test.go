@@ -1,6 +1,8 @@
 package failures
 
 import (
+	"context"
+	"errors"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -41,7 +43,7 @@ func TestADeadRoomsEffectsRunBeforeItsCleanup(t *testing.T) {
 	}{
 		"sender at its grant":         {"p-dp0-pp0-cp0-tp0", roomEvent[transfer.Received]}, // its effects: GrantAck, Post
 		"sender at its last landing":  {"p-dp0-pp0-cp0-tp0", is[*actors.WriteDone]},        // Done
-		"receiver at its pairing":     {"d-dp0-pp0-cp0-tp0", is[*actor.Started]},           // InstallGrant
+		"receiver at its start":       {"d-dp0-pp0-cp0-tp0", is[*actor.Started]},           // InstallGrant
 		"receiver at its last revoke": {"d-dp0-pp0-cp0-tp0", is[*actors.GrantRevoked]},     // Record, Finish, Send outcome
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -62,6 +64,9 @@ func TestADeadRoomsEffectsRunBeforeItsCleanup(t *testing.T) {
 				s.Chunk(64)
 				sent, err := s.Wait(w.Ctx(5 * time.Minute))
 				got, err2 := r.Wait(w.Ctx(5 * time.Minute))
+				if errors.Is(err, context.DeadlineExceeded) || errors.Is(err2, context.DeadlineExceeded) {
+					t.Errorf("a caller got no result: prefill %v, decode %v", err, err2)
+				}
 				if sent.Complete != got.Complete && sent.Kind != messages.CauseKind_CAUSE_UNKNOWN_OUTCOME && got.Kind != messages.CauseKind_CAUSE_UNKNOWN_OUTCOME {
 					t.Errorf("two outcomes: prefill %v (%s) %v, decode %v (%s) %v", sent.Complete, sent.Cause, err, got.Complete, got.Cause, err2)
 				}

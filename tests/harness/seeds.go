@@ -1,9 +1,11 @@
 package harness
 
 import (
+	"cmp"
 	"os"
 	"strconv"
 	"strings"
+	"testing"
 
 	"kvferry/tests/virtual"
 )
@@ -17,13 +19,14 @@ func Fewer(n uint64) uint64 {
 }
 
 // Seeds returns the range of seeds to run. KVFERRY_SEEDS=FIRST-LAST overrides the arguments.
-func Seeds(first, last uint64) (uint64, uint64) {
+func Seeds(t *testing.T, first, last uint64) (uint64, uint64) {
 	if s := os.Getenv("KVFERRY_SEEDS"); s != "" {
 		a, b, _ := strings.Cut(s, "-")
-		first, _ = strconv.ParseUint(a, 10, 64)
-		last = first
-		if b != "" {
-			last, _ = strconv.ParseUint(b, 10, 64)
+		var firstErr, lastErr error
+		first, firstErr = strconv.ParseUint(a, 10, 64)
+		last, lastErr = strconv.ParseUint(cmp.Or(b, a), 10, 64)
+		if firstErr != nil || lastErr != nil || last < first {
+			t.Fatalf("KVFERRY_SEEDS is %q, want a seed such as 18 or a range such as 1-1000", s)
 		}
 	}
 	return first, last

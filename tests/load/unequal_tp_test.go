@@ -1,6 +1,7 @@
 package load
 
 import (
+	"bytes"
 	"math/rand/v2"
 	"runtime"
 	"slices"
@@ -46,7 +47,8 @@ func planTransfer(t *testing.T, prefill, decode int) *plannedTransfer {
 		all := map[kv.Rank][][]byte{}
 		for _, e := range i.Engines {
 			for _, n := range e.RegionBytes {
-				all[e.Rank] = append(all[e.Rank], make([]byte, n))
+				// Memory that was never written is the kernel's one page of zeros, which is faster to read.
+				all[e.Rank] = append(all[e.Rank], bytes.Repeat([]byte{1}, int(n)))
 			}
 		}
 		return all

@@ -2,6 +2,7 @@ package rooms
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"time"
 
@@ -50,7 +51,7 @@ func TestAttachAgainWaitsForTheEndOfTheOldEngine(t *testing.T) {
 	})
 }
 
-func TestDetachOfADeadEngineWaitsForItsGrants(t *testing.T) {
+func TestASecondDetachWaitsForTheGrants(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		var slow *harness.SlowRevoker
 		w.Config = func(host string, c *node.Config) {
@@ -68,10 +69,10 @@ func TestDetachOfADeadEngineWaitsForItsGrants(t *testing.T) {
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Millisecond)
 		defer cancel()
 		if err := o.D.Decode.Detach(ctx); err == nil {
-			t.Fatal("the first Detach returned")
+			t.Fatal("the first Detach succeeded, want a time-out")
 		}
-		if err := o.D.Decode.Detach(w.Ctx(time.Minute)); err == nil && slow.Pending() > 0 {
-			t.Errorf("Detach returned while %d grants are not closed", slow.Pending())
+		if err := o.D.Decode.Detach(w.Ctx(time.Minute)); err != nil || slow.Pending() > 0 {
+			t.Errorf("the second Detach: got error %v and %d open grants, want neither", err, slow.Pending())
 		}
 		time.Sleep(10 * time.Second)
 	})
@@ -85,9 +86,8 @@ func TestCallsOnADetachedEngineAreAnswered(t *testing.T) {
 		}
 		since := time.Now()
 		_, err := o.P.Prefill.Open(w.Ctx(time.Hour), node.SendRequest{Room: 2, Tokens: 512})
-		t.Log(err)
-		if time.Since(since) > time.Minute {
-			t.Errorf("Open on a detached engine took %v: %v", time.Since(since), err)
+		if !errors.Is(err, node.ErrDetached) || time.Since(since) > time.Second {
+			t.Errorf("Open on a detached engine: got %v after %v, want ErrDetached at once", err, time.Since(since))
 		}
 	})
 }

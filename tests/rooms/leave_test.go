@@ -61,7 +61,7 @@ func TestANodeThatCannotStartClosesItsProviders(t *testing.T) {
 			},
 		})
 		if err == nil {
-			t.Fatal("two nodes started under one name")
+			t.Fatal("two nodes started in one actor system with the same prefix")
 		}
 		select {
 		case <-closed.Closed:

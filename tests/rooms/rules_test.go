@@ -2,6 +2,7 @@ package rooms
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"testing"
 	"time"
@@ -44,9 +45,11 @@ func TestRanksOfOneInstanceMayShareANode(t *testing.T) {
 		if !got.Complete {
 			t.Error("not complete")
 		}
-		for _, r := range rs {
-			got, err := r.Wait(w.Ctx(5 * time.Minute))
-			t.Logf("receive %+v %v after %v", got, err, time.Since(since))
+		for i, r := range rs {
+			if got, err := r.Wait(w.Ctx(5 * time.Minute)); !got.Complete {
+				t.Fatalf("decode rank %d: got %+v and error %v, want complete", i, got, err)
+			}
+			ds[i].Check(1, r.Place(), 0, 64)
 		}
 	})
 }
@@ -142,24 +145,25 @@ func TestALaterAttemptSupersedesOneThatWaits(t *testing.T) {
 	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 		o := harness.NewOne(w)
 		big := o.Open(1, 1024)
-		opened := make(chan string, 2)
+		opened := [2]chan error{make(chan error, 1), make(chan error, 1)}
 		for attempt := range uint32(2) {
 			go func() {
 				s, err := o.P.Prefill.Open(w.Ctx(10*time.Minute), node.SendRequest{Room: 2, Attempt: attempt, Tokens: 64, Wait: 5 * time.Minute})
 				if s != nil {
 					time.AfterFunc(20*time.Second, func() { s.Abort("x") })
 				}
-				opened <- fmt.Sprint(attempt, " ", err)
+				opened[attempt] <- err
 			}()
 			time.Sleep(time.Second)
 		}
 		big.Abort("enough")
 		big.Free()
-		since := time.Now()
-		for range 2 {
+		for attempt, want := range []error{node.ErrSuperseded, nil} {
 			select {
-			case m := <-opened:
-				t.Log(m, time.Since(since))
+			case err := <-opened[attempt]:
+				if !errors.Is(err, want) {
+					t.Errorf("attempt %d: got error %v, want %v", attempt, err, want)
+				}
 			case <-time.After(10 * time.Second):
 				t.Error("the later attempt waits for the earlier one instead of superseding it")
 				time.Sleep(10 * time.Minute)
