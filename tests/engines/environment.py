@@ -55,7 +55,8 @@ def make(needs: Needs) -> Path:
     Raises Unavailable if no registry answers or the disk is too full. Other installation errors propagate.
     """
     python = f"{sys.version_info.major}.{sys.version_info.minor}"
-    parts = python.encode() + needs.lock.read_bytes() + "".join(needs.sources).encode()
+    pins = [line for line in needs.lock.read_text().splitlines() if not line.startswith("#")]
+    parts = " ".join([python, *pins, *needs.sources]).encode()
     folder = cache_folder() / f"{needs.engine}-{hashlib.sha256(parts).hexdigest()[:12]}"
     if not (folder / "ready").exists():
         folder.parent.mkdir(parents=True, exist_ok=True)

@@ -27,8 +27,8 @@ AnyServer = TypeVar("AnyServer", bound=Server)
 def start(launch: Mapping[str, Callable[[], AnyServer]], running: dict[str, AnyServer]) -> None:
     """Starts the missing servers in parallel, and waits until all are ready.
 
-    running holds the running servers by name, and new ones are added to it. If a server is not ready in time, all are
-    restarted once. A server that exits fails the test.
+    running holds the running servers by name, and new ones are added to it. If a server is not ready in time, those in
+    launch are restarted once. A server that exits fails the test.
     """
     for attempt in range(STARTS):
         for name, one in launch.items():
@@ -43,7 +43,7 @@ def start(launch: Mapping[str, Callable[[], AnyServer]], running: dict[str, AnyS
                 return
             time.sleep(0.5)
         print(f"the servers did not start in {START_S} s (attempt {attempt + 1} of {STARTS})", flush=True)
-        stop(running)
+        stop({name: running.pop(name) for name in launch})
     raise AssertionError(f"the servers did not start in {START_S} s, {STARTS} times")
 
 

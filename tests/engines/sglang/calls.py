@@ -320,10 +320,11 @@ def main(path: str, names: Sequence[str]) -> None:
         calls.prefill_refuses, calls.other_prompt, calls.used_room, calls.bad_room, calls.metadata_on_a_gpu,
         calls.traced, calls.node_dies,
     ]  # fmt: skip
+    if unknown := set(names) - {case.__name__ for case in cases}:
+        sys.exit(f"no such scenario: {', '.join(sorted(unknown))}")
+    cases = [case for case in cases if not names or case.__name__ in names]
     failed = []
     for case in cases:
-        if names and case.__name__ not in names:
-            continue
         print(case.__name__, file=sys.stderr, flush=True)
         try:
             case(secrets.randbits(63) | 1)
