@@ -41,14 +41,14 @@ func TestMetadataFitsWithTheLongestNames(t *testing.T) {
 
 func TestMetadataErrorsNameTheField(t *testing.T) {
 	for want, change := range map[string]func(*Member){
-		"name":              func(m *Member) { m.Name = "a/b" },
-		"label":             func(m *Member) { m.Label = strings.Repeat("l", NameMax+1) },
-		"incarnation":       func(m *Member) { m.Incarnation = 0 },
-		"protocol versions": func(m *Member) { m.VersionMax = 0 },
-		"address":           func(m *Member) { m.Address = strings.Repeat("a", 300) + ":1" },
-		"port":              func(m *Member) { m.Address = "h:0" },
-		"host":              func(m *Member) { m.Address = "0.0.0.0:1" },
-		"host \"[":          func(m *Member) { m.Address = "h\n:1" },
+		"name":                func(m *Member) { m.Name = "a/b" },
+		"label":               func(m *Member) { m.Label = strings.Repeat("l", NameMax+1) },
+		"incarnation":         func(m *Member) { m.Incarnation = 0 },
+		"protocol versions":   func(m *Member) { m.VersionMax = 0 },
+		"address":             func(m *Member) { m.Address = strings.Repeat("a", 300) + ":1" },
+		"port":                func(m *Member) { m.Address = "h:0" },
+		"host":                func(m *Member) { m.Address = "0.0.0.0:1" },
+		"host with a newline": func(m *Member) { m.Address = "h\n:1" },
 	} {
 		m := metaMember()
 		change(&m)

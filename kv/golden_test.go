@@ -154,11 +154,11 @@ func TestGoldenPipelineWindows(t *testing.T) {
 		prefill, decode *Deployment
 		stages          [][]int // layers of k, and of v, that each stage sends
 	}{
-		{"16 layers, 8 and 8", attentionOf(16, 2, 1, 8, 8), attentionOf(16, 2, 1), [][]int{seq(0, 8), seq(8, 16)}},
-		{"15 layers, 7 and 8 (wrong there: v gets k 14, v 0-5)", attentionOf(15, 2, 1, 7, 8), attentionOf(15, 2, 1), [][]int{seq(0, 7), seq(7, 15)}},
-		{"draft of 2 beside 4, decode only", attentionOf(4, 2, 1), draft(attentionOf(4, 2, 1), 2), [][]int{seq(0, 4)}},
-		{"draft of 1 beside 16, decode only", attentionOf(16, 2, 1), draft(attentionOf(16, 2, 1), 1), [][]int{seq(0, 16)}},
-		{"draft of 4 beside 4, decode only (wrong there: v into draft k)", attentionOf(4, 2, 1), draft(attentionOf(4, 2, 1), 4), [][]int{seq(0, 4)}},
+		{"16 layers in stages of 8 and 8", attentionOf(16, 2, 1, 8, 8), attentionOf(16, 2, 1), [][]int{seq(0, 8), seq(8, 16)}},
+		{"15 layers in stages of 7 and 8", attentionOf(15, 2, 1, 7, 8), attentionOf(15, 2, 1), [][]int{seq(0, 7), seq(7, 15)}},
+		{"4 layers, and 2 draft layers only at decode", attentionOf(4, 2, 1), draft(attentionOf(4, 2, 1), 2), [][]int{seq(0, 4)}},
+		{"16 layers, and 1 draft layer only at decode", attentionOf(16, 2, 1), draft(attentionOf(16, 2, 1), 1), [][]int{seq(0, 16)}},
+		{"4 layers, and 4 draft layers only at decode", attentionOf(4, 2, 1), draft(attentionOf(4, 2, 1), 4), [][]int{seq(0, 4)}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			f := mustMatch(t, tc.prefill, tc.decode)

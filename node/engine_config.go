@@ -162,7 +162,7 @@ func (c *EngineConfig) check() error {
 		}
 	}
 	if c.OwnPages != nil {
-		if err := socket.CheckNaming(c.OwnPages.MetaBytes, c.OwnPages.Addresses); err != nil {
+		if err := socket.CheckEmbedded(c.OwnPages.MetaBytes, c.OwnPages.Addresses); err != nil {
 			return fmt.Errorf("own pages: %w", err)
 		}
 	}

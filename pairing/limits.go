@@ -57,8 +57,8 @@ type Limits struct {
 	// AllEngines makes a node fetch the catalog of every node that has engines, even if they
 	// do not concern its own.
 	AllEngines bool
-	// Handshakes limits the nodes that this node is contacting at a time. The same limit
-	// applies to the nodes whose first handshake it is answering.
+	// Handshakes limits the nodes that this node is contacting at a time. It separately
+	// limits the nodes whose first handshake this node is answering.
 	Handshakes int
 	// HandshakeSpacing spreads the handshakes with a node that has announced engines: every other node
 	// first waits a random time. The longest wait is about HandshakeSpacing times the number of nodes with

@@ -27,7 +27,7 @@ var idleMutations = []mutation{
 		edits: []edit{{"pairing/link_idle.go", "l.phase, l.redialAt = waiting, l.now", "l.phase, l.redialAt = waiting, l.now.Add(2*l.c.Limits.RedialMin)"}},
 	},
 	{
-		name: "engines-not-polled", rule: "idle links: a link goes idle without asking the engines about silent rooms",
+		name: "engines-not-polled", rule: "idle links: a link goes idle without asking the engines whether an open room still needs it",
 		edits: []edit{{"pairing/link_idle.go", "\t\tl.emit(Unused{})\n", ""}},
 	},
 	{

@@ -3,8 +3,9 @@ package transfer
 import (
 	"reflect"
 	"slices"
-	"strings"
 	"testing"
+
+	"kvferry/messages"
 )
 
 // The search merges states that canon encodes equally. If canon omitted a relevant field,
@@ -51,12 +52,18 @@ func TestEqualStatesHaveEqualFutures(t *testing.T) {
 
 // Every entry of canonSkips names an existing field, so a renamed field gets reviewed.
 func TestCanonSkipsNamesExistingFields(t *testing.T) {
-	for _, v := range []any{party{}, outbox{}, Receiver{}, target{}, write{}, writer{}, Chunk{}, EarlyVotes{}, grantPart{}} {
-		for name := range canonSkips {
-			typ, field, _ := strings.Cut(name, ".")
-			if _, ok := reflect.TypeOf(v).FieldByName(field); typ == reflect.TypeOf(v).Name() && !ok {
-				t.Errorf("the field %s does not exist", name)
-			}
+	exists := map[string]bool{}
+	for _, v := range []any{
+		&party{}, &outbox{}, &Receiver{}, &target{}, &write{}, &writer{}, &Chunk{}, &EarlyVotes{}, &grantPart{}, &messages.Answer{}, &messages.Grant{},
+	} {
+		typ := reflect.TypeOf(v).Elem()
+		for field := range typ.Fields() {
+			exists[typ.Name()+"."+field.Name] = true
+		}
+	}
+	for name := range canonSkips {
+		if !exists[name] {
+			t.Errorf("the field %s does not exist", name)
 		}
 	}
 }

@@ -93,9 +93,9 @@ func (b bound) String() string {
 func TestAllInterleavings(t *testing.T) {
 	for _, tr := range setups {
 		for _, closes := range []bool{true, false} {
-			name := tr.name + ", checked"
+			name := tr.name + ", revoke closes"
 			if !closes {
-				name = tr.name + ", remote"
+				name = tr.name + ", revoke leaves open"
 			}
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()

@@ -322,7 +322,7 @@ func (w *harness) transmit(from, to *engine, body any) {
 // duplicated and overtaken messages.
 func (w *harness) deliver(p *packet) {
 	w.net = slices.DeleteFunc(w.net, func(q *packet) bool { return q == p })
-	if p.to.dead || p.from.dead && p.number < 0 {
+	if p.to.dead {
 		return
 	}
 	if p.number <= p.to.seen[p.from] {

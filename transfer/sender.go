@@ -19,7 +19,8 @@ import (
 //  2. The map flying holds the posted writes that have not completed. There are at most
 //     Limits.Window of them.
 //  3. A write is reposted only if none of its bytes were sent, or if every generation
-//     that carried it is fenced on both sides. It is posted at most Limits.Posts times.
+//     that carried it is fenced on both sides. It is posted at most Limits.Posts times,
+//     not counting posts that sent no bytes.
 //  4. A target is done only if the last chunk is planned and all its writes have landed.
 //     In the state voted, every target is done or excused, and no write is in flight.
 //  5. After voting, the sender ends with the decider's outcome. If the decider is lost or

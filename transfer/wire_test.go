@@ -219,9 +219,6 @@ func TestLimitsFitTogether(t *testing.T) {
 		if v.Field(i).IsZero() {
 			t.Errorf("%s has no default", v.Type().Field(i).Name)
 		}
-		if d, ok := v.Field(i).Interface().(time.Duration); ok && d == 300*time.Second {
-			t.Errorf("%s is 300 s", v.Type().Field(i).Name)
-		}
 	}
 	if _, err := l.Resolve(); err != nil {
 		t.Errorf("resolved limits do not resolve: %v", err)

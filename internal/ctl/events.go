@@ -17,7 +17,7 @@ func eventsCommand(o *options) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "events",
 		Short: "Print the recent log entries of all nodes",
-		Long:  "Print the recent log entries of all nodes from level info up, oldest first.\nComplete rooms are left out.",
+		Long:  "Print the recent log entries of all nodes from level info up, oldest first.\nEntries about rooms that completed are left out.",
 	}
 	following := c.Flags().BoolP("follow", "f", false, "keep printing new entries until interrupted")
 	c.Flags().BoolVarP(following, "watch", "w", false, "the same as --follow")

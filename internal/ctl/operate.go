@@ -98,10 +98,10 @@ func preflightCommand(o *options) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "preflight",
 		Short: "Check that all pairs fit and that data arrives intact",
-		Long: `Check that every prefill instance fits every decode instance, and move a checked
-pattern between the nodes. The exit code is 2 if a check fails.`,
+		Long: `Check that every prefill instance fits every decode instance, and that test data
+arrives intact between the nodes. The exit code is 2 if a check fails.`,
 	}
-	size := c.Flags().Uint64("bytes", 0, "size of the pattern (default: chosen by the node)")
+	size := c.Flags().Uint64("bytes", 0, "size of the test data (default: chosen by the node)")
 	c.RunE = func(c *cobra.Command, _ []string) error {
 		node, err := o.anyNode()
 		if o.node != "" {

@@ -62,7 +62,7 @@ func (p *player) checkInspection() {
 			p.t.Errorf("room %s is in stage %s before its request has come", l.Room, stage)
 		}
 		if !l.Running && l.WaitsFor == "" || l.Holder != "" && l.Placed.Before(l.Called) {
-			p.t.Errorf("room %s lacks a reason or an age: %+v", l.Room, l)
+			p.t.Errorf("room %s is not running but has no WaitsFor, or has Placed before Called: %+v", l.Room, l)
 		}
 	}
 }

@@ -33,8 +33,9 @@ type Hello[S any] struct {
 
 // Serve accepts connections in the background until the provider closes. It calls greet for
 // each in a new goroutine; greet must read the hello and then call Route or GreetedLocked.
-// A connection is parked if it has sent its hello and waits for this side's Connect. limit
-// applies separately to parked connections and to those that have not sent a hello.
+// A connection is parked if it has sent its hello and waits for this side's Connect. There are
+// two lists: parked connections, and those that have not sent a hello. When a connection arrives,
+// each list that has reached limit loses its oldest connection.
 func (t *Table[S]) Serve(l net.Listener, limit int, greet func(net.Conn)) {
 	t.listener = l
 	t.Running.Go(func() {

@@ -32,7 +32,7 @@ func (s *Settings) Int(name string, v *int, fallback, low, high int) {
 // Duration replaces 0 by fallback and requires a value from 1 ms to high.
 func (s *Settings) Duration(name string, v *time.Duration, fallback, high time.Duration) {
 	if *v = cmp.Or(*v, fallback); *v < time.Millisecond || *v > high {
-		s.Check(fmt.Errorf("%s: got %s, want 1ms to %s", name, *v, strings.TrimSuffix(high.String(), "0m0s")))
+		s.Check(fmt.Errorf("%s: got %s, want 1ms to %s", name, *v, strings.Replace(high.String(), "h0m0s", "h", 1)))
 	}
 }
 

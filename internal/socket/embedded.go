@@ -2,9 +2,9 @@ package socket
 
 import "time"
 
-// CheckNaming applies the socket's limits to an engine that runs in the node's own process and allocates its
+// CheckEmbedded applies the socket's limits to an engine that runs in the node's own process and allocates its
 // pages itself.
-func CheckNaming(valueBytes uint32, addresses []string) error {
+func CheckEmbedded(valueBytes uint32, addresses []string) error {
 	var r refusal
 	r.most("meta bytes", int(valueBytes), valueBytesMax)
 	r.addresses(addresses)

@@ -78,8 +78,9 @@ const (
 	// pingsLeast is the shortest interval allowed between a peer's pings: half of the interval that peers use.
 	pingsLeast = 5 * time.Second
 
-	// dialLeast is the timeout for connecting to a peer. For actor messages and Who, it covers only the TCP
-	// connect; see patientDial. For queries, it also covers the handshake, and gRPC may extend it on a retry.
+	// dialLeast is the timeout for connecting to a peer. For actor messages and identity checks (Who), it covers
+	// only the TCP connect; see patientDial.
+	// For queries, it also covers the handshake, and gRPC may extend it on a retry.
 	dialLeast = time.Second
 
 	// redialPause is how long an address is not dialled after a failed attempt. Otherwise each message for a

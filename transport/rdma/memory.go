@@ -56,7 +56,7 @@ func NewDeviceMemory(name string, d DMABuf) (*Memory, error) {
 	case d.Bytes == 0 || d.Bytes > 1<<47:
 		return nil, fmt.Errorf("memory %q: dma-buf: bytes is %d, want 1 to %d", name, d.Bytes, uint64(1)<<47)
 	case d.Offset > 1<<62 || d.Addr > math.MaxUint64-d.Bytes:
-		return nil, fmt.Errorf("memory %q: dma-buf: offset %d or address %#x is beyond 64 bits", name, d.Offset, d.Addr)
+		return nil, fmt.Errorf("memory %q: dma-buf: offset %d or address %#x is too large: want an offset of at most 2^62, and memory that ends below 2^64", name, d.Offset, d.Addr)
 	}
 	if page := uint64(os.Getpagesize()); d.Offset%page != d.Addr%page {
 		// ibv_reg_dmabuf_mr(3) requires this, because the device maps whole pages.

@@ -17,7 +17,7 @@ const (
 	aheadBytes = 64
 )
 
-// Row is one contiguous copy. Source and target must lie outside the Go heap and stay mapped.
+// Row is one contiguous copy. Source and target must stay mapped, and must hold no Go pointers.
 type Row struct {
 	Target, Source unsafe.Pointer
 	Bytes          uint64

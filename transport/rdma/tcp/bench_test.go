@@ -81,8 +81,8 @@ func (l *linked) scattered(rng *rand.Rand, rowBytes uint64, n int) *rdma.Write {
 		Source: rdma.Place{Region: l.source, UnitStride: rowBytes}, Target: rdma.Place{Region: l.target, UnitStride: rowBytes},
 		Bytes: rowBytes, Count: [2]uint32{1, 1}, Runs: make([]rdma.PairRun, n),
 	}
-	for i := range c.Runs {
-		c.Runs[i] = rdma.PairRun{Source: uint32(rng.Uint64N(rows)), Target: uint32(rng.Uint64N(rows)), Count: 1}
+	for i, target := range rng.Perm(int(rows))[:n] { // a repeated target could fail the frame's checksum
+		c.Runs[i] = rdma.PairRun{Source: uint32(rng.Uint64N(rows)), Target: uint32(target), Count: 1}
 	}
 	return &rdma.Write{Tag: 1, Grant: l.grant, Copies: []rdma.Copy{c}}
 }

@@ -38,9 +38,9 @@ const (
 	// iovecsMax is the kernel's limit for one readv or writev (UIO_MAXIOV).
 	iovecsMax = 1024
 
-	// sampleEvery is the interval between checksummed frames with ChecksumSampled. If a link
-	// flips bits, sampling detects that within about 100 MiB of traffic. Sampling costs less than
-	// 1 % of the throughput.
+	// sampleEvery is the interval between checksummed frames with ChecksumSampled. Sampling
+	// detects a link that corrupts most frames within about 100 MiB of traffic. It misses a single
+	// flipped bit 15 times in 16. It costs less than 1 % of the throughput.
 	sampleEvery = 16
 
 	// discardBytes is the size of the discard and padding buffers, enough for efficient system
@@ -62,7 +62,7 @@ const (
 	// acksMax bounds the queued acks for a peer that sends frames but does not read.
 	acksMax = 4 * windowFrames
 
-	// userTimeoutDefault also applies while the peer's receive window is 0.
+	// userTimeoutDefault also ends a session whose peer keeps its receive window at 0.
 	userTimeoutDefault = 20 * time.Second
 
 	// keepAliveDefault detects a dead host while the connection is idle.

@@ -12,8 +12,10 @@
 //
 // # Stopping writes
 //
-// Only non-blocking system calls touch registered memory, so stopping a write never waits for
-// the peer. Revoke waits for the current readv, and the rest of that frame is discarded and
+// Only non-blocking system calls and checksums touch registered memory, so stopping a write never
+// waits for the peer.
+//
+// Revoke waits for the current readv, and the rest of that frame is discarded and
 // refused. Quiesce waits for the current writev, and the rest of that frame is padded with zeros
 // and marked, so that the receiver does not count it. Fence interrupts the goroutines, waits for
 // them, and closes the sockets.

@@ -51,9 +51,9 @@ const (
 	slotBits  = 20
 	epochBits = 32 - slotBits
 
-	// By default the device tries a packet seven times, 67 ms apart. That takes half a second
-	// nominally and up to 4 s on real NICs, which outlasts the reset of a switch port. Some
-	// devices treat 7 retries as infinite.
+	// By default the device sends a packet and retries six times, 67 ms apart. That takes half a second
+	// nominally and up to 4 s on real NICs, which outlasts the reset of a switch port. The default is
+	// not 7, because some devices treat 7 retries as infinite.
 	// The retransmission timeout is retryUnit shifted left by Config.Timeout.
 	retryUnit      = 4096 * time.Nanosecond
 	timeoutDefault = 14
