@@ -168,7 +168,7 @@ func TestPreflightFindsFaults(t *testing.T) {
 		t.Run(tc.fault, func(t *testing.T) {
 			c := newCluster(t)
 			c.faultyPair(tc.fault, tc.flip)
-			for range 3 { // more than a node has slots for scratch memory
+			for range 3 { // a node has two slots for scratch memory, so the third check fails if slots leak
 				if data := c.preflight(`{"bytes":100000}`)["data"]; len(data) != 1 || data[0].OK || !strings.Contains(data[0].Why, tc.want) {
 					t.Errorf("got %+v, want %q", data, tc.want)
 				}

@@ -163,8 +163,10 @@ func (l *caller) check(when string) {
 	}
 }
 
-// known returns the outcome and whether the caller knows it. known is false if the caller's engine is
-// gone, the caller was excused, or the outcome was reported as unknown.
+// known returns the outcome and whether the caller knows it. The caller does not know it in three cases:
+//   - Its engine went away before the room's own outcome arrived.
+//   - It was excused: no receiver needed anything from its engine.
+//   - The outcome was reported as unknown.
 func (l *caller) known() (complete, known bool) {
 	switch {
 	case l.at == nil || l.refused != nil:

@@ -22,7 +22,7 @@ type slot struct {
 	engine   *attachment // the newest; nil: none yet
 }
 
-// attachment is one attachment of an engine.
+// attachment is one incarnation of a slot's engine. It lasts until the engine's actor or process fails.
 type attachment struct {
 	harness.Engine
 	slot    *slot
@@ -39,7 +39,7 @@ type attachment struct {
 func (s *slot) attach() {
 	d, p := s.run, s.process
 	if p == nil {
-		return // its next start attaches it
+		return // the host is down; its next process attaches the engine
 	}
 	d.attachments++
 	a := &attachment{slot: s, process: p, id: messages.Engine{Instance: s.instance, Rank: s.rank, Incarnation: d.attachments}}

@@ -74,7 +74,7 @@ func (l *Loop) schedule(name string, f func()) {
 }
 
 // Run runs the loop until d has passed or done returns true, and reports whether done did. It calls
-// done, which may be nil, whenever no mailbox is ready.
+// done at the start and after each timer, but only if no mailbox is ready. done may be nil.
 func (l *Loop) Run(d time.Duration, done func() bool) bool {
 	end := l.now.Add(d)
 	for {

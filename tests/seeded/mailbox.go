@@ -6,8 +6,8 @@ import "github.com/asynkron/protoactor-go/actor"
 var inline = actor.NewSynchronizedDispatcher(1 << 30)
 
 // Mailbox feeds the runtime's mailbox one message at a time, so that the loop can run other actors in
-// between. If the dispatcher is not a Loop, messages pass straight through; rooms therefore run inside
-// their engine, as in a real node.
+// between. If the dispatcher is not a Loop, messages pass straight through. A room's actor has an inline
+// dispatcher, so it runs inside its engine's actor, as in a real node.
 type Mailbox struct {
 	actor.Mailbox
 
@@ -56,8 +56,8 @@ func (m *Mailbox) schedule() {
 	}
 }
 
-// one hands the next message to the runtime's mailbox, which handles it now, or keeps it
-// as long as it is suspended.
+// one hands the next message to the runtime's mailbox, which handles the message at once. A suspended
+// mailbox keeps user messages until it resumes.
 func (m *Mailbox) one() {
 	if len(m.system) > 0 {
 		next := m.system[0]

@@ -44,7 +44,7 @@ func (s engineRegion) ownerOf(offset uint64) *caller {
 	return nil
 }
 
-// note learns from a node's messages which engine has each region ID, and which room each grant ID.
+// note reads a node's messages to record the engine of each region ID and the room of each grant ID.
 func (p *process) note(id string, message any) {
 	switch m := message.(type) {
 	case *actors.MemoryRegistered:
