@@ -164,8 +164,9 @@ func (n *Net) setCut(cut bool, routes ...route) {
 }
 
 // Crash simulates a power failure: the host stops sending and receiving, and its peers are not
-// notified. Transport and Attach may reuse its addresses at once. Its actors keep running in
-// isolation, so the test must stop them.
+// notified. A node that sends it an actor message gets PeerDown after refusedAfter, as for any
+// address without a listener. Transport and Attach may reuse the host's addresses at once. Its
+// actors keep running in isolation, so the test must stop them.
 func (n *Net) Crash(host string) { n.removeHost(host, false) }
 
 // Kill simulates the death of a host's processes. Unlike Crash, it notifies the nodes that were

@@ -111,8 +111,8 @@ func TestAdvertisingALiveNodesAddressDoesNotReplaceIt(t *testing.T) {
 	})
 }
 
-// Two live nodes advertise the same actor address. The node that started first wins, even at a
-// node that learned of the other one first.
+// Two live nodes advertise the same actor address. n0 wins, even at a node that learned of n2
+// first. n0 has the lower incarnation, but it wins because it also gossips from that address's host.
 func TestOlderNodeWinsAnActorAddressConflict(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		net := fabric.New(10)

@@ -44,7 +44,7 @@ func New(t *testing.T) *Cluster {
 	t.Cleanup(func() {
 		cancel()
 		for _, n := range c.Nodes {
-			_ = n.Close(ctx) // reports the rooms that it aborts
+			_ = n.Close(ctx) // an error is expected: ctx has ended, so Close aborts the open rooms
 		}
 		for _, cache := range c.caches {
 			c.must(cache.Close())
@@ -141,7 +141,7 @@ func (c *Cluster) Receive(prefill, decode Instance, room uint64, request string)
 	return side
 }
 
-// Compute reports the whole request as computed by prefill ranks.
+// Compute sends the whole request as one chunk from each rank in s. s must be a prefill side.
 func (s Side) Compute() {
 	for _, r := range s {
 		r.(*node.Send).Chunk(tokens)

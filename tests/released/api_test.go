@@ -36,7 +36,7 @@ func TestExportedNamesStay(t *testing.T) {
 // api extracts the exported interface of packages.
 type api struct {
 	packages types.Importer
-	ours     func(path string) bool // whether a path after "kvferry/" is a package
+	ours     func(path string) bool // whether "kvferry/"+path is a package of this module
 }
 
 // compiled loads the module's type information. It also returns the paths of the importable packages.

@@ -11,7 +11,8 @@ import (
 )
 
 // Flags returns the visible commands under root, and their flags with type and default. Hidden flags
-// are marked Known, because a released flag may later be hidden.
+// are marked Known: -record does not add them, but a flag that is hidden after its release
+// is still checked.
 func Flags(root *cobra.Command) []Name {
 	host, _ := os.Hostname() // on an error, host is empty and no flag's default is recognized as the host name
 	var all []Name
