@@ -144,9 +144,9 @@ func (m *Machine) onRoomEffects(ev *RoomEffects) {
 		case transfer.Send:
 			m.Send(r.ID, r.Pairing, e.To, e.Body)
 		case transfer.Announced:
-			// Announced means only that the request has pages at prefill. The room also needs pages at the
-			// decider. The other decode ranks cannot tell from Announced whether the decider has those pages,
-			// so they keep counting the request as unannounced.
+			// Announced means that the request has pages at prefill, so the decider stops counting the request
+			// towards UnannouncedShare. The other decode ranks keep counting the request. Their rooms also need
+			// the decider to have pages for the request, and Announced says nothing about the decider's pages.
 			if r.met = true; isFirst(m.self.Rank) {
 				m.leaveShare(r.request)
 			}
