@@ -87,8 +87,11 @@ func (s *Settings) derived() *Settings {
 // different names. For port 0 it appends the random number instead.
 func defaultName(host, bind string, random uint32) string {
 	port, ok := portOf(bind)
-	if !ok || host == "" || port == cluster.DefaultPort {
-		return host // the node reports an invalid address, and chooses a name if host is empty
+	if cluster.CheckName("name", host) != nil {
+		return "" // the node chooses a name
+	}
+	if !ok || port == cluster.DefaultPort {
+		return host // the node reports an invalid address
 	}
 	suffix := fmt.Sprintf("-%d", port)
 	if port == 0 {

@@ -18,6 +18,8 @@ func TestNodesOfOneHostHaveDifferentNames(t *testing.T) {
 		{"host", "127.0.0.1:0", "host-0000002a"},
 		{long, "127.0.0.1:0", long[:cluster.NameMax-9] + "-0000002a"},
 		{"", "0.0.0.0:7950", ""},
+		{"my host", "0.0.0.0:7946", ""},
+		{"höst", "0.0.0.0:7950", ""},
 		{"host", "nonsense", "host"},
 	} {
 		if got := defaultName(c.host, c.bind, 42); got != c.want {

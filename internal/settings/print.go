@@ -20,7 +20,10 @@ type Value struct {
 // Values returns the effective value of every key. It contains no secrets.
 func (s *Settings) Values() (values []Value) {
 	for _, k := range s.derived().keys() {
-		v := Value{Key: k.name, Value: redact(k.value()), Source: cmp.Or(s.origins[k.name].String(), "default")}
+		v := Value{Key: k.name, Value: k.value(), Source: cmp.Or(s.origins[k.name].String(), "default")}
+		if text, ok := v.Value.(string); ok && k.unit == "URL" {
+			v.Value = redact(text)
+		}
 		if reflect.ValueOf(k.field).Elem().IsZero() && v.Value != k.zero {
 			v.Means = k.zero
 		}

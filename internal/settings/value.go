@@ -94,15 +94,14 @@ func (k key) value() any {
 	return reflect.ValueOf(k.field).Elem().Interface()
 }
 
-// redact hides the parts of a URL that can hold credentials. It returns other values unchanged.
-func redact(value any) any {
+// redact hides the parts of a URL that can hold credentials. It hides all of a malformed URL that may have such parts.
+func redact(text string) string {
 	const hidden = "xxxxx"
-	text, _ := value.(string)
-	if !strings.Contains(text, "://") {
-		return value
+	if !strings.ContainsAny(text, "@?") {
+		return text
 	}
 	u, err := url.Parse(text)
-	if err != nil {
+	if err != nil || u.Host == "" {
 		return hidden
 	}
 	if u.User != nil {
