@@ -245,7 +245,7 @@ func (c Config) resolve() (Config, error) {
 		return c, err
 	}
 	if len(c.Verbs.Devices) > 0 && !slices.Contains(c.Providers, "verbs") {
-		return c, fmt.Errorf("verbs: got %d devices while the providers are %s, want providers to include verbs", len(c.Verbs.Devices), strings.Join(c.Providers, ", "))
+		return c, fmt.Errorf("verbs: devices: got %d while the providers are %s, want providers to include verbs", len(c.Verbs.Devices), strings.Join(c.Providers, ", "))
 	}
 	if c.Rooms, err = c.Rooms.Resolve(); err != nil {
 		return c, err
