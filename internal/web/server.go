@@ -2,10 +2,10 @@
 package web
 
 import (
+	"bytes"
 	"context"
 	"crypto/tls"
 	"errors"
-	"io"
 	"log"
 	"net"
 	"net/http"
@@ -59,6 +59,19 @@ type Server struct {
 	serving  bool
 }
 
+// serverLog passes net/http's log to the node's. Only a handler's panic is an error. Any client can cause the
+// other entries, such as failed TLS handshakes, so they have level debug.
+type serverLog struct{ log *zap.Logger }
+
+func (l serverLog) Write(line []byte) (int, error) {
+	if text := zap.ByteString("error", bytes.TrimSpace(line)); bytes.HasPrefix(line, []byte("http: panic serving")) {
+		l.log.Error("an HTTP handler panicked", text)
+	} else {
+		l.log.Debug("an HTTP connection failed", text)
+	}
+	return len(line), nil
+}
+
 // Listen opens the server's port. Requests wait until Serve is called.
 func Listen(c Config) (*Server, error) {
 	ctx, cancel := context.WithCancel(context.Background())
@@ -67,7 +80,7 @@ func Listen(c Config) (*Server, error) {
 		ReadTimeout: readWait, WriteTimeout: writeWait, IdleTimeout: idleMost, MaxHeaderBytes: requestBytesMost,
 		BaseContext: func(net.Listener) context.Context { return ctx },
 		ConnContext: withConn,
-		ErrorLog:    log.New(io.Discard, "", 0), // drops net/http's log, including a handler's panic
+		ErrorLog:    log.New(serverLog{c.Log}, "", 0),
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
