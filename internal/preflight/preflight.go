@@ -4,6 +4,7 @@
 package preflight
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -44,13 +45,13 @@ func New(c Config) *Checker {
 }
 
 // Run carries out the data checks of a plan, and reports every check. Calls of report do not overlap. Run
-// stops early if report fails or ctx ends.
-func (c *Checker) Run(ctx context.Context, plan []status.Check, nodes map[string]messages.Node, bytes uint64, report func(status.Check) error) error {
+// stops early if report fails or the caller's context ends, and returns that error.
+func (c *Checker) Run(caller context.Context, plan []status.Check, nodes map[string]messages.Node, bytes uint64, report func(status.Check) error) error {
 	if !c.running.TryLock() {
 		return errors.New("this node is already running a preflight; try again when it has ended")
 	}
 	defer c.running.Unlock()
-	checks, ctx := errgroup.WithContext(ctx)
+	checks, ctx := errgroup.WithContext(caller)
 	checks.SetLimit(checksMost)
 	limit, cancel := context.WithTimeoutCause(ctx, runMost, fmt.Errorf("not checked: the preflight reached its limit of %v", runMost))
 	defer cancel()
@@ -77,7 +78,7 @@ func (c *Checker) Run(ctx context.Context, plan []status.Check, nodes map[string
 			return report(check)
 		})
 	}
-	return checks.Wait()
+	return cmp.Or(checks.Wait(), context.Cause(caller))
 }
 
 func (c *Checker) move(ctx context.Context, from, to messages.Node, bytes uint64) (Moved, error) {

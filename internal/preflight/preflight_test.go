@@ -1,6 +1,8 @@
 package preflight
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -81,5 +83,22 @@ func TestVerifyComparesEveryByte(t *testing.T) {
 	want := fmt.Sprintf("%d in the rows and %d around", pageRows*rowBytes, len(target)-pageRows*rowBytes)
 	if err := p.verify(target); err == nil || !strings.Contains(err.Error(), want) {
 		t.Errorf("got %v, want %s", err, want)
+	}
+}
+
+func TestAPreflightThatSkipsChecksReturnsAnError(t *testing.T) {
+	plan := []status.Check{{Kind: "pair"}, {Kind: "pair"}, {Kind: "pair"}}
+	for stopAfter := range len(plan) - 1 {
+		ctx, cancel := context.WithCancel(context.Background())
+		reported := 0
+		err := New(Config{}).Run(ctx, plan, nil, 0, func(status.Check) error {
+			if reported++; reported > stopAfter {
+				cancel()
+			}
+			return nil
+		})
+		if cancel(); !errors.Is(err, context.Canceled) {
+			t.Errorf("%d of %d checks were reported: got error %v, want the context's", reported, len(plan), err)
+		}
 	}
 }
