@@ -146,9 +146,9 @@ func (c *Cache) page(pool kv.Pool, page uint32, visit visitRow) {
 
 // slot visits all rows of one slot.
 func (c *Cache) slot(slot uint32, visit visitRow) {
-	// EachState skips a component if its RowTokens is above 1 and divides the request length. The length
-	// 1<<40-1 is odd, so no component with an even RowTokens is skipped.
-	c.instance.EachState(c.engine.Rank, slot, 1<<40-1, c.visitor(0, visit))
+	// EachState skips a component if its RowTokens is above 1 and divides the request length. Only 1
+	// divides a length of 1, so no component is skipped.
+	c.instance.EachState(c.engine.Rank, slot, 1, c.visitor(0, visit))
 }
 
 func fillCanary(_ uint64, _ Place, row []byte) { fillCanaries(row) }

@@ -216,3 +216,23 @@ func BenchmarkPattern(b *testing.B) {
 		})
 	}
 }
+
+func TestASlotIsVisitedWhateverItsRowTokens(t *testing.T) {
+	for rowTokens := range uint32(20) {
+		d := &kv.Deployment{TP: 1, PP: 1, DP: 1, PageTokens: rowTokens + 1, Layout: kv.NHD, Slots: 1, Model: kv.Model{ID: "m", Components: []kv.Component{
+			{Name: "k", Kind: kv.Paged, Layers: []int{0}, Heads: 1, HeadBytes: 8, DType: kv.INT8},
+			{Name: "state", Kind: kv.Slot, Layers: []int{0}, Heads: 1, HeadBytes: 8, DType: kv.INT8, RowTokens: rowTokens + 1},
+		}}}
+		i, err := d.Instance(1)
+		if err != nil {
+			t.Fatal(err)
+		}
+		c, rows := &Cache{instance: i, engine: &i.Engines[0]}, 0
+		for _, n := range c.engine.RegionBytes {
+			c.regions = append(c.regions, make([]byte, n))
+		}
+		if c.slot(0, func(uint64, Place, []byte) { rows++ }); rows == 0 {
+			t.Errorf("RowTokens %d: no row was visited", rowTokens+1)
+		}
+	}
+}
