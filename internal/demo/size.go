@@ -161,10 +161,11 @@ func (s *Plan) giveSlots(budget uint64) {
 // returns an error if the scaled deployments are incompatible.
 func (s *Plan) pools(budget uint64) error {
 	perToken := s.tokenBytes()
-	mean := uint64(0)
+	total := uint64(0)
 	for _, r := range s.rooms {
-		mean += r.Tokens / uint64(len(s.rooms))
+		total += r.Tokens
 	}
+	mean := total / uint64(max(1, len(s.rooms)))
 	tokens := max(s.largest(), min(s.largest()+8*mean, (budget-min(budget, s.slotBytes()))/max(1, perToken)))
 	pages := func(d *kv.Deployment) uint32 {
 		return uint32(min(math.MaxInt32, tokens/uint64(d.PageTokens)+2))

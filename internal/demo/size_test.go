@@ -98,3 +98,19 @@ func TestTheLargestStagesShrinkAndAllKeepALayer(t *testing.T) {
 		}
 	}
 }
+
+func TestPoolsHoldSeveralRoomsHoweverManyRoomsThereAre(t *testing.T) {
+	for _, rooms := range []int{100, 100_000} {
+		s, err := sizeOf(t, "deepseek-v2-lite", "tp=1", "tp=1", 256<<30, func(c *Config) { c.Rooms = rooms })
+		if err != nil {
+			t.Fatal(err)
+		}
+		mean := 0.0
+		for _, r := range s.rooms {
+			mean += float64(r.Tokens) / float64(rooms)
+		}
+		if got, want := float64(s.prefillPages*s.prefill.PageTokens), float64(s.largest())+7*mean; got < want {
+			t.Errorf("%d rooms: got a pool of %.0f tokens, want at least %.0f", rooms, got, want)
+		}
+	}
+}
