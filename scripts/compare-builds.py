@@ -62,10 +62,10 @@ def measure(binary: str, benchmark: str, scale: float) -> dict[str, float]:
         command += ["--rounds", "1", "--seconds", str(seconds * scale)]
     try:
         done = subprocess.run(command, capture_output=True, text=True, check=True, timeout=TIMEOUT_SECONDS * max(1, scale))
-    except (OSError, subprocess.SubprocessError) as error:
+        return dict(figures(command[2], done.stdout))
+    except (OSError, subprocess.SubprocessError, ValueError, KeyError) as error:
         print(error, getattr(error, "stderr", ""), sep="\n", file=sys.stderr)
         sys.exit(2)
-    return dict(figures(command[2], done.stdout))
 
 
 def slowdown(row: str, old: float, new: float) -> float:

@@ -49,6 +49,10 @@ func TestChaos(t *testing.T) {
 	if !asked() {
 		t.Skip("needs several minutes on an idle machine: run it with -run TestChaos")
 	}
+	chosen := slices.DeleteFunc(slices.Clone(faults), func(f fault) bool { return !strings.Contains(f.name, *only) })
+	if len(chosen) == 0 {
+		t.Fatalf("-fault is %q, want a part of a fault's name, such as %q", *only, faults[0].name)
+	}
 	if *seed == 0 {
 		*seed = rand.Uint64N(1 << 32)
 	}
@@ -57,7 +61,6 @@ func TestChaos(t *testing.T) {
 	c.warm()
 	r := &report{began: time.Now()}
 	defer r.print(t)
-	chosen := slices.DeleteFunc(slices.Clone(faults), func(f fault) bool { return !strings.Contains(f.name, *only) })
 	if *soak > 0 {
 		for time.Since(r.began) < *soak && !t.Failed() {
 			r.add(c.inject(&chosen[c.rng.IntN(len(chosen))]))
