@@ -1311,7 +1311,7 @@ type Catalog struct {
 	Engines       []*EngineDescription   `protobuf:"bytes,4,rep,name=engines,proto3" json:"engines,omitempty"`
 	Have          uint64                 `protobuf:"varint,5,opt,name=have,proto3" json:"have,omitempty"`   // version of the receiver's catalog that the sender holds; 0 requests a resend
 	Kept          []*EngineRef           `protobuf:"bytes,6,rep,name=kept,proto3" json:"kept,omitempty"`    // further engines, whose descriptions the receiver has acknowledged before
-	Epoch         uint64                 `protobuf:"varint,7,opt,name=epoch,proto3" json:"epoch,omitempty"` // changes whenever the sender has forgotten the receiver; 0 from older nodes
+	Epoch         uint64                 `protobuf:"varint,7,opt,name=epoch,proto3" json:"epoch,omitempty"` // changes whenever the sending node drops its state about the receiving node; 0 from older nodes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3569,7 +3569,7 @@ type Done struct {
 	Grant         []byte                 `protobuf:"bytes,1,opt,name=grant,proto3" json:"grant,omitempty"`
 	Arrivals      []*Arrivals            `protobuf:"bytes,2,rep,name=arrivals,proto3" json:"arrivals,omitempty"`
 	Bytes         uint64                 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	Value         []byte                 `protobuf:"bytes,4,opt,name=value,proto3" json:"value,omitempty"` // the caller's inline value; only the writer elected for metadata sends it
+	Value         []byte                 `protobuf:"bytes,4,opt,name=value,proto3" json:"value,omitempty"` // the caller's inline value; only the writer that kv.Fit.MetaWriter chooses sends it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3633,7 +3633,8 @@ func (x *Done) GetValue() []byte {
 }
 
 // Arrivals gives the number of arrivals that the receiver must count on one stripe of one
-// generation.
+// generation. An arrival is a provider's report that a part of a write has landed. A stripe is one
+// of a generation's parallel paths, such as a TCP connection.
 type Arrivals struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Generation    *Generation            `protobuf:"bytes,1,opt,name=generation,proto3" json:"generation,omitempty"`
@@ -4152,7 +4153,8 @@ func (*QuietAck) Descriptor() ([]byte, []int) {
 }
 
 // Inquire reports that a request waits at a decode engine, and asks for its state at a prefill
-// engine or at the decider. It needs no room on either side, and is repeated while the request waits.
+// engine or at the decider. Neither side needs to have opened the room. The message is repeated
+// while the request waits.
 type Inquire struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Queue         Inquire_Queue          `protobuf:"varint,1,opt,name=queue,proto3,enum=kvferry.v1.Inquire_Queue" json:"queue,omitempty"`

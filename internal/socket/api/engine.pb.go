@@ -503,7 +503,8 @@ type Attach struct {
 	// The size of each region in bytes. One descriptor per region accompanies this message: a memfd
 	// that is sealed against shrinking, or a dma-buf if `devices` lists the region.
 	Regions []uint64 `protobuf:"varint,10,rep,packed,name=regions,proto3" json:"regions,omitempty"`
-	// The host:port names that requests use for this server. Only prefill's are looked up.
+	// The host:port names that requests use for this server. Decode finds a prefill instance by
+	// matching Prefill.address against these names. The names of a decode instance are not used.
 	Addresses  []string `protobuf:"bytes,11,rep,name=addresses,proto3" json:"addresses,omitempty"`
 	ValueBytes uint32   `protobuf:"varint,12,opt,name=value_bytes,json=valueBytes,proto3" json:"value_bytes,omitempty"` // size of each room's inline value, 0 to 65536; equal on both sides
 	Hashes     bool     `protobuf:"varint,13,opt,name=hashes,proto3" json:"hashes,omitempty"`                           // Open and Receive carry the hash of the prompt; equal on both sides
@@ -1305,8 +1306,8 @@ type Chunk struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Handle uint64                 `protobuf:"varint,1,opt,name=handle,proto3" json:"handle,omitempty"`
 	Tokens uint64                 `protobuf:"varint,2,opt,name=tokens,proto3" json:"tokens,omitempty"` // number of tokens computed so far; never decreases
-	// The pages that follow those of earlier chunks. A page may be repeated for the same tokens. Only
-	// the last chunk names the pages of sliding windows.
+	// The pages that follow those of earlier chunks. A chunk may list a page of an earlier chunk again,
+	// if the page holds the same tokens. Only the last chunk names the pages of sliding windows.
 	Pages []*Pages `protobuf:"bytes,3,rep,name=pages,proto3" json:"pages,omitempty"`
 	Slot  uint32   `protobuf:"varint,4,opt,name=slot,proto3" json:"slot,omitempty"` // the request's slot, if the model has state; set in the last chunk
 	// Only the layers below this number are computed; 0 means all. To send a chunk layer by layer,

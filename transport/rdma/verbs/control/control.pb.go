@@ -999,7 +999,7 @@ func (x *Keys) GetKeys() []uint32 {
 type Grant struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            []byte                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`                // 16 bytes
-	Immediate     uint32                 `protobuf:"varint,2,opt,name=immediate,proto3" json:"immediate,omitempty"` // immediate data of its arrivals: the grant's slot and that slot's reuse count
+	Immediate     uint32                 `protobuf:"varint,2,opt,name=immediate,proto3" json:"immediate,omitempty"` // immediate data of its arrivals: the grant's index in the table of grants, and how often that index has been reused
 	Ranges        []*Range               `protobuf:"bytes,3,rep,name=ranges,proto3" json:"ranges,omitempty"`
 	Runs          []*Runs                `protobuf:"bytes,4,rep,name=runs,proto3" json:"runs,omitempty"`
 	unknownFields protoimpl.UnknownFields
