@@ -246,7 +246,7 @@ func timeouts(t *testing.T) map[string]timeout {
 	return all
 }
 
-func TestTimesAreFound(t *testing.T) {
+func TestNamedAndUnnamedDurationsAreFound(t *testing.T) {
 	dir := filepath.Join("..", "tests", "testdata", "times")
 	constants, outside := constantsOf(t, strings.TrimPrefix(filepath.ToSlash(dir), "../"))
 	if want := map[string]time.Duration{"patience": 3 * time.Second, "rest": time.Minute}; fmt.Sprint(constants) != fmt.Sprint(want) {

@@ -45,7 +45,7 @@ func NewRooms() *Rooms {
 		rankFailures = counter("kvferry_rank_failures_total", "Failed rooms, once for each rank that saw the failure.", "role", "class")
 		sent         = counter("kvferry_sent_bytes_total", "Bytes of complete rooms at prefill.")
 		received     = counter("kvferry_received_bytes_total", "Bytes of complete rooms at decode.")
-		whole        = histogram("kvferry_room_duration_seconds", "Time from the call to the outcome of complete rooms.", "role")
+		whole        = histogram("kvferry_room_duration_seconds", "Duration of complete rooms, from the call that opens the room to the outcome.", "role")
 		stages       = histogram("kvferry_room_stage_duration_seconds", "Time of complete rooms in each stage.", "role", "stage")
 	)
 	newSide := func(prefill bool, bytes *prometheus.CounterVec) side {

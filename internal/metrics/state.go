@@ -79,7 +79,7 @@ func (s series) counters(c status.Counters) {
 	s.send("kvferry_refused_data_total", float64(c.RefusedData), "Writes and connections that a provider refused.")
 	s.send("kvferry_ignored_messages_total", float64(c.IgnoredMessages), "Messages that were not from or for a known engine.")
 	s.send("kvferry_forged_messages_total", float64(c.ForgedMessages), "Messages at the actor port that no node would send.")
-	s.send("kvferry_lost_reports_total", float64(c.LostReports), "Ended rooms that logs, metrics and traces missed.")
+	s.send("kvferry_lost_reports_total", float64(c.LostReports), "Ended rooms that logs, metrics and traces missed, counted once for each rank.")
 }
 
 // links counts the links by state and by provider. A label for the peer would need one series per pair of nodes.

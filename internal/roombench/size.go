@@ -109,7 +109,7 @@ func (b *Bench) fitsMemory(most int) error {
 	}
 	need := b.RoomBytes * uint64(2*most+2*agent.Ahead(most))
 	if need > free/10*9 {
-		return fmt.Errorf("%d rooms of %s in flight need %s of memory (--in-flight, --bytes, --tokens), want at most the %s that are free",
+		return fmt.Errorf("%d rooms of %s in flight need %s of memory (--in-flight, --bytes, --tokens), want at most %s, which is 90%% of the free memory",
 			most, report.Bytes(b.RoomBytes), report.Bytes(need), report.Bytes(free/10*9))
 	}
 	return nil

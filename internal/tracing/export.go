@@ -61,7 +61,7 @@ func newOTLP(ctx context.Context, endpoint string) (sdk.SpanExporter, error) {
 	case "grpc":
 		return otlptracegrpc.New(ctx, otlptracegrpc.WithEndpointURL(u.String()), otlptracegrpc.WithRetry(otlptracegrpc.RetryConfig{}))
 	default:
-		return nil, fmt.Errorf("OTEL_EXPORTER_OTLP_PROTOCOL: got %q, want http/protobuf, http/json or grpc", protocol)
+		return nil, fmt.Errorf("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL or OTEL_EXPORTER_OTLP_PROTOCOL: got %q, want http/protobuf, http/json or grpc", protocol)
 	}
 }
 

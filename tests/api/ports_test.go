@@ -68,6 +68,6 @@ func TestListenerMovesOnlyIfItIsOptionalAndItsPortIsNeeded(t *testing.T) {
 		t.Error("a configured listener gave up its port")
 	}
 	if n := c.start("last", func(c *node.Config) { c.HTTP, c.HTTPOptional = address(65536), true }); c.code(n, "/healthz") != 200 {
-		t.Error("the node did not replace the default port 65536 with a free port")
+		t.Error("the node did not replace an out-of-range default port (65536) with a free port")
 	}
 }

@@ -174,7 +174,7 @@ func TestTransferLeaksNothingOnAnyPath(t *testing.T) {
 		"use fails":         {fill, func(context.Context, *node.Cache) error { return errHost }, "", nil, errHost},
 		"use panics":        {fill, func(context.Context, *node.Cache) error { panic(errHost) }, "", nil, errHost},
 		"prefill gives up":  {untilCancelled, verify, "prefill", late, node.ErrAborted},
-		"compute hides it":  {func(ctx context.Context, _ *node.Source) error { <-ctx.Done(); return nil }, verify, "prefill", late, node.ErrAborted},
+		"compute ends late": {func(ctx context.Context, _ *node.Source) error { <-ctx.Done(); return nil }, verify, "prefill", late, node.ErrAborted},
 		"context has ended": {fill, verify, "lagging", late, node.ErrAborted},
 		"decode gives up":   {untilCancelled, verify, "decode", node.ErrAborted, late},
 		"network is cut":    {untilCancelled, verify, "cut", node.ErrPeerLost, node.ErrPeerLost},

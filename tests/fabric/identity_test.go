@@ -113,7 +113,7 @@ func TestAdvertisingALiveNodesAddressDoesNotReplaceIt(t *testing.T) {
 
 // Two live nodes advertise the same actor address. n0 wins, even at a node that learned of n2
 // first. n0 has the lower incarnation, but it wins because it also gossips from that address's host.
-func TestOlderNodeWinsAnActorAddressConflict(t *testing.T) {
+func TestTheNodeOnTheSameHostWinsAnActorAddressConflict(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		net := fabric.New(10)
 		config := cluster.Config{Name: "n2", Incarnation: 7, Address: host(0) + ":8090", Label: "test", Transport: net.Transport(host(2), 7946)}

@@ -1,4 +1,4 @@
-// Package times is read by TestTimesAreFound, and never built.
+// Package times is read by TestNamedAndUnnamedDurationsAreFound, and never built.
 package times
 
 import "time"
