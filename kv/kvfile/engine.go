@@ -65,8 +65,8 @@ func (d *draft) convertSizes() error {
 }
 
 // checkDCP rejects a dcp that the engine cannot run, or whose layout is unknown. Engines split tokens
-// only among ranks that would otherwise hold the same heads. State remains split by heads over all
-// ranks.
+// only among ranks that would otherwise hold the same heads. This rule does not apply to per-request
+// state (kv.Slot components): its heads stay divided over all tp ranks, including the dcp ranks.
 func (d *draft) checkDCP() error {
 	tp := d.TP
 	if d.DPAttention {

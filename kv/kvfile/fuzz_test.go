@@ -27,7 +27,7 @@ slots: 3
 layout: page,layer,row,head
 `
 
-// minimal is a typical file with only keys and values.
+// minimal is a typical file. Its model has only two components: the attention keys and values.
 const minimal = `model:
   id: my-model
   components:

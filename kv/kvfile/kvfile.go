@@ -1,7 +1,7 @@
 // Package kvfile reads deployments in the two notations of the kvferry program: files in YAML or
 // JSON, and short forms such as "tp=2,page=16". docs/kv.md describes their fields.
 //
-// A parser reports all wrong fields at once, joined by [errors.Join]. A returned deployment is
+// A parser reports up to 64 wrong fields at once, joined by [errors.Join]. A returned deployment is
 // well-formed. Use [kv.MatchDeployments] to find out whether two deployments work together.
 package kvfile
 
