@@ -100,7 +100,7 @@ func (c *Core) Deregister(id rdma.RegionID) error {
 	return c.Regions.Remove(id)
 }
 
-// SourcesLocked returns the source memory of each copy of w.
+// SourcesLocked returns, for each element of w.Copies, the memory of its source region.
 func (c *Core) SourcesLocked(w *rdma.Write) [][]byte {
 	sources := make([][]byte, len(w.Copies))
 	for i := range w.Copies {

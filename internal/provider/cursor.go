@@ -6,7 +6,7 @@ import "kvferry/transport/rdma"
 // copied, to resume from the same position later.
 type Cursor struct {
 	rdma.Rows     // Source, Target and Bytes describe the rest of the current row
-	Copy      int // index of the current copy
+	Copy      int // index of the current element of Write.Copies
 	begun     bool
 }
 

@@ -18,8 +18,10 @@ const (
 	// a hello and to those that have not, so the total stays below twice this number.
 	HandshakesMax = 1024
 
-	// KeepAliveProbes is how many probes in a row must go unanswered before the kernel drops a
-	// connection. It is more than 1, so that one lost packet does not end a session.
+	// KeepAliveProbes is how many probes in a row should go unanswered before the kernel drops a
+	// connection. It is more than 1, so that one lost packet does not end a session. The kernel
+	// ignores this count on a socket with a user timeout, so callers of SetTimeouts must choose a
+	// user timeout that leaves time for this many probes.
 	KeepAliveProbes = 3
 
 	// DialTimeoutDefault outlasts a lost SYN and its retransmissions (after 1 s, then 2 s).

@@ -89,7 +89,7 @@ func (s *Session) FinishLocked() {
 }
 
 // CompleteLocked releases a write's source and emits Completed, followed by any Quiesced
-// that waited for this write. Only landed and unknown writes report their arrivals.
+// that waited for this write. Completed carries arrivals only if o is Landed or Unknown.
 func (s *Session) CompleteLocked(w *rdma.Write, o rdma.Outcome, why error, arrivals []rdma.Arrival) {
 	c := s.core
 	c.Regions.UseSources(w, -1)
