@@ -10,7 +10,8 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// ErrInjected is the error of every failure that Faults injects.
+// ErrInjected is the error of every failure that Faults injects, except that FaultsConfig.Full
+// makes Post return rdma.ErrFull.
 var ErrInjected = errors.New("mem: injected fault")
 
 // FaultsConfig selects the faults to inject. Its functions run on the goroutine that calls Poll

@@ -25,7 +25,8 @@ func TestContract(t *testing.T) {
 }
 
 func TestContractWithUnorderedWrites(t *testing.T) {
-	staggered := func(_, _ string, w *rdma.Write) Fate { // so that the suite can stop some writes
+	// Delays of 0 to 6 ms keep some writes pending until the suite calls Quiesce, Revoke or Fence.
+	staggered := func(_, _ string, w *rdma.Write) Fate {
 		return Fate{Delay: time.Duration((w.ID+3)%4) * 2 * time.Millisecond}
 	}
 	for name, delay := range map[string]time.Duration{"revoke closes at once": 0, "revoke is delayed": time.Millisecond} {

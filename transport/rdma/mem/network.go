@@ -103,8 +103,8 @@ type waiter struct {
 	run   func()
 }
 
-// whenLocked calls run as soon as ready reports true. If the clock runs on one goroutine,
-// no copy can be in progress, so run is called at once.
+// whenLocked calls run as soon as ready reports true. If the clock and the network's callers
+// share one goroutine, no copy can be in progress, so run is called at once.
 func (n *Network) whenLocked(ready func() bool, run func()) {
 	n.waiters = append(n.waiters, waiter{ready, run})
 	n.runWaitersLocked()

@@ -122,8 +122,8 @@ func (s *session) completeLocked(w *write, o rdma.Outcome, why error) {
 	s.scheduleLocked()
 }
 
-// Quiesce cancels the writes of a tag that have not begun. The others run to their end,
-// which does not depend on the peer.
+// Quiesce cancels the writes of a tag that have not begun. The tag's other writes run to
+// completion. They need no help from the peer to complete.
 func (p *Provider) Quiesce(tag rdma.Tag) {
 	p.net.mu.Lock()
 	defer p.net.mu.Unlock()
