@@ -22,7 +22,8 @@ const (
 )
 
 // Probe instruments a node for benchmarks. It measures bare round trips over the node's
-// remoting, which bound the rate of rooms. It can also count the messages of the node's actors.
+// remoting. The rate of these round trips is an upper limit for the rate of rooms. A Probe can
+// also count the messages of the node's actors.
 type Probe struct {
 	system  *actor.ActorSystem
 	remote  *remoting.Remote
