@@ -172,7 +172,8 @@ func wrongCount(flag string, got, want int, prefix, length, page uint64) error {
 	return fmt.Errorf("--%s has %s, want %d for tokens [%d,%d) in pages of %d", flag, report.Count(got, "page"), want, prefix, length, page)
 }
 
-// wrongList calls wrongCount with the instance's page size, which is the same in all ranks.
+// wrongList calls wrongCount with the number of tokens that one entry of a page list covers (see
+// kv.Pool.Stripe). That number is the same in all ranks.
 func wrongList(flag string, got int, i *kv.Instance, prefix, length uint64) error {
 	for n := range i.Engines {
 		if p, ok := i.Pool(i.Engines[n].Rank, 0); ok {

@@ -59,7 +59,8 @@ func TestTheUnitStartsReloadsAndStopsANode(t *testing.T) {
 		os.WriteFile(dir+"/kvferry.yaml", []byte(file), 0o600), os.WriteFile(dir+"/kvferry.service", []byte(unit), 0o644)))
 	checkOutlastsDrain(t, lineAfter(t, unit, "TimeoutStopSec="), file)
 
-	// The comma is an empty list: the test must not contact the example's hosts.
+	// "KVFERRY_JOIN=," overrides the file's join addresses with an empty list, because the test must not
+	// contact the example's hosts.
 	p := supervise(t, "/", []string{"KVFERRY_BIND=127.0.0.1:0", "KVFERRY_JOIN=,", "WATCHDOG_USEC=90000"}, strings.Fields(lineAfter(t, unit, "ExecStart="))[1:]...)
 	p.notified.await(t, "(?s)^READY=1.*WATCHDOG=1WATCHDOG=1")
 	attachAt(t, lineAfter(t, file, "engine-socket: "), "p", messages.Role_ROLE_PREFILL)

@@ -73,7 +73,7 @@ type simResult struct {
 	Failed   []simFailure      `json:"failed"`
 	SeedsPer float64           `json:"seeds_per_s"`
 	Digest   string            `json:"digest"`
-	Rooms    int               `json:"rooms"`    // attempts that callers opened
+	Rooms    int               `json:"rooms"`    // attempts to transfer a request; a retry counts as a new attempt
 	Complete int               `json:"complete"` // attempts that completed
 	Runs     map[string]uint64 `json:"days_with_fault"`
 	Things   map[string]uint64 `json:"happened"`
