@@ -198,7 +198,7 @@ func (s *session) send(q *piece) {
 // giveUp handles the timeout of a piece.
 func (s *session) giveUp(x *write) {
 	sim := s.nic.sim
-	if !x.done && !s.over && !s.broken && sim.plan.nic == remote && !sim.healed && sim.chance(3) == 0 { // only some queue pairs fail
+	if !x.done && !s.over && !s.broken && sim.plan.nic == remote && !sim.healed && sim.chance(3) == 0 { // the write's stripes fail, and the session stays up
 		sim.covered.add(coverUnknown)
 		s.loseStripes(x)
 		return

@@ -120,8 +120,8 @@ func (r *room) ownsPages() bool {
 	case e.detached:
 		return slices.Contains(e.server.earlier, e)
 	case j.freed:
-		// Each job with pages uses one metadata row. If more rows than that are in use, assume that this
-		// room still holds its pages.
+		// Each job with pages uses one metadata row. If the engine has more rows in use than it has such
+		// jobs, assume that this room still holds its pages.
 		h := e.machine.Holding()
 		return int(h.RowsTotal-h.RowsFree) > len(filter(e.server.jobs, (*job).hasPages))
 	}

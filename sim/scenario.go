@@ -161,7 +161,8 @@ func burst(sim *simulation) {
 }
 
 // oppositeQueues queues requests at a full decode instance, in one order at the decider and in the
-// opposite order at the other ranks. All must complete once the pool is free.
+// opposite order at the other ranks. Once the pool is free, each request must complete, unless prefill
+// fails it to break a deadlock (see request.mayBeShed).
 func oppositeQueues(sim *simulation) {
 	const requests, gap = 5, 2 * jitterMost
 	sim.loss = 0

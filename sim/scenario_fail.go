@@ -132,8 +132,8 @@ func (sim *simulation) endAt(j *job) {
 	const detaches, isKilled, crashes = 0, 1, 2
 	loss, way := sim.loss, sim.chance(4)
 	if way == isKilled || j.prefill() || sim.chance(3) == 0 {
-		// Let the peers learn of the request before the job ends. A later message about it can be lost
-		// for good, because only a running decode node resends drops.
+		// Let the peers learn of the request before the job ends. Otherwise they may never learn that it has
+		// ended: only a running decode node resends that news, as a drop (see engine.Drops).
 		sim.loss = 0
 		sim.runFor(500 * time.Millisecond)
 		if !sim.trusted() { // an earlier fault can still make a link suspect, which holds back new rooms
