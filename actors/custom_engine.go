@@ -25,7 +25,7 @@ type RoomBase struct {
 	Closed  bool // the room has reported transfer.Closed
 }
 
-// Finish sets the outcome and calls Ended, at most once.
+// Finish sets the outcome, replacing any earlier one. Only the first call of Finish calls Ended.
 func (r *RoomBase) Finish(o *messages.Outcome, bytes, copies uint64) {
 	if r.Outcome = o; r.Ended != nil {
 		r.Ended(&Ended{Outcome: o, Excused: r.Excused, Bytes: bytes, Copies: copies})

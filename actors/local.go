@@ -132,7 +132,7 @@ type (
 		Target []*messages.Region // of the receiving engine
 		Copies []kv.Copy
 	}
-	// QuiesceRoom ends the writes with a tag. RoomQuiesced answers it.
+	// QuiesceRoom ends all writes that carry Tag. RoomQuiesced answers it.
 	QuiesceRoom struct {
 		Owner *actor.PID
 		Room  messages.RoomID

@@ -109,7 +109,7 @@ func TestABlockedWorkerDelaysOthersOnlyOnce(t *testing.T) {
 		}
 		close(blocked)
 		synctest.Wait()
-		workers.Schedule(func() { time.Sleep(time.Microsecond) }) // the unblocked workers count as active again
+		workers.Schedule(func() { time.Sleep(time.Microsecond) }) // the unblocked workers no longer count as stuck
 		if took := once(); took != time.Microsecond {
 			t.Errorf("with no blocked worker, a mailbox ran after %v, want right after the previous one", took)
 		}

@@ -48,7 +48,7 @@ type peer struct {
 const landEvery = 500 * time.Millisecond
 
 // triesLogged is the number of connection attempts after which a warning is logged. The dialing side logs
-// each failure at once, but the other side learns of none.
+// each new dial error at once. The other side does not see those errors, so it needs this warning.
 const triesLogged = 4
 
 // unansweredMost is the number of unanswered handshake messages between two calls of Config.Unreached. The

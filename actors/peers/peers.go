@@ -25,7 +25,7 @@ type Config struct {
 	Cluster   string
 	Endpoints []*messages.Endpoint // of this node's providers, in order of preference
 	Limits    pairing.Limits
-	Started   time.Time     // when this node started; a new link numbers its messages from the nanoseconds since then
+	Started   time.Time     // when this node started; a new link's first message number is the node's uptime in nanoseconds
 	Nonce     func() uint64 // if nil, nonces come from crypto/rand
 
 	// Doubt is called when a link becomes suspect. It should make gossip probe the node, and send

@@ -23,7 +23,7 @@ type Config struct {
 	Env     *actors.Env
 	Self    messages.Node
 	Limits  pairing.Limits
-	Started time.Time // when this node started; catalog versions begin at the nanoseconds since then
+	Started time.Time // when this node started; the first catalog version is the node's uptime in nanoseconds
 
 	Engines *actor.PID
 	Peer    func(messages.Node) *actor.PID
