@@ -10,8 +10,9 @@ import (
 )
 
 // Event is the input of a step: a caller's call, a type of this file, or one of PairUp, PairDown,
-// EngineLost, Seen, LinkSuspect and LinkLost of package pairing. Actors use their messages directly
-// as events, so events are pointers, except for the Call types, the empty structs and transfer.MetaRead.
+// EngineLost, Seen, LinkSuspect and LinkLost of package pairing. Most events are pointers, because
+// actors send their messages by pointer and use the messages directly as events. The Call types, the empty
+// structs and transfer.MetaRead are passed by value.
 type Event any
 
 // Events from the peer actors and the registry.

@@ -248,8 +248,8 @@ func (m *Machine) onAbortAll(ev *AbortAll) {
 	m.emit(Callback(func() { ev.Aborted(aborted) }))
 }
 
-// onStopped fails all requests. No page is released: the supervisor first has to end what the
-// rooms had in flight.
+// onStopped ends all requests. It does not release the pages that rooms still hold: the supervisor of the
+// engine's actor first has to end what the rooms had in flight.
 func (m *Machine) onStopped() {
 	m.draining = true
 	cause := m.cause(messages.CauseKind_CAUSE_DETACHED, "engine %s was detached", m.self)

@@ -52,7 +52,7 @@ type request struct {
 
 // admit registers a new request and reports whether the request may proceed. It refuses the request if
 // the argument refusal is not nil, the room has ended, the engine is draining, or a later attempt is
-// queued. A refused request fails on both sides.
+// queued. The other side also learns of the refusal, unless the room has already completed.
 func (m *Machine) admit(q *request, refusal *messages.Cause) bool {
 	q.since, m.requests[q.id] = m.now, q
 	if m.refuseEnded(q) {
