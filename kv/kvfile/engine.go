@@ -64,9 +64,12 @@ func (d *draft) convertSizes() error {
 	return nil
 }
 
-// checkDCP rejects a dcp that the engine cannot run, or whose layout is unknown. Engines split tokens
-// only among ranks that would otherwise hold the same heads. This rule does not apply to per-request
-// state (kv.Slot components): its heads stay divided over all tp ranks, including the dcp ranks.
+// checkDCP rejects a dcp that the engine cannot run. Engines split tokens only among ranks that would
+// otherwise hold the same heads. This rule does not apply to per-request state (kv.Slot components):
+// its heads stay divided over all tp ranks, including the dcp ranks.
+//
+// checkDCP also rejects dcp if a component has several tokens per row, because KVFerry does not know
+// how engines divide such a component among the dcp ranks.
 func (d *draft) checkDCP() error {
 	tp := d.TP
 	if d.DPAttention {

@@ -17,7 +17,8 @@ import (
 )
 
 const (
-	// maxFileBytes bounds a file. Listing every layer of every component takes about 1 MB.
+	// maxFileBytes bounds a file. Package kv allows 2^20 layers, summed over all components. Listing
+	// that many layers one by one takes about 6 MB.
 	maxFileBytes = 16 << 20
 
 	// maxErrors bounds the errors reported for one input. Further ones are usually repetitions.
