@@ -13,7 +13,8 @@ import (
 
 const testLimit = 2
 
-// server is a provider named "b" whose hello is one byte: the generation number of peer "a".
+// server is a minimal provider on node "b". It accepts connections from peer "a". A hello is
+// one byte: the generation number.
 type server struct {
 	Table[*Session]
 	t       *testing.T
