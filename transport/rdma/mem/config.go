@@ -63,7 +63,8 @@ func (c *Config) resolve() error {
 // If no grant covers the write, it is refused after Delay and the other fields are ignored.
 type Fate struct {
 	// Delay postpones the write, and Quiesce can cancel it meanwhile. The session's other
-	// writes wait too, unless Config.Unordered is set.
+	// writes wait too. With Config.Unordered they do not wait, and Quiesce can cancel the
+	// write only in the first half of the delay.
 	Delay time.Duration
 
 	// Lost lets the write land, but completes it as Unknown.

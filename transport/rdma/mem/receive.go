@@ -9,8 +9,8 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// chunkBytes is how much is copied between checks of the grant and the session. Revoke and
-// Fence wait for one chunk at most.
+// chunkBytes is how much is copied between checks of the grant and the session. A write
+// that is being copied therefore delays Revoked or Fenced by one chunk at most.
 const chunkBytes = 1 << 20
 
 // admitLocked returns the grant of an incoming write, if it covers the write.

@@ -23,7 +23,8 @@ type session struct {
 	late    []*write // incoming writes that Fate.Late holds back
 }
 
-// Connect starts a session. The side that calls it first waits for the other.
+// Connect starts a session and does not block. The session comes up when both sides have
+// called Connect.
 func (p *Provider) Connect(c rdma.Connection) error {
 	p.net.mu.Lock()
 	defer p.net.mu.Unlock()
