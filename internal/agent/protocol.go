@@ -26,7 +26,7 @@ const (
 	Pair   Op = "pair"   // wait until the engine's instance is paired with all Peers
 	Open   Op = "open"   // run this engine's side of a room; answered when the room ends
 	Abort  Op = "abort"  // abort a room; not answered, but the room's Open command is still answered
-	Stat   Op = "stat"   // report the resources in use, and check the memory outside of rooms
+	Stat   Op = "stat"   // report the resources in use, and check decode's memory for writes outside of rooms
 	Stop   Op = "stop"   // abort all rooms, detach, check the memory as Stat does, and exit
 
 	RunLoop Op = "loop"     // run a Loop; a prefill engine answers only after EndLoop

@@ -102,7 +102,8 @@ func (s *server) openRooms(ctx context.Context) {
 		}
 		hold := s.guard.Take(at)
 		// Write the prefix that decode already has. This must happen before receive starts, because
-		// receive checks the prefix and frees the pages. Another room may then get the same pages.
+		// receive checks the prefix. receive also frees the pages, so a later write could corrupt
+		// another room that has the same pages.
 		s.cache.Fill(r.Room, &at, 0, r.Prefix)
 		s.running.Go(func() { s.finish(r, s.receive(ctx, r, hold)) })
 	}
