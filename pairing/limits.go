@@ -87,8 +87,8 @@ const (
 )
 
 // versionMost limits the catalog version or readiness sequence that a peer may acknowledge. A Directory
-// continues above that number, and its counters must not wrap around. Real numbers start from the node's
-// uptime in nanoseconds, which takes 292 years to reach the limit.
+// continues counting above the acknowledged number, and its counters must not wrap around. The counters
+// start from the node's uptime in nanoseconds, which takes 292 years to reach the limit.
 const versionMost = 1 << 63
 
 // forgottenMost limits how many names of lost nodes a Directory remembers. It is far above the size of a

@@ -77,8 +77,9 @@ func init() {
 		// There is one pairing.
 		reflect.TypeFor[messages.Pairing](): func(*canon, unsafe.Pointer) {},
 		reflect.TypeFor[kv.Pair]():          func(*canon, unsafe.Pointer) {},
-		// For pending.bodies, encode the messages that a resend would send. Only a grant
-		// changes from one resend to the next, and it depends only on fields of its machine.
+		// For pending.bodies, encode the messages that a resend would send. This covers
+		// later resends too: only a grant changes between resends, and a grant is built from
+		// the fields of its Receiver, which canon also encodes.
 		reflect.TypeFor[func(time.Time) []any](): func(c *canon, at unsafe.Pointer) {
 			bodies := (*(*func(time.Time) []any)(at))(c.now)
 			c.write(reflect.TypeFor[[]any](), unsafe.Pointer(&bodies))
