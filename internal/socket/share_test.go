@@ -100,7 +100,9 @@ func TestDecodeEnginesLearnWhichProcessesMayCopy(t *testing.T) {
 	} else {
 		got.process.Close()
 	}
-	share(t, s, "n2#1", alive) // as if n2 reconnected; Share skips the first engine, which it has already notified
+	// Share again, as if n2 had reconnected. Share skips the first engine, which an earlier Share notified.
+	// It notifies the second engine, which has learned of n2 only from its greeting.
+	share(t, s, "n2#1", alive)
 	take(t, toSecond, "process").process.Close()
 	if len(toPrefill)+len(toFirst)+len(toSecond) > 0 {
 		t.Error("an engine got an unexpected Shared notification")
