@@ -62,7 +62,8 @@ const (
 	// acksMax bounds the queued acks for a peer that sends frames but does not read.
 	acksMax = 4 * windowFrames
 
-	// userTimeoutDefault also ends a session whose peer keeps its receive window at 0.
+	// userTimeoutDefault is how long sent data may stay unacknowledged before the session ends.
+	// The session also ends if the peer keeps its TCP receive window at 0 for this long.
 	userTimeoutDefault = 20 * time.Second
 
 	// keepAliveDefault detects a dead host while the connection is idle.

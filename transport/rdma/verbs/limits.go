@@ -32,7 +32,7 @@ const (
 	piecesWanted = 8
 
 	// receivesWanted is how many arrivals may be pending at the receiver. Each chunk uses one
-	// receive, so that is enough for 1 GiB in chunks of the default size, or for 256 small
+	// receive. This many are enough for 1 GiB in chunks of the default size, or for 256 small
 	// transfers of one chunk each. Receives are reposted when 1/topUpPart of them are used.
 	receivesWanted = 256
 	topUpPart      = 4
