@@ -50,7 +50,8 @@ func (t *trail) want(tb testing.TB, want ...string) {
 	}
 }
 
-// settle advances virtual time until the dead-letter throttle expires.
+// settle advances virtual time until protoactor's background goroutine has exited. After an undeliverable
+// message, that goroutine runs for a second to limit logging. If it outlived the test, synctest would panic.
 func settle() { time.Sleep(2 * time.Second) }
 
 // child records the type of each message. It panics on a message of the same type as panicOn.

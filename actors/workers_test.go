@@ -44,7 +44,8 @@ func TestLanesRunEachMailboxOnce(t *testing.T) {
 	}
 }
 
-// The mailboxes that an actor schedules run after it returns, in the order of scheduling.
+// The mailboxes that an actor schedules run after it returns, in the order of scheduling. This holds only
+// while no mailbox waits for workerDelay, because a second worker may then start.
 func TestLanesKeepOneSendersOrder(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		workers := actors.NewLanes(actors.RealClock{})

@@ -37,7 +37,7 @@ type peer struct {
 	dials      *messages.Endpoint // the endpoint that this side dials; nil if the other side dials
 	wasUp      bool               // a generation has been up, so the endpoint is reachable
 	parting    bool               // one of the two nodes leaves on purpose
-	warned     bool               // the current outage has been logged as a warning
+	warned     bool               // the current outage has been logged, so further signs of it are not warnings
 	idle       bool               // the last generation went idle, and nothing has failed since
 	holds      []uint64           // the IDs of the HoldLink messages that are in force
 	view       view
