@@ -58,7 +58,10 @@ class Sender(Side, BaseKVSender):  # type: ignore[misc]
 
     @property
     def holds_pages(self) -> bool:
-        """Whether the last chunk has been sent and the node may still read the pages. Before that chunk, the room cannot complete."""
+        """Whether the last chunk has been sent and the node may still read the pages.
+
+        After a failure before that chunk, SGLang may reuse the pages at once: the room cannot complete, so decode never uses the data.
+        """
         return self._last_sent and self.room is not None and not self.room.quiet
 
     def pop_decode_prefix_len(self) -> int:
