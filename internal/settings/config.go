@@ -91,7 +91,7 @@ func defaultName(host, bind string, random uint32) string {
 		return "" // the node chooses a name
 	}
 	if !ok || port == cluster.DefaultPort {
-		return host // the node reports an invalid address
+		return host // if bind is invalid, the node returns the error later
 	}
 	suffix := fmt.Sprintf("-%d", port)
 	if port == 0 {

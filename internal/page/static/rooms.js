@@ -71,8 +71,8 @@ export const liveRooms = ({live}) => [
   omitted(live.omitted, 'Newer entries', 'kvferry rooms --limit'),
 ];
 
-// recent returns the newest rooms. If the answer reached its limit, recent drops the oldest of several rooms,
-// because the limit may have cut off some of that room's entries.
+// recent returns the newest rooms. If the answer reached its limit, some entries of the oldest room may be
+// missing. So recent drops that room, unless it is the only one.
 function recent({rooms: entries, limit}) {
   const rooms = groupRooms(entries);
   if (entries.length >= limit && rooms.length > 1) rooms.pop();
