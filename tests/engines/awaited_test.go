@@ -3,8 +3,9 @@ package engines
 import "testing"
 
 // A decode engine that has outlived its node must learn that other nodes have stopped copying into its memory.
-// The engine lists those nodes in Awaited. When one has stopped, the restarted node announces it to the engine again,
-// which calls the client's Shared callback. This must also happen for a node that has no engines left.
+// The engine lists those nodes in Awaited. When a listed node has finished its copies, the engine's restarted node
+// announces that node again, and the engine's client calls its Shared callback. The engine takes this announcement as
+// proof that the copies have finished. A listed node must be announced even if it has no engines left.
 func TestAnAwaitedNodeWithoutEnginesIsAnnouncedAgain(t *testing.T) {
 	p := startNode(t, "p")
 	d := startNode(t, "d", p)

@@ -62,7 +62,8 @@ def staging(lab: Lab) -> str:
 def readme(lab: Lab) -> str:
     """Runs the SGLang commands of the README."""
     lab.stop()
-    # On a CPU, SGLang uses --base-gpu-id as the index of a NUMA node. The README gives decode 1, which this machine may not have.
+    # On a CPU, SGLang uses --base-gpu-id as the index of a NUMA node. The README starts decode with --base-gpu-id 1,
+    # but this machine may have only NUMA node 0.
     flags = {"launch_server": ON_A_CPU, "--disaggregation-mode decode": DECODE_ON_A_CPU + " --base-gpu-id 0"}
     return quick_start.run(lab, "README.md", lab.model(FOUR_LAYERS), lab.environment() | role_environment(Role()), flags)
 
