@@ -219,6 +219,6 @@ func wirePairs(done []rdma.Copy, from []kv.Copy, runs []kv.PairRun) []rdma.PairR
 }
 
 // sharedRunsReach is the number of earlier kv.Copy values that wirePairs searches for the same Runs slice.
-// A plan splits each tensor into pieces at the page borders of both sides. The next tensor repeats the same
-// runs, so the search must cover the pieces of one tensor. With usual page sizes, there are only a few.
+// For each Runs slice, kv.Pair.Copies emits consecutive copies, one per tensor, so the previous copy
+// usually matches. Other components may use the slice again later. A miss costs only another conversion.
 const sharedRunsReach = 16
