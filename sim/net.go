@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"slices"
 	"time"
 
 	"kvferry/messages"
@@ -18,12 +19,12 @@ const (
 
 // netPath is one direction between two hosts.
 type netPath struct {
-	cut    plane
+	cuts   []plane       // the planes of each cut in force; cuts may overlap
 	latest time.Duration // when the last message on its connection arrives
 }
 
 func (sim *simulation) isCut(p plane, from, to *host) bool {
-	return from.paths[to.index].cut&p != 0 && !sim.healed
+	return !sim.healed && slices.ContainsFunc(from.paths[to.index].cuts, func(cut plane) bool { return cut&p != 0 })
 }
 
 // connects reports whether a plane works in both directions between two hosts.
@@ -36,8 +37,12 @@ func (sim *simulation) cut(p plane, d time.Duration, match func(from, to *host) 
 	for _, from := range sim.hosts {
 		for _, to := range sim.hosts {
 			if from != to && match(from, to) {
-				from.paths[to.index].cut |= p
-				sim.after(d, func() { from.paths[to.index].cut &^= p })
+				path := &from.paths[to.index]
+				path.cuts = append(path.cuts, p)
+				sim.after(d, func() {
+					i := slices.Index(path.cuts, p)
+					path.cuts = slices.Delete(path.cuts, i, i+1)
+				})
 			}
 		}
 	}
