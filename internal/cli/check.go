@@ -67,7 +67,7 @@ Check also warns about:
   - an incomplete last row that is not sent
   - copies smaller than 512 bytes
   - writers that send much more than the others
-  - page sizes that split every page
+  - two page sizes of which neither divides the other
 
 The output covers one data-parallel rank of each side; the others are identical. If several
 ranks hold the same data, the room number selects the writer. The output shows room 0.

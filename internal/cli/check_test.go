@@ -275,6 +275,13 @@ func TestPlanArguments(t *testing.T) {
 			}
 		})
 	}
+	// A page list that is right for its side does not hide that the two sides are incompatible.
+	for decode, list := range map[string]string{"tp=1": "0-3", "tp=1,dcp=2": "0-1", "cp=2,cp_split=pages": "0-3"} {
+		code, stdout, stderr := kvferry("plan", "--model", "deepseek-v2-lite", "--prefill", "tp=1,dtype=fp8_e4m3", "--decode", decode+",page=16", "--tokens", "64", "--dst-pages", list)
+		if code != exitImpossible {
+			t.Errorf("%s: exit code is %d, want %d\n%s%s", decode, code, exitImpossible, stdout, stderr)
+		}
+	}
 	// A CP rank whose tokens all lie within the prefix gets none of the pages in --dst-pages.
 	for _, tc := range []struct{ page, list string }{{"1", "0-15"}, {"16", "7"}} {
 		code, stdout, stderr := kvferry("plan", "--model", "llama-3.1-8b", "--prefill", "tp=1", "--decode", "cp=2,cp_split=pages,page="+tc.page,

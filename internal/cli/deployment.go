@@ -49,7 +49,7 @@ A file looks like this:
 
 A deployment may also have:
 
-  parallel: {tp: 16, dp: 16, dp_attention: true}  # the dp ranks share the tp ranks
+  parallel: {tp: 16, dp: 16, dp_attention: true}  # tp is the total; each dp rank gets tp/dp
   parallel: {cp: 4, cp_split: tokens}
                              # what each cp rank holds: everything (copies), a range of
                              # pages (pages), or interleaved rows (tokens, or tokens/16)

@@ -273,7 +273,7 @@ func (r *doctorResult) write(w io.Writer) {
 		}
 	}
 	if len(r.Used) > 0 {
-		fmt.Fprintf(w, "\nstripes: %s\n", strings.Join(r.Used, ", "))
+		fmt.Fprintf(w, "\nports used: %s\n", strings.Join(r.Used, ", "))
 	} else {
 		fmt.Fprintf(w, "\nno port can be used\n")
 	}

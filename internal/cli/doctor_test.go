@@ -65,7 +65,7 @@ func TestDoctor(t *testing.T) {
 		"mlx5_1:1  -       -    -     ACTIVE  Ethernet  3.125  -     no    it has 25 Gb/s, and there are ports of 400 Gb/s\n",
 		"mlx5_2:1  -       -    -     DOWN    Ethernet  50     -     no    its state is DOWN, want ACTIVE\n",
 		"mlx5_1:1: verbs: ibv_open_device of mlx5_1: permission denied: this user may not open /dev/infiniband/uverbs*",
-		"\nstripes: mlx5_0:1\n", "near: mlx5_0:1: none is known to be nearer\n",
+		"\nports used: mlx5_0:1\n", "near: mlx5_0:1: none is known to be nearer\n",
 	} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("no %q in\n%s", want, out.String())
@@ -105,7 +105,7 @@ func TestDoctorWithoutTheLibrary(t *testing.T) {
 	if err := doctor(&out, f, func() (limiter, error) { return nil, &verbs.LoadError{Text: "no such file"} }); err != nil {
 		t.Fatal(err)
 	}
-	if text := out.String(); !strings.Contains(text, "libibverbs: cannot be loaded: no such file\n") || !strings.Contains(text, "stripes: mlx5_0:1\n") {
+	if text := out.String(); !strings.Contains(text, "libibverbs: cannot be loaded: no such file\n") || !strings.Contains(text, "ports used: mlx5_0:1\n") {
 		t.Errorf("got\n%s", text)
 	}
 	out.Reset()

@@ -83,8 +83,8 @@ func (f *planFlags) run(c *cobra.Command) error {
 	r := request{prefix: uint64(f.prefix), length: uint64(f.tokens)}
 	fit := kv.MatchDeployments(prefill, decode, 1, 1)
 	if !fit.Compatible() { // report a malformed page list ahead of the incompatibility
-		if err := cmp.Or(checkPages(c, "src-pages", f.source, prefill.PageTokens, 0, r.length),
-			checkPages(c, "dst-pages", f.target, decode.PageTokens, r.prefix, r.length)); err != nil {
+		if err := cmp.Or(checkPages(c, "src-pages", f.source, prefill, 0, r.length),
+			checkPages(c, "dst-pages", f.target, decode, r.prefix, r.length)); err != nil {
 			return err
 		}
 		return requireCompatible(c, prefill, decode)
@@ -196,14 +196,17 @@ func parsePages(flag, list string) ([]uint32, error) {
 	return pages, nil
 }
 
-// checkPages checks the syntax and length of a page list. It needs only the page size, so it also
-// works for incompatible deployments.
-func checkPages(c *cobra.Command, flag, list string, pageTokens uint32, prefix, length uint64) error {
+// checkPages checks a page list of an incompatible deployment. With context parallelism it checks only the
+// syntax, because the list's length then depends on how the ranks divide the tokens.
+func checkPages(c *cobra.Command, flag, list string, d *kv.Deployment, prefix, length uint64) error {
 	pages, err := parsePages(flag, list)
-	if _, want := kv.PagesFor(pageTokens, prefix, length); err == nil && c.Flags().Changed(flag) && len(pages) != want {
-		return wrongCount(flag, len(pages), want, prefix, length, uint64(pageTokens))
+	if err != nil || !c.Flags().Changed(flag) || d.CP > 1 {
+		return err
 	}
-	return err
+	if _, want := kv.PagesFor(d.PageTokens, prefix, length); len(pages) != want {
+		return wrongCount(flag, len(pages), want, prefix, length, uint64(d.PageTokens))
+	}
+	return nil
 }
 
 // maxPage is the highest page number for which the pool size still fits a uint32.

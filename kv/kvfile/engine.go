@@ -80,7 +80,7 @@ func (d *draft) checkDCP() error {
 		case c.RowTokens > 1:
 			return fmt.Errorf("dcp: KVFerry does not know how %s splits `%s`, which has %d tokens per row: describe the shards in Go", d.engine, c.Name, c.RowTokens)
 		case c.Kind == kv.Paged && c.Heads*d.CP > tp:
-			return fmt.Errorf("dcp %d needs that many ranks per head, but tp %d gives only %d ranks to each of the %d heads of `%s`: %s rejects this",
+			return fmt.Errorf("dcp %d needs that many ranks per head, but tp %d has only %d for each of the %d heads of `%s`: %s rejects this",
 				d.CP, tp, max(1, tp/c.Heads), c.Heads, c.Name, d.engine)
 		}
 	}

@@ -58,7 +58,7 @@ func deploymentSeeds() []string {
 	} {
 		seeds = append(seeds, strings.Replace(everything, change[0], change[1], 1))
 	}
-	for _, key := range []string{"model", "parallel", "pp_layers", "page_tokens", "layout", "page_align", "slots"} {
+	for _, key := range []string{"engine", "model", "parallel", "pp_layers", "page_tokens", "layout", "page_align", "slots"} {
 		other := strings.ToUpper(key) // keys are case-insensitive
 		seeds = append(seeds, other+": {x: 1}\n", other+": [[]]\n", other+": x\n"+other+": x\n")
 	}
@@ -67,7 +67,7 @@ func deploymentSeeds() []string {
 
 // fieldsOfFile lists the field names and file-level messages. Every error must contain one of them.
 var fieldsOfFile = []string{
-	"model", "parallel", "pp_layers", "page_tokens", "layout", "page_align", "slots",
+	"engine", "model", "parallel", "pp_layers", "page_tokens", "layout", "page_align", "slots",
 	"name", "kind", "layers", "heads", "head_bytes", "dtype", "optional", "row_tokens", "window", "slot_rows", "tensor", "components",
 	"yaml:", "file is empty", "one document", "more errors",
 	"in another encoding", "want text", "indented by a tab",
