@@ -139,6 +139,20 @@ func TestAKilledChildIsReapedAndReportedWithItsLog(t *testing.T) {
 	}
 }
 
+func TestAnUnreadableReplyIsReportedAsTheCause(t *testing.T) {
+	for _, reply := range []string{"hello", `{"op": []}`} {
+		n, err := Start(func(string, []string) (Process, error) {
+			return Exec(exec.Command("sh", "-c", `echo "$0"; exec sleep 60`, reply))
+		}, "child")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := n.Next(t.Context()); !strings.Contains(fmt.Sprint(err), "unreadable reply: ") {
+			t.Errorf("%s: got %v, want the cause", reply, err)
+		}
+	}
+}
+
 func TestAFailedCommandReachesTheParent(t *testing.T) {
 	n := startChild(t, nil)
 	if _, err := n.Ask(t.Context(), Command{Op: "dance"}); fmt.Sprint(err) != "child: dance: unknown command" {

@@ -106,7 +106,10 @@ func (c *Child[C, R]) read(replies chan<- R) {
 		if err := decoder.Decode(&r); errors.Is(err, io.EOF) {
 			break
 		} else if err != nil {
-			c.Kill() // the child broke the protocol
+			if !errors.Is(err, io.ErrUnexpectedEOF) { // otherwise the child died while it wrote
+				failure = cmp.Or(failure, "unreadable reply: "+err.Error())
+			}
+			c.Kill()
 			break
 		}
 		failure = cmp.Or(r.Failure(), failure)
