@@ -4154,7 +4154,8 @@ func (*QuietAck) Descriptor() ([]byte, []int) {
 
 // Inquire reports that a request waits at a decode engine, and asks for its state at a prefill
 // engine or at the decider. Neither side needs to have opened the room. The message is repeated
-// while the request waits.
+// while the request waits. The decider also sends it to the other decode ranks when a room has
+// reached its time limit.
 type Inquire struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Queue         Inquire_Queue          `protobuf:"varint,1,opt,name=queue,proto3,enum=kvferry.v1.Inquire_Queue" json:"queue,omitempty"`

@@ -110,7 +110,7 @@ func TestAnOldAcknowledgementDoesNotHideThatACatalogIsMissing(t *testing.T) {
 }
 
 // The version and the sequence are shared by all peers, so one faulty peer could disturb the others.
-func TestNoAcknowledgementStopsNewsForOtherPeers(t *testing.T) {
+func TestAHugeAcknowledgedNumberDoesNotBlockUpdatesToOtherPeers(t *testing.T) {
 	for _, number := range []uint64{1 << 40, versionMost, versionMost + 1, 1<<64 - 3, 1<<64 - 2, 1<<64 - 1} {
 		for _, ack := range []any{&messages.CatalogAck{Version: number}, &messages.ReadinessAck{Prefill: "P", Decode: "X", Sequence: number}} {
 			w := newHarness()

@@ -214,7 +214,7 @@ var directoryMutations = []mutation{
 	},
 	{
 		name: "suspects-served", rule: "pairing: new rooms do not wait for a suspect peer",
-		why:   "such a room waits for its writers, not for its pairing",
+		why:   "the room then waits for the suspect peer's messages instead of its pairing, with the same result",
 		edits: []edit{{"pairing/readiness.go", "case r.suspect:", "case r.suspect && !r.up:"}},
 	},
 	{

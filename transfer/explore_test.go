@@ -93,9 +93,9 @@ func (b bound) String() string {
 func TestAllInterleavings(t *testing.T) {
 	for _, tr := range setups {
 		for _, closes := range []bool{true, false} {
-			name := tr.name + ", revoke closes"
+			name := tr.name + ", revoke closes the grant"
 			if !closes {
-				name = tr.name + ", revoke leaves open"
+				name = tr.name + ", revoke leaves the grant open"
 			}
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()

@@ -40,7 +40,7 @@ type Limits struct {
 	StallAfter time.Duration
 
 	// Records is how many outcomes are kept for late messages and callers. RecordsKeep is how long each
-	// outcome is kept. A peer repeats a message for less than a minute.
+	// outcome is kept. The default outlasts a peer's repeats of a message, which end within a minute.
 	Records     int
 	RecordsKeep time.Duration
 

@@ -135,7 +135,7 @@ const (
 	cardsMax = 63
 
 	// reasonMost bounds the error texts that are logged from a peer, so that they cannot flood
-	// the log. The text sent in Bye is cut to this length too.
+	// the log. Error texts sent to the peer are cut to this length too.
 	reasonMost = 500
 
 	// frameSpare is the part of frameMost that a region's description may not use. It leaves room
