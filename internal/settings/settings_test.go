@@ -172,9 +172,13 @@ func TestPrintShowsNoSecrets(t *testing.T) {
 	if printed := fmt.Sprint(s.Values()); c.HTTPToken != "s3cret" || strings.Contains(printed, "s3cret") {
 		t.Errorf("got token %q and %s", c.HTTPToken, printed)
 	}
-	for _, malformed := range []string{"user:s3cret@host:4318", "s3cret@host", "host:4318/?key=s3cret", "http:/user:s3cret@host", "http://user:s3cret@ho st"} {
+	for _, malformed := range []string{
+		"user:s3cret@host:4318", "s3cret@host", "host:4318/?key=s3cret", "http:/user:s3cret@host", "http://user:s3cret@ho st",
+		"http://s3cret/a@host", "http://user:1/s3cret@host", "http://s3cret?a@host", "http://s3cret#a@host",
+	} {
 		s.node.Tracing.Endpoint = malformed
-		if printed := fmt.Sprint(s.Values()); strings.Contains(printed, "s3cret") {
+		_, err := s.Config()
+		if printed := fmt.Sprint(s.Values(), err); err == nil || strings.Contains(printed, "s3cret") {
 			t.Errorf("%s: got %s", malformed, printed)
 		}
 	}

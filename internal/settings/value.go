@@ -101,7 +101,7 @@ func redact(text string) string {
 		return text
 	}
 	u, err := url.Parse(text)
-	if err != nil || u.Host == "" {
+	if err != nil || u.Host == "" || strings.Contains(u.Path+u.RawQuery+u.Fragment, "@") {
 		return hidden
 	}
 	if u.User != nil {

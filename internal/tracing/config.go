@@ -60,10 +60,11 @@ func (c Config) Check() error {
 func parseEndpoint(text string) (*url.URL, error) {
 	u, err := url.Parse(text)
 	switch {
-	case strings.Contains(text, "@") && (err != nil || u.User != nil || u.Host == ""): // never quote a password
+	case strings.Contains(text, "@"): // a slash in a password makes it parse as part of the path
 		return nil, errors.New("tracing: endpoint: got a URL with credentials, want them in OTEL_EXPORTER_OTLP_HEADERS")
 	case err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "":
-		return nil, fmt.Errorf("tracing: endpoint: got %q, want a URL such as http://localhost:4318", text)
+		public, _, _ := strings.Cut(text, "?") // the query may hold a key
+		return nil, fmt.Errorf("tracing: endpoint: got %q, want a URL such as http://localhost:4318", public)
 	case u.Path == "" || u.Path == "/":
 		u.Path = "/v1/traces"
 	}
