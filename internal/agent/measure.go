@@ -21,7 +21,7 @@ type Measurement struct {
 	P50, P99  time.Duration
 	CPU       time.Duration     // used by this process
 	Next      uint64            // the first unused room number
-	Messages  map[string]uint64 // counts by "receiver <- message"
+	Messages  map[string]uint64 // counts by "kind of receiving actor <- message type"
 }
 
 // sample is one completed room or request.

@@ -194,7 +194,9 @@ func (s *server) fillChunk(r *room, at *kv.Placement, from, to uint64, ended fun
 func (s *server) receive(ctx context.Context, r *room, hold *pattern.Hold) Event {
 	defer r.opened.Free()
 	e := eventOf(r.opened.Wait(ctx))
-	if e.OK { // the pages of a failed room stay dirty, because late writes may still land
+	// A failed room's pages get no new canaries, because late writes may still land in them.
+	// pattern.Guard skips such pages when it checks for stray writes.
+	if e.OK {
 		e.Done = Monotonic()
 		e.Wrong = hold.Check(r.Room, r.Tokens)
 		hold.Restore()
