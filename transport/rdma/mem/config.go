@@ -11,8 +11,9 @@ import (
 
 // Config describes how a network behaves. With the zero value, every write lands at once.
 type Config struct {
-	// Clock runs all of the network's work. If it calls its functions one at a time, the
-	// network is deterministic and starts no goroutine. nil means the machine's clock.
+	// Clock runs all of the network's work. If the clock's timers and the network's callers
+	// share one goroutine, the network is deterministic and starts no goroutine. nil means
+	// the machine's clock.
 	Clock Clock
 
 	// Fate chooses the injected outcome of a write between two named providers. It is

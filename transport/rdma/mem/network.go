@@ -104,7 +104,8 @@ type waiter struct {
 }
 
 // whenLocked calls run as soon as ready reports true. If the clock and the network's callers
-// share one goroutine, no copy can be in progress, so run is called at once.
+// share one goroutine, no copy can be in progress, so run is called at once. The exception is a
+// call to the network from Config.Fate: run may then wait for the write that Fate was given.
 func (n *Network) whenLocked(ready func() bool, run func()) {
 	n.waiters = append(n.waiters, waiter{ready, run})
 	n.runWaitersLocked()
