@@ -49,8 +49,9 @@ func nodeChecks(nodes []string, missing []status.Missing, engines []status.Engin
 // path is a direction in which data moves between two nodes.
 type path struct{ from, to string }
 
-// fitChecks checks the pairs, and returns the paths of every checked pair, ready or not. It skips a pair whose
-// instances differ in model or revision if each of them is also in a pair with the same model and revision on both sides.
+// fitChecks checks the pairs, and returns the paths of every checked pair, ready or not. Two instances match if
+// they have the same model and revision. A pair that does not match is skipped if both of its instances have a
+// match in other pairs.
 func fitChecks(routes status.Routes) (checks []status.Check, paths map[path]bool) {
 	instances, paired, matched := map[string]status.Instance{}, map[string]bool{}, map[string]bool{}
 	for _, in := range routes.Instances {

@@ -101,7 +101,7 @@ func TestDecodeEnginesLearnWhichProcessesMayCopy(t *testing.T) {
 		got.process.Close()
 	}
 	// Share again, as if n2 had reconnected. Share skips the first engine, which an earlier Share notified.
-	// It notifies the second engine, which has learned of n2 only from its greeting.
+	// It notifies the second engine, which has learned of n2 only from the server's greeting when it attached.
 	share(t, s, "n2#1", alive)
 	take(t, toSecond, "process").process.Close()
 	if len(toPrefill)+len(toFirst)+len(toSecond) > 0 {

@@ -60,7 +60,7 @@ func (c Config) Check() error {
 func parseEndpoint(text string) (*url.URL, error) {
 	u, err := url.Parse(text)
 	switch {
-	case strings.Contains(text, "@"): // a slash in a password makes it parse as part of the path
+	case strings.Contains(text, "@"): // u.User is not enough: url.Parse misses credentials that contain a slash
 		return nil, errors.New("tracing: endpoint: got a URL with credentials, want them in OTEL_EXPORTER_OTLP_HEADERS")
 	case err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "":
 		public, _, _ := strings.Cut(text, "?") // the query may hold a key

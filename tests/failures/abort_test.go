@@ -55,8 +55,9 @@ func (c *tally) all() string {
 	return fmt.Sprint(c.n)
 }
 
-// Decode's caller aborts a room twice, at each stage. Prefill acknowledges at most once. A failed sender sends
-// Quiet to each receiver that gave it a grant, so prefill sends one Quiet if the abort fails the room.
+// In each case, decode's caller aborts a room twice in a row, at a different stage. Each kind of acknowledgement
+// is sent at most once for that room. A failed sender sends Quiet to each receiver that gave it a grant, so
+// prefill sends one Quiet if the abort fails the room.
 // Messages of an unknown kind change nothing. Meanwhile, 24 other rooms run. They get the right bytes
 // although they reuse the aborted room's pages. Each engine has enough metadata rows for all these rooms.
 func TestEveryAbortIsAcknowledgedOnce(t *testing.T) {
