@@ -16,7 +16,7 @@ import (
 
 const (
 	clusterNodesMax  = 1000    // the largest cluster that KVFerry is designed for
-	clusterTokensMax = 1 << 17 // the context length of the model
+	clusterTokensMax = 1 << 17 // the context length of clusterbench.Model
 
 	// clusterSettle is the default of --settle. It is long enough for the connections that nodes open at startup
 	// to go unused and close.

@@ -11,7 +11,8 @@ import (
 	"testing"
 )
 
-// With engine=NAME, each size means what it means as a flag of that engine.
+// engine=NAME names the server software, sglang or vllm. Sizes such as tp and cp then have the same meaning
+// as that server's flags.
 func TestSizesFollowTheNamedEnginesConventions(t *testing.T) {
 	for _, tc := range []struct {
 		name, model, side string

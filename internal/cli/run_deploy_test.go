@@ -179,7 +179,8 @@ func startSidecar(t *testing.T, name, join string) sidecarPod {
 	for _, v := range sidecar.at("env").items() {
 		environ = append(environ, v.at("name").String()+"="+cmp.Or(fields[v.at("valueFrom/fieldRef/fieldPath").String()], v.at("value").String()))
 	}
-	// The node never uses the file's values that environ overrides, so check the file without environ.
+	// environ overrides some of the file's values, so starting the node does not test those values.
+	// Check the file separately, without environ.
 	if code, _, stderr := kvferry("config", "check", dir+"/kvferry.yaml", "--advertise=127.0.0.1"); code != 0 {
 		t.Error(stderr)
 	}
