@@ -13,8 +13,8 @@ import (
 // ordinary backpressure and keep waiting. Prefill sheds stalled requests, newest first, in only two
 // cases. In the first case, they block requests for another decode replica. In the second case, they are
 // part of a deadlock. In a naming engine, requests wait for pages in the engine's own scheduler, where the
-// Machine cannot see them. So a naming engine's stalled requests count as blocking whenever they exceed
-// StalledShare.
+// Machine cannot see them. So a naming engine assumes that stalled requests beyond StalledShare block other
+// requests. This assumption applies only while several replicas are paired and one of them takes requests.
 
 // replica is one DP group of a decode instance. Each replica has its own pools.
 type replica struct {
