@@ -1,7 +1,7 @@
 package sim
 
-// engineMutations are mutations of package engine. A mutation named engine-X puts the bug X into the
-// real code. Options.Bug only imitates that bug.
+// engineMutations are mutations of package engine, and of the decider's comparison of votes in package
+// transfer. A mutation named engine-X puts the bug X into the real code. Options.Bug only imitates that bug.
 var engineMutations = []mutation{
 	{
 		name: "engine-attempt-ignored", rule: "messages: a message of another attempt is accepted",

@@ -1,6 +1,7 @@
 package sim
 
-// namingMutations are mutations of the code that only naming engines use.
+// namingMutations are mutations of the code that naming engines use. Pooled engines share some of it,
+// such as drops and inquiries.
 var namingMutations = []mutation{
 	{
 		name: "page-of-two", rule: "pages: a page is given to a room although another one may write it",

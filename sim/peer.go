@@ -155,7 +155,7 @@ func (l *link) onIdle() {
 	l.scheduleIdleLoss()
 }
 
-// onFenced reports a finished fence to the registry and the engines.
+// onFenced reports a finished fence to the directory and the engines.
 func (p *process) onFenced(peer messages.Node, f pairing.FencedHere) {
 	p.unfenced[peer] = slices.DeleteFunc(p.unfenced[peer], func(g rdma.Generation) bool { return g == f.Generation })
 	p.sim.trace(p.id.Name, peer.Name, "", "generation %d is fenced here, %d grants stay open", f.Generation.Number, len(f.Open))

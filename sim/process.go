@@ -153,7 +153,7 @@ func (p *process) crash() {
 	p.sim.updateGossip()
 }
 
-// toDirectory sends an event to the node's registry.
+// toDirectory steps the node's pairing.Directory with an event, as the registry actor of a real node does.
 func (p *process) toDirectory(ev pairing.DirectoryEvent) {
 	p.after(0, func() {
 		for _, effect := range p.directory.Step(p.time(), ev) {

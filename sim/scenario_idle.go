@@ -55,7 +55,7 @@ func crossedOffer(sim *simulation) {
 	sim.raceOffer = false
 }
 
-// lossyWake loses one message of a handshake. That may cost the room one resend.
+// lossyWake loses one message of a handshake. The room must be delayed by at most one resend.
 func lossyWake(sim *simulation) {
 	sim.plan.lags = false
 	sim.restWithoutFaults()
