@@ -57,7 +57,8 @@ func (s *simulation) partition() time.Time {
 		h.cutOff, ips = i < half, append(ips, h.ip)
 	}
 	s.net.Split(ips[:half], ips[half:])
-	s.run(partitionLength)
+	end := s.now.Add(partitionLength)
+	s.await("the partition ends", func() bool { return !s.now.Before(end) })
 	s.net.HealAll()
 	for _, h := range s.hosts {
 		h.cutOff = false
