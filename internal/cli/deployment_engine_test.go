@@ -20,7 +20,7 @@ func TestSizesFollowTheNamedEnginesConventions(t *testing.T) {
 		want              string
 	}{
 		{"vLLM's dcp uses the ranks of tp", "deepseek-r1", "engine=vllm,tp=8,dcp=8", 0, "tp 1, pp 1, dp 1, cp 8 (tokens), pages of 16 tokens, nhd: 8 ranks"},
-		{"dcp adds ranks without an engine", "deepseek-r1", "tp=8,dcp=8", 0, "tp 8, pp 1, dp 1, cp 8 (tokens), pages of 16 tokens, nhd: 64 ranks"},
+		{"dcp adds ranks if engine= is not given", "deepseek-r1", "tp=8,dcp=8", 0, "tp 8, pp 1, dp 1, cp 8 (tokens), pages of 16 tokens, nhd: 64 ranks"},
 		{"interleaved by blocks", "deepseek-r1", "engine=vLLM,tp=16,dcp=4,cp_split=tokens/16", 0, "tp 4, pp 1, dp 1, cp 4 (tokens/16), pages of 16 tokens, nhd: 16 ranks"},
 		{"vLLM's prefill context parallelism adds ranks and interleaves tokens", "deepseek-r1", "engine=vllm,tp=8,cp=2", 0, "tp 8, pp 1, dp 1, cp 2 (tokens), pages of 16 tokens, nhd: 16 ranks"},
 		{"SGLang's cp uses the ranks of tp", "deepseek-r1", "engine=sglang,tp=8,cp=8", 0, "tp 1, pp 1, dp 1, cp 8 (copies), pages of 16 tokens, nhd: 8 ranks"},

@@ -48,7 +48,7 @@ writer's tensor to dst_offset + i*dst_stride in the receiver's tensor. Each comp
 of an engine is one tensor. Offsets count from the tensor's first row in page 0.
 
 LIST is a list of pages such as 3,7,10-12; the default is 0,1,2 and so on. The source pages
-hold tokens 0 to N. The destination pages start with the page that holds token M (--prefix).
+hold all N tokens. The destination pages start with the page that holds token M (--prefix).
 All ranks use the same list. If cp ranks split the pages, each rank takes its part of the list.
 Sliding windows always use the default pages, and state is always in slot 0.
 

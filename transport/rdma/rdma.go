@@ -348,7 +348,8 @@ type Provider interface {
 	// goroutine may call it. After Close it returns the remaining events, then ErrClosed.
 	Poll(ctx context.Context, evs []Event) (int, error)
 
-	// Close fences all sessions and releases the provider's resources.
+	// Close fences all sessions and releases the provider's resources. Bytes may move until it
+	// returns, even if a concurrent Fence has already reported Fenced.
 	Close() error
 }
 

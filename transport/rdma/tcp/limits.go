@@ -62,8 +62,8 @@ const (
 	// acksMax bounds the queued acks for a peer that sends frames but does not read.
 	acksMax = 4 * windowFrames
 
-	// userTimeoutDefault is how long sent data may stay unacknowledged before the session ends.
-	// The session also ends if the peer keeps its TCP receive window at 0 for this long.
+	// The user timeout limits how long sent data may stay unacknowledged. It also limits how long
+	// the peer may keep its TCP receive window at 0.
 	userTimeoutDefault = 20 * time.Second
 
 	// keepAliveDefault detects a dead host while the connection is idle.
