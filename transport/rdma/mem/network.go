@@ -54,9 +54,10 @@ func (n *Network) Provider(name string) *Provider {
 	return p
 }
 
-// Pump makes the network's clock call take whenever p has new events. p must be a provider of
-// this network. Pump replaces the goroutine that waits in Poll, and needs a clock that runs on
-// one goroutine. Its signature fits actors.Env.Pump.
+// Pump arranges for the function take to run on the network's clock whenever p has new events.
+// take must poll p. It is called until no event is left, p is closed, or it returns false.
+// p must be a provider of this network. Pump replaces the goroutine that waits in Poll, and
+// needs a clock that runs on one goroutine. Its signature fits actors.Env.Pump.
 func (n *Network) Pump(p rdma.Provider, take func() bool) {
 	core, scheduled := &p.(*Provider).core, false
 	core.OnEvent = func() {
@@ -105,7 +106,8 @@ type waiter struct {
 
 // whenLocked calls run as soon as ready reports true. If the clock and the network's callers
 // share one goroutine, no copy can be in progress, so run is called at once. The exception is a
-// call to the network from Config.Fate: run may then wait for the write that Fate was given.
+// call to the network from Config.Fate. The write that Fate was given is still in session.active,
+// so run may be postponed until that write completes.
 func (n *Network) whenLocked(ready func() bool, run func()) {
 	n.waiters = append(n.waiters, waiter{ready, run})
 	n.runWaitersLocked()
