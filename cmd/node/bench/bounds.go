@@ -8,7 +8,8 @@ const (
 	// write is negligible. Larger writes are not faster.
 	BatchBytes = 8 << 20
 
-	// BlockMin and BlockMax span the sizes from the smallest KV row to the largest page.
+	// BlockMin and BlockMax bound the bytes per row (Spec.Block). The range covers everything from the
+	// smallest KV row to the largest page.
 	BlockMin = 64
 	BlockMax = 64 << 20
 
