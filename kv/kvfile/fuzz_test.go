@@ -73,8 +73,8 @@ var fieldsOfFile = []string{
 	"in another encoding", "want text", "indented by a tab",
 }
 
-// Every rejection names the file and a field. Every accepted deployment can be laid out and matched,
-// or gives a reason that names a field.
+// Every rejection names the file, and either a field or a file-level problem such as the encoding.
+// Every accepted deployment can be laid out and matched, or gives a reason that names a field.
 func FuzzDeployment(f *testing.F) {
 	for _, s := range deploymentSeeds() {
 		f.Add([]byte(s))

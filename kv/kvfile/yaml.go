@@ -89,8 +89,8 @@ func (r *fileReader) deployment(n *yaml.Node, d *draft) {
 		model.read = func(n *yaml.Node, path string) { r.model(n, path, &d.Model) }
 		dtype.set = func(string) error { return errors.New("is only for a built-in model: set it on each component") }
 		required = append(required, "page_tokens")
-		// If a file defines its own model, the documented default layout is nhd. Set that default here,
-		// so that draft.finish does not add "layout" to d.Assumed.
+		// The documented default layout is nhd for every model. Set it here for a model that the file
+		// defines, so that draft.finish adds "layout" to d.Assumed only for a built-in model.
 		d.Layout = kv.NHD
 	}
 	r.mapping(n, "", append([]field{
