@@ -95,8 +95,8 @@ func (f *benchFlags) begin(c *cobra.Command, measurements int) error {
 	return nil
 }
 
-// checkWritable returns an error if a file cannot be written. It changes no file, and removes the file if the
-// name was not in use.
+// checkWritable returns an error if a file cannot be written. It leaves an existing file unchanged. If the
+// name is not in use, it creates the file as a test and removes it again.
 func checkWritable(name string) error {
 	_, before := os.Lstat(name)
 	file, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE, 0o666)

@@ -17,7 +17,7 @@ import (
 	"kvferry/node"
 )
 
-// benchRoomsFlags holds the flags of bench rooms and bench engine.
+// benchRoomsFlags holds the flags of bench rooms, bench engine and bench monitoring.
 type benchRoomsFlags struct {
 	benchFlags
 	rooms roombench.Config

@@ -131,7 +131,8 @@ func (k keygen) secrets() (ca certs.Pair, gossip []byte, files []newFile, err er
 	key, keyErr := os.ReadFile(k.path(caKeyFile))
 	gossip, err = os.ReadFile(k.path(gossipKeyFile))
 	isNew := errors.Is(certErr, fs.ErrNotExist) && errors.Is(keyErr, fs.ErrNotExist)
-	if isNew && errors.Is(err, fs.ErrNotExist) { // keep an existing gossip key: a cluster may add TLS later
+	// A new CA does not replace an existing gossip key, because a cluster that uses the key may add TLS later.
+	if isNew && errors.Is(err, fs.ErrNotExist) {
 		secret := make([]byte, 32)
 		rand.Read(secret) // never fails: crypto/rand stops the program instead
 		gossip, err = []byte(base64.StdEncoding.EncodeToString(secret)+"\n"), nil
