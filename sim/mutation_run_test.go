@@ -90,7 +90,7 @@ func (b mutationBinary) run(t *testing.T, m mutation, first, seeds uint64) (f fi
 	return f
 }
 
-// search returns the first seed on which a mutation breaks a rule, or 0.
+// search returns the first seed on which a mutation breaks the given rule, or 0.
 func (b mutationBinary) search(t *testing.T, m mutation, rule string) uint64 {
 	t.Helper()
 	for seed := uint64(0); seed < mutationSeeds; {

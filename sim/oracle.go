@@ -17,7 +17,7 @@ import (
 // outcomes collects the outcomes of one room from all engines.
 type outcomes struct {
 	complete, failed string        // an engine with that outcome
-	writers          []*attachment // prefill engines that have accepted a grant
+	writers          []*attachment // prefill engines that have acknowledged a grant, even with a refusal
 	shared           bool          // two requests use the room's number, so the outcomes may differ
 }
 

@@ -56,8 +56,8 @@ func absentDecider(sim *simulation) {
 }
 
 // abortOnGrant makes each prefill rank give up when it gets Granted. Decode already has all tokens,
-// so it sends Excused to the ranks that need not write. If an Excused message is lost, the room may fail
-// before decode resends the message.
+// so it sends Excused to the ranks that need not write. Random loss may hit an Excused message, and the room
+// may fail before the resend. Decode must still resend it, or the excused rank would wait until it times out.
 func abortOnGrant(sim *simulation) {
 	r := sim.newRequest()
 	r.order, r.prefix, r.mustComplete, r.abortOnGrant, sim.loss = together, r.length, false, true, 100
