@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -17,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"kvferry/cluster"
+	"kvferry/internal/engine"
 	"kvferry/kv"
 	"kvferry/node"
 )
@@ -211,6 +213,35 @@ func TestStatSeesAByteOutsideOfRooms(t *testing.T) {
 		n.Send(Command{Op: op})
 		if e := expect(t, n, op); e.Wrong.Bytes != 1 || e.Wrong.First == "" {
 			t.Errorf("after one stray byte: %+v", e)
+		}
+	}
+}
+
+// pageRoom holds pages of a real pool until it is freed.
+type pageRoom struct {
+	Room
+	pool  *engine.Pool
+	pages []uint32
+}
+
+func (pageRoom) Abort(string)                              {}
+func (pageRoom) Wait(context.Context) (node.Result, error) { return node.Result{}, nil }
+func (r pageRoom) Free()                                   { r.pool.Give(r.pages) }
+
+func TestScatterLeavesNoAdjacentPagesFree(t *testing.T) {
+	for _, pages := range []uint32{2, 8, 1000} {
+		pool := engine.NewPool(pages)
+		s := &server{spec: attachDecode.Engine, engine: &Engine{Open: func(context.Context, node.ReceiveRequest) (Room, error) {
+			taken, _ := pool.Take(1)
+			return pageRoom{pool: pool, pages: taken}, nil
+		}}}
+		s.spec.Pages = pages
+		if err := s.scatter(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		free, _ := pool.Take(pool.Free())
+		if len(free) != int(pages/2) || slices.ContainsFunc(free, func(p uint32) bool { return slices.Contains(free, p+1) }) {
+			t.Errorf("%d pages: got the free pages %v, want every second one", pages, free)
 		}
 	}
 }

@@ -206,7 +206,7 @@ func (s *server) attach(ctx context.Context, spec EngineSpec) (err error) {
 }
 
 // scatter occupies every second page of the pool. It opens and aborts a one-page room for each
-// page, and frees only every second room. An aborted room keeps its page until it is freed.
+// page, and then frees every second room. An aborted room keeps its page until it is freed.
 func (s *server) scatter(ctx context.Context) error {
 	// These room numbers are higher than any that a benchmark Loop uses. Each role has its own range,
 	// because an abort also ends the room with the same number at the other side.
@@ -214,6 +214,7 @@ func (s *server) scatter(ctx context.Context) error {
 	if s.spec.Role == Decode {
 		firstRoom *= 2
 	}
+	var spare []Room // freed last; otherwise the next room would take the freed page
 	for i := range uint64(s.spec.Pages) {
 		r, err := s.engine.Open(ctx, node.ReceiveRequest{Room: firstRoom + i, Prefill: Prefill, Length: uint64(s.spec.Deployment.PageTokens)})
 		if err != nil {
@@ -224,8 +225,11 @@ func (s *server) scatter(ctx context.Context) error {
 			return err
 		}
 		if i%2 == 1 {
-			r.Free()
+			spare = append(spare, r)
 		}
+	}
+	for _, r := range spare {
+		r.Free()
 	}
 	return nil
 }

@@ -91,7 +91,7 @@ func New(c Config) (_ *Bench, err error) {
 	rows := uint64(b.rooms)
 	if b.large {
 		all *= 2
-		rows += all / 2 // for the filler rooms that hold every second page, so that the free pages are scattered
+		rows += all // the agent scatters the free pages by opening one room for each page
 	}
 	if all > 1<<31 {
 		return nil, fmt.Errorf("--in-flight is %d with rooms of %d pages, which needs %d pages, want at most %d", most, pages, all, uint64(1)<<31)
