@@ -37,16 +37,18 @@ type Faults struct {
 	mu       sync.Mutex
 	up       map[string]rdma.SessionID // by peer
 	inFlight map[rdma.SessionID]int
-	unknown  map[rdma.Tag][]rdma.SessionID
+	fences   *rdma.Fences
+	lost     *rdma.Tags              // only the writes whose completion was replaced by Unknown
 	breaking map[rdma.SessionID]bool // fenced by Cut; their Fenced becomes Disconnected
 	cut      map[string]bool         // by peer
 }
 
 // NewFaults wraps a provider that has not been used yet.
 func NewFaults(p rdma.Provider, c FaultsConfig) *Faults {
+	fences := rdma.NewFences()
 	return &Faults{
 		Provider: p, config: c,
-		up: map[string]rdma.SessionID{}, inFlight: map[rdma.SessionID]int{}, unknown: map[rdma.Tag][]rdma.SessionID{},
+		up: map[string]rdma.SessionID{}, inFlight: map[rdma.SessionID]int{}, fences: fences, lost: rdma.NewTags(fences),
 		breaking: map[rdma.SessionID]bool{}, cut: map[string]bool{},
 	}
 }
@@ -135,18 +137,19 @@ func (f *Faults) inject(ev rdma.Event) rdma.Event {
 			delete(f.breaking, ev.Session)
 			return rdma.Disconnected{Session: ev.Session, Err: ErrInjected}
 		}
-		f.forgetUnknown(ev.Session)
+		f.fences.End(ev.Session)
+		f.lost.Fenced()
 	case rdma.Completed:
 		f.inFlight[ev.Session]--
 		if ev.Outcome == rdma.Landed && f.config.Lose != nil && f.config.Lose(ev) {
-			if !slices.Contains(f.unknown[ev.Tag], ev.Session) {
-				f.unknown[ev.Tag] = append(f.unknown[ev.Tag], ev.Session)
-			}
+			f.lost.Posted(ev.Tag)
+			f.lost.Completed(ev.Tag, ev.Session, rdma.Unknown)
 			ev.Outcome, ev.Err, ev.Arrivals = rdma.Unknown, ErrInjected, nil
 			return ev
 		}
 	case rdma.Quiesced:
-		for _, s := range f.unknown[ev.Tag] {
+		lost, _ := f.lost.Quiesce(ev.Tag)
+		for _, s := range lost.Unknown {
 			if !slices.Contains(ev.Unknown, s) {
 				ev.Unknown = append(ev.Unknown, s)
 			}
@@ -161,13 +164,4 @@ func (f *Faults) forget(s rdma.SessionID) {
 		delete(f.up, s.Peer)
 	}
 	delete(f.inFlight, s)
-}
-
-// forgetUnknown keeps Quiesced from listing a session that the caller has fenced.
-func (f *Faults) forgetUnknown(s rdma.SessionID) {
-	for tag, sessions := range f.unknown {
-		if f.unknown[tag] = slices.DeleteFunc(sessions, func(o rdma.SessionID) bool { return o == s }); len(f.unknown[tag]) == 0 {
-			delete(f.unknown, tag)
-		}
-	}
 }
