@@ -61,7 +61,7 @@ Exit codes: 0 on success; 1 on an error, a time-out, a failed room or wrong byte
 	flags.IntSliceVar(&f.nodes, "nodes", []int{8, 32}, "sizes of the clusters")
 	flags.StringVar(&f.engines, "engines", "both", "which clusters to measure: with, without or both")
 	flags.IntVar(&f.Ranks, "ranks", 1, "engines per instance: 1, 2, 4 or 8")
-	flags.IntVar(&f.tokens, "tokens", clusterbench.PageTokens, "tokens per room, of "+clusterbench.Model)
+	flags.IntVar(&f.tokens, "tokens", clusterbench.PageTokens, "tokens per room; the model is "+clusterbench.Model)
 	flags.BoolVar(&f.Restart, "restart", false, "at the end, restart half of the nodes at once")
 	flags.Float64Var(&f.seconds, "seconds", 10, "duration of the idle period")
 	flags.DurationVar(&f.Settle, "settle", clusterSettle, "pause between the start and the idle period")

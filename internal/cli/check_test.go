@@ -220,7 +220,7 @@ func TestShortForm(t *testing.T) {
 		{"field twice", "qwen3-8b", "tp=2,tp=2", "tp=2", 1, "--prefill: tp is given twice"},
 		{"dcp and cp", "qwen3-8b", "tp=1", "cp=4,dcp=2", 1, "dcp and cp are both set, want one"},
 		{"cp and dcp", "qwen3-8b", "tp=1", "dcp=4,cp=2", 1, "dcp and cp are both set, want one"},
-		{"dcp and a split", "qwen3-8b", "tp=1", "dcp=4,cp_split=pages", 1, "dcp and cp_split are both set, want one"},
+		{"dcp and a split", "qwen3-8b", "tp=1", "dcp=4,cp_split=pages", 1, "want tokens or tokens/N because dcp is set"},
 		{"not a boolean", "qwen3-8b", "dp_attention=maybe", "tp=1", 1, `dp_attention: is "maybe", want true or false`},
 		{"no value", "qwen3-8b", "tp=2,hnd", "tp=2", 1, `got "hnd", want a field with a value`},
 		{"below 1", "qwen3-8b", "tp=0", "tp=2", 1, "--prefill: tp: is 0"},

@@ -39,7 +39,7 @@ func TestSizesFollowTheNamedEnginesConventions(t *testing.T) {
 		{"rows of several tokens", "deepseek-v4-flash", "engine=sglang,tp=8,dcp=8", 1, "how sglang splits `c4`, which has 4 tokens per row"},
 		{"tp not divisible by cp", "deepseek-r1", "engine=sglang,tp=6,cp=4", 1, "tp 6 is not a multiple of the 4 ranks"},
 		{"explicit copies", "deepseek-r1", "engine=vllm,tp=8,cp=2,cp_split=copies", 0, "cp 2 (copies)"},
-		{"copies beside dcp", "deepseek-r1", "dcp=2,cp_split=copies", 1, "dcp and cp_split are both set, want one"},
+		{"copies beside dcp", "deepseek-r1", "dcp=2,cp_split=copies", 1, "cp_split is copies, want tokens or tokens/N"},
 		{"an unknown engine", "deepseek-r1", "engine=tgi", 1, `engine is "tgi", want one of sglang, vllm`},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

@@ -30,14 +30,11 @@ func (d *draft) convertSizes() error {
 		d.DPAttention = false
 	}
 	if d.dcp > 1 {
-		other := ""
 		if d.CP > 1 {
-			other = "cp"
-		} else if d.hasSplit && d.Split.Turn() == 0 {
-			other = "cp_split"
+			return fmt.Errorf("dcp and cp are both set, want one: dcp %d is cp %d with cp_split tokens", d.dcp, d.dcp)
 		}
-		if other != "" {
-			return fmt.Errorf("dcp and %s are both set, want one: dcp %d is cp %d with cp_split tokens", other, d.dcp, d.dcp)
+		if d.hasSplit && d.Split.Turn() == 0 {
+			return fmt.Errorf("cp_split is %s, want tokens or tokens/N because dcp is set", d.Split)
 		}
 		d.CP = d.dcp
 	}

@@ -83,7 +83,7 @@ func FuzzDeployment(f *testing.F) {
 		f.Add([]byte(s))
 	}
 	for _, text := range []string{minimal, everything} {
-		if _, err := Parse("what the fuzzer begins with", []byte(text)); err != nil {
+		if _, err := Parse("seed", []byte(text)); err != nil {
 			f.Fatal(err)
 		}
 	}
