@@ -24,7 +24,8 @@ const (
 	// maxErrors bounds the errors reported for one input. Further ones are usually repetitions.
 	maxErrors = 64
 
-	// maxComponents and maxLayers are the limits of package kv for one model.
+	// These limits match those of package kv. maxComponents bounds the components of one model, and
+	// maxLayers bounds the layers of one component.
 	maxComponents = 256
 	maxLayers     = 1 << 14
 
