@@ -49,7 +49,7 @@ func MeasureLimits(ctx context.Context, c LimitsConfig) (out []Limits, err error
 
 func (s *sender) ceilings(ctx context.Context, c *LimitsConfig, block uint64) (*Limits, error) {
 	var all []*subject
-	by := map[Rows][]*subject{} // each list has the copy kernels first, then the raw loop
+	by := map[Rows][]*subject{} // the Scattered list has the copy kernels first, then the raw loop
 	for _, rows := range []Rows{Contiguous, Scattered, Gathered, Spread} {
 		l, err := newLayout(c.spec(rows, block))
 		if err != nil {

@@ -13,7 +13,8 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// request is a command from the sender to the receiver.
+// request is a command from the sender to the receiver. The comment on a field begins with the values
+// of Do that use the field.
 type request struct {
 	Do          string
 	Provider    string       // listen

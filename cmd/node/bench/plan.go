@@ -18,7 +18,8 @@ const (
 	buildsMin = 5
 	buildTime = 200 * time.Millisecond
 
-	// rowsMax bounds the expanded rows, which take 24 bytes each. If a plan has more rows, only its
+	// For comparison, MeasurePlan also expands a plan's strided copies into one record per row.
+	// rowsMax bounds these records, which take 24 bytes each. If a plan has more rows, only its
 	// first strided copies are expanded, and the measured time is scaled up to the whole plan. The
 	// first copy is always expanded, even if it alone exceeds the bound.
 	rowsMax = 1 << 25
@@ -45,7 +46,7 @@ type Plan struct {
 
 	BuildUS   float64 `json:"build_us"`   // median
 	Records   int     `json:"records"`    // strided copies
-	Runs      int     `json:"runs"`       // runs of pages; shared runs count once
+	Runs      int     `json:"runs"`       // runs of pages; a run that several copies share counts once
 	WireBytes int     `json:"wire_bytes"` // size of the page list in the receiver's grant
 
 	// The same plan with one record per row, as a planner without strides builds it. The time excludes
