@@ -60,8 +60,9 @@ type Env struct {
 	Lanes actor.Dispatcher
 
 	// Pump arranges for take to be called whenever a provider has new events. Each call takes one batch, so
-	// Pump repeats the call until no event is left or take returns false. Even after a false result, new events
-	// may cause another call. If Pump is nil, each provider gets a goroutine.
+	// Pump repeats the call until no event is left or take returns false. take returns false if polling fails,
+	// as it does once the provider is closed. Pump need not remember that result: it may call take again for
+	// new events. If Pump is nil, each provider gets a goroutine.
 	Pump func(p rdma.Provider, take func() bool)
 
 	// GrantID returns the ID for a new grant. Calls do not overlap. If it is nil, IDs come from crypto/rand.
