@@ -82,7 +82,8 @@ func TestModelsShowsOne(t *testing.T) {
 	}
 }
 
-// The JSON of a model and of an example can be pasted into a deployment file.
+// A model's components, and an example's parallel, page_tokens and layout, can be pasted from the JSON
+// output into a deployment file.
 func TestModelsJSONIsADeployment(t *testing.T) {
 	code, stdout, stderr := kvferry("models", "-o", "json", "--tokens", "1000")
 	var got modelsJSON

@@ -162,8 +162,8 @@ func tensor(e *kv.Engine, s *sent) uint64 {
 	return layers[n].Offset
 }
 
-// recordsOf expands a copy page by page. A copy can have two strides but a record has only one, so the
-// shorter dimension is unrolled.
+// recordsOf expands a copy page by page. Within a page, a kv.Copy repeats its rows along two dimensions,
+// but a record has only one dimension. So each step along the shorter dimension gets its own record.
 func recordsOf(c *kv.Copy, source, target uint64) []record {
 	var out []record
 	outer, inner := 0, 1
