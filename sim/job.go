@@ -31,7 +31,7 @@ type job struct {
 	answered           bool // the engine has reported the result
 	ended, complete    bool
 	calledAt, endedAt  time.Duration
-	mustFail           bool // it asks for something that prefill does not have
+	mustFail           bool // its call names invalid pages, or the callers disagree about the request
 	namesAnothersPages bool
 	shiftedPages       bool // a mistaken chunk has named its pages as if they held later tokens
 }

@@ -11,7 +11,8 @@ import (
 	"time"
 )
 
-// exploredMutations lists the room and the fault with which transfer.TestAllInterleavings finds each mutation.
+// exploredMutations lists the subtest and the fault with which transfer.TestAllInterleavings finds each
+// mutation. The room field holds the name of the subtest.
 var exploredMutations = []struct{ mutation, room, fault string }{
 	{"done-before-landed", "one pair, revoke closes the grant", "no fault"},
 	{"unpin-at-done", "one pair, revoke closes the grant", "no fault"},
@@ -42,7 +43,7 @@ var exploredMutations = []struct{ mutation, room, fault string }{
 var exploredFailure = regexp.MustCompile(`explore_test\.go:\d+: broken in (.*?): (.*)`)
 
 // The exhaustive test of package transfer finds mutations too. KVFERRY_MUTATIONS=all tries every mutation
-// of that package in all rooms.
+// of that package in all subtests of TestAllInterleavings.
 func TestExhaustiveSearchFindsMutations(t *testing.T) {
 	mode := os.Getenv("KVFERRY_MUTATIONS")
 	if mode == "" {
