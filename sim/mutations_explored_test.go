@@ -12,8 +12,8 @@ import (
 )
 
 // exploredMutations lists the subtest and the fault with which transfer.TestAllInterleavings finds each
-// mutation. The room field holds the name of the subtest.
-var exploredMutations = []struct{ mutation, room, fault string }{
+// mutation.
+var exploredMutations = []struct{ mutation, subtest, fault string }{
 	{"done-before-landed", "one pair, revoke closes the grant", "no fault"},
 	{"unpin-at-done", "one pair, revoke closes the grant", "no fault"},
 	{"first-done-is-all", "two writers, revoke closes the grant", "no fault"},
@@ -60,8 +60,8 @@ func TestExhaustiveSearchFindsMutations(t *testing.T) {
 		return
 	}
 	for _, m := range exploredMutations {
-		where, what, took := exploreMutation(t, binary, m.mutation, m.room)
-		if want := m.room + ", " + m.fault; where != want {
+		where, what, took := exploreMutation(t, binary, m.mutation, m.subtest)
+		if want := m.subtest + ", " + m.fault; where != want {
 			t.Errorf("%s: found in %q (%s), want %q", m.mutation, where, what, want)
 			continue
 		}
@@ -70,12 +70,12 @@ func TestExhaustiveSearchFindsMutations(t *testing.T) {
 }
 
 // exploreMutation returns the case that finds a mutation and the broken rule, or empty strings.
-func exploreMutation(t *testing.T, binary mutationBinary, name, room string) (where, what string, took time.Duration) {
+func exploreMutation(t *testing.T, binary mutationBinary, name, subtest string) (where, what string, took time.Duration) {
 	t.Helper()
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	test := "TestAllInterleavings/" + strings.ReplaceAll(room, " ", "_")
+	test := "TestAllInterleavings/" + strings.ReplaceAll(subtest, " ", "_")
 	run := exec.CommandContext(ctx, string(binary), "-test.run="+test, "-test.failfast", "-snapshots=20000")
 	run.Dir = "../transfer"
 	run.Env = append(os.Environ(), mutationEnv+"="+name)

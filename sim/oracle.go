@@ -160,7 +160,7 @@ func (j *job) checkResult(cause *messages.Cause, value string) {
 			sim.fail("early-complete", "room %s completes at %s before its last chunk", id, j.place)
 		}
 	case j.mustFail:
-		sim.fail("wrong-prompt", "room %s completes at %s although its callers disagree about the request", id, j.place)
+		sim.fail("wrong-prompt", "room %s completes at %s although its callers disagree about the request or name invalid pages", id, j.place)
 	case sim.plan.naming && value != j.value(sim.plan.prefill.pp-1):
 		sim.fail("wrong-value", "room %s at %s: got the value %q, want %q", id, j.place, value, j.value(sim.plan.prefill.pp-1))
 	default:

@@ -19,9 +19,9 @@ func newBenchCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "bench",
 		Short: "Measure this machine's limits, and how close KVFerry gets to them",
-		Long: `Each benchmark that moves bytes alternates with a baseline: a bare loop that does the same
-work without KVFerry. Results are also printed as a fraction of the baseline, which stays
-meaningful on a busy machine. 1 GB is 1e9 bytes.`,
+		Long: `Most benchmarks alternate with a baseline, which their help describes. Results are also
+compared with that baseline, because the ratio stays meaningful on a busy machine.
+1 GB is 1e9 bytes.`,
 		Args: cobra.NoArgs, // with RunE, this makes a misspelled subcommand fail
 		RunE: func(c *cobra.Command, _ []string) error { return c.Help() },
 	}

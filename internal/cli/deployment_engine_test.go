@@ -40,7 +40,7 @@ func TestSizesFollowTheNamedEnginesConventions(t *testing.T) {
 		{"tp not divisible by cp", "deepseek-r1", "engine=sglang,tp=6,cp=4", 1, "tp 6 is not a multiple of the 4 ranks"},
 		{"explicit copies", "deepseek-r1", "engine=vllm,tp=8,cp=2,cp_split=copies", 0, "cp 2 (copies)"},
 		{"copies beside dcp", "deepseek-r1", "dcp=2,cp_split=copies", 1, "cp_split is copies, want tokens or tokens/N"},
-		{"an unknown engine", "deepseek-r1", "engine=tgi", 1, `engine is "tgi", want one of sglang, vllm`},
+		{"an unknown engine", "deepseek-r1", "engine=tgi", 1, `engine: got "tgi", want one of sglang, vllm`},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			code, stdout, stderr := kvferry("check", "--model", tc.model, "--prefill", tc.side, "--decode", "tp=1")

@@ -15,7 +15,7 @@ func parseEngine(s string) (string, error) {
 	if name := strings.ToLower(s); slices.Contains(engineNames, name) {
 		return name, nil
 	}
-	return "", fmt.Errorf("engine is %q, want one of %s", s, strings.Join(engineNames, ", "))
+	return "", fmt.Errorf("got %q, want one of %s", s, strings.Join(engineNames, ", "))
 }
 
 // convertSizes converts an engine's parallelism flags to KVFerry's sizes. In KVFerry a stage has tp ×
