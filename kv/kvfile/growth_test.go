@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// Rejecting an oversized file takes linear time, and the error stays short. A quadratic parser would
-// take a hundred times as long for ten times the input.
+// Rejecting a file with too many components, layers, stages or unknown fields takes linear time, and
+// the error stays short. A quadratic parser would take a hundred times as long for ten times the input.
 func TestTenTimesTheFileTakesTenTimesTheTime(t *testing.T) {
 	const head = "model:\n  id: m\n  components:\n"
 	component := func(name, layers string) string {
