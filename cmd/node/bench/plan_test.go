@@ -27,7 +27,8 @@ func TestPlan(t *testing.T) {
 	if p.Records != 64 || p.ExpandedRecords != 64*1024 || p.Bytes != 64*1024*512 {
 		t.Errorf("%d records, %d rows, %d bytes; want 64, %d, %d", p.Records, p.ExpandedRecords, p.Bytes, 64*1024, 64*1024*512)
 	}
-	// 64 shuffled pages form runs of one or two pages. A run takes 4 to 12 bytes.
+	// The grant packs the 64 shuffled pages into runs of evenly spaced, ascending page numbers. Such a
+	// run usually has one or two pages, and takes 4 to 12 bytes.
 	if p.WireBytes < 32*4 || p.WireBytes > 64*12 {
 		t.Errorf("%d bytes on the wire", p.WireBytes)
 	}
