@@ -6,12 +6,13 @@ import (
 	"kvferry/pairing"
 )
 
-// Simulated gossip also carries which engines each node has.
+// Simulated gossip also carries each node's announcement: the instance and the role of its engines.
 
 // announceLate is how long an announcement may take if its direct packet is lost.
 const announceLate = time.Second
 
-// announce publishes the node's engines if they have changed. All engines of a host belong to one instance.
+// announce publishes the node's announcement if it has changed. All engines of a host belong to one
+// instance, so only the first attach and the last detach change the announcement.
 func (p *process) announce() {
 	listed := &pairing.NodeListed{Node: p.id}
 	if s := find(p.servers, func(s *server) bool { return s.engine != nil }); s != nil {

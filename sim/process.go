@@ -44,7 +44,7 @@ type process struct {
 
 	view      cluster.View
 	known     []*process                       // alive according to its gossip
-	announced *pairing.NodeListed              // its own engines; replaced, never modified
+	announced *pairing.NodeListed              // its own announcement; replaced, never modified
 	listed    map[*process]*pairing.NodeListed // the announcements that have arrived
 	directory *pairing.Directory
 	dirAlarm  alarm
