@@ -82,7 +82,7 @@ The output is itself a settings file. It contains no secrets.`,
 	return withSettings(c)
 }
 
-// withSettings gives a command the flags of all settings, and wraps their help.
+// withSettings gives a command the flags of all settings, and breaks their help into lines of 110 columns.
 func withSettings(c *cobra.Command) *cobra.Command {
 	settings.AddFlags(c.Flags())
 	c.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return settings.ExplainFlag(err) })

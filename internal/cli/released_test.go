@@ -71,7 +71,8 @@ func TestEveryJSONOutputHasAListedType(t *testing.T) {
 	}
 }
 
-// This test covers the fast commands. The tests of the slow ones call checkOutput themselves.
+// This test covers fast commands. The tests of demo, sim, config print and most benchmarks call checkOutput
+// themselves. No test calls it for bench monitoring, or for the commands against a running node.
 func TestJSONOutputsMatchTheirListedTypes(t *testing.T) {
 	for _, command := range []string{
 		"kvferry bench plan --tokens 100 -o json",
