@@ -60,7 +60,8 @@ func (n Names) Registry() string { return n.under(RegistryName) }
 // Peers returns the ID of the supervisor of the peer actors.
 func (n Names) Peers() string { return n.under(PeersName) }
 
-// Peer returns the ID of the actor for a remote node. The name must have passed CheckName.
+// Peer returns the ID of the actor for a remote node. Pass the result of peers.Name, which includes the
+// incarnation. The node's own name must have passed CheckName.
 func (n Names) Peer(node string) string { return n.under(PeersName) + "/" + node }
 
 // PeerPrefix returns the prefix of all peer actors' IDs. Other nodes may send only to these actors.
@@ -69,7 +70,8 @@ func (n Names) PeerPrefix() string { return n.under(PeersName) + "/" }
 // Engines returns the ID of the supervisor of the engine actors.
 func (n Names) Engines() string { return n.under(EnginesName) }
 
-// Engine returns the ID of an engine's actor. The name must have passed CheckName.
+// Engine returns the ID of an engine's actor. Pass the result of EngineActorName. The name of the
+// engine's instance must have passed CheckName.
 func (n Names) Engine(engine string) string { return n.under(EnginesName) + "/" + engine }
 
 // Room returns the ID of a room's actor.
