@@ -43,7 +43,8 @@ A file looks like this:
   open_row: true             # send the last row even if it is not full
   window: 1024               # keep only the last 1024 tokens
   kind: slot                 # each request has slot_rows rows of state; if row_tokens is
-                             # set, they hold the state of the last, incomplete token group
+                             # set, they hold the state of the tokens after the last
+                             # full group of row_tokens
   tensor: conv               # components that name the same tensor share it
   layout: hnd                # layout and page_align can be set per tensor
 

@@ -31,7 +31,7 @@ func (d *draft) convertSizes() error {
 	}
 	if d.dcp > 1 {
 		if d.CP > 1 {
-			return fmt.Errorf("dcp and cp are both set, want one: dcp %d is cp %d with cp_split tokens", d.dcp, d.dcp)
+			return fmt.Errorf("dcp and cp are both set, want one: dcp=%d is short for cp=%d with cp_split=tokens", d.dcp, d.dcp)
 		}
 		if d.hasSplit && d.Split.Turn() == 0 {
 			return fmt.Errorf("cp_split is %s, want tokens or tokens/N because dcp is set", d.Split)
