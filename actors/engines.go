@@ -26,8 +26,11 @@ type SpawnEngine struct {
 
 // StopEngine detaches an engine. Done is called when the actor has exited and its writes and grants have
 // ended. open is the number of grants that could not be closed. Peers may still write to the engine's
-// memory under those grants. If the engine has already been removed, open is 0 even if grants are still
-// open. In that case, only SpawnEngine.Quiet shows that the memory is safe to unmap.
+// memory under those grants.
+//
+// The supervisor forgets a stopped or crashed engine once the transport has called EndOwner.Done. A
+// StopEngine that arrives later gets 0 for open, even if grants are still open. In that case, only
+// SpawnEngine.Quiet shows that the memory is safe to unmap.
 type StopEngine struct {
 	Engine messages.Engine
 	Done   func(open int)

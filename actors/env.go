@@ -61,7 +61,7 @@ type Env struct {
 
 	// Pump arranges for take to be called whenever a provider has new events. Each call takes one batch, so
 	// Pump repeats the call until no event is left or take returns false. take returns false if polling fails,
-	// as it does once the provider is closed. Pump need not remember that result: it may call take again for
+	// as it does once the provider is closed. Even after take has returned false, Pump may call it again for
 	// new events. If Pump is nil, each provider gets a goroutine.
 	Pump func(p rdma.Provider, take func() bool)
 
