@@ -126,7 +126,8 @@ func checkOf(fit *kv.Fit) checkJSON {
 }
 
 // sampleLength is a request length at which every component and every rank has data. It spans many
-// pages and leaves the last group of tokens incomplete.
+// pages. It is not a power of two, because a slot component with RowTokens above 1 has data only if
+// the length is not a multiple of RowTokens.
 const sampleLength = 1<<30 + 1
 
 // describe summarizes the parallelism and layout of a deployment in one line.
