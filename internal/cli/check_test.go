@@ -158,7 +158,7 @@ func TestCheckRefuses(t *testing.T) {
 		{"all at once", replace("tp: 2", "tp: 0"), replace("dtype: bf16", "dtype: x"), 1, []string{"parallel.tp: is 0", `dtype is "x"`}},
 		{"exit code 1 takes precedence over 2", replace("tp: 2", "tp: 3"), replace("page_tokens: 4", "page_tokens: 0"), 1, []string{"page_tokens: is 0"}},
 		{"heads not divisible by tp", replace("tp: 2", "tp: 3"), validFile, 2, []string{"prefill: k has 4 heads, which cannot be divided by tp 3", "prefill: v has 4 heads"}},
-		{"every reason, alone and together", replace("tp: 2", "tp: 3"), replace("id: m", "id: other"), 2, []string{"k has 4 heads", `prefill serves "m", decode "other"`}},
+		{"a fault of one side and a mismatch are both reported", replace("tp: 2", "tp: 3"), replace("id: m", "id: other"), 2, []string{"k has 4 heads", `prefill serves "m", decode "other"`}},
 		{"a revision on one side", validFile, replace("  revision: \"1\"\n", ""), 2, []string{`model revision differs: prefill has "1", decode ""`}},
 		{"a component on one side", validFile, replace("    - {name: v, kind: paged, layers: 0-3, heads: 4, head_bytes: 4, dtype: bf16}\n", ""), 2, []string{"prefill has component v, decode does not"}},
 		{"other layers", validFile, replace("layers: 4", "layers: 5") + "# 5 layers\n", 1, []string{"pp_layers sum to 4 layers, want the 5"}},

@@ -1,6 +1,7 @@
 package kvfile
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -31,7 +32,7 @@ func (d *draft) convertSizes() error {
 	}
 	if d.dcp > 1 {
 		if d.CP > 1 {
-			return fmt.Errorf("dcp and cp are both set, want one: dcp=%d is short for cp=%d with cp_split=tokens", d.dcp, d.dcp)
+			return errors.New("dcp and cp are both set, want one: both split the tokens among ranks")
 		}
 		if d.hasSplit && d.Split.Turn() == 0 {
 			return fmt.Errorf("cp_split is %s, want tokens or tokens/N because dcp is set", d.Split)
