@@ -87,8 +87,8 @@ func (l *linked) scattered(rng *rand.Rand, rowBytes uint64, n int) *rdma.Write {
 	return &rdma.Write{Tag: 1, Grant: l.grant, Copies: []rdma.Copy{c}}
 }
 
-// BenchmarkWrite writes 8 MiB at a time, of rows scattered over pools larger than
-// the caches; a few writes are in flight.
+// BenchmarkWrite posts writes of 8 MiB and keeps a few in flight. Their rows are scattered over
+// pools that are larger than the CPU caches.
 func BenchmarkWrite(b *testing.B) { benchmarkWrite(b, Config{}) }
 
 func BenchmarkWriteTLS(b *testing.B) { benchmarkWrite(b, Config{TLS: fixed(member())}) }

@@ -75,7 +75,7 @@ type outgoing struct {
 	vec     iovecs // the part not yet written
 	made    iovecs // backing array of vec, reused
 	left    uint64 // bytes of vec
-	framed  bool   // vec is a frame, not acks
+	framed  bool   // vec points at a write's source; false for acks, and after pad or close
 	summed  bool   // the frame has a checksum, so its trailer is written separately
 	skip    uint64 // bytes at the start of vec that the checksum skips
 	sum     uint32

@@ -30,7 +30,7 @@ const (
 	statusLanded  = 1 // in an ack
 	statusRefused = 2
 
-	statusSummed = 1 // in a frame's head; otherwise 0
+	statusSummed = 1 // in the head of a frame with a checksum; other frames have status 0
 
 	trailerMagic    = 0x5459524b // "KRYT"
 	statusWhole     = 1          // in a trailer

@@ -10,9 +10,9 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// The dialer opens each connection with a hello. The listener replies with a welcome once it
-// has called Connect, and closes the connection if the hello is invalid. A hello is, little
-// endian:
+// The dialer opens each connection with a hello. The listener closes the connection if the hello
+// is invalid. It replies with a welcome once it has called Connect and has the hellos of all
+// stripes. A hello is, little endian:
 //
 //	magic u32, version u16, stripe u16, stripes u16, from u16, to u16, reserved u16,
 //	number u64, low u64, high u64, then two names, whose lengths are "from" and "to"
@@ -95,7 +95,9 @@ func writeReply(c net.Conn, magic uint32) error {
 func readWelcome(c net.Conn) error {
 	var b [welcomeBytes]byte
 	switch _, err := io.ReadFull(c, b[:]); {
-	case isAlert(err, alertReceived): // in TLS 1.3 the client's handshake ends before the server verifies it
+	case isAlert(err, alertReceived):
+		// In TLS 1.3, the client finishes its handshake before the server verifies the client's
+		// certificate. So a rejection arrives here, at the first read.
 		return explainTLS(err)
 	case err != nil:
 		return fmt.Errorf("the peer closed the connection, or never answered it: %w", err)
