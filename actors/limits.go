@@ -2,6 +2,9 @@ package actors
 
 import "time"
 
+// The constants in this file tune Lanes, the dispatcher in workers.go. Lanes has one queue of mailboxes
+// with pending messages. Its workers are goroutines that take mailboxes from that queue and run them.
+
 const (
 	// workerDelay is how long a mailbox waits for a busy worker before another one starts. Waking
 	// another processor takes about as long.

@@ -61,7 +61,7 @@ func (n Names) Registry() string { return n.under(RegistryName) }
 func (n Names) Peers() string { return n.under(PeersName) }
 
 // Peer returns the ID of the actor for a remote node. Pass the result of peers.Name, which includes the
-// incarnation. The node's own name must have passed CheckName.
+// incarnation. The remote node's name, without the incarnation, must have passed CheckName.
 func (n Names) Peer(node string) string { return n.under(PeersName) + "/" + node }
 
 // PeerPrefix returns the prefix of all peer actors' IDs. Other nodes may send only to these actors.
