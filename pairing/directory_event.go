@@ -56,7 +56,9 @@ type (
 		Suspect bool
 	}
 
-	// LinkLost reports that this incarnation of the node is gone, with all its engines.
+	// LinkLost reports that the Link to Node has ended, usually because that incarnation is
+	// gone. The Directory removes the node and all its engines. If the node is still alive,
+	// it may return over a new Link.
 	LinkLost struct {
 		Node  messages.Node
 		Cause *messages.Cause

@@ -74,8 +74,8 @@ func TestEveryCatalogPartFitsTheMessageLimit(t *testing.T) {
 }
 
 // While a catalog of 40 engines arrives in parts, the receiver sees either none or all of
-// them. A truncated part makes it refuse that version with a reason, and it accepts the
-// next version.
+// them. If one engine's description is incomplete, the receiver refuses that version with
+// a reason. It still accepts the next version.
 func TestACatalogIsAppliedWholeOrNotAtAll(t *testing.T) {
 	a, b := messages.Node{Name: "a", Incarnation: 1}, messages.Node{Name: "b", Incarnation: 1}
 	to := NewDirectory(DirectoryConfig{Self: b})
