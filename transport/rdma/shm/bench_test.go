@@ -95,7 +95,7 @@ func (l *linked) scattered(rng *rand.Rand, rowBytes uint64, n int) *rdma.Write {
 	return &rdma.Write{Tag: 1, Grant: l.grant, Copies: []rdma.Copy{c}}
 }
 
-// land posts writes, as many as the window takes, and waits until they have landed.
+// land posts all writes and waits until they have landed. It pauses whenever the window is full.
 func (l *linked) land(b testing.TB, ws []*rdma.Write, evs []rdma.Event) {
 	for posted, done := 0, 0; done < len(ws); {
 		for posted < len(ws) {

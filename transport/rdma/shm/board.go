@@ -61,8 +61,8 @@ const (
 	bellAsleep
 )
 
-// board is a mapping of the board. One copier writes it; the receiver reads it under
-// Provider.mu.
+// board is a mapping of the board. One copier writes the slot and adds to the counters. The
+// receiver reads the slot and resets the counters under Provider.mu. The bell needs no lock.
 type board struct{ *mapping }
 
 func newBoard() (board, *os.File, error) {

@@ -75,6 +75,7 @@
 // # Locks
 //
 // Provider.mu guards the provider and its sessions. It is never held during a copy, but may be
-// held during a non-blocking send. outbound.mu guards incoming messages. Code that needs both
-// locks takes Provider.mu first.
+// held during a non-blocking send. outbound.mu is held while receiving the peer's messages, which
+// add and remove the regions that this side writes to. Code that needs both locks takes
+// Provider.mu first.
 package shm

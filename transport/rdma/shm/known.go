@@ -94,7 +94,7 @@ func (c *copier) read(id rdma.GrantID, k *known) (raw []byte, err error) {
 		if !c.begin(k) {
 			return nil, refusedRevoked
 		}
-		// The entry cannot change while its token is in the slot.
+		// The receiver may clear the token, but leaves the other fields alone until c.end.
 		low, high, _ := halves(id)
 		offset, length := v.at(at+entryOffset).Load(), v.at(at+entryLength).Load()
 		if v.at(at+entryLow).Load() != low || v.at(at+entryHigh).Load() != high {

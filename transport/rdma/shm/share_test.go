@@ -59,8 +59,8 @@ func TestShareComesBeforeThePeerHasMemory(t *testing.T) {
 	}
 }
 
-// Memory may outlive its process. The peer's next handshake proves that its copies into that
-// memory have ended.
+// Memory may outlive its process, and another process may take it over. A sender therefore
+// completes no handshake until its copies into the memory of an exited process have ended.
 func TestAHandshakeWaitsForCopiesToAnExitedProcess(t *testing.T) {
 	for _, dial := range []bool{true, false} {
 		p := &node{p: listen(t, Config{})}

@@ -9,7 +9,8 @@ import (
 	"kvferry/transport/rdma"
 )
 
-// Fencing a dead peer's session unmaps its pool, so that its replacement has enough memory.
+// A dead peer's pool is unmapped by the time its session is fenced, so that the peer's
+// replacement has enough memory.
 func TestFenceUnmapsTheMemoryOfADeadPeer(t *testing.T) {
 	const poolBytes = 64 << 20
 	mapped := func() int {
