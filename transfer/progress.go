@@ -9,7 +9,7 @@ import (
 
 // Progress reports how far a room has come. It is for display and decides nothing.
 type Progress struct {
-	Met    bool // sender: every receiver has answered; receiver: prefill's caller has opened the room
+	Met    bool // sender: every target has answered; receiver: prefill's caller has opened the room
 	Moving bool // a write has been posted, or has arrived
 	Landed bool // all data of this engine has landed, and the room has not ended yet
 	Main   bool // sender: it writes the decider's metadata; a complete room has exactly one such sender

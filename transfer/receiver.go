@@ -32,7 +32,7 @@ type Receiver struct {
 	state  ReceiverState
 	config ReceiverConfig
 
-	writers   []*writer  // named writers first, then excused ones, each in roster order
+	writers   []*writer  // named, then elected but excused, then unelected; each in roster order
 	runs      []tableRun // the room's pages, packed into runs
 	hasMeta   bool
 	announced bool
