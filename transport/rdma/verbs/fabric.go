@@ -5,7 +5,7 @@ import "fmt"
 // fabric abstracts libibverbs, so that tests can substitute a simulation that injects hardware
 // faults.
 type fabric interface {
-	// open opens a port of a device. Errors are *CallError.
+	// open opens a port of a device. A failed library call gives a *CallError.
 	open(device string, port int) (nic, error)
 }
 
@@ -18,7 +18,7 @@ type nic interface {
 	register(w window, access access) (registration, error)
 
 	// queue creates a queue pair with its own completion queue, which cannot overflow. The
-	// resulting size may differ from want. Errors are *CallError.
+	// resulting size may differ from want. A failed library call gives a *CallError.
 	queue(want queueSize) (queue, error)
 
 	// next waits for an event of the device. After close it returns an error.

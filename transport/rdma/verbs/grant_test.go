@@ -110,7 +110,9 @@ func TestGrantMustFitInOneMessage(t *testing.T) {
 	g.Ranges[0].Runs = runs
 	spare := frameMost - proto.Size(&control.Frame{Body: &control.Frame_Grant{Grant: wireGrant(&g, 1)}})
 	for i := range spare + 1 {
-		if runs[i].Step = 1 << 28; i < spare-1 { // one byte more
+		// The larger step adds one byte to the message. Only the last two sizes are tried: frameMost
+		// and frameMost+1.
+		if runs[i].Step = 1 << 28; i < spare-1 {
 			continue
 		}
 		g.ID[0]++

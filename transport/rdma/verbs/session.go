@@ -34,7 +34,7 @@ type session struct {
 	pending  int    // offers without an answer
 	offering bool   // a goroutine is making offers
 	offers   map[uint32]*stripe
-	refusal  error  // why the first offer failed
+	refusal  error  // the error of the earliest failed offer
 	last     uint32 // the highest stripe number so far
 
 	// Outgoing writes, and the peer's regions and grants.

@@ -143,7 +143,7 @@ func TestHungQueuePairCreationDoesNotBlockTheFence(t *testing.T) {
 }
 
 // Records that are still registered stay mapped, so a late write cannot corrupt other memory.
-// Close reports them.
+// Close reports that the queue pair is not destroyed.
 func TestRecordsStayMappedUntilTheQueuePairIsDestroyed(t *testing.T) {
 	for name, c := range map[string]struct{ block, release func(q *softQueue) }{
 		"destroy hangs":                         {func(q *softQueue) { q.hold = make(chan struct{}) }, func(q *softQueue) { close(q.hold) }},

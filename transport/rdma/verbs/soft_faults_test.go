@@ -66,7 +66,7 @@ func TestAStripeThatFailsIsReplaced(t *testing.T) {
 					}
 				}
 				w.same()
-				if name != "a part of a chain is posted" || side == "a" { // b posts nothing
+				if name != "a part of a chain is posted" || side == "a" { // b posts no chain, so this fault never occurs there
 					eventually(t, "the queue pair is destroyed", func() bool {
 						w.A.MustLand(w.number, w.all(4)...) // until the faulty stripe has taken a write
 						f.mu.Lock()

@@ -47,9 +47,9 @@ type stripe struct {
 	destroyed bool       // guarded by using
 
 	// Owned by the reaper.
-	arrived  uint64 // receives consumed by arrivals
+	arrived  uint64 // receives consumed by counted arrivals
 	refilled uint64 // receives that were posted
-	flushed  uint64 // receives that completed without an arrival
+	flushed  uint64 // receives that completed without an arrival, or with a skipped arrival
 	// skipErr is why the reaper first skipped an arrival. Once it is set, the reaper skips every arrival.
 	// The reaper reads records in order, so a later arrival would get a skipped arrival's record.
 	skipErr error

@@ -17,7 +17,7 @@ type write struct {
 	sequence uint64
 	target   *target // its grant; nil until the peer announces it
 	sources  []*region
-	targets  []*remoteRegion // by copy
+	targets  []*remoteRegion // the target region of each element of Copies
 	local    uint64          // bit set of the cards near its sources
 	remote   uint64          // bit set of the rails near its targets
 
