@@ -126,9 +126,9 @@ func checkOf(fit *kv.Fit) checkJSON {
 }
 
 // sampleLength is a request length at which every component and every rank has data. It spans many
-// pages. It is not a power of two, because a slot component with RowTokens above 1 has data only if
-// the length is not a multiple of RowTokens.
-const sampleLength = 1<<30 + 1
+// pages. It is a prime, because a slot component with RowTokens above 1 has data only if the length is
+// not a multiple of RowTokens.
+const sampleLength = 1<<30 + 3
 
 // describe summarizes the parallelism and layout of a deployment in one line.
 func describe(d *kv.Deployment) string {

@@ -340,3 +340,11 @@ func TestHelpHasExamples(t *testing.T) {
 		}
 	}
 }
+
+func TestNoRowTokensDividesTheSampleLength(t *testing.T) {
+	for rowTokens := 2; rowTokens <= 1<<16; rowTokens++ {
+		if sampleLength%rowTokens == 0 {
+			t.Fatalf("check would omit a slot component with row_tokens %d", rowTokens)
+		}
+	}
+}
