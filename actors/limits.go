@@ -10,8 +10,8 @@ const (
 	// another processor takes about as long.
 	workerDelay = 20 * time.Microsecond
 
-	// workerGuard is how long the queue may stand still before the running workers count as stuck.
-	// Only an actor that blocks takes that long.
+	// workerGuard is how long the dispatcher's queue of mailboxes may stand still before the running
+	// workers count as stuck. Only an actor that blocks takes that long.
 	workerGuard = time.Millisecond
 
 	// workerThroughput is how many messages a mailbox handles before it yields to other goroutines.

@@ -25,8 +25,8 @@ type Limits struct {
 	// doubles up to RedialMax, with jitter. It is reset once a generation has stayed up
 	// for RedialReset.
 	RedialMin, RedialMax, RedialReset time.Duration
-	// ConnectTimeout limits two waits: for the peer to confirm a HelloAck, and for the
-	// session of an agreed generation to connect.
+	// ConnectTimeout limits three waits: for the peer to confirm a HelloAck, for the session of an
+	// agreed generation to connect, and for an idle link to come up again.
 	ConnectTimeout time.Duration
 	// ProviderRetry is how long a provider has the lowest priority after it fails to
 	// connect.

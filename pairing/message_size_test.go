@@ -108,7 +108,7 @@ func TestACatalogIsAppliedWholeOrNotAtAll(t *testing.T) {
 			t.Errorf("after part %d it was refused with %q, want a reason after the last", i, why)
 		}
 		if n := len(to.Engines()); n != 0 {
-			t.Errorf("%d engines of a truncated catalog are known, want 0", n)
+			t.Errorf("%d engines of a refused catalog are known, want 0", n)
 		}
 	}
 	for i, part := range parts {

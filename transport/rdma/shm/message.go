@@ -109,7 +109,7 @@ func encodeRegions(rs []handed) []byte {
 
 func parseRegions(b []byte) ([]handed, error) {
 	if len(b) == 0 || len(b)%regionBytes != 0 {
-		return nil, fmt.Errorf("the list of regions has %d bytes, want a multiple of %d", len(b), regionBytes)
+		return nil, fmt.Errorf("the list of regions has %d bytes, want a positive multiple of %d", len(b), regionBytes)
 	}
 	le := binary.LittleEndian
 	rs := make([]handed, 0, len(b)/regionBytes)
@@ -129,7 +129,7 @@ func encodeGone(id rdma.RegionID) []byte {
 
 func parseGone(b []byte) (rdma.RegionID, error) {
 	if len(b) != goneBytes-headBytes {
-		return 0, errTruncated
+		return 0, fmt.Errorf("a gone message has %d bytes after its header, want %d", len(b), goneBytes-headBytes)
 	}
 	return rdma.RegionID(binary.LittleEndian.Uint64(b)), nil
 }

@@ -84,9 +84,9 @@ func TestAHelloThatDoesNotMatchTheSessionIsRefused(t *testing.T) {
 	p.Fence(rdma.SessionID{Peer: "y", Generation: g})
 	awaitEvent[rdma.Fenced](t, p)
 	for what, h := range map[string]hello{
-		"an older one": {from: "x", to: "b", generation: rdma.Generation{Number: 4}, stripes: 1},
-		"another name": {from: "x", to: "c", generation: g, stripes: 1},
-		"one fenced":   {from: "y", to: "b", generation: g, stripes: 1},
+		"an older generation": {from: "x", to: "b", generation: rdma.Generation{Number: 4}, stripes: 1},
+		"another name":        {from: "x", to: "c", generation: g, stripes: 1},
+		"a fenced session":    {from: "y", to: "b", generation: g, stripes: 1},
 	} {
 		refusedHello(t, p, what, h)
 	}
