@@ -9,17 +9,15 @@ var linkMutations = []mutation{
 	},
 	{
 		name: "numbers-begin-anew", rule: "messages: a new Link restarts its sequence numbers",
-		with: "highest-seen-ignored", why: "the peer reports the highest number seen, and the Link continues from there",
 		edits: []edit{{"pairing/link.go", "numbers: numbers{sent: c.FirstNumber}", "numbers: numbers{}"}},
 	},
 	{
 		name: "numbers-reset-on-reconnect", rule: "messages: sequence numbers restart with each generation",
-		with: "highest-seen-ignored", why: "the peer reports the highest number seen, and the Link continues from there",
 		edits: []edit{{"pairing/link_hello.go", "\tl.resend.reset()\n\tl.sendHello()", "\tl.resend.reset()\n\tl.sent = 0\n\tl.sendHello()"}},
 	},
 	{
 		name: "highest-seen-ignored", rule: "messages: a Link ignores the highest sequence number that its peer has seen",
-		with: "numbers-begin-anew", why: "a new Link starts above all earlier numbers",
+		why:   "a new Link starts above all earlier numbers",
 		edits: []edit{{"pairing/link_envelope.go", "\tl.sent = latest(l.sent, e.GetPing().GetNumberSeen(), e.GetHello().GetNumberSeen(), e.GetHelloAck().GetNumberSeen())\n", ""}},
 	},
 
@@ -30,7 +28,6 @@ var linkMutations = []mutation{
 	},
 	{
 		name: "other-life-taken", rule: "messages: an envelope from or for another incarnation is accepted",
-		why:   "its number is lower, and engines check incarnations too",
 		edits: []edit{{"pairing/link_envelope.go", "if from != l.c.Peer || to != l.c.Self {", "if from.Name != l.c.Peer.Name || to.Name != l.c.Self.Name {"}},
 	},
 	{
@@ -43,7 +40,6 @@ var linkMutations = []mutation{
 	},
 	{
 		name: "crossing-hellos-both-fall", rule: "pairing: when hellos cross, both nodes withdraw theirs",
-		why:   "both retry, at different times",
 		edits: []edit{{"pairing/link_hello.go", "case l.phase == proposing && l.low:", "case l.phase == proposing && l.low && l.closed:"}},
 	},
 	{
@@ -65,7 +61,6 @@ var linkMutations = []mutation{
 	},
 	{
 		name: "moved-on-unnoticed", rule: "pairing: a ping with another generation is ignored",
-		why: "a session with only one end breaks or never connects",
 		edits: []edit{
 			{"pairing/link_live.go", "} else if l.agreed() && p.GetGeneration().Rdma() != l.gen {", "} else if l.agreed() && l.closed {"},
 			{"pairing/link_live.go", "if l.agreed() && p.GetSequence() >= l.firstPing && p.GetGeneration().Rdma() != l.gen {", "if l.agreed() && l.closed {"},
@@ -73,7 +68,6 @@ var linkMutations = []mutation{
 	},
 	{
 		name: "up-by-answer", rule: "pairing: a Link goes up before it knows that its answer arrived",
-		why:   "the session connects only if the answer arrived",
 		edits: []edit{{"pairing/link_session.go", "\tif l.phase == connecting {\n\t\tl.goUp()\n\t}\n}", "\tif l.phase == connecting || l.phase == answering {\n\t\tl.greeted = true\n\t\tl.goUp()\n\t}\n}"}},
 	},
 	{
@@ -115,12 +109,11 @@ var linkMutations = []mutation{
 	},
 	{
 		name: "answer-not-repeated", rule: "messages: a repeated hello is not answered",
-		with: "no-connect-limit", why: "a generation that does not come up in time is given up",
 		edits: []edit{{"pairing/link_hello.go", "l.theirs():\n\t\tl.sendAck()", "l.theirs():"}},
 	},
 	{
 		name: "no-connect-limit", rule: "deadlines: connecting a generation has no time limit",
-		with: "answer-not-repeated", why: "a lost answer is repeated",
+		why: "a lost answer is repeated",
 		edits: []edit{
 			{"pairing/link.go", "\tcase answering, connecting:\n\t\tif due(l.limitAt) {\n\t\t\tl.onLimit()\n\t\t}\n", ""},
 			{"pairing/link.go", "\tcase answering, connecting:\n\t\td = earlier(d, l.limitAt)\n", ""},
@@ -128,7 +121,6 @@ var linkMutations = []mutation{
 	},
 	{
 		name: "never-suspect", rule: "pairing: a link that misses pings does not become suspect",
-		why:   "it only costs messages and time",
 		edits: []edit{{"pairing/link_live.go", "l.missed >= l.c.Limits.SuspectAfter && l.greeted {", "l.missed >= l.c.Limits.SuspectAfter && l.closed {"}},
 	},
 	{

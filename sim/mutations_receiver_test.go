@@ -105,7 +105,6 @@ var receiverMutations = []mutation{
 	},
 	{
 		name: "fails-unheard", rule: "outcome: a receiver does not report its failure to the decider",
-		why:   "the decider learns of it from prefill, or times out",
 		edits: []edit{{"transfer/receiver_decide.go", "\t\tr.repeat(r.decider(), topicFailed, rdma.GrantID{}, &messages.Failed{Cause: c})\n\t\tr.decline()\n", "\t\tr.decline()\n"}},
 	},
 	{

@@ -86,7 +86,6 @@ var senderMutations = []mutation{
 	},
 	{
 		name: "quiet-not-sent", rule: "draining: Quiet is never sent",
-		with: "no-drain-limit", why: "open grants are fenced when the drain limit expires",
 		edits: []edit{{"transfer/sender_end.go", "\t\tif t.grantSeen {", "\t\tif t.grantSeen && t.receiver == (messages.Engine{}) {"}},
 	},
 	{
@@ -107,7 +106,6 @@ var senderMutations = []mutation{
 	},
 	{
 		name: "voted-writer-silent", rule: "outcome: a writer that has voted does not forward its failure to the decider",
-		why:   "the room completes or times out",
 		edits: []edit{{"transfer/sender_end.go", "\t\t\ts.repeat(s.decider(), topicFailed, rdma.GrantID{}, &messages.Failed{Cause: c, Voted: true})\n", ""}},
 	},
 	{
