@@ -49,7 +49,8 @@ type Config struct {
 	HandshakeTimeout time.Duration
 
 	// UserTimeout ends the session if the peer's kernel acknowledges no sent data for this
-	// long, which also happens if the peer stops reading. 0 means 20s.
+	// long, which also happens if the peer stops reading. It is extended if KeepAlive and three
+	// probes, one second apart, do not fit in it. 0 means 20s.
 	UserTimeout time.Duration
 
 	// KeepAlive is how long a connection may be idle before it is probed, at most 32767s. The

@@ -110,7 +110,9 @@ func (p *Provider) Revoke(id rdma.GrantID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	e := p.grants[id]
-	if e == nil || p.core.Closed { // bytes may land until Close returns
+	if e == nil || p.core.Closed {
+		// An unknown grant counts as closed. Once Close has begun, a known grant is reported as
+		// open, because bytes may land in it until Close returns.
 		p.core.Emit(rdma.Revoked{Grant: id, Closed: e == nil})
 		return
 	}
