@@ -35,8 +35,8 @@ const (
 	// pumpEvents is the most events that one Poll takes. Each batch costs one message.
 	pumpEvents = 256
 
-	// movedEvery is the shortest interval between two DataMoved messages. Like a ping, DataMoved only has to
-	// show that the link works, so ten messages per ping interval are enough.
+	// movedEvery is the shortest interval between two DataMoved messages for one session and direction. Like a
+	// ping, DataMoved only has to show that the link works, so ten messages per ping interval are enough.
 	movedEvery = 50 * time.Millisecond
 )
 
