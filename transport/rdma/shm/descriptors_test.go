@@ -11,7 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Temporary errors are retried, and never reported as unreachable.
+// A send is retried after EINTR or ETOOMANYREFS. A lack of descriptors is never reported as
+// unreachable.
 func TestALackOfDescriptorsIsATemporaryError(t *testing.T) {
 	calls := 0
 	if err := sendWithRetries(func() error {
