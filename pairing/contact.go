@@ -102,8 +102,8 @@ func (d *Directory) planOpen(n *remoteNode, delay time.Duration) {
 	}
 }
 
-// planCheck schedules checkCatalog if a node's catalog disagrees with gossip. Usually the next catalog is
-// already on its way.
+// planCheck schedules checkCatalog if a node's catalog disagrees with gossip. The check is delayed,
+// because the node's next catalog is usually already on its way.
 func (d *Directory) planCheck(n *remoteNode) {
 	if n.checkAt.IsZero() && n.outdated() {
 		n.checkAt = d.now.Add(d.c.Limits.ProbeTimeout)

@@ -14,8 +14,8 @@ import (
 )
 
 // These limits keep a readiness report within one message. maxReportReasons limits the
-// number of reasons. maxReasonText limits each text, which can be long if it lists
-// layers.
+// number of reasons. maxReasonText limits each text in the reasons of a kv.Fit, because
+// such a text can be long if it lists layers.
 const (
 	maxReportReasons = 64
 	maxReasonText    = 1 << 10

@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// A step visits only the remote nodes that it has affected or whose deadline has passed, so its cost does
-// not grow with the cluster. Work that opens connections needs a permit: the first handshake with a node, and
-// new messages to a node whose link is idle.
+// A step visits only the remote nodes that it has affected or whose deadline has passed, so most steps
+// visit few nodes even in a large cluster. Work that opens connections needs a permit: the first handshake
+// with a node, and new messages to a node whose link is idle.
 
 // permits is a pool of permits. At most Limits.Handshakes remote nodes hold one of them at a time.
 type permits struct {
