@@ -40,8 +40,9 @@ func (c *card) flush(regions []*region) error {
 		fresh := f.loop == nil
 		if fresh {
 			f.destroyEnded()
-			// Fail fast if the port is down. Otherwise each flush would time out in turn, while
-			// peers wait for this side to confirm that its ends of the lost stripes are destroyed.
+			// Fail fast if the port is down. Each lost stripe flushes (see settle) before it tells the
+			// peer that its end is destroyed. Those flushes would time out one after another, and the
+			// peer waits only for GoneTimeout.
 			if err := c.isDown(); err != nil {
 				return c.unreadable(err)
 			}

@@ -107,7 +107,7 @@ func (s *swarm) round() {
 		x := taken[id]
 		b := source[x.source*swarmPage:][:swarmPage]
 		if c.Outcome == rdma.Unknown {
-			continue // the device may read it until the fence
+			continue // this write's source is not poisoned, so a late read of it goes unnoticed
 		}
 		for i := range b { // the source has been released
 			b[i] = swarmPoison

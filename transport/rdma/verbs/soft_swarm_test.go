@@ -15,7 +15,8 @@ import (
 
 // TestSwarm runs writes under random device faults. It checks that no page changes after its
 // grant closes, no source is read after its write completes, landed bytes are correct, every
-// write completes once, and nothing hangs. KVFERRY_SEEDS=FIRST-LAST selects other seeds.
+// write completes once, and nothing hangs. It does not check the source of a write that completes
+// as Unknown. KVFERRY_SEEDS=FIRST-LAST selects other seeds.
 func TestSwarm(t *testing.T) {
 	first, last := 1, 12
 	if s := os.Getenv("KVFERRY_SEEDS"); s != "" {

@@ -141,7 +141,7 @@ func (s *session) refuseLocked(w *write, reason uint32, why error) {
 	s.completeLocked(w, rdma.Refused, why)
 }
 
-// mayCarry reports whether st is one of the nearest live stripes for the write. Being near the
+// mayCarry reports whether no live stripe is nearer to the write's memory than st. Being near the
 // source counts for more than being near the target.
 func (s *session) mayCarry(st *stripe, w *write) bool {
 	distance := func(x *stripe) int {
