@@ -101,8 +101,8 @@ func (d *Directory) onCatalogAck(from messages.Node, a *messages.CatalogAck) {
 	d.noteAck(n)
 	n.keeps = a.GetKeeps()
 	d.attend(n)
-	if a.GetVersion() == d.version && n.refusedBy != a.GetRefused() {
-		n.refusedBy = a.GetRefused()
+	if refused := messages.CutText(a.GetRefused(), maxReasonText); a.GetVersion() == d.version && n.refusedBy != refused {
+		n.refusedBy = refused
 		d.touchNode(n)
 	}
 }

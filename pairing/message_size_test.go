@@ -174,3 +174,15 @@ func TestAReadinessReportFitsTheMessageLimit(t *testing.T) {
 		t.Error("nothing was sent")
 	}
 }
+
+func TestAPeersLongRefusalDoesNotEnlargeReadinessReports(t *testing.T) {
+	w := newHarness()
+	script(t, w, idlePair)
+	p := w.nodes["p"]
+	p.deliver(w.nodes["d"].id, &messages.CatalogAck{Version: p.dir.version, Refused: strings.Repeat("x", partBytesMost)})
+	script(t, w, "run 1ms")
+	report := p.dir.pairs[pairName{"P", "D"}].report
+	if size := proto.Size(report); report.GetReady() || size > 2*maxReasonText {
+		t.Errorf("got a report of %d bytes with ready %t, want a short one with the refusal", size, report.GetReady())
+	}
+}

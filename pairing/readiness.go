@@ -15,7 +15,7 @@ import (
 
 // These limits keep a readiness report within one message. maxReportReasons limits the
 // number of reasons. maxReasonText limits each text in the reasons of a kv.Fit, because
-// such a text can be long if it lists layers.
+// such a text can be long if it lists layers. It also limits a peer's reason for refusing a catalog.
 const (
 	maxReportReasons = 64
 	maxReasonText    = 1 << 10
