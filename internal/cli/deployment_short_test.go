@@ -29,7 +29,7 @@ func TestTheShortFormAcceptsCommonSpellings(t *testing.T) {
 		{"rows of mixed types", "deepseek-v4-flash", "dtype=bf16", "tp=1", 1, "caches rows of fp8 mixed with other types"},
 		{"fp8 is accepted for rows that mix fp8 with other types", "deepseek-v4-flash", "dtype=fp8", "tp=1", 0, "work together"},
 		{"int8 is rejected for rows that mix fp8 with other types", "deepseek-v4-flash", "dtype=int8", "tp=1", 1, "so its cache type cannot be int8: leave dtype out"},
-		{"fp8 packs the latents of a model with sparse attention", "deepseek-v3.2", "dtype=fp8", "dtype=fp8", 0, "  48068\n"},
+		{"fp8 changes the row format of a model with sparse attention", "deepseek-v3.2", "dtype=fp8", "dtype=fp8", 0, "  48068\n"},
 		{"a cache type whose layout is not known", "minimax-m3", "dtype=fp8", "tp=1", 1, "dtype: the layout of `index` of minimax-m3 in fp8_e4m3 is not known"},
 		{"fp8 weights do not imply an fp8 cache", "x/DeepSeek-V3.2-FP8", "tp=1", "tp=1", 0, "  78324\n"},
 		{"an unknown model", "qwen9", "tp=1", "tp=1", 1, `--model: there is no model "qwen9"`},

@@ -47,7 +47,7 @@ func TestDeploymentFilesAcceptCommonSpellingsAndEncodings(t *testing.T) {
 		{"a legacy code page", replace("id: m", "id: mod\xe8le"), "line 2"},
 		{"tabs among spaces", replace("    - {name: v", "\t- {name: v"), "line 6 is indented by a tab"},
 		{"a number with a fraction", replace("page_tokens: 4", "page_tokens: 4.5"), `page_tokens: is "4.5", want a whole number`},
-		{"all numbers in quotes", strings.NewReplacer("layers: 4", `layers: "4"`, "heads: 4", `heads: "4"`).Replace(validFile), plain + `:5: model.components[0].layers: is "4" in quotes, which is ambiguous because heads is quoted too: write 0-3 for 4 layers, or 4-4 for layer 4 alone`},
+		{"all numbers in quotes", strings.NewReplacer("layers: 4", `layers: "4"`, "heads: 4", `heads: "4"`).Replace(validFile), plain + `:5: model.components[0].layers: is "4" in quotes, which could mean one layer or, since heads is quoted too, a count: write 0-3 for 4 layers, or 4-4 for layer 4 alone`},
 		{"a line number after a Markdown fence", "```yaml\n" + replace("nhd", "x") + "```", plain + ":11: layout"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

@@ -72,7 +72,9 @@ func (c *logCore) Check(entry zapcore.Entry, checked *zapcore.CheckedEntry) *zap
 
 func (c *logCore) Write(entry zapcore.Entry, fields []zap.Field) error {
 	if lines := c.output.takeDropped(); lines > 0 {
-		zap.New(c.Core).Warn("the log was blocked, and lines were dropped", zap.Int64("lines", lines))
+		// Write skips the level check, so that the warning also appears at level error.
+		warning := zapcore.Entry{Level: zap.WarnLevel, Time: entry.Time, Message: "the log was blocked, and lines were dropped"}
+		_ = c.Core.Write(warning, []zap.Field{zap.Int64("lines", lines)}) // the caller needs only the error of its own entry
 	}
 	err := c.Core.Write(entry, fields)
 	if entry.Level == zap.DebugLevel || entry.Message == observe.RoomComplete {

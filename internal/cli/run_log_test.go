@@ -115,15 +115,15 @@ func (w *gatedWriter) Write(p []byte) (int, error) {
 
 func TestABlockedLogStopsNoCallerAndCountsWhatItDrops(t *testing.T) {
 	out := &gatedWriter{open: make(chan struct{})}
-	core := newLogCore(out, settings.Log{})
+	core := newLogCore(out, settings.Log{Level: zap.ErrorLevel}) // the only level above the warning's
 	log := zap.New(core)
 	for i := range logWritesMost + 7 {
-		log.Info(strconv.Itoa(i))
+		log.Error(strconv.Itoa(i))
 	}
 	noError(t, log.Sync())
 	close(out.open)
 	<-core.output.last
-	log.Info("last")
+	log.Error("last")
 	out.await(t, "last")
 	lines := strings.Split(strings.TrimSpace(out.String()), "\n")
 	for i, line := range lines[:logWritesMost] {

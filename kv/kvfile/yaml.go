@@ -159,7 +159,7 @@ func (r *fileReader) component(n *yaml.Node, path string) (c kv.Component) {
 func parseLayers(s, tag, headsTag string) (layers []int, err error) {
 	switch n, err := parseCount[int](s); {
 	case tag == "!!str" && headsTag == "!!str" && err == nil:
-		return nil, fmt.Errorf("is %q in quotes, which is ambiguous because heads is quoted too: write 0-%d for %d layers, or %d-%d for layer %d alone", s, n-1, n, n, n, n)
+		return nil, fmt.Errorf("is %q in quotes, which could mean one layer or, since heads is quoted too, a count: write 0-%d for %d layers, or %d-%d for layer %d alone", s, n-1, n, n, n, n)
 	case tag == "!!str": // a list
 	case tag != "!!int" && tag != "!!float":
 		return nil, fmt.Errorf("is %q, want a count or a list such as 0-31,40", s)
