@@ -72,7 +72,7 @@ func (c *logCore) Check(entry zapcore.Entry, checked *zapcore.CheckedEntry) *zap
 
 func (c *logCore) Write(entry zapcore.Entry, fields []zap.Field) error {
 	if lines := c.output.takeDropped(); lines > 0 {
-		// Write skips the level check, so that the warning also appears at level error.
+		// Calling c.Core.Write directly skips the level check, so the warning appears even if log-level is error.
 		warning := zapcore.Entry{Level: zap.WarnLevel, Time: entry.Time, Message: "the log was blocked, and lines were dropped"}
 		_ = c.Core.Write(warning, []zap.Field{zap.Int64("lines", lines)}) // the caller needs only the error of its own entry
 	}

@@ -115,7 +115,8 @@ func (w *gatedWriter) Write(p []byte) (int, error) {
 
 func TestABlockedLogStopsNoCallerAndCountsWhatItDrops(t *testing.T) {
 	out := &gatedWriter{open: make(chan struct{})}
-	core := newLogCore(out, settings.Log{Level: zap.ErrorLevel}) // the only level above the warning's
+	// The log level hides ordinary warnings. The warning about dropped lines must appear even so.
+	core := newLogCore(out, settings.Log{Level: zap.ErrorLevel})
 	log := zap.New(core)
 	for i := range logWritesMost + 7 {
 		log.Error(strconv.Itoa(i))
