@@ -27,8 +27,8 @@ type conn struct {
 	readOnce  func(fd uintptr) bool // c.readv, stored to avoid an allocation per call
 	readError error
 
-	// writing guards out. The writer goroutine holds it while sending. The reader goroutine
-	// takes it briefly to send an ack.
+	// The writing mutex guards the field out. The writer goroutine holds the mutex while it
+	// sends. The reader goroutine takes it briefly to send an ack.
 	writing   sync.Mutex
 	out       outgoing
 	writeOnce func(fd uintptr) bool // writev
@@ -45,7 +45,7 @@ type conn struct {
 
 	// The unacknowledged frames, in a ring buffer. Guarded by session.mu.
 	sending  *write // the write whose frame is being sent; nil once that frame is fully sent
-	early    uint8  // status of an ack that arrived while sending was set
+	early    uint8  // status of that frame's ack, if the ack arrives before the writer is done; else 0
 	number   uint64 // number of the newest frame
 	window   [windowFrames]sent
 	first, n int

@@ -12,8 +12,8 @@
 //
 // # Stopping writes
 //
-// Only non-blocking system calls and checksums touch registered memory, so stopping a write never
-// waits for the peer.
+// Only non-blocking system calls, checksums and, with TLS, memory copies touch registered memory.
+// So stopping a write never waits for the peer.
 //
 // Revoke waits for the current readv, and the rest of that frame is discarded and
 // refused. Quiesce waits for the current writev, and the rest of that frame is padded with zeros
