@@ -56,8 +56,9 @@ func absentDecider(sim *simulation) {
 }
 
 // abortOnGrant makes each prefill rank give up when it gets Granted. Decode already has all tokens,
-// so it sends Excused to the ranks that need not write. Random loss may hit an Excused message, and the room
-// may fail before the resend. Decode must still resend it, or the excused rank would wait until it times out.
+// so it grants only the ranks that write metadata or the request's state. It sends Excused to the other ranks.
+// Random loss may hit an Excused message, and the room may fail before the resend. Decode must still resend
+// the message, or the excused rank would wait until it times out.
 func abortOnGrant(sim *simulation) {
 	r := sim.newRequest()
 	r.order, r.prefix, r.mustComplete, r.abortOnGrant, sim.loss = together, r.length, false, true, 100

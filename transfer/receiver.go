@@ -32,7 +32,9 @@ type Receiver struct {
 	state  ReceiverState
 	config ReceiverConfig
 
-	writers   []*writer  // named, then elected but excused, then unelected; each in roster order
+	// writers holds three groups, in this order: the named writers, the elected senders that
+	// are excused, and the senders that no receiver elected. Each group is in roster order.
+	writers   []*writer
 	runs      []tableRun // the room's pages, packed into runs
 	hasMeta   bool
 	announced bool

@@ -89,8 +89,9 @@ func (r *fileReader) deployment(n *yaml.Node, d *draft) {
 		model.read = func(n *yaml.Node, path string) { r.model(n, path, &d.Model) }
 		dtype.set = func(string) error { return errors.New("is only for a built-in model: set it on each component") }
 		required = append(required, "page_tokens")
-		// The documented default layout is nhd for every model. Set it here for a model that the file
-		// defines, so that draft.finish adds "layout" to d.Assumed only for a built-in model.
+		// The documented default layout is nhd for every model. If no layout is set, draft.finish
+		// applies that default and adds "layout" to d.Assumed. Only a built-in model should get that
+		// entry, so a model that the file defines gets the default here.
 		d.Layout = kv.NHD
 	}
 	r.mapping(n, "", append([]field{
