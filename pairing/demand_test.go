@@ -168,7 +168,8 @@ func TestAnAcknowledgementFromBeforeALossDoesNotCount(t *testing.T) {
 	p, d := w.nodes["p"], w.nodes["d"]
 	record := p.dir.remotes[d.id]
 	d.stepDirectory(LinkLost{Node: p.id})
-	// Both messages answer a catalog that d sent before it forgot p.
+	// p's catalog (in its Have field) and p's CatalogAck both acknowledge a catalog that d sent before it
+	// forgot p.
 	p.dir.out = nil
 	p.dir.sendCatalog(record)
 	p.dir.ackCatalog(record)

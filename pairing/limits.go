@@ -74,8 +74,8 @@ type Limits struct {
 const partBytesMost = 252 << 10
 
 // firstResendMost limits how much a slow handshake delays the first resend of a catalog. A slow
-// handshake need not mean a slow peer: the time may have been spent waiting for gossip or for a permit
-// (see schedule.go).
+// handshake need not mean a slow peer: the peer may have been waiting to learn of this node from gossip,
+// or waiting for a permit to answer (see schedule.go).
 const firstResendMost = time.Second
 
 // A Directory's pace is the moving average of the time until a message is acknowledged.

@@ -12,7 +12,7 @@ type (
 	// Transmit sends an envelope to the node at the peer's address, once.
 	Transmit struct{ Envelope *messages.Envelope }
 
-	// Connect starts the session {Peer: Peer.String(), Generation}. Connected or
+	// Connect starts a generation's session with the Link's peer. Connected or
 	// Disconnected answers it. It must be carried out before any later Transmit, because
 	// the peer may dial as soon as that envelope arrives. Endpoint is the peer's
 	// endpoint, and is nil unless Dial is set.
