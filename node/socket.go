@@ -72,7 +72,7 @@ func (h host) Attach(ctx context.Context, a *socket.Attachment, notify func(deci
 }
 
 // contact opens links for an engine that has outlived its previous node. awaited lists the peers that may
-// still write the engine's memory for that node. A new shared memory session with a peer proves that those
+// still write to the pages of that node's rooms. A new shared memory session with a peer proves that those
 // writes have ended, so that the engine can reuse the pages; see socket.Server.Share. contact keeps opening
 // the link to each peer until this node has had such a session with it. The peer may have no engines left,
 // and then nothing else would open its link.
