@@ -37,7 +37,7 @@ func rawFrames(t testing.TB, frames ...*control.Frame) (raw []byte) {
 	return raw
 }
 
-// frameKinds returns one message of each kind, with IDs that peerFixture knows.
+// frameKinds returns at least one message of each kind, with IDs that peerFixture knows.
 func frameKinds() []*control.Frame {
 	queuePair := &control.QueuePair{Number: 7, Psn: 1, Gid: make([]byte, 16), Mtu: 1024, Receives: 16, Ring: 1 << 40, RingKey: 3}
 	large := &control.QueuePair{Gid: make([]byte, 10000)}

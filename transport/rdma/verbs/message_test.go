@@ -175,8 +175,8 @@ func TestReasonSentToThePeerIsTruncated(t *testing.T) {
 	}
 }
 
-// feed delivers messages until one ends the session, and checks after each that other state is
-// unchanged.
+// feed delivers every message, even after one has ended the session. After each message it checks
+// that the result of w.others is unchanged.
 func (w *peerFixture) feed(frames []*control.Frame) {
 	before := w.others()
 	for _, f := range frames {

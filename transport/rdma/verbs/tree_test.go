@@ -84,7 +84,7 @@ func (x *tree) port(device string, number int, state, link, rate string, gids ..
 		n := fmt.Sprint(i)
 		if g == "" {
 			x.file("0000:0000:0000:0000:0000:0000:0000:0000", dir, "gids", n)
-			x.file("", dir, "gid_attrs/types", n) // the kernel answers EINVAL
+			x.file("", dir, "gid_attrs/types", n) // in a real sysfs, reading this file fails with EINVAL
 			continue
 		}
 		f := strings.Split(g, "|")
