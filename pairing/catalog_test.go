@@ -130,3 +130,23 @@ func TestAHugeAcknowledgedNumberDoesNotBlockUpdatesToOtherPeers(t *testing.T) {
 		}
 	}
 }
+
+// Instances that restart under new names, as pods do, leave one stored report behind for each name.
+func TestAnyNumberOfInstanceNamesCanPairOneAfterAnother(t *testing.T) {
+	for _, renamed := range []struct{ node, role, pair string }{{"p", "prefill", "%s+D"}, {"d", "decode", "P+%s"}} {
+		w := newHarness()
+		script(t, w, idlePair)
+		p, d := w.nodes["p"], w.nodes["d"]
+		p.dir.c.Limits.Words, d.dir.c.Limits.Words = 3, 3
+		for i := range 10 {
+			name := fmt.Sprint("X", i)
+			script(t, w, "attach %s %s %s 0 of 1 #%d; run 5s", renamed.node, renamed.role, name, 100+i)
+			for _, pair := range []string{fmt.Sprintf(renamed.pair, name), "P+D"} {
+				if !p.ready[pair] || !d.ready[pair] {
+					t.Fatalf("after %s %s attached: got %s not ready, want it ready at both nodes", renamed.role, name, pair)
+				}
+			}
+			script(t, w, "detach %s %s 0 %d; run 5s", renamed.node, name, 100+i)
+		}
+	}
+}

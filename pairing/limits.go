@@ -47,7 +47,8 @@ type Limits struct {
 	// PartBytes limits the size of a catalog part and is capped at partBytesMost. Parts
 	// and Engines limit the number of parts and engines in a catalog.
 	PartBytes, Parts, Engines int
-	// Words limits the number of readiness reports stored per remote node.
+	// Words limits the number of readiness reports stored per remote node. At the limit, a new
+	// report replaces the oldest one about a pair that does not exist.
 	Words int
 
 	// IdleAfter is how long an on-demand link stays up after its last room.

@@ -227,7 +227,7 @@ func (d *Directory) onReadiness(from messages.Node, w *messages.Readiness) {
 	}
 	name := pairName{w.GetPrefill(), w.GetDecode()}
 	known := n.reports[name]
-	if known == nil && len(n.reports) >= d.c.Limits.Words {
+	if known == nil && len(n.reports) >= d.c.Limits.Words && !d.evictReport(n) {
 		d.emit(Ignored{From: from, Field: "readiness reports", Got: fmt.Sprint(len(n.reports) + 1), Want: fmt.Sprintf("at most %d", d.c.Limits.Words)})
 		return
 	}
@@ -243,6 +243,21 @@ func (d *Directory) onReadiness(from messages.Node, w *messages.Readiness) {
 	// A lower sequence means that the peer lost its state. Acknowledge the highest
 	// sequence seen, so that it continues from there.
 	d.emit(SendTo{Node: from, Body: &messages.ReadinessAck{Prefill: name.prefill, Decode: name.decode, Sequence: known.GetSequence()}})
+}
+
+// evictReport deletes a node's oldest report about a pair that does not exist, and reports whether there was
+// one. Newer reports stay, because a report may arrive before the catalogs that form its pair.
+func (d *Directory) evictReport(n *remoteNode) bool {
+	var oldest *messages.Readiness
+	for name, w := range n.reports {
+		if d.pairs[name] == nil && (oldest == nil || w.GetSequence() < oldest.GetSequence()) {
+			oldest = w
+		}
+	}
+	if oldest != nil {
+		delete(n.reports, pairName{oldest.GetPrefill(), oldest.GetDecode()})
+	}
+	return oldest != nil
 }
 
 func checkReport(w *messages.Readiness) (field, got, want string) {
