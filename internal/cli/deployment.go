@@ -53,7 +53,7 @@ A deployment may also have:
   parallel: {tp: 16, dp: 16, dp_attention: true}  # tp is the total; each dp rank gets tp/dp
   parallel: {cp: 4, cp_split: tokens}
                              # what each cp rank holds: everything (copies), a range of
-                             # pages (pages), or interleaved rows (tokens, or tokens/16)
+                             # pages (pages), or rows in turns of 1 (tokens) or of 16 (tokens/16)
   page_align: 576            # each page starts at a multiple of this many bytes
   slots: 64                  # slots per rank, for slot components
   engine: vllm               # read the sizes as flags of vllm or sglang, where tp can

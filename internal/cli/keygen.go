@@ -51,9 +51,9 @@ func newKeygenCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "keygen DIRECTORY",
 		Short: "Make a cluster's CA, certificates and gossip key",
-		Long: `Keygen makes a CA and a gossip key in DIRECTORY, and a subdirectory with all the files that
-each node or client needs. If DIRECTORY already has a CA, keygen uses it, so you can add nodes
-and clients later. It never overwrites a file.
+		Long: `Keygen makes a CA and a gossip key in DIRECTORY. Each node and each client gets its own
+subdirectory, with all the files that it needs. If DIRECTORY already has a CA, keygen uses it,
+so you can add nodes and clients later. It never overwrites a file.
 
 A node's certificate works at any address, and several nodes may share one. A client's
 certificate only lets commands, routers and Prometheus read a node's HTTP API from another host.
