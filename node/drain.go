@@ -126,9 +126,9 @@ func (n *Node) drainEngines(ctx context.Context) error {
 	return err
 }
 
-// awaitIdle is like drainEngines, but also waits for requests that have no room yet. On an engine that
-// allocates its own pages, drainEngines does not wait for those. Such a decode request has no room until it
-// finds the prefill engine that computes it.
+// awaitIdle is like drainEngines, but also waits for requests that have no room yet. If a decode engine
+// allocates its own pages, a request has no room until the engine finds the prefill engine that computes it.
+// drainEngines does not wait for such a request.
 func (n *Node) awaitIdle(ctx context.Context) error {
 	for ctx.Err() == nil {
 		if err := n.drainEngines(ctx); err != nil {
