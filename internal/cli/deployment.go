@@ -52,8 +52,9 @@ A deployment may also have:
 
   parallel: {tp: 16, dp: 16, dp_attention: true}  # tp is the total; each dp rank gets tp/dp
   parallel: {cp: 4, cp_split: tokens}
-                             # what each cp rank holds: everything (copies), a range of
-                             # pages (pages), or rows in turns of 1 (tokens) or of 16 (tokens/16)
+                             # what each cp rank holds: copies (everything), pages (a
+                             # range of pages), tokens (rows dealt to the ranks one at a
+                             # time) or tokens/16 (16 rows at a time)
   page_align: 576            # each page starts at a multiple of this many bytes
   slots: 64                  # slots per rank, for slot components
   engine: vllm               # read the sizes as flags of vllm or sglang, where tp can
@@ -65,7 +66,7 @@ A short form needs --model, which also accepts the names used on model hubs:
   tp=16,dp=16,dp_attention=true,page=64    cp=4,cp_split=pages    engine=vllm,tp=8,dcp=8
 
 The defaults are tp=1, pp=1, dp=1 and layout=nhd; dtype and page depend on the model.
-dcp=8 means cp=8,cp_split=tokens.
+Without engine=, dcp=8 means cp=8,cp_split=tokens.
 
 --example takes the model and both sides from a published deployment. "kvferry models"
 lists the models and the examples. docs/kv.md explains every field.`

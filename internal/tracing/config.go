@@ -61,7 +61,7 @@ func parseEndpoint(text string) (*url.URL, error) {
 	u, err := url.Parse(text)
 	switch {
 	case strings.Contains(text, "@"): // u.User is not enough: url.Parse misses credentials that contain a slash
-		return nil, errors.New("tracing: endpoint: got a URL with credentials, want them in OTEL_EXPORTER_OTLP_HEADERS")
+		return nil, errors.New("tracing: endpoint: got a URL with credentials, want them in OTEL_EXPORTER_OTLP_HEADERS; write any other @ as %40")
 	case err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "":
 		public, _, _ := strings.Cut(text, "?") // the query may hold a key
 		return nil, fmt.Errorf("tracing: endpoint: got %q, want a URL such as http://localhost:4318", public)
