@@ -73,7 +73,7 @@ struct kv_port_attr { // struct ibv_port_attr; the library fills it up to phys_s
 	uint16_t port_cap_flags2;
 };
 
-// Opaque types.
+// Forward declarations. kv_context is defined below, and the others stay opaque.
 struct kv_context;
 struct kv_device;
 struct kv_pd;

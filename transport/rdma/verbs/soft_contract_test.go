@@ -61,7 +61,8 @@ func TestContract(t *testing.T) {
 		{"two rails and one", 2, 1, false, func(*soft) {}},
 		{"device memory", 1, 1, true, func(f *soft) {
 			f.visibleAfter = 50 * time.Millisecond
-			f.lag = func() time.Duration { return time.Millisecond } // keeps writes in flight long enough to interrupt
+			// The lag keeps writes in flight until the suite revokes, quiesces or fences them.
+			f.lag = func() time.Duration { return time.Millisecond }
 		}},
 		{"small devices", 1, 2, false, func(f *soft) {
 			f.limit = func(string) Limits {
@@ -76,7 +77,8 @@ func TestContract(t *testing.T) {
 				f := newSoft()
 				c.with(f)
 				if c.gpus {
-					one := func(c *Config) { c.QueuePairs = 1 } // with more stripes, everything is posted too early to interrupt
+					// With more stripes, every chunk would be posted before the suite can stop the writes.
+					one := func(c *Config) { c.QueuePairs = 1 }
 					return gpus{softNode(t, f, "a", c.a, one)}, gpus{softNode(t, f, "b", c.b, one)}
 				}
 				return softNode(t, f, "a", c.a), softNode(t, f, "b", c.b)

@@ -243,7 +243,8 @@ func (st *stripe) abortLocked(why error) {
 	st.ending, st.live, st.why, st.lost = true, false, why, time.Now()
 	close(st.dying)
 	st.queue.wake()
-	st.wakeLocked() // more distant stripes may have to take over its writes
+	// Stripes that are farther from a queued write's memory may have to carry it (see mayCarry).
+	st.wakeLocked()
 }
 
 // wakeLocked wakes all posters of the session.
