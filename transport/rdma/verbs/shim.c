@@ -97,7 +97,13 @@ int kv_open(const char *name, struct kv_context **context, const char **what)
 	return error;
 }
 
-int kv_close(struct kv_context *context) { return lib.ibv_close_device(context); }
+int kv_close(struct kv_context *context)
+{
+	errno = 0;
+	if (lib.ibv_close_device(context) == 0)
+		return 0;
+	return errno ? errno : EIO;
+}
 
 int kv_query(struct kv_context *context, uint8_t port, struct kv_device_attr *device, struct kv_port_attr *attr, const char **what)
 {
