@@ -44,8 +44,8 @@ func newPlanCommand() *cobra.Command {
 of each side.
 
 A copy consists of rows of row_bytes bytes. Row i goes from src_offset + i*src_stride in the
-writer's tensor to dst_offset + i*dst_stride in the receiver's tensor. Each component and layer
-of an engine is one tensor. Offsets count from the tensor's first row in page 0.
+writer's tensor to dst_offset + i*dst_stride in the receiver's tensor. Here a tensor is one layer
+of one component, even if components share memory. Offsets count from its first row in page 0.
 
 LIST is a list of pages such as 3,7,10-12; the default is 0,1,2 and so on. The source pages
 hold all N tokens. The destination pages start with the page that holds token M (--prefix).
