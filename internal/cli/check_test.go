@@ -275,7 +275,8 @@ func TestPlanArguments(t *testing.T) {
 			}
 		})
 	}
-	// A page list that is right for its side does not hide that the two sides are incompatible.
+	// Plan reports a page list of the wrong length (exit code 1) ahead of incompatible sides (exit code 2).
+	// Each list here has the right length for its decode side, so plan must report the incompatibility.
 	for decode, list := range map[string]string{"tp=1": "0-3", "tp=1,dcp=2": "0-1", "cp=2,cp_split=pages": "0-3"} {
 		code, stdout, stderr := kvferry("plan", "--model", "deepseek-v2-lite", "--prefill", "tp=1,dtype=fp8_e4m3", "--decode", decode+",page=16", "--tokens", "64", "--dst-pages", list)
 		if code != exitImpossible {
