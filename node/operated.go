@@ -76,7 +76,8 @@ func (o operated) DrainProgress(ctx context.Context) status.Drain {
 		p.Done = true
 	default:
 	}
-	p.Rooms, _ = o.n.openRooms(ctx) // the drain ends in time even if the engines do not answer
+	// If the engines do not answer, report 0 rooms and no error. The drain still ends at its time limit.
+	p.Rooms, _ = o.n.openRooms(ctx)
 	p.Aborted = int(d.aborted.Load())
 	return p
 }

@@ -14,8 +14,8 @@ type Source struct {
 }
 
 // Chunk reports that tokens [0, to) are computed. They must not change afterwards. The chunk that ends
-// the request is sent only when the callback returns nil, so a callback that fails never completes a
-// transfer. An invalid chunk fails the room.
+// the request is sent only when the callback returns nil, so a room that needs this engine's data
+// cannot complete if the callback fails. An invalid chunk fails the room.
 func (s *Source) Chunk(to uint64) {
 	if to != s.to {
 		s.room.Chunk(to)

@@ -3,8 +3,9 @@
 // package does not use that implementation, which replaces the process's gRPC logger and lets any peer stop
 // any actor or the process. In this package:
 //
-//   - A firewall admits only known KVFerry messages for peer actors. If a message names a sender, the
-//     sender must have the address that the peer declared when it connected.
+//   - A firewall admits only messages for peer actors: known KVFerry messages, and the framework's Watch,
+//     Unwatch and Terminated. If a message names a sender, the sender must have the address that the peer
+//     declared when it connected.
 //   - Messages that cannot be sent become dead letters, and do not affect the connection.
 //   - Sending never blocks. A connection that has 256 MiB of unsent messages is closed.
 //   - A panic in a handler ends one stream, not the process.
