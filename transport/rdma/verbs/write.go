@@ -95,8 +95,8 @@ func (p *Provider) Post(id rdma.SessionID, ws []*rdma.Write) error {
 	return nil
 }
 
-// Reasons for which the sender refuses a write on the receiver's behalf. The receiver counts
-// them.
+// Reasons for which the sender refuses a write on the receiver's behalf. The receiver reports
+// such refusals as rdma.Stale events.
 const (
 	refusedOutside = 1
 	refusedNoGrant = 2
