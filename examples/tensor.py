@@ -25,14 +25,14 @@ def prefill():
     room = engine.open(42, length=32)
     engine.chunk(room, 32, [Pages([2, 5])], last=True)
     room.wait()
-    print("prefill:", room)
+    print(f"prefill: {room}")
 
 
 def decode():
     engine, cache = attach("decode", 30002)
     room = engine.receive(42, Prefill(), length=32, pages=[Pages([7, 1])])
     room.wait()
-    print("decode:", room, "mean of its pages:", cache[7].mean(), cache[1].mean())
+    print(f"decode: {room} mean of its pages: {cache[7].mean()} {cache[1].mean()}")
 
 
 if __name__ == "__main__":

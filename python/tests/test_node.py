@@ -42,6 +42,10 @@ class Rank:
         assert self.process.stdout is not None
         return self.process.stdout.readline().strip()
 
+    def await_starts(self, count: int) -> None:
+        """Waits until this rank has started its node `count` times. A node logs that only after its socket is open."""
+        until(lambda: self.output().count("node started") == count)
+
     def output(self) -> str:
         return self.log.read_text()
 
@@ -76,6 +80,7 @@ def test_ranks_share_a_node_that_ends_with_them(start: Start, tmp_path: Path) ->
     ranks = [start("127.0.0.1", 30000) for _ in range(3)]
     sockets = {rank.socket() for rank in ranks}
     assert len(sockets) == 1
+    until(lambda: any("node started" in rank.output() for rank in ranks))
     assert sum("node started" in rank.output() for rank in ranks) == 1
     assert stat.S_IMODE(os.stat(os.path.dirname(sockets.pop())).st_mode) == 0o700
     name = node.name_of("127.0.0.1", 30000)
@@ -91,10 +96,11 @@ def test_ranks_share_a_node_that_ends_with_them(start: Start, tmp_path: Path) ->
 def test_a_node_that_dies_comes_back_on_its_ports(start: Start, tmp_path: Path) -> None:
     rank = start("127.0.0.1", 30000)
     rank.socket()
+    rank.await_starts(1)
     first = pid(tmp_path, node.name_of("127.0.0.1", 30000))
     assert first is not None
     os.kill(first, signal.SIGKILL)
-    until(lambda: rank.output().count("node started") == 2)
+    rank.await_starts(2)
     gossip = re.findall('gossip started.*"gossip": "([^"]+)"', rank.output())
     assert len(gossip) == 2
     assert len(set(gossip)) == 1
@@ -104,6 +110,7 @@ def test_a_node_that_dies_comes_back_on_its_ports(start: Start, tmp_path: Path) 
 def test_a_failed_node_restart_is_retried(start: Start, tmp_path: Path) -> None:
     rank = start("127.0.0.1", 30000)
     rank.socket()
+    rank.await_starts(1)
     first = pid(tmp_path, node.name_of("127.0.0.1", 30000))
     assert first is not None
     lock = next(tmp_path.glob("*/start.lock"))
@@ -112,7 +119,7 @@ def test_a_failed_node_restart_is_retried(start: Start, tmp_path: Path) -> None:
     os.kill(first, signal.SIGKILL)
     until(lambda: "cannot be started" in rank.output())
     lock.rmdir()
-    until(lambda: rank.output().count("node started") == 2)
+    rank.await_starts(2)
 
 
 def test_the_lock_file_is_touched_periodically(start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -136,7 +143,7 @@ def test_a_server_that_starts_again_at_once_has_a_node_of_its_own(start: Start) 
     first.kill()
     second = start("127.0.0.1", 30000)
     second.socket()
-    assert "node started" in second.output()
+    second.await_starts(1)
 
 
 def test_settings_have_the_names_of_flags(start: Start) -> None:
