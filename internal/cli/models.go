@@ -216,6 +216,7 @@ func keeps(c *kv.Component) string {
 
 // perToken formats the bytes per token, which can be fractional if a row covers several tokens.
 func perToken(n float64) string {
+	n = math.Round(n*100) / 100
 	whole := uint64(n)
 	if n == float64(whole) {
 		return report.Grouped(whole)

@@ -199,3 +199,11 @@ func TestCheckAndPlanTakeExamples(t *testing.T) {
 		t.Errorf("a draft model that prefill lacks is sent, or is not named:\n%s", stdout)
 	}
 }
+
+func TestBytesPerTokenAreRoundedToHundredths(t *testing.T) {
+	for n, want := range map[float64]string{3: "3", 3.004: "3", 3.5: "3.50", 3.994: "3.99", 3.996: "4", 999.999: "1,000"} {
+		if got := perToken(n); got != want {
+			t.Errorf("%v: got %s, want %s", n, got, want)
+		}
+	}
+}
