@@ -43,7 +43,7 @@ class Rank:
         return self.process.stdout.readline().strip()
 
     def await_starts(self, count: int) -> None:
-        """Waits until this rank has started its node `count` times. A node logs that only after its socket is open."""
+        """Waits until this rank has started its node `count` times. A node logs "node started" only after its socket is open."""
         until(lambda: self.output().count("node started") == count)
 
     def output(self) -> str:
