@@ -63,7 +63,10 @@
 // returns an error that matches [context.Cause]. In that case, Start stops its node, and Attach stops its
 // engine. Open, Receive and Transfer abort their room. Wait only stops waiting. Drain, Detach and Close
 // are not undone.
-// Calls that hand memory back (Close, and Transfer with OwnPages) first wait until nothing accesses it.
+//
+// Close, and Transfer with OwnPages, hand memory back to the caller. Even after the context has ended, they
+// first wait until no data moves to or from that memory. If the node cannot ensure that, they return
+// [ErrUnfenced]. Close does not wait for the callbacks of Transfer; see [EngineConfig.Memory].
 //
 // # Actor systems and tests
 //

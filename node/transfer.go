@@ -6,8 +6,9 @@ import (
 	"errors"
 )
 
-// Source is the cache of a request while prefill computes it. Its methods start sending before the
-// computation ends; calling them is optional. They must not be called concurrently.
+// Source is the cache of a request while prefill computes it. Chunk and ChunkLayers start sending before
+// the computation ends; calling them is optional. Chunk, ChunkLayers and SetPlace must not run concurrently
+// with each other. SetPlace must not run concurrently with the methods of Cache either.
 type Source struct {
 	*Cache
 	room *Send
