@@ -120,7 +120,8 @@ func drawCutFixture(t *rapid.T) *cutFixture {
 	return w
 }
 
-// reference performs the copies row by row and returns the expected target memory.
+// reference performs the copies directly, one contiguous byte range at a time, and returns the
+// expected target memory.
 func (w *cutFixture) reference() (target []byte) {
 	target = make([]byte, len(w.to.bytes))
 	for k := range w.copies {
@@ -200,8 +201,8 @@ func rowBytes(r row) (n uint64) {
 	return n
 }
 
-// For any bounds, the chains equal a row-by-row copy, no request crosses a registration, and a
-// saved cursor resumes at the same place.
+// For any bounds, executing the chains gives the same target memory as cutFixture.reference. No
+// request crosses a registration, and a saved cursor resumes at the same place.
 func TestCutMatchesARowByRowCopy(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := drawCutFixture(t)

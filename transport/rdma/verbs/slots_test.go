@@ -13,7 +13,7 @@ func TestImmediateMapsToItsGrantUntilReleased(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var s slots
 		most := 1 << slotBits
-		if rapid.Bool().Draw(t, "full") { // a full table reuses free slots at once
+		if rapid.Bool().Draw(t, "full") { // a table that cannot grow reuses free slots at once
 			most = rapid.IntRange(1, 5).Draw(t, "slots")
 			s.entries = all
 			for i := range most {
