@@ -25,7 +25,7 @@ func TestSizesFollowTheNamedEnginesConventions(t *testing.T) {
 		{"vLLM's prefill context parallelism adds ranks and interleaves tokens", "deepseek-r1", "engine=vllm,tp=8,cp=2", 0, "tp 8, pp 1, dp 1, cp 2 (tokens), pages of 16 tokens, nhd: 16 ranks"},
 		{"SGLang's cp uses the ranks of tp", "deepseek-r1", "engine=sglang,tp=8,cp=8", 0, "tp 1, pp 1, dp 1, cp 8 (copies), pages of 16 tokens, nhd: 8 ranks"},
 		{"SGLang's cp shares its ranks with dp attention", "deepseek-r1", "engine=sglang,tp=16,dp=2,dp_attention=true,cp=4", 0, "tp 4, pp 1, dp 2 (dp attention: tp 2 in each), cp 4 (copies), pages of 16 tokens, nhd: 16 ranks"},
-		{"vLLM's dp is whole instances", "deepseek-r1", "engine=vllm,tp=2,dp=8", 0, "tp 2, pp 1, dp 8, pages of 16 tokens, nhd: 16 ranks"},
+		{"vLLM's dp gives each dp group its own tp ranks", "deepseek-r1", "engine=vllm,tp=2,dp=8", 0, "tp 2, pp 1, dp 8, pages of 16 tokens, nhd: 16 ranks"},
 		{"with vLLM's dp attention, tp is the size of one dp group", "qwen3-8b", "engine=vllm,tp=4,dp=4,dp_attention=true", 0, "tp 4, pp 1, dp 4, pages of 16 tokens, nhd: 16 ranks"},
 		{"vLLM's dp need not divide tp", "deepseek-r1", "engine=vllm,tp=1,dp=8,dp_attention=true", 0, "tp 1, pp 1, dp 8, pages of 16 tokens, nhd: 8 ranks"},
 		{"dcp 1 is ignored", "deepseek-r1", "engine=sglang,tp=8,cp=2,dcp=1", 0, "tp 4, pp 1, dp 1, cp 2 (copies), pages of 16 tokens, nhd: 8 ranks"},

@@ -203,7 +203,7 @@ func rowBytes(r row) (n uint64) {
 
 // For any bounds, executing the chains gives the same target memory as cutFixture.reference. No
 // request crosses a registration, and a saved cursor resumes at the same place.
-func TestCutMatchesARowByRowCopy(t *testing.T) {
+func TestCutMatchesADirectCopy(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := drawCutFixture(t)
 		want := w.reference()
@@ -263,7 +263,7 @@ func TestCutMatchesARowByRowCopy(t *testing.T) {
 
 // If a contiguous byte range of a copy exceeds the size limit of a work request, cut splits it
 // into requests of that size.
-func TestCutSplitsALargeRow(t *testing.T) {
+func TestCutSplitsALargeRange(t *testing.T) {
 	big := &region{addr: 0, bytes: 8 << 30, piece: 8 << 30, keys: [][]registration{{fixedKey(1)}}}
 	to := &remoteRegion{addr: 1 << 40, bytes: 8 << 30, piece: 8 << 30, keys: [][]uint32{{7}}}
 	one := rdma.Copy{Bytes: 8 << 30, Count: [2]uint32{1, 1}, Runs: []rdma.PairRun{{Count: 1}}}
