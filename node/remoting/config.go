@@ -6,7 +6,8 @@
 //   - A firewall admits only messages for peer actors: known KVFerry messages, and the framework's Watch,
 //     Unwatch and Terminated. If a message names a sender, the sender must have the address that the peer
 //     declared when it connected.
-//   - Messages that cannot be sent become dead letters, and do not affect the connection.
+//   - A message that is too large or is not a protobuf message becomes a dead letter. The connection
+//     stays open.
 //   - Sending never blocks. A connection that has 256 MiB of unsent messages is closed.
 //   - A panic in a handler ends one stream, not the process.
 //   - A hung peer is detected within KeepaliveTime plus KeepaliveTimeout.
