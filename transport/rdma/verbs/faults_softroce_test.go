@@ -209,8 +209,8 @@ func TestFaultLinkLossEndsAnIdleSession(t *testing.T) {
 	reconnectAndCopy(a, b, from, to, id)
 }
 
-// The device reports a path that drops everything. The writes end with that reason, and the
-// next generation works.
+// If the path drops all packets, the device reports a path error. The writes end with that
+// error, and the next generation works.
 func TestFaultABlackHoleEndsTheWrites(t *testing.T) {
 	a, b, from, to, id := twoGuests(t, func(c *Config) { c.Retries = 3 })
 	flow := a.stream("b", 1, id, from, to)

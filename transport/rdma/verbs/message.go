@@ -82,7 +82,8 @@ func withID(b []byte, handle func(rdma.GrantID)) error {
 	return err
 }
 
-// clean quotes and truncates a peer's text for logging. Escaping can quadruple its length.
+// clean quotes and truncates a peer's text for logging. It truncates again after quoting,
+// because escaping can quadruple the length.
 func clean(s string) string {
 	quoted := fmt.Sprintf("%q", s[:min(len(s), reasonMost)])
 	if len(s) > reasonMost || len(quoted) > reasonMost+2 {

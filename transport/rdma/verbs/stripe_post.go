@@ -71,8 +71,9 @@ func (st *stripe) post() {
 	}
 }
 
-// notPosted handles a chunk of which only n requests were posted. If the queue was merely full,
-// the chunk is retried after the next completion. Otherwise the stripe is aborted.
+// notPosted handles a chunk of which only n requests were posted. If none was posted because
+// earlier chunks fill the queue, the chunk is requeued, and the stripe posts again after its next
+// completion. Otherwise the stripe is aborted.
 func (st *stripe) notPosted(c *chunk, n int, err error) {
 	st.provider.mu.Lock()
 	defer st.provider.mu.Unlock()
