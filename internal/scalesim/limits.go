@@ -16,6 +16,10 @@ const (
 	// rollingBatches makes a rolling restart take down a fifth of the instances at a time, or at least one.
 	rollingBatches = 5
 
+	// restartHalfNodesMost is the largest cluster whose default run includes the restart of half. Each node
+	// probes each restarted node in a goroutine of its own, so 1,000 nodes need more than 18 GB.
+	restartHalfNodesMost = 500
+
 	// progressEvery is how often a long wait is reported.
 	progressEvery = 5 * time.Second
 

@@ -43,6 +43,7 @@ type simulation struct {
 // must be called in a testing/synctest bubble. It fails if a room fails, or if the cluster does not recover;
 // see Wave.Whole and Wave.Quiet.
 // If `only` names a disturbance, Run measures just the cold start and that disturbance.
+// Above restartHalfNodesMost nodes, the restart of half runs only if `only` names it.
 func Run(shape Shape, roomRates []int, only string, progress func(format string, args ...any)) (Result, error) {
 	r := Result{Shape: shape}
 	if names := []string{"partition", "rolling restart", "restart of half"}; only != "" && !slices.Contains(names, only) {
@@ -71,7 +72,9 @@ func Run(shape Shape, roomRates []int, only string, progress func(format string,
 	s.awaitQuiet()
 	wave("partition", s.partition)
 	wave("rolling restart", s.rollingRestart)
-	wave("restart of half", s.restartHalf)
+	if only != "" || shape.nodes() <= restartHalfNodesMost {
+		wave("restart of half", s.restartHalf)
+	}
 	r.Unrelated = s.unrelated
 	return r, s.err
 }
