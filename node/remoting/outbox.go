@@ -29,7 +29,8 @@ type outbox struct {
 	queues map[string]*queue // nil after close
 }
 
-// queue holds the state of one connection, and ends with it.
+// queue holds the unsent letters and the watches for one address. It is removed when its connection ends,
+// unless letters arrive while an unused connection closes; see write.
 type queue struct {
 	address string
 	cancel  context.CancelFunc
