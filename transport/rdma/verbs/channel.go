@@ -17,8 +17,8 @@ import (
 	"kvferry/transport/rdma/verbs/control"
 )
 
-// channel is a session's TCP control connection. The session ends with it: the kernel closes a
-// dead peer's socket long before the RDMA device would time out.
+// channel is a session's TCP control connection. The session ends with it: if the peer's process
+// dies, the peer's kernel closes the socket long before the RDMA device would time out.
 type channel struct {
 	sock *net.TCPConn
 	read sealer

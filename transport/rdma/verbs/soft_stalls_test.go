@@ -35,8 +35,8 @@ func fewReceives(string) Limits {
 	return l
 }
 
-// starve mutes one of the receiver's devices, and posts until the sender's stripe to it is idle
-// and out of credits.
+// starve mutes one of the receiver's devices and posts 128 writes. It then waits until the sender's
+// stripe to that device is idle and out of credits.
 func (w *softPair) starve(device string, from rdmatest.Region) (ws []*rdma.Write) {
 	for _, q := range w.f.queuesOf(device) {
 		w.f.mu.Lock()

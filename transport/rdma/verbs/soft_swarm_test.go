@@ -179,7 +179,7 @@ func (s *swarm) isUp(n *rdmatest.Node) (is bool) {
 	return is
 }
 
-// fence fences both sides until nothing is open.
+// fence fences both sides, and waits until neither has a hung session.
 func (s *swarm) fence() {
 	s.A.Fence(s.number)
 	s.B.Fence(s.number)
