@@ -43,7 +43,7 @@ func TestEngineConfigErrorsNameTheInvalidSetting(t *testing.T) {
 		{"no memory", func(c *EngineConfig, _ *kv.Engine) { c.Memory = []*Memory{} }, "got 0 regions, the layout has 1"},
 		{"metadata rows too small", func(_ *EngineConfig, e *kv.Engine) { e.Meta.RowBytes = 8 }, "at least 16 bytes"},
 		{"metadata rows beyond the region", func(_ *EngineConfig, e *kv.Engine) { e.Meta.Offset += 64 }, "metadata rows begin at byte"},
-		{"a tensor beyond the region", func(_ *EngineConfig, e *kv.Engine) { e.Shards[0].Layers[1].Pages++ }, "overlap"},
+		{"overlapping tensors", func(_ *EngineConfig, e *kv.Engine) { e.Shards[0].Layers[1].Pages++ }, "overlap"},
 		{"a tensor far beyond the region", func(_ *EngineConfig, e *kv.Engine) { e.Shards[0].Layers[1].Offset = 1 << 40 }, "within the"},
 		{"a tensor in another region", func(_ *EngineConfig, e *kv.Engine) { e.Shards[1].Layers[0].Region = 3 }, "region 3"},
 		{"overlapping rows", func(_ *EngineConfig, e *kv.Engine) { e.Shards[0].RowStride = 8 }, "row_stride is 8 bytes"},
