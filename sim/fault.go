@@ -179,7 +179,7 @@ func (p *process) restart() {
 
 // heal ends all faults. The network is reliable again, and every host runs.
 func (sim *simulation) heal() {
-	sim.healed, sim.healedAt, sim.loss = true, sim.now, 0
+	sim.healed, sim.faultAt, sim.loss = true, sim.now, 0
 	sim.trace("", "", "", "the faults are over")
 	for _, h := range sim.hosts {
 		if h.process != nil && (h.newer || h.process.leaving) {

@@ -83,6 +83,7 @@ func (sim *simulation) transmit(from, to *host, e *messages.Envelope) {
 		return
 	case n < sim.loss && !sim.spares(e):
 		sim.covered.add(coverLostMessage)
+		sim.faultAt = sim.now
 		return
 	case n < sim.loss+sim.plan.twice && !sim.healed:
 		sim.covered.add(coverTwice)

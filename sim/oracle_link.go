@@ -49,8 +49,8 @@ func (l *link) checkTransmit(e *messages.Envelope) {
 
 // checkOutage checks that a fault can explain the loss of a link or a pairing.
 func (p *process) checkOutage(event any) {
-	if p.sim.now <= p.sim.healedAt+2*p.sim.plan.links.PingEvery {
-		// A pinned link may have lost a ping just before the faults ended, and notice the loss only now.
+	if p.sim.now <= p.sim.faultAt+2*p.sim.plan.links.PingEvery {
+		// A pinned link may have lost a ping or its answer a moment ago, and notice the loss only now.
 		// That explains this outage, so make sim.rest start over.
 		p.sim.resting = false
 	}

@@ -53,8 +53,8 @@ type simulation struct {
 	idleFaults    int                           // see idleFaultsMost
 	raceOffer     bool                          // a request begins with the next offer to go idle
 	faultless     bool                          // see restWithoutFaults
-	healedAt      time.Duration
-	resting       bool // see rest
+	faultAt       time.Duration                 // when the heal phase began, or when random loss last hit a message
+	resting       bool                          // see rest
 
 	scenario string // the name of the running scenario, or ""
 	requests []*request

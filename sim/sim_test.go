@@ -35,6 +35,13 @@ func TestACallersSecondMistakeDoesNotHideShiftedPages(t *testing.T) {
 	}
 }
 
+// Random loss goes on while the cluster is at rest. In this run it makes a pinned link suspect.
+func TestRandomLossExplainsAnOutageAtRest(t *testing.T) {
+	if r := Run(758372, Options{}); r.Failed != nil {
+		t.Error(r.Failed)
+	}
+}
+
 var replay = flag.Uint64("replay", 0, "print the trace of this seed")
 
 func TestReplay(t *testing.T) {
