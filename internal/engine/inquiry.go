@@ -26,6 +26,7 @@ type inquiries struct {
 	contacts  []messages.Engine      // prefill engines that have the request
 	turn      uint64                 // the request's position in the order in which the decider gives out pages
 	follows   bool                   // this rank allocates pages for the request only after the decider has allocated its own pages
+	answered  bool                   // the decider has answered an inquiry
 }
 
 // inquiry is the latest inquiry from one decode engine about one room.
@@ -161,8 +162,10 @@ func (m *Machine) onInquired(a Arrival, answer *messages.Inquired) {
 		q.announced, q.turn = q.announced || answer.GetKnown(), max(q.turn, answer.GetTurn())
 		q.absent = !answer.GetKnown() && !answer.GetWaiting()
 		// After inquiryEvery, stop waiting for a decider that does not have the request. The caller may be
-		// waiting for this rank's pages before calling the decider.
-		q.follows = answer.GetWaiting() || m.now.Sub(q.since) < inquiryEvery
+		// waiting for this rank's pages before calling the decider. The first answer never ends the wait,
+		// because a lost message can delay that answer until it is out of date.
+		q.follows = answer.GetWaiting() || m.now.Sub(q.since) < inquiryEvery || !q.answered
+		q.answered = true
 	default:
 		if (answer.GetKnown() || answer.GetWaiting()) && !slices.Contains(q.contacts, a.From) {
 			q.contacts = append(q.contacts, a.From)

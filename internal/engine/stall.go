@@ -99,6 +99,10 @@ func (m *Machine) shed() {
 	}
 	if granted != nil {
 		m.makeRoom(granted, stalled, bounded && m.now.Sub(m.moved) >= m.config.Limits.StallAfter, busy)
+	} else if split := m.first(m.granted); split != nil {
+		// This request is stalled at one decode rank, but it holds pages at another. So it can be part of
+		// a deadlock.
+		m.makeRoom(split, stalled, false, busy)
 	}
 }
 
@@ -152,7 +156,7 @@ func (m *Machine) makeRoom(waiter *request, stalled []*request, bounded, busy bo
 	granter := m.Rooms[waiter.id].replica
 	stalled = slices.DeleteFunc(stalled, func(q *request) bool {
 		at := m.stalledAt(q)
-		inTheWay := q.taken || !m.soleRank() && !q.since.After(waiter.since)
+		inTheWay := q.taken || !m.soleRank() && q != waiter && !q.since.After(waiter.since)
 		elsewhere := bounded && (at == nil || replicaOf(at.from) != granter)
 		deadlocked := !busy && at != nil && at.queue == messages.Inquire_BLOCKED
 		return !inTheWay || !elsewhere && !deadlocked
