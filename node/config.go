@@ -118,7 +118,8 @@ type Config struct {
 	HTTPToken string
 
 	// DrainDelay is how long a draining node still accepts rooms after it has reported that it is not
-	// ready. Zero means 2 s if a router reads /v1/routes on any node, and otherwise no delay.
+	// ready. Zero means 2 s if this node has engines and a router reads /v1/routes on any node. Otherwise
+	// zero means no delay.
 	DrainDelay time.Duration
 
 	// DrainTimeout is the time from the start of a drain until the open rooms are aborted. If it is zero,

@@ -162,7 +162,8 @@ func (c *Cache) setPlace(at *Placement) error {
 	return nil
 }
 
-// namedChunk reports a chunk with all pages that are known. If layers is 0, the chunk covers all layers.
+// namedChunk reports a chunk to the engine's actor. The report lists every page of the request's current
+// placement, not only the chunk's pages. If layers is 0, the chunk covers all layers.
 func (s *Send) namedChunk(to uint64, layers int) {
 	c := s.cache
 	chunk := decide.Chunk{Handle: s.handle, Tokens: to, Layers: layers, Pages: c.at.Tables, Slot: c.at.Slot, Last: to == c.to}

@@ -28,8 +28,8 @@ func (n *Node) startQueries() (err error) {
 	n.survey = survey.New(operated{n})
 	n.checker = preflight.New(preflight.Config{Env: n.env, Self: n.self, Transport: n.transport, Peer: n.peer, Stopped: n.stopped, Ask: n.askForCheck})
 	n.relay, err = relay.Start(relay.Config{
-		// The relay is named like a peer actor, so that the firewall admits its messages. The name cannot
-		// collide with that of a real peer, because node names contain no "$".
+		// The relay is named like a peer actor, because package remoting admits messages only for such names.
+		// The name cannot collide with that of a real peer, because node names contain no "$".
 		System: n.env.System, Name: n.env.Names.Peer("$queries"), Self: n.self, Address: n.addressOf, Answer: operated{n}.Answer,
 	})
 	return err
