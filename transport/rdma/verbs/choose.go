@@ -66,8 +66,9 @@ type Pass struct {
 
 // Choose selects the ports to use. With picks, it returns those in order, or an error if one is
 // unusable. Without picks, it takes the active ports with the highest rate, because a stripe on
-// a slow management port would delay the others. It skips a virtual function if its physical
-// function is selected. This automatic choice never fails, but may select nothing.
+// a slow management port would delay the others. It also takes active ports of unknown rate. It
+// skips a virtual function if its physical function is selected. This automatic choice never
+// fails, but may select nothing.
 func Choose(devices []Device, picks []Pick) (chosen []Choice, passed []Pass, err error) {
 	if len(picks) > 0 {
 		return choosePicks(devices, picks)

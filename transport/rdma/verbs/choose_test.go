@@ -178,7 +178,7 @@ func TestNear(t *testing.T) {
 	}
 }
 
-// A device without ports gets its own error, not the reason from another pick.
+// If a picked device has no ports, the error says so.
 func TestPickingADeviceWithoutPortsFails(t *testing.T) {
 	x := newTree(t)
 	x.device("a", "mlx5_core", "pci0000:00/0000:00:02.0", 0)

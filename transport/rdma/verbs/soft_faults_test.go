@@ -262,7 +262,8 @@ func TestWritesFailOverToAnotherRail(t *testing.T) {
 	}
 }
 
-// When a port's address changes, its stripes are replaced by ones with the new address.
+// When a port's address changes, its stripes are destroyed. The session has no other port, so it
+// ends. The next session's stripes use the new address.
 func TestNewStripesUseAChangedAddress(t *testing.T) {
 	f := newSoft()
 	w := newSoftPair(t, f, 1, 1)
