@@ -63,7 +63,7 @@
 //
 // The kernel charges a page to the cgroup of the process that touches it first. If the kernel
 // supports MADV_COLLAPSE, the used parts of a region get huge pages when the region is first
-// shared.
+// shared, and after each session.
 //
 // # Unreachable peers
 //

@@ -80,7 +80,7 @@ func (in *inbound) handLocked(g *grant) error {
 	for i := range g.Ranges {
 		if id := g.Ranges[i].Region; !in.handed[id] {
 			in.handed[id] = true
-			in.provider.collapseLocked(id)
+			in.provider.collapseOnceLocked(id)
 			m := in.provider.core.Regions.Memory(id)
 			rs, fds = append(rs, handed{id, m.Len()}), append(fds, int(m.File().Fd()))
 		}
@@ -188,6 +188,9 @@ func (in *inbound) settleLocked() (open bool) {
 	in.drainLocked()
 	in.ended = true
 	in.table.release()
+	for id := range in.handed {
+		in.provider.collapseLocked(id)
+	}
 	for g, w := range in.tokens {
 		if g != held {
 			delete(in.tokens, g)

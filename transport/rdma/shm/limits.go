@@ -81,9 +81,13 @@ const (
 	refusedMax = 1024
 
 	// collapseRest is the ratio of pause to work while a region is converted to huge pages. The
-	// conversion has to copy the whole pool, and speeds up writes by at most 10 %. It therefore
-	// gets only a tenth of a core.
+	// conversion has to copy the whole pool, and no room waits for it. It therefore gets only a
+	// tenth of a core.
 	collapseRest = 9
+
+	// collapseTurn is how long the conversion works before it pauses. A part that needs no
+	// conversion takes only microseconds, so a pause after each part would cost more than the work.
+	collapseTurn = time.Millisecond
 
 	// refsTries and refsPause govern retries after ETOOMANYREFS, which means that this user has
 	// too many descriptors in transit. The condition is brief. The provider blocks during the

@@ -1,13 +1,10 @@
 package shm
 
 import (
-	"context"
-	"errors"
 	"fmt"
 	"os"
 	"sync"
 	"sync/atomic"
-	"time"
 	"unsafe"
 
 	"kvferry/transport/rdma/internal/memfd"
@@ -84,35 +81,4 @@ func openShared(fd int, n uint64, protection int) (*mapping, error) {
 		return nil, fmt.Errorf("it has %d bytes, want %d", size, n)
 	}
 	return mapShared(fd, n, protection)
-}
-
-// collapse slowly converts to huge pages those parts of m that are at least half resident,
-// until ctx is done. It affects only speed, so it gives up silently if the kernel cannot do it.
-func collapse(ctx context.Context, m *mapping) {
-	defer m.release()
-	page := os.Getpagesize()
-	resident := make([]byte, memfd.HugeBytes/page)
-	for rest := m.bytes; len(rest) >= memfd.HugeBytes && ctx.Err() == nil; rest = rest[memfd.HugeBytes:] {
-		part := rest[:memfd.HugeBytes]
-		_, _, e := unix.Syscall(unix.SYS_MINCORE, uintptr(unsafe.Pointer(&part[0])), memfd.HugeBytes, uintptr(unsafe.Pointer(&resident[0])))
-		if e != 0 {
-			return
-		}
-		there := 0
-		for _, r := range resident {
-			there += int(r & 1)
-		}
-		if 2*there < len(resident) {
-			continue // do not allocate memory that is mostly unused
-		}
-		began := time.Now()
-		if err := unix.Madvise(part, unix.MADV_COLLAPSE); errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOMEM) {
-			return
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(collapseRest * time.Since(began)):
-		}
-	}
 }

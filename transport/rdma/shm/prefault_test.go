@@ -1,11 +1,11 @@
 package shm
 
 import (
+	"fmt"
 	"os"
 	"runtime"
 	"slices"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -113,11 +113,7 @@ func startPrefault(t *testing.T, l *linked) *mapping {
 func TestTheRestOfALargeGrantIsPrefaultedInTheBackground(t *testing.T) {
 	const blocks = 4 * faultsAlone
 	m := startPrefault(t, link(t, Config{}, blocks*faultAroundBytes))
-	for end := time.Now().Add(waitLimit); len(touchedBlocks(m)) < blocks; time.Sleep(time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("got %d prefaulted blocks, want %d", len(touchedBlocks(m)), blocks)
-		}
-	}
+	eventually(t, "all blocks to be prefaulted", func() bool { return len(touchedBlocks(m)) == blocks })
 }
 
 func TestThePoolCanBeUnmappedDuringAPrefault(t *testing.T) {
@@ -133,10 +129,6 @@ func TestThePoolCanBeUnmappedDuringAPrefault(t *testing.T) {
 		} else {
 			l.a.Fence(l.session)
 		}
-		for end := time.Now().Add(waitLimit); m.prefaultIfMapped(0, 1); time.Sleep(time.Millisecond) {
-			if time.Now().After(end) {
-				t.Fatalf("deregister %t: the pool is still mapped", deregister)
-			}
-		}
+		eventually(t, fmt.Sprint("the pool to be unmapped, deregister ", deregister), func() bool { return !m.prefaultIfMapped(0, 1) })
 	}
 }

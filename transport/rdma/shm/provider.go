@@ -8,11 +8,8 @@ import (
 	"strings"
 	"sync"
 
-	"golang.org/x/sys/unix"
-
 	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
-	"kvferry/transport/rdma/internal/memfd"
 )
 
 // Provider implements rdma.Provider over shared memory.
@@ -27,7 +24,7 @@ type Provider struct {
 	// mu also guards the sessions and their inbound halves.
 	mu        sync.Mutex
 	core      provider.Table[*session]
-	collapsed map[rdma.RegionID]bool
+	collapser collapser
 	inbound   map[string][]*inbound // by peer; includes fenced generations with an open grant
 	grants    map[rdma.GrantID]*grant
 	granted   map[string]granted // by peer
@@ -49,7 +46,7 @@ func Listen(c Config) (*Provider, error) {
 		return nil, fmt.Errorf("shm: listen: %w", err)
 	}
 	p := &Provider{
-		config: c, endpoint: e, collapsed: map[rdma.RegionID]bool{}, inbound: map[string][]*inbound{},
+		config: c, endpoint: e, collapser: collapser{shared: map[rdma.RegionID]bool{}}, inbound: map[string][]*inbound{},
 		grants: map[rdma.GrantID]*grant{}, granted: map[string]granted{},
 	}
 	p.core.Init(&p.mu, provider.Options{Name: "shm", Window: c.WindowWrites, HandshakeTimeout: c.HandshakeTimeout, OpenLocked: p.openLocked})
@@ -74,7 +71,7 @@ func (p *Provider) Deregister(id rdma.RegionID) error {
 	if err := p.core.Regions.Remove(id); err != nil {
 		return err
 	}
-	delete(p.collapsed, id)
+	p.collapser.forget(id)
 	for _, s := range p.core.Sessions {
 		if s.in == nil || s.EndedLocked() {
 			continue
@@ -84,21 +81,6 @@ func (p *Provider) Deregister(id rdma.RegionID) error {
 		}
 	}
 	return nil
-}
-
-// collapseLocked converts a region to huge pages in the background, once. It uses a separate
-// mapping, so that the region can be deregistered meanwhile.
-func (p *Provider) collapseLocked(id rdma.RegionID) {
-	m := p.core.Regions.Memory(id)
-	if p.collapsed[id] || m.Len() < memfd.HugeBytes {
-		return
-	}
-	p.collapsed[id] = true
-	own, err := mapShared(int(m.File().Fd()), m.Len(), unix.PROT_READ|unix.PROT_WRITE)
-	if err != nil {
-		return // huge pages are only an optimization
-	}
-	p.core.Running.Go(func() { collapse(p.core.Context, own) })
 }
 
 // Poll implements rdma.Provider.
