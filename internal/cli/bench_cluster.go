@@ -65,6 +65,7 @@ Exit codes: 0 on success; 1 on an error, a time-out, a failed room or wrong byte
 	flags.BoolVar(&f.Restart, "restart", false, "at the end, restart half of the nodes at once")
 	flags.Float64Var(&f.seconds, "seconds", 10, "duration of the idle period")
 	flags.DurationVar(&f.Settle, "settle", clusterSettle, "pause between the start and the idle period")
+	flags.DurationVar(&f.UsedBefore, "used-before", 0, "also use the timed pairs this long before the timed rooms (default: the pairs are new)")
 	flags.DurationVar(&f.Timeout, "timeout", 2*time.Minute, "how long a node waits for members, for pairs and for a room")
 	flags.StringVar(&f.Logs, "logs", "", "directory for the logs of the nodes")
 	f.output.add(c)
@@ -79,6 +80,7 @@ func (f *benchClusterFlags) validate() error {
 	err := cmp.Or(oneOf("engines", f.engines, "with", "without", "both"), inRange("tokens", f.tokens, 1, clusterTokensMax),
 		require(f.seconds > 0 && f.seconds <= benchSecondsMax, "seconds", f.seconds, "more than 0 and at most %d", benchSecondsMax),
 		require(f.Settle >= 0 && f.Settle <= longest, "settle", f.Settle, "0s to %v", longest),
+		require(f.UsedBefore >= 0 && f.UsedBefore <= longest, "used-before", f.UsedBefore, "0s to %v", longest),
 		require(f.Timeout > 0 && f.Timeout <= longest, "timeout", f.Timeout, "more than 0s and at most %v", longest))
 	for _, n := range f.nodes {
 		err = cmp.Or(err, inRange("nodes", n, 2, clusterNodesMax), require(n%(2*f.Ranks) == 0, "nodes", n, "a multiple of %d (twice --ranks)", 2*f.Ranks))

@@ -9,8 +9,8 @@ import (
 
 func TestBenchClusterPrintsItsKeysAndKeepsLogs(t *testing.T) {
 	dir := t.TempDir()
-	code, out, text := kvferry(strings.Fields("bench cluster --nodes 4 --ranks 2 --engines with --settle 0s --seconds 0.1 -o json --logs " + dir + " -- --providers tcp")...)
-	if code != 0 || !strings.Contains(text, "4 nodes, 4 engines: idling") {
+	code, out, text := kvferry(strings.Fields("bench cluster --nodes 4 --ranks 2 --engines with --settle 0s --used-before 1ms --seconds 0.1 -o json --logs " + dir + " -- --providers tcp")...)
+	if code != 0 || !strings.Contains(text, "4 nodes, 4 engines: idling") || !strings.Contains(text, "using the pairs") {
 		t.Fatalf("got exit code %d and %s", code, text)
 	}
 	checkOutput(t, "kvferry bench cluster -o json", out)
@@ -27,6 +27,7 @@ func TestBenchClusterExplainsInvalidFlags(t *testing.T) {
 		"--engines 3":         "want with, without or both",
 		"--tokens 0":          "--tokens is 0",
 		"--timeout 0s":        "--timeout is 0s",
+		"--used-before -1s":   "--used-before is -1s",
 		"8":                   `unknown command "8"`,
 		"-- --bogus":          "unknown flag: --bogus",
 	} {

@@ -53,6 +53,8 @@ type Config struct {
 	Settle  time.Duration // between the start and the idle period
 	Idle    time.Duration
 
+	UsedBefore time.Duration // if not zero, the timed pairs also transfer rooms this long before the timed rooms
+
 	Progress func(step string)
 }
 
@@ -96,6 +98,7 @@ func Measure(ctx context.Context, config Config) (Row, error) {
 	}{
 		{"starting", true, c.measureStart},
 		{"idling", true, c.measureIdle},
+		{"using the pairs, and pausing", c.Engines && c.UsedBefore > 0, c.usePairs},
 		{"transferring rooms", c.Engines, c.measureRooms},
 		{"restarting half", c.Restart, c.measureRestart},
 	} {

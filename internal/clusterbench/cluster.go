@@ -23,6 +23,7 @@ type cluster struct {
 	members   []*member           // the ranks of a prefill instance, then those of a decode instance, and so on
 	instances map[string][]string // by role
 	seed      string              // the gossip address of the first member
+	rooms     uint64              // how many rooms have been started
 	logged    logCounts
 }
 

@@ -10,18 +10,24 @@ import (
 	"kvferry/internal/report"
 )
 
+// usePairs transfers rooms without reporting their times, and then waits for Config.UsedBefore.
+func (c *cluster) usePairs(ctx context.Context, _ *Row) error {
+	if err := c.measureRooms(ctx, &Row{}); err != nil {
+		return err
+	}
+	return sleep(ctx, c.UsedBefore)
+}
+
 // measureRooms transfers two rooms in each of a few idle pairs, one room at a time.
 func (c *cluster) measureRooms(ctx context.Context, row *Row) error {
 	var took [2][]time.Duration
-	number := uint64(1)
 	for pair := range slices.Chunk(c.members[:min(c.Nodes, pairsTimed*2*c.Ranks)], 2*c.Ranks) {
 		for i := range took {
-			d, err := c.transfer(ctx, number, pair[:c.Ranks], pair[c.Ranks:])
+			d, err := c.transfer(ctx, pair)
 			if err != nil {
 				return err
 			}
 			took[i] = append(took[i], d)
-			number += 2 // use only odd numbers, because the agent chunks odd and even rooms differently
 		}
 		last := len(took[0]) - 1
 		row.WorstExtraMS = max(row.WorstExtraMS, report.Millis(took[0][last]-took[1][last]))
@@ -36,7 +42,10 @@ func (c *cluster) measureRooms(ctx context.Context, row *Row) error {
 
 // transfer returns the time from decode's request to the completion of a room. Prefill submits the whole
 // cache first, so no computation hides the time to connect.
-func (c *cluster) transfer(ctx context.Context, number uint64, prefill, decode []*member) (took time.Duration, err error) {
+func (c *cluster) transfer(ctx context.Context, pair []*member) (took time.Duration, err error) {
+	// Use only odd numbers, because the agent chunks odd and even rooms differently.
+	prefill, decode, number := pair[:c.Ranks], pair[c.Ranks:], 2*c.rooms+1
+	c.rooms++
 	ctx, cancel := context.WithTimeout(ctx, 2*c.Timeout)
 	defer cancel()
 	open := agent.Command{Op: agent.Open, Wait: c.Timeout, Room: number, Prefill: prefill[0].engine.Instance, Tokens: c.Tokens, ReportSubmitted: true}
