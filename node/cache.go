@@ -105,8 +105,9 @@ func (c *Cache) copyToken(token uint64, size int, move func(row []byte)) error {
 	if size > held {
 		return fmt.Errorf("node: token %d: got %d bytes, want at most the %d that this rank holds", token, size, held)
 	}
-	// One side may lack the rows of a window. Sort the shortest window last, so that missing rows do not
-	// shift the offsets of the other rows.
+	// If the token lies before a component's sliding window, one side may have no rows of that component
+	// for it. A token leaves the shortest window first. Sort that window last, so that missing rows do
+	// not shift the offsets of the other rows.
 	reach := func(r Row) uint64 { return cmp.Or(uint64(r.Component.Window), math.MaxUint64) }
 	slices.SortStableFunc(rows, func(a, b Row) int { return cmp.Compare(reach(b), reach(a)) })
 	for _, r := range rows {

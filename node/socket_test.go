@@ -65,8 +65,8 @@ func handOver(t *testing.T, p, d *ownEngine) {
 	})
 }
 
-// Some routers contact decode only after prefill has responded. Decode gets an offer earlier, and
-// can request the room immediately.
+// Some routers contact decode only after prefill has responded. Decode need not wait for the router:
+// it gets an Offered notice when prefill opens the room, and can request the room immediately.
 func TestDecodeIsOfferedARoomThatPrefillOpens(t *testing.T) {
 	p := startOwn(t, "prefill", messages.Role_ROLE_PREFILL, ownDeployment(1))
 	d := startOwn(t, "decode", messages.Role_ROLE_DECODE, ownDeployment(1), p.gossip)

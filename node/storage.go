@@ -64,7 +64,7 @@ func (s *storage) unmapIfUnused() {
 	if s.closed && s.users == 0 && s.allocated {
 		s.allocated = false
 		for _, m := range s.regions {
-			_ = m.Close() // fails only if the host has closed it
+			_ = m.Close() // fails only if the host program has already closed m
 		}
 	}
 }
