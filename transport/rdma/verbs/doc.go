@@ -29,8 +29,8 @@
 // when the peer has confirmed and all its arrivals have been counted.
 //
 // Fence does not need the peer: it moves every queue pair to the error state, drains it and
-// destroys it. If a device hangs during these steps, the peer's grants stay open, and writes
-// that the device may still read stay incomplete.
+// destroys it. If a device hangs during these steps, the grants given to the peer stay open,
+// and writes that the device may still read stay incomplete.
 //
 // Provider.mu guards all state that has no lock of its own. No slow library call is made under it,
 // so a hung device affects only its own sessions.

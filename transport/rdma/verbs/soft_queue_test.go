@@ -38,7 +38,7 @@ type softQueue struct {
 	woken    bool
 
 	// Faults, which tests set.
-	partial         int           // if positive, only partial-1 requests of the next chain are posted
+	partial         int           // if positive, the next chain fails after at most partial-1 requests
 	full            int           // number of posts to a non-empty queue that fail as full
 	mute            bool          // nothing completes any more
 	starved         bool          // polls return nothing, as if the process were starved
