@@ -149,6 +149,7 @@ type Config struct {
 	bindHost                       string // the host part of Bind
 	dataHost                       string // the host on which the tcp provider listens
 	actorAddr, dataAddr, verbsAddr advertisedAddr
+	names                          actors.Names
 }
 
 // TLS names the certificate and key files that secure connections.
@@ -172,7 +173,7 @@ type Embed struct {
 	Prefix string
 
 	// Providers overrides Config.Providers with running providers, in order of preference. The node
-	// closes them when it stops.
+	// closes them when it stops. If Start fails, they may still be open, so the caller should close them.
 	Providers []rdma.Provider
 
 	// Gossip replaces the UDP and TCP transport of gossip.
@@ -225,6 +226,9 @@ func (c Config) resolve() (Config, error) {
 		c.Cluster = actors.DefaultPrefix
 	}
 	if err := cluster.CheckName("cluster", c.Cluster); err != nil {
+		return c, err
+	}
+	if c.names, err = actors.NewNames(c.Embed.Prefix); err != nil {
 		return c, err
 	}
 	if c.Log == nil {

@@ -23,6 +23,7 @@ func TestConfigErrorsNameTheInvalidSetting(t *testing.T) {
 		"verbs port":     {Config{Name: "a", VerbsPort: 65536}, []string{"verbs port", "65536"}},
 		"verbs devices":  {Config{Name: "a", Providers: []string{"tcp"}, Verbs: verbs.Config{Devices: []verbs.Pick{{Device: "mlx5_0", GID: -1}}}}, []string{"verbs", "devices", "tcp"}},
 		"verbs":          {Config{Name: "a", Verbs: verbs.Config{TrafficClass: 256}}, []string{"verbs", "traffic class", "256", "0 to 255"}},
+		"prefix":         {Config{Name: "a", Embed: Embed{Prefix: "a/b"}}, []string{"prefix", "a/b"}},
 		"http":           {Config{Name: "a", HTTP: "8998"}, []string{"http", "8998", "host:port"}},
 		"http port":      {Config{Name: "a", HTTP: "127.0.0.1:http"}, []string{"http", "127.0.0.1:http"}},
 		"ports in a row": {Config{Name: "a", Bind: "127.0.0.1:65534"}, []string{"data port", "65536", "2 above the bind port"}},

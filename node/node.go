@@ -97,23 +97,19 @@ func Start(ctx context.Context, c Config) (*Node, error) {
 }
 
 func (n *Node) start(ctx context.Context) error {
-	names, err := actors.NewNames(n.config.Embed.Prefix)
-	if err != nil {
-		return err
-	}
 	for _, address := range n.config.requiredPorts() {
 		defer web.Reserve(address)()
 	}
 	if err := n.security.start(&n.config); err != nil {
 		return err
 	}
-	system, err := n.system(names)
+	system, err := n.system(n.config.names)
 	if err != nil {
 		return err
 	}
 	n.workers = actors.NewLanes(n.config.Embed.Clock)
 	n.env = &actors.Env{
-		System: system, Clock: n.config.Embed.Clock, Names: names, Base: n.config.Embed.Base, Lanes: n.workers,
+		System: system, Clock: n.config.Embed.Clock, Names: n.config.names, Base: n.config.Embed.Base, Lanes: n.workers,
 		Log: n.config.Log,
 	}
 	if err := n.startObserving(ctx); err != nil {
