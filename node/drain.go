@@ -107,7 +107,7 @@ func (n *Node) runDrain(timeout time.Duration) {
 	d := n.departure
 	defer close(d.drained)
 	delay := n.drainDelay()
-	if delay >= timeout { // leave the last rooms time to end
+	if delay >= timeout { // shorten the delay, so that the rooms accepted last have time to end
 		delay = timeout / 2
 	}
 	n.env.Log.Info("node draining", zap.Duration("delay", delay), zap.Duration("timeout", timeout))

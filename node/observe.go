@@ -66,8 +66,9 @@ func (n *Node) counters() status.Counters {
 	return c
 }
 
-// isLost reports whether a dead letter for an actor is worth counting. The actors of a host program are
-// not under root. A room's actor routinely exits before the last acknowledgements reach it.
+// isLost reports whether a dead letter for an actor is worth counting. It excludes actors that are not
+// under root, because they belong to a host program. It also excludes the actors of rooms, because they
+// routinely exit before the last acknowledgements reach them.
 func isLost(root, actorID string) bool {
 	return strings.HasPrefix(actorID, root) && !strings.Contains(actorID, "/room-")
 }
