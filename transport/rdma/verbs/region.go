@@ -12,8 +12,8 @@ import (
 	"kvferry/transport/rdma/verbs/control"
 )
 
-// region is local memory, registered with every card in pieces of equal length. It is immutable
-// until it is deregistered.
+// region is local memory, registered with every card in pieces. The pieces have equal length,
+// except that the last may be shorter. A region is immutable until it is deregistered.
 type region struct {
 	id    rdma.RegionID
 	addr  uint64
