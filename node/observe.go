@@ -10,6 +10,7 @@ import (
 
 	"github.com/asynkron/protoactor-go/actor"
 
+	"kvferry/actors"
 	decide "kvferry/internal/engine"
 	"kvferry/internal/metrics"
 	"kvferry/internal/observe"
@@ -26,9 +27,9 @@ func (n *Node) startObserving(ctx context.Context) error {
 	rooms := metrics.NewRooms()
 	n.metrics = metrics.Handler(rooms, n.metricsState)
 	recorder := observe.NewRecorder(n.config.Name, rooms.Record, observe.LogRooms(n.env.Log), tracer.Record)
-	stream, root := n.env.System.EventStream, n.env.Names.Root()+"/"
+	stream := n.env.System.EventStream
 	letters := stream.Subscribe(func(event any) {
-		if letter, ok := event.(*actor.DeadLetterEvent); ok && isLost(root, letter.PID.GetId()) {
+		if letter, ok := event.(*actor.DeadLetterEvent); ok && isLost(n.env.Names, letter.PID.GetId()) {
 			recorder.Count(observe.DeadLetters)
 		}
 	})
@@ -67,10 +68,12 @@ func (n *Node) counters() status.Counters {
 }
 
 // isLost reports whether a dead letter for an actor is worth counting. It excludes actors that are not
-// under root, because they belong to a host program. It also excludes the actors of rooms, because they
+// under the root actor, because they belong to a host program. It also excludes the actors of rooms, because they
 // routinely exit before the last acknowledgements reach them.
-func isLost(root, actorID string) bool {
-	return strings.HasPrefix(actorID, root) && !strings.Contains(actorID, "/room-")
+func isLost(names actors.Names, actorID string) bool {
+	engine, underEngines := strings.CutPrefix(actorID, names.Engines()+"/")
+	isRoom := underEngines && strings.Contains(engine, "/room-")
+	return strings.HasPrefix(actorID, names.Root()+"/") && !isRoom
 }
 
 // attachedEngines returns the engines whose actors run, sorted by name.
