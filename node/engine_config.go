@@ -72,10 +72,11 @@ const (
 // NewLayout lays out a deployment with the given number of pages on each rank. A program needs it only
 // to allocate memory itself: each of the layout's Engines lists its RegionBytes.
 //
-// Only d.Model is required. The defaults are parallel sizes of 1, the model's usual page size, the order
-// nhd, pages for 1,024 tokens, and state slots for 4 requests. If d.MetaRows is set, d.Slots defaults
-// to d.MetaRows instead. The default number of metadata rows is that of the pages or of the slots,
-// whichever is larger. Each row has 256 bytes for the caller.
+// Only d.Model is required. The defaults are parallel sizes of 1, the model's usual page size, pages for
+// 1,024 tokens, and state slots for 4 requests. If d.MetaRows is set, d.Slots defaults to d.MetaRows
+// instead. The default number of metadata rows is that of the pages or of the slots, whichever is
+// larger. Each row has 256 bytes for the caller. d.Layout, the order of the cache's axes in memory,
+// defaults to [kv.NHD].
 func NewLayout(d Deployment, pages uint32) (*Layout, error) {
 	d.TP, d.PP, d.DP = cmp.Or(d.TP, 1), cmp.Or(d.PP, 1), cmp.Or(d.DP, 1)
 	d.PageTokens, d.Layout = cmp.Or(d.PageTokens, d.Model.DefaultPage(), 1), cmp.Or(d.Layout, kv.NHD)
