@@ -150,7 +150,8 @@ type Decode struct{ engine }
 //
 // AttachPrefill also fails if another node attached the same instance and rank first. If the two
 // nodes are not connected yet, both engines attach. When the nodes connect, the newer engine is
-// detached, unless it has already been attached for Config.Links.Settle. The conflict is logged.
+// detached. If it has already been attached for Config.Links.Settle, it stays attached instead, and
+// each of the two nodes keeps its own engine for that rank. The conflict is logged.
 func (n *Node) AttachPrefill(ctx context.Context, c EngineConfig) (*Prefill, error) {
 	e, err := n.attach(ctx, c, messages.Role_ROLE_PREFILL)
 	if err != nil {

@@ -136,8 +136,8 @@ var (
 	errNamed    = invalid("got Open or Receive on an engine with OwnPages, want Transfer")
 )
 
-// setPlace checks that the pages exist, so that the Cache stays within its tensors. It copies them,
-// because actors read the lists.
+// setPlace checks that the pages exist, so that the Cache stays within its tensors. It keeps copies of
+// the page lists, because actors read them while the caller may change the originals.
 func (c *Cache) setPlace(at *Placement) error {
 	if at == nil {
 		return invalid("place: got nil, want the request's pages, because the engine has OwnPages")

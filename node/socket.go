@@ -104,7 +104,9 @@ func (h host) watch(e *engine, limits *liveLimits, notify func(decide.Notice)) {
 		case <-limits.replaced:
 			limits = h.n.limits.Load()
 			e.send(&decide.StallLimits{After: limits.socket.StallAfter, Share: limits.socket.StalledShare})
-		case <-e.gone: // the actor failed, or Detach ran and the connection is already closed
+		case <-e.gone:
+			// Broken ends the engine's socket connection. If Detach stopped the actor, that connection
+			// has already ended, so Broken has no effect.
 			notify(decide.Broken{Why: "the node has detached the engine: see the node's log for the reason"})
 			return
 		case <-h.n.done:
