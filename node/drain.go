@@ -27,7 +27,8 @@ const (
 	// abortWait limits the wait for aborted rooms. They end within a round trip unless a peer hangs.
 	abortWait = 2 * time.Second
 
-	// drainPoll is the interval at which a drain checks for requests that have no room yet.
+	// drainPoll is the interval at which a drain checks for requests whose room has not been created yet;
+	// see awaitIdle.
 	drainPoll = 50 * time.Millisecond
 )
 

@@ -15,9 +15,10 @@ type liveLimits struct {
 }
 
 // Reload applies SocketLimits, DrainDelay and DrainTimeout of c to the running node, and ignores the other
-// fields. Engines that are already attached through the socket adopt StallAfter and StalledShare. A drain
-// in progress keeps its limits, but a later call to Drain or Close can shorten it with the new DrainTimeout.
-// If Reload returns an error, it has changed nothing.
+// fields. Engines that attach through the socket afterwards get all of SocketLimits. Those that are already
+// attached adopt only SocketLimits.StallAfter and SocketLimits.StalledShare. A drain in progress keeps its
+// limits, but a later call to Drain or Close can shorten it with the new DrainTimeout. If Reload returns an
+// error, it has changed nothing.
 func (n *Node) Reload(c Config) error {
 	limits, err := c.liveLimits()
 	if err != nil {
