@@ -44,7 +44,8 @@ func (p *Provider) collapseOnceLocked(id rdma.RegionID) {
 	}
 }
 
-// collapseLocked queues a region for conversion, unless the region has been deregistered.
+// collapseLocked queues a region for conversion. It skips a region that is deregistered, already queued, or
+// smaller than a huge page. After Close it does nothing.
 func (p *Provider) collapseLocked(id rdma.RegionID) {
 	c := &p.collapser
 	if p.core.Closed || !c.shared[id] || slices.Contains(c.queue, id) || p.core.Regions.Memory(id).Len() < memfd.HugeBytes {

@@ -77,7 +77,12 @@ func TestPagesThatASessionUsedFirstAreHugeForTheNextSession(t *testing.T) {
 		pool.Bytes()[i] = byte(i % 251)
 	}
 	l.b.Fence(rdma.SessionID{Peer: "a", Generation: l.session.Generation})
-	eventually(t, "huge pages", func() bool { return isHuge(t, pool) })
+	awaitEvent[rdma.Fenced](t, l.b)
+	// Do not poll isHuge: the kernel does not convert a page while isHuge maps it.
+	eventually(t, "the end of the second conversion", func() bool { return !l.b.collapsing() })
+	if !isHuge(t, pool) {
+		t.Error("got small pages after the session, want huge pages")
+	}
 	for i, b := range pool.Bytes() {
 		if b != byte(i%251) {
 			t.Fatalf("byte %d: got %d, want %d", i, b, i%251)
