@@ -65,7 +65,7 @@ Exit codes: 0 on success; 1 on an error, a time-out, a failed room or wrong byte
 	flags.BoolVar(&f.Restart, "restart", false, "at the end, restart half of the nodes at once")
 	flags.Float64Var(&f.seconds, "seconds", 10, "duration of the idle period")
 	flags.DurationVar(&f.Settle, "settle", clusterSettle, "pause between the start and the idle period")
-	flags.DurationVar(&f.UsedBefore, "used-before", 0, "also use the timed pairs this long before the timed rooms (default: the pairs are new)")
+	flags.DurationVar(&f.UsedBefore, "used-before", 0, "transfer untimed rooms first, then pause this long before the timed rooms")
 	flags.DurationVar(&f.Timeout, "timeout", 2*time.Minute, "how long a node waits for members, for pairs and for a room")
 	flags.StringVar(&f.Logs, "logs", "", "directory for the logs of the nodes")
 	f.output.add(c)
