@@ -53,7 +53,7 @@ type simulation struct {
 	idleFaults    int                           // see idleFaultsMost
 	raceOffer     bool                          // a request begins with the next offer to go idle
 	faultless     bool                          // see restWithoutFaults
-	faultAt       time.Duration                 // when the heal phase began, or when random loss last hit a message
+	faultAt       time.Duration                 // when the injected faults ended, or when random loss last hit a message, whichever is later
 	resting       bool                          // see rest
 
 	scenario string // the name of the running scenario, or ""

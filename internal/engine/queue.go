@@ -1,6 +1,9 @@
 package engine
 
-import "kvferry/messages"
+import (
+	"cmp"
+	"kvferry/messages"
+)
 
 // Two full pools can wait for each other: prefill's pool is full of requests that are queued at decode,
 // and decode's pool is full of requests that are queued at prefill. To make this deadlock rare, decode
@@ -121,10 +124,11 @@ func (m *Machine) nextToSend(head *request) *request {
 	if m.unopened == 0 || !m.soleRank() || m.now.Sub(head.since) > head.prompt.Limit/2 && m.stalledAt(head) == nil {
 		return head
 	}
-	if q := m.first(m.granted); q != nil {
-		return q
+	granted := m.first(m.granted)
+	if granted != nil && m.stalled(granted) { // only some decode ranks have pages for it
+		return cmp.Or(m.first(m.receivable), granted)
 	}
-	return head
+	return cmp.Or(granted, head)
 }
 
 func (m *Machine) soleRank() bool {
@@ -133,6 +137,9 @@ func (m *Machine) soleRank() bool {
 
 // granted reports whether decode has pages for a request that is queued at prefill.
 func (m *Machine) granted(q *request) bool { return m.Rooms[q.id] != nil }
+
+// receivable reports whether a request that is queued at prefill has a grant, and is stalled at no decode rank.
+func (m *Machine) receivable(q *request) bool { return m.granted(q) && !m.stalled(q) }
 
 func (m *Machine) withinShare(q *request) bool {
 	return m.pools.Within(q.claim, m.unannounced, m.config.Limits.UnannouncedShare)

@@ -53,11 +53,16 @@ func (m *Machine) backlogBeside(e messages.Engine) bool {
 	return false
 }
 
-// stalledAt returns an unexpired inquiry in which a decode engine reports that q waits in a full or
-// blocked queue. It returns nil if there is no such inquiry.
+// reportsStall reports whether an inquiry has not expired, and says that its request waits in a full or
+// blocked queue.
+func (m *Machine) reportsStall(i *inquiry) bool {
+	return i.queue != messages.Inquire_MOVING && m.now.Sub(i.at) < m.reportLasts()
+}
+
+// stalledAt returns an inquiry that reports q as stalled, or nil. It prefers the report of a blocked queue.
 func (m *Machine) stalledAt(q *request) (worst *inquiry) {
 	for _, i := range m.asked[q.id] {
-		if i.queue != messages.Inquire_MOVING && m.now.Sub(i.at) < m.reportLasts() && (worst == nil || i.queue > worst.queue) {
+		if m.reportsStall(i) && (worst == nil || i.queue > worst.queue) {
 			worst = i
 		}
 	}
@@ -93,17 +98,28 @@ func (m *Machine) shed() {
 	slices.SortFunc(stalled, func(a, b *request) int { return cmp.Or(a.since.Compare(b.since), compareIDs(a.id, b.id)) })
 	m.wakeFrom(m.now.Add(inquiryEvery))
 	bounded := m.config.Limits.StalledShare < 100 && m.replicas() > 1
-	granted := m.first(func(q *request) bool { return m.granted(q) && !m.stalled(q) })
+	granted := m.first(m.receivable)
 	if bounded && len(m.backlogged) < m.replicas() {
 		m.enforceShare(stalled)
 	}
 	if granted != nil {
-		m.makeRoom(granted, stalled, bounded && m.now.Sub(m.moved) >= m.config.Limits.StallAfter, busy)
-	} else if split := m.first(m.granted); split != nil {
-		// This request is stalled at one decode rank, but it holds pages at another. So it can be part of
-		// a deadlock.
-		m.makeRoom(split, stalled, false, busy)
+		m.makeRoom(granted, slices.Clone(stalled), bounded && m.now.Sub(m.moved) >= m.config.Limits.StallAfter, busy)
 	}
+	if split := m.first(m.granted); split != nil && m.stalled(split) && !busy {
+		m.breakSplit(split, stalled)
+	}
+}
+
+// breakSplit breaks a deadlock in which decode's ranks hold different requests. The request split is queued
+// here. It has pages at some decode ranks, and is stalled at the others. breakSplit may shed only requests
+// that are blocked at a rank where split has pages, because only those requests wait for split.
+func (m *Machine) breakSplit(split *request, stalled []*request) {
+	waitsForSplit := func(i *inquiry) bool {
+		splitQueued := slices.ContainsFunc(m.asked[split.id], func(s *inquiry) bool { return s.from == i.from && m.reportsStall(s) })
+		return i.queue == messages.Inquire_BLOCKED && m.reportsStall(i) && !splitQueued && replicaOf(i.from) == m.Rooms[split.id].replica
+	}
+	stalled = slices.DeleteFunc(stalled, func(q *request) bool { return q.ended || !slices.ContainsFunc(m.asked[q.id], waitsForSplit) })
+	m.makeRoom(split, stalled, false, false)
 }
 
 // enforceShare limits stalled requests to StalledShare while some replica still takes requests. In a
@@ -156,7 +172,7 @@ func (m *Machine) makeRoom(waiter *request, stalled []*request, bounded, busy bo
 	granter := m.Rooms[waiter.id].replica
 	stalled = slices.DeleteFunc(stalled, func(q *request) bool {
 		at := m.stalledAt(q)
-		inTheWay := q.taken || !m.soleRank() && q != waiter && !q.since.After(waiter.since)
+		inTheWay := q.taken || !m.soleRank() && !q.since.After(waiter.since)
 		elsewhere := bounded && (at == nil || replicaOf(at.from) != granter)
 		deadlocked := !busy && at != nil && at.queue == messages.Inquire_BLOCKED
 		return !inTheWay || !elsewhere && !deadlocked
