@@ -119,7 +119,9 @@ type Config struct {
 
 	// DrainDelay is how long a draining node still accepts rooms after it has reported that it is not
 	// ready. Zero means 2 s if this node has engines and a router reads /v1/routes on any node. Otherwise
-	// zero means no delay.
+	// zero means no delay. If the delay is not shorter than the drain's time limit (see DrainTimeout), the
+	// node uses half of that limit instead. If only the deadline of Close's context limits the drain, the
+	// delay is at most half of the remaining time.
 	DrainDelay time.Duration
 
 	// DrainTimeout is the time from the start of a drain until the open rooms are aborted. If it is zero,
