@@ -53,7 +53,9 @@ type Config struct {
 	Settle  time.Duration // between the start and the idle period
 	Idle    time.Duration
 
-	UsedBefore time.Duration // if not zero, the timed pairs also transfer rooms this long before the timed rooms
+	// If UsedBefore is not zero, the pairs first transfer untimed rooms. They then pause for UsedBefore, and
+	// transfer the timed rooms.
+	UsedBefore time.Duration
 
 	Progress func(step string)
 }

@@ -50,7 +50,8 @@ func (m *Machine) inquire() {
 	}
 }
 
-// askAgain repeats an inquiry. In a long queue, a follower relies on the decider to inform prefill.
+// askAgain repeats an inquiry. In a long queue, a follower that waits for the decider asks only the decider,
+// except about the head of the queue. The decider's own inquiries tell prefill that the request is queued.
 func (m *Machine) askAgain(q *request, state messages.Inquire_Queue) {
 	long := m.queue.Len() > queueShort && m.queue.entries[0].value != q
 	if long && q.follows && !q.announced && !q.askAt.IsZero() {
@@ -162,8 +163,9 @@ func (m *Machine) onInquired(a Arrival, answer *messages.Inquired) {
 		q.announced, q.turn = q.announced || answer.GetKnown(), max(q.turn, answer.GetTurn())
 		q.absent = !answer.GetKnown() && !answer.GetWaiting()
 		// After inquiryEvery, stop waiting for a decider that does not have the request. The caller may be
-		// waiting for this rank's pages before calling the decider. The first answer never ends the wait,
-		// because a lost message can delay that answer until it is out of date.
+		// waiting for this rank's pages before calling the decider. The decider's first answer never ends
+		// the wait. That answer may arrive late after a lost message, and the decider may have received the
+		// request in the meantime.
 		q.follows = answer.GetWaiting() || m.now.Sub(q.since) < inquiryEvery || !q.answered
 		q.answered = true
 	default:
@@ -230,8 +232,8 @@ func (m *Machine) answerInquiries(id messages.RoomID) {
 	}
 }
 
-// onContactLost ends the requests that a lost engine had asked about. It also ends the requests that the
-// lost engine had reported as open or queued.
+// onContactLost ends the requests that a lost engine had asked about, unless another decode replica has
+// them. It also ends the queued requests that the lost engine had reported as open or queued.
 func (m *Machine) onContactLost(ev *pairing.EngineLost) {
 	for _, q := range m.queue.Remove(func(q *request) bool { return slices.Contains(q.contacts, ev.Engine) }) {
 		m.refuse(q, failure(ev.Cause))

@@ -110,9 +110,10 @@ func (m *Machine) shed() {
 	}
 }
 
-// breakSplit breaks a deadlock in which decode's ranks hold different requests. The request split is queued
-// here. It has pages at some decode ranks, and is stalled at the others. breakSplit may shed only requests
-// that are blocked at a rank where split has pages, because only those requests wait for split.
+// breakSplit breaks a deadlock in which decode's ranks have given their pages to different requests. The
+// argument split is a request in this engine's queue. It has pages at some decode ranks, and is stalled at
+// the others. breakSplit may shed only requests that are blocked at a rank where split has pages, because
+// only those requests wait for split.
 func (m *Machine) breakSplit(split *request, stalled []*request) {
 	waitsForSplit := func(i *inquiry) bool {
 		splitQueued := slices.ContainsFunc(m.asked[split.id], func(s *inquiry) bool { return s.from == i.from && m.reportsStall(s) })

@@ -57,8 +57,8 @@ func (p *Provider) collapseLocked(id rdma.RegionID) {
 	}
 }
 
-// collapseQueued converts regions until the queue is empty. It maps each region separately, so that the
-// region can be deregistered meanwhile.
+// collapseQueued converts regions until the queue is empty. It creates its own mapping of each region, so
+// that the region can be deregistered during its conversion.
 func (p *Provider) collapseQueued() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -37,8 +37,8 @@ const (
 	// grant of one page in 80 layers takes 10 KiB, and one of 128 Ki scattered pages 1.5 MiB.
 	arenaBytes = 1 << 30
 
-	// describedMax bounds all descriptions for one peer, so that they always fit in a new
-	// table.
+	// describedMax bounds the total bytes of one peer's grant descriptions, so that they always
+	// fit in the arena of a new grant table.
 	describedMax = arenaBytes / 2
 
 	// descriptionMax bounds one description, and allows over a million runs.
