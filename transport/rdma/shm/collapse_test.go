@@ -62,7 +62,7 @@ func (p *Provider) collapsing() bool {
 	return p.collapser.running
 }
 
-func TestPagesThatASessionUsedFirstAreHugeForTheNextSession(t *testing.T) {
+func TestPagesTouchedDuringASessionAreHugeForTheNextSession(t *testing.T) {
 	pool := unusedPool(t, 2*memfd.HugeBytes)
 	l := link(t, Config{}, chunkBytes)
 	d, err := l.b.Register(pool)
