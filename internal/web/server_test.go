@@ -1,7 +1,6 @@
 package web
 
 import (
-	"log"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -13,8 +12,13 @@ import (
 
 func TestAHandlersPanicIsLoggedButAClientsMistakeIsNot(t *testing.T) {
 	core, logged := observer.New(zap.InfoLevel)
+	server, err := Listen(Config{Address: "127.0.0.1:0", Log: zap.New(core)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer server.Close()
 	s := httptest.NewUnstartedServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic("on purpose") }))
-	s.Config.ErrorLog = log.New(serverLog{zap.New(core)}, "", 0)
+	s.Config.ErrorLog = server.http.ErrorLog
 	s.StartTLS()
 	for _, url := range []string{strings.Replace(s.URL, "https", "http", 1), s.URL} {
 		if r, err := s.Client().Get(url); err == nil {
