@@ -176,7 +176,7 @@ func TestPrintShowsNoSecrets(t *testing.T) {
 		"user:s3cret@host:4318", "s3cret@host", "host:4318/?key=s3cret", "http:/user:s3cret@host", "http://user:s3cret@ho st",
 		"http://s3cret/a@host", "http://user:1/s3cret@host", "http://s3cret?a@host", "http://s3cret#a@host",
 	} {
-		s.node.Tracing.Endpoint = malformed
+		s := load(t, "trace-endpoint: '"+malformed+"'", loopback) // new settings, because Config keeps earlier errors
 		_, err := s.Config()
 		if printed := fmt.Sprint(s.Values(), err); err == nil || strings.Contains(printed, "s3cret") {
 			t.Errorf("%s: got %s", malformed, printed)
