@@ -14,8 +14,10 @@ from typing import NoReturn
 from . import environment
 from .report import Report
 
-# Each is a subpackage. Its NEEDS lists what to install, and its module `checks` defines CHECKS and Lab.
+# Each is a subpackage. Its NEEDS lists what to install.
 ENGINES = ("sglang", "vllm")
+# By device, the module of such a subpackage that defines CHECKS and Lab.
+DEVICES = {"cpu": "checks", "simulated": "simulated"}
 ROOT = Path(__file__).parent.parent.parent
 # Set when this program restarts itself in the engine's environment.
 INSIDE = "KVFERRY_ENGINE_ENVIRONMENT"
@@ -27,12 +29,21 @@ def main() -> int:
     parser.add_argument("engine", choices=ENGINES)
     parser.add_argument("tests", nargs="*", metavar="TEST", help="only these tests, by name")
     parser.add_argument("--quick", action="store_true", help="only what every change has to pass")
-    arguments = parser.parse_args()
+    parser.add_argument("--device", choices=DEVICES, default="cpu", help="the CPU, or a simulated GPU")
+    parser.add_argument("--version", help="of the engine; by default the newest that runs on the device")
+    arguments = parser.parse_intermixed_args()
+    needs = importlib.import_module(f".{arguments.engine}", __package__).NEEDS
+    releases = needs.releases[arguments.device]
+    version = arguments.version or next(iter(releases))
+    if version not in releases:
+        parser.error(f"--version: got {version}, want one of {', '.join(releases)} with --device {arguments.device}")
     if inside := os.environ.get(INSIDE):
         environment.use(Path(inside))
-        return run(arguments.engine, arguments.tests, arguments.quick)
+        print(f"{arguments.engine} {version}, device: {arguments.device}", flush=True)
+        release = environment.Release(version, tuple(environment.overlay(releases[version])))
+        return run(f".{arguments.engine}.{DEVICES[arguments.device]}", release, arguments.tests, arguments.quick)
     try:
-        folder = environment.make(importlib.import_module(f".{arguments.engine}", __package__).NEEDS)
+        folder = environment.make(needs)
     except environment.Unavailable as reason:
         report = Report()
         report.skip(arguments.engine, str(reason))
@@ -46,9 +57,9 @@ def start_inside(folder: Path) -> NoReturn:
     os.execve(python, [python, "-m", "engines", *sys.argv[1:]], os.environ | {INSIDE: str(folder)})
 
 
-def run(engine: str, names: list[str], quick: bool) -> int:
-    """Runs an engine's tests. The process must be in that engine's environment."""
-    checks = importlib.import_module(f".{engine}.checks", __package__)
+def run(module: str, release: environment.Release, names: list[str], quick: bool) -> int:
+    """Runs the tests of a module. The process must be in the environment of the module's engine."""
+    checks = importlib.import_module(module, __package__)
     if unknown := set(names) - {check.name for check in checks.CHECKS}:
         print(f"no such test: {', '.join(sorted(unknown))}. The tests are {', '.join(check.name for check in checks.CHECKS)}")
         return 2
@@ -56,7 +67,7 @@ def run(engine: str, names: list[str], quick: bool) -> int:
     with tempfile.TemporaryDirectory(prefix="kvferry-engines-") as folder:
         site = Path(folder) / "site"
         environment.install(ROOT, site)
-        lab = checks.Lab(Path(folder), site)
+        lab = checks.Lab(Path(folder), site, release)
         try:
             for check in checks.CHECKS:
                 if (check.name in names) if names else (check.quick or not quick):

@@ -15,13 +15,14 @@ import subprocess
 import sys
 import tempfile
 import time
-import zipfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 # Time limit for downloading one small package. With a slower registry, the whole installation would take hours.
 REGISTRY_ANSWERS_S = 60
+# Installs an engine in a fifth of pip's time.
+INSTALLER = "uv==0.13.15"
 
 
 @dataclass(frozen=True)
@@ -29,14 +30,23 @@ class Needs:
     """The contents of one engine's environment, and the cost of installing it."""
 
     engine: str
-    # Names every package with its version. pip installs them without their own requirements.
+    # Names every package with its version. They are installed without their own requirements.
     lock: Path
-    # Downloads, their copies in pip's cache, and the installed files together.
+    # The installed files of all releases together.
     disk_gb: int
     # Time and download size, printed before the installation.
     cost: str
-    # Packages whose Python files are unpacked but not installed. The function `sources` returns the folder of each.
-    sources: tuple[str, ...] = ()
+    # By device and version of the engine, the packages that take the place of those in the lock file.
+    # A device's first version is its default.
+    releases: Mapping[str, Mapping[str, Sequence[str]]]
+
+
+@dataclass(frozen=True)
+class Release:
+    """An installed version of an engine."""
+
+    version: str
+    path: tuple[Path, ...]  # to put first on the import path
 
 
 class Unavailable(Exception):
@@ -56,7 +66,7 @@ def make(needs: Needs) -> Path:
     """
     python = f"{sys.version_info.major}.{sys.version_info.minor}"
     pins = [line for line in needs.lock.read_text().splitlines() if not line.startswith("#")]
-    parts = " ".join([python, *pins, *needs.sources]).encode()
+    parts = " ".join([python, *pins]).encode()
     folder = cache_folder() / f"{needs.engine}-{hashlib.sha256(parts).hexdigest()[:12]}"
     if not (folder / "ready").exists():
         folder.parent.mkdir(parents=True, exist_ok=True)
@@ -79,9 +89,23 @@ def install(project: Path, site: Path) -> None:
     subprocess.run([sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", str(site), str(project)], check=True)
 
 
-def sources(requirement: str) -> Path:
-    """Returns the folder with the Python files of one of `Needs.sources`. Works only inside the environment."""
-    return _sources(Path(sys.prefix).parent, requirement)
+def overlay(requirements: Sequence[str]) -> list[Path]:
+    """Returns the folders to put first on the import path, to get these packages in place of the lock file's.
+
+    Installs the missing ones. Works only inside the environment.
+    """
+    folder = Path(sys.prefix).parent
+    targets = [folder / "overlays" / requirement for requirement in requirements]
+    for requirement, target in zip(requirements, targets, strict=True):
+        with _locked(folder / "overlays.lock"):
+            if not target.exists():
+                print(f"installing {requirement}", flush=True)
+                partial = folder / "partial"
+                shutil.rmtree(partial, ignore_errors=True)
+                _add(folder, "--target", str(partial), requirement)
+                target.parent.mkdir(exist_ok=True)
+                partial.rename(target)
+    return targets
 
 
 def python_of(folder: Path) -> Path:
@@ -108,26 +132,22 @@ def _install(folder: Path, needs: Needs) -> None:
     subprocess.run([sys.executable, "-m", "venv", str(folder / "venv")], check=True)
     python = str(python_of(folder))
     _ask_registry(python, needs.lock)
-    # The lock file is complete, so pip has nothing to resolve. The engines' own requirements include
-    # unused packages, and builds that common registries lack.
-    subprocess.run([python, "-m", "pip", "install", "--quiet", "--no-deps", "--requirement", str(needs.lock)], check=True)
-    for requirement in needs.sources:
-        _unpack(python, requirement, _sources(folder, requirement))
+    subprocess.run([python, "-m", "pip", "install", "--quiet", INSTALLER], check=True)
+    _add(folder, "--requirement", str(needs.lock))
     (folder / "ready").write_text(f"{time.monotonic() - began:.0f} s\n")
     print(f"installed in {time.monotonic() - began:.0f} s", flush=True)
 
 
-def _sources(folder: Path, requirement: str) -> Path:
-    return folder / "sources" / requirement
+def _add(folder: Path, *arguments: str) -> None:
+    """Installs packages from the registry that pip uses.
 
-
-def _unpack(python: str, requirement: str, target: Path) -> None:
-    """Extracts only a package's Python files. Its libraries may be large, and built for other machines."""
-    with tempfile.TemporaryDirectory() as downloads:
-        subprocess.run([python, "-m", "pip", "download", "--quiet", "--no-deps", "--dest", downloads, requirement], check=True)
-        (wheel,) = Path(downloads).glob("*.whl")
-        with zipfile.ZipFile(wheel) as files:
-            files.extractall(target, [name for name in files.namelist() if name.endswith(".py")])
+    Their requirements are left out: those of the engines include unused packages, and builds that common registries lack.
+    """
+    python = str(python_of(folder))
+    configured = subprocess.run([python, "-m", "pip", "config", "get", "global.index-url"], check=False, capture_output=True, text=True)
+    index = os.environ.get("PIP_INDEX_URL") or configured.stdout.strip()
+    command = [python, "-m", "uv", "pip", "install", "--quiet", "--no-deps", "--python", python, *arguments]
+    subprocess.run(command, env=({"UV_DEFAULT_INDEX": index} if index else {}) | os.environ, check=True)
 
 
 def _ask_registry(python: str, lock: Path) -> None:

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from . import models
+from .environment import Release
 from .models import Oracle, Shape
 from .requests import Answer
 
@@ -21,10 +22,11 @@ ROOT = TESTS.parent
 class Workplace:
     """The folder of one run, and the models cached in it."""
 
-    def __init__(self, folder: Path, site: Path) -> None:
-        """folder is for models and logs; site has the installed package kvferry."""
+    def __init__(self, folder: Path, site: Path, release: Release) -> None:
+        """folder is for models and logs; site has the installed package kvferry; release is the engine under test."""
         self.folder = folder
         self.site = site
+        self.release = release
         self.program_log = ""  # standard error of the latest `program` and its nodes
 
     @property

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
+from ..environment import Release
 from ..lab import Workplace
 from ..servers import stop
 from .servers import Deployment, Pair, Server, cpu_environment, start
@@ -13,8 +14,8 @@ from .servers import Deployment, Pair, Server, cpu_environment, start
 class Lab(Workplace):
     """Starts servers when a test asks for them, and keeps them for the next test that asks for the same."""
 
-    def __init__(self, folder: Path, site: Path) -> None:
-        super().__init__(folder, site)
+    def __init__(self, folder: Path, site: Path, release: Release) -> None:
+        super().__init__(folder, site, release)
         self._running: dict[str, Server] = {}
         self._deployment: Deployment | None = None
         self._pair: Pair | None = None
@@ -22,7 +23,7 @@ class Lab(Workplace):
 
     def environment(self) -> dict[str, str]:
         """Returns the environment variables for subprocesses."""
-        return cpu_environment(self.site, self.folder)
+        return cpu_environment([self.site, *self.release.path], self.folder)
 
     def pair(self, deployment: Deployment) -> Pair:
         """Returns running servers of the deployment."""

@@ -161,14 +161,14 @@ def _launch(deployment: Deployment, name: str, common: Mapping[str, str], logs: 
     return Server(Process(name, [*command, *role.options], environment, logs / f"{name}.log"), port, bootstrap_port)
 
 
-def cpu_environment(site: Path, temporary: Path) -> dict[str, str]:
+def cpu_environment(path: Sequence[Path], temporary: Path) -> dict[str, str]:
     """Returns the variables with which SGLang loads on a CPU.
 
-    site contains the installed kvferry package. Nodes that share a temporary folder find each other,
+    path includes the installed kvferry package. Nodes that share a temporary folder find each other,
     so concurrent test runs each need their own.
     """
     return os.environ | {
-        "PYTHONPATH": f"{site}:{STAND_IN}",
+        "PYTHONPATH": ":".join(map(str, [*path, STAND_IN])),
         "SGLANG_USE_CPU_ENGINE": "1",
         "OMP_NUM_THREADS": "1",
         "TMPDIR": str(temporary),

@@ -42,7 +42,7 @@ def scheduler(lab: Lab) -> str:
 
 def newest(lab: Lab) -> str:
     """Runs the scheduler test against the Python files of the newest vLLM."""
-    return lab.program("engines.vllm.scheduling", str(lab.model(WIDE_HEADS)), path=[environment.sources(NEWEST)])
+    return lab.program("engines.vllm.scheduling", str(lab.model(WIDE_HEADS)), path=environment.overlay(NEWEST))
 
 
 def offline(lab: Lab) -> str:

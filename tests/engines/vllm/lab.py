@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from .. import servers
+from ..environment import Release
 from ..lab import Workplace
 from .servers import Pair, Role, Server, cpu_environment, launch
 
@@ -14,14 +15,14 @@ from .servers import Pair, Role, Server, cpu_environment, launch
 class Lab(Workplace):
     """Starts servers when a test asks for them, and keeps them for the next test that asks for the same."""
 
-    def __init__(self, folder: Path, site: Path) -> None:
-        super().__init__(folder, site)
+    def __init__(self, folder: Path, site: Path, release: Release) -> None:
+        super().__init__(folder, site, release)
         self._running: dict[str, Server] = {}
         self._roles: dict[str, Role] = {}
 
     def environment(self) -> dict[str, str]:
         """Returns the environment variables for subprocesses."""
-        return cpu_environment([self.site], self.folder)
+        return cpu_environment([self.site, *self.release.path], self.folder)
 
     def program(self, module: str, *arguments: str, path: Sequence[Path] = (), **settings: str) -> str:
         """Runs a module as `Workplace.program` does, but keeps vLLM's log out of its output."""

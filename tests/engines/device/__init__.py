@@ -1,0 +1,48 @@
+"""A simulated GPU, on which the GPU code of the engines and of KVFerry runs without one."""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+import os
+import subprocess
+import sys
+import sysconfig
+from collections.abc import Mapping
+from pathlib import Path
+
+HERE = Path(__file__).parent
+# Queued work runs only when the host waits for it, so a missing wait gives wrong bytes.
+LATE = "late"
+
+
+def environment(base: Mapping[str, str], order: str = LATE) -> dict[str, str]:
+    """Returns base with the variables that put a Python process and its children on the simulated GPU.
+
+    order: when queued work runs. LATE, "early" (at once), or a number that seeds random delays.
+    """
+    return {
+        **base,
+        "LD_PRELOAD": str(_library()),
+        "PYTHONPATH": ":".join(filter(None, [base.get("PYTHONPATH"), str(HERE / "site")])),
+        "SIMULATED_GPU_ORDER": order,
+        "TRITON_INTERPRET": "1",
+        "TORCHDYNAMO_DISABLE": "1",
+        "OMP_NUM_THREADS": "1",
+        "PYTHONFAULTHANDLER": "1",
+    }
+
+
+@functools.cache
+def _library() -> Path:
+    """Returns the runtime, which is built once for each version of its source. Works only inside an engine's environment."""
+    source = HERE / "runtime.cpp"
+    library = Path(sys.prefix) / "simulated-gpu" / hashlib.sha256(source.read_bytes()).hexdigest()[:12] / "libcuda.so.1"
+    if not library.exists():
+        library.parent.mkdir(parents=True, exist_ok=True)
+        packages, partial = Path(sysconfig.get_path("platlib")), library.with_name(str(os.getpid()))
+        headers = [f"-isystem{packages / folder}" for folder in ("nvidia/cu13/include", "triton/backends/nvidia/include")]
+        command = ["g++", "-std=c++17", "-O1", "-shared", "-fPIC", "-pthread", "-Wl,-soname,libcuda.so.1", *headers]
+        subprocess.run([*command, "-o", str(partial), str(source)], check=True)
+        partial.rename(library)
+    return library
