@@ -1,10 +1,41 @@
-"""Engine-independent model properties that must match for two servers to share a cache."""
+"""Engine-independent properties of a model and a request that must match for two servers to share a cache."""
 
 from __future__ import annotations
 
+import hashlib
 import json
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+
+from .weights import Weights, code
+
+# Begins a hash that has a code for each of its parts. The node then names the parts that differ: see transfer/hash.go.
+_WITH_PARTS = b"kvf1"
+
+
+@dataclass(frozen=True)
+class Inputs:
+    """All that a request's cache depends on, other than the weights."""
+
+    tokens: bytes  # from `digest`: the token IDs or embeddings
+    adapter: str = ""
+    salt: str = ""  # and any other key by which the engine separates caches
+    media: str = ""
+
+    def hash(self, weights: Weights) -> bytes:
+        """Returns the hash of a room. Its last 32 bytes decide; the codes before them only explain a difference."""
+        parts = [self.tokens, *(text.encode() for text in (weights.identity, self.adapter, self.salt, self.media))]
+        return b"".join([_WITH_PARTS, *map(code, parts), digest(*parts)])
+
+
+def digest(*parts: bytes) -> bytes:
+    """Returns 32 bytes that identify a sequence of byte strings."""
+    found = hashlib.blake2b(digest_size=32)
+    for part in parts:
+        found.update(len(part).to_bytes(8, "little"))
+        found.update(part)
+    return found.digest()
 
 
 def model_name(served: str | None, path_or_name: str) -> str:

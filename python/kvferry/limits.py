@@ -89,3 +89,12 @@ INLINE_BYTES = 32 << 20
 # Slots in a vLLM worker's hash table of caches that arrived before their requests. The table holds a few dozen entries
 # at a time, so collisions are rare. A collision only causes one cache to load in the background.
 ARRIVAL_SLOTS = 4096
+
+# A checkpoint's fingerprint reads this many samples of this size: 16 MiB. That is one from each tensor of any dense
+# model, and takes under a second on a network file system that answers each thread in a few milliseconds.
+FINGERPRINT_SAMPLES = 4096
+FINGERPRINT_SAMPLE_BYTES = 4096
+FINGERPRINT_THREADS = 16
+
+# The longest header of a safetensors file: that format's own bound.
+SAFETENSORS_HEADER_BYTES = 100_000_000

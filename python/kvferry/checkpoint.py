@@ -1,0 +1,112 @@
+"""Computes a cheap fingerprint of a checkpoint's files from samples of their content."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import re
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TypeVar
+
+from . import limits
+
+# A folder may hold the same weights in several formats. Engines load the first of these that it has.
+_FORMATS = ("*.safetensors", "*.bin", "*.pt", "*.pth", "*.gguf", "*.tensors")
+# Trainers leave these beside the weights.
+_NOT_WEIGHTS = re.compile(r"(training_args|optimizer|scheduler|scaler|rng_state)\b.*")
+
+_Item = TypeVar("_Item")
+
+
+@dataclass(frozen=True)
+class _Span:
+    """The bytes of one tensor, or a part of a file whose format is unknown."""
+
+    name: str  # does not depend on the file that holds a tensor
+    form: str  # the element type and shape
+    file: Path
+    begin: int
+    end: int
+
+
+def fingerprint(place: Path) -> str:
+    """Returns the fingerprint of a checkpoint's file or folder. Raises OSError or ValueError.
+
+    It does not depend on the folder's name, nor on how tensors are divided among safetensors files. It covers the name,
+    type and shape of each tensor, and the middle of many. A change elsewhere in a tensor is not seen.
+    """
+    files = _files(place)
+    with ThreadPoolExecutor(limits.FINGERPRINT_THREADS) as threads:
+        spans = sorted((span for found in threads.map(_spans, files, range(len(files))) for span in found), key=lambda span: span.name)
+        digest = hashlib.blake2b(json.dumps([[span.name, span.form] for span in spans]).encode(), digest_size=16)
+        for sample in threads.map(_sample, _chosen(spans)):
+            digest.update(sample)
+    if (settings := place / "adapter_config.json").is_file():  # these scale an adapter's weights
+        adapter = json.loads(settings.read_text(encoding="utf-8-sig"))
+        scales = [adapter.get(name) or None for name in ("r", "lora_alpha", "use_rslora", "alpha_pattern")]
+        digest.update(json.dumps(scales, sort_keys=True).encode())
+    return digest.hexdigest()
+
+
+def _files(place: Path) -> list[Path]:
+    if place.is_file():
+        return [place]
+    if (index := place / "model.safetensors.index.json").is_file():
+        listed = [place / name for name in sorted(set(json.loads(index.read_text(encoding="utf-8-sig")).get("weight_map", {}).values()))]
+        if listed and all(file.is_file() for file in listed):
+            return listed
+    for pattern in _FORMATS:
+        if files := sorted(file for file in place.glob(pattern) if not file.name.startswith(".") and not _NOT_WEIGHTS.fullmatch(file.name)):
+            return files
+    raise FileNotFoundError(f"{place} has no file with weights ({', '.join(_FORMATS)})")
+
+
+def _spans(file: Path, number: int) -> list[_Span]:
+    """Returns the tensors of a safetensors file, or equal parts of any other file. number: the file's place in the checkpoint."""
+    size = file.stat().st_size
+    if file.suffix != ".safetensors":
+        step = max(limits.FINGERPRINT_SAMPLE_BYTES, -(-size // limits.FINGERPRINT_SAMPLES))
+        return [_Span(f"{number}.{begin}", str(size), file, begin, min(size, begin + step)) for begin in range(0, size, step)]
+    with file.open("rb") as stream:
+        length = int.from_bytes(stream.read(8), "little")
+        if length > min(size - 8, limits.SAFETENSORS_HEADER_BYTES):
+            raise ValueError(f"header of {file}: got a length of {length} bytes, want a safetensors file")
+        header = json.loads(stream.read(length))
+    try:
+        return [
+            _Span(name, f"{tensor['dtype']}{tensor['shape']}", file, *(8 + length + offset for offset in tensor["data_offsets"]))
+            for name, tensor in header.items()
+            if name != "__metadata__"
+        ]
+    except (AttributeError, KeyError, TypeError) as error:
+        raise ValueError(f"header of {file}: got {error!r}, want a safetensors file") from error
+
+
+def _chosen(spans: Sequence[_Span]) -> list[_Span]:
+    """Returns the spans to sample.
+
+    Tensors are of one kind if their names differ only in numbers. Each kind gets an equal share of the samples, and
+    passes on what it does not need. The many tensors of experts therefore never displace those of attention.
+    """
+    kinds: dict[str, list[_Span]] = {}
+    for span in spans:
+        kinds.setdefault(re.sub(r"\d+", "", span.name), []).append(span)
+    chosen: list[_Span] = []
+    for done, kind in enumerate(sorted(kinds.values(), key=len)):
+        chosen += _spread(kind, max(1, (limits.FINGERPRINT_SAMPLES - len(chosen)) // (len(kinds) - done)))
+    return chosen
+
+
+def _spread(items: Sequence[_Item], most: int) -> list[_Item]:
+    count = min(most, len(items))
+    return [items[at * len(items) // count] for at in range(count)]
+
+
+def _sample(span: _Span) -> bytes:
+    length = min(limits.FINGERPRINT_SAMPLE_BYTES, span.end - span.begin)
+    with span.file.open("rb", buffering=0) as stream:
+        return os.pread(stream.fileno(), length, (span.begin + span.end - length) // 2)

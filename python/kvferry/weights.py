@@ -1,0 +1,90 @@
+"""Identifies a server's weights, so that a cache is continued only by the weights that computed it."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import logging
+import os
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from . import checkpoint
+
+log = logging.getLogger("kvferry")
+
+
+@dataclass(frozen=True)
+class Weights:
+    """What a server knows about its weights. Two servers exchange a cache only if their `identity` is equal."""
+
+    files: str  # the result of `of_files` for the checkpoint that was loaded last
+    version: str = ""  # the label that the user gave last
+    unlabelled: int = 0  # updates without files or a version, since the last one that had either
+    # Counts all updates. It is this server's own: a cache from an earlier epoch is stale even if the identity is the same.
+    epoch: int = 0
+
+    @property
+    def identity(self) -> str:
+        """The value to compare with the other side's."""
+        return json.dumps([self.files, self.version, self.unlabelled])
+
+    def updated(self, files: str | None = None, version: str | None = None) -> Weights:
+        """Returns the weights after an update. files: from `of_files`, if the update loaded a checkpoint."""
+        unlabelled = self.unlabelled + 1 if files is None and version is None else 0
+        if files is not None and files == _declared():  # the name does not tell one checkpoint from the next
+            unlabelled = self.unlabelled + 1 if version is None else 0
+        return replace(
+            self,
+            files=self.files if files is None else files,
+            version=self.version if version is None else version,
+            unlabelled=unlabelled,
+            epoch=self.epoch + 1,
+        )
+
+    def log(self) -> None:
+        """Logs the identity, with the code by which a failed room names it."""
+        text = "the weights have the code %s: %s, version %r, then %d updates without files or a version"
+        log.info(text, code(self.identity).hex(), self.files, self.version, self.unlabelled)
+
+
+def code(value: str | bytes) -> bytes:
+    """Returns four bytes that tell people which of two values a server has."""
+    return hashlib.blake2b(value.encode() if isinstance(value, str) else value, digest_size=4).digest()
+
+
+def of_files(path_or_name: str, revision: str | None = None, download_dir: str | None = None) -> str:
+    """Returns a description of a model's checkpoint that is equal on two servers if the weights are. It does not raise.
+
+    KVFERRY_WEIGHTS takes the place of the files. The arguments are those of `of_adapter`.
+    """
+    return _declared() or of_adapter(path_or_name, revision, download_dir)
+
+
+def of_adapter(path_or_name: str, revision: str | None = None, download_dir: str | None = None) -> str:
+    """Returns the fingerprint of a checkpoint's files, or its name if this host has no such files. It does not raise.
+
+    path_or_name: a folder, a file, or the name of a model in the cache of Hugging Face's hub, which is in download_dir if given.
+    """
+    try:
+        place = Path(path_or_name) if os.path.exists(path_or_name) else _downloaded(path_or_name, revision, download_dir)
+        return f"files {checkpoint.fingerprint(place)}"
+    except (OSError, ValueError) as error:
+        log.warning("only the name of the weights %s is compared with the other side's: %s", path_or_name, error)
+        return f"name {path_or_name} {revision or ''}".strip()
+
+
+def _declared() -> str:
+    """Returns the name that the user gave the weights, or ""."""
+    name = os.environ.get("KVFERRY_WEIGHTS", "").strip()
+    return name and f"declared {name}"
+
+
+def _downloaded(name: str, revision: str | None, download_dir: str | None) -> Path:
+    """Returns the folder into which the engine has downloaded a model. It asks no server."""
+    try:
+        from huggingface_hub import snapshot_download
+    except ImportError as error:
+        raise OSError("it is no file or folder") from error
+    # An engine downloads only some of a repository's files, and the hub's client rejects a folder that lacks a requested one.
+    return Path(snapshot_download(name, revision=revision, cache_dir=download_dir, local_files_only=True, allow_patterns=[]))

@@ -1,0 +1,79 @@
+"""Models that are small enough for the simulated GPU, one for each kind of cache, and prompts for them. They have no tokenizer."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import torch
+from transformers import AutoConfig, AutoModelForCausalLM
+
+# The first token comes from prefill. Each later one reads the whole cache at decode.
+TOKENS = 4
+VOCABULARY = 512
+PAGE_TOKENS = 16
+CHUNK_TOKENS = 64
+# Near the boundaries of pages, and over two and three chunks.
+LENGTHS = (5, 16, 17, 33, 70, 150)
+
+_COMMON = {
+    "vocab_size": VOCABULARY, "hidden_size": 128, "intermediate_size": 256, "num_hidden_layers": 2, "num_attention_heads": 4,
+    "num_key_value_heads": 2, "head_dim": 32, "initializer_range": 0.3, "tie_word_embeddings": False, "max_position_embeddings": 1024,
+    "bos_token_id": 1, "eos_token_id": 2, "pad_token_id": 0,
+}  # fmt: skip
+# By kind of cache: the model's type and settings. The engines assume that Gemma and LFM2 tie their embeddings.
+KINDS: dict[str, tuple[str, dict[str, Any]]] = {
+    "llama": ("llama", {"initializer_range": 0.5}),
+    "windows": (
+        "gemma3_text",
+        {"tie_word_embeddings": True, "sliding_window": 32, "layer_types": ["sliding_attention", "full_attention"]},
+    ),
+    "state": (
+        "lfm2",
+        {"tie_word_embeddings": True, "layer_types": ["conv", "full_attention"], "conv_L_cache": 3, "conv_dim": 128, "block_dim": 128},
+    ),
+    "latents": (
+        "deepseek_v3",
+        {
+            "num_attention_heads": 2, "head_dim": 64, "q_lora_rank": None, "kv_lora_rank": 512, "qk_rope_head_dim": 64,
+            "qk_nope_head_dim": 128, "v_head_dim": 128, "first_k_dense_replace": 2, "num_nextn_predict_layers": 0,
+            "n_routed_experts": 2, "num_experts_per_tok": 1, "n_group": 1, "topk_group": 1, "moe_intermediate_size": 32,
+        },
+    ),
+}  # fmt: skip
+
+
+class Tiny:
+    """A model with random weights in a folder, and the oracle for its answers."""
+
+    def __init__(self, kind: str, folder: Path, seed: int = 0) -> None:
+        """Writes the model. The same kind and seed give the same weights."""
+        torch.manual_seed(seed)
+        torch.set_num_threads(1)
+        name, settings = KINDS[kind]
+        self.folder = folder
+        self._model = AutoModelForCausalLM.from_config(AutoConfig.for_model(name, **_COMMON | settings)).float().eval()
+        if self._model.config.tie_word_embeddings:  # otherwise each answer repeats the prompt's last token
+            self._model.get_input_embeddings().weight.data *= 0.05
+        self._model.save_pretrained(folder)
+
+    def answer(self, prompt: Sequence[int]) -> list[int]:
+        """Returns the most probable tokens after the prompt, computed by transformers without any cache."""
+        tokens = list(prompt)
+        with torch.no_grad():
+            for _ in range(TOKENS):
+                tokens.append(int(self._model(torch.tensor([tokens]), use_cache=False).logits[0, -1].argmax()))
+        return tokens[len(prompt) :]
+
+
+def prompts(seed: int, lengths: Sequence[int] = LENGTHS) -> list[list[int]]:
+    """Returns a random prompt of each length."""
+    source = random.Random(seed)
+    return [[source.randrange(3, VOCABULARY) for _ in range(length)] for length in lengths]
+
+
+def continued(earlier: Sequence[Sequence[int]], seed: int) -> list[list[int]]:
+    """Returns prompts that begin like the earlier ones, and so hit prefix caches."""
+    return [[*prompt[:-2], *ending] for prompt, ending in zip(earlier, prompts(seed, [9] * len(earlier)), strict=True)]
