@@ -98,3 +98,9 @@ FINGERPRINT_THREADS = 16
 
 # The longest header of a safetensors file: that format's own bound.
 SAFETENSORS_HEADER_BYTES = 100_000_000
+
+# The part of an HTTP error that the other side's answer repeats. An error may quote the whole prompt.
+REFUSAL_CHARACTERS = 400
+
+# A failed room is quiet within milliseconds unless a node is dead or frozen. A scheduler that waits longer says why.
+QUIET_WARNING_SECONDS = 1.0

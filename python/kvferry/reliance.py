@@ -10,7 +10,7 @@ import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from .source import Source, identifiers, parameters
+from .source import Source, parameters
 from .unsupported import UnsupportedError
 
 log = logging.getLogger("kvferry")
@@ -36,7 +36,7 @@ class Reliance:
         found = source.find(self.module, self.path)
         if found is None:
             return False
-        return (not self.takes or self.takes in parameters(found.node)) and (not self.uses or self.uses in identifiers(found.node))
+        return (not self.takes or self.takes in parameters(found.node)) and (not self.uses or source.mentions(found.node, self.uses))
 
 
 def defines(module: str, paths: str) -> list[Reliance]:

@@ -11,6 +11,8 @@ from pathlib import Path
 from .unsupported import UnsupportedError
 
 _Function = (ast.FunctionDef, ast.AsyncFunctionDef)
+# The kinds of node that hold a word, and the field that holds it.
+_WORDS: dict[type, str] = {ast.Name: "id", ast.Attribute: "attr", ast.keyword: "arg", ast.Constant: "value"}
 
 
 @dataclass(frozen=True)
@@ -28,6 +30,7 @@ class Source:
         """folder: the package's own, which has its name."""
         self.folder = folder
         self._trees: dict[str, ast.Module | None] = {}
+        self._words: dict[ast.AST, list[tuple[ast.AST, str]]] = {}
 
     @classmethod
     def installed(cls, package: str) -> Source:
@@ -48,6 +51,15 @@ class Source:
         """Returns the definition of a dotted name in a module, or None."""
         tree = self._tree(module)
         return None if tree is None else self._descend(Definition(module, tree), path.split("."), ())
+
+    def mentions(self, node: ast.AST, name: str) -> bool:
+        """Reports whether a piece of code has a name as a variable, attribute, keyword or string."""
+        return any(getattr(child, field) == name for child, field in self._words_in(node))
+
+    def _words_in(self, node: ast.AST) -> list[tuple[ast.AST, str]]:
+        if node not in self._words:
+            self._words[node] = [(child, _WORDS[type(child)]) for child in ast.walk(node) if type(child) in _WORDS]
+        return self._words[node]
 
     def _tree(self, module: str) -> ast.Module | None:
         if module not in self._trees:
@@ -93,7 +105,7 @@ class Source:
         for statement in _statements(node):
             if _binds(statement, name):
                 return Definition(module, statement)
-        for child in ast.walk(node):
+        for child, _ in self._words_in(node):
             is_set = isinstance(child, ast.Attribute) and child.attr == name and isinstance(child.ctx, ast.Store)
             if is_set and ast.unparse(child) == f"self.{name}":
                 return Definition(module, child)
@@ -107,21 +119,6 @@ class Source:
 def parameters(node: ast.AST) -> list[str]:
     """Returns the names of a function's parameters."""
     return [child.arg for child in ast.walk(node.args) if isinstance(child, ast.arg)] if isinstance(node, _Function) else []
-
-
-def identifiers(node: ast.AST) -> set[str]:
-    """Returns the names, attributes, keywords and strings in a piece of code."""
-    found = set()
-    for child in ast.walk(node):
-        if isinstance(child, ast.Name):
-            found.add(child.id)
-        elif isinstance(child, ast.Attribute):
-            found.add(child.attr)
-        elif isinstance(child, ast.keyword) and child.arg:
-            found.add(child.arg)
-        elif isinstance(child, ast.Constant) and isinstance(child.value, str):
-            found.add(child.value)
-    return found
 
 
 def _statements(scope: ast.AST) -> Iterator[ast.stmt]:

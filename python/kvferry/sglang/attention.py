@@ -46,7 +46,7 @@ def describe(
         }
     elif isinstance(pool, MLATokenToKVPool):
         heads, low = 1, 0
-        kinds = {"latent": _rows(pool, pool.kv_buffer, pool.kv_scale_buffer, pool.kv_cache_dim, layers)}
+        kinds = {"latent": _rows(pool, pool.kv_buffer, getattr(pool, "kv_scale_buffer", None), pool.kv_cache_dim, layers)}
     else:
         raise UnsupportedError(f"KVFerry does not move the cache of SGLang's {type(pool).__name__} yet")
     found = {name + suffix: rows for name, parts in kinds.items() for suffix, rows in parts.items()}
@@ -124,6 +124,8 @@ def _check(pool: Any) -> None:
         why = "its scales are in the order of one kind of GPU: choose another --attention-backend or --kv-cache-dtype"
     elif getattr(pool, "index_kpool", 1) > 1:
         why = f"its indexer has one key for {pool.index_kpool} tokens"
+    elif getattr(pool, "use_fp4_indexer", False):
+        why = "the keys of its indexer have 4 bits"
     elif getattr(pool, "index_page_size", pool.page_size) != pool.page_size:
         why = f"pages of its indexer have {pool.index_page_size} tokens, and others {pool.page_size}"
     elif getattr(pool, "use_dsa", False) and aiter_can_use_preshuffle_paged_mqa():

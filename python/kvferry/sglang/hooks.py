@@ -1,99 +1,75 @@
-"""Hooks that wrap SGLang's functions.
-
-Each hook takes the original function and leaves other backends unchanged. `register` lists their targets.
-"""
+"""The table of hooks that wrap SGLang's functions, and the hooks on its queues. Each takes the original function first."""
 
 from __future__ import annotations
 
+import functools
 import logging
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any
 
+from sglang.srt.disaggregation.utils import FAKE_BOOTSTRAP_HOST
+from sglang.srt.plugins.hook_registry import HookRegistry, HookType
+
+from ..unsupported import UnsupportedError
+from . import adapters, pool, refusals, release, updates, versions
+from .manager import BootstrapServer, Manager
 from .names import BACKEND
+from .prompt import describe
+from .receiver import Receiver
+from .sender import Sender
 
 log = logging.getLogger("kvferry")
 
 
-def register() -> None:
-    """Registers all hooks. SGLang applies them when every plug-in is loaded."""
-    from sglang.srt.disaggregation.utils import TransferBackend
-    from sglang.srt.plugins.hook_registry import HookRegistry, HookType
+def table() -> dict[str, Callable[..., Any]]:
+    """Returns the hooks for the installed SGLang, by their targets under sglang.srt."""
+    dialect = versions.installed()
+    prefill, decode = "disaggregation.prefill.PrefillBootstrapQueue", "disaggregation.decode.DecodePreallocQueue"
+    updater = "managers.scheduler_components.weight_updater.SchedulerWeightUpdaterManager"
+    pools = "MHATokenToKVPool", "MLATokenToKVPool", "DSATokenToKVPool", "MambaPool"
+    return {
+        "disaggregation.utils.get_kv_class": get_kv_class,
+        f"{prefill}._init_kv_manager": init_kv_manager,
+        f"{decode}._init_kv_manager": init_kv_manager,
+        f"{prefill}.add": add_to_prefill,
+        f"{decode}.add": add_to_decode,
+        **{f"mem_cache.memory_pool.{name}.__init__": pool.make_shared for name in pools},
+        f"disaggregation.utils.{dialect.release_poll}": release.hold_failed,
+        "managers.tokenizer_manager.TokenizerManager.generate_request": refusals.generate_request,
+        "entrypoints.openai.serving_base.OpenAIServingBase.handle_request": refusals.handle_request,
+        "managers.scheduler.Scheduler.abort_request": refusals.abort_request,
+        "disaggregation.utils.prepare_abort": refusals.prepare_abort,
+        f"{updater}.update_weights_from_disk": updates.from_disk,
+        **{f"{updater}.{name}": updates.from_memory for name in dialect.updates_from_memory},
+        f"{updater}.record_weight_version_after_update": updates.succeeded,
+        f"{updater}.begin_weight_update": updates.begin_session,
+        f"{updater}.end_weight_update": updates.end_session,
+        "managers.scheduler.Scheduler.handle_update_weight_version": updates.relabel,
+        "managers.scheduler.Scheduler._add_request_to_queue": updates.separate_prefixes,
+        "lora.lora_manager.LoRAManager.load_lora_weights": adapters.from_files,
+        "lora.lora_manager.LoRAManager.load_lora_weights_from_tensors": adapters.from_tensors,
+    }
 
-    _add_member(TransferBackend, BACKEND.upper(), BACKEND)
-    queues = "sglang.srt.disaggregation.prefill.PrefillBootstrapQueue", "sglang.srt.disaggregation.decode.DecodePreallocQueue"
-    for place, hook in {
-        "sglang.srt.disaggregation.utils.get_kv_class": get_kv_class,
-        "sglang.srt.disaggregation.utils.poll_and_all_reduce_attn_cp_tp_group": poll_and_all_reduce,
-        "sglang.srt.platforms.interface.SRTPlatform.get_kv_pool_cls": get_kv_pool_cls,
-        "sglang.srt.mem_cache.memory_pool.MambaPool.__init__": make_mamba_pool,
-        f"{queues[0]}._init_kv_manager": init_kv_manager,
-        f"{queues[1]}._init_kv_manager": init_kv_manager,
-        f"{queues[0]}.add": add_to_prefill,
-        f"{queues[1]}.add": add_to_decode,
-    }.items():
-        HookRegistry.register(place, hook, HookType.AROUND)
 
-
-def _add_member(enum: Any, name: str, value: str) -> None:
-    """Adds a member to an enum in place. SGLang parses its command line into the enum and has no way to extend it."""
-    if value in enum._value2member_map_:
-        return
-    member = object.__new__(enum)
-    member._name_, member._value_, member.__objclass__ = name, value, enum
-    member._sort_order_ = len(enum._member_names_)
-    enum._member_names_.append(name)
-    enum._member_map_[name] = enum._value2member_map_[value] = member
-    type.__setattr__(enum, name, member)
+@functools.cache
+def install() -> None:
+    """Applies the hooks, once. Raises UnsupportedError if one fails, which SGLang itself would only log."""
+    hooks = {f"sglang.srt.{target}": hook for target, hook in table().items()}
+    for target, hook in hooks.items():
+        HookRegistry._patched.discard(target)  # another plug-in may have hooked it already
+        HookRegistry._hooks.pop(target, None)  # and must not be applied twice
+        HookRegistry.register(target, hook, HookType.AROUND)
+    HookRegistry.apply_hooks()
+    if failed := sorted(hooks.keys() - HookRegistry._patched):
+        raise UnsupportedError(f"SGLang did not apply KVFerry's hooks to {', '.join(failed)}: its log has the reason")
 
 
 def get_kv_class(original: Callable[..., Any], transfer_backend: Any, class_type: Any) -> Any:
     """Returns our classes for our backend."""
     if transfer_backend.value != BACKEND or class_type.value == "kvargs":
         return original(transfer_backend, class_type)
-    from .manager import BootstrapServer, Manager
-    from .receiver import Receiver
-    from .sender import Sender
-
     return {"manager": Manager, "sender": Sender, "receiver": Receiver, "bootstrap_server": BootstrapServer}[class_type.value]
-
-
-def _moves() -> bool:
-    """Reports whether this server uses KVFerry."""
-    from sglang.srt.runtime_context import get_disagg
-
-    return bool(get_disagg().disaggregation_transfer_backend == BACKEND and get_disagg().disaggregation_mode != "null")
-
-
-def get_kv_pool_cls(original: Callable[..., Any], platform: Any, *, kind: str) -> type | None:
-    """Returns a shared-memory pool class if this server uses KVFerry with a CPU cache."""
-    from sglang.srt.mem_cache import memory_pool
-    from sglang.srt.runtime_context import get_device, get_memory
-
-    found: type | None = original(platform, kind=kind)
-    # Subclass the pool only if necessary: some SGLang features do not accept a subclass.
-    if not _moves() or get_device().device != "cpu":
-        return found
-    if found is None and not get_memory().enable_page_major_kv_layout:
-        found = {"mha": memory_pool.MHATokenToKVPool, "mla": memory_pool.MLATokenToKVPool, "dsa": memory_pool.DSATokenToKVPool}.get(kind)
-    if found is None:
-        return None
-    from .pool import shared
-
-    return shared(found)
-
-
-def make_mamba_pool(original: Callable[..., None], pool: Any, *args: Any, **options: Any) -> None:
-    """Creates the state pool in shared memory if this server uses KVFerry with a CPU cache."""
-    import torch
-
-    if _moves() and torch.device(options.get("device")).type == "cpu":
-        from .pool import InRegions
-
-        with InRegions():
-            original(pool, *args, **options)
-    else:
-        original(pool, *args, **options)
 
 
 def init_kv_manager(original: Callable[..., Any], queue: Any) -> Any:
@@ -114,56 +90,25 @@ def add_to_prefill(original: Callable[..., None], queue: Any, req: Any, *args: A
 
 
 def add_to_decode(original: Callable[..., None], queue: Any, req: Any, is_retracted: bool = False, **more: Any) -> None:
-    """Binds a new receiver to its request."""
-    before = len(queue.queue)
+    """Binds a new receiver to its request. A retracted request gets one only if its cache must be computed again."""
     original(queue, req, is_retracted=is_retracted, **more)
-    if not is_retracted:
-        _bind(queue, req, queue.queue[-1].kv_receiver if len(queue.queue) > before else None)
+    receiver, queue.kv_manager.unbound = queue.kv_manager.unbound, None
+    if receiver is not None or not is_retracted:
+        _bind(queue, req, receiver)
 
 
 def _bind(queue: Any, request: Any, side: Any) -> None:
     """Binds a sender or receiver to its request. If side is None, notifies the other side that this server refused the request."""
-    from sglang.srt.disaggregation.utils import FAKE_BOOTSTRAP_HOST
-
-    from .prompt import describe
-
     if queue.transfer_backend.value != BACKEND or request.bootstrap_host == FAKE_BOOTSTRAP_HOST:
         return
+    if side is not None and not isinstance(side, (Sender, Receiver)):  # prefill answers the request itself, with a fake sender
+        return
     try:
-        lora = getattr(queue.scheduler.tp_worker.model_runner, "lora_manager", None)
-        prompt = describe(request, lora.lora_refs if lora else {})
         if side is None:
-            queue.kv_manager.refuse(request, prompt)
+            queue.kv_manager.refuse(refusals.of_request(request))
         else:
-            side.begin(prompt, request)
+            side.begin(describe(request, adapters.loaded, queue.kv_manager.weights), request)
     except Exception as error:  # an exception would stop the server
         log.exception("failed to set up room %s", request.bootstrap_room)
         if side is not None:
             side.give_up(f"KVFerry's plug-in for SGLang failed: {error!r}")
-
-
-def poll_and_all_reduce(original: Callable[..., list[int]], pollers: Sequence[Any], *groups: Any) -> list[int]:
-    """Delays a request's failure until every rank can safely reclaim the request's pages.
-
-    A failure on one rank makes all ranks reclaim their pages. But another rank's room may still complete,
-    and the node may still read that room's pages.
-
-    All ranks see the same failed requests, so either all of them join the second all-reduce or none does.
-    """
-    from sglang.srt.disaggregation.base.conn import KVPoll
-    from sglang.srt.disaggregation.utils import all_reduce_flags
-    from sglang.srt.runtime_context import get_disagg
-    from torch.distributed import ReduceOp
-
-    polls = original(pollers, *groups)
-    failed = [at for at, poll in enumerate(polls) if poll == KVPoll.Failed]
-    if not failed or get_disagg().disaggregation_transfer_backend != BACKEND:
-        return polls
-    held = [getattr(pollers[at], "holds_pages", False) for at in failed]
-    for group in groups:
-        held = all_reduce_flags(held, group, ReduceOp.MAX)
-    for at, hold in zip(failed, held, strict=True):
-        if hold:
-            pollers[at].give_up("another rank failed")
-            polls[at] = int(KVPoll.Transferring)
-    return polls

@@ -8,7 +8,7 @@ from typing import Any
 
 from ..description import Rank, Size
 from ..unsupported import UnsupportedError
-from . import attention, state
+from . import attention, state, versions
 from .pages import SAME_PAGES
 from .part import Layers, Part
 
@@ -23,7 +23,7 @@ def ranks(parallel: Any) -> tuple[Rank, Size]:
             f"KVFerry does not move a cache whose tokens are spread over ranks yet: got --dcp-size {parallel.attn_dcp_size}, want 1"
         )
     rank = Rank(parallel.dp_rank or 0, parallel.pp_rank, parallel.attn_cp_rank, parallel.attn_tp_rank)
-    return rank, Size(parallel.num_dp_ranks, parallel.pp_size, parallel.attn_cp_size, parallel.attn_tp_size)
+    return rank, Size(versions.installed().dp_ranks(parallel), parallel.pp_size, parallel.attn_cp_size, parallel.attn_tp_size)
 
 
 # The supported kinds of state. Those in SAME_PAGES use the tokens' page numbers and need no separate table.
@@ -69,7 +69,7 @@ def describe(pools: Pools, config: Any, window: int, rank: Rank, size: Size) -> 
         if isinstance(pool, HybridLinearKVPool):
             layers, pool = Layers(linear.full_attention_layer_ids, list(pool.full_attention_layer_id_mapping)), pool.full_kv_pool
         else:
-            layers = Layers(range(config.num_hidden_layers), getattr(pool, "model_layer_ids", ()))
+            layers = Layers(range(config.num_hidden_layers), range(pool.start_layer, pool.start_layer + pool.layer_num))
         parts = attention.describe(pool, "", layers, heads, 0, rank, size, _indexed(pool, config, layers))
     if pools.draft is not None:
         parts += _draft(pools, config.num_hidden_layers, rank, size)

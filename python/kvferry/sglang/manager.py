@@ -3,31 +3,34 @@
 from __future__ import annotations
 
 import socket
-from typing import TYPE_CHECKING, Any
+import weakref
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, Literal
 
-import torch
 from sglang.srt.disaggregation.base.conn import BaseKVBootstrapServer, BaseKVManager
 from sglang.srt.disaggregation.utils import DisaggregationMode
 from sglang.srt.environ import envs
 from sglang.srt.runtime_context import get_parallel
 from sglang.srt.utils.network import NetworkAddress, get_local_ip_auto
 
-from .. import identity, node
+from .. import identity, node, weights
 from ..client import Engine
-from ..description import Model
+from ..description import Model, Rank, Size
 from ..room import Prefill
 from ..unsupported import UnsupportedError
-from . import layout, log_version
+from . import layout, listed, versions
 from .pages import Places
-from .prompt import Prompt
+from .part import Part
 from .reach import reach
+from .refusals import Refusal
 from .rows import Rows
 
 if TYPE_CHECKING:
     from .receiver import Receiver
+    from .side import Side
 
 
-class Manager(BaseKVManager):  # type: ignore[misc]
+class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
     """Attaches a rank to its node and holds the resulting `Engine`. SGLang calls it the KV manager."""
 
     # SGLang may keep the pages of a failed request until `is_abort_release_safe` frees them.
@@ -36,11 +39,13 @@ class Manager(BaseKVManager):  # type: ignore[misc]
     engine: Engine
     rows: Rows
     places: Places
+    weights: weights.Weights
 
     def __init__(self, args: Any, disaggregation_mode: Any, server_args: Any, is_mla_backend: bool | None = False) -> None:
         self.kv_args = args
         self.server_args = server_args
         self.prefill = disaggregation_mode == DisaggregationMode.PREFILL
+        self.role: Literal["prefill", "decode"] = "prefill" if self.prefill else "decode"
         self.prefill_info_table = AnyAddress()
         self.enable_deferred_decode_kv_release = envs.SGLANG_DISAGGREGATION_DEFERRED_DECODE_KV_RELEASE.get()
         waits = envs.SGLANG_DISAGGREGATION_BOOTSTRAP_TIMEOUT if self.prefill else envs.SGLANG_DISAGGREGATION_WAITING_TIMEOUT
@@ -48,37 +53,39 @@ class Manager(BaseKVManager):  # type: ignore[misc]
         # Receivers whose pages the node may write, by room. If a client gives two requests the same room, the node
         # refuses one of them. Even the refused request keeps its pages until the node reports that its room is quiet.
         self.receivers: dict[int, set[Receiver]] = {}
+        self.sides: weakref.WeakSet[Side] = weakref.WeakSet()  # all that SGLang has not cleared
+        self.unbound: Receiver | None = None  # the newest receiver, until the hook on the queue gives it its request
+        self.update_succeeded = False  # whether the running update of the weights has loaded them
+        self.session_epoch: int | None = None  # of the weights when the open series of updates began
 
     def attach(self, queue: Any) -> None:
         """Attaches this rank. queue: the SGLang queue that created the manager; it provides the cache description."""
-        arguments, scheduler, parallel = self.server_args, queue.scheduler, get_parallel()
-        rank, size = layout.ranks(parallel)
+        arguments, scheduler = self.server_args, queue.scheduler
+        rank, size = layout.ranks(get_parallel())
         if (device := queue.metadata_buffers.output_ids.device).type != "cpu":  # `Rows` would crash the process
             raise UnsupportedError(f"metadata of requests: got it on {device}, want cpu: unset SGLANG_MOONCAKE_CUSTOM_MEM_POOL")
         states = [str(state.value) for state in self.kv_args.state_types]
-        config, cache = scheduler.model_config, queue.token_to_kv_pool
-        mamba = getattr(getattr(scheduler, "req_to_token_pool", None), "mamba_pool", None)
-        draft = queue.draft_token_to_kv_pool
-        draft_config = None if draft is None else scheduler.draft_worker._draft_model_runners()[0].model_config
-        pools = layout.Pools(cache, states, mamba, draft, draft_config)
-        parts, facts = layout.describe(pools, config, scheduler.sliding_window_size or 0, rank, size)
-        # Some draft models start from prefill's hidden states, which makes the metadata longer.
-        facts["draft model that needs hidden states"] = "yes" if scheduler.spec_algorithm.carries_draft_hidden_states() else "no"
-        held = [part for part in parts if part.arrays]
-        name = identity.model_name(arguments.served_model_name, arguments.model_path)
+        model, held = self._describe(queue, states, rank, size)
         windows = frozenset(part.component.window for part in held if not part.component.slot)
         layout.check_prefix_cache(windows, not self.prefill and arguments.disaggregation_decode_enable_radix_cache)
         self.places = Places(self.kv_args.page_size, windows, states)
         self.rows = Rows(self.kv_args.aux_data_ptrs, self.kv_args.aux_data_lens, self.kv_args.aux_item_lens)
-        model = Model(name, [part.component for part in parts], config.revision or "", identity.facts(config.hf_text_config) | facts)
-        tensors, finish = reach(held, model, torch.device(cache.device), scheduler.max_req_len, _streams(scheduler, self.prefill))
+        files = weights.of_files(scheduler.model_config.model_path, arguments.revision, arguments.download_dir)
+        self.weights = weights.Weights(files, arguments.weight_version)
+        self.weights.log()
+        # A forward pass may still write pages that SGLang hands over: at decode for finished requests, and at prefill for this one.
+        # With overlap scheduling, prefill hands over a last chunk after its pass, and that chunk need not wait for the next pass.
+        self._forward = scheduler.forward_stream if any(part.device.type != "cpu" for part in held) else None
+        self._overlaps = self.prefill and versions.installed().overlaps(scheduler)
+        streams = [] if self._overlaps else [scheduler.forward_stream]
+        tensors, finish = reach(held, model, scheduler.max_req_len, streams, replaceable=arguments.enable_memory_saver)
         engine = Engine.attach(
             node.for_server(arguments.host, arguments.port),
-            role="prefill" if self.prefill else "decode",
+            role=self.role,
             instance=_instance(arguments),
             model=model,
             tensors=tensors,
-            software=f"sglang {log_version()}",
+            software=f"sglang {versions.number()}",
             rank=rank,
             size=size,
             addresses=_addresses(arguments.host, queue.bootstrap_port) if self.prefill else (),
@@ -86,17 +93,38 @@ class Manager(BaseKVManager):  # type: ignore[misc]
             hashes=True,
         )
         self.engine = finish(engine)
+        scheduler.kvferry = self  # for the hooks on the scheduler
 
-    def refuse(self, request: Any, prompt: Prompt) -> None:
+    def _describe(self, queue: Any, states: Sequence[str], rank: Rank, size: Size) -> tuple[Model, list[Part]]:
+        """Returns the model, and the parts of it that this rank holds."""
+        scheduler, config = queue.scheduler, queue.scheduler.model_config
+        mamba = getattr(scheduler.req_to_token_pool, "mamba_pool", None)
+        draft = queue.draft_token_to_kv_pool
+        draft_config = None if draft is None else scheduler.draft_worker._draft_model_runners()[0].model_config
+        pools = layout.Pools(queue.token_to_kv_pool, states, mamba, draft, draft_config)
+        parts, facts = layout.describe(pools, config, versions.installed().window(scheduler), rank, size)
+        listed.check(listed.buffers(self.kv_args), parts)
+        # Some draft models start from prefill's hidden states, which makes the metadata longer.
+        facts["draft model that needs hidden states"] = "yes" if scheduler.spec_algorithm.carries_draft_hidden_states() else "no"
+        name = identity.model_name(self.server_args.served_model_name, self.server_args.model_path)
+        model = Model(name, [part.component for part in parts], config.revision or "", identity.facts(config.hf_text_config) | facts)
+        return model, [part for part in parts if part.arrays]
+
+    def running_pass(self) -> Any:
+        """Returns an event that follows the running forward pass, or None if the engine waits for that pass by itself."""
+        return self._forward.record_event() if self._overlaps and self._forward is not None else None
+
+    def refuse(self, refusal: Refusal) -> None:
         """Notifies the other side that this server refused a request."""
-        reason = request.to_finish or request.finished_reason
-        text = f"refused by {'prefill' if self.prefill else 'decode'}: {getattr(reason, 'message', None) or 'no reason'}"
-        if self.prefill:
-            room = self.engine.open(request.bootstrap_room, length=prompt.length, hash=prompt.hash, limit=self.limit, label=prompt.label)
-            self.engine.abort(room, text)
-        else:
-            address = NetworkAddress(request.bootstrap_host, request.bootstrap_port).to_host_port_str()
-            self.engine.decline(request.bootstrap_room, Prefill(address=address), text)
+        if refusal.room is None or refusal.host is None:
+            return
+        address = "" if self.prefill or refusal.port is None else NetworkAddress(refusal.host, refusal.port).to_host_port_str()
+        self.engine.decline(refusal.room, Prefill(address=address), refusal.text(self.role))
+
+    def fail_all(self, reason: str) -> None:
+        """Fails every request that has a sender or a receiver, unless its cache has moved."""
+        for side in list(self.sides):
+            side.give_up(reason)
 
     # Called by SGLang's queues.
 
@@ -138,16 +166,6 @@ class BootstrapServer(BaseKVBootstrapServer):  # type: ignore[misc]
 
     def __init__(self, host: str, port: int, *args: Any, **more: Any) -> None:
         pass
-
-
-def _streams(scheduler: Any, prefill: bool) -> list[Any]:
-    """Returns the CUDA streams, other than the scheduler's, that may still use pages when SGLang hands those pages to KVFerry.
-
-    At decode, a forward pass may still write for finished requests. With pipeline parallelism, prefill hands over pages
-    while their forward pass is still running. With overlap scheduling, it hands them over after that pass has finished,
-    and need not wait for the next one.
-    """
-    return [] if prefill and scheduler.enable_overlap else [scheduler.forward_stream]
 
 
 def _instance(arguments: Any) -> str:

@@ -40,6 +40,11 @@ class Part:
     arrays: Mapping[int, torch.Tensor]  # by layer. Empty: this rank has none
     head_low: int = 0  # the first head that it has
 
+    @property
+    def device(self) -> torch.device:
+        """The device of the arrays. Unlike a pool's own `device`, it has the index of the GPU."""
+        return next(iter(self.arrays.values())).device
+
     def tensor(self) -> Tensor:
         """Describes arrays in shared memory to a node."""
         if any(array.dim() > 4 for array in self.arrays.values()):

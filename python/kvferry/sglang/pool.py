@@ -1,33 +1,25 @@
-"""CPU pools in memory that a node can map."""
+"""Puts CPU pools into memory that a node can map."""
 
 from __future__ import annotations
 
-import functools
 import math
 from collections.abc import Callable, Sequence
 from typing import Any
 
 import torch
+from sglang.srt.runtime_context import get_device
 from torch.overrides import TorchFunctionMode
 
 from ..memory import Region
 
 
-@functools.cache
-def shared(pool: type) -> type:
-    """Returns a subclass of a CPU pool that allocates its tensors in shared memory."""
-
-    class Shared(pool):  # type: ignore[misc]
-        def _create_buffers(self) -> None:
-            with InRegions():
-                super()._create_buffers()
-
-        def _create_index_key_cache(self) -> Any:  # DSA pools only
-            with InRegions():
-                return super()._create_index_key_cache()
-
-    Shared.__name__ = Shared.__qualname__ = f"Shared{pool.__name__}"
-    return Shared
+def make_shared(original: Callable[..., None], pool: Any, *args: Any, **options: Any) -> None:
+    """Wraps a pool's constructor, so that a pool on the CPU allocates its tensors in shared memory."""
+    if get_device().device != "cpu":
+        original(pool, *args, **options)
+        return
+    with InRegions():
+        original(pool, *args, **options)
 
 
 class InRegions(TorchFunctionMode):  # type: ignore[misc]
@@ -42,5 +34,5 @@ class InRegions(TorchFunctionMode):  # type: ignore[misc]
         size = options.get("size", args[0] if len(args) == 1 and not isinstance(args[0], int) else args)
         if not math.prod(size):  # nothing to share
             return function(*args, **options)
-        dtype = options["dtype"]
+        dtype = options.get("dtype") or torch.get_default_dtype()
         return Region(math.prod(size) * dtype.itemsize, "sglang-kv").tensor(size, dtype)

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-import hashlib
 import json
 import re
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
 import numpy
 
+from ..identity import Inputs, digest
 from ..room import NO_LABEL, Label
+from ..weights import Weights
+from .updates import without_namespace
 
 
 @dataclass(frozen=True)
@@ -22,30 +25,26 @@ class Prompt:
     label: Label = field(default=NO_LABEL, compare=False)  # each side has its own
 
 
-def describe(request: Any, adapters: Any) -> Prompt:
+def describe(request: Any, adapters: Mapping[str, str], weights: Weights) -> Prompt:
     """Describes a request (SGLang's Req) as it enters a queue, alike on prefill and decode.
 
-    adapters: SGLang's references to adapters, by the ids that this server gave them.
+    adapters: what identifies each adapter on both sides, by the ID that this server gave it.
     """
     from sglang.srt.environ import envs
-    from sglang.srt.runtime_context import get_serving
 
     tokens = request.origin_input_ids
-    if envs.SGLANG_MM_SKIP_COMPUTE_HASH.get() or request.to_finish is not None:
-        # Use the original tokens, which are equal on both sides. If SGLang does not hash images, it pads the prompt with
-        # random image tokens. If it refuses a request, it replaces the request's tokens.
+    if envs.SGLANG_MM_SKIP_COMPUTE_HASH.get():
+        # If SGLang does not hash images, it pads the prompt with random image tokens. The original tokens are equal on both sides.
         tokens = request.origin_input_ids_unpadded
     # SGLang appends the current number of expert ranks, which differs between servers.
-    adapter, key = "", re.sub(r"\|?elastic_ep_size=\d+$", "", request.extra_key or "")
+    adapter, key = "", re.sub(r"\|?elastic_ep_size=\d+$", "", without_namespace(request.extra_key))
     if request.lora_id is not None:
         # An adapter that is loaded at run time has a random id on each server, which SGLang appends to the key.
-        known = adapters.get(request.lora_id)
-        adapter = (known and known.lora_name) or request.lora_id
+        adapter = adapters.get(request.lora_id, request.lora_id)
         key = key.removesuffix(request.lora_id)
-    identity = json.dumps([adapter, key, request.cache_salt, get_serving().weight_version, request.input_embeds], default=str)
-    digest = hashlib.blake2b(identity.encode(), digest_size=32)
-    digest.update(numpy.asarray(tokens, "<i8").tobytes())
-    return Prompt(len(tokens), digest.digest(), Label(request.rid, _traceparent(request)))
+    embeddings = b"" if request.input_embeds is None else numpy.asarray(request.input_embeds, "<f8").tobytes()
+    inputs = Inputs(digest(numpy.asarray(tokens, "<i8").tobytes(), embeddings), adapter, json.dumps([key, request.cache_salt]))
+    return Prompt(len(tokens), inputs.hash(weights), Label(request.rid, _traceparent(request)))
 
 
 def _traceparent(request: Any) -> str:

@@ -21,17 +21,23 @@ log = logging.getLogger("kvferry")
 Finish = Callable[[Engine], Engine]
 
 
-def reach(parts: Sequence[Part], model: Model, device: Any, longest: int, streams: Sequence[Any]) -> tuple[Sequence[Tensor], Finish]:
+def reach(
+    parts: Sequence[Part], model: Model, longest: int, streams: Sequence[Any], *, replaceable: bool
+) -> tuple[Sequence[Tensor], Finish]:
     """Returns the tensors to attach with, and the function that wraps the attached engine.
 
-    device: of the cache. longest: tokens of a request. streams: CUDA streams that use the cache, as `StagedEngine` takes them.
+    longest: tokens of a request. streams: CUDA streams that use the cache, as `StagedEngine` takes them.
+    replaceable: SGLang may map other memory at the cache's addresses.
     """
     forced = os.environ.get("KVFERRY_STAGING") == "1"
-    if not parts or (device.type == "cpu" and not forced):
+    if not parts or (parts[0].device.type == "cpu" and not forced):
         return [part.tensor() for part in parts], lambda engine: engine
     # Only RDMA can access GPU memory, so a node with any other provider refuses it.
     if not forced and os.environ.get("KVFERRY_PROVIDERS") == "verbs":
+        device = parts[0].device
         try:
+            if replaceable:
+                raise UnsupportedError("--enable-memory-saver replaces its memory, and the cards would keep the old one")
             return direct(parts, cuda.Cuda(device)), lambda engine: DirectEngine(engine, device, streams)
         except (OSError, UnsupportedError) as error:
             log.warning("the cache is staged, because RDMA cards cannot reach it: %s", error)

@@ -31,6 +31,7 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
         self._row = -1
         self._declined = False
         self._arrived = False
+        mgr.unbound = self
 
     def begin(self, prompt: Prompt, request: Any) -> None:
         """Binds the receiver to its request. Called by our hook, because SGLang's queue does not pass the request."""
@@ -101,6 +102,7 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
 
     def clear(self) -> None:
         """Forgets the request. SGLang may call this twice, or without having called `send_metadata`."""
+        super().clear()
         self._decline("decode dropped the request")
         receivers = self.kv_mgr.receivers.get(self.number, set())
         receivers.discard(self)

@@ -2,33 +2,35 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Sequence
 from typing import Any
 
 from sglang.srt.disaggregation.base.conn import BaseKVSender, KVPoll, KVTransferMetric
 
+from .. import limits
 from ..room import State
+from . import versions
 from .manager import Manager
 from .prompt import Prompt
 from .side import Side, guarded
 
+log = logging.getLogger("kvferry")
 
-class Sender(Side, BaseKVSender):  # type: ignore[misc]
+
+class Sender(Side, versions.SenderExtras, BaseKVSender):  # type: ignore[misc]
     """Sends the cache of one request from this rank.
 
     SGLang reclaims the pages when `poll` returns Success or Failed. A room cannot complete before its last
     chunk, so until then a failure is reported at once. Afterwards it is reported only when the room is quiet.
     """
 
-    # SGLang sets it before a `send` whose pages are still being computed.
-    _early_send_wait_event: Any = None
-
-    def __init__(self, mgr: Manager, bootstrap_addr: str, bootstrap_room: int, req_has_disagg_prefill_dp_rank: bool = False) -> None:
+    def __init__(self, mgr: Manager, bootstrap_addr: str, bootstrap_room: int, **unused: Any) -> None:
         super().__init__(mgr, bootstrap_addr, bootstrap_room)
         self._length = 0  # tokens of the prompt
         self._row = -1  # the metadata row; set by `init`
         self._pages = 0  # pages sent so far
-        self._is_last = False  # whether the next chunk is the last
+        self._aborted = False  # by SGLang
         self._last_sent = False
 
     @guarded
@@ -52,10 +54,6 @@ class Sender(Side, BaseKVSender):  # type: ignore[misc]
             return int(KVPoll.Transferring)
         return int(KVPoll.WaitingForInput if state is State.GRANTED else KVPoll.Bootstrapping)
 
-    def poll_pp_consensus(self) -> int:
-        """Answers for all pipeline stages. SGLang asks the first."""
-        return self.poll()
-
     @property
     def holds_pages(self) -> bool:
         """Whether the last chunk has been sent and the node may still read the pages.
@@ -71,29 +69,42 @@ class Sender(Side, BaseKVSender):  # type: ignore[misc]
     def init(self, num_kv_indices: int, aux_index: int | None = None) -> None:
         self._row = aux_index or 0
 
-    def should_send_kv_chunk(self, num_pages: int, last_chunk: bool) -> bool:
-        self._is_last = last_chunk
-        return num_pages > 0 or last_chunk
-
     @guarded
     def send(self, kv_indices: Any, state_indices: Sequence[Any] | None = None, num_kv_tokens: int | None = None, **more: Any) -> None:
         if self.room is None or self.given_up:
             return
         manager, places = self.kv_mgr, self.kv_mgr.places
-        after, self._early_send_wait_event = self._early_send_wait_event, None
+        after = self.take_event()
         pages = places.pages(self._pages * places.page_tokens, kv_indices)
         self._pages += len(kv_indices)
-        if not self._is_last:
-            # Every chunk but the last ends on a page boundary.
-            manager.engine.chunk(self.room, self._pages * places.page_tokens, pages, after=after)
+        if state_indices is None:  # only the last chunk has a list, which may be empty
+            # Every other chunk ends on a page boundary, and may come while it is computed.
+            manager.engine.chunk(self.room, self._pages * places.page_tokens, pages, after=after or manager.running_pass())
             return
-        windows, slot = places.state(state_indices or [], kv_indices, self._length)
+        windows, slot = places.state(state_indices, kv_indices, self._length)
         value = manager.rows.read(self._row)
         self._last_sent = True
         manager.engine.chunk(self.room, self._length, pages + windows, slot=slot, last=True, value=value, after=after)
 
     def abort(self) -> None:
+        self._aborted = self._aborted or self.poll() != KVPoll.Failed
         self.give_up("prefill gave the request up")
+
+    def failed_by_requested_abort(self) -> bool:
+        return self._aborted
+
+    def failure_exception(self) -> None:
+        """Raises like `Side.failure_exception`, but only when SGLang may reclaim the pages.
+
+        The ranks of one stage agree on that without blocking: see `release.hold_failed`. A later pipeline stage may get
+        the first stage's verdict and have no say, so it waits here.
+        """
+        try:
+            super().failure_exception()
+        finally:
+            if self.room is not None and self.holds_pages and not self.room.wait(limits.QUIET_WARNING_SECONDS):
+                log.warning("the scheduler waits until the node no longer reads the pages of the failed room %s", self.number)
+                self.room.wait()
 
     def get_transfer_metric(self) -> KVTransferMetric:
         return KVTransferMetric(transfer_total_bytes=self.room.moved if self.room is not None else 0)

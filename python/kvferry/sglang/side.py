@@ -35,10 +35,11 @@ class Side:
 
     def __init__(self, mgr: Manager, bootstrap_addr: str, bootstrap_room: int) -> None:
         self.kv_mgr = mgr
-        self.number = bootstrap_room
+        self.number = self.bootstrap_room = bootstrap_room
         self.address = bootstrap_addr
         self.room: Room | None = None  # set when the request is submitted to the node
         self.given_up = ""  # the abort reason, if this side aborted
+        mgr.sides.add(self)
 
     @property
     def conclude_state(self) -> int | None:
@@ -55,6 +56,10 @@ class Side:
             self.given_up = reason
             if self.room is not None:
                 self.kv_mgr.engine.abort(self.room, reason)
+
+    def clear(self) -> None:
+        """Forgets the request."""
+        self.kv_mgr.sides.discard(self)
 
     def failure_exception(self) -> None:
         """Raises a TransferError with the cause of the failure."""

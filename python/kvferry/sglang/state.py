@@ -76,19 +76,24 @@ def _recurrent(tensor: torch.Tensor, heads: int, layers: Layers, rank: Rank, siz
 
 def _sections(config: Any, shape: Any, rank: Rank, size: Size) -> list[Section]:
     """Returns the sections of a model's convolution channels, or an empty list if the sharding is unknown."""
-    from sglang.srt import configs
+    from sglang.srt.configs.falcon_h1 import FalconH1Config
+    from sglang.srt.configs.granitemoehybrid import GraniteMoeHybridConfig
+    from sglang.srt.configs.lfm2 import Lfm2Config
+    from sglang.srt.configs.lfm2_moe import Lfm2MoeConfig
+    from sglang.srt.configs.lfm2_vl import Lfm2VlConfig
+    from sglang.srt.configs.mamba import FalconMambaConfig, MambaConfig
+    from sglang.srt.configs.mamba2 import Mamba2Config
+    from sglang.srt.configs.nemotron_h import NemotronHConfig
 
     if shape.conv_shard_groups:
         return [_share(channels, shape.num_heads, rank, size) for channels in shape.conv_shard_groups]
-    if isinstance(config, (configs.FalconH1Config, configs.GraniteMoeHybridConfig, configs.Mamba2Config, configs.NemotronHConfig)):
+    if isinstance(config, (FalconH1Config, GraniteMoeHybridConfig, Mamba2Config, NemotronHConfig)):
         groups = getattr(config, "mamba_n_groups", None) or config.n_groups
         values, group = _share(shape.intermediate_size, shape.num_heads, rank, size), groups * shape.ssm_state_size
         # In Mamba 2, the heads of a group share inputs. Each rank holds the groups that its heads belong to.
         # If the model has only one group, all ranks hold a copy.
         return [values, *2 * [Section(group, 1, 0, 1) if groups == 1 else _share(group, shape.num_heads, rank, size)]]
-    if isinstance(
-        config, (configs.FalconMambaConfig, configs.Lfm2Config, configs.Lfm2MoeConfig, configs.Lfm2VlConfig, configs.MambaConfig)
-    ):
+    if isinstance(config, (FalconMambaConfig, Lfm2Config, Lfm2MoeConfig, Lfm2VlConfig, MambaConfig)):
         return [_share(shape.conv_dim, shape.conv_dim, rank, size)]
     return []
 

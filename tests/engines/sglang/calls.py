@@ -19,25 +19,23 @@ import psutil
 import torch
 from opentelemetry import propagate
 from sglang.srt.configs.model_config import ModelConfig
-from sglang.srt.disaggregation.base.conn import KVArgs, KVPoll
-from sglang.srt.disaggregation.utils import DisaggregationMode, MetadataBuffers, setup_state_kv_args
+from sglang.srt.disaggregation.base.conn import KVPoll
+from sglang.srt.disaggregation.utils import DisaggregationMode, MetadataBuffers
 from sglang.srt.managers.schedule_batch import FINISH_ABORT
 from sglang.srt.mem_cache.memory_pool import MHATokenToKVPool
 from sglang.srt.observability.req_time_stats import SchedulerReqTimeStats
 from sglang.srt.observability.trace import TraceReqContext
-from sglang.srt.runtime_context import SpawnRanks, publish
-from sglang.srt.server_args import prepare_server_args
 from sglang.srt.speculative.spec_info import SpeculativeAlgorithm
 
 from kvferry import Label
-from kvferry.sglang import activate, hooks, prompt
+from kvferry.sglang import hooks, prompt
 from kvferry.sglang.manager import Manager
-from kvferry.sglang.pool import shared
 from kvferry.sglang.receiver import Receiver
 from kvferry.sglang.sender import Sender
 from kvferry.unsupported import UnsupportedError
 
 from ..processes import free_ports
+from . import engine
 
 PAGE = 16
 LENGTH = 40
@@ -50,36 +48,36 @@ class Server:
 
     requests: Any = None  # SGLang's request pool, for models with state
     draft: Any = None  # the pool of a draft model
+    device = "cpu"
+    forward: Any = None  # the stream of forward passes on a GPU
+    overlaps = False
 
     def __init__(self, mode: Any, model: Any, path: str, port: int, bootstrap_port: int) -> None:
         self.pool = self.make_pool(model)
         self.metadata = MetadataBuffers(8, 16, torch.float32, 0)
-        arguments: Any = KVArgs()
-        arguments.page_size = PAGE
+        arguments = engine.listed(self.pool, model.num_hidden_layers, self.requests, self.draft)
         arguments.aux_data_ptrs, arguments.aux_data_lens, arguments.aux_item_lens = self.metadata.get_buf_infos()
-        setup_state_kv_args(arguments, self.pool, self.draft, model.num_hidden_layers, self.requests)
         server = SimpleNamespace(
-            host="127.0.0.1", port=port, served_model_name=None, model_path=path, nnodes=1, disaggregation_decode_enable_radix_cache=False
-        )
+            host="127.0.0.1", port=port, served_model_name=None, model_path=path, nnodes=1, disaggregation_decode_enable_radix_cache=False,
+            revision=None, download_dir=None, weight_version="default", enable_memory_saver=False,
+        )  # fmt: skip
         self.manager = Manager(arguments, mode, server)
         self.bootstrap_port = bootstrap_port
-        worker = SimpleNamespace(model_runner=SimpleNamespace())
         drafts = SimpleNamespace(_draft_model_runners=lambda: [SimpleNamespace(model_config=model)])
+        self.scheduler = SimpleNamespace(
+            model_config=model, sliding_window_size=None, max_req_len=1000, req_to_token_pool=self.requests, draft_worker=drafts,
+            enable_overlap=self.overlaps, forward_stream=self.forward, spec_algorithm=SpeculativeAlgorithm.NONE,
+        )  # fmt: skip
         self.queue = SimpleNamespace(
             token_to_kv_pool=self.pool, draft_token_to_kv_pool=self.draft, bootstrap_port=bootstrap_port, kv_manager=self.manager,
-            scheduler=SimpleNamespace(
-                model_config=model, sliding_window_size=None, tp_worker=worker, max_req_len=1000, req_to_token_pool=self.requests,
-                draft_worker=drafts, enable_overlap=False, forward_stream=None, spec_algorithm=SpeculativeAlgorithm.NONE,
-            ),
-            transfer_backend=SimpleNamespace(value="kvferry"), metadata_buffers=self.metadata,
+            scheduler=self.scheduler, transfer_backend=SimpleNamespace(value="kvferry"), metadata_buffers=self.metadata,
         )  # fmt: skip
         self.manager.attach(self.queue)
 
     def make_pool(self, model: Any) -> Any:
         """Returns the pool that SGLang makes for the model."""
-        pool: Any = shared(MHATokenToKVPool)
-        return pool(
-            size=1024, page_size=PAGE, dtype=torch.float32, device="cpu", enable_memory_saver=False,
+        return MHATokenToKVPool(
+            size=1024, page_size=PAGE, dtype=torch.float32, device=self.device, enable_memory_saver=False,
             layer_num=model.num_hidden_layers, head_num=model.get_num_kv_heads(1), head_dim=model.head_dim,
         )  # fmt: skip
 
@@ -94,7 +92,7 @@ class Server:
 
     def side(self, make: Any, request: Any) -> Any:
         """Makes a sender or receiver for a request."""
-        made = make(self.manager, f"127.0.0.1:{self.bootstrap_port}", request.bootstrap_room)
+        made = make(mgr=self.manager, bootstrap_addr=f"127.0.0.1:{self.bootstrap_port}", bootstrap_room=request.bootstrap_room)
         hooks._bind(self.queue, request, made)
         return made
 
@@ -121,7 +119,6 @@ class Calls:
     def compute(self, sender: Sender, *, last: bool = True) -> None:
         """Sends prefill's first chunk, and also its last one if last is set."""
         for pages, is_last in ((numpy.array([3, 4]), False), (numpy.array([9]), True))[: 2 if last else 1]:
-            assert sender.should_send_kv_chunk(len(pages), is_last)
             sender.send(pages, [] if is_last else None, num_kv_tokens=LENGTH % PAGE if is_last else len(pages) * PAGE)
 
     def moves(self, room: int) -> None:
@@ -149,10 +146,10 @@ class Calls:
         """If SGLang traces a request, the request's label includes the root span. Otherwise the label has only the request ID."""
         request, traceparent = self.prefill.request(room), "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
         request.time_stats = SchedulerReqTimeStats()
-        assert prompt.describe(request, {}).label == Label(request.rid)
+        assert prompt.describe(request, {}, self.prefill.manager.weights).label == Label(request.rid)
         context = request.time_stats.trace_ctx = TraceReqContext(request.rid)
         context.tracing_enable, context.root_span_context = True, propagate.extract({"traceparent": traceparent})
-        assert prompt.describe(request, {}).label == Label(request.rid, traceparent)
+        assert prompt.describe(request, {}, self.prefill.manager.weights).label == Label(request.rid, traceparent)
         context.tracing_enable = False  # otherwise the context's destructor would try to end spans that were never started
 
     def prefill_gives_up(self, room: int) -> None:
@@ -262,15 +259,15 @@ class Calls:
         until(sender, KVPoll.WaitingForInput)
         sender.init(3, 2)
         self.compute(sender, last=False)
-        engine = self.decode.manager.engine
-        name = engine.node.partition("#")[0]
+        attached = self.decode.manager.engine
+        name = attached.node.partition("#")[0]
         node = next(child for child in psutil.Process().children(recursive=True) if f"--name={name}" in child.cmdline())
         node.kill()
         until(receiver, KVPoll.Failed)
         until(sender, KVPoll.Failed)
         print(why(receiver), "|", why(sender), file=sys.stderr)
         self.release(receiver)
-        wait(lambda: engine.connected and any(pair.ready for pair in engine.pairs.values()), "the node does not come back")
+        wait(lambda: attached.connected and any(pair.ready for pair in attached.pairs.values()), "the node does not come back")
         self.moves(secrets.randbits(63) | 1)
 
     def release(self, receiver: Receiver) -> None:
@@ -302,10 +299,7 @@ def why(side: Any) -> str:
 
 def both_servers(path: str) -> tuple[Server, Server]:
     """Creates a prefill and a decode Server, each with its own node. path is the model's folder."""
-    activate()
-    arguments = prepare_server_args(["--model-path", path, "--device", "cpu", "--attention-backend", "torch_native"])
-    publish(arguments, role="scheduler", ranks=SpawnRanks(world_rank=0))
-    model = ModelConfig.from_server_args(arguments)
+    model = ModelConfig.from_server_args(engine.start(path))
     ports = free_ports(3)
     return (
         Server(DisaggregationMode.PREFILL, model, path, ports[0], ports[2]),

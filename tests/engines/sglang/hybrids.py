@@ -6,7 +6,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from sglang.srt.configs import FalconH1Config, JetNemotronConfig, KimiLinearConfig, Lfm2Config, Qwen3NextConfig, ZayaConfig
+from sglang.srt.configs.falcon_h1 import FalconH1Config
+from sglang.srt.configs.jet_nemotron import JetNemotronConfig
+from sglang.srt.configs.kimi_linear import KimiLinearConfig
+from sglang.srt.configs.lfm2 import Lfm2Config
+from sglang.srt.configs.qwen3_next import Qwen3NextConfig
+from sglang.srt.configs.zaya import ZayaConfig
 
 
 @dataclass(frozen=True)

@@ -30,7 +30,6 @@ def measure(calls: Calls) -> float:
     sender.init(3, 2)
     calls.compute(sender, last=False)
     time.sleep(0.005)  # let the first chunk arrive
-    sender.should_send_kv_chunk(1, True)
     began = time.perf_counter()
     sender.send(numpy.array([9]), [], num_kv_tokens=LENGTH % PAGE)
     while receiver.poll() != KVPoll.Success:

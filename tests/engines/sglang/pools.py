@@ -26,13 +26,13 @@ from sglang.srt.runtime_context import get_parallel
 from kvferry import Engine, Model, Pages, Prefill, Rank, Size, State, node
 from kvferry.memory import Exported
 from kvferry.sglang import layout
-from kvferry.sglang.pool import shared
 from kvferry.sglang.reach import direct
 from kvferry.staging import Pool, StagedEngine
 from kvferry.unsupported import UnsupportedError
 
 from ..processes import free_ports
 from . import states
+from .engine import shared
 
 LENGTH = 150
 WINDOW = 40

@@ -11,23 +11,19 @@ from typing import Any
 
 import numpy
 import torch
-from sglang.srt.configs import Qwen3NextConfig
 from sglang.srt.configs.hybrid_arch import mambaish_config
 from sglang.srt.configs.model_config import ModelConfig
+from sglang.srt.configs.qwen3_next import Qwen3NextConfig
 from sglang.srt.disaggregation.base.conn import KVPoll
 from sglang.srt.disaggregation.decode import HybridMambaDecodeReqToTokenPool
 from sglang.srt.disaggregation.utils import DisaggregationMode
 from sglang.srt.mem_cache.memory_pool import HybridLinearKVPool, MHATokenToKVPool
-from sglang.srt.platforms import current_platform
-from sglang.srt.plugins.hook_registry import HookRegistry
-from sglang.srt.runtime_context import SpawnRanks, publish
-from sglang.srt.server_args import prepare_server_args
 
-from kvferry.sglang import activate
 from kvferry.sglang.receiver import Receiver
 from kvferry.sglang.sender import Sender
 
 from ..processes import free_ports
+from . import engine
 from .calls import LENGTH, PAGE, Server, until
 
 SLOTS = 3, 6  # prefill's and decode's
@@ -44,13 +40,12 @@ class StateServer(Server):
             mamba_layer_ids=parameters.layers, speculative_num_draft_tokens=None, enable_mamba_extra_buffer=False, pre_alloc_size=4,
             enable_overlap_schedule=False,
         )  # fmt: skip
-        pool_class: Any = current_platform.get_kv_pool_cls(kind="mha") or MHATokenToKVPool
         heads = {"head_num": model.get_num_kv_heads(1), "head_dim": model.head_dim}
         common = {"size": 1024, "dtype": torch.float32, "page_size": PAGE, "device": "cpu"}
-        self.draft = pool_class(layer_num=1, enable_memory_saver=False, **heads, **common)
+        self.draft = MHATokenToKVPool(layer_num=1, enable_memory_saver=False, **heads, **common)
         return HybridLinearKVPool(
             full_attention_layer_ids=config.full_attention_layer_ids, mamba_pool=self.requests.mamba_pool,
-            full_kv_pool_class=pool_class, **heads, **common,
+            **heads, **common,
         )  # fmt: skip
 
 
@@ -68,7 +63,6 @@ def moves(prefill: StateServer, decode: StateServer, prefix: int) -> None:
     until(sender, KVPoll.WaitingForInput)
     sender.init(3, 2)
     for pages, last in ((numpy.array([5, 4]), False), (numpy.array([9]), True)):
-        assert sender.should_send_kv_chunk(len(pages), last)
         sender.send(pages, [slots[0]] if last else None)
     until(receiver, KVPoll.Success)
     until(sender, KVPoll.Success)
@@ -81,20 +75,14 @@ def moves(prefill: StateServer, decode: StateServer, prefix: int) -> None:
 
 
 def main() -> None:
-    activate()
-    HookRegistry.apply_hooks()
     config: Any = Qwen3NextConfig
     with tempfile.TemporaryDirectory() as path:
         config(
             architectures=["Qwen3NextForCausalLM"], num_hidden_layers=4, hidden_size=64, num_attention_heads=4, head_dim=16,
             full_attention_interval=4, linear_num_key_heads=4, linear_num_value_heads=8, linear_key_head_dim=16, linear_value_head_dim=8,
         ).save_pretrained(path)  # fmt: skip
-        arguments = prepare_server_args([
-            "--model-path", path, "--device", "cpu", "--attention-backend", "torch_native", "--disable-radix-cache",
-            "--disaggregation-mode", "decode", "--disaggregation-transfer-backend", "kvferry",
-        ])  # fmt: skip
-        publish(arguments, role="scheduler", ranks=SpawnRanks(world_rank=0))
-        model = ModelConfig.from_server_args(arguments)
+        flags = ["--device", "cpu", "--attention-backend", "torch_native", "--disable-radix-cache"]
+        model = ModelConfig.from_server_args(engine.start(path, flags))
         ports = free_ports(3)
         prefill = StateServer(DisaggregationMode.PREFILL, model, path, ports[0], ports[2])
         decode = StateServer(DisaggregationMode.DECODE, model, path, ports[1], ports[2])

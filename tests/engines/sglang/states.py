@@ -16,9 +16,10 @@ from sglang.srt.runtime_context import get_parallel
 
 from kvferry import Engine, Model, Pages, Prefill, Rank, Size, State
 from kvferry.sglang import layout
-from kvferry.sglang.pool import InRegions, shared
+from kvferry.sglang.pool import InRegions
 from kvferry.staging import Pool, StagedEngine
 
+from .engine import shared
 from .hybrids import MODELS, UNKNOWN, Hybrid
 
 LENGTH = 40

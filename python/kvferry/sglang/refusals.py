@@ -1,0 +1,116 @@
+"""Fails a request on both sides at once if one server refuses it.
+
+A router sends each request to both servers. Their limits may differ, and the side that accepts would wait until its time-out.
+The HTTP server has no node, so it passes its refusals to the scheduler inside a message that aborts no request.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import json
+import logging
+import re
+from collections.abc import AsyncIterator, Awaitable, Callable
+from dataclasses import dataclass
+from http import HTTPStatus
+from typing import Any
+
+from sglang.srt.disaggregation.utils import FAKE_BOOTSTRAP_HOST
+from sglang.srt.managers.io_struct import AbortReq
+
+from .. import limits
+
+log = logging.getLogger("kvferry")
+
+_NO_REQUEST = "kvferry-refusal"
+_CLIENT_ERROR = re.compile(r"refused by (?:prefill|decode) with status 4\d\d: ")
+
+
+@dataclass(frozen=True)
+class Refusal:
+    """A request that this server will not serve."""
+
+    room: int
+    host: str  # with the port, prefill's address as the request gives it
+    port: int | None
+    status: int
+    message: str
+
+    def text(self, role: str) -> str:
+        """Returns the reason that the other side gets."""
+        return f"refused by {role} with status {self.status}: {self.message}"
+
+
+def of_request(request: Any) -> Refusal:
+    """Returns the refusal of a request that the scheduler did not queue."""
+    reason = request.to_finish or request.finished_reason
+    status = getattr(reason, "status_code", None) or HTTPStatus.INTERNAL_SERVER_ERROR
+    message = getattr(reason, "message", None) or "no reason"
+    return Refusal(request.bootstrap_room, request.bootstrap_host, request.bootstrap_port, int(status), message)
+
+
+def of_body(body: Any, status: int, message: str) -> list[Refusal]:
+    """Returns a refusal for each room that an HTTP request names. A batch has a list in some or all of its fields."""
+    rooms, hosts, ports = (getattr(body, name, None) for name in ("bootstrap_room", "bootstrap_host", "bootstrap_port"))
+    rooms = rooms if isinstance(rooms, list) else [rooms]
+    hosts, ports = (field if isinstance(field, list) else [field] * len(rooms) for field in (hosts, ports))
+    return [
+        Refusal(room, host, port, status, message[: limits.REFUSAL_CHARACTERS])
+        for room, host, port in dict.fromkeys(zip(rooms, hosts, ports, strict=False))
+        if room is not None and host not in (None, FAKE_BOOTSTRAP_HOST)
+    ]
+
+
+# Hooks in the HTTP server's process.
+
+
+async def generate_request(original: Callable[..., Any], tokenizer: Any, obj: Any, *args: Any, **options: Any) -> AsyncIterator[Any]:
+    """Reports a request that ends with an exception, such as a prompt that is too long."""
+    try:
+        async with contextlib.aclosing(original(tokenizer, obj, *args, **options)) as responses:
+            async for response in responses:
+                yield response
+    except Exception as error:
+        usual = HTTPStatus.BAD_REQUEST if isinstance(error, ValueError) else HTTPStatus.INTERNAL_SERVER_ERROR
+        _report(tokenizer, obj, getattr(error, "status_code", usual), str(error))
+        raise
+
+
+async def handle_request(original: Callable[..., Awaitable[Any]], serving: Any, request: Any, *args: Any, **options: Any) -> Any:
+    """Reports a request that the OpenAI API rejects. It checks some limits before `generate_request`."""
+    response = await original(serving, request, *args, **options)
+    if HTTPStatus.BAD_REQUEST <= (status := getattr(response, "status_code", 0)) < HTTPStatus.INTERNAL_SERVER_ERROR:
+        _report(serving.tokenizer_manager, request, status, bytes(response.body).decode(errors="replace"))
+    return response
+
+
+def _report(tokenizer: Any, body: Any, status: Any, message: str) -> None:
+    try:
+        if refusals := of_body(body, int(status), message):
+            text = json.dumps([dataclasses.asdict(refusal) for refusal in refusals])
+            tokenizer._dispatch_to_scheduler(AbortReq(rid=_NO_REQUEST, abort_message=text))
+    except Exception:  # the client must get the original error
+        log.exception("failed to notify the other side of a refused request")
+
+
+# Hooks in the scheduler's process.
+
+
+def abort_request(original: Callable[..., Any], scheduler: Any, recv_req: Any, *args: Any, **options: Any) -> Any:
+    """Passes the HTTP server's refusals to the other side."""
+    if recv_req.rid != _NO_REQUEST or not recv_req.abort_message:
+        return original(scheduler, recv_req, *args, **options)
+    try:
+        for fields in json.loads(recv_req.abort_message):
+            scheduler.kvferry.refuse(Refusal(**fields))
+    except Exception:  # an exception would stop the server
+        log.exception("failed to notify the other side of a refused request")
+    return None
+
+
+def prepare_abort(original: Callable[..., Any], req: Any, error_message: str, status_code: Any = None, **options: Any) -> Any:
+    """Answers with a client error if the other side did. Routers treat a 500 as a fault of the server."""
+    if status_code == HTTPStatus.INTERNAL_SERVER_ERROR and _CLIENT_ERROR.search(error_message):
+        status_code = HTTPStatus.BAD_REQUEST  # the only 4xx that SGLang passes on from its scheduler
+    return original(req, error_message, status_code=status_code, **options)

@@ -1,0 +1,73 @@
+"""What happens before SGLang loads a model: the checks of its version and flags, and the installation of the hooks.
+
+A server with another backend is neither checked nor hooked.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from ..unsupported import UnsupportedError
+from . import versions
+from .names import BACKEND
+
+
+def register() -> None:
+    """Makes SGLang accept the backend's name, and call `check` and `publish`. Either refuses a version that lacks the other."""
+    from sglang.srt.arg_groups.choices import DISAGG_TRANSFER_BACKEND_CHOICES, add_disagg_transfer_backend_choices
+    from sglang.srt.disaggregation.utils import TransferBackend
+    from sglang.srt.plugins.hook_registry import HookRegistry, HookType
+
+    HookRegistry.register("sglang.srt.server_args.ServerArgs.check_server_args", check, HookType.AROUND)
+    HookRegistry.register("sglang.srt.runtime_context.publish", publish, HookType.AROUND)
+    _add_member(TransferBackend, BACKEND.upper(), BACKEND)
+    if BACKEND not in DISAGG_TRANSFER_BACKEND_CHOICES:  # last, so that the flag is rejected if a step above fails
+        add_disagg_transfer_backend_choices([BACKEND])
+
+
+def check(original: Callable[..., Any], arguments: Any, *args: Any, **options: Any) -> Any:
+    """Refuses an unsupported version or flag in the process that launches the server."""
+    if _moves(arguments):
+        versions.verdict().enforce()
+        _check_flags(arguments)
+    return original(arguments, *args, **options)
+
+
+def publish(original: Callable[..., Any], server_args: Any, *args: Any, **options: Any) -> Any:
+    """Installs the hooks. SGLang publishes its arguments at the start of each process."""
+    moves = _moves(server_args) and options.get("role") != "detokenizer"
+    if moves:
+        versions.installed()  # raises before anything else can fail
+    context = original(server_args, *args, **options)
+    if moves:
+        from . import hooks
+
+        hooks.install()
+    return context
+
+
+def _moves(arguments: Any) -> bool:
+    """Reports whether a server uses KVFerry. It does not raise, whatever SGLang calls its arguments."""
+    backend = getattr(arguments, "disaggregation_transfer_backend", None)
+    chosen = repr(BACKEND) in repr(arguments) if backend is None else backend == BACKEND
+    return chosen and getattr(arguments, "disaggregation_mode", None) != "null"
+
+
+def _check_flags(arguments: Any) -> None:
+    if getattr(arguments, "enable_amd_monokernel", False):
+        raise UnsupportedError(
+            "--enable-amd-monokernel: got it with KVFerry, want it off: its kernels need the whole GPU, and can hang beside a copy"
+        )
+
+
+def _add_member(enum: Any, name: str, value: str) -> None:
+    """Adds a member to an enum in place. SGLang parses its command line into the enum and has no way to extend it."""
+    if value in enum._value2member_map_:
+        return
+    member = object.__new__(enum)
+    member._name_, member._value_, member.__objclass__ = name, value, enum
+    member._sort_order_ = len(enum._member_names_)
+    enum._member_names_.append(name)
+    enum._member_map_[name] = enum._value2member_map_[value] = member
+    type.__setattr__(enum, name, member)
