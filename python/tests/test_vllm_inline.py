@@ -17,7 +17,7 @@ from kvferry.vllm.prompt import Prompt, describe
 from kvferry.vllm.steps import Receive
 from kvferry.vllm.versions import TESTED
 from kvferry.vllm.worker import Worker
-from test_vllm_scheduler import FROM, SETUP, SIZE, Server, request
+from test_vllm_scheduler import FROM, SETUP, SIZE, WEIGHTS, Server, request
 
 PROMPT = Prompt(8, b"h")
 STEP_BLOCKS = 4  # blocks that one step loads inline
@@ -36,7 +36,7 @@ class Decode(Server):
         """Returns a new request whose cache has arrived on the given number of workers."""
         made = self.new(name, length, FROM | {"remote_request_id": name})
         for table in self.tables[:workers]:
-            table.add(room_of(name), describe(made))
+            table.add(room_of(name), describe(made).prompt(WEIGHTS))
         return made
 
     def inline(self) -> list[bool]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -67,6 +68,15 @@ def test_rows_are_found_as_the_backend_writes_them(impl: Any, dtype: Any) -> Non
     for part, rows in zip(found.caches, (key, value), strict=True):
         array = part.layers[0].reshape(BLOCKS, ROWS, HEADS, -1)
         assert (array[[1, 1, 3], [1, 2, 6]].view(width) == rows.contiguous().view(width)).all()
+
+
+def test_the_scratch_tensor_has_two_pages_even_if_heads_are_outermost() -> None:
+    cache, impl = torch.zeros(HEADS, 100 * BLOCKS, ROWS, 2 * ELEMENTS).transpose(0, 1), mock.Mock(wraps=Interleaved())
+    found = layout({"layers.0.attn": cache}, {"layers.0.attn": layer(impl)})
+    scratch = impl.do_kv_cache_update.call_args.args[3]
+    assert scratch.untyped_storage().nbytes() == cache[:2].nbytes
+    assert scratch.stride(1) > scratch.stride(0), "the backend sees the same order of axes"
+    assert found.block_bytes == {"layers.0.attn": cache.nbytes // BLOCKS}
 
 
 def test_windows_are_components_of_their_own() -> None:

@@ -14,7 +14,7 @@ from kvferry import Offer, Prefill, State
 from kvferry.vllm import stage
 from kvferry.vllm.arrivals import Reader
 from kvferry.vllm.prompt import Prompt
-from kvferry.vllm.steps import Chunk, Decline, Drop, Open, Receive, Release
+from kvferry.vllm.steps import Chunk, Decline, Drop, Open, Receive, Release, Reset
 from test_vllm_rooms import Pair, receive, send
 
 pair, offering = test_vllm_rooms.pair, test_vllm_rooms.offering  # fixtures
@@ -32,6 +32,24 @@ def test_a_cache_arrives_before_its_request(offering: Pair, prefix: int) -> None
     assert offering.finished() == ({"d"}, set())
     assert (offering.decode.read(target, 18)[:, :, prefix:] == want[:, :, prefix:]).all()
     assert offering.ended(offering.decode) == ["d"]
+
+
+@pytest.mark.parametrize("early", [False, True])
+def test_a_reset_drops_a_cache_on_the_side_that_holds_it(pair: Pair, offering: Pair, early: bool) -> None:
+    both = offering if early else pair
+    room, prompt = next(both.rooms), Prompt(8, b"h")
+    both.prefill.write([1, 2], room)
+    before = both.decode.read([5, 6], 8)
+    send(both, room, prompt, [1, 2], [8])
+    if early:
+        until(lambda: Reader(both.decode.engine.arrivals.address).has(room, prompt))
+    (both.decode if early else both.prefill).made.reset(Reset("reset"))
+    assert both.ended(both.prefill) == ["p"]
+    receive(both, room, prompt, [5, 6])
+    assert both.finished() == ({"d"}, {"d"})
+    assert (both.decode.read([5, 6], 8) == before).all()
+    assert both.ended(both.decode) == ["d"]
+    assert "expired" not in (both.decode.numbers.take() or {})["failures"], "decode does not wait for the room's limit"
 
 
 def test_an_early_cache_is_copied_when_the_gpu_is_done_with_the_blocks(offering: Pair, monkeypatch: pytest.MonkeyPatch) -> None:

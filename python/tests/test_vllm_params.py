@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from kvferry.vllm import params
+from kvferry.vllm.media import Media
 from kvferry.vllm.params import ParamsError, Receive, Send, instance_of, read, room_of
 
 
@@ -18,14 +19,14 @@ def test_a_request_may_ask_for_nothing(given: Any) -> None:
 
 def test_both_sides_find_the_same_room_whatever_the_order() -> None:
     # The router contacts prefill first, and passes prefill's answer to decode.
-    answer = params.answer("p", "cmpl-1", [[3, 4]], 40, {"tp_size": 1})
-    assert read(answer) == Receive(room_of("cmpl-1"), "p", computed=True)
+    answer = params.answer("p", "cmpl-1", [[3, 4]], 40, {"tp_size": 1}, Media())
+    assert read(answer) == Receive(room_of("cmpl-1"), "p", computed=True, media=Media())
     # The router contacts both sides at once, and gives them the same transfer_id.
     both = {"transfer_id": "x"}
     assert read({"do_remote_decode": True, **both}) == Send("x")
     assert read({"do_remote_prefill": True, "remote_engine_id": "p", **both}) == Receive(room_of("x"), "p", computed=False)
     # A router that forwards only prefill's answer leads to the same room.
-    assert read(params.answer("p", "x", [], 1, {})) == Receive(room_of("x"), "p", computed=True)
+    assert read(params.answer("p", "x", [], 1, {}, Media())) == Receive(room_of("x"), "p", computed=True, media=Media())
 
 
 WRONG = [0, 1, 1 << 70, 1.5, "", "x" * 5000, [], ["x"], {}, {"a": "b"}, b"x", float("nan")]

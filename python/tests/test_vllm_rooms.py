@@ -170,11 +170,13 @@ def test_pipeline_and_data_parallel_workers_run_in_step(pp: int, dp: int, in_ste
         engine_id="d", is_kv_producer=False, is_kv_consumer=True, get_from_extra_config=lambda name, default: default
     )
     parallel = SimpleNamespace(world_size=pp, tensor_parallel_size=1, pipeline_parallel_size=pp, data_parallel_size=dp)
+    parallel.nnodes = parallel.decode_context_parallel_size = parallel.prefill_context_parallel_size = 1
     config = SimpleNamespace(
         kv_transfer_config=transfer,
         parallel_config=parallel,
         cache_config=SimpleNamespace(block_size=TOKENS),
-        model_config=SimpleNamespace(max_model_len=40),
+        model_config=SimpleNamespace(max_model_len=40, multimodal_config=None),
+        lora_config=None,
     )
     assert setup.read(config).in_step == in_step
 
@@ -282,8 +284,8 @@ def test_decode_has_the_cache_before_prefill_ends_its_step(pair: Pair) -> None:
     assert pair.ended(pair.decode) == ["d"]
 
 
-@pytest.mark.parametrize("device", [None, "cuda"])
-def test_a_chunk_is_planned_once_for_all_layers(pair: Pair, monkeypatch: pytest.MonkeyPatch, device: str | None) -> None:
+@pytest.mark.parametrize("is_on_gpu", [False, True])
+def test_a_chunk_is_planned_once_for_all_layers(pair: Pair, monkeypatch: pytest.MonkeyPatch, is_on_gpu: bool) -> None:
     """Otherwise long prompts on deep models would keep the model's thread busy."""
     prompt, room, sender = Prompt(18, b"h"), next(pair.rooms), pair.prefill.made
     source, target = [3, 9, 4, 5, 1], [7, 6, 20, 21, 22]
@@ -294,7 +296,7 @@ def test_a_chunk_is_planned_once_for_all_layers(pair: Pair, monkeypatch: pytest.
         plain = getattr(owner, name)
         monkeypatch.setattr(owner, name, lambda *arguments: (calls.update([name]), plain(*arguments))[1])
 
-    monkeypatch.setattr(pair.prefill.engine._resources.pool, "device", device)
+    monkeypatch.setattr(pair.prefill.engine, "is_on_gpu", is_on_gpu)
     for owner, name in ((Sending, "_extend"), (Sending, "_parts"), (pair.prefill.engine._resources.pool.sections[0], "selections")):
         count(owner, name)
     receive(pair, room, prompt, target)
@@ -310,6 +312,24 @@ def test_a_chunk_is_planned_once_for_all_layers(pair: Pair, monkeypatch: pytest.
     assert (pair.decode.read(target, 18) == pair.prefill.read(source, 18)).all()
     assert pair.ended(pair.prefill) == ["p"]
     assert pair.ended(pair.decode) == ["d"]
+
+
+def test_a_gpu_sends_what_the_last_microbatch_has_written(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+    """With --enable-dbo, each of two microbatches reports every layer."""
+    prompt, room, sender = Prompt(8, b"h"), next(pair.rooms), pair.prefill.made
+    monkeypatch.setattr(pair.prefill.engine, "is_on_gpu", True)
+    sender.open(Open("p", room, prompt, 20.0))
+    sender.begin([Chunk("p", 0, 8, [[1, 2]], True)])
+    for block in (1, 2):
+        pair.prefill.write([block], room + block)
+        for layer in range(LAYERS):
+            sender.save(layer)
+        pair.prefill.engine.wait_for_copies()
+    sender.end()
+    receive(pair, room, prompt, [5, 6])
+    assert pair.finished() == ({"d"}, set())
+    assert (pair.decode.read([5, 6], 8) == pair.prefill.read([1, 2], 8)).all()
+    assert (pair.ended(pair.prefill), pair.ended(pair.decode)) == (["p"], ["d"])
 
 
 def test_save_ignores_layers_that_share_an_earlier_cache(pair: Pair) -> None:

@@ -15,9 +15,11 @@ from kvferry.vllm.params import room_of
 from kvferry.vllm.scheduler import Scheduler, Setup
 from kvferry.vllm.sends import LEASE, PATIENCE
 from kvferry.vllm.steps import Chunk, Decline, Drop, Open, Receive, Release
+from kvferry.weights import Weights
 
 SIZE = 4  # tokens of a block
 SETUP = Setup("p", True, True, SIZE, 10, 0, 1, 60.0, 30.0, {"tp_size": 1})
+WEIGHTS = Weights("files a")
 TO_PREFILL = {"do_remote_decode": True}
 FROM = {"do_remote_prefill": True, "remote_request_id": "r", "remote_engine_id": "p"}
 
@@ -47,11 +49,30 @@ def request(name: str, length: int, params: Any, **more: Any) -> Any:
     return SimpleNamespace(**{**fields, **more})
 
 
+class Owner:
+    """Records what the connector asks of vLLM's scheduler."""
+
+    def __init__(self) -> None:
+        self.failed: dict[str, str] = {}
+        self.unloaded: list[str] = []
+        self.emptied = 0
+
+    def fail(self, name: str, reason: str) -> None:
+        self.failed[name] = reason
+
+    def unload(self, name: str, reason: str) -> None:
+        self.unloaded.append(name)
+
+    def empty_prefix_cache(self) -> None:
+        self.emptied += 1
+
+
 class Server:
     """A server with unlimited cache blocks. Each request gets its own."""
 
     def __init__(self, **more: Any) -> None:
-        self.scheduler = Scheduler(dataclasses.replace(SETUP, **more))
+        self.owner = Owner()
+        self.scheduler = Scheduler(dataclasses.replace(SETUP, **more), WEIGHTS, self.owner)
         self.blocks: dict[str, list[int]] = {}
         self.numbers = itertools.count(1)
 
@@ -352,7 +373,7 @@ def media(identifier: str) -> Any:
     "other",
     [
         {"prompt_token_ids": [0, 1, 2, 3, 5]},
-        {"lora_request": SimpleNamespace(lora_name="l", lora_path="/adapters/l")},
+        {"lora_request": SimpleNamespace(lora_name="l", lora_int_id=1, lora_path="/adapters/l")},
         {"cache_salt": "s"},
         {"mm_features": media("x")},
     ],

@@ -17,7 +17,7 @@ def __getattr__(name: str) -> Any:
     Dynamo accepts only connector names that it knows, so the class is also available as NixlConnector.
     """
     if name in ("KVFerryConnector", "NixlConnector"):
-        from .connector import KVFerryConnector
+        from .loading import connector_class
 
-        return KVFerryConnector
+        return connector_class()
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

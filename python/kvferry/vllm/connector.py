@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import functools
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeVar, cast
 
+from vllm.distributed.kv_transfer import get_kv_transfer_group
 from vllm.distributed.kv_transfer.kv_connector.v1.base import (
     KVConnectorBase_V1,
     KVConnectorMetadata,
@@ -22,10 +23,11 @@ from vllm.distributed.kv_transfer.kv_connector.v1.base import (
 from vllm.distributed.kv_transfer.kv_connector.v1.metrics import KVConnectorStats
 
 from ..description import Rank
-from . import setup, stats
+from . import owners, setup, stats
 from .inline import Support
 from .scheduler import Scheduler
 from .steps import Call
+from .updates import Checkpoint, Updates
 from .worker import Worker
 
 log = logging.getLogger("kvferry")
@@ -107,11 +109,13 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     def __init__(self, vllm_config: Any, role: KVConnectorRole, kv_cache_config: Any) -> None:
         super().__init__(vllm_config, role, kv_cache_config)
-        _log_with_vllm()
         found = setup.read(vllm_config, kv_cache_config.has_mamba_layers)
         self._worker: Any = None
         if role == KVConnectorRole.SCHEDULER:
-            self._scheduler = Scheduler(found)
+            updates = Updates(Checkpoint.of(vllm_config))
+            updates.weights.log()
+            self._scheduler = Scheduler(found, updates.weights, owners.VllmScheduler())
+            owners.watch_core(self._scheduler, updates, _execute)
         else:
             self._worker = Worker(vllm_config, found)
 
@@ -150,6 +154,7 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         state, cached = scheduler_output.kv_connector_block_state, scheduler_output.scheduled_cached_reqs
         computed = {new.req_id: new.num_computed_tokens for new in scheduler_output.scheduled_new_reqs}
         computed.update(zip(cached.req_ids, cached.num_computed_tokens, strict=True))
+        self._scheduler.check_media(computed)
         after = {name: tokens + scheduler_output.num_scheduled_tokens[name] for name, tokens in computed.items()}
         calls = self._scheduler.step(after, lambda name: self._transferred(state.resolve_block_ids(name)))
         return Step(calls, idle=not after)
@@ -182,6 +187,11 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         """Reports whether the workers have something to do for requests that are gone."""
         return self._scheduler.has_calls
 
+    def reset_cache(self) -> bool:
+        """Drops the caches in the staging pools. vLLM calls it for a reset with reset_external, and when it pauses or sleeps."""
+        self._scheduler.reset("the server's caches were reset")
+        return True
+
     def _transferred(self, blocks: Any) -> Any:
         """Returns the blocks of the cache groups that move."""
         return self._kv_cache_config.select_transfer_block_ids(blocks)
@@ -195,13 +205,12 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     def register_kv_caches(self, kv_caches: dict[str, Any]) -> None:
         """Attaches the worker. An error propagates, and the server fails to start."""
-        from vllm.distributed.kv_transfer import get_kv_transfer_group
         from vllm.distributed.parallel_state import get_pp_group, get_tensor_model_parallel_rank
 
         rank = Rank(pp=get_pp_group().rank_in_group, tp=get_tensor_model_parallel_rank())
         config = self._kv_cache_config
         exclusive = get_kv_transfer_group() is self and len(config.transfer_groups) == len(config.kv_cache_groups)
-        self._worker.attach(kv_caches, [group.layer_names for group in config.transfer_groups], config.num_blocks, rank, exclusive)
+        self._worker.attach(kv_caches, config, rank, exclusive)
 
     @guarded(lambda: None)
     def bind_connector_metadata(self, connector_metadata: Any) -> None:
@@ -268,9 +277,15 @@ def _sum(one: dict[str, int], other: dict[str, int]) -> dict[str, int]:
     return {name: one.get(name, 0) + other.get(name, 0) for name in {**one, **other}}
 
 
-def _log_with_vllm() -> None:
-    """Routes this package's log to vLLM's handlers, because vLLM configures only its own logger."""
-    theirs = logging.getLogger("vllm")
-    if not log.handlers and theirs.handlers:
-        log.handlers, log.propagate = theirs.handlers, False
-        log.setLevel(theirs.level)
+def _execute(_: Any, calls: Sequence[Call]) -> None:
+    """Executes calls between steps, in a worker's process."""
+    for connector in _own(get_kv_transfer_group()):
+        connector._worker.execute(calls)
+
+
+def _own(connector: Any) -> Iterator[KVFerryConnector]:
+    """Yields KVFerry's connectors, also those inside a MultiConnector."""
+    if isinstance(connector, KVFerryConnector):
+        yield connector
+    for inner in getattr(connector, "sub_connectors", ()):
+        yield from _own(inner)

@@ -16,9 +16,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from ..limits import INLINE_BYTES
-from . import arrivals
+from . import arrivals, versions
 from .prompt import Prompt
-from .versions import TESTED
 
 log = logging.getLogger("kvferry")
 
@@ -30,7 +29,7 @@ def obstacle(config: Any, version: str, windows: Sequence[int | None], exclusive
     windows: of the cache groups, as in `Tables`.
     exclusive: KVFerry is the only connector, and moves all cache groups.
     """
-    if version not in TESTED:
+    if version not in versions.TESTED:
         return "this version of vLLM is untested"
     recomputes = config.kv_transfer_config.kv_load_failure_policy == "recompute"
     obstacles = {
@@ -43,8 +42,7 @@ def obstacle(config: Any, version: str, windows: Sequence[int | None], exclusive
         "steps overlap (async scheduling or pipeline parallelism)": config.max_concurrent_batches > 1,
         "other data parallel ranks wait for each step": config.parallel_config.data_parallel_size > 1,
         "speculative decoding keeps state of its own": config.speculative_config is not None,
-        # Model runner V2 keeps a request's position on the device and does not rewind it. vLLM 0.35 has no other runner.
-        "model runner V2 cannot recompute a running request": recomputes and getattr(config, "use_v2_model_runner", True),
+        "model runner V2 cannot recompute a running request": recomputes and not versions.rewinds(config),
     }
     return next((reason for reason, applies in obstacles.items() if applies), "")
 

@@ -1,4 +1,4 @@
-"""Prefill's side of a staged room whose layers are copied while the next ones are computed."""
+"""Prefill's side of a staged room whose layers are copied while the next ones are computed. Only a CPU copies single layers."""
 
 from __future__ import annotations
 
@@ -47,10 +47,7 @@ class LayeredSending(Sending):
 
     def chunk(self, tokens: int, pages: Sequence[Pages], layers: int, last: bool, value: bytes, after: Any) -> None:
         """Queues layers of a chunk. All calls for one chunk have the same tokens and pages, and the last has layers=0."""
-        is_gpu = self._resources.pool.device is not None
-        if is_gpu and layers:
-            return  # a GPU copies whole pages
-        if is_gpu or not (layers or self._low):
+        if not (layers or self._low):
             super().chunk(tokens, pages, layers, last, value, after)
             return
         if not self._low:

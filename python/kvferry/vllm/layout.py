@@ -1,11 +1,13 @@
 """Describes vLLM's cache: the model's components and this worker's share.
 
 Only tensors and layers are read: the classes with which vLLM plans its caches change with each version.
+coverage.py compares the result with that plan.
 """
 
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -38,6 +40,7 @@ class Layout:
     windows: Sequence[int | None]  # of the cache groups; 0: all tokens; None: state
     pages: int  # pages per block: kernels may use smaller pages than the scheduler
     facts: Mapping[str, str]  # must match on both sides, as in `Model`
+    block_bytes: Mapping[str, int]  # by the names of layers: the bytes of a block that the caches describe
 
 
 @dataclass
@@ -83,6 +86,7 @@ def describe(
         windows.append(window)
     components: list[Component] = []
     caches: list[Cache] = []
+    block_bytes: Counter[str] = Counter()
     for window, found in alike.items():
         if window is None:
             assert kept is not None
@@ -92,13 +96,14 @@ def describe(
         for component, cache in parts:
             components.append(component)
             caches.append(cache)
+            block_bytes.update({found.names[layer]: array.nbytes // blocks for layer, array in cache.layers.items()})
     pages, facts = _pages(components, caches, blocks), {}
     if any(windows):
         # Transfers start at the page in which the window starts, but vLLM's prefix cache assumes that the whole block is filled.
         caches = [cache if component.slot else _by_block(cache, blocks) for component, cache in zip(components, caches, strict=True)]
         rows_of_block = {cache.page_rows for component, cache in zip(components, caches, strict=True) if not component.slot}
         pages, facts = 1, {"block_size": " and ".join(map(str, sorted(rows_of_block)))}
-    return Layout(components, caches, windows, pages, facts)
+    return Layout(components, caches, windows, pages, facts, block_bytes)
 
 
 def _own(names: Sequence[str], tensors: Mapping[str, Any], layers: Mapping[str, Any], whole: Whole) -> dict[int, str]:

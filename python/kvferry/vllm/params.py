@@ -4,6 +4,8 @@ Only fields that common routers pass on are read and written:
 
     to prefill   do_remote_decode: true, and transfer_id if both sides start at once
     to decode    do_remote_prefill: true, transfer_id or remote_request_id, remote_engine_id
+
+Prefill's answer also has remote_media, which decode needs only if it does not get the prompt's media.
 """
 
 from __future__ import annotations
@@ -15,9 +17,12 @@ from dataclasses import dataclass
 from typing import Any
 
 from .. import limits
+from .media import Media
 
 # Longer than any identifier that routers make, and short enough to be hashed at once.
 ID_CHARACTERS = 1024
+# The value of remote_media for a prompt of text. Some routers drop empty fields.
+NO_MEDIA = "none"
 
 
 class ParamsError(ValueError):
@@ -38,6 +43,7 @@ class Receive:
     room: int
     instance: str  # the prefill instance; "": any
     computed: bool  # prefill finished before this request arrived
+    media: Media | None = None  # of the prompt at prefill; None: unknown
 
 
 def read(params: Any) -> Send | Receive | None:
@@ -57,10 +63,12 @@ def read(params: Any) -> Send | Receive | None:
     if transfer is None and request is None:
         raise ParamsError("remote_request_id: got none, want the one of prefill's answer, or a transfer_id")
     engine = _identifier(params, "remote_engine_id")
-    return Receive(room_of(transfer or request or ""), instance_of(engine) if engine else "", transfer is None)
+    return Receive(room_of(transfer or request or ""), instance_of(engine) if engine else "", transfer is None, _media(params))
 
 
-def answer(instance: str, transfer: str, blocks: Sequence[Sequence[int]], tokens: int, sizes: Mapping[str, int]) -> dict[str, Any]:
+def answer(
+    instance: str, transfer: str, blocks: Sequence[Sequence[int]], tokens: int, sizes: Mapping[str, int], media: Media
+) -> dict[str, Any]:
     """Returns the parameters that routers forward to decode.
 
     Some routers check that blocks, host and port are present. Decode ignores them, so one block is enough.
@@ -74,6 +82,7 @@ def answer(instance: str, transfer: str, blocks: Sequence[Sequence[int]], tokens
         "remote_host": "127.0.0.1",
         "remote_port": 0,
         "remote_num_tokens": tokens,
+        "remote_media": f"{media.end}:{media.digest}" if media.digest else NO_MEDIA,
         **sizes,
     }
 
@@ -92,6 +101,15 @@ def instance_of(engine_id: str) -> str:
         digest = hashlib.sha256(server.encode(errors="surrogatepass")).hexdigest()[:8]
         name = f"{name[: room - 9]}-{digest}"
     return name + rank
+
+
+def _media(params: Mapping[Any, Any]) -> Media | None:
+    """Returns prefill's media. An invalid value counts as unknown, because a ParamsError would make decode compute the prompt."""
+    value = params.get("remote_media")
+    if value == NO_MEDIA:
+        return Media()
+    found = re.fullmatch("([0-9]{1,10}):([0-9a-f]{64})", value) if isinstance(value, str) else None
+    return Media(found[2], int(found[1])) if found else None
 
 
 def _flag(params: Mapping[Any, Any], name: str) -> bool:

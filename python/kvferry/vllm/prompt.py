@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import array
-import hashlib
-import json
+import secrets
 from dataclasses import dataclass, field
-from pathlib import PurePath
 from typing import Any
 
+from .. import identity
 from ..room import NO_LABEL, Label
+from ..weights import Weights
 
 
 @dataclass(frozen=True)
@@ -21,27 +21,43 @@ class Prompt:
     label: Label = field(default=NO_LABEL, compare=False)  # each side has its own
 
 
-def describe(request: Any, has_state: bool = False) -> Prompt:
+@dataclass(frozen=True)
+class Description:
+    """A prompt apart from the weights and the adapter, which may change while its request waits."""
+
+    length: int
+    tokens: bytes  # a digest of the token IDs and embeddings
+    salt: str
+    media: str
+    label: Label
+
+    def prompt(self, weights: Weights, adapter: str = "") -> Prompt:
+        """Returns the prompt as these weights compute it. adapter: from `Adapters`."""
+        return Prompt(self.length, identity.Inputs(self.tokens, adapter, self.salt, self.media).hash(weights), self.label)
+
+
+def describe(request: Any, media: str = "", has_state: bool = False) -> Description:
     """Describes a request of vLLM, alike on prefill and decode.
 
+    media: `Media.digest`.
     has_state: the model has state. Decode always computes the last prompt token, so the transfer covers only the
     tokens and the state before it.
     """
-    adapter = None
-    if (lora := request.lora_request) is not None:
-        # The parent directory may differ between the sides, but the last path element distinguishes adapter versions.
-        adapter = [lora.lora_name, PurePath(lora.lora_path or "").name]
-    # The identifier of an image is a hash of its content.
-    media = [[f.modality, f.identifier, f.mm_position.offset, f.mm_position.length] for f in request.mm_features]
-    digest = hashlib.blake2b(json.dumps([adapter, request.cache_salt, media]).encode(), digest_size=32)
-    digest.update(array.array("q", request.prompt_token_ids or ()).tobytes())
-    if request.prompt_embeds is not None:
-        digest.update(request.prompt_embeds.float().contiguous().cpu().numpy().tobytes())
+    embeddings = b"" if request.prompt_embeds is None else request.prompt_embeds.float().contiguous().cpu().numpy().tobytes()
+    tokens = identity.digest(array.array("q", request.prompt_token_ids or ()).tobytes(), embeddings)
     is_mixed = request.prompt_token_ids is not None and request.prompt_embeds is not None  # vLLM cannot shorten these
     # The request needs output for every prompt token, such as log-probabilities, so vLLM loads nothing at decode.
     is_whole = (request.sampling_params or request.pooling_params).skip_reading_prefix_cache
     length = 0 if has_state and (is_mixed or is_whole) else request.num_prompt_tokens - has_state
-    return Prompt(length, digest.digest(), Label(request.request_id, (request.trace_headers or {}).get("traceparent", "")))
+    label = Label(request.request_id, (request.trace_headers or {}).get("traceparent", ""))
+    return Description(length, tokens, request.cache_salt or "", media, label)
+
+
+def isolate(request: Any) -> None:
+    """Keeps a request from sharing blocks with any other through the prefix cache."""
+    request.cache_salt = secrets.token_hex(16)
+    request.block_hashes.clear()
+    request.update_block_hashes()
 
 
 def shorten(request: Any) -> None:

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from ..room import Cause, Prefill, Room, State
 from .stage import Stage
 from .stats import Numbers
-from .steps import Decline, Drop, Receive
+from .steps import Decline, Drop, Receive, Reset
 from .tables import Tables
 
 log = logging.getLogger("kvferry")
@@ -87,6 +87,10 @@ class Receiver:
         if load := self._loads.get(call.request):
             load.dropped = True
             self._engine.abort(load.room, call.reason)
+
+    def reset(self, call: Reset) -> None:
+        """Aborts all loads, and drops the caches that were fetched early."""
+        self._engine.reset(call.reason)
 
     def finished(self, idle: bool = False) -> tuple[set[str], set[str]]:
         """Returns the requests whose loads have ended and become quiet since the last call, and the subset that failed.

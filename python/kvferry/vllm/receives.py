@@ -57,6 +57,19 @@ class Receives:
         self._requests[name] = _Request(wish, prompt, may_inline)
         self._rooms.setdefault(wish.room, _Room()).requests.add(name)
 
+    def renew(self, name: str, prompt: Prompt, reason: str) -> bool:
+        """Replaces a request's prompt after its hash has changed, and aborts its load.
+
+        Reports whether the request may hold blocks from before the change, although it has not begun to run.
+        """
+        request = self._requests.get(name)
+        if request is None or request.state is _State.OVER:
+            return False
+        request.prompt = prompt
+        if request.state is _State.LOADS:
+            self.calls.append(Drop(name, reason))
+        return self._rooms[request.wish.room].loading == name
+
     def match(self, name: str, computed: int) -> int | None:
         """Returns how many tokens can be loaded after the `computed` ones, or None to ask again later."""
         request = self._requests.get(name)

@@ -1,7 +1,7 @@
 """Finds the rows of keys and values in vLLM's cache tensors.
 
 Each attention backend has its own layout, which the tensor's shape does not reveal. To detect it, the backend writes
-known rows into a scratch tensor with the same page shape and strides, and each known layout is checked against them.
+known rows into a scratch tensor with the same page shape and order of axes, and each known layout is checked against them.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ def _write(tensor: Any, layer: Any, sizes: tuple[int, int]) -> tuple[Any, Any, A
 
     _, heads, rows, _ = tensor.shape
     shape = (2, *tensor.shape[1:])
-    spare = torch.empty_strided(shape, tensor.stride(), dtype=tensor.dtype, device=tensor.device).zero_()
+    spare = torch.empty_strided(shape, _scratch_strides(tensor), dtype=tensor.dtype, device=tensor.device).zero_()
     rng = torch.Generator().manual_seed(1)
     dtype = getattr(layer, "dtype", None) or tensor.dtype
     key, value = (torch.randint(-8, 9, (rows, heads, size), generator=rng).to(tensor.device, dtype) for size in sizes)
@@ -54,6 +54,16 @@ def _write(tensor: Any, layer: Any, sizes: tuple[int, int]) -> tuple[Any, Any, A
     with torch.inference_mode():
         layer.impl.do_kv_cache_update(layer, key, value, spare, slots)
     return spare, key, value
+
+
+def _scratch_strides(tensor: Any) -> list[int]:
+    """Returns strides for two pages in the tensor's order of axes. An axis outside the pages then spans two, not all of them."""
+    strides = list(tensor.stride())
+    page, span = strides[0], 2 * strides[0]
+    for axis in sorted(range(1, len(strides)), key=strides.__getitem__):
+        if strides[axis] > page:
+            strides[axis], span = span, span * tensor.shape[axis]
+    return strides
 
 
 def _orders(tensor: Any, keys: int, values: int) -> Iterator[tuple[Any, Any]]:

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from ..room import Cause, Pages, Room, State
 from .stage import Stage
 from .stats import Numbers
-from .steps import Chunk, Drop, Open, Release
+from .steps import Chunk, Drop, Open, Release, Reset
 from .tables import Tables
 
 log = logging.getLogger("kvferry")
@@ -41,6 +41,10 @@ class Sender:
         if room is not None and not self._engine.is_granted(room):
             self._engine.abort(room, "decode did not fetch the cache in time, and other requests need its staging pages")
 
+    def reset(self, call: Reset) -> None:
+        """Aborts all rooms."""
+        self._engine.reset(call.reason)
+
     def begin(self, chunks: Sequence[Chunk]) -> None:
         """Records the chunks that the new step computes."""
         self._chunks, self._left = [], False
@@ -58,9 +62,10 @@ class Sender:
         """Queues a computed layer, which is copied while the next one runs. Decode can thus have the cache before prefill answers.
 
         Layers after `last_layer` share the cache of earlier layers. State is copied at the end of the step, because
-        vLLM does not report when it is computed.
+        vLLM does not report when it is computed. So is all of a GPU's cache: there vLLM may split a step into microbatches,
+        and report each layer as soon as the first one has computed it.
         """
-        if self._left or self._tables.has_state:
+        if self._left or self._tables.has_state or self._engine.is_on_gpu:
             return
         self._left = layer == self._engine.last_layer
         for room, chunk, pages, _ in self._chunks:

@@ -63,6 +63,13 @@ class Sends:
             self._known.add(name)
             self._open(name, request)
 
+    def renew(self, name: str, prompt: Prompt, reason: str) -> None:
+        """Replaces a request's prompt after its hash has changed. An open room has the old hash, and is aborted."""
+        if request := self._requests.get(name):
+            request.prompt = prompt
+            if request.begun or request.is_known:
+                self.calls.append(Drop(name, reason))
+
     def grant(self, name: str, workers: int) -> None:
         """Counts workers to which decode has given pages for a request."""
         if request := self._requests.get(name):

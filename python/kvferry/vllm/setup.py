@@ -8,6 +8,7 @@ from typing import Any
 
 from .. import node
 from ..unsupported import UnsupportedError
+from . import media
 from .params import instance_of
 from .scheduler import Setup
 
@@ -26,11 +27,11 @@ def read(config: Any, has_state: bool = False) -> Setup:
     """
     transfer, parallel, cache = config.kv_transfer_config, config.parallel_config, config.cache_config
     for name in ("decode_context_parallel_size", "prefill_context_parallel_size"):
-        if (got := getattr(parallel, name, 1)) > 1:
+        if (got := getattr(parallel, name)) > 1:
             raise UnsupportedError(f"{name}: got {got}, want 1: KVFerry does not move caches whose tokens are spread over ranks yet")
-    if getattr(parallel, "nnodes", 1) > 1 and re.fullmatch("[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}(_dp[0-9]+)?", transfer.engine_id):
+    if parallel.nnodes > 1 and re.fullmatch("[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}(_dp[0-9]+)?", transfer.engine_id):
         raise UnsupportedError("engine_id: got none, want the same one in kv_transfer_config on all hosts of a server")
-    if has_state and getattr(config, "speculative_config", None) is not None:
+    if has_state and config.speculative_config is not None:
         raise UnsupportedError("speculative_config: got one, want none: KVFerry does not yet support speculative decoding with state")
     longest, size = config.model_config.max_model_len, cache.block_size
     least = -(-longest // size)
@@ -55,6 +56,8 @@ def read(config: Any, has_state: bool = False) -> Setup:
         limit=limit,
         limit_if_computed=min(limit, LIMIT_IF_COMPUTED),
         sizes={"tp_size": parallel.tensor_parallel_size, "pp_size": parallel.pipeline_parallel_size, "dcp_size": 1},
+        adapters=config.lora_config.max_cpu_loras if config.lora_config else 1,
+        media_support=media.Support.of(config.model_config),
     )
 
 

@@ -30,6 +30,7 @@ class Stage(StagedEngine):
         """
         self.arrivals = Writer()
         self.page_bytes = sum(section.page_bytes for section in pool.sections.values())
+        self.is_on_gpu = pool.device is not None
         self._changed = threading.Event()
         self._early_pages, self._limit = early_pages, limit
         self.last_layer = max(layer.layer for tensor in pool.tensors for layer in tensor.layers)  # on this worker
@@ -99,6 +100,16 @@ class Stage(StagedEngine):
             if early := self._early(number):
                 early.drop(reason)
                 self._look([early.room.handle])
+
+    def reset(self, reason: str) -> None:
+        """Aborts all rooms, and drops the caches that were fetched early."""
+        with self._lock:
+            for transfer in self._transfers.values():
+                if isinstance(transfer, Early) and not transfer.claimed:
+                    transfer.drop(reason)
+                elif transfer.room.state < State.COMPLETE:
+                    transfer.abort(reason)
+            self._look(list(self._transfers))
 
     def _early(self, number: int) -> Early | None:
         """Returns the unclaimed early transfer of a room, if any."""

@@ -70,4 +70,11 @@ class Decline:
     reason: str
 
 
-Call = Open | Chunk | Receive | Drop | Release | Decline
+@dataclass(frozen=True)
+class Reset:
+    """All caches that are staged, on their way or fetched early must go."""
+
+    reason: str
+
+
+Call = Open | Chunk | Receive | Drop | Release | Decline | Reset

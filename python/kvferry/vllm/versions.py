@@ -1,20 +1,213 @@
-"""The versions of vLLM with which this package is tested."""
+"""All that differs between versions of vLLM, and every name in vLLM that the connector relies on.
+
+This module imports neither vLLM nor torch until one of its functions is called.
+"""
 
 from __future__ import annotations
 
-import logging
+from typing import Any
 
-log = logging.getLogger("kvferry")
+from ..reliance import Contract, Reliance, defines, members, takes, uses
 
-# The hooks that the connector implements are called experimental by vLLM.
-TESTED = ("0.32.0", "0.35.0")
+# The methods of vLLM's workers that leave the weights alone. A call of any other one counts as an update: see updates.py.
+KEEP_WEIGHTS = frozenset({
+    "check_health", "checkpoint_prepare", "checkpoint_restore", "compile_or_warm_up_model", "compute_weight_checksums",
+    "execute_dummy_batch", "get_compilation_match_table", "get_encoder_timing_stats", "get_kv_cache_layer_configs", "get_kv_cache_spec",
+    "get_kv_connector_handshake_metadata", "get_model_inspection", "get_supported_tasks", "has_incomplete_weight_update",
+    "init_weight_transfer_engine", "list_loras", "notify_kv_cache_ready", "pin_lora", "probe_forward", "profile",
+    "release_late_interaction_query_cache", "reset_encoder_cache", "reset_mm_cache", "save_sharded_state", "save_tensorized_model",
+    "shutdown_weight_transfer_engine", "supports_draft_weight_updates", "synchronize_device", "update_max_model_len", "wake_up",
+})  # fmt: skip
 
 
-def log_version() -> str:
-    """Returns vLLM's version, and logs a warning if it is not a tested one."""
+def installed() -> str:
+    """Returns vLLM's version, without the suffix of a build for another device."""
     import vllm
 
-    version = str(vllm.__version__).partition("+")[0]
-    if version not in TESTED:
-        log.warning("KVFerry was tested with vLLM %s, and this is %s", ", ".join(TESTED), version)
-    return version
+    return str(vllm.__version__).partition("+")[0]
+
+
+def rewinds(config: Any) -> bool:
+    """Reports whether the model runner can recompute a running request. config: VllmConfig.
+
+    Runner V2 keeps a request's position on the device and does not rewind it. 0.35 has no other runner.
+    """
+    return not getattr(config, "use_v2_model_runner", True)
+
+
+def specs(group: Any) -> dict[str, Any]:
+    """Returns the KVCacheSpec of each layer of a cache group."""
+    if hasattr(group, "kv_cache_specs"):
+        return dict(group.kv_cache_specs)
+    # In 0.32 a group has one spec, which may wrap one for each layer.
+    wrapped = getattr(group.kv_cache_spec, "kv_cache_specs", {})
+    return {name: wrapped.get(name, group.kv_cache_spec) for name in group.layer_names}
+
+
+def shift_key() -> str:
+    """Returns the key of kv_transfer_params from which decode learns how media shift positions, or "" if there is none, as in 0.32."""
+    from vllm.distributed.kv_transfer.kv_connector import utils
+
+    return str(getattr(utils, "MROPE_POSITION_DELTA_KEY", ""))
+
+
+_CONNECTORS = "vllm.distributed.kv_transfer.kv_connector"
+_BASE = f"{_CONNECTORS}.v1.base"
+_METRICS = f"{_CONNECTORS}.v1.metrics"
+_MULTI = f"{_CONNECTORS}.v1.multi_connector"
+_SCHEDULER = "vllm.v1.core.sched.scheduler"
+_CORE = "vllm.v1.engine.core"
+_CACHE = "vllm.v1.kv_cache_interface"
+_WORKER = "vllm.v1.worker.gpu_worker"
+_ATTENTION = "vllm.model_executor.layers.attention"
+_MAMBA = "vllm.model_executor.layers.mamba"
+
+# The hooks of a worker's step, which each model runner must call.
+_STEP_HOOKS = """bind_connector_metadata wait_for_save get_transfer_results get_block_ids_with_load_errors build_connector_worker_meta
+    get_kv_connector_stats failed_recving finished_recving"""
+
+
+def _interface() -> list[Reliance]:
+    """Returns the connector's base classes, and the calls of its hooks. A hook that vLLM no longer calls would fail silently."""
+    return [
+        *defines(_BASE, "KVConnectorTransferResults KVConnectorMetadata KVConnectorWorkerMetadata.aggregate KVConnectorRole.SCHEDULER"),
+        *defines(_BASE, "SupportsHMA.request_finished_all_groups"),
+        *members(_BASE, "KVConnectorTransferResults", "finished_recving failed_recving"),
+        *members(_BASE, "KVConnectorBase_V1", "_kv_cache_config _kv_cache_manager bind_connector_metadata"),
+        *takes(_BASE, "KVConnectorBase_V1.__init__", "vllm_config role kv_cache_config"),
+        *takes(_BASE, "KVConnectorBase_V1.get_num_new_matched_tokens", "request num_computed_tokens"),
+        *takes(_BASE, "KVConnectorBase_V1.update_state_after_alloc", "request blocks num_external_tokens"),
+        *uses(_SCHEDULER, "Scheduler.__init__", "create_connector requires_kv_delivery bind_kv_cache_manager"),
+        *uses(_SCHEDULER, "Scheduler.add_request", "on_new_request"),
+        *uses(_SCHEDULER, "Scheduler.has_requests", "has_pending_push_work"),
+        *uses(_SCHEDULER, "Scheduler.reset_connector_cache", "reset_cache"),
+        *uses(_SCHEDULER, "Scheduler._build_kv_connector_meta", "build_connector_meta"),
+        *uses(_SCHEDULER, "Scheduler", "get_num_new_matched_tokens get_loaded_kv_cache_group_ids update_state_after_alloc"),
+        *uses(_SCHEDULER, "Scheduler", "update_connector_output request_finished_all_groups failed_recving invalid_block_ids"),
+        *uses("vllm.v1.worker.gpu.kv_connector", "ActiveKVConnector", f"register_kv_caches {_STEP_HOOKS}"),
+        *uses(f"{_ATTENTION}.kv_transfer_utils", "maybe_transfer_kv_layer", "save_kv_layer"),
+        *uses("vllm.distributed.kv_transfer.kv_transfer_state", "ensure_kv_transfer_shutdown", "shutdown"),
+        *uses(f"{_CONNECTORS}.utils", "KVOutputAggregator", "kv_connector_worker_meta failed_recving"),
+        *members(f"{_CONNECTORS}.factory", "KVConnectorFactory", "_registry register_connector"),
+        *members(_MULTI, "MultiConnector", "sub_connectors"),
+        *uses(_MULTI, "MultiConnector", f"on_new_request reset_cache has_pending_push_work bind_kv_cache_manager {_STEP_HOOKS}"),
+        *members(_METRICS, "KVConnectorStats", "data reset aggregate reduce is_empty"),
+        *members(_METRICS, "KVConnectorPromMetrics", "per_engine_labelvalues observe"),
+        *uses(_METRICS, "KVConnectorLogging", "build_kv_connector_stats"),
+        *uses(_METRICS, "KVConnectorProm", "build_prom_metrics"),
+        *defines("vllm.distributed.kv_transfer", "get_kv_transfer_group"),
+        *defines("vllm.distributed.parallel_state", "get_pp_group get_tensor_model_parallel_rank GroupCoordinator.rank_in_group"),
+    ]
+
+
+def _configuration() -> list[Reliance]:
+    config = "vllm.config"
+    return [
+        *members(config, "VllmConfig", "kv_transfer_config parallel_config cache_config model_config load_config lora_config"),
+        *members(config, "VllmConfig", "speculative_config compilation_config max_concurrent_batches"),
+        *members(config, "KVTransferConfig", "engine_id is_kv_producer is_kv_consumer get_from_extra_config kv_load_failure_policy"),
+        *members(config, "ParallelConfig", "tensor_parallel_size pipeline_parallel_size data_parallel_size world_size nnodes"),
+        *members(config, "ParallelConfig", "decode_context_parallel_size prefill_context_parallel_size"),
+        *members(config, "ModelConfig", "model model_weights revision served_model_name max_model_len hf_config hf_text_config"),
+        *members(config, "ModelConfig", "get_total_num_hidden_layers get_total_num_kv_heads multimodal_config uses_mrope"),
+        *members(config, "LoadConfig", "download_dir load_format"),
+        *defines(config, "CacheConfig.block_size CompilationConfig.static_forward_context LoRAConfig.max_cpu_loras"),
+        *defines(config, "MultiModalConfig.get_limit_per_prompt"),
+    ]
+
+
+def _scheduling() -> list[Reliance]:
+    request, output = "vllm.v1.request", "vllm.v1.core.sched.output"
+    return [
+        *members(request, "Request", "request_id client_index status kv_transfer_params trace_headers get_finished_reason"),
+        *members(request, "Request", "prompt_token_ids prompt_embeds mm_features lora_request cache_salt sampling_params pooling_params"),
+        *members(request, "Request", "num_prompt_tokens num_computed_tokens max_tokens _all_token_ids block_hashes update_block_hashes"),
+        *members(request, "RequestStatus", "WAITING WAITING_FOR_REMOTE_KVS PREEMPTED FINISHED_ERROR"),
+        *members(request, "RequestStatus", "FINISHED_STOPPED FINISHED_LENGTH_CAPPED FINISHED_REPETITION"),
+        *members("vllm.sampling_params", "SamplingParams", "seed skip_reading_prefix_cache"),
+        *members("vllm.pooling_params", "PoolingParams", "skip_reading_prefix_cache"),
+        *members("vllm.lora.request", "LoRARequest", "lora_name lora_int_id lora_path load_inplace"),
+        *members("vllm.multimodal.inputs", "MultiModalFeatureSpec", "modality identifier mm_position"),
+        *members("vllm.multimodal.inputs", "PlaceholderRange", "offset length"),
+        *members(output, "SchedulerOutput", "scheduled_new_reqs scheduled_cached_reqs num_scheduled_tokens kv_connector_block_state"),
+        *members(output, "NewRequestData", "req_id num_computed_tokens"),
+        *members(output, "CachedRequestData", "req_ids num_computed_tokens"),
+        *members(output, "KVConnectorBlockState", "resolve_block_ids"),
+        *members("vllm.v1.outputs", "KVConnectorOutput", "invalid_block_ids kv_connector_worker_meta"),
+        *defines("vllm.v1.core.kv_cache_manager", "KVCacheBlocks.get_block_ids KVCacheManager.evict_blocks KVCacheManager.block_pool"),
+        *members("vllm.v1.core.block_pool", "BlockPool", "blocks null_block"),
+        *uses("vllm.v1.core.kv_cache_utils", "generate_block_hash_extra_keys", "cache_salt"),
+        *defines("vllm.v1.core.sched.interface", "SchedulerInterface"),
+        *members(_SCHEDULER, "Scheduler", "requests kv_cache_manager finish_requests update_from_output recompute_kv_load_failures"),
+        *uses(_SCHEDULER, "Scheduler._update_waiting_for_remote_kv", "failed_recving_kv_req_ids finished_recving_kv_req_ids"),
+        *uses(_CORE, "EngineCore.step", "update_from_output"),
+        *uses(_CORE, "EngineCore.step_with_batch_queue", "update_from_output"),
+        *members("vllm.v1.engine", "EngineCoreOutput", "request_id new_token_ids finish_reason"),
+        *members("vllm.v1.engine", "EngineCoreOutputs", "outputs"),
+    ]
+
+
+def _updates() -> list[Reliance]:
+    """Returns the ways in which weights change and caches are reset."""
+    return [
+        *members(_CORE, "EngineCore", "model_executor"),
+        *uses(_CORE, "EngineCore.__init__", "get_scheduler_cls"),
+        *uses(_CORE, "EngineCore._reset_caches", "reset_prefix_cache reset_connector"),
+        *takes(_CORE, "EngineCore.collective_rpc", "method args kwargs"),
+        *takes(_CORE, "EngineCore.sleep", "level"),
+        *takes(_CORE, "EngineCore.set_weight_version", "weight_version"),
+        *takes(_CORE, "EngineCore.add_lora", "lora_request"),
+        *takes(_CORE, "EngineCore.remove_lora", "lora_id"),
+        *takes("vllm.v1.executor.abstract", "Executor.collective_rpc", "args"),
+        *members(_WORKER, "Worker", "reload_weights reset_weights start_weight_update start_draft_weight_update update_weights"),
+        *members(_WORKER, "Worker", "finish_weight_update"),
+        *takes(_WORKER, "Worker.update_config", "overrides"),
+        *takes("vllm.v1.worker.gpu.model_runner", "GPUModelRunner.reload_weights", "weights_iterator weights_path"),
+        *uses("vllm.v1.engine.async_llm", "AsyncLLM.update_weights", "collective_rpc"),
+        *uses("vllm.v1.engine.async_llm", "AsyncLLM.finish_weight_update", "collective_rpc"),
+        *uses("vllm.lora.worker_manager", "LRUCacheWorkerLoRAManager.add_adapter", "lora_int_id load_inplace"),
+    ]
+
+
+def _layers() -> list[Reliance]:
+    """Returns what describes the cache."""
+    return [
+        *members(_CACHE, "KVCacheConfig", "num_blocks kv_cache_groups transfer_groups transfer_group_ids select_transfer_block_ids"),
+        *members(_CACHE, "KVCacheConfig", "has_mamba_layers needs_kv_cache_zeroing"),
+        *defines(_CACHE, "AttentionSpec.unpadded_page_size_bytes MambaSpec.shapes MambaSpec.dtypes"),
+        *members(f"{_ATTENTION}.attention", "Attention", "impl head_size head_size_v dtype kv_cache_dtype sliding_window"),
+        *members(f"{_ATTENTION}.attention", "Attention", "kv_sharing_target_layer_name"),
+        *members(f"{_ATTENTION}.mla_attention", "MLAAttention", "impl kv_lora_rank qk_rope_head_dim kv_cache_dtype"),
+        *members(f"{_ATTENTION}.chunked_local_attention", "ChunkedLocalAttention", "attention_chunk_size"),
+        *takes("vllm.v1.attention.backends.flash_attn", "FlashAttentionImpl.do_kv_cache_update", "layer key value kv_cache slot_mapping"),
+        *uses("vllm.v1.attention.backends.cpu_attn", "CPUAttentionBackendImpl", "isa"),
+        *members(f"{_MAMBA}.abstract", "MambaBase", "get_state_shape mamba_type kv_cache is_kv_cache_tp_replicated"),
+        *defines(f"{_MAMBA}.mamba_utils", "is_conv_state_dim_first"),
+        *members("vllm.v1.attention.backends.registry", "MambaAttentionBackendEnum", "MAMBA2 GDN_ATTN SHORT_CONV LINEAR"),
+    ]
+
+
+_ALL = [*_interface(), *_configuration(), *_scheduling(), *_updates(), *_layers()]
+
+CONTRACT = Contract(
+    "vLLM",
+    "vllm",
+    {
+        "0.35.0": [
+            *_ALL,
+            *members(_CACHE, "KVCacheGroup", "layer_names kv_cache_specs"),
+            *uses("vllm.v1.worker.gpu.kv_connector", "ActiveKVConnector", "supports_transfer_polling"),
+            *uses(f"{_CONNECTORS}.utils", "get_transferred_mrope_position_delta", "MROPE_POSITION_DELTA_KEY"),
+        ],
+        "0.32.0": [
+            *_ALL,
+            *defines(_CACHE, "KVCacheGroupSpec.layer_names KVCacheGroupSpec.kv_cache_spec UniformTypeKVCacheSpecs.kv_cache_specs"),
+            *members("vllm.v1.attention.backends.registry", "MambaAttentionBackendEnum", "MAMBA1"),
+            *members("vllm.config", "VllmConfig", "use_v2_model_runner"),
+            *uses("vllm.v1.worker.gpu_model_runner", "GPUModelRunner.initialize_kv_cache", "register_kv_caches"),
+            *uses("vllm.v1.worker.kv_connector_model_runner_mixin", "KVConnectorModelRunnerMixin", _STEP_HOOKS),
+            *takes("vllm.v1.worker.gpu_model_runner", "GPUModelRunner.reload_weights", "weights_iterator weights_path"),
+        ],
+    },
+)
+TESTED = tuple(CONTRACT.versions)

@@ -11,7 +11,7 @@ from ..client import Engine
 from ..description import Model, Rank, Size
 from ..staging import Pool
 from ..unsupported import UnsupportedError
-from . import inline, layout, setup, versions
+from . import coverage, inline, layout, setup, versions
 from .layout import number
 from .params import instance_of
 from .receiver import Receiver
@@ -19,7 +19,7 @@ from .scheduler import Setup
 from .sender import Sender
 from .stage import Stage
 from .stats import Numbers
-from .steps import Call, Chunk, Decline, Drop, Open, Receive, Release
+from .steps import Call, Chunk, Decline, Drop, Open, Receive, Release, Reset
 from .tables import Tables
 
 log = logging.getLogger("kvferry")
@@ -40,25 +40,26 @@ class Worker:
         self._idle = False
         self._unloaded: dict[str, Receive] = {}  # inline loads of this step that have not succeeded, by request
 
-    def attach(self, tensors: Mapping[str, Any], groups: Sequence[Sequence[str]], blocks: int, rank: Rank, exclusive: bool) -> None:
+    def attach(self, tensors: Mapping[str, Any], cache: Any, rank: Rank, exclusive: bool) -> None:
         """Attaches this worker's cache to the server's node. On an error, the server fails to start.
 
         tensors: by the names of layers.
-        groups: the names of the layers that have the same blocks.
-        blocks: the number of blocks that the scheduler can give out.
+        cache: vLLM's KVCacheConfig.
         exclusive: KVFerry is the only connector, and moves all cache groups.
         """
+        groups, blocks = [group.layer_names for group in cache.transfer_groups], cache.num_blocks
         config, parallel = self._config.model_config, self._config.parallel_config
         size = Size(pp=parallel.pipeline_parallel_size, tp=parallel.tensor_parallel_size)
         layers = self._config.compilation_config.static_forward_context
         whole = layout.Whole(config.get_total_num_hidden_layers(), config.get_total_num_kv_heads(), size)
         kept = self._kept(size, rank.tp) if self._setup.has_state else None
         found = layout.describe(tensors, layers, groups, blocks, whole, rank.tp, kept)
+        coverage.check(found.block_bytes, coverage.listed(cache), tensors, layers)
         if not any(window is not None for window in found.windows):
             raise UnsupportedError("KVFerry does not yet support models whose layers all have state")
         name = identity.model_name(config.served_model_name, config.model)
         model = Model(name, found.components, config.revision or "", {**identity.facts(config.hf_text_config), **found.facts})
-        socket, version = setup.node_socket(self._config), versions.log_version()
+        socket, version = setup.node_socket(self._config), versions.installed()
 
         def attached(role: Literal["prefill", "decode"]) -> tuple[Stage, Tables, Numbers]:
             """Attaches one role with its own pool, because a memory region belongs to one engine."""
@@ -108,13 +109,17 @@ class Worker:
         """Does what the scheduler has decided for the step that begins. idle: no token is computed in it."""
         # This comes first, so that the loads count as failed if anything below raises.
         self._unloaded = {call.request: call for call in calls if isinstance(call, Receive) and call.inline}
-        sender, receiver, self._idle = self.sender, self.receiver, idle and not self._setup.in_step
-        if sender:
-            acts: dict[type, Callable[[Any], None]] = {Open: sender.open, Drop: sender.drop, Release: sender.release}
-            self._act(calls, acts)
-            sender.begin([call for call in calls if isinstance(call, Chunk)])
-        if receiver:
-            self._act(calls, {Receive: self._receive, Drop: receiver.drop, Decline: receiver.decline})
+        self._idle = idle and not self._setup.in_step
+        self.execute(calls)
+        if self.sender:
+            self.sender.begin([call for call in calls if isinstance(call, Chunk)])
+
+    def execute(self, calls: Sequence[Call]) -> None:
+        """Executes the calls other than chunks. They need no step, unless they load inline."""
+        if sender := self.sender:
+            self._act(calls, {Open: sender.open, Drop: sender.drop, Release: sender.release, Reset: sender.reset})
+        if receiver := self.receiver:
+            self._act(calls, {Receive: self._receive, Drop: receiver.drop, Decline: receiver.decline, Reset: receiver.reset})
 
     def _receive(self, call: Receive) -> None:
         assert self.receiver is not None

@@ -25,6 +25,7 @@ HEAD_SIZE = 32
 # A layer's state consists of the last inputs of a convolution, each with all channels, and a matrix for each head.
 INPUTS = 3
 CHANNELS = 3 * HEADS * HEAD_SIZE
+STATE_SHAPES = ((INPUTS, CHANNELS), (HEADS, HEAD_SIZE, 4))
 WINDOW = 2 * BLOCK
 
 # Each layer's cache group and window in tokens. A window of 0 means full attention, and None a layer with state.
@@ -76,7 +77,7 @@ class State:
         # vLLM's layout: one page of bytes per block, with the parts of the state in sequence.
         self.tensor = torch.zeros(BLOCKS, 1, 1, 2 * 4 * HEADS * BLOCK * HEAD_SIZE, dtype=torch.int8)
         pages, begin, parts = self.tensor.view(BLOCKS, -1), 0, []
-        self._shapes = ((INPUTS, CHANNELS), (HEADS, HEAD_SIZE, 4))
+        self._shapes = STATE_SHAPES
         for shape in self._shapes:
             end = begin + 4 * torch.Size(shape).numel()
             parts.append(pages[:, begin:end].view(torch.float32).view(-1, *shape))
@@ -135,7 +136,7 @@ class _Kernel:
 def _group(layers: Sequence[str], window: int | None) -> Any:
     """Returns a cache group. The classes have different names in 0.35."""
     rows: dict[str, Any] = {"block_size": BLOCK, "num_kv_heads": HEADS, "head_size": HEAD_SIZE, "dtype": torch.float32}
-    state: dict[str, Any] = {"block_size": BLOCK, "shapes": ((1,),), "dtypes": (torch.float32,)}
+    state: dict[str, Any] = {"block_size": BLOCK, "shapes": STATE_SHAPES, "dtypes": (torch.float32,) * len(STATE_SHAPES)}
     if hasattr(interface, "KVCacheGroupSpec"):
         if window is None:
             spec = interface.MambaSpec(**state, mamba_cache_mode="align")

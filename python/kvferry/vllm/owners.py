@@ -1,0 +1,134 @@
+"""Reaches the objects of vLLM that own the scheduler's connector, for what the connector's hooks cannot do.
+
+No hook fails a request, takes back a finished load, or reports an update of the weights.
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import logging
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
+from typing import Any
+
+from vllm.v1.core.sched.interface import SchedulerInterface
+from vllm.v1.engine import EngineCoreOutput, EngineCoreOutputs
+from vllm.v1.engine.core import EngineCore
+from vllm.v1.request import RequestStatus
+
+from ..unsupported import UnsupportedError
+from .scheduler import Scheduler
+from .steps import Call
+from .updates import Updates
+
+log = logging.getLogger("kvferry")
+
+
+class VllmScheduler:
+    """Implements `scheduler.Owner` for the scheduler of vLLM that is creating a connector."""
+
+    def __init__(self) -> None:
+        self._scheduler = _caller(SchedulerInterface)
+        if self._scheduler is None:
+            raise UnsupportedError("KVFerry's connector with the role SCHEDULER must be created by vLLM's scheduler")
+        self._failing: set[str] = set()
+        self._update = self._scheduler.update_from_output
+        self._scheduler.update_from_output = self._fail_and_update
+
+    def fail(self, name: str, reason: str) -> None:
+        log.warning("request %s fails: %s", name, reason)
+        self._failing.add(name)
+
+    def unload(self, name: str, reason: str) -> None:
+        scheduler = self._scheduler
+        request = scheduler.requests[name]
+        if request.status in (RequestStatus.WAITING, RequestStatus.PREEMPTED) and request.num_computed_tokens:
+            # vLLM has accepted the load. This is the state just before that.
+            request.status = RequestStatus.WAITING_FOR_REMOTE_KVS
+            scheduler.finished_recving_kv_req_ids.add(name)
+        if request.status == RequestStatus.WAITING_FOR_REMOTE_KVS:
+            request.num_computed_tokens = 0
+            scheduler.failed_recving_kv_req_ids.add(name)
+            if not scheduler.recompute_kv_load_failures:
+                self.fail(name, reason)
+
+    def empty_prefix_cache(self) -> None:
+        # Unlike vLLM's reset, eviction also works while requests hold blocks.
+        manager = self._scheduler.kv_cache_manager
+        manager.evict_blocks(set(range(len(manager.block_pool.blocks))))
+
+    def _fail_and_update(self, *args: Any, **kwargs: Any) -> Any:
+        """Ends the failing requests before vLLM reads a step's result, so that it discards their tokens."""
+        if not self._failing:
+            return self._update(*args, **kwargs)
+        names, self._failing = self._failing, set()
+        failed = self._scheduler.finish_requests(names, RequestStatus.FINISHED_ERROR)
+        outputs = self._update(*args, **kwargs)
+        for request in failed:
+            output = EngineCoreOutput(request_id=request.request_id, new_token_ids=[], finish_reason=request.get_finished_reason())
+            outputs.setdefault(request.client_index, EngineCoreOutputs()).outputs.append(output)
+        return outputs
+
+
+def watch_core(scheduler: Scheduler, updates: Updates, execute: Callable[[Any, Sequence[Call]], None]) -> None:
+    """Makes the scheduler follow the weights and adapters of the engine core that is creating a connector.
+
+    All updates of a server pass through its core, between steps and on the scheduler's thread.
+    execute: runs on each worker, with vLLM's worker as its first argument.
+    """
+    core = _caller(EngineCore)
+    if core is None:
+        log.warning("KVFerry cannot see updates of the weights, because this scheduler does not belong to an EngineCore of vLLM")
+        return
+
+    def deliver(ok: bool) -> None:
+        """Sends calls without a step. vLLM makes none while it pauses, and refuses to release memory while calls are pending."""
+        scheduler.use(updates.weights)
+        if ok and (calls := scheduler.take_calls()):
+            core.model_executor.collective_rpc(execute, args=(calls,))
+
+    def watch(name: str, record: Callable[[dict[str, Any], bool], None]) -> None:
+        """record: gets the arguments of each call of the core's method, and whether it succeeded."""
+
+        def ended(arguments: dict[str, Any], ok: bool) -> None:
+            record(arguments, ok)
+            deliver(ok)
+
+        setattr(core, name, _observed(getattr(core, name), ended))
+
+    watch("collective_rpc", lambda call, ok: updates.record(call["method"], call["args"], call["kwargs"], ok))
+    watch("sleep", lambda call, ok: updates.record("sleep", [call["level"]]))
+    watch("set_weight_version", lambda call, ok: updates.label(call["weight_version"]) if ok else None)
+    watch("add_lora", lambda call, ok: scheduler.adapters.load(call["lora_request"]) if ok else None)
+    watch("remove_lora", lambda call, ok: scheduler.adapters.remove(call["lora_id"]))
+    watch("reset_prefix_cache", lambda call, ok: None)  # vLLM has called the connector's reset_cache
+
+
+def _observed(method: Callable[..., Any], ended: Callable[[dict[str, Any], bool], None]) -> Callable[..., Any]:
+    """Wraps a method so that `ended` runs after it, or after the future that it returns."""
+
+    @functools.wraps(method)  # vLLM decodes the arguments by the method's signature
+    def observe(*args: Any, **kwargs: Any) -> Any:
+        call = inspect.signature(method).bind(*args, **kwargs)
+        call.apply_defaults()
+        try:
+            result = method(*args, **kwargs)
+        except BaseException:
+            ended(call.arguments, False)
+            raise
+        if isinstance(result, Future):
+            result.add_done_callback(lambda done: ended(call.arguments, done.exception() is None))
+        else:
+            ended(call.arguments, True)
+        return result
+
+    return observe
+
+
+def _caller(kind: type) -> Any:
+    """Returns the innermost instance of a class whose method is running on this thread, or None."""
+    frame = inspect.currentframe()
+    while frame is not None and not isinstance(frame.f_locals.get("self"), kind):
+        frame = frame.f_back
+    return None if frame is None else frame.f_locals["self"]

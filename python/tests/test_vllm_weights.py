@@ -1,0 +1,190 @@
+"""How the connector follows weights and adapters, without vLLM."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+from unittest import mock
+
+import pytest
+
+from kvferry.vllm import adapters
+from kvferry.vllm.steps import Chunk, Drop, Open, Receive, Reset
+from kvferry.vllm.updates import Checkpoint, Updates
+from test_vllm_scheduler import FROM, TO_PREFILL, WEIGHTS, Server
+
+NEW = WEIGHTS.updated("files b")
+TRANSFER = ("start_weight_update", "update_weights", "finish_weight_update")
+
+
+def write(folder: Path, content: bytes) -> str:
+    """Writes a checkpoint and returns its path."""
+    folder.mkdir(parents=True, exist_ok=True)
+    (folder / "weights.bin").write_bytes(content)
+    return str(folder)
+
+
+def lora(path: str, name: str = "sql", number: int = 1, inplace: bool = False) -> Any:
+    return SimpleNamespace(lora_name=name, lora_int_id=number, lora_path=path, load_inplace=inplace)
+
+
+def hashed(server: Server, name: str, **fields: Any) -> bytes:
+    """Returns the hash with which a new request opens its room."""
+    made = server.new(name, 1, TO_PREFILL, **fields)
+    server.schedule(made)
+    (opened,) = (call for call in server.step() if isinstance(call, Open))
+    server.finish(made)
+    server.step()
+    return opened.prompt.hash
+
+
+def after(path: str, *methods: object) -> Updates:
+    """Returns a server's weights after calls without arguments."""
+    updates = Updates(Checkpoint(path))
+    for method in methods:
+        updates.record(method)
+    return updates
+
+
+def test_weights_are_compared_by_their_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    first, copy, other = write(tmp_path / "a/m", b"a"), write(tmp_path / "copy", b"a"), write(tmp_path / "b/m", b"b")
+    assert after(first).weights.identity == after(copy).weights.identity != after(other).weights.identity
+    assert Updates(Checkpoint(first, load_format="dummy")).weights.identity != after(first).weights.identity
+    monkeypatch.setenv("KVFERRY_WEIGHTS", "on purpose")
+    assert after(first).weights.identity == after(other).weights.identity
+
+
+def test_a_reload_reads_the_files_again(tmp_path: Path) -> None:
+    first, second = write(tmp_path / "a", b"a"), write(tmp_path / "b", b"b")
+    updates = after(first)
+    updates.record("reload_weights", kwargs={"weights_path": second})
+    assert updates.weights.identity == after(second).weights.identity
+    write(tmp_path / "b", b"c")
+    updates.record("reload_weights")
+    assert updates.weights.identity == after(second).weights.identity
+    updates.record("update_config", [{"model_config": {"model": first}}])
+    updates.record("reload_weights")
+    assert updates.weights.identity == after(first).weights.identity
+    updates.record("reload_weights", [[("name", "tensor")]])
+    assert updates.weights.unlabelled == 1
+
+
+def test_updates_without_files_are_counted_until_a_version_is_set(tmp_path: Path) -> None:
+    path = write(tmp_path, b"a")
+    in_two_parts = after(path, *TRANSFER[:2], *TRANSFER[1:])
+    assert in_two_parts.weights.identity == after(path, *TRANSFER).weights.identity != after(path).weights.identity
+    servers = [after(path, *TRANSFER, *TRANSFER), after(path, "update_from_trainer"), after(path, len, "apply_model", "load_model")]
+    assert [server.weights.unlabelled for server in servers] == [2, 1, 3]
+    for server in servers:
+        server.label("7")
+    assert len({server.weights.identity for server in servers}) == 1
+
+
+@pytest.mark.parametrize(
+    "call",
+    [("start_weight_update",), ("reset_weights",), ("sleep", [2]), ("reload_weights", (), None, False), (TRANSFER[2], (), None, False)],
+)
+def test_incomplete_weights_match_no_others(tmp_path: Path, call: Any) -> None:
+    path = write(tmp_path, b"a")
+    servers = [after(path), after(path)]
+    for server in servers:
+        server.record(*call)
+    assert len({server.weights.identity for server in (*servers, after(path))}) == 3
+    servers[0].record("reload_weights")
+    assert servers[0].weights.identity == after(path).weights.identity
+
+
+def test_other_calls_leave_the_weights_alone(tmp_path: Path) -> None:
+    path = write(tmp_path, b"a")
+    updates = after(path, "synchronize_device", "start_draft_weight_update", *TRANSFER[1:], "wake_up")
+    updates.record("sleep", [1])
+    assert updates.weights == after(path).weights
+    updates.record("finish_weight_update")
+    assert updates.weights.unlabelled == 1, "the transfer for the draft model has ended"
+
+
+def test_a_waiting_request_gets_the_hash_of_the_new_weights() -> None:
+    server, updated = Server(), Server()
+    updated.scheduler.use(NEW)
+    made = server.new("a", 1, FROM)
+    server.scheduler.use(NEW)
+    server.schedule(made)
+    reset, receive = server.step()
+    assert (type(reset), type(receive)) == (Reset, Receive)
+    assert receive.prompt.hash == hashed(updated, "b") != hashed(Server(), "b")
+    assert (server.owner.unloaded, server.owner.emptied) == ([], 1)
+
+
+def test_an_update_drops_what_is_on_its_way() -> None:
+    server = Server()
+    sent, loaded = server.new("sent", 11, TO_PREFILL), server.new("loaded", 11, FROM)
+    running = server.new("running", 11, FROM | {"remote_request_id": "other"})
+    for made in (sent, loaded, running):
+        server.schedule(made)
+    server.scheduler.allocate("running", 0, list)
+    server.step(sent=4)
+    server.scheduler.use(NEW)
+    calls = server.scheduler.take_calls()
+    assert calls == [Reset("the weights were updated"), *(Drop(name, "the weights were updated") for name in ("sent", "loaded"))]
+    assert server.owner.unloaded == ["loaded"]
+    server.scheduler.use(NEW)
+    assert not server.scheduler.has_calls
+    server.step(sent=11)
+    assert server.finish(sent), "decode asks for the room, and applies its policy to the failure"
+
+
+def test_a_reset_follows_earlier_calls_and_precedes_later_ones() -> None:
+    server = Server()
+    server.schedule(server.new("before", 4, FROM))
+    server.scheduler.reset("reset")
+    server.schedule(server.new("after", 4, TO_PREFILL))
+    assert [type(call) for call in server.step(after=4)] == [Receive, Reset, Open, Chunk]
+
+
+def test_adapters_are_compared_by_content(tmp_path: Path) -> None:
+    first, copy, other = write(tmp_path / "a/sql", b"a"), write(tmp_path / "copy", b"a"), write(tmp_path / "b/sql", b"b")
+    hashes = [hashed(Server(), "r", lora_request=one) for one in (lora(first), lora(copy, "other", 2), lora(other), None)]
+    assert hashes[0] == hashes[1] and len(set(hashes)) == 3
+
+
+def test_an_adapter_is_read_when_the_workers_read_it(tmp_path: Path) -> None:
+    server, path = Server(adapters=2), write(tmp_path / "a", b"a")
+    held = server.scheduler.adapters
+    with mock.patch.object(adapters, "of_adapter", wraps=vars(adapters)["of_adapter"]) as read:
+        old = held.content(lora(path))
+        write(tmp_path / "a", b"b")
+        assert (held.content(lora(path)), read.call_count) == (old, 1)
+        held.load(lora(path, inplace=True))
+        new = held.content(lora(path))
+        assert held.content(lora(path, inplace=True)) == new != old
+        assert read.call_count == 2
+    write(tmp_path / "a", b"longer")
+    assert held.content(lora(path, inplace=True)) not in (old, new)
+    write(tmp_path / "a", b"a")
+    for number in (2, 3):  # these displace the first
+        held.content(lora(path, str(number), number))
+    assert held.content(lora(path)) == old
+    write(tmp_path / "a", b"b")
+    server.scheduler.use(NEW)
+    assert held.content(lora(path)) != old
+
+
+def test_reloads_of_an_adapter_without_files_are_counted() -> None:
+    held = Server().scheduler.adapters
+    first = held.content(lora("/no/files"))
+    held.load(lora("/no/files", inplace=True))
+    assert held.content(lora("/no/files")) != first
+
+
+def test_a_reloaded_adapter_drops_only_the_caches_of_its_requests(tmp_path: Path) -> None:
+    server, path = Server(), write(tmp_path, b"a")
+    server.schedule(server.new("with", 4, FROM, lora_request=lora(path)))
+    server.schedule(server.new("without", 4, FROM | {"remote_request_id": "other"}))
+    server.step()
+    server.scheduler.adapters.load(lora(path, inplace=True))
+    assert not server.scheduler.has_calls, "the content is the same"
+    write(tmp_path, b"b")
+    server.scheduler.adapters.load(lora(path, inplace=True))
+    assert server.step() == [Drop("with", "the adapter sql was updated")]
+    assert (server.owner.unloaded, server.owner.emptied) == (["with"], 1)
