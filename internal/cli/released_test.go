@@ -8,11 +8,14 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/spf13/pflag"
+
 	"kvferry/cmd/node/bench"
 	"kvferry/internal/clusterbench"
 	"kvferry/internal/ctl"
 	"kvferry/internal/demo"
 	"kvferry/internal/roombench"
+	"kvferry/internal/settings"
 	"kvferry/internal/status"
 	"kvferry/sim"
 	"kvferry/tests/released"
@@ -63,6 +66,23 @@ func TestReleasedKeysStay(t *testing.T) {
 	released.Check(t, "keys.txt", now, nil)
 }
 
+// A key counts only under the spellings that a node accepts.
+func TestReleasedSettingsStay(t *testing.T) {
+	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
+	settings.AddFlags(flags)
+	now := released.Product(t).Variables()
+	for i, v := range settings.Load(flags, nil).Values() {
+		variable, file := "KVFERRY_"+strings.ToUpper(strings.ReplaceAll(v.Key, "-", "_")), files(t, v.Key+": 1")[0]
+		if settings.Load(flags, []string{variable + "=1"}).Values()[i].Source == variable {
+			now = append(now, released.Name{In: "variables of nodes", Name: variable, Is: "sets " + v.Key})
+		}
+		if settings.Load(flags, []string{"KVFERRY_CONFIG=" + file}).Values()[i].Source == file+":1" {
+			now = append(now, released.Name{In: "keys of the file in KVFERRY_CONFIG", Name: v.Key, Is: "key"})
+		}
+	}
+	released.Check(t, "settings.txt", now, nil)
+}
+
 func TestEveryJSONOutputHasAListedType(t *testing.T) {
 	for _, n := range released.Flags(newRootCommand("")) {
 		if _, ok := outputs[n.In+" -o json"]; n.Name == "--output" && !ok {
@@ -71,8 +91,8 @@ func TestEveryJSONOutputHasAListedType(t *testing.T) {
 	}
 }
 
-// This test covers fast commands. The tests of demo, sim, config print and most benchmarks call checkOutput
-// themselves. No test calls it for bench monitoring, or for the commands against a running node.
+// This test covers fast commands. The tests of demo, sim, config print and the other benchmarks call checkOutput
+// themselves. No test calls it for the commands against a running node.
 func TestJSONOutputsMatchTheirListedTypes(t *testing.T) {
 	for _, command := range []string{
 		"kvferry bench plan --tokens 100 -o json",

@@ -1,6 +1,7 @@
 package released
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -20,7 +21,7 @@ import (
 const module = "kvferry/"
 
 // Every exported name of an importable package keeps its signature.
-func TestExportedNamesStay(t *testing.T) {
+func TestReleasedGoNamesStay(t *testing.T) {
 	a, paths := compiled(t)
 	var now []Name
 	for _, path := range paths {
@@ -36,12 +37,13 @@ func TestExportedNamesStay(t *testing.T) {
 // api extracts the exported interface of packages.
 type api struct {
 	packages types.Importer
-	ours     func(path string) bool // whether "kvferry/"+path is a package of this module
+	paths    map[string]string // import paths, by the path that the lists use
 }
 
 // compiled loads the module's type information. It also returns the paths of the importable packages.
 func compiled(t *testing.T) (*api, []string) {
 	t.Helper()
+	Product(t) // go test caches a result until a file changes that the test process itself has read
 	list := exec.Command("go", "list", "-deps", "-export", "-json=ImportPath,Name,Export", module+"...")
 	list.Stderr = os.Stderr
 	out, err := list.StdoutPipe()
@@ -51,7 +53,7 @@ func compiled(t *testing.T) (*api, []string) {
 	if err := list.Start(); err != nil {
 		t.Fatal(err)
 	}
-	exports := map[string]string{}
+	exports, paths := map[string]string{}, map[string]string{}
 	var importable []string
 	for d := json.NewDecoder(out); ; {
 		var p struct{ ImportPath, Name, Export string }
@@ -60,7 +62,7 @@ func compiled(t *testing.T) (*api, []string) {
 		} else if err != nil {
 			t.Fatal(err)
 		}
-		exports[p.ImportPath] = p.Export
+		exports[p.ImportPath], paths[listed(p.ImportPath)] = p.Export, p.ImportPath
 		path := strings.Split(p.ImportPath, "/")
 		if path[0]+"/" == module && path[1] != "tests" && p.Name != "main" && p.Export != "" && !slices.Contains(path, "internal") {
 			importable = append(importable, p.ImportPath)
@@ -75,8 +77,7 @@ func compiled(t *testing.T) (*api, []string) {
 		}
 		return os.Open(exports[path])
 	}
-	ours := func(path string) bool { _, ok := exports[module+path]; return ok }
-	return &api{importer.ForCompiler(token.NewFileSet(), "gc", open), ours}, importable
+	return &api{importer.ForCompiler(token.NewFileSet(), "gc", open), paths}, importable
 }
 
 // typeName matches a qualified type name in a string that text() returns.
@@ -86,11 +87,7 @@ var typeName = regexp.MustCompile(`[\w][\w./~-]*\.[A-Za-z_]\w*`)
 func (a *api) today(is string) string {
 	return typeName.ReplaceAllStringFunc(is, func(name string) string {
 		dot := strings.LastIndex(name, ".")
-		path := name[:dot]
-		if a.ours(path) {
-			path = module + path
-		}
-		pkg, err := a.packages.Import(path)
+		pkg, err := a.packages.Import(cmp.Or(a.paths[name[:dot]], name[:dot]))
 		if err != nil {
 			return name
 		}

@@ -29,7 +29,7 @@ func (s sources) Import(path string) (*types.Package, error) {
 func checked(t *testing.T, packages ...string) (*api, []Name) {
 	t.Helper()
 	s := sources{}
-	a := &api{s, func(path string) bool { return s[module+path] != nil }}
+	a := &api{s, map[string]string{}}
 	var names []Name
 	for _, p := range packages {
 		path, source, _ := strings.Cut(p, ": ")
@@ -42,7 +42,7 @@ func checked(t *testing.T, packages ...string) (*api, []Name) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		s[module+path] = pkg
+		s[module+path], a.paths[listed(module+path)] = pkg, module+path
 		if !strings.HasPrefix(path, "internal/") {
 			names = append(names, a.names(pkg)...)
 		}
@@ -95,6 +95,11 @@ func TestGoNamesMayBeAddedAndMoved(t *testing.T) {
 				"p: import \"kvferry/internal/e\"; type T = e.T; type L[E any] = e.L[E]; func F(map[string]*T, L[int], ...e.T) {}",
 				"q: import \"kvferry/internal/e\"; func G(e.T, e.L[string]) {}; type U = e.T",
 			},
+		},
+		{
+			"an internal package moves",
+			[]string{"internal/e: type T struct{ A int }", "p: import \"kvferry/internal/e\"; type T = e.T; func F(T) {}"},
+			[]string{"internal/group/e: type T struct{ A int }", "p: import \"kvferry/internal/group/e\"; type T = e.T; func F(T) {}"},
 		},
 		{
 			"an alias and its type change places", []string{"p: type T struct{ A int }", "q: import \"kvferry/p\"; type T = p.T; func F(T) {}"},

@@ -1,10 +1,12 @@
-// Package released guards the interfaces that users depend on: exported Go names, the program's flags
-// and its JSON keys. Names may be added, but not removed or changed incompatibly.
+// Package released guards the interfaces that users depend on: Go and Python names, commands and flags,
+// settings, JSON keys, HTTP routes, metrics and the messages of the engine socket. Names may be added, but
+// not removed or changed incompatibly.
 //
-// The text files in this directory list the released names. This command adds new names to them, and
-// never changes an existing line:
+// The text files in this directory list the released names, and every public name must be in one of them.
+// scripts/record-names adds the new ones, and never changes an existing line.
 //
-//	go test ./tests/released ./internal/cli -record
+// The tests in this directory import only public packages. A list that needs an internal package is checked
+// by a test of that package, which moves with it.
 package released
 
 import (
@@ -35,31 +37,59 @@ type Name struct {
 	// Known marks a name that -record never adds to the list, such as a field reached through an alias. If
 	// the list already has the name, it is checked like any other.
 	Known bool
+
+	// RequiredBy names the function that cannot be called without this argument. Such an argument cannot be
+	// added to a released function.
+	RequiredBy string
+}
+
+// key identifies a name within a list.
+type key struct{ in, name string }
+
+func index(names []Name) map[key]Name {
+	all := map[key]Name{}
+	for _, n := range names {
+		all[key{n.In, n.Name}] = n
+	}
+	return all
 }
 
 // Check compares the current names with a list in this directory. today, if not nil, rewrites a
 // recorded signature to use the current names of moved types.
 func Check(t testing.TB, list string, now []Name, today func(is string) string) {
 	t.Helper()
-	file, err := find(list)
-	if err != nil {
-		t.Fatal(err)
-	}
-	old, err := read(file)
-	if err != nil {
-		t.Fatal(err)
-	}
-	broken := Broken(old, now, today)
-	if len(broken) > 0 {
-		t.Errorf("%d released name%s gone or changed:\n\n  %s\n\n%s", len(broken), map[bool]string{true: " is", false: "s are"}[len(broken) == 1],
-			strings.Join(broken, "\n  "), advice)
-	}
-	if *record {
-		if err := write(file, old, now); err != nil {
-			t.Fatal(err)
-		}
+	if err := check(filepath.Join(Root(t), "tests", "released", list), now, today, *record); err != nil {
+		t.Error(err)
 	}
 }
+
+// check returns an error if a name is broken or is not in the file. With add, it writes the new names to
+// the file instead, unless a name is broken.
+func check(file string, now []Name, today func(is string) string, add bool) error {
+	old, err := read(file)
+	if err != nil {
+		return err
+	}
+	if broken := Broken(old, now, today); len(broken) > 0 {
+		return fmt.Errorf("released names are gone or changed:\n\n  %s\n\n%s", strings.Join(broken, "\n  "), advice)
+	}
+	fresh := unrecorded(old, now)
+	if len(fresh) == 0 {
+		return nil
+	}
+	if add {
+		return write(file, append(old, fresh...))
+	}
+	var lines strings.Builder
+	for _, n := range fresh {
+		fmt.Fprintf(&lines, "  %s: %s\n", n.In, n.Name)
+	}
+	return fmt.Errorf("public names are not recorded in %s:\n\n%s\n%s", filepath.Base(file), &lines, recordAdvice)
+}
+
+const recordAdvice = `A recorded name must stay for good. Make these names private, or add them to the lists with:
+
+  scripts/record-names`
 
 const advice = `Users depend on these names. Restore each one next to its replacement:
   - moved type: keep an alias, such as type Pool = engine.Pool
@@ -67,16 +97,17 @@ const advice = `Users depend on these names. Restore each one next to its replac
   - new parameter: add a new function, or a field to a Config
   - new interface method: put it in a new interface, not in one that users implement
   - replaced flag: keep its type and default, and use MarkDeprecated to hide it and name the new flag
-  - replaced JSON key: write both the old and the new key
+  - replaced JSON key, metric or field of a message: write both the old and the new one
+  - moved Python name: import it in its old module
+  - new Python argument: put it last, with a default
 The released names are listed in tests/released.`
 
 // Broken returns one line for each released name that is missing or changed. A missing package or
 // command gets a single line.
 func Broken(old, now []Name, today func(is string) string) []string {
-	type key struct{ in, name string }
-	places, names := map[string]bool{}, map[key]Name{}
+	places, names := map[string]bool{}, index(now)
 	for _, n := range now {
-		places[n.In], names[key{n.In, n.Name}] = true, n
+		places[n.In] = true
 	}
 	var broken []string
 	gone := map[string]bool{}
@@ -97,22 +128,26 @@ func Broken(old, now []Name, today func(is string) string) []string {
 			broken = append(broken, fmt.Sprintf("%s: %s has changed\n      from  %s\n      to    %s", o.In, o.Name, o.Is, n.Is))
 		}
 	}
+	recorded := index(old)
+	for _, n := range unrecorded(old, now) {
+		if _, ok := recorded[key{n.In, n.RequiredBy}]; ok {
+			broken = append(broken, fmt.Sprintf("%s: %s is new and has no default", n.In, n.Name))
+		}
+	}
 	return broken
 }
 
-// find returns the path of a list, from wherever in the module a test runs.
-func find(list string) (string, error) {
-	dir, err := os.Getwd()
-	if err != nil {
-		return "", err
+// unrecorded returns the public names that old lacks, in the order of a list.
+func unrecorded(old, now []Name) []Name {
+	fresh := index(now)
+	for _, o := range old {
+		delete(fresh, key{o.In, o.Name})
 	}
-	for ; dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
-		if _, err := os.Stat(filepath.Join(dir, "go.mod")); err == nil {
-			return filepath.Join(dir, "tests", "released", list), nil
-		}
-	}
-	return "", fmt.Errorf("no go.mod above the working directory")
+	maps.DeleteFunc(fresh, func(_ key, n Name) bool { return n.Known })
+	return slices.SortedFunc(maps.Values(fresh), compare)
 }
+
+func compare(a, b Name) int { return cmp.Or(cmp.Compare(a.In, b.In), cmp.Compare(a.Name, b.Name)) }
 
 // read parses a list. An unindented line names a package or command. Each tab-indented line below it
 // holds a name and its type.
@@ -141,24 +176,11 @@ func read(file string) ([]Name, error) {
 	return names, lines.Err()
 }
 
-// write saves the old names together with the new ones.
-func write(file string, old, now []Name) error {
-	type key struct{ in, name string }
-	all := map[key]Name{}
-	for _, n := range now {
-		if !n.Known {
-			all[key{n.In, n.Name}] = n
-		}
-	}
-	for _, o := range old {
-		all[key{o.In, o.Name}] = o
-	}
-	sorted := slices.SortedFunc(maps.Values(all), func(a, b Name) int {
-		return cmp.Or(cmp.Compare(a.In, b.In), cmp.Compare(a.Name, b.Name))
-	})
+// write saves a list.
+func write(file string, names []Name) error {
 	var text strings.Builder
 	in := ""
-	for _, n := range sorted {
+	for _, n := range slices.SortedFunc(slices.Values(names), compare) {
 		if n.In != in {
 			in = n.In
 			fmt.Fprintln(&text, in)

@@ -1,6 +1,7 @@
 package released
 
 import (
+	"encoding"
 	"os"
 	"reflect"
 	"slices"
@@ -22,7 +23,10 @@ func Flags(root *cobra.Command) []Name {
 			return
 		}
 		all = append(all, Name{In: c.CommandPath(), Name: "command", Is: "itself"})
-		c.Flags().VisitAll(func(f *pflag.Flag) {
+		for _, alias := range c.Aliases {
+			all = append(all, Name{In: c.CommandPath(), Name: alias, Is: "alias"})
+		}
+		c.LocalFlags().VisitAll(func(f *pflag.Flag) {
 			flag := Name{In: c.CommandPath(), Name: "--" + f.Name, Is: f.Value.Type(), Known: f.Hidden}
 			if f.DefValue != "" {
 				flag.Is += ", by default " + f.DefValue
@@ -91,6 +95,9 @@ func Keys(output string, of reflect.Type) []Name {
 
 // kindInJSON returns the JSON type that t is encoded as.
 func kindInJSON(t reflect.Type) string {
+	if t.Implements(reflect.TypeFor[encoding.TextMarshaler]()) {
+		return "string"
+	}
 	switch t.Kind() {
 	case reflect.Pointer:
 		return kindInJSON(t.Elem())

@@ -3,6 +3,7 @@ package released
 import (
 	"fmt"
 	"go/types"
+	"path"
 	"slices"
 	"strings"
 )
@@ -65,7 +66,17 @@ func qualified(o *types.TypeName) string {
 	if o.Pkg() == nil {
 		return o.Name() // a predeclared type, such as error
 	}
-	return strings.TrimPrefix(o.Pkg().Path(), module) + "." + o.Name()
+	return listed(o.Pkg().Path()) + "." + o.Name()
+}
+
+// listed returns the path that the lists use for a package. It omits the folders above an internal package,
+// because users cannot import such a package and it may move.
+func listed(importPath string) string {
+	relative, ours := strings.CutPrefix(importPath, module)
+	if ours && slices.Contains(strings.Split(relative, "/"), "internal") {
+		return "internal/" + path.Base(relative)
+	}
+	return relative
 }
 
 func arguments(of *types.TypeList) string {
