@@ -54,7 +54,9 @@ def main() -> int:
 def start_inside(folder: Path) -> NoReturn:
     """Starts this program again, in the engine's environment."""
     python = str(environment.python_of(folder))
-    os.execve(python, [python, "-m", "engines", *sys.argv[1:]], os.environ | {INSIDE: str(folder)})
+    # The packages are installed without bytecode. If Python may not keep it, each process compiles them again, for half a minute.
+    variables = {name: value for name, value in os.environ.items() if name != "PYTHONDONTWRITEBYTECODE"}
+    os.execve(python, [python, "-m", "engines", *sys.argv[1:]], variables | {INSIDE: str(folder)})
 
 
 def run(module: str, release: environment.Release, names: list[str], quick: bool) -> int:
