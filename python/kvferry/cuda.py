@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from typing import Any, Protocol
 
 from .memory import Exported
+from .staging import gpu
 
 DMA_BUF = 1  # CU_MEM_RANGE_HANDLE_TYPE_DMA_BUF_FD
 
@@ -29,11 +30,11 @@ class Cuda:
         """device: a torch device. Raises OSError where the driver is missing, or too old."""
         import torch
 
-        self._device = device
+        self._device = gpu.indexed(device)
         self._library = ctypes.CDLL("libcuda.so.1")
         if not hasattr(self._library, "cuMemGetHandleForAddressRange"):
             raise OSError("the CUDA driver cannot export memory: want one for CUDA 11.7 or newer")
-        found = torch.cuda.get_device_properties(device)
+        found = torch.cuda.get_device_properties(self._device)
         self.pci = f"{found.pci_domain_id:04x}:{found.pci_bus_id:02x}:{found.pci_device_id:02x}.0"
 
     def export(self, address: int, length: int) -> int:

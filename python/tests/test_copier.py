@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import queue
 import sys
 from types import SimpleNamespace
@@ -10,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from kvferry.staging import gpu
 from kvferry.staging.copier import Copier, Copy
 
 
@@ -32,12 +34,15 @@ def notes(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     found: list[str] = []
     event = SimpleNamespace(record=lambda stream: None, synchronize=lambda: found.append("done"))
     cuda = SimpleNamespace(
-        Stream=lambda device: Stream("the copier", found),
-        stream=contextlib.nullcontext,
+        set_device=lambda device: None,
+        set_stream=lambda stream: None,
         Event=lambda blocking: event,
         current_stream=lambda device: Stream("the scheduler", found),
     )
     monkeypatch.setitem(sys.modules, "torch", SimpleNamespace(cuda=cuda, inference_mode=contextlib.nullcontext))
+    monkeypatch.setattr(gpu, "indexed", lambda device: device)
+    monkeypatch.setattr(gpu, "beside_captures", contextlib.nullcontext)
+    monkeypatch.setattr(gpu, "new_stream", lambda: Stream("the copier", found))
     return found
 
 
@@ -65,3 +70,42 @@ def test_a_failed_copy_ends_only_after_the_gpu_is_done(notes: list[str]) -> None
     copier.close()
     assert isinstance(error, MemoryError)
     assert before == ["half a copy", "done"]
+
+
+@pytest.mark.parametrize("failing", ["wait", "run", "end"])
+def test_no_failure_keeps_later_copies_from_ending(failing: str) -> None:
+    def step(name: str) -> None:
+        if name == failing:
+            raise RuntimeError(name)
+
+    ended: queue.Queue[Any] = queue.Queue()
+    copier = Copier(None, [], lambda copy, error: copy.end(error))
+    copier.put(Copy(lambda: step("run"), lambda error: step("end"), [SimpleNamespace(synchronize=lambda: step("wait"))]))
+    copier.put(Copy(lambda: None, ended.put))
+    assert ended.get(timeout=30) is None
+    copier.close()
+
+
+@pytest.mark.parametrize(("hip", "prefix"), [(None, "cuda"), ("7.0", "hip")])
+@pytest.mark.parametrize("library", [None, "torch.so"], ids=["global", "linked"])
+def test_the_runtime_is_the_one_of_torch(monkeypatch: pytest.MonkeyPatch, hip: str | None, prefix: str, library: str | None) -> None:
+    """Builds of torch for ROCm have the module torch.cuda too, but their runtime's functions have other names."""
+    mode = [0]
+
+    def create(handle: Any, flags: Any) -> int:
+        handle._obj.value = 100 + flags.value
+        return 0
+
+    def exchange(other: Any) -> int:
+        mode[0], other._obj.value = other._obj.value, mode[0]
+        return 0
+
+    runtime = SimpleNamespace(**{f"{prefix}StreamCreateWithFlags": create, f"{prefix}ThreadExchangeStreamCaptureMode": exchange})
+    cuda = SimpleNamespace(check_error=lambda error: None, current_device=lambda: 3, ExternalStream=lambda *given: given)
+    torch = SimpleNamespace(cuda=cuda, version=SimpleNamespace(hip=hip), _C=SimpleNamespace(__file__="torch.so"))
+    monkeypatch.setitem(sys.modules, "torch", torch)
+    monkeypatch.setattr(ctypes, "CDLL", lambda file: runtime if file == library else object())
+    assert gpu.new_stream() == (100 + gpu.NON_BLOCKING, 3)
+    with gpu.beside_captures():
+        assert mode == [gpu.RELAXED]
+    assert mode == [0]

@@ -24,12 +24,7 @@ def copies(device: str) -> tuple[float, float]:
     import torch
 
     far, near = torch.ones(BYTES, dtype=torch.uint8, device=device), torch.ones(BYTES, dtype=torch.uint8).pin_memory()
-
-    def copy(target: torch.Tensor, source: torch.Tensor) -> None:
-        target.copy_(source)
-        torch.cuda.synchronize(device)
-
-    return _fastest(lambda: copy(near, far)), _fastest(lambda: copy(far, near))
+    return _fastest(lambda: near.copy_(far)), _fastest(lambda: far.copy_(near))  # each returns when the GPU is done
 
 
 def provider(name: str) -> float:
@@ -40,7 +35,7 @@ def provider(name: str) -> float:
     return float(json.loads(result.stdout)["gb_per_s"])
 
 
-def _fastest(copy: Callable[[], None]) -> float:
+def _fastest(copy: Callable[[], object]) -> float:
     copy()
     times = []
     for _ in range(ROUNDS):

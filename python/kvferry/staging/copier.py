@@ -8,8 +8,11 @@ import queue
 import sys
 import threading
 from collections.abc import Callable, Sequence
+from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import Any
+
+from . import gpu
 
 log = logging.getLogger("kvferry")
 
@@ -32,10 +35,15 @@ class Copier:
         streams: CUDA streams on which the engine works. `now` records an event on each, and on its caller's current stream.
 
         ended: called on the copier's thread when a copy has finished or failed. In both cases the GPU is done with it.
+
+        Raises RuntimeError if the device cannot be used.
         """
-        self._device, self._streams, self._ended = device, streams, ended
+        self._device = None if device is None else gpu.indexed(device)
+        self._streams, self._ended = streams, ended
         self._copies: queue.SimpleQueue[Copy | None] = queue.SimpleQueue()
-        threading.Thread(target=self._run, name="kvferry-copier", daemon=True).start()
+        ready: Future[None] = Future()
+        threading.Thread(target=self._run, args=(ready,), name="kvferry-copier", daemon=True).start()
+        ready.result()
 
     def put(self, copy: Copy) -> None:
         """Queues a copy without blocking."""
@@ -53,14 +61,14 @@ class Copier:
         """Stops the thread after the queued copies."""
         self._copies.put(None)
 
-    def _run(self) -> None:
+    def _run(self, ready: Future[None]) -> None:
         with contextlib.ExitStack() as stack:
-            stream: Any = None
-            if torch := sys.modules.get("torch"):
-                stack.enter_context(torch.inference_mode())  # required to write tensors created in inference mode
-                if self._device is not None:
-                    stream = torch.cuda.Stream(self._device)
-                    stack.enter_context(torch.cuda.stream(stream))
+            try:
+                stream = _prepare(self._device, stack)
+            except Exception as e:
+                ready.set_exception(e)
+                return
+            ready.set_result(None)
             while copy := self._copies.get():
                 error = None
                 try:
@@ -68,7 +76,26 @@ class Copier:
                 except Exception as e:
                     log.exception("failed to copy between the cache and the staging pool")
                     error = e
-                self._ended(copy, error)
+                try:
+                    self._ended(copy, error)
+                except Exception:  # other rooms wait for this thread
+                    log.exception("failed to report the end of a copy")
+
+
+def _prepare(device: Any, stack: contextlib.ExitStack) -> Any:
+    """Sets up the calling thread for copies until the stack closes. Returns the thread's stream, or None without a GPU."""
+    if loaded := sys.modules.get("torch"):
+        stack.enter_context(loaded.inference_mode())  # required to write tensors created in inference mode
+    if device is None:
+        return None
+    import torch
+
+    # Neither the device nor the stream is ever restored. A new thread is on GPU 0, and to go back there creates a context.
+    torch.cuda.set_device(device)
+    stack.enter_context(gpu.beside_captures())
+    stream = gpu.new_stream()
+    torch.cuda.set_stream(stream)
+    return stream
 
 
 def _carry_out(copy: Copy, stream: Any) -> None:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import os
 import weakref
 from collections.abc import Sequence
 from typing import Any
 
 from .. import limits
 from ..description import Model, Tensor
+from . import gpu
 from .cache import Cache, device
 from .section import Section
 
@@ -83,11 +85,22 @@ class Pool:
         import torch
 
         # Pinned memory lets the GPU copy by DMA.
-        runtime = torch.cuda.cudart()
-        if error := int(runtime.cudaHostRegister(region.address, region.length, PORTABLE)):
+        with torch.cuda.device(self.device):  # or the call creates a context on this thread's device
+            error = int(torch.cuda.cudart().cudaHostRegister(region.address, region.length, PORTABLE))
+        if error:
             raise PoolError(f"staging pool: CUDA failed to pin {region.length} bytes of memory: error {error}")
-        weakref.finalize(region, runtime.cudaHostUnregister, region.address)
+        weakref.finalize(region, _unpin, region.address, self.device, os.getpid()).atexit = False  # the exit unpins it
         torch.cuda.synchronize(self.device)  # wait until the sections' GPU buffers are zeroed: the copier uses them on another stream
+
+
+def _unpin(address: int, device: Any, process: int) -> None:
+    """Unpins a region that is about to be freed. The garbage collector may call this on any thread, and during a graph's capture."""
+    if os.getpid() != process:  # a fork cannot use CUDA
+        return
+    import torch
+
+    with torch.cuda.device(device), gpu.beside_captures():
+        torch.cuda.cudart().cudaHostUnregister(address)
 
 
 def _slots(model: Model) -> int:

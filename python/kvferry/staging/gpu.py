@@ -1,0 +1,60 @@
+"""Calls of the CUDA or HIP runtime that keep KVFerry out of the way of an engine's GPU work."""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+from collections.abc import Iterator
+from typing import Any
+
+# CUDA and HIP have the same values.
+NON_BLOCKING = 1  # cudaStreamNonBlocking: no implicit waits between the stream and the default stream
+RELAXED = 2  # cudaStreamCaptureModeRelaxed
+
+
+def indexed(device: Any) -> Any:
+    """Returns a torch device that means the same GPU on every thread. One without an index means the calling thread's."""
+    import torch
+
+    found = torch.device(device)
+    return torch.device(found.type, torch.cuda.current_device()) if found.index is None else found
+
+
+def new_stream() -> Any:
+    """Returns a torch stream on this thread's device that no other code has. Raises RuntimeError.
+
+    `torch.cuda.Stream` hands out the same 32 streams in turn, so it may return the one on which the model runs.
+    The stream is never destroyed: torch's allocator keeps the memory that was used on it, and may still synchronize it.
+    """
+    import torch
+
+    handle = ctypes.c_void_p()
+    _call("StreamCreateWithFlags", ctypes.byref(handle), ctypes.c_uint(NON_BLOCKING))
+    return torch.cuda.ExternalStream(handle.value, torch.cuda.current_device())
+
+
+@contextlib.contextmanager
+def beside_captures() -> Iterator[None]:
+    """Lets this thread allocate and wait while a graph is being captured. By default, such a call fails and ruins the capture.
+
+    Select the device first: any call of the runtime may create a context on the thread's device.
+    """
+    mode = ctypes.c_int(RELAXED)
+    _call("ThreadExchangeStreamCaptureMode", ctypes.byref(mode))
+    try:
+        yield
+    finally:
+        _call("ThreadExchangeStreamCaptureMode", ctypes.byref(mode))
+
+
+def _call(name: str, *arguments: Any) -> None:
+    """Calls a function of the runtime that torch uses, named without its prefix. Raises RuntimeError."""
+    import torch
+
+    name = ("hip" if torch.version.hip else "cuda") + name
+    # The dynamic linker's order for torch's own calls: the global symbols, then the libraries that torch links.
+    # To load a runtime by its file name could add a second one.
+    function = getattr(ctypes.CDLL(None), name, None) or getattr(ctypes.CDLL(torch._C.__file__), name, None)
+    if function is None:
+        raise RuntimeError(f"torch {torch.__version__}: got no function {name}, want a build that links the GPU's runtime dynamically")
+    torch.cuda.check_error(function(*arguments))
