@@ -101,7 +101,7 @@ func (r *Receiver) otherRequest(from messages.Engine, vote *messages.Landed) *me
 	case vote.GetLength() != c.Length:
 		return r.causeOf(kind, "the prompts differ: %d tokens at %s, %d at %s", c.Length, r.self, vote.GetLength(), from)
 	case string(vote.GetHash()) != c.Hash:
-		return r.causeOf(kind, "the prompts differ: hash %.16x at %s, %.16x at %s", c.Hash, r.self, vote.GetHash(), from)
+		return r.causeOf(kind, "%s", hashDifference(c.Hash, r.self, string(vote.GetHash()), from))
 	case vote.GetPrefill() != c.Prefill || int(vote.GetPrefillDp()) != c.PrefillDP:
 		return r.causeOf(kind, "the requests differ: prefill is %s dp %d at %s, and %.64s dp %d at %s",
 			c.Prefill, c.PrefillDP, r.self, vote.GetPrefill(), vote.GetPrefillDp(), from)

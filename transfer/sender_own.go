@@ -18,7 +18,7 @@ func (s *Sender) differs(receiver messages.Engine, length uint64, hash string) *
 			"the prompts differ: %d tokens at prefill, %d at decode (%s)", s.prompt.Length, length, receiver)
 	case hash != s.prompt.Hash:
 		return s.causeOf(messages.CauseKind_CAUSE_PROMPT_DIFFERS,
-			"the prompts differ: hash %.16x at prefill, %.16x at decode (%s), both of %d tokens", s.prompt.Hash, hash, receiver, length)
+			"%s (%s), both of %d tokens", hashDifference(s.prompt.Hash, "prefill", hash, "decode"), receiver, length)
 	}
 	return nil
 }

@@ -1,0 +1,56 @@
+package transfer
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// A hash is opaque, and is compared whole. To explain a difference, an engine may begin it with
+// hashWithParts and one code for each of hashParts. The Python package does so in identity.py.
+const (
+	hashWithParts = "kvf1"
+	hashCodeBytes = 4
+	hashCodesEnd  = len(hashWithParts) + len(hashParts)*hashCodeBytes
+	weightsPart   = 1
+)
+
+var hashParts = [...]string{"tokens", weightsPart: "weights", "adapters", "cache salts", "media"}
+
+// hashDifference says how the unequal hashes of two places differ.
+func hashDifference(a string, atA any, b string, atB any) string {
+	codesA, codesB := hashCodes(a), hashCodes(b)
+	if (codesA == nil) != (codesB == nil) && a != "" && b != "" {
+		return fmt.Sprintf("the versions of KVFerry's plug-in differ, or the kinds of hash, between %v and %v", atA, atB)
+	}
+	if codesA != nil && slices.Equal(codesA, codesB) { // the short codes collide
+		a, b, codesA = a[hashCodesEnd:], b[hashCodesEnd:], nil
+	}
+	if codesA == nil || codesB == nil {
+		return fmt.Sprintf("the prompts differ: hash %.16x at %v, %.16x at %v", a, atA, b, atB)
+	}
+	var names []string
+	for i, name := range hashParts {
+		if codesA[i] != codesB[i] {
+			names = append(names, name)
+		}
+	}
+	differ := "the " + strings.Join(names, " and the ") + " differ"
+	if codesA[weightsPart] == codesB[weightsPart] { // the code of a salt would help to guess it
+		return fmt.Sprintf("%s between %v and %v", differ, atA, atB)
+	}
+	return fmt.Sprintf("%s: weights %x at %v, %x at %v", differ, codesA[weightsPart], atA, codesB[weightsPart], atB)
+}
+
+// hashCodes returns the code of each part, or nil if the hash has no parts.
+func hashCodes(hash string) []string {
+	rest, ok := strings.CutPrefix(hash, hashWithParts)
+	if !ok || len(hash) < hashCodesEnd {
+		return nil
+	}
+	codes := make([]string, len(hashParts))
+	for i := range codes {
+		codes[i] = rest[i*hashCodeBytes:][:hashCodeBytes]
+	}
+	return codes
+}
