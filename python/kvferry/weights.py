@@ -13,6 +13,8 @@ from . import checkpoint
 
 log = logging.getLogger("kvferry")
 
+_FINGERPRINT = "files "
+
 
 @dataclass(frozen=True)
 class Weights:
@@ -31,14 +33,13 @@ class Weights:
 
     def updated(self, files: str | None = None, version: str | None = None) -> Weights:
         """Returns the weights after an update. files: from `of_files`, if the update loaded a checkpoint."""
-        unlabelled = self.unlabelled + 1 if files is None and version is None else 0
-        if files is not None and files == _declared():  # the name does not tell one checkpoint from the next
-            unlabelled = self.unlabelled + 1 if version is None else 0
+        # A name does not tell one checkpoint from the next.
+        is_identified = version is not None or (files is not None and files.startswith(_FINGERPRINT))
         return replace(
             self,
             files=self.files if files is None else files,
             version=self.version if version is None else version,
-            unlabelled=unlabelled,
+            unlabelled=0 if is_identified else self.unlabelled + 1,
             epoch=self.epoch + 1,
         )
 
@@ -68,10 +69,10 @@ def of_adapter(path_or_name: str, revision: str | None = None, download_dir: str
     """
     try:
         place = Path(path_or_name) if os.path.exists(path_or_name) else _downloaded(path_or_name, revision, download_dir)
-        return f"files {checkpoint.fingerprint(place)}"
-    except (OSError, ValueError) as error:
+        return _FINGERPRINT + checkpoint.fingerprint(place)
+    except Exception as error:  # the engine has loaded these weights, so they must not stop it
         log.warning("only the name of the weights %s is compared with the other side's: %s", path_or_name, error)
-        return f"name {path_or_name} {revision or ''}".strip()
+        return f"name {Path(path_or_name).name if os.path.exists(path_or_name) else path_or_name} {revision or ''}".strip()
 
 
 def _declared() -> str:
