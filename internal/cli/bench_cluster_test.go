@@ -1,10 +1,13 @@
 package cli
 
 import (
+	"encoding/json"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"kvferry/internal/clusterbench"
 )
 
 func TestBenchClusterPrintsItsKeysAndKeepsLogs(t *testing.T) {
@@ -14,6 +17,13 @@ func TestBenchClusterPrintsItsKeysAndKeepsLogs(t *testing.T) {
 		t.Fatalf("got exit code %d and %s", code, text)
 	}
 	checkOutput(t, "kvferry bench cluster -o json", out)
+	var r clusterbench.Result
+	if err := json.Unmarshal([]byte(out), &r); err != nil || len(r.Clusters) != 1 {
+		t.Fatalf("got %s and error %v, want one cluster", out, err)
+	}
+	if c := r.Clusters[0]; min(c.MembersS, c.PairsS, float64(c.PeakDescriptors), c.FirstRoomMS, c.NextRoomMS) <= 0 {
+		t.Errorf("got %+v, want figures above 0", c)
+	}
 	if log, err := os.ReadFile(filepath.Join(dir, "4-with-engines", "node-3.log")); !strings.Contains(string(log), `"provider":"tcp"`) {
 		t.Errorf("got %v and log %s, want a link by tcp", err, log)
 	}

@@ -53,6 +53,36 @@ func TestBenchRoomsComparesSmallRoomsWithRemoting(t *testing.T) {
 	}
 }
 
+func TestBenchRoomsPlotsManyRoomsOverSharedMemory(t *testing.T) {
+	picture := filepath.Join(t.TempDir(), "rooms.svg")
+	r := benchRooms(t, "--provider", "shm", "--in-flight", "1,1024", "--plot", picture)
+	if r.Provider != "shm" || len(r.InFlight) != 2 || r.InFlight[1].RoomsPerS <= 0 || r.InFlight[1].P99US <= 0 {
+		t.Errorf("%+v", r)
+	}
+	text, err := os.ReadFile(picture)
+	if err != nil {
+		t.Fatal(err)
+	}
+	isXML(t, string(text))
+}
+
+func TestBenchMonitoringMeasuresEveryCase(t *testing.T) {
+	out, err := runBench(t, "monitoring", "--seconds", "0.1", "--rounds", "1", "-o", "json")
+	if err != nil {
+		t.Fatal(err)
+	}
+	checkOutput(t, "kvferry bench monitoring -o json", out)
+	var r roombench.MonitoringResult
+	if err := json.Unmarshal([]byte(out), &r); err != nil || len(r.Cases) != 3 {
+		t.Fatalf("got %s and error %v, want three cases", out, err)
+	}
+	for _, c := range r.Cases {
+		if c.RoomsPerS <= 0 || c.Prefill.Percent+c.Decode.Percent <= 0 {
+			t.Errorf("%+v", c)
+		}
+	}
+}
+
 func TestBenchRoomsComparesLargeRoomsWithTheTransport(t *testing.T) {
 	r := benchRooms(t, "--bytes", "10MiB", "--pool", "64MiB")
 	if r.Model != roombench.LargeModel || r.RoomBytes != 12<<20 || len(r.InFlight) != 1 { // whole pages of 4 MiB

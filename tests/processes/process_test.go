@@ -113,10 +113,13 @@ func demo(t *testing.T, onLine func(line string), args ...string) (demoResult, i
 }
 
 func TestDemoMovesEveryByteBetweenProcesses(t *testing.T) {
-	harness.Long(t, "four demos")
+	harness.Long(t, "seven demos")
 	for name, args := range map[string][]string{
 		"gqa":             {"--rooms", "12", "--layers", "4"},
 		"gqa, layouts":    {"--rooms", "8", "--layers", "4", "--prefill", "tp=2,pp=2,page=16", "--decode", "tp=4,page=64,layout=hnd"},
+		"gqa, tcp":        {"--rooms", "12", "--layers", "4", "--provider", "tcp"},
+		"state":           {"--rooms", "8", "--layers", "12", "--model", "qwen3-next-80b-a3b", "--prefill", "tp=2", "--decode", "tp=4,layout=hnd"},
+		"spread tokens":   {"--rooms", "8", "--layers", "12", "--model", "deepseek-v4-flash", "--prefill", "tp=1,cp=2,cp_split=pages,page=128", "--decode", "tp=1,dcp=2,page=256"},
 		"mla":             {"--rooms", "8", "--layers", "4", "--model", "deepseek-v2-lite", "--prefill", "tp=4", "--decode", "tp=2"},
 		"replicated head": {"--rooms", "4", "--layers", "4", "--model", "qwen3-235b-a22b", "--prefill", "tp=8,pp=2", "--decode", "tp=2"},
 	} {
@@ -157,7 +160,7 @@ layout: nhd
 }
 
 func TestDemoDetectsACorruptedByte(t *testing.T) {
-	harness.Long(t, "runs a demo, which .ci/run also does")
+	harness.Long(t, "runs a demo")
 	r, code := demo(t, nil, "--rooms", "8", "--layers", "4", "--flip-byte")
 	if code != 1 || r.WrongBytes == 0 {
 		t.Errorf("exit code %d and %d wrong bytes, want 1 and more than 0", code, r.WrongBytes)
