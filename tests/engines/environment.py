@@ -6,10 +6,10 @@ This module runs under the system's Python, before the environment exists, so it
 from __future__ import annotations
 
 import contextlib
+import errno
 import fcntl
 import hashlib
 import os
-import re
 import shutil
 import subprocess
 import sys
@@ -50,7 +50,7 @@ class Release:
 
 
 class Unavailable(Exception):
-    """The environment cannot be made here, and that is no fault of the code under test."""
+    """The environment cannot be made, because no package registry answers."""
 
 
 def cache_folder() -> Path:
@@ -62,7 +62,7 @@ def cache_folder() -> Path:
 def make(needs: Needs) -> Path:
     """Returns the folder of the engine's environment, and installs it if it is missing.
 
-    Raises Unavailable if no registry answers or the disk is too full. Other installation errors propagate.
+    Raises Unavailable if no registry answers. Any other installation error, such as a full disk, propagates.
     """
     python = f"{sys.version_info.major}.{sys.version_info.minor}"
     pins = [line for line in needs.lock.read_text().splitlines() if not line.startswith("#")]
@@ -124,14 +124,14 @@ def _locked(path: Path) -> Iterator[None]:
 def _install(folder: Path, needs: Needs) -> None:
     # Remove the remains of an interrupted installation.
     shutil.rmtree(folder, ignore_errors=True)
-    free = shutil.disk_usage(folder.parent).free / 1e9
-    if free < needs.disk_gb:
-        raise Unavailable(f"{folder.parent} has {free:.0f} GB free, and {needs.disk_gb} are needed")
     print(f"installing {needs.engine} in {folder}: {needs.cost}", flush=True)
     began = time.monotonic()
     subprocess.run([sys.executable, "-m", "venv", str(folder / "venv")], check=True)
     python = str(python_of(folder))
-    _ask_registry(python, needs.lock)
+    _ask_registry(python)
+    free = shutil.disk_usage(folder.parent).free / 1e9
+    if free < needs.disk_gb:
+        raise OSError(errno.ENOSPC, f"{folder.parent} has {free:.0f} GB free, and {needs.disk_gb} are needed")
     subprocess.run([python, "-m", "pip", "install", "--quiet", INSTALLER], check=True)
     _add(folder, "--requirement", str(needs.lock))
     (folder / "ready").write_text(f"{time.monotonic() - began:.0f} s\n")
@@ -150,15 +150,16 @@ def _add(folder: Path, *arguments: str) -> None:
     subprocess.run(command, env=({"UV_DEFAULT_INDEX": index} if index else {}) | os.environ, check=True)
 
 
-def _ask_registry(python: str, lock: Path) -> None:
-    """Fetches one small package of the lock file, bypassing pip's cache, to learn whether a registry answers."""
-    small = re.search(r"^packaging==.*$", lock.read_text(), re.MULTILINE)
-    assert small is not None, f"{lock} does not name packaging"
+def _ask_registry(python: str) -> None:
+    """Fetches one small package, bypassing pip's cache, to learn whether a registry answers.
+
+    Any version will do, so that a mistake in a lock file does not look like a missing registry.
+    """
     with tempfile.TemporaryDirectory() as target:
         command = [python, "-m", "pip", "download", "--quiet", "--no-deps", "--no-cache-dir", "--retries", "1"]
         try:
             done = subprocess.run(
-                [*command, "--dest", target, small.group()],
+                [*command, "--dest", target, "packaging"],
                 check=False, capture_output=True, text=True, timeout=REGISTRY_ANSWERS_S,
             )  # fmt: skip
         except subprocess.TimeoutExpired:

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import os
 import sys
 import time
 import traceback
 from collections.abc import Callable
+
+# Names the file in which .ci/run collects results for its summary. scripts/testsummary reads it.
+RESULTS = "KVFERRY_TEST_RESULTS"
 
 
 class Skip(Exception):
@@ -34,24 +38,35 @@ class Report:
             self.skip(name, str(reason))
         except Exception as error:  # A test may fail in any way, and the next one still runs.
             self._failed += 1
+            _record("failed", name, str(error))
             if not isinstance(error, AssertionError):
                 traceback.print_exc(file=sys.stdout)
             print(on_failure())
             print(f"{self._time()} {name} FAILED after {time.monotonic() - began:.1f} s: {error}", flush=True)
         else:
             self._passed += 1
+            _record("passed", name, "")
             print(f"{self._time()} {name} passed in {time.monotonic() - began:.1f} s: {summary}", flush=True)
 
     def skip(self, name: str, reason: str) -> None:
         """Counts a test that does not run."""
         self._skipped += 1
+        _record("skipped", name, reason)
         print(f"{self._time()} {name} skipped: {reason}", flush=True)
 
     def finish(self) -> int:
-        """Prints the summary and returns the exit code."""
+        """Prints the summary and returns the exit code. A run without any test is a failure."""
         print(f"{self._passed} passed, {self._failed} failed, {self._skipped} skipped", flush=True)
-        return 1 if self._failed else 0
+        return 1 if self._failed or not self._passed + self._skipped else 0
 
     def _time(self) -> str:
         seconds = int(time.monotonic() - self._began)
         return f"[{seconds // 60}:{seconds % 60:02}]"
+
+
+def _record(outcome: str, name: str, detail: str) -> None:
+    """Adds a test to the results of .ci/run, under this program's command line."""
+    if path := os.environ.get(RESULTS):
+        suite = " ".join(["scripts/engines", *sys.argv[1:]])
+        with open(path, "a", encoding="utf-8", errors="replace") as file:
+            print(outcome, suite, name, " ".join(detail.partition("\n")[0].split()), sep="\t", file=file)
