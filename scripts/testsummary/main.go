@@ -1,175 +1,80 @@
-// Testsummary reads the output of go test -json. It prints the counts per package, the output of
-// failed tests, and the reasons for skipped ones. A test that is skipped in one run and passes in a
-// later one counts as passed.
+// Testsummary collects the results of all tests that .ci/run starts, in the file that KVFERRY_TEST_RESULTS names.
 //
-// With -left-out it prints the go test arguments that run the tests skipped by -short.
+//	testsummary go test ARGUMENT...   runs Go tests, retries those that may be retried, and records the results
+//	testsummary junit FILE            records the results in a report of pytest
+//	testsummary left-out              prints the go test arguments for the tests that -short has skipped or shortened
+//	testsummary summary               prints all results; the exit code is 1 if a test or a step has failed
 package main
 
 import (
-	"bufio"
-	"encoding/json"
+	"bytes"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
-	"maps"
 	"os"
-	"regexp"
+	"os/exec"
 	"slices"
 	"strings"
 )
 
-// event is one line of go test -json, as cmd/test2json documents it.
-type event struct {
-	Action  string
-	Package string
-	Test    string
-	Output  string
-	Elapsed float64
-}
-
-type counts struct {
-	passed, failed, skipped int
-	seconds                 float64
-}
+const resultsVariable = "KVFERRY_TEST_RESULTS"
 
 func main() {
-	leftOut := flag.Bool("left-out", false, "print the go test arguments that run the tests skipped by -short")
-	flag.Parse()
-	do := summarize
-	if *leftOut {
-		do = printLeftOut
-	}
-	if err := do(os.Stdin, os.Stdout); err != nil {
+	if err := command(os.Args[1:]); err != nil {
 		fmt.Fprintln(os.Stderr, "testsummary:", err)
 		os.Exit(1)
 	}
 }
 
-func summarize(in io.Reader, out io.Writer) error {
-	packages := map[string]*counts{}
-	output := map[string][]string{} // by package and test
-	var failed, skipped []string
-	passed := map[string]bool{}
-	running := map[string]bool{} // by package and test; these count as failed if the test binary crashes
-	lines := bufio.NewScanner(in)
-	lines.Buffer(nil, 16<<20)
-	for lines.Scan() {
-		var e event
-		if err := json.Unmarshal(lines.Bytes(), &e); err != nil {
-			fmt.Fprintln(out, lines.Text()) // build output
-			continue
-		}
-		key := e.Package + " " + e.Test
-		p := packages[e.Package]
-		if p == nil {
-			p = &counts{}
-			packages[e.Package] = p
-		}
-		switch e.Action {
-		case "run", "cont":
-			running[key] = true
-		case "pause", "pass", "fail", "skip":
-			delete(running, key)
-		}
-		switch {
-		case e.Action == "build-output":
-			fmt.Fprint(out, e.Output)
-		case e.Action == "pass" && passed[key], e.Action == "skip" && (passed[key] || slices.Contains(skipped, key)):
-			// An earlier run has counted this test.
-		case e.Action == "output":
-			output[key] = append(output[key], e.Output)
-		case e.Action == "pass" && e.Test != "":
-			if i := slices.Index(skipped, key); i >= 0 {
-				skipped = slices.Delete(skipped, i, i+1)
-				p.skipped--
-			}
-			p.passed++
-			passed[key] = true
-			delete(output, key)
-		case e.Action == "fail":
-			failed = append(failed, key)
-			if e.Test != "" {
-				p.failed++
-				break
-			}
-			for _, open := range slices.Sorted(maps.Keys(running)) {
-				if strings.HasPrefix(open, key) {
-					failed = append(failed, open)
-					p.failed++
-				}
-			}
-		case e.Action == "skip" && e.Test != "":
-			p.skipped++
-			skipped = append(skipped, key)
-		}
-		if e.Test == "" && e.Elapsed > 0 {
-			p.seconds = e.Elapsed
-		}
+func command(args []string) error {
+	file, err := os.OpenFile(os.Getenv(resultsVariable), os.O_RDWR|os.O_APPEND|os.O_CREATE, 0o666)
+	if err != nil {
+		return fmt.Errorf("%s: %w", resultsVariable, err)
 	}
-	if err := lines.Err(); err != nil {
+	defer file.Close()
+	os.Unsetenv(resultsVariable) // tests of the scripts must not add results
+	earlier, err := readResults(file)
+	if err != nil {
 		return err
 	}
-	report(out, packages, output, failed, skipped)
-	return nil
+	switch {
+	case len(args) > 2 && args[0] == "go" && args[1] == "test":
+		results := test(args[2:], goTest, os.Stdout)
+		return errors.Join(writeResults(file, results), failure(results))
+	case len(args) == 2 && args[0] == "junit":
+		results, err := readJUnit(args[1])
+		return errors.Join(err, writeResults(file, results))
+	case slices.Equal(args, []string{"left-out"}):
+		arguments, err := leftOut(earlier)
+		fmt.Println(arguments)
+		return err
+	case slices.Equal(args, []string{"summary"}):
+		fmt.Print(summary(earlier))
+		return failure(earlier)
+	}
+	return fmt.Errorf("got the arguments %q, want go test, junit, left-out or summary", args)
 }
 
-// shortSkip matches the log line of a test that -short skips or shortens.
-var shortSkip = regexp.MustCompile(`: -short: `)
-
-// printLeftOut prints the names of the tests that -short has skipped or shortened, and their packages.
-func printLeftOut(in io.Reader, out io.Writer) error {
-	var tests, packages []string
-	lines := bufio.NewScanner(in)
-	lines.Buffer(nil, 16<<20)
-	for lines.Scan() {
-		var e event
-		if json.Unmarshal(lines.Bytes(), &e) != nil || e.Action != "output" || !shortSkip.MatchString(e.Output) {
-			continue
-		}
-		test, _, _ := strings.Cut(e.Test, "/")
-		tests, packages = append(tests, test), append(packages, e.Package)
-	}
-	if len(tests) == 0 {
-		return errors.Join(lines.Err(), errors.New("-short has skipped nothing"))
-	}
-	slices.Sort(tests)
-	slices.Sort(packages)
-	_, err := fmt.Fprintf(out, "-run ^(%s)$ %s\n", strings.Join(slices.Compact(tests), "|"), strings.Join(slices.Compact(packages), " "))
-	return errors.Join(lines.Err(), err)
+// goTest runs go test with some arguments.
+func goTest(args []string) run {
+	c := exec.Command("go", append([]string{"test", "-json"}, args...)...)
+	c.Stderr = os.Stderr
+	events, err := c.Output()
+	return parse(bytes.Lines(events), err)
 }
 
-func report(out io.Writer, packages map[string]*counts, output map[string][]string, failed, skipped []string) {
-	var total counts
-	for _, name := range slices.Sorted(maps.Keys(packages)) {
-		p := packages[name]
-		if p.passed+p.failed+p.skipped == 0 {
-			continue
-		}
-		fmt.Fprintf(out, "%-40s %5d passed %3d failed %3d skipped %7.1f s\n", name, p.passed, p.failed, p.skipped, p.seconds)
-		total.passed, total.failed, total.skipped = total.passed+p.passed, total.failed+p.failed, total.skipped+p.skipped
+// test runs Go tests, and then each test that may be retried. It prints every run and returns the final results.
+func test(args []string, start func(args []string) run, out io.Writer) []result {
+	verbose := slices.Contains(args, "-v")
+	first := start(args)
+	first.print(out, verbose)
+	results := first.results()
+	for _, r := range retries(first, realTime) {
+		alone := argumentsAlone(args, r.id)
+		fmt.Fprintf(out, "\nretrying: go test %s\n", strings.Join(alone, " "))
+		second := start(alone)
+		second.print(out, verbose)
+		results = afterRetry(results, r, second.results())
 	}
-	for _, key := range failed {
-		fmt.Fprintf(out, "\nFAILED %s\n%s", key, shortened(output[key]))
-	}
-	for _, key := range skipped {
-		fmt.Fprintf(out, "\nskipped %s\n%s", key, strings.Join(output[key], ""))
-	}
-	fmt.Fprintf(out, "\n%d passed, %d failed, %d skipped\n", total.passed, total.failed, total.skipped)
-}
-
-// shortened abridges a long test output to its beginning, plus the crash report or the last lines.
-func shortened(lines []string) string {
-	const part = 100
-	if len(lines) <= 2*part {
-		return strings.Join(lines, "")
-	}
-	end := slices.IndexFunc(lines, func(l string) bool {
-		return strings.HasPrefix(l, "panic: ") || strings.HasPrefix(l, "fatal error: ") || strings.HasPrefix(l, "SIG")
-	})
-	if end < part {
-		end = len(lines) - part
-	}
-	return fmt.Sprintf("%s... %d lines\n%s... %d lines\n", strings.Join(lines[:part], ""), end-part,
-		strings.Join(lines[end:min(end+part, len(lines))], ""), max(len(lines)-end-part, 0))
+	return results
 }

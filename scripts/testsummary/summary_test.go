@@ -1,22 +1,53 @@
 package main
 
 import (
+	"os"
+	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 )
 
-func TestSummaryCountsEachTestOnceAndShowsCompilerErrors(t *testing.T) {
-	const pass, skip = `{"Action":"pass","Package":"p","Test":"T"}` + "\n", `{"Action":"skip","Package":"p","Test":"T"}` + "\n"
-	for events, want := range map[string]string{
-		pass + pass: "1 passed, 0 failed, 0 skipped",
-		pass + skip: "1 passed, 0 failed, 0 skipped",
-		skip + pass: "1 passed, 0 failed, 0 skipped",
-		skip + skip: "0 passed, 0 failed, 1 skipped",
-		`{"Action":"build-output","Output":"undefined: x"}`: "undefined: x",
+func TestSummaryCountsEachTestOnceAndHidesNoFailure(t *testing.T) {
+	for outcomes, want := range map[string]string{
+		"passed passed":      "\n1 passed, 0 failed, 0 skipped\n",
+		"passed skipped":     "\n1 passed, 0 failed, 0 skipped\n",
+		"skipped passed":     "\n1 passed, 0 failed, 0 skipped\n",
+		"shortened passed":   "\n1 passed, 0 failed, 0 skipped\n",
+		"skipped skipped":    "skipped p T: why\n\n0 passed, 0 failed, 1 skipped\n",
+		"failed passed":      "failed p T: why\n\n0 passed, 1 failed, 0 skipped\n",
+		"retried passed":     "retried p T: why\n\n0 passed, 0 failed, 0 skipped, 1 passed only on a retry\n",
+		"retried failed":     "failed p T: why\n\n0 passed, 1 failed, 0 skipped\n",
+		"passed step-failed": "\n1 passed, 0 failed, 0 skipped; FAILED steps: T\n",
 	} {
-		var out strings.Builder
-		if err := summarize(strings.NewReader(events), &out); err != nil || !strings.Contains(out.String(), want) {
-			t.Errorf("%s: got %q and error %v, want %q", events, &out, err, want)
+		results, err := readResults(strings.NewReader(strings.ReplaceAll(outcomes+" ", " ", "\tp\tT\twhy\n")))
+		if got := summary(results); err != nil || !strings.HasSuffix(got, want) {
+			t.Errorf("%s: got %q and error %v, want %q", outcomes, got, err, want)
 		}
+		if got := failure(results); (got != nil) != strings.Contains(outcomes, "failed") {
+			t.Errorf("%s: got the failure %v", outcomes, got)
+		}
+	}
+}
+
+func TestAMalformedResultIsAnError(t *testing.T) {
+	for _, line := range []string{"faild\tp\tT\t\n", "failed p T\n"} {
+		if _, err := readResults(strings.NewReader(line)); err == nil {
+			t.Errorf("%q is accepted", line)
+		}
+	}
+}
+
+func TestPytestsFailuresAndSkipsAreRead(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "junit.xml")
+	const report = `<testsuites><testsuite><testcase classname="m" name="a"/><testcase classname="m" name="b"><failure/></testcase>
+		<testcase classname="m" name="c"><error/></testcase><testcase classname="m" name="d"><skipped message="collection skipped">no torch</skipped></testcase></testsuite></testsuites>`
+	if err := os.WriteFile(file, []byte(report), 0o666); err != nil {
+		t.Fatal(err)
+	}
+	of := func(test string) id { return id{"scripts/python-checks", test} }
+	want := []result{{passed, of("m.a"), ""}, {failed, of("m.b"), ""}, {failed, of("m.c"), ""}, {skipped, of("m.d"), "no torch"}}
+	if got, err := readJUnit(file); err != nil || !slices.Equal(got, want) {
+		t.Errorf("got %v and error %v, want %v", got, err, want)
 	}
 }

@@ -69,8 +69,24 @@ func ruleFor(p page, command string) rule {
 	return rule{}
 }
 
-// inCI reports whether one command of .ci/run has all words of the command, in order.
+// engineChecks matches a command that runs only some checks of an engine, or those of a device.
+var engineChecks = regexp.MustCompile(`^(scripts/engines (\w+)(?: --device \w+| --version \S+)*)((?: \w[\w-]*)*)$`)
+
+// inCI reports whether one command of .ci/run has all words of the command, in order. An engine's checks count
+// if they exist, and .ci/run runs all checks of that engine.
 func (r repository) inCI(command string) bool {
+	if m := engineChecks.FindStringSubmatch(command); m != nil {
+		defined := ""
+		for _, module := range []string{"checks.py", "simulated.py"} {
+			text, _ := fs.ReadFile(files, path.Join("tests/engines", m[2], module)) // a missing module defines no check
+			defined += string(text)
+		}
+		unknown := func(check string) bool { return !strings.Contains(defined, `"`+check+`"`) }
+		all := func(c string) bool { return strings.HasSuffix(" "+c, " "+m[1]) }
+		if !slices.ContainsFunc(strings.Fields(m[3]), unknown) && slices.ContainsFunc(r.ci, all) {
+			return true
+		}
+	}
 	words := strings.Fields(regexp.QuoteMeta(command))
 	return slices.ContainsFunc(r.ci, regexp.MustCompile(`(^| )`+strings.Join(words, ` (.* )?`)+`( |$)`).MatchString)
 }
@@ -150,6 +166,8 @@ func TestDefectsOfAPageAreDetected(t *testing.T) {
 		"```sh\ngo test -short ./...\n```":               "",
 		"```sh\nkvferry sim && unknown\n```":             "has no rule",
 		"```sh\ngo test ./gone\n```":                     "does not run",
+		"```sh\nscripts/engines vllm router\n```":        "",
+		"```sh\nscripts/engines vllm gone\n```":          "does not run",
 		"    A=1 kvferry demo":                           "outside an sh block",
 		"```bash\nkvferry demo\n```":                     "outside an sh block",
 		"```text\n$ kvferry demo\n```":                   "outside an sh block",

@@ -48,6 +48,8 @@ var commandRules = []rule{
 	{match: `scripts/compare-builds.py`, run: true, with: "--runs 1 --only plan --tolerance inf"},
 	{match: `KVFERRY_SEEDS=\d+ go test`, run: true},
 	{match: `go test ./sim -run TestMutationsBreakTheirRules$`, test: "TestMutationsBreakTheirRules"},
+	{match: `\.ci/run`, test: "TestTheCommandLineSelectsTheSteps"},
+	{match: `scripts/record-names`, test: "TestRecordingAddsNamesAndNeverDropsOne"},
 	{match: `(\w+=\S+ )?go test|scripts/|tests/softroce/run`, ci: itself},
 
 	{match: `pip install \.$`, ci: "scripts/python-checks"},

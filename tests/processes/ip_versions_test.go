@@ -36,8 +36,11 @@ func TestNodesWithoutACommonIPVersionAreNamed(t *testing.T) {
 		since := time.Now()
 		select {
 		case end := <-c.open(uint64(2+i), "a", 100, 30*time.Second):
-			if took := time.Since(since); end.OK || took > most || !strings.Contains(end.Reason, "cannot reach node a#") {
-				t.Errorf("a room ended after %v: %+v, want within %v, with the unreachable node in the reason", took, end, most)
+			if took := time.Since(since); took > most {
+				t.Errorf("a room ended only after %v, want within %v", took, most)
+			}
+			if end.OK || !strings.Contains(end.Reason, "cannot reach node a#") {
+				t.Errorf("a room ended with %+v, want the unreachable node in the reason", end)
 			}
 		case <-time.After(40 * time.Second):
 			t.Fatal("a room does not end")

@@ -1,0 +1,153 @@
+package scripts
+
+import (
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// fakeCI returns a function that creates a project with the real .ci/run and the real testsummary.
+func fakeCI(t *testing.T) func() project {
+	testsummary := filepath.Join(t.TempDir(), "testsummary")
+	if out, err := exec.Command("go", "build", "-o", testsummary, "./testsummary").CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	return func() project {
+		p := newProject(t, ".ci/run", ".ci/raced", "scripts/results.sh")
+		p.fake("", "apt-get", "gofmt", "npm", "scripts/engines", "scripts/fuzz.sh", "scripts/vulncheck", "tests/softroce/run")
+		p.fake("exit 1", "dpkg")
+		p.fake("echo 0", "id")
+		p.fake(`if [ "$1" = --tests ]; then echo '<testsuites/>' >"${2#*=}"; fi`, "scripts/python-checks")
+		p.fake(`case $* in
+			build*testsummary) ln -s `+testsummary+` "$3" ;;
+			test*) echo '{"Action":"pass","Package":"kvferry/p","Test":"T","Output":"a.go:1: -short: less"}' ;;
+			esac`, "go")
+		return p
+	}
+}
+
+func TestTheCommandLineSelectsTheSteps(t *testing.T) {
+	create := fakeCI(t)
+	const engines = "scripts/engines "
+	for _, c := range []struct {
+		arguments  string
+		runs, omit []string
+	}{
+		{"", []string{"go test -json -short ./...", "-run=^(T)$ kvferry/p", "gofmt -l", "go vet ./...", "staticcheck", "--lint", "--tests", "./tests/seeded",
+			engines + "sglang --quick", engines + "vllm --quick", "sglang --device simulated --quick", "vllm --device simulated --quick"},
+			[]string{"TestChaos", "softroce", "./sim ", "--version"}},
+		{"--full", []string{"go test -json -short ./...", "TestChaos", "softroce", "./sim ", engines + "sglang\n", engines + "vllm\n",
+			"sglang --device simulated\n", "vllm --device simulated\n", "--version 0.5.23\n", "--version 0.5.21 calls pair"}, []string{"--quick"}},
+		{"chaos vllm", []string{"TestChaos", "vllm --quick"}, []string{"sglang", "simulated", "-short"}},
+		{"--full chaos sglang", []string{"TestChaos", engines + "sglang\n"}, []string{"--quick", "vllm", "--version"}},
+		{"long", []string{"-short ./...", "-run=^(T)$"}, []string{"-race"}},
+	} {
+		p := create()
+		if out, ok := p.run("", ".ci/run "+c.arguments); !ok || !strings.HasSuffix(out, "\n1 passed, 0 failed, 0 skipped\n") {
+			t.Errorf("%q: got success %v and\n%s", c.arguments, ok, out)
+		}
+		for _, part := range slices.Concat(c.runs, c.omit) {
+			if got := strings.Contains(p.read("calls"), part); got != slices.Contains(c.runs, part) {
+				t.Errorf("%q: runs %q: got %v in\n%s", c.arguments, part, got, p.read("calls"))
+			}
+		}
+	}
+	if out, ok := create().run("", ".ci/run chaso"); ok || !strings.Contains(out, "got chaso, want one of: packages") {
+		t.Errorf("a misspelled step: got success %v and %s", ok, out)
+	}
+}
+
+func TestFullRunsEveryStepThatIsDefinedAndDocumented(t *testing.T) {
+	p := fakeCI(t)()
+	out, _ := p.run("", ".ci/run --full")
+	page := newProject(t, "docs/testing.md").read("docs/testing.md")
+	defined := regexp.MustCompile(`(?m)^(?:quick|full)_([\w-]+)\(\)`).FindAllStringSubmatch(p.read(".ci/run"), -1)
+	if len(defined) == 0 {
+		t.Fatal(".ci/run defines no step")
+	}
+	for _, m := range defined {
+		if !strings.Contains(out, "\n== "+m[1]+" (") || !strings.Contains(page, "`"+m[1]+"`") {
+			t.Errorf("want the step %s in the list steps and in docs/testing.md", m[1])
+		}
+	}
+}
+
+func TestAFailedCommandFailsCIAndIsNotRepeated(t *testing.T) {
+	create := fakeCI(t)
+	for command, step := range map[string]string{
+		"^apt-get install.*nftables": "packages",
+		"^npm install":               "packages",
+		"^gofmt":                     "lint",
+		"^go vet ./\\.\\.":           "lint",
+		"^go test -json -race":       "race",
+		"--tests":                    "python",
+		"TestChaos":                  "chaos",
+		"0\\.5\\.23":                 "sglang-older",
+	} {
+		p := create()
+		out, ok := p.run(command, ".ci/run --full vllm "+step)
+		if ok || !strings.Contains(out, "; FAILED steps: "+step+"\n") {
+			t.Errorf("%s: got success %v and\n%s", command, ok, out)
+		}
+		calls := p.read("calls")
+		if n := len(regexp.MustCompile("(?m)"+command).FindAllString(calls, -1)); n != 1 || !strings.HasSuffix(calls, "scripts/engines vllm\n") {
+			t.Errorf("%s: want it once, and then the next step, in\n%s", command, calls)
+		}
+	}
+}
+
+func TestPackagesAreListedAsSkippedIfNoRegistryAnswers(t *testing.T) {
+	out, ok := fakeCI(t)().run("^(apt-get|npm)", ".ci/run packages")
+	if !ok || !strings.Contains(out, "\nskipped packages chromium: no registry answers") || !strings.HasSuffix(out, "\n0 passed, 0 failed, 6 skipped\n") {
+		t.Errorf("got success %v and\n%s", ok, out)
+	}
+}
+
+func TestTheGuestIsSkippedOnlyIfNoRegistryAnswers(t *testing.T) {
+	const booted = "guest: ready\n--- PASS: TestA (0.10s)\n--- SKIP: TestB (0.00s)\n"
+	for _, c := range []struct {
+		fails, console string
+		ok             bool
+		want           string
+	}{
+		{"", booted + "guest: done", true, "passed\ttests/softroce/run\tTestA\t\nskipped\ttests/softroce/run\tTestB\t\n"},
+		{"", booted + "--- FAIL: demo: bytes\nguest: done", false, "failed\ttests/softroce/run\tdemo: bytes"},
+		{"", booted, false, "failed\ttests/softroce/run\tguest\tdid not finish"},
+		{"", "Kernel panic", false, "failed\ttests/softroce/run\tguest\tthe guest did not boot"},
+		{"^apt-get.*linux-image", "", false, "failed\ttests/softroce/run\tguest\tcannot download"},
+		{"^apt-cache", "", false, "failed\ttests/softroce/run\tguest\tapt cannot find"},
+		{"^apt-get", "", true, "skipped\ttests/softroce/run\tguest\tno registry answers"},
+	} {
+		p := newProject(t, "tests/softroce/run", "scripts/results.sh")
+		p.fake("", "apt-get", "cpio", "dpkg", "gcc", "go", "objcopy", "xz", "tests/softroce/initramfs")
+		p.fake("echo x86_64", "uname")
+		p.fake("echo '  Depends: linux-image-6-amd64'", "apt-cache")
+		p.fake("echo '"+c.console+"'", "qemu-system-x86_64")
+		if out, ok := p.run(c.fails, "tests/softroce/run"); ok != c.ok || !strings.Contains(p.read("results"), c.want) {
+			t.Errorf("%+v: got success %v, the results %q and\n%s", c, ok, p.read("results"), out)
+		}
+	}
+}
+
+func TestEngineChecksReachTheSummary(t *testing.T) {
+	if _, err := exec.LookPath("python3"); err != nil {
+		t.Skip("needs python3")
+	}
+	p := newProject(t, "tests/engines/report.py")
+	p.write("tests/engines/sample.py", `from report import Report, Skip
+def raises(error): raise error
+report = Report()
+assert report.finish() == 1, "a run without tests passes"
+report.run("a", lambda: "fine", str)
+report.run("b", lambda: raises(Skip("needs\troot")), str)
+report.run("c", lambda: raises(AssertionError("wrong tokens\nlog")), str)
+raise SystemExit(report.finish())`)
+	const suite = "\tscripts/engines vllm --quick\t"
+	want := "passed" + suite + "a\t\nskipped" + suite + "b\tneeds root\nfailed" + suite + "c\twrong tokens\n"
+	if out, ok := p.run("", "python3 tests/engines/sample.py vllm --quick"); ok || p.read("results") != want {
+		t.Errorf("got success %v, the results %q and\n%s", ok, p.read("results"), out)
+	}
+}

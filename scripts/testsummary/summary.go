@@ -1,0 +1,73 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+)
+
+// summary formats the counts of each suite, the steps, every test that did not simply pass, and the totals.
+func summary(results []result) string {
+	var text strings.Builder
+	tests := merged(results)
+	bySuite := map[string][]result{}
+	for _, r := range tests {
+		bySuite[r.suite] = append(bySuite[r.suite], r)
+	}
+	for _, suite := range slices.Sorted(maps.Keys(bySuite)) {
+		fmt.Fprintf(&text, "%-56s %s\n", suite, counts(bySuite[suite]))
+	}
+	text.WriteString("\n")
+	failedSteps := ""
+	for _, r := range results {
+		switch r.outcome {
+		case stepPassed, stepLeft:
+			fmt.Fprintf(&text, "step %-20s %s\n", r.test, r.detail)
+		case stepFailed:
+			fmt.Fprintf(&text, "step %-20s %s, FAILED\n", r.test, r.detail)
+			failedSteps += " " + r.test
+		}
+	}
+	text.WriteString("\n")
+	for _, o := range []outcome{skipped, retried, failed} {
+		for _, r := range tests {
+			if r.outcome == o {
+				fmt.Fprintln(&text, strings.TrimSuffix(fmt.Sprintf("%s %s: %s", o, r.id, r.detail), ": "))
+			}
+		}
+	}
+	fmt.Fprintf(&text, "\n%s", counts(tests))
+	if failedSteps != "" {
+		text.WriteString("; FAILED steps:" + failedSteps)
+	}
+	return text.String() + "\n"
+}
+
+// merged returns one result for each test, sorted by name. A test that is skipped in one run and passes in
+// another counts as passed. No run makes up for a failure or a retry in another.
+func merged(results []result) []result {
+	last := map[id]result{}
+	for _, r := range results {
+		if rank := slices.Index(ofTests, r.outcome); rank >= 0 && rank >= slices.Index(ofTests, last[r.id].outcome) {
+			last[r.id] = r
+		}
+	}
+	return slices.SortedFunc(maps.Values(last), func(a, b result) int {
+		return cmp.Or(cmp.Compare(a.suite, b.suite), cmp.Compare(a.test, b.test))
+	})
+}
+
+// counts formats the number of tests with each outcome.
+func counts(tests []result) string {
+	n := map[outcome]int{}
+	for _, r := range tests {
+		n[r.outcome]++
+	}
+	text := fmt.Sprintf("%d passed, %d failed, %d skipped", n[passed], n[failed], n[skipped])
+	if n[retried] > 0 {
+		text += fmt.Sprintf(", %d passed only on a retry", n[retried])
+	}
+	return text
+}
