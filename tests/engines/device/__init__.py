@@ -16,13 +16,15 @@ HERE = Path(__file__).parent
 LATE = "late"
 
 
-def environment(base: Mapping[str, str], order: str = LATE) -> dict[str, str]:
+def environment(base: Mapping[str, str], order: str = LATE, memory_mib: int | None = None) -> dict[str, str]:
     """Returns base with the variables that put a Python process and its children on the simulated GPU.
 
     order: when queued work runs. LATE, "early" (at once), or a number that seeds random delays.
+    memory_mib: of each device, for an engine that fills what it finds.
     """
     return {
         **base,
+        **({"SIMULATED_GPU_MEMORY_MIB": str(memory_mib)} if memory_mib else {}),
         "LD_PRELOAD": str(_library()),
         "PYTHONPATH": ":".join(filter(None, [base.get("PYTHONPATH"), str(HERE / "site")])),
         "SIMULATED_GPU_ORDER": order,
@@ -30,19 +32,22 @@ def environment(base: Mapping[str, str], order: str = LATE) -> dict[str, str]:
         "TORCHDYNAMO_DISABLE": "1",
         "OMP_NUM_THREADS": "1",
         "PYTHONFAULTHANDLER": "1",
+        "PYTHONDONTWRITEBYTECODE": "",  # the installer compiles nothing, and to compile torch takes each process 10 s
     }
 
 
 @functools.cache
 def _library() -> Path:
     """Returns the runtime, which is built once for each version of its source. Works only inside an engine's environment."""
-    source = HERE / "runtime.cpp"
-    library = Path(sys.prefix) / "simulated-gpu" / hashlib.sha256(source.read_bytes()).hexdigest()[:12] / "libcuda.so.1"
+    sources, headers = (sorted((HERE / "runtime").glob(pattern)) for pattern in ("*.cpp", "*.h"))
+    digest = hashlib.sha256(b"".join(file.read_bytes() for file in sources + headers)).hexdigest()
+    library = Path(sys.prefix) / "simulated-gpu" / digest[:12] / "libcuda.so.1"
     if not library.exists():
         library.parent.mkdir(parents=True, exist_ok=True)
         packages, partial = Path(sysconfig.get_path("platlib")), library.with_name(str(os.getpid()))
-        headers = [f"-isystem{packages / folder}" for folder in ("nvidia/cu13/include", "triton/backends/nvidia/include")]
-        command = ["g++", "-std=c++17", "-O1", "-shared", "-fPIC", "-pthread", "-Wl,-soname,libcuda.so.1", *headers]
-        subprocess.run([*command, "-o", str(partial), str(source)], check=True)
+        includes = [f"-isystem{packages / folder}" for folder in ("nvidia/cu13/include", "triton/backends/nvidia/include")]
+        command = ["g++", "-std=c++17", "-O2", "-Wall", "-shared", "-fPIC", "-pthread", "-Wl,-soname,libcuda.so.1,-Bsymbolic", *includes]
+        unit = "".join(f'#include "{source}"\n' for source in sources)  # one unit compiles CUDA's headers once
+        subprocess.run([*command, "-o", str(partial), "-xc++", "-"], input=unit, text=True, check=True)
         partial.rename(library)
     return library

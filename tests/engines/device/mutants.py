@@ -19,6 +19,8 @@ class Mutant:
     file: str  # within the package, such as staging/copier.py
     old: str  # occurs once in the file
     new: str
+    caught_by: str = ""  # the test that must fail
+    symptom: str = "rows are wrong"  # in that test's failure, so that a mutant which is merely broken does not count
 
 
 @contextlib.contextmanager

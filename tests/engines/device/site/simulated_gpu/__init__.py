@@ -1,14 +1,18 @@
-"""Kernels for the simulated GPU of runtime.cpp, and what the engines need on top of them."""
+"""Kernels for the simulated GPU, and what the engines need on top of them."""
+
+from __future__ import annotations
 
 import importlib
-import importlib.util
 import sys
+from collections.abc import Sequence
+from importlib.machinery import ModuleSpec
+from types import ModuleType
 
 from . import for_sglang, for_vllm
 
 # After a module is imported, its function runs. Each is named as file.function of this package.
 HOOKS = {
-    "torch": "kernels.install",
+    "torch": "operators.install",
     "triton.runtime.interpreter": "interpreted.install",
     "triton.runtime.autotuner": "interpreted.without_tuning",
     **for_sglang.HOOKS,
@@ -17,7 +21,9 @@ HOOKS = {
 
 
 class _AfterImport:
-    def find_spec(self, name, path=None, target=None):
+    """An import finder that leaves the finding to the others, and adds the hooks to their loaders."""
+
+    def find_spec(self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None) -> ModuleSpec | None:
         if name not in HOOKS:
             return None
         specs = (finder.find_spec(name, path, target) for finder in sys.meta_path if finder is not self)
@@ -25,7 +31,7 @@ class _AfterImport:
         if spec is not None:
             execute = spec.loader.exec_module
 
-            def exec_module(module):
+            def exec_module(module: ModuleType) -> None:
                 execute(module)
                 file, function = HOOKS[name].split(".")
                 getattr(importlib.import_module(f"simulated_gpu.{file}"), function)(module)
@@ -34,5 +40,6 @@ class _AfterImport:
         return spec
 
 
-def install():
+def install() -> None:
+    """Makes the hooks run when their modules are imported."""
     sys.meta_path.insert(0, _AfterImport())

@@ -1,0 +1,200 @@
+// Devices, contexts and errors.
+
+#include <sys/mman.h>
+
+#include <cstdio>
+#include <cstdlib>
+#include <cstring>
+#include <string>
+#include <utility>
+
+#include "gpu.h"
+
+namespace gpu {
+namespace {
+
+thread_local int thread_device = 0;
+thread_local bool thread_has_context = false;
+thread_local cudaError_t last_error = cudaSuccess;
+
+std::string setting(const char* name, const std::string& otherwise) {
+  const char* value = getenv(name);
+  return value ? value : otherwise;
+}
+
+bool is_device(int device) { return 0 <= device && device < DEVICES; }
+
+// A context's handle is its device plus one.
+CUcontext context_of(int device) { return reinterpret_cast<CUcontext>(uintptr_t(device) + 1); }
+
+}  // namespace
+
+State::State() {
+  std::string name = setting("SIMULATED_GPU_ORDER", "late");
+  order = name == "late" ? Order::LATE : name == "early" ? Order::EARLY : Order::SEEDED;
+  random.seed(order == Order::SEEDED ? std::stoul(name) : 0);
+  capacity = std::stoul(setting("SIMULATED_GPU_MEMORY_MIB", std::to_string(DEFAULT_MEMORY_MIB))) << 20;
+  for (int device = 0; device < DEVICES; device++) streams.push_back(new CUstream_st{device});
+  void* addresses = mmap(nullptr, 2 * ARENA + GRANULE, PROT_NONE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
+  if (addresses == MAP_FAILED) {
+    perror("simulated GPU: reserving addresses");
+    abort();
+  }
+  arena = (uintptr_t(addresses) / GRANULE + 1) * GRANULE;
+}
+
+State& state() {
+  static State* shared = new State;  // never destroyed: other threads use it while the process exits
+  return *shared;
+}
+
+int current_device() { return thread_device; }
+
+Lock enter() {
+  Lock lock(state().mutex);
+  state().contexts |= 1 << thread_device;
+  thread_has_context = true;
+  return lock;
+}
+
+cudaError_t fail(cudaError_t error) {
+  if (error) last_error = error;
+  return error;
+}
+
+}  // namespace gpu
+
+using namespace gpu;
+
+extern "C" {
+
+int simulated_contexts() { return state().contexts; }
+
+cudaError_t cudaGetLastError() { return std::exchange(last_error, cudaSuccess); }
+cudaError_t cudaPeekAtLastError() { return last_error; }
+
+cudaError_t cudaDriverGetVersion(int* version) {
+  *version = CUDART_VERSION;
+  return cudaSuccess;
+}
+
+cudaError_t cudaRuntimeGetVersion(int* version) { return cudaDriverGetVersion(version); }
+
+cudaError_t cudaGetDeviceCount(int* count) {
+  *count = DEVICES;
+  return cudaSuccess;
+}
+
+cudaError_t cudaGetDevice(int* device) {
+  *device = thread_device;
+  return cudaSuccess;
+}
+
+// Creates the device's context, as it does since CUDA 12.
+cudaError_t cudaSetDevice(int device) {
+  if (!is_device(device)) return fail(cudaErrorInvalidDevice);
+  thread_device = device;
+  enter();
+  return cudaSuccess;
+}
+
+// Describes a small A100.
+cudaError_t cudaGetDeviceProperties(cudaDeviceProp* properties, int device) {
+  if (!is_device(device)) return fail(cudaErrorInvalidDevice);
+  *properties = {};
+  strcpy(properties->name, "simulated GPU");
+  properties->major = 8;
+  properties->multiProcessorCount = 4;
+  properties->warpSize = 32;
+  properties->totalGlobalMem = state().capacity;
+  properties->pciBusID = 0x17 + device;
+  properties->maxThreadsPerBlock = 1024;
+  properties->maxThreadsPerMultiProcessor = 2048;
+  properties->l2CacheSize = 40 << 20;
+  properties->unifiedAddressing = 1;
+  properties->sharedMemPerBlock = 48 << 10;
+  properties->sharedMemPerBlockOptin = 160 << 10;
+  properties->sharedMemPerMultiprocessor = 160 << 10;
+  return cudaSuccess;
+}
+
+cudaError_t cudaDeviceGetAttribute(int* value, cudaDeviceAttr, int) {
+  *value = 0;
+  return cudaSuccess;
+}
+
+cudaError_t cudaDeviceCanAccessPeer(int* can, int, int) {
+  *can = 0;
+  return cudaSuccess;
+}
+
+// Compiled kernels cannot run.
+
+cudaError_t cudaLaunchKernel(const void*, dim3, dim3, void**, size_t, cudaStream_t) { return fail(cudaErrorNoKernelImageForDevice); }
+cudaError_t __cudaLaunchKernel(void*, dim3, dim3, void**, size_t, cudaStream_t) { return fail(cudaErrorNoKernelImageForDevice); }
+cudaError_t __cudaGetKernel(void**, const void*) { return fail(cudaErrorNoKernelImageForDevice); }
+unsigned __cudaPushCallConfiguration(dim3, dim3, size_t, void*) { return fail(cudaErrorNoKernelImageForDevice); }
+
+// The driver. This library is named libcuda.so.1, so dlopen finds it.
+
+CUresult cuInit(unsigned) { return CUDA_SUCCESS; }
+CUresult cuDriverGetVersion(int* version) { return CUresult(cudaDriverGetVersion(version)); }
+CUresult cuDeviceGetCount(int* count) { return CUresult(cudaGetDeviceCount(count)); }
+
+CUresult cuDeviceGetAttribute(int* value, CUdevice_attribute attribute, CUdevice device) {
+  if (!is_device(device)) return CUDA_ERROR_INVALID_DEVICE;
+  *value = attribute == CU_DEVICE_ATTRIBUTE_VIRTUAL_MEMORY_MANAGEMENT_SUPPORTED;
+  return CUDA_SUCCESS;
+}
+
+CUresult cuDevicePrimaryCtxGetState(CUdevice device, unsigned* flags, int* active) {
+  *flags = 0;
+  *active = state().contexts >> device & 1;
+  return CUDA_SUCCESS;
+}
+
+CUresult cuDevicePrimaryCtxRetain(CUcontext* context, CUdevice device) {
+  if (!is_device(device)) return CUDA_ERROR_INVALID_DEVICE;
+  Lock lock(state().mutex);
+  state().contexts |= 1 << device;
+  *context = context_of(device);
+  return CUDA_SUCCESS;
+}
+
+CUresult cuCtxGetCurrent(CUcontext* context) {
+  *context = thread_has_context ? context_of(thread_device) : nullptr;
+  return CUDA_SUCCESS;
+}
+
+CUresult cuCtxSetCurrent(CUcontext context) {
+  thread_has_context = context != nullptr;
+  if (context) thread_device = int(uintptr_t(context)) - 1;
+  return CUDA_SUCCESS;
+}
+
+CUresult cuCtxGetDevice(CUdevice* device) {
+  *device = thread_device;
+  return thread_has_context ? CUDA_SUCCESS : CUDA_ERROR_INVALID_CONTEXT;
+}
+
+CUresult cuGetErrorString(CUresult error, const char** text) {
+  static const std::map<CUresult, const char*> texts = {
+      {CUDA_ERROR_INVALID_VALUE, "invalid argument"},        {CUDA_ERROR_OUT_OF_MEMORY, "out of memory"},
+      {CUDA_ERROR_INVALID_DEVICE, "invalid device ordinal"}, {CUDA_ERROR_INVALID_CONTEXT, "invalid device context"},
+      {CUDA_ERROR_NOT_SUPPORTED, "operation not supported"},
+  };
+  *text = texts.count(error) ? texts.at(error) : "unknown error";
+  return CUDA_SUCCESS;
+}
+
+// vLLM's libraries link these.
+
+CUresult cuGetProcAddress(const char*, void**, int, cuuint64_t, CUdriverProcAddressQueryResult*) { return CUDA_ERROR_NOT_SUPPORTED; }
+CUresult cuPointerGetAttribute(void*, CUpointer_attribute, CUdeviceptr) { return CUDA_ERROR_NOT_SUPPORTED; }
+CUresult cuTensorMapEncodeTiled(CUtensorMap*, CUtensorMapDataType, cuuint32_t, void*, const cuuint64_t*, const cuuint64_t*,
+                                const cuuint32_t*, const cuuint32_t*, CUtensorMapInterleave, CUtensorMapSwizzle, CUtensorMapL2promotion,
+                                CUtensorMapFloatOOBfill) {
+  return CUDA_ERROR_NOT_SUPPORTED;
+}
+
+}  // extern "C"

@@ -1,0 +1,175 @@
+// A CUDA runtime and driver without a GPU. Preloaded, it answers the calls that an unmodified CUDA build of torch makes.
+//
+// This file has the state that the others share. One mutex guards all of it. Functions named simulated_* are for Python.
+#pragma once
+
+#include <cuda.h>
+#include <cuda_runtime_api.h>
+
+#include <atomic>
+#include <condition_variable>
+#include <cstdint>
+#include <deque>
+#include <functional>
+#include <map>
+#include <mutex>
+#include <random>
+#include <set>
+#include <thread>
+#include <vector>
+
+#include "bounds.h"
+
+namespace gpu {
+
+using Clock = std::chrono::steady_clock;
+using Lock = std::unique_lock<std::mutex>;
+constexpr auto NEVER = Clock::time_point::max();
+
+// A position in a stream. It is reached when the stream has done `count` pieces of work.
+struct Mark {
+  cudaStream_t stream = nullptr;
+  uint64_t count = 0;
+};
+
+// A piece of work in a stream: a wait, a copy or a kernel.
+struct Work {
+  Mark after;
+  std::function<void()> copy;
+  int64_t kernel = 0;       // Python's number for it
+  bool collective = false;  // the kernel waits for other processes, so other streams go on meanwhile
+  Clock::time_point due = NEVER;
+};
+
+}  // namespace gpu
+
+// A graph, and the capture that builds it.
+struct CUgraph_st {
+  cudaStreamCaptureMode mode;
+  std::thread::id thread;
+  cudaStream_t origin;
+  bool invalidated = false;
+  std::vector<gpu::Work> work;  // of all its streams, in the order of the calls
+};
+
+struct CUstream_st {
+  int device = 0;
+  cudaGraph_t capture = nullptr;
+  std::deque<gpu::Work> queue;
+  bool running = false;  // the first work in the queue has begun
+  uint64_t done = 0;
+  uint64_t wanted = 0;    // work up to this count runs without delay
+  uint64_t promised = 0;  // becomes wanted at promised_due
+  gpu::Clock::time_point promised_due = gpu::NEVER;
+};
+
+struct CUevent_st {
+  int device = 0;
+  gpu::Mark mark;
+  cudaGraph_t capture = nullptr;  // in which it was last recorded
+};
+
+namespace gpu {
+
+enum class Order { LATE, EARLY, SEEDED };
+
+enum class Kind {
+  DEVICE,      // from cudaMalloc
+  RESERVED,    // addresses for the mappings of virtual memory
+  PINNED,      // from cudaHostAlloc
+  REGISTERED,  // pinned with cudaHostRegister
+};
+
+struct Allocation {
+  size_t length;
+  Kind kind;
+  int device;
+};
+using Allocations = std::map<uintptr_t, Allocation>;  // by address
+
+// An allocation that was freed, and that the work before `marks` may still use.
+struct Freed {
+  uintptr_t address;
+  std::vector<Mark> marks;
+};
+
+struct State {
+  State();
+
+  std::mutex mutex;
+  std::condition_variable has_work;
+  std::condition_variable has_progress;
+  std::atomic<cudaError_t> broken = cudaSuccess;  // after an error, a GPU runs nothing more
+  bool stopped = false;
+  int contexts = 0;  // a bit for each device that the process has used
+
+  Order order;
+  std::mt19937 random;
+  std::vector<cudaStream_t> streams;  // the first DEVICES are the default streams
+  std::set<cudaGraph_t> captures;     // in progress
+
+  // Device addresses are in [arena, arena + ARENA). They are inaccessible, so the host crashes on them. Their bytes are ARENA higher.
+  uintptr_t arena;
+  size_t arena_used = 0;
+  size_t capacity;
+  size_t used[DEVICES] = {};
+  Allocations allocations;
+  std::deque<Freed> freed;
+};
+
+// devices.cpp
+
+State& state();
+// Returns the calling thread's device.
+int current_device();
+// Takes the mutex, and creates a context on the thread's device, as most calls of the runtime do.
+Lock enter();
+// Returns an error, and keeps it for cudaGetLastError.
+cudaError_t fail(cudaError_t error);
+
+// order.cpp
+
+// Returns the position after all the work that a stream has now.
+Mark end_of(cudaStream_t stream);
+bool is_reached(Mark mark);
+// Queues or captures work.
+cudaError_t put(Lock& lock, cudaStream_t stream, Work work);
+cudaError_t wait(Lock& lock, Mark mark);
+cudaError_t wait_for_device(Lock& lock, int device);
+// Reports whether a mark is reached. If it is not, it will be soon.
+cudaError_t poll(Mark mark);
+
+// streams.cpp
+
+// Returns the stream that a handle means on this thread.
+cudaStream_t resolve(cudaStream_t stream);
+
+// graphs.cpp
+
+// Makes a capture fail, and returns the error for the call that broke it.
+cudaError_t invalidate(cudaGraph_t capture, const char* call, cudaError_t error = cudaErrorStreamCaptureUnsupported);
+// Checks a call that CUDA deems potentially unsafe. It fails, and breaks the captures, if their modes and the thread's prohibit it.
+cudaError_t check_unsafe(const char* call);
+
+// memory.cpp
+
+// Returns the allocation that contains an address, or null.
+const Allocations::value_type* allocation_at(uintptr_t address);
+// Reports whether a range lies in an allocation, which may be null.
+bool contains(const Allocations::value_type* allocation, uintptr_t address, size_t length);
+bool is_on_device(uintptr_t address);
+// Returns where the bytes of a device or host address are.
+char* bytes_at(uintptr_t address);
+// Returns unused device addresses, or 0.
+uintptr_t take_addresses(size_t length);
+// Discards the bytes of a device range, and makes it fault.
+void discard(uintptr_t address, size_t length);
+// Releases the freed allocations that no work can use any more.
+void release_freed();
+
+// virtual_memory.cpp
+
+// Reports whether a range of reserved addresses is mapped and accessible.
+bool is_mapped(uintptr_t address, size_t length);
+
+}  // namespace gpu

@@ -1,0 +1,40 @@
+"""The functions that the preloaded library has for Python. They are described in runtime/."""
+
+from __future__ import annotations
+
+import ctypes
+from ctypes import c_bool, c_int, c_int64, c_size_t, c_void_p
+from typing import Any
+
+CAPTURED = -1  # from `launch`
+LAUNCH_FAILURE = 719  # cudaErrorLaunchFailure
+
+# These calls keep the GIL, unless they block. To regain it takes milliseconds beside a busy thread.
+_library = ctypes.PyDLL("libcuda.so.1")
+
+
+def _function(name: str, result: Any, *arguments: Any) -> Any:
+    function = getattr(_library, f"simulated_{name}")
+    function.restype, function.argtypes = result, arguments
+    return function
+
+
+launch = _function("launch", c_int, c_void_p, c_int, c_int64, c_bool)
+next_kernel = _function("next", c_int64, ctypes.POINTER(c_void_p))
+finish = _function("finish", None, c_void_p)
+break_device = _function("break", None, c_int)
+stop = _function("stop", None)
+catch_faults = _function("catch_faults", None)
+locate = _function("locate", c_void_p, c_size_t, c_size_t)
+locate_each = _function("locate_each", c_bool, c_void_p, c_void_p, c_size_t, c_size_t, c_int)
+_contexts = _function("contexts", c_int)
+
+
+class IllegalAccessError(Exception):
+    """Ends a kernel that touches memory which it must not. The runtime has printed the reason, and broken the device."""
+
+
+def contexts() -> set[int]:
+    """Returns the devices on which this process has a context."""
+    bits = _contexts()
+    return {device for device in range(bits.bit_length()) if bits >> device & 1}

@@ -1,0 +1,1 @@
+"""Tests that run on the simulated GPU. checks.py starts them."""

@@ -1,0 +1,28 @@
+"""Runs each test in a process of its own, because a broken device and a context last as long as their process."""
+
+from __future__ import annotations
+
+import gc
+import inspect
+from collections.abc import Iterator
+
+import pytest
+import torch._dynamo  # noqa: F401 - each fork would import it at its first operator, which takes seconds
+
+from ..forks import forked
+from .nodes import Nodes, started
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool:
+    arguments = {name: pyfuncitem.funcargs[name] for name in inspect.signature(pyfuncitem.obj).parameters}
+    gc.freeze()  # or a collection in the fork copies all pages
+    if failure := forked(lambda: pyfuncitem.obj(**arguments))():
+        pytest.fail(failure, pytrace=False)
+    return True
+
+
+@pytest.fixture(scope="session")
+def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
+    with started(tmp_path_factory.mktemp("nodes")) as found:
+        yield found

@@ -1,0 +1,119 @@
+"""Two real nodes, and engines with caches on the simulated GPUs that attach to them."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import os
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import torch
+from simulated_gpu import kernels
+
+from kvferry import Component, Engine, Model, Region, Tensor, program
+from kvferry.direct import DirectEngine
+from kvferry.keeper import _free_ports
+from kvferry.staging import Cache, Pool, StagedEngine
+
+from ...processes import Process
+from .support import until
+
+LAYERS, PAGES, ROWS, HEADS, SIZE = 2, 16, 4, 2, 8
+SHAPE = (2, LAYERS, PAGES, ROWS, HEADS, SIZE)  # keys and values first
+# Neither is a thread's first device, so that a context on that one is a fault.
+DEVICES = {"prefill": 1, "decode": 2}
+
+Nodes = dict[str, str]  # the socket of each role's node
+
+
+@contextlib.contextmanager
+def started(folder: Path) -> Iterator[Nodes]:
+    """Runs a node for each role."""
+    sockets: Nodes = {}
+    joins: list[str] = []
+    with contextlib.ExitStack() as stack:
+        for role in DEVICES:
+            sockets[role], address = str(folder / role), f"127.0.0.1:{_free_ports('127.0.0.1')}"
+            command = [program.path(), "run", "--name", role, "--bind", address, "--engine-socket", sockets[role], *joins]
+            stack.callback(Process(role, command, {}, folder / f"{role}.log").kill)
+            until(Path(sockets[role]).exists)
+            joins.append(f"--join={address}")
+        yield sockets
+
+
+@dataclass(frozen=True)
+class Kind:
+    """A kind of cache."""
+
+    direct: bool = False
+    heads_first: bool = False  # as in vLLM, with a row's key and value side by side
+    dtype: torch.dtype = torch.bfloat16
+    window: int = 0
+    slot: bool = False
+
+    def model(self) -> Model:
+        """Returns the model. It pairs only with those of this process."""
+        fields: dict[str, Any] = {"slot": True, "slot_rows": ROWS} if self.slot else {"window": self.window}
+        components = [Component(name, range(LAYERS), HEADS, SIZE * self.dtype.itemsize, "uint8", **fields) for name in "kv"]
+        return Model(f"test-{os.getpid()}", components)
+
+
+class Side:
+    """An engine with a cache on a GPU. Of its `streams`, KVFerry is given "listed", and does not know "unknown"."""
+
+    def __init__(self, nodes: Nodes, role: str, kind: Kind) -> None:
+        self.device = device = torch.device("cuda", DEVICES[role])
+        self.streams = {name: torch.cuda.Stream(device) for name in ("listed", "unknown")} | {"current": torch.cuda.current_stream(device)}
+        if kind.direct:
+            self.cache, tensors = _mapped(kind, device)
+        else:
+            self.cache, self.pool = _staged(kind, device, self.streams["unknown"])
+            tensors = self.pool.tensors
+        fields: dict[str, Any] = {"role": role, "instance": f"{role}-{os.getpid()}", "model": kind.model(), "software": "test"}
+        engine, listed = Engine.attach(nodes[role], tensors=tensors, **fields), [self.streams["listed"]]
+        self.engine = DirectEngine(engine, device, listed) if kind.direct else StagedEngine(engine, self.pool, streams=listed)
+
+    def compute(self, stream: str) -> torch.Tensor:
+        """Queues new contents for the whole cache on a stream, and returns them."""
+        contents = torch.randint(1, 100, SHAPE).to(self.cache.dtype)
+        with torch.cuda.device(self.device), torch.cuda.stream(self.streams[stream]):
+            self.cache.copy_(contents.pin_memory(), non_blocking=True)
+        return contents
+
+    def read(self) -> torch.Tensor:
+        """Returns the cache as the engine's next step sees it. That step does not wait for the copier's stream."""
+        for stream in self.streams.values():
+            stream.synchronize()
+        return self.cache.cpu()
+
+
+def _mapped(kind: Kind, device: torch.device) -> tuple[torch.Tensor, list[Tensor]]:
+    """Returns a cache that the node uses directly. The node cannot map the simulated GPU's memory, so the GPU maps the node's."""
+    host = Region(math.prod(SHAPE) * kind.dtype.itemsize).tensor(SHAPE, kind.dtype)
+    with torch.cuda.device(device):
+        torch.cuda.check_error(torch.cuda.cudart().cudaHostRegister(host.data_ptr(), host.nbytes, 0))
+        return kernels.mapped(host), [Tensor.of(name, dict(enumerate(part))) for name, part in zip("kv", host, strict=True)]
+
+
+def _staged(kind: Kind, device: torch.device, stream: torch.cuda.Stream) -> tuple[torch.Tensor, Pool]:
+    """Returns a cache and its pool, which is created on a stream."""
+    cache = torch.zeros(SHAPE, dtype=kind.dtype).to(device)
+    if kind.heads_first:
+        cache = cache.view(LAYERS, PAGES, HEADS, ROWS, 2, SIZE).permute(4, 0, 1, 3, 2, 5)
+    caches = [Cache.of(name, dict(enumerate(part))) for name, part in zip("kv", cache, strict=True)]
+    with _current(stream):
+        return cache, Pool(caches, kind.model(), longest=PAGES * ROWS)
+
+
+@contextlib.contextmanager
+def _current(stream: torch.cuda.Stream) -> Iterator[None]:
+    """Makes a stream its device's current one, and leaves the thread on its own device."""
+    before = torch.cuda.current_stream(stream.device)
+    with torch.cuda.device(stream.device):
+        torch.cuda.set_stream(stream)
+    yield
+    with torch.cuda.device(stream.device):
+        torch.cuda.set_stream(before)

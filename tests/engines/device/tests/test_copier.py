@@ -1,0 +1,152 @@
+"""The copier, the pool and the export keep to their own device and stream, and disturb no capture."""
+
+from __future__ import annotations
+
+import gc
+import queue
+import threading
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+import torch
+from simulated_gpu import runtime
+
+from kvferry import cuda
+from kvferry.selftest import load, side, speed
+from kvferry.staging import Cache, Pool
+from kvferry.staging.copier import Copier, Copy
+
+from .nodes import SHAPE, Kind
+from .support import PATIENCE_S, on_another_thread, settled, until
+
+POOLED_STREAMS = 32  # that torch has for each device and priority
+
+
+def copier_on(device: Any) -> Copier:
+    return Copier(device, [], lambda copy, error: copy.end(error))
+
+
+def copy(copier: Copier, run: Callable[[], object]) -> Exception | None:
+    """Makes a copy, and returns its error."""
+    ended: queue.Queue[Exception | None] = queue.Queue()
+    copier.put(Copy(run, ended.put, copier.now()))
+    return ended.get(timeout=PATIENCE_S)
+
+
+def stream_of(copier: Copier) -> torch.cuda.Stream:
+    streams = []
+    assert copy(copier, lambda: streams.append(torch.cuda.current_stream())) is None
+    return streams[0]
+
+
+def pool_on(device: str, thread: Callable[[Callable[[], Pool]], Pool] = lambda create: create()) -> Pool:
+    cache = torch.zeros(SHAPE, dtype=torch.bfloat16, device=device)
+    caches = [Cache.of(name, dict(enumerate(part))) for name, part in zip("kv", cache, strict=True)]
+    return thread(lambda: Pool(caches, Kind().model(), longest=8))
+
+
+def copiers_have_ended() -> bool:
+    return not any(thread.name == "kvferry-copier" for thread in threading.enumerate())
+
+
+@pytest.mark.parametrize("device", ["cuda:1", "cuda"])
+def test_the_copier_uses_only_its_device(device: str) -> None:
+    torch.cuda.set_device(1)
+    copier = copier_on(torch.device(device))
+    assert stream_of(copier).device.index == 1
+    copier.close()
+    until(copiers_have_ended)
+    assert runtime.contexts() == {1}
+
+
+def test_a_device_without_an_index_is_that_of_the_creating_thread() -> None:
+    torch.cuda.set_device(1)
+    copier, driver, cache = copier_on(torch.device("cuda")), cuda.Cuda(torch.device("cuda")), settled(1, device=1)
+    assert [event.device.index for event in on_another_thread(copier.now)] == [1]
+    (exported,) = on_another_thread(lambda: cuda.export([(cache.data_ptr(), cache.nbytes)], driver))
+    assert exported.pci == "0000:18:00.0"
+    assert runtime.contexts() == {1}
+
+
+def test_any_thread_exports_tensors_of_any_size() -> None:
+    arrays = [torch.zeros(size, dtype=torch.uint8, device="cuda:1") for size in (100, 5000, 3 << 20, 30 << 20)]
+    found = on_another_thread(lambda: cuda.export([(array.data_ptr(), array.nbytes) for array in arrays], cuda.Cuda(arrays[0].device)))
+    for array in arrays:
+        assert any(piece.address <= array.data_ptr() <= piece.address + piece.length - array.nbytes for piece in found)
+
+
+def test_a_pool_uses_only_its_device_until_it_is_freed() -> None:
+    pools = [pool_on("cuda:1", on_another_thread)]
+    pages = pools[0].sections[0]._pages
+    address = pages.data_ptr()
+    assert pages.is_pinned()
+    del pages
+    on_another_thread(lambda: (pools.clear(), gc.collect()))
+    assert runtime.contexts() == {1}
+    assert not runtime.locate(address, 1), "the memory is still pinned"
+
+
+def test_the_selftest_uses_only_its_device(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(speed, "BYTES", 4096)
+    speed.copies("cuda:1")
+    side.staged(load.LOADS["check"], bytes(load.LOADS["check"].memory), "cuda:1")
+    assert runtime.contexts() == {1}
+
+
+def test_the_stream_is_none_that_torch_gives_to_an_engine() -> None:
+    own = stream_of(copier_on(torch.device("cuda", 0))).cuda_stream
+    pooled = {torch.cuda.Stream(priority=priority).cuda_stream for priority in range(-3, 1) for _ in range(POOLED_STREAMS)}
+    assert own not in pooled | {torch.cuda.default_stream().cuda_stream}
+
+
+def test_the_constructor_raises_if_there_is_no_such_device() -> None:
+    with pytest.raises(RuntimeError, match="invalid device"):
+        copier_on(torch.device("cuda", torch.cuda.device_count()))
+    until(copiers_have_ended)
+
+
+def test_the_constructor_raises_if_there_can_be_no_stream() -> None:
+    runtime.break_device(runtime.LAUNCH_FAILURE)
+    with pytest.raises(RuntimeError, match="launch failure"):
+        copier_on(torch.device("cuda", 0))
+    until(copiers_have_ended)
+
+
+def test_a_failed_copy_ends_only_after_the_gpu_is_done() -> None:
+    """The engine may reuse the pages when a copy ends."""
+    pages = settled(0)
+
+    def run() -> None:
+        pages.fill_(1)
+        raise MemoryError
+
+    assert isinstance(copy(copier_on(pages.device), run), MemoryError)
+    assert pages.item() == 1, "the rows are wrong"
+
+
+def test_a_copier_without_a_device_waits_on_the_host() -> None:
+    pages, seen = torch.zeros(1, dtype=torch.int64, pin_memory=True), queue.Queue()
+    pages.copy_(settled(1), non_blocking=True)
+    copier_on(None).put(Copy(lambda: seen.put(pages.item()), lambda error: None, [torch.cuda.current_stream().record_event()]))
+    assert seen.get(timeout=PATIENCE_S) == 1, "the rows are wrong"
+
+
+def test_a_copy_that_allocates_and_waits_breaks_no_capture() -> None:
+    copier, steps, graph, ended = copier_on(torch.device("cuda", 0)), settled(0), torch.cuda.CUDAGraph(), queue.Queue()
+    with torch.cuda.graph(graph):
+        steps += 1
+        copier.put(Copy(lambda: torch.ones(30 << 20, dtype=torch.uint8, device="cuda")[:8].cpu().pin_memory(), ended.put))
+        assert ended.get(timeout=PATIENCE_S) is None
+    graph.replay()
+    assert steps.item() == 1
+
+
+@pytest.mark.parametrize("thread", [lambda free: free(), on_another_thread], ids=["capturing", "another"])
+def test_a_pool_that_is_freed_breaks_no_capture(thread: Callable[[Callable[[], object]], None]) -> None:
+    pools, steps, graph = [pool_on("cuda:0")], settled(0), torch.cuda.CUDAGraph()
+    with torch.cuda.graph(graph):
+        steps += 1
+        thread(lambda: (pools.clear(), gc.collect()))
+    graph.replay()
+    assert steps.item() == 1

@@ -1,0 +1,156 @@
+"""Rooms between two real nodes, while the GPUs still owe work: the computation at prefill, and an earlier request's writes at decode."""
+
+from __future__ import annotations
+
+import gc
+import os
+import threading
+from collections.abc import Callable
+
+import pytest
+import torch
+from simulated_gpu import kernels, runtime
+
+from kvferry import Pages, Prefill, Room, State, limits
+from kvferry.staging import section
+
+from .nodes import DEVICES, HEADS, LAYERS, ROWS, SIZE, Kind, Nodes, Side
+from .support import capture_mode, until
+
+FROM, TO = [9, 2, 3, 4, 12], [5, 6, 1, 14, 8]
+LENGTH = len(FROM) * ROWS - 1
+STAGED = Kind()
+
+both_engines = pytest.mark.parametrize("kind", [STAGED, Kind(direct=True)], ids=["staged", "direct"])
+
+
+class Request:
+    """One request between a new pair of engines."""
+
+    def __init__(self, nodes: Nodes, kind: Kind = STAGED, prefix: int = 0) -> None:
+        self.prefill, self.decode = sides = [Side(nodes, role, kind) for role in DEVICES]
+        self._kind, self._prefix = kind, prefix
+        self._first = max(prefix, LENGTH - kind.window if kind.window else 0) // ROWS  # page
+        until(lambda: all(any(pair.ready for pair in side.engine.pairs.values()) for side in sides))
+
+    def start(self, computes: str = "current", overwrites: str = "current") -> None:
+        """Queues work on the named streams of prefill and decode, and makes the calls of both engines."""
+        kind, first, number = self._kind, self._first, os.getpid()
+        self._want = self.decode.compute(overwrites)
+        pages = [] if kind.slot else [Pages(TO[first:], first * ROWS, kind.window)]
+        received = self.decode.engine.receive(number, Prefill(), length=LENGTH, pages=pages, prefix=self._prefix, slot=TO[0] * kind.slot)
+        sent = self.prefill.engine.open(number, length=LENGTH)
+        self.rooms: list[Room] = [sent, received]
+        until(lambda: sent.state >= State.GRANTED)
+        self._source = self.prefill.compute(computes)
+        after = self.prefill.streams[computes].record_event() if computes == "unknown" else None
+        pages = [] if kind.slot else [Pages(FROM, 0, kind.window)]
+        self.prefill.engine.chunk(sent, LENGTH, pages, slot=FROM[0] * kind.slot, last=True, after=after)
+
+    def wait(self) -> None:
+        until(lambda: all(room.state >= State.COMPLETE for room in self.rooms))
+
+    def check(self) -> None:
+        """Checks that decode has prefill's rows, and that no other row has changed."""
+        self.wait()
+        assert [room.cause for room in self.rooms] == [None, None]
+        begin = self._first * ROWS if self._kind.window else self._prefix
+        for token in range(ROWS) if self._kind.slot else range(begin, LENGTH):
+            self._want[:, :, TO[token // ROWS], token % ROWS] = self._source[:, :, FROM[token // ROWS], token % ROWS]
+        wrong = int((self.decode.read().float() != self._want.float()).any(-1).sum())
+        assert not wrong, f"{wrong} rows are wrong"
+
+
+@both_engines
+@pytest.mark.parametrize("stream", ["current", "listed", "unknown"])
+def test_prefill_waits_for_the_computation(nodes: Nodes, kind: Kind, stream: str) -> None:
+    request = Request(nodes, kind)
+    request.start(computes=stream)
+    request.check()
+
+
+@both_engines
+@pytest.mark.parametrize("stream", ["current", "listed"])
+def test_decode_waits_for_earlier_writes(nodes: Nodes, kind: Kind, stream: str) -> None:
+    request = Request(nodes, kind)
+    request.start(overwrites=stream)
+    request.check()
+
+
+@pytest.mark.parametrize(
+    ("kind", "prefix"),
+    [
+        pytest.param(Kind(heads_first=True), ROWS + 1, id="heads-first"),
+        pytest.param(Kind(heads_first=True, dtype=torch.float8_e4m3fn), 0, id="fp8"),
+        pytest.param(Kind(window=2 * ROWS), 0, id="window"),
+        pytest.param(Kind(slot=True), 0, id="state"),
+    ],
+)
+def test_each_kind_of_cache_arrives(nodes: Nodes, kind: Kind, prefix: int) -> None:
+    request = Request(nodes, kind, prefix)
+    request.start()
+    request.check()
+
+
+def test_a_copy_that_is_larger_than_the_buffer_arrives(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
+    page_bytes = 2 * LAYERS * ROWS * HEADS * SIZE * STAGED.dtype.itemsize
+    monkeypatch.setattr(limits, "STAGING_BUFFER_BYTES", 2 * page_bytes)
+    request = Request(nodes, prefix=2)
+    request.start()
+    request.check()
+
+
+def test_the_zeroing_of_the_buffer_does_not_overwrite_a_copy(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
+    """What the pool's stream still owes runs at the worst time: when the rows are in the buffer, and not yet in the pool."""
+    request = Request(nodes)
+    move: Callable[..., None] = section._move
+
+    def move_after_the_zeroing(source: torch.Tensor, target: torch.Tensor) -> None:
+        torch.cuda.current_stream().synchronize()
+        request.prefill.streams["unknown"].synchronize()
+        move(source, target)
+
+    monkeypatch.setattr(section, "_move", move_after_the_zeroing)
+    request.start()
+    request.check()
+
+
+@both_engines
+def test_engines_use_no_device_but_their_own_until_they_end(nodes: Nodes, kind: Kind) -> None:
+    request = Request(nodes, kind)
+    request.start()
+    request.check()
+    for side in (request.prefill, request.decode):
+        side.engine.close()
+    until(lambda: not any(thread.name == "kvferry-copier" for thread in threading.enumerate()))
+    del request, side
+    gc.collect()
+    assert runtime.contexts() == set(DEVICES.values())
+
+
+@both_engines
+def test_a_room_completes_while_the_model_captures_a_graph(nodes: Nodes, kind: Kind) -> None:
+    request, graph = Request(nodes, kind), torch.cuda.CUDAGraph()
+    torch.cuda.set_device(request.decode.device)
+    steps, stream = torch.tensor([0], device="cuda"), torch.cuda.Stream()
+    with torch.cuda.stream(stream):
+        graph.capture_begin()
+        steps += 1
+    with capture_mode("relaxed"):  # only the copiers' calls are under test
+        request.start()
+    request.wait()
+    with torch.cuda.stream(stream):
+        graph.capture_end()
+    request.check()
+    graph.replay()
+    assert steps.item() == 1
+
+
+@both_engines
+def test_a_broken_gpu_fails_the_rooms(nodes: Nodes, kind: Kind) -> None:
+    request = Request(nodes, kind)
+    with request.prefill.streams["unknown"]:
+        kernels.launch(lambda: 1 / 0)
+    request.start(computes="unknown")
+    request.wait()
+    assert all("launch failure" in str(room.cause) for room in request.rooms)

@@ -1,0 +1,67 @@
+"""A mutant for each wait and each choice of a stream or device in the package, outside its plug-ins.
+
+The plug-ins have such tables too, in ../sglang/waits.py and ../vllm/waits.py.
+"""
+
+from __future__ import annotations
+
+from .mutants import Mutant
+
+COPIER, ENGINE, POOL, DIRECT = "staging/copier.py", "staging/engine.py", "staging/pool.py", "direct.py"
+
+
+def _prefill(case: str) -> str:
+    return f"test_rooms.py::test_prefill_waits_for_the_computation[{case}]"
+
+
+def _decode(case: str) -> str:
+    return f"test_rooms.py::test_decode_waits_for_earlier_writes[{case}]"
+
+
+def _copier(name: str) -> str:
+    return f"test_copier.py::test_{name}"
+
+
+ZEROING = "test_rooms.py::test_the_zeroing_of_the_buffer_does_not_overwrite_a_copy"
+CONTEXTS = "assert {0, 1} == {1}"
+CAPTURE = "during capture"
+
+# fmt: off
+MUTANTS = [
+    Mutant("no-events", COPIER, "[stream.record_event() for", "[torch.cuda.Event() for", _prefill("current-staged")),
+    Mutant("no-current-stream", COPIER, "(torch.cuda.current_stream(self._device), *self._streams)", "self._streams",
+           _prefill("current-staged")),
+    Mutant("no-listed-streams", COPIER, ", *self._streams)", ",)", _prefill("listed-staged")),
+    Mutant("no-wait-before", COPIER, "else stream.wait_event(event)", "else None", _prefill("current-staged")),
+    Mutant("no-wait-on-the-host", COPIER, "event.synchronize() if", "None if", _copier("a_copier_without_a_device_waits_on_the_host")),
+    Mutant("no-event-after", COPIER, "end.record(stream)", "pass", _prefill("current-staged")),
+    Mutant("no-wait-after", COPIER, "end.synchronize()", "pass", _prefill("current-staged")),
+    Mutant("no-wait-after-a-failure", COPIER, "    finally:", "    except ():\n        pass\n    else:",
+           _copier("a_failed_copy_ends_only_after_the_gpu_is_done")),
+    Mutant("default-stream", COPIER, "torch.cuda.set_stream(stream)", "pass", _prefill("current-staged")),
+    Mutant("pooled-stream", "staging/gpu.py", "ExternalStream(handle.value, torch.cuda.current_device())", "Stream()",
+           _copier("the_stream_is_none_that_torch_gives_to_an_engine"), "not in"),
+    Mutant("first-device", COPIER, "torch.cuda.set_device(device)", "pass", _copier("the_copier_uses_only_its_device[cuda]"), "0 == 1"),
+    Mutant("copy-breaks-capture", COPIER, "stack.enter_context(gpu.beside_captures())", "pass",
+           _copier("a_copy_that_allocates_and_waits_breaks_no_capture"), CAPTURE),
+    Mutant("staged-no-streams", ENGINE, "Copier(pool.device, streams,", "Copier(pool.device, (),", _decode("listed-staged")),
+    Mutant("staged-no-given-event", ENGINE, "[after] if after else self._copier.now()", "self._copier.now()", _prefill("unknown-staged")),
+    Mutant("staged-chunk", ENGINE, "else self._copier.now()", "else ()", _prefill("current-staged")),
+    Mutant("staged-receive", ENGINE, "label, self._copier.now()", "label, ()", _decode("current-staged")),
+    Mutant("no-wait-at-prefill", "staging/sending.py", ", chunk.after)", ")", _prefill("current-staged")),
+    Mutant("no-wait-at-decode", "staging/receiving.py", "self._end, self._after)", "self._end)", _decode("current-staged")),
+    Mutant("no-wait-for-zeros", POOL, "torch.cuda.synchronize(self.device)", "pass", ZEROING),
+    Mutant("pin-on-first-device", POOL, "torch.cuda.device(self.device)", "contextlib.nullcontext()",
+           _copier("a_pool_uses_only_its_device_until_it_is_freed"), CONTEXTS),
+    Mutant("unpin-on-first-device", POOL, "torch.cuda.device(device), ", "",
+           _copier("a_pool_uses_only_its_device_until_it_is_freed"), CONTEXTS),
+    Mutant("unpin-breaks-capture", POOL, ", gpu.beside_captures()", "",
+           _copier("a_pool_that_is_freed_breaks_no_capture[another]"), CAPTURE),
+    Mutant("direct-no-streams", DIRECT, "Copier(device, streams,", "Copier(device, (),", _decode("listed-direct")),
+    Mutant("direct-no-given-event", DIRECT, "[after] if after else self._gpu.now()", "self._gpu.now()", _prefill("unknown-direct")),
+    Mutant("direct-chunk", DIRECT, "else self._gpu.now()", "else ()", _prefill("current-direct")),
+    Mutant("direct-receive", DIRECT, "ask, self._gpu.now())", "ask)", _decode("current-direct")),
+    Mutant("export-on-first-device", "cuda.py", "with torch.cuda.device(self._device):", "if True:",
+           _copier("any_thread_exports_tensors_of_any_size"), "invalid device context"),
+]
+# fmt: on
