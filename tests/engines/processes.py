@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import itertools
 import os
+import random
 import signal
 import socket
 import subprocess
@@ -14,6 +16,9 @@ from pathlib import Path
 
 # How long to wait for exit after each signal. A server drains its requests on SIGTERM, but no test needs their answers.
 END_S = 10
+# A server binds its ports a minute after they are chosen. Nodes and outgoing connections take higher ones in the meantime.
+PORTS = range(12000, 20000)
+_ports = itertools.cycle(random.SystemRandom().sample(PORTS, len(PORTS)))
 _PR_SET_PDEATHSIG = 1
 _libc = ctypes.CDLL(None)
 
@@ -90,14 +95,15 @@ class Process:
 
 
 def free_ports(count: int) -> list[int]:
-    """Returns distinct loopback ports that are currently free."""
-    with contextlib.ExitStack() as stack:
-        ports = []
-        for _ in range(count):
-            listener = stack.enter_context(socket.socket())
-            listener.bind(("127.0.0.1", 0))
-            ports.append(int(listener.getsockname()[1]))
-        return ports
+    """Returns loopback ports that are currently free, and that differ from those of recent calls."""
+    ports: list[int] = []
+    for port in itertools.islice(_ports, len(PORTS)):
+        with contextlib.suppress(OSError), socket.socket() as listener:
+            listener.bind(("127.0.0.1", port))
+            ports.append(port)
+        if len(ports) == count:
+            return ports
+    raise OSError(f"got {len(ports)} free ports in {PORTS}, want {count}")
 
 
 def _die_with_parent() -> None:
