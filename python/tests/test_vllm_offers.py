@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from types import SimpleNamespace
+from typing import Any
 
 import pytest
 
@@ -85,6 +86,35 @@ def test_an_inline_load_has_ended_when_it_returns(offering: Pair, dropped: bool)
     assert not table.has(room, prompt)
     assert decode.made.finished() == (set(), set()), "vLLM expects no report of an inline load"
     assert [offering.ended(side) for side in (offering.prefill, decode)] == [["p"], ["d"]]
+
+
+@pytest.mark.parametrize("case", ["arrived", "late", "dropped"])
+def test_a_load_ends_only_after_its_copy(offering: Pair, monkeypatch: pytest.MonkeyPatch, case: str) -> None:
+    """vLLM reads or reuses the blocks as soon as a load has ended. late: the cache arrives while an inline load gives up."""
+    room, prompt, decode = next(offering.rooms), Prompt(8, b"h"), offering.decode
+    call, began, ended = Receive("d", room, "prefill", prompt, 0, 0, [[5, 6]], 20.0), threading.Event(), threading.Event()
+    monkeypatch.setattr(decode.engine._resources.pool.sections[0], "copy_in", lambda *_: (began.set(), time.sleep(0.5), ended.set()))
+    abort = decode.engine.abort
+
+    def send_and_abort(*arguments: Any) -> None:
+        send(offering, room, prompt, [1, 2], [8])
+        until(began.is_set)
+        abort(*arguments)
+
+    if case == "arrived":
+        send(offering, room, prompt, [1, 2], [8])
+        until(lambda: Reader(decode.engine.arrivals.address).has(room, prompt))
+        assert decode.made.load(call)
+    else:
+        monkeypatch.setattr(decode.engine, "abort", send_and_abort)
+        if case == "late":
+            decode.made.load(call)
+        else:
+            decode.made.receive(call)
+            decode.made.drop(Drop("d", "the client left"))
+            offering.finished()
+    assert ended.is_set(), "the worker still copies into the blocks"
+    assert (offering.ended(offering.prefill), offering.ended(decode)) == (["p"], ["d"])
 
 
 def test_an_early_cache_is_not_used_for_another_prompt(offering: Pair) -> None:

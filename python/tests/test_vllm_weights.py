@@ -43,7 +43,7 @@ def after(path: str, *methods: object) -> Updates:
     """Returns a server's weights after calls without arguments."""
     updates = Updates(Checkpoint(path))
     for method in methods:
-        updates.record(method)
+        updates.note(method)
     return updates
 
 
@@ -58,15 +58,15 @@ def test_weights_are_compared_by_their_files(tmp_path: Path, monkeypatch: pytest
 def test_a_reload_reads_the_files_again(tmp_path: Path) -> None:
     first, second = write(tmp_path / "a", b"a"), write(tmp_path / "b", b"b")
     updates = after(first)
-    updates.record("reload_weights", kwargs={"weights_path": second})
+    updates.note("reload_weights", kwargs={"weights_path": second})
     assert updates.weights.identity == after(second).weights.identity
     write(tmp_path / "b", b"c")
-    updates.record("reload_weights")
+    updates.note("reload_weights")
     assert updates.weights.identity == after(second).weights.identity
-    updates.record("update_config", [{"model_config": {"model": first}}])
-    updates.record("reload_weights")
+    updates.note("update_config", [{"model_config": {"model": first}}])
+    updates.note("reload_weights")
     assert updates.weights.identity == after(first).weights.identity
-    updates.record("reload_weights", [[("name", "tensor")]])
+    updates.note("reload_weights", [[("name", "tensor")]])
     assert updates.weights.unlabelled == 1
 
 
@@ -89,18 +89,18 @@ def test_incomplete_weights_match_no_others(tmp_path: Path, call: Any) -> None:
     path = write(tmp_path, b"a")
     servers = [after(path), after(path)]
     for server in servers:
-        server.record(*call)
+        server.note(*call)
     assert len({server.weights.identity for server in (*servers, after(path))}) == 3
-    servers[0].record("reload_weights")
+    servers[0].note("reload_weights")
     assert servers[0].weights.identity == after(path).weights.identity
 
 
 def test_other_calls_leave_the_weights_alone(tmp_path: Path) -> None:
     path = write(tmp_path, b"a")
     updates = after(path, "synchronize_device", "start_draft_weight_update", *TRANSFER[1:], "wake_up")
-    updates.record("sleep", [1])
+    updates.note("sleep", [1])
     assert updates.weights == after(path).weights
-    updates.record("finish_weight_update")
+    updates.note("finish_weight_update")
     assert updates.weights.unlabelled == 1, "the transfer for the draft model has ended"
 
 

@@ -88,17 +88,17 @@ def watch_core(scheduler: Scheduler, updates: Updates, execute: Callable[[Any, S
         if ok and (calls := scheduler.take_calls()):
             core.model_executor.collective_rpc(execute, args=(calls,))
 
-    def watch(name: str, record: Callable[[dict[str, Any], bool], None]) -> None:
-        """record: gets the arguments of each call of the core's method, and whether it succeeded."""
+    def watch(name: str, note: Callable[[dict[str, Any], bool], None]) -> None:
+        """note: gets the arguments of each call of the core's method, and whether it succeeded."""
 
         def ended(arguments: dict[str, Any], ok: bool) -> None:
-            record(arguments, ok)
+            note(arguments, ok)
             deliver(ok)
 
         setattr(core, name, _observed(getattr(core, name), ended))
 
-    watch("collective_rpc", lambda call, ok: updates.record(call["method"], call["args"], call["kwargs"], ok))
-    watch("sleep", lambda call, ok: updates.record("sleep", [call["level"]]))
+    watch("collective_rpc", lambda call, ok: updates.note(call["method"], call["args"], call["kwargs"], ok))
+    watch("sleep", lambda call, ok: updates.note("sleep", [call["level"]]))
     watch("set_weight_version", lambda call, ok: updates.label(call["weight_version"]) if ok else None)
     watch("add_lora", lambda call, ok: scheduler.adapters.load(call["lora_request"]) if ok else None)
     watch("remove_lora", lambda call, ok: scheduler.adapters.remove(call["lora_id"]))

@@ -48,7 +48,7 @@ class Updates:
         if self.weights.identity != (labelled := self._settled.updated(version=version)).identity:
             self._settle(labelled)
 
-    def record(self, method: object, args: Sequence[Any] = (), kwargs: Mapping[str, Any] | None = None, ok: bool = True) -> None:
+    def note(self, method: object, args: Sequence[Any] = (), kwargs: Mapping[str, Any] | None = None, ok: bool = True) -> None:
         """Records a call on all workers. method: a name or a function, as for collective_rpc. ok: the call did not raise."""
 
         def argument(place: int, name: str) -> Any:
