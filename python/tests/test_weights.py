@@ -5,8 +5,8 @@ import random
 from dataclasses import replace
 
 import pytest
-from conftest import Pair
 
+from conftest import Pair
 from kvferry import Pages, Prefill, checkpoint, limits, weights
 from kvferry.identity import Inputs, digest
 from kvferry.weights import Weights

@@ -7,7 +7,7 @@ import re
 import subprocess
 import sys
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from . import models
@@ -54,12 +54,14 @@ class Workplace:
         """Returns the environment variables for subprocesses."""
         raise NotImplementedError
 
-    def program(self, module: str, *arguments: str, path: Sequence[Path] = (), **settings: str) -> str:
+    def program(
+        self, module: str, *arguments: str, path: Sequence[Path] = (), base: Mapping[str, str] | None = None, **settings: str
+    ) -> str:
         """Runs a module in a subprocess and returns its standard output.
 
-        path: folders to put first in PYTHONPATH. settings: extra environment variables.
+        path: folders to put first in PYTHONPATH. base: takes the place of `environment`. settings: extra variables.
         """
-        environment = self.environment() | settings
+        environment = {**(base or self.environment()), **settings}
         environment["PYTHONPATH"] = ":".join([*map(str, path), environment["PYTHONPATH"], str(TESTS)])
         done = subprocess.run([sys.executable, "-m", module, *arguments], env=environment, check=False, capture_output=True, text=True)
         assert done.returncode == 0, done.stderr

@@ -44,10 +44,10 @@ THREE_LAYERS = Shape(layers=3, heads=8, key_value_heads=4, spread=0.5)
 FIFTEEN_LAYERS = Shape(layers=15, heads=4, key_value_heads=2, spread=0.2)
 
 
-def make(shape: Shape, folder: Path) -> None:
-    """Writes a model with random weights and its tokenizer. The same shape gives the same weights."""
+def make(shape: Shape, folder: Path, seed: int = 0) -> None:
+    """Writes a model with random weights and its tokenizer. The same shape and seed give the same weights."""
     tokenizer = AutoTokenizer.from_pretrained(TOKENIZER)
-    torch.manual_seed(0)
+    torch.manual_seed(seed)
     config = LlamaConfig(
         vocab_size=len(tokenizer),
         hidden_size=shape.head_size * shape.heads,

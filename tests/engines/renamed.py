@@ -1,6 +1,7 @@
 """Checks a plug-in's list of reliances against its real engine: python -m engines.renamed sglang|vllm
 
 For each name in the list, a copy of the engine in which that name is changed must be refused by that name.
+With the further arguments NAME FOLDER, it only writes a copy of the engine in which that name is changed.
 """
 
 from __future__ import annotations
@@ -8,6 +9,7 @@ from __future__ import annotations
 import ast
 import contextlib
 import importlib
+import re
 import sys
 import tempfile
 from collections.abc import Iterator
@@ -69,6 +71,13 @@ def copy_with(package: str, reliance: Reliance, folder: Path) -> None:
     with Renamer(source).renamed(reliance) as modules:
         changed = {source.file(module): ast.unparse(source._tree(module)) for module in modules}
     _link(source.folder, folder / package, changed)
+
+
+def copy_renaming(package: str, name: str, folder: Path) -> None:
+    """Writes a copy like `copy_with`, but changes a name in every file, so that the engine itself still works."""
+    word, original = re.compile(rf"\b{name}\b"), Source.installed(package).folder
+    texts = {file: file.read_text() for file in original.rglob("*.py")}
+    _link(original, folder / package, {file: word.sub(f"{name}_renamed", text) for file, text in texts.items() if name in text})
 
 
 def _link(original: Path, copy: Path, changed: dict[Path, str]) -> None:
@@ -138,4 +147,7 @@ def main(package: str) -> None:
 
 
 if __name__ == "__main__":
-    main(sys.argv[1])
+    if len(sys.argv) > 2:
+        copy_renaming(sys.argv[1], sys.argv[2], Path(sys.argv[3]))
+    else:
+        main(sys.argv[1])

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from .. import quick_start
 from ..lab import request_ids, wrong
 from ..models import FOUR_LAYERS, prompts
-from . import deployments, nodes, traffic
+from . import deployments, nodes, refusals, traffic, updates
 from .lab import Lab
 from .servers import DECODE_ON_A_CPU, ON_A_CPU, STAGED, Deployment, Role, role_environment
 
@@ -70,6 +70,8 @@ def readme(lab: Lab) -> str:
 
 # Tests that share a server are adjacent, so that it keeps running.
 CHECKS = (
+    Check("reliances", refusals.reliances, quick=True),
+    Check("starts", refusals.starts),
     Check("pools", pools),
     Check("calls", calls, quick=True),
     Check("latency", latency),
@@ -77,6 +79,8 @@ CHECKS = (
     Check("pair", pair, quick=True),
     Check("control", nodes.control, quick=True),
     Check("node", nodes.killed, quick=True),
+    Check("refused", refusals.requests, quick=True),
+    Check("weights", updates.from_disk, quick=True),
     Check("router", traffic.router),
     Check("crowd", traffic.crowd),
     Check("leaving", traffic.leaving),

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from ..lab import wrong
 from ..models import FIFTEEN_LAYERS, FOUR_LAYERS, THREE_LAYERS, prompts
+from . import refusals
 from .lab import Lab
 from .servers import Deployment, Pair, Role
 
@@ -20,10 +21,10 @@ DIFFERENCES = ("prefill caches f32, decode bf16", "decode holds layers 0-2", "al
 
 
 def prefixes(lab: Lab) -> str:
-    """Prefill sends what decode's prefix cache lacks, whatever the sizes of their pages."""
+    """Prefill sends what decode's prefix cache lacks, whatever the sizes of their pages. Decode also has the smaller pool."""
     model = lab.model(FOUR_LAYERS)
-    servers = lab.pair(Deployment(model, prefill=Role(page_tokens=64), decode=Role(options=(CACHING,))))
-    return ask_all(lab, servers, model) + ", " + ask_again(lab, servers, model)
+    servers = lab.pair(Deployment(model, prefill=Role(page_tokens=64), decode=Role(options=(CACHING, "--max-total-tokens", "1024"))))
+    return f"{ask_all(lab, servers, model)}, {ask_again(lab, servers, model)}; {refusals.too_long(lab, servers, 1500)}"
 
 
 def stages(lab: Lab) -> str:

@@ -2,17 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from .. import models
 from ..environment import Release
 from ..lab import Workplace
+from ..models import FOUR_LAYERS
 from ..servers import stop
 from .servers import Deployment, Pair, Server, cpu_environment, start
 
 
 class Lab(Workplace):
     """Starts servers when a test asks for them, and keeps them for the next test that asks for the same."""
+
+    # A prompt whose chunks take long enough to abort it between them.
+    chunked_tokens = 1900
+    # A prompt that needs every page of a staging pool. 0: the pools are larger than any prompt.
+    longest_tokens = 0
 
     def __init__(self, folder: Path, site: Path, release: Release) -> None:
         super().__init__(folder, site, release)
@@ -24,6 +31,20 @@ class Lab(Workplace):
     def environment(self) -> dict[str, str]:
         """Returns the environment variables for subprocesses."""
         return cpu_environment([self.site, *self.release.path], self.folder)
+
+    def usual(self) -> Deployment:
+        """Returns the deployment that most tests share."""
+        return Deployment(self.model(FOUR_LAYERS))
+
+    def tuned(self) -> Path:
+        """Returns a model that differs from the usual one only in its weights. Its folder has the same name."""
+        folder = self.folder / "tuned" / self.usual().model.name
+        models.make(FOUR_LAYERS, folder, seed=1)
+        return folder
+
+    def prompts(self, seed: int, lengths: Sequence[int] = models.PROMPT_LENGTHS) -> list[list[int]]:
+        """Returns a random prompt of each length, for the usual model."""
+        return models.prompts(seed, lengths)
 
     def pair(self, deployment: Deployment) -> Pair:
         """Returns running servers of the deployment."""

@@ -6,6 +6,7 @@ import re
 import threading
 import time
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from http import HTTPStatus
 
 from ..fault import build_without_copying, in_place_of
@@ -14,6 +15,7 @@ from ..models import FOUR_LAYERS, prompts
 from ..requests import Answer
 from .lab import Lab
 from .servers import Deployment, Pair, Server
+from .traffic import check_free, wait_for_chunk
 
 # A node restarts within a second, but its peers must first detect that the previous process died.
 BACK_S = 60
@@ -25,14 +27,14 @@ CAUSE = re.compile(r"\[[a-z-]+(, seen by [^]]+)?\]")
 
 def control(lab: Lab) -> str:
     """Every answer is wrong if the nodes copy nothing. This proves that the other tests depend on the transferred cache."""
-    model = lab.model(FOUR_LAYERS)
-    servers = lab.pair(Deployment(model))
+    model, servers = lab.usual().model, lab.pair(lab.usual())
     faulty = build_without_copying(ROOT, lab.scratch())
-    asked = prompts(seed=2)
+    asked = lab.prompts(seed=2)
     with in_place_of(lab.program_path, faulty):
         restart_nodes(servers)
         answers = [servers.ask(prompt)[1] for prompt in asked]
     restart_nodes(servers)
+    servers.decode.forget()  # its prefix cache would keep the wrong bytes
     for answer in answers:
         assert answer.status == HTTPStatus.OK, f"the node did not complete the room: {answer}"
     right = len(asked) - len(wrong(lab.oracle(model), asked, answers))
@@ -66,6 +68,25 @@ def killed(lab: Lab) -> str:
     errors = wrong(lab.oracle(model), asked, [servers.ask(prompt)[1] for prompt in asked])
     assert not errors, "\n".join(errors)
     return f"{failed} of {len(answers)} requests failed with their cause, all others are right"
+
+
+def killed_midway(lab: Lab) -> str:
+    """If a node dies between two chunks of a request, both sides answer with the cause, and no page stays held."""
+    model, servers = lab.usual().model, lab.pair(lab.usual())
+    for seed, server in enumerate((servers.prefill, servers.decode)):
+        body = servers.body(lab.prompts(20 + seed, [lab.chunked_tokens])[0])
+        with ThreadPoolExecutor(2) as threads:
+            answers = [threads.submit(side.generate, body) for side in (servers.prefill, servers.decode)]
+            wait_for_chunk(servers, body, answers[0])
+            kill_node(server)
+        for answer in (answer.result() for answer in answers):
+            assert answer.status == HTTPStatus.INTERNAL_SERVER_ERROR and CAUSE.search(str(answer.content)), str(answer)
+        wait_until_paired(servers)
+        check_free(lab, servers)
+    asked = lab.prompts(seed=3)
+    errors = wrong(lab.oracle(model), asked, [servers.ask(prompt)[1] for prompt in asked])
+    assert not errors, "\n".join(errors)
+    return "the requests of 2 killed nodes failed with their cause, and later ones are right"
 
 
 class Load:
@@ -117,7 +138,12 @@ def restart_nodes(servers: Pair) -> None:
     """Kills both nodes, and waits until requests are answered again."""
     for server in (servers.prefill, servers.decode):
         kill_node(server)
+    wait_until_paired(servers)
+
+
+def wait_until_paired(servers: Pair) -> None:
+    """Waits until requests are answered."""
     until = time.monotonic() + BACK_S
-    while (answer := servers.ask([1000])[1]).status != HTTPStatus.OK:
+    while (answer := servers.ask([100])[1]).status != HTTPStatus.OK:
         assert time.monotonic() < until, f"requests still fail after {BACK_S} s: {answer}"
         time.sleep(0.2)

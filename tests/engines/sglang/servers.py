@@ -1,4 +1,4 @@
-"""Starts SGLang's prefill and decode servers on a CPU and sends requests to both, as a router does."""
+"""Starts SGLang's prefill and decode servers, on a CPU or the simulated GPU, and sends requests to both, as a router does."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import contextlib
 import functools
 import os
 import random
+import re
 import sys
 import time
 from collections.abc import Mapping, Sequence
@@ -16,13 +17,15 @@ from pathlib import Path
 
 import psutil
 
-from .. import servers
+from .. import device, servers, tiny
 from ..models import ANSWER_TOKENS
 from ..processes import Process, free_ports
-from ..requests import Answer, get, get_status, post
+from ..requests import ANSWER_S, Answer, get, get_status, post
 
 # SGLang checks for disconnected clients every 4 s. A failed request ends when the node has released its pages.
 IDLE_S = 30
+# Triton's interpreter takes seconds for a step. SGLang's own time-outs are 300 s.
+SIMULATED_ANSWER_S = 200
 # The oracle's sampling parameters.
 GREEDY: dict[str, object] = {"temperature": 0, "max_new_tokens": ANSWER_TOKENS, "ignore_eos": True}
 STAND_IN = Path(__file__).parent / "standin"
@@ -32,6 +35,14 @@ ON_A_CPU = (
     " --max-total-tokens 8192 --max-running-requests 8 --context-length 2048 --mem-fraction-static 0.1"
 )
 DECODE_ON_A_CPU = " --disaggregation-decode-retraction-backup cpu_tensor"
+# The flags for the simulated GPU, which runs only torch's and Triton's kernels. The scheduler and the graphs at decode are the default.
+ON_THE_SIMULATED_GPU = (
+    " --device cuda --dtype float32 --attention-backend triton --sampling-backend pytorch --skip-tokenizer-init --skip-server-warmup"
+    " --cuda-graph-backend-prefill disabled --cuda-graph-bs-decode 1 2 4 --disable-custom-all-reduce"
+    " --max-total-tokens 4096 --max-running-requests 4 --context-length 512 --mem-fraction-static 0.5"
+)
+# SGLang 1.0 updates weights only for a client that has a key.
+ADMIN = {"Authorization": "Bearer test"}
 
 
 @dataclass(frozen=True)
@@ -53,12 +64,18 @@ class Deployment:
     decode: Role = Role()
     decode_model: Path | None = None
     environment: Mapping[str, str] = field(default_factory=dict, hash=False)
+    order: str | None = None  # of the work on the simulated GPU; None: the servers run on the CPU
 
-    def servers(self) -> dict[str, tuple[Role, Path, Mapping[str, str]]]:
+    @property
+    def sampling(self) -> dict[str, object]:
+        """The sampling parameters that match the oracle of the device's models."""
+        return GREEDY if self.order is None else GREEDY | {"max_new_tokens": tiny.TOKENS}
+
+    def servers(self) -> dict[str, tuple[Role, Path, Mapping[str, str], str | None]]:
         """Returns each server's settings. A server keeps running if the next deployment has the same settings for it."""
         return {
-            "prefill": (self.prefill, self.model, self.environment),
-            "decode": (self.decode, self.decode_model or self.model, self.environment),
+            "prefill": (self.prefill, self.model, self.environment, self.order),
+            "decode": (self.decode, self.decode_model or self.model, self.environment, self.order),
         }
 
 
@@ -85,6 +102,12 @@ class Server:
                     return process
         raise AssertionError(f"the {self.process.name} server has no node")
 
+    def rooms(self) -> list[dict[str, object]]:
+        """Returns the rooms that are open at the server's node."""
+        address = re.findall(r'serving HTTP.*"address": ?"([^"]+)"', self.process.log.read_text())[-1]
+        answer = get(f"http://{address}/v1/rooms")
+        return list(answer.content["rooms"] or ()) if answer.status == HTTPStatus.OK else []
+
     def used_tokens(self) -> int:
         """Returns the number of tokens whose pages are in use, excluding the prefix cache."""
         return sum(rank["num_used_tokens"] for rank in get(f"{self.url}/v1/loads").content["loads"])
@@ -92,9 +115,13 @@ class Server:
     def forget(self) -> None:
         """Flushes the server's prefix cache as soon as no request is open."""
         until = time.monotonic() + IDLE_S
-        while get_status(f"{self.url}/flush_cache") != HTTPStatus.OK:
+        while self.admin("flush_cache").status != HTTPStatus.OK:
             assert time.monotonic() < until, f"the {self.process.name} server still has requests after {IDLE_S} s"
             time.sleep(0.1)
+
+    def admin(self, route: str, **body: object) -> Answer:
+        """Calls a route that controls the server."""
+        return post(f"{self.url}/{route}", body, headers=ADMIN)
 
     def generate(self, body: Mapping[str, object], timeout: float | None = None) -> Answer:
         """Sends one request to this server alone."""
@@ -105,15 +132,17 @@ class Server:
 class Pair:
     """A prefill and a decode server that work together."""
 
-    def __init__(self, prefill: Server, decode: Server) -> None:
+    def __init__(self, prefill: Server, decode: Server, deployment: Deployment) -> None:
         self.prefill = prefill
         self.decode = decode
+        self.sampling = deployment.sampling
+        self.patience = ANSWER_S if deployment.order is None else SIMULATED_ANSWER_S
 
     def body(self, prompt: Sequence[int]) -> dict[str, object]:
         """Returns the request that a router sends to both servers, with a new room number."""
         return {
             "input_ids": list(prompt),
-            "sampling_params": GREEDY,
+            "sampling_params": self.sampling,
             "bootstrap_host": "127.0.0.1",
             "bootstrap_port": self.prefill.bootstrap_port,
             "bootstrap_room": random.SystemRandom().randrange(1, 2**63),
@@ -123,7 +152,7 @@ class Pair:
         """Sends a prompt to both servers and returns what prefill and decode answered."""
         body = self.body(prompt)
         with ThreadPoolExecutor(2) as threads:
-            answers = [threads.submit(server.generate, body) for server in (self.prefill, self.decode)]
+            answers = [threads.submit(server.generate, body, self.patience) for server in (self.prefill, self.decode)]
         return answers[0].result(), answers[1].result()
 
     def check_alive(self) -> None:
@@ -139,26 +168,45 @@ def start(deployment: Deployment, environment: Mapping[str, str], logs: Path, ru
     environment comes from `cpu_environment`. `servers.start` describes the argument `running`.
     """
     servers.start({name: functools.partial(_launch, deployment, name, environment, logs) for name in deployment.servers()}, running)
-    return Pair(running["prefill"], running["decode"])
+    return Pair(running["prefill"], running["decode"], deployment)
 
 
 def _launch(deployment: Deployment, name: str, common: Mapping[str, str], logs: Path) -> Server:
-    role, model, special = deployment.servers()[name]
+    role, model, special, order = deployment.servers()[name]
     port, nccl_port, bootstrap_port = free_ports(3)
     command = [
         sys.executable, "-m", "sglang.launch_server",
         "--model-path", str(model), "--host", "127.0.0.1", "--port", str(port), "--nccl-port", str(nccl_port),
-        *ON_A_CPU.split(),
+        "--admin-api-key", "test", "--sleep-on-idle", *_device_flags(deployment, name).split(),
         "--tp-size", str(role.tensor_parallel), "--pp-size", str(role.stages), "--page-size", str(role.page_tokens),
         "--disaggregation-mode", name, "--disaggregation-transfer-backend", "kvferry",
         "--disaggregation-bootstrap-port", str(bootstrap_port),
     ]  # fmt: skip
-    if name == "prefill":
-        command += ["--chunked-prefill-size", "128"]
-    else:
-        command += DECODE_ON_A_CPU.split()
-    environment = dict(common) | role_environment(role) | dict(special)
-    return Server(Process(name, [*command, *role.options], environment, logs / f"{name}.log"), port, bootstrap_port)
+    environment = dict(common) | role_environment(role) if order is None else gpu_environment(common, order)
+    return Server(Process(name, [*command, *role.options], environment | dict(special), logs / f"{name}.log"), port, bootstrap_port)
+
+
+def _device_flags(deployment: Deployment, name: str) -> str:
+    if deployment.order is None:
+        return ON_A_CPU + (" --chunked-prefill-size 128" if name == "prefill" else DECODE_ON_A_CPU)
+    # Decode is not on GPU 0 if it can help it, so that a thread that does not select its device is noticed.
+    first = int(name == "decode" and deployment.decode.tensor_parallel == 1)
+    return f"{ON_THE_SIMULATED_GPU} --chunked-prefill-size {tiny.CHUNK_TOKENS} --base-gpu-id {first}"
+
+
+def gpu_environment(common: Mapping[str, str], order: str) -> dict[str, str]:
+    """Returns the variables with which SGLang loads on the simulated GPU. common is from `cpu_environment`."""
+    path = ":".join(folder for folder in common["PYTHONPATH"].split(":") if folder != str(STAND_IN))
+    variables = {name: value for name, value in common.items() if name != "SGLANG_USE_CPU_ENGINE"} | {
+        "PYTHONPATH": path,
+        "HF_HUB_OFFLINE": "1",
+        "GLOO_SOCKET_IFNAME": "lo",
+        "SGLANG_HOST_IP": "127.0.0.1",
+        "SGLANG_ENABLE_HEALTH_ENDPOINT_GENERATION": "0",
+        "SGLANG_MAMBA_CONV_DTYPE": "float32",
+        "SGLANG_NCCL_SO_PATH": "/nonexistent/libnccl.so",
+    }
+    return device.environment(variables, order)
 
 
 def cpu_environment(path: Sequence[Path], temporary: Path) -> dict[str, str]:

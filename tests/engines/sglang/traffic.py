@@ -3,24 +3,22 @@
 from __future__ import annotations
 
 import secrets
-import sys
 import time
+from collections.abc import Callable, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from http import HTTPStatus
 
 from ..lab import wrong
 from ..models import FOUR_LAYERS, prompts
-from ..processes import Process, free_ports
-from ..requests import NO_ANSWER, Answer, get_status, post
+from ..requests import NO_ANSWER, Answer
 from .lab import Lab
-from .servers import GREEDY, IDLE_S, STAGED, Deployment, Pair, Server
+from .router import running
+from .servers import IDLE_S, STAGED, Deployment, Pair, Server
 
 REQUESTS = 60
 AT_ONCE = 12
-# The router first asks both servers whether they are healthy.
-ROUTER_S = 60
-# The initial delay before an abort. Computing 1900 tokens takes longer, unless the machine is fast.
-WITHIN_S = 0.4
+# A fast machine may finish a prompt before the abort arrives.
+TRIES = 10
 # Time for a request to reach a scheduler queue.
 QUEUED_S = 1
 
@@ -36,31 +34,16 @@ def crowd(lab: Lab) -> str:
         f"{len(p)} tokens: alone {a}, together {t}" for p, a, t in zip(asked, alone, together, strict=True) if a is None or t.tokens != a
     ]
     assert not errors, "\n".join(errors)
-    check_free(servers)
+    check_free(lab, servers)
     return f"{REQUESTS} requests, {AT_ONCE} at once, get the same answers as sequential requests, and all pages are free"
 
 
 def router(lab: Lab) -> str:
     """Requests through SGLang's router get the right answers."""
     model = lab.model(FOUR_LAYERS)
-    servers = lab.pair(Deployment(model))
-    port, metrics = free_ports(2)
-    command = [
-        sys.executable, "-m", "sglang_router.launch_router", "--pd-disaggregation", "--host", "127.0.0.1", "--port", str(port),
-        "--prefill", servers.prefill.url, str(servers.prefill.bootstrap_port), "--decode", servers.decode.url,
-        "--prometheus-port", str(metrics), "--disable-retries",
-    ]  # fmt: skip
-    process = Process("router", command, lab.environment(), lab.scratch() / "router.log")
-    try:
-        url = f"http://127.0.0.1:{port}"
-        until = time.monotonic() + ROUTER_S
-        while get_status(f"{url}/readiness") != HTTPStatus.OK:
-            assert process.alive() and time.monotonic() < until, f"the router does not start: {process.tail()}"
-            time.sleep(0.2)
-        asked = prompts(seed=1)
-        answers = [post(f"{url}/generate", {"input_ids": prompt, "sampling_params": GREEDY}) for prompt in asked]
-    finally:
-        process.stop()
+    servers, asked = lab.pair(Deployment(model)), prompts(seed=1)
+    with running(lab, servers) as routed:
+        answers = routed.ask_all(asked)
     errors = wrong(lab.oracle(model), asked, answers)
     assert not errors, "\n".join(errors)
     return f"{len(asked)} of {len(asked)} answers are right"
@@ -68,16 +51,16 @@ def router(lab: Lab) -> str:
 
 def leaving(lab: Lab, staged: bool = False) -> str:
     """If either side aborts at any stage, the other side's answer reports it, and all pages are released."""
-    model = lab.model(FOUR_LAYERS)
-    servers = lab.pair(Deployment(model, environment=STAGED if staged else {}))
-    leave = Leave(servers)
+    model = lab.usual().model
+    servers = lab.pair(Deployment(model, environment=STAGED) if staged else lab.usual())
+    leave = Leave(lab, servers)
     for leaver, other in ((servers.prefill, servers.decode), (servers.decode, servers.prefill)):
         leave.before(leaver, other)
         leave.within(leaver, other)
         leave.client(leaver, other)
     leave.after()
-    check_free(servers)
-    asked = prompts(seed=6)
+    check_free(lab, servers)
+    asked = lab.prompts(seed=6)
     errors = wrong(lab.oracle(model), asked, [servers.ask(prompt)[1] for prompt in asked])
     assert not errors, "\n".join(errors)
     return f"{leave.requests} requests were aborted, and the other side reported it"
@@ -86,8 +69,9 @@ def leaving(lab: Lab, staged: bool = False) -> str:
 class Leave:
     """The ways to abort a request."""
 
-    def __init__(self, servers: Pair) -> None:
+    def __init__(self, lab: Lab, servers: Pair) -> None:
         self.requests = 0
+        self._lab = lab
         self._servers = servers
         self._threads = ThreadPoolExecutor(2)
 
@@ -95,7 +79,7 @@ class Leave:
         """One side aborts before the request reaches the other."""
         body = self._body(200)
         left = self._send(leaver, body)
-        time.sleep(QUEUED_S)
+        wait_for_room(leaver, body)
         abort(leaver, body["rid"])
         left.result()
         self._expect_cause(other.generate(body), leaver)
@@ -109,28 +93,26 @@ class Leave:
 
     def within(self, leaver: Server, other: Server) -> None:
         """One side aborts while chunks are being computed and sent."""
-        delay = WITHIN_S
-        while True:
-            body = self._body(1900)
+        for _ in range(TRIES):
+            body = self._body(self._lab.chunked_tokens)
             answers = [self._send(server, body) for server in (other, leaver)]
-            time.sleep(delay)
+            wait_for_chunk(self._servers, body, answers[0])
             abort(leaver, body["rid"])
             answers[1].result()
             if answers[0].result().status != HTTPStatus.OK:
                 return self._expect_cause(answers[0].result(), leaver)
-            delay /= 2  # The request had already finished: this machine is fast.
-            assert delay > WITHIN_S / 100, f"{other.process.name} succeeds however early {leaver.process.name} aborts"
+        raise AssertionError(f"{other.process.name} succeeds although {leaver.process.name} aborts after the first chunk")
 
     def after(self) -> None:
         """Decode aborts after it has received the cache, while it generates."""
-        body = self._body(200) | {"sampling_params": GREEDY | {"max_new_tokens": 1500}}
+        body = self._body(200) | {"sampling_params": self._servers.sampling | {"max_new_tokens": self._lab.chunked_tokens - 200}}
         decode = self._send(self._servers.decode, body)
         assert self._servers.prefill.generate(body).status == HTTPStatus.OK
         abort(self._servers.decode, body["rid"])
         decode.result()
 
     def _body(self, length: int) -> dict[str, object]:
-        return self._servers.body(prompts(secrets.randbits(32), [length])[0]) | {"rid": secrets.token_hex()}
+        return self._servers.body(self._lab.prompts(secrets.randbits(32), [length])[0]) | {"rid": secrets.token_hex()}
 
     def _send(self, server: Server, body: dict[str, object]) -> Future[Answer]:
         return self._threads.submit(server.generate, body)
@@ -146,13 +128,45 @@ class Leave:
 
 def abort(server: Server, request: object) -> None:
     """Aborts a request through the server's HTTP API."""
-    assert post(f"{server.url}/abort_request", {"rid": request}).status == HTTPStatus.OK
+    assert (answer := server.admin("abort_request", rid=request)).status == HTTPStatus.OK, str(answer)
 
 
-def check_free(servers: Pair) -> None:
-    """Raises if pages stay in use though no request is open."""
+def wait_for_room(server: Server, body: Mapping[str, object]) -> None:
+    """Waits until a server's node has a request's room."""
+    _wait(lambda: _room(server, body) is not None, f"the {server.process.name} server opens no room")
+
+
+def wait_for_chunk(servers: Pair, body: Mapping[str, object], answer: Future[Answer]) -> None:
+    """Waits until prefill has sent a part of a request's cache, or the request has its answer."""
+    _wait(lambda: answer.done() or bool((_room(servers.prefill, body) or {}).get("bytes")), "prefill sends no chunk")
+
+
+def _room(server: Server, body: Mapping[str, object]) -> dict[str, object] | None:
+    return next((room for room in server.rooms() if str(room["room"]).partition(".")[0] == str(body["bootstrap_room"])), None)
+
+
+def _wait(condition: Callable[[], bool], otherwise: str) -> None:
     until = time.monotonic() + IDLE_S
+    while not condition():
+        assert time.monotonic() < until, f"{otherwise} in {IDLE_S} s"
+        time.sleep(0.05)
+
+
+def check_free(lab: Lab, servers: Pair) -> None:
+    """Raises if pages stay in use though no request is open: the engines' own, or those of a staging pool that holds one request."""
+    _check_idle(servers)
+    if not lab.longest_tokens:
+        return
+    # Prefill computes a request only when both pools have given it their pages.
+    body = servers.body(lab.prompts(secrets.randbits(32), [lab.longest_tokens])[0]) | {"rid": secrets.token_hex()}
+    with ThreadPoolExecutor(2) as threads:
+        answers = [threads.submit(server.generate, body) for server in (servers.prefill, servers.decode)]
+        wait_for_chunk(servers, body, answers[0])
+        assert not answers[0].done() or answers[0].result().status == HTTPStatus.OK, str(answers[0].result())
+        abort(servers.decode, body["rid"])
+    _check_idle(servers)
+
+
+def _check_idle(servers: Pair) -> None:
     for server in (servers.prefill, servers.decode):
-        while used := server.used_tokens():
-            assert time.monotonic() < until, f"the {server.process.name} server has pages for {used} tokens in use, and no request"
-            time.sleep(0.1)
+        _wait(lambda server=server: not server.used_tokens(), f"the {server.process.name} server does not free its pages")

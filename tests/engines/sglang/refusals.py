@@ -1,0 +1,91 @@
+"""Tests requests that only one server refuses, and servers that must not start."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from http import HTTPStatus
+from pathlib import Path
+
+from ..requests import post
+from . import router
+from .lab import Lab
+from .servers import ON_A_CPU, Pair, Role, role_environment
+from .traffic import check_free
+
+# More than the router's circuit breaker forgives a server.
+REPEATS = 12
+START_S = 300
+
+
+def requests(lab: Lab) -> str:
+    """If one HTTP server rejects a request, the other side answers with a client error too, and gives the reason."""
+    servers = lab.pair(lab.usual())
+    for refusing, other in ((servers.prefill, servers.decode), (servers.decode, servers.prefill)):
+        for route, bad, reason in (
+            ("generate", {"sampling_params": {"temperature": -1}}, "temperature"),
+            ("generate", {"sampling_params": {"max_new_tokens": 1_000_000}, "stream": True}, "1000000"),
+            ("v1/completions", {"model": "m", "prompt": ""}, "empty"),
+        ):
+            body = servers.body(lab.prompts(seed=8, lengths=[20])[0])
+            with ThreadPoolExecutor(1) as thread:
+                waiting = thread.submit(other.generate, body)
+                post(f"{refusing.url}/{route}", body | bad)
+                answer = waiting.result()
+            expected = f"refused by {refusing.process.name}", reason
+            assert answer.status == HTTPStatus.BAD_REQUEST and all(part in str(answer.content) for part in expected), f"{bad}: {answer}"
+    check_free(lab, servers)
+    return "6 requests that one side rejects get a 400 from the other"
+
+
+def too_long(lab: Lab, servers: Pair, tokens: int) -> str:
+    """Through the router, a prompt that exceeds only decode's pool gets a 400, and later requests are served."""
+    long, short = lab.prompts(seed=9, lengths=[tokens, 20])
+    with router.running(lab, servers) as routed:
+        for _ in range(REPEATS):
+            answer = routed.ask(long)
+            assert answer.status == HTTPStatus.BAD_REQUEST, str(answer)
+        answer = routed.ask(short)
+    assert answer.status == HTTPStatus.OK, str(answer)
+    return f"a prompt that is too long for decode gets a 400, {REPEATS} times"
+
+
+def reliances(lab: Lab) -> str:
+    """An SGLang in which any one name of the plug-in's list is changed is refused by that name."""
+    return lab.program("engines.renamed", "sglang")
+
+
+def starts(lab: Lab) -> str:
+    """Such a server exits before it loads the model, also if the name is one by which the check itself is reached."""
+    lab.stop()
+    event = "_next_send_wait_event" if lab.release.version == "1.0.1" else "_early_send_wait_event"
+    names = event, "check_server_args", "add_disagg_transfer_backend_choices"
+
+    def renamed(name: str) -> None:
+        folder = lab.scratch()
+        lab.program("engines.renamed", "sglang", name, str(folder))
+        output = _refused(lab, [folder])
+        assert "It works with SGLang 1.0.1, 0.5.23, 0.5.21" in output and name in output.partition("This one lacks")[2], output
+
+    with ThreadPoolExecutor(2) as threads:
+        flag = threads.submit(_refused, lab, [], ["--enable-amd-monokernel"])
+        list(threads.map(renamed, names))
+    assert "--enable-amd-monokernel" in flag.result().splitlines()[-1], flag.result()
+    return f"{len(names)} changed engines and a flag are refused; {lab.program('kvferry.compatibility')}"
+
+
+def _refused(lab: Lab, path: Sequence[Path], flags: Sequence[str] = ()) -> str:
+    """Starts a server that must exit before it loads the model. Returns its output."""
+    environment = lab.environment() | role_environment(Role())
+    environment["PYTHONPATH"] = ":".join([*map(str, path), environment["PYTHONPATH"]])
+    command = [
+        sys.executable, "-m", "sglang.launch_server", "--model-path", str(lab.usual().model), *ON_A_CPU.split(), *flags,
+        "--host", "127.0.0.1", "--disaggregation-mode", "prefill", "--disaggregation-transfer-backend", "kvferry",
+    ]  # fmt: skip
+    done = subprocess.run(
+        command, env=environment, check=False, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=START_S
+    )
+    assert done.returncode and "Load weight" not in done.stdout, done.stdout
+    return done.stdout

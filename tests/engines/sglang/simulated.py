@@ -1,0 +1,153 @@
+"""The tests against SGLang servers on the simulated GPU, in the order in which they run.
+
+The servers have SGLang's default scheduler, which overlaps passes, and replay CUDA graphs at decode.
+"""
+
+from __future__ import annotations
+
+import functools
+import re
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from .. import device, tiny
+from ..device import checks as device_checks
+from ..device.mutants import Mutant, mutated
+from ..lab import request_ids, wrong
+from ..requests import Answer
+from . import lab as cpu
+from . import nodes, router, traffic, updates
+from .checks import Check
+from .deployments import CACHING
+from .servers import Deployment, Pair, Role, gpu_environment
+from .waits import MUTANTS
+
+SEEDED = "29"
+# The pool has pages for exactly one request of the greatest length, so `check_free` notices a single page that is held.
+ONE_REQUEST = {"KVFERRY_STAGING_TOKENS": "512"}
+
+
+class Lab(cpu.Lab):
+    """Has the models and the prompts for the simulated GPU."""
+
+    chunked_tokens = 400
+    longest_tokens = 500
+
+    @functools.cache  # noqa: B019 - the only instance lives as long as the program
+    def tiny(self, kind: str, seed: int = 0) -> tiny.Tiny:
+        """Returns a model. Its folder's name does not depend on the seed."""
+        return tiny.Tiny(kind, self.folder / f"seed-{seed}" / kind, seed)
+
+    def usual(self) -> Deployment:
+        return Deployment(self.tiny("llama").folder, decode=Role(options=(CACHING,)), environment=ONE_REQUEST, order=device.LATE)
+
+    def tuned(self) -> Path:
+        return self.tiny("llama", 1).folder
+
+    def oracle(self, model: Path) -> tiny.Tiny:
+        return self.tiny(model.name, int(model.parent.name.removeprefix("seed-")))
+
+    def prompts(self, seed: int, lengths: Sequence[int] = (5, 33, 70)) -> list[list[int]]:
+        return tiny.prompts(seed, lengths)
+
+    def on_device(self, module: str, *arguments: str, path: Sequence[Path] = ()) -> str:
+        """Runs a module on the simulated GPU, like `program`."""
+        return self.program(module, *arguments, path=path, base=gpu_environment(self.environment(), device.LATE))
+
+
+def serve(lab: Lab, deployment: Deployment) -> str:
+    """Sends two rounds of prompts through the router. Those of the second begin like those of the first."""
+    servers = lab.pair(deployment)
+    first = tiny.prompts(seed=1)
+    second, oracle = tiny.continued(first, seed=2), lab.oracle(deployment.model)
+    with router.running(lab, servers) as routed:
+        answers = routed.ask_all(first) + routed.ask_all(second)
+        errors = wrong(oracle, first + second, answers)
+        assert not errors, "\n".join(errors)
+        hits = {"prefill": _cached(answers[len(first) :])}
+        if CACHING in deployment.decode.options:  # with prefill's cache empty, cached_tokens counts only what decode has
+            servers.prefill.forget()
+            third = tiny.continued(second[-2:], seed=3)
+            answers += (last := routed.ask_all(third))
+            assert not (errors := wrong(oracle, third, last)), "\n".join(errors)
+            hits["decode"] = _cached(last)
+    assert all(hits.values()), f"tokens from prefix caches: {hits}"
+    _check_arrived(servers, [answer.content["meta_info"]["id"] for answer in answers])
+    traffic.check_free(lab, servers)
+    return f"{len(answers)} answers are right, each from a cache that arrived; tokens from prefix caches: {hits}"
+
+
+def _cached(answers: Sequence[Answer]) -> int:
+    return sum(answer.content["meta_info"]["cached_tokens"] for answer in answers)
+
+
+def _check_arrived(servers: Pair, requests: Sequence[str]) -> None:
+    """Raises unless decode's node has completed a room for each request, and both servers ran their GPU code."""
+    logs = [server.process.log.read_text() for server in (servers.prefill, servers.decode)]
+    missing = set(requests) - set(request_ids(logs[1], "decode"))
+    assert not missing, f"no cache arrived for the requests {missing}"
+    assert all("staging pool" in log and re.search(r"disable_overlap_schedule\W+False", log) for log in logs), "no staging, or no overlap"
+    assert "CUDA graph end" in logs[1] or "cuda graph end" in logs[1], "decode captured no graph"
+
+
+def llama(lab: Lab) -> str:
+    """Keys and values, with work that runs late, and prefix caches on both sides."""
+    return serve(lab, lab.usual())
+
+
+def seeded(lab: Lab) -> str:
+    """Two tensor-parallel ranks send to one, while work runs after random delays."""
+    return serve(lab, Deployment(lab.tiny("llama").folder, Role(2), Role(options=(CACHING,)), order=SEEDED))
+
+
+def kind(lab: Lab, name: str, order: str) -> str:
+    """Another kind of cache."""
+    options = Role(options=OPTIONS[name])
+    decode = Role(options=(*OPTIONS[name], CACHING)) if name == "latents" else options
+    return serve(lab, Deployment(lab.tiny(name).folder, options, decode, order=order))
+
+
+OPTIONS: dict[str, tuple[str, ...]] = {"windows": (), "state": (), "latents": ()}
+
+
+def streams(lab: Lab) -> str:
+    """The plug-in waits for the passes that may still use a page. No server runs."""
+    return lab.on_device("engines.sglang.streams", str(lab.tiny("llama").folder))
+
+
+def waits(lab: Lab) -> str:
+    """Each wait that is removed from the package fails a test."""
+    lab.stop()
+
+    def survives(mutant: Mutant) -> bool:
+        with mutated(lab.site, mutant.file, mutant.old, mutant.new) as folder:
+            try:
+                lab.on_device("engines.sglang.streams", str(model), mutant.caught_by, path=[folder])
+            except AssertionError as failure:
+                errors = [line for line in str(failure).splitlines() if line.startswith("AssertionError")]
+                assert any(mutant.symptom in line for line in errors), f"{mutant.name} fails in another way: {failure}"
+                return False
+        return True
+
+    model = lab.tiny("llama").folder
+    with ThreadPoolExecutor(2) as threads:
+        survivors = [mutant.name for mutant, survived in zip(MUTANTS, threads.map(survives, MUTANTS), strict=True) if survived]
+    assert not survivors, f"no test notices {', '.join(survivors)}"
+    return f"{len(MUTANTS)} of {len(MUTANTS)} mutants of the plug-in caught; elsewhere {device_checks.waits(lab)}"
+
+
+CHECKS = (
+    Check("device", device_checks.rooms, quick=True),
+    Check("streams", streams, quick=True),
+    Check("llama", llama, quick=True),
+    Check("control", nodes.control, quick=True),
+    Check("node", nodes.killed_midway, quick=True),
+    Check("leaving", traffic.leaving, quick=True),
+    Check("weights", updates.from_disk),
+    Check("tp-2-to-1", seeded),
+    Check("windows", functools.partial(kind, name="windows", order=device.LATE)),
+    Check("state", functools.partial(kind, name="state", order=device.LATE)),
+    Check("latents", functools.partial(kind, name="latents", order=SEEDED)),
+    Check("waits", waits),
+)

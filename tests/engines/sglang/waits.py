@@ -1,0 +1,17 @@
+"""The waits of the SGLang plug-in, each with a change that removes it, and the case of `streams` that must notice."""
+
+from ..device.mutants import Mutant
+
+_EVENTS = "event = self._next_send_wait_event or self._early_send_wait_event"
+_FORWARD = "[] if self._overlaps else [scheduler.forward_stream]"
+_EARLY = "before the GPU was done"
+
+MUTANTS = [
+    Mutant("given-event", "sglang/versions.py", _EVENTS, "event = None", "given_event"),
+    Mutant("running-pass", "sglang/manager.py", "return self._forward.record_event() if", "return None if", "no_event"),
+    Mutant("which-pass", "sglang/manager.py", "self._forward = scheduler.forward_stream if", "self._forward = None if", "no_event"),
+    Mutant("forward-at-prefill", "sglang/manager.py", _FORWARD, "[] if self.prefill else [scheduler.forward_stream]", "no_overlap"),
+    Mutant("forward-at-decode", "sglang/manager.py", _FORWARD, "[]", "earlier_writes"),
+    Mutant("staged-streams", "sglang/reach.py", "pool, streams=streams)", "pool)", "earlier_writes"),
+    Mutant("direct-streams", "sglang/reach.py", "device, streams)", "device)", "direct", _EARLY),
+]
