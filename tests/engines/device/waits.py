@@ -52,7 +52,7 @@ MUTANTS = [
     Mutant("no-wait-at-decode", "staging/receiving.py", "self._end, self._after)", "self._end)", _decode("current-staged")),
     Mutant("no-wait-for-zeros", POOL, "torch.cuda.synchronize(self.device)", "pass", ZEROING),
     Mutant("pin-on-first-device", POOL, "torch.cuda.device(self.device)", "contextlib.nullcontext()",
-           _copier("a_pool_uses_only_its_device_until_it_is_freed"), CONTEXTS),
+           _copier("pinning_does_not_rely_on_the_device_of_its_thread"), CONTEXTS),
     Mutant("unpin-on-first-device", POOL, "torch.cuda.device(device), ", "",
            _copier("a_pool_uses_only_its_device_until_it_is_freed"), CONTEXTS),
     Mutant("unpin-breaks-capture", POOL, ", gpu.beside_captures()", "",

@@ -22,6 +22,8 @@ cudaError_t free_later(const char* call, void* pointer, Kind kind) {
   State& s = state();
   auto found = s.allocations.find(uintptr_t(pointer));
   if (found == s.allocations.end() || found->second.kind != kind) return fail(cudaErrorInvalidValue);
+  auto is_same = [&](const Freed& earlier) { return earlier.address == found->first; };
+  if (std::any_of(s.freed.begin(), s.freed.end(), is_same)) return fail(cudaErrorInvalidValue);
   if (kind == Kind::DEVICE) s.used[found->second.device] -= found->second.length;
   Freed freed{found->first};
   for (cudaStream_t stream : s.streams) {

@@ -19,7 +19,7 @@ from kvferry.keeper import _free_ports
 from kvferry.staging import Cache, Pool, StagedEngine
 
 from ...processes import Process
-from .support import until
+from .support import pinned, until
 
 LAYERS, PAGES, ROWS, HEADS, SIZE = 2, 16, 4, 2, 8
 SHAPE = (2, LAYERS, PAGES, ROWS, HEADS, SIZE)  # keys and values first
@@ -80,7 +80,7 @@ class Side:
         """Queues new contents for the whole cache on a stream, and returns them."""
         contents = torch.randint(1, 100, SHAPE).to(self.cache.dtype)
         with torch.cuda.device(self.device), torch.cuda.stream(self.streams[stream]):
-            self.cache.copy_(contents.pin_memory(), non_blocking=True)
+            self.cache.copy_(pinned(contents), non_blocking=True)
         return contents
 
     def read(self) -> torch.Tensor:

@@ -15,6 +15,7 @@ import torch
 PATIENCE_S = 30
 
 library = ctypes.CDLL("libcuda.so.1")
+_pinned: list[torch.Tensor] = []
 
 
 def until(condition: Callable[[], object]) -> None:
@@ -35,6 +36,12 @@ def on_another_thread(function: Callable[[], Any]) -> Any:
 def settled(*values: int, device: int = 0) -> torch.Tensor:
     """Returns a tensor on a device, with no work queued for it."""
     return torch.tensor(values, device=torch.device("cuda", device))
+
+
+def pinned(tensor: torch.Tensor) -> torch.Tensor:
+    """Returns a pinned copy that is never freed. torch polls the copies of freed pinned memory, which would make their stream run."""
+    _pinned.append(tensor.pin_memory())
+    return _pinned[-1]
 
 
 def at(address: int, length: int) -> torch.Tensor:

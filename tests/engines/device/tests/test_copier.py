@@ -12,7 +12,7 @@ import pytest
 import torch
 from simulated_gpu import runtime
 
-from kvferry import cuda
+from kvferry import Region, cuda
 from kvferry.selftest import load, side, speed
 from kvferry.staging import Cache, Pool
 from kvferry.staging.copier import Copier, Copy
@@ -40,10 +40,10 @@ def stream_of(copier: Copier) -> torch.cuda.Stream:
     return streams[0]
 
 
-def pool_on(device: str, thread: Callable[[Callable[[], Pool]], Pool] = lambda create: create()) -> Pool:
+def pool_on(device: str) -> Pool:
     cache = torch.zeros(SHAPE, dtype=torch.bfloat16, device=device)
     caches = [Cache.of(name, dict(enumerate(part))) for name, part in zip("kv", cache, strict=True)]
-    return thread(lambda: Pool(caches, Kind().model(), longest=8))
+    return Pool(caches, Kind().model(), longest=8)
 
 
 def copiers_have_ended() -> bool:
@@ -77,7 +77,7 @@ def test_any_thread_exports_tensors_of_any_size() -> None:
 
 
 def test_a_pool_uses_only_its_device_until_it_is_freed() -> None:
-    pools = [pool_on("cuda:1", on_another_thread)]
+    pools = [pool_on("cuda:1")]
     pages = pools[0].sections[0]._pages
     address = pages.data_ptr()
     assert pages.is_pinned()
@@ -85,6 +85,13 @@ def test_a_pool_uses_only_its_device_until_it_is_freed() -> None:
     on_another_thread(lambda: (pools.clear(), gc.collect()))
     assert runtime.contexts() == {1}
     assert not runtime.locate(address, 1), "the memory is still pinned"
+
+
+def test_pinning_does_not_rely_on_the_device_of_its_thread() -> None:
+    """Creating a whole pool would not show this: after an allocation, torch leaves the thread on that device."""
+    pool, region = pool_on("cuda:1"), Region(1)
+    on_another_thread(lambda: pool._take_memory(region))
+    assert runtime.contexts() == {1}
 
 
 def test_the_selftest_uses_only_its_device(monkeypatch: pytest.MonkeyPatch) -> None:

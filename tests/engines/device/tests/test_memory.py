@@ -171,6 +171,12 @@ def test_memory_that_is_freed_outlasts_the_queued_work() -> None:
     assert not is_refused()
 
 
+def test_memory_cannot_be_freed_twice() -> None:
+    address = allocate()
+    KERNELS["torch-write"](address)
+    assert library.cudaFree(c_uint64(free(address))) == INVALID_VALUE
+
+
 def test_a_copy_must_stay_in_its_allocation() -> None:
     address = allocate(1000)
     assert len(at(address, 1000).cpu()) == 1000

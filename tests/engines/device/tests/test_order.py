@@ -14,7 +14,7 @@ import triton
 import triton.language as tl
 from simulated_gpu import kernels
 
-from .support import PATIENCE_S, settled, until
+from .support import PATIENCE_S, pinned, settled, until
 
 
 @triton.jit
@@ -33,7 +33,7 @@ def _replay(values: torch.Tensor) -> None:
 WORK: dict[str, Callable[[torch.Tensor], object]] = {
     "torch": lambda values: values.add_(1),
     "triton": lambda values: _increment[(1,)](values),
-    "copy": lambda values: values.copy_(torch.tensor([1]).pin_memory(), non_blocking=True),
+    "copy": lambda values: values.copy_(pinned(torch.tensor([1])), non_blocking=True),
     "graph": _replay,
 }
 WAITS: dict[str, Callable[[torch.cuda.Stream], object]] = {
@@ -75,17 +75,17 @@ def test_a_wait_for_a_device_leaves_other_devices_alone() -> None:
     assert ran.is_set()
 
 
-@pytest.mark.parametrize(("pinned", "want"), [(True, 2), (False, 1)])
-def test_only_pinned_memory_is_read_after_the_call(pinned: bool, want: int) -> None:
-    host = torch.ones(1, pin_memory=pinned)
+@pytest.mark.parametrize(("is_pinned", "want"), [(True, 2), (False, 1)])
+def test_only_pinned_memory_is_read_after_the_call(is_pinned: bool, want: int) -> None:
+    host = torch.ones(1, pin_memory=is_pinned)
     values = host.to("cuda", non_blocking=True)
     host.fill_(2)
     assert values.item() == want
 
 
-@pytest.mark.parametrize(("pinned", "want"), [(True, 0), (False, 1)])
-def test_only_pinned_memory_is_written_after_the_call(pinned: bool, want: int) -> None:
-    host = torch.zeros(1, dtype=torch.int64, pin_memory=pinned)
+@pytest.mark.parametrize(("is_pinned", "want"), [(True, 0), (False, 1)])
+def test_only_pinned_memory_is_written_after_the_call(is_pinned: bool, want: int) -> None:
+    host = torch.zeros(1, dtype=torch.int64, pin_memory=is_pinned)
     assert host.copy_(settled(1), non_blocking=True).item() == want
     torch.cuda.synchronize()
     assert host.item() == 1
