@@ -81,15 +81,13 @@ def test_updates_without_files_are_counted_until_a_version_is_set(tmp_path: Path
     assert len({server.weights.identity for server in servers}) == 1
 
 
-@pytest.mark.parametrize(
-    "call",
-    [("start_weight_update",), ("reset_weights",), ("sleep", [2]), ("reload_weights", (), None, False), (TRANSFER[2], (), None, False)],
-)
+@pytest.mark.parametrize("call", [("start_weight_update",), ("reset_weights",), ("sleep", [2]), ("reload_weights", (), None, False)])
 def test_incomplete_weights_match_no_others(tmp_path: Path, call: Any) -> None:
     path = write(tmp_path, b"a")
     servers = [after(path), after(path)]
     for server in servers:
         server.note(*call)
+        server.note("finish_weight_update", ok=False)
     assert len({server.weights.identity for server in (*servers, after(path))}) == 3
     servers[0].note("reload_weights")
     assert servers[0].weights.identity == after(path).weights.identity
@@ -99,6 +97,7 @@ def test_other_calls_leave_the_weights_alone(tmp_path: Path) -> None:
     path = write(tmp_path, b"a")
     updates = after(path, "synchronize_device", "start_draft_weight_update", *TRANSFER[1:], "wake_up")
     updates.note("sleep", [1])
+    updates.note("start_weight_update", ok=False)
     assert updates.weights == after(path).weights
     updates.note("finish_weight_update")
     assert updates.weights.unlabelled == 1, "the transfer for the draft model has ended"

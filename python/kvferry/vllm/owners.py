@@ -98,7 +98,7 @@ def watch_core(scheduler: Scheduler, updates: Updates, execute: Callable[[Any, S
         setattr(core, name, _observed(getattr(core, name), ended))
 
     watch("collective_rpc", lambda call, ok: updates.note(call["method"], call["args"], call["kwargs"], ok))
-    watch("sleep", lambda call, ok: updates.note("sleep", [call["level"]]))
+    watch("sleep", lambda call, ok: updates.note("sleep", [call["level"]], ok=ok))
     watch("set_weight_version", lambda call, ok: updates.label(call["weight_version"]) if ok else None)
     watch("add_lora", lambda call, ok: scheduler.adapters.load(call["lora_request"]) if ok else None)
     watch("remove_lora", lambda call, ok: scheduler.adapters.remove(call["lora_id"]))

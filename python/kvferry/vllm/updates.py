@@ -64,13 +64,15 @@ class Updates:
             case "update_config":
                 self._configure(argument(0, "overrides") if ok else {})
             case "sleep":
-                if argument(0, "level") == 2:  # discards the weights
+                if ok and argument(0, "level") == 2:  # discards the weights
                     self._unsettle()
             case "reload_weights" if ok:
                 self._reload(argument(0, "weights_iterator") is None, argument(1, "weights_path"))
             case "finish_weight_update" if ok:
                 self._settle(self._settled.updated())
-            case "start_weight_update" | "update_weights" | "finish_weight_update" | "reload_weights" | "reset_weights":
+            case "start_weight_update" | "update_weights" | "finish_weight_update" if not ok:
+                pass  # if a transfer has started, the weights stay incomplete
+            case "start_weight_update" | "update_weights" | "reload_weights" | "reset_weights":
                 self._unsettle()
             case _:
                 text = "the call of %s on the workers counts as an update of the weights: make it on both sides, or set a weight version"

@@ -107,7 +107,7 @@ class Engine:
         self.pools = staged.pools(os.getpid()) - others
         # Called before each layer is computed.
         self.on_layer: Callable[[int], None] = lambda layer: None
-        # By hook, the CPU time of its slowest call.
+        # By hook, the CPU time of its slowest call. It is only reported.
         self.took: dict[str, float] = {}
         for half in (self.scheduler.connector, self.worker):
             self._measure(half)
@@ -159,7 +159,11 @@ class Engine:
         else:
             result = self._driver.no_forward(planned)
         self._run.append((planned, result))
-        while len(self._run) > self._ahead:
+        self.drain(self._ahead)
+
+    def drain(self, left: int = 0) -> None:
+        """Gives the scheduler the results of all steps but the last `left`."""
+        while len(self._run) > left:
             for outputs in self.scheduler.update_from_output(*self._run.popleft()).values():
                 for output in outputs.outputs:
                     self.generated[output.request_id] += len(output.new_token_ids)

@@ -5,15 +5,17 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Any
 
 from .. import environment
 from ..fault import build_without_copying
 from ..lab import ROOT, request_ids
 from ..models import WIDE_HEADS
-from . import NEWEST, deployments, faults, traffic
+from . import NEWEST, deployments, faults, multi, reliances, text_only, traffic, updates
 from .compare import compare
 from .getting_started import one_host, walk
 from .lab import Lab
+from .servers import Pair
 
 
 @dataclass(frozen=True)
@@ -21,7 +23,7 @@ class Check:
     """A test, which returns a short summary or raises."""
 
     name: str
-    run: Callable[[Lab], str]
+    run: Callable[[Any], str]  # takes the Lab of its device
     quick: bool = False
 
 
@@ -60,7 +62,20 @@ def hybrids(lab: Lab) -> str:
     return lab.program("engines.vllm.hybrids", str(lab.scratch()))
 
 
+def with_store(lab: Lab) -> Pair:
+    """Returns servers on which KVFerry runs inside MultiConnector, beside vLLM's example of a store."""
+    store = {"kv_connector": "ExampleConnector", "kv_connector_extra_config": {"shared_storage_path": str(lab.folder / "store")}}
+    prefill = lab.tiny_role("llama", connector=multi.connector("prefill", store))
+    return lab.pair(prefill, lab.tiny_role("llama", connector=multi.connector("decode", store), core=1))
+
+
+def with_adapters(lab: Lab) -> Pair:
+    """Returns servers that take adapters."""
+    return lab.pair(*(lab.tiny_role("llama", options=updates.WITH_ADAPTERS, core=core) for core in (0, 1)))
+
+
 CHECKS = (
+    Check("reliances", reliances.renamed, quick=True),
     Check("tensors", tensors, quick=True),
     Check("scheduler", scheduler, quick=True),
     Check("newest", newest, quick=True),
@@ -81,5 +96,12 @@ CHECKS = (
     Check("inline", deployments.inline),
     Check("tp-2-to-1", deployments.two_to_one),
     Check("small-pool", traffic.small_pool),
+    Check("refused", reliances.refused),
+    Check("store", lambda lab: multi.beside_store(lab, with_store(lab))),
+    Check("reset", lambda lab: updates.reset(lab, with_adapters(lab))),
+    Check("sleep", lambda lab: updates.reset(lab, with_adapters(lab), "/sleep?level=1", undo="/wake_up")),
+    Check("weights", lambda lab: updates.weights(lab, with_adapters(lab))),
+    Check("adapters", lambda lab: updates.adapters(lab, with_adapters(lab))),
+    Check("text-only", text_only.images),
     Check("compare", compare),
 )

@@ -14,7 +14,6 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from http import HTTPStatus
 
-from ..lab import TESTS
 from ..models import prompts
 from ..requests import ANSWER_S
 from .lab import Lab
@@ -78,8 +77,7 @@ def compare(lab: Lab) -> str:
 def _pair(lab: Lab, name: str, connector: Mapping[str, str]) -> Pair:
     # Compute the whole prompt in one step, as servers do by default.
     options = ("--max-num-batched-tokens", "1024")
-    path = {"PYTHONPATH": f"{lab.site}:{TESTS}"}
-    prefill, decode = (Role(MODEL, options=options, environment=path, connector=connector, core=core) for core in (0, 1))
+    prefill, decode = (Role(MODEL, options=options, connector=connector, core=core) for core in (0, 1))
     return lab.pair(prefill, decode, name)
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 
-from ..lab import TESTS
 from ..models import WIDE_HEADS, prompts
 from ..requests import Answer
 from . import routers
@@ -38,8 +37,7 @@ def two_to_one(lab: Lab) -> str:
 def inline(lab: Lab) -> str:
     """An inline load that fails on one of two ranks is recomputed with the same tokens, and leaves the prefix cache right."""
     model = lab.model(WIDE_HEADS)
-    path = {"PYTHONPATH": f"{lab.site}:{TESTS}"}
-    servers = lab.pair(Role(model), Role(model, tensor_parallel=2, connector=FAILING, environment=path))
+    servers = lab.pair(Role(model), Role(model, tensor_parallel=2, connector=FAILING))
     wait_until_moving(servers)
     before, lengths = servers.decode.failed(), (5, 33, 64, 97, 200, 333)
     for answers in (1, 2):

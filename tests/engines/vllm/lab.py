@@ -5,15 +5,22 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable, Sequence
 from pathlib import Path
+from typing import Any
 
-from .. import servers
+from .. import servers, tiny
 from ..environment import Release
-from ..lab import Workplace
-from .servers import Pair, Role, Server, cpu_environment, launch
+from ..lab import TESTS, Workplace
+from .servers import KVFERRY, LONGEST, ON_CPU, Pair, Role, Server, cpu_environment, launch
+
+OBSERVED = KVFERRY | {"kv_connector_module_path": "engines.vllm.observed", "kv_load_failure_policy": "fail"}
+# vLLM serves the paths that reset caches and change weights only with these.
+ADMINISTERED = {"VLLM_SERVER_DEV_MODE": "1", "VLLM_ALLOW_RUNTIME_LORA_UPDATING": "1"}
 
 
 class Lab(Workplace):
     """Starts servers when a test asks for them, and keeps them for the next test that asks for the same."""
+
+    longest = LONGEST  # the servers' --max-model-len
 
     def __init__(self, folder: Path, site: Path, release: Release) -> None:
         super().__init__(folder, site, release)
@@ -22,7 +29,26 @@ class Lab(Workplace):
 
     def environment(self) -> dict[str, str]:
         """Returns the environment variables for subprocesses."""
-        return cpu_environment([self.site, *self.release.path], self.folder)
+        return self.host_environment()
+
+    def host_environment(self) -> dict[str, str]:
+        """Returns the environment variables for subprocesses that need no device."""
+        return cpu_environment([self.site, *self.release.path, TESTS], self.folder)
+
+    def options(self) -> Sequence[str]:
+        """Returns the options that all servers have."""
+        return ON_CPU
+
+    @functools.cache  # noqa: B019 - the only instance lives as long as the program
+    def tiny(self, kind: str, seed: int = 0) -> tiny.Tiny:
+        """Returns a tiny model."""
+        return tiny.Tiny(kind, self.scratch(), seed)
+
+    def tiny_role(self, kind: str, **fields: Any) -> Role:
+        """Returns the settings of a server for tiny_pairs.py. fields: of Role."""
+        fields["options"] = ("--skip-tokenizer-init", *fields.get("options", ()))
+        fields["environment"] = ADMINISTERED | fields.get("environment", {})
+        return Role(self.tiny(kind).folder, **{"connector": OBSERVED, "answer_tokens": tiny.TOKENS, **fields})
 
     def program(self, module: str, *arguments: str, path: Sequence[Path] = (), **settings: str) -> str:
         """Runs a module as `Workplace.program` does, but keeps vLLM's log out of its output."""
@@ -35,11 +61,12 @@ class Lab(Workplace):
             if server in self._running and (self._roles[server] != role or not self._running[server].process.alive()):
                 self._running.pop(server).process.stop()
             self._roles[server] = role
-        servers.start({server: functools.partial(self._start, server, *each) for server, each in wanted.items()}, self._running)
+        servers.start({server: functools.partial(self.launch, server, *each) for server, each in wanted.items()}, self._running)
         return Pair(*(self._running[server] for server in wanted))
 
-    def _start(self, name: str, side: str, role: Role) -> Server:
-        return launch(name, side, role, self.environment(), self.scratch())
+    def launch(self, name: str, side: str, role: Role) -> Server:
+        """Starts a server that the caller must stop."""
+        return launch(name, side, role, self.options(), self.environment(), self.scratch())
 
     def run(self, test: Callable[[Lab], str]) -> str:
         """Runs a test, which fails too if it leaves a dead server behind."""

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from ..processes import Process, free_ports
 from ..requests import Answer, get, get_status, post
-from .servers import GREEDY, Pair
+from .servers import Pair
 
 # The router first asks both servers whether they are healthy.
 ROUTER_S = 60
@@ -102,6 +102,6 @@ def vllm_router(pair: Pair, environment: Mapping[str, str], folder: Path, kind: 
         while get_status(f"{url}/health") != HTTPStatus.OK:
             assert process.alive() and time.monotonic() < until, f"the router does not start: {process.tail()}"
             time.sleep(0.2)
-        yield lambda prompt: post(f"{url}/v1/completions", GREEDY | {"prompt": prompt})
+        yield lambda prompt: post(f"{url}/v1/completions", pair.decode.sampling | {"prompt": prompt})
     finally:
         process.stop()

@@ -12,12 +12,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from http import HTTPStatus
 from pathlib import Path
+from typing import Any
 
 import psutil
 
 from ..models import ANSWER_TOKENS
 from ..processes import Process, free_ports
-from ..requests import Answer, get, get_status, post
+from ..requests import ANSWER_S, Answer, get, get_status, post
 from . import staged
 
 KVFERRY = {"kv_connector": "KVFerryConnector", "kv_connector_module_path": "kvferry.vllm", "kv_load_failure_policy": "recompute"}
@@ -29,6 +30,10 @@ BLOCK = 32
 CACHE_BYTES = 256 << 20
 # vLLM notices an abandoned request within a step.
 IDLE_S = 30
+ON_CPU = (
+    "--dtype", "float32", "--enforce-eager", "--max-model-len", str(LONGEST), "--block-size", str(BLOCK), "--max-num-seqs", "8",
+    "--max-num-batched-tokens", str(CHUNK), "--kv-cache-memory-bytes", str(CACHE_BYTES),
+)  # fmt: skip
 # The oracle's sampling parameters.
 GREEDY: dict[str, object] = {
     "model": "m", "temperature": 0, "max_tokens": ANSWER_TOKENS, "ignore_eos": True, "return_token_ids": True,
@@ -44,21 +49,23 @@ class Role:
     options: tuple[str, ...] = ()
     environment: Mapping[str, str] = field(default_factory=dict)
     # None: the server runs without a connector.
-    connector: Mapping[str, str] | None = field(default_factory=lambda: KVFERRY)
+    connector: Mapping[str, object] | None = field(default_factory=lambda: KVFERRY)
     # The core of the first rank. Further ranks take the following cores, modulo the core count.
     core: int = 0
+    answer_tokens: int = ANSWER_TOKENS
 
 
 class Server:
     """One vLLM server."""
 
-    def __init__(self, process: Process, port: int, node_port: int, workers: int) -> None:
+    def __init__(self, process: Process, port: int, node_port: int, role: Role) -> None:
         self.process = process
         self.port = port
         self.url = f"http://127.0.0.1:{port}"
-        # The HTTP port on which a prefill server's node answers Mooncake routers.
+        # The HTTP port of the server's node. Mooncake routers ask prefill's.
         self.node_port = node_port
-        self._workers = workers
+        self.sampling = GREEDY | {"max_tokens": role.answer_tokens}
+        self._workers = role.tensor_parallel
 
     def ready(self) -> bool:
         return get_status(f"{self.url}/health") == HTTPStatus.OK
@@ -88,11 +95,33 @@ class Server:
         """Returns the number of failed transfers, from the server's metrics."""
         return int(self.metrics().get("vllm:kvferry_failures_total", 0))
 
-    def complete(self, prompt: object, timeout: float | None = None, request: str = "", **fields: object) -> Answer:
+    def complete(self, prompt: object, timeout: float = ANSWER_S, request: str = "", **fields: object) -> Answer:
         """Sends a request to this server only. prompt is one token list or several; request is the X-Request-Id header."""
-        body = GREEDY | {"prompt": prompt} | fields
+        body = self.sampling | {"prompt": prompt} | fields
         headers = {"X-Request-Id": request} if request else {}
-        return post(f"{self.url}/v1/completions", body, **({} if timeout is None else {"timeout": timeout}), headers=headers)
+        return post(f"{self.url}/v1/completions", body, timeout, headers)
+
+    def command(self, path: str, body: Mapping[str, object] | None = None) -> Any:
+        """Posts to one of the server's administrative paths, and returns the answer's content. Raises if that fails."""
+        answer = post(self.url + path, body or {})
+        assert answer.status == HTTPStatus.OK, f"{self.process.name}, {path}: {answer}"
+        return answer.content
+
+    def log(self) -> str:
+        """Returns all that the server has logged."""
+        return self.process.log.read_text(errors="replace")
+
+    def held(self) -> str:
+        """Returns what the connector of observed.py keeps for requests, or "" if it keeps nothing."""
+        files = sorted(self.process.log.parent.glob("*.held"))
+        assert files, f"the {self.process.name} server does not report what it holds"
+        return ", ".join(filter(None, (file.read_text() for file in files)))
+
+    def rooms(self) -> list[Any]:
+        """Returns the live rooms of the server's node."""
+        answer = get(f"http://127.0.0.1:{self.node_port}/v1/rooms")
+        assert answer.status == HTTPStatus.OK, f"the node of {self.process.name}: {answer}"
+        return list(answer.content["rooms"] or ())
 
     def metrics(self) -> dict[str, float]:
         """Returns the server's metrics, each summed over its labels."""
@@ -118,14 +147,15 @@ class Pair:
     decode: Server
 
 
-def launch(name: str, side: str, role: Role, common: Mapping[str, str], logs: Path) -> Server:
-    """Starts a server that logs into the folder logs. side is "prefill" or "decode"; common is from `cpu_environment`."""
+def launch(name: str, side: str, role: Role, options: Sequence[str], common: Mapping[str, str], logs: Path) -> Server:
+    """Starts a server that logs into the folder logs. side is "prefill" or "decode".
+
+    options and common are the options and variables of all servers on a device.
+    """
     port, side_channel, node_port = free_ports(3)
     command = [
         sys.executable, "-m", "vllm.entrypoints.openai.api_server", "--host", "127.0.0.1", "--port", str(port),
-        "--model", str(role.model), "--served-model-name", "m", "--dtype", "float32", "--enforce-eager",
-        "--max-model-len", str(LONGEST), "--block-size", str(BLOCK), "--max-num-seqs", "8", "--max-num-batched-tokens", str(CHUNK),
-        "--kv-cache-memory-bytes", str(CACHE_BYTES), "--tensor-parallel-size", str(role.tensor_parallel),
+        "--model", str(role.model), "--served-model-name", "m", "--tensor-parallel-size", str(role.tensor_parallel), *options,
     ]  # fmt: skip
     if role.connector is not None:
         transfer = {"kv_role": ROLES[side], **role.connector}
@@ -136,10 +166,11 @@ def launch(name: str, side: str, role: Role, common: Mapping[str, str], logs: Pa
         "VLLM_CPU_OMP_THREADS_BIND": "|".join(str((role.core + rank) % cores) for rank in range(role.tensor_parallel)),
         "VLLM_NIXL_SIDE_CHANNEL_HOST": "127.0.0.1",
         "VLLM_NIXL_SIDE_CHANNEL_PORT": str(side_channel),
-        "KVFERRY_HTTP": f"127.0.0.1:{node_port}" if side == "prefill" else "",
+        "KVFERRY_HTTP": f"127.0.0.1:{node_port}",
+        "OBSERVED_FOLDER": str(logs),
     }
     process = Process(name, [*command, *role.options], environment | dict(role.environment), logs / f"{name}.log")
-    return Server(process, port, node_port, role.tensor_parallel)
+    return Server(process, port, node_port, role)
 
 
 def cpu_environment(path: Sequence[Path], temporary: Path) -> dict[str, str]:

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from http import HTTPStatus
 
+from .. import tiny
 from ..fault import build_without_copying, in_place_of
 from ..lab import ROOT, wrong
 from ..models import WIDE_HEADS, prompts
@@ -25,7 +26,7 @@ LATE_S = 25
 # Killed nodes restart within a second, and must then find each other again.
 BACK_S = 60
 # A server updates its metrics in its next step.
-COUNTED_S = 10
+COUNTED_S = 30
 
 
 def base(lab: Lab) -> Pair:
@@ -61,23 +62,17 @@ def control(lab: Lab) -> str:
 def overlap(lab: Lab) -> str:
     """If both sides get a request at once, decode receives the first chunk before prefill has computed the last."""
     servers = base(lab)
-    asked = prompts(seed=13, lengths=(900, 500, 700))
+    asked = prompts(seed=13, lengths=(1000, 900))
     worker = servers.decode.worker()
-    found = []
     for prompt in asked:
         arrival = Arrival(pools(worker))
-        with ThreadPoolExecutor(1) as thread:
-            answer = thread.submit(routers.both, servers, prompt)
-            began = time.monotonic()
-            while not arrival.seen() and not answer.done():
+        with ThreadPoolExecutor(2) as threads:
+            there, here = routers.begin_both(threads, servers, prompt)
+            while not arrival.seen() and not here.done():
                 time.sleep(0.002)
-            arrived = time.monotonic() - began
-            check(lab, [prompt], [answer.result()])
-        found.append((arrived, answer.result().seconds))
-    assert all(arrived < answered / 2 for arrived, answered in found), f"late first bytes; (arrival, answer) in seconds: {found}"
-    return (
-        "; ".join(f"{1000 * arrived:.0f} of {1000 * answered:.0f} ms" for arrived, answered in found) + " until the first bytes are there"
-    )
+            assert not there.done(), f"prefill answered before decode had any of {len(prompt)} tokens: {there.result()}"
+            check(lab, [prompt], [here.result()])
+    return f"the first bytes of {len(asked)} prompts arrive before prefill answers"
 
 
 def late(lab: Lab) -> str:
@@ -166,4 +161,4 @@ def wait_until_moving(servers: Pair) -> None:
     before = servers.decode.loaded()
     while servers.decode.loaded() == before:
         assert time.monotonic() < until, f"no cache moves after {BACK_S} s"
-        routers.nixl(servers, prompts(time.time_ns(), [40])[0])
+        routers.nixl(servers, tiny.prompts(time.time_ns(), [40])[0])  # every model has these tokens

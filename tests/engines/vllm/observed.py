@@ -1,0 +1,45 @@
+"""KVFerry's connector, with a thread that writes what it holds into a file. vLLM loads it in the processes of its servers."""
+
+from __future__ import annotations
+
+import logging
+import os
+import threading
+import time
+from pathlib import Path
+from typing import Any
+
+import kvferry.vllm
+
+PERIOD_S = 0.05
+
+KVFerryConnector = kvferry.vllm.KVFerryConnector
+_create = KVFerryConnector.__init__
+
+
+def _held(connector: Any) -> dict[str, int]:
+    """Returns the size of all that a connector keeps for requests."""
+    if worker := connector._worker:
+        return {"staged rooms": sum(len(stage._transfers) for stage in worker._engines)}
+    part = connector._scheduler
+    return {
+        "reserved staging blocks": sum(budget.blocks - budget.free for budget in (part._sending, part._receiving)),
+        "requests": len(part._requests),
+    }
+
+
+def _report(connector: Any) -> None:
+    file = Path(os.environ["OBSERVED_FOLDER"], f"{os.getpid()}-{connector.role.name}.held")
+    while True:
+        file.with_suffix(".new").write_text(", ".join(f"{count} {name}" for name, count in _held(connector).items() if count))
+        file.with_suffix(".new").replace(file)
+        time.sleep(PERIOD_S)
+
+
+def _create_observed(connector: Any, vllm_config: Any, role: Any, kv_cache_config: Any) -> None:
+    _create(connector, vllm_config, role, kv_cache_config)
+    logging.getLogger("kvferry").info("async_scheduling is %s", vllm_config.scheduler_config.async_scheduling)
+    threading.Thread(target=_report, args=(connector,), daemon=True).start()
+
+
+KVFerryConnector.__init__ = _create_observed

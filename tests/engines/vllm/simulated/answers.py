@@ -1,0 +1,87 @@
+"""Tests that pairs of servers give the tokens of transformers."""
+
+from __future__ import annotations
+
+import secrets
+
+from ... import tiny
+from ...fault import build_without_copying, in_place_of
+from ...lab import ROOT
+from .. import multi, routers
+from ..servers import Pair
+from ..tiny_pairs import check, fresh, wait
+from ..traffic import all_moved, restart_nodes, together
+from .lab import Lab
+
+HITS = "vllm:prefix_cache_hits_total"
+OFFLOADING = {"kv_connector": "OffloadingConnector", "kv_connector_extra_config": {"cpu_bytes_to_use": 4 << 20}}
+# Lines in the log of a server that runs as it does on a GPU by default.
+DEFAULTS = ("Capturing CUDA graphs", "Extended KV cache", "async_scheduling is True")
+
+
+def late(lab: Lab, kind: str) -> str:
+    """Queued work runs only when the host waits for it."""
+    return _through_router(lab, kind, lab.tiny_pair(kind))
+
+
+def seeded(lab: Lab) -> str:
+    """Queued work runs after random delays. The router contacts prefill first, or both sides at once."""
+    seed = str(1 + secrets.randbelow(10**6))
+    print(f"the seed is {seed}", flush=True)
+    role = lab.tiny_role("llama", environment=lab.environment(seed))
+    servers = lab.pair(role, role)
+    _through_router(lab, "llama", servers, "mooncake", seed=3)
+    return _through_router(lab, "llama", servers)
+
+
+def two_to_one(lab: Lab) -> str:
+    """Two ranks, each with a GPU of its own, send to one."""
+    return _through_router(
+        lab, "llama", lab.pair(lab.tiny_role("llama", tensor_parallel=2, options=("--disable-custom-all-reduce",)), lab.tiny_role("llama"))
+    )
+
+
+def microbatches(lab: Lab) -> str:
+    """With --enable-dbo, prefill splits its steps into two microbatches, each of which reports every layer."""
+    options = ("--disable-custom-all-reduce", "--enable-dbo", "--dbo-prefill-token-threshold", "8")
+    servers = lab.pair(lab.tiny_role("llama", tensor_parallel=2, options=options), lab.tiny_role("llama"))
+    assert "Dual batch overlap is enabled" in servers.prefill.log()
+    return _through_router(lab, "llama", servers, seed=5)
+
+
+def offloading(lab: Lab) -> str:
+    """KVFerry works inside MultiConnector, beside vLLM's OffloadingConnector."""
+    roles = (lab.tiny_role("llama", connector=multi.connector(side, OFFLOADING)) for side in ("prefill", "decode"))
+    return multi.beside_store(lab, lab.pair(*roles))
+
+
+def control(lab: Lab) -> str:
+    """Every answer is wrong if the nodes copy nothing. This proves that the other tests depend on the transferred cache."""
+    servers, model, asked = lab.tiny_pair(), lab.tiny("llama"), fresh(33, 70, 100)
+    with in_place_of(lab.program_path, build_without_copying(ROOT, lab.scratch())):
+        restart_nodes(servers)
+        with all_moved(servers, asked):
+            answers = together(lambda prompt: routers.nixl(servers, prompt), asked)
+    restart_nodes(servers)
+    for prompt, answer in zip(asked, answers, strict=True):
+        assert answer.tokens not in (None, model.answer(prompt)), f"want wrong tokens, because nothing was copied, got {answer}"
+    return f"0 of {len(asked)} answers are right without copies"
+
+
+def _through_router(lab: Lab, kind: str, servers: Pair, router: str = "nixl", seed: int = 1) -> str:
+    """Sends prompts of up to three chunks, and then prompts that continue them. Each cache must arrive."""
+    first = tiny.prompts(seed)
+    # A model with state has a prefix hit only where an earlier step has ended.
+    second = tiny.continued([*first[:-3], *([*prompt, 3, 3] for prompt in first[-3:])], seed + 1)
+    sides = (servers.prefill, servers.decode)
+    before = [server.metrics()[HITS] for server in sides]
+    with routers.vllm_router(servers, lab.host_environment(), lab.scratch(), router) as ask:
+        for asked in (first, second):
+            with all_moved(servers, asked):
+                check(lab.tiny(kind), asked, together(ask, asked))
+    hits = []
+    for server, earlier in zip(sides, before, strict=True):
+        wait(lambda server=server, earlier=earlier: server.metrics()[HITS] > earlier, f"a prefix hit at {server.process.name}")
+        hits.append(int(server.metrics()[HITS] - earlier))
+        assert not (missing := [line for line in DEFAULTS if line not in server.log()]), f"{server.process.name} has not logged {missing}"
+    return f"{len(first + second)} caches arrive and all answers are right; prefix hits: {hits[0]} tokens at prefill, {hits[1]} at decode"

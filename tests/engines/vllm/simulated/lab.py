@@ -1,0 +1,48 @@
+"""Runs vLLM's GPU worker on the simulated GPU."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any
+
+from ... import device, tiny
+from .. import lab
+from ..servers import Pair, Role
+
+LONGEST = 256
+# Of each GPU. vLLM leaves 1 GiB free, and takes the rest for the model and its cache.
+MEMORY_MIB = 1200
+_IN_TORCH = {name: ["native"] for name in ("rms_norm", "fused_add_rms_norm", "rotary_embedding", "rotary_embedding_query_only")}
+_GRAPHS = {"cudagraph_mode": "FULL_DECODE_ONLY", "cudagraph_capture_sizes": [1, 2, 4, 8]}
+# vLLM keeps its defaults for scheduling and for the cache. These settings avoid the compiled kernels that have no stand-in.
+SETTINGS: Mapping[str, Any] = {
+    "dtype": "float32", "max_model_len": LONGEST, "block_size": tiny.PAGE_TOKENS, "max_num_seqs": 8,
+    "max_num_batched_tokens": tiny.CHUNK_TOKENS,
+    "kernel_config": {"enable_jit_warmup": False, "enable_cutedsl_warmup": False, "ir_op_priority": _IN_TORCH},
+    "compilation_config": {"mode": 0, "custom_ops": ["none"], **_GRAPHS},
+}  # fmt: skip
+ROWS = {"backend": "FLASH_ATTN"}
+LATENTS = {"backend": "TRITON_MLA", "mla_prefill_backend": "CPU"}
+
+
+class Lab(lab.Lab):
+    """Starts servers and programs on the simulated GPU."""
+
+    longest = LONGEST
+
+    def environment(self, order: str = device.LATE) -> dict[str, str]:
+        """Returns the environment variables for subprocesses. order: when queued work runs."""
+        return device.environment(super().environment(), order, MEMORY_MIB)
+
+    def options(self) -> list[str]:
+        return [f"--{name.replace('_', '-')}={value if isinstance(value, str) else json.dumps(value)}" for name, value in SETTINGS.items()]
+
+    def tiny_role(self, kind: str, **fields: Any) -> Role:
+        role = super().tiny_role(kind, **fields)
+        return replace(role, options=(*role.options, "--attention-config", json.dumps(LATENTS if kind == "latents" else ROWS)))
+
+    def tiny_pair(self, kind: str = "llama") -> Pair:
+        """Returns running servers on which work runs late."""
+        return self.pair(self.tiny_role(kind), self.tiny_role(kind))
