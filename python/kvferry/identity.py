@@ -12,6 +12,7 @@ from .weights import Weights, code
 
 # Begins a hash that has a code for each of its parts. The node then names the parts that differ: see transfer/hash.go.
 _WITH_PARTS = b"kvf1"
+_PARTS = ("tokens", "weights", "adapters", "cache salts", "media")
 
 
 @dataclass(frozen=True)
@@ -27,6 +28,19 @@ class Inputs:
         """Returns the hash of a room. Its last 32 bytes decide; the codes before them only explain a difference."""
         parts = [self.tokens, *(text.encode() for text in (weights.identity, self.adapter, self.salt, self.media))]
         return b"".join([_WITH_PARTS, *map(code, parts), digest(*parts)])
+
+
+def difference(at_prefill: bytes, at_decode: bytes) -> str:
+    """Names the parts in which two hashes differ, as the node does. It is for a cache that decode has fetched under prefill's hash."""
+    size = len(code(""))
+    prefill, decode = (
+        {name: one[len(_WITH_PARTS) + at * size :][:size] for at, name in enumerate(_PARTS)} for one in (at_prefill, at_decode)
+    )
+    names = [name for name in _PARTS if prefill[name] != decode[name]]
+    if not (names and at_prefill.startswith(_WITH_PARTS) and at_decode.startswith(_WITH_PARTS)):
+        return "the prompts differ"
+    codes = f": weights {prefill['weights'].hex()} at prefill, {decode['weights'].hex()} at decode"
+    return f"the {' and the '.join(names)} differ{codes if 'weights' in names else ''}"
 
 
 def digest(*parts: bytes) -> bytes:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import threading
 import time
 from types import SimpleNamespace
@@ -12,10 +13,12 @@ import pytest
 import test_vllm_rooms
 from conftest import until
 from kvferry import Offer, Prefill, State
+from kvferry.identity import Inputs
 from kvferry.vllm import stage
 from kvferry.vllm.arrivals import Reader
 from kvferry.vllm.prompt import Prompt
 from kvferry.vllm.steps import Chunk, Decline, Drop, Open, Receive, Release, Reset
+from kvferry.weights import Weights
 from test_vllm_rooms import Pair, receive, send
 
 pair, offering = test_vllm_rooms.pair, test_vllm_rooms.offering  # fixtures
@@ -117,12 +120,13 @@ def test_a_load_ends_only_after_its_copy(offering: Pair, monkeypatch: pytest.Mon
     assert (offering.ended(offering.prefill), offering.ended(decode)) == (["p"], ["d"])
 
 
-def test_an_early_cache_is_not_used_for_another_prompt(offering: Pair) -> None:
+def test_an_early_cache_is_not_used_for_another_prompt(offering: Pair, caplog: pytest.LogCaptureFixture) -> None:
     room = next(offering.rooms)
-    send(offering, room, Prompt(8, b"one"), [1, 2], [8])
+    send(offering, room, Prompt(8, Inputs(b"tokens").hash(Weights("one"))), [1, 2], [8])
     assert offering.ended(offering.prefill) == ["p"]
-    receive(offering, room, Prompt(8, b"two"), [1, 2])
+    receive(offering, room, Prompt(8, Inputs(b"tokens", salt="s").hash(Weights("two"))), [1, 2])
     assert offering.finished() == ({"d"}, {"d"})
+    assert re.search(r"the weights and the cache salts differ: weights \w{8} at prefill.*prompt-differs", caplog.text)
     assert offering.ended(offering.decode) == ["d"]
     test_a_cache_arrives_before_its_request(offering, 0)  # in the same pages
 

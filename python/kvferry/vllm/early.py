@@ -56,6 +56,11 @@ class Early:
         self._dropped = True
         self.abort(reason)
 
+    def reject(self, cause: Cause) -> None:
+        """Drops the cache, and fails the room with this cause."""
+        self._receiving._fail(cause)
+        self.drop(cause.text)
+
     def fit(self) -> None:
         self._receiving.fit()
 

@@ -6,6 +6,7 @@ import threading
 from collections.abc import Sequence
 from typing import Any
 
+from .. import identity
 from ..client import Engine
 from ..limits import LOOK_SECONDS
 from ..room import NO_LABEL, Cause, Label, Offer, Pages, Prefill, Room, State
@@ -49,9 +50,9 @@ class Stage(StagedEngine):
         return sending.room
 
     def claim(self, number: int, prompt: Prompt, pages: Sequence[Pages], prefix: int) -> Room | None:
-        """Returns the room of a cache that was fetched early, if there is one and its prompt matches.
+        """Returns the room of a cache that was fetched early, or None. The room has failed if it holds another prompt's cache.
 
-        Otherwise the caller must call `receive` or `forget`. An offer that arrives in between is ignored.
+        After None, the caller must call `receive` or `forget`. An offer that arrives in between is ignored.
         """
         with self._lock:
             early = self._early(number)
@@ -61,9 +62,9 @@ class Stage(StagedEngine):
             if early.prompt == prompt:
                 early.claim(self._resources.pool, pages, prefix, self._copier.now())
             else:
-                early.drop("decode has another prompt under this number")
+                early.reject(Cause("prompt-differs", identity.difference(early.prompt.hash, prompt.hash)))
             self._look([early.room.handle])
-            return early.room if early.claimed else None
+            return early.room
 
     def receive(self, number: int, prefill: Prefill, **fields: Any) -> Room:
         room = super().receive(number, prefill, **fields)

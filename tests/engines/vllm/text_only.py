@@ -10,7 +10,7 @@ from typing import Any
 
 import torch
 from PIL import Image
-from transformers import AutoTokenizer, CLIPImageProcessor, LlavaConfig, LlavaForConditionalGeneration, LlavaProcessor
+from transformers import AutoTokenizer, CLIPImageProcessorPil, LlavaConfig, LlavaForConditionalGeneration, LlavaProcessor
 
 from ..models import TOKENIZER
 from . import routers
@@ -68,6 +68,6 @@ def _make(folder: Path) -> None:
     )
     torch.manual_seed(0)
     LlavaForConditionalGeneration(config).save_pretrained(folder)
-    pixels = CLIPImageProcessor(size={"shortest_edge": SIDE}, crop_size=SIDE)
+    pixels = CLIPImageProcessorPil(size={"shortest_edge": SIDE}, crop_size=SIDE)
     patches = {"patch_size": PATCH, "vision_feature_select_strategy": "default", "num_additional_image_tokens": 1}
     LlavaProcessor(pixels, tokenizer, chat_template=TEMPLATE, **patches).save_pretrained(folder)

@@ -79,7 +79,7 @@ def adapters(lab: Lab, servers: Pair) -> str:
     for seed in (1, 2):
         load(servers.prefill, seed)
         if answers:
-            _check_differs(servers, "adapter", model="a")
+            _check_differs(servers, "adapters", model="a")
         load(servers.decode, seed)
         # A salt keeps this answer from using the prefix cache.
         answers.append(servers.prefill.complete(prompt, model="a", cache_salt=str(seed)).tokens)
@@ -91,8 +91,7 @@ def adapters(lab: Lab, servers: Pair) -> str:
 
 def _check_differs(servers: Pair, part: str, **fields: object) -> None:
     since = len(servers.decode.log())
-    check_failed(routers.nixl(servers, fresh(40)[0], **fields), servers.decode, since, "did not receive")
-    assert any(part in line for line in servers.decode.log()[since:].splitlines() if "did not receive" in line), f"the cause lacks {part}"
+    check_failed(routers.nixl(servers, fresh(40)[0], **fields), servers.decode, since, f"the {part} differ")
 
 
 def _reload(server: Server, folder: Path) -> None:
