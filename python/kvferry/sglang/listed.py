@@ -5,8 +5,8 @@ A new kind of data in a known pool is therefore refused, instead of being left o
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
 from typing import Any
 
 from ..unsupported import UnsupportedError
@@ -36,11 +36,19 @@ def buffers(kv_args: Any) -> list[Buffer]:
     ]
 
 
+def _as_allocated(buffer: Buffer, arrays: Iterable[Any]) -> Buffer:
+    """Shrinks a buffer that is listed as longer than its tensor. SGLang lists 4-bit latents with the size of 8-bit ones."""
+    storage = next((array.untyped_storage() for array in arrays if array.data_ptr() == buffer.address), None)
+    length = buffer.length if storage is None else storage.data_ptr() + storage.nbytes() - buffer.address
+    items = max(1, buffer.length // buffer.item)
+    return replace(buffer, length=length, item=length // items) if length < buffer.length else buffer
+
+
 def check(listed: Sequence[Buffer], parts: Sequence[Part]) -> None:
     """Raises UnsupportedError unless the parts have all bytes of all items of each buffer."""
     arrays = {(array.data_ptr(), array.shape, array.stride()): array for part in parts for array in part.arrays.values()}
     gaps = []
-    for buffer in listed:
+    for buffer in (_as_allocated(buffer, arrays.values()) for buffer in listed):
         described = sum(
             array[0].nbytes
             for (address, _, strides), array in arrays.items()

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-from concurrent.futures import ThreadPoolExecutor
 
 from ..lab import TESTS, Workplace
 from . import HERE, environment
@@ -15,12 +14,13 @@ LIMIT_S = 900
 
 
 def rooms(lab: Workplace) -> str:
-    """Runs the tests of the device, those of KVFerry's GPU code on it, and the selftest."""
-    environment({})  # builds the runtime before two threads need it
-    with ThreadPoolExecutor() as threads:
-        tests = threads.submit(_run, lab, "pytest", "-q", "-p", "no:cacheprovider", f"--basetemp={lab.scratch()}", str(HERE / "tests"))
-        selftest = threads.submit(_run, lab, "kvferry.selftest", "--device", "cuda")
-    return f"{tests.result()}; selftest: {selftest.result()}"
+    """Runs the tests of the device, and those of KVFerry's GPU code on it."""
+    return _run(lab, "pytest", "-q", "-p", "no:cacheprovider", f"--basetemp={lab.scratch()}", str(HERE / "tests"))
+
+
+def selftest(lab: Workplace) -> str:
+    """Runs the package's selftest for a GPU."""
+    return _run(lab, "kvferry.selftest", "--device", "cuda")
 
 
 def waits(lab: Workplace) -> str:

@@ -5,12 +5,14 @@ The pools, metadata, arguments and call order are SGLang's own.
 
 from __future__ import annotations
 
+import contextlib
 import secrets
 import sys
 import time
 import traceback
 from array import array
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 from typing import Any
 
@@ -21,17 +23,19 @@ from opentelemetry import propagate
 from sglang.srt.configs.model_config import ModelConfig
 from sglang.srt.disaggregation.base.conn import KVPoll
 from sglang.srt.disaggregation.utils import DisaggregationMode, MetadataBuffers
-from sglang.srt.managers.schedule_batch import FINISH_ABORT
+from sglang.srt.environ import envs
+from sglang.srt.lora.lora_registry import LoRARef
 from sglang.srt.mem_cache.memory_pool import MHATokenToKVPool
 from sglang.srt.observability.req_time_stats import SchedulerReqTimeStats
 from sglang.srt.observability.trace import TraceReqContext
 from sglang.srt.speculative.spec_info import SpeculativeAlgorithm
 
 from kvferry import Label
-from kvferry.sglang import hooks, prompt
+from kvferry.sglang import adapters, hooks, prompt
 from kvferry.sglang.manager import Manager
 from kvferry.sglang.receiver import Receiver
 from kvferry.sglang.sender import Sender
+from kvferry.staging import StagedEngine
 from kvferry.unsupported import UnsupportedError
 
 from ..processes import free_ports
@@ -80,6 +84,11 @@ class Server:
             size=1024, page_size=PAGE, dtype=torch.float32, device=self.device, enable_memory_saver=False,
             layer_num=model.num_hidden_layers, head_num=model.get_num_kv_heads(1), head_dim=model.head_dim,
         )  # fmt: skip
+
+    def node(self) -> psutil.Process:
+        """Returns the process of the server's node."""
+        name = self.manager.engine.node.partition("#")[0]
+        return next(child for child in psutil.Process().children(recursive=True) if f"--name={name}" in child.cmdline())
 
     def request(self, room: int, tokens: int = LENGTH, first: int = 7) -> Any:
         """Returns a request as it enters a queue."""
@@ -191,6 +200,60 @@ class Calls:
         assert receiver.poll() == KVPoll.Failed, "an aborted request must fail at decode"
         self.release(receiver)
 
+    @contextlib.contextmanager
+    def last_chunk_unanswered(self, room: int) -> Iterator[Sender]:
+        """Yields a sender whose node has the last chunk, and is frozen."""
+        sender, receiver = self.both(room)
+        receiver.send_metadata(self.pages(), 1, [])
+        until(sender, KVPoll.WaitingForInput)
+        sender.init(3, 2)
+        node = self.prefill.node()
+        node.suspend()
+        try:
+            self.compute(sender)
+            yield sender
+        finally:
+            node.resume()
+        wait(lambda: not sender.holds_pages, "the room does not become quiet")
+        receiver.abort()
+        self.release(receiver)
+
+    def other_rank_fails(self, room: int) -> None:
+        """SGLang's own polls do not end a request that has failed on another rank while this rank's room may read its pages."""
+        if isinstance(self.prefill.manager.engine, StagedEngine):  # the node never reads its pages
+            return
+        for poll in engine.release_polls():
+            with self.last_chunk_unanswered(secrets.randbits(63) | 1) as sender, envs.SGLANG_TEST_DISAGG_FAILURE_PROB.override(1):
+                assert poll([sender]) == [KVPoll.Transferring] and sender.given_up
+            with envs.SGLANG_TEST_DISAGG_FAILURE_PROB.override(1):
+                assert poll([sender]) == [KVPoll.Failed]
+
+    def other_stage_fails(self, room: int) -> None:
+        """A stage that is told of a failure does not go on to free the pages while its room may read them."""
+        if isinstance(self.prefill.manager.engine, StagedEngine):
+            return
+        with ThreadPoolExecutor(1) as thread, self.last_chunk_unanswered(room) as sender:
+            ended = thread.submit(lambda: (why(sender), sender.holds_pages))
+            wait(lambda: bool(sender.given_up), "the room is not aborted")
+            time.sleep(0.05)
+        assert ended.result() == ("it failed on another rank", False), ended.result()
+
+    def adapters_differ(self, room: int) -> None:
+        """Two adapters that were loaded under one name never share a cache."""
+        lora = SimpleNamespace(configs={})
+
+        def load(seed: int) -> str:
+            reference = LoRARef(lora_name="same", lora_path="")
+            lora.configs[reference.lora_id] = SimpleNamespace(r=4, lora_alpha=8)
+            adapters.from_tensors(lambda *_: None, lora, reference, {"q": torch.full((4, 4), seed, dtype=torch.bfloat16)})
+            return reference.lora_id
+
+        def hashed(adapter: str) -> bytes:
+            request = SimpleNamespace(**vars(self.prefill.request(room)) | {"lora_id": adapter, "extra_key": adapter})
+            return prompt.describe(request, adapters.loaded, self.prefill.manager.weights).hash
+
+        assert hashed(load(1)) == hashed(load(1)) != hashed(load(2))
+
     def decode_never_asks(self, room: int) -> None:
         """If decode drops a request before allocating its pages, prefill fails the request instead of waiting."""
         sender, receiver = self.both(room)
@@ -202,7 +265,7 @@ class Calls:
         """Prefill learns why decode does not take a request."""
         sender = self.prefill.side(Sender, self.prefill.request(room))
         request = self.decode.request(room)
-        request.to_finish = FINISH_ABORT("the prompt is too long")
+        request.to_finish = engine.FINISH_ABORT("the prompt is too long")
         hooks._bind(self.decode.queue, request, None)
         until(sender, KVPoll.Failed)
         assert "the prompt is too long" in why(sender)
@@ -210,7 +273,7 @@ class Calls:
     def prefill_refuses(self, room: int) -> None:
         """Decode learns why prefill does not take a request."""
         request = self.prefill.request(room)
-        request.to_finish = FINISH_ABORT("the prompt is too long")
+        request.to_finish = engine.FINISH_ABORT("the prompt is too long")
         hooks._bind(self.prefill.queue, request, None)
         receiver = self.decode.side(Receiver, self.decode.request(room))
         receiver.send_metadata(self.pages(), 1, [])
@@ -260,9 +323,7 @@ class Calls:
         sender.init(3, 2)
         self.compute(sender, last=False)
         attached = self.decode.manager.engine
-        name = attached.node.partition("#")[0]
-        node = next(child for child in psutil.Process().children(recursive=True) if f"--name={name}" in child.cmdline())
-        node.kill()
+        self.decode.node().kill()
         until(receiver, KVPoll.Failed)
         until(sender, KVPoll.Failed)
         print(why(receiver), "|", why(sender), file=sys.stderr)
@@ -312,7 +373,7 @@ def main(path: str, names: Sequence[str]) -> None:
     cases = [
         calls.moves, calls.prefill_gives_up, calls.decode_gives_up, calls.given_up_late, calls.decode_never_asks, calls.decode_refuses,
         calls.prefill_refuses, calls.other_prompt, calls.used_room, calls.bad_room, calls.metadata_on_a_gpu,
-        calls.traced, calls.node_dies,
+        calls.traced, calls.other_rank_fails, calls.other_stage_fails, calls.adapters_differ, calls.node_dies,
     ]  # fmt: skip
     if unknown := set(names) - {case.__name__ for case in cases}:
         sys.exit(f"no such scenario: {', '.join(sorted(unknown))}")

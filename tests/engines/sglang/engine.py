@@ -3,13 +3,19 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Sequence
+import importlib
+from collections.abc import Callable, Sequence
 from typing import Any
+from unittest import mock
 
+import torch
+from sglang.srt.disaggregation import prefill
 from sglang.srt.disaggregation.base.conn import KVArgs
 from sglang.srt.disaggregation.utils import setup_state_kv_args
 from sglang.srt.mem_cache.allocator import PagedTokenToKVPoolAllocator
+from sglang.srt.mem_cache.allocator.swa import SWATokenToKVPoolAllocator
 from sglang.srt.mem_cache.memory_pool import ReqToTokenPool
+from sglang.srt.mem_cache.swa_memory_pool import SWAKVPool
 from sglang.srt.plugins.hook_registry import HookRegistry
 from sglang.srt.server_args import prepare_server_args
 
@@ -17,6 +23,9 @@ from kvferry.sglang import activate, versions
 from kvferry.sglang.pool import InRegions
 
 IS_0_5 = versions.number().startswith("0.5.")
+# The parameter of a request pool for the tokens of a request.
+ROW_WIDTH = "max_context_len" if IS_0_5 else "row_width"
+FINISH_ABORT = importlib.import_module(f"sglang.srt.managers.{'schedule_batch' if IS_0_5 else 'req_types'}").FINISH_ABORT
 
 
 def start(model: str, flags: Sequence[str] = ("--device", "cpu", "--attention-backend", "torch_native")) -> Any:
@@ -42,7 +51,10 @@ def listed(pool: Any, layers: int, requests: Any = None, draft: Any = None) -> A
         from sglang.srt.disaggregation.utils import get_kv_transfer_buf_infos
         from sglang.srt.mem_cache.static_kv_storage import kv_storage_of
 
-        allocator = PagedTokenToKVPoolAllocator(pool.size, pool.page_size, pool.dtype, "cpu", pool, need_sort=False)
+        if isinstance(pool, SWAKVPool):
+            allocator = SWATokenToKVPoolAllocator(pool.size, pool.size_swa, pool.page_size, pool.dtype, "cpu", pool, need_sort=False)
+        else:
+            allocator = PagedTokenToKVPoolAllocator(pool.size, pool.page_size, pool.dtype, "cpu", pool, need_sort=False)
         requests = requests or ReqToTokenPool(4, 64, "cpu", enable_memory_saver=False)
         storage = kv_storage_of(requests, allocator, draft_token_to_kv_pool=draft, num_hidden_layers=layers)
         buffers = get_kv_transfer_buf_infos(storage)
@@ -50,6 +62,19 @@ def listed(pool: Any, layers: int, requests: Any = None, draft: Any = None) -> A
     more = draft.get_contiguous_buf_infos() if draft else ([], [], [])
     arguments.kv_data_ptrs, arguments.kv_data_lens, arguments.kv_item_lens = ([*a, *b] for a, b in zip(buffers, more, strict=True))
     return arguments
+
+
+def release_polls() -> list[Callable[[list[Any]], list[int]]]:
+    """Returns the functions by which prefill's transfer queue polls its senders, for a server with one rank."""
+    if not torch.distributed.is_initialized():
+        torch.distributed.init_process_group("gloo", store=torch.distributed.HashStore(), rank=0, world_size=1)
+    group = torch.distributed.group.WORLD
+    if IS_0_5:
+        return [lambda senders: prefill.poll_and_all_reduce_attn_cp_tp_group(senders, group, group)]
+    return [
+        lambda senders: prefill.poll_and_all_reduce_transfer_release(senders, group, group)[0],
+        lambda senders: prefill.poll_and_all_reduce_transfer_release_pp(senders, group, group, None, 0, 1, mock.MagicMock(), None)[0],
+    ]
 
 
 @functools.cache

@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import os
 import secrets
+import sys
 from collections.abc import Iterator
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any, Literal
 
@@ -25,13 +27,13 @@ from sglang.srt.runtime_context import get_parallel
 
 from kvferry import Engine, Model, Pages, Prefill, Rank, Size, State, node
 from kvferry.memory import Exported
-from kvferry.sglang import layout
+from kvferry.sglang import layout, listed
 from kvferry.sglang.reach import direct
 from kvferry.staging import Pool, StagedEngine
 from kvferry.unsupported import UnsupportedError
 
 from ..processes import free_ports
-from . import states
+from . import engine, states
 from .engine import shared
 
 LENGTH = 150
@@ -222,6 +224,31 @@ def check_refused(socket: str) -> None:
         raise AssertionError("a decode prefix cache was accepted with sliding windows")
 
 
+def check_listed() -> None:
+    """Checks that each description covers the buffers that SGLang lists, and that one without any one part or layer does not."""
+    for name, make in POOLS.items():
+        pools = make()
+        try:
+            parts, buffers = described(pools)[0], listed.buffers(engine.listed(pools.tokens, 4, draft=pools.draft))
+        except ValueError as error:  # SGLang 1.0 itself refuses these, with any backend
+            assert "does not transfer the FP4 KV scales" in str(error) and not engine.IS_0_5, f"{name}: {error}"
+            print(f"{name}: {error}", file=sys.stderr)
+            continue
+        listed.check(buffers, parts)
+        for at, part in enumerate(parts):
+            address = next(iter(part.arrays.values())).data_ptr()
+            if not any(buffer.address <= address < buffer.address + buffer.length for buffer in buffers):
+                assert part.component.name.endswith(".scale"), f"{name}: SGLang does not list {part.component.name}"
+                continue
+            for arrays in ({}, dict(list(part.arrays.items())[1:]), {layer: array[:-1] for layer, array in part.arrays.items()}):
+                try:
+                    listed.check(buffers, [*parts[:at], replace(part, arrays=arrays), *parts[at + 1 :]])
+                except UnsupportedError as error:
+                    assert "bytes of each item described" in str(error), error
+                else:
+                    raise AssertionError(f"{name}: accepted without all of {part.component.name}")
+
+
 class Driver:
     """A fake GPU driver."""
 
@@ -243,6 +270,7 @@ def check_exported() -> None:
 if __name__ == "__main__":
     sockets = [node.for_server("127.0.0.1", port) for port in free_ports(2)]
     check_refused(sockets[0])
+    check_listed()
     check_exported()
     moved = [move(name, *sockets, staged) for staged in (False, True) for name in POOLS if staged or name not in STAGED_ONLY]
     print(f"{len(POOLS)} kinds of pools, shared and staged, {sum(moved)} bytes compared; {len(REFUSED)} are refused with a reason")

@@ -200,7 +200,6 @@ def gpu_environment(common: Mapping[str, str], order: str) -> dict[str, str]:
     variables = {name: value for name, value in common.items() if name != "SGLANG_USE_CPU_ENGINE"} | {
         "PYTHONPATH": path,
         "HF_HUB_OFFLINE": "1",
-        "GLOO_SOCKET_IFNAME": "lo",
         "SGLANG_HOST_IP": "127.0.0.1",
         "SGLANG_ENABLE_HEALTH_ENDPOINT_GENERATION": "0",
         "SGLANG_MAMBA_CONV_DTYPE": "float32",
@@ -221,6 +220,7 @@ def cpu_environment(path: Sequence[Path], temporary: Path) -> dict[str, str]:
         "OMP_NUM_THREADS": "1",
         "TMPDIR": str(temporary),
         "KVFERRY_LOG_ROOMS": "true",
+        "GLOO_SOCKET_IFNAME": "lo",
     }
 
 

@@ -150,4 +150,5 @@ CHECKS = (
     Check("state", functools.partial(kind, name="state", order=device.LATE)),
     Check("latents", functools.partial(kind, name="latents", order=SEEDED)),
     Check("waits", waits),
+    Check("selftest", device_checks.selftest),
 )

@@ -36,7 +36,7 @@ class StateServer(Server):
         config: Any = mambaish_config(model)
         parameters = config.mamba2_cache_params
         self.requests = HybridMambaDecodeReqToTokenPool(
-            size=4, max_context_len=1024, device="cpu", enable_memory_saver=False, cache_params=parameters,
+            size=4, device="cpu", enable_memory_saver=False, cache_params=parameters, **{engine.ROW_WIDTH: 1024},
             mamba_layer_ids=parameters.layers, speculative_num_draft_tokens=None, enable_mamba_extra_buffer=False, pre_alloc_size=4,
             enable_overlap_schedule=False,
         )  # fmt: skip

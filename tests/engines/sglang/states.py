@@ -15,10 +15,11 @@ from sglang.srt.mem_cache.memory_pool import HybridLinearKVPool, HybridReqToToke
 from sglang.srt.runtime_context import get_parallel
 
 from kvferry import Engine, Model, Pages, Prefill, Rank, Size, State
-from kvferry.sglang import layout
+from kvferry.sglang import layout, listed
 from kvferry.sglang.pool import InRegions
 from kvferry.staging import Pool, StagedEngine
 
+from . import engine
 from .engine import shared
 from .hybrids import MODELS, UNKNOWN, Hybrid
 
@@ -71,7 +72,7 @@ class Server:
             parameters = config.mamba2_cache_params
             with InRegions():
                 requests = HybridReqToTokenPool(
-                    size=4, mamba_size=7, mamba_spec_state_size=4, max_context_len=64, device="cpu", enable_memory_saver=False,
+                    size=4, mamba_size=7, mamba_spec_state_size=4, device="cpu", enable_memory_saver=False, **{engine.ROW_WIDTH: 64},
                     cache_params=parameters, mamba_layer_ids=[layer for layer in parameters.layers if layer in here],
                     enable_mamba_extra_buffer=False,
                 )  # fmt: skip
@@ -87,6 +88,7 @@ class Server:
                 hf_config=config, is_draft_model=False, linear_attn_registry_result=None, get_total_num_kv_heads=lambda: HEADS
             )
             parts, facts = layout.describe(layout.Pools(self.pool, states, self.mamba), described, 0, rank, size)
+            listed.check(listed.buffers(engine.listed(self.pool, count, requests)), parts)
         held = [part for part in parts if part.arrays]
         kept = Model(name, [part.component for part in parts], facts=facts)
         staging = Pool([part.cache() for part in held], kept, longest=LENGTH, buffered=True) if staged else None
