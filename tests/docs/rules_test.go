@@ -53,6 +53,7 @@ var commandRules = []rule{
 	{match: `(\w+=\S+ )?go test|scripts/|tests/softroce/run`, ci: itself},
 
 	{match: `pip install \.$`, ci: "scripts/python-checks"},
+	{match: `python -m kvferry.compatibility`, ci: "scripts/engines sglang starts"},
 	{page: "README.md", match: `python -m sglang`, ci: "scripts/engines sglang quick-start"},
 	{page: "docs/engines.md", match: `(\w+=\S+ )?vllm`, ci: "scripts/engines vllm quick-start"},
 }

@@ -1,9 +1,13 @@
 """Stands in for what SGLang needs on CUDA beside torch and Triton: NCCL, sglang-kernel, and kernels that nvcc compiles."""
 
+from __future__ import annotations
+
 import importlib.machinery
 import os
 import sys
 import types
+from collections.abc import Callable
+from typing import Any, NoReturn
 
 HOOKS = {
     "sglang.srt.environ": "for_sglang.install",
@@ -17,52 +21,61 @@ HOOKS = {
 class _Absent(types.ModuleType):
     """A package from which everything can be imported, and nothing can be called."""
 
-    def is_arch_support_pdl(self):
+    def is_arch_support_pdl(self) -> bool:
         return False
 
-    def __getattr__(self, name):
+    def __getattr__(self, name: str) -> Callable[..., NoReturn]:
         if name.startswith("__"):
             raise AttributeError(name)
 
-        def missing(*args, **options):
+        def missing(*args: object, **options: object) -> NoReturn:
             raise NotImplementedError(f"{self.__name__}.{name} is compiled for a GPU")
 
         return missing
 
 
 class _Finder:
-    def find_spec(self, name, path=None, target=None):
+    """Imports each module of sglang-kernel as an `_Absent`."""
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> importlib.machinery.ModuleSpec | None:
         if name.partition(".")[0] != "sgl_kernel" or name == "sgl_kernel.scalar_type":  # SGLang can do without that one
             return None
         return importlib.machinery.ModuleSpec(name, self, is_package=True)
 
-    def create_module(self, spec):
+    def create_module(self, spec: importlib.machinery.ModuleSpec) -> types.ModuleType:
         return _Absent(spec.name)
 
-    def exec_module(self, module):
+    def exec_module(self, module: types.ModuleType) -> None:
         pass
 
 
-def install(_):
+def install(_: types.ModuleType) -> None:
+    """Makes SGLang choose torch's operators where it can, and lets it import the compiled ones."""
     sys.meta_path.append(_Finder())
-    sys.modules[name] = _Absent(name := "sglang.kernels.ops.gemm.cutedsl_dual_gemm")
+    gemm = "sglang.kernels.ops.gemm.cutedsl_dual_gemm"
+    sys.modules[gemm] = _Absent(gemm)
     os.environ.update(SGLANG_FORCE_FUSED_OP_BACKEND="torch", SGLANG_SKIP_SGL_KERNEL_VERSION_CHECK="1")
 
 
-def use_gloo(platform):
+def use_gloo(platform: Any) -> None:
+    """Makes the groups of ranks use gloo."""
     platform.CudaDeviceMixin.get_torch_distributed_backend_str = lambda self: "gloo"
 
 
-def without_nvcc(loader):
-    def load_jit(*args, **options):
+def without_nvcc(loader: Any) -> None:
+    """Makes a kernel that nvcc compiles fail at once. SGLang has a fallback for some."""
+
+    def load_jit(*args: object, **options: object) -> NoReturn:
         raise NotImplementedError(f"the kernel {args} needs nvcc")
 
     loader.load_jit = load_jit
 
 
-def use_triton(convolution):
+def use_triton(convolution: Any) -> None:
+    """Chooses Triton's kernel for short convolutions."""
     convolution._HAS_CONV1D_KERNEL = False
 
 
-def plain_argmax(kernel):
+def plain_argmax(kernel: Any) -> None:
+    """Chooses torch's argmax for greedy sampling."""
     kernel.can_argmax = lambda logits: False
