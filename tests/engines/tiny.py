@@ -34,12 +34,16 @@ KINDS: dict[str, tuple[str, dict[str, Any]]] = {
         "lfm2",
         {"tie_word_embeddings": True, "layer_types": ["conv", "full_attention"], "conv_L_cache": 3, "conv_dim": 128, "block_dim": 128},
     ),
+    "mamba": (
+        "falcon_h1",
+        {"mamba_d_ssm": 64, "mamba_n_heads": 2, "mamba_d_head": 32, "mamba_n_groups": 1, "mamba_d_state": 16, "mamba_chunk_size": 64},
+    ),
     "latents": (
         "deepseek_v3",
         {
             "num_attention_heads": 2, "head_dim": 64, "q_lora_rank": None, "kv_lora_rank": 512, "qk_rope_head_dim": 64,
             "qk_nope_head_dim": 128, "v_head_dim": 128, "first_k_dense_replace": 2, "num_nextn_predict_layers": 0,
-            "n_routed_experts": 2, "num_experts_per_tok": 1, "n_group": 1, "topk_group": 1, "moe_intermediate_size": 32,
+            "n_routed_experts": 2, "num_experts_per_tok": 1, "n_group": 1, "topk_group": 1, "moe_intermediate_size": 32, "moe_layer_freq": 1,
         },
     ),
 }  # fmt: skip
@@ -64,8 +68,13 @@ class Tiny:
         tokens = list(prompt)
         with torch.no_grad():
             for _ in range(TOKENS):
-                tokens.append(int(self._model(torch.tensor([tokens]), use_cache=False).logits[0, -1].argmax()))
+                mask = self.mask(len(prompt), len(tokens))
+                tokens.append(int(self._model(torch.tensor([tokens]), attention_mask=mask, use_cache=False).logits[0, -1].argmax()))
         return tokens[len(prompt) :]
+
+    def mask(self, prompt_tokens: int, tokens: int) -> Any:
+        """Returns the attention mask of a prompt and its answer so far. None: the model's own."""
+        return None
 
 
 def prompts(seed: int, lengths: Sequence[int] = LENGTHS) -> list[list[int]]:

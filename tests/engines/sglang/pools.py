@@ -15,19 +15,21 @@ from typing import Any, Literal
 
 import torch
 from sglang.srt.layers.quantization.fp4_kv_cache_quant_method import FP4MXBlock16KVCacheMethod, NVFP4KVCacheMethod
+from sglang.srt.mem_cache.allocator.swa import SWATokenToKVPoolAllocator
 from sglang.srt.mem_cache.memory_pool import (
     DSATokenToKVPool,
     MHATokenToKVPool,
     MHATokenToKVPoolMXFP8,
     MLATokenToKVPool,
     MLATokenToKVPoolFP4,
+    ReqToTokenPool,
 )
 from sglang.srt.mem_cache.swa_memory_pool import SWAKVPool
 from sglang.srt.runtime_context import get_parallel
 
 from kvferry import Engine, Model, Pages, Prefill, Rank, Size, State, node
 from kvferry.memory import Exported
-from kvferry.sglang import layout, listed
+from kvferry.sglang import layout, listed, versions
 from kvferry.sglang.reach import direct
 from kvferry.staging import Pool, StagedEngine
 from kvferry.unsupported import UnsupportedError
@@ -203,6 +205,8 @@ REFUSED = {
     "got --dcp-size 2, want 1": lambda: layout.ranks(SimpleNamespace(attn_dcp_size=2)),
     "got a SWAKVPool": lambda: with_draft(indexed(kv_cache_dim=576), windows(token_to_kv_pool_class=Attention).tokens),
 }
+if not engine.IS_0_5:
+    REFUSED["the keys of its indexer have 4 bits"] = lambda: layout.Pools(indexed(kv_cache_dim=576, use_fp4_indexer=True), ["dsa"])
 
 
 def check_refused(socket: str) -> None:
@@ -249,6 +253,18 @@ def check_listed() -> None:
                     raise AssertionError(f"{name}: accepted without all of {part.component.name}")
 
 
+def check_retained_window() -> None:
+    """Checks that the window is the one that SGLang 1.0 keeps, which is longer than the model's if a draft model reads further back."""
+    from sglang.srt.mem_cache.static_kv_storage import kv_storage_of
+
+    pool, requests = POOLS["windows"]().tokens, ReqToTokenPool(4, 64, "cpu", enable_memory_saver=False)
+    allocator = SWATokenToKVPoolAllocator(pool.size, pool.size_swa, pool.page_size, pool.dtype, "cpu", pool, need_sort=False)
+    scheduler = SimpleNamespace(sliding_window_size=WINDOW, req_to_token_pool=requests, token_to_kv_pool_allocator=allocator)
+    for reach in (0, 2 * WINDOW):
+        kv_storage_of(requests, allocator).bind_window_retention(WINDOW, dict.fromkeys(allocator.window_pool_names(), reach))
+        assert versions.installed().window(scheduler) == max(WINDOW, reach)
+
+
 class Driver:
     """A fake GPU driver."""
 
@@ -272,6 +288,8 @@ if __name__ == "__main__":
     check_refused(sockets[0])
     check_listed()
     check_exported()
+    if not engine.IS_0_5:
+        check_retained_window()
     moved = [move(name, *sockets, staged) for staged in (False, True) for name in POOLS if staged or name not in STAGED_ONLY]
     print(f"{len(POOLS)} kinds of pools, shared and staged, {sum(moved)} bytes compared; {len(REFUSED)} are refused with a reason")
     compared = sum(states.check(sockets, staged) for staged in (False, True))

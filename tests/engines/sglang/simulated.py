@@ -11,6 +11,8 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import torch
+
 from .. import device, tiny
 from ..device import checks as device_checks
 from ..device.mutants import Mutant, mutated
@@ -28,6 +30,19 @@ SEEDED = "29"
 ONE_REQUEST = {"KVFERRY_STAGING_TOKENS": "512"}
 
 
+class ShortWindow(tiny.Tiny):
+    """A model whose generated tokens see one token less of a window, as in SGLang's Triton attention.
+
+    SGLang counts a window without the token itself, and its decode kernel counts it with that token.
+    """
+
+    def mask(self, prompt_tokens: int, tokens: int) -> dict[str, torch.Tensor]:
+        query = torch.arange(tokens)[:, None]
+        back = query - torch.arange(tokens)
+        window = tiny.KINDS["windows"][1]["sliding_window"] - (query >= prompt_tokens).int()
+        return {"full_attention": (back >= 0)[None, None], "sliding_attention": ((back >= 0) & (back < window))[None, None]}
+
+
 class Lab(cpu.Lab):
     """Has the models and the prompts for the simulated GPU."""
 
@@ -37,7 +52,7 @@ class Lab(cpu.Lab):
     @functools.cache  # noqa: B019 - the only instance lives as long as the program
     def tiny(self, kind: str, seed: int = 0) -> tiny.Tiny:
         """Returns a model. Its folder's name does not depend on the seed."""
-        return tiny.Tiny(kind, self.folder / f"seed-{seed}" / kind, seed)
+        return (ShortWindow if kind == "windows" else tiny.Tiny)(kind, self.folder / f"seed-{seed}" / kind, seed)
 
     def usual(self) -> Deployment:
         return Deployment(self.tiny("llama").folder, decode=Role(options=(CACHING,)), environment=ONE_REQUEST, order=device.LATE)
@@ -103,12 +118,8 @@ def seeded(lab: Lab) -> str:
 
 def kind(lab: Lab, name: str, order: str) -> str:
     """Another kind of cache."""
-    options = Role(options=OPTIONS[name])
-    decode = Role(options=(*OPTIONS[name], CACHING)) if name == "latents" else options
-    return serve(lab, Deployment(lab.tiny(name).folder, options, decode, order=order))
-
-
-OPTIONS: dict[str, tuple[str, ...]] = {"windows": (), "state": (), "latents": ()}
+    decode = Role(options=(CACHING,) if name == "latents" else ())  # SGLang or KVFerry refuses it with the others
+    return serve(lab, Deployment(lab.tiny(name).folder, decode=decode, order=order))
 
 
 def streams(lab: Lab) -> str:
@@ -147,7 +158,7 @@ CHECKS = (
     Check("weights", updates.from_disk),
     Check("tp-2-to-1", seeded),
     Check("windows", functools.partial(kind, name="windows", order=device.LATE)),
-    Check("state", functools.partial(kind, name="state", order=device.LATE)),
+    Check("state", functools.partial(kind, name="mamba", order=device.LATE)),
     Check("latents", functools.partial(kind, name="latents", order=SEEDED)),
     Check("waits", waits),
     Check("selftest", device_checks.selftest),
