@@ -18,6 +18,7 @@ from typing import Any
 
 import numpy
 import psutil
+import pytest
 import torch
 from opentelemetry import propagate
 from sglang.srt.configs.model_config import ModelConfig
@@ -28,10 +29,11 @@ from sglang.srt.lora.lora_registry import LoRARef
 from sglang.srt.mem_cache.memory_pool import MHATokenToKVPool
 from sglang.srt.observability.req_time_stats import SchedulerReqTimeStats
 from sglang.srt.observability.trace import TraceReqContext
+from sglang.srt.server_args import ServerArgs
 from sglang.srt.speculative.spec_info import SpeculativeAlgorithm
 
 from kvferry import Label
-from kvferry.sglang import adapters, hooks, prompt
+from kvferry.sglang import adapters, hooks, prompt, versions
 from kvferry.sglang.manager import Manager
 from kvferry.sglang.receiver import Receiver
 from kvferry.sglang.sender import Sender
@@ -315,6 +317,14 @@ class Calls:
         else:
             raise AssertionError("attached")
 
+    def monokernel(self, room: int) -> None:
+        """SGLang's check of the arguments refuses kernels that can hang beside a copy."""
+        if versions.number() == "0.5.21":  # it has no such flag
+            return
+        moving = {"disaggregation_mode": "decode", "disaggregation_transfer_backend": "kvferry"}
+        with pytest.raises(UnsupportedError, match="--enable-amd-monokernel: got it with KVFerry"):
+            ServerArgs(model_path="model", enable_amd_monokernel=True, **moving).check_server_args()
+
     def node_dies(self, room: int) -> None:
         """Open requests fail and their pages are released. The server restarts its node, and the next request succeeds."""
         sender, receiver = self.both(room)
@@ -373,7 +383,7 @@ def main(path: str, names: Sequence[str]) -> None:
     cases = [
         calls.moves, calls.prefill_gives_up, calls.decode_gives_up, calls.given_up_late, calls.decode_never_asks, calls.decode_refuses,
         calls.prefill_refuses, calls.other_prompt, calls.used_room, calls.bad_room, calls.metadata_on_a_gpu,
-        calls.traced, calls.other_rank_fails, calls.other_stage_fails, calls.adapters_differ, calls.node_dies,
+        calls.traced, calls.other_rank_fails, calls.other_stage_fails, calls.adapters_differ, calls.monokernel, calls.node_dies,
     ]  # fmt: skip
     if unknown := set(names) - {case.__name__ for case in cases}:
         sys.exit(f"no such scenario: {', '.join(sorted(unknown))}")

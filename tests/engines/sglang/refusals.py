@@ -69,19 +69,17 @@ def starts(lab: Lab) -> str:
         output = _refused(lab, [folder])
         assert "It works with SGLang 1.0.1, 0.5.23, 0.5.21" in output and name in output.partition("This one lacks")[2], output
 
-    with ThreadPoolExecutor(2) as threads:
-        flag = threads.submit(_refused, lab, [], ["--enable-amd-monokernel"])
+    with ThreadPoolExecutor(len(names)) as threads:
         list(threads.map(renamed, names))
-    assert "--enable-amd-monokernel" in flag.result().splitlines()[-1], flag.result()
-    return f"{len(names)} changed engines and a flag are refused; {lab.program('kvferry.compatibility')}"
+    return f"{len(names)} changed engines are refused; {lab.program('kvferry.compatibility')}"
 
 
-def _refused(lab: Lab, path: Sequence[Path], flags: Sequence[str] = ()) -> str:
+def _refused(lab: Lab, path: Sequence[Path]) -> str:
     """Starts a server that must exit before it loads the model. Returns its output."""
     environment = lab.environment() | role_environment(Role())
     environment["PYTHONPATH"] = ":".join([*map(str, path), environment["PYTHONPATH"]])
     command = [
-        sys.executable, "-m", "sglang.launch_server", "--model-path", str(lab.usual().model), *ON_A_CPU.split(), *flags,
+        sys.executable, "-m", "sglang.launch_server", "--model-path", str(lab.usual().model), *ON_A_CPU.split(),
         "--host", "127.0.0.1", "--disaggregation-mode", "prefill", "--disaggregation-transfer-backend", "kvferry",
     ]  # fmt: skip
     done = subprocess.run(
