@@ -11,7 +11,7 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
-from ..room import Offer, Pages, State
+from ..room import Cause, Offer, Pages, State
 from ..staging import Pool
 from ..staging.receiving import Receiving
 from ..staging.transfer import own_pages
