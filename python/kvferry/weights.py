@@ -23,13 +23,16 @@ class Weights:
     files: str  # the result of `of_files` for the checkpoint that was loaded last
     version: str = ""  # the label that the user gave last
     unlabelled: int = 0  # updates without files or a version, since the last one that had either
+    overwritten: bool = False  # by an update without files. The version alone does not tell: loading a checkpoint may keep it
+    # After an update has failed, a random text that no other server has: nobody knows which tensors it changed.
+    doubt: str = ""
     # Counts all updates. It is this server's own: a cache from an earlier epoch is stale even if the identity is the same.
     epoch: int = 0
 
     @property
     def identity(self) -> str:
         """The value to compare with the other side's."""
-        return json.dumps([self.files, self.version, self.unlabelled])
+        return json.dumps([self.files, self.version, self.unlabelled, self.overwritten, self.doubt])
 
     def updated(self, files: str | None = None, version: str | None = None) -> Weights:
         """Returns the weights after an update. files: from `of_files`, if the update loaded a checkpoint."""
@@ -40,13 +43,25 @@ class Weights:
             files=self.files if files is None else files,
             version=self.version if version is None else version,
             unlabelled=0 if is_identified else self.unlabelled + 1,
+            overwritten=files is None,
+            doubt=self.doubt if files is None else "",
             epoch=self.epoch + 1,
         )
+
+    def failed(self, chance: str) -> Weights:
+        """Returns the weights after an update that failed. chance: a random text. Later parts of the same update do not make up for it."""
+        return replace(self.updated(), doubt=chance)
+
+    def labelled(self, version: str) -> Weights:
+        """Returns the weights after the user has only set their version. That vouches for all updates before it."""
+        return replace(self, version=version, unlabelled=0, doubt="")
 
     def log(self) -> None:
         """Logs the identity, with the code by which a failed room names it."""
         text = "the weights have the code %s: %s, version %r, then %d updates without files or a version"
         log.info(text, code(self.identity).hex(), self.files, self.version, self.unlabelled)
+        if self.doubt:
+            log.warning("an update of the weights has failed, so no cache moves until a whole update succeeds or a version is set")
 
 
 def code(value: str | bytes) -> bytes:
@@ -71,7 +86,8 @@ def of_adapter(path_or_name: str, revision: str | None = None, download_dir: str
         place = Path(path_or_name) if os.path.exists(path_or_name) else _downloaded(path_or_name, revision, download_dir)
         return _FINGERPRINT + checkpoint.fingerprint(place)
     except Exception as error:  # the engine has loaded these weights, so they must not stop it
-        log.warning("only the name of the weights %s is compared with the other side's: %s", path_or_name, error)
+        text = "only the name of the weights %s is known: %s. If the other side has the model's files, set KVFERRY_WEIGHTS on both"
+        log.warning(text, path_or_name, error)
         return f"name {Path(path_or_name).name if os.path.exists(path_or_name) else path_or_name} {revision or ''}".strip()
 
 

@@ -119,6 +119,11 @@ def test_updates_without_files_or_a_version_are_counted():
     assert reloaded.epoch != start.epoch
 
 
+def test_a_checkpoint_that_keeps_the_version_differs_from_the_weights_of_that_version():
+    trained = Weights("files a").updated(version="v5")
+    assert trained.updated("files a").identity != trained.identity
+
+
 INPUTS, WEIGHTS = Inputs(digest(b"tokens")), Weights("files a")
 UPDATED = WEIGHTS.updated()
 

@@ -46,7 +46,8 @@ def table() -> dict[str, Callable[..., Any]]:
         f"{updater}.begin_weight_update": updates.begin_session,
         f"{updater}.end_weight_update": updates.end_session,
         "managers.scheduler.Scheduler.handle_update_weight_version": updates.relabel,
-        "managers.scheduler.Scheduler._add_request_to_queue": updates.separate_prefixes,
+        "managers.scheduler.Scheduler._maybe_namespace_elastic_radix_cache": updates.name_request,
+        "managers.scheduler.Scheduler._add_request_to_queue": updates.queue_request,
         "lora.lora_manager.LoRAManager.load_lora_weights": adapters.from_files,
         "lora.lora_manager.LoRAManager.load_lora_weights_from_tensors": adapters.from_tensors,
     }

@@ -56,7 +56,7 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
         self.sides: weakref.WeakSet[Side] = weakref.WeakSet()  # all that SGLang has not cleared
         self.unbound: Receiver | None = None  # the newest receiver, until the hook on the queue gives it its request
         self.update_succeeded = False  # whether the running update of the weights has loaded them
-        self.session_epoch: int | None = None  # of the weights when the open series of updates began
+        self.session: weights.Weights | None = None  # the weights when the open series of updates began
 
     def attach(self, queue: Any) -> None:
         """Attaches this rank. queue: the SGLang queue that created the manager; it provides the cache description."""
@@ -70,8 +70,9 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
         layout.check_prefix_cache(windows, not self.prefill and arguments.disaggregation_decode_enable_radix_cache)
         self.places = Places(self.kv_args.page_size, windows, states)
         self.rows = Rows(self.kv_args.aux_data_ptrs, self.kv_args.aux_data_lens, self.kv_args.aux_item_lens)
-        files = weights.of_files(scheduler.model_config.model_path, arguments.revision, arguments.download_dir)
-        self.weights = weights.Weights(files, arguments.weight_version)
+        # If a connector loads the weights, model_path is a temporary folder that has only the configuration.
+        source = getattr(scheduler.model_config, "model_weights", None) or scheduler.model_config.model_path
+        self.weights = weights.Weights(weights.of_files(source, arguments.revision, arguments.download_dir), arguments.weight_version)
         self.weights.log()
         # A forward pass may still write pages that SGLang hands over: at decode for finished requests, and at prefill for this one.
         # With overlap scheduling, prefill hands over a last chunk after its pass, and that chunk need not wait for the next pass.

@@ -66,10 +66,12 @@ def of_body(body: Any, status: int, message: str) -> list[Refusal]:
 
 
 async def generate_request(original: Callable[..., Any], tokenizer: Any, obj: Any, *args: Any, **options: Any) -> AsyncIterator[Any]:
-    """Reports a request that ends with an exception, such as a prompt that is too long."""
+    """Reports a request that ends with an error, such as a prompt that is too long. A stream gets some errors as its last part."""
     try:
         async with contextlib.aclosing(original(tokenizer, obj, *args, **options)) as responses:
             async for response in responses:
+                if reason := _error_of(response):
+                    _report(tokenizer, obj, reason["status_code"], str(reason.get("message")))
                 yield response
     except Exception as error:
         usual = HTTPStatus.BAD_REQUEST if isinstance(error, ValueError) else HTTPStatus.INTERNAL_SERVER_ERROR
@@ -83,6 +85,12 @@ async def handle_request(original: Callable[..., Awaitable[Any]], serving: Any, 
     if HTTPStatus.BAD_REQUEST <= (status := getattr(response, "status_code", 0)) < HTTPStatus.INTERNAL_SERVER_ERROR:
         _report(serving.tokenizer_manager, request, status, bytes(response.body).decode(errors="replace"))
     return response
+
+
+def _error_of(response: Any) -> dict[str, Any] | None:
+    """Returns the reason with which a part of a stream ends its request, if that is an error."""
+    reason = response.get("meta_info", {}).get("finish_reason") if isinstance(response, dict) else None
+    return reason if isinstance(reason, dict) and reason.get("status_code") else None
 
 
 def _report(tokenizer: Any, body: Any, status: Any, message: str) -> None:

@@ -94,7 +94,7 @@ _CACHE = [
     *members("sglang.srt.layers.quantization.fp4_kv_cache_quant_method", "NVFP4KVCacheMethod", "name"),
     *uses("sglang.srt.layers.quantization.fp4_kv_cache_quant_method", "NVFP4KVCacheMethod", "nvfp4 is_sm100"),
     *defines(f"{_CONFIGS}.model_config", "dsa_layer_skips_topk"),
-    *members(f"{_CONFIGS}.model_config", "ModelConfig", "model_path revision hf_config hf_text_config num_hidden_layers"),
+    *members(f"{_CONFIGS}.model_config", "ModelConfig", "model_path model_weights revision hf_config hf_text_config num_hidden_layers"),
     *members(f"{_CONFIGS}.model_config", "ModelConfig", "get_total_num_kv_heads get_swa_num_kv_heads"),
     *members(f"{_CONFIGS}.model_config", "ModelConfig", "full_attention_layer_ids swa_attention_layer_ids"),
 ]
@@ -121,6 +121,7 @@ _REFUSALS = [
     *members(_MESSAGES, "GenerateReqInput", "bootstrap_room bootstrap_host bootstrap_port"),
     *members(_MESSAGES, "AbortReq", "rid abort_message"),
     *members(SCHEDULER, "Scheduler", "abort_request"),
+    *uses("sglang.srt.managers.tokenizer_manager", "TokenizerManager", "meta_info finish_reason status_code message"),
     *takes(UTILS, "prepare_abort", "error_message status_code"),
 ]
 
@@ -131,7 +132,8 @@ _WEIGHTS = [
     *members(_MESSAGES, "UpdateWeightFromDiskReqInput", "model_path weight_version"),
     *members(_MESSAGES, "UpdateWeightsFromTensorReqInput", "weight_version selector"),
     *defines(_MESSAGES, "BeginWeightUpdateReqInput.selector BeginWeightUpdateReqOutput.success UpdateWeightVersionReqInput.new_version"),
-    *members(SCHEDULER, "Scheduler", "handle_update_weight_version"),
+    *members(SCHEDULER, "Scheduler", "handle_update_weight_version _maybe_namespace_elastic_radix_cache"),
+    *members(_MESSAGES, "EndWeightUpdateReqOutput", "success"),
     *takes(SCHEDULER, "Scheduler._add_request_to_queue", "req is_retracted"),
     *members("sglang.srt.lora.lora_manager", "LoRAManager", "load_lora_weights load_lora_weights_from_tensors configs"),
     *members("sglang.srt.lora.lora_registry", "LoRARef", "lora_id lora_name lora_path"),

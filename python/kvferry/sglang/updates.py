@@ -6,14 +6,16 @@ An update fails every request that is in transfer or waits for one. Later reques
 from __future__ import annotations
 
 import re
+import secrets
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
 from .. import weights
+from ..weights import Weights
 
 _REASON = "the weights were updated while the request waited for its cache to move"
-_NAMESPACE = re.compile(r"\|kvferry_weights=[0-9a-f.]+$")
+_NAMESPACE = re.compile(r"\|kvferry_weights=[0-9a-f.]+\|")
 
 
 def from_disk(original: Callable[..., Any], updater: Any, recv_req: Any) -> Any:
@@ -38,9 +40,11 @@ def _update(original: Callable[..., Any], updater: Any, request: Any, path: str 
         if manager.update_succeeded:
             files = None if path is None else weights.of_files(path, manager.server_args.revision, manager.server_args.download_dir)
             manager.weights = manager.weights.updated(files, request.weight_version)
-        else:  # some tensors may have changed
-            manager.weights = manager.weights.updated()
-        if path is not None:  # other updates come in hundreds of parts
+            if manager.session is None:  # the update is whole
+                manager.weights = replace(manager.weights, doubt="")
+        else:
+            manager.weights = manager.weights.failed(secrets.token_hex())
+        if manager.session is None:  # a series has hundreds of parts
             manager.weights.log()
 
 
@@ -55,39 +59,61 @@ def begin_session(original: Callable[..., Any], updater: Any, recv_req: Any) -> 
     result = original(updater, recv_req)
     if result.success and recv_req.selector != "draft":
         manager = updater.scheduler.kvferry
-        manager.session_epoch = manager.weights.epoch
+        manager.session = manager.weights
         manager.fail_all(_REASON)
     return result
 
 
 def end_session(original: Callable[..., Any], updater: Any, recv_req: Any) -> Any:
-    """Counts a series in which SGLang loaded nothing. A trainer has then written the weights by RDMA."""
-    manager = updater.scheduler.kvferry
-    began, manager.session_epoch = manager.session_epoch, None
+    """Wraps the end of a series of updates."""
+    result, manager = original(updater, recv_req), updater.scheduler.kvferry
+    began, manager.session = manager.session, None
     if began is not None:
         manager.fail_all(_REASON)
-        counted = manager.weights.epoch != began
-        manager.weights = replace(manager.weights, epoch=manager.weights.epoch + 1) if counted else manager.weights.updated()
+        manager.weights = after_session(began, manager.weights) if result.success else manager.weights.failed(secrets.token_hex())
         manager.weights.log()
-    return original(updater, recv_req)
+    return result
+
+
+def after_session(began: Weights, now: Weights) -> Weights:
+    """Returns the weights after a series of updates. A series without a failure makes up for earlier failures.
+
+    If SGLang has loaded nothing in it, a trainer has written the weights by RDMA, which counts as one update.
+    """
+    ended = now.updated() if now.epoch == began.epoch else replace(now, epoch=now.epoch + 1)
+    return replace(ended, doubt="") if now.doubt == began.doubt else ended
 
 
 def relabel(original: Callable[..., Any], scheduler: Any, recv_req: Any) -> Any:
-    """Wraps a change of the version alone. The version then stands for all updates before it."""
+    """Wraps a change of the version alone."""
     manager = scheduler.kvferry
-    manager.weights = replace(manager.weights, version=recv_req.new_version, unlabelled=0)
+    manager.weights = manager.weights.labelled(recv_req.new_version)
     manager.weights.log()
     return original(scheduler, recv_req)
 
 
-def separate_prefixes(original: Callable[..., Any], scheduler: Any, req: Any, is_retracted: bool = False, **options: Any) -> Any:
-    """Keeps a new request from the prefixes that earlier weights computed. An update need not flush the prefix cache."""
-    current = scheduler.kvferry.weights
-    if current.epoch and not is_retracted:
-        req.extra_key = f"{without_namespace(req.extra_key)}|kvferry_weights={weights.code(current.identity).hex()}.{current.epoch}"
+def name_request(original: Callable[..., Any], scheduler: Any, req: Any) -> Any:
+    """Wraps the step in which SGLang settles a new request's key. Its events for routers are then filed under the final key."""
+    _separate(req, scheduler.kvferry.weights)
+    return original(scheduler, req)
+
+
+def queue_request(original: Callable[..., Any], scheduler: Any, req: Any, is_retracted: bool = False, **options: Any) -> Any:
+    """Renews the key of a request that has waited, such as for its grammar, while the weights were updated."""
+    if not is_retracted:
+        _separate(req, scheduler.kvferry.weights)
     return original(scheduler, req, is_retracted=is_retracted, **options)
 
 
+def _separate(request: Any, current: Weights) -> None:
+    """Keeps a request from the prefixes that earlier weights computed. An update need not flush the prefix cache."""
+    if current.epoch:
+        key = without_namespace(request.extra_key)
+        # SGLang finds an adapter's ID at the end of the key.
+        at = key.rfind(request.lora_id) if request.lora_id and request.lora_id in key else len(key)
+        request.extra_key = f"{key[:at]}|kvferry_weights={weights.code(current.identity).hex()}.{current.epoch}|{key[at:]}"
+
+
 def without_namespace(key: str | None) -> str:
-    """Returns a request's key in the prefix cache as it was before `separate_prefixes`."""
+    """Returns a request's key in the prefix cache without the part that stands for the weights."""
     return _NAMESPACE.sub("", key or "")

@@ -23,7 +23,7 @@ DIFFERENCES = ("prefill caches f32, decode bf16", "decode holds layers 0-2", "al
 def prefixes(lab: Lab) -> str:
     """Prefill sends what decode's prefix cache lacks, whatever the sizes of their pages. Decode also has the smaller pool."""
     model = lab.model(FOUR_LAYERS)
-    servers = lab.pair(Deployment(model, prefill=Role(page_tokens=64), decode=Role(options=(CACHING, "--max-total-tokens", "1024"))))
+    servers = lab.pair(Deployment(model, prefill=Role(page_tokens=64), decode=Role(options=(CACHING, "--max-total-tokens", "1408"))))
     return f"{ask_all(lab, servers, model)}, {ask_again(lab, servers, model)}; {refusals.too_long(lab, servers, 1500)}"
 
 

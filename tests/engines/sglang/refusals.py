@@ -27,6 +27,7 @@ def requests(lab: Lab) -> str:
         for route, bad, reason in (
             ("generate", {"sampling_params": {"temperature": -1}}, "temperature"),
             ("generate", {"sampling_params": {"max_new_tokens": 1_000_000}, "stream": True}, "1000000"),
+            ("generate", {"return_sampling_mask": True, "stream": True}, "sampling_mask"),  # the scheduler rejects it before its queue
             ("v1/completions", {"model": "m", "prompt": ""}, "empty"),
         ):
             body = servers.body(lab.prompts(seed=8, lengths=[20])[0])
@@ -37,7 +38,7 @@ def requests(lab: Lab) -> str:
             expected = f"refused by {refusing.process.name}", reason
             assert answer.status == HTTPStatus.BAD_REQUEST and all(part in str(answer.content) for part in expected), f"{bad}: {answer}"
     check_free(lab, servers)
-    return "6 requests that one side rejects get a 400 from the other"
+    return "8 requests that one side rejects get a 400 from the other"
 
 
 def too_long(lab: Lab, servers: Pair, tokens: int) -> str:

@@ -126,8 +126,8 @@ class Cases:
 
     def earlier_writes(self) -> None:
         """At decode, a pass may still write for a finished request whose pages are given to this one."""
-        self.decode.compute(self.decode.forward, TARGET, -1)
         prefill = self.prefill()
+        self.decode.compute(self.decode.forward, TARGET, -1)
         sender, receiver, value = self.begin(prefill)
         prefill.compute(torch.cuda.current_stream(), SOURCE, value)
         sender.send(SOURCE, [])

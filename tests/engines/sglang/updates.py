@@ -61,7 +61,10 @@ def _count_updates_without_files(lab: Lab, servers: Pair, model: Path, prompt: l
     _expect_refusal(servers, prompt)
     update(servers.decode)
     _expect_answer(lab, servers, model, prompt)
+    # An update that fails on one side is not the same as one that succeeds on the other.
+    assert servers.prefill.admin("update_weights_from_disk", model_path=str(lab.scratch())).status != HTTPStatus.OK
     update(servers.decode)
+    _expect_refusal(servers, prompt)
     for server in (servers.prefill, servers.decode):
         _call(server, "update_weight_version", new_version="v2", abort_all_requests=False)
     _expect_answer(lab, servers, model, prompt)

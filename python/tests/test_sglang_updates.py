@@ -1,0 +1,66 @@
+"""The hooks on SGLang's updates of the weights, where updates fail or come in parts."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from kvferry.sglang import updates
+from kvferry.weights import Weights
+
+
+class Server:
+    def __init__(self):
+        self.manager = SimpleNamespace(weights=Weights("files a", "default"), session=None, fail_all=lambda reason: None)
+        self.scheduler = SimpleNamespace(kvferry=self.manager)
+
+    def part(self, ok, version):
+        load = lambda updater, _: ok and updates.succeeded(lambda *_: None, updater)  # noqa: E731
+        updates.from_memory(load, self, SimpleNamespace(weight_version=version, selector="all"))
+
+    def series(self, parts, version=None, ends=True):
+        updates.begin_session(lambda *_: SimpleNamespace(success=True), self, SimpleNamespace(selector="all"))
+        for ok in parts:
+            self.part(ok, version)
+        updates.end_session(lambda *_: SimpleNamespace(success=ends), self, None)
+
+    def key(self, key, adapter):
+        request = SimpleNamespace(extra_key=key, lora_id=adapter)
+        for hook in (updates.name_request, updates.queue_request):
+            hook(lambda *_, **__: None, self.scheduler, request)
+        return request.extra_key
+
+
+def same(a, b):
+    return a.manager.weights.identity == b.manager.weights.identity
+
+
+@pytest.mark.parametrize("version", [None, "v5"])
+@pytest.mark.parametrize("parts", [(False, True), (True, False), (False, False)])
+def test_a_failed_part_sets_a_server_apart_until_a_whole_update(parts, version):
+    good, bad, worse = Server(), Server(), Server()
+    good.series([True, True], version)
+    for server in (bad, worse):
+        server.series(parts, version)
+    assert not same(good, bad)
+    assert not same(bad, worse)
+    for server in (good, bad):
+        server.series([True, True], version)
+    assert same(good, bad)
+
+
+def test_a_series_whose_end_fails_is_a_failure():
+    good, bad = Server(), Server()
+    good.series([True], "v5")
+    bad.series([True], "v5", ends=False)
+    assert not same(good, bad)
+
+
+@pytest.mark.parametrize(("key", "adapter"), [(None, None), ("tenant", None), ("tenant" + "f" * 32, "f" * 32)])
+def test_each_update_gives_requests_a_new_key_that_still_ends_with_the_adapter(key, adapter):
+    server, keys = Server(), []
+    for _ in range(3):
+        keys.append(server.key(key, adapter))
+        server.series([True], "v5")
+    assert keys[0] == key
+    assert len(set(keys)) == 3
+    assert all(updates.without_namespace(each) == (key or "") and (each or "").endswith(adapter or "") for each in keys)
