@@ -68,7 +68,7 @@ def _leave_queue(servers: Pair) -> list[list[int]]:
     prompt, *others = prompts(time.time_ns(), [300] + [10] * RUNNING)
     params = routers.prefill(servers, prompt)
     with ThreadPoolExecutor(RUNNING) as threads:
-        busy = [threads.submit(servers.decode.complete, other, max_tokens=300) for other in others]
+        busy = [threads.submit(servers.decode.complete, other, max_tokens=900) for other in others]
         time.sleep(QUEUED_S)
         assert servers.decode.complete(prompt, timeout=QUEUED_S, kv_transfer_params=params).status == NO_ANSWER
         assert not any(one.done() for one in busy), "another request finished too early, so this one may have left decode's queue"

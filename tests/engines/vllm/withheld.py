@@ -55,12 +55,12 @@ class Withheld(Both):
         """Decode continues the cache of a prompt whose media only prefill has. It fails the request instead of computing them."""
         prompt = self.prompt(LENGTH)
         for _ in range(2):  # the second prompt has the same tokens, and could have another image
-            name = self.ask(self.decode, prompt, self._with_image(prompt))
+            name = self.ask(self.decode, prompt, params := self._with_image(prompt))
             self._step_until(lambda name=name: name in self.decode.scheduler.finished_recving_kv_req_ids)
             assert self.decode.scheduler.requests[name].prefill_stats.num_local_cached_tokens == 0, "it uses another image's blocks"
             self.until(self.decode, name)
             assert (self.decode.computed[name], self.decode.generated[name]) == (1, 1)
-        lost = self.ask(self.decode, prompt, self._with_image(prompt) | {"remote_engine_id": "gone"})
+        lost = self.ask(self.decode, prompt, params)  # the cache has already been taken
         self.until(self.decode, lost)
         assert not self.decode.generated[lost], "decode answered without the cache"
         preempted = self.ask(self.decode, prompt, self._with_image(prompt), tokens=50)

@@ -16,10 +16,10 @@ def _store(latents: Tensor, positions: Tensor, cache: Tensor, slots: Tensor, *_:
     cache[slots[tokens] // cache.shape[1], slots[tokens] % cache.shape[1]] = torch.cat([latents[tokens], positions[tokens]], dim=-1)
 
 
-def _gather(cache: Tensor, out: Tensor, tables: Tensor, starts: Tensor, *rest: Any) -> None:
-    """Copies each request's cached rows into consecutive rows. The last argument has each request's first token, or is None."""
+def _gather(cache: Tensor, out: Tensor, tables: Tensor, starts: Tensor, firsts: Tensor | None = None) -> None:
+    """Copies each request's cached rows into consecutive rows. firsts: each request's first token; None: 0."""
     for request, (begin, end) in enumerate(zip(starts.tolist(), starts[1:].tolist(), strict=False)):
-        tokens = torch.arange(end - begin) + (0 if rest[-1] is None else rest[-1][request])
+        tokens = torch.arange(end - begin) + (0 if firsts is None else firsts[request])
         out[begin:end] = cache[tables[request, tokens // cache.shape[1]], tokens % cache.shape[1]]
 
 
@@ -27,7 +27,7 @@ def _merge(
     out: Tensor, out_sums: Tensor | None, first: Tensor, first_sums: Tensor, second: Tensor, second_sums: Tensor, *rest: Any
 ) -> None:
     """Joins attention over two sets of keys. The sums are logarithms, by head and token."""
-    with_first, scale = rest
+    with_first, scale = (*rest, None, None)[:2]  # torch leaves out trailing arguments that have their default values
     assert scale is None, "quantized output has no stand-in"
     if with_first is not None:  # later tokens have only the second set
         first, first_sums = first.clone(), first_sums.clone()
@@ -45,6 +45,6 @@ def install(backend: ModuleType) -> None:
     for accepts in (backend.TritonMLABackend, MLAPrefillBackend):
         accepts.supported_dtypes.append(torch.float32)  # so that tokens can be compared
     torch.library.impl("_C_cache_ops::concat_and_cache_mla", "CUDA", lambda *args: queue(_store, *args))
-    for name in ("gather_and_maybe_dequant_cache", "cp_gather_cache"):
-        torch.library.impl(f"_C_cache_ops::{name}", "CUDA", lambda *args: queue(_gather, *args))
+    torch.library.impl("_C_cache_ops::gather_and_maybe_dequant_cache", "CUDA", lambda *args: queue(_gather, *args[:4], *args[8:]))
+    torch.library.impl("_C_cache_ops::cp_gather_cache", "CUDA", lambda *args: queue(_gather, *args[:4], *args[5:]))
     torch.library.impl("_C::merge_attn_states", "CUDA", lambda *args: queue(_merge, *args))
