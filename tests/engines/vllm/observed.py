@@ -1,4 +1,4 @@
-"""KVFerry's connector, with a thread that writes what it holds into a file. vLLM loads it in the processes of its servers."""
+"""KVFerry's connector, with a thread that writes what it holds, and when, into a file. vLLM loads it in the processes of its servers."""
 
 from __future__ import annotations
 
@@ -31,7 +31,8 @@ def _held(connector: Any) -> dict[str, int]:
 def _report(connector: Any) -> None:
     file = Path(os.environ["OBSERVED_FOLDER"], f"{os.getpid()}-{connector.role.name}.held")
     while True:
-        file.with_suffix(".new").write_text(", ".join(f"{count} {name}" for name, count in _held(connector).items() if count))
+        now, held = time.monotonic(), ", ".join(f"{count} {name}" for name, count in _held(connector).items() if count)
+        file.with_suffix(".new").write_text(f"{now} {held}")
         file.with_suffix(".new").replace(file)
         time.sleep(PERIOD_S)
 

@@ -115,7 +115,13 @@ class Server:
         """Returns what the connector of observed.py keeps for requests, or "" if it keeps nothing."""
         files = sorted(self.process.log.parent.glob("*.held"))
         assert files, f"the {self.process.name} server does not report what it holds"
-        return ", ".join(filter(None, (file.read_text() for file in files)))
+        asked = time.monotonic()
+        while True:
+            reports = [file.read_text().split(" ", 1) for file in files]
+            if all(float(written) > asked for written, _ in reports):
+                return ", ".join(held for _, held in reports if held)
+            assert time.monotonic() < asked + IDLE_S, f"the {self.process.name} server has not reported for {IDLE_S} s"
+            time.sleep(0.01)
 
     def rooms(self) -> list[Any]:
         """Returns the live rooms of the server's node."""
