@@ -1,4 +1,4 @@
-"""One engine with both roles, which sends caches to itself. It prints how many of its answers are wrong.
+"""One engine with both roles, which sends caches to itself. It prints whether each answer is right, wrong or failed.
 
 python -m engines.vllm.simulated.looped FOLDER
 """
@@ -70,8 +70,9 @@ def main(folder: Path) -> None:
     engine.reset_prefix_cache()
     _overwrite(worker)  # this stays queued, and the loads must wait for it
     answers = _generate(engine, asked, [answer.kv_transfer_params for answer in sent], tiny.TOKENS)
-    assert all(answer.outputs[0].finish_reason == "length" for answer in answers), f"a cache did not arrive: {answers}"
-    print(sum(list(answer.outputs[0].token_ids) != model.answer(prompt) for prompt, answer in zip(asked, answers, strict=True)))
+    for prompt, answer in zip(asked, answers, strict=True):
+        output = answer.outputs[0]
+        print("failed" if output.finish_reason == "error" else "right" if list(output.token_ids) == model.answer(prompt) else "wrong")
 
 
 if __name__ == "__main__":

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import subprocess
 import sys
+from pathlib import Path
 
 from ...device.mutants import mutated
 from ...lab import ROOT
@@ -18,13 +19,15 @@ TESTS = [str(ROOT / "python" / "tests" / name) for name in ("test_vllm_offers.py
 
 def gpu(lab: Lab) -> str:
     """An engine whose blocks are reused at once answers right, but not if a wait for the GPU is removed."""
-    wrong = lab.program("engines.vllm.simulated.looped", str(lab.scratch()), TMPDIR=str(lab.scratch()))
-    assert wrong == "0", f"{wrong} answers are wrong"
+
+    def outcomes(*path: Path) -> set[str]:
+        return set(lab.program("engines.vllm.simulated.looped", str(lab.scratch()), path=path, TMPDIR=str(lab.scratch())).split())
+
+    assert (found := outcomes()) == {"right"}, f"want right answers, got {found}"
     for mutant in FOR_THE_GPU:
         with mutated(lab.site, mutant.file, mutant.old, mutant.new) as path:
-            wrong = lab.program("engines.vllm.simulated.looped", str(lab.scratch()), path=[path], TMPDIR=str(lab.scratch()))
-        assert int(wrong), f"all answers are right without the wait at the {mutant.name}"
-    return f"answers are wrong without the wait at the {' or at the '.join(mutant.name for mutant in FOR_THE_GPU)}"
+            assert mutant.symptom in (found := outcomes(path)), f"{mutant.name}: want {mutant.symptom} answers, got {found}"
+    return f"answers fail or are wrong without the wait at the {' or at the '.join(mutant.name for mutant in FOR_THE_GPU)}"
 
 
 def threads(lab: Lab) -> str:
