@@ -8,6 +8,7 @@ from types import ModuleType
 
 HOOKS = {
     "vllm.platforms": "for_vllm.install",
+    "vllm.model_executor.layers.vocab_parallel_embedding": "vllm_embedding.install",
     "vllm.v1.attention.backends.flash_attn": "vllm_attention.flash_attention",
     "vllm.v1.attention.backends.mla.triton_mla": "vllm_latents.install",
     "vllm.v1.kv_offload.cpu.gpu_worker": "vllm_offloading.install",
