@@ -187,3 +187,23 @@ def test_a_reloaded_adapter_drops_only_the_caches_of_its_requests(tmp_path: Path
     server.scheduler.adapters.load(lora(path, inplace=True))
     assert server.step() == [Drop("with", "the adapter sql was updated")]
     assert (server.owner.unloaded, server.owner.emptied) == (["with"], 1)
+
+
+def test_a_call_that_fails_on_one_side_sets_that_side_apart(tmp_path: Path) -> None:
+    path = write(tmp_path, b"a")
+    good, bad = after(path, "load_my_weights"), after(path)
+    bad.note("load_my_weights", ok=False)
+    assert good.weights.identity != bad.weights.identity
+    for method in TRANSFER:
+        good.note(method)
+        bad.note(method)
+    assert good.weights.identity == bad.weights.identity
+
+
+def test_a_reload_under_the_same_version_differs_from_the_weights_of_that_version(tmp_path: Path) -> None:
+    trained, reloaded = (after(write(tmp_path, b"a"), *TRANSFER) for _ in range(2))
+    for updates in (trained, reloaded):
+        updates.label("v5")
+    reloaded.note("reload_weights")
+    reloaded.label("v5")
+    assert trained.weights.identity != reloaded.weights.identity

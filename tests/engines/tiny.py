@@ -43,7 +43,8 @@ KINDS: dict[str, tuple[str, dict[str, Any]]] = {
         {
             "num_attention_heads": 2, "head_dim": 64, "q_lora_rank": None, "kv_lora_rank": 512, "qk_rope_head_dim": 64,
             "qk_nope_head_dim": 128, "v_head_dim": 128, "first_k_dense_replace": 2, "num_nextn_predict_layers": 0,
-            "n_routed_experts": 2, "num_experts_per_tok": 1, "n_group": 1, "topk_group": 1, "moe_intermediate_size": 32, "moe_layer_freq": 1,
+            "n_routed_experts": 2, "num_experts_per_tok": 1, "n_group": 1, "topk_group": 1, "moe_intermediate_size": 32,
+            "moe_layer_freq": 1,
         },
     ),
 }  # fmt: skip

@@ -45,8 +45,8 @@ class Updates:
 
     def label(self, version: str) -> None:
         """Records the version that the user has given the weights."""
-        if self.weights.identity != (labelled := self._settled.updated(version=version)).identity:
-            self._settle(labelled)
+        if self.weights.identity != (labelled := self._settled.labelled(version)).identity:
+            self._settle(replace(labelled, epoch=labelled.epoch + 1))
 
     def note(self, method: object, args: Sequence[Any] = (), kwargs: Mapping[str, Any] | None = None, ok: bool = True) -> None:
         """Records a call on all workers. method: a name or a function, as for collective_rpc. ok: the call did not raise."""
@@ -69,11 +69,13 @@ class Updates:
             case "reload_weights" if ok:
                 self._reload(argument(0, "weights_iterator") is None, argument(1, "weights_path"))
             case "finish_weight_update" if ok:
-                self._settle(self._settled.updated())
+                self._settle(replace(self._settled.updated(), doubt=""))
             case "start_weight_update" | "update_weights" | "finish_weight_update" if not ok:
                 pass  # if a transfer has started, the weights stay incomplete
             case "start_weight_update" | "update_weights" | "reload_weights" | "reset_weights":
                 self._unsettle()
+            case _ if not ok:  # it may have changed some weights, and the same call may succeed on the other side
+                self._settle(self._settled.failed(secrets.token_hex()))
             case _:
                 text = "the call of %s on the workers counts as an update of the weights: make it on both sides, or set a weight version"
                 log.warning(text, method)
