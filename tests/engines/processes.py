@@ -6,6 +6,7 @@ import contextlib
 import ctypes
 import itertools
 import os
+import re
 import random
 import signal
 import socket
@@ -90,8 +91,10 @@ class Process:
                     segment.unlink()
 
     def tail(self, lines: int = 25) -> str:
-        """Returns the last lines of the program's output."""
-        return "\n".join(self.log.read_text(errors="replace").splitlines()[-lines:])
+        """Returns the last lines of the program's output, after its first errors. The cause of a crash is often far from the end."""
+        output = self.log.read_text(errors="replace").splitlines()
+        errors = [line for line in output[:-lines] if re.search(r"\wError: |simulated GPU: ", line)]
+        return "\n".join([*errors[:5], *output[-lines:]])
 
 
 def free_ports(count: int) -> list[int]:

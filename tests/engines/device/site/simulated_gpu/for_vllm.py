@@ -11,6 +11,7 @@ HOOKS = {
     "vllm.model_executor.layers.vocab_parallel_embedding": "vllm_embedding.install",
     "vllm.v1.attention.backends.flash_attn": "vllm_attention.flash_attention",
     "vllm.v1.attention.backends.mla.triton_mla": "vllm_latents.install",
+    "vllm.v1.worker.gpu.ubatch_utils": "for_vllm.without_cublas",
     "vllm.v1.kv_offload.cpu.gpu_worker": "vllm_offloading.install",
 }
 
@@ -27,3 +28,8 @@ def install(platforms: ModuleType) -> None:
     os.environ |= {"VLLM_USE_FLASHINFER_SAMPLER": "0", "VLLM_DISABLE_PYNCCL": "1", "VLLM_ALLREDUCE_USE_SYMM_MEM": "0"}
     sys.modules["vllm.cumem_allocator"] = None  # type: ignore[assignment]  # for sleep mode; it needs more of the driver
     vars(platforms)["resolve_current_platform_cls_qualname"] = _cuda
+
+
+def without_cublas(microbatches: ModuleType) -> None:
+    """Keeps the threads of microbatches from starting cuBLAS, which no kernel here uses."""
+    vars(microbatches)["torch"].cuda.current_blas_handle = lambda: 0
