@@ -91,10 +91,10 @@ class Process:
                     segment.unlink()
 
     def tail(self, lines: int = 25) -> str:
-        """Returns the last lines of the program's output, after its first errors. The cause of a crash is often far from the end."""
+        """Returns the last lines of the program's output, after the errors before them. The cause of a crash is often far from the end."""
         output = self.log.read_text(errors="replace").splitlines()
         errors = [line for line in output[:-lines] if re.search(r"\wError: |simulated GPU: ", line)]
-        return "\n".join([*errors[:5], *output[-lines:]])
+        return "\n".join([*list(dict.fromkeys(errors))[-10:], *output[-lines:]])
 
 
 def free_ports(count: int) -> list[int]:
