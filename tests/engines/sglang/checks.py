@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from .. import quick_start
 from ..lab import request_ids, wrong
 from ..models import FOUR_LAYERS, prompts
 from . import deployments, nodes, refusals, traffic, updates
 from .lab import Lab
-from .servers import DECODE_ON_A_CPU, ON_A_CPU, STAGED, Deployment, Role, role_environment
+from .servers import DECODE_ON_A_CPU, ON_A_CPU, STAGED, Role, role_environment
 
 
 @dataclass(frozen=True)
@@ -42,7 +42,7 @@ def latency(lab: Lab) -> str:
 def pair(lab: Lab, staged: bool = False) -> str:
     """Prompts that end near page boundaries and are prefilled in chunks get the oracle's tokens."""
     model = lab.model(FOUR_LAYERS)
-    servers = lab.pair(Deployment(model, environment=STAGED if staged else {}))
+    servers = lab.pair(replace(lab.usual(), environment=STAGED if staged else {}))
     asked = prompts(seed=1)
     answers = [servers.ask(prompt) for prompt in asked]
     errors = wrong(lab.oracle(model), asked, [decode for _, decode in answers])

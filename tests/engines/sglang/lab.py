@@ -10,7 +10,7 @@ from ..environment import Release
 from ..lab import Workplace
 from ..models import FOUR_LAYERS
 from ..servers import stop
-from .servers import Deployment, Pair, Server, cpu_environment, start
+from .servers import Deployment, Pair, Role, Server, cpu_environment, start
 
 
 class Lab(Workplace):
@@ -34,7 +34,9 @@ class Lab(Workplace):
 
     def usual(self) -> Deployment:
         """Returns the deployment that most tests share."""
-        return Deployment(self.model(FOUR_LAYERS))
+        # On a CPU, 0.5.21 can allocate only pages of one token.
+        role = Role(page_tokens=1) if self.release.version == "0.5.21" else Role()
+        return Deployment(self.model(FOUR_LAYERS), role, role)
 
     def tuned(self) -> Path:
         """Returns a model that differs from the usual one only in its weights. Its folder has the same name."""
