@@ -6,8 +6,8 @@ import contextlib
 import ctypes
 import itertools
 import os
-import re
 import random
+import re
 import signal
 import socket
 import subprocess
@@ -93,7 +93,7 @@ class Process:
     def tail(self, lines: int = 25) -> str:
         """Returns the last lines of the program's output, after the errors before them. The cause of a crash is often far from the end."""
         output = self.log.read_text(errors="replace").splitlines()
-        errors = [line for line in output[:-lines] if re.search(r"\wError: |simulated GPU: ", line)]
+        errors = [line for line in output[:-lines] if re.search(r"\wError\b|simulated GPU: ", line)]
         return "\n".join([*list(dict.fromkeys(errors))[-10:], *output[-lines:]])
 
 

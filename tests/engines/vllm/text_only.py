@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import base64
 import io
+import re
 import uuid
 from pathlib import Path
 from typing import Any
 
 import torch
 from PIL import Image
+from safetensors.torch import load_file, save_file
 from transformers import AutoTokenizer, CLIPImageProcessorPil, LlavaConfig, LlavaForConditionalGeneration, LlavaProcessor
 
 from ..models import TOKENIZER
@@ -68,6 +70,12 @@ def _make(folder: Path) -> None:
     )
     torch.manual_seed(0)
     LlavaForConditionalGeneration(config).save_pretrained(folder)
+    # vLLM expects the names of published checkpoints, which have one more level than transformers writes.
+    file = folder / "model.safetensors"
+    tensors = {
+        re.sub(r"vision_tower\.(?!vision_model)", "vision_tower.vision_model.", name): t.clone() for name, t in load_file(file).items()
+    }
+    save_file(tensors, file, {"format": "pt"})
     pixels = CLIPImageProcessorPil(size={"shortest_edge": SIDE}, crop_size=SIDE)
     patches = {"patch_size": PATCH, "vision_feature_select_strategy": "default", "num_additional_image_tokens": 1}
     LlavaProcessor(pixels, tokenizer, chat_template=TEMPLATE, **patches).save_pretrained(folder)
