@@ -64,3 +64,14 @@ def test_each_update_gives_requests_a_new_key_that_still_ends_with_the_adapter(k
     assert keys[0] == key
     assert len(set(keys)) == 3
     assert all(updates.without_namespace(each) == (key or "") and (each or "").endswith(adapter or "") for each in keys)
+
+
+def test_a_new_version_alone_counts_as_an_update():
+    """A trainer may write the weights without SGLang, and then only set the version."""
+    server, failed = Server(), []
+    server.manager.fail_all = failed.append
+    for version, is_update in (("default", False), ("v2", True), ("v2", False), ("v3", True)):
+        key = server.key("tenant", None)
+        failed.clear()
+        updates.relabel(lambda *_: None, server.scheduler, SimpleNamespace(new_version=version))
+        assert (server.key("tenant", None) != key, bool(failed)) == (is_update, is_update), version

@@ -85,10 +85,13 @@ def after_session(began: Weights, now: Weights) -> Weights:
 
 
 def relabel(original: Callable[..., Any], scheduler: Any, recv_req: Any) -> Any:
-    """Wraps a change of the version alone."""
+    """Wraps a change of the version alone. A trainer may have written the weights without SGLang, so it counts as an update."""
     manager = scheduler.kvferry
-    manager.weights = manager.weights.labelled(recv_req.new_version)
-    manager.weights.log()
+    labelled = manager.weights.labelled(recv_req.new_version)
+    if labelled.identity != manager.weights.identity:
+        manager.fail_all(_REASON)
+        manager.weights = replace(labelled, epoch=labelled.epoch + 1)
+        manager.weights.log()
     return original(scheduler, recv_req)
 
 
