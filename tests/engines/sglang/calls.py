@@ -10,31 +10,26 @@ import secrets
 import sys
 import time
 import traceback
-from array import array
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 from typing import Any
 
 import numpy
-import psutil
 import pytest
 import torch
 from opentelemetry import propagate
 from sglang.srt.configs.model_config import ModelConfig
 from sglang.srt.disaggregation.base.conn import KVPoll
-from sglang.srt.disaggregation.utils import DisaggregationMode, MetadataBuffers
+from sglang.srt.disaggregation.utils import DisaggregationMode
 from sglang.srt.environ import envs
 from sglang.srt.lora.lora_registry import LoRARef
-from sglang.srt.mem_cache.memory_pool import MHATokenToKVPool
 from sglang.srt.observability.req_time_stats import SchedulerReqTimeStats
 from sglang.srt.observability.trace import TraceReqContext
 from sglang.srt.server_args import ServerArgs
-from sglang.srt.speculative.spec_info import SpeculativeAlgorithm
 
 from kvferry import Label
 from kvferry.sglang import adapters, hooks, prompt, versions
-from kvferry.sglang.manager import Manager
 from kvferry.sglang.receiver import Receiver
 from kvferry.sglang.sender import Sender
 from kvferry.staging import StagedEngine
@@ -42,70 +37,10 @@ from kvferry.unsupported import UnsupportedError
 
 from ..processes import free_ports
 from . import engine
+from .queues import LENGTH, PAGE, Server
 
-PAGE = 16
-LENGTH = 40
 # A notification takes milliseconds. This allows for a busy machine, and is shorter than any of SGLang's time-outs.
 NOTIFIED_S = 10
-
-
-class Server:
-    """The parts of a server that its scheduler uses: pool, metadata and manager."""
-
-    requests: Any = None  # SGLang's request pool, for models with state
-    draft: Any = None  # the pool of a draft model
-    device = "cpu"
-    forward: Any = None  # the stream of forward passes on a GPU
-    overlaps = False
-
-    def __init__(self, mode: Any, model: Any, path: str, port: int, bootstrap_port: int) -> None:
-        self.pool = self.make_pool(model)
-        self.metadata = MetadataBuffers(8, 16, torch.float32, 0)
-        arguments = engine.listed(self.pool, model.num_hidden_layers, self.requests, self.draft)
-        arguments.aux_data_ptrs, arguments.aux_data_lens, arguments.aux_item_lens = self.metadata.get_buf_infos()
-        server = SimpleNamespace(
-            host="127.0.0.1", port=port, served_model_name=None, model_path=path, nnodes=1, disaggregation_decode_enable_radix_cache=False,
-            revision=None, download_dir=None, weight_version="default", enable_memory_saver=False,
-        )  # fmt: skip
-        self.manager = Manager(arguments, mode, server)
-        self.bootstrap_port = bootstrap_port
-        drafts = SimpleNamespace(_draft_model_runners=lambda: [SimpleNamespace(model_config=model)])
-        self.scheduler = SimpleNamespace(
-            model_config=model, sliding_window_size=None, max_req_len=1000, req_to_token_pool=self.requests, draft_worker=drafts,
-            enable_overlap=self.overlaps, forward_stream=self.forward, spec_algorithm=SpeculativeAlgorithm.NONE,
-        )  # fmt: skip
-        self.queue = SimpleNamespace(
-            token_to_kv_pool=self.pool, draft_token_to_kv_pool=self.draft, bootstrap_port=bootstrap_port, kv_manager=self.manager,
-            scheduler=self.scheduler, transfer_backend=SimpleNamespace(value="kvferry"), metadata_buffers=self.metadata,
-        )  # fmt: skip
-        self.manager.attach(self.queue)
-
-    def make_pool(self, model: Any) -> Any:
-        """Returns the pool that SGLang makes for the model."""
-        return MHATokenToKVPool(
-            size=1024, page_size=PAGE, dtype=torch.float32, device=self.device, enable_memory_saver=False,
-            layer_num=model.num_hidden_layers, head_num=model.get_num_kv_heads(1), head_dim=model.head_dim,
-        )  # fmt: skip
-
-    def node(self) -> psutil.Process:
-        """Returns the process of the server's node."""
-        name = self.manager.engine.node.partition("#")[0]
-        return next(child for child in psutil.Process().children(recursive=True) if f"--name={name}" in child.cmdline())
-
-    def request(self, room: int, tokens: int = LENGTH, first: int = 7) -> Any:
-        """Returns a request as it enters a queue."""
-        ids = array("q", range(first, first + tokens))
-        return SimpleNamespace(
-            bootstrap_host="127.0.0.1", bootstrap_port=self.bootstrap_port, bootstrap_room=room, disagg_prefill_dp_rank=None,
-            origin_input_ids=ids, origin_input_ids_unpadded=ids, output_ids=array("q"), extra_key=None, lora_id=None,
-            cache_salt=None, input_embeds=None, to_finish=None, finished_reason=None, rid=f"request-{room}",
-        )  # fmt: skip
-
-    def side(self, make: Any, request: Any) -> Any:
-        """Makes a sender or receiver for a request."""
-        made = make(mgr=self.manager, bootstrap_addr=f"127.0.0.1:{self.bootstrap_port}", bootstrap_room=request.bootstrap_room)
-        hooks._bind(self.queue, request, made)
-        return made
 
 
 class Calls:

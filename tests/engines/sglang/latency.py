@@ -13,7 +13,8 @@ import time
 import numpy
 from sglang.srt.disaggregation.base.conn import KVPoll
 
-from .calls import LENGTH, PAGE, Calls, both_servers, until
+from .calls import Calls, both_servers, until
+from .queues import LENGTH, PAGE
 
 ROOMS = 300
 # The first rooms pay for connection setup and imports.

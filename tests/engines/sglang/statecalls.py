@@ -24,7 +24,8 @@ from kvferry.sglang.sender import Sender
 
 from ..processes import free_ports
 from . import engine
-from .calls import LENGTH, PAGE, Server, until
+from .calls import until
+from .queues import LENGTH, PAGE, Server
 
 SLOTS = 3, 6  # prefill's and decode's
 

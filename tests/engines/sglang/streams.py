@@ -28,7 +28,8 @@ from kvferry.sglang.sender import Sender
 
 from ..processes import free_ports
 from . import engine
-from .calls import LENGTH, PAGE, Server, until, wait
+from .calls import until, wait
+from .queues import LENGTH, PAGE, Server
 
 SOURCE, TARGET = numpy.array([3, 4, 9]), numpy.array([7, 2, 5])
 FLAGS = ["--device", "cuda", "--attention-backend", "triton", "--sampling-backend", "pytorch"]
