@@ -13,7 +13,7 @@ import (
 
 // The Python package has the same engine socket schema as the Go code.
 func TestPythonHasTheMessagesOfTheEngineSocket(t *testing.T) {
-	b, err := os.ReadFile("../python/kvferry/engine.desc")
+	b, err := os.ReadFile("../python/kvferry/client/engine.desc")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -23,6 +23,6 @@ func TestPythonHasTheMessagesOfTheEngineSocket(t *testing.T) {
 	}
 	want := protodesc.ToFileDescriptorProto(api.File_kvferry_engine_v1_engine_proto)
 	if len(got.File) != 1 || !proto.Equal(got.File[0], want) {
-		t.Error("python/kvferry/engine.desc does not match proto/kvferry/engine/v1/engine.proto: run scripts/protoc.sh")
+		t.Error("python/kvferry/client/engine.desc does not match proto/kvferry/engine/v1/engine.proto: run scripts/protoc.sh")
 	}
 }

@@ -6,8 +6,7 @@ import threading
 from collections.abc import Sequence
 from typing import Any
 
-from . import encoding
-from .client import Engine
+from .client import Engine, encoding
 from .room import Cause, Room
 from .staging.copier import Copier, Copy
 

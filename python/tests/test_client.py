@@ -12,8 +12,9 @@ import numpy as np
 import pytest
 
 from conftest import LAYERS, MODEL, PAGES, TOKENS, Node, Pair, Side, until
-from kvferry import AttachError, Component, Engine, Model, Offer, Pages, Prefill, Rank, Region, Size, State, Tensor, encoding
-from kvferry.link import Link
+from kvferry import AttachError, Component, Engine, Model, Offer, Pages, Prefill, Rank, Region, Size, State, Tensor
+from kvferry.client import encoding
+from kvferry.client.link import Link
 
 
 def test_a_room_moves_its_pages_and_no_others(pair: Pair) -> None:

@@ -13,8 +13,8 @@ import pytest
 
 from conftest import until
 from kvferry import limits
-from kvferry.connection import Connection
-from kvferry.messages import ToEngine, ToNode
+from kvferry.client.connection import Connection
+from kvferry.client.messages import ToEngine, ToNode
 
 
 @pytest.fixture

@@ -11,7 +11,8 @@ import numpy as np
 import pytest
 
 from conftest import LAYERS, MODEL, PAGES, TOKENS, Node, Pair, until
-from kvferry import AttachError, Engine, Pages, Prefill, Rank, Size, State, Tensor, encoding
+from kvferry import AttachError, Engine, Pages, Prefill, Rank, Size, State, Tensor
+from kvferry.client import encoding
 from kvferry.cuda import export
 from kvferry.direct import DirectEngine
 

@@ -61,9 +61,9 @@ def test_the_example_runs(short_path: Path) -> None:
 
 MESSAGES = """
 import google.protobuf
-from kvferry import encoding
+from kvferry.client import encoding
 from kvferry.description import Component, Model, Rank, Size
-from kvferry.messages import ToEngine, ToNode
+from kvferry.client.messages import ToEngine, ToNode
 model = Model("m", [Component("k", range(3), 2, 64, "bf16")], facts={"rope": "1"})
 message = encoding.attach("prefill", "p", model, [], "test", Rank(tp=1), Size(tp=2), "copies", ["a:1"], 3, True, False)[0]
 assert ToNode.FromString(message.SerializeToString()).attach.model.components[0].layers[2] == 2

@@ -9,7 +9,8 @@ import pytest
 
 import test_vllm_rooms
 from conftest import Node, Pair, until
-from kvferry import Label, Pages, Prefill, State, encoding
+from kvferry import Label, Pages, Prefill, State
+from kvferry.client import encoding
 from kvferry.vllm.prompt import Prompt, describe
 from test_vllm_scheduler import request
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 
-from kvferry.quiet import Tenure
+from kvferry.client.quiet import Tenure
 from kvferry.room import Room
 
 

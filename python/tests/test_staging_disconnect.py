@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 
 from conftest import Node, until
-from kvferry import Pages, Prefill, State, encoding
+from kvferry import Pages, Prefill, State
+from kvferry.client import encoding
 from test_staging import Pair, Side, separate
 
 

@@ -15,7 +15,7 @@ import pytest
 
 from conftest import until
 from kvferry import Engine, Pages, Prefill, Room, State
-from kvferry.messages import ToEngine, ToNode
+from kvferry.client.messages import ToEngine, ToNode
 from kvferry.staging import Cache, Pool, StagedEngine
 from kvferry.vllm.prompt import Prompt
 from kvferry.vllm.stage import Stage

@@ -9,8 +9,7 @@ import weakref
 from collections.abc import Sequence
 from typing import Any
 
-from .. import encoding
-from ..client import Engine
+from ..client import Engine, encoding
 from ..room import NO_LABEL, Cause, Label, Pages, Prefill, Room, State
 from .copier import Copier, Copy
 from .pool import Pool

@@ -21,11 +21,11 @@ from collections.abc import Callable, Mapping, Sequence
 from types import TracebackType
 from typing import Any, Literal
 
+from ..description import Model, Rank, Size, Tensor
+from ..pair import Pair
+from ..room import NO_LABEL, Cause, Held, Label, Offer, Pages, Prefill, Room, State
 from . import encoding
-from .description import Model, Rank, Size, Tensor
 from .link import Link
-from .pair import Pair
-from .room import NO_LABEL, Cause, Held, Label, Offer, Pages, Prefill, Room, State
 
 __all__ = ["AttachError", "Engine"]
 

@@ -13,12 +13,13 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from . import encoding, limits
+from .. import limits
+from ..memory import Exported, Region
+from ..pair import Pair, Reason
+from ..room import Cause, Held, Offer, Pages, Prefill, Room, State
+from . import encoding
 from .connection import Connection
-from .memory import Exported, Region
-from .pair import Pair, Reason
 from .quiet import Tenure
-from .room import Cause, Held, Offer, Pages, Prefill, Room, State
 
 log = logging.getLogger("kvferry")
 

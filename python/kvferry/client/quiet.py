@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import select
 
-from .room import Room
+from ..room import Room
 
 
 class Tenure:

@@ -17,7 +17,7 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from . import limits
+from .. import limits
 from .messages import ToEngine
 
 _SO_PEERPIDFD = 77  # Linux 6.5

@@ -6,11 +6,11 @@ import struct
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from . import limits
-from .description import Model, Rank, Size, Tensor
-from .memory import Exported, Region
+from .. import limits
+from ..description import Model, Rank, Size, Tensor
+from ..memory import Exported, Region
+from ..room import Label, Pages, Prefill
 from .messages import ToNode
-from .room import Label, Pages, Prefill
 
 VERSION = 1
 ROLES = {"prefill": 1, "decode": 2}
