@@ -27,7 +27,7 @@ const (
 // host describes where to look for the nodes of this host.
 type host struct {
 	standard string // the HTTP address of a node with default settings
-	folder   string // where python/kvferry/keeper.py lists the nodes that serving engines have started
+	folder   string // where python/kvferry/node/keeper.py lists the nodes that serving engines have started
 }
 
 func thisHost() host {

@@ -69,7 +69,7 @@ func closedAddress(t *testing.T) string {
 	return fmt.Sprintf("127.0.0.1:%d", address.(*syscall.SockaddrInet4).Port)
 }
 
-// keep lists a node as python/kvferry/keeper.py does. Closing the file simulates the server's exit.
+// keep lists a node as python/kvferry/node/keeper.py does. Closing the file simulates the server's exit.
 func (s shell) keep(name, address string) *os.File {
 	file, err := os.Create(filepath.Join(s.folder, name+".node"))
 	if err := errors.Join(err, syscall.Flock(int(file.Fd()), syscall.LOCK_EX), os.Chmod(s.folder, 0o700)); err != nil {

@@ -2,8 +2,8 @@
 
 from .client import AttachError, Engine
 from .description import Component, Layer, Model, Rank, Size, Tensor
-from .keeper import NodeError
 from .memory import Region
+from .node import NodeError
 from .pair import Pair, Reason
 from .room import Cause, Held, Label, Offer, Pages, Prefill, Room, State
 

@@ -13,8 +13,9 @@ from typing import Any
 import numpy as np
 import pytest
 
-from kvferry import Component, Engine, Model, Region, Tensor, program
-from kvferry.keeper import _free_ports
+from kvferry import Component, Engine, Model, Region, Tensor
+from kvferry.node import program
+from kvferry.node.keeper import _free_ports
 
 LAYERS, PAGES, TOKENS, HEADS, ELEMENTS = 2, 32, 4, 2, 8
 MODEL = Model("test", [Component("k", range(LAYERS), HEADS, 4 * ELEMENTS, "f32")])

@@ -15,7 +15,8 @@ from pathlib import Path
 import pytest
 
 from conftest import until
-from kvferry import NodeError, node, program
+from kvferry import NodeError, node
+from kvferry.node import program
 
 RANK = """
 import logging, sys, time

@@ -15,7 +15,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from .. import program
+from ..node import program
 from . import speed
 from .load import LOADS
 from .side import run_side

@@ -7,7 +7,7 @@ import subprocess
 import time
 from collections.abc import Callable
 
-from .. import program
+from ..node import program
 from .load import SPEED
 
 BYTES = 256 << 20  # of one copy

@@ -13,9 +13,10 @@ from typing import Any
 import torch
 from simulated_gpu import kernels
 
-from kvferry import Component, Engine, Model, Region, Tensor, program
+from kvferry import Component, Engine, Model, Region, Tensor
 from kvferry.direct import DirectEngine
-from kvferry.keeper import _free_ports
+from kvferry.node import program
+from kvferry.node.keeper import _free_ports
 from kvferry.staging import Cache, Pool, StagedEngine
 
 from ...processes import Process

@@ -23,7 +23,8 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from . import limits, program
+from .. import limits
+from . import program
 
 log = logging.getLogger("kvferry")
 

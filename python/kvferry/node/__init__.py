@@ -15,7 +15,8 @@ import threading
 from pathlib import Path
 from typing import Any
 
-from . import limits, program
+from .. import limits
+from . import program
 from .keeper import Keeper, NodeError
 
 __all__ = ["NodeError", "for_server", "name_of"]
