@@ -18,12 +18,13 @@ from ..client import Engine
 from ..description import Model, Rank, Size
 from ..room import Prefill
 from ..unsupported import UnsupportedError
-from . import layout, listed, versions
-from .pages import Places
-from .part import Part
+from . import versions
+from .cache import layout, listed
+from .cache.pages import Places
+from .cache.part import Part
+from .cache.rows import Rows
 from .reach import reach
 from .refusals import Refusal
-from .rows import Rows
 
 if TYPE_CHECKING:
     from .receiver import Receiver

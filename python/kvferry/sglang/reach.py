@@ -13,7 +13,7 @@ from ..description import Model, Tensor
 from ..direct import DirectEngine
 from ..staging import Pool, StagedEngine
 from ..unsupported import UnsupportedError
-from .part import Part
+from .cache.part import Part
 
 log = logging.getLogger("kvferry")
 

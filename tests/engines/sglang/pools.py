@@ -29,7 +29,8 @@ from sglang.srt.runtime_context import get_parallel
 
 from kvferry import Engine, Model, Pages, Prefill, Rank, Size, State, node
 from kvferry.memory import Exported
-from kvferry.sglang import layout, listed, versions
+from kvferry.sglang import versions
+from kvferry.sglang.cache import layout, listed
 from kvferry.sglang.reach import direct
 from kvferry.staging import Pool, StagedEngine
 from kvferry.unsupported import UnsupportedError

@@ -15,7 +15,7 @@ from sglang.srt.mem_cache.memory_pool import HybridLinearKVPool, HybridReqToToke
 from sglang.srt.runtime_context import get_parallel
 
 from kvferry import Engine, Model, Pages, Prefill, Rank, Size, State
-from kvferry.sglang import layout, listed
+from kvferry.sglang.cache import layout, listed
 from kvferry.sglang.pool import InRegions
 from kvferry.staging import Pool, StagedEngine
 

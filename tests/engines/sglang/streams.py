@@ -21,7 +21,7 @@ from sglang.srt.disaggregation.utils import DisaggregationMode
 from kvferry import Model, Rank, Room, Size
 from kvferry.direct import DirectEngine
 from kvferry.memory import Exported
-from kvferry.sglang import layout
+from kvferry.sglang.cache import layout
 from kvferry.sglang.reach import reach
 from kvferry.sglang.receiver import Receiver
 from kvferry.sglang.sender import Sender

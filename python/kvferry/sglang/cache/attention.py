@@ -8,8 +8,8 @@ from typing import Any
 
 import torch
 
-from ..description import Component, Rank, Size
-from ..unsupported import UnsupportedError
+from ...description import Component, Rank, Size
+from ...unsupported import UnsupportedError
 from .part import DTYPES, Layers, Part, dtype_name
 
 

@@ -6,9 +6,10 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from ..description import Rank, Size
-from ..unsupported import UnsupportedError
-from . import attention, state, versions
+from ...description import Rank, Size
+from ...unsupported import UnsupportedError
+from .. import versions
+from . import attention, state
 from .pages import SAME_PAGES
 from .part import Layers, Part
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import numpy
 
-from ..room import Pages
+from ...room import Pages
 
 # Kinds of state that use the page numbers of the full-attention or sliding-window cache.
 SAME_PAGES = ("dsa", "block_scale", "block_scale_swa")

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from ..unsupported import UnsupportedError
+from ...unsupported import UnsupportedError
 from .part import Part
 
 

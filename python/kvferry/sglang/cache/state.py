@@ -9,8 +9,8 @@ from typing import Any
 
 import torch
 
-from ..description import Component, Rank, Size
-from ..unsupported import UnsupportedError
+from ...description import Component, Rank, Size
+from ...unsupported import UnsupportedError
 from .part import Layers, Part, dtype_name
 
 

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 
 import torch
 
-from ..description import Component, Tensor
-from ..staging import Cache
-from ..unsupported import UnsupportedError
+from ...description import Component, Tensor
+from ...staging import Cache
+from ...unsupported import UnsupportedError
 
 DTYPES = {
     torch.bfloat16: "bf16",
