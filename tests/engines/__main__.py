@@ -76,7 +76,17 @@ def run(module: str, release: environment.Release, names: list[str], quick: bool
                     report.run(check.name, functools.partial(lab.run, check.run), lab.abandon)
         finally:
             lab.stop()
+        if report.failed:
+            print(f"the servers' whole logs are in {keep_logs(Path(folder))}")
     return report.finish()
+
+
+def keep_logs(folder: Path) -> Path:
+    """Moves the logs of a run to a new folder that outlives it."""
+    kept = Path(tempfile.mkdtemp(prefix="kvferry-logs-"))
+    for log in list(folder.rglob("*.log")):
+        log.rename(kept / f"{log.parent.name}-{log.name}")
+    return kept
 
 
 if __name__ == "__main__":

@@ -21,7 +21,7 @@ class Report:
 
     def __init__(self) -> None:
         self._passed = 0
-        self._failed = 0
+        self.failed = 0
         self._skipped = 0
         self._began = time.monotonic()
 
@@ -37,7 +37,7 @@ class Report:
         except Skip as reason:
             self.skip(name, str(reason))
         except Exception as error:  # A test may fail in any way, and the next one still runs.
-            self._failed += 1
+            self.failed += 1
             _record("failed", name, str(error))
             if not isinstance(error, AssertionError):
                 traceback.print_exc(file=sys.stdout)
@@ -56,8 +56,8 @@ class Report:
 
     def finish(self) -> int:
         """Prints the summary and returns the exit code. A run without any test is a failure."""
-        print(f"{self._passed} passed, {self._failed} failed, {self._skipped} skipped", flush=True)
-        return 1 if self._failed or not self._passed + self._skipped else 0
+        print(f"{self._passed} passed, {self.failed} failed, {self._skipped} skipped", flush=True)
+        return 1 if self.failed or not self._passed + self._skipped else 0
 
     def _time(self) -> str:
         seconds = int(time.monotonic() - self._began)
