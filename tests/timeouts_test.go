@@ -28,7 +28,7 @@ import (
 
 // timed lists the packages whose durations apply to a node.
 var timed = []string{
-	"actors", "actors/decode", "actors/peers", "actors/prefill", "actors/registry", "actors/transport", "cluster", "internal/engine", "internal/provider", "internal/socket", "kv", "messages", "node",
+	"actors", "actors/decode", "actors/peers", "actors/prefill", "actors/registry", "actors/transport", "cluster", "internal/engine", "transport/rdma/internal/provider", "internal/socket", "kv", "messages", "node",
 	"internal/preflight", "internal/relay", "internal/survey", "internal/web", "internal/filewatch",
 	"node/remoting", "pairing", "transfer", "transport/rdma", "transport/rdma/memcopy", "transport/rdma/shm", "transport/rdma/tcp", "transport/rdma/verbs",
 }
@@ -38,16 +38,16 @@ var timedFiles = []string{"internal/cli/run.go", "internal/agent/serve.go"}
 
 // nameless maps each file that may use a time unit outside a constant to the reason.
 var nameless = map[string]string{
-	"internal/engine/limits.go":     "defaults in Resolve",
-	"cluster/config.go":             "defaults in Resolve",
-	"pairing/limits.go":             "defaults in Resolve",
-	"transfer/limits.go":            "defaults and bounds in Resolve",
-	"transfer/wire.go":              "milliseconds on the wire",
-	"transfer/receiver_open.go":     "milliseconds on the wire",
-	"internal/provider/settings.go": "bounds of settings",
-	"internal/web/post.go":          "seconds on the wire",
-	"internal/socket/calls.go":      "milliseconds on the wire",
-	"internal/relay/relay.go":       "milliseconds on the wire",
+	"internal/engine/limits.go":                    "defaults in Resolve",
+	"cluster/config.go":                            "defaults in Resolve",
+	"pairing/limits.go":                            "defaults in Resolve",
+	"transfer/limits.go":                           "defaults and bounds in Resolve",
+	"transfer/wire.go":                             "milliseconds on the wire",
+	"transfer/receiver_open.go":                    "milliseconds on the wire",
+	"transport/rdma/internal/provider/settings.go": "bounds of settings",
+	"internal/web/post.go":                         "seconds on the wire",
+	"internal/socket/calls.go":                     "milliseconds on the wire",
+	"internal/relay/relay.go":                      "milliseconds on the wire",
 }
 
 // settings returns the configuration structs that have durations, with their defaults if the

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"time"
 
-	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/internal/provider"
 )
 
 // Config describes how a network behaves. With the zero value, every write lands at once.

@@ -8,9 +8,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"kvferry/internal/provider"
 	"kvferry/tests/virtual"
 	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/internal/provider"
 )
 
 // pair is two connected providers with one region each, in virtual time.

@@ -9,8 +9,8 @@ import (
 	"slices"
 	"sync"
 
-	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/internal/provider"
 )
 
 // Network connects the providers of one process.

@@ -5,8 +5,8 @@ import (
 	"maps"
 	"slices"
 
-	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/internal/provider"
 )
 
 // Provider is one node's attachment to a Network.

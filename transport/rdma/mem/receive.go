@@ -5,8 +5,8 @@ import (
 	"math"
 	"slices"
 
-	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/internal/provider"
 )
 
 // chunkBytes is how much is copied between checks of the grant and the session. A write

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"slices"
 
-	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/internal/provider"
 )
 
 // session is one side of a generation. The network's mutex guards it.

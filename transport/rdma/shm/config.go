@@ -4,7 +4,7 @@ import (
 	"os"
 	"time"
 
-	"kvferry/internal/provider"
+	"kvferry/transport/rdma/internal/provider"
 )
 
 // Config configures a provider. The zero value is ready to use.

@@ -4,8 +4,8 @@ import (
 	"errors"
 	"sync/atomic"
 
-	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/internal/provider"
 	"kvferry/transport/rdma/memcopy"
 )
 

@@ -4,8 +4,8 @@ import (
 	"encoding/binary"
 	"fmt"
 
-	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/internal/provider"
 )
 
 // A description encodes a grant's ranges in the table's arena. Little endian:

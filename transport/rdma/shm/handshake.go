@@ -7,8 +7,8 @@ import (
 	"net"
 	"time"
 
-	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/internal/provider"
 )
 
 // greet identifies the process behind an accepted connection, reads its hello, and routes

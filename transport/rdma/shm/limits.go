@@ -3,7 +3,7 @@ package shm
 import (
 	"time"
 
-	"kvferry/internal/provider"
+	"kvferry/transport/rdma/internal/provider"
 )
 
 const (

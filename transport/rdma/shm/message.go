@@ -5,8 +5,8 @@ import (
 	"errors"
 	"fmt"
 
-	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/internal/provider"
 )
 
 // A session uses a SOCK_SEQPACKET socket. The dialer sends hello. Once the listener has called

@@ -4,8 +4,8 @@ import (
 	"errors"
 	"slices"
 
-	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/internal/provider"
 )
 
 var errQuiesced = errors.New("shm: the tag was quiesced")

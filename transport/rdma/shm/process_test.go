@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/internal/provider"
 )
 
 const canary = 0xC5

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"sync"
 
-	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/internal/provider"
 )
 
 // Provider implements rdma.Provider over shared memory.

@@ -7,8 +7,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/internal/provider"
 )
 
 var (

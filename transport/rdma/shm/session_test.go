@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/internal/provider"
 )
 
 // all returns a write that copies the first bytes of one pool to the other.

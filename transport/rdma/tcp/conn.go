@@ -6,7 +6,7 @@ import (
 	"sync"
 	"syscall"
 
-	"kvferry/internal/provider"
+	"kvferry/transport/rdma/internal/provider"
 
 	"golang.org/x/sys/unix"
 )

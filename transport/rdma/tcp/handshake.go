@@ -7,8 +7,8 @@ import (
 	"net"
 	"time"
 
-	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/internal/provider"
 )
 
 // greet reads the hello of an accepted connection and routes it to its session.

@@ -6,8 +6,8 @@ import (
 	"io"
 	"net"
 
-	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/internal/provider"
 )
 
 // The dialer opens each connection with a hello. The listener closes the connection if the hello

@@ -42,8 +42,8 @@ import (
 	"fmt"
 	"sync"
 
-	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/internal/provider"
 )
 
 // Provider implements rdma.Provider over TCP.

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"io"
 
-	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/internal/provider"
 )
 
 // read runs the connection's reader, which handles frames and acks.

@@ -5,8 +5,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/internal/provider"
 )
 
 // write runs the connection's writer.

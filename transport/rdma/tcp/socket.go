@@ -4,7 +4,7 @@ import (
 	"net"
 	"time"
 
-	"kvferry/internal/provider"
+	"kvferry/transport/rdma/internal/provider"
 
 	"golang.org/x/sys/unix"
 )

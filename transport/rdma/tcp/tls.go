@@ -9,7 +9,7 @@ import (
 	"net"
 	"strings"
 
-	"kvferry/internal/provider"
+	"kvferry/transport/rdma/internal/provider"
 )
 
 // TLS configures mutual TLS 1.3. Both functions are required. They are called for each

@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"kvferry/internal/certs"
-	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/internal/provider"
 	"kvferry/transport/rdma/rdmatest"
 )
 

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"kvferry/internal/provider"
+	"kvferry/transport/rdma/internal/provider"
 )
 
 // Config configures a provider. Only Bind is required.

@@ -1,8 +1,8 @@
 package verbs
 
 import (
-	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/internal/provider"
 )
 
 // chain is a stripe's reusable buffer for the work requests of one chunk.

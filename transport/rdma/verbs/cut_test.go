@@ -7,8 +7,8 @@ import (
 
 	"pgregory.net/rapid"
 
-	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/internal/provider"
 )
 
 // space is one side's memory. Each card has its own key for each registration.

@@ -5,7 +5,7 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"kvferry/internal/provider"
+	"kvferry/transport/rdma/internal/provider"
 )
 
 // watch periodically enforces the session's deadlines and offers lost stripes again.

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/internal/provider"
 )
 
 // For each real driver's sysfs and limits, check the chosen port and GID, the queue pair size,

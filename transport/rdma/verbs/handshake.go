@@ -7,8 +7,8 @@ import (
 	"net"
 	"time"
 
-	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/internal/provider"
 )
 
 var errNotYet = errors.New("the peer has not called Connect")

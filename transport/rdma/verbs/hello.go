@@ -7,8 +7,8 @@ import (
 	"fmt"
 	"io"
 
-	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/internal/provider"
 )
 
 // The dialer opens the channel with a hello, and the listener answers with one byte. A hello

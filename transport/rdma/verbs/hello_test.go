@@ -9,8 +9,8 @@ import (
 
 	"pgregory.net/rapid"
 
-	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/internal/provider"
 )
 
 var (

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"time"
 
-	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/internal/provider"
 	"kvferry/transport/rdma/verbs/control"
 )
 

@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/internal/provider"
 )
 
 // A fault of one queue pair costs only its stripe: every write lands correctly, and the stripe

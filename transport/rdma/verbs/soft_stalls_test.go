@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/internal/provider"
 	"kvferry/transport/rdma/rdmatest"
 	"kvferry/transport/rdma/verbs/control"
 )

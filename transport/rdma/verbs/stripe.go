@@ -9,8 +9,8 @@ import (
 	"syscall"
 	"time"
 
-	"kvferry/internal/provider"
 	"kvferry/transport/rdma"
+	"kvferry/transport/rdma/internal/provider"
 	"kvferry/transport/rdma/verbs/control"
 )
 

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"kvferry/internal/provider"
+	"kvferry/transport/rdma/internal/provider"
 	"kvferry/transport/rdma/verbs/control"
 )
 
