@@ -22,11 +22,11 @@ import (
 	"kvferry/cluster"
 	"kvferry/internal/observe"
 	"kvferry/internal/preflight"
-	"kvferry/internal/relay"
 	"kvferry/internal/socket"
 	"kvferry/internal/survey"
 	"kvferry/internal/web"
 	"kvferry/messages"
+	"kvferry/node/internal/relay"
 	"kvferry/node/remoting"
 )
 

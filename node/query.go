@@ -9,9 +9,9 @@ import (
 
 	"kvferry/cluster"
 	"kvferry/internal/preflight"
-	"kvferry/internal/relay"
 	"kvferry/internal/survey"
 	"kvferry/messages"
+	"kvferry/node/internal/relay"
 	"kvferry/node/remoting"
 )
 

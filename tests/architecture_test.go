@@ -80,9 +80,9 @@ var mayImport = map[string]string{
 	"cmd/node":                         "*",
 	"cmd/node/bench":                   "*",
 
-	"internal/relay":  "transport/rdma messages framework",
-	"node/nodetest":   "*",
-	"tests/embedding": "*",
+	"node/internal/relay": "transport/rdma messages framework",
+	"node/nodetest":       "*",
+	"tests/embedding":     "*",
 
 	"internal/survey":    "cluster internal/status",
 	"internal/preflight": "actors transport/rdma",

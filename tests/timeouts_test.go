@@ -29,7 +29,7 @@ import (
 // timed lists the packages whose durations apply to a node.
 var timed = []string{
 	"actors", "actors/decode", "actors/peers", "actors/prefill", "actors/registry", "actors/transport", "cluster", "internal/engine", "transport/rdma/internal/provider", "internal/socket", "kv", "messages", "node",
-	"internal/preflight", "internal/relay", "internal/survey", "internal/web", "internal/filewatch",
+	"internal/preflight", "node/internal/relay", "internal/survey", "internal/web", "internal/filewatch",
 	"node/remoting", "pairing", "transfer", "transport/rdma", "transport/rdma/memcopy", "transport/rdma/shm", "transport/rdma/tcp", "transport/rdma/verbs",
 }
 
@@ -47,7 +47,7 @@ var nameless = map[string]string{
 	"transport/rdma/internal/provider/settings.go": "bounds of settings",
 	"internal/web/post.go":                         "seconds on the wire",
 	"internal/socket/calls.go":                     "milliseconds on the wire",
-	"internal/relay/relay.go":                      "milliseconds on the wire",
+	"node/internal/relay/relay.go":                 "milliseconds on the wire",
 }
 
 // settings returns the configuration structs that have durations, with their defaults if the
