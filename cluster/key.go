@@ -12,7 +12,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"kvferry/internal/filewatch"
+	"kvferry/internal/base/filewatch"
 )
 
 // ReadKey returns the first gossip key in a file. Each line has one key: 16, 24 or 32 bytes in base64, for

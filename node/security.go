@@ -7,7 +7,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"kvferry/internal/certs"
+	"kvferry/internal/base/certs"
 	"kvferry/node/remoting"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/tcp"

@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"kvferry/internal/report"
+	"kvferry/internal/base/report"
 )
 
 // Measurement is the result of one Load.

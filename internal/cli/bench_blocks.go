@@ -13,9 +13,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"kvferry/cmd/node/bench"
-	"kvferry/internal/hostmem"
+	"kvferry/internal/base/hostmem"
+	"kvferry/internal/base/report"
 	"kvferry/internal/plot"
-	"kvferry/internal/report"
 )
 
 // blockFlags holds the flags of bench limits and bench transport.

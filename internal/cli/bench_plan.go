@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"kvferry/cmd/node/bench"
-	"kvferry/internal/report"
+	"kvferry/internal/base/report"
 )
 
 type benchPlanFlags struct {

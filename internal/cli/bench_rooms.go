@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"kvferry/internal/agent"
-	"kvferry/internal/report"
+	"kvferry/internal/base/report"
 	"kvferry/internal/roombench"
 	"kvferry/node"
 )

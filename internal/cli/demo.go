@@ -16,8 +16,8 @@ import (
 	"golang.org/x/term"
 
 	"kvferry/internal/agent"
+	"kvferry/internal/base/hostmem"
 	"kvferry/internal/demo"
-	"kvferry/internal/hostmem"
 	"kvferry/node"
 )
 

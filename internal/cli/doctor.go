@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
-	"kvferry/internal/report"
+	"kvferry/internal/base/report"
 	"kvferry/transport/rdma/verbs"
 )
 

@@ -19,7 +19,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"kvferry/cluster"
-	"kvferry/internal/certs"
+	"kvferry/internal/base/certs"
 )
 
 // caDays is the lifetime of a CA. It is long because replacing a CA takes three passes over all nodes.

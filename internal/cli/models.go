@@ -11,7 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"kvferry/internal/report"
+	"kvferry/internal/base/report"
 	"kvferry/kv"
 )
 

@@ -11,8 +11,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"kvferry/internal/numlist"
-	"kvferry/internal/report"
+	"kvferry/internal/base/numlist"
+	"kvferry/internal/base/report"
 	"kvferry/kv"
 )
 

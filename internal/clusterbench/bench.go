@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"kvferry/actors"
-	"kvferry/internal/hostmem"
+	"kvferry/internal/base/hostmem"
 	"kvferry/kv"
 	"kvferry/kv/kvfile"
 )

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"io"
 
-	"kvferry/internal/report"
+	"kvferry/internal/base/report"
 )
 
 // Result is the output of "kvferry bench cluster".

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"kvferry/internal/agent"
-	"kvferry/internal/report"
+	"kvferry/internal/base/report"
 )
 
 // usePairs transfers rooms without reporting their times, and then waits for Config.UsedBefore.

@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"kvferry/internal/certs"
+	"kvferry/internal/base/certs"
 )
 
 // ExitCode is the error of a command that has already printed its result. Other errors exit with 1.

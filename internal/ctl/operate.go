@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"kvferry/internal/report"
+	"kvferry/internal/base/report"
 	"kvferry/internal/status"
 )
 

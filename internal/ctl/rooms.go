@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sync/errgroup"
 
-	"kvferry/internal/report"
+	"kvferry/internal/base/report"
 	"kvferry/internal/status"
 )
 

@@ -8,7 +8,7 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"kvferry/internal/certs"
+	"kvferry/internal/base/certs"
 )
 
 func (o *options) addTLSFlags(f *pflag.FlagSet) {

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"kvferry/internal/report"
+	"kvferry/internal/base/report"
 )
 
 // Result is the outcome of a demo, in the form that -o json prints.

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"kvferry/internal/agent"
+	"kvferry/internal/base/report"
 	"kvferry/internal/pattern"
-	"kvferry/internal/report"
 	"kvferry/internal/workload"
 	"kvferry/kv"
 )

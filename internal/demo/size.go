@@ -8,7 +8,7 @@ import (
 	"slices"
 
 	"kvferry/internal/agent"
-	"kvferry/internal/report"
+	"kvferry/internal/base/report"
 	"kvferry/internal/workload"
 	"kvferry/kv"
 )

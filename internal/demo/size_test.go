@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"kvferry/internal/report"
+	"kvferry/internal/base/report"
 	"kvferry/kv"
 	"kvferry/kv/kvfile"
 )

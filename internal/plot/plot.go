@@ -8,7 +8,7 @@ import (
 	"html"
 	"slices"
 
-	"kvferry/internal/report"
+	"kvferry/internal/base/report"
 )
 
 // Figure is a column of panels.

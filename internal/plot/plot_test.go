@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"kvferry/internal/report"
+	"kvferry/internal/base/report"
 )
 
 func TestPlot(t *testing.T) {

@@ -4,7 +4,7 @@ import (
 	"math"
 	"strconv"
 
-	"kvferry/internal/report"
+	"kvferry/internal/base/report"
 )
 
 // scale is a y axis.

@@ -9,7 +9,7 @@ import (
 	"slices"
 
 	"kvferry/internal/agent"
-	"kvferry/internal/report"
+	"kvferry/internal/base/report"
 )
 
 // EngineResult is the JSON output of bench engine. Its figures are medians of the rounds.

@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"kvferry/internal/agent"
-	"kvferry/internal/report"
+	"kvferry/internal/base/report"
 )
 
 // MonitoringResult is the JSON output of bench monitoring.

@@ -6,8 +6,8 @@ import (
 
 	"kvferry/cmd/node/bench"
 	"kvferry/internal/agent"
+	"kvferry/internal/base/report"
 	"kvferry/internal/plot"
-	"kvferry/internal/report"
 )
 
 // Result is the JSON output of bench rooms. Its figures are medians of the rounds, or ratios of such

@@ -15,7 +15,7 @@ import (
 
 	"kvferry/cmd/node/bench"
 	"kvferry/internal/agent"
-	"kvferry/internal/report"
+	"kvferry/internal/base/report"
 	"kvferry/kv"
 )
 

@@ -8,8 +8,8 @@ import (
 	"kvferry/actors"
 	"kvferry/cmd/node/bench"
 	"kvferry/internal/agent"
-	"kvferry/internal/hostmem"
-	"kvferry/internal/report"
+	"kvferry/internal/base/hostmem"
+	"kvferry/internal/base/report"
 	"kvferry/kv"
 	"kvferry/kv/kvfile"
 )

@@ -14,7 +14,7 @@ import (
 	"syscall"
 
 	"kvferry/cluster"
-	"kvferry/internal/certs"
+	"kvferry/internal/base/certs"
 	"kvferry/node"
 	"kvferry/transport/rdma/verbs"
 )

@@ -13,7 +13,7 @@ import (
 
 	"gopkg.in/yaml.v3"
 
-	"kvferry/internal/textfile"
+	"kvferry/internal/base/textfile"
 )
 
 // fileBytesMost bounds what is read from a wrong path, such as that of a log. The file that

@@ -9,7 +9,7 @@ import (
 	"time"
 	"unicode"
 
-	"kvferry/internal/textfile"
+	"kvferry/internal/base/textfile"
 )
 
 const (

@@ -8,7 +8,7 @@ import (
 	"io"
 	"regexp"
 
-	"kvferry/internal/textfile"
+	"kvferry/internal/base/textfile"
 
 	"gopkg.in/yaml.v3"
 )

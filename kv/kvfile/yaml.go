@@ -9,7 +9,7 @@ import (
 
 	"gopkg.in/yaml.v3"
 
-	"kvferry/internal/numlist"
+	"kvferry/internal/base/numlist"
 	"kvferry/kv"
 )
 

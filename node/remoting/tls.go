@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"kvferry/internal/certs"
+	"kvferry/internal/base/certs"
 )
 
 // TLS configures mutual TLS 1.3. Both sides present a certificate from a trusted authority.

@@ -1,4 +1,4 @@
-"""Estimates how much memory this process can allocate before it is OOM-killed. Mirrors internal/hostmem."""
+"""Estimates how much memory this process can allocate before it is OOM-killed. Mirrors internal/base/hostmem."""
 
 from __future__ import annotations
 

@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"kvferry/internal/certs"
+	"kvferry/internal/base/certs"
 	"kvferry/internal/settings"
 	"kvferry/node"
 )

@@ -13,7 +13,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
-	"kvferry/internal/certs"
+	"kvferry/internal/base/certs"
 	"kvferry/messages"
 	"kvferry/node"
 	"kvferry/node/remoting"

@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"kvferry/internal/hostmem"
+	"kvferry/internal/base/hostmem"
 )
 
 // NewMemory and MapMemory reject memory above the process's limit before allocating any. The

@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"kvferry/internal/hostmem"
+	"kvferry/internal/base/hostmem"
 	"kvferry/transport/rdma/internal/memfd"
 )
 

@@ -14,7 +14,7 @@ import (
 	"slices"
 	"time"
 
-	"kvferry/internal/report"
+	"kvferry/internal/base/report"
 )
 
 // Rate is the result of one measurement.

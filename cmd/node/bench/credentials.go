@@ -5,7 +5,7 @@ import (
 	"crypto/x509"
 	"time"
 
-	"kvferry/internal/certs"
+	"kvferry/internal/base/certs"
 	"kvferry/transport/rdma/tcp"
 )
 

@@ -7,7 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"kvferry/internal/report"
+	"kvferry/internal/base/report"
 	"kvferry/kv"
 	"kvferry/messages"
 )

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/certs"
+	"kvferry/internal/base/certs"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/internal/provider"
 	"kvferry/transport/rdma/rdmatest"

@@ -12,7 +12,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"kvferry/internal/filewatch"
+	"kvferry/internal/base/filewatch"
 )
 
 const (
