@@ -15,8 +15,8 @@ import (
 
 	"kvferry/actors"
 	"kvferry/cluster"
+	"kvferry/internal/observe/tracing"
 	"kvferry/internal/socket"
-	"kvferry/internal/tracing"
 	"kvferry/node/remoting"
 	"kvferry/transport/rdma"
 )

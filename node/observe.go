@@ -12,10 +12,10 @@ import (
 
 	"kvferry/actors"
 	decide "kvferry/internal/engine"
-	"kvferry/internal/metrics"
 	"kvferry/internal/observe"
-	"kvferry/internal/status"
-	"kvferry/internal/tracing"
+	"kvferry/internal/observe/metrics"
+	"kvferry/internal/observe/status"
+	"kvferry/internal/observe/tracing"
 )
 
 // startObserving creates the recorder that the actors report to, with its log, metrics and traces.

@@ -9,8 +9,8 @@ import (
 
 	"kvferry/actors"
 	"kvferry/cluster"
+	"kvferry/internal/observe/status"
 	"kvferry/internal/preflight"
-	"kvferry/internal/status"
 	"kvferry/internal/survey"
 	"kvferry/messages"
 )

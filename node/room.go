@@ -8,7 +8,7 @@ import (
 
 	"kvferry/actors"
 	decide "kvferry/internal/engine"
-	"kvferry/internal/tracing"
+	"kvferry/internal/observe/tracing"
 	"kvferry/messages"
 )
 

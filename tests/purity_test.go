@@ -13,7 +13,7 @@ import (
 )
 
 // pure lists the packages that have no side effects, and get time and randomness as arguments.
-var pure = []string{"internal/engine", "internal/status", "kv", "messages", "pairing", "transfer"}
+var pure = []string{"internal/engine", "internal/observe/status", "kv", "messages", "pairing", "transfer"}
 
 // impure maps each import that is forbidden in a pure package to the reason.
 var impure = map[string]string{
@@ -108,7 +108,7 @@ func TestPurityCheckDetectsViolations(t *testing.T) {
 var mayReadClock = []string{
 	"cmd/", "examples/", "cluster/", "transport/", "node/", "tests/", "actors/env.go",
 	"internal/agent/", "internal/base/certs/", "internal/base/filewatch/", "internal/cli/", "internal/ctl/", "internal/demo/", "transport/rdma/internal/provider/", "internal/preflight/", "node/internal/relay/",
-	"internal/observe/", "internal/survey/", "internal/web/", "internal/roombench/", "internal/clusterbench/", "internal/scalesim/", "internal/socket/", "internal/tracing/",
+	"internal/observe/", "internal/survey/", "internal/web/", "internal/roombench/", "internal/clusterbench/", "internal/scalesim/", "internal/socket/", "internal/observe/tracing/",
 }
 
 func TestOnlyTheEdgesReadTheClock(t *testing.T) {

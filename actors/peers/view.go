@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 	"kvferry/messages"
 	"kvferry/pairing"
 )

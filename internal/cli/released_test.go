@@ -14,9 +14,9 @@ import (
 	"kvferry/internal/clusterbench"
 	"kvferry/internal/ctl"
 	"kvferry/internal/demo"
+	"kvferry/internal/observe/status"
 	"kvferry/internal/roombench"
 	"kvferry/internal/settings"
-	"kvferry/internal/status"
 	"kvferry/sim"
 	"kvferry/tests/released"
 )

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 )
 
 // warnings returns the lines above level info, and checks that every line names the node once.

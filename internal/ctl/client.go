@@ -16,7 +16,7 @@ import (
 	"strings"
 	"time"
 
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 )
 
 // newTransport returns a transport that uses no proxy and follows no redirect, so a request and its token

@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 )
 
 func membersCommand(o *options) *cobra.Command {

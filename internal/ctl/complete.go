@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 )
 
 // plainWord matches what is safe to hand to a shell's completion script, which may expand it.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 )
 
 func eventsCommand(o *options) *cobra.Command {

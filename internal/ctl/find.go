@@ -13,7 +13,7 @@ import (
 	"strings"
 	"syscall"
 
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 )
 
 const (

@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"kvferry/internal/base/report"
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 )
 
 func drainCommand(o *options) *cobra.Command {

@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"kvferry/internal/base/report"
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 )
 
 func pagesCommand(o *options) *cobra.Command {

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"kvferry/internal/base/report"
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 )
 
 // RoomDetail is the JSON of "kvferry room".

@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"kvferry/internal/base/report"
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 )
 
 func roomsCommand(o *options) *cobra.Command {

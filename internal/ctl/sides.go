@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 )
 
 // side holds the ranks of one instance in one room.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 )
 
 // view is the answer of a command that only reads.

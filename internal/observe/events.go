@@ -8,7 +8,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 	"kvferry/messages"
 )
 

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sync"
 
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 	"kvferry/messages"
 )
 

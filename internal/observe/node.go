@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"kvferry/internal/engine"
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 	"kvferry/messages"
 	"kvferry/pairing"
 )

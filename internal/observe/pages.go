@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"kvferry/internal/engine"
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 	"kvferry/kv"
 	"kvferry/messages"
 )

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"kvferry/internal/engine"
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 )
 
 // Inspect asks an engine's actor for a snapshot. Reply runs in that actor and must not block.

@@ -9,7 +9,7 @@ import (
 	"go.uber.org/zap"
 
 	"kvferry/internal/engine"
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/tests/virtual"

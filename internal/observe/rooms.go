@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"kvferry/internal/engine"
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 	"kvferry/messages"
 )
 

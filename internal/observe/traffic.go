@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"kvferry/internal/engine"
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 )
 
 type pairName struct{ prefill, decode string }

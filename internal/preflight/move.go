@@ -10,7 +10,7 @@ import (
 
 	"kvferry/actors"
 	"kvferry/internal/observe"
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
 )

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 )
 
 // Plan lists the checks of a preflight. The data checks come last and have no result yet. nodes must be sorted.

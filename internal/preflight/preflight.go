@@ -15,7 +15,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"kvferry/actors"
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 	"kvferry/messages"
 )
 

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 )
 
 func TestPlan(t *testing.T) {

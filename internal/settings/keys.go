@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"kvferry/cluster"
-	"kvferry/internal/tracing"
+	"kvferry/internal/observe/tracing"
 	"kvferry/node"
 )
 

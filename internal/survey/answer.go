@@ -9,7 +9,7 @@ import (
 	"slices"
 	"time"
 
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 )
 
 // Kind selects what a Query asks for.

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"kvferry/cluster"
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 )
 
 // deaths lists the nodes that gossip has declared dead, oldest first. Gossip forgets them at once, and

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"kvferry/cluster"
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 )
 
 // healthy returns the answers of a ready pair: p on node a, and d on nodes b and c.

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 )
 
 type pairName struct{ prefill, decode string }

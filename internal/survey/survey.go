@@ -15,7 +15,7 @@ import (
 	"golang.org/x/sync/singleflight"
 
 	"kvferry/cluster"
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 )
 
 // Node is the local node.

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"kvferry/cluster"
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 	"kvferry/tests/virtual"
 )
 

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"kvferry/cluster"
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 )
 
 // WatchRoutes calls send with the current routes, then at once when readiness changes, and about once a

@@ -9,7 +9,7 @@ import (
 	"strconv"
 	"strings"
 
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 )
 
 func (s *Server) limited(next handler) handler {

@@ -10,8 +10,8 @@ import (
 
 	"go.uber.org/zap"
 
+	"kvferry/internal/observe/status"
 	"kvferry/internal/preflight"
-	"kvferry/internal/status"
 )
 
 // readCommand decodes the body of a POST request, which may be empty, and logs the client's address.

@@ -7,7 +7,7 @@ import (
 	"net/http"
 	"time"
 
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 	"kvferry/internal/survey"
 )
 

@@ -15,7 +15,7 @@ import (
 	"go.uber.org/zap"
 	"golang.org/x/sync/semaphore"
 
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 	"kvferry/internal/survey"
 )
 

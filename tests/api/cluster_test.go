@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 	"kvferry/kv"
 	"kvferry/node"
 	"kvferry/tests/harness"

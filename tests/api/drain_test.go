@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 	"kvferry/node"
 )
 

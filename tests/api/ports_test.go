@@ -8,7 +8,7 @@ import (
 	"sync"
 	"testing"
 
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 	"kvferry/node"
 )
 

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 	"kvferry/node"
 	"kvferry/tests/harness"
 	"kvferry/transport/rdma"

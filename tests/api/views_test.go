@@ -8,7 +8,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 	"kvferry/node"
 	"kvferry/node/remoting"
 )

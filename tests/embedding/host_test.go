@@ -10,7 +10,7 @@ import (
 	"github.com/asynkron/protoactor-go/remote"
 	"go.uber.org/zap"
 
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 	"kvferry/node"
 	"kvferry/node/remoting"
 )

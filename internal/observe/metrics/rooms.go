@@ -8,7 +8,7 @@ import (
 
 	"kvferry/internal/engine"
 	"kvferry/internal/observe"
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 	"kvferry/messages"
 )
 

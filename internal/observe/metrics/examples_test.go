@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	examples = "../../examples/monitoring/"
-	manual   = "../../docs/operating.md"
+	examples = "../../../examples/monitoring/"
+	manual   = "../../../docs/operating.md"
 )
 
 var (

@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"kvferry/internal/engine"
-	"kvferry/internal/metrics"
-	"kvferry/internal/status"
+	"kvferry/internal/observe/metrics"
+	"kvferry/internal/observe/status"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/node"

@@ -6,7 +6,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"kvferry/internal/status"
+	"kvferry/internal/observe/status"
 	"kvferry/pairing"
 )
 
