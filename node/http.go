@@ -8,8 +8,8 @@ import (
 	"strconv"
 	"strings"
 
-	"kvferry/internal/page"
 	"kvferry/internal/web"
+	"kvferry/internal/web/page"
 	"kvferry/messages"
 	"kvferry/pairing"
 )

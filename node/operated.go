@@ -10,8 +10,8 @@ import (
 	"kvferry/actors"
 	"kvferry/cluster"
 	"kvferry/internal/observe/status"
-	"kvferry/internal/preflight"
-	"kvferry/internal/survey"
+	"kvferry/internal/web/preflight"
+	"kvferry/internal/web/survey"
 	"kvferry/messages"
 )
 

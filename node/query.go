@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"kvferry/cluster"
-	"kvferry/internal/preflight"
-	"kvferry/internal/survey"
+	"kvferry/internal/web/preflight"
+	"kvferry/internal/web/survey"
 	"kvferry/messages"
 	"kvferry/node/internal/relay"
 	"kvferry/node/remoting"

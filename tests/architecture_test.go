@@ -48,7 +48,7 @@ var mayImport = map[string]string{
 	"internal/engine":                  "kv transport/rdma messages pairing transfer",
 	"internal/observe/status":          "",
 	"internal/ctl":                     "internal/base/certs internal/base/report internal/observe/status",
-	"internal/page":                    "",
+	"internal/web/page":                "",
 	"internal/observe":                 "kv transport/rdma messages pairing transfer internal/engine internal/observe/status",
 	"internal/observe/metrics":         "kv transport/rdma messages pairing transfer internal/engine internal/observe internal/observe/status",
 	"internal/observe/tracing":         "kv transport/rdma messages pairing transfer internal/engine internal/observe internal/observe/status",
@@ -84,9 +84,9 @@ var mayImport = map[string]string{
 	"node/nodetest":       "*",
 	"tests/embedding":     "*",
 
-	"internal/survey":    "cluster internal/observe/status",
-	"internal/preflight": "actors transport/rdma",
-	"internal/web":       "actors transport/rdma cluster internal/preflight internal/survey",
+	"internal/web/survey":    "cluster internal/observe/status",
+	"internal/web/preflight": "actors transport/rdma",
+	"internal/web":           "actors transport/rdma cluster internal/web/preflight internal/web/survey",
 
 	"examples/serving": "*",
 

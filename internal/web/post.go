@@ -11,7 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"kvferry/internal/observe/status"
-	"kvferry/internal/preflight"
+	"kvferry/internal/web/preflight"
 )
 
 // readCommand decodes the body of a POST request, which may be empty, and logs the client's address.

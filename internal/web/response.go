@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"kvferry/internal/observe/status"
-	"kvferry/internal/survey"
+	"kvferry/internal/web/survey"
 )
 
 const (

@@ -16,7 +16,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"kvferry/internal/observe/status"
-	"kvferry/internal/survey"
+	"kvferry/internal/web/survey"
 )
 
 // Node is the node that a Server controls.

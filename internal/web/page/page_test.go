@@ -117,7 +117,7 @@ func (p tab) illustrate(name, scheme string, width, height int) {
 	if *update {
 		p.Prefer(scheme)
 		p.Resize(width, height)
-		p.Screenshot("../../docs/img/" + name + ".webp")
+		p.Screenshot("../../../docs/img/" + name + ".webp")
 	}
 }
 
