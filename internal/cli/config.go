@@ -8,7 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"kvferry/internal/settings"
+	"kvferry/internal/cli/settings"
 )
 
 // configJSON is the output of "config print -o json".

@@ -9,7 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"kvferry/internal/ctl"
+	"kvferry/internal/cli/ctl"
 )
 
 // gcPercent is the default for GOGC. KV caches are not on the Go heap, so the heap holds only tens of

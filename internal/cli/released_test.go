@@ -11,12 +11,12 @@ import (
 	"github.com/spf13/pflag"
 
 	"kvferry/cmd/node/bench"
+	"kvferry/internal/cli/ctl"
+	"kvferry/internal/cli/settings"
 	"kvferry/internal/clusterbench"
-	"kvferry/internal/ctl"
 	"kvferry/internal/demo"
 	"kvferry/internal/observe/status"
 	"kvferry/internal/roombench"
-	"kvferry/internal/settings"
 	"kvferry/sim"
 	"kvferry/tests/released"
 )

@@ -12,7 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"kvferry/internal/agent"
-	"kvferry/internal/settings"
+	"kvferry/internal/cli/settings"
 	"kvferry/node"
 )
 

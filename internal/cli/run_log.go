@@ -12,8 +12,8 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 
+	"kvferry/internal/cli/settings"
 	"kvferry/internal/observe"
-	"kvferry/internal/settings"
 )
 
 const (

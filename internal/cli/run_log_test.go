@@ -13,9 +13,9 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 
+	"kvferry/internal/cli/settings"
 	decide "kvferry/internal/engine"
 	"kvferry/internal/observe"
-	"kvferry/internal/settings"
 	"kvferry/messages"
 	"kvferry/tests/virtual"
 )

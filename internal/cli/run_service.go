@@ -12,7 +12,7 @@ import (
 	"github.com/coreos/go-systemd/v22/daemon"
 	"go.uber.org/zap"
 
-	"kvferry/internal/settings"
+	"kvferry/internal/cli/settings"
 	"kvferry/node"
 )
 

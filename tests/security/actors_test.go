@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"kvferry/internal/base/certs"
-	"kvferry/internal/settings"
+	"kvferry/internal/cli/settings"
 	"kvferry/node"
 )
 

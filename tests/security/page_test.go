@@ -8,7 +8,7 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"kvferry/internal/settings"
+	"kvferry/internal/cli/settings"
 	"kvferry/node"
 )
 

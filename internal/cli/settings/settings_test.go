@@ -197,7 +197,7 @@ func TestDocumentedDefaultsMatchTheNode(t *testing.T) {
 	s := defaults()
 	s.node.SocketLimits, _ = s.node.SocketLimits.Resolve()
 	s.node.Timing, _ = s.node.Timing.Resolve()
-	page, _ := os.ReadFile("../../docs/failures.md") // which another test compares with the node's constants
+	page, _ := os.ReadFile("../../../docs/failures.md") // which another test compares with the node's constants
 	if row := regexp.MustCompile("DrainTimeout` \\| (\\w+)").FindSubmatch(page); row != nil {
 		s.node.DrainTimeout, _ = time.ParseDuration(string(row[1]))
 	}
@@ -212,7 +212,7 @@ func TestDocumentedDefaultsMatchTheNode(t *testing.T) {
 var update = flag.Bool("update", false, "rewrite the table of keys in docs/operating.md")
 
 func TestTheDocsListEveryKey(t *testing.T) {
-	const path = "../../docs/operating.md"
+	const path = "../../../docs/operating.md"
 	table := "| key | unit | default | 0 or empty means | reloads | purpose |\n|---|---|---|---|---|---|\n"
 	for _, k := range defaults().keys() {
 		initial := "`" + inline(k.value()) + "`"
@@ -227,6 +227,6 @@ func TestTheDocsListEveryKey(t *testing.T) {
 		err = os.WriteFile(path, page, 0o644)
 	}
 	if err != nil || !strings.Contains(string(page), table+"\n") {
-		t.Errorf("%s lacks the current table (%v): run go test ./internal/settings -update", path, err)
+		t.Errorf("%s lacks the current table (%v): run go test ./internal/cli/settings -update", path, err)
 	}
 }
