@@ -107,8 +107,8 @@ func TestPurityCheckDetectsViolations(t *testing.T) {
 // argument or from a Clock.
 var mayReadClock = []string{
 	"cmd/", "examples/", "cluster/", "transport/", "node/", "tests/", "actors/env.go",
-	"internal/agent/", "internal/base/certs/", "internal/base/filewatch/", "internal/cli/", "internal/cli/ctl/", "internal/demo/", "transport/rdma/internal/provider/", "internal/web/preflight/", "node/internal/relay/",
-	"internal/observe/", "internal/web/survey/", "internal/web/", "internal/roombench/", "internal/clusterbench/", "internal/scalesim/", "internal/socket/", "internal/observe/tracing/",
+	"internal/lab/agent/", "internal/base/certs/", "internal/base/filewatch/", "internal/cli/", "internal/cli/ctl/", "internal/lab/demo/", "transport/rdma/internal/provider/", "internal/web/preflight/", "node/internal/relay/",
+	"internal/observe/", "internal/web/survey/", "internal/web/", "internal/lab/roombench/", "internal/lab/clusterbench/", "internal/scalesim/", "internal/socket/", "internal/observe/tracing/",
 }
 
 func TestOnlyTheEdgesReadTheClock(t *testing.T) {

@@ -34,7 +34,7 @@ var timed = []string{
 }
 
 // timedFiles are further files whose duration constants apply to a node.
-var timedFiles = []string{"internal/cli/run.go", "internal/agent/serve.go"}
+var timedFiles = []string{"internal/cli/run.go", "internal/lab/agent/serve.go"}
 
 // nameless maps each file that may use a time unit outside a constant to the reason.
 var nameless = map[string]string{

@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"kvferry/cmd/node/bench"
-	"kvferry/internal/plot"
+	"kvferry/internal/lab/plot"
 )
 
 func newBenchCommand() *cobra.Command {

@@ -15,7 +15,7 @@ import (
 	"kvferry/cmd/node/bench"
 	"kvferry/internal/base/hostmem"
 	"kvferry/internal/base/report"
-	"kvferry/internal/plot"
+	"kvferry/internal/lab/plot"
 )
 
 // blockFlags holds the flags of bench limits and bench transport.

@@ -11,7 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"kvferry/internal/clusterbench"
+	"kvferry/internal/lab/clusterbench"
 )
 
 const (

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"kvferry/internal/clusterbench"
+	"kvferry/internal/lab/clusterbench"
 )
 
 func TestBenchClusterPrintsItsKeysAndKeepsLogs(t *testing.T) {

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"kvferry/internal/roombench"
+	"kvferry/internal/lab/roombench"
 )
 
 func TestBenchEngineComparesSocketAndInProcessEngines(t *testing.T) {

@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"kvferry/internal/roombench"
+	"kvferry/internal/lab/roombench"
 )
 
 const (

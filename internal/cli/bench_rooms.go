@@ -11,9 +11,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"kvferry/internal/agent"
 	"kvferry/internal/base/report"
-	"kvferry/internal/roombench"
+	"kvferry/internal/lab/agent"
+	"kvferry/internal/lab/roombench"
 	"kvferry/node"
 )
 

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"kvferry/internal/roombench"
+	"kvferry/internal/lab/roombench"
 )
 
 // benchRooms runs a short "bench rooms".

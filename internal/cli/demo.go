@@ -15,9 +15,9 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
-	"kvferry/internal/agent"
 	"kvferry/internal/base/hostmem"
-	"kvferry/internal/demo"
+	"kvferry/internal/lab/agent"
+	"kvferry/internal/lab/demo"
 	"kvferry/node"
 )
 

@@ -13,10 +13,10 @@ import (
 	"kvferry/cmd/node/bench"
 	"kvferry/internal/cli/ctl"
 	"kvferry/internal/cli/settings"
-	"kvferry/internal/clusterbench"
-	"kvferry/internal/demo"
+	"kvferry/internal/lab/clusterbench"
+	"kvferry/internal/lab/demo"
+	"kvferry/internal/lab/roombench"
 	"kvferry/internal/observe/status"
-	"kvferry/internal/roombench"
 	"kvferry/sim"
 	"kvferry/tests/released"
 )

@@ -11,8 +11,8 @@ import (
 	"github.com/spf13/cobra"
 	"go.uber.org/zap"
 
-	"kvferry/internal/agent"
 	"kvferry/internal/cli/settings"
+	"kvferry/internal/lab/agent"
 	"kvferry/node"
 )
 

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"kvferry/internal/agent"
+	"kvferry/internal/lab/agent"
 )
 
 const (

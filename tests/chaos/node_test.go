@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/agent"
+	"kvferry/internal/lab/agent"
 )
 
 // answerWait bounds the wait for a node's answer. It is generous even for a busy machine.

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"testing"
 
-	"kvferry/internal/agent"
-	"kvferry/internal/pattern"
+	"kvferry/internal/lab/agent"
+	"kvferry/internal/lab/pattern"
 )
 
 // unknown is the only outcome that is consistent with both success and failure at the other side.

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"kvferry/internal/agent"
+	"kvferry/internal/lab/agent"
 
 	"golang.org/x/sys/unix"
 )

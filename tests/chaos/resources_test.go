@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/agent"
+	"kvferry/internal/lab/agent"
 )
 
 // held is the resource usage of a process with no open rooms.

@@ -13,8 +13,8 @@ import (
 
 	"go.uber.org/zap"
 
-	"kvferry/internal/agent"
-	"kvferry/internal/pattern"
+	"kvferry/internal/lab/agent"
+	"kvferry/internal/lab/pattern"
 	"kvferry/kv"
 	"kvferry/node"
 	"kvferry/tests/harness"

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/agent"
+	"kvferry/internal/lab/agent"
 )
 
 // One node advertises the actor address of another. The real owner of the address stays the member, in

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/agent"
+	"kvferry/internal/lab/agent"
 )
 
 // inside returns a command prefix that runs a program in a network namespace.

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/agent"
+	"kvferry/internal/lab/agent"
 	"kvferry/kv"
 )
 

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/clusterbench"
+	"kvferry/internal/lab/clusterbench"
 )
 
 // The limits are five times those of docs/performance.md.

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/internal/agent"
+	"kvferry/internal/lab/agent"
 	"kvferry/tests/harness"
 )
 

@@ -5,7 +5,7 @@ import (
 	"time"
 	"unsafe"
 
-	"kvferry/internal/agent"
+	"kvferry/internal/lab/agent"
 	"kvferry/transport/rdma/memcopy"
 )
 

@@ -9,7 +9,7 @@ import (
 	"os/exec"
 	"time"
 
-	"kvferry/internal/agent"
+	"kvferry/internal/lab/agent"
 	"kvferry/transport/rdma"
 )
 

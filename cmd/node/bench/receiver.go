@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"kvferry/internal/agent"
+	"kvferry/internal/lab/agent"
 	"kvferry/transport/rdma"
 )
 

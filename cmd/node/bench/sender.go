@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"time"
 
-	"kvferry/internal/agent"
+	"kvferry/internal/lab/agent"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/mem"
 )

@@ -87,7 +87,7 @@ func FuzzTrace(f *testing.F) {
 	})
 }
 
-const traces = "../../../shared/data/traces/"
+const traces = "../../../../shared/data/traces/"
 
 func openTestTrace(t *testing.T, name string) *traceReader {
 	t.Helper()

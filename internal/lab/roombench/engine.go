@@ -8,8 +8,8 @@ import (
 	"os"
 	"slices"
 
-	"kvferry/internal/agent"
 	"kvferry/internal/base/report"
+	"kvferry/internal/lab/agent"
 )
 
 // EngineResult is the JSON output of bench engine. Its figures are medians of the rounds.

@@ -14,8 +14,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"kvferry/cmd/node/bench"
-	"kvferry/internal/agent"
 	"kvferry/internal/base/report"
+	"kvferry/internal/lab/agent"
 	"kvferry/kv"
 )
 

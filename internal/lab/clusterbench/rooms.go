@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"kvferry/internal/agent"
 	"kvferry/internal/base/report"
+	"kvferry/internal/lab/agent"
 )
 
 // usePairs transfers rooms without reporting their times, and then waits for Config.UsedBefore.

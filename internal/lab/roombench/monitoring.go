@@ -13,8 +13,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"kvferry/internal/agent"
 	"kvferry/internal/base/report"
+	"kvferry/internal/lab/agent"
 )
 
 // MonitoringResult is the JSON output of bench monitoring.

@@ -5,9 +5,9 @@ import (
 	"io"
 
 	"kvferry/cmd/node/bench"
-	"kvferry/internal/agent"
 	"kvferry/internal/base/report"
-	"kvferry/internal/plot"
+	"kvferry/internal/lab/agent"
+	"kvferry/internal/lab/plot"
 )
 
 // Result is the JSON output of bench rooms. Its figures are medians of the rounds, or ratios of such

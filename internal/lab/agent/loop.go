@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"kvferry/internal/pattern"
+	"kvferry/internal/lab/pattern"
 	"kvferry/node"
 )
 

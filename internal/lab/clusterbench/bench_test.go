@@ -5,7 +5,7 @@ import (
 	"os"
 	"testing"
 
-	"kvferry/internal/agent"
+	"kvferry/internal/lab/agent"
 )
 
 func TestLogsAreCountedAcrossWrites(t *testing.T) {

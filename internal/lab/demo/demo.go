@@ -10,7 +10,7 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"kvferry/internal/agent"
+	"kvferry/internal/lab/agent"
 )
 
 const (

@@ -9,7 +9,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"kvferry/internal/pattern"
+	"kvferry/internal/lab/pattern"
 	"kvferry/kv"
 	"kvferry/node"
 )

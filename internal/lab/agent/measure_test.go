@@ -12,7 +12,7 @@ import (
 
 	"github.com/asynkron/protoactor-go/actor"
 
-	"kvferry/internal/pattern"
+	"kvferry/internal/lab/pattern"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/node"

@@ -7,9 +7,9 @@ import (
 
 	"kvferry/actors"
 	"kvferry/cmd/node/bench"
-	"kvferry/internal/agent"
 	"kvferry/internal/base/hostmem"
 	"kvferry/internal/base/report"
+	"kvferry/internal/lab/agent"
 	"kvferry/kv"
 	"kvferry/kv/kvfile"
 )

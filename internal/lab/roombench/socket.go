@@ -6,9 +6,9 @@ import (
 	"path/filepath"
 	"sync"
 
-	"kvferry/internal/agent"
 	"kvferry/internal/engine"
-	"kvferry/internal/pattern"
+	"kvferry/internal/lab/agent"
+	"kvferry/internal/lab/pattern"
 	"kvferry/internal/socket"
 	"kvferry/internal/socket/client"
 	"kvferry/kv"

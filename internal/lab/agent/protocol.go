@@ -11,7 +11,7 @@ package agent
 import (
 	"time"
 
-	"kvferry/internal/pattern"
+	"kvferry/internal/lab/pattern"
 	"kvferry/kv"
 	"kvferry/messages"
 )

@@ -7,9 +7,9 @@ import (
 	"math"
 	"slices"
 
-	"kvferry/internal/agent"
 	"kvferry/internal/base/report"
-	"kvferry/internal/workload"
+	"kvferry/internal/lab/agent"
+	"kvferry/internal/lab/workload"
 	"kvferry/kv"
 )
 

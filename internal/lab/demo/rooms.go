@@ -6,10 +6,10 @@ import (
 	"slices"
 	"time"
 
-	"kvferry/internal/agent"
 	"kvferry/internal/base/report"
-	"kvferry/internal/pattern"
-	"kvferry/internal/workload"
+	"kvferry/internal/lab/agent"
+	"kvferry/internal/lab/pattern"
+	"kvferry/internal/lab/workload"
 	"kvferry/kv"
 )
 

@@ -13,7 +13,7 @@ import (
 
 	"kvferry/actors"
 	"kvferry/cluster"
-	"kvferry/internal/agent"
+	"kvferry/internal/lab/agent"
 	"kvferry/kv"
 	"kvferry/node"
 )

@@ -16,7 +16,7 @@ import (
 	"go.uber.org/zap"
 
 	"kvferry/actors"
-	"kvferry/internal/pattern"
+	"kvferry/internal/lab/pattern"
 	"kvferry/messages"
 	"kvferry/node"
 )
