@@ -78,7 +78,7 @@ var mayImport = map[string]string{
 	"node/remoting":                    "framework internal/base/certs",
 	"node":                             "*",
 	"cmd/node":                         "*",
-	"cmd/node/bench":                   "*",
+	"internal/lab/bench":               "*",
 
 	"node/internal/relay": "transport/rdma messages framework",
 	"node/nodetest":       "*",

@@ -11,7 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"kvferry/cmd/node/bench"
+	"kvferry/internal/lab/bench"
 	"kvferry/internal/lab/plot"
 )
 

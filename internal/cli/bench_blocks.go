@@ -12,9 +12,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"kvferry/cmd/node/bench"
 	"kvferry/internal/base/hostmem"
 	"kvferry/internal/base/report"
+	"kvferry/internal/lab/bench"
 	"kvferry/internal/lab/plot"
 )
 

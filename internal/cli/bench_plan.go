@@ -7,8 +7,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"kvferry/cmd/node/bench"
 	"kvferry/internal/base/report"
+	"kvferry/internal/lab/bench"
 )
 
 type benchPlanFlags struct {

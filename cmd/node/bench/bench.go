@@ -1,84 +1,65 @@
-// Package bench measures how fast the providers of transport/rdma move KV caches. It compares them
-// with the machine's limits: a plain memory copy, and a minimal TCP sender called the raw loop. Each
-// round measures both the provider and its limit, so background load affects both alike.
-//
-// A measurement copies rows from a source pool to a target pool. A pool stands for an engine's cache
-// memory, and a row is a contiguous block of bytes in it. As in real engines, the pools are much larger
-// than the CPU caches, and the rows of a request are scattered. 1 GB is 1e9 bytes. The package prints
-// nothing.
+// Package bench measures how fast the providers of transport/rdma move KV caches, as "kvferry bench" does.
+// Run "go doc kvferry/internal/lab/bench NAME" for the documentation of a name.
 package bench
 
 import (
-	"cmp"
 	"context"
-	"slices"
-	"time"
+	"io"
 
-	"kvferry/internal/base/report"
+	"kvferry/internal/lab/bench"
 )
 
-// Rate is the result of one measurement.
-type Rate struct {
-	Bytes   uint64
-	Elapsed time.Duration
-	CPU     time.Duration // user and system time of all participating processes
+// What to measure, the results, and the errors.
+type (
+	Config          = bench.Config
+	LimitsConfig    = bench.LimitsConfig
+	PlanConfig      = bench.PlanConfig
+	TransportConfig = bench.TransportConfig
+	Rows            = bench.Rows
+	Spec            = bench.Spec
+
+	Limits    = bench.Limits
+	Plan      = bench.Plan
+	Rate      = bench.Rate
+	Round     = bench.Round
+	Transport = bench.Transport
+
+	FieldError      = bench.FieldError
+	WrongBytesError = bench.WrongBytesError
+)
+
+// The sizes of a measurement, and the ways in which rows lie in a pool.
+const (
+	BatchBytes = bench.BatchBytes
+	BlockMin   = bench.BlockMin
+	BlockMax   = bench.BlockMax
+	PoolMax    = bench.PoolMax
+
+	Contiguous = bench.Contiguous
+	Gathered   = bench.Gathered
+	Scattered  = bench.Scattered
+	Spread     = bench.Spread
+	Strided    = bench.Strided
+)
+
+// Providers names the providers that can be measured.
+var Providers = bench.Providers
+
+// MeasureLimits measures the machine's limits, with which the providers are compared.
+func MeasureLimits(ctx context.Context, c LimitsConfig) ([]Limits, error) {
+	return bench.MeasureLimits(ctx, c)
 }
 
-// GBPerS returns the throughput in GB/s.
-func (r Rate) GBPerS() float64 {
-	return report.Ratio(float64(r.Bytes)/1e9, max(0, r.Elapsed.Seconds()))
+// MeasurePlan measures how long it takes to plan a request's copies.
+func MeasurePlan(c PlanConfig) (*Plan, error) { return bench.MeasurePlan(c) }
+
+// MeasureTransport measures providers, each beside its limit.
+func MeasureTransport(ctx context.Context, c TransportConfig) ([]Transport, error) {
+	return bench.MeasureTransport(ctx, c)
 }
 
-// cpuPerGB returns the CPU seconds per GB.
-func (r Rate) cpuPerGB() float64 { return report.Ratio(r.CPU.Seconds(), float64(r.Bytes)/1e9) }
+// Serve is the receiving process of a measurement.
+func Serve(in io.Reader, out io.Writer) error { return bench.Serve(in, out) }
 
 // Median returns the median, or 0 for an empty list.
-func Median(of []float64) float64 {
-	s := slices.Sorted(slices.Values(of))
-	n := len(s)
-	if n == 0 {
-		return 0
-	}
-	return (s[(n-1)/2] + s[n/2]) / 2
-}
-
-// subject is a provider or a baseline. It is measured once per round.
-type subject struct {
-	name string
-	// run takes one measurement, which lasts at least d. `least` is the minimum number of writes.
-	run   func(ctx context.Context, d time.Duration, least int) (Rate, error)
-	pass  int // number of writes that cover the pool once
-	rates []Rate
-}
-
-func (s *subject) median(of func(Rate) float64) float64 { return Median(report.Each(s.rates, of)) }
-
-func (s *subject) gbPerS() float64 { return s.median(Rate.GBPerS) }
-
-// takeTurns measures each subject once per round. It reverses the order after each round, so that a
-// drift in the machine's speed favours no subject. A warm-up pass first populates the page tables and
-// socket buffers.
-func takeTurns(ctx context.Context, subjects []*subject, rounds int, d time.Duration) error {
-	for _, s := range subjects {
-		if _, err := s.run(ctx, 0, s.pass); err != nil {
-			return err
-		}
-	}
-	order := slices.Clone(subjects)
-	for range rounds {
-		for _, s := range order {
-			r, err := s.run(ctx, d, 1)
-			if err != nil {
-				return err
-			}
-			s.rates = append(s.rates, r)
-		}
-		slices.Reverse(order)
-	}
-	return nil
-}
-
-// best returns the fastest subject.
-func best(of []*subject) *subject {
-	return slices.MaxFunc(of, func(a, b *subject) int { return cmp.Compare(a.gbPerS(), b.gbPerS()) })
-}
+func Median(of []float64) float64 { return bench.Median(of) }

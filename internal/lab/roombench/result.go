@@ -4,9 +4,9 @@ import (
 	"fmt"
 	"io"
 
-	"kvferry/cmd/node/bench"
 	"kvferry/internal/base/report"
 	"kvferry/internal/lab/agent"
+	"kvferry/internal/lab/bench"
 	"kvferry/internal/lab/plot"
 )
 

@@ -13,9 +13,9 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"kvferry/cmd/node/bench"
 	"kvferry/internal/base/report"
 	"kvferry/internal/lab/agent"
+	"kvferry/internal/lab/bench"
 	"kvferry/kv"
 )
 

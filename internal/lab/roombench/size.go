@@ -6,10 +6,10 @@ import (
 	"slices"
 
 	"kvferry/actors"
-	"kvferry/cmd/node/bench"
 	"kvferry/internal/base/hostmem"
 	"kvferry/internal/base/report"
 	"kvferry/internal/lab/agent"
+	"kvferry/internal/lab/bench"
 	"kvferry/kv"
 	"kvferry/kv/kvfile"
 )
