@@ -14,7 +14,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"kvferry/actors"
-	"kvferry/tests/virtual"
+	"kvferry/tests/support/virtual"
 )
 
 func newEnv() (*actors.Env, *observer.ObservedLogs) {

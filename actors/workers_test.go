@@ -13,7 +13,7 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 
 	"kvferry/actors"
-	"kvferry/tests/virtual"
+	"kvferry/tests/support/virtual"
 )
 
 // Each scheduled mailbox runs exactly once, even if many goroutines schedule concurrently.

@@ -11,7 +11,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
-	"kvferry/tests/virtual"
+	"kvferry/tests/support/virtual"
 )
 
 func TestConfigErrorsNameTheInvalidField(t *testing.T) {

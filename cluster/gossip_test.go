@@ -19,7 +19,7 @@ import (
 )
 
 // These tests send real packets over loopback. Timing, partitions and restarts are tested in virtual time,
-// in tests/fabric.
+// in tests/support/fabric.
 
 type node struct {
 	*cluster.Gossip

@@ -12,8 +12,8 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"kvferry/tests/fabric"
-	"kvferry/tests/virtual"
+	"kvferry/tests/support/fabric"
+	"kvferry/tests/support/virtual"
 )
 
 // harness is a cluster in virtual time. Its first node is the seed.

@@ -7,7 +7,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"kvferry/tests/virtual"
+	"kvferry/tests/support/virtual"
 )
 
 // mute is a transport whose streams never answer.

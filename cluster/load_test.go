@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/tests/fabric"
+	"kvferry/tests/support/fabric"
 )
 
 // ask returns how long Ask takes to report a node as unresponsive, or 0 if it does not.

@@ -120,10 +120,10 @@ func TestOnlyTheEdgesReadTheClock(t *testing.T) {
 	})
 }
 
-// Tests must use package tests/virtual for virtual time. Its documentation gives the reason.
+// Tests must use package tests/support/virtual for virtual time. Its documentation gives the reason.
 func TestVirtualClocksAreSafeUnderTheRaceDetector(t *testing.T) {
 	eachSelector(t, func(file string, s *ast.SelectorExpr, at token.Position) {
-		if pkg, ok := s.X.(*ast.Ident); ok && pkg.Name == "synctest" && s.Sel.Name == "Test" && !strings.HasPrefix(file, "tests/virtual/") {
+		if pkg, ok := s.X.(*ast.Ident); ok && pkg.Name == "synctest" && s.Sel.Name == "Test" && !strings.HasPrefix(file, "tests/support/virtual/") {
 			t.Errorf("%s calls synctest.Test, want virtual.Test", at)
 		}
 	})

@@ -13,7 +13,7 @@ import (
 	"kvferry/actors"
 	"kvferry/actors/peers"
 	"kvferry/messages"
-	"kvferry/tests/virtual"
+	"kvferry/tests/support/virtual"
 )
 
 // startSupervisor starts a supervisor without the other actors of a node.

@@ -11,7 +11,7 @@ import (
 	"sync"
 	"testing"
 
-	"kvferry/tests/browser"
+	"kvferry/tests/support/browser"
 )
 
 const (

@@ -17,7 +17,7 @@ import (
 	decide "kvferry/internal/engine"
 	"kvferry/internal/observe"
 	"kvferry/messages"
-	"kvferry/tests/virtual"
+	"kvferry/tests/support/virtual"
 )
 
 // transcript records writes. It is safe for concurrent use.

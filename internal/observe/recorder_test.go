@@ -12,7 +12,7 @@ import (
 	"kvferry/internal/observe/status"
 	"kvferry/kv"
 	"kvferry/messages"
-	"kvferry/tests/virtual"
+	"kvferry/tests/support/virtual"
 )
 
 func ended(room uint64, complete bool) *engine.Report {

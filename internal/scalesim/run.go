@@ -15,7 +15,7 @@ import (
 	"kvferry/cluster"
 	"kvferry/kv"
 	"kvferry/messages"
-	"kvferry/tests/fabric"
+	"kvferry/tests/support/fabric"
 )
 
 // simulation is a cluster with its network and its counters.

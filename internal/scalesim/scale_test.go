@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"kvferry/pairing"
-	"kvferry/tests/virtual"
+	"kvferry/tests/support/virtual"
 )
 
 var table = flag.String("table", "", "print the tables for these cluster sizes, separated by spaces")

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"kvferry/internal/observe/status"
-	"kvferry/tests/virtual"
+	"kvferry/tests/support/virtual"
 )
 
 // The requests are only passed to the handler; none is sent.

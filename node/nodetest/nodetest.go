@@ -28,8 +28,8 @@ import (
 
 	"kvferry/node"
 	"kvferry/node/remoting"
-	"kvferry/tests/fabric"
-	"kvferry/tests/virtual"
+	"kvferry/tests/support/fabric"
+	"kvferry/tests/support/virtual"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/mem"
 )

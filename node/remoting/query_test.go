@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"kvferry/tests/virtual"
+	"kvferry/tests/support/virtual"
 )
 
 // No query is sent, so the connections never dial.

@@ -16,7 +16,7 @@ import (
 	"kvferry/internal/observe/status"
 	"kvferry/kv"
 	"kvferry/node"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 	"kvferry/transport/rdma"
 )
 

@@ -12,7 +12,7 @@ import (
 
 	"kvferry/internal/observe/status"
 	"kvferry/node"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/tcp"
 )

@@ -12,7 +12,7 @@ import (
 
 	"kvferry/node"
 	"kvferry/node/nodetest"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/mem"
 )

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 // restart starts a new node with the same name and socket, as a supervisor would.

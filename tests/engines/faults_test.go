@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"kvferry/messages"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 const (

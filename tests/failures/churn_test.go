@@ -14,7 +14,7 @@ import (
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/node"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 // Five nodes are idle for two minutes, longer than any periodic timer, and neither log nor send

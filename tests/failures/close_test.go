@@ -7,7 +7,7 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 
 	"kvferry/node"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 	"kvferry/transport/rdma"
 )
 

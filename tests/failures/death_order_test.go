@@ -13,7 +13,7 @@ import (
 	"kvferry/actors"
 	"kvferry/messages"
 	"kvferry/node"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 	"kvferry/transfer"
 	"kvferry/transport/rdma"
 )

@@ -13,7 +13,7 @@ import (
 	"kvferry/internal/engine"
 	"kvferry/kv"
 	"kvferry/node"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 	"kvferry/transfer"
 )
 

@@ -9,9 +9,9 @@ import (
 
 	"kvferry/messages"
 	"kvferry/node"
-	"kvferry/tests/fabric"
-	"kvferry/tests/harness"
-	"kvferry/tests/virtual"
+	"kvferry/tests/support/fabric"
+	"kvferry/tests/support/harness"
+	"kvferry/tests/support/virtual"
 )
 
 // deaths lists the ways in which a node dies.

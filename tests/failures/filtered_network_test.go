@@ -12,7 +12,7 @@ import (
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/node"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 // A firewall blocks either streams or packets to a node. Without streams, gossip still sees the node

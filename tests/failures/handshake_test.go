@@ -7,8 +7,8 @@ import (
 
 	"kvferry/kv"
 	"kvferry/node"
-	"kvferry/tests/fabric"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/fabric"
+	"kvferry/tests/support/harness"
 )
 
 // Handshake messages are up to two seconds late, and connections time out after one second. Answers to

@@ -7,8 +7,8 @@ import (
 
 	"kvferry/kv"
 	"kvferry/node"
-	"kvferry/tests/fabric"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/fabric"
+	"kvferry/tests/support/harness"
 )
 
 // A decode node replaces its engine and must announce the change to seven idle peers. Six peers that do not

@@ -11,9 +11,9 @@ import (
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/node"
-	"kvferry/tests/fabric"
-	"kvferry/tests/harness"
-	"kvferry/tests/virtual"
+	"kvferry/tests/support/fabric"
+	"kvferry/tests/support/harness"
+	"kvferry/tests/support/virtual"
 )
 
 // newIdleRanks starts the instances p and d with two ranks each, on the nodes p0, p1, d0 and d1, and waits

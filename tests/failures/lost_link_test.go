@@ -11,7 +11,7 @@ import (
 
 	"kvferry/actors"
 	"kvferry/actors/peers"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 // A link that fails while gossip still lists the node restarts with an actor of the same name. The

@@ -12,8 +12,8 @@ import (
 
 	"kvferry/kv"
 	"kvferry/node"
-	"kvferry/tests/fabric"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/fabric"
+	"kvferry/tests/support/harness"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/mem"
 )

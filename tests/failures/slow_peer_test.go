@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"kvferry/kv"
-	"kvferry/tests/fabric"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/fabric"
+	"kvferry/tests/support/harness"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/mem"
 )

@@ -10,8 +10,8 @@ import (
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/node"
-	"kvferry/tests/fabric"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/fabric"
+	"kvferry/tests/support/harness"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/mem"
 )

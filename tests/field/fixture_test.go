@@ -16,7 +16,7 @@ import (
 	"kvferry/actors"
 	"kvferry/kv"
 	"kvferry/node"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 // fixture runs whole nodes in virtual time. In addition to its own assertions, every test checks that:

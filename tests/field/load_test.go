@@ -11,7 +11,7 @@ import (
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/node"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 // The decode pool holds 32 rooms. For ten seconds, requests arrive twice as fast as it can serve them,

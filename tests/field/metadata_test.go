@@ -10,7 +10,7 @@ import (
 
 	"kvferry/kv"
 	"kvferry/messages"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/mem"
 )

@@ -9,7 +9,7 @@ import (
 
 	"kvferry/kv"
 	"kvferry/node"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 // A burst reaches the two sides in different orders. The ranks of one side see the same order with

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"kvferry/kv"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 // expectMismatch requires both sides to report a mismatch that contains every text in want, and decode

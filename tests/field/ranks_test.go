@@ -7,7 +7,7 @@ import (
 
 	"kvferry/kv"
 	"kvferry/node"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 // One of two ranks on either side aborts or refuses a request, before or after the others open it. All

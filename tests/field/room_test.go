@@ -11,7 +11,7 @@ import (
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/node"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 // attempt is one attempt of a room between two instances. A test opens, computes and ends its ranks in

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"kvferry/kv"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 // grid runs a room from each prefill instance to each decode instance. Each role has one node.

@@ -9,7 +9,7 @@ import (
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/node"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 // withPair runs a test with one engine on each side.

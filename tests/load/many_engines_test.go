@@ -9,8 +9,8 @@ import (
 
 	"kvferry/kv"
 	"kvferry/node"
-	"kvferry/tests/harness"
-	"kvferry/tests/virtual"
+	"kvferry/tests/support/harness"
+	"kvferry/tests/support/virtual"
 	"kvferry/transport/rdma"
 )
 

@@ -11,8 +11,8 @@ import (
 
 	"kvferry/kv"
 	"kvferry/node"
-	"kvferry/tests/harness"
-	"kvferry/tests/virtual"
+	"kvferry/tests/support/harness"
+	"kvferry/tests/support/virtual"
 	"kvferry/transport/rdma"
 )
 

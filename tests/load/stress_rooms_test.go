@@ -8,7 +8,7 @@ import (
 
 	"kvferry/messages"
 	"kvferry/node"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 // room runs up to three attempts of a room, which may overlap.

@@ -14,9 +14,9 @@ import (
 	"kvferry/actors"
 	"kvferry/kv"
 	"kvferry/node"
-	"kvferry/tests/fabric"
-	"kvferry/tests/harness"
-	"kvferry/tests/virtual"
+	"kvferry/tests/support/fabric"
+	"kvferry/tests/support/harness"
+	"kvferry/tests/support/virtual"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/mem"
 )

@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"kvferry/kv"
-	"kvferry/tests/harness"
-	"kvferry/tests/virtual"
+	"kvferry/tests/support/harness"
+	"kvferry/tests/support/virtual"
 	"kvferry/transport/rdma"
 )
 

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 func TestBothCommandsInstallTheSameProgram(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"kvferry/internal/lab/agent"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 // namespaces creates two linked network namespaces, like two containers on a host. It skips the test

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"kvferry/kv"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 // driveAt starts a node with an engine and explicit flags.

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"kvferry/kv"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 // segment is a set of host namespaces connected by a switch namespace. Several segments can exist at

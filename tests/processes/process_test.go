@@ -19,7 +19,7 @@ import (
 	"time"
 
 	"kvferry/internal/lab/agent"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 // program builds kvferry once for all tests and returns its path.

@@ -12,7 +12,7 @@ import (
 	"kvferry/internal/lab/agent"
 	"kvferry/kv"
 	"kvferry/node"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 // A prefill engine paired with 128 decode ranks on four nodes has four sessions, one per node.

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"kvferry/kv"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 // A process is killed under load and restarted with the same name and address, first at decode

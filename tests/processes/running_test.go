@@ -14,7 +14,7 @@ import (
 
 	"kvferry/internal/lab/agent"
 	"kvferry/kv"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 // running is a node process.

@@ -11,7 +11,7 @@ import (
 	"kvferry/actors/peers"
 	"kvferry/kv"
 	"kvferry/messages"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 	"kvferry/transfer"
 )
 

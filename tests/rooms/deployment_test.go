@@ -12,7 +12,7 @@ import (
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/node"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 // Ranks have no ports of their own. Eight ranks on two nodes and 16 DP ranks on one node both pair and

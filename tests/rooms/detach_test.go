@@ -9,7 +9,7 @@ import (
 	"kvferry/actors"
 	"kvferry/kv"
 	"kvferry/node"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 // The decode engine's actor panics, and the rank is attached again while its grants are being revoked.

@@ -9,7 +9,7 @@ import (
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/node"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 // queueAtDecode fills decode's pool and queues room 7 behind it. The channel gets the error of Receive.

@@ -7,7 +7,7 @@ import (
 
 	"kvferry/kv"
 	"kvferry/node"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 	"kvferry/transport/rdma"
 )
 

@@ -9,7 +9,7 @@ import (
 	"kvferry/actors/peers"
 	"kvferry/kv"
 	"kvferry/messages"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 // One forged envelope carries an extreme sequence number, acknowledged number or generation. Messages

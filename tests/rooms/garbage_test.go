@@ -10,8 +10,8 @@ import (
 	"kvferry/actors/peers"
 	"kvferry/kv"
 	"kvferry/messages"
-	"kvferry/tests/harness"
-	"kvferry/tests/virtual"
+	"kvferry/tests/support/harness"
+	"kvferry/tests/support/virtual"
 )
 
 // FuzzRoomMessages sends arbitrary room messages from a third, paired node to two engines that have a

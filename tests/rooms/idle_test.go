@@ -17,7 +17,7 @@ import (
 	"kvferry/messages"
 	"kvferry/node"
 	"kvferry/pairing"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/mem"
 )

@@ -8,7 +8,7 @@ import (
 
 	"kvferry/messages"
 	"kvferry/node"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 	"kvferry/transport/rdma"
 )
 

@@ -9,7 +9,7 @@ import (
 	"kvferry/actors"
 	"kvferry/kv"
 	"kvferry/node"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 // Decode's row begins with prefill's row, and the rest is zeroed.

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"kvferry/node"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 // However an engine misuses chunks, only data that it declared computed is sent. The room completes with

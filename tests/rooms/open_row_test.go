@@ -10,7 +10,7 @@ import (
 
 	"kvferry/kv"
 	"kvferry/node"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 // The component "v" is stored in rows of 8 tokens, and the last row is not full. Either that row

@@ -7,7 +7,7 @@ import (
 
 	"kvferry/actors"
 	"kvferry/node"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 // The caller's context expires while the engine is busy. The engine opens the room afterwards and must

@@ -6,7 +6,7 @@ import (
 
 	"kvferry/kv"
 	"kvferry/node"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 // A router may send a room's next attempt to another prefill DP rank while decode has half of the

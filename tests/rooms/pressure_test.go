@@ -11,7 +11,7 @@ import (
 
 	"kvferry/messages"
 	"kvferry/node"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 // completes runs a room in the background and requires it to complete.

@@ -8,7 +8,7 @@ import (
 
 	"kvferry/kv"
 	"kvferry/node"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 func TestRoomsArriveInEitherOrder(t *testing.T) {

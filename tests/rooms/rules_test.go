@@ -9,7 +9,7 @@ import (
 
 	"kvferry/kv"
 	"kvferry/node"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 func TestRanksOfOneInstanceMayShareANode(t *testing.T) {

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"kvferry/kv"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 // A node has no link to itself, so such a pair is refused before the first request.

@@ -3,7 +3,7 @@ package seeded_test
 import (
 	"time"
 
-	"kvferry/tests/fabric"
+	"kvferry/tests/support/fabric"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/mem"
 )

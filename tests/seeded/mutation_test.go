@@ -6,8 +6,8 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 
 	"kvferry/actors"
-	"kvferry/tests/harness"
-	"kvferry/tests/virtual"
+	"kvferry/tests/support/harness"
+	"kvferry/tests/support/virtual"
 )
 
 // The runs must detect wiring faults between actors: lost local messages, and a supervisor that restarts

@@ -19,9 +19,9 @@ import (
 
 	"kvferry/kv"
 	"kvferry/messages"
-	"kvferry/tests/fabric"
-	"kvferry/tests/harness"
 	"kvferry/tests/seeded"
+	"kvferry/tests/support/fabric"
+	"kvferry/tests/support/harness"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/mem"
 )

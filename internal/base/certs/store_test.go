@@ -14,7 +14,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
-	"kvferry/tests/virtual"
+	"kvferry/tests/support/virtual"
 )
 
 const day = 24 * time.Hour

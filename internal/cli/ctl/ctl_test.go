@@ -19,8 +19,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"kvferry/node"
-	"kvferry/tests/harness"
-	"kvferry/tests/incident"
+	"kvferry/tests/support/harness"
+	"kvferry/tests/support/incident"
 )
 
 func TestMain(m *testing.M) {

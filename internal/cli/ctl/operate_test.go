@@ -16,8 +16,8 @@ import (
 	"time"
 
 	"kvferry/node"
-	"kvferry/tests/harness"
-	"kvferry/tests/incident"
+	"kvferry/tests/support/harness"
+	"kvferry/tests/support/incident"
 )
 
 func TestJoinAndPreflight(t *testing.T) {

@@ -11,7 +11,7 @@ import (
 
 	"gopkg.in/yaml.v3"
 
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 const (

@@ -27,7 +27,7 @@ import (
 
 	"kvferry/internal/engine"
 	"kvferry/messages"
-	"kvferry/tests/virtual"
+	"kvferry/tests/support/virtual"
 )
 
 func start(t testing.TB, c Config, log *zap.Logger) *Tracer {

@@ -16,7 +16,7 @@ import (
 
 	"kvferry/kv"
 	"kvferry/node"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 // traced runs f on two instances with the given TP sizes and one replicated head. It checks that stages

@@ -15,9 +15,9 @@ import (
 	"time"
 
 	"kvferry/node"
-	"kvferry/tests/browser"
-	"kvferry/tests/harness"
-	"kvferry/tests/incident"
+	"kvferry/tests/support/browser"
+	"kvferry/tests/support/harness"
+	"kvferry/tests/support/incident"
 )
 
 var (

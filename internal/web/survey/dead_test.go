@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"kvferry/cluster"
-	"kvferry/tests/virtual"
+	"kvferry/tests/support/virtual"
 )
 
 func TestADeadNodeStaysListedForAWhile(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 
 	"kvferry/cluster"
 	"kvferry/internal/observe/status"
-	"kvferry/tests/virtual"
+	"kvferry/tests/support/virtual"
 )
 
 // network is a cluster in virtual time. Its first three nodes have the engines that the function healthy

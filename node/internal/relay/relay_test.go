@@ -14,8 +14,8 @@ import (
 
 	"kvferry/messages"
 	"kvferry/node/remoting"
-	"kvferry/tests/fabric"
-	"kvferry/tests/virtual"
+	"kvferry/tests/support/fabric"
+	"kvferry/tests/support/virtual"
 )
 
 func TestQueryReturnsTheWholeAnswerOrAnError(t *testing.T) {

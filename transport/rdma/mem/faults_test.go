@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"kvferry/tests/virtual"
+	"kvferry/tests/support/virtual"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/internal/provider"
 )

@@ -10,8 +10,8 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"kvferry/cluster"
-	"kvferry/tests/fabric"
-	"kvferry/tests/virtual"
+	"kvferry/tests/support/fabric"
+	"kvferry/tests/support/virtual"
 )
 
 func TestRestartInPlaceReplacesTheOldIncarnationOnce(t *testing.T) {

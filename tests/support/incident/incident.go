@@ -17,7 +17,7 @@ import (
 	"kvferry/internal/lab/pattern"
 	"kvferry/kv"
 	"kvferry/node"
-	"kvferry/tests/harness"
+	"kvferry/tests/support/harness"
 )
 
 const (

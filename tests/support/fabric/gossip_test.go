@@ -13,8 +13,8 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"kvferry/cluster"
-	"kvferry/tests/fabric"
-	"kvferry/tests/virtual"
+	"kvferry/tests/support/fabric"
+	"kvferry/tests/support/virtual"
 )
 
 // gossiper runs one node's gossip on a fabric and records its events.

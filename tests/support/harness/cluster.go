@@ -18,8 +18,8 @@ import (
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/node"
-	"kvferry/tests/fabric"
-	"kvferry/tests/virtual"
+	"kvferry/tests/support/fabric"
+	"kvferry/tests/support/virtual"
 	"kvferry/transport/rdma"
 	"kvferry/transport/rdma/mem"
 )

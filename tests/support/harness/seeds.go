@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"kvferry/tests/virtual"
+	"kvferry/tests/support/virtual"
 )
 
 // Fewer returns n, or a third of n under the race detector. .ci/run covers all n without the detector.
