@@ -36,7 +36,7 @@ func TestTheCommandLineSelectsTheSteps(t *testing.T) {
 		arguments  string
 		runs, omit []string
 	}{
-		{"", []string{"go test -json -short ./...", "-run=^(T)$ kvferry/p", "gofmt -l", "go vet ./...", "staticcheck", "--lint", "--tests", "./tests/seeded",
+		{"", []string{"go test -json -short ./...", "-run=^(T)$ kvferry/p", "gofmt -l", "go vet ./...", "staticcheck", "--lint", "--tests", "./tests/nodes/seeded",
 			engines + "sglang --quick", engines + "vllm --quick", "sglang --device simulated --quick", "vllm --device simulated --quick"},
 			[]string{"TestChaos", "softroce", "./sim ", "--version"}},
 		{"--full", []string{"go test -json -short ./...", "TestChaos", "softroce", "./sim ", engines + "sglang\n", engines + "vllm\n",

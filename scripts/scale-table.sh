@@ -7,4 +7,4 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 # Collect garbage rarely, until the heap of a large cluster nears the limit.
 export GOGC=${GOGC:-400} GOMEMLIMIT=${GOMEMLIMIT:-13GiB}
-exec go test -C ./internal/scalesim -timeout 0 -run '^TestTable$' -event "${EVENT:-}" -table "${*:-10 100 1000}"
+exec go test -C ./tests/nodes/scale -timeout 0 -run '^TestTable$' -event "${EVENT:-}" -table "${*:-10 100 1000}"

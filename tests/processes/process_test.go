@@ -260,7 +260,7 @@ func TestALaterSignalEndsANodeAtOnce(t *testing.T) {
 	}
 }
 
-// The peer of a frozen process loses the link; tests/failures checks how soon. When the process
+// The peer of a frozen process loses the link; tests/nodes/failures checks how soon. When the process
 // continues, the link comes back up with the same incarnation.
 func TestAFrozenProcessLosesItsLinkAndReconnects(t *testing.T) {
 	for _, flag := range []string{"--link-keep-open=true", "--link-keep-open=false"} {

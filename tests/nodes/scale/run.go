@@ -1,9 +1,9 @@
-// Package scalesim measures the control traffic and the recovery times of a large cluster in virtual time.
+// Package scale measures the control traffic and the recovery times of a large cluster in virtual time.
 //
 // Each node runs real gossip and the real state machines of packages pairing, engine and transfer. One loop
 // stands in for the actors, remoting and the data provider. Runs are not repeatable, because gossip draws its
 // own random numbers. scripts/scale-table.sh prints the tables.
-package scalesim
+package scale
 
 import (
 	"cmp"

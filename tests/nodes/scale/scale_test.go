@@ -1,4 +1,4 @@
-package scalesim
+package scale
 
 import (
 	"flag"

@@ -23,7 +23,7 @@ func check(t *testing.T, err error) {
 
 func read(t *testing.T, path string) string {
 	t.Helper()
-	text, err := os.ReadFile("../../" + path)
+	text, err := os.ReadFile("../../../" + path)
 	check(t, err)
 	return string(text)
 }
@@ -79,7 +79,7 @@ func TestAnotherModuleCanImportThisOneAsDocumented(t *testing.T) {
 	if testing.Short() {
 		t.Skip("-short: builds two modules")
 	}
-	root, err := filepath.Abs("../..")
+	root, err := filepath.Abs("../../..")
 	check(t, err)
 	_, section, _ := strings.Cut(read(t, "docs/engines.md"), "\n## Go programs\n")
 	section, _, _ = strings.Cut(section, "\n## ")

@@ -13,7 +13,7 @@ import (
 	"kvferry/messages"
 	"kvferry/node"
 	"kvferry/pairing"
-	"kvferry/tests/seeded"
+	"kvferry/tests/nodes/seeded"
 	"kvferry/transfer"
 	"kvferry/transport/rdma"
 )

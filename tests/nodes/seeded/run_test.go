@@ -19,7 +19,7 @@ import (
 
 	"kvferry/kv"
 	"kvferry/messages"
-	"kvferry/tests/seeded"
+	"kvferry/tests/nodes/seeded"
 	"kvferry/tests/support/fabric"
 	"kvferry/tests/support/harness"
 	"kvferry/transport/rdma"
@@ -37,7 +37,7 @@ func TestSeededActors(t *testing.T) {
 		if d.simulate(seed); len(d.failures) == 0 {
 			continue
 		}
-		t.Errorf("seed %d:\n  %s\nreplay with a trace: KVFERRY_SEEDS=%d go test ./tests/seeded -run TestSeededActors -v", seed, strings.Join(d.failures, "\n  "), seed)
+		t.Errorf("seed %d:\n  %s\nreplay with a trace: KVFERRY_SEEDS=%d go test ./tests/nodes/seeded -run TestSeededActors -v", seed, strings.Join(d.failures, "\n  "), seed)
 		if failed++; failed == 10 {
 			t.Fatal("stopping after 10 failed seeds")
 		}

@@ -16,7 +16,7 @@ import (
 // The nodes run in this process, so that engines can attach to them.
 func TestTheCommandsOfThePageMakeASecuredCluster(t *testing.T) {
 	f := newFixture(t)
-	page, err := os.ReadFile("../../docs/security.md")
+	page, err := os.ReadFile("../../../docs/security.md")
 	f.check(err)
 	t.Chdir(f.dir)
 	var configs []node.Config
