@@ -17,7 +17,7 @@ func fakeCI(t *testing.T) func() project {
 	}
 	return func() project {
 		p := newProject(t, ".ci/run", ".ci/raced", "scripts/results.sh")
-		p.fake("", "apt-get", "gofmt", "npm", "scripts/engines", "scripts/fuzz.sh", "scripts/vulncheck", "tests/softroce/run")
+		p.fake("", "apt-get", "gofmt", "npm", "scripts/engines", "scripts/fuzz.sh", "scripts/vulncheck", "tests/processes/softroce/run")
 		p.fake("exit 1", "dpkg")
 		p.fake("echo 0", "id")
 		p.fake(`if [ "$1" = --tests ]; then echo '<testsuites/>' >"${2#*=}"; fi`, "scripts/python-checks")
@@ -121,12 +121,12 @@ func TestTheGuestIsSkippedOnlyIfNoRegistryAnswers(t *testing.T) {
 		{"^apt-cache", "", false, "failed\ttests/softroce/run\tguest\tapt cannot find"},
 		{"^apt-get", "", true, "skipped\ttests/softroce/run\tguest\tno registry answers"},
 	} {
-		p := newProject(t, "tests/softroce/run", "scripts/results.sh")
-		p.fake("", "apt-get", "cpio", "dpkg", "gcc", "go", "objcopy", "xz", "tests/softroce/initramfs")
+		p := newProject(t, "tests/processes/softroce/run", "scripts/results.sh")
+		p.fake("", "apt-get", "cpio", "dpkg", "gcc", "go", "objcopy", "xz", "tests/processes/softroce/initramfs")
 		p.fake("echo x86_64", "uname")
 		p.fake("echo '  Depends: linux-image-6-amd64'", "apt-cache")
 		p.fake("echo '"+c.console+"'", "qemu-system-x86_64")
-		if out, ok := p.run(c.fails, "tests/softroce/run"); ok != c.ok || !strings.Contains(p.read("results"), c.want) {
+		if out, ok := p.run(c.fails, "tests/processes/softroce/run"); ok != c.ok || !strings.Contains(p.read("results"), c.want) {
 			t.Errorf("%+v: got success %v, the results %q and\n%s", c, ok, p.read("results"), out)
 		}
 	}

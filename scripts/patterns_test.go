@@ -23,9 +23,9 @@ import (
 func TestEveryPatternAlternativeMatchesATest(t *testing.T) {
 	total := 0
 	for glob, defaultPackage := range map[string]string{
-		"../.ci/*":            "",
-		"../scripts/*":        "",
-		"../tests/softroce/*": "./transport/rdma/verbs", // the guest runs this package's test binary
+		"../.ci/*":                      "",
+		"../scripts/*":                  "",
+		"../tests/processes/softroce/*": "./transport/rdma/verbs", // the guest runs this package's test binary
 	} {
 		files, _ := filepath.Glob(glob)
 		if len(files) == 0 {

@@ -104,7 +104,7 @@ var mayImport = map[string]string{
 	"tests/nodes/rooms":      "*",
 	"tests/nodes/security":   "*",
 	"tests/nodes/seeded":     "*",
-	"tests/chaos":            "*",
+	"tests/processes/chaos":  "*",
 	"tests/support/browser":  "",
 	"tests/support/incident": "*",
 	"tests/support/virtual":  "",
@@ -213,7 +213,7 @@ func TestArchitectureTestSeesABadImport(t *testing.T) {
 
 // ownPrograms lists the packages whose tests start nodes as processes. Those nodes are built
 // without the race detector, so it would check only the test code.
-var ownPrograms = []string{"tests/chaos", "tests/processes"}
+var ownPrograms = []string{"tests/processes/chaos", "tests/processes"}
 
 func TestPackagesWithGoroutinesAreRaced(t *testing.T) {
 	starts := map[string]bool{} // whether a package's own code starts goroutines

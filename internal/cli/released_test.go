@@ -10,9 +10,9 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"kvferry/cmd/node/bench"
 	"kvferry/internal/cli/ctl"
 	"kvferry/internal/cli/settings"
+	"kvferry/internal/lab/bench"
 	"kvferry/internal/lab/clusterbench"
 	"kvferry/internal/lab/demo"
 	"kvferry/internal/lab/roombench"

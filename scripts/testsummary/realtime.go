@@ -18,7 +18,7 @@ var realTime = map[id]limited{
 		why:  "a node has 2 s to open its ports and give up",
 		late: `Start took ` + duration + ` to fail`,
 	},
-	{"kvferry/tests/chaos", "TestChaos"}: {
+	{"kvferry/tests/processes/chaos", "TestChaos"}: {
 		why:   "four processes under load have 10 s to heal after each fault",
 		late:  `[^\n]+ \(\S+\): healed after ` + duration + `, want at most ` + duration,
 		notes: `seed \d+|\S+ holds [^\n]+|\d+ rooms with \d+ MB in ` + duration + `|logs are in [^\n]+|(\n\|[^\n]+\|)+\n` + duration + ` in all`,

@@ -76,7 +76,7 @@ func TestChaosIsRetriedOnlyForSlowHealing(t *testing.T) {
 		"    chaos_test.go:66: kill -9, restart at once (d1): healed after 11.5s, want at most 10s\n" +
 		"    report_test.go:84: \n        | fault | memory |\n        |---|---|\n        4m2s in all\n    cluster_test.go:101: logs are in /tmp/a (<nil>)\n"
 	for more, want := range map[string]int{"": 1, "    chaos_test.go:66: pause (p0): room 4 has 1 wrong byte\n": 0} {
-		if got := retries(runOf(ended("kvferry/tests/chaos", "TestChaos", "fail", slow+more)), realTime); len(got) != want {
+		if got := retries(runOf(ended("kvferry/tests/processes/chaos", "TestChaos", "fail", slow+more)), realTime); len(got) != want {
 			t.Errorf("%q: got the retries %v, want %d", more, got, want)
 		}
 	}

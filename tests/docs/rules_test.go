@@ -50,7 +50,7 @@ var commandRules = []rule{
 	{match: `go test ./sim -run TestMutationsBreakTheirRules$`, test: "TestMutationsBreakTheirRules"},
 	{match: `\.ci/run`, test: "TestTheCommandLineSelectsTheSteps"},
 	{match: `scripts/record-names`, test: "TestRecordingAddsNamesAndNeverDropsOne"},
-	{match: `(\w+=\S+ )?go test|scripts/|tests/softroce/run`, ci: itself},
+	{match: `(\w+=\S+ )?go test|scripts/|tests/processes/softroce/run`, ci: itself},
 
 	{match: `pip install \.$`, ci: "scripts/python-checks"},
 	{match: `python -m kvferry.compatibility`, ci: "scripts/engines sglang starts"},

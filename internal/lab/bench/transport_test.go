@@ -25,7 +25,7 @@ func TestTransport(t *testing.T) {
 			}
 			all, err := MeasureTransport(t.Context(), c)
 			if err != nil && strings.Contains(err.Error(), verbs.ErrNoDevice.Error()) {
-				continue // tests/softroce covers verbs
+				continue // tests/processes/softroce covers verbs
 			}
 			if err != nil || len(all) != len(c.Blocks) {
 				t.Fatalf("%s, %s: %d results: %v", provider, rows, len(all), err)

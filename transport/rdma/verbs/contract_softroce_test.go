@@ -14,7 +14,7 @@ import (
 // TestSoftRoCEContract runs the conformance suite between two soft-RoCE devices.
 func TestSoftRoCEContract(t *testing.T) {
 	if os.Getenv("KVFERRY_SOFTROCE") == "" {
-		t.Skip("runs only in the guest of tests/softroce/run")
+		t.Skip("runs only in the guest of tests/processes/softroce/run")
 	}
 	if err := loadFrom(libraryName); err != nil {
 		t.Fatal(err)

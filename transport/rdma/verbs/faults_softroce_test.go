@@ -14,7 +14,7 @@ import (
 	"kvferry/transport/rdma/rdmatest"
 )
 
-// These tests inject faults into a real kernel with soft-RoCE. tests/softroce/init runs them.
+// These tests inject faults into a real kernel with soft-RoCE. tests/processes/softroce/init runs them.
 
 const faultBytes = 8 << 20
 

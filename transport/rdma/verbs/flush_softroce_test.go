@@ -14,7 +14,7 @@ import (
 // soft-RoCE supports no other.
 func TestSoftRoCELoopbackReadsMemory(t *testing.T) {
 	if os.Getenv("KVFERRY_SOFTROCE") == "" {
-		t.Skip("runs only in the guest of tests/softroce/run")
+		t.Skip("runs only in the guest of tests/processes/softroce/run")
 	}
 	if err := loadFrom(libraryName); err != nil {
 		t.Fatal(err)

@@ -54,7 +54,7 @@ func guestConfig(name string, devices ...string) Config {
 func inGuest(t *testing.T) {
 	t.Helper()
 	if os.Getenv("KVFERRY_SOFTROCE") == "" {
-		t.Skip("runs only in the guest of tests/softroce/run")
+		t.Skip("runs only in the guest of tests/processes/softroce/run")
 	}
 	if err := loadFrom(libraryName); err != nil { // another test may have loaded a fake
 		t.Fatal(err)

@@ -37,7 +37,7 @@ const (
 func ends(t *testing.T) (a, b *end) {
 	t.Helper()
 	if os.Getenv("KVFERRY_SOFTROCE") == "" {
-		t.Skip("runs only in the guest of tests/softroce/run")
+		t.Skip("runs only in the guest of tests/processes/softroce/run")
 	}
 	devices, err := Devices("/sys")
 	if err != nil {
@@ -213,7 +213,7 @@ func TestSoftRoCEFailedQueuePairReceivesNothing(t *testing.T) {
 // guest runs this test as an unprivileged user.
 func TestSoftRoCEMemoryLimit(t *testing.T) {
 	if os.Getenv("KVFERRY_SOFTROCE") != "nobody" {
-		t.Skip("runs only as the user nobody in the guest of tests/softroce/run")
+		t.Skip("runs only as the user nobody in the guest of tests/processes/softroce/run")
 	}
 	if err := loadFrom(libraryName); err != nil {
 		t.Fatal(err)

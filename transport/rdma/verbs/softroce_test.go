@@ -7,11 +7,11 @@ import (
 	"testing"
 )
 
-// TestSoftRoCE runs in the guest of tests/softroce: two devices in software, with the
+// TestSoftRoCE runs in the guest of tests/processes/softroce: two devices in software, with the
 // real library and the real kernel.
 func TestSoftRoCE(t *testing.T) {
 	if os.Getenv("KVFERRY_SOFTROCE") == "" {
-		t.Skip("runs only in the guest of tests/softroce/run")
+		t.Skip("runs only in the guest of tests/processes/softroce/run")
 	}
 	devices, err := Devices("/sys")
 	if err != nil {

@@ -1,6 +1,6 @@
-// Package engines runs engines and nodes as separate processes, and kills, suspends or disconnects
+// Package socket runs engines and nodes as separate processes, and kills, suspends or disconnects
 // them. The test maps the memory of all engines and compares every transferred byte.
-package engines
+package socket
 
 import (
 	"errors"
