@@ -1,4 +1,4 @@
-package tests
+package rules
 
 import (
 	"os"
@@ -28,7 +28,7 @@ func TestEnginesCarryOutEveryEffectOfTheirMachines(t *testing.T) {
 		}
 		return all.String()
 	}
-	effects := regexp.MustCompile(`func \((\w+)\) effect\(\)`).FindAllStringSubmatch(read("../transfer/effect.go"), -1)
+	effects := regexp.MustCompile(`func \((\w+)\) effect\(\)`).FindAllStringSubmatch(read("../../transfer/effect.go"), -1)
 	if len(effects) < 10 {
 		t.Fatalf("%d effects, want at least 10", len(effects))
 	}
@@ -38,9 +38,9 @@ func TestEnginesCarryOutEveryEffectOfTheirMachines(t *testing.T) {
 		}
 	}
 	for _, e := range effects {
-		handled("transfer."+e[1], "../internal/engine/room*.go")
+		handled("transfer."+e[1], "../../internal/engine/room*.go")
 	}
-	for _, e := range regexp.MustCompile(`(?m)^\t(\w+) (?:struct|func|=)`).FindAllStringSubmatch(read("../internal/engine/effect.go"), -1) {
-		handled(e[1], "../actors/*.go")
+	for _, e := range regexp.MustCompile(`(?m)^\t(\w+) (?:struct|func|=)`).FindAllStringSubmatch(read("../../internal/engine/effect.go"), -1) {
+		handled(e[1], "../../actors/*.go")
 	}
 }

@@ -1,4 +1,4 @@
-package tests
+package rules
 
 import (
 	"fmt"
@@ -99,7 +99,7 @@ func fieldsOf(of reflect.Type, seen map[reflect.Type]bool, found func(of reflect
 // constant.
 func constantsOf(t *testing.T, dir string) (constants map[string]time.Duration, outside []string) {
 	t.Helper()
-	files, err := filepath.Glob(filepath.Join("..", dir, "*.go"))
+	files, err := filepath.Glob(filepath.Join("../..", dir, "*.go"))
 	if err != nil || len(files) == 0 {
 		t.Fatalf("%s: %d files, %v", dir, len(files), err)
 	}
@@ -117,7 +117,7 @@ func constantsOf(t *testing.T, dir string) (constants map[string]time.Duration, 
 			g, ok := d.(*ast.GenDecl)
 			if !ok || g.Tok != token.CONST {
 				for range unitsIn(d) {
-					outside = append(outside, filepath.ToSlash(strings.TrimPrefix(name, "../")))
+					outside = append(outside, filepath.ToSlash(strings.TrimPrefix(name, "../../")))
 				}
 				continue
 			}
@@ -204,7 +204,7 @@ func timeouts(t *testing.T) map[string]timeout {
 	}
 	for _, file := range timedFiles {
 		found, _ := constantsOf(t, filepath.Dir(file))
-		src, err := os.ReadFile("../" + file)
+		src, err := os.ReadFile("../../" + file)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -247,8 +247,8 @@ func timeouts(t *testing.T) map[string]timeout {
 }
 
 func TestNamedAndUnnamedDurationsAreFound(t *testing.T) {
-	dir := filepath.Join("..", "tests", "testdata", "times")
-	constants, outside := constantsOf(t, strings.TrimPrefix(filepath.ToSlash(dir), "../"))
+	dir := filepath.Join("../..", "tests", "rules", "testdata", "times")
+	constants, outside := constantsOf(t, strings.TrimPrefix(filepath.ToSlash(dir), "../../"))
 	if want := map[string]time.Duration{"patience": 3 * time.Second, "rest": time.Minute}; fmt.Sprint(constants) != fmt.Sprint(want) {
 		t.Errorf("constants are %v, want %v", constants, want)
 	}

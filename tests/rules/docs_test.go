@@ -1,4 +1,4 @@
-package tests
+package rules
 
 import (
 	"io/fs"
@@ -22,11 +22,11 @@ import (
 
 // The command that the README names for tests is the one that .ci/run calls.
 func TestReadmeNamesTheTestCommand(t *testing.T) {
-	readme, err := os.ReadFile("../README.md")
+	readme, err := os.ReadFile("../../README.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	run, err := os.ReadFile("../.ci/run")
+	run, err := os.ReadFile("../../.ci/run")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -40,7 +40,7 @@ func TestReadmeNamesTheTestCommand(t *testing.T) {
 func TestDocsNameTestsThatExist(t *testing.T) {
 	tests, scenarios := map[string]bool{}, map[string]bool{}
 	function := regexp.MustCompile(`(?m)^func (Test\w+)\(`)
-	err := filepath.WalkDir("..", func(path string, d fs.DirEntry, err error) error {
+	err := filepath.WalkDir("../..", func(path string, d fs.DirEntry, err error) error {
 		switch {
 		case err != nil:
 			return err
@@ -62,12 +62,12 @@ func TestDocsNameTestsThatExist(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	pages, err := filepath.Glob("../docs/*.md")
+	pages, err := filepath.Glob("../../docs/*.md")
 	if err != nil || len(pages) == 0 {
 		t.Fatalf("%d pages, %v", len(pages), err)
 	}
 	named := 0
-	for _, page := range append(pages, "../README.md", "../ARCHITECTURE.md") {
+	for _, page := range append(pages, "../../README.md", "../../ARCHITECTURE.md") {
 		text, err := os.ReadFile(page)
 		if err != nil {
 			t.Fatal(err)
@@ -106,7 +106,7 @@ func TestDocsHaveTheDefaultsOfLimits(t *testing.T) {
 			defaults[field] = append(defaults[field], o.value)
 		}
 	}
-	pages, _ := filepath.Glob("../docs/*.md")
+	pages, _ := filepath.Glob("../../docs/*.md")
 	found := 0
 	for _, page := range pages {
 		text, err := os.ReadFile(page)

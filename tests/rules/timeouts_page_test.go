@@ -1,4 +1,4 @@
-package tests
+package rules
 
 import (
 	"flag"
@@ -15,7 +15,7 @@ import (
 	"time"
 )
 
-const timeoutsPage = "../docs/failures.md"
+const timeoutsPage = "../../docs/failures.md"
 
 var rewrite = flag.Bool("rewrite", false, "regenerate the time-out tables in docs/failures.md")
 
@@ -170,6 +170,6 @@ func TestEveryTimeoutIsFiniteAndOnThePage(t *testing.T) {
 			t.Fatal(err)
 		}
 	} else if page != string(b) {
-		t.Errorf("the time-outs in %s differ from the code: run go test ./tests -run %s -rewrite", timeoutsPage, t.Name())
+		t.Errorf("the time-outs in %s differ from the code: run go test ./tests/rules -run %s -rewrite", timeoutsPage, t.Name())
 	}
 }

@@ -1,4 +1,4 @@
-package tests
+package rules
 
 import (
 	"encoding/json"
@@ -92,7 +92,7 @@ var mayImport = map[string]string{
 
 	"tests/nodes/api":        "*",
 	"tests":                  "*",
-	"tests/docs":             "",
+	"tests/rules/docs":       "",
 	"tests/support/fabric":   "*",
 	"tests/engines":          "*",
 	"tests/nodes/failures":   "*",
@@ -276,7 +276,7 @@ func eachSelector(t *testing.T, visit func(file string, s *ast.SelectorExpr, at 
 // eachFile parses and visits every Go file. File names are relative to the repository's root.
 func eachFile(t *testing.T, visit func(file string, parsed *ast.File, set *token.FileSet)) {
 	t.Helper()
-	err := filepath.WalkDir("..", func(path string, d fs.DirEntry, err error) error {
+	err := filepath.WalkDir("../..", func(path string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() || !strings.HasSuffix(path, ".go") {
 			return err
 		}
@@ -285,7 +285,7 @@ func eachFile(t *testing.T, visit func(file string, parsed *ast.File, set *token
 		if err != nil {
 			return err
 		}
-		visit(strings.TrimPrefix(filepath.ToSlash(path), "../"), parsed, set)
+		visit(strings.TrimPrefix(filepath.ToSlash(path), "../../"), parsed, set)
 		return nil
 	})
 	if err != nil {
@@ -305,7 +305,7 @@ var topLevel = []string{
 var built = regexp.MustCompile(`^(kvferry|.*\.(test|prof))$`)
 
 func TestTopLevelHoldsOnlyListedEntries(t *testing.T) {
-	entries, err := os.ReadDir("..")
+	entries, err := os.ReadDir("../..")
 	if err != nil {
 		t.Fatal(err)
 	}

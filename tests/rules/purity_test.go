@@ -1,4 +1,4 @@
-package tests
+package rules
 
 import (
 	"fmt"
@@ -34,7 +34,7 @@ var impure = map[string]string{
 
 func TestPurePackagesArePure(t *testing.T) {
 	for _, name := range pure {
-		files, err := filepath.Glob(filepath.Join("..", name, "*.go"))
+		files, err := filepath.Glob(filepath.Join("../..", name, "*.go"))
 		if err != nil || len(files) == 0 {
 			t.Fatalf("%s: %d files, %v", name, len(files), err)
 		}
@@ -131,4 +131,4 @@ func TestVirtualClocksAreSafeUnderTheRaceDetector(t *testing.T) {
 
 // racedList is the file that lists the packages that .ci/run tests with the race detector. The
 // detector takes five times the CPU time, and finds nothing in a package without goroutines.
-const racedList = "../.ci/raced"
+const racedList = "../../.ci/raced"

@@ -27,7 +27,7 @@ var commandRules = []rule{
 	{page: "docs/kv.md", test: "TestTheCommandsOfTheCacheLayoutPageSucceed"},
 	{page: "docs/security.md", test: "TestTheCommandsOfThePageMakeASecuredCluster"},
 	{page: "docs/engines.md", match: `go (mod|work)`, test: "TestAnotherModuleCanImportThisOneAsDocumented"},
-	{match: `go test ./tests -run TestEveryTimeout`, test: "TestEveryTimeoutIsFiniteAndOnThePage"},
+	{match: `go test ./tests/rules -run TestEveryTimeout`, test: "TestEveryTimeoutIsFiniteAndOnThePage"},
 	{match: `useradd|install |systemctl`, test: "TestTheServiceInstallsAndStartsAsDocumented"},
 
 	{match: `kvferry run`, run: true, serves: true},

@@ -1,4 +1,4 @@
-package tests
+package rules
 
 import (
 	"os"
@@ -55,7 +55,7 @@ func linkedModules(t *testing.T) map[string]string {
 // NOTICE lists the modules that the program links, each with the licence in its folder,
 // and repeats the copyright lines of their own notices.
 func TestNoticeNamesWhatTheProgramLinks(t *testing.T) {
-	notice, err := os.ReadFile("../NOTICE")
+	notice, err := os.ReadFile("../../NOTICE")
 	if err != nil {
 		t.Fatal(err)
 	}

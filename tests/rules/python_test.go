@@ -1,4 +1,4 @@
-package tests
+package rules
 
 import (
 	"os"
@@ -13,7 +13,7 @@ import (
 
 // The Python package has the same engine socket schema as the Go code.
 func TestPythonHasTheMessagesOfTheEngineSocket(t *testing.T) {
-	b, err := os.ReadFile("../python/kvferry/client/engine.desc")
+	b, err := os.ReadFile("../../python/kvferry/client/engine.desc")
 	if err != nil {
 		t.Fatal(err)
 	}
