@@ -1,3 +1,4 @@
+// Package rules checks the repository as a whole: its architecture, licences, time-outs and docs.
 package rules
 
 import (
@@ -18,97 +19,58 @@ import (
 	"testing"
 )
 
-// mayImport lists, for each package, the packages of this module that it may import, directly or
-// indirectly. "framework" stands for the actor framework and "gossip" for memberlist. Every
-// package must be listed.
+// mayImport lists the groups of packages, from the lowest floor up, each with the groups that it may
+// import. What those may import is allowed too. A group is a folder with all below it, except for the
+// folders that are listed themselves. "framework" stands for the actor framework and "gossip" for memberlist.
 var mayImport = map[string]string{
+	// Vocabulary.
+	"internal/base":           "",
+	"internal/observe/status": "",
 	"kv":                      "",
-	"transport/rdma":          "internal/base/hostmem transport/rdma/internal/memfd",
-	"cluster":                 "gossip internal/base/filewatch",
-	"messages":                "kv transport/rdma",
-	"pairing":                 "kv transport/rdma messages",
-	"transfer":                "kv transport/rdma messages",
-	"transport/rdma/mem":      "transport/rdma transport/rdma/internal/provider",
-	"transport/rdma/tcp":      "transport/rdma transport/rdma/internal/provider",
+	"kv/kvfile":               "kv internal/base",
+	"transport/rdma":          "internal/base transport/rdma/internal/memfd",
+
+	"transport/rdma/internal/memfd": "internal/base",
+
+	// Deciding.
+	"messages":        "kv transport/rdma",
+	"pairing":         "messages",
+	"transfer":        "messages",
+	"internal/engine": "pairing transfer",
+
+	// Acting. No provider imports another, and only the assembly imports any.
+	"transport/rdma/internal": "transport/rdma",
 	"transport/rdma/memcopy":  "",
-	"transport/rdma/shm":      "transport/rdma transport/rdma/internal/provider transport/rdma/memcopy",
-	"transport/rdma/verbs":    "transport/rdma transport/rdma/internal/provider transport/rdma/verbs/control",
+	"transport/rdma/mem":      "transport/rdma/internal",
+	"transport/rdma/shm":      "transport/rdma/internal transport/rdma/memcopy",
+	"transport/rdma/tcp":      "transport/rdma/internal",
+	"transport/rdma/verbs":    "transport/rdma/internal",
 	"transport/rdma/rdmatest": "transport/rdma",
+	"cluster":                 "gossip internal/base",
+	"node/remoting":           "framework internal/base",
+	"internal/observe":        "internal/engine internal/observe/status",
+	"internal/socket":         "internal/engine",
+	"actors":                  "framework internal/observe",
+	"sim":                     "internal/engine cluster",
 
-	"transport/rdma/verbs/control":  "",
-	"transport/rdma/internal/memfd": "internal/base/hostmem",
+	// Assembly.
+	"internal/web": "actors cluster",
+	"node":         "internal/web internal/socket node/remoting kv/kvfile transport/rdma/shm transport/rdma/tcp transport/rdma/verbs",
 
-	"sim":                              "kv transport/rdma messages pairing transfer internal/engine cluster gossip",
-	"actors":                           "kv transport/rdma messages pairing transfer internal/engine internal/observe internal/observe/status framework",
-	"actors/transport":                 "kv transport/rdma messages pairing transfer internal/engine actors framework",
-	"actors/peers":                     "kv transport/rdma messages pairing transfer internal/engine actors framework",
-	"actors/registry":                  "kv transport/rdma messages pairing transfer internal/engine actors framework",
-	"actors/prefill":                   "kv transport/rdma messages pairing transfer internal/engine actors framework",
-	"actors/decode":                    "kv transport/rdma messages pairing transfer internal/engine actors framework",
-	"internal/engine":                  "kv transport/rdma messages pairing transfer",
-	"internal/observe/status":          "",
-	"internal/cli/ctl":                 "internal/base/certs internal/base/report internal/observe/status",
-	"internal/web/page":                "",
-	"internal/observe":                 "kv transport/rdma messages pairing transfer internal/engine internal/observe/status",
-	"internal/observe/metrics":         "kv transport/rdma messages pairing transfer internal/engine internal/observe internal/observe/status",
-	"internal/observe/tracing":         "kv transport/rdma messages pairing transfer internal/engine internal/observe internal/observe/status",
-	"internal/base/hostmem":            "",
-	"internal/base/certs":              "internal/base/filewatch",
-	"internal/base/filewatch":          "",
-	"scripts":                          "",
-	"internal/socket":                  "kv transport/rdma messages transfer internal/engine internal/socket/api",
-	"internal/socket/api":              "",
-	"internal/socket/client":           "kv transport/rdma messages transfer internal/engine internal/socket internal/socket/api",
-	"internal/base/textfile":           "",
-	"transport/rdma/internal/provider": "transport/rdma",
-	"internal/base/numlist":            "",
-	"internal/base/report":             "",
-	"internal/lab/plot":                "internal/base/report",
-	"internal/lab/workload":            "internal/base/textfile",
-	"internal/lab/pattern":             "actors transport/rdma",
-	"kv/kvfile":                        "kv internal/base/numlist internal/base/textfile",
-	"internal/lab/agent":               "*",
-	"internal/lab/demo":                "*",
-	"internal/lab/clusterbench":        "*",
-	"internal/lab/roombench":           "*",
-	"tests/nodes/scale":                "*",
-	"internal/cli/settings":            "*",
-	"internal/cli":                     "*",
-	"cmd/kvferry":                      "*",
-	"node/remoting":                    "framework internal/base/certs",
-	"node":                             "*",
-	"cmd/node":                         "*",
-	"internal/lab/bench":               "*",
+	// Programs. The commands and the released aliases of the benchmarks are the only way into lab.
+	"internal/lab":          "node transport/rdma/mem",
+	"internal/cli/ctl":      "internal/base internal/observe/status",
+	"internal/cli/settings": "node",
+	"internal/cli":          "internal/cli/ctl internal/cli/settings internal/lab sim",
+	"cmd":                   "internal/cli",
+	"examples":              "node",
+	"scripts":               "",
 
-	"node/internal/relay":   "transport/rdma messages framework",
-	"node/nodetest":         "*",
-	"tests/nodes/embedding": "*",
-
-	"internal/web/survey":    "cluster internal/observe/status",
-	"internal/web/preflight": "actors transport/rdma",
-	"internal/web":           "actors transport/rdma cluster internal/web/preflight internal/web/survey",
-
-	"examples/serving": "*",
-
-	"tests/nodes/api":        "*",
-	"tests":                  "*",
-	"tests/rules/docs":       "",
-	"tests/support/fabric":   "*",
-	"tests/engines":          "*",
-	"tests/nodes/failures":   "*",
-	"tests/nodes/field":      "*",
-	"tests/support/harness":  "*",
-	"tests/nodes/load":       "*",
-	"tests/processes":        "*",
-	"tests/released":         "*",
-	"tests/nodes/rooms":      "*",
-	"tests/nodes/security":   "*",
-	"tests/nodes/seeded":     "*",
-	"tests/processes/chaos":  "*",
-	"tests/support/browser":  "",
-	"tests/support/incident": "*",
-	"tests/support/virtual":  "",
-	"scripts/testsummary":    "",
+	// Tests.
+	"tests/support/fabric":  "node transport/rdma/mem",
+	"tests/support/virtual": "",
+	"node/nodetest":         "tests/support/fabric tests/support/virtual",
+	"tests":                 "internal/cli node/nodetest transport/rdma/rdmatest",
 }
 
 // standsFor maps the restricted external modules to their names in mayImport.
@@ -156,64 +118,88 @@ func TestPackagesImportOnlyLowerLayers(t *testing.T) {
 	seen := map[string]bool{}
 	for _, p := range packages(t) {
 		name := strings.TrimPrefix(p.ImportPath, "kvferry/")
-		seen[name] = true
-		allowed, ok := mayImport[name]
-		if !ok {
-			t.Errorf("package %s is not in the architecture: add it to mayImport", name)
-			continue
-		}
-		for _, err := range violations(name, allowed, p.Deps) {
+		seen[groupOf(name)] = true
+		for _, err := range violations(name, p.Deps) {
 			t.Error(err)
 		}
 	}
-	for name := range mayImport {
-		if !seen[name] {
-			t.Errorf("package %s of the architecture does not exist", name)
+	for group := range mayImport {
+		if !seen[group] {
+			t.Errorf("the group %s has no package", group)
 		}
 	}
 }
 
-// violations returns an error for each forbidden dependency of a package.
-func violations(name, allowed string, deps []string) []error {
-	if allowed == "*" {
-		return nil
+// groupOf returns the group of one of this module's packages, or "." if it has none.
+func groupOf(name string) string {
+	for ; name != "."; name = path.Dir(name) {
+		if _, ok := mayImport[name]; ok {
+			break
+		}
+	}
+	return name
+}
+
+// reaches reports whether a group may depend on another, directly or indirectly.
+func reaches(from, to string) bool {
+	return from == to || slices.ContainsFunc(strings.Fields(mayImport[from]), func(next string) bool { return reaches(next, to) })
+}
+
+// violations returns an error for each group on which a package must not depend.
+func violations(name string, deps []string) []error {
+	own := groupOf(name)
+	if own == "." {
+		return []error{fmt.Errorf("package %s is in no group: move it, or add its group to mayImport", name)}
 	}
 	var errs []error
-	may := strings.Fields(allowed)
-	for _, name := range may { // their dependencies are allowed too
-		may = append(may, strings.Fields(mayImport[name])...)
-	}
 	reported := map[string]bool{}
 	for _, dep := range deps {
-		what, ours := strings.CutPrefix(dep, "kvferry/")
-		if !ours {
-			what = ""
-			for path, name := range standsFor {
-				if dep == path || strings.HasPrefix(dep, path+"/") {
-					what = name
-				}
+		var group string
+		if inside, ok := strings.CutPrefix(dep, "kvferry/"); ok {
+			group = groupOf(inside)
+		}
+		for module, alias := range standsFor {
+			if dep == module || strings.HasPrefix(dep, module+"/") {
+				group = alias
 			}
 		}
-		if what == "" || slices.Contains(may, what) || reported[what] {
-			continue
+		if group != "" && !reaches(own, group) && !reported[group] {
+			reported[group] = true
+			errs = append(errs, fmt.Errorf("%s depends on %s (%s), but may only depend on: %s", name, group, dep, mayImport[own]))
 		}
-		reported[what] = true
-		errs = append(errs, fmt.Errorf("%s depends on %s (%s), but may only depend on: %s", name, what, dep, allowed))
 	}
 	return errs
 }
 
 func TestArchitectureTestSeesABadImport(t *testing.T) {
-	for _, dep := range []string{"kvferry/actors", "github.com/asynkron/protoactor-go/actor", "kvferry/transport/rdma/mem"} {
-		if errs := violations("transfer", mayImport["transfer"], []string{"fmt", "kvferry/kv", dep}); len(errs) != 1 {
-			t.Errorf("%s under transfer: %d errors, want 1", dep, len(errs))
+	for _, c := range [][2]string{
+		{"transfer", "kvferry/actors"},
+		{"transfer", "github.com/asynkron/protoactor-go/actor"},
+		{"transfer", "kvferry/transport/rdma/mem"},
+		{"actors/transport", "kvferry/transport/rdma/tcp"},
+		{"internal/base/report", "kvferry/kv"},
+		{"internal/helpers", "fmt"},
+	} {
+		if errs := violations(c[0], []string{"fmt", c[1]}); len(errs) != 1 {
+			t.Errorf("%s under %s: %d errors, want 1", c[1], c[0], len(errs))
+		}
+	}
+}
+
+// Nothing that serves a request can depend on the demo, the benchmarks or the simulator.
+func TestOnlyTheCommandsReachTheLab(t *testing.T) {
+	for group := range mayImport {
+		for _, fenced := range []string{"internal/lab", "sim"} {
+			if reaches(group, fenced) && !slices.Contains([]string{fenced, "internal/cli", "cmd", "tests"}, group) {
+				t.Errorf("%s may import %s", group, fenced)
+			}
 		}
 	}
 }
 
 // ownPrograms lists the packages whose tests start nodes as processes. Those nodes are built
 // without the race detector, so it would check only the test code.
-var ownPrograms = []string{"tests/processes/chaos", "tests/processes"}
+var ownPrograms = []string{"tests/processes", "tests/processes/chaos"}
 
 func TestPackagesWithGoroutinesAreRaced(t *testing.T) {
 	starts := map[string]bool{} // whether a package's own code starts goroutines
@@ -296,7 +282,7 @@ func eachFile(t *testing.T, visit func(file string, parsed *ast.File, set *token
 // topLevel lists the files and folders allowed in the repository's root. It keeps out catch-all
 // packages such as common, utils, types or pkg.
 var topLevel = []string{
-	"ARCHITECTURE.md", "LICENSE", "NOTICE", "README.md", "go.mod", "go.sum", "pyproject.toml",
+	"ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "LICENSE", "Makefile", "NOTICE", "README.md", "go.mod", "go.sum", "pyproject.toml",
 	"actors", "cluster", "cmd", "docs", "examples", "internal", "kv", "messages", "node", "pairing", "proto", "python", "scripts",
 	"sim", "tests", "transfer", "transport",
 }

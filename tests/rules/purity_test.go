@@ -107,8 +107,7 @@ func TestPurityCheckDetectsViolations(t *testing.T) {
 // argument or from a Clock.
 var mayReadClock = []string{
 	"cmd/", "examples/", "cluster/", "transport/", "node/", "tests/", "actors/env.go",
-	"internal/lab/agent/", "internal/base/certs/", "internal/base/filewatch/", "internal/cli/", "internal/cli/ctl/", "internal/lab/demo/", "transport/rdma/internal/provider/", "internal/web/preflight/", "node/internal/relay/",
-	"internal/observe/", "internal/web/survey/", "internal/web/", "internal/lab/roombench/", "internal/lab/clusterbench/", "tests/nodes/scale/", "internal/socket/", "internal/observe/tracing/",
+	"internal/base/certs/", "internal/base/filewatch/", "internal/cli/", "internal/lab/", "internal/observe/", "internal/socket/", "internal/web/",
 }
 
 func TestOnlyTheEdgesReadTheClock(t *testing.T) {
