@@ -92,7 +92,7 @@ func (e *Engine) carry(c actor.Context, effect engine.Effect) {
 	switch f := effect.(type) {
 	case engine.StartRoom:
 		if !e.stopping { // the runtime would never stop a child that is spawned now
-			pid := e.spawn(c, f.Room.ID, e.Env.Props(func() actor.Actor { return &roomActor{engine: e, room: f.Room} }))
+			pid := e.spawn(c, f.Room.ID, e.roomProps(f.Room))
 			e.children[pid.Id], e.running[f.Room.ID] = f.Room, pid
 		}
 	case *engine.Deliver:

@@ -4,10 +4,11 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 
 	"kvferry/internal/engine"
+	"kvferry/messages"
 	"kvferry/transfer"
 )
 
-// roomActor is the sender or receiver of one room. The actor owns its engine.Room until it exits; then
+// roomActor is what a sender and a receiver share. The actor owns its engine.Room until it exits; then
 // ownership returns to the engine.
 type roomActor struct {
 	engine *Engine // shared with the engine's actor, so read a field only if it is fixed after attaching
@@ -16,19 +17,34 @@ type roomActor struct {
 	listed bool // in Env.routes
 }
 
-// Receive implements actor.Actor.
-func (r *roomActor) Receive(c actor.Context) {
+// side carries out the effects of a sender or a receiver, and may return an event that answers one.
+type side interface {
+	carryOut(c actor.Context, effect engine.Effect) transfer.Event
+}
+
+// roomProps returns the Props of a room's sender or receiver.
+func (e *Engine) roomProps(room *engine.Room) *actor.Props {
+	return e.Env.Props(func() actor.Actor {
+		if e.Role == messages.Role_ROLE_PREFILL {
+			return &sender{roomActor{engine: e, room: room}}
+		}
+		return &receiver{roomActor{engine: e, room: room}}
+	})
+}
+
+// receive handles the messages that both sides get.
+func (r *roomActor) receive(c actor.Context, s side) {
 	switch m := c.Message().(type) {
 	case *actor.Started:
 		r.timer = NewTimer(r.engine.Env, c)
-		r.carry(c, r.room.Start(r.engine.Env.Clock.Now()))
-	case *engine.Deliver, *FromPeer, *WriteDone, *WriteNotTaken, *GrantInstalled, *GrantArrived, *GrantRevoked:
-		r.step(c, m)
+		r.carry(c, s, r.room.Start(r.engine.Env.Clock.Now()))
+	case *engine.Deliver, *FromPeer:
+		r.step(c, s, m)
 	case viewRoom:
 		c.Send(r.engine.pid, &roomViewed{r.room.ID, r.room.View()})
 	case *Tick:
 		if m.Live() {
-			r.step(c, transfer.Tick{})
+			r.step(c, s, transfer.Tick{})
 		}
 	case *actor.Stopping:
 		r.unlist()
@@ -41,40 +57,29 @@ func (r *roomActor) Receive(c actor.Context) {
 	}
 }
 
-func (r *roomActor) step(c actor.Context, ev engine.Event) {
-	r.carry(c, r.room.Step(r.engine.Env.Clock.Now(), ev))
+func (r *roomActor) step(c actor.Context, s side, ev engine.Event) {
+	r.carry(c, s, r.room.Step(r.engine.Env.Clock.Now(), ev))
 }
 
-func (r *roomActor) carry(c actor.Context, effects []engine.Effect) {
-	e, id := r.engine, r.room.ID
+func (r *roomActor) carry(c actor.Context, s side, effects []engine.Effect) {
+	e := r.engine
 	if p := r.room.Pairing(); p != nil && !r.listed && !r.room.Closed() { // list the room before sending, so that replies find it
 		r.listed = true
-		e.Env.routes.rooms.put(roomKey{e.pid.Id, id}, roomRoute{c.Self(), p})
+		e.Env.routes.rooms.put(roomKey{e.pid.Id, r.room.ID}, roomRoute{c.Self(), p})
 	}
 	var next transfer.Event
 	for _, effect := range effects {
-		switch f := effect.(type) {
-		case engine.Post:
-			c.Send(e.Transport, &PostWrite{
-				Owner: e.pid, Room: id, Tag: f.Tag, Node: f.Receiver.Node, Write: f.Write, Grant: f.Grant,
-				Source: e.Regions, Target: f.Receiver.Regions, Copies: f.Copies,
-			})
-		case engine.Install:
-			c.Send(e.Transport, &InstallGrant{Owner: e.pid, Room: id, Grant: f.Grant, Writer: f.Node, Regions: e.Regions, Ranges: f.Ranges})
-		case transfer.ReadMeta:
-			stamped, _ := e.ReadMeta(f.Row)
-			next = transfer.MetaRead{Room: stamped}
-		case *RoomEffects:
+		if f, ok := effect.(*RoomEffects); ok {
 			c.Send(e.pid, f)
-		default:
-			e.carryShared(c, effect)
+		} else if answer := s.carryOut(c, effect); answer != nil {
+			next = answer
 		}
 	}
 	if r.timer.At(r.room.Deadline()); r.room.Closed() {
 		r.unlist()
 	}
 	if next != nil {
-		r.step(c, next)
+		r.step(c, s, next)
 	}
 }
 

@@ -1,4 +1,3 @@
-// Package decode provides the actor of a decode engine. It has one child actor per room, the receiver.
 package decode
 
 import (

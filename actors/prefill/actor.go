@@ -1,4 +1,3 @@
-// Package prefill provides the actor of a prefill engine. It has one child actor per room, the sender.
 package prefill
 
 import (
