@@ -12,8 +12,11 @@ import (
 
 // This file has the building blocks for custom engine actors, which manage pages themselves instead
 // of calling Serve. They share their routing with Serve: both use engine.Router.
+// They are deprecated: they keep working, and gain no features.
 
 // RoomBase is what a custom engine actor keeps of a room.
+//
+// Deprecated: Give the engine node.OwnPages, which leaves the pages to the host and the rooms to KVFerry.
 type RoomBase struct {
 	ID      messages.RoomID
 	PID     *actor.PID // nil once the room's actor has exited
@@ -57,6 +60,8 @@ func (e *Engine) flush(c actor.Context) {
 }
 
 // Add registers a room and spawns its actor.
+//
+// Deprecated: See RoomBase.
 func (e *Engine) Add(c actor.Context, r *RoomBase, props *actor.Props) {
 	e.router.Add((*customRoom)(r))
 	r.PID = e.spawn(c, r.ID, props)

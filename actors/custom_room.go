@@ -10,10 +10,14 @@ import (
 )
 
 // RoomEvent carries one event from a custom engine actor to a Room.
+//
+// Deprecated: See RoomBase.
 type RoomEvent struct{ Event transfer.Event }
 
 // Room is the actor of one room of a custom engine actor. It steps a machine and sends all effects
 // to its parent as RoomEffects.
+//
+// Deprecated: See RoomBase.
 type Room struct {
 	env   *Env
 	id    messages.RoomID
@@ -27,6 +31,8 @@ type Room struct {
 
 // NewRoom returns the Props of a Room. The actor calls begin once to create the machine, so an
 // error or a panic in begin ends this room only.
+//
+// Deprecated: See RoomBase.
 func NewRoom(env *Env, id messages.RoomID, begin func(now time.Time) (transfer.Machine, []transfer.Effect, error)) *actor.Props {
 	return env.RoomProps(func() actor.Actor { return &Room{env: env, id: id, begin: begin} })
 }

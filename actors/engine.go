@@ -46,7 +46,7 @@ type Own struct {
 }
 
 // Engine is the state of an engine's actor. The actors of packages prefill and decode pass every
-// message to Serve. A custom actor may instead use the other methods and make its own decisions.
+// message to Serve. The other methods are a deprecated kit for custom actors; see RoomBase.
 type Engine struct {
 	EngineConfig
 	Kv      *kv.Engine

@@ -11,7 +11,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"kvferry/actors"
+	"kvferry/internal/engine"
 	"kvferry/cluster"
 	"kvferry/internal/lab/agent"
 	"kvferry/kv"
@@ -43,7 +43,7 @@ type fakeEngine struct {
 	cluster *fakeCluster
 	config  node.EngineConfig
 	kv      *kv.Engine
-	pools   *actors.Pools
+	pools   *engine.Pools
 	changed chan struct{} // closed and replaced when pages come back
 }
 
@@ -91,7 +91,7 @@ func (n *fakeNode) attach(c node.EngineConfig) *fakeEngine {
 			e.kv = &c.Layout.Engines[i]
 		}
 	}
-	e.pools = actors.NewPools(c.Layout, c.Rank, e.kv.Meta.Rows)
+	e.pools = engine.NewPools(c.Layout, c.Rank, e.kv.Meta.Rows)
 	n.cluster.engines[c.Instance] = append(n.cluster.engines[c.Instance], e)
 	return e
 }

@@ -1,3 +1,5 @@
+//lint:file-ignore SA1019 The deprecated kit for custom actors must keep working.
+
 package rooms
 
 import (
