@@ -22,19 +22,19 @@ PROMPT = "The capital of France is"
 
 
 def run(lab: Workplace, page: str, model: Path, environment: Mapping[str, str], cpu_flags: Mapping[str, str]) -> str:
-    """Runs the page's first shell block in a network namespace, and sends one request to the router.
+    """Runs the page's block of commands that begins with `pip install .` in a network namespace, and sends one request to the router.
 
     cpu_flags holds the flags that servers need without a GPU. A command that contains a key gets that key's flags.
     """
     if not shutil.which("curl"):
         raise Skip("not installed: curl")
-    install, rest = re.findall(r"```sh\n(.*?)\n(.*?)\n```", (ROOT / page).read_text(), re.DOTALL)[0]
-    assert install == "pip install .", "the block must begin with `pip install .`, because scripts/engines tests that installation"
+    blocks = re.findall(r"```sh\npip install \.\n(.*?)\n```", (ROOT / page).read_text(), re.DOTALL)
+    assert len(blocks) == 1, f"{page}: got {len(blocks)} blocks that begin with `pip install .`, want 1"
     environment = {**environment, "PATH": f"{Path(sys.executable).parent}:{environment['PATH']}", "no_proxy": "*"}
     body = json.dumps({"model": str(model), "prompt": PROMPT, "max_tokens": ANSWER_TOKENS, "temperature": 0})
     with hosts(ADDRESSES) as prefixes, contextlib.ExitStack() as stack:
         host = Host(prefixes["A"], lab.scratch(), environment | {"KVFERRY_LOG_ROOMS": "true"}, [])
-        for command in rest.replace("MODEL", str(model)).split(" &\n"):
+        for command in blocks[0].replace("MODEL", str(model)).split(" &\n"):
             stack.callback(host.start(command + "".join(flags for part, flags in cpu_flags.items() if part in command)).stop)
         answer = host.run(f"curl -sS 127.0.0.1:8000/v1/completions -H 'Content-Type: application/json' -d '{body}'", ['"choices"'])
         check_answer(lab, model, json.loads(answer))

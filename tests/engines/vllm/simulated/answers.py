@@ -44,7 +44,7 @@ def two_to_one(lab: Lab) -> str:
 def microbatches(lab: Lab) -> str:
     """With --enable-dbo, prefill splits its steps into two microbatches, each of which reports every layer."""
     options = ("--disable-custom-all-reduce", "--enable-dbo", "--dbo-prefill-token-threshold", "8")
-    reserved = {"VLLM_DBO_COMM_SMS": "1"}  # vLLM reserves 20 multiprocessors for communication, and this GPU has 4
+    reserved = {"VLLM_DBO_COMM_SMS": "0"}  # by default 20 multiprocessors, through DeepGEMM; this GPU has 4, and no DeepGEMM
     servers = lab.pair(lab.tiny_role("llama", tensor_parallel=2, options=options, environment=reserved), lab.tiny_role("llama"))
     assert "Dual batch overlap is enabled" in servers.prefill.log()
     return _through_router(lab, "llama", servers, seed=5)
