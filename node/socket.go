@@ -41,7 +41,7 @@ func (s sharing) Share(peer string, process *os.File) error {
 // host implements socket.Host. It attaches external engines, which run in other processes.
 type host struct{ n *Node }
 
-var _ socket.Host = host{}
+func init() { socket.HostOf = func(n any) socket.Host { return host{n.(*Node)} } }
 
 // Node returns the node's name and incarnation.
 func (h host) Node() messages.Node { return h.n.self }

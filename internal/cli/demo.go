@@ -68,6 +68,7 @@ work; 1 otherwise.`,
 	flags.Float64Var(&f.Scale, "scale", 0, fmt.Sprintf("multiplier for token counts (default: %v, or 1 with --trace)", demo.GeneratedScale))
 	flags.IntVar(&f.Layers, "layers", 0, "layers of the model (default: as many as memory and 20 seconds allow)")
 	flags.BoolVar(&f.FlipByte, "flip-byte", false, "corrupt one byte to show that the check detects it; the exit code is then 1")
+	flags.BoolVar(&f.OwnPages, "own-pages", false, "let the engines allocate their pages and name them to their nodes, as SGLang and vLLM do")
 	flags.StringVar(&f.provider, "provider", "", fmt.Sprintf("data transport: %s (default: chosen by the nodes)", strings.Join(node.Providers(), ", ")))
 	flags.DurationVar(&f.timeout, "timeout", 5*time.Minute, "time limit for the whole demo")
 	return c

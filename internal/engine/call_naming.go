@@ -85,6 +85,7 @@ type (
 	Complete struct {
 		Handle Handle
 		Bytes  uint64 // bytes sent or received by this rank
+		Copies uint64 // at prefill: the number of planned copies
 		Value  string // at decode: the Value of the last chunk
 	}
 

@@ -185,7 +185,7 @@ func (m *Machine) finish(q *request, result *Ended) {
 	case m.naming() && q.failed:
 		m.emit(Tell{Failed{q.handle, result.Outcome.GetCause()}})
 	case m.naming():
-		m.emit(Tell{Complete{q.handle, result.Bytes, result.Value}})
+		m.emit(Tell{Complete{q.handle, result.Bytes, result.Copies, result.Value}})
 	case q.onEnded != nil:
 		if cause := m.blameQueue(q, q.queued, result.Outcome.GetCause()); cause != result.Outcome.GetCause() {
 			result.Outcome = &messages.Outcome{Cause: cause}

@@ -22,6 +22,9 @@ type Host interface {
 	Node() messages.Node
 }
 
+// HostOf returns the Host of a *node.Node, for programs that stand in for an engine. Package node sets it.
+var HostOf func(node any) Host
+
 // Engine is an engine that a Host has attached.
 type Engine interface {
 	// ID returns the engine's identity in the cluster.

@@ -113,7 +113,7 @@ func demo(t *testing.T, onLine func(line string), args ...string) (demoResult, i
 }
 
 func TestDemoMovesEveryByteBetweenProcesses(t *testing.T) {
-	harness.Long(t, "seven demos")
+	harness.Long(t, "seven demos in each of two modes")
 	for name, args := range map[string][]string{
 		"gqa":             {"--rooms", "12", "--layers", "4"},
 		"gqa, layouts":    {"--rooms", "8", "--layers", "4", "--prefill", "tp=2,pp=2,page=16", "--decode", "tp=4,page=64,layout=hnd"},
@@ -123,18 +123,20 @@ func TestDemoMovesEveryByteBetweenProcesses(t *testing.T) {
 		"mla":             {"--rooms", "8", "--layers", "4", "--model", "deepseek-v2-lite", "--prefill", "tp=4", "--decode", "tp=2"},
 		"replicated head": {"--rooms", "4", "--layers", "4", "--model", "qwen3-235b-a22b", "--prefill", "tp=8,pp=2", "--decode", "tp=2"},
 	} {
-		t.Run(name, func(t *testing.T) {
-			r, code := demo(t, nil, args...)
-			if code != 0 || r.Failed != 0 || r.WrongBytes != 0 || r.Bytes == 0 || len(r.Failures) != 0 {
-				t.Errorf("exit code %d, %+v", code, r)
-			}
-			if want, _ := strconv.Atoi(args[1]); r.Rooms != want {
-				t.Errorf("%d rooms, want %d", r.Rooms, want)
-			}
-			if r.PlannedCopies == 0 || r.P50 <= 0 || r.P99 < r.P50 || r.GBPerS <= 0 {
-				t.Errorf("figures: %+v", r)
-			}
-		})
+		for _, mode := range []string{"--own-pages=false", "--own-pages"} {
+			t.Run(name+" "+mode, func(t *testing.T) {
+				r, code := demo(t, nil, append(args, mode)...)
+				if code != 0 || r.Failed != 0 || r.WrongBytes != 0 || r.Bytes == 0 || len(r.Failures) != 0 {
+					t.Errorf("exit code %d, %+v", code, r)
+				}
+				if want, _ := strconv.Atoi(args[1]); r.Rooms != want {
+					t.Errorf("%d rooms, want %d", r.Rooms, want)
+				}
+				if r.PlannedCopies == 0 || r.P50 <= 0 || r.P99 < r.P50 || r.GBPerS <= 0 {
+					t.Errorf("figures: %+v", r)
+				}
+			})
+		}
 	}
 }
 

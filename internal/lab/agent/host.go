@@ -6,7 +6,9 @@ import (
 	"time"
 
 	"kvferry/cluster"
+	"kvferry/internal/lab/named"
 	"kvferry/kv"
+	"kvferry/messages"
 	"kvferry/node"
 )
 
@@ -64,6 +66,14 @@ type NodeHost struct{ *node.Node }
 
 // Attach attaches an engine of the given role.
 func (n NodeHost) Attach(ctx context.Context, role string, c node.EngineConfig) (*Engine, error) {
+	if c.OwnPages != nil {
+		roles := map[string]messages.Role{Prefill: messages.Role_ROLE_PREFILL, Decode: messages.Role_ROLE_DECODE}
+		e, err := named.Attach(ctx, n.Node, roles[role], c)
+		if err != nil {
+			return nil, err
+		}
+		return &Engine{func(ctx context.Context, q node.ReceiveRequest) (Room, error) { return e.Open(ctx, q) }, e.Detach}, nil
+	}
 	if role == Decode {
 		d, err := n.AttachDecode(ctx, c)
 		if err != nil {

@@ -82,6 +82,7 @@ type EngineSpec struct {
 	Rank       kv.Rank
 	Deployment *kv.Deployment
 	Pages      uint32 // per tensor
+	OwnPages   bool   // the engine allocates its pages and names them to the node, as SGLang and vLLM do
 
 	// LoopRooms, if set, makes this a benchmark engine with at most that many open rooms. Such an
 	// engine accepts RunLoop and rejects Open. Its memory is not filled with canaries (see

@@ -193,12 +193,16 @@ func (s *server) attach(ctx context.Context, spec EngineSpec) (err error) {
 	if s.spec = spec; spec.Role == Decode && spec.LoopRooms == 0 {
 		s.guard = pattern.NewGuard(s.cache)
 	}
-	s.engine, err = s.host.Attach(ctx, spec.Role, node.EngineConfig{
+	config := node.EngineConfig{
 		Instance: spec.Instance, Rank: spec.Rank, Layout: layout, Memory: s.cache.Memory,
 		// On a busy machine a decode engine may stall. A StalledShare of 100 lets the requests for that
 		// engine wait at prefill; a lower share could fail them.
 		Limits: actors.EngineLimits{Rooms: spec.LoopRooms, Waiting: spec.LoopRooms, UnopenedRooms: spec.LoopRooms, StalledShare: 100},
-	})
+	}
+	if spec.OwnPages {
+		config.OwnPages = &node.OwnPages{}
+	}
+	s.engine, err = s.host.Attach(ctx, spec.Role, config)
 	if err == nil && spec.Scatter {
 		err = s.scatter(ctx)
 	}

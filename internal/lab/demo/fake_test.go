@@ -11,8 +11,8 @@ import (
 
 	"go.uber.org/zap"
 
-	"kvferry/internal/engine"
 	"kvferry/cluster"
+	"kvferry/internal/engine"
 	"kvferry/internal/lab/agent"
 	"kvferry/kv"
 	"kvferry/node"

@@ -75,7 +75,7 @@ func TestEveryAbortIsAcknowledgedOnce(t *testing.T) {
 		{when: "after the end", after: 5 * time.Second},
 	} {
 		t.Run(c.when, func(t *testing.T) {
-			harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+			harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 				sent := &tally{}
 				w.Fate = func(string, string, *rdma.Write) mem.Fate { return mem.Fate{Delay: c.write} }
 				w.Config = func(host string, n *node.Config) {
@@ -99,7 +99,7 @@ func TestEveryAbortIsAcknowledgedOnce(t *testing.T) {
 				abort := func() { r.Abort("the client went away"); r.Abort("the client went away") }
 				time.AfterFunc(c.after, abort)
 				time.Sleep(c.opens)
-				if s, err := o.P.Prefill.Open(w.Ctx(time.Minute), node.SendRequest{Room: 1, Tokens: 256}); err == nil {
+				if s, err := o.P.Open(w.Ctx(time.Minute), node.SendRequest{Room: 1, Tokens: 256}); err == nil {
 					o.P.Fill(1, s.Place(), 0, 256)
 					s.Chunk(256)
 					sent, err := s.Wait(w.Ctx(time.Minute))

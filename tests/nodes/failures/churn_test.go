@@ -20,7 +20,7 @@ import (
 // Five nodes are idle for two minutes, longer than any periodic timer, and neither log nor send
 // catalogs. Then one dies. The others still send no catalog, and the next room completes.
 func TestNoCatalogIsResentWhenANodeDies(t *testing.T) {
-	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+	harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 		var catalogs atomic.Int64
 		core, logs := observer.New(zap.InfoLevel)
 		f := newFiveWith(w, func(_ string, c *node.Config) {
@@ -50,7 +50,7 @@ func TestNoCatalogIsResentWhenANodeDies(t *testing.T) {
 
 // 16 handshakes run while a node keeps attaching and detaching engines. The surviving nodes must pair.
 func TestNodesMayJoinWhileEnginesChange(t *testing.T) {
-	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+	harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 		one := harness.Layout(t, harness.SmallModel(), 1, 1, 16, kv.NHD, 8)
 		a := w.Start("a", "10.0.0.1")
 		var over atomic.Bool
@@ -60,7 +60,7 @@ func TestNodesMayJoinWhileEnginesChange(t *testing.T) {
 				for !over.Load() {
 					e := w.Attach(a, fmt.Sprint("p", n), one, kv.Rank{}, true)
 					time.Sleep(3 * time.Millisecond)
-					if err := e.Prefill.Detach(w.Ctx(time.Minute)); err != nil {
+					if err := e.Detach(w.Ctx(time.Minute)); err != nil {
 						t.Error(err)
 					}
 				}
@@ -96,7 +96,7 @@ func TestNodesMayJoinWhileEnginesChange(t *testing.T) {
 // the only limit is the request's Wait. If Wait is too short, the room fails with a cause that says
 // "wrote nothing".
 func TestComputeTimeDoesNotCountAgainstWriteLimits(t *testing.T) {
-	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+	harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 		o := harness.NewOne(w)
 		for n, wait := range []time.Duration{2 * time.Minute, 50 * time.Second} {
 			room := uint64(1 + n)
@@ -104,7 +104,7 @@ func TestComputeTimeDoesNotCountAgainstWriteLimits(t *testing.T) {
 			go func() {
 				got <- (&harness.Pair{Cluster: w, Decode: o.D}).Receive(harness.Ask{Room: room, Length: 128, Wait: wait})
 			}()
-			s, err := o.P.Prefill.Open(w.Ctx(time.Minute), node.SendRequest{Room: room, Tokens: 128, Wait: wait})
+			s, err := o.P.Open(w.Ctx(time.Minute), node.SendRequest{Room: room, Tokens: 128, Wait: wait})
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -47,7 +47,7 @@ func TestADeadRoomsEffectsRunBeforeItsCleanup(t *testing.T) {
 		"receiver at its last revoke": {"d-dp0-pp0-cp0-tp0", is[*actors.GrantRevoked]},     // Record, Finish, Send outcome
 	} {
 		t.Run(name, func(t *testing.T) {
-			harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+			harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 				var killed atomic.Bool
 				inject := killAfter(kill.engine, kill.when, &killed)
 				var spies []*harness.Spy
@@ -78,12 +78,7 @@ func TestADeadRoomsEffectsRunBeforeItsCleanup(t *testing.T) {
 				s.Free()
 				time.Sleep(3 * time.Minute)
 				for _, e := range []*harness.Engine{o.P, o.D} {
-					var h actors.Holding
-					if e.Prefill != nil {
-						h, err = e.Prefill.Holding(w.Ctx(time.Second))
-					} else {
-						h, err = e.Decode.Holding(w.Ctx(time.Second))
-					}
+					h, err := e.Holding(w.Ctx(time.Second))
 					if err != nil || h.Rooms != 0 || h.PagesFree != h.PagesTotal || h.RowsFree != h.RowsTotal {
 						t.Errorf("not at rest: %+v %v", h, err)
 					}

@@ -45,7 +45,7 @@ func TestDeadRoomActorEndsItsRoomAndFreesItsPages(t *testing.T) {
 		"receiver at its revoke":    {"10.0.0.3", is[*actors.GrantRevoked]},
 	} {
 		t.Run(name, func(t *testing.T) {
-			harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+			harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 				inject, killed := harness.PanicOnce(func(id string) bool { return strings.Contains(id, "/room-") }, kill.when)
 				w.Config = func(host string, c *node.Config) {
 					if host == kill.host {
@@ -76,7 +76,7 @@ func TestDeadRoomActorEndsItsRoomAndFreesItsPages(t *testing.T) {
 
 // When an engine's actor dies, its peers see the engine as lost, and it can be attached again.
 func TestDeadEngineActorIsADetach(t *testing.T) {
-	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+	harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 		inject, killed := harness.PanicOnce(func(id string) bool {
 			return strings.Contains(id, "/engines/d-dp0-pp0-cp0-tp0") && !strings.Contains(id, "/room-")
 		}, func(m any) bool {
@@ -111,7 +111,7 @@ func TestDeadEngineActorIsADetach(t *testing.T) {
 func TestANodeStopsWhenATopLevelActorDies(t *testing.T) {
 	for _, name := range []string{actors.TransportName, actors.RegistryName, actors.PeersName, actors.EnginesName} {
 		t.Run(name, func(t *testing.T) {
-			harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+			harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 				arm := &atomic.Bool{}
 				inject, _ := harness.PanicOnce(func(id string) bool { return id == "kvferry/"+name }, func(any) bool { return arm.Load() })
 				w.Config = func(host string, c *node.Config) {

@@ -21,7 +21,7 @@ import (
 // once.
 func TestBlockedStreamsOrPacketsAreReportedWithoutFlapping(t *testing.T) {
 	t.Run("no streams", func(t *testing.T) {
-		harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+		harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 			f := newFive(w)
 			d := f.nodes["d"]
 			used := &harness.Pair{Cluster: w, Decode: f.engines["d"], Prefill: []*harness.Engine{f.engines["q"]}}
@@ -67,7 +67,7 @@ func TestBlockedStreamsOrPacketsAreReportedWithoutFlapping(t *testing.T) {
 		})
 	})
 	t.Run("no packets", func(t *testing.T) {
-		harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+		harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 			core, logs := observer.New(zap.InfoLevel)
 			f := newFiveWith(w, func(_ string, c *node.Config) { c.Log = zap.New(core) })
 			logs.TakeAll()
@@ -102,7 +102,7 @@ func TestBlockedStreamsOrPacketsAreReportedWithoutFlapping(t *testing.T) {
 // four prefill ranks with identical data, those not chosen to write free their pages as promptly as the
 // writers do. A message for an unknown room is answered and changes nothing.
 func TestEveryMessageCarriesTheSharedRoomID(t *testing.T) {
-	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+	harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 		answers, others := &tally{}, &tally{}
 		w.Config = func(_ string, c *node.Config) {
 			tap(c, func(e *messages.Envelope) {
@@ -124,8 +124,8 @@ func TestEveryMessageCarriesTheSharedRoomID(t *testing.T) {
 		}
 		for n, e := range o.Prefill { // make the ranks' handle counters differ
 			for range n {
-				_, _ = e.Prefill.Holding(w.Ctx(time.Second))
-				if s, err := e.Prefill.Open(w.Ctx(time.Second), node.SendRequest{Room: 1 << 40, Attempt: 1, Tokens: 1, Wait: time.Second}); err == nil {
+				_, _ = e.Holding(w.Ctx(time.Second))
+				if s, err := e.Open(w.Ctx(time.Second), node.SendRequest{Room: 1 << 40, Attempt: 1, Tokens: 1, Wait: time.Second}); err == nil {
 					s.Abort("only to be counted")
 					s.Free()
 				}
@@ -147,11 +147,11 @@ func TestEveryMessageCarriesTheSharedRoomID(t *testing.T) {
 		}
 		time.Sleep(time.Second - time.Since(since))
 		for n, e := range o.Prefill {
-			if h, err := e.Prefill.Holding(w.Ctx(time.Second)); err != nil || h.PagesFree != h.PagesTotal {
+			if h, err := e.Holding(w.Ctx(time.Second)); err != nil || h.PagesFree != h.PagesTotal {
 				t.Errorf("prefill rank %d holds pages a second later: %+v, %v", n, h, err)
 			}
 		}
-		if excused == 0 || len(others.n) != 1 || others.of("7") == 0 {
+		if excused == 0 && w.Mode == harness.Pooled || len(others.n) != 1 || others.of("7") == 0 {
 			t.Errorf("%d ranks were not chosen; rooms on the wire: %s, want 7 alone", excused, others.all())
 		}
 		from, to := o.Prefill[0], o.Decode[0]

@@ -121,13 +121,13 @@ func (f *five) openHalfSent(room uint64, prefill []string, decode string, at *at
 	end := func(name string, r node.Result) {
 		ended <- rankResult{name, r, time.Duration(time.Now().UnixNano() - at.Load())}
 	}
-	r, err := f.engines[decode].Decode.Receive(f.w.Ctx(time.Minute), node.ReceiveRequest{Room: room, Prefill: prefill[0][:1], Length: 100})
+	r, err := f.engines[decode].Receive(f.w.Ctx(time.Minute), node.ReceiveRequest{Room: room, Prefill: prefill[0][:1], Length: 100})
 	if err != nil {
 		t.Fatal(err)
 	}
 	go func() { got, _ := r.Wait(f.w.Ctx(10 * time.Minute)); r.Free(); end(decode, got) }()
 	for _, name := range prefill {
-		s, err := f.engines[name].Prefill.Open(f.w.Ctx(time.Minute), node.SendRequest{Room: room, Tokens: 100})
+		s, err := f.engines[name].Open(f.w.Ctx(time.Minute), node.SendRequest{Room: room, Tokens: 100})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -158,7 +158,7 @@ func (f *five) keepBusy(prefill []string, decode string, first uint64) (stop fun
 			received := make(chan node.Result, 1)
 			q := harness.Ask{Room: first + uint64(n), Length: 64, Wait: 10 * time.Second}
 			go func() {
-				r, err := p.Decode.Decode.Receive(f.w.Ctx(time.Minute), node.ReceiveRequest{Room: q.Room, Prefill: prefill[0][:1], Length: q.Length})
+				r, err := p.Decode.Receive(f.w.Ctx(time.Minute), node.ReceiveRequest{Room: q.Room, Prefill: prefill[0][:1], Length: q.Length})
 				if err != nil {
 					f.w.T.Error(err)
 					received <- node.Result{}

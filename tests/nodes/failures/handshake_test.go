@@ -15,7 +15,7 @@ import (
 // earlier hellos must be ignored. Once the delays end, all pairs are ready on both sides within five
 // seconds. Eight nodes suffice, because pairs are independent.
 func TestLateHandshakesLeaveNoPairHalfConnected(t *testing.T) {
-	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+	harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 		w.Config = func(_ string, c *node.Config) {
 			c.Links.ConnectTimeout, c.Links.RedialMax = time.Second, time.Second
 		}
@@ -47,7 +47,7 @@ func TestLateHandshakesLeaveNoPairHalfConnected(t *testing.T) {
 		for i := range p {
 			for k := range d {
 				room := uint64(10*i + k)
-				r, err := d[k].Decode.Receive(w.Ctx(time.Minute), node.ReceiveRequest{Room: room, Prefill: fmt.Sprint("p", i), Length: 16})
+				r, err := d[k].Receive(w.Ctx(time.Minute), node.ReceiveRequest{Room: room, Prefill: fmt.Sprint("p", i), Length: 16})
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -64,7 +64,7 @@ func TestLateHandshakesLeaveNoPairHalfConnected(t *testing.T) {
 // Four prefill and four decode nodes exchange catalogs at the same time, so no handler may block on an
 // answer. The messages of one pair are held back, and only that pair is late.
 func TestConcurrentHandshakesDoNotBlockEachOther(t *testing.T) {
-	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+	harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 		one, other := harness.Layout(t, harness.SmallModel(), 1, 1, 16, kv.NHD, 16), harness.Layout(t, harness.SmallModel(), 1, 1, 8, kv.HND, 64)
 		w.Net.SetFaults(fabric.Faults{Latency: time.Millisecond, Hold: true})
 		w.Net.CutMessages("10.0.0.1", "10.0.0.5")

@@ -18,7 +18,7 @@ func TestSilentIdlePeersDoNotDelayAHealthyPair(t *testing.T) {
 	for _, fault := range []string{"none", "crashed", "cut"} {
 		for healthy := range 7 {
 			t.Run(fmt.Sprint(fault, " ", healthy), func(t *testing.T) {
-				harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+				harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 					layout := harness.Layout(t, harness.SmallModel(), 1, 1, 16, kv.NHD, 16)
 					at := w.Start("d", "10.0.0.1")
 					d := w.Attach(at, "d", layout, kv.Rank{}, false)
@@ -43,7 +43,7 @@ func TestSilentIdlePeersDoNotDelayAHealthyPair(t *testing.T) {
 							w.Net.CutMessages(at.Host, m.Host)
 						}
 					}
-					go d.Decode.Detach(w.Ctx(time.Minute))
+					go d.Detach(w.Ctx(time.Minute))
 					time.Sleep(10 * time.Millisecond)
 					since := time.Now()
 					o := &harness.Instances{Cluster: w, Prefill: []*harness.Engine{p}}
@@ -66,14 +66,14 @@ func TestAForgottenNodeLearnsOfChangedEngines(t *testing.T) {
 	for _, a := range []string{"observer", "former prefill"} {
 		for lasts := time.Duration(0); lasts <= 12*time.Second; lasts += 2 * time.Second {
 			t.Run(fmt.Sprint(a, " ", lasts), func(t *testing.T) {
-				harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+				harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 					w.Config = func(_ string, c *node.Config) { c.Links.AllEngines = a == "observer" && c.Name == "a" }
 					o := harness.NewOne(w)
 					w.Start("c", "10.0.0.3")
 					w.Start("d", "10.0.0.4")
 					layout := harness.Layout(t, harness.SmallModel(), 2, 1, 16, kv.NHD, 16)
 					old := w.Attach(o.B, "e", layout, kv.Rank{}, false)
-					o.P.Prefill.Detach(w.Ctx(time.Minute))
+					o.P.Detach(w.Ctx(time.Minute))
 					time.Sleep(10 * time.Second)
 					w.Net.SetFaults(fabric.DefaultFaults)
 					w.Net.Split([]string{o.A.Host}, []string{o.B.Host, "10.0.0.3", "10.0.0.4"})
@@ -81,7 +81,7 @@ func TestAForgottenNodeLearnsOfChangedEngines(t *testing.T) {
 					w.Net.HealAll()
 					time.Sleep(time.Minute)
 					current := w.Attach(o.B, "e", layout, kv.Rank{TP: 1}, false)
-					old.Decode.Detach(w.Ctx(time.Minute))
+					old.Detach(w.Ctx(time.Minute))
 					if time.Sleep(5 * time.Minute); knows(w, o.A, old) {
 						t.Error("a still lists the detached engine")
 					}

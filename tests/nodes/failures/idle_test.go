@@ -45,12 +45,12 @@ func (f *five) openWithout(victim string) (expectLost func()) {
 		}
 		go func() {
 			end := rankResult{name: name}
-			if e.Prefill != nil {
-				if s, err := e.Prefill.Open(ctx, node.SendRequest{Room: 7, Tokens: 100, Wait: 10 * time.Minute}); err == nil {
+			if e.IsPrefill {
+				if s, err := e.Open(ctx, node.SendRequest{Room: 7, Tokens: 100, Wait: 10 * time.Minute}); err == nil {
 					end.Result, _ = s.Wait(ctx)
 					s.Free()
 				}
-			} else if r, err := e.Decode.Receive(ctx, node.ReceiveRequest{Room: 7, Prefill: "p", Length: 100, Wait: 10 * time.Minute}); err == nil {
+			} else if r, err := e.Receive(ctx, node.ReceiveRequest{Room: 7, Prefill: "p", Length: 100, Wait: 10 * time.Minute}); err == nil {
 				end.Result, _ = r.Wait(ctx)
 				r.Free()
 			} else {
@@ -89,7 +89,7 @@ func TestADeathAroundAWakeEndsTheRoomInTime(t *testing.T) {
 		for _, victim := range []string{"p1", "d0", "d1"} {
 			for _, delay := range delays {
 				t.Run(fmt.Sprint(victim, " ", how, " at ", delay), func(t *testing.T) {
-					harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+					harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 						f, _ := newIdleRanks(w, slowGossip)
 						if delay < 0 {
 							die(f, victim)
@@ -111,7 +111,7 @@ func TestADeathAroundAWakeEndsTheRoomInTime(t *testing.T) {
 func TestARoomWithoutTrafficKeepsItsLinksWatched(t *testing.T) {
 	for _, victim := range []string{"p1", "d0", "d1"} {
 		t.Run(victim, func(t *testing.T) {
-			harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+			harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 				f, _ := newIdleRanks(w, slowGossip)
 				expectLost := f.openWithout(victim)
 				time.Sleep(140 * time.Second)
@@ -144,7 +144,7 @@ func TestAShortStopDuringAWakeFailsNoRoom(t *testing.T) {
 	for _, victim := range []string{"p1", "d0", "d1"} {
 		for delay := 100 * time.Microsecond; delay < time.Millisecond; delay += 200 * time.Microsecond {
 			t.Run(fmt.Sprint(victim, " at ", delay), func(t *testing.T) {
-				harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+				harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 					f, o := newIdleRanks(w, func(f *five, c *node.Config) {
 						c.Embed.Gossip = bufferedGossip{c.Embed.Gossip.(*fabric.Transport), f}
 					})
@@ -172,7 +172,7 @@ func knows(w *harness.Cluster, m *harness.Member, e *harness.Engine) bool {
 }
 
 func TestGossipRemovesADeadNodeWhoseLinksAreIdle(t *testing.T) {
-	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+	harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 		f, _ := newIdleRanks(w, defaults)
 		w.Crash(f.nodes["p1"])
 		time.Sleep(10 * time.Second)
@@ -187,12 +187,12 @@ func TestGossipRemovesADeadNodeWhoseLinksAreIdle(t *testing.T) {
 func TestARestartInPlaceWhileIdleIsNoticedAtOnce(t *testing.T) {
 	for _, victim := range []string{"p1", "d1"} {
 		t.Run(victim, func(t *testing.T) {
-			harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+			harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 				f, o := newIdleRanks(w, defaults)
 				old, side := f.engines[victim], map[string][]*harness.Engine{"p1": o.Prefill, "d1": o.Decode}[victim]
 				w.Crash(f.nodes[victim])
 				since := time.Now()
-				side[1] = w.Attach(w.Start(victim, f.nodes[victim].Host), victim[:1], old.Layout, old.Rank, old.Prefill != nil)
+				side[1] = w.Attach(w.Start(victim, f.nodes[victim].Host), victim[:1], old.Layout, old.Rank, old.IsPrefill)
 				time.Sleep(500 * time.Millisecond)
 				if o.Completes(harness.Ask{Room: 1, Length: 100}); time.Since(since) > time.Second {
 					t.Errorf("the first room ended %v after the restart", time.Since(since))
@@ -215,7 +215,7 @@ func TestALastEngineThatDetachesInAPartitionIsForgotten(t *testing.T) {
 		{"one pair, given up by one side", []string{"p1"}, time.Second, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+			harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 				f, _ := newIdleRanks(w, defaults)
 				w.Net.SetFaults(fabric.DefaultFaults) // a cut drops messages instead of holding them
 				for _, name := range c.from {
@@ -226,7 +226,7 @@ func TestALastEngineThatDetachesInAPartitionIsForgotten(t *testing.T) {
 					(&harness.Pair{Cluster: w, Decode: e}).Receive(harness.Ask{Room: 1, Length: 64})
 				}
 				time.AfterFunc(c.lasts, w.Net.HealAll)
-				if err := e.Decode.Detach(w.Ctx(time.Minute)); err != nil {
+				if err := e.Detach(w.Ctx(time.Minute)); err != nil {
 					t.Error(err)
 				}
 				time.Sleep(c.lasts + 6*time.Second)
@@ -251,7 +251,7 @@ func TestACutOfAnIdlePairEndsItsFirstRoomAndHeals(t *testing.T) {
 		{"messages", 31 * time.Second, func(w *harness.Cluster, a, b string) { w.Net.CutMessages(a, b) }},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+			harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 				f := newFive(w)
 				w.Net.SetFaults(fabric.DefaultFaults)
 				w.WaitIdle()

@@ -17,7 +17,7 @@ import (
 // A link that fails while gossip still lists the node restarts with an actor of the same name. The
 // supervisor must always track the current actor, so that it can stop it when the node dies.
 func TestARepeatedlyLostLinkEndsWithItsNode(t *testing.T) {
-	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+	harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 		core, logs := observer.New(zap.ErrorLevel)
 		w.Log = w.Log.WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core { return zapcore.NewTee(c, core) }))
 		a := w.Start("a", "10.0.0.1")
@@ -64,7 +64,7 @@ func TestARepeatedlyLostLinkEndsWithItsNode(t *testing.T) {
 // it would need one attempt for each earlier generation, with growing backoff. A pair with many
 // generations must heal as fast as any other.
 func TestAPartitionHealsSoonWhateverWasFencedBefore(t *testing.T) {
-	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+	harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 		p := harness.NewPair(w)
 		p.Wait()
 		hosts := []string{"10.0.0.1", "10.0.0.2"}

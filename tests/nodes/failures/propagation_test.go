@@ -20,7 +20,7 @@ import (
 // Eight transfers to one decode instance stall. They fail at the Progress limit and leak nothing, while
 // rooms to another instance keep their rate.
 func TestStalledTransfersFailWithoutDelayingOthers(t *testing.T) {
-	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+	harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 		f := newFiveWith(w, func(_ string, c *node.Config) { c.Rooms.Progress = time.Second })
 		q, d, e := f.engines["q"], f.engines["d"], f.engines["e"]
 		free := &harness.Pair{Cluster: w, Prefill: []*harness.Engine{q}, Decode: e}
@@ -62,7 +62,7 @@ func TestStalledTransfersFailWithoutDelayingOthers(t *testing.T) {
 // The path from prefill to one of four decode ranks breaks during a room. All five engines fail within a
 // second of each other, with the same cause.
 func TestAFailureOfOneReceiverReachesAll(t *testing.T) {
-	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+	harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 		w.Fate = func(string, string, *rdma.Write) mem.Fate { return mem.Fate{Delay: 5 * time.Millisecond} }
 		w.Config = func(_ string, c *node.Config) { c.Rooms.WriteBytes = 512 }
 		from, to := harness.Layout(t, harness.SmallModel(), 1, 1, 16, kv.NHD, 64), harness.Layout(t, harness.SmallModel(), 4, 1, 16, kv.NHD, 64)
@@ -112,7 +112,7 @@ func TestAFailureOfOneReceiverReachesAll(t *testing.T) {
 // A node with 16 engines crashes, and the paired engine gets one EngineLost for each. After the node
 // restarts, no report about its previous incarnation fails a room.
 func TestEachEngineOfADeadNodeIsReportedLostOnce(t *testing.T) {
-	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+	harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 		lost := &tally{}
 		w.Config = func(host string, c *node.Config) {
 			if host != "10.0.0.1" {
@@ -139,7 +139,7 @@ func TestEachEngineOfADeadNodeIsReportedLostOnce(t *testing.T) {
 		paired()
 		o.Completes(harness.Ask{Room: 1, Length: 40})
 		for _, d := range o.Decode {
-			if _, err := d.Decode.Receive(w.Ctx(time.Minute), node.ReceiveRequest{Room: 2, Prefill: "p", Length: 40}); err != nil {
+			if _, err := d.Receive(w.Ctx(time.Minute), node.ReceiveRequest{Room: 2, Prefill: "p", Length: 40}); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -18,7 +18,7 @@ import (
 // A pair's data connection is cut and healed 20 times, each time with 16 rooms open. There is never more
 // than one session per peer, no peer is listed twice, and the rooms complete within a second.
 func TestAPairHasOneConnectionHoweverOftenItBreaks(t *testing.T) {
-	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+	harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 		var all []*harness.Sessions
 		w.Fate = func(string, string, *rdma.Write) mem.Fate { return mem.Fate{Delay: 5 * time.Millisecond} }
 		w.Config = func(_ string, c *node.Config) {
@@ -63,7 +63,7 @@ func TestAPairHasOneConnectionHoweverOftenItBreaks(t *testing.T) {
 // dies, the other pairs keep working. After the restart, every node lists each engine that it needs
 // once.
 func TestARestartedNodeRelearnsEveryCatalog(t *testing.T) {
-	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+	harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 		arm := &atomic.Bool{}
 		inject, killed := harness.PanicOnce(func(id string) bool { return id == "kvferry/"+actors.RegistryName }, func(any) bool { return arm.Load() })
 		w.Config = func(host string, c *node.Config) {
@@ -87,7 +87,7 @@ func TestARestartedNodeRelearnsEveryCatalog(t *testing.T) {
 		}
 		carry := func(room uint64, p, d string) {
 			t.Helper()
-			r, err := engines[d].Decode.Receive(w.Ctx(time.Minute), node.ReceiveRequest{Room: room, Prefill: p, Length: 64, Wait: 5 * time.Second})
+			r, err := engines[d].Receive(w.Ctx(time.Minute), node.ReceiveRequest{Room: room, Prefill: p, Length: 64, Wait: 5 * time.Second})
 			if err != nil {
 				t.Errorf("%s to %s: %v", p, d, err)
 				return

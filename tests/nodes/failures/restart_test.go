@@ -35,7 +35,7 @@ func TestCloseEndsInTimeInAnyState(t *testing.T) {
 		"with 100 queued sends": func(w *harness.Cluster, o *harness.One) (int, chan node.Result) {
 			for n := range 100 {
 				go func() {
-					if s, err := o.P.Prefill.Open(w.Ctx(time.Hour), node.SendRequest{Room: uint64(n), Tokens: 64, Wait: time.Hour}); err == nil {
+					if s, err := o.P.Open(w.Ctx(time.Hour), node.SendRequest{Room: uint64(n), Tokens: 64, Wait: time.Hour}); err == nil {
 						s.Chunk(64)
 					}
 				}()
@@ -56,7 +56,7 @@ func TestCloseEndsInTimeInAnyState(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+			harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 				w.Net.SetFaults(fabric.Faults{Latency: 200 * time.Microsecond, Hold: true})
 				o := harness.NewOne(w)
 				rooms, end := busy(w, o)
@@ -88,7 +88,7 @@ func TestCloseEndsInTimeInAnyState(t *testing.T) {
 		})
 	}
 	t.Run("alone", func(t *testing.T) {
-		harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+		harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 			m := w.Start("a", "10.0.0.1")
 			since := time.Now()
 			if err := m.Close(w.Ctx(grace)); err != nil || time.Since(since) > grace {
@@ -105,7 +105,7 @@ func TestCloseEndsInTimeInAnyState(t *testing.T) {
 func TestANameMayMoveOnceItsHolderIsDead(t *testing.T) {
 	for _, gap := range []time.Duration{0, 5 * time.Second, time.Minute} {
 		t.Run(gap.String(), func(t *testing.T) {
-			harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+			harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 				var to sync.Map
 				w.Fate = func(_, host string, _ *rdma.Write) mem.Fate { to.Store(host, true); return mem.Fate{} }
 				o := harness.NewOne(w)
@@ -129,7 +129,7 @@ func TestANameMayMoveOnceItsHolderIsDead(t *testing.T) {
 		})
 	}
 	t.Run("both live", func(t *testing.T) {
-		harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+		harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 			o := harness.NewOne(w)
 			core, logs := observer.New(zap.WarnLevel)
 			w.Config = func(_ string, c *node.Config) { c.Log = zap.New(core) }

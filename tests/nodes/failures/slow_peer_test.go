@@ -19,7 +19,7 @@ import (
 // before: each peer has its own window, the limit on writes in flight. docs/failures.md has the figures.
 func TestOneSlowPeerDoesNotSlowOthers(t *testing.T) {
 	const fast, slow = 100 * time.Microsecond, 10 * time.Millisecond
-	harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+	harness.TestModes(t, func(t *testing.T, w *harness.Cluster) {
 		var takes atomic.Int64 // duration of a write to the peer that becomes slow
 		takes.Store(int64(fast))
 		w.Fate = func(_, to string, _ *rdma.Write) mem.Fate {

@@ -42,7 +42,7 @@ func TestMisusedChunksNeverSendWhatIsNotComputed(t *testing.T) {
 			harness.Test(t, func(t *testing.T, w *harness.Cluster) {
 				o := harness.NewOne(w)
 				r, s := o.Recv(1, tokens), o.Open(1, tokens)
-				tc.chunks(s, func() { o.P.Fill(1, s.Place(), 0, tokens) })
+				tc.chunks(s.(*node.Send), func() { o.P.Fill(1, s.Place(), 0, tokens) })
 				got, err := r.Wait(w.Ctx(10 * time.Minute))
 				if err != nil {
 					t.Fatal(err)

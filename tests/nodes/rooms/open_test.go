@@ -37,7 +37,7 @@ func TestACallerAffectsOnlyItsOwnRoom(t *testing.T) {
 		opened := func() (*node.Send, *node.Receive) {
 			s, r := o.Open(room, tokens), o.Recv(room, tokens)
 			s.Chunk(256)
-			return s, r
+			return s.(*node.Send), r.(*node.Receive)
 		}
 		ends := func(when string, s *node.Send, r *node.Receive) {
 			t.Helper()

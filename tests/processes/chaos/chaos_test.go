@@ -57,7 +57,13 @@ func TestChaos(t *testing.T) {
 		*seed = rand.Uint64N(1 << 32)
 	}
 	t.Logf("seed %d", *seed)
-	c := newCluster(t, *seed)
+	t.Run("named", func(t *testing.T) { newCluster(t, *seed, true).suffer(chosen) })
+	t.Run("pooled", func(t *testing.T) { newCluster(t, *seed, false).suffer(chosen) })
+}
+
+// suffer injects each fault once, or random ones for the time of -soak.
+func (c *cluster) suffer(chosen []fault) {
+	t := c.t
 	c.warm()
 	r := &report{began: time.Now()}
 	defer r.print(t)

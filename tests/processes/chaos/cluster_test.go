@@ -50,6 +50,7 @@ type cluster struct {
 	t       *testing.T
 	net     *network
 	program string
+	named   bool   // the engines name their own pages
 	logs    string // on a small disk
 	load    *load
 	rng     *rand.Rand
@@ -57,11 +58,11 @@ type cluster struct {
 	base    [hosts]held
 }
 
-func newCluster(t *testing.T, seed uint64) *cluster {
+func newCluster(t *testing.T, seed uint64, named bool) *cluster {
 	t.Helper()
 	skipWithout(t)
 	dir := t.TempDir()
-	c := &cluster{t: t, program: filepath.Join(dir, "kvferry"), logs: filepath.Join(dir, "logs"), rng: rand.New(rand.NewPCG(seed, 1))}
+	c := &cluster{t: t, named: named, program: filepath.Join(dir, "kvferry"), logs: filepath.Join(dir, "logs"), rng: rand.New(rand.NewPCG(seed, 1))}
 	c.load = &load{cluster: c, rng: rand.New(rand.NewPCG(seed, 2)), attempts: map[string]*attempt{}}
 	c.load.reset(nil)
 	if out, err := exec.Command("go", "build", "-o", c.program, "kvferry/cmd/kvferry").CombinedOutput(); err != nil {

@@ -67,7 +67,7 @@ func (c *cluster) launch(host int) *process {
 func (c *cluster) attach(p *process) {
 	c.t.Helper()
 	p.answer(c.t, agent.Ready)
-	engine := agent.EngineSpec{Role: roleOf(p.host), Instance: p.name, Deployment: new(c.deployment()), Pages: poolPages}
+	engine := agent.EngineSpec{Role: roleOf(p.host), Instance: p.name, Deployment: new(c.deployment()), Pages: poolPages, OwnPages: c.named}
 	p.ask(c.t, agent.Command{Op: agent.Attach, Engine: engine, Wait: answerWait})
 }
 

@@ -15,6 +15,7 @@ import (
 	"go.uber.org/zap/zaptest"
 
 	"kvferry/actors"
+	"kvferry/internal/lab/named"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/node"
@@ -50,6 +51,7 @@ type Cluster struct {
 	// Config changes the config of each node that is started; nil changes nothing.
 	Config func(host string, c *node.Config)
 
+	Mode   Mode                // of each engine that is attached; Pooled by default
 	Limits actors.EngineLimits // applied to each engine that is attached
 }
 
@@ -152,7 +154,7 @@ func (w *Cluster) Close() {
 // Attach attaches one rank of an instance to a node, with memory of its own.
 func (w *Cluster) Attach(m *Member, instance string, l *kv.Instance, rank kv.Rank, prefill bool) *Engine {
 	w.T.Helper()
-	e := &Engine{T: w.T, Layout: l, Rank: rank}
+	e := &Engine{T: w.T, Layout: l, Rank: rank, IsPrefill: prefill}
 	for i := range l.Engines {
 		if l.Engines[i].Rank == rank {
 			e.KV = &l.Engines[i]
@@ -168,10 +170,20 @@ func (w *Cluster) Attach(m *Member, instance string, l *kv.Instance, rank kv.Ran
 	}
 	c := node.EngineConfig{Instance: instance, Rank: rank, Layout: l, Memory: e.Memory, Limits: w.Limits}
 	var err error
-	if prefill {
-		e.Prefill, err = m.AttachPrefill(w.Ctx(10*time.Second), c)
-	} else {
-		e.Decode, err = m.AttachDecode(w.Ctx(10*time.Second), c)
+	switch ctx := w.Ctx(10 * time.Second); {
+	case w.Mode == Named:
+		role := messages.Role_ROLE_DECODE
+		if prefill {
+			role = messages.Role_ROLE_PREFILL
+		}
+		e.named, err = named.Attach(ctx, m.Node, role, c)
+		e.attached = e.named
+	case prefill:
+		e.Prefill, err = m.AttachPrefill(ctx, c)
+		e.attached = e.Prefill
+	default:
+		e.Decode, err = m.AttachDecode(ctx, c)
+		e.attached = e.Decode
 	}
 	if err != nil {
 		w.T.Fatalf("attach %s %s: %v", instance, rank, err)

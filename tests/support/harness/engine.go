@@ -7,18 +7,11 @@ import (
 	"testing"
 
 	"kvferry/actors"
+	"kvferry/internal/lab/named"
 	"kvferry/kv"
-	"kvferry/messages"
 	"kvferry/node"
 	"kvferry/transport/rdma"
 )
-
-func (e *Engine) ID() messages.Engine {
-	if e.Prefill != nil {
-		return e.Prefill.ID()
-	}
-	return e.Decode.ID()
-}
 
 // Record returns the engine's payload of a metadata row, without the header.
 func (e *Engine) Record(row uint32) []byte {
@@ -33,8 +26,13 @@ type Engine struct {
 	Memory  []*rdma.Memory
 	Layout  *kv.Instance
 	Rank    kv.Rank
-	Prefill *node.Prefill
-	Decode  *node.Decode
+	Prefill *node.Prefill // nil in the mode Named
+	Decode  *node.Decode  // nil in the mode Named
+
+	IsPrefill bool
+
+	attached
+	named *named.Engine
 }
 
 // Bytes returns a row's bytes in the engine's memory.

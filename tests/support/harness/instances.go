@@ -41,7 +41,7 @@ func (o *Instances) AtRest() {
 	o.Cluster.T.Helper()
 	(&Pair{Cluster: o.Cluster, Decode: o.Decode[0], Prefill: o.Prefill}).AtRest()
 	for _, d := range o.Decode[1:] {
-		if h, err := d.Decode.Holding(o.Cluster.Ctx(time.Second)); err == nil && (h.PagesFree != h.PagesTotal || h.Rooms > 0) {
+		if h, err := d.Holding(o.Cluster.Ctx(time.Second)); err == nil && (h.PagesFree != h.PagesTotal || h.Rooms > 0) {
 			o.Cluster.T.Errorf("not at rest: %+v", h)
 		}
 	}

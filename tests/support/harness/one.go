@@ -32,9 +32,9 @@ func NewOne(w *Cluster) *One {
 }
 
 // Open opens the prefill side of a room.
-func (o *One) Open(room uint64, tokens uint64) *node.Send {
+func (o *One) Open(room uint64, tokens uint64) Send {
 	o.w.T.Helper()
-	s, err := o.P.Prefill.Open(o.w.Ctx(10*time.Minute), node.SendRequest{Room: room, Tokens: tokens})
+	s, err := o.P.Open(o.w.Ctx(10*time.Minute), node.SendRequest{Room: room, Tokens: tokens})
 	if err != nil {
 		o.w.T.Fatal(err)
 	}
@@ -42,9 +42,9 @@ func (o *One) Open(room uint64, tokens uint64) *node.Send {
 }
 
 // Recv opens the decode side of a room.
-func (o *One) Recv(room uint64, length uint64) *node.Receive {
+func (o *One) Recv(room uint64, length uint64) Receive {
 	o.w.T.Helper()
-	r, err := o.D.Decode.Receive(o.w.Ctx(10*time.Minute), node.ReceiveRequest{Room: room, Prefill: "p", Length: length})
+	r, err := o.D.Receive(o.w.Ctx(10*time.Minute), node.ReceiveRequest{Room: room, Prefill: "p", Length: length})
 	if err != nil {
 		o.w.T.Fatal(err)
 	}

@@ -12,7 +12,7 @@ import (
 // SendHalf sends half of a room's tokens from the first prefill engine and waits for the result.
 func (p *Pair) SendHalf(q Ask) node.Result {
 	p.Cluster.T.Helper()
-	s, err := p.Prefill[0].Prefill.Open(p.Cluster.Ctx(time.Minute), node.SendRequest{Room: q.Room, Tokens: q.Length})
+	s, err := p.Prefill[0].Open(p.Cluster.Ctx(time.Minute), node.SendRequest{Room: q.Room, Tokens: q.Length})
 	if err != nil {
 		return node.Result{Cause: err.Error()}
 	}
@@ -77,9 +77,9 @@ type Ask struct {
 // do, and then sends chunks that are not aligned to pages.
 func (p *Pair) Send(q Ask) []node.Result {
 	results := make([]node.Result, len(p.Prefill))
-	sends := make([]*node.Send, len(p.Prefill))
+	sends := make([]Send, len(p.Prefill))
 	for i, e := range p.Prefill {
-		s, err := e.Prefill.Open(p.Cluster.Ctx(5*time.Minute), node.SendRequest{Room: q.Room, Attempt: q.Attempt, Tokens: q.Length, Wait: q.Wait})
+		s, err := e.Open(p.Cluster.Ctx(5*time.Minute), node.SendRequest{Room: q.Room, Attempt: q.Attempt, Tokens: q.Length, Wait: q.Wait})
 		if err != nil {
 			results[i] = node.Result{Cause: err.Error()}
 			continue
@@ -109,7 +109,7 @@ func (p *Pair) Send(q Ask) []node.Result {
 
 // Receive runs the decode side and checks every byte if the room completes.
 func (p *Pair) Receive(q Ask) node.Result {
-	r, err := p.Decode.Decode.Receive(p.Cluster.Ctx(5*time.Minute), node.ReceiveRequest{
+	r, err := p.Decode.Receive(p.Cluster.Ctx(5*time.Minute), node.ReceiveRequest{
 		Room: q.Room, Attempt: q.Attempt, Prefill: cmp.Or(q.From, "p"), Prefix: q.Prefix, Length: q.Length, Wait: q.Wait,
 	})
 	if err != nil {
@@ -142,7 +142,7 @@ func (p *Pair) Carry(q Ask, prefillFirst bool) (sent []node.Result, received nod
 
 // SendTo is like Carry but does not wait for the decode side, whose node may die.
 func (p *Pair) SendTo(q Ask) ([]node.Result, error) {
-	r, err := p.Decode.Decode.Receive(p.Cluster.Ctx(time.Minute), node.ReceiveRequest{
+	r, err := p.Decode.Receive(p.Cluster.Ctx(time.Minute), node.ReceiveRequest{
 		Room: q.Room, Attempt: q.Attempt, Prefill: "p", Prefix: q.Prefix, Length: q.Length, Wait: q.Wait,
 	})
 	if err == nil {
@@ -159,23 +159,12 @@ func (p *Pair) AtRest() {
 		if e == nil {
 			continue
 		}
-		var err error
-		var h = struct{ free, total, rows, rowsTotal uint32 }{}
-		var rooms int
-		if e.Prefill != nil {
-			got, e := e.Prefill.Holding(p.Cluster.Ctx(time.Second))
-			err, rooms = e, got.Rooms
-			h.free, h.total, h.rows, h.rowsTotal = got.PagesFree, got.PagesTotal, got.RowsFree, got.RowsTotal
-		} else {
-			got, e := e.Decode.Holding(p.Cluster.Ctx(time.Second))
-			err, rooms = e, got.Rooms
-			h.free, h.total, h.rows, h.rowsTotal = got.PagesFree, got.PagesTotal, got.RowsFree, got.RowsTotal
-		}
+		h, err := e.Holding(p.Cluster.Ctx(time.Second))
 		if err != nil {
 			continue // its node is gone
 		}
-		if h.free != h.total || h.rows != h.rowsTotal || rooms != 0 {
-			p.Cluster.T.Errorf("not at rest: %d of %d pages and %d of %d rows are free, %d rooms are open", h.free, h.total, h.rows, h.rowsTotal, rooms)
+		if h.PagesFree != h.PagesTotal || h.RowsFree != h.RowsTotal || h.Rooms != 0 {
+			p.Cluster.T.Errorf("not at rest: %+v", h)
 		}
 	}
 }

@@ -1,0 +1,74 @@
+package harness
+
+import (
+	"context"
+	"testing"
+
+	"kvferry/kv"
+	"kvferry/node"
+	"kvferry/tests/support/virtual"
+)
+
+// Mode says who allocates the pages of a cluster's engines.
+type Mode string
+
+// The modes.
+const (
+	Pooled Mode = "pooled" // KVFerry
+	Named  Mode = "named"  // the engine, as in SGLang and vLLM
+)
+
+// Modes lists both modes.
+var Modes = []Mode{Pooled, Named}
+
+// TestModes is like Test, with a subtest for each Mode. f must reach its engines through the methods of Engine.
+func TestModes(t *testing.T, f func(t *testing.T, w *Cluster)) {
+	t.Helper()
+	for _, mode := range Modes {
+		t.Run(string(mode), func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
+				w := NewCluster(t)
+				w.Mode = mode
+				f(t, w)
+				w.Close()
+			})
+		})
+	}
+}
+
+// Receive is the decode side of a room, in either Mode.
+type Receive interface {
+	Place() kv.Placement
+	Abort(reason string)
+	Wait(ctx context.Context) (node.Result, error)
+	Free()
+}
+
+// Send is the prefill side of a room, in either Mode.
+type Send interface {
+	Receive
+	Chunk(to uint64)
+}
+
+// Open opens the prefill side of a room.
+func (e *Engine) Open(ctx context.Context, q node.SendRequest) (Send, error) {
+	if e.named != nil {
+		return e.named.Open(ctx, node.ReceiveRequest{Room: q.Room, Attempt: q.Attempt, Length: q.Tokens, Wait: q.Wait})
+	}
+	return e.Prefill.Open(ctx, q)
+}
+
+// Receive opens the decode side of a room.
+func (e *Engine) Receive(ctx context.Context, q node.ReceiveRequest) (Receive, error) {
+	if e.named != nil {
+		return e.named.Open(ctx, q)
+	}
+	return e.Decode.Receive(ctx, q)
+}
+
+// attached has the methods that the engines of both roles and both modes share.
+type attached interface {
+	ID() node.EngineID
+	Holding(context.Context) (node.Holding, error)
+	Detach(context.Context) error
+}
