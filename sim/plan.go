@@ -11,7 +11,7 @@ import (
 )
 
 // A run has naming engines if its seed is a multiple of namingEvery.
-const namingEvery = 4
+const namingEvery = 2
 
 // plan is what a seed draws before the run begins.
 type plan struct {
