@@ -91,6 +91,24 @@ func TestCollectedDeploymentsAreAccepted(t *testing.T) {
 	}
 }
 
+// These rows are made up. They have the forms of the published ones, which a clone lacks.
+func TestTypicalDeploymentsAreAccepted(t *testing.T) {
+	for _, row := range []map[string]string{
+		{"model": "llama-3.1-70b", "engine": "vLLM", "p_tp": "2/4", "d_tp": "4 or 8", "page_or_block": "P 64 / D 16", "kv_dtype": "fp8"},
+		{"model": "deepseek-v3", "engine": "SGLang", "p_gpus_each": "16", "p_dp": "16", "d_gpus_each": "48", "d_dp": "48"},
+		{"model": "deepseek-v3", "engine": "SGLang", "p_tp": "4", "p_pp": "3", "d_tp": "8", "page_or_block": "64", "notes": "decode DCP8"},
+		{"model": "qwen3.5-35b-a3b", "engine": "SGLang", "p_tp": "1", "d_tp": "2"},
+	} {
+		if got := checkCollected(row["model"], func(name string) string { return row[name] }); got != "" {
+			t.Errorf("%v: %s", row, got)
+		}
+	}
+	uneven := map[string]string{"p_tp": "3", "d_tp": "2"}
+	if checkCollected("llama-3.1-70b", func(name string) string { return uneven[name] }) == "" {
+		t.Error("8 heads on 3 ranks are accepted")
+	}
+}
+
 // checkCollected runs check for every combination of sizes in a row. It returns "" if all pass.
 func checkCollected(model string, field func(name string) string) string {
 	prefill, decode := sidesOf("p", field), sidesOf("d", field)

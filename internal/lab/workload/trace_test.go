@@ -2,6 +2,7 @@ package workload
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"math"
 	"os"
@@ -111,6 +112,23 @@ func TestThePublishedTracesReadToTheirEnd(t *testing.T) {
 		requests, err := collect(openTestTrace(t, name), math.MaxInt, 1)
 		if err != nil || len(requests) != want {
 			t.Errorf("%s: %d requests, %v, want %d", name, len(requests), err, want)
+		}
+	}
+}
+
+// Unlike the published traces, these are in every clone.
+func TestLongTracesOfBothFormatsReadToTheirEnd(t *testing.T) {
+	want := take(t, newGenerator(5), 2000)
+	mooncake, azure := &strings.Builder{}, &strings.Builder{}
+	fmt.Fprintln(azure, azureHeader)
+	for i, r := range want {
+		fmt.Fprintf(mooncake, `{"timestamp": %d, "input_length": %d}`+"\n", 40*i, r.Tokens)
+		fmt.Fprintf(azure, "%s,%d,1\n", time.Unix(0, 0).UTC().Add(time.Duration(40*i)*time.Millisecond).Format("2006-01-02 15:04:05.000"), r.Tokens)
+		want[i] = Request{Arrival: time.Duration(40*i) * time.Millisecond, Tokens: r.Tokens}
+	}
+	for name, text := range map[string]*strings.Builder{"mooncake": mooncake, "azure": azure} {
+		if got, err := readAll(t, text.String()); err != nil || !slices.Equal(got, want) {
+			t.Errorf("%s: got %d requests and %v, want the %d that were written", name, len(got), err, len(want))
 		}
 	}
 }
