@@ -17,7 +17,7 @@ func fakeCI(t *testing.T) func() project {
 	}
 	return func() project {
 		p := newProject(t, ".ci/run", ".ci/raced", "scripts/results.sh")
-		p.fake("", "apt-get", "gofmt", "npm", "scripts/engines", "scripts/fuzz.sh", "scripts/vulncheck", "tests/processes/softroce/run")
+		p.fake("", "apt-get", "gofmt", "make", "npm", "scripts/engines", "scripts/fuzz.sh", "scripts/vulncheck", "tests/processes/softroce/run")
 		p.fake("exit 1", "dpkg")
 		p.fake("echo 0", "id")
 		p.fake(`if [ "$1" = --tests ]; then echo '<testsuites/>' >"${2#*=}"; fi`, "scripts/python-checks")
@@ -83,6 +83,7 @@ func TestAFailedCommandFailsCIAndIsNotRepeated(t *testing.T) {
 		"^gofmt":                     "lint",
 		"^go vet ./\\.\\.":           "lint",
 		"^go test -json -race":       "race",
+		"^make verify":               "verify",
 		"--tests":                    "python",
 		"TestChaos":                  "chaos",
 		"0\\.5\\.23":                 "sglang-older",
@@ -101,7 +102,7 @@ func TestAFailedCommandFailsCIAndIsNotRepeated(t *testing.T) {
 
 func TestPackagesAreListedAsSkippedIfNoRegistryAnswers(t *testing.T) {
 	out, ok := fakeCI(t)().run("^(apt-get|npm)", ".ci/run packages")
-	if !ok || !strings.Contains(out, "\nskipped packages chromium: no registry answers") || !strings.HasSuffix(out, "\n0 passed, 0 failed, 6 skipped\n") {
+	if !ok || !strings.Contains(out, "\nskipped packages chromium: no registry answers") || !strings.HasSuffix(out, "\n0 passed, 0 failed, 7 skipped\n") {
 		t.Errorf("got success %v and\n%s", ok, out)
 	}
 }
@@ -113,13 +114,13 @@ func TestTheGuestIsSkippedOnlyIfNoRegistryAnswers(t *testing.T) {
 		ok             bool
 		want           string
 	}{
-		{"", booted + "guest: done", true, "passed\ttests/softroce/run\tTestA\t\nskipped\ttests/softroce/run\tTestB\t\n"},
-		{"", booted + "--- FAIL: demo: bytes\nguest: done", false, "failed\ttests/softroce/run\tdemo: bytes"},
-		{"", booted, false, "failed\ttests/softroce/run\tguest\tdid not finish"},
-		{"", "Kernel panic", false, "failed\ttests/softroce/run\tguest\tthe guest did not boot"},
-		{"^apt-get.*linux-image", "", false, "failed\ttests/softroce/run\tguest\tcannot download"},
-		{"^apt-cache", "", false, "failed\ttests/softroce/run\tguest\tapt cannot find"},
-		{"^apt-get", "", true, "skipped\ttests/softroce/run\tguest\tno registry answers"},
+		{"", booted + "guest: done", true, "passed\ttests/processes/softroce/run\tTestA\t\nskipped\ttests/processes/softroce/run\tTestB\t\n"},
+		{"", booted + "--- FAIL: demo: bytes\nguest: done", false, "failed\ttests/processes/softroce/run\tdemo: bytes"},
+		{"", booted, false, "failed\ttests/processes/softroce/run\tguest\tdid not finish"},
+		{"", "Kernel panic", false, "failed\ttests/processes/softroce/run\tguest\tthe guest did not boot"},
+		{"^apt-get.*linux-image", "", false, "failed\ttests/processes/softroce/run\tguest\tcannot download"},
+		{"^apt-cache", "", false, "failed\ttests/processes/softroce/run\tguest\tapt cannot find"},
+		{"^apt-get", "", true, "skipped\ttests/processes/softroce/run\tguest\tno registry answers"},
 	} {
 		p := newProject(t, "tests/processes/softroce/run", "scripts/results.sh")
 		p.fake("", "apt-get", "cpio", "dpkg", "gcc", "go", "objcopy", "xz", "tests/processes/softroce/initramfs")
@@ -149,5 +150,28 @@ raise SystemExit(report.finish())`)
 	want := "passed" + suite + "a\t\nskipped" + suite + "b\tneeds root\nfailed" + suite + "c\twrong tokens\n"
 	if out, ok := p.run("", "python3 tests/engines/sample.py vllm --quick"); ok || p.read("results") != want {
 		t.Errorf("got success %v, the results %q and\n%s", ok, p.read("results"), out)
+	}
+}
+
+func TestTheTargetsOfTheMakefileRunTheirChecks(t *testing.T) {
+	for target, checks := range map[string][]string{
+		"test":   {"go test -short ./...", "scripts/python-checks --tests"},
+		"lint":   {".ci/run lint"},
+		"verify": {"go mod tidy -diff", "scripts/protoc.sh --check"},
+	} {
+		create := func() project {
+			p := newProject(t, "Makefile")
+			p.fake("", "go", ".ci/run", "scripts/python-checks", "scripts/protoc.sh")
+			return p
+		}
+		p := create()
+		if out, ok := p.run("", "make "+target); !ok || p.read("calls") != strings.Join(checks, "\n")+"\n" {
+			t.Errorf("make %s: got success %v and the calls\n%s%s", target, ok, p.read("calls"), out)
+		}
+		for _, check := range checks {
+			if _, ok := create().run("^"+check, "make "+target); ok {
+				t.Errorf("make %s succeeds although %q fails", target, check)
+			}
+		}
 	}
 }

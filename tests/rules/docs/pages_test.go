@@ -43,7 +43,7 @@ func load(t *testing.T) repository {
 			return err
 		case d.IsDir() && name != "." && d.Name()[0] == '.':
 			return fs.SkipDir
-		case name == "README.md", strings.HasPrefix(name, "docs/") && path.Ext(name) == ".md":
+		case name == "README.md", name == "CONTRIBUTING.md", name == "CHANGELOG.md", strings.HasPrefix(name, "docs/") && path.Ext(name) == ".md":
 			r.pages = append(r.pages, parse(name, read(t, name)))
 		case strings.HasSuffix(name, "_test.go"):
 			text := read(t, name)
@@ -149,8 +149,8 @@ func (r repository) check(p page) error {
 
 func TestPagesHaveTestedBlocksAndLiveLinks(t *testing.T) {
 	r := load(t)
-	if got, want := len(r.pages), len(pageNames)+1; got != want {
-		t.Errorf("got %d pages including the README, want %d", got, want)
+	if got, want := len(r.pages), len(pageNames)+3; got != want {
+		t.Errorf("got %d pages including the three in the root, want %d", got, want)
 	}
 	for _, p := range r.pages {
 		if err := r.check(p); err != nil {
