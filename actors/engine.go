@@ -3,6 +3,7 @@ package actors
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 
 	"github.com/asynkron/protoactor-go/actor"
@@ -85,6 +86,9 @@ func NewEngine(c EngineConfig, role messages.Role) (_ *Engine, err error) {
 	if i < 0 {
 		return nil, fmt.Errorf("engine %s: rank: the layout of the instance has no rank %s", c.Self.Instance, c.Self.Rank)
 	}
+	if c.Own == nil && len(c.Layout.SharedGroups(c.Self.Rank)) > 0 { // the pools would give one page to two rooms
+		return nil, fmt.Errorf("engine %s: layout: got groups that share memory, want them only with an engine that names its own pages", c.Self.Instance)
+	}
 	router := engine.NewRouter[*customRoom](c.Self, role, c.Limits)
 	return &Engine{
 		EngineConfig: c, Kv: &c.Layout.Engines[i], Role: role, Records: router.Records, Pairs: router.Pairs,
@@ -121,8 +125,8 @@ func (e *Engine) OnAttached(c actor.Context, m *EngineAttached) bool {
 	fields := []zap.Field{zap.Stringer("engine", e.Self)}
 	for _, p := range e.Layout.Pools(e.Self.Rank) {
 		of := ""
-		if p.Window > 0 {
-			of = fmt.Sprintf("_window_%d", p.Window)
+		if p.ID() != (kv.PoolID{}) {
+			of = "_" + strings.ReplaceAll(p.ID().String(), " ", "_")
 		}
 		fields = append(fields, zap.Uint32("pages"+of, p.Pages), zap.Uint32("page_tokens"+of, p.PageTokens))
 	}

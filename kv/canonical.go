@@ -50,7 +50,7 @@ func (i *Instance) AppendCanonical(b []byte) []byte {
 		if c.OpenRow { // if OpenRow is unset, nodes that do not support OpenRow compute the same hash
 			kind += 1 << 8
 		}
-		e.u64(kind)
+		e.u64(kind + uint64(c.Group)<<16) // likewise for group 0
 		e.ints(c.Layers)
 		e.int(c.Heads)
 		e.u64(c.HeadBytes)

@@ -156,10 +156,10 @@ func (v *validator) tensors(layout Layout) {
 			first[c.Tensor] = c
 			continue
 		}
-		if c.Kind != o.Kind || c.Window != o.Window || c.rowTokens() != o.rowTokens() || c.slotRows() != o.slotRows() ||
+		if c.Kind != o.Kind || c.Group != o.Group || c.Window != o.Window || c.rowTokens() != o.rowTokens() || c.slotRows() != o.slotRows() ||
 			c.Layout != o.Layout || c.PageAlign != o.PageAlign || !slices.Equal(c.Layers, o.Layers) {
 			v.refuse("tensor", c.Name, c.Tensor,
-				"%s and %s are both in tensor %q: want the same kind, layers, window, row_tokens, slot_rows, layout and page_align", o.Name, c.Name, c.Tensor)
+				"%s and %s are both in tensor %q: want the same kind, layers, group, window, row_tokens, slot_rows, layout and page_align", o.Name, c.Name, c.Tensor)
 		}
 		if l := cmp.Or(c.Layout, layout); c.Heads != o.Heads && l.partsInHeads() {
 			v.refuse("layout", c.Name, string(l), "%s has %d heads and %s %d, both in tensor %q with part inside of head (%s): want equal head counts, or a layout that lists part before head",

@@ -248,7 +248,7 @@ func (i *Instance) firstPages(r Rank, prefix, length uint64) Placement {
 	var p Placement
 	for _, pool := range i.Pools(r) {
 		first, n := pool.Need(prefix, length)
-		p.Tables = append(p.Tables, PoolTable{pool.Window, PageTable{first, countTo(n)}})
+		p.Tables = append(p.Tables, PoolTable{Window: pool.Window, PageTable: PageTable{first, countTo(n)}})
 	}
 	return p
 }

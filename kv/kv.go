@@ -37,7 +37,7 @@ const (
 )
 
 // Component is one kind of cached tensor of a model: "k", "v", "latent", ... Both sides of a pair
-// must declare the component identically, except for Optional, Tensor, Layout and PageAlign.
+// must declare the component identically, except for Optional, Group, Tensor, Layout and PageAlign.
 type Component struct {
 	Name      string
 	Kind      Kind
@@ -62,6 +62,13 @@ type Component struct {
 	Window uint64
 	// SlotRows is the number of rows per slot of a Slot component; 0 means 1.
 	SlotRows uint32
+
+	// Group says which page table of a request lists the component's pages. In group 0 there is one
+	// table for each window, and one slot for all Slot components. Any other group has one table of its
+	// own, and its own page size; its components must agree in Kind and Window. The table of a group of
+	// Slot components lists one page: the request's slot. Groups other than 0 may lie in the same
+	// memory; see Instance.SharedGroups.
+	Group uint32
 
 	// Tensor names the tensor in which Deployment places the component. Components with the same
 	// Tensor lie side by side, like the sections q, k and v of a convolution's state. If Tensor is
@@ -216,26 +223,44 @@ type PageTable struct {
 // Placement describes where one engine stores one request.
 type Placement struct {
 	Tables  []PoolTable // one table per pool that the request has pages in
-	Slot    uint32      // the request's slot in all Slot components
+	Slot    uint32      // the request's slot in the Slot components of group 0
 	MetaRow uint32
 }
 
-// PoolTable lists a request's pages in one pool. Window identifies the pool: all components of the
-// pool have that window.
+// PoolTable lists a request's pages in one pool. Group identifies the pool. If Group is 0, Window does:
+// all components of the pool have that window.
 type PoolTable struct {
 	Window uint64
 	PageTable
+	Group uint32
 }
 
-// Table returns the request's pages in the pool of a window, or an empty table if the request has no
+// ID returns the pool of the table.
+func (t PoolTable) ID() PoolID { return poolID(t.Group, t.Window) }
+
+// Table returns the request's pages in group 0's pool of a window, or an empty table if the request has no
 // pages there.
-func (p *Placement) Table(window uint64) PageTable {
+func (p *Placement) Table(window uint64) PageTable { return p.In(PoolID{Window: window}) }
+
+// In returns the request's pages in a pool, or an empty table if the request has no pages there.
+func (p *Placement) In(pool PoolID) PageTable {
 	for i := range p.Tables {
-		if p.Tables[i].Window == window {
+		if p.Tables[i].ID() == pool {
 			return p.Tables[i].PageTable
 		}
 	}
 	return PageTable{}
+}
+
+// slotIn returns the request's slot for the Slot components of a group, or false if it has none.
+func (p *Placement) slotIn(group uint32) (uint32, bool) {
+	if group == 0 {
+		return p.Slot, true
+	}
+	if t := p.In(PoolID{Group: group}); len(t.Pages) == 1 {
+		return t.Pages[0], true
+	}
+	return 0, false
 }
 
 // AllTokens returns the placement of a request whose pages are all in the pool that keeps all

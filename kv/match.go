@@ -72,6 +72,9 @@ func (f *Fit) Prefill() *Instance { return f.prefill }
 // Decode returns the decode instance that was matched.
 func (f *Fit) Decode() *Instance { return f.decode }
 
+// atDecode returns decode's declaration of one of f.components, whose group may differ.
+func (f *Fit) atDecode(c *Component) *Component { return f.decode.Model.component(c.Name) }
+
 func (f *Fit) refuse(field, component, prefill, decode, format string, a ...any) {
 	f.reasons = append(f.reasons, Reason{
 		Field: field, Component: component, Prefill: prefill, Decode: decode,

@@ -34,7 +34,7 @@ type Pair struct {
 	tracks                 []track
 	sourcePools            []Pool // the writer's pools
 	targetPools            []Pool // the receiver's pools
-	sourceSlots            uint32 // the smallest slot count among the plan's Slot tensors
+	sourceSlots            uint32 // the smallest slot count among the plan's Slot tensors of group 0
 	targetSlots            uint32
 	sourceMeta, targetMeta MetaRows
 }
@@ -55,6 +55,7 @@ type move struct {
 	heads          uint32 // the box's head count, or 1 if either side stores each head's pages separately
 	track          int    // index into Pair.tracks; slotTrack for a Slot component
 	rows           uint32
+	groups         [2]uint32 // of a Slot component: the writer's and the receiver's
 	source, target strides
 	tensors        []tensorPair
 }
@@ -98,7 +99,7 @@ func (f *Fit) Pair(r Route, writer, receiver Rank, prefix, length uint64) (*Pair
 	f.boxes(r, n, func(b elected) {
 		writers = insertSorted(writers, b.writer)
 		if b.writer == w {
-			p.add(b, f.prefill.Engines[w].shard(b.c.Name), f.decode.Engines[n].shard(b.c.Name))
+			p.add(b, f.atDecode(b.c), f.prefill.Engines[w].shard(b.c.Name), f.decode.Engines[n].shard(b.c.Name))
 		}
 	})
 	p.Meta = f.metaWriter(r, n, writers) == w
@@ -125,7 +126,7 @@ func (f *Fit) Pairs(r Route, receiver Rank, prefix, length uint64) ([]*Pair, err
 		return pairs[w]
 	}
 	f.boxes(r, n, func(b elected) {
-		pair(b.writer).add(b, f.prefill.Engines[b.writer].shard(b.c.Name), f.decode.Engines[n].shard(b.c.Name))
+		pair(b.writer).add(b, f.atDecode(b.c), f.prefill.Engines[b.writer].shard(b.c.Name), f.decode.Engines[n].shard(b.c.Name))
 	})
 	pair(f.metaWriter(r, n, writers)).Meta = true
 	out := make([]*Pair, len(writers))
@@ -182,18 +183,23 @@ func (f *Fit) parties(r Route, writer, receiver Rank) (w, n int, err error) {
 }
 
 // add appends an elected box to the pair, and locates the box's rows on both sides. A box without
-// rows in this request is skipped.
-func (p *Pair) add(b elected, source, target *Shard) {
+// rows in this request is skipped. The argument `there` is the receiver's declaration of the component.
+func (p *Pair) add(b elected, there *Component, source, target *Shard) {
 	m := move{source: stridesOf(source), target: stridesOf(target)}
 	if b.c.Kind == Slot {
 		if b.c.needed(p.Length) {
-			m.track, m.rows = slotTrack, b.c.slotRows()
-			p.sourceSlots, p.targetSlots = min(p.sourceSlots, source.fewest()), min(p.targetSlots, target.fewest())
+			m.track, m.rows, m.groups = slotTrack, b.c.slotRows(), [2]uint32{b.c.Group, there.Group}
+			if b.c.Group == 0 {
+				p.sourceSlots = min(p.sourceSlots, source.fewest())
+			}
+			if there.Group == 0 {
+				p.targetSlots = min(p.targetSlots, target.fewest())
+			}
 			p.send(b, m, sequence(0, uint64(m.rows), 0, 1, 1), source, target)
 		}
 		return
 	}
-	first, n := p.tracksOf(b.c, source, target)
+	first, n := p.tracksOf(b.c, there, source, target)
 	for m.track = first; m.track < first+n; m.track++ {
 		t, m := &p.tracks[m.track], m
 		m.source.step *= t.source.steps(t.rows)
@@ -242,9 +248,11 @@ func tensorPairs(layers []int, head int, source, target *Shard) []tensorPair {
 
 // tracksOf returns the first index and the count of a Paged component's tracks, creating the tracks
 // if necessary. There is one track per row sequence.
-func (p *Pair) tracksOf(c *Component, source, target *Shard) (first, n int) {
+func (p *Pair) tracksOf(c, there *Component, source, target *Shard) (first, n int) {
 	q := c.rowTokens()
-	same := func(t track) bool { return t.window == c.Window && t.rowTokens == q && t.openRow == c.OpenRow }
+	same := func(t track) bool {
+		return t.source.ID() == c.pool() && t.target.ID() == there.pool() && t.rowTokens == q && t.openRow == c.OpenRow
+	}
 	if first = slices.IndexFunc(p.tracks, same); first >= 0 {
 		for first+n < len(p.tracks) && same(p.tracks[first+n]) {
 			n++
@@ -253,7 +261,7 @@ func (p *Pair) tracksOf(c *Component, source, target *Shard) (first, n int) {
 	}
 	t := track{
 		window: c.Window, rowTokens: q, openRow: c.OpenRow,
-		source: rowStoreOf(p.sourcePools, c, source), target: rowStoreOf(p.targetPools, c, target),
+		source: rowStoreOf(p.sourcePools, c, source), target: rowStoreOf(p.targetPools, there, target),
 	}
 	first = len(p.tracks)
 	for _, t.rows = range common(c, t.source, t.target, p.Prefix, p.Length) {
@@ -262,9 +270,9 @@ func (p *Pair) tracksOf(c *Component, source, target *Shard) (first, n int) {
 	return first, len(p.tracks) - first
 }
 
-// poolOf returns the pool of a window. The pool must exist.
-func poolOf(pools []Pool, window uint64) Pool {
-	return pools[slices.IndexFunc(pools, func(p Pool) bool { return p.Window == window })]
+// poolOf returns the pool with an ID. The pool must exist.
+func poolOf(pools []Pool, id PoolID) Pool {
+	return pools[slices.IndexFunc(pools, func(p Pool) bool { return p.ID() == id })]
 }
 
 // needed reports whether a request of the given length has state in a Slot component. With RowTokens

@@ -2,6 +2,7 @@ package kv
 
 import (
 	"fmt"
+	"math"
 	"slices"
 )
 
@@ -63,15 +64,17 @@ func (p *Pair) Targets(at *Placement) ([]Range, error) {
 	groups := make([][]targetGroup, len(p.tracks))
 	for i := range p.tracks {
 		t := &p.tracks[i]
-		groups[i] = targetGroups(t.rows, t.target.walk(t.rows, at.Table(t.window)))
+		groups[i] = targetGroups(t.rows, t.target.walk(t.rows, at.In(t.target.ID())))
 	}
-	slot := []targetGroup{{runs: []Run{{First: at.Slot, Count: 1, Step: 1}}}}
 	out := make([]Range, 0, p.records(func(track int) int { return len(groups[track]) }))
 	for i := range p.moves {
 		m := &p.moves[i]
 		box := &p.Boxes[m.box]
-		of := slot
-		if m.track != slotTrack {
+		var of []targetGroup
+		if m.track == slotTrack {
+			slot, _ := at.slotIn(m.groups[1]) // checkTarget has found it
+			of = []targetGroup{{runs: []Run{{First: slot, Count: 1, Step: 1}}}}
+		} else {
 			of = groups[m.track]
 		}
 		for _, g := range of {
@@ -117,18 +120,13 @@ func (p *Pair) sendsMeta() bool { return p.Meta && p.targetMeta.Rows > 0 }
 // metaBytes returns the smaller of the two sides' metadata row sizes.
 func (p *Pair) metaBytes() uint64 { return min(p.sourceMeta.RowBytes, p.targetMeta.RowBytes) }
 
-// sendsSlot reports whether the pair sends any Slot component.
-func (p *Pair) sendsSlot() bool {
-	return slices.ContainsFunc(p.moves, func(m move) bool { return m.track == slotTrack })
-}
-
 // checkTarget validates the receiver's placement. In a valid instance, a row lies inside its region
 // whenever the row's page or slot number is in range.
 func (p *Pair) checkTarget(at *Placement) error {
 	if err := at.check(Decode, p.targetPools, p.Prefix, p.Length); err != nil {
 		return err
 	}
-	if p.sendsSlot() && at.Slot >= p.targetSlots {
+	if p.targetSlots < math.MaxUint32 && at.Slot >= p.targetSlots {
 		return fmt.Errorf("decode slot is %d, want below %d", at.Slot, p.targetSlots)
 	}
 	if p.sendsMeta() && at.MetaRow >= p.targetMeta.Rows {
@@ -142,15 +140,15 @@ func (p *Pair) checkTarget(at *Placement) error {
 // pool's page count. The placement must have no pages of any other pool.
 func (p *Placement) check(side Side, pools []Pool, prefix, length uint64) error {
 	for i, t := range p.Tables {
-		if i > 0 && p.Tables[i-1].Window >= t.Window {
-			return fmt.Errorf("%s pages: window %d is listed after window %d, want them ascending", side, t.Window, p.Tables[i-1].Window)
+		if i > 0 && p.Tables[i-1].ID().Compare(t.ID()) >= 0 {
+			return fmt.Errorf("%s pages: %v is listed after %v, want them ascending", side, t.ID(), p.Tables[i-1].ID())
 		}
-		if !slices.ContainsFunc(pools, func(q Pool) bool { return q.Window == t.Window }) && len(t.Pages) > 0 {
-			return fmt.Errorf("%s pages: got %d pages of window %d, and the engine has no component with that window", side, len(t.Pages), t.Window)
+		if !slices.ContainsFunc(pools, func(q Pool) bool { return q.ID() == t.ID() }) && len(t.Pages) > 0 {
+			return fmt.Errorf("%s pages: got %d pages of %v, and the engine has no such component", side, len(t.Pages), t.ID())
 		}
 	}
 	for _, pool := range pools {
-		t := p.Table(pool.Window)
+		t := p.In(pool.ID())
 		if err := pool.Check(side, t, prefix, length); err != nil {
 			return err
 		}
@@ -246,24 +244,25 @@ func (p *Pair) Copies(c Chunk, target *Placement) ([]Copy, error) {
 		if r.count() == 0 {
 			continue
 		}
-		table := c.Source.Table(t.window)
+		table := c.Source.In(t.source.ID())
 		if err := t.checkSource(table, r); err != nil {
 			return nil, err
 		}
-		groups[i] = cut(r, t.source.walk(r, table), t.target.walk(r, target.Table(t.window)))
+		groups[i] = cut(r, t.source.walk(r, table), t.target.walk(r, target.In(t.target.ID())))
 	}
 	out := make([]Copy, 0, p.records(func(track int) int { return len(groups[track]) }))
-	if c.Last && p.sendsSlot() && c.Source.Slot >= p.sourceSlots {
-		return nil, fmt.Errorf("prefill slot is %d, want below %d", c.Source.Slot, p.sourceSlots)
-	}
-	slot := []group{{runs: []PairRun{{Source: c.Source.Slot, Target: target.Slot, Count: 1, SourceStep: 1, TargetStep: 1}}}}
 	for i := range p.moves {
 		m := &p.moves[i]
 		switch {
 		case m.track != slotTrack:
 			out = p.copies(out, m, groups[m.track], c.Layers)
 		case c.Last:
-			out = p.copies(out, m, slot, c.Layers)
+			from, err := p.sourceSlot(&c.Source, m.groups[0])
+			if err != nil {
+				return nil, err
+			}
+			to, _ := target.slotIn(m.groups[1]) // checkTarget has found it
+			out = p.copies(out, m, []group{{runs: []PairRun{{Source: from, Target: to, Count: 1, SourceStep: 1, TargetStep: 1}}}}, c.Layers)
 		}
 	}
 	if c.Last && !c.More && p.sendsMeta() {
@@ -279,6 +278,22 @@ func (p *Pair) Copies(c Chunk, target *Placement) ([]Copy, error) {
 		})
 	}
 	return out, nil
+}
+
+// sourceSlot returns the writer's slot in a group, or an error if it is missing or out of range.
+func (p *Pair) sourceSlot(at *Placement, group uint32) (uint32, error) {
+	slot, ok := at.slotIn(group)
+	slots := p.sourceSlots
+	if group > 0 {
+		slots = poolOf(p.sourcePools, PoolID{Group: group}).Pages
+	}
+	switch {
+	case !ok:
+		return 0, fmt.Errorf("prefill pages of group %d: got %d, want 1, the request's slot", group, len(at.In(PoolID{Group: group}).Pages))
+	case slot >= slots:
+		return 0, fmt.Errorf("prefill slot is %d, want below %d", slot, slots)
+	}
+	return slot, nil
 }
 
 // checkSource returns an error unless the writer's page table has valid pages for all rows of r.

@@ -6,22 +6,65 @@ import (
 	"slices"
 )
 
-// Pool is the part of an engine's memory that holds the pages of all components with the same
-// window. Components of a pool share their page numbers.
+// PoolID identifies a pool within an engine. At most one field is not 0.
+type PoolID struct {
+	Group  uint32
+	Window uint64
+}
+
+func poolID(group uint32, window uint64) PoolID {
+	if group > 0 {
+		return PoolID{Group: group}
+	}
+	return PoolID{Window: window}
+}
+
+// pool returns the pool of a component. A Slot component of group 0 has none.
+func (c *Component) pool() PoolID { return poolID(c.Group, c.Window) }
+
+// Compare orders pools by group, and those of group 0 by window.
+func (id PoolID) Compare(o PoolID) int {
+	return cmp.Or(cmp.Compare(id.Group, o.Group), cmp.Compare(id.Window, o.Window))
+}
+
+func (id PoolID) String() string {
+	if id.Group > 0 {
+		return fmt.Sprintf("group %d", id.Group)
+	}
+	return fmt.Sprintf("window %d", id.Window)
+}
+
+// Table returns a request's pages as a table of this pool.
+func (id PoolID) Table(t PageTable) PoolTable {
+	return PoolTable{Group: id.Group, Window: id.Window, PageTable: t}
+}
+
+// Pool is the part of an engine's memory that holds the pages of one group, or of all components of
+// group 0 with the same window. Components of a pool share their page numbers.
 type Pool struct {
+	Group      uint32
 	Window     uint64 // in tokens; 0 means that the components keep all tokens
-	PageTokens uint32 // this engine's page size, in tokens
+	PageTokens uint32 // this engine's page size, in tokens; 0 if the pages are the slots of a group's state
 	Pages      uint32 // the smallest page count among the pool's tensors
 
 	split Split
 	cp, n int // this engine's CP rank, and the number of CP ranks
 }
 
+// ID identifies the pool.
+func (p Pool) ID() PoolID { return poolID(p.Group, p.Window) }
+
+// state reports whether the pool's pages are slots.
+func (p Pool) state() bool { return p.PageTokens == 0 && p.Group > 0 }
+
 // Stripe returns the distance, in tokens of the request, between the starts of this engine's
 // successive pages. The distance is PageTokens. If the CP ranks interleave their rows (see InTurns),
-// the distance is PageTokens times the CP size.
+// the distance is PageTokens times the CP size. A slot covers the longest request.
 func (p Pool) Stripe() uint64 {
-	if p.split.Turn() > 0 {
+	switch {
+	case p.state():
+		return maxTokens
+	case p.split.Turn() > 0:
 		return uint64(p.PageTokens) * uint64(p.n)
 	}
 	return uint64(p.PageTokens)
@@ -40,8 +83,11 @@ func (p Pool) From(prefix, length uint64) uint64 {
 
 // Need returns the range of pages that hold this engine's part of the tokens [prefix, length). The
 // result `first` is the value for PageTable.First, and n is the number of pages. For a prefill
-// engine, pass a prefix of 0. If prefix == length, n is 0.
+// engine, pass a prefix of 0. If prefix == length, n is 0, except that state always needs its slot.
 func (p Pool) Need(prefix, length uint64) (first uint64, n int) {
+	if p.state() {
+		return 0, 1
+	}
 	stripe := p.Stripe()
 	from := p.From(prefix, length)
 	lo, hi := from/stripe, length/stripe
@@ -64,8 +110,8 @@ func (p Pool) Check(side Side, t PageTable, prefix, length uint64) error {
 	first, n := p.Need(prefix, length)
 	stripe := p.Stripe()
 	what := side.String() + " pages"
-	if p.Window > 0 {
-		what = fmt.Sprintf("%s of window %d", what, p.Window)
+	if p.ID() != (PoolID{}) {
+		what = fmt.Sprintf("%s of %v", what, p.ID())
 	}
 	if t.First%stripe != 0 {
 		return fmt.Errorf("%s: first token is %d, want a multiple of the %d tokens of a page", what, t.First, stripe)
@@ -77,7 +123,7 @@ func (p Pool) Check(side Side, t PageTable, prefix, length uint64) error {
 	return nil
 }
 
-// Pools returns the pools of a rank, sorted by window. The instance may be incomplete, but must have
+// Pools returns the pools of a rank, in the order of PoolID.Compare. The instance may be incomplete, but must have
 // this rank's shards.
 func (i *Instance) Pools(r Rank) []Pool {
 	var out []Pool
@@ -88,12 +134,12 @@ func (i *Instance) Pools(r Rank) []Pool {
 	for n := range e.Shards {
 		s := &e.Shards[n]
 		c := i.Model.component(s.Component)
-		if c == nil || c.Kind != Paged {
+		if c == nil || c.Kind != Paged && c.Group == 0 {
 			continue
 		}
-		at, found := slices.BinarySearchFunc(out, c.Window, func(p Pool, w uint64) int { return cmp.Compare(p.Window, w) })
+		at, found := slices.BinarySearchFunc(out, c.pool(), func(p Pool, id PoolID) int { return p.ID().Compare(id) })
 		if !found {
-			out = slices.Insert(out, at, Pool{Window: c.Window, PageTokens: s.PageTokens, Pages: s.fewest(), split: i.Split, cp: r.CP, n: i.CP})
+			out = slices.Insert(out, at, Pool{Group: c.Group, Window: c.Window, PageTokens: s.PageTokens, Pages: s.fewest(), split: i.Split, cp: r.CP, n: i.CP})
 		}
 		out[at].Pages = min(out[at].Pages, s.fewest())
 	}
@@ -109,19 +155,19 @@ func (i *Instance) allPools() [][]Pool {
 	return all
 }
 
-// Pool returns the rank's pool for the given window, or false if the rank has no such pool.
+// Pool returns the rank's pool of group 0 for the given window, or false if the rank has no such pool.
 func (i *Instance) Pool(r Rank, window uint64) (Pool, bool) {
 	for _, p := range i.Pools(r) {
-		if p.Window == window {
+		if p.ID() == (PoolID{Window: window}) {
 			return p, true
 		}
 	}
 	return Pool{}, false
 }
 
-// Slots returns a rank's slot count: the minimum over the tensors of its Slot components. The
-// second result reports whether the rank holds Slot components, in which case each request needs
-// a slot.
+// Slots returns a rank's slot count: the minimum over the tensors of its Slot components of group 0. The
+// second result reports whether the rank holds such components, in which case each request needs
+// a Placement.Slot.
 func (i *Instance) Slots(r Rank) (slots uint32, has bool) {
 	e := i.engine(r)
 	if e == nil {
@@ -129,7 +175,7 @@ func (i *Instance) Slots(r Rank) (slots uint32, has bool) {
 	}
 	for n := range e.Shards {
 		s := &e.Shards[n]
-		if c := i.Model.component(s.Component); c == nil || c.Kind != Slot {
+		if c := i.Model.component(s.Component); c == nil || c.Kind != Slot || c.Group > 0 {
 			continue
 		}
 		if !has || s.fewest() < slots {

@@ -135,7 +135,7 @@ func (i *Instance) place(t *rapid.T, side string, r Rank, prefix, length uint64)
 		default:
 			all = rapid.Permutation(all).Draw(t, side+" pages")
 		}
-		p.Tables = append(p.Tables, PoolTable{pool.Window, PageTable{first, all[:n]}})
+		p.Tables = append(p.Tables, PoolTable{Window: pool.Window, PageTable: PageTable{first, all[:n]}})
 	}
 	if slots, has := i.Slots(r); has {
 		p.Slot = rapid.Uint32Range(0, slots-1).Draw(t, side+" slot")

@@ -130,7 +130,7 @@ func (f *Fit) Writers(r Route, receiver Rank, prefix, length uint64) []Rank {
 			}
 			return
 		}
-		source, target := rowStore{Pool: poolOf(f.prefillPools[b.writer], b.c.Window)}, rowStore{Pool: poolOf(f.decodePools[n], b.c.Window)}
+		source, target := rowStore{Pool: poolOf(f.prefillPools[b.writer], b.c.pool())}, rowStore{Pool: poolOf(f.decodePools[n], f.atDecode(b.c).pool())}
 		if common(b.c, source, target, prefix, length) != nil {
 			writers = insertSorted(writers, b.writer)
 		}

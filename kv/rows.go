@@ -70,7 +70,7 @@ type rowStore struct {
 
 // rowStoreOf returns the rowStore of component c in one engine, given that engine's pools and its shard s.
 func rowStoreOf(pools []Pool, c *Component, s *Shard) rowStore {
-	return rowStore{poolOf(pools, c.Window), s.pageRows(c)}
+	return rowStore{poolOf(pools, c.pool()), s.pageRows(c)}
 }
 
 // turns returns the number of ranks that take turns, this rank's index among those ranks, and the

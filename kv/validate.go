@@ -47,8 +47,8 @@ type validator struct {
 	reasons []Reason
 	faults  int               // number of faults, including the faults beyond maxReasons
 	sound   bool              // the model has no faults
-	size    map[uint64]uint32 // page size of the instance, by window
-	sizeOf  map[uint64]Rank
+	size    map[PoolID]uint32 // page size of the instance, by pool
+	sizeOf  map[PoolID]Rank
 	meta    uint64 // metadata row size in bytes; 0 until the first engine with metadata rows is seen
 	metaOf  Rank
 }
@@ -58,7 +58,7 @@ type validator struct {
 // instance is safe to use for planning: none of the instance's numbers overflows, and every row lies
 // inside its region.
 func (i *Instance) Validate() []Reason {
-	v := &validator{i: i, size: map[uint64]uint32{}, sizeOf: map[uint64]Rank{}}
+	v := &validator{i: i, size: map[PoolID]uint32{}, sizeOf: map[PoolID]Rank{}}
 	v.model()
 	v.sound = v.faults == 0
 	if len(i.Model.Components) <= maxComponents && v.sizes() {
@@ -73,7 +73,7 @@ func (i *Instance) Validate() []Reason {
 // ValidateRank applies the checks of Validate to one rank of an instance that may lack the other
 // ranks. An engine can thus detect its errors before pairing.
 func (i *Instance) ValidateRank(r Rank) []Reason {
-	v := &validator{i: i, size: map[uint64]uint32{}, sizeOf: map[uint64]Rank{}}
+	v := &validator{i: i, size: map[PoolID]uint32{}, sizeOf: map[PoolID]Rank{}}
 	v.model()
 	v.sound = v.faults == 0
 	if len(i.Model.Components) > maxComponents || !v.directions() {
@@ -135,6 +135,7 @@ func (v *validator) model() {
 		return
 	}
 	seen := make(map[string]bool, len(cs))
+	groups := map[uint32]*Component{} // the first component of each
 	for n := range cs {
 		c := &cs[n]
 		where := spot{component: c.Name}
@@ -149,6 +150,11 @@ func (v *validator) model() {
 		}
 		seen[c.Name] = true
 		v.rowsOf(where, c)
+		if first := groups[c.Group]; first == nil {
+			groups[c.Group] = c
+		} else if c.Group > 0 && (c.Kind != first.Kind || c.Window != first.Window) {
+			v.refuse("group", c.Name, strconv.FormatUint(uint64(c.Group), 10), "%q and %q are both in group %d: want the same kind and window", first.Name, c.Name, c.Group)
+		}
 		if c.DType.Bytes() == 0 {
 			v.refuse("dtype", c.Name, c.DType.String(), "%s: dtype is %v, want one of %s", where, c.DType, dtypeNames())
 		}

@@ -44,8 +44,8 @@ func (v *validator) shard(e *Engine, s *Shard, c *Component) {
 	}
 }
 
-// pageTokens checks the page size of a shard. Within an instance, all components with the same
-// window must have the same page size. Pages must hold whole rows.
+// pageTokens checks the page size of a shard. Within an instance, all components of a
+// pool must have the same page size. Pages must hold whole rows.
 func (v *validator) pageTokens(e *Engine, s *Shard, c *Component, where spot) bool {
 	if c.Kind == Slot {
 		if s.PageTokens != 0 {
@@ -66,13 +66,13 @@ func (v *validator) pageTokens(e *Engine, s *Shard, c *Component, where spot) bo
 			"%s: pages hold %d rows, and cp ranks take turns of %d: want pages of whole turns", where, s.pageRows(c), turn)
 		return false
 	}
-	if _, ok := v.size[c.Window]; !ok {
-		v.size[c.Window], v.sizeOf[c.Window] = s.PageTokens, e.Rank
+	if _, ok := v.size[c.pool()]; !ok {
+		v.size[c.pool()], v.sizeOf[c.pool()] = s.PageTokens, e.Rank
 	}
-	if size := v.size[c.Window]; s.PageTokens != size {
+	if size := v.size[c.pool()]; s.PageTokens != size {
 		v.refuse("page_tokens", s.Component, strconv.FormatUint(uint64(s.PageTokens), 10),
-			"%s: pages hold %d tokens, but those of rank %v hold %d: want one page size in an instance, for all components of a window",
-			where, s.PageTokens, v.sizeOf[c.Window], size)
+			"%s: pages hold %d tokens, but those of rank %v hold %d: want one page size in an instance, for all components of a window or group",
+			where, s.PageTokens, v.sizeOf[c.pool()], size)
 	}
 	return true
 }

@@ -39,7 +39,7 @@ func (i *Instance) eachRow(r Rank, at *Placement, visit func(Row), of func(c *Co
 	for n := range e.Shards {
 		s := &e.Shards[n]
 		c := i.Model.component(s.Component)
-		table := at.Table(c.Window)
+		table := at.In(c.pool())
 		if c.Kind != Paged || len(table.Pages) == 0 {
 			continue
 		}
@@ -60,9 +60,14 @@ func (i *Instance) eachRow(r Rank, at *Placement, visit func(Row), of func(c *Co
 	}
 }
 
-// EachState visits the rows in the given slot of rank r. It skips Slot components in which a
-// request of the given length has no state.
+// EachState is like EachStateAt for a request that has only the given slot of group 0.
 func (i *Instance) EachState(r Rank, slot uint32, length uint64, visit func(Row)) {
+	i.EachStateAt(r, &Placement{Slot: slot}, length, visit)
+}
+
+// EachStateAt visits the rows in a request's slots at rank r. It skips Slot components in which a
+// request of the given length has no state, and those without a slot in the placement.
+func (i *Instance) EachStateAt(r Rank, at *Placement, length uint64, visit func(Row)) {
 	e := i.engine(r)
 	if e == nil {
 		return
@@ -70,7 +75,8 @@ func (i *Instance) EachState(r Rank, slot uint32, length uint64, visit func(Row)
 	for n := range e.Shards {
 		s := &e.Shards[n]
 		c := i.Model.component(s.Component)
-		if c.Kind != Slot || !c.needed(length) {
+		slot, placed := at.slotIn(c.Group)
+		if c.Kind != Slot || !c.needed(length) || !placed {
 			continue
 		}
 		for _, tensor := range s.Layers {

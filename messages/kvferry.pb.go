@@ -1479,6 +1479,7 @@ type EngineDescription struct {
 	Regions       []*Region              `protobuf:"bytes,10,rep,name=regions,proto3" json:"regions,omitempty"`                 // shards refer to these by index
 	CpSplit       uint32                 `protobuf:"varint,11,opt,name=cp_split,json=cpSplit,proto3" json:"cp_split,omitempty"` // a kv.Split: how a request's tokens are divided among the CP ranks
 	Addresses     []string               `protobuf:"bytes,12,rep,name=addresses,proto3" json:"addresses,omitempty"`             // the host:port names that requests use for the instance
+	Protocol      uint32                 `protobuf:"varint,13,opt,name=protocol,proto3" json:"protocol,omitempty"`              // the newest protocol version of the engine's node; 0 before version 3
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1595,6 +1596,13 @@ func (x *EngineDescription) GetAddresses() []string {
 		return x.Addresses
 	}
 	return nil
+}
+
+func (x *EngineDescription) GetProtocol() uint32 {
+	if x != nil {
+		return x.Protocol
+	}
+	return 0
 }
 
 type Region struct {
@@ -1842,6 +1850,7 @@ type Component struct {
 	RowTokens     uint32                 `protobuf:"varint,8,opt,name=row_tokens,json=rowTokens,proto3" json:"row_tokens,omitempty"` // 0 means 1
 	Window        uint64                 `protobuf:"varint,9,opt,name=window,proto3" json:"window,omitempty"`                        // sliding window in tokens; 0 means all tokens
 	SlotRows      uint32                 `protobuf:"varint,10,opt,name=slot_rows,json=slotRows,proto3" json:"slot_rows,omitempty"`   // slot component: rows per slot, and 0 means 1. Paged component: a flag; 1 sends a request's last row even if incomplete
+	Group         uint32                 `protobuf:"varint,11,opt,name=group,proto3" json:"group,omitempty"`                         // the page table that lists the component's pages; see kv.Component
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1942,6 +1951,13 @@ func (x *Component) GetWindow() uint64 {
 func (x *Component) GetSlotRows() uint32 {
 	if x != nil {
 		return x.SlotRows
+	}
+	return 0
+}
+
+func (x *Component) GetGroup() uint32 {
+	if x != nil {
+		return x.Group
 	}
 	return 0
 }
@@ -2981,7 +2997,7 @@ type Grant struct {
 	MetaRow       uint32                 `protobuf:"varint,10,opt,name=meta_row,json=metaRow,proto3" json:"meta_row,omitempty"`
 	Part          uint32                 `protobuf:"varint,11,opt,name=part,proto3" json:"part,omitempty"` // 0-based; the grant takes effect when all parts have arrived
 	Parts         uint32                 `protobuf:"varint,12,opt,name=parts,proto3" json:"parts,omitempty"`
-	Windows       []*WindowPages         `protobuf:"bytes,13,rep,name=windows,proto3" json:"windows,omitempty"` // the pages of the other pools, by window
+	Windows       []*WindowPages         `protobuf:"bytes,13,rep,name=windows,proto3" json:"windows,omitempty"` // the pages of the other pools, by group and window
 	Slot          uint32                 `protobuf:"varint,14,opt,name=slot,proto3" json:"slot,omitempty"`      // the request's slot, for slot components
 	Hash          []byte                 `protobuf:"bytes,15,opt,name=hash,proto3" json:"hash,omitempty"`       // the prompt's hash, if the engine gives one
 	unknownFields protoimpl.UnknownFields
@@ -3123,12 +3139,13 @@ func (x *Grant) GetHash() []byte {
 	return nil
 }
 
-// WindowPages lists the decode pages in the pool of one sliding window.
+// WindowPages lists the decode pages in the pool of one sliding window, or of one group.
 type WindowPages struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Window        uint64                 `protobuf:"varint,1,opt,name=window,proto3" json:"window,omitempty"` // at least 1
+	Window        uint64                 `protobuf:"varint,1,opt,name=window,proto3" json:"window,omitempty"` // exactly one of window and group is not 0
 	FirstToken    uint64                 `protobuf:"varint,2,opt,name=first_token,json=firstToken,proto3" json:"first_token,omitempty"`
 	Pages         []*Span                `protobuf:"bytes,3,rep,name=pages,proto3" json:"pages,omitempty"`
+	Group         uint32                 `protobuf:"varint,4,opt,name=group,proto3" json:"group,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3182,6 +3199,13 @@ func (x *WindowPages) GetPages() []*Span {
 		return x.Pages
 	}
 	return nil
+}
+
+func (x *WindowPages) GetGroup() uint32 {
+	if x != nil {
+		return x.Group
+	}
+	return 0
 }
 
 // GrantAck acknowledges a grant (writer -> receiver). known is true if the prefill caller
@@ -4671,7 +4695,7 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x18\n" +
 	"\arefused\x18\x02 \x01(\tR\arefused\x12\x14\n" +
 	"\x05keeps\x18\x03 \x01(\bR\x05keeps\x12\x14\n" +
-	"\x05epoch\x18\x04 \x01(\x04R\x05epoch\"\xb1\x03\n" +
+	"\x05epoch\x18\x04 \x01(\x04R\x05epoch\"\xcd\x03\n" +
 	"\x11EngineDescription\x12-\n" +
 	"\x06engine\x18\x01 \x01(\v2\x15.kvferry.v1.EngineRefR\x06engine\x12$\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x10.kvferry.v1.RoleR\x04role\x12'\n" +
@@ -4685,7 +4709,8 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\aregions\x18\n" +
 	" \x03(\v2\x12.kvferry.v1.RegionR\aregions\x12\x19\n" +
 	"\bcp_split\x18\v \x01(\rR\acpSplit\x12\x1c\n" +
-	"\taddresses\x18\f \x03(\tR\taddresses\"I\n" +
+	"\taddresses\x18\f \x03(\tR\taddresses\x12\x1a\n" +
+	"\bprotocol\x18\r \x01(\rR\bprotocol\"I\n" +
 	"\x06Region\x12\x14\n" +
 	"\x05bytes\x18\x01 \x01(\x04R\x05bytes\x12)\n" +
 	"\x04keys\x18\x02 \x03(\v2\x15.kvferry.v1.RegionKeyR\x04keys\"W\n" +
@@ -4702,7 +4727,7 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x05facts\x18\x04 \x03(\v2\x10.kvferry.v1.FactR\x05facts\"0\n" +
 	"\x04Fact\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value\"\x98\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value\"\xae\x02\n" +
 	"\tComponent\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\rR\x04kind\x12(\n" +
@@ -4716,7 +4741,8 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"row_tokens\x18\b \x01(\rR\trowTokens\x12\x16\n" +
 	"\x06window\x18\t \x01(\x04R\x06window\x12\x1b\n" +
 	"\tslot_rows\x18\n" +
-	" \x01(\rR\bslotRows\"F\n" +
+	" \x01(\rR\bslotRows\x12\x14\n" +
+	"\x05group\x18\v \x01(\rR\x05group\"F\n" +
 	"\x04Span\x12\x14\n" +
 	"\x05first\x18\x01 \x01(\rR\x05first\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\rR\x05count\x12\x12\n" +
@@ -4818,12 +4844,13 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x05parts\x18\f \x01(\rR\x05parts\x121\n" +
 	"\awindows\x18\r \x03(\v2\x17.kvferry.v1.WindowPagesR\awindows\x12\x12\n" +
 	"\x04slot\x18\x0e \x01(\rR\x04slot\x12\x12\n" +
-	"\x04hash\x18\x0f \x01(\fR\x04hash\"n\n" +
+	"\x04hash\x18\x0f \x01(\fR\x04hash\"\x84\x01\n" +
 	"\vWindowPages\x12\x16\n" +
 	"\x06window\x18\x01 \x01(\x04R\x06window\x12\x1f\n" +
 	"\vfirst_token\x18\x02 \x01(\x04R\n" +
 	"firstToken\x12&\n" +
-	"\x05pages\x18\x03 \x03(\v2\x10.kvferry.v1.SpanR\x05pages\"\xc1\x01\n" +
+	"\x05pages\x18\x03 \x03(\v2\x10.kvferry.v1.SpanR\x05pages\x12\x14\n" +
+	"\x05group\x18\x04 \x01(\rR\x05group\"\xc1\x01\n" +
 	"\bGrantAck\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x14\n" +
 	"\x05known\x18\x02 \x01(\bR\x05known\x12+\n" +

@@ -62,7 +62,7 @@ func (c *Cache) Rows(from, to uint64) iter.Seq2[Row, []byte] {
 
 // State iterates like Rows over the request's state, such as that of Mamba layers.
 func (c *Cache) State() iter.Seq2[Row, []byte] {
-	return c.each(func(visit func(Row)) { c.storage.layout.EachState(c.storage.own.Rank, c.at.Slot, c.to, visit) })
+	return c.each(func(visit func(Row)) { c.storage.layout.EachStateAt(c.storage.own.Rank, &c.at, c.to, visit) })
 }
 
 func (c *Cache) each(walk func(visit func(Row))) iter.Seq2[Row, []byte] {

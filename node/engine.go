@@ -225,6 +225,8 @@ type attachment struct {
 	own      *actors.Own // set if the engine allocates its own pages
 	external bool        // the engine runs in another process
 	unmaps   bool        // the node unmaps the memory if attaching fails
+
+	bothRoles bool // see socket.Attachment
 }
 
 // spawnAndAttach attaches an engine whose config is already validated.

@@ -146,11 +146,14 @@ func (c *Cache) setPlace(at *Placement) error {
 	if slots, has := layout.Slots(rank); has && at.Slot >= slots {
 		return invalid("place: got slot %d, want less than %d", at.Slot, slots)
 	}
-	tables := slices.SortedFunc(slices.Values(at.Tables), func(a, b PoolTable) int { return cmp.Compare(a.Window, b.Window) })
+	tables := slices.SortedFunc(slices.Values(at.Tables), func(a, b PoolTable) int { return a.ID().Compare(b.ID()) })
+	pools := layout.Pools(rank)
 	for i, t := range tables {
-		switch pool, ok := layout.Pool(rank, t.Window); {
-		case !ok || i > 0 && tables[i-1].Window == t.Window:
-			return invalid("place: got a table for window %d, want at most one for each window of this rank", t.Window)
+		k := slices.IndexFunc(pools, func(p kv.Pool) bool { return p.ID() == t.ID() })
+		if k < 0 || i > 0 && tables[i-1].ID() == t.ID() {
+			return invalid("place: got a table for %v, want at most one for each window and group of this rank", t.ID())
+		}
+		switch pool := pools[k]; {
 		case t.First%pool.Stripe() != 0 || t.First > c.to:
 			return invalid("place: got first token %d, want a multiple of %d up to %d", t.First, pool.Stripe(), c.to)
 		case len(t.Pages) > 0 && slices.Max(t.Pages) >= pool.Pages:

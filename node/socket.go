@@ -61,7 +61,7 @@ func (h host) Attach(ctx context.Context, a *socket.Attachment, notify func(deci
 			Naming:    decide.Naming{ValueBytes: a.ValueBytes, Hashes: a.Hashes, Offers: a.Offers, Layers: layers(&layout, a.Rank), Held: a.Held},
 			Addresses: a.Addresses, Tell: notify,
 		},
-		external: true, unmaps: true,
+		external: true, unmaps: true, bothRoles: a.BothRoles,
 	})
 	if err != nil {
 		return nil, err

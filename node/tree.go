@@ -155,6 +155,9 @@ func (t *tree) spawnMessage(id messages.Engine, c EngineConfig, role messages.Ro
 		return nil, err
 	}
 	m := &actors.SpawnEngine{Engine: id, Memory: decide.MemoryOf(id, how.external, c.Layout, regions)}
+	if how.bothRoles {
+		m.Memory.SharesAs = role
+	}
 	props := prefill.New
 	if role == messages.Role_ROLE_DECODE {
 		props = decode.New

@@ -17,6 +17,7 @@ type Described struct {
 	Kv             kv.Engine
 	Regions        []*messages.Region // Kv refers to these by index
 	Addresses      []string           // the host:port names that requests use for the instance
+	OldNode        bool               // the engine's node speaks only versions before cachesVersion
 }
 
 // Describe converts d to its protobuf form, which shares d.Regions. It omits
@@ -32,11 +33,12 @@ func Describe(d Described) *messages.EngineDescription {
 	for _, f := range d.Model.Facts {
 		w.Model.Facts = append(w.Model.Facts, &messages.Fact{Name: f.Name, Value: f.Value})
 	}
+	d.markVersion(w)
 	for _, c := range d.Model.Components {
 		w.Model.Components = append(w.Model.Components, &messages.Component{
 			Name: c.Name, Kind: uint32(c.Kind), Layers: packLayers(c.Layers),
 			Heads: uint32(c.Heads), HeadBytes: c.HeadBytes, Dtype: uint32(c.DType), Optional: c.Optional,
-			RowTokens: c.RowTokens, Window: c.Window, SlotRows: slotRows(&c),
+			RowTokens: c.RowTokens, Window: c.Window, SlotRows: slotRows(&c), Group: c.Group,
 		})
 	}
 	for n := range d.Kv.Shards {

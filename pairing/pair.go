@@ -129,7 +129,7 @@ func (d *Directory) consider(p *pair, prefill, decode *roster) {
 		p.prefill, p.decode = prefill.hash, decode.hash
 		changed = true
 	}
-	outside := append(prefill.reasons(prefill.outside), decode.reasons(decode.outside)...)
+	outside := slices.Concat(prefill.reasons(prefill.outside), decode.reasons(decode.outside), tooOld(prefill, decode))
 	if unfit := whole && (!p.fit.Compatible() || len(outside) > 0); p.unfit != unfit || unfit && changed {
 		d.emitUnfit(p, unfit, outside)
 	}

@@ -68,6 +68,7 @@ func Parse(w *messages.EngineDescription) (Described, error) {
 		}
 	}
 	d.Model = p.model(w.GetModel())
+	d.readVersion(w)
 	d.Kv.Rank = r
 	d.Regions = p.regions(w.GetRegions())
 	for _, g := range d.Regions {
@@ -151,7 +152,7 @@ func (p *parser) model(w *messages.Model) kv.Model {
 	if !p.within("model.components", uint64(len(w.GetComponents())), 1, maxComponents) {
 		return m
 	}
-	if !p.within("model.facts", uint64(len(w.GetFacts())), 0, maxFacts) {
+	if !p.within("model.facts", uint64(len(w.GetFacts())), 0, maxFacts+1) { // one more for versionFact
 		return m
 	}
 	for n, f := range w.GetFacts() {
@@ -176,7 +177,7 @@ func (p *parser) model(w *messages.Model) kv.Model {
 		m.Components = append(m.Components, kv.Component{
 			Name: c.GetName(), Kind: kv.Kind(c.GetKind()), Layers: p.expand("layers", c.GetLayers()),
 			Heads: int(c.GetHeads()), HeadBytes: c.GetHeadBytes(), DType: kv.DType(c.GetDtype()), Optional: c.GetOptional(),
-			RowTokens: c.GetRowTokens(), Window: c.GetWindow(), SlotRows: c.GetSlotRows(),
+			RowTokens: c.GetRowTokens(), Window: c.GetWindow(), SlotRows: c.GetSlotRows(), Group: c.GetGroup(),
 		})
 		if c := &m.Components[n]; c.Kind == kv.Paged && c.SlotRows == 1 { // see slotRows
 			c.OpenRow, c.SlotRows = true, 0

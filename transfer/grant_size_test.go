@@ -22,7 +22,7 @@ func TestAGrantOfScatteredPagesFitsTheMessageLimit(t *testing.T) {
 		for from := 0; from < pages; from += limits.GrantRuns {
 			var runs []tableRun
 			for n := from; n < min(pages, from+limits.GrantRuns); n++ {
-				runs = append(runs, tableRun{0, 0, kv.Run{First: 1<<31 + uint32(n)*7919, Count: 1, Step: 1 << 31}})
+				runs = append(runs, tableRun{kv.PoolID{}, 0, kv.Run{First: 1<<31 + uint32(n)*7919, Count: 1, Step: 1 << 31}})
 			}
 			g := &messages.Grant{Id: hash[:16], PrefillRoster: hash, DecodeRoster: hash, Digest: hash, Length: LengthMost, RemainingMs: 1 << 40, Parts: 1 << 12, Part: 1 << 12}
 			writeRuns(g, runs)

@@ -220,7 +220,7 @@ func (r *Receiver) parts() int {
 	if r.runs == nil {
 		for _, t := range r.config.At.Tables {
 			for _, run := range kv.PackPages(t.Pages) {
-				r.runs = append(r.runs, tableRun{t.Window, t.First, run})
+				r.runs = append(r.runs, tableRun{t.ID(), t.First, run})
 			}
 		}
 	}

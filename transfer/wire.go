@@ -96,27 +96,31 @@ func (l *Limits) remaining(ms uint64) time.Duration {
 	return time.Duration(min(ms, uint64(l.WaitMax/time.Millisecond))) * time.Millisecond
 }
 
-// tableRun is a run of pages in a page table. window identifies the table's pool, and
-// first is the table's first token.
+// tableRun is a run of pages in a page table. first is the table's first token.
 type tableRun struct {
-	window, first uint64
+	pool  kv.PoolID
+	first uint64
 	kv.Run
 }
 
-// writeRuns adds runs to a grant. They must be sorted by window.
+// writeRuns adds runs to a grant. They must be sorted by pool.
 func writeRuns(g *messages.Grant, runs []tableRun) {
 	for _, r := range runs {
 		span := &messages.Span{First: r.First, Count: r.Count, Step: r.Step}
-		if r.window == 0 {
+		if r.pool == (kv.PoolID{}) {
 			g.FirstToken, g.Pages = r.first, append(g.Pages, span)
 			continue
 		}
-		if n := len(g.Windows); n == 0 || g.Windows[n-1].Window != r.window {
-			g.Windows = append(g.Windows, &messages.WindowPages{Window: r.window, FirstToken: r.first})
+		if n := len(g.Windows); n == 0 || poolOf(g.Windows[n-1]) != r.pool {
+			g.Windows = append(g.Windows, &messages.WindowPages{Window: r.pool.Window, Group: r.pool.Group, FirstToken: r.first})
 		}
 		w := g.Windows[len(g.Windows)-1]
 		w.Pages = append(w.Pages, span)
 	}
+}
+
+func poolOf(w *messages.WindowPages) kv.PoolID {
+	return kv.PoolID{Group: w.GetGroup(), Window: w.GetWindow()}
 }
 
 // readRuns parses and validates the runs of a grant.
@@ -128,44 +132,44 @@ func readRuns(g *messages.Grant, l *Limits) ([]tableRun, *mismatch) {
 		switch {
 		case len(w.GetPages()) == 0:
 			return nil, differs(at+".pages", "0 runs", "at least 1")
-		case w.GetWindow() == 0:
-			return nil, differs(at+".window", 0, "at least 1")
-		case i > 0 && w.GetWindow() <= g.GetWindows()[i-1].GetWindow():
-			return nil, differs(at+".window", w.GetWindow(), fmt.Sprintf("above %d, the previous window", g.GetWindows()[i-1].GetWindow()))
+		case (w.GetWindow() == 0) == (w.GetGroup() == 0):
+			return nil, differs(at+".window", w.GetWindow(), "at least 1, or 0 with a group")
+		case i > 0 && poolOf(w).Compare(poolOf(g.GetWindows()[i-1])) <= 0:
+			return nil, differs(at+".window", poolOf(w), fmt.Sprintf("above the previous one, %v", poolOf(g.GetWindows()[i-1])))
 		}
 	}
 	if total > l.GrantRuns {
 		return nil, differs("pages", fmt.Sprintf("%d runs", total), fmt.Sprintf("at most %d", l.GrantRuns))
 	}
 	runs := make([]tableRun, 0, total)
-	add := func(window, first uint64, spans []*messages.Span) {
+	add := func(pool kv.PoolID, first uint64, spans []*messages.Span) {
 		for _, s := range spans {
-			runs = append(runs, tableRun{window, first, kv.Run{First: s.GetFirst(), Count: s.GetCount(), Step: s.GetStep()}})
+			runs = append(runs, tableRun{pool, first, kv.Run{First: s.GetFirst(), Count: s.GetCount(), Step: s.GetStep()}})
 		}
 	}
-	add(0, g.GetFirstToken(), g.GetPages())
+	add(kv.PoolID{}, g.GetFirstToken(), g.GetPages())
 	for _, w := range g.GetWindows() {
-		add(w.GetWindow(), w.GetFirstToken(), w.GetPages())
+		add(poolOf(w), w.GetFirstToken(), w.GetPages())
 	}
 	return runs, nil
 }
 
-// unpackTables expands runs, sorted by window, into page tables. It fails if a table has
+// unpackTables expands runs, sorted by pool, into page tables. It fails if a table has
 // more pages than its pool needs for tokens [prefix, length).
 func unpackTables(runs []tableRun, pools []kv.Pool, prefix, length uint64) ([]kv.PoolTable, error) {
 	var tables []kv.PoolTable
 	for i := 0; i < len(runs); {
-		window, first := runs[i].window, runs[i].first
+		pool, first := runs[i].pool, runs[i].first
 		most := 0
 		for _, p := range pools {
-			if p.Window == window {
+			if p.ID() == pool {
 				_, most = p.Need(prefix, length)
 			}
 		}
 		var list []kv.Run
-		for ; i < len(runs) && runs[i].window == window; i++ {
+		for ; i < len(runs) && runs[i].pool == pool; i++ {
 			if runs[i].first != first {
-				return nil, fmt.Errorf("pages of window %d: first token is %d in one part and %d in another", window, first, runs[i].first)
+				return nil, fmt.Errorf("pages of %v: first token is %d in one part and %d in another", pool, first, runs[i].first)
 			}
 			list = append(list, runs[i].Run)
 		}
@@ -173,7 +177,7 @@ func unpackTables(runs []tableRun, pools []kv.Pool, prefix, length uint64) ([]kv
 		if err != nil {
 			return nil, err
 		}
-		tables = append(tables, kv.PoolTable{Window: window, PageTable: kv.PageTable{First: first, Pages: pages}})
+		tables = append(tables, pool.Table(kv.PageTable{First: first, Pages: pages}))
 	}
 	return tables, nil
 }

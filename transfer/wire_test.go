@@ -333,7 +333,7 @@ func TestGrantOfALongPromptIsSmall(t *testing.T) {
 	rand.New(rand.NewPCG(1, 2)).Shuffle(len(pages), func(i, j int) { pages[i], pages[j] = pages[j], pages[i] })
 	var runs []tableRun
 	for _, r := range kv.PackPages(pages) {
-		runs = append(runs, tableRun{0, 0, r})
+		runs = append(runs, tableRun{kv.PoolID{}, 0, r})
 	}
 	hash := make([]byte, 32)
 	g := &messages.Grant{Id: hash[:16], PrefillRoster: hash, DecodeRoster: hash, Digest: hash, Length: tokens, RemainingMs: 30000, Parts: 1}

@@ -26,7 +26,7 @@ type (
 	Chunk struct {
 		Handle Handle
 		Tokens uint64         // number of tokens computed so far
-		Pages  []kv.PoolTable // pages added by this chunk, ascending by window
+		Pages  []kv.PoolTable // pages added by this chunk, ascending by pool
 		Slot   uint32         // state slot; read from the last chunk
 		Layers int            // number of layers computed; 0 means all
 		Last   bool

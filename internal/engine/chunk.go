@@ -45,7 +45,7 @@ func (m *Machine) onNamedChunk(q *request, c Chunk) error {
 		}
 	}
 	from := q.tokens
-	if first := q.at.Table(0).First; !q.chunked && first > 0 {
+	if first := m.firstNamed(q); !q.chunked && first > 0 {
 		// The engine names no pages for the start of the prompt, so the first chunk skips those tokens.
 		// Decode must already have the skipped tokens, or the room fails.
 		from = min(first, c.Tokens)
@@ -59,12 +59,22 @@ func (m *Machine) onNamedChunk(q *request, c Chunk) error {
 	return nil
 }
 
+// firstNamed returns the first token that has a page in every pool that keeps all tokens.
+func (m *Machine) firstNamed(q *request) (first uint64) {
+	for _, pool := range m.pages.pools {
+		if pool.Window == 0 {
+			first = max(first, q.at.In(pool.ID()).First)
+		}
+	}
+	return first
+}
+
 // extend adds pages to the pages of earlier chunks. It only appends, because the room still reads the
 // earlier entries.
 func (m *Machine) extend(q *request, t kv.PoolTable) error {
-	at := m.pages.at(t.Window)
-	if at < 0 || t.Window == SlotsWindow {
-		return fmt.Errorf("got %d pages of window %d, and the engine has no component with that window", len(t.Pages), t.Window)
+	at := m.pages.at(t.ID())
+	if at < 0 {
+		return fmt.Errorf("got %d pages of %v, and the engine has no such component", len(t.Pages), t.ID())
 	}
 	if len(t.Pages) == 0 {
 		return nil
@@ -72,31 +82,31 @@ func (m *Machine) extend(q *request, t kv.PoolTable) error {
 	pool := m.pages.pools[at]
 	stripe := pool.Stripe()
 	if t.First%stripe != 0 {
-		return fmt.Errorf("pages%s begin with token %d, want a multiple of the %d tokens of a page", windowText(t.Window), t.First, stripe)
+		return fmt.Errorf("pages%s begin with token %d, want a multiple of the %d tokens of a page", poolText(t.ID()), t.First, stripe)
 	}
 	if top := slices.Max(t.Pages); top >= pool.Pages {
-		return fmt.Errorf("page%s is %d, want less than the pool's %d pages", windowText(t.Window), top, pool.Pages)
+		return fmt.Errorf("page%s is %d, want less than the pool's %d pages", poolText(t.ID()), top, pool.Pages)
 	}
-	i := slices.IndexFunc(q.at.Tables, func(o kv.PoolTable) bool { return o.Window == t.Window })
+	i := slices.IndexFunc(q.at.Tables, func(o kv.PoolTable) bool { return o.ID() == t.ID() })
 	if i < 0 {
-		if t.Window == 0 && q.chunked && t.First > q.tokens {
+		if pool.Window == 0 && q.chunked && t.First > q.tokens {
 			return fmt.Errorf("pages begin with token %d, want at most %d, where the chunk before ended", t.First, q.tokens)
 		}
 		t.Pages = slices.Clone(t.Pages)
-		i, _ = slices.BinarySearchFunc(q.at.Tables, t.Window, func(o kv.PoolTable, w uint64) int { return cmp.Compare(o.Window, w) })
+		i, _ = slices.BinarySearchFunc(q.at.Tables, t.ID(), func(o kv.PoolTable, id kv.PoolID) int { return o.ID().Compare(id) })
 		q.at.Tables = slices.Insert(q.at.Tables, i, t)
 		return nil
 	}
 	have := &q.at.Tables[i]
 	end := have.First + uint64(len(have.Pages))*stripe
 	if t.First < have.First || t.First > end {
-		return fmt.Errorf("pages%s begin with token %d, want %d, where those before ended", windowText(t.Window), t.First, end)
+		return fmt.Errorf("pages%s begin with token %d, want %d, where those before ended", poolText(t.ID()), t.First, end)
 	}
 	again := have.Pages[(t.First-have.First)/stripe:]
 	n := min(len(again), len(t.Pages))
 	for k := range n {
 		if again[k] != t.Pages[k] {
-			return fmt.Errorf("page%s for token %d is %d, but an earlier chunk named page %d", windowText(t.Window), t.First+uint64(k)*stripe, t.Pages[k], again[k])
+			return fmt.Errorf("page%s for token %d is %d, but an earlier chunk named page %d", poolText(t.ID()), t.First+uint64(k)*stripe, t.Pages[k], again[k])
 		}
 	}
 	have.Pages = append(have.Pages, t.Pages[n:]...)

@@ -44,6 +44,9 @@ func (t *Router[R]) Hold(p *Pools, waiting int) Holding {
 func (m *Machine) Holding() Holding {
 	h := m.Hold(m.pools, m.queue.Len())
 	pages, slots := m.pages.held()
+	if m.naming() {
+		h.PagesTotal, h.PagesFree = m.pages.total(), m.pages.total()
+	}
 	h.PagesFree, h.SlotsFree = h.PagesFree-pages, h.SlotsFree-slots
 	for _, q := range m.requests {
 		if q.taken && q.released {

@@ -128,13 +128,16 @@ func (m *Machine) everyRequest(yield func(*request) bool) {
 
 // sourcePages counts the pages that the rooms of a naming prefill engine may read. Requests may share pages.
 func (m *Machine) sourcePages() (n int) {
-	for _, pool := range m.pages.pools {
-		seen := make([]bool, pool.Pages)
-		for _, q := range m.handles {
-			at := m.heldBy(q)
-			for _, page := range at.Table(pool.Window).Pages {
-				if !q.released && !seen[page] {
-					seen[page] = true
+	seen := make([][]bool, len(m.pages.pools))
+	for space := range seen {
+		seen[space] = make([]bool, m.pages.size(space))
+	}
+	for _, q := range m.handles {
+		for _, t := range m.heldBy(q).Tables {
+			in := seen[m.pages.space(t.ID())]
+			for _, page := range t.Pages {
+				if !q.released && !in[page] {
+					in[page] = true
 					n++
 				}
 			}

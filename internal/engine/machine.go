@@ -91,11 +91,10 @@ type Machine struct {
 
 // New returns the machine of an engine that is being attached.
 func New(c Config) *Machine {
-	slots, _ := c.Layout.Slots(c.Self.Rank)
 	m := &Machine{
 		Router: NewRouter[*entry](c.Self, c.Role, c.Limits), config: c,
 		requests: map[messages.RoomID]*request{}, pools: NewPools(c.Layout, c.Self.Rank, c.MetaRows),
-		handles: map[Handle]*request{}, pages: pages{pools: c.Layout.Pools(c.Self.Rank), slots: slots},
+		handles: map[Handle]*request{}, pages: pagesOf(c.Layout, c.Self.Rank),
 		votes: transfer.NewEarlyVotes(c.Rooms), prefills: instances{},
 		asked: map[messages.RoomID][]*inquiry{}, backlogged: map[replica]time.Time{},
 	}

@@ -17,6 +17,10 @@ type Memory struct {
 	engine  messages.Engine
 	naming  bool
 	extents []Span
+
+	// SharesAs is the role of an engine that may share its memory with one of the other role, if that
+	// sets SharesAs too. Prefill only reads, so the two cannot overwrite each other.
+	SharesAs messages.Role
 }
 
 // Span is the bytes [From, To) of a file.
@@ -97,6 +101,9 @@ type Owners struct{ all []*Memory }
 func (o *Owners) Claim(m *Memory) (messages.Engine, error) {
 	for _, other := range append([]*Memory{m}, o.all...) {
 		if other != m && m.naming && other.naming && m.engine.Instance == other.engine.Instance && m.engine.Rank == other.engine.Rank {
+			continue
+		}
+		if m.SharesAs != 0 && other.SharesAs != 0 && m.SharesAs != other.SharesAs {
 			continue
 		}
 		if err := m.Conflict(other); err != nil {

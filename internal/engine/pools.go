@@ -51,7 +51,7 @@ func (p *Pools) matchSmallest(instance *kv.Instance, dp int) {
 		}
 		for _, other := range instance.Pools(e.Rank) {
 			for i, own := range p.pages {
-				if other.Window == own.Window && other.Stripe() == own.Stripe() && other.Pages < own.Pages {
+				if other.ID() == own.ID() && other.Stripe() == own.Stripe() && other.Pages < own.Pages {
 					p.spare[i] = max(p.spare[i], own.Pages-other.Pages)
 				}
 			}
@@ -150,7 +150,7 @@ func (p *Pools) Take(prefix, length uint64) (kv.Placement, bool) {
 	for i, pool := range p.pages {
 		pages, _ := pool.free.Take(c[i])
 		first, _ := pool.Need(prefix, length)
-		at.Tables = append(at.Tables, kv.PoolTable{Window: pool.Window, PageTable: kv.PageTable{First: first, Pages: pages}})
+		at.Tables = append(at.Tables, pool.ID().Table(kv.PageTable{First: first, Pages: pages}))
 	}
 	if p.slots != nil {
 		slot, _ := p.slots.Take(1)

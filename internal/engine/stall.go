@@ -186,7 +186,7 @@ func (m *Machine) makeRoom(waiter *request, stalled []*request, bounded, busy bo
 // request that keepOldest keeps may be larger than the percentage.
 func (m *Machine) keepOldest(stalled []*request, percent int, waiter *request) {
 	var kept Claim
-	counted := map[[2]uint64]bool{} // the window and number of each page that is kept
+	counted := map[[2]uint64]bool{} // the space and number of each page that is kept
 	for _, q := range stalled {
 		claim, pages := m.weigh(q, counted)
 		with := kept.Add(claim)
@@ -211,12 +211,13 @@ func (m *Machine) weigh(q *request, counted map[[2]uint64]bool) (Claim, map[[2]u
 		return q.claim, nil
 	}
 	c, pages := slices.Clone(q.claim), map[[2]uint64]bool{}
-	for i, pool := range m.pages.pools {
-		c[i] = 0
-		for _, page := range q.at.Table(pool.Window).Pages {
-			if key := [2]uint64{pool.Window, uint64(page)}; !counted[key] {
+	clear(c[:len(m.pages.pools)])
+	for _, t := range q.at.Tables {
+		space := m.pages.space(t.ID())
+		for _, page := range t.Pages {
+			if key := [2]uint64{uint64(space), uint64(page)}; !counted[key] {
 				pages[key] = true
-				c[i]++
+				c[space]++
 			}
 		}
 	}

@@ -45,8 +45,8 @@ func pageNumbers(tables []kv.PoolTable) string {
 	var pools []string
 	for _, t := range tables {
 		text := runsOf(slices.Sorted(slices.Values(t.Pages)))
-		if t.Window > 0 {
-			text = fmt.Sprintf("window %d: %s", t.Window, text)
+		if t.ID() != (kv.PoolID{}) {
+			text = fmt.Sprintf("%v: %s", t.ID(), text)
 		}
 		if len(t.Pages) > 0 {
 			pools = append(pools, text)

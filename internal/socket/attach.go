@@ -23,6 +23,9 @@ func readAttach(a *api.Attach, files []*os.File) (*Attachment, error) {
 		r.add("version", a.GetVersion(), Version, "the engine speaks another version of this protocol")
 		return nil, r.err()
 	}
+	if r.features(a.GetFeatures()); r.err() != nil { // likewise
+		return nil, r.err()
+	}
 	out := &Attachment{
 		Software:   messages.CutText(a.GetSoftware(), textBytesMax),
 		Instance:   a.GetInstance(),
@@ -32,6 +35,7 @@ func readAttach(a *api.Attach, files []*os.File) (*Attachment, error) {
 		Hashes:     a.GetHashes(),
 		Offers:     a.GetOffers(),
 		Awaited:    a.GetAwaited(),
+		BothRoles:  slices.Contains(a.GetFeatures(), FeatureBothRoles),
 	}
 	switch a.GetRole() {
 	case api.Role_ROLE_PREFILL:

@@ -1,7 +1,6 @@
 package socket
 
 import (
-	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -124,23 +123,23 @@ func checkRoom(room uint64, hash string, limit time.Duration) error {
 	return nil
 }
 
-// tables decodes page lists and returns them sorted by window.
+// tables decodes page lists and returns them sorted by pool.
 func (r *callReader) tables(lists []*api.Pages) ([]kv.PoolTable, error) {
 	if len(lists) > len(r.pools) {
-		return nil, fmt.Errorf("%d lists of pages, want at most %d, one per window", len(lists), len(r.pools))
+		return nil, fmt.Errorf("%d lists of pages, want at most %d, one per window or group", len(lists), len(r.pools))
 	}
 	out := make([]kv.PoolTable, 0, len(lists))
 	for _, l := range lists {
 		t, err := r.table(l)
 		if err != nil {
-			return nil, fmt.Errorf("pages of window %d: %w", l.GetWindow(), err)
+			return nil, fmt.Errorf("pages of %v: %w", t.ID(), err)
 		}
 		out = append(out, t)
 	}
-	slices.SortFunc(out, func(a, b kv.PoolTable) int { return cmp.Compare(a.Window, b.Window) })
+	slices.SortFunc(out, func(a, b kv.PoolTable) int { return a.ID().Compare(b.ID()) })
 	for i := 1; i < len(out); i++ {
-		if out[i].Window == out[i-1].Window {
-			return nil, fmt.Errorf("pages of window %d are listed twice", out[i].Window)
+		if out[i].ID() == out[i-1].ID() {
+			return nil, fmt.Errorf("pages of %v are listed twice", out[i].ID())
 		}
 	}
 	return out, nil
@@ -148,16 +147,17 @@ func (r *callReader) tables(lists []*api.Pages) ([]kv.PoolTable, error) {
 
 func (r *callReader) table(l *api.Pages) (t kv.PoolTable, err error) {
 	b := l.GetPages()
-	pool := slices.IndexFunc(r.pools, func(p kv.Pool) bool { return p.Window == l.GetWindow() })
+	t = kv.PoolTable{Window: l.GetWindow(), Group: l.GetGroup()}
+	pool := slices.IndexFunc(r.pools, func(p kv.Pool) bool { return p.ID() == t.ID() })
 	switch {
 	case pool < 0:
-		return t, errors.New("the engine has no component with that window")
+		return t, errors.New("the engine has no such component")
 	case l.GetFirstToken() > tokensMax:
 		return t, fmt.Errorf("first_token is %d, want at most %d", l.GetFirstToken(), uint64(tokensMax))
 	case len(b)%4 != 0:
 		return t, fmt.Errorf("the page numbers take %d bytes, want a multiple of 4", len(b))
 	}
-	t = kv.PoolTable{Window: l.GetWindow(), PageTable: kv.PageTable{First: l.GetFirstToken(), Pages: make([]uint32, len(b)/4)}}
+	t = t.ID().Table(kv.PageTable{First: l.GetFirstToken(), Pages: make([]uint32, len(b)/4)})
 	highest := uint32(0)
 	for i := range t.Pages {
 		page := binary.LittleEndian.Uint32(b[4*i:])

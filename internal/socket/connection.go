@@ -144,7 +144,7 @@ func refused(why error) *api.ToEngine {
 	if !errors.As(why, &r) {
 		r = &RefusedError{[]Reason{{Field: "message", Text: why.Error()}}}
 	}
-	out := &api.Refused{}
+	out := &api.Refused{Features: features}
 	for _, reason := range r.Reasons {
 		out.Reasons = append(out.Reasons, &api.Reason{
 			Field: messages.CutText(reason.Field, textBytesMax), Got: messages.CutText(reason.Got, textBytesMax),

@@ -37,7 +37,7 @@ func TestAMalformedCallFailsItsRoomAlone(t *testing.T) {
 		{"limit is 0s", true, func(r *engine.Receive) { r.Limit = 0 }},
 		{"limit is 24h0m0.001s", true, func(r *engine.Receive) { r.Limit = 24*time.Hour + time.Millisecond }},
 		{"page 32 is out of range", true, func(r *engine.Receive) { r.Pages = []kv.PoolTable{pages(0, 0, 32)} }},
-		{"no component with that window", true, func(r *engine.Receive) { r.Pages = []kv.PoolTable{pages(7, 0, 1)} }},
+		{"no such component", true, func(r *engine.Receive) { r.Pages = []kv.PoolTable{pages(7, 0, 1)} }},
 		{"window 0 are listed twice", true, func(r *engine.Receive) { r.Pages = []kv.PoolTable{pages(0, 0, 1), pages(0, 16, 2)} }},
 	} {
 		bad := good

@@ -54,6 +54,7 @@ type Attachment struct {
 	ValueBytes int  // size of each room's inline value
 	Hashes     bool // rooms carry a hash of their prompt
 	Offers     bool // decode is notified when prefill begins a request
+	BothRoles  bool // an attachment of the other role that sets this too may have the same memory
 
 	// Awaited is set if the engine has outlived its previous node. It lists the other nodes that may still be
 	// copying into the engine's memory. The engine does not reuse the pages of its old rooms until each of

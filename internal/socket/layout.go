@@ -55,7 +55,7 @@ func (r *refusal) component(c *api.Component) kv.Component {
 	out := kv.Component{
 		Name: c.GetName(), Kind: kv.Paged, Layers: make([]int, len(c.GetLayers())),
 		Heads: int(c.GetHeads()), HeadBytes: c.GetHeadBytes(), Optional: c.GetOptional(),
-		RowTokens: c.GetRowTokens(), Window: c.GetWindow(), SlotRows: c.GetSlotRows(),
+		RowTokens: c.GetRowTokens(), Window: c.GetWindow(), SlotRows: c.GetSlotRows(), Group: c.GetGroup(),
 	}
 	if c.GetSlot() {
 		out.Kind = kv.Slot

@@ -98,6 +98,9 @@ const (
 	// with a fact per tensor should send one hash of them.
 	factsMax = 56
 
+	// featuresMax limits the features that an engine asks for, and so the reasons of its refusal.
+	featuresMax = 64
+
 	// textBytesMax limits names and values that the node displays or compares.
 	textBytesMax = 4 << 10
 

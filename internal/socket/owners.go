@@ -73,7 +73,7 @@ func (s *Server) tryClaim(c *connection) (over <-chan struct{}, err error) {
 	var before []inherited
 	for _, o := range s.owners {
 		i := slices.IndexFunc(c.files, func(f fileID) bool { return slices.Contains(o.files, f) })
-		if i < 0 {
+		if i < 0 || c.BothRoles && o.BothRoles && c.Role != o.Role {
 			continue
 		}
 		var r refusal

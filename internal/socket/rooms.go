@@ -60,7 +60,7 @@ func held(rooms []engine.Held) []*api.Held {
 			for _, page := range t.Pages {
 				b = binary.LittleEndian.AppendUint32(b, page)
 			}
-			out[i].Pages = append(out[i].Pages, &api.Pages{Window: t.Window, FirstToken: t.First, Pages: b})
+			out[i].Pages = append(out[i].Pages, &api.Pages{Window: t.Window, Group: t.Group, FirstToken: t.First, Pages: b})
 		}
 	}
 	return out

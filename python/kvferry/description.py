@@ -47,6 +47,10 @@ class Component:
     row_tokens: int = 1
     window: int = 0  # tokens that are kept; 0: all
     slot_rows: int = 0  # rows per state slot; 0 means 1
+    # The page table that lists the component's pages; it may differ between the sides. Group 0 has one table for each window, and
+    # one slot. Any other group has its own table and page size; if it holds state, its table lists one page, the slot.
+    # Groups other than 0 may lie in the same memory, if only pages with the same number overlap.
+    group: int = 0
 
 
 @dataclass(frozen=True)

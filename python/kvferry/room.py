@@ -37,6 +37,7 @@ class Pages:
     numbers: Iterable[int]  # a list, a numpy array, or a torch tensor on the CPU
     first_token: int = 0  # the token at the start of the first page
     window: int = 0  # the pages belong to the components with this `Component.window`; 0: those that keep all tokens
+    group: int = 0  # if not 0, the pages belong to the components with this `Component.group` instead
 
 
 @dataclass(frozen=True)

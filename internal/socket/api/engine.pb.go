@@ -493,7 +493,7 @@ type Attach struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Version  uint32                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`                       // protocol version: 1
 	Software string                 `protobuf:"bytes,2,opt,name=software,proto3" json:"software,omitempty"`                      // name and version for display, such as "sglang 0.5.23"
-	Role     Role                   `protobuf:"varint,3,opt,name=role,proto3,enum=kvferry.engine.v1.Role" json:"role,omitempty"` // an engine with both roles attaches twice, with separate memory
+	Role     Role                   `protobuf:"varint,3,opt,name=role,proto3,enum=kvferry.engine.v1.Role" json:"role,omitempty"` // an engine with both roles attaches twice; see the feature both-roles
 	Instance string                 `protobuf:"bytes,4,opt,name=instance,proto3" json:"instance,omitempty"`                      // the instance's name: equal on all its ranks, and unique in the cluster
 	Rank     *Rank                  `protobuf:"bytes,5,opt,name=rank,proto3" json:"rank,omitempty"`
 	Size     *Rank                  `protobuf:"bytes,6,opt,name=size,proto3" json:"size,omitempty"`                      // the instance's parallel sizes, each at least 1
@@ -518,7 +518,14 @@ type Attach struct {
 	// the previous node announced in Shared and that may still write to the pages of old rooms. Those
 	// rooms are not quiet yet. The new node contacts these peers even if they have no engines, so that it
 	// can announce them in Shared again.
-	Awaited       []string `protobuf:"bytes,16,rep,name=awaited,proto3" json:"awaited,omitempty"`
+	Awaited []string `protobuf:"bytes,16,rep,name=awaited,proto3" json:"awaited,omitempty"`
+	// The features that this attachment cannot do without. A node refuses one that it does not know. A
+	// node from before features ignores the field, so look for each in Attached.features too.
+	//
+	//	groups:     Component.group and Pages.group.
+	//	both-roles: a prefill and a decode attachment that both list this may have the same memory.
+	//	            The node then checks only decode's rooms against each other.
+	Features      []string `protobuf:"bytes,17,rep,name=features,proto3" json:"features,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -661,6 +668,13 @@ func (x *Attach) GetDevices() []*Device {
 func (x *Attach) GetAwaited() []string {
 	if x != nil {
 		return x.Awaited
+	}
+	return nil
+}
+
+func (x *Attach) GetFeatures() []string {
+	if x != nil {
+		return x.Features
 	}
 	return nil
 }
@@ -859,17 +873,22 @@ func (x *Fact) GetValue() string {
 
 // Component is one kind of cached tensor of the whole model: "k", "v", "latent".
 type Component struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Slot          bool                   `protobuf:"varint,2,opt,name=slot,proto3" json:"slot,omitempty"`                            // true: per-request state, in slots; false: per-token rows, in pages
-	Layers        []uint32               `protobuf:"varint,3,rep,packed,name=layers,proto3" json:"layers,omitempty"`                 // the model's layers that have this component, ascending, numbered from 0
-	Heads         uint32                 `protobuf:"varint,4,opt,name=heads,proto3" json:"heads,omitempty"`                          // heads in the whole model; 1 for a latent
-	HeadBytes     uint64                 `protobuf:"varint,5,opt,name=head_bytes,json=headBytes,proto3" json:"head_bytes,omitempty"` // size of one row of one head
-	Dtype         string                 `protobuf:"bytes,6,opt,name=dtype,proto3" json:"dtype,omitempty"`                           // bf16, f16, f32, fp8_e4m3, fp8_e5m2, int8 or uint8
-	Optional      bool                   `protobuf:"varint,7,opt,name=optional,proto3" json:"optional,omitempty"`                    // sent if both sides have it
-	RowTokens     uint32                 `protobuf:"varint,8,opt,name=row_tokens,json=rowTokens,proto3" json:"row_tokens,omitempty"` // tokens per row; 0 means 1
-	Window        uint64                 `protobuf:"varint,9,opt,name=window,proto3" json:"window,omitempty"`                        // sliding window in tokens; 0 means all tokens
-	SlotRows      uint32                 `protobuf:"varint,10,opt,name=slot_rows,json=slotRows,proto3" json:"slot_rows,omitempty"`   // rows per slot; 0 means 1
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Name      string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Slot      bool                   `protobuf:"varint,2,opt,name=slot,proto3" json:"slot,omitempty"`                            // true: per-request state, in slots; false: per-token rows, in pages
+	Layers    []uint32               `protobuf:"varint,3,rep,packed,name=layers,proto3" json:"layers,omitempty"`                 // the model's layers that have this component, ascending, numbered from 0
+	Heads     uint32                 `protobuf:"varint,4,opt,name=heads,proto3" json:"heads,omitempty"`                          // heads in the whole model; 1 for a latent
+	HeadBytes uint64                 `protobuf:"varint,5,opt,name=head_bytes,json=headBytes,proto3" json:"head_bytes,omitempty"` // size of one row of one head
+	Dtype     string                 `protobuf:"bytes,6,opt,name=dtype,proto3" json:"dtype,omitempty"`                           // bf16, f16, f32, fp8_e4m3, fp8_e5m2, int8 or uint8
+	Optional  bool                   `protobuf:"varint,7,opt,name=optional,proto3" json:"optional,omitempty"`                    // sent if both sides have it
+	RowTokens uint32                 `protobuf:"varint,8,opt,name=row_tokens,json=rowTokens,proto3" json:"row_tokens,omitempty"` // tokens per row; 0 means 1
+	Window    uint64                 `protobuf:"varint,9,opt,name=window,proto3" json:"window,omitempty"`                        // sliding window in tokens; 0 means all tokens
+	SlotRows  uint32                 `protobuf:"varint,10,opt,name=slot_rows,json=slotRows,proto3" json:"slot_rows,omitempty"`   // rows per slot; 0 means 1
+	// The page table that lists the component's pages; it may differ between the sides. Group 0 has one
+	// table for each window, and one slot. Any other group has one table and its own page size, and its
+	// components agree in `slot` and `window`. The table of a group with state lists one page: the slot.
+	// Groups other than 0 may lie in the same memory, if only pages with the same number overlap.
+	Group         uint32 `protobuf:"varint,11,opt,name=group,proto3" json:"group,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -970,6 +989,13 @@ func (x *Component) GetWindow() uint64 {
 func (x *Component) GetSlotRows() uint32 {
 	if x != nil {
 		return x.SlotRows
+	}
+	return 0
+}
+
+func (x *Component) GetGroup() uint32 {
+	if x != nil {
+		return x.Group
 	}
 	return 0
 }
@@ -1151,6 +1177,7 @@ type Pages struct {
 	Window        uint64                 `protobuf:"varint,1,opt,name=window,proto3" json:"window,omitempty"`                           // sliding window of the components in these pages; 0 means all tokens
 	FirstToken    uint64                 `protobuf:"varint,2,opt,name=first_token,json=firstToken,proto3" json:"first_token,omitempty"` // the first token in the first page
 	Pages         []byte                 `protobuf:"bytes,3,opt,name=pages,proto3" json:"pages,omitempty"`                              // page numbers, 4 bytes each, little endian
+	Group         uint32                 `protobuf:"varint,4,opt,name=group,proto3" json:"group,omitempty"`                             // if not 0, it identifies the components instead of `window`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1204,6 +1231,13 @@ func (x *Pages) GetPages() []byte {
 		return x.Pages
 	}
 	return nil
+}
+
+func (x *Pages) GetGroup() uint32 {
+	if x != nil {
+		return x.Group
+	}
+	return 0
 }
 
 // Open reports that prefill has a request. (prefill)
@@ -1665,7 +1699,8 @@ type Attached struct {
 	Node    string                 `protobuf:"bytes,3,opt,name=node,proto3" json:"node,omitempty"`     // name#incarnation
 	// Rooms of an earlier attachment of this memory that may still access pages. Quiet follows
 	// for each.
-	Held          []*Held `protobuf:"bytes,4,rep,name=held,proto3" json:"held,omitempty"`
+	Held          []*Held  `protobuf:"bytes,4,rep,name=held,proto3" json:"held,omitempty"`
+	Features      []string `protobuf:"bytes,5,rep,name=features,proto3" json:"features,omitempty"` // all that the node has; see Attach.features
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1728,6 +1763,13 @@ func (x *Attached) GetHeld() []*Held {
 	return nil
 }
 
+func (x *Attached) GetFeatures() []string {
+	if x != nil {
+		return x.Features
+	}
+	return nil
+}
+
 type Held struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Handle        uint64                 `protobuf:"varint,1,opt,name=handle,proto3" json:"handle,omitempty"`
@@ -1784,6 +1826,7 @@ func (x *Held) GetPages() []*Pages {
 type Refused struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Reasons       []*Reason              `protobuf:"bytes,1,rep,name=reasons,proto3" json:"reasons,omitempty"`
+	Features      []string               `protobuf:"bytes,2,rep,name=features,proto3" json:"features,omitempty"` // as in Attached: a missing feature may explain the reasons
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1821,6 +1864,13 @@ func (*Refused) Descriptor() ([]byte, []int) {
 func (x *Refused) GetReasons() []*Reason {
 	if x != nil {
 		return x.Reasons
+	}
+	return nil
+}
+
+func (x *Refused) GetFeatures() []string {
+	if x != nil {
+		return x.Features
 	}
 	return nil
 }
@@ -2469,7 +2519,7 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x02dp\x18\x01 \x01(\rR\x02dp\x12\x0e\n" +
 	"\x02pp\x18\x02 \x01(\rR\x02pp\x12\x0e\n" +
 	"\x02cp\x18\x03 \x01(\rR\x02cp\x12\x0e\n" +
-	"\x02tp\x18\x04 \x01(\rR\x02tp\"\xb9\x04\n" +
+	"\x02tp\x18\x04 \x01(\rR\x02tp\"\xd5\x04\n" +
 	"\x06Attach\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x1a\n" +
 	"\bsoftware\x18\x02 \x01(\tR\bsoftware\x12+\n" +
@@ -2488,7 +2538,8 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x06hashes\x18\r \x01(\bR\x06hashes\x12\x16\n" +
 	"\x06offers\x18\x0e \x01(\bR\x06offers\x123\n" +
 	"\adevices\x18\x0f \x03(\v2\x19.kvferry.engine.v1.DeviceR\adevices\x12\x18\n" +
-	"\aawaited\x18\x10 \x03(\tR\aawaited\"d\n" +
+	"\aawaited\x18\x10 \x03(\tR\aawaited\x12\x1a\n" +
+	"\bfeatures\x18\x11 \x03(\tR\bfeatures\"d\n" +
 	"\x06Device\x12\x16\n" +
 	"\x06region\x18\x01 \x01(\rR\x06region\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x04R\x06offset\x12\x18\n" +
@@ -2503,7 +2554,7 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"components\"0\n" +
 	"\x04Fact\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value\"\x86\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value\"\x9c\x02\n" +
 	"\tComponent\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04slot\x18\x02 \x01(\bR\x04slot\x12\x16\n" +
@@ -2517,7 +2568,8 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"row_tokens\x18\b \x01(\rR\trowTokens\x12\x16\n" +
 	"\x06window\x18\t \x01(\x04R\x06window\x12\x1b\n" +
 	"\tslot_rows\x18\n" +
-	" \x01(\rR\bslotRows\"\x92\x02\n" +
+	" \x01(\rR\bslotRows\x12\x14\n" +
+	"\x05group\x18\v \x01(\rR\x05group\"\x92\x02\n" +
 	"\x06Tensor\x12\x1c\n" +
 	"\tcomponent\x18\x01 \x01(\tR\tcomponent\x12\x19\n" +
 	"\bhead_low\x18\x02 \x01(\rR\aheadLow\x12\x1b\n" +
@@ -2535,12 +2587,13 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x05layer\x18\x01 \x01(\rR\x05layer\x12\x16\n" +
 	"\x06region\x18\x02 \x01(\rR\x06region\x12\x16\n" +
 	"\x06offset\x18\x03 \x01(\x04R\x06offset\x12\x14\n" +
-	"\x05pages\x18\x04 \x01(\rR\x05pages\"V\n" +
+	"\x05pages\x18\x04 \x01(\rR\x05pages\"l\n" +
 	"\x05Pages\x12\x16\n" +
 	"\x06window\x18\x01 \x01(\x04R\x06window\x12\x1f\n" +
 	"\vfirst_token\x18\x02 \x01(\x04R\n" +
 	"firstToken\x12\x14\n" +
-	"\x05pages\x18\x03 \x01(\fR\x05pages\"\xba\x01\n" +
+	"\x05pages\x18\x03 \x01(\fR\x05pages\x12\x14\n" +
+	"\x05group\x18\x04 \x01(\rR\x05group\"\xba\x01\n" +
 	"\x04Open\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x12\n" +
 	"\x04room\x18\x02 \x01(\x04R\x04room\x12\x16\n" +
@@ -2581,17 +2634,19 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x12\n" +
 	"\x04room\x18\x03 \x01(\x04R\x04room\x124\n" +
-	"\aprefill\x18\x04 \x01(\v2\x1a.kvferry.engine.v1.PrefillR\aprefill\"}\n" +
+	"\aprefill\x18\x04 \x01(\v2\x1a.kvferry.engine.v1.PrefillR\aprefill\"\x99\x01\n" +
 	"\bAttached\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x16\n" +
 	"\x06engine\x18\x02 \x01(\tR\x06engine\x12\x12\n" +
 	"\x04node\x18\x03 \x01(\tR\x04node\x12+\n" +
-	"\x04held\x18\x04 \x03(\v2\x17.kvferry.engine.v1.HeldR\x04held\"N\n" +
+	"\x04held\x18\x04 \x03(\v2\x17.kvferry.engine.v1.HeldR\x04held\x12\x1a\n" +
+	"\bfeatures\x18\x05 \x03(\tR\bfeatures\"N\n" +
 	"\x04Held\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12.\n" +
-	"\x05pages\x18\x02 \x03(\v2\x18.kvferry.engine.v1.PagesR\x05pages\">\n" +
+	"\x05pages\x18\x02 \x03(\v2\x18.kvferry.engine.v1.PagesR\x05pages\"Z\n" +
 	"\aRefused\x123\n" +
-	"\areasons\x18\x01 \x03(\v2\x19.kvferry.engine.v1.ReasonR\areasons\"X\n" +
+	"\areasons\x18\x01 \x03(\v2\x19.kvferry.engine.v1.ReasonR\areasons\x12\x1a\n" +
+	"\bfeatures\x18\x02 \x03(\tR\bfeatures\"X\n" +
 	"\x06Reason\x12\x14\n" +
 	"\x05field\x18\x01 \x01(\tR\x05field\x12\x10\n" +
 	"\x03got\x18\x02 \x01(\tR\x03got\x12\x12\n" +

@@ -2,6 +2,7 @@ package client
 
 import (
 	"encoding/binary"
+	"slices"
 
 	"kvferry/internal/engine"
 	"kvferry/internal/socket"
@@ -16,6 +17,12 @@ func attach(a *socket.Attachment) *api.ToNode {
 		Size:    rank(kv.Rank{DP: a.Layout.DP, PP: a.Layout.PP, CP: a.Layout.CP, TP: a.Layout.TP}),
 		CpSplit: a.Layout.Split.String(), Model: model(a),
 		Addresses: a.Addresses, ValueBytes: uint32(a.ValueBytes), Hashes: a.Hashes, Offers: a.Offers, Awaited: a.Awaited,
+	}
+	if slices.ContainsFunc(a.Layout.Model.Components, func(c kv.Component) bool { return c.Group > 0 }) {
+		out.Features = append(out.Features, socket.FeatureGroups)
+	}
+	if a.BothRoles {
+		out.Features = append(out.Features, socket.FeatureBothRoles)
 	}
 	for i := range a.Layout.Engines {
 		if e := &a.Layout.Engines[i]; e.Rank == a.Rank {
@@ -46,7 +53,7 @@ func model(a *socket.Attachment) *api.Model {
 		c := &a.Layout.Model.Components[i]
 		out := &api.Component{
 			Name: c.Name, Slot: c.Kind == kv.Slot, Heads: uint32(c.Heads), HeadBytes: c.HeadBytes, Dtype: c.DType.String(),
-			Optional: c.Optional, RowTokens: c.RowTokens, Window: c.Window, SlotRows: c.SlotRows,
+			Optional: c.Optional, RowTokens: c.RowTokens, Window: c.Window, SlotRows: c.SlotRows, Group: c.Group,
 		}
 		for _, l := range c.Layers {
 			out.Layers = append(out.Layers, uint32(l))
@@ -79,7 +86,7 @@ func held(all []*api.Held) []Held {
 	for _, h := range all {
 		one := Held{Handle: engine.Handle(h.GetHandle())}
 		for _, p := range h.GetPages() {
-			t := kv.PoolTable{Window: p.GetWindow(), PageTable: kv.PageTable{First: p.GetFirstToken()}}
+			t := kv.PoolTable{Window: p.GetWindow(), Group: p.GetGroup(), PageTable: kv.PageTable{First: p.GetFirstToken()}}
 			for b := p.GetPages(); len(b) >= 4; b = b[4:] {
 				t.Pages = append(t.Pages, binary.LittleEndian.Uint32(b))
 			}

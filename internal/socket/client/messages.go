@@ -59,7 +59,7 @@ func pages(tables []kv.PoolTable) []*api.Pages {
 		for _, page := range t.Pages {
 			b = binary.LittleEndian.AppendUint32(b, page)
 		}
-		out = append(out, &api.Pages{Window: t.Window, FirstToken: t.First, Pages: b})
+		out = append(out, &api.Pages{Window: t.Window, Group: t.Group, FirstToken: t.First, Pages: b})
 	}
 	return out
 }

@@ -32,6 +32,7 @@ def attach(
     value_bytes: int,
     hashes: bool,
     offers: bool,
+    both_roles: bool = False,
 ) -> tuple[Any, list[Region | Exported]]:
     """Returns the message, and the regions whose descriptors go with it."""
     if role not in ROLES:
@@ -81,6 +82,7 @@ def attach(
             "value_bytes": _whole("value_bytes", value_bytes, 0, limits.VALUE_BYTES),
             "hashes": hashes,
             "offers": offers,
+            "features": ["groups"] * any(component.group for component in model.components) + ["both-roles"] * both_roles,
             "devices": [
                 {"region": number, "address": region.address, "pci": region.pci}
                 for number, region in enumerate(regions)
@@ -198,7 +200,12 @@ def _prefill(prefill: Prefill) -> dict[str, Any]:
 
 def _tables(pages: Sequence[Pages]) -> list[dict[str, Any]]:
     return [
-        {"window": _tokens("window", p.window), "first_token": _tokens("first_token", p.first_token), "pages": pack(p.numbers)}
+        {
+            "window": _tokens("window", p.window),
+            "group": _whole("group", p.group, 0, _U32),
+            "first_token": _tokens("first_token", p.first_token),
+            "pages": pack(p.numbers),
+        }
         for p in pages
     ]
 

@@ -93,6 +93,7 @@ class Engine:
         value_bytes: int = 0,
         hashes: bool = False,
         offers: bool = False,
+        both_roles: bool = False,
         timeout: float = 60.0,
     ) -> Engine:
         """Attaches a rank to the node at an engine socket, and waits until the node has its memory.
@@ -106,13 +107,14 @@ class Engine:
         hashes: whether the engine passes the prompt's hash to `open` and `receive`; equal on both sides.
         offers: prefill announces requests to decode, for routers that contact decode only after the prompt is computed.
             Decode handles the offers with `on_offer`.
+        both_roles: the same tensors are also attached in the other role, under another instance name. Both must say so.
         timeout: seconds to wait for the node and its answer.
 
         Raises AttachError.
         """
         try:
             message, regions = encoding.attach(
-                role, instance, model, tensors, software, rank, size, cp_split, addresses, value_bytes, hashes, offers
+                role, instance, model, tensors, software, rank, size, cp_split, addresses, value_bytes, hashes, offers, both_roles
             )
         except (TypeError, ValueError) as e:
             raise AttachError(f"attach: {e}") from e

@@ -186,6 +186,10 @@ class Link:
         if kind is None:  # an unknown message from a newer node
             return
         body = getattr(message, kind)
+        if kind in ("attached", "refused") and (lacking := self._lacking(body.features)):
+            self.refused = f"the node lacks these features: {', '.join(lacking)}; it is older than this package, so upgrade it"
+            self.answered.set()
+            raise ConnectionError(self.refused)
         if kind == "attached":
             self._handle_attached(connection, body)
         elif kind == "refused":
@@ -209,6 +213,10 @@ class Link:
         else:
             self._handle_room(kind, body)
 
+    def _lacking(self, features: Sequence[str]) -> list[str]:
+        """Returns the features that the attachment needs and the node does not have."""
+        return [name for name in self._attach.attach.features if name not in features]
+
     def _handle_attached(self, connection: Connection, body: Any) -> None:
         if body.node != self.node:
             self._past.append(self._tenure)
@@ -230,7 +238,7 @@ class Link:
             if handle not in rooms:
                 rooms[handle] = room = Room(0, handle, 0.0)
                 room.fail(Cause("node-lost", "its attachment has ended", body.node))
-                inherited.append(Held(room, tuple(Pages(encoding.unpack(p.pages), p.first_token, p.window) for p in h.pages)))
+                inherited.append(Held(room, tuple(Pages(encoding.unpack(p.pages), p.first_token, p.window, p.group) for p in h.pages)))
         self.held = tuple(inherited)
         self.name, self.node, self.refused = body.engine, body.node, ""
         with self._lock:  # switch atomically, so that no notice is lost

@@ -66,7 +66,7 @@ func (e *Engine) Fill(room uint64, at kv.Placement, from, to uint64) {
 
 // FillState writes a room's pattern into its state slot. length is in tokens.
 func (e *Engine) FillState(room uint64, at kv.Placement, length uint64) {
-	e.Layout.EachState(e.Rank, at.Slot, length, e.filler(room))
+	e.Layout.EachStateAt(e.Rank, &at, length, e.filler(room))
 }
 
 func (e *Engine) filler(room uint64) func(kv.Row) {
@@ -108,6 +108,6 @@ func (e *Engine) Wrong(room uint64, at kv.Placement, from, to uint64) (wrong int
 		}
 	}
 	e.Layout.EachRow(e.Rank, &at, from, to, compare)
-	e.Layout.EachState(e.Rank, at.Slot, to, compare)
+	e.Layout.EachStateAt(e.Rank, &at, to, compare)
 	return wrong
 }

@@ -1,0 +1,32 @@
+package socket
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"kvferry/messages"
+)
+
+// The features of the socket. engine.proto says what each means.
+const (
+	FeatureGroups    = "groups"
+	FeatureBothRoles = "both-roles"
+)
+
+// features lists those of this build. A released feature stays.
+var features = []string{FeatureGroups, FeatureBothRoles}
+
+// features checks that the node has what an engine needs.
+func (r *refusal) features(needed []string) {
+	if !r.most("features", len(needed), featuresMax) {
+		return
+	}
+	for i, name := range needed {
+		if !slices.Contains(features, name) {
+			r.add(fmt.Sprintf("features[%d]", i), strconv.Quote(messages.CutText(name, addressBytesMax)),
+				"one of "+strings.Join(features, ", "), "the engine is newer than its node: upgrade the node")
+		}
+	}
+}
