@@ -221,6 +221,57 @@ func (Inquire_Queue) EnumDescriptor() ([]byte, []int) {
 	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{50, 0}
 }
 
+// Expectation is set if the request waits in the decode engine's own queue, without pages. Older nodes
+// ignore it, and so never count such a request as stalled.
+type Inquire_Expectation int32
+
+const (
+	Inquire_NONE     Inquire_Expectation = 0
+	Inquire_QUEUED   Inquire_Expectation = 1
+	Inquire_STANDING Inquire_Expectation = 2 // no request has left that queue for a while
+)
+
+// Enum value maps for Inquire_Expectation.
+var (
+	Inquire_Expectation_name = map[int32]string{
+		0: "NONE",
+		1: "QUEUED",
+		2: "STANDING",
+	}
+	Inquire_Expectation_value = map[string]int32{
+		"NONE":     0,
+		"QUEUED":   1,
+		"STANDING": 2,
+	}
+)
+
+func (x Inquire_Expectation) Enum() *Inquire_Expectation {
+	p := new(Inquire_Expectation)
+	*p = x
+	return p
+}
+
+func (x Inquire_Expectation) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Inquire_Expectation) Descriptor() protoreflect.EnumDescriptor {
+	return file_kvferry_v1_kvferry_proto_enumTypes[3].Descriptor()
+}
+
+func (Inquire_Expectation) Type() protoreflect.EnumType {
+	return &file_kvferry_v1_kvferry_proto_enumTypes[3]
+}
+
+func (x Inquire_Expectation) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Inquire_Expectation.Descriptor instead.
+func (Inquire_Expectation) EnumDescriptor() ([]byte, []int) {
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{50, 1}
+}
+
 // NodeRef identifies one incarnation of a node. Each restart begins a new incarnation.
 type NodeRef struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -4184,6 +4235,7 @@ type Inquire struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Queue         Inquire_Queue          `protobuf:"varint,1,opt,name=queue,proto3,enum=kvferry.v1.Inquire_Queue" json:"queue,omitempty"`
 	Length        uint64                 `protobuf:"varint,2,opt,name=length,proto3" json:"length,omitempty"` // tokens of the prompt
+	Expected      Inquire_Expectation    `protobuf:"varint,3,opt,name=expected,proto3,enum=kvferry.v1.Inquire_Expectation" json:"expected,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4230,6 +4282,13 @@ func (x *Inquire) GetLength() uint64 {
 		return x.Length
 	}
 	return 0
+}
+
+func (x *Inquire) GetExpected() Inquire_Expectation {
+	if x != nil {
+		return x.Expected
+	}
+	return Inquire_NONE
 }
 
 type Inquired struct {
@@ -4910,15 +4969,21 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x05Quiet\x120\n" +
 	"\aunknown\x18\x01 \x03(\v2\x16.kvferry.v1.GenerationR\aunknown\"\n" +
 	"\n" +
-	"\bQuietAck\"~\n" +
+	"\bQuietAck\"\xee\x01\n" +
 	"\aInquire\x12/\n" +
 	"\x05queue\x18\x01 \x01(\x0e2\x19.kvferry.v1.Inquire.QueueR\x05queue\x12\x16\n" +
-	"\x06length\x18\x02 \x01(\x04R\x06length\"*\n" +
+	"\x06length\x18\x02 \x01(\x04R\x06length\x12;\n" +
+	"\bexpected\x18\x03 \x01(\x0e2\x1f.kvferry.v1.Inquire.ExpectationR\bexpected\"*\n" +
 	"\x05Queue\x12\n" +
 	"\n" +
 	"\x06MOVING\x10\x00\x12\b\n" +
 	"\x04FULL\x10\x01\x12\v\n" +
-	"\aBLOCKED\x10\x02\"\x93\x01\n" +
+	"\aBLOCKED\x10\x02\"1\n" +
+	"\vExpectation\x12\b\n" +
+	"\x04NONE\x10\x00\x12\n" +
+	"\n" +
+	"\x06QUEUED\x10\x01\x12\f\n" +
+	"\bSTANDING\x10\x02\"\x93\x01\n" +
 	"\bInquired\x12\x14\n" +
 	"\x05known\x18\x01 \x01(\bR\x05known\x12\x18\n" +
 	"\awaiting\x18\x02 \x01(\bR\awaiting\x12)\n" +
@@ -4981,155 +5046,157 @@ func file_kvferry_v1_kvferry_proto_rawDescGZIP() []byte {
 	return file_kvferry_v1_kvferry_proto_rawDescData
 }
 
-var file_kvferry_v1_kvferry_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_kvferry_v1_kvferry_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
 var file_kvferry_v1_kvferry_proto_msgTypes = make([]protoimpl.MessageInfo, 57)
 var file_kvferry_v1_kvferry_proto_goTypes = []any{
 	(Role)(0),                 // 0: kvferry.v1.Role
 	(CauseKind)(0),            // 1: kvferry.v1.CauseKind
 	(Inquire_Queue)(0),        // 2: kvferry.v1.Inquire.Queue
-	(*NodeRef)(nil),           // 3: kvferry.v1.NodeRef
-	(*EngineRef)(nil),         // 4: kvferry.v1.EngineRef
-	(*Generation)(nil),        // 5: kvferry.v1.Generation
-	(*Envelope)(nil),          // 6: kvferry.v1.Envelope
-	(*QueryPart)(nil),         // 7: kvferry.v1.QueryPart
-	(*Endpoint)(nil),          // 8: kvferry.v1.Endpoint
-	(*Hello)(nil),             // 9: kvferry.v1.Hello
-	(*HelloAck)(nil),          // 10: kvferry.v1.HelloAck
-	(*Ping)(nil),              // 11: kvferry.v1.Ping
-	(*Pong)(nil),              // 12: kvferry.v1.Pong
-	(*Bye)(nil),               // 13: kvferry.v1.Bye
-	(*ByeAck)(nil),            // 14: kvferry.v1.ByeAck
-	(*NotFit)(nil),            // 15: kvferry.v1.NotFit
-	(*Catalog)(nil),           // 16: kvferry.v1.Catalog
-	(*CatalogAck)(nil),        // 17: kvferry.v1.CatalogAck
-	(*EngineDescription)(nil), // 18: kvferry.v1.EngineDescription
-	(*Region)(nil),            // 19: kvferry.v1.Region
-	(*RegionKey)(nil),         // 20: kvferry.v1.RegionKey
-	(*Model)(nil),             // 21: kvferry.v1.Model
-	(*Fact)(nil),              // 22: kvferry.v1.Fact
-	(*Component)(nil),         // 23: kvferry.v1.Component
-	(*Span)(nil),              // 24: kvferry.v1.Span
-	(*Shard)(nil),             // 25: kvferry.v1.Shard
-	(*LayerTensor)(nil),       // 26: kvferry.v1.LayerTensor
-	(*MetaRows)(nil),          // 27: kvferry.v1.MetaRows
-	(*Readiness)(nil),         // 28: kvferry.v1.Readiness
-	(*ReadinessAck)(nil),      // 29: kvferry.v1.ReadinessAck
-	(*Reason)(nil),            // 30: kvferry.v1.Reason
-	(*Room)(nil),              // 31: kvferry.v1.Room
-	(*Grant)(nil),             // 32: kvferry.v1.Grant
-	(*WindowPages)(nil),       // 33: kvferry.v1.WindowPages
-	(*GrantAck)(nil),          // 34: kvferry.v1.GrantAck
-	(*Known)(nil),             // 35: kvferry.v1.Known
-	(*KnownAck)(nil),          // 36: kvferry.v1.KnownAck
-	(*Excused)(nil),           // 37: kvferry.v1.Excused
-	(*ExcusedAck)(nil),        // 38: kvferry.v1.ExcusedAck
-	(*Declined)(nil),          // 39: kvferry.v1.Declined
-	(*DeclinedAck)(nil),       // 40: kvferry.v1.DeclinedAck
-	(*Done)(nil),              // 41: kvferry.v1.Done
-	(*Arrivals)(nil),          // 42: kvferry.v1.Arrivals
-	(*Missing)(nil),           // 43: kvferry.v1.Missing
-	(*MissingAck)(nil),        // 44: kvferry.v1.MissingAck
-	(*Landed)(nil),            // 45: kvferry.v1.Landed
-	(*LandedAck)(nil),         // 46: kvferry.v1.LandedAck
-	(*Failed)(nil),            // 47: kvferry.v1.Failed
-	(*FailedAck)(nil),         // 48: kvferry.v1.FailedAck
-	(*Outcome)(nil),           // 49: kvferry.v1.Outcome
-	(*OutcomeAck)(nil),        // 50: kvferry.v1.OutcomeAck
-	(*Quiet)(nil),             // 51: kvferry.v1.Quiet
-	(*QuietAck)(nil),          // 52: kvferry.v1.QuietAck
-	(*Inquire)(nil),           // 53: kvferry.v1.Inquire
-	(*Inquired)(nil),          // 54: kvferry.v1.Inquired
-	(*Dropped)(nil),           // 55: kvferry.v1.Dropped
-	(*DroppedAck)(nil),        // 56: kvferry.v1.DroppedAck
-	(*Offered)(nil),           // 57: kvferry.v1.Offered
-	(*Answer)(nil),            // 58: kvferry.v1.Answer
-	(*Cause)(nil),             // 59: kvferry.v1.Cause
+	(Inquire_Expectation)(0),  // 3: kvferry.v1.Inquire.Expectation
+	(*NodeRef)(nil),           // 4: kvferry.v1.NodeRef
+	(*EngineRef)(nil),         // 5: kvferry.v1.EngineRef
+	(*Generation)(nil),        // 6: kvferry.v1.Generation
+	(*Envelope)(nil),          // 7: kvferry.v1.Envelope
+	(*QueryPart)(nil),         // 8: kvferry.v1.QueryPart
+	(*Endpoint)(nil),          // 9: kvferry.v1.Endpoint
+	(*Hello)(nil),             // 10: kvferry.v1.Hello
+	(*HelloAck)(nil),          // 11: kvferry.v1.HelloAck
+	(*Ping)(nil),              // 12: kvferry.v1.Ping
+	(*Pong)(nil),              // 13: kvferry.v1.Pong
+	(*Bye)(nil),               // 14: kvferry.v1.Bye
+	(*ByeAck)(nil),            // 15: kvferry.v1.ByeAck
+	(*NotFit)(nil),            // 16: kvferry.v1.NotFit
+	(*Catalog)(nil),           // 17: kvferry.v1.Catalog
+	(*CatalogAck)(nil),        // 18: kvferry.v1.CatalogAck
+	(*EngineDescription)(nil), // 19: kvferry.v1.EngineDescription
+	(*Region)(nil),            // 20: kvferry.v1.Region
+	(*RegionKey)(nil),         // 21: kvferry.v1.RegionKey
+	(*Model)(nil),             // 22: kvferry.v1.Model
+	(*Fact)(nil),              // 23: kvferry.v1.Fact
+	(*Component)(nil),         // 24: kvferry.v1.Component
+	(*Span)(nil),              // 25: kvferry.v1.Span
+	(*Shard)(nil),             // 26: kvferry.v1.Shard
+	(*LayerTensor)(nil),       // 27: kvferry.v1.LayerTensor
+	(*MetaRows)(nil),          // 28: kvferry.v1.MetaRows
+	(*Readiness)(nil),         // 29: kvferry.v1.Readiness
+	(*ReadinessAck)(nil),      // 30: kvferry.v1.ReadinessAck
+	(*Reason)(nil),            // 31: kvferry.v1.Reason
+	(*Room)(nil),              // 32: kvferry.v1.Room
+	(*Grant)(nil),             // 33: kvferry.v1.Grant
+	(*WindowPages)(nil),       // 34: kvferry.v1.WindowPages
+	(*GrantAck)(nil),          // 35: kvferry.v1.GrantAck
+	(*Known)(nil),             // 36: kvferry.v1.Known
+	(*KnownAck)(nil),          // 37: kvferry.v1.KnownAck
+	(*Excused)(nil),           // 38: kvferry.v1.Excused
+	(*ExcusedAck)(nil),        // 39: kvferry.v1.ExcusedAck
+	(*Declined)(nil),          // 40: kvferry.v1.Declined
+	(*DeclinedAck)(nil),       // 41: kvferry.v1.DeclinedAck
+	(*Done)(nil),              // 42: kvferry.v1.Done
+	(*Arrivals)(nil),          // 43: kvferry.v1.Arrivals
+	(*Missing)(nil),           // 44: kvferry.v1.Missing
+	(*MissingAck)(nil),        // 45: kvferry.v1.MissingAck
+	(*Landed)(nil),            // 46: kvferry.v1.Landed
+	(*LandedAck)(nil),         // 47: kvferry.v1.LandedAck
+	(*Failed)(nil),            // 48: kvferry.v1.Failed
+	(*FailedAck)(nil),         // 49: kvferry.v1.FailedAck
+	(*Outcome)(nil),           // 50: kvferry.v1.Outcome
+	(*OutcomeAck)(nil),        // 51: kvferry.v1.OutcomeAck
+	(*Quiet)(nil),             // 52: kvferry.v1.Quiet
+	(*QuietAck)(nil),          // 53: kvferry.v1.QuietAck
+	(*Inquire)(nil),           // 54: kvferry.v1.Inquire
+	(*Inquired)(nil),          // 55: kvferry.v1.Inquired
+	(*Dropped)(nil),           // 56: kvferry.v1.Dropped
+	(*DroppedAck)(nil),        // 57: kvferry.v1.DroppedAck
+	(*Offered)(nil),           // 58: kvferry.v1.Offered
+	(*Answer)(nil),            // 59: kvferry.v1.Answer
+	(*Cause)(nil),             // 60: kvferry.v1.Cause
 }
 var file_kvferry_v1_kvferry_proto_depIdxs = []int32{
-	3,  // 0: kvferry.v1.Envelope.from:type_name -> kvferry.v1.NodeRef
-	3,  // 1: kvferry.v1.Envelope.to:type_name -> kvferry.v1.NodeRef
-	9,  // 2: kvferry.v1.Envelope.hello:type_name -> kvferry.v1.Hello
-	10, // 3: kvferry.v1.Envelope.hello_ack:type_name -> kvferry.v1.HelloAck
-	11, // 4: kvferry.v1.Envelope.ping:type_name -> kvferry.v1.Ping
-	12, // 5: kvferry.v1.Envelope.pong:type_name -> kvferry.v1.Pong
-	13, // 6: kvferry.v1.Envelope.bye:type_name -> kvferry.v1.Bye
-	14, // 7: kvferry.v1.Envelope.bye_ack:type_name -> kvferry.v1.ByeAck
-	15, // 8: kvferry.v1.Envelope.not_fit:type_name -> kvferry.v1.NotFit
-	16, // 9: kvferry.v1.Envelope.catalog:type_name -> kvferry.v1.Catalog
-	17, // 10: kvferry.v1.Envelope.catalog_ack:type_name -> kvferry.v1.CatalogAck
-	28, // 11: kvferry.v1.Envelope.readiness:type_name -> kvferry.v1.Readiness
-	29, // 12: kvferry.v1.Envelope.readiness_ack:type_name -> kvferry.v1.ReadinessAck
-	31, // 13: kvferry.v1.Envelope.room:type_name -> kvferry.v1.Room
-	7,  // 14: kvferry.v1.Envelope.query:type_name -> kvferry.v1.QueryPart
-	8,  // 15: kvferry.v1.Hello.endpoints:type_name -> kvferry.v1.Endpoint
-	5,  // 16: kvferry.v1.HelloAck.generation:type_name -> kvferry.v1.Generation
-	8,  // 17: kvferry.v1.HelloAck.endpoints:type_name -> kvferry.v1.Endpoint
-	5,  // 18: kvferry.v1.Ping.generation:type_name -> kvferry.v1.Generation
-	5,  // 19: kvferry.v1.Pong.generation:type_name -> kvferry.v1.Generation
-	18, // 20: kvferry.v1.Catalog.engines:type_name -> kvferry.v1.EngineDescription
-	4,  // 21: kvferry.v1.Catalog.kept:type_name -> kvferry.v1.EngineRef
-	4,  // 22: kvferry.v1.EngineDescription.engine:type_name -> kvferry.v1.EngineRef
+	4,  // 0: kvferry.v1.Envelope.from:type_name -> kvferry.v1.NodeRef
+	4,  // 1: kvferry.v1.Envelope.to:type_name -> kvferry.v1.NodeRef
+	10, // 2: kvferry.v1.Envelope.hello:type_name -> kvferry.v1.Hello
+	11, // 3: kvferry.v1.Envelope.hello_ack:type_name -> kvferry.v1.HelloAck
+	12, // 4: kvferry.v1.Envelope.ping:type_name -> kvferry.v1.Ping
+	13, // 5: kvferry.v1.Envelope.pong:type_name -> kvferry.v1.Pong
+	14, // 6: kvferry.v1.Envelope.bye:type_name -> kvferry.v1.Bye
+	15, // 7: kvferry.v1.Envelope.bye_ack:type_name -> kvferry.v1.ByeAck
+	16, // 8: kvferry.v1.Envelope.not_fit:type_name -> kvferry.v1.NotFit
+	17, // 9: kvferry.v1.Envelope.catalog:type_name -> kvferry.v1.Catalog
+	18, // 10: kvferry.v1.Envelope.catalog_ack:type_name -> kvferry.v1.CatalogAck
+	29, // 11: kvferry.v1.Envelope.readiness:type_name -> kvferry.v1.Readiness
+	30, // 12: kvferry.v1.Envelope.readiness_ack:type_name -> kvferry.v1.ReadinessAck
+	32, // 13: kvferry.v1.Envelope.room:type_name -> kvferry.v1.Room
+	8,  // 14: kvferry.v1.Envelope.query:type_name -> kvferry.v1.QueryPart
+	9,  // 15: kvferry.v1.Hello.endpoints:type_name -> kvferry.v1.Endpoint
+	6,  // 16: kvferry.v1.HelloAck.generation:type_name -> kvferry.v1.Generation
+	9,  // 17: kvferry.v1.HelloAck.endpoints:type_name -> kvferry.v1.Endpoint
+	6,  // 18: kvferry.v1.Ping.generation:type_name -> kvferry.v1.Generation
+	6,  // 19: kvferry.v1.Pong.generation:type_name -> kvferry.v1.Generation
+	19, // 20: kvferry.v1.Catalog.engines:type_name -> kvferry.v1.EngineDescription
+	5,  // 21: kvferry.v1.Catalog.kept:type_name -> kvferry.v1.EngineRef
+	5,  // 22: kvferry.v1.EngineDescription.engine:type_name -> kvferry.v1.EngineRef
 	0,  // 23: kvferry.v1.EngineDescription.role:type_name -> kvferry.v1.Role
-	21, // 24: kvferry.v1.EngineDescription.model:type_name -> kvferry.v1.Model
-	25, // 25: kvferry.v1.EngineDescription.shards:type_name -> kvferry.v1.Shard
-	27, // 26: kvferry.v1.EngineDescription.meta:type_name -> kvferry.v1.MetaRows
-	19, // 27: kvferry.v1.EngineDescription.regions:type_name -> kvferry.v1.Region
-	20, // 28: kvferry.v1.Region.keys:type_name -> kvferry.v1.RegionKey
-	23, // 29: kvferry.v1.Model.components:type_name -> kvferry.v1.Component
-	22, // 30: kvferry.v1.Model.facts:type_name -> kvferry.v1.Fact
-	24, // 31: kvferry.v1.Component.layers:type_name -> kvferry.v1.Span
-	26, // 32: kvferry.v1.Shard.layers:type_name -> kvferry.v1.LayerTensor
-	30, // 33: kvferry.v1.Readiness.reasons:type_name -> kvferry.v1.Reason
-	4,  // 34: kvferry.v1.Room.from:type_name -> kvferry.v1.EngineRef
-	4,  // 35: kvferry.v1.Room.to:type_name -> kvferry.v1.EngineRef
-	32, // 36: kvferry.v1.Room.grant:type_name -> kvferry.v1.Grant
-	34, // 37: kvferry.v1.Room.grant_ack:type_name -> kvferry.v1.GrantAck
-	35, // 38: kvferry.v1.Room.known:type_name -> kvferry.v1.Known
-	36, // 39: kvferry.v1.Room.known_ack:type_name -> kvferry.v1.KnownAck
-	37, // 40: kvferry.v1.Room.excused:type_name -> kvferry.v1.Excused
-	38, // 41: kvferry.v1.Room.excused_ack:type_name -> kvferry.v1.ExcusedAck
-	39, // 42: kvferry.v1.Room.declined:type_name -> kvferry.v1.Declined
-	40, // 43: kvferry.v1.Room.declined_ack:type_name -> kvferry.v1.DeclinedAck
-	41, // 44: kvferry.v1.Room.done:type_name -> kvferry.v1.Done
-	43, // 45: kvferry.v1.Room.missing:type_name -> kvferry.v1.Missing
-	44, // 46: kvferry.v1.Room.missing_ack:type_name -> kvferry.v1.MissingAck
-	45, // 47: kvferry.v1.Room.landed:type_name -> kvferry.v1.Landed
-	46, // 48: kvferry.v1.Room.landed_ack:type_name -> kvferry.v1.LandedAck
-	47, // 49: kvferry.v1.Room.failed:type_name -> kvferry.v1.Failed
-	48, // 50: kvferry.v1.Room.failed_ack:type_name -> kvferry.v1.FailedAck
-	49, // 51: kvferry.v1.Room.outcome:type_name -> kvferry.v1.Outcome
-	50, // 52: kvferry.v1.Room.outcome_ack:type_name -> kvferry.v1.OutcomeAck
-	51, // 53: kvferry.v1.Room.quiet:type_name -> kvferry.v1.Quiet
-	52, // 54: kvferry.v1.Room.quiet_ack:type_name -> kvferry.v1.QuietAck
-	58, // 55: kvferry.v1.Room.answer:type_name -> kvferry.v1.Answer
-	53, // 56: kvferry.v1.Room.inquire:type_name -> kvferry.v1.Inquire
-	54, // 57: kvferry.v1.Room.inquired:type_name -> kvferry.v1.Inquired
-	55, // 58: kvferry.v1.Room.dropped:type_name -> kvferry.v1.Dropped
-	56, // 59: kvferry.v1.Room.dropped_ack:type_name -> kvferry.v1.DroppedAck
-	57, // 60: kvferry.v1.Room.offered:type_name -> kvferry.v1.Offered
-	24, // 61: kvferry.v1.Grant.pages:type_name -> kvferry.v1.Span
-	33, // 62: kvferry.v1.Grant.windows:type_name -> kvferry.v1.WindowPages
-	24, // 63: kvferry.v1.WindowPages.pages:type_name -> kvferry.v1.Span
-	59, // 64: kvferry.v1.GrantAck.refused:type_name -> kvferry.v1.Cause
-	59, // 65: kvferry.v1.ExcusedAck.refused:type_name -> kvferry.v1.Cause
-	59, // 66: kvferry.v1.Declined.cause:type_name -> kvferry.v1.Cause
-	5,  // 67: kvferry.v1.DeclinedAck.unknown:type_name -> kvferry.v1.Generation
-	42, // 68: kvferry.v1.Done.arrivals:type_name -> kvferry.v1.Arrivals
-	5,  // 69: kvferry.v1.Arrivals.generation:type_name -> kvferry.v1.Generation
-	5,  // 70: kvferry.v1.Missing.generations:type_name -> kvferry.v1.Generation
-	59, // 71: kvferry.v1.Failed.cause:type_name -> kvferry.v1.Cause
-	59, // 72: kvferry.v1.Outcome.cause:type_name -> kvferry.v1.Cause
-	5,  // 73: kvferry.v1.Quiet.unknown:type_name -> kvferry.v1.Generation
+	22, // 24: kvferry.v1.EngineDescription.model:type_name -> kvferry.v1.Model
+	26, // 25: kvferry.v1.EngineDescription.shards:type_name -> kvferry.v1.Shard
+	28, // 26: kvferry.v1.EngineDescription.meta:type_name -> kvferry.v1.MetaRows
+	20, // 27: kvferry.v1.EngineDescription.regions:type_name -> kvferry.v1.Region
+	21, // 28: kvferry.v1.Region.keys:type_name -> kvferry.v1.RegionKey
+	24, // 29: kvferry.v1.Model.components:type_name -> kvferry.v1.Component
+	23, // 30: kvferry.v1.Model.facts:type_name -> kvferry.v1.Fact
+	25, // 31: kvferry.v1.Component.layers:type_name -> kvferry.v1.Span
+	27, // 32: kvferry.v1.Shard.layers:type_name -> kvferry.v1.LayerTensor
+	31, // 33: kvferry.v1.Readiness.reasons:type_name -> kvferry.v1.Reason
+	5,  // 34: kvferry.v1.Room.from:type_name -> kvferry.v1.EngineRef
+	5,  // 35: kvferry.v1.Room.to:type_name -> kvferry.v1.EngineRef
+	33, // 36: kvferry.v1.Room.grant:type_name -> kvferry.v1.Grant
+	35, // 37: kvferry.v1.Room.grant_ack:type_name -> kvferry.v1.GrantAck
+	36, // 38: kvferry.v1.Room.known:type_name -> kvferry.v1.Known
+	37, // 39: kvferry.v1.Room.known_ack:type_name -> kvferry.v1.KnownAck
+	38, // 40: kvferry.v1.Room.excused:type_name -> kvferry.v1.Excused
+	39, // 41: kvferry.v1.Room.excused_ack:type_name -> kvferry.v1.ExcusedAck
+	40, // 42: kvferry.v1.Room.declined:type_name -> kvferry.v1.Declined
+	41, // 43: kvferry.v1.Room.declined_ack:type_name -> kvferry.v1.DeclinedAck
+	42, // 44: kvferry.v1.Room.done:type_name -> kvferry.v1.Done
+	44, // 45: kvferry.v1.Room.missing:type_name -> kvferry.v1.Missing
+	45, // 46: kvferry.v1.Room.missing_ack:type_name -> kvferry.v1.MissingAck
+	46, // 47: kvferry.v1.Room.landed:type_name -> kvferry.v1.Landed
+	47, // 48: kvferry.v1.Room.landed_ack:type_name -> kvferry.v1.LandedAck
+	48, // 49: kvferry.v1.Room.failed:type_name -> kvferry.v1.Failed
+	49, // 50: kvferry.v1.Room.failed_ack:type_name -> kvferry.v1.FailedAck
+	50, // 51: kvferry.v1.Room.outcome:type_name -> kvferry.v1.Outcome
+	51, // 52: kvferry.v1.Room.outcome_ack:type_name -> kvferry.v1.OutcomeAck
+	52, // 53: kvferry.v1.Room.quiet:type_name -> kvferry.v1.Quiet
+	53, // 54: kvferry.v1.Room.quiet_ack:type_name -> kvferry.v1.QuietAck
+	59, // 55: kvferry.v1.Room.answer:type_name -> kvferry.v1.Answer
+	54, // 56: kvferry.v1.Room.inquire:type_name -> kvferry.v1.Inquire
+	55, // 57: kvferry.v1.Room.inquired:type_name -> kvferry.v1.Inquired
+	56, // 58: kvferry.v1.Room.dropped:type_name -> kvferry.v1.Dropped
+	57, // 59: kvferry.v1.Room.dropped_ack:type_name -> kvferry.v1.DroppedAck
+	58, // 60: kvferry.v1.Room.offered:type_name -> kvferry.v1.Offered
+	25, // 61: kvferry.v1.Grant.pages:type_name -> kvferry.v1.Span
+	34, // 62: kvferry.v1.Grant.windows:type_name -> kvferry.v1.WindowPages
+	25, // 63: kvferry.v1.WindowPages.pages:type_name -> kvferry.v1.Span
+	60, // 64: kvferry.v1.GrantAck.refused:type_name -> kvferry.v1.Cause
+	60, // 65: kvferry.v1.ExcusedAck.refused:type_name -> kvferry.v1.Cause
+	60, // 66: kvferry.v1.Declined.cause:type_name -> kvferry.v1.Cause
+	6,  // 67: kvferry.v1.DeclinedAck.unknown:type_name -> kvferry.v1.Generation
+	43, // 68: kvferry.v1.Done.arrivals:type_name -> kvferry.v1.Arrivals
+	6,  // 69: kvferry.v1.Arrivals.generation:type_name -> kvferry.v1.Generation
+	6,  // 70: kvferry.v1.Missing.generations:type_name -> kvferry.v1.Generation
+	60, // 71: kvferry.v1.Failed.cause:type_name -> kvferry.v1.Cause
+	60, // 72: kvferry.v1.Outcome.cause:type_name -> kvferry.v1.Cause
+	6,  // 73: kvferry.v1.Quiet.unknown:type_name -> kvferry.v1.Generation
 	2,  // 74: kvferry.v1.Inquire.queue:type_name -> kvferry.v1.Inquire.Queue
-	59, // 75: kvferry.v1.Inquired.failed:type_name -> kvferry.v1.Cause
-	59, // 76: kvferry.v1.Dropped.cause:type_name -> kvferry.v1.Cause
-	49, // 77: kvferry.v1.Answer.outcome:type_name -> kvferry.v1.Outcome
-	1,  // 78: kvferry.v1.Cause.kind:type_name -> kvferry.v1.CauseKind
-	79, // [79:79] is the sub-list for method output_type
-	79, // [79:79] is the sub-list for method input_type
-	79, // [79:79] is the sub-list for extension type_name
-	79, // [79:79] is the sub-list for extension extendee
-	0,  // [0:79] is the sub-list for field type_name
+	3,  // 75: kvferry.v1.Inquire.expected:type_name -> kvferry.v1.Inquire.Expectation
+	60, // 76: kvferry.v1.Inquired.failed:type_name -> kvferry.v1.Cause
+	60, // 77: kvferry.v1.Dropped.cause:type_name -> kvferry.v1.Cause
+	50, // 78: kvferry.v1.Answer.outcome:type_name -> kvferry.v1.Outcome
+	1,  // 79: kvferry.v1.Cause.kind:type_name -> kvferry.v1.CauseKind
+	80, // [80:80] is the sub-list for method output_type
+	80, // [80:80] is the sub-list for method input_type
+	80, // [80:80] is the sub-list for extension type_name
+	80, // [80:80] is the sub-list for extension extendee
+	0,  // [0:80] is the sub-list for field type_name
 }
 
 func init() { file_kvferry_v1_kvferry_proto_init() }
@@ -5183,7 +5250,7 @@ func file_kvferry_v1_kvferry_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvferry_v1_kvferry_proto_rawDesc), len(file_kvferry_v1_kvferry_proto_rawDesc)),
-			NumEnums:      3,
+			NumEnums:      4,
 			NumMessages:   57,
 			NumExtensions: 0,
 			NumServices:   0,

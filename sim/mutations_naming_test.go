@@ -60,11 +60,11 @@ var namingMutations = []mutation{
 	},
 	{
 		name: "strange-address-is-nobody", rule: "finding: a request that names an unknown address finds no prefill",
-		edits: []edit{{"internal/engine/find.go", "\t\t\t\treturn name\n\t\t\t}\n\t\t}\n", "return name\n}\n}\nreturn from.Address\n"}},
+		edits: []edit{{"internal/engine/find.go", "\t\treturn at[0]\n\t}\n", "return at[0]\n}\nreturn from.Address\n"}},
 	},
 	{
 		name: "first-rank-asked", rule: "finding: only the first DP rank of prefill is asked for a room",
-		edits: []edit{{"internal/engine/inquiry.go", "(q.from.DP < 0 || q.from.DP == r.DP)", "r.DP == 0"}},
+		edits: []edit{{"internal/engine/inquiry.go", "(from.DP < 0 || from.DP == r.DP)", "r.DP == 0"}},
 	},
 	{
 		name: "no-look-limit", rule: "deadlines: decode looks for a request's prefill without a time limit",

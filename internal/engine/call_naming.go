@@ -19,6 +19,7 @@ type (
 		Length uint64        // number of tokens in the prompt
 		Hash   string        // hash of the prompt; empty if the engine gives no hash
 		Limit  time.Duration // time limit of the room; the limit restarts at the last chunk
+		Lease  time.Duration // how long the computed request is kept while no decode engine expects it; 0 means Limit
 		Label  Label
 	}
 
@@ -56,6 +57,16 @@ type (
 		Prefill Prefill
 	}
 
+	// Expect reports at decode that a request waits for pages in the engine's own queue.
+	Expect struct {
+		Room    uint64
+		Prefill Prefill
+		Limit   time.Duration
+	}
+
+	// Starved reports at prefill whether the engine cannot admit a request for lack of pages.
+	Starved bool
+
 	// Freed reports that a room of an earlier attachment no longer touches its pages.
 	Freed struct{ Handle Handle }
 )
@@ -71,6 +82,8 @@ func (Open) call()    {}
 func (Chunk) call()   {}
 func (Receive) call() {}
 func (Abort) call()   {}
+func (Expect) call()  {}
+func (Starved) call() {}
 func (Freed) call()   {}
 
 // Notice is a notice to a naming engine.

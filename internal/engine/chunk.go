@@ -20,6 +20,7 @@ func (m *Machine) sendChunk(q *request, c transfer.Chunk) {
 		if q.computed = m.now; m.unasked(q) {
 			m.wakeBy(m.now.Add(m.config.Limits.StallAfter))
 		}
+		m.wakeBy(m.leaseEnd(q))
 	}
 	m.deliver(q.room, c)
 }

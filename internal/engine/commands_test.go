@@ -105,7 +105,11 @@ func (p *player) namingCall(name string, f fields) Event {
 	room, prompt, handle := f.room().Room, f.prompt(), Handle(f.number("handle", 0))
 	switch name {
 	case "open":
-		return Open{Handle: handle, Room: room, Length: prompt.Length, Hash: prompt.Hash, Limit: prompt.Limit}
+		return Open{Handle: handle, Room: room, Length: prompt.Length, Hash: prompt.Hash, Limit: prompt.Limit, Lease: f.duration("lease", 0)}
+	case "expect":
+		return Expect{Room: room, Prefill: f.prefill(), Limit: prompt.Limit}
+	case "starved", "fed":
+		return Starved(name == "starved")
 	case "chunk":
 		return Chunk{Handle: handle, Tokens: uint64(f.number("to", 8)), Pages: f.pages("pages"), Layers: f.number("layers", 0), Last: f.has("last"), Value: f["value"]}
 	case "receive":
@@ -174,6 +178,8 @@ func (p *player) ofPeer(name string, f fields) Event {
 		"queued":      &messages.Inquired{Waiting: true},
 		"given-up":    &messages.Inquired{Failed: aReason},
 		"inquire":     &messages.Inquire{Length: f.prompt().Length, Queue: messages.Inquire_Queue(messages.Inquire_Queue_value[f["queue"]])},
+		"expected":    &messages.Inquire{Expected: messages.Inquire_QUEUED},
+		"standing":    &messages.Inquire{Expected: messages.Inquire_STANDING},
 		"grant":       &messages.Grant{},
 		"dropped":     &messages.Dropped{Cause: aReason},
 		"peer-failed": &messages.Failed{Cause: aReason, Voted: f.has("voted")},

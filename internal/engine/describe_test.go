@@ -97,6 +97,9 @@ func describeMessage(m *messages.Room) string {
 	to, n := m.GetTo().Engine(), m.GetRoom()
 	switch b := m.Unwrap().(type) {
 	case *messages.Inquire:
+		if b.GetExpected() != messages.Inquire_NONE {
+			return fmt.Sprintf("tell %s that room %d is %s", to, n, b.GetExpected())
+		}
 		return strings.TrimSuffix(fmt.Sprintf("ask %s for room %d: %s", to, n, b.GetQueue()), ": MOVING")
 	case *messages.Inquired:
 		if b.GetTurn() > 0 {

@@ -19,17 +19,27 @@ func (all instances) update(s *pairing.Seen) {
 	}
 }
 
-// named returns the instance that a request names, directly or by address. It returns "" if the request
-// gives neither an instance nor a known address. In that case every instance is a candidate.
+// named returns the instance that a request names, directly or by an address that only this instance has.
+// Otherwise it returns "", and every instance is a candidate. Servers of one host often have the same
+// address, because they all have the default port.
 func (all instances) named(from Prefill) string {
-	if from.Instance == "" && from.Address != "" {
-		for _, name := range slices.Sorted(maps.Keys(all)) {
-			if slices.Contains(all[name].Addresses, from.Address) {
-				return name
-			}
+	if from.Instance != "" || from.Address == "" {
+		return from.Instance
+	}
+	if at := all.at(from.Address); len(at) == 1 {
+		return at[0]
+	}
+	return ""
+}
+
+// at returns the instances that have an address, in any order.
+func (all instances) at(address string) (names []string) {
+	for name, instance := range all {
+		if slices.Contains(instance.Addresses, address) {
+			names = append(names, name)
 		}
 	}
-	return from.Instance
+	return names
 }
 
 // candidates returns the sorted names of the instances that may compute a request.
@@ -127,8 +137,10 @@ func (m *Machine) describe(from Prefill) string {
 	}
 	if from.Address != "" {
 		address := "address " + from.Address
-		if m.prefills.named(Prefill{Address: from.Address}) == "" {
+		if n := len(m.prefills.at(from.Address)); n == 0 {
 			address += " (no known instance has it)"
+		} else if n > 1 {
+			address += fmt.Sprintf(" (%d instances have it)", n)
 		}
 		all = append(all, address)
 	}

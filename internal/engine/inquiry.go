@@ -31,9 +31,10 @@ type inquiries struct {
 
 // inquiry is the latest inquiry from one decode engine about one room.
 type inquiry struct {
-	from  messages.Engine
-	queue messages.Inquire_Queue
-	at    time.Time
+	from     messages.Engine
+	queue    messages.Inquire_Queue
+	expected bool // the request has no pages at decode, and queue is FULL if decode's own queue stands still
+	at       time.Time
 }
 
 // inquire sends the inquiries that are due, the most overdue first.
@@ -114,14 +115,19 @@ func (m *Machine) queueState() messages.Inquire_Queue {
 func (m *Machine) ask(q *request, state messages.Inquire_Queue) {
 	allRanks := !m.naming() || m.now.Sub(q.since) >= inquiryEvery
 	q.askAt, q.reported = m.now.Add(inquiryEvery), state
-	for _, name := range m.candidates(q.from) {
+	m.sendToPrefill(q.id, q.from, allRanks, &messages.Inquire{Queue: state, Length: q.prompt.Length})
+}
+
+// sendToPrefill sends an inquiry to the first rank, or to all ranks, of each DP group that may compute a request.
+func (m *Machine) sendToPrefill(id messages.RoomID, from Prefill, allRanks bool, inquiry *messages.Inquire) {
+	for _, name := range m.candidates(from) {
 		p := m.Pairs[name]
 		if p == nil {
 			continue
 		}
 		for _, to := range p.PrefillEngine {
-			if r := to.Engine.Rank; (q.from.DP < 0 || q.from.DP == r.DP) && (isFirst(r) || allRanks) {
-				m.Send(q.id, p, to.Engine, &messages.Inquire{Queue: state, Length: q.prompt.Length})
+			if r := to.Engine.Rank; (from.DP < 0 || from.DP == r.DP) && (isFirst(r) || allRanks) {
+				m.Send(id, p, to.Engine, inquiry)
 			}
 		}
 	}
@@ -146,6 +152,8 @@ func (m *Machine) askDecider(q *request) bool {
 func (m *Machine) onInquired(a Arrival, answer *messages.Inquired) {
 	q, sibling := m.requests[a.ID], a.From.Instance == m.self.Instance
 	switch {
+	case m.expected.byRoom[a.ID] != nil && !sibling:
+		m.onExpectedAnswer(m.expected.byRoom[a.ID], a, answer)
 	case q == nil:
 	case q.room != nil:
 		if sibling && m.leads() && !answer.GetKnown() && answer.GetFailed() == nil {
@@ -189,15 +197,19 @@ func (m *Machine) onInquire(a Arrival, body *messages.Inquire) {
 		answer.Crowded = !m.pools.Within(m.pools.Claim(0, min(body.GetLength(), transfer.LengthMost)), m.unannounced, 100)
 	}
 	m.reply(a, answer)
-	if m.Records.Get(m.now, a.ID) != nil {
+	i := &inquiry{from: a.From, queue: body.GetQueue(), expected: body.GetExpected() != messages.Inquire_NONE, at: m.now}
+	if body.GetExpected() == messages.Inquire_STANDING {
+		i.queue = messages.Inquire_FULL
+	}
+	if r := m.Rooms[a.ID]; m.Records.Get(m.now, a.ID) != nil || i.expected && r != nil && r.Peer != "" {
 		return
 	}
 	if len(m.asked) >= askedMost+len(m.requests) {
 		maps.DeleteFunc(m.asked, func(id messages.RoomID, _ []*inquiry) bool { return m.requests[id] == nil })
 	}
 	m.forgetInquiry(a)
-	m.asked[a.ID] = append(m.asked[a.ID], &inquiry{a.From, body.GetQueue(), m.now})
-	if body.GetQueue() != messages.Inquire_MOVING {
+	m.asked[a.ID] = append(m.asked[a.ID], i)
+	if i.queue != messages.Inquire_MOVING {
 		m.noteBacklog(a.From, 0)
 		m.wakeFrom(m.now)
 	}

@@ -98,6 +98,10 @@ const (
 	inquirySlow = time.Second
 	queueShort  = 8
 
+	// expectEvery is how often decode repeats that it expects a room. leaseLeast lets two repeats in a row be lost.
+	expectEvery = inquirySlow
+	leaseLeast  = 3 * expectEvery
+
 	// routerSkew is how much later a request may reach one side than the other when a router asks both sides
 	// at once. An engine draws conclusions from the other side's silence only after routerSkew has passed.
 	routerSkew = 200 * time.Millisecond

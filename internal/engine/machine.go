@@ -74,9 +74,11 @@ type Machine struct {
 	asked       map[messages.RoomID][]*inquiry // requests that are queued at other engines
 
 	// Naming engines only.
-	handles map[Handle]*request
-	numbers numbers
-	pages   pages
+	handles  map[Handle]*request
+	numbers  numbers
+	pages    pages
+	expected expectations // decode
+	starved  bool         // prefill: see Starved
 
 	// Decode only.
 	votes    *transfer.EarlyVotes
@@ -179,8 +181,10 @@ func (m *Machine) onTick() {
 	}
 	if m.serve(); m.prefill {
 		m.shed()
+		m.endLeases()
 	} else {
 		m.inquire()
+		m.renew()
 	}
 	if m.leads() {
 		m.checkSiblings()

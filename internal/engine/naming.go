@@ -16,6 +16,9 @@ func (m *Machine) onNamingCall(call Call) {
 			id: messages.RoomID{Room: c.Room}, handle: c.Handle, prompt: transfer.Prompt{Length: c.Length, Hash: c.Hash, Limit: c.Limit},
 			label: c.Label,
 		}
+		if c.Lease > 0 {
+			q.lease = max(c.Lease, leaseLeast)
+		}
 		if m.admitNaming(true, q) {
 			m.open(q)
 			m.offer(q)
@@ -25,6 +28,7 @@ func (m *Machine) onNamingCall(call Call) {
 			id: messages.RoomID{Room: c.Room}, handle: c.Handle, prompt: transfer.Prompt{Length: c.Length, Hash: c.Hash, Limit: c.Limit},
 			from: c.Prefill, prefix: c.Prefix, label: c.Label,
 		}
+		m.expected.end(m.now, q.id)
 		if m.admitNaming(false, q) && m.place(q, c) {
 			m.enqueue(q)
 		}
@@ -36,11 +40,18 @@ func (m *Machine) onNamingCall(call Call) {
 		}
 	case Abort:
 		cause := m.cause(messages.CauseKind_CAUSE_ABORTED, "%s", c.Reason)
+		m.expected.end(m.now, messages.RoomID{Room: c.Room})
 		if q := m.handles[c.Handle]; q != nil {
 			m.abort(q, cause)
 		} else if c.Room != 0 && !m.used(c.Room, 0) {
 			m.numbers.add(m.now, c.Room)
 			m.abandon(messages.RoomID{Room: c.Room}, c.Prefill, cause)
+		}
+	case Expect:
+		m.onExpect(c)
+	case Starved:
+		if m.starved = bool(c); m.starved {
+			m.wakeFrom(m.now)
 		}
 	case Freed:
 		if q := m.handles[c.Handle]; q != nil && m.inherited(q) {

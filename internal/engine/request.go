@@ -37,9 +37,10 @@ type request struct {
 	freed    bool          // the caller no longer touches the pages
 
 	// Prefill only.
-	tokens   uint64    // the number of tokens that are computed in all layers
-	chunked  bool      // a chunk has gone to the room
-	computed time.Time // when the last chunk came
+	tokens   uint64        // the number of tokens that are computed in all layers
+	chunked  bool          // a chunk has gone to the room
+	computed time.Time     // when the last chunk came
+	lease    time.Duration // see Open
 
 	// Decode only.
 	from        Prefill

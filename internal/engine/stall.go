@@ -54,9 +54,9 @@ func (m *Machine) backlogBeside(e messages.Engine) bool {
 }
 
 // reportsStall reports whether an inquiry has not expired, and says that its request waits in a full or
-// blocked queue.
+// blocked queue. An expected request stalls only while the engine says that it lacks pages.
 func (m *Machine) reportsStall(i *inquiry) bool {
-	return i.queue != messages.Inquire_MOVING && m.now.Sub(i.at) < m.reportLasts()
+	return i.queue != messages.Inquire_MOVING && (!i.expected || m.starved) && m.now.Sub(i.at) < m.reportLasts()
 }
 
 // stalledAt returns an inquiry that reports q as stalled, or nil. It prefers the report of a blocked queue.

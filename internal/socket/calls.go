@@ -25,6 +25,18 @@ func newCallReader(a *Attachment) *callReader {
 	return &callReader{pools: a.Layout.Pools(a.Rank), slots: slots}
 }
 
+// hint decodes a call that has no handle and gets no reply. It returns nil for any other.
+func hint(m *api.ToNode) engine.Call {
+	switch b := m.GetBody().(type) {
+	case *api.ToNode_Expect:
+		limit := time.Duration(b.Expect.GetLimitMs()) * time.Millisecond
+		return engine.Expect{Room: b.Expect.GetRoom(), Prefill: prefill(b.Expect.GetPrefill()), Limit: min(limit, limitMax)}
+	case *api.ToNode_Starved:
+		return engine.Starved(b.Starved.GetStarved())
+	}
+	return nil
+}
+
 // read decodes a call and returns its handle. On error, the handle is 0 if the message identifies no room.
 func (r *callReader) read(m *api.ToNode) (engine.Call, engine.Handle, error) {
 	var c engine.Call
@@ -58,6 +70,7 @@ func (r *callReader) open(m *api.Open) (engine.Call, error) {
 	c := engine.Open{
 		Handle: engine.Handle(m.GetHandle()), Room: m.GetRoom(), Length: m.GetLength(),
 		Hash: string(m.GetHash()), Limit: time.Duration(m.GetLimitMs()) * time.Millisecond,
+		Lease: time.Duration(m.GetLeaseMs()) * time.Millisecond,
 		Label: engine.NewLabel(string(m.GetRequestId()), string(m.GetTraceparent())),
 	}
 	return c, checkRoom(c.Room, c.Hash, c.Limit)

@@ -16,6 +16,10 @@ import (
 // take forwards a call to the engine's actor. It returns an error, which ends the connection, if the call
 // does not identify a room, or if it reuses the handle of an open room to begin another.
 func (c *connection) take(m *api.ToNode) error {
+	if call := hint(m); call != nil {
+		c.engine.Send(call)
+		return nil
+	}
 	call, h, err := c.calls.read(m)
 	if h == 0 {
 		return fmt.Errorf("malformed call: %w", err)

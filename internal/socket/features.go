@@ -13,10 +13,11 @@ import (
 const (
 	FeatureGroups    = "groups"
 	FeatureBothRoles = "both-roles"
+	FeatureExpect    = "expect"
 )
 
 // features lists those of this build. A released feature stays.
-var features = []string{FeatureGroups, FeatureBothRoles}
+var features = []string{FeatureGroups, FeatureBothRoles, FeatureExpect}
 
 // features checks that the node has what an engine needs.
 func (r *refusal) features(needed []string) {

@@ -36,7 +36,9 @@ class Server:
             Tensor.of(c.name, {c.layers[0]: self.blocks.reshape(BLOCKS, -1, 1, c.head_bytes)}, slot=c.slot) for c in MODEL.components
         ]
         instance = f"{self.name}-{role}-{len(self.engines)}"
-        engine = Engine.attach(self.node.socket, role=role, instance=instance, model=MODEL, tensors=tensors, software="t", both_roles=both_roles)
+        engine = Engine.attach(
+            self.node.socket, role=role, instance=instance, model=MODEL, tensors=tensors, software="t", both_roles=both_roles
+        )
         self.engines.append(engine)
         return engine
 

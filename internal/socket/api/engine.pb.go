@@ -88,6 +88,8 @@ type ToNode struct {
 	//	*ToNode_Chunk
 	//	*ToNode_Receive
 	//	*ToNode_Abort
+	//	*ToNode_Expect
+	//	*ToNode_Starved
 	Body          isToNode_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -175,6 +177,24 @@ func (x *ToNode) GetAbort() *Abort {
 	return nil
 }
 
+func (x *ToNode) GetExpect() *Expect {
+	if x != nil {
+		if x, ok := x.Body.(*ToNode_Expect); ok {
+			return x.Expect
+		}
+	}
+	return nil
+}
+
+func (x *ToNode) GetStarved() *Starved {
+	if x != nil {
+		if x, ok := x.Body.(*ToNode_Starved); ok {
+			return x.Starved
+		}
+	}
+	return nil
+}
+
 type isToNode_Body interface {
 	isToNode_Body()
 }
@@ -199,6 +219,14 @@ type ToNode_Abort struct {
 	Abort *Abort `protobuf:"bytes,5,opt,name=abort,proto3,oneof"`
 }
 
+type ToNode_Expect struct {
+	Expect *Expect `protobuf:"bytes,6,opt,name=expect,proto3,oneof"`
+}
+
+type ToNode_Starved struct {
+	Starved *Starved `protobuf:"bytes,7,opt,name=starved,proto3,oneof"`
+}
+
 func (*ToNode_Attach) isToNode_Body() {}
 
 func (*ToNode_Open) isToNode_Body() {}
@@ -208,6 +236,10 @@ func (*ToNode_Chunk) isToNode_Body() {}
 func (*ToNode_Receive) isToNode_Body() {}
 
 func (*ToNode_Abort) isToNode_Body() {}
+
+func (*ToNode_Expect) isToNode_Body() {}
+
+func (*ToNode_Starved) isToNode_Body() {}
 
 type ToEngine struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -525,6 +557,8 @@ type Attach struct {
 	//	groups:     Component.group and Pages.group.
 	//	both-roles: a prefill and a decode attachment that both list this may have the same memory.
 	//	            The node then checks only decode's rooms against each other.
+	//	expect:     Expect, Starved and Open.lease_ms. An engine that can do without them need not list
+	//	            this, but sends those messages only to a node that has it.
 	Features      []string `protobuf:"bytes,17,rep,name=features,proto3" json:"features,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1250,8 +1284,11 @@ type Open struct {
 	LimitMs uint32                 `protobuf:"varint,5,opt,name=limit_ms,json=limitMs,proto3" json:"limit_ms,omitempty"` // the room's time limit, at least 1; restarts at the last chunk
 	// Optional, for logs and traces. They are bytes so that no value can make the frame invalid.
 	// The node keeps the first 128 bytes of each.
-	RequestId     []byte `protobuf:"bytes,6,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"` // the engine's own ID for the request
-	Traceparent   []byte `protobuf:"bytes,7,opt,name=traceparent,proto3" json:"traceparent,omitempty"`              // the W3C trace context of the request
+	RequestId   []byte `protobuf:"bytes,6,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"` // the engine's own ID for the request
+	Traceparent []byte `protobuf:"bytes,7,opt,name=traceparent,proto3" json:"traceparent,omitempty"`              // the W3C trace context of the request
+	// If not 0, the room fails when no decode engine has expected or asked for it for this long after the
+	// last chunk. The node raises it to at least 3 s. It never extends limit_ms.
+	LeaseMs       uint32 `protobuf:"varint,8,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1333,6 +1370,13 @@ func (x *Open) GetTraceparent() []byte {
 		return x.Traceparent
 	}
 	return nil
+}
+
+func (x *Open) GetLeaseMs() uint32 {
+	if x != nil {
+		return x.LeaseMs
+	}
+	return 0
 }
 
 // Chunk reports computed tokens. (prefill)
@@ -1620,6 +1664,115 @@ func (x *Receive) GetTraceparent() []byte {
 	return nil
 }
 
+// Expect reports that a request waits in the engine's queue, and has no pages yet. Prefill then keeps its
+// cache beyond the lease. One rank is enough. The expectation ends with a Receive or an Abort that names
+// the room, or after limit_ms. It gets no reply. (decode)
+type Expect struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Room          uint64                 `protobuf:"varint,1,opt,name=room,proto3" json:"room,omitempty"`
+	Prefill       *Prefill               `protobuf:"bytes,2,opt,name=prefill,proto3" json:"prefill,omitempty"`
+	LimitMs       uint32                 `protobuf:"varint,3,opt,name=limit_ms,json=limitMs,proto3" json:"limit_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Expect) Reset() {
+	*x = Expect{}
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Expect) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Expect) ProtoMessage() {}
+
+func (x *Expect) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Expect.ProtoReflect.Descriptor instead.
+func (*Expect) Descriptor() ([]byte, []int) {
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *Expect) GetRoom() uint64 {
+	if x != nil {
+		return x.Room
+	}
+	return 0
+}
+
+func (x *Expect) GetPrefill() *Prefill {
+	if x != nil {
+		return x.Prefill
+	}
+	return nil
+}
+
+func (x *Expect) GetLimitMs() uint32 {
+	if x != nil {
+		return x.LimitMs
+	}
+	return 0
+}
+
+// Starved reports whether the engine cannot admit a request for lack of pages. Only then may its node fail
+// expected rooms, to keep one decode replica whose queue stands still from blocking the others. (prefill)
+type Starved struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Starved       bool                   `protobuf:"varint,1,opt,name=starved,proto3" json:"starved,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Starved) Reset() {
+	*x = Starved{}
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Starved) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Starved) ProtoMessage() {}
+
+func (x *Starved) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Starved.ProtoReflect.Descriptor instead.
+func (*Starved) Descriptor() ([]byte, []int) {
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *Starved) GetStarved() bool {
+	if x != nil {
+		return x.Starved
+	}
+	return false
+}
+
 // Abort cancels a room. Failed and Quiet follow, or Complete if the abort came too late. An engine
 // may also abort a request for which it has sent no Open or Receive, so that the other side does
 // not wait. It then sets `room`, and at decode also `prefill`, and gets no reply.
@@ -1635,7 +1788,7 @@ type Abort struct {
 
 func (x *Abort) Reset() {
 	*x = Abort{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[15]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1647,7 +1800,7 @@ func (x *Abort) String() string {
 func (*Abort) ProtoMessage() {}
 
 func (x *Abort) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[15]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1660,7 +1813,7 @@ func (x *Abort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Abort.ProtoReflect.Descriptor instead.
 func (*Abort) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{15}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Abort) GetHandle() uint64 {
@@ -1707,7 +1860,7 @@ type Attached struct {
 
 func (x *Attached) Reset() {
 	*x = Attached{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[16]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1719,7 +1872,7 @@ func (x *Attached) String() string {
 func (*Attached) ProtoMessage() {}
 
 func (x *Attached) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[16]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1732,7 +1885,7 @@ func (x *Attached) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attached.ProtoReflect.Descriptor instead.
 func (*Attached) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{16}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Attached) GetVersion() uint32 {
@@ -1780,7 +1933,7 @@ type Held struct {
 
 func (x *Held) Reset() {
 	*x = Held{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[17]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1792,7 +1945,7 @@ func (x *Held) String() string {
 func (*Held) ProtoMessage() {}
 
 func (x *Held) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[17]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1805,7 +1958,7 @@ func (x *Held) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Held.ProtoReflect.Descriptor instead.
 func (*Held) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{17}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Held) GetHandle() uint64 {
@@ -1833,7 +1986,7 @@ type Refused struct {
 
 func (x *Refused) Reset() {
 	*x = Refused{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[18]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1845,7 +1998,7 @@ func (x *Refused) String() string {
 func (*Refused) ProtoMessage() {}
 
 func (x *Refused) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[18]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1858,7 +2011,7 @@ func (x *Refused) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Refused.ProtoReflect.Descriptor instead.
 func (*Refused) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{18}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Refused) GetReasons() []*Reason {
@@ -1887,7 +2040,7 @@ type Reason struct {
 
 func (x *Reason) Reset() {
 	*x = Reason{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1899,7 +2052,7 @@ func (x *Reason) String() string {
 func (*Reason) ProtoMessage() {}
 
 func (x *Reason) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1912,7 +2065,7 @@ func (x *Reason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reason.ProtoReflect.Descriptor instead.
 func (*Reason) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{19}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Reason) GetField() string {
@@ -1957,7 +2110,7 @@ type Pair struct {
 
 func (x *Pair) Reset() {
 	*x = Pair{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1969,7 +2122,7 @@ func (x *Pair) String() string {
 func (*Pair) ProtoMessage() {}
 
 func (x *Pair) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1982,7 +2135,7 @@ func (x *Pair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pair.ProtoReflect.Descriptor instead.
 func (*Pair) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{20}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Pair) GetPrefill() string {
@@ -2026,7 +2179,7 @@ type PairReason struct {
 
 func (x *PairReason) Reset() {
 	*x = PairReason{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2038,7 +2191,7 @@ func (x *PairReason) String() string {
 func (*PairReason) ProtoMessage() {}
 
 func (x *PairReason) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2051,7 +2204,7 @@ func (x *PairReason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PairReason.ProtoReflect.Descriptor instead.
 func (*PairReason) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{21}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *PairReason) GetField() string {
@@ -2099,7 +2252,7 @@ type Granted struct {
 
 func (x *Granted) Reset() {
 	*x = Granted{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2111,7 +2264,7 @@ func (x *Granted) String() string {
 func (*Granted) ProtoMessage() {}
 
 func (x *Granted) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2124,7 +2277,7 @@ func (x *Granted) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Granted.ProtoReflect.Descriptor instead.
 func (*Granted) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{22}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Granted) GetHandle() uint64 {
@@ -2146,7 +2299,7 @@ type Sources struct {
 
 func (x *Sources) Reset() {
 	*x = Sources{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2158,7 +2311,7 @@ func (x *Sources) String() string {
 func (*Sources) ProtoMessage() {}
 
 func (x *Sources) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2171,7 +2324,7 @@ func (x *Sources) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sources.ProtoReflect.Descriptor instead.
 func (*Sources) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{23}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Sources) GetHandle() uint64 {
@@ -2200,7 +2353,7 @@ type Complete struct {
 
 func (x *Complete) Reset() {
 	*x = Complete{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2212,7 +2365,7 @@ func (x *Complete) String() string {
 func (*Complete) ProtoMessage() {}
 
 func (x *Complete) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2225,7 +2378,7 @@ func (x *Complete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Complete.ProtoReflect.Descriptor instead.
 func (*Complete) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{24}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Complete) GetHandle() uint64 {
@@ -2262,7 +2415,7 @@ type Failed struct {
 
 func (x *Failed) Reset() {
 	*x = Failed{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2274,7 +2427,7 @@ func (x *Failed) String() string {
 func (*Failed) ProtoMessage() {}
 
 func (x *Failed) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2287,7 +2440,7 @@ func (x *Failed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failed.ProtoReflect.Descriptor instead.
 func (*Failed) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{25}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Failed) GetHandle() uint64 {
@@ -2328,7 +2481,7 @@ type Quiet struct {
 
 func (x *Quiet) Reset() {
 	*x = Quiet{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2340,7 +2493,7 @@ func (x *Quiet) String() string {
 func (*Quiet) ProtoMessage() {}
 
 func (x *Quiet) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2353,7 +2506,7 @@ func (x *Quiet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quiet.ProtoReflect.Descriptor instead.
 func (*Quiet) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{26}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Quiet) GetHandle() uint64 {
@@ -2379,7 +2532,7 @@ type Offered struct {
 
 func (x *Offered) Reset() {
 	*x = Offered{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2391,7 +2544,7 @@ func (x *Offered) String() string {
 func (*Offered) ProtoMessage() {}
 
 func (x *Offered) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2404,7 +2557,7 @@ func (x *Offered) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Offered.ProtoReflect.Descriptor instead.
 func (*Offered) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{27}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Offered) GetRoom() uint64 {
@@ -2455,7 +2608,7 @@ type Shared struct {
 
 func (x *Shared) Reset() {
 	*x = Shared{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2467,7 +2620,7 @@ func (x *Shared) String() string {
 func (*Shared) ProtoMessage() {}
 
 func (x *Shared) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2480,7 +2633,7 @@ func (x *Shared) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shared.ProtoReflect.Descriptor instead.
 func (*Shared) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{28}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Shared) GetNode() string {
@@ -2494,13 +2647,15 @@ var File_kvferry_engine_v1_engine_proto protoreflect.FileDescriptor
 
 const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\n" +
-	"\x1ekvferry/engine/v1/engine.proto\x12\x11kvferry.engine.v1\"\x90\x02\n" +
+	"\x1ekvferry/engine/v1/engine.proto\x12\x11kvferry.engine.v1\"\xfd\x02\n" +
 	"\x06ToNode\x123\n" +
 	"\x06attach\x18\x01 \x01(\v2\x19.kvferry.engine.v1.AttachH\x00R\x06attach\x12-\n" +
 	"\x04open\x18\x02 \x01(\v2\x17.kvferry.engine.v1.OpenH\x00R\x04open\x120\n" +
 	"\x05chunk\x18\x03 \x01(\v2\x18.kvferry.engine.v1.ChunkH\x00R\x05chunk\x126\n" +
 	"\areceive\x18\x04 \x01(\v2\x1a.kvferry.engine.v1.ReceiveH\x00R\areceive\x120\n" +
-	"\x05abort\x18\x05 \x01(\v2\x18.kvferry.engine.v1.AbortH\x00R\x05abortB\x06\n" +
+	"\x05abort\x18\x05 \x01(\v2\x18.kvferry.engine.v1.AbortH\x00R\x05abort\x123\n" +
+	"\x06expect\x18\x06 \x01(\v2\x19.kvferry.engine.v1.ExpectH\x00R\x06expect\x126\n" +
+	"\astarved\x18\a \x01(\v2\x1a.kvferry.engine.v1.StarvedH\x00R\astarvedB\x06\n" +
 	"\x04body\"\xb3\x04\n" +
 	"\bToEngine\x129\n" +
 	"\battached\x18\x01 \x01(\v2\x1b.kvferry.engine.v1.AttachedH\x00R\battached\x126\n" +
@@ -2593,7 +2748,7 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\vfirst_token\x18\x02 \x01(\x04R\n" +
 	"firstToken\x12\x14\n" +
 	"\x05pages\x18\x03 \x01(\fR\x05pages\x12\x14\n" +
-	"\x05group\x18\x04 \x01(\rR\x05group\"\xba\x01\n" +
+	"\x05group\x18\x04 \x01(\rR\x05group\"\xd5\x01\n" +
 	"\x04Open\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x12\n" +
 	"\x04room\x18\x02 \x01(\x04R\x04room\x12\x16\n" +
@@ -2602,7 +2757,8 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\blimit_ms\x18\x05 \x01(\rR\alimitMs\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x06 \x01(\fR\trequestId\x12 \n" +
-	"\vtraceparent\x18\a \x01(\fR\vtraceparent\"\xbd\x01\n" +
+	"\vtraceparent\x18\a \x01(\fR\vtraceparent\x12\x19\n" +
+	"\blease_ms\x18\b \x01(\rR\aleaseMs\"\xbd\x01\n" +
 	"\x05Chunk\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x16\n" +
 	"\x06tokens\x18\x02 \x01(\x04R\x06tokens\x12.\n" +
@@ -2629,7 +2785,13 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\n" +
 	"request_id\x18\n" +
 	" \x01(\fR\trequestId\x12 \n" +
-	"\vtraceparent\x18\v \x01(\fR\vtraceparent\"\x81\x01\n" +
+	"\vtraceparent\x18\v \x01(\fR\vtraceparent\"m\n" +
+	"\x06Expect\x12\x12\n" +
+	"\x04room\x18\x01 \x01(\x04R\x04room\x124\n" +
+	"\aprefill\x18\x02 \x01(\v2\x1a.kvferry.engine.v1.PrefillR\aprefill\x12\x19\n" +
+	"\blimit_ms\x18\x03 \x01(\rR\alimitMs\"#\n" +
+	"\aStarved\x12\x18\n" +
+	"\astarved\x18\x01 \x01(\bR\astarved\"\x81\x01\n" +
 	"\x05Abort\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x12\n" +
@@ -2707,7 +2869,7 @@ func file_kvferry_engine_v1_engine_proto_rawDescGZIP() []byte {
 }
 
 var file_kvferry_engine_v1_engine_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_kvferry_engine_v1_engine_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
+var file_kvferry_engine_v1_engine_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
 var file_kvferry_engine_v1_engine_proto_goTypes = []any{
 	(Role)(0),          // 0: kvferry.engine.v1.Role
 	(*ToNode)(nil),     // 1: kvferry.engine.v1.ToNode
@@ -2725,60 +2887,65 @@ var file_kvferry_engine_v1_engine_proto_goTypes = []any{
 	(*Chunk)(nil),      // 13: kvferry.engine.v1.Chunk
 	(*Prefill)(nil),    // 14: kvferry.engine.v1.Prefill
 	(*Receive)(nil),    // 15: kvferry.engine.v1.Receive
-	(*Abort)(nil),      // 16: kvferry.engine.v1.Abort
-	(*Attached)(nil),   // 17: kvferry.engine.v1.Attached
-	(*Held)(nil),       // 18: kvferry.engine.v1.Held
-	(*Refused)(nil),    // 19: kvferry.engine.v1.Refused
-	(*Reason)(nil),     // 20: kvferry.engine.v1.Reason
-	(*Pair)(nil),       // 21: kvferry.engine.v1.Pair
-	(*PairReason)(nil), // 22: kvferry.engine.v1.PairReason
-	(*Granted)(nil),    // 23: kvferry.engine.v1.Granted
-	(*Sources)(nil),    // 24: kvferry.engine.v1.Sources
-	(*Complete)(nil),   // 25: kvferry.engine.v1.Complete
-	(*Failed)(nil),     // 26: kvferry.engine.v1.Failed
-	(*Quiet)(nil),      // 27: kvferry.engine.v1.Quiet
-	(*Offered)(nil),    // 28: kvferry.engine.v1.Offered
-	(*Shared)(nil),     // 29: kvferry.engine.v1.Shared
+	(*Expect)(nil),     // 16: kvferry.engine.v1.Expect
+	(*Starved)(nil),    // 17: kvferry.engine.v1.Starved
+	(*Abort)(nil),      // 18: kvferry.engine.v1.Abort
+	(*Attached)(nil),   // 19: kvferry.engine.v1.Attached
+	(*Held)(nil),       // 20: kvferry.engine.v1.Held
+	(*Refused)(nil),    // 21: kvferry.engine.v1.Refused
+	(*Reason)(nil),     // 22: kvferry.engine.v1.Reason
+	(*Pair)(nil),       // 23: kvferry.engine.v1.Pair
+	(*PairReason)(nil), // 24: kvferry.engine.v1.PairReason
+	(*Granted)(nil),    // 25: kvferry.engine.v1.Granted
+	(*Sources)(nil),    // 26: kvferry.engine.v1.Sources
+	(*Complete)(nil),   // 27: kvferry.engine.v1.Complete
+	(*Failed)(nil),     // 28: kvferry.engine.v1.Failed
+	(*Quiet)(nil),      // 29: kvferry.engine.v1.Quiet
+	(*Offered)(nil),    // 30: kvferry.engine.v1.Offered
+	(*Shared)(nil),     // 31: kvferry.engine.v1.Shared
 }
 var file_kvferry_engine_v1_engine_proto_depIdxs = []int32{
 	4,  // 0: kvferry.engine.v1.ToNode.attach:type_name -> kvferry.engine.v1.Attach
 	12, // 1: kvferry.engine.v1.ToNode.open:type_name -> kvferry.engine.v1.Open
 	13, // 2: kvferry.engine.v1.ToNode.chunk:type_name -> kvferry.engine.v1.Chunk
 	15, // 3: kvferry.engine.v1.ToNode.receive:type_name -> kvferry.engine.v1.Receive
-	16, // 4: kvferry.engine.v1.ToNode.abort:type_name -> kvferry.engine.v1.Abort
-	17, // 5: kvferry.engine.v1.ToEngine.attached:type_name -> kvferry.engine.v1.Attached
-	19, // 6: kvferry.engine.v1.ToEngine.refused:type_name -> kvferry.engine.v1.Refused
-	21, // 7: kvferry.engine.v1.ToEngine.pair:type_name -> kvferry.engine.v1.Pair
-	23, // 8: kvferry.engine.v1.ToEngine.granted:type_name -> kvferry.engine.v1.Granted
-	24, // 9: kvferry.engine.v1.ToEngine.sources:type_name -> kvferry.engine.v1.Sources
-	25, // 10: kvferry.engine.v1.ToEngine.complete:type_name -> kvferry.engine.v1.Complete
-	26, // 11: kvferry.engine.v1.ToEngine.failed:type_name -> kvferry.engine.v1.Failed
-	27, // 12: kvferry.engine.v1.ToEngine.quiet:type_name -> kvferry.engine.v1.Quiet
-	29, // 13: kvferry.engine.v1.ToEngine.shared:type_name -> kvferry.engine.v1.Shared
-	28, // 14: kvferry.engine.v1.ToEngine.offered:type_name -> kvferry.engine.v1.Offered
-	0,  // 15: kvferry.engine.v1.Attach.role:type_name -> kvferry.engine.v1.Role
-	3,  // 16: kvferry.engine.v1.Attach.rank:type_name -> kvferry.engine.v1.Rank
-	3,  // 17: kvferry.engine.v1.Attach.size:type_name -> kvferry.engine.v1.Rank
-	6,  // 18: kvferry.engine.v1.Attach.model:type_name -> kvferry.engine.v1.Model
-	9,  // 19: kvferry.engine.v1.Attach.tensors:type_name -> kvferry.engine.v1.Tensor
-	5,  // 20: kvferry.engine.v1.Attach.devices:type_name -> kvferry.engine.v1.Device
-	7,  // 21: kvferry.engine.v1.Model.facts:type_name -> kvferry.engine.v1.Fact
-	8,  // 22: kvferry.engine.v1.Model.components:type_name -> kvferry.engine.v1.Component
-	10, // 23: kvferry.engine.v1.Tensor.layers:type_name -> kvferry.engine.v1.Layer
-	11, // 24: kvferry.engine.v1.Chunk.pages:type_name -> kvferry.engine.v1.Pages
-	14, // 25: kvferry.engine.v1.Receive.prefill:type_name -> kvferry.engine.v1.Prefill
-	11, // 26: kvferry.engine.v1.Receive.pages:type_name -> kvferry.engine.v1.Pages
-	14, // 27: kvferry.engine.v1.Abort.prefill:type_name -> kvferry.engine.v1.Prefill
-	18, // 28: kvferry.engine.v1.Attached.held:type_name -> kvferry.engine.v1.Held
-	11, // 29: kvferry.engine.v1.Held.pages:type_name -> kvferry.engine.v1.Pages
-	20, // 30: kvferry.engine.v1.Refused.reasons:type_name -> kvferry.engine.v1.Reason
-	22, // 31: kvferry.engine.v1.Pair.reasons:type_name -> kvferry.engine.v1.PairReason
-	14, // 32: kvferry.engine.v1.Offered.prefill:type_name -> kvferry.engine.v1.Prefill
-	33, // [33:33] is the sub-list for method output_type
-	33, // [33:33] is the sub-list for method input_type
-	33, // [33:33] is the sub-list for extension type_name
-	33, // [33:33] is the sub-list for extension extendee
-	0,  // [0:33] is the sub-list for field type_name
+	18, // 4: kvferry.engine.v1.ToNode.abort:type_name -> kvferry.engine.v1.Abort
+	16, // 5: kvferry.engine.v1.ToNode.expect:type_name -> kvferry.engine.v1.Expect
+	17, // 6: kvferry.engine.v1.ToNode.starved:type_name -> kvferry.engine.v1.Starved
+	19, // 7: kvferry.engine.v1.ToEngine.attached:type_name -> kvferry.engine.v1.Attached
+	21, // 8: kvferry.engine.v1.ToEngine.refused:type_name -> kvferry.engine.v1.Refused
+	23, // 9: kvferry.engine.v1.ToEngine.pair:type_name -> kvferry.engine.v1.Pair
+	25, // 10: kvferry.engine.v1.ToEngine.granted:type_name -> kvferry.engine.v1.Granted
+	26, // 11: kvferry.engine.v1.ToEngine.sources:type_name -> kvferry.engine.v1.Sources
+	27, // 12: kvferry.engine.v1.ToEngine.complete:type_name -> kvferry.engine.v1.Complete
+	28, // 13: kvferry.engine.v1.ToEngine.failed:type_name -> kvferry.engine.v1.Failed
+	29, // 14: kvferry.engine.v1.ToEngine.quiet:type_name -> kvferry.engine.v1.Quiet
+	31, // 15: kvferry.engine.v1.ToEngine.shared:type_name -> kvferry.engine.v1.Shared
+	30, // 16: kvferry.engine.v1.ToEngine.offered:type_name -> kvferry.engine.v1.Offered
+	0,  // 17: kvferry.engine.v1.Attach.role:type_name -> kvferry.engine.v1.Role
+	3,  // 18: kvferry.engine.v1.Attach.rank:type_name -> kvferry.engine.v1.Rank
+	3,  // 19: kvferry.engine.v1.Attach.size:type_name -> kvferry.engine.v1.Rank
+	6,  // 20: kvferry.engine.v1.Attach.model:type_name -> kvferry.engine.v1.Model
+	9,  // 21: kvferry.engine.v1.Attach.tensors:type_name -> kvferry.engine.v1.Tensor
+	5,  // 22: kvferry.engine.v1.Attach.devices:type_name -> kvferry.engine.v1.Device
+	7,  // 23: kvferry.engine.v1.Model.facts:type_name -> kvferry.engine.v1.Fact
+	8,  // 24: kvferry.engine.v1.Model.components:type_name -> kvferry.engine.v1.Component
+	10, // 25: kvferry.engine.v1.Tensor.layers:type_name -> kvferry.engine.v1.Layer
+	11, // 26: kvferry.engine.v1.Chunk.pages:type_name -> kvferry.engine.v1.Pages
+	14, // 27: kvferry.engine.v1.Receive.prefill:type_name -> kvferry.engine.v1.Prefill
+	11, // 28: kvferry.engine.v1.Receive.pages:type_name -> kvferry.engine.v1.Pages
+	14, // 29: kvferry.engine.v1.Expect.prefill:type_name -> kvferry.engine.v1.Prefill
+	14, // 30: kvferry.engine.v1.Abort.prefill:type_name -> kvferry.engine.v1.Prefill
+	20, // 31: kvferry.engine.v1.Attached.held:type_name -> kvferry.engine.v1.Held
+	11, // 32: kvferry.engine.v1.Held.pages:type_name -> kvferry.engine.v1.Pages
+	22, // 33: kvferry.engine.v1.Refused.reasons:type_name -> kvferry.engine.v1.Reason
+	24, // 34: kvferry.engine.v1.Pair.reasons:type_name -> kvferry.engine.v1.PairReason
+	14, // 35: kvferry.engine.v1.Offered.prefill:type_name -> kvferry.engine.v1.Prefill
+	36, // [36:36] is the sub-list for method output_type
+	36, // [36:36] is the sub-list for method input_type
+	36, // [36:36] is the sub-list for extension type_name
+	36, // [36:36] is the sub-list for extension extendee
+	0,  // [0:36] is the sub-list for field type_name
 }
 
 func init() { file_kvferry_engine_v1_engine_proto_init() }
@@ -2792,6 +2959,8 @@ func file_kvferry_engine_v1_engine_proto_init() {
 		(*ToNode_Chunk)(nil),
 		(*ToNode_Receive)(nil),
 		(*ToNode_Abort)(nil),
+		(*ToNode_Expect)(nil),
+		(*ToNode_Starved)(nil),
 	}
 	file_kvferry_engine_v1_engine_proto_msgTypes[1].OneofWrappers = []any{
 		(*ToEngine_Attached)(nil),
@@ -2812,7 +2981,7 @@ func file_kvferry_engine_v1_engine_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvferry_engine_v1_engine_proto_rawDesc), len(file_kvferry_engine_v1_engine_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   29,
+			NumMessages:   31,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

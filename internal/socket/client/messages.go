@@ -20,7 +20,7 @@ func message(c engine.Call) *api.ToNode {
 	case engine.Open:
 		return &api.ToNode{Body: &api.ToNode_Open{Open: &api.Open{
 			Handle: uint64(c.Handle), Room: c.Room, Length: c.Length, Hash: []byte(c.Hash), LimitMs: milliseconds(c.Limit),
-			RequestId: []byte(c.Label.RequestID), Traceparent: []byte(c.Label.Traceparent),
+			RequestId: []byte(c.Label.RequestID), Traceparent: []byte(c.Label.Traceparent), LeaseMs: milliseconds(c.Lease),
 		}}}
 	case engine.Chunk:
 		return &api.ToNode{Body: &api.ToNode_Chunk{Chunk: &api.Chunk{
@@ -33,6 +33,10 @@ func message(c engine.Call) *api.ToNode {
 			Pages: pages(c.Pages), Slot: c.Slot, Hash: []byte(c.Hash), LimitMs: milliseconds(c.Limit),
 			RequestId: []byte(c.Label.RequestID), Traceparent: []byte(c.Label.Traceparent),
 		}}}
+	case engine.Expect:
+		return &api.ToNode{Body: &api.ToNode_Expect{Expect: &api.Expect{Room: c.Room, Prefill: prefill(c.Prefill), LimitMs: milliseconds(c.Limit)}}}
+	case engine.Starved:
+		return &api.ToNode{Body: &api.ToNode_Starved{Starved: &api.Starved{Starved: bool(c)}}}
 	case engine.Abort:
 		return &api.ToNode{Body: &api.ToNode_Abort{Abort: &api.Abort{
 			Handle: uint64(c.Handle), Reason: c.Reason, Room: c.Room, Prefill: prefill(c.Prefill),

@@ -93,9 +93,10 @@ def attach(
     return message, regions
 
 
-def open(handle: int, room: int, length: int, hash: bytes, limit: float, label: Label) -> Any:
+def open(handle: int, room: int, length: int, hash: bytes, limit: float, label: Label, lease: float | None = None) -> Any:
     return ToNode(
         open={
+            "lease_ms": 0 if lease is None else _milliseconds(lease, "lease"),
             "handle": handle,
             "room": _room(room),
             "length": _tokens("length", length),
@@ -150,6 +151,14 @@ def receive(
     )
 
 
+def expect(room: int, prefill: Prefill, limit: float) -> Any:
+    return ToNode(expect={"room": _room(room), "prefill": _prefill(prefill), "limit_ms": _milliseconds(limit)})
+
+
+def starved(now: bool) -> Any:
+    return ToNode(starved={"starved": now})
+
+
 def abort(handle: int, reason: str) -> Any:
     return ToNode(abort={"handle": handle, "reason": _text(reason)})
 
@@ -187,8 +196,8 @@ def _tokens(field: str, got: int) -> int:
     return _whole(field, got, 0, _U64)
 
 
-def _milliseconds(limit: float) -> int:
-    return _whole("limit in ms", int(limit * 1000), 1, _U32)
+def _milliseconds(limit: float, field: str = "limit") -> int:
+    return _whole(f"{field} in ms", int(limit * 1000), 1, _U32)
 
 
 def _prefill(prefill: Prefill) -> dict[str, Any]:

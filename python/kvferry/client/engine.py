@@ -125,7 +125,9 @@ class Engine:
             raise AttachError(link.refused or f"the node has not answered within {timeout:g} s: {link.why_not.text}")
         return cls(link)
 
-    def open(self, number: int, *, length: int, hash: bytes = b"", limit: float = 300.0, label: Label = NO_LABEL) -> Room:
+    def open(
+        self, number: int, *, length: int, hash: bytes = b"", limit: float = 300.0, label: Label = NO_LABEL, lease: float | None = None
+    ) -> Room:
         """Opens a room for a request on this rank. (prefill)
 
         number: the room number, which is the same on both sides; not 0.
@@ -133,12 +135,14 @@ class Engine:
         hash: a hash of everything that the cache depends on (tokens, adapter, images, salt, weights), up to 64 bytes.
         limit: seconds that the room may take; the timer restarts at the last chunk.
         label: the request's ID and trace context, for the node's log, commands and traces.
+        lease: seconds, at least 3, after the last chunk or decode's last `expect`, until the room fails if decode has no pages for it.
+            Without a lease, the pages of a request that its router forgets stay until the limit.
         """
 
         return self._begin(
             number,
             limit,
-            lambda handle: encoding.open(handle, number, length, hash, limit, label),
+            lambda handle: encoding.open(handle, number, length, hash, limit, label, lease),
             lambda reason: (encoding.decline(next(self._handles), number, Prefill(), reason),),
         )
 
@@ -201,6 +205,25 @@ class Engine:
             lambda reason: (encoding.decline(next(self._handles), number, prefill, reason),),
             self._ask,
         )
+
+    def expect(self, number: int, prefill: Prefill, *, limit: float = 300.0) -> None:
+        """Says that a request waits in this engine's queue, so that prefill keeps its cache beyond the lease. (decode)
+
+        One rank is enough. The expectation ends with `receive` or `decline` at that rank, after `limit` seconds, or with the node.
+        """
+        try:
+            self._link.hint(encoding.expect(number, prefill, limit))
+        except Exception as e:
+            log.warning("cannot expect room %s: %s", number, e)
+
+    def starved(self, now: bool) -> None:
+        """Says whether the engine cannot admit a request for lack of pages. It may be called in every step. (prefill)
+
+        Only then may the node fail expected rooms, so that one decode replica whose queue stands still does not block the others.
+        """
+        if now != self._link.starved:
+            self._link.starved = now
+            self._link.hint(encoding.starved(now))
 
     def abort(self, room: Room, reason: str) -> None:
         """Aborts a room. It becomes FAILED and then quiet, or COMPLETE if the abort comes too late."""

@@ -37,6 +37,8 @@ class Link:
         self.answered = threading.Event()  # the node has accepted or refused the engine
         self.why_not = Cause("no-node", f"there is no KVFerry node at {path}")  # while not connected
         self.closed = False
+        self.features: frozenset[str] = frozenset()  # of the node
+        self.starved = False  # as the node was told
         # Called by the thread after rooms may have changed, and at least every LOOK_SECONDS. It must neither wait nor raise.
         self.changed: Callable[[], None] = lambda: None
         # Called by the thread with each offer from prefill. It must neither wait nor raise.
@@ -86,6 +88,11 @@ class Link:
                 self._missed.append(lambda: (message,))
         if connection is not None:
             connection.send(message)
+
+    def hint(self, message: Any) -> None:
+        """Sends a message of the feature `expect`, which only makes rooms end sooner or later. An older node does not get it."""
+        if "expect" in self.features:
+            self.send(message)
 
     def close(self) -> None:
         """Ends the attachment permanently."""
@@ -241,9 +248,11 @@ class Link:
                 inherited.append(Held(room, tuple(Pages(encoding.unpack(p.pages), p.first_token, p.window, p.group) for p in h.pages)))
         self.held = tuple(inherited)
         self.name, self.node, self.refused = body.engine, body.node, ""
+        self.features = frozenset(body.features)
         with self._lock:  # switch atomically, so that no notice is lost
             self.connected = True
             missed, self._missed = self._missed, deque(maxlen=limits.MISSED_ROOMS)
+        self.starved = False  # the next call tells the new attachment
         for messages in missed:
             with contextlib.suppress(Exception):  # the missed call may have had invalid arguments
                 for message in messages():

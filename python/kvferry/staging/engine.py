@@ -48,8 +48,10 @@ class StagedEngine(Engine):
         self._link.changed = self._follow_node
         _engines.add(self)
 
-    def open(self, number: int, *, length: int, hash: bytes = b"", limit: float = 300.0, label: Label = NO_LABEL) -> Room:
-        node_room = super().open(number, length=length, hash=hash, limit=limit, label=label)
+    def open(
+        self, number: int, *, length: int, hash: bytes = b"", limit: float = 300.0, label: Label = NO_LABEL, lease: float | None = None
+    ) -> Room:
+        node_room = super().open(number, length=length, hash=hash, limit=limit, label=label, lease=lease)
         if node_room.state is State.FAILED:
             return node_room
         with self._lock:

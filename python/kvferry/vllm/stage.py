@@ -40,8 +40,10 @@ class Stage(StagedEngine):
         if early_pages:
             engine.on_offer(self._take)
 
-    def open(self, number: int, *, length: int, hash: bytes = b"", limit: float = 300.0, label: Label = NO_LABEL) -> Room:
-        node_room = Engine.open(self, number, length=length, hash=hash, limit=limit, label=label)
+    def open(
+        self, number: int, *, length: int, hash: bytes = b"", limit: float = 300.0, label: Label = NO_LABEL, lease: float | None = None
+    ) -> Room:
+        node_room = Engine.open(self, number, length=length, hash=hash, limit=limit, label=label, lease=lease)
         if node_room.state is State.FAILED:
             return node_room
         with self._lock:
