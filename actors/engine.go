@@ -44,6 +44,7 @@ type Own struct {
 	engine.Naming
 	Addresses []string // addresses by which requests name the instance
 	Tell      func(engine.Notice)
+	SlotBytes uint64 // not 0 if EngineConfig.Memory is only a ring with such slots
 }
 
 // Engine is the state of an engine's actor. The actors of packages prefill and decode pass every
@@ -99,7 +100,11 @@ func NewEngine(c EngineConfig, role messages.Role) (_ *Engine, err error) {
 // Start asks the transport to register the engine's memory. MemoryRegistered answers it.
 func (e *Engine) Start(c actor.Context) {
 	e.pid, e.supervisor = c.Self(), c.Parent()
-	c.Send(e.Transport, &RegisterMemory{Owner: e.pid, Memory: e.Memory})
+	m := &RegisterMemory{Owner: e.pid, Memory: e.Memory}
+	if e.Own != nil && e.Own.SlotBytes > 0 {
+		m.Ring = &Ring{Engine: e.Self, Cache: e.Kv.RegionBytes, SlotBytes: e.Own.SlotBytes, Tell: e.Own.Tell}
+	}
+	c.Send(e.Transport, m)
 }
 
 // OnMemoryRegistered offers the engine to the registry. Peers thus learn of an engine only when its

@@ -3,6 +3,7 @@ package actors
 import (
 	"github.com/asynkron/protoactor-go/actor"
 
+	"kvferry/internal/engine"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
@@ -106,6 +107,9 @@ type (
 	RegisterMemory struct {
 		Owner  *actor.PID
 		Memory []*rdma.Memory
+
+		// Set for an engine whose cache travels through a ring. Memory then has only the ring.
+		Ring *Ring
 	}
 	// MemoryRegistered answers RegisterMemory with one Region per Memory, in order.
 	MemoryRegistered struct {
@@ -131,6 +135,8 @@ type (
 		Source []*messages.Region // of the sending engine
 		Target []*messages.Region // of the receiving engine
 		Copies []kv.Copy
+
+		From, To messages.Engine // needed if either has a ring
 	}
 	// QuiesceRoom ends all writes that carry Tag. RoomQuiesced answers it.
 	QuiesceRoom struct {
@@ -146,6 +152,8 @@ type (
 		Writer  messages.Node
 		Regions []*messages.Region // of the receiving engine
 		Ranges  []kv.Range
+
+		From, To messages.Engine // needed if the receiving engine has a ring
 	}
 	// RevokeGrant closes a grant as far as the providers can. GrantRevoked answers it.
 	RevokeGrant struct {
@@ -157,6 +165,14 @@ type (
 	InspectTransport struct{ Reply func(InFlight) }
 )
 
+// Ring describes an engine that copies its cache itself, through slots of host memory.
+type Ring struct {
+	Engine    messages.Engine
+	Cache     []uint64 // the sizes of the cache's regions, which the node cannot reach
+	SlotBytes uint64
+	Tell      func(engine.Notice) // gets the orders; an engine.Done to the transport answers them
+}
+
 // InFlight is a snapshot of the transport actor. At rest, only Sessions and Engines are above 0.
 type InFlight struct {
 	Sessions int
@@ -165,4 +181,5 @@ type InFlight struct {
 	Queued   int // writes that wait for space in a session's window
 	Grants   int // in force, or left open by a revoke
 	Rooms    int // with writes that are in flight or had an unknown outcome
+	Parts    int // parts, orders and grants of rings
 }

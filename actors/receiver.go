@@ -25,7 +25,9 @@ func (r *receiver) Receive(c actor.Context) {
 func (r *receiver) carryOut(c actor.Context, effect engine.Effect) transfer.Event {
 	switch e := r.engine; f := effect.(type) {
 	case engine.Install:
-		c.Send(e.Transport, &InstallGrant{Owner: e.pid, Room: r.room.ID, Grant: f.Grant, Writer: f.Node, Regions: e.Regions, Ranges: f.Ranges})
+		c.Send(e.Transport, &InstallGrant{
+			Owner: e.pid, Room: r.room.ID, Grant: f.Grant, Writer: f.Node, Regions: e.Regions, Ranges: f.Ranges, From: f.Writer, To: e.Self,
+		})
 	case transfer.ReadMeta:
 		stamped, _ := e.ReadMeta(f.Row)
 		return transfer.MetaRead{Room: stamped}

@@ -494,6 +494,7 @@ type Envelope struct {
 	//	*Envelope_Readiness
 	//	*Envelope_ReadinessAck
 	//	*Envelope_Room
+	//	*Envelope_Ring
 	Body          isEnvelope_Body `protobuf_oneof:"body"`
 	Query         *QueryPart      `protobuf:"bytes,40,opt,name=query,proto3" json:"query,omitempty"` // replaces body, between the query actors of two nodes
 	unknownFields protoimpl.UnknownFields
@@ -673,6 +674,15 @@ func (x *Envelope) GetRoom() *Room {
 	return nil
 }
 
+func (x *Envelope) GetRing() *Ring {
+	if x != nil {
+		if x, ok := x.Body.(*Envelope_Ring); ok {
+			return x.Ring
+		}
+	}
+	return nil
+}
+
 func (x *Envelope) GetQuery() *QueryPart {
 	if x != nil {
 		return x.Query
@@ -732,6 +742,10 @@ type Envelope_Room struct {
 	Room *Room `protobuf:"bytes,30,opt,name=room,proto3,oneof"`
 }
 
+type Envelope_Ring struct {
+	Ring *Ring `protobuf:"bytes,31,opt,name=ring,proto3,oneof"`
+}
+
 func (*Envelope_Hello) isEnvelope_Body() {}
 
 func (*Envelope_HelloAck) isEnvelope_Body() {}
@@ -755,6 +769,8 @@ func (*Envelope_Readiness) isEnvelope_Body() {}
 func (*Envelope_ReadinessAck) isEnvelope_Body() {}
 
 func (*Envelope_Room) isEnvelope_Body() {}
+
+func (*Envelope_Ring) isEnvelope_Body() {}
 
 // QueryPart is a query, a part of its answer, or the request for the next part. It is
 // used if one of the two nodes runs in another program's actor system.
@@ -1657,9 +1673,11 @@ func (x *EngineDescription) GetProtocol() uint32 {
 }
 
 type Region struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Bytes         uint64                 `protobuf:"varint,1,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	Keys          []*RegionKey           `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"` // one per provider that registered it
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Bytes uint64                 `protobuf:"varint,1,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Keys  []*RegionKey           `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"` // one per provider that registered it
+	// Not 0 if the region is the engine's ring. The ring is the last region, and no shard lies in it.
+	SlotBytes     uint64 `protobuf:"varint,3,opt,name=slot_bytes,json=slotBytes,proto3" json:"slot_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1706,6 +1724,13 @@ func (x *Region) GetKeys() []*RegionKey {
 		return x.Keys
 	}
 	return nil
+}
+
+func (x *Region) GetSlotBytes() uint64 {
+	if x != nil {
+		return x.SlotBytes
+	}
+	return 0
 }
 
 type RegionKey struct {
@@ -4644,6 +4669,342 @@ func (x *Cause) GetOrigin() string {
 	return ""
 }
 
+// Ring carries one step of a part's way into the ring of a decode engine. It goes between the transports
+// of two nodes, and is ignored outside its generation. The sender repeats RingAsk and RingFilled until it is answered.
+type Ring struct {
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Generation *Generation            `protobuf:"bytes,1,opt,name=generation,proto3" json:"generation,omitempty"`
+	Grant      []byte                 `protobuf:"bytes,2,opt,name=grant,proto3" json:"grant,omitempty"` // the room's grant, which also identifies both engines
+	Part       uint64                 `protobuf:"varint,3,opt,name=part,proto3" json:"part,omitempty"`  // chosen by the sender's node, and never reused
+	// Types that are valid to be assigned to Body:
+	//
+	//	*Ring_Ask
+	//	*Ring_Slot
+	//	*Ring_Filled
+	//	*Ring_Scattered
+	Body          isRing_Body `protobuf_oneof:"body"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Ring) Reset() {
+	*x = Ring{}
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[57]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Ring) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Ring) ProtoMessage() {}
+
+func (x *Ring) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[57]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Ring.ProtoReflect.Descriptor instead.
+func (*Ring) Descriptor() ([]byte, []int) {
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{57}
+}
+
+func (x *Ring) GetGeneration() *Generation {
+	if x != nil {
+		return x.Generation
+	}
+	return nil
+}
+
+func (x *Ring) GetGrant() []byte {
+	if x != nil {
+		return x.Grant
+	}
+	return nil
+}
+
+func (x *Ring) GetPart() uint64 {
+	if x != nil {
+		return x.Part
+	}
+	return 0
+}
+
+func (x *Ring) GetBody() isRing_Body {
+	if x != nil {
+		return x.Body
+	}
+	return nil
+}
+
+func (x *Ring) GetAsk() *RingAsk {
+	if x != nil {
+		if x, ok := x.Body.(*Ring_Ask); ok {
+			return x.Ask
+		}
+	}
+	return nil
+}
+
+func (x *Ring) GetSlot() *RingSlot {
+	if x != nil {
+		if x, ok := x.Body.(*Ring_Slot); ok {
+			return x.Slot
+		}
+	}
+	return nil
+}
+
+func (x *Ring) GetFilled() *RingFilled {
+	if x != nil {
+		if x, ok := x.Body.(*Ring_Filled); ok {
+			return x.Filled
+		}
+	}
+	return nil
+}
+
+func (x *Ring) GetScattered() *RingScattered {
+	if x != nil {
+		if x, ok := x.Body.(*Ring_Scattered); ok {
+			return x.Scattered
+		}
+	}
+	return nil
+}
+
+type isRing_Body interface {
+	isRing_Body()
+}
+
+type Ring_Ask struct {
+	Ask *RingAsk `protobuf:"bytes,10,opt,name=ask,proto3,oneof"`
+}
+
+type Ring_Slot struct {
+	Slot *RingSlot `protobuf:"bytes,11,opt,name=slot,proto3,oneof"`
+}
+
+type Ring_Filled struct {
+	Filled *RingFilled `protobuf:"bytes,12,opt,name=filled,proto3,oneof"`
+}
+
+type Ring_Scattered struct {
+	Scattered *RingScattered `protobuf:"bytes,13,opt,name=scattered,proto3,oneof"`
+}
+
+func (*Ring_Ask) isRing_Body() {}
+
+func (*Ring_Slot) isRing_Body() {}
+
+func (*Ring_Filled) isRing_Body() {}
+
+func (*Ring_Scattered) isRing_Body() {}
+
+// RingAsk asks for a slot (writer -> receiver). RingSlot answers it, or RingScattered with an error.
+type RingAsk struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RingAsk) Reset() {
+	*x = RingAsk{}
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[58]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RingAsk) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RingAsk) ProtoMessage() {}
+
+func (x *RingAsk) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[58]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RingAsk.ProtoReflect.Descriptor instead.
+func (*RingAsk) Descriptor() ([]byte, []int) {
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{58}
+}
+
+// RingSlot opens one slot to the sender's provider (receiver -> writer).
+type RingSlot struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Grant         []byte                 `protobuf:"bytes,1,opt,name=grant,proto3" json:"grant,omitempty"`    // covers the slot
+	Offset        uint64                 `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"` // in the ring's region
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RingSlot) Reset() {
+	*x = RingSlot{}
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[59]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RingSlot) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RingSlot) ProtoMessage() {}
+
+func (x *RingSlot) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[59]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RingSlot.ProtoReflect.Descriptor instead.
+func (*RingSlot) Descriptor() ([]byte, []int) {
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{59}
+}
+
+func (x *RingSlot) GetGrant() []byte {
+	if x != nil {
+		return x.Grant
+	}
+	return nil
+}
+
+func (x *RingSlot) GetOffset() uint64 {
+	if x != nil {
+		return x.Offset
+	}
+	return 0
+}
+
+// RingFilled reports that a part has landed in its slot, and where its bytes belong (writer -> receiver).
+type RingFilled struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Pieces        []byte                 `protobuf:"bytes,1,opt,name=pieces,proto3" json:"pieces,omitempty"` // as in Order, in engine.proto
+	Units         []byte                 `protobuf:"bytes,2,opt,name=units,proto3" json:"units,omitempty"`
+	Arrivals      []*Arrivals            `protobuf:"bytes,3,rep,name=arrivals,proto3" json:"arrivals,omitempty"` // the slot holds the part once these are counted; their generation is not set
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RingFilled) Reset() {
+	*x = RingFilled{}
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[60]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RingFilled) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RingFilled) ProtoMessage() {}
+
+func (x *RingFilled) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[60]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RingFilled.ProtoReflect.Descriptor instead.
+func (*RingFilled) Descriptor() ([]byte, []int) {
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{60}
+}
+
+func (x *RingFilled) GetPieces() []byte {
+	if x != nil {
+		return x.Pieces
+	}
+	return nil
+}
+
+func (x *RingFilled) GetUnits() []byte {
+	if x != nil {
+		return x.Units
+	}
+	return nil
+}
+
+func (x *RingFilled) GetArrivals() []*Arrivals {
+	if x != nil {
+		return x.Arrivals
+	}
+	return nil
+}
+
+// RingScattered ends a part (receiver -> writer). Without an error, its bytes are in the receiver's pages.
+type RingScattered struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Error         string                 `protobuf:"bytes,1,opt,name=error,proto3" json:"error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RingScattered) Reset() {
+	*x = RingScattered{}
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[61]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RingScattered) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RingScattered) ProtoMessage() {}
+
+func (x *RingScattered) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[61]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RingScattered.ProtoReflect.Descriptor instead.
+func (*RingScattered) Descriptor() ([]byte, []int) {
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{61}
+}
+
+func (x *RingScattered) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
 var File_kvferry_v1_kvferry_proto protoreflect.FileDescriptor
 
 const file_kvferry_v1_kvferry_proto_rawDesc = "" +
@@ -4664,7 +5025,7 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"Generation\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x10\n" +
 	"\x03low\x18\x02 \x01(\x04R\x03low\x12\x12\n" +
-	"\x04high\x18\x03 \x01(\x04R\x04high\"\xfe\x05\n" +
+	"\x04high\x18\x03 \x01(\x04R\x04high\"\xa6\x06\n" +
 	"\bEnvelope\x12'\n" +
 	"\x04from\x18\x01 \x01(\v2\x13.kvferry.v1.NodeRefR\x04from\x12#\n" +
 	"\x02to\x18\x02 \x01(\v2\x13.kvferry.v1.NodeRefR\x02to\x12\x18\n" +
@@ -4683,7 +5044,8 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"catalogAck\x125\n" +
 	"\treadiness\x18\x16 \x01(\v2\x15.kvferry.v1.ReadinessH\x00R\treadiness\x12?\n" +
 	"\rreadiness_ack\x18\x17 \x01(\v2\x18.kvferry.v1.ReadinessAckH\x00R\freadinessAck\x12&\n" +
-	"\x04room\x18\x1e \x01(\v2\x10.kvferry.v1.RoomH\x00R\x04room\x12+\n" +
+	"\x04room\x18\x1e \x01(\v2\x10.kvferry.v1.RoomH\x00R\x04room\x12&\n" +
+	"\x04ring\x18\x1f \x01(\v2\x10.kvferry.v1.RingH\x00R\x04ring\x12+\n" +
 	"\x05query\x18( \x01(\v2\x15.kvferry.v1.QueryPartR\x05queryB\x06\n" +
 	"\x04body\"\x8a\x01\n" +
 	"\tQueryPart\x12\x0e\n" +
@@ -4769,10 +5131,12 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	" \x03(\v2\x12.kvferry.v1.RegionR\aregions\x12\x19\n" +
 	"\bcp_split\x18\v \x01(\rR\acpSplit\x12\x1c\n" +
 	"\taddresses\x18\f \x03(\tR\taddresses\x12\x1a\n" +
-	"\bprotocol\x18\r \x01(\rR\bprotocol\"I\n" +
+	"\bprotocol\x18\r \x01(\rR\bprotocol\"h\n" +
 	"\x06Region\x12\x14\n" +
 	"\x05bytes\x18\x01 \x01(\x04R\x05bytes\x12)\n" +
-	"\x04keys\x18\x02 \x03(\v2\x15.kvferry.v1.RegionKeyR\x04keys\"W\n" +
+	"\x04keys\x18\x02 \x03(\v2\x15.kvferry.v1.RegionKeyR\x04keys\x12\x1d\n" +
+	"\n" +
+	"slot_bytes\x18\x03 \x01(\x04R\tslotBytes\"W\n" +
 	"\tRegionKey\x12\x1a\n" +
 	"\bprovider\x18\x01 \x01(\tR\bprovider\x12\x16\n" +
 	"\x06region\x18\x02 \x01(\x04R\x06region\x12\x16\n" +
@@ -5007,7 +5371,30 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x05Cause\x12)\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x15.kvferry.v1.CauseKindR\x04kind\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12\x16\n" +
-	"\x06origin\x18\x03 \x01(\tR\x06origin*?\n" +
+	"\x06origin\x18\x03 \x01(\tR\x06origin\"\xb2\x02\n" +
+	"\x04Ring\x126\n" +
+	"\n" +
+	"generation\x18\x01 \x01(\v2\x16.kvferry.v1.GenerationR\n" +
+	"generation\x12\x14\n" +
+	"\x05grant\x18\x02 \x01(\fR\x05grant\x12\x12\n" +
+	"\x04part\x18\x03 \x01(\x04R\x04part\x12'\n" +
+	"\x03ask\x18\n" +
+	" \x01(\v2\x13.kvferry.v1.RingAskH\x00R\x03ask\x12*\n" +
+	"\x04slot\x18\v \x01(\v2\x14.kvferry.v1.RingSlotH\x00R\x04slot\x120\n" +
+	"\x06filled\x18\f \x01(\v2\x16.kvferry.v1.RingFilledH\x00R\x06filled\x129\n" +
+	"\tscattered\x18\r \x01(\v2\x19.kvferry.v1.RingScatteredH\x00R\tscatteredB\x06\n" +
+	"\x04body\"\t\n" +
+	"\aRingAsk\"8\n" +
+	"\bRingSlot\x12\x14\n" +
+	"\x05grant\x18\x01 \x01(\fR\x05grant\x12\x16\n" +
+	"\x06offset\x18\x02 \x01(\x04R\x06offset\"l\n" +
+	"\n" +
+	"RingFilled\x12\x16\n" +
+	"\x06pieces\x18\x01 \x01(\fR\x06pieces\x12\x14\n" +
+	"\x05units\x18\x02 \x01(\fR\x05units\x120\n" +
+	"\barrivals\x18\x03 \x03(\v2\x14.kvferry.v1.ArrivalsR\barrivals\"%\n" +
+	"\rRingScattered\x12\x14\n" +
+	"\x05error\x18\x01 \x01(\tR\x05error*?\n" +
 	"\x04Role\x12\x14\n" +
 	"\x10ROLE_UNSPECIFIED\x10\x00\x12\x10\n" +
 	"\fROLE_PREFILL\x10\x01\x12\x0f\n" +
@@ -5047,7 +5434,7 @@ func file_kvferry_v1_kvferry_proto_rawDescGZIP() []byte {
 }
 
 var file_kvferry_v1_kvferry_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_kvferry_v1_kvferry_proto_msgTypes = make([]protoimpl.MessageInfo, 57)
+var file_kvferry_v1_kvferry_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
 var file_kvferry_v1_kvferry_proto_goTypes = []any{
 	(Role)(0),                 // 0: kvferry.v1.Role
 	(CauseKind)(0),            // 1: kvferry.v1.CauseKind
@@ -5110,6 +5497,11 @@ var file_kvferry_v1_kvferry_proto_goTypes = []any{
 	(*Offered)(nil),           // 58: kvferry.v1.Offered
 	(*Answer)(nil),            // 59: kvferry.v1.Answer
 	(*Cause)(nil),             // 60: kvferry.v1.Cause
+	(*Ring)(nil),              // 61: kvferry.v1.Ring
+	(*RingAsk)(nil),           // 62: kvferry.v1.RingAsk
+	(*RingSlot)(nil),          // 63: kvferry.v1.RingSlot
+	(*RingFilled)(nil),        // 64: kvferry.v1.RingFilled
+	(*RingScattered)(nil),     // 65: kvferry.v1.RingScattered
 }
 var file_kvferry_v1_kvferry_proto_depIdxs = []int32{
 	4,  // 0: kvferry.v1.Envelope.from:type_name -> kvferry.v1.NodeRef
@@ -5126,77 +5518,84 @@ var file_kvferry_v1_kvferry_proto_depIdxs = []int32{
 	29, // 11: kvferry.v1.Envelope.readiness:type_name -> kvferry.v1.Readiness
 	30, // 12: kvferry.v1.Envelope.readiness_ack:type_name -> kvferry.v1.ReadinessAck
 	32, // 13: kvferry.v1.Envelope.room:type_name -> kvferry.v1.Room
-	8,  // 14: kvferry.v1.Envelope.query:type_name -> kvferry.v1.QueryPart
-	9,  // 15: kvferry.v1.Hello.endpoints:type_name -> kvferry.v1.Endpoint
-	6,  // 16: kvferry.v1.HelloAck.generation:type_name -> kvferry.v1.Generation
-	9,  // 17: kvferry.v1.HelloAck.endpoints:type_name -> kvferry.v1.Endpoint
-	6,  // 18: kvferry.v1.Ping.generation:type_name -> kvferry.v1.Generation
-	6,  // 19: kvferry.v1.Pong.generation:type_name -> kvferry.v1.Generation
-	19, // 20: kvferry.v1.Catalog.engines:type_name -> kvferry.v1.EngineDescription
-	5,  // 21: kvferry.v1.Catalog.kept:type_name -> kvferry.v1.EngineRef
-	5,  // 22: kvferry.v1.EngineDescription.engine:type_name -> kvferry.v1.EngineRef
-	0,  // 23: kvferry.v1.EngineDescription.role:type_name -> kvferry.v1.Role
-	22, // 24: kvferry.v1.EngineDescription.model:type_name -> kvferry.v1.Model
-	26, // 25: kvferry.v1.EngineDescription.shards:type_name -> kvferry.v1.Shard
-	28, // 26: kvferry.v1.EngineDescription.meta:type_name -> kvferry.v1.MetaRows
-	20, // 27: kvferry.v1.EngineDescription.regions:type_name -> kvferry.v1.Region
-	21, // 28: kvferry.v1.Region.keys:type_name -> kvferry.v1.RegionKey
-	24, // 29: kvferry.v1.Model.components:type_name -> kvferry.v1.Component
-	23, // 30: kvferry.v1.Model.facts:type_name -> kvferry.v1.Fact
-	25, // 31: kvferry.v1.Component.layers:type_name -> kvferry.v1.Span
-	27, // 32: kvferry.v1.Shard.layers:type_name -> kvferry.v1.LayerTensor
-	31, // 33: kvferry.v1.Readiness.reasons:type_name -> kvferry.v1.Reason
-	5,  // 34: kvferry.v1.Room.from:type_name -> kvferry.v1.EngineRef
-	5,  // 35: kvferry.v1.Room.to:type_name -> kvferry.v1.EngineRef
-	33, // 36: kvferry.v1.Room.grant:type_name -> kvferry.v1.Grant
-	35, // 37: kvferry.v1.Room.grant_ack:type_name -> kvferry.v1.GrantAck
-	36, // 38: kvferry.v1.Room.known:type_name -> kvferry.v1.Known
-	37, // 39: kvferry.v1.Room.known_ack:type_name -> kvferry.v1.KnownAck
-	38, // 40: kvferry.v1.Room.excused:type_name -> kvferry.v1.Excused
-	39, // 41: kvferry.v1.Room.excused_ack:type_name -> kvferry.v1.ExcusedAck
-	40, // 42: kvferry.v1.Room.declined:type_name -> kvferry.v1.Declined
-	41, // 43: kvferry.v1.Room.declined_ack:type_name -> kvferry.v1.DeclinedAck
-	42, // 44: kvferry.v1.Room.done:type_name -> kvferry.v1.Done
-	44, // 45: kvferry.v1.Room.missing:type_name -> kvferry.v1.Missing
-	45, // 46: kvferry.v1.Room.missing_ack:type_name -> kvferry.v1.MissingAck
-	46, // 47: kvferry.v1.Room.landed:type_name -> kvferry.v1.Landed
-	47, // 48: kvferry.v1.Room.landed_ack:type_name -> kvferry.v1.LandedAck
-	48, // 49: kvferry.v1.Room.failed:type_name -> kvferry.v1.Failed
-	49, // 50: kvferry.v1.Room.failed_ack:type_name -> kvferry.v1.FailedAck
-	50, // 51: kvferry.v1.Room.outcome:type_name -> kvferry.v1.Outcome
-	51, // 52: kvferry.v1.Room.outcome_ack:type_name -> kvferry.v1.OutcomeAck
-	52, // 53: kvferry.v1.Room.quiet:type_name -> kvferry.v1.Quiet
-	53, // 54: kvferry.v1.Room.quiet_ack:type_name -> kvferry.v1.QuietAck
-	59, // 55: kvferry.v1.Room.answer:type_name -> kvferry.v1.Answer
-	54, // 56: kvferry.v1.Room.inquire:type_name -> kvferry.v1.Inquire
-	55, // 57: kvferry.v1.Room.inquired:type_name -> kvferry.v1.Inquired
-	56, // 58: kvferry.v1.Room.dropped:type_name -> kvferry.v1.Dropped
-	57, // 59: kvferry.v1.Room.dropped_ack:type_name -> kvferry.v1.DroppedAck
-	58, // 60: kvferry.v1.Room.offered:type_name -> kvferry.v1.Offered
-	25, // 61: kvferry.v1.Grant.pages:type_name -> kvferry.v1.Span
-	34, // 62: kvferry.v1.Grant.windows:type_name -> kvferry.v1.WindowPages
-	25, // 63: kvferry.v1.WindowPages.pages:type_name -> kvferry.v1.Span
-	60, // 64: kvferry.v1.GrantAck.refused:type_name -> kvferry.v1.Cause
-	60, // 65: kvferry.v1.ExcusedAck.refused:type_name -> kvferry.v1.Cause
-	60, // 66: kvferry.v1.Declined.cause:type_name -> kvferry.v1.Cause
-	6,  // 67: kvferry.v1.DeclinedAck.unknown:type_name -> kvferry.v1.Generation
-	43, // 68: kvferry.v1.Done.arrivals:type_name -> kvferry.v1.Arrivals
-	6,  // 69: kvferry.v1.Arrivals.generation:type_name -> kvferry.v1.Generation
-	6,  // 70: kvferry.v1.Missing.generations:type_name -> kvferry.v1.Generation
-	60, // 71: kvferry.v1.Failed.cause:type_name -> kvferry.v1.Cause
-	60, // 72: kvferry.v1.Outcome.cause:type_name -> kvferry.v1.Cause
-	6,  // 73: kvferry.v1.Quiet.unknown:type_name -> kvferry.v1.Generation
-	2,  // 74: kvferry.v1.Inquire.queue:type_name -> kvferry.v1.Inquire.Queue
-	3,  // 75: kvferry.v1.Inquire.expected:type_name -> kvferry.v1.Inquire.Expectation
-	60, // 76: kvferry.v1.Inquired.failed:type_name -> kvferry.v1.Cause
-	60, // 77: kvferry.v1.Dropped.cause:type_name -> kvferry.v1.Cause
-	50, // 78: kvferry.v1.Answer.outcome:type_name -> kvferry.v1.Outcome
-	1,  // 79: kvferry.v1.Cause.kind:type_name -> kvferry.v1.CauseKind
-	80, // [80:80] is the sub-list for method output_type
-	80, // [80:80] is the sub-list for method input_type
-	80, // [80:80] is the sub-list for extension type_name
-	80, // [80:80] is the sub-list for extension extendee
-	0,  // [0:80] is the sub-list for field type_name
+	61, // 14: kvferry.v1.Envelope.ring:type_name -> kvferry.v1.Ring
+	8,  // 15: kvferry.v1.Envelope.query:type_name -> kvferry.v1.QueryPart
+	9,  // 16: kvferry.v1.Hello.endpoints:type_name -> kvferry.v1.Endpoint
+	6,  // 17: kvferry.v1.HelloAck.generation:type_name -> kvferry.v1.Generation
+	9,  // 18: kvferry.v1.HelloAck.endpoints:type_name -> kvferry.v1.Endpoint
+	6,  // 19: kvferry.v1.Ping.generation:type_name -> kvferry.v1.Generation
+	6,  // 20: kvferry.v1.Pong.generation:type_name -> kvferry.v1.Generation
+	19, // 21: kvferry.v1.Catalog.engines:type_name -> kvferry.v1.EngineDescription
+	5,  // 22: kvferry.v1.Catalog.kept:type_name -> kvferry.v1.EngineRef
+	5,  // 23: kvferry.v1.EngineDescription.engine:type_name -> kvferry.v1.EngineRef
+	0,  // 24: kvferry.v1.EngineDescription.role:type_name -> kvferry.v1.Role
+	22, // 25: kvferry.v1.EngineDescription.model:type_name -> kvferry.v1.Model
+	26, // 26: kvferry.v1.EngineDescription.shards:type_name -> kvferry.v1.Shard
+	28, // 27: kvferry.v1.EngineDescription.meta:type_name -> kvferry.v1.MetaRows
+	20, // 28: kvferry.v1.EngineDescription.regions:type_name -> kvferry.v1.Region
+	21, // 29: kvferry.v1.Region.keys:type_name -> kvferry.v1.RegionKey
+	24, // 30: kvferry.v1.Model.components:type_name -> kvferry.v1.Component
+	23, // 31: kvferry.v1.Model.facts:type_name -> kvferry.v1.Fact
+	25, // 32: kvferry.v1.Component.layers:type_name -> kvferry.v1.Span
+	27, // 33: kvferry.v1.Shard.layers:type_name -> kvferry.v1.LayerTensor
+	31, // 34: kvferry.v1.Readiness.reasons:type_name -> kvferry.v1.Reason
+	5,  // 35: kvferry.v1.Room.from:type_name -> kvferry.v1.EngineRef
+	5,  // 36: kvferry.v1.Room.to:type_name -> kvferry.v1.EngineRef
+	33, // 37: kvferry.v1.Room.grant:type_name -> kvferry.v1.Grant
+	35, // 38: kvferry.v1.Room.grant_ack:type_name -> kvferry.v1.GrantAck
+	36, // 39: kvferry.v1.Room.known:type_name -> kvferry.v1.Known
+	37, // 40: kvferry.v1.Room.known_ack:type_name -> kvferry.v1.KnownAck
+	38, // 41: kvferry.v1.Room.excused:type_name -> kvferry.v1.Excused
+	39, // 42: kvferry.v1.Room.excused_ack:type_name -> kvferry.v1.ExcusedAck
+	40, // 43: kvferry.v1.Room.declined:type_name -> kvferry.v1.Declined
+	41, // 44: kvferry.v1.Room.declined_ack:type_name -> kvferry.v1.DeclinedAck
+	42, // 45: kvferry.v1.Room.done:type_name -> kvferry.v1.Done
+	44, // 46: kvferry.v1.Room.missing:type_name -> kvferry.v1.Missing
+	45, // 47: kvferry.v1.Room.missing_ack:type_name -> kvferry.v1.MissingAck
+	46, // 48: kvferry.v1.Room.landed:type_name -> kvferry.v1.Landed
+	47, // 49: kvferry.v1.Room.landed_ack:type_name -> kvferry.v1.LandedAck
+	48, // 50: kvferry.v1.Room.failed:type_name -> kvferry.v1.Failed
+	49, // 51: kvferry.v1.Room.failed_ack:type_name -> kvferry.v1.FailedAck
+	50, // 52: kvferry.v1.Room.outcome:type_name -> kvferry.v1.Outcome
+	51, // 53: kvferry.v1.Room.outcome_ack:type_name -> kvferry.v1.OutcomeAck
+	52, // 54: kvferry.v1.Room.quiet:type_name -> kvferry.v1.Quiet
+	53, // 55: kvferry.v1.Room.quiet_ack:type_name -> kvferry.v1.QuietAck
+	59, // 56: kvferry.v1.Room.answer:type_name -> kvferry.v1.Answer
+	54, // 57: kvferry.v1.Room.inquire:type_name -> kvferry.v1.Inquire
+	55, // 58: kvferry.v1.Room.inquired:type_name -> kvferry.v1.Inquired
+	56, // 59: kvferry.v1.Room.dropped:type_name -> kvferry.v1.Dropped
+	57, // 60: kvferry.v1.Room.dropped_ack:type_name -> kvferry.v1.DroppedAck
+	58, // 61: kvferry.v1.Room.offered:type_name -> kvferry.v1.Offered
+	25, // 62: kvferry.v1.Grant.pages:type_name -> kvferry.v1.Span
+	34, // 63: kvferry.v1.Grant.windows:type_name -> kvferry.v1.WindowPages
+	25, // 64: kvferry.v1.WindowPages.pages:type_name -> kvferry.v1.Span
+	60, // 65: kvferry.v1.GrantAck.refused:type_name -> kvferry.v1.Cause
+	60, // 66: kvferry.v1.ExcusedAck.refused:type_name -> kvferry.v1.Cause
+	60, // 67: kvferry.v1.Declined.cause:type_name -> kvferry.v1.Cause
+	6,  // 68: kvferry.v1.DeclinedAck.unknown:type_name -> kvferry.v1.Generation
+	43, // 69: kvferry.v1.Done.arrivals:type_name -> kvferry.v1.Arrivals
+	6,  // 70: kvferry.v1.Arrivals.generation:type_name -> kvferry.v1.Generation
+	6,  // 71: kvferry.v1.Missing.generations:type_name -> kvferry.v1.Generation
+	60, // 72: kvferry.v1.Failed.cause:type_name -> kvferry.v1.Cause
+	60, // 73: kvferry.v1.Outcome.cause:type_name -> kvferry.v1.Cause
+	6,  // 74: kvferry.v1.Quiet.unknown:type_name -> kvferry.v1.Generation
+	2,  // 75: kvferry.v1.Inquire.queue:type_name -> kvferry.v1.Inquire.Queue
+	3,  // 76: kvferry.v1.Inquire.expected:type_name -> kvferry.v1.Inquire.Expectation
+	60, // 77: kvferry.v1.Inquired.failed:type_name -> kvferry.v1.Cause
+	60, // 78: kvferry.v1.Dropped.cause:type_name -> kvferry.v1.Cause
+	50, // 79: kvferry.v1.Answer.outcome:type_name -> kvferry.v1.Outcome
+	1,  // 80: kvferry.v1.Cause.kind:type_name -> kvferry.v1.CauseKind
+	6,  // 81: kvferry.v1.Ring.generation:type_name -> kvferry.v1.Generation
+	62, // 82: kvferry.v1.Ring.ask:type_name -> kvferry.v1.RingAsk
+	63, // 83: kvferry.v1.Ring.slot:type_name -> kvferry.v1.RingSlot
+	64, // 84: kvferry.v1.Ring.filled:type_name -> kvferry.v1.RingFilled
+	65, // 85: kvferry.v1.Ring.scattered:type_name -> kvferry.v1.RingScattered
+	43, // 86: kvferry.v1.RingFilled.arrivals:type_name -> kvferry.v1.Arrivals
+	87, // [87:87] is the sub-list for method output_type
+	87, // [87:87] is the sub-list for method input_type
+	87, // [87:87] is the sub-list for extension type_name
+	87, // [87:87] is the sub-list for extension extendee
+	0,  // [0:87] is the sub-list for field type_name
 }
 
 func init() { file_kvferry_v1_kvferry_proto_init() }
@@ -5217,6 +5616,7 @@ func file_kvferry_v1_kvferry_proto_init() {
 		(*Envelope_Readiness)(nil),
 		(*Envelope_ReadinessAck)(nil),
 		(*Envelope_Room)(nil),
+		(*Envelope_Ring)(nil),
 	}
 	file_kvferry_v1_kvferry_proto_msgTypes[28].OneofWrappers = []any{
 		(*Room_Grant)(nil),
@@ -5245,13 +5645,19 @@ func file_kvferry_v1_kvferry_proto_init() {
 		(*Room_DroppedAck)(nil),
 		(*Room_Offered)(nil),
 	}
+	file_kvferry_v1_kvferry_proto_msgTypes[57].OneofWrappers = []any{
+		(*Ring_Ask)(nil),
+		(*Ring_Slot)(nil),
+		(*Ring_Filled)(nil),
+		(*Ring_Scattered)(nil),
+	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvferry_v1_kvferry_proto_rawDesc), len(file_kvferry_v1_kvferry_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   57,
+			NumMessages:   62,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -59,7 +59,7 @@ func (h host) Attach(ctx context.Context, a *socket.Attachment, notify func(deci
 	e, err := h.n.spawnAndAttach(ctx, config, a.Role, attachment{
 		own: &actors.Own{
 			Naming:    decide.Naming{ValueBytes: a.ValueBytes, Hashes: a.Hashes, Offers: a.Offers, Layers: layers(&layout, a.Rank), Held: a.Held},
-			Addresses: a.Addresses, Tell: notify,
+			Addresses: a.Addresses, Tell: notify, SlotBytes: a.SlotBytes,
 		},
 		external: true, unmaps: true, bothRoles: a.BothRoles,
 	})
@@ -132,8 +132,13 @@ func layers(layout *kv.Instance, rank kv.Rank) (n int) {
 // attached implements socket.Engine.
 type attached struct{ *engine }
 
-// Send forwards a call to the engine's actor.
+// Send forwards a call to the engine's actor, and the answer to an order to the transport.
 func (a *attached) Send(call decide.Call) {
+	if done, ok := call.(decide.Done); ok {
+		done.Engine = a.id
+		a.node.env.System.Root.Send(a.node.transport, done)
+		return
+	}
 	a.send(call)
 }
 

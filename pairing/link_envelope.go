@@ -86,6 +86,8 @@ func wrap(e *messages.Envelope, body any) {
 		e.Body = &messages.Envelope_ReadinessAck{ReadinessAck: b}
 	case *messages.Room:
 		e.Body = &messages.Envelope_Room{Room: b}
+	case *messages.Ring:
+		e.Body = &messages.Envelope_Ring{Ring: b}
 	default:
 		panic(fmt.Sprintf("pairing: %T is not a body of an envelope", body))
 	}
@@ -105,6 +107,8 @@ func unwrap(e *messages.Envelope) any {
 		return b.ReadinessAck
 	case *messages.Envelope_Room:
 		return b.Room
+	case *messages.Envelope_Ring:
+		return b.Ring
 	}
 	return nil
 }

@@ -30,6 +30,7 @@ var bugs = []string{
 	"no-tombstone",
 	"open-grants-dropped",
 	"pair-kept",
+	"quiet-before-orders",
 	"records-forgotten",
 	"release-by-deadline",
 	"revoke-does-nothing",

@@ -25,6 +25,10 @@ type attachment struct {
 	calls, notices mailbox
 	open           []engine.Held // requests that are neither complete nor quiet
 
+	regions []*messages.Region
+	ring    []byte // nil if the cache is mapped
+	copier  copier
+
 	// For the oracle.
 	callers map[messages.RoomID]*job
 	ended   map[messages.RoomID]bool // rooms whose outcome the machine has seen

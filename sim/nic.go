@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"kvferry/internal/engine"
+	"kvferry/internal/ring"
 )
 
 // nicKind says which side places the bytes of a write. That decides what a revoke can do.
@@ -37,14 +38,16 @@ type nic struct {
 	grants   []*grant   // not closed yet
 	tags     []*tag
 	inbox    mailbox // of the transport's actor
+	rings    rings
 }
 
 // endOwner quiesces the writes and revokes the grants of a detached engine.
 func (c *nic) endOwner(e *attachment) {
+	c.stepRings(ring.Detach{Engine: e.id})
 	for _, t := range filter(c.tags, func(t *tag) bool { return t.room.engine == e }) {
 		c.quiesce(e, engine.Quiesce{Room: t.room.id, Tag: t.id})
 	}
-	for _, g := range filter(c.grants, func(g *grant) bool { return g.room.engine == e }) {
+	for _, g := range filter(c.grants, func(g *grant) bool { return g.room.engine == e && !g.slot }) {
 		c.revoke(e, engine.Revoke{Room: g.room.id, Grant: g.id})
 	}
 }

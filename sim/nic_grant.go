@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"kvferry/internal/engine"
+	"kvferry/internal/ring"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
@@ -15,6 +16,7 @@ type grant struct {
 	id       rdma.GrantID
 	room     *room
 	writer   messages.Node
+	slot     bool   // it covers a slot of the engine's ring, and its events go to the ring
 	mask     bitset // the bytes that it covers
 	revoked  bool
 	closed   bool
@@ -55,7 +57,13 @@ func (sim *simulation) land(q *piece, s *session, other *process, answer func(rd
 		return
 	}
 	arrived := func() {
-		if g != nil && !g.closed && t != nil && !t.over {
+		switch {
+		case g == nil || g.closed || t == nil || t.over:
+		case g.slot:
+			other.do(func() {
+				c.stepRings(ring.SlotArrived{Grant: g.id, Arrival: rdma.Arrival{Stripe: q.stripe.number, Count: 1}, Bytes: q.n})
+			})
+		default:
 			g.room.engine.answer(g.room.id, &engine.GrantArrived{
 				Room: g.room.id, Grant: g.id, Generation: s.gen, Arrival: rdma.Arrival{Stripe: q.stripe.number, Count: 1}, Bytes: q.n,
 			})
@@ -125,16 +133,16 @@ func (s *session) settle() {
 
 // vanish erases the bytes of a lost arrival, if the room still owns them.
 func (sim *simulation) vanish(o *unreported) {
-	if o.grant.closed || o.grant.room.released {
+	if o.grant.closed || o.grant.room.released && !o.grant.slot {
 		return
 	}
 	e := o.grant.room.engine.server
-	o.piece.eachRow(func(_, to, n uint64) { e.poison(e.memory[to : to+n]) })
+	o.piece.eachRow(func(_, to, n uint64) { e.poison(o.grant.memory()[to : to+n]) })
 }
 
 // hasUnreported reports whether an arrival for the room is still to be delivered.
 func (s *session) hasUnreported(r *room) bool {
-	return slices.ContainsFunc(s.unreported, func(o *unreported) bool { return o.grant.room == r })
+	return slices.ContainsFunc(s.unreported, func(o *unreported) bool { return o.grant.room == r && !o.grant.slot })
 }
 
 // place checks a piece against its grant and writes it into memory.
@@ -143,7 +151,7 @@ func (sim *simulation) place(q *piece, other *process, g *grant) {
 	case g == nil:
 		sim.fail("no-grant", "a write of %s lands at %s under an unknown grant", q.write.room.id, other.id)
 		return
-	case g.closed, !g.room.ownsPages():
+	case g.closed, !g.slot && !g.room.ownsPages():
 		sim.fail("after-close", "a byte of room %s lands at %s after its grant was closed", q.write.room.id, other.id)
 		return
 	case g.writer != q.write.session.nic.p.id:
@@ -161,7 +169,7 @@ func (sim *simulation) place(q *piece, other *process, g *grant) {
 				return
 			}
 		}
-		copy(e.memory[to:to+n], q.bytes[at:])
+		copy(g.memory()[to:to+n], q.bytes[at:])
 		at += int(n)
 	})
 }
@@ -188,6 +196,13 @@ func eachRow(c *kv.Copy, visit func(from, to, n uint64)) {
 	}
 }
 
+func (g *grant) memory() []byte {
+	if g.slot {
+		return g.room.engine.ring
+	}
+	return g.room.engine.server.memory
+}
+
 func (c *nic) grant(id rdma.GrantID) *grant {
 	return find(c.grants, func(g *grant) bool { return g.id == id })
 }
@@ -207,10 +222,21 @@ func (s bitset) overlaps(other bitset) bool {
 	return false
 }
 
-// install puts a grant in force.
+// install puts a room's grant in force.
 func (c *nic) install(r *room, f engine.Install) {
-	g := &grant{id: f.Grant, room: r, writer: f.Node, mask: make(bitset, (len(r.engine.server.memory)+63)/64)}
-	for _, x := range f.Ranges {
+	g := &grant{id: f.Grant, room: r, writer: f.Node}
+	g.cover(f.Ranges)
+	if c.checkGrant(g); r.engine.ring != nil {
+		c.installInRing(g, f)
+	} else {
+		c.open(g)
+	}
+	r.engine.answer(r.id, &engine.GrantInstalled{Room: r.id, Grant: g.id})
+}
+
+func (g *grant) cover(ranges []kv.Range) {
+	g.mask = make(bitset, (len(g.memory())+63)/64)
+	for _, x := range ranges {
 		for _, run := range x.Runs {
 			for n := range run.Count {
 				at := x.Offset + uint64(run.First+n*run.Step)*x.UnitStride
@@ -225,18 +251,21 @@ func (c *nic) install(r *room, f engine.Install) {
 			}
 		}
 	}
-	c.checkGrant(g)
+}
+
+// open lets the writer's NIC use a grant.
+func (c *nic) open(g *grant) {
 	c.grants = append(c.grants, g)
 	if s := c.session(g.writer); s != nil && s.up {
 		s.announced[g.id] = true
 	}
-	r.engine.answer(r.id, &engine.GrantInstalled{Room: r.id, Grant: g.id})
 }
 
 // revoke closes a grant as far as this kind of NIC can.
 func (c *nic) revoke(e *attachment, f engine.Revoke) {
+	c.revokeInRing(f.Grant)
 	sim, g, answer := c.sim, c.grant(f.Grant), &engine.GrantRevoked{Room: f.Room, Grant: f.Grant}
-	if g == nil || sim.bug("revoke-does-nothing") {
+	if g == nil || sim.bug("revoke-does-nothing") && !g.slot {
 		answer.Closed = true
 		e.answer(f.Room, answer)
 		return
@@ -259,13 +288,19 @@ func (c *nic) revoke(e *attachment, f engine.Revoke) {
 		c.close(g)
 		return
 	}
-	g.revoked = true
-	e.answer(f.Room, answer)
+	if g.revoked = true; !g.slot {
+		e.answer(f.Room, answer)
+	}
 }
 
 // close closes a grant and reports that to its room, once.
 func (c *nic) close(g *grant) {
-	if remove(&c.grants, g); !g.closed {
+	switch remove(&c.grants, g); {
+	case g.closed:
+	case g.slot:
+		g.closed = true
+		c.p.do(func() { c.stepRings(ring.SlotClosed{Grant: g.id}) })
+	default:
 		g.closed = true
 		g.room.engine.answer(g.room.id, &engine.GrantRevoked{Room: g.room.id, Grant: g.id, Closed: true})
 	}

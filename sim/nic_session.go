@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"kvferry/internal/ring"
 	"kvferry/messages"
 	"kvferry/pairing"
 	"kvferry/transport/rdma"
@@ -53,6 +54,7 @@ func (c *nic) connect(peer messages.Node, e pairing.Connect) {
 	}
 	s := &session{nic: c, peer: peer, gen: e.Generation, unsure: map[rdma.GrantID]bool{}}
 	c.sessions = append(c.sessions, s)
+	c.stepRings(ring.Connect{Node: peer, Generation: s.gen})
 	until := c.sim.now + nicDial
 	if e.Dial {
 		c.sim.after(c.sim.latency(), func() { s.dial(until) })
@@ -102,6 +104,7 @@ func (s *session) disconnect(why error) {
 	sim.covered.add(coverDisconnect)
 	sim.trace(s.nic.p.id.Name, s.peer.Name, "", "session %d breaks: %v", s.gen.Number, why)
 	s.finish()
+	s.nic.stepRings(ring.Down{Node: s.peer})
 	s.nic.p.toLink(s.peer, pairing.Disconnected{Generation: s.gen, Err: why})
 	s.breakPeer()
 }
@@ -151,6 +154,7 @@ func (c *nic) fence(peer messages.Node, g rdma.Generation) {
 		return
 	}
 	s.fencing = true
+	c.stepRings(ring.Down{Node: peer})
 	early := c.sim.bug("fence-early")
 	d := c.sim.between(100*time.Microsecond, 5*time.Millisecond)
 	if early {
@@ -182,6 +186,7 @@ func (c *nic) fence(peer messages.Node, g rdma.Generation) {
 
 // fenced closes the revoked grants of a peer and reports the fence. Grants that a stopped sender holds stay open.
 func (c *nic) fenced(peer messages.Node, gen rdma.Generation) {
+	c.stepRings(ring.Fenced{Node: peer})
 	for _, g := range filter(c.grants, func(g *grant) bool { return g.writer == peer && g.revoked && c.sim.now >= g.frozen }) {
 		g.closed = c.sim.bug("fence-closes-silently")
 		c.close(g)

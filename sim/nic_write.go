@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"kvferry/internal/engine"
+	"kvferry/internal/ring"
 	"kvferry/kv"
 	"kvferry/transport/rdma"
 )
@@ -22,6 +23,7 @@ type write struct {
 	began   bool
 	refused bool
 	done    bool
+	part    uint64 // not 0 if the write is a ring's
 }
 
 // piece is the part of a write that travels on one stripe.
@@ -66,16 +68,23 @@ type tag struct {
 	asked   bool              // a Quiesce waits
 }
 
-// post starts a write, or queues it if the window is full.
+// post starts a write of a room.
 func (c *nic) post(r *room, f engine.Post) {
-	x, copies := &write{room: r, tag: c.tag(f.Tag), id: f.Write, grant: f.Grant}, f.Copies
-	s := c.session(f.Receiver.Node)
-	if s == nil || !s.up || s.broken || s.fencing {
+	x, s := &write{room: r, id: f.Write, grant: f.Grant}, c.session(f.Receiver.Node)
+	switch {
+	case s == nil || !s.up || s.broken || s.fencing:
 		x.notTaken()
-		return
+	case c.sim.plan.rings.any():
+		c.postToRing(r, f)
+	default:
+		c.start(s, x, f.Tag, f.Copies)
 	}
-	if x.session = s; x.tag == nil {
-		x.tag = &tag{id: f.Tag, room: r}
+}
+
+// start starts a write, or queues it if the window is full.
+func (c *nic) start(s *session, x *write, id rdma.Tag, copies []kv.Copy) {
+	if x.session, x.tag = s, c.tag(id); x.tag == nil {
+		x.tag = &tag{id: id, room: x.room}
 		c.tags = append(c.tags, x.tag)
 	}
 	stripeCount := 1 + c.sim.chance(nicStripes)
@@ -104,7 +113,11 @@ func (s *session) begin(x *write) {
 
 // notTaken returns a write to its room without sending it.
 func (x *write) notTaken() {
-	x.room.engine.answer(x.room.id, &engine.WriteNotTaken{Room: x.room.id, Write: x.id, Err: errDown})
+	if x.part != 0 {
+		x.session.nic.stepRings(ring.Moved{Part: x.part, Outcome: rdma.NotPosted, Err: errDown})
+	} else {
+		x.room.engine.answer(x.room.id, &engine.WriteNotTaken{Room: x.room.id, Write: x.id, Err: errDown})
+	}
 	if x.session != nil {
 		x.session.nic.ended(x, rdma.NotPosted)
 	}
@@ -147,10 +160,14 @@ func (s *session) send(q *piece) {
 		q.stripe = s.stripe(q.first)
 	}
 	x.began = true
-	x.room.checkRead()
+	source := x.room.engine.ring
+	if source == nil {
+		x.room.checkRead()
+		source = x.room.engine.server.memory
+	}
 	q.eachRow(func(_, _, n uint64) { q.n += n })
 	q.bytes = make([]byte, 0, q.n)
-	q.eachRow(func(from, _, n uint64) { q.bytes = append(q.bytes, x.room.engine.server.memory[from:from+n]...) })
+	q.eachRow(func(from, _, n uint64) { q.bytes = append(q.bytes, source[from:from+n]...) })
 	injected := sim.drawDelivery()
 	if sim.isCut(data, s.nic.p.host, other.host) || q.stripe.dead && injected == arrives {
 		injected = pieceLost
@@ -249,7 +266,11 @@ func (s *session) complete(x *write, o rdma.Outcome) {
 	if o == rdma.Unknown {
 		s.unsure[x.grant] = true
 	}
-	x.room.engine.answer(x.room.id, ev)
+	if x.part != 0 {
+		s.nic.stepRings(ring.Moved{Part: x.part, Outcome: o, Err: ev.Err, Arrivals: ev.Arrivals})
+	} else {
+		x.room.engine.answer(x.room.id, ev)
+	}
 	s.nic.ended(x, o)
 	for len(s.queue) > 0 && len(s.writes) < nicWindow && s.up && !s.broken && !s.fencing {
 		next := s.queue[0]
@@ -288,6 +309,7 @@ func (s *session) loseStripes(x *write) {
 
 // quiesce cancels the writes of a room that have not begun, and waits for the others.
 func (c *nic) quiesce(e *attachment, f engine.Quiesce) {
+	c.stepRings(ring.Quiesce{Tag: f.Tag})
 	t := c.tag(f.Tag)
 	if t == nil {
 		e.send(&engine.RoomQuiesced{Room: f.Room, Tag: f.Tag})

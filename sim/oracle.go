@@ -138,8 +138,8 @@ func (r *room) checkRead() {
 func (c *nic) checkGrant(g *grant) {
 	s := g.room.engine.server
 	s.spoiled = s.spoiled || g.room.engine.callers[g.room.id].namesAnothersPages
-	for _, other := range c.grants {
-		if other.room != g.room && other.room.engine.server == s && !other.room.released && other.mask.overlaps(g.mask) {
+	for _, other := range slices.Concat(c.grants, c.rings.grants) {
+		if !other.slot && other.room != g.room && other.room.engine.server == s && !other.room.released && other.mask.overlaps(g.mask) {
 			c.sim.fail("shared-page", "%s grants bytes to room %s that room %s may still write", s.name, g.room.id, other.room.id)
 		}
 	}

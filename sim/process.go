@@ -6,6 +6,7 @@ import (
 
 	"kvferry/cluster"
 	"kvferry/internal/engine"
+	"kvferry/internal/ring"
 	"kvferry/messages"
 	"kvferry/pairing"
 	"kvferry/transport/rdma"
@@ -89,6 +90,7 @@ func (sim *simulation) start(h *host) {
 	sim.trace(h.name, "", "", "starts as %s", id)
 	sim.note('s', uint64(h.index), id.Incarnation)
 	p.view, p.supervisor, p.nic = cluster.NewView(p.member), mailbox{p: p}, &nic{p: p, sim: sim, inbox: mailbox{p: p}}
+	p.nic.startRings()
 	p.dirAlarm = alarm{p: p, due: p.directory.Deadline, tick: func() { p.toDirectory(pairing.Tick{}) }}
 	p.dropAlarm = alarm{p: p, due: p.drops.Deadline, tick: func() { p.stepDrops(engine.Tick{}) }}
 	for i, at := range h.places {
@@ -220,6 +222,8 @@ func (p *process) deliver(from messages.Node, body any) {
 	switch b := body.(type) {
 	case *messages.Room:
 		p.route(from, b)
+	case *messages.Ring:
+		p.nic.inbox.put(func() { p.nic.stepRings(ring.Received{Node: from, Message: b}) })
 	case *messages.Catalog:
 		p.toDirectory(pairing.CatalogReceived{From: from, Catalog: b})
 	case *messages.CatalogAck:

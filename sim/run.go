@@ -76,6 +76,9 @@ const eventsMost = 600_000
 func Run(seed uint64, o Options) (r Result) {
 	sim := &simulation{options: o, rng: rand.New(rand.NewPCG(seed, 0x6b76)), digest: fnvOffset, outcomes: map[messages.RoomID]*outcomes{}}
 	sim.plan = draw(sim.rng, seed%namingEvery == 0)
+	if hasRings(seed) {
+		sim.plan.rings = drawRings(sim.rng, &sim.plan)
+	}
 	defer func() {
 		if p := recover(); p != nil { // from runFor, or from a state machine
 			sim.fail("panic", "%v", p)

@@ -58,7 +58,9 @@ func (s *server) disconnect() {
 // reconnect returns the requests whose pages earlier attachments may still touch, and frees all other pages.
 func (s *server) reconnect() (held []engine.Held) {
 	for _, e := range s.earlier {
-		held = append(held, e.open...)
+		if e.ring == nil { // otherwise only the server itself has touched its pages
+			held = append(held, e.open...)
+		}
 	}
 	for _, j := range filter(s.jobs, func(j *job) bool { return indexOf(held, j.handle) < 0 }) {
 		j.release()
@@ -152,6 +154,8 @@ func (e *attachment) toJob(h engine.Handle, last bool, handle func(*job)) {
 		case e.detached:
 		case j == nil:
 			e.sim.fail("told-twice", "%s gets a notice for handle %d, which has ended", e.server.name, h)
+		case last && e.ring != nil:
+			e.afterOrders(j, func() { handle(j) })
 		default:
 			handle(j)
 		}

@@ -68,6 +68,8 @@ func (p *process) busy() string {
 		return "a grant is open for room " + p.nic.grants[0].room.id.String()
 	case len(p.nic.tags) > 0:
 		return "writes are not quiesced for room " + p.nic.tags[0].room.id.String()
+	case p.nic.rings.machine.Open() > 0:
+		return "a ring has a part, an order or a grant"
 	case !p.drops.Deadline().IsZero():
 		return "a drop is not acknowledged"
 	case p.supervisor.until > p.sim.now:

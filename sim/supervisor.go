@@ -41,13 +41,14 @@ func (p *process) attach(s *server) {
 	}
 	e.alarm = alarm{p: p, due: e.machine.Deadline, tick: func() { e.step(engine.Tick{}) }}
 	s.engine = e
+	e.register()
 	p.announce()
 	for _, seen := range p.drops.Prefills() {
 		e.send(seen)
 	}
 	p.toDirectory(pairing.Attach{Description: pairing.Describe(pairing.Described{
 		Engine: id, Role: c.Role, Model: l.Model, DP: l.DP, PP: l.PP, CP: l.CP, TP: l.TP, Split: l.Split, Kv: *s.kv,
-		Regions:   []*messages.Region{{Bytes: uint64(len(s.memory)), Keys: []*messages.RegionKey{{Provider: "sim", Region: 1}}}},
+		Regions:   e.regions,
 		Addresses: []string{s.instance + servicePort},
 	})})
 }

@@ -239,14 +239,17 @@ func (p *peer) try(provider string) {
 		zap.String("providers", strings.Join(slices.Compact(slices.Clone(p.tried)), ", ")))
 }
 
-// deliver sends a received message to its room, its engine or the registry.
+// deliver sends a received message to its room, its engine, the transport or the registry.
 func (p *peer) deliver(c actor.Context, body any) {
 	m := &actors.FromPeer{Node: p.node, Body: body}
-	if room, ok := body.(*messages.Room); ok {
-		c.Send(p.config.Env.Route(p.node, room, p.config.Engines), m)
-		return
+	switch body := body.(type) {
+	case *messages.Room:
+		c.Send(p.config.Env.Route(p.node, body, p.config.Engines), m)
+	case *messages.Ring:
+		c.Send(p.config.Transport, m)
+	default:
+		c.Send(p.config.Registry, m)
 	}
-	c.Send(p.config.Registry, m)
 }
 
 // level returns the log level for a change of the link. Only the first sign of each outage is a warning,

@@ -116,7 +116,7 @@ func (s *Supervisor) Receive(c actor.Context) {
 		s.onFenced(m)
 	case *actors.SessionFenced:
 		s.onSessionFenced(c, m)
-	case *actors.SessionUp, *actors.SessionDown, *actors.DataMoved, *actors.FenceLink:
+	case *actors.SessionUp, *actors.SessionDown, *actors.DataMoved, *actors.FenceLink, *actors.ToPeer:
 		// These concern a session that the supervisor is already fencing for an exited peer actor.
 	case *actors.LeavePeers:
 		s.onLeavePeers(c, m)

@@ -1,5 +1,6 @@
 // Package transport provides the actor that owns the providers. It registers memory, starts and fences
-// sessions, posts writes, installs grants, and turns the providers' events into messages.
+// sessions, posts writes, installs grants, and turns the providers' events into messages. Writes that involve an
+// engine with a ring pass through a ring.Machine on their way to a provider.
 package transport
 
 import (
@@ -14,7 +15,9 @@ import (
 	"go.uber.org/zap"
 
 	"kvferry/actors"
+	"kvferry/internal/engine"
 	"kvferry/internal/observe"
+	"kvferry/internal/ring"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
 )
@@ -53,6 +56,7 @@ type Actor struct {
 	endings  map[*ending]bool         // stopped engines whose memory is still registered
 	stale    map[string]uint64        // refused data from peers, counted by reason
 	timer    *actors.Timer            // for endings
+	rings    rings
 
 	// The actor's background goroutines only poll providers, and register and deregister memory.
 	sendSelf  func(m any)
@@ -89,6 +93,7 @@ func New(env *actors.Env, self messages.Node, providers []rdma.Provider) (*actor
 			memory:   map[string]*registration{},
 			endings:  map[*ending]bool{},
 			stale:    map[string]uint64{},
+			rings:    rings{machine: ring.New(ring.Limits{}, env.NewGrantID), owners: map[messages.Engine]*registration{}},
 		}
 		for _, p := range providers {
 			a.providers = append(a.providers, &provider{Provider: p, writes: map[rdma.WriteID]*write{}})
@@ -126,8 +131,16 @@ func (a *Actor) Receive(c actor.Context) {
 		a.onInstallGrant(c, m)
 	case *actors.RevokeGrant:
 		a.onRevokeGrant(c, m)
+	case *actors.FromPeer:
+		a.stepRings(c, ring.Received{Node: m.Node, Message: m.Body.(*messages.Ring)})
+	case engine.Done:
+		a.stepRings(c, ring.Done(m))
 	case *actors.Tick:
-		if m.Live() {
+		switch {
+		case !m.Live():
+		case m.T == a.rings.timer:
+			a.stepRings(c, ring.Tick{})
+		default:
 			a.onTick(c)
 		}
 	case *actors.InspectTransport:
@@ -141,7 +154,7 @@ func (a *Actor) Receive(c actor.Context) {
 }
 
 func (a *Actor) onStarted(c actor.Context) {
-	a.timer = actors.NewTimer(a.env, c)
+	a.timer, a.rings.timer = actors.NewTimer(a.env, c), actors.NewTimer(a.env, c)
 	ctx, cancel := context.WithCancel(context.Background())
 	a.stopPumps = cancel
 	self, root := c.Self(), a.env.System.Root
@@ -225,6 +238,7 @@ func (a *Actor) onPumpEnded(m *pumpEnded) {
 
 func (a *Actor) inFlight() actors.InFlight {
 	n := actors.InFlight{Sessions: len(a.sessions), Engines: len(a.memory) + len(a.endings), Grants: len(a.grants), Rooms: len(a.tags)}
+	n.Parts = a.rings.machine.Open()
 	for _, p := range a.providers {
 		n.Writes += len(p.writes)
 	}
@@ -247,6 +261,7 @@ func (a *Actor) refused(ev rdma.Stale) {
 // onStopping closes the providers. After that no byte of any region moves.
 func (a *Actor) onStopping() {
 	a.timer.Stop()
+	a.rings.timer.Stop()
 	for _, p := range a.providers {
 		if err := p.Close(); err != nil {
 			a.env.Log.Error("closing a provider failed", zap.String("provider", p.Name()), zap.Error(err))

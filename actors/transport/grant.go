@@ -8,6 +8,7 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 
 	"kvferry/actors"
+	"kvferry/internal/ring"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
@@ -22,18 +23,28 @@ type grant struct {
 	revoked bool                 // all providers have answered
 	open    map[*provider]string // providers that could not close it, with the reason
 	ending  *ending              // set when the engine is gone
+	slot    bool                 // the grant is for a slot of a ring; its events go to the ring, not to the room
 }
 
-// onInstallGrant installs a grant with every provider, because the next generation may use another one.
 func (a *Actor) onInstallGrant(c actor.Context, m *actors.InstallGrant) {
-	answer := func(err error) {
-		c.Send(a.env.RoomOr(m.Owner, m.Room), &actors.GrantInstalled{Room: m.Room, Grant: m.Grant, Err: err})
-	}
+	c.Send(a.env.RoomOr(m.Owner, m.Room), &actors.GrantInstalled{Room: m.Room, Grant: m.Grant, Err: a.install(c, m, false)})
+}
+
+// install installs a grant with every provider, because the next generation may use another one. A grant for
+// a cache that no provider reaches is installed with the ring alone.
+func (a *Actor) install(c actor.Context, m *actors.InstallGrant, slot bool) error {
 	if a.grants[m.Grant] != nil {
-		answer(rdma.ErrExists)
-		return
+		return rdma.ErrExists
 	}
-	for i, p := range a.providers {
+	providers := a.providers
+	if !slot && hasRing(m.Regions) {
+		if a.rings.owners[m.To] == nil {
+			return errDetached
+		}
+		providers = nil
+		a.stepRings(c, ring.Install{From: m.From, To: m.To, Node: m.Writer, Room: m.Room, Grant: m.Grant, Ranges: m.Ranges})
+	}
+	for i, p := range providers {
 		ranges, err := wireRanges(m.Ranges, m.Regions, p.Name())
 		if err == nil {
 			err = p.Grant(rdma.Grant{ID: m.Grant, Peer: m.Writer.String(), Ranges: ranges})
@@ -43,14 +54,13 @@ func (a *Actor) onInstallGrant(c actor.Context, m *actors.InstallGrant) {
 			for _, q := range a.providers[:i] {
 				q.Revoke(m.Grant)
 			}
-			answer(fmt.Errorf("grant with %s: %w", p.Name(), err))
-			return
+			return fmt.Errorf("grant with %s: %w", p.Name(), err)
 		}
 	}
 	a.grants[m.Grant] = &grant{
-		room: m.Room, owner: m.Owner, writer: m.Writer, asked: map[*provider]bool{}, open: map[*provider]string{},
+		room: m.Room, owner: m.Owner, writer: m.Writer, asked: map[*provider]bool{}, open: map[*provider]string{}, slot: slot,
 	}
-	answer(nil)
+	return nil
 }
 
 func (a *Actor) arrived(c actor.Context, ev rdma.Arrived) {
@@ -59,6 +69,10 @@ func (a *Actor) arrived(c actor.Context, ev rdma.Arrived) {
 		return // the grant has been closed
 	}
 	a.moved(c, g.writer.String(), false)
+	if g.slot {
+		a.stepRings(c, ring.SlotArrived{Grant: ev.Grant, Arrival: ev.Arrival, Bytes: ev.Bytes})
+		return
+	}
 	c.Send(a.env.RoomOr(g.owner, g.room), &actors.GrantArrived{
 		Room: g.room, Grant: ev.Grant, Generation: ev.Generation, Arrival: ev.Arrival, Bytes: ev.Bytes,
 	})
@@ -70,12 +84,17 @@ func (a *Actor) onRevokeGrant(c actor.Context, m *actors.RevokeGrant) {
 		c.Send(a.env.RoomOr(m.Owner, m.Room), &actors.GrantRevoked{Room: m.Room, Grant: m.Grant, Closed: true})
 		return
 	}
+	a.stepRings(c, ring.Revoke{Grant: m.Grant})
+	a.revoke(m.Grant, g)
+}
+
+func (a *Actor) revoke(id rdma.GrantID, g *grant) {
 	if len(g.asked) > 0 {
 		return // the revoke in progress will answer
 	}
 	for _, p := range a.providers {
 		g.asked[p] = true
-		p.Revoke(m.Grant)
+		p.Revoke(id)
 	}
 }
 
@@ -101,9 +120,12 @@ func (a *Actor) revoked(c actor.Context, p *provider, ev rdma.Revoked) {
 		g.ending.open++ // forgetIfClosed subtracts the grant again once it is closed
 	}
 	g.revoked = g.revoked || answers
-	a.forgetIfClosed(ev.Grant)
+	a.forgetIfClosed(c, ev.Grant)
 	if g.ending != nil {
 		a.endIfDone(g.ending)
+		return
+	}
+	if g.slot {
 		return
 	}
 	answer := &actors.GrantRevoked{Room: g.room, Grant: ev.Grant, Closed: closed}
@@ -114,7 +136,7 @@ func (a *Actor) revoked(c actor.Context, p *provider, ev rdma.Revoked) {
 }
 
 // forgetIfClosed forgets a revoked grant once all providers have closed it.
-func (a *Actor) forgetIfClosed(id rdma.GrantID) {
+func (a *Actor) forgetIfClosed(c actor.Context, id rdma.GrantID) {
 	g := a.grants[id]
 	if !g.revoked || len(g.asked) > 0 || len(g.open) > 0 {
 		return
@@ -122,6 +144,9 @@ func (a *Actor) forgetIfClosed(id rdma.GrantID) {
 	delete(a.grants, id)
 	if g.ending != nil {
 		g.ending.open--
+	}
+	if g.slot {
+		a.stepRings(c, ring.SlotClosed{Grant: id})
 	}
 }
 
@@ -141,11 +166,11 @@ func (a *Actor) fencedGrants(c actor.Context, p *provider, writer messages.Node,
 			g.open[p] = left[i].Reason
 		} else if g.open[p] != "" {
 			delete(g.open, p)
-			if len(g.open) == 0 && g.revoked && g.ending == nil {
+			if len(g.open) == 0 && g.revoked && g.ending == nil && !g.slot {
 				c.Send(a.env.RoomOr(g.owner, g.room), &actors.GrantRevoked{Room: g.room, Grant: id, Closed: true})
 			}
 		}
-		a.forgetIfClosed(id)
+		a.forgetIfClosed(c, id)
 		if g.ending != nil {
 			a.endIfDone(g.ending)
 		}

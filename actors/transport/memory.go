@@ -18,6 +18,9 @@ type registration struct {
 	regions []*messages.Region
 	busy    bool    // providers are registering it
 	ending  *ending // set when the engine is gone
+
+	engine messages.Engine // set once the engine has to do with a ring, its own or a peer's
+	ring   *actors.Ring    // nil if the engine's cache is mapped
 }
 
 type (
@@ -44,7 +47,7 @@ func (a *Actor) inBackground(work func() any) {
 
 // onRegisterMemory registers with every provider, or with none.
 func (a *Actor) onRegisterMemory(m *actors.RegisterMemory) {
-	r := &registration{owner: m.Owner, busy: true}
+	r := &registration{owner: m.Owner, busy: true, ring: m.Ring}
 	a.memory[m.Owner.Id] = r
 	a.inBackground(func() any {
 		regions, err := a.register(m.Memory)
@@ -61,8 +64,10 @@ func (a *Actor) onRegistered(c actor.Context, m *registered) {
 	}
 	if m.err != nil {
 		delete(a.memory, r.owner.Id)
+	} else if r.ring != nil {
+		a.attachRing(c, r)
 	}
-	c.Send(r.owner, &actors.MemoryRegistered{Regions: m.regions, Err: m.err})
+	c.Send(r.owner, &actors.MemoryRegistered{Regions: r.regions, Err: m.err})
 }
 
 // register registers all memory with every provider. It runs in a background goroutine.

@@ -41,6 +41,7 @@ func (a *Actor) onEndOwner(c actor.Context, m *actors.EndOwner) {
 	e := &ending{owner: m.Owner.Id, done: m.Done, quiet: m.Quiet, memory: a.memory[m.Owner.Id]}
 	delete(a.memory, e.owner)
 	if e.memory != nil {
+		a.detachRing(c, e.memory)
 		e.memory.ending = e
 	}
 	a.endings[e] = true

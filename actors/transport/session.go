@@ -8,6 +8,7 @@ import (
 
 	"kvferry/actors"
 	"kvferry/internal/observe"
+	"kvferry/internal/ring"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
 )
@@ -44,6 +45,7 @@ func (a *Actor) onConnectSession(c actor.Context, m *actors.ConnectSession) {
 		return
 	}
 	a.sessions[s.id.Peer] = s
+	a.stepRings(c, ring.Connect{Node: s.node, Generation: s.generation})
 	err := p.Connect(rdma.Connection{Session: s.id, Self: a.self.String(), Dial: m.Dial, Endpoint: m.Endpoint})
 	if err != nil {
 		fail(fmt.Errorf("connect to %s: %w", m.Node, err))
@@ -60,6 +62,7 @@ func (a *Actor) connected(c actor.Context, ev rdma.Connected) {
 func (a *Actor) disconnected(c actor.Context, ev rdma.Disconnected) {
 	if s := a.sessionOf(ev.Session); s != nil {
 		s.up = false
+		a.stepRings(c, ring.Down{Node: s.node})
 		a.dropQueue(c, s, ev.Err)
 		c.Send(s.reply, &actors.SessionDown{Node: s.node, Generation: s.generation, Err: ev.Err})
 	}
@@ -73,6 +76,7 @@ func (a *Actor) onFenceSession(c actor.Context, m *actors.FenceSession) {
 		return
 	}
 	s.up, s.reply = false, m.Reply
+	a.stepRings(c, ring.Down{Node: s.node})
 	a.dropQueue(c, s, errFenced)
 	if s.connected && !m.Leaving { // this counter can raise an alert, so it omits planned fences and sessions that never came up
 		a.env.Recorder.Count(observe.Fences)
@@ -85,6 +89,7 @@ func (a *Actor) fenced(c actor.Context, ev rdma.Fenced) {
 	if s == nil {
 		return
 	}
+	a.stepRings(c, ring.Fenced{Node: s.node})
 	open := a.fencedGrants(c, s.provider, s.node, ev.Open)
 	delete(a.sessions, s.id.Peer)
 	c.Send(s.reply, &actors.SessionFenced{Node: s.node, Generation: s.generation, Open: open})

@@ -9,6 +9,7 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 
 	"kvferry/actors"
+	"kvferry/internal/ring"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
@@ -25,6 +26,7 @@ type write struct {
 	owner *actor.PID
 	room  messages.RoomID
 	name  rdma.WriteID // the ID that the room uses
+	part  uint64       // not 0 if the write is a ring's; its outcome then goes to the ring
 }
 
 // tag tracks the writes of one room while any is in flight or had an unknown outcome.
@@ -41,30 +43,35 @@ type tag struct {
 }
 
 func (a *Actor) onPostWrite(c actor.Context, m *actors.PostWrite) {
-	refuse := func(err error) {
+	var err error
+	switch s, t := a.sessions[m.Node.String()], a.tags[m.Tag]; {
+	case s == nil || !s.up:
+		err = rdma.ErrNotConnected
+	case t != nil && t.asked > 0: // the quiesce in progress would not cover this write
+		err = errQuiesced
+	case hasRing(m.Source) || hasRing(m.Target):
+		err = a.postToRing(c, m)
+	default:
+		err = a.begin(c, s, m, 0)
+	}
+	if err != nil {
 		c.Send(a.env.RoomOr(m.Owner, m.Room), &actors.WriteNotTaken{Room: m.Room, Write: m.Write, Err: err})
 	}
-	s := a.sessions[m.Node.String()]
-	if s == nil || !s.up {
-		refuse(rdma.ErrNotConnected)
-		return
-	}
+}
+
+// begin posts or queues a write of a room, or a part of a ring.
+func (a *Actor) begin(c actor.Context, s *session, m *actors.PostWrite, part uint64) error {
 	copies, err := wireCopies(m, s.provider.Name())
 	if err != nil {
-		refuse(err)
-		return
+		return err
 	}
 	p := s.provider
 	p.nextWrite++
 	w := &write{
 		Write: rdma.Write{ID: p.nextWrite, Tag: m.Tag, Grant: m.Grant, Copies: copies},
-		owner: m.Owner, room: m.Room, name: m.Write,
+		owner: m.Owner, room: m.Room, name: m.Write, part: part,
 	}
 	t := a.tags[m.Tag]
-	if t != nil && t.asked > 0 { // the quiesce in progress would not cover this write
-		refuse(errQuiesced)
-		return
-	}
 	if t == nil {
 		t = &tag{room: m.Room, of: m.Owner.Id, using: map[*provider]bool{}}
 		a.tags[m.Tag] = t
@@ -74,6 +81,7 @@ func (a *Actor) onPostWrite(c actor.Context, m *actors.PostWrite) {
 	if s.queue.Len() > 0 || !a.post(c, s, w) { // do not overtake queued writes
 		s.queue.Push(w.Tag, w)
 	}
+	return nil
 }
 
 // post gives a write to the provider. It returns false if the window is full.
@@ -98,10 +106,14 @@ func (a *Actor) completed(c actor.Context, p *provider, ev rdma.Completed) {
 	if ev.Outcome == rdma.Landed {
 		a.moved(c, ev.Session.Peer, true)
 	}
-	c.Send(a.env.RoomOr(w.owner, w.room), &actors.WriteDone{
-		Room: w.room, Write: w.name, Generation: ev.Session.Generation,
-		Outcome: ev.Outcome, Err: ev.Err, Bytes: ev.Bytes, Arrivals: ev.Arrivals,
-	})
+	if w.part != 0 {
+		a.stepRings(c, ring.Moved{Part: w.part, Outcome: ev.Outcome, Err: ev.Err, Arrivals: ev.Arrivals})
+	} else {
+		c.Send(a.env.RoomOr(w.owner, w.room), &actors.WriteDone{
+			Room: w.room, Write: w.name, Generation: ev.Session.Generation,
+			Outcome: ev.Outcome, Err: ev.Err, Bytes: ev.Bytes, Arrivals: ev.Arrivals,
+		})
+	}
 	a.ended(w, ev.Outcome)
 	if s := a.sessionOf(ev.Session); s != nil && s.up {
 		for w, ok := s.queue.Front(); ok && a.post(c, s, w); w, ok = s.queue.Front() {
@@ -119,7 +131,11 @@ func (a *Actor) dropQueue(c actor.Context, s *session, err error) {
 
 // notTaken reports to a room that no provider has accepted its write.
 func (a *Actor) notTaken(c actor.Context, w *write, err error) {
-	c.Send(a.env.RoomOr(w.owner, w.room), &actors.WriteNotTaken{Room: w.room, Write: w.name, Err: err})
+	if w.part != 0 {
+		a.stepRings(c, ring.Moved{Part: w.part, Outcome: rdma.NotPosted, Err: err})
+	} else {
+		c.Send(a.env.RoomOr(w.owner, w.room), &actors.WriteNotTaken{Room: w.room, Write: w.name, Err: err})
+	}
 	a.ended(w, rdma.NotPosted)
 }
 
@@ -134,11 +150,12 @@ func (a *Actor) ended(w *write, o rdma.Outcome) {
 }
 
 func (a *Actor) onQuiesceRoom(c actor.Context, m *actors.QuiesceRoom) {
+	a.stepRings(c, ring.Quiesce{Tag: m.Tag})
 	var dropped []*write
 	for _, s := range a.sessions {
 		dropped = append(dropped, s.queue.Drop(m.Tag)...)
 	}
-	slices.SortFunc(dropped, func(x, y *write) int { return cmp.Compare(x.name, y.name) })
+	slices.SortFunc(dropped, func(x, y *write) int { return cmp.Or(cmp.Compare(x.name, y.name), cmp.Compare(x.part, y.part)) })
 	for _, w := range dropped {
 		a.notTaken(c, w, errQuiesced)
 	}

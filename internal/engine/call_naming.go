@@ -3,6 +3,7 @@ package engine
 import (
 	"time"
 
+	"kvferry/internal/ring"
 	"kvferry/kv"
 	"kvferry/messages"
 )
@@ -67,6 +68,9 @@ type (
 	// Starved reports at prefill whether the engine cannot admit a request for lack of pages.
 	Starved bool
 
+	// Done answers orders. It goes to the transport, not to the Machine.
+	Done ring.Done
+
 	// Freed reports that a room of an earlier attachment no longer touches its pages.
 	Freed struct{ Handle Handle }
 )
@@ -84,6 +88,7 @@ func (Receive) call() {}
 func (Abort) call()   {}
 func (Expect) call()  {}
 func (Starved) call() {}
+func (Done) call()    {}
 func (Freed) call()   {}
 
 // Notice is a notice to a naming engine.
@@ -111,6 +116,9 @@ type (
 	// Quiet reports that a failed room no longer touches its pages.
 	Quiet struct{ Handle Handle }
 
+	// Order tells an engine that has a ring to copy. It comes from the transport, not from the Machine.
+	Order ring.Order
+
 	// Broken reports an error that belongs to no single room. The notice ends the engine's connection.
 	Broken struct{ Why string }
 
@@ -132,6 +140,7 @@ type (
 	}
 )
 
+func (Order) notice()    {}
 func (Broken) notice()   {}
 func (Granted) notice()  {}
 func (Complete) notice() {}

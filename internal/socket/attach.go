@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 
+	"kvferry/internal/ring"
 	"kvferry/internal/socket/api"
 	"kvferry/kv"
 	"kvferry/messages"
@@ -52,7 +53,11 @@ func readAttach(a *api.Attach, files []*os.File) (*Attachment, error) {
 	r.addresses(out.Addresses)
 	out.Facts = r.facts(a.GetModel().GetFacts())
 	out.Layout = r.instance(a)
-	out.Memory = r.memory(out.Instance, a, files)
+	if a.GetRing() == nil {
+		out.Memory = r.memory(out.Instance, a, files)
+	} else {
+		out.Memory, out.SlotBytes = r.ring(out.Instance, a, files), a.GetRing().GetSlotBytes()
+	}
 	if err := r.err(); err != nil {
 		out.unmap()
 		return nil, err
@@ -94,7 +99,7 @@ func (r *refusal) memory(instance string, a *api.Attach, files []*os.File) []*rd
 		}
 		m, err := rdma.MapMemory(name, f)
 		if err != nil {
-			r.add(field, "not usable", "a memfd that is sealed against shrinking (F_SEAL_SHRINK) and can be mapped for writing", "%v", err)
+			r.add(field, "not usable", memfdWanted, "%v", err)
 			continue
 		}
 		all = append(all, m)
@@ -104,6 +109,32 @@ func (r *refusal) memory(instance string, a *api.Attach, files []*os.File) []*rd
 	}
 	return all
 }
+
+// ring maps the ring of an engine that copies its cache itself.
+func (r *refusal) ring(instance string, a *api.Attach, files []*os.File) []*rdma.Memory {
+	bytes, slots := a.GetRing().GetSlotBytes(), uint64(a.GetRing().GetSlots())
+	if bytes == 0 || bytes%ring.Align != 0 || bytes > ring.SlotBytesMost {
+		r.add("ring.slot_bytes", bytes, fmt.Sprintf("a multiple of %d, from %[1]d to %d", ring.Align, ring.SlotBytesMost), "")
+	}
+	if slots < ring.SlotsLeast || slots > ring.SlotsMost {
+		r.add("ring.slots", slots, fmt.Sprintf("%d to %d", ring.SlotsLeast, ring.SlotsMost), "")
+	}
+	if len(files) != 1 || len(a.GetDevices()) > 0 {
+		r.add("ring", fmt.Sprintf("%d descriptors and %d devices", len(files), len(a.GetDevices())), "only the ring's descriptor", "")
+		return nil
+	}
+	m, err := rdma.MapMemory(instance+"-ring", files[0])
+	if err != nil {
+		r.add("ring", "not usable", memfdWanted, "%v", err)
+		return nil
+	}
+	if m.Len() != slots*bytes {
+		r.add("ring", fmt.Sprintf("a memfd of %d bytes", m.Len()), fmt.Sprintf("%d slots of %d bytes", slots, bytes), "")
+	}
+	return []*rdma.Memory{m}
+}
+
+const memfdWanted = "a memfd that is sealed against shrinking (F_SEAL_SHRINK) and can be mapped for writing"
 
 // devices returns the regions in device memory, by index.
 func (r *refusal) devices(a *api.Attach) map[uint32]*api.Device {

@@ -33,6 +33,8 @@ func hint(m *api.ToNode) engine.Call {
 		return engine.Expect{Room: b.Expect.GetRoom(), Prefill: prefill(b.Expect.GetPrefill()), Limit: min(limit, limitMax)}
 	case *api.ToNode_Starved:
 		return engine.Starved(b.Starved.GetStarved())
+	case *api.ToNode_Done:
+		return engine.Done{Orders: b.Done.GetOrders(), Error: b.Done.GetError()}
 	}
 	return nil
 }

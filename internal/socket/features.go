@@ -14,10 +14,11 @@ const (
 	FeatureGroups    = "groups"
 	FeatureBothRoles = "both-roles"
 	FeatureExpect    = "expect"
+	FeatureRing      = "ring"
 )
 
 // features lists those of this build. A released feature stays.
-var features = []string{FeatureGroups, FeatureBothRoles, FeatureExpect}
+var features = []string{FeatureGroups, FeatureBothRoles, FeatureExpect, FeatureRing}
 
 // features checks that the node has what an engine needs.
 func (r *refusal) features(needed []string) {

@@ -47,8 +47,10 @@ type Attachment struct {
 	Rank     kv.Rank
 	// Layout holds the instance's model and sizes, and this rank's shards. It has no metadata rows.
 	Layout *kv.Instance
-	// Memory lists the regions, which the shards refer to by index.
+	// Memory lists the regions, which the shards refer to by index. If SlotBytes is not 0, it has only the
+	// engine's ring, which consists of such slots.
 	Memory     []*rdma.Memory
+	SlotBytes  uint64
 	Facts      []Fact // sorted by name
 	Addresses  []string
 	ValueBytes int  // size of each room's inline value

@@ -27,6 +27,10 @@ func write(w engine.Notice) *api.ToEngine {
 		return &api.ToEngine{Body: &api.ToEngine_Offered{Offered: &api.Offered{
 			Room: w.Room, Prefill: &api.Prefill{Instance: w.By.Instance, Dp: &dp}, Length: w.Length, Hash: []byte(w.Hash), RequestId: w.RequestID,
 		}}}
+	case engine.Order:
+		return &api.ToEngine{Body: &api.ToEngine_Order{Order: &api.Order{
+			Id: w.ID, Room: w.Room.Room, Scatter: w.Scatter, Offset: w.Offset, Bytes: w.Bytes, Pieces: w.Table.Pieces, Units: w.Table.Units,
+		}}}
 	case engine.Pair:
 		return &api.ToEngine{Body: &api.ToEngine_Pair{Pair: pair(w)}}
 	}

@@ -82,7 +82,7 @@ func (s *Server) tryClaim(c *connection) (over <-chan struct{}, err error) {
 		case !isClosed(o.ended):
 			r.add(fmt.Sprintf("regions[%d]", i), "memory of "+o.name, want, "%s cannot attach it", c.name)
 			return o.ended, r.err()
-		case !c.continues(o):
+		case c.SlotBytes > 0 || !c.continues(o): // a peer may still write into an earlier attachment's ring
 			r.add(fmt.Sprintf("regions[%d]", i), "memory that rooms of "+o.name+" may still touch", want, "%s cannot attach it yet", c.name)
 			return o.quiet, r.err()
 		}

@@ -32,7 +32,7 @@ func (s *Server) Share(node string, process *os.File) error {
 	s.shared[node] = own
 	var waits []func() error
 	for _, c := range s.owners {
-		if c.Role == messages.Role_ROLE_DECODE && c.welcomed {
+		if c.writtenByPeers() && c.welcomed {
 			waits = append(waits, c.shareLocked(node, process))
 		}
 	}
@@ -47,6 +47,11 @@ func (s *Server) Share(node string, process *os.File) error {
 		return fmt.Errorf("share with %s: %w", node, err)
 	}
 	return nil
+}
+
+// writtenByPeers reports whether other processes may write into the engine's cache.
+func (a *Attachment) writtenByPeers() bool {
+	return a.Role == messages.Role_ROLE_DECODE && a.SlotBytes == 0
 }
 
 // HasShared reports whether Share has recorded a node's process. The server announces each recorded

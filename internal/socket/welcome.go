@@ -9,7 +9,6 @@ import (
 	"go.uber.org/zap"
 
 	"kvferry/internal/socket/api"
-	"kvferry/messages"
 )
 
 // welcome confirms an attachment. It sends the rooms that earlier attachments still hold, and the processes
@@ -44,7 +43,7 @@ func (s *Server) greeting(c *connection) (a *api.Attached, processes map[string]
 	a.Held = held(c.Held)
 	c.welcomed, c.notified = true, map[string]func() error{}
 	c.freeLocked()
-	if c.Role != messages.Role_ROLE_DECODE { // only decode's memory is written
+	if !c.writtenByPeers() {
 		return a, nil, nil
 	}
 	s.dropEndedLocked()

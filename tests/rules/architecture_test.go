@@ -36,7 +36,8 @@ var mayImport = map[string]string{
 	"messages":        "kv transport/rdma",
 	"pairing":         "messages",
 	"transfer":        "messages",
-	"internal/engine": "pairing transfer",
+	"internal/ring":   "messages",
+	"internal/engine": "pairing transfer internal/ring",
 
 	// Acting. No provider imports another, and only the assembly imports any.
 	"transport/rdma/internal": "transport/rdma",

@@ -68,7 +68,7 @@ type NodeHost struct{ *node.Node }
 func (n NodeHost) Attach(ctx context.Context, role string, c node.EngineConfig) (*Engine, error) {
 	if c.OwnPages != nil {
 		roles := map[string]messages.Role{Prefill: messages.Role_ROLE_PREFILL, Decode: messages.Role_ROLE_DECODE}
-		e, err := named.Attach(ctx, n.Node, roles[role], c)
+		e, err := named.Attach(ctx, n.Node, roles[role], c, named.Ring{})
 		if err != nil {
 			return nil, err
 		}

@@ -32,6 +32,7 @@ type Engine struct {
 	meta     kv.MetaRows
 	memory   []*node.Memory
 	wait     time.Duration // for requests without a limit
+	copier   *copier       // nil if the node maps the cache
 
 	mu      sync.Mutex
 	pools   *engine.Pools
@@ -43,7 +44,9 @@ type Engine struct {
 
 // Attach attaches a rank. c needs its Instance, Layout and Memory. Of c.Limits only Wait applies; the
 // others are the node's SocketLimits.
-func Attach(ctx context.Context, n *node.Node, role messages.Role, c node.EngineConfig) (*Engine, error) {
+//
+// Unless r is zero, the node cannot reach the cache, as on a GPU.
+func Attach(ctx context.Context, n *node.Node, role messages.Role, c node.EngineConfig, r Ring) (*Engine, error) {
 	limits, err := c.Limits.Resolve()
 	if err != nil {
 		return nil, err
@@ -59,9 +62,13 @@ func Attach(ctx context.Context, n *node.Node, role messages.Role, c node.Engine
 	}
 	own.Meta = kv.MetaRows{}
 	layout.Engines = []kv.Engine{own}
-	e.attached, err = socket.HostOf(n).Attach(ctx, &socket.Attachment{
-		Role: role, Instance: c.Instance, Rank: c.Rank, Layout: &layout, Memory: c.Memory, ValueBytes: len(e.value(0)),
-	}, e.notify)
+	a := &socket.Attachment{Role: role, Instance: c.Instance, Rank: c.Rank, Layout: &layout, Memory: c.Memory, ValueBytes: len(e.value(0))}
+	notify := e.notify
+	if r != (Ring{}) {
+		e.copier = &copier{engine: e, ring: r.Memory}
+		a.Memory, a.SlotBytes, notify = []*node.Memory{r.Memory}, r.SlotBytes, e.copier.put
+	}
+	e.attached, err = socket.HostOf(n).Attach(ctx, a, notify)
 	if err != nil {
 		return nil, err
 	}
@@ -183,7 +190,7 @@ func (e *Engine) Holding(ctx context.Context) (node.Holding, error) {
 // Detach ends the engine's rooms, and waits until no transfer can access its memory.
 func (e *Engine) Detach(ctx context.Context) error {
 	quiet := make(chan struct{})
-	e.attached.Detach("the engine ends", func() { close(quiet) })
+	e.attached.Detach("the engine ends", func() { e.afterOrders(func() { close(quiet) }) })
 	select {
 	case <-quiet:
 		return nil

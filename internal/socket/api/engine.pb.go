@@ -90,6 +90,7 @@ type ToNode struct {
 	//	*ToNode_Abort
 	//	*ToNode_Expect
 	//	*ToNode_Starved
+	//	*ToNode_Done
 	Body          isToNode_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -195,6 +196,15 @@ func (x *ToNode) GetStarved() *Starved {
 	return nil
 }
 
+func (x *ToNode) GetDone() *Done {
+	if x != nil {
+		if x, ok := x.Body.(*ToNode_Done); ok {
+			return x.Done
+		}
+	}
+	return nil
+}
+
 type isToNode_Body interface {
 	isToNode_Body()
 }
@@ -227,6 +237,10 @@ type ToNode_Starved struct {
 	Starved *Starved `protobuf:"bytes,7,opt,name=starved,proto3,oneof"`
 }
 
+type ToNode_Done struct {
+	Done *Done `protobuf:"bytes,8,opt,name=done,proto3,oneof"`
+}
+
 func (*ToNode_Attach) isToNode_Body() {}
 
 func (*ToNode_Open) isToNode_Body() {}
@@ -240,6 +254,8 @@ func (*ToNode_Abort) isToNode_Body() {}
 func (*ToNode_Expect) isToNode_Body() {}
 
 func (*ToNode_Starved) isToNode_Body() {}
+
+func (*ToNode_Done) isToNode_Body() {}
 
 type ToEngine struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -255,6 +271,7 @@ type ToEngine struct {
 	//	*ToEngine_Quiet
 	//	*ToEngine_Shared
 	//	*ToEngine_Offered
+	//	*ToEngine_Order
 	Body          isToEngine_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -387,6 +404,15 @@ func (x *ToEngine) GetOffered() *Offered {
 	return nil
 }
 
+func (x *ToEngine) GetOrder() *Order {
+	if x != nil {
+		if x, ok := x.Body.(*ToEngine_Order); ok {
+			return x.Order
+		}
+	}
+	return nil
+}
+
 type isToEngine_Body interface {
 	isToEngine_Body()
 }
@@ -431,6 +457,10 @@ type ToEngine_Offered struct {
 	Offered *Offered `protobuf:"bytes,10,opt,name=offered,proto3,oneof"`
 }
 
+type ToEngine_Order struct {
+	Order *Order `protobuf:"bytes,11,opt,name=order,proto3,oneof"`
+}
+
 func (*ToEngine_Attached) isToEngine_Body() {}
 
 func (*ToEngine_Refused) isToEngine_Body() {}
@@ -450,6 +480,8 @@ func (*ToEngine_Quiet) isToEngine_Body() {}
 func (*ToEngine_Shared) isToEngine_Body() {}
 
 func (*ToEngine_Offered) isToEngine_Body() {}
+
+func (*ToEngine_Order) isToEngine_Body() {}
 
 // Rank holds an engine's position in its instance, or the instance's parallel sizes.
 type Rank struct {
@@ -533,7 +565,8 @@ type Attach struct {
 	Model    *Model                 `protobuf:"bytes,8,opt,name=model,proto3" json:"model,omitempty"`
 	Tensors  []*Tensor              `protobuf:"bytes,9,rep,name=tensors,proto3" json:"tensors,omitempty"`
 	// The size of each region in bytes. One descriptor per region accompanies this message: a memfd
-	// that is sealed against shrinking, or a dma-buf if `devices` lists the region.
+	// that is sealed against shrinking, or a dma-buf if `devices` lists the region. With `ring`, the regions
+	// have no descriptors.
 	Regions []uint64 `protobuf:"varint,10,rep,packed,name=regions,proto3" json:"regions,omitempty"`
 	// The host:port names that requests use for this server. Decode finds a prefill instance by
 	// matching Prefill.address against these names. The names of a decode instance are not used.
@@ -559,7 +592,9 @@ type Attach struct {
 	//	            The node then checks only decode's rooms against each other.
 	//	expect:     Expect, Starved and Open.lease_ms. An engine that can do without them need not list
 	//	            this, but sends those messages only to a node that has it.
+	//	ring:       Attach.ring, Order and Done.
 	Features      []string `protobuf:"bytes,17,rep,name=features,proto3" json:"features,omitempty"`
+	Ring          *Ring    `protobuf:"bytes,18,opt,name=ring,proto3" json:"ring,omitempty"` // set if the node cannot map the cache
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -713,6 +748,223 @@ func (x *Attach) GetFeatures() []string {
 	return nil
 }
 
+func (x *Attach) GetRing() *Ring {
+	if x != nil {
+		return x.Ring
+	}
+	return nil
+}
+
+// Ring describes host memory through which the engine itself copies its cache, as the node orders. Its
+// descriptor is the last one that accompanies Attach: a memfd that is sealed against shrinking. Each
+// attachment needs a new ring, and the orders of an earlier attachment must have ended.
+type Ring struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	SlotBytes     uint64                 `protobuf:"varint,1,opt,name=slot_bytes,json=slotBytes,proto3" json:"slot_bytes,omitempty"` // the size of the largest order: a multiple of 16
+	Slots         uint32                 `protobuf:"varint,2,opt,name=slots,proto3" json:"slots,omitempty"`                          // the memfd has slots * slot_bytes bytes
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Ring) Reset() {
+	*x = Ring{}
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Ring) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Ring) ProtoMessage() {}
+
+func (x *Ring) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Ring.ProtoReflect.Descriptor instead.
+func (*Ring) Descriptor() ([]byte, []int) {
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *Ring) GetSlotBytes() uint64 {
+	if x != nil {
+		return x.SlotBytes
+	}
+	return 0
+}
+
+func (x *Ring) GetSlots() uint32 {
+	if x != nil {
+		return x.Slots
+	}
+	return 0
+}
+
+// Order tells the engine to copy between its cache and one slot of its ring. Done answers it. The node does
+// not wait for that answer: Complete or Quiet may follow while orders of the room are open. The engine must
+// carry out orders in sequence, and keep a room's pages until the earlier orders of that room have ended.
+type Order struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Id      uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Room    uint64                 `protobuf:"varint,2,opt,name=room,proto3" json:"room,omitempty"`       // the room's number, not its handle
+	Scatter bool                   `protobuf:"varint,3,opt,name=scatter,proto3" json:"scatter,omitempty"` // true: from the slot to the cache; false: from the cache to the slot
+	Offset  uint64                 `protobuf:"varint,4,opt,name=offset,proto3" json:"offset,omitempty"`   // of the slot in the ring
+	Bytes   uint64                 `protobuf:"varint,5,opt,name=bytes,proto3" json:"bytes,omitempty"`     // the order uses this much of the slot
+	// At most 1024 pieces. Each is eleven 64-bit integers, little endian:
+	//
+	//	region, offset, unit_stride, bytes, count0, stride0, count1, stride1, first_unit, units, at
+	//
+	// For each unit u in units[first_unit:][:units], each i < count0 and each j < count1, the piece has a row
+	// of `bytes` bytes at offset + u*unit_stride + i*stride0 + j*stride1 in the region. In the slot the rows
+	// follow each other in that order, without gaps, from byte `at`, which is a multiple of 16.
+	Pieces        []byte `protobuf:"bytes,6,opt,name=pieces,proto3" json:"pieces,omitempty"`
+	Units         []byte `protobuf:"bytes,7,opt,name=units,proto3" json:"units,omitempty"` // at most 32768 numbers of pages or state slots, 4 bytes each, little endian
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Order) Reset() {
+	*x = Order{}
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Order) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Order) ProtoMessage() {}
+
+func (x *Order) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Order.ProtoReflect.Descriptor instead.
+func (*Order) Descriptor() ([]byte, []int) {
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *Order) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *Order) GetRoom() uint64 {
+	if x != nil {
+		return x.Room
+	}
+	return 0
+}
+
+func (x *Order) GetScatter() bool {
+	if x != nil {
+		return x.Scatter
+	}
+	return false
+}
+
+func (x *Order) GetOffset() uint64 {
+	if x != nil {
+		return x.Offset
+	}
+	return 0
+}
+
+func (x *Order) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *Order) GetPieces() []byte {
+	if x != nil {
+		return x.Pieces
+	}
+	return nil
+}
+
+func (x *Order) GetUnits() []byte {
+	if x != nil {
+		return x.Units
+	}
+	return nil
+}
+
+// Done reports that orders have ended, and no longer touch the cache or the ring.
+type Done struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Orders        []uint64               `protobuf:"varint,1,rep,packed,name=orders,proto3" json:"orders,omitempty"`
+	Error         string                 `protobuf:"bytes,2,opt,name=error,proto3" json:"error,omitempty"` // if set, the orders have failed, and so do their rooms
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Done) Reset() {
+	*x = Done{}
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Done) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Done) ProtoMessage() {}
+
+func (x *Done) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Done.ProtoReflect.Descriptor instead.
+func (*Done) Descriptor() ([]byte, []int) {
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *Done) GetOrders() []uint64 {
+	if x != nil {
+		return x.Orders
+	}
+	return nil
+}
+
+func (x *Done) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
 // Device marks a region's descriptor as a dma-buf.
 type Device struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -726,7 +978,7 @@ type Device struct {
 
 func (x *Device) Reset() {
 	*x = Device{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[4]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -738,7 +990,7 @@ func (x *Device) String() string {
 func (*Device) ProtoMessage() {}
 
 func (x *Device) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[4]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -751,7 +1003,7 @@ func (x *Device) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Device.ProtoReflect.Descriptor instead.
 func (*Device) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{4}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Device) GetRegion() uint32 {
@@ -795,7 +1047,7 @@ type Model struct {
 
 func (x *Model) Reset() {
 	*x = Model{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[5]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -807,7 +1059,7 @@ func (x *Model) String() string {
 func (*Model) ProtoMessage() {}
 
 func (x *Model) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[5]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -820,7 +1072,7 @@ func (x *Model) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Model.ProtoReflect.Descriptor instead.
 func (*Model) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{5}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Model) GetId() string {
@@ -863,7 +1115,7 @@ type Fact struct {
 
 func (x *Fact) Reset() {
 	*x = Fact{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[6]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -875,7 +1127,7 @@ func (x *Fact) String() string {
 func (*Fact) ProtoMessage() {}
 
 func (x *Fact) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[6]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -888,7 +1140,7 @@ func (x *Fact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fact.ProtoReflect.Descriptor instead.
 func (*Fact) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{6}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Fact) GetName() string {
@@ -929,7 +1181,7 @@ type Component struct {
 
 func (x *Component) Reset() {
 	*x = Component{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[7]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -941,7 +1193,7 @@ func (x *Component) String() string {
 func (*Component) ProtoMessage() {}
 
 func (x *Component) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[7]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -954,7 +1206,7 @@ func (x *Component) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Component.ProtoReflect.Descriptor instead.
 func (*Component) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{7}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Component) GetName() string {
@@ -1053,7 +1305,7 @@ type Tensor struct {
 
 func (x *Tensor) Reset() {
 	*x = Tensor{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[8]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1065,7 +1317,7 @@ func (x *Tensor) String() string {
 func (*Tensor) ProtoMessage() {}
 
 func (x *Tensor) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[8]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1078,7 +1330,7 @@ func (x *Tensor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tensor.ProtoReflect.Descriptor instead.
 func (*Tensor) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{8}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Tensor) GetComponent() string {
@@ -1149,7 +1401,7 @@ type Layer struct {
 
 func (x *Layer) Reset() {
 	*x = Layer{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[9]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1161,7 +1413,7 @@ func (x *Layer) String() string {
 func (*Layer) ProtoMessage() {}
 
 func (x *Layer) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[9]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1174,7 +1426,7 @@ func (x *Layer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Layer.ProtoReflect.Descriptor instead.
 func (*Layer) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{9}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Layer) GetLayer() uint32 {
@@ -1218,7 +1470,7 @@ type Pages struct {
 
 func (x *Pages) Reset() {
 	*x = Pages{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[10]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1230,7 +1482,7 @@ func (x *Pages) String() string {
 func (*Pages) ProtoMessage() {}
 
 func (x *Pages) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[10]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1243,7 +1495,7 @@ func (x *Pages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pages.ProtoReflect.Descriptor instead.
 func (*Pages) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{10}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Pages) GetWindow() uint64 {
@@ -1295,7 +1547,7 @@ type Open struct {
 
 func (x *Open) Reset() {
 	*x = Open{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[11]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1307,7 +1559,7 @@ func (x *Open) String() string {
 func (*Open) ProtoMessage() {}
 
 func (x *Open) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[11]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1320,7 +1572,7 @@ func (x *Open) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Open.ProtoReflect.Descriptor instead.
 func (*Open) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{11}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Open) GetHandle() uint64 {
@@ -1399,7 +1651,7 @@ type Chunk struct {
 
 func (x *Chunk) Reset() {
 	*x = Chunk{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[12]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1411,7 +1663,7 @@ func (x *Chunk) String() string {
 func (*Chunk) ProtoMessage() {}
 
 func (x *Chunk) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[12]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1424,7 +1676,7 @@ func (x *Chunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Chunk.ProtoReflect.Descriptor instead.
 func (*Chunk) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{12}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Chunk) GetHandle() uint64 {
@@ -1490,7 +1742,7 @@ type Prefill struct {
 
 func (x *Prefill) Reset() {
 	*x = Prefill{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[13]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1502,7 +1754,7 @@ func (x *Prefill) String() string {
 func (*Prefill) ProtoMessage() {}
 
 func (x *Prefill) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[13]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1515,7 +1767,7 @@ func (x *Prefill) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Prefill.ProtoReflect.Descriptor instead.
 func (*Prefill) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{13}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Prefill) GetInstance() string {
@@ -1559,7 +1811,7 @@ type Receive struct {
 
 func (x *Receive) Reset() {
 	*x = Receive{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[14]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1571,7 +1823,7 @@ func (x *Receive) String() string {
 func (*Receive) ProtoMessage() {}
 
 func (x *Receive) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[14]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1584,7 +1836,7 @@ func (x *Receive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Receive.ProtoReflect.Descriptor instead.
 func (*Receive) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{14}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Receive) GetHandle() uint64 {
@@ -1678,7 +1930,7 @@ type Expect struct {
 
 func (x *Expect) Reset() {
 	*x = Expect{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[15]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1690,7 +1942,7 @@ func (x *Expect) String() string {
 func (*Expect) ProtoMessage() {}
 
 func (x *Expect) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[15]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1703,7 +1955,7 @@ func (x *Expect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expect.ProtoReflect.Descriptor instead.
 func (*Expect) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{15}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Expect) GetRoom() uint64 {
@@ -1738,7 +1990,7 @@ type Starved struct {
 
 func (x *Starved) Reset() {
 	*x = Starved{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[16]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1750,7 +2002,7 @@ func (x *Starved) String() string {
 func (*Starved) ProtoMessage() {}
 
 func (x *Starved) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[16]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1763,7 +2015,7 @@ func (x *Starved) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Starved.ProtoReflect.Descriptor instead.
 func (*Starved) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{16}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Starved) GetStarved() bool {
@@ -1788,7 +2040,7 @@ type Abort struct {
 
 func (x *Abort) Reset() {
 	*x = Abort{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[17]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1800,7 +2052,7 @@ func (x *Abort) String() string {
 func (*Abort) ProtoMessage() {}
 
 func (x *Abort) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[17]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1813,7 +2065,7 @@ func (x *Abort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Abort.ProtoReflect.Descriptor instead.
 func (*Abort) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{17}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Abort) GetHandle() uint64 {
@@ -1860,7 +2112,7 @@ type Attached struct {
 
 func (x *Attached) Reset() {
 	*x = Attached{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[18]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1872,7 +2124,7 @@ func (x *Attached) String() string {
 func (*Attached) ProtoMessage() {}
 
 func (x *Attached) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[18]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1885,7 +2137,7 @@ func (x *Attached) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attached.ProtoReflect.Descriptor instead.
 func (*Attached) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{18}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Attached) GetVersion() uint32 {
@@ -1933,7 +2185,7 @@ type Held struct {
 
 func (x *Held) Reset() {
 	*x = Held{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1945,7 +2197,7 @@ func (x *Held) String() string {
 func (*Held) ProtoMessage() {}
 
 func (x *Held) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[19]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1958,7 +2210,7 @@ func (x *Held) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Held.ProtoReflect.Descriptor instead.
 func (*Held) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{19}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Held) GetHandle() uint64 {
@@ -1986,7 +2238,7 @@ type Refused struct {
 
 func (x *Refused) Reset() {
 	*x = Refused{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1998,7 +2250,7 @@ func (x *Refused) String() string {
 func (*Refused) ProtoMessage() {}
 
 func (x *Refused) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[20]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2011,7 +2263,7 @@ func (x *Refused) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Refused.ProtoReflect.Descriptor instead.
 func (*Refused) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{20}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Refused) GetReasons() []*Reason {
@@ -2040,7 +2292,7 @@ type Reason struct {
 
 func (x *Reason) Reset() {
 	*x = Reason{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2052,7 +2304,7 @@ func (x *Reason) String() string {
 func (*Reason) ProtoMessage() {}
 
 func (x *Reason) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[21]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2065,7 +2317,7 @@ func (x *Reason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reason.ProtoReflect.Descriptor instead.
 func (*Reason) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{21}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Reason) GetField() string {
@@ -2110,7 +2362,7 @@ type Pair struct {
 
 func (x *Pair) Reset() {
 	*x = Pair{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2122,7 +2374,7 @@ func (x *Pair) String() string {
 func (*Pair) ProtoMessage() {}
 
 func (x *Pair) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[22]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2135,7 +2387,7 @@ func (x *Pair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pair.ProtoReflect.Descriptor instead.
 func (*Pair) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{22}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Pair) GetPrefill() string {
@@ -2179,7 +2431,7 @@ type PairReason struct {
 
 func (x *PairReason) Reset() {
 	*x = PairReason{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2191,7 +2443,7 @@ func (x *PairReason) String() string {
 func (*PairReason) ProtoMessage() {}
 
 func (x *PairReason) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[23]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2204,7 +2456,7 @@ func (x *PairReason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PairReason.ProtoReflect.Descriptor instead.
 func (*PairReason) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{23}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *PairReason) GetField() string {
@@ -2252,7 +2504,7 @@ type Granted struct {
 
 func (x *Granted) Reset() {
 	*x = Granted{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2264,7 +2516,7 @@ func (x *Granted) String() string {
 func (*Granted) ProtoMessage() {}
 
 func (x *Granted) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[24]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2277,7 +2529,7 @@ func (x *Granted) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Granted.ProtoReflect.Descriptor instead.
 func (*Granted) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{24}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Granted) GetHandle() uint64 {
@@ -2299,7 +2551,7 @@ type Sources struct {
 
 func (x *Sources) Reset() {
 	*x = Sources{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2311,7 +2563,7 @@ func (x *Sources) String() string {
 func (*Sources) ProtoMessage() {}
 
 func (x *Sources) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[25]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2324,7 +2576,7 @@ func (x *Sources) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sources.ProtoReflect.Descriptor instead.
 func (*Sources) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{25}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Sources) GetHandle() uint64 {
@@ -2353,7 +2605,7 @@ type Complete struct {
 
 func (x *Complete) Reset() {
 	*x = Complete{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2365,7 +2617,7 @@ func (x *Complete) String() string {
 func (*Complete) ProtoMessage() {}
 
 func (x *Complete) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[26]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2378,7 +2630,7 @@ func (x *Complete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Complete.ProtoReflect.Descriptor instead.
 func (*Complete) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{26}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Complete) GetHandle() uint64 {
@@ -2415,7 +2667,7 @@ type Failed struct {
 
 func (x *Failed) Reset() {
 	*x = Failed{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2427,7 +2679,7 @@ func (x *Failed) String() string {
 func (*Failed) ProtoMessage() {}
 
 func (x *Failed) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[27]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2440,7 +2692,7 @@ func (x *Failed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failed.ProtoReflect.Descriptor instead.
 func (*Failed) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{27}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Failed) GetHandle() uint64 {
@@ -2481,7 +2733,7 @@ type Quiet struct {
 
 func (x *Quiet) Reset() {
 	*x = Quiet{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2493,7 +2745,7 @@ func (x *Quiet) String() string {
 func (*Quiet) ProtoMessage() {}
 
 func (x *Quiet) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[28]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2506,7 +2758,7 @@ func (x *Quiet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quiet.ProtoReflect.Descriptor instead.
 func (*Quiet) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{28}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Quiet) GetHandle() uint64 {
@@ -2532,7 +2784,7 @@ type Offered struct {
 
 func (x *Offered) Reset() {
 	*x = Offered{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2544,7 +2796,7 @@ func (x *Offered) String() string {
 func (*Offered) ProtoMessage() {}
 
 func (x *Offered) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[29]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2557,7 +2809,7 @@ func (x *Offered) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Offered.ProtoReflect.Descriptor instead.
 func (*Offered) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{29}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Offered) GetRoom() uint64 {
@@ -2608,7 +2860,7 @@ type Shared struct {
 
 func (x *Shared) Reset() {
 	*x = Shared{}
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2620,7 +2872,7 @@ func (x *Shared) String() string {
 func (*Shared) ProtoMessage() {}
 
 func (x *Shared) ProtoReflect() protoreflect.Message {
-	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[30]
+	mi := &file_kvferry_engine_v1_engine_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2633,7 +2885,7 @@ func (x *Shared) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shared.ProtoReflect.Descriptor instead.
 func (*Shared) Descriptor() ([]byte, []int) {
-	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{30}
+	return file_kvferry_engine_v1_engine_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Shared) GetNode() string {
@@ -2647,7 +2899,7 @@ var File_kvferry_engine_v1_engine_proto protoreflect.FileDescriptor
 
 const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\n" +
-	"\x1ekvferry/engine/v1/engine.proto\x12\x11kvferry.engine.v1\"\xfd\x02\n" +
+	"\x1ekvferry/engine/v1/engine.proto\x12\x11kvferry.engine.v1\"\xac\x03\n" +
 	"\x06ToNode\x123\n" +
 	"\x06attach\x18\x01 \x01(\v2\x19.kvferry.engine.v1.AttachH\x00R\x06attach\x12-\n" +
 	"\x04open\x18\x02 \x01(\v2\x17.kvferry.engine.v1.OpenH\x00R\x04open\x120\n" +
@@ -2655,8 +2907,9 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\areceive\x18\x04 \x01(\v2\x1a.kvferry.engine.v1.ReceiveH\x00R\areceive\x120\n" +
 	"\x05abort\x18\x05 \x01(\v2\x18.kvferry.engine.v1.AbortH\x00R\x05abort\x123\n" +
 	"\x06expect\x18\x06 \x01(\v2\x19.kvferry.engine.v1.ExpectH\x00R\x06expect\x126\n" +
-	"\astarved\x18\a \x01(\v2\x1a.kvferry.engine.v1.StarvedH\x00R\astarvedB\x06\n" +
-	"\x04body\"\xb3\x04\n" +
+	"\astarved\x18\a \x01(\v2\x1a.kvferry.engine.v1.StarvedH\x00R\astarved\x12-\n" +
+	"\x04done\x18\b \x01(\v2\x17.kvferry.engine.v1.DoneH\x00R\x04doneB\x06\n" +
+	"\x04body\"\xe5\x04\n" +
 	"\bToEngine\x129\n" +
 	"\battached\x18\x01 \x01(\v2\x1b.kvferry.engine.v1.AttachedH\x00R\battached\x126\n" +
 	"\arefused\x18\x02 \x01(\v2\x1a.kvferry.engine.v1.RefusedH\x00R\arefused\x12-\n" +
@@ -2668,13 +2921,14 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x05quiet\x18\b \x01(\v2\x18.kvferry.engine.v1.QuietH\x00R\x05quiet\x123\n" +
 	"\x06shared\x18\t \x01(\v2\x19.kvferry.engine.v1.SharedH\x00R\x06shared\x126\n" +
 	"\aoffered\x18\n" +
-	" \x01(\v2\x1a.kvferry.engine.v1.OfferedH\x00R\aofferedB\x06\n" +
+	" \x01(\v2\x1a.kvferry.engine.v1.OfferedH\x00R\aoffered\x120\n" +
+	"\x05order\x18\v \x01(\v2\x18.kvferry.engine.v1.OrderH\x00R\x05orderB\x06\n" +
 	"\x04body\"F\n" +
 	"\x04Rank\x12\x0e\n" +
 	"\x02dp\x18\x01 \x01(\rR\x02dp\x12\x0e\n" +
 	"\x02pp\x18\x02 \x01(\rR\x02pp\x12\x0e\n" +
 	"\x02cp\x18\x03 \x01(\rR\x02cp\x12\x0e\n" +
-	"\x02tp\x18\x04 \x01(\rR\x02tp\"\xd5\x04\n" +
+	"\x02tp\x18\x04 \x01(\rR\x02tp\"\x82\x05\n" +
 	"\x06Attach\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x1a\n" +
 	"\bsoftware\x18\x02 \x01(\tR\bsoftware\x12+\n" +
@@ -2694,7 +2948,23 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x06offers\x18\x0e \x01(\bR\x06offers\x123\n" +
 	"\adevices\x18\x0f \x03(\v2\x19.kvferry.engine.v1.DeviceR\adevices\x12\x18\n" +
 	"\aawaited\x18\x10 \x03(\tR\aawaited\x12\x1a\n" +
-	"\bfeatures\x18\x11 \x03(\tR\bfeatures\"d\n" +
+	"\bfeatures\x18\x11 \x03(\tR\bfeatures\x12+\n" +
+	"\x04ring\x18\x12 \x01(\v2\x17.kvferry.engine.v1.RingR\x04ring\";\n" +
+	"\x04Ring\x12\x1d\n" +
+	"\n" +
+	"slot_bytes\x18\x01 \x01(\x04R\tslotBytes\x12\x14\n" +
+	"\x05slots\x18\x02 \x01(\rR\x05slots\"\xa1\x01\n" +
+	"\x05Order\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
+	"\x04room\x18\x02 \x01(\x04R\x04room\x12\x18\n" +
+	"\ascatter\x18\x03 \x01(\bR\ascatter\x12\x16\n" +
+	"\x06offset\x18\x04 \x01(\x04R\x06offset\x12\x14\n" +
+	"\x05bytes\x18\x05 \x01(\x04R\x05bytes\x12\x16\n" +
+	"\x06pieces\x18\x06 \x01(\fR\x06pieces\x12\x14\n" +
+	"\x05units\x18\a \x01(\fR\x05units\"4\n" +
+	"\x04Done\x12\x16\n" +
+	"\x06orders\x18\x01 \x03(\x04R\x06orders\x12\x14\n" +
+	"\x05error\x18\x02 \x01(\tR\x05error\"d\n" +
 	"\x06Device\x12\x16\n" +
 	"\x06region\x18\x01 \x01(\rR\x06region\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x04R\x06offset\x12\x18\n" +
@@ -2869,83 +3139,89 @@ func file_kvferry_engine_v1_engine_proto_rawDescGZIP() []byte {
 }
 
 var file_kvferry_engine_v1_engine_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_kvferry_engine_v1_engine_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
+var file_kvferry_engine_v1_engine_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
 var file_kvferry_engine_v1_engine_proto_goTypes = []any{
 	(Role)(0),          // 0: kvferry.engine.v1.Role
 	(*ToNode)(nil),     // 1: kvferry.engine.v1.ToNode
 	(*ToEngine)(nil),   // 2: kvferry.engine.v1.ToEngine
 	(*Rank)(nil),       // 3: kvferry.engine.v1.Rank
 	(*Attach)(nil),     // 4: kvferry.engine.v1.Attach
-	(*Device)(nil),     // 5: kvferry.engine.v1.Device
-	(*Model)(nil),      // 6: kvferry.engine.v1.Model
-	(*Fact)(nil),       // 7: kvferry.engine.v1.Fact
-	(*Component)(nil),  // 8: kvferry.engine.v1.Component
-	(*Tensor)(nil),     // 9: kvferry.engine.v1.Tensor
-	(*Layer)(nil),      // 10: kvferry.engine.v1.Layer
-	(*Pages)(nil),      // 11: kvferry.engine.v1.Pages
-	(*Open)(nil),       // 12: kvferry.engine.v1.Open
-	(*Chunk)(nil),      // 13: kvferry.engine.v1.Chunk
-	(*Prefill)(nil),    // 14: kvferry.engine.v1.Prefill
-	(*Receive)(nil),    // 15: kvferry.engine.v1.Receive
-	(*Expect)(nil),     // 16: kvferry.engine.v1.Expect
-	(*Starved)(nil),    // 17: kvferry.engine.v1.Starved
-	(*Abort)(nil),      // 18: kvferry.engine.v1.Abort
-	(*Attached)(nil),   // 19: kvferry.engine.v1.Attached
-	(*Held)(nil),       // 20: kvferry.engine.v1.Held
-	(*Refused)(nil),    // 21: kvferry.engine.v1.Refused
-	(*Reason)(nil),     // 22: kvferry.engine.v1.Reason
-	(*Pair)(nil),       // 23: kvferry.engine.v1.Pair
-	(*PairReason)(nil), // 24: kvferry.engine.v1.PairReason
-	(*Granted)(nil),    // 25: kvferry.engine.v1.Granted
-	(*Sources)(nil),    // 26: kvferry.engine.v1.Sources
-	(*Complete)(nil),   // 27: kvferry.engine.v1.Complete
-	(*Failed)(nil),     // 28: kvferry.engine.v1.Failed
-	(*Quiet)(nil),      // 29: kvferry.engine.v1.Quiet
-	(*Offered)(nil),    // 30: kvferry.engine.v1.Offered
-	(*Shared)(nil),     // 31: kvferry.engine.v1.Shared
+	(*Ring)(nil),       // 5: kvferry.engine.v1.Ring
+	(*Order)(nil),      // 6: kvferry.engine.v1.Order
+	(*Done)(nil),       // 7: kvferry.engine.v1.Done
+	(*Device)(nil),     // 8: kvferry.engine.v1.Device
+	(*Model)(nil),      // 9: kvferry.engine.v1.Model
+	(*Fact)(nil),       // 10: kvferry.engine.v1.Fact
+	(*Component)(nil),  // 11: kvferry.engine.v1.Component
+	(*Tensor)(nil),     // 12: kvferry.engine.v1.Tensor
+	(*Layer)(nil),      // 13: kvferry.engine.v1.Layer
+	(*Pages)(nil),      // 14: kvferry.engine.v1.Pages
+	(*Open)(nil),       // 15: kvferry.engine.v1.Open
+	(*Chunk)(nil),      // 16: kvferry.engine.v1.Chunk
+	(*Prefill)(nil),    // 17: kvferry.engine.v1.Prefill
+	(*Receive)(nil),    // 18: kvferry.engine.v1.Receive
+	(*Expect)(nil),     // 19: kvferry.engine.v1.Expect
+	(*Starved)(nil),    // 20: kvferry.engine.v1.Starved
+	(*Abort)(nil),      // 21: kvferry.engine.v1.Abort
+	(*Attached)(nil),   // 22: kvferry.engine.v1.Attached
+	(*Held)(nil),       // 23: kvferry.engine.v1.Held
+	(*Refused)(nil),    // 24: kvferry.engine.v1.Refused
+	(*Reason)(nil),     // 25: kvferry.engine.v1.Reason
+	(*Pair)(nil),       // 26: kvferry.engine.v1.Pair
+	(*PairReason)(nil), // 27: kvferry.engine.v1.PairReason
+	(*Granted)(nil),    // 28: kvferry.engine.v1.Granted
+	(*Sources)(nil),    // 29: kvferry.engine.v1.Sources
+	(*Complete)(nil),   // 30: kvferry.engine.v1.Complete
+	(*Failed)(nil),     // 31: kvferry.engine.v1.Failed
+	(*Quiet)(nil),      // 32: kvferry.engine.v1.Quiet
+	(*Offered)(nil),    // 33: kvferry.engine.v1.Offered
+	(*Shared)(nil),     // 34: kvferry.engine.v1.Shared
 }
 var file_kvferry_engine_v1_engine_proto_depIdxs = []int32{
 	4,  // 0: kvferry.engine.v1.ToNode.attach:type_name -> kvferry.engine.v1.Attach
-	12, // 1: kvferry.engine.v1.ToNode.open:type_name -> kvferry.engine.v1.Open
-	13, // 2: kvferry.engine.v1.ToNode.chunk:type_name -> kvferry.engine.v1.Chunk
-	15, // 3: kvferry.engine.v1.ToNode.receive:type_name -> kvferry.engine.v1.Receive
-	18, // 4: kvferry.engine.v1.ToNode.abort:type_name -> kvferry.engine.v1.Abort
-	16, // 5: kvferry.engine.v1.ToNode.expect:type_name -> kvferry.engine.v1.Expect
-	17, // 6: kvferry.engine.v1.ToNode.starved:type_name -> kvferry.engine.v1.Starved
-	19, // 7: kvferry.engine.v1.ToEngine.attached:type_name -> kvferry.engine.v1.Attached
-	21, // 8: kvferry.engine.v1.ToEngine.refused:type_name -> kvferry.engine.v1.Refused
-	23, // 9: kvferry.engine.v1.ToEngine.pair:type_name -> kvferry.engine.v1.Pair
-	25, // 10: kvferry.engine.v1.ToEngine.granted:type_name -> kvferry.engine.v1.Granted
-	26, // 11: kvferry.engine.v1.ToEngine.sources:type_name -> kvferry.engine.v1.Sources
-	27, // 12: kvferry.engine.v1.ToEngine.complete:type_name -> kvferry.engine.v1.Complete
-	28, // 13: kvferry.engine.v1.ToEngine.failed:type_name -> kvferry.engine.v1.Failed
-	29, // 14: kvferry.engine.v1.ToEngine.quiet:type_name -> kvferry.engine.v1.Quiet
-	31, // 15: kvferry.engine.v1.ToEngine.shared:type_name -> kvferry.engine.v1.Shared
-	30, // 16: kvferry.engine.v1.ToEngine.offered:type_name -> kvferry.engine.v1.Offered
-	0,  // 17: kvferry.engine.v1.Attach.role:type_name -> kvferry.engine.v1.Role
-	3,  // 18: kvferry.engine.v1.Attach.rank:type_name -> kvferry.engine.v1.Rank
-	3,  // 19: kvferry.engine.v1.Attach.size:type_name -> kvferry.engine.v1.Rank
-	6,  // 20: kvferry.engine.v1.Attach.model:type_name -> kvferry.engine.v1.Model
-	9,  // 21: kvferry.engine.v1.Attach.tensors:type_name -> kvferry.engine.v1.Tensor
-	5,  // 22: kvferry.engine.v1.Attach.devices:type_name -> kvferry.engine.v1.Device
-	7,  // 23: kvferry.engine.v1.Model.facts:type_name -> kvferry.engine.v1.Fact
-	8,  // 24: kvferry.engine.v1.Model.components:type_name -> kvferry.engine.v1.Component
-	10, // 25: kvferry.engine.v1.Tensor.layers:type_name -> kvferry.engine.v1.Layer
-	11, // 26: kvferry.engine.v1.Chunk.pages:type_name -> kvferry.engine.v1.Pages
-	14, // 27: kvferry.engine.v1.Receive.prefill:type_name -> kvferry.engine.v1.Prefill
-	11, // 28: kvferry.engine.v1.Receive.pages:type_name -> kvferry.engine.v1.Pages
-	14, // 29: kvferry.engine.v1.Expect.prefill:type_name -> kvferry.engine.v1.Prefill
-	14, // 30: kvferry.engine.v1.Abort.prefill:type_name -> kvferry.engine.v1.Prefill
-	20, // 31: kvferry.engine.v1.Attached.held:type_name -> kvferry.engine.v1.Held
-	11, // 32: kvferry.engine.v1.Held.pages:type_name -> kvferry.engine.v1.Pages
-	22, // 33: kvferry.engine.v1.Refused.reasons:type_name -> kvferry.engine.v1.Reason
-	24, // 34: kvferry.engine.v1.Pair.reasons:type_name -> kvferry.engine.v1.PairReason
-	14, // 35: kvferry.engine.v1.Offered.prefill:type_name -> kvferry.engine.v1.Prefill
-	36, // [36:36] is the sub-list for method output_type
-	36, // [36:36] is the sub-list for method input_type
-	36, // [36:36] is the sub-list for extension type_name
-	36, // [36:36] is the sub-list for extension extendee
-	0,  // [0:36] is the sub-list for field type_name
+	15, // 1: kvferry.engine.v1.ToNode.open:type_name -> kvferry.engine.v1.Open
+	16, // 2: kvferry.engine.v1.ToNode.chunk:type_name -> kvferry.engine.v1.Chunk
+	18, // 3: kvferry.engine.v1.ToNode.receive:type_name -> kvferry.engine.v1.Receive
+	21, // 4: kvferry.engine.v1.ToNode.abort:type_name -> kvferry.engine.v1.Abort
+	19, // 5: kvferry.engine.v1.ToNode.expect:type_name -> kvferry.engine.v1.Expect
+	20, // 6: kvferry.engine.v1.ToNode.starved:type_name -> kvferry.engine.v1.Starved
+	7,  // 7: kvferry.engine.v1.ToNode.done:type_name -> kvferry.engine.v1.Done
+	22, // 8: kvferry.engine.v1.ToEngine.attached:type_name -> kvferry.engine.v1.Attached
+	24, // 9: kvferry.engine.v1.ToEngine.refused:type_name -> kvferry.engine.v1.Refused
+	26, // 10: kvferry.engine.v1.ToEngine.pair:type_name -> kvferry.engine.v1.Pair
+	28, // 11: kvferry.engine.v1.ToEngine.granted:type_name -> kvferry.engine.v1.Granted
+	29, // 12: kvferry.engine.v1.ToEngine.sources:type_name -> kvferry.engine.v1.Sources
+	30, // 13: kvferry.engine.v1.ToEngine.complete:type_name -> kvferry.engine.v1.Complete
+	31, // 14: kvferry.engine.v1.ToEngine.failed:type_name -> kvferry.engine.v1.Failed
+	32, // 15: kvferry.engine.v1.ToEngine.quiet:type_name -> kvferry.engine.v1.Quiet
+	34, // 16: kvferry.engine.v1.ToEngine.shared:type_name -> kvferry.engine.v1.Shared
+	33, // 17: kvferry.engine.v1.ToEngine.offered:type_name -> kvferry.engine.v1.Offered
+	6,  // 18: kvferry.engine.v1.ToEngine.order:type_name -> kvferry.engine.v1.Order
+	0,  // 19: kvferry.engine.v1.Attach.role:type_name -> kvferry.engine.v1.Role
+	3,  // 20: kvferry.engine.v1.Attach.rank:type_name -> kvferry.engine.v1.Rank
+	3,  // 21: kvferry.engine.v1.Attach.size:type_name -> kvferry.engine.v1.Rank
+	9,  // 22: kvferry.engine.v1.Attach.model:type_name -> kvferry.engine.v1.Model
+	12, // 23: kvferry.engine.v1.Attach.tensors:type_name -> kvferry.engine.v1.Tensor
+	8,  // 24: kvferry.engine.v1.Attach.devices:type_name -> kvferry.engine.v1.Device
+	5,  // 25: kvferry.engine.v1.Attach.ring:type_name -> kvferry.engine.v1.Ring
+	10, // 26: kvferry.engine.v1.Model.facts:type_name -> kvferry.engine.v1.Fact
+	11, // 27: kvferry.engine.v1.Model.components:type_name -> kvferry.engine.v1.Component
+	13, // 28: kvferry.engine.v1.Tensor.layers:type_name -> kvferry.engine.v1.Layer
+	14, // 29: kvferry.engine.v1.Chunk.pages:type_name -> kvferry.engine.v1.Pages
+	17, // 30: kvferry.engine.v1.Receive.prefill:type_name -> kvferry.engine.v1.Prefill
+	14, // 31: kvferry.engine.v1.Receive.pages:type_name -> kvferry.engine.v1.Pages
+	17, // 32: kvferry.engine.v1.Expect.prefill:type_name -> kvferry.engine.v1.Prefill
+	17, // 33: kvferry.engine.v1.Abort.prefill:type_name -> kvferry.engine.v1.Prefill
+	23, // 34: kvferry.engine.v1.Attached.held:type_name -> kvferry.engine.v1.Held
+	14, // 35: kvferry.engine.v1.Held.pages:type_name -> kvferry.engine.v1.Pages
+	25, // 36: kvferry.engine.v1.Refused.reasons:type_name -> kvferry.engine.v1.Reason
+	27, // 37: kvferry.engine.v1.Pair.reasons:type_name -> kvferry.engine.v1.PairReason
+	17, // 38: kvferry.engine.v1.Offered.prefill:type_name -> kvferry.engine.v1.Prefill
+	39, // [39:39] is the sub-list for method output_type
+	39, // [39:39] is the sub-list for method input_type
+	39, // [39:39] is the sub-list for extension type_name
+	39, // [39:39] is the sub-list for extension extendee
+	0,  // [0:39] is the sub-list for field type_name
 }
 
 func init() { file_kvferry_engine_v1_engine_proto_init() }
@@ -2961,6 +3237,7 @@ func file_kvferry_engine_v1_engine_proto_init() {
 		(*ToNode_Abort)(nil),
 		(*ToNode_Expect)(nil),
 		(*ToNode_Starved)(nil),
+		(*ToNode_Done)(nil),
 	}
 	file_kvferry_engine_v1_engine_proto_msgTypes[1].OneofWrappers = []any{
 		(*ToEngine_Attached)(nil),
@@ -2973,15 +3250,16 @@ func file_kvferry_engine_v1_engine_proto_init() {
 		(*ToEngine_Quiet)(nil),
 		(*ToEngine_Shared)(nil),
 		(*ToEngine_Offered)(nil),
+		(*ToEngine_Order)(nil),
 	}
-	file_kvferry_engine_v1_engine_proto_msgTypes[13].OneofWrappers = []any{}
+	file_kvferry_engine_v1_engine_proto_msgTypes[16].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvferry_engine_v1_engine_proto_rawDesc), len(file_kvferry_engine_v1_engine_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   31,
+			NumMessages:   34,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -24,12 +24,19 @@ func attach(a *socket.Attachment) *api.ToNode {
 	if a.BothRoles {
 		out.Features = append(out.Features, socket.FeatureBothRoles)
 	}
+	var cache []uint64
 	for i := range a.Layout.Engines {
 		if e := &a.Layout.Engines[i]; e.Rank == a.Rank {
+			cache = e.RegionBytes
 			for k := range e.Shards {
 				out.Tensors = append(out.Tensors, tensor(&e.Shards[k]))
 			}
 		}
+	}
+	if a.SlotBytes > 0 {
+		out.Regions = cache
+		out.Features, out.Ring = append(out.Features, socket.FeatureRing), &api.Ring{SlotBytes: a.SlotBytes, Slots: uint32(a.Memory[0].Len() / a.SlotBytes)}
+		return &api.ToNode{Body: &api.ToNode_Attach{Attach: out}}
 	}
 	for i, m := range a.Memory {
 		out.Regions = append(out.Regions, m.Len())

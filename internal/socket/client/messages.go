@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"kvferry/internal/engine"
+	"kvferry/internal/ring"
 	"kvferry/internal/socket"
 	"kvferry/internal/socket/api"
 	"kvferry/kv"
@@ -37,6 +38,8 @@ func message(c engine.Call) *api.ToNode {
 		return &api.ToNode{Body: &api.ToNode_Expect{Expect: &api.Expect{Room: c.Room, Prefill: prefill(c.Prefill), LimitMs: milliseconds(c.Limit)}}}
 	case engine.Starved:
 		return &api.ToNode{Body: &api.ToNode_Starved{Starved: &api.Starved{Starved: bool(c)}}}
+	case engine.Done:
+		return &api.ToNode{Body: &api.ToNode_Done{Done: &api.Done{Orders: c.Orders, Error: c.Error}}}
 	case engine.Abort:
 		return &api.ToNode{Body: &api.ToNode_Abort{Abort: &api.Abort{
 			Handle: uint64(c.Handle), Reason: c.Reason, Room: c.Room, Prefill: prefill(c.Prefill),
@@ -91,6 +94,12 @@ func notification(m *api.ToEngine) engine.Notice {
 		by := messages.Engine{Instance: b.Offered.GetPrefill().GetInstance(), Rank: kv.Rank{DP: int(b.Offered.GetPrefill().GetDp())}}
 		return engine.Offered{
 			Room: b.Offered.GetRoom(), By: by, Length: b.Offered.GetLength(), Hash: string(b.Offered.GetHash()), RequestID: b.Offered.GetRequestId(),
+		}
+	case *api.ToEngine_Order:
+		o := b.Order
+		return engine.Order{
+			ID: o.GetId(), Room: messages.RoomID{Room: o.GetRoom()}, Scatter: o.GetScatter(), Offset: o.GetOffset(), Bytes: o.GetBytes(),
+			Table: ring.Table{Pieces: o.GetPieces(), Units: o.GetUnits()},
 		}
 	case *api.ToEngine_Quiet:
 		return engine.Quiet{Handle: engine.Handle(b.Quiet.GetHandle())}

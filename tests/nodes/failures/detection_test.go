@@ -251,7 +251,7 @@ func TestCutMessagesMakeRoomsTimeOut(t *testing.T) {
 		w.Net.CutMessages(f.nodes["p0"].Host, f.nodes["d"].Host)
 		for _, l := range f.expectFailures(ended, 65*time.Second, func() { w.Net.HealAll() }) {
 			want := messages.CauseKind_CAUSE_NO_PROGRESS // decode's Stall limit, which decode reports to p1
-			if l.name == "p0" || w.Mode == harness.Named {
+			if l.name == "p0" || w.Mode != harness.Pooled {
 				want = messages.CauseKind_CAUSE_EXPIRED // the Grace limit, or the engine's own limit, which replaces both
 			}
 			if l.Kind != want {

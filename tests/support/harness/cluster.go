@@ -161,22 +161,21 @@ func (w *Cluster) Attach(m *Member, instance string, l *kv.Instance, rank kv.Ran
 		}
 	}
 	for i, n := range e.KV.RegionBytes {
-		memory, err := rdma.NewMemory(fmt.Sprintf("%s-%d", instance, i), n)
-		if err != nil {
-			w.T.Fatal(err)
-		}
-		w.T.Cleanup(func() { memory.Close() })
-		e.Memory = append(e.Memory, memory)
+		e.Memory = append(e.Memory, w.memory(fmt.Sprintf("%s-%d", instance, i), n))
 	}
 	c := node.EngineConfig{Instance: instance, Rank: rank, Layout: l, Memory: e.Memory, Limits: w.Limits}
 	var err error
 	switch ctx := w.Ctx(10 * time.Second); {
-	case w.Mode == Named:
+	case w.Mode == Named, w.Mode == Ring:
 		role := messages.Role_ROLE_DECODE
 		if prefill {
 			role = messages.Role_ROLE_PREFILL
 		}
-		e.named, err = named.Attach(ctx, m.Node, role, c)
+		var ring named.Ring
+		if w.Mode == Ring {
+			ring = named.Ring{Memory: w.memory(instance+"-ring", ringSlots*ringSlotBytes), SlotBytes: ringSlotBytes}
+		}
+		e.named, err = named.Attach(ctx, m.Node, role, c, ring)
 		e.attached = e.named
 	case prefill:
 		e.Prefill, err = m.AttachPrefill(ctx, c)
@@ -189,6 +188,16 @@ func (w *Cluster) Attach(m *Member, instance string, l *kv.Instance, rank kv.Ran
 		w.T.Fatalf("attach %s %s: %v", instance, rank, err)
 	}
 	return e
+}
+
+// memory returns memory that lasts until the test ends.
+func (w *Cluster) memory(name string, bytes uint64) *rdma.Memory {
+	m, err := rdma.NewMemory(name, bytes)
+	if err != nil {
+		w.T.Fatal(err)
+	}
+	w.T.Cleanup(func() { m.Close() })
+	return m
 }
 
 // AttachInstance attaches the ranks of an instance to the given nodes, round-robin.

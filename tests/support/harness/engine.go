@@ -26,8 +26,8 @@ type Engine struct {
 	Memory  []*rdma.Memory
 	Layout  *kv.Instance
 	Rank    kv.Rank
-	Prefill *node.Prefill // nil in the mode Named
-	Decode  *node.Decode  // nil in the mode Named
+	Prefill *node.Prefill // only in the mode Pooled
+	Decode  *node.Decode  // only in the mode Pooled
 
 	IsPrefill bool
 

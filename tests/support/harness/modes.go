@@ -16,10 +16,11 @@ type Mode string
 const (
 	Pooled Mode = "pooled" // KVFerry
 	Named  Mode = "named"  // the engine, as in SGLang and vLLM
+	Ring   Mode = "ring"   // as Named, and the engine copies its cache through a ring, as on a GPU
 )
 
-// Modes lists both modes.
-var Modes = []Mode{Pooled, Named}
+// Modes lists all modes.
+var Modes = []Mode{Pooled, Named, Ring}
 
 // TestModes is like Test, with a subtest for each Mode. f must reach its engines through the methods of Engine.
 func TestModes(t *testing.T, f func(t *testing.T, w *Cluster)) {
@@ -36,7 +37,7 @@ func TestModes(t *testing.T, f func(t *testing.T, w *Cluster)) {
 	}
 }
 
-// Receive is the decode side of a room, in either Mode.
+// Receive is the decode side of a room, in any Mode.
 type Receive interface {
 	Place() kv.Placement
 	Abort(reason string)
@@ -44,7 +45,7 @@ type Receive interface {
 	Free()
 }
 
-// Send is the prefill side of a room, in either Mode.
+// Send is the prefill side of a room, in any Mode.
 type Send interface {
 	Receive
 	Chunk(to uint64)
@@ -66,9 +67,18 @@ func (e *Engine) Receive(ctx context.Context, q node.ReceiveRequest) (Receive, e
 	return e.Decode.Receive(ctx, q)
 }
 
-// attached has the methods that the engines of both roles and both modes share.
+// attached has the methods that the engines of both roles and all modes share.
 type attached interface {
 	ID() node.EngineID
 	Holding(context.Context) (node.Holding, error)
 	Detach(context.Context) error
 }
+
+// The ring of an engine. Its slots are small, so that most rooms need several, and some pages are cut.
+const (
+	ringSlots     = 4
+	ringSlotBytes = 48 << 10
+)
+
+// Stop makes an engine in the mode Ring leave its orders unanswered, or go on with them.
+func (e *Engine) Stop(stopped bool) { e.named.Stop(stopped) }

@@ -1,0 +1,128 @@
+package transport
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/asynkron/protoactor-go/actor"
+
+	"kvferry/actors"
+	"kvferry/internal/engine"
+	"kvferry/internal/ring"
+	"kvferry/kv"
+	"kvferry/messages"
+	"kvferry/transport/rdma"
+)
+
+var errDetached = errors.New("the engine is detached")
+
+// rings drives the node's ring.Machine.
+type rings struct {
+	machine *ring.Machine
+	owners  map[messages.Engine]*registration // of the engines that the machine may name
+	timer   *actors.Timer
+	events  []ring.Event // the first is being handled; its effects have caused the others
+}
+
+func hasRing(regions []*messages.Region) bool {
+	_, slotBytes := ring.Of(regions)
+	return slotBytes > 0
+}
+
+// attachRing completes the regions of an engine whose ring is registered: those of its cache come first.
+func (a *Actor) attachRing(c actor.Context, r *registration) {
+	own := r.regions[0]
+	own.SlotBytes, r.regions = r.ring.SlotBytes, nil
+	for _, bytes := range r.ring.Cache {
+		r.regions = append(r.regions, &messages.Region{Bytes: bytes})
+	}
+	r.regions, r.engine = append(r.regions, own), r.ring.Engine
+	a.rings.owners[r.engine] = r
+	a.stepRings(c, ring.Attach{Engine: r.engine, Regions: r.regions})
+}
+
+func (a *Actor) detachRing(c actor.Context, r *registration) {
+	if a.rings.owners[r.engine] == r {
+		a.stepRings(c, ring.Detach{Engine: r.engine})
+		delete(a.rings.owners, r.engine)
+	}
+}
+
+func (a *Actor) postToRing(c actor.Context, m *actors.PostWrite) error {
+	r := a.memory[m.Owner.Id]
+	if r == nil || r.ring != nil && r.engine != m.From {
+		return errDetached
+	}
+	r.engine, a.rings.owners[m.From] = m.From, r
+	a.stepRings(c, ring.Post{
+		From: m.From, To: m.To, Node: m.Node, Room: m.Room, Tag: m.Tag, Write: m.Write, Grant: m.Grant,
+		Source: m.Source, Target: m.Target, Copies: m.Copies,
+	})
+	return nil
+}
+
+// stepRings steps the machine and carries out its effects. If an effect causes another event, that event waits
+// until the remaining effects are carried out.
+func (a *Actor) stepRings(c actor.Context, ev ring.Event) {
+	r := &a.rings
+	if r.events = append(r.events, ev); len(r.events) > 1 {
+		return
+	}
+	for i := 0; i < len(r.events); i++ {
+		for _, effect := range r.machine.Step(a.env.Clock.Now(), r.events[i]) {
+			a.carryRing(c, effect)
+		}
+	}
+	clear(r.events)
+	r.events = r.events[:0]
+	r.timer.At(r.machine.Deadline())
+}
+
+func (a *Actor) carryRing(c actor.Context, effect ring.Effect) {
+	switch e := effect.(type) {
+	case ring.Order:
+		a.rings.owners[e.Engine].ring.Tell(engine.Order(e))
+	case ring.Written:
+		a.toRoom(c, e.Engine, e.Room, &actors.WriteDone{
+			Room: e.Room, Write: e.Write, Generation: e.Generation, Outcome: e.Outcome, Err: e.Err, Bytes: e.Bytes, Arrivals: e.Arrivals,
+		})
+	case ring.Arrived:
+		a.toRoom(c, e.Engine, e.Room, &actors.GrantArrived{
+			Room: e.Room, Grant: e.Grant, Generation: e.Generation, Arrival: rdma.Arrival{Stripe: ring.Stripe, Count: 1}, Bytes: e.Bytes,
+		})
+	case ring.Send:
+		c.Send(a.sessions[e.Node.String()].reply, &actors.ToPeer{Node: e.Node, Body: e.Message})
+	case ring.Fence:
+		if s := a.sessionOf(rdma.SessionID{Peer: e.Node.String(), Generation: e.Generation}); s != nil {
+			c.Send(s.reply, &actors.FenceLink{Node: e.Node, Generation: e.Generation, Reason: e.Reason})
+		}
+	case ring.Move:
+		err := a.begin(c, a.sessions[e.Node.String()], &actors.PostWrite{
+			Owner: a.rings.owners[e.Engine].owner, Room: e.Room, Tag: e.Tag, Grant: e.Grant, Source: e.Source, Target: e.Target, Copies: e.Copies,
+		}, e.Part)
+		if err != nil {
+			a.stepRings(c, ring.Moved{Part: e.Part, Outcome: rdma.Refused, Err: err})
+		}
+	case ring.OpenSlot:
+		r := a.rings.owners[e.Engine]
+		err := a.install(c, &actors.InstallGrant{
+			Owner: r.owner, Room: e.Room, Grant: e.Grant, Writer: e.Writer, Regions: r.regions, Ranges: []kv.Range{e.Range},
+		}, true)
+		if err != nil {
+			a.stepRings(c, ring.SlotClosed{Grant: e.Grant, Err: err})
+		}
+	case ring.CloseSlot:
+		if g := a.grants[e.Grant]; g != nil {
+			a.revoke(e.Grant, g)
+		}
+	default:
+		panic(fmt.Sprintf("transport: unknown effect %T of the rings", effect))
+	}
+}
+
+// toRoom sends a message to a room, unless its engine is gone.
+func (a *Actor) toRoom(c actor.Context, of messages.Engine, room messages.RoomID, m any) {
+	if r := a.rings.owners[of]; r != nil {
+		c.Send(a.env.RoomOr(r.owner, room), m)
+	}
+}

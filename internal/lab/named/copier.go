@@ -1,0 +1,82 @@
+package named
+
+import (
+	"sync"
+
+	"kvferry/internal/engine"
+	"kvferry/internal/ring"
+	"kvferry/node"
+)
+
+// Ring is the memory through which an engine copies its cache. The caller closes it after the engine's Detach.
+type Ring struct {
+	Memory    *node.Memory // whole slots
+	SlotBytes uint64
+}
+
+// copier carries out orders in a goroutine. Other notices wait behind the earlier orders.
+type copier struct {
+	engine *Engine
+	ring   *node.Memory
+
+	mu      sync.Mutex
+	queue   []func()
+	running bool
+	stopped bool
+}
+
+func (c *copier) put(notice engine.Notice) {
+	c.later(func() {
+		o, isOrder := notice.(engine.Order)
+		if !isOrder {
+			c.engine.notify(notice)
+			return
+		}
+		(*ring.Order)(&o).Apply(func(region uint64) []byte { return c.engine.memory[region].Bytes() }, c.ring.Bytes())
+		c.engine.attached.Send(engine.Done{Orders: []uint64{o.ID}})
+	})
+}
+
+func (c *copier) later(work func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.queue = append(c.queue, work)
+	c.startLocked()
+}
+
+func (c *copier) startLocked() {
+	if !c.running {
+		c.running = true
+		go func() {
+			for work := c.next(); work != nil; work = c.next() {
+				work()
+			}
+		}()
+	}
+}
+
+func (c *copier) next() (work func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.running = len(c.queue) > 0 && !c.stopped; c.running {
+		work, c.queue = c.queue[0], c.queue[1:]
+	}
+	return work
+}
+
+// Stop makes an engine that has a ring leave its orders unanswered, or go on with them.
+func (e *Engine) Stop(stopped bool) {
+	e.copier.mu.Lock()
+	defer e.copier.mu.Unlock()
+	e.copier.stopped = stopped
+	e.copier.startLocked()
+}
+
+// afterOrders calls f when the orders so far have ended.
+func (e *Engine) afterOrders(f func()) {
+	if e.copier == nil {
+		f()
+		return
+	}
+	e.copier.later(f)
+}

@@ -1,0 +1,220 @@
+package ring
+
+import "kvferry/kv"
+
+// piece is a copy whose rows lie in a slot without gaps, from byte at.
+type piece struct {
+	kv.Copy
+	at    uint64
+	units uint64
+}
+
+func (p *piece) unitBytes() uint64 { return uint64(p.Count[0]) * uint64(p.Count[1]) * p.Bytes }
+
+// packing is a slot that is being filled with pieces.
+type packing struct {
+	size    uint64 // of the slot
+	pieces  []piece
+	end     uint64 // of the last piece
+	payload uint64 // the bytes of all pieces, without the gaps between them
+	units   uint64 // in the table, which lists shared runs once
+	listed  map[runsID]bool
+}
+
+// runsID identifies a slice of runs. The copies of one plan share their slices.
+type runsID struct {
+	first *kv.PairRun
+	n     int
+}
+
+func idOf(runs []kv.PairRun) runsID { return runsID{&runs[0], len(runs)} }
+
+func alignUp(n uint64) uint64 { return (n + Align - 1) / Align * Align }
+
+// space returns the bytes that are left for another piece.
+func (k *packing) space() uint64 {
+	if len(k.pieces) == piecesMost {
+		return 0
+	}
+	return k.size - alignUp(k.end)
+}
+
+func (k *packing) add(c kv.Copy, units uint64) {
+	p := piece{Copy: c, at: alignUp(k.end), units: units}
+	if id := idOf(c.Runs); !k.listed[id] {
+		k.listed[id] = true
+		k.units += units
+	}
+	n := units * p.unitBytes()
+	k.pieces, k.end, k.payload = append(k.pieces, p), p.at+n, k.payload+n
+}
+
+// cursor is the first byte of a write that is in no part yet.
+type cursor struct {
+	copies []kv.Copy // from the current one on
+	run    int
+	unit   uint32 // in the run
+	i, j   uint32 // the row in the unit
+	b      uint64 // the byte in the row
+}
+
+// cut moves as much as fits into a slot, and reports whether that was all.
+func (c *cursor) cut(k *packing) (all bool) {
+	for len(c.copies) > 0 {
+		x := &c.copies[0]
+		if c.run == len(x.Runs) {
+			*c = cursor{copies: c.copies[1:]}
+			continue
+		}
+		whole := c.i == 0 && c.j == 0 && c.b == 0 && k.space() >= (&piece{Copy: *x}).unitBytes()
+		if k.space() == 0 || whole && !c.cutUnits(k, x) || !whole && !c.cutRows(k, x) {
+			return false
+		}
+	}
+	return true
+}
+
+// cutUnits takes whole units, and reports whether the table had room for any.
+func (c *cursor) cutUnits(k *packing, x *kv.Copy) bool {
+	fit := k.space() / (&piece{Copy: *x}).unitBytes()
+	if c.run == 0 && c.unit == 0 {
+		if all := unitsOf(x.Runs); all <= fit && (k.listed[idOf(x.Runs)] || all <= unitsMost-k.units) {
+			k.add(*x, all)
+			c.run = len(x.Runs)
+			return true
+		}
+	}
+	if fit = min(fit, unitsMost-k.units); fit == 0 {
+		return false
+	}
+	some, taken := *x, uint64(0)
+	for some.Runs = nil; taken < fit && c.run < len(x.Runs); {
+		n := uint32(min(fit-taken, uint64(x.Runs[c.run].Count-c.unit)))
+		some.Runs, taken = append(some.Runs, c.next(x, n)), taken+uint64(n)
+		c.skip(x, n)
+	}
+	k.add(some, taken)
+	return true
+}
+
+// cutRows takes the largest box that begins at the cursor, lies in its unit and fits. It reports whether the
+// table had room for it.
+func (c *cursor) cutRows(k *packing, x *kv.Copy) bool {
+	if k.units == unitsMost {
+		return false
+	}
+	some, space, line := *x, k.space(), uint64(x.Count[1])*x.Bytes
+	some.Runs = []kv.PairRun{c.next(x, 1)}
+	for _, p := range []*kv.Place{&some.Source, &some.Target} {
+		p.Offset += uint64(c.i)*p.Stride[0] + uint64(c.j)*p.Stride[1] + c.b
+	}
+	switch {
+	case c.b > 0 || space < x.Bytes:
+		some.Count, some.Bytes = [2]uint32{1, 1}, min(space, x.Bytes-c.b)
+		if c.b += some.Bytes; c.b == x.Bytes {
+			c.b, c.j = 0, c.j+1
+		}
+	case c.j > 0 || space < line:
+		some.Count = [2]uint32{1, uint32(min(space/x.Bytes, uint64(x.Count[1]-c.j)))}
+		c.j += some.Count[1]
+	default:
+		some.Count[0] = uint32(min(space/line, uint64(x.Count[0]-c.i)))
+		c.i += some.Count[0]
+	}
+	if c.j == x.Count[1] {
+		c.j, c.i = 0, c.i+1
+	}
+	if c.i == x.Count[0] {
+		c.i = 0
+		c.skip(x, 1)
+	}
+	k.add(some, 1)
+	return true
+}
+
+// next returns the n units at the cursor, which must lie in its run.
+func (c *cursor) next(x *kv.Copy, n uint32) kv.PairRun {
+	r := x.Runs[c.run]
+	r.Source, r.Target, r.Count = r.Source+c.unit*r.SourceStep, r.Target+c.unit*r.TargetStep, n
+	return r
+}
+
+func (c *cursor) skip(x *kv.Copy, n uint32) {
+	if c.unit += n; c.unit == x.Runs[c.run].Count {
+		c.run, c.unit = c.run+1, 0
+	}
+}
+
+func unitsOf(runs []kv.PairRun) (n uint64) {
+	for _, r := range runs {
+		n += uint64(r.Count)
+	}
+	return n
+}
+
+func bytesOf(copies []kv.Copy) (n uint64) {
+	var last runsID
+	var units uint64
+	for i := range copies {
+		if c := &copies[i]; len(c.Runs) > 0 {
+			if id := idOf(c.Runs); id != last {
+				last, units = id, unitsOf(c.Runs)
+			}
+			n += units * (&piece{Copy: *c}).unitBytes()
+		}
+	}
+	return n
+}
+
+// side is one end of a copy.
+type side bool
+
+const (
+	source side = false
+	target side = true
+)
+
+func (s side) of(c *kv.Copy) *kv.Place {
+	if s == target {
+		return &c.Target
+	}
+	return &c.Source
+}
+
+// through returns the copies of a packing with one side replaced by a slot. With them the provider gathers
+// from a mapped cache, or scatters into one.
+func (k *packing) through(s side, slot kv.Place) []kv.Copy {
+	copies, done := make([]kv.Copy, len(k.pieces)), map[runsID][]kv.PairRun{}
+	for i := range k.pieces {
+		p, c := &k.pieces[i], &copies[i]
+		*c = p.Copy
+		*s.of(c) = kv.Place{
+			Region: slot.Region, Offset: slot.Offset + p.at, UnitStride: p.unitBytes(), Stride: [2]uint64{uint64(p.Count[1]) * p.Bytes, p.Bytes},
+		}
+		id := idOf(p.Runs)
+		if done[id] == nil {
+			done[id] = numbered(s, p.Runs)
+		}
+		c.Runs = done[id]
+	}
+	return copies
+}
+
+// numbered returns runs in which the units of one side count up from 0.
+func numbered(s side, runs []kv.PairRun) []kv.PairRun {
+	out, n := make([]kv.PairRun, len(runs)), uint32(0)
+	for i, r := range runs {
+		if s == target {
+			r.Target, r.TargetStep = n, 1
+		} else {
+			r.Source, r.SourceStep = n, 1
+		}
+		out[i], n = r, n+r.Count
+	}
+	return out
+}
+
+// between returns the one copy that moves a packing from one slot to another.
+func (k *packing) between(from, to kv.Place) []kv.Copy {
+	return []kv.Copy{{Source: from, Target: to, Bytes: k.end, Count: [2]uint32{1, 1}, Runs: []kv.PairRun{{Count: 1}}}}
+}

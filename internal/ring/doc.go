@@ -1,0 +1,20 @@
+// Package ring decides how writes travel when a provider cannot reach an engine's cache, as on a GPU.
+//
+// Such an engine has a ring: a few slots of host memory, which the provider can reach. The Machine cuts a
+// room's writes into parts of one slot each. A part goes through these steps, and different parts are at
+// different steps at the same time:
+//
+//  1. The sender asks, and the receiver opens one of its slots to the sender's provider.
+//  2. The sender takes a slot of its own, and orders its engine to gather the part into it.
+//  3. The provider writes one slot into the other. The sender then says where the bytes belong.
+//  4. The receiver checks that against the room's grant, and orders its engine to scatter the part.
+//  5. The receiver reports an arrival to its room, and tells the sender, whose writes have then landed.
+//
+// If only one side has a ring, the other side's steps are left out, and the provider does that side's gather
+// or scatter as it writes. Rooms see the same events as with a provider alone.
+//
+// The Machine never waits for an engine. It ends writes and closes grants at once, and only the slot of an
+// open order stays taken. The engine itself keeps a room's pages until its orders have ended.
+//
+// The Machine is pure. The transport actor drives it, and so does the simulator.
+package ring

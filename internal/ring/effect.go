@@ -1,0 +1,89 @@
+package ring
+
+import (
+	"kvferry/kv"
+	"kvferry/messages"
+	"kvferry/transport/rdma"
+)
+
+// Effect is an output of the Machine. Effects must be carried out in order.
+type Effect interface{ effect() }
+
+// Order tells an engine to copy between its cache and a slot. Done answers it.
+type Order struct {
+	Engine  messages.Engine
+	ID      uint64
+	Room    messages.RoomID
+	Scatter bool   // from the slot to the cache
+	Offset  uint64 // of the slot in the ring
+	Bytes   uint64 // used in the slot
+	Table   Table
+}
+
+// Effects for rooms.
+type (
+	// Written reports the outcome of a Post, as a provider would.
+	Written struct {
+		Engine     messages.Engine
+		Room       messages.RoomID
+		Write      rdma.WriteID
+		Generation rdma.Generation
+		Outcome    rdma.Outcome
+		Err        error
+		Bytes      uint64
+		Arrivals   []rdma.Arrival
+	}
+	// Arrived reports that a part is in the engine's pages. It is one arrival on Stripe.
+	Arrived struct {
+		Engine     messages.Engine
+		Room       messages.RoomID
+		Grant      rdma.GrantID
+		Generation rdma.Generation
+		Bytes      uint64
+	}
+)
+
+// Effects for links and providers.
+type (
+	// Send sends a message to a node. It may be lost, but must not overtake another.
+	Send struct {
+		Node    messages.Node
+		Message *messages.Ring
+	}
+	// Move gives a part to the provider, as one write with the room's tag. Moved answers it.
+	Move struct {
+		Part           uint64
+		Engine         messages.Engine
+		Node           messages.Node
+		Room           messages.RoomID
+		Tag            rdma.Tag
+		Grant          rdma.GrantID
+		Source, Target []*messages.Region
+		Copies         []kv.Copy
+	}
+	// OpenSlot installs a provider's grant for a slot. SlotArrived reports its data.
+	OpenSlot struct {
+		Engine messages.Engine
+		Writer messages.Node
+		Room   messages.RoomID
+		Grant  rdma.GrantID
+		Range  kv.Range
+	}
+	// CloseSlot revokes that grant. SlotClosed follows, at the latest after a fence of the writer.
+	CloseSlot struct{ Grant rdma.GrantID }
+	// Fence asks to end the current generation with a node.
+	Fence struct {
+		Node       messages.Node
+		Generation rdma.Generation
+		Reason     string
+	}
+)
+
+func (Order) effect()     {}
+func (Written) effect()   {}
+func (Arrived) effect()   {}
+func (Send) effect()      {}
+func (Move) effect()      {}
+func (OpenSlot) effect()  {}
+func (CloseSlot) effect() {}
+func (Fence) effect()     {}

@@ -1,0 +1,111 @@
+package ring
+
+import (
+	"kvferry/kv"
+	"kvferry/messages"
+	"kvferry/transport/rdma"
+)
+
+// Event is an input of the Machine.
+type Event interface{ event() }
+
+// Events about engines.
+type (
+	// Attach introduces an engine that has a ring. Engines without one need no introduction.
+	Attach struct {
+		Engine  messages.Engine
+		Regions []*messages.Region
+	}
+	// Detach ends the writes, grants and orders of any engine.
+	Detach struct{ Engine messages.Engine }
+	// Done reports that an engine has carried out orders, or has failed to.
+	Done struct {
+		Engine messages.Engine
+		Orders []uint64
+		Error  string
+	}
+)
+
+// Events from rooms.
+type (
+	// Post starts a write between two engines, at least one of which has a ring. The session with Node must be
+	// up. Written answers it.
+	Post struct {
+		From, To       messages.Engine
+		Node           messages.Node
+		Room           messages.RoomID
+		Tag            rdma.Tag
+		Write          rdma.WriteID
+		Grant          rdma.GrantID
+		Source, Target []*messages.Region
+		Copies         []kv.Copy
+	}
+	// Quiesce ends the writes of a room. Those with a part at the provider end when that part does, and the
+	// others at once. So the provider's own quiesce of the tag covers them all.
+	Quiesce struct{ Tag rdma.Tag }
+	// Install puts a room's grant in force at an engine that has a ring.
+	Install struct {
+		From, To messages.Engine
+		Node     messages.Node // of From
+		Room     messages.RoomID
+		Grant    rdma.GrantID
+		Ranges   []kv.Range
+	}
+	// Revoke closes a room's grant at once: no more orders are given under it.
+	Revoke struct{ Grant rdma.GrantID }
+)
+
+// Events from links and providers.
+type (
+	// Connect reports a new generation with a node. The previous one is fenced.
+	Connect struct {
+		Node       messages.Node
+		Generation rdma.Generation
+	}
+	// Down reports that the generation with a node takes no more writes.
+	Down struct{ Node messages.Node }
+	// Fenced reports that the generation with a node is fenced.
+	Fenced struct{ Node messages.Node }
+	// Received is a message from a node.
+	Received struct {
+		Node    messages.Node
+		Message *messages.Ring
+	}
+	// Moved answers Move.
+	Moved struct {
+		Part     uint64
+		Outcome  rdma.Outcome
+		Err      error
+		Arrivals []rdma.Arrival
+	}
+	// SlotArrived reports bytes that the provider has placed in a slot.
+	SlotArrived struct {
+		Grant rdma.GrantID
+		rdma.Arrival
+		Bytes uint64
+	}
+	// SlotClosed reports that no more bytes can land under a slot's grant. Err is set if the grant could not be
+	// installed.
+	SlotClosed struct {
+		Grant rdma.GrantID
+		Err   error
+	}
+	// Tick reports that the Deadline has passed.
+	Tick struct{}
+)
+
+func (Attach) event()      {}
+func (Detach) event()      {}
+func (Done) event()        {}
+func (Post) event()        {}
+func (Quiesce) event()     {}
+func (Install) event()     {}
+func (Revoke) event()      {}
+func (Connect) event()     {}
+func (Down) event()        {}
+func (Fenced) event()      {}
+func (Received) event()    {}
+func (Moved) event()       {}
+func (SlotArrived) event() {}
+func (SlotClosed) event()  {}
+func (Tick) event()        {}

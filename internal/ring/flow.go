@@ -1,0 +1,222 @@
+package ring
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"kvferry/messages"
+	"kvferry/transport/rdma"
+)
+
+// lane holds what one engine sends to another in one generation. Its flows take turns.
+type lane struct {
+	link     *link
+	from, to messages.Engine
+	flows    []*flow
+	parts    int // under way, in all flows
+}
+
+// flow holds the writes under one grant. Its parts are cut from them when their slots are ready, so one part
+// may carry several writes.
+type flow struct {
+	Post      // the first write; the others differ only in Write and Copies
+	lane      *lane
+	ring      *slots // the sender's; nil if its cache is mapped
+	toRing    bool   // the receiver has a ring
+	slotBytes uint64 // the smaller of the two sides'
+
+	queue []*write // not cut to their end
+	uncut uint64   // their bytes that are in no part
+	ripe  bool     // a tick has passed since the last write came
+	parts []*part
+
+	// Set when the flow has ended. It remains until the provider has given back its parts.
+	outcome rdma.Outcome
+	err     error
+}
+
+// write is a Post that has no outcome yet.
+type write struct {
+	id     rdma.WriteID
+	bytes  uint64
+	rest   cursor
+	holds  int  // its parts, and one more while it is in the queue
+	landed bool // one of its parts has
+
+	outcome  rdma.Outcome // the worst of its parts that have not landed
+	err      error
+	arrivals []rdma.Arrival
+}
+
+func (m *Machine) onPost(p Post) {
+	f, w := m.flowOf(p), &write{id: p.Write, bytes: bytesOf(p.Copies), rest: cursor{copies: p.Copies}, holds: 1}
+	switch {
+	case f.slotBytes == 0 || f.slotBytes%Align != 0 || f.slotBytes > SlotBytesMost:
+		f.queue = append(f.queue, w)
+		m.endFlow(f, rdma.Refused, fmt.Errorf("slots of engine %s: got %d bytes, want a multiple of %d up to %d", p.To, f.slotBytes, Align, SlotBytesMost))
+	case w.bytes == 0:
+		m.release(f, w)
+		m.sweep(f)
+	default:
+		f.queue, f.uncut, f.ripe = append(f.queue, w), f.uncut+w.bytes, false
+		m.dirty = append(m.dirty, f.lane)
+	}
+}
+
+// flowOf returns the running flow of a write, or a new one.
+func (m *Machine) flowOf(p Post) *flow {
+	if f := find(m.flows[p.Tag], func(f *flow) bool { return f.Grant == p.Grant && f.outcome == 0 }); f != nil {
+		return f
+	}
+	k := m.linkOf(p.Node)
+	l := find(k.lanes, func(l *lane) bool { return l.from == p.From && l.to == p.To })
+	if l == nil {
+		l = &lane{link: k, from: p.From, to: p.To}
+		k.lanes = append(k.lanes, l)
+	}
+	_, ours := Of(p.Source)
+	_, theirs := Of(p.Target)
+	f := &flow{Post: p, lane: l, ring: m.ringOf(p.From), toRing: theirs > 0, slotBytes: min(cmp.Or(ours, theirs), cmp.Or(theirs, ours))}
+	l.flows, m.flows[p.Tag] = append(l.flows, f), append(m.flows[p.Tag], f)
+	return f
+}
+
+// fill begins parts for the flows of a lane, in turn.
+func (m *Machine) fill(l *lane) {
+	for l.parts < laneParts {
+		f := find(l.flows, m.wantsPart)
+		if f == nil {
+			return
+		}
+		remove(&l.flows, f)
+		l.flows = append(l.flows, f)
+		m.beginPart(f)
+	}
+}
+
+// wantsPart reports whether a flow has bytes that its uncut parts cannot take. A room posts its writes one by
+// one, and the first of them should not get a part for itself. Asking for a slot takes long enough for the
+// others to come. Without that, a part that would not be full waits for a tick.
+func (m *Machine) wantsPart(f *flow) bool {
+	promised := uint64(0)
+	for _, p := range f.parts {
+		if p.packing == nil {
+			promised += f.slotBytes
+		}
+	}
+	if f.uncut <= promised {
+		return false
+	}
+	if f.toRing || f.ripe || f.uncut-promised >= f.slotBytes {
+		return true
+	}
+	m.wakeBy(m.now)
+	return false
+}
+
+// cut fills a part from the queue. The queue is never empty here: wantsPart promises no byte twice.
+func (m *Machine) cut(p *part) {
+	f := p.flow
+	p.packing = &packing{size: f.slotBytes, listed: map[runsID]bool{}}
+	for len(f.queue) > 0 {
+		w, before := f.queue[0], p.packing.payload
+		all := w.rest.cut(p.packing)
+		if p.packing.payload > before {
+			p.writes, w.holds = append(p.writes, w), w.holds+1
+		}
+		if !all {
+			break
+		}
+		f.queue = f.queue[1:]
+		m.release(f, w)
+	}
+	f.uncut -= p.packing.payload
+	m.dirty = append(m.dirty, f.lane) // gaps, or a full table, may have left bytes over
+}
+
+// severity orders the outcomes of parts that have not landed.
+var severity = map[rdma.Outcome]int{rdma.NotPosted: 1, rdma.Refused: 2, rdma.Unknown: 3}
+
+func (w *write) fail(o rdma.Outcome, err error) {
+	if severity[o] > severity[w.outcome] {
+		w.outcome, w.err = o, err
+	}
+}
+
+// release drops one hold on a write, and reports its outcome after the last.
+func (m *Machine) release(f *flow, w *write) {
+	if w.holds--; w.holds > 0 {
+		return
+	}
+	e := Written{
+		Engine: f.From, Room: f.Room, Write: w.id, Generation: f.lane.link.generation,
+		Outcome: cmp.Or(w.outcome, rdma.Landed), Err: w.err, Bytes: w.bytes, Arrivals: w.arrivals,
+	}
+	if e.Outcome == rdma.NotPosted && w.landed { // only Unknown can report the arrivals of the other parts
+		e.Outcome = rdma.Unknown
+	}
+	if e.Outcome == rdma.Refused {
+		e.Arrivals = nil
+	}
+	m.emit(e)
+}
+
+// endFlow gives up the writes of a flow. Parts that the provider has, end when it gives them back.
+func (m *Machine) endFlow(f *flow, o rdma.Outcome, err error) {
+	defer m.sweep(f)
+	if f.outcome != 0 {
+		return
+	}
+	f.outcome, f.err = o, err
+	for _, w := range f.queue {
+		w.fail(o, err)
+		m.release(f, w)
+	}
+	f.queue, f.uncut = nil, 0
+	for _, p := range slices.Clone(f.parts) {
+		if p.state != moving {
+			m.abandon(p)
+		}
+	}
+}
+
+func (m *Machine) endLanes(k *link, which func(*lane) bool, o rdma.Outcome, err error) {
+	for _, l := range slices.Clone(k.lanes) {
+		if which(l) {
+			for _, f := range slices.Clone(l.flows) {
+				m.endFlow(f, o, err)
+			}
+		}
+	}
+}
+
+// sweep forgets a flow that has nothing under way, and its lane if that was the last.
+func (m *Machine) sweep(f *flow) {
+	if len(f.queue)+len(f.parts) > 0 {
+		return
+	}
+	flows, l := m.flows[f.Tag], f.lane
+	if remove(&flows, f); len(flows) == 0 {
+		delete(m.flows, f.Tag)
+	} else {
+		m.flows[f.Tag] = flows
+	}
+	if remove(&l.flows, f); len(l.flows) == 0 {
+		remove(&l.link.lanes, l)
+	}
+}
+
+func (m *Machine) tickLanes() {
+	for _, k := range m.links {
+		for _, l := range k.lanes {
+			for _, f := range l.flows {
+				f.ripe = true
+				for _, p := range f.parts {
+					m.tickPart(p)
+				}
+			}
+			m.dirty = append(m.dirty, l)
+		}
+	}
+}

@@ -1,0 +1,52 @@
+package ring
+
+import (
+	"math"
+	"time"
+)
+
+const (
+	// Align is the alignment of each piece in its slot, and of a slot's size. A GPU copies 16 bytes at a time.
+	Align = 16
+
+	// SlotBytesMost lets an engine address a slot with 32-bit integers, which a GPU divides much faster.
+	SlotBytesMost = 1 << 30
+
+	// SlotsLeast leaves one slot for a pair of engines that holds none; see slots.
+	SlotsLeast = 2
+
+	// SlotsMost is far above what keeps a bus busy.
+	SlotsMost = 1024
+
+	// Stripe is the stripe on which scattered parts arrive. No provider uses it, so an arrival from a ring
+	// cannot stand in for a lost one from a provider.
+	Stripe = math.MaxUint32
+
+	// piecesMost and unitsMost bound the table of a part to about 220 KB, which a link can carry. They fit one page of the keys and
+	// values of 500 layers, and a slot of 16 MiB with 512 bytes for each token.
+	piecesMost = 1024
+	unitsMost  = 32768
+
+	// laneParts is how many parts one pair of engines may have under way. It is above the nine slots that a
+	// pair gets of a default ring, so that a freed slot finds a request for it.
+	laneParts = 12
+
+	// grantParts bounds what a receiver remembers for one grant. A correct sender stays within laneParts.
+	grantParts = 4 * laneParts
+
+	// errorBytesMost limits the text of an error from an engine or a peer.
+	errorBytesMost = 512
+)
+
+// The defaults of Limits. They match those of transfer.Limits, which gives their reasons.
+const (
+	resendFirst = 200 * time.Millisecond
+	resendMost  = time.Second
+	drain       = 2 * time.Second
+)
+
+// Limits holds the times of a Machine. Zero fields take their defaults.
+type Limits struct {
+	ResendFirst, ResendMost time.Duration // the pause before a message is repeated, which doubles
+	Drain                   time.Duration // how long a slot's grant may stay open before its writer is fenced
+}

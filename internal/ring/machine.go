@@ -1,0 +1,261 @@
+package ring
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"kvferry/messages"
+	"kvferry/transport/rdma"
+)
+
+// Machine holds the rings of one node, and the parts that it sends and receives.
+type Machine struct {
+	limits     Limits
+	newGrantID func() rdma.GrantID
+	now, wake  time.Time
+	out        []Effect
+	lastID     uint64 // of parts and orders
+
+	rings  []*slots
+	links  []*link
+	orders map[uint64]*order
+
+	// Sending.
+	flows map[rdma.Tag][]*flow
+	parts map[uint64]*part
+	dirty []*lane // lanes that may be able to begin a part
+
+	// Receiving.
+	grants map[rdma.GrantID]*grant
+	inlets []*inlet // oldest first
+	bySlot map[rdma.GrantID]*inlet
+}
+
+// link is the newest generation with a node, until it is fenced.
+type link struct {
+	node       messages.Node
+	generation rdma.Generation
+	lanes      []*lane
+}
+
+// order is an Order that its engine has not answered.
+type order struct {
+	engine messages.Engine
+	done   func(error)
+}
+
+// New returns a Machine without engines. newGrantID draws the IDs of the grants for slots.
+func New(l Limits, newGrantID func() rdma.GrantID) *Machine {
+	return &Machine{
+		limits:     Limits{cmp.Or(l.ResendFirst, resendFirst), cmp.Or(l.ResendMost, resendMost), cmp.Or(l.Drain, drain)},
+		newGrantID: newGrantID, orders: map[uint64]*order{}, flows: map[rdma.Tag][]*flow{}, parts: map[uint64]*part{},
+		grants: map[rdma.GrantID]*grant{}, bySlot: map[rdma.GrantID]*inlet{},
+	}
+}
+
+// Step handles one event.
+func (m *Machine) Step(now time.Time, ev Event) []Effect {
+	m.now = now
+	switch ev := ev.(type) {
+	case Attach:
+		m.rings = append(m.rings, newSlots(ev.Engine, ev.Regions))
+	case Detach:
+		m.onDetach(ev.Engine)
+	case Done:
+		m.onDone(ev)
+	case Post:
+		m.onPost(ev)
+	case Quiesce:
+		for _, f := range slices.Clone(m.flows[ev.Tag]) {
+			m.endFlow(f, rdma.Refused, errQuiesced)
+		}
+	case Install:
+		m.grants[ev.Grant] = &grant{Install: ev, ring: m.ringOf(ev.To)}
+	case Revoke:
+		m.onRevoke(ev.Grant)
+	case Connect:
+		m.links = append(m.links, &link{node: ev.Node, generation: ev.Generation})
+	case Down:
+		m.onDown(ev.Node)
+	case Fenced:
+		m.onFenced(ev.Node)
+	case Received:
+		m.onReceived(ev.Node, ev.Message)
+	case Moved:
+		m.onMoved(ev)
+	case SlotArrived:
+		m.onSlotArrived(ev)
+	case SlotClosed:
+		m.onSlotClosed(ev)
+	case Tick:
+		m.wake = time.Time{}
+		m.tickLanes()
+		m.tickInlets()
+	default:
+		panic(fmt.Sprintf("ring: unknown event %T", ev))
+	}
+	m.advance()
+	out := m.out
+	m.out = nil
+	return out
+}
+
+// Deadline returns when the next Tick is due, or the zero time.
+func (m *Machine) Deadline() time.Time { return m.wake }
+
+// Open returns the number of parts, orders and grants that have not ended. It is 0 at rest.
+func (m *Machine) Open() int {
+	return len(m.flows) + len(m.parts) + len(m.orders) + len(m.grants) + len(m.inlets)
+}
+
+// advance begins parts and hands out slots, until neither is possible.
+func (m *Machine) advance() {
+	for again := true; again; {
+		for len(m.dirty) > 0 {
+			l := m.dirty[0]
+			m.dirty = m.dirty[1:]
+			m.fill(l)
+		}
+		again = false
+		for _, r := range m.rings {
+			for c := r.take(); c != nil; c = r.take() {
+				c.got()
+				again = true
+			}
+		}
+	}
+}
+
+func (m *Machine) emit(e Effect) { m.out = append(m.out, e) }
+
+func (m *Machine) wakeBy(t time.Time) {
+	if !t.IsZero() && (m.wake.IsZero() || t.Before(m.wake)) {
+		m.wake = t
+	}
+}
+
+func (m *Machine) newID() uint64 {
+	m.lastID++
+	return m.lastID
+}
+
+func find[T any](all []*T, is func(*T) bool) *T {
+	if i := slices.IndexFunc(all, is); i >= 0 {
+		return all[i]
+	}
+	return nil
+}
+
+func (m *Machine) ringOf(e messages.Engine) *slots {
+	return find(m.rings, func(r *slots) bool { return r.engine == e })
+}
+
+func (m *Machine) linkOf(n messages.Node) *link {
+	return find(m.links, func(l *link) bool { return l.node == n })
+}
+
+// give gives an order, and calls done when the engine has answered it.
+func (m *Machine) give(o Order, done func(error)) {
+	o.ID = m.newID()
+	m.orders[o.ID] = &order{o.Engine, done}
+	m.emit(o)
+}
+
+func (m *Machine) onDone(ev Done) {
+	var err error
+	if ev.Error != "" {
+		err = fmt.Errorf("engine %s could not copy its cache: %s", ev.Engine, messages.CutText(ev.Error, errorBytesMost))
+	}
+	for _, id := range ev.Orders {
+		if o := m.orders[id]; o != nil && o.engine == ev.Engine {
+			delete(m.orders, id)
+			o.done(err)
+		}
+	}
+}
+
+// onDetach ends what an engine had under way. Its ring is not used again, so its orders need no answers.
+func (m *Machine) onDetach(e messages.Engine) {
+	for _, k := range m.links {
+		m.endLanes(k, func(l *lane) bool { return l.from == e }, rdma.Refused, errDetached)
+	}
+	for _, in := range slices.Clone(m.inlets) {
+		if in.grant.To == e {
+			m.endInlet(in)
+		}
+	}
+	for id, g := range m.grants { // their order does not matter
+		if g.To == e {
+			delete(m.grants, id)
+		}
+	}
+	var open []uint64
+	for id, o := range m.orders {
+		if o.engine == e {
+			open = append(open, id)
+		}
+	}
+	slices.Sort(open)
+	m.onDone(Done{Engine: e, Orders: open, Error: errDetached.Error()})
+	remove(&m.rings, m.ringOf(e))
+}
+
+func (m *Machine) onDown(n messages.Node) {
+	if k := m.linkOf(n); k != nil {
+		m.endLanes(k, func(*lane) bool { return true }, rdma.NotPosted, rdma.ErrNotConnected)
+	}
+}
+
+// onFenced ends the parts of a generation. Their slots stay open until now, because a write that found its
+// slot closed would fail its room instead of being posted again.
+func (m *Machine) onFenced(n messages.Node) {
+	m.onDown(n)
+	k := m.linkOf(n)
+	for _, in := range slices.Clone(m.inlets) {
+		if in.link == k {
+			m.endInlet(in)
+		}
+	}
+	remove(&m.links, k)
+}
+
+func (m *Machine) onReceived(from messages.Node, r *messages.Ring) {
+	k := m.linkOf(from)
+	if k == nil || generationOf(r.GetGeneration()) != k.generation || len(r.GetGrant()) != len(rdma.GrantID{}) {
+		return
+	}
+	switch r.GetBody().(type) {
+	case *messages.Ring_Ask, *messages.Ring_Filled:
+		m.onSender(k, r)
+	case *messages.Ring_Slot, *messages.Ring_Scattered:
+		if p := m.parts[r.GetPart()]; p != nil && p.flow.lane.link == k && p.flow.Grant == rdma.GrantID(r.GetGrant()) {
+			m.onReceiver(p, r)
+		}
+	}
+}
+
+func generationOf(g *messages.Generation) rdma.Generation {
+	return rdma.Generation{Number: g.GetNumber(), Low: g.GetLow(), High: g.GetHigh()}
+}
+
+// message returns a message about a part, without a body.
+func (k *link) message(grant rdma.GrantID, part uint64) *messages.Ring {
+	return &messages.Ring{Generation: messages.GenerationWire(k.generation), Grant: grant[:], Part: part}
+}
+
+var (
+	errQuiesced = errors.New("the room is being quiesced")
+	errDetached = errors.New("the engine was detached")
+)
+
+// addArrival adds arrivals to the count of their stripe. It lists the stripe even if the count is 0.
+func addArrival(to []rdma.Arrival, a rdma.Arrival) []rdma.Arrival {
+	if i := slices.IndexFunc(to, func(b rdma.Arrival) bool { return b.Stripe == a.Stripe }); i >= 0 {
+		to[i].Count += a.Count
+		return to
+	}
+	return append(to, a)
+}

@@ -1,0 +1,147 @@
+package ring
+
+import (
+	"fmt"
+	"slices"
+
+	"kvferry/kv"
+	"kvferry/transport/rdma"
+)
+
+// permit checks tables against a room's grant.
+//
+// A table names every page of every layer, and checking each of them would take longer than moving it. But
+// the layers share their pages. So the ranges are grouped by their units. A piece is allowed if its rows in
+// unit 0 lie in the rows that a group has in unit 0, and its units are among the group's. The second check is
+// made once for each list of units.
+type permit struct {
+	ranges []rdma.Range
+	groups []*group
+	whole  *rdma.Permit // for pieces that no single group covers; compiled when the first one comes
+}
+
+// group holds the ranges that have the same runs and unit stride.
+type group struct {
+	runs   []rdma.Run
+	stride uint64
+	shapes []rdma.Range // the ranges, in unit 0
+	shape  *rdma.Permit
+	units  *rdma.Permit // has one byte for each unit
+}
+
+var unitZero = []rdma.Run{{Count: 1}}
+
+// oneByteEach returns a range that stands for a set of units.
+func oneByteEach(runs []rdma.Run) rdma.Range {
+	return rdma.Range{UnitStride: 1, Bytes: 1, Count: [2]uint32{1, 1}, Runs: runs}
+}
+
+// compile needs no lengths of regions, because this node has planned the ranges itself.
+func compile(ranges ...rdma.Range) (*rdma.Permit, error) {
+	return rdma.Compile(&rdma.Grant{Ranges: ranges}, func(rdma.RegionID) (uint64, bool) { return rdma.Unbounded, true })
+}
+
+func newPermit(ranges []kv.Range) (_ *permit, err error) {
+	type key struct {
+		first  *kv.Run
+		n      int
+		stride uint64
+	}
+	p, groups := &permit{}, map[key]*group{}
+	for _, r := range ranges {
+		if len(r.Runs) == 0 {
+			continue
+		}
+		k := key{&r.Runs[0], len(r.Runs), r.UnitStride}
+		g := groups[k]
+		if g == nil {
+			g = &group{stride: r.UnitStride, runs: make([]rdma.Run, len(r.Runs))}
+			for i, run := range r.Runs {
+				g.runs[i] = rdma.Run(run)
+			}
+			groups[k], p.groups = g, append(p.groups, g)
+		}
+		one := rdma.Range{Region: rdma.RegionID(r.Region), Offset: r.Offset, UnitStride: r.UnitStride, Bytes: r.Bytes, Count: r.Count, Stride: r.Stride, Runs: g.runs}
+		p.ranges = append(p.ranges, one)
+		one.Runs = unitZero
+		g.shapes = append(g.shapes, one)
+	}
+	for _, g := range p.groups {
+		if g.shape, err = compile(g.shapes...); err != nil {
+			return nil, err
+		}
+		if g.units, err = compile(oneByteEach(g.runs)); err != nil {
+			return nil, err
+		}
+	}
+	return p, nil
+}
+
+// list is the units of one or more pieces.
+type list struct {
+	runs   []rdma.Run
+	top    uint32
+	groups map[*group]bool // whether a group has all of the units
+}
+
+func (t Table) list(p *Piece) *list {
+	l := &list{groups: map[*group]bool{}}
+	for i := range p.Units {
+		u, last := t.Unit(p.FirstUnit+i), len(l.runs)-1
+		if l.top = max(l.top, u); last >= 0 && u > 0 && u == l.runs[last].First+l.runs[last].Count {
+			l.runs[last].Count++
+		} else {
+			l.runs = append(l.runs, rdma.Run{First: u, Count: 1, Step: 1})
+		}
+	}
+	return l
+}
+
+func (g *group) has(l *list) bool {
+	has, known := l.groups[g]
+	if !known {
+		units := oneByteEach(l.runs)
+		has = g.units.CoversRange("", &units) == nil
+		l.groups[g] = has
+	}
+	return has
+}
+
+// covers returns an error unless every row of a table lies in the grant. The table must have passed measure.
+func (p *permit) covers(t Table) error {
+	lists := map[[2]uint64]*list{}
+	for i := range t.Len() {
+		piece := t.Piece(i)
+		key := [2]uint64{piece.FirstUnit, piece.Units}
+		if lists[key] == nil {
+			lists[key] = t.list(&piece)
+		}
+		if err := p.coversPiece(&piece, lists[key]); err != nil {
+			return fmt.Errorf("piece %d: %w", i, err)
+		}
+	}
+	return nil
+}
+
+func (p *permit) coversPiece(piece *Piece, l *list) (err error) {
+	r := rdma.Range{
+		Region: rdma.RegionID(piece.Region), Offset: piece.Offset, UnitStride: piece.UnitStride, Bytes: piece.Bytes,
+		Count: [2]uint32{uint32(piece.Count[0]), uint32(piece.Count[1])}, Stride: piece.Stride, Runs: []rdma.Run{{First: l.top, Count: 1}},
+	}
+	if err := r.CheckRows("target", rdma.Unbounded); err != nil { // so that no address overflows
+		return err
+	}
+	r.Runs = unitZero
+	if slices.ContainsFunc(p.groups, func(g *group) bool {
+		return g.stride == r.UnitStride && g.shape.CoversRange("", &r) == nil && g.has(l)
+	}) {
+		return nil
+	}
+	if p.whole == nil {
+		if p.whole, err = compile(p.ranges...); err != nil {
+			return err
+		}
+	}
+	r.Runs = l.runs
+	return p.whole.CoversRange("target", &r)
+}

@@ -1,0 +1,226 @@
+package ring
+
+import (
+	"errors"
+	"time"
+
+	"kvferry/kv"
+	"kvferry/messages"
+	"kvferry/transport/rdma"
+)
+
+// partState is the step that a part has reached at its sender.
+type partState uint8
+
+const (
+	asking    partState = iota // for a slot of the receiver
+	queued                     // for a slot of the sender
+	gathering                  // the engine has the order
+	moving                     // the provider has the write
+	pausing                    // the provider has sent nothing, and gets the write again
+	telling                    // the part is in the receiver's slot
+	ended
+)
+
+// part is the content of one slot, at its sender.
+type part struct {
+	id      uint64
+	flow    *flow
+	state   partState
+	packing *packing // nil until the part is cut
+	writes  []*write
+
+	ours   claim        // the sender's slot
+	theirs uint64       // the offset of the receiver's slot
+	grant  rdma.GrantID // under which the provider writes
+
+	repeats *messages.Ring // while asking or telling
+	pause   time.Duration
+	dueAt   time.Time // of the next repeat; zero if there is none
+}
+
+func (m *Machine) beginPart(f *flow) {
+	p := &part{id: m.newID(), flow: f, grant: f.Grant}
+	m.parts[p.id], f.parts = p, append(f.parts, p)
+	f.lane.parts++
+	if !f.toRing {
+		m.claimSlot(p)
+		return
+	}
+	ask := f.lane.link.message(f.Grant, p.id)
+	ask.Body = &messages.Ring_Ask{Ask: &messages.RingAsk{}}
+	m.enter(p, asking, ask)
+}
+
+// enter moves a part to a state. It sends the message that the state repeats, if there is one.
+func (m *Machine) enter(p *part, s partState, repeats *messages.Ring) {
+	p.state, p.repeats, p.pause, p.dueAt = s, repeats, m.limits.ResendFirst, time.Time{}
+	if repeats != nil {
+		m.repeat(p)
+	}
+}
+
+func (m *Machine) repeat(p *part) {
+	m.emit(Send{p.flow.Node, p.repeats})
+	p.dueAt, p.pause = m.now.Add(p.pause), min(2*p.pause, m.limits.ResendMost)
+	m.wakeBy(p.dueAt)
+}
+
+func (m *Machine) tickPart(p *part) {
+	switch {
+	case p.dueAt.IsZero() || m.now.Before(p.dueAt):
+		m.wakeBy(p.dueAt)
+	case p.state == pausing:
+		m.move(p)
+	default:
+		m.repeat(p)
+	}
+}
+
+// onReceiver handles the receiver's answer about a part.
+func (m *Machine) onReceiver(p *part, r *messages.Ring) {
+	switch slot, why := r.GetSlot(), r.GetScattered().GetError(); {
+	case slot != nil:
+		if p.state == asking && len(slot.GetGrant()) == len(p.grant) {
+			p.grant, p.theirs = rdma.GrantID(slot.GetGrant()), slot.GetOffset()
+			m.claimSlot(p)
+		}
+	case why != "":
+		m.endFlow(p.flow, rdma.Refused, errors.New(messages.CutText(why, errorBytesMost)))
+	case p.state == telling:
+		m.land(p, []rdma.Arrival{{Stripe: Stripe, Count: 1}})
+	}
+}
+
+// claimSlot goes on with a part that has a place at the receiver. Because the sender's slot is taken last, a
+// receiver that has stopped holds few of them, and two rings cannot wait for each other.
+func (m *Machine) claimSlot(p *part) {
+	f := p.flow
+	if f.ring == nil {
+		m.cut(p)
+		m.move(p)
+		return
+	}
+	m.enter(p, queued, nil)
+	p.ours = claim{peer: f.To, got: func() { m.gather(p) }}
+	f.ring.waiting = append(f.ring.waiting, &p.ours)
+}
+
+func (m *Machine) gather(p *part) {
+	f := p.flow
+	m.cut(p)
+	m.enter(p, gathering, nil)
+	m.give(Order{Engine: f.From, Room: f.Room, Offset: p.ours.offset, Bytes: p.packing.end, Table: p.packing.table(source)}, func(err error) {
+		switch {
+		case p.state == ended:
+			f.ring.release(&p.ours)
+		case err != nil:
+			m.enter(p, queued, nil)
+			m.endFlow(f, rdma.Refused, err)
+		default:
+			m.move(p)
+		}
+	})
+}
+
+func (m *Machine) move(p *part) {
+	f := p.flow
+	e := Move{Part: p.id, Engine: f.From, Node: f.Node, Room: f.Room, Tag: f.Tag, Grant: p.grant, Source: f.Source, Target: f.Target}
+	from, to := kv.Place{Offset: p.ours.offset}, kv.Place{Offset: p.theirs}
+	from.Region, _ = Of(f.Source)
+	to.Region, _ = Of(f.Target)
+	switch {
+	case f.ring == nil:
+		e.Copies = p.packing.through(target, to)
+	case f.toRing:
+		e.Copies = p.packing.between(from, to)
+	default:
+		e.Copies = p.packing.through(source, from)
+	}
+	m.enter(p, moving, nil)
+	m.emit(e)
+}
+
+func (m *Machine) onMoved(ev Moved) {
+	p := m.parts[ev.Part]
+	f, k := p.flow, p.flow.lane.link
+	var invalid *rdma.RangeError
+	switch {
+	case ev.Outcome == rdma.Unknown:
+		if f.toRing { // arrivals in a slot do not reach the room
+			ev.Arrivals = nil
+		}
+		// Bytes may still land, and the room posts its writes again only in the next generation.
+		m.emit(Fence{k.node, k.generation, "a write of a ring has an unknown outcome"})
+		m.endPart(p, rdma.Unknown, ev.Err, ev.Arrivals)
+		m.endFlow(f, rdma.NotPosted, ev.Err)
+	case ev.Outcome == rdma.Refused, errors.As(ev.Err, &invalid):
+		m.endPart(p, rdma.Refused, ev.Err, nil)
+		m.endFlow(f, rdma.Refused, ev.Err)
+	case ev.Outcome == rdma.Landed && !f.toRing:
+		m.land(p, ev.Arrivals)
+	case f.outcome != 0:
+		m.abandon(p)
+		m.sweep(f)
+	case ev.Outcome == rdma.NotPosted: // usually Down follows at once
+		m.enter(p, pausing, nil)
+		p.dueAt = m.now.Add(p.pause)
+		m.wakeBy(p.dueAt)
+	default:
+		m.tell(p, ev.Arrivals)
+	}
+}
+
+// tell says where the bytes in the receiver's slot belong.
+func (m *Machine) tell(p *part, arrivals []rdma.Arrival) {
+	f, t := p.flow, p.packing.table(target)
+	if f.ring != nil {
+		f.ring.release(&p.ours)
+	}
+	filled := &messages.RingFilled{Pieces: t.Pieces, Units: t.Units}
+	for _, a := range arrivals {
+		filled.Arrivals = append(filled.Arrivals, &messages.Arrivals{Stripe: a.Stripe, Count: a.Count})
+	}
+	r := f.lane.link.message(f.Grant, p.id)
+	r.Body = &messages.Ring_Filled{Filled: filled}
+	m.enter(p, telling, r)
+}
+
+func (m *Machine) land(p *part, arrivals []rdma.Arrival) {
+	m.endPart(p, rdma.Landed, nil, arrivals)
+	m.sweep(p.flow)
+}
+
+// abandon ends a part of a flow that has ended.
+func (m *Machine) abandon(p *part) {
+	o := p.flow.outcome
+	if o == rdma.NotPosted && p.state == telling { // the receiver may still scatter it
+		o = rdma.Unknown
+	}
+	m.endPart(p, o, p.flow.err, nil)
+}
+
+// endPart passes the outcome of a part to its writes. A room waits for the sum of the arrivals on each stripe
+// that a landed write lists. So the first write gets the counts, and all get the stripes.
+func (m *Machine) endPart(p *part, o rdma.Outcome, err error, arrivals []rdma.Arrival) {
+	f := p.flow
+	if f.ring != nil && p.state != gathering { // an open order keeps its slot
+		f.ring.release(&p.ours)
+	}
+	m.enter(p, ended, nil)
+	delete(m.parts, p.id)
+	remove(&f.parts, p)
+	f.lane.parts--
+	m.dirty = append(m.dirty, f.lane)
+	for i, w := range p.writes {
+		for _, a := range arrivals {
+			if i > 0 {
+				a.Count = 0
+			}
+			w.arrivals = addArrival(w.arrivals, a)
+		}
+		w.landed = w.landed || o == rdma.Landed
+		w.fail(o, err)
+		m.release(f, w)
+	}
+}

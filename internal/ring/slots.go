@@ -1,0 +1,84 @@
+package ring
+
+import (
+	"slices"
+
+	"kvferry/messages"
+)
+
+// Of returns the index of the ring among an engine's regions, and its slot size. The size is 0 if the engine
+// has no ring.
+func Of(regions []*messages.Region) (region uint32, slotBytes uint64) {
+	if len(regions) == 0 {
+		return 0, 0
+	}
+	return uint32(len(regions) - 1), regions[len(regions)-1].GetSlotBytes()
+}
+
+// slots shares out the ring of one engine among its peers. Half of the slots are only for peers that hold
+// none. So peers that have stopped do not block a healthy one, as long as they are fewer than half of the slots.
+type slots struct {
+	engine  messages.Engine
+	region  uint32
+	bytes   uint64   // of one slot
+	count   int      // of all slots
+	free    []uint64 // offsets; the last one was used most recently, and so is likeliest to be cached
+	held    map[messages.Engine]int
+	waiting []*claim // oldest first
+}
+
+// claim is one part's need for a slot.
+type claim struct {
+	peer   messages.Engine
+	got    func() // is called when the part has its slot
+	offset uint64
+	holds  bool
+}
+
+func newSlots(engine messages.Engine, regions []*messages.Region) *slots {
+	s := &slots{engine: engine, held: map[messages.Engine]int{}}
+	s.region, s.bytes = Of(regions)
+	s.count = int(regions[s.region].GetBytes() / s.bytes)
+	for i := s.count - 1; i >= 0; i-- {
+		s.free = append(s.free, uint64(i)*s.bytes)
+	}
+	return s
+}
+
+// take removes and returns the oldest claim that may have a slot now, or nil.
+func (s *slots) take() *claim {
+	if len(s.free) == 0 {
+		return nil
+	}
+	further := s.count - len(s.free) - len(s.held) // slots beyond the first of each peer
+	i := slices.IndexFunc(s.waiting, func(c *claim) bool { return s.held[c.peer] == 0 })
+	if i < 0 && len(s.waiting) > 0 && further < s.count/2 {
+		i = 0
+	}
+	if i < 0 {
+		return nil
+	}
+	c, last := s.waiting[i], len(s.free)-1
+	s.waiting = slices.Delete(s.waiting, i, i+1)
+	c.offset, c.holds, s.free = s.free[last], true, s.free[:last]
+	s.held[c.peer]++
+	return c
+}
+
+// release frees the slot of a claim, or withdraws a claim that still waits. It may be repeated.
+func (s *slots) release(c *claim) {
+	if !c.holds {
+		remove(&s.waiting, c)
+		return
+	}
+	c.holds, s.free = false, append(s.free, c.offset)
+	if s.held[c.peer]--; s.held[c.peer] == 0 {
+		delete(s.held, c.peer)
+	}
+}
+
+func remove[T comparable](from *[]T, x T) {
+	if i := slices.Index(*from, x); i >= 0 {
+		*from = slices.Delete(*from, i, i+1)
+	}
+}

@@ -1,0 +1,131 @@
+package ring
+
+import (
+	"encoding/binary"
+	"fmt"
+)
+
+// Table says where the bytes of a slot lie in one engine's cache. It has the same form between nodes and in
+// an order, and a GPU reads it as it is; see Order in engine.proto.
+type Table struct{ Pieces, Units []byte }
+
+// Piece is one entry of a Table.
+type Piece struct {
+	Region, Offset, UnitStride uint64
+	Bytes                      uint64
+	Count, Stride              [2]uint64
+	FirstUnit, Units           uint64
+	At                         uint64
+}
+
+const (
+	pieceFields = 11
+	pieceBytes  = 8 * pieceFields
+	unitBytes   = 4
+)
+
+func (p *Piece) fields() [pieceFields]*uint64 {
+	return [...]*uint64{&p.Region, &p.Offset, &p.UnitStride, &p.Bytes, &p.Count[0], &p.Stride[0], &p.Count[1], &p.Stride[1], &p.FirstUnit, &p.Units, &p.At}
+}
+
+// Len returns the number of pieces.
+func (t Table) Len() int { return len(t.Pieces) / pieceBytes }
+
+// Piece returns piece i.
+func (t Table) Piece(i int) (p Piece) {
+	for n, field := range p.fields() {
+		*field = binary.LittleEndian.Uint64(t.Pieces[i*pieceBytes+8*n:])
+	}
+	return p
+}
+
+// Unit returns unit i.
+func (t Table) Unit(i uint64) uint32 { return binary.LittleEndian.Uint32(t.Units[i*unitBytes:]) }
+
+// EachRow visits the rows of a valid table, with their offsets in a region and in the slot.
+func (t Table) EachRow(visit func(region, offset, at, bytes uint64)) {
+	for n := range t.Len() {
+		p := t.Piece(n)
+		for u := range p.Units {
+			unit := p.Offset + uint64(t.Unit(p.FirstUnit+u))*p.UnitStride
+			for i := range p.Count[0] {
+				for j := range p.Count[1] {
+					visit(p.Region, unit+i*p.Stride[0]+j*p.Stride[1], p.At, p.Bytes)
+					p.At += p.Bytes
+				}
+			}
+		}
+	}
+}
+
+// table returns the Table of one side of a packing.
+func (k *packing) table(s side) Table {
+	t := Table{make([]byte, 0, len(k.pieces)*pieceBytes), make([]byte, 0, k.units*unitBytes)}
+	listed := map[runsID]uint64{}
+	for i := range k.pieces {
+		p := &k.pieces[i]
+		first, known := listed[idOf(p.Runs)]
+		if !known {
+			first = uint64(len(t.Units) / unitBytes)
+			listed[idOf(p.Runs)] = first
+			for _, r := range p.Runs {
+				unit, step := r.Source, r.SourceStep
+				if s == target {
+					unit, step = r.Target, r.TargetStep
+				}
+				for n := range r.Count {
+					t.Units = binary.LittleEndian.AppendUint32(t.Units, unit+n*step)
+				}
+			}
+		}
+		place := s.of(&p.Copy)
+		entry := Piece{
+			Region: uint64(place.Region), Offset: place.Offset, UnitStride: place.UnitStride, Bytes: p.Bytes,
+			Count: [2]uint64{uint64(p.Count[0]), uint64(p.Count[1])}, Stride: place.Stride, FirstUnit: first, Units: p.units, At: p.at,
+		}
+		for _, field := range entry.fields() {
+			t.Pieces = binary.LittleEndian.AppendUint64(t.Pieces, *field)
+		}
+	}
+	return t
+}
+
+// measure checks that a table from a peer is well formed, and packed into a slot of the given size as a
+// packing would be. It returns the end of the last piece, and the bytes of all pieces.
+func (t Table) measure(size uint64) (end, payload uint64, err error) {
+	units := uint64(len(t.Units) / unitBytes)
+	switch {
+	case len(t.Pieces)%pieceBytes != 0 || t.Len() < 1 || t.Len() > piecesMost:
+		return 0, 0, fmt.Errorf("pieces: got %d bytes, want 1 to %d pieces of %d bytes", len(t.Pieces), piecesMost, pieceBytes)
+	case len(t.Units)%unitBytes != 0 || units > unitsMost:
+		return 0, 0, fmt.Errorf("units: got %d bytes, want at most %d units of %d bytes", len(t.Units), unitsMost, unitBytes)
+	}
+	for i := range t.Len() {
+		p, n := t.Piece(i), uint64(1)
+		if p.FirstUnit > units || p.Units > units-p.FirstUnit {
+			return 0, 0, fmt.Errorf("pieces[%d]: got %d units from unit %d on, want them among the %d units", i, p.Units, p.FirstUnit, units)
+		}
+		if p.At != alignUp(end) {
+			return 0, 0, fmt.Errorf("pieces[%d].at: got %d, want %d", i, p.At, alignUp(end))
+		}
+		for _, factor := range [...]uint64{p.Units, p.Count[0], p.Count[1], p.Bytes} {
+			if n *= min(factor, size+1); n == 0 || n > size-p.At {
+				return 0, 0, fmt.Errorf("pieces[%d]: got %d units of %d rows of %d bytes, want 1 to %d bytes in all", i, p.Units, p.Count, p.Bytes, size-p.At)
+			}
+		}
+		end, payload = p.At+n, payload+n
+	}
+	return end, payload, nil
+}
+
+// Apply carries out an order on mapped memory, as an engine would.
+func (o *Order) Apply(cache func(region uint64) []byte, ring []byte) {
+	slot := ring[o.Offset:][:o.Bytes]
+	o.Table.EachRow(func(region, offset, at, bytes uint64) {
+		if row, packed := cache(region)[offset:][:bytes], slot[at:][:bytes]; o.Scatter {
+			copy(row, packed)
+		} else {
+			copy(packed, row)
+		}
+	})
+}

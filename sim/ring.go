@@ -1,0 +1,239 @@
+package sim
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"kvferry/internal/engine"
+	"kvferry/internal/ring"
+	"kvferry/kv"
+	"kvferry/messages"
+	"kvferry/pairing"
+	"kvferry/transport/rdma"
+)
+
+// ringPlan says which engines have a ring, as on a GPU.
+type ringPlan struct {
+	prefill, decode ringSize
+	stops, fails    bool // engines stop for seconds with open orders; orders fail
+}
+
+// ringSize is zero for an engine whose cache is mapped.
+type ringSize struct{ slots, slotBytes uint64 }
+
+func (p *ringPlan) any() bool { return p.prefill.slots+p.decode.slots > 0 }
+
+func drawRings(rng *rand.Rand, of *plan) (p ringPlan) {
+	size := func() ringSize {
+		return ringSize{pick[uint64](rng, 2, 4, 8), ring.Align * pick[uint64](rng, 4, 16, 64)}
+	}
+	p = ringPlan{prefill: size(), decode: size()}
+	if of.slowest < 10*time.Millisecond && rng.IntN(4) == 0 { // such slots cut most pages, and need many round trips
+		p.prefill.slotBytes = ring.Align
+	}
+	switch rng.IntN(5) {
+	case 0:
+		p.prefill = ringSize{}
+	case 1:
+		p.decode = ringSize{}
+	}
+	if slices.ContainsFunc(of.kinds, faultKind.disconnects) {
+		p.stops, p.fails = rng.IntN(2) == 0, rng.IntN(4) == 0
+	}
+	return p
+}
+
+// rings drives the ring.Machine of a process, as the transport's actor does.
+type rings struct {
+	machine *ring.Machine
+	alarm   alarm
+	events  []ring.Event // the first is being handled
+	rooms   map[ringRoom]*room
+	grants  []*grant // of rooms, in force
+}
+
+type ringRoom struct {
+	engine messages.Engine
+	id     messages.RoomID
+}
+
+func (c *nic) startRings() {
+	l := &c.sim.plan.limits
+	m := ring.New(ring.Limits{ResendFirst: l.ResendFirst, ResendMost: l.ResendMost, Drain: l.Drain}, c.sim.newGrantID)
+	c.rings = rings{machine: m, rooms: map[ringRoom]*room{}, alarm: alarm{p: c.p, due: m.Deadline, tick: func() { c.stepRings(ring.Tick{}) }}}
+}
+
+// register gives an engine its regions, and a new ring if the plan has one for it.
+func (e *attachment) register() {
+	keys, size := []*messages.RegionKey{{Provider: "sim", Region: 1}}, e.sim.plan.rings.decode
+	if e.server.prefill() {
+		size = e.sim.plan.rings.prefill
+	}
+	cache := &messages.Region{Bytes: uint64(len(e.server.memory)), Keys: keys}
+	if e.regions = []*messages.Region{cache}; size.slots > 0 {
+		e.ring, cache.Keys = make([]byte, size.slots*size.slotBytes), nil
+		e.regions = append(e.regions, &messages.Region{Bytes: uint64(len(e.ring)), Keys: keys, SlotBytes: size.slotBytes})
+		e.copier = copier{queue: mailbox{p: e.p}, open: map[messages.RoomID]int{}, granted: map[messages.RoomID][]*grant{}}
+		e.p.nic.stepRings(ring.Attach{Engine: e.id, Regions: e.regions})
+	}
+}
+
+func (c *nic) postToRing(r *room, f engine.Post) {
+	e := r.engine
+	c.rings.rooms[ringRoom{e.id, r.id}] = r
+	c.stepRings(ring.Post{
+		From: e.id, To: f.To, Node: f.Receiver.Node, Room: r.id, Tag: f.Tag, Write: f.Write, Grant: f.Grant,
+		Source: e.regions, Target: f.Receiver.Regions, Copies: f.Copies,
+	})
+}
+
+func (c *nic) installInRing(g *grant, f engine.Install) {
+	r, e := g.room, g.room.engine
+	c.rings.rooms[ringRoom{e.id, r.id}], c.rings.grants = r, append(c.rings.grants, g)
+	e.copier.granted[r.id] = append(e.copier.granted[r.id], g)
+	c.stepRings(ring.Install{From: f.Writer, To: e.id, Node: f.Node, Room: r.id, Grant: g.id, Ranges: f.Ranges})
+}
+
+func (c *nic) revokeInRing(id rdma.GrantID) {
+	if g := find(c.rings.grants, func(g *grant) bool { return g.id == id }); g != nil {
+		remove(&c.rings.grants, g)
+		c.stepRings(ring.Revoke{Grant: id})
+	}
+}
+
+func (c *nic) stepRings(ev ring.Event) {
+	r := &c.rings
+	if !c.sim.plan.rings.any() || c.p.dead {
+		return
+	}
+	if d, ok := ev.(ring.Detach); ok {
+		r.grants = filter(r.grants, func(g *grant) bool { return g.room.engine.id != d.Engine })
+	}
+	if r.events = append(r.events, ev); len(r.events) > 1 {
+		return
+	}
+	for i := 0; i < len(r.events); i++ {
+		for _, effect := range r.machine.Step(c.p.time(), r.events[i]) {
+			c.carryRing(effect)
+		}
+	}
+	r.events = nil
+	r.alarm.arm()
+}
+
+func (c *nic) carryRing(effect ring.Effect) {
+	rooms := c.rings.rooms
+	switch f := effect.(type) {
+	case ring.Order:
+		rooms[ringRoom{f.Engine, f.Room}].engine.order(f)
+	case ring.Written:
+		rooms[ringRoom{f.Engine, f.Room}].engine.answer(f.Room, &engine.WriteDone{
+			Room: f.Room, Write: f.Write, Generation: f.Generation, Outcome: f.Outcome, Err: f.Err, Bytes: f.Bytes, Arrivals: f.Arrivals,
+		})
+	case ring.Arrived:
+		rooms[ringRoom{f.Engine, f.Room}].engine.answer(f.Room, &engine.GrantArrived{
+			Room: f.Room, Grant: f.Grant, Generation: f.Generation, Arrival: rdma.Arrival{Stripe: ring.Stripe, Count: 1}, Bytes: f.Bytes,
+		})
+	case ring.Send:
+		c.p.toLink(f.Node, pairing.Submit{Body: f.Message})
+	case ring.Fence:
+		c.p.fenceLink(f.Node, f.Generation, f.Reason)
+	case ring.Move:
+		x := &write{room: rooms[ringRoom{f.Engine, f.Room}], id: rdma.WriteID(f.Part), grant: f.Grant, part: f.Part}
+		c.start(c.session(f.Node), x, f.Tag, f.Copies)
+	case ring.OpenSlot:
+		g := &grant{id: f.Grant, room: rooms[ringRoom{f.Engine, f.Room}], writer: f.Writer, slot: true}
+		g.cover([]kv.Range{f.Range})
+		c.checkSlot(g)
+		c.open(g)
+	case ring.CloseSlot:
+		if g := c.grant(f.Grant); g != nil {
+			c.revoke(g.room.engine, engine.Revoke{Room: g.room.id, Grant: g.id})
+		}
+	default:
+		panic(fmt.Sprintf("ring: unknown effect %T", effect))
+	}
+}
+
+// checkSlot checks that no peer may still write a slot that is opened.
+func (c *nic) checkSlot(g *grant) {
+	for _, other := range c.grants {
+		if other.slot && other.room.engine == g.room.engine && other.mask.overlaps(g.mask) {
+			c.sim.fail("shared-slot", "%s opens a slot for room %s that room %s may still write", g.room.engine.server.name, g.room.id, other.room.id)
+		}
+	}
+}
+
+// copier is the thread of a server that carries out orders.
+type copier struct {
+	queue   mailbox
+	open    map[messages.RoomID]int      // orders that have come and not ended
+	slots   []uint64                     // those of orders that are not answered
+	granted map[messages.RoomID][]*grant // for the oracle
+}
+
+// order sends an order to a server, which carries it out after the earlier ones.
+func (e *attachment) order(o ring.Order) {
+	sim, k := e.sim, &e.copier
+	if slices.Contains(k.slots, o.Offset) {
+		sim.fail("shared-slot", "%s gets an order of room %s for a slot whose last order is open", e.server.name, o.Room)
+	}
+	k.slots = append(k.slots, o.Offset)
+	sim.overSocket(&e.notices, func() {
+		k.open[o.Room]++
+		k.queue.stall(sim.between(0, time.Millisecond))
+		if sim.plan.rings.stops && !sim.healed && sim.chance(12) == 0 {
+			sim.covered.add(coverStoppedEngine)
+			k.queue.stall(sim.between(0, 5*time.Second))
+		}
+		k.queue.put(func() { e.carryOut(o) })
+	})
+}
+
+func (e *attachment) carryOut(o ring.Order) {
+	sim, k, done := e.sim, &e.copier, ring.Done{Engine: e.id, Orders: []uint64{o.ID}}
+	if k.open[o.Room]--; e.detached { // a server ends its orders before it frees the pages of a lost connection
+		return
+	}
+	if e.checkOrder(o); sim.plan.rings.fails && !sim.healed && sim.chance(30) == 0 {
+		done.Error = "injected fault"
+	} else {
+		sim.covered.add(coverOrder)
+		o.Apply(func(uint64) []byte { return e.server.memory }, e.ring)
+	}
+	sim.overSocket(&e.calls, func() {
+		e.p.nic.inbox.put(func() {
+			remove(&k.slots, o.Offset)
+			e.p.nic.stepRings(done)
+		})
+	})
+}
+
+// checkOrder checks that an order touches only pages that its room still has.
+func (e *attachment) checkOrder(o ring.Order) {
+	if e.callers[o.Room].freed {
+		e.sim.fail("order-after-free", "%s copies for room %s, whose pages were given back", e.server.name, o.Room)
+	}
+	o.Table.EachRow(func(_, offset, _, bytes uint64) {
+		for b := offset; o.Scatter && b < offset+bytes; b++ {
+			if !slices.ContainsFunc(e.copier.granted[o.Room], func(g *grant) bool { return g.mask.has(b) }) {
+				e.sim.fail("outside", "%s scatters a byte of room %s to %d, outside its grants", e.server.name, o.Room, b)
+			}
+		}
+	})
+}
+
+// afterOrders shows a server that a room is complete or quiet, once the room's earlier orders have ended.
+func (e *attachment) afterOrders(j *job, show func()) {
+	if e.copier.open[j.request.room] == 0 || e.sim.bug("quiet-before-orders") {
+		show()
+		return
+	}
+	e.copier.queue.put(func() {
+		if !e.detached {
+			show()
+		}
+	})
+}
