@@ -131,6 +131,7 @@ func (r *refusal) ring(instance string, a *api.Attach, files []*os.File) []*rdma
 	if m.Len() != slots*bytes {
 		r.add("ring", fmt.Sprintf("a memfd of %d bytes", m.Len()), fmt.Sprintf("%d slots of %d bytes", slots, bytes), "")
 	}
+	m.SetPinned()
 	return []*rdma.Memory{m}
 }
 

@@ -8,8 +8,8 @@ import os
 from collections.abc import Iterable
 from typing import Any, Protocol
 
+from .device import gpu
 from .memory import Exported
-from .staging import gpu
 
 DMA_BUF = 1  # CU_MEM_RANGE_HANDLE_TYPE_DMA_BUF_FD
 

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from .memory import Exported, Region, find
+from .memory import Exported, Private, Region, find
 
 
 @dataclass(frozen=True)
@@ -69,7 +69,7 @@ class Layer:
     """The location of one layer's cache in shared memory or device memory."""
 
     layer: int  # numbered as in the model
-    region: Region | Exported
+    region: Region | Exported | Private
     offset: int  # of page 0 in the region
     pages: int  # or slots
 

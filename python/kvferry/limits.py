@@ -11,6 +11,9 @@ QUEUE_BYTES = 64 << 20
 # to this length: a frame that is too long would end the attachment.
 LABEL_BYTES = 128
 
+# The node keeps this much of the error of an order.
+ERROR_BYTES = 512
+
 # Descriptors that the kernel takes with one message (SCM_MAX_FD).
 DESCRIPTORS = 253
 
@@ -50,6 +53,26 @@ RESTART_SECONDS = 0.5
 
 # Interval at which the lock file is touched. Systemd removes files from /tmp after ten days without use.
 TOUCH_SECONDS = 3600.0
+
+# Host memory of a rank's ring, with the tables of its orders. The default keeps gather, transport and scatter busy for
+# several peers. At the least, each of two roles has a few slots, and at the most the node's bound on slots is near.
+RING_BYTES = 256 << 20
+RING_BYTES_LEAST = 8 << 20
+RING_BYTES_MOST = 16 << 30
+
+# A slot crosses PCIe 5 in a third of a millisecond, which amortizes the cost of starting a copy. A small ring has
+# smaller slots instead of fewer than about SLOTS_WANTED.
+SLOT_BYTES = 16 << 20
+SLOTS_WANTED = 8
+
+# Fits the largest table of an order: 1,024 pieces and 32,768 units.
+TABLE_BYTES = 224 << 10
+
+# GPU memory of a rank for the slots and tables of one launch; engines leave this much free.
+DEVICE_BYTES = 64 << 20
+
+# The kernel's blocks. This many copy several times faster than the bus, and leave most of the GPU to the model.
+KERNEL_BLOCKS = 16
 
 # The size of the GPU buffer for staging; engines leave this much free. Copying a full buffer over the bus takes about a
 # millisecond, which amortizes the cost of starting a copy.

@@ -8,8 +8,9 @@ import math
 import mmap
 import os
 import weakref
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, Protocol
 
 from . import hostmem, limits
 
@@ -98,6 +99,37 @@ class Exported:
 
     def __del__(self) -> None:
         os.close(self.fd)
+
+
+class Orders(Protocol):
+    """The ring through which an engine copies a cache that its node cannot reach. Only the link's thread calls it."""
+
+    slot_bytes: int
+    slots: int
+
+    def region(self) -> Region:
+        """Returns the memory of the ring, which is new after `retire`. Raises MemoryError and RuntimeError."""
+
+    def put(self, order: Any, send: Callable[[Any], None]) -> None:
+        """Queues an order. Its answer is passed to `send`."""
+
+    def after(self, room: int, show: Callable[[], None]) -> None:
+        """Calls `show`, on any thread, when the orders of a room number have ended."""
+
+    def retire(self) -> None:
+        """Drops the orders that wait, waits for the others, and gives up the ring: a peer may still write into it."""
+
+    def close(self) -> None:
+        """Frees everything."""
+
+
+@dataclass(eq=False)
+class Private:
+    """Memory that the node knows only by its length."""
+
+    address: int
+    length: int
+    ring: Orders = field(init=False, repr=False)
 
 
 # Weak, so that a region is freed with its tensors.

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from kvferry.staging import gpu
-from kvferry.staging.copier import Copier, Copy
+from kvferry.device import gpu
+from kvferry.device.copier import Copier, Copy
 
 
 class Stream:

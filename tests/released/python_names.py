@@ -15,7 +15,7 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 # The documented modules. A module's public names are its __all__, or else its own classes and functions.
-MODULES = ("kvferry", "kvferry.cuda", "kvferry.direct", "kvferry.node", "kvferry.staging", "kvferry.vllm")
+MODULES = ("kvferry", "kvferry.cuda", "kvferry.device", "kvferry.direct", "kvferry.node", "kvferry.staging", "kvferry.vllm")
 # By class, the undocumented members that have no underscore only because the package's other modules use them.
 INTERNAL = {
     "Cache": "__init__ component head_low layers page_rows sample tables",

@@ -21,6 +21,7 @@ type Memory struct {
 	bytes    []byte
 	unmap    func() error
 	near     Near
+	pinned   bool
 	device   *DMABuf // nil for host memory
 	ownsFile bool    // Close closes the dma-buf
 }
@@ -35,6 +36,13 @@ type Near struct {
 
 // SetNear records where the memory is. Call it before Register.
 func (m *Memory) SetNear(n Near) { m.near = n }
+
+// SetPinned marks memory that another process has registered with a GPU. Providers then leave its pages where
+// they are: on AMD, each page that moves suspends that process's work on the GPU. Call it before Register.
+func (m *Memory) SetPinned() { m.pinned = true }
+
+// Pinned reports whether SetPinned was called.
+func (m *Memory) Pinned() bool { return m.pinned }
 
 // Near returns the value given to SetNear.
 func (m *Memory) Near() Near { return m.near }

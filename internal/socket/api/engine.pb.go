@@ -812,7 +812,7 @@ func (x *Ring) GetSlots() uint32 {
 
 // Order tells the engine to copy between its cache and one slot of its ring. Done answers it. The node does
 // not wait for that answer: Complete or Quiet may follow while orders of the room are open. The engine must
-// carry out orders in sequence, and keep a room's pages until the earlier orders of that room have ended.
+// keep a room's pages until the earlier orders of that room have ended. Open orders may run at the same time.
 type Order struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Id      uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`

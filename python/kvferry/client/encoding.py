@@ -8,7 +8,7 @@ from typing import Any
 
 from .. import limits
 from ..description import Model, Rank, Size, Tensor
-from ..memory import Exported, Region
+from ..memory import Exported, Private, Region
 from ..room import Label, Pages, Prefill
 from .messages import ToNode
 
@@ -33,7 +33,7 @@ def attach(
     hashes: bool,
     offers: bool,
     both_roles: bool = False,
-) -> tuple[Any, list[Region | Exported]]:
+) -> tuple[Any, list[Region | Exported | Private]]:
     """Returns the message, and the regions whose descriptors go with it."""
     if role not in ROLES:
         raise ValueError(f"role: got {role!r}, want one of {', '.join(ROLES)}")
@@ -47,11 +47,12 @@ def attach(
             raise ValueError(
                 f"head_bytes of component {known.name}: got {known.head_bytes}, want the {tensor.row_bytes} of its arrays' rows"
             )
-    regions: list[Region | Exported] = []
+    regions: list[Region | Exported | Private] = []
     for tensor in tensors:
         for layer in tensor.layers:
             if layer.region not in regions:
                 regions.append(layer.region)
+    rings = [region.ring for region in regions if isinstance(region, Private)]
     message = ToNode(
         attach={
             "version": VERSION,
@@ -90,7 +91,15 @@ def attach(
             ],
         }
     )
+    if rings:
+        message.attach.features.append("ring")
+        message.attach.ring.slot_bytes, message.attach.ring.slots = rings[0].slot_bytes, rings[0].slots
     return message, regions
+
+
+def done(orders: Sequence[int], error: str) -> Any:
+    """Returns the answer to orders."""
+    return ToNode(done={"orders": orders, "error": error.encode(errors="replace")[: limits.ERROR_BYTES].decode(errors="ignore")})
 
 
 def open(handle: int, room: int, length: int, hash: bytes, limit: float, label: Label, lease: float | None = None) -> Any:

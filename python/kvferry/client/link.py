@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import logging
 import os
 import select
@@ -14,7 +15,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from .. import limits
-from ..memory import Exported, Region
+from ..memory import Exported, Private, Region
 from ..pair import Pair, Reason
 from ..room import Cause, Held, Offer, Pages, Prefill, Room, State
 from . import encoding
@@ -27,7 +28,7 @@ log = logging.getLogger("kvferry")
 class Link:
     """An engine's attachment, which reconnects whenever the connection ends."""
 
-    def __init__(self, path: str, attach: Any, regions: Sequence[Region | Exported]) -> None:
+    def __init__(self, path: str, attach: Any, regions: Sequence[Region | Exported | Private]) -> None:
         self.name = ""
         self.node = ""
         self.connected = False
@@ -44,7 +45,9 @@ class Link:
         # Called by the thread with each offer from prefill. It must neither wait nor raise.
         self.offered: Callable[[Offer], None] = lambda offer: None
 
-        self._path, self._attach, self._regions = path, attach, regions
+        self._path, self._attach = path, attach
+        self._regions = [region for region in regions if not isinstance(region, Private)]
+        self._ring = next((region.ring for region in regions if isinstance(region, Private)), None)
         self._wake = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
         # Held while beginning a room or ending the connection, so that a room is either sent to a live node and
         # recorded here, or fails at once.
@@ -114,11 +117,18 @@ class Link:
         self.changed()  # a final call, in which the callback sees `closed`
         for tenure in (self._tenure, *self._past):
             tenure.close()
+        if self._ring is not None:
+            self._ring.close()
         with self._lock:
             os.close(self._wake)
 
     def _attach_once(self) -> str:
         """Attaches, and reads until the connection ends. Returns why it ended."""
+        try:
+            regions = self._regions if self._ring is None else [self._ring.region()]
+        except (MemoryError, OSError, RuntimeError) as e:
+            self.why_not = Cause("no-node", f"cannot attach without a new ring: {e}")
+            return self.why_not.text
         try:
             connection = Connection.to(self._path)
         except OSError as e:
@@ -129,7 +139,7 @@ class Link:
             return self.why_not.text
         self.why_not = Cause("no-node", f"the KVFerry node at {self._path} has not answered yet")
         self._attach.attach.awaited[:] = sorted({node for tenure in (*self._past, self._tenure) for node in tenure.awaited()})
-        connection.attach(self._attach, [region.fd for region in self._regions])
+        connection.attach(self._attach, [region.fd for region in regions])
         self._connection = connection
         try:
             while not self.closed:
@@ -143,7 +153,7 @@ class Link:
             log.exception("%s: failed to handle a message from the node", self.name)
             reason = repr(e)
         with self._lock:
-            self._connection, self.connected = None, False
+            attached, self._connection, self.connected = self.connected, None, False
             self.why_not = Cause("node-lost", f"the KVFerry node is lost: {reason}", self.node)
         self.pairs = {}
         for room in self._tenure.rooms.values():
@@ -151,6 +161,10 @@ class Link:
                 self._miss(room, self.why_not)
             room.fail(self.why_not)
         connection.close()
+        if attached and self._ring is not None:
+            with contextlib.suppress(RuntimeError):  # the GPU is broken, and copies nothing more
+                self._ring.retire()
+            self._tenure.free()  # only the orders have touched the pages
         return reason
 
     def _miss(self, room: Room, cause: Cause) -> None:
@@ -211,6 +225,8 @@ class Link:
             if pair != self.pairs.get(other):
                 log.log(*pair.line())
             self.pairs = {**self.pairs, other: pair}
+        elif kind == "order" and self._ring is not None:
+            self._ring.put(body, connection.send)
         elif kind == "offered":
             self.offered(Offer(body.room, Prefill(body.prefill.instance, dp=body.prefill.dp), body.length, body.hash, body.request_id))
         elif kind == "shared":
@@ -272,10 +288,8 @@ class Link:
             room.fail(Cause(body.kind, body.text, body.origin))
         elif kind in ("complete", "quiet"):
             del self._tenure.rooms[body.handle]
-            room.quiet = True
-            if kind == "complete" and room.state < State.COMPLETE:
-                room.moved, room.value = body.bytes, body.value
-                room.state = State.COMPLETE
+            show = functools.partial(_end, room, body if kind == "complete" else None)
+            show() if self._ring is None else self._ring.after(room.number, show)
 
     def forked(self) -> None:
         """Closes the connection in a forked child. Otherwise the node would not notice when the parent exits."""
@@ -284,6 +298,14 @@ class Link:
         self.why_not = Cause("forked", "this process was forked from the one that is attached")
         if connection is not None:
             connection.forked()
+
+
+def _end(room: Room, complete: Any) -> None:
+    """Gives a room's pages back to the engine. complete: the node's message if the room is complete, or None."""
+    room.quiet = True
+    if complete is not None and room.state < State.COMPLETE:
+        room.moved, room.value = complete.bytes, complete.value
+        room.state = State.COMPLETE
 
 
 _links: weakref.WeakSet[Link] = weakref.WeakSet()

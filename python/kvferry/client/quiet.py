@@ -45,9 +45,13 @@ class Tenure:
         """Makes the rooms quiet if no process can touch their pages any more. Only for a node whose connection has ended."""
         self._drop_ended()
         if not self._processes:
-            for room in self.rooms.values():
-                room.quiet = True
-            self.rooms.clear()
+            self.free()
+
+    def free(self) -> None:
+        """Makes the rooms quiet."""
+        for room in self.rooms.values():
+            room.quiet = True
+        self.rooms.clear()
 
     def close(self) -> None:
         """Closes the pidfds. This does not make the rooms quiet."""

@@ -18,12 +18,11 @@ from ..client import Engine
 from ..description import Model, Rank, Size
 from ..room import Prefill
 from ..unsupported import UnsupportedError
-from . import versions
+from . import reach, versions
 from .cache import layout, listed
 from .cache.pages import Places
 from .cache.part import Part
 from .cache.rows import Rows
-from .reach import reach
 from .refusals import Refusal
 
 if TYPE_CHECKING:
@@ -80,13 +79,14 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
         self._forward = scheduler.forward_stream if any(part.device.type != "cpu" for part in held) else None
         self._overlaps = self.prefill and versions.installed().overlaps(scheduler)
         streams = [] if self._overlaps else [scheduler.forward_stream]
-        tensors, finish = reach(held, model, scheduler.max_req_len, streams, replaceable=arguments.enable_memory_saver)
-        engine = Engine.attach(
+        self.engine = reach.attach(
             node.for_server(arguments.host, arguments.port),
+            held,
+            streams,
+            replaceable=arguments.enable_memory_saver,
             role=self.role,
             instance=_instance(arguments),
             model=model,
-            tensors=tensors,
             software=f"sglang {versions.number()}",
             rank=rank,
             size=size,
@@ -94,7 +94,6 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
             value_bytes=self.rows.bytes,
             hashes=True,
         )
-        self.engine = finish(engine)
         scheduler.kvferry = self  # for the hooks on the scheduler
 
     def _describe(self, queue: Any, states: Sequence[str], rank: Rank, size: Size) -> tuple[Model, list[Part]]:

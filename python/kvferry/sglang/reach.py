@@ -1,48 +1,45 @@
-"""How the node reaches the cache of a rank: shared memory, RDMA to the GPU, or a staging pool."""
+"""How the node reaches the cache of a rank: shared memory, RDMA to the GPU, or a ring."""
 
 from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
-from .. import cuda
-from ..client import Engine
-from ..description import Model, Tensor
+from .. import cuda, limits
+from ..client import AttachError, Engine
+from ..description import Tensor
+from ..device import DeviceEngine
 from ..direct import DirectEngine
-from ..staging import Pool, StagedEngine
 from ..unsupported import UnsupportedError
 from .cache.part import Part
 
 log = logging.getLogger("kvferry")
 
-# Wraps an attached engine in the engine that serves SGLang's requests.
-Finish = Callable[[Engine], Engine]
 
+def attach(socket: str, parts: Sequence[Part], streams: Sequence[Any], *, replaceable: bool, **options: Any) -> Engine:
+    """Attaches a rank in the fastest way that works.
 
-def reach(
-    parts: Sequence[Part], model: Model, longest: int, streams: Sequence[Any], *, replaceable: bool
-) -> tuple[Sequence[Tensor], Finish]:
-    """Returns the tensors to attach with, and the function that wraps the attached engine.
-
-    longest: tokens of a request. streams: CUDA streams that use the cache, as `StagedEngine` takes them.
+    streams: CUDA streams that use the cache, as `DeviceEngine.of` takes them.
     replaceable: SGLang may map other memory at the cache's addresses.
+    options: the other arguments of `Engine.attach`.
     """
+    if "KVFERRY_STAGING_TOKENS" in os.environ:
+        log.warning("KVFERRY_STAGING_TOKENS has no effect: a cache moves through a ring whose size does not depend on the tokens")
     forced = os.environ.get("KVFERRY_STAGING") == "1"
-    if not parts or (parts[0].device.type == "cpu" and not forced):
-        return [part.tensor() for part in parts], lambda engine: engine
+    if not parts or (parts[0].device.type == "cpu" and not forced and all(part.plain for part in parts)):
+        return Engine.attach(socket, tensors=[part.tensor() for part in parts], **options)
     # Only RDMA can access GPU memory, so a node with any other provider refuses it.
-    if not forced and os.environ.get("KVFERRY_PROVIDERS") == "verbs":
+    if not forced and parts[0].device.type != "cpu" and os.environ.get("KVFERRY_PROVIDERS") == "verbs":
         device = parts[0].device
         try:
             if replaceable:
                 raise UnsupportedError("--enable-memory-saver replaces its memory, and the cards would keep the old one")
-            return direct(parts, cuda.Cuda(device)), lambda engine: DirectEngine(engine, device, streams)
-        except (OSError, UnsupportedError) as error:
-            log.warning("the cache is staged, because RDMA cards cannot reach it: %s", error)
-    pool = Pool([part.cache() for part in parts], model, longest=longest, tokens=int(os.environ.get("KVFERRY_STAGING_TOKENS", "0")))
-    return pool.tensors, lambda engine: StagedEngine(engine, pool, streams=streams)
+            return DirectEngine(Engine.attach(socket, tensors=direct(parts, cuda.Cuda(device)), **options), device, streams)
+        except (OSError, UnsupportedError, AttachError) as error:
+            log.warning("RDMA cards cannot reach the cache, so it moves through host memory: %s", error)
+    return DeviceEngine.of(socket, [part.cache() for part in parts], streams=streams, ring_bytes=_ring_bytes(), **options)
 
 
 def direct(parts: Sequence[Part], driver: cuda.Driver) -> list[Tensor]:
@@ -50,5 +47,14 @@ def direct(parts: Sequence[Part], driver: cuda.Driver) -> list[Tensor]:
     storages = [array.untyped_storage() for part in parts for array in part.arrays.values()]
     exported = cuda.export([(storage.data_ptr(), storage.nbytes()) for storage in storages], driver)
     tensors = [part.tensor() for part in parts]
-    log.info("RDMA cards reach the cache in %d pieces of the GPU's memory", len(exported))
+    log.info("the driver has exported the cache in %d pieces of the GPU's memory", len(exported))
     return tensors
+
+
+def _ring_bytes() -> int:
+    given, least, most = os.environ.get("KVFERRY_RING_MIB"), limits.RING_BYTES_LEAST >> 20, limits.RING_BYTES_MOST >> 20
+    if not given:
+        return limits.RING_BYTES
+    if not given.strip().isdecimal() or not least <= int(given) <= most:
+        raise UnsupportedError(f"KVFERRY_RING_MIB: got {given!r}, want a whole number from {least} to {most}")
+    return int(given) << 20

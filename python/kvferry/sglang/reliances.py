@@ -69,7 +69,7 @@ _QUEUES = [
     *takes(DECODE, "DecodePreallocQueue.add", "req is_retracted"),
     *members(DECODE, "DecodeTransferQueue", "deferred_kv_release_timeout"),
     *members(UTILS, "MetadataBuffers", "output_ids"),
-    *members(SCHEDULER, "Scheduler", "model_config forward_stream max_req_len sliding_window_size req_to_token_pool"),
+    *members(SCHEDULER, "Scheduler", "model_config forward_stream sliding_window_size req_to_token_pool"),
     *members(SCHEDULER, "Scheduler", "spec_algorithm draft_worker"),
     *members("sglang.srt.speculative.spec_info", "SpeculativeAlgorithm", "carries_draft_hidden_states"),
     *members("sglang.srt.speculative.base_spec_worker", "BaseSpecWorker", "_draft_model_runners"),

@@ -1,4 +1,4 @@
-"""Moves caches that no other process can map: GPU memory without RDMA, and whatever else cannot be shared.
+"""Deprecated: `kvferry.device.DeviceEngine` needs no second home for caches, and far less memory.
 
 The client copies pages between the engine's cache and a pool in shared memory, and passes the pool's
 pages to the node. The engine makes the same calls as without staging:
@@ -7,7 +7,7 @@ pages to the node. The engine makes the same calls as without staging:
     engine = StagedEngine(Engine.attach(socket, model=model, tensors=pool.tensors, ...), pool)
 """
 
-from .cache import Cache
+from ..device.cache import Cache
 from .engine import StagedEngine
 from .pool import Pool, PoolError
 from .room import StagedRoom

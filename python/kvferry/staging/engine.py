@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from typing import Any
 
 from ..client import Engine, encoding
+from ..device.copier import Copier, Copy
 from ..room import NO_LABEL, Cause, Label, Pages, Prefill, Room, State
-from .copier import Copier, Copy
 from .pool import Pool
 from .receiving import Receiving
 from .reservations import Reservations, TooLongError

@@ -11,8 +11,8 @@ from typing import Any
 
 from .. import limits
 from ..description import Model, Tensor
-from . import gpu
-from .cache import Cache, device
+from ..device import gpu
+from ..device.cache import Cache, device
 from .section import Section
 
 log = logging.getLogger("kvferry")

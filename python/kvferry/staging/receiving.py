@@ -7,8 +7,8 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
+from ..device.copier import Copy
 from ..room import Cause, Label, Pages, Prefill, Room, State
-from .copier import Copy
 from .room import StagedRoom
 from .transfer import Resources, own_pages, own_slot
 

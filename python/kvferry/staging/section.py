@@ -9,8 +9,8 @@ from typing import Any
 
 from .. import limits
 from ..description import Layer, Tensor
+from ..device.cache import Cache, device, library
 from ..memory import Region
-from .cache import Cache, device, library
 from .selection import Numbers, boxes, runs, selections
 from .tables import split
 

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from ..device.copier import Copy
 from ..room import Cause, Pages, Room, State
-from .copier import Copy
 from .room import StagedRoom
 from .transfer import Resources, own_pages
 

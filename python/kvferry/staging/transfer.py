@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from ..client import Engine
+from ..device.copier import Copier
 from ..room import Pages
-from .copier import Copier
 from .pool import Pool
 from .reservations import Reservations
 from .room import StagedRoom

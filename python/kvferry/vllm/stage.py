@@ -8,10 +8,10 @@ from typing import Any
 
 from .. import identity
 from ..client import Engine
+from ..device.copier import Copy
 from ..limits import LOOK_SECONDS
 from ..room import NO_LABEL, Cause, Label, Offer, Pages, Prefill, Room, State
 from ..staging import Pool, StagedEngine
-from ..staging.copier import Copy
 from ..staging.receiving import Receiving
 from ..staging.room import StagedRoom
 from .arrivals import Writer

@@ -16,7 +16,7 @@ class Mutant:
     """A change that removes one wait from the package."""
 
     name: str
-    file: str  # within the package, such as staging/copier.py
+    file: str  # within the package, such as device/copier.py
     old: str  # occurs once in the file
     new: str
     caught_by: str = ""  # the test that must fail
@@ -27,7 +27,7 @@ class Mutant:
 def mutated(site: Path, file: str, old: str, new: str) -> Iterator[Path]:
     """Yields a folder to put on the import path before site. It holds a copy of site's package kvferry, with one change.
 
-    file: within the package, such as staging/copier.py. old must occur once in it.
+    file: within the package, such as device/copier.py. old must occur once in it.
     """
     text = (site / "kvferry" / file).read_text()
     assert text.count(old) == 1, f"{file}: got {text.count(old)} times {old!r}, want it once"

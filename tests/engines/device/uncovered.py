@@ -17,6 +17,7 @@ CALLS |= {"now", "wait_for_copies", "beside_captures"}
 MOST_ARGUMENTS = {"record": 1, "query": 0}
 # Classes that take events or streams, with the position and the name of that argument.
 ARGUMENTS = {"Copy": (2, "after"), "Copier": (1, "streams"), "DirectEngine": (2, "streams"), "StagedEngine": (2, "streams")}
+ARGUMENTS |= {"DeviceEngine": (2, "streams"), "of": (3, "streams")}
 # An attribute with such an ending is a stream or an event of an engine.
 ENDINGS = ("_stream", "_event")
 
@@ -74,7 +75,7 @@ def _waits(tree: ast.AST) -> Iterator[ast.expr]:
                 yield node
             elif last in ARGUMENTS:
                 position, keyword = ARGUMENTS[last]
-                yield from node.args[position : position + 1]
+                yield from (given for given in node.args[position : position + 1] if ast.unparse(given) != "()")
                 yield from (given.value for given in node.keywords if given.arg == keyword)
         elif isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Load) and node.attr.endswith(ENDINGS) and node not in called:
             yield node

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from .mutants import Mutant
 
-COPIER, ENGINE, POOL, DIRECT = "staging/copier.py", "staging/engine.py", "staging/pool.py", "direct.py"
+COPIER, ENGINE, POOL, GATE = "device/copier.py", "staging/engine.py", "staging/pool.py", "device/gate.py"
 
 
 def _prefill(case: str) -> str:
@@ -39,7 +39,7 @@ MUTANTS = [
     Mutant("no-wait-after-a-failure", COPIER, "    finally:", "    except ():\n        pass\n    else:",
            _copier("a_failed_copy_ends_only_after_the_gpu_is_done")),
     Mutant("default-stream", COPIER, "torch.cuda.set_stream(stream)", "pass", _prefill("current-staged")),
-    Mutant("pooled-stream", "staging/gpu.py", "ExternalStream(handle.value, torch.cuda.current_device())", "Stream()",
+    Mutant("pooled-stream", "device/gpu.py", "ExternalStream(handle.value, torch.cuda.current_device())", "Stream()",
            _copier("the_stream_is_none_that_torch_gives_to_an_engine"), "not in"),
     Mutant("first-device", COPIER, "torch.cuda.set_device(device)", "pass", _copier("the_copier_uses_only_its_device[cuda]"), "0 == 1"),
     Mutant("copy-breaks-capture", COPIER, "stack.enter_context(gpu.beside_captures())", "pass",
@@ -57,10 +57,12 @@ MUTANTS = [
            _copier("a_pool_uses_only_its_device_until_it_is_freed"), CONTEXTS),
     Mutant("unpin-breaks-capture", POOL, ", gpu.beside_captures()", "",
            _copier("a_pool_that_is_freed_breaks_no_capture[another]"), CAPTURE),
-    Mutant("direct-no-streams", DIRECT, "Copier(device, streams,", "Copier(device, (),", _decode("listed-direct")),
-    Mutant("direct-no-given-event", DIRECT, "[after] if after else self._gpu.now()", "self._gpu.now()", _prefill("unknown-direct")),
-    Mutant("direct-chunk", DIRECT, "else self._gpu.now()", "else ()", _prefill("current-direct")),
-    Mutant("direct-receive", DIRECT, "ask, self._gpu.now())", "ask)", _decode("current-direct")),
+    Mutant("ring-no-streams", "device/engine.py", "where, streams)", "where)", _decode("listed-ring")),
+    Mutant("transfer-on-default-stream", "device/kernel.py", "torch.cuda.current_stream().cuda_stream", "0", _prefill("current-ring")),
+    Mutant("gate-no-streams", GATE, "Copier(device, streams,", "Copier(device, (),", _decode("listed-ring")),
+    Mutant("gate-no-given-event", GATE, "[after] if after else self._gpu.now()", "self._gpu.now()", _prefill("unknown-ring")),
+    Mutant("gate-chunk", GATE, "else self._gpu.now()", "else ()", _prefill("current-ring")),
+    Mutant("gate-receive", GATE, "ask, self._gpu.now())", "ask)", _decode("current-ring")),
     Mutant("export-on-first-device", "cuda.py", "with torch.cuda.device(self._device):", "if True:",
            _copier("any_thread_exports_tensors_of_any_size"), "invalid device context"),
 ]

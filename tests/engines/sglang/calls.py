@@ -32,7 +32,6 @@ from kvferry import Label
 from kvferry.sglang import adapters, hooks, prompt, versions
 from kvferry.sglang.receiver import Receiver
 from kvferry.sglang.sender import Sender
-from kvferry.staging import StagedEngine
 from kvferry.unsupported import UnsupportedError
 
 from ..processes import free_ports
@@ -157,8 +156,6 @@ class Calls:
 
     def other_rank_fails(self, room: int) -> None:
         """SGLang's own polls do not end a request that has failed on another rank while this rank's room may read its pages."""
-        if isinstance(self.prefill.manager.engine, StagedEngine):  # the node never reads its pages
-            return
         for poll in engine.release_polls():
             with self.last_chunk_unanswered(secrets.randbits(63) | 1) as sender, envs.SGLANG_TEST_DISAGG_FAILURE_PROB.override(1):
                 assert poll([sender]) == [KVPoll.Transferring] and sender.given_up
@@ -167,8 +164,6 @@ class Calls:
 
     def other_stage_fails(self, room: int) -> None:
         """A stage that is told of a failure does not go on to free the pages while its room may read them."""
-        if isinstance(self.prefill.manager.engine, StagedEngine):
-            return
         with ThreadPoolExecutor(1) as thread, self.last_chunk_unanswered(room) as sender:
             ended = thread.submit(lambda: (why(sender), sender.holds_pages))
             wait(lambda: bool(sender.given_up), "the room is not aborted")

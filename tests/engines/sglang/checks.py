@@ -49,13 +49,13 @@ def pair(lab: Lab, staged: bool = False) -> str:
     assert not errors, "\n".join(errors)
     for role, server, first in zip(("prefill", "decode"), (servers.prefill, servers.decode), answers[0], strict=True):
         log = server.process.log.read_text()
-        assert staged == ("staging pool" in log), "the server's use of staging does not match KVFERRY_STAGING"
+        assert staged == ("through a ring" in log), "the server's use of a ring does not match KVFERRY_STAGING"
         assert first.content["meta_info"]["id"] in request_ids(log, role), f"the {role} node did not log the ID of {first}"
     return f"{len(asked)} of {len(asked)} answers are right"
 
 
 def staging(lab: Lab) -> str:
-    """Repeats the tests `calls`, `pair` and `leaving` with a staged cache, as on a GPU."""
+    """Repeats the tests `calls`, `pair` and `leaving` through a ring, as on a GPU."""
     return f"{calls(lab, staged=True)}; {pair(lab, staged=True)}; {traffic.leaving(lab, staged=True)}"
 
 

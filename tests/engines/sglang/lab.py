@@ -18,8 +18,6 @@ class Lab(Workplace):
 
     # A prompt whose chunks take long enough to abort it between them.
     chunked_tokens = 1900
-    # A prompt that needs every page of a staging pool. 0: the pools are larger than any prompt.
-    longest_tokens = 0
 
     def __init__(self, folder: Path, site: Path, release: Release) -> None:
         super().__init__(folder, site, release)

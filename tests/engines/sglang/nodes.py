@@ -82,7 +82,7 @@ def killed_midway(lab: Lab) -> str:
         for answer in (answer.result() for answer in answers):
             assert answer.status == HTTPStatus.INTERNAL_SERVER_ERROR and CAUSE.search(str(answer.content)), str(answer)
         wait_until_paired(servers)
-        check_free(lab, servers)
+        check_free(servers)
     asked = lab.prompts(seed=3)
     errors = wrong(lab.oracle(model), asked, [servers.ask(prompt)[1] for prompt in asked])
     assert not errors, "\n".join(errors)

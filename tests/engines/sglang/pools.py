@@ -32,7 +32,6 @@ from kvferry.memory import Exported
 from kvferry.sglang import versions
 from kvferry.sglang.cache import layout, listed
 from kvferry.sglang.reach import direct
-from kvferry.staging import Pool, StagedEngine
 from kvferry.unsupported import UnsupportedError
 
 from ..processes import free_ports
@@ -80,7 +79,7 @@ def with_draft(pool: Any, draft: Any) -> layout.Pools:
     return layout.Pools(pool, [], draft=draft, draft_config=SimpleNamespace(get_total_num_kv_heads=lambda: 4))
 
 
-# Pools that must be staged, because their rows are not evenly spaced.
+# Pools that need a ring, because their rows are not evenly spaced.
 STAGED_ONLY = {"interleaved-scales"}
 LATENT_WINDOWS = {"enable_memory_saver": False, "page_size": 16, "device": "cpu", **RANKS}
 POOLS = {
@@ -121,10 +120,8 @@ def attach(role: Literal["prefill", "decode"], socket: str, name: str, pools: la
     """Attaches a server's pools to a node."""
     parts, facts = described(pools)
     model = Model(f"{name}-{staged}", [part.component for part in parts], facts=facts)
-    staging = Pool([part.cache() for part in parts], model, longest=LENGTH, buffered=True) if staged else None
-    tensors = staging.tensors if staging else [part.tensor() for part in parts]
-    engine = Engine.attach(socket, role=role, instance=f"{model.id}-{role}", model=model, tensors=tensors, software="test")
-    return StagedEngine(engine, staging) if staging else engine
+    fields = {"role": role, "instance": f"{model.id}-{role}", "model": model, "software": "test"}
+    return states.attached(socket, parts, staged, **fields)
 
 
 def move(name: str, prefill: str, decode: str, staged: bool) -> int:

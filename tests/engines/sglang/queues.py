@@ -43,7 +43,7 @@ class Server:
         self.bootstrap_port = bootstrap_port
         drafts = SimpleNamespace(_draft_model_runners=lambda: [SimpleNamespace(model_config=model)])
         self.scheduler = SimpleNamespace(
-            model_config=model, sliding_window_size=None, max_req_len=1000, req_to_token_pool=self.requests, draft_worker=drafts,
+            model_config=model, sliding_window_size=None, req_to_token_pool=self.requests, draft_worker=drafts,
             enable_overlap=self.overlaps, forward_stream=self.forward, spec_algorithm=SpeculativeAlgorithm.NONE,
         )  # fmt: skip
         self.queue = SimpleNamespace(

@@ -37,7 +37,7 @@ def requests(lab: Lab) -> str:
                 answer = waiting.result()
             expected = f"refused by {refusing.process.name}", reason
             assert answer.status == HTTPStatus.BAD_REQUEST and all(part in str(answer.content) for part in expected), f"{bad}: {answer}"
-    check_free(lab, servers)
+    check_free(servers)
     return "8 requests that one side rejects get a 400 from the other"
 
 

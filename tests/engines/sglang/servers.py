@@ -79,7 +79,7 @@ class Deployment:
         }
 
 
-# Makes a server copy its cache through a staging pool, as it does for a cache on a GPU.
+# Makes a server copy its cache through a ring, as it does for a cache on a GPU.
 STAGED = {"KVFERRY_STAGING": "1"}
 
 

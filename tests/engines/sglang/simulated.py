@@ -26,8 +26,6 @@ from .servers import Deployment, Pair, Role, gpu_environment
 from .waits import MUTANTS
 
 SEEDED = "29"
-# The pool has pages for exactly one request of the greatest length, so `check_free` notices a single page that is held.
-ONE_REQUEST = {"KVFERRY_STAGING_TOKENS": "512"}
 
 
 class ShortWindow(tiny.Tiny):
@@ -47,7 +45,6 @@ class Lab(cpu.Lab):
     """Has the models and the prompts for the simulated GPU."""
 
     chunked_tokens = 400
-    longest_tokens = 500
 
     @functools.cache  # noqa: B019 - the only instance lives as long as the program
     def tiny(self, kind: str, seed: int = 0) -> tiny.Tiny:
@@ -55,7 +52,7 @@ class Lab(cpu.Lab):
         return (ShortWindow if kind == "windows" else tiny.Tiny)(kind, self.folder / f"seed-{seed}" / kind, seed)
 
     def usual(self) -> Deployment:
-        return Deployment(self.tiny("llama").folder, decode=Role(options=(CACHING,)), environment=ONE_REQUEST, order=device.LATE)
+        return Deployment(self.tiny("llama").folder, decode=Role(options=(CACHING,)), order=device.LATE)
 
     def tuned(self) -> Path:
         return self.tiny("llama", 1).folder
@@ -89,7 +86,7 @@ def serve(lab: Lab, deployment: Deployment) -> str:
             hits["decode"] = _cached(last)
     assert all(hits.values()), f"tokens from prefix caches: {hits}"
     _check_arrived(servers, [answer.content["meta_info"]["id"] for answer in answers])
-    traffic.check_free(lab, servers)
+    traffic.check_free(servers)
     return f"{len(answers)} answers are right, each from a cache that arrived; tokens from prefix caches: {hits}"
 
 
@@ -102,7 +99,7 @@ def _check_arrived(servers: Pair, requests: Sequence[str]) -> None:
     logs = [server.process.log.read_text() for server in (servers.prefill, servers.decode)]
     missing = set(requests) - set(request_ids(logs[1], "decode"))
     assert not missing, f"no cache arrived for the requests {missing}"
-    assert all("staging pool" in log and re.search(r"disable_overlap_schedule\W+False", log) for log in logs), "no staging, or no overlap"
+    assert all("by Triton" in log and re.search(r"disable_overlap_schedule\W+False", log) for log in logs), "no kernel, or no overlap"
     assert "CUDA graph end" in logs[1] or "cuda graph end" in logs[1], "decode captured no graph"
 
 

@@ -5,19 +5,21 @@ Each rank's expected data is sliced from whole-model tensors, the way SGLang's l
 
 from __future__ import annotations
 
+import os
 import secrets
 import time
 from types import SimpleNamespace
 from typing import Any, Literal
+from unittest import mock
 
 import torch
 from sglang.srt.mem_cache.memory_pool import HybridLinearKVPool, HybridReqToTokenPool, MHATokenToKVPool
 from sglang.srt.runtime_context import get_parallel
 
 from kvferry import Engine, Model, Pages, Prefill, Rank, Size, State
+from kvferry.sglang import reach
 from kvferry.sglang.cache import layout, listed
 from kvferry.sglang.pool import InRegions
-from kvferry.staging import Pool, StagedEngine
 
 from . import engine
 from .engine import shared
@@ -59,6 +61,12 @@ class Whole:
         return inputs.T if self.model.inputs_first else inputs, matrices.chunk(ranks)[rank] if matrices.numel() else matrices
 
 
+def attached(socket: str, parts: list[Any], staged: bool, **options: Any) -> Engine:
+    """Attaches parts as the plug-in does. staged: through a ring, as if they were on a GPU."""
+    with mock.patch.dict(os.environ, KVFERRY_STAGING=str(int(staged)), KVFERRY_RING_MIB="8"):
+        return reach.attach(socket, parts, (), replaceable=False, **options)
+
+
 class Server:
     """One rank of a server."""
 
@@ -91,13 +99,9 @@ class Server:
             listed.check(listed.buffers(engine.listed(self.pool, count, requests)), parts)
         held = [part for part in parts if part.arrays]
         kept = Model(name, [part.component for part in parts], facts=facts)
-        staging = Pool([part.cache() for part in held], kept, longest=LENGTH, buffered=True) if staged else None
-        self.engine = Engine.attach(
-            socket, role=role, instance=f"{name}-{role}", model=kept, software="test", rank=rank, size=size,
-            tensors=staging.tensors if staging else [part.tensor() for part in held],
-        )  # fmt: skip
-        if staging:
-            self.engine = StagedEngine(self.engine, staging)
+        self.engine = attached(
+            socket, held, staged, role=role, instance=f"{name}-{role}", model=kept, software="test", rank=rank, size=size
+        )
 
     def pages_from(self, token: int) -> list[Pages]:
         """Returns the request's pages that start at or after a token, if the rank has any."""

@@ -8,7 +8,6 @@ from __future__ import annotations
 import os
 import secrets
 import sys
-from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
@@ -18,11 +17,11 @@ from sglang.srt.configs.model_config import ModelConfig
 from sglang.srt.disaggregation.base.conn import KVPoll
 from sglang.srt.disaggregation.utils import DisaggregationMode
 
-from kvferry import Model, Rank, Room, Size
+from kvferry import Engine, Model, Rank, Room, Size
+from kvferry.device import DeviceEngine
 from kvferry.direct import DirectEngine
-from kvferry.memory import Exported
+from kvferry.sglang import reach
 from kvferry.sglang.cache import layout
-from kvferry.sglang.reach import reach
 from kvferry.sglang.receiver import Receiver
 from kvferry.sglang.sender import Sender
 
@@ -134,21 +133,23 @@ class Cases:
         sender.send(SOURCE, [])
         self.check(sender, receiver, value)
 
-    def reach(self, replaceable: bool) -> Any:
-        """Returns how a server with only RDMA reaches decode's cache."""
+    def attach(self, replaceable: bool) -> tuple[Any, Any]:
+        """Returns the engine of a server with only RDMA, and its tensors. There is no RDMA card, so it attaches to no node."""
         parts, _ = layout.describe(layout.Pools(self.decode.pool, []), self.decode.model, 0, Rank(), Size())
-        with mock.patch.dict(os.environ, KVFERRY_PROVIDERS="verbs"):
-            return reach(parts, Model("m", [part.component for part in parts]), LENGTH, [self.decode.forward], replaceable=replaceable)
+        model = Model("m", [part.component for part in parts])
+        with mock.patch.dict(os.environ, KVFERRY_PROVIDERS="verbs"), mock.patch.object(Engine, "attach") as attach:
+            made = reach.attach("", parts, [self.decode.forward], replaceable=replaceable, model=model)
+        return made, attach.call_args.kwargs["tensors"]
 
     def direct(self) -> None:
         """Direct RDMA exports from the cache's own GPU, and passes pages to the node only after the forward pass."""
         with torch.cuda.device(2):
-            tensors, finish = self.reach(replaceable=False)
+            direct, tensors = self.attach(replaceable=False)
         bus = torch.cuda.get_device_properties(self.decode.pool.k_buffer[0].device).pci_bus_id
         assert {layer.region.pci for tensor in tensors for layer in tensor.layers} == {f"0000:{bus:02x}:00.0"}
-        done = []  # there is no RDMA card, so the messages go no further
-        direct = finish(SimpleNamespace(_link=SimpleNamespace(send=lambda message: done.append(self.decode.forward.query()))))
         assert isinstance(direct, DirectEngine)
+        done = []
+        direct._link.send = lambda message: done.append(self.decode.forward.query())
         self.decode.compute(self.decode.forward, TARGET, 1)
         direct.chunk(Room(1, 1, 60), LENGTH, last=True)
         wait(lambda: bool(done), "the chunk is not sent")
@@ -156,11 +157,18 @@ class Cases:
 
     def memory_saver(self) -> None:
         """Memory that SGLang can replace is not exported."""
-        tensors, _ = self.reach(replaceable=True)
-        assert not any(isinstance(layer.region, Exported) for tensor in tensors for layer in tensor.layers)
+        assert isinstance(self.attach(replaceable=True)[0], DeviceEngine)
+
+    def refused_export(self) -> None:
+        """If the node refuses exported memory, the cache moves through the ring. This node has no RDMA."""
+        with mock.patch.dict(os.environ, KVFERRY_PROVIDERS="verbs"):
+            parts, _ = layout.describe(layout.Pools(self.decode.pool, []), self.decode.model, 0, Rank(), Size())
+            fields = {"role": "decode", "instance": "other", "model": Model("m", [part.component for part in parts]), "software": "test"}
+            with reach.attach(self.decode.manager.engine._link._path, parts, [], replaceable=False, **fields) as made:
+                assert isinstance(made, DeviceEngine) and made.connected
 
 
-CASES = ("given_event", "no_event", "last_chunk", "no_overlap", "earlier_writes", "direct", "memory_saver")
+CASES = ("given_event", "no_event", "last_chunk", "no_overlap", "earlier_writes", "direct", "memory_saver", "refused_export")
 
 if __name__ == "__main__":
     torch.cuda.set_device(1)

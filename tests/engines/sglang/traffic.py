@@ -34,7 +34,7 @@ def crowd(lab: Lab) -> str:
         f"{len(p)} tokens: alone {a}, together {t}" for p, a, t in zip(asked, alone, together, strict=True) if a is None or t.tokens != a
     ]
     assert not errors, "\n".join(errors)
-    check_free(lab, servers)
+    check_free(servers)
     return f"{REQUESTS} requests, {AT_ONCE} at once, get the same answers as sequential requests, and all pages are free"
 
 
@@ -59,7 +59,7 @@ def leaving(lab: Lab, staged: bool = False) -> str:
         leave.within(leaver, other)
         leave.client(leaver, other)
     leave.after()
-    check_free(lab, servers)
+    check_free(servers)
     asked = lab.prompts(seed=6)
     errors = wrong(lab.oracle(model), asked, [servers.ask(prompt)[1] for prompt in asked])
     assert not errors, "\n".join(errors)
@@ -152,21 +152,7 @@ def _wait(condition: Callable[[], bool], otherwise: str) -> None:
         time.sleep(0.05)
 
 
-def check_free(lab: Lab, servers: Pair) -> None:
-    """Raises if pages stay in use though no request is open: the engines' own, or those of a staging pool that holds one request."""
-    _check_idle(servers)
-    if not lab.longest_tokens:
-        return
-    # Prefill computes a request only when both pools have given it their pages.
-    body = servers.body(lab.prompts(secrets.randbits(32), [lab.longest_tokens])[0]) | {"rid": secrets.token_hex()}
-    with ThreadPoolExecutor(2) as threads:
-        answers = [threads.submit(server.generate, body) for server in (servers.prefill, servers.decode)]
-        wait_for_chunk(servers, body, answers[0])
-        assert not answers[0].done() or answers[0].result().status == HTTPStatus.OK, str(answers[0].result())
-        abort(servers.decode, body["rid"])
-    _check_idle(servers)
-
-
-def _check_idle(servers: Pair) -> None:
+def check_free(servers: Pair) -> None:
+    """Raises if pages stay in use though no request is open."""
     for server in (servers.prefill, servers.decode):
         _wait(lambda server=server: not server.used_tokens(), f"the {server.process.name} server does not free its pages")

@@ -32,7 +32,7 @@ def from_disk(lab: Lab) -> str:
         server.forget()
         _load(server, old, **BACK_TO_THE_START)
     _expect_answer(lab, servers, old, prompt)
-    check_free(lab, servers)
+    check_free(servers)
     return "no cache crossed an update, and each refusal names the weights"
 
 

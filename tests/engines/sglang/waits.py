@@ -12,6 +12,6 @@ MUTANTS = [
     Mutant("which-pass", "sglang/manager.py", "self._forward = scheduler.forward_stream if", "self._forward = None if", "no_event"),
     Mutant("forward-at-prefill", "sglang/manager.py", _FORWARD, "[] if self.prefill else [scheduler.forward_stream]", "no_overlap"),
     Mutant("forward-at-decode", "sglang/manager.py", _FORWARD, "[]", "earlier_writes"),
-    Mutant("staged-streams", "sglang/reach.py", "pool, streams=streams)", "pool)", "earlier_writes"),
+    Mutant("ring-streams", "sglang/reach.py", "streams=streams, ", "", "earlier_writes"),
     Mutant("direct-streams", "sglang/reach.py", "device, streams)", "device)", "direct", _EARLY),
 ]

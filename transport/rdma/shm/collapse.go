@@ -36,9 +36,9 @@ func (c *collapser) forget(id rdma.RegionID) {
 	}
 }
 
-// collapseOnceLocked queues a region for conversion, unless the region has been shared before.
+// collapseOnceLocked queues a region for conversion, unless the region is pinned or has been shared before.
 func (p *Provider) collapseOnceLocked(id rdma.RegionID) {
-	if !p.collapser.shared[id] {
+	if !p.collapser.shared[id] && !p.core.Regions.Memory(id).Pinned() {
 		p.collapser.shared[id] = true
 		p.collapseLocked(id)
 	}

@@ -20,7 +20,7 @@ class Rows:
     layers: Sequence[int]  # of the whole model
     bytes: int
     dtype: str
-    arrays: Mapping[int, torch.Tensor]  # by layer, as staging.Cache.of takes them
+    arrays: Mapping[int, torch.Tensor]  # by layer, as Cache.of takes them
 
 
 def describe(

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import torch
 
 from ...description import Component, Tensor
-from ...staging import Cache
+from ...device import Cache
 from ...unsupported import UnsupportedError
 
 DTYPES = {
@@ -33,7 +33,7 @@ def dtype_name(dtype: torch.dtype) -> str:
 class Part:
     """A component of the model and this rank's share of it.
 
-    The arrays have the axes that staging.Cache.of expects. The arrays of a state component are indexed by slot instead of page.
+    The arrays have the axes that Cache.of expects. The arrays of a state component are indexed by slot instead of page.
     """
 
     component: Component
@@ -45,14 +45,19 @@ class Part:
         """The device of the arrays. Unlike a pool's own `device`, it has the index of the GPU."""
         return next(iter(self.arrays.values())).device
 
+    @property
+    def plain(self) -> bool:
+        """Whether the rows of a page are evenly spaced. Otherwise only a ring can move them."""
+        return all(array.dim() == 4 for array in self.arrays.values())
+
     def tensor(self) -> Tensor:
         """Describes arrays in shared memory to a node."""
-        if any(array.dim() > 4 for array in self.arrays.values()):
-            raise UnsupportedError(f"KVFerry has to stage {self.component.name} of this cache: set KVFERRY_STAGING=1")
+        if not self.plain:
+            raise UnsupportedError(f"the rows of {self.component.name} are not evenly spaced")
         return Tensor.of(self.component.name, self.arrays, head_low=self.head_low, slot=self.component.slot)
 
     def cache(self) -> Cache:
-        """Describes the arrays to the staging pool. Use it if only this process can read them."""
+        """Describes the arrays to a `DeviceEngine`. Use it if only this process can read them."""
         return Cache.of(self.component.name, self.arrays, head_low=self.head_low)
 
 

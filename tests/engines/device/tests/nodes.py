@@ -13,7 +13,8 @@ from typing import Any
 import torch
 from simulated_gpu import kernels
 
-from kvferry import Component, Engine, Model, Region, Tensor
+from kvferry import Component, Engine, Model, Region, Tensor, limits
+from kvferry.device import DeviceEngine
 from kvferry.direct import DirectEngine
 from kvferry.node import program
 from kvferry.node.keeper import _free_ports
@@ -49,11 +50,12 @@ def started(folder: Path) -> Iterator[Nodes]:
 class Kind:
     """A kind of cache."""
 
-    direct: bool = False
+    path: str = "ring"  # or direct, or staged
     heads_first: bool = False  # as in vLLM, with a row's key and value side by side
     dtype: torch.dtype = torch.bfloat16
     window: int = 0
     slot: bool = False
+    elements_first: bool = False  # as keys on CPUs, so that a row is not contiguous
 
     def model(self) -> Model:
         """Returns the model. It pairs only with those of this process."""
@@ -68,14 +70,19 @@ class Side:
     def __init__(self, nodes: Nodes, role: str, kind: Kind) -> None:
         self.device = device = torch.device("cuda", DEVICES[role])
         self.streams = {name: torch.cuda.Stream(device) for name in ("listed", "unknown")} | {"current": torch.cuda.current_stream(device)}
-        if kind.direct:
-            self.cache, tensors = _mapped(kind, device)
-        else:
-            self.cache, self.pool = _staged(kind, device, self.streams["unknown"])
-            tensors = self.pool.tensors
         fields: dict[str, Any] = {"role": role, "instance": f"{role}-{os.getpid()}", "model": kind.model(), "software": "test"}
-        engine, listed = Engine.attach(nodes[role], tensors=tensors, **fields), [self.streams["listed"]]
-        self.engine = DirectEngine(engine, device, listed) if kind.direct else StagedEngine(engine, self.pool, streams=listed)
+        listed = [self.streams["listed"]]
+        if kind.path == "direct":
+            self.cache, tensors = _mapped(kind, device)
+            self.engine = DirectEngine(Engine.attach(nodes[role], tensors=tensors, **fields), device, listed)
+            return
+        self.cache, caches = _on_device(kind, device)
+        if kind.path == "ring":
+            self.engine = DeviceEngine.of(nodes[role], caches, streams=listed, ring_bytes=limits.RING_BYTES_LEAST, **fields)
+            return
+        with _current(self.streams["unknown"]):
+            self.pool = Pool(caches, kind.model(), longest=PAGES * ROWS)
+        self.engine = StagedEngine(Engine.attach(nodes[role], tensors=self.pool.tensors, **fields), self.pool, streams=listed)
 
     def compute(self, stream: str) -> torch.Tensor:
         """Queues new contents for the whole cache on a stream, and returns them."""
@@ -99,14 +106,13 @@ def _mapped(kind: Kind, device: torch.device) -> tuple[torch.Tensor, list[Tensor
         return kernels.mapped(host), [Tensor.of(name, dict(enumerate(part))) for name, part in zip("kv", host, strict=True)]
 
 
-def _staged(kind: Kind, device: torch.device, stream: torch.cuda.Stream) -> tuple[torch.Tensor, Pool]:
-    """Returns a cache and its pool, which is created on a stream."""
+def _on_device(kind: Kind, device: torch.device) -> tuple[torch.Tensor, list[Cache]]:
     cache = torch.zeros(SHAPE, dtype=kind.dtype).to(device)
     if kind.heads_first:
         cache = cache.view(LAYERS, PAGES, HEADS, ROWS, 2, SIZE).permute(4, 0, 1, 3, 2, 5)
-    caches = [Cache.of(name, dict(enumerate(part))) for name, part in zip("kv", cache, strict=True)]
-    with _current(stream):
-        return cache, Pool(caches, kind.model(), longest=PAGES * ROWS)
+    elif kind.elements_first:
+        cache = cache.view(2, LAYERS, PAGES, HEADS, SIZE, ROWS).permute(0, 1, 2, 5, 3, 4)
+    return cache, [Cache.of(name, dict(enumerate(part))) for name, part in zip("kv", cache, strict=True)]
 
 
 @contextlib.contextmanager

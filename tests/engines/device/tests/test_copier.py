@@ -13,9 +13,9 @@ import torch
 from simulated_gpu import runtime
 
 from kvferry import Region, cuda
+from kvferry.device.copier import Copier, Copy
 from kvferry.selftest import load, side, speed
 from kvferry.staging import Cache, Pool
-from kvferry.staging.copier import Copier, Copy
 
 from .nodes import SHAPE, Kind
 from .support import PATIENCE_S, on_another_thread, settled, until

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import gc
 import os
+import sys
 import threading
 from collections.abc import Callable
+from dataclasses import replace
 
 import pytest
 import torch
 from simulated_gpu import kernels, runtime
 
 from kvferry import Pages, Prefill, Room, State, limits
+from kvferry.device import gpu
 from kvferry.staging import section
 
 from .nodes import DEVICES, HEADS, LAYERS, ROWS, SIZE, Kind, Nodes, Side
@@ -19,9 +22,9 @@ from .support import capture_mode, until
 
 FROM, TO = [9, 2, 3, 4, 12], [5, 6, 1, 14, 8]
 LENGTH = len(FROM) * ROWS - 1
-STAGED = Kind()
+RING, STAGED = Kind(), Kind("staged")
 
-both_engines = pytest.mark.parametrize("kind", [STAGED, Kind(direct=True)], ids=["staged", "direct"])
+all_engines = pytest.mark.parametrize("kind", [RING, STAGED, Kind("direct")], ids=["ring", "staged", "direct"])
 
 
 class Request:
@@ -61,7 +64,7 @@ class Request:
         assert not wrong, f"{wrong} rows are wrong"
 
 
-@both_engines
+@all_engines
 @pytest.mark.parametrize("stream", ["current", "listed", "unknown"])
 def test_prefill_waits_for_the_computation(nodes: Nodes, kind: Kind, stream: str) -> None:
     request = Request(nodes, kind)
@@ -69,7 +72,7 @@ def test_prefill_waits_for_the_computation(nodes: Nodes, kind: Kind, stream: str
     request.check()
 
 
-@both_engines
+@all_engines
 @pytest.mark.parametrize("stream", ["current", "listed"])
 def test_decode_waits_for_earlier_writes(nodes: Nodes, kind: Kind, stream: str) -> None:
     request = Request(nodes, kind)
@@ -84,10 +87,14 @@ def test_decode_waits_for_earlier_writes(nodes: Nodes, kind: Kind, stream: str) 
         pytest.param(Kind(heads_first=True, dtype=torch.float8_e4m3fn), 0, id="fp8"),
         pytest.param(Kind(window=2 * ROWS), 0, id="window"),
         pytest.param(Kind(slot=True), 0, id="state"),
+        pytest.param(Kind(elements_first=True), 1, id="elements-first"),
     ],
 )
-def test_each_kind_of_cache_arrives(nodes: Nodes, kind: Kind, prefix: int) -> None:
-    request = Request(nodes, kind, prefix)
+@pytest.mark.parametrize("path", ["ring", "ring without Triton", "staged"])
+def test_each_kind_of_cache_arrives(nodes: Nodes, kind: Kind, prefix: int, path: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    if "without" in path:
+        monkeypatch.setitem(sys.modules, "kvferry.device.kernel", None)
+    request = Request(nodes, replace(kind, path=path.split()[0]), prefix)
     request.start()
     request.check()
 
@@ -115,7 +122,7 @@ def test_the_zeroing_of_the_buffer_does_not_overwrite_a_copy(nodes: Nodes, monke
     request.check()
 
 
-@both_engines
+@all_engines
 def test_engines_use_no_device_but_their_own_until_they_end(nodes: Nodes, kind: Kind) -> None:
     request = Request(nodes, kind)
     request.start()
@@ -128,7 +135,7 @@ def test_engines_use_no_device_but_their_own_until_they_end(nodes: Nodes, kind: 
     assert runtime.contexts() == set(DEVICES.values())
 
 
-@both_engines
+@all_engines
 def test_a_room_completes_while_the_model_captures_a_graph(nodes: Nodes, kind: Kind) -> None:
     request, graph = Request(nodes, kind), torch.cuda.CUDAGraph()
     torch.cuda.set_device(request.decode.device)
@@ -146,7 +153,7 @@ def test_a_room_completes_while_the_model_captures_a_graph(nodes: Nodes, kind: K
     assert steps.item() == 1
 
 
-@both_engines
+@all_engines
 def test_a_broken_gpu_fails_the_rooms(nodes: Nodes, kind: Kind) -> None:
     request = Request(nodes, kind)
     with request.prefill.streams["unknown"]:
@@ -154,3 +161,33 @@ def test_a_broken_gpu_fails_the_rooms(nodes: Nodes, kind: Kind) -> None:
     request.start(computes="unknown")
     request.wait()
     assert all("launch failure" in str(room.cause) for room in request.rooms)
+
+
+def test_a_ring_that_cannot_be_pinned_works(nodes: Nodes, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
+    pin = gpu.pin
+
+    def refused(address: int, length: int) -> None:
+        pin(address, length)
+        try:
+            pin(address, length)  # the runtime refuses memory that is pinned already
+        finally:
+            gpu.unpin(address)
+
+    monkeypatch.setattr(gpu, "pin", refused)
+    request = Request(nodes, RING)
+    request.start()
+    request.check()
+    assert "cannot pin" in caplog.text
+
+
+def test_orders_do_not_wait_for_the_model(nodes: Nodes) -> None:
+    """The model's next pass is queued after the pages were named, and is still queued when the room is complete."""
+    request = Request(nodes, RING)
+    request.start()
+    passes = [side.streams["listed"] for side in (request.prefill, request.decode)]
+    for stream in passes:
+        with stream:
+            kernels.launch(lambda: None)
+    request.wait()
+    assert not any(stream.query() for stream in passes)
+    request.check()

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import functools
 from collections.abc import Iterator
 from typing import Any
 
 # CUDA and HIP have the same values.
 NON_BLOCKING = 1  # cudaStreamNonBlocking: no implicit waits between the stream and the default stream
 RELAXED = 2  # cudaStreamCaptureModeRelaxed
+PORTABLE = 1  # cudaHostRegisterPortable
+BY_ADDRESS = 4  # cudaMemcpyDefault: the addresses show the direction
 
 
 def indexed(device: Any) -> Any:
@@ -47,14 +50,46 @@ def beside_captures() -> Iterator[None]:
         _call("ThreadExchangeStreamCaptureMode", ctypes.byref(mode))
 
 
-def _call(name: str, *arguments: Any) -> None:
-    """Calls a function of the runtime that torch uses, named without its prefix. Raises RuntimeError."""
+def pin(address: int, length: int) -> None:
+    """Pins host memory for every GPU. Raises RuntimeError."""
+    try:
+        _call("HostRegister", ctypes.c_void_p(address), ctypes.c_size_t(length), ctypes.c_uint(PORTABLE))
+    except RuntimeError:
+        _function("GetLastError")()  # or torch would raise the error again after its next kernel
+        raise
+
+
+def unpin(address: int) -> None:
+    """Is the reverse of `pin`."""
+    _call("HostUnregister", ctypes.c_void_p(address))
+
+
+def copy(target: int, source: int, length: int, stream: int, pinned: bool) -> None:
+    """Queues a transfer by the copy engine. Raises RuntimeError.
+
+    With pinned memory the call returns at once, so it keeps the GIL, which torch's copies give up.
+    """
+    pointers = map(ctypes.c_void_p, (target, source))
+    _call("MemcpyAsync", *pointers, ctypes.c_size_t(length), ctypes.c_int(BY_ADDRESS), ctypes.c_void_p(stream), keeps_gil=pinned)
+
+
+def _call(name: str, *arguments: Any, keeps_gil: bool = False) -> None:
+    """Calls a function of the runtime. Raises RuntimeError."""
     import torch
 
+    torch.cuda.check_error(_function(name, keeps_gil)(*arguments))
+
+
+@functools.cache
+def _function(name: str, keeps_gil: bool = False) -> Any:
+    """Returns a function of the runtime that torch uses, named without its prefix. Raises RuntimeError."""
+    import torch
+
+    load = ctypes.PyDLL if keeps_gil else ctypes.CDLL
     name = ("hip" if torch.version.hip else "cuda") + name
     # The dynamic linker's order for torch's own calls: the global symbols, then the libraries that torch links.
     # To load a runtime by its file name could add a second one.
-    function = getattr(ctypes.CDLL(None), name, None) or getattr(ctypes.CDLL(torch._C.__file__), name, None)
+    function = getattr(load(None), name, None) or getattr(load(torch._C.__file__), name, None)
     if function is None:
         raise RuntimeError(f"torch {torch.__version__}: got no function {name}, want a build that links the GPU's runtime dynamically")
-    torch.cuda.check_error(function(*arguments))
+    return function

@@ -74,7 +74,7 @@ class Copier:
                 try:
                     _carry_out(copy, stream)
                 except Exception as e:
-                    log.exception("failed to copy between the cache and the staging pool")
+                    log.exception("failed to copy the cache")
                     error = e
                 try:
                     self._ended(copy, error)

@@ -1,0 +1,11 @@
+"""Moves a cache that the node cannot map, such as a GPU's, through a small ring in host memory.
+
+    engine = DeviceEngine.of(socket, [Cache.of("k", keys), Cache.of("v", values)], role="decode", model=model, ...)
+
+The engine names its own pages, as with a cache in shared memory. The node orders the copies, and a thread carries them out.
+"""
+
+from .cache import Cache
+from .engine import DeviceEngine
+
+__all__ = ["Cache", "DeviceEngine"]

@@ -1,0 +1,162 @@
+"""Carries out orders on a GPU: one Triton kernel for a few orders, and one transfer by the copy engine for each."""
+
+from __future__ import annotations
+
+import itertools
+import struct
+from collections.abc import Sequence
+from typing import Any
+
+import torch
+import triton
+import triton.language as tl
+
+from .. import limits
+from ..memory import Region
+from . import gpu
+from .layout import WIDEST, Memory
+from .pinned import Pinned
+
+# The kernel reads two tables of 64-bit integers.
+#
+# A region has REGION_FIELDS: address, grain, and the bytes of an element, which is 0 unless the region stands for a view.
+# Then come the view's size and stride for element, head, row and strip, and its stride for pages.
+REGION_FIELDS = tl.constexpr(12)
+# Each order has a header: the number of its pieces, and the integers until the next header. Its pieces and units follow.
+HEADER = struct.Struct("<2q")
+PIECE_FIELDS = tl.constexpr(11)
+
+LANES = tl.constexpr(2048)  # words that a block moves at a time: 32 KiB, which hides the latency of memory
+WARPS = 8
+
+
+@triton.jit  # type: ignore[untyped-decorator]
+def _move(
+    piece: tl.tensor, units: tl.tensor, region: tl.tensor, slot: tl.tensor, scatter: tl.tensor, turn: tl.tensor, WIDTH: tl.constexpr
+) -> None:
+    """Moves a piece in words of WIDTH bytes. The blocks take turns, and `turn` is this block's place in the first round."""
+    offset, unit_stride, stride0, stride1 = tl.load(piece + 1), tl.load(piece + 2), tl.load(piece + 5), tl.load(piece + 7)
+    row_words = (tl.load(piece + 3) // WIDTH).to(tl.int32)  # a slot is small enough for 32 bits, which divide much faster
+    count0, count1 = tl.load(piece + 4).to(tl.int32), tl.load(piece + 6).to(tl.int32)
+    words = tl.load(piece + 9).to(tl.int32) * count0 * count1 * row_words
+    own_units, begin = units + tl.load(piece + 8), slot + tl.load(piece + 10)
+    base, item = tl.load(region), tl.load(region + 2)
+    for first in range(turn * LANES, words, tl.num_programs(0) * LANES):
+        word = first + tl.arange(0, LANES)
+        mask = word < words
+        row = word // row_words
+        line = row // count1
+        unit = tl.load(own_units + line // count0, mask, other=0).to(tl.int64)
+        at = offset + unit * unit_stride + (line % count0) * stride0 + (row % count1) * stride1 + (word % row_words) * WIDTH
+        if item != 0:
+            rest = at // item
+            at = at % item
+            for axis in tl.static_range(4):
+                size = tl.load(region + 3 + 2 * axis)
+                at += rest % size * tl.load(region + 4 + 2 * axis)
+                rest = rest // size
+            at += rest * tl.load(region + 11)
+        cache, packed = base + at, begin + word * WIDTH
+        source, target = tl.where(scatter != 0, packed, cache), tl.where(scatter != 0, cache, packed)
+        if WIDTH == 16:
+            halves = tl.arange(0, 2)[None, :]
+            sources = tl.multiple_of(source.to(tl.pointer_type(tl.int64)), 16)[:, None] + halves
+            targets = tl.multiple_of(target.to(tl.pointer_type(tl.int64)), 16)[:, None] + halves
+            tl.store(targets, tl.load(sources, mask[:, None]), mask[:, None])
+        elif WIDTH == 4:
+            tl.store(target.to(tl.pointer_type(tl.int32)), tl.load(source.to(tl.pointer_type(tl.int32)), mask), mask)
+        else:
+            tl.store(target.to(tl.pointer_type(tl.int8)), tl.load(source.to(tl.pointer_type(tl.int8)), mask), mask)
+
+
+@triton.jit(do_not_specialize=["slot_bytes", "orders", "scatter"])  # type: ignore[untyped-decorator]
+def copy_orders(
+    tables: tl.tensor, regions: tl.tensor, buffer: tl.tensor, slot_bytes: tl.tensor, orders: tl.tensor, scatter: tl.tensor
+) -> None:
+    """Copies between a cache and the slots of a buffer. No block waits for another, or for anything else."""
+    header = tables
+    for order in range(orders):
+        pieces = tl.load(header).to(tl.int32)
+        units = (header + 2 + pieces * PIECE_FIELDS).to(tl.pointer_type(tl.uint32))
+        slot = buffer.to(tl.int64) + order * slot_bytes
+        for number in range(pieces):
+            piece = header + 2 + number * PIECE_FIELDS
+            region = regions + tl.load(piece) * REGION_FIELDS
+            turn = (tl.program_id(0) + number) % tl.num_programs(0)  # so that small pieces go to different blocks
+            bits = tl.load(region + 1) | tl.load(piece + 1) | tl.load(piece + 2) | tl.load(piece + 3)
+            bits |= tl.load(piece + 5) * (tl.load(piece + 4) > 1) | tl.load(piece + 7) * (tl.load(piece + 6) > 1)
+            if bits % 16 == 0:
+                _move(piece, units, region, slot, scatter, turn, 16)
+            elif bits % 4 == 0:
+                _move(piece, units, region, slot, scatter, turn, 4)
+            else:
+                _move(piece, units, region, slot, scatter, turn, 1)
+        header += tl.load(header + 1)
+
+
+class Kernel:
+    """A `Mover` for a GPU. Its kernel touches only the GPU's memory, because one that touches unpinned memory ends the server."""
+
+    def __init__(self, regions: Sequence[Memory], device: Any, slot_bytes: int, slots: int, together: int) -> None:
+        """Allocates the buffers, and compiles the kernel. together: orders that one launch may carry out."""
+        self._slot_bytes, self._together = slot_bytes, together
+        self._regions = torch.tensor([_fields(region) for region in regions], dtype=torch.int64).to(device)
+        self._buffer = torch.empty(together * slot_bytes, dtype=torch.uint8, device=device)
+        self._far = torch.empty(together * limits.TABLE_BYTES // 8, dtype=torch.int64, device=device)
+        self._queue = torch.cuda.current_stream().cuda_stream  # the thread's stream, on which Triton launches too
+        self._run(0, 0, scatter=False)
+        self._near = Pinned(Region(slots * limits.TABLE_BYTES, "kvferry-tables"), device)
+
+    def __str__(self) -> str:
+        return "Triton"
+
+    def close(self) -> None:
+        self._near.close()
+
+    def launch(self, orders: Sequence[Any], ring: Pinned) -> None:
+        end = 0  # of the tables in host memory, which must stay until the GPU has read them
+        for scatter, alike in itertools.groupby(orders, lambda order: order.scatter):
+            waiting = list(alike)
+            for first in range(0, len(waiting), self._together):
+                group = waiting[first : first + self._together]
+                end = self._upload(group, end)
+                if scatter:
+                    self._transfer(group, ring)
+                self._run(len(group), sum(order.bytes for order in group), scatter)
+                if not scatter:
+                    self._transfer(group, ring)
+
+    def _upload(self, orders: Sequence[Any], begin: int) -> int:
+        """Sends the tables of orders to the GPU, by way of host memory from `begin` on. Returns where they end there."""
+        parts = []
+        for order in orders:
+            pieces, units = order.pieces, order.units
+            padding = bytes(len(units) % 8)
+            length = HEADER.size + len(pieces) + len(units) + len(padding)
+            if length > limits.TABLE_BYTES or order.bytes > self._slot_bytes:
+                raise ValueError(
+                    f"order: got {order.bytes} bytes and a table of {length}, want {self._slot_bytes} and {limits.TABLE_BYTES}"
+                )
+            parts += [HEADER.pack(len(pieces) // (8 * PIECE_FIELDS.value), length // 8), pieces, units, padding]
+        tables, near = b"".join(parts), self._near
+        near.region[begin : begin + len(tables)] = tables
+        gpu.copy(self._far.data_ptr(), near.region.address + begin, len(tables), self._queue, near.pinned)
+        return begin + len(tables)
+
+    def _transfer(self, orders: Sequence[Any], ring: Pinned) -> None:
+        for at, order in enumerate(orders):
+            near, far = ring.region.address + order.offset, self._buffer.data_ptr() + at * self._slot_bytes
+            gpu.copy(*((far, near) if order.scatter else (near, far)), order.bytes, self._queue, ring.pinned)
+
+    def _run(self, orders: int, length: int, scatter: bool) -> None:
+        blocks = max(1, min(limits.KERNEL_BLOCKS, length // (LANES.value * WIDEST)))
+        copy_orders[(blocks,)](self._far, self._regions, self._buffer, self._slot_bytes, orders, int(scatter), num_warps=WARPS)
+
+
+def _fields(region: Memory) -> list[int]:
+    """Returns a region's entry in the kernel's table. The low bits of its grain are set if words of that size are not aligned."""
+    view = region.view
+    if view is None:
+        return [region.address, region.address % WIDEST] + [0] * (REGION_FIELDS.value - 2)
+    axes = [field for axis in (4, 3, 2, 1) for field in (view.shape[axis], view.strides[axis])]
+    return [region.address, view.grain, view.item, *axes, view.strides[0]]

@@ -1,0 +1,113 @@
+"""Describes an engine's arrays to its node, which plans copies in them without being able to reach them."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, cast
+
+from ..description import Layer, Model, Tensor
+from ..memory import Private
+from .cache import Cache
+
+WIDEST = 16  # bytes that a GPU copies at a time
+
+
+@dataclass(frozen=True)
+class View:
+    """The place and the order of an array that is indexed by page, strip, row, head and element."""
+
+    address: int
+    item: int  # bytes of an element
+    shape: tuple[int, ...]
+    strides: tuple[int, ...]  # in bytes
+
+    @classmethod
+    def of(cls, array: Any) -> View:
+        if hasattr(array, "data_ptr"):
+            address, item = array.data_ptr(), array.element_size()
+            strides = [item * stride for stride in array.stride()]
+        else:
+            address, item, strides = array.ctypes.data, array.itemsize, array.strides
+        if min(strides) < 0 or not math.prod(array.shape):
+            raise ValueError(f"array of a cache: got the shape {tuple(array.shape)} and strides {strides}, want none empty or negative")
+        return cls(address, item, tuple(array.shape), tuple(strides))
+
+    @property
+    def extent(self) -> int:
+        """The bytes from the first to the last element."""
+        return self.item + sum((size - 1) * stride for size, stride in zip(self.shape, self.strides, strict=True))
+
+    @property
+    def row_bytes(self) -> int:
+        return self.item * self.shape[4]
+
+    @property
+    def whole_rows(self) -> bool:
+        """Whether the elements of a row follow each other."""
+        return self.shape[4] == 1 or self.strides[4] == self.item
+
+    @property
+    def grain(self) -> int:
+        """The largest power of two, up to WIDEST, such that each aligned run of that many bytes is contiguous and aligned here."""
+        steps = [stride for size, stride in zip(self.shape[: 5 - self.whole_rows], self.strides, strict=False) if size > 1]
+        return math.gcd(WIDEST, self.address, self.row_bytes if self.whole_rows else self.item, *steps)
+
+
+@dataclass(eq=False)
+class Memory(Private):
+    """A region of the cache.
+
+    If `view` is set, the region does not exist as the node sees it. It stands for one array, as if that were contiguous.
+    """
+
+    array: Any  # one that lies in the region, and keeps it alive
+    view: View | None = None
+
+
+def describe(caches: Sequence[Cache], model: Model) -> tuple[list[Tensor], list[Memory]]:
+    """Returns the tensors to attach with, and their regions in the order in which the node numbers them. Raises ValueError."""
+    slots = {component.name for component in model.components if component.slot}
+    views = [{layer: View.of(array) for layer, array in cache.layers.items()} for cache in caches]
+    plain = [_is_plain(list(layers.values())) for layers in views]
+    arrays = [(views[at][layer], array) for at, cache in enumerate(caches) if plain[at] for layer, array in cache.layers.items()]
+    places = _merged(arrays)
+    tensors = []
+    for cache, layers, as_it_is in zip(caches, views, plain, strict=True):
+        first, described = next(iter(layers.values())), []
+        _, strips, rows, heads, _ = first.shape
+        page_stride, _, row_stride, head_stride, _ = first.strides
+        if not as_it_is:
+            head_stride = first.row_bytes
+            row_stride, page_stride = heads * head_stride, strips * rows * heads * head_stride
+        for layer, view in layers.items():
+            region = places[view.address] if as_it_is else Memory(view.address, view.shape[0] * page_stride, cache.layers[layer], view)
+            described.append(Layer(layer, region, view.address - region.address, view.shape[0]))
+        tokens, low = 0 if cache.component in slots else strips * rows * _row_tokens(model, cache), cache.head_low
+        tensors.append(Tensor(cache.component, low, low + heads, tokens, page_stride, row_stride, head_stride, described, first.row_bytes))
+    return tensors, list(dict.fromkeys(cast(Memory, layer.region) for tensor in tensors for layer in tensor.layers))
+
+
+def _row_tokens(model: Model, cache: Cache) -> int:
+    return next((max(1, component.row_tokens) for component in model.components if component.name == cache.component), 1)
+
+
+def _is_plain(layers: Sequence[View]) -> bool:
+    """Reports whether a Tensor can describe the arrays of a component as they are."""
+    return all(view.whole_rows and view.shape[1] == 1 and view.strides == layers[0].strides for view in layers)
+
+
+def _merged(arrays: Sequence[tuple[View, Any]]) -> dict[int, Memory]:
+    """Returns the region of each array's address. Arrays that interleave get one region.
+
+    The node must see which arrays share memory, or it could give the same bytes to two rooms.
+    """
+    regions: list[Memory] = []
+    places = {}
+    for view, array in sorted(arrays, key=lambda found: found[0].address):
+        if not regions or view.address >= regions[-1].address + regions[-1].length:
+            regions.append(Memory(view.address, 0, array))
+        last = places[view.address] = regions[-1]
+        last.length = max(last.length, view.address + view.extent - last.address)
+    return places

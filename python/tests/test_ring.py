@@ -1,0 +1,217 @@
+"""Caches that their nodes cannot map, between real nodes. tests/engines/device has the same on a simulated GPU."""
+
+from __future__ import annotations
+
+import itertools
+import threading
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from conftest import Node, until
+from kvferry import AttachError, Component, Engine, Model, Pages, Prefill, Rank, Region, Size, State, Tensor, limits
+from kvferry.device import Cache, DeviceEngine, indexed
+from kvferry.device.ring import Sizes
+
+LAYERS, PAGES, HEADS, ELEMENTS = 3, 64, 4, 24
+MODEL = Model("ring", [Component(name, range(LAYERS), HEADS, 2 * ELEMENTS, "f16") for name in "kv"])
+numbers = itertools.count(1)
+
+# The order in memory of: keys or values, layer, page, row, head, element.
+ORDERS = {
+    "rows first": (0, 1, 2, 3, 4, 5),
+    "pages first": (2, 1, 4, 3, 0, 5),
+    "elements first": (0, 1, 2, 4, 5, 3),
+    "strips": (0, 1, 2, 4, 3, 5),
+    "mapped": (0, 1, 2, 3, 4, 5),
+}
+
+
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory):
+    yield (made := started(tmp_path_factory.mktemp("ring")))
+    for node in made:
+        node.kill()
+
+
+def started(folder: Path):
+    first = Node(folder, "p", [])
+    return first, Node(folder, "d", [first.address])
+
+
+class Side:
+    """One rank, whose cache is indexed by keys or values, layer, page, row, head and element."""
+
+    def __init__(self, node, role, instance, order="rows first", rows=4, tp=0, ranks=1, model=MODEL, pages=PAGES):
+        shape, axes = (2, LAYERS, pages, rows, HEADS // ranks, model.components[0].head_bytes // 2), ORDERS[order]
+        stored = [shape[axis] for axis in axes]
+        memory = Region(2 * int(np.prod(shape))).array(stored, np.int16) if order == "mapped" else np.empty(stored, np.int16)
+        memory[...] = np.random.default_rng(next(numbers)).integers(0, 1 << 15, stored, np.int16)
+        self.cache, self.rows, self.heads = memory.transpose(np.argsort(axes)), rows, slice(tp * shape[4], (tp + 1) * shape[4])
+        fields = {
+            "role": role,
+            "instance": f"{role}-{instance}",
+            "model": model,
+            "software": "t",
+            "rank": Rank(tp=tp),
+            "size": Size(tp=ranks),
+        }
+        self.instance, arrays = fields["instance"], [dict(enumerate(part)) for part in self.cache]
+        if order == "mapped":
+            tensors = [Tensor.of(name, part, head_low=self.heads.start) for name, part in zip("kv", arrays, strict=True)]
+            self.engine = Engine.attach(node.socket, tensors=tensors, **fields)
+            return
+        if order == "strips":
+            arrays = [{layer: array.reshape(pages, 2, rows // 2, *shape[4:]) for layer, array in part.items()} for part in arrays]
+        caches = [Cache.of(name, part, head_low=self.heads.start) for name, part in zip("kv", arrays, strict=True)]
+        self.engine = DeviceEngine.of(node.socket, caches, ring_bytes=limits.RING_BYTES_LEAST, **fields)
+
+    def pages(self, length):
+        return np.random.default_rng(length + self.rows).permutation(self.cache.shape[2])[: -(-length // self.rows)]
+
+    def tokens(self, length, first=0):
+        """Returns the index of a prompt's tokens in the cache."""
+        tokens = np.arange(first, length)
+        return slice(None), slice(None), self.pages(length)[tokens // self.rows], tokens % self.rows
+
+
+def begin(prefill, decode, length, prefix=0):
+    """Returns the rooms of a request, prefill's first."""
+    number, rooms = next(numbers), []
+    for side in prefill:
+        rooms.append(side.engine.open(number, length=length))
+        side.engine.chunk(rooms[-1], length, [Pages(side.pages(length))], last=True)
+    for side in decode:
+        pages = [Pages(side.pages(length))]
+        rooms.append(side.engine.receive(number, Prefill(prefill[0].instance), length=length, prefix=prefix, pages=pages))
+    return rooms
+
+
+def move(prefill, decode, length, prefix=0):
+    """Checks that decode gets exactly the rows that it lacks."""
+    whole = np.concatenate([side.cache[side.tokens(length, prefix)] for side in prefill], axis=3)
+    want = [side.cache.copy() for side in decode]
+    rooms = begin(prefill, decode, length, prefix)
+    assert all(room.wait(30) and room.state is State.COMPLETE for room in rooms), rooms
+    for side, cache in zip(decode, want, strict=True):
+        cache[side.tokens(length, prefix)] = whole[:, :, :, side.heads]
+        assert (side.cache == cache).all()
+    assert sum(room.moved for room in rooms[len(prefill) :]) == whole.nbytes
+
+
+@pytest.fixture
+def sides(nodes):
+    """Attaches the ranks of both roles. Each gets the arguments of Side, in a dictionary."""
+    made = []
+
+    def attach(prefill=(), decode=(), on=nodes):
+        instance, both = next(numbers), []
+        for node, role, options in zip(on, ("prefill", "decode"), map(dict, (prefill, decode)), strict=True):
+            both.append([Side(node, role, instance, tp=tp, **options) for tp in range(options.get("ranks", 1))])
+            made.extend(both[-1])
+        return both
+
+    yield attach
+    for side in made:
+        side.engine.close()
+
+
+@pytest.mark.parametrize(("ours", "theirs"), [*((order, "rows first") for order in ORDERS), *(("pages first", order) for order in ORDERS)])
+@pytest.mark.parametrize("ranks", [(1, 2), (2, 1)])
+def test_any_order_reaches_any_other(sides, ours, theirs, ranks):
+    prefill, decode = sides({"order": ours, "ranks": ranks[0], "rows": 8}, {"order": theirs, "ranks": ranks[1]})
+    move(prefill, decode, 101, prefix=7)
+
+
+@pytest.mark.parametrize("order", ["rows first", "elements first", "mapped"])
+def test_pages_that_are_larger_than_a_slot_arrive(sides, order):
+    options = {"model": Model("large", [Component(name, range(LAYERS), HEADS, 70_002, "f16") for name in "kv"]), "pages": 3}
+    move(*sides(options, options | {"order": order}), 10, prefix=1)
+
+
+class Held:
+    """Stops the scatters of this process before they begin."""
+
+    def __init__(self, monkeypatch, error=None):
+        self.reached, self.released, launch = threading.Event(), threading.Event(), indexed.Indexed.launch
+
+        def held(mover, orders, ring):
+            if orders[0].scatter and not self.reached.is_set():
+                self.reached.set()
+                assert self.released.wait(30)
+                if error:
+                    raise error
+            launch(mover, orders, ring)
+
+        monkeypatch.setattr(indexed.Indexed, "launch", held)
+
+
+def test_a_stopped_engine_keeps_its_pages_and_stops_nobody_else(sides, monkeypatch):
+    (prefill, decode), held = sides(), Held(monkeypatch)
+    sent, received = begin(prefill, decode, 20)
+    assert held.reached.wait(30)
+    move(prefill, sides()[1], 30)
+    decode[0].engine.abort(received, "given up")
+    assert sent.wait(30) and sent.state is State.FAILED, "the nodes must not wait for the engine"
+    until(lambda: not decode[0].engine._link._tenure.rooms)  # the node has said that the room is quiet
+    assert received.state is State.FAILED and not received.quiet
+    held.released.set()
+    assert received.wait(30)
+    move(prefill, decode, 20)
+
+
+def test_a_failed_order_fails_its_room_on_both_sides(sides, monkeypatch):
+    prefill, decode = sides()
+    Held(monkeypatch, MemoryError("the GPU is full")).released.set()
+    assert all(room.wait(30) and "the GPU is full" in room.cause.text for room in begin(prefill, decode, 20))
+    move(prefill, decode, 20)
+
+
+def test_a_new_node_gets_a_new_ring_after_the_old_orders_have_ended(sides, monkeypatch, tmp_path):
+    own = started(tmp_path)
+    try:
+        (prefill, decode), held = sides(on=own), Held(monkeypatch)
+        engine, (_, received) = decode[0].engine, begin(prefill, decode, 20)
+        assert held.reached.wait(30)
+        old = engine._link._ring.region()
+        own[1].kill()
+        own[1].start()
+        until(lambda: received.state is State.FAILED)
+        assert not received.wait(0.5) and not engine.connected
+        held.released.set()
+        assert received.wait(30)
+        until(lambda: any(pair.ready for pair in engine.pairs.values()))
+        assert engine._link._ring.region() is not old
+        move(prefill, decode, 20)
+    finally:
+        for node in own:
+            node.kill()
+
+
+@pytest.mark.parametrize("roles", [1, 2])
+@pytest.mark.parametrize("ring_bytes", [limits.RING_BYTES_LEAST, 100 << 20, limits.RING_BYTES, limits.RING_BYTES_MOST])
+def test_a_rank_stays_within_its_memory(ring_bytes, roles):
+    sizes = Sizes.of(ring_bytes, roles)
+    each = roles * (sizes.slot_bytes + limits.TABLE_BYTES)
+    assert 4 <= sizes.slots <= 1024 and sizes.slots * each <= ring_bytes
+    assert sizes.together >= 1 and sizes.together * each <= limits.DEVICE_BYTES
+
+
+@pytest.mark.parametrize(
+    ("array", "options", "why"),
+    [
+        (np.zeros((4, 4, HEADS, ELEMENTS), np.int16), {"ring_bytes": 256}, "bytes of the ring: got 256, want 8388608 to"),
+        (np.zeros((4, 4, HEADS, ELEMENTS), np.int16)[::-1], {}, "want none empty or negative"),
+        (np.zeros((4, 4, HEADS, ELEMENTS + 1), np.int16), {}, "head_bytes of component k: got 48, want the 50"),
+        (None, {}, "got arrays on 0 devices"),
+    ],
+)
+def test_a_wrong_argument_is_named_and_leaves_no_thread(nodes, array, options, why):
+    def copiers():
+        return {thread for thread in threading.enumerate() if thread.name == "kvferry-copier"}
+
+    before, caches = copiers(), [] if array is None else [Cache.of("k", {0: array})]
+    with pytest.raises(AttachError, match=why):
+        DeviceEngine.of(nodes[0].socket, caches, role="prefill", instance="wrong", model=MODEL, software="t", **options)
+    until(lambda: copiers() <= before)

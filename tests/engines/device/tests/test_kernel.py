@@ -1,0 +1,98 @@
+"""The kernel that carries out orders: its results in Triton's interpreter, and its code for real GPUs."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import random
+import struct
+import subprocess
+import sys
+from types import SimpleNamespace
+
+import numpy
+import pytest
+import torch
+
+from kvferry import Component, Model, Region
+from kvferry.device import Cache
+from kvferry.device.kernel import Kernel
+from kvferry.device.layout import describe
+from kvferry.device.pinned import Pinned
+
+PAGES, SLOT_BYTES, SLOTS = 40, 256 << 10, 5
+
+# The sizes of strip, row, head and byte, and the order of the axes in memory.
+ORDERS = {
+    "words of 16": ((1, 16, 4, 256), (0, 1, 2, 3, 4)),
+    "heads first": ((1, 4, 3, 32), (0, 1, 3, 2, 4)),
+    "words of 4": ((1, 4, 3, 12), (0, 1, 2, 3, 4)),
+    "bytes": ((1, 4, 3, 7), (0, 1, 2, 3, 4)),
+    "tiles": ((2, 4, 2, 16), (0, 1, 3, 2, 4)),
+    "interleaved scales": ((2, 4, 2, 4), (0, 3, 2, 1, 4)),
+    "bytes first": ((1, 4, 2, 6), (0, 1, 3, 4, 2)),
+}
+
+
+@pytest.mark.parametrize("order", ORDERS)
+@pytest.mark.parametrize("scatter", [False, True], ids=["gather", "scatter"])
+def test_orders_copy_exactly_their_rows(order: str, scatter: bool) -> None:
+    (sizes, axes), chance = ORDERS[order], random.Random(1)
+    shape, back = (PAGES, *sizes), numpy.argsort(axes).tolist()
+    stored = torch.randint(0, 256, [shape[axis] for axis in axes], dtype=torch.uint8)
+    cache, want = stored.to("cuda").permute(back), stored.permute(back).numpy().copy()
+    want = want.reshape(PAGES, -1, *sizes[2:])
+    (tensor,), regions = describe([Cache.of("k", {0: cache})], Model("m", [Component("k", [0], sizes[2], sizes[3], "uint8")]))
+    ring = Pinned(Region(SLOTS * SLOT_BYTES), cache.device)
+    slots = numpy.frombuffer(ring.region, numpy.uint8).reshape(SLOTS, -1)
+    slots[:] = numpy.random.default_rng(1).integers(0, 256, slots.shape)
+    want_slots, orders, shuffled = slots.copy(), [], chance.sample(range(PAGES), PAGES)
+    for slot in range(SLOTS):
+        pages, pieces, at = shuffled[7 * slot :][:7], b"", 0
+        for first, count in (0, 5), (5, 2):  # two pieces, each with some rows and heads of its pages
+            row, head = chance.randrange(2), chance.randrange(2)
+            rows = want[pages[first : first + count], row:, head:]
+            offset = row * tensor.row_stride + head * tensor.head_stride
+            counts = rows.shape[1], tensor.row_stride, rows.shape[2], tensor.head_stride
+            pieces += struct.pack("<11q", 0, offset, tensor.page_stride, sizes[3], *counts, first, count, at)
+            if scatter:
+                want[pages[first : first + count], row:, head:] = want_slots[slot, at : at + rows.size].reshape(rows.shape)
+            else:
+                want_slots[slot, at : at + rows.size] = rows.ravel()
+            end, at = at + rows.size, -(-(at + rows.size) // 16) * 16
+            if not scatter and first == 0:
+                gap = slice(end, at)
+        orders.append(
+            SimpleNamespace(scatter=scatter, offset=slot * SLOT_BYTES, bytes=end, pieces=pieces, units=struct.pack("<7I", *pages))
+        )
+        orders[-1].gap = slice(0) if scatter else gap
+    kernel = Kernel(regions, cache.device, SLOT_BYTES, SLOTS, together=3)
+    kernel.launch(orders, ring)
+    torch.cuda.synchronize()
+    for slot, done in enumerate(orders):  # the transfer also moves the gap between the pieces
+        want_slots[slot, done.gap] = slots[slot, done.gap]
+    assert (slots == want_slots).all(), "rows are wrong in the ring"
+    assert (cache.cpu().numpy().reshape(want.shape) == want).all(), "rows are wrong in the cache"
+
+
+COMPILE = """
+import triton
+from triton.backends.compiler import GPUTarget
+from kvferry.device import kernel
+
+types = dict(tables="*i64", regions="*i64", buffer="*u8", slot_bytes="i32", orders="i32", scatter="i32")
+for target, form, wide in TARGETS:
+    source = triton.compiler.ASTSource(kernel.copy_orders, types)
+    code = triton.compile(source, GPUTarget(*target), {"num_warps": kernel.WARPS}).asm[form]
+    assert all(name in code for name in wide), f"{target}: no {wide}"
+"""
+NVIDIA = [(("cuda", 90, 32), "ptx", ("ld.global.v2.b64", "st.global.v2.b64"))]
+AMD = [(("hip", "gfx942", 64), "amdgcn", ("global_load_dwordx4", "global_store_dwordx4"))]
+
+
+def test_the_kernel_compiles_for_real_gpus_and_moves_16_bytes_at_a_time() -> None:
+    environment = {name: value for name, value in os.environ.items() if name in ("HOME", "PATH")}
+    environment["PYTHONPATH"] = next(path for path in sys.path if os.path.isdir(f"{path}/kvferry"))
+    program = f"TARGETS = {list(itertools.chain(NVIDIA, AMD))!r}\n{COMPILE}"
+    done = subprocess.run([sys.executable, "-c", program], env=environment, check=False, capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr
