@@ -181,5 +181,5 @@ type InFlight struct {
 	Queued   int // writes that wait for space in a session's window
 	Grants   int // in force, or left open by a revoke
 	Rooms    int // with writes that are in flight or had an unknown outcome
-	Parts    int // parts, orders and grants of rings
+	Parts    int // parts, orders, grants and taken slots of rings
 }

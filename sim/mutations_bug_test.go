@@ -20,6 +20,7 @@ var bugMutations = []mutation{
 	{name: "no-tombstone", bug: "no-tombstone", rule: "draining: a room that failed leaves no tombstone"},
 	{name: "open-grants-dropped", bug: "open-grants-dropped", rule: "draining: rooms do not learn which grants a fence left open"},
 	{name: "pair-kept", bug: "pair-kept", rule: "pairing: an engine ignores the end of a pairing", why: "rooms still learn of the lost engine, or time out"},
+	{name: "quiet-before-orders", bug: "quiet-before-orders", rule: "ring: a server frees a room's pages while orders of the room are open"},
 	{name: "records-forgotten", bug: "records-forgotten", rule: "outcome: the engine of the decider forgets how a room ended"},
 	{name: "release-by-deadline", bug: "release-by-deadline", rule: "draining: pages of a failed room are freed after a fixed time"},
 	{name: "revoke-does-nothing", bug: "revoke-does-nothing", rule: "transport: a revoke ends nothing"},

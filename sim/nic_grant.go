@@ -85,6 +85,15 @@ func (sim *simulation) land(q *piece, s *session, other *process, answer func(rd
 	// bytes until it gets the arrival.
 	sim.covered.add(coverLateArrival)
 	o := &unreported{grant: g, piece: q, report: arrived}
+	if g.slot { // an engine that scatters too early must find other bytes
+		q.eachRow(func(_, to, n uint64) { g.room.engine.server.poison(g.memory()[to : to+n]) })
+		o.report = func() {
+			if !g.closed {
+				sim.place(q, other, g)
+			}
+			arrived()
+		}
+	}
 	t.unreported = append(t.unreported, o)
 	sim.after(0, func() { answer(rdma.Landed) })
 	late := sim.between(time.Millisecond, 60*time.Millisecond)

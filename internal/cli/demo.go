@@ -69,6 +69,7 @@ work; 1 otherwise.`,
 	flags.IntVar(&f.Layers, "layers", 0, "layers of the model (default: as many as memory and 20 seconds allow)")
 	flags.BoolVar(&f.FlipByte, "flip-byte", false, "corrupt one byte to show that the check detects it; the exit code is then 1")
 	flags.BoolVar(&f.OwnPages, "own-pages", false, "let the engines allocate their pages and name them to their nodes, as SGLang and vLLM do")
+	flags.BoolVar(&f.Ring, "ring", false, "like --own-pages, and the engines copy their caches through rings, as on GPUs")
 	flags.StringVar(&f.provider, "provider", "", fmt.Sprintf("data transport: %s (default: chosen by the nodes)", strings.Join(node.Providers(), ", ")))
 	flags.DurationVar(&f.timeout, "timeout", 5*time.Minute, "time limit for the whole demo")
 	return c

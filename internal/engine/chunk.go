@@ -60,13 +60,20 @@ func (m *Machine) onNamedChunk(q *request, c Chunk) error {
 	return nil
 }
 
-// firstNamed returns the first token that has a page in every pool that keeps all tokens.
+// firstNamed returns the token before which the engine has left out pages of a pool that keeps all tokens, or 0.
 func (m *Machine) firstNamed(q *request) (first uint64) {
 	for _, pool := range m.pages.pools {
-		if pool.Window == 0 {
-			first = max(first, q.at.In(pool.ID()).First)
+		if named := q.at.In(pool.ID()).First; pool.Window == 0 && named > shareStart(pool, q) {
+			first = max(first, named)
 		}
 	}
+	return first
+}
+
+// shareStart returns the first token of a request that this engine has in a pool. It is not 0 if CP ranks
+// divide the request's pages.
+func shareStart(pool kv.Pool, q *request) uint64 {
+	first, _ := pool.Need(0, q.prompt.Length)
 	return first
 }
 
@@ -90,7 +97,7 @@ func (m *Machine) extend(q *request, t kv.PoolTable) error {
 	}
 	i := slices.IndexFunc(q.at.Tables, func(o kv.PoolTable) bool { return o.ID() == t.ID() })
 	if i < 0 {
-		if pool.Window == 0 && q.chunked && t.First > q.tokens {
+		if pool.Window == 0 && q.chunked && t.First > max(q.tokens, shareStart(pool, q)) {
 			return fmt.Errorf("pages begin with token %d, want at most %d, where the chunk before ended", t.First, q.tokens)
 		}
 		t.Pages = slices.Clone(t.Pages)

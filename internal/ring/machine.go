@@ -106,9 +106,13 @@ func (m *Machine) Step(now time.Time, ev Event) []Effect {
 // Deadline returns when the next Tick is due, or the zero time.
 func (m *Machine) Deadline() time.Time { return m.wake }
 
-// Open returns the number of parts, orders and grants that have not ended. It is 0 at rest.
+// Open counts the parts, orders, grants and taken slots. It is 0 at rest.
 func (m *Machine) Open() int {
-	return len(m.flows) + len(m.parts) + len(m.orders) + len(m.grants) + len(m.inlets)
+	n := len(m.flows) + len(m.parts) + len(m.orders) + len(m.grants) + len(m.inlets)
+	for _, r := range m.rings {
+		n += r.count - len(r.free)
+	}
+	return n
 }
 
 // advance begins parts and hands out slots, until neither is possible.

@@ -124,3 +124,24 @@ func repeated(f *os.File, n int) []*os.File {
 func devices(all ...*api.Device) func(*api.Attach) {
 	return func(a *api.Attach) { a.Devices = all }
 }
+
+func TestAnInvalidRingOrAnUnknownFeatureIsRefusedByName(t *testing.T) {
+	ring := func(slots uint32, bytes uint64) *api.Attach {
+		return &api.Attach{Version: 1, Ring: &api.Ring{Slots: slots, SlotBytes: bytes}}
+	}
+	file := newMemory(t, 8192).File()
+	for want, c := range map[string]struct {
+		attach *api.Attach
+		files  []*os.File
+	}{
+		"ring.slot_bytes is 4090, want a multiple of 16":     {ring(2, 4090), []*os.File{file}},
+		"ring.slots is 1, want 2 to 1024":                    {ring(1, 8192), []*os.File{file}},
+		"is a memfd of 8192 bytes, want 3 slots of 4096":     {ring(3, 4096), []*os.File{file}},
+		"is 0 descriptors and 0 devices, want only the ring": {ring(2, 4096), nil},
+		`is "telepathy", want one of groups,`:                {&api.Attach{Version: 1, Features: []string{"telepathy"}}, nil},
+	} {
+		if _, err := socket.ReadAttach(c.attach, c.files); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want %q", err, want)
+		}
+	}
+}

@@ -113,7 +113,7 @@ func demo(t *testing.T, onLine func(line string), args ...string) (demoResult, i
 }
 
 func TestDemoMovesEveryByteBetweenProcesses(t *testing.T) {
-	harness.Long(t, "seven demos in each of two modes")
+	harness.Long(t, "seven demos in each of three modes")
 	for name, args := range map[string][]string{
 		"gqa":             {"--rooms", "12", "--layers", "4"},
 		"gqa, layouts":    {"--rooms", "8", "--layers", "4", "--prefill", "tp=2,pp=2,page=16", "--decode", "tp=4,page=64,layout=hnd"},
@@ -123,7 +123,7 @@ func TestDemoMovesEveryByteBetweenProcesses(t *testing.T) {
 		"mla":             {"--rooms", "8", "--layers", "4", "--model", "deepseek-v2-lite", "--prefill", "tp=4", "--decode", "tp=2"},
 		"replicated head": {"--rooms", "4", "--layers", "4", "--model", "qwen3-235b-a22b", "--prefill", "tp=8,pp=2", "--decode", "tp=2"},
 	} {
-		for _, mode := range []string{"--own-pages=false", "--own-pages"} {
+		for _, mode := range []string{"--own-pages=false", "--own-pages", "--ring"} {
 			t.Run(name+" "+mode, func(t *testing.T) {
 				r, code := demo(t, nil, append(args, mode)...)
 				if code != 0 || r.Failed != 0 || r.WrongBytes != 0 || r.Bytes == 0 || len(r.Failures) != 0 {

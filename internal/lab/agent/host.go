@@ -18,7 +18,7 @@ type Host interface {
 	HTTPAddress() string
 	Members() []cluster.Member
 	WaitPaired(ctx context.Context, prefill, decode string) error
-	Attach(ctx context.Context, role string, c node.EngineConfig) (*Engine, error)
+	Attach(ctx context.Context, role string, c node.EngineConfig, ring named.Ring) (*Engine, error)
 	Done() <-chan struct{}
 	Err() error
 }
@@ -64,11 +64,11 @@ type (
 // NodeHost adapts a real node to Host.
 type NodeHost struct{ *node.Node }
 
-// Attach attaches an engine of the given role.
-func (n NodeHost) Attach(ctx context.Context, role string, c node.EngineConfig) (*Engine, error) {
+// Attach attaches an engine of the given role. The ring is only for an engine with OwnPages, and may be zero.
+func (n NodeHost) Attach(ctx context.Context, role string, c node.EngineConfig, ring named.Ring) (*Engine, error) {
 	if c.OwnPages != nil {
 		roles := map[string]messages.Role{Prefill: messages.Role_ROLE_PREFILL, Decode: messages.Role_ROLE_DECODE}
-		e, err := named.Attach(ctx, n.Node, roles[role], c, named.Ring{})
+		e, err := named.Attach(ctx, n.Node, roles[role], c, ring)
 		if err != nil {
 			return nil, err
 		}

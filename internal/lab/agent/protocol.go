@@ -83,6 +83,7 @@ type EngineSpec struct {
 	Deployment *kv.Deployment
 	Pages      uint32 // per tensor
 	OwnPages   bool   // the engine allocates its pages and names them to the node, as SGLang and vLLM do
+	Ring       bool   // as OwnPages, and the engine copies its cache through a ring, as on a GPU
 
 	// LoopRooms, if set, makes this a benchmark engine with at most that many open rooms. Such an
 	// engine accepts RunLoop and rejects Open. Its memory is not filled with canaries (see

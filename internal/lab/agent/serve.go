@@ -16,6 +16,7 @@ import (
 	"go.uber.org/zap"
 
 	"kvferry/actors"
+	"kvferry/internal/lab/named"
 	"kvferry/internal/lab/pattern"
 	"kvferry/messages"
 	"kvferry/node"
@@ -199,15 +200,28 @@ func (s *server) attach(ctx context.Context, spec EngineSpec) (err error) {
 		// engine wait at prefill; a lower share could fail them.
 		Limits: actors.EngineLimits{Rooms: spec.LoopRooms, Waiting: spec.LoopRooms, UnopenedRooms: spec.LoopRooms, StalledShare: 100},
 	}
-	if spec.OwnPages {
+	if spec.OwnPages || spec.Ring {
 		config.OwnPages = &node.OwnPages{}
 	}
-	s.engine, err = s.host.Attach(ctx, spec.Role, config)
+	var ring named.Ring
+	if spec.Ring { // it lasts as long as the process
+		ring.SlotBytes = ringSlotBytes
+		if ring.Memory, err = node.NewMemory(spec.Instance+"-ring", ringSlots*ringSlotBytes); err != nil {
+			return err
+		}
+	}
+	s.engine, err = s.host.Attach(ctx, spec.Role, config, ring)
 	if err == nil && spec.Scatter {
 		err = s.scatter(ctx)
 	}
 	return err
 }
+
+// The ring of an engine is smaller than a real one, because one host runs many.
+const (
+	ringSlots     = 8
+	ringSlotBytes = 2 << 20
+)
 
 // scatter occupies every second page of the pool. It opens and aborts a one-page room for each
 // page, and then frees every second room. An aborted room keeps its page until it is freed.

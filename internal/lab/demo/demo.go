@@ -76,7 +76,7 @@ func newRunner(s *Plan) *runner {
 		result: &Result{Failures: []roomFailure{}},
 	}
 	add := func(name string, instance int, e agent.EngineSpec) {
-		e.OwnPages = s.OwnPages
+		e.OwnPages, e.Ring = s.OwnPages, s.Ring
 		n := &member{Member: agent.Member{Name: name, Engine: e}, instance: instance}
 		p.nodes, p.cluster = append(p.nodes, n), append(p.cluster, &n.Member)
 	}

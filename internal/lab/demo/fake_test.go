@@ -14,6 +14,7 @@ import (
 	"kvferry/cluster"
 	"kvferry/internal/engine"
 	"kvferry/internal/lab/agent"
+	"kvferry/internal/lab/named"
 	"kvferry/kv"
 	"kvferry/node"
 )
@@ -96,7 +97,7 @@ func (n *fakeNode) attach(c node.EngineConfig) *fakeEngine {
 	return e
 }
 
-func (n *fakeNode) Attach(_ context.Context, role string, c node.EngineConfig) (*agent.Engine, error) {
+func (n *fakeNode) Attach(_ context.Context, role string, c node.EngineConfig, _ named.Ring) (*agent.Engine, error) {
 	e := n.attach(c)
 	if role == agent.Prefill {
 		return &agent.Engine{Open: e.Open, Detach: e.Detach}, n.Err()

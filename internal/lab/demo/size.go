@@ -54,7 +54,7 @@ type Config struct {
 	Scale           float64
 	Layers          int
 	FlipByte        bool
-	OwnPages        bool // see agent.EngineSpec
+	OwnPages, Ring  bool // see agent.EngineSpec
 
 	Notes    io.Writer // receives what was scaled and which nodes were started
 	Progress io.Writer // a terminal for the progress line, or io.Discard

@@ -64,6 +64,7 @@ def weights(lab: Lab, servers: Pair) -> str:
     _check_differs(servers, "weights")
     servers.prefill.command("/update_weight_version", version)
     check_moved(old, servers, [cached])
+    lab.stop()  # a later test may replace only one of the servers, and the other has this version
     return "a reload, an unknown call and a version on one side are each refused, until the other side follows"
 
 

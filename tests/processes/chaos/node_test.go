@@ -68,6 +68,7 @@ func (c *cluster) attach(p *process) {
 	c.t.Helper()
 	p.answer(c.t, agent.Ready)
 	engine := agent.EngineSpec{Role: roleOf(p.host), Instance: p.name, Deployment: new(c.deployment()), Pages: poolPages, OwnPages: c.named}
+	engine.Ring = c.named && p.host%2 == 0 // so that rooms have a ring at both sides, at either, and at neither
 	p.ask(c.t, agent.Command{Op: agent.Attach, Engine: engine, Wait: answerWait})
 }
 

@@ -113,3 +113,23 @@ func TestDeregisterEndsTheConversionOfARegion(t *testing.T) {
 		t.Errorf("got converted %t, mapped %t and queue %v, want none of them", huge, own.bytes != nil, p.collapser.queue)
 	}
 }
+
+func TestPinnedMemoryIsNotConverted(t *testing.T) {
+	pool := unusedPool(t, memfd.HugeBytes)
+	clear(pool.Bytes())
+	pool.SetPinned()
+	l := link(t, Config{}, chunkBytes)
+	d, err := l.b.Register(pool)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := l.b.Grant(rdma.Grant{ID: rdma.GrantID{2}, Peer: "a", Ranges: []rdma.Range{wholeOf(d.Region, pool.Len())}}); err != nil {
+		t.Fatal(err)
+	}
+	l.b.Fence(rdma.SessionID{Peer: "a", Generation: l.session.Generation})
+	awaitEvent[rdma.Fenced](t, l.b)
+	eventually(t, "the end of all conversions", func() bool { return !l.b.collapsing() })
+	if isHuge(t, pool) {
+		t.Error("got huge pages, want the pinned pages to stay")
+	}
+}

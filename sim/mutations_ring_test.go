@@ -1,0 +1,54 @@
+package sim
+
+// ringMutations lists mistakes in internal/ring.
+var ringMutations = []mutation{
+	{
+		name: "scatter-before-arrival", rule: "ring: a part is scattered on its sender's word, before it is visible in its slot",
+		edits: []edit{{"internal/ring/receive.go", "in.filled == nil || !in.arrived() {", "in.filled == nil {"}},
+	},
+	{
+		name: "slot-free-while-open", rule: "ring: a slot is reused while a peer may still write it",
+		edits: []edit{{"internal/ring/receive.go", "!in.open && !in.ordered {", "!in.ordered {"}},
+	},
+	{
+		name: "slot-free-before-scatter", rule: "ring: a slot is reused before its scatter is answered",
+		edits: []edit{{"internal/ring/receive.go", "!in.open && !in.ordered {", "!in.open {"}},
+	},
+	{
+		name: "slot-free-before-gather", rule: "ring: a slot is reused before its gather is answered",
+		edits: []edit{{"internal/ring/send.go", "f.ring != nil && p.state != gathering {", "f.ring != nil {"}},
+	},
+	{
+		name: "gather-slot-leaked", rule: "ring: the slot of a gather that outlives its room is never freed",
+		edits: []edit{{"internal/ring/send.go", "case p.state == ended:\n\t\t\tf.ring.release(&p.ours)", "case p.state == ended:"}},
+	},
+	{
+		name: "failed-gather-moved", rule: "ring: a part whose gather has failed is sent",
+		edits: []edit{{"internal/ring/send.go", "\t\tcase err != nil:\n", "case false:\n"}},
+	},
+	{
+		name: "failed-scatter-arrives", rule: "ring: a part whose scatter has failed counts as arrived",
+		edits: []edit{{"internal/ring/receive.go", "\t\tcase err != nil:\n", "case false:\n"}},
+	},
+	{
+		name: "revoke-keeps-parts", rule: "ring: orders are given under a revoked grant",
+		edits: []edit{{"internal/ring/receive.go", "\t\tm.failGrant(g, errClosed)\n", ""}},
+	},
+	{
+		name: "quiesce-keeps-parts", rule: "ring: orders are given for a quiesced room",
+		edits: []edit{{"internal/ring/machine.go", "m.endFlow(f, rdma.Refused, errQuiesced)", "_ = f"}},
+	},
+	{
+		name: "ring-never-repeats", rule: "ring: a lost message is not repeated",
+		edits: []edit{{"internal/ring/send.go", "\tdefault:\n\t\tm.repeat(p)\n", "default:\n"}},
+	},
+	{
+		name: "parts-outlive-generation", rule: "ring: a receiver keeps the parts of a fenced generation",
+		edits: []edit{{"internal/ring/machine.go", "if in.link == k {", "if false {"}},
+		why:   "their slots are freed when their rooms end",
+	},
+	{
+		name: "arrivals-counted-for-each-write", rule: "ring: each write of a part claims the part's arrivals",
+		edits: []edit{{"internal/ring/send.go", "if i > 0 {", "if i < 0 {"}},
+	},
+}
