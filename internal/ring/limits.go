@@ -38,11 +38,15 @@ const (
 	errorBytesMost = 512
 )
 
-// The defaults of Limits. They match those of transfer.Limits, which gives their reasons.
+// The defaults of Limits, which match those of transfer.Limits.
 const (
+	// resendFirst is the pause before a part's message is repeated. It is far above a round trip, and doubles
+	// up to resendMost, which limits the traffic to an engine that has stopped.
 	resendFirst = 200 * time.Millisecond
 	resendMost  = time.Second
-	drain       = 2 * time.Second
+
+	// drain is how long a revoked slot may stay open before its writer is fenced. Most close within a round trip.
+	drain = 2 * time.Second
 )
 
 // Limits holds the times of a Machine. Zero fields take their defaults.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import os
 import subprocess
+import tempfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -82,6 +83,13 @@ def until(condition: Any, seconds: float = 30.0) -> None:
     while not condition():
         assert time.monotonic() < end, "timed out waiting for the condition"
         time.sleep(0.002)
+
+
+@pytest.fixture
+def short_path() -> Iterator[Path]:
+    """A temporary folder that leaves room for a socket's path. pytest's own grow with the test's name and the number of runs."""
+    with tempfile.TemporaryDirectory() as folder:
+        yield Path(folder)
 
 
 @pytest.fixture(scope="session")

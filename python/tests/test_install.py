@@ -5,8 +5,6 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-import tempfile
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -20,13 +18,6 @@ def run(*command: str | Path, **environment: str) -> str:
     done = subprocess.run(command, capture_output=True, text=True, env={**os.environ, **environment})
     assert done.returncode == 0, f"{done.stdout}\n{done.stderr}"
     return done.stdout
-
-
-@pytest.fixture
-def short_path() -> Iterator[Path]:
-    """A temporary folder that leaves room for a socket's path. pytest's own grow with the test's name and the number of runs."""
-    with tempfile.TemporaryDirectory() as folder:
-        yield Path(folder)
 
 
 def test_installing_changes_no_package(tmp_path: Path) -> None:
@@ -48,7 +39,7 @@ def test_installing_changes_no_package(tmp_path: Path) -> None:
     assert "Every byte is where it belongs." in report
 
 
-def test_the_selftest_passes_with_staging(short_path: Path) -> None:
+def test_the_selftest_passes_with_a_ring(short_path: Path) -> None:
     report = run(sys.executable, "-m", "kvferry.selftest", "--device", "cpu", TMPDIR=str(short_path))
     assert "Every byte is where it belongs." in report
 

@@ -19,6 +19,7 @@ MODULES = ("kvferry", "kvferry.cuda", "kvferry.device", "kvferry.direct", "kvfer
 # By class, the undocumented members that have no underscore only because the package's other modules use them.
 INTERNAL = {
     "Cache": "__init__ component head_low layers page_rows sample tables",
+    "DeviceEngine": "__init__ attach",
     "Engine": "__init__",
     "Pair": "line",
     "Pool": "device page_tokens pages sections slots state step_tokens",

@@ -79,20 +79,20 @@ def run(device: str, load: str = "check", providers: str = "") -> float:
 
 
 def measure(device: str) -> bool:
-    """Prints the throughput of staged requests and of each stage alone. Returns True on success."""
+    """Prints the throughput of requests through rings, and of each stage alone. Returns True on success."""
     out, back = speed.copies(device)
     for provider in ("shm", "tcp"):
-        staged = run(device, "speed", provider)
-        if not staged:
+        rate = run(device, "speed", provider)
+        if not rate:
             return False
         parts = {"copies out": out, provider: speed.provider(provider), "copies in": back}
         slowest = min(parts, key=lambda part: parts[part])
         alone = ", ".join(f"{part} {rate:.1f}" for part, rate in parts.items())
-        print(f"speed:    {staged:.1f} GB/s by {provider}, {staged / parts[slowest]:.2f} of the slowest part alone (GB/s: {alone})")
+        print(f"speed:    {rate:.1f} GB/s by ring and {provider}, {rate / parts[slowest]:.2f} of the slowest part alone (GB/s: {alone})")
     return True
 
 
-def check(device: str) -> bool:
+def check(device: str, timed: bool) -> bool:
     """Prints the whole report. Returns True on success."""
     print("KVFerry selftest:", ", ".join(versions()))
     if device not in ("shared", "cpu"):
@@ -104,7 +104,7 @@ def check(device: str) -> bool:
             print(f"FAILED: device {device} cannot be used: {e}")
             return False
     print("program: ", subprocess.run([program.path(), "version"], capture_output=True, text=True, check=True).stdout.strip())
-    good = run(device) > 0 and (device == "shared" or measure(device))
+    good = run(device) > 0 and (device == "shared" or not timed or measure(device))
     print("Every byte is where it belongs." if good else "FAILED: this installation does not work; see the errors above.")
     return good
 
@@ -116,12 +116,13 @@ def main() -> None:
     parser.add_argument(
         "--device",
         default="shared",
-        help="where the cache is: shared with the node; or staged, from ordinary memory (cpu; needs numpy) or a GPU (cuda; needs torch)",
+        help="where the cache is: shared with the node; or behind a ring, in ordinary memory (cpu; needs numpy) or a GPU (cuda)",
     )
+    parser.add_argument("--no-speed", action="store_true", help="check the bytes, but measure no rates")
     arguments = parser.parse_args()
     if arguments.side:
         print(json.dumps(run_side(arguments.side, arguments.device, LOADS[arguments.load], SECONDS)))
-    elif not check(arguments.device):
+    elif not check(arguments.device, not arguments.no_speed):
         sys.exit(1)
 
 

@@ -33,7 +33,6 @@ class Load:
     layers: int
     heads: int
     head_bytes: int
-    pool: int  # tokens that a staging pool has room for
 
     @property
     def row(self) -> int:
@@ -85,8 +84,8 @@ class Load:
         return sum(got[at : at + row] != want[at : at + row] for at in range(0, self.memory, row))
 
 
-# Small and uneven: 24 requests of up to two pages. The staging pool is so small that most requests wait for space.
-CHECK = Load(rooms=24, shortest=1, longest=32, pages=64, tokens=16, layers=4, heads=2, head_bytes=128, pool=32)
-# Large and even: 16 requests of 16 MiB each. The staging pool holds four requests at a time.
-SPEED = Load(rooms=16, shortest=512, longest=512, pages=520, tokens=16, layers=8, heads=8, head_bytes=256, pool=2048)
+# Small and uneven: 24 requests of up to two pages.
+CHECK = Load(rooms=24, shortest=1, longest=32, pages=64, tokens=16, layers=4, heads=2, head_bytes=128)
+# Large and even: 16 requests of 16 MiB each.
+SPEED = Load(rooms=16, shortest=512, longest=512, pages=520, tokens=16, layers=8, heads=8, head_bytes=256)
 LOADS = {"check": CHECK, "speed": SPEED}

@@ -7,8 +7,8 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from .. import Engine, Layer, Pages, Prefill, Region, State, Tensor
+from ..device import Cache, DeviceEngine
 from ..node import for_server
-from ..staging import Cache, Pool, StagedEngine
 from .load import COMPONENTS, Load
 
 
@@ -23,8 +23,8 @@ def shared(load: Load, content: bytes) -> tuple[Sequence[Tensor], Callable[[], b
     return tensors, lambda: region[: load.memory]
 
 
-def staged(load: Load, content: bytes, device: str) -> tuple[Pool, Callable[[], bytes]]:
-    """Creates a cache that the node cannot map. Returns its staging pool and a function that reads it."""
+def private(load: Load, content: bytes, device: str) -> tuple[Sequence[Cache], Callable[[], bytes]]:
+    """Creates a cache that the node cannot map. Returns its description and a function that reads it."""
     cache: Any
     if device == "cpu":
         import numpy
@@ -36,8 +36,7 @@ def staged(load: Load, content: bytes, device: str) -> tuple[Pool, Callable[[], 
         cache = torch.frombuffer(bytearray(content), dtype=torch.uint8).to(device)
     cache = cache.reshape(len(COMPONENTS), load.layers, load.pages, load.tokens, load.heads, load.head_bytes)
     caches = [Cache.of(name, dict(enumerate(cache[i]))) for i, name in enumerate(COMPONENTS)]
-    pool = Pool(caches, load.model(), longest=load.longest, tokens=load.pool, buffered=True)
-    return pool, lambda: bytes((cache if device == "cpu" else cache.cpu().numpy()).tobytes())
+    return caches, lambda: bytes((cache if device == "cpu" else cache.cpu().numpy()).tobytes())
 
 
 def run_side(side: str, device: str, load: Load, seconds: float) -> dict[str, Any]:
@@ -47,18 +46,15 @@ def run_side(side: str, device: str, load: Load, seconds: float) -> dict[str, An
     seconds: the limit of each room.
     """
     content = load.source() if side == "prefill" else bytes(load.memory)
-    pool: Pool | None = None
-    tensors: Sequence[Tensor]
-    if device == "shared":
-        tensors, read = shared(load, content)
-    else:
-        pool, read = staged(load, content, device)
-        tensors = pool.tensors
+    options: dict[str, Any] = {"role": side, "instance": side, "model": load.model(), "software": "selftest", "value_bytes": 8}
     began = time.monotonic()
     node = for_server("127.0.0.1", 1 if side == "prefill" else 2)
-    engine = Engine.attach(node, role=side, instance=side, model=load.model(), tensors=tensors, software="selftest", value_bytes=8)  # type: ignore[arg-type]
-    if pool is not None:
-        engine = StagedEngine(engine, pool)
+    if device == "shared":
+        tensors, read = shared(load, content)
+        engine = Engine.attach(node, tensors=tensors, **options)
+    else:
+        caches, read = private(load, content, device)
+        engine = DeviceEngine.of(node, caches, **options)
     while not engine.pairs:
         time.sleep(0.001)
     paired = time.monotonic()

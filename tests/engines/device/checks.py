@@ -20,7 +20,12 @@ def rooms(lab: Workplace) -> str:
 
 def selftest(lab: Workplace) -> str:
     """Runs the package's selftest for a GPU."""
-    return _run(lab, "kvferry.selftest", "--device", "cuda")
+    return _run(lab, "kvferry.selftest", "--device", "cuda", "--no-speed")
+
+
+def counts(lab: Workplace) -> str:
+    """Prints what a request of a real model costs the GPU, and checks that against the budget."""
+    return _run(lab, "engines.device.counts", show=True)
 
 
 def waits(lab: Workplace) -> str:
@@ -28,11 +33,14 @@ def waits(lab: Workplace) -> str:
     return _run(lab, "engines.device.survivors", str(lab.site))
 
 
-def _run(lab: Workplace, module: str, *arguments: str) -> str:
-    """Runs a module on the simulated GPU, and returns the last line of its output."""
+def _run(lab: Workplace, module: str, *arguments: str, show: bool = False) -> str:
+    """Runs a module on the simulated GPU, and returns the last line of its output. show: print the other lines."""
     base = {name: os.environ[name] for name in ("PATH", "HOME", "TMPDIR") if name in os.environ}
     base |= {"PYTHONPATH": f"{lab.site}:{TESTS}", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     command = [sys.executable, "-m", module, *arguments]
     done = subprocess.run(command, env=environment(base), check=False, capture_output=True, text=True, timeout=LIMIT_S)
     assert done.returncode == 0, f"{module} failed:\n{done.stdout}{done.stderr}"
-    return done.stdout.splitlines()[-1]
+    *lines, last = done.stdout.splitlines()
+    if show:
+        print(*lines, sep="\n")
+    return last

@@ -158,5 +158,6 @@ CHECKS = (
     Check("state", functools.partial(kind, name="mamba", order=device.LATE)),
     Check("latents", functools.partial(kind, name="latents", order=SEEDED)),
     Check("waits", waits),
+    Check("counts", device_checks.counts),
     Check("selftest", device_checks.selftest),
 )

@@ -70,6 +70,17 @@ extern "C" {
 
 int simulated_contexts() { return state().contexts; }
 
+// Fills in a device's launches, the bytes of its copies, and the bytes that are pinned for it.
+void simulated_totals(int device, size_t totals[3]) {
+  Lock lock(state().mutex);
+  totals[0] = state().launches[device];
+  totals[1] = state().transferred[device];
+  totals[2] = 0;
+  for (const auto& [address, found] : state().allocations) {
+    if (found.device == device && (found.kind == Kind::PINNED || found.kind == Kind::REGISTERED)) totals[2] += found.length;
+  }
+}
+
 cudaError_t cudaGetLastError() { return std::exchange(last_error, cudaSuccess); }
 cudaError_t cudaPeekAtLastError() { return last_error; }
 

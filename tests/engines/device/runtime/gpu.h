@@ -102,6 +102,8 @@ struct State {
   std::atomic<cudaError_t> broken = cudaSuccess;  // after an error, a GPU runs nothing more
   bool stopped = false;
   int contexts = 0;  // a bit for each device that the process has used
+  size_t launches[DEVICES] = {};     // of kernels and copies
+  size_t transferred[DEVICES] = {};  // bytes of copies
 
   Order order;
   std::mt19937 random;

@@ -171,6 +171,8 @@ cudaError_t cudaMemcpyAsync(void* to, const void* from, size_t length, cudaMemcp
   cudaStream_t stream = resolve(handle);
   if (!length) return cudaSuccess;
   if (!can_copy(uintptr_t(to), length) || !can_copy(uintptr_t(from), length)) return fail(cudaErrorInvalidValue);
+  state().launches[current_device()]++;
+  state().transferred[current_device()] += length;
   bool waits = !allocation_at(uintptr_t(to));
   if (waits && stream->capture) return invalidate(stream->capture, __func__);
   char* target = bytes_at(uintptr_t(to));

@@ -124,6 +124,7 @@ extern "C" {
 int simulated_launch(cudaStream_t stream, int device, int64_t kernel, bool collective) {
   Lock lock(state().mutex);
   state().contexts |= 1 << device;
+  state().launches[device]++;
   if (!stream) stream = state().streams[device];
   cudaError_t error = put(lock, stream, {{}, nullptr, kernel, collective});
   return stream->capture && !error ? -1 : error;

@@ -28,6 +28,7 @@ catch_faults = _function("catch_faults", None)
 locate = _function("locate", c_void_p, c_size_t, c_size_t)
 locate_each = _function("locate_each", c_bool, c_void_p, c_void_p, c_size_t, c_size_t, c_int)
 _contexts = _function("contexts", c_int)
+_totals = _function("totals", None, c_int, c_void_p)
 
 
 class IllegalAccessError(Exception):
@@ -38,3 +39,9 @@ def contexts() -> set[int]:
     """Returns the devices on which this process has a context."""
     bits = _contexts()
     return {device for device in range(bits.bit_length()) if bits >> device & 1}
+
+
+def totals(device: int) -> tuple[int, int, int]:
+    """Returns a device's launches of kernels and copies so far, the bytes of those copies, and the bytes that are pinned for it."""
+    _totals(device, found := (c_size_t * 3)())
+    return found[0], found[1], found[2]

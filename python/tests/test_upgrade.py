@@ -1,0 +1,100 @@
+"""The first release beside today's: its nodes, and its Python package."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from conftest import ELEMENTS, HEADS, LAYERS, MODEL, PAGES, TOKENS, Node, Side, until
+from kvferry import AttachError, Pages, Prefill, State
+from kvferry.device import Cache, DeviceEngine
+from kvferry.node import program
+
+RELEASE = "cb2fc34"
+
+
+@pytest.fixture(scope="module")
+def release(tmp_path_factory):
+    """Returns the release's source, with its program in it."""
+    folder = tmp_path_factory.mktemp("release")
+    source = subprocess.run(["git", "archive", RELEASE], cwd=Path(__file__).parents[2], capture_output=True, check=False)
+    if source.returncode:
+        pytest.skip(f"this checkout lacks the commit {RELEASE}")
+    subprocess.run(["tar", "x"], input=source.stdout, cwd=folder, check=True)
+    subprocess.run(["go", "build", "-trimpath", "-o", "kvferry", "./cmd/kvferry"], cwd=folder, check=True)
+    return folder
+
+
+@pytest.fixture
+def nodes(release, short_path, monkeypatch):
+    """Returns a node of the release and one of today, in one cluster."""
+    with monkeypatch.context() as patch:
+        patch.setattr(program, "path", lambda: str(release / "kvferry"))
+        old = Node(short_path, "old", [])
+    new = Node(short_path, "new", [old.address])
+    yield old, new
+    old.kill()
+    new.kill()
+
+
+def with_a_ring(node, role):
+    cache = Cache.of("k", {layer: np.zeros((PAGES, TOKENS, HEADS, ELEMENTS), np.float32) for layer in range(LAYERS)})
+    return DeviceEngine.of(node.socket, [cache], role=role, instance=role, model=MODEL, software="t")
+
+
+@pytest.mark.parametrize("step", [1, -1], ids=["old prefill", "old decode"])
+def test_caches_in_shared_memory_move_between_an_old_and_a_new_node(nodes, step):
+    prefill, decode = (Side(node, role, role) for node, role in zip(nodes[::step], ("prefill", "decode"), strict=True))
+    prefill.cache[1][3] = 7
+    with prefill.engine, decode.engine:
+        decode.engine.expect(1, Prefill())
+        prefill.engine.chunk(prefill.engine.open(1, length=TOKENS, lease=30), TOKENS, [Pages([3])], last=True)
+        room = decode.engine.receive(1, Prefill(), length=TOKENS, pages=[Pages([5])])
+        assert room.wait(30) and room.state is State.COMPLETE and (decode.cache[1][5] == 7).all()
+
+
+@pytest.mark.parametrize(("old_role", "new_role"), [("prefill", "decode"), ("decode", "prefill")])
+def test_both_sides_say_that_an_old_node_cannot_reach_a_ring(nodes, old_role, new_role):
+    with Side(nodes[0], old_role, old_role).engine as old, with_a_ring(nodes[1], new_role) as new:
+        for engine in (old, new):
+            until(lambda engine=engine: any("too old" in reason.text for pair in engine.pairs.values() for reason in pair.reasons))
+            assert not any(pair.ready for pair in engine.pairs.values())
+
+
+def test_the_package_names_what_an_old_node_lacks(nodes):
+    with pytest.raises(AttachError, match="the node lacks these features: ring"):
+        with_a_ring(nodes[0], "decode")
+
+
+OLD_PREFILL = f"""
+import sys
+from kvferry import *
+
+cache = Region(1 << 20).array(({LAYERS}, {PAGES}, {TOKENS}, {HEADS}, {ELEMENTS}), "float32")
+cache[1, 3] = 7
+model = Model("test", [Component("k", range({LAYERS}), {HEADS}, {4 * ELEMENTS}, "f32")])
+tensors = [Tensor.of("k", dict(enumerate(cache)))]
+engine = Engine.attach(sys.argv[1], role="prefill", instance="p", model=model, tensors=tensors, software="t")
+assert not hasattr(engine, "expect")
+engine.chunk(room := engine.open(1, length={TOKENS}), {TOKENS}, [Pages([3])], last=True)
+assert room.wait(30) and room.state is State.COMPLETE, room
+"""
+
+
+def test_the_old_package_sends_through_a_new_node_to_a_ring(release, nodes, short_path):
+    other = Node(short_path, "other", [nodes[1].address])
+    cache = np.zeros((LAYERS, PAGES, TOKENS, HEADS, ELEMENTS), np.float32)
+    try:
+        caches = [Cache.of("k", dict(enumerate(cache)))]
+        with DeviceEngine.of(other.socket, caches, role="decode", instance="d", model=MODEL, software="t") as engine:
+            room = engine.receive(1, Prefill(), length=TOKENS, pages=[Pages([5])])
+            environment = os.environ | {"PYTHONPATH": str(release / "python")}
+            subprocess.run([sys.executable, "-c", OLD_PREFILL, nodes[1].socket], env=environment, check=True)
+            assert room.wait(30) and room.state is State.COMPLETE and (cache[1, 5] == 7).all()
+    finally:
+        other.kill()
