@@ -61,7 +61,7 @@ type ringRoom struct {
 
 func (c *nic) startRings() {
 	l := &c.sim.plan.limits
-	m := ring.New(ring.Limits{ResendFirst: l.ResendFirst, ResendMost: l.ResendMost, Drain: l.Drain}, c.sim.newGrantID)
+	m := ring.New(ring.Limits{ResendFirst: l.ResendFirst, ResendMost: l.ResendMost, Drain: l.Drain, Patience: l.Stall}, c.sim.newGrantID)
 	c.rings = rings{machine: m, rooms: map[ringRoom]*room{}, alarm: alarm{p: c.p, due: m.Deadline, tick: func() { c.stepRings(ring.Tick{}) }}}
 }
 
@@ -136,6 +136,10 @@ func (c *nic) carryRing(effect ring.Effect) {
 		rooms[ringRoom{f.Engine, f.Room}].engine.answer(f.Room, &engine.GrantArrived{
 			Room: f.Room, Grant: f.Grant, Generation: f.Generation, Arrival: rdma.Arrival{Stripe: ring.Stripe, Count: 1}, Bytes: f.Bytes,
 		})
+	case ring.Waiting:
+		if e := c.p.engineAt(placeOf(f.Engine)); e != nil {
+			e.send(&engine.WritesLand{Node: f.Node})
+		}
 	case ring.Send:
 		c.p.toLink(f.Node, pairing.Submit{Body: f.Message})
 	case ring.Fence:

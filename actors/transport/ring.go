@@ -90,6 +90,10 @@ func (a *Actor) carryRing(c actor.Context, effect ring.Effect) {
 		a.toRoom(c, e.Engine, e.Room, &actors.GrantArrived{
 			Room: e.Room, Grant: e.Grant, Generation: e.Generation, Arrival: rdma.Arrival{Stripe: ring.Stripe, Count: 1}, Bytes: e.Bytes,
 		})
+	case ring.Waiting:
+		if r := a.rings.owners[e.Engine]; r != nil {
+			c.Send(r.owner, &actors.WritesLand{Node: e.Node})
+		}
 	case ring.Send:
 		c.Send(a.sessions[e.Node.String()].reply, &actors.ToPeer{Node: e.Node, Body: e.Message})
 	case ring.Fence:

@@ -208,7 +208,9 @@ func (m *Machine) onInquire(a Arrival, body *messages.Inquire) {
 		maps.DeleteFunc(m.asked, func(id messages.RoomID, _ []*inquiry) bool { return m.requests[id] == nil })
 	}
 	m.forgetInquiry(a)
-	m.asked[a.ID] = append(m.asked[a.ID], i)
+	if m.asked[a.ID] = append(m.asked[a.ID], i); i.expected {
+		m.wakeBy(m.now.Add(leaseLeast))
+	}
 	if i.queue != messages.Inquire_MOVING {
 		m.noteBacklog(a.From, 0)
 		m.wakeFrom(m.now)

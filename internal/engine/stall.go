@@ -69,9 +69,10 @@ func (m *Machine) stalledAt(q *request) (worst *inquiry) {
 	return worst
 }
 
-// unasked reports whether q is a computed request that no decode engine has asked for.
+// unasked reports whether q is a computed request that no decode engine asks for or expects.
 func (m *Machine) unasked(q *request) bool {
-	return !q.computed.IsZero() && q.room.Peer == "" && len(m.asked[q.id]) == 0
+	stands := func(i *inquiry) bool { return !i.expected || m.now.Before(i.at.Add(leaseLeast)) }
+	return !q.computed.IsZero() && q.room.Peer == "" && !slices.ContainsFunc(m.asked[q.id], stands)
 }
 
 func (m *Machine) stalled(q *request) bool {
@@ -90,6 +91,11 @@ func (m *Machine) shed() {
 		}
 		if busy = busy || q.taken; m.unasked(q) && !q.ended {
 			m.wakeFrom(q.computed.Add(m.config.Limits.StallAfter))
+		}
+		for _, i := range m.asked[q.id] {
+			if end := i.at.Add(leaseLeast); i.expected && m.now.Before(end) { // decode does not say when it stops expecting
+				m.wakeFrom(end)
+			}
 		}
 	}
 	if len(stalled) == 0 {

@@ -33,6 +33,12 @@ type (
 		Bytes      uint64
 		Arrivals   []rdma.Arrival
 	}
+	// Waiting reports that an engine's writes to a node wait for an engine, not for the provider. Their rooms
+	// must not take that for a broken connection.
+	Waiting struct {
+		Engine messages.Engine
+		Node   messages.Node
+	}
 	// Arrived reports that a part is in the engine's pages. It is one arrival on Stripe.
 	Arrived struct {
 		Engine     messages.Engine
@@ -81,6 +87,7 @@ type (
 
 func (Order) effect()     {}
 func (Written) effect()   {}
+func (Waiting) effect()   {}
 func (Arrived) effect()   {}
 func (Send) effect()      {}
 func (Move) effect()      {}

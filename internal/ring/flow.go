@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"time"
 
 	"kvferry/messages"
 	"kvferry/transport/rdma"
@@ -14,7 +15,9 @@ type lane struct {
 	link     *link
 	from, to messages.Engine
 	flows    []*flow
-	parts    int // under way, in all flows
+	parts    int       // under way, in all flows
+	landedAt time.Time // of the last part, or when the lane began
+	lookAt   time.Time // see watch
 }
 
 // flow holds the writes under one grant. Its parts are cut from them when their slots are ready, so one part
@@ -72,7 +75,8 @@ func (m *Machine) flowOf(p Post) *flow {
 	k := m.linkOf(p.Node)
 	l := find(k.lanes, func(l *lane) bool { return l.from == p.From && l.to == p.To })
 	if l == nil {
-		l = &lane{link: k, from: p.From, to: p.To}
+		l = &lane{link: k, from: p.From, to: p.To, landedAt: m.now, lookAt: m.now.Add(m.limits.ResendMost)}
+		m.wakeBy(l.lookAt)
 		k.lanes = append(k.lanes, l)
 	}
 	_, ours := Of(p.Source)
@@ -209,7 +213,8 @@ func (m *Machine) sweep(f *flow) {
 
 func (m *Machine) tickLanes() {
 	for _, k := range m.links {
-		for _, l := range k.lanes {
+		for _, l := range slices.Clone(k.lanes) {
+			m.watch(l)
 			for _, f := range l.flows {
 				f.ripe = true
 				for _, p := range f.parts {
@@ -218,5 +223,31 @@ func (m *Machine) tickLanes() {
 			}
 			m.dirty = append(m.dirty, l)
 		}
+	}
+}
+
+// watch keeps the rooms of a lane alive while an engine is late with its orders, and fails them if it stays so.
+func (m *Machine) watch(l *lane) {
+	due := !m.now.Before(l.lookAt)
+	if due {
+		l.lookAt = m.now.Add(m.limits.ResendMost)
+	}
+	m.wakeBy(l.lookAt)
+	has := func(states ...partState) bool {
+		return slices.ContainsFunc(l.flows, func(f *flow) bool {
+			return slices.ContainsFunc(f.parts, func(p *part) bool { return slices.Contains(states, p.state) })
+		})
+	}
+	switch {
+	case !due || has(moving, pausing): // the rooms watch the provider themselves
+	case m.now.Sub(l.landedAt) < m.limits.Patience:
+		m.emit(Waiting{l.from, l.link.node})
+	default:
+		late := l.to
+		if has(queued, gathering) {
+			late = l.from
+		}
+		err := fmt.Errorf("engine %s has copied nothing of its cache for %v: its process may be stopped or busy", late, m.limits.Patience)
+		m.endLanes(l.link, func(other *lane) bool { return other == l }, rdma.Refused, err)
 	}
 }

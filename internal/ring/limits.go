@@ -49,8 +49,13 @@ const (
 	drain = 2 * time.Second
 )
 
+// patience is how long writes wait for an engine to carry out orders. A server that compiles a kernel keeps
+// Python's lock for many seconds. A longer wait would let a stopped decode engine keep prefill's pages.
+const patience = 30 * time.Second
+
 // Limits holds the times of a Machine. Zero fields take their defaults.
 type Limits struct {
 	ResendFirst, ResendMost time.Duration // the pause before a message is repeated, which doubles
 	Drain                   time.Duration // how long a slot's grant may stay open before its writer is fenced
+	Patience                time.Duration // how long a pair of engines may land nothing because of an engine
 }

@@ -50,7 +50,7 @@ type order struct {
 // New returns a Machine without engines. newGrantID draws the IDs of the grants for slots.
 func New(l Limits, newGrantID func() rdma.GrantID) *Machine {
 	return &Machine{
-		limits:     Limits{cmp.Or(l.ResendFirst, resendFirst), cmp.Or(l.ResendMost, resendMost), cmp.Or(l.Drain, drain)},
+		limits:     Limits{cmp.Or(l.ResendFirst, resendFirst), cmp.Or(l.ResendMost, resendMost), cmp.Or(l.Drain, drain), cmp.Or(l.Patience, patience)},
 		newGrantID: newGrantID, orders: map[uint64]*order{}, flows: map[rdma.Tag][]*flow{}, parts: map[uint64]*part{},
 		grants: map[rdma.GrantID]*grant{}, bySlot: map[rdma.GrantID]*inlet{},
 	}

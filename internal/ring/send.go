@@ -187,6 +187,7 @@ func (m *Machine) tell(p *part, arrivals []rdma.Arrival) {
 }
 
 func (m *Machine) land(p *part, arrivals []rdma.Arrival) {
+	p.flow.lane.landedAt = m.now
 	m.endPart(p, rdma.Landed, nil, arrivals)
 	m.sweep(p.flow)
 }

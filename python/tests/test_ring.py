@@ -215,3 +215,35 @@ def test_a_wrong_argument_is_named_and_leaves_no_thread(nodes, array, options, w
     with pytest.raises(AttachError, match=why):
         DeviceEngine.of(nodes[0].socket, caches, role="prefill", instance="wrong", model=MODEL, software="t", **options)
     until(lambda: copiers() <= before)
+
+
+@pytest.mark.parametrize("failing", ["kvferry.device.ring.Region", "kvferry.device.gate.Copier"])
+def test_a_lack_of_resources_leaves_nothing_attached(sides, monkeypatch, failing):
+    def fail(*arguments):
+        raise OSError("too many open files")
+
+    before = set(threading.enumerate())
+    monkeypatch.setattr(failing, fail)
+    with pytest.raises(AttachError, match="too many open files"):
+        sides()
+    until(lambda: set(threading.enumerate()) <= before)
+
+
+def test_the_node_guards_memory_that_transposed_arrays_share(nodes):
+    stored = np.zeros((PAGES, HEADS, ELEMENTS, 4), np.int16)
+    transposed, plain = stored.transpose(0, 3, 1, 2), stored.reshape(PAGES, 4, HEADS, ELEMENTS)
+
+    def attach(groups, other):
+        model = Model(
+            "m", [Component(name, [0], HEADS, 2 * ELEMENTS, "f16", group=group) for name, group in zip("kv", groups, strict=True)]
+        )
+        caches = [Cache.of("k", {0: transposed}), Cache.of("v", {0: other})]
+        return DeviceEngine.of(nodes[1].socket, caches, role="decode", instance="shares", model=model, software="t", ring_bytes=8 << 20)
+
+    for groups, other, why in ((0, 0), transposed, "overlap"), ((1, 2), plain, "interleave in different orders"):
+        with pytest.raises(AttachError, match=why):
+            attach(groups, other)
+    with attach((1, 2), transposed) as engine:
+        engine.receive(1, Prefill(), length=4, pages=[Pages([3], group=1), Pages([4], group=2)])
+        room = engine.receive(2, Prefill(), length=4, pages=[Pages([4], group=1), Pages([3], group=2)])
+        assert room.wait(30) and "is asked for by room 2, and room 1" in room.cause.text

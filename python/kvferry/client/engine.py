@@ -221,9 +221,7 @@ class Engine:
 
         Only then may the node fail expected rooms, so that one decode replica whose queue stands still does not block the others.
         """
-        if now != self._link.starved:
-            self._link.starved = now
-            self._link.hint(encoding.starved(now))
+        self._link.starved(now)
 
     def abort(self, room: Room, reason: str) -> None:
         """Aborts a room. It becomes FAILED and then quiet, or COMPLETE if the abort comes too late."""

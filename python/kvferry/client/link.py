@@ -39,7 +39,6 @@ class Link:
         self.why_not = Cause("no-node", f"there is no KVFerry node at {path}")  # while not connected
         self.closed = False
         self.features: frozenset[str] = frozenset()  # of the node
-        self.starved = False  # as the node was told
         # Called by the thread after rooms may have changed, and at least every LOOK_SECONDS. It must neither wait nor raise.
         self.changed: Callable[[], None] = lambda: None
         # Called by the thread with each offer from prefill. It must neither wait nor raise.
@@ -57,6 +56,7 @@ class Link:
         self._past: list[Tenure] = []  # earlier nodes that still have rooms
         # Failure notices to send through the next node, so that the other side does not wait for those rooms.
         self._missed: deque[Callable[[], Sequence[Any]]] = deque(maxlen=limits.MISSED_ROOMS)
+        self._starved = False  # as the node was told
         self._looked = time.monotonic()  # time of the last check for overdue rooms
         _links.add(self)
         threading.Thread(target=self._run, name="kvferry-reader", daemon=True).start()
@@ -96,6 +96,13 @@ class Link:
         """Sends a message of the feature `expect`, which only makes rooms end sooner or later. An older node does not get it."""
         if "expect" in self.features:
             self.send(message)
+
+    def starved(self, now: bool) -> None:
+        """Tells the current attachment whether the engine lacks pages, unless it knows."""
+        with self._lock:
+            if now != self._starved and self._connection is not None and self.connected and "expect" in self.features:
+                self._starved = now
+                self._connection.send(encoding.starved(now))
 
     def close(self) -> None:
         """Ends the attachment permanently."""
@@ -266,9 +273,8 @@ class Link:
         self.name, self.node, self.refused = body.engine, body.node, ""
         self.features = frozenset(body.features)
         with self._lock:  # switch atomically, so that no notice is lost
-            self.connected = True
+            self.connected, self._starved = True, False
             missed, self._missed = self._missed, deque(maxlen=limits.MISSED_ROOMS)
-        self.starved = False  # the next call tells the new attachment
         for messages in missed:
             with contextlib.suppress(Exception):  # the missed call may have had invalid arguments
                 for message in messages():

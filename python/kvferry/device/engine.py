@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Sequence
 from typing import Any
 
@@ -38,17 +39,17 @@ class DeviceEngine(GatedEngine):
 
         Raises AttachError.
         """
-        try:
-            devices = {device(array) for cache in caches for array in cache.layers.values()}
-            if len(devices) != 1:
-                raise ValueError(f"caches: got arrays on {len(devices)} devices, want them on one")
-            tensors, regions = describe(caches, model)
-            (where,) = devices
-            ring = Ring(regions, where, Sizes.of(ring_bytes, roles=2 if options.get("both_roles") else 1))
-        except (ValueError, MemoryError, RuntimeError) as e:
-            raise AttachError(f"attach: {e}") from e
-        try:
-            return DeviceEngine(Engine.attach(socket, model=model, tensors=tensors, **options), where, streams)
-        except BaseException:
-            ring.close()
-            raise
+        with contextlib.ExitStack() as undo:
+            try:
+                devices = {device(array) for cache in caches for array in cache.layers.values()}
+                if len(devices) != 1:
+                    raise ValueError(f"caches: got arrays on {len(devices)} devices, want them on one")
+                (where,), (tensors, regions) = devices, describe(caches, model)
+                undo.callback(Ring(regions, where, Sizes.of(ring_bytes, roles=2 if options.get("both_roles") else 1)).close)
+                engine = DeviceEngine(Engine.attach(socket, model=model, tensors=tensors, **options), where, streams)
+            except AttachError:
+                raise
+            except (ValueError, MemoryError, OSError, RuntimeError) as e:
+                raise AttachError(f"attach: {e}") from e
+            undo.pop_all()
+        return engine

@@ -23,7 +23,11 @@ class GatedEngine(Engine):
         streams: CUDA streams on which the engine uses its cache, in addition to the calling thread's current stream.
         """
         super().__init__(engine._link)
-        self._gpu = Copier(device, streams, lambda copy, error: copy.end(error))
+        try:
+            self._gpu = Copier(device, streams, lambda copy, error: copy.end(error))
+        except BaseException:
+            engine.close()
+            raise
         self._lock = threading.Lock()
         self._waiting: set[int] = set()  # handles of rooms not yet sent to the node
 

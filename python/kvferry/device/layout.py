@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, cast
 
@@ -72,7 +72,8 @@ def describe(caches: Sequence[Cache], model: Model) -> tuple[list[Tensor], list[
     views = [{layer: View.of(array) for layer, array in cache.layers.items()} for cache in caches]
     plain = [_is_plain(list(layers.values())) for layers in views]
     arrays = [(views[at][layer], array) for at, cache in enumerate(caches) if plain[at] for layer, array in cache.layers.items()]
-    places = _merged(arrays)
+    places, stand_ins = _merged(arrays), dict[View, Memory]()
+    _check_groups(caches, model, views, plain)
     tensors = []
     for cache, layers, as_it_is in zip(caches, views, plain, strict=True):
         first, described = next(iter(layers.values())), []
@@ -82,11 +83,23 @@ def describe(caches: Sequence[Cache], model: Model) -> tuple[list[Tensor], list[
             head_stride = first.row_bytes
             row_stride, page_stride = heads * head_stride, strips * rows * heads * head_stride
         for layer, view in layers.items():
-            region = places[view.address] if as_it_is else Memory(view.address, view.shape[0] * page_stride, cache.layers[layer], view)
+            stand_in = Memory(view.address, view.shape[0] * page_stride, cache.layers[layer], view)
+            region = places[view.address] if as_it_is else stand_ins.setdefault(view, stand_in)  # the node sees that equal views are one
             described.append(Layer(layer, region, view.address - region.address, view.shape[0]))
         tokens, low = 0 if cache.component in slots else strips * rows * _row_tokens(model, cache), cache.head_low
         tensors.append(Tensor(cache.component, low, low + heads, tokens, page_stride, row_stride, head_stride, described, first.row_bytes))
     return tensors, list(dict.fromkeys(cast(Memory, layer.region) for tensor in tensors for layer in tensor.layers))
+
+
+def _check_groups(caches: Sequence[Cache], model: Model, views: Sequence[Mapping[int, View]], plain: Sequence[bool]) -> None:
+    """Raises ValueError if groups may share memory in a way that the node cannot see. It could then give one block to two rooms."""
+    groups = {component.name: component.group for component in model.components}
+    arrays = [(view, cache.component, plain[at]) for at, cache in enumerate(caches) for view in views[at].values()]
+    for view, name, _ in (found for found in arrays if not found[2]):
+        for other, other_name, other_plain in arrays:
+            near = view.address < other.address + other.extent and other.address < view.address + view.extent
+            if near and groups.get(name) != groups.get(other_name) and (other_plain or view != other):
+                raise ValueError(f"{name} and {other_name}: got groups that interleave in different orders, want equal or contiguous rows")
 
 
 def _row_tokens(model: Model, cache: Cache) -> int:

@@ -170,6 +170,9 @@ class Ring:
 def _mover(regions: Sequence[Memory], device: Any, sizes: Sizes) -> Mover:
     """Returns the fastest mover that works here."""
     if device is not None:
+        import torch
+
+        torch.cuda.synchronize(device)  # the engine may have queued the zeroing of its cache on any stream
         try:
             from .kernel import Kernel
 

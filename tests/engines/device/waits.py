@@ -58,6 +58,7 @@ MUTANTS = [
     Mutant("unpin-breaks-capture", POOL, ", gpu.beside_captures()", "",
            _copier("a_pool_that_is_freed_breaks_no_capture[another]"), CAPTURE),
     Mutant("ring-no-streams", "device/engine.py", "where, streams)", "where)", _decode("listed-ring")),
+    Mutant("ring-no-wait-for-zeros", "device/ring.py", "torch.cuda.synchronize(device)", "pass", _decode("current-ring")),
     Mutant("transfer-on-default-stream", "device/kernel.py", "torch.cuda.current_stream().cuda_stream", "0", _prefill("current-ring")),
     Mutant("gate-no-streams", GATE, "Copier(device, streams,", "Copier(device, (),", _decode("listed-ring")),
     Mutant("gate-no-given-event", GATE, "[after] if after else self._gpu.now()", "self._gpu.now()", _prefill("unknown-ring")),

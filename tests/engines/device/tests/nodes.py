@@ -78,6 +78,8 @@ class Side:
             return
         self.cache, caches = _on_device(kind, device)
         if kind.path == "ring":
+            with torch.cuda.device(device), torch.cuda.stream(self.streams["unknown"]):
+                self.cache.copy_(pinned(torch.zeros(SHAPE).to(kind.dtype)), non_blocking=True)
             self.engine = DeviceEngine.of(nodes[role], caches, streams=listed, ring_bytes=limits.RING_BYTES_LEAST, **fields)
             return
         with _current(self.streams["unknown"]):

@@ -1,0 +1,36 @@
+package failures
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"kvferry/tests/support/harness"
+)
+
+// An engine with a ring stops carrying out orders, as one does while it compiles a kernel. Its room outlasts
+// a pause of several times Progress. After a longer one it fails, and the cause names the engine.
+func TestARoomWaitsForAStoppedEngineButNotForEver(t *testing.T) {
+	for _, prefill := range []bool{true, false} {
+		harness.Test(t, func(t *testing.T, w *harness.Cluster) {
+			w.Mode = harness.Ring
+			p := harness.NewPair(w)
+			p.Wait()
+			stopped := p.Decode
+			if prefill {
+				stopped = p.Prefill[1]
+			}
+			for room, pause := range []time.Duration{20 * time.Second, 50 * time.Second} {
+				stopped.Stop(true)
+				time.AfterFunc(pause, func() { stopped.Stop(false) })
+				sent, received := p.Carry(harness.Ask{Room: uint64(room + 1), Length: 200, Wait: 5 * time.Minute}, true)
+				if room == 0 {
+					p.Complete(sent, received)
+				} else if want := "engine " + stopped.ID().String() + " has copied nothing"; !strings.Contains(received.Cause, want) {
+					t.Errorf("got %+v, want a cause with %q", received, want)
+				}
+			}
+			p.AtRest()
+		})
+	}
+}
