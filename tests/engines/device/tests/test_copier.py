@@ -97,7 +97,7 @@ def test_pinning_does_not_rely_on_the_device_of_its_thread() -> None:
 def test_the_selftest_uses_only_its_device(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(speed, "BYTES", 4096)
     speed.copies("cuda:1")
-    side.staged(load.LOADS["check"], bytes(load.LOADS["check"].memory), "cuda:1")
+    side.private(load.LOADS["check"], bytes(load.LOADS["check"].memory), "cuda:1")
     assert runtime.contexts() == {1}
 
 
