@@ -19,6 +19,7 @@ import (
 
 	"kvferry/cluster"
 	"kvferry/internal/engine"
+	"kvferry/internal/lab/named"
 	"kvferry/kv"
 	"kvferry/node"
 )
@@ -50,7 +51,7 @@ func (*loneHost) WaitPaired(ctx context.Context, _, _ string) error {
 	return context.Cause(ctx)
 }
 
-func (h *loneHost) Attach(_ context.Context, _ string, c node.EngineConfig) (*Engine, error) {
+func (h *loneHost) Attach(_ context.Context, _ string, c node.EngineConfig, _ named.Ring) (*Engine, error) {
 	h.attached = c
 	open := func(ctx context.Context, _ node.ReceiveRequest) (Room, error) { return nil, h.WaitPaired(ctx, "", "") }
 	return &Engine{Open: open, Detach: func(context.Context) error { return nil }}, nil
