@@ -105,6 +105,7 @@ def test_the_runtime_is_the_one_of_torch(monkeypatch: pytest.MonkeyPatch, hip: s
     torch = SimpleNamespace(cuda=cuda, version=SimpleNamespace(hip=hip), _C=SimpleNamespace(__file__="torch.so"))
     monkeypatch.setitem(sys.modules, "torch", torch)
     monkeypatch.setattr(ctypes, "CDLL", lambda file: runtime if file == library else object())
+    monkeypatch.setattr(gpu, "_function", gpu._function.__wrapped__)  # without its cache
     assert gpu.new_stream() == (100 + gpu.NON_BLOCKING, 3)
     with gpu.beside_captures():
         assert mode == [gpu.RELAXED]

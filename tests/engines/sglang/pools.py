@@ -79,8 +79,6 @@ def with_draft(pool: Any, draft: Any) -> layout.Pools:
     return layout.Pools(pool, [], draft=draft, draft_config=SimpleNamespace(get_total_num_kv_heads=lambda: 4))
 
 
-# Pools that need a ring, because their rows are not evenly spaced.
-STAGED_ONLY = {"interleaved-scales"}
 LATENT_WINDOWS = {"enable_memory_saver": False, "page_size": 16, "device": "cpu", **RANKS}
 POOLS = {
     "keys-and-values": lambda: layout.Pools(Attention(layer_num=4, **HEADS, **COMMON), []),
@@ -197,7 +195,6 @@ def compare(name: str, source: torch.Tensor, target: torch.Tensor, window: bool,
 
 # Unsupported caches, keyed by the expected startup error.
 REFUSED = {
-    "KVFerry has to stage k.scale of this cache": POOLS["interleaved-scales"],
     "its indexer has one key for 2 tokens": lambda: layout.Pools(indexed(kv_cache_dim=576, page_size=128, index_kpool=2), ["dsa"]),
     "this state of SGLang's yet: c128_state, dsa_tail": lambda: layout.Pools(indexed(kv_cache_dim=576), ["dsa", "dsa_tail", "c128_state"]),
     "got --dcp-size 2, want 1": lambda: layout.ranks(SimpleNamespace(attn_dcp_size=2)),
@@ -288,7 +285,7 @@ if __name__ == "__main__":
     check_exported()
     if not engine.IS_0_5:
         check_retained_window()
-    moved = [move(name, *sockets, staged) for staged in (False, True) for name in POOLS if staged or name not in STAGED_ONLY]
+    moved = [move(name, *sockets, staged) for staged in (False, True) for name in POOLS]
     print(f"{len(POOLS)} kinds of pools, shared and staged, {sum(moved)} bytes compared; {len(REFUSED)} are refused with a reason")
     compared = sum(states.check(sockets, staged) for staged in (False, True))
     print(f"state of {len(states.MODELS)} models between {len(states.SIZES)} pairs of sizes, shared and staged, {compared} bytes compared")
