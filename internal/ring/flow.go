@@ -16,7 +16,7 @@ type lane struct {
 	from, to messages.Engine
 	flows    []*flow
 	parts    int       // under way, in all flows
-	landedAt time.Time // of the last part, or when the lane began
+	landedAt time.Time // of the last part, in a slot or in pages; or when the lane began
 	lookAt   time.Time // see watch
 }
 

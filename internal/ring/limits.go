@@ -27,7 +27,7 @@ const (
 	piecesMost = 1024
 	unitsMost  = 32768
 
-	// laneParts is how many parts one pair of engines may have under way. It is above the nine slots that a
+	// laneParts is how many parts one pair of engines may have under way. It is above the eight slots that a
 	// pair gets of a default ring, so that a freed slot finds a request for it.
 	laneParts = 12
 

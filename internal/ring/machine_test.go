@@ -260,3 +260,18 @@ func TestAPartOutsideItsGrantIsNeverScattered(t *testing.T) {
 		t.Errorf("%d orders, and the writes have ended with %v", w.orders, r.err)
 	}
 }
+
+// Time on a slow wire does not count against the engine that gets the part next.
+func TestAnEngineIsNotBlamedForASlowWire(t *testing.T) {
+	w := newWorld(t, 50, slotBytes/float64(2*patience), 50)
+	w.stopped[messages.Engine{Instance: "d"}] = true
+	r := w.room("p", "d", slotBytes)
+	w.run()
+	if w.step(w.sender, Tick{}); r.err != nil {
+		t.Fatalf("at once after the write: %v", r.err)
+	}
+	w.now += patience
+	if w.step(w.sender, Tick{}); r.err == nil {
+		t.Error("the writes still wait for the stopped engine")
+	}
+}

@@ -174,6 +174,7 @@ func (m *Machine) onMoved(ev Moved) {
 // tell says where the bytes in the receiver's slot belong.
 func (m *Machine) tell(p *part, arrivals []rdma.Arrival) {
 	f, t := p.flow, p.packing.table(target)
+	f.lane.landedAt = m.now
 	if f.ring != nil {
 		f.ring.release(&p.ours)
 	}
