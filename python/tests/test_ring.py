@@ -217,6 +217,19 @@ def test_a_wrong_argument_is_named_and_leaves_no_thread(nodes, array, options, w
     until(lambda: copiers() <= before)
 
 
+def test_a_variable_sets_the_size_of_the_ring(nodes, monkeypatch):
+    def attach(mib):
+        monkeypatch.setenv("KVFERRY_RING_MIB", mib)
+        caches = [Cache.of(name, dict(enumerate(np.zeros((LAYERS, 4, 4, HEADS, ELEMENTS), np.int16)))) for name in "kv"]
+        return DeviceEngine.of(nodes[0].socket, caches, role="prefill", instance="sized", model=MODEL, software="t")
+
+    for wrong in "7", "1 GiB":
+        with pytest.raises(AttachError, match=f"KVFERRY_RING_MIB: got '{wrong}', want a whole number from 8 to 16384"):
+            attach(wrong)
+    with attach("16") as engine:
+        assert 8 << 20 < engine._link._ring.region().length <= 16 << 20
+
+
 @pytest.mark.parametrize("failing", ["kvferry.device.ring.Region", "kvferry.device.gate.Copier"])
 def test_a_lack_of_resources_leaves_nothing_attached(sides, monkeypatch, failing):
     def fail(*arguments):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 from collections.abc import Sequence
 from typing import Any
 
@@ -28,13 +29,16 @@ class DeviceEngine(GatedEngine):
         *,
         model: Model,
         streams: Sequence[Any] = (),
-        ring_bytes: int = limits.RING_BYTES,
+        replaceable: bool = False,
+        ring_bytes: int | None = None,
         **options: Any,
     ) -> DeviceEngine:
         """Attaches a rank whose caches lie on one GPU, or in ordinary memory.
 
         streams: CUDA streams on which the engine uses its cache, in addition to the calling thread's current stream.
+        replaceable: the engine may map other memory at the caches' addresses, so they are never exported to RDMA cards.
         ring_bytes: host memory for the rank, whatever the model and the context. With `both_roles`, each role takes half.
+            The default is KVFERRY_RING_MIB, or 256 MiB.
         options: the other arguments of `Engine.attach`, without `tensors`.
 
         Raises AttachError.
@@ -45,7 +49,8 @@ class DeviceEngine(GatedEngine):
                 if len(devices) != 1:
                     raise ValueError(f"caches: got arrays on {len(devices)} devices, want them on one")
                 (where,), (tensors, regions) = devices, describe(caches, model)
-                undo.callback(Ring(regions, where, Sizes.of(ring_bytes, roles=2 if options.get("both_roles") else 1)).close)
+                sizes = Sizes.of(_ring_bytes() if ring_bytes is None else ring_bytes, roles=2 if options.get("both_roles") else 1)
+                undo.callback(Ring(regions, where, sizes).close)
                 engine = DeviceEngine(Engine.attach(socket, model=model, tensors=tensors, **options), where, streams)
             except AttachError:
                 raise
@@ -53,3 +58,12 @@ class DeviceEngine(GatedEngine):
                 raise AttachError(f"attach: {e}") from e
             undo.pop_all()
         return engine
+
+
+def _ring_bytes() -> int:
+    given, least, most = os.environ.get("KVFERRY_RING_MIB"), limits.RING_BYTES_LEAST >> 20, limits.RING_BYTES_MOST >> 20
+    if not given:
+        return limits.RING_BYTES
+    if not given.strip().isdecimal() or not least <= int(given) <= most:
+        raise ValueError(f"KVFERRY_RING_MIB: got {given!r}, want a whole number from {least} to {most}")
+    return int(given) << 20

@@ -7,7 +7,7 @@ import os
 from collections.abc import Sequence
 from typing import Any
 
-from .. import cuda, limits
+from .. import cuda
 from ..client import AttachError, Engine
 from ..description import Tensor
 from ..device import DeviceEngine
@@ -39,7 +39,7 @@ def attach(socket: str, parts: Sequence[Part], streams: Sequence[Any], *, replac
             return DirectEngine(Engine.attach(socket, tensors=direct(parts, cuda.Cuda(device)), **options), device, streams)
         except (OSError, UnsupportedError, AttachError) as error:
             log.warning("RDMA cards cannot reach the cache, so it moves through host memory: %s", error)
-    return DeviceEngine.of(socket, [part.cache() for part in parts], streams=streams, ring_bytes=_ring_bytes(), **options)
+    return DeviceEngine.of(socket, [part.cache() for part in parts], streams=streams, replaceable=replaceable, **options)
 
 
 def direct(parts: Sequence[Part], driver: cuda.Driver) -> list[Tensor]:
@@ -49,12 +49,3 @@ def direct(parts: Sequence[Part], driver: cuda.Driver) -> list[Tensor]:
     tensors = [part.tensor() for part in parts]
     log.info("the driver has exported the cache in %d pieces of the GPU's memory", len(exported))
     return tensors
-
-
-def _ring_bytes() -> int:
-    given, least, most = os.environ.get("KVFERRY_RING_MIB"), limits.RING_BYTES_LEAST >> 20, limits.RING_BYTES_MOST >> 20
-    if not given:
-        return limits.RING_BYTES
-    if not given.strip().isdecimal() or not least <= int(given) <= most:
-        raise UnsupportedError(f"KVFERRY_RING_MIB: got {given!r}, want a whole number from {least} to {most}")
-    return int(given) << 20
