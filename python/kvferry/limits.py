@@ -74,6 +74,9 @@ DEVICE_BYTES = 64 << 20
 # The kernel's blocks. This many copy several times faster than the bus, and leave most of the GPU to the model.
 KERNEL_BLOCKS = 16
 
+# Shapes of pieces whose boxes are remembered. A request has a few for each component, and its layers share them.
+PIECE_SHAPES = 4096
+
 # The size of the GPU buffer for staging; engines leave this much free. Copying a full buffer over the bus takes about a
 # millisecond, which amortizes the cost of starting a copy.
 STAGING_BUFFER_BYTES = 64 << 20

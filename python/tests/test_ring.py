@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import gc
 import itertools
 import threading
+import weakref
 from pathlib import Path
 
 import numpy as np
@@ -215,6 +217,16 @@ def test_a_wrong_argument_is_named_and_leaves_no_thread(nodes, array, options, w
     with pytest.raises(AttachError, match=why):
         DeviceEngine.of(nodes[0].socket, caches, role="prefill", instance="wrong", model=MODEL, software="t", **options)
     until(lambda: copiers() <= before)
+
+
+def test_an_engine_keeps_its_arrays_until_it_is_closed(nodes):
+    stored = np.zeros((2, LAYERS, 4, 4, HEADS, ELEMENTS), np.int16)
+    caches, kept = [Cache.of(name, dict(enumerate(part))) for name, part in zip("kv", stored, strict=True)], weakref.ref(stored)
+    with DeviceEngine.of(nodes[0].socket, caches, role="prefill", instance="keeps", model=MODEL, software="t", ring_bytes=8 << 20):
+        del stored, caches
+        gc.collect()
+        assert kept() is not None
+    until(lambda: kept() is None)
 
 
 def test_a_variable_sets_the_size_of_the_ring(nodes, monkeypatch):

@@ -1,8 +1,9 @@
-"""Carries out orders by indexing, one piece at a time: with numpy in ordinary memory, and with torch on a GPU that has no Triton."""
+"""Carries out orders by indexing strided views: with numpy in ordinary memory, and with torch on a GPU that has no Triton."""
 
 from __future__ import annotations
 
 import ctypes
+import functools
 import math
 import struct
 from collections.abc import Sequence
@@ -10,19 +11,19 @@ from typing import Any
 
 import numpy
 
-from .cache import library
-from .layout import Memory, View
+from . import boxes
+from .layout import Memory
 from .pinned import Pinned
 
 PIECE = struct.Struct("<11q")  # see Order in engine.proto
 
 
 class Indexed:
-    """A `Mover` that needs no compiler."""
+    """A `Mover` that needs no compiler. A piece of whole rows takes one or two array operations, in any order of axes."""
 
     def __init__(self, regions: Sequence[Memory], device: Any, slot_bytes: int) -> None:
-        self._regions, self._device = regions, device
-        self._bytes = [_bytes_of(region, device) for region in regions]
+        self._device = device
+        self._arrays = [_Array(region, device) for region in regions]
         if device is not None:
             import torch
 
@@ -50,51 +51,65 @@ class Indexed:
                 near.copy_(far, non_blocking=True)
 
     def _copy(self, order: Any, slot: Any) -> None:
-        all_units = numpy.frombuffer(order.units, "<u4").astype(numpy.int64)
+        table = numpy.frombuffer(order.units, "<u4").astype(numpy.int64)
+        listed = functools.cache(lambda first, count: self._index(table[first : first + count]))  # the layers share their units
         for region, offset, unit_stride, width, count0, stride0, count1, stride1, first, count, at in PIECE.iter_unpack(order.pieces):
-            units, view = all_units[first : first + count], self._regions[region].view
-            shape, strides = (count0, count1, width), (stride0, stride1, 1)
-            index: Any
-            if view is not None:
-                grain = math.gcd(view.grain, offset, unit_stride, width, stride0, stride1)
-                index = _translated(view, offset + units * unit_stride, shape, strides, grain)
-                rows = self._strided(region, 0, (view.extent - grain + 1, grain), (1, 1))
-            else:
-                rows = self._strided(region, offset, (int(units.max()) + 1, *shape), (unit_stride, *strides))
-                index = slice(int(units[0]), None) if (numpy.diff(units) == 1).all() else units  # a slice needs no temporary copy
-            if self._device is not None and not isinstance(index, slice):
-                index = library(slot).from_numpy(index).to(self._device)
-            packed = slot[at : at + count * math.prod(shape)].reshape(-1, *rows.shape[1:])
-            if order.scatter:
-                rows[index] = packed
-            else:
-                packed[...] = rows[index]
+            array, (index, units), unit_bytes = self._arrays[region], listed(first, count), count0 * count1 * width
+            step = array.step(unit_stride)
+            alignment = math.gcd(boxes.WORD, array.address, step, unit_bytes)
+            for box in boxes.of(array.order, offset, width, (count0, stride0), (count1, stride1), alignment):
+                sizes, in_cache, in_slot = zip(*box.axes, strict=True)
+                rows = _strided(array.bytes, box.cache, (units, *sizes), (step, *in_cache), box.word)
+                packed = _strided(slot, at + box.slot, (count, *sizes), (unit_bytes, *in_slot), box.word)
+                if order.scatter:
+                    rows[index] = packed
+                else:
+                    packed[...] = rows[index]
 
-    def _strided(self, region: int, offset: int, shape: Sequence[int], strides: Sequence[int]) -> Any:
-        """Returns a view of a region's bytes. Raises if it leaves the region."""
-        flat = self._bytes[region]
+    def _index(self, units: Any) -> tuple[Any, int]:
+        """Returns an index that selects units, and the length that an axis needs for it."""
+        end = int(units.max()) + 1
+        if (numpy.diff(units) == 1).all():
+            return slice(end - len(units), end), end  # a slice needs no temporary copy
         if self._device is None:
-            return numpy.ndarray(shape, numpy.uint8, flat, offset, strides)
-        return flat.as_strided(shape, strides, flat.storage_offset() + offset)
+            return units, end
+        import torch
+
+        return torch.from_numpy(units).to(self._device), end
 
 
-def _bytes_of(region: Memory, device: Any) -> Any:
-    length = region.length if region.view is None else region.view.extent
-    if device is None:
-        return numpy.ctypeslib.as_array((ctypes.c_uint8 * length).from_address(region.address))
+class _Array:
+    """The bytes of a region, and the order in which they lie."""
+
+    def __init__(self, region: Memory, device: Any) -> None:
+        view, self.address = region.view, region.address
+        length = region.length if view is None else view.extent
+        self.order = boxes.CONTIGUOUS if view is None else ((view.item, 1), *zip(view.shape[::-1], view.strides[::-1], strict=True))
+        self._page_bytes = math.prod(size for size, _ in self.order[:-1])  # as the node sees it
+        self.bytes: Any
+        if device is None:
+            self.bytes = numpy.ctypeslib.as_array((ctypes.c_uint8 * length).from_address(region.address))
+            return
+        import torch
+
+        storage = region.array.untyped_storage()
+        self.bytes = torch.empty(0, dtype=torch.uint8, device=device).set_(storage, region.address - storage.data_ptr(), (length,), (1,))
+
+    def step(self, unit_stride: int) -> int:
+        """Returns the real distance of two units."""
+        pages, rest = divmod(unit_stride, self._page_bytes)
+        if rest:
+            raise ValueError(f"unit stride of a piece: got {unit_stride}, want whole pages of {self._page_bytes} bytes")
+        return pages * self.order[-1][1]
+
+
+def _strided(flat: Any, offset: int, shape: Sequence[int], strides: Sequence[int], word: int) -> Any:
+    """Returns a view of bytes as words. The offset and the strides are in bytes. Raises ValueError if the view leaves the bytes."""
+    if isinstance(flat, numpy.ndarray):
+        return numpy.ndarray(shape, f"i{word}", flat, offset, strides)
     import torch
 
-    storage = region.array.untyped_storage()
-    return torch.empty(0, dtype=torch.uint8, device=device).set_(storage, region.address - storage.data_ptr(), (length,), (1,))
-
-
-def _translated(view: View, starts: Any, shape: Sequence[int], strides: Sequence[int], grain: int) -> Any:
-    """Returns where the grains of a piece lie in an array. starts: where its units would lie if the array were contiguous."""
-    rest = starts
-    for size, stride, step in zip(shape, strides, (1, 1, grain), strict=True):
-        rest = rest[..., None] + numpy.arange(0, size, step) * stride
-    rest, found = numpy.divmod(rest.ravel(), view.item)
-    for size, stride in zip(view.shape[:0:-1], view.strides[:0:-1], strict=True):
-        rest, index = numpy.divmod(rest, size)
-        found += index * stride
-    return found + rest * view.strides[0]
+    end = offset + word + sum((size - 1) * stride for size, stride in zip(shape, strides, strict=True))
+    if end > len(flat):  # torch checks only against the storage
+        raise ValueError(f"piece: got bytes up to {end}, want them within {len(flat)}")
+    return flat[offset:end].view(getattr(torch, f"int{8 * word}")).as_strided(shape, [stride // word for stride in strides])

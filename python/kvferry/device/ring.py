@@ -62,6 +62,7 @@ class Ring:
     def __init__(self, regions: Sequence[Memory], device: Any, sizes: Sizes) -> None:
         """Allocates and compiles all that orders need. Raises MemoryError and RuntimeError."""
         self.slot_bytes, self.slots, self._device = sizes.slot_bytes, sizes.slots, device
+        self._regions = regions  # keeps the arrays alive: the movers know only their addresses
         self._lock = threading.Lock()
         self._waiting: list[Any] = []  # orders that the thread has not taken
         self._send: Callable[[Any], None] = lambda message: None  # to their node
@@ -129,7 +130,7 @@ class Ring:
         self._release()
         if self._mover is not None:
             self._mover.close()
-        self._mover = None  # frees its buffers on the thread that has their device
+        self._mover, self._regions = None, ()  # frees the buffers on the thread that has their device
 
     def _call(self, function: Callable[[], T]) -> T:
         """Calls a function on the thread, after the orders that it has taken, and returns or raises what it does."""
