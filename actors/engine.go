@@ -44,7 +44,7 @@ type Own struct {
 	engine.Naming
 	Addresses []string // addresses by which requests name the instance
 	Tell      func(engine.Notice)
-	SlotBytes uint64 // not 0 if EngineConfig.Memory is only a ring with such slots
+	SlotBytes uint64 // not 0 if the last of EngineConfig.Memory is a ring with such slots
 }
 
 // Engine is the state of an engine's actor. The actors of packages prefill and decode pass every

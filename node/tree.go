@@ -154,8 +154,8 @@ func (t *tree) spawnMessage(id messages.Engine, c EngineConfig, role messages.Ro
 	if err != nil {
 		return nil, err
 	}
-	if how.own != nil && how.own.SlotBytes > 0 { // the memory is a ring, and the cache is out of reach
-		regions = nil
+	if how.own != nil && how.own.SlotBytes > 0 { // no shard lies in the ring
+		regions = regions[:len(regions)-1]
 	}
 	m := &actors.SpawnEngine{Engine: id, Memory: decide.MemoryOf(id, how.external, c.Layout, regions)}
 	if how.bothRoles {

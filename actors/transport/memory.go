@@ -49,8 +49,12 @@ func (a *Actor) inBackground(work func() any) {
 func (a *Actor) onRegisterMemory(m *actors.RegisterMemory) {
 	r := &registration{owner: m.Owner, busy: true, ring: m.Ring}
 	a.memory[m.Owner.Id] = r
+	memory := m.Memory
+	if m.Ring != nil {
+		memory = memory[len(memory)-1:]
+	}
 	a.inBackground(func() any {
-		regions, err := a.register(m.Memory)
+		regions, err := a.register(memory)
 		return &registered{registration: r, regions: regions, err: err}
 	})
 }

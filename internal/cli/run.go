@@ -20,6 +20,9 @@ import (
 // timeout, the node exits within the 30 s that supervisors commonly allow.
 const leaveWait = 5 * time.Second
 
+// Adapt changes the configuration of the node that "run" starts. Only programs for tests replace it.
+var Adapt = func(*node.Config) error { return nil }
+
 // driveFlags are the hidden flags that package agent passes when it starts a node as a child process.
 type driveFlags struct{ drive, probe, count, unrecorded bool }
 
@@ -103,6 +106,9 @@ func run(c *cobra.Command, f driveFlags) error {
 		log.Warn("variable ignored", zap.String("why", warning))
 	}
 	config, err := s.Config()
+	if err == nil {
+		err = Adapt(&config)
+	}
 	if err != nil {
 		return err
 	}

@@ -18,6 +18,12 @@ const (
 	// SlotsMost is far above what keeps a bus busy.
 	SlotsMost = 1024
 
+	// ProbeBytes is the size of a probe: one page, and the largest packet of an RDMA network.
+	ProbeBytes = 4 << 10
+
+	// WhyBytesMost limits the reason why a faster path is not used. It travels in each engine's description.
+	WhyBytesMost = 256
+
 	// Stripe is the stripe on which scattered parts arrive. No provider uses it, so an arrival from a ring
 	// cannot stand in for a lost one from a provider.
 	Stripe = math.MaxUint32

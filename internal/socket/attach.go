@@ -57,6 +57,7 @@ func readAttach(a *api.Attach, files []*os.File) (*Attachment, error) {
 		out.Memory = r.memory(out.Instance, a, files)
 	} else {
 		out.Memory, out.SlotBytes = r.ring(out.Instance, a, files), a.GetRing().GetSlotBytes()
+		out.Unexported = messages.CutText(a.GetRing().GetUnexported(), ring.WhyBytesMost)
 	}
 	if err := r.err(); err != nil {
 		out.unmap()
@@ -110,7 +111,7 @@ func (r *refusal) memory(instance string, a *api.Attach, files []*os.File) []*rd
 	return all
 }
 
-// ring maps the ring of an engine that copies its cache itself.
+// ring maps the ring of an engine that copies its cache itself. The regions that it has exported come first.
 func (r *refusal) ring(instance string, a *api.Attach, files []*os.File) []*rdma.Memory {
 	bytes, slots := a.GetRing().GetSlotBytes(), uint64(a.GetRing().GetSlots())
 	if bytes == 0 || bytes%ring.Align != 0 || bytes > ring.SlotBytesMost {
@@ -119,20 +120,46 @@ func (r *refusal) ring(instance string, a *api.Attach, files []*os.File) []*rdma
 	if slots < ring.SlotsLeast || slots > ring.SlotsMost {
 		r.add("ring.slots", slots, fmt.Sprintf("%d to %d", ring.SlotsLeast, ring.SlotsMost), "")
 	}
-	if len(files) != 1 || len(a.GetDevices()) > 0 {
-		r.add("ring", fmt.Sprintf("%d descriptors and %d devices", len(files), len(a.GetDevices())), "only the ring's descriptor", "")
+	exported := len(a.GetDevices())
+	if len(files) != exported+1 {
+		r.add("ring", fmt.Sprintf("%d descriptors and %d devices", len(files), exported), "one descriptor for each device, and then the ring's", "")
 		return nil
 	}
-	m, err := rdma.MapMemory(instance+"-ring", files[0])
+	var all []*rdma.Memory
+	if exported > 0 && r.export(a) {
+		all = r.memory(instance, a, files[:exported])
+	}
+	m, err := rdma.MapMemory(instance+"-ring", files[exported])
 	if err != nil {
 		r.add("ring", "not usable", memfdWanted, "%v", err)
-		return nil
+		return all
 	}
 	if m.Len() != slots*bytes {
 		r.add("ring", fmt.Sprintf("a memfd of %d bytes", m.Len()), fmt.Sprintf("%d slots of %d bytes", slots, bytes), "")
 	}
 	m.SetPinned()
-	return []*rdma.Memory{m}
+	return append(all, m)
+}
+
+// export reports whether an engine with a ring has exported all its regions, and a probe as the last.
+func (r *refusal) export(a *api.Attach) bool {
+	regions := a.GetRegions()
+	if len(a.GetDevices()) != len(regions) {
+		r.add("devices", len(a.GetDevices()), fmt.Sprintf("none, or one for each of the %d regions", len(regions)), "")
+		return false
+	}
+	probe := len(regions) - 1
+	field := fmt.Sprintf("regions[%d]", probe)
+	if least := ring.ProbeBytes * uint64(a.GetRing().GetSlots()); regions[probe] < least {
+		r.add(field, fmt.Sprintf("%d bytes", regions[probe]), fmt.Sprintf("a probe of at least %d", least), "")
+	}
+	for _, t := range a.GetTensors() {
+		if slices.ContainsFunc(t.GetLayers(), func(l *api.Layer) bool { return int(l.GetRegion()) == probe }) {
+			r.add(field, "a part of the cache", "a probe, in which no tensor lies", "")
+			break
+		}
+	}
+	return true
 }
 
 const memfdWanted = "a memfd that is sealed against shrinking (F_SEAL_SHRINK) and can be mapped for writing"

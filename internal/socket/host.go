@@ -47,10 +47,12 @@ type Attachment struct {
 	Rank     kv.Rank
 	// Layout holds the instance's model and sizes, and this rank's shards. It has no metadata rows.
 	Layout *kv.Instance
-	// Memory lists the regions, which the shards refer to by index. If SlotBytes is not 0, it has only the
-	// engine's ring, which consists of such slots.
+	// Memory lists the regions, which the shards refer to by index. If SlotBytes is not 0, the last is the
+	// engine's ring, which consists of such slots. The others are then exported, or all missing; see Ring in
+	// engine.proto.
 	Memory     []*rdma.Memory
 	SlotBytes  uint64
+	Unexported string // why an engine with a ring has not exported its cache
 	Facts      []Fact // sorted by name
 	Addresses  []string
 	ValueBytes int  // size of each room's inline value

@@ -17,6 +17,7 @@ import (
 // each export creates a new file.
 type fileID struct {
 	device, inode uint64
+	offset        uint64 // in a dma-buf
 	process       int32
 }
 
@@ -32,6 +33,8 @@ func (a *Attachment) files(process int32) ([]fileID, error) {
 		all[i] = fileID{device: st.Dev, inode: st.Ino}
 		if d := m.Device(); d != nil && process != 0 {
 			all[i] = fileID{inode: d.Addr, process: process}
+		} else if d != nil {
+			all[i].offset = d.Offset
 		}
 		if first := slices.Index(all[:i], all[i]); first >= 0 {
 			r.add(fmt.Sprintf("regions[%d]", i), fmt.Sprintf("the memory of regions[%d]", first), "memory of its own", "")
@@ -82,7 +85,8 @@ func (s *Server) tryClaim(c *connection) (over <-chan struct{}, err error) {
 		case !isClosed(o.ended):
 			r.add(fmt.Sprintf("regions[%d]", i), "memory of "+o.name, want, "%s cannot attach it", c.name)
 			return o.ended, r.err()
-		case c.SlotBytes > 0 || !c.continues(o): // a peer may still write into an earlier attachment's ring
+		case c.SlotBytes > 0 && slices.Contains(o.files, c.files[len(c.files)-1]), // a peer may still write into an earlier attachment's ring
+			!c.continues(o):
 			r.add(fmt.Sprintf("regions[%d]", i), "memory that rooms of "+o.name+" may still touch", want, "%s cannot attach it yet", c.name)
 			return o.quiet, r.err()
 		}
@@ -100,8 +104,16 @@ func (s *Server) tryClaim(c *connection) (over <-chan struct{}, err error) {
 
 // continues reports whether c is the same engine as o, so that their page numbers refer to the same bytes.
 func (c *connection) continues(o *connection) bool {
-	return c.Role == o.Role && c.Instance == o.Instance && c.Rank == o.Rank && slices.Equal(c.files, o.files) &&
+	return c.Role == o.Role && c.Instance == o.Instance && c.Rank == o.Rank && slices.Equal(c.cacheFiles(), o.cacheFiles()) &&
 		bytes.Equal(c.Layout.AppendCanonical(nil), o.Layout.AppendCanonical(nil))
+}
+
+// cacheFiles returns the files without the ring, which is new for each attachment.
+func (c *connection) cacheFiles() []fileID {
+	if c.SlotBytes > 0 {
+		return c.files[:len(c.files)-1]
+	}
+	return c.files
 }
 
 func isClosed(c <-chan struct{}) bool {

@@ -83,7 +83,7 @@ func TestRefusedEnginesLeaveNothingBehind(t *testing.T) {
 		{"an invalid PCI address", `devices[0].pci is "gpu0"`, attach(devices(&api.Device{Pci: "gpu0"})), []*os.File{good}},
 		{"a device's offset and address with different page alignment", "want the same", attach(devices(&api.Device{Offset: 1})), []*os.File{good}},
 		{"memory of another length", "a memfd of 4096 bytes, want the 8192", attach(func(a *api.Attach) { a.Regions[0] = 8192 }), []*os.File{good}},
-		{"more descriptors than any engine has", "at most 1024", attach(func(*api.Attach) {}), repeated(good, 1500)},
+		{"more descriptors than any engine has", "at most 1025", attach(func(*api.Attach) {}), repeated(good, 1500)},
 		{"a call before attach", "want attach", &api.ToNode{Body: &api.ToNode_Open{Open: &api.Open{Handle: 1}}}, []*os.File{good}},
 		{"nothing", "want attach", &api.ToNode{}, nil},
 	} {
@@ -129,16 +129,26 @@ func TestAnInvalidRingOrAnUnknownFeatureIsRefusedByName(t *testing.T) {
 	ring := func(slots uint32, bytes uint64) *api.Attach {
 		return &api.Attach{Version: 1, Ring: &api.Ring{Slots: slots, SlotBytes: bytes}}
 	}
+	exported := func(tensorIn uint32, regions ...uint64) *api.Attach {
+		a := ring(2, 4096)
+		a.Regions, a.Devices = regions, []*api.Device{{Region: 0}, {Region: 1}}
+		a.Tensors = []*api.Tensor{{Layers: []*api.Layer{{Region: tensorIn}}}}
+		return a
+	}
 	file := newMemory(t, 8192).File()
+	three := []*os.File{file, file, file}
 	for want, c := range map[string]struct {
 		attach *api.Attach
 		files  []*os.File
 	}{
-		"ring.slot_bytes is 4090, want a multiple of 16":     {ring(2, 4090), []*os.File{file}},
-		"ring.slots is 1, want 2 to 1024":                    {ring(1, 8192), []*os.File{file}},
-		"is a memfd of 8192 bytes, want 3 slots of 4096":     {ring(3, 4096), []*os.File{file}},
-		"is 0 descriptors and 0 devices, want only the ring": {ring(2, 4096), nil},
-		`is "telepathy", want one of groups,`:                {&api.Attach{Version: 1, Features: []string{"telepathy"}}, nil},
+		"ring.slot_bytes is 4090, want a multiple of 16":      {ring(2, 4090), []*os.File{file}},
+		"ring.slots is 1, want 2 to 1024":                     {ring(1, 8192), []*os.File{file}},
+		"is a memfd of 8192 bytes, want 3 slots of 4096":      {ring(3, 4096), []*os.File{file}},
+		"is 0 descriptors and 0 devices, want one descriptor": {ring(2, 4096), nil},
+		"devices is 2, want none, or one for each of the 3":   {exported(0, 1, 1, 8192), three},
+		"is 8191 bytes, want a probe of at least 8192":        {exported(0, 1, 8191), three},
+		"regions[1] is a part of the cache, want a probe":     {exported(1, 1, 8192), three},
+		`is "telepathy", want one of groups,`:                 {&api.Attach{Version: 1, Features: []string{"telepathy"}}, nil},
 	} {
 		if _, err := socket.ReadAttach(c.attach, c.files); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)

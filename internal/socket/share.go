@@ -49,7 +49,8 @@ func (s *Server) Share(node string, process *os.File) error {
 	return nil
 }
 
-// writtenByPeers reports whether other processes may write into the engine's cache.
+// writtenByPeers reports whether other processes may write into the engine's cache. A card that writes into an
+// exported cache stops with this node's process.
 func (a *Attachment) writtenByPeers() bool {
 	return a.Role == messages.Role_ROLE_DECODE && a.SlotBytes == 0
 }

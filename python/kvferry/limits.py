@@ -65,6 +65,9 @@ RING_BYTES_MOST = 16 << 30
 SLOT_BYTES = 16 << 20
 SLOTS_WANTED = 8
 
+# What the node needs of an exported cache's probe, for each slot of the ring.
+PROBE_BYTES = 4 << 10
+
 # Fits the largest table of an order: 1,024 pieces and 32,768 units.
 TABLE_BYTES = 224 << 10
 

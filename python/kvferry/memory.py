@@ -123,13 +123,27 @@ class Orders(Protocol):
         """Frees everything."""
 
 
+class DmaBuf:
+    """The export of a `Private` region, through which an RDMA card may reach it."""
+
+    def __init__(self, fd: int, offset: int = 0, pci: str = "") -> None:
+        """Takes ownership of fd. offset: of the region's first byte in the dma-buf. pci: as in `Exported`."""
+        self.fd, self.offset, self.pci = fd, offset, pci
+
+    def __del__(self) -> None:
+        os.close(self.fd)
+
+
 @dataclass(eq=False)
 class Private:
-    """Memory that the node knows only by its length."""
+    """Memory that the node cannot map."""
 
     address: int
     length: int
     ring: Orders = field(init=False, repr=False)
+    dmabuf: DmaBuf | None = field(default=None, init=False)  # all regions of a cache have one, or none has
+    probe: Private | None = field(default=None, init=False)  # of an exported cache; see Ring in engine.proto
+    unexported: str = field(default="", init=False)  # why there is no dma-buf
 
 
 # Weak, so that a region is freed with its tensors.

@@ -565,8 +565,8 @@ type Attach struct {
 	Model    *Model                 `protobuf:"bytes,8,opt,name=model,proto3" json:"model,omitempty"`
 	Tensors  []*Tensor              `protobuf:"bytes,9,rep,name=tensors,proto3" json:"tensors,omitempty"`
 	// The size of each region in bytes. One descriptor per region accompanies this message: a memfd
-	// that is sealed against shrinking, or a dma-buf if `devices` lists the region. With `ring`, the regions
-	// have no descriptors.
+	// that is sealed against shrinking, or a dma-buf if `devices` lists the region. With `ring`, only
+	// the regions that `devices` lists have descriptors.
 	Regions []uint64 `protobuf:"varint,10,rep,packed,name=regions,proto3" json:"regions,omitempty"`
 	// The host:port names that requests use for this server. Decode finds a prefill instance by
 	// matching Prefill.address against these names. The names of a decode instance are not used.
@@ -576,8 +576,8 @@ type Attach struct {
 	// For routers that contact decode only after prefill has answered. A prefill engine sets this to
 	// offer its requests in advance, and a decode engine sets it to receive Offered.
 	Offers bool `protobuf:"varint,14,opt,name=offers,proto3" json:"offers,omitempty"`
-	// The regions in device memory. The node's only provider must be verbs, because the others cannot
-	// access such memory.
+	// The regions in device memory. Without `ring`, the node's only provider must be verbs, because the
+	// others cannot access such memory.
 	Devices []*Device `protobuf:"bytes,15,rep,name=devices,proto3" json:"devices,omitempty"`
 	// Set if the engine has outlived its previous node. It lists the peer nodes (name#incarnation) that
 	// the previous node announced in Shared and that may still write to the pages of old rooms. Those
@@ -758,10 +758,16 @@ func (x *Attach) GetRing() *Ring {
 // Ring describes host memory through which the engine itself copies its cache, as the node orders. Its
 // descriptor is the last one that accompanies Attach: a memfd that is sealed against shrinking. Each
 // attachment needs a new ring, and the orders of an earlier attachment must have ended.
+//
+// The engine may also export its cache, so that an RDMA card can try to reach it. Attach.devices then lists
+// every region, and the last region is the probe: 4096 bytes of the same device for each slot, in which no
+// tensor lies. Orders for room 0 copy to and from the probe, in both roles. If a card refuses the memory, or
+// the probe does not arrive intact, the ring carries everything.
 type Ring struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	SlotBytes     uint64                 `protobuf:"varint,1,opt,name=slot_bytes,json=slotBytes,proto3" json:"slot_bytes,omitempty"` // the size of the largest order: a multiple of 16
 	Slots         uint32                 `protobuf:"varint,2,opt,name=slots,proto3" json:"slots,omitempty"`                          // the memfd has slots * slot_bytes bytes
+	Unexported    string                 `protobuf:"bytes,3,opt,name=unexported,proto3" json:"unexported,omitempty"`                 // why the engine has not exported its cache, for operators
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -808,6 +814,13 @@ func (x *Ring) GetSlots() uint32 {
 		return x.Slots
 	}
 	return 0
+}
+
+func (x *Ring) GetUnexported() string {
+	if x != nil {
+		return x.Unexported
+	}
+	return ""
 }
 
 // Order tells the engine to copy between its cache and one slot of its ring. Done answers it. The node does
@@ -2949,11 +2962,14 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\adevices\x18\x0f \x03(\v2\x19.kvferry.engine.v1.DeviceR\adevices\x12\x18\n" +
 	"\aawaited\x18\x10 \x03(\tR\aawaited\x12\x1a\n" +
 	"\bfeatures\x18\x11 \x03(\tR\bfeatures\x12+\n" +
-	"\x04ring\x18\x12 \x01(\v2\x17.kvferry.engine.v1.RingR\x04ring\";\n" +
+	"\x04ring\x18\x12 \x01(\v2\x17.kvferry.engine.v1.RingR\x04ring\"[\n" +
 	"\x04Ring\x12\x1d\n" +
 	"\n" +
 	"slot_bytes\x18\x01 \x01(\x04R\tslotBytes\x12\x14\n" +
-	"\x05slots\x18\x02 \x01(\rR\x05slots\"\xa1\x01\n" +
+	"\x05slots\x18\x02 \x01(\rR\x05slots\x12\x1e\n" +
+	"\n" +
+	"unexported\x18\x03 \x01(\tR\n" +
+	"unexported\"\xa1\x01\n" +
 	"\x05Order\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04room\x18\x02 \x01(\x04R\x04room\x12\x18\n" +

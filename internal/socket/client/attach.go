@@ -33,16 +33,15 @@ func attach(a *socket.Attachment) *api.ToNode {
 			}
 		}
 	}
-	if a.SlotBytes > 0 {
-		out.Regions = cache
-		out.Features, out.Ring = append(out.Features, socket.FeatureRing), &api.Ring{SlotBytes: a.SlotBytes, Slots: uint32(a.Memory[0].Len() / a.SlotBytes)}
-		return &api.ToNode{Body: &api.ToNode_Attach{Attach: out}}
-	}
 	for i, m := range a.Memory {
 		out.Regions = append(out.Regions, m.Len())
 		if d := m.Device(); d != nil {
 			out.Devices = append(out.Devices, &api.Device{Region: uint32(i), Offset: d.Offset, Address: d.Addr, Pci: m.Near().PCI})
 		}
+	}
+	if a.SlotBytes > 0 {
+		out.Ring = &api.Ring{SlotBytes: a.SlotBytes, Slots: uint32(out.Regions[len(out.Regions)-1] / a.SlotBytes), Unexported: a.Unexported}
+		out.Regions, out.Features = cache, append(out.Features, socket.FeatureRing)
 	}
 	return &api.ToNode{Body: &api.ToNode_Attach{Attach: out}}
 }

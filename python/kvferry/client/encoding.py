@@ -52,7 +52,8 @@ def attach(
         for layer in tensor.layers:
             if layer.region not in regions:
                 regions.append(layer.region)
-    rings = [region.ring for region in regions if isinstance(region, Private)]
+    private = [region for region in regions if isinstance(region, Private)]
+    regions += _probe(private)
     message = ToNode(
         attach={
             "version": VERSION,
@@ -84,17 +85,36 @@ def attach(
             "hashes": hashes,
             "offers": offers,
             "features": ["groups"] * any(component.group for component in model.components) + ["both-roles"] * both_roles,
-            "devices": [
-                {"region": number, "address": region.address, "pci": region.pci}
-                for number, region in enumerate(regions)
-                if isinstance(region, Exported)
-            ],
+            "devices": [{"region": number, **device} for number, region in enumerate(regions) if (device := _device(region))],
         }
     )
-    if rings:
+    if private:
         message.attach.features.append("ring")
-        message.attach.ring.slot_bytes, message.attach.ring.slots = rings[0].slot_bytes, rings[0].slots
+        message.attach.ring.slot_bytes, message.attach.ring.slots = private[0].ring.slot_bytes, private[0].ring.slots
+        message.attach.ring.unexported = _text(next((region.unexported for region in private if region.unexported), ""))
     return message, regions
+
+
+def _probe(cache: Sequence[Private]) -> list[Private]:
+    """Returns the region that follows those of an exported cache, or none."""
+    exported = sum(region.dmabuf is not None for region in cache)
+    if not exported:
+        return []
+    if exported < len(cache):
+        raise ValueError(f"exported regions: got {exported} of {len(cache)}, want all or none")
+    probe = cache[0].probe
+    if probe is None or probe.dmabuf is None:
+        raise ValueError("probe of an exported cache: got none that is exported, want one")
+    return [probe]
+
+
+def _device(region: Region | Exported | Private) -> dict[str, Any]:
+    """Returns the fields of a region's Device, or none if it has no dma-buf."""
+    if isinstance(region, Exported):
+        return {"address": region.address, "pci": region.pci}
+    if isinstance(region, Private) and region.dmabuf is not None:
+        return {"address": region.address, "offset": region.dmabuf.offset, "pci": region.dmabuf.pci}
+    return {}
 
 
 def done(orders: Sequence[int], error: str) -> Any:

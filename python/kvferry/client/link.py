@@ -45,7 +45,8 @@ class Link:
         self.offered: Callable[[Offer], None] = lambda offer: None
 
         self._path, self._attach = path, attach
-        self._regions = [region for region in regions if not isinstance(region, Private)]
+        files = [region.dmabuf if isinstance(region, Private) else region for region in regions]
+        self._files = [file for file in files if file is not None]  # the memory that the node and its peers can reach
         self._ring = next((region.ring for region in regions if isinstance(region, Private)), None)
         self._wake = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
         # Held while beginning a room or ending the connection, so that a room is either sent to a live node and
@@ -132,7 +133,7 @@ class Link:
     def _attach_once(self) -> str:
         """Attaches, and reads until the connection ends. Returns why it ended."""
         try:
-            regions = self._regions if self._ring is None else [self._ring.region()]
+            files = self._files if self._ring is None else [*self._files, self._ring.region()]
         except (MemoryError, OSError, RuntimeError) as e:
             self.why_not = Cause("no-node", f"cannot attach without a new ring: {e}")
             return self.why_not.text
@@ -146,7 +147,7 @@ class Link:
             return self.why_not.text
         self.why_not = Cause("no-node", f"the KVFerry node at {self._path} has not answered yet")
         self._attach.attach.awaited[:] = sorted({node for tenure in (*self._past, self._tenure) for node in tenure.awaited()})
-        connection.attach(self._attach, [region.fd for region in regions])
+        connection.attach(self._attach, [file.fd for file in files])
         self._connection = connection
         try:
             while not self.closed:
@@ -171,7 +172,8 @@ class Link:
         if attached and self._ring is not None:
             with contextlib.suppress(RuntimeError):  # the GPU is broken, and copies nothing more
                 self._ring.retire()
-            self._tenure.free()  # only the orders have touched the pages
+            if not self._files:  # only the orders have touched the pages
+                self._tenure.free()
         return reason
 
     def _miss(self, room: Room, cause: Cause) -> None:
