@@ -80,6 +80,9 @@ KERNEL_BLOCKS = 16
 # Shapes of pieces whose boxes are remembered. A request has a few for each component, and its layers share them.
 PIECE_SHAPES = 4096
 
+# numpy gathers runs of this many adjacent bytes with an index for each. For shorter runs, the index costs more than it saves.
+TAKE_BYTES = 64
+
 # The size of the GPU buffer for staging; engines leave this much free. Copying a full buffer over the bus takes about a
 # millisecond, which amortizes the cost of starting a copy.
 STAGING_BUFFER_BYTES = 64 << 20

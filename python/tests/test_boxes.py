@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
-from kvferry import Component, Model, Region
+from kvferry import Component, Model, Region, limits
 from kvferry.device import Cache, boxes
 from kvferry.device.indexed import Indexed
 from kvferry.device.layout import describe
@@ -31,7 +31,8 @@ def drawn(chance):
 
 
 @pytest.mark.parametrize("scatter", [False, True], ids=["gather", "scatter"])
-def test_any_piece_of_any_array_is_copied_exactly(scatter):
+def test_any_piece_of_any_array_is_copied_exactly(scatter, monkeypatch):
+    monkeypatch.setattr(limits, "TAKE_BYTES", 4)
     ring = SimpleNamespace(region=Region(1 << 16))
     slot = np.frombuffer(ring.region, np.uint8)
     for seed in range(1500):

@@ -10,7 +10,9 @@ from collections.abc import Sequence
 from typing import Any
 
 import numpy
+from numpy.lib.stride_tricks import as_strided
 
+from .. import limits
 from . import boxes
 from .layout import Memory
 from .pinned import Pinned
@@ -63,7 +65,7 @@ class Indexed:
                 packed = _strided(slot, at + box.slot, (count, *sizes), (unit_bytes, *in_slot), box.word)
                 if order.scatter:
                     rows[index] = packed
-                else:
+                elif not (isinstance(index, numpy.ndarray) and _take(rows, index, packed)):
                     packed[...] = rows[index]
 
     def _index(self, units: Any) -> tuple[Any, int]:
@@ -101,6 +103,24 @@ class _Array:
         if rest:
             raise ValueError(f"unit stride of a piece: got {unit_stride}, want whole pages of {self._page_bytes} bytes")
         return pages * self.order[-1][1]
+
+
+def _take(rows: Any, units: Any, packed: Any) -> bool:
+    """Gathers without the temporary copy that indexing makes, if the runs of adjacent words allow it. Reports whether they did.
+
+    `take` needs a contiguous source, so this presents the rows and their gaps as a list of runs.
+    """
+    *sizes, words = rows.shape
+    run = words * rows.itemsize
+    if run < limits.TAKE_BYTES or any(stride % run for stride in rows.strides[:-1]) or not packed.flags.c_contiguous:
+        return False
+    first, *steps = (stride // run for stride in rows.strides[:-1])
+    index = units * first
+    for size, step in zip(sizes[1:], steps, strict=True):
+        index = index[..., None] + numpy.arange(size) * step
+    runs = as_strided(rows, (int(index.max()) + 1, words), (run, rows.itemsize))
+    runs.take(index, 0, packed, "clip")  # the default mode copies `packed` twice
+    return True
 
 
 def _strided(flat: Any, offset: int, shape: Sequence[int], strides: Sequence[int], word: int) -> Any:
