@@ -3,6 +3,9 @@
 # The largest message from a node. It lists the pages of all rooms that an earlier attachment left.
 MESSAGE_BYTES = 64 << 20
 
+# Bytes of one read from a node: more than a socket's buffer holds by default, so that one read takes all that has arrived.
+READ_BYTES = 1 << 20
+
 # Bytes that may queue for a node that does not read; beyond this the connection ends. A healthy node reads within
 # microseconds, and this holds a hundred requests of 131,072 pages.
 QUEUE_BYTES = 64 << 20
@@ -60,22 +63,19 @@ RING_BYTES = 256 << 20
 RING_BYTES_LEAST = 8 << 20
 RING_BYTES_MOST = 16 << 30
 
-# A slot crosses PCIe 5 in a third of a millisecond, which amortizes the cost of starting a copy. A small ring has
-# smaller slots instead of fewer than about SLOTS_WANTED.
-SLOT_BYTES = 16 << 20
-SLOTS_WANTED = 8
-
-# What the node needs of an exported cache's probe, for each slot of the ring.
-PROBE_BYTES = 4 << 10
-
 # Fits the largest table of an order: 1,024 pieces and 32,768 units.
 TABLE_BYTES = 224 << 10
+
+# A slot crosses PCIe 5 in a third of a millisecond, which amortizes the cost of starting a copy, and holds exactly two of
+# the node's writes. A small ring has smaller slots instead of fewer than about SLOTS_WANTED.
+SLOT_BYTES = 16 << 20
+SLOTS_WANTED = 8
 
 # GPU memory of a rank for the slots and tables of one launch; engines leave this much free.
 DEVICE_BYTES = 64 << 20
 
-# The kernel's blocks. This many copy several times faster than the bus, and leave most of the GPU to the model.
-KERNEL_BLOCKS = 16
+# The kernel's blocks, for small to large orders. The most copy several times faster than the bus, and leave most of the GPU to the model.
+KERNEL_BLOCKS = 1, 4, 16
 
 # Shapes of pieces whose boxes are remembered. A request has a few for each component, and its layers share them.
 PIECE_SHAPES = 4096

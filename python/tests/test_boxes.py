@@ -66,7 +66,7 @@ def test_transposed_rows_are_one_box_and_a_cut_inside_a_row_adds_few():
     row = 2 * elements * heads
 
     def count(offset, width):
-        return len(boxes.of(order, offset, width, (1, 0), (1, 0), 8))
+        return len(boxes.of_piece(order, offset, width, (1, 0), (1, 0), 8))
 
     assert count(0, rows * row) == count(3 * row, 70 * row) == 1
     assert count(3 * row + 144, 70 * row + 16) == 5

@@ -11,20 +11,19 @@ import threading
 import time
 
 import numpy as np
+import pytest
 
 from kvferry import Component, Model, limits
 from kvferry.client.messages import ToEngine, ToNode
 from kvferry.device import Cache, DeviceEngine, indexed
 from kvferry.device.ring import Sizes
 
-SIZES = Sizes.of(limits.RING_BYTES, roles=1)
-IN_FLIGHT = SIZES.slots // 2 + 1  # what one peer gets
 ORDERS = 400
 
 
-def give_orders(listener, results):
+def give_orders(listener, sizes, results):
     """Stands in for a node whose wire takes no time. Each order has the table of 8,192 pages in four layers."""
-    connection = listener.accept()[0]
+    connection, in_flight = listener.accept()[0], sizes.slots // 2 + 1  # what one peer gets
     reader = connection.makefile("rb")
 
     def read():
@@ -35,26 +34,26 @@ def give_orders(listener, results):
         connection.sendall(b"".join(struct.pack("<I", len(body)) + body for body in bodies))
 
     def orders(first, count):
-        table = {"pieces": bytes(4 * 88), "units": bytes(4 * 8192), "bytes": SIZES.slot_bytes}
+        table = {"pieces": bytes(4 * 88), "units": bytes(4 * 8192), "bytes": sizes.slot_bytes}
         return [{"order": {"id": number, **table}} for number in range(first, min(ORDERS, first + count))]
 
     read()
-    send({"attached": {"features": ["ring"]}})
+    send({"attached": {"features": ["ring", "both-roles"]}})
     time.sleep(0.2)  # until the scheduler spins
     began, answered = time.monotonic(), []
-    send(*orders(0, IN_FLIGHT))
+    send(*orders(0, in_flight))
     while len(answered) < ORDERS:
         done = read().done.orders
-        send(*orders(len(answered) + IN_FLIGHT, len(done)))
+        send(*orders(len(answered) + in_flight, len(done)))
         answered += done
     results.put((answered, time.monotonic() - began))
 
 
-def test_all_orders_are_answered_beside_a_thread_that_spins(short_path, monkeypatch):
+@pytest.mark.parametrize("roles", [1, 2])
+def test_all_orders_are_answered_beside_a_thread_that_spins(short_path, monkeypatch, roles):
     def launch(mover, orders, ring):
-        """Takes no time, but gives up the GIL as on a GPU: for each of Triton's launches, and for the wait at the end."""
-        for _ in range(-(-len(orders) // SIZES.together) + 1):
-            library.usleep(0)
+        """Takes no time, but gives up the GIL as on a GPU: for the wait at the end. The simulated GPU checks the rest."""
+        library.usleep(0)
 
     def spin():
         while not stop:
@@ -62,14 +61,15 @@ def test_all_orders_are_answered_beside_a_thread_that_spins(short_path, monkeypa
 
     library, stop, path = ctypes.CDLL(None), False, os.fspath(short_path / "node")
     monkeypatch.setattr(indexed.Indexed, "launch", launch)
+    sizes = Sizes.of(limits.RING_BYTES, roles)
     context = multiprocessing.get_context("fork")
     with socket.create_server(path, family=socket.AF_UNIX) as listener:
         results = context.Queue()
-        node = context.Process(target=give_orders, args=(listener, results))
+        node = context.Process(target=give_orders, args=(listener, sizes, results))
         node.start()
     model, caches = Model("m", [Component("k", [0], 1, 8, "uint8")]), [Cache.of("k", {0: np.zeros((1, 1, 1, 8), np.uint8)})]
     try:
-        with DeviceEngine.of(path, caches, role="prefill", instance="p", model=model, software="t"):
+        with DeviceEngine.of(path, caches, role="prefill", instance="p", model=model, software="t", both_roles=roles == 2):
             threading.Thread(target=spin, daemon=True).start()
             answered, seconds = results.get(timeout=120)
     finally:
@@ -77,4 +77,4 @@ def test_all_orders_are_answered_beside_a_thread_that_spins(short_path, monkeypa
         node.kill()
         node.join()
     assert answered == list(range(ORDERS))
-    print(f"\n{ORDERS * SIZES.slot_bytes / seconds / 1e9:.1f} GB/s of orders, {IN_FLIGHT} at a time")
+    print(f"\n{ORDERS * sizes.slot_bytes / seconds / 1e9:.1f} GB/s of orders, with {roles} of 2 roles")

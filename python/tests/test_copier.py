@@ -19,7 +19,7 @@ class Stream:
     """A fake CUDA stream that records its calls."""
 
     def __init__(self, name: str, notes: list[str]) -> None:
-        self.name, self.notes = name, notes
+        self.name, self.notes, self.cuda_stream = name, notes, 1
 
     def record_event(self) -> str:
         return f"what {self.name} was given"
@@ -32,17 +32,17 @@ class Stream:
 def notes(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """Replaces torch with a fake, and returns the calls recorded on the copy stream."""
     found: list[str] = []
-    event = SimpleNamespace(record=lambda stream: None, synchronize=lambda: found.append("done"))
+    mark = SimpleNamespace(synchronize=lambda: found.append("done"), close=lambda: None)
     cuda = SimpleNamespace(
         set_device=lambda device: None,
         set_stream=lambda stream: None,
-        Event=lambda blocking: event,
         current_stream=lambda device: Stream("the scheduler", found),
     )
     monkeypatch.setitem(sys.modules, "torch", SimpleNamespace(cuda=cuda, inference_mode=contextlib.nullcontext))
     monkeypatch.setattr(gpu, "indexed", lambda device: device)
     monkeypatch.setattr(gpu, "beside_captures", contextlib.nullcontext)
     monkeypatch.setattr(gpu, "new_stream", lambda: Stream("the copier", found))
+    monkeypatch.setattr(gpu, "Mark", lambda stream: mark)
     return found
 
 

@@ -19,6 +19,7 @@ from typing import Any
 
 from .. import limits
 from .messages import ToEngine
+from .receive import Receiver
 
 _SO_PEERPIDFD = 77  # Linux 6.5
 
@@ -30,6 +31,7 @@ class Connection:
 
     def __init__(self, sock: socket.socket) -> None:
         self._sock = sock
+        self._receiver = Receiver()
         self._arrived = bytearray()
         self._descriptors: collections.deque[int] = collections.deque()
         self._waiting: collections.deque[memoryview] = collections.deque()
@@ -129,18 +131,18 @@ class Connection:
                 self._waiting_bytes -= len(frame)
 
     def read(self) -> Iterator[tuple[Any, int | None]]:
-        """Reads once, and yields each message that is complete, with the descriptor that came with it.
+        """Reads once without waiting, and yields each message that is complete, with the descriptor that came with it.
 
         Raises ConnectionError at the end of the connection, and on an invalid frame.
         """
         try:
-            data, extra, flags, _ = self._sock.recvmsg(1 << 18, socket.CMSG_SPACE(4 * 16), socket.MSG_CMSG_CLOEXEC)
+            data, descriptors, dropped = self._receiver.receive(self._sock.fileno())
+        except BlockingIOError:
+            return
         except OSError as e:
             raise ConnectionError(self.reason or f"reading from the node: {e.strerror}") from e
-        for level, kind, content in extra:
-            if level == socket.SOL_SOCKET and kind == socket.SCM_RIGHTS:
-                self._descriptors.extend(array.array("i", content[: len(content) // 4 * 4]))
-        if flags & socket.MSG_CTRUNC:
+        self._descriptors += descriptors
+        if dropped:
             raise ConnectionError("the kernel could not pass a descriptor of the node: this process has too many files open")
         if not data:
             raise ConnectionError(self.reason or "the node closed the connection")

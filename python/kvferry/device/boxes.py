@@ -35,7 +35,7 @@ CONTIGUOUS: Order = ((0, 1),)
 
 
 @functools.lru_cache(limits.PIECE_SHAPES)
-def of(order: Order, offset: int, width: int, outer: tuple[int, int], inner: tuple[int, int], alignment: int) -> Sequence[Box]:
+def of_piece(order: Order, offset: int, width: int, outer: tuple[int, int], inner: tuple[int, int], alignment: int) -> Sequence[Box]:
     """Returns the boxes of one unit of a piece. Whole rows and pages give one box.
 
     offset, width, and the count and stride of `outer` and `inner`: as in the piece, which takes the array to be contiguous.

@@ -64,7 +64,7 @@ class Copier:
     def _run(self, ready: Future[None]) -> None:
         with contextlib.ExitStack() as stack:
             try:
-                stream = _prepare(self._device, stack)
+                stream, end = _prepare(self._device, stack)
             except Exception as e:
                 ready.set_exception(e)
                 return
@@ -72,7 +72,7 @@ class Copier:
             while copy := self._copies.get():
                 error = None
                 try:
-                    _carry_out(copy, stream)
+                    _carry_out(copy, stream, end)
                 except Exception as e:
                     log.exception("failed to copy the cache")
                     error = e
@@ -82,12 +82,12 @@ class Copier:
                     log.exception("failed to report the end of a copy")
 
 
-def _prepare(device: Any, stack: contextlib.ExitStack) -> Any:
-    """Sets up the calling thread for copies until the stack closes. Returns the thread's stream, or None without a GPU."""
+def _prepare(device: Any, stack: contextlib.ExitStack) -> tuple[Any, gpu.Mark | None]:
+    """Sets up the calling thread for copies until the stack closes. Returns the thread's stream and its mark, if there is a GPU."""
     if loaded := sys.modules.get("torch"):
         stack.enter_context(loaded.inference_mode())  # required to write tensors created in inference mode
     if device is None:
-        return None
+        return None, None
     import torch
 
     # Neither the device nor the stream is ever restored. A new thread is on GPU 0, and to go back there creates a context.
@@ -95,19 +95,15 @@ def _prepare(device: Any, stack: contextlib.ExitStack) -> Any:
     stack.enter_context(gpu.beside_captures())
     stream = gpu.new_stream()
     torch.cuda.set_stream(stream)
-    return stream
+    return stream, stack.enter_context(contextlib.closing(gpu.Mark(stream.cuda_stream)))
 
 
-def _carry_out(copy: Copy, stream: Any) -> None:
-    """Makes a copy, and returns or raises when the GPU has done its part. stream: the thread's, or None without a GPU."""
+def _carry_out(copy: Copy, stream: Any, end: gpu.Mark | None) -> None:
+    """Makes a copy, and returns or raises when the GPU has done its part. The other arguments are from `_prepare`."""
     for event in copy.after:
         event.synchronize() if stream is None else stream.wait_event(event)
     try:
         copy.run()
     finally:  # The GPU may still carry out the first part of a copy that failed.
-        if stream is not None:
-            import torch
-
-            end = torch.cuda.Event(blocking=True)  # a non-blocking event would busy-wait
-            end.record(stream)
+        if end is not None:
             end.synchronize()

@@ -5,13 +5,14 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import functools
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 # CUDA and HIP have the same values.
 NON_BLOCKING = 1  # cudaStreamNonBlocking: no implicit waits between the stream and the default stream
 RELAXED = 2  # cudaStreamCaptureModeRelaxed
 PORTABLE = 1  # cudaHostRegisterPortable
+BLOCKING_WITHOUT_TIMES = 3  # cudaEventBlockingSync | cudaEventDisableTiming
 BY_ADDRESS = 4  # cudaMemcpyDefault: the addresses show the direction
 
 
@@ -71,6 +72,52 @@ def copy(target: int, source: int, length: int, stream: int, pinned: bool) -> No
     """
     pointers = map(ctypes.c_void_p, (target, source))
     _call("MemcpyAsync", *pointers, ctypes.c_size_t(length), ctypes.c_int(BY_ADDRESS), ctypes.c_void_p(stream), keeps_gil=pinned)
+
+
+class Mark:
+    """An event for a thread that waits for its own stream again and again.
+
+    It gives up the GIL once for each wait. An event of torch does so three times: to be recorded, waited for and destroyed.
+    """
+
+    def __init__(self, stream: int) -> None:
+        """Raises RuntimeError."""
+        self._queue, self._handle = ctypes.c_void_p(stream), ctypes.c_void_p()
+        _call("EventCreateWithFlags", ctypes.byref(self._handle), ctypes.c_uint(BLOCKING_WITHOUT_TIMES))
+
+    def synchronize(self) -> None:
+        """Sleeps until the stream has done the work that it has now. Raises RuntimeError."""
+        _call("EventRecord", self._handle, self._queue, keeps_gil=True)
+        _call("EventSynchronize", self._handle)
+
+    def close(self) -> None:
+        _function("EventDestroy")(self._handle)
+
+
+class Graph:
+    """Work that is recorded once, and then launched without giving up the GIL."""
+
+    def __init__(self, work: Callable[[], None], stream: int) -> None:
+        """Records what a function queues on a stream. Meanwhile no thread may synchronize the device. Raises RuntimeError."""
+        self._queue, self._handle, recorded = ctypes.c_void_p(stream), ctypes.c_void_p(), ctypes.c_void_p()
+        try:
+            _call("StreamBeginCapture", self._queue, ctypes.c_int(RELAXED))
+            try:
+                work()
+            finally:
+                _call("StreamEndCapture", self._queue, ctypes.byref(recorded))
+            _call("GraphInstantiateWithFlags", ctypes.byref(self._handle), recorded, ctypes.c_ulonglong(0))
+        finally:
+            if recorded:
+                _function("GraphDestroy")(recorded)
+            _function("GetLastError")()  # as in `pin`
+
+    def __call__(self) -> None:
+        """Queues the work. Raises RuntimeError."""
+        _call("GraphLaunch", self._handle, self._queue, keeps_gil=True)
+
+    def close(self) -> None:
+        _function("GraphExecDestroy")(self._handle)
 
 
 def _call(name: str, *arguments: Any, keeps_gil: bool = False) -> None:

@@ -59,7 +59,7 @@ class Indexed:
             array, (index, units), unit_bytes = self._arrays[region], listed(first, count), count0 * count1 * width
             step = array.step(unit_stride)
             alignment = math.gcd(boxes.WORD, array.address, step, unit_bytes)
-            for box in boxes.of(array.order, offset, width, (count0, stride0), (count1, stride1), alignment):
+            for box in boxes.of_piece(array.order, offset, width, (count0, stride0), (count1, stride1), alignment):
                 sizes, in_cache, in_slot = zip(*box.axes, strict=True)
                 rows = _strided(array.bytes, box.cache, (units, *sizes), (step, *in_cache), box.word)
                 packed = _strided(slot, at + box.slot, (count, *sizes), (unit_bytes, *in_slot), box.word)

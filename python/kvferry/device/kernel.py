@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
+import functools
 import itertools
+import logging
 import struct
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import torch
@@ -17,12 +20,15 @@ from . import gpu
 from .layout import WIDEST, Memory
 from .pinned import Pinned
 
+log = logging.getLogger("kvferry")
+
 # The kernel reads two tables of 64-bit integers.
 #
 # A region has REGION_FIELDS: address, grain, and the bytes of an element, which is 0 unless the region stands for a view.
 # Then come the view's size and stride for element, head, row and strip, and its stride for pages.
 REGION_FIELDS = tl.constexpr(12)
-# Each order has a header: the number of its pieces, and the integers until the next header. Its pieces and units follow.
+# The other table begins with a header: the number of orders, and whether they scatter. So every launch has the same arguments.
+# Each order has a header too: the number of its pieces, and the integers until the next header. Its pieces and units follow.
 HEADER = struct.Struct("<2q")
 PIECE_FIELDS = tl.constexpr(11)
 
@@ -69,12 +75,10 @@ def _move(
             tl.store(target.to(tl.pointer_type(tl.int8)), tl.load(source.to(tl.pointer_type(tl.int8)), mask), mask)
 
 
-@triton.jit(do_not_specialize=["slot_bytes", "orders", "scatter"])  # type: ignore[untyped-decorator]
-def copy_orders(
-    tables: tl.tensor, regions: tl.tensor, buffer: tl.tensor, slot_bytes: tl.tensor, orders: tl.tensor, scatter: tl.tensor
-) -> None:
+@triton.jit(do_not_specialize=["slot_bytes"])  # type: ignore[untyped-decorator]
+def copy_orders(tables: tl.tensor, regions: tl.tensor, buffer: tl.tensor, slot_bytes: tl.tensor) -> None:
     """Copies between a cache and the slots of a buffer. No block waits for another, or for anything else."""
-    header = tables
+    orders, scatter, header = tl.load(tables).to(tl.int32), tl.load(tables + 1), tables + 2
     for order in range(orders):
         pieces = tl.load(header).to(tl.int32)
         units = (header + 2 + pieces * PIECE_FIELDS).to(tl.pointer_type(tl.uint32))
@@ -102,16 +106,18 @@ class Kernel:
         self._slot_bytes, self._together = slot_bytes, together
         self._regions = torch.tensor([_fields(region) for region in regions], dtype=torch.int64).to(device)
         self._buffer = torch.empty(together * slot_bytes, dtype=torch.uint8, device=device)
-        self._far = torch.empty(together * limits.TABLE_BYTES // 8, dtype=torch.int64, device=device)
+        self._far = torch.zeros(together * limits.TABLE_BYTES // 8, dtype=torch.int64, device=device)  # no orders
         self._queue = torch.cuda.current_stream().cuda_stream  # the thread's stream, on which Triton launches too
-        self._run(0, 0, scatter=False)
-        self._near = Pinned(Region(slots * limits.TABLE_BYTES, "kvferry-tables"), device)
+        with contextlib.ExitStack() as stack:
+            self._launches = {blocks: self._compile(blocks, stack) for blocks in limits.KERNEL_BLOCKS}
+            self._near = stack.enter_context(contextlib.closing(Pinned(Region(slots * limits.TABLE_BYTES, "kvferry-tables"), device)))
+            self._resources = stack.pop_all()
 
     def __str__(self) -> str:
         return "Triton"
 
     def close(self) -> None:
-        self._near.close()
+        self._resources.close()
 
     def launch(self, orders: Sequence[Any], ring: Pinned) -> None:
         end = 0  # of the tables in host memory, which must stay until the GPU has read them
@@ -122,18 +128,19 @@ class Kernel:
                 end = self._upload(group, end)
                 if scatter:
                     self._transfer(group, ring)
-                self._run(len(group), sum(order.bytes for order in group), scatter)
+                rounds = sum(order.bytes for order in group) // (LANES.value * WIDEST)
+                self._launches[max(blocks for blocks in self._launches if blocks <= max(1, rounds))]()
                 if not scatter:
                     self._transfer(group, ring)
 
     def _upload(self, orders: Sequence[Any], begin: int) -> int:
         """Sends the tables of orders to the GPU, by way of host memory from `begin` on. Returns where they end there."""
-        parts = []
+        parts = [HEADER.pack(len(orders), orders[0].scatter)]
         for order in orders:
             pieces, units = order.pieces, order.units
             padding = bytes(len(units) % 8)
             length = HEADER.size + len(pieces) + len(units) + len(padding)
-            if length > limits.TABLE_BYTES or order.bytes > self._slot_bytes:
+            if HEADER.size + length > limits.TABLE_BYTES or order.bytes > self._slot_bytes:
                 raise ValueError(
                     f"order: got {order.bytes} bytes and a table of {length}, want {self._slot_bytes} and {limits.TABLE_BYTES}"
                 )
@@ -148,9 +155,18 @@ class Kernel:
             near, far = ring.region.address + order.offset, self._buffer.data_ptr() + at * self._slot_bytes
             gpu.copy(*((far, near) if order.scatter else (near, far)), order.bytes, self._queue, ring.pinned)
 
-    def _run(self, orders: int, length: int, scatter: bool) -> None:
-        blocks = max(1, min(limits.KERNEL_BLOCKS, length // (LANES.value * WIDEST)))
-        copy_orders[(blocks,)](self._far, self._regions, self._buffer, self._slot_bytes, orders, int(scatter), num_warps=WARPS)
+    def _compile(self, blocks: int, resources: contextlib.ExitStack) -> Callable[[], None]:
+        """Returns a function that launches the kernel, and has done so once. Triton's launcher for NVIDIA gives up the GIL."""
+        arguments = self._far, self._regions, self._buffer, self._slot_bytes
+        launch: Callable[[], None] = functools.partial(copy_orders[(blocks,)], *arguments, num_warps=WARPS)
+        launch()
+        if not torch.version.hip:
+            try:
+                launch = resources.enter_context(contextlib.closing(gpu.Graph(launch, self._queue)))
+            except RuntimeError as e:
+                log.warning("cannot record the kernel as a graph, so each launch waits for the GIL: %s", e)
+            launch()
+        return launch
 
 
 def _fields(region: Memory) -> list[int]:

@@ -17,7 +17,7 @@ from unittest import mock
 import torch
 from simulated_gpu import kernels, runtime
 
-from kvferry import Component, Model, Pages, Prefill, State, limits
+from kvferry import Component, Model, Pages, Prefill, State
 from kvferry.device import Cache, DeviceEngine, kernel
 
 from .tests.nodes import DEVICES, Nodes, started
@@ -85,7 +85,7 @@ def count(nodes: Nodes, case: Case) -> str:
     assert prefill.used() == (0, 0, 0), f"{case.name}: before the grant, prefill has {prefill.used()}"
     received = decode.engine.receive(number, Prefill(), length=TOKENS, prefix=case.prefix, pages=[Pages(decode.pages)])
     assert all(room.wait(60) and room.state is State.COMPLETE for room in (sent, received)), (sent, received)
-    allowed = 2 * -(-case.lacking // limits.SLOT_BYTES) + 2
+    allowed = 2 * -(-case.lacking // (16 * MIB)) + 2
     for side in sides:
         launches, bus, allocations = side.used()
         assert bus <= 1.05 * case.lacking and not allocations, f"{case.name}: {bus} bytes and {allocations} allocations"

@@ -101,6 +101,7 @@ cudaError_t cudaGraphExecDestroy(cudaGraphExec_t) { return cudaSuccess; }
 
 cudaError_t cudaGraphLaunch(cudaGraphExec_t instance, cudaStream_t stream) {
   Lock lock = enter();
+  state().launches[current_device()]++;
   for (const Work& work : reinterpret_cast<cudaGraph_t>(instance)->work) put(lock, resolve(stream), work);
   return fail(state().broken);
 }

@@ -13,12 +13,15 @@ from types import SimpleNamespace
 import numpy
 import pytest
 import torch
+from simulated_gpu import kernels
 
 from kvferry import Component, Model, Region
-from kvferry.device import Cache
+from kvferry.device import Cache, gpu
 from kvferry.device.kernel import Kernel
 from kvferry.device.layout import describe
 from kvferry.device.pinned import Pinned
+
+from .test_copier import copier_on, copy
 
 PAGES, SLOT_BYTES, SLOTS = 40, 256 << 10, 5
 
@@ -66,6 +69,8 @@ def test_orders_copy_exactly_their_rows(order: str, scatter: bool) -> None:
             SimpleNamespace(scatter=scatter, offset=slot * SLOT_BYTES, bytes=end, pieces=pieces, units=struct.pack("<7I", *pages))
         )
         orders[-1].gap = slice(0) if scatter else gap
+    if scatter:  # gathers run on the default stream, where no graph can be recorded
+        torch.cuda.set_stream(gpu.new_stream())
     kernel = Kernel(regions, cache.device, SLOT_BYTES, SLOTS, together=3)
     kernel.launch(orders, ring)
     torch.cuda.synchronize()
@@ -75,12 +80,27 @@ def test_orders_copy_exactly_their_rows(order: str, scatter: bool) -> None:
     assert (cache.cpu().numpy().reshape(want.shape) == want).all(), "rows are wrong in the cache"
 
 
+def test_a_batch_of_orders_gives_up_the_gil_only_to_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Triton's launcher gives it up, and so does each call of the runtime that does not say otherwise."""
+    cache = torch.zeros(PAGES, 1, 1, 16, dtype=torch.uint8, device="cuda")
+    _, regions = describe([Cache.of("k", {0: cache})], Model("m", [Component("k", [0], 1, 16, "uint8")]))
+    ring, copier, slow, function = Pinned(Region(SLOTS * SLOT_BYTES), cache.device), copier_on(cache.device), [], gpu._function
+    made: list[Kernel] = []
+    assert copy(copier, lambda: made.append(Kernel(regions, cache.device, SLOT_BYTES, SLOTS, together=2))) is None
+    monkeypatch.setattr(gpu, "_function", lambda name, keeps_gil: slow.extend([name] * (not keeps_gil)) or function(name, keeps_gil))
+    monkeypatch.setattr(kernels, "launch", lambda *arguments: slow.append("Triton"))
+    table = {"pieces": struct.pack("<11q", 0, 0, 16, 16, 1, 0, 1, 0, 0, 1, 0), "units": bytes(4), "bytes": 16}
+    orders = [SimpleNamespace(scatter=slot > 2, offset=slot * SLOT_BYTES, **table) for slot in range(SLOTS)]
+    assert copy(copier, lambda: made[0].launch(orders, ring)) is None
+    assert slow == ["EventSynchronize"]
+
+
 COMPILE = """
 import triton
 from triton.backends.compiler import GPUTarget
 from kvferry.device import kernel
 
-types = dict(tables="*i64", regions="*i64", buffer="*u8", slot_bytes="i32", orders="i32", scatter="i32")
+types = dict(tables="*i64", regions="*i64", buffer="*u8", slot_bytes="i32")
 for target, form, wide in TARGETS:
     source = triton.compiler.ASTSource(kernel.copy_orders, types)
     code = triton.compile(source, GPUTarget(*target), {"num_warps": kernel.WARPS}).asm[form]
