@@ -104,10 +104,17 @@ func TestUnreportedArrivalsEndTheSession(t *testing.T) {
 }
 
 // Soft-RoCE in Linux 6.1 can report an arrival before its record. Such an arrival is not
-// counted, even if it is the stripe's first. The stripe drains and the session ends.
+// counted, even if it is the stripe's first. The stripe drains and the session ends. The shortest
+// timeout stands for a process that is paused while it drains: it still takes what the device has completed.
 func TestArrivalWithoutItsRecordIsNotCounted(t *testing.T) {
+	for _, drain := range []time.Duration{drainTimeout, time.Nanosecond} {
+		t.Run(drain.String(), func(t *testing.T) { arrivalWithoutItsRecord(t, drain) })
+	}
+}
+
+func arrivalWithoutItsRecord(t *testing.T, drain time.Duration) {
 	f := newSoft()
-	w := newSoftPair(t, f, 1, 1)
+	w := newSoftPair(t, f, 1, 1, func(c *Config) { c.drain = drain })
 	w.b.mu.Lock()
 	st := w.b.core.Sessions["a"].stripes[0]
 	w.b.mu.Unlock()

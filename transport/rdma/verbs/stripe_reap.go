@@ -69,10 +69,12 @@ func (st *stripe) isDying() bool {
 }
 
 // drain waits until all posted requests have completed, so that no source is read any more. It
-// has a timeout, because a dead device completes nothing.
+// has a timeout, because a dead device completes nothing. Only a poll that began after the timeout
+// and found nothing ends it: a process that was paused has not given the device its time.
 func (st *stripe) drain(done []completion) {
 	<-st.posted
-	for until := time.Now().Add(st.provider.config.drain); time.Now().Before(until); {
+	for until := time.Now().Add(st.provider.config.drain); ; {
+		late := time.Now().After(until)
 		var err error
 		if done, err = st.queue.poll(done[:0]); err != nil {
 			return
@@ -84,7 +86,7 @@ func (st *stripe) drain(done []completion) {
 		st.provider.mu.Lock()
 		pending := slices.ContainsFunc(st.chunks, func(c *chunk) bool { return c.requests > 0 })
 		st.provider.mu.Unlock()
-		if !pending && st.refilled == st.arrived+st.flushed {
+		if late || !pending && st.refilled == st.arrived+st.flushed {
 			return
 		}
 		time.Sleep(drainPause)
