@@ -47,6 +47,7 @@ type (
 		Hash    string
 		Limit   time.Duration
 		Label   Label
+		Opened  bool // prefill has already opened the room
 	}
 
 	// Abort gives up a request. If the engine never called Open or Receive for the request, Room identifies

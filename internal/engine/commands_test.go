@@ -115,7 +115,7 @@ func (p *player) namingCall(name string, f fields) Event {
 	case "receive":
 		return Receive{
 			Handle: handle, Room: room, Prefill: f.prefill(), Length: prompt.Length, Prefix: uint64(f.number("prefix", 0)),
-			Pages: f.pages("pages"), Slot: uint32(f.number("slot", 0)), Hash: prompt.Hash, Limit: prompt.Limit,
+			Pages: f.pages("pages"), Slot: uint32(f.number("slot", 0)), Hash: prompt.Hash, Limit: prompt.Limit, Opened: f.has("opened"),
 		}
 	case "abort":
 		return Abort{Handle: handle, Reason: "the caller gave up", Room: room, Prefill: f.prefill()}

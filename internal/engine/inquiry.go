@@ -155,8 +155,10 @@ func (m *Machine) onInquired(a Arrival, answer *messages.Inquired) {
 	case m.expected.byRoom[a.ID] != nil && !sibling:
 		m.onExpectedAnswer(m.expected.byRoom[a.ID], a, answer)
 	case q == nil:
+	case q.room != nil && !sibling:
+		m.onConfirmation(q, a.From, answer)
 	case q.room != nil:
-		if sibling && m.leads() && !answer.GetKnown() && answer.GetFailed() == nil {
+		if m.leads() && !answer.GetKnown() && answer.GetFailed() == nil {
 			m.abort(q, m.cause(messages.CauseKind_CAUSE_EXPIRED, "receiver %s has not opened the room within %v", a.From, q.prompt.Limit))
 		}
 	case m.naming():

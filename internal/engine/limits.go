@@ -98,6 +98,10 @@ const (
 	inquirySlow = time.Second
 	queueShort  = 8
 
+	// confirmAfter is how long decode waits for a room that prefill has opened before it asks whether prefill
+	// knows the room. Most transfers have ended by then, and prefill's node has long read the engine's call.
+	confirmAfter = 500 * time.Millisecond
+
 	// expectEvery is how often decode repeats that it expects a room. leaseLeast lets two repeats in a row be lost.
 	expectEvery = inquirySlow
 	leaseLeast  = 3 * expectEvery

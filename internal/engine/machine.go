@@ -185,6 +185,7 @@ func (m *Machine) onTick() {
 	} else {
 		m.inquire()
 		m.renew()
+		m.confirm()
 	}
 	if m.leads() {
 		m.checkSiblings()

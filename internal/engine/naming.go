@@ -29,6 +29,10 @@ func (m *Machine) onNamingCall(call Call) {
 			from: c.Prefill, prefix: c.Prefix, label: c.Label,
 		}
 		m.expected.end(m.now, q.id)
+		if c.Opened {
+			q.confirmAt = m.now.Add(confirmAfter)
+			m.wakeBy(q.confirmAt)
+		}
 		if m.admitNaming(false, q) && m.place(q, c) {
 			m.enqueue(q)
 		}

@@ -46,6 +46,8 @@ type request struct {
 	from        Prefill
 	prefix      uint64
 	owns        []kv.PoolTable // naming engines: the pages and the slot that the request owns in Machine.pages
+	confirmAt   time.Time      // when to ask whether prefill still has the room that it opened; zero: never
+	confirming  bool           // decode has asked that
 	quarantined bool
 	quarantine  string // the reason for the quarantine
 	inquiries

@@ -93,7 +93,7 @@ func (r *callReader) chunk(m *api.Chunk) (engine.Call, error) {
 func (r *callReader) receive(m *api.Receive) (engine.Call, error) {
 	c := engine.Receive{
 		Handle: engine.Handle(m.GetHandle()), Room: m.GetRoom(), Prefill: prefill(m.GetPrefill()),
-		Length: m.GetLength(), Prefix: m.GetPrefix(), Slot: m.GetSlot(),
+		Length: m.GetLength(), Prefix: m.GetPrefix(), Slot: m.GetSlot(), Opened: m.GetOpened(),
 		Hash: string(m.GetHash()), Limit: time.Duration(m.GetLimitMs()) * time.Millisecond,
 		Label: engine.NewLabel(string(m.GetRequestId()), string(m.GetTraceparent())),
 	}

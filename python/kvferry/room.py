@@ -47,6 +47,7 @@ class Prefill:
     instance: str = ""
     address: str = ""  # host:port, one of those that prefill attached with
     dp: int | None = None
+    opened: bool = False  # it has already opened the room, so `receive` fails within a second if the named instance does not know it
 
 
 @dataclass(frozen=True)

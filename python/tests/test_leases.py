@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from kvferry import Pages, Prefill, State
+from conftest import until
+from kvferry import Engine, Pages, Prefill, State
 
 
 def computed(pair, page, **more):
@@ -26,3 +27,14 @@ def test_an_expectation_renews_the_lease_but_not_the_limit(own_pair):
     room = decode.receive(number, Prefill(), length=4, pages=[Pages([9])])
     assert room.wait(30) and room.state is State.COMPLETE and (own_pair.decode.cache[0][9] == 7).all()
     assert expected.wait(30) and expected.state is State.COMPLETE
+
+
+def test_a_room_that_prefill_has_opened_fails_at_once_after_its_restart(own_pair):
+    prefill, decode = own_pair.prefill, own_pair.decode.engine
+    number, _ = computed(own_pair, 1)
+    prefill.engine.close()
+    until(lambda: not decode.pairs["prefill"].ready)
+    prefill.engine = Engine.attach(prefill.node.socket, **prefill.attach)
+    own_pair.wait()
+    room = decode.receive(number, Prefill("prefill", opened=True), length=4, pages=[Pages([9])])
+    assert room.wait(30) and room.cause.kind == "peer-lost" and "has restarted" in room.cause.text

@@ -1806,18 +1806,21 @@ func (x *Prefill) GetDp() uint32 {
 
 // Receive requests a cache. The room owns the given pages until Complete or Quiet. (decode)
 type Receive struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Handle        uint64                 `protobuf:"varint,1,opt,name=handle,proto3" json:"handle,omitempty"` // as in Open
-	Room          uint64                 `protobuf:"varint,2,opt,name=room,proto3" json:"room,omitempty"`
-	Prefill       *Prefill               `protobuf:"bytes,3,opt,name=prefill,proto3" json:"prefill,omitempty"`
-	Length        uint64                 `protobuf:"varint,4,opt,name=length,proto3" json:"length,omitempty"` // the prompt's exact length in tokens
-	Prefix        uint64                 `protobuf:"varint,5,opt,name=prefix,proto3" json:"prefix,omitempty"` // number of leading tokens that decode already has
-	Pages         []*Pages               `protobuf:"bytes,6,rep,name=pages,proto3" json:"pages,omitempty"`    // for the tokens from prefix on
-	Slot          uint32                 `protobuf:"varint,7,opt,name=slot,proto3" json:"slot,omitempty"`
-	Hash          []byte                 `protobuf:"bytes,8,opt,name=hash,proto3" json:"hash,omitempty"`
-	LimitMs       uint32                 `protobuf:"varint,9,opt,name=limit_ms,json=limitMs,proto3" json:"limit_ms,omitempty"`
-	RequestId     []byte                 `protobuf:"bytes,10,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"` // as in Open
-	Traceparent   []byte                 `protobuf:"bytes,11,opt,name=traceparent,proto3" json:"traceparent,omitempty"`
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Handle      uint64                 `protobuf:"varint,1,opt,name=handle,proto3" json:"handle,omitempty"` // as in Open
+	Room        uint64                 `protobuf:"varint,2,opt,name=room,proto3" json:"room,omitempty"`
+	Prefill     *Prefill               `protobuf:"bytes,3,opt,name=prefill,proto3" json:"prefill,omitempty"`
+	Length      uint64                 `protobuf:"varint,4,opt,name=length,proto3" json:"length,omitempty"` // the prompt's exact length in tokens
+	Prefix      uint64                 `protobuf:"varint,5,opt,name=prefix,proto3" json:"prefix,omitempty"` // number of leading tokens that decode already has
+	Pages       []*Pages               `protobuf:"bytes,6,rep,name=pages,proto3" json:"pages,omitempty"`    // for the tokens from prefix on
+	Slot        uint32                 `protobuf:"varint,7,opt,name=slot,proto3" json:"slot,omitempty"`
+	Hash        []byte                 `protobuf:"bytes,8,opt,name=hash,proto3" json:"hash,omitempty"`
+	LimitMs     uint32                 `protobuf:"varint,9,opt,name=limit_ms,json=limitMs,proto3" json:"limit_ms,omitempty"`
+	RequestId   []byte                 `protobuf:"bytes,10,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"` // as in Open
+	Traceparent []byte                 `protobuf:"bytes,11,opt,name=traceparent,proto3" json:"traceparent,omitempty"`
+	// Prefill has already opened the room. If the named instance does not know it, the room fails within a
+	// second instead of at its limit. A node from before this field waits for the limit.
+	Opened        bool `protobuf:"varint,12,opt,name=opened,proto3" json:"opened,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1927,6 +1930,13 @@ func (x *Receive) GetTraceparent() []byte {
 		return x.Traceparent
 	}
 	return nil
+}
+
+func (x *Receive) GetOpened() bool {
+	if x != nil {
+		return x.Opened
+	}
+	return false
 }
 
 // Expect reports that a request waits in the engine's queue, and has no pages yet. Prefill then keeps its
@@ -3057,7 +3067,7 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x13\n" +
 	"\x02dp\x18\x03 \x01(\rH\x00R\x02dp\x88\x01\x01B\x05\n" +
-	"\x03_dp\"\xcf\x02\n" +
+	"\x03_dp\"\xe7\x02\n" +
 	"\aReceive\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x12\n" +
 	"\x04room\x18\x02 \x01(\x04R\x04room\x124\n" +
@@ -3071,7 +3081,8 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\n" +
 	"request_id\x18\n" +
 	" \x01(\fR\trequestId\x12 \n" +
-	"\vtraceparent\x18\v \x01(\fR\vtraceparent\"m\n" +
+	"\vtraceparent\x18\v \x01(\fR\vtraceparent\x12\x16\n" +
+	"\x06opened\x18\f \x01(\bR\x06opened\"m\n" +
 	"\x06Expect\x12\x12\n" +
 	"\x04room\x18\x01 \x01(\x04R\x04room\x124\n" +
 	"\aprefill\x18\x02 \x01(\v2\x1a.kvferry.engine.v1.PrefillR\aprefill\x12\x19\n" +

@@ -31,7 +31,7 @@ func message(c engine.Call) *api.ToNode {
 	case engine.Receive:
 		return &api.ToNode{Body: &api.ToNode_Receive{Receive: &api.Receive{
 			Handle: uint64(c.Handle), Room: c.Room, Prefill: prefill(c.Prefill), Length: c.Length, Prefix: c.Prefix,
-			Pages: pages(c.Pages), Slot: c.Slot, Hash: []byte(c.Hash), LimitMs: milliseconds(c.Limit),
+			Pages: pages(c.Pages), Slot: c.Slot, Hash: []byte(c.Hash), LimitMs: milliseconds(c.Limit), Opened: c.Opened,
 			RequestId: []byte(c.Label.RequestID), Traceparent: []byte(c.Label.Traceparent),
 		}}}
 	case engine.Expect:

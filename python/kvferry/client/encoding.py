@@ -169,6 +169,7 @@ def receive(
             "room": _room(room),
             "prefill": _prefill(prefill),
             "length": _tokens("length", length),
+            "opened": prefill.opened,
             "prefix": _tokens("prefix", prefix),
             "pages": _tables(pages),
             "slot": _whole("slot", slot, 0, _U32),
