@@ -1,17 +1,17 @@
-"""Exports GPU memory as dma-buf, so that RDMA NICs can access it."""
+"""Deprecated: `kvferry.device.DeviceEngine` exports by itself, also on AMD, and falls back to a ring.
+
+Exports GPU memory as dma-buf, so that RDMA NICs can access it.
+"""
 
 from __future__ import annotations
 
-import ctypes
-import mmap
 import os
 from collections.abc import Iterable
 from typing import Any, Protocol
 
-from .device import gpu
+from .device import drivers
+from .device.export import whole_pages
 from .memory import Exported
-
-DMA_BUF = 1  # CU_MEM_RANGE_HANDLE_TYPE_DMA_BUF_FD
 
 
 class Driver(Protocol):
@@ -28,28 +28,11 @@ class Cuda:
 
     def __init__(self, device: Any) -> None:
         """device: a torch device. Raises OSError where the driver is missing, or too old."""
-        import torch
-
-        self._device = gpu.indexed(device)
-        self._library = ctypes.CDLL("libcuda.so.1")
-        if not hasattr(self._library, "cuMemGetHandleForAddressRange"):
-            raise OSError("the CUDA driver cannot export memory: want one for CUDA 11.7 or newer")
-        found = torch.cuda.get_device_properties(self._device)
-        self.pci = f"{found.pci_domain_id:04x}:{found.pci_bus_id:02x}:{found.pci_device_id:02x}.0"
+        self._driver = drivers.Nvidia(device)
+        self.pci = self._driver.pci
 
     def export(self, address: int, length: int) -> int:
-        import torch
-
-        fd = ctypes.c_int(-1)
-        with torch.cuda.device(self._device):
-            error = self._library.cuMemGetHandleForAddressRange(
-                ctypes.byref(fd), ctypes.c_uint64(address), ctypes.c_size_t(length), ctypes.c_int(DMA_BUF), ctypes.c_uint64(0)
-            )
-        if error:
-            text = ctypes.c_char_p()
-            self._library.cuGetErrorString(error, ctypes.byref(text))
-            raise OSError(f"the CUDA driver failed to export {length} bytes at {address:#x}: {(text.value or b'').decode()} ({error})")
-        return fd.value
+        return self._driver.export(address, length)[0]
 
 
 def export(ranges: Iterable[tuple[int, int]], driver: Driver) -> list[Exported]:
@@ -57,15 +40,9 @@ def export(ranges: Iterable[tuple[int, int]], driver: Driver) -> list[Exported]:
 
     Raises OSError.
     """
-    pages: list[tuple[int, int]] = []  # by address, without overlaps
-    for address, length in sorted(ranges):
-        begin, end = address // mmap.PAGESIZE * mmap.PAGESIZE, -(-(address + length) // mmap.PAGESIZE) * mmap.PAGESIZE
-        if pages and begin < pages[-1][1]:  # they share a page, so the driver has allocated them together
-            begin, end = pages[-1][0], max(end, pages.pop()[1])
-        pages.append((begin, end))
     found = []
-    for begin, end in pages:
-        fd = driver.export(begin, end - begin)
+    for pages in whole_pages(ranges):
+        fd = driver.export(pages.start, len(pages))
         os.set_inheritable(fd, False)
-        found.append(Exported(fd, begin, end - begin, driver.pci))
+        found.append(Exported(fd, pages.start, len(pages), driver.pci))
     return found

@@ -1,4 +1,7 @@
-"""An engine whose GPU cache the node accesses directly."""
+"""Deprecated: `kvferry.device.DeviceEngine` tries direct RDMA by itself, and falls back to a ring.
+
+An engine whose GPU cache the node accesses directly.
+"""
 
 from __future__ import annotations
 

@@ -20,6 +20,9 @@ ERROR_BYTES = 512
 # Descriptors that the kernel takes with one message (SCM_MAX_FD).
 DESCRIPTORS = 253
 
+# Regions of one attachment: the node's own bound.
+REGIONS = 1024
+
 # Pause between attempts to connect to a node. Engines reattach to a restarted node before its peers notice the restart,
 # and polling at this rate is cheap.
 RETRY_SECONDS = 0.2
@@ -70,6 +73,9 @@ TABLE_BYTES = 224 << 10
 # the node's writes. A small ring has smaller slots instead of fewer than about SLOTS_WANTED.
 SLOT_BYTES = 16 << 20
 SLOTS_WANTED = 8
+
+# What the node needs of an exported cache's probe, for each slot of the ring.
+PROBE_BYTES = 4 << 10
 
 # GPU memory of a rank for the slots and tables of one launch; engines leave this much free.
 DEVICE_BYTES = 64 << 20

@@ -1,4 +1,4 @@
-"""Moves a cache that the node cannot map, such as a GPU's, through a small ring in host memory.
+"""Moves a cache that the node cannot map, such as a GPU's: by direct RDMA where that works, or through a small ring in host memory.
 
     engine = DeviceEngine.of(socket, [Cache.of("k", keys), Cache.of("v", values)], role="decode", model=model, ...)
 

@@ -1,4 +1,4 @@
-"""The engine of a cache that only this process can reach."""
+"""The engine of a cache that its node cannot map."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from typing import Any
 from .. import limits
 from ..client import AttachError, Engine
 from ..description import Model
+from . import export
 from .cache import Cache, device
 from .gate import GatedEngine
 from .layout import describe
@@ -17,7 +18,7 @@ from .ring import Ring, Sizes
 
 
 class DeviceEngine(GatedEngine):
-    """An engine that copies its cache through a ring, as its node orders.
+    """An engine whose cache RDMA cards reach directly if they can. Otherwise it copies the cache through a ring, as its node orders.
 
     No call waits for the GPU. The rule for pages is the same as with `Engine`.
     """
@@ -50,7 +51,7 @@ class DeviceEngine(GatedEngine):
                     raise ValueError(f"caches: got arrays on {len(devices)} devices, want them on one")
                 (where,), (tensors, regions) = devices, describe(caches, model)
                 sizes = Sizes.of(_ring_bytes() if ring_bytes is None else ring_bytes, roles=2 if options.get("both_roles") else 1)
-                undo.callback(Ring(regions, where, sizes).close)
+                undo.callback(Ring(export.attempt(regions, where, sizes.slots, replaceable), where, sizes).close)
                 engine = DeviceEngine(Engine.attach(socket, model=model, tensors=tensors, **options), where, streams)
             except AttachError:
                 raise

@@ -120,6 +120,16 @@ class Graph:
         _function("GraphExecDestroy")(self._handle)
 
 
+def symbol(name: str, keeps_gil: bool = False) -> Any:
+    """Returns a function of the libraries that torch uses, or None."""
+    import torch
+
+    load = ctypes.PyDLL if keeps_gil else ctypes.CDLL
+    # The dynamic linker's order for torch's own calls: the global symbols, then the libraries that torch links.
+    # To load a runtime by its file name could add a second one.
+    return getattr(load(None), name, None) or getattr(load(torch._C.__file__), name, None)
+
+
 def _call(name: str, *arguments: Any, keeps_gil: bool = False) -> None:
     """Calls a function of the runtime. Raises RuntimeError."""
     import torch
@@ -132,11 +142,7 @@ def _function(name: str, keeps_gil: bool = False) -> Any:
     """Returns a function of the runtime that torch uses, named without its prefix. Raises RuntimeError."""
     import torch
 
-    load = ctypes.PyDLL if keeps_gil else ctypes.CDLL
     name = ("hip" if torch.version.hip else "cuda") + name
-    # The dynamic linker's order for torch's own calls: the global symbols, then the libraries that torch links.
-    # To load a runtime by its file name could add a second one.
-    function = getattr(load(None), name, None) or getattr(load(torch._C.__file__), name, None)
-    if function is None:
+    if (function := symbol(name, keeps_gil)) is None:
         raise RuntimeError(f"torch {torch.__version__}: got no function {name}, want a build that links the GPU's runtime dynamically")
     return function

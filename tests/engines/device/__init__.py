@@ -45,7 +45,8 @@ def _library() -> Path:
     if not library.exists():
         library.parent.mkdir(parents=True, exist_ok=True)
         packages, partial = Path(sysconfig.get_path("platlib")), library.with_name(str(os.getpid()))
-        includes = [f"-isystem{packages / folder}" for folder in ("nvidia/cu13/include", "triton/backends/nvidia/include")]
+        folders = ("nvidia/cu13/include", "triton/backends/nvidia/include", "triton/backends/amd/include")
+        includes = [f"-isystem{packages / folder}" for folder in folders]
         command = ["g++", "-std=c++17", "-O2", "-Wall", "-shared", "-fPIC", "-pthread", "-Wl,-soname,libcuda.so.1,-Bsymbolic", *includes]
         unit = "".join(f'#include "{source}"\n' for source in sources)  # one unit compiles CUDA's headers once
         subprocess.run([*command, "-o", str(partial), "-xc++", "-"], input=unit, text=True, check=True)

@@ -5,7 +5,6 @@ It runs as a separate program, so that the logs of its nodes are captured with i
 
 from __future__ import annotations
 
-import os
 import secrets
 import sys
 from collections.abc import Iterator
@@ -28,10 +27,8 @@ from sglang.srt.mem_cache.swa_memory_pool import SWAKVPool
 from sglang.srt.runtime_context import get_parallel
 
 from kvferry import Engine, Model, Pages, Prefill, Rank, Size, State, node
-from kvferry.memory import Exported
 from kvferry.sglang import versions
 from kvferry.sglang.cache import layout, listed
-from kvferry.sglang.reach import direct
 from kvferry.unsupported import UnsupportedError
 
 from ..processes import free_ports
@@ -260,29 +257,10 @@ def check_retained_window() -> None:
         assert versions.installed().window(scheduler) == max(WINDOW, reach)
 
 
-class Driver:
-    """A fake GPU driver."""
-
-    pci = ""
-
-    def export(self, address: int, length: int) -> int:
-        return os.memfd_create("dma-buf")
-
-
-def check_exported() -> None:
-    """Exports pools through a fake GPU driver, and checks that the layer descriptions point to the pools' buffers."""
-    for pool in (MHATokenToKVPool(layer_num=4, **HEADS, **COMMON), MLATokenToKVPool(layer_num=4, **RANKS, **COMMON)):
-        tensors = direct([part for part in described(layout.Pools(pool, []))[0] if part.arrays], Driver())
-        found = {layer.region.address + layer.offset for tensor in tensors for layer in tensor.layers}
-        assert all(isinstance(layer.region, Exported) for tensor in tensors for layer in tensor.layers)
-        assert found == {buffer.data_ptr() for buffer in buffers(pool)}, f"{type(pool).__name__}: wrong addresses"
-
-
 if __name__ == "__main__":
     sockets = [node.for_server("127.0.0.1", port) for port in free_ports(2)]
     check_refused(sockets[0])
     check_listed()
-    check_exported()
     if not engine.IS_0_5:
         check_retained_window()
     moved = [move(name, *sockets, staged) for staged in (False, True) for name in POOLS]

@@ -5,11 +5,9 @@ python -m engines.sglang.streams MODEL [CASE...]
 
 from __future__ import annotations
 
-import os
 import secrets
 import sys
 from typing import Any
-from unittest import mock
 
 import numpy
 import torch
@@ -17,9 +15,7 @@ from sglang.srt.configs.model_config import ModelConfig
 from sglang.srt.disaggregation.base.conn import KVPoll
 from sglang.srt.disaggregation.utils import DisaggregationMode
 
-from kvferry import Engine, Model, Rank, Room, Size
-from kvferry.device import DeviceEngine
-from kvferry.direct import DirectEngine
+from kvferry import Model, Rank, Size, node
 from kvferry.sglang import reach
 from kvferry.sglang.cache import layout
 from kvferry.sglang.receiver import Receiver
@@ -27,7 +23,7 @@ from kvferry.sglang.sender import Sender
 
 from ..processes import free_ports
 from . import engine
-from .calls import until, wait
+from .calls import until
 from .queues import LENGTH, PAGE, Server
 
 SOURCE, TARGET = numpy.array([3, 4, 9]), numpy.array([7, 2, 5])
@@ -133,42 +129,28 @@ class Cases:
         sender.send(SOURCE, [])
         self.check(sender, receiver, value)
 
-    def attach(self, replaceable: bool) -> tuple[Any, Any]:
-        """Returns the engine of a server with only RDMA, and its tensors. There is no RDMA card, so it attaches to no node."""
+    def attach(self, replaceable: bool) -> Any:
+        """Attaches decode's pool once more, and returns the message that the node has accepted."""
         parts, _ = layout.describe(layout.Pools(self.decode.pool, []), self.decode.model, 0, Rank(), Size())
-        model = Model("m", [part.component for part in parts])
-        with mock.patch.dict(os.environ, KVFERRY_PROVIDERS="verbs"), mock.patch.object(Engine, "attach") as attach:
-            made = reach.attach("", parts, [self.decode.forward], replaceable=replaceable, model=model)
-        return made, attach.call_args.kwargs["tensors"]
+        model, socket = Model("m", [part.component for part in parts]), node.for_server("127.0.0.1", free_ports(1)[0])
+        with reach.attach(socket, parts, [], replaceable=replaceable, role="decode", instance="other", model=model, software="t") as made:
+            return made._link._attach.attach
 
-    def direct(self) -> None:
-        """Direct RDMA exports from the cache's own GPU, and passes pages to the node only after the forward pass."""
+    def exported(self) -> None:
+        """Each buffer is exported from the cache's own GPU, and a node without RDMA accepts the engine too."""
         with torch.cuda.device(2):
-            direct, tensors = self.attach(replaceable=False)
-        bus = torch.cuda.get_device_properties(self.decode.pool.k_buffer[0].device).pci_bus_id
-        assert {layer.region.pci for tensor in tensors for layer in tensor.layers} == {f"0000:{bus:02x}:00.0"}
-        assert isinstance(direct, DirectEngine)
-        done = []
-        direct._link.send = lambda message: done.append(self.decode.forward.query())
-        self.decode.compute(self.decode.forward, TARGET, 1)
-        direct.chunk(Room(1, 1, 60), LENGTH, last=True)
-        wait(lambda: bool(done), "the chunk is not sent")
-        assert done == [True], "the node got the pages before the GPU was done"
+            devices = self.attach(replaceable=False).devices
+        buffers = [*self.decode.pool.k_buffer, *self.decode.pool.v_buffer]
+        assert {device.address for device in devices[:-1]} == {buffer.data_ptr() for buffer in buffers}
+        assert {device.pci for device in devices} == {f"0000:{torch.cuda.get_device_properties(buffers[0].device).pci_bus_id:02x}:00.0"}
 
     def memory_saver(self) -> None:
         """Memory that SGLang can replace is not exported."""
-        assert isinstance(self.attach(replaceable=True)[0], DeviceEngine)
-
-    def refused_export(self) -> None:
-        """If the node refuses exported memory, the cache moves through the ring. This node has no RDMA."""
-        with mock.patch.dict(os.environ, KVFERRY_PROVIDERS="verbs"):
-            parts, _ = layout.describe(layout.Pools(self.decode.pool, []), self.decode.model, 0, Rank(), Size())
-            fields = {"role": "decode", "instance": "other", "model": Model("m", [part.component for part in parts]), "software": "test"}
-            with reach.attach(self.decode.manager.engine._link._path, parts, [], replaceable=False, **fields) as made:
-                assert isinstance(made, DeviceEngine) and made.connected
+        message = self.attach(replaceable=True)
+        assert not message.devices and "can replace" in message.ring.unexported
 
 
-CASES = ("given_event", "no_event", "last_chunk", "no_overlap", "earlier_writes", "direct", "memory_saver", "refused_export")
+CASES = ("given_event", "no_event", "last_chunk", "no_overlap", "earlier_writes", "exported", "memory_saver")
 
 if __name__ == "__main__":
     torch.cuda.set_device(1)

@@ -4,7 +4,6 @@ from ..device.mutants import Mutant
 
 _EVENTS = "event = self._next_send_wait_event or self._early_send_wait_event"
 _FORWARD = "[] if self._overlaps else [scheduler.forward_stream]"
-_EARLY = "before the GPU was done"
 
 MUTANTS = [
     Mutant("given-event", "sglang/versions.py", _EVENTS, "event = None", "given_event"),
@@ -13,5 +12,4 @@ MUTANTS = [
     Mutant("forward-at-prefill", "sglang/manager.py", _FORWARD, "[] if self.prefill else [scheduler.forward_stream]", "no_overlap"),
     Mutant("forward-at-decode", "sglang/manager.py", _FORWARD, "[]", "earlier_writes"),
     Mutant("ring-streams", "sglang/reach.py", "streams=streams, ", "", "earlier_writes"),
-    Mutant("direct-streams", "sglang/reach.py", "device, streams)", "device)", "direct", _EARLY),
 ]

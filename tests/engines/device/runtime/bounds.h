@@ -28,6 +28,9 @@ constexpr size_t DEPTH = 4096;
 // another process may wait. A copy that lacks its wait finishes sooner than this.
 constexpr auto LAG = std::chrono::milliseconds(50);
 
+// An export looks this often whether the running work has ended, which is announced only if the host waits for that work.
+constexpr auto PAUSE_LOOK = std::chrono::milliseconds(1);
+
 // In a seeded order, one piece of work in DELAYED_ONE_IN is delayed by up to MAX_DELAY_US: about a step of a tiny model.
 constexpr unsigned DELAYED_ONE_IN = 4;
 constexpr unsigned MAX_DELAY_US = 20000;

@@ -160,6 +160,8 @@ const Allocations::value_type* allocation_at(uintptr_t address);
 // Reports whether a range lies in an allocation, which may be null.
 bool contains(const Allocations::value_type* allocation, uintptr_t address, size_t length);
 bool is_on_device(uintptr_t address);
+// Reports whether a copy may use a range. Any host memory that is not pinned is taken for valid.
+bool can_copy(uintptr_t address, size_t length);
 // Returns where the bytes of a device or host address are.
 char* bytes_at(uintptr_t address);
 // Returns unused device addresses, or 0.
@@ -168,6 +170,11 @@ uintptr_t take_addresses(size_t length);
 void discard(uintptr_t address, size_t length);
 // Releases the freed allocations that no work can use any more.
 void release_freed();
+
+// export.cpp
+
+// Drops the exports that begin in a range. Their other holders keep the old bytes.
+void forget_exports(uintptr_t address, size_t length);
 
 // virtual_memory.cpp
 

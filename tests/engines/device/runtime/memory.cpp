@@ -34,13 +34,6 @@ cudaError_t free_later(const char* call, void* pointer, Kind kind) {
   return cudaSuccess;
 }
 
-// Reports whether a copy may use a range. Any host memory that is not pinned is taken for valid.
-bool can_copy(uintptr_t address, size_t length) {
-  auto* allocation = allocation_at(address);
-  if (!allocation) return !is_on_device(address);
-  return contains(allocation, address, length) && (allocation->second.kind != Kind::RESERVED || is_mapped(address, length));
-}
-
 }  // namespace
 
 const Allocations::value_type* allocation_at(uintptr_t address) {
@@ -58,6 +51,12 @@ bool contains(const Allocations::value_type* allocation, uintptr_t address, size
 
 bool is_on_device(uintptr_t address) { return address - state().arena < ARENA; }
 
+bool can_copy(uintptr_t address, size_t length) {
+  auto* allocation = allocation_at(address);
+  if (!allocation) return !is_on_device(address);
+  return contains(allocation, address, length) && (allocation->second.kind != Kind::RESERVED || is_mapped(address, length));
+}
+
 char* bytes_at(uintptr_t address) { return reinterpret_cast<char*>(is_on_device(address) ? address + ARENA : address); }
 
 uintptr_t take_addresses(size_t length) {
@@ -69,6 +68,7 @@ uintptr_t take_addresses(size_t length) {
 }
 
 void discard(uintptr_t address, size_t length) {
+  forget_exports(address, length);
   mmap(bytes_at(address), length, PROT_NONE, MAP_FIXED | MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
 }
 
@@ -190,18 +190,6 @@ cudaError_t cudaMemcpyAsync(void* to, const void* from, size_t length, cudaMemcp
 cudaError_t cudaMemcpy(void* to, const void* from, size_t length, cudaMemcpyKind kind) {
   cudaError_t error = cudaMemcpyAsync(to, from, length, kind, nullptr);
   return error ? error : cudaStreamSynchronize(nullptr);
-}
-
-// Checks the range as the driver does. The descriptor is no dma-buf, and does not hold the bytes.
-CUresult cuMemGetHandleForAddressRange(void* handle, CUdeviceptr address, size_t length, CUmemRangeHandleType type,
-                                       unsigned long long flags) {
-  Lock lock(state().mutex);
-  if (type != CU_MEM_RANGE_HANDLE_TYPE_DMA_BUF_FD || flags || (address | length) % getpagesize()) return CUDA_ERROR_INVALID_VALUE;
-  if (!is_on_device(address) || !can_copy(address, length)) return CUDA_ERROR_INVALID_VALUE;
-  if (allocation_at(address)->second.device != current_device()) return CUDA_ERROR_INVALID_CONTEXT;
-  int fd = memfd_create("simulated GPU", 0);
-  *static_cast<int*>(handle) = fd;
-  return ftruncate(fd, length) ? CUDA_ERROR_OUT_OF_MEMORY : CUDA_SUCCESS;
 }
 
 }  // extern "C"
