@@ -123,6 +123,32 @@ func (l *linked) land(b testing.TB, ws []*rdma.Write, evs []rdma.Event) {
 	}
 }
 
+// rank gives the receiver another pool and a grant for all of it. It returns a write that fills the pool.
+func (l *linked) rank(t testing.TB, id byte, bytes uint64) (*rdma.Memory, *rdma.Write) {
+	t.Helper()
+	m, err := rdma.NewMemory("rank", bytes)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		l.a.Close()
+		l.b.Close()
+		m.Close()
+	})
+	d, err := l.b.Register(m)
+	if err != nil {
+		t.Fatal(err)
+	}
+	g := rdma.GrantID{2, id}
+	if err := l.b.Grant(rdma.Grant{ID: g, Peer: "a", Ranges: []rdma.Range{wholeOf(d.Region, bytes)}}); err != nil {
+		t.Fatal(err)
+	}
+	return m, &rdma.Write{ID: rdma.WriteID(id), Tag: 1, Grant: g, Copies: []rdma.Copy{{
+		Source: rdma.Place{Region: l.source}, Target: rdma.Place{Region: d.Region},
+		Bytes: bytes, Count: [2]uint32{1, 1}, Runs: []rdma.PairRun{{Count: 1}},
+	}}}
+}
+
 // rowsOf lists the rows of a write. BenchmarkWrite uses the list for its memmove and memcopy
 // baselines.
 func rowsOf(l *linked, target []byte, w *rdma.Write) (rows []memcopy.Row) {
@@ -186,5 +212,33 @@ func BenchmarkWrite(b *testing.B) {
 			b.ReportMetric(memmove.Seconds()/provider.Seconds(), "of-memmove")
 			b.ReportMetric(bare.Seconds()/provider.Seconds(), "of-memcopy")
 		})
+	}
+}
+
+// BenchmarkRanks writes scattered rows to several ranks at once. With copiers=1 they share a thread, as at an older receiver.
+func BenchmarkRanks(b *testing.B) {
+	const ranks, poolBytes, writeBytes = 4, 256 << 20, 16 << 20
+	for _, rowBytes := range []uint64{64 << 10, 512} {
+		for _, copiers := range []uint64{1, ranks} {
+			b.Run(fmt.Sprintf("row=%d/copiers=%d", rowBytes, copiers), func(b *testing.B) {
+				l := link(b, Config{}, poolBytes)
+				l.watchSlots(copiers)
+				rng, evs := rand.New(rand.NewPCG(1, 2)), make([]rdma.Event, 64)
+				var ws []*rdma.Write
+				for id := range byte(ranks) {
+					_, whole := l.rank(b, id, poolBytes)
+					l.land(b, []*rdma.Write{whole}, evs)
+					for range 8 {
+						w := l.scattered(rng, rowBytes, int(writeBytes/rowBytes))
+						w.Grant, w.Copies[0].Target.Region = whole.Grant, whole.Copies[0].Target.Region
+						ws = append(ws, w)
+					}
+				}
+				b.SetBytes(int64(len(ws)) * writeBytes)
+				for b.Loop() {
+					l.land(b, ws, evs)
+				}
+			})
+		}
 	}
 }

@@ -14,15 +14,17 @@ import (
 // counters, so it cannot fill up and the sender never waits. The sender adds to the counters,
 // and the receiver resets them. By offset:
 //
-//	0     slot: the token of the grant that the copier is using, or 0
+//	0     the first slot: the token of the grant that the first copier is using, or 0
 //	64    bell: the receiver's 32-bit futex
 //	128   refused writes, one counter for each reason
+//	1024  the slots of the other copiers, one in each cache line
 //	4096  changed entries: one bit per group of 64, then one bit per entry
 //	...   arrivals of each entry: bytes, then writes
 const (
 	boardSlot    = 0
 	boardBell    = 64
 	boardRefused = 128
+	boardSlots   = 1024
 	boardGroups  = 4096
 	boardChanged = boardGroups + entries/64/8
 	boardArrived = boardChanged + entries/8
@@ -61,8 +63,8 @@ const (
 	bellAsleep
 )
 
-// board is a mapping of the board. One copier writes the slot and adds to the counters. The
-// receiver reads the slot and resets the counters under Provider.mu. The bell needs no lock.
+// board is a mapping of the board. Each copier writes its slot and adds to the counters. The
+// receiver reads the slots and resets the counters under Provider.mu. The bell needs no lock.
 type board struct{ *mapping }
 
 func newBoard() (board, *os.File, error) {
@@ -81,7 +83,13 @@ func openBoard(fd int) (board, error) {
 	return board{m}, nil
 }
 
-func (b board) slot() *atomic.Uint64              { return b.at(boardSlot) }
+func (b board) slot(i int) *atomic.Uint64 {
+	if i == 0 {
+		return b.at(boardSlot)
+	}
+	return b.at(boardSlots + uint64(i-1)*64)
+}
+
 func (b board) refused(r refusal) *atomic.Uint64  { return b.at(boardRefused + uint64(r)*8) }
 func (b board) groups(i uint32) *atomic.Uint64    { return b.at(boardGroups + uint64(i)*8) }
 func (b board) changed(i uint32) *atomic.Uint64   { return b.at(boardChanged + uint64(i)*8) }

@@ -2,6 +2,7 @@ package shm
 
 import (
 	"errors"
+	"runtime"
 	"sync/atomic"
 
 	"kvferry/transport/rdma"
@@ -9,10 +10,17 @@ import (
 	"kvferry/transport/rdma/memcopy"
 )
 
-// copier is the goroutine that carries out the writes of one session.
+// copier is one of the goroutines that carry out the writes of a session.
 type copier struct {
 	*session
-	out     *outbound
+	out  *outbound
+	slot int // its slot on the board
+	wake chan struct{}
+
+	// Guarded by provider.mu.
+	queue   rdma.RoundRobin[*write]
+	current *write // the write being copied
+
 	known   map[rdma.GrantID]*known
 	sweepAt int // size of known at which revoked grants are evicted
 	rows    [chunkRows]memcopy.Row
@@ -20,8 +28,16 @@ type copier struct {
 	prefaulting atomic.Bool // the goroutine of prefaultAhead is running
 }
 
-func newCopier(s *session) *copier {
-	return &copier{session: s, out: s.out, known: map[rdma.GrantID]*known{}, sweepAt: knownMin}
+func newCopier(s *session, slot int) *copier {
+	return &copier{session: s, out: s.out, slot: slot, wake: make(chan struct{}, 1), known: map[rdma.GrantID]*known{}, sweepAt: knownMin}
+}
+
+// startCopierLocked adds a copier to a session that is up.
+func (s *session) startCopierLocked() *copier {
+	c := newCopier(s, len(s.copiers))
+	s.copiers = append(s.copiers, c)
+	s.Running.Go(c.run)
+	return c
 }
 
 // outcome describes how a write ended. The zero value means that it is unfinished.
@@ -34,7 +50,7 @@ type outcome struct {
 func (c *copier) run() {
 	w := c.next(nil, outcome{})
 	for !c.leaving.Load() {
-		c.unmapGone()
+		c.out.unmapGone()
 		if w == nil {
 			select {
 			case <-c.wake:
@@ -43,7 +59,9 @@ func (c *copier) run() {
 			w = c.next(nil, outcome{})
 			continue
 		}
-		w = c.next(w, c.turn(w))
+		if w = c.next(w, c.turn(w)); w != nil && c.slot > 0 {
+			runtime.Gosched() // copiers may occupy every core, and the scheduler would let the node's messages wait for 10 ms
+		}
 	}
 	c.next(w, outcome{})
 }
@@ -77,6 +95,8 @@ func (c *copier) next(w *write, o outcome) *write {
 
 // turn copies up to turnBytes of a write, one chunk at a time.
 func (c *copier) turn(w *write) outcome {
+	c.out.mapped.RLock()
+	defer c.out.mapped.RUnlock()
 	if w.grant == nil {
 		k, err := c.admit(w.Write)
 		if err != nil {
@@ -114,7 +134,7 @@ func (c *copier) turn(w *write) outcome {
 // begin stores the grant's token in the slot, then reports whether the grant is still in force.
 // If so, no Revoke can close the grant until end is called.
 func (c *copier) begin(k *known) bool {
-	c.out.board.slot().Store(uint64(k.token))
+	c.out.board.slot(c.slot).Store(uint64(k.token))
 	if c.out.holds(k.token) {
 		return true
 	}
@@ -123,7 +143,7 @@ func (c *copier) begin(k *known) bool {
 }
 
 // end clears the slot, which publishes the copied bytes.
-func (c *copier) end() { c.out.board.slot().Store(0) }
+func (c *copier) end() { c.out.board.slot(c.slot).Store(0) }
 
 // arrive reports a fully copied write to the receiver, unless its grant was revoked meanwhile.
 // It does so before it clears the slot, so a Revoke that sees an empty slot also sees the

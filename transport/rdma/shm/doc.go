@@ -7,24 +7,25 @@
 // A session uses an abstract Unix socket, over which each side passes file descriptors for:
 //
 //   - its table of grants, sealed so that the peer can only read it;
-//   - its board, on which the peer reports arrivals. One 64-bit word of the board, the
-//     slot, identifies the grant that the peer is using;
+//   - its board, on which the peer reports arrivals. Each of the peer's copiers has a 64-bit
+//     word on the board, its slot, which identifies the grant that it is using;
 //   - its regions, each before the first grant that refers to it.
 //
 // Grants, arrivals and refusals then travel through shared memory alone. Grant writes the table
-// entry before it returns, so a write cannot overtake its grant. Each session has one copier
-// goroutine, because one thread reaches most of the memory bandwidth.
+// entry before it returns, so a write cannot overtake its grant. A session has a copier
+// goroutine for each receiving rank that has writes, up to eight. The writes of one grant stay
+// with one copier, and land in order.
 //
 // # Stopping writes
 //
-// The copier divides each write into chunks of at most 256 KiB.
+// A copier divides each write into chunks of at most 256 KiB.
 // Each table entry holds a token that is never reused. The two sides follow this protocol:
 //
-//	copier, for each chunk:  store the token in the slot, then load the entry
-//	Revoke and Fence:        clear the entry, then load the slot
+//	copier, for each chunk:  store the token in its slot, then load the entry
+//	Revoke and Fence:        clear the entry, then load every slot
 //
 // The copier copies only if the entry still holds the token, and clears the slot afterwards.
-// Revoke and Fence wait only if the slot holds the token. The four operations use sync/atomic,
+// Revoke and Fence wait only if a slot holds the token. The four operations use sync/atomic,
 // which is sequentially consistent even between processes. On amd64, a store uses XCHG. On
 // arm64, a store uses STLR, and the CPU cannot reorder it with a later load (LDAR). So either the
 // copier sees the cleared entry, or the receiver sees the token in the slot.
@@ -38,12 +39,12 @@
 //
 // A chunk takes microseconds, unless the sender is stopped in the middle of it by SIGSTOP, a
 // debugger or a frozen cgroup. Revoke and Fence then give up after CopyTimeout, and report only
-// the chunk's grant as open. The grant stays open until the slot is cleared or a pidfd shows
+// the chunks' grants as open. They stay open until the slots are cleared or a pidfd shows
 // that the sender has exited. A second Revoked event reports when a revoked grant finally
 // closes. That event comes only after the session has been fenced.
 //
-// At the sender, Fence waits for one chunk at most, and a partly copied write completes as
-// Unknown. If a write has begun, Quiesce lets it finish. The write needs no help from the peer.
+// At the sender, Fence waits for one chunk of each copier at most, and a partly copied write
+// completes as Unknown. If a write has begun, Quiesce lets it finish, which needs no help from the peer.
 //
 // # Trust
 //
@@ -77,5 +78,5 @@
 // Provider.mu guards the provider and its sessions. It is never held during a copy, but may be
 // held during a non-blocking send. outbound.mu is held while receiving the peer's messages, which
 // add and remove the regions that this side writes to. Code that needs both locks takes
-// Provider.mu first.
+// Provider.mu first. A copier holds outbound.mapped for a turn, and may take the other two meanwhile.
 package shm

@@ -135,14 +135,14 @@ func (p *Provider) openLocked(peer string) (open []rdma.OpenGrant) {
 		if !in.ended {
 			continue
 		}
-		if g := in.heldLocked(); g != nil {
+		for _, g := range in.heldLocked() {
 			open = append(open, rdma.OpenGrant{Grant: g.ID, Reason: in.openReason()})
 		}
 	}
 	return open
 }
 
-// watch waits for the copy that outlasted a fence, then closes the revoked grants.
+// watch waits for the copies that outlasted a fence, then closes the revoked grants.
 func (p *Provider) watch(in *inbound) {
 	for {
 		select {
@@ -151,7 +151,7 @@ func (p *Provider) watch(in *inbound) {
 			return // Close checks one last time
 		}
 		p.mu.Lock()
-		if in.heldLocked() == nil {
+		if len(in.heldLocked()) == 0 {
 			p.dropInboundLocked(in)
 			p.closeRevokedLocked(in.session.Peer)
 			p.mu.Unlock()

@@ -203,9 +203,9 @@ func (s *session) upLocked(out *outbound) error {
 	}
 	s.out = out
 	s.UpLocked()
-	s.Running.Go(s.read)
+	first := s.startCopierLocked()
+	s.Running.Go(func() { s.read(first) })
 	s.Running.Go(s.watch)
 	s.Running.Go(s.collect)
-	s.Running.Go(newCopier(s).run)
 	return nil
 }

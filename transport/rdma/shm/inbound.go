@@ -125,19 +125,26 @@ func (in *inbound) endLocked() {
 // cleared g's entry first; the package documentation explains why.
 func (in *inbound) holdsLocked(g *grant) bool {
 	w, ok := in.tokens[g]
-	return ok && in.board.slot().Load() == uint64(w) && !in.process.exited()
+	for i := 0; ok && i < copiersMax; i++ {
+		if in.board.slot(i).Load() == uint64(w) {
+			return !in.process.exited()
+		}
+	}
+	return false
 }
 
-// heldLocked returns the grant under which the peer is copying, or nil.
-func (in *inbound) heldLocked() *grant {
-	w := token(in.board.slot().Load())
-	if w == 0 {
+// heldLocked returns the grants under which the peer is copying.
+func (in *inbound) heldLocked() (held []*grant) {
+	for i := range copiersMax {
+		w := token(in.board.slot(i).Load())
+		if g := in.grants[w.entry()]; g != nil && in.tokens[g] == w && !slices.Contains(held, g) {
+			held = append(held, g)
+		}
+	}
+	if len(held) > 0 && in.process.exited() {
 		return nil
 	}
-	if g := in.grants[w.entry()]; g != nil && in.tokens[g] == w && !in.process.exited() {
-		return g
-	}
-	return nil
+	return held
 }
 
 // forgetLocked emits the last arrivals of a grant that is no longer in use, and frees its
@@ -182,9 +189,9 @@ func (in *inbound) arriveLocked(entry uint32, g *grant) {
 }
 
 // settleLocked completes a fence, and reports whether a grant is still open. It releases the
-// table, but keeps the board and the pidfd, which show when that grant closes.
+// table, but keeps the board and the pidfd, which show when such grants close.
 func (in *inbound) settleLocked() (open bool) {
-	held := in.heldLocked() // before draining: if the slot is empty, all arrivals are visible
+	held := in.heldLocked() // before draining: if the slots are empty, all arrivals are visible
 	in.drainLocked()
 	in.ended = true
 	in.table.release()
@@ -192,12 +199,12 @@ func (in *inbound) settleLocked() (open bool) {
 		in.provider.collapseLocked(id)
 	}
 	for g, w := range in.tokens {
-		if g != held {
+		if !slices.Contains(held, g) {
 			delete(in.tokens, g)
 			delete(in.grants, w.entry())
 		}
 	}
-	return held != nil
+	return len(held) > 0
 }
 
 // releaseLocked releases all remaining resources.

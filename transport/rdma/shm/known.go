@@ -18,8 +18,8 @@ type known struct {
 	prefaulted bool // see prefaultAhead
 }
 
-// dead reports whether one of the grant's regions was unmapped. Evicting such a grant from the
-// cache is not enough, because an unfinished write may still refer to it.
+// dead reports whether one of the grant's regions was unmapped. The cache or an unfinished
+// write may still refer to such a grant. The caller must hold outbound.mapped.
 func (k *known) dead() bool {
 	return slices.ContainsFunc(k.regions, func(m *mapping) bool { return m.bytes == nil })
 }
@@ -125,16 +125,4 @@ func (c *copier) remember(id rdma.GrantID, k *known) {
 		c.sweepAt = max(knownMin, 2*len(c.known))
 	}
 	c.known[id] = k
-}
-
-// unmapGone unmaps the regions that the peer has deregistered, and evicts their grants.
-func (c *copier) unmapGone() {
-	for _, m := range c.out.takeGone() {
-		for id, k := range c.known {
-			if slices.Contains(k.regions, m) {
-				delete(c.known, id)
-			}
-		}
-		m.release()
-	}
 }

@@ -16,7 +16,7 @@ func TestAnUnfinishedWriteToAnUnmappedRegionIsRefused(t *testing.T) {
 		grant := &known{ids: []rdma.RegionID{1}, regions: []*mapping{target}}
 		out := &outbound{gone: []*mapping{target}}
 		out.view.mapping, out.board.mapping = &mapping{bytes: make([]byte, tableArena)}, &mapping{bytes: make([]byte, boardBytes)}
-		c := newCopier(&session{out: out})
+		c := newCopier(&session{out: out}, 0)
 		if cached {
 			c.known[rdma.GrantID{1}] = grant
 		}
@@ -26,7 +26,7 @@ func TestAnUnfinishedWriteToAnUnmappedRegionIsRefused(t *testing.T) {
 		w.start(grant)
 
 		c.out.some.Store(true)
-		c.unmapGone()
+		out.unmapGone()
 		if got := c.turn(w); got.Outcome != rdma.Refused || !errors.Is(got.err, refusedRevoked) {
 			t.Errorf("cached %t: got %s (%v), want refused", cached, got.Outcome, got.err)
 		}

@@ -17,6 +17,10 @@ const (
 	// fraction of a millisecond and takes the provider's mutex once.
 	turnBytes = 4 << 20
 
+	// copiersMax bounds the copiers of a session: one for each rank of a host with eight GPUs. Further
+	// ranks share them. One thread copies 10 to 18 GB/s, so eight also come near such a host's memory bandwidth.
+	copiersMax = 8
+
 	// streamBytesMin is the smallest write that uses non-temporal stores. A smaller one fits in
 	// the L2 cache, where its reader may still find it.
 	streamBytesMin = 1 << 20
@@ -99,9 +103,10 @@ const (
 	knownMin = 64
 )
 
-// Compile-time checks that a chunk fits in a turn, and every message in its buffer.
+// Compile-time checks that a chunk fits in a turn, the slots on the board, and every message in its buffer.
 const (
 	_ uint = turnBytes - chunkBytes
+	_ uint = boardGroups - boardSlots - copiersMax*64
 	_ uint = messageBytes - helloBytes - 2*provider.NameMax
 	_ uint = messageBytes - headBytes - messageRegions*regionBytes
 )

@@ -19,12 +19,15 @@ type outbound struct {
 	view
 	board board
 
-	// mu is held while receiving messages. Usually the session's reader does that, but the
+	// mapped is read-locked by each copier for a turn, so that no region is unmapped under it.
+	mapped sync.RWMutex
+
+	// mu is held while receiving messages. Usually the session's reader does that, but a
 	// copier does too when it needs a region that is still in the socket.
 	mu      sync.Mutex
 	buffer  [messageBytes]byte
 	regions map[rdma.RegionID]*mapping
-	gone    []*mapping // deregistered regions that the copier must unmap
+	gone    []*mapping // deregistered regions that a copier must unmap
 
 	some atomic.Bool // gone is not empty
 }
@@ -169,11 +172,18 @@ func (o *outbound) takeGone() []*mapping {
 	return gone
 }
 
-// release unmaps everything. The copier must have stopped.
-func (o *outbound) release() {
+// unmapGone unmaps the regions that the peer has deregistered. It waits for the copiers' current turns.
+func (o *outbound) unmapGone() {
 	for _, m := range o.takeGone() {
+		o.mapped.Lock()
 		m.release()
+		o.mapped.Unlock()
 	}
+}
+
+// release unmaps everything. The copiers must have stopped.
+func (o *outbound) release() {
+	o.unmapGone()
 	for _, m := range o.regions {
 		m.release()
 	}

@@ -20,11 +20,37 @@ func (p *Provider) Post(id rdma.SessionID, ws []*rdma.Write) error {
 	}
 	for _, w := range ws {
 		x := &write{Write: w, bytes: w.Bytes(), sources: p.core.SourcesLocked(w)}
+		if x.slot = assign(w, s.live, s.out.slots()); x.slot == len(s.copiers) {
+			s.startCopierLocked()
+		}
 		s.live = append(s.live, x)
-		s.queue.Push(w.Tag, x)
+		s.copiers[x.slot].queue.Push(w.Tag, x)
+		provider.Wake(s.copiers[x.slot].wake)
 	}
-	provider.Wake(s.wake)
 	return nil
+}
+
+// assign returns the slot of the copier that is to carry out w. live lists the incomplete writes.
+//
+// The writes of a grant share a copier, so they land in order and one thread counts their arrivals.
+// So do writes that begin in one region, which belongs to one receiving rank. Any other write goes
+// to the first of the copiers with the fewest writes.
+func assign(w *rdma.Write, live []*write, slots int) int {
+	var load [copiersMax]int
+	rank := -1
+	for _, other := range live {
+		if other.Grant == w.Grant {
+			return other.slot
+		}
+		if len(w.Copies) > 0 && len(other.Copies) > 0 && other.Copies[0].Target.Region == w.Copies[0].Target.Region {
+			rank = other.slot
+		}
+		load[other.slot]++
+	}
+	if rank >= 0 {
+		return rank
+	}
+	return slices.Index(load[:slots], slices.Min(load[:slots]))
 }
 
 // Quiesce cancels the writes of a tag that have not begun. The others finish without the peer's
@@ -34,7 +60,7 @@ func (p *Provider) Quiesce(tag rdma.Tag) {
 	defer p.mu.Unlock()
 	for _, s := range p.core.Sessions {
 		for _, w := range slices.Clone(s.live) {
-			if w.Tag == tag && !w.begun && w != s.current {
+			if w.Tag == tag && !w.begun && w != s.copiers[w.slot].current {
 				s.completeLocked(w, rdma.NotPosted, errQuiesced)
 			}
 		}

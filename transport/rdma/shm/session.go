@@ -21,8 +21,7 @@ var (
 type session struct {
 	provider.Session
 	provider *Provider
-	wake     chan struct{} // wakes the copier
-	settled  sync.Once     // Fence and Close may both ask for settle
+	settled  sync.Once // Fence and Close may both ask for settle
 
 	leaving atomic.Bool // the session has ended; cheap enough to check for each chunk
 
@@ -30,9 +29,8 @@ type session struct {
 	adopted bool      // an incoming connection was adopted
 	in      *inbound  // nil until its files are sent to the peer
 	out     *outbound // nil until up
-	queue   rdma.RoundRobin[*write]
-	live    []*write // incomplete writes, oldest first
-	current *write   // the write being copied
+	copiers []*copier // by slot; the first starts when the session is up, the others when writes need them
+	live    []*write  // incomplete writes, oldest first
 }
 
 // Connect starts a session. If memory cannot be shared, Disconnected carries an
@@ -43,7 +41,7 @@ func (p *Provider) Connect(c rdma.Connection) error {
 	if err := p.core.CheckConnectLocked(c); err != nil {
 		return err
 	}
-	s := &session{provider: p, wake: make(chan struct{}, 1)}
+	s := &session{provider: p}
 	p.core.AddLocked(s, c, s.interruptLocked)
 	p.core.Running.Go(s.reap)
 	if c.Dial {
@@ -54,13 +52,13 @@ func (p *Provider) Connect(c rdma.Connection) error {
 	return nil
 }
 
-// read handles the peer's messages until the connection closes.
-func (s *session) read() {
+// read handles the peer's messages until the connection closes. It has unmapper unmap the regions that are gone.
+func (s *session) read(unmapper *copier) {
 	var err error
 	if e := s.out.sock.raw.Read(func(uintptr) bool {
 		err = s.out.receive()
 		if s.out.some.Load() {
-			provider.Wake(s.wake)
+			provider.Wake(unmapper.wake)
 		}
 		return err != nil
 	}); e != nil {
@@ -125,7 +123,7 @@ func (s *session) reap() {
 		w := s.live[0]
 		s.completeLocked(w, provider.Interrupted(w.begun), s.Why)
 	}
-	s.queue.DropAll()
+	s.copiers = nil
 	if s.out != nil {
 		s.out.release()
 	}
@@ -133,7 +131,7 @@ func (s *session) reap() {
 }
 
 // Fence ends a session. Fenced follows when the current copies of both sides have ended. The
-// peer's copy gets CopyTimeout at most.
+// peer's copies get CopyTimeout at most.
 func (p *Provider) Fence(id rdma.SessionID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -155,7 +153,7 @@ func (s *session) settle() {
 	p := s.provider
 	<-s.Done
 	if s.in != nil {
-		p.awaitCopy(func() bool { return s.in.heldLocked() == nil })
+		p.awaitCopy(func() bool { return len(s.in.heldLocked()) == 0 })
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()

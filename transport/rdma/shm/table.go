@@ -16,12 +16,14 @@ import (
 //
 //	0     over: set to 1 by a fence, before it clears the entries
 //	64    reach: the longest probe distance that any entry has had
+//	128   slots: how many the receiver watches on its board. An older receiver leaves 0, and watches one
 //	4096  entries of 64 bytes: token, ID low, ID high, description offset and length
 //
-// An entry never moves. Its fields are constant while its token is in the entry or in the slot.
+// An entry never moves. Its fields are constant while its token is in the entry or in a slot.
 const (
 	tableOver    = 0
 	tableReach   = 64
+	tableSlots   = 128
 	tableEntries = 4096
 	tableArena   = tableEntries + entries*entryBytes
 	tableBytes   = tableArena + arenaBytes
@@ -67,6 +69,7 @@ func newTable() (*table, error) {
 	if err != nil {
 		return nil, unreachable(NoMemory, err)
 	}
+	m.at(tableSlots).Store(copiersMax)
 	return &table{memory: m, file: f, arena: newArena(tableArena, arenaBytes), spans: map[uint32]span{}}, nil
 }
 
@@ -107,7 +110,7 @@ func (t *table) install(g *grant) (token, error) {
 // clear removes an entry's token, so that no new copy can begin under it.
 func (t *table) clear(w token) { t.memory.at(entryAt(w.entry()) + entryToken).Store(0) }
 
-// free makes a cleared entry reusable. The slot must not hold its token.
+// free makes a cleared entry reusable. No slot may hold its token.
 func (t *table) free(w token) {
 	t.arena.give(t.spans[w.entry()])
 	delete(t.spans, w.entry())
@@ -153,3 +156,6 @@ func (v view) holds(w token) bool { return v.at(entryAt(w.entry())+entryToken).L
 
 // over reports whether the receiver has fenced the session.
 func (v view) over() bool { return v.at(tableOver).Load() != 0 }
+
+// slots returns how many copiers may write to the receiver.
+func (v view) slots() int { return int(min(max(v.at(tableSlots).Load(), 1), copiersMax)) }

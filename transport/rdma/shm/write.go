@@ -11,6 +11,7 @@ type write struct {
 	*rdma.Write
 	bytes   uint64
 	sources [][]byte // the memory of each copy's source
+	slot    int      // of its copier
 
 	// Guarded by provider.mu.
 	begun bool // some bytes are copied; updated from the copied field after each turn
