@@ -142,3 +142,9 @@ REFUSAL_CHARACTERS = 400
 
 # A failed room is quiet within milliseconds unless a node is dead or frozen. A scheduler that waits longer says why.
 QUIET_WARNING_SECONDS = 1.0
+
+# The address of an HTTP server as host:port: the longest name that DNS allows, a colon and five digits.
+ADDRESS_BYTES = 259
+
+# Retracted requests that a decode server has SGLang's prefill compute at a time: as many as SGLang's own backends do.
+RECOMPUTE_THREADS = 16

@@ -90,6 +90,12 @@ class Oracle:
             self._answers[asked] = self._generate(prompt)
         return self._answers[asked]
 
+    def likeliest(self, prompt: Sequence[int], answer: Sequence[int]) -> list[bool]:
+        """Reports for each token of an answer whether it is the most probable after all before it. A long answer meets near ties."""
+        with torch.no_grad():
+            logits = self._model(torch.tensor([[*prompt, *answer]])).logits[0, len(prompt) - 1 : -1]
+        return [bool(row.max() - row[token] < 1e-3 * row.std()) for row, token in zip(logits, answer, strict=True)]
+
     def _generate(self, prompt: Sequence[int]) -> list[int]:
         tokens = torch.tensor([prompt])
         with torch.no_grad():

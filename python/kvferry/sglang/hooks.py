@@ -12,7 +12,7 @@ from sglang.srt.disaggregation.utils import FAKE_BOOTSTRAP_HOST
 from sglang.srt.plugins.hook_registry import HookRegistry, HookType
 
 from ..unsupported import UnsupportedError
-from . import adapters, pool, refusals, release, updates, versions
+from . import adapters, pool, recompute, refusals, release, updates, versions
 from .manager import BootstrapServer, Manager
 from .names import BACKEND
 from .prompt import describe
@@ -27,6 +27,7 @@ def table() -> dict[str, Callable[..., Any]]:
     dialect = versions.installed()
     prefill, decode = "disaggregation.prefill.PrefillBootstrapQueue", "disaggregation.decode.DecodePreallocQueue"
     updater = "managers.scheduler_components.weight_updater.SchedulerWeightUpdaterManager"
+    tokenizer = "managers.tokenizer_manager.TokenizerManager"
     pools = "MHATokenToKVPool", "MLATokenToKVPool", "DSATokenToKVPool", "MambaPool"
     return {
         "disaggregation.utils.get_kv_class": get_kv_class,
@@ -34,9 +35,11 @@ def table() -> dict[str, Callable[..., Any]]:
         f"{decode}._init_kv_manager": init_kv_manager,
         f"{prefill}.add": add_to_prefill,
         f"{decode}.add": add_to_decode,
+        f"{decode}._create_receiver_and_enqueue": recompute.create_receiver,
         **{f"mem_cache.memory_pool.{name}.__init__": pool.make_shared for name in pools},
         f"disaggregation.utils.{dialect.release_poll}": release.hold_failed,
-        "managers.tokenizer_manager.TokenizerManager.generate_request": refusals.generate_request,
+        f"{tokenizer}.generate_request": refusals.generate_request,
+        **({} if dialect.refuses_samples else {f"{tokenizer}._handle_batch_request": refusals.handle_batch}),
         "entrypoints.openai.serving_base.OpenAIServingBase.handle_request": refusals.handle_request,
         "managers.scheduler.Scheduler.abort_request": refusals.abort_request,
         "disaggregation.utils.prepare_abort": refusals.prepare_abort,
@@ -107,8 +110,10 @@ def _bind(queue: Any, request: Any, side: Any) -> None:
     try:
         if side is None:
             queue.kv_manager.refuse(refusals.of_request(request))
+        elif side.retracted and (obstacle := recompute.obstacle(request)):
+            side.give_up(obstacle)
         else:
-            side.begin(describe(request, adapters.loaded, queue.kv_manager.weights), request)
+            side.begin(describe(request, adapters.loaded, queue.kv_manager.weights, side.retracted), request)
     except Exception as error:  # an exception would stop the server
         log.exception("failed to set up room %s", request.bootstrap_room)
         if side is not None:

@@ -13,12 +13,13 @@ from sglang.srt.environ import envs
 from sglang.srt.runtime_context import get_parallel
 from sglang.srt.utils.network import NetworkAddress, get_local_ip_auto
 
-from .. import identity, node, weights
+from .. import identity, limits, node, weights
 from ..client import Engine
 from ..description import Model, Rank, Size
+from ..device.copier import Copier
 from ..room import Prefill
 from ..unsupported import UnsupportedError
-from . import reach, versions
+from . import reach, recompute, versions
 from .cache import layout, listed
 from .cache.pages import Places
 from .cache.part import Part
@@ -28,6 +29,8 @@ from .refusals import Refusal
 if TYPE_CHECKING:
     from .receiver import Receiver
     from .side import Side
+
+_ANY_HOST = "0.0.0.0", "::", ""
 
 
 class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
@@ -40,6 +43,7 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
     rows: Rows
     places: Places
     weights: weights.Weights
+    waiter: Copier | None = None  # the thread that waits for page numbers, if SGLang may pass them while it copies them from the GPU
 
     def __init__(self, args: Any, disaggregation_mode: Any, server_args: Any, is_mla_backend: bool | None = False) -> None:
         self.kv_args = args
@@ -55,6 +59,8 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
         self.receivers: dict[int, set[Receiver]] = {}
         self.sides: weakref.WeakSet[Side] = weakref.WeakSet()  # all that SGLang has not cleared
         self.unbound: Receiver | None = None  # the newest receiver, until the hook on the queue gives it its request
+        self.caller = recompute.Caller(self.limit)
+        self.http = recompute.pack(_http_address(server_args) if self.prefill else "")  # the end of each room's value
         self.update_succeeded = False  # whether the running update of the weights has loaded them
         self.session: weights.Weights | None = None  # the weights when the open series of updates began
 
@@ -62,6 +68,7 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
         """Attaches this rank. queue: the SGLang queue that created the manager; it provides the cache description."""
         arguments, scheduler = self.server_args, queue.scheduler
         rank, size = layout.ranks(get_parallel())
+        self._first = not (rank.tp or rank.cp or rank.pp)
         if (device := queue.metadata_buffers.output_ids.device).type != "cpu":  # `Rows` would crash the process
             raise UnsupportedError(f"metadata of requests: got it on {device}, want cpu: unset SGLANG_MOONCAKE_CUSTOM_MEM_POOL")
         states = [str(state.value) for state in self.kv_args.state_types]
@@ -78,6 +85,9 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
         # With overlap scheduling, prefill hands over a last chunk after its pass, and that chunk need not wait for the next pass.
         self._forward = scheduler.forward_stream if any(part.device.type != "cpu" for part in held) else None
         self._overlaps = self.prefill and versions.installed().overlaps(scheduler)
+        # With stages, SGLang would also send the last chunk before its metadata exists.
+        if self._overlaps and self._forward is not None and size.pp == 1:
+            self.waiter = Copier(held[0].device, (), lambda copy, error: copy.end(error))
         streams = [] if self._overlaps else [scheduler.forward_stream]
         self.engine = reach.attach(
             node.for_server(arguments.host, arguments.port),
@@ -91,7 +101,7 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
             rank=rank,
             size=size,
             addresses=_addresses(arguments.host, queue.bootstrap_port) if self.prefill else (),
-            value_bytes=self.rows.bytes,
+            value_bytes=self.rows.bytes + limits.ADDRESS_BYTES,
             hashes=True,
         )
         scheduler.kvferry = self  # for the hooks on the scheduler
@@ -144,8 +154,9 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
         """Does nothing: several requests may share a room number, so `Receiver.clear`, which SGLang calls next, cleans up."""
 
     def submit_prefill_recompute(self, receiver: Receiver, payload: Any) -> None:
-        """Fails a request whose cache is to be computed again after an update of the weights."""
-        receiver.give_up("KVFerry cannot move the cache of a request again after an update of the weights")
+        """Asks prefill for the cache of a retracted request. All ranks call this, and one asks."""
+        if self._first:
+            receiver.recompute(payload)
 
 
 class PrefillInfo:
@@ -177,10 +188,18 @@ def _instance(arguments: Any) -> str:
     return node.name_of(arguments.host, arguments.port)
 
 
+def _http_address(arguments: Any) -> str:
+    """Returns the address at which other hosts reach this server's HTTP API. It runs on the first of the server's hosts."""
+    host = arguments.host
+    if host in _ANY_HOST:
+        host = arguments.dist_init_addr.rpartition(":")[0].strip("[]") if arguments.nnodes > 1 else get_local_ip_auto()
+    return str(NetworkAddress(host, arguments.port).to_host_port_str())
+
+
 def _addresses(host: str, port: int) -> list[str]:
     """Returns the addresses by which requests may name this server.
 
     A router names the server by the address that was given on the router's command line.
     """
-    hosts = [socket.gethostname(), get_local_ip_auto()] if host in ("0.0.0.0", "::", "") else [host]
+    hosts = [socket.gethostname(), get_local_ip_auto()] if host in _ANY_HOST else [host]
     return [NetworkAddress(name, port).to_host_port_str() for name in dict.fromkeys(hosts)]

@@ -25,10 +25,11 @@ class Prompt:
     label: Label = field(default=NO_LABEL, compare=False)  # each side has its own
 
 
-def describe(request: Any, adapters: Mapping[str, str], weights: Weights) -> Prompt:
+def describe(request: Any, adapters: Mapping[str, str], weights: Weights, retracted: bool = False) -> Prompt:
     """Describes a request (SGLang's Req) as it enters a queue, alike on prefill and decode.
 
     adapters: what identifies each adapter on both sides, by the ID that this server gave it.
+    retracted: the prompt is what decode sends to prefill again, with the tokens that it has generated.
     """
     from sglang.srt.environ import envs
 
@@ -36,6 +37,8 @@ def describe(request: Any, adapters: Mapping[str, str], weights: Weights) -> Pro
     if envs.SGLANG_MM_SKIP_COMPUTE_HASH.get():
         # If SGLang does not hash images, it pads the prompt with random image tokens. The original tokens are equal on both sides.
         tokens = request.origin_input_ids_unpadded
+    if retracted:
+        tokens = request.build_rebootstrap_payload()["input_ids"]
     # SGLang appends the current number of expert ranks, which differs between servers.
     adapter, key = "", re.sub(r"\|?elastic_ep_size=\d+$", "", without_namespace(request.extra_key))
     if request.lora_id is not None:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from concurrent.futures import Future
 from typing import Any
 
 from sglang.srt.disaggregation.base.conn import BaseKVReceiver, KVPoll
 
 from ..room import Prefill, State
+from . import recompute
 from .manager import Manager
 from .prompt import Prompt
 from .side import Side, guarded
@@ -28,6 +30,8 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
         self.abort_notified = False  # SGLang defers releasing the pages if this is set
         self._prompt: Prompt | None = None
         self._prefill = Prefill(address=bootstrap_addr)
+        self._request: Any = None
+        self._asked: Future[str] | None = None  # the call that has prefill compute a retracted request
         self._row = -1
         self._declined = False
         self._arrived = False
@@ -35,7 +39,7 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
 
     def begin(self, prompt: Prompt, request: Any) -> None:
         """Binds the receiver to its request. Called by our hook, because SGLang's queue does not pass the request."""
-        self._prompt = prompt
+        self._prompt, self._request = prompt, request
         self._prefill = Prefill(address=self.address, dp=request.disagg_prefill_dp_rank)
 
     def init(self, prefill_dp_rank: int) -> None:
@@ -45,6 +49,8 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
         room = self.room
         if room is None:
             return int(KVPoll.Failed if self.given_up else KVPoll.WaitingForInput)
+        if self._asked is not None and self._asked.done() and room.state < State.COMPLETE and (problem := self._asked.result()):
+            self.give_up(problem)
         if room.state is State.COMPLETE and not self.given_up:
             self._arrive()  # may abort the request
         if self.given_up or room.state is State.FAILED:
@@ -87,6 +93,12 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
         if self.given_up:
             manager.engine.abort(self.room, self.given_up)
 
+    @guarded
+    def recompute(self, payload: Mapping[str, Any]) -> None:
+        """Asks the prefill server that computed the request to compute it again."""
+        if not self.given_up:
+            self._asked = self.kv_mgr.caller.ask(self._request.kvferry_prefill, payload)
+
     def give_up(self, reason: str) -> None:
         super().give_up(reason)
         self._decline(reason)
@@ -104,6 +116,9 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
         """Forgets the request. SGLang may call this twice, or without having called `send_metadata`."""
         super().clear()
         self._decline("decode dropped the request")
+        if self._asked is not None:
+            self._asked.cancel()  # if it still waits for a thread
+            self._asked = None
         receivers = self.kv_mgr.receivers.get(self.number, set())
         receivers.discard(self)
         if not receivers:
@@ -120,4 +135,5 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
         """Writes the metadata where SGLang reads it."""
         if not self._arrived and self.room is not None:
             self._arrived = True
-            self.kv_mgr.rows.write(self._row, self.room.value)
+            metadata, self._request.kvferry_prefill = recompute.unpack(self.room.value)
+            self.kv_mgr.rows.write(self._row, metadata)

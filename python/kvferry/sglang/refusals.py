@@ -24,7 +24,8 @@ from .. import limits
 log = logging.getLogger("kvferry")
 
 _NO_REQUEST = "kvferry-refusal"
-_CLIENT_ERROR = re.compile(r"refused by (?:prefill|decode) with status 4\d\d: ")
+# The other side's refusal, and the causes of a room whose number the request should not have had.
+_CLIENT_ERROR = re.compile(r"refused by (?:prefill|decode) with status 4\d\d: |a room number is used once|number: got -?\d+, want 1 to")
 
 
 @dataclass(frozen=True)
@@ -79,6 +80,15 @@ async def generate_request(original: Callable[..., Any], tokenizer: Any, obj: An
         raise
 
 
+async def handle_batch(original: Callable[..., Any], tokenizer: Any, obj: Any, *args: Any, **options: Any) -> AsyncIterator[Any]:
+    """Refuses several samples of a prompt, as SGLang 1.0 does. SGLang gives them all one room, which no backend can serve."""
+    if getattr(obj, "parallel_sample_num", 1) > 1 and any(host != FAKE_BOOTSTRAP_HOST for host in obj.bootstrap_host):
+        raise ValueError(f"n: got {obj.parallel_sample_num}, want 1 where prefill and decode are apart: send a request for each sample")
+    async with contextlib.aclosing(original(tokenizer, obj, *args, **options)) as responses:
+        async for response in responses:
+            yield response
+
+
 async def handle_request(original: Callable[..., Awaitable[Any]], serving: Any, request: Any, *args: Any, **options: Any) -> Any:
     """Reports a request that the OpenAI API rejects. It checks some limits before `generate_request`."""
     response = await original(serving, request, *args, **options)
@@ -118,7 +128,7 @@ def abort_request(original: Callable[..., Any], scheduler: Any, recv_req: Any, *
 
 
 def prepare_abort(original: Callable[..., Any], req: Any, error_message: str, status_code: Any = None, **options: Any) -> Any:
-    """Answers with a client error if the other side did. Routers treat a 500 as a fault of the server."""
+    """Answers with a client error if the other side did, or the room number is bad. Routers treat a 500 as a fault of the server."""
     if status_code == HTTPStatus.INTERNAL_SERVER_ERROR and _CLIENT_ERROR.search(error_message):
         status_code = HTTPStatus.BAD_REQUEST  # the only 4xx that SGLang passes on from its scheduler
     return original(req, error_message, status_code=status_code, **options)

@@ -10,6 +10,7 @@ DECODE = "sglang.srt.disaggregation.decode"
 POOLS = "sglang.srt.mem_cache.memory_pool"
 PREFILL = "sglang.srt.disaggregation.prefill"
 SCHEDULER = "sglang.srt.managers.scheduler"
+TOKENIZER = "sglang.srt.managers.tokenizer_manager"
 UPDATER = "sglang.srt.managers.scheduler_components.weight_updater"
 UTILS = "sglang.srt.disaggregation.utils"
 _CONFIGS = "sglang.srt.configs"
@@ -67,6 +68,7 @@ _QUEUES = [
     *members(PREFILL, "PrefillBootstrapQueue", f"{_QUEUE} bootstrap_port"),
     *members(DECODE, "DecodePreallocQueue", f"{_QUEUE} transfer_queue"),
     *takes(DECODE, "DecodePreallocQueue.add", "req is_retracted"),
+    *takes(DECODE, "DecodePreallocQueue._create_receiver_and_enqueue", "req is_rebootstrap"),
     *members(DECODE, "DecodeTransferQueue", "deferred_kv_release_timeout"),
     *members(UTILS, "MetadataBuffers", "output_ids"),
     *members(SCHEDULER, "Scheduler", "model_config forward_stream sliding_window_size req_to_token_pool"),
@@ -116,12 +118,12 @@ _STATE = [
 ]
 
 _REFUSALS = [
-    *members("sglang.srt.managers.tokenizer_manager", "TokenizerManager", "generate_request _dispatch_to_scheduler"),
+    *members(TOKENIZER, "TokenizerManager", "generate_request _dispatch_to_scheduler"),
     *members("sglang.srt.entrypoints.openai.serving_base", "OpenAIServingBase", "handle_request tokenizer_manager"),
     *members(_MESSAGES, "GenerateReqInput", "bootstrap_room bootstrap_host bootstrap_port"),
     *members(_MESSAGES, "AbortReq", "rid abort_message"),
     *members(SCHEDULER, "Scheduler", "abort_request"),
-    *uses("sglang.srt.managers.tokenizer_manager", "TokenizerManager", "meta_info finish_reason status_code message"),
+    *uses(TOKENIZER, "TokenizerManager", "meta_info finish_reason status_code message"),
     *takes(UTILS, "prepare_abort", "error_message status_code"),
 ]
 
@@ -148,6 +150,7 @@ def request(module: str, reasons: str) -> list[Reliance]:
     return [
         *members(module, "Req", "rid origin_input_ids origin_input_ids_unpadded input_embeds extra_key cache_salt lora_id"),
         *members(module, "Req", "bootstrap_room bootstrap_host bootstrap_port disagg_prefill_dp_rank disagg_kv_sender"),
-        *members(module, "Req", "to_finish finished_reason"),
+        *members(module, "Req", "to_finish finished_reason multimodal_inputs positional_embed_overrides build_rebootstrap_payload"),
+        *uses(module, "Req.build_rebootstrap_payload", "input_ids rid bootstrap_room"),
         *members(reasons, "FINISH_ABORT", "message status_code"),
     ]

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import functools
 import logging
 from collections.abc import Sequence
 from typing import Any
 
+import numpy
 from sglang.srt.disaggregation.base.conn import BaseKVSender, KVPoll, KVTransferMetric
 
 from .. import limits
-from ..room import State
+from ..device.copier import Copy
+from ..room import Room, State
 from . import versions
 from .manager import Manager
 from .prompt import Prompt
@@ -69,22 +72,50 @@ class Sender(Side, versions.SenderExtras, BaseKVSender):  # type: ignore[misc]
     def init(self, num_kv_indices: int, aux_index: int | None = None) -> None:
         self._row = aux_index or 0
 
+    @property
+    def supports_host_tensor_indices(self) -> bool:
+        """Whether `send` takes page numbers that are still being copied from the GPU. Otherwise the scheduler waits for them."""
+        return self.kv_mgr.waiter is not None
+
     @guarded
-    def send(self, kv_indices: Any, state_indices: Sequence[Any] | None = None, num_kv_tokens: int | None = None, **more: Any) -> None:
+    def send(
+        self,
+        kv_indices: Any,
+        state_indices: Sequence[Any] | None = None,
+        num_kv_tokens: int | None = None,
+        indices_event: Any = None,
+        **more: Any,
+    ) -> None:
+        """Sends a chunk. Only the last has state_indices, which may be empty. If there is an event, the indices are valid after it."""
         if self.room is None or self.given_up:
             return
-        manager, places = self.kv_mgr, self.kv_mgr.places
-        after = self.take_event()
-        pages = places.pages(self._pages * places.page_tokens, kv_indices)
+        manager, first = self.kv_mgr, self._pages * self.kv_mgr.places.page_tokens
         self._pages += len(kv_indices)
-        if state_indices is None:  # only the last chunk has a list, which may be empty
-            # Every other chunk ends on a page boundary, and may come while it is computed.
-            manager.engine.chunk(self.room, self._pages * places.page_tokens, pages, after=after or manager.running_pass())
+        after, value = self.take_event(), b""
+        if state_indices is None:  # such a chunk may come while it is computed
+            after = after or manager.running_pass()
+        else:
+            value, self._last_sent = manager.rows.read(self._row) + manager.http, True
+        chunk = functools.partial(self._chunk, self.room, first, kv_indices, state_indices, value, after or indices_event)
+        if indices_event is None or manager.waiter is None:
+            chunk()
+        else:
+            manager.waiter.put(Copy(lambda: None, chunk, [indices_event]))
+
+    @guarded
+    def _chunk(
+        self, room: Room, first: int, indices: Any, states: Sequence[Any] | None, value: bytes, after: Any, error: Exception | None = None
+    ) -> None:
+        """Passes a chunk whose indices are valid to the node. first: the token at its start. error: why they never will be."""
+        if error is not None:
+            raise error
+        engine, places, numbers = self.kv_mgr.engine, self.kv_mgr.places, numpy.asarray(indices)
+        pages = places.pages(first, numbers)
+        if states is None:  # the chunk ends on a page boundary
+            engine.chunk(room, first + len(numbers) * places.page_tokens, pages, after=after)
             return
-        windows, slot = places.state(state_indices, kv_indices, self._length)
-        value = manager.rows.read(self._row)
-        self._last_sent = True
-        manager.engine.chunk(self.room, self._length, pages + windows, slot=slot, last=True, value=value, after=after)
+        windows, slot = places.state(states, numbers, self._length)
+        engine.chunk(room, self._length, pages + windows, slot=slot, last=True, value=value, after=after)
 
     def abort(self) -> None:
         self._aborted = self._aborted or self.poll() != KVPoll.Failed

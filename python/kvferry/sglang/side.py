@@ -33,6 +33,8 @@ class TransferError(RuntimeError):
 class Side:
     """One side of a request, on one rank."""
 
+    retracted = False  # prefill computes the request's cache again: see `recompute`
+
     def __init__(self, mgr: Manager, bootstrap_addr: str, bootstrap_room: int) -> None:
         self.kv_mgr = mgr
         self.number = self.bootstrap_room = bootstrap_room

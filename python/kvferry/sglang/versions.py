@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from ..reliance import Contract, Reliance, Verdict, defines, members, takes, uses
-from .reliances import ARGUMENTS, BASE, COMMON, DECODE, POOLS, PREFILL, SCHEDULER, UPDATER, UTILS, request
+from .reliances import ARGUMENTS, BASE, COMMON, DECODE, POOLS, PREFILL, SCHEDULER, TOKENIZER, UPDATER, UTILS, request
 
 # The agreed polls, which a hook may change in place; their senders; and the groups of ranks that agreed.
 ReleasePoll = tuple[list[int], Sequence[Any], Sequence[Any]]
@@ -30,6 +30,8 @@ class Dialect:
     window: Callable[[Any], int]
     # Takes SGLang's parallel context. Returns the number of data-parallel ranks.
     dp_ranks: Callable[[Any], int]
+    # Whether SGLang itself refuses a request for several samples.
+    refuses_samples: bool
     reliances: Sequence[Reliance]
 
 
@@ -37,6 +39,9 @@ class ManagerExtras:
     """What only some versions read from a manager."""
 
     deferred_bootstrap = None  # 1.0: no request waits for an earlier one with its room number
+    # From 0.5.23 on: SGLang does not select among a sender's pages, so it need not wait for their numbers.
+    enable_all_cp_ranks_for_transfer = False
+    kv_shard_size = 1  # 1.0
 
 
 class SenderExtras:
@@ -100,6 +105,7 @@ _SINCE_0_5_23 = [
     *members(POOLS, "MLATokenToKVPool", "kv_scale_buffer"),
     *members(POOLS, "DSATokenToKVPool", "index_page_size"),
     *uses(UTILS, "_poll_with_failure_injection_pp", "poll_pp_consensus"),
+    *uses(PREFILL, _PREFILL_LOOP, "supports_host_tensor_indices indices_event enable_all_cp_ranks_for_transfer"),
 ]
 
 _IN_0_5 = [
@@ -109,6 +115,8 @@ _IN_0_5 = [
     *uses(PREFILL, f"{_PREFILL_LOOP}.process_disagg_prefill_inflight_queue", "poll_and_all_reduce_attn_cp_tp_group"),
     *uses(PREFILL, f"{_PREFILL_LOOP}.maybe_send_cached_prefix_chunk", "_early_send_wait_event"),
     *uses(PREFILL, _PREFILL_LOOP, "should_send_kv_chunk"),
+    *members(TOKENIZER, "TokenizerManager", "_handle_batch_request"),
+    *uses(TOKENIZER, "TokenizerManager._handle_batch_request", "parallel_sample_num"),
 ]
 
 _V0_5_21 = Dialect(
@@ -118,6 +126,7 @@ _V0_5_21 = Dialect(
     overlaps=lambda scheduler: bool(scheduler.enable_overlap),
     window=lambda scheduler: scheduler.sliding_window_size or 0,
     dp_ranks=lambda parallel: int(parallel.dp_size),
+    refuses_samples=False,
     reliances=[
         *COMMON,
         *_IN_0_5,
@@ -136,6 +145,7 @@ _V1_0_1 = Dialect(
     overlaps=_launches_before_result,
     window=_retained_window,
     dp_ranks=_V0_5_23.dp_ranks,
+    refuses_samples=True,
     reliances=[
         *COMMON,
         *_SINCE_0_5_23,
@@ -156,6 +166,8 @@ _V1_0_1 = Dialect(
         *uses(PREFILL, f"{_PREFILL_LOOP}.maybe_send_cached_prefix", "_next_send_wait_event"),
         *uses(PREFILL, "PrefillBootstrapQueue.add", "deferred_bootstrap"),
         *uses(DECODE, "DecodePreallocQueue", "conclude_state"),
+        *uses(PREFILL, _PREFILL_LOOP, "kv_shard_size"),
+        *uses(TOKENIZER, "TokenizerManager.generate_request", "_shares_kv_handshake_room"),
     ],
 )
 

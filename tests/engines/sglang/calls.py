@@ -12,6 +12,8 @@ import time
 import traceback
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from http import HTTPStatus
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from types import SimpleNamespace
 from typing import Any
 
@@ -29,7 +31,7 @@ from sglang.srt.observability.trace import TraceReqContext
 from sglang.srt.server_args import ServerArgs
 
 from kvferry import Label
-from kvferry.sglang import adapters, hooks, prompt, versions
+from kvferry.sglang import adapters, hooks, prompt, recompute, versions
 from kvferry.sglang.receiver import Receiver
 from kvferry.sglang.sender import Sender
 from kvferry.unsupported import UnsupportedError
@@ -51,8 +53,8 @@ class Calls:
         self._page = 0
 
     def pages(self) -> Any:
-        """Returns decode pages that no other case uses."""
-        self._page += 3
+        """Returns decode pages that no recent case has used."""
+        self._page = self._page % 60 + 3
         return numpy.array([self._page, self._page - 2, self._page - 1])
 
     def both(self, room: int) -> tuple[Sender, Receiver]:
@@ -66,8 +68,8 @@ class Calls:
         for pages, is_last in ((numpy.array([3, 4]), False), (numpy.array([9]), True))[: 2 if last else 1]:
             sender.send(pages, [] if is_last else None, num_kv_tokens=LENGTH % PAGE if is_last else len(pages) * PAGE)
 
-    def moves(self, room: int) -> None:
-        """Cache and metadata arrive, and both sides report success."""
+    def moves(self, room: int) -> Any:
+        """Cache and metadata arrive, and both sides report success. Returns decode's request."""
         sender, receiver = self.both(room)
         self.prefill.pool.k_buffer[1][3 * PAGE : 5 * PAGE] = 5.5
         self.prefill.metadata.output_ids[2, 0] = 4711
@@ -86,6 +88,7 @@ class Calls:
         receiver.clear()
         receiver.clear()
         assert room not in self.decode.manager.receivers
+        return receiver._request
 
     def traced(self, room: int) -> None:
         """If SGLang traces a request, the request's label includes the root span. Otherwise the label has only the request ID."""
@@ -230,6 +233,42 @@ class Calls:
         until(again, KVPoll.Failed)
         print(why(again), file=sys.stderr)
 
+    def retracted(self, room: int, **more: object) -> Receiver:
+        """Returns the receiver of a request whose cache has moved once, and that SGLang has retracted."""
+        request = self.moves(room)
+        vars(request).update(more, build_rebootstrap_payload=lambda: {"input_ids": [1] * LENGTH, "rid": "r", "bootstrap_room": 1})
+
+        def create(queue: Any, req: Any, is_rebootstrap: bool) -> Receiver:
+            return Receiver(queue.kv_manager, f"127.0.0.1:{req.bootstrap_port}", req.bootstrap_room)
+
+        receiver = recompute.create_receiver(create, self.decode.queue, request, is_rebootstrap=True)
+        hooks._bind(self.decode.queue, request, receiver)
+        return receiver
+
+    def more_than_tokens(self, room: int) -> None:
+        """A retracted request fails if prefill would compute its cache again without a part of its input."""
+        for name in "multimodal_inputs", "input_embeds", "positional_embed_overrides", "lora_id":
+            receiver = self.retracted(secrets.randbits(63) | 1, **{name: "1"})
+            assert receiver.poll() == KVPoll.Failed and "from the tokens alone" in why(receiver), name
+
+    def not_recomputed(self, room: int) -> None:
+        """A retracted request goes to the HTTP server that prefill has named. If that rejects it, it fails with the status."""
+
+        class Rejecting(BaseHTTPRequestHandler):
+            def do_POST(self) -> None:
+                self.rfile.read(int(self.headers["content-length"]))
+                self.send_error(HTTPStatus.UNAUTHORIZED)
+
+        with HTTPServer(("127.0.0.1", self.prefill.manager.server_args.port), Rejecting) as server, ThreadPoolExecutor(1) as thread:
+            server.timeout = NOTIFIED_S
+            receiver = self.retracted(room)
+            receiver.send_metadata(self.pages(), 1, [])
+            thread.submit(server.handle_request)
+            self.decode.manager.submit_prefill_recompute(receiver, {"rid": "r", "bootstrap_room": receiver.number})
+            until(receiver, KVPoll.Failed)
+        assert "did not compute its cache again: status 401" in why(receiver)
+        self.release(receiver)
+
     def bad_room(self, room: int) -> None:
         """An invalid room number fails only its own request."""
         for number in (0, -1, 2**70):
@@ -313,7 +352,8 @@ def main(path: str, names: Sequence[str]) -> None:
     cases = [
         calls.moves, calls.prefill_gives_up, calls.decode_gives_up, calls.given_up_late, calls.decode_never_asks, calls.decode_refuses,
         calls.prefill_refuses, calls.other_prompt, calls.used_room, calls.bad_room, calls.metadata_on_a_gpu,
-        calls.traced, calls.other_rank_fails, calls.other_stage_fails, calls.adapters_differ, calls.monokernel, calls.node_dies,
+        calls.traced, calls.other_rank_fails, calls.other_stage_fails, calls.adapters_differ, calls.monokernel, calls.more_than_tokens,
+        calls.not_recomputed, calls.node_dies,
     ]  # fmt: skip
     if unknown := set(names) - {case.__name__ for case in cases}:
         sys.exit(f"no such scenario: {', '.join(sorted(unknown))}")

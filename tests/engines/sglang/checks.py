@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from .. import quick_start
 from ..lab import request_ids, wrong
 from ..models import FOUR_LAYERS, prompts
-from . import deployments, nodes, refusals, traffic, updates
+from . import deployments, nodes, pauses, refusals, traffic, updates
 from .lab import Lab
 from .servers import DECODE_ON_A_CPU, ON_A_CPU, STAGED, Role, role_environment
 
@@ -81,6 +81,8 @@ CHECKS = (
     Check("node", nodes.killed, quick=True),
     Check("refused", refusals.requests, quick=True),
     Check("weights", updates.from_disk, quick=True),
+    Check("retract", pauses.retract),
+    Check("client-errors", refusals.client_errors),
     Check("router", traffic.router),
     Check("crowd", traffic.crowd),
     Check("leaving", traffic.leaving),

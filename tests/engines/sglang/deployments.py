@@ -8,7 +8,7 @@ from pathlib import Path
 
 from ..lab import wrong
 from ..models import FIFTEEN_LAYERS, FOUR_LAYERS, THREE_LAYERS, prompts
-from . import refusals
+from . import pauses, refusals
 from .lab import Lab
 from .servers import Deployment, Pair, Role
 
@@ -48,7 +48,7 @@ def with_ranks(lab: Lab, prefill: int, decode: int) -> str:
     """Checks the answers of servers with the given tensor-parallel sizes."""
     model = lab.model(FOUR_LAYERS)
     servers = lab.pair(Deployment(model, Role(prefill), Role(decode, options=(CACHING,))))
-    return ask_all(lab, servers, model) + ", " + ask_again(lab, servers, model)
+    return f"{ask_all(lab, servers, model)}, {ask_again(lab, servers, model)}; {pauses.twice(lab, servers, model)}"
 
 
 def ask_all(lab: Lab, servers: Pair, model: Path) -> str:

@@ -71,6 +71,7 @@ class Server:
             bootstrap_host="127.0.0.1", bootstrap_port=self.bootstrap_port, bootstrap_room=room, disagg_prefill_dp_rank=None,
             origin_input_ids=ids, origin_input_ids_unpadded=ids, output_ids=array("q"), extra_key=None, lora_id=None,
             cache_salt=None, input_embeds=None, to_finish=None, finished_reason=None, rid=f"request-{room}",
+            multimodal_inputs=None, positional_embed_overrides=None,
         )  # fmt: skip
 
     def side(self, make: Any, request: Any) -> Any:

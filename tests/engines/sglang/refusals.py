@@ -41,6 +41,33 @@ def requests(lab: Lab) -> str:
     return "8 requests that one side rejects get a 400 from the other"
 
 
+def client_errors(lab: Lab) -> str:
+    """A client's error gets a 4xx from both servers, whichever part finds it. The router's circuit breaker then stays closed."""
+    servers = lab.pair(lab.usual())
+    (prompt,) = lab.prompts(seed=11, lengths=[20])
+    used = servers.body(prompt)
+    assert all(answer.status == HTTPStatus.OK for answer in servers.send(used))
+    errors = {
+        "several samples": {"sampling_params": servers.sampling | {"n": 2}},
+        "several samples of a batch": {"input_ids": [prompt, prompt], "sampling_params": servers.sampling | {"n": 2}},
+        "a temperature below 0": {"sampling_params": {"temperature": -1}},
+        "a prompt beyond the context": {"input_ids": prompt * 200},
+        "a regular expression that does not compile": {"sampling_params": {"regex": "(["}},
+        "log-probabilities beyond the prompt": {"return_logprob": True, "logprob_start_len": 1000},
+        "a room that was used": {"bootstrap_room": used["bootstrap_room"]},
+        "room 0": {"bootstrap_room": 0},
+    }
+    answers = [(name, answer) for name, bad in errors.items() for answer in servers.send(servers.body(prompt) | bad)]
+    faults = [f"{name}: {answer}" for name, answer in answers if answer.status != HTTPStatus.BAD_REQUEST]
+    assert not faults, "\n".join(faults)
+    with router.running(lab, servers) as routed:
+        for _ in range(REPEATS):
+            assert (answer := routed.ask(prompt, n=2)).status == HTTPStatus.BAD_REQUEST, str(answer)
+        assert (answer := routed.ask(prompt)).status == HTTPStatus.OK, str(answer)
+    check_free(servers)
+    return f"{len(errors)} errors of clients get a 400 from both servers, and the router goes on serving"
+
+
 def too_long(lab: Lab, servers: Pair, tokens: int) -> str:
     """Through the router, a prompt that exceeds only decode's pool gets a 400, and later requests are served."""
     long, short = lab.prompts(seed=9, lengths=[tokens, 20])

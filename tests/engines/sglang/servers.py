@@ -150,7 +150,10 @@ class Pair:
 
     def ask(self, prompt: Sequence[int]) -> tuple[Answer, Answer]:
         """Sends a prompt to both servers and returns what prefill and decode answered."""
-        body = self.body(prompt)
+        return self.send(self.body(prompt))
+
+    def send(self, body: Mapping[str, object]) -> tuple[Answer, Answer]:
+        """Sends a request to both servers and returns what prefill and decode answered."""
         with ThreadPoolExecutor(2) as threads:
             answers = [threads.submit(server.generate, body, self.patience) for server in (self.prefill, self.decode)]
         return answers[0].result(), answers[1].result()

@@ -112,10 +112,23 @@ class Cases:
         assert not prefill.forward.query(), "the last chunk waited for a later pass"
         self.check(sender, receiver, value)
 
+    def late_numbers(self) -> None:
+        """SGLang may pass page numbers that it is still copying from the GPU. The scheduler does not wait for them, but the chunk does."""
+        prefill, stream = self.prefill(), torch.cuda.current_stream()
+        sender, receiver, value = self.begin(prefill)
+        assert sender.supports_host_tensor_indices
+        numbers, host = torch.tensor(SOURCE, device="cuda"), torch.tensor([30, 31, 32]).pin_memory()
+        prefill.compute(stream, SOURCE, value)
+        host.copy_(numbers, non_blocking=True)
+        sender.send(host[:2], indices_event=stream.record_event())
+        sender.send(host[2:], [], indices_event=stream.record_event())
+        self.check(sender, receiver, value)
+
     def no_overlap(self) -> None:
         """Without overlap scheduling, as with pipeline stages, the last chunk too may come while it is computed."""
         prefill = self.prefill(overlaps=False)
         sender, receiver, value = self.begin(prefill)
+        assert not sender.supports_host_tensor_indices, "with stages, SGLang would send the last chunk without its metadata"
         prefill.compute(prefill.forward, SOURCE, value)
         sender.send(SOURCE, [])
         self.check(sender, receiver, value)
@@ -150,7 +163,7 @@ class Cases:
         assert not message.devices and "can replace" in message.ring.unexported
 
 
-CASES = ("given_event", "no_event", "last_chunk", "no_overlap", "earlier_writes", "exported", "memory_saver")
+CASES = ("given_event", "no_event", "last_chunk", "late_numbers", "no_overlap", "earlier_writes", "exported", "memory_saver")
 
 if __name__ == "__main__":
     torch.cuda.set_device(1)

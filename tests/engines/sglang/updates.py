@@ -20,17 +20,17 @@ def from_disk(lab: Lab) -> str:
     (prompt,) = lab.prompts(seed=7, lengths=[70])
     assert lab.oracle(old).answer(prompt) != lab.oracle(new).answer(prompt)
     _expect_answer(lab, servers, old, prompt)
-    _load(servers.decode, new, flush_cache=False)
+    load(servers.decode, new, flush_cache=False)
     _expect_refusal(servers, prompt)
-    _load(servers.prefill, new, flush_cache=False)
+    load(servers.prefill, new, flush_cache=False)
     _expect_answer(lab, servers, new, prompt)  # the prefix caches still hold the prompt, from the old weights
     for waiting, other in ((servers.decode, servers.prefill), (servers.prefill, servers.decode)):
         _update_while_waiting(servers, waiting, other, old, prompt)
-        _load(waiting, new, flush_cache=False)
+        load(waiting, new, flush_cache=False)
     _count_updates_without_files(lab, servers, new, prompt)
     for server in (servers.prefill, servers.decode):
         server.forget()
-        _load(server, old, **BACK_TO_THE_START)
+        load(server, old, **BACK_TO_THE_START)
     _expect_answer(lab, servers, old, prompt)
     check_free(servers)
     return "no cache crossed an update, and each refusal names the weights"
@@ -42,9 +42,9 @@ def _update_while_waiting(servers: Pair, waiting: Server, other: Server, model: 
     with ThreadPoolExecutor(1) as thread:
         answer = thread.submit(waiting.generate, body)
         wait_for_room(waiting, body)
-        _call(waiting, "pause_generation", mode="in_place")
-        _load(waiting, model, flush_cache=False)
-        _call(waiting, "continue_generation")
+        call(waiting, "pause_generation", mode="in_place")
+        load(waiting, model, flush_cache=False)
+        call(waiting, "continue_generation")
         answers = [other.generate(body), answer.result()]
     for answer in answers:
         assert answer.tokens is None and "the weights were updated" in str(answer.content), f"{waiting.process.name} was updated: {answer}"
@@ -54,8 +54,8 @@ def _count_updates_without_files(lab: Lab, servers: Pair, model: Path, prompt: l
     """A trainer that writes the weights by RDMA only tells the server when it begins and ends."""
 
     def update(server: Server) -> None:
-        _call(server, "begin_weight_update")
-        _call(server, "end_weight_update")
+        call(server, "begin_weight_update")
+        call(server, "end_weight_update")
 
     update(servers.prefill)
     _expect_refusal(servers, prompt)
@@ -66,15 +66,17 @@ def _count_updates_without_files(lab: Lab, servers: Pair, model: Path, prompt: l
     update(servers.decode)
     _expect_refusal(servers, prompt)
     for server in (servers.prefill, servers.decode):
-        _call(server, "update_weight_version", new_version="v2", abort_all_requests=False)
+        call(server, "update_weight_version", new_version="v2", abort_all_requests=False)
     _expect_answer(lab, servers, model, prompt)
 
 
-def _load(server: Server, model: Path, **more: object) -> None:
-    _call(server, "update_weights_from_disk", model_path=str(model), **more)
+def load(server: Server, model: Path, **more: object) -> None:
+    """Updates a server's weights from a folder."""
+    call(server, "update_weights_from_disk", model_path=str(model), **more)
 
 
-def _call(server: Server, route: str, **body: object) -> None:
+def call(server: Server, route: str, **body: object) -> None:
+    """Calls a route that controls the server, which must succeed."""
     answer = server.admin(route, **body)
     assert answer.status == HTTPStatus.OK, f"{route} at {server.process.name}: {answer}"
 

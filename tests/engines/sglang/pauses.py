@@ -1,0 +1,88 @@
+"""Tests requests that are generating while a trainer pauses both servers with `retract`. Prefill computes their caches again."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import contextmanager
+from http import HTTPStatus
+from pathlib import Path
+
+from ..lab import request_ids
+from ..requests import Answer, get
+from .lab import Lab
+from .servers import IDLE_S, Pair
+from .traffic import check_free
+from .updates import BACK_TO_THE_START, call, load
+
+# An answer that takes far longer than a pause does to arrive.
+TOKENS = 600
+
+
+def twice(lab: Lab, servers: Pair, model: Path) -> str:
+    """Requests that are retracted twice get the right answers."""
+    prompts = lab.prompts(seed=10, lengths=[5, 150])
+    with _generating(servers, prompts) as answers:
+        for pause in range(2):
+            _pause(servers, answers, pause + 1, lambda: None)
+    for prompt, answer in zip(prompts, (future.result() for future in answers.values()), strict=True):
+        assert answer.tokens and len(answer.tokens) == TOKENS, str(answer)
+        assert all(lab.oracle(model).likeliest(prompt, answer.tokens)), str(answer)
+    return "requests go on after two pauses"
+
+
+def retract(lab: Lab) -> str:
+    """Requests go on, with the weights that the servers have afterwards. If prefill cannot serve them, they fail with the reason."""
+    servers, old, new = lab.pair(lab.usual()), lab.usual().model, lab.tuned()
+    (prompt,) = lab.prompts(seed=12, lengths=[150])
+    summary = twice(lab, servers, old)
+
+    with _generating(servers, [prompt]) as answers:
+        _pause(servers, answers, 1, lambda: [load(server, new) for server in (servers.prefill, servers.decode)])
+    (answer,) = (future.result() for future in answers.values())
+    assert answer.tokens, str(answer)
+    before, after = (lab.oracle(model).likeliest(prompt, answer.tokens) for model in (old, new))
+    assert False in before and all(after[before.index(False) :]), "the answer does not go on with the new weights alone"
+
+    with _generating(servers, [prompt]) as answers:
+        _pause(servers, answers, 1, lambda: load(servers.decode, old, **BACK_TO_THE_START))
+    (answer,) = (future.result() for future in answers.values())
+    assert "the weights differ" in str(answer.content), str(answer)
+    servers.prefill.forget()
+    load(servers.prefill, old, **BACK_TO_THE_START)
+    check_free(servers)
+    return f"{summary}, and with new weights; one fails with the reason if only decode has new weights"
+
+
+@contextmanager
+def _generating(servers: Pair, prompts: Sequence[Sequence[int]]) -> Iterator[dict[str, Future[Answer]]]:
+    """Yields decode's answers to requests that prefill has answered, by request ID. Waits for them at the end."""
+    bodies = [servers.body(prompt) | {"sampling_params": servers.sampling | {"max_new_tokens": TOKENS}} for prompt in prompts]
+    with ThreadPoolExecutor(len(bodies)) as threads:
+        answers = {}
+        for body in bodies:
+            body["rid"] = name = f"paused-{body['bootstrap_room']}"
+            answers[name] = threads.submit(servers.decode.generate, body, 5 * servers.patience)
+            assert (first := servers.prefill.generate(body)).status == HTTPStatus.OK, str(first)
+        yield answers
+
+
+def _pause(servers: Pair, answers: Mapping[str, Future[Answer]], caches: int, meanwhile: Callable[[], object]) -> None:
+    """Pauses both servers as soon as each request has got this many caches, and runs."""
+
+    def running() -> bool:
+        arrived = request_ids(servers.decode.process.log.read_text(), "decode")
+        loads = get(f"{servers.decode.url}/v1/loads").content["loads"]
+        return all(arrived.count(name) == caches for name in answers) and sum(rank["num_running_reqs"] for rank in loads) == len(answers)
+
+    until = time.monotonic() + IDLE_S
+    while not running():
+        ended = [str(answer.result()) for answer in answers.values() if answer.done()]
+        assert not ended and time.monotonic() < until, f"decode does not run all requests: {ended}"
+        time.sleep(0.02)
+    for server in (servers.decode, servers.prefill):
+        call(server, "pause_generation", mode="retract")
+    meanwhile()
+    for server in (servers.decode, servers.prefill):
+        call(server, "continue_generation")
