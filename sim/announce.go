@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"slices"
 	"time"
 
 	"kvferry/pairing"
@@ -11,14 +12,18 @@ import (
 // announceLate is how long an announcement may take if its direct packet is lost.
 const announceLate = time.Second
 
-// announce publishes the node's announcement if it has changed. All engines of a host belong to one
-// instance, so only the first attach and the last detach change the announcement.
+// announce publishes the node's announcement if it has changed. Only the first attach and the last
+// detach of an instance change it.
 func (p *process) announce() {
 	listed := &pairing.NodeListed{Node: p.id}
-	if s := find(p.servers, func(s *server) bool { return s.engine != nil }); s != nil {
-		listed.Prefill, listed.Decode, listed.Instances = s.prefill(), !s.prefill(), []string{s.instance}
+	for _, s := range p.servers {
+		if s.engine != nil && !slices.Contains(listed.Instances, s.instance) {
+			listed.Prefill, listed.Decode = listed.Prefill || s.prefill(), listed.Decode || !s.prefill()
+			listed.Instances = append(listed.Instances, s.instance)
+		}
 	}
-	if p.host.policy == alwaysOn || p.announced != nil && len(p.announced.Instances) == len(listed.Instances) {
+	slices.Sort(listed.Instances)
+	if p.host.policy == alwaysOn || p.announced != nil && slices.Equal(p.announced.Instances, listed.Instances) {
 		return
 	}
 	p.announced = listed

@@ -34,6 +34,9 @@ const (
 	coverIdleForgotten
 	coverOrder
 	coverStoppedEngine
+	coverExpected
+	coverBackwards
+	coverGroups
 	counters
 )
 
@@ -43,7 +46,7 @@ func (t counter) String() string {
 		"writes landed late", "arrivals reported late", "arrivals lost by a fence", "unknown writes on a live session", "mistakes of callers", "slow fences", "grants left open", "pages quarantined", "receivers checked byte by byte",
 		"room numbers used twice", "servers attached again", "requests taken as offered", "room actors crashed", "scenarios", "requests shed to break a pool deadlock",
 		"announcements late", "links gone idle", "links woken", "rooms begun as a link goes idle", "rooms after an idle peer restarted", "rooms after an idle peer forgot the link",
-		"orders carried out", "engines stopped with open orders",
+		"orders carried out", "engines stopped with open orders", "rooms expected", "requests from the servers of decode to those of prefill", "receivers checked in cache groups",
 	}[t]
 }
 

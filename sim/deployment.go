@@ -15,7 +15,14 @@ const (
 	decodeName  = "d"
 	secondName  = "e" // a second decode instance
 	unfitName   = "x" // a decode instance with another model
+
+	// With both roles, each server is attached twice: the servers of p also decode, and those of d also prefill.
+	backPrefillName = "q" // in the memory of d
+	backDecodeName  = "r" // in the memory of p
 )
+
+// twins gives the other instance in the same memory, if servers have both roles.
+var twins = map[string]string{prefillName: backDecodeName, backDecodeName: prefillName, decodeName: backPrefillName, backPrefillName: decodeName}
 
 const (
 	prefillPageTokens = 4
@@ -39,9 +46,16 @@ type replica struct {
 }
 
 func placeOf(e messages.Engine) place { return place{e.Instance, e.Rank} }
-func (p place) prefill() bool         { return p.instance == prefillName }
+func (p place) prefill() bool         { return p.instance == prefillName || p.instance == backPrefillName }
 func (p place) replica() replica      { return replica{p.instance, p.rank.DP} }
 func (p place) String() string        { return p.instance + "/" + p.rank.String() }
+
+func (p place) role() messages.Role {
+	if p.prefill() {
+		return messages.Role_ROLE_PREFILL
+	}
+	return messages.Role_ROLE_DECODE
+}
 
 // shape is the parallelism of an instance and the size of each rank's pool.
 type shape struct{ tp, pp, dp, pages int }
@@ -54,6 +68,10 @@ type deployment struct {
 	naming          bool      // servers allocate pages and name them in calls; otherwise engines are pooled
 	hashes, state   bool      // requests carry hashes; the model has state
 	layouts         map[layoutKey]*kv.Instance
+
+	prefillGroups, decodeGroups grouping
+	bothRoles                   bool // requests also go from the servers of d to those of p
+	expects                     bool // decode expects the requests in its queue, and prefill may give them a lease
 }
 
 type layoutKey struct {
@@ -85,6 +103,26 @@ func drawDeployment(rng *rand.Rand, naming bool) deployment {
 	return d
 }
 
+// extend adds what engines such as vLLM need: cache groups, both roles, and expectations.
+func (d *deployment) extend(rng *rand.Rand) {
+	d.prefillGroups, d.decodeGroups, d.expects = drawGrouping(rng), drawGrouping(rng), rng.IntN(4) > 0
+	switch n := rng.IntN(4); {
+	case len(d.decodes) > 1 || d.decode.dp > 1:
+	case n < 2:
+		d.bothRoles = true
+	case n < 3 && d.decode.tp*d.decode.pp <= 2: // expectations matter most with several replicas
+		d.decodes, d.replicas = append(d.decodes, secondName), append(d.replicas, replica{secondName, 0})
+	}
+}
+
+// groups returns the cache groups of an instance.
+func (d *deployment) groups(instance string) *grouping {
+	if instance == prefillName || instance == backDecodeName {
+		return &d.prefillGroups
+	}
+	return &d.decodeGroups
+}
+
 // model returns a small model with split heads, a replicated head and rows of several tokens.
 // Depending on the deployment it also has state and a sliding window.
 func (d *deployment) model() kv.Model {
@@ -111,7 +149,7 @@ func (d *deployment) layout(instance string, larger bool) *kv.Instance {
 	}
 	s, c := d.decode, kv.Deployment{Model: d.model(), PageTokens: decodePageTokens, Layout: kv.HND, Slots: slots}
 	switch instance {
-	case prefillName:
+	case prefillName, backDecodeName:
 		s, c.PageTokens, c.Layout = d.prefill, prefillPageTokens, kv.NHD
 	case unfitName:
 		c.Model.Components[0].HeadBytes++
@@ -123,10 +161,18 @@ func (d *deployment) layout(instance string, larger bool) *kv.Instance {
 	if larger {
 		s.pages++
 	}
-	layout, reasons := c.Instance(uint32(s.pages))
+	if g := d.groups(instance); *g != (grouping{}) {
+		d.layouts[key] = g.apply(c, uint32(s.pages))
+	} else {
+		d.layouts[key] = mustInstance(c, uint32(s.pages))
+	}
+	return d.layouts[key]
+}
+
+func mustInstance(c kv.Deployment, pages uint32) *kv.Instance {
+	layout, reasons := c.Instance(pages)
 	if len(reasons) > 0 {
 		panic(fmt.Sprint(reasons))
 	}
-	d.layouts[key] = layout
 	return layout
 }

@@ -24,6 +24,7 @@ type attachment struct {
 	// The socket of a naming engine.
 	calls, notices mailbox
 	open           []engine.Held // requests that are neither complete nor quiet
+	starved        bool          // what the engine has last reported
 
 	regions []*messages.Region
 	ring    []byte // nil if the cache is mapped

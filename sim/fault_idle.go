@@ -9,7 +9,7 @@ const idleFaultsMost = 1
 
 // strikesIdle is like strikes, for a node that is ready for requests.
 func (p *process) strikesIdle(k faultKind) bool {
-	return p.sim.idleFaults < idleFaultsMost && p.paired[decodeName] && p.sim.strikes(k, 2)
+	return p.sim.idleFaults < idleFaultsMost && p.paired[instancePair{prefillName, decodeName}] && p.sim.strikes(k, 2)
 }
 
 // onOffer may begin a request while a link's offer to go idle is on its way.

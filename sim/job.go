@@ -82,7 +82,7 @@ func (j *job) open() {
 	onEnded := func(e *engine.Ended) { j.onResult(e.Outcome.GetCause(), "") }
 	switch naming := j.sim.plan.naming; {
 	case naming && j.prefill():
-		j.call(engine.Open{Handle: j.handle, Room: r.room.Room, Length: j.length, Hash: j.hash, Limit: r.limit})
+		j.call(engine.Open{Handle: j.handle, Room: r.room.Room, Length: j.length, Hash: j.hash, Limit: r.limit, Lease: r.lease})
 	case naming:
 		j.call(j.receive())
 	case j.prefill():
@@ -105,8 +105,8 @@ func (j *job) receive() engine.Receive {
 	mistaken := j.sim.strikes(callerErrors, 6)
 	for _, t := range j.at.Tables {
 		t.Pages = slices.Clone(t.Pages)
-		if !mistaken && t.First >= decodePageTokens && j.sim.chance(4) == 0 { // name a page of the prefix too
-			t.First -= decodePageTokens
+		if stripe := j.poolOf(t).Stripe(); !mistaken && t.First >= stripe && j.sim.chance(4) == 0 { // name a page of the prefix too
+			t.First -= stripe
 			t.Pages = slices.Insert(t.Pages, 0, 0)
 		}
 		c.Pages = append(c.Pages, t)
@@ -147,10 +147,20 @@ func (j *job) onPages(at kv.Placement) {
 // proceed starts prefill's computation once the room is open and has pages.
 func (j *job) proceed() {
 	if j.hasPages() && j.prefill() {
-		from := j.prefix - j.prefix%prefillPageTokens // a naming engine may skip the pages that decode has
+		from := j.prefix // a naming engine may skip the pages that decode has
+		for _, pool := range j.engine.server.pools {
+			if keepsAll(pool) {
+				from -= from % pool.Stripe()
+			}
+		}
 		if !j.sim.plan.naming || from == j.length || j.sim.chance(2) == 0 {
 			from = 0
 		}
+		j.eachRow(0, from, func(row kv.Row, b []byte) {
+			if row.Component.Window > 0 { // the last chunk names the whole window, and decode's first page may begin before its prefix ends
+				compute(b, j.id, row)
+			}
+		})
 		j.computeFrom(from)
 	}
 	j.request.advance()
@@ -209,22 +219,28 @@ func (j *job) sendChunk(from, to uint64, layers int) {
 	j.call(c)
 }
 
-// pages returns the pages that a chunk names. Only the last chunk names the pages of the sliding window.
+// pages returns the pages that a chunk names. Only the last chunk names those of the sliding window and of state.
 func (j *job) pages(from, to uint64) (out []kv.PoolTable) {
 	for _, t := range j.at.Tables {
-		if t.Window == 0 {
-			lo, hi := from/prefillPageTokens, (to+prefillPageTokens-1)/prefillPageTokens
-			if from%prefillPageTokens > 0 && j.sim.chance(2) == 0 {
+		pool := j.poolOf(t)
+		if stripe := pool.Stripe(); keepsAll(pool) {
+			lo, hi := from/stripe, (to+stripe-1)/stripe
+			if from%stripe > 0 && j.sim.chance(2) == 0 {
 				lo++ // the previous chunk has named this page
 			}
-			t.First, t.Pages = lo*prefillPageTokens, t.Pages[min(lo, hi):hi]
+			t.First, t.Pages = lo*stripe, t.Pages[min(lo, hi):hi]
 		}
-		if len(t.Pages) > 0 && (t.Window == 0 || to == j.length) {
+		if len(t.Pages) > 0 && (keepsAll(pool) || to == j.length) {
 			out = append(out, t)
 		}
 	}
 	return out
 }
+
+func (j *job) poolOf(t kv.PoolTable) kv.Pool { return j.engine.server.pools[j.engine.server.pool(t)] }
+
+// keepsAll reports whether a pool has pages for all tokens of a request.
+func keepsAll(pool kv.Pool) bool { return pool.Window == 0 && pool.PageTokens > 0 }
 
 // value returns the small data that a pipeline stage sends with its last chunk.
 func (j *job) value(stage int) string {

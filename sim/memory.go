@@ -40,7 +40,7 @@ func (j *job) eachRow(from, to uint64, visit func(kv.Row, []byte)) {
 	each := func(row kv.Row) { visit(row, s.memory[row.Offset:][:row.Component.HeadBytes]) }
 	s.layout.EachRow(s.rank, &j.at, from, to, each)
 	if to >= j.length {
-		s.layout.EachState(s.rank, j.at.Slot, j.length, each)
+		s.layout.EachStateAt(s.rank, &j.at, j.length, each)
 	}
 }
 
@@ -61,6 +61,16 @@ func (sim *simulation) schedule() {
 			j.allocate()
 		}
 	}
+	if !sim.plan.expects {
+		return
+	}
+	for _, p := range sim.processes {
+		for _, s := range p.servers {
+			if s.engine != nil && s.prefill() {
+				s.engine.reportStarved(slices.Contains(full, s.replica()))
+			}
+		}
+	}
 }
 
 // need returns the token at which the job's pages in a pool start, and how many pages it needs.
@@ -73,8 +83,10 @@ func (j *job) need(pool *kv.Pool) (uint64, int) {
 
 func (j *job) fits() bool {
 	s := j.engine.server
-	for i := range s.pools {
-		if _, n := j.need(&s.pools[i]); n > len(s.free[i]) {
+	needed := make([]int, len(s.pools))
+	for i, space := range s.spaces {
+		_, n := j.need(&s.pools[i])
+		if needed[space] += n; needed[space] > len(s.free[space]) {
 			return false
 		}
 	}
@@ -84,17 +96,17 @@ func (j *job) fits() bool {
 // allocate gives the job random free pages.
 func (j *job) allocate() {
 	s := j.engine.server
-	take := func(pool int) uint32 {
-		page := pick(j.sim.rng, s.free[pool]...)
-		remove(&s.free[pool], page)
+	take := func(space int) uint32 {
+		page := pick(j.sim.rng, s.free[space]...)
+		remove(&s.free[space], page)
 		return page
 	}
 	at := kv.Placement{Slot: take(len(s.pools))}
 	for i := range s.pools {
 		first, n := j.need(&s.pools[i])
-		t := kv.PoolTable{Window: s.pools[i].Window, PageTable: kv.PageTable{First: first}}
+		t := s.pools[i].ID().Table(kv.PageTable{First: first})
 		for range n {
-			t.Pages = append(t.Pages, take(i))
+			t.Pages = append(t.Pages, take(s.spaces[i]))
 		}
 		if n > 0 {
 			at.Tables = append(at.Tables, t)
@@ -105,8 +117,8 @@ func (j *job) allocate() {
 
 // deallocate frees pages, which the next request may use at once.
 func (s *server) deallocate(at kv.Placement) {
-	for i, pool := range s.pools {
-		s.free[i] = append(s.free[i], at.Table(pool.Window).Pages...)
+	for i, space := range s.spaces {
+		s.free[space] = append(s.free[space], at.In(s.pools[i].ID()).Pages...)
 	}
 	s.free[len(s.pools)] = append(s.free[len(s.pools)], at.Slot)
 }

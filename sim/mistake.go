@@ -32,11 +32,15 @@ func (j *job) mistakenReceive(c *engine.Receive) {
 	j.trace("the caller makes a mistake: %+v", c)
 }
 
-// takePage replaces the last page of a table by a page of a matching job, if there is one.
+// takePage replaces the last page of a table by a page of a matching job, if there is one. That job may
+// have the page in another group of the same memory.
 func (j *job) takePage(t *kv.PoolTable, match func(*job) bool) {
-	for _, other := range j.engine.server.jobs {
-		if pages := other.at.Table(t.Window).Pages; len(pages) > 0 && match(other) {
-			t.Pages[len(t.Pages)-1], j.namesAnothersPages = pages[0], true
+	s := j.engine.server
+	for _, other := range s.jobs {
+		for _, theirs := range other.at.Tables {
+			if s.spaces[s.pool(theirs)] == s.spaces[s.pool(*t)] && match(other) {
+				t.Pages[len(t.Pages)-1], j.namesAnothersPages = theirs.Pages[0], true
+			}
 		}
 	}
 }
@@ -61,7 +65,7 @@ func (j *job) mistakenChunk(c *engine.Chunk, from uint64) {
 		c.Value += "!"
 	case len(c.Pages) == 0:
 	case kind > 4 && from > j.prefix:
-		c.Pages[0].First += 2 * prefillPageTokens
+		c.Pages[0].First += 2 * j.poolOf(c.Pages[0]).Stripe()
 		j.shiftedPages = true
 	default:
 		c.Pages = c.Pages[1:]

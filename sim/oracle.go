@@ -148,7 +148,7 @@ func (c *nic) checkGrant(g *grant) {
 // checkResult checks the result that a caller gets. A nil cause means complete.
 func (j *job) checkResult(cause *messages.Cause, value string) {
 	sim, id := j.sim, j.request.room
-	switch {
+	switch lastStage := sim.plan.layout(j.request.prefill.instance, false).PP - 1; {
 	case j.answered:
 		sim.fail("told-twice", "%s gets a second result for room %s", j.place, id)
 	case cause.GetKind() == messages.CauseKind_CAUSE_ACTOR_DIED: // the engine may set this cause itself, so checkEffects may not see it
@@ -161,8 +161,8 @@ func (j *job) checkResult(cause *messages.Cause, value string) {
 		}
 	case j.mustFail:
 		sim.fail("wrong-prompt", "room %s completes at %s although its callers disagree about the request or name invalid pages", id, j.place)
-	case sim.plan.naming && value != j.value(sim.plan.prefill.pp-1):
-		sim.fail("wrong-value", "room %s at %s: got the value %q, want %q", id, j.place, value, j.value(sim.plan.prefill.pp-1))
+	case sim.plan.naming && value != j.value(lastStage):
+		sim.fail("wrong-value", "room %s at %s: got the value %q, want %q", id, j.place, value, j.value(lastStage))
 	default:
 		j.checkBytes("when it completes")
 	}
@@ -184,7 +184,10 @@ func (j *job) checkNotified() {
 
 // checkBytes checks that decode has the bytes that it asked for, and that its other rows are untouched.
 func (j *job) checkBytes(when string) {
-	if j.engine.server.spoiled {
+	spoiledSource := func(o *job) bool {
+		return o.engine != nil && o.engine.server.twin != nil && o.engine.server.twin.spoiled
+	}
+	if j.engine.server.spoiled || slices.ContainsFunc(j.request.prefill.jobs, spoiledSource) {
 		return
 	}
 	buffer := make([]byte, 8)
@@ -206,4 +209,7 @@ func (j *job) checkBytes(when string) {
 		}
 	})
 	j.sim.covered.add(coverChecked)
+	if *j.sim.plan.groups(j.instance) != (grouping{}) {
+		j.sim.covered.add(coverGroups)
+	}
 }

@@ -16,6 +16,11 @@ const namingEvery = 2
 // hasRings selects half of the runs with naming engines.
 func hasRings(seed uint64) bool { return seed%(2*namingEvery) == namingEvery }
 
+// isExtended selects a quarter of the runs with naming engines, with and without rings; see deployment.extend.
+func isExtended(seed uint64) bool {
+	return seed%namingEvery == 0 && seed%(8*namingEvery) >= 6*namingEvery
+}
+
 // plan is what a seed draws before the run begins.
 type plan struct {
 	deployment
@@ -45,9 +50,9 @@ func (p *plan) mild() bool { return len(p.kinds) == 0 && p.requests == 1 && p.lo
 func (p *plan) String() string {
 	var kinds []string
 	each(p.kinds, func(k faultKind) { kinds = append(kinds, k.String()) })
-	return fmt.Sprintf("prefill %+v; decode %+v as %v; naming engines: %v; rings %+v; %s NIC; %d requests within %v; %d faults of %q; loss %d/1000, duplicates %d/1000, delays up to %v; "+
+	return fmt.Sprintf("prefill %+v; decode %+v as %v; naming engines: %v; groups %v and %v; both roles: %v; expectations: %v; rings %+v; %s NIC; %d requests within %v; %d faults of %q; loss %d/1000, duplicates %d/1000, delays up to %v; "+
 		"links idle after %v, %d handshakes at a time, one host's links %s",
-		p.prefill, p.decode, p.replicas, p.naming, p.rings, p.nic, p.requests, p.busyFor, p.faults, kinds, p.loss, p.twice, p.slowest,
+		p.prefill, p.decode, p.replicas, p.naming, p.prefillGroups, p.decodeGroups, p.bothRoles, p.expects, p.rings, p.nic, p.requests, p.busyFor, p.faults, kinds, p.loss, p.twice, p.slowest,
 		p.links.IdleAfter, p.links.Handshakes, p.policy)
 }
 

@@ -31,6 +31,8 @@ type host struct {
 // hostsMost is the largest cluster: four prefill ranks, four decode ranks and a node without engines.
 const hostsMost = 9
 
+type instancePair struct{ prefill, decode string }
+
 // process is one incarnation of a node.
 type process struct {
 	sim     *simulation
@@ -49,7 +51,7 @@ type process struct {
 	listed    map[*process]*pairing.NodeListed // the announcements that have arrived
 	directory *pairing.Directory
 	dirAlarm  alarm
-	paired    map[string]bool // decode instances that are ready to work with prefill
+	paired    map[instancePair]bool // whether they are ready
 	links     []*link
 	unfenced  map[messages.Node][]rdma.Generation
 	nic       *nic
@@ -75,7 +77,7 @@ func (sim *simulation) start(h *host) {
 	// hosts and fall on others.
 	id := messages.Node{Name: h.name, Incarnation: h.starts*[2]uint64{7919, 104729 - 7919}[h.index%2]%104729 + uint64(h.index)}
 	p := &process{
-		sim: sim, host: h, id: id, started: h.clock.read(sim.now), unfenced: map[messages.Node][]rdma.Generation{}, paired: map[string]bool{},
+		sim: sim, host: h, id: id, started: h.clock.read(sim.now), unfenced: map[messages.Node][]rdma.Generation{}, paired: map[instancePair]bool{},
 		directory: pairing.NewDirectory(pairing.DirectoryConfig{Self: id, SeeAll: true, Limits: sim.linkLimits(h)}), drops: engine.NewDrops(),
 		listed: map[*process]*pairing.NodeListed{}, lostAt: map[messages.Node]time.Duration{},
 	}
@@ -178,11 +180,11 @@ func (p *process) carryDirectory(effect pairing.DirectoryEffect) {
 	case pairing.Refused:
 		p.sim.trace(p.id.Name, "", "", "refuses engine %s: %v", e.Engine, e.Err)
 	case pairing.PairUp:
-		p.onPair(e.Pairing.Decode, true, &e)
+		p.onPair(instancePair{e.Pairing.Prefill, e.Pairing.Decode}, true, &e)
 	case pairing.PairWaiting:
-		p.onPair(e.Decode, false, &engine.PairWaiting{Prefill: e.Prefill, Decode: e.Decode, Why: "a link is suspect"})
+		p.onPair(instancePair{e.Prefill, e.Decode}, false, &engine.PairWaiting{Prefill: e.Prefill, Decode: e.Decode, Why: "a link is suspect"})
 	case pairing.PairDown:
-		p.onPair(e.Decode, false, &e)
+		p.onPair(instancePair{e.Prefill, e.Decode}, false, &e)
 	case pairing.PairUnfit:
 		ev := &engine.PairUnfit{Prefill: e.Prefill, Decode: e.Decode, Found: &e}
 		if len(e.Reasons) > 0 {
@@ -209,11 +211,11 @@ func (p *process) carryDirectory(effect pairing.DirectoryEffect) {
 	}
 }
 
-func (p *process) onPair(decode string, ready bool, ev engine.Event) {
-	if p.paired[decode] = ready; !ready {
+func (p *process) onPair(pair instancePair, ready bool, ev engine.Event) {
+	if p.paired[pair] = ready; !ready {
 		p.checkOutage(ev)
 	}
-	p.sim.trace(p.id.Name, "", "", "%T for instance %s", ev, decode)
+	p.sim.trace(p.id.Name, "", "", "%T for instances %s and %s", ev, pair.prefill, pair.decode)
 	p.toEngines(ev)
 }
 

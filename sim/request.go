@@ -42,6 +42,7 @@ type request struct {
 	order           order
 	limit           time.Duration
 	prefill, decode side
+	lease           time.Duration // at a naming prefill engine; 0 means none
 	lastChunkDelay  time.Duration
 	mustComplete    bool
 	mayBeShed       bool // prefill may fail it with "no capacity" to break a deadlock
@@ -57,6 +58,7 @@ type side struct {
 	replica
 	jobs      []*job
 	delay     time.Duration // before the router calls it
+	queued    time.Duration // in the queue of a naming decode engine, before it asks for pages
 	keep      bool          // its callers keep their pages until a scenario frees them
 	started   bool
 	scheduled bool // it has asked the allocator of a naming engine for pages
@@ -76,6 +78,19 @@ func (sim *simulation) newRequest() *request {
 		r.limit = longLimit
 	}
 	r.connected = sim.healed || !slices.ContainsFunc(p.kinds, faultKind.disconnects)
+	return r
+}
+
+// anyRequest draws a request that may go in either direction, and may have a lease.
+func (sim *simulation) anyRequest() *request {
+	r, p := sim.newRequest(), &sim.plan
+	if p.bothRoles && sim.chance(2) == 0 {
+		sim.covered.add(coverBackwards)
+		r.prefill.replica, r.decode.replica = replica{backPrefillName, 0}, replica{backDecodeName, sim.chance(p.prefill.dp)}
+	}
+	if p.expects && !r.mustComplete && sim.chance(2) == 0 {
+		r.lease, r.decode.queued = lease, pick(sim.rng, 0, sim.between(0, 2*lease))
+	}
 	return r
 }
 
@@ -124,6 +139,9 @@ func (r *request) shareRoom(other *request) {
 	r.sim.outcomesOf(r.room).shared = true
 	if r.sim.chance(2) == 0 { // only the hash differs
 		r.prefill.replica, r.length, r.prefix = other.prefill.replica, other.length, other.prefix
+		if r.sim.plan.bothRoles {
+			r.decode.replica = other.decode.replica
+		}
 	}
 }
 
@@ -132,7 +150,7 @@ func (r *request) namePrefill() engine.Prefill {
 	if !r.sim.plan.naming {
 		return engine.Prefill{Instance: prefillName, DP: r.prefill.dp}
 	}
-	from := pick(r.sim.rng, []engine.Prefill{{Instance: prefillName}, {Address: prefillName + servicePort}, {Address: "unknown:80"}, {}}...)
+	from := pick(r.sim.rng, []engine.Prefill{{Instance: r.prefill.instance}, {Address: r.prefill.instance + servicePort}, {Address: "unknown:80"}, {}}...)
 	from.DP = pick(r.sim.rng, r.prefill.dp, r.prefill.dp, -1)
 	return from
 }
@@ -145,6 +163,11 @@ func (r *request) start(s *side) {
 	s.started = true
 	r.sim.later(s.delay, func() {
 		jobs := filter(s.jobs, (*job).connect)
+		if r.sim.plan.expects && s == &r.decode && len(jobs) > 0 {
+			pick(r.sim.rng, jobs...).expect()
+			r.sim.after(s.queued, func() { r.schedule(s) })
+			return
+		}
 		if r.sim.plan.naming && (s == &r.decode || r.order == prefillFirst || r.eager) {
 			r.schedule(s)
 			return
@@ -221,7 +244,7 @@ func (r *request) retry() {
 		return
 	}
 	r.retried = true
-	next := &request{sim: r.sim, prompt: r.prompt, order: r.order, limit: r.limit, connected: r.connected}
+	next := &request{sim: r.sim, prompt: r.prompt, order: r.order, limit: r.limit, lease: r.lease, connected: r.connected}
 	next.prefill.replica, next.decode.replica = r.prefill.replica, r.decode.replica
 	next.id.Attempt++
 	next.begin()

@@ -76,6 +76,9 @@ const eventsMost = 600_000
 func Run(seed uint64, o Options) (r Result) {
 	sim := &simulation{options: o, rng: rand.New(rand.NewPCG(seed, 0x6b76)), digest: fnvOffset, outcomes: map[messages.RoomID]*outcomes{}}
 	sim.plan = draw(sim.rng, seed%namingEvery == 0)
+	if isExtended(seed) {
+		sim.plan.extend(sim.rng)
+	}
 	if hasRings(seed) {
 		sim.plan.rings = drawRings(sim.rng, &sim.plan)
 	}
@@ -108,7 +111,7 @@ func (sim *simulation) begin() {
 	for range sim.plan.requests {
 		at := 300*time.Millisecond + sim.between(0, sim.plan.busyFor)
 		arrivals = append(arrivals, at)
-		sim.after(at, sim.newRequest().begin)
+		sim.after(at, sim.anyRequest().begin)
 	}
 	sim.scheduleFaults(arrivals)
 }
@@ -122,6 +125,9 @@ func (sim *simulation) addHosts(instance string) {
 		}
 		h := sim.hosts[len(sim.hosts)-1]
 		h.places = append(h.places, place{instance, e.Rank})
+		if sim.plan.bothRoles {
+			h.places = append(h.places, place{twins[instance], e.Rank})
+		}
 	}
 }
 

@@ -24,6 +24,8 @@ func (sim *simulation) drawScenario() scenario {
 	switch p, d := sim.plan.prefill, sim.plan.decode; {
 	case slices.Contains(sim.plan.decodes, unfitName):
 		return scenario{"incompatible instances", incompatible}
+	case sim.plan.expects && sim.chance(3) == 0:
+		return pick(sim.rng, leaseScenarios...)
 	case len(sim.plan.replicas) > 1 && sim.chance(3) > 0:
 		return scenario{"one replica stalls", stalledReplica}
 	case sim.plan.hashes && p.tp == d.tp && p.pp == d.pp && p.tp*p.pp > 1 && sim.chance(2) == 0: // no two decode ranks receive from the same prefill rank
@@ -126,10 +128,11 @@ func stalledReplica(sim *simulation) {
 		length = tokensMost
 		defer sim.fillPool(false)()
 	}
+	expects := sim.plan.expects && sim.chance(3) > 0 // they wait in the queue of a naming engine
 	for range sim.plan.prefill.pages*prefillPageTokens/int(length) + sim.chance(3) {
 		r := sim.script(length, false)
-		r.eager = true
-		if r.call(&r.prefill); asks {
+		r.eager, r.decode.queued = true, longLimit
+		if r.call(&r.prefill); asks || expects {
 			r.call(&r.decode)
 		}
 		defer each(r.jobs(), (*job).abort)

@@ -22,8 +22,10 @@ type server struct {
 	jobs    []*job        // jobs that hold pages or wait for the node, oldest first
 
 	// Naming engines only.
-	pools []kv.Pool
-	free  [][]uint32 // pages by pool, with the slots last
+	pools  []kv.Pool
+	spaces []int      // by pool: the index of its pages in free; groups that share memory have the same
+	free   [][]uint32 // pages, with the slots last
+	twin   *server    // the same server in its other role, which has the same memory and free pages; may be nil
 	// spoiled is set if a caller named another request's page and the node could not detect it. The
 	// oracle then stops checking this memory.
 	spoiled bool
@@ -36,12 +38,21 @@ func (p *process) newServer(at place) *server {
 	s.memory = make([]byte, s.kv.RegionBytes[0])
 	if p.sim.plan.naming {
 		s.pools = l.Pools(at.rank)
+		s.spaces = p.sim.plan.groups(at.instance).spaces(s.pools)
 		for _, pool := range s.pools {
 			s.free = append(s.free, upTo(pool.Pages))
 		}
 		s.free = append(s.free, upTo(slots))
 	}
+	if twin := find(p.servers, func(o *server) bool { return o.place == place{twins[at.instance], at.rank} }); twin != nil {
+		s.twin, twin.twin, s.memory, s.inode, s.free = twin, s, twin.memory, twin.inode, twin.free
+	}
 	return s
+}
+
+// pool returns the index of a table's pool.
+func (s *server) pool(t kv.PoolTable) int {
+	return slices.IndexFunc(s.pools, func(p kv.Pool) bool { return p.ID() == t.ID() })
 }
 
 // disconnect fails all jobs. A naming engine keeps their pages until it reconnects.

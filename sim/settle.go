@@ -18,7 +18,7 @@ func (sim *simulation) finish() {
 	case sim.chance(5) == 0:
 		sim.runScenario(pick(sim.rng, idleScenarios...))
 	default:
-		sim.newRequest().begin()
+		sim.anyRequest().begin()
 	}
 	sim.settle("after the last request")
 	sim.rest()
@@ -98,11 +98,22 @@ func (s *server) busy() string {
 		return "has a caller for room " + s.jobs[0].request.room.String()
 	case !e.machine.Idle():
 		return "has a room or a queued request"
-	case !every(s.sim.plan.replicas, func(r replica) bool { return e.p.paired[r.instance] || !s.prefill() && s.instance != r.instance }):
+	case !s.paired():
 		return "is not paired"
 	}
 	if h := e.machine.Holding(); h.PagesFree != h.PagesTotal || h.SlotsFree != h.SlotsTotal || h.RowsFree != h.RowsTotal || h.Waiting+h.Unannounced > 0 {
 		return fmt.Sprintf("holds %+v", h)
 	}
 	return ""
+}
+
+// paired reports whether the server's instance is ready to work with all that it exchanges requests with.
+func (s *server) paired() bool {
+	ready := s.engine.p.paired
+	if s.instance == backPrefillName || s.instance == backDecodeName {
+		return ready[instancePair{backPrefillName, backDecodeName}]
+	}
+	return every(s.sim.plan.replicas, func(r replica) bool {
+		return ready[instancePair{prefillName, r.instance}] || !s.prefill() && s.instance != r.instance
+	})
 }

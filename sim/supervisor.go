@@ -26,11 +26,8 @@ func (p *process) attach(s *server) {
 	}
 	limits, _ := engine.Limits{}.Resolve()
 	c := engine.Config{
-		Self: id, Role: messages.Role_ROLE_DECODE, Layout: l, MetaRows: s.kv.Meta.Rows, Limits: limits, Rooms: sim.plan.limits,
+		Self: id, Role: s.role(), Layout: l, MetaRows: s.kv.Meta.Rows, Limits: limits, Rooms: sim.plan.limits,
 		NewTag: sim.unique, NewGrantID: sim.newGrantID,
-	}
-	if s.prefill() {
-		c.Role = messages.Role_ROLE_PREFILL
 	}
 	if sim.plan.naming {
 		c.Naming = &engine.Naming{ValueBytes: valueBytes, Hashes: sim.plan.hashes, Offers: sim.plan.order == prefillFirst, Held: s.reconnect()}
@@ -55,7 +52,11 @@ func (p *process) attach(s *server) {
 
 // claim asks for the memory of a server, shifted by offset, and reports whether the engine got it.
 func (p *process) claim(id messages.Engine, s *server, offset uint64) bool {
-	_, err := p.owners.Claim(engine.MemoryOf(id, p.sim.plan.naming, s.layout, []engine.Region{{Inode: s.inode, Offset: offset}}))
+	m := engine.MemoryOf(id, p.sim.plan.naming, s.layout, []engine.Region{{Inode: s.inode, Offset: offset}})
+	if p.sim.plan.bothRoles {
+		m.SharesAs = s.role()
+	}
+	_, err := p.owners.Claim(m)
 	if err == nil && (s.engine != nil || len(s.earlier) > 0 && !p.sim.plan.naming) {
 		p.sim.fail("two-owners", "engine %s is attached to memory that %s still uses", id, s.name)
 	}
@@ -86,7 +87,7 @@ func (p *process) detach(s *server, pause time.Duration) {
 	e.detached = true
 	p.announce()
 	replace := func() {
-		if sim.chance(2) == 0 {
+		if sim.chance(2) == 0 && s.twin == nil {
 			i := slices.Index(p.servers, s)
 			s = p.newServer(s.place)
 			p.servers[i] = s

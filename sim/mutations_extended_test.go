@@ -1,0 +1,45 @@
+package sim
+
+// extendedMutations lists mistakes in the code for cache groups, both roles, expectations and leases.
+var extendedMutations = []mutation{
+	{
+		name: "groups-own-apart", rule: "groups: groups that share memory each have their own table of owners",
+		edits: []edit{{"internal/engine/pages.go", "id.Group = cmp.Or(p.shared[id.Group], id.Group)", "id.Group = cmp.Or(id.Group, p.shared[id.Group])"}},
+	},
+	{
+		name: "tracks-by-source", rule: "groups: components of one group at prefill use one page table at decode",
+		edits: []edit{{"kv/pair.go", " && t.target.ID() == there.pool()", ""}},
+	},
+	{
+		name: "tracks-by-target", rule: "groups: components of one group at decode use one page table at prefill",
+		edits: []edit{{"kv/pair.go", "t.source.ID() == c.pool() && ", ""}},
+	},
+	{
+		name: "state-from-group-0", rule: "groups: state in a group is read from the slot of group 0",
+		edits: []edit{{"kv/plan.go", "slot, ok := at.slotIn(group)", "slot, ok := at.slotIn(0)"}},
+	},
+	{
+		name: "one-role-per-memory", rule: "roles: a memory cannot be attached in both roles",
+		edits: []edit{{"internal/engine/owners.go", "m.SharesAs != other.SharesAs {", "m.SharesAs == other.SharesAs {"}},
+	},
+	{
+		name: "lease-not-renewed", rule: "leases: an expectation does not renew the lease",
+		edits: []edit{{"internal/engine/expect.go", "if i.at.After(renewed) {", "if i.at.After(renewed) && !i.expected {"}},
+	},
+	{
+		name: "lease-endless", rule: "leases: a request that nobody expects stays until its limit",
+		edits: []edit{{"internal/engine/expect.go", "if q.lease == 0 || q.ended", "if q.lease >= 0 || q.ended"}},
+	},
+	{
+		name: "expected-once", rule: "leases: an expectation is not repeated",
+		edits: []edit{{"internal/engine/expect.go", "\t\t\tm.announce(e)\n\t\t\te.askAt", "\t\t\te.askAt"}},
+	},
+	{
+		name: "expected-is-stalled", rule: "leases: expected requests are shed although prefill has pages",
+		edits: []edit{{"internal/engine/stall.go", " && (!i.expected || m.starved)", ""}},
+	},
+	{
+		name: "expected-never-stalls", rule: "leases: expected requests are never shed, and block the other replica",
+		edits: []edit{{"internal/engine/stall.go", "(!i.expected || m.starved)", "!i.expected"}},
+	},
+}
