@@ -2,6 +2,9 @@ package harness
 
 import (
 	"context"
+	"hash/crc32"
+	"os"
+	"strconv"
 	"testing"
 
 	"kvferry/kv"
@@ -22,10 +25,27 @@ const (
 // Modes lists all modes.
 var Modes = []Mode{Pooled, Named, Ring}
 
+// turnVariable makes each case run in only one mode. The cases are spread over the modes by their names, and the
+// variable's number rotates them: three consecutive numbers run everything.
+const turnVariable = "KVFERRY_TEST_TURN"
+
+func modesOf(t *testing.T) []Mode {
+	t.Helper()
+	text := os.Getenv(turnVariable)
+	if text == "" {
+		return Modes
+	}
+	turn, err := strconv.ParseUint(text, 10, 63)
+	if err != nil {
+		t.Fatalf("%s: got %q, want a whole number", turnVariable, text)
+	}
+	return []Mode{Modes[(uint64(crc32.ChecksumIEEE([]byte(t.Name())))+turn)%uint64(len(Modes))]}
+}
+
 // TestModes is like Test, with a subtest for each Mode. f must reach its engines through the methods of Engine.
 func TestModes(t *testing.T, f func(t *testing.T, w *Cluster)) {
 	t.Helper()
-	for _, mode := range Modes {
+	for _, mode := range modesOf(t) {
 		t.Run(string(mode), func(t *testing.T) {
 			virtual.Test(t, func(t *testing.T) {
 				w := NewCluster(t)
