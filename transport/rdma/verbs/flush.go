@@ -120,12 +120,22 @@ func (c *card) newLoop() (*loop, error) {
 	return l, nil
 }
 
-// read reads the first byte of each region that is still registered.
+// sharesDevice reports whether two regions are known to lie on one device. A read then flushes the writes to both.
+func (r *region) sharesDevice(other *region) bool {
+	return r == other || r.pci != "" && r.pci == other.pci
+}
+
+// read reads one byte of each device that still has one of the regions registered.
 func (l *loop) read(c *card, regions []*region) error {
 	key, _ := l.landing.keys()
 	to := []piece{{addr: addressOf(l.memory), length: 1, lkey: key}}
-	regions = slices.DeleteFunc(slices.Clone(regions), func(r *region) bool { return r.back[c.index] == nil })
-	for some := range slices.Chunk(regions, min(l.queue.size().Sends, flushRegions)) {
+	var devices []*region
+	for _, r := range regions {
+		if r.back[c.index] != nil && !slices.ContainsFunc(devices, r.sharesDevice) {
+			devices = append(devices, r)
+		}
+	}
+	for some := range slices.Chunk(devices, min(l.queue.size().Sends, flushRegions)) {
 		rows := make([]row, len(some))
 		for i, r := range some {
 			_, back := r.back[c.index].keys()

@@ -16,7 +16,7 @@ type grant struct {
 	rdma.Grant
 	immediate uint32
 	wire      *control.Grant
-	devices   []*region // its regions in device memory
+	devices   []*region // one of its regions on each device
 	revoked   bool
 	announced *session // the session that may write under it, or nil
 
@@ -106,7 +106,7 @@ func (p *Provider) Grant(g rdma.Grant) error {
 	}
 	e := &grant{Grant: g}
 	for i := range g.Ranges {
-		if r := p.memory[g.Ranges[i].Region]; r.back != nil && !slices.Contains(e.devices, r) {
+		if r := p.memory[g.Ranges[i].Region]; r.back != nil && !slices.ContainsFunc(e.devices, r.sharesDevice) {
 			e.devices = append(e.devices, r)
 		}
 	}

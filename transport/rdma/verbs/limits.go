@@ -79,9 +79,8 @@ const (
 	// microseconds unless the device is dead.
 	drainTimeout = 2 * time.Second
 
-	// A receiver flushes the NIC's pending writes to device memory by reading a byte of each region.
-	// flushRegions is how many regions one chain of requests reads. Regions are few, because an engine
-	// registers each pool of pages as one region.
+	// A receiver flushes the NIC's pending writes to device memory by reading a byte of each device.
+	// flushRegions is how many regions one chain of requests reads, which is more than a host has GPUs.
 	// flushBytes is the size of the read buffer, one page.
 	flushRegions = 16
 	flushBytes   = 4 << 10

@@ -21,6 +21,7 @@ type region struct {
 	piece uint64
 	near  uint64 // bit set of the nearest cards
 	keys  [][]registration
+	pci   string         // for device memory: the device's address, or "" if that is unknown
 	back  []registration // for device memory: each card's registration for reading back
 }
 
@@ -45,7 +46,7 @@ func (p *Provider) registerAll(m *rdma.Memory) (*region, error) {
 	}
 	w := window{dmabuf: -1}
 	if d := m.Device(); d != nil {
-		r.back = make([]registration, len(p.cards))
+		r.back, r.pci = make([]registration, len(p.cards)), m.Near().PCI
 		w.dmabuf, w.offset, w.addr = int(d.File.Fd()), d.Offset, d.Addr
 	} else {
 		w.addr = addressOf(m)
