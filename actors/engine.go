@@ -42,9 +42,10 @@ type EngineConfig struct {
 // Own configures an engine that names its own pages. Its actor takes engine.Call values as messages.
 type Own struct {
 	engine.Naming
-	Addresses []string // addresses by which requests name the instance
-	Tell      func(engine.Notice)
-	SlotBytes uint64 // not 0 if the last of EngineConfig.Memory is a ring with such slots
+	Addresses  []string // addresses by which requests name the instance
+	Tell       func(engine.Notice)
+	SlotBytes  uint64 // not 0 if the last of EngineConfig.Memory is a ring with such slots
+	Unexported string // why it has nothing else
 }
 
 // Engine is the state of an engine's actor. The actors of packages prefill and decode pass every
@@ -102,7 +103,7 @@ func (e *Engine) Start(c actor.Context) {
 	e.pid, e.supervisor = c.Self(), c.Parent()
 	m := &RegisterMemory{Owner: e.pid, Memory: e.Memory}
 	if e.Own != nil && e.Own.SlotBytes > 0 {
-		m.Ring = &Ring{Engine: e.Self, Cache: e.Kv.RegionBytes, SlotBytes: e.Own.SlotBytes, Tell: e.Own.Tell}
+		m.Ring = &Ring{Engine: e.Self, Cache: e.Kv.RegionBytes, SlotBytes: e.Own.SlotBytes, Unexported: e.Own.Unexported, Tell: e.Own.Tell}
 	}
 	c.Send(e.Transport, m)
 }

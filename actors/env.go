@@ -13,6 +13,7 @@ import (
 	"go.uber.org/zap"
 
 	"kvferry/internal/observe"
+	"kvferry/internal/paths"
 	"kvferry/transport/rdma"
 )
 
@@ -49,6 +50,9 @@ type Env struct {
 
 	// Names locates the node's actors in the system. The zero value uses DefaultPrefix.
 	Names Names
+
+	// Paths holds the node's settings paths and require.
+	Paths paths.Policy
 
 	// Base is applied to all Props before their own options. A simulation puts its mailbox and its
 	// fault-injecting middleware here. If such a middleware panics, the actor stops without a log entry.

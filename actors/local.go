@@ -108,7 +108,8 @@ type (
 		Owner  *actor.PID
 		Memory []*rdma.Memory
 
-		// Set for an engine whose cache travels through a ring. Memory then has only the ring.
+		// Set for an engine whose cache travels through a ring. The ring is the last of Memory, and
+		// the rest is what the engine has exported.
 		Ring *Ring
 	}
 	// MemoryRegistered answers RegisterMemory with one Region per Memory, in order.
@@ -153,7 +154,8 @@ type (
 		Regions []*messages.Region // of the receiving engine
 		Ranges  []kv.Range
 
-		From, To messages.Engine // needed if the receiving engine has a ring
+		From, To messages.Engine // needed if the receiving engine has a ring, or with Probed
+		Probed   bool            // the writer may probe the direct path
 	}
 	// RevokeGrant closes a grant as far as the providers can. GrantRevoked answers it.
 	RevokeGrant struct {
@@ -167,10 +169,11 @@ type (
 
 // Ring describes an engine that copies its cache itself, through slots of host memory.
 type Ring struct {
-	Engine    messages.Engine
-	Cache     []uint64 // the sizes of the cache's regions, which the node cannot reach
-	SlotBytes uint64
-	Tell      func(engine.Notice) // gets the orders; an engine.Done to the transport answers them
+	Engine     messages.Engine
+	Cache      []uint64 // the sizes of the cache's regions, and of its probe
+	Unexported string   // why Memory has only the ring
+	SlotBytes  uint64
+	Tell       func(engine.Notice) // gets the orders; an engine.Done to the transport answers them
 }
 
 // InFlight is a snapshot of the transport actor. At rest, only Sessions and Engines are above 0.

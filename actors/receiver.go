@@ -27,6 +27,7 @@ func (r *receiver) carryOut(c actor.Context, effect engine.Effect) transfer.Even
 	case engine.Install:
 		c.Send(e.Transport, &InstallGrant{
 			Owner: e.pid, Room: r.room.ID, Grant: f.Grant, Writer: f.Node, Regions: e.Regions, Ranges: f.Ranges, From: f.Writer, To: e.Self,
+			Probed: f.Probed,
 		})
 	case transfer.ReadMeta:
 		stamped, _ := e.ReadMeta(f.Row)

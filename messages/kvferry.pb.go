@@ -1677,7 +1677,12 @@ type Region struct {
 	Bytes uint64                 `protobuf:"varint,1,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	Keys  []*RegionKey           `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"` // one per provider that registered it
 	// Not 0 if the region is the engine's ring. The ring is the last region, and no shard lies in it.
-	SlotBytes     uint64 `protobuf:"varint,3,opt,name=slot_bytes,json=slotBytes,proto3" json:"slot_bytes,omitempty"`
+	// If the regions before it have keys, the last of them is the probe; see Ring in engine.proto.
+	SlotBytes uint64 `protobuf:"varint,3,opt,name=slot_bytes,json=slotBytes,proto3" json:"slot_bytes,omitempty"`
+	Device    bool   `protobuf:"varint,4,opt,name=device,proto3" json:"device,omitempty"` // the region lies in device memory
+	// Set only in an engine's last region, and only of use if either engine of a pair has a ring.
+	Indirect      string `protobuf:"bytes,5,opt,name=indirect,proto3" json:"indirect,omitempty"`            // why the cache may not take the direct path
+	NoRing        bool   `protobuf:"varint,6,opt,name=no_ring,json=noRing,proto3" json:"no_ring,omitempty"` // the engine's node allows only the direct path
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1731,6 +1736,27 @@ func (x *Region) GetSlotBytes() uint64 {
 		return x.SlotBytes
 	}
 	return 0
+}
+
+func (x *Region) GetDevice() bool {
+	if x != nil {
+		return x.Device
+	}
+	return false
+}
+
+func (x *Region) GetIndirect() string {
+	if x != nil {
+		return x.Indirect
+	}
+	return ""
+}
+
+func (x *Region) GetNoRing() bool {
+	if x != nil {
+		return x.NoRing
+	}
+	return false
 }
 
 type RegionKey struct {
@@ -2345,7 +2371,8 @@ type Readiness struct {
 	PrefillRoster []byte                 `protobuf:"bytes,4,opt,name=prefill_roster,json=prefillRoster,proto3" json:"prefill_roster,omitempty"` // roster hash; empty while the roster is incomplete
 	DecodeRoster  []byte                 `protobuf:"bytes,5,opt,name=decode_roster,json=decodeRoster,proto3" json:"decode_roster,omitempty"`
 	Ready         bool                   `protobuf:"varint,6,opt,name=ready,proto3" json:"ready,omitempty"`
-	Reasons       []*Reason              `protobuf:"bytes,7,rep,name=reasons,proto3" json:"reasons,omitempty"` // why the sender is not ready
+	Reasons       []*Reason              `protobuf:"bytes,7,rep,name=reasons,proto3" json:"reasons,omitempty"`                            // why the sender is not ready
+	FailedProbe   string                 `protobuf:"bytes,8,opt,name=failed_probe,json=failedProbe,proto3" json:"failed_probe,omitempty"` // why a prefill engine of the sender cannot take the direct path that the descriptions allow
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2427,6 +2454,13 @@ func (x *Readiness) GetReasons() []*Reason {
 		return x.Reasons
 	}
 	return nil
+}
+
+func (x *Readiness) GetFailedProbe() string {
+	if x != nil {
+		return x.FailedProbe
+	}
+	return ""
 }
 
 type ReadinessAck struct {
@@ -4682,6 +4716,7 @@ type Ring struct {
 	//	*Ring_Slot
 	//	*Ring_Filled
 	//	*Ring_Scattered
+	//	*Ring_Probed
 	Body          isRing_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4781,6 +4816,15 @@ func (x *Ring) GetScattered() *RingScattered {
 	return nil
 }
 
+func (x *Ring) GetProbed() *RingProbed {
+	if x != nil {
+		if x, ok := x.Body.(*Ring_Probed); ok {
+			return x.Probed
+		}
+	}
+	return nil
+}
+
 type isRing_Body interface {
 	isRing_Body()
 }
@@ -4801,6 +4845,10 @@ type Ring_Scattered struct {
 	Scattered *RingScattered `protobuf:"bytes,13,opt,name=scattered,proto3,oneof"`
 }
 
+type Ring_Probed struct {
+	Probed *RingProbed `protobuf:"bytes,14,opt,name=probed,proto3,oneof"`
+}
+
 func (*Ring_Ask) isRing_Body() {}
 
 func (*Ring_Slot) isRing_Body() {}
@@ -4809,9 +4857,12 @@ func (*Ring_Filled) isRing_Body() {}
 
 func (*Ring_Scattered) isRing_Body() {}
 
+func (*Ring_Probed) isRing_Body() {}
+
 // RingAsk asks for a slot (writer -> receiver). RingSlot answers it, or RingScattered with an error.
 type RingAsk struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	Probe         bool                   `protobuf:"varint,1,opt,name=probe,proto3" json:"probe,omitempty"` // the part is a probe of the direct path
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4846,11 +4897,19 @@ func (*RingAsk) Descriptor() ([]byte, []int) {
 	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{58}
 }
 
+func (x *RingAsk) GetProbe() bool {
+	if x != nil {
+		return x.Probe
+	}
+	return false
+}
+
 // RingSlot opens one slot to the sender's provider (receiver -> writer).
 type RingSlot struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Grant         []byte                 `protobuf:"bytes,1,opt,name=grant,proto3" json:"grant,omitempty"`    // covers the slot
-	Offset        uint64                 `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"` // in the ring's region
+	Offset        uint64                 `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"` // in the ring's region, or in `probe`
+	Probe         *Region                `protobuf:"bytes,3,opt,name=probe,proto3" json:"probe,omitempty"`    // for a probe: the region that the grant is for
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4899,12 +4958,20 @@ func (x *RingSlot) GetOffset() uint64 {
 	return 0
 }
 
+func (x *RingSlot) GetProbe() *Region {
+	if x != nil {
+		return x.Probe
+	}
+	return nil
+}
+
 // RingFilled reports that a part has landed in its slot, and where its bytes belong (writer -> receiver).
 type RingFilled struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Pieces        []byte                 `protobuf:"bytes,1,opt,name=pieces,proto3" json:"pieces,omitempty"` // as in Order, in engine.proto
 	Units         []byte                 `protobuf:"bytes,2,opt,name=units,proto3" json:"units,omitempty"`
 	Arrivals      []*Arrivals            `protobuf:"bytes,3,rep,name=arrivals,proto3" json:"arrivals,omitempty"` // the slot holds the part once these are counted; their generation is not set
+	Probe         []byte                 `protobuf:"bytes,4,opt,name=probe,proto3" json:"probe,omitempty"`       // for a probe, instead of the table: the bytes that were sent, or none if that has failed
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4960,6 +5027,13 @@ func (x *RingFilled) GetArrivals() []*Arrivals {
 	return nil
 }
 
+func (x *RingFilled) GetProbe() []byte {
+	if x != nil {
+		return x.Probe
+	}
+	return nil
+}
+
 // RingScattered ends a part (receiver -> writer). Without an error, its bytes are in the receiver's pages.
 type RingScattered struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -4999,6 +5073,67 @@ func (*RingScattered) Descriptor() ([]byte, []int) {
 }
 
 func (x *RingScattered) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
+// RingProbed ends a probe, unless RingScattered with an error does (receiver -> writer). One field is set.
+type RingProbed struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Intact        bool                   `protobuf:"varint,1,opt,name=intact,proto3" json:"intact,omitempty"`
+	Wrong         bool                   `protobuf:"varint,2,opt,name=wrong,proto3" json:"wrong,omitempty"` // other bytes have arrived
+	Error         string                 `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`  // the bytes could not be compared
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RingProbed) Reset() {
+	*x = RingProbed{}
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[62]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RingProbed) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RingProbed) ProtoMessage() {}
+
+func (x *RingProbed) ProtoReflect() protoreflect.Message {
+	mi := &file_kvferry_v1_kvferry_proto_msgTypes[62]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RingProbed.ProtoReflect.Descriptor instead.
+func (*RingProbed) Descriptor() ([]byte, []int) {
+	return file_kvferry_v1_kvferry_proto_rawDescGZIP(), []int{62}
+}
+
+func (x *RingProbed) GetIntact() bool {
+	if x != nil {
+		return x.Intact
+	}
+	return false
+}
+
+func (x *RingProbed) GetWrong() bool {
+	if x != nil {
+		return x.Wrong
+	}
+	return false
+}
+
+func (x *RingProbed) GetError() string {
 	if x != nil {
 		return x.Error
 	}
@@ -5131,12 +5266,15 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	" \x03(\v2\x12.kvferry.v1.RegionR\aregions\x12\x19\n" +
 	"\bcp_split\x18\v \x01(\rR\acpSplit\x12\x1c\n" +
 	"\taddresses\x18\f \x03(\tR\taddresses\x12\x1a\n" +
-	"\bprotocol\x18\r \x01(\rR\bprotocol\"h\n" +
+	"\bprotocol\x18\r \x01(\rR\bprotocol\"\xb5\x01\n" +
 	"\x06Region\x12\x14\n" +
 	"\x05bytes\x18\x01 \x01(\x04R\x05bytes\x12)\n" +
 	"\x04keys\x18\x02 \x03(\v2\x15.kvferry.v1.RegionKeyR\x04keys\x12\x1d\n" +
 	"\n" +
-	"slot_bytes\x18\x03 \x01(\x04R\tslotBytes\"W\n" +
+	"slot_bytes\x18\x03 \x01(\x04R\tslotBytes\x12\x16\n" +
+	"\x06device\x18\x04 \x01(\bR\x06device\x12\x1a\n" +
+	"\bindirect\x18\x05 \x01(\tR\bindirect\x12\x17\n" +
+	"\ano_ring\x18\x06 \x01(\bR\x06noRing\"W\n" +
 	"\tRegionKey\x12\x1a\n" +
 	"\bprovider\x18\x01 \x01(\tR\bprovider\x12\x16\n" +
 	"\x06region\x18\x02 \x01(\x04R\x06region\x12\x16\n" +
@@ -5192,7 +5330,7 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x06region\x18\x01 \x01(\rR\x06region\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x04R\x06offset\x12\x1b\n" +
 	"\trow_bytes\x18\x03 \x01(\x04R\browBytes\x12\x12\n" +
-	"\x04rows\x18\x04 \x01(\rR\x04rows\"\xe9\x01\n" +
+	"\x04rows\x18\x04 \x01(\rR\x04rows\"\x8c\x02\n" +
 	"\tReadiness\x12\x18\n" +
 	"\aprefill\x18\x01 \x01(\tR\aprefill\x12\x16\n" +
 	"\x06decode\x18\x02 \x01(\tR\x06decode\x12\x1a\n" +
@@ -5200,7 +5338,8 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x0eprefill_roster\x18\x04 \x01(\fR\rprefillRoster\x12#\n" +
 	"\rdecode_roster\x18\x05 \x01(\fR\fdecodeRoster\x12\x14\n" +
 	"\x05ready\x18\x06 \x01(\bR\x05ready\x12,\n" +
-	"\areasons\x18\a \x03(\v2\x12.kvferry.v1.ReasonR\areasons\"\\\n" +
+	"\areasons\x18\a \x03(\v2\x12.kvferry.v1.ReasonR\areasons\x12!\n" +
+	"\ffailed_probe\x18\b \x01(\tR\vfailedProbe\"\\\n" +
 	"\fReadinessAck\x12\x18\n" +
 	"\aprefill\x18\x01 \x01(\tR\aprefill\x12\x16\n" +
 	"\x06decode\x18\x02 \x01(\tR\x06decode\x12\x1a\n" +
@@ -5371,7 +5510,7 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	"\x05Cause\x12)\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x15.kvferry.v1.CauseKindR\x04kind\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12\x16\n" +
-	"\x06origin\x18\x03 \x01(\tR\x06origin\"\xb2\x02\n" +
+	"\x06origin\x18\x03 \x01(\tR\x06origin\"\xe4\x02\n" +
 	"\x04Ring\x126\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\v2\x16.kvferry.v1.GenerationR\n" +
@@ -5382,19 +5521,28 @@ const file_kvferry_v1_kvferry_proto_rawDesc = "" +
 	" \x01(\v2\x13.kvferry.v1.RingAskH\x00R\x03ask\x12*\n" +
 	"\x04slot\x18\v \x01(\v2\x14.kvferry.v1.RingSlotH\x00R\x04slot\x120\n" +
 	"\x06filled\x18\f \x01(\v2\x16.kvferry.v1.RingFilledH\x00R\x06filled\x129\n" +
-	"\tscattered\x18\r \x01(\v2\x19.kvferry.v1.RingScatteredH\x00R\tscatteredB\x06\n" +
-	"\x04body\"\t\n" +
-	"\aRingAsk\"8\n" +
+	"\tscattered\x18\r \x01(\v2\x19.kvferry.v1.RingScatteredH\x00R\tscattered\x120\n" +
+	"\x06probed\x18\x0e \x01(\v2\x16.kvferry.v1.RingProbedH\x00R\x06probedB\x06\n" +
+	"\x04body\"\x1f\n" +
+	"\aRingAsk\x12\x14\n" +
+	"\x05probe\x18\x01 \x01(\bR\x05probe\"b\n" +
 	"\bRingSlot\x12\x14\n" +
 	"\x05grant\x18\x01 \x01(\fR\x05grant\x12\x16\n" +
-	"\x06offset\x18\x02 \x01(\x04R\x06offset\"l\n" +
+	"\x06offset\x18\x02 \x01(\x04R\x06offset\x12(\n" +
+	"\x05probe\x18\x03 \x01(\v2\x12.kvferry.v1.RegionR\x05probe\"\x82\x01\n" +
 	"\n" +
 	"RingFilled\x12\x16\n" +
 	"\x06pieces\x18\x01 \x01(\fR\x06pieces\x12\x14\n" +
 	"\x05units\x18\x02 \x01(\fR\x05units\x120\n" +
-	"\barrivals\x18\x03 \x03(\v2\x14.kvferry.v1.ArrivalsR\barrivals\"%\n" +
+	"\barrivals\x18\x03 \x03(\v2\x14.kvferry.v1.ArrivalsR\barrivals\x12\x14\n" +
+	"\x05probe\x18\x04 \x01(\fR\x05probe\"%\n" +
 	"\rRingScattered\x12\x14\n" +
-	"\x05error\x18\x01 \x01(\tR\x05error*?\n" +
+	"\x05error\x18\x01 \x01(\tR\x05error\"P\n" +
+	"\n" +
+	"RingProbed\x12\x16\n" +
+	"\x06intact\x18\x01 \x01(\bR\x06intact\x12\x14\n" +
+	"\x05wrong\x18\x02 \x01(\bR\x05wrong\x12\x14\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error*?\n" +
 	"\x04Role\x12\x14\n" +
 	"\x10ROLE_UNSPECIFIED\x10\x00\x12\x10\n" +
 	"\fROLE_PREFILL\x10\x01\x12\x0f\n" +
@@ -5434,7 +5582,7 @@ func file_kvferry_v1_kvferry_proto_rawDescGZIP() []byte {
 }
 
 var file_kvferry_v1_kvferry_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_kvferry_v1_kvferry_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
+var file_kvferry_v1_kvferry_proto_msgTypes = make([]protoimpl.MessageInfo, 63)
 var file_kvferry_v1_kvferry_proto_goTypes = []any{
 	(Role)(0),                 // 0: kvferry.v1.Role
 	(CauseKind)(0),            // 1: kvferry.v1.CauseKind
@@ -5502,6 +5650,7 @@ var file_kvferry_v1_kvferry_proto_goTypes = []any{
 	(*RingSlot)(nil),          // 63: kvferry.v1.RingSlot
 	(*RingFilled)(nil),        // 64: kvferry.v1.RingFilled
 	(*RingScattered)(nil),     // 65: kvferry.v1.RingScattered
+	(*RingProbed)(nil),        // 66: kvferry.v1.RingProbed
 }
 var file_kvferry_v1_kvferry_proto_depIdxs = []int32{
 	4,  // 0: kvferry.v1.Envelope.from:type_name -> kvferry.v1.NodeRef
@@ -5590,12 +5739,14 @@ var file_kvferry_v1_kvferry_proto_depIdxs = []int32{
 	63, // 83: kvferry.v1.Ring.slot:type_name -> kvferry.v1.RingSlot
 	64, // 84: kvferry.v1.Ring.filled:type_name -> kvferry.v1.RingFilled
 	65, // 85: kvferry.v1.Ring.scattered:type_name -> kvferry.v1.RingScattered
-	43, // 86: kvferry.v1.RingFilled.arrivals:type_name -> kvferry.v1.Arrivals
-	87, // [87:87] is the sub-list for method output_type
-	87, // [87:87] is the sub-list for method input_type
-	87, // [87:87] is the sub-list for extension type_name
-	87, // [87:87] is the sub-list for extension extendee
-	0,  // [0:87] is the sub-list for field type_name
+	66, // 86: kvferry.v1.Ring.probed:type_name -> kvferry.v1.RingProbed
+	20, // 87: kvferry.v1.RingSlot.probe:type_name -> kvferry.v1.Region
+	43, // 88: kvferry.v1.RingFilled.arrivals:type_name -> kvferry.v1.Arrivals
+	89, // [89:89] is the sub-list for method output_type
+	89, // [89:89] is the sub-list for method input_type
+	89, // [89:89] is the sub-list for extension type_name
+	89, // [89:89] is the sub-list for extension extendee
+	0,  // [0:89] is the sub-list for field type_name
 }
 
 func init() { file_kvferry_v1_kvferry_proto_init() }
@@ -5650,6 +5801,7 @@ func file_kvferry_v1_kvferry_proto_init() {
 		(*Ring_Slot)(nil),
 		(*Ring_Filled)(nil),
 		(*Ring_Scattered)(nil),
+		(*Ring_Probed)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -5657,7 +5809,7 @@ func file_kvferry_v1_kvferry_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvferry_v1_kvferry_proto_rawDesc), len(file_kvferry_v1_kvferry_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   62,
+			NumMessages:   63,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -16,6 +16,7 @@ import (
 	"kvferry/actors"
 	"kvferry/cluster"
 	"kvferry/internal/observe/tracing"
+	"kvferry/internal/paths"
 	"kvferry/internal/socket"
 	"kvferry/node/remoting"
 	"kvferry/transport/rdma"
@@ -83,8 +84,16 @@ type Config struct {
 
 	// Providers lists the data transports in order of preference. Two nodes use the first shared
 	// provider that connects. The default is shm, verbs (if the host has RDMA devices), tcp. A node
-	// whose engines use device memory must list only verbs.
+	// whose engines use device memory without a ring must list only verbs.
 	Providers []string
+
+	// Paths limits the paths of pairs in which an engine has a ring, as on a GPU: direct, ring, or both, which is
+	// the default. With direct alone, short pieces go direct too, and a pair that cannot is not ready.
+	Paths []string
+
+	// Require keeps pairs from falling back. It lists the slowest acceptable provider, direct, or both. A pair
+	// that would use a slower provider, or the ring, is not ready.
+	Require []string
 
 	// Verbs configures the verbs provider. The node overwrites Bind, AdvertiseHost and AdvertisePort,
 	// and supplies Log if it is nil. Start fails if a device listed in Devices is unavailable.
@@ -146,7 +155,8 @@ type Config struct {
 	Embed Embed
 
 	// Set by resolve.
-	socketGroup                    int    // the ID of EngineSocketGroup
+	socketGroup                    int // the ID of EngineSocketGroup
+	paths                          paths.Policy
 	defaultProviders               bool   // Providers was empty
 	bindHost                       string // the host part of Bind
 	dataHost                       string // the host on which the tcp provider listens
@@ -240,6 +250,9 @@ func (c Config) resolve() (Config, error) {
 		c.Embed.Clock = actors.RealClock{}
 	}
 	if err := c.resolveProviders(); err != nil {
+		return c, err
+	}
+	if c.paths, err = paths.Parse(c.Paths, c.Require, Providers()); err != nil {
 		return c, err
 	}
 	if err := c.Checksum.Check(); err != nil {

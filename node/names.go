@@ -94,6 +94,8 @@ type (
 	Member = cluster.Member
 	// PairStatus reports whether two instances are paired, or why not.
 	PairStatus = pairing.PairStatus
+	// PathStatus is an element of [PairStatus].Paths.
+	PathStatus = pairing.PathStatus
 	// EngineStatus describes a known engine.
 	EngineStatus = pairing.EngineStatus
 	// Holding counts an engine's resources, such as PagesFree, PagesTotal and Rooms.

@@ -59,7 +59,7 @@ func (h host) Attach(ctx context.Context, a *socket.Attachment, notify func(deci
 	e, err := h.n.spawnAndAttach(ctx, config, a.Role, attachment{
 		own: &actors.Own{
 			Naming:    decide.Naming{ValueBytes: a.ValueBytes, Hashes: a.Hashes, Offers: a.Offers, Layers: layers(&layout, a.Rank), Held: a.Held},
-			Addresses: a.Addresses, Tell: notify, SlotBytes: a.SlotBytes,
+			Addresses: a.Addresses, Tell: notify, SlotBytes: a.SlotBytes, Unexported: a.Unexported,
 		},
 		external: true, unmaps: true, bothRoles: a.BothRoles,
 	})

@@ -1,6 +1,7 @@
 package pairing
 
 import (
+	"kvferry/internal/paths"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
 )
@@ -57,6 +58,9 @@ type DirectoryConfig struct {
 	// engines choose their own pages (see kv.FactPages).
 	SeeAll bool
 
+	// Paths, if set, keeps pairs from being ready while their provider or path is slower than it requires.
+	Paths *paths.Policy
+
 	Limits Limits
 }
 
@@ -74,6 +78,16 @@ type PairStatus struct {
 
 	// Reasons lists why the pair accepts no new rooms.
 	Reasons []*messages.Reason
+
+	// Paths lists the ways that the caches of this node's engines take. It is empty until their links have been up.
+	Paths []PathStatus
+}
+
+// PathStatus describes a way that caches take between two instances.
+type PathStatus struct {
+	Provider string
+	Path     string // mapped, direct or ring
+	Why      string // for ring: why not direct
 }
 
 // PairState is the state of a pair of instances.
@@ -85,7 +99,8 @@ const (
 	Gathering PairState = iota + 1
 	// Mismatched means that the two deployments are incompatible.
 	Mismatched
-	// Waiting means that a link is down or suspect, or that another node is not ready.
+	// Waiting means that a link is down or suspect, that another node is not ready, or that the
+	// provider or path is slower than required.
 	Waiting
 	// Ready means that the pair accepts new rooms.
 	Ready

@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"kvferry/internal/paths"
 	"kvferry/kv"
 	"kvferry/messages"
 )
@@ -39,6 +40,8 @@ type Directory struct {
 
 	// forgotten holds, by name, the incarnation of each lost node that may still have the local catalog.
 	forgotten map[string]uint64
+
+	failedProbes map[enginePair]string // see PathProbed
 
 	attending         []*remoteNode // the nodes that the current step must visit
 	deadlines         deadlines
@@ -96,19 +99,20 @@ func (c *claim) place() place { return place{c.Engine.Instance, c.Engine.Rank} }
 
 // NewDirectory returns an empty Directory.
 func NewDirectory(c DirectoryConfig) *Directory {
-	c.Limits = c.Limits.Resolve()
+	c.Limits, c.Paths = c.Limits.Resolve(), cmp.Or(c.Paths, &paths.Policy{})
 	return &Directory{
-		c:        c,
-		remotes:  map[messages.Node]*remoteNode{},
-		slots:    map[place]*slot{},
-		rosters:  map[string]*roster{},
-		pairs:    map[pairName]*pair{},
-		version:  c.FirstVersion + 1,
-		sequence: c.FirstVersion,
-		parts:    [][]*claim{nil},
-		owners:   map[string]*remoteNode{},
-		stale:    map[string]bool{},
-		causes:   map[string]*messages.Cause{},
+		c:            c,
+		remotes:      map[messages.Node]*remoteNode{},
+		slots:        map[place]*slot{},
+		rosters:      map[string]*roster{},
+		pairs:        map[pairName]*pair{},
+		version:      c.FirstVersion + 1,
+		sequence:     c.FirstVersion,
+		parts:        [][]*claim{nil},
+		owners:       map[string]*remoteNode{},
+		stale:        map[string]bool{},
+		failedProbes: map[enginePair]string{},
+		causes:       map[string]*messages.Cause{},
 	}
 }
 
@@ -141,6 +145,8 @@ func (d *Directory) Step(now time.Time, ev DirectoryEvent) []DirectoryEffect {
 		d.onLinkFenced(ev)
 	case NodeProbed:
 		d.onNodeProbed(ev)
+	case PathProbed:
+		d.onPathProbed(ev)
 	case CatalogReceived:
 		d.onCatalog(ev.From, ev.Catalog)
 	case CatalogAcked:
@@ -246,6 +252,7 @@ func (d *Directory) Heard(version uint64) bool {
 }
 
 func (d *Directory) onDetach(ev Detach) {
+	d.forgetProbes(ev.Engine)
 	d.arriving = slices.DeleteFunc(d.arriving, func(c *claim) bool { return c.Engine == ev.Engine })
 	s := d.slots[place{ev.Engine.Instance, ev.Engine.Rank}]
 	if s == nil {

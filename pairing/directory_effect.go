@@ -39,11 +39,17 @@ type (
 	}
 
 	// PairUnfit reports that two instances cannot run any room, although both rosters are
-	// complete. The instances are incompatible, or this node's engines were left off a roster.
-	// A PairUnfit without Reasons retracts the report after a roster has changed.
+	// complete. The instances are incompatible, this node's engines were left off a roster, or a
+	// provider or path is slower than required. A PairUnfit without Reasons retracts the report.
 	PairUnfit struct {
 		Prefill, Decode string
 		Reasons         []*messages.Reason
+	}
+
+	// PathsFound reports each change of PairStatus.Paths, unless it becomes empty.
+	PathsFound struct {
+		Prefill, Decode string
+		Paths           []PathStatus
 	}
 
 	// PairDown reports that a pairing has ended because an engine died, was detached or
@@ -79,8 +85,8 @@ type (
 	// ProbeNode checks whether a node responds. NodeProbed answers it.
 	ProbeNode struct{ Node messages.Node }
 
-	// FenceNode ends a generation with a node whose engine was replaced. LinkFenced
-	// answers it.
+	// FenceNode ends a generation with a node whose engine was replaced, or whose provider is
+	// slower than required. LinkFenced answers it.
 	FenceNode struct {
 		Node       messages.Node
 		Generation rdma.Generation
@@ -104,6 +110,7 @@ func (PairWaiting) directoryEffect() {}
 func (PairUnfit) directoryEffect()   {}
 func (PairDown) directoryEffect()    {}
 func (EngineLost) directoryEffect()  {}
+func (PathsFound) directoryEffect()  {}
 func (Seen) directoryEffect()        {}
 func (ProbeNode) directoryEffect()   {}
 func (FenceNode) directoryEffect()   {}

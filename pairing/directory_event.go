@@ -25,6 +25,7 @@ type (
 	LinkUp struct {
 		Node       messages.Node
 		Address    string
+		Provider   string
 		Generation rdma.Generation
 	}
 
@@ -77,6 +78,13 @@ type (
 		Alive bool
 	}
 
+	// PathProbed reports why a probe of the direct path from a local engine has failed. Without Failure, it
+	// reports that an earlier failure no longer counts.
+	PathProbed struct {
+		From, To messages.Engine
+		Failure  string
+	}
+
 	// CatalogReceived, CatalogAcked, ReadinessReceived and ReadinessAcked carry the
 	// messages that a Link has delivered.
 	CatalogReceived struct {
@@ -113,4 +121,5 @@ func (Tick) directoryEvent()              {}
 func (NodeListed) directoryEvent()        {}
 func (LinkRequested) directoryEvent()     {}
 func (NodeFound) directoryEvent()         {}
+func (PathProbed) directoryEvent()        {}
 func (LinkIdle) directoryEvent()          {}

@@ -31,6 +31,10 @@ type pair struct {
 	rosters [2]*roster      // prefill, decode
 	nodes   []messages.Node // the nodes to which this node needs a link; see counterparts
 	reaches []reach         // the link state of each of those nodes
+	probed  bool            // the result of a probe has changed, here or in a node's report
+
+	ways       []way              // rebuilt with the report
+	unaccepted []*messages.Reason // as PairUnfit has reported them
 
 	// pairing is set from PairUp until PairDown. waiting is true while PairWaiting
 	// applies.
@@ -130,10 +134,14 @@ func (d *Directory) consider(p *pair, prefill, decode *roster) {
 		changed = true
 	}
 	outside := slices.Concat(prefill.reasons(prefill.outside), decode.reasons(decode.outside), tooOld(prefill, decode))
+	d.updateReport(p, prefill, decode)
+	if rs := d.unaccepted(p); !slices.EqualFunc(rs, p.unaccepted, sameText) {
+		p.unaccepted, changed = rs, true
+	}
+	outside = append(outside, p.unaccepted...)
 	if unfit := whole && (!p.fit.Compatible() || len(outside) > 0); p.unfit != unfit || unfit && changed {
 		d.emitUnfit(p, unfit, outside)
 	}
-	d.updateReport(p, prefill, decode)
 	switch {
 	case p.report.GetReady() && !d.waits(p):
 		d.up(p, prefill, decode)

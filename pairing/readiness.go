@@ -24,7 +24,7 @@ const (
 // updateReport rebuilds the local readiness report for a pair if its inputs have changed,
 // and updates the set of nodes that must receive it.
 func (d *Directory) updateReport(p *pair, prefill, decode *roster) {
-	changed := p.report == nil
+	changed := p.report == nil || p.probed
 	if of := [2]*roster{prefill, decode}; p.rosters != of {
 		p.rosters, p.nodes, changed = of, d.counterparts(prefill, decode), true
 	}
@@ -32,10 +32,12 @@ func (d *Directory) updateReport(p *pair, prefill, decode *roster) {
 		p.reaches, changed = slices.Clone(d.reaches), true
 	}
 	rejected := d.rejected(p.name)
-	others := !maps.EqualFunc(rejected, p.rejected, func(a, b *messages.Reason) bool { return a.Text == b.Text })
+	others := !maps.EqualFunc(rejected, p.rejected, sameText)
 	if !changed && !others {
 		return
 	}
+	p.probed = false
+	d.updateWays(p, prefill, decode)
 	if w := d.buildReport(p, prefill, decode); p.report == nil || others || !proto.Equal(w, p.report) {
 		d.sequence++
 		w.Sequence = d.sequence
@@ -53,6 +55,8 @@ func (d *Directory) updateReport(p *pair, prefill, decode *roster) {
 	d.address(p, to)
 }
 
+func sameText(a, b *messages.Reason) bool { return a.Text == b.Text }
+
 // buildReport returns the current readiness report for a pair. It keeps the previous
 // report's sequence, so that the two can be compared.
 func (d *Directory) buildReport(p *pair, prefill, decode *roster) *messages.Readiness {
@@ -68,7 +72,8 @@ func (d *Directory) buildReport(p *pair, prefill, decode *roster) *messages.Read
 	if prefill.whole() && decode.whole() {
 		w.Reasons = append(w.Reasons, fitReasons(p.fit)...)
 	}
-	w.Reasons = append(w.Reasons, shared(prefill, decode)...)
+	w.Reasons = slices.Concat(w.Reasons, shared(prefill, decode), d.fallbacks(p.ways))
+	w.FailedProbe = d.failedProbe(prefill, decode)
 	w.Reasons = append(w.Reasons, d.unreached(p.reaches)...)
 	w.Reasons = w.Reasons[:min(len(w.Reasons), maxReportReasons)]
 	w.Ready = len(w.Reasons) == 0
@@ -139,6 +144,7 @@ func (p *pair) reportFor(node messages.Node) *messages.Readiness {
 type reach struct {
 	node        messages.Node
 	up, suspect bool
+	provider    string
 	refusedBy   string
 }
 
@@ -146,7 +152,7 @@ func (d *Directory) appendReaches(to []reach, nodes []messages.Node) []reach {
 	for _, node := range nodes {
 		r := reach{node: node}
 		if n := d.remotes[node]; n != nil {
-			r.up, r.suspect, r.refusedBy = n.up, n.suspect, n.refusedBy
+			r.up, r.suspect, r.provider, r.refusedBy = n.up, n.suspect, n.provider, n.refusedBy
 		}
 		to = append(to, r)
 	}
@@ -235,10 +241,10 @@ func (d *Directory) onReadiness(from messages.Node, w *messages.Readiness) {
 		if n.reports == nil {
 			n.reports = map[pairName]*messages.Readiness{}
 		}
-		n.reports[name], known = w, w
 		if p := d.pairs[name]; p != nil {
-			p.touched = true
+			p.touched, p.probed = true, p.probed || w.GetFailedProbe() != "" || known.GetFailedProbe() != ""
 		}
+		n.reports[name], known = w, w
 	}
 	// A lower sequence means that the peer lost its state. Acknowledge the highest
 	// sequence seen, so that it continues from there.

@@ -12,12 +12,14 @@ import (
 
 // remoteNode holds the Directory's state for one incarnation of another node.
 type remoteNode struct {
-	node    messages.Node
-	address string // empty until the link first comes up
-	up      bool
-	idle    bool // the link is idle; up stays true
-	suspect bool
-	random  uint64 // the state of jitter
+	node     messages.Node
+	address  string    // empty until the link first comes up
+	provider string    // of the last generation that was up
+	retryAt  time.Time // see retryProvider; zero if the provider is accepted
+	up       bool
+	idle     bool // the link is idle; up stays true
+	suspect  bool
+	random   uint64 // the state of jitter
 	contact
 	scheduling
 
@@ -69,6 +71,12 @@ func (d *Directory) onLinkUp(ev LinkUp) {
 	if !n.reachable() || !n.idle { // an idle link has lost no message
 		n.resume()
 		d.touchNode(n)
+	}
+	if n.provider != ev.Provider {
+		d.touchNode(n)
+	}
+	if n.provider, n.retryAt = ev.Provider, (time.Time{}); !d.accepts(n.provider) {
+		n.retryAt = d.now.Add(d.c.Limits.ProviderRetry)
 	}
 	d.attend(n)
 	n.up, n.idle, n.suspect, n.superseded = true, false, false, false

@@ -63,6 +63,9 @@ func (d *Directory) visit(n *remoteNode) {
 	if reached(d.now, n.checkAt) {
 		d.checkCatalog(n)
 	}
+	if reached(d.now, n.retryAt) {
+		d.retryProvider(n)
+	}
 	if n.permit != nil && reached(d.now, n.permitEnd) {
 		n.returnPermit()
 	}
@@ -70,7 +73,7 @@ func (d *Directory) visit(n *remoteNode) {
 		n.queued = true
 		d.outbound.queue = append(d.outbound.queue, n)
 	}
-	next := n.checkAt
+	next := earlier(n.checkAt, n.retryAt)
 	if n.reachable() && !(n.idle && n.queued) {
 		next = earlier(next, d.sendDue(n))
 	}

@@ -18,7 +18,7 @@ func (d *Directory) Pairs() []PairStatus {
 			State:       p.state(prefill, decode),
 			PrefillHave: len(prefill.claims), PrefillWant: prefill.want, PrefillRoster: prefill.hash,
 			DecodeHave: len(decode.claims), DecodeWant: decode.want, DecodeRoster: decode.hash,
-			Reasons: d.waitReasons(p),
+			Reasons: d.waitReasons(p), Paths: statuses(p.ways),
 		})
 	}
 	return all

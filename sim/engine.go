@@ -28,6 +28,8 @@ type attachment struct {
 
 	regions []*messages.Region
 	ring    []byte // nil if the cache is mapped
+	probe   []byte // nil unless the cache is exported
+	scratch []byte // for the probes of an engine without a ring
 	copier  copier
 
 	// For the oracle.

@@ -16,7 +16,7 @@ var ringMutations = []mutation{
 	},
 	{
 		name: "slot-free-before-gather", rule: "ring: a slot is reused before its gather is answered",
-		edits: []edit{{"internal/ring/send.go", "f.ring != nil && p.state != gathering {", "f.ring != nil {"}},
+		edits: []edit{{"internal/ring/send.go", "p.ring != nil && p.state != gathering {", "p.ring != nil {"}},
 	},
 	{
 		name: "gather-slot-leaked", rule: "ring: the slot of a gather that outlives its room is never freed",
@@ -37,6 +37,26 @@ var ringMutations = []mutation{
 	{
 		name: "quiesce-keeps-parts", rule: "ring: orders are given for a quiesced room",
 		edits: []edit{{"internal/ring/machine.go", "m.endFlow(f, rdma.Refused, errQuiesced)", "_ = f"}},
+	},
+	{
+		name: "direct-without-probe", rule: "direct: a write passes the rings by before a probe has arrived",
+		edits: []edit{{"internal/ring/direct.go", "case k.passed[of]:", "case true:"}},
+	},
+	{
+		name: "probe-only-at-first", rule: "direct: later generations are not probed",
+		edits: []edit{{"internal/ring/direct.go", "case k.passed[of]:", "case k.passed[of] || k.generation.Number > 2:"}},
+	},
+	{
+		name: "probe-not-compared", rule: "direct: any probe that arrives counts as intact",
+		edits: []edit{{"internal/ring/probe.go", "bytes.Equal(ev.Bytes, in.filled.GetProbe())", "bytes.Equal(nil, nil)"}},
+	},
+	{
+		name: "probe-not-fetched", rule: "direct: a probe is compared before it is gathered from its device",
+		edits: []edit{{"internal/ring/probe.go", "if in.ring.scratch {", "if true {"}},
+	},
+	{
+		name: "verdict-not-kept", rule: "direct: a lost verdict on a probe is not repeated",
+		edits: []edit{{"internal/ring/receive.go", "m.emit(Send{k.node, g.verdict})", ""}},
 	},
 	{
 		name: "ring-never-repeats", rule: "ring: a lost message is not repeated",

@@ -16,7 +16,8 @@ type grant struct {
 	id       rdma.GrantID
 	room     *room
 	writer   messages.Node
-	slot     bool   // it covers a slot of the engine's ring, and its events go to the ring
+	slot     bool // it covers a slot of the engine's ring, and its events go to the ring
+	target   area
 	mask     bitset // the bytes that it covers
 	revoked  bool
 	closed   bool
@@ -179,7 +180,9 @@ func (sim *simulation) place(q *piece, other *process, g *grant) {
 			}
 		}
 		copy(g.memory()[to:to+n], q.bytes[at:])
-		at += int(n)
+		if at += int(n); sim.garbles(q, g) {
+			g.memory()[to]++
+		}
 	})
 }
 
@@ -205,12 +208,7 @@ func eachRow(c *kv.Copy, visit func(from, to, n uint64)) {
 	}
 }
 
-func (g *grant) memory() []byte {
-	if g.slot {
-		return g.room.engine.ring
-	}
-	return g.room.engine.server.memory
-}
+func (g *grant) memory() []byte { return g.target.bytes }
 
 func (c *nic) grant(id rdma.GrantID) *grant {
 	return find(c.grants, func(g *grant) bool { return g.id == id })
@@ -233,11 +231,12 @@ func (s bitset) overlaps(other bitset) bool {
 
 // install puts a room's grant in force.
 func (c *nic) install(r *room, f engine.Install) {
-	g := &grant{id: f.Grant, room: r, writer: f.Node}
+	g := &grant{id: f.Grant, room: r, writer: f.Node, target: r.engine.area(r.engine.regions, 0)}
 	g.cover(f.Ranges)
-	if c.checkGrant(g); r.engine.ring != nil {
+	if c.checkGrant(g); r.engine.ring != nil || f.Probed {
 		c.installInRing(g, f)
-	} else {
+	}
+	if r.engine.ring == nil || f.Probed {
 		c.open(g)
 	}
 	r.engine.answer(r.id, &engine.GrantInstalled{Room: r.id, Grant: g.id})

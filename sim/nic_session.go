@@ -54,7 +54,7 @@ func (c *nic) connect(peer messages.Node, e pairing.Connect) {
 	}
 	s := &session{nic: c, peer: peer, gen: e.Generation, unsure: map[rdma.GrantID]bool{}}
 	c.sessions = append(c.sessions, s)
-	c.stepRings(ring.Connect{Node: peer, Generation: s.gen})
+	c.stepRings(ring.Connect{Node: peer, Generation: s.gen, Provider: simProvider})
 	until := c.sim.now + nicDial
 	if e.Dial {
 		c.sim.after(c.sim.latency(), func() { s.dial(until) })

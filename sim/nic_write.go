@@ -17,6 +17,7 @@ type write struct {
 	tag     *tag
 	id      rdma.WriteID
 	grant   rdma.GrantID
+	source  area
 	session *session
 	pieces  []*piece
 	left    int // pieces without an answer
@@ -24,6 +25,7 @@ type write struct {
 	refused bool
 	done    bool
 	part    uint64 // not 0 if the write is a ring's
+	probe   bool
 }
 
 // piece is the part of a write that travels on one stripe.
@@ -77,6 +79,7 @@ func (c *nic) post(r *room, f engine.Post) {
 	case c.sim.plan.rings.any():
 		c.postToRing(r, f)
 	default:
+		x.source = r.engine.area(r.engine.regions, 0)
 		c.start(s, x, f.Tag, f.Copies)
 	}
 }
@@ -160,10 +163,9 @@ func (s *session) send(q *piece) {
 		q.stripe = s.stripe(q.first)
 	}
 	x.began = true
-	source := x.room.engine.ring
-	if source == nil {
+	source := x.source.bytes
+	if x.source.cache {
 		x.room.checkRead()
-		source = x.room.engine.server.memory
 	}
 	q.eachRow(func(_, _, n uint64) { q.n += n })
 	q.bytes = make([]byte, 0, q.n)
@@ -283,7 +285,9 @@ func (s *session) complete(x *write, o rdma.Outcome) {
 // ended removes a write from the count of its tag.
 func (c *nic) ended(x *write, o rdma.Outcome) {
 	t := x.tag
-	t.flying--
+	if t.flying--; x.probe { // its room knows nothing of it
+		o = rdma.NotPosted
+	}
 	if g := x.session.gen; o == rdma.Unknown && !x.session.over && !slices.Contains(t.unknown, g) {
 		t.unknown = append(t.unknown, g)
 	}

@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"fmt"
 	"math/rand/v2"
 	"slices"
 	"time"
@@ -18,6 +17,7 @@ import (
 type ringPlan struct {
 	prefill, decode ringSize
 	stops, fails    bool // engines stop for seconds with open orders; orders fail
+	direct          directPlan
 }
 
 // ringSize is zero for an engine whose cache is mapped.
@@ -51,6 +51,7 @@ type rings struct {
 	alarm   alarm
 	events  []ring.Event // the first is being handled
 	rooms   map[ringRoom]*room
+	engines map[messages.Engine]*attachment
 	grants  []*grant // of rooms, in force
 }
 
@@ -61,19 +62,34 @@ type ringRoom struct {
 
 func (c *nic) startRings() {
 	l := &c.sim.plan.limits
-	m := ring.New(ring.Limits{ResendFirst: l.ResendFirst, ResendMost: l.ResendMost, Drain: l.Drain, Patience: l.Stall}, c.sim.newGrantID)
-	c.rings = rings{machine: m, rooms: map[ringRoom]*room{}, alarm: alarm{p: c.p, due: m.Deadline, tick: func() { c.stepRings(ring.Tick{}) }}}
+	m := ring.New(ring.Limits{
+		ResendFirst: l.ResendFirst, ResendMost: l.ResendMost, Drain: l.Drain, Patience: l.Stall,
+		Reprobe: l.Drain, PieceBytes: c.sim.plan.rings.direct.pieceBytes,
+	}, c.sim.newGrantID)
+	c.rings = rings{
+		machine: m, rooms: map[ringRoom]*room{}, engines: map[messages.Engine]*attachment{},
+		alarm: alarm{p: c.p, due: m.Deadline, tick: func() { c.stepRings(ring.Tick{}) }},
+	}
 }
+
+const simProvider = "sim"
+
+var simKeys = []*messages.RegionKey{{Provider: simProvider, Region: 1}}
 
 // register gives an engine its regions, and a new ring if the plan has one for it.
 func (e *attachment) register() {
-	keys, size := []*messages.RegionKey{{Provider: "sim", Region: 1}}, e.sim.plan.rings.decode
+	keys, size := simKeys, e.sim.plan.rings.decode
 	if e.server.prefill() {
 		size = e.sim.plan.rings.prefill
 	}
 	cache := &messages.Region{Bytes: uint64(len(e.server.memory)), Keys: keys}
+	e.p.nic.rings.engines[e.id] = e
 	if e.regions = []*messages.Region{cache}; size.slots > 0 {
 		e.ring, cache.Keys = make([]byte, size.slots*size.slotBytes), nil
+		if e.sim.plan.rings.direct.exported {
+			e.probe, cache.Keys, cache.Device = make([]byte, size.slots*ring.ProbeBytes), keys, true
+			e.regions = append(e.regions, &messages.Region{Bytes: uint64(len(e.probe)), Keys: keys, Device: true})
+		}
 		e.regions = append(e.regions, &messages.Region{Bytes: uint64(len(e.ring)), Keys: keys, SlotBytes: size.slotBytes})
 		e.copier = copier{queue: mailbox{p: e.p}, open: map[messages.RoomID]int{}, granted: map[messages.RoomID][]*grant{}}
 		e.p.nic.stepRings(ring.Attach{Engine: e.id, Regions: e.regions})
@@ -92,7 +108,9 @@ func (c *nic) postToRing(r *room, f engine.Post) {
 func (c *nic) installInRing(g *grant, f engine.Install) {
 	r, e := g.room, g.room.engine
 	c.rings.rooms[ringRoom{e.id, r.id}], c.rings.grants = r, append(c.rings.grants, g)
-	e.copier.granted[r.id] = append(e.copier.granted[r.id], g)
+	if e.ring != nil {
+		e.copier.granted[r.id] = append(e.copier.granted[r.id], g)
+	}
 	c.stepRings(ring.Install{From: f.Writer, To: e.id, Node: f.Node, Room: r.id, Grant: g.id, Ranges: f.Ranges})
 }
 
@@ -144,11 +162,18 @@ func (c *nic) carryRing(effect ring.Effect) {
 		c.p.toLink(f.Node, pairing.Submit{Body: f.Message})
 	case ring.Fence:
 		c.p.fenceLink(f.Node, f.Generation, f.Reason)
+	case ring.Pass:
+		c.sim.covered.add(coverDirect)
+		r := rooms[ringRoom{f.From, f.Room}]
+		c.start(c.session(f.Node), &write{room: r, id: f.Write, grant: f.Grant, source: r.engine.area(f.Source, 0)}, f.Tag, f.Copies)
 	case ring.Move:
-		x := &write{room: rooms[ringRoom{f.Engine, f.Room}], id: rdma.WriteID(f.Part), grant: f.Grant, part: f.Part}
-		c.start(c.session(f.Node), x, f.Tag, f.Copies)
+		x := &write{room: rooms[ringRoom{f.Engine, f.Room}], id: rdma.WriteID(f.Part), grant: f.Grant, part: f.Part, probe: f.Probe}
+		if x.source = x.room.engine.area(f.Source, f.Copies[0].Source.Region); !c.refusesProbe(f) {
+			c.start(c.session(f.Node), x, f.Tag, f.Copies)
+		}
 	case ring.OpenSlot:
 		g := &grant{id: f.Grant, room: rooms[ringRoom{f.Engine, f.Room}], writer: f.Writer, slot: true}
+		g.target = g.room.engine.area(f.Regions, f.Range.Region)
 		g.cover([]kv.Range{f.Range})
 		c.checkSlot(g)
 		c.open(g)
@@ -157,14 +182,14 @@ func (c *nic) carryRing(effect ring.Effect) {
 			c.revoke(g.room.engine, engine.Revoke{Room: g.room.id, Grant: g.id})
 		}
 	default:
-		panic(fmt.Sprintf("ring: unknown effect %T", effect))
+		c.carryProbe(effect)
 	}
 }
 
 // checkSlot checks that no peer may still write a slot that is opened.
 func (c *nic) checkSlot(g *grant) {
 	for _, other := range c.grants {
-		if other.slot && other.room.engine == g.room.engine && other.mask.overlaps(g.mask) {
+		if other.slot && &other.memory()[0] == &g.memory()[0] && other.mask.overlaps(g.mask) {
 			c.sim.fail("shared-slot", "%s opens a slot for room %s that room %s may still write", g.room.engine.server.name, g.room.id, other.room.id)
 		}
 	}
@@ -205,7 +230,7 @@ func (e *attachment) carryOut(o ring.Order) {
 		done.Error = "injected fault"
 	} else {
 		sim.covered.add(coverOrder)
-		o.Apply(func(uint64) []byte { return e.server.memory }, e.ring)
+		o.Apply(func(region uint64) []byte { return e.area(e.regions, uint32(region)).bytes }, e.ring)
 	}
 	sim.overSocket(&e.calls, func() {
 		e.p.nic.inbox.put(func() {
@@ -220,8 +245,8 @@ func (e *attachment) checkOrder(o ring.Order) {
 	if e.callers[o.Room].freed {
 		e.sim.fail("order-after-free", "%s copies for room %s, whose pages were given back", e.server.name, o.Room)
 	}
-	o.Table.EachRow(func(_, offset, _, bytes uint64) {
-		for b := offset; o.Scatter && b < offset+bytes; b++ {
+	o.Table.EachRow(func(region, offset, _, bytes uint64) {
+		for b := offset; o.Scatter && region == 0 && b < offset+bytes; b++ {
 			if !slices.ContainsFunc(e.copier.granted[o.Room], func(g *grant) bool { return g.mask.has(b) }) {
 				e.sim.fail("outside", "%s scatters a byte of room %s to %d, outside its grants", e.server.name, o.Room, b)
 			}

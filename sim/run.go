@@ -81,6 +81,9 @@ func Run(seed uint64, o Options) (r Result) {
 	}
 	if hasRings(seed) {
 		sim.plan.rings = drawRings(sim.rng, &sim.plan)
+		if exports(seed) {
+			sim.plan.rings.direct = drawDirect(sim.rng)
+		}
 	}
 	defer func() {
 		if p := recover(); p != nil { // from runFor, or from a state machine

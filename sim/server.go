@@ -69,7 +69,7 @@ func (s *server) disconnect() {
 // reconnect returns the requests whose pages earlier attachments may still touch, and frees all other pages.
 func (s *server) reconnect() (held []engine.Held) {
 	for _, e := range s.earlier {
-		if e.ring == nil { // otherwise only the server itself has touched its pages
+		if e.ring == nil || e.probe != nil { // otherwise only the server itself has touched its pages
 			held = append(held, e.open...)
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"math"
 	"slices"
 
+	"kvferry/internal/paths"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
@@ -50,7 +51,9 @@ func (s *Sender) plan() {
 			if !s.absoluteBy.isSet() {
 				s.absoluteBy.set(s.now.Add(s.limits.writing(t.length)))
 			}
-			t.next++
+			if t.next++; s.merges(t) {
+				copies = paths.MergeCopies(copies)
+			}
 			for _, piece := range split(copies, s.limits.WriteBytes) {
 				w := &write{target: t, copies: piece, bytes: copyBytes(piece)}
 				t.writes = append(t.writes, w)
@@ -58,6 +61,14 @@ func (s *Sender) plan() {
 			}
 		}
 	}
+}
+
+// merges reports whether the length of a write's pieces decides its path. The copies must be merged before they
+// are split, which would part a layer's keys from its values.
+func (s *Sender) merges(t *target) bool {
+	own, _ := s.pairing.Member(true, s.self.Rank)
+	other, _ := s.pairing.Member(false, t.receiver.Rank)
+	return paths.Chooses(own.Regions, other.Regions)
 }
 
 // layersOf returns the layers that chunk n adds. The zero range means all layers.

@@ -103,7 +103,7 @@ func (a *Actor) Receive(c actor.Context) {
 	case *actors.FromPeer:
 		a.onFromPeer(c, m)
 	case *actors.LinkUp:
-		a.step(c, pairing.LinkUp{Node: m.Node, Address: m.Address, Generation: m.Generation})
+		a.step(c, pairing.LinkUp{Node: m.Node, Address: m.Address, Provider: m.Provider, Generation: m.Generation})
 	case *actors.LinkDown:
 		a.step(c, pairing.LinkDown{Node: m.Node})
 	case *actors.LinkSuspect:
@@ -121,6 +121,8 @@ func (a *Actor) Receive(c actor.Context) {
 	case *pairing.LinkRequested:
 		a.step(c, *m)
 	case *pairing.LinkIdle:
+		a.step(c, *m)
+	case *pairing.PathProbed:
 		a.step(c, *m)
 	case *AwaitPair:
 		a.awaiting = append(a.awaiting, m)
@@ -148,7 +150,7 @@ func (a *Actor) Receive(c actor.Context) {
 func (a *Actor) onStarted(c actor.Context) {
 	a.timer = actors.NewTimer(a.config.Env, c)
 	a.directory = pairing.NewDirectory(pairing.DirectoryConfig{
-		Self: a.config.Self, Limits: a.config.Limits, SeeAll: true,
+		Self: a.config.Self, Limits: a.config.Limits, SeeAll: true, Paths: &a.config.Env.Paths,
 		FirstVersion: uint64(a.config.Env.Clock.Now().Sub(a.config.Started)),
 	})
 }
@@ -196,6 +198,8 @@ func (a *Actor) carry(c actor.Context, effects []pairing.DirectoryEffect) {
 			c.Send(a.config.Engines, &actors.PairWaiting{Prefill: e.Prefill, Decode: e.Decode, Why: strings.Join(texts(e.Reasons), "; ")})
 		case pairing.PairUnfit:
 			a.reportUnfit(c, e)
+		case pairing.PathsFound:
+			a.logPaths(e)
 		case pairing.PairDown:
 			a.config.Env.Log.Info("pair down", zap.String("prefill", e.Prefill), zap.String("decode", e.Decode), zap.String("cause", e.Cause.GetText()))
 			c.Send(a.config.Engines, &e)
@@ -278,6 +282,16 @@ func (a *Actor) reportUnfit(c actor.Context, e pairing.PairUnfit) {
 			fmt.Sprintf("%s and %s do not work together: %s", e.Prefill, e.Decode, strings.Join(all, "; ")), a.config.Self.String())
 	}
 	c.Send(a.config.Engines, m)
+}
+
+func (a *Actor) logPaths(e pairing.PathsFound) {
+	for _, p := range e.Paths {
+		fields := []zap.Field{zap.String("prefill", e.Prefill), zap.String("decode", e.Decode), zap.String("provider", p.Provider), zap.String("path", p.Path)}
+		if p.Why != "" {
+			fields = append(fields, zap.String("why", p.Why))
+		}
+		a.config.Env.Log.Info("path of a pair", fields...)
+	}
 }
 
 // answerPaired answers each AwaitPair whose pair is ready.

@@ -115,6 +115,8 @@ func (a *Actor) Receive(c actor.Context) {
 		a.onRegisterMemory(m)
 	case *registered:
 		a.onRegistered(c, m)
+	case *scratchRegistered:
+		a.onScratchRegistered(c, m)
 	case *deregistered:
 		a.onDeregistered(m)
 	case *actors.EndOwner:

@@ -8,6 +8,7 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 
 	"kvferry/actors"
+	"kvferry/internal/paths"
 	"kvferry/internal/ring"
 	"kvferry/kv"
 	"kvferry/messages"
@@ -31,18 +32,23 @@ func (a *Actor) onInstallGrant(c actor.Context, m *actors.InstallGrant) {
 }
 
 // install installs a grant with every provider, because the next generation may use another one. A grant for
-// a cache that no provider reaches is installed with the ring alone.
+// the cache of an engine with a ring is installed with the ring, and with the providers that reach that cache.
 func (a *Actor) install(c actor.Context, m *actors.InstallGrant, slot bool) error {
 	if a.grants[m.Grant] != nil {
 		return rdma.ErrExists
 	}
-	providers := a.providers
-	if !slot && hasRing(m.Regions) {
-		if a.rings.owners[m.To] == nil {
-			return errDetached
-		}
-		providers = nil
-		a.stepRings(c, ring.Install{From: m.From, To: m.To, Node: m.Writer, Room: m.Room, Grant: m.Grant, Ranges: m.Ranges})
+	providers, inRing := a.providers, !slot && (hasRing(m.Regions) || m.Probed)
+	if inRing && !a.introduce(m.Owner, m.To) {
+		return errDetached
+	}
+	if hasRing(m.Regions) {
+		providers = slices.DeleteFunc(slices.Clone(providers), func(p *provider) bool {
+			if !slot {
+				return !m.Probed || !paths.Memory(m.Regions).ReachedBy(p.Name())
+			}
+			_, err := regionID(m.Regions, m.Ranges[0].Region, p.Name()) // a probe's cell lies in device memory
+			return err != nil
+		})
 	}
 	for i, p := range providers {
 		ranges, err := wireRanges(m.Ranges, m.Regions, p.Name())
@@ -51,7 +57,7 @@ func (a *Actor) install(c actor.Context, m *actors.InstallGrant, slot bool) erro
 		}
 		if err != nil {
 			// No peer knows the ID yet, so nothing can land under it.
-			for _, q := range a.providers[:i] {
+			for _, q := range providers[:i] {
 				q.Revoke(m.Grant)
 			}
 			return fmt.Errorf("grant with %s: %w", p.Name(), err)
@@ -59,6 +65,9 @@ func (a *Actor) install(c actor.Context, m *actors.InstallGrant, slot bool) erro
 	}
 	a.grants[m.Grant] = &grant{
 		room: m.Room, owner: m.Owner, writer: m.Writer, asked: map[*provider]bool{}, open: map[*provider]string{}, slot: slot,
+	}
+	if inRing {
+		a.stepRings(c, ring.Install{From: m.From, To: m.To, Node: m.Writer, Room: m.Room, Grant: m.Grant, Ranges: m.Ranges})
 	}
 	return nil
 }

@@ -3,11 +3,13 @@ package transport
 import (
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/asynkron/protoactor-go/actor"
 	"go.uber.org/zap"
 
 	"kvferry/actors"
+	"kvferry/internal/paths"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
 )
@@ -21,6 +23,9 @@ type registration struct {
 
 	engine messages.Engine // set once the engine has to do with a ring, its own or a peer's
 	ring   *actors.Ring    // nil if the engine's cache is mapped
+
+	slots   *rdma.Memory       // the ring, or else scratch memory for probes, or nil
+	scratch []*messages.Region // set if slots is scratch memory
 }
 
 type (
@@ -45,16 +50,14 @@ func (a *Actor) inBackground(work func() any) {
 	a.pumps.Go(func() { a.sendSelf(work()) })
 }
 
-// onRegisterMemory registers with every provider, or with none.
 func (a *Actor) onRegisterMemory(m *actors.RegisterMemory) {
 	r := &registration{owner: m.Owner, busy: true, ring: m.Ring}
 	a.memory[m.Owner.Id] = r
-	memory := m.Memory
 	if m.Ring != nil {
-		memory = memory[len(memory)-1:]
+		r.slots = m.Memory[len(m.Memory)-1]
 	}
 	a.inBackground(func() any {
-		regions, err := a.register(memory)
+		regions, err := a.registerEngine(m)
 		return &registered{registration: r, regions: regions, err: err}
 	})
 }
@@ -74,13 +77,61 @@ func (a *Actor) onRegistered(c actor.Context, m *registered) {
 	c.Send(r.owner, &actors.MemoryRegistered{Regions: r.regions, Err: m.err})
 }
 
-// register registers all memory with every provider. It runs in a background goroutine.
-func (a *Actor) register(all []*rdma.Memory) ([]*messages.Region, error) {
+// registerEngine returns the regions of an engine, as its description lists them. It runs in a background goroutine.
+func (a *Actor) registerEngine(m *actors.RegisterMemory) ([]*messages.Region, error) {
+	mustWork := m.Memory
+	if m.Ring != nil {
+		mustWork = m.Memory[len(m.Memory)-1:]
+	}
+	regions, err := a.register(mustWork, a.providers...)
+	if err != nil || len(regions) == 0 {
+		return nil, err
+	}
+	last := regions[len(regions)-1]
+	if last.NoRing = a.env.Paths.NoRing; a.env.Paths.NoDirect {
+		last.Indirect = "the setting paths does not allow the direct path"
+	}
+	if m.Ring == nil {
+		return regions, nil
+	}
+	cache := make([]*messages.Region, len(m.Ring.Cache))
+	for i, bytes := range m.Ring.Cache {
+		cache[i] = &messages.Region{Bytes: bytes}
+	}
+	if last.SlotBytes = m.Ring.SlotBytes; last.Indirect == "" {
+		last.Indirect = messages.CutText(a.tryExport(cache, m.Memory[:len(m.Memory)-1], m.Ring.Unexported), paths.WhyBytesMost)
+	}
+	return append(cache, last), nil
+}
+
+// tryExport adds to a cache the keys of each provider that accepts all of its export. If none does, it returns why.
+func (a *Actor) tryExport(cache []*messages.Region, export []*rdma.Memory, unexported string) (why string) {
+	if len(export) == 0 {
+		return "the engine has not exported its cache" + strings.TrimSuffix(": "+unexported, ": ")
+	}
+	why = "the node has no provider that reaches device memory"
+	for _, p := range a.providers {
+		regions, err := a.register(export, p)
+		if err != nil && !errors.Is(err, rdma.ErrDeviceMemory) {
+			why = err.Error()
+		}
+		for i, r := range regions {
+			cache[i].Keys, cache[i].Device = append(cache[i].Keys, r.Keys...), true
+		}
+	}
+	if len(cache[0].Keys) > 0 {
+		return ""
+	}
+	return why
+}
+
+// register registers all memory with each of the providers, or nothing. It runs in a background goroutine.
+func (a *Actor) register(all []*rdma.Memory, with ...*provider) ([]*messages.Region, error) {
 	regions := make([]*messages.Region, 0, len(all))
 	for i, memory := range all {
-		region := &messages.Region{Bytes: memory.Len()}
+		region := &messages.Region{Bytes: memory.Len(), Device: memory.Device() != nil}
 		regions = append(regions, region)
-		for _, p := range a.providers {
+		for _, p := range with {
 			d, err := p.Register(memory)
 			if errors.Is(err, rdma.ErrDeviceMemory) {
 				err = fmt.Errorf("%w: every provider of the node must reach device memory: use verbs alone", err)

@@ -78,6 +78,7 @@ func (a *Actor) endIfDone(e *ending) {
 		}
 		a.inBackground(func() any {
 			a.deregister(e.memory.regions)
+			a.freeScratch(e.memory)
 			return &deregistered{e}
 		})
 		return

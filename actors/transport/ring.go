@@ -2,12 +2,13 @@ package transport
 
 import (
 	"errors"
-	"fmt"
 
 	"github.com/asynkron/protoactor-go/actor"
 
 	"kvferry/actors"
 	"kvferry/internal/engine"
+	"kvferry/internal/observe"
+	"kvferry/internal/paths"
 	"kvferry/internal/ring"
 	"kvferry/kv"
 	"kvferry/messages"
@@ -24,20 +25,10 @@ type rings struct {
 	events  []ring.Event // the first is being handled; its effects have caused the others
 }
 
-func hasRing(regions []*messages.Region) bool {
-	_, slotBytes := ring.Of(regions)
-	return slotBytes > 0
-}
+func hasRing(regions []*messages.Region) bool { return paths.Memory(regions).HasRing() }
 
-// attachRing completes the regions of an engine whose ring is registered: those of its cache come first.
 func (a *Actor) attachRing(c actor.Context, r *registration) {
-	own := r.regions[0]
-	own.SlotBytes, r.regions = r.ring.SlotBytes, nil
-	for _, bytes := range r.ring.Cache {
-		r.regions = append(r.regions, &messages.Region{Bytes: bytes})
-	}
-	r.regions, r.engine = append(r.regions, own), r.ring.Engine
-	a.rings.owners[r.engine] = r
+	r.engine, a.rings.owners[r.ring.Engine] = r.ring.Engine, r
 	a.stepRings(c, ring.Attach{Engine: r.engine, Regions: r.regions})
 }
 
@@ -48,12 +39,20 @@ func (a *Actor) detachRing(c actor.Context, r *registration) {
 	}
 }
 
+// introduce lets the machine name an engine, and reports whether that is still attached.
+func (a *Actor) introduce(owner *actor.PID, e messages.Engine) bool {
+	r := a.memory[owner.Id]
+	if r == nil || r.engine != e && (r.ring != nil || r.engine != messages.Engine{}) {
+		return false
+	}
+	r.engine, a.rings.owners[e] = e, r
+	return true
+}
+
 func (a *Actor) postToRing(c actor.Context, m *actors.PostWrite) error {
-	r := a.memory[m.Owner.Id]
-	if r == nil || r.ring != nil && r.engine != m.From {
+	if !a.introduce(m.Owner, m.From) {
 		return errDetached
 	}
-	r.engine, a.rings.owners[m.From] = m.From, r
 	a.stepRings(c, ring.Post{
 		From: m.From, To: m.To, Node: m.Node, Room: m.Room, Tag: m.Tag, Write: m.Write, Grant: m.Grant,
 		Source: m.Source, Target: m.Target, Copies: m.Copies,
@@ -83,6 +82,9 @@ func (a *Actor) carryRing(c actor.Context, effect ring.Effect) {
 	case ring.Order:
 		a.rings.owners[e.Engine].ring.Tell(engine.Order(e))
 	case ring.Written:
+		if e.Outcome == rdma.Landed {
+			a.env.Recorder.Add(observe.RingBytes, e.Bytes)
+		}
 		a.toRoom(c, e.Engine, e.Room, &actors.WriteDone{
 			Room: e.Room, Write: e.Write, Generation: e.Generation, Outcome: e.Outcome, Err: e.Err, Bytes: e.Bytes, Arrivals: e.Arrivals,
 		})
@@ -100,17 +102,24 @@ func (a *Actor) carryRing(c actor.Context, effect ring.Effect) {
 		if s := a.sessionOf(rdma.SessionID{Peer: e.Node.String(), Generation: e.Generation}); s != nil {
 			c.Send(s.reply, &actors.FenceLink{Node: e.Node, Generation: e.Generation, Reason: e.Reason})
 		}
+	case ring.Pass:
+		err := a.begin(c, a.sessions[e.Node.String()], &actors.PostWrite{
+			Owner: a.rings.owners[e.From].owner, Room: e.Room, Tag: e.Tag, Write: e.Write, Grant: e.Grant, Source: e.Source, Target: e.Target, Copies: e.Copies,
+		}, route{direct: true})
+		if err != nil {
+			a.toRoom(c, e.From, e.Room, &actors.WriteNotTaken{Room: e.Room, Write: e.Write, Err: err})
+		}
 	case ring.Move:
 		err := a.begin(c, a.sessions[e.Node.String()], &actors.PostWrite{
 			Owner: a.rings.owners[e.Engine].owner, Room: e.Room, Tag: e.Tag, Grant: e.Grant, Source: e.Source, Target: e.Target, Copies: e.Copies,
-		}, e.Part)
+		}, route{part: e.Part, probe: e.Probe})
 		if err != nil {
 			a.stepRings(c, ring.Moved{Part: e.Part, Outcome: rdma.Refused, Err: err})
 		}
 	case ring.OpenSlot:
 		r := a.rings.owners[e.Engine]
 		err := a.install(c, &actors.InstallGrant{
-			Owner: r.owner, Room: e.Room, Grant: e.Grant, Writer: e.Writer, Regions: r.regions, Ranges: []kv.Range{e.Range},
+			Owner: r.owner, Room: e.Room, Grant: e.Grant, Writer: e.Writer, Regions: e.Regions, Ranges: []kv.Range{e.Range},
 		}, true)
 		if err != nil {
 			a.stepRings(c, ring.SlotClosed{Grant: e.Grant, Err: err})
@@ -120,7 +129,7 @@ func (a *Actor) carryRing(c actor.Context, effect ring.Effect) {
 			a.revoke(e.Grant, g)
 		}
 	default:
-		panic(fmt.Sprintf("transport: unknown effect %T of the rings", effect))
+		a.carryProbe(c, effect)
 	}
 }
 

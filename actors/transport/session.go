@@ -45,7 +45,7 @@ func (a *Actor) onConnectSession(c actor.Context, m *actors.ConnectSession) {
 		return
 	}
 	a.sessions[s.id.Peer] = s
-	a.stepRings(c, ring.Connect{Node: s.node, Generation: s.generation})
+	a.stepRings(c, ring.Connect{Node: s.node, Generation: s.generation, Provider: p.Name()})
 	err := p.Connect(rdma.Connection{Session: s.id, Self: a.self.String(), Dial: m.Dial, Endpoint: m.Endpoint})
 	if err != nil {
 		fail(fmt.Errorf("connect to %s: %w", m.Node, err))

@@ -9,6 +9,7 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 
 	"kvferry/actors"
+	"kvferry/internal/observe"
 	"kvferry/internal/ring"
 	"kvferry/kv"
 	"kvferry/messages"
@@ -26,7 +27,14 @@ type write struct {
 	owner *actor.PID
 	room  messages.RoomID
 	name  rdma.WriteID // the ID that the room uses
-	part  uint64       // not 0 if the write is a ring's; its outcome then goes to the ring
+	route
+}
+
+// route says what a ring.Machine has made of a write. It is zero if neither engine has a ring.
+type route struct {
+	part   uint64 // not 0 if the write is a ring's; its outcome then goes to the ring
+	probe  bool   // the part is a probe
+	direct bool   // the write passes the rings by
 }
 
 // tag tracks the writes of one room while any is in flight or had an unknown outcome.
@@ -52,7 +60,7 @@ func (a *Actor) onPostWrite(c actor.Context, m *actors.PostWrite) {
 	case hasRing(m.Source) || hasRing(m.Target):
 		err = a.postToRing(c, m)
 	default:
-		err = a.begin(c, s, m, 0)
+		err = a.begin(c, s, m, route{})
 	}
 	if err != nil {
 		c.Send(a.env.RoomOr(m.Owner, m.Room), &actors.WriteNotTaken{Room: m.Room, Write: m.Write, Err: err})
@@ -60,7 +68,7 @@ func (a *Actor) onPostWrite(c actor.Context, m *actors.PostWrite) {
 }
 
 // begin posts or queues a write of a room, or a part of a ring.
-func (a *Actor) begin(c actor.Context, s *session, m *actors.PostWrite, part uint64) error {
+func (a *Actor) begin(c actor.Context, s *session, m *actors.PostWrite, r route) error {
 	copies, err := wireCopies(m, s.provider.Name())
 	if err != nil {
 		return err
@@ -69,7 +77,7 @@ func (a *Actor) begin(c actor.Context, s *session, m *actors.PostWrite, part uin
 	p.nextWrite++
 	w := &write{
 		Write: rdma.Write{ID: p.nextWrite, Tag: m.Tag, Grant: m.Grant, Copies: copies},
-		owner: m.Owner, room: m.Room, name: m.Write, part: part,
+		owner: m.Owner, room: m.Room, name: m.Write, route: r,
 	}
 	t := a.tags[m.Tag]
 	if t == nil {
@@ -105,6 +113,9 @@ func (a *Actor) completed(c actor.Context, p *provider, ev rdma.Completed) {
 	delete(p.writes, ev.ID)
 	if ev.Outcome == rdma.Landed {
 		a.moved(c, ev.Session.Peer, true)
+	}
+	if ev.Outcome == rdma.Landed && w.direct {
+		a.env.Recorder.Add(observe.DirectBytes, ev.Bytes)
 	}
 	if w.part != 0 {
 		a.stepRings(c, ring.Moved{Part: w.part, Outcome: ev.Outcome, Err: ev.Err, Arrivals: ev.Arrivals})
@@ -143,7 +154,7 @@ func (a *Actor) notTaken(c actor.Context, w *write, err error) {
 func (a *Actor) ended(w *write, o rdma.Outcome) {
 	t := a.tags[w.Tag]
 	t.writes--
-	t.unsure = t.unsure || o == rdma.Unknown
+	t.unsure = t.unsure || o == rdma.Unknown && !w.probe // the room knows nothing of a probe, which touches no page
 	if t.writes == 0 && !t.unsure && t.asked == 0 && t.ending == nil {
 		delete(a.tags, w.Tag)
 	}

@@ -40,7 +40,8 @@ type (
 	// Install puts a grant in force for the writer's node. GrantInstalled answers it.
 	Install struct {
 		transfer.InstallGrant
-		Node messages.Node
+		Node   messages.Node
+		Probed bool // the writer may probe the direct path under it
 	}
 	// Revoke closes a grant as far as the provider can. GrantRevoked answers it.
 	Revoke struct {

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"kvferry/internal/paths"
 	"kvferry/messages"
 	"kvferry/transfer"
 	"kvferry/transport/rdma"
@@ -194,6 +195,16 @@ func (r *Room) revoked(ev *GrantRevoked) *grant {
 	return &r.grants[i]
 }
 
+// install returns the effect for a grant. Its ranges are merged if the writer's copies are.
+func (r *Room) install(e transfer.InstallGrant, writer messages.Member) Install {
+	own, _ := r.pairing.Member(false, r.self.Rank)
+	probed := paths.Chooses(writer.Regions, own.Regions)
+	if probed {
+		e.Ranges = paths.MergeRanges(e.Ranges)
+	}
+	return Install{e, writer.Node, probed}
+}
+
 // route addresses each effect to the transport, a peer or the engine.
 func (r *Room) route(effects []transfer.Effect) {
 	for _, effect := range effects {
@@ -209,7 +220,7 @@ func (r *Room) route(effects []transfer.Effect) {
 		case transfer.InstallGrant:
 			writer := mustMember(r.ID, r.pairing, e.Writer)
 			r.elected, r.grants = true, append(r.grants, grant{id: e.Grant, writer: writer})
-			r.out = append(r.out, Install{e, writer.Node})
+			r.out = append(r.out, r.install(e, writer))
 		case transfer.Revoke:
 			r.out = append(r.out, Revoke{r.ID, e.Grant})
 		case transfer.Fence:

@@ -46,6 +46,9 @@ func (r *Recorder) Node(now time.Time, pairs []pairing.PairStatus, known []pairi
 			DecodeEngines:  status.Count{Have: p.DecodeHave, Want: p.DecodeWant},
 			Links:          append([]status.Link{}, linksTo[other]...), Traffic: r.Traffic(now, p.Prefill, p.Decode),
 		}
+		for _, path := range p.Paths {
+			pair.Paths = append(pair.Paths, status.Path(path))
+		}
 		for _, reason := range p.Reasons {
 			pair.Why = append(pair.Why, reason.GetText())
 		}

@@ -31,6 +31,8 @@ const (
 	Panics
 	RefusedData
 	IgnoredMessages
+	DirectBytes
+	RingBytes
 	lostReports
 	counters
 )
@@ -62,9 +64,12 @@ func NewRecorder(node string, sinks ...Sink) *Recorder {
 }
 
 // Count adds one to a counter.
-func (r *Recorder) Count(c Counter) {
+func (r *Recorder) Count(c Counter) { r.Add(c, 1) }
+
+// Add adds to a counter.
+func (r *Recorder) Add(c Counter, n uint64) {
 	if r != nil {
-		r.counts[c].Add(1)
+		r.counts[c].Add(n)
 	}
 }
 
@@ -73,6 +78,7 @@ func (r *Recorder) Counters() status.Counters {
 	return status.Counters{
 		Fences: r.counts[Fences].Load(), DeadLetters: r.counts[DeadLetters].Load(), Panics: r.counts[Panics].Load(),
 		RefusedData: r.counts[RefusedData].Load(), IgnoredMessages: r.counts[IgnoredMessages].Load(), LostReports: r.counts[lostReports].Load(),
+		DirectBytes: r.counts[DirectBytes].Load(), RingBytes: r.counts[RingBytes].Load(),
 	}
 }
 

@@ -216,5 +216,9 @@ func numbered(s side, runs []kv.PairRun) []kv.PairRun {
 
 // between returns the one copy that moves a packing from one slot to another.
 func (k *packing) between(from, to kv.Place) []kv.Copy {
-	return []kv.Copy{{Source: from, Target: to, Bytes: k.end, Count: [2]uint32{1, 1}, Runs: []kv.PairRun{{Count: 1}}}}
+	return []kv.Copy{oneRow(from, to, k.end)}
+}
+
+func oneRow(from, to kv.Place, bytes uint64) kv.Copy {
+	return kv.Copy{Source: from, Target: to, Bytes: bytes, Count: [2]uint32{1, 1}, Runs: []kv.PairRun{{Count: 1}}}
 }

@@ -13,6 +13,9 @@
 // If only one side has a ring, the other side's steps are left out, and the provider does that side's gather
 // or scatter as it writes. Rooms see the same events as with a provider alone.
 //
+// If the provider can reach both caches, a write with long pieces passes the rings by. Before the first such
+// write of two engines in a generation, a probe must take the same way and arrive intact.
+//
 // The Machine never waits for an engine. It ends writes and closes grants at once, and only the slot of an
 // open order stays taken. The engine itself keeps a room's pages until its orders have ended.
 //

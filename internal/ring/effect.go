@@ -1,6 +1,8 @@
 package ring
 
 import (
+	"time"
+
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
@@ -56,6 +58,8 @@ type (
 		Node    messages.Node
 		Message *messages.Ring
 	}
+	// Pass gives a write to the provider as it is. The Machine has nothing more to do with it.
+	Pass Post
 	// Move gives a part to the provider, as one write with the room's tag. Moved answers it.
 	Move struct {
 		Part           uint64
@@ -66,14 +70,16 @@ type (
 		Grant          rdma.GrantID
 		Source, Target []*messages.Region
 		Copies         []kv.Copy
+		Probe          bool // it touches no page, so its room need not be quiesced if the outcome is unknown
 	}
-	// OpenSlot installs a provider's grant for a slot. SlotArrived reports its data.
+	// OpenSlot installs a provider's grant for a slot, or for its cell. SlotArrived reports its data.
 	OpenSlot struct {
-		Engine messages.Engine
-		Writer messages.Node
-		Room   messages.RoomID
-		Grant  rdma.GrantID
-		Range  kv.Range
+		Engine  messages.Engine
+		Writer  messages.Node
+		Room    messages.RoomID
+		Grant   rdma.GrantID
+		Regions []*messages.Region // the engine's, or its scratch memory
+		Range   kv.Range
 	}
 	// CloseSlot revokes that grant. SlotClosed follows, at the latest after a fence of the writer.
 	CloseSlot struct{ Grant rdma.GrantID }
@@ -85,12 +91,45 @@ type (
 	}
 )
 
-func (Order) effect()     {}
-func (Written) effect()   {}
-func (Waiting) effect()   {}
-func (Arrived) effect()   {}
-func (Send) effect()      {}
-func (Move) effect()      {}
-func (OpenSlot) effect()  {}
-func (CloseSlot) effect() {}
-func (Fence) effect()     {}
+// Effects for probes. A slot's offset is in the engine's ring, or in its scratch memory.
+type (
+	// NeedScratch asks for ScratchBytes of registered host memory, for an engine without a ring. Scratch answers it.
+	NeedScratch struct{ Engine messages.Engine }
+	// Stamp writes bytes into a slot.
+	Stamp struct {
+		Engine messages.Engine
+		Offset uint64
+		Bytes  []byte
+	}
+	// Read reads the bytes of a slot. SlotRead must answer it, without delay.
+	Read struct {
+		Engine        messages.Engine
+		Grant         rdma.GrantID
+		Offset, Bytes uint64
+	}
+	// Probed reports the verdict of a probe.
+	Probed struct {
+		From, To messages.Engine
+		Intact   bool
+		Why      string        // not
+		Pause    time.Duration // until Reprobe; 0 if that never follows
+	}
+	// Reprobe reports that a failed probe no longer counts, so that the next write sends another.
+	Reprobe struct{ From, To messages.Engine }
+)
+
+func (NeedScratch) effect() {}
+func (Stamp) effect()       {}
+func (Read) effect()        {}
+func (Probed) effect()      {}
+func (Reprobe) effect()     {}
+func (Pass) effect()        {}
+func (Order) effect()       {}
+func (Written) effect()     {}
+func (Waiting) effect()     {}
+func (Arrived) effect()     {}
+func (Send) effect()        {}
+func (Move) effect()        {}
+func (OpenSlot) effect()    {}
+func (CloseSlot) effect()   {}
+func (Fence) effect()       {}

@@ -16,6 +16,17 @@ type (
 		Engine  messages.Engine
 		Regions []*messages.Region
 	}
+	// Scratch answers NeedScratch.
+	Scratch struct {
+		Engine messages.Engine
+		Region *messages.Region
+		Err    error
+	}
+	// SlotRead answers Read.
+	SlotRead struct {
+		Grant rdma.GrantID
+		Bytes []byte
+	}
 	// Detach ends the writes, grants and orders of any engine.
 	Detach struct{ Engine messages.Engine }
 	// Done reports that an engine has carried out orders, or has failed to.
@@ -29,7 +40,7 @@ type (
 // Events from rooms.
 type (
 	// Post starts a write between two engines, at least one of which has a ring. The session with Node must be
-	// up. Written answers it.
+	// up. Written or Pass answers it.
 	Post struct {
 		From, To       messages.Engine
 		Node           messages.Node
@@ -43,7 +54,7 @@ type (
 	// Quiesce ends the writes of a room. Those with a part at the provider end when that part does, and the
 	// others at once. So the provider's own quiesce of the tag covers them all.
 	Quiesce struct{ Tag rdma.Tag }
-	// Install puts a room's grant in force at an engine that has a ring.
+	// Install puts a room's grant in force at an engine that has a ring, or may get a probe.
 	Install struct {
 		From, To messages.Engine
 		Node     messages.Node // of From
@@ -61,6 +72,7 @@ type (
 	Connect struct {
 		Node       messages.Node
 		Generation rdma.Generation
+		Provider   string
 	}
 	// Down reports that the generation with a node takes no more writes.
 	Down struct{ Node messages.Node }
@@ -95,6 +107,8 @@ type (
 )
 
 func (Attach) event()      {}
+func (Scratch) event()     {}
+func (SlotRead) event()    {}
 func (Detach) event()      {}
 func (Done) event()        {}
 func (Post) event()        {}

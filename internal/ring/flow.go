@@ -16,6 +16,7 @@ type lane struct {
 	from, to messages.Engine
 	flows    []*flow
 	parts    int       // under way, in all flows
+	probe    *part     // the one of them that is a probe, or nil
 	landedAt time.Time // of the last part, in a slot or in pages; or when the lane began
 	lookAt   time.Time // see watch
 }
@@ -33,6 +34,7 @@ type flow struct {
 	uncut uint64   // their bytes that are in no part
 	ripe  bool     // a tick has passed since the last write came
 	parts []*part
+	held  []Post // direct writes that wait for the lane's probe
 
 	// Set when the flow has ended. It remains until the provider has given back its parts.
 	outcome rdma.Outcome
@@ -52,7 +54,8 @@ type write struct {
 	arrivals []rdma.Arrival
 }
 
-func (m *Machine) onPost(p Post) {
+// queue sends a write through the ring.
+func (m *Machine) queue(p Post) {
 	f, w := m.flowOf(p), &write{id: p.Write, bytes: bytesOf(p.Copies), rest: cursor{copies: p.Copies}, holds: 1}
 	switch {
 	case f.slotBytes == 0 || f.slotBytes%Align != 0 || f.slotBytes > SlotBytesMost:
@@ -88,6 +91,9 @@ func (m *Machine) flowOf(p Post) *flow {
 
 // fill begins parts for the flows of a lane, in turn.
 func (m *Machine) fill(l *lane) {
+	if f := find(l.flows, func(f *flow) bool { return len(f.held) > 0 }); f != nil && l.probe == nil {
+		m.beginProbe(f)
+	}
 	for l.parts < laneParts {
 		f := find(l.flows, m.wantsPart)
 		if f == nil {
@@ -105,7 +111,7 @@ func (m *Machine) fill(l *lane) {
 func (m *Machine) wantsPart(f *flow) bool {
 	promised := uint64(0)
 	for _, p := range f.parts {
-		if p.packing == nil {
+		if p.packing == nil && p.probe == nil {
 			promised += f.slotBytes
 		}
 	}
@@ -177,7 +183,10 @@ func (m *Machine) endFlow(f *flow, o rdma.Outcome, err error) {
 		w.fail(o, err)
 		m.release(f, w)
 	}
-	f.queue, f.uncut = nil, 0
+	for _, p := range f.held {
+		m.release(f, &write{id: p.Write, holds: 1, outcome: o, err: err})
+	}
+	f.queue, f.uncut, f.held = nil, 0, nil
 	for _, p := range slices.Clone(f.parts) {
 		if p.state != moving {
 			m.abandon(p)
@@ -197,7 +206,7 @@ func (m *Machine) endLanes(k *link, which func(*lane) bool, o rdma.Outcome, err 
 
 // sweep forgets a flow that has nothing under way, and its lane if that was the last.
 func (m *Machine) sweep(f *flow) {
-	if len(f.queue)+len(f.parts) > 0 {
+	if len(f.queue)+len(f.parts)+len(f.held) > 0 {
 		return
 	}
 	flows, l := m.flows[f.Tag], f.lane
@@ -248,6 +257,7 @@ func (m *Machine) watch(l *lane) {
 			late = l.from
 		}
 		err := fmt.Errorf("engine %s has copied nothing of its cache for %v: its process may be stopped or busy", late, m.limits.Patience)
+		m.blameUnanswered(l)
 		m.endLanes(l.link, func(other *lane) bool { return other == l }, rdma.Refused, err)
 	}
 }

@@ -1,6 +1,7 @@
 package ring
 
 import (
+	"cmp"
 	"math"
 	"time"
 )
@@ -21,8 +22,15 @@ const (
 	// ProbeBytes is the size of a probe: one page, and the largest packet of an RDMA network.
 	ProbeBytes = 4 << 10
 
-	// WhyBytesMost limits the reason why a faster path is not used. It travels in each engine's description.
-	WhyBytesMost = 256
+	// ScratchBytes lets an engine without a ring have probes under way with 16 peers.
+	ScratchBytes = 16 * ProbeBytes
+
+	// directBytes is the least mean size of a direct write's pieces. A card handles some ten million requests a
+	// second, so below this it is slower than a ring at 400 Gb/s.
+	directBytes = 4 << 10
+
+	// failuresMost bounds the failed probes that a node remembers, since it does not learn when a peer's engine is gone.
+	failuresMost = 4096
 
 	// Stripe is the stripe on which scattered parts arrive. No provider uses it, so an arrival from a ring
 	// cannot stand in for a lost one from a provider.
@@ -59,9 +67,28 @@ const (
 // Python's lock for many seconds. A longer wait would let a stopped decode engine keep prefill's pages.
 const patience = 30 * time.Second
 
-// Limits holds the times of a Machine. Zero fields take their defaults.
+// reprobeFirst is how long a pair of engines uses the ring after a probe has failed, and reprobeMost the limit
+// to which that pause grows. A failing probe may break the link for all its rooms, but an outage may be all that failed it.
+const (
+	reprobeFirst = 10 * time.Second
+	reprobeMost  = 24 * time.Hour
+)
+
+// reprobeGrowth lets a probe that always fails break its link eight times in the first day.
+const reprobeGrowth = 4
+
+// Limits holds the limits of a Machine. Zero fields take their defaults.
 type Limits struct {
 	ResendFirst, ResendMost time.Duration // the pause before a message is repeated, which doubles
 	Drain                   time.Duration // how long a slot's grant may stay open before its writer is fenced
 	Patience                time.Duration // how long a pair of engines may land nothing because of an engine
+	Reprobe                 time.Duration // the first pause after a failed probe
+	PieceBytes              uint64        // the least mean size of a direct write's pieces
+}
+
+func (l Limits) resolve() Limits {
+	return Limits{
+		cmp.Or(l.ResendFirst, resendFirst), cmp.Or(l.ResendMost, resendMost), cmp.Or(l.Drain, drain), cmp.Or(l.Patience, patience),
+		cmp.Or(l.Reprobe, reprobeFirst), cmp.Or(l.PieceBytes, directBytes),
+	}
 }

@@ -1,9 +1,9 @@
 package ring
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -24,9 +24,10 @@ type Machine struct {
 	orders map[uint64]*order
 
 	// Sending.
-	flows map[rdma.Tag][]*flow
-	parts map[uint64]*part
-	dirty []*lane // lanes that may be able to begin a part
+	flows    map[rdma.Tag][]*flow
+	parts    map[uint64]*part
+	dirty    []*lane    // lanes that may be able to begin a part
+	failures []*failure // oldest first
 
 	// Receiving.
 	grants map[rdma.GrantID]*grant
@@ -38,7 +39,9 @@ type Machine struct {
 type link struct {
 	node       messages.Node
 	generation rdma.Generation
+	provider   string
 	lanes      []*lane
+	passed     map[pair]bool // their probes have arrived intact
 }
 
 // order is an Order that its engine has not answered.
@@ -50,7 +53,7 @@ type order struct {
 // New returns a Machine without engines. newGrantID draws the IDs of the grants for slots.
 func New(l Limits, newGrantID func() rdma.GrantID) *Machine {
 	return &Machine{
-		limits:     Limits{cmp.Or(l.ResendFirst, resendFirst), cmp.Or(l.ResendMost, resendMost), cmp.Or(l.Drain, drain), cmp.Or(l.Patience, patience)},
+		limits:     l.resolve(),
 		newGrantID: newGrantID, orders: map[uint64]*order{}, flows: map[rdma.Tag][]*flow{}, parts: map[uint64]*part{},
 		grants: map[rdma.GrantID]*grant{}, bySlot: map[rdma.GrantID]*inlet{},
 	}
@@ -62,6 +65,10 @@ func (m *Machine) Step(now time.Time, ev Event) []Effect {
 	switch ev := ev.(type) {
 	case Attach:
 		m.rings = append(m.rings, newSlots(ev.Engine, ev.Regions))
+	case Scratch:
+		m.onScratch(ev)
+	case SlotRead:
+		m.onSlotRead(ev)
 	case Detach:
 		m.onDetach(ev.Engine)
 	case Done:
@@ -77,7 +84,7 @@ func (m *Machine) Step(now time.Time, ev Event) []Effect {
 	case Revoke:
 		m.onRevoke(ev.Grant)
 	case Connect:
-		m.links = append(m.links, &link{node: ev.Node, generation: ev.Generation})
+		m.links = append(m.links, &link{node: ev.Node, generation: ev.Generation, provider: ev.Provider, passed: map[pair]bool{}})
 	case Down:
 		m.onDown(ev.Node)
 	case Fenced:
@@ -92,6 +99,7 @@ func (m *Machine) Step(now time.Time, ev Event) []Effect {
 		m.onSlotClosed(ev)
 	case Tick:
 		m.wake = time.Time{}
+		m.tickFailures()
 		m.tickLanes()
 		m.tickInlets()
 	default:
@@ -153,8 +161,13 @@ func find[T any](all []*T, is func(*T) bool) *T {
 	return nil
 }
 
-func (m *Machine) ringOf(e messages.Engine) *slots {
+// slotsOf returns the ring or the scratch memory of an engine, or nil.
+func (m *Machine) slotsOf(e messages.Engine) *slots {
 	return find(m.rings, func(r *slots) bool { return r.engine == e })
+}
+
+func (m *Machine) ringOf(e messages.Engine) *slots {
+	return find(m.rings, func(r *slots) bool { return r.engine == e && !r.scratch })
 }
 
 func (m *Machine) linkOf(n messages.Node) *link {
@@ -185,7 +198,9 @@ func (m *Machine) onDone(ev Done) {
 func (m *Machine) onDetach(e messages.Engine) {
 	for _, k := range m.links {
 		m.endLanes(k, func(l *lane) bool { return l.from == e }, rdma.Refused, errDetached)
+		maps.DeleteFunc(k.passed, func(p pair, _ bool) bool { return p.from == e })
 	}
+	m.failures = slices.DeleteFunc(m.failures, func(f *failure) bool { return f.from == e })
 	for _, in := range slices.Clone(m.inlets) {
 		if in.grant.To == e {
 			m.endInlet(in)
@@ -204,11 +219,14 @@ func (m *Machine) onDetach(e messages.Engine) {
 	}
 	slices.Sort(open)
 	m.onDone(Done{Engine: e, Orders: open, Error: errDetached.Error()})
-	remove(&m.rings, m.ringOf(e))
+	remove(&m.rings, m.slotsOf(e))
 }
 
 func (m *Machine) onDown(n messages.Node) {
 	if k := m.linkOf(n); k != nil {
+		for _, l := range k.lanes {
+			m.blameUnanswered(l)
+		}
 		m.endLanes(k, func(*lane) bool { return true }, rdma.NotPosted, rdma.ErrNotConnected)
 	}
 }
@@ -234,7 +252,7 @@ func (m *Machine) onReceived(from messages.Node, r *messages.Ring) {
 	switch r.GetBody().(type) {
 	case *messages.Ring_Ask, *messages.Ring_Filled:
 		m.onSender(k, r)
-	case *messages.Ring_Slot, *messages.Ring_Scattered:
+	case *messages.Ring_Slot, *messages.Ring_Scattered, *messages.Ring_Probed:
 		if p := m.parts[r.GetPart()]; p != nil && p.flow.lane.link == k && p.flow.Grant == rdma.GrantID(r.GetGrant()) {
 			m.onReceiver(p, r)
 		}

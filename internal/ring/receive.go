@@ -6,18 +6,20 @@ import (
 	"slices"
 	"time"
 
+	"kvferry/internal/paths"
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/transport/rdma"
 )
 
-// grant is a room's grant at an engine that has a ring.
+// grant is a room's grant at an engine that has a ring, or may get a probe.
 type grant struct {
 	Install
-	ring   *slots
-	permit *permit  // compiled for the first part
-	inlets []*inlet // that have not ended
-	failed error    // why a part has failed; all later ones fail too
+	ring    *slots         // nil if the engine has none
+	permit  *permit        // compiled for the first part
+	inlets  []*inlet       // that have not ended
+	failed  error          // why a part has failed; all later ones fail too
+	verdict *messages.Ring // on the last probe
 }
 
 // inlet is the content of one slot, at its receiver. After it has ended, it remains until its slot is free.
@@ -25,6 +27,8 @@ type inlet struct {
 	grant *grant
 	link  *link
 	part  uint64
+	probe bool
+	ring  *slots
 	slot  claim
 	ended bool
 
@@ -38,7 +42,7 @@ type inlet struct {
 	// Set when the sender has said what the slot holds.
 	filled       *messages.RingFilled
 	end, payload uint64
-	ordered      bool // the engine has the order, and has not answered
+	ordered      bool // an order or a Read is not answered
 }
 
 var errClosed = errors.New("the grant is closed")
@@ -54,13 +58,17 @@ func (m *Machine) onSender(k *link, r *messages.Ring) {
 	}
 	in := find(g.inlets, func(in *inlet) bool { return in.part == r.GetPart() })
 	switch {
+	case g.failed == nil && g.verdict != nil && g.verdict.GetPart() == r.GetPart():
+		m.emit(Send{k.node, g.verdict})
 	case g.failed != nil, in == nil && r.GetFilled() != nil:
 		m.answer(k, id, r.GetPart(), g.failed)
 	case in == nil:
-		m.beginInlet(k, g, r.GetPart())
+		m.beginInlet(k, g, r.GetPart(), r.GetAsk().GetProbe())
 	case !in.slot.holds || in.filled != nil:
 	case r.GetAsk() != nil:
 		m.offer(in)
+	case in.probe:
+		m.onProbeFilled(in, r.GetFilled())
 	default:
 		m.onFilled(in, r.GetFilled())
 	}
@@ -75,10 +83,17 @@ func (m *Machine) answer(k *link, grant rdma.GrantID, part uint64, err error) {
 	m.emit(Send{k.node, r})
 }
 
-func (m *Machine) beginInlet(k *link, g *grant, part uint64) {
-	in := &inlet{grant: g, link: k, part: part}
+func (m *Machine) beginInlet(k *link, g *grant, part uint64, probe bool) {
+	in := &inlet{grant: g, link: k, part: part, probe: probe, ring: g.ring}
+	if probe {
+		in.ring = m.slotsFor(g.To)
+	}
+	if in.ring == nil || probe && !in.ring.scratch && !paths.Memory(in.ring.regions).ReachedBy(k.provider) {
+		m.answer(k, g.Grant, part, fmt.Errorf("engine %s has no memory for such a part", g.To))
+		return
+	}
 	in.slot = claim{peer: g.From, got: func() { m.openSlot(in) }}
-	g.inlets, m.inlets, g.ring.waiting = append(g.inlets, in), append(m.inlets, in), append(g.ring.waiting, &in.slot)
+	g.inlets, m.inlets, in.ring.waiting = append(g.inlets, in), append(m.inlets, in), append(in.ring.waiting, &in.slot)
 	if len(g.inlets) > grantParts {
 		m.failGrant(g, fmt.Errorf("parts under way: got %d, want at most %d", len(g.inlets), grantParts))
 	}
@@ -86,17 +101,30 @@ func (m *Machine) beginInlet(k *link, g *grant, part uint64) {
 
 func (m *Machine) openSlot(in *inlet) {
 	g := in.grant
+	if in.ring.err != nil {
+		m.judge(in, &messages.RingProbed{Error: in.ring.err.Error()})
+		return
+	}
+	at, bytes := kv.Place{Region: in.ring.region, Offset: in.slot.offset}, in.ring.bytes
+	if in.probe {
+		at, _ = in.ring.cell(&in.slot)
+		bytes = ProbeBytes
+	}
 	in.id, in.open = m.newGrantID(), true
 	m.bySlot[in.id] = in
-	m.emit(OpenSlot{Engine: g.To, Writer: g.Node, Room: g.Room, Grant: in.id, Range: kv.Range{
-		Region: g.ring.region, Offset: in.slot.offset, Bytes: g.ring.bytes, Count: [2]uint32{1, 1}, Runs: []kv.Run{{Count: 1}},
+	m.emit(OpenSlot{Engine: g.To, Writer: g.Node, Room: g.Room, Grant: in.id, Regions: in.ring.regions, Range: kv.Range{
+		Region: at.Region, Offset: at.Offset, Bytes: bytes, Count: [2]uint32{1, 1}, Runs: []kv.Run{{Count: 1}},
 	}})
 	m.offer(in)
 }
 
 func (m *Machine) offer(in *inlet) {
-	r := in.link.message(in.grant.Grant, in.part)
-	r.Body = &messages.Ring_Slot{Slot: &messages.RingSlot{Grant: in.id[:], Offset: in.slot.offset}}
+	r, slot := in.link.message(in.grant.Grant, in.part), &messages.RingSlot{Grant: in.id[:], Offset: in.slot.offset}
+	if in.probe {
+		at, region := in.ring.cell(&in.slot)
+		slot.Offset, slot.Probe = at.Offset, region
+	}
+	r.Body = &messages.Ring_Slot{Slot: slot}
 	m.emit(Send{in.link.node, r})
 }
 
@@ -142,7 +170,10 @@ func (m *Machine) scatter(in *inlet) {
 		return
 	}
 	g := in.grant
-	in.ordered = true
+	if in.ordered = true; in.probe {
+		m.fetch(in)
+		return
+	}
 	m.give(Order{Engine: g.To, Room: g.Room, Scatter: true, Offset: in.slot.offset, Bytes: in.end, Table: tableOf(in.filled)}, func(err error) {
 		switch in.ordered = false; {
 		case in.ended:
@@ -178,7 +209,7 @@ func (m *Machine) endInlet(in *inlet) {
 	in.ended = true
 	remove(&in.grant.inlets, in)
 	if m.closeSlot(in); !in.open && !in.ordered {
-		in.grant.ring.release(&in.slot)
+		in.ring.release(&in.slot)
 		remove(&m.inlets, in)
 	}
 }

@@ -29,7 +29,9 @@ type part struct {
 	state   partState
 	packing *packing // nil until the part is cut
 	writes  []*write
+	probe   *probe // set instead of packing and writes
 
+	ring   *slots       // of ours; nil if the part needs no slot at the sender
 	ours   claim        // the sender's slot
 	theirs uint64       // the offset of the receiver's slot
 	grant  rdma.GrantID // under which the provider writes
@@ -39,16 +41,24 @@ type part struct {
 	dueAt   time.Time // of the next repeat; zero if there is none
 }
 
-func (m *Machine) beginPart(f *flow) {
-	p := &part{id: m.newID(), flow: f, grant: f.Grant}
+func (m *Machine) newPart(f *flow) *part {
+	p := &part{id: m.newID(), flow: f, ring: f.ring, grant: f.Grant}
 	m.parts[p.id], f.parts = p, append(f.parts, p)
 	f.lane.parts++
-	if !f.toRing {
+	return p
+}
+
+func (m *Machine) beginPart(f *flow) {
+	if p := m.newPart(f); f.toRing {
+		m.ask(p)
+	} else {
 		m.claimSlot(p)
-		return
 	}
-	ask := f.lane.link.message(f.Grant, p.id)
-	ask.Body = &messages.Ring_Ask{Ask: &messages.RingAsk{}}
+}
+
+func (m *Machine) ask(p *part) {
+	ask := p.flow.lane.link.message(p.flow.Grant, p.id)
+	ask.Body = &messages.Ring_Ask{Ask: &messages.RingAsk{Probe: p.probe != nil}}
 	m.enter(p, asking, ask)
 }
 
@@ -83,11 +93,18 @@ func (m *Machine) onReceiver(p *part, r *messages.Ring) {
 	case slot != nil:
 		if p.state == asking && len(slot.GetGrant()) == len(p.grant) {
 			p.grant, p.theirs = rdma.GrantID(slot.GetGrant()), slot.GetOffset()
+			if p.probe != nil {
+				p.probe.target = slot.GetProbe()
+			}
 			m.claimSlot(p)
 		}
 	case why != "":
 		m.endFlow(p.flow, rdma.Refused, errors.New(messages.CutText(why, errorBytesMost)))
-	case p.state == telling:
+	case p.probe != nil:
+		if v := r.GetProbed(); v != nil && (p.state == telling || p.state == asking && !v.GetIntact()) {
+			m.onVerdict(p, v)
+		}
+	case p.state == telling && r.GetScattered() != nil:
 		m.land(p, []rdma.Arrival{{Stripe: Stripe, Count: 1}})
 	}
 }
@@ -96,14 +113,17 @@ func (m *Machine) onReceiver(p *part, r *messages.Ring) {
 // receiver that has stopped holds few of them, and two rings cannot wait for each other.
 func (m *Machine) claimSlot(p *part) {
 	f := p.flow
-	if f.ring == nil {
+	if p.ring == nil {
 		m.cut(p)
 		m.move(p)
 		return
 	}
 	m.enter(p, queued, nil)
 	p.ours = claim{peer: f.To, got: func() { m.gather(p) }}
-	f.ring.waiting = append(f.ring.waiting, &p.ours)
+	if p.probe != nil {
+		p.ours.got = func() { m.stamp(p) }
+	}
+	p.ring.waiting = append(p.ring.waiting, &p.ours)
 }
 
 func (m *Machine) gather(p *part) {
@@ -130,6 +150,8 @@ func (m *Machine) move(p *part) {
 	from.Region, _ = Of(f.Source)
 	to.Region, _ = Of(f.Target)
 	switch {
+	case p.probe != nil:
+		p.aim(&e)
 	case f.ring == nil:
 		e.Copies = p.packing.through(target, to)
 	case f.toRing:
@@ -146,6 +168,8 @@ func (m *Machine) onMoved(ev Moved) {
 	f, k := p.flow, p.flow.lane.link
 	var invalid *rdma.RangeError
 	switch {
+	case p.probe != nil:
+		m.onProbeMoved(p, ev)
 	case ev.Outcome == rdma.Unknown:
 		if f.toRing { // arrivals in a slot do not reach the room
 			ev.Arrivals = nil
@@ -162,23 +186,28 @@ func (m *Machine) onMoved(ev Moved) {
 	case f.outcome != 0:
 		m.abandon(p)
 		m.sweep(f)
-	case ev.Outcome == rdma.NotPosted: // usually Down follows at once
-		m.enter(p, pausing, nil)
-		p.dueAt = m.now.Add(p.pause)
-		m.wakeBy(p.dueAt)
+	case ev.Outcome == rdma.NotPosted:
+		m.pauseMove(p)
 	default:
-		m.tell(p, ev.Arrivals)
+		t := p.packing.table(target)
+		m.tell(p, &messages.RingFilled{Pieces: t.Pieces, Units: t.Units}, ev.Arrivals)
 	}
 }
 
+// pauseMove moves a part again later. Usually Down comes first.
+func (m *Machine) pauseMove(p *part) {
+	m.enter(p, pausing, nil)
+	p.dueAt = m.now.Add(p.pause)
+	m.wakeBy(p.dueAt)
+}
+
 // tell says where the bytes in the receiver's slot belong.
-func (m *Machine) tell(p *part, arrivals []rdma.Arrival) {
-	f, t := p.flow, p.packing.table(target)
+func (m *Machine) tell(p *part, filled *messages.RingFilled, arrivals []rdma.Arrival) {
+	f := p.flow
 	f.lane.landedAt = m.now
-	if f.ring != nil {
-		f.ring.release(&p.ours)
+	if p.ring != nil {
+		p.ring.release(&p.ours)
 	}
-	filled := &messages.RingFilled{Pieces: t.Pieces, Units: t.Units}
 	for _, a := range arrivals {
 		filled.Arrivals = append(filled.Arrivals, &messages.Arrivals{Stripe: a.Stripe, Count: a.Count})
 	}
@@ -206,8 +235,11 @@ func (m *Machine) abandon(p *part) {
 // that a landed write lists. So the first write gets the counts, and all get the stripes.
 func (m *Machine) endPart(p *part, o rdma.Outcome, err error, arrivals []rdma.Arrival) {
 	f := p.flow
-	if f.ring != nil && p.state != gathering { // an open order keeps its slot
-		f.ring.release(&p.ours)
+	if p.ring != nil && p.state != gathering { // an open order keeps its slot
+		p.ring.release(&p.ours)
+	}
+	if p.probe != nil {
+		f.lane.probe = nil
 	}
 	m.enter(p, ended, nil)
 	delete(m.parts, p.id)

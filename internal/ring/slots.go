@@ -19,6 +19,9 @@ func Of(regions []*messages.Region) (region uint32, slotBytes uint64) {
 // none. So peers that have stopped do not block a healthy one, as long as they are fewer than half of the slots.
 type slots struct {
 	engine  messages.Engine
+	regions []*messages.Region
+	scratch bool  // the engine has no ring, and the slots are only for probes
+	err     error // why there is no scratch memory
 	region  uint32
 	bytes   uint64   // of one slot
 	count   int      // of all slots
@@ -36,13 +39,17 @@ type claim struct {
 }
 
 func newSlots(engine messages.Engine, regions []*messages.Region) *slots {
-	s := &slots{engine: engine, held: map[messages.Engine]int{}}
+	s := &slots{engine: engine, regions: regions, held: map[messages.Engine]int{}}
 	s.region, s.bytes = Of(regions)
-	s.count = int(regions[s.region].GetBytes() / s.bytes)
+	s.divide(regions[s.region].GetBytes(), s.bytes)
+	return s
+}
+
+func (s *slots) divide(bytes, slotBytes uint64) {
+	s.bytes, s.count = slotBytes, int(bytes/slotBytes)
 	for i := s.count - 1; i >= 0; i-- {
 		s.free = append(s.free, uint64(i)*s.bytes)
 	}
-	return s
 }
 
 // take removes and returns the oldest claim that may have a slot now, or nil.

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 
+	"kvferry/internal/paths"
 	"kvferry/internal/ring"
 	"kvferry/internal/socket/api"
 	"kvferry/kv"
@@ -57,7 +58,7 @@ func readAttach(a *api.Attach, files []*os.File) (*Attachment, error) {
 		out.Memory = r.memory(out.Instance, a, files)
 	} else {
 		out.Memory, out.SlotBytes = r.ring(out.Instance, a, files), a.GetRing().GetSlotBytes()
-		out.Unexported = messages.CutText(a.GetRing().GetUnexported(), ring.WhyBytesMost)
+		out.Unexported = messages.CutText(a.GetRing().GetUnexported(), paths.WhyBytesMost)
 	}
 	if err := r.err(); err != nil {
 		out.unmap()

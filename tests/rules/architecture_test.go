@@ -34,9 +34,10 @@ var mayImport = map[string]string{
 
 	// Deciding.
 	"messages":        "kv transport/rdma",
-	"pairing":         "messages",
-	"transfer":        "messages",
-	"internal/ring":   "messages",
+	"internal/paths":  "messages",
+	"pairing":         "internal/paths",
+	"transfer":        "internal/paths",
+	"internal/ring":   "internal/paths",
 	"internal/engine": "pairing transfer internal/ring",
 
 	// Acting. No provider imports another, and only the assembly imports any.

@@ -19,7 +19,7 @@ func enginesCommand(o *options) *cobra.Command {
 }
 
 func pairsCommand(o *options) *cobra.Command {
-	return o.shows(&cobra.Command{Use: "pairs", Short: "List prefill-decode pairs: state, provider and throughput"}, clusterQuery(drawPairs))
+	return o.shows(&cobra.Command{Use: "pairs", Short: "List prefill-decode pairs: state, provider, path and throughput"}, clusterQuery(drawPairs))
 }
 
 func clusterQuery(draw func(*screen, status.Cluster)) query {
@@ -60,18 +60,22 @@ func drawEngines(s *screen, c status.Cluster) {
 }
 
 func drawPairs(s *screen, c status.Cluster) {
-	t := newTable("PREFILL", "DECODE", "STATE", "PROVIDER", "IN-FLIGHT", "GB/S", "COMPLETE?", "FAILED?", "DETAIL")
+	t := newTable("PREFILL", "DECODE", "STATE", "PROVIDER", "PATH", "IN-FLIGHT", "GB/S", "COMPLETE?", "FAILED?", "DETAIL")
 	for _, p := range c.Pairs {
-		var providers []string
+		var providers, paths []string
 		for _, l := range p.Links {
 			providers = append(providers, l.Provider)
 		}
-		t.add(p.Prefill, p.Decode, p.State, joinDistinct(",", providers...), p.InFlight, fmt.Sprintf("%.3f", p.BytesPerSecond/1e9), p.Complete, p.Failed, pairDetail(p))
+		for _, path := range p.Paths {
+			paths = append(paths, path.Path)
+		}
+		t.add(p.Prefill, p.Decode, p.State, joinDistinct(",", providers...), joinDistinct(",", paths...),
+			p.InFlight, fmt.Sprintf("%.3f", p.BytesPerSecond/1e9), p.Complete, p.Failed, pairDetail(p))
 	}
 	s.table(t, `No pairs: a pair needs a prefill and a decode instance. See "kvferry engines".`)
 }
 
-// pairDetail explains the state and the provider of a pair, and its last errors.
+// pairDetail explains the state, the provider and the path of a pair, and its last errors.
 func pairDetail(p status.Pair) string {
 	incomplete := func(role string, c status.Count) string {
 		if c.Have >= c.Want {
@@ -85,6 +89,9 @@ func pairDetail(p status.Pair) string {
 			notes = append(notes, fmt.Sprintf("link from %s to %s is %s", l.Node, l.Peer, l.State))
 		}
 		notes = append(notes, prefixed(l.Provider+": ", l.Why), prefixed("last link error: ", l.LastError))
+	}
+	for _, path := range p.Paths {
+		notes = append(notes, prefixed("not direct: ", path.Why))
 	}
 	if f := p.LastFailure; f != nil {
 		notes = append(notes, fmt.Sprintf("last failure %s, room %d (%s): %s", ago(f.Time), f.Room, f.Class, f.Text))

@@ -144,7 +144,7 @@ func TestCommandsExplainFaults(t *testing.T) {
 
 	s.soon("members", 0, `gpu-1 alive \S+ 8 .*this node`, "gpu-2 alive")
 	s.soon("engines", 0, "decode-a/tp7 decode enrolled 2 0 192/512 gpu-2")
-	s.soon("pairs", 0, "prefill-a decode-a ready tcp 2 ", "tcp: ", "room 104 .caller.*the client disconnected")
+	s.soon("pairs", 0, "prefill-a decode-a ready tcp mapped 2 ", "tcp: ", "room 104 .caller.*the client disconnected")
 	s.soon("rooms", 0, "18446744073709551615 decode peer .* waits for prefill instance prefill-a to open",
 		`103 prefill compute \S+ 3.5 MiB prefill-a/tp5 .*to compute the next chunk`, "Last failure: room 104.*given-up.*the client disconnected")
 	s.soon("rooms --ended", 0, `101 decode complete \S+ 4(.0)? MiB`, "104 prefill failed")

@@ -87,6 +87,10 @@ func (s *Settings) keys() []key {
 
 		{name: "providers", field: &c.Providers, unit: "list of names", zero: strings.Join(node.Providers(), ","),
 			help: "Data transports, in order of preference."},
+		{name: "paths", field: &c.Paths, unit: "list of direct and ring", zero: "both",
+			help: "Paths that a GPU's cache may take. With direct alone, short pieces go direct too, and a pair that cannot is not ready."},
+		{name: "require", field: &c.Require, unit: "list of a provider and direct", zero: "any provider and path",
+			help: "The slowest acceptable provider, and whether the direct path is needed. A pair that would fall back further is not ready."},
 		{name: "checksum", field: (*string)(&c.Checksum), unit: "off, sampled or full", zero: "sampled",
 			help: "Which tcp frames are checked with CRC32C."},
 		{name: "rdma-device", field: &s.devices, unit: "list of DEVICE[:PORT[/GID]]", zero: "automatic choice", subject: "devices",

@@ -6,12 +6,30 @@ import (
 	"kvferry/internal/engine"
 	"kvferry/internal/ring"
 	"kvferry/node"
+	"kvferry/transport/rdma"
 )
 
 // Ring is the memory through which an engine copies its cache. The caller closes it after the engine's Detach.
 type Ring struct {
 	Memory    *node.Memory // whole slots
 	SlotBytes uint64
+
+	// Probe is set if the engine exports its cache. It has ring.ProbeBytes for each slot. The memfds then pose as
+	// dma-bufs, which only a simulated card accepts.
+	Probe *node.Memory
+}
+
+// export returns memory as that of a device.
+func export(memory []*node.Memory) (all []*node.Memory, err error) {
+	address := uint64(1) << 40
+	for _, m := range memory {
+		d, err := rdma.NewDeviceMemory(m.Name(), rdma.DMABuf{File: m.File(), Addr: address, Bytes: m.Len()})
+		if err != nil {
+			return nil, err
+		}
+		all, address = append(all, d), address+1<<40
+	}
+	return all, nil
 }
 
 // copier carries out orders in a goroutine. Other notices wait behind the earlier orders.

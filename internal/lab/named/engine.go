@@ -68,6 +68,13 @@ func Attach(ctx context.Context, n *node.Node, role messages.Role, c node.Engine
 		e.copier = &copier{engine: e, ring: r.Memory}
 		a.Memory, a.SlotBytes, notify = []*node.Memory{r.Memory}, r.SlotBytes, e.copier.put
 	}
+	if r.Probe != nil {
+		e.memory, layout.Engines[0].RegionBytes = append(slices.Clip(c.Memory), r.Probe), append(slices.Clip(own.RegionBytes), r.Probe.Len())
+		if a.Memory, err = export(e.memory); err != nil {
+			return nil, err
+		}
+		a.Memory = append(a.Memory, r.Memory)
+	}
 	e.attached, err = socket.HostOf(n).Attach(ctx, a, notify)
 	if err != nil {
 		return nil, err

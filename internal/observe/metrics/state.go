@@ -80,6 +80,9 @@ func (s series) counters(c status.Counters) {
 	s.send("kvferry_ignored_messages_total", float64(c.IgnoredMessages), "Messages that were not from or for a known engine.")
 	s.send("kvferry_forged_messages_total", float64(c.ForgedMessages), "Messages at the actor port that no node would send.")
 	s.send("kvferry_lost_reports_total", float64(c.LostReports), "Ended rooms that logs, metrics and traces missed, counted once for each rank.")
+	for path, n := range map[string]uint64{"direct": c.DirectBytes, "ring": c.RingBytes} {
+		s.with("path", path).send("kvferry_path_bytes_total", float64(n), "Bytes sent on each path, for pairs in which an engine has a ring.")
+	}
 }
 
 // links counts the links by state and by provider. A label for the peer would need one series per pair of nodes.
@@ -128,6 +131,13 @@ func (s series) pair(role string, p status.Pair) {
 	s = s.with("prefill", p.Prefill).with("decode", p.Decode)
 	s.send("kvferry_pair_ready", oneIf(p.Ready), "1 if the pair can serve requests.")
 	s.send("kvferry_pair_mismatched", oneIf(p.State == pairing.Mismatched.String()), "1 if the two deployments do not fit.")
+	paths := map[status.Path]bool{} // without the reasons, which would repeat a series
+	for _, path := range p.Paths {
+		paths[status.Path{Provider: path.Provider, Path: path.Path}] = true
+	}
+	for path := range paths {
+		s.with("provider", path.Provider).with("path", path.Path).send("kvferry_pair_path", 1, "1 for each provider and path that the pair's caches take.")
+	}
 	if role == status.Decode {
 		s.send("kvferry_pair_bytes_total", float64(p.Bytes), "Bytes of the pair's complete rooms, counted at decode.")
 	}

@@ -51,8 +51,16 @@ type Pair struct {
 	DecodeEngines  Count    `json:"decode_engines"`
 	Rosters        string   `json:"rosters,omitempty"` // see Route
 	Links          []Link   `json:"links"`             // between the nodes of the two instances
+	Paths          []Path   `json:"paths,omitempty"`   // more than one if the ranks differ
 	InFlight       int      `json:"in_flight"`         // requests without an outcome
 	Traffic
+}
+
+// Path is a way that the caches of a pair take.
+type Path struct {
+	Provider string `json:"provider"`
+	Path     string `json:"path"`          // "mapped", "direct" or "ring"
+	Why      string `json:"why,omitempty"` // for "ring": why not direct
 }
 
 // Count compares how many engines of an instance are known with how many it needs.
@@ -100,6 +108,9 @@ type Counters struct {
 	IgnoredMessages uint64 `json:"ignored_messages"` // valid in form, but not from or for a known engine
 	ForgedMessages  uint64 `json:"forged_messages"`  // dropped by remoting's firewall
 	LostReports     uint64 `json:"lost_reports"`     // ended rooms that logs, metrics and traces missed
+	// What the node has sent on each path, for pairs in which an engine has a ring.
+	DirectBytes uint64 `json:"direct_bytes"`
+	RingBytes   uint64 `json:"ring_bytes"`
 }
 
 // Event is one entry of a node's log at level info or above. Entries about rooms that completed are left out.

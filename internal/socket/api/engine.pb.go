@@ -761,7 +761,7 @@ func (x *Attach) GetRing() *Ring {
 //
 // The engine may also export its cache, so that an RDMA card can try to reach it. Attach.devices then lists
 // every region, and the last region is the probe: 4096 bytes of the same device for each slot, in which no
-// tensor lies. Orders for room 0 copy to and from the probe, in both roles. If a card refuses the memory, or
+// tensor lies. Orders copy both to and from the probe, in either role. If a card refuses the memory, or
 // the probe does not arrive intact, the ring carries everything.
 type Ring struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`

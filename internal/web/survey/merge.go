@@ -64,6 +64,7 @@ type sides struct {
 	prefill, decode status.Pair
 	decodeAnswered  bool
 	links           []status.Link
+	paths           []status.Path
 }
 
 func mergePairs(all []result) []status.Pair {
@@ -79,6 +80,11 @@ func mergePairs(all []result) []status.Pair {
 			}
 			addFigures(side, p)
 			s.links = append(s.links, p.Links...)
+			for _, path := range p.Paths {
+				if !slices.Contains(s.paths, path) {
+					s.paths = append(s.paths, path)
+				}
+			}
 			sums[pairName{p.Prefill, p.Decode}] = s
 		}
 	}
@@ -111,6 +117,7 @@ func (s sides) figures() status.Pair {
 	}
 	p.InFlight, p.Failed = max(p.InFlight, s.prefill.InFlight), max(p.Failed, s.prefill.Failed)
 	p.LastFailure, p.Links = later(p.LastFailure, s.prefill.LastFailure), mergeLinks(s.links)
+	p.Paths = s.paths
 	return p
 }
 

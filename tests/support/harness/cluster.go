@@ -19,6 +19,7 @@ import (
 	"kvferry/kv"
 	"kvferry/messages"
 	"kvferry/node"
+	"kvferry/tests/support/device"
 	"kvferry/tests/support/fabric"
 	"kvferry/tests/support/virtual"
 	"kvferry/transport/rdma"
@@ -98,9 +99,12 @@ func (w *Cluster) Start(name, host string) *Member {
 		Name: name, Bind: host + ":7946", Join: w.seeds(), Log: w.Log,
 		Embed: node.Embed{
 			System: system, PeerDown: attached.PeerDown,
-			Providers: []rdma.Provider{w.Data.Provider(host)},
+			Providers: []rdma.Provider{device.Reach(w.Data.Provider(host))},
 			Gossip:    w.Net.Transport(host, 7946),
 		},
+	}
+	if w.Mode == Direct { // most tests have short pieces
+		c.Paths = []string{"direct"}
 	}
 	if w.Config != nil {
 		w.Config(host, &c)
@@ -166,14 +170,17 @@ func (w *Cluster) Attach(m *Member, instance string, l *kv.Instance, rank kv.Ran
 	c := node.EngineConfig{Instance: instance, Rank: rank, Layout: l, Memory: e.Memory, Limits: w.Limits}
 	var err error
 	switch ctx := w.Ctx(10 * time.Second); {
-	case w.Mode == Named, w.Mode == Ring:
+	case w.Mode == Named, w.Mode == Ring, w.Mode == Direct:
 		role := messages.Role_ROLE_DECODE
 		if prefill {
 			role = messages.Role_ROLE_PREFILL
 		}
 		var ring named.Ring
-		if w.Mode == Ring {
+		if w.Mode != Named {
 			ring = named.Ring{Memory: w.memory(instance+"-ring", ringSlots*ringSlotBytes), SlotBytes: ringSlotBytes}
+		}
+		if w.Mode == Direct {
+			ring.Probe = w.memory(instance+"-probe", ringSlots*probeBytes)
 		}
 		e.named, err = named.Attach(ctx, m.Node, role, c, ring)
 		e.attached = e.named

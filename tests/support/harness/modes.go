@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"testing"
 
+	"kvferry/internal/ring"
 	"kvferry/kv"
 	"kvferry/node"
 	"kvferry/tests/support/virtual"
@@ -20,13 +21,14 @@ const (
 	Pooled Mode = "pooled" // KVFerry
 	Named  Mode = "named"  // the engine, as in SGLang and vLLM
 	Ring   Mode = "ring"   // as Named, and the engine copies its cache through a ring, as on a GPU
+	Direct Mode = "direct" // as Ring, and the cache is exported to the provider
 )
 
 // Modes lists all modes.
-var Modes = []Mode{Pooled, Named, Ring}
+var Modes = []Mode{Pooled, Named, Ring, Direct}
 
 // turnVariable makes each case run in only one mode. The cases are spread over the modes by their names, and the
-// variable's number rotates them: three consecutive numbers run everything.
+// variable's number rotates them: four consecutive numbers run everything.
 const turnVariable = "KVFERRY_TEST_TURN"
 
 func modesOf(t *testing.T) []Mode {
@@ -98,7 +100,8 @@ type attached interface {
 const (
 	ringSlots     = 4
 	ringSlotBytes = 48 << 10
+	probeBytes    = ring.ProbeBytes
 )
 
-// Stop makes an engine in the mode Ring leave its orders unanswered, or go on with them.
+// Stop makes an engine in the mode Ring or Direct leave its orders unanswered, or go on with them.
 func (e *Engine) Stop(stopped bool) { e.named.Stop(stopped) }

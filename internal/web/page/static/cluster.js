@@ -53,6 +53,7 @@ function pairDetail(pair) {
     ...pair.links.flatMap(link => [
       !['up', 'idle'].includes(link.state) && `link from ${link.node} to ${link.peer} is ${link.state}`,
       link.why && `${link.provider}: ${link.why}`, link.last_error && `last link error: ${link.last_error}`]),
+    ...(pair.paths ?? []).map(({why}) => why && `not direct: ${why}`),
   ]);
   const failure = pair.last_failure;
   return [notes.join('; '), failure && h('small', `Last failure at ${clock(failure.time)}, room `, roomLink(failure), `: ${failure.text}`)];
@@ -62,9 +63,10 @@ export function pairs({cluster: {pairs}}) {
   if (!pairs.length) return empty('No pairs', 'A pair needs a prefill and a decode instance on different nodes.');
   const row = pair => [`${pair.prefill} ${pair.decode}`,
     pair.prefill, pair.decode, badge(pair.state), distinct(pair.links.map(link => link.provider)).join(', '),
+    distinct((pair.paths ?? []).map(({path}) => path)).join(', '),
     rate(pair.bytes_per_second), number(pair.in_flight), number(pair.complete), number(pair.failed), pairDetail(pair)];
   return [
-    table(['Prefill', 'Decode', 'State', 'Provider', 'Throughput', 'In flight', 'Complete', 'Failed', 'Detail'],
+    table(['Prefill', 'Decode', 'State', 'Provider', 'Path', 'Throughput', 'In flight', 'Complete', 'Failed', 'Detail'],
       pairs.toSorted((a, b) => a.ready - b.ready).slice(0, limits.rows).map(row)),
     omitted(pairs.length - limits.rows, 'Pairs', 'kvferry pairs'),
   ];

@@ -1,0 +1,90 @@
+// Package paths decides which way a cache takes between two engines, from their descriptions and the provider of
+// their link. Both nodes of a pair call the same functions with the same descriptions, and so they agree.
+//
+// Whether the direct path works is known only after a probe; see package ring.
+package paths
+
+import (
+	"fmt"
+	"slices"
+
+	"kvferry/messages"
+)
+
+// Path is a way from one cache to another.
+type Path string
+
+// The paths, fastest first.
+const (
+	Mapped Path = "mapped" // the provider copies between two caches in host memory
+	Direct Path = "direct" // an RDMA card reaches a cache in device memory
+	Ring   Path = "ring"   // an engine copies its cache through host memory
+)
+
+// WhyBytesMost limits the reason why a faster path is not used. It travels in descriptions and readiness reports.
+const WhyBytesMost = 512
+
+// Memory is the regions of one engine, as its description lists them.
+type Memory []*messages.Region
+
+func (m Memory) first() *messages.Region {
+	if len(m) == 0 {
+		return nil
+	}
+	return m[0]
+}
+
+func (m Memory) last() *messages.Region {
+	if len(m) == 0 {
+		return nil
+	}
+	return m[len(m)-1]
+}
+
+// HasRing reports whether the engine can copy its cache itself.
+func (m Memory) HasRing() bool { return m.last().GetSlotBytes() > 0 }
+
+// ReachedBy reports whether a provider has registered the cache. A provider has all its regions or none.
+func (m Memory) ReachedBy(provider string) bool {
+	return slices.ContainsFunc(m.first().GetKeys(), func(k *messages.RegionKey) bool { return k.GetProvider() == provider })
+}
+
+// whyIndirect returns why no provider may write between the cache and one that has a ring, or "".
+func (m Memory) whyIndirect() string {
+	if why := m.last().GetIndirect(); why != "" || len(m.first().GetKeys()) > 0 {
+		return messages.CutText(why, WhyBytesMost)
+	}
+	return "the engine has not exported its cache"
+}
+
+// Between returns the fastest path that two engines may take over a provider. If that is Ring, it also says why.
+func Between(source, target Memory, provider string) (_ Path, why string) {
+	if !source.HasRing() && !target.HasRing() {
+		if source.first().GetDevice() || target.first().GetDevice() {
+			return Direct, ""
+		}
+		return Mapped, ""
+	}
+	switch prefill, decode := source.whyIndirect(), target.whyIndirect(); {
+	case prefill != "" && prefill == decode:
+		return Ring, prefill
+	case prefill != "":
+		return Ring, "prefill: " + prefill
+	case decode != "":
+		return Ring, "decode: " + decode
+	case !source.ReachedBy(provider) || !target.ReachedBy(provider):
+		return Ring, fmt.Sprintf("the provider %s does not reach device memory", provider)
+	}
+	return Direct, ""
+}
+
+// Chooses reports whether, over some provider, direct or ring is chosen for each write between two engines. Their
+// copies and ranges are then merged.
+func Chooses(source, target Memory) bool {
+	return (source.HasRing() || target.HasRing()) && source.whyIndirect() == "" && target.whyIndirect() == ""
+}
+
+// RingBarred reports whether the node of either engine forbids the ring.
+func RingBarred(source, target Memory) bool {
+	return source.last().GetNoRing() || target.last().GetNoRing()
+}

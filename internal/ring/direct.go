@@ -1,0 +1,111 @@
+package ring
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"kvferry/internal/paths"
+	"kvferry/messages"
+	"kvferry/transport/rdma"
+)
+
+// pair is an engine of this node and one that it writes to.
+type pair struct{ from, to messages.Engine }
+
+// failure is the last probe of a pair, which has failed. It outlives the generation.
+type failure struct {
+	pair
+	why     string
+	pause   time.Duration
+	retryAt time.Time // zero if the direct path is never tried again
+	over    bool      // retryAt has passed
+}
+
+// onPost chooses the path of a write.
+func (m *Machine) onPost(p Post) {
+	k, of := m.linkOf(p.Node), pair{p.From, p.To}
+	path, why := paths.Between(p.Source, p.Target, k.provider)
+	if f := m.failureOf(of); f != nil && !f.over {
+		path, why = paths.Ring, f.why
+	}
+	barred := paths.RingBarred(p.Source, p.Target)
+	switch {
+	case path == paths.Ring && barred:
+		err := fmt.Errorf("the setting paths forbids the ring, and the cache cannot go direct: %s", why)
+		m.emit(Written{Engine: p.From, Room: p.Room, Write: p.Write, Generation: k.generation, Outcome: rdma.Refused, Err: err})
+	case path == paths.Ring, !barred && bytesOf(p.Copies) < m.limits.PieceBytes*paths.Pieces(p.Copies):
+		m.queue(p)
+	case k.passed[of]:
+		m.emit(Pass(p))
+	default: // the probe takes no longer than a part through the ring would
+		f := m.flowOf(p)
+		f.held = append(f.held, p)
+		m.dirty = append(m.dirty, f.lane)
+	}
+}
+
+func (m *Machine) failureOf(of pair) *failure {
+	return find(m.failures, func(f *failure) bool { return f.pair == of })
+}
+
+// pass opens the direct path of a lane until its generation ends.
+func (m *Machine) pass(l *lane) {
+	of := pair{l.from, l.to}
+	l.link.passed[of] = true
+	remove(&m.failures, m.failureOf(of))
+	m.emit(Probed{From: l.from, To: l.to, Intact: true})
+}
+
+// blame closes the direct path of a lane: for good if bytes were wrong, and otherwise for a pause that grows.
+// A probe also fails if the link breaks for another reason.
+func (m *Machine) blame(l *lane, why string, forGood bool) {
+	f := &failure{pair: pair{l.from, l.to}, why: messages.CutText(why, paths.WhyBytesMost), pause: m.limits.Reprobe}
+	if before := m.failureOf(f.pair); before != nil {
+		f.pause = min(reprobeGrowth*before.pause, reprobeMost)
+		remove(&m.failures, before)
+	}
+	e := Probed{From: l.from, To: l.to, Why: f.why}
+	if !forGood {
+		f.retryAt, e.Pause = m.now.Add(f.pause), f.pause
+		m.wakeBy(f.retryAt)
+	}
+	if m.failures = append(m.failures, f); len(m.failures) > failuresMost {
+		m.emit(Reprobe{m.failures[0].from, m.failures[0].to})
+		m.failures = slices.Delete(m.failures, 0, 1)
+	}
+	m.emit(e)
+}
+
+// blameUnanswered blames the probe of a lane that is about to end, if it has landed. Its arrival may be what broke
+// the link, or may never come.
+func (m *Machine) blameUnanswered(l *lane) {
+	if l.probe != nil && l.probe.state == telling {
+		m.blame(l, "the receiver did not confirm the probe", false)
+	}
+}
+
+// reroute chooses the path of the writes that have waited for a probe.
+func (m *Machine) reroute(l *lane) {
+	for _, f := range slices.Clone(l.flows) {
+		held := f.held
+		f.held = nil
+		for _, p := range held {
+			m.onPost(p)
+		}
+		m.sweep(f)
+	}
+}
+
+func (m *Machine) tickFailures() {
+	for _, f := range m.failures {
+		if f.over || f.retryAt.IsZero() {
+			continue
+		}
+		if f.over = !m.now.Before(f.retryAt); f.over {
+			m.emit(Reprobe{f.from, f.to})
+		} else {
+			m.wakeBy(f.retryAt)
+		}
+	}
+}

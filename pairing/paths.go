@@ -1,0 +1,173 @@
+package pairing
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"kvferry/internal/paths"
+	"kvferry/messages"
+)
+
+// requireField marks the reasons of a pair that falls back further than an operator accepts.
+const requireField = "require"
+
+// enginePair is a prefill engine of this node and a decode engine.
+type enginePair struct{ from, to messages.Engine }
+
+// way is a path that some engines of a pair take, over the link to one node.
+type way struct {
+	PathStatus
+	node   messages.Node
+	barred bool // the path is the ring, and a node forbids that
+}
+
+func (d *Directory) onPathProbed(ev PathProbed) {
+	if key := (enginePair{ev.From, ev.To}); ev.Failure == "" {
+		delete(d.failedProbes, key)
+	} else {
+		d.failedProbes[key] = messages.CutText(ev.Failure, paths.WhyBytesMost)
+	}
+	if p := d.pairs[pairName{ev.From.Instance, ev.To.Instance}]; p != nil {
+		p.touched, p.probed = true, true
+	}
+}
+
+func (d *Directory) forgetProbes(of messages.Engine) {
+	maps.DeleteFunc(d.failedProbes, func(p enginePair, _ string) bool { return p.from == of })
+}
+
+// failedProbe returns the first failure of a local engine's probe, or "".
+func (d *Directory) failedProbe(prefill, decode *roster) string {
+	for _, from := range prefill.claims {
+		if !from.local || len(d.failedProbes) == 0 {
+			continue
+		}
+		for _, to := range decode.claims {
+			if why := d.failedProbes[enginePair{from.Engine, to.Engine}]; why != "" {
+				return why
+			}
+		}
+	}
+	return ""
+}
+
+// ways returns the distinct ways between the local engines of a pair and those of the other instance.
+func (d *Directory) ways(p *pair, prefill, decode *roster) (all []way) {
+	if !prefill.whole() || !decode.whole() || !p.fit.Compatible() {
+		return nil
+	}
+	own := d.failedProbe(prefill, decode)
+	for _, from := range prefill.claims {
+		if !from.local && !decode.local {
+			continue
+		}
+		for _, to := range decode.claims {
+			if from.local == to.local {
+				continue
+			}
+			w, failed := way{node: to.node}, own
+			if to.local {
+				w.node, failed = from.node, d.reportedProbe(p, from.node, prefill, decode)
+			}
+			if n := d.remotes[w.node]; n != nil && n.provider != "" {
+				if w.choose(from, to, n.provider, failed); !slices.Contains(all, w) {
+					all = append(all, w)
+				}
+			}
+		}
+	}
+	return all
+}
+
+// reportedProbe returns the failed probe in a prefill node's report, unless that is about other engines.
+func (d *Directory) reportedProbe(p *pair, node messages.Node, prefill, decode *roster) string {
+	w := d.reportFrom(node, p.name)
+	if !slices.Equal(w.GetPrefillRoster(), prefill.hash[:]) || !slices.Equal(w.GetDecodeRoster(), decode.hash[:]) {
+		return ""
+	}
+	return messages.CutText(w.GetFailedProbe(), paths.WhyBytesMost)
+}
+
+func (w *way) choose(from, to *claim, provider, failedProbe string) {
+	path, why := paths.Between(from.Regions, to.Regions, provider)
+	if path == paths.Direct && failedProbe != "" {
+		path, why = paths.Ring, failedProbe
+	}
+	w.PathStatus = PathStatus{Provider: provider, Path: string(path), Why: why}
+	w.barred = path == paths.Ring && paths.RingBarred(from.Regions, to.Regions)
+}
+
+// statuses returns the distinct paths of some ways, in a fixed order.
+func statuses(ways []way) []PathStatus {
+	var all []PathStatus
+	for _, w := range ways {
+		all = append(all, w.PathStatus)
+	}
+	slices.SortFunc(all, func(a, b PathStatus) int {
+		return cmp.Or(cmp.Compare(a.Provider, b.Provider), cmp.Compare(a.Path, b.Path), cmp.Compare(a.Why, b.Why))
+	})
+	return slices.Compact(all)
+}
+
+// updateWays finds the ways of a pair again, and reports a change.
+func (d *Directory) updateWays(p *pair, prefill, decode *roster) {
+	before := statuses(p.ways)
+	p.ways = d.ways(p, prefill, decode)
+	if now := statuses(p.ways); len(now) > 0 && !slices.Equal(now, before) {
+		d.emit(PathsFound{Prefill: p.name.prefill, Decode: p.name.decode, Paths: now})
+	}
+}
+
+func (d *Directory) accepts(provider string) bool {
+	return len(d.c.Paths.Providers) == 0 || slices.Contains(d.c.Paths.Providers, provider)
+}
+
+// fallbacks returns a reason for each way that this node does not accept.
+func (d *Directory) fallbacks(ways []way) (rs []*messages.Reason) {
+	add := func(format string, args ...any) {
+		text := fmt.Sprintf(format, args...)
+		if !slices.ContainsFunc(rs, func(r *messages.Reason) bool { return r.Text == text }) {
+			rs = append(rs, &messages.Reason{Field: requireField, Text: text})
+		}
+	}
+	for _, w := range ways {
+		if !d.accepts(w.Provider) {
+			add("provider between nodes %s and %s: got %s, want %s (setting require)", d.c.Self.Name, w.node.Name, w.Provider, strings.Join(d.c.Paths.Providers, " or "))
+		}
+		switch {
+		case w.barred:
+			add("path: got ring, want direct (setting paths): %s", w.Why)
+		case d.c.Paths.RequireDirect && w.Path == string(paths.Ring):
+			add("path: got ring, want direct (setting require): %s", w.Why)
+		}
+	}
+	return rs
+}
+
+// unaccepted returns the fallbacks that this node or a counterpart does not accept.
+func (d *Directory) unaccepted(p *pair) []*messages.Reason {
+	rs := d.fallbacks(p.ways)
+	for _, node := range p.nodes {
+		if w := d.reportFrom(node, p.name); len(rs) == 0 && p.sameRosters(w) {
+			rs = slices.DeleteFunc(slices.Clone(w.GetReasons()), func(r *messages.Reason) bool { return r.GetField() != requireField })
+		}
+	}
+	return rs
+}
+
+// retryProvider asks for a new generation with a node, if its provider keeps a pair from being ready. Such a pair
+// has no rooms, so nothing else would try the faster provider again.
+func (d *Directory) retryProvider(n *remoteNode) {
+	n.retryAt = d.now.Add(d.c.Limits.ProviderRetry)
+	blocked := func(p *pair) bool { return slices.ContainsFunc(p.ways, func(w way) bool { return w.node == n.node }) }
+	switch {
+	case !n.reachable() || !slices.ContainsFunc(d.byName, blocked):
+	case n.idle:
+		d.emit(OpenLink{Node: n.node})
+	default:
+		d.emit(FenceNode{Node: n.node, Generation: n.carried, Reason: "its provider is slower than required"})
+	}
+}

@@ -1,0 +1,101 @@
+package sim
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"kvferry/internal/ring"
+	"kvferry/messages"
+	"kvferry/transport/rdma"
+)
+
+// directPlan says what the NICs make of the caches of engines with a ring.
+type directPlan struct {
+	exported    bool
+	pieceBytes  uint64 // see ring.Limits; the rows of a run have a few bytes
+	garbledFrom uint64 // from this generation on, the NICs move wrong bytes to and from devices; 0 means never
+	refuses     bool   // the NICs refuse some probes
+}
+
+// exports selects half of the runs with rings.
+func exports(seed uint64) bool { return seed/(2*namingEvery)%2 == 1 }
+
+func drawDirect(rng *rand.Rand) directPlan {
+	return directPlan{exported: true, pieceBytes: pick[uint64](rng, 1, 2, 3, 4), garbledFrom: pick[uint64](rng, 0, 0, 0, 1, 2, 3), refuses: rng.IntN(4) == 0}
+}
+
+// area is memory that a NIC reaches.
+type area struct {
+	bytes  []byte
+	cache  bool
+	device bool
+}
+
+// area returns one of an engine's regions, or its scratch memory.
+func (e *attachment) area(regions []*messages.Region, i uint32) area {
+	switch r := regions[i]; {
+	case r == e.regions[0]:
+		return area{e.server.memory, true, r.GetDevice()}
+	case r.GetDevice():
+		return area{e.probe, false, true}
+	}
+	return area{bytes: e.slots()}
+}
+
+// slots returns the engine's ring or scratch memory.
+func (e *attachment) slots() []byte {
+	if e.ring == nil {
+		return e.scratch
+	}
+	return e.ring
+}
+
+func (c *nic) engineOf(id messages.Engine) *attachment { return c.rings.engines[id] }
+
+func (c *nic) carryProbe(effect ring.Effect) {
+	switch f := effect.(type) {
+	case ring.NeedScratch:
+		e, answer := c.engineOf(f.Engine), ring.Scratch{Engine: f.Engine, Err: errors.New("injected fault")}
+		if !c.sim.plan.rings.direct.refuses || c.sim.chance(4) > 0 {
+			e.scratch = make([]byte, ring.ScratchBytes)
+			answer = ring.Scratch{Engine: f.Engine, Region: &messages.Region{Bytes: ring.ScratchBytes, Keys: simKeys}}
+		}
+		c.sim.after(c.sim.between(0, time.Millisecond), func() { c.p.do(func() { c.stepRings(answer) }) })
+	case ring.Stamp:
+		copy(c.engineOf(f.Engine).slots()[f.Offset:], f.Bytes)
+	case ring.Read:
+		c.stepRings(ring.SlotRead{Grant: f.Grant, Bytes: slices.Clone(c.engineOf(f.Engine).slots()[f.Offset:][:f.Bytes])})
+	case ring.Probed:
+		if c.checkProbed(f); !f.Intact {
+			c.sim.covered.add(coverFailedProbe)
+		}
+	case ring.Reprobe:
+	default:
+		panic(fmt.Sprintf("ring: unknown effect %T", effect))
+	}
+}
+
+// checkProbed checks that a sound path is never given up for good.
+func (c *nic) checkProbed(f ring.Probed) {
+	if !f.Intact && f.Pause == 0 && c.sim.plan.rings.direct.garbledFrom == 0 {
+		c.sim.fail("false-alarm", "%s gives up the direct path to %s: %s", f.From, f.To, f.Why)
+	}
+}
+
+// refusesProbe reports whether the NIC refuses a write at once, and if so answers it.
+func (c *nic) refusesProbe(f ring.Move) bool {
+	if !f.Probe || !c.sim.plan.rings.direct.refuses || c.sim.chance(2) == 0 {
+		return false
+	}
+	c.stepRings(ring.Moved{Part: f.Part, Outcome: rdma.Refused, Err: errors.New("injected fault")})
+	return true
+}
+
+// garbles reports whether a piece lands with wrong bytes, and without an error.
+func (sim *simulation) garbles(q *piece, g *grant) bool {
+	from := sim.plan.rings.direct.garbledFrom
+	return from > 0 && q.write.session.gen.Number >= from && (q.write.source.device || g.target.device)
+}
