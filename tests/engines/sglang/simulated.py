@@ -15,6 +15,7 @@ import torch
 
 from .. import device, tiny
 from ..device import checks as device_checks
+from ..device import direct
 from ..device.mutants import Mutant, mutated
 from ..lab import request_ids, wrong
 from ..requests import Answer
@@ -119,6 +120,17 @@ def kind(lab: Lab, name: str, order: str) -> str:
     return serve(lab, Deployment(lab.tiny(name).folder, decode=decode, order=order))
 
 
+def by_direct(lab: Lab) -> str:
+    """Two ranks write into one by the direct path, with work that runs late. No byte takes the ring."""
+    deployment = Deployment(lab.tiny("llama").folder, Role(2), Role(options=(CACHING,)), None, direct.ONLY_DIRECT, device.LATE)
+    with direct.nodes(lab):
+        summary = serve(lab, deployment)
+        directly, by_ring = direct.sent(lab.pair(deployment).prefill.process.log.read_text())
+        lab.stop()
+    assert directly and not by_ring, f"prefill's node has sent {directly} bytes directly and {by_ring} through the ring"
+    return f"{summary}; all {directly} bytes went directly"
+
+
 def streams(lab: Lab) -> str:
     """The plug-in waits for the passes that may still use a page. No server runs."""
     return lab.on_device("engines.sglang.streams", str(lab.tiny("llama").folder))
@@ -154,6 +166,7 @@ CHECKS = (
     Check("leaving", traffic.leaving, quick=True),
     Check("weights", updates.from_disk),
     Check("tp-2-to-1", seeded),
+    Check("direct", by_direct),
     Check("windows", functools.partial(kind, name="windows", order=device.LATE)),
     Check("state", functools.partial(kind, name="mamba", order=device.LATE)),
     Check("latents", functools.partial(kind, name="latents", order=SEEDED)),

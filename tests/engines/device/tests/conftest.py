@@ -26,3 +26,9 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool:
 def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
     with started(tmp_path_factory.mktemp("nodes")) as found:
         yield found
+
+
+@pytest.fixture(scope="session")
+def direct_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
+    with started(tmp_path_factory.mktemp("direct"), only_direct=True) as found:
+        yield found

@@ -21,6 +21,7 @@ from kvferry.node.keeper import _free_ports
 from kvferry.staging import Cache, Pool, StagedEngine
 
 from ...processes import Process
+from .. import direct
 from .support import pinned, until
 
 LAYERS, PAGES, ROWS, HEADS, SIZE = 2, 16, 4, 2, 8
@@ -32,15 +33,16 @@ Nodes = dict[str, str]  # the socket of each role's node
 
 
 @contextlib.contextmanager
-def started(folder: Path) -> Iterator[Nodes]:
-    """Runs a node for each role."""
+def started(folder: Path, *, only_direct: bool = False) -> Iterator[Nodes]:
+    """Runs a node for each role. only_direct: the nodes reach exported memory, and refuse to use a ring."""
+    path, settings = (str(direct.build(folder)), direct.ONLY_DIRECT) if only_direct else (program.path(), {})
     sockets: Nodes = {}
     joins: list[str] = []
     with contextlib.ExitStack() as stack:
         for role in DEVICES:
             sockets[role], address = str(folder / role), f"127.0.0.1:{_free_ports('127.0.0.1')}"
-            command = [program.path(), "run", "--name", role, "--bind", address, "--engine-socket", sockets[role], *joins]
-            stack.callback(Process(role, command, {}, folder / f"{role}.log").kill)
+            command = [path, "run", "--name", role, "--bind", address, "--engine-socket", sockets[role], *joins]
+            stack.callback(Process(role, command, settings, folder / f"{role}.log").kill)
             until(Path(sockets[role]).exists)
             joins.append(f"--join={address}")
         yield sockets

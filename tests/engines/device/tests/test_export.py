@@ -12,9 +12,9 @@ import pytest
 import torch
 
 from kvferry import Component, Model
-from kvferry.device import Cache, DeviceEngine, drivers
+from kvferry.device import Cache, DeviceEngine, drivers, kernel
 
-from .nodes import Nodes
+from .nodes import ROWS, Kind, Nodes
 from .support import at
 from .test_memory import GRANULE, Virtual
 from .test_rooms import RING, Request
@@ -24,6 +24,31 @@ both_vendors = pytest.mark.parametrize("vendor", [drivers.Nvidia, drivers.Amd])
 
 def attached(engine: Any) -> Any:
     return engine._link._attach.attach
+
+
+@both_vendors
+@pytest.mark.parametrize(
+    ("kind", "prefix"),
+    [
+        pytest.param(RING, 0, id="rows-first"),
+        pytest.param(Kind(heads_first=True), ROWS + 1, id="heads-first"),
+        pytest.param(Kind(window=2 * ROWS), 0, id="window"),
+        pytest.param(Kind(slot=True), 0, id="state"),
+    ],
+)
+def test_each_byte_arrives_without_an_order(
+    direct_nodes: Nodes, vendor: Any, kind: Kind, prefix: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rooms, launch = [], kernel.Kernel.launch
+    monkeypatch.setattr(kernel.Kernel, "launch", lambda *given: rooms.extend(order.room for order in given[1]) or launch(*given))
+    monkeypatch.setattr(drivers, "of", vendor)
+    before = [torch.empty(9000, dtype=torch.uint8, device=device) for device in (1, 2)]  # noqa: F841 - the caches do not begin their allocations
+    request = Request(direct_nodes, kind, prefix)
+    request.start(computes="listed", overwrites="listed")
+    request.check()
+    assert set(rooms) == {0}, "want only the orders of the probe"
+    offset = attached(request.decode.engine).devices[0].offset
+    assert offset % 4096 and (offset > 9000) == (vendor is drivers.Amd)
 
 
 def test_layers_with_unmapped_addresses_between_them_are_exported(nodes: Nodes) -> None:
