@@ -33,6 +33,7 @@ class Load:
     layers: int
     heads: int
     head_bytes: int
+    rounds: int = 1  # of all requests; only the last is timed
 
     @property
     def row(self) -> int:
@@ -86,6 +87,6 @@ class Load:
 
 # Small and uneven: 24 requests of up to two pages.
 CHECK = Load(rooms=24, shortest=1, longest=32, pages=64, tokens=16, layers=4, heads=2, head_bytes=128)
-# Large and even: 16 requests of 16 MiB each.
-SPEED = Load(rooms=16, shortest=512, longest=512, pages=520, tokens=16, layers=8, heads=8, head_bytes=256)
+# Large and even: 16 requests of 16 MiB each. The first round pays for the page faults of new mappings.
+SPEED = Load(rooms=16, shortest=512, longest=512, pages=520, tokens=16, layers=8, heads=8, head_bytes=256, rounds=2)
 LOADS = {"check": CHECK, "speed": SPEED}

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import mmap
 import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from .. import Engine, Layer, Pages, Prefill, Region, State, Tensor
+from .. import Engine, Layer, Pages, Prefill, Region, Room, State, Tensor
 from ..device import Cache, DeviceEngine
-from ..node import for_server
+from ..node import NodeError, for_server
 from .load import COMPONENTS, Load
+
+# A pair that is not ready for this long stays so. Its probe takes milliseconds, and the other side may wait for the same verdict.
+VERDICT_SECONDS = 3.0
 
 
 def shared(load: Load, content: bytes) -> tuple[Sequence[Tensor], Callable[[], bytes]]:
@@ -29,7 +33,8 @@ def private(load: Load, content: bytes, device: str) -> tuple[Sequence[Cache], C
     if device == "cpu":
         import numpy
 
-        cache = numpy.frombuffer(bytearray(content), numpy.uint8)
+        cache = numpy.frombuffer(mmap.mmap(-1, len(content), mmap.MAP_PRIVATE), numpy.uint8)  # aligned, as an engine's is
+        cache[:] = numpy.frombuffer(content, numpy.uint8)
     else:
         import torch
 
@@ -48,35 +53,65 @@ def run_side(side: str, device: str, load: Load, seconds: float) -> dict[str, An
     content = load.source() if side == "prefill" else bytes(load.memory)
     options: dict[str, Any] = {"role": side, "instance": side, "model": load.model(), "software": "selftest", "value_bytes": 8}
     began = time.monotonic()
-    node = for_server("127.0.0.1", 1 if side == "prefill" else 2)
+    try:
+        node = for_server("127.0.0.1", 1 if side == "prefill" else 2)
+    except NodeError as e:
+        return {"unavailable": str(e)}
     if device == "shared":
         tensors, read = shared(load, content)
         engine = Engine.attach(node, tensors=tensors, **options)
     else:
         caches, read = private(load, content, device)
         engine = DeviceEngine.of(node, caches, **options)
-    while not engine.pairs:
-        time.sleep(0.001)
-    paired = time.monotonic()
-    rooms = []
-    for r in load.requests():
-        if side == "prefill":
-            room = engine.open(r.number, length=r.length, limit=seconds)
-            engine.chunk(room, r.length, [Pages(r.prefill)], last=True, value=r.number.to_bytes(8, "little"))
-        else:
-            room = engine.receive(r.number, Prefill(), length=r.length, pages=[Pages(r.decode)], limit=seconds)
-        rooms.append(room)
-    for room in rooms:
-        room.wait()
+    if why := _wait_until_paired(engine):
+        return {"unavailable": why}
+    paired, causes = time.monotonic(), set()
+    for turn in range(load.rounds):
+        started = time.monotonic()
+        rooms = _move(engine, side, load, turn * load.rooms, seconds)
+        causes |= {str(room.cause) for room in rooms if room.cause}
+        if causes:
+            break
     ended = time.monotonic()
     wrong = 0
     if side == "decode":
         wrong = load.wrong_rows(read()) + sum(room.value != room.number.to_bytes(8, "little") for room in rooms)
     return {
         "pair_seconds": paired - began,
-        "rooms_seconds": ended - paired,
+        "rooms_seconds": ended - started,
         "complete": sum(room.state is State.COMPLETE for room in rooms),
         "moved": sum(room.moved for room in rooms),
         "wrong": wrong,
-        "causes": sorted({str(room.cause) for room in rooms if room.cause}),
+        "causes": sorted(causes),
     }
+
+
+def _wait_until_paired(engine: Engine) -> str:
+    """Returns why the two engines do not work together, or nothing."""
+    while not engine.pairs:
+        time.sleep(0.001)
+    end, why = time.monotonic() + VERDICT_SECONDS, ""
+    while not any(pair.ready for pair in engine.pairs.values()):
+        # When the other side gives up first, it leaves, and that becomes the reason.
+        reasons = [reason.text for pair in engine.pairs.values() for reason in pair.reasons if reason.field not in ("roster", "link")]
+        why = "; ".join(reasons) or why
+        if why and time.monotonic() > end:
+            return why
+        time.sleep(0.001)
+    return ""
+
+
+def _move(engine: Engine, side: str, load: Load, earlier: int, seconds: float) -> list[Room]:
+    """Moves all requests once, and returns their rooms when they have ended. earlier: the number of rooms so far."""
+    rooms = []
+    for r in load.requests():
+        number = earlier + r.number
+        if side == "prefill":
+            room = engine.open(number, length=r.length, limit=seconds)
+            engine.chunk(room, r.length, [Pages(r.prefill)], last=True, value=number.to_bytes(8, "little"))
+        else:
+            room = engine.receive(number, Prefill(), length=r.length, pages=[Pages(r.decode)], limit=seconds)
+        rooms.append(room)
+    for room in rooms:
+        room.wait()
+    return rooms

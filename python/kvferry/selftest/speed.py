@@ -1,4 +1,4 @@
-"""Measures each stage of a transfer through a ring alone: the copies from and to the device, and the provider."""
+"""Measures each stage of a transfer alone: the copies from and to the device, and the provider."""
 
 from __future__ import annotations
 
