@@ -13,6 +13,7 @@ import torch
 
 from kvferry import Component, Model
 from kvferry.device import Cache, DeviceEngine, drivers, kernel
+from kvferry.device.indexed import PIECE
 
 from .nodes import ROWS, Kind, Nodes
 from .support import at
@@ -36,19 +37,19 @@ def attached(engine: Any) -> Any:
         pytest.param(Kind(slot=True), 0, id="state"),
     ],
 )
-def test_each_byte_arrives_without_an_order(
+def test_each_byte_arrives_without_the_ring(
     direct_nodes: Nodes, vendor: Any, kind: Kind, prefix: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    rooms, launch = [], kernel.Kernel.launch
-    monkeypatch.setattr(kernel.Kernel, "launch", lambda *given: rooms.extend(order.room for order in given[1]) or launch(*given))
+    orders, launch = [], kernel.Kernel.launch
+    monkeypatch.setattr(kernel.Kernel, "launch", lambda *given: orders.extend(given[1]) or launch(*given))
     monkeypatch.setattr(drivers, "of", vendor)
     before = [torch.empty(9000, dtype=torch.uint8, device=device) for device in (1, 2)]  # noqa: F841 - the caches do not begin their allocations
     request = Request(direct_nodes, kind, prefix)
     request.start(computes="listed", overwrites="listed")
     request.check()
-    assert set(rooms) == {0}, "want only the orders of the probe"
-    offset = attached(request.decode.engine).devices[0].offset
-    assert offset % 4096 and (offset > 9000) == (vendor is drivers.Amd)
+    cache, *_, probe = attached(request.decode.engine).devices
+    assert {piece[0] for order in orders for piece in PIECE.iter_unpack(order.pieces)} == {probe.region}, "want orders only for the probe"
+    assert cache.offset % 4096 and (cache.offset > 9000) == (vendor is drivers.Amd)
 
 
 def test_layers_with_unmapped_addresses_between_them_are_exported(nodes: Nodes) -> None:
