@@ -120,13 +120,26 @@ RESERVE_SPARE = 512 << 20
 # The largest value that a room carries: the node's own bound.
 VALUE_BYTES = 64 << 10
 
-# Bytes that a vLLM worker loads inline in one step, while all requests of that step wait. The copy takes about 1.5 ms
-# over PCIe 4 and 7 ms on one CPU core: a fraction of a decode step on either. Larger caches load in the background.
-INLINE_BYTES = 32 << 20
+# Seconds that vLLM's prefill keeps a computed prompt that no decode server has in its queue. That covers the way through a router.
+VLLM_LEASE_SECONDS = 30.0
 
-# Slots in a vLLM worker's hash table of caches that arrived before their requests. The table holds a few dozen entries
-# at a time, so collisions are rare. A collision only causes one cache to load in the background.
-ARRIVAL_SLOTS = 4096
+# The defaults of vLLM's setting `limit`. Prefill's runs while a request waits in decode's queue, so it is as long as common clients
+# wait. Decode's runs while its blocks wait for prefill to compute the prompt, which prefill may never have got.
+VLLM_PREFILL_SECONDS = 600.0
+VLLM_DECODE_SECONDS = 120.0
+
+# Decode's limit for a prompt that prefill has computed. Only the transfer is left.
+VLLM_TRANSFER_SECONDS = 30.0
+
+# If a router contacts both sides at once and decode has blocks, the grant comes well within this time.
+VLLM_GRANT_SECONDS = 1.0
+
+# After this time without progress, prefill drops a kept cache for a request that decode already waits for. It is long,
+# because a decode server that is only busy looks the same until it admits its next request.
+VLLM_DEADLOCK_SECONDS = 10.0
+
+# A node ends an attachment without rooms within milliseconds, but may first have to deregister a GPU's whole cache.
+DETACH_SECONDS = 10.0
 
 # A checkpoint's fingerprint reads this many samples of this size: 16 MiB. That is one from each tensor of any dense
 # model, and takes under a second on a network file system that answers each thread in a few milliseconds.

@@ -256,7 +256,7 @@ def test_a_lack_of_resources_leaves_nothing_attached(sides, monkeypatch, failing
 
 def test_the_node_guards_memory_that_transposed_arrays_share(nodes):
     stored = np.zeros((PAGES, HEADS, ELEMENTS, 4), np.int16)
-    transposed, plain = stored.transpose(0, 3, 1, 2), stored.reshape(PAGES, 4, HEADS, ELEMENTS)
+    transposed = stored.transpose(0, 3, 1, 2)
 
     def attach(groups, other):
         model = Model(
@@ -265,9 +265,8 @@ def test_the_node_guards_memory_that_transposed_arrays_share(nodes):
         caches = [Cache.of("k", {0: transposed}), Cache.of("v", {0: other})]
         return DeviceEngine.of(nodes[1].socket, caches, role="decode", instance="shares", model=model, software="t", ring_bytes=8 << 20)
 
-    for groups, other, why in ((0, 0), transposed, "overlap"), ((1, 2), plain, "interleave in different orders"):
-        with pytest.raises(AttachError, match=why):
-            attach(groups, other)
+    with pytest.raises(AttachError, match="overlap"):
+        attach((0, 0), transposed)
     with attach((1, 2), transposed) as engine:
         engine.receive(1, Prefill(), length=4, pages=[Pages([3], group=1), Pages([4], group=2)])
         room = engine.receive(2, Prefill(), length=4, pages=[Pages([4], group=1), Pages([3], group=2)])

@@ -17,8 +17,6 @@ from conftest import until
 from kvferry import Engine, Pages, Prefill, Room, State
 from kvferry.client.messages import ToEngine, ToNode
 from kvferry.staging import Cache, Pool, StagedEngine
-from kvferry.vllm.prompt import Prompt
-from kvferry.vllm.stage import Stage
 from test_staging import MODEL, Gate, separate
 
 PAGES = [Pages(range(16))]  # as many as the pool has
@@ -93,15 +91,6 @@ def side(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Side]:
 @pytest.fixture
 def decode(side: Side) -> StagedEngine:
     return StagedEngine(side.attach("decode"), side.pool)
-
-
-@pytest.fixture
-def early(side: Side) -> Stage:
-    """Returns an engine that has asked for the cache of room 1 before its request comes."""
-    engine = Stage(side.attach("decode", hashes=True), side.pool, early_pages=16, limit=60.0)
-    side.node.send(offered={"room": 1, "prefill": {"instance": "p"}, "length": LENGTH, "hash": b"h"})
-    side.node.asked()
-    return engine
 
 
 def ask(engine: Engine, number: int, limit: float = 60.0) -> Room:
@@ -224,35 +213,3 @@ def test_data_in_flight_may_arrive_after_the_limit(side: Side, decode: StagedEng
     side.node.send(complete={"handle": side.node.asked()})
     assert room.wait(30)
     assert room.state is State.COMPLETE
-
-
-@pytest.mark.parametrize("way", ["abort", "limit", "dropped before"])
-def test_an_early_transfer_fails_without_waiting_for_the_node(side: Side, early: Stage, way: str) -> None:
-    if way == "dropped before":
-        early.forget(1, "given up")
-    room = early.claim(1, Prompt(LENGTH, b"h"), PAGES, 0)
-    assert room is not None
-    if way == "limit":
-        room.deadline = -math.inf
-        until(lambda: room.state is State.FAILED, 5)
-        assert is_failed(room, "expired", "waited for the cache")
-    else:
-        early.abort(room, "given up")
-        assert is_failed(room, "aborted", "given up")
-    assert early.holds(room)
-    side.node.send(complete={"handle": side.node.asked()})
-    until(lambda: not early.holds(room))
-    early.wait_for_copies()
-    assert room.state is State.FAILED
-    assert not side.written
-
-
-def test_a_claim_restarts_the_limit(side: Side, early: Stage) -> None:
-    next(iter(early._transfers.values())).room.deadline -= 59.0
-    room = early.claim(1, Prompt(LENGTH, b"h"), PAGES, 0)
-    assert room is not None
-    assert not room.wait(1.2)
-    side.node.send(complete={"handle": side.node.asked()})
-    assert room.wait(30)
-    assert room.state is State.COMPLETE
-    assert side.written

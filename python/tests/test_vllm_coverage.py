@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from kvferry.unsupported import UnsupportedError
-from kvferry.vllm import coverage
+from kvferry.vllm.cache import coverage
 
 ROWS = SimpleNamespace(unpadded_page_size_bytes=64, page_size_bytes=128)
 STATE = SimpleNamespace(shapes=((2, 3), (4,)), dtypes=(np.dtype("f2"), np.dtype("f4")))

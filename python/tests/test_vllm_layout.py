@@ -11,11 +11,9 @@ import pytest
 torch = pytest.importorskip("torch")
 
 from kvferry import Size  # noqa: E402
-from kvferry.staging.tables import split  # noqa: E402
 from kvferry.unsupported import UnsupportedError  # noqa: E402
-from kvferry.vllm.layout import Whole, describe  # noqa: E402
-from kvferry.vllm.rows import OrderError  # noqa: E402
-from kvferry.vllm.tables import Tables  # noqa: E402
+from kvferry.vllm.cache.layout import Group, Whole, describe  # noqa: E402
+from kvferry.vllm.cache.rows import OrderError  # noqa: E402
 
 BLOCKS, HEADS, ROWS, ELEMENTS = 6, 2, 8, 4
 
@@ -44,7 +42,7 @@ class Packed:
 
 
 def layer(impl: Any = None, **more: Any) -> Any:
-    fields = {"impl": impl or Interleaved(), "head_size": ELEMENTS, "head_size_v": ELEMENTS, "sliding_window": None}
+    fields = {"impl": impl or Interleaved(), "head_size": ELEMENTS, "head_size_v": ELEMENTS}
     return SimpleNamespace(**{**fields, **more})
 
 
@@ -52,9 +50,8 @@ def tensor(**more: Any) -> Any:
     return torch.zeros(BLOCKS, HEADS, ROWS, 2 * ELEMENTS, **more)
 
 
-def layout(tensors: dict[str, Any], layers: dict[str, Any], groups: list[list[str]] | None = None, **more: Any) -> Any:
-    whole = Whole(**{"layers": 3, "heads": HEADS, "size": Size(), **more})
-    return describe(tensors, layers, groups or [list(tensors)], BLOCKS, whole, 0)
+def layout(tensors: dict[str, Any], layers: dict[str, Any], groups: list[Group] | None = None, blocks=BLOCKS, block_tokens=ROWS) -> Any:
+    return describe(tensors, layers, groups or [Group(list(tensors), 0)], blocks, block_tokens, Whole(3, HEADS, Size()), 0)
 
 
 @pytest.mark.parametrize("impl", [Interleaved(), Transposed()])
@@ -72,66 +69,51 @@ def test_rows_are_found_as_the_backend_writes_them(impl: Any, dtype: Any) -> Non
 
 def test_the_scratch_tensor_has_two_pages_even_if_heads_are_outermost() -> None:
     cache, impl = torch.zeros(HEADS, 100 * BLOCKS, ROWS, 2 * ELEMENTS).transpose(0, 1), mock.Mock(wraps=Interleaved())
-    found = layout({"layers.0.attn": cache}, {"layers.0.attn": layer(impl)})
+    found = layout({"layers.0.attn": cache}, {"layers.0.attn": layer(impl)}, blocks=len(cache))
     scratch = impl.do_kv_cache_update.call_args.args[3]
     assert scratch.untyped_storage().nbytes() == cache[:2].nbytes
     assert scratch.stride(1) > scratch.stride(0), "the backend sees the same order of axes"
-    assert found.block_bytes == {"layers.0.attn": cache.nbytes // BLOCKS}
+    assert found.block_bytes == {"layers.0.attn": cache[0].nbytes}
 
 
-def test_windows_are_components_of_their_own() -> None:
+def test_each_cache_group_has_components_of_its_own() -> None:
     tensors = {f"layers.{at}.attn": tensor() for at in range(3)}
-    layers = {name: layer(sliding_window=8 if at else None) for at, name in enumerate(tensors)}
-    names = list(tensors)
-    found = layout(tensors, layers, [names[1:], names[:1]])
-    assert [(c.name, tuple(c.layers), c.window) for c in found.components] == [
-        ("swa.k", (1, 2), 8),
-        ("swa.v", (1, 2), 8),
-        ("k", (0,), 0),
-        ("v", (0,), 0),
+    first, second, third = tensors
+    found = layout(tensors, {name: layer() for name in tensors}, [Group([second], 8), Group([first], 0), Group([third], 8)])
+    assert [(c.name, tuple(c.layers), c.window, c.group) for c in found.components] == [
+        ("swa.k.from1", (1,), 7, 1),
+        ("swa.v.from1", (1,), 7, 1),
+        ("k", (0,), 0, 2),
+        ("v", (0,), 0, 2),
+        ("swa.k.from2", (2,), 7, 3),
+        ("swa.v.from2", (2,), 7, 3),
     ]
-    assert found.windows == [8, 0]
+    assert [cache.component for cache in found.caches] == [component.name for component in found.components]
+    assert found.windows == [7, 0, 7], "decode computes the last token of a window"
+
+
+def test_a_block_whose_rows_are_evenly_spaced_is_one_strip() -> None:
+    """Only such a cache can be exported to RDMA cards."""
+    cache = torch.zeros(2 * BLOCKS, ROWS, HEADS, 2 * ELEMENTS).transpose(1, 2)
+    found = layout({"layers.0.attn": cache}, {"layers.0.attn": layer()}, [Group(["layers.0.attn"], 8)], block_tokens=2 * ROWS)
+    cache[7, 1, 5] = 1
+    assert found.caches[0].sample.shape[:4] == (BLOCKS, 1, 2 * ROWS, HEADS)
+    assert found.caches[0].sample.any(-1).nonzero().tolist() == [[3, 0, ROWS + 5, 1]]
 
 
 def test_with_windows_a_page_is_a_whole_block() -> None:
     """Otherwise the window's first block would be partly filled, but decode's prefix cache would treat it as full."""
     names = ["layers.0.attn", "layers.1.attn"]
     tensors = {name: torch.zeros(2 * BLOCKS, HEADS, ROWS, 2 * ELEMENTS) for name in names}
-    layers = {names[0]: layer(), names[1]: layer(sliding_window=8)}
-    found = layout(tensors, layers, [names[:1], names[1:]])
+    layers = {name: layer() for name in names}
+    found = layout(tensors, layers, [Group(names[:1], 0), Group(names[1:], 8)], block_tokens=2 * ROWS)
     assert (found.pages, found.facts) == (1, {"block_size": str(2 * ROWS)})
     key = torch.randn(1, HEADS, ELEMENTS)
     Interleaved().do_kv_cache_update(None, key, key, tensors[names[1]], torch.tensor([2 * ROWS * 3 + ROWS + 5]))
     (keys,) = (cache for cache in found.caches if cache.component == "swa.k")
     assert (keys.layers[1][3, 1, 5].reshape(HEADS, -1) == key[0].view(keys.layers[1].dtype)).all()
-    without = layout(tensors, {name: layer() for name in names})
+    without = layout(tensors, layers, block_tokens=2 * ROWS)
     assert (without.pages, without.facts) == (2, {}), "one side may have larger blocks"
-
-
-def test_groups_that_keep_the_same_tokens_are_one_component() -> None:
-    tensors = {f"layers.{at}.attn": tensor() for at in range(3)}
-    names = list(tensors)
-    found = layout(tensors, {name: layer() for name in names}, [names[1:], names[:1]])
-    assert [(c.name, tuple(c.layers), c.window) for c in found.components] == [("k", (0, 1, 2), 0), ("v", (0, 1, 2), 0)]
-    assert found.windows == [0, 0]
-    assert all(cache.tables == {0: 1, 1: 0, 2: 0} for cache in found.caches)
-    with pytest.raises(UnsupportedError, match=r"layers.0.attn and layers.0.other"):
-        layout(
-            {names[0]: tensor(), "layers.0.other": tensor()},
-            {names[0]: layer(), "layers.0.other": layer()},
-            [names[:1], ["layers.0.other"]],
-        )
-
-
-def test_blocks_of_several_groups_are_one_page() -> None:
-    tables = Tables(4, 1, [8, 0, 8, None], BLOCKS)
-    window, full = tables.of(0, 16, [[0, 0, 3, 4], [1, 2, 3, 4], [0, 0, 5, 1], []])
-    assert (full.numbers, full.first_token, full.window) == ([1, 2, 3, 4], 0, 0)
-    assert [split([page], BLOCKS, 2) for page in window.numbers] == [[[3], [5]], [[4], [1]]]
-    assert (window.first_token, window.window) == (8, 8)
-    assert tables.slot([4, 4, 1, 5]) == 5
-    with pytest.raises(ValueError, match="state"):
-        tables.slot([4, 4, 1, 0])
 
 
 def test_unsupported_caches_are_refused_by_name() -> None:
@@ -149,5 +131,8 @@ def test_unsupported_caches_are_refused_by_name() -> None:
         layout({first: tensor(dtype=torch.uint8)}, {first: layer(kv_cache_dtype="fp8")})
     with pytest.raises(UnsupportedError, match="disable-hybrid"):
         layout({first: tensor()}, {first: layer(attention_chunk_size=8)})
-    with pytest.raises(UnsupportedError, match="needs the same number of pages"):
-        layout({first: tensor()[:5]}, {first: layer()})
+    for wrong in (tensor()[:5, :1], tensor()[:, :1, :4]):  # the second has a row for two tokens
+        with pytest.raises(UnsupportedError, match="want 6 blocks of 8 tokens"):
+            layout({first: wrong}, {first: layer(kv_lora_rank=2, qk_rope_head_dim=6)})
+    with pytest.raises(UnsupportedError, match="mix state and attention"):
+        layout({first: tensor()}, {first: layer()}, [Group([first], None)])

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from kvferry.vllm.calls import Decline, Open, Receive
 from kvferry.vllm.media import Support
-from kvferry.vllm.steps import Decline, Open, Receive
 from test_vllm_scheduler import FROM, TO_PREFILL, Server
 
 # Tokens 2 to 5 of each prompt stand for an image.
@@ -31,7 +31,7 @@ def prefilled(**fields: Any) -> tuple[Open, dict[str, Any]]:
     server = Server()
     made = server.new("r", 11, TO_PREFILL, **fields)
     server.schedule(made)
-    return server.step(r=11)[0], server.finish(made)
+    return server.step(r=0)[0], server.finish(made)
 
 
 def asked(server: Server, params: Any, **fields: Any) -> Receive:
@@ -52,16 +52,16 @@ def test_decode_without_the_media_continues_the_cache_of_prefill() -> None:
     opened, params = prefilled(mm_features=image())
     server = Server(media_support=TEXT_ONLY)
     assert asked(server, params).prompt == opened.prompt
-    server.scheduler.check_media({"d": 6})
+    server.step(d=6)
     assert not server.owner.failed
 
 
 def test_decode_fails_a_request_instead_of_computing_placeholders() -> None:
     server = Server(media_support=TEXT_ONLY)
     asked(server, prefilled(mm_features=image())[1])
-    server.scheduler.check_media({"other": 0})
+    server.step(other=0)
     assert not server.owner.failed
-    server.scheduler.check_media({"d": 5})
+    server.step(d=5)
     assert "only prefill has its media" in server.owner.failed["d"]
 
 

@@ -4,359 +4,189 @@ from __future__ import annotations
 
 import itertools
 import threading
-import time
-from collections import Counter
-from collections.abc import Iterator
 from dataclasses import replace
-from pathlib import Path
-from types import SimpleNamespace
-from typing import Any
 from unittest import mock
 
 import numpy as np
 import pytest
 
 from conftest import Node, until
-from kvferry import Component, Engine, Model
-from kvferry.staging import Cache, Pool
-from kvferry.staging.sending import Sending
-from kvferry.vllm import receiver, setup
+from kvferry import Component, Model, Pages, Prefill, limits
+from kvferry.device import Cache, DeviceEngine
+from kvferry.device.indexed import Indexed
+from kvferry.vllm.cache.tables import Tables
+from kvferry.vllm.calls import Abort, Decline, Drop, Expect, Open, Receive, Send
 from kvferry.vllm.prompt import Prompt
-from kvferry.vllm.receiver import Receiver
-from kvferry.vllm.scheduler import Setup
-from kvferry.vllm.sender import Sender
-from kvferry.vllm.stage import Stage
 from kvferry.vllm.stats import Numbers, summary
-from kvferry.vllm.steps import Chunk, Decline, Drop, Open, Receive
-from kvferry.vllm.tables import Tables
-from kvferry.vllm.worker import Worker
+from kvferry.vllm.worker.decode import Receiver
+from kvferry.vllm.worker.prefill import Sender
+from test_vllm_scheduler import SETUP
 
-LAYERS, BLOCKS, TOKENS, HEADS, ELEMENTS = 3, 32, 4, 2, 8
-MODEL = Model("vllm", [Component(name, range(LAYERS), HEADS, 4 * ELEMENTS, "f32") for name in ("k", "v")])
-# Two layers with state, in cache groups of their own.
-HYBRID = Model("hybrid", [*MODEL.components, Component("ssm", range(LAYERS, LAYERS + 2), HEADS, 4 * ELEMENTS, "f32", slot=True)])
+BLOCKS, TOKENS, HEADS, ELEMENTS = 32, 4, 2, 8
+ROW = HEADS * 4 * ELEMENTS
+MODEL = Model("m", [Component("k", [0], HEADS, 4 * ELEMENTS, "f32", group=1)])
+PROMPT = Prompt(11, b"hash")
+SOURCE, TARGET = [[5, 3, 9]], [[20, 2, 7]]
+numbers = itertools.count(1)
 
 
-class Side:
-    """A worker and its cache."""
+class Workers:
+    """A worker of each role."""
 
-    def __init__(self, node: Node, role: Any, early: int, model: Model) -> None:
-        """early: staging pages for offered requests."""
-        # vLLM's CPU layout: each head has its keys, transposed, and then its values.
-        self.cache = np.zeros((2, LAYERS, BLOCKS, HEADS, TOKENS * ELEMENTS), np.float32)
-        keys = self.cache[0].reshape(LAYERS, BLOCKS, HEADS, ELEMENTS, TOKENS).transpose(0, 1, 4, 2, 3)
-        values = self.cache[1].reshape(LAYERS, BLOCKS, HEADS, TOKENS, ELEMENTS).transpose(0, 1, 3, 2, 4)
-        self.views = (keys, values)
-        caches = [Cache.of("k", dict(enumerate(keys))), Cache.of("v", dict(enumerate(values)))]
-        self.state = np.zeros((2, BLOCKS, 1, HEADS, ELEMENTS), np.float32)
-        if model is HYBRID:
-            caches.append(replace(Cache.of("ssm", dict(enumerate(self.state, LAYERS))), tables={LAYERS: 0, LAYERS + 1: 1}))
-        pool = Pool(caches, model, longest=40, tokens=80)
-        engine = Engine.attach(
-            node.socket, role=role, instance=role, model=model, tensors=pool.tensors, software="test", hashes=True, offers=early > 0
+    def __init__(self, folder):
+        self.nodes = [first := Node(folder, "p", []), Node(folder, "d", [first.address])]
+        self.source, self.target = (np.random.default_rng(seed).random((BLOCKS, TOKENS, HEADS, ELEMENTS), np.float32) for seed in (1, 2))
+        fields = {"model": MODEL, "software": "t", "hashes": True, "ring_bytes": 8 << 20}
+        self.engines = [
+            DeviceEngine.of(node.socket, [Cache.of("k", {0: array})], role=role, instance=role[0], **fields)
+            for node, role, array in zip(self.nodes, ("prefill", "decode"), (self.source, self.target), strict=True)
+        ]
+        until(lambda: all(any(pair.ready for pair in engine.pairs.values()) for engine in self.engines))
+
+    def renew(self):
+        self.sent, self.received, tables = Numbers(), Numbers(), Tables(TOKENS, 1, [0])
+        self.sender, self.receiver = (
+            Sender(self.engines[0], tables, self.sent, 60),
+            Receiver(self.engines[1], tables, self.received, SETUP, True),
         )
-        self.engine = Stage(engine, pool, early, limit=20.0)
-        self.numbers = Numbers()
-        tables = Tables(TOKENS, 1, [0, None, None] if model is HYBRID else [0], BLOCKS)
-        self.made: Any = (Sender if role == "prefill" else Receiver)(self.engine, tables, self.numbers)
+        self.room, self.target[:] = next(numbers), 0
+        self.sender.open(Open(7, self.room, PROMPT))
 
-    def read(self, blocks: list[int], tokens: int) -> Any:
-        """Returns the rows of tokens: [component, layer, token, head, element]."""
-        return np.stack([view[:, blocks].reshape(LAYERS, -1, HEADS, ELEMENTS)[:, :tokens] for view in self.views])
+    def send(self, blocks=SOURCE):
+        self.sender.send(Send(7, "there", PROMPT.length, blocks))
 
-    def write(self, blocks: list[int], seed: int) -> None:
-        rng = np.random.default_rng(seed)
-        for view in self.views:
-            view[:, blocks] = rng.random((LAYERS, len(blocks), TOKENS, HEADS, ELEMENTS))
+    def receive(self, **more):
+        self.receiver.receive(replace(Receive("here", self.room, Prefill("p"), PROMPT, 0, TARGET), **more))
 
-
-class Pair:
-    """A prefill worker and a decode worker."""
-
-    def __init__(self, folder: Path, early: int = 0, model: Model = MODEL) -> None:
-        first = Node(folder, "p", [])
-        self.nodes = [first, Node(folder, "d", [first.address])]
-        self.prefill, self.decode = (Side(node, role, early, model) for node, role in zip(self.nodes, ("prefill", "decode"), strict=True))
-        self.rooms = itertools.count(1)
-        until(lambda: all(any(pair.ready for pair in side.engine.pairs.values()) for side in (self.prefill, self.decode)))
-
-    def finished(self) -> tuple[set[str], set[str]]:
-        """Returns the next requests that decode reports."""
-        finished: set[str] = set()
-        failed: set[str] = set()
-
-        def look() -> bool:
-            for found, more in zip((finished, failed), self.decode.made.finished(), strict=True):
-                found |= more
-            return bool(finished)
-
-        until(look)
-        return finished, failed
-
-    def ended(self, side: Side) -> list[str]:
-        """Returns the next requests whose staging pages are free."""
-        found: list[str] = []
-
-        def look() -> bool:
-            found.extend(side.made.ended())
-            return bool(found)
-
-        until(look)
-        return found
-
-    def close(self) -> None:
-        for side in (self.prefill, self.decode):
-            side.engine.close()
-        for node in self.nodes:
-            node.kill()
+    def end(self):
+        """Waits until both sides have freed their blocks. Reports whether the load has succeeded."""
+        until(lambda: self.sender.finished() == {"there"})
+        found = []
+        until(lambda: found.append(self.receiver.finished()) or found[-1][0])
+        assert found[-1][0] == {"here"} and not self.sender.finished() and self.receiver.finished() == (set(), set())
+        return not found[-1][1]
 
 
 @pytest.fixture(scope="module")
-def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
-    made = Pair(tmp_path_factory.mktemp("vllm"))
+def shared(tmp_path_factory):
+    made = Workers(tmp_path_factory.mktemp("workers"))
     yield made
-    made.close()
+    for engine, node in zip(made.engines, made.nodes, strict=True):
+        engine.close()
+        node.kill()
 
 
-@pytest.fixture(scope="module")
-def offering(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
-    """A pair in which decode has five staging pages for offers."""
-    made = Pair(tmp_path_factory.mktemp("offering"), early=5)
-    yield made
-    made.close()
+@pytest.fixture
+def workers(shared):
+    shared.renew()
+    return shared
 
 
-def send(pair: Pair, room: int, prompt: Prompt, blocks: list[int], ends: list[int]) -> None:
-    """Runs one prefill step per entry of `ends`. Overwrites the blocks after each step, as vLLM may reuse them."""
-    sender = pair.prefill.made
-    sender.open(Open("p", room, prompt, 20.0))
-    first = 0
-    for end in ends:
-        part = blocks[first // TOKENS : -(-end // TOKENS)]
-        sender.begin([Chunk("p", first, end, [part], end == prompt.length)])
-        sender.end()
-        pair.prefill.write(part, 99)
-        first = end
+def test_only_what_decode_lacks_moves(workers):
+    workers.send()
+    assert not workers.sender.finished(), "the blocks are kept for decode"
+    workers.receive(prefix=4)
+    assert workers.end()
+    want = np.zeros_like(workers.target)
+    want[2], want[7, :3] = workers.source[3], workers.source[9, :3]
+    assert (workers.target == want).all()
+    workers.sender.news()
+    assert workers.sent.take()["bytes"] == [7 * ROW] and summary(workers.received.take())["rooms"] == 1
 
 
-def receive(pair: Pair, room: int, prompt: Prompt, blocks: list[int], prefix: int = 0, instance: str = "prefill") -> None:
-    pair.decode.made.receive(Receive("d", room, instance, prompt, prefix, prefix, [blocks[prefix // TOKENS :]], 20.0))
+def test_a_grant_and_a_failure_are_each_reported_once(workers):
+    workers.receive()
+    until(lambda: workers.sender.news().granted == [7])
+    assert not workers.sender.news().granted
+    workers.receiver.drop(Drop("here", "the client left"))
+    until(lambda: workers.sender.news().failed == [7])
+    workers.send()  # the scheduler may not know of the failure yet
+    assert not workers.end() and not workers.sender.news().failed
 
 
-@pytest.mark.parametrize("first", ["prefill", "decode"])
-@pytest.mark.parametrize("prefix", [0, 8])
-def test_a_cache_arrives_though_its_blocks_are_used_again(pair: Pair, first: str, prefix: int) -> None:
-    room, prompt = next(pair.rooms), Prompt(18, b"h")
-    source, target = [3, 9, 4, 5, 1], [7, 6, 20, 21, 22]
-    pair.prefill.write(source, room)
-    want = pair.prefill.read(source, 18)
-    if first == "decode":
-        receive(pair, room, prompt, target, prefix)
-    send(pair, room, prompt, source, [4, 12, 18])
-    if first == "prefill":
-        receive(pair, room, prompt, target, prefix)
-    assert pair.finished() == ({"d"}, set())
-    assert (pair.decode.read(target, 18)[:, :, prefix:] == want[:, :, prefix:]).all()
-    assert pair.decode.made.finished() == (set(), set()), "each is reported once"
-    assert pair.ended(pair.decode) == ["d"]
-    assert pair.ended(pair.prefill) == ["p"]
-    for side in (pair.prefill, pair.decode):
-        assert summary(side.numbers.take() or {})["rooms"] == 1
+@pytest.mark.parametrize(
+    ("sent", "asked", "why"),
+    [
+        (SOURCE, {"prompt": Prompt(11, b"other")}, "prompt-differs"),
+        (SOURCE, {"blocks": [[20, 2]]}, "want one for each token from 0 to 11"),
+        ([[5, 0, 9]], {}, "want one for each token from 0 to 11"),
+    ],
+)
+def test_a_wrong_request_fails_on_both_sides_and_moves_nothing(workers, caplog, sent, asked, why):
+    workers.send(sent)
+    workers.receive(**asked)
+    assert not workers.end() and why in caplog.text and not workers.target.any()
 
 
-@pytest.mark.parametrize(("pp", "dp", "in_step"), [(1, 1, False), (2, 1, True), (1, 2, True)])
-def test_pipeline_and_data_parallel_workers_run_in_step(pp: int, dp: int, in_step: bool) -> None:
-    transfer = SimpleNamespace(
-        engine_id="d", is_kv_producer=False, is_kv_consumer=True, get_from_extra_config=lambda name, default: default
-    )
-    parallel = SimpleNamespace(world_size=pp, tensor_parallel_size=1, pipeline_parallel_size=pp, data_parallel_size=dp)
-    parallel.nnodes = parallel.decode_context_parallel_size = parallel.prefill_context_parallel_size = 1
-    config = SimpleNamespace(
-        kv_transfer_config=transfer,
-        parallel_config=parallel,
-        cache_config=SimpleNamespace(block_size=TOKENS),
-        model_config=SimpleNamespace(max_model_len=40, multimodal_config=None),
-        lora_config=None,
-    )
-    assert setup.read(config).in_step == in_step
+def test_without_its_prefill_a_request_fails_at_once(workers, caplog):
+    workers.receive(prefill=Prefill("gone"))
+    assert workers.receiver.finished() == ({"here"}, {"here"}) and "not paired with prefill instance gone" in caplog.text
 
 
-@pytest.mark.parametrize("in_step", [False, True])
-def test_an_idle_worker_may_block_unless_it_runs_in_lockstep(in_step: bool) -> None:
-    worker = Worker(None, Setup("d", False, True, TOKENS, 10, 0, 1, 60.0, 30.0, {}, in_step=in_step))
-    worker.receiver = receiver = mock.Mock()
-    worker.begin([], idle=True)
-    worker.finished()
-    receiver.finished.assert_called_once_with(not in_step)
+def test_a_decline_or_an_abort_frees_the_blocks(workers):
+    workers.send()
+    workers.receiver.decline(Decline(workers.room, Prefill("p"), "the client left"))
+    until(workers.sender.finished)
+    workers.renew()
+    workers.send()
+    workers.sender.abort(Abort(7, "reset"))
+    workers.receive()
+    assert not workers.end()
 
 
-def test_an_idle_worker_waits_for_a_copy(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Otherwise vLLM's busy loop would starve the copier thread."""
-    monkeypatch.setattr(receiver, "COPY_PATIENCE", 30.0)
-    room, prompt, passed = next(pair.rooms), Prompt(18, b"h"), threading.Event()
-    section = pair.decode.engine._resources.pool.sections[0]
-    copy_in = section.copy_in
-    monkeypatch.setattr(section, "copy_in", lambda *arguments: (passed.wait(), copy_in(*arguments)))
-    receive(pair, room, prompt, [7, 6, 20, 21, 22])
-    assert pair.decode.made.finished(idle=True) == (set(), set()), "an idle step must not keep waiting for a cache that has not arrived"
-    send(pair, room, prompt, [3, 9, 4, 5, 1], [18])
-    until(lambda: pair.decode.engine.copies(pair.decode.made._loads["d"].room))
-    assert pair.decode.made.finished() == (set(), set()), "a step with tokens must not wait for the copy"
-    threading.Timer(0.1, passed.set).start()
-    assert pair.decode.made.finished(idle=True) == ({"d"}, set())
-    assert pair.ended(pair.decode) == ["d"]
-    assert pair.ended(pair.prefill) == ["p"]
-    for side in (pair.prefill, pair.decode):
-        side.numbers.take()
+def test_a_cache_outlasts_its_lease_while_its_request_waits_at_decode(shared, monkeypatch):
+    monkeypatch.setattr(limits, "VLLM_LEASE_SECONDS", 3)
+    shared.renew()
+    shared.send()
+    shared.receiver.expect(Expect(shared.room, Prefill("p")))
+    shared.sender.open(Open(8, next(numbers), PROMPT))
+    shared.sender.send(Send(8, "forgotten", PROMPT.length, SOURCE))
+    until(lambda: shared.sender.finished() == {"forgotten"})
+    shared.receive()
+    assert shared.end()
 
 
-def test_another_prompt_is_refused(pair: Pair) -> None:
-    room = next(pair.rooms)
-    send(pair, room, Prompt(8, b"one"), [1, 2], [8])
-    receive(pair, room, Prompt(8, b"two"), [1, 2])
-    assert pair.finished() == ({"d"}, {"d"})
-    assert pair.ended(pair.decode) == ["d"]
-    assert pair.ended(pair.prefill) == ["p"]
-    assert (pair.decode.numbers.take() or {})["failures"] == {"prompt-differs": 1}
+@pytest.mark.parametrize("side", ["prefill", "decode"])
+def test_blocks_are_kept_while_an_order_copies_them(workers, side):
+    copying, go_on, launch = threading.Event(), threading.Event(), Indexed.launch
+
+    def slowly(mover, orders, ring):
+        if orders[0].scatter == (side == "decode"):
+            copying.set()
+            go_on.wait(30)
+        launch(mover, orders, ring)
+
+    with mock.patch.object(Indexed, "launch", slowly):
+        try:
+            workers.send()
+            workers.receive()
+            assert copying.wait(30)
+            workers.sender.abort(Abort(7, "reset"))
+            workers.receiver.drop(Drop("here", "the client left"))
+            room = workers.sender._held["there"] if side == "prefill" else workers.receiver._loads["here"].room
+            until(lambda: room.cause)
+            freed = workers.sender.finished() if side == "prefill" else workers.receiver.finished()[0]
+            assert not freed, "an order still copies the blocks"
+        finally:
+            go_on.set()
+        assert not workers.end()
 
 
-def test_without_prefill_a_request_fails_at_once(pair: Pair) -> None:
-    began = time.monotonic()
-    receive(pair, next(pair.rooms), Prompt(8, b"h"), [1, 2], instance="unknown")
-    assert pair.decode.made.finished() == ({"d"}, {"d"})
-    assert pair.decode.made.ended() == ["d"]
-    assert time.monotonic() - began < 1
+def test_each_cache_group_has_its_own_table():
+    tables = Tables(4, 1, [7, 0, None])
+    assert tables.of(4, 16, [[0, 0, 3, 4], [1, 2, 5, 6, 8], [0, 0, 0, 7]]) == [
+        Pages([3, 4], 8, group=1),
+        Pages([2, 5, 6], 4, group=2),
+        Pages([7], group=3),
+    ]
+    for wrong, why in (
+        ([[0, 0, 0, 4], [1] * 4, [7]], "from 8 to 16"),
+        ([[1] * 4, [1] * 3, [7]], "from 4 to 16"),
+        ([[1] * 4] * 2 + [[7, 0]], "state"),
+    ):
+        with pytest.raises(ValueError, match=why):
+            tables.of(4, 16, wrong)
 
 
-def test_a_missing_block_is_noticed(pair: Pair) -> None:
-    for blocks in ([1], [1, 0]):
-        receive(pair, next(pair.rooms), Prompt(8, b"h"), blocks)
-        assert pair.decode.made.finished() == ({"d"}, {"d"})
-        assert pair.decode.made.ended() == ["d"]
-
-
-@pytest.mark.parametrize("staged", [False, True])
-def test_a_drop_at_decode_frees_the_pages_at_prefill(pair: Pair, staged: bool) -> None:
-    room, prompt = next(pair.rooms), Prompt(8, b"h")
-    if staged:
-        send(pair, room, prompt, [1, 2], [8])
-        pair.decode.made.decline(Decline(room, "prefill", "its client has left"))
-        pair.decode.made.decline(Decline(room, "prefill", "its client has left"))
-    else:
-        receive(pair, room, prompt, [1, 2])
-        pair.decode.made.drop(Drop("d", "its client has left"))
-        pair.decode.made.drop(Drop("d", "its client has left"))
-        assert pair.finished() == ({"d"}, {"d"})
-        assert pair.ended(pair.decode) == ["d"]
-        send(pair, room, prompt, [1, 2], [4, 8])
-    assert pair.ended(pair.prefill) == ["p"]
-
-
-def test_a_drop_at_prefill_fails_the_load_at_decode(pair: Pair) -> None:
-    prompt = Prompt(8, b"h")
-    room = next(pair.rooms)
-    receive(pair, room, prompt, [1, 2])
-    send(pair, room, prompt, [1, 2], [4])
-    pair.prefill.made.drop(Drop("p", "its client has left"))
-    assert pair.finished() == ({"d"}, {"d"})
-    assert pair.ended(pair.prefill) == ["p"]
-    room = next(pair.rooms)
-    receive(pair, room, prompt, [1, 2])
-    pair.prefill.made.open(Open("p", room, prompt, 20.0))
-    pair.prefill.made.drop(Drop("p", "its client has left"))
-    assert pair.finished() == ({"d"}, {"d"})
-    assert pair.ended(pair.prefill) == ["p"]
-
-
-def test_decode_has_the_cache_before_prefill_ends_its_step(pair: Pair) -> None:
-    prompt, room = Prompt(18, b"h"), next(pair.rooms)
-    source = [3, 9, 4, 5, 1]
-    pair.prefill.write(source, room)
-    receive(pair, room, prompt, [7, 6, 20, 21, 22])
-    pair.prefill.made.open(Open("p", room, prompt, 20.0))
-    pair.prefill.made.begin([Chunk("p", 0, 18, [source], last=True)])
-    for layer in range(LAYERS):
-        pair.prefill.made.save(layer)
-    assert pair.finished() == ({"d"}, set())
-    pair.prefill.made.end()
-    assert (pair.decode.read([7, 6, 20, 21, 22], 18) == pair.prefill.read(source, 18)).all()
-    assert pair.ended(pair.prefill) == ["p"]
-    assert pair.ended(pair.decode) == ["d"]
-
-
-@pytest.mark.parametrize("is_on_gpu", [False, True])
-def test_a_chunk_is_planned_once_for_all_layers(pair: Pair, monkeypatch: pytest.MonkeyPatch, is_on_gpu: bool) -> None:
-    """Otherwise long prompts on deep models would keep the model's thread busy."""
-    prompt, room, sender = Prompt(18, b"h"), next(pair.rooms), pair.prefill.made
-    source, target = [3, 9, 4, 5, 1], [7, 6, 20, 21, 22]
-    pair.prefill.write(source, room)
-    calls: Counter[str] = Counter()
-
-    def count(owner: Any, name: str) -> None:
-        plain = getattr(owner, name)
-        monkeypatch.setattr(owner, name, lambda *arguments: (calls.update([name]), plain(*arguments))[1])
-
-    monkeypatch.setattr(pair.prefill.engine, "is_on_gpu", is_on_gpu)
-    for owner, name in ((Sending, "_extend"), (Sending, "_parts"), (pair.prefill.engine._resources.pool.sections[0], "selections")):
-        count(owner, name)
-    receive(pair, room, prompt, target)
-    sender.open(Open("p", room, prompt, 20.0))
-    until(lambda: sender.granted() == ["p"])
-    for number, (first, end) in enumerate([(0, 8), (8, 18)], 1):
-        sender.begin([Chunk("p", first, end, [source[first // TOKENS : -(-end // TOKENS)]], end == 18)])
-        for layer in range(LAYERS):
-            sender.save(layer)
-        sender.end()
-        assert calls == {"_extend": number, "_parts": number, "selections": number}
-    assert pair.finished() == ({"d"}, set())
-    assert (pair.decode.read(target, 18) == pair.prefill.read(source, 18)).all()
-    assert pair.ended(pair.prefill) == ["p"]
-    assert pair.ended(pair.decode) == ["d"]
-
-
-def test_a_gpu_sends_what_the_last_microbatch_has_written(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    """With --enable-dbo, each of two microbatches reports every layer."""
-    prompt, room, sender = Prompt(8, b"h"), next(pair.rooms), pair.prefill.made
-    monkeypatch.setattr(pair.prefill.engine, "is_on_gpu", True)
-    sender.open(Open("p", room, prompt, 20.0))
-    sender.begin([Chunk("p", 0, 8, [[1, 2]], True)])
-    for block in (1, 2):
-        pair.prefill.write([block], room + block)
-        for layer in range(LAYERS):
-            sender.save(layer)
-        pair.prefill.engine.wait_for_copies()
-    sender.end()
-    receive(pair, room, prompt, [5, 6])
-    assert pair.finished() == ({"d"}, set())
-    assert (pair.decode.read([5, 6], 8) == pair.prefill.read([1, 2], 8)).all()
-    assert (pair.ended(pair.prefill), pair.ended(pair.decode)) == (["p"], ["d"])
-
-
-def test_save_ignores_layers_that_share_an_earlier_cache(pair: Pair) -> None:
-    prompt, room = Prompt(8, b"h"), next(pair.rooms)
-    pair.prefill.write([1, 2], room)
-    pair.prefill.made.open(Open("p", room, prompt, 20.0))
-    pair.prefill.made.begin([Chunk("p", 0, 8, [[1, 2]], last=True)])
-    for layer in range(LAYERS + 2):
-        pair.prefill.made.save(layer)
-    pair.prefill.made.end()
-    receive(pair, room, prompt, [5, 6])
-    assert pair.finished() == ({"d"}, set())
-    assert (pair.decode.read([5, 6], 8) == pair.prefill.read([1, 2], 8)).all()
-    assert pair.ended(pair.prefill) == ["p"]
-    assert pair.ended(pair.decode) == ["d"]
-
-
-def test_prefill_reports_a_grant_from_decode(pair: Pair) -> None:
-    """This holds even if prefill's pool is full, because grants then decide which request goes next."""
-    prompt, room = Prompt(8, b"h"), next(pair.rooms)
-    pair.prefill.made.open(Open("large", next(pair.rooms), Prompt(80, b"h"), 20.0))
-    pair.prefill.made.open(Open("p", room, prompt, 20.0))
-    assert pair.prefill.made.granted() == []
-    receive(pair, room, prompt, [1, 2])
-    until(lambda: pair.prefill.made.granted() == ["p"])
-    assert pair.prefill.made.granted() == [], "it is reported once"
-    for name in ("large", "p"):
-        pair.prefill.made.drop(Drop(name, "the test is over"))
-        assert pair.ended(pair.prefill) == [name]
-    assert pair.finished() == ({"d"}, {"d"})
+def test_a_block_may_have_several_pages():
+    assert Tables(8, 2, [0]).of(8, 19, [[1, 5, 3]]) == [Pages([10, 11, 6], 8, group=1)]

@@ -11,7 +11,7 @@ torch = pytest.importorskip("torch")
 
 from kvferry import Size  # noqa: E402
 from kvferry.unsupported import UnsupportedError  # noqa: E402
-from kvferry.vllm.layout import Kept, Whole, describe  # noqa: E402
+from kvferry.vllm.cache.layout import Group, Kept, Whole, describe  # noqa: E402
 
 BLOCKS, INPUTS, HEADS, WIDTH, DEPTH = 5, 3, 4, 8, 2
 VALUES = HEADS * WIDTH
@@ -47,7 +47,7 @@ def layer(kind: str, ranks: int, rank: int, groups: int, inputs_first: bool) -> 
 def layout(made: Any, ranks: int = 1, rank: int = 0, groups: int = 0, inputs_first: bool = False) -> Any:
     size, name = Size(tp=ranks), "model.4.mixer"  # some models give their state layers the highest layer numbers
     kept = Kept(size, rank, groups, inputs_first)
-    return describe({name: None}, {name: made}, [[name]], BLOCKS, Whole(3, HEADS, size), rank, kept)
+    return describe({name: None}, {name: made}, [Group([name], None)], BLOCKS, 16, Whole(3, HEADS, size), rank, kept)
 
 
 @pytest.mark.parametrize("inputs_first", [False, True])

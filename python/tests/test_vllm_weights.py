@@ -9,9 +9,9 @@ from unittest import mock
 
 import pytest
 
-from kvferry.vllm import adapters
-from kvferry.vllm.steps import Chunk, Drop, Open, Receive, Reset
-from kvferry.vllm.updates import Checkpoint, Updates
+from kvferry.vllm.calls import Abort, Drop, Open
+from kvferry.vllm.scheduler import adapters
+from kvferry.vllm.scheduler.updates import Checkpoint, Updates
 from test_vllm_scheduler import FROM, TO_PREFILL, WEIGHTS, Server
 
 NEW = WEIGHTS.updated("files b")
@@ -109,36 +109,26 @@ def test_a_waiting_request_gets_the_hash_of_the_new_weights() -> None:
     made = server.new("a", 1, FROM)
     server.scheduler.use(NEW)
     server.schedule(made)
-    reset, receive = server.step()
-    assert (type(reset), type(receive)) == (Reset, Receive)
+    (receive,) = server.step()
     assert receive.prompt.hash == hashed(updated, "b") != hashed(Server(), "b")
     assert (server.owner.unloaded, server.owner.emptied) == ([], 1)
 
 
 def test_an_update_drops_what_is_on_its_way() -> None:
-    server = Server()
-    sent, loaded = server.new("sent", 11, TO_PREFILL), server.new("loaded", 11, FROM)
+    server, reason = Server(), "the weights were updated"
+    kept, begun, loaded = server.new("kept", 11, TO_PREFILL), server.new("begun", 11, TO_PREFILL), server.new("loaded", 11, FROM)
     running = server.new("running", 11, FROM | {"remote_request_id": "other"})
-    for made in (sent, loaded, running):
+    for made in (kept, begun, loaded, running):
         server.schedule(made)
     server.scheduler.allocate("running", 0, list)
-    server.step(sent=4)
+    server.finish(kept)
+    server.step(begun=0)
     server.scheduler.use(NEW)
-    calls = server.scheduler.take_calls()
-    assert calls == [Reset("the weights were updated"), *(Drop(name, "the weights were updated") for name in ("sent", "loaded"))]
+    assert server.scheduler.take_calls() == [Abort(0, reason), Abort(1, reason), Drop("loaded", reason)]
     assert server.owner.unloaded == ["loaded"]
     server.scheduler.use(NEW)
-    assert not server.scheduler.has_calls
-    server.step(sent=11)
-    assert server.finish(sent), "decode asks for the room, and applies its policy to the failure"
-
-
-def test_a_reset_follows_earlier_calls_and_precedes_later_ones() -> None:
-    server = Server()
-    server.schedule(server.new("before", 4, FROM))
-    server.scheduler.reset("reset")
-    server.schedule(server.new("after", 4, TO_PREFILL))
-    assert [type(call) for call in server.step(after=4)] == [Receive, Reset, Open, Chunk]
+    assert server.finish(begun), "decode asks for the room, and applies its policy to the failure"
+    assert not begun.kept and not server.scheduler.has_calls, "some of its blocks are from the old weights"
 
 
 def test_adapters_are_compared_by_content(tmp_path: Path) -> None:

@@ -33,11 +33,14 @@ class Shape:
     # Standard deviation of the weights: large enough that the answer depends on every token of the prompt.
     spread: float
     head_size: int = 16
+    hidden: int = 0  # 0: as wide as all heads
 
 
 FOUR_LAYERS = Shape(layers=4, heads=8, key_value_heads=4, spread=0.5)
 # vLLM's CPU attention needs a head size of at least 32.
 WIDE_HEADS = Shape(layers=4, heads=4, key_value_heads=2, spread=0.5, head_size=32)
+# 8 KiB of cache for each token and little arithmetic, so that a CPU makes caches at a GPU's pace.
+MUCH_CACHE = Shape(layers=4, heads=4, key_value_heads=4, spread=0.2, head_size=64, hidden=64)
 # Has one layer less than FOUR_LAYERS, to test a mismatch between prefill and decode.
 THREE_LAYERS = Shape(layers=3, heads=8, key_value_heads=4, spread=0.5)
 # Splits unevenly into two pipeline stages, of 7 and 8 layers.
@@ -50,8 +53,8 @@ def make(shape: Shape, folder: Path, seed: int = 0) -> None:
     torch.manual_seed(seed)
     config = LlamaConfig(
         vocab_size=len(tokenizer),
-        hidden_size=shape.head_size * shape.heads,
-        intermediate_size=2 * shape.head_size * shape.heads,
+        hidden_size=shape.hidden or shape.head_size * shape.heads,
+        intermediate_size=shape.hidden or 2 * shape.head_size * shape.heads,
         num_hidden_layers=shape.layers,
         num_attention_heads=shape.heads,
         num_key_value_heads=shape.key_value_heads,

@@ -167,7 +167,7 @@ class Engine:
             with the same `tokens` and `last`, and with increasing `layers`, ending with 0.
         last: marks the final chunk, without which no room completes. The final chunk need not add tokens.
         value: the room's extra bytes (see `value_bytes` in `attach`), given with the last chunk.
-        after: a CUDA event that completes when the chunk is computed. For GPU caches only: see `DeviceEngine`.
+        after: a CUDA event that completes when the chunk is computed, or `device.COMPUTED`. For GPU caches only: see `DeviceEngine`.
         """
         if room.state >= State.COMPLETE:
             return

@@ -7,5 +7,6 @@ The engine names its own pages, as with a cache in shared memory. The node order
 
 from .cache import Cache
 from .engine import DeviceEngine
+from .gate import COMPUTED
 
-__all__ = ["Cache", "DeviceEngine"]
+__all__ = ["COMPUTED", "Cache", "DeviceEngine"]

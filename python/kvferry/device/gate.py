@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from ..client import Engine, encoding
 from ..room import Cause, Room
 from .copier import Copier, Copy
+
+# For `after` in `chunk`: the host has already seen the GPU finish the chunk, so nothing waits for the work that was queued since.
+COMPUTED = object()
 
 
 class GatedEngine(Engine):
@@ -30,6 +33,7 @@ class GatedEngine(Engine):
             raise
         self._lock = threading.Lock()
         self._waiting: set[int] = set()  # handles of rooms not yet sent to the node
+        self._delayed = 0  # messages that the thread has yet to send
 
     def abort(self, room: Room, reason: str) -> None:
         with self._lock:
@@ -51,7 +55,7 @@ class GatedEngine(Engine):
         def send(error: Exception | None) -> None:
             self._link.send(message if error is None else encoding.abort(message.chunk.handle, _failed(error)))
 
-        self._gpu.put(Copy(_nothing, send, [after] if after else self._gpu.now()))
+        self._when(() if after is COMPUTED else [after] if after else self._gpu.now(), send)
 
     def _ask(self, room: Room, message: Any) -> None:
         def ask(error: Exception | None) -> None:
@@ -67,7 +71,22 @@ class GatedEngine(Engine):
             return
         with self._lock:
             self._waiting.add(room.handle)
-        self._gpu.put(Copy(_nothing, ask, self._gpu.now()))
+        self._when(self._gpu.now(), ask)
+
+    def _when(self, events: Sequence[Any], send: Callable[[Exception | None], None]) -> None:
+        """Sends a message after events and after all earlier messages. If there are none, it saves the way through the thread."""
+
+        def send_delayed(error: Exception | None) -> None:
+            try:
+                send(error)
+            finally:
+                with self._lock:
+                    self._delayed -= 1
+
+        with self._lock:
+            waits = bool(events or self._delayed)
+            self._delayed += waits
+        self._gpu.put(Copy(_nothing, send_delayed, events)) if waits else send(None)
 
 
 def _failed(error: Exception) -> str:

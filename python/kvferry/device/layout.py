@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, cast
 
@@ -60,6 +60,7 @@ class Memory(Private):
     """A region of the cache.
 
     If `view` is set, the region does not exist as the node sees it. It stands for one array, as if that were contiguous.
+    The node then sees that groups share memory, and checks their pages against each other, only if their views are equal.
     """
 
     array: Any  # one that lies in the region, and keeps it alive
@@ -70,10 +71,10 @@ def describe(caches: Sequence[Cache], model: Model) -> tuple[list[Tensor], list[
     """Returns the tensors to attach with, and their regions in the order in which the node numbers them. Raises ValueError."""
     slots = {component.name for component in model.components if component.slot}
     views = [{layer: View.of(array) for layer, array in cache.layers.items()} for cache in caches]
-    plain = [_is_plain(list(layers.values())) for layers in views]
+    grouped = len({component.group for component in model.components}) > 1
+    plain = [_is_plain(list(layers.values()), grouped) for layers in views]
     arrays = [(views[at][layer], array) for at, cache in enumerate(caches) if plain[at] for layer, array in cache.layers.items()]
     places, stand_ins = _merged(arrays), dict[View, Memory]()
-    _check_groups(caches, model, views, plain)
     tensors = []
     for cache, layers, as_it_is in zip(caches, views, plain, strict=True):
         first, described = next(iter(layers.values())), []
@@ -91,24 +92,19 @@ def describe(caches: Sequence[Cache], model: Model) -> tuple[list[Tensor], list[
     return tensors, list(dict.fromkeys(cast(Memory, layer.region) for tensor in tensors for layer in tensor.layers))
 
 
-def _check_groups(caches: Sequence[Cache], model: Model, views: Sequence[Mapping[int, View]], plain: Sequence[bool]) -> None:
-    """Raises ValueError if groups may share memory in a way that the node cannot see. It could then give one block to two rooms."""
-    groups = {component.name: component.group for component in model.components}
-    arrays = [(view, cache.component, plain[at]) for at, cache in enumerate(caches) for view in views[at].values()]
-    for view, name, _ in (found for found in arrays if not found[2]):
-        for other, other_name, other_plain in arrays:
-            near = view.address < other.address + other.extent and other.address < view.address + view.extent
-            if near and groups.get(name) != groups.get(other_name) and (other_plain or view != other):
-                raise ValueError(f"{name} and {other_name}: got groups that interleave in different orders, want equal or contiguous rows")
-
-
 def _row_tokens(model: Model, cache: Cache) -> int:
     return next((max(1, component.row_tokens) for component in model.components if component.name == cache.component), 1)
 
 
-def _is_plain(layers: Sequence[View]) -> bool:
-    """Reports whether a Tensor can describe the arrays of a component as they are."""
-    return all(view.whole_rows and view.shape[1] == 1 and view.strides == layers[0].strides for view in layers)
+def _is_plain(layers: Sequence[View], grouped: bool) -> bool:
+    """Reports whether a Tensor can describe the arrays of a component as they are.
+
+    grouped: the model has several groups. They may share memory, which the node accepts only if pages do not interleave.
+    """
+    first = layers[0]
+    if grouped and first.extent > first.shape[0] * first.strides[0]:
+        return False
+    return all(view.whole_rows and view.shape[1] == 1 and view.strides == first.strides for view in layers)
 
 
 def _merged(arrays: Sequence[tuple[View, Any]]) -> dict[int, Memory]:

@@ -23,12 +23,12 @@ from vllm.distributed.kv_transfer.kv_connector.v1.base import (
 from vllm.distributed.kv_transfer.kv_connector.v1.metrics import KVConnectorStats
 
 from ..description import Rank
-from . import owners, setup, stats
-from .inline import Support
-from .scheduler import Scheduler
-from .steps import Call
-from .updates import Checkpoint, Updates
-from .worker import Worker
+from . import setup, stats, versions
+from .calls import Call, News
+from .scheduler import owners
+from .scheduler.core import Scheduler
+from .scheduler.updates import Checkpoint, Updates
+from .worker.core import Worker
 
 log = logging.getLogger("kvferry")
 
@@ -40,28 +40,16 @@ class Step(KVConnectorMetadata):  # type: ignore[misc]
     """The workers' calls for one step."""
 
     calls: list[Call] = field(default_factory=list)
-    idle: bool = False  # no token is computed
+    starved: bool = False  # prefill cannot admit a request while it keeps blocks for decode
 
 
 @dataclass
-class Progress(KVConnectorWorkerMetadata):  # type: ignore[misc]
-    """For each request, the number of workers that report it as granted, sent or received."""
-
-    granted: dict[str, int]  # at prefill: decode has given pages
-    sent: dict[str, int]  # prefill's staging pages are free
-    received: dict[str, int]  # decode's staging pages are free
-    slots: int = 0  # state slots in the staging pool; 0: not reported
-    support: tuple[Support, ...] = ()  # for inline loads; each worker reports it once
+class Progress(News, KVConnectorWorkerMetadata):  # type: ignore[misc]
+    """The news of workers, in the form that vLLM collects."""
 
     def aggregate(self, other: Progress) -> Progress:
         """Merges another report, from any worker."""
-        return Progress(
-            _sum(self.granted, other.granted),
-            _sum(self.sent, other.sent),
-            _sum(self.received, other.received),
-            self.slots or other.slots,
-            self.support + other.support,
-        )
+        return Progress(self.granted + other.granted, self.failed + other.failed)
 
 
 class Stats(KVConnectorStats):  # type: ignore[misc]
@@ -82,11 +70,7 @@ class Stats(KVConnectorStats):  # type: ignore[misc]
 
 
 def guarded(answer: Callable[[], Any]) -> Callable[[Hook], Hook]:
-    """Decorates a hook to log exceptions and return a fallback answer that makes vLLM compute locally.
-
-    While a step with inline loads is being planned, no answer is safe: the model could read blocks that no worker loads.
-    Then the exception reaches vLLM.
-    """
+    """Decorates a hook to log exceptions and return a fallback answer that makes vLLM compute locally."""
 
     def wrap(hook: Hook) -> Hook:
         @functools.wraps(hook)
@@ -95,8 +79,6 @@ def guarded(answer: Callable[[], Any]) -> Callable[[Hook], Hook]:
                 return hook(self, *args, **options)
             except Exception:
                 log.exception("KVFerry's connector for vLLM failed in %s", hook.__name__)
-                if self._worker is None and self._scheduler.inline.blocks:
-                    raise
                 return answer()
 
         return cast(Hook, guard)
@@ -109,22 +91,33 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     def __init__(self, vllm_config: Any, role: KVConnectorRole, kv_cache_config: Any) -> None:
         super().__init__(vllm_config, role, kv_cache_config)
-        found = setup.read(vllm_config, kv_cache_config.has_mamba_layers)
-        self._worker: Any = None
+        self._setup = setup.read(vllm_config, kv_cache_config)
+        self._tensors: dict[str, Any] = {}
+        self._worker: Worker | None = None  # once the cache is ready
         if role == KVConnectorRole.SCHEDULER:
             updates = Updates(Checkpoint.of(vllm_config))
             updates.weights.log()
-            self._scheduler = Scheduler(found, updates.weights, owners.VllmScheduler())
+            self._scheduler = Scheduler(self._setup, updates.weights, owners.VllmScheduler())
             owners.watch_core(self._scheduler, updates, _execute)
-        else:
-            self._worker = Worker(vllm_config, found)
+
+    # While vLLM plans its cache.
+
+    @classmethod
+    def kv_cache_access(cls, kv_transfer_config: Any) -> Any:
+        """Asks for memory that RDMA cards can register, as NixlConnector does."""
+        return versions.registered_access()
+
+    @classmethod
+    def get_required_kvcache_layout(cls, vllm_config: Any) -> str | None:
+        """Asks for each head's rows to lie together in a block, so that unlike TP sizes move large pieces. Latents have one head."""
+        return None if vllm_config.model_config is None or vllm_config.model_config.use_mla else "LBHNC"
 
     # In the scheduler's process. None of these waits.
 
     @property
     def requires_kv_delivery(self) -> bool:
-        """False: vLLM may finish a preempted request although its blocks are freed, because its cache is already staged."""
-        return False
+        """Whether a request that was preempted must be computed again before it finishes, because decode takes its blocks."""
+        return self._setup.sends
 
     @guarded(lambda: None)
     def on_new_request(self, request: Any) -> None:
@@ -133,7 +126,7 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
     @guarded(lambda: (0, False))
     def get_num_new_matched_tokens(self, request: Any, num_computed_tokens: int) -> tuple[int | None, bool]:
         tokens = self._scheduler.match(request.request_id, num_computed_tokens)
-        return tokens, bool(tokens) and not self._scheduler.is_inline(request.request_id)
+        return tokens, bool(tokens)
 
     @guarded(tuple)
     def get_loaded_kv_cache_group_ids(self, request: Any) -> tuple[int, ...]:
@@ -151,34 +144,18 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     @guarded(lambda: Step())
     def build_connector_meta(self, scheduler_output: Any) -> KVConnectorMetadata:
-        state, cached = scheduler_output.kv_connector_block_state, scheduler_output.scheduled_cached_reqs
-        computed = {new.req_id: new.num_computed_tokens for new in scheduler_output.scheduled_new_reqs}
-        computed.update(zip(cached.req_ids, cached.num_computed_tokens, strict=True))
-        self._scheduler.check_media(computed)
-        after = {name: tokens + scheduler_output.num_scheduled_tokens[name] for name, tokens in computed.items()}
-        calls = self._scheduler.step(after, lambda name: self._transferred(state.resolve_block_ids(name)))
-        return Step(calls, idle=not after)
-
-    def update_connector_output(self, connector_output: Any) -> None:
-        # vLLM keeps invalid blocks in the prefix cache while it recomputes them, and even if their request ends first.
-        # The eviction is not guarded: a server that cannot evict them must stop.
-        if self._scheduler.inline.enabled and connector_output.invalid_block_ids:
-            self._kv_cache_manager.evict_blocks(connector_output.invalid_block_ids)
-        self._update_progress(connector_output)
+        cached = scheduler_output.scheduled_cached_reqs
+        first = {new.req_id: new.num_computed_tokens for new in scheduler_output.scheduled_new_reqs}
+        first.update(zip(cached.req_ids, cached.num_computed_tokens, strict=True))
+        return Step(*self._scheduler.step(first))
 
     @guarded(lambda: None)
-    def _update_progress(self, connector_output: Any) -> None:
-        if progress := connector_output.kv_connector_worker_meta:
-            self._scheduler.grant(progress.granted)
-            self._scheduler.end(progress.sent, progress.received)
-            if progress.slots:
-                self._scheduler.limit(progress.slots)
-            for support in progress.support:
-                self._scheduler.inline.connect(support)
+    def update_connector_output(self, connector_output: Any) -> None:
+        self._scheduler.hear(connector_output.kv_connector_worker_meta, connector_output.finished_sending or ())
 
-    @guarded(lambda: (False, None))
     def request_finished_all_groups(self, request: Any, block_ids: tuple[list[int], ...]) -> tuple[bool, dict[str, Any] | None]:
-        return False, self._scheduler.finish(request, block_ids)
+        """Is not guarded: after an error, neither keeping the blocks nor freeing them is known to be safe."""
+        return self._scheduler.finish(request, self._transferred(block_ids))
 
     def request_finished(self, request: Any, block_ids: list[int]) -> tuple[bool, dict[str, Any] | None]:
         return self.request_finished_all_groups(request, (block_ids,))
@@ -188,8 +165,8 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         return self._scheduler.has_calls
 
     def reset_cache(self) -> bool:
-        """Drops the caches in the staging pools. vLLM calls it for a reset with reset_external, and when it pauses or sleeps."""
-        self._scheduler.reset("the server's caches were reset")
+        """Drops the caches that prefill keeps. vLLM calls it for a reset with reset_external, and when it pauses or sleeps."""
+        self._scheduler.release("the server's caches were reset")
         return True
 
     def _transferred(self, blocks: Any) -> Any:
@@ -204,53 +181,64 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         return True
 
     def register_kv_caches(self, kv_caches: dict[str, Any]) -> None:
+        self._tensors = kv_caches
+        if not versions.announces_ready_cache():
+            self.on_kv_cache_ready()
+
+    def on_kv_cache_ready(self) -> None:
         """Attaches the worker. An error propagates, and the server fails to start."""
         from vllm.distributed.parallel_state import get_pp_group, get_tensor_model_parallel_rank
 
         rank = Rank(pp=get_pp_group().rank_in_group, tp=get_tensor_model_parallel_rank())
-        config = self._kv_cache_config
-        exclusive = get_kv_transfer_group() is self and len(config.transfer_groups) == len(config.kv_cache_groups)
-        self._worker.attach(kv_caches, config, rank, exclusive)
+        self._worker = Worker(self._vllm_config, self._setup, self._tensors, self._kv_cache_config, rank)
+
+    def unregister_kv_caches(self) -> None:
+        if self._worker:
+            self._worker.release()
+
+    def restore_kv_caches(self) -> None:
+        if self._worker:
+            self._worker.restore()
 
     @guarded(lambda: None)
     def bind_connector_metadata(self, connector_metadata: Any) -> None:
         super().bind_connector_metadata(connector_metadata)
-        self._worker.begin(connector_metadata.calls, connector_metadata.idle)
+        if worker := self._worker:
+            worker.execute(connector_metadata.calls)
+            if worker.sender:
+                worker.sender.engine.starved(connector_metadata.starved)
 
     def start_load_kv(self, forward_context: Any, **more: Any) -> None:
-        """Does nothing: `bind_connector_metadata` has made the inline loads and started the others."""
+        """Does nothing: `bind_connector_metadata` has started the loads."""
 
     def wait_for_layer_load(self, layer_name: str) -> None:
         """Does nothing: requests are computed only when they are loaded."""
 
-    @guarded(lambda: None)
     def save_kv_layer(self, layer_name: str, kv_layer: Any, attn_metadata: Any, **more: Any) -> None:
-        self._worker.save(layer_name)
+        """Does nothing: a cache is sent when its request has finished."""
 
-    @guarded(lambda: None)
     def wait_for_save(self) -> None:
-        self._worker.end()
+        """Does nothing: vLLM keeps the blocks until they are sent."""
 
     @guarded(KVConnectorTransferResults)
     def get_transfer_results(self, finished_req_ids: set[str]) -> KVConnectorTransferResults:
-        finished, failed = self._worker.finished()
-        return KVConnectorTransferResults(finished_recving=finished, failed_recving=failed)
-
-    def get_block_ids_with_load_errors(self) -> set[int]:
-        """Returns the blocks of failed inline loads. It is not guarded: no other answer is safe."""
-        return cast("set[int]", self._worker.invalid_blocks())
+        worker, results = self._worker, KVConnectorTransferResults()
+        if worker and worker.sender:
+            results.finished_sending = worker.sender.finished()
+        if worker and worker.receiver:
+            results.finished_recving, results.failed_recving = worker.receiver.finished()
+        return results
 
     def get_finished(self, finished_req_ids: set[str]) -> tuple[set[str] | None, set[str] | None]:
-        return None, self.get_transfer_results(finished_req_ids).finished_recving
+        results = self.get_transfer_results(finished_req_ids)
+        return results.finished_sending, results.finished_recving
 
     @guarded(lambda: None)
     def build_connector_worker_meta(self) -> KVConnectorWorkerMetadata | None:
-        granted, (sent, received) = self._worker.granted(), self._worker.ended()
-        slots, self._worker.slots = self._worker.slots, 0  # reported once
-        support, self._worker.support = self._worker.support, None
-        if not (granted or sent or received or slots or support):
+        if not (self._worker and self._worker.sender):
             return None
-        return Progress(dict.fromkeys(granted, 1), dict.fromkeys(sent, 1), dict.fromkeys(received, 1), slots, (support,) if support else ())
+        news = self._worker.sender.news()
+        return Progress(news.granted, news.failed) if news.granted or news.failed else None
 
     # Statistics and shutdown, in both the scheduler and the workers.
 
@@ -273,14 +261,11 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
             self._worker.close()
 
 
-def _sum(one: dict[str, int], other: dict[str, int]) -> dict[str, int]:
-    return {name: one.get(name, 0) + other.get(name, 0) for name in {**one, **other}}
-
-
 def _execute(_: Any, calls: Sequence[Call]) -> None:
     """Executes calls between steps, in a worker's process."""
     for connector in _own(get_kv_transfer_group()):
-        connector._worker.execute(calls)
+        if connector._worker:
+            connector._worker.execute(calls)
 
 
 def _own(connector: Any) -> Iterator[KVFerryConnector]:

@@ -36,19 +36,18 @@ class Description:
         return Prompt(self.length, identity.Inputs(self.tokens, adapter, self.salt, self.media).hash(weights), self.label)
 
 
-def describe(request: Any, media: str = "", has_state: bool = False) -> Description:
+def describe(request: Any, media: str = "", stops_early: bool = False) -> Description:
     """Describes a request of vLLM, alike on prefill and decode.
 
     media: `Media.digest`.
-    has_state: the model has state. Decode always computes the last prompt token, so the transfer covers only the
-    tokens and the state before it.
+    stops_early: see `Setup`. The transfer then ends before the last token.
     """
     embeddings = b"" if request.prompt_embeds is None else request.prompt_embeds.float().contiguous().cpu().numpy().tobytes()
     tokens = identity.digest(array.array("q", request.prompt_token_ids or ()).tobytes(), embeddings)
     is_mixed = request.prompt_token_ids is not None and request.prompt_embeds is not None  # vLLM cannot shorten these
     # The request needs output for every prompt token, such as log-probabilities, so vLLM loads nothing at decode.
     is_whole = (request.sampling_params or request.pooling_params).skip_reading_prefix_cache
-    length = 0 if has_state and (is_mixed or is_whole) else request.num_prompt_tokens - has_state
+    length = 0 if stops_early and (is_mixed or is_whole) else request.num_prompt_tokens - stops_early
     label = Label(request.request_id, (request.trace_headers or {}).get("traceparent", ""))
     return Description(length, tokens, request.cache_salt or "", media, label)
 
@@ -61,7 +60,7 @@ def isolate(request: Any) -> None:
 
 
 def shorten(request: Any) -> None:
-    """Removes the last prompt token at prefill, to get the state before that token. vLLM's own connectors do the same.
+    """Removes the last prompt token at prefill, to keep the state and the window before it. vLLM's own connectors do the same.
 
     The token that prefill then generates is not part of the real output. Routers drop it.
     """

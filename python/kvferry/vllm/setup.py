@@ -4,61 +4,95 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Any
 
-from .. import node
+from .. import limits, node
 from ..unsupported import UnsupportedError
-from . import media
+from . import media, versions
 from .params import instance_of
-from .scheduler import Setup
-
-# Seconds that a room may take. At prefill the timer restarts when the prompt is computed, so the request may then wait
-# this long in decode's queue.
-LIMIT = 120.0
-# If the cache is already in prefill's staging pool, decode waits only for the transfer.
-LIMIT_IF_COMPUTED = 30.0
 
 
-def read(config: Any, has_state: bool = False) -> Setup:
+@dataclass(frozen=True)
+class Setup:
+    """The settings of a server."""
+
+    instance: str  # the server's name in the cluster
+    sends: bool  # it prefills for others
+    receives: bool  # it decodes what others have prefilled
+    block_tokens: int
+    blocks: int  # of the cache, for all groups together
+    windows: Sequence[int | None]  # the tokens that each cache group keeps; 0: all; None: it has state instead
+    longest: int  # tokens of a request
+    workers: int
+    sizes: Mapping[str, int]  # of the server, as routers pass them on
+    prefill_limit: float = limits.VLLM_PREFILL_SECONDS
+    decode_limit: float = limits.VLLM_DECODE_SECONDS
+    adapters: int = 1  # the number of LoRA adapters that a worker holds
+    numbers_prompts: bool = True  # the name of a request tells which prompt of a list it has
+    media_support: media.Support = field(default_factory=media.Support)
+
+    @property
+    def stops_early(self) -> bool:
+        """Whether prefill leaves the prompt's last token to decode, which always computes it.
+
+        That token needs the state before it, and the whole window before it. After it, vLLM has kept neither.
+        """
+        return any(window != 0 for window in self.windows)
+
+
+def read(config: Any, cache: Any) -> Setup:
     """Returns the setup of a server. Raises UnsupportedError.
 
     config: VllmConfig.
-    has_state: the model has state beside rows for tokens, or instead of them.
+    cache: KVCacheConfig.
     """
-    transfer, parallel, cache = config.kv_transfer_config, config.parallel_config, config.cache_config
+    import vllm.envs
+
+    transfer, parallel = config.kv_transfer_config, config.parallel_config
     for name in ("decode_context_parallel_size", "prefill_context_parallel_size"):
         if (got := getattr(parallel, name)) > 1:
             raise UnsupportedError(f"{name}: got {got}, want 1: KVFerry does not move caches whose tokens are spread over ranks yet")
     if parallel.nnodes > 1 and re.fullmatch("[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}(_dp[0-9]+)?", transfer.engine_id):
         raise UnsupportedError("engine_id: got none, want the same one in kv_transfer_config on all hosts of a server")
-    if has_state and config.speculative_config is not None:
+    windows = [versions.window(group) for group in cache.transfer_groups]
+    if None in windows and config.speculative_config is not None:
         raise UnsupportedError("speculative_config: got one, want none: KVFerry does not yet support speculative decoding with state")
-    longest, size = config.model_config.max_model_len, cache.block_size
-    least = -(-longest // size)
-    tokens = int(os.environ.get("KVFERRY_STAGING_TOKENS", "0")) or 2 * longest
-    if tokens < longest:
-        raise UnsupportedError(f"KVFERRY_STAGING_TOKENS: got {tokens}, want at least the {longest} of the longest request")
-    blocks = max(least, tokens // size)
-    limit = float(transfer.get_from_extra_config("limit", LIMIT))
+    if all(window is None for window in windows):
+        raise UnsupportedError("KVFerry does not yet support models whose layers all have state")
+    sizes = {versions.block_tokens(group) for group, window in zip(cache.transfer_groups, windows, strict=True) if window is not None}
+    if len(sizes) != 1:
+        raise UnsupportedError(f"blocks of the cache groups: got {sorted(sizes)} tokens, want one size: KVFerry does not move others yet")
+    limit = _seconds(transfer.get_from_extra_config("limit", None))
     return Setup(
         instance=instance_of(transfer.engine_id),
         sends=transfer.is_kv_producer,
         receives=transfer.is_kv_consumer,
-        has_state=has_state,
-        # If in_step is set, a worker does not wait for a cache in an idle step, because the wait would delay other requests.
-        # In a pipeline, vLLM plans idle steps while requests run in other stages.
-        # data_parallel_size is above 1 only for servers that share experts, and these wait for each other's steps.
-        in_step=parallel.pipeline_parallel_size > 1 or parallel.data_parallel_size > 1,
-        block_tokens=size,
-        staging_blocks=blocks,
-        early_blocks=blocks - least,
+        block_tokens=sizes.pop(),
+        blocks=cache.num_blocks,
+        windows=windows,
+        longest=config.model_config.max_model_len,
         workers=parallel.world_size,
-        limit=limit,
-        limit_if_computed=min(limit, LIMIT_IF_COMPUTED),
         sizes={"tp_size": parallel.tensor_parallel_size, "pp_size": parallel.pipeline_parallel_size, "dcp_size": 1},
+        prefill_limit=limit or limits.VLLM_PREFILL_SECONDS,
+        decode_limit=limit or limits.VLLM_DECODE_SECONDS,
         adapters=config.lora_config.max_cpu_loras if config.lora_config else 1,
+        numbers_prompts=not vllm.envs.VLLM_USE_RUST_FRONTEND,
         media_support=media.Support.of(config.model_config),
     )
+
+
+def _seconds(given: Any) -> float:
+    """Returns the setting `limit`, or 0 if there is none."""
+    if given is None:
+        return 0
+    try:
+        if 0 < float(given) < float("inf"):
+            return float(given)
+    except (TypeError, ValueError):
+        pass
+    raise UnsupportedError(f"limit in kv_connector_extra_config: got {given!r}, want a number of seconds above 0")
 
 
 def node_socket(config: Any) -> str:

@@ -27,12 +27,37 @@ def installed() -> str:
     return str(vllm.__version__).partition("+")[0]
 
 
-def rewinds(config: Any) -> bool:
-    """Reports whether the model runner can recompute a running request. config: VllmConfig.
+def announces_ready_cache() -> bool:
+    """Reports whether vLLM calls the hook on_kv_cache_ready. In 0.32 the cache is ready when it is registered."""
+    from vllm.distributed.kv_transfer.kv_connector.v1.base import KVConnectorBase_V1
 
-    Runner V2 keeps a request's position on the device and does not rewind it. 0.35 has no other runner.
-    """
-    return not getattr(config, "use_v2_model_runner", True)
+    return hasattr(KVConnectorBase_V1, "on_kv_cache_ready")
+
+
+def registered_access() -> Any:
+    """Returns the KVCacheAccess of a connector that registers the cache with RDMA cards. 0.32 does not ask for it."""
+    from vllm.config.kv_transfer import KVCacheAccess
+
+    return KVCacheAccess.REGISTERS | KVCacheAccess.EXPORTS_FABRIC
+
+
+def window(group: Any) -> int | None:
+    """Returns the tokens that a cache group keeps: 0 for all, and None if it has state instead."""
+    spec = next(iter(specs(group).values()), None)
+    if hasattr(spec, "shapes"):
+        return None
+    if hasattr(group, "manager_config"):
+        from vllm.v1.core.single_type_kv_cache_manager import SlidingWindowManager
+
+        return int(group.manager_config.params.sliding_window) if issubclass(group.manager_cls, SlidingWindowManager) else 0
+    from vllm.v1.kv_cache_interface import SlidingWindowSpec
+
+    return int(spec.sliding_window) if isinstance(spec, SlidingWindowSpec) else 0
+
+
+def block_tokens(group: Any) -> int:
+    """Returns the tokens in a block of a cache group."""
+    return int(getattr(group, "kv_cache_spec", group).block_size)
 
 
 def specs(group: Any) -> dict[str, Any]:
@@ -63,8 +88,8 @@ _ATTENTION = "vllm.model_executor.layers.attention"
 _MAMBA = "vllm.model_executor.layers.mamba"
 
 # The hooks of a worker's step, which each model runner must call.
-_STEP_HOOKS = """bind_connector_metadata wait_for_save get_transfer_results get_block_ids_with_load_errors build_connector_worker_meta
-    get_kv_connector_stats failed_recving finished_recving"""
+_STEP_HOOKS = """bind_connector_metadata get_transfer_results build_connector_worker_meta get_kv_connector_stats
+    failed_recving finished_recving finished_sending"""
 
 
 def _interface() -> list[Reliance]:
@@ -72,25 +97,25 @@ def _interface() -> list[Reliance]:
     return [
         *defines(_BASE, "KVConnectorTransferResults KVConnectorMetadata KVConnectorWorkerMetadata.aggregate KVConnectorRole.SCHEDULER"),
         *defines(_BASE, "SupportsHMA.request_finished_all_groups"),
-        *members(_BASE, "KVConnectorTransferResults", "finished_recving failed_recving"),
-        *members(_BASE, "KVConnectorBase_V1", "_kv_cache_config _kv_cache_manager bind_connector_metadata"),
+        *members(_BASE, "KVConnectorTransferResults", "finished_sending finished_recving failed_recving"),
+        *members(_BASE, "KVConnectorBase_V1", "_vllm_config _kv_cache_config bind_connector_metadata"),
         *takes(_BASE, "KVConnectorBase_V1.__init__", "vllm_config role kv_cache_config"),
         *takes(_BASE, "KVConnectorBase_V1.get_num_new_matched_tokens", "request num_computed_tokens"),
         *takes(_BASE, "KVConnectorBase_V1.update_state_after_alloc", "request blocks num_external_tokens"),
-        *uses(_SCHEDULER, "Scheduler.__init__", "create_connector requires_kv_delivery bind_kv_cache_manager"),
+        *uses(_SCHEDULER, "Scheduler.__init__", "create_connector requires_kv_delivery"),
         *uses(_SCHEDULER, "Scheduler.add_request", "on_new_request"),
         *uses(_SCHEDULER, "Scheduler.has_requests", "has_pending_push_work"),
         *uses(_SCHEDULER, "Scheduler.reset_connector_cache", "reset_cache"),
         *uses(_SCHEDULER, "Scheduler._build_kv_connector_meta", "build_connector_meta"),
         *uses(_SCHEDULER, "Scheduler", "get_num_new_matched_tokens get_loaded_kv_cache_group_ids update_state_after_alloc"),
-        *uses(_SCHEDULER, "Scheduler", "update_connector_output request_finished_all_groups failed_recving invalid_block_ids"),
+        *uses(_SCHEDULER, "Scheduler", "update_connector_output request_finished_all_groups failed_recving finished_sending"),
+        *uses(_SCHEDULER, "Scheduler.schedule", "requires_kv_delivery"),
         *uses("vllm.v1.worker.gpu.kv_connector", "ActiveKVConnector", f"register_kv_caches {_STEP_HOOKS}"),
-        *uses(f"{_ATTENTION}.kv_transfer_utils", "maybe_transfer_kv_layer", "save_kv_layer"),
         *uses("vllm.distributed.kv_transfer.kv_transfer_state", "ensure_kv_transfer_shutdown", "shutdown"),
-        *uses(f"{_CONNECTORS}.utils", "KVOutputAggregator", "kv_connector_worker_meta failed_recving"),
+        *uses(f"{_CONNECTORS}.utils", "KVOutputAggregator", "kv_connector_worker_meta failed_recving finished_sending"),
         *members(f"{_CONNECTORS}.factory", "KVConnectorFactory", "_registry register_connector"),
         *members(_MULTI, "MultiConnector", "sub_connectors"),
-        *uses(_MULTI, "MultiConnector", f"on_new_request reset_cache has_pending_push_work bind_kv_cache_manager {_STEP_HOOKS}"),
+        *uses(_MULTI, "MultiConnector", f"on_new_request reset_cache has_pending_push_work {_STEP_HOOKS}"),
         *members(_METRICS, "KVConnectorStats", "data reset aggregate reduce is_empty"),
         *members(_METRICS, "KVConnectorPromMetrics", "per_engine_labelvalues observe"),
         *uses(_METRICS, "KVConnectorLogging", "build_kv_connector_stats"),
@@ -104,14 +129,16 @@ def _configuration() -> list[Reliance]:
     config = "vllm.config"
     return [
         *members(config, "VllmConfig", "kv_transfer_config parallel_config cache_config model_config load_config lora_config"),
-        *members(config, "VllmConfig", "speculative_config compilation_config max_concurrent_batches"),
-        *members(config, "KVTransferConfig", "engine_id is_kv_producer is_kv_consumer get_from_extra_config kv_load_failure_policy"),
+        *members(config, "VllmConfig", "speculative_config compilation_config"),
+        *members(config, "KVTransferConfig", "engine_id is_kv_producer is_kv_consumer get_from_extra_config"),
         *members(config, "ParallelConfig", "tensor_parallel_size pipeline_parallel_size data_parallel_size world_size nnodes"),
         *members(config, "ParallelConfig", "decode_context_parallel_size prefill_context_parallel_size"),
         *members(config, "ModelConfig", "model model_weights revision served_model_name max_model_len hf_config hf_text_config"),
         *members(config, "ModelConfig", "get_total_num_hidden_layers get_total_num_kv_heads multimodal_config uses_mrope"),
+        *members(config, "ModelConfig", "enable_sleep_mode use_mla"),
+        *defines("vllm.envs", "VLLM_USE_RUST_FRONTEND"),
         *members(config, "LoadConfig", "download_dir load_format"),
-        *defines(config, "CacheConfig.block_size CompilationConfig.static_forward_context LoRAConfig.max_cpu_loras"),
+        *defines(config, "CompilationConfig.static_forward_context LoRAConfig.max_cpu_loras"),
         *defines(config, "MultiModalConfig.get_limit_per_prompt"),
     ]
 
@@ -124,16 +151,15 @@ def _scheduling() -> list[Reliance]:
         *members(request, "Request", "num_prompt_tokens num_computed_tokens max_tokens _all_token_ids block_hashes update_block_hashes"),
         *members(request, "RequestStatus", "WAITING WAITING_FOR_REMOTE_KVS PREEMPTED FINISHED_ERROR"),
         *members(request, "RequestStatus", "FINISHED_STOPPED FINISHED_LENGTH_CAPPED FINISHED_REPETITION"),
-        *members("vllm.sampling_params", "SamplingParams", "seed skip_reading_prefix_cache"),
+        *members("vllm.sampling_params", "SamplingParams", "skip_reading_prefix_cache"),
         *members("vllm.pooling_params", "PoolingParams", "skip_reading_prefix_cache"),
         *members("vllm.lora.request", "LoRARequest", "lora_name lora_int_id lora_path load_inplace"),
         *members("vllm.multimodal.inputs", "MultiModalFeatureSpec", "modality identifier mm_position"),
         *members("vllm.multimodal.inputs", "PlaceholderRange", "offset length"),
-        *members(output, "SchedulerOutput", "scheduled_new_reqs scheduled_cached_reqs num_scheduled_tokens kv_connector_block_state"),
+        *members(output, "SchedulerOutput", "scheduled_new_reqs scheduled_cached_reqs"),
         *members(output, "NewRequestData", "req_id num_computed_tokens"),
         *members(output, "CachedRequestData", "req_ids num_computed_tokens"),
-        *members(output, "KVConnectorBlockState", "resolve_block_ids"),
-        *members("vllm.v1.outputs", "KVConnectorOutput", "invalid_block_ids kv_connector_worker_meta"),
+        *members("vllm.v1.outputs", "KVConnectorOutput", "finished_sending kv_connector_worker_meta"),
         *defines("vllm.v1.core.kv_cache_manager", "KVCacheBlocks.get_block_ids KVCacheManager.evict_blocks KVCacheManager.block_pool"),
         *members("vllm.v1.core.block_pool", "BlockPool", "blocks null_block"),
         *uses("vllm.v1.core.kv_cache_utils", "generate_block_hash_extra_keys", "cache_salt"),
@@ -150,7 +176,12 @@ def _scheduling() -> list[Reliance]:
 def _updates() -> list[Reliance]:
     """Returns the ways in which weights change and caches are reset."""
     return [
-        *members(_CORE, "EngineCore", "model_executor"),
+        *members(_CORE, "EngineCore", "model_executor scheduler step_fn post_step"),
+        *defines(_CORE, "EngineCoreProc._process_engine_step"),
+        *defines(_SCHEDULER, "Scheduler.has_unfinished_requests"),
+        *uses("vllm.v1.engine.core_client", "InprocClient.get_output", "post_step"),
+        *takes(_CORE, "EngineCore.reset_prefix_cache", "reset_connector"),
+        *takes(_CORE, "EngineCoreProc.pause_scheduler", "mode clear_cache"),
         *uses(_CORE, "EngineCore.__init__", "get_scheduler_cls"),
         *uses(_CORE, "EngineCore._reset_caches", "reset_prefix_cache reset_connector"),
         *takes(_CORE, "EngineCore.collective_rpc", "method args kwargs"),
@@ -173,9 +204,9 @@ def _layers() -> list[Reliance]:
     """Returns what describes the cache."""
     return [
         *members(_CACHE, "KVCacheConfig", "num_blocks kv_cache_groups transfer_groups transfer_group_ids select_transfer_block_ids"),
-        *members(_CACHE, "KVCacheConfig", "has_mamba_layers needs_kv_cache_zeroing"),
+        *members(_CACHE, "KVCacheConfig", "needs_kv_cache_zeroing"),
         *defines(_CACHE, "AttentionSpec.unpadded_page_size_bytes MambaSpec.shapes MambaSpec.dtypes"),
-        *members(f"{_ATTENTION}.attention", "Attention", "impl head_size head_size_v dtype kv_cache_dtype sliding_window"),
+        *members(f"{_ATTENTION}.attention", "Attention", "impl head_size head_size_v dtype kv_cache_dtype"),
         *members(f"{_ATTENTION}.attention", "Attention", "kv_sharing_target_layer_name"),
         *members(f"{_ATTENTION}.mla_attention", "MLAAttention", "impl kv_lora_rank qk_rope_head_dim kv_cache_dtype"),
         *members(f"{_ATTENTION}.chunked_local_attention", "ChunkedLocalAttention", "attention_chunk_size"),
@@ -195,7 +226,12 @@ CONTRACT = Contract(
     {
         "0.35.0": [
             *_ALL,
-            *members(_CACHE, "KVCacheGroup", "layer_names kv_cache_specs"),
+            *members(_CACHE, "KVCacheGroup", "layer_names kv_cache_specs block_size manager_config manager_cls"),
+            *defines("vllm.v1.core.single_type_kv_cache_manager", "SlidingWindowManager.Params.sliding_window"),
+            *members("vllm.config.kv_transfer", "KVCacheAccess", "REGISTERS EXPORTS_FABRIC"),
+            *members(_BASE, "KVConnectorBase_V1", "on_kv_cache_ready kv_cache_access"),
+            *uses("vllm.v1.worker.worker_base", "WorkerBase.notify_kv_cache_ready", "on_kv_cache_ready"),
+            *uses(_WORKER, "Worker", "unregister_kv_caches restore_kv_caches"),
             *uses("vllm.v1.worker.gpu.kv_connector", "ActiveKVConnector", "supports_transfer_polling"),
             *uses(f"{_CONNECTORS}.utils", "get_transferred_mrope_position_delta", "MROPE_POSITION_DELTA_KEY"),
         ],
@@ -203,7 +239,7 @@ CONTRACT = Contract(
             *_ALL,
             *defines(_CACHE, "KVCacheGroupSpec.layer_names KVCacheGroupSpec.kv_cache_spec UniformTypeKVCacheSpecs.kv_cache_specs"),
             *members("vllm.v1.attention.backends.registry", "MambaAttentionBackendEnum", "MAMBA1"),
-            *members("vllm.config", "VllmConfig", "use_v2_model_runner"),
+            *defines(_CACHE, "KVCacheSpec.block_size SlidingWindowSpec.sliding_window"),
             *uses("vllm.v1.worker.gpu_model_runner", "GPUModelRunner.initialize_kv_cache", "register_kv_caches"),
             *uses("vllm.v1.worker.kv_connector_model_runner_mixin", "KVConnectorModelRunnerMixin", _STEP_HOOKS),
             *takes("vllm.v1.worker.gpu_model_runner", "GPUModelRunner.reload_weights", "weights_iterator weights_path"),

@@ -5,11 +5,10 @@ vLLM's own code calls the hooks, and only its Python files are needed.
 
 from __future__ import annotations
 
-import os
 import tempfile
 import time
 from collections import Counter, deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Literal
 from unittest import mock
@@ -49,15 +48,15 @@ from vllm.v1.request import Request, RequestStatus  # noqa: E402
 from vllm.v1.structured_output import StructuredOutputManager  # noqa: E402
 from vllm.v1.worker.gpu.kv_connector import ActiveKVConnector  # noqa: E402
 
-from . import caches, staged  # noqa: E402
+from kvferry.vllm import versions  # noqa: E402
+
+from . import caches  # noqa: E402
 from .caches import BLOCK, BLOCKS, FULL, LAYERS, Places  # noqa: E402
 
 CHUNK = 64
 LONGEST = 512
 # The token that the fake model always generates.
 TOKEN = 5
-# Whether this vLLM has model runner V1, which can recompute a running request.
-REWINDS = hasattr(VllmConfig, "use_v2_model_runner")
 
 Role = Literal["kv_producer", "kv_consumer"]
 
@@ -102,11 +101,11 @@ class Engine:
         self.worker = KVConnectorFactory.create_connector(config, KVConnectorRole.WORKER, groups)
         # ActiveKVConnector, which calls the worker's hooks, takes its connector from this global variable of vLLM.
         kv_transfer_state._KV_CONNECTOR_AGENT = self.worker
-        others = staged.pools(os.getpid())
         self._driver: Any = ActiveKVConnector(config, {name: layer.tensor for name, layer in self._layers.items()})
-        self.pools = staged.pools(os.getpid()) - others
-        # Called before each layer is computed.
-        self.on_layer: Callable[[int], None] = lambda layer: None
+        if versions.announces_ready_cache():
+            self.worker.on_kv_cache_ready()
+        # Whether each step ends by overwriting all free blocks. That also empties the prefix cache.
+        self.poisons = False
         # By hook, the CPU time of its slowest call. It is only reported.
         self.took: dict[str, float] = {}
         for half in (self.scheduler.connector, self.worker):
@@ -117,11 +116,6 @@ class Engine:
         self.computed: dict[str, int] = {}
         # By request, the number of tokens that its client has received.
         self.generated: Counter[str] = Counter()
-
-    @property
-    def stage(self) -> Any:
-        """Returns the staging engine of a decode worker."""
-        return self.worker._worker.receiver._engine
 
     def ask(self, name: str, prompt: Sequence[int], params: object = None, tokens: int = 1) -> None:
         """Adds a request with params as its `kv_transfer_params`."""
@@ -134,11 +128,21 @@ class Engine:
         self.scheduler.finish_requests([name], RequestStatus.FINISHED_ABORTED)
 
     def preempt(self) -> None:
-        """Preempts all running requests and resets the prefix cache."""
-        self.scheduler.reset_prefix_cache(reset_running_requests=True)
+        """Preempts all running requests as a lack of blocks does, and empties the prefix cache."""
+        scheduler = self.scheduler
+        while scheduler.running:
+            scheduler._preempt_request(scheduler.running.pop(), time.monotonic(), drop_stale_output=scheduler.requires_kv_delivery)
+        self._forget_free_blocks()
 
-    def step(self, failing: str = "") -> None:
-        """Runs one step. failing: a request whose inline load fails. Its rows are neither checked nor rewritten."""
+    def _forget_free_blocks(self) -> None:
+        manager = self.scheduler.kv_cache_manager
+        free = [block.block_id for block in manager.block_pool.blocks if not block.ref_cnt and not block.is_null]
+        manager.evict_blocks(set(free))
+        for layer in self._layers.values() if self.poisons else ():
+            layer.poison(free)
+
+    def step(self) -> None:
+        """Runs one step."""
         planned = self.scheduler.schedule()
         scheduled = dict(planned.num_scheduled_tokens)
         for layer in self._layers.values():
@@ -146,9 +150,8 @@ class Engine:
                 layer.clear(planned.new_block_ids_to_zero or ())
         if scheduled:
             self._driver.pre_forward(planned)
-            for number, name in enumerate(LAYERS):
-                self.on_layer(number)
-                self._compute(name, {request: count for request, count in scheduled.items() if request != failing})
+            for name in LAYERS:
+                self._compute(name, scheduled)
             self._driver.finish_forward()
             for name, count in scheduled.items():
                 self.computed[name] = self.computed.get(name, 0) + count
@@ -160,6 +163,8 @@ class Engine:
             result = self._driver.no_forward(planned)
         self._run.append((planned, result))
         self.drain(self._ahead)
+        if self.poisons:
+            self._forget_free_blocks()
 
     def drain(self, left: int = 0) -> None:
         """Gives the scheduler the results of all steps but the last `left`."""
@@ -173,11 +178,6 @@ class Engine:
     def free_blocks(self) -> int:
         """Returns the number of free blocks. vLLM always reserves one block."""
         return int(self.scheduler.kv_cache_manager.block_pool.get_num_free_blocks())
-
-    def staged_blocks(self) -> int:
-        """Returns how many blocks of the staging pools are taken, as the scheduler counts them."""
-        part = self.scheduler.connector._scheduler
-        return sum(budget.blocks - budget.free for budget in (part._sends._budget, part._receives._budget))
 
     def _compute(self, layer: str, scheduled: Mapping[str, int]) -> None:
         """Checks a layer's cached data, and appends the step's tokens."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import secrets
 import tempfile
 import time
@@ -25,16 +26,17 @@ class Both:
 
     def __init__(self, model: Path, places: Places = FULL, ahead: int = 0, policy: str = "recompute") -> None:
         """Starts both. places, ahead, policy: as for `Engine`."""
-        # Nodes find each other through this folder. In a shared one, prefill would offer its prompts to another pair's decode.
-        with mock.patch.object(tempfile, "tempdir", tempfile.mkdtemp()):
+        # Nodes find each other through this folder, and each pair keeps to itself.
+        with mock.patch.object(tempfile, "tempdir", tempfile.mkdtemp()), mock.patch.dict(os.environ, KVFERRY_RING_MIB="8"):
             self.prefill = Engine("kv_producer", model, f"prefill-{secrets.token_hex(4)}", places, ahead)
             self.decode = Engine("kv_consumer", model, f"decode-{secrets.token_hex(4)}", places, ahead, policy)
         self._model, self._requests = model, 0
+        self.until_moving()
 
     def go(self, prompt: Sequence[int]) -> None:
         """Computes a prompt at prefill and continues it at decode."""
         params = self.until(self.prefill, self.ask(self.prefill, prompt, TO_PREFILL))
-        if len(prompt) > 1 or params is not None:  # a model with state transfers nothing for a one-token prompt
+        if len(prompt) > 1 or params is not None:  # a model with state or windows transfers nothing for a one-token prompt
             self.take(prompt, params)
 
     def take(self, prompt: Sequence[int], params: object) -> None:
@@ -53,7 +55,7 @@ class Both:
             self.until(self.decode, name)
             if self.decode.computed.get(name) == 1:
                 return
-            assert time.monotonic() < end, f"no prompt moves {ANSWERED_S} s after a node died"
+            assert time.monotonic() < end, f"no prompt moves {ANSWERED_S} s after a node started"
             time.sleep(0.1)
 
     def node(self, engine: Engine) -> psutil.Process:
@@ -89,7 +91,6 @@ class Both:
         """Raises if blocks stay in use though no request is open."""
         end = time.monotonic() + ANSWERED_S
         for engine in (self.prefill, self.decode):
-            while engine.free_blocks() < BLOCKS - 1 or engine.staged_blocks():
-                used = f"{BLOCKS - 1 - engine.free_blocks()} blocks and {engine.staged_blocks()} of the staging pool"
-                assert time.monotonic() < end, f"{used} are in use, and no request is open"
+            while (used := BLOCKS - 1 - engine.free_blocks()) or engine.scheduler.connector._scheduler.holds:
+                assert time.monotonic() < end, f"{used} blocks are in use, and no request is open"
                 self.step()

@@ -69,6 +69,10 @@ class Rows:
         """Zeroes blocks, as vLLM does with new blocks whose memory may have held state."""
         self._blocks[list(blocks)] = 0
 
+    def poison(self, blocks: Sequence[int]) -> None:
+        """Overwrites blocks, as other requests would."""
+        self._blocks[list(blocks)] = -1
+
 
 class State:
     """Linear attention with a convolution. The state depends on all tokens, and is stored in the last token's block."""
@@ -98,6 +102,10 @@ class State:
         for part, right in zip(self._parts, self._after(tokens), strict=True):
             part[blocks[(end - 1) // BLOCK]] = right
         return error
+
+    def poison(self, blocks: Sequence[int]) -> None:
+        """Overwrites blocks, as other requests would."""
+        self.tensor[list(blocks)] = 1
 
     def _after(self, tokens: Sequence[int]) -> list[torch.Tensor]:
         last = _rows(tokens, self._number)[-1].flatten()[0]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import random
 from collections.abc import Sequence
 
@@ -51,8 +50,7 @@ class Chance:
             engine.leave(name)
 
     def _preempt(self) -> None:
-        with contextlib.suppress(RuntimeError):  # vLLM cannot reset the prefix cache while requests are loading
-            self._random.choice((self._both.prefill, self._both.decode)).preempt()
+        self._random.choice((self._both.prefill, self._both.decode)).preempt()
 
     def _step(self) -> None:
         for _ in range(self._random.randrange(4)):

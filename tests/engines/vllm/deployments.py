@@ -10,15 +10,12 @@ from ..requests import Answer
 from . import routers
 from .lab import Lab
 from .servers import KVFERRY, Pair, Role
-from .traffic import COUNTED_S, LENGTHS, all_moved, base, check, check_free, together, wait_until_moving
+from .traffic import LENGTHS, all_moved, base, check, check_free, together
 
 # vLLM refuses n > 1 with greedy sampling. These parameters avoid that check and still select the most probable token.
 SAMPLED: dict[str, object] = {"temperature": 1, "top_k": 1}
 # Dynamo accepts only connector names that it knows.
 FOR_DYNAMO = KVFERRY | {"kv_connector": "NixlConnector"}
-FAILING = KVFERRY | {"kv_connector_module_path": "engines.vllm.failing"}
-# A cache reaches decode's staging pool within milliseconds of prefill's answer.
-STAGED_S = 1
 
 
 def one_to_two(lab: Lab) -> str:
@@ -34,28 +31,6 @@ def two_to_one(lab: Lab) -> str:
     return f"{with_ranks(lab, servers)}; without a prefix cache {two_answers(lab, servers)}"
 
 
-def inline(lab: Lab) -> str:
-    """An inline load that fails on one of two ranks is recomputed with the same tokens, and leaves the prefix cache right."""
-    model = lab.model(WIDE_HEADS)
-    servers = lab.pair(Role(model), Role(model, tensor_parallel=2, connector=FAILING))
-    wait_until_moving(servers)
-    before, lengths = servers.decode.failed(), (5, 33, 64, 97, 200, 333)
-    for answers in (1, 2):
-        for prompt in prompts(time.time_ns(), lengths):
-            params = routers.prefill(servers, prompt)
-            time.sleep(STAGED_S)
-            check(lab, [prompt] * answers, choices(routers.decode(servers, prompt, params, n=answers, **SAMPLED)))
-            check(lab, [prompt], [servers.decode.complete(prompt)])
-    want, until = 2 * sum(length % 2 for length in lengths), time.monotonic() + COUNTED_S
-    while (failed := servers.decode.failed() - before) != want:
-        assert time.monotonic() < until, f"{failed} inline loads failed, want {want}"
-        time.sleep(0.1)
-    asked = prompts(time.time_ns(), LENGTHS)
-    check(lab, asked, together(lambda prompt: routers.nixl(servers, prompt), asked))
-    check_free(servers)
-    return f"all answers are right after {servers.decode.failed() - before} failed inline loads"
-
-
 def with_ranks(lab: Lab, servers: Pair) -> str:
     """Checks prompts of many lengths."""
     asked = prompts(time.time_ns(), LENGTHS[:12])
@@ -65,14 +40,17 @@ def with_ranks(lab: Lab, servers: Pair) -> str:
 
 
 def several(lab: Lab) -> str:
-    """Two different prompts in one request get an answer each, and two answers to one prompt are both right."""
+    """Two different prompts in one request get an answer each, and all answers to one prompt are right. No orphan is kept."""
     servers = base(lab)
     for length in (20, 100, 500):
         asked = prompts(time.time_ns(), [length, length])
         for way in (routers.nixl, routers.both):
             check(lab, asked, choices(way(servers, asked)))
     summary = two_answers(lab, servers)
-    # Prefill has computed a cache for each prompt and each answer, but routers forward the parameters of only the first.
+    (prompt,) = prompts(time.time_ns(), [900])
+    with all_moved(servers, [prompt]):
+        check(lab, [prompt] * 8, choices(routers.nixl(servers, prompt, n=8, **SAMPLED)))
+    # Prefill has computed each prompt and each sample, but routers forward the parameters of only one.
     check_free(servers)
     return f"two prompts of one length get their own answers; {summary}"
 

@@ -8,13 +8,13 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from http import HTTPStatus
 
-from ..models import prompts
+from ..models import WIDE_HEADS, prompts
 from ..requests import NO_ANSWER
 from . import routers
 from .lab import Lab
 from .params import WRONG
-from .servers import Pair
-from .staged import Arrival, pools
+from .servers import KVFERRY, Pair, Role
+from .tiny_pairs import wait
 from .traffic import base, check, check_free, wait_until_moving
 
 # Time for a request to reach a scheduler queue.
@@ -34,12 +34,10 @@ def killed(lab: Lab) -> str:
     took = []
     for name, kill in killers.items():
         (prompt,) = prompts(time.time_ns(), [1000])
-        arrival, failed = Arrival(pools(servers.decode.worker())), servers.decode.failed()
-        with ThreadPoolExecutor(2) as threads:
-            _, answer = routers.begin_both(threads, servers, prompt)
-            while not arrival.seen():
-                assert not answer.done(), f"decode answered before any data arrived: {answer.result()}"
-                time.sleep(0.002)
+        params, failed = routers.prefill(servers, prompt), servers.decode.failed()
+        with ThreadPoolExecutor(1) as thread, servers.prefill.stopped():  # so that its orders stay open
+            answer = thread.submit(routers.decode, servers, prompt, params)
+            wait(servers.decode.rooms, "decode to ask for the cache")
             kill()
             check(lab, [prompt], [answer.result()])
         took.append(f"{name} {answer.result().seconds:.1f} s")
@@ -51,6 +49,20 @@ def killed(lab: Lab) -> str:
         wait_until_moving(servers)
         check_free(servers)
     return f"all tokens are right; answered after the death of {', '.join(took)}"
+
+
+def restarted(lab: Lab) -> str:
+    """After prefill has restarted under the same engine_id, decode does not wait for a cache from before."""
+    model = lab.model(WIDE_HEADS)
+    roles = Role(model, connector=KVFERRY | {"engine_id": "fixed"}), Role(model, core=1)
+    servers, (prompt,) = lab.pair(*roles), prompts(time.time_ns(), [100])
+    params = routers.prefill(servers, prompt)
+    servers.prefill.process.stop()
+    wait_until_moving(servers := lab.pair(*roles))
+    answer = routers.decode(servers, prompt, params)
+    check(lab, [prompt], [answer])
+    assert "does not know the room" in servers.decode.log()
+    return f"decode computes the prompt, and answers after {answer.seconds:.1f} s"
 
 
 def leaving(lab: Lab) -> str:

@@ -5,9 +5,9 @@ Each model runs in two engines without servers. A fault is then injected into de
 
 from __future__ import annotations
 
-import os
+import itertools
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -25,24 +25,26 @@ COMMON: Mapping[str, Any] = {
 
 
 def lose_state() -> None:
-    """Makes copies into the engine's cache skip the state."""
-    from kvferry.staging.section import Section
-
-    copy_in = Section.copy_in
-
-    def copy_rows(section: Section, *arguments: Any) -> None:
-        if section.tensors[0].page_tokens:
-            copy_in(section, *arguments)
-
-    Section.copy_in = copy_rows  # type: ignore[method-assign]
+    """Makes loads write the state into blocks at the end of the cache, which no request has."""
+    _misplace(lambda windows: [group for group, window in enumerate(windows) if window is None])
 
 
-def mix_groups() -> None:
-    """Makes copies use the first cache group's blocks for all groups."""
-    from kvferry.staging import section
+def lose_a_window() -> None:
+    """Does the same with the last block of the last group of windows."""
+    _misplace(lambda windows: [group for group, window in enumerate(windows) if window][-1:])
 
-    split = section.split
-    section.split = lambda joined, pages, tables: [split(joined, pages, tables)[0]] * tables
+
+def _misplace(chosen: Callable[[Sequence[int | None]], list[int]]) -> None:
+    from vllm.distributed.kv_transfer import get_kv_transfer_group
+
+    connector = get_kv_transfer_group()
+    tables, spare = connector._worker.receiver._tables, itertools.count(connector._setup.blocks - 1, -1)
+    pages, groups = tables.of, chosen(connector._setup.windows)
+
+    def misplaced(prefix: int, length: int, blocks: Sequence[list[int]]) -> Any:
+        return pages(prefix, length, [[*own[:-1], next(spare)] if group in groups else own for group, own in enumerate(blocks)])
+
+    tables.of = misplaced
 
 
 @dataclass(frozen=True)
@@ -91,7 +93,7 @@ HYBRIDS = {
             "num_hidden_layers": 6, "head_dim": 32, "sliding_window": 64,
             "layer_types": ["sliding_attention", "sliding_attention", "full_attention"] * 2, "initializer_range": 0.3,
         },
-        fault=mix_groups,
+        fault=lose_a_window,
     ),
 }  # fmt: skip
 
@@ -113,6 +115,7 @@ def check(hybrid: Hybrid, folder: Path) -> None:
     try:
         asked = prompts(seed=1)
         loaded, right = pair.ask(asked)
+        # A prompt of one token counts as loaded: decode computes only that token.
         assert loaded == len(asked), f"of {len(asked)} prompts {loaded} were loaded"
         assert right >= hybrid.least * len(asked), f"of {len(asked)} answers {right} match a single engine's"
         pair.decode.call(hybrid.fault)
@@ -125,9 +128,6 @@ def check(hybrid: Hybrid, folder: Path) -> None:
 
 
 def main(folder: str, names: list[str]) -> None:
-    # Enlarge the staging pool, because each prompt takes at least one whole block of it. vLLM enlarges blocks to the size
-    # of the state, so a block is longer than most of these prompts.
-    os.environ["KVFERRY_STAGING_TOKENS"] = "16384"
     for name in names or HYBRIDS:
         print(name, file=sys.stderr, flush=True)
         try:

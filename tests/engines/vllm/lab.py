@@ -56,13 +56,18 @@ class Lab(Workplace):
 
     def pair(self, prefill: Role, decode: Role, name: str = "") -> Pair:
         """Returns running servers, and reuses those whose Role is unchanged. Pairs with other names keep running."""
-        wanted = {f"{name} {side}".strip(): (side, role) for side, role in (("prefill", prefill), ("decode", decode))}
+        return Pair(*self.servers(name, prefill, decode))
+
+    def servers(self, name: str, prefill: Role, *decodes: Role) -> list[Server]:
+        """Is `pair` for any number of decode servers."""
+        wanted = {f"{name} prefill".strip(): ("prefill", prefill)}
+        wanted |= {f"{name} decode {at or ''}".strip(): ("decode", role) for at, role in enumerate(decodes)}
         for server, (_, role) in wanted.items():
             if server in self._running and (self._roles[server] != role or not self._running[server].process.alive()):
                 self._running.pop(server).process.stop()
             self._roles[server] = role
         servers.start({server: functools.partial(self.launch, server, *each) for server, each in wanted.items()}, self._running)
-        return Pair(*(self._running[server] for server in wanted))
+        return [self._running[server] for server in wanted]
 
     def launch(self, name: str, side: str, role: Role) -> Server:
         """Starts a server that the caller must stop."""

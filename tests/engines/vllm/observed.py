@@ -19,13 +19,10 @@ _create = KVFerryConnector.__init__
 
 def _held(connector: Any) -> dict[str, int]:
     """Returns the size of all that a connector keeps for requests."""
-    if worker := connector._worker:
-        return {"staged rooms": sum(len(stage._transfers) for stage in worker._engines)}
-    part = connector._scheduler
-    return {
-        "reserved staging blocks": sum(budget.blocks - budget.free for budget in (part._sending, part._receiving)),
-        "requests": len(part._requests),
-    }
+    if connector.role.name == "SCHEDULER":
+        return {"requests": len(connector._scheduler._requests), "rooms": len(connector._scheduler._sends._by_ticket)}
+    sender, receiver = (getattr(connector._worker, part, None) for part in ("sender", "receiver"))
+    return {"kept caches": len(sender._held) if sender else 0, "loads": len(receiver._loads) if receiver else 0}
 
 
 def _report(connector: Any) -> None:

@@ -5,6 +5,7 @@ It runs as a separate program for each vLLM version. The engines check every cac
 
 from __future__ import annotations
 
+import itertools
 import secrets
 import sys
 import time
@@ -15,24 +16,23 @@ from unittest import mock
 
 import vllm
 
-from kvferry.vllm import sends
+from kvferry import limits
 
-from . import inline, withheld
+from . import withheld
 from .bare import CHUNK, LONGEST, start_alone
 from .both import FROM_PREFILL, TO_PREFILL, Both
-from .caches import BLOCK, FULL, HALF, LAYERS, PAGE, SEVERAL, STATE, STATE_AND_WINDOWS, WINDOW, Places
+from .caches import BLOCK, BLOCKS, FULL, HALF, PAGE, SEVERAL, STATE, STATE_AND_WINDOWS, WINDOW, Places
 from .chance import Chance
 from .params import WRONG
-from .staged import Arrival
 
 # Hooks that run only once. The summary names the slowest of the others.
-ONCE = ("register_kv_caches", "shutdown")
-# A layer normally arrives within milliseconds.
-LAYER_S = 20
+ONCE = ("register_kv_caches", "on_kv_cache_ready", "shutdown")
 # How long a node stays suspended.
 SUSPENDED_S = 2
-# A short lease evicts requests that never reach decode. Otherwise the random test would take minutes.
-LEASE_S = 0.4
+# The shortest lease, which evicts requests that never reach decode. Otherwise the random test would take minutes.
+LEASE_S = 3
+# Prompts of this length fill the cache, and twice as many must wait.
+LONG, FILLING = LONGEST - 20, BLOCKS * BLOCK // LONGEST - 1
 
 
 class Cases(Both):
@@ -57,24 +57,28 @@ class Cases(Both):
         self.until(self.decode, name)
         assert self.decode.computed[name] == 1
 
-    def layers_leave(self) -> None:
-        """A chunk's first layers arrive at decode before prefill computes the last layer."""
-        prompt, transfer = self.prompt(CHUNK), {"transfer_id": secrets.token_hex()}
-        names = self.ask(self.decode, prompt, FROM_PREFILL | transfer), self.ask(self.prefill, prompt, TO_PREFILL | transfer)
-        self.decode.step()
-        arrival, seen = Arrival(self.decode.pools), []
+    def in_turn_with_an_id(self) -> None:
+        """A router chooses the transfer ID, and still waits for prefill's answer."""
+        prompt, transfer = self.prompt(100), {"transfer_id": secrets.token_hex()}
+        self.until(self.prefill, self.ask(self.prefill, prompt, TO_PREFILL | transfer))
+        self.take(prompt, FROM_PREFILL | transfer)
 
-        def wait(layer: int) -> None:
-            end = time.monotonic() + LAYER_S
-            while layer == len(LAYERS) - 1 and not arrival.seen() and time.monotonic() < end:
-                time.sleep(0.001)
-            seen.append(arrival.seen())
-
-        with mock.patch.object(self.prefill, "on_layer", wait):
-            self.prefill.step()
-        self.until(self.prefill, names[1])
-        self.until(self.decode, names[0])
-        assert seen[-1], f"nothing is at decode {LAYER_S} s after {len(LAYERS) - 1} of {len(LAYERS)} layers were computed"
+    def poisoned(self) -> None:
+        """Free blocks are overwritten after each step. Prompts of every length move, also if their last step is preempted."""
+        for places, longest in ((FULL, CHUNK + BLOCK), (SEVERAL, 2 * (WINDOW + BLOCK)), (STATE_AND_WINDOWS, 2 * (WINDOW + BLOCK))):
+            both = Both(self._model, places, ahead=1)
+            both.prefill.poisons = both.decode.poisons = True
+            for length, preempts in itertools.product(range(2, longest + 2), (False, True)):
+                prompt = both.prompt(length)
+                name = both.ask(both.prefill, prompt, TO_PREFILL)
+                while preempts and both.prefill.computed.get(name, 0) < length - (places is not FULL):
+                    both.prefill.step()
+                if preempts:
+                    both.prefill.preempt()
+                params = both.until(both.prefill, name)
+                both.prefill.step()
+                both.take(prompt, params)
+            both.check_free()
 
     def prefill_preempted(self) -> None:
         """Prefill loses a request's blocks in the middle of the prompt, and begins again."""
@@ -118,7 +122,7 @@ class Cases(Both):
         state = Cases(self._model, STATE)
         for case in (
             state.moves, state.both_at_once, state.prefill_preempted, state.decode_preempted, state.two_prompts, state.leaves_in_queue,
-            state.leaves_while_loading, state.full_pool, state.full_pools, state.node_killed,
+            state.leaves_while_loading, state.full_cache, state.full_caches, state.node_killed,
         ):  # fmt: skip
             print("-", case.__name__, file=sys.stderr, flush=True)
             case()
@@ -146,15 +150,11 @@ class Cases(Both):
             more = (ahead.two_answers,) if places is FULL else ()
             for case in (
                 ahead.moves, ahead.short, ahead.both_at_once, ahead.prefill_preempted, ahead.prefix, ahead.two_prompts,
-                ahead.leaves_in_queue, ahead.leaves_while_loading, ahead.full_pools, *more,
+                ahead.leaves_in_queue, ahead.leaves_while_loading, ahead.full_caches, *more,
             ):  # fmt: skip
                 print("-", case.__name__, file=sys.stderr, flush=True)
                 case()
                 ahead.check_free()
-
-    def inline_loads(self) -> None:
-        """A cache that has arrived is loaded within the request's first step, but only if a failure of that load is harmless."""
-        inline.check(self._model)
 
     def withheld_tokens(self) -> None:
         """No token comes from a cache of earlier weights, or from placeholders that decode has computed as text."""
@@ -162,9 +162,8 @@ class Cases(Both):
 
     def at_random(self) -> None:
         """Requests of every kind arrive, abort and are preempted in random order."""
-        with mock.patch.object(sends, "LEASE", LEASE_S):
-            for places in (FULL, HALF, HALF, HALF, SEVERAL, STATE, STATE_AND_WINDOWS):
-                ahead = 0 if places is FULL else 1  # inline loads need steps that do not overlap
+        with mock.patch.object(limits, "VLLM_LEASE_SECONDS", LEASE_S):
+            for places, ahead in ((FULL, 0), (FULL, 1), (HALF, 1), (SEVERAL, 1), (STATE, 1), (STATE_AND_WINDOWS, 1)):
                 both, seed = Both(self._model, places, ahead), secrets.randbelow(10**6)
                 try:
                     Chance(both, seed).play(100)
@@ -248,40 +247,42 @@ class Cases(Both):
                 except AssertionError as error:
                     raise AssertionError(f"with {str(params)[:100]}: {error}") from error
 
-    def full_pool(self) -> None:
-        """Requests wait while the staging pool is full, and are computed when decode has taken earlier ones."""
-        prompts = [self.prompt(LONGEST - 20) for _ in range(4)]
+    def full_cache(self) -> None:
+        """Requests wait while prefill keeps all its blocks for decode, and are computed when decode has taken earlier ones."""
+        prompts = [self.prompt(LONG) for _ in range(2 * FILLING)]
         names = [self.ask(self.prefill, prompt, TO_PREFILL) for prompt in prompts]
         for _ in range(len(prompts) * LONGEST // CHUNK + 20):
             self.prefill.step()
         there = [name for name in names if name in self.prefill.answers]
-        assert 0 < len(there) < len(names), f"{len(there)} of {len(names)} requests were computed though the pool has room for two"
+        assert 0 < len(there) <= FILLING, f"{len(there)} of {len(names)} requests were computed, though the cache holds {FILLING}"
         for name, prompt in zip(names, prompts, strict=True):
             self.take(prompt, self.until(self.prefill, name))
 
-    def full_pools(self) -> None:
-        """Both sides get more requests than their staging pools hold, in opposite orders, and do not deadlock."""
-        asked = [(self.prompt(LONGEST - 20), {"transfer_id": secrets.token_hex()}) for _ in range(4)]
+    def full_caches(self) -> None:
+        """Both sides get more requests than their caches hold, in opposite orders. They neither deadlock nor lose a cache."""
+        asked = [(self.prompt(LONG), {"transfer_id": secrets.token_hex()}) for _ in range(2 * FILLING + 1)]
         there = [self.ask(self.prefill, prompt, TO_PREFILL | transfer) for prompt, transfer in asked]
         here = [self.ask(self.decode, prompt, FROM_PREFILL | transfer) for prompt, transfer in reversed(asked)]
         for engine, names in ((self.prefill, there), (self.decode, here)):
             for name in names:
                 self.until(engine, name)
+        assert (computed := [self.decode.computed[name] for name in here]) == [1] * len(here), f"decode computed {computed} tokens"
 
 
 def main(model: str, names: Sequence[str]) -> None:
     start_alone()
     cases = Cases(Path(model))
     every: list[Callable[[], None]] = [
-        cases.moves, cases.short, cases.both_at_once, cases.layers_leave, cases.prefill_preempted, cases.decode_preempted, cases.prefix,
+        cases.moves, cases.short, cases.both_at_once, cases.in_turn_with_an_id, cases.prefill_preempted, cases.decode_preempted,
+        cases.prefix, cases.poisoned,
         cases.windows, cases.several_groups, cases.state, cases.planned_ahead, cases.at_random, cases.two_answers, cases.two_prompts,
-        cases.leaves_in_queue, cases.leaves_while_loading, cases.wrong_params, cases.full_pool, cases.full_pools, cases.node_suspended,
-        cases.node_killed, cases.moves, cases.inline_loads, cases.withheld_tokens,
+        cases.leaves_in_queue, cases.leaves_while_loading, cases.wrong_params, cases.full_cache, cases.full_caches, cases.node_suspended,
+        cases.node_killed, cases.moves, cases.withheld_tokens,
     ]  # fmt: skip
     asked = [getattr(cases, name) for name in names] or every
     failed = []
     for case in asked:
-        print(case.__name__, file=sys.stderr, flush=True)
+        print(case.__name__, time.strftime("%T"), file=sys.stderr, flush=True)
         try:
             case()
             cases.check_free()

@@ -8,7 +8,7 @@ import os
 import re
 import sys
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from http import HTTPStatus
 from pathlib import Path
@@ -19,7 +19,6 @@ import psutil
 from ..models import ANSWER_TOKENS
 from ..processes import Process, free_ports
 from ..requests import ANSWER_S, Answer, get, get_status, post
-from . import staged
 
 KVFERRY = {"kv_connector": "KVFerryConnector", "kv_connector_module_path": "kvferry.vllm", "kv_load_failure_policy": "recompute"}
 ROLES = {"prefill": "kv_producer", "decode": "kv_consumer"}
@@ -28,8 +27,8 @@ CHUNK = 64
 # The smallest block size that CPU attention supports.
 BLOCK = 32
 CACHE_BYTES = 256 << 20
-# vLLM notices an abandoned request within a step.
-IDLE_S = 30
+# vLLM notices an abandoned request within a step. This is less than a lease, so a cache that is kept for nobody is noticed.
+IDLE_S = 25
 ON_CPU = (
     "--dtype", "float32", "--enforce-eager", "--max-model-len", str(LONGEST), "--block-size", str(BLOCK), "--max-num-seqs", "8",
     "--max-num-batched-tokens", str(CHUNK), "--kv-cache-memory-bytes", str(CACHE_BYTES),
@@ -83,9 +82,18 @@ class Server:
                     return process
         raise AssertionError(f"the {self.process.name} server has no node")
 
-    def worker(self) -> int:
-        """Returns the PID of the process that holds the cache."""
-        return next(pid for pid in self.process.members() if staged.pools(pid))
+    @contextlib.contextmanager
+    def stopped(self) -> Iterator[None]:
+        """Runs a block while the server's processes are stopped, except for its node."""
+        processes = [process for process in map(psutil.Process, self.process.members()) if process.name() != "kvferry"]
+        for process in processes:
+            process.suspend()
+        try:
+            yield
+        finally:
+            for process in processes:
+                with contextlib.suppress(psutil.NoSuchProcess):
+                    process.resume()
 
     def loaded(self) -> int:
         """Returns how many caches this server has loaded. The metric counts each cache once per worker."""

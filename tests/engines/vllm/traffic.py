@@ -6,7 +6,6 @@ import contextlib
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from http import HTTPStatus
 
 from .. import tiny
 from ..fault import build_without_copying, in_place_of
@@ -15,14 +14,15 @@ from ..models import WIDE_HEADS, prompts
 from ..requests import Answer
 from . import routers
 from .lab import Lab
-from .servers import LONGEST, Pair, Role
-from .staged import Arrival, pools
+from .servers import BLOCK, LONGEST, Pair, Role
 
 AT_ONCE = 8
 # From 5 to 500 tokens.
 LENGTHS = tuple(5 + 43 * number % 496 for number in range(24))
-# A plausible wait in decode's queue.
+# A slow way through a router, just within the lease.
 LATE_S = 25
+# The cache of one token of WIDE_HEADS: keys and values, in float32.
+TOKEN_BYTES = 2 * WIDE_HEADS.layers * WIDE_HEADS.key_value_heads * WIDE_HEADS.head_size * 4
 # Killed nodes restart within a second, and must then find each other again.
 BACK_S = 60
 # A server updates its metrics in its next step.
@@ -59,24 +59,24 @@ def control(lab: Lab) -> str:
     return f"0 of {len(asked)} answers are right without copies"
 
 
-def overlap(lab: Lab) -> str:
-    """If both sides get a request at once, decode receives the first chunk before prefill has computed the last."""
+def conversation(lab: Lab) -> str:
+    """Of a prompt that continues an earlier one, only what decode lacks moves."""
     servers = base(lab)
-    asked = prompts(seed=13, lengths=(1000, 900))
-    worker = servers.decode.worker()
-    for prompt in asked:
-        arrival = Arrival(pools(worker))
-        with ThreadPoolExecutor(2) as threads:
-            there, here = routers.begin_both(threads, servers, prompt)
-            while not arrival.seen() and not here.done():
-                time.sleep(0.002)
-            assert not there.done(), f"prefill answered before decode had any of {len(prompt)} tokens: {there.result()}"
-            check(lab, [prompt], [here.result()])
-    return f"the first bytes of {len(asked)} prompts arrive before prefill answers"
+    history, new = prompts(seed=13, lengths=(25 * BLOCK, 40))
+    for way in (routers.nixl, routers.both):
+        with all_moved(servers, [history]):
+            check(lab, [history], [way(servers, history)])
+        before = servers.decode.metrics()["vllm:kvferry_bytes_total"]
+        with all_moved(servers, [history + new]):
+            check(lab, [history + new], [way(servers, history + new)])
+        moved = servers.decode.metrics()["vllm:kvferry_bytes_total"] - before
+        assert moved == len(new) * TOKEN_BYTES, f"got {moved / TOKEN_BYTES} tokens, want the {len(new)} new ones"
+        history = history[::-1]
+    return f"{len(new)} of {len(history + new)} tokens move"
 
 
 def late(lab: Lab) -> str:
-    """A cache is still available if decode gets the request LATE_S after prefill's answer, as after a wait in a queue."""
+    """A cache is still available if decode gets the request LATE_S after prefill's answer."""
     servers = base(lab)
     asked = prompts(seed=14, lengths=(300, 40))
     params = [routers.prefill(servers, prompt) for prompt in asked]
@@ -100,17 +100,17 @@ def replayed(lab: Lab) -> str:
     return f"{', '.join(way.__name__ for way in ways)}, and vllm-router in mooncake mode"
 
 
-def small_pool(lab: Lab) -> str:
-    """If the staging pools hold only one long request, the others wait, and none fails."""
+def small_cache(lab: Lab) -> str:
+    """If each cache holds only two of the longest requests, the others wait, and none fails or is recomputed."""
     model = lab.model(WIDE_HEADS)
-    small = {"KVFERRY_STAGING_TOKENS": str(LONGEST)}
-    servers = lab.pair(Role(model, environment=small), Role(model, environment=small, core=1))
+    small = ("--kv-cache-memory-bytes", str((2 * LONGEST + BLOCK) * TOKEN_BYTES))
+    servers = lab.pair(Role(model, options=small), Role(model, options=small, core=1))
     asked = prompts(seed=15, lengths=[200 + 97 * number % 800 for number in range(16)])
     for way in (routers.nixl, routers.both):
         with all_moved(servers, asked):
             check(lab, asked, together(lambda prompt, way=way: way(servers, prompt), asked))
         asked = prompts(seed=16, lengths=[200 + 97 * number % 800 for number in range(16)])
-    return f"{2 * len(asked)} requests of up to {max(map(len, asked))} tokens, {AT_ONCE} at once, in pools of {LONGEST}"
+    return f"{2 * len(asked)} requests of up to {max(map(len, asked))} tokens, {AT_ONCE} at once, in caches of {2 * LONGEST}"
 
 
 def together(ask: Callable[[list[int]], Answer], asked: Sequence[list[int]]) -> list[Answer]:
@@ -137,15 +137,9 @@ def all_moved(servers: Pair, asked: Sequence[object]) -> Iterator[None]:
 
 
 def check_free(servers: Pair) -> None:
-    """Raises if blocks or staging pages stay in use though no request is open."""
+    """Raises if blocks stay in use though no request is open."""
     servers.prefill.wait_until_idle()
     servers.decode.wait_until_idle()
-    # Two requests of this length fit only if the staging pools are otherwise empty.
-    asked = prompts(time.time_ns(), [LONGEST - 10] * 2)
-    params = together(lambda prompt: routers.prefill(servers, prompt), asked)  # type: ignore[arg-type, return-value]
-    with all_moved(servers, asked), ThreadPoolExecutor(2) as threads:
-        for answer in threads.map(lambda each: routers.decode(servers, *each), zip(asked, params, strict=True)):
-            assert answer.status == HTTPStatus.OK, f"a request that needs half of the staging pool: {answer}"
 
 
 def restart_nodes(servers: Pair) -> None:

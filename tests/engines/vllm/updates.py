@@ -14,46 +14,47 @@ from . import routers
 from .lab import Lab
 from .servers import Pair, Server
 from .tiny_pairs import check, check_failed, check_moved, fresh, wait
+from .traffic import wait_until_moving
 
 WITH_ADAPTERS = ("--enable-lora", "--max-lora-rank", "8")
 RANK = 8
 
 
 def reset(lab: Lab, servers: Pair, path: str = "/reset_prefix_cache?reset_external=true", undo: str = "") -> str:
-    """A reset drops a cache that prefill keeps, and one that decode has fetched early. undo: the path that makes a server work again."""
+    """A reset drops the caches that prefill keeps. One at decode loses none. undo: the path that makes a server work again."""
     model = lab.tiny("llama")
+    wait_until_moving(servers)
     for server in (servers.prefill, servers.decode):
-        # Decode fetches early only as much as the longest request has, so prefill keeps the second cache.
-        asked = fresh(lab.longest - 10, 40)
-        params = [routers.prefill(servers, prompt) for prompt in asked]
-        wait(lambda: "1 staged rooms" in servers.prefill.held(), "decode to fetch the first cache")
-        since = len(servers.decode.log())
-        server.command(path)
-        wait(lambda server=server: "staged rooms" not in server.held(), f"{server.process.name} to drop its cache")
+        (prompt,) = fresh(40)
+        params, since = routers.prefill(servers, prompt), len(servers.decode.log())
+        wait(lambda: "1 kept caches" in servers.prefill.held(), "prefill to keep the cache")
+        assert (server.command(path) or {}).get("success", True), f"{server.process.name} has refused {path}"
+        assert not server.held(), f"{server.process.name} still has {server.held()}"
         if undo:
             server.command(undo)
-        dropped, kept = (1, 0) if server is servers.prefill else (0, 1)
-        check_failed(routers.decode(servers, asked[dropped], params[dropped]), servers.decode, since, "did not receive")
-        check(model, [asked[kept]], [routers.decode(servers, asked[kept], params[kept])])
+        if server is servers.prefill:
+            check_failed(routers.decode(servers, prompt, params), servers.decode, since, "caches were reset")
+        else:
+            check(model, [prompt], [routers.decode(servers, prompt, params)])
     check_moved(model, servers, fresh(40))
-    return f"{path} drops kept and early caches"
+    return f"{path} drops kept caches"
 
 
 def weights(lab: Lab, servers: Pair) -> str:
     """Caches move only between equal weights. An update drops those that wait, load or lie in a prefix cache."""
     old, new = lab.tiny("llama"), lab.tiny("llama", seed=1)
-    cached, staged, loading = fresh(40, 40, 40)
+    cached, kept, loading = fresh(40, 40, 40)
     check_moved(old, servers, [cached])
-    params, since = routers.prefill(servers, staged), len(servers.decode.log())
+    params, since = routers.prefill(servers, kept), len(servers.decode.log())
     with ThreadPoolExecutor(1) as thread:
         waiting = thread.submit(routers.decode, servers, loading, {"do_remote_prefill": True, "transfer_id": str(uuid.uuid4())})
-        wait(lambda: "2 staged rooms" in servers.decode.held(), "a load and an early cache")
+        wait(lambda: "1 loads" in servers.decode.held(), "a load")
         _reload(servers.decode, new.folder)
         check_failed(waiting.result(), servers.decode, since, "the weights were updated")
-    check_failed(routers.decode(servers, staged, params), servers.decode, since, "did not receive")
+    check_failed(routers.decode(servers, kept, params), servers.decode, since, "did not receive")
     _check_differs(servers, "weights")
     _reload(servers.prefill, new.folder)
-    check_moved(new, servers, [cached, staged])
+    check_moved(new, servers, [cached, kept])
     # Any function could change the weights.
     servers.prefill.command("/collective_rpc", {"method": "get_draft_model"})
     _check_differs(servers, "weights")

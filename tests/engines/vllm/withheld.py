@@ -25,7 +25,6 @@ class Withheld(Both):
     def __init__(self, model: Path, policy: str) -> None:
         super().__init__(model, FULL, ahead=1, policy=policy)
         self._recomputes = policy == "recompute"
-        self.until_moving()
 
     def updated(self, stage: str) -> None:
         """Decode does not continue a cache that was asked for under earlier weights, nor does a later request find it."""

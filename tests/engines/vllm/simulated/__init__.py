@@ -18,7 +18,7 @@ CHECKS = (
     Check("rooms", device.rooms),
     Check("waits", device.waits),
     Check("waits-for-threads", mutants.threads),
-    Check("waits-for-gpu", mutants.gpu),
+    Check("both-roles", answers.looped),
     Check("llama", partial(answers.late, kind="llama"), quick=True),
     Check("aborts", faults.aborts, quick=True),
     Check("reset", lambda lab: updates.reset(lab, lab.tiny_pair())),

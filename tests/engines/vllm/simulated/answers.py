@@ -16,16 +16,18 @@ from .lab import Lab
 HITS = "vllm:prefix_cache_hits_total"
 OFFLOADING = {"kv_connector": "OffloadingConnector", "kv_connector_extra_config": {"cpu_bytes_to_use": 4 << 20}}
 # Lines in the log of a server that runs as it does on a GPU by default.
-DEFAULTS = ("Capturing CUDA graphs", "Extended KV cache", "async_scheduling is True")
+DEFAULTS = ("Capturing CUDA graphs", "async_scheduling is True")
 
 
 def late(lab: Lab, kind: str) -> str:
     """Queued work runs only when the host waits for it."""
-    return _through_router(lab, kind, lab.tiny_pair(kind))
+    servers = lab.tiny_pair(kind)
+    assert "Extended KV cache" in servers.prefill.log()
+    return _through_router(lab, kind, servers)
 
 
 def seeded(lab: Lab) -> str:
-    """Queued work runs after random delays. The router contacts prefill first, or both sides at once."""
+    """Queued work runs after random delays. The router contacts prefill first, or both sides at once. The cache is one allocation."""
     seed = str(1 + secrets.randbelow(10**6))
     print(f"the seed is {seed}", flush=True)
     role = lab.tiny_role("llama", environment=lab.environment(seed))
@@ -54,6 +56,13 @@ def offloading(lab: Lab) -> str:
     """KVFerry works inside MultiConnector, beside vLLM's OffloadingConnector."""
     roles = (lab.tiny_role("llama", connector=multi.connector(side, OFFLOADING)) for side in ("prefill", "decode"))
     return multi.beside_store(lab, lab.pair(*roles))
+
+
+def looped(lab: Lab) -> str:
+    """An engine with both roles continues its own caches, also after it has let go of its memory, as for an update of the weights."""
+    found = lab.program("engines.vllm.simulated.looped", str(lab.scratch()), TMPDIR=str(lab.scratch())).split()
+    assert found == ["right"] * 4, f"want right answers, got {found}"
+    return "all answers are right, and both roles together pin at most 256 MiB"
 
 
 def control(lab: Lab) -> str:

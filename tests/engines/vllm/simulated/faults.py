@@ -10,28 +10,25 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from http import HTTPStatus
 
-import psutil
-
 from ...requests import Answer
 from .. import routers
 from ..servers import Pair, Server
-from ..staged import Arrival, pools
 from ..tiny_pairs import PATIENCE_S, check, check_moved, fresh, wait
 from ..traffic import wait_until_moving
 from .lab import LONGEST, Lab
 
-# Takes four steps at prefill, and all of decode's staging pool.
+# Takes four steps at prefill.
 LONG = LONGEST - 10
 
 
 def aborts(lab: Lab) -> str:
     """A client that leaves at any stage frees all pages, and its prompt gets the right answer afterwards."""
     servers, asked = lab.tiny_pair(), []
-    for leave in (_leave_queue_and_load, _leave_prefill, _leave_answer):
+    for leave in (_leave_load, _leave_transfer, _leave_prefill, _leave_answer):
         asked += leave(lab, servers)
         check_free(servers)
     check_moved(lab.tiny("llama"), servers, asked)
-    return "in decode's queue, before prefill has begun, while prefill computes, and during the answer"
+    return "before prefill has begun, while it computes, during the transfer, and during the answer"
 
 
 def killed(lab: Lab) -> str:
@@ -39,13 +36,12 @@ def killed(lab: Lab) -> str:
     servers, statuses = lab.tiny_pair(), []
     for server in (servers.prefill, servers.decode):
         (prompt,) = fresh(LONG)
-        arrival, node, worker = Arrival(pools(servers.decode.worker())), server.node(), servers.prefill.worker()
-        with ThreadPoolExecutor(2) as threads:
-            there, here = routers.begin_both(threads, servers, prompt)
-            with _after_first_chunk(arrival, worker):
-                node.kill()
-        assert there.result().status == HTTPStatus.OK, f"prefill: {there.result()}"
-        statuses.append(_right_or_failed(lab, prompt, here.result()))
+        params, node = routers.prefill(servers, prompt), server.node()
+        with ThreadPoolExecutor(1) as thread, servers.prefill.stopped():  # so that its orders stay open
+            answer = thread.submit(routers.decode, servers, prompt, params)
+            wait(servers.decode.rooms, "decode to ask for the cache")
+            node.kill()
+            statuses.append(_right_or_failed(lab, prompt, answer.result()))
         wait_until_moving(servers)
         check_moved(lab.tiny("llama"), servers, [prompt])
         check_free(servers)
@@ -53,43 +49,42 @@ def killed(lab: Lab) -> str:
 
 
 def check_free(servers: Pair) -> None:
-    """Raises unless both servers release all of vLLM's blocks, all staging pages and all rooms of their nodes."""
+    """Raises unless both servers release all of vLLM's blocks and all rooms of their nodes."""
     for server in (servers.prefill, servers.decode):
-        wait(lambda server=server: not _still_held(server), f"{server.process.name} to free all; see its .held files")
+        wait(lambda server=server: not server.held() and not server.rooms(), f"{server.process.name} to free all; see its .held files")
         server.wait_until_idle()
 
 
-def _still_held(server: Server) -> object:
-    if server.held():
-        server.complete([3], max_tokens=1)  # the scheduler learns of free staging pages only from a step
-    return server.held() or server.rooms()
-
-
-def _leave_queue_and_load(lab: Lab, servers: Pair) -> list[list[int]]:
-    """One request waits for a prefill that has not begun. It takes the whole staging pool, so that another stays in the queue."""
-    (loading, queued), transfer = fresh(LONG, 40), {"transfer_id": str(uuid.uuid4())}
-    params = routers.prefill(servers, queued)
-    with _request(servers.decode, loading, kv_transfer_params={"do_remote_prefill": True, **transfer}):
-        wait(lambda: "reserved staging blocks" in servers.decode.held(), "the load to begin")
-        with _request(servers.decode, queued, kv_transfer_params=params):
-            wait(lambda: "2 requests" in servers.decode.held(), "a request in the queue")
-        wait(lambda: "1 requests" in servers.decode.held(), "the request to leave the queue")
-    answer = servers.prefill.complete(loading, max_tokens=1, kv_transfer_params=routers.TO_PREFILL | transfer)
+def _leave_load(lab: Lab, servers: Pair) -> list[list[int]]:
+    """Decode's client leaves while it waits for a prefill that has not begun."""
+    (prompt,), transfer = fresh(LONG), {"transfer_id": str(uuid.uuid4())}
+    with _request(servers.decode, prompt, kv_transfer_params={"do_remote_prefill": True, **transfer}):
+        wait(lambda: "1 loads" in servers.decode.held(), "the load to begin")
+    wait(lambda: not servers.decode.held(), "the load to end")
+    answer = servers.prefill.complete(prompt, max_tokens=1, kv_transfer_params=routers.TO_PREFILL | transfer)
     assert answer.status == HTTPStatus.OK, f"prefill: {answer}"
-    return [loading, queued]
+    return [prompt]
+
+
+def _leave_transfer(lab: Lab, servers: Pair) -> list[list[int]]:
+    """Decode's client leaves while prefill's orders are open."""
+    (prompt,) = fresh(LONG)
+    params = routers.prefill(servers, prompt)
+    wait(lambda: "1 kept caches" in servers.prefill.held(), "prefill to keep the cache")
+    with servers.prefill.stopped():
+        with _request(servers.decode, prompt, kv_transfer_params=params):
+            wait(servers.decode.rooms, "decode to ask for the cache")
+        wait(lambda: not servers.decode.held(), "decode to free its blocks without prefill's engine")
+    return [prompt]
 
 
 def _leave_prefill(lab: Lab, servers: Pair) -> list[list[int]]:
-    """Prefill's client leaves after the first chunk, and decode's stays."""
+    """Prefill's client leaves as soon as its room is open, and decode's stays."""
     (prompt,), transfer = fresh(LONG), {"transfer_id": str(uuid.uuid4())}
-    arrival, worker = Arrival(pools(servers.decode.worker())), servers.prefill.worker()
     with ThreadPoolExecutor(1) as thread:
         answer = thread.submit(routers.decode, servers, prompt, {"do_remote_prefill": True, **transfer})
-        with (
-            _request(servers.prefill, prompt, max_tokens=1, kv_transfer_params=routers.TO_PREFILL | transfer) as connection,
-            _after_first_chunk(arrival, worker),
-        ):
-            connection.close()
+        with _request(servers.prefill, prompt, max_tokens=1, kv_transfer_params=routers.TO_PREFILL | transfer):
+            wait(lambda: servers.prefill.held() or answer.done(), "prefill to get the request")
     _right_or_failed(lab, prompt, answer.result())
     return [prompt]
 
@@ -109,18 +104,6 @@ def _request(server: Server, prompt: list[int], **fields: object) -> Iterator[ht
         body = json.dumps(server.sampling | {"prompt": prompt} | fields)
         connection.request("POST", "/v1/completions", body, {"Content-Type": "application/json"})
         yield connection
-
-
-@contextlib.contextmanager
-def _after_first_chunk(arrival: Arrival, worker: int) -> Iterator[None]:
-    """Runs a block while prefill's worker is stopped, as soon as decode has some of a cache."""
-    wait(arrival.seen, "the first chunk")
-    process = psutil.Process(worker)
-    process.suspend()
-    try:
-        yield
-    finally:
-        process.resume()
 
 
 def _right_or_failed(lab: Lab, prompt: list[int], answer: Answer) -> int:

@@ -23,6 +23,8 @@ SETTINGS: Mapping[str, Any] = {
     "kernel_config": {"enable_jit_warmup": False, "enable_cutedsl_warmup": False, "ir_op_priority": _IN_TORCH},
     "compilation_config": {"mode": 0, "custom_ops": ["none"], **_GRAPHS},
 }  # fmt: skip
+# With a connector for RDMA, this is the default only on hosts with an IMEX channel.
+EXTENSIBLE = ("--enable-extensible-kv-cache",)
 ROWS = {"backend": "FLASH_ATTN"}
 LATENTS = {"backend": "TRITON_MLA", "mla_prefill_backend": "CPU"}
 
@@ -45,4 +47,5 @@ class Lab(lab.Lab):
 
     def tiny_pair(self, kind: str = "llama") -> Pair:
         """Returns running servers on which work runs late."""
-        return self.pair(self.tiny_role(kind), self.tiny_role(kind))
+        role = self.tiny_role(kind, options=EXTENSIBLE)
+        return self.pair(role, role)

@@ -13,6 +13,7 @@ from typing import Any
 from unittest import mock
 
 import torch
+from simulated_gpu import runtime
 
 from kvferry import Engine, node
 
@@ -36,43 +37,41 @@ def _generate(engine: Any, asked: Sequence[list[int]], params: Sequence[object],
     return list(engine.generate([{"prompt_token_ids": prompt} for prompt in asked], sampling, use_tqdm=False))
 
 
-def _overwrite(worker: Any) -> None:
-    """Queues writes to all blocks, as requests that reuse them would."""
-    with torch.inference_mode():
-        for cache in worker.model_runner.kv_caches:
-            cache.fill_(1)
+def _loop(engine: Any, worker: Any, model: tiny.Tiny, seed: int) -> None:
+    """Computes prompts, and continues them in other blocks."""
+    wait(lambda: all(any(pair.ready for pair in part.engine.pairs.values()) for part in (worker.sender, worker.receiver)), "a pair")
+    asked = tiny.prompts(seed, (17, 40))
+    sent = _generate(engine, asked, [{"do_remote_decode": True}] * len(asked), 1)
+    pool = engine.llm_engine.engine_core.engine_core.scheduler.kv_cache_manager.block_pool
+    free = torch.tensor([block.block_id for block in pool.blocks[:64] if not block.ref_cnt])
+    with torch.inference_mode():  # this stays queued, and the loads must wait for it
+        for cache in engine.llm_engine.model_executor.driver_worker.model_runner.kv_caches:
+            for block in free.tolist():
+                cache[block].fill_(1)
+    for prompt, answer in zip(asked, _generate(engine, asked, [one.kv_transfer_params for one in sent], tiny.TOKENS), strict=True):
+        output = answer.outputs[0]
+        print("failed" if output.finish_reason == "error" else "right" if list(output.token_ids) == model.answer(prompt) else "wrong")
 
 
 def main(folder: Path) -> None:
-    os.environ |= {"VLLM_ENABLE_V1_MULTIPROCESSING": "0", "KVFERRY_STAGING_TOKENS": "4096"}
+    os.environ["VLLM_ENABLE_V1_MULTIPROCESSING"] = "0"
     from vllm import LLM
     from vllm.distributed.kv_transfer import get_kv_transfer_group
 
-    model, asked = tiny.Tiny("llama", folder), tiny.prompts(1, (17, 40))
+    model, gpu = tiny.Tiny("llama", folder), torch.device("cuda", 0)
     transfer = KVFERRY | {"kv_role": "kv_both", "kv_load_failure_policy": "fail"}
+    options = {"skip_tokenizer_init": True, "attention_config": ROWS, "enable_prefix_caching": False, **SETTINGS}
     with mock.patch.object(Engine, "attach", _attach_apart):
-        engine = LLM(str(folder), skip_tokenizer_init=True, attention_config=ROWS, kv_transfer_config=transfer, **SETTINGS)
-    worker = engine.llm_engine.model_executor.driver_worker
-    connector = get_kv_transfer_group()._worker
-    prefill, decode = connector._engines
-    wait(lambda: all(any(pair.ready for pair in stage.pairs.values()) for stage in (prefill, decode)), "the engines to pair")
-    end = connector.end
-
-    def end_and_reuse() -> None:
-        """Overwrites the blocks as soon as a step has ended. Both prompts fit in that step."""
-        end()
-        _overwrite(worker)
-        torch.cuda.current_stream().synchronize()
-
-    with mock.patch.object(connector, "end", end_and_reuse):
-        sent = _generate(engine, asked, [{"do_remote_decode": True}] * len(asked), 1)
-    wait(lambda: not prefill._transfers, "decode to fetch the caches early")
-    engine.reset_prefix_cache()
-    _overwrite(worker)  # this stays queued, and the loads must wait for it
-    answers = _generate(engine, asked, [answer.kv_transfer_params for answer in sent], tiny.TOKENS)
-    for prompt, answer in zip(asked, answers, strict=True):
-        output = answer.outputs[0]
-        print("failed" if output.finish_reason == "error" else "right" if list(output.token_ids) == model.answer(prompt) else "wrong")
+        engine = LLM(str(folder), kv_transfer_config=transfer, **options)
+        connector = get_kv_transfer_group()
+        _loop(engine, connector._worker, model, seed=1)
+        assert engine.reset_prefix_cache(reset_connector=True), "blocks are in use, although decode has their caches"
+        pinned = runtime.totals(gpu)[2]
+        assert pinned <= 256 << 20, f"both roles have pinned {pinned} bytes"
+        connector.unregister_kv_caches()  # as before vLLM takes the cache's memory away
+        wait(lambda: not runtime.totals(gpu)[2], "the attachments to end")
+        connector.restore_kv_caches()
+        _loop(engine, connector._worker, model, seed=2)
 
 
 if __name__ == "__main__":

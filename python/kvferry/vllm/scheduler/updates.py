@@ -8,8 +8,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from ..weights import Weights, of_files
-from .versions import KEEP_WEIGHTS
+from ...weights import Weights, of_files
+from ..versions import KEEP_WEIGHTS
 
 log = logging.getLogger("kvferry")
 

@@ -8,25 +8,27 @@ from __future__ import annotations
 import functools
 import inspect
 import logging
+import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from typing import Any
 
 from vllm.v1.core.sched.interface import SchedulerInterface
 from vllm.v1.engine import EngineCoreOutput, EngineCoreOutputs
-from vllm.v1.engine.core import EngineCore
+from vllm.v1.engine.core import EngineCore, EngineCoreProc
 from vllm.v1.request import RequestStatus
 
-from ..unsupported import UnsupportedError
-from .scheduler import Scheduler
-from .steps import Call
+from ... import limits
+from ...unsupported import UnsupportedError
+from ..calls import Call
+from .core import Scheduler
 from .updates import Updates
 
 log = logging.getLogger("kvferry")
 
 
 class VllmScheduler:
-    """Implements `scheduler.Owner` for the scheduler of vLLM that is creating a connector."""
+    """Implements `core.Owner` for the scheduler of vLLM that is creating a connector."""
 
     def __init__(self) -> None:
         self._scheduler = _caller(SchedulerInterface)
@@ -72,7 +74,7 @@ class VllmScheduler:
 
 
 def watch_core(scheduler: Scheduler, updates: Updates, execute: Callable[[Any, Sequence[Call]], None]) -> None:
-    """Makes the scheduler follow the weights and adapters of the engine core that is creating a connector.
+    """Makes the scheduler follow the weights, adapters and resets of the engine core that is creating a connector.
 
     All updates of a server pass through its core, between steps and on the scheduler's thread.
     execute: runs on each worker, with vLLM's worker as its first argument.
@@ -88,30 +90,53 @@ def watch_core(scheduler: Scheduler, updates: Updates, execute: Callable[[Any, S
         if ok and (calls := scheduler.take_calls()):
             core.model_executor.collective_rpc(execute, args=(calls,))
 
-    def watch(name: str, note: Callable[[dict[str, Any], bool], None]) -> None:
-        """note: gets the arguments of each call of the core's method, and whether it succeeded."""
+    def watch(name: str, note: Callable[[dict[str, Any], bool], None], before: Callable[[dict[str, Any]], None] | None = None) -> None:
+        """note: gets the arguments of each call of the core's method, and whether it succeeded. before: gets them first."""
 
         def ended(arguments: dict[str, Any], ok: bool) -> None:
             note(arguments, ok)
             deliver(ok)
 
-        setattr(core, name, _observed(getattr(core, name), ended))
+        setattr(core, name, _observed(getattr(core, name), before, ended))
+
+    def before_pause(call: dict[str, Any]) -> None:
+        """A pause waits for all blocks, so it need not wait for decode if it drops their caches anyway."""
+        if call["clear_cache"] and call.get("reset_connector", True) and call["mode"] != "wait":
+            scheduler.release("the server has paused, and its caches were reset")
+
+    def before_reset(call: dict[str, Any]) -> None:
+        """vLLM resets no cache while blocks are in use, and only a step frees those of rooms that have ended."""
+        if call["reset_connector"]:
+            scheduler.release("the server's caches were reset")
+        until = time.monotonic() + limits.QUIET_WARNING_SECONDS * call["reset_connector"]
+        while scheduler.holds and not core.scheduler.has_unfinished_requests():
+            core._process_engine_step() if isinstance(core, EngineCoreProc) else core.step_fn()
+            if time.monotonic() >= until:
+                break
 
     watch("collective_rpc", lambda call, ok: updates.note(call["method"], call["args"], call["kwargs"], ok))
     watch("sleep", lambda call, ok: updates.note("sleep", [call["level"]], ok=ok))
     watch("set_weight_version", lambda call, ok: updates.label(call["weight_version"]) if ok else None)
     watch("add_lora", lambda call, ok: scheduler.adapters.load(call["lora_request"]) if ok else None)
     watch("remove_lora", lambda call, ok: scheduler.adapters.remove(call["lora_id"]))
-    watch("reset_prefix_cache", lambda call, ok: None)  # vLLM has called the connector's reset_cache
+    watch("pause_scheduler", lambda call, ok: None, before_pause)
+    watch("reset_prefix_cache", lambda call, ok: None, before_reset)
+    if not isinstance(core, EngineCoreProc):  # a core in its caller's process makes no step after the last request has finished
+        core.post_step = _observed(core.post_step, None, lambda call, ok: deliver(ok and not core.scheduler.has_unfinished_requests()))
 
 
-def _observed(method: Callable[..., Any], ended: Callable[[dict[str, Any], bool], None]) -> Callable[..., Any]:
-    """Wraps a method so that `ended` runs after it, or after the future that it returns."""
+def _observed(
+    method: Callable[..., Any], before: Callable[[dict[str, Any]], None] | None, ended: Callable[[dict[str, Any], bool], None]
+) -> Callable[..., Any]:
+    """Wraps a method so that `before` runs before it, and `ended` after it, or after the future that it returns."""
+    signature = inspect.signature(method)
 
     @functools.wraps(method)  # vLLM decodes the arguments by the method's signature
     def observe(*args: Any, **kwargs: Any) -> Any:
-        call = inspect.signature(method).bind(*args, **kwargs)
+        call = signature.bind(*args, **kwargs)
         call.apply_defaults()
+        if before is not None:
+            before(call.arguments)
         try:
             result = method(*args, **kwargs)
         except BaseException:

@@ -6,8 +6,8 @@ import math
 from collections.abc import Collection, Mapping
 from typing import Any
 
-from ..unsupported import UnsupportedError
-from . import versions
+from ...unsupported import UnsupportedError
+from .. import versions
 
 
 def listed(config: Any) -> dict[str, int | None]:

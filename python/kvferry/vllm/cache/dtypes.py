@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from ..unsupported import UnsupportedError
+from ...unsupported import UnsupportedError
 
 DTYPES = {"torch.bfloat16": "bf16", "torch.float16": "f16", "torch.float32": "f32"}
 

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any
 
-from ..description import Component, Size
-from ..staging import Cache
-from ..unsupported import UnsupportedError
+from ...description import Component, Size
+from ...device import Cache
+from ...unsupported import UnsupportedError
 from .dtypes import dtype_name
 
 # The number of convolution tensors and per-head matrix tensors for each kind of vLLM state.
@@ -42,11 +42,10 @@ def is_state(layer: Any) -> bool:
     return hasattr(layer, "get_state_shape")
 
 
-def describe(layers: Mapping[int, Any], tables: Mapping[int, int], kept: Kept) -> Iterator[tuple[Component, Cache]]:
+def describe(layers: Mapping[int, Any], kept: Kept) -> Iterator[tuple[Component, Cache]]:
     """Yields the state components, each with this worker's share. Raises UnsupportedError.
 
     layers: vLLM's, by their numbers in the model.
-    tables: by layer, which of the cache groups with state it is in.
     """
     sample = next(iter(layers.values()))
     kinds = {(layer.mamba_type.name, *(tuple(part.shape) for part in layer.kv_cache)) for layer in layers.values()}
@@ -65,7 +64,7 @@ def describe(layers: Mapping[int, Any], tables: Mapping[int, int], kept: Kept) -
             dtype_name(array, "mamba_cache_dtype or mamba_ssm_cache_dtype: got an unsupported type"),
         )
         component = Component(name, sorted(arrays), heads, row_bytes, dtype, slot=True, slot_rows=rows)
-        return component, replace(Cache.of(name, arrays, head_low=0 if here == heads else kept.tp * here), tables=tables)
+        return component, Cache.of(name, arrays, head_low=0 if here == heads else kept.tp * here)
 
     if convolutions:
         # Index by block, input and channel on all servers, whichever order vLLM stores.

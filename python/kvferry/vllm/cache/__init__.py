@@ -1,0 +1,1 @@
+"""Describes vLLM's cache tensors and blocks in KVFerry's terms."""

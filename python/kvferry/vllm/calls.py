@@ -1,0 +1,86 @@
+"""The calls that the scheduler sends to the workers with each step, and what the workers report back."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from ..room import Prefill
+from .prompt import Prompt
+
+Blocks = Sequence[Sequence[int]]  # of a request from its first token on, by cache group
+
+
+@dataclass(frozen=True)
+class Open:
+    """Prefill has a prompt for another server."""
+
+    ticket: int  # names the room in later calls and reports. Unlike the room's number, no client can choose it
+    room: int
+    prompt: Prompt
+
+
+@dataclass(frozen=True)
+class Send:
+    """A request has computed a room's prompt. vLLM keeps its blocks until every worker reports it as sent."""
+
+    ticket: int
+    request: str
+    length: int
+    blocks: Blocks
+
+
+@dataclass(frozen=True)
+class Abort:
+    """Prefill gives up a room."""
+
+    ticket: int
+    reason: str
+
+
+@dataclass(frozen=True)
+class Expect:
+    """A request waits in decode's queue."""
+
+    room: int
+    prefill: Prefill
+
+
+@dataclass(frozen=True)
+class Receive:
+    """Decode has blocks for a request. vLLM keeps them until every worker reports it as received."""
+
+    request: str
+    room: int
+    prefill: Prefill
+    prompt: Prompt
+    prefix: int  # tokens that are here already
+    blocks: Blocks
+
+
+@dataclass(frozen=True)
+class Drop:
+    """Decode gives up a load."""
+
+    request: str
+    reason: str
+
+
+@dataclass(frozen=True)
+class Decline:
+    """Decode will never ask for a room."""
+
+    room: int
+    prefill: Prefill
+    reason: str
+
+
+Call = Open | Send | Abort | Expect | Receive | Drop | Decline
+
+
+@dataclass
+class News:
+    """What has happened to prefill's rooms. A ticket appears once for each worker that reports it."""
+
+    granted: list[int]
+    failed: list[int]

@@ -1,0 +1,181 @@
+"""Passes vLLM's requests to the decisions of each role, and keeps their hashes current. Requests are vLLM's own objects."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
+from typing import Any, Protocol
+
+from ...weights import Weights
+from .. import media, params, prompt
+from ..calls import Blocks, Call, News
+from ..setup import Setup
+from .adapters import Adapters
+from .decode import Receives
+from .prefill import Sends
+
+log = logging.getLogger("kvferry")
+
+# The statuses of a request that finished normally.
+ENDED_WELL = ("FINISHED_STOPPED", "FINISHED_LENGTH_CAPPED", "FINISHED_REPETITION")
+
+
+class Owner(Protocol):
+    """vLLM's scheduler."""
+
+    def fail(self, name: str, reason: str) -> None:
+        """Ends a request with an error. Its client gets no further token."""
+
+    def unload(self, name: str, reason: str) -> None:
+        """Treats a request's load as failed, even if it has succeeded. Does nothing if the request has begun to run."""
+
+    def empty_prefix_cache(self) -> None:
+        """Keeps later requests from using any block that is already computed or loaded."""
+
+
+@dataclass(frozen=True)
+class _Request:
+    description: prompt.Description
+    lora: Any  # vLLM's LoRARequest, or None
+    media: media.Media
+
+
+class Scheduler:
+    """Decides for all requests of a server."""
+
+    def __init__(self, setup: Setup, weights: Weights, owner: Owner, clock: Callable[[], float] = time.monotonic) -> None:
+        self._setup, self._weights, self._owner, self._clock = setup, weights, owner, clock
+        self.adapters = Adapters(setup.adapters, self._renew_adapter)
+        self._requests: dict[str, _Request] = {}
+        # Requests whose media only prefill has, each with the first token that decode may compute.
+        self._without_media: dict[str, int] = {}
+        self._sends, self._receives = Sends(setup), Receives()
+        self._lacks_blocks = False  # in this step, vLLM has asked about a request and then not admitted it
+
+    @property
+    def has_calls(self) -> bool:
+        """Whether calls are pending for the workers."""
+        return bool(self._sends.calls or self._receives.calls)
+
+    @property
+    def holds(self) -> bool:
+        """Whether finished requests keep blocks for decode."""
+        return self._sends.holds
+
+    def begin(self, request: Any) -> None:
+        """Registers a new request."""
+        name, adapter = request.request_id, self.adapters.content(request.lora_request)
+        try:
+            wish = params.read(request.kv_transfer_params)
+            if isinstance(wish, params.Send) and not self._setup.sends:
+                raise params.ParamsError("do_remote_decode: got true, want it only at a server with kv_role kv_producer")
+            if isinstance(wish, params.Receive) and not self._setup.receives:
+                raise params.ParamsError("do_remote_prefill: got true, want it only at a server with kv_role kv_consumer")
+        except params.ParamsError as error:
+            log.warning("request %s is computed without KVFerry: %s", name, error)
+            return
+        if wish is None:
+            return
+        own = media.of(request)
+        hashed = wish.media if isinstance(wish, params.Receive) and wish.media and not own.digest else own
+        description = prompt.describe(request, hashed.digest, self._setup.stops_early)
+        self._requests[name] = _Request(description, request.lora_request, own)
+        found = description.prompt(self._weights, adapter)
+        if isinstance(wish, params.Receive):
+            self._receives.begin(name, wish, found)
+            if not own.digest:
+                self._begin_without_media(request, wish.media)
+        # Without a transfer, the answer has no parameters, and decode computes the prompt.
+        elif found.length and self._sends.begin(name, wish, found, self._clock()) and self._setup.stops_early:
+            prompt.shorten(request)
+
+    def _begin_without_media(self, request: Any, at_prefill: media.Media | None) -> None:
+        """Keeps decode from taking placeholders for text. In the prefix cache, all images of one size would be equal."""
+        if reason := media.obstacle(request, at_prefill, self._setup.media_support):
+            self._owner.fail(request.request_id, reason)
+            prompt.isolate(request)
+        elif at_prefill is not None and at_prefill.digest:
+            self._without_media[request.request_id] = at_prefill.end
+            prompt.isolate(request)
+
+    def match(self, name: str, computed: int) -> int | None:
+        """Returns how many tokens can be loaded after the `computed` ones, or None to ask again later."""
+        tokens = self._receives.match(name, computed) if self._sends.may_begin(name, self._clock()) else None
+        self._lacks_blocks |= tokens is not None
+        return tokens
+
+    def allocate(self, name: str, loaded: int, blocks: Callable[[], Blocks]) -> None:
+        """Records that vLLM has allocated a request's blocks."""
+        self._lacks_blocks = False
+        self._sends.allocate(name)
+        self._receives.allocate(name, loaded, blocks)
+
+    def step(self, first: Mapping[str, int]) -> tuple[list[Call], bool]:
+        """Returns what the workers have to do in the next step, and whether prefill lacks the blocks that it keeps.
+
+        first: the first token that the step computes for each of its requests.
+        """
+        for name in [name for name, end in self._without_media.items() if first.get(name, end) < end]:
+            del self._without_media[name]
+            self._owner.fail(name, "only prefill has its media, and decode would have to compute their tokens")
+        starved, self._lacks_blocks = self._lacks_blocks and self.holds, False
+        self._sends.step(starved and not first, self._clock())
+        self._receives.step()
+        return self.take_calls(), starved
+
+    def take_calls(self) -> list[Call]:
+        """Returns the pending calls for the workers."""
+        calls = [*self._sends.calls, *self._receives.calls]
+        self._sends.calls, self._receives.calls = [], []
+        return calls
+
+    def hear(self, news: News | None, sent: Iterable[str]) -> None:
+        """Records what the workers report. sent: the finished requests whose blocks vLLM frees now."""
+        self._sends.end(sent)
+        if news is not None:
+            self._sends.hear(news, self._clock())
+
+    def release(self, reason: str) -> None:
+        """Drops the caches that prefill keeps. Their blocks are free a few steps later."""
+        self._sends.release(reason)
+
+    def use(self, weights: Weights) -> None:
+        """Switches to these weights. If they are new, no earlier cache is sent, loaded or shared with a later request."""
+        if weights == self._weights:
+            return
+        self._weights = weights
+        weights.log()
+        reason = "the weights were updated"
+        self.release(reason)
+        self.adapters.clear()  # vLLM loads them again after an update
+        self._owner.empty_prefix_cache()
+        for name, request in self._requests.items():
+            self._renew(name, self.adapters.content(request.lora), reason)
+
+    def _renew_adapter(self, adapter: str, content: str) -> None:
+        """Does what `use` does, for the requests of one adapter. The hash protects the caches of requests that have ended."""
+        self._owner.empty_prefix_cache()
+        for name, request in self._requests.items():
+            if request.lora is not None and request.lora.lora_name == adapter:
+                self._renew(name, content, f"the adapter {adapter} was updated")
+
+    def _renew(self, name: str, adapter: str, reason: str) -> None:
+        found = self._requests[name].description.prompt(self._weights, adapter)
+        self._sends.renew(name, found, reason)
+        if self._receives.renew(name, found, reason):
+            self._owner.unload(name, reason)
+
+    def finish(self, request: Any, blocks: Blocks) -> tuple[bool, dict[str, Any] | None]:
+        """Forgets a request. Returns whether vLLM must keep its blocks, and the kv_transfer_params for decode, if any."""
+        name, status = request.request_id, request.status.name
+        reason = "" if status in ENDED_WELL else f"the request ended: {status.lower().replace('_', ' ')}"
+        self._without_media.pop(name, None)
+        if (known := self._requests.pop(name, None)) is None:
+            return False, None
+        self._receives.finish(name, reason or "the request ended")
+        keeps, transfer = self._sends.finish(name, reason, request.num_computed_tokens, blocks)
+        if transfer is None:
+            return keeps, None
+        return keeps, params.answer(self._setup.instance, transfer, blocks, request.num_prompt_tokens, self._setup.sizes, known.media)

@@ -1,0 +1,188 @@
+"""The scheduler's decisions at prefill: when a prompt may be computed, and which request keeps its blocks for decode.
+
+Blocks are named only when their request has finished. Before that, a preemption could give them to another prompt.
+"""
+
+from __future__ import annotations
+
+import itertools
+import re
+from collections.abc import Hashable, Iterable
+from dataclasses import dataclass, field
+
+from ... import limits
+from .. import params
+from ..calls import Abort, Blocks, Call, News, Open, Send
+from ..prompt import Prompt
+from ..setup import Setup
+
+# vLLM makes a request for each sample, and puts the sample's number before the name.
+_SAMPLE = re.compile(r"^[0-9]+_")
+# It also makes one for each prompt of a list: cmpl-NAME-NUMBER, and eight random digits unless they are turned off.
+_LATER_PROMPT = re.compile(r"cmpl-.*-[1-9][0-9]{0,6}(-[0-9a-f]{8})?", re.DOTALL)
+
+
+@dataclass(eq=False)
+class _Room:
+    """One prompt on its way to decode. All samples of the prompt share it."""
+
+    ticket: int
+    key: Hashable
+    transfer: str  # the ID from which both sides derive the room number
+    is_known: bool  # the router has chosen that ID, so decode may give its blocks before the prompt is computed
+    prompt: Prompt
+    since: float  # arrival time
+    requests: set[str] = field(default_factory=set)  # unfinished
+    opened: bool = False
+    begun: bool = False  # a request has blocks
+    grants: int = 0  # by the number of workers
+    sent: bool = False
+    aborted: bool = False
+
+
+class Sends:
+    """The requests that other servers decode."""
+
+    def __init__(self, setup: Setup) -> None:
+        self.calls: list[Call] = []  # for the workers
+        self._setup, self._tickets = setup, itertools.count()
+        self._by_key: dict[Hashable, _Room] = {}
+        self._by_ticket: dict[int, _Room] = {}
+        self._by_request: dict[str, _Room] = {}
+        self._held: dict[str, _Room] = {}  # by the finished request that has its blocks, oldest first
+        # If routers contact both sides at once, the two caches could fill with different requests, and wait for each other.
+        # So such requests begin without a grant only within an allowance, which leaves space for one that has a grant.
+        # There must be an allowance, because some routers choose the ID and still wait for prefill's answer.
+        tokens = setup.blocks // len(setup.windows) * setup.block_tokens
+        self._allowance = tokens - min(setup.longest, tokens // 2)
+        self._ahead: set[_Room] = set()  # within the allowance
+        self._is_spent = False  # a request has waited for the allowance in this step, and later ones may not pass it
+        self._moved = 0.0  # when a step last computed something or had blocks to spare, or a grant came
+
+    @property
+    def holds(self) -> bool:
+        """Whether finished requests keep blocks."""
+        return bool(self._held)
+
+    def begin(self, name: str, wish: params.Send, prompt: Prompt, now: float) -> bool:
+        """Registers a new request, and reports whether its cache is wanted. Of a list of prompts, routers fetch only the first."""
+        family = _SAMPLE.sub("", name)
+        if self._setup.numbers_prompts and _LATER_PROMPT.fullmatch(family):
+            return False
+        key = wish.transfer_id or (family, prompt)
+        if (room := self._by_key.get(key)) is None:
+            room = _Room(next(self._tickets), key, wish.transfer_id or name, wish.transfer_id is not None, prompt, now)
+            self._by_key[key] = self._by_ticket[room.ticket] = room
+        if room.prompt != prompt:
+            return False
+        room.requests.add(name)
+        self._by_request[name] = room
+        if room.is_known:
+            self._open(room)
+        return True
+
+    def renew(self, name: str, prompt: Prompt, reason: str) -> None:
+        """Replaces a request's prompt after its hash has changed. An open room has the old hash, and is aborted."""
+        if room := self._by_request.get(name):
+            if room.opened:
+                self._abort(room, reason)
+            room.prompt = prompt
+
+    def may_begin(self, name: str, now: float) -> bool:
+        """Reports whether a request may be computed."""
+        room = self._by_request.get(name)
+        if room is None or room.begun or not self._awaits_grant(room):
+            return True
+        # A prompt that exceeds the allowance by itself goes alone, when a grant would have had time to come.
+        alone = not self._ahead and now >= room.since + limits.VLLM_GRANT_SECONDS
+        self._is_spent = self._is_spent or not (alone or self._tokens([room, *self._ahead]) <= self._allowance)
+        return not self._is_spent
+
+    def allocate(self, name: str) -> None:
+        """Records that a request is computed from this step on. Its room is thus open before its answer leaves."""
+        room = self._by_request.get(name)
+        if room is not None and not room.begun:
+            room.begun = True
+            self._open(room)
+            if self._awaits_grant(room):
+                self._ahead.add(room)
+
+    def step(self, is_stuck: bool, now: float) -> None:
+        """Ends the planning of a step. is_stuck: it computes nothing, because vLLM has no blocks for the next request.
+
+        Decode may then wait for a prompt that cannot be computed, with the blocks that it needs for the prompts that are kept.
+        """
+        self._is_spent = False
+        if not is_stuck:
+            self._moved = now
+        if now < self._moved + limits.VLLM_DEADLOCK_SECONDS or any(room.aborted for room in self._held.values()):
+            return
+        kept = [room for room in self._held.values() if room.grants < self._setup.workers]
+        if kept and any(room.grants and not room.sent and not room.aborted for room in self._by_ticket.values()):
+            self._abort(kept[-1], "decode has given its blocks to other requests, and prefill needs this one's to compute them")
+
+    def finish(self, name: str, reason: str, computed: int, blocks: Blocks) -> tuple[bool, str | None]:
+        """Forgets a request. Returns whether vLLM must keep its blocks, and the transfer ID for its answer.
+
+        reason: why the request ended early, or "" if it finished normally.
+        computed: the tokens in its blocks.
+        """
+        room = self._by_request.pop(name, None)
+        if room is None:
+            return False, None
+        room.requests.discard(name)
+        length = room.prompt.length
+        if reason:
+            if not room.requests and not room.sent:
+                self._abort(room, reason)
+        elif not room.sent and (computed < length or (computed > length and self._setup.stops_early)):
+            self._abort(room, f"tokens in the cache of the finished request: got {computed}, want {length}")
+        elif not room.sent and not room.aborted:
+            room.sent, self._held[name] = True, room
+            self.calls.append(Send(room.ticket, name, length, blocks))
+            return True, room.transfer
+        self._forget(room)
+        return False, None if reason else room.transfer
+
+    def hear(self, news: News, now: float) -> None:
+        """Records what workers report."""
+        for room in filter(None, map(self._by_ticket.get, news.granted)):
+            room.grants, self._moved = room.grants + 1, now
+            if not self._awaits_grant(room):
+                self._ahead.discard(room)
+        for room in filter(None, map(self._by_ticket.get, news.failed)):
+            self._abort(room, "the room has failed at another rank")
+
+    def end(self, names: Iterable[str]) -> None:
+        """Records that vLLM frees the blocks of finished requests."""
+        for name in names:
+            if room := self._held.pop(name, None):
+                self._ahead.discard(room)
+                self._forget(room)
+
+    def release(self, reason: str) -> None:
+        """Aborts the rooms that keep blocks."""
+        for room in self._held.values():
+            self._abort(room, reason)
+
+    def _awaits_grant(self, room: _Room) -> bool:
+        return room.is_known and room.grants < self._setup.workers and not room.aborted
+
+    def _tokens(self, rooms: Iterable[_Room]) -> int:
+        size = self._setup.block_tokens
+        return sum(-(-room.prompt.length // size) * size for room in rooms)
+
+    def _open(self, room: _Room) -> None:
+        if not room.opened:
+            room.opened = True
+            self.calls.append(Open(room.ticket, params.room_of(room.transfer), room.prompt))
+
+    def _abort(self, room: _Room, reason: str) -> None:
+        if room.opened and not room.aborted:
+            self.calls.append(Abort(room.ticket, reason))
+        room.aborted = True
+        self._ahead.discard(room)
+
+    def _forget(self, room: _Room) -> None:
+        if not room.requests and room not in self._held.values():
+            del self._by_key[room.key], self._by_ticket[room.ticket]

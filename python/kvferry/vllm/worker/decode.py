@@ -1,0 +1,103 @@
+"""Decode on one worker: loads the caches of requests and reports the results."""
+
+from __future__ import annotations
+
+import logging
+import time
+from dataclasses import dataclass, field
+
+from ... import limits
+from ...client import Engine
+from ...room import Cause, Room, State
+from ..cache.tables import Tables
+from ..calls import Decline, Drop, Expect, Receive
+from ..setup import Setup
+from ..stats import Numbers
+
+log = logging.getLogger("kvferry")
+
+
+@dataclass
+class _Load:
+    room: Room
+    dropped: bool = False
+    began: float = field(default_factory=time.monotonic)
+
+
+class Receiver:
+    """The rooms of decode."""
+
+    def __init__(self, engine: Engine, tables: Tables, numbers: Numbers, setup: Setup, is_first: bool) -> None:
+        """is_first: this worker speaks for the server's queue."""
+        self.engine = engine
+        self._tables, self._numbers, self._setup, self._is_first = tables, numbers, setup, is_first
+        self._loads: dict[str, _Load] = {}  # by request
+
+    def expect(self, call: Expect) -> None:
+        """Makes prefill keep a cache whose request waits in the queue."""
+        if self._is_first:
+            self.engine.expect(call.room, call.prefill, limit=self._setup.prefill_limit)
+
+    def receive(self, call: Receive) -> None:
+        """Starts loading a request's cache. Fails at once if no paired prefill instance can have it."""
+        self._loads[call.request] = _Load(self._ask(call))
+
+    def _ask(self, call: Receive) -> Room:
+        prompt, limit = call.prompt, self._setup.decode_limit
+        if call.prefill.opened:
+            limit = min(limit, limits.VLLM_TRANSFER_SECONDS)
+        try:
+            pages = self._tables.of(call.prefix, prompt.length, call.blocks)
+            if not (reason := self._why_not(call.prefill.instance)):
+                return self.engine.receive(
+                    call.room,
+                    call.prefill,
+                    length=prompt.length,
+                    pages=pages,
+                    prefix=call.prefix,
+                    hash=prompt.hash,
+                    limit=limit,
+                    label=prompt.label,
+                )
+        except ValueError as error:
+            reason = str(error)
+        except Exception as error:  # vLLM would wait for the load for ever
+            log.exception("failed to start the load of request %s", call.request)
+            reason = f"KVFerry's connector for vLLM failed: {error!r}"
+        self.engine.decline(call.room, call.prefill, reason)
+        room = Room(call.room, 0, limit)
+        room.quiet = True
+        room.fail(Cause("not-paired", reason))
+        return room
+
+    def decline(self, call: Decline) -> None:
+        """Notifies prefill that decode will not fetch a request's cache."""
+        self.engine.decline(call.room, call.prefill, call.reason)
+
+    def drop(self, call: Drop) -> None:
+        """Aborts a request's load, if any. `finished` reports it when vLLM may reuse its blocks."""
+        if load := self._loads.get(call.request):
+            load.dropped = True
+            self.engine.abort(load.room, call.reason)
+
+    def finished(self) -> tuple[set[str], set[str]]:
+        """Returns the requests whose loads have ended and become quiet since the last call, and the subset that failed."""
+        finished = {name for name, load in self._loads.items() if load.room.state >= State.COMPLETE and load.room.quiet}
+        failed = set()
+        for name in finished:
+            load = self._loads.pop(name)
+            self._numbers.count(load.room, load.began)
+            if load.room.state is State.FAILED:
+                failed.add(name)
+                if not load.dropped:
+                    log.warning("request %s did not receive prefill's cache: %s", name, load.room.cause)
+        return finished, failed
+
+    def _why_not(self, instance: str) -> str:
+        """Returns why no prefill instance can supply the cache, or "" if one can."""
+        pairs = self.engine.pairs
+        if instance and instance in pairs and not pairs[instance].ready:
+            return pairs[instance].line()[1]
+        if any(pair.ready for name, pair in pairs.items() if instance in ("", name)):
+            return ""
+        return f"decode is not paired with {'prefill instance ' + instance if instance else 'any prefill instance'}"

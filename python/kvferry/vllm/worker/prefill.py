@@ -1,0 +1,63 @@
+"""Prefill on one worker: names the blocks of finished requests, and reports when they are free."""
+
+from __future__ import annotations
+
+from ... import limits
+from ...client import Engine
+from ...device import COMPUTED
+from ...room import Room, State
+from ..cache.tables import Tables
+from ..calls import Abort, News, Open, Send
+from ..stats import Numbers
+
+
+class Sender:
+    """The rooms of prefill."""
+
+    def __init__(self, engine: Engine, tables: Tables, numbers: Numbers, limit: float) -> None:
+        self.engine = engine
+        self._tables, self._numbers, self._limit = tables, numbers, limit
+        self._rooms: dict[int, Room] = {}  # by ticket, until their end is reported
+        self._granted: set[int] = set()  # tickets that are reported as granted
+        self._held: dict[str, Room | None] = {}  # by request; None: its room has already failed
+
+    def open(self, call: Open) -> None:
+        """Opens a room."""
+        prompt, lease = call.prompt, limits.VLLM_LEASE_SECONDS
+        self._rooms[call.ticket] = self.engine.open(
+            call.room, length=prompt.length, hash=prompt.hash, limit=self._limit, label=prompt.label, lease=lease
+        )
+
+    def send(self, call: Send) -> None:
+        """Names a request's blocks. The scheduler has its token, so the GPU has computed them, whatever it works on by now."""
+        room = self._held[call.request] = self._rooms.get(call.ticket)
+        if room is not None:
+            try:
+                self.engine.chunk(room, call.length, self._tables.of(0, call.length, call.blocks), last=True, after=COMPUTED)
+            except ValueError as error:
+                self.engine.abort(room, str(error))
+
+    def abort(self, call: Abort) -> None:
+        """Aborts a room, unless it has ended."""
+        if room := self._rooms.get(call.ticket):
+            self.engine.abort(room, call.reason)
+
+    def finished(self) -> set[str]:
+        """Returns the requests whose blocks have become free since the last call."""
+        found = {name for name, room in self._held.items() if room is None or (room.state >= State.COMPLETE and room.quiet)}
+        for name in found:
+            del self._held[name]
+        return found
+
+    def news(self) -> News:
+        """Returns what has happened to the rooms since the last call."""
+        news = News([], [])
+        for ticket, room in list(self._rooms.items()):
+            if room.state >= State.COMPLETE:
+                self._numbers.count(self._rooms.pop(ticket))
+                self._granted.discard(ticket)
+                news.failed += [ticket] * (room.state is State.FAILED)
+            elif room.state is State.GRANTED and ticket not in self._granted:
+                self._granted.add(ticket)
+                news.granted.append(ticket)
+        return news

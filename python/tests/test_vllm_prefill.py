@@ -1,0 +1,240 @@
+"""What prefill's scheduler computes and keeps for decode, without vLLM."""
+
+from __future__ import annotations
+
+import random
+from types import SimpleNamespace
+
+import pytest
+
+from kvferry.limits import VLLM_DEADLOCK_SECONDS, VLLM_GRANT_SECONDS
+from kvferry.vllm.calls import Abort, News, Open, Send
+from kvferry.vllm.params import room_of
+from test_vllm_scheduler import FROM, SETUP, SIZE, TO_PREFILL, Server, Status
+
+STATE, WINDOWS = [0, None], [0, 8]
+
+
+def known(server, name, length=16, transfer=None):
+    """Adds a request whose router has chosen the transfer ID."""
+    return server.new(name, length, TO_PREFILL | {"transfer_id": transfer or name})
+
+
+def compute(server, made):
+    assert server.schedule(made) == 0
+    return server.finish(made)
+
+
+def kinds(calls):
+    return [type(call) for call in calls]
+
+
+def is_empty(server):
+    sends = server.scheduler._sends
+    return not any((sends._by_key, sends._by_ticket, sends._by_request, sends._held, sends._ahead, server.scheduler._requests))
+
+
+def test_blocks_are_named_once_when_their_request_has_finished():
+    server = Server()
+    made = server.new("a", 11, TO_PREFILL)
+    server.schedule(made)
+    (opened,) = server.step(a=0)
+    assert server.step(a=8) == []
+    server.schedule(made)  # after a preemption, with other blocks
+    params = server.finish(made, more=2)
+    assert made.kept and server.step() == [Send(opened.ticket, "a", 11, [server.blocks["a"]])]
+    assert room_of(params["remote_request_id"]) == opened.room
+    server.scheduler.hear(None, ["a", "one of another connector"])
+    assert is_empty(server)
+
+
+@pytest.mark.parametrize(
+    ("params", "begun", "calls"), [({}, False, []), ({}, True, [Open, Abort]), ({"transfer_id": "t"}, False, [Open, Abort])]
+)
+def test_a_request_that_ends_early_keeps_nothing(params, begun, calls):
+    server = Server()
+    made = server.new("a", 11, TO_PREFILL | params)
+    if begun:
+        server.schedule(made)
+    assert server.finish(made, Status.FINISHED_ABORTED) is None and not made.kept
+    assert kinds(server.step()) == calls and is_empty(server)
+
+
+@pytest.mark.parametrize("params", [{}, {"transfer_id": "t"}])
+def test_all_samples_answer_with_the_room_of_the_first_that_finishes(params):
+    server = Server()
+    leaves, slow, fast = (server.new(f"{at}_cmpl-x-0-1234abcd", 11, TO_PREFILL | params) for at in range(3))
+    for made in (leaves, slow):
+        server.schedule(made)
+    server.finish(leaves, Status.FINISHED_ABORTED)
+    answers = [compute(server, fast), server.finish(slow)]
+    late = server.new("3_cmpl-x-0-1234abcd", 11, TO_PREFILL | params)
+    answers.append(compute(server, late))
+    assert len({answer["remote_request_id"] for answer in answers}) == 1
+    assert [made.kept for made in (leaves, slow, fast, late)] == [False, False, True, False]
+    assert kinds(server.step()) == [Open, Send]
+    server.scheduler.hear(None, [fast.request_id])
+    assert is_empty(server)
+
+
+@pytest.mark.parametrize(
+    ("name", "kept"),
+    [
+        ("cmpl-x-0-1234abcd", True),
+        ("cmpl-x-0-12345678", True),
+        ("cmpl-bench-7-0-1234abcd", True),
+        ("cmpl-x-0", True),
+        ("chatcmpl-bench-7-1234abcd", True),
+        ("7-1234abcd", True),
+        ("cmpl-x-1-1234abcd", False),
+        ("cmpl-x-10", False),
+        ("2_cmpl-x-1-1234abcd", False),
+    ],
+)
+def test_of_a_list_of_prompts_only_the_first_is_kept(name, kept):
+    for server, want in (Server(), kept), (Server(numbers_prompts=False), True):
+        made = server.new(name, 11, TO_PREFILL)
+        assert (compute(server, made) is not None, made.kept) == (want, want)
+
+
+def test_another_prompt_never_fills_a_room():
+    server = Server(numbers_prompts=False)
+    first, other = known(server, "a", 11, "t"), known(server, "b", 12, "t")
+    assert compute(server, other) is None and not other.kept
+    compute(server, first)
+    assert [call.request for call in server.step() if isinstance(call, Send)] == ["a"]
+    one, two = server.new("0_x", 11, TO_PREFILL), server.new("1_x", 12, TO_PREFILL)
+    assert compute(server, one)["remote_request_id"] != compute(server, two)["remote_request_id"]
+
+
+def test_a_room_that_fails_at_one_rank_is_aborted_at_all():
+    server = Server(workers=2)
+    made = known(server, "a")
+    (opened,) = server.step()
+    server.scheduler.hear(News([], [opened.ticket] * 2), [])
+    assert compute(server, made) and not made.kept
+    assert kinds(server.step()) == [Abort] and is_empty(server)
+
+
+def test_requests_without_a_grant_leave_space_for_one_that_has_it():
+    server = Server(workers=2)  # 80 tokens, of which the longest request needs 32
+    made = [known(server, name, length) for name, length in zip("abcde", (20, 20, 12, 4, 32), strict=True)]
+    tickets = [call.ticket for call in server.step()]
+    assert [server.schedule(one) for one in made] == [0, 0, None, None, None], "the short one does not pass"
+    for want in (None, 0):
+        server.step()
+        server.scheduler.hear(News(tickets[4:], []), [])
+        assert server.schedule(made[4]) == want, "it needs the grants of both ranks"
+    server.step()
+    server.scheduler.hear(News(tickets[:1] * 2, []), [])
+    assert [server.schedule(one) for one in made[2:4]] == [0, 0]
+
+
+def test_a_router_that_chooses_the_id_and_waits_for_the_answer_is_served():
+    server = Server(longest=80)
+    first, second = known(server, "a", 70), known(server, "b", 70)
+    assert server.schedule(first) is None
+    server.step()
+    server.now += VLLM_GRANT_SECONDS
+    assert compute(server, first) and server.schedule(second) is None
+    server.step()
+    server.scheduler.hear(None, ["a"])
+    assert compute(server, second)
+
+
+def test_prefill_is_starved_only_while_it_keeps_blocks_and_admits_no_request():
+    server = Server()
+    first, second = server.new("a", 11, TO_PREFILL), server.new("b", 11, None)
+    server.scheduler.match("b", 0)
+    server.step()
+    assert not server.starved
+    compute(server, first)
+    server.scheduler.match("b", 0)
+    server.step()
+    assert server.starved
+    server.schedule(second)
+    server.step(b=0)
+    assert not server.starved
+
+
+@pytest.mark.parametrize("granted", [False, True])
+def test_a_kept_cache_is_dropped_only_for_a_request_that_decode_waits_for(granted):
+    server = Server()
+    for name in "ab":
+        compute(server, server.new(name, 32, TO_PREFILL))
+    known(server, "c", 32)
+    server.step()
+    server.scheduler.hear(News([2] * granted, []), [])
+
+    def stuck(seconds):
+        server.now += seconds
+        server.scheduler.match("c", 0)
+        return [call.ticket for call in server.step()]
+
+    assert stuck(VLLM_DEADLOCK_SECONDS - 1) == []
+    assert stuck(1) == [1] * granted, "the newest"
+    assert stuck(1) == [], "its blocks may be enough"
+    server.scheduler.hear(None, ["b"])
+    assert stuck(0) == [0] * granted
+
+
+@pytest.mark.parametrize("seed", range(50))
+def test_caches_that_admit_in_different_orders_lose_no_request(seed):
+    """Both sides get requests at once, and have the same number of blocks."""
+    chance, server = random.Random(seed), Server()
+    made = {name: known(server, name, chance.randint(1, SETUP.longest)) for name in "abcdefghijkl"}
+    tickets = dict(zip(made, (call.ticket for call in server.step()), strict=True))
+    there, here = list(made), chance.sample(list(made), len(made))
+    kept, loading = set(), set()
+
+    def fits(name, used):
+        return sum(-(-made[one].num_prompt_tokens // SIZE) for one in {name, *used}) <= SETUP.blocks
+
+    for _ in range(20 * len(made)):
+        if here and fits(here[0], loading) and chance.random() < 0.3:
+            server.scheduler.hear(News([tickets[here[0]]], []), [])
+            loading.add(here.pop(0))
+        for name in list(there):
+            if server.scheduler.match(name, 0) is not None:
+                if not fits(name, kept):
+                    break
+                compute(server, made[name])
+                kept.add(name)
+                there.remove(name)
+        assert Abort not in kinds(server.step())
+        server.scheduler.hear(None, moved := kept & loading)
+        kept, loading = kept - moved, loading - moved
+    assert is_empty(server), f"{there} wait at prefill, and {here} at decode"
+
+
+@pytest.mark.parametrize("windows", [STATE, WINDOWS])
+@pytest.mark.parametrize("length", [8, 10, 13])
+def test_with_state_or_windows_decode_computes_the_last_prompt_token(windows, length):
+    server = Server(windows=windows)
+    made = server.new("a", length, TO_PREFILL)
+    assert (made.num_prompt_tokens, made.prompt_token_ids, made.max_tokens) == (length - 1, list(range(length - 1)), 1)
+    assert made._all_token_ids == made.prompt_token_ids
+    assert made.block_hashes == list(range((length - 1) // SIZE)), "no hash of the token that is gone"
+    other = server.new("b", length, {**FROM, "remote_request_id": compute(server, made)["remote_request_id"]})
+    assert (other.num_prompt_tokens, server.schedule(other, computed=4)) == (length, length - 1 - 4)
+    opened, sent, asked = server.step()
+    assert (sent.length, asked.room, asked.prompt, asked.prefix) == (length - 1, opened.room, opened.prompt, 4)
+
+
+@pytest.mark.parametrize(("windows", "more"), [([0], -1), (STATE, -1), (STATE, 1), (WINDOWS, 1)])
+def test_blocks_that_do_not_end_with_the_prompt_are_not_sent(windows, more):
+    server = Server(windows=windows)
+    made = server.new("a", 10, TO_PREFILL)
+    server.schedule(made)
+    server.finish(made, more=more)
+    assert not made.kept and kinds(server.step()) == [Open, Abort]
+
+
+@pytest.mark.parametrize(("length", "fields"), [(1, {}), (10, {"sampling_params": SimpleNamespace(skip_reading_prefix_cache=True)})])
+def test_with_state_nothing_moves_if_decode_must_compute_all(length, fields):
+    server = Server(windows=STATE)
+    made = server.new("a", length, {**TO_PREFILL, "transfer_id": "x"}, **fields)
+    assert (made.num_prompt_tokens, made.max_tokens) == (length, 5)
+    assert compute(server, made) is None, "no parameters may be returned: decode could wait for a cache that is never sent"
+    assert server.step() == []
+    assert server.schedule(server.new("b", length, FROM, **fields)) == 0
