@@ -11,7 +11,6 @@ import tempfile
 import time
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 from unittest import mock
 
 import torch
@@ -27,28 +26,47 @@ TOKENS, CHUNK, MIB = 8192, 2048, 1 << 20
 
 
 @dataclass(frozen=True)
+class Group:
+    """Layers with one page table."""
+
+    parts: tuple[tuple[str, int, int], ...]  # name, heads, bytes of a head's row
+    layers: range
+    window: int | None = 0  # None: state
+
+    def tokens(self, prefix: int) -> int:
+        """Returns the rows that decode lacks."""
+        return 1 if self.window is None else min(TOKENS - prefix, self.window or TOKENS)
+
+
+@dataclass(frozen=True)
 class Case:
     """One rank's cache, with shuffled pages."""
 
     name: str
-    parts: tuple[str, ...]
-    layers: int
-    heads: int
-    head_bytes: int
+    groups: tuple[Group, ...]
     page: int  # tokens
     prefix: int = 0  # tokens that decode has
+    apart: bool = False  # each part has a tensor of its own, as in SGLang. In vLLM, all parts and groups share a layer's blocks
 
     @property
     def lacking(self) -> int:
-        return len(self.parts) * self.layers * self.heads * self.head_bytes * (TOKENS - self.prefix)
+        return sum(heads * size * len(group.layers) * group.tokens(self.prefix) for group in self.groups for _, heads, size in group.parts)
 
 
+def _rows(layers: range, heads: int, size: int, window: int = 0) -> Group:
+    return Group((("k", heads, size), ("v", heads, size)), layers, window)
+
+
+_LLAMA = (_rows(range(80), 2, 256),)
+_STATES = (Group((("conv", 1, 12288), ("ssm", 8, 32768)), range(first, 48, 4), None) for first in range(3))
 CASES = (
-    Case("Llama-70B, TP 4, pages of 16", ("k", "v"), 80, 2, 256, 16),
-    Case("Llama-70B, TP 4, pages of 1", ("k", "v"), 80, 2, 256, 1),
-    Case("the same, 6,000 tokens cached", ("k", "v"), 80, 2, 256, 1, prefix=6000),
-    Case("Qwen3-235B, TP 4, pages of 16", ("k", "v"), 94, 1, 256, 16),
-    Case("DeepSeek-V3, pages of 64", ("latent",), 61, 1, 1152, 64),
+    Case("Llama-70B, TP 4", _LLAMA, 16),
+    Case("the same in SGLang, pages of 1", _LLAMA, 1, apart=True),
+    Case("the same, 6,000 tokens cached", _LLAMA, 1, prefix=6000, apart=True),
+    Case("Qwen3-235B, TP 4", (_rows(range(94), 1, 256),), 16),
+    Case("gpt-oss-120b, TP 2", (_rows(range(0, 36, 2), 4, 128, 127), _rows(range(1, 36, 2), 4, 128)), 16),
+    Case("DeepSeek-V3", (Group((("latent", 1, 1152),), range(61)),), 64),
+    Case("Qwen3-Next, TP 4", (*_STATES, _rows(range(3, 48, 4), 1, 512)), 272),
 )
 numbers = itertools.count(1)
 
@@ -57,12 +75,31 @@ class Side:
     """An engine, and what its GPU has done since it was attached."""
 
     def __init__(self, nodes: Nodes, role: str, case: Case) -> None:
-        self.gpu, shape = DEVICES[role], (TOKENS // case.page, case.page, case.heads, case.head_bytes)
-        model = Model(case.name, [Component(part, range(case.layers), case.heads, case.head_bytes, "uint8") for part in case.parts])
-        layers = [{layer: torch.empty(shape, dtype=torch.uint8, device=self.gpu) for layer in range(case.layers)} for _ in case.parts]
-        self.pages, before = random.Random(role).sample(range(shape[0]), shape[0]), torch.cuda.memory_allocated(self.gpu)
-        fields: dict[str, Any] = {"role": role, "instance": f"{role}-{next(numbers)}", "model": model, "software": "counts"}
-        self.engine = DeviceEngine.of(nodes[role], [Cache.of(*each) for each in zip(case.parts, layers, strict=True)], **fields)
+        self.gpu, length, longest = DEVICES[role], -(-TOKENS // case.page), max(len(group.layers) for group in case.groups)
+        counts = [1 if group.window is None else length - (TOKENS - group.tokens(0)) // case.page for group in case.groups]
+        shuffled = iter(random.Random(role).sample(range(sum(counts)), sum(counts)))
+        self.pages = [
+            Pages(list(itertools.islice(shuffled, count)), 0 if group.window is None else (length - count) * case.page, group=at)
+            for at, (group, count) in enumerate(zip(case.groups, counts, strict=True), 1)
+        ]
+        block = case.page * max(sum(heads * size for _, heads, size in group.parts) for group in case.groups if group.window is not None)
+        shared = [] if case.apart else [torch.empty(sum(counts), block, dtype=torch.uint8, device=self.gpu) for _ in range(longest)]
+        components, caches = [], []
+        for at, group in enumerate(case.groups, 1):
+            row, begin = sum(size for _, _, size in group.parts), 0
+            for part, heads, size in group.parts:
+                is_state = group.window is None
+                shape = (sum(counts), 1 if is_state else case.page, heads, size)
+                strides = (block, heads * size, size, 1) if is_state else (block, row, case.page * row, 1)
+                arrays = [blocks.as_strided(shape, strides, begin) for blocks in shared]
+                arrays = arrays or [torch.empty(shape, dtype=torch.uint8, device=self.gpu) for _ in group.layers]
+                begin += size * (heads if is_state else 1)
+                components.append(
+                    Component(f"{part}.{at}", group.layers, heads, size, "uint8", is_state, window=group.window or 0, group=at)
+                )
+                caches.append(Cache.of(components[-1].name, dict(zip(group.layers, arrays, strict=True))))
+        model, before = Model(case.name, components), torch.cuda.memory_allocated(self.gpu)
+        self.engine = DeviceEngine.of(nodes[role], caches, role=role, instance=f"{role}-{next(numbers)}", model=model, software="counts")
         self.buffers, self.pinned = torch.cuda.memory_allocated(self.gpu) - before, runtime.totals(self.gpu)[2]
         self._attached = self._totals()
 
@@ -79,11 +116,12 @@ def count(nodes: Nodes, case: Case) -> str:
     prefill, decode = sides = [Side(nodes, role, case) for role in DEVICES]
     until(lambda: any(pair.ready for pair in prefill.engine.pairs.values()))
     sent = prefill.engine.open(number := next(numbers), length=TOKENS)
-    for end in range(CHUNK, TOKENS + 1, CHUNK):
-        prefill.engine.chunk(sent, end, [Pages(prefill.pages[: end // case.page])], last=end == TOKENS)
+    for end in range(CHUNK, TOKENS, CHUNK) if case.apart else ():  # only SGLang sends chunks
+        prefill.engine.chunk(sent, end, [Pages(list(prefill.pages[0].numbers)[:end], group=1)])
+    prefill.engine.chunk(sent, TOKENS, prefill.pages, last=True)
     time.sleep(0.2)
     assert prefill.used() == (0, 0, 0), f"{case.name}: before the grant, prefill has {prefill.used()}"
-    received = decode.engine.receive(number, Prefill(), length=TOKENS, prefix=case.prefix, pages=[Pages(decode.pages)])
+    received = decode.engine.receive(number, Prefill(), length=TOKENS, prefix=case.prefix, pages=decode.pages)
     assert all(room.wait(60) and room.state is State.COMPLETE for room in (sent, received)), (sent, received)
     allowed = 2 * -(-case.lacking // (16 * MIB)) + 2
     for side in sides:
