@@ -188,7 +188,7 @@ def test_caches_that_admit_in_different_orders_lose_no_request(seed):
     kept, loading = set(), set()
 
     def fits(name, used):
-        return sum(-(-made[one].num_prompt_tokens // SIZE) for one in {name, *used}) <= SETUP.blocks
+        return sum(-(-made[one].num_prompt_tokens // SIZE) for one in {name, *used}) < SETUP.blocks
 
     for _ in range(20 * len(made)):
         if here and fits(here[0], loading) and chance.random() < 0.3:

@@ -141,8 +141,8 @@ class Engine:
         for layer in self._layers.values() if self.poisons else ():
             layer.poison(free)
 
-    def step(self) -> None:
-        """Runs one step."""
+    def step(self) -> bool:
+        """Runs one step, and reports whether it has computed anything."""
         planned = self.scheduler.schedule()
         scheduled = dict(planned.num_scheduled_tokens)
         for layer in self._layers.values():
@@ -165,6 +165,7 @@ class Engine:
         self.drain(self._ahead)
         if self.poisons:
             self._forget_free_blocks()
+        return bool(scheduled)
 
     def drain(self, left: int = 0) -> None:
         """Gives the scheduler the results of all steps but the last `left`."""

@@ -37,14 +37,14 @@ class Both:
         """Computes a prompt at prefill and continues it at decode."""
         params = self.until(self.prefill, self.ask(self.prefill, prompt, TO_PREFILL))
         if len(prompt) > 1 or params is not None:  # a model with state or windows transfers nothing for a one-token prompt
-            self.take(prompt, params)
+            self.take((prompt, params))
 
-    def take(self, prompt: Sequence[int], params: object) -> None:
-        """Continues a prefilled prompt at decode, and checks that its cache was transferred."""
-        assert params is not None, "prefill's answer has no parameters for decode"
-        name = self.ask(self.decode, prompt, params)
-        self.until(self.decode, name)
-        assert self.decode.computed[name] == 1, f"decode computed {self.decode.computed[name]} of {len(prompt)} tokens by itself"
+    def take(self, *prefilled: tuple[Sequence[int], object]) -> None:
+        """Continues prompts at decode, each with prefill's parameters, and checks that their caches were transferred."""
+        assert all(params is not None for _, params in prefilled), "prefill's answer has no parameters for decode"
+        for name, prompt in [(self.ask(self.decode, prompt, params), prompt) for prompt, params in prefilled]:
+            self.until(self.decode, name)
+            assert self.decode.computed[name] == 1, f"decode computed {self.decode.computed[name]} of {len(prompt)} tokens by itself"
 
     def until_moving(self) -> None:
         """Sends prompts until a transfer succeeds."""
@@ -71,9 +71,9 @@ class Both:
         return name
 
     def step(self) -> None:
-        """Runs a step of both engines."""
-        self.prefill.step()
-        self.decode.step()
+        """Runs a step of both engines. As vLLM does, it then lets other threads run if nothing was computed."""
+        if not any([self.prefill.step(), self.decode.step()]):
+            time.sleep(0.001)
 
     def until(self, engine: Engine, name: str) -> object:
         """Runs both engines until `engine` has answered the named request. Returns the parameters in its answer."""

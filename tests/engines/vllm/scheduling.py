@@ -5,7 +5,6 @@ It runs as a separate program for each vLLM version. The engines check every cac
 
 from __future__ import annotations
 
-import itertools
 import secrets
 import sys
 import time
@@ -61,23 +60,23 @@ class Cases(Both):
         """A router chooses the transfer ID, and still waits for prefill's answer."""
         prompt, transfer = self.prompt(100), {"transfer_id": secrets.token_hex()}
         self.until(self.prefill, self.ask(self.prefill, prompt, TO_PREFILL | transfer))
-        self.take(prompt, FROM_PREFILL | transfer)
+        self.take((prompt, FROM_PREFILL | transfer))
 
     def poisoned(self) -> None:
         """Free blocks are overwritten after each step. Prompts of every length move, also if their last step is preempted."""
-        for places, longest in ((FULL, CHUNK + BLOCK), (SEVERAL, 2 * (WINDOW + BLOCK)), (STATE_AND_WINDOWS, 2 * (WINDOW + BLOCK))):
+        for places, longest in ((FULL, CHUNK + BLOCK), (STATE_AND_WINDOWS, 2 * (WINDOW + BLOCK)), (SEVERAL, 2 * (WINDOW + BLOCK))):
             both = Both(self._model, places, ahead=1)
             both.prefill.poisons = both.decode.poisons = True
-            for length, preempts in itertools.product(range(2, longest + 2), (False, True)):
-                prompt = both.prompt(length)
-                name = both.ask(both.prefill, prompt, TO_PREFILL)
-                while preempts and both.prefill.computed.get(name, 0) < length - (places is not FULL):
+            for length in range(2, longest + 2):
+                prompts = both.prompt(length), both.prompt(length)
+                names = [both.ask(both.prefill, prompts[0], TO_PREFILL)]
+                while both.prefill.computed.get(names[0], 0) < length - (places is not FULL):
                     both.prefill.step()
-                if preempts:
-                    both.prefill.preempt()
-                params = both.until(both.prefill, name)
+                both.prefill.preempt()  # before the scheduler has that step's token
+                names.append(both.ask(both.prefill, prompts[1], TO_PREFILL))
+                params = [both.until(both.prefill, name) for name in names]
                 both.prefill.step()
-                both.take(prompt, params)
+                both.take(*zip(prompts, params, strict=True))
             both.check_free()
 
     def prefill_preempted(self) -> None:
@@ -87,7 +86,7 @@ class Cases(Both):
         for _ in range(2):
             self.prefill.step()
         self.prefill.preempt()
-        self.take(prompt, self.until(self.prefill, name))
+        self.take((prompt, self.until(self.prefill, name)))
         assert self.prefill.computed[name] > len(prompt), "nothing was computed again"
 
     def decode_preempted(self) -> None:
@@ -256,7 +255,7 @@ class Cases(Both):
         there = [name for name in names if name in self.prefill.answers]
         assert 0 < len(there) <= FILLING, f"{len(there)} of {len(names)} requests were computed, though the cache holds {FILLING}"
         for name, prompt in zip(names, prompts, strict=True):
-            self.take(prompt, self.until(self.prefill, name))
+            self.take((prompt, self.until(self.prefill, name)))
 
     def full_caches(self) -> None:
         """Both sides get more requests than their caches hold, in opposite orders. They neither deadlock nor lose a cache."""

@@ -53,8 +53,8 @@ class Sends:
         # If routers contact both sides at once, the two caches could fill with different requests, and wait for each other.
         # So such requests begin without a grant only within an allowance, which leaves space for one that has a grant.
         # There must be an allowance, because some routers choose the ID and still wait for prefill's answer.
-        tokens = setup.blocks // len(setup.windows) * setup.block_tokens
-        self._allowance = tokens - min(setup.longest, tokens // 2)
+        blocks = (setup.blocks - 1) // len(setup.windows)  # vLLM gives out all but one
+        self._allowance = blocks - min(self._blocks(setup.longest), blocks // 2)
         self._ahead: set[_Room] = set()  # within the allowance
         self._is_spent = False  # a request has waited for the allowance in this step, and later ones may not pass it
         self._moved = 0.0  # when a step last computed something or had blocks to spare, or a grant came
@@ -95,7 +95,8 @@ class Sends:
             return True
         # A prompt that exceeds the allowance by itself goes alone, when a grant would have had time to come.
         alone = not self._ahead and now >= room.since + limits.VLLM_GRANT_SECONDS
-        self._is_spent = self._is_spent or not (alone or self._tokens([room, *self._ahead]) <= self._allowance)
+        blocks = (self._blocks(one.prompt.length) for one in (room, *self._ahead))
+        self._is_spent = self._is_spent or not (alone or sum(blocks) <= self._allowance)
         return not self._is_spent
 
     def allocate(self, name: str) -> None:
@@ -168,9 +169,8 @@ class Sends:
     def _awaits_grant(self, room: _Room) -> bool:
         return room.is_known and room.grants < self._setup.workers and not room.aborted
 
-    def _tokens(self, rooms: Iterable[_Room]) -> int:
-        size = self._setup.block_tokens
-        return sum(-(-room.prompt.length // size) * size for room in rooms)
+    def _blocks(self, tokens: int) -> int:
+        return -(-tokens // self._setup.block_tokens)
 
     def _open(self, room: _Room) -> None:
         if not room.opened:
