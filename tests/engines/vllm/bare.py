@@ -106,6 +106,7 @@ class Engine:
             self.worker.on_kv_cache_ready()
         # Whether each step ends by overwriting all free blocks. That also empties the prefix cache.
         self.poisons = False
+        self._poisoned: set[int] = set()
         # By hook, the CPU time of its slowest call. It is only reported.
         self.took: dict[str, float] = {}
         for half in (self.scheduler.connector, self.worker):
@@ -136,14 +137,17 @@ class Engine:
 
     def _forget_free_blocks(self) -> None:
         manager = self.scheduler.kv_cache_manager
-        free = [block.block_id for block in manager.block_pool.blocks if not block.ref_cnt and not block.is_null]
-        manager.evict_blocks(set(free))
-        for layer in self._layers.values() if self.poisons else ():
-            layer.poison(free)
+        free = {block.block_id for block in manager.block_pool.blocks if not block.ref_cnt and not block.is_null}
+        manager.evict_blocks(free)
+        if self.poisons:
+            for layer in self._layers.values() if (freed := list(free - self._poisoned)) else ():
+                layer.poison(freed)
+            self._poisoned = free
 
     def step(self) -> bool:
         """Runs one step, and reports whether it has computed anything."""
         planned = self.scheduler.schedule()
+        self._poisoned -= {block.block_id for block in self.scheduler.kv_cache_manager.block_pool.blocks if block.ref_cnt}
         scheduled = dict(planned.num_scheduled_tokens)
         for layer in self._layers.values():
             if isinstance(layer, caches.Rows):
@@ -223,6 +227,7 @@ class Engine:
 
 def start_alone() -> None:
     """Initializes vLLM's distributed state with this process as the only rank."""
+    torch.set_num_threads(1)  # idle ones would spin
     file = Path(tempfile.mkdtemp()) / "ranks"
     with set_current_vllm_config(VllmConfig()):
         parallel_state.init_distributed_environment(1, 0, f"file://{file}", 0, "gloo")

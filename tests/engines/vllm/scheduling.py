@@ -28,8 +28,8 @@ from .params import WRONG
 ONCE = ("register_kv_caches", "on_kv_cache_ready", "shutdown")
 # How long a node stays suspended.
 SUSPENDED_S = 2
-# The shortest lease, which evicts requests that never reach decode. Otherwise the random test would take minutes.
-LEASE_S = 3
+# These evict requests that never reach decode, or that block others. Otherwise the random test would take minutes.
+IMPATIENT = {"VLLM_LEASE_SECONDS": 3, "VLLM_DEADLOCK_SECONDS": 0.3, "VLLM_GRANT_SECONDS": 0.1}
 # Prompts of this length fill the cache, and twice as many must wait.
 LONG, FILLING = LONGEST - 20, BLOCKS * BLOCK // LONGEST - 1
 
@@ -161,7 +161,7 @@ class Cases(Both):
 
     def at_random(self) -> None:
         """Requests of every kind arrive, abort and are preempted in random order."""
-        with mock.patch.object(limits, "VLLM_LEASE_SECONDS", LEASE_S):
+        with mock.patch.multiple(limits, **IMPATIENT):
             for places, ahead in ((FULL, 0), (FULL, 1), (HALF, 1), (SEVERAL, 1), (STATE, 1), (STATE_AND_WINDOWS, 1)):
                 both, seed = Both(self._model, places, ahead), secrets.randbelow(10**6)
                 try:
