@@ -116,6 +116,19 @@ def test_a_room_that_fails_at_one_rank_is_aborted_at_all():
     assert kinds(server.step()) == [Abort] and is_empty(server)
 
 
+def test_a_release_may_give_decode_time_to_fetch():
+    server = Server()
+    for name in "ab":
+        compute(server, server.new(name, 11, TO_PREFILL))
+    server.scheduler.release("paused", after=30)
+    server.scheduler.release("paused again", after=40)
+    compute(server, server.new("later", 11, TO_PREFILL))
+    assert Abort not in kinds(server.step())
+    server.scheduler.hear(None, ["a"])
+    server.now += 30
+    assert server.step() == [Abort(1, "paused")]
+
+
 def test_requests_without_a_grant_leave_space_for_one_that_has_it():
     server = Server(workers=2)  # 80 tokens, of which the longest request needs 32
     made = [known(server, name, length) for name, length in zip("abcde", (20, 20, 12, 4, 32), strict=True)]

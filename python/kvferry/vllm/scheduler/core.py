@@ -137,9 +137,9 @@ class Scheduler:
         if news is not None:
             self._sends.hear(news, self._clock())
 
-    def release(self, reason: str) -> None:
-        """Drops the caches that prefill keeps. Their blocks are free a few steps later."""
-        self._sends.release(reason)
+    def release(self, reason: str, after: float = 0) -> None:
+        """Drops the caches that prefill keeps, unless decode takes them within `after` seconds. Their blocks are free a few steps later."""
+        self._sends.release(reason, self._clock(), after)
 
     def use(self, weights: Weights) -> None:
         """Switches to these weights. If they are new, no earlier cache is sent, loaded or shared with a later request."""

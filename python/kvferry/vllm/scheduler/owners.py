@@ -100,9 +100,13 @@ def watch_core(scheduler: Scheduler, updates: Updates, execute: Callable[[Any, S
         setattr(core, name, _observed(getattr(core, name), before, ended))
 
     def before_pause(call: dict[str, Any]) -> None:
-        """A pause waits for all blocks, so it need not wait for decode if it drops their caches anyway."""
-        if call["clear_cache"] and call.get("reset_connector", True) and call["mode"] != "wait":
+        """A pause waits for all blocks. Decode may be paused too, with requests in its queue."""
+        if call["mode"] == "wait":
+            return
+        if call["clear_cache"] and call.get("reset_connector", True):
             scheduler.release("the server has paused, and its caches were reset")
+        else:
+            scheduler.release("the server has paused, and decode has not fetched the cache", limits.VLLM_LEASE_SECONDS)
 
     def before_reset(call: dict[str, Any]) -> None:
         """vLLM resets no cache while blocks are in use, and only a step frees those of rooms that have ended."""

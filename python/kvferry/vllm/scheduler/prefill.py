@@ -38,6 +38,7 @@ class _Room:
     grants: int = 0  # by the number of workers
     sent: bool = False
     aborted: bool = False
+    release: tuple[float, str] | None = None  # when it is aborted if it is still kept, and why
 
 
 class Sends:
@@ -114,6 +115,7 @@ class Sends:
         Decode may then wait for a prompt that cannot be computed, with the blocks that it needs for the prompts that are kept.
         """
         self._is_spent = False
+        self._release(now)
         if not is_stuck:
             self._moved = now
         if now < self._moved + limits.VLLM_DEADLOCK_SECONDS or any(room.aborted for room in self._held.values()):
@@ -161,10 +163,16 @@ class Sends:
                 self._ahead.discard(room)
                 self._forget(room)
 
-    def release(self, reason: str) -> None:
-        """Aborts the rooms that keep blocks."""
+    def release(self, reason: str, now: float, after: float) -> None:
+        """Aborts the rooms that keep blocks now, unless they end within `after` seconds."""
         for room in self._held.values():
-            self._abort(room, reason)
+            room.release = min(filter(None, (room.release, (now + after, reason))))
+        self._release(now)
+
+    def _release(self, now: float) -> None:
+        for room in self._held.values():
+            if room.release and now >= room.release[0]:
+                self._abort(room, room.release[1])
 
     def _awaits_grant(self, room: _Room) -> bool:
         return room.is_known and room.grants < self._setup.workers and not room.aborted
