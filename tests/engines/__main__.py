@@ -30,8 +30,11 @@ def main() -> int:
     parser.add_argument("tests", nargs="*", metavar="TEST", help="only these tests, by name")
     parser.add_argument("--quick", action="store_true", help="only what every change has to pass")
     parser.add_argument("--device", choices=DEVICES, default="cpu", help="the CPU, or a simulated GPU")
+    parser.add_argument("--direct", action="store_true", help="the simulated GPU's tests that serve requests, by the direct path alone")
     parser.add_argument("--version", help="of the engine; by default the newest that runs on the device")
     arguments = parser.parse_intermixed_args()
+    if arguments.direct and arguments.device != "simulated":
+        parser.error(f"--direct: got --device {arguments.device}, want simulated")
     needs = importlib.import_module(f".{arguments.engine}", __package__).NEEDS
     releases = needs.releases[arguments.device]
     version = arguments.version or next(iter(releases))
@@ -41,7 +44,7 @@ def main() -> int:
         environment.use(Path(inside))
         print(f"{arguments.engine} {version}, device: {arguments.device}", flush=True)
         release = environment.Release(version, tuple(environment.overlay(releases[version])))
-        return run(f".{arguments.engine}.{DEVICES[arguments.device]}", release, arguments.tests, arguments.quick)
+        return run(f".{arguments.engine}.{DEVICES[arguments.device]}", release, arguments.tests, arguments.quick, arguments.direct)
     try:
         folder = environment.make(needs)
     except environment.Unavailable as reason:
@@ -59,7 +62,7 @@ def start_inside(folder: Path) -> NoReturn:
     os.execve(python, [python, "-m", "engines", *sys.argv[1:]], variables | {INSIDE: str(folder)})
 
 
-def run(module: str, release: environment.Release, names: list[str], quick: bool) -> int:
+def run(module: str, release: environment.Release, names: list[str], quick: bool, by_direct: bool) -> int:
     """Runs the tests of a module. The process must be in the environment of the module's engine."""
     checks = importlib.import_module(module, __package__)
     if unknown := set(names) - {check.name for check in checks.CHECKS}:
@@ -70,6 +73,12 @@ def run(module: str, release: environment.Release, names: list[str], quick: bool
         site = Path(folder) / "site"
         environment.install(ROOT, site)
         lab = checks.Lab(Path(folder), site, release)
+        if by_direct:
+            from .device import direct
+
+            direct.build(lab.scratch()).replace(lab.program_path)
+            os.environ |= direct.ONLY_DIRECT  # a pair that would need the ring is not ready
+            names = names or checks.DIRECT
         try:
             for check in checks.CHECKS:
                 if (check.name in names) if names else (check.quick or not quick):

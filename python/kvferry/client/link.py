@@ -127,6 +127,7 @@ class Link:
             tenure.close()
         if self._ring is not None:
             self._ring.close()
+        self._files = []  # a dma-buf would keep memory that the engine gives back to its driver
         with self._lock:
             os.close(self._wake)
 

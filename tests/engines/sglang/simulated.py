@@ -174,3 +174,5 @@ CHECKS = (
     Check("counts", device_checks.counts),
     Check("selftest", device_checks.selftest),
 )
+# The tests that --direct runs.
+DIRECT = ("llama", "node", "leaving", "weights", "tp-2-to-1", "windows", "state", "latents")

@@ -10,7 +10,7 @@ from ..checks import Check
 from . import answers, faults, mutants
 from .lab import Lab
 
-__all__ = ["CHECKS", "Lab"]
+__all__ = ["CHECKS", "DIRECT", "Lab"]
 
 CHECKS = (
     Check("reliances", reliances.renamed, quick=True),
@@ -31,3 +31,8 @@ CHECKS = (
     Check("offloading", answers.offloading),
     *(Check(kind, partial(answers.late, kind=kind)) for kind in ("windows", "state", "latents")),
 )
+# The tests that --direct runs.
+DIRECT = (
+    "both-roles", "llama", "aborts", "reset", "killed", "weights", "tp-2-to-1", "microbatches", "seeded", "offloading", "windows", "state",
+    "latents",
+)  # fmt: skip

@@ -5,8 +5,10 @@ python -m engines.vllm.simulated.looped FOLDER
 
 from __future__ import annotations
 
+import gc
 import os
 import sys
+import weakref
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -16,6 +18,7 @@ import torch
 from simulated_gpu import runtime
 
 from kvferry import Engine, node
+from kvferry.memory import DmaBuf
 
 from ... import tiny
 from ..servers import KVFERRY
@@ -58,7 +61,7 @@ def main(folder: Path) -> None:
     from vllm import LLM
     from vllm.distributed.kv_transfer import get_kv_transfer_group
 
-    model, gpu = tiny.Tiny("llama", folder), torch.device("cuda", 0)
+    model = tiny.Tiny("llama", folder)
     transfer = KVFERRY | {"kv_role": "kv_both", "kv_load_failure_policy": "fail"}
     options = {"skip_tokenizer_init": True, "attention_config": ROWS, "enable_prefix_caching": False, **SETTINGS}
     with mock.patch.object(Engine, "attach", _attach_apart):
@@ -66,10 +69,12 @@ def main(folder: Path) -> None:
         connector = get_kv_transfer_group()
         _loop(engine, connector._worker, model, seed=1)
         assert engine.reset_prefix_cache(reset_connector=True), "blocks are in use, although decode has their caches"
-        pinned = runtime.totals(gpu)[2]
-        assert pinned <= 256 << 20, f"both roles have pinned {pinned} bytes"
+        pinned = runtime.totals(0)[2]
+        exports = [weakref.ref(one) for one in gc.get_objects() if type(one) is DmaBuf]
+        assert exports and pinned <= 256 << 20, f"both roles have {len(exports)} exports, and have pinned {pinned} bytes"
+        gc.disable()
         connector.unregister_kv_caches()  # as before vLLM takes the cache's memory away
-        wait(lambda: not runtime.totals(gpu)[2], "the attachments to end")
+        wait(lambda: not runtime.totals(0)[2] and not any(one() for one in exports), "the attachments to free their memory")
         connector.restore_kv_caches()
         _loop(engine, connector._worker, model, seed=2)
 
