@@ -80,7 +80,10 @@ type (
 
 	// OpenLink passes Open to a node's Link. The Directory emits it only after a
 	// NodeListed, NodeFound or LinkRequested for that node.
-	OpenLink struct{ Node messages.Node }
+	OpenLink struct {
+		Node   messages.Node
+		Afresh bool // see Open
+	}
 
 	// ProbeNode checks whether a node responds. NodeProbed answers it.
 	ProbeNode struct{ Node messages.Node }

@@ -130,6 +130,9 @@ func (l *Link) Step(now time.Time, ev LinkEvent) []LinkEffect {
 			l.lose(ev.Cause, l.now)
 		}
 	case Open:
+		if ev.Afresh {
+			l.proven = ""
+		}
 		l.wake()
 	case Use:
 		l.use()

@@ -56,7 +56,9 @@ type (
 
 	// Open starts a handshake if the Link is idle. Unless a room needs it, the Link goes idle
 	// again as soon as it is up.
-	Open struct{}
+	Open struct {
+		Afresh bool // choose the provider by preference, instead of keeping the last one
+	}
 
 	// Use reports that a room depends on the peer. The Link comes up, and stays up until it
 	// has emitted Unused. A room's message has the same effect.

@@ -166,7 +166,7 @@ func (d *Directory) retryProvider(n *remoteNode) {
 	switch {
 	case !n.reachable() || !slices.ContainsFunc(d.byName, blocked):
 	case n.idle:
-		d.emit(OpenLink{Node: n.node})
+		d.emit(OpenLink{Node: n.node, Afresh: true})
 	default:
 		d.emit(FenceNode{Node: n.node, Generation: n.carried, Reason: "its provider is slower than required"})
 	}

@@ -96,7 +96,7 @@ func (p *peer) Receive(c actor.Context) {
 	case *actors.FenceLink:
 		p.step(c, pairing.FenceWanted{Generation: m.Generation, Reason: m.Reason})
 	case *pairing.OpenLink:
-		p.step(c, pairing.Open{})
+		p.step(c, pairing.Open{Afresh: m.Afresh})
 	case *actors.UseLink:
 		p.step(c, pairing.Use{})
 	case *observe.HoldLink:
