@@ -113,7 +113,7 @@ func (a *Actor) tryExport(cache []*messages.Region, export []*rdma.Memory, unexp
 	for _, p := range a.providers {
 		regions, err := a.register(export, p)
 		if err != nil && !errors.Is(err, rdma.ErrDeviceMemory) {
-			why = err.Error()
+			why, _, _ = strings.Cut(err.Error(), "\n") // further lines repeat it for other cards
 		}
 		for i, r := range regions {
 			cache[i].Keys, cache[i].Device = append(cache[i].Keys, r.Keys...), true

@@ -29,12 +29,12 @@ func (m *Machine) onPost(p Post) {
 	if f := m.failureOf(of); f != nil && !f.over {
 		path, why = paths.Ring, f.why
 	}
-	barred := paths.RingBarred(p.Source, p.Target)
+	barred, bytes := paths.RingBarred(p.Source, p.Target), bytesOf(p.Copies)
 	switch {
 	case path == paths.Ring && barred:
 		err := fmt.Errorf("the setting paths forbids the ring, and the cache cannot go direct: %s", why)
 		m.emit(Written{Engine: p.From, Room: p.Room, Write: p.Write, Generation: k.generation, Outcome: rdma.Refused, Err: err})
-	case path == paths.Ring, !barred && bytesOf(p.Copies) < m.limits.PieceBytes*paths.Pieces(p.Copies):
+	case path == paths.Ring, bytes == 0, !barred && bytes < m.limits.PieceBytes*paths.Pieces(p.Copies):
 		m.queue(p)
 	case k.passed[of]:
 		m.emit(Pass(p))

@@ -2,6 +2,7 @@ package socket_test
 
 import (
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -148,5 +149,48 @@ func TestPagesOfEarlierRoomsAreHeldUntilTheyAreQuiet(t *testing.T) {
 	third.Close()
 	take(t, last.detached, "end of the engine")
 	last.quiet()
+	closeServer(t, s)
+}
+
+// A card may still write into an exported cache, and a peer into the old ring.
+func TestAnExportedCacheAttachesAgainWithANewRingAndKeepsItsPagesHeld(t *testing.T) {
+	h := newHost()
+	path, s := listen(t, h)
+	a := decodeEngine(t)
+	layout := *a.Layout
+	layout.Engines = []kv.Engine{layout.Engines[0]}
+	layout.Engines[0].RegionBytes = append(slices.Clip(layout.Engines[0].RegionBytes), 8192)
+	var exported []*rdma.Memory
+	for i, m := range append(slices.Clip(a.Memory), newMemory(t, 8192)) {
+		d, err := rdma.NewDeviceMemory("gpu", rdma.DMABuf{File: m.File(), Addr: uint64(i+1) << 40, Bytes: m.Len()})
+		if err != nil {
+			t.Fatal(err)
+		}
+		exported = append(exported, d)
+	}
+	a.Layout, a.SlotBytes, a.Memory = &layout, 4096, append(slices.Clip(exported), newMemory(t, 8192))
+	first, _ := dial(t, path, a)
+	before := take(t, h.engines, "engine")
+	if err := first.Send(engine.Receive{
+		Handle: 1, Room: 1, Prefill: engine.Prefill{DP: -1}, Length: 16, Pages: []kv.PoolTable{pages(0, 0, 3), pages(128, 0, 3)}, Hash: "h", Limit: time.Minute,
+	}); err != nil {
+		t.Fatal(err)
+	}
+	take(t, before.calls, "call")
+	first.Close()
+	take(t, before.detached, "end of the engine")
+	if got := refusal(t, path, a); !strings.Contains(got, "may still touch") {
+		t.Errorf("with the old ring: refused with %s", got)
+	}
+	a.Memory = append(exported, newMemory(t, 8192))
+	second, _ := dial(t, path, a)
+	after := take(t, h.engines, "engine")
+	if len(second.Held) != 1 || len(after.Held) != 1 {
+		t.Errorf("got the held rooms %+v and %+v, want the open one", second.Held, after.Held)
+	}
+	second.Close()
+	take(t, after.detached, "end of the engine")
+	after.quiet()
+	before.quiet()
 	closeServer(t, s)
 }

@@ -4,6 +4,10 @@ from __future__ import annotations
 
 import gc
 import itertools
+import mmap
+import os
+import signal
+import socket
 import threading
 import weakref
 from pathlib import Path
@@ -13,8 +17,10 @@ import pytest
 
 from conftest import Node, until
 from kvferry import AttachError, Component, Engine, Model, Pages, Prefill, Rank, Region, Size, State, Tensor, limits
-from kvferry.device import Cache, DeviceEngine, indexed
+from kvferry.device import Cache, DeviceEngine, export, indexed
+from kvferry.device.layout import Memory
 from kvferry.device.ring import Sizes
+from kvferry.memory import DmaBuf
 
 LAYERS, PAGES, HEADS, ELEMENTS = 3, 64, 4, 24
 MODEL = Model("ring", [Component(name, range(LAYERS), HEADS, 2 * ELEMENTS, "f16") for name in "kv"])
@@ -186,6 +192,34 @@ def test_a_new_node_gets_a_new_ring_after_the_old_orders_have_ended(sides, monke
         until(lambda: any(pair.ready for pair in engine.pairs.values()))
         assert engine._link._ring.region() is not old
         move(prefill, decode, 20)
+    finally:
+        for node in own:
+            node.kill()
+
+
+@pytest.mark.parametrize("exported", [False, True])
+def test_the_pages_of_an_exported_cache_are_free_only_when_its_lost_node_has_exited(sides, monkeypatch, tmp_path, exported):
+    def pretend(regions, device, slots, replaceable):
+        probe = np.zeros(slots * limits.PROBE_BYTES, np.uint8)
+        regions[0].probe = Memory(probe.ctypes.data, probe.nbytes, probe)
+        for region in (everything := [*regions, regions[0].probe]):
+            region.dmabuf = DmaBuf(os.memfd_create("dma-buf"), region.address % mmap.PAGESIZE)
+        return everything
+
+    if exported:
+        monkeypatch.setattr(export, "attempt", pretend)
+    own = started(tmp_path)
+    try:
+        prefill, decode = sides(on=own)
+        move(prefill, decode, 20)  # by ring: these nodes have no card
+        engine = decode[0].engine
+        room = engine.receive(next(numbers), Prefill(prefill[0].instance), length=4, pages=[Pages([1])])
+        own[1].process.send_signal(signal.SIGSTOP)
+        engine._link._connection._sock.shutdown(socket.SHUT_RDWR)
+        until(lambda: room.state is State.FAILED)
+        assert room.wait(0.5 if exported else 30) != exported
+        own[1].kill()
+        assert room.wait(30)
     finally:
         for node in own:
             node.kill()

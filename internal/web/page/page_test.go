@@ -162,7 +162,7 @@ func TestPageExplainsFaults(t *testing.T) {
 	p.WaitText("#pages", "tp3: waits for this engine to compute")
 	p.WaitText("#failures li", "caller", "4710", "the client disconnected")
 	p.WaitText("#ended", fmt.Sprint(room), "complete", "4 MiB")
-	p.WaitText("#pairs", "ready", "tcp: ", "Last failure")
+	p.WaitText("#pairs", "ready", "mapped", "tcp: ", "Last failure")
 	p.illustrate("page", "light", 1360, 950)
 	p.audit("busy")
 

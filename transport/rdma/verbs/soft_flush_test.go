@@ -260,3 +260,35 @@ func TestNoArrivalCountsAfterASkippedOneOnItsStripe(t *testing.T) {
 		})
 	}
 }
+
+// An engine may export each tensor. One read flushes all that are known to lie on one device.
+func TestAnArrivalCostsOneReadForEachDevice(t *testing.T) {
+	f := newSoft()
+	var left atomic.Int64 // counts down from 0, so no read fails
+	unreadable(f, &left)
+	w := newSoftPair(t, f, 2, 2)
+	var ranges []rdma.Range
+	for i, pci := range []string{"0000:01:00.0", "0000:01:00.0", "0000:02:00.0", "0000:01:00.0", "0000:02:00.0", "", ""} {
+		at := uint64(i) << 20
+		m, err := rdma.NewDeviceMemory("gpu", rdma.DMABuf{File: w.to.Memory.File(), Offset: at, Addr: 1<<44 + at, Bytes: 1 << 20})
+		if err != nil {
+			t.Fatal(err)
+		}
+		m.SetNear(rdma.Near{PCI: pci})
+		d, err := w.b.Register(m)
+		if err != nil {
+			t.Fatal(err)
+		}
+		ranges = append(ranges, rdma.Range{Region: d.Region, Bytes: d.Bytes, Count: [2]uint32{1, 1}, Runs: []rdma.Run{{Count: 1, Step: 1}}})
+	}
+	g, c := w.Grant(w.B, ranges...), rdmatest.Contiguous(w.from, 0, w.to, 0, 64)
+	c.Target.Region = ranges[3].Region
+	left.Store(0)
+	w.A.MustArrive(w.number, w.Write(1, g, c))
+	if got := -left.Load(); got != 4 {
+		t.Errorf("got %d reads, want one for each of two devices, and for each of two regions whose device is unknown", got)
+	}
+	w.B.Revoke(g)
+	w.B.Revoke(w.grant)
+	w.Close()
+}
