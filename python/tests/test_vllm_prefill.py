@@ -31,7 +31,9 @@ def kinds(calls):
 
 def is_empty(server):
     sends = server.scheduler._sends
-    return not any((sends._by_key, sends._by_ticket, sends._by_request, sends._held, sends._ahead, server.scheduler._requests))
+    return not any(
+        (sends._by_key, sends._by_ticket, sends._by_request, sends._held, sends._ahead, sends._batches, server.scheduler._requests)
+    )
 
 
 def test_blocks_are_named_once_when_their_request_has_finished():
@@ -61,7 +63,7 @@ def test_a_request_that_ends_early_keeps_nothing(params, begun, calls):
 
 
 @pytest.mark.parametrize("params", [{}, {"transfer_id": "t"}])
-def test_all_samples_answer_with_the_room_of_the_first_that_finishes(params):
+def test_all_samples_answer_with_one_room_and_only_the_last_keeps_blocks(params):
     server = Server()
     leaves, slow, fast = (server.new(f"{at}_cmpl-x-0-1234abcd", 11, TO_PREFILL | params) for at in range(3))
     for made in (leaves, slow):
@@ -71,10 +73,47 @@ def test_all_samples_answer_with_the_room_of_the_first_that_finishes(params):
     late = server.new("3_cmpl-x-0-1234abcd", 11, TO_PREFILL | params)
     answers.append(compute(server, late))
     assert len({answer["remote_request_id"] for answer in answers}) == 1
-    assert [made.kept for made in (leaves, slow, fast, late)] == [False, False, True, False]
+    assert [made.kept for made in (leaves, slow, fast, late)] == [False, True, False, False]
     assert kinds(server.step()) == [Open, Send]
-    server.scheduler.hear(None, [fast.request_id])
+    server.scheduler.hear(None, [slow.request_id])
     assert is_empty(server)
+
+
+@pytest.mark.parametrize("end", ["answered", "granted", "no blocks", "reset"])
+def test_the_lease_of_a_list_begins_when_its_answer_can_leave(end):
+    server = Server()
+    first, second = (server.new(f"cmpl-x-{at}-1234abc{at}", 11, TO_PREFILL) for at in range(2))
+    compute(server, first)
+    assert first.kept and kinds(server.step()) == [Open]
+    if end == "answered":
+        compute(server, second)
+    elif end == "granted":
+        server.scheduler.hear(News([0], []), [])
+    elif end == "no blocks":
+        server.scheduler.match(second.request_id, 0)
+    else:
+        server.scheduler.release("reset")
+    assert kinds(server.step()) == [Abort] * (end in ("no blocks", "reset")) + [Send]
+
+
+def test_decode_asks_only_for_the_first_prompt_of_a_list():
+    server = Server()
+    first, second = (server.new(f"cmpl-x-{at}-1234abc{at}", 11, FROM) for at in range(2))
+    assert [server.schedule(second), server.schedule(first)] == [0, 11]
+
+
+def test_a_server_that_also_decodes_keeps_blocks_for_its_loads():
+    """Otherwise two such servers could each wait for the other to take its caches."""
+    server = Server()
+    for name in "ab":
+        compute(server, server.new(name, 32, TO_PREFILL))
+    server.new("load", 32, FROM)
+    server.step()
+    server.now += VLLM_DEADLOCK_SECONDS
+    server.scheduler.match("load", 0)
+    assert kinds(server.step()) == [Abort], "these two were kept before the server knew"
+    server.scheduler.hear(None, ["a", "b"])
+    assert [server.schedule(server.new(name, 32, TO_PREFILL)) for name in "cd"] == [0, None]
 
 
 @pytest.mark.parametrize(
@@ -127,6 +166,15 @@ def test_a_release_may_give_decode_time_to_fetch():
     server.scheduler.hear(None, ["a"])
     server.now += 30
     assert server.step() == [Abort(1, "paused")]
+
+
+def test_a_lasting_release_also_drops_the_caches_of_requests_in_flight():
+    server = Server()
+    server.scheduler.release("paused", lasts=True)
+    compute(server, server.new("a", 11, TO_PREFILL))
+    server.scheduler.keep()
+    compute(server, server.new("b", 11, TO_PREFILL))
+    assert kinds(server.step()) == [Open, Abort, Send, Open, Send]
 
 
 def test_requests_without_a_grant_leave_space_for_one_that_has_it():

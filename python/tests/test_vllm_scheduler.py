@@ -125,6 +125,7 @@ def test_prefill_learns_once_of_a_room_that_waits_in_the_queue() -> None:
     server = Server()
     first, _ = server.new("0_a", 11, FROM), server.new("1_a", 11, FROM)
     server.new("b", 11, {"do_remote_prefill": True, "transfer_id": "t"})
+    assert server.scheduler.has_calls, "a paused server must make a step for that"
     assert server.step() == [Expect(room_of("r"), Prefill("p", opened=True)), Expect(room_of("t"), Prefill())]
     assert server.step() == []
     server.schedule(first)

@@ -38,6 +38,7 @@ class Link:
         self.answered = threading.Event()  # the node has accepted or refused the engine
         self.why_not = Cause("no-node", f"there is no KVFerry node at {path}")  # while not connected
         self.closed = False
+        self.ended = threading.Event()  # after `close`, the link has let go of the engine's memory
         self.features: frozenset[str] = frozenset()  # of the node
         # Called by the thread after rooms may have changed, and at least every LOOK_SECONDS. It must neither wait nor raise.
         self.changed: Callable[[], None] = lambda: None
@@ -130,6 +131,7 @@ class Link:
         self._files = []  # a dma-buf would keep memory that the engine gives back to its driver
         with self._lock:
             os.close(self._wake)
+        self.ended.set()
 
     def _attach_once(self) -> str:
         """Attaches, and reads until the connection ends. Returns why it ended."""

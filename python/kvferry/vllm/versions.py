@@ -178,9 +178,10 @@ def _updates() -> list[Reliance]:
     return [
         *members(_CORE, "EngineCore", "model_executor scheduler step_fn post_step"),
         *defines(_CORE, "EngineCoreProc._process_engine_step"),
-        *defines(_SCHEDULER, "Scheduler.has_unfinished_requests"),
+        *members(_SCHEDULER, "Scheduler", "has_unfinished_requests pause_state set_pause_state"),
+        *defines("vllm.v1.core.sched.interface", "PauseState.PAUSED_ALL"),
         *uses("vllm.v1.engine.core_client", "InprocClient.get_output", "post_step"),
-        *takes(_CORE, "EngineCore.reset_prefix_cache", "reset_connector"),
+        *takes(_CORE, "EngineCore.reset_prefix_cache", "reset_running_requests reset_connector"),
         *takes(_CORE, "EngineCoreProc.pause_scheduler", "mode clear_cache"),
         *uses(_CORE, "EngineCore.__init__", "get_scheduler_cls"),
         *uses(_CORE, "EngineCore._reset_caches", "reset_prefix_cache reset_connector"),

@@ -99,6 +99,8 @@ CHECKS = (
     Check("refused", reliances.refused),
     Check("store", lambda lab: multi.beside_store(lab, with_store(lab))),
     Check("reset", lambda lab: updates.reset(lab, with_adapters(lab))),
+    Check("busy-reset", lambda lab: updates.busy_reset(lab, with_adapters(lab))),
+    Check("paused", lambda lab: updates.paused(lab, with_adapters(lab))),
     Check("sleep", lambda lab: updates.reset(lab, with_adapters(lab), "/sleep?level=1", undo="/wake_up")),
     Check("weights", lambda lab: updates.weights(lab, with_adapters(lab))),
     Check("adapters", lambda lab: updates.adapters(lab, with_adapters(lab))),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -18,6 +19,8 @@ from .traffic import wait_until_moving
 
 WITH_ADAPTERS = ("--enable-lora", "--max-lora-rank", "8")
 RANK = 8
+# Longer than prefill keeps a cache that nobody expects.
+PAST_LEASE_S = 33
 
 
 def reset(lab: Lab, servers: Pair, path: str = "/reset_prefix_cache?reset_external=true", undo: str = "") -> str:
@@ -38,6 +41,34 @@ def reset(lab: Lab, servers: Pair, path: str = "/reset_prefix_cache?reset_extern
             check(model, [prompt], [routers.decode(servers, prompt, params)])
     check_moved(model, servers, fresh(40))
     return f"{path} drops kept caches"
+
+
+def busy_reset(lab: Lab, servers: Pair) -> str:
+    """A reset that preempts the running requests also drops the kept caches."""
+    (kept, running), prefill = fresh(40, 5), servers.prefill
+    routers.prefill(servers, kept)
+    with ThreadPoolExecutor(1) as thread:
+        answer = thread.submit(prefill.complete, running, max_tokens=lab.longest - 10)
+        wait(lambda: prefill.metrics()["vllm:num_requests_running"] or answer.done(), "a running request")
+        assert prefill.command("/reset_prefix_cache?reset_external=true&reset_running_requests=true")["success"]
+        assert not prefill.held() and answer.result().tokens, f"prefill has {prefill.held()}, and answers {answer.result()}"
+    return "the running request goes on, and the kept cache is dropped"
+
+
+def paused(lab: Lab, servers: Pair) -> str:
+    """Prefill pauses although a paused decode expects its cache. If only decode pauses, the cache outlasts its lease."""
+    model, pause = lab.tiny("llama"), "/pause?mode=keep&clear_cache=false"
+    for both in (False, True):
+        (prompt,), since = fresh(40), len(servers.decode.log())
+        params = routers.prefill(servers, prompt)
+        servers.decode.command(pause)
+        with ThreadPoolExecutor(1) as thread:
+            answer = thread.submit(routers.decode, servers, prompt, params)
+            servers.prefill.command(pause) if both else time.sleep(PAST_LEASE_S)
+            for server in (servers.prefill, servers.decode):
+                server.command("/resume")
+        check_failed(answer.result(), servers.decode, since, "has paused") if both else check(model, [prompt], [answer.result()])
+    return "a cache waits for a paused decode, but not for longer than a lease if prefill pauses too"
 
 
 def weights(lab: Lab, servers: Pair) -> str:

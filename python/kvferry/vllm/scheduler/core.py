@@ -12,6 +12,7 @@ from ...weights import Weights
 from .. import media, params, prompt
 from ..calls import Blocks, Call, News
 from ..setup import Setup
+from . import names
 from .adapters import Adapters
 from .decode import Receives
 from .prefill import Sends
@@ -57,7 +58,7 @@ class Scheduler:
     @property
     def has_calls(self) -> bool:
         """Whether calls are pending for the workers."""
-        return bool(self._sends.calls or self._receives.calls)
+        return bool(self._sends.calls) or self._receives.has_calls
 
     @property
     def holds(self) -> bool:
@@ -83,12 +84,15 @@ class Scheduler:
         description = prompt.describe(request, hashed.digest, self._setup.stops_early)
         self._requests[name] = _Request(description, request.lora_request, own)
         found = description.prompt(self._weights, adapter)
+        place = names.place(name, self._setup.numbers_prompts)
         if isinstance(wish, params.Receive):
-            self._receives.begin(name, wish, found)
+            self._sends.decodes = True
+            if place.is_first:
+                self._receives.begin(name, wish, found)
             if not own.digest:
                 self._begin_without_media(request, wish.media)
         # Without a transfer, the answer has no parameters, and decode computes the prompt.
-        elif found.length and self._sends.begin(name, wish, found, self._clock()) and self._setup.stops_early:
+        elif found.length and self._sends.begin(name, place, wish, found, self._clock()) and self._setup.stops_early:
             prompt.shorten(request)
 
     def _begin_without_media(self, request: Any, at_prefill: media.Media | None) -> None:
@@ -121,15 +125,13 @@ class Scheduler:
             del self._without_media[name]
             self._owner.fail(name, "only prefill has its media, and decode would have to compute their tokens")
         starved, self._lacks_blocks = self._lacks_blocks and self.holds, False
-        self._sends.step(starved and not first, self._clock())
-        self._receives.step()
+        self._sends.step(starved and not first, starved and self._receives.waits, self._clock())
         return self.take_calls(), starved
 
     def take_calls(self) -> list[Call]:
         """Returns the pending calls for the workers."""
-        calls = [*self._sends.calls, *self._receives.calls]
-        self._sends.calls, self._receives.calls = [], []
-        return calls
+        calls, self._sends.calls = self._sends.calls, []
+        return [*calls, *self._receives.take_calls()]
 
     def hear(self, news: News | None, sent: Iterable[str]) -> None:
         """Records what the workers report. sent: the finished requests whose blocks vLLM frees now."""
@@ -137,9 +139,16 @@ class Scheduler:
         if news is not None:
             self._sends.hear(news, self._clock())
 
-    def release(self, reason: str, after: float = 0) -> None:
-        """Drops the caches that prefill keeps, unless decode takes them within `after` seconds. Their blocks are free a few steps later."""
-        self._sends.release(reason, self._clock(), after)
+    def release(self, reason: str, after: float = 0, lasts: bool = False) -> None:
+        """Drops the caches that prefill keeps, unless decode takes them within `after` seconds. Their blocks are free a few steps later.
+
+        lasts: also those of the requests that finish before the next call of `keep`.
+        """
+        self._sends.release(reason, self._clock(), after, lasts)
+
+    def keep(self) -> None:
+        """Ends a lasting release."""
+        self._sends.keep()
 
     def use(self, weights: Weights) -> None:
         """Switches to these weights. If they are new, no earlier cache is sent, loaded or shared with a later request."""
@@ -175,7 +184,7 @@ class Scheduler:
         if (known := self._requests.pop(name, None)) is None:
             return False, None
         self._receives.finish(name, reason or "the request ended")
-        keeps, transfer = self._sends.finish(name, reason, request.num_computed_tokens, blocks)
+        keeps, transfer = self._sends.finish(name, reason, request.num_computed_tokens, blocks, self._clock())
         if transfer is None:
             return keeps, None
         return keeps, params.answer(self._setup.instance, transfer, blocks, request.num_prompt_tokens, self._setup.sizes, known.media)

@@ -41,10 +41,20 @@ class Receives:
     """The requests that other servers prefill."""
 
     def __init__(self) -> None:
-        self.calls: list[Call] = []  # for the workers
+        self._calls: list[Call] = []  # for the workers
         self._requests: dict[str, _Request] = {}
         self._rooms: dict[int, _Room] = {}
-        self._new: list[_Room] = []  # since the last step
+        self._new: list[_Room] = []  # since the last calls were taken
+
+    @property
+    def has_calls(self) -> bool:
+        """Whether calls are pending. A paused server makes steps only for them."""
+        return bool(self._calls or self._new)
+
+    @property
+    def waits(self) -> bool:
+        """Whether prefill keeps a cache for a request in the queue."""
+        return any(not room.used for room in self._rooms.values())
 
     def begin(self, name: str, wish: params.Receive, prompt: Prompt) -> None:
         """Registers a new request."""
@@ -64,7 +74,7 @@ class Receives:
             return False
         request.prompt = prompt
         if request.state is _State.LOADS:
-            self.calls.append(Drop(name, reason))
+            self._calls.append(Drop(name, reason))
         return request.room.loading == name
 
     def match(self, name: str, computed: int) -> int | None:
@@ -90,12 +100,13 @@ class Receives:
         elif request.state is _State.WAITS:
             room = request.room
             room.used, request.state = True, _State.LOADS
-            self.calls.append(Receive(name, room.number, room.prefill, request.prompt, request.prefix, blocks()))
+            self._calls.append(Receive(name, room.number, room.prefill, request.prompt, request.prefix, blocks()))
 
-    def step(self) -> None:
-        """Ends the planning of a step. Prefill learns of the new requests that stay in the queue."""
-        self.calls += [Expect(room.number, room.prefill) for room in self._new if not room.used]
-        self._new.clear()
+    def take_calls(self) -> list[Call]:
+        """Returns the pending calls. Prefill learns of the new requests that are still in the queue."""
+        calls = [*self._calls, *(Expect(room.number, room.prefill) for room in self._new if not room.used)]
+        self._calls, self._new = [], []
+        return calls
 
     def finish(self, name: str, reason: str) -> None:
         """Forgets a finished request and aborts its load, if any."""
@@ -103,7 +114,7 @@ class Receives:
         if request is None:
             return
         if request.state is _State.LOADS:
-            self.calls.append(Drop(name, reason))
+            self._calls.append(Drop(name, reason))
         self._end(name, request, reason)
         request.room.requests.discard(name)
         if not request.room.requests:
@@ -116,4 +127,4 @@ class Receives:
             room.loading = ""
         if not room.used and all(self._requests[other].state is not _State.WAITS for other in room.requests - {name}):
             room.used = True
-            self.calls.append(Decline(room.number, room.prefill, reason))
+            self._calls.append(Decline(room.number, room.prefill, reason))

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from typing import Any
 
-from vllm.v1.core.sched.interface import SchedulerInterface
+from vllm.v1.core.sched.interface import PauseState, SchedulerInterface
 from vllm.v1.engine import EngineCoreOutput, EngineCoreOutputs
 from vllm.v1.engine.core import EngineCore, EngineCoreProc
 from vllm.v1.request import RequestStatus
@@ -104,26 +104,33 @@ def watch_core(scheduler: Scheduler, updates: Updates, execute: Callable[[Any, S
         if call["mode"] == "wait":
             return
         if call["clear_cache"] and call.get("reset_connector", True):
-            scheduler.release("the server has paused, and its caches were reset")
+            scheduler.release("the server has paused, and its caches were reset", lasts=True)
         else:
-            scheduler.release("the server has paused, and decode has not fetched the cache", limits.VLLM_LEASE_SECONDS)
+            scheduler.release("the server has paused, and decode has not fetched the cache", limits.VLLM_LEASE_SECONDS, lasts=True)
 
     def before_reset(call: dict[str, Any]) -> None:
         """vLLM resets no cache while blocks are in use, and only a step frees those of rooms that have ended."""
-        if call["reset_connector"]:
-            scheduler.release("the server's caches were reset")
-        until = time.monotonic() + limits.QUIET_WARNING_SECONDS * call["reset_connector"]
+        drops, has_loop, state = call["reset_connector"], isinstance(core, EngineCoreProc), core.scheduler.pause_state
+        if drops:
+            scheduler.release("the server's caches were reset", lasts=True)
+        if pauses := scheduler.holds and drops and has_loop and call["reset_running_requests"]:
+            core.scheduler.set_pause_state(PauseState.PAUSED_ALL)
+        until = time.monotonic() + limits.QUIET_WARNING_SECONDS * drops
         while scheduler.holds and not core.scheduler.has_unfinished_requests():
-            core._process_engine_step() if isinstance(core, EngineCoreProc) else core.step_fn()
+            core._process_engine_step() if has_loop else core.step_fn()
             if time.monotonic() >= until:
                 break
+        if pauses:
+            core.scheduler.set_pause_state(state)
+        if drops:
+            scheduler.keep()
 
     watch("collective_rpc", lambda call, ok: updates.note(call["method"], call["args"], call["kwargs"], ok))
     watch("sleep", lambda call, ok: updates.note("sleep", [call["level"]], ok=ok))
     watch("set_weight_version", lambda call, ok: updates.label(call["weight_version"]) if ok else None)
     watch("add_lora", lambda call, ok: scheduler.adapters.load(call["lora_request"]) if ok else None)
     watch("remove_lora", lambda call, ok: scheduler.adapters.remove(call["lora_id"]))
-    watch("pause_scheduler", lambda call, ok: None, before_pause)
+    watch("pause_scheduler", lambda call, ok: scheduler.keep(), before_pause)
     watch("reset_prefix_cache", lambda call, ok: None, before_reset)
     if not isinstance(core, EngineCoreProc):  # a core in its caller's process makes no step after the last request has finished
         core.post_step = _observed(core.post_step, None, lambda call, ok: deliver(ok and not core.scheduler.has_unfinished_requests()))

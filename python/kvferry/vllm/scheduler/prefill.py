@@ -6,7 +6,7 @@ Blocks are named only when their request has finished. Before that, a preemption
 from __future__ import annotations
 
 import itertools
-import re
+from collections import Counter
 from collections.abc import Hashable, Iterable
 from dataclasses import dataclass, field
 
@@ -15,11 +15,7 @@ from .. import params
 from ..calls import Abort, Blocks, Call, News, Open, Send
 from ..prompt import Prompt
 from ..setup import Setup
-
-# vLLM makes a request for each sample, and puts the sample's number before the name.
-_SAMPLE = re.compile(r"^[0-9]+_")
-# It also makes one for each prompt of a list: cmpl-NAME-NUMBER, and eight random digits unless they are turned off.
-_LATER_PROMPT = re.compile(r"cmpl-.*-[1-9][0-9]{0,6}(-[0-9a-f]{8})?", re.DOTALL)
+from .names import Place
 
 
 @dataclass(eq=False)
@@ -31,12 +27,14 @@ class _Room:
     transfer: str  # the ID from which both sides derive the room number
     is_known: bool  # the router has chosen that ID, so decode may give its blocks before the prompt is computed
     prompt: Prompt
+    batch: str  # see Place
     since: float  # arrival time
     requests: set[str] = field(default_factory=set)  # unfinished
     opened: bool = False
     begun: bool = False  # a request has blocks
     grants: int = 0  # by the number of workers
-    sent: bool = False
+    filled: bool = False  # a request has finished, and has left its blocks
+    unsent: Send | None = None  # names them. It starts the lease, so it waits until the HTTP answer can leave
     aborted: bool = False
     release: tuple[float, str] | None = None  # when it is aborted if it is still kept, and why
 
@@ -51,11 +49,15 @@ class Sends:
         self._by_ticket: dict[int, _Room] = {}
         self._by_request: dict[str, _Room] = {}
         self._held: dict[str, _Room] = {}  # by the finished request that has its blocks, oldest first
+        self._later: dict[str, str] = {}  # unfinished later prompts of lists, each with its batch
+        self._batches: Counter[str] = Counter()  # how many of those each batch has
+        self._releasing: tuple[float, str] | None = None  # for the rooms that are held from now on
         # If routers contact both sides at once, the two caches could fill with different requests, and wait for each other.
         # So such requests begin without a grant only within an allowance, which leaves space for one that has a grant.
         # There must be an allowance, because some routers choose the ID and still wait for prefill's answer.
         blocks = (setup.blocks - 1) // len(setup.windows)  # vLLM gives out all but one
         self._allowance = blocks - min(self._blocks(setup.longest), blocks // 2)
+        self.decodes = False  # the server also loads the caches of others, so all its prompts need the allowance
         self._ahead: set[_Room] = set()  # within the allowance
         self._is_spent = False  # a request has waited for the allowance in this step, and later ones may not pass it
         self._moved = 0.0  # when a step last computed something or had blocks to spare, or a grant came
@@ -65,14 +67,15 @@ class Sends:
         """Whether finished requests keep blocks."""
         return bool(self._held)
 
-    def begin(self, name: str, wish: params.Send, prompt: Prompt, now: float) -> bool:
-        """Registers a new request, and reports whether its cache is wanted. Of a list of prompts, routers fetch only the first."""
-        family = _SAMPLE.sub("", name)
-        if self._setup.numbers_prompts and _LATER_PROMPT.fullmatch(family):
+    def begin(self, name: str, place: Place, wish: params.Send, prompt: Prompt, now: float) -> bool:
+        """Registers a new request, and reports whether its cache is wanted."""
+        if not place.is_first:
+            self._later[name] = place.batch
+            self._batches[place.batch] += 1
             return False
-        key = wish.transfer_id or (family, prompt)
+        key = wish.transfer_id or (place.prompt, prompt)
         if (room := self._by_key.get(key)) is None:
-            room = _Room(next(self._tickets), key, wish.transfer_id or name, wish.transfer_id is not None, prompt, now)
+            room = _Room(next(self._tickets), key, wish.transfer_id or name, wish.transfer_id is not None, prompt, place.batch, now)
             self._by_key[key] = self._by_ticket[room.ticket] = room
         if room.prompt != prompt:
             return False
@@ -95,7 +98,7 @@ class Sends:
         if room is None or room.begun or not self._awaits_grant(room):
             return True
         # A prompt that exceeds the allowance by itself goes alone, when a grant would have had time to come.
-        alone = not self._ahead and now >= room.since + limits.VLLM_GRANT_SECONDS
+        alone = not self._ahead and now >= room.since + limits.VLLM_GRANT_SECONDS * room.is_known
         blocks = (self._blocks(one.prompt.length) for one in (room, *self._ahead))
         self._is_spent = self._is_spent or not (alone or sum(blocks) <= self._allowance)
         return not self._is_spent
@@ -109,43 +112,55 @@ class Sends:
             if self._awaits_grant(room):
                 self._ahead.add(room)
 
-    def step(self, is_stuck: bool, now: float) -> None:
-        """Ends the planning of a step. is_stuck: it computes nothing, because vLLM has no blocks for the next request.
+    def step(self, is_stuck: bool, has_loads: bool, now: float) -> None:
+        """Ends the planning of a step.
 
-        Decode may then wait for a prompt that cannot be computed, with the blocks that it needs for the prompts that are kept.
+        is_stuck: it computes nothing, because vLLM has no blocks for the next request.
+        has_loads: requests in this server's queue need blocks for the caches of other servers.
         """
         self._is_spent = False
-        self._release(now)
         if not is_stuck:
             self._moved = now
-        if now < self._moved + limits.VLLM_DEADLOCK_SECONDS or any(room.aborted for room in self._held.values()):
-            return
-        kept = [room for room in self._held.values() if room.grants < self._setup.workers]
-        if kept and any(room.grants and not room.sent and not room.aborted for room in self._by_ticket.values()):
-            self._abort(kept[-1], "decode has given its blocks to other requests, and prefill needs this one's to compute them")
+        elif found := self._in_the_way(has_loads, now):
+            self._abort(*found)
+        self._settle(now)
 
-    def finish(self, name: str, reason: str, computed: int, blocks: Blocks) -> tuple[bool, str | None]:
+    def _in_the_way(self, has_loads: bool, now: float) -> tuple[_Room, str] | None:
+        """Returns a room whose blocks must go to end a deadlock, and why."""
+        kept = [room for room in self._held.values() if room.grants < self._setup.workers]
+        if not kept or any(room.aborted for room in self._held.values()):
+            return None
+        if all(room.unsent for room in self._held.values()):
+            return kept[-1], "prefill needs its blocks for the other prompts of its list"
+        is_awaited = has_loads or any(room.grants and not room.filled and not room.aborted for room in self._by_ticket.values())
+        if is_awaited and now >= self._moved + limits.VLLM_DEADLOCK_SECONDS:
+            return kept[-1], "the caches of both servers are full, and each waits for a request that the other cannot admit"
+        return None
+
+    def finish(self, name: str, reason: str, computed: int, blocks: Blocks, now: float) -> tuple[bool, str | None]:
         """Forgets a request. Returns whether vLLM must keep its blocks, and the transfer ID for its answer.
 
         reason: why the request ended early, or "" if it finished normally.
         computed: the tokens in its blocks.
         """
-        room = self._by_request.pop(name, None)
-        if room is None:
+        if batch := self._later.pop(name, None):
+            self._batches -= Counter([batch])
+            self._settle(now)
+        if (room := self._by_request.pop(name, None)) is None:
             return False, None
         room.requests.discard(name)
         length = room.prompt.length
-        if reason:
-            if not room.requests and not room.sent:
-                self._abort(room, reason)
-        elif not room.sent and (computed < length or (computed > length and self._setup.stops_early)):
+        if room.requests or room.filled:  # the last sample leaves its blocks, because the others may need them until then
+            pass
+        elif reason:
+            self._abort(room, reason)
+        elif computed < length or (computed > length and self._setup.stops_early):
             self._abort(room, f"tokens in the cache of the finished request: got {computed}, want {length}")
-        elif not room.sent and not room.aborted:
-            room.sent, self._held[name] = True, room
-            self.calls.append(Send(room.ticket, name, length, blocks))
-            return True, room.transfer
+        elif not room.aborted:
+            room.filled, room.unsent, room.release, self._held[name] = True, Send(room.ticket, name, length, blocks), self._releasing, room
+            self._settle(now)
         self._forget(room)
-        return False, None if reason else room.transfer
+        return name in self._held, None if reason else room.transfer
 
     def hear(self, news: News, now: float) -> None:
         """Records what workers report."""
@@ -163,19 +178,29 @@ class Sends:
                 self._ahead.discard(room)
                 self._forget(room)
 
-    def release(self, reason: str, now: float, after: float) -> None:
-        """Aborts the rooms that keep blocks now, unless they end within `after` seconds."""
+    def release(self, reason: str, now: float, after: float, lasts: bool) -> None:
+        """Aborts the rooms that keep blocks, unless they end within `after` seconds. lasts: also later ones, until `keep`."""
         for room in self._held.values():
             room.release = min(filter(None, (room.release, (now + after, reason))))
-        self._release(now)
+        if lasts:
+            self._releasing = now + after, reason
+        self._settle(now)
 
-    def _release(self, now: float) -> None:
+    def keep(self) -> None:
+        """Ends a lasting release."""
+        self._releasing = None
+
+    def _settle(self, now: float) -> None:
+        """Makes the calls that are due for the rooms that keep blocks. Workers report only the requests that a Send has named."""
         for room in self._held.values():
             if room.release and now >= room.release[0]:
                 self._abort(room, room.release[1])
+            if room.unsent and (room.aborted or room.grants or not self._batches[room.batch]):
+                self.calls.append(room.unsent)
+                room.unsent = None
 
     def _awaits_grant(self, room: _Room) -> bool:
-        return room.is_known and room.grants < self._setup.workers and not room.aborted
+        return (room.is_known or self.decodes) and room.grants < self._setup.workers and not room.aborted
 
     def _blocks(self, tokens: int) -> int:
         return -(-tokens // self._setup.block_tokens)

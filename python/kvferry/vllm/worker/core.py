@@ -101,6 +101,8 @@ class Worker:
         if self._is_attached and not self._is_replaceable and device(self._caches[0].sample) is not None:
             self._is_attached = False
             self.close()
+            for engine in self._engines():
+                engine._link.ended.wait(limits.DETACH_SECONDS)
 
     def restore(self) -> None:
         """Attaches again after `release`. Raises AttachError."""
@@ -125,6 +127,8 @@ class Worker:
 
     def close(self) -> None:
         """Ends the attachments."""
-        for part in (self.sender, self.receiver):
-            if part:
-                part.engine.close()
+        for engine in self._engines():
+            engine.close()
+
+    def _engines(self) -> list[Engine]:
+        return [part.engine for part in (self.sender, self.receiver) if part]

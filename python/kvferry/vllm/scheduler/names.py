@@ -1,0 +1,26 @@
+"""Tells from their names which requests belong to one HTTP request. vLLM makes one for each sample of each prompt."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+
+# [SAMPLE_]NAME, where a completion's NAME is cmpl-ID-PROMPT, followed by eight random digits unless they are turned off.
+_SAMPLE = re.compile(r"^[0-9]+_")
+_PROMPT = re.compile(r"(cmpl-.*)-([0-9]{1,7})(-[0-9a-f]{8})?", re.DOTALL)
+
+
+@dataclass(frozen=True)
+class Place:
+    """A request's place in its HTTP request."""
+
+    prompt: str  # equal for all samples of one prompt
+    batch: str = ""  # equal for all prompts of a list; "": unknown
+    is_first: bool = True  # routers pass on the parameters of only the first prompt
+
+
+def place(name: str, numbers_prompts: bool) -> Place:
+    """numbers_prompts: see `Setup`."""
+    prompt = _SAMPLE.sub("", name)
+    found = _PROMPT.fullmatch(prompt) if numbers_prompts else None
+    return Place(prompt, found[1], not int(found[2])) if found else Place(prompt)
