@@ -28,7 +28,7 @@ var extendedMutations = []mutation{
 	},
 	{
 		name: "lease-endless", rule: "leases: a request that nobody expects stays until its limit",
-		edits: []edit{{"internal/engine/expect.go", "if q.lease == 0 || q.ended", "if q.lease >= 0 || q.ended"}},
+		edits: []edit{{"internal/engine/expect.go", "if m.lease(q) == 0 || q.ended", "if m.lease(q) >= 0 || q.ended"}},
 	},
 	{
 		name: "expected-once", rule: "leases: an expectation is not repeated",

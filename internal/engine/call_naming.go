@@ -22,6 +22,8 @@ type (
 		Limit  time.Duration // time limit of the room; the limit restarts at the last chunk
 		Lease  time.Duration // how long the computed request is kept while no decode engine expects it; 0 means Limit
 		Label  Label
+
+		StarvedLease time.Duration // takes the place of Lease while the engine is starved; 0 means Lease
 	}
 
 	// Chunk reports what prefill has computed.

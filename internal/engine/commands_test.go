@@ -105,7 +105,10 @@ func (p *player) namingCall(name string, f fields) Event {
 	room, prompt, handle := f.room().Room, f.prompt(), Handle(f.number("handle", 0))
 	switch name {
 	case "open":
-		return Open{Handle: handle, Room: room, Length: prompt.Length, Hash: prompt.Hash, Limit: prompt.Limit, Lease: f.duration("lease", 0)}
+		return Open{
+			Handle: handle, Room: room, Length: prompt.Length, Hash: prompt.Hash, Limit: prompt.Limit,
+			Lease: f.duration("lease", 0), StarvedLease: f.duration("starved", 0),
+		}
 	case "expect":
 		return Expect{Room: room, Prefill: f.prefill(), Limit: prompt.Limit}
 	case "starved", "fed":

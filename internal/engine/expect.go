@@ -89,10 +89,18 @@ func (m *Machine) onExpectedAnswer(e *expectation, a Arrival, answer *messages.I
 	}
 }
 
+// lease returns the lease that applies to a request now, or 0.
+func (m *Machine) lease(q *request) time.Duration {
+	if m.starved && q.starvedLease > 0 {
+		return q.starvedLease
+	}
+	return q.lease
+}
+
 // leaseEnd returns when prefill gives up a computed request for which no decode engine has pages, or the
 // zero time.
 func (m *Machine) leaseEnd(q *request) time.Time {
-	if q.lease == 0 || q.ended || q.computed.IsZero() || q.room.Peer != "" {
+	if m.lease(q) == 0 || q.ended || q.computed.IsZero() || q.room.Peer != "" {
 		return time.Time{}
 	}
 	renewed := q.computed
@@ -101,7 +109,7 @@ func (m *Machine) leaseEnd(q *request) time.Time {
 			renewed = i.at
 		}
 	}
-	return renewed.Add(q.lease)
+	return renewed.Add(m.lease(q))
 }
 
 // endLeases fails the requests whose lease has ended.
@@ -118,7 +126,7 @@ func (m *Machine) endLeases() {
 	}
 	slices.SortFunc(ended, func(a, b *request) int { return compareIDs(a.id, b.id) })
 	for _, q := range ended {
-		m.abort(q, m.cause(messages.CauseKind_CAUSE_EXPIRED, "no decode engine has expected or asked for the request for %v, its lease", q.lease))
-		q.lease = 0
+		m.abort(q, m.cause(messages.CauseKind_CAUSE_EXPIRED, "no decode engine has expected or asked for the request for %v, its lease", m.lease(q)))
+		q.lease, q.starvedLease = 0, 0
 	}
 }

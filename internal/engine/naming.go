@@ -19,6 +19,9 @@ func (m *Machine) onNamingCall(call Call) {
 		if c.Lease > 0 {
 			q.lease = max(c.Lease, leaseLeast)
 		}
+		if c.StarvedLease > 0 {
+			q.starvedLease = max(c.StarvedLease, leaseLeast)
+		}
 		if m.admitNaming(true, q) {
 			m.open(q)
 			m.offer(q)

@@ -42,6 +42,8 @@ type request struct {
 	computed time.Time     // when the last chunk came
 	lease    time.Duration // see Open
 
+	starvedLease time.Duration
+
 	// Decode only.
 	from        Prefill
 	prefix      uint64

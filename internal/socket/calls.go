@@ -72,7 +72,7 @@ func (r *callReader) open(m *api.Open) (engine.Call, error) {
 	c := engine.Open{
 		Handle: engine.Handle(m.GetHandle()), Room: m.GetRoom(), Length: m.GetLength(),
 		Hash: string(m.GetHash()), Limit: time.Duration(m.GetLimitMs()) * time.Millisecond,
-		Lease: time.Duration(m.GetLeaseMs()) * time.Millisecond,
+		Lease: time.Duration(m.GetLeaseMs()) * time.Millisecond, StarvedLease: time.Duration(m.GetStarvedLeaseMs()) * time.Millisecond,
 		Label: engine.NewLabel(string(m.GetRequestId()), string(m.GetTraceparent())),
 	}
 	return c, checkRoom(c.Room, c.Hash, c.Limit)

@@ -120,8 +120,10 @@ RESERVE_SPARE = 512 << 20
 # The largest value that a room carries: the node's own bound.
 VALUE_BYTES = 64 << 10
 
-# Seconds that vLLM's prefill keeps a computed prompt that no decode server has in its queue. That covers the way through a router.
-VLLM_LEASE_SECONDS = 30.0
+# Seconds that vLLM's prefill keeps a computed prompt that no decode server has in its queue. A decode server takes no request while it
+# compiles a kernel or loads weights. If prefill needs the blocks or must pause, it allows only for the way through a router.
+VLLM_LEASE_SECONDS = 120.0
+VLLM_SHORT_LEASE_SECONDS = 30.0
 
 # The defaults of vLLM's setting `limit`. Prefill's runs while a request waits in decode's queue, so it is as long as common clients
 # wait. Decode's runs while its blocks wait for prefill to compute the prompt, which prefill may never have got.

@@ -134,14 +134,16 @@ def test_a_decline_or_an_abort_frees_the_blocks(workers):
     assert not workers.end()
 
 
-def test_a_cache_outlasts_its_lease_while_its_request_waits_at_decode(shared, monkeypatch):
-    monkeypatch.setattr(limits, "VLLM_LEASE_SECONDS", 3)
+@pytest.mark.parametrize(("starved", "lease"), [(True, "VLLM_SHORT_LEASE_SECONDS"), (False, "VLLM_LEASE_SECONDS")])
+def test_a_cache_outlasts_its_lease_while_its_request_waits_at_decode(shared, monkeypatch, starved, lease):
+    monkeypatch.setattr(limits, lease, 3)
+    shared.engines[0].starved(starved)
     shared.renew()
     shared.send()
     shared.receiver.expect(Expect(shared.room, Prefill("p")))
     shared.sender.open(Open(8, next(numbers), PROMPT))
     shared.sender.send(Send(8, "forgotten", PROMPT.length, SOURCE))
-    until(lambda: shared.sender.finished() == {"forgotten"})
+    until(lambda: shared.sender.finished() == {"forgotten"}, 25)
     shared.receive()
     assert shared.end()
 

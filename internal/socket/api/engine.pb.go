@@ -590,7 +590,7 @@ type Attach struct {
 	//	groups:     Component.group and Pages.group.
 	//	both-roles: a prefill and a decode attachment that both list this may have the same memory.
 	//	            The node then checks only decode's rooms against each other.
-	//	expect:     Expect, Starved and Open.lease_ms. An engine that can do without them need not list
+	//	expect:     Expect, Starved and the leases of Open. An engine that can do without them need not list
 	//	            this, but sends those messages only to a node that has it.
 	//	ring:       Attach.ring, Order and Done.
 	Features      []string `protobuf:"bytes,17,rep,name=features,proto3" json:"features,omitempty"`
@@ -1553,9 +1553,10 @@ type Open struct {
 	Traceparent []byte `protobuf:"bytes,7,opt,name=traceparent,proto3" json:"traceparent,omitempty"`              // the W3C trace context of the request
 	// If not 0, the room fails when no decode engine has expected or asked for it for this long after the
 	// last chunk. The node raises it to at least 3 s. It never extends limit_ms.
-	LeaseMs       uint32 `protobuf:"varint,8,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	LeaseMs        uint32 `protobuf:"varint,8,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
+	StarvedLeaseMs uint32 `protobuf:"varint,9,opt,name=starved_lease_ms,json=starvedLeaseMs,proto3" json:"starved_lease_ms,omitempty"` // if not 0, takes the place of lease_ms while the engine is starved
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Open) Reset() {
@@ -1640,6 +1641,13 @@ func (x *Open) GetTraceparent() []byte {
 func (x *Open) GetLeaseMs() uint32 {
 	if x != nil {
 		return x.LeaseMs
+	}
+	return 0
+}
+
+func (x *Open) GetStarvedLeaseMs() uint32 {
+	if x != nil {
+		return x.StarvedLeaseMs
 	}
 	return 0
 }
@@ -3044,7 +3052,7 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\vfirst_token\x18\x02 \x01(\x04R\n" +
 	"firstToken\x12\x14\n" +
 	"\x05pages\x18\x03 \x01(\fR\x05pages\x12\x14\n" +
-	"\x05group\x18\x04 \x01(\rR\x05group\"\xd5\x01\n" +
+	"\x05group\x18\x04 \x01(\rR\x05group\"\xff\x01\n" +
 	"\x04Open\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x12\n" +
 	"\x04room\x18\x02 \x01(\x04R\x04room\x12\x16\n" +
@@ -3054,7 +3062,8 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\n" +
 	"request_id\x18\x06 \x01(\fR\trequestId\x12 \n" +
 	"\vtraceparent\x18\a \x01(\fR\vtraceparent\x12\x19\n" +
-	"\blease_ms\x18\b \x01(\rR\aleaseMs\"\xbd\x01\n" +
+	"\blease_ms\x18\b \x01(\rR\aleaseMs\x12(\n" +
+	"\x10starved_lease_ms\x18\t \x01(\rR\x0estarvedLeaseMs\"\xbd\x01\n" +
 	"\x05Chunk\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12\x16\n" +
 	"\x06tokens\x18\x02 \x01(\x04R\x06tokens\x12.\n" +

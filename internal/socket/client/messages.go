@@ -21,7 +21,8 @@ func message(c engine.Call) *api.ToNode {
 	case engine.Open:
 		return &api.ToNode{Body: &api.ToNode_Open{Open: &api.Open{
 			Handle: uint64(c.Handle), Room: c.Room, Length: c.Length, Hash: []byte(c.Hash), LimitMs: milliseconds(c.Limit),
-			RequestId: []byte(c.Label.RequestID), Traceparent: []byte(c.Label.Traceparent), LeaseMs: milliseconds(c.Lease),
+			RequestId: []byte(c.Label.RequestID), Traceparent: []byte(c.Label.Traceparent),
+			LeaseMs: milliseconds(c.Lease), StarvedLeaseMs: milliseconds(c.StarvedLease),
 		}}}
 	case engine.Chunk:
 		return &api.ToNode{Body: &api.ToNode_Chunk{Chunk: &api.Chunk{

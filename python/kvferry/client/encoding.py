@@ -122,10 +122,20 @@ def done(orders: Sequence[int], error: str) -> Any:
     return ToNode(done={"orders": orders, "error": error.encode(errors="replace")[: limits.ERROR_BYTES].decode(errors="ignore")})
 
 
-def open(handle: int, room: int, length: int, hash: bytes, limit: float, label: Label, lease: float | None = None) -> Any:
+def open(
+    handle: int,
+    room: int,
+    length: int,
+    hash: bytes,
+    limit: float,
+    label: Label,
+    lease: float | None = None,
+    starved_lease: float | None = None,
+) -> Any:
     return ToNode(
         open={
             "lease_ms": 0 if lease is None else _milliseconds(lease, "lease"),
+            "starved_lease_ms": 0 if starved_lease is None else _milliseconds(starved_lease, "starved_lease"),
             "handle": handle,
             "room": _room(room),
             "length": _tokens("length", length),

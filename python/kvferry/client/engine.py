@@ -126,7 +126,15 @@ class Engine:
         return cls(link)
 
     def open(
-        self, number: int, *, length: int, hash: bytes = b"", limit: float = 300.0, label: Label = NO_LABEL, lease: float | None = None
+        self,
+        number: int,
+        *,
+        length: int,
+        hash: bytes = b"",
+        limit: float = 300.0,
+        label: Label = NO_LABEL,
+        lease: float | None = None,
+        starved_lease: float | None = None,
     ) -> Room:
         """Opens a room for a request on this rank. (prefill)
 
@@ -137,12 +145,13 @@ class Engine:
         label: the request's ID and trace context, for the node's log, commands and traces.
         lease: seconds, at least 3, after the last chunk or decode's last `expect`, until the room fails if decode has no pages for it.
             Without a lease, the pages of a request that its router forgets stay until the limit.
+        starved_lease: takes the place of `lease` while the engine is `starved`.
         """
 
         return self._begin(
             number,
             limit,
-            lambda handle: encoding.open(handle, number, length, hash, limit, label, lease),
+            lambda handle: encoding.open(handle, number, length, hash, limit, label, lease, starved_lease),
             lambda reason: (encoding.decline(next(self._handles), number, Prefill(), reason),),
         )
 

@@ -49,9 +49,17 @@ class StagedEngine(Engine):
         _engines.add(self)
 
     def open(
-        self, number: int, *, length: int, hash: bytes = b"", limit: float = 300.0, label: Label = NO_LABEL, lease: float | None = None
+        self,
+        number: int,
+        *,
+        length: int,
+        hash: bytes = b"",
+        limit: float = 300.0,
+        label: Label = NO_LABEL,
+        lease: float | None = None,
+        starved_lease: float | None = None,
     ) -> Room:
-        node_room = super().open(number, length=length, hash=hash, limit=limit, label=label, lease=lease)
+        node_room = super().open(number, length=length, hash=hash, limit=limit, label=label, lease=lease, starved_lease=starved_lease)
         if node_room.state is State.FAILED:
             return node_room
         with self._lock:

@@ -29,7 +29,7 @@ ONCE = ("register_kv_caches", "on_kv_cache_ready", "shutdown")
 # How long a node stays suspended.
 SUSPENDED_S = 2
 # These evict requests that never reach decode, or that block others. Otherwise the random test would take minutes.
-IMPATIENT = {"VLLM_LEASE_SECONDS": 3, "VLLM_DEADLOCK_SECONDS": 0.3, "VLLM_GRANT_SECONDS": 0.1}
+IMPATIENT = {"VLLM_LEASE_SECONDS": 3, "VLLM_SHORT_LEASE_SECONDS": 3, "VLLM_DEADLOCK_SECONDS": 0.3, "VLLM_GRANT_SECONDS": 0.1}
 # Prompts of this length fill the cache, and twice as many must wait.
 LONG, FILLING = LONGEST - 20, BLOCKS * BLOCK // LONGEST - 1
 

@@ -19,8 +19,8 @@ from .servers import BLOCK, LONGEST, Pair, Role
 AT_ONCE = 8
 # From 5 to 500 tokens.
 LENGTHS = tuple(5 + 43 * number % 496 for number in range(24))
-# A slow way through a router, just within the lease.
-LATE_S = 25
+# A decode server may compile a kernel for this long. It is more than the lease of a prefill server that lacks blocks.
+LATE_S = 35
 # The cache of one token of WIDE_HEADS: keys and values, in float32.
 TOKEN_BYTES = 2 * WIDE_HEADS.layers * WIDE_HEADS.key_value_heads * WIDE_HEADS.head_size * 4
 # Killed nodes restart within a second, and must then find each other again.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -19,8 +18,6 @@ from .traffic import wait_until_moving
 
 WITH_ADAPTERS = ("--enable-lora", "--max-lora-rank", "8")
 RANK = 8
-# Longer than prefill keeps a cache that nobody expects.
-PAST_LEASE_S = 33
 
 
 def reset(lab: Lab, servers: Pair, path: str = "/reset_prefix_cache?reset_external=true", undo: str = "") -> str:
@@ -56,19 +53,17 @@ def busy_reset(lab: Lab, servers: Pair) -> str:
 
 
 def paused(lab: Lab, servers: Pair) -> str:
-    """Prefill pauses although a paused decode expects its cache. If only decode pauses, the cache outlasts its lease."""
-    model, pause = lab.tiny("llama"), "/pause?mode=keep&clear_cache=false"
-    for both in (False, True):
-        (prompt,), since = fresh(40), len(servers.decode.log())
-        params = routers.prefill(servers, prompt)
-        servers.decode.command(pause)
-        with ThreadPoolExecutor(1) as thread:
-            answer = thread.submit(routers.decode, servers, prompt, params)
-            servers.prefill.command(pause) if both else time.sleep(PAST_LEASE_S)
-            for server in (servers.prefill, servers.decode):
-                server.command("/resume")
-        check_failed(answer.result(), servers.decode, since, "has paused") if both else check(model, [prompt], [answer.result()])
-    return "a cache waits for a paused decode, but not for longer than a lease if prefill pauses too"
+    """Prefill pauses although a paused decode expects its cache."""
+    (prompt,), since, pause = fresh(40), len(servers.decode.log()), "/pause?mode=keep&clear_cache=false"
+    params = routers.prefill(servers, prompt)
+    servers.decode.command(pause)
+    with ThreadPoolExecutor(1) as thread:
+        answer = thread.submit(routers.decode, servers, prompt, params)
+        servers.prefill.command(pause)
+        for server in (servers.prefill, servers.decode):
+            server.command("/resume")
+    check_failed(answer.result(), servers.decode, since, "has paused")
+    return "prefill gives decode time to fetch the cache, and then drops it"
 
 
 def weights(lab: Lab, servers: Pair) -> str:

@@ -106,7 +106,7 @@ def watch_core(scheduler: Scheduler, updates: Updates, execute: Callable[[Any, S
         if call["clear_cache"] and call.get("reset_connector", True):
             scheduler.release("the server has paused, and its caches were reset", lasts=True)
         else:
-            scheduler.release("the server has paused, and decode has not fetched the cache", limits.VLLM_LEASE_SECONDS, lasts=True)
+            scheduler.release("the server has paused, and decode has not fetched the cache", limits.VLLM_SHORT_LEASE_SECONDS, lasts=True)
 
     def before_reset(call: dict[str, Any]) -> None:
         """vLLM resets no cache while blocks are in use, and only a step frees those of rooms that have ended."""

@@ -23,9 +23,14 @@ class Sender:
 
     def open(self, call: Open) -> None:
         """Opens a room."""
-        prompt, lease = call.prompt, limits.VLLM_LEASE_SECONDS
         self._rooms[call.ticket] = self.engine.open(
-            call.room, length=prompt.length, hash=prompt.hash, limit=self._limit, label=prompt.label, lease=lease
+            call.room,
+            length=call.prompt.length,
+            hash=call.prompt.hash,
+            limit=self._limit,
+            label=call.prompt.label,
+            lease=limits.VLLM_LEASE_SECONDS,
+            starved_lease=limits.VLLM_SHORT_LEASE_SECONDS,
         )
 
     def send(self, call: Send) -> None:
