@@ -20,8 +20,8 @@ type directPlan struct {
 	refuses     bool   // the NICs refuse some probes
 }
 
-// exports selects half of the runs with rings.
-func exports(seed uint64) bool { return seed/(2*namingEvery)%2 == 1 }
+// exports selects half of the runs with rings, both of the extended ones and of the others.
+func exports(seed uint64) bool { return seed/(8*namingEvery)%2 == 1 }
 
 func drawDirect(rng *rand.Rand) directPlan {
 	return directPlan{exported: true, pieceBytes: pick[uint64](rng, 1, 2, 3, 4), garbledFrom: pick[uint64](rng, 0, 0, 0, 1, 2, 3), refuses: rng.IntN(4) == 0}
