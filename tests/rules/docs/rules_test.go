@@ -57,6 +57,7 @@ var commandRules = []rule{
 
 	{match: `pip install \.$`, ci: "scripts/python-checks"},
 	{match: `python -m kvferry.compatibility`, ci: "scripts/engines sglang starts"},
+	{match: `python -m kvferry.selftest --device cuda$`, ci: "scripts/engines sglang --device simulated selftest"},
 	{page: "README.md", match: `python -m sglang`, ci: "scripts/engines sglang quick-start"},
 	{page: "docs/engines.md", match: `(\w+=\S+ )?vllm`, ci: "scripts/engines vllm quick-start"},
 }
