@@ -18,7 +18,6 @@ import torch
 from simulated_gpu import runtime
 
 from kvferry import Engine, node
-from kvferry.memory import DmaBuf
 
 from ... import tiny
 from ..servers import KVFERRY
@@ -70,7 +69,7 @@ def main(folder: Path) -> None:
         _loop(engine, connector._worker, model, seed=1)
         assert engine.reset_prefix_cache(reset_connector=True), "blocks are in use, although decode has their caches"
         pinned = runtime.totals(0)[2]
-        exports = [weakref.ref(one) for one in gc.get_objects() if type(one) is DmaBuf]
+        exports = [weakref.ref(one) for each in connector._worker._engines() for one in each._link._files]
         assert exports and pinned <= 256 << 20, f"both roles have {len(exports)} exports, and have pinned {pinned} bytes"
         gc.disable()
         connector.unregister_kv_caches()  # as before vLLM takes the cache's memory away
