@@ -113,9 +113,9 @@ def check(hybrid: Hybrid, folder: Path) -> None:
     make(hybrid, folder)
     pair = Pair(str(folder), **hybrid.options)
     try:
-        asked = prompts(seed=1)
+        # Nothing moves for a prompt of one token, and on CPUs vLLM's answers to it and to others then depend on their batch.
+        asked = [prompt for prompt in prompts(seed=1) if len(prompt) > 1]
         loaded, right = pair.ask(asked)
-        # A prompt of one token counts as loaded: decode computes only that token.
         assert loaded == len(asked), f"of {len(asked)} prompts {loaded} were loaded"
         assert right >= hybrid.least * len(asked), f"of {len(asked)} answers {right} match a single engine's"
         pair.decode.call(hybrid.fault)
