@@ -130,8 +130,13 @@ class DmaBuf:
         """Takes ownership of fd. offset: of the region's first byte in the dma-buf. pci: as in `Exported`."""
         self.fd, self.offset, self.pci = fd, offset, pci
 
-    def __del__(self) -> None:
-        os.close(self.fd)
+    def close(self) -> None:
+        """Ends this process's hold on the memory, which its engine may give back to the driver."""
+        fd, self.fd = self.fd, -1
+        if fd >= 0:
+            os.close(fd)
+
+    __del__ = close
 
 
 @dataclass(eq=False)

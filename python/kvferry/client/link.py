@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from .. import limits
-from ..memory import Exported, Private, Region
+from ..memory import DmaBuf, Exported, Private, Region
 from ..pair import Pair, Reason
 from ..room import Cause, Held, Offer, Pages, Prefill, Room, State
 from . import encoding
@@ -128,7 +128,9 @@ class Link:
             tenure.close()
         if self._ring is not None:
             self._ring.close()
-        self._files = []  # a dma-buf would keep memory that the engine gives back to its driver
+        for file in self._files:
+            if isinstance(file, DmaBuf):
+                file.close()
         with self._lock:
             os.close(self._wake)
         self.ended.set()

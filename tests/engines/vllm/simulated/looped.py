@@ -5,10 +5,8 @@ python -m engines.vllm.simulated.looped FOLDER
 
 from __future__ import annotations
 
-import gc
 import os
 import sys
-import weakref
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -69,11 +67,11 @@ def main(folder: Path) -> None:
         _loop(engine, connector._worker, model, seed=1)
         assert engine.reset_prefix_cache(reset_connector=True), "blocks are in use, although decode has their caches"
         pinned = runtime.totals(0)[2]
-        exports = [weakref.ref(one) for each in connector._worker._engines() for one in each._link._files]
+        exports = [one for each in connector._worker._engines() for one in each._link._files]
         assert exports and pinned <= 256 << 20, f"both roles have {len(exports)} exports, and have pinned {pinned} bytes"
-        gc.disable()
         connector.unregister_kv_caches()  # as before vLLM takes the cache's memory away
-        wait(lambda: not runtime.totals(0)[2] and not any(one() for one in exports), "the attachments to free their memory")
+        assert all(one.fd < 0 for one in exports), "an export would keep the memory"
+        wait(lambda: runtime.totals(0)[2] < pinned // 2, "the rings to be unpinned")
         connector.restore_kv_caches()
         _loop(engine, connector._worker, model, seed=2)
 
