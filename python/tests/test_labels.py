@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-import test_vllm_rooms
 from conftest import Node, Pair, until
 from kvferry import Label, Pages, Prefill, State
 from kvferry.client import encoding
-from kvferry.vllm.prompt import Prompt, describe
+from kvferry.vllm.prompt import describe
+from test_vllm_rooms import PROMPT, Workers
 from test_vllm_scheduler import request
 
 
@@ -35,19 +36,17 @@ def test_a_room_completes_with_any_label(pair: Pair, given: Any, logged: str) ->
         wait_for_id(node, logged)
 
 
-@pytest.mark.parametrize("early", [0, 5])
-def test_decode_logs_its_own_request_id_unless_the_cache_is_fetched_early(tmp_path: Path, early: int) -> None:
-    pair = test_vllm_rooms.Pair(tmp_path, early)
+def test_each_vllm_worker_gives_its_own_request_id(tmp_path: Path) -> None:
+    workers = Workers(tmp_path)
     try:
-        test_vllm_rooms.send(pair, 1, Prompt(8, b"h", Label("at-prefill")), [1, 2], [8])
-        if early:
-            pair.ended(pair.prefill)
-        test_vllm_rooms.receive(pair, 1, Prompt(8, b"h", Label("at-decode")), [5, 6])
-        assert pair.finished() == ({"d"}, set())
-        wait_for_id(pair.nodes[0], "at-prefill")
-        wait_for_id(pair.nodes[1], "at-prefill" if early else "at-decode")
+        workers.renew(replace(PROMPT, label=Label("at-prefill")))
+        workers.send()
+        workers.receive(prompt=replace(PROMPT, label=Label("at-decode")))
+        assert workers.end()
+        wait_for_id(workers.nodes[0], "at-prefill")
+        wait_for_id(workers.nodes[1], "at-decode")
     finally:
-        pair.close()
+        workers.close()
 
 
 def test_the_trace_header_of_a_vllm_request_is_sent() -> None:

@@ -43,14 +43,14 @@ class Workers:
         ]
         until(lambda: all(any(pair.ready for pair in engine.pairs.values()) for engine in self.engines))
 
-    def renew(self):
+    def renew(self, prompt=PROMPT):
         self.sent, self.received, tables = Numbers(), Numbers(), Tables(TOKENS, 1, [0])
         self.sender, self.receiver = (
             Sender(self.engines[0], tables, self.sent, 60),
             Receiver(self.engines[1], tables, self.received, SETUP, True),
         )
         self.room, self.target[:] = next(numbers), 0
-        self.sender.open(Open(7, self.room, PROMPT))
+        self.sender.open(Open(7, self.room, prompt))
 
     def send(self, blocks=SOURCE):
         self.sender.send(Send(7, "there", PROMPT.length, blocks))
@@ -66,14 +66,17 @@ class Workers:
         assert found[-1][0] == {"here"} and not self.sender.finished() and self.receiver.finished() == (set(), set())
         return not found[-1][1]
 
+    def close(self):
+        for engine, node in zip(self.engines, self.nodes, strict=True):
+            engine.close()
+            node.kill()
+
 
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory):
     made = Workers(tmp_path_factory.mktemp("workers"))
     yield made
-    for engine, node in zip(made.engines, made.nodes, strict=True):
-        engine.close()
-        node.kill()
+    made.close()
 
 
 @pytest.fixture

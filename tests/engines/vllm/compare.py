@@ -139,7 +139,8 @@ def _fleets(lab: Lab) -> Iterator[list[Fleet]]:
             decode = Role(lab.model(MUCH_CACHE), options=OPTIONS, environment=UNBOUND, connector=failing)
             prefill = Role(decode.model, options=(*OPTIONS, "--max-num-seqs", "128"), environment=UNBOUND, connector=failing)
             fleets.append(Fleet(name, lab.servers(name, prefill, decode, decode)))
-            fleets[-1].signal(signal.SIGSTOP)
+        for fleet in fleets:
+            fleet.signal(signal.SIGSTOP)
         yield fleets
     finally:
         for fleet in fleets:
