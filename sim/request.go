@@ -214,11 +214,19 @@ func (r *request) advance() {
 		r.sim.result.Complete++
 	case r.mayBeShed && failed.cause.GetKind() == messages.CauseKind_CAUSE_NO_CAPACITY && !strings.Contains(failed.cause.GetText(), "expired"):
 		r.sim.covered.add(coverShed)
+	case r.sim.usedUpPosts(failed.cause):
 	case r.mustComplete:
 		r.sim.fail("not-complete", "room %s failed at %s although no fault was injected: %s", r.room, failed.place, failed.cause.GetText())
 	case !r.sim.healed:
 		r.sim.later(r.sim.between(10*time.Millisecond, 400*time.Millisecond), r.retry)
 	}
+}
+
+// usedUpPosts reports whether a stuck NIC explains a failure. A ring revokes a grant for each part. Each one
+// that stays open costs a fence, and so a post of every write that is under way.
+func (sim *simulation) usedUpPosts(cause *messages.Cause) bool {
+	limits, _ := sim.plan.limits.Resolve() // the engines have accepted them
+	return sim.plan.rings.any() && sim.stuckGrants >= limits.Posts && strings.Contains(cause.GetText(), "times and did not land")
 }
 
 // follow calls the second side when the first is ready. If the first side fails before that, it skips the second.

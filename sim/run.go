@@ -47,6 +47,7 @@ type simulation struct {
 	loseNext      func(*messages.Envelope) bool // selects one envelope that is lost; may be nil
 	writeDelay    time.Duration                 // extra travel time of every write
 	stickGrants   bool                          // every revoke on a stuck NIC leaves its grant open
+	stuckGrants   int                           // revokes that have left their grants open
 	slowReceiver  *host                         // the host that the slowHost fault affects
 	lastOld       time.Duration                 // when the last message that is out of order arrives
 	handshakeLoss int                           // see spares

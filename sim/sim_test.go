@@ -27,6 +27,18 @@ func TestSeedsBreakNoRule(t *testing.T) {
 	t.Logf("%d events, %d attempts, %d complete, %d failed", events, rooms, complete, failed)
 }
 
+// In these runs a stuck NIC keeps three slots of a ring open, one after another, under the same write.
+func TestAStuckNICMayUseUpTheAttemptsOfAWrite(t *testing.T) {
+	for _, seed := range []uint64{319622, 504138} {
+		Many(t.Context(), seed, 1, Options{}, func(r Result) bool {
+			if r.Failed != nil {
+				t.Errorf("seed %d: %v", r.Seed, r.Failed)
+			}
+			return true
+		})
+	}
+}
+
 // A mistaken chunk may name its pages as if they held later tokens. If a second mistake omitted the correct
 // pages for those tokens, the page table would look consistent, and no node could detect either mistake.
 func TestACallersSecondMistakeDoesNotHideShiftedPages(t *testing.T) {
