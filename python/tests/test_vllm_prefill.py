@@ -90,6 +90,10 @@ def test_the_lease_of_a_list_begins_when_its_answer_can_leave(end):
     elif end == "granted":
         server.scheduler.hear(News([0], []), [])
     elif end == "no blocks":
+        server.owner.running = True
+        server.scheduler.match(second.request_id, 0)
+        assert server.step() == [], "a step in flight may yet free blocks"
+        server.owner.running = False
         server.scheduler.match(second.request_id, 0)
     else:
         server.scheduler.release("reset")

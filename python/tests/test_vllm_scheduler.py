@@ -64,6 +64,10 @@ class Owner:
         self.failed: dict[str, str] = {}
         self.unloaded: list[str] = []
         self.emptied = 0
+        self.running = False
+
+    def runs(self) -> bool:
+        return self.running
 
     def fail(self, name: str, reason: str) -> None:
         self.failed[name] = reason
@@ -137,7 +141,7 @@ def test_a_failed_load_is_not_tried_again() -> None:
     made = server.new("a", 11, FROM)
     server.schedule(made)
     server.step()
-    assert server.schedule(made) == 0
+    assert [server.schedule(made), server.schedule(made)] == [None, 0], "it first goes behind the requests that hold blocks"
     server.finish(made)
     assert server.step() == []
 

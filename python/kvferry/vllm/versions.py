@@ -164,7 +164,9 @@ def _scheduling() -> list[Reliance]:
         *members("vllm.v1.core.block_pool", "BlockPool", "blocks null_block"),
         *uses("vllm.v1.core.kv_cache_utils", "generate_block_hash_extra_keys", "cache_salt"),
         *defines("vllm.v1.core.sched.interface", "SchedulerInterface"),
-        *members(_SCHEDULER, "Scheduler", "requests kv_cache_manager finish_requests update_from_output recompute_kv_load_failures"),
+        *members(
+            _SCHEDULER, "Scheduler", "requests running kv_cache_manager finish_requests update_from_output recompute_kv_load_failures"
+        ),
         *uses(_SCHEDULER, "Scheduler._update_waiting_for_remote_kv", "failed_recving_kv_req_ids finished_recving_kv_req_ids"),
         *uses(_CORE, "EngineCore.step", "update_from_output"),
         *uses(_CORE, "EngineCore.step_with_batch_queue", "update_from_output"),
@@ -247,4 +249,3 @@ CONTRACT = Contract(
         ],
     },
 )
-TESTED = tuple(CONTRACT.versions)

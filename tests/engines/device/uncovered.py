@@ -12,7 +12,7 @@ from .mutants import Mutant
 # Functions and methods that wait for GPU work, mark it, or choose a stream or device.
 CALLS = {"synchronize", "query", "wait_event", "wait_stream", "record", "record_event", "record_stream"}
 CALLS |= {"stream", "set_stream", "current_stream", "default_stream", "Stream", "ExternalStream", "set_device"}
-CALLS |= {"now", "wait_for_copies", "beside_captures"}
+CALLS |= {"now", "beside_captures"}
 # Other things have methods with these names too. A call with more arguments is not one of an event.
 MOST_ARGUMENTS = {"record": 1, "query": 0}
 # Classes that take events or streams, with the position and the name of that argument.

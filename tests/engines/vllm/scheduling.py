@@ -257,6 +257,15 @@ class Cases(Both):
         for name, prompt in zip(names, prompts, strict=True):
             self.take((prompt, self.until(self.prefill, name)))
 
+    def failed_loads(self) -> None:
+        """Several loads fail together. The first request needs the blocks that the others still hold to compute its prompt."""
+        both = Both(self._model, SEVERAL, ahead=1)
+        gone = FROM_PREFILL | {"remote_engine_id": "gone"}
+        asked = [(both.prompt(length), gone | {"remote_request_id": str(length)}) for length in (LONGEST - CHUNK - 1, 2, 200, BLOCK)]
+        for name in [both.ask(both.decode, *each) for each in asked]:
+            both.until(both.decode, name)
+        both.check_free()
+
     def full_caches(self) -> None:
         """Both sides get more requests than their caches hold, in opposite orders. They neither deadlock nor lose a cache."""
         asked = [(self.prompt(LONG), {"transfer_id": secrets.token_hex()}) for _ in range(2 * FILLING + 1)]
@@ -275,7 +284,8 @@ def main(model: str, names: Sequence[str]) -> None:
         cases.moves, cases.short, cases.both_at_once, cases.in_turn_with_an_id, cases.prefill_preempted, cases.decode_preempted,
         cases.prefix, cases.poisoned,
         cases.windows, cases.several_groups, cases.state, cases.planned_ahead, cases.at_random, cases.two_answers, cases.two_prompts,
-        cases.leaves_in_queue, cases.leaves_while_loading, cases.wrong_params, cases.full_cache, cases.full_caches, cases.node_suspended,
+        cases.leaves_in_queue, cases.leaves_while_loading, cases.wrong_params, cases.full_cache, cases.full_caches,
+        cases.failed_loads, cases.node_suspended,
         cases.node_killed, cases.moves, cases.withheld_tokens,
     ]  # fmt: skip
     asked = [getattr(cases, name) for name in names] or every

@@ -32,6 +32,9 @@ class Owner(Protocol):
     def unload(self, name: str, reason: str) -> None:
         """Treats a request's load as failed, even if it has succeeded. Does nothing if the request has begun to run."""
 
+    def runs(self) -> bool:
+        """Reports whether a request is running. It may be in a step whose result has yet to come."""
+
     def empty_prefix_cache(self) -> None:
         """Keeps later requests from using any block that is already computed or loaded."""
 
@@ -125,7 +128,7 @@ class Scheduler:
             del self._without_media[name]
             self._owner.fail(name, "only prefill has its media, and decode would have to compute their tokens")
         starved, self._lacks_blocks = self._lacks_blocks and self.holds, False
-        self._sends.step(starved and not first, starved and self._receives.waits, self._clock())
+        self._sends.step(starved and not self._owner.runs(), starved and self._receives.waits, self._clock())
         return self.take_calls(), starved
 
     def take_calls(self) -> list[Call]:

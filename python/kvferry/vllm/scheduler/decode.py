@@ -80,8 +80,13 @@ class Receives:
     def match(self, name: str, computed: int) -> int | None:
         """Returns how many tokens can be loaded after the `computed` ones, or None to ask again later."""
         request = self._requests.get(name)
-        if request is None or request.state is not _State.WAITS:
+        if request is None or request.state is _State.OVER:
             return 0
+        if request.state is _State.LOADS:
+            # vLLM asks again only if the load has failed. It has freed the blocks, but has left the request ahead of those that
+            # hold some, and would never reach them if this one lacks blocks. None sends it back to the queue.
+            self._end(name, request, "its load has failed")
+            return None
         room = request.room
         if room.loading not in ("", name):
             return None  # after the other load, shared tokens will be in the prefix cache

@@ -55,6 +55,9 @@ class VllmScheduler:
             if not scheduler.recompute_kv_load_failures:
                 self.fail(name, reason)
 
+    def runs(self) -> bool:
+        return bool(self._scheduler.running)
+
     def empty_prefix_cache(self) -> None:
         # Unlike vLLM's reset, eviction also works while requests hold blocks.
         manager = self._scheduler.kv_cache_manager

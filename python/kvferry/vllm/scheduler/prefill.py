@@ -60,7 +60,7 @@ class Sends:
         self.decodes = False  # the server also loads the caches of others, so all its prompts need the allowance
         self._ahead: set[_Room] = set()  # within the allowance
         self._is_spent = False  # a request has waited for the allowance in this step, and later ones may not pass it
-        self._moved = 0.0  # when a step last computed something or had blocks to spare, or a grant came
+        self._moved = 0.0  # when the server was last not stuck, or a grant came
 
     @property
     def holds(self) -> bool:
@@ -115,7 +115,7 @@ class Sends:
     def step(self, is_stuck: bool, has_loads: bool, now: float) -> None:
         """Ends the planning of a step.
 
-        is_stuck: it computes nothing, because vLLM has no blocks for the next request.
+        is_stuck: vLLM has no blocks for the next request, and runs none that could free some.
         has_loads: requests in this server's queue need blocks for the caches of other servers.
         """
         self._is_spent = False
