@@ -41,7 +41,7 @@ class Component:
     layers: Sequence[int]  # the model layers that have this component, ascending, numbered from 0
     heads: int  # of the whole model; 1 for a latent
     head_bytes: int  # of one row of one head
-    dtype: str  # bf16, f16, f32, fp8_e4m3, fp8_e5m2, int8 or uint8
+    dtype: str  # bf16, f16, f32, fp8_e4m3, fp8_e4m3fnuz (AMD's), fp8_e5m2, int8 or uint8
     slot: bool = False  # True: per-request state in slots; False: per-token rows in pages
     optional: bool = False  # sent if both sides have it
     row_tokens: int = 1
@@ -51,6 +51,10 @@ class Component:
     # one slot. Any other group has its own table and page size; if it holds state, its table lists one page, the slot.
     # Groups other than 0 may lie in the same memory, if only pages with the same number overlap.
     group: int = 0
+    open_row: bool = False  # with row_tokens above 1: the last row of a request is sent even if it is incomplete
+    chunked: bool = False  # the window begins at the last multiple of `window`, as in chunked local attention
+    # Every CP rank holds all tokens, whatever the instance's cp_split. It may differ between the sides, but not within a page table.
+    unsplit: bool = False
 
 
 @dataclass(frozen=True)
