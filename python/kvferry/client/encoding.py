@@ -67,7 +67,7 @@ def attach(
                 "id": model.id,
                 "revision": model.revision,
                 "facts": [{"name": name, "value": value} for name, value in sorted(model.facts.items())],
-                "components": [vars(component) for component in model.components],
+                "components": [{name: value for name, value in vars(component).items() if value is not False} for component in model.components],
             },
             "tensors": [
                 {
