@@ -155,6 +155,9 @@ SAFETENSORS_HEADER_BYTES = 100_000_000
 # The part of an HTTP error that the other side's answer repeats. An error may quote the whole prompt.
 REFUSAL_CHARACTERS = 400
 
+# The longest value of a fact that a node accepts: see kv/validate.go.
+FACT_CHARACTERS = 256
+
 # A failed room is quiet within milliseconds unless a node is dead or frozen. A scheduler that waits longer says why.
 QUIET_WARNING_SECONDS = 1.0
 

@@ -1,0 +1,66 @@
+"""Reads public deployments, and holds what the plug-ins make of them against `kvferry check`."""
+
+from __future__ import annotations
+
+import csv
+import json
+import subprocess
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+FILE = Path(__file__).parents[3] / "shared" / "data" / "recipes.csv"
+# The card that stands for the column "hardware" is the first of these that the column names.
+CARDS = {"MI355X": "mi355x", "AMD": "mi300x", "GB300": "gb300", "GB200": "gb200", "B200": "b200", "H200": "h200", "A100": "a100", "": "h100"}
+
+
+@dataclass(frozen=True)
+class Recipe:
+    """A prefill and a decode server, as people start them."""
+
+    id: str
+    engine: str  # "sglang" or "vllm"
+    model: str  # as `kvferry check` takes it
+    prefill: str  # the server's flags
+    decode: str
+    gpus: tuple[str, str] = ("h100", "h100")  # of prefill and of decode
+    refused: str = ""  # words that the refusal must contain; "": the cache must move
+
+
+def read(engine: str) -> list[Recipe]:
+    """Returns the public deployments of an engine, or none if the file is missing, as in a clone."""
+    if not FILE.exists():
+        return []
+    with FILE.open(newline="") as file:
+        rows = [row for row in csv.DictReader(file) if row["engine"].lower() == engine]
+    cards = [next(card for name, card in CARDS.items() if name in row["hardware"]) for row in rows]
+    return [
+        Recipe(row["id"], engine, row["model"], row["prefill_flags"], row["decode_flags"], (card, card))
+        for row, card in zip(rows, cards, strict=True)
+    ]
+
+
+def disagreement(program: Path | str, recipe: Recipe, refusal: str) -> str:
+    """Returns what is wrong with a plug-in's verdict or with that of `kvferry check`, or "".
+
+    refusal: why a server did not start or the two did not pair; "": the cache moved.
+    """
+    if bool(refusal) != bool(recipe.refused) or recipe.refused not in refusal:
+        return f"{recipe.id}: got {refusal or 'no refusal'}, want {f'a refusal with {recipe.refused!r}' if recipe.refused else 'none'}"
+    flags = {"engine": recipe.engine, "model": recipe.model, "prefill-flags": recipe.prefill, "decode-flags": recipe.decode}
+    flags |= dict(zip(("prefill-gpu", "decode-gpu"), recipe.gpus, strict=True))
+    command = [str(program), "check", "-o", "json", *(f"--{name}={value}" for name, value in flags.items())]
+    done = subprocess.run(command, check=False, capture_output=True, text=True)
+    if done.returncode not in (0, 2):
+        return f"{recipe.id}: kvferry check failed: {done.stderr.strip()}"
+    reasons = [reason["text"] for reason in json.loads(done.stdout)["reasons"]]
+    if bool(reasons) != bool(refusal):
+        return f"{recipe.id}: kvferry check says {reasons or 'that they work together'}, the plug-in {refusal or 'moves the cache'}"
+    return ""
+
+
+def summary(public: Sequence[Recipe], own: Sequence[Recipe]) -> str:
+    """Returns the last line of a test in which all of these had the right verdict."""
+    first = f"{len(public)} public deployments move their caches" if public else "public deployments skipped: ../shared/data is missing"
+    refused = sum(bool(recipe.refused) for recipe in own)
+    return f"{first}; of other cases {len(own) - refused} move and {refused} are refused; kvferry check agrees with all"
