@@ -47,8 +47,10 @@ func (i *Instance) AppendCanonical(b []byte) []byte {
 	for _, c := range i.Model.Components {
 		e.str(c.Name)
 		kind := uint64(c.Kind)
-		if c.OpenRow { // if OpenRow is unset, nodes that do not support OpenRow compute the same hash
-			kind += 1 << 8
+		for bit, set := range [...]bool{c.OpenRow, c.Chunked, c.Unsplit} {
+			if set { // if a flag is unset, nodes that do not know it compute the same hash
+				kind += 1 << (8 + bit)
+			}
 		}
 		e.u64(kind + uint64(c.Group)<<16) // likewise for group 0
 		e.ints(c.Layers)

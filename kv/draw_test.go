@@ -42,9 +42,9 @@ func drawModel(t *rapid.T) Model {
 	}
 	if has("windows") {
 		window := uint64(rapid.IntRange(1, 60).Draw(t, "window"))
-		layers := some("swa")
+		layers, chunked := some("swa"), has("chunks")
 		for _, name := range []string{"swa.k", "swa.v"} {
-			add(Component{Name: name, Kind: Paged, Layers: layers, Heads: 2 * heads, Window: window})
+			add(Component{Name: name, Kind: Paged, Layers: layers, Heads: 2 * heads, Window: window, Chunked: chunked})
 		}
 		if has("another window") {
 			add(Component{Name: "local", Kind: Paged, Layers: some("local"), Heads: heads, Window: window + 7})
@@ -59,6 +59,10 @@ func drawModel(t *rapid.T) Model {
 	}
 	if has("values in groups of tokens") {
 		add(Component{Name: "groups", Kind: Paged, Layers: some("groups"), Heads: heads, RowTokens: 8, OpenRow: true})
+	}
+	if has("whole pages in a window") {
+		add(Component{Name: "pages", Kind: Paged, Layers: some("pages"), Heads: heads, RowTokens: 8, OpenRow: true,
+			Window: uint64(rapid.IntRange(1, 30).Draw(t, "window of pages")), Chunked: has("chunks of pages"), Group: 9})
 	}
 	if has("state") {
 		add(Component{Name: "ssm", Kind: Slot, Layers: some("ssm"), Heads: heads})
@@ -83,9 +87,19 @@ func withDraft(t *rapid.T, m Model, side string) Model {
 	return m
 }
 
+// unsplitSome marks random components of one side as unsplit, and gives each a group of its own.
+func unsplitSome(t *rapid.T, m Model, side string) {
+	for n := range m.Components {
+		if c := &m.Components[n]; c.Kind == Paged && c.Tensor == "" && rapid.IntRange(0, 5).Draw(t, side+" splits "+c.Name) == 5 {
+			c.Unsplit, c.Group = true, uint32(10+n)
+		}
+	}
+}
+
 // drawInstance generates an instance of the model, laid out by a Deployment or with arbitrary strides.
 func drawInstance(t *rapid.T, m Model, side string, page uint32, tokens uint64) *Instance {
 	m = withDraft(t, m, side)
+	unsplitSome(t, m, side)
 	var tps []int
 	for tp := 1; tp <= 8; tp++ {
 		if !slices.ContainsFunc(m.Components, func(c Component) bool { return !dividesOver(c.Heads, tp) }) {

@@ -15,6 +15,7 @@ var dtypes = [...]struct {
 	{F16, "f16", 2},
 	{F32, "f32", 4},
 	{FP8E4M3, "fp8_e4m3", 1},
+	{FP8E4M3FNUZ, "fp8_e4m3fnuz", 1},
 	{FP8E5M2, "fp8_e5m2", 1},
 	{INT8, "int8", 1},
 	{UINT8, "uint8", 1},
@@ -42,7 +43,7 @@ func (d DType) Bytes() uint64 {
 // dtypeAliases maps the names used by engines and torch to element types.
 var dtypeAliases = map[string]DType{
 	"bfloat16": BF16, "float16": F16, "fp16": F16, "half": F16, "float32": F32, "fp32": F32, "float": F32,
-	"fp8": FP8E4M3, "float8_e4m3fn": FP8E4M3, "float8_e5m2": FP8E5M2,
+	"fp8": FP8E4M3, "float8_e4m3fn": FP8E4M3, "float8_e4m3fnuz": FP8E4M3FNUZ, "float8_e5m2": FP8E5M2,
 }
 
 // ParseDType parses the name of an element type, ignoring case. It also accepts the aliases that

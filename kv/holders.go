@@ -44,7 +44,7 @@ func (i *Instance) perDP() int { return i.PP * i.CP * i.TP }
 // parts returns the number of parts into which the CP ranks divide a component's rows, or 1 if
 // each rank holds all rows.
 func (i *Instance) parts(c *Component) int {
-	if i.Split == Copies || c.Kind == Slot {
+	if i.splitOf(c) == Copies {
 		return 1
 	}
 	return i.CP

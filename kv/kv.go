@@ -34,10 +34,11 @@ const (
 	FP8E5M2
 	INT8
 	UINT8
+	FP8E4M3FNUZ // the 8-bit type of AMD's MI300: the same bits mean other numbers than in FP8E4M3
 )
 
 // Component is one kind of cached tensor of a model: "k", "v", "latent", ... Both sides of a pair
-// must declare the component identically, except for Optional, Group, Tensor, Layout and PageAlign.
+// must declare the component identically, except for Optional, Unsplit, Group, Tensor, Layout and PageAlign.
 type Component struct {
 	Name      string
 	Kind      Kind
@@ -60,6 +61,12 @@ type Component struct {
 	OpenRow bool
 	// Window is the number of most recent tokens that a Paged component keeps; 0 means all tokens.
 	Window uint64
+	// Chunked means that the window begins at the last multiple of Window, as in chunked local attention.
+	// A request whose length is such a multiple has no rows.
+	Chunked bool
+	// Unsplit means that every CP rank holds all tokens of a Paged component, whatever the instance's Split.
+	// Components that share a page table must agree in Chunked and Unsplit.
+	Unsplit bool
 	// SlotRows is the number of rows per slot of a Slot component; 0 means 1.
 	SlotRows uint32
 
@@ -83,6 +90,19 @@ type Component struct {
 
 // rowTokens returns the number of tokens per row, at least 1.
 func (c *Component) rowTokens() uint32 { return max(1, c.RowTokens) }
+
+// FirstKept returns the first token that the component keeps of a request of the given length.
+func (c *Component) FirstKept(length uint64) uint64 { return firstKept(c.Window, c.Chunked, length) }
+
+func firstKept(window uint64, chunked bool, length uint64) uint64 {
+	switch {
+	case window == 0:
+		return 0
+	case chunked:
+		return length - length%window
+	}
+	return length - min(length, window)
+}
 
 // rowsOf returns the number of rows in a request of the given length in tokens.
 func (c *Component) rowsOf(length uint64) uint64 {

@@ -178,7 +178,10 @@ func (f *Fit) compareComponents(p, d *Component) {
 	}
 	if p.Window != d.Window {
 		f.refuse("window", name, strconv.FormatUint(p.Window, 10), strconv.FormatUint(d.Window, 10),
-			"window of %s differs: prefill keeps %s, decode %s: give the window of the model on both sides", name, windowText(p.Window), windowText(d.Window))
+			"window of %s differs: prefill keeps %s, decode %s: give the window of the model on both sides", name, windowText(p), windowText(d))
+	} else if p.Chunked != d.Chunked {
+		f.refuse("chunked", name, strconv.FormatBool(p.Chunked), strconv.FormatBool(d.Chunked),
+			"chunked of %s differs: prefill keeps %s, decode %s: both engines must keep the same tokens", name, windowText(p), windowText(d))
 	}
 	if p.slotRows() != d.slotRows() {
 		f.refuse("slot_rows", name, strconv.Itoa(int(p.slotRows())), strconv.Itoa(int(d.slotRows())),
@@ -234,11 +237,14 @@ func (f *Fit) lacking(side Side, field, component, prefill, decode, has, more, r
 }
 
 // windowText formats a window for a message.
-func windowText(tokens uint64) string {
-	if tokens == 0 {
+func windowText(c *Component) string {
+	switch {
+	case c.Window == 0:
 		return "all tokens"
+	case c.Chunked:
+		return fmt.Sprintf("the last chunk of %d tokens", c.Window)
 	}
-	return fmt.Sprintf("the last %d tokens", tokens)
+	return fmt.Sprintf("the last %d tokens", c.Window)
 }
 
 // compareMeta checks that the two sides' metadata rows are compatible. Each receiver gets its row

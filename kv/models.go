@@ -57,10 +57,8 @@ func (m *Model) RequestBytes(length uint64) uint64 {
 		switch {
 		case c.Kind == Slot && c.needed(length):
 			n += uint64(c.slotRows()) * c.rowBytes()
-		case c.Kind == Paged && c.Window > 0:
-			n += (c.rowsOf(length) - (length-min(length, c.Window))/q) * c.rowBytes()
-		case c.Kind == Paged:
-			n += c.rowsOf(length) * c.rowBytes()
+		case c.Kind == Paged && c.FirstKept(length) < length:
+			n += (c.rowsOf(length) - c.FirstKept(length)/q) * c.rowBytes()
 		}
 	}
 	return n

@@ -111,7 +111,11 @@ func (s *fixture) wanted(e *Engine) (mem, needed memory) {
 					page = s.PageTokens
 				}
 			}
-			if row < s.fit.prefill.floor(s.length-c.Window, page) {
+			start := s.length - c.Window
+			if c.Chunked {
+				start = s.length / c.Window * c.Window
+			}
+			if row*uint64(c.rowTokens()) < s.fit.prefill.seenBy(o).floor(start, page) {
 				return
 			}
 		}

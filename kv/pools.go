@@ -47,8 +47,9 @@ type Pool struct {
 	PageTokens uint32 // this engine's page size, in tokens; 0 if the pages are the slots of a group's state
 	Pages      uint32 // the smallest page count among the pool's tensors
 
-	split Split
-	cp, n int // this engine's CP rank, and the number of CP ranks
+	chunked bool
+	split   Split
+	cp, n   int // this engine's CP rank, and the number of CP ranks
 }
 
 // ID identifies the pool.
@@ -72,18 +73,22 @@ func (p Pool) Stripe() uint64 {
 
 // From returns the first token that the pool must keep when the tokens [prefix, length) are
 // requested. Without a window, the result is `prefix`. With a window, the result is max(prefix,
-// length - window), rounded down to the start of a page. An empty range always gives `prefix`.
+// Component.FirstKept), rounded down to the start of a page. An empty range always gives `prefix`, and
+// an empty window gives `length`.
 func (p Pool) From(prefix, length uint64) uint64 {
 	if p.Window == 0 || prefix >= length {
 		return prefix
 	}
-	from := max(prefix, length-min(length, p.Window))
+	from := max(prefix, firstKept(p.Window, p.chunked, length))
+	if from == length {
+		return from
+	}
 	return from - from%p.Stripe()
 }
 
 // Need returns the range of pages that hold this engine's part of the tokens [prefix, length). The
 // result `first` is the value for PageTable.First, and n is the number of pages. For a prefill
-// engine, pass a prefix of 0. If prefix == length, n is 0, except that state always needs its slot.
+// engine, pass a prefix of 0. If the pool needs no token, n is 0, except that state always needs its slot.
 func (p Pool) Need(prefix, length uint64) (first uint64, n int) {
 	if p.state() {
 		return 0, 1
@@ -94,7 +99,7 @@ func (p Pool) Need(prefix, length uint64) (first uint64, n int) {
 	if length%stripe > 0 {
 		hi++
 	}
-	if prefix >= length {
+	if from >= length {
 		return from - from%stripe, 0
 	}
 	if p.split == PageRanges {
@@ -139,11 +144,19 @@ func (i *Instance) Pools(r Rank) []Pool {
 		}
 		at, found := slices.BinarySearchFunc(out, c.pool(), func(p Pool, id PoolID) int { return p.ID().Compare(id) })
 		if !found {
-			out = slices.Insert(out, at, Pool{Group: c.Group, Window: c.Window, PageTokens: s.PageTokens, Pages: s.fewest(), split: i.Split, cp: r.CP, n: i.CP})
+			out = slices.Insert(out, at, Pool{Group: c.Group, Window: c.Window, PageTokens: s.PageTokens, Pages: s.fewest(), chunked: c.Chunked, split: i.splitOf(c), cp: r.CP, n: i.CP})
 		}
 		out[at].Pages = min(out[at].Pages, s.fewest())
 	}
 	return out
+}
+
+// splitOf returns how the CP ranks share the rows of a component.
+func (i *Instance) splitOf(c *Component) Split {
+	if c.Unsplit || c.Kind == Slot {
+		return Copies
+	}
+	return i.Split
 }
 
 // allPools returns the Pools of each engine, in roster order.

@@ -61,6 +61,15 @@ func (i *Instance) owner(row uint64, rowTokens, page uint32, tokens uint64) int 
 	return -1
 }
 
+// seenBy returns the instance with the split that applies to a component.
+func (i *Instance) seenBy(c *Component) *Instance {
+	seen := *i
+	if c.Unsplit {
+		seen.Split = Copies
+	}
+	return &seen
+}
+
 // floor returns the start of the page of a token.
 func (i *Instance) floor(token uint64, page uint32) uint64 {
 	stripe := uint64(page)
@@ -91,12 +100,19 @@ func (i *Instance) rows(e *Engine, at *Placement, from, to uint64, visit func(c 
 			}
 			continue
 		}
-		table, q := at.Table(c.Window), uint64(max(1, c.RowTokens))
+		i := i.seenBy(c)
+		table, q := at.In(c.pool()), uint64(max(1, c.RowTokens))
 		pageRows := uint64(s.PageTokens) / q
 		start := from
 		if c.Window > 0 {
 			if to > c.Window && to-c.Window > start {
 				start = to - c.Window
+			}
+			for c.Chunked && start/c.Window < to/c.Window { // the next token does not attend to earlier chunks
+				start++
+			}
+			if start == to {
+				continue
 			}
 			start = i.floor(start, s.PageTokens)
 		}
@@ -135,7 +151,7 @@ func (i *Instance) place(t *rapid.T, side string, r Rank, prefix, length uint64)
 		default:
 			all = rapid.Permutation(all).Draw(t, side+" pages")
 		}
-		p.Tables = append(p.Tables, PoolTable{Window: pool.Window, PageTable: PageTable{first, all[:n]}})
+		p.Tables = append(p.Tables, pool.ID().Table(PageTable{first, all[:n]}))
 	}
 	if slots, has := i.Slots(r); has {
 		p.Slot = rapid.Uint32Range(0, slots-1).Draw(t, side+" slot")

@@ -85,8 +85,11 @@ func (l rowStore) turns() (n, i, turn uint64) {
 // keeps returns the range [lo, hi) that contains this rank's rows of a request. If ranks take turns,
 // the range includes other ranks' rows too; rowStore.mine filters those rows out.
 func (l rowStore) keeps(c *Component, prefix, length uint64) (lo, hi uint64) {
-	q := uint64(c.rowTokens())
-	lo, hi = l.From(prefix, length)/q, c.rowsOf(length)
+	q, from := uint64(c.rowTokens()), l.From(prefix, length)
+	if from >= length { // not even an open row
+		return 0, 0
+	}
+	lo, hi = from/q, c.rowsOf(length)
 	if l.split == PageRanges {
 		first, n := l.Need(prefix, length)
 		lo, hi = max(lo, first/q), min(hi, (first+uint64(n)*l.Stripe())/q)

@@ -62,7 +62,7 @@ func (c *Component) inRequest(length uint64) bool {
 	if c.Kind == Slot {
 		return c.needed(length)
 	}
-	return c.rowsOf(length) > 0
+	return c.rowsOf(length) > 0 && c.FirstKept(length) < length
 }
 
 // openLayers returns the layers of c in which no component transfers the tokens of an incomplete

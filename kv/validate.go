@@ -1,6 +1,7 @@
 package kv
 
 import (
+	"cmp"
 	"fmt"
 	"math/bits"
 	"strconv"
@@ -135,7 +136,7 @@ func (v *validator) model() {
 		return
 	}
 	seen := make(map[string]bool, len(cs))
-	groups := map[uint32]*Component{} // the first component of each
+	pools := map[PoolID]*Component{} // the first component of each
 	for n := range cs {
 		c := &cs[n]
 		where := spot{component: c.Name}
@@ -150,10 +151,9 @@ func (v *validator) model() {
 		}
 		seen[c.Name] = true
 		v.rowsOf(where, c)
-		if first := groups[c.Group]; first == nil {
-			groups[c.Group] = c
-		} else if c.Group > 0 && (c.Kind != first.Kind || c.Window != first.Window) {
-			v.refuse("group", c.Name, strconv.FormatUint(uint64(c.Group), 10), "%q and %q are both in group %d: want the same kind and window", first.Name, c.Name, c.Group)
+		if c.Kind == Paged || c.Group > 0 {
+			pools[c.pool()] = cmp.Or(pools[c.pool()], c)
+			v.sameTable(pools[c.pool()], c)
 		}
 		if c.DType.Bytes() == 0 {
 			v.refuse("dtype", c.Name, c.DType.String(), "%s: dtype is %v, want one of %s", where, c.DType, dtypeNames())
@@ -170,7 +170,22 @@ func (v *validator) model() {
 	}
 }
 
-// rowsOf checks a component's Kind, RowTokens, OpenRow, SlotRows and Window.
+// sameTable checks that a component can share the page table of the first component of its pool.
+func (v *validator) sameTable(first, c *Component) {
+	differ := func(field string, got bool) {
+		v.refuse(field, c.Name, strconv.FormatBool(got), "%q and %q share a page table, but only one of them is %s: want both or neither, or a group for each", first.Name, c.Name, field)
+	}
+	switch {
+	case c.Kind != first.Kind || c.Window != first.Window:
+		v.refuse("group", c.Name, strconv.FormatUint(uint64(c.Group), 10), "%q and %q are both in group %d: want the same kind and window", first.Name, c.Name, c.Group)
+	case c.Chunked != first.Chunked:
+		differ("chunked", c.Chunked)
+	case c.Unsplit != first.Unsplit:
+		differ("unsplit", c.Unsplit)
+	}
+}
+
+// rowsOf checks the fields that say which rows a component has.
 func (v *validator) rowsOf(where spot, c *Component) {
 	refuse := func(field string, got uint64, format string, a ...any) {
 		v.refuse(field, c.Name, strconv.FormatUint(got, 10), "%s: "+format, append([]any{where}, a...)...)
@@ -180,6 +195,12 @@ func (v *validator) rowsOf(where spot, c *Component) {
 	}
 	if c.OpenRow && (c.Kind != Paged || c.rowTokens() == 1) {
 		v.refuse("open_row", c.Name, "true", "%s: open_row is true, want it only on a paged component with row_tokens above 1", where)
+	}
+	if c.Chunked && c.Window == 0 {
+		v.refuse("chunked", c.Name, "true", "%s: chunked is true, want it only with a window, which is the size of a chunk", where)
+	}
+	if c.Unsplit && c.Kind != Paged {
+		v.refuse("unsplit", c.Name, "true", "%s: unsplit is true, want it only on a paged component: cp_split does not apply to state", where)
 	}
 	switch c.Kind {
 	case Paged:

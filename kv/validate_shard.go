@@ -61,7 +61,7 @@ func (v *validator) pageTokens(e *Engine, s *Shard, c *Component, where spot) bo
 			"%s: pages hold %d tokens, want a multiple of the %d tokens of a row", where, s.PageTokens, q)
 		return false
 	}
-	if turn := v.i.Split.Turn(); turn > 1 && v.i.CP > 1 && s.pageRows(c)%turn != 0 {
+	if turn := v.i.splitOf(c).Turn(); turn > 1 && v.i.CP > 1 && s.pageRows(c)%turn != 0 {
 		v.refuse("cp_split", s.Component, v.i.Split.String(),
 			"%s: pages hold %d rows, and cp ranks take turns of %d: want pages of whole turns", where, s.pageRows(c), turn)
 		return false

@@ -15,7 +15,7 @@ import (
 // ProtocolVersion and ProtocolVersionMin are the newest and the oldest protocol version
 // that this build supports.
 const (
-	ProtocolVersion    = 3 // version 2 adds engines that allocate their own pages, and version 3 cache groups and rings
+	ProtocolVersion    = 3 // version 2 adds engines that allocate their own pages, and version 3 rings and more kinds of caches
 	ProtocolVersionMin = 1
 )
 

@@ -54,6 +54,8 @@ const (
 	FP8E5M2 = kv.FP8E5M2
 	INT8    = kv.INT8
 	UINT8   = kv.UINT8
+
+	FP8E4M3FNUZ = kv.FP8E4M3FNUZ
 )
 
 // Memory and its location.

@@ -35,17 +35,25 @@ func Describe(d Described) *messages.EngineDescription {
 	}
 	d.markVersion(w)
 	for _, c := range d.Model.Components {
-		w.Model.Components = append(w.Model.Components, &messages.Component{
-			Name: c.Name, Kind: uint32(c.Kind), Layers: packLayers(c.Layers),
-			Heads: uint32(c.Heads), HeadBytes: c.HeadBytes, Dtype: uint32(c.DType), Optional: c.Optional,
-			RowTokens: c.RowTokens, Window: c.Window, SlotRows: slotRows(&c), Group: c.Group,
-		})
+		w.Model.Components = append(w.Model.Components, describeComponent(&c))
 	}
 	for n := range d.Kv.Shards {
 		w.Shards = append(w.Shards, describeShard(&d.Kv.Shards[n]))
 	}
 	if m := d.Kv.Meta; m != (kv.MetaRows{}) {
 		w.Meta = &messages.MetaRows{Region: m.Region, Offset: m.Offset, RowBytes: m.RowBytes, Rows: m.Rows}
+	}
+	return w
+}
+
+func describeComponent(c *kv.Component) *messages.Component {
+	w := &messages.Component{
+		Name: c.Name, Kind: uint32(c.Kind), Layers: packLayers(c.Layers),
+		Heads: uint32(c.Heads), HeadBytes: c.HeadBytes, Dtype: uint32(c.DType), Optional: c.Optional,
+		RowTokens: c.RowTokens, Window: c.Window, SlotRows: slotRows(c), Group: c.Group, Chunked: c.Chunked, Unsplit: c.Unsplit,
+	}
+	if laterDType(c.DType) {
+		w.Dtype, w.LaterDtype = uint32(kv.UINT8), w.Dtype
 	}
 	return w
 }

@@ -1,6 +1,7 @@
 package pairing
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"strconv"
@@ -171,13 +172,15 @@ func (p *parser) model(w *messages.Model) kv.Model {
 		if c.GetKind() != uint32(kv.Paged) && c.GetKind() != uint32(kv.Slot) {
 			p.fail("kind", strconv.FormatUint(uint64(c.GetKind()), 10), "1 (paged) or 2 (slot)")
 		}
-		if c.GetDtype() > 255 || kv.DType(c.GetDtype()).Bytes() == 0 {
-			p.fail("dtype", strconv.FormatUint(uint64(c.GetDtype()), 10), "a known element type")
+		dtype := cmp.Or(c.GetLaterDtype(), c.GetDtype())
+		if dtype > 255 || kv.DType(dtype).Bytes() == 0 {
+			p.fail("dtype", strconv.FormatUint(uint64(dtype), 10), "a known element type")
 		}
 		m.Components = append(m.Components, kv.Component{
 			Name: c.GetName(), Kind: kv.Kind(c.GetKind()), Layers: p.expand("layers", c.GetLayers()),
-			Heads: int(c.GetHeads()), HeadBytes: c.GetHeadBytes(), DType: kv.DType(c.GetDtype()), Optional: c.GetOptional(),
+			Heads: int(c.GetHeads()), HeadBytes: c.GetHeadBytes(), DType: kv.DType(dtype), Optional: c.GetOptional(),
 			RowTokens: c.GetRowTokens(), Window: c.GetWindow(), SlotRows: c.GetSlotRows(), Group: c.GetGroup(),
+			Chunked: c.GetChunked(), Unsplit: c.GetUnsplit(),
 		})
 		if c := &m.Components[n]; c.Kind == kv.Paged && c.SlotRows == 1 { // see slotRows
 			c.OpenRow, c.SlotRows = true, 0

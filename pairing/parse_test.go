@@ -40,7 +40,7 @@ func drawDescribed(t *rapid.T) Described {
 	for range rapid.IntRange(1, 3).Draw(t, "components") {
 		c := kv.Component{
 			Name: name.Draw(t, "component"), Kind: kv.Kind(rapid.IntRange(1, 2).Draw(t, "kind")), Heads: rapid.IntRange(1, 64).Draw(t, "heads"),
-			HeadBytes: rapid.Uint64().Draw(t, "head bytes"), DType: kv.DType(rapid.IntRange(1, 7).Draw(t, "dtype")), Optional: rapid.Bool().Draw(t, "optional"),
+			HeadBytes: rapid.Uint64().Draw(t, "head bytes"), DType: kv.DType(rapid.IntRange(1, 8).Draw(t, "dtype")), Optional: rapid.Bool().Draw(t, "optional"),
 			RowTokens: rapid.Uint32().Draw(t, "row tokens"), Window: rapid.Uint64().Draw(t, "window"), SlotRows: rapid.Uint32().Draw(t, "slot rows"),
 		}
 		if c.Kind == kv.Paged {
@@ -123,7 +123,7 @@ func TestParseRefuses(t *testing.T) {
 		{"model.components", func(w *messages.EngineDescription) { w.Model = nil }},
 		{"model.components[0].name", func(w *messages.EngineDescription) { w.Model.Components[0].Name = "" }},
 		{"model.components[0].kind", func(w *messages.EngineDescription) { w.Model.Components[0].Kind = 257 }},
-		{"model.components[0].dtype", func(w *messages.EngineDescription) { w.Model.Components[0].Dtype = 8 }},
+		{"model.components[0].dtype", func(w *messages.EngineDescription) { w.Model.Components[0].Dtype = 99 }},
 		{"model.components[0].dtype", func(w *messages.EngineDescription) { w.Model.Components[0].Dtype = 257 }},
 		{"model.components[0].heads", func(w *messages.EngineDescription) { w.Model.Components[0].Heads = 0 }},
 		{"model.components[0].layers", func(w *messages.EngineDescription) { w.Model.Components[0].Layers = nil }},

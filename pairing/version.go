@@ -9,7 +9,7 @@ import (
 	"kvferry/messages"
 )
 
-// cachesVersion is the first protocol version whose nodes can transfer caches in groups, and through rings.
+// cachesVersion is the first protocol version whose nodes can transfer the caches that needsVersion names.
 const cachesVersion = 3
 
 // versionFact is in the protobuf form of every description that needs cachesVersion. An older node
@@ -19,9 +19,12 @@ var versionFact = kv.Fact{Name: "kvferry", Value: "a cache that this node is too
 
 // needsVersion reports whether only nodes with cachesVersion can transfer the engine's cache.
 func (d *Described) needsVersion() bool {
-	return slices.ContainsFunc(d.Model.Components, func(c kv.Component) bool { return c.Group > 0 }) ||
+	return slices.ContainsFunc(d.Model.Components, func(c kv.Component) bool { return c.Group > 0 || c.Chunked || c.Unsplit || laterDType(c.DType) }) ||
 		slices.ContainsFunc(d.Regions, func(r *messages.Region) bool { return r.GetSlotBytes() > 0 })
 }
+
+// laterDType reports whether nodes before cachesVersion lack an element type.
+func laterDType(t kv.DType) bool { return t > kv.UINT8 }
 
 // markVersion adds to a description what its node speaks and what its cache needs.
 func (d *Described) markVersion(w *messages.EngineDescription) {

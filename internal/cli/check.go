@@ -223,7 +223,9 @@ func linesOf(p *kv.Pair, m *kv.Model, ranges bool) []string {
 			bytes, part = bytes*float64(b.Rows), "once"
 		} else {
 			bytes *= float64(b.Width) / (float64(max(1, c.RowTokens)) * float64(b.Step))
-			if c.Window > 0 {
+			if c.Chunked {
+				part = fmt.Sprintf("last chunk of %d", c.Window)
+			} else if c.Window > 0 {
 				part = fmt.Sprintf("last %d", c.Window)
 			} else if ranges {
 				part = "only pages that both ranks hold"

@@ -27,6 +27,7 @@ type componentJSON struct {
 	RowTokens uint32 `json:"row_tokens,omitempty"`
 	OpenRow   bool   `json:"open_row,omitempty"`
 	Window    uint64 `json:"window,omitempty"`
+	Chunked   bool   `json:"chunked,omitempty"`
 	SlotRows  uint32 `json:"slot_rows,omitempty"`
 	Tensor    string `json:"tensor,omitempty"`
 	Layout    string `json:"layout,omitempty"`
@@ -135,7 +136,7 @@ func modelsOf(models []kv.Model, examples []kv.Example, tokens uint64) modelsJSO
 		for _, c := range m.Components {
 			j.Components = append(j.Components, componentJSON{
 				Name: c.Name, Kind: c.Kind.String(), Layers: kv.FormatLayers(c.Layers), Heads: c.Heads, HeadBytes: c.HeadBytes, DType: c.DType.String(),
-				Optional: c.Optional, RowTokens: c.RowTokens, OpenRow: c.OpenRow, Window: c.Window, SlotRows: c.SlotRows, Tensor: c.Tensor,
+				Optional: c.Optional, RowTokens: c.RowTokens, OpenRow: c.OpenRow, Window: c.Window, Chunked: c.Chunked, SlotRows: c.SlotRows, Tensor: c.Tensor,
 				Layout: string(c.Layout), PageAlign: c.PageAlign,
 			})
 		}
@@ -204,6 +205,8 @@ func keeps(c *kv.Component) string {
 		return fmt.Sprintf("%s for an incomplete group of %d tokens", rows, c.RowTokens)
 	case c.Kind == kv.Slot:
 		return rows + " per request"
+	case c.Chunked:
+		return fmt.Sprintf("the last chunk of %d tokens", c.Window)
 	case c.Window > 0:
 		return fmt.Sprintf("the last %d tokens", c.Window)
 	case c.OpenRow:

@@ -15,10 +15,11 @@ const (
 	FeatureBothRoles = "both-roles"
 	FeatureExpect    = "expect"
 	FeatureRing      = "ring"
+	FeatureRows      = "rows"
 )
 
 // features lists those of this build. A released feature stays.
-var features = []string{FeatureGroups, FeatureBothRoles, FeatureExpect, FeatureRing}
+var features = []string{FeatureGroups, FeatureBothRoles, FeatureExpect, FeatureRing, FeatureRows}
 
 // features checks that the node has what an engine needs.
 func (r *refusal) features(needed []string) {

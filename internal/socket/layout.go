@@ -13,7 +13,7 @@ func (r *refusal) instance(a *api.Attach) *kv.Instance {
 	if name := a.GetCpSplit(); name != "" {
 		var err error
 		if split, err = kv.ParseSplit(name); err != nil {
-			r.add("cp_split", name, "copies, pages or tokens", "")
+			r.add("cp_split", name, "copies, pages, tokens or tokens/N, where N is a power of two", "")
 		}
 	}
 	size := rank(a.GetSize())
@@ -56,6 +56,7 @@ func (r *refusal) component(c *api.Component) kv.Component {
 		Name: c.GetName(), Kind: kv.Paged, Layers: make([]int, len(c.GetLayers())),
 		Heads: int(c.GetHeads()), HeadBytes: c.GetHeadBytes(), Optional: c.GetOptional(),
 		RowTokens: c.GetRowTokens(), Window: c.GetWindow(), SlotRows: c.GetSlotRows(), Group: c.GetGroup(),
+		OpenRow: c.GetOpenRow(), Chunked: c.GetChunked(), Unsplit: c.GetUnsplit(),
 	}
 	if c.GetSlot() {
 		out.Kind = kv.Slot
@@ -65,7 +66,7 @@ func (r *refusal) component(c *api.Component) kv.Component {
 	}
 	var err error
 	if out.DType, err = kv.ParseDType(c.GetDtype()); err != nil {
-		r.add(c.GetName()+".dtype", c.GetDtype(), "bf16, f16, f32, fp8_e4m3, fp8_e5m2, int8 or uint8", "")
+		r.add(c.GetName()+".dtype", c.GetDtype(), "bf16, f16, f32, fp8_e4m3, fp8_e4m3fnuz, fp8_e5m2, int8 or uint8", "")
 		out.DType = kv.UINT8 // keeps package kv from reporting the field again
 	}
 	return out

@@ -146,6 +146,8 @@ func (r *fileReader) component(n *yaml.Node, path string) (c kv.Component) {
 		count("row_tokens", &c.RowTokens),
 		scalar("open_row", &c.OpenRow, parseBool),
 		count("window", &c.Window),
+		scalar("chunked", &c.Chunked, parseBool),
+		scalar("unsplit", &c.Unsplit, parseBool),
 		count("slot_rows", &c.SlotRows),
 		r.text("tensor", &c.Tensor),
 		scalar("layout", &c.Layout, kv.ParseLayout),

@@ -561,7 +561,7 @@ type Attach struct {
 	Instance string                 `protobuf:"bytes,4,opt,name=instance,proto3" json:"instance,omitempty"`                      // the instance's name: equal on all its ranks, and unique in the cluster
 	Rank     *Rank                  `protobuf:"bytes,5,opt,name=rank,proto3" json:"rank,omitempty"`
 	Size     *Rank                  `protobuf:"bytes,6,opt,name=size,proto3" json:"size,omitempty"`                      // the instance's parallel sizes, each at least 1
-	CpSplit  string                 `protobuf:"bytes,7,opt,name=cp_split,json=cpSplit,proto3" json:"cp_split,omitempty"` // how CP ranks share the tokens: copies (the default), pages or tokens
+	CpSplit  string                 `protobuf:"bytes,7,opt,name=cp_split,json=cpSplit,proto3" json:"cp_split,omitempty"` // how CP ranks share the tokens: copies (the default), pages, tokens or tokens/N
 	Model    *Model                 `protobuf:"bytes,8,opt,name=model,proto3" json:"model,omitempty"`
 	Tensors  []*Tensor              `protobuf:"bytes,9,rep,name=tensors,proto3" json:"tensors,omitempty"`
 	// The size of each region in bytes. One descriptor per region accompanies this message: a memfd
@@ -593,6 +593,7 @@ type Attach struct {
 	//	expect:     Expect, Starved and the leases of Open. An engine that can do without them need not list
 	//	            this, but sends those messages only to a node that has it.
 	//	ring:       Attach.ring, Order and Done.
+	//	rows:       Component.open_row, chunked and unsplit.
 	Features      []string `protobuf:"bytes,17,rep,name=features,proto3" json:"features,omitempty"`
 	Ring          *Ring    `protobuf:"bytes,18,opt,name=ring,proto3" json:"ring,omitempty"` // set if the node cannot map the cache
 	unknownFields protoimpl.UnknownFields
@@ -1178,7 +1179,7 @@ type Component struct {
 	Layers    []uint32               `protobuf:"varint,3,rep,packed,name=layers,proto3" json:"layers,omitempty"`                 // the model's layers that have this component, ascending, numbered from 0
 	Heads     uint32                 `protobuf:"varint,4,opt,name=heads,proto3" json:"heads,omitempty"`                          // heads in the whole model; 1 for a latent
 	HeadBytes uint64                 `protobuf:"varint,5,opt,name=head_bytes,json=headBytes,proto3" json:"head_bytes,omitempty"` // size of one row of one head
-	Dtype     string                 `protobuf:"bytes,6,opt,name=dtype,proto3" json:"dtype,omitempty"`                           // bf16, f16, f32, fp8_e4m3, fp8_e5m2, int8 or uint8
+	Dtype     string                 `protobuf:"bytes,6,opt,name=dtype,proto3" json:"dtype,omitempty"`                           // bf16, f16, f32, fp8_e4m3, fp8_e4m3fnuz, fp8_e5m2, int8 or uint8
 	Optional  bool                   `protobuf:"varint,7,opt,name=optional,proto3" json:"optional,omitempty"`                    // sent if both sides have it
 	RowTokens uint32                 `protobuf:"varint,8,opt,name=row_tokens,json=rowTokens,proto3" json:"row_tokens,omitempty"` // tokens per row; 0 means 1
 	Window    uint64                 `protobuf:"varint,9,opt,name=window,proto3" json:"window,omitempty"`                        // sliding window in tokens; 0 means all tokens
@@ -1187,7 +1188,13 @@ type Component struct {
 	// table for each window, and one slot. Any other group has one table and its own page size, and its
 	// components agree in `slot` and `window`. The table of a group with state lists one page: the slot.
 	// Groups other than 0 may lie in the same memory, if only pages with the same number overlap.
-	Group         uint32 `protobuf:"varint,11,opt,name=group,proto3" json:"group,omitempty"`
+	Group   uint32 `protobuf:"varint,11,opt,name=group,proto3" json:"group,omitempty"`
+	OpenRow bool   `protobuf:"varint,12,opt,name=open_row,json=openRow,proto3" json:"open_row,omitempty"` // with row_tokens above 1: the last row of a request is sent even if it is incomplete
+	// The window begins at the last multiple of `window`. Components that share a page table agree in this.
+	Chunked bool `protobuf:"varint,13,opt,name=chunked,proto3" json:"chunked,omitempty"`
+	// Every CP rank holds all tokens, whatever Attach.cp_split says. This may differ between the sides, but
+	// not between components that share a page table.
+	Unsplit       bool `protobuf:"varint,14,opt,name=unsplit,proto3" json:"unsplit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1297,6 +1304,27 @@ func (x *Component) GetGroup() uint32 {
 		return x.Group
 	}
 	return 0
+}
+
+func (x *Component) GetOpenRow() bool {
+	if x != nil {
+		return x.OpenRow
+	}
+	return false
+}
+
+func (x *Component) GetChunked() bool {
+	if x != nil {
+		return x.Chunked
+	}
+	return false
+}
+
+func (x *Component) GetUnsplit() bool {
+	if x != nil {
+		return x.Unsplit
+	}
+	return false
 }
 
 // Tensor describes this rank's part of a component. In each layer, row r of head h in page p
@@ -3013,7 +3041,7 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"components\"0\n" +
 	"\x04Fact\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value\"\x9c\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value\"\xeb\x02\n" +
 	"\tComponent\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04slot\x18\x02 \x01(\bR\x04slot\x12\x16\n" +
@@ -3028,7 +3056,10 @@ const file_kvferry_engine_v1_engine_proto_rawDesc = "" +
 	"\x06window\x18\t \x01(\x04R\x06window\x12\x1b\n" +
 	"\tslot_rows\x18\n" +
 	" \x01(\rR\bslotRows\x12\x14\n" +
-	"\x05group\x18\v \x01(\rR\x05group\"\x92\x02\n" +
+	"\x05group\x18\v \x01(\rR\x05group\x12\x19\n" +
+	"\bopen_row\x18\f \x01(\bR\aopenRow\x12\x18\n" +
+	"\achunked\x18\r \x01(\bR\achunked\x12\x18\n" +
+	"\aunsplit\x18\x0e \x01(\bR\aunsplit\"\x92\x02\n" +
 	"\x06Tensor\x12\x1c\n" +
 	"\tcomponent\x18\x01 \x01(\tR\tcomponent\x12\x19\n" +
 	"\bhead_low\x18\x02 \x01(\rR\aheadLow\x12\x1b\n" +

@@ -21,6 +21,9 @@ func attach(a *socket.Attachment) *api.ToNode {
 	if slices.ContainsFunc(a.Layout.Model.Components, func(c kv.Component) bool { return c.Group > 0 }) {
 		out.Features = append(out.Features, socket.FeatureGroups)
 	}
+	if slices.ContainsFunc(a.Layout.Model.Components, func(c kv.Component) bool { return c.OpenRow || c.Chunked || c.Unsplit }) {
+		out.Features = append(out.Features, socket.FeatureRows)
+	}
 	if a.BothRoles {
 		out.Features = append(out.Features, socket.FeatureBothRoles)
 	}
@@ -60,6 +63,7 @@ func model(a *socket.Attachment) *api.Model {
 		out := &api.Component{
 			Name: c.Name, Slot: c.Kind == kv.Slot, Heads: uint32(c.Heads), HeadBytes: c.HeadBytes, Dtype: c.DType.String(),
 			Optional: c.Optional, RowTokens: c.RowTokens, Window: c.Window, SlotRows: c.SlotRows, Group: c.Group,
+			OpenRow: c.OpenRow, Chunked: c.Chunked, Unsplit: c.Unsplit,
 		}
 		for _, l := range c.Layers {
 			out.Layers = append(out.Layers, uint32(l))

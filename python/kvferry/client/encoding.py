@@ -67,7 +67,7 @@ def attach(
                 "id": model.id,
                 "revision": model.revision,
                 "facts": [{"name": name, "value": value} for name, value in sorted(model.facts.items())],
-                "components": [{name: value for name, value in vars(component).items() if value is not False} for component in model.components],
+                "components": [vars(component) for component in model.components],
             },
             "tensors": [
                 {
@@ -84,7 +84,7 @@ def attach(
             "value_bytes": _whole("value_bytes", value_bytes, 0, limits.VALUE_BYTES),
             "hashes": hashes,
             "offers": offers,
-            "features": ["groups"] * any(component.group for component in model.components) + ["both-roles"] * both_roles,
+            "features": _features(model, both_roles),
             "devices": [{"region": number, **device} for number, region in enumerate(regions) if (device := _device(region))],
         }
     )
@@ -93,6 +93,16 @@ def attach(
         message.attach.ring.slot_bytes, message.attach.ring.slots = private[0].ring.slot_bytes, private[0].ring.slots
         message.attach.ring.unexported = _text(next((region.unexported for region in private if region.unexported), ""))
     return message, regions
+
+
+def _features(model: Model, both_roles: bool) -> list[str]:
+    """Returns the features of a description. A node without one of them would ignore its fields, and move the wrong bytes."""
+    needed = {
+        "groups": any(component.group for component in model.components),
+        "both-roles": both_roles,
+        "rows": any(component.open_row or component.chunked or component.unsplit for component in model.components),
+    }
+    return [name for name, used in needed.items() if used]
 
 
 def _probe(cache: Sequence[Private]) -> list[Private]:

@@ -88,7 +88,7 @@ class Engine:
         software: str,
         rank: Rank = Rank(),
         size: Size = Size(),
-        cp_split: Literal["copies", "pages", "tokens"] = "copies",
+        cp_split: str = "copies",
         addresses: Sequence[str] = (),
         value_bytes: int = 0,
         hashes: bool = False,
@@ -100,7 +100,8 @@ class Engine:
 
         instance: one name for all ranks of the server, unique in the cluster.
         software: the engine's name and version, for display: "sglang 0.5.23".
-        cp_split: how ranks of context parallelism share the tokens.
+        cp_split: how ranks of context parallelism share the tokens: "copies" (each has all), "pages" (each has a range of pages),
+            "tokens" (they take turns of one row) or "tokens/N" (turns of N rows). It does not apply to state or to `unsplit` components.
         addresses: the host:port names that requests use for this server. Only prefill needs them.
         value_bytes: length of each room's value: extra bytes, such as metadata, that prefill sends along with the cache.
             Up to 65,536; equal on both sides.

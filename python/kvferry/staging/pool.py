@@ -49,6 +49,8 @@ class Pool:
                 raise PoolError(f"component to stage: got {cache.component}, want one of the model's: {', '.join(components)}")
             if components[cache.component].row_tokens > 1:
                 raise PoolError(f"component to stage: got {cache.component}, want one with a row for each token, or for each request")
+            if components[cache.component].chunked or components[cache.component].unsplit:
+                raise PoolError(f"component to stage: got {cache.component}, want one that is neither chunked nor unsplit")
         state = [cache for cache in caches if components[cache.component].slot]
         paged = [cache for cache in caches if not components[cache.component].slot]
         sizes = {cache.component: cache.page_rows for cache in paged}
