@@ -103,13 +103,14 @@ class Tensor:
     row_bytes: int = 0  # bytes per row and head, checked against the component; 0: unknown
 
     @classmethod
-    def of(cls, component: str, arrays: Mapping[int, Any], *, head_low: int = 0, slot: bool = False) -> Tensor:
+    def of(cls, component: str, arrays: Mapping[int, Any], *, head_low: int = 0, slot: bool = False, row_tokens: int = 1) -> Tensor:
         """Describes arrays in shared memory, one per layer, keyed by layer number.
 
         They are torch tensors or numpy arrays that are indexed by page, row, head and element.
         They may be views: any strides are allowed, but the last axis must be contiguous.
 
         slot: the component is state, and the arrays are indexed by slot instead of page.
+        row_tokens: that of the component.
         """
         layers, found = [], set()
         for number, array in sorted(arrays.items()):
@@ -127,4 +128,5 @@ class Tensor:
         if len(found) != 1:
             raise ValueError(f"{component}: got arrays of {len(found)} kinds, want at least one, and all of one shape and order")
         ((rows, heads, page_stride, row_stride, head_stride, row_bytes),) = found
-        return cls(component, head_low, head_low + heads, 0 if slot else rows, page_stride, row_stride, head_stride, layers, row_bytes)
+        tokens = 0 if slot else rows * row_tokens
+        return cls(component, head_low, head_low + heads, tokens, page_stride, row_stride, head_stride, layers, row_bytes)

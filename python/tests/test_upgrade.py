@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -69,6 +70,26 @@ def test_both_sides_say_that_an_old_node_cannot_reach_a_ring(nodes, old_role, ne
 def test_the_package_names_what_an_old_node_lacks(nodes):
     with pytest.raises(AttachError, match="the node lacks these features: ring"):
         with_a_ring(nodes[0], "decode")
+
+
+def changed(**fields):
+    return replace(MODEL, components=[replace(MODEL.components[0], **fields)])
+
+
+@pytest.mark.parametrize("fields", [{"open_row": True, "row_tokens": 2}, {"chunked": True, "window": 8}, {"unsplit": True}])
+def test_an_old_node_is_not_left_to_ignore_a_field(nodes, fields):
+    with pytest.raises(AttachError, match="the node lacks these features: rows"):
+        Side(nodes[0], "decode", "d", model=changed(**fields))
+
+
+@pytest.mark.parametrize("fields", [{"chunked": True, "window": 8}, {"unsplit": True}, {"dtype": "fp8_e4m3fnuz"}])
+def test_both_sides_say_that_an_old_peer_does_not_know_a_field(nodes, fields):
+    with Side(nodes[0], "prefill", "p").engine as old, Side(nodes[1], "decode", "d", model=changed(**fields)).engine as new:
+        for engine in (old, new):
+            until(lambda engine=engine: any("too old" in reason.text for pair in engine.pairs.values() for reason in pair.reasons))
+            assert not any(pair.ready for pair in engine.pairs.values())
+        with Side(nodes[1], "decode", "plain").engine as plain:  # the node's other engines are not affected
+            until(lambda: any(pair.ready for pair in plain.pairs.values()))
 
 
 OLD_PREFILL = f"""
