@@ -23,7 +23,7 @@ var sameCache = map[string][]string{
 	"glm-4.5":       {"glm-4.6", "glm-4.7"},
 	"minimax-m2":    {"minimax-m2.5", "minimax-m2.7"},
 	"deepseek-v3":   {"deepseek-r1", "deepseek-v3.1"},
-	"kimi-k2":       {"kimi-k2.5"},
+	"kimi-k2":       {"kimi-k2.5", "kimi-k2.6"},
 	"glm-5":         {"glm-5.1"},
 }
 

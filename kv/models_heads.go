@@ -12,6 +12,7 @@ func headModels() []Model {
 		{id: "llama-3.1-70b", layers: 80, heads: 8, dim: 128},
 		{id: "llama-3.1-405b", layers: 126, heads: 8, dim: 128},
 		{id: "qwen2.5-72b", layers: 80, heads: 8, dim: 128},
+		{id: "qwen3-0.6b", layers: 28, heads: 8, dim: 128},
 		{id: "qwen3-8b", layers: 36, heads: 8, dim: 128},
 		{id: "qwen3-32b", layers: 64, heads: 8, dim: 128},
 		{id: "qwen3-30b-a3b", layers: 48, heads: 4, dim: 128},
@@ -59,8 +60,21 @@ func windowModels() []Model {
 		alike("gpt-oss-120b", 36, everyLayer(36, 2, 1), 128, 8, 64),
 		alike("gpt-oss-20b", 24, everyLayer(24, 2, 1), 128, 8, 64),
 		modelOf("mimo-v2-flash", keysValues(fullOfMiMo, 4, 192, 128), lastTokens(128, keysValues(otherLayers(48, fullOfMiMo), 8, 192, 128))),
+		exaoneModel(),
 		// The three draft layers are assumed to continue the layer pattern, which gives the draft
 		// layers windows. No published configuration confirms this assumption.
 		alike("step-3.7-flash", 45, everyLayer(45, 4, 0), 512, 8, 128, draftParts(lastTokens(512, keysValues(layersBehind(45, 3), 8, 128, 128)))...),
 	}
+}
+
+// exaoneModel returns K-EXAONE 2.0 as its model card describes it: a layer that attends to all tokens, one with a long
+// window, and 19 blocks of three layers with a short window and one without. The draft layer is assumed to have a short window.
+func exaoneModel() Model {
+	full := append([]int{0}, everyLayer(78, 4, 5)...)
+	long := lastTokens(4096, keysValues([]int{1}, 8, 128, 128))
+	for i := range long {
+		long[i].Name = "long." + long[i].Name
+	}
+	return modelOf("k-exaone-2.0-750b-a37b", keysValues(full, 8, 128, 128), lastTokens(128, keysValues(otherLayers(78, full)[1:], 8, 128, 128)), long,
+		draftParts(lastTokens(128, keysValues(layersBehind(78, 1), 8, 128, 128))))
 }

@@ -54,6 +54,7 @@ func stateModels() []Model {
 	}
 	// In Kimi K3, every fourth layer and the last layer attend to all tokens.
 	fullOfKimi := append(everyLayer(93, 4, 3), 92)
+	fullOfLinear := append(everyLayer(27, 4, 3), 26)
 	jamba := everyLayer(32, 8, 4)
 	return []Model{
 		qwen("qwen3-next-80b-a3b", 48, 32, 0),
@@ -61,6 +62,9 @@ func stateModels() []Model {
 		qwen("qwen3.5-122b-a10b", 48, 64, 1),
 		qwen("qwen3.5-397b-a17b", 60, 64, 1),
 		modelOf("kimi-k3", latentRows(fullOfKimi), deltaNet(otherLayers(93, fullOfKimi), 96, 96)),
+		modelOf("kimi-linear-48b-a3b", latentRows(fullOfLinear), deltaNet(otherLayers(27, fullOfLinear), 32, 32)),
+		glmFlashModel(),
+		qwenSparseModel(),
 		// Every layer has both attention and Mamba-2. B and C have 256 channels each and form a
 		// single group, which is replicated on every rank.
 		modelOf("falcon-h1-7b", keysValues(firstLayers(44), 2, 128, 128), mamba2(firstLayers(44), 24, 128, 1, 256)),
@@ -72,6 +76,38 @@ func stateModels() []Model {
 		nemotronModel("nemotron-3-ultra-550b-a55b",
 			"MEMEMEM*"+strings.Repeat("EMEMEM*"+"EMEMEMEM*"+"EMEMEMEM*", 3)+"EMEMEM*"+"EMEMEMEM*"+"EMEMEMEME", 2, 256, 128, 1),
 	}
+}
+
+// pooledIndex marks the rows of an indexer as covering 4 tokens each, and adds the state of the incomplete group.
+// The size of that state, which has one row for each token, is SGLang's.
+func pooledIndex(index []Component, openBytes uint64) []Component {
+	const tokens = 4
+	for i := range index {
+		index[i].RowTokens = tokens
+	}
+	return append(index, Component{Name: "index.open", Kind: Slot, Layers: index[0].Layers, Heads: 1, HeadBytes: openBytes, DType: BF16,
+		RowTokens: tokens, SlotRows: tokens})
+}
+
+// glmFlashModel returns GLM-5.3-Flash, with the dimensions of SGLang's Glm5NextTextConfig. Every fourth layer has
+// sparse attention, whose latent has no rotated key.
+func glmFlashModel() Model {
+	sparse := func(layers []int) []Component {
+		return append(sharedRows("latent", layers, 512*BF16.Bytes(), BF16), pooledIndex(sparseIndex(layers), 2*128*BF16.Bytes())...)
+	}
+	full := everyLayer(45, 4, 3)
+	return modelOf("glm-5.3-flash", sparse(full), deltaNet(otherLayers(45, full), 64, 64), draftParts(sparse(layersBehind(45, 1))))
+}
+
+// qwenSparseModel returns Qwen3.8-Flash-Next, whose architecture the engines call Qwen4. Every fourth layer has sparse
+// attention. The small state of its n-gram embedding is left out.
+func qwenSparseModel() Model {
+	const key = 128 * 2 // bytes
+	sparse := func(layers []int) []Component {
+		return append(keysValues(layers, 2, 256, 256), pooledIndex(sharedRows("index", layers, key, BF16), key)...)
+	}
+	full := everyLayer(48, 4, 3)
+	return modelOf("qwen3.8-flash-next", sparse(full), deltaNet(otherLayers(48, full), 16, 48), draftParts(sparse(layersBehind(48, 1))))
 }
 
 // nemotronModel returns a model with one layer per character of `pattern`: M is Mamba-2, * is

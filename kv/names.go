@@ -1,6 +1,7 @@
 package kv
 
 import (
+	"cmp"
 	"fmt"
 	"regexp"
 	"slices"
@@ -31,6 +32,21 @@ var makers = []string{"meta", "nvidia", "ai21", "openai"}
 // version matches the suffix that identifies the release of the weights in some names.
 var version = regexp.MustCompile(`^v[0-9]+\.[0-9]+$`)
 
+// active matches the word that counts a model's active parameters, which people leave out.
+var active = regexp.MustCompile(`-a[0-9]+b$`)
+
+// shortNames maps other names in common use to IDs. A model's size is left out only where its family has one size.
+var shortNames = map[string]string{
+	"deepseek-v3/r1":   "deepseek-v3",
+	"k-exaone-2.0":     "k-exaone-2.0-750b-a37b",
+	"kimi-linear":      "kimi-linear-48b-a3b",
+	"llama-4-maverick": "llama-4-maverick-17b-128e",
+	"nemotron-3-nano":  "nemotron-3-nano-30b-a3b",
+	"nemotron-3-super": "nemotron-3-super-120b-a12b",
+	"nemotron-3-ultra": "nemotron-3-ultra-550b-a55b",
+	"qwen4":            "qwen3.8-flash-next",
+}
+
 // LookupModel finds a model by its ID, ignoring case, or by its name on a model hub. A hub name may
 // include an organisation and words such as Instruct or FP8. Only an exact ID, such as
 // deepseek-v3.2-fp8, selects a cache type. Any other name returns the model with its usual cache
@@ -55,6 +71,11 @@ func LookupModel(name string) (Model, bool) {
 	if m, ok := find(func(id string) bool { return slices.Equal(modelWords(id), words) }); ok {
 		return m, ok
 	}
+	short := strings.Join(words, "-")
+	known := cmp.Or(shortNames[short], shortNames[strings.Join(modelWords(name), "-")])
+	if m, ok := find(func(id string) bool { return id == known || active.ReplaceAllString(id, "") == short }); ok {
+		return m, ok
+	}
 	if last := len(words) - 1; last > 0 && version.MatchString(words[last]) {
 		return find(func(id string) bool { return slices.Equal(modelWords(id), words[:last]) })
 	}
@@ -64,7 +85,7 @@ func LookupModel(name string) (Model, bool) {
 // modelWords returns the words of a name that identify the model. Unknown words are kept, because
 // such words may indicate a different cache, such as the cache of a distilled or a draft model.
 func modelWords(name string) []string {
-	words := strings.FieldsFunc(beforeWord.ReplaceAllString(name, "-$1"), func(r rune) bool { return r == '-' || r == '_' })
+	words := strings.FieldsFunc(beforeWord.ReplaceAllString(name, "-$1"), func(r rune) bool { return r == '-' || r == '_' || r == ' ' })
 	if len(words) > 0 && slices.Contains(makers, words[0]) {
 		words = words[1:]
 	}
@@ -95,7 +116,7 @@ func (m Model) CachedIn(t DType) (Model, error) {
 		case t.Bytes() == c.DType.Bytes():
 			c.DType = t
 		case name == "latent" && sparse && t == FP8E4M3:
-			c.HeadBytes, c.DType = packedLatentBytes, UINT8
+			c.HeadBytes, c.DType = packedLatentBytes-((512+64)*BF16.Bytes()-c.HeadBytes), UINT8 // less if there is no rotated key
 		case name == "latent" && sparse, name == "index":
 			// Kernels pack latents only in fp8_e4m3, and engines differ in whether index keys use
 			// the cache's element type.

@@ -53,16 +53,21 @@ type checkJSON struct {
 
 func newCheckCommand() *cobra.Command {
 	var f deploymentFlags
+	var servers serverFlags
 	c := &cobra.Command{
-		Use:   "check --prefill P --decode D",
+		Use:   "check {--engine E --model M --prefill-flags=F --decode-flags=F | --prefill P --decode D}",
 		Short: "Check whether two deployments work together, and show what each rank sends",
 		Long: `Check reports whether a prefill and a decode deployment work together, without starting
-either. If they do, it lists the writers of each decode rank and what they send. If they
-do not, it lists every reason.
+either. If they do not, it lists every reason.
+
+` + serversHelp + `
+
+With --prefill and --decode, check judges only the geometry of two caches, whatever engine
+holds them. If they fit, it lists the writers of each decode rank and what they send.
 
 ` + deploymentHelp + `
 
-Check also warns about:
+For such deployments, check also warns about:
   - a component that only one side has
   - an incomplete last row that is not sent
   - copies smaller than 512 bytes
@@ -74,18 +79,22 @@ ranks hold the same data, the room number selects the writer. The output shows r
 
 Exit codes: 0 if the deployments work together; 1 if either is malformed; 2 if both are
 well-formed but cannot work.`,
-		Example: `  kvferry check --prefill prefill.yaml --decode decode.yaml
+		Example: `  kvferry check --engine sglang --model deepseek-r1 --prefill-flags='--tp 8' --decode-flags='--tp 16 --dp 16 --enable-dp-attention'
+  kvferry check --prefill prefill.yaml --decode decode.yaml
   kvferry check --model llama-3.1-70b --prefill tp=2,pp=2,page=16 --decode tp=4,page=64,layout=hnd
   kvferry check --model deepseek-v3 --prefill tp=8 --decode prod.yaml -o json`,
 		Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
+			if servers.used(c) {
+				return servers.run(c, f.model, f.output)
+			}
 			prefill, decode, err := f.read(c)
 			if err != nil {
 				return err
 			}
 			fit := kv.MatchDeployments(prefill, decode, 1, 1)
 			var textErr error
-			err = f.output.print(c.OutOrStdout(), jsonIndented(checkOf(fit)), func(w io.Writer) {
+			err = f.output.print(c.OutOrStdout(), jsonIndented(checkOf(fit, fit.Reasons(), append(fit.Unsent(0), fit.Warnings()...))), func(w io.Writer) {
 				fmt.Fprintf(w, "prefill  %s%s\ndecode   %s%s\n\n", headline(prefill), notGiven(prefill), headline(decode), notGiven(decode))
 				textErr = writeCheck(w, fit, &decode.Model)
 			})
@@ -96,19 +105,20 @@ well-formed but cannot work.`,
 		},
 	}
 	f.add(c)
+	servers.add(c)
 	return c
 }
 
 // checkOf builds the JSON output. Empty lists are encoded as [], not as null.
-func checkOf(fit *kv.Fit) checkJSON {
-	out := checkJSON{Compatible: fit.Compatible(), Reasons: []reasonJSON{}, Receivers: []receiverJSON{}}
-	for _, r := range fit.Reasons() {
+func checkOf(fit *kv.Fit, reasons, warnings []kv.Reason) checkJSON {
+	out := checkJSON{Compatible: len(reasons) == 0, Reasons: []reasonJSON{}, Receivers: []receiverJSON{}}
+	for _, r := range reasons {
 		out.Reasons = append(out.Reasons, reasonJSON{r.Field, r.Component, r.Prefill, r.Decode, r.Text})
 	}
-	for _, r := range append(fit.Unsent(0), fit.Warnings()...) {
+	for _, r := range warnings {
 		out.Warnings = append(out.Warnings, reasonJSON{r.Field, r.Component, r.Prefill, r.Decode, r.Text})
 	}
-	if !fit.Compatible() {
+	if !out.Compatible {
 		return out
 	}
 	for _, r := range fit.Receivers(kv.Route{}) {
@@ -150,8 +160,8 @@ func describe(d *kv.Deployment) string {
 	return s
 }
 
-func writeReasons(w io.Writer, fit *kv.Fit) {
-	writeList(w, "These deployments cannot work together, for "+report.Count(len(fit.Reasons()), "reason"), fit.Reasons(), "")
+func writeReasons(w io.Writer, reasons []kv.Reason) {
+	writeList(w, "These deployments cannot work together, for "+report.Count(len(reasons), "reason"), reasons, "")
 }
 
 // writeList prints a title and one line per reason, followed by the argument `end`. It prints nothing
@@ -180,10 +190,11 @@ func headline(d *kv.Deployment) string {
 // writeCheck prints the text output. model is the decode side's model.
 func writeCheck(w io.Writer, fit *kv.Fit, model *kv.Model) error {
 	if !fit.Compatible() {
-		writeReasons(w, fit)
+		writeReasons(w, fit.Reasons())
 		return nil
 	}
-	fmt.Fprint(w, "These deployments work together.\n\n")
+	fmt.Fprint(w, "These deployments work together. That judges only the geometry of their caches:\n"+
+		"for what the plug-ins of vLLM and SGLang refuse, give --engine and the servers' flags.\n\n")
 	writeList(w, "Not all of a request is sent", fit.Unsent(0), "\n")
 	writeList(w, "Avoidable transfer costs", fit.Warnings(), "\n")
 	ranges := sharesPages(fit.Prefill()) || sharesPages(fit.Decode())

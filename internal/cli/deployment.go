@@ -42,6 +42,8 @@ A file looks like this:
   row_tokens: 4              # tokens per row; must divide page_tokens
   open_row: true             # send the last row even if it is not full
   window: 1024               # keep only the last 1024 tokens
+  chunked: true              # the window begins at the last multiple of its size
+  unsplit: true              # every cp rank holds all tokens, whatever cp_split says
   kind: slot                 # each request has slot_rows rows of state; if row_tokens is
                              # set, they hold the state of the tokens after the last
                              # full group of row_tokens
@@ -141,7 +143,7 @@ func (f *deploymentFlags) readExample(c *cobra.Command) (prefill, decode *kv.Dep
 // requireCompatible prints the reasons and returns exitImpossible if the deployments cannot work.
 func requireCompatible(c *cobra.Command, prefill, decode *kv.Deployment) error {
 	if fit := kv.MatchDeployments(prefill, decode, 1, 1); !fit.Compatible() {
-		writeReasons(c.ErrOrStderr(), fit)
+		writeReasons(c.ErrOrStderr(), fit.Reasons())
 		return exitCode(exitImpossible)
 	}
 	return nil

@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path"
 	"slices"
 	"strings"
 
@@ -103,7 +104,7 @@ func ParseShort(model kv.Model, text string) (*kv.Deployment, error) {
 	return d.finish("")
 }
 
-// Model returns a built-in model, like [kv.LookupModel]. Its error lists the known names.
+// Model returns a built-in model, like [kv.LookupModel]. Its error lists the nearest names, or all.
 func Model(name string) (kv.Model, error) {
 	if m, ok := kv.LookupModel(name); ok {
 		return m, nil
@@ -112,5 +113,25 @@ func Model(name string) (kv.Model, error) {
 	for _, m := range kv.Models() {
 		names = append(names, m.ID)
 	}
+	if near := nearest(name, names); len(near) > 0 {
+		return kv.Model{}, fmt.Errorf("there is no model %q; the nearest are %s, and kvferry models lists all", name, strings.Join(near, ", "))
+	}
 	return kv.Model{}, fmt.Errorf("there is no model %q, want one of %s", name, strings.Join(names, ", "))
+}
+
+// nearest returns the few IDs that have the most in common with a name, if any has much.
+func nearest(name string, ids []string) []string {
+	const most, run, least = 5, 3, 3 // IDs; characters of a run; runs in common
+	name = strings.ToLower(path.Base(name))
+	shared := func(id string) (n int) {
+		for at := range len(id) - run + 1 {
+			if strings.Contains(name, id[at:at+run]) {
+				n++
+			}
+		}
+		return n
+	}
+	near := slices.DeleteFunc(slices.Clone(ids), func(id string) bool { return shared(id) < least })
+	slices.SortStableFunc(near, func(a, b string) int { return shared(b) - shared(a) })
+	return near[:min(most, len(near))]
 }

@@ -1,0 +1,209 @@
+package servers
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// maxCount bounds a size. It is the largest page, and above any number of ranks.
+const maxCount = 1 << 16
+
+// kind is the type of a flag's value.
+type kind uint8
+
+const (
+	word   kind = iota // any text, or one of the flag's choices
+	count              // a whole number of at least 1
+	number             // any number
+	toggle             // no value; --no-NAME turns it off
+	object             // JSON, whose keys can also be given as --NAME.KEY
+	list               // any number of words
+)
+
+// flag is a flag of a server that bears on its cache, or a key of such a flag's JSON.
+type flag struct {
+	names   string // separated by spaces; values has it under the first
+	kind    kind
+	choices string // separated by spaces
+}
+
+func (f flag) name() string { return strings.Fields(f.names)[0] }
+
+// values holds what a command sets: flags by their first names, keys of JSON as NAME.KEY, and variables of the
+// environment as $NAME. The names of flags and keys have dashes for underscores.
+type values map[string]string
+
+func (v values) on(name string) bool { return v[name] == "true" }
+
+// count returns a flag of that kind, or 1.
+func (v values) count(name string) int {
+	n, _ := strconv.Atoi(v[name])
+	return max(1, n)
+}
+
+// under returns the keys of a flag's JSON that match, with their values.
+func (v values) under(name string, match *regexp.Regexp) string {
+	var found []string
+	for _, key := range slices.Sorted(maps.Keys(v)) {
+		if rest, ok := strings.CutPrefix(key, name+"."); ok && match.MatchString(rest) {
+			found = append(found, strings.ReplaceAll(rest, "-", "_")+"="+v[key])
+		}
+	}
+	return strings.Join(found, " ")
+}
+
+var (
+	variable = regexp.MustCompile(`^[A-Z][A-Z0-9_]*=`)
+	isFlag   = regexp.MustCompile(`^--?[a-zA-Z]`).MatchString
+	// launcher matches the word after which a server's own arguments begin.
+	launcher = regexp.MustCompile(`^(serve|sglang\.launch_server|dynamo\.(vllm|sglang)|vllm\.entrypoints\.[a-z_.]+)$`).MatchString
+)
+
+// parse reads a command, or only its flags. It reports all bad values.
+func (e *engine) parse(text string) (values, error) {
+	words, err := split(text)
+	if err != nil {
+		return nil, err
+	}
+	words = slices.DeleteFunc(words, func(w string) bool { return w == "-" }) // of a list in YAML
+	v := values{}
+	for _, w := range words {
+		if name := variable.FindString(w); name != "" {
+			v["$"+name[:len(name)-1]] = w[len(name):]
+		}
+	}
+	if at := slices.IndexFunc(words, launcher); at >= 0 {
+		command := strings.Join(words[max(0, at-1):at+1], " ")
+		for _, other := range engines {
+			if other != e && strings.Contains(command, other.name) && !strings.Contains(command, e.name) {
+				return nil, fmt.Errorf("%q starts %s, but --engine is %s", command, other.name, e.name)
+			}
+		}
+		if words = words[at+1:]; len(words) > 0 && !isFlag(words[0]) {
+			v["model"] = words[0]
+		}
+	}
+	var errs []error
+	for ; len(words) > 0; words = words[1:] {
+		if isFlag(words[0]) {
+			n := slices.IndexFunc(append(slices.Clip(words[1:]), "--end"), isFlag)
+			errs = append(errs, e.set(v, words[0], words[1:1+n]))
+		}
+	}
+	return v, errors.Join(errs...)
+}
+
+// set records a flag, unless it does not bear on the cache. after holds the words up to the next flag.
+func (e *engine) set(v values, given string, after []string) error {
+	given, value, joined := strings.Cut(given, "=")
+	if joined {
+		after = []string{value}
+	}
+	name, key, dotted := strings.Cut(strings.ReplaceAll(strings.TrimLeft(given, "-"), "_", "-"), ".")
+	f, known := e.find(name)
+	negated, _ := e.find(strings.TrimPrefix(name, "no-"))
+	switch {
+	case name == "config":
+		return fmt.Errorf("%s names a file that may have more flags: give those flags instead", given)
+	case slices.Contains(strings.Fields(e.foreign), name):
+		return fmt.Errorf("%s is not a flag of %s: check --engine", given, e.name)
+	case !known && negated.kind == toggle:
+		v[negated.name()] = "false"
+	case !known:
+	case f.kind == toggle && (len(after) == 0 || !joined && !strings.EqualFold(after[0], "false")):
+		v[f.name()] = "true"
+	case len(after) == 0:
+		return fmt.Errorf("%s has no value, want one", given)
+	case f.kind == list:
+		v[f.name()] = strings.Join(after, " ")
+	case f.kind == object && dotted:
+		var parsed any = after[0]
+		_ = json.Unmarshal([]byte(after[0]), &parsed) // other text is a string
+		return e.setKey(v, f.name()+"."+key, parsed)
+	case f.kind == object:
+		var parsed map[string]any
+		if json.Unmarshal([]byte(after[0]), &parsed) != nil {
+			return fmt.Errorf("%s is %s, want a JSON object with double quotes around its keys", given, strings.Join(after, " "))
+		}
+		return e.setKey(v, f.name(), parsed)
+	default:
+		return f.store(v, given, after[0])
+	}
+	return nil
+}
+
+// setKey records a part of a flag's JSON.
+func (e *engine) setKey(v values, name string, value any) (err error) {
+	switch value := value.(type) {
+	case nil:
+		return nil
+	case map[string]any:
+		for _, key := range slices.Sorted(maps.Keys(value)) {
+			err = errors.Join(err, e.setKey(v, name+"."+strings.ReplaceAll(key, "_", "-"), value[key]))
+		}
+		return err
+	}
+	f, known := e.exact(name)
+	if !known {
+		f.names = name
+	}
+	outer, key, _ := strings.Cut(name, ".")
+	return f.store(v, strings.ReplaceAll(key, "-", "_")+" of --"+outer, fmt.Sprint(value))
+}
+
+// store checks and records a value. given names the flag in an error.
+func (f flag) store(v values, given, value string) error {
+	want := ""
+	switch choices := strings.Fields(f.choices); f.kind {
+	case count:
+		if n, err := strconv.Atoi(value); err != nil || n < 1 || n > maxCount {
+			want = fmt.Sprintf("a whole number from 1 to %d", maxCount)
+		}
+	case number:
+		if _, err := strconv.ParseFloat(value, 64); err != nil {
+			want = "a number"
+		}
+	case toggle:
+		if value = strings.ToLower(value); value != "true" && value != "false" {
+			want = "no value"
+		}
+	case word:
+		if len(choices) > 0 && !slices.Contains(choices, value) {
+			want = "one of " + strings.Join(choices, ", ")
+		}
+	}
+	if want != "" {
+		return fmt.Errorf("%s is %q, want %s", given, value, want)
+	}
+	v[f.name()] = value
+	return nil
+}
+
+func (e *engine) exact(name string) (flag, bool) {
+	for _, f := range e.flags {
+		if slices.Contains(strings.Fields(f.names), name) {
+			return f, true
+		}
+	}
+	return flag{}, false
+}
+
+// find returns the flag with a name. Like the engines, it also takes the beginning of one flag's name.
+func (e *engine) find(name string) (flag, bool) {
+	const shortest = 4 // shorter names are the short forms of other flags
+	if f, ok := e.exact(name); ok || len(name) < shortest {
+		return f, ok
+	}
+	begins := func(full string) bool { return strings.HasPrefix(full, name) && !strings.Contains(full, ".") }
+	found := slices.DeleteFunc(slices.Clone(e.flags), func(f flag) bool { return !slices.ContainsFunc(strings.Fields(f.names), begins) })
+	if len(found) != 1 {
+		return flag{}, false
+	}
+	return found[0], true
+}

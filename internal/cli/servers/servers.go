@@ -1,0 +1,266 @@
+// Package servers judges a prefill and a decode server of vLLM or SGLang by their command lines.
+//
+// The table of each engine repeats what its plug-in in python/kvferry refuses, and what two plug-ins compare.
+// tests/engines/recipes.py holds the tables against the plug-ins.
+package servers
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+
+	"kvferry/kv"
+	"kvferry/kv/kvfile"
+)
+
+// engine holds all that is known of one engine.
+type engine struct {
+	name     string
+	flags    []flag
+	foreign  string        // flags that only the other engine has, separated by spaces
+	settle   func(*server) // derives the server's fields from its flags
+	refusals []refusal
+	facts    []fact
+}
+
+var engines = []*engine{&sglang, &vllm}
+
+// refusal is a setting with which a server does not start.
+type refusal struct {
+	flag    string
+	applies func(*server) bool // nil: the flag is on
+	want    string
+}
+
+// fact is something that must be equal on both sides. It is "" where it does not apply.
+type fact struct {
+	name string
+	of   func(*server) string
+}
+
+// server is one side.
+type server struct {
+	values
+	traits
+	side  kv.Side
+	model kv.Model
+	gpu   family
+
+	tp, pp, dp int    // tp counts the ranks of one stage of one dp rank
+	cp, dcp    int    // ranks within tp that hold copies of the tokens, and that divide them
+	page       int    // in tokens
+	format     string // of keys, values and latents
+	draft      string // the method of speculation, if it has a cache
+}
+
+// Command is how one server is started.
+type Command struct {
+	Flags string // with or without the program
+	GPU   string // "": the other side's, or DefaultGPU
+}
+
+// Side is what a command amounts to.
+type Side struct {
+	*kv.Deployment        // its sizes are the server's; its layout and element types are not
+	Cache          string // the type of the cache and the card, for display
+}
+
+// Verdict says whether two servers work together: they do if it has no Reasons.
+type Verdict struct {
+	Prefill, Decode Side
+	Fit             *kv.Fit
+	Reasons         []kv.Reason
+	Warnings        []kv.Reason
+}
+
+// Judge reads the commands of both sides. If model is "", they must name it. An error means bad input, and
+// names the flag of kvferry check.
+func Judge(engineName, model string, prefill, decode Command) (*Verdict, error) {
+	at := slices.IndexFunc(engines, func(e *engine) bool { return strings.EqualFold(e.name, engineName) })
+	if at < 0 {
+		return nil, fmt.Errorf("--engine is %q, want sglang or vllm", engineName)
+	}
+	e := engines[at]
+	p, errP := e.read(kv.Prefill, prefill, decode.GPU)
+	d, errD := e.read(kv.Decode, decode, prefill.GPU)
+	if err := errors.Join(errP, errD); err != nil {
+		return nil, err
+	}
+	if err := findModel(model, p, d); err != nil {
+		return nil, err
+	}
+	v := &Verdict{}
+	for _, s := range []*server{p, d} {
+		e.settle(s)
+		v.Reasons = append(v.Reasons, e.refuse(s)...)
+	}
+	v.Reasons = append(v.Reasons, e.compare(p, d)...)
+	v.Prefill, v.Decode = p.deployed(), d.deployed()
+	v.Fit = kv.MatchDeployments(v.Prefill.Deployment, v.Decode.Deployment, 1, 1)
+	v.Reasons = append(v.Reasons, v.Fit.Reasons()...)
+	if len(v.Reasons) == 0 && p.draft == "" && d.draft != "" {
+		v.Warnings = append(v.Warnings, kv.Reason{Field: "draft", Decode: d.draft,
+			Text: "only decode has a draft model, so the draft gets no cache for the prompt, and fewer of its tokens may be accepted"})
+	}
+	return v, nil
+}
+
+func (e *engine) read(side kv.Side, c Command, otherGPU string) (*server, error) {
+	s := &server{side: side}
+	var errFlags, errGPU error
+	if s.values, errFlags = e.parse(c.Flags); errFlags != nil { // one line for each bad value
+		where := "--" + side.String() + "-flags: "
+		errFlags = errors.New(where + strings.ReplaceAll(errFlags.Error(), "\n", "\n"+where))
+	}
+	if s.gpu, errGPU = familyOf(cmp.Or(c.GPU, otherGPU, DefaultGPU)); errGPU != nil && c.GPU != "" {
+		return nil, errors.Join(errFlags, fmt.Errorf("--%v-gpu %w", side, errGPU))
+	}
+	return s, errFlags
+}
+
+// findModel gives both servers their model. A server whose flags name no checkpoint gets the other's.
+func findModel(name string, p, d *server) error {
+	checkpoint := cmp.Or(p.values["model"], d.values["model"], name)
+	if checkpoint == "" {
+		return errors.New("--model is missing: want a built-in model, such as deepseek-r1 (see kvferry models)")
+	}
+	m, err := kvfile.Model(cmp.Or(name, checkpoint))
+	if err != nil {
+		return fmt.Errorf("--model: %w", err)
+	}
+	for _, s := range []*server{p, d} {
+		if own, ok := kv.LookupModel(s.values["model"]); ok && name != "" && own.ID != strings.TrimSuffix(m.ID, "-fp8") && own.ID != m.ID {
+			return fmt.Errorf("--%v-flags start %s, but --model is %s", s.side, s.values["model"], name)
+		}
+		s.model, s.traits = m, traitsOf(m)
+		s.values["model"] = cmp.Or(s.values["model"], checkpoint)
+		s.values["checkpoint"] = s.values["model"] + " " + name
+	}
+	return nil
+}
+
+// refuse returns why a server does not start.
+func (e *engine) refuse(s *server) (reasons []kv.Reason) {
+	for _, r := range e.refusals {
+		if r.applies == nil && !s.on(r.flag) || r.applies != nil && !r.applies(s) {
+			continue
+		}
+		got := cmp.Or(s.values[r.flag], "not set")
+		if got == "true" {
+			got = "set"
+		}
+		name, key, dotted := strings.Cut("--"+r.flag, ".")
+		if dotted {
+			name = strings.ReplaceAll(key, "-", "_") + " of " + name
+		}
+		reason := kv.Reason{Field: name, Prefill: got, Text: fmt.Sprintf("%v: %s is %s, want %s", s.side, name, got, r.want)}
+		if s.side == kv.Decode {
+			reason.Prefill, reason.Decode = "", got
+		}
+		reasons = append(reasons, reason)
+	}
+	return reasons
+}
+
+// compare returns why two servers do not pair.
+func (e *engine) compare(p, d *server) (reasons []kv.Reason) {
+	for _, f := range slices.Concat(identity, e.facts) {
+		if ours, theirs := f.of(p), f.of(d); ours != theirs && ours != "" && theirs != "" {
+			reasons = append(reasons, kv.Reason{Field: f.name, Prefill: ours, Decode: theirs,
+				Text: fmt.Sprintf("%s differs: prefill has %s, decode %s: start both sides alike", f.name, ours, theirs)})
+		}
+	}
+	return reasons
+}
+
+// ofCache matches the keys of a model's configuration that change its cache.
+var ofCache = regexp.MustCompile(`rope|layer|head|window|lora-rank|chunk-size`)
+
+// identity holds the facts of both engines; see python/kvferry/identity.py.
+var identity = []fact{
+	{"the model's name (--served-model-name)", (*server).servedName},
+	{"--revision", func(s *server) string { return cmp.Or(s.values["revision"], "none") }},
+	{"the override of the model's configuration", func(s *server) string { return cmp.Or(s.under("overrides", ofCache), "none") }},
+	{"the cache's type (--kv-cache-dtype)", func(s *server) string { return s.format }},
+}
+
+func (s *server) servedName() string {
+	checkpoint := s.values["model"]
+	if served, _, _ := strings.Cut(s.values["served-model-name"], " "); served != "" && served != checkpoint {
+		return served
+	}
+	for part := range strings.SplitSeq(checkpoint, "/") {
+		if strings.HasPrefix(part, "models--") { // the hub's cache
+			return part[strings.LastIndex(part, "--")+2:]
+		}
+	}
+	return path.Base(checkpoint)
+}
+
+// declaresCache matches the names of checkpoints that often ask for an 8-bit cache.
+var declaresCache = regexp.MustCompile(`(?i)[-_ ](nv)?fp4|[-_]kv\b`)
+
+// cacheType returns the type of the cache that the engines choose for most models.
+func (s *server) cacheType() string {
+	switch given := cmp.Or(s.values["kv-cache-dtype"], "auto"); {
+	case given == "auto" && declaresCache.MatchString(s.values["checkpoint"]):
+		return "the checkpoint's choice (perhaps " + s.gpu.fp8() + ")"
+	case given == "auto":
+		return s.weightsType()
+	case given == "fp8" || given == "fp8_e4m3":
+		return s.gpu.fp8()
+	default:
+		return plainType(given)
+	}
+}
+
+// weightsType returns the type in which the model computes. All built-in models have bf16.
+func (s *server) weightsType() string { return plainType(s.given("dtype", "bf16")) }
+
+// given returns a flag's value, or another if it is auto or not set.
+func (v values) given(name, otherwise string) string {
+	if v[name] == "auto" {
+		return otherwise
+	}
+	return cmp.Or(v[name], otherwise)
+}
+
+// plainType returns one name for each element type.
+func plainType(name string) string {
+	if t, err := kv.ParseDType(name); err == nil {
+		return t.String()
+	}
+	return name
+}
+
+// only returns a fact's value if it applies.
+func only(applies bool, value any) string {
+	if !applies {
+		return ""
+	}
+	return fmt.Sprint(value)
+}
+
+// deployed returns the server's sizes as package kv counts them.
+func (s *server) deployed() Side {
+	d := &kv.Deployment{Model: s.model, PP: s.pp, DP: s.dp, CP: s.cp * s.dcp, Layout: kv.NHD, PageTokens: uint32(s.page)}
+	d.TP = max(1, s.tp/d.CP)
+	if s.dcp > 1 {
+		d.Split, d.StateOverCP = kv.Interleaved, true
+	}
+	d.Model.Components = slices.DeleteFunc(slices.Clone(s.model.Components), func(c kv.Component) bool { return c.Optional })
+	for _, c := range d.Model.Components {
+		if q := max(1, c.RowTokens); c.Kind == kv.Paged && d.PageTokens%q != 0 { // the engine has refused it, or raises it
+			d.PageTokens = s.model.DefaultPage()
+		}
+	}
+	cache := fmt.Sprintf("cache in %s on %s", s.format, s.gpu)
+	if s.draft != "" {
+		cache += ", draft " + s.draft
+	}
+	return Side{d, cache}
+}

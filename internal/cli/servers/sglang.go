@@ -1,0 +1,159 @@
+package servers
+
+import (
+	"cmp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"kvferry/kv"
+)
+
+var sglang = engine{
+	name:    "sglang",
+	foreign: "block-size kv-transfer-config speculative-config max-model-len",
+	flags: []flag{
+		{names: "model model-path"},
+		{names: "served-model-name"},
+		{names: "revision"},
+		{names: "overrides json-model-override-args", kind: object},
+		{names: "disaggregation-mode", choices: "prefill decode null"},
+		{names: "tp-size tensor-parallel-size tp", kind: count},
+		{names: "pp-size pipeline-parallel-size pp", kind: count},
+		{names: "dp-size data-parallel-size dp", kind: count},
+		{names: "attn-dp-size attention-data-parallel-size", kind: count},
+		{names: "attn-cp-size attention-context-parallel-size", kind: count},
+		{names: "dcp-size decode-context-parallel-size dcp", kind: count},
+		{names: "enable-dp-attention", kind: toggle},
+		{names: "enable-prefill-cp enable-nsa-prefill-context-parallel enable-dsa-prefill-context-parallel", kind: toggle},
+		{names: "page-size", kind: count},
+		{names: "dtype", choices: "auto half float16 bfloat16 float float32"},
+		{names: "kv-cache-dtype", choices: "auto fp8_e4m3 fp8_e5m2 mxfp8 bf16 bfloat16 nvfp4 fp4_e2m1 fp4_mx_block16 fp4_e4m3_block16"},
+		{names: "mamba-ssm-dtype", choices: "float32 bfloat16 float16"},
+		{names: "attention-backend"},
+		{names: "dsa-prefill-backend nsa-prefill-backend"},
+		{names: "dsa-decode-backend nsa-decode-backend"},
+		{names: "enable-fp4-indexer enable-deepseek-v4-fp4-indexer enable-dsa-fp4-indexer", kind: toggle},
+		{names: "disable-hybrid-swa-memory", kind: toggle},
+		{names: "speculative-algorithm"},
+		{names: "speculative-draft-model-path speculative-draft-model"},
+		{names: "speculative-draft-kv-cache-dtype"},
+		{names: "disaggregation-decode-enable-radix-cache", kind: toggle},
+		{names: "disaggregation-decode-allocation-policy"},
+		{names: "disaggregation-decode-host-receive-threshold", kind: number},
+		{names: "enable-hisparse", kind: toggle},
+		{names: "enable-unified-memory", kind: toggle},
+		{names: "enable-dsa-cache-layer-split", kind: toggle},
+		{names: "enable-kv-cache-sharding", kind: toggle},
+		{names: "enable-pd-role-switch", kind: toggle},
+		{names: "enable-amd-monokernel", kind: toggle},
+	},
+	settle: settleSGLang,
+	refusals: []refusal{
+		{"disaggregation-mode", func(s *server) bool { return s.given("disaggregation-mode", s.side.String()) != s.side.String() }, "the role of this side"},
+		{"tp-size", func(s *server) bool { return s.count("tp-size")%(attentionDP(s)*s.cp*s.dcp) != 0 },
+			"a multiple of the ranks of dp attention and context parallelism, which SGLang counts within it"},
+		{"enable-hisparse", nil, "it off: KVFerry does not move a cache that lies in two memories"},
+		{"enable-unified-memory", nil, "it off: SGLang may move a page while KVFerry reads it"},
+		{"enable-dsa-cache-layer-split", nil, "it off: KVFerry does not move layers that are spread over ranks"},
+		{"enable-kv-cache-sharding", nil, "it off: KVFerry does not move pages that are spread over ranks"},
+		{"enable-pd-role-switch", nil, "it off: with KVFerry, a server keeps its role"},
+		{"enable-amd-monokernel", nil, "it off: its kernels need the whole GPU, and can hang beside a copy"},
+		{"disaggregation-decode-allocation-policy", func(s *server) bool { return s.values["disaggregation-decode-allocation-policy"] == "prefill_complete" },
+			"the default: SGLang has this policy only for its own backends"},
+		{"disaggregation-decode-host-receive-threshold", receivesOnHost, "1: KVFerry does not receive into SGLang's host pool"},
+		{"dcp-size", func(s *server) bool { return s.dcp > 1 && (!s.latent || sglangOpaque(s)) },
+			"1: KVFerry divides the tokens only of latents, and of an indexer whose rows it knows"},
+		{"dcp-size", func(s *server) bool { return s.dcp > 1 && s.cp > 1 }, "1 together with --attn-cp-size"},
+		{"page-size", func(s *server) bool {
+			return s.page == 1 && sglangWindows(s) && s.on("disaggregation-decode-enable-radix-cache")
+		}, "more than 1 for a model with windows, or no --disaggregation-decode-enable-radix-cache"},
+	},
+	facts: []fact{
+		{"--mamba-ssm-dtype", func(s *server) string { return only(s.state, s.given("mamba-ssm-dtype", "float32")) }},
+		{"--enable-fp4-indexer", func(s *server) string { return only(s.index, s.on("enable-fp4-indexer")) }},
+		{"--disable-hybrid-swa-memory", func(s *server) string { return only(s.window, !sglangWindows(s)) }},
+		{"the row of an 8-bit latent (--dsa-prefill-backend, --dsa-decode-backend)", sparseRow},
+		{"the kind of card, for this model's indexer", func(s *server) string { return only(s.index, s.gpu.platform()) }},
+		{"--page-size, for a cache that moves in whole pages", func(s *server) string { return only(sglangOpaque(s), s.page) }},
+		{"the kind of card, for an nvfp4 cache", func(s *server) string { return only(s.format == "nvfp4", s.gpu) }},
+		{"--speculative-algorithm, which sizes this model's rings", func(s *server) string {
+			return only(s.compressed || s.pooled && !s.latent, cmp.Or(s.draft, "none"))
+		}},
+		{"--speculative-algorithm", func(s *server) string { return s.draft }},
+		{"--speculative-draft-kv-cache-dtype", func(s *server) string {
+			return only(s.draft != "", plainType(s.given("speculative-draft-kv-cache-dtype", "that of the model")))
+		}},
+	},
+}
+
+func settleSGLang(s *server) {
+	s.tp, s.pp, s.dp = max(1, s.count("tp-size")/attentionDP(s)), s.count("pp-size"), max(s.count("dp-size"), attentionDP(s))
+	s.cp, s.dcp = s.count("attn-cp-size"), s.count("dcp-size")
+	if s.on("enable-prefill-cp") && s.cp == 1 && (s.sparse() || s.compressed) {
+		s.cp = s.tp
+	}
+	s.page, s.format = sglangPage(s), s.cacheType()
+	if s.given("kv-cache-dtype", "") == "" && (s.compressed || s.sparse() && (s.gpu == blackwell || s.gpu == cdna4)) {
+		s.format = s.gpu.fp8()
+	}
+	s.draft = strings.Replace(strings.ToUpper(s.values["speculative-algorithm"]), "NEXTN", "EAGLE", 1)
+	if slices.Contains([]string{"NGRAM", "UNO", "DFLY"}, s.draft) { // they have no draft model
+		s.draft = ""
+	}
+}
+
+// attentionDP returns the number of data-parallel ranks within --tp-size.
+func attentionDP(s *server) int {
+	if s.on("enable-dp-attention") {
+		return max(s.count("dp-size"), s.count("attn-dp-size"))
+	}
+	return s.count("attn-dp-size")
+}
+
+// sglangPage returns the page size. SGLang overrides the flag for some models and kernels.
+func sglangPage(s *server) int {
+	page, backend := s.count("page-size"), s.values["attention-backend"]
+	switch {
+	case s.compressed, s.sparse() && s.pooled:
+		return 256
+	case s.sparse(), s.pooled, backend == "flashmla":
+		return 64
+	case s.index && s.values["page-size"] == "" && (s.gpu == hopper || s.gpu == blackwell):
+		return 128
+	case page < 16 && (strings.HasPrefix(backend, "trtllm_") || backend == "" && s.gpu == blackwell):
+		return 64
+	}
+	return page
+}
+
+// sglangOpaque reports whether a part of the cache moves in whole pages, because the plug-in does not know its rows.
+func sglangOpaque(s *server) bool {
+	return s.compressed || s.pooled || s.index && (!s.latent || s.gpu.amd())
+}
+
+// sglangWindows reports whether the server frees the tokens before a window.
+func sglangWindows(s *server) bool {
+	keepsAll := func(family string) bool { return strings.HasPrefix(s.model.ID, family) }
+	return s.window && !s.on("disable-hybrid-swa-memory") && !slices.ContainsFunc([]string{"gemma-2", "gemma-3", "mistral"}, keepsAll)
+}
+
+func receivesOnHost(s *server) bool {
+	share, err := strconv.ParseFloat(s.values["disaggregation-decode-host-receive-threshold"], 64)
+	return err == nil && share < 1
+}
+
+// sparseRow returns how the kernel of this side's role stores an 8-bit latent of sparse attention.
+func sparseRow(s *server) string {
+	backend := s.values["dsa-decode-backend"]
+	if s.side == kv.Prefill {
+		backend = s.values["dsa-prefill-backend"]
+	}
+	switch {
+	case !s.sparse() || s.format != s.gpu.fp8():
+		return ""
+	case s.gpu.amd(), backend == "" && s.gpu == blackwell, backend == "trtllm", backend == "prims_ts":
+		return "plain fp8"
+	}
+	return "fp8 with scales"
+}

@@ -1,0 +1,98 @@
+package servers
+
+import (
+	"cmp"
+	"regexp"
+	"strings"
+
+	"kvferry/kv"
+)
+
+var vllm = engine{
+	name:    "vllm",
+	foreign: "page-size tp-size dp-size pp-size disaggregation-mode speculative-algorithm model-path",
+	flags: []flag{
+		{names: "model"},
+		{names: "served-model-name", kind: list},
+		{names: "revision"},
+		{names: "overrides hf-overrides", kind: object},
+		{names: "kv-transfer-config", kind: object},
+		{names: "kv-transfer-config.kv-role", choices: "kv_producer kv_consumer kv_both"},
+		{names: "tensor-parallel-size tp", kind: count},
+		{names: "pipeline-parallel-size pp", kind: count},
+		{names: "data-parallel-size dp", kind: count},
+		{names: "decode-context-parallel-size dcp", kind: count},
+		{names: "prefill-context-parallel-size pcp", kind: count},
+		{names: "cp-kv-cache-interleave-size dcp-kv-cache-interleave-size", kind: count},
+		{names: "nnodes n", kind: count},
+		{names: "block-size", kind: count},
+		{names: "dtype", choices: "auto half float16 bfloat16 float float32"},
+		{names: "kv-cache-dtype", choices: `auto float16 bfloat16 fp8 fp8_e4m3 fp8_e5m2 fp8_inc fp8_ds_mla nvfp4_ds_mla nvfp4 nvfp4_4over6 mxfp4_mla
+			int4_per_token_head int8_per_token_head fp8_per_token_head turboquant_k8v4 turboquant_4bit_nc turboquant_k3v4_nc turboquant_3bit_nc
+			octave_k3v4 octave_k3v3 octave_k3v3_compact ultraquant_4bit`},
+		{names: "kv-cache-dtype-skip-layers", kind: list},
+		{names: "mamba-cache-dtype", choices: "auto float32 float16 bfloat16"},
+		{names: "mamba-ssm-cache-dtype", choices: "auto float32 float16 bfloat16"},
+		{names: "attention-config ac", kind: object},
+		{names: "attention-backend attention-config.backend"},
+		{names: "attention-config.indexer-kv-dtype"},
+		{names: "disable-hybrid-kv-cache-manager", kind: toggle},
+		{names: "speculative-config sc", kind: object},
+		{names: "spec-method speculative-config.method"},
+		{names: "spec-model speculative-config.model"},
+		{names: "spec-tokens speculative-config.num-speculative-tokens", kind: count},
+	},
+	settle: settleVLLM,
+	refusals: []refusal{
+		{"kv-transfer-config.kv-role", func(s *server) bool {
+			return s.values["kv-transfer-config.kv-role"] == map[kv.Side]string{kv.Prefill: "kv_consumer", kv.Decode: "kv_producer"}[s.side]
+		}, "kv_producer at prefill and kv_consumer at decode, or kv_both"},
+		{"kv-transfer-config.engine-id", func(s *server) bool { return s.count("nnodes") > 1 && s.values["kv-transfer-config.engine-id"] == "" },
+			"the same one on all hosts of a server"},
+		{"prefill-context-parallel-size", func(s *server) bool { return s.count("prefill-context-parallel-size") > 1 }, "1: KVFerry does not move such a cache"},
+		{"decode-context-parallel-size", func(s *server) bool { return s.dcp > 1 && (s.tp%s.dcp != 0 || s.tp < s.dcp*s.heads) },
+			"a divisor of the tensor-parallel ranks that hold the same head"},
+	},
+	facts: []fact{
+		{"--kv-cache-dtype-skip-layers", func(s *server) string { return s.given("kv-cache-dtype-skip-layers", "none") }},
+		{"--mamba-cache-dtype", func(s *server) string { return only(s.state, plainType(s.given("mamba-cache-dtype", s.weightsType()))) }},
+		{"--mamba-ssm-cache-dtype", func(s *server) string { return only(s.state, s.given("mamba-ssm-cache-dtype", "auto")) }},
+		{"indexer_kv_dtype of --attention-config", func(s *server) string { return only(s.index, s.given("attention-config.indexer-kv-dtype", "auto")) }},
+		{"--disable-hybrid-kv-cache-manager", func(s *server) string { return only(s.window, s.on("disable-hybrid-kv-cache-manager")) }},
+		{"--block-size, for a model with windows", func(s *server) string {
+			return only(s.window && !s.on("disable-hybrid-kv-cache-manager"), s.page)
+		}},
+		{"the kind of card, for this model's indexer", func(s *server) string { return only(s.index, s.gpu.platform()) }},
+		{"the method of speculation", func(s *server) string { return s.draft }},
+	},
+}
+
+// withoutDraft matches the methods of speculation that have no cache.
+var withoutDraft = regexp.MustCompile(`^(ngram|suffix|medusa|mlp_speculator)`)
+
+func settleVLLM(s *server) {
+	s.tp, s.pp, s.dp = s.count("tensor-parallel-size"), s.count("pipeline-parallel-size"), s.count("data-parallel-size")
+	s.cp, s.dcp = 1, s.count("decode-context-parallel-size")
+	s.page, s.format = vllmBlock(s), s.cacheType()
+	switch s.draft = cmp.Or(s.values["spec-method"], only(s.values["spec-model"] != "", "draft_model")); {
+	case withoutDraft.MatchString(s.draft), s.values["spec-model"] == "ngram":
+		s.draft = ""
+	case strings.HasSuffix(s.draft, "mtp"):
+		s.draft = "mtp"
+	}
+}
+
+// vllmBlock returns the block size. vLLM raises it for a model with state, where it may differ between the sides.
+func vllmBlock(s *server) int {
+	switch {
+	case s.values["block-size"] != "":
+		return s.count("block-size")
+	case s.compressed:
+		return 256
+	case s.index && !s.latent:
+		return 128
+	case s.sparse():
+		return 64
+	}
+	return 16
+}
