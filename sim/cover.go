@@ -39,6 +39,7 @@ const (
 	coverGroups
 	coverDirect
 	coverFailedProbe
+	coverOtherRows
 	counters
 )
 
@@ -49,7 +50,7 @@ func (t counter) String() string {
 		"room numbers used twice", "servers attached again", "requests taken as offered", "room actors crashed", "scenarios", "requests shed to break a pool deadlock",
 		"announcements late", "links gone idle", "links woken", "rooms begun as a link goes idle", "rooms after an idle peer restarted", "rooms after an idle peer forgot the link",
 		"orders carried out", "engines stopped with open orders", "rooms expected", "requests from the servers of decode to those of prefill", "receivers checked in cache groups",
-		"writes past the rings", "probes failed",
+		"writes past the rings", "probes failed", "receivers checked with open rows or chunks",
 	}[t]
 }
 

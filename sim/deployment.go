@@ -72,6 +72,7 @@ type deployment struct {
 	prefillGroups, decodeGroups grouping
 	bothRoles                   bool // requests also go from the servers of d to those of p
 	expects                     bool // decode expects the requests in its queue, and prefill may give them a lease
+	openRow, chunked            bool // of the components index and near
 }
 
 type layoutKey struct {
@@ -115,6 +116,12 @@ func (d *deployment) extend(rng *rand.Rand) {
 	}
 }
 
+// varyRows makes the model send an incomplete last row, keep a chunk instead of a sliding window, or both.
+func (d *deployment) varyRows(rng *rand.Rand) {
+	n := rng.IntN(3)
+	d.openRow, d.chunked = n != 0, n != 1
+}
+
 // groups returns the cache groups of an instance.
 func (d *deployment) groups(instance string) *grouping {
 	if instance == prefillName || instance == backDecodeName {
@@ -129,13 +136,13 @@ func (d *deployment) model() kv.Model {
 	m := kv.Model{ID: "m", Components: []kv.Component{
 		{Name: "k", Kind: kv.Paged, Layers: []int{0, 1}, Heads: 2, HeadBytes: 2, DType: kv.UINT8},
 		{Name: "latent", Kind: kv.Paged, Layers: []int{0, 1}, Heads: 1, HeadBytes: 3, DType: kv.UINT8},
-		{Name: "index", Kind: kv.Paged, Layers: []int{1}, Heads: 1, HeadBytes: 2, RowTokens: 2, DType: kv.UINT8},
+		{Name: "index", Kind: kv.Paged, Layers: []int{1}, Heads: 1, HeadBytes: 2, RowTokens: 2, OpenRow: d.openRow, DType: kv.UINT8},
 	}}
 	if d.state {
 		m.Components = append(m.Components, kv.Component{Name: "state", Kind: kv.Slot, Layers: []int{0}, Heads: 2, HeadBytes: 2, DType: kv.UINT8})
 	}
 	if d.naming {
-		m.Components = append(m.Components, kv.Component{Name: "near", Kind: kv.Paged, Layers: []int{0, 1}, Heads: 2, HeadBytes: 1, Window: 5, DType: kv.UINT8})
+		m.Components = append(m.Components, kv.Component{Name: "near", Kind: kv.Paged, Layers: []int{0, 1}, Heads: 2, HeadBytes: 1, Window: 5, Chunked: d.chunked, DType: kv.UINT8})
 		m.Facts = engine.Facts(nil, valueBytes, d.hashes)
 	}
 	return m

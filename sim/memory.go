@@ -34,12 +34,14 @@ func (s *server) metaRow(i uint32) []byte {
 	return s.memory[s.kv.Meta.Offset+uint64(i)*s.kv.Meta.RowBytes:][:s.kv.Meta.RowBytes]
 }
 
-// eachRow visits the job's rows of the tokens [from, to). If they reach the end of the prompt, it visits the state too.
+// eachRow visits the job's rows of the tokens [from, to). If they reach the end of the prompt, it visits
+// the open rows and the state too.
 func (j *job) eachRow(from, to uint64, visit func(kv.Row, []byte)) {
 	s := j.engine.server
 	each := func(row kv.Row) { visit(row, s.memory[row.Offset:][:row.Component.HeadBytes]) }
 	s.layout.EachRow(s.rank, &j.at, from, to, each)
 	if to >= j.length {
+		s.layout.EachOpenRow(s.rank, &j.at, j.length, each)
 		s.layout.EachStateAt(s.rank, &j.at, j.length, each)
 	}
 }

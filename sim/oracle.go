@@ -193,12 +193,15 @@ func (j *job) checkBytes(when string) {
 	buffer := make([]byte, 8)
 	j.eachRow(0, tokensMost, func(row kv.Row, got []byte) {
 		c, from, want := row.Component, j.prefix, buffer[:len(got)]
-		if c.Window > 0 {
+		if c.Chunked {
+			from = max(from, j.length/c.Window*c.Window)
+		} else if c.Window > 0 {
 			from = max(from, j.length-min(j.length, c.Window))
 		}
 		compute(want, j.id, row)
 		perRow := max(1, uint64(c.RowTokens))
-		wanted := c.Kind == kv.Slot || row.Row >= from/perRow && row.Row < j.length/perRow
+		wanted := c.Kind == kv.Slot || row.Row >= from/perRow && row.Row < j.length/perRow ||
+			c.OpenRow && from < j.length && row.Row == (j.length-1)/perRow
 		harmless := c.Window > 0 && row.Row < j.length && bytes.Equal(got, want) // a window is sent in whole pages
 		if !wanted && !harmless {
 			j.engine.server.poison(want)
@@ -211,5 +214,8 @@ func (j *job) checkBytes(when string) {
 	j.sim.covered.add(coverChecked)
 	if *j.sim.plan.groups(j.instance) != (grouping{}) {
 		j.sim.covered.add(coverGroups)
+	}
+	if j.sim.plan.openRow || j.sim.plan.chunked {
+		j.sim.covered.add(coverOtherRows)
 	}
 }

@@ -21,6 +21,9 @@ func isExtended(seed uint64) bool {
 	return seed%namingEvery == 0 && seed%(8*namingEvery) >= 6*namingEvery
 }
 
+// hasOtherRows selects a quarter of the extended runs; see deployment.varyRows.
+func hasOtherRows(seed uint64) bool { return isExtended(seed) && seed/(16*namingEvery)%4 == 3 }
+
 // plan is what a seed draws before the run begins.
 type plan struct {
 	deployment

@@ -80,6 +80,9 @@ func Run(seed uint64, o Options) (r Result) {
 	if isExtended(seed) {
 		sim.plan.extend(sim.rng)
 	}
+	if hasOtherRows(seed) {
+		sim.plan.varyRows(sim.rng)
+	}
 	if hasRings(seed) {
 		sim.plan.rings = drawRings(sim.rng, &sim.plan)
 		if exports(seed) {
