@@ -56,6 +56,12 @@ func TestModelsByTheirNamesOnHubs(t *testing.T) {
 		"nvidia/Llama-4-Maverick-17B-128E-Instruct-NVFP4":     "llama-4-maverick-17b-128e",
 		"RedHatAI/DeepSeek-V2-Lite-Chat-quantized.w4a16":      "deepseek-v2-lite",
 
+		"Kimi-K2.5 NVFP4":      "kimi-k2.5", // as people write them
+		"Nemotron-3-Super FP8": "nemotron-3-super-120b-a12b",
+		"Qwen3.5-397B FP8":     "qwen3.5-397b-a17b",
+		"DeepSeek-V3/R1":       "deepseek-v3",
+		"Qwen2.5":              "", // it has many sizes
+
 		"":         "", // unknown names must not resolve to a similar model
 		"org/":     "",
 		"instruct": "",

@@ -71,6 +71,9 @@ func (p Pool) Stripe() uint64 {
 	return uint64(p.PageTokens)
 }
 
+// FirstKept is Component.FirstKept for the pool's components.
+func (p Pool) FirstKept(length uint64) uint64 { return firstKept(p.Window, p.chunked, length) }
+
 // From returns the first token that the pool must keep when the tokens [prefix, length) are
 // requested. Without a window, the result is `prefix`. With a window, the result is max(prefix,
 // Component.FirstKept), rounded down to the start of a page. An empty range always gives `prefix`, and
@@ -79,7 +82,7 @@ func (p Pool) From(prefix, length uint64) uint64 {
 	if p.Window == 0 || prefix >= length {
 		return prefix
 	}
-	from := max(prefix, firstKept(p.Window, p.chunked, length))
+	from := max(prefix, p.FirstKept(length))
 	if from == length {
 		return from
 	}

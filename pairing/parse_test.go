@@ -46,6 +46,7 @@ func drawDescribed(t *rapid.T) Described {
 		if c.Kind == kv.Paged {
 			c.SlotRows, c.OpenRow = 0, rapid.Bool().Draw(t, "open row")
 		}
+		c.Chunked, c.Unsplit = rapid.Bool().Draw(t, "chunked"), rapid.Bool().Draw(t, "unsplit")
 		s := kv.Shard{
 			Component: c.Name, PageTokens: rapid.Uint32().Draw(t, "page"), PageStride: rapid.Uint64().Draw(t, "page stride"),
 			RowStride: rapid.Uint64().Draw(t, "token stride"), HeadStride: rapid.Uint64().Draw(t, "head stride"),

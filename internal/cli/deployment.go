@@ -44,6 +44,7 @@ A file looks like this:
   window: 1024               # keep only the last 1024 tokens
   chunked: true              # the window begins at the last multiple of its size
   unsplit: true              # every cp rank holds all tokens, whatever cp_split says
+  group: 1                   # a page table of its own, apart from others with this window
   kind: slot                 # each request has slot_rows rows of state; if row_tokens is
                              # set, they hold the state of the tokens after the last
                              # full group of row_tokens

@@ -27,7 +27,10 @@ func TestTheCommandsOfTheCacheLayoutPageSucceed(t *testing.T) {
 			unread[name] = true
 		case "sh":
 			for line := range strings.Lines(text) {
-				args := strings.Fields(strings.TrimPrefix(line, "kvferry "))
+				var args []string
+				for _, word := range regexp.MustCompile(`('[^']*'|\S)+`).FindAllString(line, -1)[1:] {
+					args = append(args, strings.ReplaceAll(word, "'", ""))
+				}
 				if code, stdout, stderr := kvferry(args...); code != 0 || stdout == "" {
 					t.Errorf("%sgot exit code %d, want 0 and output:\n%s%s", line, code, stdout, stderr)
 				}

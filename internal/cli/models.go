@@ -82,7 +82,7 @@ published deployments of them. Given a name, it shows that model or example in d
   LAYERS         the layers that cache anything
   BYTES/TOKEN    the bytes that each token adds permanently
   BYTES/REQUEST  the bytes of a request of N tokens, including sliding windows and state
-  FITS           whether the two sides work together; "kvferry check --example" has details
+  FITS           whether the caches of the two sides fit; "kvferry check --example" has details
 
 Components in brackets belong to a draft model and are not included in the totals.
 

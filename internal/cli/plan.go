@@ -143,8 +143,8 @@ func places(c *cobra.Command, flag, list string, i *kv.Instance, prefix, length 
 		place := &kv.Placement{}
 		for _, p := range i.Pools(r) {
 			first, want := p.Need(prefix, length)
-			table := kv.PoolTable{Window: p.Window, PageTable: kv.PageTable{First: first}}
-			if given && p.Window == 0 && want > 0 {
+			table := p.ID().Table(kv.PageTable{First: first})
+			if given && p.ID() == (kv.PoolID{}) && want > 0 {
 				// The list covers the whole request, but a rank may hold only a part.
 				skip := int((first - prefix/p.Stripe()*p.Stripe()) / p.Stripe())
 				if used = max(used, skip+want); used > len(pages) {
@@ -181,7 +181,7 @@ func wrongList(flag string, got int, i *kv.Instance, prefix, length uint64) erro
 			return wrongCount(flag, got, want, prefix, length, p.Stripe())
 		}
 	}
-	return fmt.Errorf("--%s has %s, want none: the model has only sliding windows and state, which use the default pages", flag, report.Count(got, "page"))
+	return fmt.Errorf("--%s has %s, want none: the model has only sliding windows, groups and state, which use the default pages", flag, report.Count(got, "page"))
 }
 
 // parsePages parses a page list, which may be empty.

@@ -148,11 +148,15 @@ func (r *fileReader) component(n *yaml.Node, path string) (c kv.Component) {
 		count("window", &c.Window),
 		scalar("chunked", &c.Chunked, parseBool),
 		scalar("unsplit", &c.Unsplit, parseBool),
+		count("group", &c.Group),
 		count("slot_rows", &c.SlotRows),
 		r.text("tensor", &c.Tensor),
 		scalar("layout", &c.Layout, kv.ParseLayout),
 		count("page_align", &c.PageAlign),
 	}, "name", "kind", "layers", "heads", "head_bytes", "dtype")
+	if c.Kind == kv.Slot && c.Group > 0 {
+		r.fail(valueOf(n, "group"), path+".group", "is %d, want it only on a paged component", c.Group)
+	}
 	return c
 }
 

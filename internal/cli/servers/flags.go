@@ -39,7 +39,7 @@ func (f flag) name() string { return strings.Fields(f.names)[0] }
 // environment as $NAME. The names of flags and keys have dashes for underscores.
 type values map[string]string
 
-func (v values) on(name string) bool { return v[name] == "true" }
+func (v values) on(name string) bool { return v[name] == "1" || strings.EqualFold(v[name], "true") }
 
 // count returns a flag of that kind, or 1.
 func (v values) count(name string) int {
@@ -153,8 +153,15 @@ func (e *engine) setKey(v values, name string, value any) (err error) {
 	if !known {
 		f.names = name
 	}
-	outer, key, _ := strings.Cut(name, ".")
-	return f.store(v, strings.ReplaceAll(key, "-", "_")+" of --"+outer, fmt.Sprint(value))
+	return f.store(v, spelled(name), fmt.Sprint(value))
+}
+
+// spelled returns a key of values as a user writes it.
+func spelled(name string) string {
+	if outer, key, dotted := strings.Cut(name, "."); dotted {
+		return strings.ReplaceAll(key, "-", "_") + " of --" + outer
+	}
+	return strings.TrimPrefix("--"+name, "--$")
 }
 
 // store checks and records a value. given names the flag in an error.

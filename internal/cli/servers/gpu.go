@@ -48,6 +48,14 @@ func familyOf(gpu string) (family, error) {
 
 func (f family) amd() bool { return f == cdna3 || f == cdna4 }
 
+// is says, for a message, whether f is a given family.
+func (f family) is(other family) string {
+	if f != other {
+		return "another than " + string(other)
+	}
+	return string(f)
+}
+
 // platform names the cards whose kernels have the same orders.
 func (f family) platform() string {
 	if f.amd() {

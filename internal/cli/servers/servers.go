@@ -36,6 +36,8 @@ type refusal struct {
 	want    string
 }
 
+func (r refusal) field() string { return spelled(r.flag) }
+
 // fact is something that must be equal on both sides. It is "" where it does not apply.
 type fact struct {
 	name string
@@ -153,11 +155,7 @@ func (e *engine) refuse(s *server) (reasons []kv.Reason) {
 		if got == "true" {
 			got = "set"
 		}
-		name, key, dotted := strings.Cut("--"+r.flag, ".")
-		if dotted {
-			name = strings.ReplaceAll(key, "-", "_") + " of " + name
-		}
-		reason := kv.Reason{Field: name, Prefill: got, Text: fmt.Sprintf("%v: %s is %s, want %s", s.side, name, got, r.want)}
+		reason := kv.Reason{Field: r.field(), Prefill: got, Text: fmt.Sprintf("%v: %s is %s, want %s", s.side, r.field(), got, r.want)}
 		if s.side == kv.Decode {
 			reason.Prefill, reason.Decode = "", got
 		}

@@ -31,6 +31,8 @@ var sglang = engine{
 		{names: "kv-cache-dtype", choices: "auto fp8_e4m3 fp8_e5m2 mxfp8 bf16 bfloat16 nvfp4 fp4_e2m1 fp4_mx_block16 fp4_e4m3_block16"},
 		{names: "mamba-ssm-dtype", choices: "float32 bfloat16 float16"},
 		{names: "attention-backend"},
+		{names: "decode-attention-backend"},
+		{names: "qsa-indexer-dtype", choices: "auto bfloat16 fp8_e4m3"},
 		{names: "dsa-prefill-backend nsa-prefill-backend"},
 		{names: "dsa-decode-backend nsa-decode-backend"},
 		{names: "enable-fp4-indexer enable-deepseek-v4-fp4-indexer enable-dsa-fp4-indexer", kind: toggle},
@@ -62,6 +64,8 @@ var sglang = engine{
 		{"disaggregation-decode-allocation-policy", func(s *server) bool { return s.values["disaggregation-decode-allocation-policy"] == "prefill_complete" },
 			"the default: SGLang has this policy only for its own backends"},
 		{"disaggregation-decode-host-receive-threshold", receivesOnHost, "1: KVFerry does not receive into SGLang's host pool"},
+		{"$SGLANG_DISAGG_STAGING_BUFFER", nil, "it unset: KVFerry has its own ring"},
+		{"kv-cache-dtype", hasNativeScales, "another, or another --attention-backend: SGLang does not list the scales that trtllm_mha keeps on this card"},
 		{"dcp-size", func(s *server) bool { return s.dcp > 1 && (!s.latent || sglangOpaque(s)) },
 			"1: KVFerry divides the tokens only of latents, and of an indexer whose rows it knows"},
 		{"dcp-size", func(s *server) bool { return s.dcp > 1 && s.cp > 1 }, "1 together with --attn-cp-size"},
@@ -74,9 +78,12 @@ var sglang = engine{
 		{"--enable-fp4-indexer", func(s *server) string { return only(s.index, s.on("enable-fp4-indexer")) }},
 		{"--disable-hybrid-swa-memory", func(s *server) string { return only(s.window, !sglangWindows(s)) }},
 		{"the row of an 8-bit latent (--dsa-prefill-backend, --dsa-decode-backend)", sparseRow},
-		{"the kind of card, for this model's indexer", func(s *server) string { return only(s.index, s.gpu.platform()) }},
+		{"the kind of card, for this cache", func(s *server) string { return only(s.index || sglangOpaque(s), s.gpu.platform()) }},
 		{"--page-size, for a cache that moves in whole pages", func(s *server) string { return only(sglangOpaque(s), s.page) }},
-		{"the kind of card, for an nvfp4 cache", func(s *server) string { return only(s.format == "nvfp4", s.gpu) }},
+		{"the kind of card, for an nvfp4 cache", func(s *server) string { return only(s.format == "nvfp4", s.gpu.is(blackwell)) }},
+		{"--qsa-indexer-dtype", func(s *server) string { return only(s.pooled && !s.latent, s.given("qsa-indexer-dtype", "bfloat16")) }},
+		{"the order of a page (SGLANG_USE_HND_KVCACHE, SGLANG_AITER_KV_CACHE_LAYOUT)", sglangOrder},
+		{"--tp-size of attention, for pages in that order", func(s *server) string { return only(sglangOrder(s) != "nhd", s.tp/s.cp) }},
 		{"--speculative-algorithm, which sizes this model's rings", func(s *server) string {
 			return only(s.compressed || s.pooled && !s.latent, cmp.Or(s.draft, "none"))
 		}},
@@ -96,6 +103,9 @@ func settleSGLang(s *server) {
 	s.page, s.format = sglangPage(s), s.cacheType()
 	if s.given("kv-cache-dtype", "") == "" && (s.compressed || s.sparse() && (s.gpu == blackwell || s.gpu == cdna4)) {
 		s.format = s.gpu.fp8()
+	}
+	if s.given("kv-cache-dtype", "") == "" && s.pooled && !s.latent && !s.compressed && s.gpu == blackwell {
+		s.format = "fp4_e4m3_block16"
 	}
 	s.draft = strings.Replace(strings.ToUpper(s.values["speculative-algorithm"]), "NEXTN", "EAGLE", 1)
 	if slices.Contains([]string{"NGRAM", "UNO", "DFLY"}, s.draft) { // they have no draft model
@@ -121,7 +131,7 @@ func sglangPage(s *server) int {
 		return 64
 	case s.index && s.values["page-size"] == "" && (s.gpu == hopper || s.gpu == blackwell):
 		return 128
-	case page < 16 && (strings.HasPrefix(backend, "trtllm_") || backend == "" && s.gpu == blackwell):
+	case s.values["page-size"] == "" && sglangOrder(s) == "vectorized_5d", page < 16 && (strings.HasPrefix(backend, "trtllm_") || backend == "" && s.gpu == blackwell):
 		return 64
 	}
 	return page
@@ -129,13 +139,30 @@ func sglangPage(s *server) int {
 
 // sglangOpaque reports whether a part of the cache moves in whole pages, because the plug-in does not know its rows.
 func sglangOpaque(s *server) bool {
-	return s.compressed || s.pooled || s.index && (!s.latent || s.gpu.amd())
+	return s.compressed || s.pooled || s.index && (!s.latent || s.gpu.amd()) || sglangOrder(s) != "nhd"
+}
+
+// sglangOrder returns the order of a page of keys or values.
+func sglangOrder(s *server) string {
+	switch {
+	case s.latent || s.compressed:
+	case s.on("$SGLANG_USE_HND_KVCACHE"):
+		return "hnd"
+	case s.gpu.amd():
+		return strings.ToLower(s.given("$SGLANG_AITER_KV_CACHE_LAYOUT", "nhd"))
+	}
+	return "nhd"
+}
+
+func hasNativeScales(s *server) bool {
+	backend := s.given("attention-backend", "trtllm_mha") // the default on this card
+	return s.format == "nvfp4" && !s.latent && s.gpu == blackwell && (backend == "trtllm_mha" || s.values["decode-attention-backend"] == "trtllm_mha")
 }
 
 // sglangWindows reports whether the server frees the tokens before a window.
 func sglangWindows(s *server) bool {
 	keepsAll := func(family string) bool { return strings.HasPrefix(s.model.ID, family) }
-	return s.window && !s.on("disable-hybrid-swa-memory") && !slices.ContainsFunc([]string{"gemma-2", "gemma-3", "mistral"}, keepsAll)
+	return s.window && !s.on("disable-hybrid-swa-memory") && !slices.ContainsFunc([]string{"gemma-2", "gemma-3", "k-exaone", "mistral"}, keepsAll)
 }
 
 func receivesOnHost(s *server) bool {

@@ -134,7 +134,7 @@ func placed(rng *rand.Rand, together int, i *kv.Instance, r kv.Rank, pool uint32
 		for k := range pages {
 			pages[k] = uint32(order[k/n]*n + k%n)
 		}
-		at.Tables = append(at.Tables, kv.PoolTable{Window: p.Window, PageTable: kv.PageTable{First: first, Pages: pages}})
+		at.Tables = append(at.Tables, p.ID().Table(kv.PageTable{First: first, Pages: pages}))
 	}
 	return at
 }
@@ -159,10 +159,10 @@ func wireBytes(at *kv.Placement) int {
 		for _, r := range kv.PackPages(t.Pages) {
 			spans = append(spans, &messages.Span{First: r.First, Count: r.Count, Step: r.Step})
 		}
-		if t.Window == 0 {
+		if t.ID() == (kv.PoolID{}) {
 			g.FirstToken, g.Pages = t.First, spans
 		} else if len(spans) > 0 {
-			g.Windows = append(g.Windows, &messages.WindowPages{Window: t.Window, FirstToken: t.First, Pages: spans})
+			g.Windows = append(g.Windows, &messages.WindowPages{Window: t.Window, Group: t.Group, FirstToken: t.First, Pages: spans})
 		}
 	}
 	return proto.Size(g)

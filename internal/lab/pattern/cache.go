@@ -140,7 +140,7 @@ func (c *Cache) checkUnwritten(d *Damage, at *kv.Placement, from, to uint64) {
 
 // page visits the rows of one page of a pool.
 func (c *Cache) page(pool kv.Pool, page uint32, visit visitRow) {
-	at := kv.Placement{Tables: []kv.PoolTable{{Window: pool.Window, PageTable: kv.PageTable{Pages: []uint32{page}}}}}
+	at := kv.Placement{Tables: []kv.PoolTable{pool.ID().Table(kv.PageTable{Pages: []uint32{page}})}}
 	c.rows(0, &at, 0, pool.Stripe(), visit)
 }
 

@@ -16,8 +16,8 @@ type Guard struct {
 	cache *Cache
 	pools []kv.Pool
 
-	mu        sync.Mutex        // guards the fields below
-	dirtyPage map[uint64][]bool // by window
+	mu        sync.Mutex // guards the fields below
+	dirtyPage map[kv.PoolID][]bool
 	dirtySlot []bool
 	dirtyRow  []bool
 }
@@ -30,10 +30,10 @@ func NewGuard(c *Cache) *Guard {
 	slots, _ := c.instance.Slots(c.engine.Rank)
 	g := &Guard{
 		cache: c, pools: c.instance.Pools(c.engine.Rank),
-		dirtyPage: make(map[uint64][]bool), dirtySlot: make([]bool, slots), dirtyRow: make([]bool, c.engine.Meta.Rows),
+		dirtyPage: make(map[kv.PoolID][]bool), dirtySlot: make([]bool, slots), dirtyRow: make([]bool, c.engine.Meta.Rows),
 	}
 	for _, p := range g.pools {
-		g.dirtyPage[p.Window] = make([]bool, p.Pages)
+		g.dirtyPage[p.ID()] = make([]bool, p.Pages)
 	}
 	return g
 }
@@ -43,18 +43,18 @@ type Hold struct {
 	guard *Guard
 	at    kv.Placement
 
-	clean map[uint64]bool // by window: whether the room's last page was clean when it was taken
+	clean map[kv.PoolID]bool // by window: whether the room's last page was clean when it was taken
 }
 
 // Take marks the memory of a new room as dirty.
 func (g *Guard) Take(at kv.Placement) *Hold {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	h := &Hold{guard: g, at: at, clean: make(map[uint64]bool)}
+	h := &Hold{guard: g, at: at, clean: make(map[kv.PoolID]bool)}
 	for _, t := range at.Tables {
-		dirty := g.dirtyPage[t.Window]
+		dirty := g.dirtyPage[t.ID()]
 		for _, p := range t.Pages {
-			h.clean[t.Window] = !dirty[p]
+			h.clean[t.ID()] = !dirty[p]
 			dirty[p] = true
 		}
 	}
@@ -78,17 +78,14 @@ func (h *Hold) Check(room, tokens uint64) Damage {
 	d.Add(wrongInRow(c.metaOf(h.at.MetaRow), metaSeed(room)), func() string { return "the metadata row" })
 	c.last(room, &h.at, tokens, d.compare)
 	for _, pool := range h.guard.pools {
-		table := h.at.Table(pool.Window)
+		table := h.at.In(pool.ID())
 		if len(table.Pages) == 0 {
 			continue
 		}
-		at := kv.Placement{Tables: []kv.PoolTable{{Window: pool.Window, PageTable: table}}}
-		from := table.First
-		if pool.Window > 0 && tokens > pool.Window { // tokens before the window are not needed
-			from = max(from, tokens-pool.Window)
-		}
+		at := kv.Placement{Tables: []kv.PoolTable{pool.ID().Table(table)}}
+		from := max(table.First, pool.FirstKept(tokens))
 		c.Check(&d, room, &at, from, tokens)
-		if h.clean[pool.Window] {
+		if h.clean[pool.ID()] {
 			c.checkUnwritten(&d, &at, tokens, table.First+uint64(len(table.Pages))*pool.Stripe())
 		}
 	}
@@ -99,7 +96,7 @@ func (h *Hold) Check(room, tokens uint64) Damage {
 func (h *Hold) Restore() {
 	c, g := h.guard.cache, h.guard
 	for _, pool := range g.pools {
-		for _, p := range h.at.Table(pool.Window).Pages {
+		for _, p := range h.at.In(pool.ID()).Pages {
 			c.page(pool, p, fillCanary)
 		}
 	}
@@ -109,7 +106,7 @@ func (h *Hold) Restore() {
 	defer g.mu.Unlock()
 	for _, t := range h.at.Tables {
 		for _, p := range t.Pages {
-			g.dirtyPage[t.Window][p] = false
+			g.dirtyPage[t.ID()][p] = false
 		}
 	}
 	g.mark(&h.at, false)
@@ -121,7 +118,7 @@ func (g *Guard) Sweep() Damage {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, pool := range g.pools {
-		for p, dirty := range g.dirtyPage[pool.Window] {
+		for p, dirty := range g.dirtyPage[pool.ID()] {
 			if !dirty {
 				g.cache.page(pool, uint32(p), d.untouched)
 			}

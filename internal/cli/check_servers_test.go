@@ -1,0 +1,87 @@
+package cli
+
+import (
+	"encoding/csv"
+	"encoding/json"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+)
+
+func checkServers(engine, model, prefill, decode string, more ...string) (code int, stdout, stderr string) {
+	return kvferry(append([]string{"check", "--engine", engine, "--model", model, "--prefill-flags=" + prefill, "--decode-flags=" + decode}, more...)...)
+}
+
+func TestThePublicRecipesWorkTogether(t *testing.T) {
+	f, err := os.Open("../../../shared/data/recipes.csv")
+	if err != nil {
+		t.Skip("the collected recipes are not here: ", err)
+	}
+	defer f.Close()
+	rows, err := csv.NewReader(f).ReadAll()
+	if err != nil || len(rows) < 2 {
+		t.Fatalf("got %d rows and %v, want some and no error", len(rows), err)
+	}
+	for _, row := range rows[1:] {
+		of := func(column string) string { return row[slices.Index(rows[0], column)] }
+		for _, gpu := range []string{"h200", "gb200", "mi300x", "mi355x"} {
+			if code, stdout, stderr := checkServers(of("engine"), of("model"), of("prefill_flags"), of("decode_flags"), "--prefill-gpu", gpu); code != 0 {
+				t.Errorf("%s on %s: got exit code %d, want 0:\n%s%s", of("id"), gpu, code, stdout, stderr)
+			}
+		}
+		// The flags are really read: another type of cache on one side does not pair.
+		if code, stdout, _ := checkServers(of("engine"), of("model"), of("prefill_flags"), of("decode_flags")+" --kv-cache-dtype fp8_e5m2"); code != 2 {
+			t.Errorf("%s with another type at decode: got exit code %d, want 2:\n%s", of("id"), code, stdout)
+		}
+	}
+}
+
+func TestServersGetTheOutputOfDeployments(t *testing.T) {
+	var got checkJSON
+	code, stdout, _ := checkServers("sglang", "deepseek-r1", "--tp 2", "--tp 4 --speculative-algorithm EAGLE", "-o", "json")
+	if err := json.Unmarshal([]byte(stdout), &got); err != nil || code != 0 || !got.Compatible || len(got.Receivers) != 4 || len(got.Warnings) != 1 {
+		t.Errorf("got exit code %d and %s, want 0, 4 receivers and a warning about the draft", code, stdout)
+	}
+	code, stdout, _ = checkServers("sglang", "deepseek-r1", "", "--enable-hisparse", "-o", "json")
+	if err := json.Unmarshal([]byte(stdout), &got); err != nil || code != 2 || got.Compatible || len(got.Receivers) != 0 ||
+		len(got.Reasons) != 1 || got.Reasons[0].Field != "--enable-hisparse" || got.Reasons[0].Decode != "set" {
+		t.Errorf("got exit code %d and %s, want 2 and one reason", code, stdout)
+	}
+	if _, stdout, _ = checkServers("sglang", "deepseek-r1", "", "--enable-hisparse"); strings.Contains(stdout, "deployments work together") {
+		t.Errorf("got %s, want a refusal", stdout)
+	}
+}
+
+func TestTheTwoFormsOfCheckDoNotMix(t *testing.T) {
+	for args, want := range map[string]string{
+		"--model qwen3-8b --prefill-flags=--tp=2":                           "--engine is missing",
+		"--model qwen3-8b --prefill tp=1 --decode tp=1 --decode-gpu mi300x": "--engine is missing",
+		"--engine vllm --model qwen3-8b --prefill tp=2":                     "--prefill conflicts with --engine",
+		"--engine trtllm --model qwen3-8b":                                  `--engine is "trtllm", want sglang or vllm`,
+		"--engine vllm":                                                     "--model is missing",
+		"--engine vllm --model Qwen/Qwen3-14B":                              "the nearest are qwen3-",
+		"--engine vllm --model qwen3-8b --decode-gpu tpu":                   `--decode-gpu is "tpu", want one of a100`,
+	} {
+		if code, _, stderr := kvferry(strings.Fields("check " + args)...); code != 1 || !strings.Contains(stderr, want) {
+			t.Errorf("%s: got exit code %d and %q, want 1 and %q", args, code, stderr, want)
+		}
+	}
+}
+
+// A file with components that are chunked, unsplit and in groups can be planned, and its cache arrives.
+func TestAFileMayHaveChunksAndUnsplitGroups(t *testing.T) {
+	const model = `model:
+  id: m
+  components:
+    - {name: k, kind: paged, layers: 2, heads: 1, head_bytes: 8, dtype: fp8_e4m3fnuz}
+    - {name: local, kind: paged, layers: 2, heads: 1, head_bytes: 8, dtype: bf16, window: 24, chunked: true}
+    - {name: index, kind: paged, layers: 2, heads: 1, head_bytes: 8, dtype: bf16, group: 1, unsplit: true}
+`
+	names := files(t, model+"page_tokens: 4\n", model+"page_tokens: 16\nparallel: {dcp: 2}\n")
+	for _, command := range []string{"check", "plan --tokens 48 --expand", "plan --tokens 53 --prefix 7 -o json", "demo --rooms 8", "demo --rooms 8 --ring"} {
+		if code, stdout, stderr := kvferry(append(strings.Fields(command), "--prefill", names[0], "--decode", names[1])...); code != 0 {
+			t.Errorf("%s: got exit code %d, want 0:\n%s%s", command, code, stdout, stderr)
+		}
+	}
+}

@@ -1,0 +1,139 @@
+package servers
+
+import (
+	"slices"
+	"strings"
+	"testing"
+)
+
+// pair is two servers, and the field of their only reason; "" if they work together. Flags may begin with a card and a colon.
+type pair struct{ model, prefill, decode, field string }
+
+var pairs = map[*engine][]pair{
+	&sglang: {
+		{"qwen3-32b", "--tp 2 --pp 2 --page-size 16", "mi300x:--tp 16 --dp 2 --enable-dp-attention --kv-cache-dtype bf16", ""},
+		{"qwen3-32b", "--kv-cache-dtype fp8_e4m3", "mi355x:--kv-cache-dtype fp8_e4m3", ""},
+		{"qwen3-32b", "h100:--kv-cache-dtype fp8_e4m3", "mi300x:--kv-cache-dtype fp8_e4m3", "the cache's type (--kv-cache-dtype)"},
+		{"qwen3-32b", "--dtype half", "", "the cache's type"},
+		{"Qwen3-32B NVFP4", "--kv-cache-dtype bf16", "", "the cache's type"},
+		{"qwen3-32b", "--model /a/qwen", "--model /hub/models--org--qwen/snapshots/1", ""},
+		{"qwen3-32b", "--model /a/one --served-model-name m", "--model /a/two --served-model-name m", ""},
+		{"qwen3-32b", "--served-model-name m", "", "the model's name (--served-model-name)"},
+		{"qwen3-32b", "--revision a", "", "--revision"},
+		{"qwen3-32b", `--json-model-override-args {"max_position_embeddings":9}`, "", ""},
+		{"qwen3-32b", `--json-model-override-args {"rope_scaling":{"factor":4}}`, "", "the override of the model's configuration"},
+		{"qwen3-32b", "--tp 3", "", "heads"},
+		{"qwen3-32b", "--disaggregation-mode decode", "--disaggregation-mode decode", "--disaggregation-mode"},
+		{"qwen3-32b", "", "--tp 4 --dp 3 --enable-dp-attention", "--tp-size"},
+		{"qwen3-32b", "", "--enable-hisparse", "--enable-hisparse"},
+		{"qwen3-32b", "--enable-unified-memory", "", "--enable-unified-memory"},
+		{"glm-5", "--enable-dsa-cache-layer-split", "", "--enable-dsa-cache-layer-split"},
+		{"qwen3-32b", "--enable-kv-cache-sharding", "", "--enable-kv-cache-sharding"},
+		{"qwen3-32b", "--enable-pd-role-switch", "", "--enable-pd-role-switch"},
+		{"qwen3-32b", "", "--enable-amd-monokernel", "--enable-amd-monokernel"},
+		{"qwen3-32b", "", "--disaggregation-decode-allocation-policy prefill_complete", "--disaggregation-decode-allocation-policy"},
+		{"qwen3-32b", "", "--disaggregation-decode-host-receive-threshold 1.0", ""},
+		{"qwen3-32b", "", "--disaggregation-decode-host-receive-threshold 0.8", "--disaggregation-decode-host-receive-threshold"},
+		{"qwen3-32b", "SGLANG_DISAGG_STAGING_BUFFER=1 sglang serve", "SGLANG_DISAGG_STAGING_BUFFER=0 sglang serve", "SGLANG_DISAGG_STAGING_BUFFER"},
+		{"qwen3-32b", "b200:--kv-cache-dtype nvfp4 --attention-backend triton", "--kv-cache-dtype nvfp4", "--kv-cache-dtype"},
+		{"qwen3-32b", "b200:--kv-cache-dtype nvfp4 --attention-backend triton", "h100:--kv-cache-dtype nvfp4", "the kind of card, for an nvfp4 cache"},
+		{"qwen3-32b", "SGLANG_USE_HND_KVCACHE=1", "", "the order of a page (SGLANG_USE_HND_KVCACHE, SGLANG_AITER_KV_CACHE_LAYOUT)"},
+		{"qwen3-32b", "SGLANG_USE_HND_KVCACHE=1", "SGLANG_USE_HND_KVCACHE=1 --tp 2", "--tp-size of attention, for pages in that order"},
+		{"kimi-linear", "--tp 2", "--tp 4 --dcp 4", ""},
+		{"glm-5", "--tp 2", "--tp 4 --dcp 4", ""},
+		{"glm-5", "mi300x:", "--tp 4 --dcp 4", "--dcp-size"},
+		{"qwen3-235b", "", "--tp 8 --dcp 2", "--dcp-size"},
+		{"deepseek-r1", "", "--tp 8 --dcp 2 --attn-cp-size 2", "--dcp-size"},
+		{"gpt-oss-20b", "", "--page-size 64 --disaggregation-decode-enable-radix-cache", ""},
+		{"gpt-oss-20b", "", "--disaggregation-decode-enable-radix-cache", "--page-size"},
+		{"gpt-oss-20b", "--disable-hybrid-swa-memory", "", "--disable-hybrid-swa-memory"},
+		{"qwen3.5-397b", "--mamba-ssm-dtype float32", "", ""},
+		{"qwen3.5-397b", "--mamba-ssm-dtype bfloat16", "", "--mamba-ssm-dtype"},
+		{"glm-5", "b200:--enable-fp4-indexer", "", "--enable-fp4-indexer"},
+		{"glm-5", "h200:", "b200:", "the cache's type"},
+		{"glm-5", "h200:--kv-cache-dtype fp8_e4m3", "b200:--dsa-decode-backend flashmla_kv", ""},
+		{"glm-5", "h200:--kv-cache-dtype fp8_e4m3", "b200:", "the row of an 8-bit latent (--dsa-prefill-backend, --dsa-decode-backend)"},
+		{"glm-5", "h200:", "mi300x:", "the kind of card, for this cache"},
+		{"minimax-m3", "--page-size 128", "--tp 4", ""},
+		{"minimax-m3", "--page-size 64", "", "--page-size, for a cache that moves in whole pages"},
+		{"qwen4", "--qsa-indexer-dtype fp8_e4m3", "", "--qsa-indexer-dtype"},
+		{"deepseek-v4-pro", "--tp 4", "--tp 8 --kv-cache-dtype fp8_e4m3", ""},
+		{"deepseek-v4-pro", "", "--speculative-algorithm EAGLE", "--speculative-algorithm, which sizes this model's rings"},
+		{"deepseek-r1", "--speculative-algorithm NEXTN", "--speculative-algorithm EAGLE", ""},
+		{"deepseek-r1", "--speculative-algorithm EAGLE3", "--speculative-algorithm EAGLE", "--speculative-algorithm"},
+		{"deepseek-r1", "--speculative-algorithm EAGLE", "--speculative-algorithm EAGLE --speculative-draft-kv-cache-dtype fp8_e4m3", "--speculative-draft-kv-cache-dtype"},
+	},
+	&vllm: {
+		{"qwen3-32b", "-tp 2 -pp 2 --block-size 64 --kv-cache-dtype fp8", "b200:-tp 8 --kv-cache-dtype fp8_e4m3", ""},
+		{"qwen3-32b", "h100:--kv-cache-dtype fp8", "mi300x:--kv-cache-dtype fp8", "the cache's type"},
+		{"qwen3-32b", `--kv-transfer-config {"kv_role":"kv_consumer"}`, "", "kv_role of --kv-transfer-config"},
+		{"qwen3-32b", "--nnodes 2 --kv-transfer-config.engine_id p", "", ""},
+		{"qwen3-32b", "--nnodes 2", "", "engine_id of --kv-transfer-config"},
+		{"deepseek-r1", "-pcp 2", "", "--prefill-context-parallel-size"},
+		{"deepseek-r1", "", "-tp 8 -dcp 8", ""},
+		{"qwen3-32b", "", "-tp 8 -dcp 2", "--decode-context-parallel-size"},
+		{"qwen3-32b", "--kv-cache-dtype-skip-layers 0 1", "", "--kv-cache-dtype-skip-layers"},
+		{"qwen3.5-397b", "--mamba-cache-dtype float32", "", "--mamba-cache-dtype"},
+		{"qwen3.5-397b", "--mamba-ssm-cache-dtype float16", "", "--mamba-ssm-cache-dtype"},
+		{"minimax-m3", `-ac {"indexer_kv_dtype":"fp8"}`, "", "indexer_kv_dtype of --attention-config"},
+		{"gpt-oss-20b", "--disable-hybrid-kv-cache-manager", "", "--disable-hybrid-kv-cache-manager"},
+		{"gpt-oss-20b", "--block-size 64", "", "--block-size, for a model with windows"},
+		{"glm-5", "h100:", "mi355x:", "the kind of card, for this model's indexer"},
+		{"deepseek-r1", "--spec-method deepseek_mtp", "--spec-method mtp --spec-tokens 3", ""},
+		{"deepseek-r1", "--spec-method eagle3", "--spec-method mtp", "the method of speculation"},
+	},
+}
+
+func command(text string) Command {
+	if gpu, flags, ok := strings.Cut(text, ":"); ok && !strings.ContainsAny(gpu, " -") {
+		return Command{flags, gpu}
+	}
+	return Command{Flags: text}
+}
+
+func TestVerdicts(t *testing.T) {
+	for e, cases := range pairs {
+		for _, c := range cases {
+			v, err := Judge(e.name, c.model, command(c.prefill), command(c.decode))
+			if err != nil {
+				t.Errorf("%s %q: %v", e.name, c, err)
+				continue
+			}
+			ok := (len(v.Reasons) == 0) == (c.field == "")
+			for _, r := range v.Reasons {
+				ok = ok && strings.HasPrefix(r.Field, c.field)
+			}
+			if !ok {
+				t.Errorf("%s %q: got the reasons %v", e.name, c, v.Reasons)
+			}
+		}
+	}
+}
+
+// A misspelled flag would make a rule that never applies.
+func TestEveryRuleHasACase(t *testing.T) {
+	for e, cases := range pairs {
+		var fields []string
+		for _, r := range e.refusals {
+			fields = append(fields, r.field())
+		}
+		for _, f := range e.facts {
+			fields = append(fields, f.name)
+		}
+		for _, field := range fields {
+			if !slices.ContainsFunc(cases, func(c pair) bool { return c.field == field }) {
+				t.Errorf("%s: no case for %s", e.name, field)
+			}
+		}
+	}
+}
+
+func TestTheCommandsMayNameTheModel(t *testing.T) {
+	serve := Command{Flags: "vllm serve nvidia/GLM-5-NVFP4"}
+	if v, err := Judge("vllm", "", serve, Command{}); err != nil || len(v.Reasons) > 0 || v.Decode.Model.ID != "glm-5" {
+		t.Errorf("got %+v and %v, want two servers of glm-5", v, err)
+	}
+	if _, err := Judge("vllm", "qwen3-8b", serve, Command{}); err == nil || !strings.Contains(err.Error(), "but --model is qwen3-8b") {
+		t.Errorf("got %v, want an error for two models", err)
+	}
+}
