@@ -24,7 +24,7 @@ would keep the two servers from pairing. --model may be left out if the commands
 
 // unseen says what the flags of a server do not show.
 const unseen = `The servers also compare what flags do not show, such as their weights and the scales of a quantized cache.
-Environment variables and another version of the engine can change a cache too.`
+Variables that the commands do not set, and another version of the engine, can change a cache too.`
 
 func (f *serverFlags) add(c *cobra.Command) {
 	c.Flags().StringVar(&f.engine, "engine", "", "vllm or sglang: judge two servers by their own flags")

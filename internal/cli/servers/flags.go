@@ -41,6 +41,14 @@ type values map[string]string
 
 func (v values) on(name string) bool { return v[name] == "1" || strings.EqualFold(v[name], "true") }
 
+// summary returns a flag's value, or "set" if it has only keys; "" if it is missing.
+func (v values) summary(name string) string {
+	if v[name] == "true" || v[name] == "" && v.under(name, anyKey) != "" {
+		return "set"
+	}
+	return v[name]
+}
+
 // count returns a flag of that kind, or 1.
 func (v values) count(name string) int {
 	n, _ := strconv.Atoi(v[name])
@@ -59,6 +67,7 @@ func (v values) under(name string, match *regexp.Regexp) string {
 }
 
 var (
+	anyKey   = regexp.MustCompile(``)
 	variable = regexp.MustCompile(`^[A-Z][A-Z0-9_]*=`)
 	isFlag   = regexp.MustCompile(`^--?[a-zA-Z]`).MatchString
 	// launcher matches the word after which a server's own arguments begin.
@@ -144,6 +153,9 @@ func (e *engine) setKey(v values, name string, value any) (err error) {
 	case nil:
 		return nil
 	case map[string]any:
+		if strings.Contains(name, ".") && len(value) == 0 {
+			v[name] = "{}"
+		}
 		for _, key := range slices.Sorted(maps.Keys(value)) {
 			err = errors.Join(err, e.setKey(v, name+"."+strings.ReplaceAll(key, "_", "-"), value[key]))
 		}

@@ -151,10 +151,7 @@ func (e *engine) refuse(s *server) (reasons []kv.Reason) {
 		if r.applies == nil && !s.on(r.flag) || r.applies != nil && !r.applies(s) {
 			continue
 		}
-		got := cmp.Or(s.values[r.flag], "not set")
-		if got == "true" {
-			got = "set"
-		}
+		got := cmp.Or(s.summary(r.flag), "not set")
 		reason := kv.Reason{Field: r.field(), Prefill: got, Text: fmt.Sprintf("%v: %s is %s, want %s", s.side, r.field(), got, r.want)}
 		if s.side == kv.Decode {
 			reason.Prefill, reason.Decode = "", got
@@ -169,7 +166,7 @@ func (e *engine) compare(p, d *server) (reasons []kv.Reason) {
 	for _, f := range slices.Concat(identity, e.facts) {
 		if ours, theirs := f.of(p), f.of(d); ours != theirs && ours != "" && theirs != "" {
 			reasons = append(reasons, kv.Reason{Field: f.name, Prefill: ours, Decode: theirs,
-				Text: fmt.Sprintf("%s differs: prefill has %s, decode %s: start both sides alike", f.name, ours, theirs)})
+				Text: fmt.Sprintf("both sides must agree in %s: prefill has %s, decode %s", f.name, ours, theirs)})
 		}
 	}
 	return reasons

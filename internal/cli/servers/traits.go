@@ -8,13 +8,13 @@ import (
 
 // traits says which kinds of cache a model has, without those of its draft.
 type traits struct {
-	latent     bool // latents instead of keys and values
-	window     bool
-	state      bool // of Mamba or linear attention
-	index      bool // keys of an indexer
-	pooled     bool // the indexer has one key for several tokens
-	compressed bool // DeepSeek-V4
-	heads      int  // the most heads of a component with pages
+	latent       bool // latents instead of keys and values
+	full, window bool // some layers keep all tokens; some keep only the last
+	state        bool // of Mamba or linear attention
+	index        bool // keys of an indexer
+	pooled       bool // the indexer has one key for several tokens
+	compressed   bool // DeepSeek-V4
+	heads        int  // the most heads of a component with pages
 }
 
 func traitsOf(m kv.Model) (t traits) {
@@ -27,6 +27,7 @@ func traitsOf(m kv.Model) (t traits) {
 			t.index, t.pooled = true, c.RowTokens > 1
 		default:
 			t.latent = t.latent || c.Name == "latent"
+			t.full = t.full || c.Window == 0
 			t.window = t.window || c.Window > 0
 			t.compressed = t.compressed || c.RowTokens > 1
 			t.heads = max(t.heads, c.Heads)

@@ -2,7 +2,9 @@ package servers
 
 import (
 	"cmp"
+	"math/bits"
 	"regexp"
+	"slices"
 	"strings"
 
 	"kvferry/kv"
@@ -52,18 +54,28 @@ var vllm = engine{
 		{"prefill-context-parallel-size", func(s *server) bool { return s.count("prefill-context-parallel-size") > 1 }, "1: KVFerry does not move such a cache"},
 		{"decode-context-parallel-size", func(s *server) bool { return s.dcp > 1 && (s.tp%s.dcp != 0 || s.tp < s.dcp*s.heads) },
 			"a divisor of the tensor-parallel ranks that hold the same head"},
+		{"cp-kv-cache-interleave-size", func(s *server) bool { return s.dcp > 1 && vllmOpaque(s) && interleave(s) != s.page },
+			"the block size: this cache moves in whole blocks"},
+		{"cp-kv-cache-interleave-size", func(s *server) bool { return s.dcp > 1 && !vllmOpaque(s) && bits.OnesCount(uint(interleave(s))) != 1 }, "a power of two"},
+		{"attention-config.hisparse-config", func(s *server) bool { return s.summary("attention-config.hisparse-config") != "" },
+			"none: KVFerry does not move a cache that lies in two memories"},
 	},
 	facts: []fact{
 		{"--kv-cache-dtype-skip-layers", func(s *server) string { return s.given("kv-cache-dtype-skip-layers", "none") }},
 		{"--mamba-cache-dtype", func(s *server) string { return only(s.state, plainType(s.given("mamba-cache-dtype", s.weightsType()))) }},
 		{"--mamba-ssm-cache-dtype", func(s *server) string { return only(s.state, s.given("mamba-ssm-cache-dtype", "auto")) }},
 		{"indexer_kv_dtype of --attention-config", func(s *server) string { return only(s.index, s.given("attention-config.indexer-kv-dtype", "auto")) }},
-		{"--disable-hybrid-kv-cache-manager", func(s *server) string { return only(s.window, s.on("disable-hybrid-kv-cache-manager")) }},
-		{"--block-size, for a model with windows", func(s *server) string {
-			return only(s.window && !s.on("disable-hybrid-kv-cache-manager"), s.page)
+		{"--disable-hybrid-kv-cache-manager", func(s *server) string { return only(s.window && s.full, s.on("disable-hybrid-kv-cache-manager")) }},
+		{"--block-size, for a model with windows", func(s *server) string { return only(vllmWindows(s) && !vllmOpaque(s), s.page) }},
+		{"--block-size, for a cache that moves in whole blocks", func(s *server) string { return only(vllmOpaque(s), s.page) }},
+		{"--attention-backend, for a cache that moves in whole blocks", func(s *server) string {
+			return only(vllmOpaque(s), strings.ToUpper(s.given("attention-backend", "auto")))
 		}},
-		{"the kind of card, for this model's indexer", func(s *server) string { return only(s.index, s.gpu.platform()) }},
-		{"the method of speculation", func(s *server) string { return s.draft }},
+		{"the kind of card, for a cache that moves in whole blocks", func(s *server) string { return only(vllmOpaque(s), s.gpu) }},
+		{"--tensor-parallel-size, for these blocks", func(s *server) string { // with state, it decides the size of a block
+			return only(vllmOpaque(s) && s.state || strings.HasPrefix(s.format, "nvfp4") && !s.latent && !s.compressed, s.tp)
+		}},
+		{"the method of speculation", func(s *server) string { return cmp.Or(s.draft, "none") }},
 	},
 }
 
@@ -80,6 +92,19 @@ func settleVLLM(s *server) {
 	case strings.HasSuffix(s.draft, "mtp"):
 		s.draft = "mtp"
 	}
+}
+
+func interleave(s *server) int { return s.count("cp-kv-cache-interleave-size") }
+
+// vllmOpaque reports whether a part of the cache moves in whole blocks, because the plug-in does not know its rows.
+func vllmOpaque(s *server) bool {
+	plain := []string{"auto", "bfloat16", "float16", "fp8", "fp8_e4m3", "fp8_e5m2"}
+	return s.index || s.compressed || !slices.Contains(plain, s.given("kv-cache-dtype", "auto"))
+}
+
+// vllmWindows reports whether the server frees the tokens before a sliding window. Llama 4 has chunks instead.
+func vllmWindows(s *server) bool {
+	return s.window && !strings.HasPrefix(s.model.ID, "llama-4") && !(s.full && s.on("disable-hybrid-kv-cache-manager"))
 }
 
 // vllmBlock returns the block size. vLLM raises it for a model with state, where it may differ between the sides.
