@@ -35,6 +35,7 @@ func compressedModels() []Model {
 	return []Model{
 		compressedModel("deepseek-v4-flash", 43, nil),
 		compressedModel("deepseek-v4-pro", 61, []int{0, 1}),
+		sharedCompressedModel(),
 	}
 }
 
@@ -72,4 +73,22 @@ func compressedModel(id string, layers int, more []int) Model {
 	return modelOf(id, latents("c4", few, 4), index, latents("c128", many, 128), swa(firstLayers(layers)),
 		[]Component{open("c4.open", few, 4, 512), open("c4.index.open", few, 4, 128), open("c128.open", many, 128, 512)},
 		draftParts(swa(layersBehind(layers, 1))))
+}
+
+// sharedCompressedModel returns DeepSeek-V4.1-Flash. All 40 layers have a window, but only four keep rows for all tokens, which
+// the layers after them read. Three of those have a row for 2 tokens. Their rows have 4 bits and scales; engines differ in that.
+func sharedCompressedModel() Model {
+	const latentBytes, indexBytes, windowBytes = 256 + 32, 64 + 4, 512 + 16
+	rows := func(name string, layers []int, tokens uint32) []Component {
+		cs := append(sharedRows(name, layers, latentBytes, UINT8), sharedRows(name+".index", layers, indexBytes, UINT8)...)
+		cs[0].RowTokens, cs[1].RowTokens = tokens, tokens
+		return cs
+	}
+	swa := func(layers []int) []Component {
+		return []Component{{Name: "swa", Kind: Paged, Layers: layers, Heads: 1, HeadBytes: windowBytes, DType: UINT8, Window: 128}}
+	}
+	paired := []int{2, 8, 14}
+	open := Component{Name: "c2.open", Kind: Slot, Layers: paired, Heads: 1, HeadBytes: 1024 * F32.Bytes(), DType: F32, RowTokens: 2, SlotRows: 2}
+	return modelOf("deepseek-v4.1-flash", rows("c2", paired, 2), rows("c1", []int{20}, 1), swa(firstLayers(40)), []Component{open},
+		draftParts(swa(layersBehind(40, 3))))
 }

@@ -68,6 +68,7 @@ func stateModels() []Model {
 		// Every layer has both attention and Mamba-2. B and C have 256 channels each and form a
 		// single group, which is replicated on every rank.
 		modelOf("falcon-h1-7b", keysValues(firstLayers(44), 2, 128, 128), mamba2(firstLayers(44), 24, 128, 1, 256)),
+		modelOf("mamba-codestral-7b", mamba2(firstLayers(64), 128, 64, 8, 128)),
 		modelOf("jamba-1.5-mini", keysValues(jamba, 8, 128, 128), mamba1(otherLayers(32, jamba), 8192, 16)),
 		nemotronModel("nemotron-h-56b", "M-M-M-M*"+strings.Repeat("-M-M-M-M-M*", 9)+"-M-M-M-M-M-", 8, 256, 256, 0),
 		nemotronModel("nemotron-3-nano-30b-a3b", "MEMEM*"+strings.Repeat("EMEMEM*", 4)+"EMEMEMEM*"+"EMEMEMEME", 2, 64, 128, 0),

@@ -38,6 +38,7 @@ var active = regexp.MustCompile(`-a[0-9]+b$`)
 // shortNames maps other names in common use to IDs. A model's size is left out only where its family has one size.
 var shortNames = map[string]string{
 	"deepseek-v3/r1":   "deepseek-v3",
+	"deepseek-v4.1":    "deepseek-v4.1-flash",
 	"k-exaone-2.0":     "k-exaone-2.0-750b-a37b",
 	"kimi-linear":      "kimi-linear-48b-a3b",
 	"llama-4-maverick": "llama-4-maverick-17b-128e",

@@ -81,6 +81,8 @@ var sglang = engine{
 		{"the kind of card, for this cache", func(s *server) string { return only(s.index || sglangOpaque(s), s.gpu.platform()) }},
 		{"--page-size, for a cache that moves in whole pages", func(s *server) string { return only(sglangOpaque(s), s.page) }},
 		{"the kind of card, for an nvfp4 cache", func(s *server) string { return only(s.format == "nvfp4", s.gpu.is(blackwell)) }},
+		{"SGLANG_HACK_FLASHMLA_BACKEND", func(s *server) string { return only(s.compressed, s.given("$SGLANG_HACK_FLASHMLA_BACKEND", "none")) }},
+		{"SGLANG_DSV4_UNIFIED_KV_FP8", func(s *server) string { return only(s.compressed, s.on("$SGLANG_DSV4_UNIFIED_KV_FP8")) }},
 		{"--qsa-indexer-dtype", func(s *server) string { return only(s.pooled && !s.latent, s.given("qsa-indexer-dtype", "bfloat16")) }},
 		{"the order of a page (SGLANG_USE_HND_KVCACHE, SGLANG_AITER_KV_CACHE_LAYOUT)", sglangOrder},
 		{"--tp-size of attention, for pages in that order", func(s *server) string { return only(sglangOrder(s) != "nhd", s.tp/s.cp) }},

@@ -24,7 +24,7 @@ func traitsOf(m kv.Model) (t traits) {
 		case c.Kind == kv.Slot:
 			t.state = t.state || c.Name == "ssm"
 		case strings.Contains(c.Name, "index"):
-			t.index, t.pooled = true, c.RowTokens > 1
+			t.index, t.pooled = true, t.pooled || c.RowTokens > 1
 		default:
 			t.latent = t.latent || c.Name == "latent"
 			t.full = t.full || c.Window == 0
