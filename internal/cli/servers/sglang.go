@@ -69,6 +69,7 @@ var sglang = engine{
 		{"dcp-size", func(s *server) bool { return s.dcp > 1 && (!s.latent || sglangOpaque(s)) },
 			"1: KVFerry divides the tokens only of latents, and of an indexer whose rows it knows"},
 		{"dcp-size", func(s *server) bool { return s.dcp > 1 && s.cp > 1 }, "1 together with --attn-cp-size"},
+		{"dcp-size", func(s *server) bool { return s.dcp > 1 && s.sparse() && !sglangOpaque(s) }, "1: SGLang does not allow more for sparse attention where prefill and decode are apart"},
 		{"page-size", func(s *server) bool {
 			return s.page == 1 && sglangWindows(s) && s.on("disaggregation-decode-enable-radix-cache")
 		}, "more than 1 for a model with windows, or no --disaggregation-decode-enable-radix-cache"},

@@ -6,7 +6,7 @@ import (
 	"kvferry/kv"
 )
 
-// traits says which kinds of cache a model has, without those of its draft.
+// traits says which kinds of cache a model has.
 type traits struct {
 	latent       bool // latents instead of keys and values
 	full, window bool // some layers keep all tokens; some keep only the last
@@ -15,12 +15,14 @@ type traits struct {
 	pooled       bool // the indexer has one key for several tokens
 	compressed   bool // DeepSeek-V4
 	heads        int  // the most heads of a component with pages
+	drafts       int  // layers of the model's own draft
 }
 
 func traitsOf(m kv.Model) (t traits) {
 	for _, c := range m.Components {
 		switch {
 		case c.Optional:
+			t.drafts = max(t.drafts, len(c.Layers))
 		case c.Kind == kv.Slot:
 			t.state = t.state || c.Name == "ssm"
 		case strings.Contains(c.Name, "index"):

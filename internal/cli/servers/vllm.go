@@ -3,8 +3,10 @@ package servers
 import (
 	"cmp"
 	"math/bits"
+	"path"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"kvferry/kv"
@@ -54,6 +56,7 @@ var vllm = engine{
 		{"prefill-context-parallel-size", func(s *server) bool { return s.count("prefill-context-parallel-size") > 1 }, "1: KVFerry does not move such a cache"},
 		{"decode-context-parallel-size", func(s *server) bool { return s.dcp > 1 && (s.tp%s.dcp != 0 || s.tp < s.dcp*s.heads) },
 			"a divisor of the tensor-parallel ranks that hold the same head"},
+		{"decode-context-parallel-size", func(s *server) bool { return s.dcp > 1 && (s.compressed || s.pooled) }, "1: the parts of this cache move in unlike units"},
 		{"cp-kv-cache-interleave-size", func(s *server) bool { return s.dcp > 1 && vllmOpaque(s) && interleave(s) != s.page },
 			"the block size: this cache moves in whole blocks"},
 		{"cp-kv-cache-interleave-size", func(s *server) bool { return s.dcp > 1 && !vllmOpaque(s) && bits.OnesCount(uint(interleave(s))) != 1 }, "a power of two"},
@@ -66,8 +69,8 @@ var vllm = engine{
 		{"--mamba-ssm-cache-dtype", func(s *server) string { return only(s.state, s.given("mamba-ssm-cache-dtype", "auto")) }},
 		{"indexer_kv_dtype of --attention-config", func(s *server) string { return only(s.index, s.given("attention-config.indexer-kv-dtype", "auto")) }},
 		{"--disable-hybrid-kv-cache-manager", func(s *server) string { return only(s.window && s.full, s.on("disable-hybrid-kv-cache-manager")) }},
-		{"--block-size, for a model with windows", func(s *server) string { return only(vllmWindows(s) && !vllmOpaque(s), s.page) }},
-		{"--block-size, for a cache that moves in whole blocks", func(s *server) string { return only(vllmOpaque(s), s.page) }},
+		{"--block-size, for a model with windows", func(s *server) string { return only(vllmWindows(s) && !vllmOpaque(s), comparedBlock(s)) }},
+		{"--block-size, for a cache that moves in whole blocks", func(s *server) string { return only(vllmOpaque(s), comparedBlock(s)) }},
 		{"--attention-backend, for a cache that moves in whole blocks", func(s *server) string {
 			return only(vllmOpaque(s), strings.ToUpper(s.given("attention-backend", "auto")))
 		}},
@@ -76,6 +79,12 @@ var vllm = engine{
 			return only(vllmOpaque(s) && s.state || strings.HasPrefix(s.format, "nvfp4") && !s.latent && !s.compressed, s.tp)
 		}},
 		{"the method of speculation", func(s *server) string { return cmp.Or(s.draft, "none") }},
+		{"the draft model", func(s *server) string {
+			return only(s.draft != "" && s.draft != "mtp", path.Base(s.given("spec-model", "none")))
+		}},
+		{"num_speculative_tokens, for a model with several MTP layers", func(s *server) string { // each reads one token further ahead
+			return only(s.draft == "mtp" && s.drafts > 1, min(s.drafts, s.count("spec-tokens")))
+		}},
 	},
 }
 
@@ -116,8 +125,14 @@ func vllmBlock(s *server) int {
 		return 256
 	case s.index && !s.latent:
 		return 128
-	case s.sparse():
-		return 64
 	}
-	return 16
+	return 64
+}
+
+// comparedBlock returns the block size, unless the backend that vLLM chooses on this card decides it.
+func comparedBlock(s *server) string {
+	if s.values["block-size"] == "" && s.gpu.amd() && !s.index {
+		return "the default of " + strings.ToUpper(s.given("attention-backend", "AMD"))
+	}
+	return strconv.Itoa(s.page)
 }
