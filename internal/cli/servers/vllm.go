@@ -83,7 +83,7 @@ var vllm = engine{
 			return only(s.draft != "" && s.draft != "mtp", path.Base(s.given("spec-model", "none")))
 		}},
 		{"num_speculative_tokens, for a model with several MTP layers", func(s *server) string { // each reads one token further ahead
-			return only(s.draft == "mtp" && s.drafts > 1, min(s.drafts, s.count("spec-tokens")))
+			return only(s.draft == "mtp" && s.drafts > 1, s.count("spec-tokens"))
 		}},
 	},
 }
