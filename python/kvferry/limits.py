@@ -166,3 +166,7 @@ ADDRESS_BYTES = 259
 
 # Retracted requests that a decode server has SGLang's prefill compute at a time: as many as SGLang's own backends do.
 RECOMPUTE_THREADS = 16
+
+# The steps whose ends a vLLM worker with a draft model remembers as GPU events. A cache is named at most as many steps after
+# its last one as are in flight; for an older step, a later event serves.
+VLLM_MARKED_STEPS = 16

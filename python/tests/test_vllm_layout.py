@@ -10,10 +10,11 @@ import pytest
 
 torch = pytest.importorskip("torch")
 
-from kvferry import Size  # noqa: E402
 from kvferry.unsupported import UnsupportedError  # noqa: E402
-from kvferry.vllm.cache.layout import Group, Whole, describe  # noqa: E402
-from kvferry.vllm.cache.rows import OrderError  # noqa: E402
+from kvferry.vllm.cache import listed, share  # noqa: E402
+from kvferry.vllm.cache.groups import Group  # noqa: E402
+from kvferry.vllm.cache.layout import describe  # noqa: E402
+from kvferry.vllm.cache.part import Layer, Server  # noqa: E402
 
 BLOCKS, HEADS, ROWS, ELEMENTS = 6, 2, 8, 4
 
@@ -42,16 +43,37 @@ class Packed:
 
 
 def layer(impl: Any = None, **more: Any) -> Any:
-    fields = {"impl": impl or Interleaved(), "head_size": ELEMENTS, "head_size_v": ELEMENTS}
-    return SimpleNamespace(**{**fields, **more})
+    fields = {"impl": impl or Interleaved(), "num_kv_heads": HEADS, "head_size": ELEMENTS, "head_size_v": ELEMENTS}
+    return SimpleNamespace(**fields | {"kv_cache_dtype": "auto", "get_attn_backend": lambda: Packed} | more)
 
 
 def tensor(**more: Any) -> Any:
     return torch.zeros(BLOCKS, HEADS, ROWS, 2 * ELEMENTS, **more)
 
 
-def layout(tensors: dict[str, Any], layers: dict[str, Any], groups: list[Group] | None = None, blocks=BLOCKS, block_tokens=ROWS) -> Any:
-    return describe(tensors, layers, groups or [Group(list(tensors), 0)], blocks, block_tokens, Whole(3, HEADS, Size()), 0)
+def spec(cache: Any, blocks: int = BLOCKS, **more: Any) -> Any:
+    fields = {"block_size": len(cache) // blocks * ROWS, "num_kv_heads": HEADS, "dtype": cache.dtype, "num_head_slots": None}
+    fields |= {"head_size_v": ELEMENTS}
+    fields |= {"kv_quant_mode": SimpleNamespace(is_nvfp4=False), "unpadded_page_size_bytes": cache.nbytes // blocks}
+    return SimpleNamespace(**fields | more)
+
+
+def held(groups: list[tuple[Group, list[Layer]]], blocks: int = BLOCKS, ranks: int = 1, rank: int = 0) -> list[Any]:
+    layers, server = [layers for _, layers in groups], Server(ranks, rank, blocks, torch.float8_e4m3fn)
+    found = list(share.describe(layers, [group for group, _ in groups], server, any(group.ranks > 1 for group, _ in groups)))
+    listed.check(layers, found, blocks)
+    return found
+
+
+def joined(groups: list[tuple[Group, list[Layer]]], blocks: int = BLOCKS, turn: int = 1, **more: Any) -> Any:
+    found = held(groups, blocks, **more)
+    return describe(found, [one.entry for one in found], [group for group, _ in groups], blocks, turn)
+
+
+def layout(tensors: dict[str, Any], layers: dict[str, Any], windows: Any = None, blocks=BLOCKS, block_tokens=ROWS) -> Any:
+    """windows: for each cache group, the names of its layers and its window."""
+    made = {name: Layer(name, layers[name], spec(cache, blocks), cache, HEADS) for name, cache in tensors.items()}
+    return joined([(Group(block_tokens, window), [made[name] for name in names]) for names, window in windows or [(made, 0)]], blocks)
 
 
 @pytest.mark.parametrize("impl", [Interleaved(), Transposed()])
@@ -73,13 +95,13 @@ def test_the_scratch_tensor_has_two_pages_even_if_heads_are_outermost() -> None:
     scratch = impl.do_kv_cache_update.call_args.args[3]
     assert scratch.untyped_storage().nbytes() == cache[:2].nbytes
     assert scratch.stride(1) > scratch.stride(0), "the backend sees the same order of axes"
-    assert found.block_bytes == {"layers.0.attn": cache[0].nbytes}
+    assert [component.name for component in found.components] == ["k", "v"]
 
 
 def test_each_cache_group_has_components_of_its_own() -> None:
     tensors = {f"layers.{at}.attn": tensor() for at in range(3)}
     first, second, third = tensors
-    found = layout(tensors, {name: layer() for name in tensors}, [Group([second], 8), Group([first], 0), Group([third], 8)])
+    found = layout(tensors, {name: layer() for name in tensors}, [([second], 7), ([first], 0), ([third], 7)])
     assert [(c.name, tuple(c.layers), c.window, c.group) for c in found.components] == [
         ("swa.k.from1", (1,), 7, 1),
         ("swa.v.from1", (1,), 7, 1),
@@ -89,13 +111,12 @@ def test_each_cache_group_has_components_of_its_own() -> None:
         ("swa.v.from2", (2,), 7, 3),
     ]
     assert [cache.component for cache in found.caches] == [component.name for component in found.components]
-    assert found.windows == [7, 0, 7], "decode computes the last token of a window"
 
 
 def test_a_block_whose_rows_are_evenly_spaced_is_one_strip() -> None:
     """Only such a cache can be exported to RDMA cards."""
     cache = torch.zeros(2 * BLOCKS, ROWS, HEADS, 2 * ELEMENTS).transpose(1, 2)
-    found = layout({"layers.0.attn": cache}, {"layers.0.attn": layer()}, [Group(["layers.0.attn"], 8)], block_tokens=2 * ROWS)
+    found = layout({"layers.0.attn": cache}, {"layers.0.attn": layer()}, [(["layers.0.attn"], 7)], block_tokens=2 * ROWS)
     cache[7, 1, 5] = 1
     assert found.caches[0].sample.shape[:4] == (BLOCKS, 1, 2 * ROWS, HEADS)
     assert found.caches[0].sample.any(-1).nonzero().tolist() == [[3, 0, ROWS + 5, 1]]
@@ -106,33 +127,138 @@ def test_with_windows_a_page_is_a_whole_block() -> None:
     names = ["layers.0.attn", "layers.1.attn"]
     tensors = {name: torch.zeros(2 * BLOCKS, HEADS, ROWS, 2 * ELEMENTS) for name in names}
     layers = {name: layer() for name in names}
-    found = layout(tensors, layers, [Group(names[:1], 0), Group(names[1:], 8)], block_tokens=2 * ROWS)
-    assert (found.pages, found.facts) == (1, {"block_size": str(2 * ROWS)})
+    found = layout(tensors, layers, [(names[:1], 0), (names[1:], 7)], block_tokens=2 * ROWS)
+    assert (len(found.caches[0].sample), found.facts) == (BLOCKS, {"block_size": str(2 * ROWS)})
     key = torch.randn(1, HEADS, ELEMENTS)
     Interleaved().do_kv_cache_update(None, key, key, tensors[names[1]], torch.tensor([2 * ROWS * 3 + ROWS + 5]))
     (keys,) = (cache for cache in found.caches if cache.component == "swa.k")
     assert (keys.layers[1][3, 1, 5].reshape(HEADS, -1) == key[0].view(keys.layers[1].dtype)).all()
     without = layout(tensors, layers, block_tokens=2 * ROWS)
-    assert (without.pages, without.facts) == (2, {}), "one side may have larger blocks"
+    assert (len(without.caches[0].sample), without.facts) == (2 * BLOCKS, {}), "one side may have larger blocks"
 
 
-def test_unsupported_caches_are_refused_by_name() -> None:
-    first, second = "layers.0.attn", "layers.0.indexer"
-    with pytest.raises(OrderError, match="Packed"):
-        layout({first: tensor()}, {first: layer(Packed())})
-    with pytest.raises(UnsupportedError, match="SimpleNamespace"):
-        layout({first: tensor()}, {first: SimpleNamespace()})
-    with pytest.raises(UnsupportedError, match=r"layers.0.attn and layers.0.indexer"):
-        layout({first: tensor(), second: tensor()}, {first: layer(), second: layer()})
-    for name in ("layers.3.attn", "draft_model.layers.0.attn"):
-        with pytest.raises(UnsupportedError, match="speculative"):
-            layout({name: tensor()}, {name: layer()})
-    with pytest.raises(UnsupportedError, match="kv_cache_dtype: got fp8"):
-        layout({first: tensor(dtype=torch.uint8)}, {first: layer(kv_cache_dtype="fp8")})
-    with pytest.raises(UnsupportedError, match="disable-hybrid"):
-        layout({first: tensor()}, {first: layer(attention_chunk_size=8)})
-    for wrong in (tensor()[:5, :1], tensor()[:, :1, :4]):  # the second has a row for two tokens
-        with pytest.raises(UnsupportedError, match="want 6 blocks of 8 tokens"):
-            layout({first: wrong}, {first: layer(kv_lora_rank=2, qk_rope_head_dim=6)})
-    with pytest.raises(UnsupportedError, match="mix state and attention"):
-        layout({first: tensor()}, {first: layer()}, [Group([first], None)])
+class Scaled:
+    """Stores rows as 8-bit floats."""
+
+    def do_kv_cache_update(self, layer: Any, key: Any, value: Any, cache: Any, slots: Any) -> None:
+        rows = [(rows / scale.view(-1, 1)).to(torch.float8_e4m3fn) for rows, scale in ((key, layer._k_scale), (value, layer._v_scale))]
+        Interleaved().do_kv_cache_update(layer, *(one.view(torch.uint8) for one in rows), cache, slots)
+
+
+def quantized(*scales: float) -> Any:
+    return layer(Scaled(), kv_cache_dtype="fp8", dtype=torch.bfloat16, _k_scale=torch.tensor(scales), _v_scale=torch.tensor(1.0))
+
+
+@pytest.mark.parametrize("scales", [(1,), (0.0013,), (37.7,), (0.3, 11)])
+def test_rows_of_8_bits_are_found_with_any_scale(scales: Any) -> None:
+    found = layout({"layers.0.attn": tensor(dtype=torch.uint8)}, {"layers.0.attn": quantized(*scales)})
+    assert [(one.name, one.dtype, one.head_bytes) for one in found.components] == [(name, "fp8_e4m3", ELEMENTS) for name in "kv"]
+
+
+def test_scales_are_compared_by_head_however_ranks_divide_them() -> None:
+    def fact(*by_rank: tuple[float, ...]) -> str:
+        entries, here = [], HEADS // len(by_rank)
+        for rank, scales in enumerate(by_rank):
+            cache, module = tensor(dtype=torch.uint8)[:, :here].contiguous(), quantized(*scales)
+            module.num_kv_heads = here
+            own = held([(Group(ROWS), [Layer("layers.0.attn", module, spec(cache), cache, HEADS)])], ranks=len(by_rank), rank=rank)
+            entries += [one.entry for one in own]
+        return describe(own, entries, [Group(ROWS)], BLOCKS).facts["scales of the cache"]
+
+    assert fact((1,)) == "all 1"
+    assert fact((2, 3)) == fact((2,), (3,)) != fact((3,), (2,))
+    assert fact((2,)) == fact((2, 2)) == fact((2,), (2,)) != fact((2, 3))
+
+
+@pytest.mark.parametrize(
+    "module", [layer(Packed()), layer(object()), layer(kv_cache_dtype="new"), layer(kv_lora_rank=3, qk_rope_head_dim=1)]
+)
+@pytest.mark.parametrize("order", ["bhnc", "bnhc", "hbnc"])
+@pytest.mark.parametrize("by_head", [False, True])
+@pytest.mark.parametrize("in_block", [1, 2])
+def test_what_is_unknown_moves_as_whole_pages(module: Any, order: str, by_head: bool, in_block: int) -> None:
+    sizes = {"b": BLOCKS * in_block, "h": HEADS, "n": ROWS, "c": 2 * ELEMENTS}
+    memory = torch.arange(tensor().numel() * in_block, dtype=torch.int32).view(*map(sizes.get, order))
+    cache = memory.permute(*map(order.index, "bhnc"))
+    made = Layer("layers.3.self_attn.new", module, spec(cache, num_head_slots=None if by_head else HEADS), cache, HEADS)
+    found = joined([(Group(in_block * ROWS), [made])])
+    assert all(one.open_row and one.row_tokens == ROWS and f"layout of {one.name}" in found.facts for one in found.components)
+    assert found.components[0].heads == (HEADS if by_head and order != "bnhc" else 1)
+    described = torch.cat([one.layers[3][4].contiguous().view(torch.int32).flatten() for one in found.caches])
+    assert described.sort().values.equal(cache[4 * in_block : 5 * in_block].flatten().sort().values)
+
+
+@pytest.mark.parametrize(("fields", "shares"), [({}, 2), ({"head_size_v": 0}, 4), ({"num_head_slots": 2}, 4), ({"max_tp_shards": 1}, 1)])
+def test_ranks_hold_copies_of_unknown_pages_only_if_the_spec_implies_it(fields: Any, shares: int) -> None:
+    """The model has two heads, and the server four ranks."""
+    cache = tensor()[:, :1].contiguous()
+    made = Layer("layers.0.new", layer(object()), spec(cache, num_kv_heads=1, **fields), cache, HEADS)
+    found = joined([(Group(ROWS), [made])], ranks=4, rank=3)
+    assert (found.components[0].heads, found.caches[0].head_low) == (shares, shares - 1)
+
+
+def test_pages_that_vllm_spreads_over_their_padding_move_with_it() -> None:
+    cache = torch.zeros(BLOCKS, 100, dtype=torch.uint8)[:, :64].view(BLOCKS, 1, ROWS, 8)
+    module = layer(object(), kv_cache=torch.zeros(1, 1, ROWS // 2, 8))
+    (component,) = joined([(Group(ROWS), [Layer("layers.0.a", module, spec(cache, num_kv_heads=1, page_size_bytes=96), cache)])]).components
+    assert component.head_bytes == 96
+
+
+def test_two_caches_of_one_layer_are_told_apart() -> None:
+    tensors = {f"layers.0.attn.{at}.attn": tensor() for at in range(2)}
+    names = [one.name for one in layout(tensors, {name: layer() for name in tensors}).components]
+    assert len(set(names)) == len(names) == 4
+
+
+@pytest.mark.parametrize(
+    ("modules", "turn", "want"),
+    [
+        ([layer()], 4, "tokens/4"),
+        ([layer(Packed())], ROWS, "tokens/1"),
+        ([layer()], 3, "--cp-kv-cache-interleave-size: got 3"),
+        ([layer(Packed())], 1, f"--cp-kv-cache-interleave-size: got 1, want {ROWS}"),
+        ([layer(), layer(Packed())], ROWS, "--decode-context-parallel-size"),
+    ],
+)
+def test_ranks_take_turns_of_whole_rows(modules: Any, turn: int, want: str) -> None:
+    made = [Layer(f"layers.{at}.attn", module, spec(tensor()), tensor(), HEADS) for at, module in enumerate(modules)]
+    try:
+        assert joined([(Group(ROWS, ranks=2), made)], turn=turn, ranks=2).split == want
+    except UnsupportedError as error:
+        assert str(error).startswith(want)
+
+
+def test_what_is_not_described_is_refused_by_name() -> None:
+    made = Layer("layers.0.attn", layer(), spec(tensor(), unpadded_page_size_bytes=600), tensor(), HEADS)
+    with pytest.raises(UnsupportedError, match=r"cache of layers.0.attn: got 512 bytes .* want all 600"):
+        held([(Group(ROWS), [made])])
+    with pytest.raises(UnsupportedError, match="want four axes and 6 blocks"):
+        layout({"layers.0.attn": tensor()[:5]}, {"layers.0.attn": layer()})
+    with pytest.raises(UnsupportedError, match="the buffer scales"):
+        read({}, 1, 1, scales=tensor())
+
+
+def read(settings: dict[str, int], ranks: int, here: int, **more: Any) -> Any:
+    """Returns the one layer of a model that owns a cache."""
+    model = mock.Mock(hf_text_config=SimpleNamespace(**settings), model_arch_config=SimpleNamespace(per_layer_overrides=None))
+    model.get_total_num_hidden_layers.return_value, model.get_total_num_kv_heads.return_value = 2, settings.get("num_key_value_heads", 1)
+    modules = {"layers.0.attn": layer(), "layers.1.attn": layer(kv_sharing_target_layer_name="layers.0.attn")}
+    config = mock.Mock(model_config=model, speculative_config=None)
+    config.compilation_config.static_forward_context, config.parallel_config.tensor_parallel_size = modules, ranks
+    groups = [SimpleNamespace(layer_names=list(modules), kv_cache_specs=dict.fromkeys(modules, SimpleNamespace(num_kv_heads=here)))]
+    ((found,),) = listed.layers(config, SimpleNamespace(kv_cache_groups=groups, transfer_groups=groups), dict.fromkeys(modules) | more)
+    return found
+
+
+@pytest.mark.parametrize(
+    ("settings", "ranks", "here", "want"),
+    [
+        ({"num_key_value_heads": 8}, 2, 4, 8),
+        ({"num_key_value_heads": 2}, 8, 1, 2),
+        ({"num_key_value_heads": 4, "swa_num_key_value_heads": 8}, 8, 1, 8),
+        ({"num_key_value_heads": 16, "num_global_key_value_heads": 4}, 8, 1, 4),
+        ({"num_key_value_heads": 16}, 8, 1, 8),
+    ],
+)
+def test_ranks_are_taken_for_copies_only_if_no_setting_says_otherwise(settings: Any, ranks: int, here: int, want: int) -> None:
+    assert read(settings, ranks, here).heads == want

@@ -8,11 +8,12 @@ from types import SimpleNamespace
 import pytest
 
 from kvferry.limits import VLLM_DEADLOCK_SECONDS, VLLM_GRANT_SECONDS
+from kvferry.vllm.cache.groups import Group
 from kvferry.vllm.calls import Abort, News, Open, Send
 from kvferry.vllm.params import room_of
 from test_vllm_scheduler import FROM, SETUP, SIZE, TO_PREFILL, Server, Status
 
-STATE, WINDOWS = [0, None], [0, 8]
+STATE, WINDOWS = [Group(SIZE), Group(SIZE, None)], [Group(SIZE), Group(SIZE, 8)]
 
 
 def known(server, name, length=16, transfer=None):
@@ -44,7 +45,7 @@ def test_blocks_are_named_once_when_their_request_has_finished():
     assert server.step(a=8) == []
     server.schedule(made)  # after a preemption, with other blocks
     params = server.finish(made, more=2)
-    assert made.kept and server.step() == [Send(opened.ticket, "a", 11, [server.blocks["a"]])]
+    assert made.kept and server.step() == [Send(opened.ticket, "a", 11, [server.blocks["a"]], step=2)]
     assert room_of(params["remote_request_id"]) == opened.room
     server.scheduler.hear(None, ["a", "one of another connector"])
     assert is_empty(server)
@@ -275,7 +276,7 @@ def test_caches_that_admit_in_different_orders_lose_no_request(seed):
 @pytest.mark.parametrize("windows", [STATE, WINDOWS])
 @pytest.mark.parametrize("length", [8, 10, 13])
 def test_with_state_or_windows_decode_computes_the_last_prompt_token(windows, length):
-    server = Server(windows=windows)
+    server = Server(groups=windows)
     made = server.new("a", length, TO_PREFILL)
     assert (made.num_prompt_tokens, made.prompt_token_ids, made.max_tokens) == (length - 1, list(range(length - 1)), 1)
     assert made._all_token_ids == made.prompt_token_ids
@@ -286,9 +287,9 @@ def test_with_state_or_windows_decode_computes_the_last_prompt_token(windows, le
     assert (sent.length, asked.room, asked.prompt, asked.prefix) == (length - 1, opened.room, opened.prompt, 4)
 
 
-@pytest.mark.parametrize(("windows", "more"), [([0], -1), (STATE, -1), (STATE, 1), (WINDOWS, 1)])
+@pytest.mark.parametrize(("windows", "more"), [([Group(SIZE)], -1), (STATE, -1), (STATE, 1), (WINDOWS, 1)])
 def test_blocks_that_do_not_end_with_the_prompt_are_not_sent(windows, more):
-    server = Server(windows=windows)
+    server = Server(groups=windows)
     made = server.new("a", 10, TO_PREFILL)
     server.schedule(made)
     server.finish(made, more=more)
@@ -297,9 +298,49 @@ def test_blocks_that_do_not_end_with_the_prompt_are_not_sent(windows, more):
 
 @pytest.mark.parametrize(("length", "fields"), [(1, {}), (10, {"sampling_params": SimpleNamespace(skip_reading_prefix_cache=True)})])
 def test_with_state_nothing_moves_if_decode_must_compute_all(length, fields):
-    server = Server(windows=STATE)
+    server = Server(groups=STATE)
     made = server.new("a", length, {**TO_PREFILL, "transfer_id": "x"}, **fields)
     assert (made.num_prompt_tokens, made.max_tokens) == (length, 5)
     assert compute(server, made) is None, "no parameters may be returned: decode could wait for a cache that is never sent"
     assert server.step() == []
     assert server.schedule(server.new("b", length, FROM, **fields)) == 0
+
+
+@pytest.mark.parametrize(("groups", "lookahead", "left"), [([Group(SIZE)], 1, 0), (STATE, 1, 1), ([Group(SIZE)], 4, 3), (STATE, 4, 3)])
+def test_a_draft_gets_the_prompts_next_token_and_not_a_guess(groups, lookahead, left):
+    server, given = Server(groups=groups, lookahead=lookahead, vocabulary=99), sampling()
+    made = server.new("a", 13, TO_PREFILL, sampling_params=given)
+    assert made.prompt_token_ids == list(range(13 - left)) and made.block_hashes == list(range((13 - left) // SIZE))
+    assert made.sampling_params.allowed_token_ids == ([13 - left] if left else None)
+    assert given.allowed_token_ids is None, "other requests may have the same object"
+    assert server.schedule(server.new("b", 13, FROM)) == 13 - left
+
+
+@pytest.mark.parametrize(
+    ("vocabulary", "fields"), [(12, {}), (99, {"structured_outputs": object()}), (99, {"min_tokens": 1}), (99, {"bad_words": ["a"]})]
+)
+def test_no_token_is_dictated_that_sampling_may_forbid(vocabulary, fields):
+    made = Server(groups=STATE, lookahead=1, vocabulary=vocabulary).new("a", 13, TO_PREFILL, sampling_params=sampling(**fields))
+    assert (made.num_prompt_tokens, made.sampling_params.allowed_token_ids) == (12, None)
+
+
+def sampling(**fields):
+    usual = {"skip_reading_prefix_cache": False, "allowed_token_ids": None, "structured_outputs": None, "min_tokens": 0, "bad_words": []}
+    return SimpleNamespace(**usual | fields)
+
+
+def test_a_cache_is_named_with_the_last_step_that_has_computed_it():
+    server = Server()
+    made = server.new("a", 10, TO_PREFILL)
+    server.schedule(made)
+    for first in ({"a": 0}, {"a": 8}, {}):
+        server.step(**first)
+    server.finish(made)
+    assert [call.step for call in server.step()] == [2]
+
+
+@pytest.mark.parametrize(("computed", "loaded"), [(0, 20), (12, 8), (16, 0)])
+def test_a_load_has_all_of_a_window_that_the_prefix_cache_leaves_out(computed, loaded):
+    server = Server(groups=[Group(SIZE), Group(SIZE, 8, replayed=True)])
+    assert server.schedule(server.new("a", 21, FROM), computed) == loaded
+    assert server.schedule(server.new("b", 5, FROM | {"remote_request_id": "short"})) == 4

@@ -14,6 +14,7 @@ from conftest import Node, until
 from kvferry import Component, Model, Pages, Prefill, limits
 from kvferry.device import Cache, DeviceEngine
 from kvferry.device.indexed import Indexed
+from kvferry.vllm.cache.groups import Group
 from kvferry.vllm.cache.tables import Tables
 from kvferry.vllm.calls import Abort, Decline, Drop, Expect, Open, Receive, Send
 from kvferry.vllm.prompt import Prompt
@@ -43,10 +44,10 @@ class Workers:
         ]
         until(lambda: all(any(pair.ready for pair in engine.pairs.values()) for engine in self.engines))
 
-    def renew(self, prompt=PROMPT):
-        self.sent, self.received, tables = Numbers(), Numbers(), Tables(TOKENS, 1, [0])
+    def renew(self, prompt=PROMPT, mark=None):
+        self.sent, self.received, tables = Numbers(), Numbers(), Tables({0: Group(TOKENS)})
         self.sender, self.receiver = (
-            Sender(self.engines[0], tables, self.sent, 60),
+            Sender(self.engines[0], tables, self.sent, 60, mark),
             Receiver(self.engines[1], tables, self.received, SETUP, True),
         )
         self.room, self.target[:] = next(numbers), 0
@@ -177,8 +178,31 @@ def test_blocks_are_kept_while_an_order_copies_them(workers, side):
         assert not workers.end()
 
 
+def test_a_cache_waits_for_the_draft_of_its_step_but_not_for_later_steps(shared):
+    """A draft model writes its rows after the step's token has left."""
+    late, waited = shared.source[SOURCE[0]].copy(), []
+
+    class Mark:
+        def __init__(self):
+            self.step = step
+
+        def synchronize(self):
+            waited.append(self.step)
+            shared.source[SOURCE[0]] = late
+
+    shared.source[SOURCE[0]] = 0
+    shared.renew(mark=Mark)
+    for step in (4, 5, 6):
+        shared.sender.begin(step)
+    shared.sender.send(Send(7, "there", PROMPT.length, SOURCE, step=4))
+    shared.receive()
+    assert shared.end()
+    assert (shared.target[TARGET[0][0]] == late[0]).all(), "the rows left before the draft had written them"
+    assert waited == [5]
+
+
 def test_each_cache_group_has_its_own_table():
-    tables = Tables(4, 1, [7, 0, None])
+    tables = Tables({0: Group(4, 7), 1: Group(4), 2: Group(4, None)})
     assert tables.of(4, 16, [[0, 0, 3, 4], [1, 2, 5, 6, 8], [0, 0, 0, 7]]) == [
         Pages([3, 4], 8, group=1),
         Pages([2, 5, 6], 4, group=2),
@@ -194,4 +218,18 @@ def test_each_cache_group_has_its_own_table():
 
 
 def test_a_block_may_have_several_pages():
-    assert Tables(8, 2, [0]).of(8, 19, [[1, 5, 3]]) == [Pages([10, 11, 6], 8, group=1)]
+    assert Tables({0: Group(8)}, 2).of(8, 19, [[1, 5, 3]]) == [Pages([10, 11, 6], 8, group=1)]
+
+
+@pytest.mark.parametrize(
+    ("group", "length", "blocks", "want"),
+    [
+        (Group(4, None, scratch=2), 9, [0, 0, 7, 8, 9], [Pages([7], group=3)]),
+        (Group(4, 8, chunked=True), 13, [0, 0, 7, 8], [Pages([7, 8], 8, group=3)]),
+        (Group(4, 8, chunked=True), 16, [0, 0, 0, 0], []),
+        (Group(4, ranks=2), 17, [7, 8, 9, 0, 0], [Pages([7, 8, 9], group=3)]),
+    ],
+)
+def test_a_table_has_the_blocks_that_its_group_keeps(group, length, blocks, want):
+    """The worker is a stage without layers of the first two groups."""
+    assert Tables({2: group}).of(0, length, [[1], [2], blocks]) == want

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from kvferry import Prefill
+from kvferry.vllm.cache.groups import Group
 from kvferry.vllm.calls import Decline, Drop, Expect, Receive
 from kvferry.vllm.params import room_of
 from kvferry.vllm.scheduler.core import Scheduler
@@ -18,7 +19,7 @@ from kvferry.vllm.setup import Setup
 from kvferry.weights import Weights
 
 SIZE = 4  # tokens of a block
-SETUP = Setup("p", True, True, SIZE, blocks=21, windows=[0], longest=32, workers=1, sizes={"tp_size": 1})
+SETUP = Setup("p", True, True, [Group(SIZE)], blocks=21, longest=32, workers=1, sizes={"tp_size": 1})
 WEIGHTS = Weights("files a")
 TO_PREFILL = {"do_remote_decode": True}
 FROM = {"do_remote_prefill": True, "remote_request_id": "r", "remote_engine_id": "p"}

@@ -9,9 +9,8 @@ import pytest
 
 torch = pytest.importorskip("torch")
 
-from kvferry import Size  # noqa: E402
-from kvferry.unsupported import UnsupportedError  # noqa: E402
-from kvferry.vllm.cache.layout import Group, Kept, Whole, describe  # noqa: E402
+from kvferry.vllm.cache import state  # noqa: E402
+from kvferry.vllm.cache.part import Server  # noqa: E402
 
 BLOCKS, INPUTS, HEADS, WIDTH, DEPTH = 5, 3, 4, 8, 2
 VALUES = HEADS * WIDTH
@@ -41,13 +40,11 @@ def layer(kind: str, ranks: int, rank: int, groups: int, inputs_first: bool) -> 
         pages[:, begin : begin + tensor[0].numel()] = tensor.reshape(BLOCKS, -1)
         views.append(pages[:, begin : begin + tensor[0].numel()].view(tensor.shape))
         begin += tensor[0].numel()
-    return SimpleNamespace(mamba_type=SimpleNamespace(name=kind), kv_cache=tuple(views), get_state_shape=lambda: ())
+    return SimpleNamespace(mamba_type=SimpleNamespace(name=kind), kv_cache=tuple(views))
 
 
-def layout(made: Any, ranks: int = 1, rank: int = 0, groups: int = 0, inputs_first: bool = False) -> Any:
-    size, name = Size(tp=ranks), "model.4.mixer"  # some models give their state layers the highest layer numbers
-    kept = Kept(size, rank, groups, inputs_first)
-    return describe({name: None}, {name: made}, [Group([name], None)], BLOCKS, 16, Whole(3, HEADS, size), rank, kept)
+def parts(made: Any, ranks: int = 1, rank: int = 0, groups: int = 0, inputs_first: bool = False) -> Any:
+    return state.describe(made, Server(ranks, rank, BLOCKS, inputs_first=inputs_first, head_groups=groups))
 
 
 @pytest.mark.parametrize("inputs_first", [False, True])
@@ -55,26 +52,32 @@ def layout(made: Any, ranks: int = 1, rank: int = 0, groups: int = 0, inputs_fir
     ("kind", "groups"), [("GDN_ATTN", 0), ("MAMBA2", 2), ("MAMBA2", 1), ("MAMBA1", 0), ("SHORT_CONV", 0), ("LINEAR", 0)]
 )
 def test_each_rank_holds_its_slice_of_the_unsharded_state(kind: str, groups: int, inputs_first: bool) -> None:
-    alone = layout(layer(kind, 1, 0, groups, False), groups=groups)
-    assert alone.windows == [None]
-    assert all(component.slot and tuple(component.layers) == (4,) for component in alone.components)
+    alone = parts(layer(kind, 1, 0, groups, False), groups=groups)
+    assert alone and all(part.component.slot for part in alone)
     for rank in range(2):
-        found = layout(layer(kind, 2, rank, groups, inputs_first), 2, rank, groups, inputs_first)
-        assert found.components == alone.components
-        for part, all_heads, component in zip(found.caches, alone.caches, alone.components, strict=True):
-            array, want = (cache.layers[4].contiguous().view(torch.uint8) for cache in (part, all_heads))
-            heads = array.shape[3]
-            assert heads == (component.heads if component.heads == 1 else component.heads // 2)
-            assert torch.equal(array, want[:, :, :, part.head_low : part.head_low + heads])
+        for part, every in zip(parts(layer(kind, 2, rank, groups, inputs_first), 2, rank, groups, inputs_first), alone, strict=True):
+            heads = part.array.shape[2]
+            assert part.component == every.component
+            assert heads == (1 if every.component.heads == 1 else every.component.heads // 2)
+            assert torch.equal(part.array, every.array[:, :, part.head_low : part.head_low + heads])
 
 
-def test_unsupported_state_is_refused_by_name() -> None:
+@pytest.mark.parametrize("inputs_first", [False, True])
+def test_the_rows_for_draft_tokens_do_not_move(inputs_first: bool) -> None:
+    made = layer("SHORT_CONV", 1, 0, 0, inputs_first)
+    (every,) = parts(made, inputs_first=inputs_first)
+    (part,) = parts(SimpleNamespace(**vars(made), num_spec=1), inputs_first=inputs_first)
+    assert part.component.slot_rows == INPUTS - 1 and torch.equal(part.array, every.array[:, :-1])
+    assert part.scratch_bytes == 4 * VALUES
+
+
+def test_other_state_is_not_taken_for_a_known_kind() -> None:
     made = layer("GDN_ATTN", 1, 0, 0, False)
-    for wrong in (
+    for other in (
         {"mamba_type": SimpleNamespace(name="NEW")},
         {"kv_cache": made.kv_cache * 2},
         {"is_kv_cache_tp_replicated": True},
         {"kv_cache": (made.kv_cache[0][:, :-1], made.kv_cache[1])},
+        {"kv_cache": (made.kv_cache[0], made.kv_cache[1].int())},
     ):
-        with pytest.raises(UnsupportedError, match="state"):
-            layout(SimpleNamespace(**{**vars(made), **wrong}))
+        assert parts(SimpleNamespace(**vars(made) | other)) == []

@@ -28,6 +28,7 @@ class Send:
     request: str
     length: int
     blocks: Blocks
+    step: int = 0  # the number of the last step that has computed the request
 
 
 @dataclass(frozen=True)

@@ -22,12 +22,12 @@ from vllm.distributed.kv_transfer.kv_connector.v1.base import (
 )
 from vllm.distributed.kv_transfer.kv_connector.v1.metrics import KVConnectorStats
 
-from ..description import Rank
 from . import setup, stats, versions
 from .calls import Call, News
 from .scheduler import owners
 from .scheduler.core import Scheduler
 from .scheduler.updates import Checkpoint, Updates
+from .worker import described
 from .worker.core import Worker
 
 log = logging.getLogger("kvferry")
@@ -41,6 +41,7 @@ class Step(KVConnectorMetadata):  # type: ignore[misc]
 
     calls: list[Call] = field(default_factory=list)
     starved: bool = False  # prefill cannot admit a request while it keeps blocks for decode
+    number: int = 0
 
 
 @dataclass
@@ -132,11 +133,13 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
     def get_loaded_kv_cache_group_ids(self, request: Any) -> tuple[int, ...]:
         """Returns the cache groups whose new blocks vLLM does not fill with zeros.
 
-        In some configurations, vLLM zeroes new blocks because their unused rows may hold NaNs. Then no group is exempt,
-        because a load does not write the rows after the prompt. vLLM zeroes the blocks before the load writes them.
+        In some configurations, vLLM zeroes new blocks because their unused rows may hold NaNs. It does so before the
+        load, which does not write the rows after the prompt. Replayed windows move as whole pages, and unless they are named
+        here, vLLM does not take them for loaded.
         """
         config = self._kv_cache_config
-        return () if config.needs_kv_cache_zeroing else cast("tuple[int, ...]", config.transfer_group_ids)
+        groups = zip(config.transfer_group_ids, self._setup.groups, strict=True)
+        return tuple(number for number, group in groups if group.replayed or not config.needs_kv_cache_zeroing)
 
     @guarded(lambda: None)
     def update_state_after_alloc(self, request: Any, blocks: Any, num_external_tokens: int) -> None:
@@ -147,7 +150,7 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         cached = scheduler_output.scheduled_cached_reqs
         first = {new.req_id: new.num_computed_tokens for new in scheduler_output.scheduled_new_reqs}
         first.update(zip(cached.req_ids, cached.num_computed_tokens, strict=True))
-        return Step(*self._scheduler.step(first))
+        return Step(*self._scheduler.step(first), self._scheduler.steps)
 
     @guarded(lambda: None)
     def update_connector_output(self, connector_output: Any) -> None:
@@ -187,10 +190,8 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     def on_kv_cache_ready(self) -> None:
         """Attaches the worker. An error propagates, and the server fails to start."""
-        from vllm.distributed.parallel_state import get_pp_group, get_tensor_model_parallel_rank
-
-        rank = Rank(pp=get_pp_group().rank_in_group, tp=get_tensor_model_parallel_rank())
-        self._worker = Worker(self._vllm_config, self._setup, self._tensors, self._kv_cache_config, rank)
+        found = described.read(self._vllm_config, self._setup, self._tensors, self._kv_cache_config)
+        self._worker = Worker(self._vllm_config, self._setup, found)
 
     def unregister_kv_caches(self) -> None:
         if self._worker:
@@ -204,6 +205,8 @@ class KVFerryConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
     def bind_connector_metadata(self, connector_metadata: Any) -> None:
         super().bind_connector_metadata(connector_metadata)
         if worker := self._worker:
+            if worker.sender:
+                worker.sender.begin(connector_metadata.number)
             worker.execute(connector_metadata.calls)
             if worker.sender:
                 worker.sender.engine.starved(connector_metadata.starved)

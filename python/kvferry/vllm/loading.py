@@ -6,14 +6,25 @@ import functools
 import logging
 from typing import Any
 
-from . import versions
+from . import setup, versions
+from .callers import caller
 
 log = logging.getLogger("kvferry")
 
 
-@functools.cache
 def connector_class() -> Any:
-    """Returns the connector's class. Raises UnsupportedError if this vLLM lacks a name that the connector relies on."""
+    """Returns the connector's class. Raises UnsupportedError if this vLLM, or the configuration that it builds, cannot work."""
+    found = _loaded()
+    from vllm.config import VllmConfig
+
+    # No hook gets the configuration before the model is loaded.
+    if (config := caller(VllmConfig)) is not None:
+        setup.check(config)
+    return found
+
+
+@functools.cache
+def _loaded() -> Any:
     version = versions.installed()
     _log_with_vllm()
     versions.CONTRACT.check(version).enforce()

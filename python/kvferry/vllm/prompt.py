@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import array
+import copy
 import secrets
 from dataclasses import dataclass, field
 from typing import Any
@@ -36,18 +37,18 @@ class Description:
         return Prompt(self.length, identity.Inputs(self.tokens, adapter, self.salt, self.media).hash(weights), self.label)
 
 
-def describe(request: Any, media: str = "", stops_early: bool = False) -> Description:
+def describe(request: Any, media: str = "", left: int = 0) -> Description:
     """Describes a request of vLLM, alike on prefill and decode.
 
     media: `Media.digest`.
-    stops_early: see `Setup`. The transfer then ends before the last token.
+    left: see `Setup`. The transfer ends before these tokens.
     """
     embeddings = b"" if request.prompt_embeds is None else request.prompt_embeds.float().contiguous().cpu().numpy().tobytes()
     tokens = identity.digest(array.array("q", request.prompt_token_ids or ()).tobytes(), embeddings)
     is_mixed = request.prompt_token_ids is not None and request.prompt_embeds is not None  # vLLM cannot shorten these
     # The request needs output for every prompt token, such as log-probabilities, so vLLM loads nothing at decode.
     is_whole = (request.sampling_params or request.pooling_params).skip_reading_prefix_cache
-    length = 0 if stops_early and (is_mixed or is_whole) else request.num_prompt_tokens - stops_early
+    length = 0 if left and (is_mixed or is_whole) else max(0, request.num_prompt_tokens - left)
     label = Label(request.request_id, (request.trace_headers or {}).get("traceparent", ""))
     return Description(length, tokens, request.cache_salt or "", media, label)
 
@@ -59,18 +60,28 @@ def isolate(request: Any) -> None:
     request.update_block_hashes()
 
 
-def shorten(request: Any) -> None:
-    """Removes the last prompt token at prefill, to keep the state and the window before it. vLLM's own connectors do the same.
+def shorten(request: Any, left: int) -> None:
+    """Removes the last prompt tokens at prefill: see `Setup.left`. vLLM's own connectors do the same.
 
     The token that prefill then generates is not part of the real output. Routers drop it.
     """
     if request.prompt_token_ids is not None:
-        request.prompt_token_ids = request.prompt_token_ids[:-1]
+        request.prompt_token_ids = request.prompt_token_ids[:-left]
     else:
-        request.prompt_embeds = request.prompt_embeds[:-1]
-    del request._all_token_ids[-1:]
-    request.num_prompt_tokens -= 1
+        request.prompt_embeds = request.prompt_embeds[:-left]
+    del request._all_token_ids[-left:]
+    request.num_prompt_tokens -= left
     request.max_tokens = 1
-    # The last block's hash may cover the removed token. vLLM recomputes it if the block is still full.
-    del request.block_hashes[-1:]
+    # The last hashes may cover removed tokens. vLLM recomputes those whose blocks are still full.
+    del request.block_hashes[-left:]
     request.update_block_hashes()
+
+
+def dictate(request: Any, left: int, vocabulary: int) -> None:
+    """Makes prefill generate the first of the tokens that it is about to leave out. A draft model's last row depends on that token."""
+    sampling = request.sampling_params
+    if sampling is None or request.prompt_token_ids is None or (token := request.prompt_token_ids[-left]) >= vocabulary:
+        return
+    if sampling.structured_outputs is None and not (sampling.min_tokens or sampling.bad_words):  # these may forbid the token
+        request.sampling_params = copy.copy(sampling)
+        request.sampling_params.allowed_token_ids = [token]

@@ -11,6 +11,7 @@ from typing import Any
 from .. import limits, node
 from ..unsupported import UnsupportedError
 from . import media, versions
+from .cache.groups import Group
 from .params import instance_of
 
 
@@ -21,9 +22,8 @@ class Setup:
     instance: str  # the server's name in the cluster
     sends: bool  # it prefills for others
     receives: bool  # it decodes what others have prefilled
-    block_tokens: int
+    groups: Sequence[Group]  # those that move
     blocks: int  # of the cache, for all groups together
-    windows: Sequence[int | None]  # the tokens that each cache group keeps; 0: all; None: it has state instead
     longest: int  # tokens of a request
     workers: int
     sizes: Mapping[str, int]  # of the server, as routers pass them on
@@ -32,14 +32,37 @@ class Setup:
     adapters: int = 1  # the number of LoRA adapters that a worker holds
     numbers_prompts: bool = True  # the name of a request tells which prompt of a list it has
     media_support: media.Support = field(default_factory=media.Support)
+    running: int = 0  # the most tokens in steps that have not ended
+    lookahead: int = 0  # the tokens after its own that a draft model reads for a row of its cache
+    vocabulary: int = 0
 
     @property
-    def stops_early(self) -> bool:
-        """Whether prefill leaves the prompt's last token to decode, which always computes it.
+    def left(self) -> int:
+        """The last tokens of a prompt, which prefill leaves to decode.
 
-        That token needs the state before it, and the whole window before it. After it, vLLM has kept neither.
+        Decode always computes the last one, and needs the state and the whole window before it. After it, vLLM has kept neither.
+        A draft model that reads several tokens ahead would fill its last rows from guesses.
         """
-        return any(window != 0 for window in self.windows)
+        return max(int(any(group.window != 0 for group in self.groups)), self.lookahead - 1)
+
+    @property
+    def replayed(self) -> int:
+        """The last tokens of a prompt that the prefix cache does not keep in all groups."""
+        return max((group.window or 0 for group in self.groups if group.replayed), default=0)
+
+
+def check(config: Any) -> None:
+    """Raises UnsupportedError for what a server's flags already rule out. config: VllmConfig."""
+    parallel, model = config.parallel_config, config.model_config
+    if (got := parallel.prefill_context_parallel_size) > 1:
+        raise UnsupportedError(f"--prefill-context-parallel-size: got {got}, want 1: KVFerry does not move the cache of such ranks")
+    if config.attention_config.hisparse_config is not None:
+        raise UnsupportedError("hisparse_config in --attention-config: got one, want none: KVFerry does not move a cache in two memories")
+    if model is not None and model.is_encoder_decoder:
+        raise UnsupportedError("--model: got one with an encoder and a decoder, want a decoder alone: cross-attention does not move")
+    turn = max(parallel.cp_kv_cache_interleave_size, getattr(parallel, "dcp_kv_cache_interleave_size", 1))  # the second is older
+    if parallel.decode_context_parallel_size > 1 and turn == 1 and model is not None and hasattr(model.hf_text_config, "index_topk"):
+        raise UnsupportedError("--cp-kv-cache-interleave-size: got 1, want the block size: the cache of an indexer moves in pages")
 
 
 def read(config: Any, cache: Any) -> Setup:
@@ -50,36 +73,28 @@ def read(config: Any, cache: Any) -> Setup:
     """
     import vllm.envs
 
+    check(config)
     transfer, parallel = config.kv_transfer_config, config.parallel_config
-    for name in ("decode_context_parallel_size", "prefill_context_parallel_size"):
-        if (got := getattr(parallel, name)) > 1:
-            raise UnsupportedError(f"{name}: got {got}, want 1: KVFerry does not move caches whose tokens are spread over ranks yet")
     if parallel.nnodes > 1 and re.fullmatch("[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}(_dp[0-9]+)?", transfer.engine_id):
         raise UnsupportedError("engine_id: got none, want the same one in kv_transfer_config on all hosts of a server")
-    windows = [versions.window(group) for group in cache.transfer_groups]
-    if None in windows and config.speculative_config is not None:
-        raise UnsupportedError("speculative_config: got one, want none: KVFerry does not yet support speculative decoding with state")
-    if all(window is None for window in windows):
-        raise UnsupportedError("KVFerry does not yet support models whose layers all have state")
-    sizes = {versions.block_tokens(group) for group, window in zip(cache.transfer_groups, windows, strict=True) if window is not None}
-    if len(sizes) != 1:
-        raise UnsupportedError(f"blocks of the cache groups: got {sorted(sizes)} tokens, want one size: KVFerry does not move others yet")
-    limit = _seconds(transfer.get_from_extra_config("limit", None))
+    limit, dcp = _seconds(transfer.get_from_extra_config("limit", None)), parallel.decode_context_parallel_size
     return Setup(
         instance=instance_of(transfer.engine_id),
         sends=transfer.is_kv_producer,
         receives=transfer.is_kv_consumer,
-        block_tokens=sizes.pop(),
+        groups=[versions.group(group, dcp) for group in cache.transfer_groups],
         blocks=cache.num_blocks,
-        windows=windows,
         longest=config.model_config.max_model_len,
         workers=parallel.world_size,
-        sizes={"tp_size": parallel.tensor_parallel_size, "pp_size": parallel.pipeline_parallel_size, "dcp_size": 1},
+        sizes={"tp_size": parallel.tensor_parallel_size, "pp_size": parallel.pipeline_parallel_size, "dcp_size": dcp},
         prefill_limit=limit or limits.VLLM_PREFILL_SECONDS,
         decode_limit=limit or limits.VLLM_DECODE_SECONDS,
         adapters=config.lora_config.max_cpu_loras if config.lora_config else 1,
         numbers_prompts=not vllm.envs.VLLM_USE_RUST_FRONTEND,
         media_support=media.Support.of(config.model_config),
+        running=config.scheduler_config.max_num_batched_tokens * config.max_concurrent_batches,
+        lookahead=config.num_prefill_lookahead_tokens,
+        vocabulary=config.model_config.get_vocab_size(),
     )
 
 

@@ -5,9 +5,12 @@ This module imports neither vLLM nor torch until one of its functions is called.
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 from ..reliance import Contract, Reliance, defines, members, takes, uses
+from ..unsupported import UnsupportedError
+from .cache.groups import Group
 
 # The methods of vLLM's workers that leave the weights alone. A call of any other one counts as an update: see updates.py.
 KEEP_WEIGHTS = frozenset({
@@ -41,23 +44,26 @@ def registered_access() -> Any:
     return KVCacheAccess.REGISTERS | KVCacheAccess.EXPORTS_FABRIC
 
 
-def window(group: Any) -> int | None:
-    """Returns the tokens that a cache group keeps: 0 for all, and None if it has state instead."""
-    spec = next(iter(specs(group).values()), None)
-    if hasattr(spec, "shapes"):
-        return None
-    if hasattr(group, "manager_config"):
-        from vllm.v1.core.single_type_kv_cache_manager import SlidingWindowManager
-
-        return int(group.manager_config.params.sliding_window) if issubclass(group.manager_cls, SlidingWindowManager) else 0
-    from vllm.v1.kv_cache_interface import SlidingWindowSpec
-
-    return int(spec.sliding_window) if isinstance(spec, SlidingWindowSpec) else 0
-
-
-def block_tokens(group: Any) -> int:
-    """Returns the tokens in a block of a cache group."""
-    return int(getattr(group, "kv_cache_spec", group).block_size)
+def group(given: Any, ranks: int) -> Group:
+    """Returns what a cache group keeps. ranks: of decode context parallelism. Raises UnsupportedError."""
+    if hasattr(given, "manager_config"):
+        policy, rule, blocks = given.manager_cls, given.manager_config.params, given
+    else:  # in 0.32 a spec says all that
+        rule = blocks = next(iter(getattr(given.kv_cache_spec, "kv_cache_specs", {}).values()), given.kv_cache_spec)
+        policy = type(rule)
+    kinds = {base.__name__.removesuffix("Manager").removesuffix("Spec") for base in policy.__mro__}
+    found = Group(blocks.block_size, ranks=ranks if blocks.dcp_sharded else 1)
+    if "Mamba" in kinds:
+        return Group(blocks.block_size, None, scratch=rule.num_speculative_blocks)
+    if "CircularBuffer" in kinds:
+        return Group(blocks.block_size, None)
+    if "SlidingWindow" in kinds:  # decode computes the last token of the window itself
+        return replace(found, window=max(1, rule.sliding_window - 1 + rule.extra_retained_tokens), replayed=not blocks.prefix_cacheable)
+    if "ChunkedLocalAttention" in kinds:
+        return replace(found, window=rule.attention_chunk_size, chunked=True)
+    if "FullAttention" in kinds and not given.host_resident:
+        return found
+    raise UnsupportedError(f"KVFerry does not know which blocks of a request decode needs from vLLM's {policy.__name__}")
 
 
 def specs(group: Any) -> dict[str, Any]:
@@ -67,6 +73,49 @@ def specs(group: Any) -> dict[str, Any]:
     # In 0.32 a group has one spec, which may wrap one for each layer.
     wrapped = getattr(group.kv_cache_spec, "kv_cache_specs", {})
     return {name: wrapped.get(name, group.kv_cache_spec) for name in group.layer_names}
+
+
+def is_replicated(spec: Any) -> bool:
+    """Reports whether all TP ranks hold the same bytes of a layer. vLLM's own connector assumes so for all latents and indexers."""
+    is_latent = any(base.__name__ in ("MLAAttentionSpec", "SlidingWindowMLASpec") for base in type(spec).__mro__)
+    return is_latent or getattr(spec, "tp_replicated", False) or getattr(spec, "max_tp_shards", None) == 1
+
+
+def has_slots_by_head(spec: Any) -> bool:
+    """Reports whether a spec is for keys and values, and promises that the second axis of its tensor separates their heads."""
+    if not getattr(spec, "head_size_v", 0):  # the "heads" of other data need not be the model's
+        return False
+    return getattr(spec, "kv_head_major_slots", False) or (spec.num_head_slots is None and not spec.kv_quant_mode.is_nvfp4)
+
+
+def format_of(module: Any, spec: Any) -> str:
+    """Names the element types of a layer, and how they are quantized."""
+    dtypes = spec.dtypes if hasattr(spec, "dtypes") else [getattr(spec, "dtype", "bytes")]
+    kind = getattr(spec, "cache_dtype_str", None) or getattr(module, "kv_cache_dtype", "auto")
+    names = [str(dtype).removeprefix("torch.") for dtype in dtypes]
+    return " ".join(names if kind in ("auto", *names) else ["fp8" if kind == "fp8_e4m3" else kind, "in", *names])
+
+
+def head_counts(model: Any, layer: int | None) -> set[int]:
+    """Returns each number of key heads that a model's configuration may mean for a layer. model: ModelConfig."""
+    architecture = model.model_arch_config
+    if layer is not None and architecture.per_layer_overrides:
+        return {architecture[layer].total_num_kv_heads}
+    named = (value for name, value in vars(model.hf_text_config).items() if name.endswith(("key_value_heads", "kv_heads")))
+    return {count for count in (model.get_total_num_kv_heads(), *named) if isinstance(count, int) and count > 0}
+
+
+def build() -> dict[str, str]:
+    """Returns what may change the order of a page's bytes without changing its spec."""
+    import vllm.envs
+    from vllm.platforms import current_platform
+
+    capability = current_platform.get_device_capability()
+    found = {"device": current_platform.device_name, "vllm": installed()}
+    if capability is not None:  # AMD's generations differ in the second number
+        found["device"] += f" {capability.major}" + f".{capability.minor}" * current_platform.is_rocm()
+    switches = ("VLLM_ROCM_USE_AITER", "VLLM_ROCM_SHUFFLE_KV_CACHE_LAYOUT") if current_platform.is_rocm() else ()
+    return found | {name: str(int(getattr(vllm.envs, name))) for name in switches}
 
 
 def shift_key() -> str:
@@ -83,6 +132,7 @@ _MULTI = f"{_CONNECTORS}.v1.multi_connector"
 _SCHEDULER = "vllm.v1.core.sched.scheduler"
 _CORE = "vllm.v1.engine.core"
 _CACHE = "vllm.v1.kv_cache_interface"
+_MANAGERS = "vllm.v1.core.single_type_kv_cache_manager"
 _WORKER = "vllm.v1.worker.gpu_worker"
 _ATTENTION = "vllm.model_executor.layers.attention"
 _MAMBA = "vllm.model_executor.layers.mamba"
@@ -121,7 +171,8 @@ def _interface() -> list[Reliance]:
         *uses(_METRICS, "KVConnectorLogging", "build_kv_connector_stats"),
         *uses(_METRICS, "KVConnectorProm", "build_prom_metrics"),
         *defines("vllm.distributed.kv_transfer", "get_kv_transfer_group"),
-        *defines("vllm.distributed.parallel_state", "get_pp_group get_tensor_model_parallel_rank GroupCoordinator.rank_in_group"),
+        *defines("vllm.distributed.parallel_state", "get_pp_group get_tp_group"),
+        *members("vllm.distributed.parallel_state", "GroupCoordinator", "rank_in_group world_size cpu_group"),
     ]
 
 
@@ -129,14 +180,19 @@ def _configuration() -> list[Reliance]:
     config = "vllm.config"
     return [
         *members(config, "VllmConfig", "kv_transfer_config parallel_config cache_config model_config load_config lora_config"),
-        *members(config, "VllmConfig", "speculative_config compilation_config"),
+        *members(config, "VllmConfig", "speculative_config compilation_config attention_config scheduler_config"),
+        *members(config, "VllmConfig", "num_prefill_lookahead_tokens max_concurrent_batches"),
+        *members(config, "SpeculativeConfig", "method draft_model_config"),
+        *defines(config, "AttentionConfig.hisparse_config SchedulerConfig.max_num_batched_tokens"),
         *members(config, "KVTransferConfig", "engine_id is_kv_producer is_kv_consumer get_from_extra_config"),
         *members(config, "ParallelConfig", "tensor_parallel_size pipeline_parallel_size data_parallel_size world_size nnodes"),
-        *members(config, "ParallelConfig", "decode_context_parallel_size prefill_context_parallel_size"),
+        *members(config, "ParallelConfig", "decode_context_parallel_size prefill_context_parallel_size cp_kv_cache_interleave_size"),
         *members(config, "ModelConfig", "model model_weights revision served_model_name max_model_len hf_config hf_text_config"),
         *members(config, "ModelConfig", "get_total_num_hidden_layers get_total_num_kv_heads multimodal_config uses_mrope"),
-        *members(config, "ModelConfig", "enable_sleep_mode use_mla"),
-        *defines("vllm.envs", "VLLM_USE_RUST_FRONTEND"),
+        *members(config, "ModelConfig", "enable_sleep_mode use_mla is_encoder_decoder model_arch_config get_vocab_size"),
+        *members("vllm.config.model_arch", "ModelArchitectureConfig", "per_layer_overrides total_num_kv_heads"),
+        *defines("vllm.envs", "VLLM_USE_RUST_FRONTEND VLLM_ROCM_USE_AITER VLLM_ROCM_SHUFFLE_KV_CACHE_LAYOUT"),
+        *members("vllm.platforms.interface", "Platform", "device_name get_device_capability is_rocm fp8_dtype"),
         *members(config, "LoadConfig", "download_dir load_format"),
         *defines(config, "CompilationConfig.static_forward_context LoRAConfig.max_cpu_loras"),
         *defines(config, "MultiModalConfig.get_limit_per_prompt"),
@@ -151,7 +207,8 @@ def _scheduling() -> list[Reliance]:
         *members(request, "Request", "num_prompt_tokens num_computed_tokens max_tokens _all_token_ids block_hashes update_block_hashes"),
         *members(request, "RequestStatus", "WAITING WAITING_FOR_REMOTE_KVS PREEMPTED FINISHED_ERROR"),
         *members(request, "RequestStatus", "FINISHED_STOPPED FINISHED_LENGTH_CAPPED FINISHED_REPETITION"),
-        *members("vllm.sampling_params", "SamplingParams", "skip_reading_prefix_cache"),
+        *members("vllm.sampling_params", "SamplingParams", "skip_reading_prefix_cache allowed_token_ids structured_outputs min_tokens"),
+        *members("vllm.sampling_params", "SamplingParams", "bad_words"),
         *members("vllm.pooling_params", "PoolingParams", "skip_reading_prefix_cache"),
         *members("vllm.lora.request", "LoRARequest", "lora_name lora_int_id lora_path load_inplace"),
         *members("vllm.multimodal.inputs", "MultiModalFeatureSpec", "modality identifier mm_position"),
@@ -208,14 +265,21 @@ def _layers() -> list[Reliance]:
     return [
         *members(_CACHE, "KVCacheConfig", "num_blocks kv_cache_groups transfer_groups transfer_group_ids select_transfer_block_ids"),
         *members(_CACHE, "KVCacheConfig", "needs_kv_cache_zeroing"),
-        *defines(_CACHE, "AttentionSpec.unpadded_page_size_bytes MambaSpec.shapes MambaSpec.dtypes"),
-        *members(f"{_ATTENTION}.attention", "Attention", "impl head_size head_size_v dtype kv_cache_dtype"),
+        *members(_CACHE, "KVCacheSpec", "block_size page_size_bytes dcp_sharded"),
+        *members(_CACHE, "AttentionSpec", "unpadded_page_size_bytes num_kv_heads num_head_slots max_tp_shards kv_quant_mode dtype"),
+        *members(_CACHE, "AttentionSpec", "head_size_v"),
+        *members(_CACHE, "MambaSpec", "shapes dtypes tp_replicated"),
+        *defines(_CACHE, "MLAAttentionSpec.cache_dtype_str KVQuantMode.is_nvfp4"),
+        *members(f"{_ATTENTION}_layer_base", "AttentionLayerBase", "is_draft_layer get_attn_backend"),
+        *defines(f"{_ATTENTION}.attention", "set_default_quant_scales"),
+        *uses(f"{_ATTENTION}.attention", "set_default_quant_scales", "_k_scale _v_scale"),
+        *members(f"{_ATTENTION}.attention", "Attention", "impl num_kv_heads head_size head_size_v dtype kv_cache_dtype"),
         *members(f"{_ATTENTION}.attention", "Attention", "kv_sharing_target_layer_name"),
-        *members(f"{_ATTENTION}.mla_attention", "MLAAttention", "impl kv_lora_rank qk_rope_head_dim kv_cache_dtype"),
-        *members(f"{_ATTENTION}.chunked_local_attention", "ChunkedLocalAttention", "attention_chunk_size"),
+        *members(f"{_ATTENTION}.mla_attention", "MLAAttention", "impl kv_lora_rank qk_rope_head_dim kv_cache_dtype use_sparse"),
         *takes("vllm.v1.attention.backends.flash_attn", "FlashAttentionImpl.do_kv_cache_update", "layer key value kv_cache slot_mapping"),
         *uses("vllm.v1.attention.backends.cpu_attn", "CPUAttentionBackendImpl", "isa"),
-        *members(f"{_MAMBA}.abstract", "MambaBase", "get_state_shape mamba_type kv_cache is_kv_cache_tp_replicated"),
+        *members(f"{_MAMBA}.abstract", "MambaBase", "mamba_type kv_cache is_kv_cache_tp_replicated"),
+        *members(f"{_MAMBA}.mamba_mixer2", "MambaMixer2", "num_spec"),
         *defines(f"{_MAMBA}.mamba_utils", "is_conv_state_dim_first"),
         *members("vllm.v1.attention.backends.registry", "MambaAttentionBackendEnum", "MAMBA2 GDN_ATTN SHORT_CONV LINEAR"),
     ]
@@ -230,7 +294,11 @@ CONTRACT = Contract(
         "0.35.0": [
             *_ALL,
             *members(_CACHE, "KVCacheGroup", "layer_names kv_cache_specs block_size manager_config manager_cls"),
-            *defines("vllm.v1.core.single_type_kv_cache_manager", "SlidingWindowManager.Params.sliding_window"),
+            *members(_CACHE, "KVCacheGroup", "dcp_sharded host_resident prefix_cacheable"),
+            *defines(_CACHE, "ManagerConfig.params AttentionSpec.kv_head_major_slots"),
+            *defines(_MANAGERS, "FullAttentionManager CircularBufferManager MambaManager.Params.num_speculative_blocks"),
+            *members(_MANAGERS, "SlidingWindowManager.Params", "sliding_window extra_retained_tokens"),
+            *defines(_MANAGERS, "ChunkedLocalAttentionManager.Params.attention_chunk_size"),
             *members("vllm.config.kv_transfer", "KVCacheAccess", "REGISTERS EXPORTS_FABRIC"),
             *members(_BASE, "KVConnectorBase_V1", "on_kv_cache_ready kv_cache_access"),
             *uses("vllm.v1.worker.worker_base", "WorkerBase.notify_kv_cache_ready", "on_kv_cache_ready"),
@@ -242,7 +310,9 @@ CONTRACT = Contract(
             *_ALL,
             *defines(_CACHE, "KVCacheGroupSpec.layer_names KVCacheGroupSpec.kv_cache_spec UniformTypeKVCacheSpecs.kv_cache_specs"),
             *members("vllm.v1.attention.backends.registry", "MambaAttentionBackendEnum", "MAMBA1"),
-            *defines(_CACHE, "KVCacheSpec.block_size SlidingWindowSpec.sliding_window"),
+            *defines(_CACHE, "KVCacheGroupSpec.host_resident FullAttentionSpec CircularBufferSpec SlidingWindowMLASpec"),
+            *defines(_CACHE, "ChunkedLocalAttentionSpec.attention_chunk_size MambaSpec.num_speculative_blocks"),
+            *members(_CACHE, "SlidingWindowSpec", "sliding_window extra_retained_tokens prefix_cacheable"),
             *uses("vllm.v1.worker.gpu_model_runner", "GPUModelRunner.initialize_kv_cache", "register_kv_caches"),
             *uses("vllm.v1.worker.kv_connector_model_runner_mixin", "KVConnectorModelRunnerMixin", _STEP_HOOKS),
             *takes("vllm.v1.worker.gpu_model_runner", "GPUModelRunner.reload_weights", "weights_iterator weights_path"),

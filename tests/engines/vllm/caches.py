@@ -47,8 +47,8 @@ class Rows:
         self._number, self._window = number, window
         # The attributes that are read from a vLLM attention layer. Real layers need compiled kernels.
         self.layer: Any = SimpleNamespace(
-            impl=_Kernel(), head_size=HEAD_SIZE, head_size_v=HEAD_SIZE, dtype=torch.float32, kv_cache_dtype="auto",
-            sliding_window=window or None,
+            impl=_Kernel(), num_kv_heads=HEADS, head_size=HEAD_SIZE, head_size_v=HEAD_SIZE, dtype=torch.float32,
+            kv_cache_dtype="auto", sliding_window=window or None,
         )  # fmt: skip
 
     def compute(self, blocks: torch.Tensor, tokens: Sequence[int], count: int) -> str:

@@ -39,7 +39,7 @@ def _misplace(chosen: Callable[[Sequence[int | None]], list[int]]) -> None:
 
     connector = get_kv_transfer_group()
     tables, spare = connector._worker.receiver._tables, itertools.count(connector._setup.blocks - 1, -1)
-    pages, groups = tables.of, chosen(connector._setup.windows)
+    pages, groups = tables.of, chosen([group.window for group in connector._setup.groups])
 
     def misplaced(prefix: int, length: int, blocks: Sequence[list[int]]) -> Any:
         return pages(prefix, length, [[*own[:-1], next(spare)] if group in groups else own for group, own in enumerate(blocks)])

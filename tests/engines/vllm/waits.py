@@ -1,4 +1,4 @@
-"""A mutant for each wait in the connector. simulated/mutants.py runs them. Its waits for the GPU are those of kvferry.device."""
+"""A mutant for each wait in the connector. simulated/mutants.py runs them. Its other waits for the GPU are those of kvferry.device."""
 
 from __future__ import annotations
 
@@ -10,4 +10,5 @@ _COPYING = "test_blocks_are_kept_while_an_order_copies_them"
 MUTANTS = [
     Mutant("quiet at prefill", "vllm/worker/prefill.py", " and room.quiet)", ")", f"{_COPYING} and prefill", "still copies"),
     Mutant("quiet at decode", "vllm/worker/decode.py", " and load.room.quiet}", "}", f"{_COPYING} and decode", "still copies"),
+    Mutant("draft", "vllm/worker/prefill.py", "after=after", "after=COMPUTED", "test_a_cache_waits_for_the_draft", "before the draft"),
 ]

@@ -1,4 +1,4 @@
-"""Finds the rows of keys and values in vLLM's cache tensors.
+"""Finds the rows of keys and values, or of latents, in vLLM's cache tensors.
 
 Each attention backend has its own layout, which the tensor's shape does not reveal. To detect it, the backend writes
 known rows into a scratch tensor with the same page shape and order of axes, and each known layout is checked against them.
@@ -9,51 +9,70 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
+from ...description import Component
+from .part import DTYPES, Layer, Part, Server, first_head
 
-class OrderError(RuntimeError):
-    """The backend's row layout is unknown to KVFerry."""
-
-
-def of(name: str, tensor: Any, layer: Any) -> dict[str, Any]:
-    """Returns views of a layer's cache by component, indexed by page, row, head and element.
-
-    tensor: vLLM's, indexed by page, head, row and element.
-    layer: vLLM's attention layer.
-    """
-    backend = type(layer.impl).__name__
-    if hasattr(layer, "kv_lora_rank"):
-        wanted = layer.kv_lora_rank + layer.qk_rope_head_dim
-        if tensor.shape[1::2] != (1, wanted):
-            raise OrderError(f"{name}: got a cache of the shape {tuple(tensor.shape)} from {backend}, want latents of {wanted} elements")
-        return {"latent": tensor.transpose(1, 2)}
-    if not hasattr(layer.impl, "do_kv_cache_update"):
-        raise OrderError(f"KVFerry cannot find out how the attention backend {backend} keeps its rows: it has no do_kv_cache_update")
-    sizes = (layer.head_size, layer.head_size_v)
-    spare, key, value = _write(tensor, layer, sizes)
-    for order, (keys, values) in enumerate(_orders(spare, *sizes)):
-        if _equal(keys[1], key) and _equal(values[1], value):
-            found = list(_orders(tensor, *sizes))[order]
-            return {"k": found[0], "v": found[1]}
-    raise OrderError(
-        f"KVFerry does not know the order in which the attention backend {backend} keeps the rows of {name}: "
-        f"shape {tuple(tensor.shape)}, strides {tensor.stride()}, {tensor.dtype}, {getattr(layer, 'isa', 'no instruction set')}"
-    )
+# The values that the backend writes. Each is exact in all element types, also after a scale has been applied and removed.
+_VALUES = (-8.0, -4.0, -2.0, -1.0, -0.5, 0.5, 1.0, 2.0, 4.0, 8.0)
 
 
-def _write(tensor: Any, layer: Any, sizes: tuple[int, int]) -> tuple[Any, Any, Any]:
-    """Writes page 1 of a scratch tensor through the backend. Returns the tensor and the keys and values written."""
+def describe(layer: Layer, server: Server) -> list[Part]:
+    """Returns the parts of a layer that has a row for each token, or none if KVFerry does not know its format or its order."""
+    tensor, module, dtype = layer.tensor, layer.module, _element_type(layer, server)
+    if str(dtype) not in DTYPES or len(tensor) * tensor.shape[2] != server.blocks * layer.spec.block_size:
+        return []
+    if hasattr(module, "kv_lora_rank"):
+        # Beside an indexer, latents move as its pages do: context parallelism needs one unit for both.
+        if getattr(module, "use_sparse", False) or tensor.shape[1::2] != (1, module.kv_lora_rank + module.qk_rope_head_dim):
+            return []
+        arrays, heads, low = {"latent": tensor.transpose(1, 2)}, 1, 0
+    else:
+        arrays, heads, low = _keys_and_values(tensor, module, dtype), layer.heads, first_head(layer, server)
+    return [
+        Part(Component(name, (), heads, array.shape[3] * array.element_size(), DTYPES[str(dtype)]), array, low)
+        for name, array in arrays.items()
+    ]
+
+
+def _element_type(layer: Layer, server: Server) -> Any:
+    """Returns the torch type of a layer's elements, or None if they are packed. vLLM keeps 8-bit floats in tensors of bytes."""
+    import torch
+
+    kind = getattr(layer.module, "kv_cache_dtype", None)
+    if kind in ("auto", "float16", "bfloat16"):
+        return layer.tensor.dtype
+    small = {"fp8": server.fp8, "fp8_e4m3": server.fp8, "fp8_e5m2": torch.float8_e5m2}
+    return small.get(kind or "") if layer.tensor.element_size() == 1 else None
+
+
+def _keys_and_values(tensor: Any, module: Any, dtype: Any) -> dict[str, Any]:
+    """Returns views of the keys and the values, if the backend writes them in a known order."""
+    sizes = (getattr(module, "head_size", 0), getattr(module, "head_size_v", 0))
+    if not hasattr(getattr(module, "impl", None), "do_kv_cache_update") or tensor.shape[1::2] != (module.num_kv_heads, sum(sizes)):
+        return {}
+    spare, written = _write(tensor, module, sizes, scaled=dtype.itemsize == 1)
+    for order, found in enumerate(_orders(spare.view(dtype), *sizes)):
+        if all((array[1].float() == rows).all() for array, rows in zip(found, written, strict=True)):
+            return dict(zip("kv", list(_orders(tensor, *sizes))[order], strict=True))
+    return {}
+
+
+def _write(tensor: Any, module: Any, sizes: tuple[int, int], scaled: bool) -> tuple[Any, list[Any]]:
+    """Writes page 1 of a scratch tensor through the backend. Returns a copy of it, and the keys and values that it should hold."""
     import torch
 
     _, heads, rows, _ = tensor.shape
-    shape = (2, *tensor.shape[1:])
-    spare = torch.empty_strided(shape, _scratch_strides(tensor), dtype=tensor.dtype, device=tensor.device).zero_()
+    shape, strides = (2, *tensor.shape[1:]), _scratch_strides(tensor)
+    spare = torch.empty_strided(shape, strides, dtype=tensor.dtype, device=tensor.device).zero_()
     rng = torch.Generator().manual_seed(1)
-    dtype = getattr(layer, "dtype", None) or tensor.dtype
-    key, value = (torch.randint(-8, 9, (rows, heads, size), generator=rng).to(tensor.device, dtype) for size in sizes)
+    wanted = [torch.tensor(_VALUES)[torch.randint(len(_VALUES), (rows, heads, size), generator=rng)] for size in sizes]
+    scales = [scale.float().cpu().reshape(-1, 1) for scale in (module._k_scale, module._v_scale)] if scaled else [1, 1]
+    dtype = getattr(module, "dtype", None) or tensor.dtype
+    key, value = ((part * scale).to(tensor.device, dtype) for part, scale in zip(wanted, scales, strict=True))
     slots = torch.arange(rows, 2 * rows, dtype=torch.int64, device=tensor.device)
     with torch.inference_mode():
-        layer.impl.do_kv_cache_update(layer, key, value, spare, slots)
-    return spare, key, value
+        module.impl.do_kv_cache_update(module, key, value, spare, slots)
+    return torch.empty_strided(shape, strides, dtype=tensor.dtype).copy_(spare), wanted
 
 
 def _scratch_strides(tensor: Any) -> list[int]:
@@ -69,8 +88,6 @@ def _scratch_strides(tensor: Any) -> list[int]:
 def _orders(tensor: Any, keys: int, values: int) -> Iterator[tuple[Any, Any]]:
     """Yields key and value views for each known layout."""
     pages, heads, rows, elements = tensor.shape
-    if elements != keys + values:
-        return
     # GPUs: each row has a key and then its value.
     yield tensor[..., :keys].transpose(1, 2), tensor[..., keys:].transpose(1, 2)
     page, head, row, element = tensor.stride()
@@ -81,7 +98,3 @@ def _orders(tensor: Any, keys: int, values: int) -> Iterator[tuple[Any, Any]]:
             tensor.as_strided((pages, rows, heads, keys), (page, 1, head, rows), begin),
             tensor.as_strided((pages, rows, heads, values), (page, values, head, 1), begin + rows * keys),
         )
-
-
-def _equal(found: Any, written: Any) -> bool:
-    return bool((found.to(written.dtype) == written).all())

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping
 
 from ...room import Pages
 from ..calls import Blocks
+from .groups import Group
 
 # vLLM lists this block where a request needs none.
 NULL_BLOCK = 0
@@ -14,27 +15,33 @@ NULL_BLOCK = 0
 class Tables:
     """The page tables of a worker's cache. Group n of KVFerry is vLLM's cache group n - 1."""
 
-    def __init__(self, block_tokens: int, pages_of_block: int, windows: Sequence[int | None]) -> None:
-        """windows: the tokens that move in each cache group; 0: all; None: its state."""
-        self._block_tokens, self._pages_of_block, self._windows = block_tokens, pages_of_block, windows
+    def __init__(self, groups: Mapping[int, Group], pages_of_block: int = 1) -> None:
+        """groups: those of which the worker has layers, by their numbers in vLLM."""
+        self._groups, self._pages_of_block = groups, pages_of_block
 
     def of(self, prefix: int, length: int, blocks: Blocks) -> list[Pages]:
         """Returns the pages for a prompt's tokens from `prefix` on. Raises ValueError where vLLM has no block for them."""
-        size, count, tables = self._block_tokens, self._pages_of_block, []
-        for group, (window, own) in enumerate(zip(self._windows, blocks, strict=True), 1):
-            if window is None:
-                if not own or own[-1] == NULL_BLOCK:
-                    raise ValueError(f"blocks of cache group {group - 1}: got {list(own[-4:])} at the end, want one for the state")
-                tables.append(Pages(own[-1:], group=group))
+        count, tables = self._pages_of_block, []
+        for at, group in self._groups.items():
+            own, size = blocks[at], group.stripe
+            if group.window is None:
+                state = own[: len(own) - group.scratch][-1:]
+                if len(own) <= group.scratch or NULL_BLOCK in state:
+                    raise ValueError(
+                        f"blocks of cache group {at}: got {list(own[-4:])} at the end, want one for the state, then {group.scratch} more"
+                    )
+                tables.append(Pages(state, group=at + 1))
                 continue
-            first, end = max(prefix, length - window if window else 0) // size, -(-length // size)
+            if (begin := max(prefix, group.first(length))) >= length:
+                continue
+            first, end = begin // size, -(-length // size)
             pages = own[first:end]
             if len(pages) < end - first or NULL_BLOCK in pages:
                 raise ValueError(
-                    f"blocks of cache group {group - 1}: got {len(own)} that end with {list(own[-4:])}, "
+                    f"blocks of cache group {at}: got {len(own)} that end with {list(own[-4:])}, "
                     f"want one for each token from {first * size} to {length}"
                 )
             if count > 1:
                 pages = [block * count + i for block in pages for i in range(count)][: -(-(length - first * size) * count // size)]
-            tables.append(Pages(pages, first * size, group=group))
+            tables.append(Pages(pages, first * size, group=at + 1))
         return tables

@@ -52,10 +52,11 @@ class Scheduler:
     def __init__(self, setup: Setup, weights: Weights, owner: Owner, clock: Callable[[], float] = time.monotonic) -> None:
         self._setup, self._weights, self._owner, self._clock = setup, weights, owner, clock
         self.adapters = Adapters(setup.adapters, self._renew_adapter)
+        self.steps = 0  # the number of the latest step
         self._requests: dict[str, _Request] = {}
         # Requests whose media only prefill has, each with the first token that decode may compute.
         self._without_media: dict[str, int] = {}
-        self._sends, self._receives = Sends(setup), Receives()
+        self._sends, self._receives = Sends(setup), Receives(setup.replayed)
         self._lacks_blocks = False  # in this step, vLLM has asked about a request and then not admitted it
 
     @property
@@ -84,7 +85,7 @@ class Scheduler:
             return
         own = media.of(request)
         hashed = wish.media if isinstance(wish, params.Receive) and wish.media and not own.digest else own
-        description = prompt.describe(request, hashed.digest, self._setup.stops_early)
+        description = prompt.describe(request, hashed.digest, self._setup.left)
         self._requests[name] = _Request(description, request.lora_request, own)
         found = description.prompt(self._weights, adapter)
         place = names.place(name, self._setup.numbers_prompts)
@@ -95,8 +96,10 @@ class Scheduler:
             if not own.digest:
                 self._begin_without_media(request, wish.media)
         # Without a transfer, the answer has no parameters, and decode computes the prompt.
-        elif found.length and self._sends.begin(name, place, wish, found, self._clock()) and self._setup.stops_early:
-            prompt.shorten(request)
+        elif found.length and self._sends.begin(name, place, wish, found, self._clock()) and (left := self._setup.left):
+            if self._setup.lookahead:
+                prompt.dictate(request, left, self._setup.vocabulary)
+            prompt.shorten(request, left)
 
     def _begin_without_media(self, request: Any, at_prefill: media.Media | None) -> None:
         """Keeps decode from taking placeholders for text. In the prefix cache, all images of one size would be equal."""
@@ -128,6 +131,8 @@ class Scheduler:
             del self._without_media[name]
             self._owner.fail(name, "only prefill has its media, and decode would have to compute their tokens")
         starved, self._lacks_blocks = self._lacks_blocks and self.holds, False
+        self.steps += 1
+        self._sends.compute(first, self.steps)
         self._sends.step(starved and not self._owner.runs(), starved and self._receives.waits, self._clock())
         return self.take_calls(), starved
 

@@ -40,7 +40,9 @@ class _Request:
 class Receives:
     """The requests that other servers prefill."""
 
-    def __init__(self) -> None:
+    def __init__(self, replayed: int = 0) -> None:
+        """replayed: see `Setup`."""
+        self._replayed = replayed
         self._calls: list[Call] = []  # for the workers
         self._requests: dict[str, _Request] = {}
         self._rooms: dict[int, _Room] = {}
@@ -92,6 +94,8 @@ class Receives:
             return None  # after the other load, shared tokens will be in the prefix cache
         if room.used or computed >= request.prompt.length:
             return 0
+        if computed > max(0, request.prompt.length - self._replayed):
+            return 0  # a load would lack the part of the window before the prefix. vLLM computes that window and the few tokens after it
         room.loading, request.prefix = name, computed
         return request.prompt.length - computed
 

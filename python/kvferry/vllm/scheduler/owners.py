@@ -20,6 +20,7 @@ from vllm.v1.request import RequestStatus
 
 from ... import limits
 from ...unsupported import UnsupportedError
+from ..callers import caller
 from ..calls import Call
 from .core import Scheduler
 from .updates import Updates
@@ -31,7 +32,7 @@ class VllmScheduler:
     """Implements `core.Owner` for the scheduler of vLLM that is creating a connector."""
 
     def __init__(self) -> None:
-        self._scheduler = _caller(SchedulerInterface)
+        self._scheduler = caller(SchedulerInterface)
         if self._scheduler is None:
             raise UnsupportedError("KVFerry's connector with the role SCHEDULER must be created by vLLM's scheduler")
         self._failing: set[str] = set()
@@ -82,7 +83,7 @@ def watch_core(scheduler: Scheduler, updates: Updates, execute: Callable[[Any, S
     All updates of a server pass through its core, between steps and on the scheduler's thread.
     execute: runs on each worker, with vLLM's worker as its first argument.
     """
-    core = _caller(EngineCore)
+    core = caller(EngineCore)
     if core is None:
         log.warning("KVFerry cannot see updates of the weights, because this scheduler does not belong to an EngineCore of vLLM")
         return
@@ -163,11 +164,3 @@ def _observed(
         return result
 
     return observe
-
-
-def _caller(kind: type) -> Any:
-    """Returns the innermost instance of a class whose method is running on this thread, or None."""
-    frame = inspect.currentframe()
-    while frame is not None and not isinstance(frame.f_locals.get("self"), kind):
-        frame = frame.f_back
-    return None if frame is None else frame.f_locals["self"]

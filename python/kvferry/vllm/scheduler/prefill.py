@@ -32,6 +32,7 @@ class _Room:
     requests: set[str] = field(default_factory=set)  # unfinished
     opened: bool = False
     begun: bool = False  # a request has blocks
+    step: int = 0  # the last one that has computed a request
     grants: int = 0  # by the number of workers
     filled: bool = False  # a request has finished, and has left its blocks
     unsent: Send | None = None  # names them. It starts the lease, so it waits until the HTTP answer can leave
@@ -55,8 +56,8 @@ class Sends:
         # If routers contact both sides at once, the two caches could fill with different requests, and wait for each other.
         # So such requests begin without a grant only within an allowance, which leaves space for one that has a grant.
         # There must be an allowance, because some routers choose the ID and still wait for prefill's answer.
-        blocks = (setup.blocks - 1) // len(setup.windows)  # vLLM gives out all but one
-        self._allowance = blocks - min(self._blocks(setup.longest), blocks // 2)
+        blocks = setup.blocks - 1  # vLLM gives out all but one
+        self._allowance = blocks - min(self._blocks(setup.longest, setup.running), blocks // 2)
         self.decodes = False  # the server also loads the caches of others, so all its prompts need the allowance
         self._ahead: set[_Room] = set()  # within the allowance
         self._is_spent = False  # a request has waited for the allowance in this step, and later ones may not pass it
@@ -112,6 +113,11 @@ class Sends:
             if self._awaits_grant(room):
                 self._ahead.add(room)
 
+    def compute(self, names: Iterable[str], step: int) -> None:
+        """Records the requests of a step."""
+        for room in filter(None, map(self._by_request.get, names)):
+            room.step = step
+
     def step(self, is_stuck: bool, has_loads: bool, now: float) -> None:
         """Ends the planning of a step.
 
@@ -154,10 +160,11 @@ class Sends:
             pass
         elif reason:
             self._abort(room, reason)
-        elif computed < length or (computed > length and self._setup.stops_early):
+        elif computed < length or (computed > length and self._setup.left):
             self._abort(room, f"tokens in the cache of the finished request: got {computed}, want {length}")
         elif not room.aborted:
-            room.filled, room.unsent, room.release, self._held[name] = True, Send(room.ticket, name, length, blocks), self._releasing, room
+            room.filled, room.release, self._held[name] = True, self._releasing, room
+            room.unsent = Send(room.ticket, name, length, blocks, room.step)
             self._settle(now)
         self._forget(room)
         return name in self._held, None if reason else room.transfer
@@ -202,8 +209,8 @@ class Sends:
     def _awaits_grant(self, room: _Room) -> bool:
         return (room.is_known or self.decodes) and room.grants < self._setup.workers and not room.aborted
 
-    def _blocks(self, tokens: int) -> int:
-        return -(-tokens // self._setup.block_tokens)
+    def _blocks(self, tokens: int, running: int = 0) -> int:
+        return sum(group.blocks(tokens, running) for group in self._setup.groups)
 
     def _open(self, room: _Room) -> None:
         if not room.opened:

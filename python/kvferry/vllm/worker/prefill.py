@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from collections import deque
+from collections.abc import Callable
+from typing import Any
+
 from ... import limits
 from ...client import Engine
 from ...device import COMPUTED
@@ -14,12 +18,20 @@ from ..stats import Numbers
 class Sender:
     """The rooms of prefill."""
 
-    def __init__(self, engine: Engine, tables: Tables, numbers: Numbers, limit: float) -> None:
+    def __init__(self, engine: Engine, tables: Tables, numbers: Numbers, limit: float, mark: Callable[[], Any] | None = None) -> None:
+        """mark: returns an event after the GPU's queued work. A draft model needs it: it runs after its step's tokens have left."""
         self.engine = engine
+        self._mark = mark
+        self._marks: deque[tuple[int, Any]] = deque(maxlen=limits.VLLM_MARKED_STEPS)  # each with the step that it precedes
         self._tables, self._numbers, self._limit = tables, numbers, limit
         self._rooms: dict[int, Room] = {}  # by ticket, until their end is reported
         self._granted: set[int] = set()  # tickets that are reported as granted
         self._held: dict[str, Room | None] = {}  # by request; None: its room has already failed
+
+    def begin(self, step: int) -> None:
+        """Records that the GPU has been given all work of the steps before this one."""
+        if self._mark is not None and self._rooms:
+            self._marks.append((step, self._mark()))
 
     def open(self, call: Open) -> None:
         """Opens a room."""
@@ -34,11 +46,12 @@ class Sender:
         )
 
     def send(self, call: Send) -> None:
-        """Names a request's blocks. The scheduler has its token, so the GPU has computed them, whatever it works on by now."""
+        """Names a request's blocks. The scheduler has its token, so the model has computed them, whatever the GPU works on by now."""
         room = self._held[call.request] = self._rooms.get(call.ticket)
         if room is not None:
+            after = COMPUTED if self._mark is None else next((event for step, event in self._marks if step > call.step), None)
             try:
-                self.engine.chunk(room, call.length, self._tables.of(0, call.length, call.blocks), last=True, after=COMPUTED)
+                self.engine.chunk(room, call.length, self._tables.of(0, call.length, call.blocks), last=True, after=after)
             except ValueError as error:
                 self.engine.abort(room, str(error))
 
