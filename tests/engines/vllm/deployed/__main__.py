@@ -1,0 +1,167 @@
+"""Runs the deployments of one maker's cards: python -m engines.vllm.deployed PROGRAM [ID...]"""
+
+from __future__ import annotations
+
+from . import pretend  # isort: skip
+
+import contextlib
+import itertools
+import os
+import random
+import sys
+import tempfile
+import time
+import traceback
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from pathlib import Path
+from unittest import mock
+
+import pytest
+import torch
+
+from kvferry import AttachError, node, opaque
+from kvferry.unsupported import UnsupportedError
+
+from ... import recipes
+from ...recipes import Recipe
+from . import oracle
+from .cases import CASES, FP8, GLM, LLAMA, QWEN
+from .oracle import Side
+from .server import Server
+
+PATIENCE_S = 120
+# The tokens of two prompts, of which the second continues the first. Both end inside a block, and beyond a window and a chunk.
+LENGTHS = (331, 701)
+_numbers = itertools.count()
+
+
+class Refused(Exception):
+    """A server did not start, or the two did not pair."""
+
+
+@contextlib.contextmanager
+def started(recipe: Recipe, scales: Sequence[Callable[[str, int], float]] = (lambda *_: 0.75,) * 2) -> Iterator[list[Server]]:
+    """Yields a prefill and a decode server that have paired. Raises Refused."""
+    with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as closing:
+        servers, number = [], next(_numbers)
+        sides = zip(("kv_producer", "kv_consumer"), (recipe.prefill, recipe.decode), recipe.gpus, scales, strict=True)
+        for role, flags, card, scale in sides:
+            pretend.use(card)
+            try:
+                with mock.patch.dict(os.environ, KVFERRY_ENGINE_SOCKET=node.for_server("127.0.0.1", role)):
+                    servers.append(Server(f"{role}-{number}", role, recipe.model, flags, Path(folder), scale))
+            except (UnsupportedError, AttachError) as error:
+                raise Refused(str(error)) from error
+            closing.callback(servers[-1].close)
+        for engine in (rank.connector._worker.receiver.engine for rank in servers[1].ranks):
+            until = time.monotonic() + PATIENCE_S
+            while not (pair := engine.pairs.get(f"kv_producer-{number}")) or not pair.ready:
+                if pair and any(reason.field not in ("roster", "link") for reason in pair.reasons):
+                    raise Refused(pair.line()[1])
+                assert time.monotonic() < until, f"the servers have not met: {pair}"
+                time.sleep(0.01)
+        yield servers
+
+
+def move(prefill: Server, decode: Server) -> int:
+    """Moves the caches of two prompts, and returns the bytes that were compared. Raises AssertionError."""
+    tokens, compared = random.Random(1).choices(range(3, 1000), k=max(LENGTHS)), 0
+    for length in LENGTHS:
+        name, until = f"request-{length}", time.monotonic() + PATIENCE_S
+        oracle.fill(prefill, length)
+        oracle.fill(decode, length + 1)
+        computed = prefill.ask(name, tokens[:length], {"do_remote_decode": True})
+        while name not in prefill.answers:
+            prefill.step()
+            assert time.monotonic() < until, "prefill does not answer"
+        source = Side(prefill, prefill.scheduler.kv_cache_manager.get_block_ids(name))
+        loading = decode.ask(name, tokens[:length], prefill.answers[name])
+        decode.step()  # prefill has yet to name its blocks, so nothing has moved
+        target = Side(decode, decode.scheduler.kv_cache_manager.get_block_ids(name))
+        before, prefix = oracle.others(target), loading.prefill_stats.num_local_cached_tokens
+        assert loading.num_computed_tokens == computed.num_prompt_tokens, f"decode loads {loading.num_computed_tokens} tokens"
+        assert oracle.compare(source, target, prefix, computed.num_prompt_tokens)[1], "the bytes were equal before the transfer"
+        while name not in decode.scheduler.finished_recving_kv_req_ids or name in prefill.scheduler.requests:
+            prefill.step()
+            if name not in decode.scheduler.finished_recving_kv_req_ids:
+                decode.step()
+            assert name not in decode.answers and time.monotonic() < until, "the cache has not arrived"
+            time.sleep(0.002)
+        count, wrong = oracle.compare(source, target, prefix, computed.num_prompt_tokens)
+        assert not wrong, f"a prompt of {length} tokens, {prefix} of them cached, has wrong bytes in {'; '.join(wrong[:6])}"
+        assert all(map(torch.equal, before, oracle.others(target))), "blocks of other requests have changed"
+        left = decode.step().num_scheduled_tokens[name]
+        assert left <= max(1, length - computed.num_prompt_tokens) + decode.config.num_speculative_tokens, f"decode computes {left} tokens"
+        compared += count
+    return compared
+
+
+def verdict(recipe: Recipe, *scales: Callable[[str, int], float]) -> str:
+    """Returns why a deployment is refused, or "" if its cache moves."""
+    try:
+        with started(recipe, *([scales] if scales else [])) as servers:
+            compared = move(*servers)
+            model = servers[1].ranks[0].connector._worker._described.model
+            print(f"  {compared} bytes in {', '.join(one.name + '*' * one.open_row for one in model.components)}", file=sys.stderr)
+    except Refused as refusal:
+        print(f"  {refusal}", file=sys.stderr)
+        return str(refusal)
+    return ""
+
+
+def unlike_scales() -> None:
+    """One scale of one layer on one rank keeps two servers apart, although their flags are the same."""
+    recipe = Recipe("", "vllm", LLAMA, f"{FP8} -tp 2", f"{FP8} -tp 2")
+    found = verdict(recipe, lambda *_: 0.75, lambda name, rank: 0.5 if ".1." in name and rank == 1 else 0.75)
+    assert "scales of the cache differs" in found, found
+
+
+def unknown() -> None:
+    """Without the connector's knowledge of rows and of state, these caches move as opaque pages."""
+    with mock.patch("kvferry.vllm.cache.share._known", return_value=[]):
+        for recipe in (Recipe("", "vllm", QWEN, "-tp 2", "-tp 2"), Recipe("", "vllm", LLAMA, "-tp 2", "-tp 4")):
+            with started(recipe) as servers:
+                assert all(one.dtype == "uint8" for one in servers[1].ranks[0].connector._worker._described.model.components)
+                move(*servers)
+        found = verdict(Recipe("", "vllm", QWEN, "-tp 2", ""))
+        assert "layout of linear_attn" in found, found
+
+
+def control() -> None:
+    """The comparison notices a transfer that leaves out the last, partial page of an indexer."""
+    whole = opaque.pages
+    with (
+        mock.patch.object(opaque, "pages", lambda *args: replace(whole(*args), open_row=False)),
+        started(Recipe("", "vllm", GLM, FP8, FP8)) as servers,
+        pytest.raises(AssertionError, match=r"wrong bytes in .*indexer"),
+    ):
+        move(*servers)
+
+
+def main(program: str, names: Sequence[str]) -> None:
+    torch.set_num_threads(1)
+    public, own = (
+        [one for one in some if one.gpus[0] in pretend.CARDS and (one.id in names or not names)] for some in (recipes.read("vllm"), CASES)
+    )
+
+    def judged(recipe: Recipe) -> None:
+        assert not (wrong := recipes.disagreement(program, recipe, verdict(recipe))), wrong
+
+    tests = {recipe.id: lambda recipe=recipe: judged(recipe) for recipe in sorted([*public, *own], key=lambda recipe: recipe.gpus)}
+    tests |= {} if pretend.AMD else {"unlike-scales": unlike_scales, "unknown": unknown, "control": control}
+    failed = []
+    for name in names or tests:
+        print(time.strftime("%T"), name, file=sys.stderr, flush=True)
+        try:
+            tests[name]()
+        except Exception as error:  # Keep running the other cases.
+            traceback.print_exc(-8)
+            failed.append(f"{name}: {error}")
+    if failed:
+        sys.exit("\n".join(failed))
+    print(recipes.summary(public, own))
+
+
+if __name__ == "__main__":
+    main(sys.argv[1], sys.argv[2:])

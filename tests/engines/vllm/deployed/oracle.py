@@ -1,0 +1,147 @@
+"""Says which bytes decode must have after a transfer. It asks vLLM alone, and nothing of KVFerry."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import torch
+from vllm.distributed.kv_transfer.kv_connector.utils import clip_ssm_state_blocks
+from vllm.model_executor.layers.attention import Attention, MLAAttention
+from vllm.v1.core.single_type_kv_cache_manager import CircularBufferManager
+from vllm.v1.kv_cache_interface import MLAAttentionSpec
+
+from .server import Rank, Server
+
+# Formats in which a token's bytes are one row of vLLM's tensor. Of any other, only whole pages are known to be enough.
+IN_ROWS = ("auto", "bfloat16", "fp8", "fp8_e4m3", "fp8_e5m2")
+
+
+@dataclass(frozen=True)
+class Side:
+    """A server, and the blocks that a request has there."""
+
+    server: Server
+    blocks: Sequence[Sequence[int]]  # by cache group
+
+
+def fill(server: Server, seed: int) -> None:
+    """Fills each rank's memory with its own random bytes."""
+    rng = torch.Generator().manual_seed(seed)
+    for memory in _memories(server):
+        memory[: len(memory) // 8 * 8].view(torch.int64).random_(generator=rng)
+
+
+def others(side: Side) -> list[torch.Tensor]:
+    """Returns a copy of all blocks that are not the request's."""
+    own = {block for group in side.blocks for block in group} - {0}
+    rest = [block for block in range(side.server.ranks[0].plan.num_blocks) if block not in own]
+    return [_by_block(rank, name)[rest] for rank in side.server.ranks for name in rank.tensors]
+
+
+def compare(prefill: Side, decode: Side, prefix: int, length: int) -> tuple[int, list[str]]:
+    """Returns the number of bytes that decode needs of the tokens from `prefix` on, and the layers that lack some."""
+    count, wrong = 0, []
+    for rank in decode.server.ranks:
+        for name in rank.tensors:
+            holders = [one for one in prefill.server.ranks if name in one.tensors]
+            for got, candidates in _pieces(prefill, holders, decode, rank, name, prefix, length):
+                count += got.numel()
+                # Ranks with copies of one head have unlike random bytes here, and any of them may send.
+                found = torch.stack([(got == one).flatten(1).all(1) for one in candidates]).any(0)
+                if not found.all():
+                    wrong.append(f"{name} on rank {rank.number}: {int((~found).sum())} of {len(found)} rows or pages")
+    return count, wrong
+
+
+def _pieces(
+    prefill: Side, holders: Sequence[Rank], decode: Side, rank: Rank, name: str, prefix: int, length: int
+) -> Iterator[tuple[torch.Tensor, list[torch.Tensor]]]:
+    """Yields bytes that a rank of decode has, each time with the bytes of those ranks of prefill that have the same."""
+    at, group = _group(rank, name)
+    spec, layer, manager = group.kv_cache_specs[name], rank.layers[name], decode.server.scheduler.kv_cache_manager
+    if name in rank.states or issubclass(group.manager_cls, CircularBufferManager):
+        is_copy = getattr(spec, "max_tp_shards", None) == 1
+        wanted = [_state(prefill, one, name) for one in holders if is_copy or one.number == rank.number]
+        for got, *candidates in zip(_state(decode, rank, name), *wanted, strict=True):
+            yield got, candidates
+        return
+    first = max(prefix * group.prefix_cacheable, manager.coordinator.single_type_managers[at].get_num_skipped_tokens(length))
+    in_rows = type(layer) in (Attention, MLAAttention) or hasattr(layer, "attention_chunk_size")
+    in_rows = in_rows and layer.kv_cache_dtype in IN_ROWS and not getattr(layer, "use_sparse", False)
+    tokens = torch.arange(first, length)
+    tokens = tokens[_holds(decode, rank, name, tokens)]
+    if not len(tokens):
+        return
+    ranks, there = len({one.number for one in decode.server.ranks}), _group(holders[0], name)[1].kv_cache_specs[name]
+    here, per_holder = spec.num_kv_heads, there.num_kv_heads
+    # Heads are placed on a line from 0 to 1. Where a rank has one head, its neighbors may have the same.
+    total = 1 if isinstance(spec, MLAAttentionSpec) else _heads(decode.server, layer, here, ranks, per_holder, len(holders))
+    for head in range(here):
+        number = rank.number * total // ranks + head
+        sources = [(one, number - one.number * total // len(holders)) for one in holders]
+        got = _read(decode, rank, name, tokens, head, in_rows)
+        candidates = []
+        for one, own in sources:
+            if 0 <= own < per_holder:
+                want = _read(prefill, one, name, tokens, own, in_rows)
+                candidates.append(torch.where(_holds(prefill, one, name, tokens)[:, None], want, ~got))
+        yield got, candidates
+
+
+def _heads(server: Server, layer: Any, here: int, ranks: int, there: int, holders: int) -> int:
+    """Returns the key heads of a layer in the whole model."""
+    if here > 1 or there > 1:
+        return here * ranks if here > 1 else there * holders
+    text = server.config.model_config.hf_text_config
+    return int(text.num_global_key_value_heads if getattr(layer, "head_size", 0) == 512 else text.num_key_value_heads)
+
+
+def _group(rank: Rank, name: str) -> tuple[int, Any]:
+    return next((at, group) for at, group in enumerate(rank.plan.kv_cache_groups) if name in group.kv_cache_specs)
+
+
+def _turns(side: Side, rank: Rank, name: str) -> tuple[int, int]:
+    """Returns the ranks that take turns in keeping a layer's tokens, and the tokens of a turn."""
+    parallel = side.server.config.parallel_config
+    return parallel.decode_context_parallel_size if _group(rank, name)[1].dcp_sharded else 1, parallel.cp_kv_cache_interleave_size
+
+
+def _holds(side: Side, rank: Rank, name: str, tokens: torch.Tensor) -> torch.Tensor:
+    ranks, turn = _turns(side, rank, name)
+    return tokens // turn % ranks == rank.number % ranks
+
+
+def _read(side: Side, rank: Rank, name: str, tokens: torch.Tensor, head: int, in_rows: bool) -> torch.Tensor:
+    """Returns a head's bytes for each token: its row, or a digest of the kernel's page that has it."""
+    (at, group), (ranks, turn) = _group(rank, name), _turns(side, rank, name)
+    local = tokens // (turn * ranks) * turn + tokens % turn
+    blocks = torch.tensor(side.blocks[at])[local // group.block_size]
+    cache = _by_block(rank, name)  # by block, page, head, row and byte
+    page, row = local % group.block_size // (group.block_size // cache.shape[1]), local % (group.block_size // cache.shape[1])
+    if in_rows:
+        return cache[blocks, page, head, row]
+    used, places = torch.stack([blocks, page]).unique(dim=1, return_inverse=True)
+    pages = cache[used[0], used[1]].unflatten(1, (group.kv_cache_specs[name].num_kv_heads, -1))[:, head].flatten(1).long()
+    return (pages * torch.arange(1, pages.shape[1] + 1)).sum(1, keepdim=True)[places].view(torch.uint8)
+
+
+def _state(side: Side, rank: Rank, name: str) -> list[torch.Tensor]:
+    """Returns the bytes of each tensor of a layer's state, without the convolution's rows for draft tokens."""
+    at, group = _group(rank, name)
+    if name not in rank.states:
+        return [_by_block(rank, name)[side.blocks[at]].flatten(1)]
+    (block,) = clip_ssm_state_blocks(list(side.blocks[at]), group.manager_config.params.num_speculative_blocks)
+    inputs, *rest = (tensor[block] for tensor in rank.states[name])
+    inputs = inputs[: len(inputs) - side.server.config.num_speculative_tokens]
+    return [tensor.contiguous().view(torch.uint8).view(1, -1) for tensor in (inputs, *rest)]
+
+
+def _by_block(rank: Rank, name: str) -> torch.Tensor:
+    return rank.tensors[name].view(torch.uint8).unflatten(0, (rank.plan.num_blocks, -1))
+
+
+def _memories(server: Server) -> list[torch.Tensor]:
+    storages = {tensor.untyped_storage().data_ptr(): tensor.untyped_storage() for rank in server.ranks for tensor in rank.tensors.values()}
+    return [torch.empty(0, dtype=torch.uint8).set_(storage) for storage in storages.values()]
