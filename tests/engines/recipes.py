@@ -11,7 +11,16 @@ from pathlib import Path
 
 FILE = Path(__file__).parents[3] / "shared" / "data" / "recipes.csv"
 # The card that stands for the column "hardware" is the first of these that the column names.
-CARDS = {"MI355X": "mi355x", "AMD": "mi300x", "GB300": "gb300", "GB200": "gb200", "B200": "b200", "H200": "h200", "A100": "a100", "": "h100"}
+CARDS = {
+    "MI355X": "mi355x",
+    "AMD": "mi300x",
+    "GB300": "gb300",
+    "GB200": "gb200",
+    "B200": "b200",
+    "H200": "h200",
+    "A100": "a100",
+    "": "h100",
+}
 
 
 @dataclass(frozen=True)

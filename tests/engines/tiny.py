@@ -18,7 +18,7 @@ CHUNK_TOKENS = 64
 # Near the boundaries of pages, and over two and three chunks.
 LENGTHS = (5, 16, 17, 33, 70, 150)
 
-_COMMON = {
+COMMON = {
     "vocab_size": VOCABULARY, "hidden_size": 128, "intermediate_size": 256, "num_hidden_layers": 2, "num_attention_heads": 4,
     "num_key_value_heads": 2, "head_dim": 32, "initializer_range": 0.3, "tie_word_embeddings": False, "max_position_embeddings": 1024,
     "bos_token_id": 1, "eos_token_id": 2, "pad_token_id": 0,
@@ -29,6 +29,13 @@ KINDS: dict[str, tuple[str, dict[str, Any]]] = {
     "windows": (
         "gemma3_text",
         {"tie_word_embeddings": True, "sliding_window": 32, "layer_types": ["sliding_attention", "full_attention"]},
+    ),
+    "unlike-blocks": (
+        "gemma4_text",
+        {
+            "tie_word_embeddings": True, "sliding_window": 32, "layer_types": ["sliding_attention", "full_attention"],
+            "global_head_dim": 32, "num_global_key_value_heads": 1, "attention_k_eq_v": True, "hidden_size_per_layer_input": 0,
+        },
     ),
     "state": (
         "lfm2",
@@ -59,7 +66,7 @@ class Tiny:
         torch.set_num_threads(1)
         name, settings = KINDS[kind]
         self.folder = folder
-        self._model = AutoModelForCausalLM.from_config(AutoConfig.for_model(name, **_COMMON | settings)).float().eval()
+        self._model = AutoModelForCausalLM.from_config(AutoConfig.for_model(name, **COMMON | settings)).float().eval()
         if self._model.config.tie_word_embeddings:  # otherwise each answer repeats the prompt's last token
             self._model.get_input_embeddings().weight.data *= 0.05
         self._model.save_pretrained(folder)

@@ -95,6 +95,7 @@ CHECKS = (
     Check("restarted", faults.restarted),
     Check("tp-1-to-2", deployments.one_to_two),
     Check("tp-2-to-1", deployments.two_to_one),
+    Check("stages", deployments.stages),
     Check("small-cache", traffic.small_cache),
     Check("refused", reliances.refused),
     Check("store", lambda lab: multi.beside_store(lab, with_store(lab))),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Sequence
 
@@ -10,6 +11,7 @@ from ..requests import Answer
 from . import routers
 from .lab import Lab
 from .servers import KVFERRY, Pair, Role
+from .tiny_pairs import check_moved, fresh
 from .traffic import LENGTHS, all_moved, base, check, check_free, together
 
 # vLLM refuses n > 1 with greedy sampling. These parameters avoid that check and still select the most probable token.
@@ -29,6 +31,15 @@ def two_to_one(lab: Lab) -> str:
     model = lab.model(WIDE_HEADS)
     servers = lab.pair(Role(model, tensor_parallel=2), Role(model, core=1, options=("--no-enable-prefix-caching",)))
     return f"{with_ranks(lab, servers)}; without a prefix cache {two_answers(lab, servers)}"
+
+
+def stages(lab: Lab) -> str:
+    """Two pipeline stages send a cache of several groups to one. Each stage has the layers of only one group."""
+    cores = {"VLLM_CPU_OMP_THREADS_BIND": f"0|{1 % (os.cpu_count() or 1)}"}
+    prefill = lab.tiny_role("windows", options=("--pipeline-parallel-size", "2"), environment=cores)
+    asked = fresh()
+    check_moved(lab.tiny("windows"), lab.pair(prefill, lab.tiny_role("windows", core=1)), asked)
+    return f"{len(asked)} of {len(asked)} answers are right"
 
 
 def with_ranks(lab: Lab, servers: Pair) -> str:

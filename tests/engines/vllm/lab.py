@@ -50,7 +50,7 @@ class Lab(Workplace):
         fields["environment"] = ADMINISTERED | fields.get("environment", {})
         return Role(self.tiny(kind).folder, **{"connector": OBSERVED, "answer_tokens": tiny.TOKENS, **fields})
 
-    def program(self, module: str, *arguments: str, path: Sequence[Path] = (), **settings: str) -> str:
+    def program(self, module: str, *arguments: str, path: Sequence[Path] = (), **settings: Any) -> str:
         """Runs a module as `Workplace.program` does, but keeps vLLM's log out of its output."""
         return super().program(module, *arguments, path=path, **settings | {"VLLM_LOGGING_LEVEL": "ERROR"})
 

@@ -7,14 +7,23 @@ from functools import partial
 from ...device import checks as device
 from .. import reliances, updates
 from ..checks import Check
-from . import answers, faults, mutants
+from . import answers, faults, formats, mutants
 from .lab import Lab
 
 __all__ = ["CHECKS", "DIRECT", "Lab"]
 
+
+def deployed(lab: Lab) -> str:
+    """The caches of public deployments move, and `kvferry check` agrees with the connector. No server runs."""
+    settings = {"KVFERRY_RING_MIB": "16", "HF_HUB_OFFLINE": "1"}
+    run = partial(lab.program, "engines.vllm.deployed", str(lab.program_path), base=lab.host_environment(), **settings)
+    return "; ".join(f"{maker}: {run(PRETENDED_MAKER=maker.lower())}" for maker in ("NVIDIA", "AMD"))
+
+
 CHECKS = (
     Check("reliances", reliances.renamed, quick=True),
     Check("refused", reliances.refused),
+    Check("deployed", deployed, quick=True),
     Check("rooms", device.rooms),
     Check("waits", device.waits),
     Check("waits-for-threads", mutants.threads),
@@ -30,9 +39,12 @@ CHECKS = (
     Check("seeded", answers.seeded),
     Check("offloading", answers.offloading),
     *(Check(kind, partial(answers.late, kind=kind)) for kind in ("windows", "state", "latents")),
+    Check("unlike-blocks", formats.unlike_blocks),
+    Check("fp8", formats.fp8),
+    Check("draft", formats.draft),
 )
 # The tests that --direct runs.
 DIRECT = (
     "both-roles", "llama", "aborts", "reset", "killed", "weights", "tp-2-to-1", "microbatches", "seeded", "offloading", "windows", "state",
-    "latents",
+    "latents", "unlike-blocks", "fp8", "draft",
 )  # fmt: skip

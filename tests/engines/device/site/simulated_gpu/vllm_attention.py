@@ -11,7 +11,10 @@ from torch import Tensor
 from .kernels import queue
 
 
-def _store(key: Tensor, value: Tensor, keys: Tensor, values: Tensor, slots: Tensor, *_: Any) -> None:
+def _store(key: Tensor, value: Tensor, keys: Tensor, values: Tensor, slots: Tensor, kind: str, *scales: Tensor) -> None:
+    if kind.startswith("fp8"):
+        assert all((scale == 1).all() for scale in scales), "this version of FlashAttention gets no scales"
+        key, value = (rows.clamp(-448, 448).to(torch.float8_e4m3fn).view(torch.uint8) for rows in (key, value))
     (tokens,) = (slots >= 0).nonzero(as_tuple=True)
     where = slots[tokens] // keys.shape[1], slots[tokens] % keys.shape[1]
     keys[where], values[where] = key[tokens], value[tokens]
@@ -25,6 +28,7 @@ def _attend(
         if begin < end and length:
             tokens = torch.arange(max(0, length - (end - begin) - window) if window >= 0 else 0, length)
             rows = [cache[table[tokens // keys.shape[1]], tokens % keys.shape[1]].transpose(0, 1) for cache in (keys, values)]
+            rows = [found.to(query.dtype) for found in rows]
             back = torch.arange(length - (end - begin), length)[:, None] - tokens
             mask = (back >= 0) & (back <= (window if window >= 0 else length))
             queries = query[begin:end].transpose(0, 1)
@@ -42,5 +46,8 @@ def _varlen(query: Tensor, keys: Tensor, values: Tensor, out: Tensor, starts: Te
 def flash_attention(backend: ModuleType) -> None:
     """Installs the stand-ins."""
     backend.FlashAttentionBackend.supported_dtypes.append(torch.float32)  # so that tokens can be compared
+    # The stand-ins also take an 8-bit cache, as the kernels for later GPUs do. Queries keep their type.
+    vars(backend).update(flash_attn_supports_kv_cache_dtype=lambda *args, **options: True)
+    vars(backend).update(flash_attn_supports_quant_query_input=lambda: False)
     torch.library.impl("_C_cache_ops::reshape_and_cache_flash", "CUDA", lambda *args: queue(_store, *args))
     torch.library.impl("_vllm_fa2_C::varlen_fwd", "CUDA", _varlen)
