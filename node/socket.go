@@ -58,7 +58,10 @@ func (h host) Attach(ctx context.Context, a *socket.Attachment, notify func(deci
 	config := EngineConfig{Instance: a.Instance, Rank: a.Rank, Layout: &layout, Memory: a.Memory, Limits: limits.socket}
 	e, err := h.n.spawnAndAttach(ctx, config, a.Role, attachment{
 		own: &actors.Own{
-			Naming:    decide.Naming{ValueBytes: a.ValueBytes, Hashes: a.Hashes, Offers: a.Offers, Layers: layers(&layout, a.Rank), Held: a.Held},
+			Naming: decide.Naming{
+				ValueBytes: a.ValueBytes, ValuesVary: decide.ValuesVary(facts), Hashes: a.Hashes, Offers: a.Offers,
+				Layers: layers(&layout, a.Rank), Held: a.Held,
+			},
 			Addresses: a.Addresses, Tell: notify, SlotBytes: a.SlotBytes, Unexported: a.Unexported,
 		},
 		external: true, unmaps: true, bothRoles: a.BothRoles,

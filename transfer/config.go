@@ -55,11 +55,12 @@ type ReceiverConfig struct {
 	Wait time.Duration
 
 	// Own is true if the engine names its own pages. Hash and Limit are as in Prompt.
-	// ValueBytes is the expected size of Chunk.Value.
+	// ValueBytes is the expected size of Chunk.Value. If ValuesVary is true, it is the largest size.
 	Own        bool
 	Hash       string
 	Limit      time.Duration
 	ValueBytes int
+	ValuesVary bool
 
 	// NewGrantID returns a random grant ID. The caller supplies it, so that the machine
 	// stays deterministic.

@@ -209,7 +209,7 @@ func (r *Receiver) onDone(w *writer, d *messages.Done) {
 		return
 	}
 	if r.config.Own && w.value {
-		if len(d.GetValue()) != r.config.ValueBytes {
+		if n := len(d.GetValue()); n > r.config.ValueBytes || n < r.config.ValueBytes && !r.config.ValuesVary {
 			r.fail(r.causeOf(messages.CauseKind_CAUSE_PROTOCOL, "writer %s sent a value of %d bytes, want %d", w.engine, len(d.GetValue()), r.config.ValueBytes))
 			return
 		}

@@ -30,6 +30,7 @@ type Config struct {
 // Naming holds the settings of an engine that names its own pages.
 type Naming struct {
 	ValueBytes int  // size of the Value of a last chunk
+	ValuesVary bool // decode also accepts a shorter Value
 	Hashes     bool // requests carry the hash of their prompt
 	Offers     bool // prefill sends Offered notices, and decode passes the notices on to its caller
 	Layers     int  // one more than the engine's last layer; 0 if unknown

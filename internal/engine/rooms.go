@@ -95,7 +95,7 @@ func (m *Machine) startReceiver(r *entry, since time.Time, c transfer.ReceiverCo
 	c.Self, c.Room, c.Limits, c.NewGrantID = m.self, r.ID, m.config.Rooms, m.config.NewGrantID
 	c.Prefill, c.PrefillDP = r.from.Instance, r.from.DP
 	if m.naming() {
-		c.Own, c.ValueBytes = true, m.config.Naming.ValueBytes
+		c.Own, c.ValueBytes, c.ValuesVary = true, m.config.Naming.ValueBytes, m.config.Naming.ValuesVary
 	}
 	r.started = &Room{ID: r.ID, self: m.self, naming: c.Own, first: first, begin: func() (roomMachine, []transfer.Effect, error) {
 		return transfer.NewReceiver(since, c)

@@ -571,7 +571,7 @@ type Attach struct {
 	// The host:port names that requests use for this server. Decode finds a prefill instance by
 	// matching Prefill.address against these names. The names of a decode instance are not used.
 	Addresses  []string `protobuf:"bytes,11,rep,name=addresses,proto3" json:"addresses,omitempty"`
-	ValueBytes uint32   `protobuf:"varint,12,opt,name=value_bytes,json=valueBytes,proto3" json:"value_bytes,omitempty"` // size of each room's inline value, 0 to 65536; equal on both sides
+	ValueBytes uint32   `protobuf:"varint,12,opt,name=value_bytes,json=valueBytes,proto3" json:"value_bytes,omitempty"` // size of each room's inline value, 0 to 65536; equal on both sides, unless a fact "value_bytes" replaces that rule: then decode gives the most that it accepts
 	Hashes     bool     `protobuf:"varint,13,opt,name=hashes,proto3" json:"hashes,omitempty"`                           // Open and Receive carry the hash of the prompt; equal on both sides
 	// For routers that contact decode only after prefill has answered. A prefill engine sets this to
 	// offer its requests in advance, and a decode engine sets it to receive Offered.

@@ -104,7 +104,7 @@ class Engine:
             "tokens" (they take turns of one row) or "tokens/N" (turns of N rows). It does not apply to state or to `unsplit` components.
         addresses: the host:port names that requests use for this server. Only prefill needs them.
         value_bytes: length of each room's value: extra bytes, such as metadata, that prefill sends along with the cache.
-            Up to 65,536; equal on both sides.
+            Up to 65,536; equal on both sides, unless the model has a fact `value_bytes`. Then decode gives the most that it accepts.
         hashes: whether the engine passes the prompt's hash to `open` and `receive`; equal on both sides.
         offers: prefill announces requests to decode, for routers that contact decode only after the prompt is computed.
             Decode handles the offers with `on_offer`.
