@@ -170,3 +170,7 @@ RECOMPUTE_THREADS = 16
 # The steps whose ends a vLLM worker with a draft model remembers as GPU events. A cache is named at most as many steps after
 # its last one as are in flight; for an older step, a later event serves.
 VLLM_MARKED_STEPS = 16
+
+# How many attributes and positions deep the search for the tensors of an SGLang pool goes. Today's deepest lie at 5, and a pool may
+# refer to the whole scheduler.
+POOL_DEPTH = 7

@@ -19,7 +19,7 @@ def pages(name: str, layers: Sequence[int], page_bytes: int, page_tokens: int, s
 
     shares: the number of ranks whose pages differ, each of which holds one head; 1 if all ranks hold a copy.
     """
-    return Component(name, layers, shares, page_bytes, "uint8", row_tokens=page_tokens, window=window, open_row=True)
+    return Component(name, layers, shares, page_bytes, "uint8", row_tokens=page_tokens, window=window, open_row=page_tokens > 1)
 
 
 def slots(name: str, layers: Sequence[int], slot_bytes: int, shares: int) -> Component:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import socket
 import weakref
-from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Literal
 
 from sglang.srt.disaggregation.base.conn import BaseKVBootstrapServer, BaseKVManager
@@ -15,14 +14,15 @@ from sglang.srt.utils.network import NetworkAddress, get_local_ip_auto
 
 from .. import identity, limits, node, weights
 from ..client import Engine
-from ..description import Model, Rank, Size
+from ..description import Model
 from ..device.copier import Copier
 from ..room import Prefill
 from ..unsupported import UnsupportedError
-from . import reach, recompute, versions
-from .cache import layout, listed
+from . import flags, reach, recompute, versions
+from .cache import kinds, layout, listed
 from .cache.pages import Places
-from .cache.part import Part
+from .cache.part import Part, Pools
+from .cache.place import Place
 from .cache.rows import Rows
 from .refusals import Refusal
 
@@ -48,6 +48,7 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
     def __init__(self, args: Any, disaggregation_mode: Any, server_args: Any, is_mla_backend: bool | None = False) -> None:
         self.kv_args = args
         self.server_args = server_args
+        self._states = [str(state.value) for state in args.state_types]
         self.prefill = disaggregation_mode == DisaggregationMode.PREFILL
         self.role: Literal["prefill", "decode"] = "prefill" if self.prefill else "decode"
         self.prefill_info_table = AnyAddress()
@@ -67,16 +68,17 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
     def attach(self, queue: Any) -> None:
         """Attaches this rank. queue: the SGLang queue that created the manager; it provides the cache description."""
         arguments, scheduler = self.server_args, queue.scheduler
-        rank, size = layout.ranks(get_parallel())
+        place = Place.of(get_parallel())
+        rank, size = place.rank, place.size
         self._first = not (rank.tp or rank.cp or rank.pp)
         if (device := queue.metadata_buffers.output_ids.device).type != "cpu":  # `Rows` would crash the process
             raise UnsupportedError(f"metadata of requests: got it on {device}, want cpu: unset SGLANG_MOONCAKE_CUSTOM_MEM_POOL")
-        states = [str(state.value) for state in self.kv_args.state_types]
-        model, held = self._describe(queue, states, rank, size)
-        windows = frozenset(part.component.window for part in held if not part.component.slot)
-        layout.check_prefix_cache(windows, not self.prefill and arguments.disaggregation_decode_enable_radix_cache)
-        self.places = Places(self.kv_args.page_size, windows, states)
-        self.rows = Rows(self.kv_args.aux_data_ptrs, self.kv_args.aux_data_lens, self.kv_args.aux_item_lens)
+        hidden = queue.metadata_buffers.output_hidden_states.data_ptr()
+        self.rows = Rows(self.kv_args.aux_data_ptrs, self.kv_args.aux_data_lens, self.kv_args.aux_item_lens, hidden)
+        model, held = self._describe(queue, place)
+        keeps_prefixes = not self.prefill and arguments.disaggregation_decode_enable_radix_cache
+        if keeps_prefixes and "swa" in self._states and not queue._uses_swa_tail_prealloc():
+            raise flags.prefixes_with_gaps()
         # If a connector loads the weights, model_path is a temporary folder that has only the configuration.
         source = getattr(scheduler.model_config, "model_weights", None) or scheduler.model_config.model_path
         self.weights = weights.Weights(weights.of_files(source, arguments.revision, arguments.download_dir), arguments.weight_version)
@@ -100,26 +102,37 @@ class Manager(versions.ManagerExtras, BaseKVManager):  # type: ignore[misc]
             software=f"sglang {versions.number()}",
             rank=rank,
             size=size,
+            cp_split="tokens" if place.turns else "copies",
             addresses=_addresses(arguments.host, queue.bootstrap_port) if self.prefill else (),
-            value_bytes=self.rows.bytes + limits.ADDRESS_BYTES,
+            value_bytes=self.rows.bytes + limits.ADDRESS_BYTES if self.prefill else limits.VALUE_BYTES,
             hashes=True,
         )
         scheduler.kvferry = self  # for the hooks on the scheduler
 
-    def _describe(self, queue: Any, states: Sequence[str], rank: Rank, size: Size) -> tuple[Model, list[Part]]:
-        """Returns the model, and the parts of it that this rank holds."""
-        scheduler, config = queue.scheduler, queue.scheduler.model_config
-        mamba = getattr(scheduler.req_to_token_pool, "mamba_pool", None)
-        draft = queue.draft_token_to_kv_pool
-        draft_config = None if draft is None else scheduler.draft_worker._draft_model_runners()[0].model_config
-        pools = layout.Pools(queue.token_to_kv_pool, states, mamba, draft, draft_config)
-        parts, facts = layout.describe(pools, config, versions.installed().window(scheduler), rank, size)
-        listed.check(listed.buffers(self.kv_args), parts)
-        # Some draft models start from prefill's hidden states, which makes the metadata longer.
-        facts["draft model that needs hidden states"] = "yes" if scheduler.spec_algorithm.carries_draft_hidden_states() else "no"
+    def _describe(self, queue: Any, place: Place) -> tuple[Model, list[Part]]:
+        """Returns the model, and the parts of it that this rank holds. Sets `places`."""
+        scheduler, config, dialect = queue.scheduler, queue.scheduler.model_config, versions.installed()
+        if dialect.pads_shards():
+            raise UnsupportedError("--cp-strategy: got one that spreads the pages of the cache over ranks, want one that copies them")
+        requests, draft = scheduler.req_to_token_pool, queue.draft_token_to_kv_pool
+        pools = Pools(
+            queue.token_to_kv_pool,
+            getattr(requests, "mamba_pool", None),
+            draft,
+            None if draft is None else scheduler.draft_worker._draft_model_runners()[0].model_config,
+            len(requests.req_to_token),
+            getattr(self.kv_args, "kv_layout", None) or "",
+        )
+        buffers, window = listed.buffers(self.kv_args), dialect.window(scheduler)
+        gather = get_parallel().pp_group.all_gather_object if place.size.pp > 1 else lambda own: [own]
+        parts, facts = layout.describe(pools, buffers, config, window, place, gather)
+        held = [part for part in parts if part.arrays]
+        followers = {buffer.kind for buffer in buffers if kinds.follows_tokens(buffer, pools, window)}
+        self.places = Places(self.kv_args.page_size * place.stripe, held, self._states, followers)
+        facts["value_bytes"] = f"{self.rows.common} bytes of metadata, and any hidden states"
         name = identity.model_name(self.server_args.served_model_name, self.server_args.model_path)
         model = Model(name, [part.component for part in parts], config.revision or "", identity.facts(config.hf_text_config) | facts)
-        return model, [part for part in parts if part.arrays]
+        return model, held
 
     def running_pass(self) -> Any:
         """Returns an event that follows the running forward pass, or None if the engine waits for that pass by itself."""

@@ -24,6 +24,6 @@ def attach(socket: str, parts: Sequence[Part], streams: Sequence[Any], *, replac
     if "KVFERRY_STAGING_TOKENS" in os.environ:
         log.warning("KVFERRY_STAGING_TOKENS has no effect: a cache moves through a ring whose size does not depend on the tokens")
     forced = os.environ.get("KVFERRY_STAGING") == "1"
-    if not parts or (parts[0].device.type == "cpu" and not forced and all(part.plain for part in parts)):
+    if not parts or (parts[0].device.type == "cpu" and not forced and all(part.mappable for part in parts)):
         return Engine.attach(socket, tensors=[part.tensor() for part in parts], **options)
     return DeviceEngine.of(socket, [part.cache() for part in parts], streams=streams, replaceable=replaceable, **options)

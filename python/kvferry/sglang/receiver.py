@@ -83,7 +83,7 @@ class Receiver(Side, BaseKVReceiver):  # type: ignore[misc]
             self.number,
             self._prefill,
             length=prompt.length,
-            pages=manager.places.pages(prefix, kv_indices) + windows,
+            pages=manager.places.pages(prefix, kv_indices, prompt.length) + windows,
             prefix=prefix,
             slot=slot,
             hash=prompt.hash,

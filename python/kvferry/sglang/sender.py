@@ -110,7 +110,7 @@ class Sender(Side, versions.SenderExtras, BaseKVSender):  # type: ignore[misc]
         if error is not None:
             raise error
         engine, places, numbers = self.kv_mgr.engine, self.kv_mgr.places, numpy.asarray(indices)
-        pages = places.pages(first, numbers)
+        pages = places.pages(first, numbers, self._length)
         if states is None:  # the chunk ends on a page boundary
             engine.chunk(room, first + len(numbers) * places.page_tokens, pages, after=after)
             return

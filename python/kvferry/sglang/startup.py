@@ -8,19 +8,21 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from ..unsupported import UnsupportedError
-from . import versions
-from .names import BACKEND
+from . import flags, versions
+from .names import BACKEND, BY_NAME
 
 
 def register() -> None:
     """Makes SGLang accept the backend's name, and call `check` and `publish`. Either refuses a version that lacks the other."""
     from sglang.srt.arg_groups.choices import DISAGG_TRANSFER_BACKEND_CHOICES, add_disagg_transfer_backend_choices
+    from sglang.srt.arg_groups.resolution_hooks import register_resolution_hook
     from sglang.srt.disaggregation.utils import TransferBackend
     from sglang.srt.plugins.hook_registry import HookRegistry, HookType
 
     HookRegistry.register("sglang.srt.server_args.ServerArgs.check_server_args", check, HookType.AROUND)
     HookRegistry.register("sglang.srt.runtime_context.publish", publish, HookType.AROUND)
+    for step in BY_NAME:
+        register_resolution_hook(step)(admit)
     _add_member(TransferBackend, BACKEND.upper(), BACKEND)
     if BACKEND not in DISAGG_TRANSFER_BACKEND_CHOICES:  # last, so that the flag is rejected if a step above fails
         add_disagg_transfer_backend_choices([BACKEND])
@@ -30,8 +32,18 @@ def check(original: Callable[..., Any], arguments: Any, *args: Any, **options: A
     """Refuses an unsupported version or flag in the process that launches the server."""
     if _moves(arguments):
         versions.verdict().enforce()
-        _check_flags(arguments)
+        flags.check(arguments)
+        flags.check_with_model(arguments)
     return original(arguments, *args, **options)
+
+
+def admit(arguments: Any, step: Callable[[Any], None]) -> None:
+    """Wraps a step of SGLang's handling of flags that would refuse a feature because of the backend's name."""
+    if _moves(arguments):
+        versions.installed()  # raises before anything else can fail
+        flags.as_own_backend(arguments, step)
+    else:
+        step(arguments)
 
 
 def publish(original: Callable[..., Any], server_args: Any, *args: Any, **options: Any) -> Any:
@@ -52,13 +64,6 @@ def _moves(arguments: Any) -> bool:
     backend = getattr(arguments, "disaggregation_transfer_backend", None)
     chosen = repr(BACKEND) in repr(arguments) if backend is None else backend == BACKEND
     return chosen and getattr(arguments, "disaggregation_mode", None) != "null"
-
-
-def _check_flags(arguments: Any) -> None:
-    if getattr(arguments, "enable_amd_monokernel", False):
-        raise UnsupportedError(
-            "--enable-amd-monokernel: got it with KVFerry, want it off: its kernels need the whole GPU, and can hang beside a copy"
-        )
 
 
 def _add_member(enum: Any, name: str, value: str) -> None:

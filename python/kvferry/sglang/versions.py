@@ -32,6 +32,12 @@ class Dialect:
     dp_ranks: Callable[[Any], int]
     # Whether SGLang itself refuses a request for several samples.
     refuses_samples: bool
+    # The value of --disaggregation-decode-host-receive-threshold with which no cache is received in host memory.
+    no_host_receive: float
+    # Reports whether ranks that take turns with the tokens do so with the keys of an indexer too.
+    splits_index: Callable[[], bool]
+    # Reports whether a strategy of context parallelism stores only some pages on each rank.
+    pads_shards: Callable[[], bool]
     reliances: Sequence[Reliance]
 
 
@@ -96,11 +102,25 @@ def _retained_window(scheduler: Any) -> int:
     return int(max([scheduler.sliding_window_size, *retained.values()]))
 
 
+def _splits_index() -> bool:
+    from sglang.srt.layers.dcp.layout import dsa_shards_index_k
+
+    return bool(dsa_shards_index_k())
+
+
+def _pads_shards() -> bool:
+    from sglang.srt.layers.cp.base import is_cp_sharded_padded
+
+    return bool(is_cp_sharded_padded())
+
+
 _UPDATES = "update_weights_from_tensor", "update_weights_from_distributed", "update_weights_from_ipc"
 _PREFILL_LOOP = "SchedulerDisaggregationPrefillMixin"
 
 _SINCE_0_5_23 = [
-    *members(f"{ARGUMENTS}.parallel", "Parallel", "num_dp_ranks"),
+    *members(f"{ARGUMENTS}.parallel", "Parallel", "num_dp_ranks enable_kv_cache_sharding enable_cp_tp_group_sharing"),
+    *members(f"{ARGUMENTS}.disagg", "Disagg", "disaggregation_decode_allocation_policy"),
+    *members(BASE, "KVArgs", "kv_layout"),
     *members(f"{ARGUMENTS}.exec_", "ExecKernel", "enable_amd_monokernel"),
     *members(POOLS, "MLATokenToKVPool", "kv_scale_buffer"),
     *members(POOLS, "DSATokenToKVPool", "index_page_size"),
@@ -127,6 +147,9 @@ _V0_5_21 = Dialect(
     window=lambda scheduler: scheduler.sliding_window_size or 0,
     dp_ranks=lambda parallel: int(parallel.dp_size),
     refuses_samples=False,
+    no_host_receive=0,
+    splits_index=lambda: False,
+    pads_shards=lambda: False,
     reliances=[
         *COMMON,
         *_IN_0_5,
@@ -136,7 +159,9 @@ _V0_5_21 = Dialect(
     ],
 )
 
-_V0_5_23 = replace(_V0_5_21, dp_ranks=lambda parallel: int(parallel.num_dp_ranks), reliances=[*COMMON, *_IN_0_5, *_SINCE_0_5_23])
+_V0_5_23 = replace(
+    _V0_5_21, dp_ranks=lambda parallel: int(parallel.num_dp_ranks), no_host_receive=1, reliances=[*COMMON, *_IN_0_5, *_SINCE_0_5_23]
+)
 
 _V1_0_1 = Dialect(
     release_poll="_agree_transfer_release",
@@ -146,6 +171,9 @@ _V1_0_1 = Dialect(
     window=_retained_window,
     dp_ranks=_V0_5_23.dp_ranks,
     refuses_samples=True,
+    no_host_receive=1,
+    splits_index=_splits_index,
+    pads_shards=_pads_shards,
     reliances=[
         *COMMON,
         *_SINCE_0_5_23,
@@ -154,7 +182,10 @@ _V1_0_1 = Dialect(
         *members(f"{ARGUMENTS}.schedule", "Schedule", "launches_before_result"),
         *members(SCHEDULER, "Scheduler", "token_to_kv_pool_allocator"),
         *defines("sglang.srt.mem_cache.static_kv_storage", "kv_storage_of StaticKVStorage.retained_window_lengths"),
-        *members(POOLS, "DSATokenToKVPool", "use_fp4_indexer"),
+        *members(POOLS, "DSATokenToKVPool", "use_fp4_indexer index_k_fp4"),
+        *members(POOLS, "KVCache", "rows_are_dcp_collapsed follows_target_swa_ids"),
+        *defines("sglang.srt.layers.dcp.layout", "dsa_shards_index_k"),
+        *defines("sglang.srt.layers.cp.base", "is_cp_sharded_padded"),
         *members(UPDATER, "SchedulerWeightUpdaterManager", "plugin_weight_update"),
         *takes(UTILS, "_agree_transfer_release", "local_polls pollers attn_cp_cpu_group attn_tp_cpu_group"),
         *uses(UTILS, "_agree_transfer_release", "failed_by_requested_abort"),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import importlib
+import threading
 from collections.abc import Callable, Sequence
 from typing import Any
 from unittest import mock
@@ -43,7 +44,7 @@ def start(model: str, flags: Sequence[str] = ("--device", "cpu", "--attention-ba
 def listed(pool: Any, layers: int, requests: Any = None, draft: Any = None) -> Any:
     """Returns the KVArgs in which SGLang's queues list a pool's buffers. requests: the request pool of a model with state."""
     arguments = KVArgs()
-    arguments.page_size = pool.page_size
+    arguments.page_size, arguments.kv_layer_ids = pool.page_size, []
     if IS_0_5:
         buffers = pool.get_contiguous_buf_infos()
         setup_state_kv_args(arguments, pool, draft, layers, req_to_token_pool=requests)
@@ -75,6 +76,13 @@ def release_polls() -> list[Callable[[list[Any]], list[int]]]:
         lambda senders: prefill.poll_and_all_reduce_transfer_release(senders, group, group)[0],
         lambda senders: prefill.poll_and_all_reduce_transfer_release_pp(senders, group, group, None, 0, 1, mock.MagicMock(), None)[0],
     ]
+
+
+def await_closed() -> None:
+    """Waits for the threads of closed engines. If one frees a tensor while Python exits, the process aborts."""
+    for thread in threading.enumerate():
+        if thread.name in ("kvferry-copier", "kvferry-reader"):
+            thread.join(10)
 
 
 @functools.cache

@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import secrets
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any, Literal
 
+import pytest
 import torch
 from sglang.srt.layers.quantization.fp4_kv_cache_quant_method import FP4MXBlock16KVCacheMethod, NVFP4KVCacheMethod
 from sglang.srt.mem_cache.allocator.swa import SWATokenToKVPoolAllocator
@@ -26,9 +27,12 @@ from sglang.srt.mem_cache.memory_pool import (
 from sglang.srt.mem_cache.swa_memory_pool import SWAKVPool
 from sglang.srt.runtime_context import get_parallel
 
-from kvferry import Engine, Model, Pages, Prefill, Rank, Size, State, node
+from kvferry import Engine, Model, Pages, Prefill, State, node
 from kvferry.sglang import versions
-from kvferry.sglang.cache import layout, listed
+from kvferry.sglang.cache import kinds, layout, listed
+from kvferry.sglang.cache.pages import Places
+from kvferry.sglang.cache.part import Pools
+from kvferry.sglang.cache.place import Place
 from kvferry.unsupported import UnsupportedError
 
 from ..processes import free_ports
@@ -68,50 +72,45 @@ def indexed(layers: int = 4, **more: Any) -> Any:
         )
 
 
-def windows(**more: Any) -> layout.Pools:
-    return layout.Pools(Windows(size_swa=128, **LAYERS, **HEADS, **COMMON | more), ["swa"])
+def windows(**more: Any) -> Pools:
+    return Pools(Windows(size_swa=128, **LAYERS, **HEADS, **COMMON | more))
 
 
-def with_draft(pool: Any, draft: Any) -> layout.Pools:
-    return layout.Pools(pool, [], draft=draft, draft_config=SimpleNamespace(get_total_num_kv_heads=lambda: 4))
+def with_draft(pool: Any, draft: Any) -> Pools:
+    return Pools(pool, draft=draft, draft_config=SimpleNamespace(get_total_num_kv_heads=lambda: 4))
 
 
 LATENT_WINDOWS = {"enable_memory_saver": False, "page_size": 16, "device": "cpu", **RANKS}
 POOLS = {
-    "keys-and-values": lambda: layout.Pools(Attention(layer_num=4, **HEADS, **COMMON), []),
-    "values-of-another-width": lambda: layout.Pools(Attention(layer_num=4, v_head_dim=16, **HEADS, **COMMON), []),
-    "latents": lambda: layout.Pools(Latent(layer_num=4, **RANKS, **COMMON), []),
+    "keys-and-values": lambda: Pools(Attention(layer_num=4, **HEADS, **COMMON)),
+    "values-of-another-width": lambda: Pools(Attention(layer_num=4, v_head_dim=16, **HEADS, **COMMON)),
+    "latents": lambda: Pools(Latent(layer_num=4, **RANKS, **COMMON)),
     "windows": lambda: windows(token_to_kv_pool_class=Attention),
     "windows-of-latents": lambda: windows(
         token_to_kv_pool_class=Latent, full_kv_pool_kwargs=LATENT_WINDOWS, swa_kv_pool_kwargs=LATENT_WINDOWS
     ),
-    "indexer": lambda: layout.Pools(indexed(kv_cache_dim=576), ["dsa"]),
-    "indexer-and-8-bits": lambda: layout.Pools(indexed(kv_cache_dim=656, **FP8), ["dsa"]),
-    "scales-of-8-bits": lambda: layout.Pools(Blocks(layer_num=4, head_num=4, head_dim=64, **COMMON | FP8), ["block_scale"]),
-    "interleaved-scales": lambda: layout.Pools(
-        Blocks(layer_num=4, head_num=4, head_dim=128, **COMMON | FP8 | {"size": 2048, "page_size": 128}), ["block_scale"]
+    "indexer": lambda: Pools(indexed(kv_cache_dim=576)),
+    "indexer-and-8-bits": lambda: Pools(indexed(kv_cache_dim=656, **FP8)),
+    "scales-of-8-bits": lambda: Pools(Blocks(layer_num=4, head_num=4, head_dim=64, **COMMON | FP8)),
+    "interleaved-scales": lambda: Pools(Blocks(layer_num=4, head_num=4, head_dim=128, **COMMON | FP8 | {"size": 2048, "page_size": 128})),
+    "scales-of-4-bits": lambda: Pools(Attention(layer_num=4, head_num=4, head_dim=32, quant_method=FP4MXBlock16KVCacheMethod(), **COMMON)),
+    "nvfp4": lambda: Pools(
+        Attention(layer_num=4, head_num=4, head_dim=32, quant_method=NVFP4KVCacheMethod(4, "cpu", 16, native_scale_layout=False), **COMMON)
     ),
-    "scales-of-4-bits": lambda: layout.Pools(
-        Attention(layer_num=4, head_num=4, head_dim=32, quant_method=FP4MXBlock16KVCacheMethod(), **COMMON), []
-    ),
-    "nvfp4": lambda: layout.Pools(
-        Attention(layer_num=4, head_num=4, head_dim=32, quant_method=NVFP4KVCacheMethod(4, "cpu", 16, native_scale_layout=False), **COMMON),
-        [],
-    ),
-    "latents-of-4-bits": lambda: layout.Pools(FourBits(layer_num=4, **RANKS, **COMMON), []),
+    "latents-of-4-bits": lambda: Pools(FourBits(layer_num=4, **RANKS, **COMMON)),
     "draft": lambda: with_draft(Latent(layer_num=4, **RANKS, **COMMON), Attention(layer_num=1, **HEADS, **COMMON)),
 }
 
 
-def described(pools: layout.Pools) -> Any:
-    """Describes a server's pools as KVFerry's backend does."""
+def described(pools: Pools, buffers: Sequence[listed.Buffer] = ()) -> Any:
+    """Describes a server's pools as KVFerry's backend does. buffers: those that SGLang lists."""
     heads = {"get_total_num_kv_heads": lambda: 4, "get_swa_num_kv_heads": lambda tensor_parallel: 4}
     model_type = SimpleNamespace(architectures=["DeepseekV32ForCausalLM"], index_topk=2048, index_topk_pattern="FFSF")
     config = SimpleNamespace(num_hidden_layers=4, hf_config=model_type, **LAYERS, **heads)
-    return layout.describe(pools, config, WINDOW, Rank(), Size())
+    return layout.describe(pools, buffers, config, WINDOW, Place())
 
 
-def attach(role: Literal["prefill", "decode"], socket: str, name: str, pools: layout.Pools, staged: bool) -> Engine:
+def attach(role: Literal["prefill", "decode"], socket: str, name: str, pools: Pools, staged: bool) -> Engine:
     """Attaches a server's pools to a node."""
     parts, facts = described(pools)
     model = Model(f"{name}-{staged}", [part.component for part in parts], facts=facts)
@@ -130,7 +129,7 @@ def move(name: str, prefill: str, decode: str, staged: bool) -> int:
             tensor.view(torch.uint8).random_(generator=torch.Generator().manual_seed(number))
     count = -(-LENGTH // source.tokens.page_size)
     source_pages, target_pages = [Pages(SOURCE[:count])], [Pages(TARGET[:count])]
-    if "swa" in source.states:
+    if isinstance(source.tokens, SWAKVPool):
         source_pages.append(Pages(WINDOW_SOURCE, WINDOW_FIRST, WINDOW))
         target_pages.append(Pages(WINDOW_TARGET, WINDOW_FIRST, WINDOW))
     room = secrets.randbits(63) | 1
@@ -146,7 +145,7 @@ def move(name: str, prefill: str, decode: str, staged: bool) -> int:
     return compared
 
 
-def leaves(pools: layout.Pools) -> Iterator[tuple[Any, bool]]:
+def leaves(pools: Pools) -> Iterator[tuple[Any, bool]]:
     """Yields the pools that have tensors, each with whether it keeps a window."""
     if isinstance(pools.tokens, SWAKVPool):
         yield pools.tokens.full_kv_pool, False
@@ -190,38 +189,34 @@ def compare(name: str, source: torch.Tensor, target: torch.Tensor, window: bool,
     return len(tokens) * source[0].nbytes
 
 
-# Unsupported caches, keyed by the expected startup error.
-REFUSED = {
-    "its indexer has one key for 2 tokens": lambda: layout.Pools(indexed(kv_cache_dim=576, page_size=128, index_kpool=2), ["dsa"]),
-    "this state of SGLang's yet: c128_state, dsa_tail": lambda: layout.Pools(indexed(kv_cache_dim=576), ["dsa", "dsa_tail", "c128_state"]),
-    "got --dcp-size 2, want 1": lambda: layout.ranks(SimpleNamespace(attn_dcp_size=2)),
-    "got a SWAKVPool": lambda: with_draft(indexed(kv_cache_dim=576), windows(token_to_kv_pool_class=Attention).tokens),
-}
-if not engine.IS_0_5:
-    REFUSED["the keys of its indexer have 4 bits"] = lambda: layout.Pools(indexed(kv_cache_dim=576, use_fp4_indexer=True), ["dsa"])
+def check_new_state() -> None:
+    """Checks that a kind of state that no version has yet is told by its number of items, and that its indices must agree with that."""
+    pool, requests = POOLS["latents"]().tokens, 5
 
+    def places(items: int) -> Places:
+        pool.novelty = [torch.zeros(items, 24) for _ in range(4)]
+        buffers = [listed.Buffer("novel", at, tensor.data_ptr(), tensor.nbytes, tensor[0].nbytes) for at, tensor in enumerate(pool.novelty)]
+        pools = Pools(pool, requests=requests)
+        parts, facts = described(pools, buffers)
+        assert "bytes 96" in facts["layout of novel"] and not listed.left_out(buffers, parts), facts
+        return Places(pool.page_size, parts, ["novel"], {buffer.kind for buffer in buffers if kinds.follows_tokens(buffer, pools, 0)})
 
-def check_refused(socket: str) -> None:
-    """Checks that a server with a cache that cannot move does not start, and says why."""
-    for text, pools in REFUSED.items():
-        try:
-            attach("prefill", socket, "refused", pools(), staged=False).close()
-        except UnsupportedError as error:
-            assert text in str(error), error
-        else:
-            raise AssertionError(f"attached, though {text}")
-    for windows, kept in (((0,), True), ((0, WINDOW), False)):
-        layout.check_prefix_cache(windows, kept)
-    try:
-        layout.check_prefix_cache((0, WINDOW), True)
-    except UnsupportedError as error:
-        assert "--disaggregation-decode-enable-radix-cache" in str(error), error
-    else:
-        raise AssertionError("a decode prefix cache was accepted with sliding windows")
+    by_page, by_request = places(pool.size // pool.page_size + 1), places(requests)
+    assert by_page.state([[7, 3, 4]], [3, 4], 40) == ([], 0)
+    ((slot,), _) = by_request.state([[2]], [3, 4], 40)
+    assert list(slot.numbers) == [2] and slot.group, slot
+    with pytest.raises(ValueError, match="pages of novel"):
+        by_page.state([[2]], [3, 4], 40)
+    with pytest.raises(ValueError, match="slots of novel"):
+        by_request.state([[3, 4]], [3, 4], 40)
+    with pytest.raises(UnsupportedError, match="cannot tell how SGLang addresses its state novel"):
+        places(11)
+    with pytest.raises(UnsupportedError, match="in no tensor"):
+        described(Pools(pool), [listed.Buffer("kv", 0, 4096, 64, 8)])
 
 
 def check_listed() -> None:
-    """Checks that each description covers the buffers that SGLang lists, and that one without any one part or layer does not."""
+    """Checks that KVFerry knows all buffers that SGLang lists for these pools, and notices if any part, layer or page is missing."""
     for name, make in POOLS.items():
         pools = make()
         try:
@@ -230,7 +225,7 @@ def check_listed() -> None:
             assert "does not transfer the FP4 KV scales" in str(error) and not engine.IS_0_5, f"{name}: {error}"
             print(f"{name}: {error}", file=sys.stderr)
             continue
-        listed.check(buffers, parts)
+        assert not listed.left_out(buffers, parts), name
         for at, part in enumerate(parts):
             address = next(iter(part.arrays.values())).data_ptr()
             if not any(buffer.address <= address < buffer.address + buffer.length for buffer in buffers):
@@ -238,11 +233,10 @@ def check_listed() -> None:
                 continue
             for arrays in ({}, dict(list(part.arrays.items())[1:]), {layer: array[:-1] for layer, array in part.arrays.items()}):
                 try:
-                    listed.check(buffers, [*parts[:at], replace(part, arrays=arrays), *parts[at + 1 :]])
+                    left_out = listed.left_out(buffers, [*parts[:at], replace(part, arrays=arrays), *parts[at + 1 :]])
+                    assert left_out, f"{name}: accepted without all of {part.component.name}"
                 except UnsupportedError as error:
                     assert "bytes of each item described" in str(error), error
-                else:
-                    raise AssertionError(f"{name}: accepted without all of {part.component.name}")
 
 
 def check_retained_window() -> None:
@@ -259,11 +253,12 @@ def check_retained_window() -> None:
 
 if __name__ == "__main__":
     sockets = [node.for_server("127.0.0.1", port) for port in free_ports(2)]
-    check_refused(sockets[0])
+    check_new_state()
     check_listed()
     if not engine.IS_0_5:
         check_retained_window()
     moved = [move(name, *sockets, staged) for staged in (False, True) for name in POOLS]
-    print(f"{len(POOLS)} kinds of pools, shared and staged, {sum(moved)} bytes compared; {len(REFUSED)} are refused with a reason")
+    print(f"{len(POOLS)} kinds of pools, shared and staged, {sum(moved)} bytes compared")
     compared = sum(states.check(sockets, staged) for staged in (False, True))
     print(f"state of {len(states.MODELS)} models between {len(states.SIZES)} pairs of sizes, shared and staged, {compared} bytes compared")
+    engine.await_closed()

@@ -9,7 +9,7 @@ from typing import Any
 import psutil
 import torch
 from sglang.srt.disaggregation.utils import MetadataBuffers
-from sglang.srt.mem_cache.memory_pool import MHATokenToKVPool
+from sglang.srt.mem_cache.memory_pool import MHATokenToKVPool, ReqToTokenPool
 from sglang.srt.speculative.spec_info import SpeculativeAlgorithm
 
 from kvferry.sglang import hooks
@@ -24,7 +24,7 @@ LENGTH = 40
 class Server:
     """The parts of a server that its scheduler uses: pool, metadata and manager."""
 
-    requests: Any = None  # SGLang's request pool, for models with state
+    requests: Any = None  # SGLang's request pool; `make_pool` sets it for models with state
     draft: Any = None  # the pool of a draft model
     device = "cpu"
     forward: Any = None  # the stream of forward passes on a GPU
@@ -32,6 +32,7 @@ class Server:
 
     def __init__(self, mode: Any, model: Any, path: str, port: int, bootstrap_port: int) -> None:
         self.pool = self.make_pool(model)
+        self.requests = self.requests or ReqToTokenPool(4, 64, "cpu", enable_memory_saver=False)
         self.metadata = MetadataBuffers(8, 16, torch.float32, 0)
         arguments = engine.listed(self.pool, model.num_hidden_layers, self.requests, self.draft)
         arguments.aux_data_ptrs, arguments.aux_data_lens, arguments.aux_item_lens = self.metadata.get_buf_infos()

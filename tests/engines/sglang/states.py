@@ -19,6 +19,8 @@ from sglang.srt.runtime_context import get_parallel
 from kvferry import Engine, Model, Pages, Prefill, Rank, Size, State
 from kvferry.sglang import reach
 from kvferry.sglang.cache import layout, listed
+from kvferry.sglang.cache.part import Pools
+from kvferry.sglang.cache.place import Place
 from kvferry.sglang.pool import InRegions
 
 from . import engine
@@ -90,13 +92,11 @@ class Server:
                 full_attention_layer_ids=[layer for layer in config.full_attention_layer_ids if layer in here],
                 mamba_pool=self.mamba, full_kv_pool_class=shared(MHATokenToKVPool),
             )  # fmt: skip
-            # For some models, SGLang omits the state type "mamba" if the pipeline stage has no layer with state.
-            states = ["mamba"] if self.mamba.mamba_layer_ids else []
             described = SimpleNamespace(
                 hf_config=config, is_draft_model=False, linear_attn_registry_result=None, get_total_num_kv_heads=lambda: HEADS
             )
-            parts, facts = layout.describe(layout.Pools(self.pool, states, self.mamba), described, 0, rank, size)
-            listed.check(listed.buffers(engine.listed(self.pool, count, requests)), parts)
+            buffers = listed.buffers(engine.listed(self.pool, count, requests))
+            parts, facts = layout.describe(Pools(self.pool, self.mamba), buffers, described, 0, Place(rank, size))
         held = [part for part in parts if part.arrays]
         kept = Model(name, [part.component for part in parts], facts=facts)
         self.engine = attached(
@@ -228,5 +228,5 @@ def check(sockets: list[str], staged: bool) -> int:
         compared += move_alike(name, model, sockets, staged)
         if not staged:
             reasons = refused(name, model, sockets)
-            assert "tensor-parallel size of the state differs: prefill has 2, decode 1" in reasons, reasons
+            assert "layout of mamba differs" in reasons and "tensor-parallel size 2" in reasons, reasons
     return compared

@@ -1,7 +1,4 @@
-"""Checks that KVFerry's description covers every buffer that SGLang lists for its own backends to transfer.
-
-A new kind of data in a known pool is therefore refused, instead of being left out of each transfer.
-"""
+"""The buffers that SGLang lists for its own backends to transfer, and which of them a description leaves out."""
 
 from __future__ import annotations
 
@@ -17,21 +14,33 @@ from .part import Part
 class Buffer:
     """A run of equal items, each of which is one page or one slot."""
 
-    name: str
+    kind: str  # of the list: "kv", or a kind of state
+    number: int  # in the list
     address: int
     length: int
     item: int
+    layer: int | None = None  # of the model, if SGLang says
+    copied: bool = False  # SGLang says that all tensor-parallel ranks hold the same bytes
+
+    @property
+    def name(self) -> str:
+        return f"{self.kind} buffer {self.number}"
+
+    @property
+    def items(self) -> int:
+        return self.length // self.item
 
 
 def buffers(kv_args: Any) -> list[Buffer]:
     """Returns the non-empty buffers in SGLang's KVArgs."""
-    lists = [("kv", kv_args.kv_data_ptrs, kv_args.kv_data_lens, kv_args.kv_item_lens)]
+    lists: list[Any] = [("kv", kv_args.kv_data_ptrs, kv_args.kv_data_lens, kv_args.kv_item_lens, kv_args.kv_layer_ids, [])]
     kinds = [str(state.value) for state in kv_args.state_types]
-    lists += zip(kinds, kv_args.state_data_ptrs, kv_args.state_data_lens, kv_args.state_item_lens, strict=True)
+    columns = kv_args.state_data_ptrs, kv_args.state_data_lens, kv_args.state_item_lens
+    lists += zip(kinds, *columns, kv_args.state_layer_ids, kv_args.state_dim_per_tensor, strict=True)
     return [
-        Buffer(f"{kind} buffer {number}", *fields)
-        for kind, *columns in lists
-        for number, fields in enumerate(zip(*columns, strict=True))
+        Buffer(kind, number, *fields, layers[number] if layers else None, bool(sliced) and not sliced[number])
+        for kind, addresses, lengths, items, layers, sliced in lists
+        for number, fields in enumerate(zip(addresses, lengths, items, strict=True))
         if all(fields)
     ]
 
@@ -40,24 +49,26 @@ def _as_allocated(buffer: Buffer, arrays: Iterable[Any]) -> Buffer:
     """Shrinks a buffer that is listed as longer than its tensor. SGLang lists 4-bit latents with the size of 8-bit ones."""
     storage = next((array.untyped_storage() for array in arrays if array.data_ptr() == buffer.address), None)
     length = buffer.length if storage is None else storage.data_ptr() + storage.nbytes() - buffer.address
-    items = max(1, buffer.length // buffer.item)
-    return replace(buffer, length=length, item=length // items) if length < buffer.length else buffer
+    return replace(buffer, length=length, item=length // max(1, buffer.items)) if length < buffer.length else buffer
 
 
-def check(listed: Sequence[Buffer], parts: Sequence[Part]) -> None:
-    """Raises UnsupportedError unless the parts have all bytes of all items of each buffer."""
+def left_out(listed: Sequence[Buffer], parts: Sequence[Part]) -> list[Buffer]:
+    """Returns the buffers of which the parts have nothing. Raises UnsupportedError if they have only some bytes of one."""
     arrays = {(array.data_ptr(), array.shape, array.stride()): array for part in parts for array in part.arrays.values()}
-    gaps = []
+    found = []
     for buffer in (_as_allocated(buffer, arrays.values()) for buffer in listed):
-        described = sum(
-            array[0].nbytes
-            for (address, _, strides), array in arrays.items()
-            if buffer.address <= address < buffer.address + buffer.item
-            and strides[0] * array.element_size() == buffer.item
-            and len(array) >= buffer.length // buffer.item
-        )
-        if described != buffer.item:
-            gaps.append(f"{buffer.name}: got {described} bytes of each item described, want {buffer.item}")
-    if gaps:
-        more = f"; and {len(gaps) - 1} more buffers" if len(gaps) > 1 else ""
-        raise UnsupportedError(f"KVFerry does not know all of the cache that SGLang lists for transfer: {gaps[0]}{more}")
+        inside = [array for (address, _, _), array in arrays.items() if buffer.address <= address < buffer.address + buffer.item]
+        if not inside:
+            found.append(buffer)
+        elif (described := sum(_bytes_of_an_item(array, buffer) for array in inside)) != buffer.item:
+            raise UnsupportedError(
+                "KVFerry does not know all of the cache that SGLang lists for transfer: "
+                f"{buffer.name}: got {described} bytes of each item described, want {buffer.item}"
+            )
+    return found
+
+
+def _bytes_of_an_item(array: Any, buffer: Buffer) -> int:
+    """Returns how many bytes of each item of a buffer an array has. An item may be several of its pages."""
+    pages, rest = divmod(buffer.item, array.stride(0) * array.element_size())
+    return 0 if rest or len(array) < pages * buffer.items else int(pages * array[0].nbytes)

@@ -2,44 +2,80 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Collection, Sequence
 from typing import Any
 
 import numpy
 
 from ...room import Pages
+from .kinds import Addressing
+from .part import Part
 
-# Kinds of state that use the page numbers of the full-attention or sliding-window cache.
-SAME_PAGES = ("dsa", "block_scale", "block_scale_swa")
 
-
-@dataclass(frozen=True)
 class Places:
     """The meaning of the indices that SGLang passes."""
 
-    page_tokens: int
-    windows: frozenset[int]  # of this rank's components that have pages; 0: all tokens
-    states: Sequence[str]  # the kinds of state that have index lists, in order
+    def __init__(self, page_tokens: int, held: Sequence[Part], states: Sequence[str], followers: Collection[str]) -> None:
+        """Takes the tokens of a page of SGLang's allocator, and this rank's parts.
 
-    def pages(self, first_token: int, numbers: Any) -> list[Pages]:
-        """Returns the full-attention pages. first_token is the token at the start of the first page."""
-        return [Pages(numbers, first_token)] if len(numbers) and 0 in self.windows else []
+        states: the kinds of state that have index lists, in order.
+        followers: those whose indices must be the pages of the tokens.
+        """
+        self.page_tokens = page_tokens
+        self._states = states
+        self._followers = followers
+        tables = {(part.component.group, part.component.window, part.component.slot): part for part in held}
+        self._tables = [(group, self._addressing(part)) for (group, _, _), part in tables.items()]
+
+    def pages(self, first_token: int, numbers: Any, length: int) -> list[Pages]:
+        """Returns the pages that keep all tokens. first_token is the token at the start of the first, and length that of the prompt."""
+        found = []
+        for group, how in self._tables:
+            if how.source == "kv" and len(numbers):
+                split, needed = self.page_tokens // how.page_tokens, -(-(length - first_token) // how.page_tokens)
+                own = numbers if split == 1 else (numpy.asarray(numbers)[:, None] * split + numpy.arange(split)).ravel()[:needed]
+                found.append(Pages(own, first_token, group=group))
+        return found
 
     def state(self, numbers: Sequence[Any], pages: Any, length: int) -> tuple[list[Pages], int]:
-        """Returns the sliding-window pages, which cover the end of the prompt, and the state slot.
+        """Returns the other pages, which cover the end of the prompt, and the slot of the state.
 
-        pages: the full-attention pages at the end of the prompt.
+        pages: those of the tokens at the end of the prompt.
         """
-        if len(numbers) != len(self.states):
-            raise ValueError(f"state index lists: got {len(numbers)}, want one for each of {', '.join(self.states) or 'none'}")
+        if len(numbers) != len(self._states):
+            raise ValueError(f"state index lists: got {len(numbers)}, want one for each of {', '.join(self._states) or 'none'}")
+        lists = dict(zip(self._states, numbers, strict=True))
+        for kind in self._followers:
+            if not numpy.array_equal(lists[kind][max(0, len(lists[kind]) - len(pages)) :], pages):
+                raise ValueError(f"pages of {kind}: got {lists[kind]}, want those of the tokens, which end with {pages}")
         found, slot = [], 0
-        for kind, given in zip(self.states, numbers, strict=True):
-            if kind == "swa":
-                first = (-(-length // self.page_tokens) - len(given)) * self.page_tokens
-                found += [Pages(given, first, window) for window in self.windows if window]
-            elif kind == "mamba":
-                slot = int(given[0])
-            elif kind != "block_scale_swa" and not numpy.array_equal(given[max(0, len(given) - len(pages)) :], pages):
-                raise ValueError(f"pages of {kind}: got {given}, want those of the tokens, which end with {pages}")
+        for group, how in self._tables:
+            if how.source == "kv":
+                continue
+            given = _ring_rows(lists[how.source]) if how.source == "dsa_tail" else lists[how.source]
+            if how.page_tokens:
+                first = (-(-length // how.page_tokens) - len(given)) * how.page_tokens
+                found += [Pages(given, first, 0 if group else how.window, group)] if len(given) else []
+            elif len(slots := numpy.unique(numpy.asarray(given) // how.indices_per_slot)) != 1:
+                raise ValueError(f"slots of {how.source}: got {given}, want one")
+            elif group:
+                found.append(Pages(slots, group=group))
+            else:
+                slot = int(slots[0])
         return found, slot
+
+    def _addressing(self, part: Part) -> Addressing:
+        component = part.component
+        if part.addressing is not None:
+            return part.addressing
+        if component.slot:
+            return Addressing("mamba", 0)
+        return Addressing("swa" if component.window else "kv", part.page_rows if component.unsplit else self.page_tokens, component.window)
+
+
+def _ring_rows(given: Sequence[int]) -> list[int]:
+    """Returns the rows of an indexer's open group. SGLang gives the request, two runs of its ring, and the ring's length, or nothing."""
+    if not len(given):
+        return []
+    request, begin, count, wrapped, more, ring = given
+    return [request * ring + row for row in (*range(begin, begin + count), *range(wrapped, wrapped + more))]

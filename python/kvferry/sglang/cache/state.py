@@ -9,9 +9,10 @@ from typing import Any
 
 import torch
 
-from ...description import Component, Rank, Size
+from ...description import Component
 from ...unsupported import UnsupportedError
 from .part import Layers, Part, dtype_name
+from .place import Share
 
 
 @dataclass(frozen=True)
@@ -29,34 +30,21 @@ class Section:
         return self.channels // self.blocks * (self.high - self.low)
 
 
-def describe(pool: Any, config: Any, rank: Rank, size: Size) -> tuple[list[Part], dict[str, str]]:
-    """Returns this rank's share of the state, and the facts that must match on both sides.
+def describe(pool: Any, config: Any, share: Share) -> list[Part]:
+    """Returns this rank's share of the state. It leaves out convolutions of which it does not know how ranks divide them.
 
     pool: SGLang's MambaPool.
     config: the model's, with its `mamba2_cache_params`.
     """
-    if pool._slot_siblings:
-        names = ", ".join(type(sibling).__name__ for sibling in pool._slot_siblings)
-        raise UnsupportedError(f"KVFerry does not move this state of SGLang's yet: {names}")
     parameters = config.mamba2_cache_params
     layers = Layers(sorted(parameters.layers), pool.mamba_layer_ids)
-    parts, facts = [], {}
+    parts = []
     if _bytes(pool.mamba_cache.temporal):
-        parts.append(_recurrent(pool.mamba_cache.temporal, parameters.shape.num_heads, layers, rank, size))
+        parts.append(_recurrent(pool.mamba_cache.temporal, parameters.shape.num_heads, layers, share))
     convolutions = [tensor for tensor in pool.mamba_cache.conv if _bytes(tensor)]
-    sections = _sections(config, parameters.shape, rank, size) if convolutions else []
-    if not sections:
-        # The sharding is unknown. Treat each rank's channels as one block, which requires equal TP sizes on both sides.
-        facts = {"tensor-parallel size of the state": str(size.tp)} if convolutions else {}
-        for number, tensor in enumerate(convolutions):
-            channels = tensor.shape[2 + pool.conv_slice_axis]
-            section = Section(channels * size.tp, size.tp, rank.tp, rank.tp + 1)
-            parts += _convolution(tensor, pool.conv_slice_axis, [section], f"conv.{number}", layers)
-    elif len(convolutions) == 1:
-        parts += _convolution(convolutions[0], pool.conv_slice_axis, sections, "conv", layers)
-    else:
-        raise UnsupportedError(f"state of a convolution: got {len(convolutions)} tensors, want 1 with {len(sections)} sections")
-    return parts, facts
+    if len(convolutions) == 1 and (sections := _sections(config, parameters.shape, share)):
+        parts += _convolution(convolutions[0], pool.conv_slice_axis, sections, layers)
+    return parts
 
 
 def _bytes(tensor: torch.Tensor) -> int:
@@ -64,17 +52,17 @@ def _bytes(tensor: torch.Tensor) -> int:
     return int(math.prod(tensor.shape[2:]) * tensor.element_size())
 
 
-def _recurrent(tensor: torch.Tensor, heads: int, layers: Layers, rank: Rank, size: Size) -> Part:
+def _recurrent(tensor: torch.Tensor, heads: int, layers: Layers, share: Share) -> Part:
     """Describes the matrices of linear attention, one for each head."""
     held = tensor.shape[2]
-    if held * size.tp != heads:
-        raise UnsupportedError(f"state of linear attention: got {held} heads on each of {size.tp} ranks, want the {heads} of the model")
+    if held * share.ranks != heads:
+        raise UnsupportedError(f"state of linear attention: got {held} heads on each of {share.ranks} ranks, want the {heads} of the model")
     component = Component("ssm", layers.model, heads, _bytes(tensor) // held, dtype_name(tensor.dtype), slot=True)
     arrays = {layer: state.view(len(state), 1, held, -1) for layer, state in zip(layers.rank, tensor, strict=True)}
-    return Part(component, arrays, rank.tp * held)
+    return Part(component, arrays, share.rank * held)
 
 
-def _sections(config: Any, shape: Any, rank: Rank, size: Size) -> list[Section]:
+def _sections(config: Any, shape: Any, share: Share) -> list[Section]:
     """Returns the sections of a model's convolution channels, or an empty list if the sharding is unknown."""
     from sglang.srt.configs.falcon_h1 import FalconH1Config
     from sglang.srt.configs.granitemoehybrid import GraniteMoeHybridConfig
@@ -86,29 +74,29 @@ def _sections(config: Any, shape: Any, rank: Rank, size: Size) -> list[Section]:
     from sglang.srt.configs.nemotron_h import NemotronHConfig
 
     if shape.conv_shard_groups:
-        return [_share(channels, shape.num_heads, rank, size) for channels in shape.conv_shard_groups]
+        return [_section(channels, shape.num_heads, share) for channels in shape.conv_shard_groups]
     if isinstance(config, (FalconH1Config, GraniteMoeHybridConfig, Mamba2Config, NemotronHConfig)):
-        groups = getattr(config, "mamba_n_groups", None) or config.n_groups
-        values, group = _share(shape.intermediate_size, shape.num_heads, rank, size), groups * shape.ssm_state_size
+        groups = getattr(config, "n_groups", None) or config.mamba_n_groups
+        values, group = _section(shape.intermediate_size, shape.num_heads, share), groups * shape.ssm_state_size
         # In Mamba 2, the heads of a group share inputs. Each rank holds the groups that its heads belong to.
         # If the model has only one group, all ranks hold a copy.
-        return [values, *2 * [Section(group, 1, 0, 1) if groups == 1 else _share(group, shape.num_heads, rank, size)]]
+        return [values, *2 * [Section(group, 1, 0, 1) if groups == 1 else _section(group, shape.num_heads, share)]]
     if isinstance(config, (FalconMambaConfig, Lfm2Config, Lfm2MoeConfig, Lfm2VlConfig, MambaConfig)):
-        return [_share(shape.conv_dim, shape.conv_dim, rank, size)]
+        return [_section(shape.conv_dim, shape.conv_dim, share)]
     return []
 
 
-def _share(channels: int, heads: int, rank: Rank, size: Size) -> Section:
+def _section(channels: int, heads: int, share: Share) -> Section:
     """Returns a section of which each rank has an equal share."""
     blocks = math.gcd(channels, heads)  # any TP size that divides both also divides their GCD
-    if blocks % size.tp:
+    if blocks % share.ranks:
         raise UnsupportedError(
-            f"state of a convolution: got {size.tp} ranks, want a number that divides {channels} channels and {heads} heads"
+            f"state of a convolution: got {share.ranks} ranks, want a number that divides {channels} channels and {heads} heads"
         )
-    return Section(channels, blocks, rank.tp * blocks // size.tp, (rank.tp + 1) * blocks // size.tp)
+    return Section(channels, blocks, share.rank * blocks // share.ranks, (share.rank + 1) * blocks // share.ranks)
 
 
-def _convolution(tensor: torch.Tensor, axis: int, sections: Sequence[Section], name: str, layers: Layers) -> list[Part]:
+def _convolution(tensor: torch.Tensor, axis: int, sections: Sequence[Section], layers: Layers) -> list[Part]:
     """Describes a convolution's most recent inputs. A slot has two axes: channels and inputs."""
     if tensor.shape[2 + axis] != sum(section.held for section in sections):
         raise UnsupportedError(
@@ -126,7 +114,7 @@ def _convolution(tensor: torch.Tensor, axis: int, sections: Sequence[Section], n
             else:  # the inputs of a channel are contiguous
                 arrays[layer] = held.view(len(held), 1, section.high - section.low, -1)
         component = Component(
-            name if len(sections) == 1 else f"{name}.{number}",
+            "conv" if len(sections) == 1 else f"conv.{number}",
             layers.model,
             section.blocks,
             width if apart else width * inputs,

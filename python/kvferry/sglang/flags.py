@@ -1,0 +1,82 @@
+"""Refuses the flags whose cache KVFerry cannot move, and passes SGLang's checks of the backend's name for those whose cache it can."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from ..unsupported import UnsupportedError
+from . import versions
+
+_OFF = {
+    "enable_amd_monokernel": "its kernels need the whole GPU, and can hang beside a copy",
+    "enable_hisparse": "its pages are spread over the GPU and the host",
+    "enable_unified_memory": "SGLang may move a page while it is transferred",
+    "enable_dsa_cache_layer_split": "its layers are spread over ranks",
+    "enable_kv_cache_sharding": "its pages are spread over ranks",
+    "enable_pd_role_switch": "a rank keeps the role with which it attached",
+}
+
+
+def as_own_backend(arguments: Any, step: Callable[[Any], None]) -> None:
+    """Runs one of the steps `names.BY_NAME` as if the backend were Mooncake."""
+    from sglang.srt.arg_groups.overrides import declare_resolution
+
+    check(arguments)
+    declare_resolution(arguments, __name__, disaggregation_transfer_backend="mooncake")
+    try:
+        step(arguments)
+    finally:
+        arguments._resolved_overrides[:] = [declared for declared in arguments._resolved_overrides if declared[0] != __name__]
+
+
+def check(arguments: Any) -> None:
+    """Raises UnsupportedError for a flag that no model can have."""
+    from sglang.srt.arg_groups.model_override_base import resolving_view
+    from sglang.srt.environ import envs
+
+    given = resolving_view(arguments)
+    for name, why in _OFF.items():
+        if getattr(given, name, False):
+            raise UnsupportedError(f"--{name.replace('_', '-')}: got it with KVFerry, want it off: {why}")
+    if getattr(given, "disaggregation_decode_allocation_policy", "") == "prefill_complete":
+        raise UnsupportedError("--disaggregation-decode-allocation-policy: got prefill_complete with KVFerry, want the default")
+    if (threshold := given.disaggregation_decode_host_receive_threshold) != (off := versions.installed().no_host_receive):
+        raise UnsupportedError(f"--disaggregation-decode-host-receive-threshold: got {threshold} with KVFerry, want {off}")
+    if envs.SGLANG_DISAGG_STAGING_BUFFER.get():
+        raise UnsupportedError("SGLANG_DISAGG_STAGING_BUFFER: got it with KVFerry, want it unset: KVFerry has its own ring")
+
+
+def check_with_model(arguments: Any) -> None:
+    """Raises UnsupportedError for a flag that this model cannot have. SGLang has chosen the defaults."""
+    from sglang.srt.arg_groups.model_override_base import model_config_of, resolving_view
+
+    given = resolving_view(arguments)
+    if given.dcp_size > 1 and (why := _whole_pages(model_config_of(arguments), given)):
+        raise UnsupportedError(f"--dcp-size: got {given.dcp_size} with {why}, want 1: KVFerry cannot divide its pages among ranks")
+    keeps_prefixes = given.disaggregation_mode == "decode" and given.disaggregation_decode_enable_radix_cache
+    if keeps_prefixes and given.page_size == 1 and model_config_of(arguments).is_hybrid_swa:
+        raise prefixes_with_gaps()
+
+
+def prefixes_with_gaps() -> UnsupportedError:
+    """Returns the refusal of a decode server that would take a window from its prefix cache."""
+    return UnsupportedError(
+        "--disaggregation-decode-enable-radix-cache: got it with sliding windows that SGLang does not allocate afresh, "
+        "want it off, or --page-size above 1: SGLang would treat pages before the window as cached, but prefill never sends them"
+    )
+
+
+def _whole_pages(config: Any, given: Any) -> str:
+    """Returns what keeps ranks from taking turns with the tokens of a model, or ""."""
+    from sglang.srt.configs.model_config import AttentionArch, get_dsa_index_kpool, is_deepseek_dsa, is_deepseek_v4
+
+    from .cache import attention
+
+    if is_deepseek_v4(config.hf_config):
+        return "a compressed cache"
+    if config.attention_arch != AttentionArch.MLA or config.is_hybrid_swa:
+        return "a model that has other caches than latents of all tokens"
+    if is_deepseek_dsa(config.hf_config) and (get_dsa_index_kpool(config.hf_config) > 1 or attention.shuffles_index()):
+        return "an indexer that pools or interleaves its keys"
+    return f"--attn-cp-size {given.attn_cp_size}" if given.attn_cp_size > 1 else ""
