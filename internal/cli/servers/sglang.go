@@ -66,8 +66,8 @@ var sglang = engine{
 		{"disaggregation-decode-host-receive-threshold", receivesOnHost, "1: KVFerry does not receive into SGLang's host pool"},
 		{"$SGLANG_DISAGG_STAGING_BUFFER", nil, "it unset: KVFerry has its own ring"},
 		{"kv-cache-dtype", hasNativeScales, "another, or another --attention-backend: SGLang does not list the scales that trtllm_mha keeps on this card"},
-		{"dcp-size", func(s *server) bool { return s.dcp > 1 && (!s.latent || sglangOpaque(s)) },
-			"1: KVFerry divides the tokens only of latents, and of an indexer whose rows it knows"},
+		{"dcp-size", func(s *server) bool { return s.dcp > 1 && (!s.latent || s.index || sglangOpaque(s)) },
+			"1: where prefill and decode are apart, ranks divide the tokens only of latents without an indexer"},
 		{"dcp-size", func(s *server) bool { return s.dcp > 1 && s.cp > 1 }, "1 together with --attn-cp-size"},
 		{"dcp-size", func(s *server) bool { return s.dcp > 1 && s.sparse() && !sglangOpaque(s) }, "1: SGLang does not allow more for sparse attention where prefill and decode are apart"},
 		{"page-size", func(s *server) bool {
@@ -164,8 +164,11 @@ func hasNativeScales(s *server) bool {
 
 // sglangWindows reports whether the server frees the tokens before a window.
 func sglangWindows(s *server) bool {
-	keepsAll := func(family string) bool { return strings.HasPrefix(s.model.ID, family) }
-	return s.window && !s.on("disable-hybrid-swa-memory") && !slices.ContainsFunc([]string{"gemma-2", "gemma-3", "k-exaone", "mistral"}, keepsAll)
+	is := func(family string) bool { return strings.HasPrefix(s.model.ID, family) }
+	backend := s.values["attention-backend"]
+	fa3, aiter := backend == "fa3" || backend == "" && s.gpu == hopper, backend == "aiter" || backend == "" && s.gpu.amd()
+	keepsAll := is("k-exaone") || is("mistral") || is("gemma-3") && (fa3 || aiter) || is("gemma-2") && aiter
+	return s.window && !s.on("disable-hybrid-swa-memory") && !keepsAll
 }
 
 func receivesOnHost(s *server) bool {
