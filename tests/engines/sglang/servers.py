@@ -9,7 +9,7 @@ import random
 import re
 import sys
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from http import HTTPStatus
@@ -174,16 +174,27 @@ def start(deployment: Deployment, environment: Mapping[str, str], logs: Path, ru
     return Pair(running["prefill"], running["decode"], deployment)
 
 
+@contextlib.contextmanager
+def alone(deployment: Deployment, environment: Mapping[str, str], logs: Path) -> Iterator[Server]:
+    """Runs one server with decode's settings, which computes its prompts itself."""
+    running: dict[str, Server] = {}
+    try:
+        servers.start({"alone": functools.partial(_launch, deployment, "alone", environment, logs)}, running)
+        yield running["alone"]
+    finally:
+        servers.stop(running)
+
+
 def _launch(deployment: Deployment, name: str, common: Mapping[str, str], logs: Path) -> Server:
-    role, model, special, order = deployment.servers()[name]
+    role, model, special, order = deployment.servers()["decode" if name == "alone" else name]
     port, nccl_port, bootstrap_port = free_ports(3)
+    moving = f"--disaggregation-mode {name} --disaggregation-transfer-backend kvferry --disaggregation-bootstrap-port {bootstrap_port}"
     command = [
         sys.executable, "-m", "sglang.launch_server",
         "--model-path", str(model), "--host", "127.0.0.1", "--port", str(port), "--nccl-port", str(nccl_port),
         "--admin-api-key", "test", "--sleep-on-idle", *_device_flags(deployment, name).split(),
         "--tp-size", str(role.tensor_parallel), "--pp-size", str(role.stages), "--page-size", str(role.page_tokens),
-        "--disaggregation-mode", name, "--disaggregation-transfer-backend", "kvferry",
-        "--disaggregation-bootstrap-port", str(bootstrap_port),
+        *([] if name == "alone" else moving.split()),
     ]  # fmt: skip
     environment = dict(common) | role_environment(role) if order is None else gpu_environment(common, order)
     return Server(Process(name, [*command, *role.options], environment | dict(special), logs / f"{name}.log"), port, bootstrap_port)

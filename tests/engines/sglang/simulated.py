@@ -9,6 +9,8 @@ import functools
 import re
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from http import HTTPStatus
 from pathlib import Path
 
 import torch
@@ -19,14 +21,17 @@ from ..device import direct
 from ..device.mutants import Mutant, mutated
 from ..lab import request_ids, wrong
 from ..requests import Answer
+from . import eagle, nodes, router, traffic, updates
 from . import lab as cpu
-from . import nodes, router, traffic, updates
 from .checks import Check
 from .deployments import CACHING
-from .servers import Deployment, Pair, Role, gpu_environment
+from .servers import SIMULATED_ANSWER_S, Deployment, Pair, Role, alone, gpu_environment
 from .waits import MUTANTS
 
 SEEDED = "29"
+# Prompts that end inside a page, at its end, and after three chunks; and enough tokens for several rounds of a draft model.
+LENGTHS = 21, 48, 150
+DRAFTED_TOKENS = 10
 
 
 class ShortWindow(tiny.Tiny):
@@ -116,8 +121,54 @@ def seeded(lab: Lab) -> str:
 
 def kind(lab: Lab, name: str, order: str) -> str:
     """Another kind of cache."""
-    decode = Role(options=(CACHING,) if name == "latents" else ())  # SGLang or KVFerry refuses it with the others
+    decode = Role(options=() if name == "mamba" else (CACHING,))
     return serve(lab, Deployment(lab.tiny(name).folder, decode=decode, order=order))
+
+
+def fp8(lab: Lab) -> str:
+    """An 8-bit cache gives the tokens of one server alone."""
+    role = Role(options=("--kv-cache-dtype", "fp8_e4m3"))
+    deployment = Deployment(lab.tiny("llama").folder, role, role, order=device.LATE)
+    wanted, got = _alone(lab, deployment, tiny.TOKENS), _paired(lab, deployment, tiny.TOKENS)
+    assert _tokens(got) == _tokens(wanted), f"got {_tokens(got)}, want {_tokens(wanted)}"
+    return f"{len(got)} answers are those of one server alone, each from a cache that arrived"
+
+
+def draft(lab: Lab) -> str:
+    """A draft model guesses as well as in one server alone. If only decode has it, it guesses worse, and the tokens are the same."""
+    model, flags = eagle.write(lab.scratch())
+    both = Deployment(model, Role(options=flags), Role(options=flags), order=device.LATE)
+    answers = [ask(lab, one, DRAFTED_TOKENS) for ask, one in ((_alone, both), (_paired, both), (_paired, replace(both, prefill=Role())))]
+    wanted, *others = map(_tokens, answers)
+    assert all(got == wanted for got in others), f"got {others}, want {wanted}"
+    single, paired, at_decode = ([answer.content["meta_info"]["spec_num_correct_drafts"] for answer in some] for some in answers)
+    assert paired == single, f"accepted draft tokens: got {paired}, want {single}"
+    assert sum(at_decode) < sum(single), f"the count does not depend on the draft's cache: {at_decode} without it, {single} with it"
+    return f"tokens as in one server alone, and as many draft tokens accepted ({sum(single)}); {sum(at_decode)} without a draft at prefill"
+
+
+def _alone(lab: Lab, deployment: Deployment, tokens: int) -> list[Answer]:
+    """Returns the answers of one server. It gets one prompt at a time, so that their chunks are the same in any server."""
+    lab.stop()
+    with alone(deployment, lab.environment(), lab.scratch()) as server:
+        sampling = deployment.sampling | {"max_new_tokens": tokens}
+        return [
+            server.generate({"input_ids": prompt, "sampling_params": sampling}, SIMULATED_ANSWER_S) for prompt in lab.prompts(4, LENGTHS)
+        ]
+
+
+def _paired(lab: Lab, deployment: Deployment, tokens: int) -> list[Answer]:
+    """Returns the answers of a pair to the prompts of `_alone`."""
+    servers = lab.pair(deployment)
+    sampling = {"sampling_params": deployment.sampling | {"max_new_tokens": tokens}}
+    answers = [servers.send(servers.body(prompt) | sampling)[1] for prompt in lab.prompts(4, LENGTHS)]
+    assert all(answer.status == HTTPStatus.OK for answer in answers), answers
+    _check_arrived(servers, [answer.content["meta_info"]["id"] for answer in answers])
+    return answers
+
+
+def _tokens(answers: Sequence[Answer]) -> list[list[int]]:
+    return [answer.content["output_ids"] for answer in answers]
 
 
 def by_direct(lab: Lab) -> str:
@@ -129,6 +180,11 @@ def by_direct(lab: Lab) -> str:
         lab.stop()
     assert directly and not by_ring, f"prefill's node has sent {directly} bytes directly and {by_ring} through the ring"
     return f"{summary}; all {directly} bytes went directly"
+
+
+def recipes(lab: Lab) -> str:
+    """The caches of public deployments move between the pools that SGLang builds from their flags. No server runs."""
+    return lab.on_device("engines.sglang.recipes", str(lab.program_path))
 
 
 def streams(lab: Lab) -> str:
@@ -160,6 +216,7 @@ def waits(lab: Lab) -> str:
 CHECKS = (
     Check("device", device_checks.rooms, quick=True),
     Check("streams", streams, quick=True),
+    Check("recipes", recipes, quick=True),
     Check("llama", llama, quick=True),
     Check("control", nodes.control, quick=True),
     Check("node", nodes.killed_midway, quick=True),
@@ -170,6 +227,8 @@ CHECKS = (
     Check("windows", functools.partial(kind, name="windows", order=device.LATE)),
     Check("state", functools.partial(kind, name="mamba", order=device.LATE)),
     Check("latents", functools.partial(kind, name="latents", order=SEEDED)),
+    Check("fp8", fp8),
+    Check("draft", draft),
     Check("waits", waits),
     Check("counts", device_checks.counts),
     Check("selftest", device_checks.selftest),

@@ -15,6 +15,7 @@ HOOKS = {
     "sglang.kernels.ops.sampling.argmax_jit": "for_sglang.plain_argmax",
     "sglang.srt.layers.attention.mamba.causal_conv1d": "for_sglang.use_triton",
     "sglang.kernels.jit.utils.compile.loader": "for_sglang.without_nvcc",
+    "sglang.kernels.ops.speculative.spec_tree": "for_sglang.trees_by_triton",
 }
 
 
@@ -79,3 +80,9 @@ def use_triton(convolution: Any) -> None:
 def plain_argmax(kernel: Any) -> None:
     """Chooses torch's argmax for greedy sampling."""
     kernel.can_argmax = lambda logits: False
+
+
+def trees_by_triton(trees: Any) -> None:
+    """Chooses Triton's kernels to build and verify the tree of a draft model's tokens."""
+    trees.build_tree_kernel_efficient_func = trees.sgl_build_tree_kernel_triton
+    trees.verify_tree_greedy_func = trees.verify_tree_greedy_triton

@@ -1,0 +1,1 @@
+"""Moves the caches of public deployments between pools that SGLang builds from their flags. No server runs."""

@@ -1,0 +1,48 @@
+"""Makes SGLang's choice of flags and pools see another GPU than the simulated one."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from typing import Any
+from unittest import mock
+
+import torch
+from sglang.kernels.ops.quantization import fp8_kernel
+from sglang.srt.layers.attention.dsa import utils as indexer
+from sglang.srt.layers.attention.dsv4 import unified_kv_gate
+from sglang.srt.mem_cache import deepseek_v4_memory_pool, kv_cache_configurator, kv_cache_dtype, memory_pool
+from sglang.srt.runtime_context import override_platform
+
+_HOPPER = {"is_sm90": True, "is_hopper_with_cuda_12_3": True, "device_sm": 90, "device_capability": (9, 0)}
+_BLACKWELL = {"is_sm100": True, "is_sm100_or_sm110": True, "is_blackwell": True, "device_sm": 100, "device_capability": (10, 0)}
+_AMD = {"is_cuda": False, "is_hip": True, "has_flashinfer": False}
+_FACTS: dict[str, dict[str, Any]] = {
+    "h100": _HOPPER, "h200": _HOPPER, "b200": _BLACKWELL, "gb200": _BLACKWELL, "gb300": _BLACKWELL,
+    "mi300x": _AMD | {"is_gfx942": True, "device_capability": (9, 4)}, "mi355x": _AMD | {"is_gfx95": True, "device_capability": (9, 5)},
+}  # fmt: skip
+
+
+@contextlib.contextmanager
+def seen(card: str) -> Iterator[None]:
+    """Sets SGLang's facts about the platform, and the constants that its modules derive from them when they are imported."""
+    with contextlib.ExitStack() as stack:
+        stack.enter_context(override_platform(**_FACTS[card]))
+        stack.enter_context(mock.patch.object(torch.cuda, "get_device_capability", return_value=_FACTS[card]["device_capability"]))
+        if card.startswith("mi"):
+            fnuz = card == "mi300x"
+            changes: list[tuple[Any, str, Any]] = [
+                *((module, "_is_hip", True) for module in (memory_pool, deepseek_v4_memory_pool, kv_cache_configurator, kv_cache_dtype)),
+                *((module, "is_hip", lambda: True) for module in (indexer, unified_kv_gate)),
+                (indexer, "use_aiter", lambda: True),
+                (unified_kv_gate, "is_gfx95_supported", lambda: not fnuz),
+                (fp8_kernel, "is_fp8_fnuz", lambda: fnuz),
+                (kv_cache_dtype, "fp8_dtype", torch.float8_e4m3fnuz if fnuz else torch.float8_e4m3fn),
+                (memory_pool, "_use_aiter", True),
+                (memory_pool, "_is_gfx95_supported", not fnuz),
+            ]
+            for change in changes:
+                stack.enter_context(mock.patch.object(*change))
+        for cached in indexer.aiter_can_use_preshuffle_paged_mqa, unified_kv_gate.is_unified_kv_triton, unified_kv_gate.is_unified_kv_fp8:
+            cached.cache_clear()
+        yield

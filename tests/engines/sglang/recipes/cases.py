@@ -1,0 +1,139 @@
+"""The public deployments with fewer ranks, and the caches and refusals that none of them has."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from ...recipes import Recipe
+
+_SIZES = {
+    "tp": "--tp|--tp-size|--tensor-parallel-size",
+    "dp": "--dp-size|--data-parallel-size",
+    "ep": "--ep-size|--expert-parallel-size",
+    "pp": "--pipeline-parallel-size",
+    "cp": "--attn-cp-size",
+    "dcp": "--dcp-size",
+    "nodes": "--nnodes",
+}
+_RENAMED = {
+    "--mamba-scheduler-strategy": "--mamba-radix-cache-strategy",
+    "--attention-backend nsa": "--attention-backend dsa",
+    "--attention-backend tokenspeed_mla": "--attention-backend trtllm_mla",
+}
+
+
+@dataclass(frozen=True)
+class Case:
+    """A deployment, and what the flags of a recipe cannot say."""
+
+    recipe: Recipe
+    flags: tuple[str, str]  # with which the servers' pools are built
+    variables: tuple[Mapping[str, str], Mapping[str, str]] = field(default=({}, {}))  # `kvferry check` does not see them
+    unknown: bool = False  # the plug-in does not know keys, values and latents
+
+
+def scaled(recipe: Recipe) -> Case:
+    """Returns a deployment with at most two ranks in each direction. If attention's TP differs, the wider side has twice the ranks."""
+    given = [_sizes(flags) for flags in (recipe.prefill, recipe.decode)]
+    widths = [sizes["tp"] // sizes["dp"] // sizes["cp"] for sizes in given]
+    narrow, scaled_flags = min(*widths, 2), []
+    for flags, sizes, width in zip((recipe.prefill, recipe.decode), given, widths, strict=True):
+        small = {name: min(size, 2) for name, size in sizes.items()} | {"nodes": 1}
+        small["tp"] = (narrow if width == min(widths) else 2 * narrow) * small["dp"] * small["cp"]
+        small["ep"] = small["tp"] if sizes["ep"] > 1 else 1
+        for name, pattern in _SIZES.items():
+            flags = re.sub(rf"({pattern}) \d+", rf"\1 {small[name]}", flags)
+        scaled_flags.append(_in_1_0(flags))
+    return Case(recipe, (scaled_flags[0], scaled_flags[1]))
+
+
+def _in_1_0(flags: str) -> str:
+    """Replaces the flags that SGLang 1.0 has renamed."""
+    if "--enable-dp-attention" in flags:
+        flags = re.sub(_SIZES["dp"], "--attn-dp-size", flags.replace("--enable-dp-attention", ""))
+    for old, new in _RENAMED.items():
+        flags = flags.replace(old, new)
+    return flags
+
+
+def _sizes(flags: str) -> dict[str, int]:
+    return {name: int(found[2]) if (found := re.search(rf"({pattern}) (\d+)", flags)) else 1 for name, pattern in _SIZES.items()}
+
+
+def _case(
+    name: str, model: str, prefill: str = "", decode: str = "", refused: str = "", *, both: str = "", gpus: str = "h200 h200",
+    variables: tuple[Mapping[str, str], Mapping[str, str]] = ({}, {}), unknown: bool = False,
+) -> Case:  # fmt: skip
+    flags, (first, second) = (f"{prefill} {both}".strip(), f"{decode} {both}".strip()), gpus.split()
+    return Case(Recipe(name, "sglang", model, *flags, (first, second), refused), flags, variables, unknown)
+
+
+LLAMA, OSS, V3, V4, GLM, FLASH = "Llama-3.1-8B", "gpt-oss-20b", "DeepSeek-R1", "DeepSeek-V4-Pro", "GLM-5", "GLM-5.3-Flash"
+FP8, TP, STAGES, TURNS = "--kv-cache-dtype fp8_e4m3", "--tp-size 2", "--pp-size 2", "--tp-size 2 --dcp-size 2"
+MTP = "--speculative-algorithm EAGLE --speculative-num-steps 3 --speculative-eagle-topk 1 --speculative-num-draft-tokens 4"
+EAGLE3 = f"{MTP.replace('EAGLE', 'EAGLE3')} --speculative-draft-model-path EAGLE3"
+PREFIXES = "--disaggregation-decode-enable-radix-cache"
+CP = "--tp-size 2 --attn-cp-size 2 --enable-prefill-cp --cp-strategy"
+AMD = "mi355x mi355x"
+UNIFIED = {"SGLANG_HACK_FLASHMLA_BACKEND": "unified_kv_triton"}
+UNIFIED_FP8 = UNIFIED | {"SGLANG_DSV4_UNIFIED_KV_FP8": "1"}
+VECTORS = {"SGLANG_AITER_KV_CACHE_LAYOUT": "vectorized_5d"}
+NOT_BUILT_IN = "DeepSeek-V4.1", "Kimi-K3.1"  # `kvferry check` says that it does not know them
+
+OWN = [
+    _case("unknown-heads", LLAMA, f"{TP} {STAGES}", TP, both="--page-size 16", unknown=True),
+    _case("unknown-latents", GLM, TP, unknown=True),
+    _case("unknown-windows", OSS, STAGES, PREFIXES, both="--page-size 16", unknown=True),
+    _case("unknown-pages-of-1", LLAMA, unknown=True),
+    _case("unknown-tp", LLAMA, TP, refused="tensor-parallel size 2", unknown=True),
+    _case("unknown-page-size", LLAMA, "--page-size 16", "--page-size 32", "layout of kv differs", unknown=True),
+    _case("v4-stages", V4, STAGES, TP),
+    _case("v4-draft", V4, TP, PREFIXES, both=MTP),
+    _case("v4-draft-at-decode", V4, "", MTP, "layout of swa differs"),
+    _case("v4-unified", V4, STAGES, TP, gpus=AMD, variables=(UNIFIED, UNIFIED)),
+    _case("v4-unified-fp8-draft", V4, both=MTP, gpus=AMD, variables=(UNIFIED_FP8, UNIFIED_FP8)),
+    _case("v4-unified-at-prefill", V4, refused="layout of kv differs", gpus=AMD, variables=(UNIFIED, {})),
+    _case("v4-two-vendors", V4, refused="layout of kv differs", gpus="h200 mi355x"),
+    _case("v4.1", "DeepSeek-V4.1", TP, gpus="b200 b200"),
+    _case("v4.1-dspark", "DeepSeek-V4.1", both="--speculative-algorithm DSPARK", gpus="b200 b200"),
+    _case("minimax", "MiniMax-M3", f"{TP} {STAGES}", PREFIXES, both="--page-size 128"),
+    _case("qwen4", "Qwen4", STAGES, TP),
+    _case("qwen4-draft", "Qwen4", TP, both=MTP),
+    _case("qwen4-draft-at-decode", "Qwen4", "", MTP, "layout of qsa_pending differs"),
+    _case("pooled-stages", FLASH, STAGES, f"{TP} {PREFIXES}"),
+    _case("pooled-draft-cp", FLASH, f"{CP} interleave", both=MTP),
+    _case("4-bit-indexer", GLM, TP, both="--enable-fp4-indexer", gpus="b200 b200"),
+    _case("4-bit-indexer-at-decode", GLM, "", "--enable-fp4-indexer", "of index.k differ", gpus="b200 b200"),
+    _case("draft-at-prefill", V3, MTP),
+    _case("draft-stages", GLM, STAGES, TP, both=MTP),
+    _case("draft-heads", LLAMA, f"{TP} --page-size 16", "--page-size 64", both=EAGLE3),
+    _case("draft-beside-windows", OSS, TP, PREFIXES, both=f"{EAGLE3} --page-size 64"),
+    _case("draft-with-windows", "MiMo-V2-Flash", both=f"{MTP} --page-size 64"),
+    _case("turns", V3, STAGES, f"--tp-size 4 --dcp-size 2 {PREFIXES}", both="--page-size 64"),
+    _case("turns-draft", V3, "", TURNS, both=f"{MTP} --page-size 64"),
+    _case("turns-draft-heads", V3, TP, "--tp-size 4 --dcp-size 2", both=f"{EAGLE3} --page-size 64"),
+    _case("turns-split-indexer", "Kimi-K3.1", "", TURNS, gpus="b200 b200"),
+    _case("turns-heads", LLAMA, "", TURNS, "--dcp-size: got 2"),
+    _case("turns-indexer", GLM, "", TURNS, "DSA DCP does not support PD", gpus="b200 b200"),
+    _case("turns-compressed", V4, "", TURNS, "--dcp-size: got 2"),
+    _case("prefixes-pages-of-1", OSS, "", PREFIXES, "--page-size above 1", both="--page-size 1 --attention-backend triton"),
+    _case("gemma-prefixes-pages-of-1", "gemma-3-27b", "", PREFIXES, "--page-size above 1", both="--attention-backend triton"),
+    _case("gemma-without-windows", "gemma-3-27b", "", PREFIXES),
+    _case("gemma-windows-at-decode", "gemma-3-27b", "", "--attention-backend triton", "swa.k"),
+    _case("mi300x-fp8", LLAMA, TP, both=FP8, gpus="mi300x mi300x"),
+    _case("mi300x-fp8-to-h200", LLAMA, refused="prefill caches fp8_e4m3fnuz, decode fp8_e4m3", both=FP8, gpus="mi300x h200"),
+    _case("mi355x-fp8-to-h200", LLAMA, both=FP8, gpus="mi355x h200"),
+    _case("aiter-indexer", GLM, STAGES, TP, gpus=AMD),
+    _case("aiter-indexer-to-h200", GLM, refused="layout of dsa differs", both="--kv-cache-dtype bfloat16", gpus="mi355x h200"),
+    _case("aiter-vectors", LLAMA, both=f"{TP} --page-size 16", gpus=AMD, variables=(VECTORS, VECTORS)),
+    _case("aiter-vectors-at-decode", LLAMA, refused="layout of kv differs", both="--page-size 16", gpus=AMD, variables=({}, VECTORS)),
+    _case("hisparse", GLM, "", "--enable-hisparse", "--enable-hisparse: got it"),
+    _case("unified-memory", OSS, both="--enable-unified-memory", refused="--enable-unified-memory: got it"),
+    _case("layer-split", GLM, f"{CP} interleave --enable-dsa-cache-layer-split", refused="--enable-dsa-cache-layer-split: got it"),
+    _case("sharding", V3, f"{TP} --enable-kv-cache-sharding", refused="--enable-kv-cache-sharding: got it"),
+    _case("role-switch", LLAMA, "--enable-pd-role-switch", refused="--enable-pd-role-switch: got it"),
+    _case("late-pages", LLAMA, both="--disaggregation-decode-allocation-policy prefill_complete", refused="got prefill_complete"),
+    _case("host-receive", LLAMA, "", "--disaggregation-decode-host-receive-threshold 0", "host-receive-threshold: got 0"),
+]

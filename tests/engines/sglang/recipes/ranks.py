@@ -1,0 +1,249 @@
+"""The ranks of a server without a model: SGLang resolves the flags, builds the pools and lists their buffers. The plug-in attaches."""
+
+from __future__ import annotations
+
+import contextlib
+import random
+from array import array
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+from unittest import mock
+
+import torch
+from sglang.srt import runtime_context
+from sglang.srt.configs.model_config import AttentionArch, ModelConfig, is_kimi_k31
+from sglang.srt.disaggregation.decode import DecodePreallocQueue
+from sglang.srt.disaggregation.prefill import PrefillBootstrapQueue, SchedulerDisaggregationPrefillMixin
+from sglang.srt.disaggregation.utils import DisaggregationMode, MetadataBuffers, TransferBackend, get_dsa_seed_metadata_dim, is_mla_backend
+from sglang.srt.distributed.utils import get_pp_indices
+from sglang.srt.layers.dcp import layout as turns
+from sglang.srt.mem_cache import kv_cache_configurator
+from sglang.srt.mem_cache.kv_cache_dtype import configure_kv_cache_dtype
+from sglang.srt.mem_cache.memory_pool import MHATokenToKVPool
+from sglang.srt.mem_cache.static_kv_storage import kv_storage_of
+from sglang.srt.model_executor import model_runner
+from sglang.srt.model_executor.model_runner_components.layer_setup import resolve_layer_indices
+from sglang.srt.runtime_context import get_model, get_parallel, get_schedule, get_spec
+from sglang.srt.server_args import prepare_server_args
+from sglang.srt.speculative.eagle_utils import get_draft_recurrent_hidden_state_spec_from_config
+from sglang.srt.speculative.spec_info import SpeculativeAlgorithm
+
+from kvferry.sglang import hooks
+from kvferry.sglang.receiver import Receiver
+from kvferry.sglang.sender import Sender
+
+# These follow a server's own flags, and so replace them.
+SMALL = (
+    "--max-total-tokens 2048 --max-running-requests 4 --max-mamba-cache-size 20 --context-length 2048 --swa-full-tokens-ratio 1"
+    " --mem-fraction-static 0.8"
+)
+FREE_GIB = 0.5
+METADATA_ROW = {"prefill": 2, "decode": 5}
+
+
+def resolve(role: str, model: Path, flags: Sequence[str], port: int) -> Any:
+    """Returns the arguments of a server, as the process that launches it resolves and checks them."""
+    moving = f"--disaggregation-mode {role} --disaggregation-transfer-backend kvferry --port {port} --disaggregation-bootstrap-port {port}"
+    arguments = prepare_server_args(["--model-path", str(model), *flags, *f"{SMALL} {moving} --log-level error".split()])
+    arguments.resolve_once()
+    arguments.check_server_args()
+    return arguments
+
+
+class _Unanswered(Exception):
+    """A stage has said its part, and the others have yet to."""
+
+
+class _Stages:
+    """Stands in for the group of a rank's pipeline stages, which here run one after the other."""
+
+    def __init__(self, size: int) -> None:
+        self.world_size = size
+        self._said: dict[int, Any] = {}
+
+    @property
+    def rank_in_group(self) -> int:
+        return get_parallel().pp_rank
+
+    def all_gather_object(self, own: Any) -> list[Any]:
+        self._said[get_parallel().pp_rank] = own
+        if len(self._said) < self.world_size:
+            raise _Unanswered
+        return [self._said[stage] for stage in range(self.world_size)]
+
+
+def start(role: str, arguments: Any, undo: contextlib.ExitStack) -> list[Rank]:
+    """Returns the attached ranks of a server."""
+    sizes = runtime_context.create_context(arguments, role="scheduler").parallel
+    ranks = []
+    for tp in range(sizes.tp_size):
+        stages = _Stages(sizes.pp_size)
+        waiting = [
+            Rank(role, arguments, stage * sizes.tp_size + tp, tp * sizes.attn_dp_size // sizes.tp_size, stages)
+            for stage in range(sizes.pp_size)
+        ]
+        ranks += waiting
+        for rank in waiting[1:]:
+            with contextlib.suppress(_Unanswered):
+                rank.attach()
+        for rank in waiting:
+            rank.attach()
+            undo.callback(rank.manager.engine.close)
+    return ranks
+
+
+class Rank:
+    """One scheduler's pools and queue, and its current request."""
+
+    manager: Any
+    request: Any
+    side: Any  # the request's sender or receiver
+    pages: list[int]  # that SGLang has given the side
+    states: Sequence[Any]  # and the indices for each list of state
+
+    def __init__(self, role: str, arguments: Any, number: int, dp: int, stages: _Stages) -> None:
+        self.role, self.arguments, self.dp = role, arguments, dp
+        self._context = runtime_context.create_context(
+            arguments, role="scheduler", ranks=runtime_context.SpawnRanks(number, dp_rank=dp, gpu_id=0)
+        )
+        self.parallel = self._context.parallel
+        self._groups = {"pp_group": stages, "world_group": SimpleNamespace(cpu_group=None)}
+        self.config = ModelConfig.from_server_args(arguments)
+        with self.running():
+            self._algorithm = SpeculativeAlgorithm.from_string(get_spec().speculative_algorithm)
+            self.runner = self._build(self.config, None)
+            self.draft_config = self.draft = None
+            if not self._algorithm.is_none():
+                path = get_spec().speculative_draft_model_path
+                self.draft_config = ModelConfig.from_server_args(arguments, model_path=path, is_draft_model=True)
+                if self.parallel.pp_rank == stages.world_size - 1:
+                    self.draft = self._build(self.draft_config, self.runner.pools).pools.token_to_kv_pool
+            pools = self.runner.pools
+            self.pool, self.requests, self.allocator = pools.token_to_kv_pool, pools.req_to_token_pool, pools.token_to_kv_pool_allocator
+            self.window = self.runner.sliding_window_size if self.config.is_hybrid_swa else None
+            kv_storage_of(self.requests, self.allocator).bind_window_retention(self.window, None)
+            self.metadata = self._metadata()
+            self.queue = self._queue()
+
+    @contextlib.contextmanager
+    def running(self) -> Iterator[None]:
+        """Makes this rank the one that SGLang's globals describe."""
+        splits = is_kimi_k31(self.config.hf_config)  # the constructor of that model says so
+        with (
+            runtime_context.use_context(self._context),
+            get_parallel().override(**self._groups),
+            mock.patch.object(turns, "_dsa_shards_index_k", splits),
+        ):
+            yield
+
+    def attach(self) -> None:
+        with self.running():
+            self.manager = self.queue.kv_manager = self.queue._init_kv_manager()
+
+    def begin(self, room: int, length: int, seed: int) -> None:
+        """Gives a request shuffled pages, a row and a slot, which depend only on the seed, and opens its side."""
+        shuffled, page = random.Random(seed), self.allocator.page_size
+        row, tokens = shuffled.randrange(1, self.requests.size + 1), torch.arange(length)
+
+        def places(capacity: int) -> torch.Tensor:
+            pages = torch.tensor(shuffled.sample(range(1, capacity // page + 1), -(-length // page)))
+            return pages[tokens // page] * page + tokens % page
+
+        self.places = places(self.runner.pools.max_total_num_tokens * self.parallel.attn_dcp_size)
+        self.requests.req_to_token[row, :length] = self.places
+        if self.window and not self.allocator.swa_req_ring:
+            self.allocator.full_to_swa_index_mapping[self.places] = places(self.allocator.size_swa)
+        if self.requests.mamba_pool is not None:
+            self.requests.req_index_to_mamba_index_mapping[row] = shuffled.randrange(1, 5)
+        ids = array("q", range(length))
+        self.request = SimpleNamespace(
+            bootstrap_host="127.0.0.1", bootstrap_room=room, disagg_prefill_dp_rank=None, origin_input_ids=ids, extra_key=None,
+            lora_id=None, cache_salt=None, input_embeds=None, rid=f"request-{room}", kv=SimpleNamespace(req_pool_idx=row),
+            start_send_idx=0, disagg_decode_prefix_len=0, extend_end=length,
+        )  # fmt: skip
+
+    def send(self, address: str, ends: Sequence[int]) -> None:
+        """Has SGLang send the chunks of the request that end at these tokens."""
+        self._open(Sender, address).init(0, METADATA_ROW["prefill"])
+        self.request.disagg_kv_sender, self.pages, send = self.side, [], self.side.send
+
+        def record(pages: Any, states: Any, **more: Any) -> None:
+            self.pages, self.states = self.pages + list(pages), states
+            send(pages, states, **more)
+
+        with self.running(), mock.patch.object(self.side, "send", record):
+            for end in ends:
+                SchedulerDisaggregationPrefillMixin._send_kv(self.queue.scheduler, self.request, end, send_aux=False)
+
+    def receive(self, address: str, prefix: int) -> None:
+        """Asks for the tokens after a prefix, with SGLang's indices."""
+        with self.running():
+            self.pages = list(self.queue._transfer_page_indices(None, self.places[prefix:], self.allocator.page_size))
+            self.states = self.queue.state_transfer_payloads(self.request, total_prefix_len=prefix, seq_len=len(self.places))
+        self._open(Receiver, address).send_metadata(self.pages, METADATA_ROW["decode"], self.states, decode_prefix_len=prefix)
+
+    def _open(self, make: Any, address: str) -> Any:
+        self.side = make(mgr=self.manager, bootstrap_addr=address, bootstrap_room=self.request.bootstrap_room)
+        hooks._bind(self.queue, self.request, self.side)
+        return self.side
+
+    def _build(self, config: Any, target: Any) -> Any:
+        """Returns a stand-in for a model's runner, with the pools that SGLang's configurator builds for it."""
+        parallel, drafts = self.parallel, target is not None
+        first, end = get_pp_indices(config.num_hidden_layers, parallel.pp_rank, parallel.pp_size)
+        model = SimpleNamespace() if drafts else SimpleNamespace(start_layer=first, end_layer=end)
+        label, dtype = configure_kv_cache_dtype(
+            server_args_kv_cache_dtype=get_model().kv_cache_dtype, quant_config=None, model_dtype=config.dtype, is_draft_worker=drafts,
+            is_dflash=self._algorithm.is_dflash_family(), speculative_draft_attention_backend=None, model_config=config,
+            speculative_draft_kv_cache_dtype=get_spec().speculative_draft_kv_cache_dtype,
+        )  # fmt: skip
+        shared = "req_to_token_pool", "sampling_params_pool", "token_to_kv_pool_allocator", "memory_pool_config"
+        runner = SimpleNamespace(
+            device="cpu", gpu_id=0, pp_group=self._groups["pp_group"], model=model, model_config=config, server_args=self.arguments,
+            kv_cache_dtype=dtype, kv_cache_dtype_str=label, dtype=config.dtype, page_size=get_schedule().page_size,
+            sliding_window_size=model_runner.resolve_sliding_window_size(model, config), spec_algorithm=self._algorithm,
+            is_draft_worker=drafts, is_hybrid_swa=config.is_hybrid_swa, is_hybrid_swa_compress=config.is_hybrid_swa_compress,
+            use_mla_backend=config.attention_arch == AttentionArch.MLA, forward_stream=None, draft_model_idx=None,
+            layer_info=resolve_layer_indices(model=model, model_config=config, is_draft_worker=drafts),
+            **{name: getattr(target, name, None) for name in shared},
+        )  # fmt: skip
+        model_runner.ModelRunner.init_spec_aux_hidden_state(runner)
+        with (
+            mock.patch.object(model_runner, "is_post_capture_kv_active", return_value=False),
+            mock.patch.object(kv_cache_configurator, "get_available_gpu_memory", return_value=FREE_GIB),
+            mock.patch.object(kv_cache_configurator, "gc"),
+            mock.patch.object(torch.distributed, "all_reduce"),  # all stages have the same capacity
+            mock.patch.object(MHATokenToKVPool, "_init_kv_copy_and_warmup"),  # a kernel
+            mock.patch.object(kv_cache_configurator.KVCacheConfigurator, "_linear_lossless_verify_enabled", return_value=False),
+        ):
+            model_runner.ModelRunner.init_kv_cache_configurator(runner)
+            runner.pools = runner.kv_cache_configurator.configure(pre_model_load_memory=FREE_GIB)
+        return runner
+
+    def _metadata(self) -> Any:
+        hidden = 16, torch.float32
+        if self._algorithm.carries_draft_hidden_states():
+            hidden = get_draft_recurrent_hidden_state_spec_from_config(self.draft_config, self._algorithm)
+        return MetadataBuffers(8, *hidden, 0, output_dsa_topk_indices_dim=get_dsa_seed_metadata_dim(self.config.hf_config))
+
+    def _queue(self) -> Any:
+        """Returns SGLang's queue with what it reads to list the buffers and the indices."""
+        queue = object.__new__(PrefillBootstrapQueue if self.role == "prefill" else DecodePreallocQueue)
+        draft_runner = SimpleNamespace(model_config=self.draft_config)
+        pools = {"req_to_token_pool": self.requests, "token_to_kv_pool_allocator": self.allocator}
+        common = pools | {"transfer_backend": TransferBackend("kvferry"), "enable_staging": False}
+        scheduler = SimpleNamespace(
+            model_config=self.config, server_args=self.arguments, sliding_window_size=self.window, spec_algorithm=self._algorithm,
+            draft_worker=SimpleNamespace(_draft_model_runners=lambda: [draft_runner], draft_model_runner=draft_runner),
+            tp_worker=SimpleNamespace(model_runner=self.runner), forward_stream=None, rust_server=None, enable_hisparse=False,
+            tree_cache=SimpleNamespace(supports_prefix_sharing=lambda: False), kv_checksum_computer=None,
+            disagg_prefill_bootstrap_queue=queue, disaggregation_mode=DisaggregationMode(self.role), **common,
+        )  # fmt: skip
+        vars(queue).update(
+            common, scheduler=scheduler, token_to_kv_pool=self.pool, draft_token_to_kv_pool=self.draft, metadata_buffers=self.metadata,
+            tp_rank=self.parallel.tp_rank, pp_rank=self.parallel.pp_rank, is_mla_backend=is_mla_backend(self.pool), draft_kv_ring=None,
+            bootstrap_port=self.arguments.port, transfer_queue=SimpleNamespace(),
+        )  # fmt: skip
+        return queue
