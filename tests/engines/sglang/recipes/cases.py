@@ -80,7 +80,7 @@ AMD = "mi355x mi355x"
 UNIFIED = {"SGLANG_HACK_FLASHMLA_BACKEND": "unified_kv_triton"}
 UNIFIED_FP8 = UNIFIED | {"SGLANG_DSV4_UNIFIED_KV_FP8": "1"}
 VECTORS = {"SGLANG_AITER_KV_CACHE_LAYOUT": "vectorized_5d"}
-NOT_BUILT_IN = "DeepSeek-V4.1", "Kimi-K3.1"  # `kvferry check` says that it does not know them
+NOT_BUILT_IN = ("Kimi-K3.1",)  # `kvferry check` says that it does not know it
 
 OWN = [
     _case("unknown-heads", LLAMA, f"{TP} {STAGES}", TP, both="--page-size 16", unknown=True),
