@@ -123,7 +123,7 @@ type softMemory struct {
 	bytes  []byte
 	remote bool
 	read   bool
-	mapped bool // bytes is a separate mapping of device memory
+	mapped []byte // for device memory, the mapping in which bytes lies
 }
 
 func (n *softNIC) register(w window, x access) (registration, error) {
@@ -135,11 +135,16 @@ func (n *softNIC) register(w window, x access) (registration, error) {
 	}
 	m := &softMemory{nic: n, addr: w.addr, remote: x.remote, read: x.read}
 	if w.dmabuf >= 0 {
-		b, err := unix.Mmap(w.dmabuf, int64(w.offset), int(w.bytes), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
+		// As in the kernel, the offset may lie inside a page, but only where the address does.
+		inPage := w.offset % uint64(unix.Getpagesize())
+		if inPage != w.addr%uint64(unix.Getpagesize()) {
+			return nil, &MemoryError{Device: n.name, Bytes: w.bytes, DMABuf: true, Err: syscall.EINVAL}
+		}
+		b, err := unix.Mmap(w.dmabuf, int64(w.offset-inPage), int(inPage+w.bytes), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 		if err != nil {
 			return nil, &MemoryError{Device: n.name, Bytes: w.bytes, DMABuf: true, Err: err.(syscall.Errno)}
 		}
-		m.bytes, m.mapped = b, true
+		m.bytes, m.mapped = b[inPage:], b
 	} else {
 		m.bytes = unsafe.Slice(*(**byte)(unsafe.Pointer(&w.addr)), w.bytes) // host memory, given as a numeric address
 	}
@@ -161,9 +166,9 @@ func (m *softMemory) deregister() error {
 		return &CallError{Call: "ibv_dereg_mr", Device: m.nic.name, Err: syscall.EINVAL}
 	}
 	delete(m.nic.memory, m.key)
-	if m.mapped {
+	if m.mapped != nil {
 		m.nic.showLocked()
-		return unix.Munmap(m.bytes)
+		return unix.Munmap(m.mapped)
 	}
 	return nil
 }
@@ -180,7 +185,7 @@ func (n *softNIC) at(key uint32, addr uint64, bytes uint64, remote bool) []byte 
 // placeLocked writes to registered memory. In device memory the bytes appear later, or when the
 // same card reads back.
 func (n *softNIC) placeLocked(key uint32, place, bytes []byte) {
-	if n.fabric.visibleAfter == 0 || !n.memory[key].mapped {
+	if n.fabric.visibleAfter == 0 || n.memory[key].mapped == nil {
 		copy(place, bytes)
 		return
 	}

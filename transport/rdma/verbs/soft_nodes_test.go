@@ -3,9 +3,14 @@ package verbs_test
 import (
 	"context"
 	"errors"
+	"io"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
+
+	"go.uber.org/zap"
 
 	"kvferry/internal/lab/named"
 	"kvferry/internal/lab/pattern"
@@ -84,4 +89,23 @@ func TestNodesMoveDeviceMemoryOverTheSoftwareFabric(t *testing.T) {
 			}
 		})
 	}
+}
+
+// This is a program for the tests of the simulated GPU, whose engines attach from other processes. It runs a node for
+// each role on one software fabric, until its standard input ends.
+func TestHostNodesOnTheSoftwareFabric(t *testing.T) {
+	folder := os.Getenv("KVFERRY_TEST_SOCKETS")
+	if folder == "" {
+		t.Skip("only the tests of the simulated GPU run this")
+	}
+	var join []string
+	for n, card := range verbs.SoftCards(t, false) {
+		name := []string{"prefill", "decode"}[n]
+		c := node.Config{Name: name, Bind: "127.0.0.1:0", Join: join, Paths: []string{"direct"}, EngineSocket: filepath.Join(folder, name)}
+		c.Embed.Providers, c.Log = []rdma.Provider{card}, zap.NewExample(zap.IncreaseLevel(zap.WarnLevel))
+		started := must(node.Start(t.Context(), c))
+		defer started.Close(t.Context())
+		join = []string{started.GossipAddress()}
+	}
+	must(io.Copy(io.Discard, os.Stdin))
 }

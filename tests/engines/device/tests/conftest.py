@@ -10,7 +10,7 @@ import pytest
 import torch._dynamo  # noqa: F401 - each fork would import it at its first operator, which takes seconds
 
 from ..forks import forked
-from .nodes import Nodes, started
+from .nodes import Nodes, on_the_software_fabric, started
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -30,5 +30,5 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
 
 @pytest.fixture(scope="session")
 def direct_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
-    with started(tmp_path_factory.mktemp("direct"), only_direct=True) as found:
+    with on_the_software_fabric(tmp_path_factory.mktemp("direct")) as found:
         yield found

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import math
 import os
+import subprocess
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -20,8 +21,8 @@ from kvferry.node import program
 from kvferry.node.keeper import _free_ports
 from kvferry.staging import Cache, Pool, StagedEngine
 
+from ...lab import ROOT
 from ...processes import Process
-from .. import direct
 from .support import pinned, until
 
 LAYERS, PAGES, ROWS, HEADS, SIZE = 2, 16, 4, 2, 8
@@ -33,19 +34,28 @@ Nodes = dict[str, str]  # the socket of each role's node
 
 
 @contextlib.contextmanager
-def started(folder: Path, *, only_direct: bool = False) -> Iterator[Nodes]:
-    """Runs a node for each role. only_direct: the nodes reach exported memory, and refuse to use a ring."""
-    path, settings = (str(direct.build(folder)), direct.ONLY_DIRECT) if only_direct else (program.path(), {})
+def started(folder: Path) -> Iterator[Nodes]:
+    """Runs a node for each role."""
     sockets: Nodes = {}
     joins: list[str] = []
     with contextlib.ExitStack() as stack:
         for role in DEVICES:
             sockets[role], address = str(folder / role), f"127.0.0.1:{_free_ports('127.0.0.1')}"
-            command = [path, "run", "--name", role, "--bind", address, "--engine-socket", sockets[role], *joins]
-            stack.callback(Process(role, command, settings, folder / f"{role}.log").kill)
+            command = [program.path(), "run", "--name", role, "--bind", address, "--engine-socket", sockets[role], *joins]
+            stack.callback(Process(role, command, {}, folder / f"{role}.log").kill)
             until(Path(sockets[role]).exists)
             joins.append(f"--join={address}")
         yield sockets
+
+
+@contextlib.contextmanager
+def on_the_software_fabric(folder: Path) -> Iterator[Nodes]:
+    """Runs nodes whose RDMA provider registers exported memory with simulated cards. They refuse to use a ring."""
+    subprocess.run(["go", "test", "-c", "-o", str(folder / "nodes"), "./transport/rdma/verbs"], cwd=ROOT, check=True)
+    command = [str(folder / "nodes"), "-test.run=TestHostNodesOnTheSoftwareFabric"]
+    with subprocess.Popen(command, env={"KVFERRY_TEST_SOCKETS": str(folder)}, stdin=subprocess.PIPE):
+        until(lambda: all((folder / role).exists() for role in DEVICES))
+        yield {role: str(folder / role) for role in DEVICES}
 
 
 @dataclass(frozen=True)
