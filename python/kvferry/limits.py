@@ -174,3 +174,6 @@ VLLM_MARKED_STEPS = 16
 # How many attributes and positions deep the search for the tensors of an SGLang pool goes. Today's deepest lie at 5, and a pool may
 # refer to the whole scheduler.
 POOL_DEPTH = 7
+
+# How long the exit of a process waits for the threads that still copy or free a cache. A GPU that hangs must not keep the process.
+EXIT_SECONDS = 2.0

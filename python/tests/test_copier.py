@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import queue
+import subprocess
 import sys
 from types import SimpleNamespace
 from typing import Any
@@ -110,3 +111,16 @@ def test_the_runtime_is_the_one_of_torch(monkeypatch: pytest.MonkeyPatch, hip: s
     with gpu.beside_captures():
         assert mode == [gpu.RELAXED]
     assert mode == [0]
+
+
+@pytest.mark.parametrize("closes", [False, True])
+def test_a_process_does_not_exit_in_the_middle_of_a_copy(closes):
+    """Python would end the thread inside torch, which aborts the process."""
+    program = f"""
+import time
+from kvferry.device.copier import Copier, Copy
+copier = Copier(None, (), lambda copy, error: print("ended", flush=True))
+copier.put(Copy(lambda: time.sleep(0.3), print))
+{"copier.close(); del copier" * closes}
+"""
+    assert subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout == "ended\n"

@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from .. import limits
+from .. import exits, limits
 from ..memory import DmaBuf, Exported, Private, Region
 from ..pair import Pair, Reason
 from ..room import Cause, Held, Offer, Pages, Prefill, Room, State
@@ -61,7 +61,7 @@ class Link:
         self._starved = False  # as the node was told
         self._looked = time.monotonic()  # time of the last check for overdue rooms
         _links.add(self)
-        threading.Thread(target=self._run, name="kvferry-reader", daemon=True).start()
+        exits.start("kvferry-reader", self._run, self._is_ending)
 
     # Called from the engine's threads. None of these blocks.
 
@@ -112,6 +112,9 @@ class Link:
             if not self.closed:
                 self.closed = True
                 os.eventfd_write(self._wake, 1)
+
+    def _is_ending(self) -> bool:
+        return self.closed
 
     # Called from the link's thread.
 

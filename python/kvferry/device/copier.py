@@ -6,12 +6,12 @@ import contextlib
 import logging
 import queue
 import sys
-import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import Any
 
+from .. import exits
 from . import gpu
 
 log = logging.getLogger("kvferry")
@@ -42,7 +42,7 @@ class Copier:
         self._streams, self._ended = streams, ended
         self._copies: queue.SimpleQueue[Copy | None] = queue.SimpleQueue()
         ready: Future[None] = Future()
-        threading.Thread(target=self._run, args=(ready,), name="kvferry-copier", daemon=True).start()
+        exits.start("kvferry-copier", lambda: self._run(ready), self._stop)
         ready.result()
 
     def put(self, copy: Copy) -> None:
@@ -60,6 +60,10 @@ class Copier:
     def close(self) -> None:
         """Stops the thread after the queued copies."""
         self._copies.put(None)
+
+    def _stop(self) -> bool:
+        self.close()
+        return True
 
     def _run(self, ready: Future[None]) -> None:
         with contextlib.ExitStack() as stack:

@@ -1,0 +1,31 @@
+"""Lets the package's threads end before Python does.
+
+Python ends a daemon thread where it next takes the GIL. Inside torch, as in a copy or while a tensor is freed, that aborts the process.
+"""
+
+from __future__ import annotations
+
+import atexit
+import threading
+import time
+import weakref
+from collections.abc import Callable
+
+from . import limits
+
+_threads: weakref.WeakKeyDictionary[threading.Thread, weakref.WeakMethod[Callable[[], bool]]] = weakref.WeakKeyDictionary()
+
+
+def start(name: str, run: Callable[[], None], stop: Callable[[], bool]) -> None:
+    """Runs a function on a daemon thread. stop: a method that the exit calls. It reports whether the thread is about to end."""
+    thread = threading.Thread(target=run, name=name, daemon=True)
+    _threads[thread] = weakref.WeakMethod(stop)
+    thread.start()
+
+
+@atexit.register
+def _join() -> None:
+    until = time.monotonic() + limits.EXIT_SECONDS
+    for thread, method in reversed(list(_threads.items())):  # a link is newer than the copier to which it gives its last work
+        if thread.is_alive() and ((stop := method()) is None or stop()):
+            thread.join(max(0, until - time.monotonic()))
