@@ -78,7 +78,7 @@ def _counts(server: Server, before: dict[str, float], tokens: int, names: Sequen
 def _model_and_draft(folder: Path) -> tuple[Path, Path]:
     """Writes a model of one layer, and a draft that repeats that layer. Its guesses are right as long as its own cache is."""
     torch.manual_seed(0)
-    settings = {"num_hidden_layers": 1, "sliding_window": WINDOW, "layer_types": ["sliding_attention"]}
+    settings = {"num_hidden_layers": 1, "sliding_window": WINDOW, "layer_types": ["sliding_attention"], "pad_token_id": None}
     config = AutoConfig.for_model("llama", **tiny.COMMON | settings)
     model = AutoModelForCausalLM.from_config(config).float()
     embeddings = model.get_input_embeddings().weight.data
