@@ -43,6 +43,8 @@ var pairs = map[*engine][]pair{
 		{"glm-5", "--tp 2", "--tp 4 --dcp 4", "--dcp-size"},
 		{"glm-5", "mi300x:", "--tp 4 --dcp 4", "--dcp-size"},
 		{"qwen3-235b", "", "--tp 8 --dcp 2", "--dcp-size"},
+		{"gemma-3-27b", "", "--disaggregation-decode-enable-radix-cache", ""},
+		{"gemma-3-27b", "", "--attention-backend triton", "--disable-hybrid-swa-memory"},
 		{"deepseek-r1", "", "--tp 8 --dcp 2 --attn-cp-size 2", "--dcp-size"},
 		{"gpt-oss-20b", "", "--page-size 64 --disaggregation-decode-enable-radix-cache", ""},
 		{"gpt-oss-20b", "", "--disaggregation-decode-enable-radix-cache", "--page-size"},

@@ -125,6 +125,18 @@ def kind(lab: Lab, name: str, order: str) -> str:
     return serve(lab, Deployment(lab.tiny(name).folder, decode=decode, order=order))
 
 
+def whole_pages(lab: Lab) -> str:
+    """With the plug-in's knowledge of keys and values removed, they move as whole pages, also those of a window."""
+    known = "return isinstance(pool, (MHATokenToKVPool, MLATokenToKVPool))"
+    with mutated(lab.site, "sglang/cache/attention.py", known, "return False") as folder:
+        path = {"PYTHONPATH": f"{folder}:{gpu_environment(lab.environment(), device.LATE)['PYTHONPATH']}"}
+        deployment = Deployment(lab.tiny("windows").folder, decode=Role(options=(CACHING,)), environment=path, order=device.LATE)
+        summary = serve(lab, deployment)
+        assert "equal layouts: kv." in lab.pair(deployment).decode.process.log.read_text(), "the plug-in still knows the cache"
+        lab.stop()
+    return summary
+
+
 def fp8(lab: Lab) -> str:
     """An 8-bit cache gives the tokens of one server alone."""
     role = Role(options=("--kv-cache-dtype", "fp8_e4m3"))
@@ -227,6 +239,7 @@ CHECKS = (
     Check("windows", functools.partial(kind, name="windows", order=device.LATE)),
     Check("state", functools.partial(kind, name="mamba", order=device.LATE)),
     Check("latents", functools.partial(kind, name="latents", order=SEEDED)),
+    Check("whole-pages", whole_pages),
     Check("fp8", fp8),
     Check("draft", draft),
     Check("waits", waits),

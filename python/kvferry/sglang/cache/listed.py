@@ -38,7 +38,9 @@ def buffers(kv_args: Any) -> list[Buffer]:
     columns = kv_args.state_data_ptrs, kv_args.state_data_lens, kv_args.state_item_lens
     lists += zip(kinds, *columns, kv_args.state_layer_ids, kv_args.state_dim_per_tensor, strict=True)
     return [
-        Buffer(kind, number, *fields, layers[number] if layers else None, bool(sliced) and not sliced[number])
+        Buffer(
+            kind, number, *fields, layers[number] if len(layers) == len(items) else None, len(sliced) == len(items) and not sliced[number]
+        )
         for kind, addresses, lengths, items, layers, sliced in lists
         for number, fields in enumerate(zip(addresses, lengths, items, strict=True))
         if all(fields)

@@ -7,6 +7,7 @@ only its own, so the stages exchange them. The layout of each list is a fact.
 from __future__ import annotations
 
 import collections
+import logging
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -23,6 +24,8 @@ from .kinds import Addressing
 from .listed import Buffer
 from .part import Part, Pools
 from .place import Place, Share
+
+log = logging.getLogger("kvferry")
 
 
 @dataclass(frozen=True)
@@ -93,6 +96,8 @@ def parts(held: Sequence[Held], everywhere: Sequence[Found]) -> list[Part]:
         here = [one for one in held if (one.found.name, one.found.bytes) == (name, size)]
         arrays = {layers[one.found.order]: one.array for one in here}
         described.append(Part(component, arrays, here[0].share if here else 0, first.addressing))
+    if described:
+        log.info("these parts of the cache move whole, and only between equal layouts: %s", ", ".join(sorted(sizes)))
     return described
 
 

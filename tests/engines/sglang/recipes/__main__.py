@@ -100,8 +100,8 @@ def move(prefill: Sequence[Rank], decode: Sequence[Rank], length: int, prefix: i
 
 
 def verdict(program: str, case: Case, refusal: str) -> str:
-    """Returns what is wrong with a verdict, or "". `kvferry check` sees neither a server's variables nor what a test has switched off."""
-    if case.unknown or case.variables[0] != case.variables[1] or case.recipe.model in cases.NOT_BUILT_IN:
+    """Returns what is wrong with a verdict, or "". `kvferry check` does not see what a test has switched off."""
+    if case.unknown or case.recipe.model in cases.NOT_BUILT_IN:
         right = bool(refusal) == bool(case.recipe.refused) and case.recipe.refused in refusal
         return "" if right else f"{case.recipe.id}: got {refusal or 'no refusal'}, want {case.recipe.refused or 'none'}"
     return recipes.disagreement(program, case.recipe, refusal)

@@ -26,11 +26,11 @@ _RENAMED = {
 
 @dataclass(frozen=True)
 class Case:
-    """A deployment, and what the flags of a recipe cannot say."""
+    """A deployment, and how the test builds it."""
 
     recipe: Recipe
     flags: tuple[str, str]  # with which the servers' pools are built
-    variables: tuple[Mapping[str, str], Mapping[str, str]] = field(default=({}, {}))  # `kvferry check` does not see them
+    variables: tuple[Mapping[str, str], Mapping[str, str]] = field(default=({}, {}))
     unknown: bool = False  # the plug-in does not know keys, values and latents
 
 
@@ -67,7 +67,8 @@ def _case(
     variables: tuple[Mapping[str, str], Mapping[str, str]] = ({}, {}), unknown: bool = False,
 ) -> Case:  # fmt: skip
     flags, (first, second) = (f"{prefill} {both}".strip(), f"{decode} {both}".strip()), gpus.split()
-    return Case(Recipe(name, "sglang", model, *flags, (first, second), refused), flags, variables, unknown)
+    lines = (" ".join([*(f"{key}={value}" for key, value in own.items()), line]) for own, line in zip(variables, flags, strict=True))
+    return Case(Recipe(name, "sglang", model, *lines, (first, second), refused), flags, variables, unknown)
 
 
 LLAMA, OSS, V3, V4, GLM, FLASH = "Llama-3.1-8B", "gpt-oss-20b", "DeepSeek-R1", "DeepSeek-V4-Pro", "GLM-5", "GLM-5.3-Flash"
