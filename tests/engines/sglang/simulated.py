@@ -25,7 +25,7 @@ from . import eagle, nodes, router, traffic, updates
 from . import lab as cpu
 from .checks import Check
 from .deployments import CACHING
-from .servers import SIMULATED_ANSWER_S, Deployment, Pair, Role, alone, gpu_environment
+from .servers import SIMULATED_ANSWER_S, Deployment, Pair, Role, Server, alone, gpu_environment
 from .waits import MUTANTS
 
 SEEDED = "29"
@@ -164,19 +164,22 @@ def _alone(lab: Lab, deployment: Deployment, tokens: int) -> list[Answer]:
     lab.stop()
     with alone(deployment, lab.environment(), lab.scratch()) as server:
         sampling = deployment.sampling | {"max_new_tokens": tokens}
-        return [
-            server.generate({"input_ids": prompt, "sampling_params": sampling}, SIMULATED_ANSWER_S) for prompt in lab.prompts(4, LENGTHS)
-        ]
+        bodies = [{"input_ids": prompt, "sampling_params": sampling} for prompt in lab.prompts(4, LENGTHS)]
+        return [_served(server.generate(body, SIMULATED_ANSWER_S), server) for body in bodies]
 
 
 def _paired(lab: Lab, deployment: Deployment, tokens: int) -> list[Answer]:
     """Returns the answers of a pair to the prompts of `_alone`."""
     servers = lab.pair(deployment)
     sampling = {"sampling_params": deployment.sampling | {"max_new_tokens": tokens}}
-    answers = [servers.send(servers.body(prompt) | sampling)[1] for prompt in lab.prompts(4, LENGTHS)]
-    assert all(answer.status == HTTPStatus.OK for answer in answers), answers
+    answers = [_served(servers.send(servers.body(prompt) | sampling)[1], servers.decode) for prompt in lab.prompts(4, LENGTHS)]
     _check_arrived(servers, [answer.content["meta_info"]["id"] for answer in answers])
     return answers
+
+
+def _served(answer: Answer, server: Server) -> Answer:
+    assert answer.status == HTTPStatus.OK, f"{answer}\n{server.process.tail()}"
+    return answer
 
 
 def _tokens(answers: Sequence[Answer]) -> list[list[int]]:

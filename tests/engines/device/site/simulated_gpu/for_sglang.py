@@ -84,5 +84,4 @@ def plain_argmax(kernel: Any) -> None:
 
 def trees_by_triton(trees: Any) -> None:
     """Chooses Triton's kernels to build and verify the tree of a draft model's tokens."""
-    trees.build_tree_kernel_efficient_func = trees.sgl_build_tree_kernel_triton
-    trees.verify_tree_greedy_func = trees.verify_tree_greedy_triton
+    trees._is_cuda, trees._is_xpu = False, True
