@@ -134,7 +134,8 @@ def unlisted(contract: Contract) -> list[str]:
             elif isinstance(node, ast.Call) and ast.unparse(node.func) in ("getattr", "hasattr"):
                 owner, name = node.args[:2]
                 # A model's configuration belongs to transformers or to the model, and differs between models.
-                if isinstance(name, ast.Constant) and name.value not in names and not ast.unparse(owner).endswith("hf_config"):
+                is_models = ast.unparse(owner).endswith(("hf_config", "hf_text_config"))
+                if isinstance(name, ast.Constant) and name.value not in names and not is_models:
                     found.append(f"{file.name}: {ast.unparse(node)}")
     return found
 

@@ -60,7 +60,7 @@ def check(config: Any) -> None:
         raise UnsupportedError("hisparse_config in --attention-config: got one, want none: KVFerry does not move a cache in two memories")
     if model is not None and model.is_encoder_decoder:
         raise UnsupportedError("--model: got one with an encoder and a decoder, want a decoder alone: cross-attention does not move")
-    turn = max(parallel.cp_kv_cache_interleave_size, getattr(parallel, "dcp_kv_cache_interleave_size", 1))  # the second is older
+    turn = max(parallel.cp_kv_cache_interleave_size, parallel.dcp_kv_cache_interleave_size)  # the second is older
     if parallel.decode_context_parallel_size > 1 and turn == 1 and model is not None and hasattr(model.hf_text_config, "index_topk"):
         raise UnsupportedError("--cp-kv-cache-interleave-size: got 1, want the block size: the cache of an indexer moves in pages")
 

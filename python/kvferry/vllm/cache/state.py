@@ -26,7 +26,7 @@ class Channels:
 
 def describe(module: Any, server: Server) -> list[Part]:
     """Returns the parts of a layer's state, or none if KVFerry does not know how ranks divide it."""
-    kind = getattr(getattr(module, "mamba_type", None), "name", "")
+    kind = module.mamba_type.name if hasattr(module, "mamba_type") else ""
     convolutions, matrices = TENSORS.get(kind, (0, 0))
     if not convolutions + matrices or len(module.kv_cache) != convolutions + matrices:
         return []

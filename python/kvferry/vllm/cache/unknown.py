@@ -19,7 +19,7 @@ def describe(layer: Layer, group: Group, server: Server) -> list[Part]:
     if tensor.dim() != 4 or not in_block or len(tensor) % server.blocks or group.block_tokens % in_block:
         raise UnsupportedError(f"cache of {layer.name}: got the shape {tuple(tensor.shape)}, want four axes and {server.blocks} blocks")
     page, layout = tuple(tensor.shape[1:]), _layout(layer, server)
-    if (bound := getattr(layer.module, "kv_cache", None)) is not None and getattr(bound, "shape", tensor.shape)[1:] != page:
+    if isinstance(bound := getattr(layer.module, "kv_cache", None), type(tensor)) and bound.shape[1:] != page:
         layout["kernel page"] = tuple(bound.shape[1:])
         if in_block == 1 and tensor[0].is_contiguous():  # vLLM may have spread smaller pages over the block and its padding
             width = spec.page_size_bytes // tensor.element_size()
