@@ -15,9 +15,11 @@ from sglang.srt.configs.model_config import ModelConfig
 from sglang.srt.disaggregation.base.conn import KVPoll
 from sglang.srt.disaggregation.utils import DisaggregationMode
 
-from kvferry import Model, Rank, Size, node
+from kvferry import Model, node
 from kvferry.sglang import reach
 from kvferry.sglang.cache import layout
+from kvferry.sglang.cache.part import Pools
+from kvferry.sglang.cache.place import Place
 from kvferry.sglang.receiver import Receiver
 from kvferry.sglang.sender import Sender
 
@@ -144,7 +146,7 @@ class Cases:
 
     def attach(self, replaceable: bool) -> Any:
         """Attaches decode's pool once more, and returns the message that the node has accepted."""
-        parts, _ = layout.describe(layout.Pools(self.decode.pool, []), self.decode.model, 0, Rank(), Size())
+        parts, _ = layout.describe(Pools(self.decode.pool), [], self.decode.model, 0, Place())
         model, socket = Model("m", [part.component for part in parts]), node.for_server("127.0.0.1", free_ports(1)[0])
         with reach.attach(socket, parts, [], replaceable=replaceable, role="decode", instance="other", model=model, software="t") as made:
             return made._link._attach.attach
