@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import functools
 import importlib
-import threading
 from collections.abc import Callable, Sequence
 from typing import Any
 from unittest import mock
@@ -76,13 +75,6 @@ def release_polls() -> list[Callable[[list[Any]], list[int]]]:
         lambda senders: prefill.poll_and_all_reduce_transfer_release(senders, group, group)[0],
         lambda senders: prefill.poll_and_all_reduce_transfer_release_pp(senders, group, group, None, 0, 1, mock.MagicMock(), None)[0],
     ]
-
-
-def await_closed() -> None:
-    """Waits for the threads of closed engines. If one frees a tensor while Python exits, the process aborts."""
-    for thread in threading.enumerate():
-        if thread.name in ("kvferry-copier", "kvferry-reader"):
-            thread.join(10)
 
 
 @functools.cache

@@ -80,6 +80,13 @@ def with_draft(pool: Any, draft: Any) -> Pools:
     return Pools(pool, draft=draft, draft_config=SimpleNamespace(get_total_num_kv_heads=lambda: 4))
 
 
+def with_draft_of_the_window() -> Pools:
+    """Returns pools in which the draft has the page numbers of the window, as DFLASH may on ROCm."""
+    draft = Attention(layer_num=1, **HEADS, **COMMON | {"size": 128})
+    draft.follows_target_swa_ids = True
+    return with_draft(windows(token_to_kv_pool_class=Attention).tokens, draft)
+
+
 LATENT_WINDOWS = {"enable_memory_saver": False, "page_size": 16, "device": "cpu", **RANKS}
 POOLS = {
     "keys-and-values": lambda: Pools(Attention(layer_num=4, **HEADS, **COMMON)),
@@ -98,6 +105,7 @@ POOLS = {
         Attention(layer_num=4, head_num=4, head_dim=32, quant_method=NVFP4KVCacheMethod(4, "cpu", 16, native_scale_layout=False), **COMMON)
     ),
     "latents-of-4-bits": lambda: Pools(FourBits(layer_num=4, **RANKS, **COMMON)),
+    "draft-of-the-window": with_draft_of_the_window,
     "draft": lambda: with_draft(Latent(layer_num=4, **RANKS, **COMMON), Attention(layer_num=1, **HEADS, **COMMON)),
 }
 
@@ -153,7 +161,7 @@ def leaves(pools: Pools) -> Iterator[tuple[Any, bool]]:
     else:
         yield pools.tokens, False
     if pools.draft is not None:
-        yield pools.draft, False
+        yield pools.draft, getattr(pools.draft, "follows_target_swa_ids", False)
 
 
 def buffers(pool: Any) -> list[torch.Tensor]:
@@ -261,4 +269,3 @@ if __name__ == "__main__":
     print(f"{len(POOLS)} kinds of pools, shared and staged, {sum(moved)} bytes compared")
     compared = sum(states.check(sockets, staged) for staged in (False, True))
     print(f"state of {len(states.MODELS)} models between {len(states.SIZES)} pairs of sizes, shared and staged, {compared} bytes compared")
-    engine.await_closed()

@@ -26,7 +26,6 @@ from kvferry.unsupported import UnsupportedError
 
 from ... import recipes
 from ...processes import free_ports
-from .. import engine
 from ..calls import wait, why
 from . import cards, cases, families, ranks
 from .cases import Case
@@ -132,7 +131,6 @@ def main(program: str, names: Sequence[str]) -> None:
                 continue
             print(f"\ncase {case.recipe.id}, {time.monotonic() - began:.1f} s: {refusal or 'moves'}", file=sys.stderr, flush=True)
             problems.append(verdict(program, case, refusal))
-    engine.await_closed()
     if any(problems):
         sys.exit("\n".join(filter(None, problems)))
     print(f"{recipes.summary(*([case.recipe for case in some] for some in chosen))}; {compared} bytes compared")

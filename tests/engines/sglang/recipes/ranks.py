@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import pickle
 import random
 from array import array
 from collections.abc import Iterator, Sequence
@@ -68,10 +69,10 @@ class _Stages:
         return get_parallel().pp_rank
 
     def all_gather_object(self, own: Any) -> list[Any]:
-        self._said[get_parallel().pp_rank] = own
+        self._said[get_parallel().pp_rank] = pickle.dumps(own)  # as torch sends it
         if len(self._said) < self.world_size:
             raise _Unanswered
-        return [self._said[stage] for stage in range(self.world_size)]
+        return [pickle.loads(self._said[stage]) for stage in range(self.world_size)]
 
 
 def start(role: str, arguments: Any, undo: contextlib.ExitStack) -> list[Rank]:
