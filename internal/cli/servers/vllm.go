@@ -14,7 +14,7 @@ import (
 
 var vllm = engine{
 	name:    "vllm",
-	foreign: "page-size tp-size dp-size pp-size disaggregation-mode speculative-algorithm model-path",
+	foreign: "page-size tp-size dp-size pp-size speculative-algorithm model-path",
 	flags: []flag{
 		{names: "model"},
 		{names: "served-model-name", kind: list},
@@ -44,6 +44,7 @@ var vllm = engine{
 		{names: "speculative-config sc", kind: object},
 		{names: "spec-method speculative-config.method"},
 		{names: "spec-model speculative-config.model"},
+		{names: "speculative-config.kv-cache-dtype"},
 		{names: "spec-tokens speculative-config.num-speculative-tokens", kind: count},
 	},
 	settle: settleVLLM,
@@ -76,7 +77,17 @@ var vllm = engine{
 		}},
 		{"the kind of card, for a cache that moves in whole blocks", func(s *server) string { return only(vllmOpaque(s), s.gpu) }},
 		{"--tensor-parallel-size, for these blocks", func(s *server) string { // with state, it decides the size of a block
-			return only(vllmOpaque(s) && s.state || strings.HasPrefix(s.format, "nvfp4") && !s.latent && !s.compressed, s.tp)
+			return only(vllmOpaque(s) && s.state || strings.HasPrefix(s.format, "nvfp4") && !s.latent && !s.compressed || shuffled(s) && !s.latent, s.tp)
+		}},
+		{"VLLM_ROCM_SHUFFLE_KV_CACHE_LAYOUT", func(s *server) string { return only(s.gpu.amd(), shuffled(s)) }},
+		{"VLLM_ROCM_USE_AITER, for a cache that moves in whole blocks", func(s *server) string {
+			return only(s.gpu.amd() && vllmOpaque(s), s.on("$VLLM_ROCM_USE_AITER"))
+		}},
+		{"num_speculative_tokens, for an indexer with a ring of keys", func(s *server) string { // the ring has a row for each
+			return only(s.pooled && !strings.HasPrefix(s.model.ID, "deepseek-v4-"), s.given("spec-tokens", "0"))
+		}},
+		{"kv_cache_dtype of --speculative-config", func(s *server) string {
+			return only(s.draft != "", s.given("speculative-config.kv-cache-dtype", "the model's"))
 		}},
 		{"the method of speculation", func(s *server) string { return cmp.Or(s.draft, "none") }},
 		{"the draft model", func(s *server) string {
@@ -95,6 +106,9 @@ func settleVLLM(s *server) {
 	s.tp, s.pp, s.dp = s.count("tensor-parallel-size"), s.count("pipeline-parallel-size"), s.count("data-parallel-size")
 	s.cp, s.dcp = 1, s.count("decode-context-parallel-size")
 	s.page, s.format = vllmBlock(s), s.cacheType()
+	if s.gpu == blackwell && strings.HasPrefix(s.model.ID, "glm-5") && s.given("kv-cache-dtype", "") == "" {
+		s.format = s.gpu.fp8()
+	}
 	switch s.draft = cmp.Or(s.values["spec-method"], only(s.values["spec-model"] != "", "draft_model")); {
 	case withoutDraft.MatchString(s.draft), s.values["spec-model"] == "ngram":
 		s.draft = ""
@@ -103,12 +117,14 @@ func settleVLLM(s *server) {
 	}
 }
 
+func shuffled(s *server) bool { return s.gpu.amd() && s.on("$VLLM_ROCM_SHUFFLE_KV_CACHE_LAYOUT") }
+
 func interleave(s *server) int { return s.count("cp-kv-cache-interleave-size") }
 
 // vllmOpaque reports whether a part of the cache moves in whole blocks, because the plug-in does not know its rows.
 func vllmOpaque(s *server) bool {
 	plain := []string{"auto", "bfloat16", "float16", "fp8", "fp8_e4m3", "fp8_e5m2"}
-	return s.index || s.compressed || !slices.Contains(plain, s.given("kv-cache-dtype", "auto"))
+	return s.index || s.compressed || shuffled(s) || !slices.Contains(plain, s.given("kv-cache-dtype", "auto"))
 }
 
 // vllmWindows reports whether the server frees the tokens before a sliding window. Llama 4 has chunks instead.
