@@ -238,11 +238,11 @@ def test_what_is_not_described_is_refused_by_name() -> None:
         read({}, 1, 1, scales=tensor())
 
 
-def read(settings: dict[str, int], ranks: int, here: int, **more: Any) -> Any:
+def read(settings: dict[str, int], ranks: int, here: int, module: Any = None, **more: Any) -> Any:
     """Returns the one layer of a model that owns a cache."""
     model = mock.Mock(hf_text_config=SimpleNamespace(**settings), model_arch_config=SimpleNamespace(per_layer_overrides=None))
     model.get_total_num_hidden_layers.return_value, model.get_total_num_kv_heads.return_value = 2, settings.get("num_key_value_heads", 1)
-    modules = {"layers.0.attn": layer(), "layers.1.attn": layer(kv_sharing_target_layer_name="layers.0.attn")}
+    modules = {"layers.0.attn": module or layer(), "layers.1.attn": layer(kv_sharing_target_layer_name="layers.0.attn")}
     config = mock.Mock(model_config=model, speculative_config=None)
     config.compilation_config.static_forward_context, config.parallel_config.tensor_parallel_size = modules, ranks
     groups = [SimpleNamespace(layer_names=list(modules), kv_cache_specs=dict.fromkeys(modules, SimpleNamespace(num_kv_heads=here)))]
@@ -262,3 +262,8 @@ def read(settings: dict[str, int], ranks: int, here: int, **more: Any) -> Any:
 )
 def test_ranks_are_taken_for_copies_only_if_no_setting_says_otherwise(settings: Any, ranks: int, here: int, want: int) -> None:
     assert read(settings, ranks, here).heads == want
+
+
+@pytest.mark.parametrize(("window", "want"), [(None, 4), (128, 8)])
+def test_layers_with_a_window_may_have_their_own_number_of_heads(window: Any, want: int) -> None:
+    assert read({"num_key_value_heads": 4, "swa_num_key_value_heads": 8}, 8, 1, layer(sliding_window=window)).heads == want

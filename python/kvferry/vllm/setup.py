@@ -12,6 +12,7 @@ from .. import limits, node
 from ..unsupported import UnsupportedError
 from . import media, versions
 from .cache.groups import Group
+from .cache.part import EIGHT_BITS, UNQUANTIZED
 from .params import instance_of
 
 
@@ -60,9 +61,23 @@ def check(config: Any) -> None:
         raise UnsupportedError("hisparse_config in --attention-config: got one, want none: KVFerry does not move a cache in two memories")
     if model is not None and model.is_encoder_decoder:
         raise UnsupportedError("--model: got one with an encoder and a decoder, want a decoder alone: cross-attention does not move")
+    if parallel.decode_context_parallel_size > 1 and model is not None:
+        _check_turns(config)
+
+
+def _check_turns(config: Any) -> None:
+    """Refuses decode context parallelism in turns that cannot fit the cache. The block size is not known yet."""
+    parallel, hf_text_config = config.parallel_config, config.model_config.hf_text_config
     turn = max(parallel.cp_kv_cache_interleave_size, parallel.dcp_kv_cache_interleave_size)  # the second is older
-    if parallel.decode_context_parallel_size > 1 and turn == 1 and model is not None and hasattr(model.hf_text_config, "index_topk"):
-        raise UnsupportedError("--cp-kv-cache-interleave-size: got 1, want the block size: the cache of an indexer moves in pages")
+    if hasattr(hf_text_config, "compress_rates") or hasattr(hf_text_config, "compress_ratios"):
+        raise UnsupportedError(
+            f"--decode-context-parallel-size: got {parallel.decode_context_parallel_size}, want 1 for a compressed cache"
+        )
+    if hasattr(hf_text_config, "index_topk") or config.cache_config.cache_dtype not in (*UNQUANTIZED, *EIGHT_BITS):
+        if turn == 1:
+            raise UnsupportedError("--cp-kv-cache-interleave-size: got 1, want the block size: this cache moves in whole pages")
+    elif turn.bit_count() != 1:
+        raise UnsupportedError(f"--cp-kv-cache-interleave-size: got {turn}, want a power of two")
 
 
 def read(config: Any, cache: Any) -> Setup:

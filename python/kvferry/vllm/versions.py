@@ -96,13 +96,15 @@ def format_of(module: Any, spec: Any) -> str:
     return " ".join(names if kind in ("auto", *names) else ["fp8" if kind == "fp8_e4m3" else kind, "in", *names])
 
 
-def head_counts(model: Any, layer: int | None) -> set[int]:
+def head_counts(model: Any, layer: int | None, module: Any) -> set[int]:
     """Returns each number of key heads that a model's configuration may mean for a layer. model: ModelConfig."""
     architecture = model.model_arch_config
     if layer is not None and architecture.per_layer_overrides:
         return {architecture[layer].total_num_kv_heads}
-    named = (value for name, value in vars(model.hf_text_config).items() if name.endswith(("key_value_heads", "kv_heads")))
-    return {count for count in (model.get_total_num_kv_heads(), *named) if isinstance(count, int) and count > 0}
+    named = {name: count for name, count in vars(model.hf_text_config).items() if name.endswith(("key_value_heads", "kv_heads"))}
+    if hasattr(module, "sliding_window") and (of_windows := named.pop("swa_num_key_value_heads", None)) and module.sliding_window:
+        return {of_windows}
+    return {count for count in (model.get_total_num_kv_heads(), *named.values()) if isinstance(count, int) and count > 0}
 
 
 def build() -> dict[str, str]:
@@ -183,7 +185,7 @@ def _configuration() -> list[Reliance]:
         *members(config, "VllmConfig", "speculative_config compilation_config attention_config scheduler_config"),
         *members(config, "VllmConfig", "num_prefill_lookahead_tokens max_concurrent_batches"),
         *members(config, "SpeculativeConfig", "method draft_model_config"),
-        *defines(config, "AttentionConfig.hisparse_config SchedulerConfig.max_num_batched_tokens"),
+        *defines(config, "AttentionConfig.hisparse_config CacheConfig.cache_dtype SchedulerConfig.max_num_batched_tokens"),
         *members(config, "KVTransferConfig", "engine_id is_kv_producer is_kv_consumer get_from_extra_config"),
         *members(config, "ParallelConfig", "tensor_parallel_size pipeline_parallel_size data_parallel_size world_size nnodes"),
         *members(config, "ParallelConfig", "decode_context_parallel_size prefill_context_parallel_size cp_kv_cache_interleave_size"),
@@ -276,7 +278,7 @@ def _layers() -> list[Reliance]:
         *defines(f"{_ATTENTION}.attention", "set_default_quant_scales"),
         *uses(f"{_ATTENTION}.attention", "set_default_quant_scales", "_k_scale _v_scale"),
         *members(f"{_ATTENTION}.attention", "Attention", "impl num_kv_heads head_size head_size_v dtype kv_cache_dtype"),
-        *members(f"{_ATTENTION}.attention", "Attention", "kv_sharing_target_layer_name"),
+        *members(f"{_ATTENTION}.attention", "Attention", "kv_sharing_target_layer_name sliding_window"),
         *members(f"{_ATTENTION}.mla_attention", "MLAAttention", "impl kv_lora_rank qk_rope_head_dim kv_cache_dtype use_sparse"),
         *takes("vllm.v1.attention.backends.flash_attn", "FlashAttentionImpl.do_kv_cache_update", "layer key value kv_cache slot_mapping"),
         *uses("vllm.v1.attention.backends.cpu_attn", "CPUAttentionBackendImpl", "isa"),

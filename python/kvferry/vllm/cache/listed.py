@@ -59,7 +59,7 @@ def _layer(config: Any, name: str, module: Any, spec: Any, tensor: Any) -> Layer
     )
     if is_draft:
         model = speculation.draft_model_config or model
-    counts = versions.head_counts(model, None if is_draft or number >= count else number)
+    counts = versions.head_counts(model, None if is_draft or number >= count else number, module)
     here, ranks = getattr(spec, "num_kv_heads", 1), config.parallel_config.tensor_parallel_size
     # One head on each rank may be a copy of a neighbor's. In doubt the larger count is safe: it takes copies for distinct heads.
     heads = here * ranks if here > 1 else max((count for count in counts if ranks % count == 0), default=ranks)

@@ -17,6 +17,9 @@ DTYPES = {
     "torch.float8_e4m3fnuz": "fp8_e4m3fnuz",
     "torch.float8_e5m2": "fp8_e5m2",
 }
+# vLLM's names for the formats that have one element for each number: in the model's type, and in 8 bits.
+UNQUANTIZED = ("auto", "float16", "bfloat16")
+EIGHT_BITS = ("fp8", "fp8_e4m3", "fp8_e5m2")
 
 
 @dataclass(frozen=True)

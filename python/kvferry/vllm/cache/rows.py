@@ -7,10 +7,12 @@ known rows into a scratch tensor with the same page shape and order of axes, and
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Any
 
+from ... import opaque
 from ...description import Component
-from .part import DTYPES, Layer, Part, Server, first_head
+from .part import DTYPES, EIGHT_BITS, UNQUANTIZED, Layer, Part, Server, first_head
 
 # The values that the backend writes. Each is exact in all element types, also after a scale has been applied and removed.
 _VALUES = (-8.0, -4.0, -2.0, -1.0, -0.5, 0.5, 1.0, 2.0, 4.0, 8.0)
@@ -22,9 +24,11 @@ def describe(layer: Layer, server: Server) -> list[Part]:
     if str(dtype) not in DTYPES or len(tensor) * tensor.shape[2] != server.blocks * layer.spec.block_size:
         return []
     if hasattr(module, "kv_lora_rank"):
-        # Beside an indexer, latents move as its pages do: context parallelism needs one unit for both.
-        if getattr(module, "use_sparse", False) or tensor.shape[1::2] != (1, module.kv_lora_rank + module.qk_rope_head_dim):
+        if tensor.shape[1::2] != (1, module.kv_lora_rank + module.qk_rope_head_dim):
             return []
+        if getattr(module, "use_sparse", False):  # an indexer moves in pages, and context parallelism needs one unit for both
+            pages = opaque.rows(layer.name, tensor)
+            return [Part(replace(opaque.pages("latent", (), pages.shape[3], tensor.shape[2], 1), dtype=DTYPES[str(dtype)]), pages)]
         arrays, heads, low = {"latent": tensor.transpose(1, 2)}, 1, 0
     else:
         arrays, heads, low = _keys_and_values(tensor, module, dtype), layer.heads, first_head(layer, server)
@@ -39,10 +43,11 @@ def _element_type(layer: Layer, server: Server) -> Any:
     import torch
 
     kind = getattr(layer.module, "kv_cache_dtype", None)
-    if kind in ("auto", "float16", "bfloat16"):
+    if kind in UNQUANTIZED:
         return layer.tensor.dtype
-    small = {"fp8": server.fp8, "fp8_e4m3": server.fp8, "fp8_e5m2": torch.float8_e5m2}
-    return small.get(kind or "") if layer.tensor.element_size() == 1 else None
+    if kind in EIGHT_BITS and layer.tensor.element_size() == 1:
+        return torch.float8_e5m2 if kind == "fp8_e5m2" else server.fp8
+    return None
 
 
 def _keys_and_values(tensor: Any, module: Any, dtype: Any) -> dict[str, Any]:

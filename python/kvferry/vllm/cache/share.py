@@ -10,7 +10,7 @@ from ... import opaque
 from ...description import Component
 from . import rows, state, unknown
 from .groups import Group
-from .part import Layer, Part, Server
+from .part import UNQUANTIZED, Layer, Part, Server
 
 
 @dataclass(frozen=True)
@@ -79,7 +79,7 @@ def _known(layer: Layer, group: Group, server: Server) -> list[Part]:
 def _scales(layer: Layer, part: Part) -> list[tuple[int, tuple[float, ...]]]:
     """Returns the scales of a quantized layer for each head of a part. A scale is one number, or one for each head."""
     module, heads = layer.module, part.array.shape[2]
-    if getattr(module, "kv_cache_dtype", "auto") in ("auto", "float16", "bfloat16"):
+    if getattr(module, "kv_cache_dtype", "auto") in UNQUANTIZED:
         return []
     given: list[Any] = [getattr(module, name, None) for name in ("_k_scale", "_v_scale")]
     scales = [scale.flatten().tolist() for scale in given if scale is not None]

@@ -18,7 +18,6 @@ from typing import Any
 from unittest import mock
 
 os.environ["CUDA_VISIBLE_DEVICES"] = os.environ["HIP_VISIBLE_DEVICES"] = ""  # vLLM then keeps Triton although it has no driver
-os.environ |= {f"VLLM_USE_DIRECT_DCP_{name}": "0" for name in ("A2A", "Q_GATHER", "KV_GATHER", "TOPK")}  # these probe the links
 
 import torch
 import transformers.modeling_utils  # noqa: F401 - before the mocks exist, so that it does not find them
@@ -123,8 +122,10 @@ import vllm.triton_utils  # noqa: E402
 import vllm.utils.flashinfer as flashinfer  # noqa: E402
 import vllm.utils.import_utils  # noqa: E402
 import vllm.v1.worker.workspace  # noqa: E402
+from vllm.v1.attention.ops import cp_common  # noqa: E402
 
 flashinfer.has_flashinfer = flashinfer.has_nvidia_artifactory = flashinfer.has_flashinfer_cubin = lambda: not AMD
+cp_common.direct_cp_enabled = lambda *args, **options: False  # it probes the links between GPUs
 vllm.utils.import_utils.has_deep_gemm = lambda: not AMD
 vllm.v1.worker.workspace.init_workspace_manager(torch.device("meta"))
 
